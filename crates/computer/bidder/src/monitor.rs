@@ -8,7 +8,7 @@ use crate::VmStatus;
 use crate::service::terminate;
 use crate::vms::Vms;
 use compute_api::MachineId;
-use market::{Bids, Object, Table, VmHost};
+use market::{Bids, Object, Table, VmHost, catch_panic};
 use market_protocol::Result;
 use runtime::{BackoffOptions, TaskPolicy, TaskSet};
 use std::collections::BTreeMap;
@@ -39,7 +39,9 @@ impl Monitor {
         loop {
             let expected = self.expected_vms();
             for vm in expected.values().filter(|vm| vm.is_running()) {
-                self.report_if_exited(vm).await?;
+                if let Some(Err(error)) = catch_panic(&vm.name, self.report_if_exited(vm)).await {
+                    tracing::warn!(vm = vm.name, %error, "cannot report the exit of a VM; retrying");
+                }
             }
             if expected != synced || Instant::now() >= next_resync {
                 self.sync_objects(expected.clone()).await?;
@@ -83,7 +85,9 @@ impl Monitor {
         let machines = self.vms.list().await?;
         let expected = self.expected_vms();
         for MachineId(id) in machines.iter().filter(|id| !expected.contains_key(&id.0)) {
-            self.vms.destroy(id).await?;
+            if let Some(Err(error)) = catch_panic(id, self.vms.destroy(id)).await {
+                tracing::warn!(vm = id, %error, "cannot destroy a VM that has no contract; retrying later");
+            }
         }
         Ok(())
     }

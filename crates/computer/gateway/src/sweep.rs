@@ -50,7 +50,9 @@ async fn revoke_tombstoned(gateway: &Gateway) -> Result<()> {
         }
         match resolver.refresh_did(&did).await {
             Ok(_) => {}
-            Err(ResolveError::Tombstoned(_)) => gateway.revoke_account(&did, Denial::Tombstone).await?,
+            Err(ResolveError::Tombstoned(_)) => {
+                isolate(did.as_str(), gateway.revoke_account(&did, Denial::Tombstone)).await
+            }
             // This includes "not found", which a misconfigured directory returns for every DID.
             Err(error) => (unresolved, last_error) = (unresolved + 1, Some(error)),
         }
@@ -70,8 +72,11 @@ async fn revoke_unneeded_tokens(gateway: &Gateway, signed_out: &mut BTreeSet<Did
     let current = gateway.sessions.signed_out_with_tokens().await?.into_iter().collect();
     let previous = std::mem::replace(signed_out, current);
     for did in previous.intersection(signed_out) {
-        let _lock = gateway.lock_account(did).await;
-        gateway.finish_sign_out(did).await?;
+        let sign_out = async {
+            let _lock = gateway.lock_account(did).await;
+            gateway.finish_sign_out(did).await
+        };
+        isolate(did.as_str(), sign_out).await;
     }
     Ok(())
 }
@@ -79,13 +84,25 @@ async fn revoke_unneeded_tokens(gateway: &Gateway, signed_out: &mut BTreeSet<Did
 /// Deletes the sessions that have expired or whose account was deleted.
 async fn delete_stale_sessions(gateway: &Gateway) -> Result<()> {
     for path in gateway.sessions.all_paths().await? {
-        let Some(session) = gateway.sessions.get(&path).await? else { continue };
-        let account = gateway.control_plane.account(&session.did).await?;
-        if !account.is_some_and(|account| session.is_valid_for(&account)) {
-            let _lock = gateway.lock_account(&session.did).await;
-            gateway.sessions.delete(&session).await?;
-            gateway.finish_sign_out(&session.did).await?;
-        }
+        isolate(&path, delete_if_stale(gateway, &path)).await;
     }
     Ok(())
+}
+
+async fn delete_if_stale(gateway: &Gateway, path: &str) -> Result<()> {
+    let Some(session) = gateway.sessions.get(path).await? else { return Ok(()) };
+    let account = gateway.control_plane.account(&session.did).await?;
+    if !account.is_some_and(|account| session.is_valid_for(&account)) {
+        let _lock = gateway.lock_account(&session.did).await;
+        gateway.sessions.delete(&session).await?;
+        gateway.finish_sign_out(&session.did).await?;
+    }
+    Ok(())
+}
+
+/// Runs the work for one account or session, so that its failure does not end the sweep for the others.
+async fn isolate(subject: &str, work: impl Future<Output = Result<()>>) {
+    if let Some(Err(error)) = market::catch_panic(subject, work).await {
+        tracing::warn!(subject, %error, "the sweep skips an account or session until its next run");
+    }
 }

@@ -6,6 +6,7 @@
 //! Peers announce their records by HTTP calls (`xrpc`) and event streams (`streams`), and `inbox` passes these messages
 //! to the states. Each state has one task (`worker`) for its timeouts and its outbox.
 
+mod admission;
 mod inbox;
 mod role;
 mod streams;
@@ -16,7 +17,7 @@ pub use role::{Inputs, Role};
 pub use streams::{RecordChanges, Source};
 
 use crate::network::Reads;
-use crate::{Kind, Network, Object, Result, Table, lock, unavailable};
+use crate::{Kind, Network, Object, Result, Table, lock, restart_on_panic, unavailable};
 use atproto::Url;
 use controller_runtime::Client;
 use futures_util::FutureExt;
@@ -106,7 +107,10 @@ impl<R: Role> Driver<R> {
             }
         }
         for source in &driver.0.options.sources {
-            driver.spawn(driver.clone().follow(source.clone()));
+            let (follower, source) = (driver.clone(), source.clone());
+            driver.spawn(async move {
+                restart_on_panic(&source.to_string(), || follower.clone().follow(source.clone())).await;
+            });
         }
         Ok(driver)
     }
@@ -197,14 +201,18 @@ impl<R: Role> Driver<R> {
         let _ = self.0.task_sender.send(task.boxed());
     }
 
-    /// Runs the tasks from `spawn`. Fails if one of them panics.
+    /// Runs the tasks from `spawn`. A task that panics does not affect the others.
     async fn supervise(&self) -> Result<(), BoxError> {
         let mut new_tasks = lock(&self.0.task_receiver).take().ok_or("the driver has already been started")?;
         let mut running = JoinSet::new();
         loop {
             tokio::select! {
                 Some(task) = new_tasks.recv() => drop(running.spawn(task)),
-                Some(result) = running.join_next() => result?,
+                Some(result) = running.join_next() => {
+                    if let Err(error) = result {
+                        tracing::error!(%error, "a market task has failed");
+                    }
+                }
                 else => return Ok(()),
             }
         }
@@ -232,7 +240,10 @@ impl<R: Role> Driver<R> {
             (Some(object), None) => {
                 let (state, watcher) = watch::channel(object);
                 states.insert(name.clone(), state);
-                self.spawn(worker::run(self.clone(), watcher));
+                let (driver, name) = (self.clone(), name.clone());
+                self.spawn(async move {
+                    restart_on_panic(&name, || worker::run(driver.clone(), watcher.clone())).await;
+                });
             }
             (None, _) => drop(states.remove(&name)),
         }

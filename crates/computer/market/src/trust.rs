@@ -74,6 +74,12 @@ pub async fn remove_vouch(repository: &Repository, subject: &Did) -> Result<()> 
     }
 }
 
+/// Returns whether `account` itself vouches for `subject`.
+pub(crate) async fn has_vouched(network: &Network, account: &Did, subject: &Did) -> Result<bool> {
+    let record = network.record(&RecordUri::new::<Vouch>(account, key_for(subject)?)).await?;
+    Ok(record.and_then(|record| record.parse::<Vouch>().ok()).is_some_and(|vouch| vouch.kind != "denounce"))
+}
+
 /// Lists the accounts that `account` vouches for.
 pub async fn vouches(network: &Network, account: &Did) -> Result<Vec<Did>> {
     list_subjects(network, account, |vouch: Vouch| vouch.kind != "denounce").await

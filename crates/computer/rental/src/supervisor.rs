@@ -6,6 +6,7 @@ use crate::stored::{EXPIRED, Stored};
 use crate::{ErrorKind, Phase, Rentals, Result, explain, nested};
 use atproto::Did;
 use jiff::{SignedDuration, Timestamp};
+use market::{catch_panic, restart_on_panic};
 use runtime::{BackoffOptions, TaskPolicy, TaskSet};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -73,16 +74,17 @@ impl Supervisor {
             let (result, deadline) = if stored.is_active() {
                 let reason = refusals.get(stored.owner()).map(String::as_str);
                 let deadline = stored.expires_at().unwrap_or(Timestamp::MAX).min(now + CHECK_INTERVAL);
-                (self.supervise_active(stored.id(), reason).await, deadline)
+                (catch_panic(stored.id(), self.supervise_active(stored.id(), reason)).await, deadline)
             } else {
                 let count = ended_counts.entry(stored.owner()).or_default();
                 *count += 1;
                 let deadline = deletion_time(stored, *count > MAX_ENDED_PER_ACCOUNT);
-                (self.clean_up(stored, deadline <= now).await, deadline)
+                (catch_panic(stored.id(), self.clean_up(stored, deadline <= now)).await, deadline)
             };
             let delay = match result {
-                Ok(()) => now.duration_until(deadline).try_into().unwrap_or_default(),
-                Err(error) => {
+                Some(Ok(())) => now.duration_until(deadline).try_into().unwrap_or_default(),
+                None => CHECK_INTERVAL,
+                Some(Err(error)) => {
                     tracing::warn!(rental = stored.id(), %error, "cannot update a rental; retrying");
                     CHECK_INTERVAL
                 }
@@ -93,15 +95,14 @@ impl Supervisor {
     }
 
     fn start_association_tasks(&mut self, all: &[Stored]) {
-        while let Some(result) = self.association_tasks.try_join_next() {
-            // A panic restarts the supervisor, and with it all of these tasks.
-            self.has_association_task.remove(&result.expect("an association task has panicked"));
+        while let Some(Ok(id)) = self.association_tasks.try_join_next() {
+            self.has_association_task.remove(&id);
         }
         for id in all.iter().filter(|stored| stored.needs_association_task()).map(|stored| stored.id().to_owned()) {
             if self.has_association_task.insert(id.clone()) {
-                let task = nested::supervise(self.rentals.clone(), id.clone());
+                let rentals = self.rentals.clone();
                 self.association_tasks.spawn(async move {
-                    task.await;
+                    restart_on_panic(&id, || nested::supervise(rentals.clone(), id.clone())).await;
                     id
                 });
             }
@@ -116,7 +117,7 @@ impl Supervisor {
         }
         self.owners_checked_at = Some(Instant::now());
         for owner in all.iter().filter(|stored| stored.is_active()).map(Stored::owner).collect::<BTreeSet<_>>() {
-            if let Err(error) = self.rentals.check_admission(owner).await
+            if let Some(Err(error)) = catch_panic(owner.as_str(), self.rentals.check_admission(owner)).await
                 && error.kind == ErrorKind::Forbidden
             {
                 refusals.insert(owner.clone(), error.message);

@@ -13,7 +13,7 @@ use api::{Cluster, NodeClaim};
 use controller_runtime::{Client, ClientError, EventOptions, EventRecorder};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::Node;
-use market::Contracts;
+use market::{Contracts, catch_panic};
 use runtime::{BackoffOptions, TaskPolicy, TaskSet};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -69,7 +69,8 @@ impl Reporter {
                 self.enqueue(change.ok());
             }
             for name in std::mem::take(&mut self.pending) {
-                if let Err(error) = self.report(&name).await {
+                // After a panic, the contract is reported again at its next change.
+                if let Some(Err(error)) = catch_panic(&name, self.report(&name)).await {
                     tracing::debug!(contract = name, %error, "cannot report a rental; retrying");
                     self.pending.insert(name);
                 }

@@ -6,23 +6,21 @@
 //!
 //! Accounts are identified by `Did`. The `repo` of a record's URI is the account that published it.
 
+use super::admission::{self, Admission, MAX_STRANGER_MESSAGES, Pending, Standing};
 use super::{Driver, Inputs, Role, StateSync};
 use crate::network::Reads;
-use crate::{ErrorKind, Object, Result, lock, name_hash};
+use crate::{Error, ErrorKind, Object, Result, catch_panic, lock, name_hash, trust};
 use atproto::Did;
 use jiff::{SignedDuration, Timestamp};
 use market_protocol::{Facts, Message, MessageKind};
 use runtime::{Backoff, BackoffOptions};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
-use std::sync::Mutex;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 use tokio::time::{sleep, timeout};
 
-const MAX_MESSAGES_PER_AUTHOR: usize = 64;
-/// Above this number of messages, only the counterparties of existing rentals can add more.
-const MAX_MESSAGES: usize = 256;
 /// A message that is not handled within this time is stored.
 const INLINE_TIMEOUT: Duration = Duration::from_secs(1);
 /// The age at which a stored message is dropped. RFPs and bids are not valid for longer.
@@ -62,24 +60,35 @@ pub(super) type Acknowledgement = Result<Option<String>>;
 pub(super) type Inbox = Mutex<BTreeMap<String, InboxEntry>>;
 
 pub(super) struct InboxEntry {
-    author: Did,
+    message: Pending,
     acknowledgement: watch::Receiver<Option<Acknowledgement>>,
+    evicted: Arc<Notify>,
+}
+
+/// The error for a message that is refused or displaced.
+pub(super) fn inbox_full() -> Error {
+    ErrorKind::Unavailable.error("too many messages are pending; retry later")
 }
 
 impl<R: Role> Driver<R> {
     /// Starts handling a message, and returns a future for its acknowledgement. Fails if the inbox is full.
     pub(super) fn enqueue(&self, delivery: Delivery) -> Result<impl Future<Output = Acknowledgement> + use<R>> {
-        let (name, author) = (delivery.name(), delivery.author().clone());
+        let (name, message) = (delivery.name(), self.pending(&delivery));
         let mut inbox = lock(&self.0.inbox);
         if !inbox.contains_key(&name) {
-            if inbox.values().filter(|entry| entry.author == author).count() >= MAX_MESSAGES_PER_AUTHOR
-                || (inbox.len() >= MAX_MESSAGES && !self.is_counterparty(&author))
-            {
-                return Err(ErrorKind::Unavailable.error("too many messages are pending; retry later"));
+            let entries = inbox.iter().map(|(name, entry)| (name, &entry.message));
+            let victim = match admission::decide(entries, &message.author, message.standing) {
+                Admission::Accept => None,
+                Admission::Evict(victim) => Some(victim.clone()),
+                Admission::Refuse => return Err(inbox_full()),
+            };
+            if let Some(victim) = victim.and_then(|victim| inbox.get_mut(&victim)) {
+                victim.message.standing = Standing::Evicted;
+                victim.evicted.notify_one();
             }
-            let (sender, acknowledgement) = watch::channel(None);
-            inbox.insert(name.clone(), InboxEntry { author, acknowledgement });
-            self.spawn(self.clone().process_new(delivery, sender));
+            let ((sender, acknowledgement), evicted) = (watch::channel(None), Arc::<Notify>::default());
+            inbox.insert(name.clone(), InboxEntry { message, acknowledgement, evicted: evicted.clone() });
+            self.spawn(self.clone().process_new(delivery, sender, evicted));
         }
         let mut receiver = inbox[&name].acknowledgement.clone();
         Ok(async move {
@@ -91,17 +100,30 @@ impl<R: Role> Driver<R> {
     /// Continues with a message that was stored before a restart.
     pub(super) fn resume_delivery(&self, delivery: Delivery) {
         let (sender, acknowledgement) = watch::channel(Some(Ok(None)));
-        lock(&self.0.inbox).insert(delivery.name(), InboxEntry { author: delivery.author().clone(), acknowledgement });
+        let evicted = Arc::<Notify>::default();
+        let entry = InboxEntry { message: self.pending(&delivery), acknowledgement, evicted: evicted.clone() };
+        lock(&self.0.inbox).insert(delivery.name(), entry);
         let driver = self.clone();
         self.spawn(async move {
-            let result = driver.dispatch_with_retries(&delivery).await;
+            let result = driver.handle(&delivery, &evicted).await;
             driver.finish_stored(&delivery.name(), result, sender).await;
         });
     }
 
-    async fn process_new(self, delivery: Delivery, sender: watch::Sender<Option<Acknowledgement>>) {
+    fn pending(&self, delivery: &Delivery) -> Pending {
+        let author = delivery.author().clone();
+        let standing = if self.is_counterparty(&author) { Standing::Trusted } else { Standing::Stranger };
+        Pending { author, received_at: delivery.received_at, standing }
+    }
+
+    async fn process_new(
+        self,
+        delivery: Delivery,
+        sender: watch::Sender<Option<Acknowledgement>>,
+        evicted: Arc<Notify>,
+    ) {
         let name = delivery.name();
-        let mut dispatch = Box::pin(self.dispatch_with_retries(&delivery));
+        let mut dispatch = Box::pin(self.handle(&delivery, &evicted));
         if let Ok(result) = timeout(INLINE_TIMEOUT, &mut dispatch).await {
             lock(&self.0.inbox).remove(&name);
             sender.send_replace(Some(result));
@@ -116,7 +138,7 @@ impl<R: Role> Driver<R> {
     }
 
     async fn finish_stored(&self, name: &str, result: Acknowledgement, sender: watch::Sender<Option<Acknowledgement>>) {
-        let is_rejected = result.is_err();
+        let is_rejected = result.as_ref().is_err_and(|error| *error != inbox_full());
         sender.send_replace(Some(result));
         if let Err(error) = self.state_syncs().delete(name).await {
             tracing::warn!(name, %error, "cannot delete a handled message; it is handled again after a restart");
@@ -125,6 +147,42 @@ impl<R: Role> Driver<R> {
             sleep(REJECTION_RETENTION).await;
         }
         lock(&self.0.inbox).remove(name);
+    }
+
+    /// Dispatches a message until it is decided, has expired or is displaced.
+    async fn handle(&self, delivery: &Delivery, evicted: &Notify) -> Acknowledgement {
+        let name = delivery.name();
+        let work = async {
+            let protect = async {
+                self.trust_if_vouched(&name, delivery.author()).await;
+                std::future::pending().await
+            };
+            tokio::select! {
+                result = self.dispatch_with_retries(delivery) => result,
+                () = evicted.notified() => Err(inbox_full()),
+                never = protect => never,
+            }
+        };
+        // After a retryable error, an event stream would deliver the same message again and make no progress.
+        let panicked = || Err(ErrorKind::InvalidRequest.error("the message caused an internal error"));
+        catch_panic(&name, Box::pin(work)).await.unwrap_or_else(panicked)
+    }
+
+    /// Protects a message from displacement if a bidder has vouched for its author. This reads only the bidder's own
+    /// records, so strangers cannot delay it.
+    async fn trust_if_vouched(&self, name: &str, author: &Did) {
+        let Some(account) = self.role().single_account() else { return };
+        // Most messages are decided before there is a reason to read the vouch.
+        let is_crowded = lock(&self.0.inbox).len() >= MAX_STRANGER_MESSAGES / 2;
+        if !is_crowded {
+            sleep(INLINE_TIMEOUT).await;
+        }
+        if trust::has_vouched(self.network(), account, author).await == Ok(true)
+            && let Some(entry) = lock(&self.0.inbox).get_mut(name)
+            && entry.message.standing == Standing::Stranger
+        {
+            entry.message.standing = Standing::Trusted;
+        }
     }
 
     async fn dispatch_with_retries(&self, delivery: &Delivery) -> Acknowledgement {

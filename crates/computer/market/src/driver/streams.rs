@@ -9,7 +9,7 @@ mod source;
 pub use changes::RecordChanges;
 pub use source::Source;
 
-use super::inbox::Delivery;
+use super::inbox::{Delivery, inbox_full};
 use super::{Driver, Role, StateSync};
 use crate::{Object, Result, name_hash};
 use futures_util::stream::FuturesOrdered;
@@ -147,6 +147,7 @@ impl<R: Role> Driver<R> {
             }
         }
         let mut errors = future::join_all(acknowledgements).await.into_iter().filter_map(Result::err);
-        errors.find(crate::Error::is_retryable).map_or(Ok(cursor), Err)
+        // A displaced message is dropped, like one that finds the inbox full.
+        errors.find(|error| error.is_retryable() && *error != inbox_full()).map_or(Ok(cursor), Err)
     }
 }

@@ -5,6 +5,7 @@
 
 use crate::stored::Stored;
 use crate::{Rentals, Result};
+use market::restart_on_panic;
 use market_protocol::records::guest::{Secrets, SecretsRequested};
 use market_protocol::sealing;
 use runtime::{BackoffOptions, BoxError, TaskPolicy, TaskSet};
@@ -35,7 +36,10 @@ async fn answer_requests(rentals: Rentals) -> Result<(), BoxError> {
             if let Some(key) = unanswered_key(&stored)
                 && busy.insert(stored.id().to_owned())
             {
-                running.spawn(answer(rentals.clone(), stored, key));
+                let rentals = rentals.clone();
+                running.spawn(async move {
+                    restart_on_panic(stored.id(), || answer(rentals.clone(), stored.clone(), key.clone())).await
+                });
             }
         }
         candidates = tokio::select! {

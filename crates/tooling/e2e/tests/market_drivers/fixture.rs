@@ -19,16 +19,21 @@ use market::{
 };
 use market_protocol::records::{Endpoint, Heartbeat, Relays, Resources, Vm};
 use market_protocol::requester::{self, Spec, Step};
-use market_protocol::{Record, RecordType, bidder, rkey};
+use market_protocol::{Message, Record, RecordType, bidder, rkey};
 use runtime::{Shutdown, TaskSet};
-use serde_json::Value;
+use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 use tokio::sync::Mutex;
 
 /// Each requested VM has one CPU.
 pub(crate) const BIDDER_CPUS: usize = 3;
+/// The bidder panics whenever it checks a VM of this name.
+pub(crate) const PANICS_IN_CHECK: &str = "panics-in-check";
+/// The bidder panics at the first start of a VM of this name.
+pub(crate) const PANICS_IN_START: &str = "panics-in-start";
 /// A polling interval that is longer than any test, so that polling cannot hide a lost message.
 const NEVER: SignedDuration = SignedDuration::from_hours(1);
 
@@ -36,6 +41,8 @@ pub(crate) struct Fixture {
     pub(crate) servers: LocalNetwork,
     /// The client with which the next started party reads records and calls its peer.
     pub(crate) network: Network,
+    /// The callback of the next started requester.
+    pub(crate) callback: Option<String>,
     pub(crate) requester: Party,
     pub(crate) bidder: Party,
     vms: Arc<FakeVms>,
@@ -49,7 +56,7 @@ impl Fixture {
         trust::vouch(&requester.repository, bidder.repository.did()).await?;
         trust::vouch(&bidder.repository, requester.repository.did()).await?;
         let network = Network::new(servers.resolver(), Some(links::testing::endpoint().await));
-        Ok(Self { servers, network, requester, bidder, vms: Arc::default() })
+        Ok(Self { servers, network, callback: None, requester, bidder, vms: Arc::default() })
     }
 
     pub(crate) async fn start_bidder(&self, sources: &[Source]) -> Result<Running<Bidder>> {
@@ -63,6 +70,7 @@ impl Fixture {
     pub(crate) async fn start_requester(&self, sources: &[Source]) -> Result<Running<Requester>> {
         let mut options = requester::Options::default();
         (options.bid_window, options.held_poll_interval) = (NEVER, NEVER);
+        options.callback.clone_from(&self.callback);
         // Without a stream, only polling finds a reply that takes longer than the call.
         if !sources.is_empty() {
             options.poll_interval = NEVER;
@@ -150,6 +158,14 @@ impl Party {
         Ok(Table::new(self.client.clone(), kind).list().await?.into_iter().map(|object| object.state).collect())
     }
 
+    /// Stores a message, as the party does when it cannot decide on one at once.
+    pub(crate) async fn store_message(&self, message: &Message) -> Result<()> {
+        let hash = atproto::sha256(format!("{} ", message.id()));
+        let name = format!("message-{}", data_encoding::HEXLOWER.encode(&hash[..12]));
+        let state = json!({"type": "Message", "message": message, "receivedAt": Timestamp::now()});
+        Ok(Table::new(self.client.clone(), Kind::StateSync).put(&market::Object::new(name, state)).await?)
+    }
+
     /// Causes unrelated events until the party has stored its position in a stream.
     pub(crate) async fn wait_for_cursor(&self) -> Result<()> {
         until("a stored cursor", async || {
@@ -200,15 +216,20 @@ impl<R: Role> std::ops::Deref for Running<R> {
 #[derive(Default)]
 struct FakeVms {
     running: Mutex<BTreeSet<String>>,
+    has_panicked: AtomicBool,
 }
 
 #[async_trait::async_trait]
 impl VmHost for FakeVms {
-    fn check(&self, _: &Vm) -> Result<(), String> {
+    fn check(&self, vm: &Vm) -> Result<(), String> {
+        assert_ne!(vm.role, PANICS_IN_CHECK, "a deliberate panic");
         Ok(())
     }
 
-    async fn start(&self, id: &str, _: &bidder::Bid) -> market::Result<()> {
+    async fn start(&self, id: &str, bid: &bidder::Bid) -> market::Result<()> {
+        if bid.vm.role == PANICS_IN_START {
+            assert!(self.has_panicked.swap(true, Ordering::SeqCst), "a deliberate panic");
+        }
         self.running.lock().await.insert(id.into());
         Ok(())
     }

@@ -8,7 +8,9 @@
 //! Jetstream, which filters a relay's stream. StateSync objects store the cursors and the unprocessed messages.
 
 mod fixture;
+mod isolation;
 mod jetstream;
+mod restore;
 
 use anyhow::{Context, Result};
 use atproto::{HandleResolution, HttpClient, HttpOptions, Resolver, ResolverOptions};
