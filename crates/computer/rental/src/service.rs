@@ -23,6 +23,9 @@ use vault::{Expected, Vault};
 /// The prefix of every [`Rental::id`].
 pub const ID_PREFIX: &str = "vm-";
 const SSH_KEY_ENTRY: &str = "ssh-key";
+/// How many unfinished rentals an account may have beyond its limit of VMs. The clean-up of a rental needs the owner's
+/// server, so the owner can delay it.
+const MAX_CLEANUP_BACKLOG: usize = 32;
 
 /// Rents VMs on behalf of any number of accounts. Clones share the state.
 ///
@@ -78,7 +81,8 @@ impl Rentals {
     /// Stores a new rental, and starts its auction in the background. An invalid request publishes nothing.
     ///
     /// Fails with `InvalidRequest` if the owner has an active rental of this name, with `CapacityExceeded` at the
-    /// owner's limit, and with `Forbidden` if the owner may not rent or must sign in again.
+    /// owner's limit or with [too many unfinished rentals](Self::has_too_many_unfinished), and with `Forbidden` if the
+    /// owner may not rent or must sign in again.
     pub async fn request(&self, owner: &Did, request: Request, secrets: Vec<SecretFile>) -> Result<Rental> {
         request.validate()?;
         SecretFile::validate_all(&secrets)?;
@@ -114,9 +118,32 @@ impl Rentals {
             let message = format!("this account has reached its limit of {limit} VMs; release one first");
             return Err(ErrorKind::CapacityExceeded.error(message));
         }
+        if self.is_at_unfinished_limit(owner, names.len()) {
+            return Err(ErrorKind::CapacityExceeded.error(format!(
+                "this account has reached its limit of {} rentals that are active or still being cleaned up. The \
+                 clean-up deletes records on the account's server (PDS); check that it is reachable, sign in again, \
+                 and retry",
+                self.max_unfinished()
+            )));
+        }
         let key = (owner.clone(), name.to_owned());
         reserved.insert(key.clone());
         Ok(Reservation { rentals: self.clone(), key })
+    }
+
+    /// Returns whether the owner is below its limit of VMs, but must wait for the clean-up of ended rentals.
+    pub fn has_too_many_unfinished(&self, owner: &Did) -> bool {
+        let active = self.stored_of(owner).iter().filter(|stored| stored.is_active()).count();
+        active < self.options().max_per_account && self.is_at_unfinished_limit(owner, active)
+    }
+
+    fn is_at_unfinished_limit(&self, owner: &Did, active: usize) -> bool {
+        let ending = self.stored_of(owner).iter().filter(|stored| !stored.is_active() && !stored.is_finished()).count();
+        active + ending >= self.max_unfinished()
+    }
+
+    fn max_unfinished(&self) -> usize {
+        self.options().max_per_account.saturating_add(MAX_CLEANUP_BACKLOG)
     }
 
     async fn create(&self, id: &str, owner: &Did, request: &Request, secrets: &[SecretFile]) -> Result<Rental> {

@@ -31,6 +31,9 @@ use vault::{Expected, Vault};
 
 /// How long `release` waits for the bidder. The contract continues to end in the background after this time.
 const RELEASE_WAIT: Duration = Duration::from_secs(3);
+/// An account with this many released contracts rents no further node. Their clean-up needs the owner's server, so the
+/// owner can delay it.
+const MAX_RELEASED_PER_ACCOUNT: usize = 64;
 const ACCOUNT_INDEX: &str = "requester.account";
 /// Contracts have no end date.
 const ACCEPTED: Accepted = Accepted { expiry: Some(NodeExpiry::Unlimited) };
@@ -228,6 +231,14 @@ impl NodeProvider for Requester {
         }
         let owner = self.find_owner(api::account::account_of(&request.cluster).unwrap_or(ROOT)).await;
         let owner = owner.ok_or_else(|| ProvisionError::Declined(NO_OWNER.to_owned()))?;
+        let released =
+            self.machines().filter(|machine| machine.is_released() && machine.annotation(OWNER) == owner.as_str());
+        if released.count() >= MAX_RELEASED_PER_ACCOUNT {
+            return Err(ProvisionError::Declined(format!(
+                "{MAX_RELEASED_PER_ACCOUNT} released nodes of {owner} are still being cleaned up. The clean-up deletes \
+                 records on the account's server (PDS); check that it is reachable, and sign in again"
+            )));
+        }
         let cluster = self.find_cluster(&request.cluster).await?;
         let mut settings = cluster.spec.market.clone();
         settings.denied_bidders.extend(self.bidders_in_cooldown(&cluster));

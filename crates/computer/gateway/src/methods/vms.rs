@@ -54,7 +54,15 @@ pub(crate) async fn request(Call { caller, input }: Call) -> Result<Value> {
     let Input { request, secrets } = input.parse()?;
     let secrets: Vec<SecretFile> = serde_json::from_value(secrets.into())
         .map_err(|_| Error::invalid("each secret must have the text fields path, value and optionally mode"))?;
-    Ok(json!(rentals.request(&caller.account.did, request, secrets).await.map_err(rental_error)?))
+    let owner = &caller.account.did;
+    match rentals.request(owner, request, secrets).await {
+        Ok(rental) => Ok(json!(rental)),
+        // Unlike the limit of VMs, this one clears without an action of the caller.
+        Err(error) if error.kind == rental::ErrorKind::CapacityExceeded && rentals.has_too_many_unfinished(owner) => {
+            Err(ErrorKind::RateLimitExceeded.with(error))
+        }
+        Err(error) => Err(rental_error(error)),
+    }
 }
 
 /// `getVm`. With `waitSeconds`, it waits for a change, unless the rental already has more than `afterStep` steps.
