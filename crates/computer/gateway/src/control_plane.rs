@@ -9,7 +9,7 @@ use api::Cluster;
 use api::account::{AccountUsage, CertificateRecord, Denial, NodeHistory};
 use async_trait::async_trait;
 use atproto::{Did, Handle, Secret};
-use controller_runtime::Client;
+use controller_runtime::{Client, ListOptions};
 use std::time::Duration;
 
 /// Stores accounts and issues their credentials. Every change is durable when its method returns.
@@ -38,6 +38,11 @@ pub trait ControlPlane: Send + Sync + 'static {
 
     /// Returns a privileged client for the account's Cluster objects and NodeClaims (requests for node VMs).
     fn workspace_client(&self, account: &Account) -> Client;
+
+    /// Lists the Clusters in all of the account's workspaces. The default is for a control plane without nested ones.
+    async fn all_clusters(&self, account: &Account) -> Result<Vec<Cluster>> {
+        Ok(self.workspace_client(account).list("", &ListOptions::default()).await?)
+    }
 
     /// Returns a client that acts as the owner, and is confined to `cluster`.
     fn owner_client(&self, account: &Account, cluster: &Cluster) -> Client;

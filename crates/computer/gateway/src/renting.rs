@@ -7,7 +7,7 @@ use crate::routes::MAX_BODY_BYTES;
 use crate::service::Gateway;
 use crate::sessions::Sessions;
 use crate::site::Site;
-use crate::{Error, Options, Result, StartError, sign_in};
+use crate::{Account, Error, Options, Result, StartError, sign_in};
 use api::Cluster;
 use api::market::{MarketSettings, NodeSource};
 use async_trait::async_trait;
@@ -15,7 +15,6 @@ use atproto::{Did, Resolver, oauth};
 use axum::body::Body;
 use axum::extract::Request;
 use axum::response::Response;
-use controller_runtime::ListOptions;
 use http::request::Parts;
 use serde_json::{Map, Value, json};
 use std::sync::Arc;
@@ -105,21 +104,47 @@ impl Gateway {
         Some(json!({"defaultProvider": renting.default_source(), "signInRequired": renting.needs_sign_in(did).await}))
     }
 
+    /// Revokes the OAuth tokens of an account that has no session, unless it needs them to rent or release VMs.
+    pub(crate) async fn revoke_tokens_unless_needed(&self, did: &Did) -> Result<()> {
+        match &self.options.renting {
+            Some(renting) if self.needs_tokens(&**renting, did).await? => return Ok(()),
+            Some(renting) => renting.forget_account(did).await.map_err(Error::internal)?,
+            // This gateway cannot tell whether the tokens are needed. Renting may be enabled again, or this may be a
+            // restored copy of a server that still uses them.
+            None if self.sessions.has_tokens_for_renting(did).await? => {
+                if self.active_account(did).await?.is_none() {
+                    self.sessions.delete_tokens(did).await?;
+                }
+                return Ok(());
+            }
+            None => {}
+        }
+        let (oauth, did) = (self.oauth.clone(), did.clone());
+        // The caller does not wait for the account's server.
+        runtime::spawn(async move {
+            if let Err(error) = oauth.revoke(&did).await {
+                tracing::warn!(%did, %error, "cannot delete an OAuth session");
+            }
+        });
+        Ok(())
+    }
+
+    /// Returns the account, unless it is denied or being deleted.
+    async fn active_account(&self, did: &Did) -> Result<Option<Account>> {
+        let account = self.control_plane.account(did).await?.filter(|account| !account.deleting);
+        Ok(if self.control_plane.denial(did).await?.is_some() { None } else { account })
+    }
+
     /// Returns whether the account has VMs to release, or a running cluster or an SSH key that may rent one at any time.
-    pub(crate) async fn needs_tokens_for_renting(&self, did: &Did) -> Result<bool> {
-        let Some(renting) = &self.options.renting else { return Ok(false) };
+    async fn needs_tokens(&self, renting: &dyn Renting, did: &Did) -> Result<bool> {
         if renting.has_contracts(did) {
             return Ok(true);
         }
-        let Some(account) = self.control_plane.account(did).await? else { return Ok(false) };
-        if account.deleting || self.control_plane.denial(did).await?.is_some() {
-            return Ok(false);
-        }
+        let Some(account) = self.active_account(did).await? else { return Ok(false) };
         if renting.syncs_records(did) || self.has_ssh_keys(did).await {
             return Ok(true);
         }
-        let clusters: Vec<Cluster> =
-            self.control_plane.workspace_client(&account).list("", &ListOptions::default()).await?;
+        let clusters = self.control_plane.all_clusters(&account).await?;
         let source = |cluster: &Cluster| cluster.spec.nodes.provider.unwrap_or(renting.default_source());
         Ok(clusters.iter().any(|cluster| cluster.is_running() && source(cluster) != NodeSource::Local))
     }

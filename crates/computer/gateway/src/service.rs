@@ -196,17 +196,8 @@ impl Gateway {
     /// them to rent or release nodes on other hosts.
     pub(crate) async fn finish_sign_out(&self, did: &Did) -> Result<()> {
         self.sign_outs.acquire(did).value.notify_waiters();
-        if self.sessions.list(did).await?.is_empty() && !self.needs_tokens_for_renting(did).await? {
-            if let Some(renting) = &self.options.renting {
-                renting.forget_account(did).await.map_err(crate::Error::internal)?;
-            }
-            let (oauth, did) = (self.oauth.clone(), did.clone());
-            // The caller does not wait for the account's server.
-            runtime::spawn(async move {
-                if let Err(error) = oauth.revoke(&did).await {
-                    tracing::warn!(%did, %error, "cannot delete an OAuth session");
-                }
-            });
+        if self.sessions.list(did).await?.is_empty() {
+            self.revoke_tokens_unless_needed(did).await?;
         }
         Ok(())
     }

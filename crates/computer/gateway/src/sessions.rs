@@ -161,6 +161,18 @@ impl Sessions {
         Ok(dids)
     }
 
+    /// Returns whether the account's OAuth tokens permit writing records, which a gateway requests only if it rents.
+    pub(crate) async fn has_tokens_for_renting(&self, did: &Did) -> Result<bool> {
+        let tokens = self.read::<oauth::Session>(&oauth_path(did)).await?;
+        Ok(tokens.is_some_and(|tokens| tokens.scope.split_whitespace().any(|scope| scope != "atproto")))
+    }
+
+    /// Deletes the account's OAuth tokens and the key that they are bound to, without contacting its server.
+    pub(crate) async fn delete_tokens(&self, did: &Did) -> Result<()> {
+        self.vault.delete(&oauth_path(did), Expected::Any).await?;
+        Ok(())
+    }
+
     /// Returns the key of the confidential OAuth client, and generates it on first use.
     pub(crate) async fn client_key(&self) -> Result<SigningKey> {
         if let Some(key) = self.read(CLIENT_KEY_PATH).await? {
@@ -196,8 +208,7 @@ impl oauth::SessionStore for Sessions {
     }
 
     async fn delete(&self, did: &Did) -> Result<(), BoxError> {
-        self.vault.delete(&oauth_path(did), Expected::Any).await?;
-        Ok(())
+        Ok(self.delete_tokens(did).await?)
     }
 }
 
