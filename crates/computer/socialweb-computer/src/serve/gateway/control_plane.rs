@@ -86,6 +86,17 @@ impl ControlPlane for LocalControlPlane {
         self.accounts.workspace_client(account.did.as_str())
     }
 
+    async fn all_clusters(&self, account: &Account) -> Result<Vec<Cluster>> {
+        let logical_clusters = self.usage.registry.account_clusters(&self.account_id(account).await?).await?;
+        let workspaces: std::collections::BTreeSet<_> =
+            logical_clusters.iter().map(|name| api::account::workspace_of(name)).collect();
+        let (client, mut clusters) = (self.workspace_client(account), Vec::new());
+        for workspace in workspaces {
+            clusters.extend(client.cluster(workspace).list::<Cluster>("", &Default::default()).await?);
+        }
+        Ok(clusters)
+    }
+
     fn owner_client(&self, account: &Account, cluster: &Cluster) -> Client {
         let logical_name = logical_cluster(cluster);
         Client::new(Arc::new(self.accounts.owner_transport(logical_name, account.did.as_str())), logical_name)
