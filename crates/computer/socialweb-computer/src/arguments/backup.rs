@@ -19,4 +19,7 @@ pub(crate) struct RestoreOptions {
     /// Check that the whole backup can be decrypted and read, and write nothing
     #[arg(long)]
     pub(crate) verify_only: bool,
+    /// Restore a copy that can run beside the original: without its link key, OAuth tokens and market contracts
+    #[arg(long, conflicts_with = "verify_only")]
+    pub(crate) drill: bool,
 }

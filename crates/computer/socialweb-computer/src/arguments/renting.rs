@@ -51,6 +51,9 @@ pub(crate) struct RentingFlags {
     /// The STUN server at which browsers and rented VMs learn their public addresses for WebRTC terminals
     #[arg(long, value_name = "HOST:PORT", value_parser = parse_stun_server)]
     pub(crate) stun_server: Option<String>,
+    /// After a restore, release the VMs that were rented through this --public-url but have no contract here
+    #[arg(long)]
+    pub(crate) release_unknown_vms: bool,
 }
 
 impl RentingFlags {

@@ -11,7 +11,7 @@ use crate::serve::encryption;
 use anyhow::{Context, Result, bail, ensure};
 use backup::Disk;
 use backup::archive::{Kind, Reader};
-use backup::server::Summary;
+use backup::server::{Omission, Report, Summary};
 use serde_json::json;
 use std::fs::{self, File};
 use std::io::{BufReader, ErrorKind};
@@ -21,21 +21,43 @@ use std::process::ExitCode;
 /// The subdirectory that holds a restore in progress. Creating it also excludes a second `restore`.
 const PARTIAL_DIRECTORY: &str = "restore.partial";
 const STORE_DIRECTORY: &str = "store";
+/// The exit code of `backup` if it has written a file that lacks some volumes or logs.
+const INCOMPLETE_EXIT_CODE: u8 = 3;
+/// The store keys that `--drill` skips. With them, a copy could act as the original toward other servers.
+const OUTWARD_IDENTITY: [&str; 7] = [
+    "vault/links/",
+    "vault/gateway/oauth/",
+    "vault/gateway/client-key",
+    "vault/ssh-gateway/host-key",
+    "vault/market/",
+    "vault/requester/",
+    "r/market.socialweb.computer/",
+];
 
 /// Runs `backup`.
 pub(crate) async fn backup(paths: &Paths, output: Format, options: BackupOptions) -> Result<ExitCode> {
     super::cluster::connect(paths).await?;
-    let saved = TransferClient::local(paths)?.backup(&options.file).await?;
+    let (saved, omissions) = TransferClient::local(paths)?.backup(&options.file).await?;
     let (file, key_id) = (options.file.display(), saved.header.key_id.unwrap_or_default());
-    output.print(&json!({"file": options.file, "bytes": saved.bytes, "keyId": key_id}), || {
-        format!(
-            "wrote {file} ({} MiB) and verified its checksum\n\
+    output.print(
+        &json!({"file": options.file, "bytes": saved.bytes, "keyId": key_id, "omissions": omissions}),
+        || {
+            format!(
+                "wrote {file} ({} MiB) and verified its checksum\n\
              It is encrypted with the server's key {key_id}, which it does not contain.\n\
              Keep a copy of the key file somewhere else: `restore` needs it.",
-            saved.bytes.div_ceil(1 << 20)
-        )
-    })?;
-    Ok(ExitCode::SUCCESS)
+                saved.bytes.div_ceil(1 << 20)
+            )
+        },
+    )?;
+    warn_of(&omissions);
+    Ok(if omissions.is_empty() { ExitCode::SUCCESS } else { INCOMPLETE_EXIT_CODE.into() })
+}
+
+fn warn_of(omissions: &[Omission]) {
+    for omission in omissions {
+        eprintln!("warning: the backup lacks {}", crate::remote::printable(&omission.to_string()));
+    }
 }
 
 /// Runs `restore`.
@@ -50,12 +72,16 @@ pub(crate) async fn restore(paths: &Paths, output: Format, options: RestoreOptio
     };
     reader.decrypt_with(&encryption::read_keys(key_file)?).with_context(error_context)?;
     let state_dir = if options.verify_only { None } else { Some(paths.state()?) };
-    let summary = match &state_dir {
-        None => backup::server::verify(reader).map_err(anyhow::Error::from),
-        Some(state_dir) => restore_into(state_dir, key_file, reader).await,
+    let skipped_prefixes: &'static [&str] = if options.drill { &OUTWARD_IDENTITY } else { &[] };
+    let report = match &state_dir {
+        None => backup::server::inspect(reader).map_err(anyhow::Error::from),
+        Some(state_dir) => restore_into(state_dir, key_file, reader, skipped_prefixes).await,
     };
-    let summary = summary.with_context(error_context)?;
-    output.print(&json!({"createdAt": header.created_at, "content": summary, "state": state_dir}), || {
+    let Report { summary, omissions, .. } = report.with_context(error_context)?;
+    warn_of(&omissions);
+    let fields =
+        json!({"createdAt": header.created_at, "content": summary, "omissions": omissions, "state": state_dir});
+    output.print(&fields, || {
         let Summary { clusters, volumes, entries } = summary;
         let content = format!(
             "the backup of {:.0}, with {clusters} cluster(s), {volumes} volume(s) and {entries} store entries",
@@ -74,7 +100,12 @@ pub(crate) async fn restore(paths: &Paths, output: Format, options: RestoreOptio
 }
 
 /// Restores into an empty or missing directory. After a failure, the directory is as it was.
-async fn restore_into(state_dir: &Path, key_file: &Path, reader: Reader<BufReader<File>>) -> Result<Summary> {
+async fn restore_into(
+    state_dir: &Path,
+    key_file: &Path,
+    reader: Reader<BufReader<File>>,
+    skipped_prefixes: &'static [&'static str],
+) -> Result<Report> {
     let existed = match fs::read_dir(state_dir) {
         Err(error) if error.kind() == ErrorKind::NotFound => false,
         entries => {
@@ -92,8 +123,8 @@ async fn restore_into(state_dir: &Path, key_file: &Path, reader: Reader<BufReade
     private_directory(state_dir)?;
     let partial = state_dir.join(PARTIAL_DIRECTORY);
     fs::create_dir(&partial).with_context(|| format!("cannot create {}", partial.display()))?;
-    let result = match extract(&partial, key_file, reader).await {
-        Ok(summary) => move_into_place(&partial, state_dir).map(|()| summary),
+    let result = match extract(&partial, key_file, reader, skipped_prefixes).await {
+        Ok(report) => move_into_place(&partial, state_dir).map(|()| report),
         Err(error) => Err(error),
     };
     if result.is_err() {
@@ -104,13 +135,19 @@ async fn restore_into(state_dir: &Path, key_file: &Path, reader: Reader<BufReade
     result
 }
 
-async fn extract(directory: &Path, key_file: &Path, reader: Reader<BufReader<File>>) -> Result<Summary> {
+async fn extract(
+    directory: &Path,
+    key_file: &Path,
+    reader: Reader<BufReader<File>>,
+    skipped_prefixes: &'static [&'static str],
+) -> Result<Report> {
     let shutdown = runtime::Shutdown::new();
     shutdown.trigger_on_signals().context("cannot handle signals")?;
     let store = encryption::open_store(directory, Some(key_file)).await?;
     let disk = Disk { state_dir: directory.to_owned(), min_free_bytes: 0, shutdown };
     // The closure owns the store, which is therefore closed before its directory is moved.
-    Ok(runtime::spawn_blocking(move || backup::server::restore(reader, &*store, &disk)).await??)
+    Ok(runtime::spawn_blocking(move || backup::server::restore_except(reader, &*store, &disk, skipped_prefixes))
+        .await??)
 }
 
 /// Moves the store last, so that an interrupted move does not leave a server without its volumes.

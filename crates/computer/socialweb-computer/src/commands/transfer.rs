@@ -9,6 +9,7 @@ use crate::remote::{Login, gateway_nsid, printable};
 use anyhow::{Context, Result, bail, ensure};
 use api::Cluster;
 use backup::archive::{Header, Kind, MEDIA_TYPE, Reader};
+use backup::server::Omission;
 use backup::stream::{self, StreamReader};
 use futures_util::{StreamExt, TryStreamExt};
 use http::{Method, header};
@@ -103,8 +104,24 @@ impl TransferClient {
         created_cluster(send(request.body(reqwest::Body::wrap_stream(body))).await?).await
     }
 
-    pub(crate) async fn backup(&self, file: &Path) -> Result<Saved> {
-        download(self.request(Method::GET, "backup", &[]), file).await
+    /// Also returns the files that the backup lacks.
+    pub(crate) async fn backup(&self, file: &Path) -> Result<(Saved, Vec<Omission>)> {
+        let id = atproto::random_token();
+        let saved = download(self.request(Method::GET, "backup", &[("id", &id)]), file).await?;
+        let omissions = self.omissions(&id).await.with_context(|| {
+            format!("wrote {}, but cannot tell whether it lacks files; run `restore --verify-only`", file.display())
+        })?;
+        Ok((saved, omissions))
+    }
+
+    async fn omissions(&self, id: &str) -> Result<Vec<Omission>> {
+        let response = self.request(Method::GET, "omissions", &[("id", id)]).send().await?;
+        // A server without this route omits nothing.
+        if response.status() == http::StatusCode::NOT_FOUND {
+            return Ok(Vec::new());
+        }
+        let output = read_json(response.error_for_status()?).await?;
+        Ok(serde_json::from_value(output["omissions"].clone())?)
     }
 
     fn request(&self, method: Method, operation: &str, parameters: &[(&str, &str)]) -> RequestBuilder {

@@ -7,6 +7,7 @@
 //! connections *links*.
 
 mod agent_download;
+mod unknown_vms;
 
 use crate::arguments::ServeOptions;
 use crate::arguments::renting::RentingFlags;
@@ -45,6 +46,10 @@ pub(super) fn check_flags(options: &ServeOptions) -> Result<()> {
         flags.is_enabled() || flags.default_node_provider == NodeSource::Local,
         "--default-node-provider {} needs --market-relay or --market-bidder",
         flags.default_node_provider.as_str()
+    );
+    ensure!(
+        flags.is_enabled() || !flags.release_unknown_vms,
+        "--release-unknown-vms needs --market-relay or --market-bidder"
     );
     ensure!(
         !flags.is_enabled() || options.link.is_configured(),
@@ -119,6 +124,9 @@ pub(super) async fn start(
         .await
         .context("cannot load the market contracts")?;
     super::monitoring::observe_contracts(&contracts, metrics);
+    if flags.release_unknown_vms {
+        unknown_vms::spawn(contracts.clone(), accounts.clone(), tasks);
+    }
 
     let join_timeout = Duration::from_secs(flags.market_join_timeout.into());
     let options = requester::Options {

@@ -9,6 +9,7 @@
 
 mod accounts;
 mod attachments;
+mod omissions;
 mod operator;
 mod secrets;
 
@@ -68,6 +69,7 @@ pub(super) struct Transfers {
     /// The primary key at startup, which encrypts backups, or the reason why there is none.
     backup_key: Result<vault::Key, String>,
     external_vault: Option<backup::server::ExternalVault>,
+    backup_omissions: omissions::RecentOmissions,
     busy_accounts: Arc<Mutex<BTreeSet<String>>>,
 }
 
@@ -92,6 +94,7 @@ pub(super) async fn start(
         volume_options: Arc::new(volume_options),
         backup_key,
         external_vault,
+        backup_omissions: Default::default(),
         busy_accounts: Arc::default(),
     };
     match transfers.registry.staged_clusters().await {
@@ -224,12 +227,18 @@ impl Transfers {
         runtime.block_on(self.publish(cluster))
     }
 
-    async fn backup(&self) -> Result<ByteStream, ApiError> {
+    /// A client that passes no `id` would not learn of omitted files, so its backup fails instead of omitting one.
+    async fn backup(&self, id: Option<&str>) -> Result<ByteStream, ApiError> {
         let key = self.backup_key.clone().map_err(|reason| {
             ApiError::unavailable(format!("the server could not read its key at startup ({reason}); restart it"))
         })?;
         let (store, vault) = (self.registry.store().clone(), self.external_vault.clone());
-        backup::server::backup_with_vault(store, vault, self.volumes.clone(), key).await.map_err(api_error)
+        let volumes = self.volumes.clone();
+        let archive = match id.map(|id| self.backup_omissions.start(id)) {
+            Some(record) => backup::server::backup_with_omissions(store, vault, volumes, key, record).await,
+            None => backup::server::backup_with_vault(store, vault, volumes, key).await,
+        };
+        archive.map_err(api_error)
     }
 
     async fn new_cluster(

@@ -3,8 +3,10 @@
 //! The *gateway* hosts the clusters of the *tenant*, and *bidders* run the VMs. A *rental*, in a Cluster's status, is
 //! one attempt to rent a node. Its *contract* consists of public records in the parties' AT Protocol repositories.
 
+mod cleanup;
 mod explanations;
 mod provider;
+mod restore;
 mod sessions;
 mod store_outage;
 mod vault_outage;
@@ -62,6 +64,17 @@ fn wait_for_event(kubectl: &Kubectl, reason: &str, text: &str) -> Result<()> {
         Ok(events.lines().any(|line| line.contains(reason) && line.contains(text)))
     })
     .context(events)
+}
+
+/// Ends the tenant's browser and CLI sessions.
+fn sign_out(market: &Market) -> Result<()> {
+    market.gateway.call(&market.session, "deleteOtherSessions", &json!({}))?;
+    market.gateway.call(&market.session, "deleteSession", &json!({})).map(drop)
+}
+
+/// Waits until the gateway has used the tenant's OAuth tokens to publish a request for a VM.
+fn wait_for_public_request(market: &Market) -> Result<()> {
+    until("a published request", WAIT_TIMEOUT, || Ok(!market.tenant.records(VM_COLLECTION)?.is_empty()))
 }
 
 /// Waits until no VM, contract or published request remains, and stops all processes.

@@ -5,7 +5,8 @@
 //! | `POST fork` | `source`, `name`, `stopped` | | `{"cluster": ...}` |
 //! | `GET export` | `name` | | The archive |
 //! | `POST import` | `name`, `stopped`, `defaultSettings` | The archive | `{"cluster": ...}` |
-//! | `GET backup` | | | The archive |
+//! | `GET backup` | `id` | | The archive |
+//! | `GET omissions` | `id` | | `{"omissions": [...]}`, the files that this backup lacks |
 
 use super::{Destination, Transfers};
 use api::Cluster;
@@ -50,7 +51,11 @@ impl ConnectHandler for Transfers {
                 let filter = Box::new(move |spec| Ok(if default_settings { Map::new() } else { spec }));
                 created(&self.import(destination, filter, input).await?)
             }
-            ("get", "/transfers/backup") => download(self.backup().await?),
+            ("get", "/transfers/backup") => download(self.backup(info.query("id")).await?),
+            ("get", "/transfers/omissions") => match self.backup_omissions.get(required("id")?) {
+                Some(omissions) => json_response(&json!({"omissions": omissions})),
+                None => Err(ApiError::bad_request("the server no longer knows this backup")),
+            },
             _ => Err(ApiError::no_such_path()),
         }
     }
@@ -66,7 +71,11 @@ impl Transfers {
 }
 
 fn created(cluster: &Cluster) -> Result<Response<Body>, ApiError> {
-    let body = Full::from(json!({"cluster": cluster}).to_string()).map_err(|never| match never {}).boxed_unsync();
+    json_response(&json!({"cluster": cluster}))
+}
+
+fn json_response(value: &Value) -> Result<Response<Body>, ApiError> {
+    let body = Full::from(value.to_string()).map_err(|never| match never {}).boxed_unsync();
     Response::builder().header(header::CONTENT_TYPE, "application/json").body(body).map_err(ApiError::internal)
 }
 

@@ -25,8 +25,8 @@ const LOGICAL_CLUSTER: &str = "test-01234567-0123456789abcdef";
 struct Fixture<'a> {
     network: &'a atproto_server::LocalNetwork,
     tenant: &'a atproto::Did,
-    bidder_kubectl: Kubectl,
-    bidder_state: std::path::PathBuf,
+    /// The API and the state directory of the first bidder.
+    bidder: Option<(Kubectl, std::path::PathBuf)>,
     /// Holds the account and its Cluster.
     client: Client,
     /// Holds the contracts.
@@ -65,8 +65,7 @@ impl<'a> Fixture<'a> {
         Ok(Self {
             network: &market.network.local,
             tenant: &market.tenant.did,
-            bidder_kubectl: market.bidders[0].kubectl(),
-            bidder_state: market.bidders[0].state(),
+            bidder: market.bidders.first().map(|bidder| (bidder.kubectl(), bidder.state())),
             client,
             api_server: builder.build(),
             vault: Arc::new(vault::Embedded::new(store)),
@@ -83,9 +82,10 @@ impl<'a> Fixture<'a> {
 
     /// Returns the bidder's VM for a machine.
     fn vm(&self, id: &MachineId) -> Option<e2e::Machine> {
-        let bids = self.bidder_kubectl.list(&["bids"]).unwrap();
+        let (kubectl, state) = self.bidder.as_ref()?;
+        let bids = kubectl.list(&["bids"]).unwrap();
         let bid = bids.iter().map(Value::to_string).find(|bid| bid.contains(&format!("node-{id}")))?;
-        e2e::list_machines(&self.bidder_state).unwrap().into_iter().find(|vm| bid.contains(&vm.id()))
+        e2e::list_machines(state).unwrap().into_iter().find(|vm| bid.contains(&vm.id()))
     }
 }
 
@@ -282,4 +282,29 @@ fn only_the_token_of_the_node_itself_obtains_its_secrets() -> Result<()> {
     }
     drop(fixture);
     teardown(market)
+}
+
+#[test]
+fn an_account_with_many_unfinished_releases_rents_no_further_node() -> Result<()> {
+    let market = Market::start(0)?;
+    let fixture = block_on(Fixture::new(&market))?;
+    block_on(async {
+        let requester = fixture.open().await;
+        // Without its tasks, the requester finishes no clean-up, as when the account's server is down.
+        let (_, tasks) = fixture.running.lock().await.take().context("the requester is not running")?;
+        let ids: Vec<_> = (0..64).map(|index| MachineId(format!("node{index}"))).collect();
+        requester.provision(&fixture.request(&ids[0])).await?;
+        tasks.shutdown().trigger();
+        tasks.join(WAIT_TIMEOUT).await?;
+        for id in &ids {
+            requester.provision(&fixture.request(id)).await?;
+        }
+        let releases = futures_util::future::try_join_all(ids.iter().map(|id| requester.release(id)));
+        releases.await.map_err(anyhow::Error::msg)?;
+        let error = requester.provision(&fixture.request(&MachineId("next".into()))).await.unwrap_err();
+        assert!(error.to_string().contains("64 released nodes"), "{error}");
+        anyhow::Ok(())
+    })?;
+    drop(fixture);
+    market.teardown()
 }
