@@ -8,6 +8,7 @@ use crate::builtin::common::value::{
 use crate::definition::Edit;
 use crate::status::FieldError;
 use serde_json::Value;
+use std::collections::{HashMap, HashSet};
 
 /// Adds ephemeral containers to a running Pod.
 pub(crate) const EPHEMERAL_CONTAINERS: Edit =
@@ -48,13 +49,11 @@ fn validate_ephemeral(new: &Value, old: &Value) -> Vec<FieldError> {
         return errors.finish();
     }
     let containers = list_field(&new["spec"], "ephemeralContainers");
+    let targets: HashSet<&str> = CONTAINER_FIELDS.iter().flat_map(|field| container_names(new, field)).collect();
     for (i, container) in containers.iter().enumerate() {
         let path = format!("{FIELD}[{i}]");
         let target = str_field(container, "targetContainerName");
-        let target_exists = CONTAINER_FIELDS
-            .iter()
-            .any(|field| list_field(&new["spec"], field).iter().any(|other| str_field(other, "name") == target));
-        if !target.is_empty() && !target_exists {
+        if !target.is_empty() && !targets.contains(target) {
             errors.not_found(&format!("{path}.targetContainerName"), target);
         }
         if map_entries(container, "resources").next().is_some() {
@@ -66,9 +65,11 @@ fn validate_ephemeral(new: &Value, old: &Value) -> Vec<FieldError> {
             }
         }
     }
+    let by_name: HashMap<&str, &Value> =
+        containers.iter().map(|container| (str_field(container, "name"), container)).collect();
     for other in list_field(&old["spec"], "ephemeralContainers") {
         let name = str_field(other, "name");
-        match containers.iter().find(|container| str_field(container, "name") == name) {
+        match by_name.get(name).copied() {
             None => errors.forbidden(FIELD, format!("existing ephemeral containers {name:?} may not be removed\n")),
             Some(container) if container != other => {
                 errors.forbidden(FIELD, format!("existing ephemeral containers {name:?} may not be changed\n"));

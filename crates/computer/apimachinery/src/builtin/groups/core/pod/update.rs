@@ -5,6 +5,7 @@ use crate::builtin::common::value::{
     int_field, is_empty, list_field, list_items_mut, map_entries, object_field_mut, remove_field, set_field, str_field,
 };
 use serde_json::Value;
+use std::collections::HashSet;
 
 /// Allows only these spec changes:
 ///
@@ -27,12 +28,11 @@ pub(super) fn validate(errors: &mut Errors, new: &Value, old: &Value) {
         }
     }
     validate_deadline_update(errors, new_spec, old_spec);
-    let keeps_old_tolerations = list_field(old_spec, "tolerations").iter().all(|old| has_toleration(new_spec, old));
-    if !keeps_old_tolerations {
+    if !toleration_keys(old_spec).is_subset(&toleration_keys(new_spec)) {
         let detail = "existing toleration can not be modified except its tolerationSeconds";
         errors.forbidden("spec.tolerations", detail);
     }
-    let old_gates = list_field(old_spec, "schedulingGates");
+    let old_gates: HashSet<&Value> = list_field(old_spec, "schedulingGates").iter().collect();
     for (i, gate) in
         list_field(new_spec, "schedulingGates").iter().enumerate().filter(|(_, gate)| !old_gates.contains(gate))
     {
@@ -63,13 +63,10 @@ fn validate_deadline_update(errors: &mut Errors, new: &Value, old: &Value) {
     }
 }
 
-fn has_toleration(spec: &Value, old: &Value) -> bool {
-    let without_seconds = |toleration: &Value| {
-        let mut toleration = toleration.clone();
-        remove_field(&mut toleration, "tolerationSeconds");
-        toleration
-    };
-    list_field(spec, "tolerations").iter().any(|new| without_seconds(new) == without_seconds(old))
+/// The fields of each toleration, apart from `tolerationSeconds`.
+fn toleration_keys(spec: &Value) -> HashSet<[&str; 4]> {
+    let key_of = |toleration| ["key", "operator", "value", "effect"].map(|field| str_field(toleration, field));
+    list_field(spec, "tolerations").iter().map(key_of).collect()
 }
 
 /// Whether the update binds an unscheduled Pod. Only the `binding` subresource can change both the spec and the status
