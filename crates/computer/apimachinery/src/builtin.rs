@@ -4,6 +4,7 @@
 //!
 //! - `groups` has one module per API group, with its kinds, defaults, validation and table columns.
 //! - `common` has the helpers that the groups share.
+//! - `status_rules` has the validation of statuses.
 //! - [`admission`] has the built-in admission plugins.
 //! - [`base`] has the objects that every new cluster contains.
 
@@ -16,6 +17,7 @@ mod components;
 mod deprecated;
 mod groups;
 mod kind;
+mod status_rules;
 mod warnings;
 
 pub use components::components;
@@ -24,6 +26,7 @@ pub use groups::core::namespace::{NAMESPACE_FINALIZER, NAMESPACE_NAME_LABEL};
 pub use groups::core::pod::qos_class;
 pub use groups::core::service::{has_health_port, has_node_ports};
 pub use groups::{apiextensions, certificates, policy};
+pub use status_rules::{has_status_rules, repair_status, validate_container_restarts, validate_status};
 pub use warnings::warnings;
 
 // Former module paths.

@@ -132,6 +132,9 @@ impl Registry {
                 new = self.restore_protected_fields(target, old, new, options.part);
             }
             let mut new = self.finish_update(target, old, new, options.part).await?;
+            if options.part == Part::Status {
+                validation::validate_restarts(target.kind, scope.user, &new, old)?;
+            }
             warnings.extend(apimachinery::builtin::warnings(target.kind.resource(), &new, Some(old)));
             let mut context = WriteContext::new(self, scope, options.part, options.dry_run);
             for strategy in self.strategies(target.kind) {

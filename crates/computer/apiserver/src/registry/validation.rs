@@ -3,9 +3,10 @@
 use super::ExpressionCheck;
 use super::{Registry, Strategy};
 use crate::storage::defaulting::to_storage_kind;
-use crate::storage::kinds::StorageVersion;
+use crate::storage::kinds::{StorageVersion, is_core};
 use crate::storage::{Kind, LogicalClusterRecord, meta};
-use apimachinery::builtin::validates_finalizers;
+use apimachinery::auth::{GROUP_NODES, UserInfo};
+use apimachinery::builtin::{validate_container_restarts, validate_status, validates_finalizers};
 use apimachinery::definition::Edit;
 use apimachinery::status::{ApiError, FieldError, FieldErrorKind};
 use apimachinery::table::JsonPath;
@@ -51,6 +52,15 @@ pub(super) fn validate_edit(kind: &Kind, edit: &Edit, new: &Value, old: &Value) 
     reject_if_invalid(kind, new, &errors)
 }
 
+/// Rejects a Pod status that revives a container against its restart policy. Nodes are exempt, because they report what
+/// happened: a container also runs again after a reboot, a failed probe or a resize.
+pub(super) fn validate_restarts(kind: &Kind, user: &UserInfo, new: &Value, old: &Value) -> Result<(), ApiError> {
+    if !is_core(kind.resource(), "pods") || user.in_group(GROUP_NODES) {
+        return Ok(());
+    }
+    reject_if_invalid(kind, new, &validate_container_restarts(new, old))
+}
+
 /// Fails with 422 Invalid unless `errors` is empty.
 pub(super) fn reject_if_invalid(kind: &Kind, object: &Value, errors: &[FieldError]) -> Result<(), ApiError> {
     if errors.is_empty() {
@@ -59,7 +69,7 @@ pub(super) fn reject_if_invalid(kind: &Kind, object: &Value, errors: &[FieldErro
     Err(ApiError::invalid(&kind.gvk.group, &kind.gvk.kind, meta::field(object, "name"), errors))
 }
 
-/// Collects the errors from the metadata, the kind's validation function and its schema. An object that is stored in
+/// Collects the errors from the metadata, the kind's validation functions and its schema. An object that is stored in
 /// another group or version is also validated in that form.
 fn violations(kind: &Kind, expression_checks: &[ExpressionCheck], new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     let mut errors = validate_object_meta(&new["metadata"], kind.is_namespaced(), kind.name_rule());
@@ -68,6 +78,9 @@ fn violations(kind: &Kind, expression_checks: &[ExpressionCheck], new: &Value, o
     }
     if let Some(validate) = kind.rules.validate {
         errors.extend(apimachinery::definition::new_violations(validate, new, old));
+    }
+    if kind.is_built_in() {
+        errors.extend(validate_status(&kind.gvk, new, old));
     }
     errors.extend(check_replicas(kind, new, old));
     let mut additional_errors = kind.schema.validate_update(new, old);

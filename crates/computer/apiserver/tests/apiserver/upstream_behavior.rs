@@ -155,3 +155,22 @@ async fn only_the_default_token_of_a_pod_is_extended_to_a_year() {
         assert_eq!(claims["exp"].as_i64().unwrap() - claims["iat"].as_i64().unwrap(), expected_seconds, "{spec}");
     }
 }
+
+#[tokio::test]
+async fn only_a_node_reports_that_a_terminated_container_runs_again() {
+    let env = start().await;
+    let admin = env.admin("root").await;
+    let spec = json!({"nodeName": "n1", "restartPolicy": "Never", "containers": [{"name": "c", "image": "i"}]});
+    let path = create(&admin, &format!("{NAMESPACE}/pods"), "once", spec).await + "/status";
+    let patch = |state: Value| {
+        let status =
+            json!({"name": "c", "image": "i", "imageID": "i", "ready": false, "restartCount": 0, "state": state});
+        json!({"status": {"containerStatuses": [status]}})
+    };
+    success(send(&admin, "PATCH", &path, patch(json!({"terminated": {"exitCode": 0}}))).await);
+    let running = patch(json!({"running": {}}));
+    let refused = send(&admin, "PATCH", &path, running.clone()).await;
+    assert!(refused.status == 422 && refused.text().contains("containerStatuses[0].state"), "{}", refused.text());
+    let node = env.local(&["system:nodes", "system:masters"]);
+    success(send(&node, "PATCH", &format!("/clusters/root{path}"), running).await);
+}

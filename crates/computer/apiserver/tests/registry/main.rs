@@ -19,6 +19,7 @@ mod policies;
 mod properties;
 mod quotas;
 mod services;
+mod statuses;
 mod storage_classes;
 mod support;
 mod unreadable;

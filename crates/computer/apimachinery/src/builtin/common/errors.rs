@@ -11,7 +11,7 @@ pub(crate) const IMMUTABLE_MESSAGE: &str = "field is immutable";
 pub(crate) struct Errors(Vec<FieldError>);
 
 /// Maximum errors reported per object.
-const MAX_ERRORS: usize = 100;
+pub(crate) const MAX_ERRORS: usize = 100;
 
 impl Errors {
     fn push(&mut self, kind: FieldErrorKind, field: &str, value: Option<Value>, detail: impl Into<String>) {
@@ -67,6 +67,13 @@ impl Errors {
     pub(crate) fn check_non_negative(&mut self, field: &str, value: Option<i64>) {
         if let Some(value) = value.filter(|value| *value < 0) {
             self.invalid(field, value, "must be greater than or equal to 0");
+        }
+    }
+
+    /// Requires `text` to have at most `limit` bytes.
+    pub(crate) fn check_length(&mut self, field: &str, text: &str, limit: usize) {
+        if text.len() > limit {
+            self.too_long(field, limit);
         }
     }
 

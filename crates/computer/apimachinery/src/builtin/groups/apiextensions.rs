@@ -16,6 +16,7 @@ pub use names::accept_names;
 pub use resources::{Conversion, CrdVersions, Version, crd_versions};
 pub use versions::version_priority;
 
+pub(crate) use check::validate_accepted_names;
 pub(crate) use formats::warnings;
 
 use crate::builtin::common::columns::name_and_created_columns;

@@ -205,6 +205,8 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
         };
         if invalid.is_some() || blocks.is_empty() {
             errors.invalid("status.certificate", "<certificate data>", reason);
+        } else if !blocks.iter().all(|(_, der)| is_asn1_sequence(der)) {
+            errors.invalid("status.certificate", "<certificate data>", "contains a malformed certificate");
         }
     }
     let mut errors = errors.finish();
@@ -333,7 +335,7 @@ fn parse_pem_blocks(pem: &str) -> Vec<(String, Vec<u8>)> {
     blocks
 }
 
-/// Whether `der` is exactly one ASN.1 sequence, as a PKCS#10 request must be.
+/// Whether `der` is exactly one ASN.1 sequence, as a PKCS#10 request or a certificate must be.
 fn is_asn1_sequence(der: &[u8]) -> bool {
     // 0x30 is the SEQUENCE tag. A length byte above 0x80 gives the number of length bytes that follow.
     let Some([0x30, length_byte, rest @ ..]) = der.get(..) else { return false };

@@ -1,8 +1,8 @@
 //! Checks the objects of an archive, which is untrusted input.
 //!
 //! An object must be of a kind that the new cluster serves, and pass the validation of a create request. Admission
-//! plugins and webhooks do not run, and the status is kept. The archive never supplies a store key: the key is built
-//! from the new cluster's name and from validated names.
+//! plugins and webhooks do not run, and the valid fields of the status are kept. The archive never supplies a store
+//! key: the key is built from the new cluster's name and from validated names.
 
 use super::staging::{NewCluster, internal_request};
 use super::{ObjectPath, defined_kind, sanitize, too_large};
@@ -107,6 +107,8 @@ impl NewCluster {
         if namespace.is_some() != kind.is_namespaced() {
             return Err(ApiError::bad_request("its namespace does not match the scope of its kind"));
         }
+        // An earlier release may have accepted a status that is invalid now.
+        apimachinery::builtin::repair_status(&kind.gvk, &mut object);
         let (request, resource) = internal_request(&self.record.name, kind, namespace);
         let scope = RequestScope::new(&request, &self.record, kind, &resource);
         let context = WriteContext::new(&self.registry, &scope, Part::Main, false);

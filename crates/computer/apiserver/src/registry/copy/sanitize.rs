@@ -3,8 +3,9 @@
 use super::ObjectPath;
 use crate::auth::authentication::tokens;
 use crate::storage::encoding::Stored;
-use crate::storage::kinds::core;
 use crate::storage::{Definitions, meta};
+use apimachinery::builtin::{has_status_rules, repair_status};
+use apimachinery::definition::GroupResource;
 use apimachinery::status::ApiError;
 use bytes::Bytes;
 use serde_json::{Value, json};
@@ -24,7 +25,7 @@ pub(super) fn is_copied(kind: &str) -> bool {
     )
 }
 
-/// Returns the copy of a stored value, or `None` to omit it. Most values are returned without being parsed.
+/// Returns the copy of a stored value, or `None` to omit it. Invalid fields of its status are reset.
 pub(super) fn stored(
     definitions: &Definitions,
     path: ObjectPath<'_>,
@@ -40,15 +41,27 @@ pub(super) fn stored(
         return Ok(None);
     }
     let Some(object) = Stored::decode(value)?.object() else { return Ok(Some(value.clone())) };
-    let edit: fn(Value) -> Option<Value> = match path.kind {
-        "core/pods" => pod,
-        "core/secrets" if object.field("type") != Some("Opaque") => secret,
-        "core/services" if object.may_contain_field("ingress") => service,
-        "core/persistentvolumeclaims" => claim,
+    let (group, resource) = path.group_and_resource();
+    let resource = GroupResource { group: group.to_owned(), resource: resource.to_owned() };
+    let Some(kind) = definitions.resource(&resource) else { return Ok(Some(value.clone())) };
+    let edit: Option<fn(Value) -> Option<Value>> = match path.kind {
+        "core/pods" => Some(pod),
+        "core/secrets" if object.field("type") != Some("Opaque") => Some(secret),
+        "core/services" if object.may_contain_field("ingress") => Some(service),
+        "core/persistentvolumeclaims" => Some(claim),
+        _ if has_status_rules(&kind.gvk) => None,
         _ => return Ok(Some(value.clone())),
     };
-    let Some(kind) = definitions.resource(&core(path.group_and_resource().1)) else { return Ok(None) };
-    Ok(edit(object.parse()?).map(|object| kind.encode(&object).bytes()))
+    let mut object = match object.parse() {
+        Ok(object) => object,
+        // An unreadable object that needs no edit does not prevent the copy.
+        Err(_) if edit.is_none() => return Ok(Some(value.clone())),
+        Err(error) => return Err(error),
+    };
+    if !repair_status(&kind.gvk, &mut object) && edit.is_none() {
+        return Ok(Some(value.clone()));
+    }
+    Ok(edit.unwrap_or(Some)(object).map(|object| kind.encode(&object).bytes()))
 }
 
 /// Keeps a finished Pod, and omits a running one that its controller will replace. Any other Pod is scheduled again.

@@ -76,30 +76,40 @@ fn check_group(errors: &mut Errors, metadata: &Value, group: &str) {
 }
 
 fn check_names(errors: &mut Errors, names: &Value) {
-    for field in ["plural", "singular"] {
-        let (path, name) = (format!("spec.names.{field}"), str_field(names, field));
-        if name.is_empty() && field == "plural" {
-            errors.required(&path, "");
-        } else if !name.is_empty() {
-            errors.add_messages(&path, name, dns1035_label(name));
-        }
+    for field in ["plural", "kind", "listKind"].into_iter().filter(|field| is_empty(names, field)) {
+        errors.required(&format!("spec.names.{field}"), "");
     }
-    for field in ["kind", "listKind"] {
-        let (path, name) = (format!("spec.names.{field}"), str_field(names, field));
-        if name.is_empty() {
-            errors.required(&path, "");
-        }
+    check_name_formats(errors, names, "spec.names");
+}
+
+/// Validates `status.acceptedNames`, in which a name is empty until it is accepted.
+pub(crate) fn validate_accepted_names(errors: &mut Errors, crd: &Value, _: Option<&Value>) {
+    check_name_formats(errors, &crd["status"]["acceptedNames"], "status.acceptedNames");
+}
+
+/// Validates the names that are set.
+fn check_name_formats(errors: &mut Errors, names: &Value, path: &str) {
+    for field in ["plural", "singular"].into_iter().filter(|field| !is_empty(names, field)) {
+        let name = str_field(names, field);
+        errors.add_messages(&format!("{path}.{field}"), name, dns1035_label(name));
+    }
+    for field in ["kind", "listKind"].into_iter().filter(|field| !is_empty(names, field)) {
+        let (path, name) = (format!("{path}.{field}"), str_field(names, field));
         for message in dns1035_label(&name.to_lowercase()) {
             errors.invalid(&path, name, format!("may have mixed case, but should otherwise match: {message}"));
         }
     }
     if !is_empty(names, "kind") && str_field(names, "kind") == str_field(names, "listKind") {
-        errors.invalid("spec.names.listKind", str_field(names, "listKind"), "kind and listKind may not be the same");
+        errors.invalid(
+            &format!("{path}.listKind"),
+            str_field(names, "listKind"),
+            "kind and listKind may not be the same",
+        );
     }
     for field in ["shortNames", "categories"] {
         for (index, name) in list_field(names, field).iter().enumerate() {
             let name = name.as_str().unwrap_or_default();
-            errors.add_messages(&format!("spec.names.{field}[{index}]"), name, dns1035_label(name));
+            errors.add_messages(&format!("{path}.{field}[{index}]"), name, dns1035_label(name));
         }
     }
 }
@@ -293,10 +303,11 @@ fn check_update(errors: &mut Errors, new: &Value, old: &Value) {
 
 /// Every stored version must remain in the spec, or its objects would become unreadable.
 fn check_stored_versions(errors: &mut Errors, new: &Value) {
-    let versions = list_field(&new["spec"], "versions");
+    let versions: HashSet<&str> =
+        list_field(&new["spec"], "versions").iter().map(|version| str_field(version, "name")).collect();
     for (index, stored) in list_field(&new["status"], "storedVersions").iter().enumerate() {
         let name = stored.as_str().unwrap_or_default();
-        if !versions.iter().any(|version| str_field(version, "name") == name) {
+        if !versions.contains(name) {
             errors.invalid(
                 &format!("status.storedVersions[{index}]"),
                 name,

@@ -1,5 +1,6 @@
 //! Defaults and validation for Job.
 
+pub(crate) mod indexes;
 mod policies;
 
 use crate::builtin::common::errors::{Errors, IMMUTABLE_MESSAGE};

@@ -2,7 +2,7 @@
 
 use crate::builtin::common::errors::Errors;
 use crate::builtin::common::value::{
-    ensure_object, is_set, list_field, object_field_mut, set_default, set_field, str_field,
+    ensure_object, is_set, list_field, object_field_mut, set_default, set_default_str, set_field, str_field,
 };
 use crate::definition::Rules;
 use crate::status::FieldError;
@@ -41,6 +41,8 @@ fn prepare_namespace(new: &mut Value, old: Option<&Value>) {
         }
         // Finalizers are written through the subresource `finalize` only, which bypasses this.
         Some(old) => {
+            set_default(new, "status", json!({}));
+            set_default_str(&mut new["status"], "phase", "Active");
             set_default(new, "spec", json!({}));
             let (old_spec, spec) = (&old["spec"], object_field_mut(new, "spec"));
             if let Some(spec) = spec.filter(|spec| !is_set(spec, "finalizers") && is_set(old_spec, "finalizers")) {

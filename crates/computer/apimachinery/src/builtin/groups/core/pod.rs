@@ -18,7 +18,7 @@ mod tests;
 
 use crate::builtin::common::errors::Errors;
 use crate::builtin::common::value::{
-    int_field, is_empty, is_set, list_field, map_entries, object_field_mut, set_field, str_field,
+    int_field, is_empty, is_set, list_field, map_entries, object_field_mut, set_default_str, set_field, str_field,
 };
 use crate::builtin::conditions::set_condition;
 use crate::definition::Rules;
@@ -56,7 +56,7 @@ fn sync_pod_ips(status: &mut Value) {
     }
 }
 
-/// Resets a new Pod's status to `Pending` and computes its QoS class, which updates then preserve.
+/// Resets a new Pod's status to `Pending` and computes its QoS class, which an update keeps if it omits it.
 fn prepare(new: &mut Value, old: Option<&Value>) {
     match old {
         None => {
@@ -78,7 +78,7 @@ fn prepare(new: &mut Value, old: Option<&Value>) {
         Some(old) => {
             let old_qos = str_field(&old["status"], "qosClass").to_owned();
             if let Some(status) = object_field_mut(new, "status").filter(|_| !old_qos.is_empty()) {
-                set_field(status, "qosClass", old_qos);
+                set_default_str(status, "qosClass", &old_qos);
             }
         }
     }

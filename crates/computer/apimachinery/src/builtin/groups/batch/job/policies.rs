@@ -111,9 +111,10 @@ fn validate_success_rule(errors: &mut Errors, rule: &Value, spec: &Value, path: 
         errors.too_long(&field, MAX_INDEXES_BYTES);
         return;
     }
-    match count_indexes(indexes, completions) {
+    match super::indexes::parse(indexes, completions) {
         Err(message) => errors.invalid(&field, indexes, format!("error parsing succeededIndexes: {message}")),
-        Ok(index_count) => {
+        Ok(intervals) => {
+            let index_count: i64 = intervals.iter().map(|interval| interval.end() - interval.start() + 1).sum();
             if let Some(succeeded_count) = succeeded_count.filter(|succeeded_count| *succeeded_count > index_count) {
                 let detail = format!(
                     "must be less than or equal to {index_count} (the number of indexes in the specified succeededIndexes field)"
@@ -122,31 +123,4 @@ fn validate_success_rule(errors: &mut Errors, rule: &Value, spec: &Value, path: 
             }
         }
     }
-}
-
-/// Counts the indexes in a list such as `0,2-4`. They must be increasing and below `completions`.
-fn count_indexes(text: &str, completions: i64) -> Result<i64, String> {
-    let (mut index_count, mut previous) = (0, None);
-    for interval in text.split(',') {
-        if interval.split('-').count() > 2 {
-            return Err(format!(
-                "the fragment {interval:?} violates the requirement that an index interval can have at most two parts separated by '-'"
-            ));
-        }
-        let mut interval_start = None;
-        for bound in interval.split('-') {
-            let Ok(index) = bound.parse::<i32>().map(i64::from) else {
-                return Err(format!("cannot convert string to integer for index: {bound:?}"));
-            };
-            if let Some(previous) = previous.filter(|previous| index <= *previous) {
-                return Err(format!("non-increasing order, previous: {previous}, current: {index}"));
-            }
-            if index >= completions {
-                return Err(format!("too large index: {bound:?}"));
-            }
-            index_count += interval_start.map_or(1, |interval_start| index - interval_start);
-            (interval_start, previous) = (Some(index), Some(index));
-        }
-    }
-    Ok(index_count)
 }
