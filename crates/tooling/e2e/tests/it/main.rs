@@ -57,6 +57,7 @@ mod secrets;
 mod service;
 mod sleep;
 mod stateful;
+mod status_validation;
 mod stores;
 mod stream_protocols;
 mod systemd;
