@@ -3,6 +3,10 @@
 //! On the compute market, the cluster's owner publishes a request for a VM, and other hosts (*bidders*) bid on it.
 //! Bidders are identified by DID, the permanent ID of an AT Protocol account.
 
+mod labels;
+
+pub use labels::rented_node_labels;
+
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};

@@ -7,7 +7,7 @@
 
 use crate::machine::{Machine, OWNER, secrets_path};
 use crate::spec::token_audience;
-use api::market::{BIDDER_LABEL, PROVIDER, PROVIDER_LABEL};
+use api::market::rented_node_labels;
 use axum::extract::{Path, State};
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Response};
@@ -74,17 +74,10 @@ fn with_node_labels(stored: &[u8], bidder: &str) -> serde_json::Result<Vec<Secre
     let mut files: Vec<SecretFile> = serde_json::from_slice(stored)?;
     for file in files.iter_mut().filter(|file| file.path == BOOT_CONFIG_PATH) {
         let mut config: BootConfig = serde_json::from_str(&file.value)?;
-        config.labels.insert(PROVIDER_LABEL.to_owned(), PROVIDER.to_owned());
-        config.labels.insert(BIDDER_LABEL.to_owned(), label_value(bidder));
+        config.labels.extend(rented_node_labels(bidder));
         file.value = serde_json::to_string(&config)?;
     }
     Ok(files)
-}
-
-/// Converts an account ID of the form `did:METHOD:ID` to a valid label value.
-fn label_value(did: &str) -> String {
-    let id = did.splitn(3, ':').last().unwrap_or_default().replace([':', '%'], "_");
-    format!("{id:.63}").trim_matches(|character: char| !character.is_ascii_alphanumeric()).to_owned()
 }
 
 struct Rejection {
@@ -109,16 +102,4 @@ fn not_found(message: impl Display) -> Rejection {
 
 fn not_ready(message: impl Display) -> Rejection {
     Rejection { status: StatusCode::SERVICE_UNAVAILABLE, name: "NotReady", message: message.to_string() }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn every_did_becomes_a_valid_label_value() {
-        assert_eq!(label_value("did:plc:abc234"), "abc234");
-        assert_eq!(label_value("did:web:example.com%3A8443:host"), "example.com_3A8443_host");
-        assert_eq!(label_value(&format!("did:web:{}.com", "a".repeat(62))), "a".repeat(62));
-    }
 }
