@@ -111,7 +111,14 @@ impl Clusters {
                 }),
             );
         if let Some(archive) = options.logs.clone() {
-            crate::logs::collector::spawn(&self.client, &self.informers, archive, events.clone(), tasks);
+            crate::logs::collector::spawn(
+                &self.client,
+                &self.informers,
+                cluster_index.clone(),
+                archive,
+                events.clone(),
+                tasks,
+            );
         }
         SleepReconciler::new(self.client.clone(), self.informers.clone(), cluster_index.clone(), options.clone())
             .spawn(controller_options, tasks);

@@ -21,6 +21,7 @@ pub(crate) mod link;
 mod listen;
 mod monitoring;
 mod node_services;
+mod pod_images;
 mod relay_exposure;
 mod rentals;
 mod renting;

@@ -1,6 +1,7 @@
 //! The impersonation filter (`kubectl --as`): parses the `Impersonate-*` headers and authorizes the `impersonate` verb.
 
 use super::FilterChain;
+use crate::auth::authentication::derived;
 use crate::auth::authorization::Attributes;
 use crate::request::{ClusterScope, GROUP_CONTROLLERS, RequestContext, origin, percent_decode};
 use apimachinery::auth::{GROUP_AUTHENTICATED, GROUP_MASTERS, GROUP_UNAUTHENTICATED, USER_ANONYMOUS, UserInfo};
@@ -97,6 +98,7 @@ impl FilterChain {
         {
             origin::set(&mut impersonation.user, issuer);
         }
+        derived::set_parent(&mut impersonation.user, &derived::binding_for(&context.user, cluster));
         tracing::debug!(
             user = context.user.name,
             impersonated_user = impersonation.user.name,

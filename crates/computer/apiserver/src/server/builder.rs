@@ -67,6 +67,7 @@ pub struct ServerBuilder {
     handlers: HashMap<(GroupResource, String), Arc<dyn ConnectHandler>>,
     tunnel: Option<Arc<dyn ConnectHandler>>,
     node_requests: Option<Arc<dyn NodeRequestHandler>>,
+    requires_node_claims: bool,
 }
 
 impl std::fmt::Debug for ServerBuilder {
@@ -123,6 +124,7 @@ impl ServerBuilder {
             handlers: HashMap::new(),
             tunnel: None,
             node_requests: None,
+            requires_node_claims: false,
         };
         Ok(builder.connect(service_accounts, "token", Arc::new(token_handler)))
     }
@@ -173,6 +175,14 @@ impl ServerBuilder {
         self
     }
 
+    /// Refuses every node without a live NodeClaim, and the tokens of its Pods. Otherwise, a node needs a live claim only
+    /// if it had one when its credential was issued.
+    #[must_use]
+    pub fn require_node_claims(mut self) -> Self {
+        self.requires_node_claims = true;
+        self
+    }
+
     /// Sets the URL under which clients reach the server, for `spec.URL` of Workspaces. Only the first call has an effect.
     #[must_use]
     pub fn url(self, url: &str) -> Self {
@@ -197,9 +207,20 @@ impl ServerBuilder {
     /// Builds the server.
     #[must_use]
     pub fn build(self) -> Server {
-        let administration = self.administration();
-        let Self { registry, keys, definitions, options, issuers, auditor, handlers, tunnel, node_requests, router } =
-            self;
+        let (administration, requires_node_claims) = (self.administration(), self.requires_node_claims);
+        let Self {
+            registry,
+            keys,
+            definitions,
+            options,
+            issuers,
+            auditor,
+            handlers,
+            tunnel,
+            node_requests,
+            router,
+            ..
+        } = self;
         let mut handled_subresources: HashSet<_> = handlers.keys().cloned().collect();
         // The `proxy` subresources work only if the registry has access to the node tunnels.
         if registry.options().nodes.is_some() {
@@ -209,7 +230,13 @@ impl ServerBuilder {
         }
         let catalog = Catalog::new(&definitions, &handled_subresources);
         let reader = registry.reader().clone();
-        let authenticator = Arc::new(Authenticator::new(reader.clone(), Arc::clone(&keys), issuers, &options));
+        let authenticator = Arc::new(Authenticator::new(
+            registry.storage().clone(),
+            Arc::clone(&keys),
+            issuers,
+            &options,
+            requires_node_claims,
+        ));
         let authorizer = Arc::new(Authorizer::new(reader.clone(), &options));
         registry.set_authorizer(Arc::clone(&authorizer));
         let stopping = Shutdown::new();

@@ -43,6 +43,8 @@ pub(crate) enum Key<'a> {
     Export { account: &'a str, identity: &'a str },
     /// The time of the last suspension. Certificates that were stored before this key was written count as revoked.
     LastDenied { account: &'a str },
+    /// The time at which the last denial ended that the owner imposed by signing out everywhere.
+    SignedOutUntil { account: &'a str },
     /// No data. Each creation of a Cluster or NodeClaim, and each change of an APIExport, rewrites this key, so that
     /// concurrent writes cannot together exceed the account's limit.
     Ledger { account: &'a str },
@@ -54,6 +56,8 @@ pub(crate) enum Key<'a> {
     CustomKind { cluster: &'a str, prefix: &'a str },
     /// [`JoinedNodes`].
     Nodes { cluster: &'a str },
+    /// The name of the node whose NodeClaim ended last. Replicas watch this key to close the node's connections.
+    LastReleased { cluster: &'a str },
 }
 
 const STOPPED_MESSAGE: &str = "the cluster is stopped; start it with `cluster start`";
@@ -83,11 +87,13 @@ impl<'a> Key<'a> {
             }
             Self::Export { account, identity } => format!("{PURGED_PREFIX}/{account}/exports/{identity}"),
             Self::LastDenied { account } => format!("{PURGED_PREFIX}/{account}/denied"),
+            Self::SignedOutUntil { account } => format!("{PURGED_PREFIX}/{account}/signed-out"),
             Self::Ledger { account } => format!("{PURGED_PREFIX}/{account}/ledger"),
             Self::Closed { cluster } => format!("{PURGED_PREFIX}/{cluster}/closed"),
             Self::Certificate { cluster, serial } => format!("{PURGED_PREFIX}/{cluster}/certificates/{serial}"),
             Self::CustomKind { cluster, prefix } => format!("{PURGED_PREFIX}/{cluster}/kinds/{prefix}"),
             Self::Nodes { cluster } => format!("{PURGED_PREFIX}/{cluster}/nodes"),
+            Self::LastReleased { cluster } => format!("{PURGED_PREFIX}/{cluster}/released"),
         })
     }
 

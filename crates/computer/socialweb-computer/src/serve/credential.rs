@@ -7,9 +7,9 @@ use crate::kubeconfig;
 use crate::paths::write_private;
 use anyhow::{Context, Result};
 use apimachinery::status::ApiError;
-use apiserver::KeyUpdates;
 use apiserver::connect::ConnectHandler;
 use apiserver::request::RequestContext;
+use apiserver::{Administration, KeyUpdates};
 use async_trait::async_trait;
 use bytes::Bytes;
 use controller_runtime::{Body, LogicalClusters};
@@ -102,7 +102,7 @@ pub(super) fn spawn_renewal(tasks: &mut TaskSet, admin: AdminKubeconfigIssuer, f
 
 /// Handles the `kubeconfig` subresource of a `Cluster` or a `Workspace`, which issues an administrator's client certificate.
 pub(super) struct KubeconfigHandler {
-    pub(super) logical_clusters: Arc<dyn LogicalClusters>,
+    pub(super) logical_clusters: Arc<Administration>,
     /// The server's current URL. A Cluster's `status.url` can be stale just after a restart.
     pub(super) url: String,
 }
@@ -111,7 +111,7 @@ pub(super) struct KubeconfigHandler {
 impl ConnectHandler for KubeconfigHandler {
     async fn connect(
         &self,
-        _context: &RequestContext,
+        context: &RequestContext,
         object: Value,
         request: http::Request<Body>,
     ) -> Result<http::Response<Body>, ApiError> {
@@ -123,7 +123,7 @@ impl ConnectHandler for KubeconfigHandler {
         let groups = [apimachinery::auth::GROUP_MASTERS.to_owned()];
         let credential = self
             .logical_clusters
-            .issue_credential(logical_cluster, "admin", &groups, Duration::from_secs(lifetime_secs))
+            .issue_derived_credential(context, logical_cluster, "admin", &groups, Duration::from_secs(lifetime_secs))
             .await
             .map_err(|error| ApiError::internal(error_chain(&error)))?;
         let ca_pem = self.logical_clusters.certificate_authority();

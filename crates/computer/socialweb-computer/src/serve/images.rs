@@ -1,10 +1,12 @@
 //! Sets up the container image store and the image service from the server's command-line flags.
 
+use super::pod_images::PodImageLister;
 use crate::arguments::ServeOptions;
 use crate::arguments::images::{ImageFlags, PullMode};
 use crate::paths::is_disk_full;
 use anyhow::{Context, Result};
 use compute_api::{DiskAttacher, NodeService};
+use controller_runtime::Client;
 use images::{CacheLimits, ImageService, Listed, Store};
 use oci::registry::Proxy;
 use std::collections::BTreeMap;
@@ -52,6 +54,7 @@ pub(super) fn create_service(
     store: Store,
     state_dir: &Path,
     disk_attacher: Arc<dyn DiskAttacher>,
+    client: &Client,
     serve_options: &ServeOptions,
 ) -> Arc<dyn NodeService> {
     let flags = &serve_options.image_flags;
@@ -69,7 +72,8 @@ pub(super) fn create_service(
     for (registry, mirror) in &flags.registry_mirror {
         options.registries.mirrors.entry(registry.clone()).or_default().push(mirror.clone());
     }
-    Arc::new(ImageService::new(store, state_dir.join("clusters"), disk_attacher, options))
+    let service = ImageService::new(store, state_dir.join("clusters"), disk_attacher, options);
+    Arc::new(service.restricted_to(Arc::new(PodImageLister(client.clone()))))
 }
 
 /// Maps each registry, mirror and proxy to its address as seen from a node. The node's egress rules allow these

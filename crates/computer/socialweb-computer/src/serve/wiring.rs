@@ -321,7 +321,7 @@ pub(super) async fn start_controllers(
     );
     services.insert(
         oci::protocol::SERVICE,
-        super::images::create_service(image_store, &state_dir, provider.clone(), options),
+        super::images::create_service(image_store, &state_dir, provider.clone(), &client, options),
     );
     router.set(MachineIndex::new(&informers.of()), services);
     let proxy = application.component(names::INGRESS);
@@ -453,6 +453,7 @@ async fn build_server(
         .connect(pods(), "exec", streams::exec(&tunnel_hub))
         .connect(pods(), "attach", streams::attach(&tunnel_hub))
         .connect(pods(), "portforward", streams::port_forward(&tunnel_hub))
+        .require_node_claims()
         .node_tunnel(Arc::new(tunnel_hub))
         .node_requests(router))
 }

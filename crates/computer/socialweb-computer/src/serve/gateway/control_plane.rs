@@ -134,12 +134,7 @@ impl ControlPlane for LocalControlPlane {
 
     async fn revoke_workspace_kubeconfigs(&self, account: &Account, issued_by: &str) -> Result<usize> {
         let id = self.account_id(account).await?;
-        let mut records = self.accounts.certificates(&id).await?;
-        records.retain(|record| record.revoked_at.is_none() && record.issued_by == issued_by);
-        for record in &records {
-            self.accounts.revoke_certificate(&id, &record.serial).await?;
-        }
-        Ok(records.len())
+        Ok(self.accounts.revoke_certificates_issued_by(&id, issued_by).await?)
     }
 
     async fn certificates(&self, cluster: &Cluster) -> Result<Vec<CertificateRecord>> {

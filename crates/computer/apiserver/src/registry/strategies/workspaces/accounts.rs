@@ -45,7 +45,9 @@ pub(super) fn write_records(
     let (workspace, ops) = (transaction.target.name, &mut transaction.txn.ops);
     let Some(new) = new else {
         // `Key::Denial` is kept, so that deleting and recreating the Workspace does not lift a suspension.
-        ops.extend([Key::Account { account }, Key::LastDenied { account }].map(Key::delete));
+        ops.extend(
+            [Key::Account { account }, Key::LastDenied { account }, Key::SignedOutUntil { account }].map(Key::delete),
+        );
         return Ok(());
     };
     let record = Account {
@@ -54,6 +56,9 @@ pub(super) fn write_records(
         terminating: meta::is_deleting(new),
     };
     ops.push(Key::Account { account }.put(&record)?);
+    if old.and_then(denial) == Some(Denial::User) && denial(new) != Some(Denial::User) {
+        ops.push(Key::SignedOutUntil { account }.put(&meta::now())?);
+    }
     let Some(reason) = denial(new) else {
         ops.push(Key::Denial { workspace }.delete());
         return Ok(());
