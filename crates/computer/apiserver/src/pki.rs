@@ -4,6 +4,7 @@
 //! All keys are P-256. Private keys are persisted only in the store, and `Debug` output omits them.
 
 mod authority;
+mod binding;
 mod certificate;
 mod deprecated;
 mod der;
@@ -14,6 +15,8 @@ mod server_keys;
 mod tests;
 
 pub use authority::{Authority, Leaf};
+pub(crate) use binding::Binding;
+pub(crate) use certificate::BACKDATE;
 pub use certificate::{SubjectAltName, Usage};
 #[allow(deprecated)]
 pub use deprecated::{Alternative, Requested, RequestedKey, requested, requested_key};

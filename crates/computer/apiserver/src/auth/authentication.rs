@@ -1,26 +1,30 @@
 //! Authenticates client certificates and bearer tokens.
 //!
-//! A credential is valid in exactly one logical cluster, and becomes invalid when that cluster is purged.
+//! A credential is valid in exactly one logical cluster, and becomes invalid when that cluster is purged. It can end
+//! earlier with a [node's claim](node_claims), or with the certificate from which it is [derived].
 //!
 //! A logical cluster is one of the isolated Kubernetes APIs that the server hosts, and purging deletes it for good. A
 //! *join token* is the single-use token with which a new node requests its client certificate.
 
 mod bootstrap;
 pub(crate) mod certificate;
+pub(crate) mod derived;
 mod expired_node;
+pub(crate) mod node_claims;
 pub(crate) mod oidc;
 mod token_cache;
 pub(crate) mod tokens;
 
+use crate::auth::authorization::node;
 use crate::concurrency::connections::ConnectionSlot;
 use crate::concurrency::limiter::FlowKey;
 use crate::concurrency::sessions::ConnectionSessions;
 use crate::http_util::headers::{TOKEN_PROTOCOL_PREFIX, header_values};
 use crate::options::Options;
-use crate::pki::ServerKeys;
+use crate::pki::{Binding, ServerKeys};
 use crate::request::GROUP_CONTROLLERS;
 use crate::routing::{ConnectionRoutes, Hello};
-use crate::storage::Reader;
+use crate::storage::{Reader, Storage, meta};
 use apimachinery::auth::{GROUP_AUTHENTICATED, UserInfo};
 use apimachinery::definition::GroupResource;
 use apimachinery::status::ApiError;
@@ -42,12 +46,29 @@ use tokio::time::Instant;
 
 /// The key in a user's `extra` that identifies the credential.
 const CREDENTIAL_ID_KEY: &str = "authentication.kubernetes.io/credential-id";
+/// The keys with the names of the Pod and the Node to which a token is bound.
+const POD_NAME_KEY: &str = "authentication.kubernetes.io/pod-name";
+const NODE_NAME_KEY: &str = "authentication.kubernetes.io/node-name";
 
 /// An authenticated user, and the logical cluster in which the credential is valid.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Identity {
     pub(crate) user: UserInfo,
     pub(crate) cluster: String,
+}
+
+/// The facts about a credential that decide whether it has been revoked.
+#[derive(Clone, Debug)]
+struct Issuance {
+    /// When the credential was issued, in Unix seconds.
+    time: i64,
+    binding: Binding,
+}
+
+impl Issuance {
+    fn of_token(claims: &Claims) -> Self {
+        Self { time: claims.iat, binding: claims.binding.clone() }
+    }
 }
 
 /// The client of a connection, with its certificate and the cached result of verifying it.
@@ -67,7 +88,7 @@ struct Verification {
     time: Instant,
     /// The cluster that issued the certificate, and the version of its record, which holds the trusted CAs.
     issuer: Option<(Arc<str>, Option<Revision>)>,
-    identity: Option<Identity>,
+    credential: Option<(Identity, Issuance)>,
 }
 
 impl Peer {
@@ -114,21 +135,32 @@ impl Peer {
 
 /// Maps credentials to users.
 pub(crate) struct Authenticator {
+    storage: Storage,
     reader: Reader,
     keys: Arc<ServerKeys>,
     tokens: TokenCache,
     issuers: Issuers,
     certificate_cache_ttl: Duration,
+    /// Whether a node needs a live NodeClaim even if its credential names none.
+    requires_node_claims: bool,
 }
 
 impl Authenticator {
-    pub(crate) fn new(reader: Reader, keys: Arc<ServerKeys>, issuers: Issuers, options: &Options) -> Self {
+    pub(crate) fn new(
+        storage: Storage,
+        keys: Arc<ServerKeys>,
+        issuers: Issuers,
+        options: &Options,
+        requires_node_claims: bool,
+    ) -> Self {
         Self {
-            reader,
+            reader: Reader::new(storage.clone()),
+            storage,
             keys,
             tokens: TokenCache::default(),
             issuers,
             certificate_cache_ttl: options.certificate_recheck,
+            requires_node_claims,
         }
     }
 
@@ -169,13 +201,13 @@ impl Authenticator {
         Ok(None)
     }
 
-    /// Authenticates the connection's client certificate. The result is cached until the cluster is purged or its CA
-    /// changes, which every call checks.
+    /// Authenticates the connection's client certificate. Its verification is cached until the cluster is purged or its
+    /// CA changes. Every call checks for that, and for revocation.
     pub(crate) async fn authenticate_certificate(&self, peer: &Peer) -> Result<Option<Identity>, ApiError> {
         let Some(certificate) = &peer.certificate else { return Ok(None) };
         let cached = peer.verified.lock().await.clone();
-        let identity = match cached {
-            Some(cached) if self.is_current(&cached).await? => cached.identity,
+        let credential = match cached {
+            Some(cached) if self.is_current(&cached).await? => cached.credential,
             _ => {
                 // Read the version first, so that a concurrent change invalidates the result.
                 let issuer = match certificate::issuing_cluster(certificate) {
@@ -184,16 +216,34 @@ impl Authenticator {
                     }
                     None => None,
                 };
-                let identity = self.verify_at(certificate, jiff::Timestamp::now()).await?;
+                let credential = self.verify_at(certificate, jiff::Timestamp::now()).await?;
                 *peer.verified.lock().await =
-                    Some(Verification { time: Instant::now(), issuer, identity: identity.clone() });
-                identity
+                    Some(Verification { time: Instant::now(), issuer, credential: credential.clone() });
+                credential
             }
         };
+        let Some((identity, issuance)) = credential else { return Ok(None) };
+        let identity = self.unless_revoked(identity, &issuance).await?;
         if let Some(identity) = &identity {
             peer.assign_to(identity).await?;
         }
         Ok(identity)
+    }
+
+    /// Returns the identity of a verified credential, unless something that it depends on has ended. The access filter
+    /// checks the records of owner certificates.
+    async fn unless_revoked(&self, mut identity: Identity, issuance: &Issuance) -> Result<Option<Identity>, ApiError> {
+        derived::set_parent(&mut identity.user, &issuance.binding);
+        // The futures are boxed, so that they do not enlarge that of every request.
+        if let Some(node) = node_claims::holding_node(&identity.user)
+            && !Box::pin(self.has_live_claim(&identity.cluster, node, issuance)).await?
+        {
+            return Ok(None);
+        }
+        let is_revoked = api::account::owning_account(&identity.cluster).is_some()
+            && (Box::pin(self.is_parent_revoked(&identity.cluster, &identity.user)).await?
+                || Box::pin(self.predates_sign_out(&identity, issuance.time)).await?);
+        Ok((!is_revoked).then_some(identity))
     }
 
     async fn is_current(&self, verification: &Verification) -> Result<bool, ApiError> {
@@ -208,12 +258,12 @@ impl Authenticator {
         &self,
         certificate: &CertificateDer<'_>,
         time: jiff::Timestamp,
-    ) -> Result<Option<Identity>, ApiError> {
+    ) -> Result<Option<(Identity, Issuance)>, ApiError> {
         let Some(cluster) = certificate::issuing_cluster(certificate) else { return Ok(None) };
         let Some(cluster_record) = self.reader.logical_cluster(&cluster).await? else { return Ok(None) };
         let mut authorities = cluster_record.authority.trusted_certificates();
         let user = authorities.find_map(|authority| certificate::verify(certificate, authority, time.as_second()));
-        Ok(user.map(|mut user| {
+        let identity = user.map(|mut user| {
             // The controllers group is reserved for in-process clients.
             user.groups.retain(|group| group != GROUP_CONTROLLERS);
             // If a user account owns the cluster, a certificate issued to that user grants `system:masters`.
@@ -221,7 +271,8 @@ impl Authenticator {
                 certificate::promote_owner(&mut user, certificate);
             }
             Identity { user, cluster }
-        }))
+        });
+        Ok(identity.zip(certificate::issuance(certificate)))
     }
 
     /// Authenticates a token that is presented to `cluster`. Also returns those of `audiences` for which it is valid.
@@ -239,19 +290,29 @@ impl Authenticator {
         if !matches_audience || !self.cluster_exists(cluster).await? {
             return Ok(None);
         }
-        let now = jiff::Timestamp::now();
-        let user = match bootstrap::secret_name(token) {
-            Some(name) => {
-                self.bootstrap_secret(cluster, &name).await?.and_then(|secret| bootstrap::verify(token, &secret, now))
+        let identity = match bootstrap::secret_name(token) {
+            Some(name) => self.authenticate_bootstrap_token(cluster, token, &name).await?,
+            None => {
+                let user = self.issuers.authenticate(cluster, token, jiff::Timestamp::now().as_second()).await;
+                user.map(|user| Identity { user, cluster: cluster.to_owned() })
             }
-            None => self.issuers.authenticate(cluster, token, now.as_second()).await,
         };
-        Ok(user.map(|user| (Identity { user, cluster: cluster.to_owned() }, vec![AUDIENCE.to_owned()])))
+        Ok(identity.map(|identity| (identity, vec![AUDIENCE.to_owned()])))
     }
 
-    async fn bootstrap_secret(&self, cluster: &str, name: &str) -> Result<Option<Value>, ApiError> {
+    async fn authenticate_bootstrap_token(
+        &self,
+        cluster: &str,
+        token: &str,
+        secret_name: &str,
+    ) -> Result<Option<Identity>, ApiError> {
         let kind = GroupResource { group: String::new(), resource: "secrets".into() };
-        self.reader.get(cluster, &kind, Some(bootstrap::NAMESPACE), name).await
+        let secret = self.reader.get(cluster, &kind, Some(bootstrap::NAMESPACE), secret_name).await?;
+        let Some(secret) = secret else { return Ok(None) };
+        let Some(user) = bootstrap::verify(token, &secret, jiff::Timestamp::now()) else { return Ok(None) };
+        let created: jiff::Timestamp = meta::field(&secret, "creationTimestamp").parse().unwrap_or_default();
+        let issuance = Issuance { time: created.as_second(), binding: Binding::default() };
+        self.unless_revoked(Identity { user, cluster: cluster.to_owned() }, &issuance).await
     }
 
     /// Authenticates a ServiceAccount token. The account and all bound objects must still exist.
@@ -276,10 +337,9 @@ impl Authenticator {
         {
             return Ok(None);
         }
-        Ok(Some((
-            Identity { user: service_account_user(&claims, bound), cluster: claims.cluster.clone() },
-            matched_audiences,
-        )))
+        let identity = Identity { user: service_account_user(&claims, bound), cluster: claims.cluster.clone() };
+        let identity = self.unless_revoked(identity, &Issuance::of_token(&claims)).await?;
+        Ok(identity.map(|identity| (identity, matched_audiences)))
     }
 
     /// Whether this server may accept a token in any of its clusters. The token is not verified.
@@ -295,17 +355,20 @@ impl Authenticator {
             || claims["iss"].as_str().is_some_and(|issuer| self.issuers.contains(issuer))
     }
 
-    /// Verifies a join token. Does not check whether it has already been used.
-    pub(crate) async fn verify_join_token(&self, token: &str) -> Result<Option<Claims>, ApiError> {
-        match self.tokens.verify(&self.keys, token).await {
-            Ok(claims)
-                if claims.aud.iter().any(|aud| aud == tokens::JOIN_AUDIENCE)
-                    && self.cluster_exists(&claims.cluster).await? =>
-            {
-                Ok(Some(Arc::unwrap_or_clone(claims)))
-            }
-            _ => Ok(None),
-        }
+    /// Verifies the join token of a node. Does not check whether it has already been used.
+    pub(crate) async fn verify_join_token(
+        &self,
+        token: &str,
+        cluster: &str,
+        node: &str,
+    ) -> Result<Option<Claims>, ApiError> {
+        let Ok(claims) = self.tokens.verify(&self.keys, token).await else { return Ok(None) };
+        let is_valid = claims.aud.iter().any(|aud| aud == tokens::JOIN_AUDIENCE)
+            && claims.cluster == cluster
+            && claims.sub.strip_prefix(node::USER_PREFIX) == Some(node)
+            && self.cluster_exists(cluster).await?
+            && self.has_live_claim(cluster, node, &Issuance::of_token(&claims)).await?;
+        Ok(is_valid.then(|| Arc::unwrap_or_clone(claims)))
     }
 
     /// Whether the cluster exists and was not purged.

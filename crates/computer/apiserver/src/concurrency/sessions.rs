@@ -1,7 +1,8 @@
 //! Tracks which connections use which clusters, so that their open requests can be ended when access is revoked.
 //!
 //! A *session* is one connection's access to one of the hosted (logical) clusters. Access is revoked when a user
-//! account is suspended, a cluster is stopped or deleted, or a client certificate of the cluster's owner is revoked.
+//! account is suspended, a cluster is stopped or deleted, a node is released, or a client certificate of the cluster's
+//! owner is revoked.
 //!
 //! A connection registers a session *before* it checks its access in the store, and a revocation ends sessions *after*
 //! it commits. Either the check sees the revocation, or the revocation sees the session. A session that has not ended
@@ -19,10 +20,37 @@ pub(crate) enum Revocation {
     Account(String),
     /// All sessions in this logical cluster.
     Cluster(String),
-    /// The sessions of the owner certificate with this serial number.
+    /// The sessions of the owner certificate with this serial number, and of the credentials derived from it.
     Certificate(String),
+    /// The sessions of a node, and of the tokens of its Pods.
+    Node { cluster: String, node: String },
     /// Every session.
     All,
+}
+
+/// What a session's access depends on.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Scope {
+    pub(crate) cluster: String,
+    /// The serial number of the owner certificate that the client presents, or from which its credential is derived.
+    pub(crate) serial: Option<String>,
+    /// The node that holds the credential.
+    pub(crate) node: Option<String>,
+    /// Whether the session continues when its cluster is stopped or its account is suspended.
+    pub(crate) outlasts_cluster: bool,
+}
+
+impl Scope {
+    fn matches(&self, revocation: &Revocation) -> bool {
+        match revocation {
+            Revocation::Account(_) | Revocation::Cluster(_) if self.outlasts_cluster => false,
+            Revocation::Account(account) => api::account::owning_account(&self.cluster) == Some(account),
+            Revocation::Cluster(cluster) => self.cluster == *cluster,
+            Revocation::Certificate(serial) => self.serial.as_ref() == Some(serial),
+            Revocation::Node { cluster, node } => self.cluster == *cluster && self.node.as_ref() == Some(node),
+            Revocation::All => true,
+        }
+    }
 }
 
 /// All open sessions, keyed by their memory address. Clones share the same state.
@@ -33,9 +61,7 @@ pub(crate) struct Sessions(Arc<Mutex<BTreeMap<usize, Weak<Session>>>>);
 #[derive(Debug)]
 pub(crate) struct Session {
     pub(crate) ended: Shutdown,
-    cluster: String,
-    /// The serial number of the client certificate, if it was issued to the cluster's owner.
-    serial: Option<String>,
+    scope: Scope,
     /// The socket to close when the session ends. It is set once the session has served a watch or a stream. Without
     /// it, the connection stays open and its requests get an error response.
     socket: Mutex<Option<CloseHandle>>,
@@ -43,14 +69,9 @@ pub(crate) struct Session {
 }
 
 impl Sessions {
-    pub(crate) fn register(&self, cluster: &str, serial: Option<&str>) -> Arc<Session> {
-        let session = Arc::new(Session {
-            ended: Shutdown::new(),
-            cluster: cluster.to_owned(),
-            serial: serial.map(str::to_owned),
-            socket: Mutex::default(),
-            sessions: self.clone(),
-        });
+    pub(crate) fn register(&self, scope: Scope) -> Arc<Session> {
+        let session =
+            Arc::new(Session { ended: Shutdown::new(), scope, socket: Mutex::default(), sessions: self.clone() });
         lock(&self.0).insert(Arc::as_ptr(&session).addr(), Arc::downgrade(&session));
         session
     }
@@ -58,20 +79,11 @@ impl Sessions {
     pub(crate) fn end(&self, revocation: &Revocation) {
         // Collect first, because dropping a session takes the same lock.
         let sessions: Vec<_> = lock(&self.0).values().filter_map(Weak::upgrade).collect();
-        sessions.iter().filter(|session| session.matches(revocation)).for_each(|session| session.end());
+        sessions.iter().filter(|session| session.scope.matches(revocation)).for_each(|session| session.end());
     }
 }
 
 impl Session {
-    fn matches(&self, revocation: &Revocation) -> bool {
-        match revocation {
-            Revocation::Account(account) => api::account::owning_account(&self.cluster) == Some(account),
-            Revocation::Cluster(cluster) => self.cluster == *cluster,
-            Revocation::Certificate(serial) => self.serial.as_ref() == Some(serial),
-            Revocation::All => true,
-        }
-    }
-
     fn end(&self) {
         self.ended.trigger();
         lock(&self.socket).iter().for_each(CloseHandle::close);
@@ -93,10 +105,10 @@ pub(crate) struct ConnectionSessions {
 }
 
 impl ConnectionSessions {
-    pub(crate) fn get(&self, cluster: &str, serial: Option<&str>) -> Option<Arc<Session>> {
+    pub(crate) fn get(&self, scope: &Scope) -> Option<Arc<Session>> {
         let sessions = lock(&self.sessions);
         let mut open = sessions.iter().filter(|session| !session.ended.is_triggered());
-        open.find(|session| session.cluster == cluster && session.serial.as_deref() == serial).cloned()
+        open.find(|session| session.scope == *scope).cloned()
     }
 
     /// Caches a session that has passed the access check.
@@ -127,13 +139,14 @@ mod tests {
     #[test]
     fn a_connection_without_streams_keeps_one_session() {
         let (sessions, connection) = (Sessions::default(), ConnectionSessions::default());
+        let scope = |cluster: &str| Scope { cluster: cluster.to_owned(), ..Scope::default() };
         for cluster in ["a", "b", "c"] {
-            connection.insert(&sessions.register(cluster, None));
+            connection.insert(&sessions.register(scope(cluster)));
         }
         assert_eq!(lock(&sessions.0).len(), 1);
-        assert!(connection.get("c", None).is_some());
+        assert!(connection.get(&scope("c")).is_some());
         sessions.end(&Revocation::Cluster("c".into()));
-        assert!(connection.get("c", None).is_none());
+        assert!(connection.get(&scope("c")).is_none());
         drop(connection);
         assert!(lock(&sessions.0).is_empty());
     }

@@ -2,12 +2,13 @@
 //!
 //! A node agent sends a certificate request. A new node authenticates with a single-use *join token*, which is bound to
 //! its cluster and name. For a renewal, it authenticates with its latest certificate, even if that has expired.
+//! The certificate is bound to the node's NodeClaim, and ends with it.
 
 use crate::auth::authentication::tokens::Claims;
-use crate::auth::authentication::{Authenticator, Peer, bearer_token};
+use crate::auth::authentication::{Authenticator, Peer, bearer_token, derived};
 use crate::auth::authorization::node;
 use crate::http_util::respond;
-use crate::pki::{self, Leaf};
+use crate::pki::{self, Binding, Leaf};
 use crate::registry::Registry;
 use apimachinery::auth::GROUP_NODES;
 use apimachinery::status::ApiError;
@@ -38,6 +39,7 @@ pub(crate) struct JoiningNode {
     user: String,
     /// The join token, unless the node renews its certificate.
     token: Option<Claims>,
+    binding: Binding,
 }
 
 impl JoiningNode {
@@ -50,29 +52,26 @@ impl JoiningNode {
         headers: &HeaderMap,
     ) -> Result<Self, ApiError> {
         let user = format!("{}{node}", node::USER_PREFIX);
+        let mut binding = Binding::default();
         let token = match bearer_token(headers) {
             Some(token) => {
-                let claims = authenticator.verify_join_token(&token).await?;
-                Some(
-                    claims
-                        .filter(|claims| claims.cluster == cluster && claims.sub == user)
-                        .ok_or_else(ApiError::unauthorized)?,
-                )
+                let claims = authenticator.verify_join_token(&token, cluster, node).await?;
+                Some(claims.ok_or_else(ApiError::unauthorized)?)
             }
             None => {
                 let identity = match authenticator.authenticate_certificate(peer).await? {
                     None => authenticator.authenticate_expired_node(peer, node).await?,
                     valid => valid,
                 };
-                let is_same_node = identity
-                    .is_some_and(|i| i.cluster == cluster && i.user.name == user && i.user.in_group(GROUP_NODES));
-                if !is_same_node {
-                    return Err(ApiError::unauthorized());
-                }
+                let identity = identity
+                    .filter(|identity| identity.cluster == cluster && node::node_name(&identity.user) == Some(node))
+                    .ok_or_else(ApiError::unauthorized)?;
+                binding = derived::binding_for(&identity.user, cluster);
                 None
             }
         };
-        Ok(Self { user, token })
+        binding.node_claim = authenticator.confirm_node_claim(cluster, node).await?;
+        Ok(Self { user, token, binding })
     }
 }
 
@@ -84,7 +83,7 @@ impl NodeJoinHandler {
         joining_node: JoiningNode,
         body: &[u8],
     ) -> Result<Response<Body>, ApiError> {
-        let JoiningNode { user, token } = joining_node;
+        let JoiningNode { user, token, binding } = joining_node;
         let request: JoinRequest =
             serde_json::from_slice(body).map_err(|error| ApiError::bad_request(error.to_string()))?;
         let key = pki::parse_csr_public_key(&request.certificate_request)
@@ -97,7 +96,7 @@ impl NodeJoinHandler {
         let groups = [GROUP_NODES.to_owned()];
         let leaf =
             Leaf { common_name: &user, organisations: &groups, names: &[], addresses: &[], lifetime: self.lifetime };
-        let certificate = cluster_record.authority.sign(&leaf, &key).map_err(ApiError::internal)?;
+        let certificate = cluster_record.authority.sign_bound(&leaf, &key, &binding).map_err(ApiError::internal)?;
         let response = JoinResponse { certificate: pki::certificate_pem(&certificate) };
         let mut response = respond::json(StatusCode::CREATED, &response);
         response.headers_mut().insert(node_api::SERVER_TIME_HEADER, jiff::Timestamp::now().as_millisecond().into());

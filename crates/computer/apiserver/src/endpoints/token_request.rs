@@ -1,6 +1,7 @@
 //! `serviceaccounts/token`: mints the tokens of ServiceAccounts.
 
 use crate::auth::authentication::tokens::{self, AUDIENCE, BoundObjects, Claims, Reference};
+use crate::auth::authentication::{derived, node_claims};
 use crate::auth::authorization::node;
 use crate::connect::ConnectHandler;
 use crate::http_util::respond::{self, with_warnings};
@@ -73,19 +74,21 @@ impl ConnectHandler for TokenRequests {
         if !reference.is_null() {
             self.bind(cluster, &mut bound, &reference).await?;
         }
+        let mut binding = derived::binding_for(&context.user, cluster);
         if let Some(node) = node::node_name(&context.user) {
             let is_own_pod = bound.pod.is_some() && bound.node.as_ref().is_some_and(|bound| bound.name == node);
             if !is_own_pod {
                 let message = "node requested token not bound to a pod that runs on it";
                 return Err(ApiError::forbidden("", "serviceaccounts", &name, message));
             }
+            binding.node_claim = node_claims::live_uid(self.registry.reader(), cluster, node).await?;
         }
         let audiences = if audiences.is_empty() { vec![AUDIENCE.to_owned()] } else { audiences };
         let is_extended =
             granted_seconds == DEFAULT_POD_TOKEN_SECONDS && bound.pod.is_some() && audiences == [AUDIENCE];
         bound.warnafter = is_extended.then_some(now + granted_seconds);
         let valid_seconds = if is_extended { EXTENDED_POD_TOKEN_SECONDS } else { granted_seconds };
-        let claims = Claims::for_service_account(cluster, bound, audiences, Some(valid_seconds));
+        let claims = Claims { binding, ..Claims::for_service_account(cluster, bound, audiences, Some(valid_seconds)) };
         let token = tokens::sign(&self.keys.signing_key(), &claims).map_err(ApiError::internal)?;
         let expiration =
             jiff::Timestamp::from_second(now.saturating_add(granted_seconds)).map_err(ApiError::internal)?;

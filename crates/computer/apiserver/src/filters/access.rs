@@ -4,11 +4,12 @@
 //! ends the session, which cancels its requests in progress and closes its watches and streams.
 
 use super::FilterChain;
-use crate::auth::authentication::certificate;
+use crate::auth::authentication::{certificate, derived, node_claims};
 use crate::auth::authorization::node::node_name;
-use crate::concurrency::sessions::{ConnectionSessions, Session};
+use crate::concurrency::sessions::{ConnectionSessions, Scope, Session};
 use crate::http_util::respond::GuardedBody;
 use crate::request::{ClusterScope, ROOT_CLUSTER, RequestContext, origin};
+use apimachinery::auth::UserInfo;
 use apimachinery::status::ApiError;
 use controller_runtime::Body;
 use http::Response;
@@ -27,21 +28,59 @@ impl FilterChain {
         // A suspension does not keep the operator out of the account's workspaces.
         let cluster = if origin::is_operator(&context.user, cluster) { ROOT_CLUSTER } else { cluster };
         let serial = certificate::owner_serial(&context.user);
-        if let Some(session) = connection.and_then(|connection| connection.get(cluster, serial)) {
+        let scope = session_scope(cluster, &context.user);
+        if let Some(session) = connection.and_then(|connection| connection.get(&scope)) {
             return Ok(session);
         }
-        let session = self.storage().sessions().register(cluster, serial);
+        let session = self.storage().sessions().register(scope);
         // Health checks go to the operator's cluster `root`, and must be answered even if the store fails.
         if cluster != ROOT_CLUSTER {
             match (node_name(&context.user), serial) {
                 (Some(node), None) => self.storage().check_node_access(cluster, node).await?,
                 _ => self.storage().check_access(cluster, serial).await?,
             }
+            Box::pin(self.confirm_credential(cluster, &context.user)).await?;
         }
         if let Some(connection) = connection {
             connection.insert(&session);
         }
         Ok(session)
+    }
+
+    /// Returns the session of a node's tunnel or stream outside the Kubernetes API. It lasts until the node is released.
+    pub(super) async fn node_session(
+        &self,
+        connection: Option<&ConnectionSessions>,
+        cluster: &str,
+        user: &UserInfo,
+    ) -> Result<Arc<Session>, ApiError> {
+        let scope = Scope { outlasts_cluster: true, ..session_scope(cluster, user) };
+        if let Some(session) = connection.and_then(|connection| connection.get(&scope)) {
+            return Ok(session);
+        }
+        let session = self.storage().sessions().register(scope);
+        self.confirm_credential(cluster, user).await?;
+        Ok(session)
+    }
+
+    /// Fails if the credential was revoked between its authentication and the registration of its session.
+    async fn confirm_credential(&self, cluster: &str, user: &UserInfo) -> Result<(), ApiError> {
+        if let Some(node) = node_claims::holding_node(user) {
+            self.authenticator.confirm_node_claim(cluster, node).await?;
+        }
+        if self.authenticator.is_parent_revoked(cluster, user).await? {
+            return Err(ApiError::unauthorized());
+        }
+        Ok(())
+    }
+}
+
+fn session_scope(cluster: &str, user: &UserInfo) -> Scope {
+    Scope {
+        cluster: cluster.to_owned(),
+        serial: certificate::owner_serial(user).or(derived::parent(user)).map(str::to_owned),
+        node: node_claims::holding_node(user).map(str::to_owned),
+        outlasts_cluster: false,
     }
 }
 

@@ -3,10 +3,10 @@
 //! Node agents call these endpoints. `join` exchanges a single-use token, or the node's current certificate, for a new
 //! client certificate. `tunnel` opens the connection through which the server reaches the node. `pod-peers` streams
 //! the addresses of Pods. All other paths go to a handler that the embedding program registers.
-//! `check_access` refuses stopped clusters and suspended accounts.
+//! `check_access` refuses stopped clusters and suspended accounts. The release of a node closes its tunnel and streams.
 
 use super::audit::AuditAnnotations;
-use super::{FilterChain, deadline};
+use super::{FilterChain, access, deadline};
 use crate::auth::authentication::Peer;
 use crate::auth::authorization::node;
 use crate::concurrency::limiter::{self, FlowKey};
@@ -64,8 +64,10 @@ impl FilterChain {
                 self.storage().check_access(cluster, None).await?;
                 let permit =
                     self.stream_limiter.acquire(FlowKey::from_request(&parsed.resolve(ROOT_CLUSTER), &user)).await?;
+                let session = self.node_session(peer.sessions(), cluster, &user).await?;
                 let events = pod_peers::stream(&self.endpoints.registry, cluster).await?;
-                Ok(Response::new(GuardedBody::wrap(events, permit, &self.stopping)))
+                let response = Response::new(GuardedBody::wrap(events, permit, &self.stopping));
+                Ok(access::end_with_session(peer.sessions(), &session, response))
             }
             service if request.method() == http::Method::POST => {
                 let handler = self.endpoints.node_requests.as_ref().ok_or_else(ApiError::no_such_path)?;
@@ -110,9 +112,11 @@ impl FilterChain {
             self.storage().check_access(cluster, None).await?;
         }
         let stream_permit = self.stream_limiter.acquire(FlowKey::from_request(&info, &user)).await?;
+        let session = self.node_session(peer.sessions(), cluster, &user).await?;
         let audit_annotations = AuditAnnotations::default();
         let context = RequestContext { info, user, create_refusal: None, signer: None, notes: audit_annotations };
         let response = handler.connect(&context, Value::Null, request).await?;
-        Ok(response.map(|body| GuardedBody::wrap(body, stream_permit, &self.stopping)))
+        let response = response.map(|body| GuardedBody::wrap(body, stream_permit, &self.stopping));
+        Ok(access::end_with_session(peer.sessions(), &session, response))
     }
 }

@@ -1,8 +1,8 @@
 //! A certificate authority (CA).
 
-use super::Error;
 use super::certificate::{self, BACKDATE, CertificateFields, SubjectAltName, Usage};
 use super::request::ParsedCsr;
+use super::{Binding, Error};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use jiff::Timestamp;
@@ -121,12 +121,22 @@ impl Authority {
     /// # Errors
     /// If the CA's key is corrupt.
     pub fn sign(&self, leaf: &Leaf<'_>, key: &impl PublicKeyData) -> Result<CertificateDer<'static>, Error> {
+        self.sign_bound(leaf, key, &Binding::default())
+    }
+
+    /// Like [`Self::sign`], for a certificate with a binding.
+    pub(crate) fn sign_bound(
+        &self,
+        leaf: &Leaf<'_>,
+        key: &impl PublicKeyData,
+        binding: &Binding,
+    ) -> Result<CertificateDer<'static>, Error> {
         let names = leaf.names.iter().cloned().map(SubjectAltName::Dns);
         let alternatives: Vec<_> = names.chain(leaf.addresses.iter().copied().map(Into::into)).collect();
         let purpose = if alternatives.is_empty() { Usage::ClientAuth } else { Usage::ServerAuth };
         self.sign_fields(&CertificateFields {
             subject: certificate::encode_name(leaf.common_name, leaf.organisations),
-            alternatives: &alternatives,
+            alternatives: &binding.alternative_names(&alternatives),
             public_key: &key.subject_public_key_info(),
             usages: &[Usage::DigitalSignature, purpose],
             lifetime: leaf.lifetime,
@@ -143,9 +153,20 @@ impl Authority {
         usages: &[Usage],
         lifetime: Duration,
     ) -> Result<CertificateDer<'static>, Error> {
+        self.sign_bound_csr(csr, usages, lifetime, &Binding::default())
+    }
+
+    /// Like [`Self::sign_csr`], for a certificate with a binding.
+    pub(crate) fn sign_bound_csr(
+        &self,
+        csr: &ParsedCsr,
+        usages: &[Usage],
+        lifetime: Duration,
+        binding: &Binding,
+    ) -> Result<CertificateDer<'static>, Error> {
         self.sign_fields(&CertificateFields {
             subject: csr.subject_der.clone(),
-            alternatives: &csr.alternatives,
+            alternatives: &binding.alternative_names(&csr.alternatives),
             public_key: &csr.public_key,
             usages,
             lifetime,
@@ -166,8 +187,17 @@ impl Authority {
     /// # Errors
     /// If key generation fails or the CA's key is corrupt.
     pub fn issue(&self, leaf: &Leaf<'_>) -> Result<(CertificateDer<'static>, Vec<u8>), Error> {
+        self.issue_bound(leaf, &Binding::default())
+    }
+
+    /// Like [`Self::issue`], for a certificate with a binding.
+    pub(crate) fn issue_bound(
+        &self,
+        leaf: &Leaf<'_>,
+        binding: &Binding,
+    ) -> Result<(CertificateDer<'static>, Vec<u8>), Error> {
         let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
-        Ok((self.sign(leaf, &key)?, key.serialize_der()))
+        Ok((self.sign_bound(leaf, &key, binding)?, key.serialize_der()))
     }
 }
 

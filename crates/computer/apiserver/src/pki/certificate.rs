@@ -8,7 +8,7 @@ use x509_parser::certificate::X509Certificate;
 use x509_parser::prelude::FromDer as _;
 
 /// Certificates are backdated by this much to tolerate clock skew.
-pub(super) const BACKDATE: Duration = Duration::from_secs(300);
+pub(crate) const BACKDATE: Duration = Duration::from_secs(300);
 
 const OID_COMMON_NAME: [u8; 3] = [0x55, 4, 3];
 const OID_ORGANISATION: [u8; 3] = [0x55, 4, 10];

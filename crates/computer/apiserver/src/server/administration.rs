@@ -5,11 +5,13 @@
 //! that a new node exchanges for a certificate.
 
 use crate::auth::authentication::tokens::{self, Claims, JOIN_AUDIENCE};
+use crate::auth::authentication::{derived, node_claims};
 use crate::auth::authorization::node;
 use crate::endpoints::nodes::join_prefix;
 use crate::options::Options;
-use crate::pki::{self, Leaf, ServerKeys};
+use crate::pki::{self, Binding, Leaf, ServerKeys};
 use crate::registry::Registry;
+use crate::request::{ClusterScope, RequestContext};
 use crate::storage::LogicalClusterRecord;
 use async_trait::async_trait;
 use controller_runtime::{ClientCredential, LogicalClusterError, LogicalClusters};
@@ -34,6 +36,47 @@ impl std::fmt::Debug for Administration {
 impl Administration {
     pub(crate) fn new(registry: Registry, keys: Arc<ServerKeys>, options: &Options) -> Self {
         Self { registry, keys, max_lifetime: options.max_credential_lifetime }
+    }
+
+    /// Like [`LogicalClusters::issue_credential`], on behalf of the user of `request`. If that user's credential is an
+    /// account's workspace certificate or is derived from one, the new credential is revoked with that certificate.
+    ///
+    /// # Errors
+    /// If the cluster does not exist or the store fails.
+    pub async fn issue_derived_credential(
+        &self,
+        request: &RequestContext,
+        cluster: &str,
+        user: &str,
+        groups: &[String],
+        lifetime: Duration,
+    ) -> Result<ClientCredential, LogicalClusterError> {
+        let binding = match &request.info.cluster {
+            ClusterScope::One(workspace) => derived::binding_for(&request.user, workspace),
+            ClusterScope::Every => Binding::default(),
+        };
+        self.issue_bound(cluster, user, groups, lifetime, &binding).await
+    }
+
+    async fn issue_bound(
+        &self,
+        cluster: &str,
+        user: &str,
+        groups: &[String],
+        lifetime: Duration,
+        binding: &Binding,
+    ) -> Result<ClientCredential, LogicalClusterError> {
+        let cluster_record = self.find_cluster(cluster).await?;
+        let leaf = Leaf {
+            common_name: user,
+            organisations: groups,
+            names: &[],
+            addresses: &[],
+            lifetime: lifetime.min(self.max_lifetime),
+        };
+        let (certificate, key) =
+            cluster_record.authority.issue_bound(&leaf, binding).map_err(|error| cluster_error(cluster, error))?;
+        Ok(ClientCredential { certificate: pki::certificate_pem(&certificate), key: pki::key_pem(&key) })
     }
 
     async fn find_cluster(&self, cluster: &str) -> Result<Arc<LogicalClusterRecord>, LogicalClusterError> {
@@ -68,17 +111,7 @@ impl LogicalClusters for Administration {
         groups: &[String],
         lifetime: Duration,
     ) -> Result<ClientCredential, LogicalClusterError> {
-        let cluster_record = self.find_cluster(cluster).await?;
-        let leaf = Leaf {
-            common_name: user,
-            organisations: groups,
-            names: &[],
-            addresses: &[],
-            lifetime: lifetime.min(self.max_lifetime),
-        };
-        let (certificate, key) =
-            cluster_record.authority.issue(&leaf).map_err(|error| cluster_error(cluster, error))?;
-        Ok(ClientCredential { certificate: pki::certificate_pem(&certificate), key: pki::key_pem(&key) })
+        self.issue_bound(cluster, user, groups, lifetime, &Binding::default()).await
     }
 
     async fn issue_join_token(
@@ -90,7 +123,9 @@ impl LogicalClusters for Administration {
         self.find_cluster(cluster).await?;
         let lifetime_seconds = i64::try_from(lifetime.min(self.max_lifetime).as_secs()).unwrap_or(i64::MAX);
         let subject = format!("{}{node}", node::USER_PREFIX);
-        let claims = Claims::new(cluster, subject, vec![JOIN_AUDIENCE.to_owned()], Some(lifetime_seconds));
+        let mut claims = Claims::new(cluster, subject, vec![JOIN_AUDIENCE.to_owned()], Some(lifetime_seconds));
+        let claim_uid = node_claims::live_uid(self.registry.reader(), cluster, node).await;
+        claims.binding.node_claim = claim_uid.map_err(|error| cluster_error(cluster, error))?;
         tokens::sign(&self.keys.signing_key(), &claims).map_err(|error| cluster_error(cluster, error))
     }
 

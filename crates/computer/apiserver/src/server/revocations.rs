@@ -2,11 +2,11 @@
 //!
 //! A *session* is one connection's cached permission to use a cluster. A single server ends the affected sessions when
 //! it commits a revocation. With replicas, the commit may happen elsewhere, so each one watches the records that
-//! suspend an account, stop a cluster or revoke a certificate.
+//! suspend an account, stop a cluster, release a node or revoke a certificate.
 
 use crate::concurrency::sessions::Revocation;
 use crate::storage::Storage;
-use crate::storage::tenancy::PURGED_PREFIX;
+use crate::storage::tenancy::{PURGED_PREFIX, decode};
 use futures_util::StreamExt as _;
 use std::time::Duration;
 use store::{Change, KeyRange, Revision, WatchItem};
@@ -48,6 +48,9 @@ fn revocation_in(change: &Change) -> Option<Revocation> {
     match key.split('/').collect::<Vec<_>>()[..] {
         ["", cluster, "closed"] => Some(Revocation::Cluster(cluster.to_owned())),
         ["", account, "denied"] => Some(Revocation::Account(account.to_owned())),
+        ["", cluster, "released"] => {
+            Some(Revocation::Node { cluster: cluster.to_owned(), node: decode(change.entry()?).ok()? })
+        }
         // The record of a certificate is rewritten only to revoke it.
         ["", _, "certificates", serial] => change.previous().map(|_| Revocation::Certificate(serial.to_owned())),
         _ => None,
@@ -63,12 +66,13 @@ mod tests {
     #[test]
     fn recognizes_the_keys_that_revoke_access() {
         let found = |key: Key<'_>, is_update: bool| {
-            let entry = Entry { key: key.bytes(), value: "".into(), created: Revision(1), modified: Revision(1) };
+            let entry = Entry { key: key.bytes(), value: r#""n""#.into(), created: Revision(1), modified: Revision(1) };
             format!("{:?}", revocation_in(&Change::Put { previous: is_update.then(|| entry.clone()), entry }))
         };
         let certificate = Key::Certificate { cluster: "c", serial: "01" };
         assert_eq!(found(Key::Closed { cluster: "c" }, false), r#"Some(Cluster("c"))"#);
         assert_eq!(found(Key::LastDenied { account: "a" }, false), r#"Some(Account("a"))"#);
+        assert_eq!(found(Key::LastReleased { cluster: "c" }, true), r#"Some(Node { cluster: "c", node: "n" })"#);
         assert_eq!(found(certificate, true), r#"Some(Certificate("01"))"#);
         assert_eq!(found(certificate, false), "None");
         assert_eq!(found(Key::Cluster { workspace: "a", name: "closed" }, true), "None");

@@ -1,5 +1,5 @@
 //! Requests that the API server forwards to workloads: aggregated APIs and proxies.
 
 mod aggregation;
-mod fixture;
+pub(crate) mod fixture;
 mod proxies;

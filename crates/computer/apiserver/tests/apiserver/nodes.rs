@@ -9,13 +9,13 @@ use serde_json::{Value, json};
 use std::time::Duration;
 
 /// Generates a key and a CSR, both in PEM.
-fn generate_csr() -> (String, String) {
+pub(crate) fn generate_csr() -> (String, String) {
     let key = rcgen::KeyPair::generate().unwrap();
     let csr = rcgen::CertificateParams::default().serialize_request(&key).unwrap().pem().unwrap();
     (key.serialize_pem(), csr)
 }
 
-async fn join(client: &impl Transport, cluster: &str, node: &str, csr: &str) -> TestResponse {
+pub(crate) async fn join(client: &impl Transport, cluster: &str, node: &str, csr: &str) -> TestResponse {
     post(client, &node_api::join_path(cluster, node), json!({"certificateRequest": csr})).await
 }
 

@@ -3,7 +3,7 @@
 use crate::test_env;
 use anyhow::{Context, Result, ensure};
 use e2e::{Kubectl, WAIT_TIMEOUT, until};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 const JOB: &str = r#"
 apiVersion: batch/v1
@@ -25,6 +25,13 @@ fn read_logs(kubectl: &Kubectl) -> Result<Vec<String>> {
     flags.iter().map(|flag| kubectl.output(&["logs", "job/report", flag])).collect()
 }
 
+fn is_token_valid(kubectl: &Kubectl, token: &str) -> Result<bool> {
+    let review =
+        json!({"apiVersion": "authentication.k8s.io/v1", "kind": "TokenReview", "spec": {"token": token.trim()}});
+    let arguments = ["create", "--filename=-", "--output=jsonpath={.status.authenticated}"];
+    Ok(kubectl.run_with(&arguments, review.to_string())?.ok()? == "true")
+}
+
 #[test]
 fn logs_are_served_at_zero_nodes_and_after_a_restart() -> Result<()> {
     let env = test_env()?;
@@ -37,6 +44,9 @@ fn logs_are_served_at_zero_nodes_and_after_a_restart() -> Result<()> {
         logs_from_node[..4] == ["one\n\ntwo words\nend\n", "two words\nend\n", "on", "prepared\n"],
         "the node returned wrong logs: {logs_from_node:?}"
     );
+    let pod = kubectl.output(&["get", "pods", "--output=jsonpath=--bound-object-name={.items[0].metadata.name}"])?;
+    let token = kubectl.output(&["create", "token", "default", "--bound-object-kind=Pod", &pod])?;
+    ensure!(is_token_valid(&kubectl, &token)?, "the Pod's token is invalid while its node runs");
     kubectl.run_ok(&[
         "run",
         "verbose",
@@ -52,6 +62,7 @@ fn logs_are_served_at_zero_nodes_and_after_a_restart() -> Result<()> {
     let cluster: Value = serde_json::from_str(&env.run(&["cluster", "update", "batch", "--hold=0", "-o=json"])?)?;
     until("zero nodes", WAIT_TIMEOUT, || Ok(kubectl.names(&["nodes"])?.is_empty()))?;
     ensure!(read_logs(&kubectl)? == logs_from_node, "the logs changed at zero nodes");
+    ensure!(!is_token_valid(&kubectl, &token)?, "the Pod's token has outlived its node");
 
     env.crash();
     env.start()?;

@@ -4,8 +4,8 @@
 //! one that the server issued to the user who owns the cluster. It names the owners group and is revocable by serial
 //! number.
 
-use super::CREDENTIAL_ID_KEY;
-use crate::pki::CLIENT_AUTHORITY_ORGANISATION;
+use super::{CREDENTIAL_ID_KEY, Issuance};
+use crate::pki::{BACKDATE, Binding, CLIENT_AUTHORITY_ORGANISATION};
 use apimachinery::auth::{GROUP_AUTHENTICATED, GROUP_MASTERS, UserInfo};
 use jiff::Timestamp;
 use std::fmt::Write as _;
@@ -78,6 +78,13 @@ pub(crate) fn serial_and_expiry(der: &[u8]) -> Option<(String, Timestamp)> {
     let (_, certificate) = X509Certificate::from_der(der).ok()?;
     let serial = certificate.raw_serial_as_string().trim_start_matches("00:").replace(':', "");
     Some((serial, Timestamp::from_second(certificate.validity().not_after.timestamp()).ok()?))
+}
+
+/// When a certificate was issued, and what it is bound to.
+pub(super) fn issuance(der: &[u8]) -> Option<Issuance> {
+    let (_, certificate) = X509Certificate::from_der(der).ok()?;
+    let time = certificate.validity().not_before.timestamp().saturating_add_unsigned(BACKDATE.as_secs());
+    Some(Issuance { time, binding: Binding::of_certificate(&certificate) })
 }
 
 fn common_name(name: &X509Name<'_>) -> Option<String> {

@@ -24,7 +24,8 @@ impl Authenticator {
         let Some(der) = &peer.certificate else { return Ok(None) };
         let expiry = certificate::serial_and_expiry(der).map(|(_, expiry)| expiry);
         let Some(expiry) = expiry.filter(|expiry| *expiry < Timestamp::now()) else { return Ok(None) };
-        let Some(identity) = self.verify_at(der, expiry).await? else { return Ok(None) };
+        let Some((identity, issuance)) = self.verify_at(der, expiry).await? else { return Ok(None) };
+        let Some(identity) = self.unless_revoked(identity, &issuance).await? else { return Ok(None) };
 
         let nodes = GroupResource { group: String::new(), resource: "nodes".into() };
         let leases = GroupResource { group: "coordination.k8s.io".into(), resource: "leases".into() };

@@ -2,7 +2,7 @@
 //!
 //! A new node presents a join token once, to obtain its client certificate.
 
-use crate::pki::SigningKey;
+use crate::pki::{Binding, SigningKey};
 use crate::storage::meta;
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
@@ -46,6 +46,8 @@ pub(crate) struct Claims {
     /// Set in ServiceAccount tokens.
     #[serde(rename = "kubernetes.io", default, skip_serializing_if = "Option::is_none")]
     pub(crate) kubernetes: Option<BoundObjects>,
+    #[serde(flatten)]
+    pub(crate) binding: Binding,
 }
 
 impl Claims {
@@ -62,6 +64,7 @@ impl Claims {
             sub,
             cluster: cluster.to_owned(),
             kubernetes: None,
+            binding: Binding::default(),
         }
     }
 
@@ -206,6 +209,7 @@ mod tests {
             sub: "system:serviceaccount:a:b".into(),
             cluster: "c".into(),
             kubernetes: Some(BoundObjects { namespace: "a".into(), ..BoundObjects::default() }),
+            binding: Binding { node_claim: Some("uid".into()), parent: None },
         }
     }
 

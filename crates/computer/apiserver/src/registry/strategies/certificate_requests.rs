@@ -4,9 +4,10 @@
 //! needed.
 
 use crate::admission::RequestScope;
+use crate::auth::authentication::derived;
 use crate::pki::{self, ParsedCsr, Usage};
 use crate::registry::{Strategy, WriteContext};
-use crate::storage::{LogicalClusterRecord, Part, meta};
+use crate::storage::{Part, meta};
 use apimachinery::builtin::admission::signers;
 use apimachinery::builtin::certificates;
 use apimachinery::definition::GroupResource;
@@ -91,7 +92,7 @@ fn sign_if_approved(context: &WriteContext<'_>, old: &Value, new: &mut Value, ma
     if !is_approval || !signers::awaits_signing(new) {
         return;
     }
-    match sign(context.record, new, max_lifetime) {
+    match sign(context, new, max_lifetime) {
         Ok(certificate) => signers::set_certificate(new, &certificate),
         Err(error) => signers::fail(new, &error, &now),
     }
@@ -116,8 +117,8 @@ fn set_condition_times(new: &mut Value, old: &Value, now: &str) {
     }
 }
 
-/// Issues the requested certificate, and returns it as base64-encoded PEM.
-fn sign(cluster_record: &LogicalClusterRecord, request: &Value, max_lifetime: Duration) -> Result<String, String> {
+/// Issues the requested certificate, and returns it as base64-encoded PEM. It is derived from the approver's credential.
+fn sign(context: &WriteContext<'_>, request: &Value, max_lifetime: Duration) -> Result<String, String> {
     let csr = parse(request)?;
     signers::check(request, &csr.subject)?;
     if csr.is_signed != Some(true) {
@@ -130,6 +131,8 @@ fn sign(cluster_record: &LogicalClusterRecord, request: &Value, max_lifetime: Du
     let usages = request["spec"]["usages"].as_array().into_iter().flatten().filter_map(Value::as_str);
     let usages: Vec<Usage> = usages.filter_map(Usage::parse).collect();
     let lifetime = signers::lifetime(request, max_lifetime);
-    let certificate = cluster_record.authority.sign_csr(&csr, &usages, lifetime).map_err(|error| error.to_string())?;
+    let binding = derived::binding_for(context.user, &context.record.name);
+    let certificate = context.record.authority.sign_bound_csr(&csr, &usages, lifetime, &binding);
+    let certificate = certificate.map_err(|error| error.to_string())?;
     Ok(STANDARD.encode(pki::certificate_pem(&certificate)))
 }

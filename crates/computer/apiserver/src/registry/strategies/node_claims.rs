@@ -1,9 +1,11 @@
-//! NodeClaims: enforces an account's node limit, and records the node history of each cluster.
+//! NodeClaims: enforces an account's node limit, ends the connections of released nodes, and records node history.
 //!
 //! A NodeClaim requests one node for the cluster in `spec.logicalCluster`. Creating one counts toward the limit of the
 //! user account that owns it. When a claim enters or leaves the phase `Joined`, the same transaction updates the
 //! cluster's set of node names and appends the new node count to its history.
 
+use crate::auth::authentication::node_claims::is_live;
+use crate::concurrency::sessions::Revocation;
 use crate::registry::accounts::{Counted, admit_one_more};
 use crate::registry::{Strategy, Transaction};
 use crate::storage::meta;
@@ -31,8 +33,17 @@ impl Strategy for NodeClaims {
         let Some(old) = old else { return admit_one_more(transaction, Counted::Nodes).await.map(drop) };
         let (cluster, node) =
             (meta::string_field(&old["spec"], "logicalCluster"), meta::string_field(&old["spec"], "nodeName"));
-        let joined = new.is_some_and(is_joined);
-        if joined == is_joined(old) || !transaction.reader().has_logical_cluster(cluster).await? {
+        let (joined, is_released) = (new.is_some_and(is_joined), is_live(old) && !new.is_some_and(is_live));
+        if is_released {
+            transaction.revocation = Some(Revocation::Node { cluster: cluster.to_owned(), node: node.to_owned() });
+        }
+        if !transaction.reader().has_logical_cluster(cluster).await? {
+            return Ok(());
+        }
+        if is_released {
+            transaction.txn.ops.push(Key::LastReleased { cluster }.put(&node)?);
+        }
+        if joined == is_joined(old) {
             return Ok(());
         }
         let key = Key::Nodes { cluster };

@@ -1,16 +1,33 @@
-//! Nodes: taints a new Node as not ready, and restricts the changes that a node agent makes to its own Node.
+//! Nodes: taints a new Node as not ready, and restricts what a node agent writes to its own Node.
+//!
+//! Pods select nodes by label, so a node with a NodeClaim (the object that requested its machine) does not describe
+//! itself. The server sets its labels, taints and Pod range from the claim.
 
+use crate::auth::authentication::node_claims;
 use crate::auth::authorization::node::node_name;
 use crate::registry::{Strategy, WriteContext};
 use crate::storage::kinds::is_core;
+use crate::storage::meta;
+use api::NodeClaim;
+use api::market::PROVIDER_LABEL;
 use apimachinery::builtin::admission;
 use apimachinery::definition::GroupResource;
 use apimachinery::status::ApiError;
 use async_trait::async_trait;
-use serde_json::Value;
+use node_api::size::SIZE_LABEL;
+use serde_json::{Value, json};
+use std::collections::BTreeSet;
+
+/// The prefix of the labels that only the server and the cluster's administrators set.
+const SERVER_LABEL_PREFIX: &str = "socialweb.computer/";
+/// The label that a Node takes from its claim's labels.
+const POD_LIMIT_LABEL: &str = "socialweb.computer/pods-per-node";
 
 #[derive(Debug)]
 pub(super) struct Nodes;
+
+/// Marks a create whose Node has been set from its claim. Doing so again would undo the changes of mutating admission.
+struct SetFromClaim;
 
 #[async_trait]
 impl Strategy for Nodes {
@@ -18,7 +35,13 @@ impl Strategy for Nodes {
         is_core(resource, "nodes")
     }
 
-    async fn mutate_create(&self, _context: &mut WriteContext<'_>, object: &mut Value) -> Result<(), ApiError> {
+    async fn mutate_create(&self, context: &mut WriteContext<'_>, object: &mut Value) -> Result<(), ApiError> {
+        if context.extensions.get::<SetFromClaim>().is_none()
+            && let Some(claim) = callers_claim(context).await?
+        {
+            set_from_claim(object, &claim)?;
+            context.extensions.insert(SetFromClaim);
+        }
         admission::taint_new_node(object);
         Ok(())
     }
@@ -30,6 +53,56 @@ impl Strategy for Nodes {
 
     async fn admit_update(&self, context: &mut WriteContext<'_>, old: &Value, new: &mut Value) -> Result<(), ApiError> {
         let Some(node) = node_name(context.user) else { return Ok(()) };
-        admission::check_node_write(node, new, old).map_err(|reason| context.forbidden(new, &reason))
+        admission::check_node_write(node, new, old).map_err(|reason| context.forbidden(new, &reason))?;
+        let changed = changed_server_fields(new, old);
+        if changed.is_empty() {
+            return Ok(());
+        }
+        Err(context.forbidden(new, &format!("node {node:?} is not allowed to modify {}", changed.join(", "))))
     }
+}
+
+/// The live claim of the node that makes the request.
+async fn callers_claim(context: &WriteContext<'_>) -> Result<Option<NodeClaim>, ApiError> {
+    let Some(node) = node_name(context.user) else { return Ok(None) };
+    let claim = node_claims::find_live(context.reader(), &context.record.name, node).await?;
+    claim.map(serde_json::from_value).transpose().map_err(ApiError::internal)
+}
+
+/// Replaces what a registering node says about itself. A rented node keeps none of its own labels and taints.
+fn set_from_claim(node: &mut Value, claim: &NodeClaim) -> Result<(), ApiError> {
+    let mut claimed_labels = claim
+        .provider_labels()
+        .ok_or_else(|| ApiError::unavailable("the node's NodeClaim does not show its provider yet; try again"))?;
+    let is_rented = !claimed_labels.is_empty();
+    claimed_labels.extend(node_api::node_labels(&claim.spec.node_name));
+    let pod_limit = claim.metadata.labels.as_ref().and_then(|labels| labels.get_key_value(POD_LIMIT_LABEL));
+    claimed_labels.extend(pod_limit.map(|(key, value)| (key.clone(), value.clone())));
+
+    let labels = meta::object_mut(&mut node["metadata"], "labels");
+    // Like the capacity in the Node's status, the size label is the node's own report.
+    labels.retain(|key, _| key == SIZE_LABEL || !(is_rented || key.starts_with(SERVER_LABEL_PREFIX)));
+    labels.extend(claimed_labels.into_iter().map(|(key, value)| (key, value.into())));
+    let spec = meta::object_mut(node, "spec");
+    if is_rented {
+        spec.clear();
+    }
+    spec.insert("podCIDR".into(), json!(claim.spec.pod_cidr));
+    spec.insert("podCIDRs".into(), json!([claim.spec.pod_cidr]));
+    Ok(())
+}
+
+/// Describes the changes that a node must not make, beyond those that Kubernetes forbids.
+fn changed_server_fields(new: &Value, old: &Value) -> Vec<String> {
+    let (new_labels, old_labels) = (&new["metadata"]["labels"], &old["metadata"]["labels"]);
+    let is_rented = old_labels[PROVIDER_LABEL] == api::market::PROVIDER;
+    let keys = [new_labels, old_labels].into_iter().filter_map(Value::as_object).flat_map(|labels| labels.keys());
+    let protected: BTreeSet<_> = keys.filter(|key| is_rented || key.starts_with(SERVER_LABEL_PREFIX)).collect();
+    let changed_labels = protected.into_iter().filter(|key| new_labels.get(key) != old_labels.get(key));
+    let mut changed: Vec<_> = changed_labels.map(|key| format!("the label {key}")).collect();
+    // A rented node that is being drained must not attract new Pods.
+    if is_rented && old["spec"]["unschedulable"] == true && new["spec"]["unschedulable"] != true {
+        changed.push("spec.unschedulable".to_owned());
+    }
+    changed
 }

@@ -3,6 +3,7 @@
 //! The token is added in the write that creates or updates the Secret, so no controller has to watch for new ones. A
 //! controller deletes the Secrets of deleted ServiceAccounts.
 
+use crate::auth::authentication::derived;
 use crate::auth::authentication::tokens::{self, AUDIENCE, BoundObjects, Claims, Reference};
 use crate::pki::ServerKeys;
 use crate::registry::{Strategy, WriteContext};
@@ -76,7 +77,12 @@ impl TokenSecrets {
                 secret: Some(secret_ref),
                 ..BoundObjects::default()
             };
-            let claims = Claims::for_service_account(&context.record.name, bound, vec![AUDIENCE.to_owned()], None);
+            let cluster = &context.record.name;
+            let mut claims = Claims::for_service_account(cluster, bound, vec![AUDIENCE.to_owned()], None);
+            // In a cluster, Pods mount these Secrets, and must keep working when the Secret's creator signs out.
+            if api::account::is_workspace(cluster) {
+                claims.binding = derived::binding_for(context.user, cluster);
+            }
             entries.push(("token", tokens::sign(&keys.signing_key(), &claims).map_err(ApiError::internal)?));
         }
         let data = meta::object_mut(secret, "data");

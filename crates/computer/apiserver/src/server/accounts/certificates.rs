@@ -3,6 +3,9 @@
 //! The common name is the user's DID (decentralized identifier). The store has a record for each certificate, and the
 //! server rejects an owner certificate without one. Deleting the record of a revoked certificate therefore does not
 //! make it valid again. Suspending (denying) an account revokes all certificates issued until then.
+//!
+//! The credentials that are derived from a workspace's certificate also need its record, and may outlive the
+//! certificate. Such a record is therefore kept after the expiry, until its space is needed.
 
 use super::{Accounts, MAX_UPDATE_ATTEMPTS, concurrent_update};
 use crate::auth::authentication::certificate;
@@ -11,7 +14,7 @@ use crate::pki::{self, Leaf};
 use crate::storage::objects::CommitResult;
 use crate::storage::tenancy::{Account, Key, account_denied, decode};
 use crate::storage::{meta, no_such_cluster};
-use api::account::{CertificateRecord, OWNERS_GROUP, owning_account};
+use api::account::{CertificateRecord, OWNERS_GROUP, is_workspace, owning_account};
 use apimachinery::status::ApiError;
 use controller_runtime::ClientCredential;
 use jiff::Timestamp;
@@ -63,7 +66,8 @@ impl Accounts {
         let _guard = self.issuing.lock(cluster.as_bytes()).await;
         let existing = storage.certificates(cluster).await?;
         let mut ops = vec![Key::Certificate { cluster, serial: &record.serial }.put(&record)?];
-        ops.extend(make_room(&existing, now)?.into_iter().map(|serial| Key::Certificate { cluster, serial }.delete()));
+        let dropped = make_room(&existing, now, is_workspace(cluster))?;
+        ops.extend(dropped.into_iter().map(|serial| Key::Certificate { cluster, serial }.delete()));
         for _ in 0..MAX_UPDATE_ATTEMPTS {
             let entry = storage.tenancy_entry(Key::Account { account }).await?.ok_or_else(not_found)?;
             if decode::<Account>(&entry)?.denied {
@@ -86,6 +90,17 @@ impl Accounts {
         Ok(records)
     }
 
+    /// Revokes the certificates of a cluster that have the label `issued_by`, and returns how many were valid. This
+    /// includes expired ones, because credentials that are derived from them may still be valid.
+    pub async fn revoke_certificates_issued_by(&self, cluster: &str, issued_by: &str) -> Result<usize, ApiError> {
+        let (mut records, now) = (self.filters.storage().certificates(cluster).await?, meta::now());
+        records.retain(|record| record.revoked_at.is_none() && record.issued_by == issued_by);
+        for record in &records {
+            self.revoke_certificate(cluster, &record.serial).await?;
+        }
+        Ok(records.iter().filter(|record| record.not_after >= now).count())
+    }
+
     /// Revokes a certificate, then ends its open requests. Idempotent. Returns false if the cluster has no such record.
     pub async fn revoke_certificate(&self, cluster: &str, serial: &str) -> Result<bool, ApiError> {
         let (storage, serial) = (self.filters.storage(), serial.to_ascii_lowercase());
@@ -104,14 +119,18 @@ fn describe(der: &[u8]) -> Result<(String, Timestamp), ApiError> {
     certificate::serial_and_expiry(der).ok_or_else(|| ApiError::internal("a certificate cannot be parsed"))
 }
 
-/// Returns the serial numbers of the records to delete before one is added: all expired ones and, if the cluster is
-/// still at its limit, the oldest revoked one. Fails with 429 if that frees no space.
-fn make_room(records: &[CertificateRecord], now: Timestamp) -> Result<Vec<&str>, ApiError> {
-    let (mut dropped, kept): (Vec<_>, Vec<_>) = records.iter().partition(|record| record.not_after < now);
+/// Returns the serial numbers of the records to delete before one is added: the expired ones and, if the cluster is
+/// still at its limit, the oldest revoked one. With `keeps_expired`, an expired record that is not revoked is deleted
+/// only as the last resort. Fails with 429 if no space can be freed.
+fn make_room(records: &[CertificateRecord], now: Timestamp, keeps_expired: bool) -> Result<Vec<&str>, ApiError> {
+    let is_unneeded =
+        |record: &&CertificateRecord| record.not_after < now && (!keeps_expired || record.revoked_at.is_some());
+    let (mut dropped, kept): (Vec<_>, Vec<_>) = records.iter().partition(is_unneeded);
     if kept.len() >= MAX_RECORDS {
         let message = format!("the cluster has its maximum of {MAX_RECORDS} valid kubeconfigs; revoke one");
-        let revoked = kept.into_iter().find(|record| record.revoked_at.is_some());
-        dropped.push(revoked.ok_or_else(|| ApiError::new(429, "TooManyRequests", message))?);
+        let revoked = kept.iter().find(|record| record.revoked_at.is_some());
+        let oldest = revoked.or_else(|| kept.iter().find(|record| record.not_after < now)).copied();
+        dropped.push(oldest.ok_or_else(|| ApiError::new(429, "TooManyRequests", message))?);
     }
     Ok(dropped.into_iter().map(|record| record.serial.as_str()).collect())
 }
@@ -126,11 +145,16 @@ mod tests {
         let valid =
             |serial: usize| CertificateRecord { serial: serial.to_string(), not_after: now, ..Default::default() };
         let mut records: Vec<_> = (0..MAX_RECORDS).map(valid).collect();
-        assert!(make_room(&records[1..], now).unwrap().is_empty());
-        assert_eq!(make_room(&records, now).unwrap_err().code, 429);
+        assert!(make_room(&records[1..], now, false).unwrap().is_empty());
+        assert_eq!(make_room(&records, now, false).unwrap_err().code, 429);
         records[7].revoked_at = Some(now);
-        assert_eq!(make_room(&records, now).unwrap(), ["7"]);
+        assert_eq!(make_room(&records, now, false).unwrap(), ["7"]);
         records[9].not_after = Timestamp::UNIX_EPOCH;
-        assert_eq!(make_room(&records, now).unwrap(), ["9"]);
+        assert_eq!(make_room(&records, now, false).unwrap(), ["9"]);
+
+        assert!(make_room(&records[1..], now, true).unwrap().is_empty());
+        assert_eq!(make_room(&records, now, true).unwrap(), ["7"]);
+        records[7].revoked_at = None;
+        assert_eq!(make_room(&records, now, true).unwrap(), ["9"]);
     }
 }

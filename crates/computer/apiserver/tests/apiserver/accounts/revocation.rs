@@ -11,14 +11,14 @@ use controller_runtime::Body;
 use http_body_util::BodyExt as _;
 use std::time::{Duration, Instant};
 
-async fn watch(client: &impl Transport) -> Body {
+pub(super) async fn watch(client: &impl Transport) -> Body {
     let request = http::Request::get("/api/v1/secrets?watch=true").body(bytes::Bytes::new()).unwrap();
     let response = client.send(request).await.unwrap();
     assert_eq!(response.status(), 200);
     response.into_body()
 }
 
-async fn wait_for_end(watch: Body) {
+pub(super) async fn wait_for_end(watch: Body) {
     // A closed connection ends the body with an error.
     let _ = tokio::time::timeout(TIMEOUT, watch.collect()).await.expect("the watch should end");
 }
@@ -31,7 +31,7 @@ async fn assert_open(client: &impl Transport, mut watch: Body) {
 }
 
 /// Makes the default ServiceAccount a cluster administrator, and returns a token for it.
-async fn service_account_token(client: &impl Transport) -> String {
+pub(super) async fn service_account_token(client: &impl Transport) -> String {
     let binding = json!({"metadata": {"name": "default-admin"},
         "roleRef": {"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": "cluster-admin"},
         "subjects": [{"kind": "ServiceAccount", "name": "default", "namespace": "default"}]});

@@ -36,7 +36,7 @@ pub(super) async fn start() -> TestServer {
 }
 
 /// Opens an HTTP/1.1 connection to the server.
-pub(super) async fn connect(
+pub(crate) async fn connect(
     env: &TestServer,
     credential: &ClientCredential,
 ) -> hyper::client::conn::http1::SendRequest<Empty<Bytes>> {
@@ -59,7 +59,7 @@ pub(super) async fn connect(
 }
 
 /// Builds a protocol upgrade request.
-pub(super) fn upgrade_request(path: &str, protocol: &str) -> Request<Empty<Bytes>> {
+pub(crate) fn upgrade_request(path: &str, protocol: &str) -> Request<Empty<Bytes>> {
     let request = Request::get(path).header(header::HOST, "localhost").header(header::CONNECTION, "Upgrade");
     request.header(header::UPGRADE, protocol).body(Empty::new()).unwrap()
 }

@@ -53,19 +53,20 @@ fn an_owner_nests_workspaces_within_the_limits_of_the_account() -> Result<()> {
     deep.run_ok(&["patch", "cluster/ci", "--type=merge", r#"-p={"metadata":{"finalizers":null}}"#])?;
     ensure!(deep.get("cluster/ci")?["metadata"]["finalizers"] == json!(["socialweb.computer/cluster"]));
 
-    // Signing out revokes the certificate, and a suspension blocks every other credential.
+    // Signing out revokes the certificate and what was obtained with it. A suspension blocks every other credential.
     let robot = service_account(&dev, "robot")?;
     let watch_url = "/api/v1/namespaces?watch=true";
     let watch = deep.stream(&["get", "--raw", watch_url])?;
     watch.wait_for_output("kube-system", WAIT_TIMEOUT)?;
     assert_eq!(gateway.call(&session, "deleteSession", &json!({}))?, json!({"revokedKubeconfigs": 1}));
     watch.wait(WAIT_TIMEOUT)?;
-    deep.run(&["get", "--raw", "/api"])?.expect_error("You must be logged in")?;
-    let (owner, _) = sign_in()?;
-    annotate("denied=Operator")?;
-    for kubectl in [&robot, &second] {
-        kubectl.run(&["get", "--raw", "/api"])?.expect_error("access is revoked")?;
+    for kubectl in [&deep, &robot, &second] {
+        kubectl.run(&["get", "--raw", "/api"])?.expect_error("You must be logged in")?;
     }
+    let (owner, _) = sign_in()?;
+    let operators_robot = service_account(&at(&root, &dev_path)?, "operators-robot")?;
+    annotate("denied=Operator")?;
+    operators_robot.run(&["get", "--raw", "/api"])?.expect_error("access is revoked")?;
     at(&root, &deep_path)?.until("cluster/ci", |cluster| cluster.to_string().contains("Suspended"))?;
     annotate("denied-")?;
     owner.run(&["get", "--raw", "/api"])?.expect_error("You must be logged in")?;
