@@ -168,6 +168,7 @@ impl NodeClaimReconciler {
     /// If the machine is lost, marks its Node as not Ready immediately instead of waiting for the lease to expire.
     async fn monitor(&self, workspace: &Client, claim: &NodeClaim, id: &MachineId) -> Result<Action, BoxError> {
         let MachineState::Lost { reason } = self.provider.observe(id).await else {
+            self.restore_provider_labels(claim).await;
             return Ok(Action::After(self.options.observe_interval));
         };
         if let Some(node) = self.node(claim) {
@@ -190,7 +191,23 @@ impl NodeClaimReconciler {
         self.mark_failed(workspace, claim, false, &format!("the machine was lost: {reason}")).await
     }
 
-    /// Destroys the machine, deletes its Node (the agent no longer can), and removes the claim's finalizer.
+    /// Makes a rented Node's labels match its claim. The API server sets them when the node registers, but a node that
+    /// registered with an earlier release chose them itself.
+    async fn restore_provider_labels(&self, claim: &NodeClaim) {
+        let (Some(node), Some(labels)) = (self.node(claim), claim.provider_labels()) else { return };
+        let current = node.metadata.labels.as_ref();
+        if labels.iter().all(|(key, value)| current.and_then(|current| current.get(key)) == Some(value)) {
+            return;
+        }
+        let tenant = self.client.cluster(claim.spec.logical_cluster.as_str());
+        let patch = Patch::Merge(json!({"metadata": {"labels": labels}}));
+        if let Err(error) = tenant.patch::<Node>("", &claim.spec.node_name, &patch).await {
+            tracing::warn!(node = claim.spec.node_name, %error, "cannot restore the labels of a rented node");
+        }
+    }
+
+    /// Revokes the node's credentials, destroys the machine, deletes its Node (the agent no longer can), and removes the
+    /// claim's finalizer.
     async fn release(&self, workspace: &Client, claim: &NodeClaim, id: &MachineId) -> Result<Action, BoxError> {
         if !claim.metadata.finalizers.iter().flatten().any(|finalizer| finalizer == NODE_CLAIM_FINALIZER) {
             return Ok(Action::Done);
@@ -201,7 +218,10 @@ impl NodeClaimReconciler {
             }
             self.report_failed_flush(claim, &error);
         }
+        // In this phase the API server refuses the node. A rented machine may keep running, and the steps below may fail.
+        let revoked = self.update(workspace, claim, |claim| claim.status.phase = NodeClaimPhase::Releasing).await;
         self.provider.release(id).await?;
+        revoked?;
         let tenant = self.client.cluster(claim.spec.logical_cluster.as_str());
         match tenant.delete::<Node>("", &claim.spec.node_name, &DeleteOptions::default()).await {
             // The cluster itself may be gone.
@@ -227,6 +247,10 @@ impl NodeClaimReconciler {
     /// example after `kubectl delete node` or the forced deletion of a Pod.
     async fn flush_volumes(&self, claim: &NodeClaim, id: &MachineId) -> Result<(), BoxError> {
         let Some(flusher) = &self.options.volume_flusher else { return Ok(()) };
+        // In these phases the node has no tunnel.
+        if matches!(claim.status.phase, NodeClaimPhase::Failed | NodeClaimPhase::Releasing) {
+            return Ok(());
+        }
         // A machine that never registered a Node has no volumes, and the flush would only wait for its agent to
         // connect.
         let has_joined = claim.status.conditions.iter().any(|condition| condition.type_ == "Joined");
@@ -292,17 +316,4 @@ fn may_keep_flushing(claim: &NodeClaim, now: jiff::Timestamp) -> bool {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_a_rented_node_gets_ten_minutes_to_flush() {
-        let at_minute = |minute: i64| jiff::Timestamp::from_second(minute * 60).unwrap();
-        let mut claim = NodeClaim::default();
-        claim.metadata.deletion_timestamp = Some(Time(at_minute(0)));
-        assert!(!may_keep_flushing(&claim, at_minute(1)));
-        claim.status.rental = Some(Default::default());
-        assert!(may_keep_flushing(&claim, at_minute(9)));
-        assert!(!may_keep_flushing(&claim, at_minute(10)));
-    }
-}
+mod tests;

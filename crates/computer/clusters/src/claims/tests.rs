@@ -1,0 +1,116 @@
+//! Tests of the release of a claim, and of the labels of a rented Node.
+
+use super::*;
+use api::market::{Rental, RentalStep, rented_node_labels};
+use compute_api::Accepted;
+use controller_runtime::{ClientCredential, FakeApi, InformerOptions, Informers, LogicalClusterError};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
+use runtime::{Shutdown, TaskSet};
+use std::time::Duration;
+
+/// A provider whose machines keep running, in a server that issues no credentials.
+struct UnreachableHost;
+
+#[async_trait]
+impl NodeProvider for UnreachableHost {
+    async fn provision(&self, _: &NodeRequest) -> Result<Accepted, ProvisionError> {
+        unreachable!()
+    }
+    async fn observe(&self, _: &MachineId) -> MachineState {
+        MachineState::Running
+    }
+    async fn joined(&self, _: &MachineId) {}
+    async fn release(&self, _: &MachineId) -> Result<(), String> {
+        Err("the host does not answer".to_owned())
+    }
+    async fn list(&self) -> Result<Vec<MachineId>, String> {
+        unreachable!()
+    }
+}
+
+#[async_trait]
+impl LogicalClusters for UnreachableHost {
+    async fn ready(&self, _: &str) -> Result<bool, LogicalClusterError> {
+        unreachable!()
+    }
+    async fn purge(&self, _: &str) -> Result<(), LogicalClusterError> {
+        unreachable!()
+    }
+    async fn issue_credential(
+        &self,
+        _: &str,
+        _: &str,
+        _: &[String],
+        _: Duration,
+    ) -> Result<ClientCredential, LogicalClusterError> {
+        unreachable!()
+    }
+    async fn issue_join_token(&self, _: &str, _: &str, _: Duration) -> Result<String, LogicalClusterError> {
+        unreachable!()
+    }
+    fn certificate_authority(&self) -> String {
+        unreachable!()
+    }
+}
+
+/// Stores the claim `n` of a rented node in `root`, and its Node, without labels, in `dev`.
+async fn joined_node() -> Client {
+    let workspace = Client::new(Arc::new(FakeApi::default()), "root");
+    let mut claim =
+        NodeClaim { api_version: api::API_VERSION.into(), kind: "NodeClaim".into(), ..NodeClaim::default() };
+    (claim.metadata.name, claim.metadata.finalizers) = (Some("n".into()), Some(vec![NODE_CLAIM_FINALIZER.into()]));
+    (claim.spec.logical_cluster, claim.spec.node_name) = ("dev".into(), "n".into());
+    let mut claim = workspace.create(&claim).await.unwrap();
+    let steps = vec![RentalStep { name: "Confirmed".into(), time: MicroTime(jiff::Timestamp::UNIX_EPOCH) }];
+    claim.status.rental = Some(Rental { winner: Some("did:plc:bidder".into()), steps, ..Rental::default() });
+    claim.status.phase = NodeClaimPhase::Joined;
+    workspace.update_status(&claim).await.unwrap();
+    let mut node = Node::default();
+    node.metadata.name = Some("n".into());
+    workspace.cluster("dev").create(&node).await.unwrap();
+    workspace
+}
+
+async fn reconcile(client: &Client) -> Result<Action, BoxError> {
+    let (informers, mut tasks) = (Informers::new(client, InformerOptions::default()), TaskSet::new(Shutdown::new()));
+    let reconciler = NodeClaimReconciler {
+        client: client.clone(),
+        claims: informers.of(),
+        nodes: informers.of(),
+        logical_clusters: Arc::new(UnreachableHost),
+        provider: Arc::new(UnreachableHost),
+        events: EventRecorder::channel(1).0,
+        options: Arc::default(),
+    };
+    informers.start(&mut tasks);
+    reconciler.claims.synced().await;
+    reconciler.nodes.synced().await;
+    reconciler.reconcile(&ObjectKey::new("root", "", "n")).await
+}
+
+#[tokio::test]
+async fn a_node_is_revoked_even_if_its_machine_cannot_be_destroyed() {
+    let workspace = joined_node().await;
+    workspace.delete::<NodeClaim>("", "n", &DeleteOptions::default()).await.unwrap();
+    assert_eq!(reconcile(&workspace).await.unwrap_err().to_string(), "the host does not answer");
+    assert_eq!(workspace.get::<NodeClaim>("", "n").await.unwrap().unwrap().status.phase, NodeClaimPhase::Releasing);
+}
+
+#[tokio::test]
+async fn a_rented_node_that_removed_its_labels_gets_them_back() {
+    let workspace = joined_node().await;
+    reconcile(&workspace).await.unwrap();
+    let node = workspace.cluster("dev").get::<Node>("", "n").await.unwrap().unwrap();
+    assert_eq!(node.metadata.labels, Some(rented_node_labels("did:plc:bidder")));
+}
+
+#[test]
+fn only_a_rented_node_gets_ten_minutes_to_flush() {
+    let at_minute = |minute: i64| jiff::Timestamp::from_second(minute * 60).unwrap();
+    let mut claim = NodeClaim::default();
+    claim.metadata.deletion_timestamp = Some(Time(at_minute(0)));
+    assert!(!may_keep_flushing(&claim, at_minute(1)));
+    claim.status.rental = Some(Default::default());
+    assert!(may_keep_flushing(&claim, at_minute(9)));
+    assert!(!may_keep_flushing(&claim, at_minute(10)));
+}
