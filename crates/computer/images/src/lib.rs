@@ -7,6 +7,7 @@ mod grants;
 mod http;
 mod keyed;
 mod options;
+mod pod_images;
 mod pull;
 mod rootfs;
 mod service;
@@ -15,6 +16,7 @@ mod store;
 pub use http::{InvalidProxy, parse_proxy};
 pub use oci::Error;
 pub use options::{CacheLimits, Options};
+pub use pod_images::PodImages;
 pub use service::ImageService;
 pub use store::{Listed, Source, Store};
 

@@ -4,6 +4,7 @@
 //! records a *grant*: the permission for the node's cluster to use that image from the shared cache. The node then asks
 //! the host to attach the image's root file system to its VM as a read-only disk. If the host may not contact the
 //! registry or the image does not fit in the cache, the host tells the node to pull *directly*, that is, by itself.
+//! A node can pull and attach only the images of its own Pods.
 
 use std::collections::HashMap;
 use std::path::PathBuf;
@@ -20,6 +21,7 @@ use tokio::sync::{Notify, watch};
 use tokio::time::timeout;
 
 use crate::grants::Grants;
+use crate::pod_images::{self, PodImages};
 use crate::pull::Puller;
 use crate::store::full_name;
 use crate::{Options, Store, lock};
@@ -35,6 +37,7 @@ pub struct ImageService {
     disks: Arc<dyn DiskAttacher>,
     puller: Arc<Puller>,
     jobs: Arc<Mutex<Jobs>>,
+    pod_images: Option<Arc<dyn PodImages>>,
 }
 
 /// Running and recently finished pulls by cluster.
@@ -71,13 +74,32 @@ impl ImageService {
     /// Creates the service. It records each cluster's pulls in `<clusters>/<cluster name>/images`.
     pub fn new(store: Store, clusters_dir: PathBuf, disks: Arc<dyn DiskAttacher>, options: Options) -> Self {
         let puller = Arc::new(Puller::new(store.cache.clone(), options));
-        Self { store, clusters_dir, disks, puller, jobs: Arc::default() }
+        Self { store, clusters_dir, disks, puller, jobs: Arc::default(), pod_images: None }
+    }
+
+    /// Refuses to pull or attach an image that no Pod on the calling node uses. Without this, a node can attach every
+    /// imported image, and every image that its cluster has pulled.
+    #[must_use]
+    pub fn restricted_to(self, pod_images: Arc<dyn PodImages>) -> Self {
+        Self { pod_images: Some(pod_images), ..self }
+    }
+
+    /// Checks that a Pod on the node uses the image with the full name `name`.
+    async fn authorize(&self, node: &CallingNode, name: &str) -> Result<(), ApiError> {
+        let Some(pod_images) = &self.pod_images else { return Ok(()) };
+        let (used, grants, requested) = (pod_images.on_node(node).await?, self.grants(node), name.to_owned());
+        let is_used = runtime::spawn_blocking(move || pod_images::is_used(&requested, &used, &grants));
+        if is_used.await.map_err(ApiError::internal)? {
+            return Ok(());
+        }
+        Err(ApiError::forbidden("", "images", name, "no Pod on this node uses the image"))
     }
 
     /// Attaches an image to the node's VM. Returns `None` unless the operator has imported the image, or it is cached
     /// and the cluster has a grant for it.
     async fn attach(&self, node: &CallingNode, reference: &str) -> Result<Option<Attached>, ApiError> {
         let Ok(name) = full_name(reference) else { return Ok(None) };
+        self.authorize(node, &name).await?;
         let (store, grants) = (self.store.clone(), self.grants(node));
         let found = blocking(move || match (store.imported.find(&name)?, grants.get(&name)) {
             (None, Some(repo_digest)) => store.cache.find(&repo_digest).context("read the host's image cache"),
@@ -112,6 +134,7 @@ impl ImageService {
         if pull.credentials.len() > MAX_CREDENTIALS {
             return Err(ApiError::bad_request(format!("a pull may have at most {MAX_CREDENTIALS} credentials")));
         }
+        self.authorize(node, &name.to_string()).await?;
         if options.direct || pull.in_cluster {
             let proxy = options.registries.proxy.clone().filter(|_| !pull.in_cluster);
             return Ok(PullStatus::Direct(DirectPull { proxy, ..direct_pull_settings(options, &name) }));

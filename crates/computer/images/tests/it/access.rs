@@ -35,6 +35,26 @@ async fn a_private_image_is_attached_only_to_clusters_that_pulled_it() {
 }
 
 #[tokio::test]
+async fn a_node_gets_only_the_images_of_its_pods() {
+    let registry = Registry::start().await;
+    let (own, other) = (registry.push("public", &[&layer("a", 1)]), registry.push("private", &[&layer("b", 1)]));
+    let host = TestHost::new(&[&registry]);
+    // Another node of the cluster has pulled the private image.
+    let other_digest = host.pull("cluster", &other, &[TOKEN]).await.unwrap();
+    let other_id = host.attach("cluster", &other).await.unwrap().id;
+
+    let host = host.with_pods(&[&own, "busybox", "not a name"]);
+    let own_digest = host.pull("cluster", &own, &[]).await.unwrap();
+    assert!(host.attach("cluster", &own).await.is_some() && host.attach("cluster", &own_digest).await.is_some());
+    assert_eq!(host.attach("cluster", "docker.io/library/busybox:latest").await, None, "allowed, but not cached");
+    for reference in [&other, &other_digest, other_id.as_str()] {
+        let attach = Request::Attach(reference.into());
+        assert_fails(host.call::<serde_json::Value>("cluster", &attach).await, "no Pod on this node uses the image");
+    }
+    assert_fails(host.pull("cluster", &other, &[TOKEN]).await, "no Pod on this node uses the image");
+}
+
+#[tokio::test]
 async fn naming_a_private_digest_does_not_obtain_its_content() {
     let (registry, other_registry) = (Registry::start().await, Registry::start().await);
     let (host, private_layer) = (TestHost::new(&[&registry, &other_registry]), layer("secret", 1));

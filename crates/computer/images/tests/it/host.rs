@@ -7,9 +7,10 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use api_values::status::ApiError;
 use async_trait::async_trait;
 use compute_api::{CallingNode, DiskAccess, DiskAttacher, DiskError, MachineId, NodeService};
-use images::{CacheLimits, ImageService, Listed, Options, Store};
+use images::{CacheLimits, ImageService, Listed, Options, PodImages, Store};
 use node_api::disk::DiskAddress;
 use oci::RegistryAuth;
 use oci::protocol::{Attached, Image, Pull, PullStatus, Request};
@@ -38,6 +39,15 @@ impl DiskAttacher for FakeDiskAttacher {
     }
 }
 
+struct FixedPodImages(Vec<String>);
+
+#[async_trait]
+impl PodImages for FixedPodImages {
+    async fn on_node(&self, _node: &CallingNode) -> Result<Vec<String>, ApiError> {
+        Ok(self.0.clone())
+    }
+}
+
 pub(crate) struct TestHost {
     pub(crate) store: Store,
     pub(crate) warnings: Mutex<Vec<String>>,
@@ -60,6 +70,12 @@ impl TestHost {
         let mut limits = CacheLimits::default();
         configure(&mut self.options, &mut limits);
         Self::open(self.directory, self.options, limits)
+    }
+
+    /// Gives every node Pods with these images, and restricts it to them.
+    pub(crate) fn with_pods(self, images: &[&str]) -> Self {
+        let images = FixedPodImages(images.iter().map(|image| (*image).to_owned()).collect());
+        Self { service: self.service.restricted_to(Arc::new(images)), ..self }
     }
 
     fn open(directory: tempfile::TempDir, options: Options, limits: CacheLimits) -> Self {
