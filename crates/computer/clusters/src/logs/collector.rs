@@ -2,15 +2,17 @@
 //! `kubectl logs` still works after a node is removed. It also deletes the archived logs of deleted Pods.
 //!
 //! One controller serves all tenant clusters. Its queue key is a cluster's name, and a reconcile covers all Pods of
-//! that cluster.
+//! that cluster. Replicas share the archive, so each one touches only the clusters in its own informers.
 
 use super::archive::{ArchivedLog, LogArchive, file_name};
 use super::text::{PREFIX_BYTES, keep_tail};
+use crate::cluster_index::ClusterIndex;
 use crate::observe::is_ready;
+use api::Cluster;
 use async_trait::async_trait;
 use controller_runtime::{
-    Action, BoxError, Change, Client, Controller, ControllerOptions, EventRecorder, Informers, ObjectKey, Reconciler,
-    Store, encode,
+    Action, BoxError, Change, Client, Controller, ControllerOptions, EventRecorder, Informers, ListOptions, ObjectKey,
+    Reconciler, Store, encode,
 };
 use http::{Method, StatusCode};
 use http_body_util::BodyExt;
@@ -32,12 +34,14 @@ const FULL_LOGS_PER_POD: usize = 4;
 pub(crate) fn spawn(
     client: &Client,
     informers: &Informers,
+    clusters: ClusterIndex,
     archive: LogArchive,
     events: EventRecorder,
     tasks: &mut TaskSet,
 ) {
     let (pods, nodes) = (informers.of::<Pod>(), informers.of::<Node>());
     let controller = Controller::<Arc<str>>::new("pod-logs", ControllerOptions::default())
+        .require(&informers.of::<Cluster>())
         .watch(&pods, |change| cluster_if_changed(change, |pod| is_finished(pod).then(|| pod.metadata.uid.clone())))
         .watch(&nodes, |change| cluster_if_changed(change, |node| is_ready(node).then_some(())));
     // The previous run may have stopped between the deletion of a Pod and that of its logs.
@@ -46,7 +50,7 @@ pub(crate) fn spawn(
         Err(error) => tracing::warn!(%error, "cannot list archived logs"),
     }
     let (pods, nodes) = (pods.store().clone(), nodes.store().clone());
-    controller.spawn(tasks, Arc::new(Collector { client: client.clone(), pods, nodes, archive, events }));
+    controller.spawn(tasks, Arc::new(Collector { client: client.clone(), clusters, pods, nodes, archive, events }));
 }
 
 /// Returns the object's cluster as the key to enqueue, if the change altered the value of `property`.
@@ -57,6 +61,7 @@ fn cluster_if_changed<K, T: PartialEq>(change: &Change<K>, property: fn(&K) -> O
 
 struct Collector {
     client: Client,
+    clusters: ClusterIndex,
     pods: Store<Pod>,
     nodes: Store<Node>,
     archive: LogArchive,
@@ -66,12 +71,13 @@ struct Collector {
 #[async_trait]
 impl Reconciler<Arc<str>> for Collector {
     async fn reconcile(&self, cluster: &Arc<str>) -> Result<Action, BoxError> {
+        if self.clusters.get(cluster).is_none() {
+            return Ok(Action::Done);
+        }
         let started = tokio::time::Instant::now();
         let mut pods = self.pods.in_cluster(cluster);
         pods.retain(|pod| is_finished(pod));
-        let uids = pods.iter().map(|pod| uid(&pod.metadata).to_owned()).collect();
-        let (archive, key) = (self.archive.clone(), cluster.clone());
-        let archived = runtime::spawn_blocking(move || archive.retain(&key, &uids)).await??;
+        let archived = self.delete_unused_logs(cluster, &pods).await?;
         pods.retain(|pod| {
             !archived.contains(uid(&pod.metadata))
                 && self
@@ -102,6 +108,22 @@ impl Reconciler<Arc<str>> for Collector {
 }
 
 impl Collector {
+    /// Deletes the logs of the Pods that are gone, and returns the uids of those that remain archived. `finished` comes
+    /// from the informer, which may be behind, so the API server must confirm a deletion.
+    async fn delete_unused_logs(&self, cluster: &Arc<str>, finished: &[Arc<Pod>]) -> Result<HashSet<String>, BoxError> {
+        let pod_uid = |pod: &Pod| uid(&pod.metadata).to_owned();
+        let mut used: HashSet<_> = finished.iter().map(|pod| pod_uid(pod)).collect();
+        let (archive, key) = (self.archive.clone(), cluster.clone());
+        let archived = runtime::spawn_blocking(move || archive.archived_pod_uids(&key)).await??;
+        if archived.is_subset(&used) {
+            return Ok(archived);
+        }
+        let stored: Vec<Pod> = self.client.cluster(cluster.clone()).list("", &ListOptions::default()).await?;
+        used.extend(stored.iter().filter(|pod| is_finished(pod)).map(pod_uid));
+        let (archive, key) = (self.archive.clone(), cluster.clone());
+        Ok(runtime::spawn_blocking(move || archive.retain(&key, &used)).await??)
+    }
+
     async fn archive_pod_logs(&self, cluster: &Arc<str>, pod: &Pod) -> Result<(), BoxError> {
         let log_sources = log_sources(pod);
         let max_bytes = self.archive.max_container_bytes * FULL_LOGS_PER_POD / log_sources.len().max(FULL_LOGS_PER_POD);
@@ -160,3 +182,6 @@ async fn fetch_log(client: &Client, path: &str, max_bytes: usize) -> Result<Opti
     log.truncated |= keep_tail(&mut log.text, max_bytes);
     Ok(Some(log))
 }
+
+#[cfg(test)]
+mod tests;

@@ -3,6 +3,7 @@
 mod features;
 mod fleet;
 mod load;
+mod logs;
 mod nodes;
 mod openbao;
 mod proxy;
@@ -39,6 +40,7 @@ fn two_replicas_on_postgresql_survive_failures() -> Result<()> {
 
 fn survive_failures(fleet: Fleet, mut restart_store: impl FnMut() -> Result<()>) -> Result<()> {
     let tenants = [fleet.create_cluster("first", &[])?, fleet.create_cluster("second", &[])?];
+    tenants.iter().try_for_each(|tenant| logs::create(&fleet, tenant))?;
     let loads = tenants.each_ref().map(|tenant| Load::start(tenant.clients.clone()));
     let recover = || {
         fleet.wait_until_balanced()?;
@@ -78,6 +80,7 @@ fn survive_failures(fleet: Fleet, mut restart_store: impl FnMut() -> Result<()>)
     let names = tenant.kubectl.names(&["configmaps"])?;
     ensure!(!names.contains(&"configmap/delayed".to_owned()), "a deposed owner has committed a write");
     loads.into_iter().try_for_each(Load::verify)?;
+    tenants.iter().try_for_each(logs::check)?;
     fleet.teardown()
 }
 
