@@ -1,5 +1,6 @@
 //! Primitives that share the server's capacity fairly between the clusters that it hosts, and between their users.
 
+pub(crate) mod budget;
 pub(crate) mod connections;
 pub(crate) mod executor;
 pub(crate) mod keyed_mutex;

@@ -44,6 +44,7 @@ pub use objects::Target;
 pub use reader::Reader;
 
 use crate::cache::IdleCache;
+use crate::concurrency::budget::Budgets;
 use crate::concurrency::executor::FairExecutor;
 use crate::concurrency::sessions::Sessions;
 use apimachinery::definition::ResourceDefinition;
@@ -101,6 +102,7 @@ struct Inner {
     metrics: Arc<Metrics>,
     /// The number of bytes that each active user account stores.
     meters: usage::Meters,
+    budgets: Budgets,
     /// Tracks which connections use which clusters, so that revoking access can end their requests.
     sessions: Sessions,
     executor: FairExecutor,
@@ -134,6 +136,7 @@ impl Storage {
             list_cache: ListCache::default(),
             metrics,
             meters: usage::Meters::default(),
+            budgets: Budgets::default(),
             sessions: Sessions::default(),
             executor,
             conversion_webhooks,
@@ -157,6 +160,11 @@ impl Storage {
     /// The executor that compiles CRDs and admission policies.
     pub(crate) fn executor(&self) -> &FairExecutor {
         &self.0.executor
+    }
+
+    /// The memory budgets of the accounts.
+    pub(crate) fn budgets(&self) -> &Budgets {
+        &self.0.budgets
     }
 
     pub(crate) fn sessions(&self) -> &Sessions {
@@ -188,6 +196,7 @@ impl Storage {
     pub(crate) fn sweep(&self) {
         self.0.compiled_crds.sweep(self.limits().custom_kind_idle);
         self.0.meters.sweep();
+        self.0.budgets.sweep();
         self.0.list_cache.sweep();
         self.0.records.sweep(logical_clusters::RECORD_IDLE_TIMEOUT);
     }
