@@ -12,8 +12,9 @@ mod names;
 pub use history::{NodeHistory, NodeSample};
 pub use index::WorkspaceIndex;
 pub use limits::{
-    AccountUsage, DEFAULT_MAX_WORKSPACES, MAX_CLUSTERS_ANNOTATION, MAX_NODES_ANNOTATION, MAX_STORED_BYTES_ANNOTATION,
-    MAX_VOLUME_BYTES_ANNOTATION, MAX_WORKSPACES_ANNOTATION, Resources, max_workspaces,
+    AccountUsage, DEFAULT_MAX_MEMORY_BYTES, DEFAULT_MAX_WORKSPACES, MAX_CLUSTERS_ANNOTATION,
+    MAX_MEMORY_BYTES_ANNOTATION, MAX_NODES_ANNOTATION, MAX_STORED_BYTES_ANNOTATION, MAX_VOLUME_BYTES_ANNOTATION,
+    MAX_WORKSPACES_ANNOTATION, MemoryShare, MemoryUsage, Resources, max_memory_bytes, max_workspaces,
 };
 pub(crate) use limits::{LIMIT_ANNOTATIONS, parse_limit};
 pub(crate) use names::hash;

@@ -83,14 +83,7 @@ pub(crate) struct Endpoints {
 impl Endpoints {
     /// Reads the entire request body, subject to the size limit.
     pub(crate) async fn read_body(&self, request: Request<Body>) -> Result<Bytes, ApiError> {
-        let max_bytes = self.max_body_bytes;
-        let content_length =
-            request.headers().get(header::CONTENT_LENGTH).and_then(|v| v.to_str().ok()?.parse::<usize>().ok());
-        if content_length.is_some_and(|content_length| content_length > max_bytes) {
-            return Err(ApiError::too_large(max_bytes));
-        }
-        let body = respond::limit_body(request.into_body(), max_bytes);
-        Ok(release_seat_during(body.collect()).await.map_err(respond::body_error)?.to_bytes())
+        bodies::read(request, self.max_body_bytes).await
     }
 
     /// Serves a list or watch across all logical clusters.

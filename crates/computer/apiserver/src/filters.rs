@@ -1,7 +1,7 @@
 //! The filters that a request passes before it reaches its endpoint.
 //!
-//! They run in this order: authentication, audit, access, impersonation, flow control with the request deadline, and
-//! authorization. Requests from in-process controllers pass only audit and authorization.
+//! They run in this order: authentication, audit, access, impersonation, budget, flow control with the request deadline,
+//! and authorization. Requests from in-process controllers pass only audit and authorization.
 //!
 //! The access filter refuses revoked certificates, suspended user accounts and stopped clusters. If the server has
 //! replicas, a request for another replica's cluster is forwarded after authentication.
@@ -10,6 +10,7 @@ mod access;
 pub mod audit;
 mod authentication;
 mod authorization;
+mod budget;
 mod deadline;
 mod flow_control;
 pub(crate) mod forwarding;
@@ -22,7 +23,7 @@ use crate::auth::authentication::{Authenticator, Identity, Peer};
 use crate::auth::authorization::Authorizer;
 use crate::concurrency::limiter::ConcurrencyLimiter;
 use crate::endpoints::Endpoints;
-use crate::http_util::{bodies, respond};
+use crate::http_util::{bodies, delivery, respond};
 use crate::options::Options;
 use crate::request::{ClusterScope, ParsedRequest, ROOT_CLUSTER, RequestContext, RequestInfo, parse};
 use crate::storage::{Reader, Storage};
@@ -98,14 +99,17 @@ impl FilterChain {
         if let Some(timer) = timer {
             timer.finish(response.status().as_u16());
         }
+        let stall_timeout = self.options.request_timeout / 2;
         if !is_network {
-            return response;
+            return delivery::track(response, None, stall_timeout);
         }
         let mut headers = HeaderMap::new();
         if let Some(accept_encoding) = accept_encoding {
             headers.insert(header::ACCEPT_ENCODING, accept_encoding);
         }
-        let mut response = respond::compress(&headers, response, self.options.gzip_threshold).await;
+        let response = respond::compress(&headers, response, self.options.gzip_threshold).await;
+        let socket = caller.peer().and_then(Peer::sessions).and_then(|connection| connection.socket.get());
+        let mut response = delivery::track(response, socket, stall_timeout);
         if let Ok(id) = HeaderValue::try_from(id) {
             response.headers_mut().insert("audit-id", id);
         }
@@ -255,7 +259,9 @@ impl FilterChain {
                     Box::pin(self.check_entry(&context.user, cluster, request.extensions().get())).await?;
                 }
             }
+            let payer = self.payer(&context.info, respond::accepted_encoding(request.headers())).await?;
             let work = pin!(self.with_flow_control(context, request, audit_details));
+            let work = budget::run(payer, work);
             let response = session.ended.unless_triggered(work).await.ok_or_else(access::interrupted)??;
             return Ok(access::end_with_session(connection, &session, response));
         }

@@ -13,6 +13,7 @@ pub(crate) mod base;
 pub(crate) mod conversion;
 pub(crate) mod crd_names;
 pub(crate) mod custom_kinds;
+pub(crate) mod decoded;
 pub(crate) mod default_crds;
 pub(crate) mod defaulting;
 pub(crate) mod encoding;
@@ -28,6 +29,7 @@ mod measured;
 pub(crate) mod meta;
 pub(crate) mod nesting;
 pub(crate) mod objects;
+pub(crate) mod paging;
 mod reader;
 pub(crate) mod selection;
 pub(crate) mod sharing;
@@ -192,7 +194,7 @@ impl Storage {
         &self.0.limits
     }
 
-    /// Evicts idle custom kinds, logical cluster records, cached ranges and usage meters.
+    /// Evicts idle custom kinds, logical cluster records, cached ranges, usage meters and budgets.
     pub(crate) fn sweep(&self) {
         self.0.compiled_crds.sweep(self.limits().custom_kind_idle);
         self.0.meters.sweep();

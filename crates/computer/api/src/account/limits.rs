@@ -15,12 +15,17 @@ pub const MAX_NODES_ANNOTATION: &str = "socialweb.computer/max-nodes";
 pub const MAX_VOLUME_BYTES_ANNOTATION: &str = "socialweb.computer/max-volume-bytes";
 /// Overrides the limit on [`Resources::stored_bytes`], as a quantity such as `64Mi`.
 pub const MAX_STORED_BYTES_ANNOTATION: &str = "socialweb.computer/max-stored-bytes";
+/// Overrides the server's default for [`MemoryUsage::limit`], as a quantity such as `1Gi`.
+pub const MAX_MEMORY_BYTES_ANNOTATION: &str = "socialweb.computer/max-memory-bytes";
+/// The memory budget of an account on a server that configures none.
+pub const DEFAULT_MAX_MEMORY_BYTES: u64 = 512 << 20;
 /// Overrides [`DEFAULT_MAX_WORKSPACES`].
 pub const MAX_WORKSPACES_ANNOTATION: &str = "socialweb.computer/max-workspaces";
 /// The number of Workspaces that an account may have below its own, at all depths together.
 pub const DEFAULT_MAX_WORKSPACES: u64 = 100;
 
-pub(crate) const LIMIT_ANNOTATIONS: [&str; 5] = [
+pub(crate) const LIMIT_ANNOTATIONS: [&str; 6] = [
+    MAX_MEMORY_BYTES_ANNOTATION,
     MAX_WORKSPACES_ANNOTATION,
     MAX_CLUSTERS_ANNOTATION,
     MAX_NODES_ANNOTATION,
@@ -66,6 +71,50 @@ pub struct AccountUsage {
     pub limits: Resources,
     /// The current usage.
     pub usage: Resources,
+}
+
+/// The memory that the server holds for an account, in bytes. It is the `memory` field of the `usage` subresource.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct MemoryUsage {
+    /// The account's budget.
+    pub limit: u64,
+    /// The use of all shares together.
+    pub used: u64,
+    /// The parts of the budget by their purpose, such as `objects` or `responses`.
+    pub shares: BTreeMap<String, MemoryShare>,
+}
+
+impl MemoryUsage {
+    /// Describes a budget of `limit` bytes that is divided into `shares`.
+    #[must_use]
+    pub fn new(limit: u64, shares: BTreeMap<String, MemoryShare>) -> Self {
+        Self { limit, used: shares.values().map(|share| share.used).sum(), shares }
+    }
+}
+
+/// The part of an account's memory budget for one purpose.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct MemoryShare {
+    /// The size of the share.
+    pub limit: u64,
+    /// The bytes that are charged to it.
+    pub used: u64,
+}
+
+impl MemoryShare {
+    /// Describes a share of `limit` bytes, of which `used` are charged.
+    #[must_use]
+    pub fn new(limit: u64, used: u64) -> Self {
+        Self { limit, used }
+    }
+}
+
+/// The memory budget of an account whose Workspace has these annotations, unless the server's default applies.
+#[must_use]
+pub fn max_memory_bytes(annotations: &BTreeMap<String, String>) -> Option<u64> {
+    parse_limit(annotations.get(MAX_MEMORY_BYTES_ANNOTATION)?)
 }
 
 /// The limit on nested workspaces of an account whose Workspace has these annotations.

@@ -2,6 +2,7 @@
 //!
 //! Only the operator's cluster `root` serves it, because the values cover all clusters that the process hosts.
 
+use crate::concurrency::budget::Purpose;
 use crate::pki::ServerKeys;
 use crate::storage::Storage;
 use controller_runtime::{ControllerStats, controller_stats};
@@ -54,6 +55,15 @@ fn add_storage(snapshot: &mut Snapshot, storage: &Storage) {
     snapshot.gauge("socialweb_store_revision", "The newest revision of the store", store.revision().0);
     snapshot.gauge("socialweb_store_compacted_revision", "The oldest readable revision", store.compacted().0);
     snapshot.gauge("socialweb_list_cache_bytes", "Size of the objects in the list cache", storage.list_cache_bytes());
+    let charges = Purpose::ALL.map(|purpose| {
+        let bytes = match purpose {
+            Purpose::Objects => storage.metered_cached_bytes(),
+            _ => storage.budgets().total(purpose),
+        };
+        (purpose.name(), i64::try_from(bytes).unwrap_or(i64::MAX))
+    });
+    let help = "Memory that is charged to the budgets of the active accounts";
+    snapshot.gauges("socialweb_account_memory_bytes", help, "purpose", charges);
 }
 
 fn add_controllers(snapshot: &mut Snapshot, controllers: &[ControllerStats]) {

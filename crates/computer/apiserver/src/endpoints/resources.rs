@@ -133,6 +133,9 @@ async fn dispatch(
     let call =
         ResourceCall { registry, scope: RequestScope::new(context, &cluster_record, kind, request), headers, body };
     let target = request.name.as_deref().map(|name| call.target(name));
+    if let Some(target) = target.as_ref().filter(|_| info.verb != "get") {
+        call.reserve_stored(target).await?;
+    }
     match (info.verb.as_str(), request.subresource.as_deref(), target) {
         ("create", None, None) if subresource::is_binding(kind) => subresource::serve_binding(&call).await,
         ("create", None, None) => write::create(&call).await,

@@ -6,10 +6,11 @@ use crate::codec::Encoding;
 use apimachinery::status::ApiError;
 use bytes::Bytes;
 use controller_runtime::{Body, BoxError};
+use futures_util::{FutureExt as _, StreamExt as _, stream};
 use http::header::{self, ACCEPT, WARNING};
 use http::{HeaderMap, HeaderValue, Response, StatusCode};
 use http_body::{Body as _, Frame};
-use http_body_util::{BodyExt as _, Full};
+use http_body_util::{BodyExt as _, BodyStream, Full, StreamBody};
 use runtime::Shutdown;
 use serde::Serialize;
 use serde_json::Value;
@@ -110,15 +111,21 @@ pub(crate) async fn compress(
     if !accepts_gzip || !is_large || response.headers().contains_key(header::CONTENT_ENCODING) {
         return response;
     }
-    let (mut parts, body) = response.into_parts();
+    let (mut parts, mut body) = response.into_parts();
     if is_streamed {
         set_gzip_headers(&mut parts.headers);
         return Response::from_parts(parts, streaming::gzipped(body));
     }
-    // A body of known size is in memory already.
-    let bytes = match body.collect().await {
-        Ok(collected) => collected.to_bytes(),
-        Err(error) => return status_error(&ApiError::internal(error)),
+    // The body of a proxied response also has a known size, but arrives in parts and may not fit in memory.
+    let bytes = match body.frame().now_or_never().flatten() {
+        Some(Ok(frame)) if frame.data_ref().is_some_and(|data| data.len() as u64 == size) => {
+            frame.into_data().unwrap_or_default()
+        }
+        first_frame => {
+            set_gzip_headers(&mut parts.headers);
+            let frames = stream::iter(first_frame).chain(BodyStream::new(body));
+            return Response::from_parts(parts, streaming::gzipped(Body::new(StreamBody::new(frames))));
+        }
     };
     let gzipped = runtime::spawn_blocking(move || {
         let mut encoder =

@@ -26,7 +26,7 @@ impl StreamingBodyGuard {
 pub(crate) type Chunk = Result<Bytes, BoxError>;
 
 /// Builds a body from a channel of chunks.
-pub(crate) fn body(chunks: mpsc::UnboundedReceiver<Chunk>) -> Body {
+pub(crate) fn body(chunks: mpsc::Receiver<Chunk>) -> Body {
     let chunks = stream::unfold(chunks, |mut chunks| async move { Some((chunks.recv().await?, chunks)) });
     Body::new(StreamBody::new(chunks.map_ok(Frame::data)))
 }

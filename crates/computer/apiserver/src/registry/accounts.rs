@@ -6,12 +6,13 @@
 //! A *denied* account is suspended.
 
 use super::{Registry, Transaction};
+use crate::concurrency::budget::Purpose;
 use crate::storage::kinds::is_core;
 use crate::storage::tenancy::{Account, Key, account_denied, decode};
 use crate::storage::usage::Allowance;
 use crate::storage::workspaces::stored_object;
 use crate::storage::{Target, keys, meta, no_such_cluster, store_error};
-use api::account::{AccountUsage, Resources, is_account_id, owning_account, workspace_of};
+use api::account::{AccountUsage, MemoryShare, MemoryUsage, Resources, is_account_id, owning_account, workspace_of};
 use api::kcp::tenancy::{PHASE_LABEL, phase};
 use apimachinery::definition::GroupResource;
 use apimachinery::selector::Labels as _;
@@ -41,9 +42,28 @@ impl Registry {
             clusters: self.count(Counted::Clusters, account).await?,
             nodes: self.count(Counted::Nodes, account).await?,
             volume_bytes: 0,
-            stored_bytes: self.storage().stored_bytes(account).await?,
+            stored_bytes: self.storage().footprint(account).await?.stored,
         };
         Ok(AccountUsage { limits, usage })
+    }
+
+    /// Returns the memory budget of an account ID and its use in this process.
+    ///
+    /// # Errors
+    /// If the account does not exist or the store fails.
+    pub async fn account_memory(&self, account: &str) -> Result<MemoryUsage, ApiError> {
+        let (_, budget) = self.storage().read_account(account).await?.ok_or_else(|| no_such_cluster(account))?;
+        let cached_bytes = self.storage().footprint(account).await?.cached;
+        let shares = Purpose::ALL.map(|purpose| {
+            let used = if purpose == Purpose::Objects { cached_bytes } else { budget.used(purpose) };
+            (purpose.name().to_owned(), MemoryShare::new(purpose.share(budget.limit()), used))
+        });
+        Ok(MemoryUsage::new(budget.limit(), shares.into()))
+    }
+
+    /// Sets the memory budget of the accounts whose Workspaces do not override it. Call it before serving requests.
+    pub fn set_account_memory_limit(&self, bytes: u64) {
+        self.storage().budgets().set_default_limit(bytes);
     }
 
     /// Lists the logical clusters of an account ID.
@@ -137,7 +157,7 @@ fn forbidden(target: &Target<'_>, message: &str) -> ApiError {
     ApiError::forbidden(group, resource, target.name, message)
 }
 
-/// Decides how far a write may exceed the limit on stored bytes. An account at its limit must still be able to run its
+/// Decides how far a write may exceed the limits on objects. An account at its limit must still be able to run its
 /// existing workloads, get Events that explain failures, and delete objects. Such writes are therefore exempt, or may
 /// use the reserve, which is extra space above the limit.
 pub(super) fn allowance(target: &Target<'_>, writer: Writer, old: Option<&Value>, new: Option<&Value>) -> Allowance {

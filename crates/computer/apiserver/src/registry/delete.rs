@@ -8,8 +8,9 @@ use super::transaction::Outcome;
 use super::{Registry, Transaction};
 use crate::admission::{Operation, RequestScope, Reviewer};
 use crate::request::{RequestInfo, query};
+use crate::storage::encoding::Object;
 use crate::storage::objects::with_resource_version;
-use crate::storage::selection::{ListOptions, Selection};
+use crate::storage::selection::{ContinueToken, ListOptions, Selection};
 use crate::storage::{Kind, Target, meta};
 use apimachinery::status::{ApiError, FieldError, FieldErrorKind};
 use jiff::{SignedDuration, Timestamp};
@@ -187,27 +188,28 @@ impl Registry {
         self.delete_object(target, options, reviewer.as_ref()).await
     }
 
-    /// Deletes the selected objects one by one, and returns them.
+    /// Deletes the selected objects of one page, and passes each to `on_deleted` with its stored form. Returns the
+    /// token of the next page.
     pub(crate) async fn delete_collection(
         &self,
         scope: &RequestScope<'_>,
         selection: &Selection,
         list_options: &ListOptions,
         options: &DeleteOptions,
-    ) -> Result<Vec<Value>, ApiError> {
+        mut on_deleted: impl FnMut(Value, &Object),
+    ) -> Result<Option<ContinueToken>, ApiError> {
         let page = self.storage().list_page(scope.kind, Some(scope.cluster_record), selection, list_options).await?;
         let reviewer = self.reviewer(scope, Operation::Delete, "").await?;
         let reviewer = reviewer.map(|reviewer| reviewer.with_options(options.to_value(), options.dry_run));
-        let mut items = Vec::with_capacity(page.items.len());
         for item in &page.items {
             let Some(key_parts) = item.key_parts() else { continue };
             match self.delete_object(&scope.target(key_parts.name), options, reviewer.as_ref()).await {
-                Ok(deleted) => items.push(deleted.object),
+                Ok(deleted) => on_deleted(deleted.object, &item.object),
                 Err(error) if error.reason == "NotFound" => {}
                 Err(error) => return Err(error),
             }
         }
-        Ok(items)
+        Ok(page.next_page)
     }
 
     /// Removes an object, or marks it as terminating if it has finalizers or a grace period.

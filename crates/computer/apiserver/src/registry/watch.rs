@@ -4,32 +4,40 @@
 //! Namespaces, that a cluster serves without storing them. The store has no previous value for the first change to one.
 
 mod consumers;
+mod queue;
 
 use super::Registry;
 use super::events::{self, EventFormat};
 use crate::codec::{Encoding, Representation};
+use crate::concurrency::budget::{Charge, Purpose};
 use crate::storage::encoding::{Object, Stored};
 use crate::storage::keys::{self, KeyParts};
-use crate::storage::list::{Item, range};
-use crate::storage::selection::{ListOptions, Selection};
+use crate::storage::list::{Item, Page, range};
+use crate::storage::paging::{FIRST_PAGE_WAIT, NEXT_PAGE_WAIT, Pager};
+use crate::storage::selection::{ContinueToken, ListOptions, Selection};
 use crate::storage::{Kind, LogicalClusterRecord, store_error};
 use apimachinery::status::ApiError;
 use apimachinery::table::IncludeObject;
 use bytes::Bytes;
-use futures_util::StreamExt as _;
+use futures_util::{StreamExt as _, stream};
 use serde_json::json;
 use std::sync::Arc;
+use std::time::Duration;
 use store::{Change, Entry, KeyRange, Revision, WatchItem, WatchStream};
 use tokio::time::Instant;
 
 const INITIAL_EVENTS_END: &str = "k8s.io/initial-events-end";
+/// Maximum stored size of the objects that an account's watch reads at a time for its initial events.
+const INITIAL_PAGE_BYTES: u64 = 1 << 20;
+/// How long an event waits for room in the account's memory budget, before its watch ends.
+const EVENT_WAIT: Duration = Duration::from_secs(2);
 
 /// The state of one watch.
 struct Watcher {
     registry: Registry,
     kind: Arc<Kind>,
-    cluster_record: Option<LogicalClusterRecord>,
-    selection: Selection,
+    /// The watched cluster and selection, and the budget that pays for the events.
+    pager: Pager,
     representation: Representation,
     encoding: Encoding,
     include: IncludeObject,
@@ -44,11 +52,19 @@ struct Watcher {
     consumers: Option<Box<consumers::Consumers>>,
 }
 
-/// The phase of a watch.
-enum Phase {
-    Initial { items: std::vec::IntoIter<Item>, send_end_bookmark: bool },
-    Following,
-    Ended,
+/// The existing objects that a watch has yet to send.
+struct InitialEvents {
+    items: std::vec::IntoIter<Item>,
+    /// Covers the page of `items` and its events. The events in the HTTP server's buffers share it.
+    charge: Arc<Charge>,
+    next_page: Option<ContinueToken>,
+    send_end_bookmark: bool,
+}
+
+impl InitialEvents {
+    fn new((page, charge): (Page, Charge), send_end_bookmark: bool) -> Self {
+        Self { items: page.items.into_iter(), charge: Arc::new(charge), next_page: page.next_page, send_end_bookmark }
+    }
 }
 
 /// The parameters of a watch.
@@ -86,11 +102,11 @@ impl Registry {
     pub(crate) async fn watch(
         &self,
         kind: &Arc<Kind>,
-        cluster_record: Option<&LogicalClusterRecord>,
+        cluster_record: Option<&Arc<LogicalClusterRecord>>,
         options: WatchOptions,
     ) -> Result<EventStream, WatchError> {
         let (requested, send_initial) = (options.resource_version, options.send_initial_events);
-        let range = range(kind, cluster_record, &options.selection);
+        let range = range(kind, cluster_record.map(Arc::as_ref), &options.selection);
         if let (Some(grant), Some(requested)) = (kind.grant(), requested.filter(|revision| revision.0 > 0))
             && send_initial != Some(true)
         {
@@ -100,31 +116,27 @@ impl Registry {
         let from_now = requested.is_none_or(|revision| revision.0 == 0);
         let send_existing = send_initial.unwrap_or(from_now);
         // A watch that starts before the cluster's creation gets ADDED events for the base objects.
-        let created_at = cluster_record.map(LogicalClusterRecord::revision);
-        let (start_revision, phase) = if let Some(created_at) =
+        let created_at = cluster_record.map(|record| record.revision());
+        let (start_revision, initial) = if let Some(created_at) =
             created_at.filter(|created_at| !from_now && !send_existing && requested < Some(*created_at))
         {
             let options = ListOptions { exact_revision: Some(created_at), ..ListOptions::default() };
-            match self.storage().list_page(kind, cluster_record, &watcher.selection, &options).await {
-                Ok(page) => (page.revision, Phase::Initial { items: page.items.into_iter(), send_end_bookmark: false }),
+            match watcher.pager.read(options, INITIAL_PAGE_BYTES, FIRST_PAGE_WAIT).await {
+                Ok(read) => (read.0.revision, Some(InitialEvents::new(read, false))),
                 Err(error) if error.code == 410 => return Err(WatchError::Expired(error)),
                 Err(error) => return Err(WatchError::Failed(error)),
             }
         } else if send_existing {
             let options = ListOptions { min_revision: requested, ..ListOptions::default() };
-            let page = self
-                .storage()
-                .list_page(kind, cluster_record, &watcher.selection, &options)
-                .await
-                .map_err(WatchError::Failed)?;
-            let send_end_bookmark = send_initial == Some(true);
-            (page.revision, Phase::Initial { items: page.items.into_iter(), send_end_bookmark })
+            let read = watcher.pager.read(options, INITIAL_PAGE_BYTES, FIRST_PAGE_WAIT).await;
+            let read = read.map_err(WatchError::Failed)?;
+            (read.0.revision, Some(InitialEvents::new(read, send_initial == Some(true))))
         } else if from_now {
-            (self.store().revision(), Phase::Following)
+            (self.store().revision(), None)
         } else {
-            (requested.unwrap_or_default(), Phase::Following)
+            (requested.unwrap_or_default(), None)
         };
-        watcher.start(&range, start_revision, phase).await
+        watcher.start(range, start_revision, initial).await
     }
 }
 
@@ -142,14 +154,13 @@ impl Watcher {
     fn new(
         registry: &Registry,
         kind: &Arc<Kind>,
-        cluster_record: Option<&LogicalClusterRecord>,
+        cluster_record: Option<&Arc<LogicalClusterRecord>>,
         options: WatchOptions,
     ) -> Self {
         Self {
             registry: registry.clone(),
             kind: kind.clone(),
-            cluster_record: cluster_record.cloned(),
-            selection: options.selection,
+            pager: Pager::new(registry.storage(), kind, cluster_record, options.selection, Purpose::Watches),
             representation: options.representation,
             encoding: options.encoding,
             include: options.include,
@@ -161,65 +172,114 @@ impl Watcher {
         }
     }
 
-    /// Streams the events of `phase`, and then the changes to `range` after `revision`.
-    async fn start(mut self, range: &KeyRange, revision: Revision, phase: Phase) -> Result<EventStream, WatchError> {
+    /// Streams the `initial` events, and then the changes to `range` after `revision`.
+    async fn start(
+        mut self,
+        range: KeyRange,
+        revision: Revision,
+        initial: Option<InitialEvents>,
+    ) -> Result<EventStream, WatchError> {
         self.last_revision = revision;
-        let changes = self.registry.store().watch(range, revision).await?;
-        let events =
-            futures_util::stream::unfold((self, changes, phase), |(mut watcher, mut changes, mut phase)| async {
-                let frame = watcher.next_events(&mut changes, &mut phase).await?;
-                Some((frame, (watcher, changes, phase)))
-            });
-        Ok(events.boxed())
+        // The store's queue is not charged, so it must not grow while an account's client reads the initial events.
+        let is_deferred = initial.is_some() && self.pager.budget.is_some();
+        let changes = if is_deferred { None } else { Some(self.registry.store().watch(&range, revision).await?) };
+        let (initial, changes) = match (initial, changes) {
+            (None, Some(changes)) => return Ok(self.follow(changes)),
+            unfinished => unfinished,
+        };
+        let once = |event: Bytes| stream::iter([event]).boxed();
+        let parts = stream::unfold(Some((self, initial, changes, range)), move |state| async move {
+            let (mut watcher, mut initial, changes, range) = state?;
+            match watcher.next_initial_event(&mut initial).await {
+                Ok(Some(event)) => return Some((once(event), Some((watcher, initial, changes, range)))),
+                Ok(None) => {}
+                Err(error) => return Some((once(watcher.error(&error)), None)),
+            }
+            let changes = match changes {
+                Some(changes) => Ok(changes),
+                None => watcher.registry.store().watch(&range, revision).await,
+            };
+            match changes {
+                Ok(changes) => Some((watcher.follow(changes), None)),
+                Err(error) => Some((once(watcher.error(&store_error(error))), None)),
+            }
+        });
+        Ok(parts.flatten().boxed())
     }
 
-    /// The next events; `None` when the watch has ended.
-    async fn next_events(&mut self, changes: &mut WatchStream, phase: &mut Phase) -> Option<Bytes> {
-        loop {
-            match phase {
-                Phase::Initial { items, send_end_bookmark } => match items.next() {
-                    Some(item) => {
-                        let format = self.format();
-                        return Some(match events::encode_event("ADDED", &self.kind, &item, format) {
-                            Ok(event) => event.into(),
-                            Err(error) => self.end_with(phase, &error),
-                        });
-                    }
-                    None => {
-                        let send_end_bookmark = *send_end_bookmark;
-                        *phase = Phase::Following;
-                        if send_end_bookmark {
-                            return Some(self.bookmark(true));
-                        }
-                    }
-                },
-                Phase::Following => match changes.next().await? {
-                    Ok(WatchItem::Changes { revision, changes }) => {
-                        self.last_revision = revision;
-                        let mut encoded = Vec::new();
-                        if let Err(error) = self.encode_changes(&mut encoded, revision, &changes).await {
-                            encoded.push(self.end_with(phase, &error));
-                        }
-                        match encoded.as_slice() {
-                            [] => {}
-                            // Avoid copying bytes that other watches share.
-                            [event] => return Some(event.clone()),
-                            encoded => return Some(encoded.concat().into()),
-                        }
-                    }
-                    Ok(WatchItem::Progress(revision)) => {
-                        let is_bookmark_due = self.bookmarks && Instant::now() >= self.next_bookmark;
-                        if is_bookmark_due && revision >= self.last_revision {
-                            self.last_revision = revision;
-                            return Some(self.bookmark(false));
-                        }
-                    }
-                    // End the stream. The client resumes from its last resource version.
-                    Err(store::Error::WatchLagged | store::Error::Closed) => return None,
-                    Err(error) => return Some(self.end_with(phase, &store_error(error))),
-                },
-                Phase::Ended => return None,
+    /// The next initial event, or `None` after the last.
+    async fn next_initial_event(&mut self, initial: &mut Option<InitialEvents>) -> Result<Option<Bytes>, ApiError> {
+        while let Some(events) = initial {
+            if let Some(item) = events.items.next() {
+                let format = self.format();
+                let event = events::encode_event("ADDED", &self.kind, &item, format)?;
+                return Ok(Some(Charge::share(&events.charge, event.into())));
             }
+            let (continue_token, send_end_bookmark) = (events.next_page.take(), events.send_end_bookmark);
+            // Refund this page before the next one is charged.
+            *initial = None;
+            if continue_token.is_some() {
+                let options = ListOptions { continue_token, ..ListOptions::default() };
+                let read = self.pager.read(options, INITIAL_PAGE_BYTES, NEXT_PAGE_WAIT).await?;
+                *initial = Some(InitialEvents::new(read, send_end_bookmark));
+            } else if send_end_bookmark {
+                return Ok(Some(self.bookmark(true)));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Streams the events for `changes`.
+    fn follow(self, changes: WatchStream) -> EventStream {
+        let has_budget = self.pager.budget.is_some();
+        let events = stream::unfold((self, Some(changes)), |(mut watcher, mut changes)| async {
+            let frame = watcher.next_events(&mut changes).await?;
+            Some((frame, (watcher, changes)))
+        });
+        if has_budget { queue::read_ahead(events.boxed()) } else { events.boxed() }
+    }
+
+    /// The next events; `None` when the watch has ended. An error ends the watch by dropping `source`.
+    async fn next_events(&mut self, source: &mut Option<WatchStream>) -> Option<Bytes> {
+        loop {
+            match source.as_mut()?.next().await? {
+                Ok(WatchItem::Changes { revision, changes }) => {
+                    self.last_revision = revision;
+                    let charge = self.charge(changes.iter().map(event_bytes).sum()).await?;
+                    let mut encoded = Vec::new();
+                    if let Err(error) = self.encode_changes(&mut encoded, revision, &changes).await {
+                        *source = None;
+                        encoded.push(self.error(&error));
+                    }
+                    match encoded.as_slice() {
+                        [] => {}
+                        // Avoid copying bytes that other watches share.
+                        [event] => return Some(charge.attach(event.clone())),
+                        encoded => return Some(charge.attach(encoded.concat().into())),
+                    }
+                }
+                Ok(WatchItem::Progress(revision)) => {
+                    let is_bookmark_due = self.bookmarks && Instant::now() >= self.next_bookmark;
+                    if is_bookmark_due && revision >= self.last_revision {
+                        self.last_revision = revision;
+                        return Some(self.bookmark(false));
+                    }
+                }
+                // End the stream. The client resumes from its last resource version.
+                Err(store::Error::WatchLagged | store::Error::Closed) => return None,
+                Err(error) => {
+                    *source = None;
+                    return Some(self.error(&store_error(error)));
+                }
+            }
+        }
+    }
+
+    /// Charges the events of one transaction. Returns `None` if the account's budget has no room for them.
+    async fn charge(&mut self, bytes: usize) -> Option<Charge> {
+        match self.pager.budget.clone() {
+            Some(budget) => budget.charge_within(Purpose::Watches, bytes as u64, EVENT_WAIT).await.ok(),
+            None => Some(Charge::unlimited(Purpose::Watches)),
         }
     }
 
@@ -255,7 +315,13 @@ impl Watcher {
         let include_columns =
             self.representation == Representation::Table && !std::mem::replace(&mut self.columns_sent, true);
         let (representation, encoding, include) = (self.representation, self.encoding, self.include);
-        EventFormat { representation, encoding, include, include_columns, all_clusters: self.cluster_record.is_none() }
+        EventFormat {
+            representation,
+            encoding,
+            include,
+            include_columns,
+            all_clusters: self.pager.cluster_record.is_none(),
+        }
     }
 
     /// Maps a change to an event type and an object, or to `None` if the selection is not affected.
@@ -269,7 +335,7 @@ impl Watcher {
         let before = match change.previous() {
             Some(entry) => self.decode(entry).await?,
             // The change may replace a base object. All-cluster watches do not include those.
-            None => self.cluster_record.as_ref().and_then(|cluster_record| {
+            None => self.pager.cluster_record.as_deref().and_then(|cluster_record| {
                 let relative = keys::relative(key_parts.namespace, key_parts.name);
                 self.registry.storage().base().get(&self.kind, cluster_record, &relative)
             }),
@@ -278,8 +344,8 @@ impl Watcher {
             Change::Put { entry, .. } => self.decode(entry).await?,
             Change::Delete { .. } => None,
         };
-        let before = before.filter(|object| self.selection.matches(key_parts, object));
-        let after = after.filter(|object| self.selection.matches(key_parts, object));
+        let before = before.filter(|object| self.pager.selection.matches(key_parts, object));
+        let after = after.filter(|object| self.pager.selection.matches(key_parts, object));
         Ok(match (before, after) {
             (None, Some(after)) => Some(("ADDED", item(after))),
             (Some(_), Some(after)) => Some(("MODIFIED", item(after))),
@@ -290,7 +356,7 @@ impl Watcher {
 
     async fn decode(&self, entry: &Entry) -> Result<Option<Object>, ApiError> {
         // A watch of all clusters must not end because of one cluster's object.
-        let object = match self.cluster_record {
+        let object = match self.pager.cluster_record {
             None => Stored::decode(&entry.value).ok().and_then(Stored::object),
             Some(_) => Stored::decode(&entry.value)?.object(),
         };
@@ -298,7 +364,7 @@ impl Watcher {
             Some(object) => self
                 .registry
                 .storage()
-                .convert_from_storage(&self.kind, self.cluster_record.as_ref(), object)
+                .convert_from_storage(&self.kind, self.pager.cluster_record.as_deref(), object)
                 .await
                 .map(Some),
             None => Ok(None),
@@ -331,9 +397,13 @@ impl Watcher {
         events::encode_control_event("BOOKMARK", &object, self.encoding).into()
     }
 
-    /// Ends the watch with an ERROR event.
-    fn end_with(&self, phase: &mut Phase, error: &ApiError) -> Bytes {
-        *phase = Phase::Ended;
+    /// The ERROR event that ends a watch.
+    fn error(&self, error: &ApiError) -> Bytes {
         error_event(error, self.encoding).into()
     }
+}
+
+/// The approximate size of the event for a change.
+fn event_bytes(change: &Change) -> usize {
+    change.entry().or(change.previous()).map_or(0, |entry| entry.value.len())
 }

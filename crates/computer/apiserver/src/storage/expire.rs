@@ -4,7 +4,7 @@
 //! size. Its only state is a cursor, so a restart loses nothing.
 
 use super::encoding::{Object, Stored};
-use super::{Storage, keys, store_error, usage};
+use super::{Storage, keys, store_error};
 use apimachinery::builtin::admission::signers;
 use apimachinery::definition::GroupResource;
 use apimachinery::status::ApiError;
@@ -129,7 +129,7 @@ impl Storage {
                     for entry in &entries {
                         if let Some(parts) = keys::KeyParts::parse(&entry.key, &prefix) {
                             // Subtract the bytes from the storage usage of the user who owns the cluster.
-                            self.refund(parts.cluster, usage::size(entry), revision).await;
+                            self.refund(parts.cluster, Some(entry), revision).await;
                         }
                     }
                     return Ok(entries.len());

@@ -14,6 +14,7 @@ use super::kinds::Kind;
 use super::list::Item;
 use super::selection::Selection;
 use crate::cache::IdleCache;
+use crate::concurrency::budget::{Charge, Purpose};
 use snapshot::{Budget, Snapshot};
 use std::collections::VecDeque;
 use std::num::NonZeroUsize;
@@ -60,13 +61,15 @@ impl ListCache {
 }
 
 impl Slot {
-    /// Returns the range at revision `required` or later, or `None` if the caller must read the store.
+    /// Returns the range at revision `required` or later, or `None` if the caller must read the store. `charge`
+    /// reserves room for the range in its account's memory budget.
     async fn refresh(
         &mut self,
         store: &dyn Store,
         range: &KeyRange,
         required: store::Revision,
         budget: &Arc<Budget>,
+        charge: impl FnOnce() -> Option<Charge>,
     ) -> Result<Option<&Snapshot>, Error> {
         let is_current = match self {
             Self::Empty => false,
@@ -77,7 +80,11 @@ impl Slot {
         if !is_current {
             // Return the old snapshot's bytes to the budget first.
             *self = Self::Empty;
-            *self = match Snapshot::load(store, range, budget).await? {
+            let snapshot = match charge() {
+                Some(charge) => Snapshot::load(store, range, budget, charge).await?,
+                None => None,
+            };
+            *self = match snapshot {
                 Some(snapshot) => Self::Loaded(snapshot),
                 None => Self::TooLarge { retry_at: Instant::now() + RETRY_DELAY },
             };
@@ -110,9 +117,16 @@ impl Storage {
             // Unlike `Store::revision`, a read reflects the writes of other processes.
             let probe = KeyRange::key(range.start.clone());
             let required = self.store_range(&probe, RangeOptions::default()).await?.revision;
+            let cluster = prefix.strip_prefix(kind.key_prefix()).and_then(|rest| rest.split('/').next());
+            let cluster = cluster.unwrap_or_default();
+            let sizes = self.object_sizes(cluster, kind).await.ok();
+            let charge =
+                || self.budgets().charge(cluster, Purpose::ListCache, sizes?.unwrap_or_default().total_bytes).ok();
             let mut slot = slot.lock().await;
             // Boxed, so that the futures of all other lists stay small.
-            if let Some(snapshot) = Box::pin(slot.refresh(&**self.store(), range, required, &cache.budget)).await? {
+            if let Some(snapshot) =
+                Box::pin(slot.refresh(&**self.store(), range, required, &cache.budget, charge)).await?
+            {
                 self.metrics().list_cache.increment("hit");
                 return Ok(snapshot.select(kind, selection, limit, base));
             }

@@ -177,7 +177,7 @@ impl Storage {
             return Ok(());
         }
         // Subtract all of the cluster's bytes from its account's storage usage.
-        self.refund(name, u64::MAX, self.store().revision()).await;
+        self.refund(name, None, self.store().revision()).await;
         for range in self.object_ranges(name).await?.into_iter().chain(other_keys) {
             self.remove_range(range).await?;
         }

@@ -118,9 +118,13 @@ impl ContinueToken {
         u64::try_from(self.rv).ok().map(Revision)
     }
 
+    /// A token that continues at the same key, and at the latest revision.
+    pub(crate) fn at_latest(&self) -> Self {
+        Self { rv: -1, expires: None, ..self.clone() }
+    }
+
     /// The 410 error for a compacted revision. It includes a token that continues at the latest revision.
     pub(crate) fn expired(&self) -> ApiError {
-        let at_latest = Self { rv: -1, expires: None, ..self.clone() };
         let mut error = ApiError::expired(
             "The provided continue parameter is too old to display a consistent list result. You can start a new list \
              without the continue parameter, or use the continue token in this response to retrieve the remainder of \
@@ -128,7 +132,7 @@ impl ContinueToken {
              created, modified, or deleted between the time the first chunk was returned and now may show up in the \
              list.",
         );
-        error.continue_token = Some(at_latest.encode());
+        error.continue_token = Some(self.at_latest().encode());
         error
     }
 

@@ -1,4 +1,4 @@
-//! Counts the bytes that each account stores and its nested workspaces, and enforces the limits on both.
+//! Counts the stored and decoded size of each account's objects and its nested workspaces, and enforces their limits.
 //!
 //! The count is not persisted, because a shared counter key would serialize all writes of an account. An account's
 //! first write scans its objects, later writes update the result, and an idle account's count is evicted.
@@ -6,14 +6,24 @@
 //! An account is a user who can own several clusters, and its in-memory count is called a *meter*. The *reserve* is
 //! extra space above the limit. It is available to writes that keep existing workloads running, such as status updates.
 
+mod counts;
+mod sizes;
+
+pub(crate) use counts::Footprint;
+pub(crate) use sizes::SizeClasses;
+
 use super::custom_kinds::is_custom;
+use super::decoded::DecodedSize;
 use super::objects::CommitResult;
 use super::tenancy::{Account, Key};
-use super::{LogicalClusterRecord, Storage, keys, store_error};
+use super::{Kind, LogicalClusterRecord, Storage, keys, store_error};
+use crate::concurrency::budget::{Budget, Purpose};
 use crate::routing::Router;
-use api::account::{account_of, is_workspace, max_workspaces, owning_account};
+use api::account::{account_of, is_workspace, max_memory_bytes, max_workspaces, owning_account};
 use apimachinery::quantity::{Format, Quantity};
 use apimachinery::status::ApiError;
+use bytes::Bytes;
+use counts::Usage;
 use std::collections::BTreeMap;
 use std::num::NonZeroUsize;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
@@ -28,6 +38,8 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
 const REMOTE_METER_TTL: Duration = Duration::from_secs(10);
 /// The number of entries per read during a scan. It is small, because each entry can have several megabytes.
 const SCAN_PAGE_ENTRIES: usize = 64;
+/// A scan yields to other tasks after this many bytes.
+const SCAN_YIELD_BYTES: u64 = 256 << 10;
 /// The reserve is a quarter of the limit, but at least this size.
 const MIN_RESERVE_BYTES: u64 = 1 << 20;
 
@@ -120,41 +132,26 @@ struct Meter {
     usage: Mutex<Usage>,
 }
 
-/// The counts of an account, including the growth of writes in flight.
-#[derive(Default)]
-struct Usage {
-    /// Bytes per logical cluster. No entry is zero.
-    clusters: BTreeMap<String, u64>,
-    total_bytes: u64,
+/// The limits of an account that its meter enforces.
+#[derive(Clone, Copy)]
+struct Limits {
+    stored_bytes: u64,
+    memory_bytes: u64,
     workspaces: u64,
 }
 
-impl Usage {
-    fn add(&mut self, cluster: &str, bytes: u64) {
-        if bytes > 0 {
-            *self.clusters.entry(cluster.to_owned()).or_default() += bytes;
-            self.total_bytes += bytes;
-        }
-    }
-
-    fn subtract(&mut self, cluster: &str, bytes: u64) {
-        let Some(used) = self.clusters.get_mut(cluster) else { return };
-        let bytes = bytes.min(*used);
-        (*used, self.total_bytes) = (*used - bytes, self.total_bytes - bytes);
-        if *used == 0 {
-            self.clusters.remove(cluster);
-        }
-    }
-}
-
 impl Meter {
-    /// Adds `bytes`, or returns the current usage if the result would exceed `ceiling`.
-    fn charge(&self, cluster: &str, bytes: u64, ceiling: u64) -> Result<(), u64> {
+    /// Adds `growth`, or fails if a count would grow beyond what `allowance` permits.
+    fn charge(&self, cluster: &str, growth: Footprint, limits: Limits, allowance: Allowance) -> Result<(), ApiError> {
         let mut usage = lock(&self.usage);
-        if bytes > 0 && usage.total_bytes + bytes > ceiling {
-            return Err(usage.total_bytes);
+        let (used, total) = (usage.total, usage.total + growth);
+        if growth.stored > 0 && total.stored > allowance.ceiling(limits.stored_bytes) {
+            return Err(exceeded(growth.stored, used.stored, limits.stored_bytes));
         }
-        usage.add(cluster, bytes);
+        if growth.cached > 0 && total.cached > allowance.ceiling(Purpose::Objects.share(limits.memory_bytes)) {
+            return Err(Purpose::Objects.exceeded(growth.cached, used.cached, limits.memory_bytes));
+        }
+        usage.add(cluster, growth);
         Ok(())
     }
 
@@ -167,14 +164,13 @@ impl Meter {
     }
 }
 
-/// The sizes of a transaction's objects before and after it.
-#[derive(Default)]
-struct Sizes {
-    before: u64,
-    after: u64,
-    /// The logical cluster and both sizes of each object that is outside the transaction's own cluster, as are the
-    /// initial objects of a new workspace. They are included in the sums.
-    elsewhere: Vec<(String, u64, u64)>,
+/// The change that a transaction makes to one object.
+struct Resize {
+    /// The object's logical cluster. The initial objects of a new workspace are outside the transaction's own cluster.
+    cluster: String,
+    key: Bytes,
+    before: Footprint,
+    after: Footprint,
 }
 
 impl Storage {
@@ -184,10 +180,52 @@ impl Storage {
     }
 
     /// The size of the objects in an account's clusters and workspaces.
-    pub(crate) async fn stored_bytes(&self, account: &str) -> Result<u64, ApiError> {
+    pub(crate) async fn footprint(&self, account: &str) -> Result<Footprint, ApiError> {
         let shared = self.0.meters.acquire(account);
         let meter = shared.get_or_try_init(|| self.scan_account(account)).await?;
-        Ok(lock(&meter.usage).total_bytes)
+        Ok(lock(&meter.usage).total)
+    }
+
+    /// The decoded size of the objects of all accounts that have a meter.
+    pub(crate) fn metered_cached_bytes(&self) -> u64 {
+        let meters = lock(&self.0.meters.0);
+        meters.values().filter_map(|(meter, ..)| meter.get()).map(|meter| lock(&meter.usage).total.cached).sum()
+    }
+
+    /// The stored sizes of a cluster's objects of one kind, or `None` if the cluster belongs to no account.
+    pub(crate) async fn object_sizes(&self, cluster: &str, kind: &Kind) -> Result<Option<SizeClasses>, ApiError> {
+        let Some(account) = owning_account(cluster) else { return Ok(None) };
+        let shared = self.0.meters.acquire(account);
+        // Boxed, so that the futures of lists stay small.
+        let meter = shared.get_or_try_init(|| Box::pin(self.scan_account(account))).await?;
+        Ok(Some(lock(&meter.usage).sizes(cluster, &[kind.key_prefix(), cluster, "/"].concat())))
+    }
+
+    /// The memory budget of the account that owns `cluster`, if there is one.
+    pub(crate) async fn budget(&self, cluster: &str) -> Result<Option<Budget>, ApiError> {
+        let Some(account) = owning_account(cluster) else { return Ok(None) };
+        match self.budgets().current(account) {
+            Some(budget) => Ok(Some(budget)),
+            None => Ok(Box::pin(self.read_account(account)).await?.map(|(_, budget)| budget)),
+        }
+    }
+
+    /// Reads an account, and applies its current limit to its memory budget.
+    pub(crate) async fn read_account(&self, account: &str) -> Result<Option<(Account, Budget)>, ApiError> {
+        let Some(record) = self.tenancy_record::<Account>(Key::Account { account }).await? else { return Ok(None) };
+        let limit = max_memory_bytes(&record.annotations).unwrap_or_else(|| self.budgets().default_limit());
+        Ok(Some((record, self.budgets().set_limit(account, limit))))
+    }
+
+    async fn meter_limits(&self, account: &str) -> Result<Limits, ApiError> {
+        Ok(match self.read_account(account).await? {
+            Some((Account { annotations, .. }, budget)) => Limits {
+                stored_bytes: self.limits().account_limits.with_overrides(&annotations).stored_bytes,
+                memory_bytes: budget.limit(),
+                workspaces: max_workspaces(&annotations),
+            },
+            None => Limits { stored_bytes: u64::MAX, memory_bytes: u64::MAX, workspaces: 0 },
+        })
     }
 
     /// Like [`Self::commit`], and charges the change in size to the cluster's account, if it has one. Not cancel safe.
@@ -198,21 +236,20 @@ impl Storage {
         allowance: Allowance,
     ) -> Result<CommitResult, ApiError> {
         let Some(account) = owning_account(&record.name) else { return self.commit(record, txn).await };
-        let annotations = self.tenancy_record(Key::Account { account }).await?.map(|found: Account| found.annotations);
-        let limits = annotations.as_ref().map(|annotations| self.limits().account_limits.with_overrides(annotations));
-        let limit = limits.map_or(u64::MAX, |limits| limits.stored_bytes);
+        let limits = self.meter_limits(account).await?;
         let shared = self.0.meters.acquire(account);
         let meter = shared.get_or_try_init(|| self.scan_account(account)).await?;
-        let Sizes { before, mut after, elsewhere } = self.sizes(&record.name, &txn).await?;
-        after += self.record_custom_kind(&record.name, &mut txn).await?;
+        let resizes = self.resizes(&record.name, &txn, allowance).await?;
+        let kind_record = Footprint { stored: self.record_custom_kind(&record.name, &mut txn).await?, cached: 0 };
+        let before = resizes.iter().fold(Footprint::default(), |sum, resize| sum + resize.before);
+        let after = resizes.iter().fold(kind_record, |sum, resize| sum + resize.after);
         let growth = after.saturating_sub(before);
-        meter.charge(&record.name, growth, allowance.ceiling(limit)).map_err(|used| exceeded(growth, used, limit))?;
+        meter.charge(&record.name, growth, limits, allowance)?;
         let (adds_workspace, removes_workspace) =
             if is_workspace(&record.name) { member_changes(account, &txn) } else { (false, false) };
-        let max_workspaces = annotations.as_ref().map_or(0, max_workspaces);
-        if adds_workspace && !meter.add_workspace(max_workspaces) {
+        if adds_workspace && !meter.add_workspace(limits.workspaces) {
             lock(&meter.usage).subtract(&record.name, growth);
-            return Err(too_many_workspaces(max_workspaces));
+            return Err(too_many_workspaces(limits.workspaces));
         }
         let result = self.commit(record, txn).await;
         let committed = matches!(result, Ok(CommitResult::Done(_)));
@@ -221,28 +258,54 @@ impl Storage {
         usage.subtract(&record.name, if committed { before.saturating_sub(after) } else { growth });
         usage.workspaces =
             usage.workspaces.saturating_sub((if committed { removes_workspace } else { adds_workspace }).into());
-        for (cluster, before, after) in elsewhere.into_iter().filter(|_| committed) {
-            usage.add(&record.name, before);
-            usage.subtract(&record.name, after);
-            usage.add(&cluster, after);
-            usage.subtract(&cluster, before);
+        for Resize { cluster, key, before, after } in resizes.into_iter().filter(|_| committed) {
+            if cluster != record.name {
+                usage.add(&record.name, before);
+                usage.subtract(&record.name, after);
+                usage.add(&cluster, after);
+                usage.subtract(&cluster, before);
+            }
+            usage.resize_entry(&cluster, &key, before.stored, after.stored);
         }
         result
     }
 
-    /// Charges the objects of a cluster that does not exist yet to its account, if it has one. Purging the cluster
+    /// Charges the entries of a cluster that does not exist yet to its account, if it has one. Purging the cluster
     /// refunds them.
-    pub(crate) async fn reserve(&self, cluster: &str, bytes: u64) -> Result<Option<Reservation>, ApiError> {
+    pub(crate) async fn reserve(
+        &self,
+        cluster: &str,
+        entries: Vec<(Bytes, Bytes)>,
+    ) -> Result<Option<Reservation>, ApiError> {
         let Some(account) = account_of(cluster) else { return Ok(None) };
-        let limit = self.account_limits(account).await?.map_or(u64::MAX, |limits| limits.stored_bytes);
+        let limits = self.meter_limits(account).await?;
         let shared = self.0.meters.acquire(account);
         let meter = shared.get_or_try_init(|| self.scan_account(account)).await?;
-        meter.charge(cluster, bytes, limit).map_err(|used| exceeded(bytes, used, limit))?;
-        Ok(Some(Reservation { _meter: shared }))
+        let storage = self.clone();
+        let measure = runtime::spawn_blocking(move || {
+            let mut total = Footprint::default();
+            for (key, value) in &entries {
+                let (footprint, decoded) = storage.measure(key, value);
+                decoded.check(DecodedSize::default()).map_err(|error| {
+                    let message = format!("{}: {error}", String::from_utf8_lossy(key));
+                    ApiError { message, ..error }
+                })?;
+                total = total + footprint;
+            }
+            Ok::<_, ApiError>((entries, total))
+        });
+        let (entries, total) = measure.await.map_err(ApiError::internal)??;
+        meter.charge(cluster, total, limits, Allowance::Limit)?;
+        let mut usage = lock(&meter.usage);
+        for (key, value) in entries.iter().filter(|(key, _)| key.starts_with(keys::OBJECTS_PREFIX.as_bytes())) {
+            usage.resize_entry(cluster, key, 0, (key.len() + value.len()) as u64);
+        }
+        Ok(Some(Reservation { _meter: Arc::clone(&shared) }))
     }
 
-    /// Subtracts bytes that were deleted at `revision` without [`Self::commit_metered`].
-    pub(super) async fn refund(&self, cluster: &str, bytes: u64, revision: Revision) {
+    /// Subtracts an entry, or with `None` the whole cluster, that was deleted at `revision` without
+    /// [`Self::commit_metered`].
+    pub(super) async fn refund(&self, cluster: &str, entry: Option<&Entry>, revision: Revision) {
         let Some(account) = owning_account(cluster).filter(|id| lock(&self.0.meters.0).contains_key(*id)) else {
             return;
         };
@@ -251,17 +314,27 @@ impl Storage {
         if let Ok(meter) = shared.get_or_try_init(|| self.scan_account(account)).await
             && meter.scanned_at < revision
         {
-            lock(&meter.usage).subtract(cluster, bytes);
+            let Some(entry) = entry else { return lock(&meter.usage).remove_cluster(cluster) };
+            let (footprint, _) = self.measure(&entry.key, &entry.value);
+            let mut usage = lock(&meter.usage);
+            usage.subtract(cluster, footprint);
+            usage.resize_entry(cluster, &entry.key, footprint.stored, 0);
         }
     }
 
+    fn measure(&self, key: &[u8], value: &Bytes) -> (Footprint, DecodedSize) {
+        let decoded = DecodedSize::of_entry(self.definitions(), key, value);
+        (Footprint { stored: (key.len() + value.len()) as u64, cached: decoded.cached }, decoded)
+    }
+
     /// The size of a transaction's objects before and after it. If one changes after this read, the commit conflicts.
-    async fn sizes(&self, cluster: &str, txn: &Txn) -> Result<Sizes, ApiError> {
-        let mut sizes = Sizes::default();
+    /// Fails with 413 if one grows beyond the maximum decoded size, unless the write is always accepted.
+    async fn resizes(&self, cluster: &str, txn: &Txn, allowance: Allowance) -> Result<Vec<Resize>, ApiError> {
+        let mut resizes = Vec::new();
         for op in &txn.ops {
-            let (key, new_size) = match op {
-                Op::Put { key, value } => (key, key.len() + value.len()),
-                Op::Delete { key } => (key, 0),
+            let (key, value) = match op {
+                Op::Put { key, value } => (key, Some(value)),
+                Op::Delete { key } => (key, None),
                 Op::DeleteRange { .. } => continue,
             };
             let relative = key.strip_prefix(keys::OBJECTS_PREFIX.as_bytes()).unwrap_or_default();
@@ -269,14 +342,15 @@ impl Storage {
             let Some(owner) = owner.filter(|owner| metered_account(owner, key) == owning_account(cluster)) else {
                 continue;
             };
-            let (before, after) =
-                (self.store().get(key, None).await.map_err(store_error)?.as_ref().map_or(0, size), new_size as u64);
-            (sizes.before, sizes.after) = (sizes.before + before, sizes.after + after);
-            if owner != cluster {
-                sizes.elsewhere.push((owner.to_owned(), before, after));
+            let current = self.store().get(key, None).await.map_err(store_error)?;
+            let (before, decoded_before) = current.map(|entry| self.measure(key, &entry.value)).unwrap_or_default();
+            let (after, decoded_after) = value.map(|value| self.measure(key, value)).unwrap_or_default();
+            if allowance != Allowance::Unlimited {
+                decoded_after.check(decoded_before)?;
             }
+            resizes.push(Resize { cluster: owner.to_owned(), key: key.clone(), before, after });
         }
-        Ok(sizes)
+        Ok(resizes)
     }
 
     /// If `txn` writes the cluster's first object of a custom kind, adds a [`Key::CustomKind`] entry with the kind's
@@ -301,7 +375,8 @@ impl Storage {
         let scanned_at = self.store().revision();
         let members = Key::Member { account, workspace: "" };
         let (entries, prefix_length) = (self.tenancy_entries(members).await?, members.bytes().len());
-        let mut usage = Usage { workspaces: entries.len() as u64, ..Usage::default() };
+        let mut usage = Usage::default();
+        usage.workspaces = entries.len() as u64;
         let mut clusters = self.account_clusters(account).await?;
         clusters.extend(entries.iter().map(|entry| String::from_utf8_lossy(&entry.key[prefix_length..]).into_owned()));
         clusters.push(account.to_owned());
@@ -309,7 +384,7 @@ impl Storage {
             if self.has_logical_cluster(&cluster).await? {
                 for range in self.object_ranges(&cluster).await? {
                     if metered_account(&cluster, &range.start).is_some() {
-                        usage.add(&cluster, self.scan_range(range, scanned_at).await?);
+                        self.scan_range(&cluster, range, scanned_at, &mut usage).await?;
                     }
                 }
             }
@@ -317,21 +392,32 @@ impl Storage {
         Ok(Meter { scanned_at, usage: Mutex::new(usage) })
     }
 
-    async fn scan_range(&self, mut range: KeyRange, at: Revision) -> Result<u64, ApiError> {
+    async fn scan_range(
+        &self,
+        cluster: &str,
+        mut range: KeyRange,
+        at: Revision,
+        usage: &mut Usage,
+    ) -> Result<(), ApiError> {
         let options = RangeOptions { at: Some(at), limit: NonZeroUsize::new(SCAN_PAGE_ENTRIES) };
-        let mut bytes = 0;
         loop {
             let page = self.store().range(&range, options).await.map_err(store_error)?;
-            bytes += page.entries.iter().map(size).sum::<u64>();
-            let Some(last) = page.entries.last().filter(|_| page.more) else { return Ok(bytes) };
+            let mut bytes_since_yield = 0;
+            for entry in &page.entries {
+                let (footprint, _) = self.measure(&entry.key, &entry.value);
+                usage.add(cluster, footprint);
+                usage.resize_entry(cluster, &entry.key, 0, footprint.stored);
+                bytes_since_yield += footprint.stored;
+                if bytes_since_yield >= SCAN_YIELD_BYTES {
+                    bytes_since_yield = 0;
+                    tokio::task::yield_now().await;
+                }
+            }
+            let Some(last) = page.entries.last().filter(|_| page.more) else { return Ok(()) };
             range.start = [&last.key[..], &[0]].concat().into();
             tokio::task::yield_now().await;
         }
     }
-}
-
-pub(super) fn size(entry: &Entry) -> u64 {
-    (entry.key.len() + entry.value.len()) as u64
 }
 
 /// Whether a transaction adds a Workspace to an account, and whether it removes one.

@@ -7,6 +7,7 @@
 mod derived;
 mod limits;
 mod node_claims;
+mod memory;
 mod revocation;
 mod workspaces;
 
@@ -19,7 +20,7 @@ use controller_runtime::{HttpTransport, Transport};
 use serde_json::{Value, json};
 use std::sync::Arc;
 
-const ALICE: &str = "did:web:alice.test";
+pub(crate) const ALICE: &str = "did:web:alice.test";
 const BOB: &str = "did:web:bob.test";
 const WORKSPACES: &str = "/apis/tenancy.kcp.io/v1alpha1/workspaces";
 const CONFIG_MAPS: &str = "/api/v1/namespaces/default/configmaps";
@@ -33,7 +34,7 @@ async fn builder(store: Arc<dyn store::Store>, options: Options) -> ServerBuilde
     builder_on(store, definitions, options, registry::Options { hosts, ..registry::Options::default() }).await
 }
 
-async fn start() -> TestServer {
+pub(crate) async fn start() -> TestServer {
     start_with(builder(Arc::new(store::Memory::default()), Options::default()).await).await
 }
 
@@ -75,7 +76,7 @@ fn workspace_crd() -> Value {
 }
 
 /// Creates a Cluster, and its account if necessary. Returns the logical cluster.
-async fn create_cluster(env: &TestServer, did: &str, name: &str) -> String {
+pub(crate) async fn create_cluster(env: &TestServer, did: &str, name: &str) -> String {
     env.server.accounts().ensure(did, None).await.unwrap();
     let cluster = post(&controller(env), &in_workspace(did, "clusters"), named(name)).await.expect(201);
     cluster["status"]["logicalCluster"].as_str().unwrap().to_owned()

@@ -3,6 +3,7 @@
 //! The first test replays a recording that is kept outside the repository. Each line has an object from a public
 //! project and the status code with which kube-apiserver answered its creation.
 
+use crate::accounts;
 use crate::support::{get, post, start};
 use apimachinery::auth::GROUP_MASTERS;
 use controller_runtime::LogicalClusters as _;
@@ -22,11 +23,12 @@ async fn every_recorded_manifest_gets_the_recorded_status() {
         eprintln!("skipped: {RECORDED_MANIFESTS_PATH} is absent");
         return;
     };
-    let env = start().await;
-    env.create_cluster("a").await;
+    // The manifests must also fit in the default limits of an account.
+    let env = accounts::start().await;
+    let cluster = accounts::create_cluster(&env, accounts::ALICE, "a").await;
     let lifetime = std::time::Duration::from_secs(3600);
     let groups = [GROUP_MASTERS.to_owned()];
-    let credential = env.server.administration().issue_credential("a", "admin", &groups, lifetime).await.unwrap();
+    let credential = env.server.administration().issue_credential(&cluster, "admin", &groups, lifetime).await.unwrap();
     let client = env.with_certificate(&credential);
     let (mut discovery, mut mismatches, mut count) = (HashMap::new(), Vec::new(), 0);
     for line in BufReader::new(GzDecoder::new(file)).lines() {

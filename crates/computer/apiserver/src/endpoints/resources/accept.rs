@@ -24,10 +24,19 @@ impl Accept {
 
     /// Selects the first media range that `kind` supports.
     pub(super) fn negotiate(headers: &HeaderMap, kind: &Kind) -> Result<Self, ApiError> {
+        Self::select(headers, |accept| accept.is_supported(kind))
+    }
+
+    /// Selects the first media range that can be streamed.
+    pub(super) fn negotiate_without_protobuf(headers: &HeaderMap) -> Result<Self, ApiError> {
+        Self::select(headers, |accept| accept.encoding != Encoding::Protobuf)
+    }
+
+    fn select(headers: &HeaderMap, is_usable: impl Fn(&Self) -> bool) -> Result<Self, ApiError> {
         let mut has_media_range = false;
         for media_range in respond::media_ranges(headers) {
             has_media_range = true;
-            if let Some(accept) = Self::parse_media_range(media_range).filter(|accept| accept.is_supported(kind)) {
+            if let Some(accept) = Self::parse_media_range(media_range).filter(&is_usable) {
                 return Ok(accept);
             }
         }

@@ -1,10 +1,13 @@
 //! The request that resource handlers receive, with methods to decode its body and its field manager.
 
 use crate::admission::RequestScope;
+use crate::concurrency::budget::request::RequestBudget;
 use crate::registry::Registry;
 use crate::registry::input::{self, Input};
 use crate::request::media_type;
 use crate::request::query::{self, FieldValidation};
+use crate::storage::decoded::{COPIES_PER_WRITE, DecodedSize};
+use crate::storage::{Target, store_error};
 use apimachinery::managed::{Manager, Operation};
 use apimachinery::parse;
 use apimachinery::status::{ApiError, FieldError, FieldErrorKind};
@@ -56,6 +59,15 @@ impl ResourceCall<'_> {
             "" | "application/json" => parse::strict(self.body).map_err(unrecognized),
             _ => Err(ApiError::unsupported_media_type(&["application/json", "application/yaml"])),
         }
+    }
+
+    /// Charges the decoded copies of the stored object that a write changes. A small request can change a large object.
+    pub(super) async fn reserve_stored(&self, target: &Target<'_>) -> Result<(), ApiError> {
+        let Some(budget) = RequestBudget::current() else { return Ok(()) };
+        let key = target.key();
+        let entry = self.registry.store().get(&key, None).await.map_err(store_error)?;
+        let size = entry.map(|entry| DecodedSize::of_entry(self.registry.definitions(), &key, &entry.value));
+        budget.reserve(COPIES_PER_WRITE * size.unwrap_or_default().value).await
     }
 
     /// Rejects a body that exceeds the size limit.

@@ -44,8 +44,5 @@ pub(in crate::endpoints) async fn serve_consumers(
     if let Some(token) = &page.next_page {
         metadata["continue"] = token.encode().into();
     }
-    if accept.is_plain_json() {
-        return Ok(list::json_list(registry, &view.kind, &metadata, &page.items, true, None));
-    }
-    list::converted_list(&view.kind, accept, info, metadata, page.items, true).await
+    list::whole_list(&view.kind, accept, info, &metadata, &page.items, true).await
 }

@@ -2,6 +2,7 @@
 
 use super::call::{ResourceCall, body_excerpt};
 use super::{APPLY_MEDIA_TYPE, render};
+use crate::concurrency::budget::request::RequestBudget;
 use crate::http_util::bodies;
 use crate::registry::apply::ApplyRequest;
 use crate::registry::input;
@@ -115,14 +116,15 @@ pub(super) async fn read_apply_body(
         Ok(parsed) => parsed,
         Err(_) => {
             let undecodable = |message| ApiError::bad_request(format!("error decoding YAML: {message}"));
-            let json = bodies::from_yaml(call.body.clone()).await.map_err(undecodable)?;
+            let json = bodies::from_yaml(call.body.clone(), undecodable).await?;
+            if let Some(budget) = RequestBudget::current() {
+                bodies::reserve_decoded(&budget, &json).await?;
+            }
             parse::strict(&json).map_err(undecodable)?
         }
     };
     if !duplicates.is_empty() && FieldValidation::parse(call.info)? == FieldValidation::Strict {
-        let body = call.body.clone();
-        let checked =
-            runtime::spawn_blocking(move || parse::yaml::check_unique_keys(&body)).await.map_err(ApiError::internal)?;
+        let checked = bodies::parse_yaml(call.body.clone(), parse::yaml::check_unique_keys).await?;
         checked.map_err(|cause| {
             ApiError::bad_request(format!("error strict decoding YAML: error converting YAML to JSON: yaml: {cause}"))
         })?;

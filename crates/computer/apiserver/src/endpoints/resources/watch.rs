@@ -28,7 +28,7 @@ const WATCH_MEDIA_TYPES: &[&str] =
 pub(super) async fn serve(
     registry: &Registry,
     kind: &Arc<Kind>,
-    cluster_record: Option<&LogicalClusterRecord>,
+    cluster_record: Option<&Arc<LogicalClusterRecord>>,
     request: &ResourceRequest,
     info: &RequestInfo,
     headers: &HeaderMap,

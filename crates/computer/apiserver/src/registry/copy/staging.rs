@@ -186,8 +186,8 @@ impl NewCluster {
 
         let is_counted = |key: &Bytes| key.starts_with(keys::OBJECTS_PREFIX.as_bytes()) || key.starts_with(b"tenancy/");
         let counted = first.iter().chain(&rest).filter(|(key, _)| is_counted(key));
-        let bytes = counted.map(|(key, value)| (key.len() + value.len()) as u64).sum();
-        this.reservation = this.registry.storage().reserve(&cluster, bytes).await?;
+        let counted = counted.cloned().collect();
+        this.reservation = this.registry.storage().reserve(&cluster, counted).await?;
         this.write(first).await?;
         this.write(rest).await?;
         Ok(this)

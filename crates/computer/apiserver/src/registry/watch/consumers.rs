@@ -3,7 +3,8 @@
 //! A *grant* is the access that a consumer gives to the export's provider. When a grant changes, the watch compares the
 //! objects that were visible before and after, and sends ADDED and DELETED events for the difference.
 
-use super::{EventStream, Phase, WatchError, WatchOptions, Watcher};
+use super::{EventStream, InitialEvents, WatchError, WatchOptions, Watcher};
+use crate::concurrency::budget::Purpose;
 use crate::registry::Registry;
 use crate::storage::hibernation::Scan;
 use crate::storage::keys::KeyParts;
@@ -35,13 +36,15 @@ impl Registry {
         let failed =
             |error: ApiError| if error.code == 410 { WatchError::Expired(error) } else { WatchError::Failed(error) };
         let requested = options.resource_version.filter(|revision| revision.0 > 0);
-        let (start, phase) = if options.send_initial_events.unwrap_or(requested.is_none()) {
+        let (start, initial) = if options.send_initial_events.unwrap_or(requested.is_none()) {
             let list_options = ListOptions { min_revision: requested, ..ListOptions::default() };
             let page = view.list_page(&list_options).await.map_err(failed)?;
             let send_end_bookmark = options.send_initial_events == Some(true);
-            (Some(page.revision), Phase::Initial { items: page.items.into_iter(), send_end_bookmark })
+            let bytes = 2 * page.items.iter().map(|item| item.object.len() as u64).sum::<u64>();
+            let charge = self.storage().budgets().charge(&view.provider.name, Purpose::Watches, bytes);
+            (Some(page.revision), Some(InitialEvents::new((page, charge.map_err(failed)?), send_end_bookmark)))
         } else {
-            (requested, Phase::Following)
+            (requested, None)
         };
         let (grant_prefix, mut grants) = (view.grant_prefix(), HashMap::new());
         let mut scan = Scan::new(KeyRange::prefix(grant_prefix.clone()), &[], start);
@@ -52,7 +55,7 @@ impl Registry {
             KeyRange { start: grant_prefix.clone().into(), ..KeyRange::prefix(view.kind.key_prefix().to_owned()) };
         let mut watcher = Watcher::new(self, &view.kind, None, options);
         watcher.consumers = Some(Box::new(Consumers { view, grant_prefix, grants }));
-        watcher.start(&range, scan.revision.unwrap_or_default(), phase).await
+        watcher.start(range, scan.revision.unwrap_or_default(), initial).await
     }
 }
 

@@ -1,5 +1,6 @@
 //! An in-memory copy of one key range at one revision.
 
+use crate::concurrency::budget::Charge;
 use crate::storage::encoding::{Object, Stored};
 use crate::storage::keys::KeyParts;
 use crate::storage::kinds::Kind;
@@ -45,6 +46,8 @@ pub(super) struct Snapshot {
     revision: Revision,
     bytes: usize,
     budget: Arc<Budget>,
+    /// The same size, in the budget of the range's account.
+    charge: Charge,
 }
 
 struct Cached {
@@ -55,8 +58,14 @@ struct Cached {
 
 impl Snapshot {
     /// Reads a range at the newest revision. Returns `None` if it exceeds the budget.
-    pub(super) async fn load(store: &dyn Store, range: &KeyRange, budget: &Arc<Budget>) -> Result<Option<Self>, Error> {
-        let mut snapshot = Self { entries: BTreeMap::new(), revision: Revision(0), bytes: 0, budget: budget.clone() };
+    pub(super) async fn load(
+        store: &dyn Store,
+        range: &KeyRange,
+        budget: &Arc<Budget>,
+        charge: Charge,
+    ) -> Result<Option<Self>, Error> {
+        let mut snapshot =
+            Self { entries: BTreeMap::new(), revision: Revision(0), bytes: 0, budget: budget.clone(), charge };
         let (mut range, mut at) = (range.clone(), None);
         loop {
             let batch = store.range(&range, RangeOptions { at, limit: NonZeroUsize::new(LOAD_BATCH_ENTRIES) }).await?;
@@ -159,8 +168,10 @@ impl Snapshot {
         }
     }
 
-    fn exceeds_budget(&self) -> bool {
-        self.bytes > self.budget.max_snapshot_bytes || self.budget.used_bytes() > self.budget.max_total_bytes
+    fn exceeds_budget(&mut self) -> bool {
+        self.charge.resize(self.bytes as u64).is_err()
+            || self.bytes > self.budget.max_snapshot_bytes
+            || self.budget.used_bytes() > self.budget.max_total_bytes
     }
 }
 
