@@ -1,18 +1,20 @@
 //! A vault for each cluster: versioned secrets, each a map of keys to values, as in Vault's KV version 2 engine.
 //!
 //! A secret with all its versions is one entry of a [`Vault`], at `clusters/<logical cluster>/<path>`, so every change
-//! is atomic and the driver encrypts it. A cluster without secrets has no entry, and nothing is cached.
+//! is atomic and the driver encrypts it. A cluster without secrets has no entry, and no secret is cached.
 //!
 //! The caller authorizes each request. `cluster` is always a cluster's `status.logicalCluster`.
 
 pub mod methods;
 mod model;
+mod quota;
 mod record;
 
 pub use model::{
     Change, Data, Error, MAX_KEY_BYTES, MAX_KEYS, MAX_PATH_BYTES, MAX_SECRET_BYTES, MAX_SECRETS, MAX_VERSIONS,
     SecretVersion, VersionInfo, VersionState, validate_data, validate_path,
 };
+pub use quota::{Allowance, Quota};
 
 use crate::{Expected, Secret, Vault};
 use jiff::Timestamp;
@@ -45,13 +47,32 @@ struct Shared {
     creation_locks: [Mutex<()>; CREATION_LOCKS],
     hasher: RandomState,
     list_permits: Semaphore,
+    meter: Option<quota::Meter>,
+}
+
+/// Whether the [`Quota`] applies to a write. A change of state may add a few bytes, and must work in a full vault.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Growth {
+    Limited,
+    Exempt,
 }
 
 impl ClusterVaults {
     /// Keeps the clusters' secrets in `vault`.
     #[must_use]
     pub fn new(vault: Arc<dyn Vault>) -> Self {
+        Self::open(vault, None)
+    }
+
+    /// Like [`Self::new`]. A new version or an import that exceeds `quota` fails with [`Error::QuotaExceeded`].
+    #[must_use]
+    pub fn with_quota(vault: Arc<dyn Vault>, quota: Arc<dyn Quota>) -> Self {
+        Self::open(vault, Some(quota::Meter::new(quota)))
+    }
+
+    fn open(vault: Arc<dyn Vault>, meter: Option<quota::Meter>) -> Self {
         Self(Arc::new(Shared {
+            meter,
             vault,
             changes: broadcast::Sender::new(CHANGE_BUFFER),
             creation_locks: std::array::from_fn(|_| Mutex::new(())),
@@ -100,7 +121,7 @@ impl ClusterVaults {
     /// secret does not exist.
     pub async fn put(&self, cluster: &str, path: &str, data: Data, cas: Option<u64>) -> Result<VersionInfo, Error> {
         validate_data(&data)?;
-        self.update(cluster, path, |record| record.put(data.clone(), cas, Timestamp::now())).await
+        self.update(cluster, path, Growth::Limited, |record| record.put(data.clone(), cas, Timestamp::now())).await
     }
 
     /// Adds a version with the data of an earlier one, and returns it. `cas` is as in [`Self::put`].
@@ -111,28 +132,32 @@ impl ClusterVaults {
         version: u64,
         cas: Option<u64>,
     ) -> Result<VersionInfo, Error> {
-        self.update(cluster, path, |record| record.put(record.get(Some(version))?.data, cas, Timestamp::now())).await
+        self.update(cluster, path, Growth::Limited, |record| {
+            record.put(record.get(Some(version))?.data, cas, Timestamp::now())
+        })
+        .await
     }
 
     /// Hides versions until they are [undeleted](Self::undelete). An empty `versions` selects the newest one.
     pub async fn delete(&self, cluster: &str, path: &str, versions: &[u64]) -> Result<(), Error> {
-        self.update(cluster, path, |record| record.set_state(versions, VersionState::Deleted)).await
+        self.update(cluster, path, Growth::Exempt, |record| record.set_state(versions, VersionState::Deleted)).await
     }
 
     /// Makes deleted versions readable again. An empty `versions` selects the newest one.
     pub async fn undelete(&self, cluster: &str, path: &str, versions: &[u64]) -> Result<(), Error> {
-        self.update(cluster, path, |record| record.set_state(versions, VersionState::Active)).await
+        self.update(cluster, path, Growth::Exempt, |record| record.set_state(versions, VersionState::Active)).await
     }
 
     /// Erases the data of versions, which stay in the history. An empty `versions` selects the newest one.
     pub async fn destroy(&self, cluster: &str, path: &str, versions: &[u64]) -> Result<(), Error> {
-        self.update(cluster, path, |record| record.set_state(versions, VersionState::Destroyed)).await
+        self.update(cluster, path, Growth::Exempt, |record| record.set_state(versions, VersionState::Destroyed)).await
     }
 
     /// Erases a secret with all its versions, and returns whether it existed.
     pub async fn purge(&self, cluster: &str, path: &str) -> Result<bool, Error> {
         let existed = self.0.vault.delete(&entry_path(cluster, path)?, Expected::Any).await?;
         if existed {
+            self.forget_size(cluster);
             self.notify(cluster, path);
         }
         Ok(existed)
@@ -168,8 +193,9 @@ impl ClusterVaults {
     /// Creates a secret from the output of [`Self::export`], which is validated. The caller enforces [`MAX_SECRETS`].
     pub async fn import(&self, cluster: &str, path: &str, encoded: &[u8]) -> Result<(), Error> {
         let entry = entry_path(cluster, path)?;
-        let record = Record::decode(path, encoded)?;
-        match self.0.vault.put(&entry, record.encode().expose(), Expected::Absent).await {
+        let encoded = Record::decode(path, encoded)?.encode();
+        let _quota_guard = self.charge(cluster, encoded.expose().len() as u64).await?;
+        match self.0.vault.put(&entry, encoded.expose(), Expected::Absent).await {
             Err(crate::Error::Conflict) => return Err(Error::Conflict(format!("secret {path:?} already exists"))),
             result => result?,
         };
@@ -188,6 +214,7 @@ impl ClusterVaults {
         &self,
         cluster: &str,
         path: &str,
+        growth: Growth,
         change: impl Fn(&mut Record) -> Result<T, Error>,
     ) -> Result<T, Error> {
         let entry = entry_path(cluster, path)?;
@@ -196,9 +223,17 @@ impl ClusterVaults {
                 Some((record, version)) => (record, Expected::Version(version)),
                 None => (Record::new(path), Expected::Absent),
             };
+            let old_bytes = if expected == Expected::Absent { 0 } else { record.encode().expose().len() };
             let output = change(&mut record)?;
+            let encoded = record.encode();
+            let added_bytes = encoded.expose().len().checked_sub(old_bytes).filter(|_| growth == Growth::Limited);
             let _guard = if expected == Expected::Absent { Some(self.reserve(cluster, path).await?) } else { None };
-            match self.0.vault.put(&entry, record.encode().expose(), expected).await {
+            let _quota_guard = self.charge(cluster, added_bytes.unwrap_or(0) as u64).await?;
+            let result = self.0.vault.put(&entry, encoded.expose(), expected).await;
+            if result.is_err() || added_bytes.is_none() {
+                self.forget_size(cluster);
+            }
+            match result {
                 Err(crate::Error::Conflict) => continue,
                 result => result?,
             };
@@ -213,6 +248,10 @@ impl ClusterVaults {
         let guard = self.0.creation_locks[self.0.hasher.hash_one(cluster) as usize % CREATION_LOCKS].lock().await;
         let others = self.list(cluster, "").await?.iter().filter(|other| *other != path).count();
         if others >= MAX_SECRETS { Err(Error::TooManySecrets) } else { Ok(guard) }
+    }
+
+    fn forget_size(&self, cluster: &str) {
+        self.0.meter.iter().for_each(|meter| meter.forget(cluster));
     }
 
     /// Reports a change to the subscribers. Call it for a change that another process has made.

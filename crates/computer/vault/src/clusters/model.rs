@@ -83,6 +83,19 @@ pub enum Error {
     /// The cluster has [`MAX_SECRETS`] secrets.
     #[error("a cluster's vault holds at most {MAX_SECRETS} secrets; purge one that is no longer needed")]
     TooManySecrets,
+    /// The vaults of the cluster's owner have no room for the write.
+    #[error(
+        "{growth} more bytes would exceed the account's limit for stored objects and secrets, which leaves {max_bytes} \
+         bytes for its vaults ({used} in use); purge secrets or delete objects, or ask the operator to raise the limit"
+    )]
+    QuotaExceeded {
+        /// The bytes that the write would add.
+        growth: u64,
+        /// The size of the owner's vaults.
+        used: u64,
+        /// The limit of that size.
+        max_bytes: u64,
+    },
     /// The secret at this path is damaged, or was written by a newer release.
     #[error("secret {0:?} is damaged, or was written by a newer release")]
     Unreadable(String),

@@ -4,7 +4,9 @@ use async_trait::async_trait;
 use futures_util::future::join_all;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use vault::clusters::{ClusterVaults, Data, Error, MAX_KEYS, MAX_SECRET_BYTES, MAX_SECRETS, VersionState};
+use vault::clusters::{
+    Allowance, ClusterVaults, Data, Error, MAX_KEYS, MAX_SECRET_BYTES, MAX_SECRETS, Quota, VersionState,
+};
 use vault::{Embedded, Expected, Vault, Versioned};
 
 /// A driver that can be sealed. It yields before each operation, so that concurrent calls interleave.
@@ -169,4 +171,32 @@ async fn a_sealed_driver_is_an_error_and_never_an_empty_result() {
     }
     driver.sealed.store(false, Ordering::SeqCst);
     assert_eq!(versions(&vaults, "s").await, [1]);
+}
+
+/// Lets the clusters `a` and `b` hold 50,000 bytes together.
+struct SharedQuota;
+
+#[async_trait]
+impl Quota for SharedQuota {
+    async fn allowance(&self, cluster: &str) -> Result<Option<Allowance>, Error> {
+        Ok((cluster != "unlimited").then(|| Allowance::new("owner".into(), vec!["a".into(), "b".into()], 50_000)))
+    }
+}
+
+#[tokio::test]
+async fn an_owners_vaults_share_a_quota() {
+    let (unmetered, driver) = open();
+    let value = || data(vec![b'x'; 15_000]);
+    unmetered.put("b", "old", value(), None).await.unwrap();
+    let vaults = ClusterVaults::with_quota(driver, Arc::new(SharedQuota));
+    let paths: Vec<String> = (0..8).map(|number| format!("s{number}")).collect();
+    let results = join_all(paths.iter().map(|path| vaults.put("a", path, value(), None))).await;
+    let refused = results.iter().filter(|result| matches!(result, Err(Error::QuotaExceeded { .. }))).count();
+    assert_eq!((vaults.list("a", "").await.unwrap().len(), refused), (2, 6));
+    assert!(matches!(vaults.copy_all("b", "staged").await, Err(Error::QuotaExceeded { .. })));
+    vaults.put("unlimited", "s", value(), None).await.unwrap();
+
+    vaults.delete("b", "old", &[]).await.unwrap();
+    vaults.purge("b", "old").await.unwrap();
+    vaults.put("a", "new", value(), None).await.unwrap();
 }
