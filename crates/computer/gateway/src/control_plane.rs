@@ -6,7 +6,7 @@
 
 use crate::{ErrorKind, Result};
 use api::Cluster;
-use api::account::{AccountUsage, CertificateRecord, Denial, NodeHistory};
+use api::account::{AccountUsage, CertificateRecord, Denial, MemoryUsage, NodeHistory};
 use async_trait::async_trait;
 use atproto::{Did, Handle, Secret};
 use controller_runtime::{Client, ListOptions};
@@ -26,6 +26,11 @@ pub trait ControlPlane: Send + Sync + 'static {
 
     /// Returns an account's limits and usage.
     async fn usage(&self, account: &Account) -> Result<AccountUsage>;
+
+    /// Returns an account's memory budget and its use, if the control plane has such budgets.
+    async fn memory(&self, _account: &Account) -> Result<Option<MemoryUsage>> {
+        Ok(None)
+    }
 
     /// Returns the reason that a DID is denied, if it is.
     async fn denial(&self, did: &Did) -> Result<Option<Denial>>;

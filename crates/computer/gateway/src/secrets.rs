@@ -62,12 +62,12 @@ async fn run<T: DeserializeOwned>(Call { caller, input }: Call, method: fn(T) ->
 
 impl From<vault::clusters::Error> for Error {
     fn from(error: vault::clusters::Error) -> Self {
-        use vault::clusters::Error::{Conflict, Invalid, NotFound, TooManySecrets, Vault};
+        use vault::clusters::Error::{Conflict, Invalid, NotFound, QuotaExceeded, TooManySecrets, Vault};
         match error {
             Invalid(_) => Self::invalid(error),
             NotFound(_) => ErrorKind::SecretNotFound.with(error),
             Conflict(_) => ErrorKind::Conflict.with(error),
-            TooManySecrets => ErrorKind::Forbidden.with(error),
+            TooManySecrets | QuotaExceeded { .. } => ErrorKind::Forbidden.with(error),
             Vault(error) => error.into(),
             _ => Self::internal(error),
         }

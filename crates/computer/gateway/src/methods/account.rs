@@ -16,6 +16,10 @@ use serde_json::{Value, json};
 /// `getSession`.
 pub(crate) async fn get_session(Call { caller, .. }: Call) -> Result<Value> {
     let quota = caller.gateway.control_plane.usage(&caller.account).await?;
+    let (mut limits, mut usage) = (resources(quota.limits), resources(quota.usage));
+    if let Some(memory) = caller.gateway.control_plane.memory(&caller.account).await? {
+        (limits["memoryBytes"], usage["memoryBytes"]) = (memory.limit.into(), memory.used.into());
+    }
     let market = caller.gateway.describe_renting(&caller.account.did).await;
     Ok(omit_nulls(json!({
         "did": caller.account.did,
@@ -23,8 +27,8 @@ pub(crate) async fn get_session(Call { caller, .. }: Call) -> Result<Value> {
         "expiresAt": caller.session.map(|session| datetime(session.expires_at)),
         "market": market,
         "ssh": caller.gateway.options.ssh.as_ref().map(|ssh| ssh.describe()),
-        "limits": resources(quota.limits),
-        "usage": resources(quota.usage),
+        "limits": limits,
+        "usage": usage,
     })))
 }
 

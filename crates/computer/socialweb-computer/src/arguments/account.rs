@@ -59,6 +59,9 @@ pub(crate) struct LimitOverrides {
     /// Maximum total size of stored API objects
     #[arg(long, value_name = "SIZE", value_parser = units::mebibytes)]
     pub(crate) stored_size: Option<u32>,
+    /// Maximum memory that the server holds for the account
+    #[arg(long, value_name = "SIZE", value_parser = units::mebibytes)]
+    pub(crate) memory: Option<u32>,
     /// Return these limits to the server's defaults
     #[arg(long, value_name = "LIMIT", value_delimiter = ',')]
     pub(crate) reset: Vec<Limit>,
@@ -71,4 +74,5 @@ pub(crate) enum Limit {
     Nodes,
     VolumeSize,
     StoredSize,
+    Memory,
 }

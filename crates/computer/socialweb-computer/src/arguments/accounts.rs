@@ -18,9 +18,16 @@ pub(crate) struct AccountLimitFlags {
     /// Maximum total size of an account's stored API objects
     #[arg(long, value_name = "SIZE", default_value = "256Mi", value_parser = units::mebibytes)]
     account_max_stored_size: u32,
+    /// Maximum memory that the server holds for an account's objects, requests and responses
+    #[arg(long, value_name = "SIZE", default_value = "512Mi", value_parser = units::mebibytes)]
+    account_max_memory: u32,
 }
 
 impl AccountLimitFlags {
+    pub(crate) fn memory_bytes(&self) -> u64 {
+        u64::from(self.account_max_memory) << 20
+    }
+
     pub(crate) fn limits(&self) -> Resources {
         Resources {
             clusters: self.account_max_clusters,

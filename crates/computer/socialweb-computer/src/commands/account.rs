@@ -9,7 +9,7 @@ use crate::arguments::account::{AccountCommand, Limit, LimitOverrides};
 use crate::output::{Format, Progress, table};
 use crate::paths::Paths;
 use anyhow::{Context, Result, ensure};
-use api::account::{self, AccountUsage, DENIED_ANNOTATION, Denial, workspace_name, workspace_path};
+use api::account::{self, AccountUsage, DENIED_ANNOTATION, Denial, MemoryUsage, workspace_name, workspace_path};
 use api::{Cluster, Workspace};
 use atproto::AtIdentifier;
 use controller_runtime::{ApiKind, Client, DeleteOptions, ListOptions, Patch};
@@ -101,6 +101,7 @@ fn limit_annotations(flags: &LimitOverrides) -> Result<Value> {
         (Limit::Nodes, account::MAX_NODES_ANNOTATION, flags.nodes, ""),
         (Limit::VolumeSize, account::MAX_VOLUME_BYTES_ANNOTATION, flags.volume_size, "Mi"),
         (Limit::StoredSize, account::MAX_STORED_BYTES_ANNOTATION, flags.stored_size, "Mi"),
+        (Limit::Memory, account::MAX_MEMORY_BYTES_ANNOTATION, flags.memory, "Mi"),
     ] {
         let is_reset = flags.reset.contains(&limit);
         ensure!(!is_reset || value.is_none(), "cannot both set and reset the same limit");
@@ -179,14 +180,17 @@ async fn print_accounts(client: &Client, output: Format) -> Result<()> {
 
 async fn print_account(client: &Client, output: Format, workspace: &Workspace) -> Result<()> {
     let name = name_of(workspace);
-    let AccountUsage { limits, usage } =
-        client.get_json(&format!("{}/{name}/usage", ApiKind::of::<Workspace>().path(""))).await?;
+    let report: Value = client.get_json(&format!("{}/{name}/usage", ApiKind::of::<Workspace>().path(""))).await?;
+    // An older server has no memory budget.
+    let memory: Option<MemoryUsage> = serde_json::from_value(report["memory"].clone())?;
+    let AccountUsage { limits, usage } = serde_json::from_value(report)?;
     let clusters: Vec<Cluster> = client.cluster(workspace_path(name)).list("", &ListOptions::default()).await?;
     let phases =
         clusters.iter().map(|cluster| (cluster.metadata.name.as_deref().unwrap_or_default(), cluster.display_phase()));
     let mut details = summary_json(workspace);
     details["limits"] = json!(limits);
     details["usage"] = json!(usage);
+    details["memory"] = json!(memory);
     details["clusters"] = phases.clone().map(|(name, phase)| json!({"name": name, "phase": phase})).collect();
     output.print(&details, || {
         let format_size = |bytes: u64| match bytes.div_ceil(1 << 20) {
@@ -201,8 +205,15 @@ async fn print_account(client: &Client, output: Format, workspace: &Workspace) -
             format!("nodes:         {} of {}", usage.nodes, limits.nodes),
             format!("volume size:   {} of {}", format_size(usage.volume_bytes), format_size(limits.volume_bytes)),
             format!("stored size:   {} of {}", format_size(usage.stored_bytes), format_size(limits.stored_bytes)),
-            format!("clusters:      {} of {}", usage.clusters, limits.clusters),
         ];
+        if let Some(memory) = &memory {
+            lines.push(format!("memory:        {} of {}", format_size(memory.used), format_size(memory.limit)));
+            let in_use = memory.shares.iter().filter(|(_, share)| share.used > 0);
+            lines.extend(in_use.map(|(purpose, share)| {
+                format!("  {purpose}: {} of {}", format_size(share.used), format_size(share.limit))
+            }));
+        }
+        lines.push(format!("clusters:      {} of {}", usage.clusters, limits.clusters));
         lines.extend(phases.map(|(name, phase)| format!("  {name} ({phase})")));
         lines.join("\n")
     })

@@ -151,7 +151,7 @@ pub(crate) async fn whoami(output: Format, flags: RemoteFlags) -> Result<ExitCod
         format!("{used} of {limit}")
     };
     output.print(&account, || {
-        [
+        let mut lines = vec![
             format!("handle:       {}", text("handle")),
             format!("did:          {}", text("did")),
             format!("gateway:      {}", text("gateway")),
@@ -160,8 +160,12 @@ pub(crate) async fn whoami(output: Format, flags: RemoteFlags) -> Result<ExitCod
             format!("nodes:        {}", usage("nodes", 1)),
             format!("volumes:      {} MiB", usage("volumeBytes", 1 << 20)),
             format!("API objects:  {} MiB", usage("apiBytes", 1 << 20)),
-        ]
-        .join("\n")
+        ];
+        // An older gateway has no memory budget.
+        if account["limits"]["memoryBytes"].is_u64() {
+            lines.push(format!("memory:       {} MiB", usage("memoryBytes", 1 << 20)));
+        }
+        lines.join("\n")
     })?;
     Ok(ExitCode::SUCCESS)
 }

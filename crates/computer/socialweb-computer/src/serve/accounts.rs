@@ -4,7 +4,7 @@
 //! clusters.
 
 use api::Workspace;
-use api::account::AccountUsage;
+use api::account::{AccountUsage, MemoryUsage};
 use apimachinery::status::ApiError;
 use apiserver::connect::ConnectHandler;
 use apiserver::registry::Registry;
@@ -33,6 +33,10 @@ impl UsageReader {
             volumes::used_bytes(&self.state_dir, &clusters).await.map_err(ApiError::internal)?;
         Ok(report)
     }
+
+    pub(super) async fn memory(&self, workspace: &Workspace) -> Result<MemoryUsage, ApiError> {
+        self.registry.account_memory(workspace.spec.cluster.as_deref().unwrap_or_default()).await
+    }
 }
 
 #[async_trait]
@@ -40,12 +44,14 @@ impl ConnectHandler for UsageReader {
     async fn connect(&self, _: &RequestContext, object: Value, _: Request<Body>) -> Result<Response<Body>, ApiError> {
         let workspace: Workspace = serde_json::from_value(object).map_err(ApiError::internal)?;
         let AccountUsage { limits, usage } = self.read(&workspace).await?;
+        let memory = self.memory(&workspace).await?;
         let report = json!({
             "apiVersion": api::API_VERSION,
             "kind": "AccountUsage",
             "metadata": {"name": workspace.metadata.name},
             "limits": limits,
             "usage": usage,
+            "memory": memory,
         });
         let body = Full::new(Bytes::from(report.to_string())).map_err(|never| match never {}).boxed_unsync();
         Response::builder().header(header::CONTENT_TYPE, "application/json").body(body).map_err(ApiError::internal)

@@ -4,8 +4,10 @@
 //! to `get` everything in a workspace reveals no secret.
 
 mod announcements;
+mod quota;
 
 pub(super) use announcements::Announcements;
+pub(super) use quota::AccountQuota;
 
 use api::Cluster;
 use api::account::{ROOT, workspace_of};
@@ -135,7 +137,7 @@ fn api_error(error: Error) -> ApiError {
         Error::Invalid(_) => ApiError::bad_request(message),
         Error::NotFound(_) => ApiError::new(404, "NotFound", message),
         Error::Conflict(_) => ApiError::new(409, "Conflict", message),
-        Error::TooManySecrets => ApiError::new(403, "Forbidden", message),
+        Error::TooManySecrets | Error::QuotaExceeded { .. } => ApiError::new(403, "Forbidden", message),
         Error::Vault(_) => ApiError::unavailable(message),
         _ => ApiError::internal(message),
     }

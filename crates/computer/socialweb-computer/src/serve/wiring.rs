@@ -12,7 +12,7 @@
 use super::accounts::UsageReader;
 use super::application::{self, SuspendableNodes};
 use super::cluster_files::ClusterFileCleanup;
-use super::cluster_secrets::{Announcements, ClusterSecrets};
+use super::cluster_secrets::{AccountQuota, Announcements, ClusterSecrets};
 use super::credential::{AdminKubeconfigIssuer, KubeconfigHandler};
 use super::gateway::BoundGateway;
 use super::node_services::{NodeServiceRouter, NodeServices};
@@ -108,7 +108,7 @@ pub(super) async fn start(
     let builder =
         build_server(storage, &state_dir, address, options, router.clone(), logs.clone(), tunnel_hub.clone()).await?;
     let mut tasks = TaskSet::new(shutdown.clone());
-    let cluster_vaults = ClusterVaults::new(vaults.vault(&store));
+    let cluster_vaults = ClusterVaults::with_quota(vaults.vault(&store), Arc::new(AccountQuota(builder.registry())));
     let announcements = replication.map(|_| Announcements::start(store.clone(), cluster_vaults.clone(), &mut tasks));
     let secrets = ClusterSecrets { vaults: cluster_vaults.clone(), registry: builder.registry(), announcements };
     let clusters = GroupResource { group: api::GROUP.to_owned(), resource: "clusters".to_owned() };
@@ -439,6 +439,7 @@ async fn build_server(
     if let Some(log) = super::audit::open_default(state_dir, options)? {
         builder = builder.write_log(log);
     }
+    builder.registry().set_account_memory_limit(options.account_limits.memory_bytes());
     let administration = Arc::new(builder.administration());
     let pods = || GroupResource { group: String::new(), resource: "pods".to_owned() };
     let workspaces = GroupResource { group: api::TENANCY_GROUP.to_owned(), resource: "workspaces".to_owned() };

@@ -7,7 +7,7 @@ use crate::commands::account::SUSPENDED_AT_ANNOTATION;
 use crate::kubeconfig;
 use crate::serve::accounts::UsageReader;
 use api::account::{
-    AccountUsage, CertificateRecord, Denial, NodeHistory, cluster_path, workspace_name, workspace_path,
+    AccountUsage, CertificateRecord, Denial, MemoryUsage, NodeHistory, cluster_path, workspace_name, workspace_path,
 };
 use api::{Cluster, Workspace};
 use async_trait::async_trait;
@@ -68,6 +68,11 @@ impl ControlPlane for LocalControlPlane {
     async fn usage(&self, account: &Account) -> Result<AccountUsage> {
         let workspace = self.accounts.get(account.did.as_str()).await?;
         Ok(self.usage.read(&workspace.ok_or_else(|| ErrorKind::Forbidden.with("this account was deleted"))?).await?)
+    }
+
+    async fn memory(&self, account: &Account) -> Result<Option<MemoryUsage>> {
+        let Some(workspace) = self.accounts.get(account.did.as_str()).await? else { return Ok(None) };
+        Ok(Some(self.usage.memory(&workspace).await?))
     }
 
     async fn denial(&self, did: &Did) -> Result<Option<Denial>> {

@@ -48,7 +48,7 @@ pub(super) fn import(
             return Err(redacted_api_error(clusters::Error::TooManySecrets));
         }
         runtime.block_on(vaults.import(cluster, path, &entry.value)).map_err(|error| match error {
-            clusters::Error::Vault(_) => redacted_api_error(error),
+            clusters::Error::Vault(_) | clusters::Error::QuotaExceeded { .. } => redacted_api_error(error),
             _ => ApiError::bad_request(format!("the archive's vault is invalid: {error}")),
         })?;
         record = reader.next_record().map_err(api_error)?;

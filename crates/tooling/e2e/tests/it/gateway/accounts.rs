@@ -93,6 +93,9 @@ fn the_operator_limits_suspends_resumes_and_deletes_an_account() -> Result<()> {
     run_account_command(&gateway, &["set-limits", HANDLE, "--reset=clusters"])?;
     gateway.call(&session, "createCluster", &json!({"name": "second"}))?;
     assert_eq!(gateway.call(&session, "getSession", &json!({}))?["limits"]["volumeBytes"], 2_u64 << 30);
+    let account = run_account_command(&gateway, &["set-limits", HANDLE, "--memory=1Gi"])?;
+    assert_eq!(account["memory"]["shares"]["objects"]["limit"], 512 << 20);
+    assert_eq!(gateway.call(&session, "getSession", &json!({}))?["limits"]["memoryBytes"], 1 << 30);
 
     let (browser, callback) = gateway.authorize(HANDLE)?;
     assert_eq!(run_account_command(&gateway, &["suspend", user.did.as_str()])?["state"], "Suspended");
