@@ -4,6 +4,24 @@
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
+use std::borrow::Cow;
+
+/// Maximum length of a path, a value or a description in a validation error.
+pub const MAX_QUOTED_BYTES: usize = 8 << 10;
+/// Maximum number of violations that an error lists.
+const MAX_CAUSES: usize = 200;
+
+/// Shortens `text` to about [`MAX_QUOTED_BYTES`] by replacing its middle with `...`.
+#[must_use]
+pub fn abbreviate(text: &str) -> Cow<'_, str> {
+    if text.len() <= MAX_QUOTED_BYTES {
+        return text.into();
+    }
+    let kept_bytes = MAX_QUOTED_BYTES / 2 - 4;
+    let start = &text[..text.floor_char_boundary(kept_bytes)];
+    let end = &text[text.ceil_char_boundary(text.len() - kept_bytes)..];
+    format!("{start}...{end}").into()
+}
 
 /// A validation error for one field.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -60,12 +78,12 @@ impl FieldErrorKind {
 
 impl std::fmt::Display for FieldError {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "{}: {}", self.field, self.kind.reason_and_prefix().1)?;
+        write!(f, "{}: {}", abbreviate(&self.field), self.kind.reason_and_prefix().1)?;
         if let Some(value) = &self.value {
-            write!(f, ": {value}")?;
+            write!(f, ": {}", abbreviate(&value.to_string()))?;
         }
         if !self.detail.is_empty() {
-            write!(f, ": {}", self.detail)?;
+            write!(f, ": {}", abbreviate(&self.detail))?;
         }
         Ok(())
     }
@@ -176,9 +194,10 @@ impl ApiError {
         Self::new(400, "BadRequest", message)
     }
 
-    /// 422 with every violation. `group` and `kind` name the object.
+    /// 422 with the first 200 violations. `group` and `kind` name the object.
     #[must_use]
     pub fn invalid(group: &str, kind: &str, name: &str, errors: &[FieldError]) -> Self {
+        let errors = &errors[..errors.len().min(MAX_CAUSES)];
         let messages: Vec<String> = errors.iter().map(ToString::to_string).collect();
         let summary = match &messages[..] {
             [one] => one.clone(),
@@ -188,9 +207,9 @@ impl ApiError {
         let causes: Vec<Value> = errors
             .iter()
             .map(|e| {
-                let full_message = e.to_string();
-                let message = full_message.strip_prefix(&format!("{}: ", e.field)).unwrap_or(&full_message).to_owned();
-                json!({"reason": e.kind.reason_and_prefix().0, "message": message, "field": e.field})
+                let (field, full_message) = (abbreviate(&e.field), e.to_string());
+                let message = full_message.strip_prefix(&format!("{field}: ")).unwrap_or(&full_message).to_owned();
+                json!({"reason": e.kind.reason_and_prefix().0, "message": message, "field": field})
             })
             .collect();
         let mut details = json!({"name": name, "kind": kind, "causes": causes});

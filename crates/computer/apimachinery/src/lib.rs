@@ -16,6 +16,7 @@ pub mod patch;
 pub mod protobuf;
 pub mod schema;
 pub mod selector;
+pub mod size;
 pub mod table;
 pub mod time;
 pub mod validation;

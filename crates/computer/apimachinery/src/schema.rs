@@ -7,7 +7,10 @@ mod decode;
 mod defaulting;
 mod fields;
 mod formats;
+#[cfg(test)]
+mod limit_tests;
 mod markers;
+mod pattern;
 mod ratcheting;
 mod read;
 mod recursive;
@@ -15,13 +18,17 @@ mod rules;
 #[cfg(test)]
 mod tests;
 mod validate;
+mod work;
 
 pub use bytes::decode_bytes;
-pub use constraints::{Constraints, Pattern};
+pub use constraints::Constraints;
 pub(crate) use decode::describe_go_value;
 pub(crate) use formats::is_known as is_known_format;
+pub(crate) use pattern::MAX_CRD_PATTERN_BYTES;
+pub use pattern::{Pattern, PatternCompiler};
 pub use ratcheting::OldItems;
 pub use rules::Rule;
+pub(crate) use work::{MAX_STEPS, Validation, quoted};
 
 use serde_json::Value;
 use std::collections::BTreeMap;

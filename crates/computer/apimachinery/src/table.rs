@@ -9,8 +9,14 @@ pub use duration::{human_duration, translate_timestamp};
 pub use path::JsonPath;
 
 use crate::definition::{Cell, PrinterColumn, ResourceDefinition};
+use crate::size::Size;
 use jiff::Timestamp;
 use serde_json::{Value, json};
+
+/// Maximum number of printer columns. Further ones are not shown.
+const MAX_COLUMNS: usize = 64;
+/// The text that a row's path columns may always have. Beyond it, they are limited to twice the size of the object.
+const MIN_ROW_BYTES: usize = 1 << 10;
 
 /// How much of the object a row carries (query parameter `includeObject`).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
@@ -64,7 +70,7 @@ pub fn with_columns<'a>(
             source: CellSource::path(".metadata.name"),
         });
     }
-    columns.extend(printer_columns.iter().map(Column::new));
+    columns.extend(printer_columns.iter().take(MAX_COLUMNS).map(Column::new));
     if printer_columns.is_empty() {
         columns.push(Column {
             definition: column_definition("Age", "date", "", AGE_DESCRIPTION, 0),
@@ -142,7 +148,16 @@ fn convert_cell(value: &Value, type_: &str, now: Timestamp) -> Value {
 }
 
 fn render_row(columns: &[Column<'_>], object: &Value, now: Timestamp, include: IncludeObject) -> Value {
-    let cells: Vec<Value> = columns.iter().map(|column| column.cell(object, now)).collect();
+    // Any number of columns can select the same large value.
+    let (mut cells, mut text_bytes, mut object_bytes) = (Vec::with_capacity(columns.len()), 0, None);
+    for column in columns {
+        let is_full = matches!(column.source, CellSource::Path(_))
+            && text_bytes > MIN_ROW_BYTES
+            && text_bytes > 2 * *object_bytes.get_or_insert_with(|| Size::of(object).encoded_bytes);
+        let cell = if is_full { Value::Null } else { column.cell(object, now) };
+        text_bytes += cell.as_str().map_or(0, str::len);
+        cells.push(cell);
+    }
     let included = match include {
         IncludeObject::None => return json!({ "cells": cells }),
         IncludeObject::Object => object.clone(),

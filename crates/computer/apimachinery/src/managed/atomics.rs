@@ -2,9 +2,13 @@
 
 use super::shape::{self, Shape, shape};
 use crate::schema::Schema;
+use crate::status::abbreviate;
 use serde_json::Value;
 
-/// Returns the paths of all lists and objects in `value` that a merge would replace as a whole.
+/// Maximum number of paths reported.
+const MAX_PATHS: usize = 100;
+
+/// Returns the paths of the first 100 lists and objects in `value` that a merge would replace as a whole.
 #[must_use]
 pub fn atomics(schema: &Schema, value: &Value) -> Vec<String> {
     let mut atomic_paths = Vec::new();
@@ -13,8 +17,11 @@ pub fn atomics(schema: &Schema, value: &Value) -> Vec<String> {
 }
 
 fn collect_atomic_paths(schema: Option<&Schema>, value: &Value, path: &mut String, atomic_paths: &mut Vec<String>) {
+    if atomic_paths.len() >= MAX_PATHS {
+        return;
+    }
     if matches!(shape(schema, value), Shape::Leaf) && (value.is_object() || value.is_array()) {
-        atomic_paths.push(path.clone());
+        atomic_paths.push(abbreviate(path).into_owned());
     }
     let parent_len = path.len();
     let mut visit = |schema: Option<&Schema>, value: &Value, segment: String| {

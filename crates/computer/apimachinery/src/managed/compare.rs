@@ -5,6 +5,7 @@ use super::set::FieldSet;
 use super::shape::{self, ItemIdentity, Shape, shape};
 use crate::schema::Schema;
 use serde_json::{Map, Value};
+use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::LazyLock;
 
@@ -83,9 +84,10 @@ fn compare_objects(
     (old_exists, new_exists): (bool, bool),
 ) -> NodeDiff {
     let mut children = Comparison::default();
+    let required = OnceCell::new();
     let removed = old.keys().filter(|name| !new.contains_key(*name));
     for name in new.keys().chain(removed) {
-        let implicit = |present: bool| present.then(|| implicit_value(schema, name)).flatten();
+        let implicit = |present: bool| present.then(|| implicit_value(schema, name, &required)).flatten();
         let old = old.get(name).or_else(|| implicit(old_exists));
         let new = new.get(name).or_else(|| implicit(new_exists));
         children.add_child(|| Element::field(name), compare_values(shape::field_schema(schema, name), old, new));
@@ -126,7 +128,12 @@ fn is_unset(value: Option<&Value>) -> bool {
 }
 
 /// Returns the value that Go serializes for an unset field: `{}` for a struct and `null` for a required list or map.
-fn implicit_value(schema: Option<&Schema>, name: &str) -> Option<&'static Value> {
+/// `required` caches the names of the required fields.
+fn implicit_value<'s>(
+    schema: Option<&'s Schema>,
+    name: &str,
+    required: &OnceCell<BTreeSet<&'s str>>,
+) -> Option<&'static Value> {
     static EMPTY: LazyLock<Value> = LazyLock::new(|| Value::Object(Map::new()));
     static NULL: Value = Value::Null;
     let schema = schema?;
@@ -135,7 +142,8 @@ fn implicit_value(schema: Option<&Schema>, name: &str) -> Option<&'static Value>
         return Some(&EMPTY);
     }
     let is_collection = field.items.is_some() || field.additional_properties.is_some();
-    (is_collection && schema.required.iter().any(|required| required == name)).then_some(&NULL)
+    let is_required = || required.get_or_init(|| schema.required.iter().map(String::as_str).collect()).contains(name);
+    (is_collection && is_required()).then_some(&NULL)
 }
 
 fn items_with_key<'g, 'v>(groups: &'g BTreeMap<Element, Vec<&'v Value>>, element: &Element) -> &'g [&'v Value] {

@@ -2,6 +2,7 @@
 
 use super::set::FieldSet;
 use serde_json::{Map, Value, json};
+use std::collections::HashMap;
 
 /// The operation through which a manager acquired its fields.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -36,7 +37,7 @@ pub struct Manager {
 
 impl Manager {
     /// Whether both identify the same manager. The API version is ignored for appliers.
-    fn is_same(&self, other: &Self) -> bool {
+    pub(super) fn is_same(&self, other: &Self) -> bool {
         self.name == other.name
             && self.operation == other.operation
             && self.subresource == other.subresource
@@ -133,11 +134,14 @@ impl ManagedFields {
         let entries = std::mem::take(&mut self.0);
         // Merge one extra entry, because the merged result (one per API version) also counts.
         surplus += 1;
+        let mut merged_indices = HashMap::new();
         for entry in entries {
             if entry.manager.operation == Operation::Update && surplus > 0 {
                 surplus -= 1;
                 let manager = Manager { name: MERGED_MANAGER_NAME.to_owned(), ..entry.manager };
-                match self.0.iter_mut().find(|existing| existing.manager.is_same(&manager)) {
+                let key = (manager.api_version.clone(), manager.subresource.clone());
+                let index = *merged_indices.entry(key).or_insert(self.0.len());
+                match self.0.get_mut(index) {
                     Some(existing) => {
                         existing.fields = std::mem::take(&mut existing.fields).union(entry.fields);
                         existing.time = entry.time;

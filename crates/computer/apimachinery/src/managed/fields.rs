@@ -11,45 +11,39 @@ use serde_json::Value;
 /// # Errors
 /// Fails with the path and cause if a list has missing or duplicate keys.
 pub fn fields_of(schema: &Schema, object: &Value) -> Result<FieldSet, String> {
-    let mut collector = FieldCollector { path: Vec::new(), set: FieldSet::default() };
-    collector.visit(Some(schema), object)?;
-    Ok(collector.set)
+    collect_fields(Some(schema), object, &mut Vec::new())
 }
 
-struct FieldCollector {
-    path: Vec<Element>,
-    set: FieldSet,
-}
-
-impl FieldCollector {
-    fn visit(&mut self, schema: Option<&Schema>, value: &Value) -> Result<(), String> {
-        match shape(schema, value) {
-            Shape::Leaf => self.set.insert(&self.path),
-            Shape::Object(fields) => {
-                for (name, value) in fields {
-                    self.path.push(Element::field(name));
-                    self.visit(shape::field_schema(schema, name), value)?;
-                    let is_empty_object = value.as_object().is_some_and(serde_json::Map::is_empty);
-                    if is_empty_object || !shape::is_declared_field(schema, name) {
-                        self.set.insert(&self.path);
-                    }
-                    self.path.pop();
-                }
-            }
-            Shape::List(items, identity) => {
-                let item_schema = shape::item_schema(schema);
-                let elements = shape::item_keys(identity, items, item_schema)
-                    .map_err(|message| format!("{}: {message}", path_text(&self.path)))?;
-                for (element, item) in elements.into_iter().zip(items) {
-                    self.path.push(element);
-                    self.visit(item_schema, item)?;
-                    self.set.insert(&self.path);
-                    self.path.pop();
-                }
+/// The fields below `value`. `path` is its position, for error messages.
+fn collect_fields(schema: Option<&Schema>, value: &Value, path: &mut Vec<Element>) -> Result<FieldSet, String> {
+    let mut set = FieldSet::default();
+    let mut add =
+        |element: Element, is_member: bool, schema: Option<&Schema>, value: &Value, path: &mut Vec<Element>| {
+            path.push(element);
+            let children = collect_fields(schema, value, path)?;
+            let element = path.pop().expect("the element was pushed above");
+            set.insert_node(element, is_member || matches!(shape(schema, value), Shape::Leaf), children);
+            Ok::<(), String>(())
+        };
+    match shape(schema, value) {
+        Shape::Leaf => {}
+        Shape::Object(fields) => {
+            for (name, value) in fields {
+                let is_empty_object = value.as_object().is_some_and(serde_json::Map::is_empty);
+                let is_member = is_empty_object || !shape::is_declared_field(schema, name);
+                add(Element::field(name), is_member, shape::field_schema(schema, name), value, path)?;
             }
         }
-        Ok(())
+        Shape::List(items, identity) => {
+            let item_schema = shape::item_schema(schema);
+            let elements = shape::item_keys(identity, items, item_schema)
+                .map_err(|message| format!("{}: {message}", path_text(path)))?;
+            for (element, item) in elements.into_iter().zip(items) {
+                add(element, true, item_schema, item, path)?;
+            }
+        }
     }
+    Ok(set)
 }
 
 /// Adds the parent struct fields of every path: `.spec.selector.app` adds `.spec` and `.spec.selector`. Map keys are

@@ -43,7 +43,8 @@ impl Merger {
         object: &Map<String, Value>,
         configuration: &Map<String, Value>,
     ) -> Result<Value, String> {
-        let mut merged = object.clone();
+        let unapplied = object.iter().filter(|(name, _)| !configuration.contains_key(*name));
+        let mut merged: Map<String, Value> = unapplied.map(|(name, value)| (name.clone(), value.clone())).collect();
         for (name, value) in configuration {
             self.path.push(Element::field(name));
             let value = self.merge_values(shape::field_schema(schema, name), object.get(name), value)?;

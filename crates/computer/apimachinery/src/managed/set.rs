@@ -1,6 +1,7 @@
 //! Sets of fields of an object: which fields a manager owns, which fields changed.
 
 use super::element::Element;
+use crate::status::abbreviate;
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 
@@ -136,6 +137,28 @@ impl FieldSet {
         let mut paths = Vec::new();
         self.collect(&mut Vec::new(), &mut paths);
         paths
+    }
+
+    /// The number of paths.
+    pub(super) fn len(&self) -> usize {
+        self.0.values().map(|node| usize::from(node.is_member) + node.children.len()).sum()
+    }
+
+    /// Appends the paths to `texts` in the format of error messages, each after `prefix`, until `bytes_left` is zero.
+    pub(super) fn format_paths(&self, prefix: &mut String, bytes_left: &mut usize, texts: &mut Vec<String>) {
+        let parent_len = prefix.len();
+        for (element, node) in &self.0 {
+            if *bytes_left == 0 {
+                return;
+            }
+            prefix.push_str(&element.to_string());
+            if node.is_member {
+                *bytes_left = bytes_left.saturating_sub(prefix.len());
+                texts.push(abbreviate(prefix).into_owned());
+            }
+            node.children.format_paths(prefix, bytes_left, texts);
+            prefix.truncate(parent_len);
+        }
     }
 
     fn collect(&self, prefix: &mut Vec<Element>, paths: &mut Vec<Vec<Element>>) {

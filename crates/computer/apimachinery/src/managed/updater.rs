@@ -4,7 +4,7 @@
 //! sigs.k8s.io/structured-merge-diff.
 
 use super::compare::{Comparison, compare};
-use super::element::{Element, path_text};
+use super::element::Element;
 use super::entries::{Entry, ManagedFields, Manager, Operation};
 use super::fields::{fields_of, with_parent_fields};
 use super::merge::{merge, remove_fields};
@@ -16,6 +16,11 @@ use std::sync::LazyLock;
 
 /// Maximum update entries per object; the oldest are merged beyond this.
 const MAX_UPDATERS: usize = 10;
+
+/// Maximum total length of the paths that a conflict error lists.
+const MAX_CONFLICT_BYTES: usize = 64 << 10;
+/// Maximum length of a manager's description in a conflict error, which repeats it for each path.
+const MAX_MANAGER_BYTES: usize = 512;
 
 /// Manager that owns the fields of a previously untracked object.
 const BEFORE_FIRST_APPLY: &str = "before-first-apply";
@@ -156,10 +161,10 @@ impl Write<'_> {
 
     /// Returns the fields in `written` that other managers own.
     fn conflicts(&self, managed: &ManagedFields, written: &FieldSet) -> Conflicts {
-        let others = managed.entries().iter().filter(|entry| managed.entry(self.manager) != Some(entry));
+        let others = managed.entries().iter().filter(|entry| !entry.manager.is_same(self.manager));
         let conflicts = others.filter_map(|entry| {
             let fields = entry.fields.intersection(written);
-            (!fields.is_empty()).then(|| Entry { fields, ..entry.clone() })
+            (!fields.is_empty()).then(|| Entry { fields, manager: entry.manager.clone(), time: entry.time.clone() })
         });
         Conflicts(conflicts.collect())
     }
@@ -207,17 +212,22 @@ impl Conflicts {
 }
 
 impl From<Conflicts> for ApiError {
-    /// 409 with a cause per field.
+    /// 409 with a cause per field, up to a limit.
     fn from(conflicts: Conflicts) -> Self {
         let mut paths_by_manager: Vec<(String, Vec<String>)> = Vec::new();
+        let mut bytes_left = MAX_CONFLICT_BYTES;
         for entry in &conflicts.0 {
-            let manager = entry.manager.describe();
-            paths_by_manager.push((manager, entry.fields.paths().iter().map(|path| path_text(path)).collect()));
+            let (mut manager, mut paths) = (entry.manager.describe(), Vec::new());
+            manager.truncate(manager.floor_char_boundary(MAX_MANAGER_BYTES));
+            entry.fields.format_paths(&mut String::new(), &mut bytes_left, &mut paths);
+            if !paths.is_empty() {
+                paths_by_manager.push((manager, paths));
+            }
         }
         paths_by_manager.sort();
-        let count: usize = paths_by_manager.iter().map(|(_, paths)| paths.len()).sum();
+        let count: usize = conflicts.0.iter().map(|entry| entry.fields.len()).sum();
         let message = match &paths_by_manager[..] {
-            [(manager, paths)] if paths.len() == 1 => {
+            [(manager, paths)] if count == 1 => {
                 format!("Apply failed with 1 conflict: conflict with {manager}: {}", paths.concat())
             }
             paths_by_manager => {

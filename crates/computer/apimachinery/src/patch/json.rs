@@ -3,17 +3,20 @@
 use super::unprocessable;
 use crate::parse::{self, MAX_DEPTH};
 use crate::schema::describe_go_value;
+use crate::size::Size;
 use crate::status::ApiError;
 use serde_json::Value;
 
 /// Maximum operations per patch, as upstream.
 const MAX_OPERATIONS: usize = 10_000;
-/// Maximum number of bytes that the `copy` operations of one patch may add. Repeated copies could otherwise grow the
-/// document exponentially.
+/// Maximum number of bytes that the `copy` operations of one patch may add, as a [`Size::weight`]. Repeated copies could
+/// otherwise grow the document exponentially.
 const MAX_COPIED_BYTES: usize = 3 * 1024 * 1024;
 /// Maximum number of nodes that the depth checks of one patch may visit. This bounds the cost of moving a large subtree
 /// many times.
 const MAX_VISITED_NODES: usize = 8_000_000;
+/// Shifting this many items for an insertion or a removal counts as visiting one node.
+const SHIFTED_ITEMS_PER_VISIT: usize = 16;
 
 /// Applies a JSON patch (RFC 6902).
 ///
@@ -80,6 +83,13 @@ impl Budget {
         self.visit(value, levels_left)
     }
 
+    /// Counts the items that an insertion or a removal shifts.
+    fn shift(&mut self, items: usize) -> Result<(), String> {
+        let visits = items / SHIFTED_ITEMS_PER_VISIT;
+        self.visits_left = self.visits_left.checked_sub(visits).ok_or("the patch is too complex")?;
+        Ok(())
+    }
+
     fn visit(&mut self, value: &Value, levels_left: usize) -> Result<(), String> {
         self.visits_left = self.visits_left.checked_sub(1).ok_or("the patch is too complex")?;
         let child_levels = levels_left.checked_sub(1).ok_or("the patched object exceeds max depth");
@@ -106,7 +116,7 @@ fn apply_operation(doc: &mut Value, operation: &Value, budget: &mut Budget) -> R
         || operation.get("value").cloned().ok_or_else(|| format!("{op} operation missing value field: missing value"));
     match op {
         "add" => add(doc, &pointer("path")?, value()?, op, budget),
-        "remove" => remove(doc, &pointer("path")?, op).map(drop),
+        "remove" => remove(doc, &pointer("path")?, op, budget).map(drop),
         "replace" => replace(doc, &pointer("path")?, value()?, budget),
         "move" => {
             let (from, path) = (pointer("from")?, pointer("path")?);
@@ -114,7 +124,7 @@ fn apply_operation(doc: &mut Value, operation: &Value, budget: &mut Budget) -> R
             if is_descendant {
                 return Err(format!("move operation does not apply: {:?} is inside {:?}", path.text, from.text));
             }
-            let value = remove(doc, &from, op)?;
+            let value = remove(doc, &from, op, budget)?;
             add(doc, &path, value, op, budget)
         }
         "copy" => {
@@ -122,14 +132,14 @@ fn apply_operation(doc: &mut Value, operation: &Value, budget: &mut Budget) -> R
             let value = from.get(doc).ok_or_else(|| {
                 format!("copy operation does not apply: doc is missing from path: {}: missing value", from.text)
             })?;
-            let value = value.clone();
-            budget.copied_bytes += value.to_string().len();
+            budget.copied_bytes += Size::of(value).weight();
             if budget.copied_bytes > MAX_COPIED_BYTES {
                 return Err(format!(
                     "Unable to complete the copy, the accumulated size increase of copy is {}, exceeding the limit {MAX_COPIED_BYTES}",
                     budget.copied_bytes
                 ));
             }
+            let value = value.clone();
             add(doc, &path, value, op, budget)
         }
         "test" => {
@@ -183,6 +193,7 @@ fn add(doc: &mut Value, path: &Pointer, value: Value, op: &str, budget: &mut Bud
         }
         Value::Array(items) => {
             let index = if last_token == "-" { Some(items.len()) } else { parse_index(last_token, items.len() + 1) };
+            budget.shift(index.map_or(0, |index| items.len() - index))?;
             items.insert(index.ok_or_else(|| format!("{op} operation does not apply: unable to access invalid index: {last_token}: invalid index referenced"))?, value);
             Ok(())
         }
@@ -190,7 +201,7 @@ fn add(doc: &mut Value, path: &Pointer, value: Value, op: &str, budget: &mut Bud
     }
 }
 
-fn remove(doc: &mut Value, path: &Pointer, op: &str) -> Result<Value, String> {
+fn remove(doc: &mut Value, path: &Pointer, op: &str, budget: &mut Budget) -> Result<Value, String> {
     let missing_error =
         || format!("{op} operation does not apply: doc is missing path: {:?}: missing value", path.text);
     let (last_token, parents) = path.tokens.split_last().ok_or_else(missing_error)?;
@@ -199,7 +210,7 @@ fn remove(doc: &mut Value, path: &Pointer, op: &str) -> Result<Value, String> {
             format!("{op} operation does not apply: unable to remove nonexistent key: {last_token}: missing value")
         }),
         Value::Array(items) => match parse_index(last_token, items.len()) {
-            Some(index) => Ok(items.remove(index)),
+            Some(index) => budget.shift(items.len() - index).map(|()| items.remove(index)),
             None => Err(format!(
                 "{op} operation does not apply: unable to access invalid index: {last_token}: invalid index referenced"
             )),

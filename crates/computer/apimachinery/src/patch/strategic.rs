@@ -4,6 +4,7 @@
 
 use super::{check_depth, not_an_object, unprocessable};
 use crate::schema::Schema;
+use crate::size::Size;
 use crate::status::ApiError;
 use serde_json::{Map, Value};
 use std::collections::{HashMap, HashSet};
@@ -12,6 +13,10 @@ const PATCH_DIRECTIVE: &str = "$patch";
 const RETAIN_KEYS: &str = "$retainKeys";
 const DELETE_PRIMITIVES: &str = "$deleteFromPrimitiveList/";
 const ELEMENT_ORDER: &str = "$setElementOrder/";
+
+/// Maximum total size of the list items that one patch merges into again, because it repeats their key. The functions
+/// below count it in `remerged_bytes`.
+const MAX_REMERGED_BYTES: usize = 16 << 20;
 
 /// Applies a strategic merge patch, with the merge keys of `schema`: `$patch: replace|merge|delete`
 /// on objects and list items, `$retainKeys`, `$deleteFromPrimitiveList/<field>` and
@@ -25,27 +30,29 @@ pub fn strategic_merge(doc: &Value, patch: &Value, schema: &Schema) -> Result<Va
         return Err(not_an_object(patch));
     };
     let original = doc.as_object().cloned().unwrap_or_default();
-    check_depth(Value::Object(merge_object(original, fields, schema)?))
+    check_depth(Value::Object(merge_object(original, fields, schema, &mut 0)?))
 }
 
 fn merge_object(
     original: Map<String, Value>,
     patch: &Map<String, Value>,
     schema: &Schema,
+    remerged_bytes: &mut usize,
 ) -> Result<Map<String, Value>, ApiError> {
     match patch.get(PATCH_DIRECTIVE).map(|directive| directive.as_str().unwrap_or_default()) {
         None | Some("merge") => {}
         Some("delete") => return Ok(Map::new()),
-        Some("replace") => return merge_fields(Map::new(), patch, schema),
+        Some("replace") => return merge_fields(Map::new(), patch, schema, remerged_bytes),
         Some(other) => return Err(bad_directive(other, patch)),
     }
-    merge_fields(original, patch, schema)
+    merge_fields(original, patch, schema, remerged_bytes)
 }
 
 fn merge_fields(
     mut merged: Map<String, Value>,
     patch: &Map<String, Value>,
     schema: &Schema,
+    remerged_bytes: &mut usize,
 ) -> Result<Map<String, Value>, ApiError> {
     if let Some(retain) = patch.get(RETAIN_KEYS) {
         retain_keys(&mut merged, patch, retain)?;
@@ -58,7 +65,7 @@ fn merge_fields(
             // If the list itself is patched, the order is applied with that patch.
             if !patch.contains_key(field) {
                 let order = list_directive(name, value)?;
-                merge_list_field(&mut merged, field, &[], Some(order), schema)?;
+                merge_list_field(&mut merged, field, &[], Some(order), schema, remerged_bytes)?;
             }
             continue;
         }
@@ -73,13 +80,13 @@ fn merge_fields(
                     Some(Value::Object(original)) if !schema.patch_strategy.replace => original,
                     _ => Map::new(),
                 };
-                let value = merge_object(original, value, schema)?;
+                let value = merge_object(original, value, schema, remerged_bytes)?;
                 merged.insert(name.clone(), Value::Object(value));
             }
             Value::Array(items) => {
                 let directive = format!("{ELEMENT_ORDER}{name}");
                 let order = patch.get(&directive).map(|order| list_directive(&directive, order)).transpose()?;
-                merge_list_field(&mut merged, name, items, order, schema)?;
+                merge_list_field(&mut merged, name, items, order, schema, remerged_bytes)?;
             }
             scalar => {
                 merged.insert(name.clone(), scalar.clone());
@@ -101,7 +108,8 @@ fn merge_fields(
 fn retain_keys(merged: &mut Map<String, Value>, patch: &Map<String, Value>, retain: &Value) -> Result<(), ApiError> {
     let format_error = || ApiError::bad_request("invalid patch format of retainKeys");
     let retain = retain.as_array().ok_or_else(format_error)?;
-    let is_retained = |name: &str| retain.iter().any(|key| key.as_str() == Some(name));
+    let retained: HashSet<&str> = retain.iter().filter_map(Value::as_str).collect();
+    let is_retained = |name: &str| retained.contains(name);
     let is_unlisted = |(name, value): (&String, &Value)| {
         !value.is_null()
             && name != RETAIN_KEYS
@@ -122,6 +130,7 @@ fn merge_list_field(
     patch: &[Value],
     order: Option<&[Value]>,
     schema: &Schema,
+    remerged_bytes: &mut usize,
 ) -> Result<(), ApiError> {
     let empty_schema = Schema::default();
     let field = schema.field(name).unwrap_or(&empty_schema);
@@ -131,16 +140,16 @@ fn merge_list_field(
         // Ignore an order directive for a missing list.
         None if patch.is_empty() && order.is_some() => return Ok(()),
         _ => {
-            merged.insert(name.to_owned(), Value::Array(list_from_patch(patch, items)?));
+            merged.insert(name.to_owned(), Value::Array(list_from_patch(patch, items, remerged_bytes)?));
             return Ok(());
         }
     };
     let list = if field.patch_strategy.merge {
-        merge_list(original, patch, order, items, field.patch_merge_key.as_deref())?
+        merge_list(original, patch, order, items, remerged_bytes, field.patch_merge_key.as_deref())?
     } else if patch.is_empty() && order.is_some() {
         original
     } else {
-        list_from_patch(patch, items)?
+        list_from_patch(patch, items, remerged_bytes)?
     };
     merged.insert(name.to_owned(), Value::Array(list));
     Ok(())
@@ -151,6 +160,7 @@ fn merge_list(
     patch: &[Value],
     order: Option<&[Value]>,
     schema: &Schema,
+    remerged_bytes: &mut usize,
     merge_key: Option<&str>,
 ) -> Result<Vec<Value>, ApiError> {
     if original.iter().chain(patch).any(Value::is_array) {
@@ -168,7 +178,7 @@ fn merge_list(
     }
     let directives = ListDirectives::parse(patch, merge_key)?;
     if directives.replace {
-        return list_from_patch(patch, schema);
+        return list_from_patch(patch, schema, remerged_bytes);
     }
     let mut merged = original.clone();
     merged.retain(|item| !item.get(merge_key).is_some_and(|key| directives.deleted.contains(key)));
@@ -179,17 +189,24 @@ fn merge_list(
             positions.entry(key.clone()).or_insert(position);
         }
     }
+    let mut patched_positions = HashSet::new();
     for (key, fields) in directives.merged {
         let position = *positions.entry(key.clone()).or_insert_with(|| {
             merged.push(Value::Null);
             merged.len() - 1
         });
         if let Some(slot) = merged.get_mut(position) {
+            if !patched_positions.insert(position) {
+                *remerged_bytes += Size::of(slot).weight();
+                if *remerged_bytes > MAX_REMERGED_BYTES {
+                    return Err(unprocessable(format!("too many list items have the same {merge_key}: combine them")));
+                }
+            }
             let base = match slot.take() {
                 Value::Object(base) => base,
                 _ => Map::new(),
             };
-            *slot = Value::Object(merge_object(base, fields, schema)?);
+            *slot = Value::Object(merge_object(base, fields, schema, remerged_bytes)?);
         }
     }
     let identity = ItemIdentity::ByKey(merge_key);
@@ -311,15 +328,15 @@ fn check_order(patch: &[Value], order: Option<&[Value]>, identity: ItemIdentity<
 }
 
 /// Builds a list from the patch alone. Duplicate keys are kept, such as one port number with two protocols.
-fn list_from_patch(patch: &[Value], schema: &Schema) -> Result<Vec<Value>, ApiError> {
+fn list_from_patch(patch: &[Value], schema: &Schema, remerged_bytes: &mut usize) -> Result<Vec<Value>, ApiError> {
     let is_data = |item: &&Value| !is_deletion(item) && !is_replacement(item);
-    patch.iter().filter(is_data).map(|item| without_directives(item, schema)).collect()
+    patch.iter().filter(is_data).map(|item| without_directives(item, schema, remerged_bytes)).collect()
 }
 
 /// Strips patch directives from a value that has no original to merge with.
-fn without_directives(value: &Value, schema: &Schema) -> Result<Value, ApiError> {
+fn without_directives(value: &Value, schema: &Schema, remerged_bytes: &mut usize) -> Result<Value, ApiError> {
     match value {
-        Value::Object(fields) => Ok(Value::Object(merge_object(Map::new(), fields, schema)?)),
+        Value::Object(fields) => Ok(Value::Object(merge_object(Map::new(), fields, schema, remerged_bytes)?)),
         other => Ok(other.clone()),
     }
 }

@@ -4,6 +4,7 @@ use super::bytes::canonical_base64;
 use super::validate::push_field;
 use super::{QUANTITY, Schema, object_meta};
 use crate::protobuf::is_omitted;
+use crate::status::abbreviate;
 use crate::time::utc;
 use serde_json::{Map, Value};
 use std::fmt::Write as _;
@@ -61,7 +62,7 @@ impl Schema {
                     match self.lookup(name, is_resource_root) {
                         FieldLookup::Schema(schema) => schema.collect_unknown(value, path, false, unknown_paths),
                         FieldLookup::FreeForm => {}
-                        FieldLookup::Unknown => unknown_paths.push(path.clone()),
+                        FieldLookup::Unknown => unknown_paths.push(abbreviate(path).into_owned()),
                     }
                     path.truncate(parent_len);
                 }

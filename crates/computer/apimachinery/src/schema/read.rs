@@ -1,13 +1,54 @@
 //! Reads the schema of a CustomResourceDefinition: `JSONSchemaProps`, which is OpenAPI v3 with the
 //! `x-kubernetes-*` extensions.
 
-use super::constraints::{Constraints, Pattern};
+use super::constraints::Constraints;
 use super::rules::Rule;
-use super::{ListType, Schema};
+use super::{ListType, Pattern, Schema};
+use crate::size::Size;
 use serde_json::Value;
 use std::sync::Arc;
 
+/// The memory of a tree node in `Schema::properties`.
+const PROPERTIES_NODE_BYTES: usize = 384;
+
 impl Schema {
+    /// Estimates the memory that [`Self::from_props`] would allocate.
+    #[must_use]
+    pub fn estimate_memory(props: &Value) -> usize {
+        let (mut bytes, mut has_constraints) = (size_of::<Self>(), false);
+        for (keyword, value) in props.as_object().into_iter().flatten() {
+            let is_structural = matches!(
+                keyword.as_str(),
+                "additionalProperties"
+                    | "default"
+                    | "description"
+                    | "format"
+                    | "items"
+                    | "properties"
+                    | "required"
+                    | "type"
+            );
+            has_constraints |= !is_structural;
+            bytes += match (keyword.as_str(), value) {
+                ("properties", Value::Object(properties)) => {
+                    let property_bytes = |(name, props): (&String, &Value)| {
+                        Size::of_field_name(name).decoded_bytes + Self::estimate_memory(props)
+                    };
+                    PROPERTIES_NODE_BYTES + properties.iter().map(property_bytes).sum::<usize>()
+                }
+                ("additionalProperties" | "items" | "not", _) => Self::estimate_memory(value),
+                ("allOf" | "anyOf" | "oneOf", Value::Array(alternatives)) => {
+                    alternatives.iter().map(Self::estimate_memory).sum()
+                }
+                ("x-kubernetes-validations", Value::Array(rules)) => {
+                    rules.len() * size_of::<Rule>() + Size::of(value).encoded_bytes
+                }
+                _ => Size::of(value).decoded_bytes,
+            };
+        }
+        bytes + if has_constraints { size_of::<Constraints>() } else { 0 }
+    }
+
     /// Parses `JSONSchemaProps`, ignoring unknown or mistyped keywords. CRD validation checks the schema separately.
     #[must_use]
     pub fn from_props(props: &Value) -> Self {

@@ -70,8 +70,11 @@ impl Requirement {
     /// Whether `labels` satisfy the requirement.
     #[must_use]
     pub fn matches<L: Labels + ?Sized>(&self, labels: &L) -> bool {
+        self.matches_with(labels, |value| self.values.iter().any(|listed| listed == value))
+    }
+
+    fn matches_with<L: Labels + ?Sized>(&self, labels: &L, is_listed: impl Fn(&str) -> bool) -> bool {
         let label = labels.label(&self.key);
-        let is_listed = |value: &str| self.values.iter().any(|v| v == value);
         let compare_to_bound = |value: &str| {
             let (actual, bound) = (value.parse::<i64>().ok()?, self.values.first()?.parse::<i64>().ok()?);
             Some(actual.cmp(&bound))
@@ -207,7 +210,13 @@ impl LabelSelector {
     /// Whether `labels` satisfy every requirement.
     #[must_use]
     pub fn matches<L: Labels + ?Sized>(&self, labels: &L) -> bool {
-        !self.matches_nothing && self.requirements.iter().all(|requirement| requirement.matches(labels))
+        // Unlike a requirement that a caller has built, those of a selector are known to be sorted.
+        let matches = |requirement: &Requirement| {
+            let is_listed =
+                |value: &str| requirement.values.binary_search_by(|listed| listed.as_str().cmp(value)).is_ok();
+            requirement.matches_with(labels, is_listed)
+        };
+        !self.matches_nothing && self.requirements.iter().all(matches)
     }
 }
 

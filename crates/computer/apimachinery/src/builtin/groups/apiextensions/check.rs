@@ -16,6 +16,10 @@ use std::collections::HashSet;
 const APPROVAL_ANNOTATION: &str = "api-approved.kubernetes.io";
 const COLUMN_TYPES: [&str; 5] = ["boolean", "date", "integer", "number", "string"];
 const SELECTABLE_TYPES: [&str; 3] = ["boolean", "integer", "string"];
+/// Maximum versions per CRD.
+const MAX_VERSIONS: usize = 256;
+/// Maximum short names, and maximum categories, per CRD.
+const MAX_ALIASES: usize = 64;
 /// Maximum selectable fields per version.
 const MAX_SELECTABLE_FIELDS: usize = 8;
 /// Maximum length of `deprecationWarning`, in characters.
@@ -116,7 +120,17 @@ fn check_name_formats(errors: &mut Errors, names: &Value, path: &str) {
 
 fn check_versions(errors: &mut Errors, spec: &Value) {
     let versions = list_field(spec, "versions");
-    let mut names = HashSet::new();
+    if versions.len() > MAX_VERSIONS {
+        return errors.too_many("spec.versions", versions.len(), MAX_VERSIONS);
+    }
+    // Each version holds a copy of these names.
+    for field in ["shortNames", "categories"] {
+        let count = list_field(&spec["names"], field).len();
+        if count > MAX_ALIASES {
+            errors.too_many(&format!("spec.names.{field}"), count, MAX_ALIASES);
+        }
+    }
+    let (mut names, mut usage) = (HashSet::new(), structural::Usage::default());
     for (index, version) in versions.iter().enumerate() {
         let (path, name) = (format!("spec.versions[{index}]"), str_field(version, "name"));
         errors.add_messages(&format!("{path}.name"), name, dns1035_label(name));
@@ -126,7 +140,7 @@ fn check_versions(errors: &mut Errors, spec: &Value) {
         let schema = &version["schema"]["openAPIV3Schema"];
         let schema_path = format!("{path}.schema.openAPIV3Schema");
         if schema.is_object() {
-            structural::check(errors, schema, &schema_path);
+            structural::check(errors, schema, &schema_path, &mut usage);
         } else {
             errors.required(&schema_path, "schemas are required");
         }

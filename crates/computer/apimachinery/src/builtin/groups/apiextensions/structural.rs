@@ -5,7 +5,7 @@
 
 use crate::builtin::common::errors::Errors;
 use crate::builtin::common::value::{bool_field, is_empty, is_set, list_field, map_entries, str_field};
-use crate::schema::{Pattern, Schema};
+use crate::schema::{MAX_CRD_PATTERN_BYTES, MAX_STEPS, PatternCompiler, Schema, Validation, quoted};
 use serde_json::Value;
 use std::collections::BTreeSet;
 
@@ -34,6 +34,12 @@ const INT_OR_STRING: &str = "x-kubernetes-int-or-string";
 const PRESERVE_UNKNOWN_FIELDS: &str = "x-kubernetes-preserve-unknown-fields";
 /// Maximum schema nesting depth.
 const MAX_DEPTH: usize = 64;
+/// Maximum length of the path to a schema node. Each node below it would copy it.
+const MAX_PATH_BYTES: usize = 8 << 10;
+/// Maximum memory of the parsed schemas of one CRD.
+const MAX_SCHEMA_BYTES: usize = 32 << 20;
+/// Maximum size that nested defaults add to the defaults of one CRD.
+const MAX_NESTED_DEFAULT_BYTES: usize = 3 << 20;
 
 /// A node's position, which selects the error message for a missing type.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -43,36 +49,90 @@ enum Position {
     Item,
 }
 
+/// The resources that the schemas of one CRD have used.
+pub(super) struct Usage {
+    schema_bytes: usize,
+    patterns: PatternCompiler,
+    /// The validation of the defaults.
+    validation: Validation,
+    /// `None` once the defaults have exceeded a limit.
+    default_bytes_left: Option<usize>,
+    /// The address of a pattern identifies it in `validation`, so the parsed schemas must live as long.
+    schemas: Vec<Schema>,
+}
+
+impl Default for Usage {
+    fn default() -> Self {
+        Self {
+            schema_bytes: 0,
+            patterns: PatternCompiler::default(),
+            validation: Validation::new(MAX_STEPS),
+            default_bytes_left: Some(MAX_NESTED_DEFAULT_BYTES),
+            schemas: Vec::new(),
+        }
+    }
+}
+
 /// Validates the schema of one CRD version.
-pub(super) fn check(errors: &mut Errors, schema: &Value, path: &str) {
-    SchemaChecker { errors, depth: 0 }.check_node(schema, path, Position::Root);
+pub(super) fn check(errors: &mut Errors, schema: &Value, path: &str, usage: &mut Usage) {
+    usage.schema_bytes += Schema::estimate_memory(schema);
+    if usage.schema_bytes > MAX_SCHEMA_BYTES {
+        let message = format!(
+            "the schemas of this CRD take {} bytes of memory, and the limit is {MAX_SCHEMA_BYTES}: remove fields or \
+             versions",
+            usage.schema_bytes
+        );
+        return errors.forbidden(path, message);
+    }
+    let parsed = Schema::from_props(schema);
+    usage.patterns.compile(&parsed);
+    if usage.patterns.is_over_limit() {
+        let message = format!(
+            "the compiled patterns of this CRD exceed {MAX_CRD_PATTERN_BYTES} bytes: use fewer different patterns, or \
+             replace counted repetitions such as {{1,253}} with maxLength"
+        );
+        errors.forbidden(path, message);
+    }
+    SchemaChecker { errors, usage, depth: 0 }.check_node(schema, &parsed, path, Position::Root);
+    usage.schemas.push(parsed);
 }
 
 struct SchemaChecker<'a> {
     errors: &'a mut Errors,
+    usage: &'a mut Usage,
     depth: usize,
 }
 
 impl SchemaChecker<'_> {
-    fn check_node(&mut self, schema: &Value, path: &str, position: Position) {
+    /// Checks the limits on the position of a node.
+    fn check_nesting(&mut self, path: &str) -> bool {
         if self.depth >= MAX_DEPTH {
-            return self.errors.forbidden(path, "nests too deeply");
+            self.errors.forbidden(path, "nests too deeply");
+        } else if path.len() > MAX_PATH_BYTES {
+            self.errors.forbidden(path, format!("the path to a field may not be more than {MAX_PATH_BYTES} bytes"));
+        }
+        self.depth < MAX_DEPTH && path.len() <= MAX_PATH_BYTES
+    }
+
+    fn check_node(&mut self, schema: &Value, parsed: &Schema, path: &str, position: Position) {
+        if !self.check_nesting(path) {
+            return;
         }
         self.depth += 1;
         self.check_type(schema, path, position);
-        self.check_supported(schema, path, position);
+        self.check_supported(schema, parsed, path, position);
         self.check_embedded(schema, path);
         self.check_lists(schema, path);
         self.check_metadata(schema, path, position);
-        for (name, field) in map_entries(schema, "properties") {
-            self.check_node(field, &format!("{path}.properties[{name}]"), Position::Field);
+        for (name, field) in &parsed.properties {
+            self.check_node(&schema["properties"][name], field, &format!("{path}.properties[{name}]"), Position::Field);
         }
         let additional = &schema["additionalProperties"];
-        if additional.is_object() {
-            self.check_node(additional, &format!("{path}.additionalProperties"), Position::Field);
+        if let Some(values) = parsed.additional_properties.as_ref().filter(|_| additional.is_object()) {
+            self.check_node(additional, values, &format!("{path}.additionalProperties"), Position::Field);
         }
-        if schema["items"].is_object() {
-            self.check_node(&schema["items"], &format!("{path}.items"), Position::Item);
+        if let Some(items) = &parsed.items {
+            self.check_node(&schema["items"], items, &format!("{path}.items"), Position::Item);
         }
         for key in ["allOf", "anyOf", "oneOf"] {
             for (index, subschema) in list_field(schema, key).iter().enumerate() {
@@ -82,7 +142,7 @@ impl SchemaChecker<'_> {
         if schema["not"].is_object() {
             self.check_subschema(&schema["not"], &format!("{path}.not"), false);
         }
-        self.check_default(schema, path);
+        self.check_default(parsed, path);
         self.depth -= 1;
     }
 
@@ -111,7 +171,7 @@ impl SchemaChecker<'_> {
         }
     }
 
-    fn check_supported(&mut self, schema: &Value, path: &str, position: Position) {
+    fn check_supported(&mut self, schema: &Value, parsed: &Schema, path: &str, position: Position) {
         for key in UNSUPPORTED_KEYWORDS.into_iter().filter(|key| !is_empty(schema, key)) {
             self.errors.forbidden(&format!("{path}.{key}"), format!("{key} is not supported"));
         }
@@ -142,8 +202,8 @@ impl SchemaChecker<'_> {
         if schema[PRESERVE_UNKNOWN_FIELDS] == false {
             self.errors.invalid(&format!("{path}.{PRESERVE_UNKNOWN_FIELDS}"), false, "must be true or undefined");
         }
-        let pattern = str_field(schema, "pattern");
-        if !Pattern::new(pattern).is_valid() {
+        let pattern = parsed.constraints.as_ref().and_then(|constraints| constraints.pattern.as_ref());
+        if let Some(pattern) = pattern.filter(|pattern| pattern.is_known_invalid()).map(|pattern| pattern.as_str()) {
             self.errors.invalid(&format!("{path}.pattern"), pattern, "must be a valid regular expression, but isn't");
         }
         for key in [PRESERVE_UNKNOWN_FIELDS, EMBEDDED_RESOURCE]
@@ -248,6 +308,7 @@ impl SchemaChecker<'_> {
         if names.len() < keys.len() {
             self.errors.invalid(&error_path, keys, "must not contain duplicate entries");
         }
+        let required: BTreeSet<&str> = list_field(items, "required").iter().filter_map(Value::as_str).collect();
         for (name, field) in names.into_iter().filter_map(|name| Some((name, items["properties"].get(name)?))) {
             let error_path = format!("{path}.items.properties[{name}]");
             if matches!(str_field(field, "type"), "array" | "object") {
@@ -258,7 +319,7 @@ impl SchemaChecker<'_> {
                 let message = "this property is in x-kubernetes-list-map-keys, so it cannot be nullable";
                 self.errors.forbidden(&format!("{error_path}.nullable"), message);
             }
-            if !is_set(field, "default") && !list_field(items, "required").iter().any(|required| required == name) {
+            if !is_set(field, "default") && !required.contains(name) {
                 let message = "this property is in x-kubernetes-list-map-keys, so it must have a default or be a required \
                            property";
                 self.errors.required(&format!("{error_path}.default"), message);
@@ -288,8 +349,8 @@ impl SchemaChecker<'_> {
 
     /// Checks a subschema of `allOf`, `anyOf`, `oneOf` or `not`, which may only add value constraints.
     fn check_subschema(&mut self, schema: &Value, path: &str, int_or_string: bool) {
-        if self.depth >= MAX_DEPTH {
-            return self.errors.forbidden(path, "nests too deeply");
+        if !self.check_nesting(path) {
+            return;
         }
         self.depth += 1;
         for (key, expected) in FORBIDDEN_IN_COMBINATORS {
@@ -327,16 +388,27 @@ impl SchemaChecker<'_> {
         self.depth -= 1;
     }
 
-    /// A default must be valid against its own schema.
-    fn check_default(&mut self, schema: &Value, path: &str) {
-        let Some(default) = schema.get("default").filter(|default| !default.is_null()) else { return };
+    /// A default must be valid against its own schema, and stay small when its own fields and items are defaulted.
+    fn check_default(&mut self, schema: &Schema, path: &str) {
+        let (Some(default), Some(bytes_left)) = (&schema.default, self.usage.default_bytes_left) else { return };
         let error_path = format!("{path}.default");
-        let parsed = Schema::from_props(schema);
-        for error in parsed.validate(default) {
-            self.errors.invalid(&error_path, default.clone(), error.detail);
+        let added_bytes = schema.defaults_size(default, bytes_left);
+        let (Some(added_bytes), Some(errors)) =
+            (added_bytes, schema.validate_in(default, None, &mut self.usage.validation))
+        else {
+            self.usage.default_bytes_left = None;
+            let message = format!(
+                "the defaults of this CRD take too long to validate, or nested defaults add more than \
+                 {MAX_NESTED_DEFAULT_BYTES} bytes to them: make them smaller"
+            );
+            return self.errors.forbidden(&error_path, message);
+        };
+        self.usage.default_bytes_left = Some(bytes_left - added_bytes);
+        for error in errors {
+            self.errors.invalid(&error_path, quoted(default), error.detail);
         }
-        if !parsed.unknown_fields_of_part(default).is_empty() {
-            self.errors.invalid(&error_path, default.clone(), "must not have unknown fields");
+        if !schema.unknown_fields_of_part(default).is_empty() {
+            self.errors.invalid(&error_path, quoted(default), "must not have unknown fields");
         }
     }
 }
