@@ -157,6 +157,7 @@ fn pod_warnings(pod_template: &Value, prefix: &str) -> Vec<String> {
 /// Checks the ephemeral containers that an update adds to a Pod.
 fn ephemeral_container_warnings(new: &Value, old: &Value) -> Vec<String> {
     let [new, old] = [new, old].map(|pod| list_field(&pod["spec"], "ephemeralContainers"));
+    let old: HashSet<&Value> = old.iter().collect();
     let mut messages = Vec::new();
     for (i, container) in new.iter().enumerate().filter(|(_, container)| !old.contains(container)) {
         warn_unsupported_fields(&mut messages, container, &format!("spec.ephemeralContainers[{i}]"));

@@ -4,13 +4,37 @@
 use super::resources::{Amounts, declared_resources, pod_totals};
 use crate::builtin::common::quantities::resource_quantities;
 use crate::builtin::common::value::{
-    ensure_object, list_field, list_items_mut, object_field_mut, set_field, str_field,
+    ensure_object, items_by_name, list_field, list_items_mut, object_field_mut, set_field, str_field,
 };
 use crate::quantity::Quantity;
 use serde_json::{Value, json};
 
 /// Annotation that records which defaults were applied.
 const LIMIT_RANGER_ANNOTATION: &str = "kubernetes.io/limit-ranger";
+
+/// Maximum product of the entries in a Pod's resources and in the LimitRanges of its namespace.
+const MAX_COMBINATIONS: usize = 100_000;
+
+/// Rejects a Pod to which the LimitRanges would add too many defaults, or whose check would take too long.
+pub(super) fn check_complexity(pod: &Value, ranges: &[Value]) -> Result<(), String> {
+    let count_entries = |value: &Value| {
+        let fields = value.as_object().into_iter().flatten();
+        1 + fields.filter_map(|(_, amounts)| amounts.as_object()).map(serde_json::Map::len).sum::<usize>()
+    };
+    let limits = ranges.iter().flat_map(|range| list_field(&range["spec"], "limits"));
+    let range_entries = ranges.len() + limits.map(count_entries).sum::<usize>();
+    let containers = ["containers", "initContainers"].into_iter().flat_map(|field| list_field(&pod["spec"], field));
+    // The name has not been validated yet, and the annotation repeats it.
+    let weight = |container: &Value| count_entries(&container["resources"]) + str_field(container, "name").len() / 64;
+    let pod_entries: usize = containers.map(weight).sum();
+    if range_entries.saturating_mul(pod_entries) > MAX_COMBINATIONS {
+        return Err(format!(
+            "the Pod has {pod_entries} containers and resources, and the LimitRanges have {range_entries} entries; \
+             their product may not be more than {MAX_COMBINATIONS}"
+        ));
+    }
+    Ok(())
+}
 
 /// Sets missing container requests and limits on a new Pod.
 pub(super) fn mutate(pod: &mut Value, ranges: &[Value]) {
@@ -83,19 +107,17 @@ fn add_missing_resources<'a>(
 /// # Errors
 /// Returns the violated constraints.
 pub fn check_pod(pod: &Value, old: Option<&Value>, ranges: &[Value]) -> Result<(), String> {
+    check_complexity(pod, ranges)?;
     for range in ranges {
         let mut errors = Vec::new();
         for limit in list_field(&range["spec"], "limits") {
             match str_field(limit, "type") {
                 "Container" => {
                     for containers_field in ["containers", "initContainers"] {
+                        let old_containers =
+                            items_by_name(old.map_or(&[], |old| list_field(&old["spec"], containers_field)));
                         for container in list_field(&pod["spec"], containers_field) {
-                            let name = str_field(container, "name");
-                            let old_container = old.and_then(|old| {
-                                list_field(&old["spec"], containers_field)
-                                    .iter()
-                                    .find(|old_container| str_field(old_container, "name") == name)
-                            });
+                            let old_container = old_containers.get(str_field(container, "name")).copied();
                             let resources_of = |value: &Value| Resources {
                                 requests: declared_resources(value, "requests"),
                                 limits: declared_resources(value, "limits"),

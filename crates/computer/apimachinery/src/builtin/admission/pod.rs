@@ -44,6 +44,7 @@ pub fn dependencies(pod: &Value) -> PodDependencies<'_> {
 /// # Errors
 /// Returns the reason for rejecting the Pod.
 pub fn mutate(pod: &mut Value, context: &PodAdmissionContext) -> Result<(), String> {
+    limits::check_complexity(pod, &context.limit_ranges)?;
     limits::mutate(pod, &context.limit_ranges);
     service_account::mutate(pod, context.service_account.as_ref())?;
     priority::mutate(pod, &context.priority_classes)?;

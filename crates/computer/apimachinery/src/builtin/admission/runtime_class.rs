@@ -7,7 +7,7 @@ use crate::builtin::common::value::{
 };
 use crate::quantity::Quantity;
 use serde_json::Value;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashSet};
 
 const OVERHEAD_MISMATCH_MESSAGE: &str = "pod rejected: Pod's Overhead doesn't match RuntimeClass's defined Overhead";
 
@@ -43,8 +43,9 @@ pub(super) fn mutate(pod: &mut Value, class: Option<&Value>) -> Result<(), Strin
             _ => selector.insert(key.clone(), value.clone()),
         };
     }
+    let mut present: HashSet<Value> = list_field(spec, "tolerations").iter().cloned().collect();
     for toleration in list_field(scheduling, "tolerations") {
-        if !list_field(spec, "tolerations").contains(toleration) {
+        if present.insert(toleration.clone()) {
             append_to_list(spec, "tolerations", toleration.clone());
         }
     }

@@ -8,7 +8,7 @@ mod spec;
 
 pub use policy::{Level, LevelVersion, Policy, Version};
 
-use crate::builtin::common::value::{is_set, list_field, str_field};
+use crate::builtin::common::value::{is_set, items_by_name, list_field, str_field};
 use crate::definition::GroupResource;
 use serde_json::Value;
 use spec::{Violation, pod_metadata_and_spec};
@@ -111,12 +111,10 @@ pub fn evaluate(namespace: &Value, kind: &GroupResource, object: &Value) -> Verd
 #[must_use]
 pub fn is_significant_update(new: &Value, old: &Value) -> bool {
     ["initContainers", "containers", "ephemeralContainers"].iter().any(|field| {
-        let old_containers = list_field(&old["spec"], field);
+        let old_containers = items_by_name(list_field(&old["spec"], field));
         list_field(&new["spec"], field).iter().any(|container| {
-            let same_name = |previous: &&Value| str_field(previous, "name") == str_field(container, "name");
             old_containers
-                .iter()
-                .find(same_name)
+                .get(str_field(container, "name"))
                 .is_none_or(|previous| str_field(previous, "image") != str_field(container, "image"))
         })
     })

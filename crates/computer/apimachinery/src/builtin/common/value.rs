@@ -2,6 +2,7 @@
 //! type errors.
 
 use serde_json::{Map, Value};
+use std::collections::HashMap;
 
 /// A string field; empty when absent.
 pub(crate) fn str_field<'a>(value: &'a Value, key: &str) -> &'a str {
@@ -97,4 +98,9 @@ pub(crate) fn remove_field(value: &mut Value, key: &str) {
 /// Null-tolerant equality: an absent field, null and an empty value are the same.
 pub(crate) fn field_equals(a: &Value, b: &Value, key: &str) -> bool {
     a.get(key) == b.get(key) || (is_empty(a, key) && is_empty(b, key))
+}
+
+/// The items of a list by their `name`. Of several with the same name, the first is kept.
+pub(crate) fn items_by_name(items: &[Value]) -> HashMap<&str, &Value> {
+    items.iter().rev().map(|item| (str_field(item, "name"), item)).collect()
 }

@@ -11,6 +11,7 @@ use crate::definition::Rules;
 use crate::status::FieldError;
 use crate::validation::dns1123_label;
 use serde_json::{Value, json};
+use std::collections::HashSet;
 
 pub(crate) const STATEFUL_SET: Rules =
     Rules { default: Some(default_stateful_set), prepare: Some(prepare), validate: Some(validate) };
@@ -70,8 +71,9 @@ fn with_claim_volumes(spec: &Value) -> Value {
     if let Some(pod_spec) =
         object_field_mut(&mut spec, "template").and_then(|template| object_field_mut(template, "spec"))
     {
+        let claimed: HashSet<&Value> = claim_names.iter().collect();
         let other_volumes =
-            list_field(pod_spec, "volumes").iter().filter(|volume| !claim_names.contains(&volume["name"])).cloned();
+            list_field(pod_spec, "volumes").iter().filter(|volume| !claimed.contains(&volume["name"])).cloned();
         let claim_volume = |name: &Value| json!({"name": name, "persistentVolumeClaim": {"claimName": name}});
         let volumes: Vec<Value> = other_volumes.chain(claim_names.iter().map(claim_volume)).collect();
         set_field(pod_spec, "volumes", volumes);

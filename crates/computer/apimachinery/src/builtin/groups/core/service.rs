@@ -7,8 +7,8 @@ pub use external::{has_health_port, has_node_ports};
 
 use crate::builtin::common::errors::Errors;
 use crate::builtin::common::value::{
-    int_field, is_empty, is_set, list_field, list_items_mut, map_entries, object_field_mut, remove_field, set_default,
-    set_default_str, set_field, str_field,
+    int_field, is_empty, is_set, items_by_name, list_field, list_items_mut, map_entries, object_field_mut,
+    remove_field, set_default, set_default_str, set_field, str_field,
 };
 use crate::builtin::groups::core::pod::container::validate_target_port;
 use crate::builtin::groups::core::pod::spec::validate_label;
@@ -112,9 +112,9 @@ fn prepare(new: &mut Value, old: Option<&Value>) {
 fn keep_node_ports(spec: &mut Value, old: &Value) {
     if has_node_ports(old) && has_node_ports(spec) {
         let requested_ports: HashSet<_> = list_field(spec, "ports").iter().map(node_port).collect();
+        let old_ports = items_by_name(list_field(old, "ports"));
         for port in list_items_mut(spec, "ports").filter(|port| node_port(port) == 0) {
-            let old_port =
-                list_field(old, "ports").iter().find(|old_port| str_field(old_port, "name") == str_field(port, "name"));
+            let old_port = old_ports.get(str_field(port, "name")).copied();
             if let Some(number) = old_port.map(node_port).filter(|number| !requested_ports.contains(number)) {
                 set_field(port, "nodePort", number);
             }
@@ -141,7 +141,7 @@ fn drop_type_specific_fields(spec: &mut Value, old: &Value) {
         }
     }
     if uses_node_ports(&old_type) && !uses_node_ports(&new_type) {
-        let node_ports: Vec<_> = list_field(old, "ports").iter().map(node_port).collect();
+        let node_ports: HashSet<_> = list_field(old, "ports").iter().map(node_port).collect();
         for port in list_items_mut(spec, "ports").filter(|port| node_ports.contains(&node_port(port))) {
             remove_field(port, "nodePort");
         }

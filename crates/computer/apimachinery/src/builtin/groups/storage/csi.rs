@@ -6,8 +6,8 @@ use crate::builtin::common::columns::{
 use crate::builtin::common::errors::{Errors, IMMUTABLE_MESSAGE};
 use crate::builtin::common::quantities::canonicalize_quantity;
 use crate::builtin::common::value::{
-    bool_field, field_equals, int_field, is_empty, is_set, list_field, object_field_mut, set_default, set_default_str,
-    set_field, str_field,
+    bool_field, field_equals, int_field, is_empty, is_set, items_by_name, list_field, object_field_mut, set_default,
+    set_default_str, set_field, str_field,
 };
 use crate::builtin::groups::core::template::validate_label_selector;
 use crate::definition::{PrinterColumn, Rules};
@@ -181,8 +181,9 @@ fn validate_node(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
             errors.add_messages(&path, key, qualified_name(key));
         }
     }
+    let new_drivers = items_by_name(drivers);
     for old_driver in old.iter().flat_map(|old| list_field(&old["spec"], "drivers")) {
-        let new_driver = drivers.iter().find(|driver| str_field(driver, "name") == str_field(old_driver, "name"));
+        let new_driver = new_drivers.get(str_field(old_driver, "name")).copied();
         if let Some(new_driver) = new_driver.filter(|new_driver| *new_driver != old_driver) {
             errors.invalid("CSINodeDriver", new_driver.clone(), IMMUTABLE_MESSAGE);
         }

@@ -6,6 +6,7 @@ use crate::definition::PrinterColumn;
 use crate::table::translate_timestamp;
 use jiff::Timestamp;
 use serde_json::Value;
+use std::collections::HashSet;
 
 pub(crate) fn columns() -> Vec<PrinterColumn> {
     vec![
@@ -74,7 +75,7 @@ fn summarize(pod: &Value) -> Summary {
     let (spec, status) = (&pod["spec"], &pod["status"]);
     let phase = str_field(status, "phase");
     let reason = if str_field(status, "reason").is_empty() { phase } else { str_field(status, "reason") };
-    let sidecar_names: Vec<_> = list_field(spec, "initContainers")
+    let sidecar_names: HashSet<_> = list_field(spec, "initContainers")
         .iter()
         .filter(|container| str_field(container, "restartPolicy") == "Always")
         .map(|container| str_field(container, "name"))
@@ -107,7 +108,7 @@ fn summarize(pod: &Value) -> Summary {
 }
 
 /// Summarizes init containers up to the first unfinished one. Returns whether there is one.
-fn summarize_init_containers(pod: &Value, sidecar_names: &[&str], summary: &mut Summary) -> bool {
+fn summarize_init_containers(pod: &Value, sidecar_names: &HashSet<&str>, summary: &mut Summary) -> bool {
     let init_container_count = list_field(&pod["spec"], "initContainers").len();
     for (i, container) in list_field(&pod["status"], "initContainerStatuses").iter().enumerate() {
         add_restarts(container, summary);
@@ -116,7 +117,7 @@ fn summarize_init_containers(pod: &Value, sidecar_names: &[&str], summary: &mut 
         if terminated.is_object() && int_field(terminated, "exitCode") == Some(0) {
             continue;
         }
-        if sidecar_names.contains(&str_field(container, "name")) && bool_field(container, "started") {
+        if sidecar_names.contains(str_field(container, "name")) && bool_field(container, "started") {
             summary.ready_containers += usize::from(bool_field(container, "ready"));
             continue;
         }
@@ -132,12 +133,12 @@ fn summarize_init_containers(pod: &Value, sidecar_names: &[&str], summary: &mut 
     false
 }
 
-fn summarize_app_containers(pod: &Value, sidecar_names: &[&str], summary: &mut Summary) {
+fn summarize_app_containers(pod: &Value, sidecar_names: &HashSet<&str>, summary: &mut Summary) {
     // After initialization, restarts of init containers count only for sidecars.
     summary.restarts = 0;
     summary.last_restart = None;
     for container in list_field(&pod["status"], "initContainerStatuses") {
-        if sidecar_names.contains(&str_field(container, "name")) {
+        if sidecar_names.contains(str_field(container, "name")) {
             add_restarts(container, summary);
         }
     }
