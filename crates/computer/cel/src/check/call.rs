@@ -84,12 +84,14 @@ impl Checker<'_> {
         }
     }
 
-    /// Rejects invalid duration, timestamp and regex literals, and precompiles the regexes.
+    /// Rejects invalid duration, timestamp and regex literals, and precompiles the small regexes.
     fn check_literals(&mut self, offset: usize, name: &str, arguments: &mut [TypedExpr]) {
         match (name, arguments) {
             ("matches" | "find" | "findAll", [_, pattern, ..]) => {
                 let Node::Literal(Value::String(text)) = &pattern.node else { return };
                 match Pattern::new(text) {
+                    // An evaluation compiles it again and pays for that, so that a program stays small.
+                    Ok(compiled) if compiled.is_large() => {}
                     Ok(compiled) => {
                         let value = Value::Opaque(Opaque(OpaqueKind::Pattern(Arc::new(compiled))));
                         pattern.node = Node::Literal(value);

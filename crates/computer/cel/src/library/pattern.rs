@@ -13,10 +13,11 @@ const SIZE_TIERS: [(usize, u64); 3] = [(16 << 10, 400), (64 << 10, 1200), (1 << 
 const CACHE_CAPACITY: usize = 4;
 
 /// A compiled regular expression.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct Pattern {
     source: String,
     regex: Regex,
+    is_large: bool,
 }
 
 impl Pattern {
@@ -37,12 +38,19 @@ impl Pattern {
         for (max_bytes, cost) in SIZE_TIERS {
             budget.charge(cost)?;
             match RegexBuilder::new(&translated).size_limit(max_bytes).dfa_size_limit(1 << 20).nest_limit(100).build() {
-                Ok(regex) => return Ok(Self { source: source.to_owned(), regex }),
+                Ok(regex) => {
+                    return Ok(Self { source: source.to_owned(), regex, is_large: max_bytes > SIZE_TIERS[0].0 });
+                }
                 Err(regex::Error::CompiledTooBig(_)) => {}
                 Err(_) => break,
             }
         }
         Err(parse_error())
+    }
+
+    /// Whether the compiled pattern exceeds the first size limit.
+    pub(crate) fn is_large(&self) -> bool {
+        self.is_large
     }
 
     pub(crate) fn source(&self) -> &str {
@@ -58,15 +66,31 @@ impl Pattern {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct PatternCache(Vec<Arc<Pattern>>);
 
+impl PatternCache {
+    fn get(&self, source: &str) -> Option<Arc<Pattern>> {
+        self.0.iter().find(|pattern| pattern.source == source).cloned()
+    }
+
+    fn insert(&mut self, pattern: Pattern) -> Arc<Pattern> {
+        let pattern = Arc::new(pattern);
+        self.0.truncate(CACHE_CAPACITY - 1);
+        self.0.insert(0, Arc::clone(&pattern));
+        pattern
+    }
+}
+
 impl Budget {
+    /// Returns a copy of a program's pattern. Matching fills the caches of the copy, which are freed with this budget.
+    pub(super) fn copy_of(&mut self, pattern: &Pattern) -> Arc<Pattern> {
+        self.patterns.get(&pattern.source).unwrap_or_else(|| self.patterns.insert(pattern.clone()))
+    }
+
     /// Returns the compiled pattern. A cache hit costs nothing.
     pub(super) fn pattern(&mut self, source: &str) -> Result<Arc<Pattern>, Error> {
-        if let Some(cached) = self.patterns.0.iter().find(|pattern| pattern.source == source) {
-            return Ok(cached.clone());
+        if let Some(cached) = self.patterns.get(source) {
+            return Ok(cached);
         }
-        let pattern = Arc::new(Pattern::compile(source, self)?);
-        self.patterns.0.truncate(CACHE_CAPACITY - 1);
-        self.patterns.0.insert(0, pattern.clone());
-        Ok(pattern)
+        let pattern = Pattern::compile(source, self)?;
+        Ok(self.patterns.insert(pattern))
     }
 }

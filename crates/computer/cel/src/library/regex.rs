@@ -49,7 +49,7 @@ fn with_pattern<'v>(
 ) -> Result<Value<'v>, Error> {
     match arguments {
         [Value::String(text), Value::Opaque(opaque)] => match &opaque.0 {
-            OpaqueKind::Pattern(pattern) => run(text, pattern, budget),
+            OpaqueKind::Pattern(pattern) => run(text, &budget.copy_of(pattern), budget),
             _ => Err(Error::NoSuchOverload),
         },
         [Value::String(text), Value::String(pattern)] => {
