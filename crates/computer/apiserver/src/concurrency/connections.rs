@@ -1,6 +1,6 @@
 //! Limits the number of network connections.
 //!
-//! A connection counts toward its user's fair share from its first authenticated request. Before that, only its source
+//! A connection counts toward the fair share of its account, cluster and user from its first authenticated request. Before that, only its source
 //! address is known, and all VMs on a host share one address. A new connection is therefore never rejected. If there
 //! are too many unauthenticated connections, the oldest one from the address with the most is closed.
 

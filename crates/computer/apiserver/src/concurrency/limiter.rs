@@ -1,4 +1,4 @@
-//! A fair concurrency limiter, which keeps one cluster or user from starving the others.
+//! A fair concurrency limiter, which keeps one account, cluster or user from starving the others.
 //!
 //! Requests are queued by *flow*, which is one user in one cluster.
 
@@ -21,6 +21,17 @@ use tokio::time::Instant;
 /// The `Retry-After` value of a 429 response.
 const RETRY_AFTER_SECONDS: u32 = 1;
 
+/// The name under which a cluster competes with others: that of its account, or its own if it belongs to none.
+pub(crate) fn tenant_of(cluster: &str) -> &str {
+    api::account::owning_account(cluster).unwrap_or(cluster)
+}
+
+/// The ID of an account, which is also the name of its workspace.
+#[cfg(test)]
+pub(crate) fn test_account(name: &str) -> String {
+    api::account::new_account_id(name)
+}
+
 impl FlowKey {
     /// The flow of a request.
     pub(crate) fn from_request(info: &RequestInfo, user: &UserInfo) -> Self {
@@ -41,6 +52,10 @@ impl FlowKey {
     /// A cluster as a whole, for work that is not attributed to a user.
     pub(crate) fn cluster(name: &str) -> Self {
         Self { cluster: name.to_owned(), user: String::new() }
+    }
+
+    fn tenant(&self) -> &str {
+        tenant_of(&self.cluster)
     }
 
     fn is_anonymous(&self) -> bool {
@@ -65,14 +80,14 @@ impl ConcurrencyLimiter {
         Self::with_throttling(seats, queue_slots, queue_timeout, usize::MAX)
     }
 
-    /// Like [`Self::new`], but also throttles a busy cluster to the concurrency of less busy ones, down to `min_seats`.
+    /// Like [`Self::new`], but also throttles a busy tenant to the concurrency of less busy ones, down to `min_seats`.
     pub(crate) fn with_throttling(seats: usize, queue_slots: usize, queue_timeout: Duration, min_seats: usize) -> Self {
         let queue = Arc::new(Mutex::new(Queue::new(seats, queue_slots, min_seats)));
         Self { queue, queue_timeout, timer_running: Arc::default() }
     }
 
     /// Creates a limiter that rejects requests instead of queueing them. It suits permits that a tenant can hold
-    /// indefinitely, such as those of watches. A quarter of the seats is reserved for clusters that hold few permits.
+    /// indefinitely, such as those of watches. A quarter of the seats is reserved for tenants that hold few permits.
     pub(crate) fn without_queue(seats: usize) -> Self {
         let limiter = Self::new(seats, 0, Duration::ZERO);
         limiter.queue().reserve(seats / 4);

@@ -1,4 +1,4 @@
-//! Resolves the host names of webhooks on a bounded number of threads, which clusters share fairly.
+//! Resolves the host names of webhooks on a bounded number of threads, which accounts share fairly.
 //!
 //! `getaddrinfo` blocks for as long as the tenant's name server wants and cannot be cancelled. Unbounded lookups would
 //! fill tokio's blocking pool, which store reads also use.

@@ -231,3 +231,46 @@ fn slightly_higher_demand_gets_an_equal_share() {
     queue.finish(&other, Duration::ZERO);
     assert_eq!(queue.next(start + DEMAND_WINDOW), Some("other"));
 }
+
+/// The flows of `count` clusters of one account.
+fn account_flows(account: &str, count: usize) -> Vec<FlowKey> {
+    let account = crate::concurrency::limiter::test_account(account);
+    let cluster = |index: usize| api::account::logical_cluster_name(Some(&account), "c", &index.to_string());
+    (0..count).map(|index| flow(&cluster(index), "u")).collect()
+}
+
+#[test]
+fn an_account_with_many_clusters_leaves_the_reserve_free() {
+    let mut queue = Queue::new(1024, 0, usize::MAX);
+    queue.reserve(256);
+    let seated: usize = account_flows("heavy", 110).iter().map(|flow| fill_seats(&mut queue, flow)).sum();
+    assert_eq!(seated, 512);
+    assert_eq!(fill_seats(&mut queue, &account_flows("quiet", 1)[0]), 171);
+}
+
+#[test]
+fn a_cluster_with_many_users_leaves_seats_for_the_rest_of_its_account() {
+    let (mut queue, flows) = (Queue::new(192, 0, usize::MAX), account_flows("a", 2));
+    for user in 0..100 {
+        fill_seats(&mut queue, &flow(&flows[0].cluster, &user.to_string()));
+    }
+    assert_eq!(fill_seats(&mut queue, &flows[1]), 7);
+}
+
+#[test]
+fn accounts_take_turns_before_their_clusters_do() {
+    let mut queue = Queue::new(1, 10_000, usize::MAX);
+    let flows = [account_flows("heavy", 10), account_flows("quiet", 1)].concat();
+    for _ in 0..30 {
+        for (index, flow) in flows.iter().enumerate() {
+            queue.arrive(flow, index, Instant::now());
+        }
+    }
+    let (mut seated, mut turns) = (0, [0; 11]);
+    for _ in 0..40 {
+        turns[seated] += 1;
+        queue.finish(&flows[seated], SECOND);
+        seated = queue.next(Instant::now()).unwrap();
+    }
+    assert_eq!(turns, [2, 2, 2, 2, 2, 2, 2, 2, 2, 2, 20]);
+}
