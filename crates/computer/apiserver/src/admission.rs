@@ -25,7 +25,7 @@ pub(crate) use reviewer::Reviewer;
 pub(crate) use scope::RequestScope;
 
 use crate::backends::Dialer;
-use crate::cache::IdleCache;
+use crate::cache::compiled::{Compiled, Footprint};
 use crate::concurrency::executor::FairExecutor;
 use crate::storage::Reader;
 use apimachinery::definition::GroupResource;
@@ -34,6 +34,7 @@ use policies::Policies;
 use serde_json::Value;
 use std::sync::Arc;
 use std::time::Duration;
+use store::Revision;
 use webhooks::Webhooks;
 
 /// The API group of webhook configurations and admission policies.
@@ -44,8 +45,8 @@ pub(crate) struct AdmissionController {
     reader: Reader,
     dialer: Arc<Dialer>,
     executor: FairExecutor,
-    /// Compiled configurations, keyed by `<cluster>@<revision of its admission configuration>`.
-    cache: Arc<IdleCache<Arc<CompiledAdmission>>>,
+    /// Maximum number of clusters whose compiled configuration is cached.
+    cache_capacity: usize,
     /// Maximum number of validating webhooks called concurrently for one write.
     parallel_webhooks: usize,
 }
@@ -58,12 +59,12 @@ impl AdmissionController {
         cache_capacity: usize,
         parallel_webhooks: usize,
     ) -> Self {
-        Self { reader, dialer, executor, cache: Arc::new(IdleCache::new(cache_capacity)), parallel_webhooks }
+        Self { reader, dialer, executor, cache_capacity, parallel_webhooks }
     }
 
     /// Evicts compiled configurations that have been unused for `idle_timeout`.
     pub(crate) fn sweep(&self, idle_timeout: Duration) {
-        self.cache.sweep(idle_timeout);
+        self.reader.compiled().sweep::<CompiledAdmission>(idle_timeout);
     }
 }
 
@@ -72,6 +73,15 @@ impl AdmissionController {
 pub(crate) struct CompiledAdmission {
     policies: Policies,
     webhooks: Webhooks,
+    /// The revision at which the configuration last changed.
+    revision: Revision,
+    footprint: Footprint,
+}
+
+impl Compiled for CompiledAdmission {
+    fn footprint(&self) -> &Footprint {
+        &self.footprint
+    }
 }
 
 impl CompiledAdmission {
@@ -79,8 +89,13 @@ impl CompiledAdmission {
     ///
     /// # Errors
     /// If a selector is invalid, which validation normally prevents.
-    pub(crate) fn compile(configuration: &Configuration) -> Result<Self, ApiError> {
-        Ok(Self { policies: Policies::compile(configuration), webhooks: Webhooks::compile(configuration)? })
+    pub(crate) fn compile(
+        configuration: &Configuration,
+        revision: Revision,
+        footprint: Footprint,
+    ) -> Result<Self, ApiError> {
+        let (policies, webhooks) = (Policies::compile(configuration), Webhooks::compile(configuration)?);
+        Ok(Self { policies, webhooks, revision, footprint })
     }
 
     pub(crate) fn is_empty(&self) -> bool {

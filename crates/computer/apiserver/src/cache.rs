@@ -1,5 +1,7 @@
 //! A least-recently-used cache that also evicts idle entries.
 
+pub(crate) mod compiled;
+
 use std::collections::HashMap;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;

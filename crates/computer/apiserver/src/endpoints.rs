@@ -28,6 +28,7 @@ use crate::auth::authentication::Authenticator;
 use crate::auth::authorization::{Attributes, Authorizer, escalation, forbidden, node, signers};
 use crate::concurrency::keyed_mutex::KeyedMutex;
 use crate::concurrency::limiter::release_seat_during;
+use crate::concurrency::offload;
 use crate::connect::{ConnectHandler, NodeRequestHandler};
 use crate::http_util::bodies;
 use crate::http_util::respond::{self, GuardedBody};
@@ -83,7 +84,9 @@ pub(crate) struct Endpoints {
 impl Endpoints {
     /// Reads the entire request body, subject to the size limit.
     pub(crate) async fn read_body(&self, request: Request<Body>) -> Result<Bytes, ApiError> {
-        bodies::read(request, self.max_body_bytes).await
+        let body = bodies::read(request, self.max_body_bytes).await?;
+        offload::expect_input(body.len()).await?;
+        Ok(body)
     }
 
     /// Serves a list or watch across all logical clusters.
@@ -143,6 +146,7 @@ impl Endpoints {
                 return Ok(response);
             }
             let documents = self.catalog.documents_for(&self.registry, &cluster_record).await?;
+            documents.reserve_for(&self.registry, cluster, &context.info.path).await?;
             if context.info.verb != "get" {
                 return paths::serve(&documents, &prefix, &context.info, request.headers()).await;
             }

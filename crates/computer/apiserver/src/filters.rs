@@ -22,6 +22,7 @@ mod workspaces;
 use crate::auth::authentication::{Authenticator, Identity, Peer};
 use crate::auth::authorization::Authorizer;
 use crate::concurrency::limiter::ConcurrencyLimiter;
+use crate::concurrency::offload::Task;
 use crate::endpoints::Endpoints;
 use crate::http_util::{bodies, delivery, respond};
 use crate::options::Options;
@@ -266,7 +267,7 @@ impl FilterChain {
             return Ok(access::end_with_session(connection, &session, response));
         }
         let long_running = is_long_running(&context.info);
-        let work = self.authorize_and_serve(context, request, audit_details);
+        let work = self.serve_offloadable(Task::Shared, context, request, audit_details);
         if long_running { work.await } else { deadline::with_timeout(self.options.request_timeout, work).await }
     }
 }

@@ -223,7 +223,7 @@ impl Server {
         self.filters.authorizer.sweep().await;
         self.filters.authenticator.sweep();
         self.filters.endpoints.registry.sweep();
-        self.filters.endpoints.catalog.sweep();
+        self.filters.endpoints.catalog.sweep(&self.filters.endpoints.registry);
         if let Err(error) = self.keys.renew_if_due().await {
             tracing::warn!(error = error_chain(&error), "the serving certificate could not be replaced");
         }

@@ -10,6 +10,7 @@
 //! CA. The *base layer* is the set of default objects that each of them serves from memory.
 
 pub(crate) mod base;
+mod compile;
 pub(crate) mod conversion;
 pub(crate) mod crd_names;
 pub(crate) mod custom_kinds;
@@ -46,6 +47,7 @@ pub use objects::Target;
 pub use reader::Reader;
 
 use crate::cache::IdleCache;
+use crate::cache::compiled::CompiledCache;
 use crate::concurrency::budget::Budgets;
 use crate::concurrency::executor::FairExecutor;
 use crate::concurrency::sessions::Sessions;
@@ -96,8 +98,7 @@ struct Inner {
     definitions: Definitions,
     base: Base,
     default_crds: std::sync::OnceLock<Vec<default_crds::DefaultCrd>>,
-    /// Compiled CRDs, by digest.
-    compiled_crds: IdleCache<Arc<CustomKinds>>,
+    compiled: CompiledCache,
     /// Each record is cached with the revision of its last change.
     records: IdleCache<(Arc<LogicalClusterRecord>, Revision)>,
     list_cache: ListCache,
@@ -125,7 +126,7 @@ impl Storage {
     ) -> Result<Self, OpenError> {
         let definitions = Definitions::new(definitions)?;
         let base = Base::new(base, &definitions)?;
-        let (compiled_crds, records) = (IdleCache::new(limits.max_custom_kinds), IdleCache::new(limits.max_records));
+        let (budgets, records) = (Budgets::default(), IdleCache::new(limits.max_records));
         let metrics = Arc::new(Metrics::default());
         metrics.store.errors.declare(&measured::ERROR_REASONS);
         Ok(Self(Arc::new(Inner {
@@ -133,12 +134,12 @@ impl Storage {
             definitions,
             base,
             default_crds: std::sync::OnceLock::new(),
-            compiled_crds,
+            compiled: CompiledCache::new(budgets.clone()),
             records,
             list_cache: ListCache::default(),
             metrics,
             meters: usage::Meters::default(),
-            budgets: Budgets::default(),
+            budgets,
             sessions: Sessions::default(),
             executor,
             conversion_webhooks,
@@ -157,6 +158,11 @@ impl Storage {
 
     pub(crate) fn base(&self) -> &Base {
         &self.0.base
+    }
+
+    /// The cache of compiled CRDs, RBAC rules, admission configurations and API documents.
+    pub(crate) fn compiled(&self) -> &CompiledCache {
+        &self.0.compiled
     }
 
     /// The executor that compiles CRDs and admission policies.
@@ -196,7 +202,7 @@ impl Storage {
 
     /// Evicts idle custom kinds, logical cluster records, cached ranges, usage meters and budgets.
     pub(crate) fn sweep(&self) {
-        self.0.compiled_crds.sweep(self.limits().custom_kind_idle);
+        self.0.compiled.sweep::<CustomKinds>(self.limits().custom_kind_idle);
         self.0.meters.sweep();
         self.0.budgets.sweep();
         self.0.list_cache.sweep();

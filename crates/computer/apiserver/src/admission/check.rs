@@ -1,12 +1,20 @@
 //! Validates the CEL expressions of webhook configurations and admission policies.
 
-use crate::expressions::{APPLY_CONFIGURATION_TYPE, Compiler, Declarations, Expression, JSON_PATCH_LIST_TYPE, Purpose};
+use super::configuration::expressions_memory;
+use crate::expressions::{
+    APPLY_CONFIGURATION_TYPE, Compiler, Declarations, Expression, JSON_PATCH_LIST_TYPE, MAX_EXPRESSIONS_BYTES, Purpose,
+    memory_error,
+};
 use apimachinery::status::{FieldError, FieldErrorKind};
 use cel::Type;
 use serde_json::Value;
 
 /// Returns an error for each expression in `object` that does not compile.
 pub(crate) fn check_expressions(object: &Value) -> Vec<FieldError> {
+    let memory_bytes = expressions_memory(object);
+    if memory_bytes > MAX_EXPRESSIONS_BYTES {
+        return vec![memory_error(if object["spec"].is_object() { "spec" } else { "webhooks" }, memory_bytes)];
+    }
     let mut errors = CompileErrors::default();
     for (index, webhook) in array_field(object, "webhooks").enumerate() {
         errors.check_conditions(&Compiler::new(&Declarations::default()), webhook, &format!("webhooks[{index}]"));

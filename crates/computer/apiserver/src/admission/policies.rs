@@ -17,8 +17,10 @@ use super::configuration::{
     Configuration, MUTATING_BINDINGS, MUTATING_POLICIES, VALIDATING_BINDINGS, VALIDATING_POLICIES,
 };
 use super::{Reinvocation, Review};
+use crate::concurrency::offload;
 use crate::expressions::Inputs;
 use crate::storage::Reader;
+use crate::storage::defaulting::check_mutated_size;
 use annotations::PolicyAnnotations;
 use apimachinery::builtin::components;
 use apimachinery::definition::GroupVersionKind;
@@ -27,10 +29,14 @@ use apimachinery::status::ApiError;
 use denial::Denial;
 use invocation::{Invocation, PolicyContext};
 use mutation::Mutations;
-use policy::{Binding, Policy, PolicyBody, is_binding_for};
+use policy::{Binding, Policy, PolicyBody};
 use serde_json::Value;
+use std::collections::HashMap;
 use std::sync::Arc;
 use validation::{PolicyResult, Validations, Violation};
+
+/// Maximum denials, and maximum warnings, per phase of a request.
+const MAX_MESSAGES: usize = 100;
 
 /// The policies of a cluster that have at least one binding, sorted by name.
 #[derive(Debug, Default)]
@@ -85,6 +91,7 @@ impl Policies {
                 Err(error) => vec![error],
             };
             denials.extend(failures.into_iter().filter(|_| policy.fails_closed));
+            denials.truncate(MAX_MESSAGES);
         }
         denial::check_mutations(review, object, &denials)?;
         Ok(Vec::new())
@@ -110,13 +117,17 @@ impl Policies {
                 match invocation {
                     Ok(invocation) => {
                         let versioned = context.convert(&invocation, object).await?;
-                        let outcome = policy.evaluate(context.inputs(policy, &invocation, &versioned).await?);
+                        let inputs = context.inputs(policy, &invocation, &versioned).await?;
+                        let outcome = offload::off_worker(|| policy.evaluate(inputs));
                         let (denied, warned) = apply_actions(policy, invocation.binding, outcome, &mut annotations);
                         denials.extend(denied);
                         warnings.extend(warned);
                     }
                     Err(error) => denials.extend(Some(error).filter(|_| policy.fails_closed)),
                 }
+                denials.truncate(MAX_MESSAGES);
+                warnings.truncate(MAX_MESSAGES);
+                offload::checkpoint().await?;
             }
         }
         annotations.add_to(review.annotations);
@@ -127,8 +138,12 @@ impl Policies {
 
 /// Compiles the policies that have a binding.
 fn compile_bound_policies<T: PolicyBody>(policies: &[Value], bindings: &[Value]) -> Vec<Policy<T>> {
-    let is_bound = |policy: &&Value| bindings.iter().any(|binding| is_binding_for(binding, policy));
-    policies.iter().filter(is_bound).map(|policy| Policy::compile(policy, bindings)).collect()
+    let mut by_policy: HashMap<&Value, Vec<&Value>> = HashMap::new();
+    for binding in bindings {
+        by_policy.entry(&binding["spec"]["policyName"]).or_default().push(binding);
+    }
+    let compile = |policy: &Value| Some(Policy::compile(policy, by_policy.get(&policy["metadata"]["name"])?));
+    policies.iter().filter_map(compile).collect()
 }
 
 /// Applies the mutations of one policy to `object`, and returns their failures.
@@ -155,21 +170,25 @@ async fn apply_mutations(
     };
     let versioned = context.convert(invocation, Some(object)).await?;
     let inputs = context.inputs(policy, invocation, &versioned).await?;
-    match policy.matches_conditions(inputs) {
+    offload::checkpoint().await?;
+    match offload::off_worker(|| policy.matches_conditions(inputs)) {
         Ok(true) => {}
         Ok(false) => return Ok(Vec::new()),
         Err(error) => return Ok(vec![deny(&error)]),
     }
     let (mut current, mut failures) = (versioned.object.clone().into_owned(), Vec::new());
     for mutation in &policy.body.mutations {
-        match policy.apply(mutation, Inputs { object: &current, ..inputs }, schema) {
+        offload::checkpoint().await?;
+        match offload::off_worker(|| policy.apply(mutation, Inputs { object: &current, ..inputs }, schema)) {
             Ok(mut mutated) => {
+                check_mutated_size(&current, &mutated)?;
                 if !is_subresource_kind {
-                    kind.apply_defaults(&mut mutated);
+                    kind.try_apply_defaults(&mut mutated)?;
                 }
                 current = mutated;
             }
-            Err(error) => failures.push(deny(&error)),
+            Err(error) if failures.len() < MAX_MESSAGES => failures.push(deny(&error)),
+            Err(_) => {}
         }
     }
     let changed = current != *versioned.object;
@@ -196,7 +215,7 @@ fn apply_actions(
 ) -> (Vec<Denial>, Vec<String>) {
     let (name, binding_name) = (&policy.name, &binding.name);
     let (mut denials, mut warnings) = (Vec::new(), Vec::new());
-    for violation in outcome.violations {
+    for violation in outcome.violations.into_iter().take(MAX_MESSAGES) {
         if binding.audits {
             annotations.record_failure(name, binding, &violation);
         }

@@ -1,6 +1,9 @@
 //! The interface through which the registry and the endpoints call dynamic admission.
 
-use super::{AdmissionController, CompiledAdmission, Configuration, Operation, Reinvocation, RequestScope, Review};
+use super::configuration::StoredConfiguration;
+use super::{AdmissionController, CompiledAdmission, Operation, Reinvocation, RequestScope, Review};
+use crate::cache::compiled::{CompiledCache, Footprint};
+use crate::concurrency::offload;
 use crate::request::AuditAnnotations;
 use crate::request::{ClusterScope, RequestContext, RequestInfo, ResourceRequest, query};
 use crate::storage::kinds::core;
@@ -11,6 +14,7 @@ use apimachinery::managed::ManagedFields;
 use apimachinery::status::ApiError;
 use serde_json::{Value, json};
 use std::sync::Arc;
+use store::Revision;
 
 /// Metadata fields that mutating admission cannot change.
 const SYSTEM_FIELDS: [&str; 7] = [
@@ -22,6 +26,9 @@ const SYSTEM_FIELDS: [&str; 7] = [
     "resourceVersion",
     "uid",
 ];
+
+/// How many bytes of input a byte of a configuration counts as. A short regular expression can take long to compile.
+const EXPRESSION_WEIGHT: usize = 16;
 
 /// Runs admission for one request.
 pub(crate) struct Reviewer<'a> {
@@ -46,6 +53,7 @@ impl AdmissionController {
         &self,
         cluster_record: &LogicalClusterRecord,
         kind: &GroupResource,
+        operation: Operation,
     ) -> Result<Option<Arc<CompiledAdmission>>, ApiError> {
         if super::is_exempt(kind) {
             return Ok(None);
@@ -53,32 +61,49 @@ impl AdmissionController {
         let Some(revision) = self.reader.admission_revision(&cluster_record.name).await? else {
             return Ok(None);
         };
-        let key = format!("{}@{revision}", cluster_record.name);
-        let admission = match self.cache.get(&key) {
+        let admission = match cached_admission(self.reader.compiled(), &cluster_record.name, revision) {
             Some(cached) => cached,
-            None => self.compile_admission(cluster_record, key).await?,
+            None => match Box::pin(self.compile_admission(cluster_record, revision)).await {
+                // The objects of a configuration that is too large can be deleted.
+                Err(error) if error.code == 413 && kind.group == super::GROUP && operation == Operation::Delete => {
+                    return Ok(None);
+                }
+                compiled => compiled?,
+            },
         };
+        // Above its budget, the account can still update and delete objects.
+        if operation == Operation::Create && !admission.is_empty() {
+            self.reader.compiled().charge(&cluster_record.name, &admission.footprint)?;
+        }
         Ok(Some(admission).filter(|admission| !admission.is_empty()))
     }
 
-    /// Compiles a cluster's admission configuration and caches it under `key`.
+    /// Compiles and caches a cluster's admission configuration, which last changed at `revision`.
     async fn compile_admission(
         &self,
         cluster_record: &LogicalClusterRecord,
-        key: String,
+        revision: Revision,
     ) -> Result<Arc<CompiledAdmission>, ApiError> {
-        let configuration = Configuration::read(&self.reader, cluster_record).await?;
-        let (cache, input_bytes) = (Arc::clone(&self.cache), configuration.size_bytes());
+        let stored = StoredConfiguration::read(&self.reader, cluster_record).await?;
+        let (cache, cluster) = (self.reader.compiled().clone(), cluster_record.name.clone());
+        let (capacity, input_bytes) = (self.cache_capacity, stored.size_bytes());
+        // This limits how many requests of one account can each hold a configuration that exceeds its budget.
+        offload::expect_input(input_bytes).await?;
         let compile = move || {
             // Another request may have compiled the same configuration while this one was queued.
-            if let Some(cached) = cache.get(&key) {
+            if let Some(cached) = cached_admission(&cache, &cluster, revision) {
                 return Ok(cached);
             }
-            let compiled = Arc::new(CompiledAdmission::compile(&configuration)?);
-            cache.insert(&key, Arc::clone(&compiled));
+            cache.remove::<CompiledAdmission>(&cluster);
+            let (configuration, bytes) = stored.parse()?;
+            let footprint = Footprint::new(bytes);
+            // The caller decides whether the request may continue without the charge.
+            let _ = cache.charge(&cluster, &footprint);
+            let compiled = Arc::new(CompiledAdmission::compile(&configuration, revision, footprint)?);
+            cache.insert(&cluster, &cluster, &compiled, capacity);
             Ok(compiled)
         };
-        self.executor.run(&cluster_record.name, input_bytes, compile).await?
+        self.executor.run(&cluster_record.name, input_bytes * EXPRESSION_WEIGHT, compile).await?
     }
 
     /// Returns the reviewer of a request, or `None` if the cluster has no webhooks or policies for it.
@@ -90,7 +115,9 @@ impl AdmissionController {
         name: &str,
     ) -> Result<Option<Reviewer<'a>>, ApiError> {
         let RequestScope { cluster_record, kind, namespace, info, user, annotations, .. } = scope;
-        let Some(admission) = self.compiled_admission(cluster_record, kind.resource()).await? else { return Ok(None) };
+        let Some(admission) = self.compiled_admission(cluster_record, kind.resource(), operation).await? else {
+            return Ok(None);
+        };
         let subresource = info.resource.as_ref().and_then(|request| request.subresource.as_deref());
         let dry_run = query::dry_run(info)?;
         Ok(Some(Reviewer {
@@ -238,6 +265,11 @@ impl Reviewer<'_> {
         warnings.extend(self.validate(Some(old), None).await?);
         Ok(warnings)
     }
+}
+
+/// The cached configuration of `cluster`, if it includes the change at `revision`.
+fn cached_admission(cache: &CompiledCache, cluster: &str, revision: Revision) -> Option<Arc<CompiledAdmission>> {
+    cache.get::<CompiledAdmission>(cluster).filter(|cached| cached.revision >= revision)
 }
 
 /// Restores the system metadata after a mutation. A change to `managedFields` is kept only if it is valid.

@@ -7,8 +7,10 @@ mod exchange;
 mod tests;
 
 use super::{AdmissionController, Configuration, Permissions, Reinvocation, Review};
+use crate::concurrency::offload;
 use crate::expressions::{Activation, Expression, Inputs, PolicyVariables};
 use crate::storage::Kind;
+use crate::storage::defaulting::check_mutated_size;
 use annotations::WebhookAuditor;
 use apimachinery::definition::GroupResource;
 use apimachinery::patch::json_patch;
@@ -123,6 +125,7 @@ impl WebhookCall<'_> {
     async fn call(&self, object: Option<&Value>) -> Result<Option<WebhookResponse>, ApiError> {
         let Self { webhook, review, .. } = *self;
         let name = &webhook.name;
+        offload::checkpoint().await?;
         let request = review.request(object, self.matched_kind);
         let (object, old) = (self.convert(object).await?, self.convert(review.old).await?);
         if !self.matches_conditions(&request, object.as_ref(), old.as_ref()).await? {
@@ -175,7 +178,8 @@ impl WebhookCall<'_> {
             params: &Value::Null,
             authorizer: &permissions,
         };
-        match webhook.conditions.matches(&mut Activation::new(inputs, &PolicyVariables::default())) {
+        let evaluate = || webhook.conditions.matches(&mut Activation::new(inputs, &PolicyVariables::default()));
+        match offload::off_worker(evaluate) {
             Err(_) if webhook.ignores_failures => Ok(false),
             Err(error) => {
                 let GroupResource { group, resource } = review.kind.resource();
@@ -239,7 +243,9 @@ impl WebhookCall<'_> {
             )));
         };
         let converted = self.convert(object).await?.unwrap_or_default();
+        offload::expect_input(patch.len()).await?;
         let patched = json_patch(&converted, patch).map_err(|error| ApiError::internal(error.message))?;
+        check_mutated_size(&converted, &patched)?;
         if !self.has_resource_kind(original) {
             return Ok(patched);
         }

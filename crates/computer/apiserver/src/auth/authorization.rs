@@ -9,27 +9,34 @@ pub(crate) mod signers;
 
 pub(crate) use attributes::Attributes;
 
+use crate::concurrency::keyed_mutex::KeyedMutex;
 use crate::options::Options;
 use crate::storage::Reader;
 use apimachinery::auth::{GROUP_MASTERS, UserInfo};
 use apimachinery::definition::GroupResource;
 use apimachinery::status::ApiError;
 use cache::Cache;
-use rbac::{Objects, Rules};
+use rbac::{Compiler, MAX_RULES_BYTES, Rules};
 use std::sync::Arc;
 
 /// API group of the RBAC kinds.
 pub(crate) const RBAC_GROUP: &str = "rbac.authorization.k8s.io";
 
+/// RBAC objects up to this total size are compiled without queueing. The default ones are smaller.
+const MAX_INLINE_RBAC_BYTES: usize = 256 << 10;
+
 /// Makes authorization decisions for all clusters that the server hosts.
 pub(crate) struct Authorizer {
     reader: Reader,
     cache: Cache,
+    /// Lets one request at a time compile the rules of a cluster.
+    compile_locks: KeyedMutex,
 }
 
 impl Authorizer {
     pub(crate) fn new(reader: Reader, options: &Options) -> Self {
-        Self { reader, cache: Cache::new(options.rbac_cache_clusters, options.rbac_cache_idle) }
+        let cache = Cache::new(reader.compiled().clone(), options.rbac_cache_clusters, options.rbac_cache_idle);
+        Self { reader, cache, compile_locks: KeyedMutex::default() }
     }
 
     /// Returns `None` if the request is denied, and otherwise the reason for allowing it, which may be empty.
@@ -81,11 +88,31 @@ impl Authorizer {
         attributes: &Attributes,
         node_selector: Option<&str>,
     ) -> Result<String, ApiError> {
-        self.allow_reason(cluster, user, attributes, node_selector).await?.ok_or_else(|| forbidden(user, attributes))
+        if let Some(reason) = self.allow_reason(cluster, user, attributes, node_selector).await? {
+            return Ok(reason);
+        }
+        let mut error = forbidden(user, attributes);
+        if self.cache.get(cluster).is_some_and(|rules| rules.is_incomplete()) {
+            error.message += &format!(
+                ": the cluster's roles and bindings need more than {MAX_RULES_BYTES} bytes of memory, so the largest \
+                 are ignored; delete some of them"
+            );
+        }
+        Err(error)
     }
 
     /// The compiled rules of a cluster.
     pub(crate) async fn rules(&self, cluster: &str) -> Result<Arc<Rules>, ApiError> {
+        self.cache.sync(self.reader.watch_group(RBAC_GROUP)).await;
+        if let Some(rules) = self.cache.get(cluster) {
+            return Ok(rules);
+        }
+        // Boxed, so that the futures of all other requests stay small.
+        Box::pin(self.compile_rules(cluster)).await
+    }
+
+    async fn compile_rules(&self, cluster: &str) -> Result<Arc<Rules>, ApiError> {
+        let _guard = self.compile_locks.lock(cluster.as_bytes()).await;
         self.cache.sync(self.reader.watch_group(RBAC_GROUP)).await;
         if let Some(rules) = self.cache.get(cluster) {
             return Ok(rules);
@@ -132,16 +159,30 @@ impl Authorizer {
 
 /// Reads and compiles the RBAC rules of a cluster, bypassing the cache.
 pub(crate) async fn read_rules(reader: &Reader, cluster: &str) -> Result<Rules, ApiError> {
-    let list = async |resource: &str| {
+    let Some(cluster_record) = reader.logical_cluster(cluster).await? else { return Ok(Rules::default()) };
+    let mut objects = Vec::new();
+    for resource in ["clusterroles", "clusterrolebindings", "roles", "rolebindings"] {
         let kind = GroupResource { group: RBAC_GROUP.into(), resource: resource.into() };
-        reader.list(cluster, &kind, None).await
+        objects.extend(reader.list_encoded(&cluster_record, &kind).await?);
+    }
+    let input_bytes: usize = objects.iter().map(|object| object.len()).sum();
+    let mut compile = move || {
+        // If not all objects fit, the small ones still let administrators delete the others.
+        objects.sort_by_key(|object| object.len());
+        let mut compiler = Compiler::default();
+        // An unreadable object grants nothing.
+        for object in objects.iter().filter_map(|object| object.parse().ok()) {
+            if !compiler.add(&object) {
+                break;
+            }
+        }
+        compiler.finish()
     };
-    Ok(Rules::compile(&Objects {
-        roles: list("roles").await?,
-        role_bindings: list("rolebindings").await?,
-        cluster_roles: list("clusterroles").await?,
-        cluster_role_bindings: list("clusterrolebindings").await?,
-    }))
+    if input_bytes <= MAX_INLINE_RBAC_BYTES {
+        Ok(compile())
+    } else {
+        reader.executor().run(cluster, input_bytes, compile).await
+    }
 }
 
 /// The 403 error for a denied request.

@@ -1,21 +1,35 @@
 //! Runs CPU-heavy work, such as compiling CRDs and policies, on blocking threads.
 
 use super::limiter::{ConcurrencyLimiter, FlowKey};
+use super::offload;
 use apimachinery::status::ApiError;
 use std::time::Duration;
 
-/// Limits the number of concurrent jobs, and queues them fairly between the clusters that the server hosts.
+/// Limits the number of concurrent jobs, and queues them fairly between accounts and then between their clusters.
 #[derive(Clone, Debug)]
 pub(crate) struct FairExecutor {
     limiter: ConcurrencyLimiter,
-    /// Jobs up to this input size run inline, because queueing would cost more than the job.
+    /// The permits of expensive requests. See [`offload`].
+    requests: ConcurrencyLimiter,
+    /// Jobs up to this input size start at once, because queueing would cost more than the job.
     max_inline_bytes: usize,
 }
 
 impl FairExecutor {
-    /// Creates an executor that runs at most `seats` jobs concurrently.
+    /// Creates an executor that runs at most `seats` jobs, and twice as many expensive requests, concurrently.
     pub(crate) fn new(seats: usize, queue_slots: usize, queue_timeout: Duration, max_inline_bytes: usize) -> Self {
-        Self { limiter: ConcurrencyLimiter::new(seats, queue_slots, queue_timeout), max_inline_bytes }
+        let limiter = |seats| ConcurrencyLimiter::new(seats, queue_slots, queue_timeout);
+        Self { limiter: limiter(seats), requests: limiter(seats.saturating_mul(2)), max_inline_bytes }
+    }
+
+    /// Runs a request, which can use [`offload`] to leave its worker.
+    pub(crate) fn serve<F: Future + Unpin>(
+        &self,
+        cluster: String,
+        task: offload::Task,
+        request: F,
+    ) -> impl Future<Output = F::Output> {
+        offload::scope(&self.requests, cluster, task, request)
     }
 
     /// Runs `work`, whose input size is `input_bytes`, on behalf of `cluster`.
@@ -32,7 +46,7 @@ impl FairExecutor {
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, ApiError> {
         if input_bytes <= self.max_inline_bytes {
-            return Ok(work());
+            return Ok(offload::off_worker(work));
         }
         let permit = self.limiter.acquire(FlowKey::cluster(cluster)).await?;
         let task = runtime::spawn_blocking(move || {

@@ -12,9 +12,10 @@ mod tests;
 
 pub(crate) use documents::Document;
 
-use crate::cache::IdleCache;
+use crate::cache::compiled::{Compiled, Footprint};
+use crate::concurrency::offload;
 use crate::registry::Registry;
-use crate::storage::{LogicalClusterKind, LogicalClusterRecord};
+use crate::storage::{Kind, LogicalClusterKind, LogicalClusterRecord};
 use apimachinery::definition::{Audience, ConnectSubresource, GroupResource, ResourceDefinition};
 use apimachinery::openapi::OpenApi;
 use apimachinery::status::ApiError;
@@ -26,6 +27,14 @@ use std::time::Duration;
 /// Maximum number of cached document sets for clusters with CRDs.
 const MAX_CUSTOM_SETS: usize = 100;
 const CUSTOM_SET_IDLE_TIMEOUT: Duration = Duration::from_secs(300);
+/// The memory of the discovery documents per kind.
+const DISCOVERY_BYTES_PER_KIND: usize = 2 << 10;
+/// The memory of the OpenAPI documents for the built-in kinds, in all formats.
+const BUILT_IN_OPENAPI_BYTES: usize = 8 << 20;
+/// The memory of the OpenAPI paths of a custom kind, in all formats.
+const OPENAPI_BYTES_PER_KIND: usize = 64 << 10;
+/// The number of formats in which a schema is published.
+const OPENAPI_FORMATS: usize = 3;
 
 /// Connect subresources that the registry itself serves.
 const REGISTRY_SUBRESOURCES: [&str; 3] = ["binding", "eviction", "finalize"];
@@ -36,18 +45,50 @@ pub(crate) struct ApiDocuments {
     pub(crate) documents: Documents,
     pub(crate) openapi: Arc<OpenApi>,
     definitions: Vec<Arc<ResourceDefinition>>,
+    /// The memory of `documents`.
+    footprint: Footprint,
+    /// The memory of `openapi`, which is charged on first use. Zero for a built-in set.
+    openapi_footprint: Footprint,
+    /// Keeps the charges for the schemas in `definitions`.
+    _kinds: Vec<Arc<Kind>>,
+}
+
+impl Compiled for ApiDocuments {
+    fn footprint(&self) -> &Footprint {
+        &self.footprint
+    }
 }
 
 impl ApiDocuments {
+    fn from_parts(definitions: Vec<Arc<ResourceDefinition>>, openapi: OpenApi) -> Self {
+        Self {
+            documents: Documents::new(&definitions),
+            openapi: Arc::new(openapi),
+            footprint: Footprint::new(definitions.len() * DISCOVERY_BYTES_PER_KIND),
+            openapi_footprint: Footprint::default(),
+            definitions,
+            _kinds: Vec::new(),
+        }
+    }
+
+    /// Prepares for a request of `cluster` for `path`.
+    ///
+    /// # Errors
+    /// 429 if it needs OpenAPI documents that do not fit into the account's budget.
+    pub(crate) async fn reserve_for(&self, registry: &Registry, cluster: &str, path: &str) -> Result<(), ApiError> {
+        if !path.starts_with("/openapi/") || self.openapi_footprint.bytes() == 0 {
+            return Ok(());
+        }
+        registry.storage().compiled().charge(cluster, &self.openapi_footprint)?;
+        // Generating a document temporarily takes many times its size.
+        offload::leave_worker().await
+    }
+
     fn new(definitions: Vec<Arc<ResourceDefinition>>) -> Self {
         let components = apimachinery::builtin::components();
         let components: BTreeMap<_, _> =
             components.iter().map(|(name, schema)| (name.clone(), Arc::clone(schema))).collect();
-        Self {
-            documents: Documents::new(&definitions),
-            openapi: Arc::new(OpenApi::with_components(definitions.clone(), components)),
-            definitions,
-        }
+        Self::from_parts(definitions.clone(), OpenApi::with_components(definitions, components))
     }
 
     /// Builds the documents for these kinds plus `custom`.
@@ -62,11 +103,7 @@ impl ApiDocuments {
         if definitions.len() < self.definitions.len() + custom.len() {
             return Self::new(definitions);
         }
-        Self {
-            documents: Documents::new(&definitions),
-            openapi: Arc::new(OpenApi::over(&self.openapi, custom.to_vec())),
-            definitions,
-        }
+        Self::from_parts(definitions, OpenApi::over(&self.openapi, custom.to_vec()))
     }
 
     /// Whether this set contains the group version of an API path or an OpenAPI v3 path.
@@ -86,8 +123,6 @@ impl ApiDocuments {
 pub(crate) struct Catalog {
     workspaces: Arc<ApiDocuments>,
     clusters: Arc<ApiDocuments>,
-    /// The sets of clusters with CRDs, keyed by the digests of the CRDs.
-    custom: IdleCache<Arc<ApiDocuments>>,
 }
 
 impl Catalog {
@@ -103,7 +138,7 @@ impl Catalog {
         // `Audience::Every` marks the kinds that clusters serve as well as workspaces.
         let clusters = visible.iter().filter(|d| d.audience == Audience::Every).cloned().collect();
         let (workspaces, clusters) = (Arc::new(ApiDocuments::new(visible)), Arc::new(ApiDocuments::new(clusters)));
-        Self { workspaces, clusters, custom: IdleCache::new(MAX_CUSTOM_SETS) }
+        Self { workspaces, clusters }
     }
 
     /// The documents of a workspace or a cluster without CRDs.
@@ -124,19 +159,16 @@ impl Catalog {
             return Ok(Arc::clone(self.built_in(is_workspace)));
         }
         let key = format!("{is_workspace}{digest}");
-        if let Some(cached) = self.custom.get(&key) {
+        if let Some(cached) = registry.storage().compiled().get(&key) {
             return Ok(cached);
         }
         let custom: Vec<_> = kinds.iter().map(|kind| Arc::clone(kind.definition())).collect();
-        let (built_in, input_bytes) =
-            (Arc::clone(self.built_in(is_workspace)), kinds.iter().map(|kind| kind.crd_size_bytes()).sum());
-        let documents = registry
-            .storage()
-            .executor()
-            .run(&cluster_record.name, input_bytes, move || Arc::new(built_in.with_custom_kinds(&custom)))
-            .await?;
-        self.custom.insert(&key, Arc::clone(&documents));
-        Ok(documents)
+        // All versions of a CRD report its whole size.
+        let crd_sizes: BTreeMap<_, _> =
+            kinds.iter().map(|kind| (kind.resource().to_string(), kind.crd_size_bytes())).collect();
+        let (built_in, kind_count) = (Arc::clone(self.built_in(is_workspace)), kinds.len());
+        let build = move || ApiDocuments { _kinds: kinds, ..built_in.with_custom_kinds(&custom) };
+        build_and_cache(registry, &cluster_record.name, &key, kind_count, crd_sizes.values().sum(), build).await
     }
 
     /// The documents of exactly these kinds, cached under `key`. Building them counts toward the executor's limit for
@@ -149,19 +181,39 @@ impl Catalog {
         input_bytes: usize,
         definitions: Vec<Arc<ResourceDefinition>>,
     ) -> Result<Arc<ApiDocuments>, ApiError> {
-        if let Some(cached) = self.custom.get(key) {
+        if let Some(cached) = registry.storage().compiled().get(key) {
             return Ok(cached);
         }
-        let build = move || Arc::new(ApiDocuments::new(definitions));
-        let documents = registry.storage().executor().run(cluster, input_bytes, build).await?;
-        self.custom.insert(key, Arc::clone(&documents));
-        Ok(documents)
+        build_and_cache(registry, cluster, key, definitions.len(), input_bytes, move || ApiDocuments::new(definitions))
+            .await
     }
 
     /// Evicts idle document sets.
-    pub(crate) fn sweep(&self) {
-        self.custom.sweep(CUSTOM_SET_IDLE_TIMEOUT);
+    pub(crate) fn sweep(&self, registry: &Registry) {
+        registry.storage().compiled().sweep::<ApiDocuments>(CUSTOM_SET_IDLE_TIMEOUT);
     }
+}
+
+/// Builds the documents for `kind_count` custom kinds whose CRDs have `crd_bytes`, and caches them under `key`.
+async fn build_and_cache(
+    registry: &Registry,
+    cluster: &str,
+    key: &str,
+    kind_count: usize,
+    crd_bytes: usize,
+    build: impl FnOnce() -> ApiDocuments + Send + 'static,
+) -> Result<Arc<ApiDocuments>, ApiError> {
+    let storage = registry.storage();
+    let documents =
+        storage.executor().run(cluster, crd_bytes.max(kind_count * DISCOVERY_BYTES_PER_KIND / 8), build).await?;
+    let openapi_bytes = BUILT_IN_OPENAPI_BYTES + kind_count * OPENAPI_BYTES_PER_KIND + crd_bytes * OPENAPI_FORMATS;
+    let documents = Arc::new(ApiDocuments { openapi_footprint: Footprint::new(openapi_bytes), ..documents });
+    // Above its budget, the account still needs discovery to delete objects. The set is not cached then, because that
+    // would keep the charges of its kinds.
+    if storage.compiled().charge(cluster, &documents.footprint).is_ok() {
+        storage.compiled().insert(cluster, key, &documents, MAX_CUSTOM_SETS);
+    }
+    Ok(documents)
 }
 
 fn without_unhandled(

@@ -120,8 +120,8 @@ async fn dispatch(
         check_tenant_write(&context.user, &cluster_record, kind, &info.verb, request.subresource.as_deref())?;
         // Check `Accept` first, so that a write does not succeed and then fail to encode its response.
         accept::Accept::negotiate(headers, kind)?;
-        registry.storage().compile_rules(&cluster_record, kind).await?;
     }
+    registry.storage().prepare_kind(&cluster_record, kind, &info.verb).await?;
     match (info.verb.as_str(), &request.subresource) {
         ("list", None) => return list::serve(registry, kind, Some(&cluster_record), request, info, headers).await,
         ("watch", None) => return watch::serve(registry, kind, Some(&cluster_record), request, info, headers).await,

@@ -4,7 +4,9 @@ use crate::auth::authentication::Authenticator;
 use crate::auth::authentication::tokens::AUDIENCE;
 use crate::auth::authorization::rbac::Rule;
 use crate::auth::authorization::{Attributes, Authorizer};
+use crate::cache::compiled::Compiled as _;
 use crate::codec::Encoding;
+use crate::concurrency::offload;
 use crate::http_util::respond;
 use crate::request::user_json;
 use apimachinery::auth::{GROUP_MASTERS, UserInfo};
@@ -14,9 +16,12 @@ use bytes::Bytes;
 use controller_runtime::Body;
 use http::{Response, StatusCode};
 use serde_json::{Value, json};
+use std::collections::HashSet;
 
 const AUTHENTICATION_GROUP: &str = "authentication.k8s.io";
 const AUTHORIZATION_GROUP: &str = "authorization.k8s.io";
+/// Maximum number of rules in a SelfSubjectRulesReview.
+const MAX_REVIEWED_RULES: usize = 10_000;
 
 /// Whether a kind is a review.
 pub(crate) fn is_review(definition: &ResourceDefinition) -> bool {
@@ -116,10 +121,13 @@ impl ReviewContext<'_> {
             Rule { verbs: wildcard(), urls: wildcard(), ..Rule::default() },
         ];
         let compiled = self.authorizer.rules(self.cluster).await?;
+        offload::expect_input(compiled.footprint().bytes() / 16).await?;
         let admin_rules = self.user.in_group(GROUP_MASTERS).then_some(wildcard_rules.iter());
+        let mut seen = HashSet::new();
         let held = compiled.rules_of(self.user, Some(namespace)).chain(admin_rules.into_iter().flatten());
+        let mut held = held.filter(|rule| seen.insert(*rule));
         let (mut resources, mut paths) = (Vec::new(), Vec::new());
-        for rule in held {
+        for rule in held.by_ref().take(MAX_REVIEWED_RULES) {
             let (list, value) = if rule.urls.is_empty() {
                 let mut value = json!({"verbs": rule.verbs, "apiGroups": rule.groups, "resources": rule.resources});
                 if !rule.names.is_empty() {
@@ -129,11 +137,10 @@ impl ReviewContext<'_> {
             } else {
                 (&mut paths, json!({"verbs": rule.verbs, "nonResourceURLs": rule.urls}))
             };
-            if !list.contains(&value) {
-                list.push(value);
-            }
+            list.push(value);
         }
-        Ok(json!({"resourceRules": resources, "nonResourceRules": paths, "incomplete": false}))
+        let is_incomplete = compiled.is_incomplete() || held.next().is_some();
+        Ok(json!({"resourceRules": resources, "nonResourceRules": paths, "incomplete": is_incomplete}))
     }
 
     async fn review_token(&self, review: &mut Value) -> Result<Value, ApiError> {

@@ -171,6 +171,7 @@ impl Endpoints {
         }
         let documents =
             self.catalog.documents_of(&self.registry, &provider.name, &key, input_bytes, definitions).await?;
+        documents.reserve_for(&self.registry, &provider.name, path.api_path).await?;
         let info = RequestInfo { path: path.api_path.to_owned(), ..info.clone() };
         paths::serve(&documents, path.prefix, &info, &headers).await
     }

@@ -1,16 +1,25 @@
 //! CRD validation rules (`x-kubernetes-validations`). They are compiled once per kind and evaluated on every write.
 
 use super::costs::Costs;
+use super::memory::{MAX_EXPRESSIONS_BYTES, estimate_memory, memory_error};
 use super::rule_fields;
 use super::types::{max_cardinality, type_at, type_of};
+use crate::concurrency::offload;
 use apimachinery::schema::{ListType, Rule, Schema};
-use apimachinery::status::{FieldError, FieldErrorKind};
+use apimachinery::status::{FieldError, FieldErrorKind, abbreviate};
 use cel::{Budget, Environment, Error, Program, Type, Value as Cel, Variables};
 use serde_json::Value;
+use std::collections::HashSet;
 use std::sync::Arc;
 
 /// The runtime cost budget for all rules on one object, as in kube-apiserver.
 const COST_BUDGET: u64 = 10_000_000;
+/// The cost up to which the rules are evaluated on an async worker.
+const INLINE_COST_BUDGET: u64 = 50_000;
+/// Maximum errors reported per object.
+const MAX_ERRORS: usize = 100;
+/// The memory of the CEL type of one schema node, apart from its name.
+const TYPE_BYTES: usize = 192;
 const BUDGET_EXCEEDED: &str =
     "validation failed due to running out of cost budget, no further validation rules will be run";
 /// Maximum length of the result of a `messageExpression`.
@@ -35,6 +44,13 @@ struct CompiledRule {
     rule: Rule,
     program: Program,
     message: Option<Program>,
+}
+
+/// What the rules may still use on one object.
+struct Limits {
+    budget: Budget,
+    /// A rule that is constant or skipped has no cost, but takes time too.
+    rules_left: u64,
 }
 
 /// The previous value of a node during an update.
@@ -89,6 +105,11 @@ impl SchemaRules {
         Self::compile(schema, &SchemaLocation::root(String::new()), &mut Diagnostics::default()).unwrap_or_default()
     }
 
+    /// Estimates the memory that [`Self::new`] would allocate.
+    pub(crate) fn estimate_memory(schema: &Schema) -> usize {
+        estimate_subtree(schema, 0).1
+    }
+
     fn compile(schema: &Arc<Schema>, location: &SchemaLocation, diagnostics: &mut Diagnostics) -> Option<Self> {
         let mut node = Self::default();
         let constraints = schema.constraints.as_deref();
@@ -134,9 +155,16 @@ impl SchemaRules {
 
     /// Evaluates the rules on an object that has passed schema validation.
     pub(crate) fn check(&self, new: &Value, old: Option<&Value>) -> Vec<FieldError> {
-        let mut errors = Vec::new();
-        self.check_node(new, OldValue { old, is_correlated: true }, "", &mut Budget::new(COST_BUDGET), &mut errors);
-        errors
+        let check = |cost_budget| {
+            let (mut errors, mut limits) =
+                (Vec::new(), Limits { budget: Budget::new(cost_budget), rules_left: cost_budget });
+            self.check_node(new, OldValue { old, is_correlated: true }, "", &mut limits, &mut errors);
+            (errors, limits.budget.left().min(limits.rules_left))
+        };
+        match check(INLINE_COST_BUDGET) {
+            (_, 0) => offload::run_expensive(|| check(COST_BUDGET).0),
+            (errors, _) => errors,
+        }
     }
 
     fn check_node(
@@ -144,9 +172,14 @@ impl SchemaRules {
         new: &Value,
         previous: OldValue<'_>,
         path: &str,
-        budget: &mut Budget,
+        limits: &mut Limits,
         errors: &mut Vec<FieldError>,
     ) {
+        if is_finished(errors) {
+            return;
+        }
+        // Each item below this node copies the path.
+        let path = &*abbreviate(path);
         if new.is_null() {
             // Rules do not run on null. A rule on the parent can forbid it.
             return;
@@ -161,8 +194,12 @@ impl SchemaRules {
             let old = previous.old.filter(|old| previous.is_correlated && !old.is_null());
             let old_value = old.and_then(|old| Cel::from_json(old, type_).ok());
             for compiled in &self.rules {
-                if errors.last().is_some_and(|last| last.detail == BUDGET_EXCEEDED) {
+                if is_finished(errors) {
                     return;
+                }
+                limits.rules_left = limits.rules_left.saturating_sub(1);
+                if limits.rules_left == 0 {
+                    return errors.push(violation(path, &self.type_name, BUDGET_EXCEEDED.into()));
                 }
                 let is_transition_rule = compiled.program.reads("oldSelf");
                 // Skip transition rules without an old value, and other rules on unchanged values (ratcheting).
@@ -171,20 +208,20 @@ impl SchemaRules {
                 {
                     continue;
                 }
-                errors.extend(compiled.check(&self.type_name, &value, old_value.as_ref(), path, budget));
+                errors.extend(compiled.check(&self.type_name, &value, old_value.as_ref(), path, &mut limits.budget));
             }
         }
         match new {
             Value::Object(fields) => {
                 for (name, rules) in &self.fields {
                     if let Some(value) = fields.get(name) {
-                        rules.check_node(value, previous.field(name), &join_path(path, name), budget, errors);
+                        rules.check_node(value, previous.field(name), &join_path(path, name), limits, errors);
                     }
                 }
                 if let Some(rules) = &self.values {
                     for (name, value) in fields {
                         let field_path = format!("{path}[{name}]");
-                        rules.check_node(value, previous.field(name), &field_path, budget, errors);
+                        rules.check_node(value, previous.field(name), &field_path, limits, errors);
                     }
                 }
             }
@@ -194,7 +231,7 @@ impl SchemaRules {
                 let is_correlated = previous.is_correlated && list.list_type == Some(ListType::Map);
                 for (index, item) in items.iter().enumerate() {
                     let previous = OldValue { old: old_items.of(index, item), is_correlated };
-                    rules.check_node(item, previous, &format!("{path}[{index}]"), budget, errors);
+                    rules.check_node(item, previous, &format!("{path}[{index}]"), limits, errors);
                 }
             }
             _ => {}
@@ -258,9 +295,32 @@ impl CompiledRule {
     }
 }
 
+fn is_finished(errors: &[FieldError]) -> bool {
+    errors.len() >= MAX_ERRORS || errors.last().is_some_and(|last| last.detail == BUDGET_EXCEEDED)
+}
+
+/// Returns the memory of the CEL type of `schema`, and that of the rules in and below it. Each node with rules has its
+/// own copy of its type, in which every object is named by its path, here of `path_bytes`.
+fn estimate_subtree(schema: &Schema, path_bytes: usize) -> (usize, usize) {
+    let (mut type_bytes, mut rules_bytes) = (TYPE_BYTES + path_bytes, 0);
+    let properties = schema.properties.iter().map(|(name, child)| (name.len(), child));
+    let elements = schema.additional_properties.iter().chain(&schema.items).map(|child| (0, child));
+    for (name_bytes, child) in properties.chain(elements) {
+        let (child_type_bytes, child_rules_bytes) = estimate_subtree(child, path_bytes + name_bytes + 1);
+        type_bytes += child_type_bytes;
+        rules_bytes += child_rules_bytes;
+    }
+    let rules = schema.constraints.as_ref().map_or(&[][..], |constraints| &constraints.rules);
+    for rule in rules {
+        rules_bytes += estimate_memory(&rule.rule) + estimate_memory(&rule.message_expression) + rule.message.len();
+    }
+    (type_bytes, rules_bytes + if rules.is_empty() { 0 } else { type_bytes })
+}
+
 /// Builds a field error. It shows the type instead of the value, which may be large.
 fn violation(path: &str, type_name: &str, detail: String) -> FieldError {
     let field = if path.is_empty() { "<nil>" } else { path.trim_start_matches('.') };
+    let detail = abbreviate(&detail).into_owned();
     FieldError { kind: FieldErrorKind::Invalid, field: field.to_owned(), value: Some(type_name.into()), detail }
 }
 
@@ -328,15 +388,15 @@ fn compile(
 pub(crate) fn check_crd_rules(crd: &Value, old: Option<&Value>) -> Vec<FieldError> {
     let mut errors = rule_errors(crd);
     if let Some(old) = old.filter(|_| !errors.is_empty()) {
-        let old_errors = rule_errors(old);
-        errors.retain(|error| !old_errors.contains(error));
+        let old_errors: HashSet<String> = rule_errors(old).iter().map(ToString::to_string).collect();
+        errors.retain(|error| !old_errors.contains(&error.to_string()));
     }
     errors
 }
 
 fn rule_errors(crd: &Value) -> Vec<FieldError> {
     let versions = crd["spec"]["versions"].as_array().into_iter().flatten();
-    let mut errors = Vec::new();
+    let (mut errors, mut memory_bytes) = (Vec::new(), 0);
     for (index, version) in versions.enumerate() {
         let schema = &version["schema"]["openAPIV3Schema"];
         // Most schemas have no rules, so avoid parsing them again.
@@ -344,12 +404,13 @@ fn rule_errors(crd: &Value) -> Vec<FieldError> {
             continue;
         }
         let path = format!("spec.versions[{index}].schema.openAPIV3Schema");
-        let mut diagnostics = Diagnostics::default();
-        SchemaRules::compile(
-            &Arc::new(Schema::from_props(schema)),
-            &SchemaLocation::root(path.clone()),
-            &mut diagnostics,
-        );
+        let (schema, mut diagnostics) = (Arc::new(Schema::from_props(schema)), Diagnostics::default());
+        memory_bytes += SchemaRules::estimate_memory(&schema);
+        if memory_bytes > MAX_EXPRESSIONS_BYTES {
+            errors.push(memory_error(&path, memory_bytes));
+            break;
+        }
+        SchemaRules::compile(&schema, &SchemaLocation::root(path.clone()), &mut diagnostics);
         errors.extend(diagnostics.errors);
         errors.extend(diagnostics.costs.total_errors().into_iter().map(|(field_path, detail)| FieldError {
             kind: FieldErrorKind::Forbidden,

@@ -1,4 +1,4 @@
-//! The flow control filter: limits concurrency so that one cluster or user cannot starve the others.
+//! The flow control filter: limits concurrency so that one account, cluster or user cannot starve the others.
 //!
 //! As in Kubernetes API Priority and Fairness, a request needs a *seat* to run, and is queued by its *flow* (its
 //! cluster and user). Watches and streams hold a permit from a separate limiter for as long as they are open.
@@ -6,6 +6,7 @@
 use super::audit::AuditDetails;
 use super::{FilterChain, deadline};
 use crate::concurrency::limiter::{self, FlowKey};
+use crate::concurrency::offload::{self, Task};
 use crate::endpoints::paths;
 use crate::http_util::respond::GuardedBody;
 use crate::http_util::streaming::StreamingBodyGuard;
@@ -14,6 +15,10 @@ use apimachinery::auth::{GROUP_MASTERS, UserInfo};
 use apimachinery::status::ApiError;
 use controller_runtime::Body;
 use http::{Request, Response};
+use std::pin::pin;
+
+/// How many bytes of input a byte of the query counts as. Its selectors are matched against every object of a list.
+const QUERY_WEIGHT: usize = 16;
 
 /// Subresources whose responses last as long as the client wants.
 const STREAMING_SUBRESOURCES: [&str; 5] = ["log", "exec", "attach", "portforward", "proxy"];
@@ -33,7 +38,7 @@ impl FilterChain {
         let needs_seat = !exempt && (!long_running || context.info.verb == "watch");
         let timeout = deadline::from_request(&context.info, self.options.request_timeout);
         let work = async {
-            let handler = self.authorize_and_serve(context, request, audit_details);
+            let handler = self.serve_offloadable(Task::Own, context, request, audit_details);
             if !needs_seat {
                 return handler.await;
             }
@@ -50,6 +55,31 @@ impl FilterChain {
         let stream_permit = self.stream_limiter.acquire(flow.clone()).await?;
         let response = work.await?;
         Ok(response.map(|body| GuardedBody::wrap(body, stream_permit, &self.stopping)))
+    }
+
+    /// Authorizes and serves a request, which leaves its worker if it is expensive. Watches, streams and transfers do
+    /// not, because they would keep their permit for as long as the client wants.
+    pub(super) async fn serve_offloadable(
+        &self,
+        task: Task,
+        context: RequestContext,
+        request: Request<Body>,
+        audit_details: &mut AuditDetails,
+    ) -> Result<Response<Body>, ApiError> {
+        let cluster = match &context.info.cluster {
+            _ if is_long_running(&context.info) => None,
+            // Anyone can name a cluster in an anonymous request.
+            ClusterScope::One(_) => Some(FlowKey::from_request(&context.info, &context.user).cluster),
+            _ => None,
+        };
+        let query_bytes: usize = context.info.query.iter().map(|(_, value)| value.len()).sum();
+        let handler = self.authorize_and_serve(context, request, audit_details);
+        let Some(cluster) = cluster else { return handler.await };
+        let handler = pin!(async {
+            offload::expect_input(query_bytes * QUERY_WEIGHT).await?;
+            handler.await
+        });
+        self.storage().executor().serve(cluster, task, handler).await
     }
 }
 

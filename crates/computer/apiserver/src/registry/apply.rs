@@ -130,6 +130,9 @@ impl ApplyRequest<'_> {
         };
         let mut desired = self.object.clone();
         kind.normalise_apply_config(&mut desired);
+        // The keys of list items include their defaults.
+        kind.defaults_size(&desired)?;
+        kind.defaults_size(&live)?;
         let applied = match write.apply(&live, &desired, managed_fields.clone(), self.force) {
             Err(ApplyError::Conflicts(conflicts)) if self.manager.name == KUBECTL_MANAGER => {
                 // Fields that kubectl set through client-side apply do not conflict.
@@ -168,6 +171,7 @@ fn invalid_configuration(target: &Target<'_>, message: &str) -> ApiError {
 fn last_applied_fields(target: &Target<'_>, live: &Value) -> Option<FieldSet> {
     let text = live["metadata"]["annotations"].get(LAST_APPLIED_ANNOTATION)?.as_str()?;
     let (configuration, _) = parse::value(text.as_bytes()).ok()?;
+    target.kind.defaults_size(&configuration).ok()?;
     let schema = target.kind.managed_schema();
     let Comparison { added, removed, modified } = compare(schema, &configuration, live);
     let fields = fields_of(schema, &configuration).ok()?;

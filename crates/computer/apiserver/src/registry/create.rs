@@ -8,6 +8,7 @@ use super::input::Input;
 use super::transaction::Outcome;
 use super::{Registry, Transaction, WriteContext, WriteResult, validation};
 use crate::admission::{Operation, Reinvocation, RequestScope, Reviewer};
+use crate::concurrency::offload;
 use crate::storage::objects::{ActiveNamespace, with_resource_version};
 use crate::storage::{Kind, Part, Target, meta};
 use apimachinery::builtin;
@@ -71,7 +72,8 @@ impl Registry {
             let mut context = WriteContext::new(self, scope, Part::Main, dry_run);
             context.namespace_object = active_namespace.as_ref().map(|active_namespace| &active_namespace.namespace);
             context.warnings.clone_from(&input.warnings);
-            initialize(kind, &mut object, &tracking);
+            initialize(kind, &mut object, &tracking)?;
+            offload::checkpoint().await?;
             let requested_name = if name_prefix.is_some() { "" } else { &name };
             let reviewer = self.reviewer(scope, Operation::Create, requested_name).await?;
             self.mutate_new(&mut context, reviewer.as_ref(), &mut object).await?;
@@ -167,7 +169,7 @@ impl Registry {
 }
 
 /// Sets the system metadata, the defaults and the managed fields of a new object.
-pub(super) fn initialize(kind: &Kind, object: &mut Value, tracking: &FieldTracking<'_>) {
+pub(super) fn initialize(kind: &Kind, object: &mut Value, tracking: &FieldTracking<'_>) -> Result<(), ApiError> {
     let metadata = meta::metadata_mut(object);
     metadata.insert("uid".into(), meta::new_uid().into());
     metadata.insert("creationTimestamp".into(), meta::rfc3339(meta::now()).into());
@@ -175,9 +177,12 @@ pub(super) fn initialize(kind: &Kind, object: &mut Value, tracking: &FieldTracki
         metadata.insert("generation".into(), 1.into());
     }
     drop_status(kind, object);
-    kind.apply_defaults(object);
+    let added_bytes = kind.try_apply_defaults(object)?;
     let client_managed_fields = meta::metadata_mut(object).remove("managedFields");
-    update_managed_fields(kind, tracking, Part::Main, None, object, client_managed_fields.as_ref());
+    let track_fields =
+        || update_managed_fields(kind, tracking, Part::Main, None, object, client_managed_fields.as_ref());
+    offload::run_sized(added_bytes, track_fields);
+    Ok(())
 }
 
 /// Clears the status of a new custom resource that has a status subresource. Built-in kinds do this in `prepare`.

@@ -11,10 +11,12 @@ use super::input::Input;
 use super::transaction::Outcome;
 use super::{Registry, Transaction, WriteContext, WriteResult, validation};
 use crate::admission::{Operation, RequestScope};
+use crate::concurrency::offload;
 use crate::request::GROUP_CONTROLLERS;
 use crate::storage::objects::{ObjectState, with_resource_version};
 use crate::storage::{Kind, Part, Target, meta};
 use apimachinery::managed::Manager;
+use apimachinery::size;
 use apimachinery::status::{ApiError, FieldError, FieldErrorKind};
 use serde_json::Value;
 
@@ -119,11 +121,15 @@ impl Registry {
         for _ in 0..attempts {
             let current = self.storage().read_state(target).await?;
             let old = current.value.as_ref().ok_or_else(|| target.not_found())?;
+            if size::exceeds(old, offload::MAX_INLINE_BYTES) {
+                offload::leave_worker().await?;
+            }
             let Input { object, mut warnings, managed_fields } = build(old)?;
             target.check_uid(meta::field(&object, "uid"), old)?;
             target.check_revision(meta::field(&object, "resourceVersion"), &current)?;
             let tracking = managed_fields.map_or(FieldTracking::Update(options.manager), FieldTracking::Applied);
-            let mut new = self.merge_update(target, old, object, options.part, &tracking);
+            let mut new = self.merge_update(target, old, object, options.part, &tracking)?;
+            offload::checkpoint().await?;
             for strategy in self.strategies(target.kind) {
                 strategy.mutate_update(options.part, old, &mut new);
             }
@@ -159,7 +165,7 @@ impl Registry {
         new: Value,
         tracking: &FieldTracking<'_>,
     ) -> Result<Value, ApiError> {
-        let new = self.merge_update(target, old, new, Part::Internal, tracking);
+        let new = self.merge_update(target, old, new, Part::Internal, tracking)?;
         let generation = new["metadata"].get("generation").cloned();
         let mut new = self.finish_update(target, old, new, Part::Internal).await?;
         // A change without a field manager, such as binding a Pod, is not a new desired state.
@@ -177,14 +183,20 @@ impl Registry {
         mut new: Value,
         part: Part,
         tracking: &FieldTracking<'_>,
-    ) -> Value {
+    ) -> Result<Value, ApiError> {
         let kind = target.kind;
         let client_managed_fields = meta::metadata_mut(&mut new).remove("managedFields");
         let mut new = self.restore_protected_fields(target, old, new, part);
         kind.normalise(&mut new);
-        kind.apply_defaults(&mut new);
-        update_managed_fields(kind, tracking, part, Some(old), &mut new, client_managed_fields.as_ref());
-        new
+        let (added_bytes, tracking) = match kind.apply_defaults_on_update(&mut new, old)? {
+            Some(added_bytes) => (added_bytes, tracking),
+            None => (0, &FieldTracking::Internal),
+        };
+        let from_client = client_managed_fields.as_ref();
+        offload::run_sized(added_bytes, || {
+            update_managed_fields(kind, tracking, part, Some(old), &mut new, from_client)
+        });
+        Ok(new)
     }
 
     /// Copies from `old` all fields that a write of `part` cannot change.

@@ -83,7 +83,7 @@ fn violations(kind: &Kind, expression_checks: &[ExpressionCheck], new: &Value, o
         errors.extend(validate_status(&kind.gvk, new, old));
     }
     errors.extend(check_replicas(kind, new, old));
-    let mut additional_errors = kind.schema.validate_update(new, old);
+    let mut additional_errors = kind.validate_schema(new, old);
     if errors.is_empty() && additional_errors.is_empty() {
         additional_errors = kind.schema_rules().map(|rules| rules.check(new, old)).unwrap_or_default();
         additional_errors.extend(expression_checks.iter().flat_map(|check| check(new, old)));

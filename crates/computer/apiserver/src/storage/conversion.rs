@@ -1,17 +1,24 @@
 //! Converts objects between their storage version and the version that a request uses.
 //!
-//! Custom resources are also pruned and defaulted on read if their CRD has changed since they were written.
+//! Custom resources are also pruned and defaulted on read if their CRD has changed since they were written. An object
+//! whose defaults are too large is served without them, so that it can still be listed and deleted.
 
 use super::custom_kinds::DIGEST_FIELD;
+use super::defaulting::MAX_DEFAULTS_BYTES;
 use super::encoding::Object;
 use super::kinds::{Kind, StorageVersion};
 use super::logical_clusters::LogicalClusterRecord;
 use super::{Reader, Storage, meta};
+use crate::concurrency::offload;
 use apimachinery::builtin::apiextensions::Conversion;
 use apimachinery::status::ApiError;
 use async_trait::async_trait;
 use bytes::Bytes;
 use serde_json::Value;
+
+/// On a read, the defaults of an object may always add this much, plus twice its size. Larger ones count toward a limit
+/// that the objects of a page share.
+const MIN_READ_DEFAULTS_BYTES: usize = 1 << 10;
 
 /// The conversion strategy of a CRD.
 #[derive(Debug)]
@@ -86,15 +93,17 @@ impl Storage {
     ) -> Result<(), ApiError> {
         objects.retain(|object| !kind.is_served_as_stored(object));
         let mut objects = objects.into_iter().peekable();
+        let mut shared_bytes = MAX_DEFAULTS_BYTES;
         while objects.peek().is_some() {
-            let (mut batch, mut values, mut batch_bytes) = (Vec::new(), Vec::new(), 0);
+            let (mut batch, mut batch_bytes) = (Vec::new(), 0);
             while let Some(object) =
                 objects.next_if(|object| batch_bytes == 0 || batch_bytes + object.len() <= self.limits().max_body_bytes)
             {
                 batch_bytes += object.len();
-                values.push(object.parse()?);
                 batch.push(object);
             }
+            let parse = || batch.iter().map(|object| object.parse()).collect::<Result<Vec<_>, _>>();
+            let mut values = offload::run_sized(batch_bytes, parse)?;
             match kind.storage_version() {
                 StorageVersion::Same => {}
                 // `show` converts from the storage version to the served version.
@@ -103,9 +112,12 @@ impl Storage {
                     self.convert(kind, cluster_record, converter, &mut values).await?
                 }
             }
-            for (object, value) in batch.into_iter().zip(&values) {
-                *object = kind.encode(value);
-            }
+            offload::run_sized(batch_bytes, || {
+                for (object, mut value) in batch.into_iter().zip(values) {
+                    let added_bytes = conform_on_read(kind, &mut value, object.len(), &mut shared_bytes);
+                    *object = offload::run_sized(added_bytes, || kind.encode(&value));
+                }
+            });
         }
         Ok(())
     }
@@ -130,13 +142,19 @@ impl Storage {
             StorageVersion::Custom { stored: Some(stored), converter, .. } => {
                 let mut value = [object.clone()];
                 self.convert(stored, Some(cluster_record), converter, &mut value).await?;
-                stored.encode(&value[0])
+                let [mut value] = value;
+                stored.schema.prune(&mut value);
+                stored.schema.drop_nulls(&mut value);
+                match stored.try_apply_defaults(&mut value) {
+                    Err(error) if !meta::is_deleting(&value) => return Err(error),
+                    _ => stored.encode(&value),
+                }
             }
         };
         Ok(stored.bytes())
     }
 
-    /// Converts custom resources to the version of `kind`, then prunes and defaults them with its current schema.
+    /// Converts custom resources to the version of `kind`.
     async fn convert(
         &self,
         kind: &Kind,
@@ -154,11 +172,31 @@ impl Storage {
             }
             _ => to_convert.iter_mut().for_each(|object| object["apiVersion"] = target_version.as_str().into()),
         }
-        for object in objects {
-            kind.schema.prune(object);
-            kind.schema.drop_nulls(object);
-            kind.schema.apply_defaults(object);
-        }
         Ok(())
     }
+}
+
+/// Prunes and defaults a custom resource of `stored_bytes` with the current schema. Returns the size of the defaults.
+/// `shared_bytes` is what remains of the limit that the objects of a page share.
+fn conform_on_read(kind: &Kind, object: &mut Value, stored_bytes: usize, shared_bytes: &mut usize) -> usize {
+    if !matches!(kind.storage_version(), StorageVersion::Custom { .. }) {
+        return 0;
+    }
+    kind.schema.prune(object);
+    kind.schema.drop_nulls(object);
+    // Deleting an object with finalizers stores it again, so it must stay below the size limit.
+    let room_bytes = MAX_DEFAULTS_BYTES.saturating_sub(stored_bytes + MIN_READ_DEFAULTS_BYTES);
+    let measure = |max_bytes: usize| kind.schema.defaults_size(object, max_bytes.min(room_bytes));
+    let added_bytes = measure(MIN_READ_DEFAULTS_BYTES + 2 * stored_bytes).or_else(|| {
+        let inline = measure(offload::MAX_INLINE_BYTES.min(*shared_bytes));
+        let added_bytes = inline.or_else(|| offload::run_sized(*shared_bytes, || measure(*shared_bytes)));
+        // Measuring takes time even if it adds little.
+        *shared_bytes = added_bytes.map_or(0, |bytes| shared_bytes.saturating_sub(bytes.max(MIN_READ_DEFAULTS_BYTES)));
+        added_bytes
+    });
+    let added_bytes = added_bytes.unwrap_or(0);
+    if added_bytes > 0 {
+        offload::run_sized(added_bytes, || kind.schema.apply_defaults(object));
+    }
+    added_bytes
 }

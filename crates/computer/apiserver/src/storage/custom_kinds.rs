@@ -2,12 +2,14 @@
 //!
 //! A CRD is compiled on first use and cached by its digest, so clusters with identical CRDs share the result.
 
-use super::conversion::{ConversionWebhookFactory, Converter};
-use super::encoding::{Object, Stored};
+pub(crate) use super::compile::CustomKinds;
+
+use super::encoding::Stored;
 use super::kinds::{Definitions, Kind};
 use super::logical_clusters::{LogicalClusterKind, LogicalClusterRecord};
-use super::{Storage, crd_names, keys, meta, store_error};
-use apimachinery::builtin::apiextensions::{self, Version, crd_versions, is_established};
+use super::{Storage, keys, meta, store_error};
+use crate::cache::compiled::Compiled as _;
+use apimachinery::builtin::apiextensions::{self, is_established};
 use apimachinery::definition::GroupResource;
 use apimachinery::status::ApiError;
 use serde_json::{Value, json};
@@ -19,12 +21,8 @@ use store::{KeyRange, RangeOptions};
 /// identifies the schema with which the object was written.
 pub(crate) const DIGEST_FIELD: &str = "digest";
 
-/// A compiled CRD, with one kind per served version.
-#[derive(Debug)]
-pub(crate) struct CustomKinds {
-    pub(crate) kinds: Vec<Arc<Kind>>,
-    digest: String,
-}
+/// Maximum memory of the CRDs beyond its account's budget that a listing of a cluster's kinds may hold.
+const MAX_UNCHARGED_BYTES: usize = 16 << 20;
 
 /// A hash of the parts of a CRD that determine its kinds. Empty until the CRD is established.
 pub(crate) fn digest(definition: &Value) -> String {
@@ -108,6 +106,8 @@ impl Storage {
     }
 
     /// Returns all custom kinds of a cluster, including the bound ones, and the concatenated digests of their CRDs.
+    ///
+    /// The kinds that do not fit into the account's budget have no schema, so that discovery and deletion keep working.
     pub(crate) async fn custom_kinds(
         &self,
         cluster_record: &LogicalClusterRecord,
@@ -116,11 +116,23 @@ impl Storage {
         let range = KeyRange::prefix(keys::cluster_prefix(crd_kind.storage_resource(), &cluster_record.name, None));
         let found = self.store().range(&range, RangeOptions::default()).await.map_err(store_error)?;
         let (mut kinds, mut digest) = (Vec::new(), String::new());
+        let mut uncharged_bytes = None;
         for entry in found.entries.iter().filter(|entry| keys::is_well_formed(&entry.key)) {
-            if let Some(crd) = self.compile_crd(cluster_record, Stored::decode(&entry.value)?).await? {
-                kinds.extend(crd.kinds.iter().cloned());
-                digest.push_str(&crd.digest);
+            let stored = Stored::decode(&entry.value)?;
+            let crd = match uncharged_bytes {
+                None => self.compile_crd(cluster_record, stored).await?,
+                Some(_) => self.compile_without_schemas(cluster_record, stored).await?,
+            };
+            let Some(crd) = crd else { continue };
+            if !crd.footprint().is_charged() {
+                // The first such CRD is the account's uncharged cache entry, and is not counted.
+                uncharged_bytes = Some(uncharged_bytes.map_or(0, |bytes: usize| bytes + crd.footprint().bytes()));
+                if uncharged_bytes > Some(MAX_UNCHARGED_BYTES) {
+                    self.compiled().charge(&cluster_record.name, crd.footprint())?;
+                }
             }
+            kinds.extend(crd.kinds.iter().cloned());
+            digest.push_str(&crd.digest);
         }
         for bound in Box::pin(self.bound_kinds(cluster_record)).await? {
             kinds.extend(bound.kinds.iter().cloned());
@@ -136,46 +148,6 @@ impl Storage {
         crd: Stored,
     ) -> Result<Vec<Arc<Kind>>, ApiError> {
         Ok(self.compile_crd(cluster_record, crd).await?.map(|crd| crd.kinds.clone()).unwrap_or_default())
-    }
-
-    pub(super) async fn compile_crd(
-        &self,
-        cluster_record: &LogicalClusterRecord,
-        stored: Stored,
-    ) -> Result<Option<Arc<CustomKinds>>, ApiError> {
-        let Some(definition) = stored.object() else { return Ok(None) };
-        let Some(digest) = definition.field(DIGEST_FIELD).filter(|digest| !digest.is_empty()) else { return Ok(None) };
-        if let Some(cached) = self.0.compiled_crds.get(digest) {
-            return Ok(Some(cached));
-        }
-        let (storage, digest, crd_size_bytes) = (self.clone(), digest.to_owned(), definition.len());
-        let compile = move || {
-            // Another request may have compiled the same CRD while this one was queued.
-            if let Some(cached) = storage.0.compiled_crds.get(&digest) {
-                return Ok(cached);
-            }
-            let kinds = compile_kinds(storage.definitions(), &definition, &digest, &storage.0.conversion_webhooks)?;
-            let compiled = Arc::new(CustomKinds { kinds, digest: digest.clone() });
-            storage.0.compiled_crds.insert(&digest, Arc::clone(&compiled));
-            Ok(compiled)
-        };
-        self.executor().run(&cluster_record.name, crd_size_bytes, compile).await?.map(Some)
-    }
-
-    /// Compiles a custom kind's CEL rules on the executor, so that validation does not compile them inline.
-    pub(crate) async fn compile_rules(
-        &self,
-        cluster_record: &LogicalClusterRecord,
-        kind: &Arc<Kind>,
-    ) -> Result<(), ApiError> {
-        if kind.rules_are_compiled() {
-            return Ok(());
-        }
-        let (kind, crd_size_bytes) = (Arc::clone(kind), kind.crd_size_bytes());
-        let compile = move || {
-            kind.schema_rules();
-        };
-        self.executor().run(&cluster_record.name, crd_size_bytes, compile).await
     }
 
     /// The key ranges of a cluster's custom resources, and of the grants of its bindings.
@@ -212,46 +184,4 @@ pub(crate) fn is_custom(definitions: &Definitions, key: &[u8]) -> bool {
 
 pub(crate) fn is_crd(resource: &GroupResource) -> bool {
     resource.group == apiextensions::GROUP && resource.resource == apiextensions::PLURAL
-}
-
-fn compile_kinds(
-    definitions: &Definitions,
-    definition: &Object,
-    digest: &str,
-    new_webhook: &ConversionWebhookFactory,
-) -> Result<Vec<Arc<Kind>>, ApiError> {
-    let crd = definition.parse()?;
-    if crd_names::refusal(definitions, &crd).is_some() {
-        return Ok(Vec::new());
-    }
-    let crd = crd_versions(&crd);
-    let crd_size_bytes = definition.len();
-    let schema_id = |version: &Version| format!("{digest}/{}", version.definition.gvk.version);
-    let converter = Arc::new(Converter::new(&crd.conversion, new_webhook));
-    // `kept` marks the version with `storage: true`.
-    let storage_kind = crd.versions.iter().find(|version| version.kept).map(|version| {
-        Arc::new(Kind::custom(
-            version.definition.clone(),
-            schema_id(version),
-            crd_size_bytes,
-            Arc::clone(&converter),
-            None,
-        ))
-    });
-    let served = crd.versions.into_iter().filter(|version| version.served);
-    Ok(served
-        .map(|version| match &storage_kind {
-            Some(storage_kind) if version.kept => Arc::clone(storage_kind),
-            storage_kind => {
-                let schema_id = schema_id(&version);
-                Arc::new(Kind::custom(
-                    version.definition,
-                    schema_id,
-                    crd_size_bytes,
-                    Arc::clone(&converter),
-                    storage_kind.clone(),
-                ))
-            }
-        })
-        .collect())
 }

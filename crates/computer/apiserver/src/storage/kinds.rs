@@ -11,12 +11,15 @@ use super::encoding::Object;
 use super::expire::ExpiringKind;
 use super::logical_clusters::LogicalClusterKind;
 use super::sharing::grants::StoredGrant;
+use crate::cache::compiled::Footprint;
+use crate::concurrency::offload;
 use crate::expressions::SchemaRules;
 use apimachinery::definition::{
     Audience, GroupResource, GroupVersionKind, ResourceDefinition, Scope, StorageConversion,
 };
 use apimachinery::managed::{Element, FieldSet};
 use apimachinery::schema::{Schema, object_meta};
+use apimachinery::status::FieldError;
 use apimachinery::validation::NameRule;
 use serde_json::Value;
 use std::collections::HashMap;
@@ -26,6 +29,9 @@ use std::sync::{Arc, OnceLock};
 /// The suffix of the group under which a registered kcp kind is indexed and stored. Tenants may install CRDs with the
 /// same names, and their objects must stay separate. The suffix puts the kind in a domain where CRDs are not allowed.
 pub(crate) const INTERNAL_GROUP_SUFFIX: &str = ".internal.socialweb.computer";
+
+/// Maximum steps of a schema validation on an async worker.
+const MAX_INLINE_VALIDATION_STEPS: usize = 1_000_000;
 
 /// One served version of a resource. Dereferences to its definition.
 #[derive(Clone, Debug)]
@@ -87,6 +93,8 @@ pub(crate) enum StorageVersion {
         schema_id: String,
         /// The size of the CRD.
         crd_size_bytes: usize,
+        /// The memory of all versions.
+        footprint: Arc<Footprint>,
         converter: Arc<Converter>,
         /// The CRD's storage version, or `None` if it is this one.
         stored: Option<Arc<Kind>>,
@@ -102,17 +110,6 @@ impl Deref for Kind {
 }
 
 impl Kind {
-    /// Creates one version of a custom kind.
-    pub(crate) fn custom(
-        definition: ResourceDefinition,
-        schema_id: String,
-        crd_size_bytes: usize,
-        converter: Arc<Converter>,
-        stored: Option<Arc<Self>>,
-    ) -> Self {
-        Self::new(definition, StorageVersion::Custom { schema_id, crd_size_bytes, converter, stored })
-    }
-
     pub(crate) fn new(definition: ResourceDefinition, storage_version: StorageVersion) -> Self {
         let resource = definition.group_resource();
         let fields = definition.selectable_fields.iter();
@@ -235,6 +232,12 @@ impl Kind {
     pub(crate) fn schema_rules(&self) -> Option<&SchemaRules> {
         let is_custom = matches!(self.storage_version, StorageVersion::Custom { .. });
         is_custom.then(|| self.schema_rules.get_or_init(|| SchemaRules::new(&self.definition.schema)))
+    }
+
+    /// Validates an object against the schema. Leaves the worker if that takes long.
+    pub(crate) fn validate_schema(&self, new: &Value, old: Option<&Value>) -> Vec<FieldError> {
+        let errors = self.schema.validate_within(new, old, MAX_INLINE_VALIDATION_STEPS);
+        errors.unwrap_or_else(|| offload::run_expensive(|| self.schema.validate_update(new, old)))
     }
 
     /// The fields that a write of `part` cannot change, which field management ignores.

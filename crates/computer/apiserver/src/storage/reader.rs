@@ -3,12 +3,14 @@
 //! Lookups name a logical cluster, which is one of the isolated Kubernetes APIs on this server, or pass its *record*
 //! (its stored metadata). Results include the *base layer*: default objects that are served without being stored.
 
-use super::encoding::Stored;
+use super::encoding::{Object, Stored};
 use super::kinds::Kind;
 use super::logical_clusters::LogicalClusterRecord;
 use super::objects::Target;
-use super::selection::Selection;
+use super::selection::{ListOptions, Selection};
 use super::{Definitions, Storage, keys, meta, store_error};
+use crate::cache::compiled::CompiledCache;
+use crate::concurrency::executor::FairExecutor;
 use apimachinery::definition::GroupResource;
 use apimachinery::selector::LabelSelector;
 use apimachinery::status::ApiError;
@@ -123,6 +125,26 @@ impl Reader {
             Some(kind) => self.0.list_values(kind, cluster_record, namespace).await,
             None => Ok(Vec::new()),
         }
+    }
+
+    /// Like [`Self::list_in`] for all namespaces, but does not parse the objects.
+    pub(crate) async fn list_encoded(
+        &self,
+        cluster_record: &LogicalClusterRecord,
+        resource: &GroupResource,
+    ) -> Result<Vec<Object>, ApiError> {
+        let Some(kind) = self.definitions().resource(resource) else { return Ok(Vec::new()) };
+        let (selection, options) = (Selection::everything(None), ListOptions::default());
+        let page = self.0.list_page(kind, Some(cluster_record), &selection, &options).await?;
+        Ok(page.items.into_iter().map(|item| item.object).collect())
+    }
+
+    pub(crate) fn compiled(&self) -> &CompiledCache {
+        self.0.compiled()
+    }
+
+    pub(crate) fn executor(&self) -> &FairExecutor {
+        self.0.executor()
     }
 
     /// Lists the Pods in a namespace that are bound to `node`.

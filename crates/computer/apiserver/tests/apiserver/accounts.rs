@@ -4,10 +4,11 @@
 //! Cluster objects are served under that workspace's URL. Each Cluster is backed by a *logical cluster*, an isolated
 //! Kubernetes API with a generated name. No controllers run in these tests.
 
+mod compiled;
 mod derived;
 mod limits;
-mod node_claims;
 mod memory;
+mod node_claims;
 mod revocation;
 mod workspaces;
 

@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used)]
 
 mod admission;
+mod amplification;
 mod apply;
 mod bad_inputs;
 mod base_layer;

@@ -208,11 +208,12 @@ impl Harness {
         self.send(cluster, request_line, &[("content-type", "application/json")], body).await
     }
 
-    /// Sends a patch; its type is `json`, `merge` or `strategic`.
+    /// Sends a patch; its type is `json`, `merge`, `strategic` or `apply`.
     pub(crate) async fn patch(&self, cluster: &str, path: &str, patch_type: &str, body: Value) -> TestResponse {
         let media_type = match patch_type {
             "json" => "application/json-patch+json",
             "merge" => "application/merge-patch+json",
+            "apply" => "application/apply-patch+yaml",
             "strategic" => "application/strategic-merge-patch+json",
             other => panic!("{other}"),
         };

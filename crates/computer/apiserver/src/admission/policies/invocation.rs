@@ -3,14 +3,20 @@
 use super::denial::Denial;
 use super::policy::{Binding, Policy, PolicyBody};
 use crate::admission::{Permissions, Review};
+use crate::concurrency::offload;
 use crate::expressions::Inputs;
 use crate::storage::{Kind, Reader};
 use apimachinery::admission_rules::{Criteria, Write};
 use apimachinery::definition::ResourceDefinition;
+use apimachinery::size::Size;
 use apimachinery::status::ApiError;
 use serde_json::Value;
 use std::borrow::Cow;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
+
+/// Maximum memory of the invocations in one phase of a request.
+const MAX_INVOCATION_BYTES: usize = 32 << 20;
 
 const NULL: &Value = &Value::Null;
 
@@ -24,6 +30,8 @@ pub(super) struct PolicyContext<'a> {
     permissions: OnceLock<Permissions<'a>>,
     /// An empty rule set that stands in for `permissions` until that is loaded.
     no_permissions: Permissions<'a>,
+    /// The total size of the invocations so far.
+    invocation_bytes: AtomicUsize,
 }
 
 /// One evaluation of a policy, for one binding and one parameter object.
@@ -48,7 +56,14 @@ impl<'a> PolicyContext<'a> {
         // Subresources are never converted.
         let equivalent_kinds = if review.subresource.is_none() { review.equivalent_kinds } else { &[] };
         let no_permissions = Permissions::none(review);
-        Self { reader, review, equivalent_kinds, permissions: OnceLock::new(), no_permissions }
+        Self {
+            reader,
+            review,
+            equivalent_kinds,
+            permissions: OnceLock::new(),
+            no_permissions,
+            invocation_bytes: AtomicUsize::new(0),
+        }
     }
 
     /// Returns `None` if `criteria` do not match, `Some(None)` if they match the request's own version, and otherwise
@@ -69,12 +84,27 @@ impl<'a> PolicyContext<'a> {
         Some(self.equivalent_kinds.iter().find(|equivalent| equivalent.gvk == matched_kind.gvk).cloned())
     }
 
+    /// Fails if there are too many invocations. Every binding can select every parameter object.
+    fn count_invocations(&self, params: &[Value]) -> Result<(), ApiError> {
+        let bytes: usize =
+            params.iter().map(|params| size_of::<Invocation<'_>>() + Size::of(params).decoded_bytes).sum();
+        if self.invocation_bytes.fetch_add(bytes, Ordering::Relaxed) + bytes <= MAX_INVOCATION_BYTES {
+            return Ok(());
+        }
+        let message = format!(
+            "the parameters of the admission policies that match this request need more than {MAX_INVOCATION_BYTES} \
+             bytes of memory: use fewer bindings, or select fewer parameter objects"
+        );
+        Err(ApiError::new(413, "RequestEntityTooLarge", message))
+    }
+
     /// Lists the evaluations of `policy` for this request. A misconfigured policy or binding yields a denial instead.
     pub(super) async fn invocations<T: PolicyBody>(
         &self,
         policy: &'a Policy<T>,
         object: Option<&Value>,
     ) -> Result<Vec<Result<Invocation<'a>, Denial>>, ApiError> {
+        offload::checkpoint().await?;
         let equivalent = match &policy.criteria {
             Ok(criteria) => match self.match_version(criteria, object) {
                 Some(equivalent) => equivalent,
@@ -91,6 +121,7 @@ impl<'a> PolicyContext<'a> {
         };
         let mut invocations = Vec::new();
         for binding in &policy.bindings {
+            offload::checkpoint().await?;
             let matched = binding.criteria.as_ref().map(|criteria| self.match_version(criteria, object).is_some());
             let params = match (matched, &param_kind, &binding.params) {
                 (Ok(false), ..) => continue,
@@ -101,6 +132,7 @@ impl<'a> PolicyContext<'a> {
             };
             match params {
                 Ok(params) => {
+                    self.count_invocations(&params)?;
                     let invocation = |params| Ok(Invocation { binding, equivalent: equivalent.clone(), params });
                     invocations.extend(params.into_iter().map(invocation));
                 }

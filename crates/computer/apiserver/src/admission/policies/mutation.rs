@@ -4,6 +4,7 @@ use super::policy::{Policy, PolicyBody, string_or_empty};
 use crate::expressions::{
     APPLY_CONFIGURATION_TYPE, Activation, COST_BUDGET, Compiler, Expression, Inputs, JSON_PATCH_LIST_TYPE, Purpose,
 };
+use crate::storage::defaulting::MAX_DEFAULTS_BYTES;
 use apimachinery::managed::{atomics, merge};
 use apimachinery::patch::apply_operations;
 use apimachinery::schema::Schema;
@@ -89,6 +90,10 @@ fn merge_configuration(schema: &Schema, object: &Value, configuration: Value) ->
         return Err(format!(
             "failed to convert patch object to typed object: .{unknown}: field not declared in schema"
         ));
+    }
+    // The keys of list items include their defaults.
+    if [object, &configuration].into_iter().any(|value| schema.defaults_size(value, MAX_DEFAULTS_BYTES).is_none()) {
+        return Err("the defaults of the object or the configuration are too large".into());
     }
     // Setting one field of an atomic value would silently remove its other fields.
     let atomic_paths = atomics(schema, &configuration);

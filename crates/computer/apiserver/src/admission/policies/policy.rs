@@ -4,6 +4,7 @@ use super::denial::Denial;
 use super::params::{ParamKind, ParamRef};
 use crate::expressions::{Activation, Compiler, Conditions, Declarations, Expression, Inputs, PolicyVariables};
 use apimachinery::admission_rules::Criteria;
+use apimachinery::status::abbreviate;
 use cel::Type;
 use serde_json::Value;
 
@@ -51,8 +52,8 @@ pub(super) trait PolicyBody: Sized {
 }
 
 impl<T: PolicyBody> Policy<T> {
-    /// Compiles a policy together with those of `bindings` that refer to it.
-    pub(super) fn compile(policy: &Value, bindings: &[Value]) -> Self {
+    /// Compiles a policy together with its `bindings`.
+    pub(super) fn compile(policy: &Value, bindings: &[&Value]) -> Self {
         let (name, spec) = (string_or_empty(&policy["metadata"]["name"]), &policy["spec"]);
         let param_kind = spec["paramKind"].is_object().then(|| ParamKind::parse(&spec["paramKind"]));
         let params = param_kind.is_some().then_some(Type::DYN);
@@ -74,7 +75,7 @@ impl<T: PolicyBody> Policy<T> {
             uses_authorizer,
             conditions,
             variables,
-            bindings: bindings.iter().filter(|binding| is_binding_for(binding, policy)).map(Binding::parse).collect(),
+            bindings: bindings.iter().copied().map(Binding::parse).collect(),
             body,
             name,
         }
@@ -93,7 +94,7 @@ impl<T: PolicyBody> Policy<T> {
     /// Builds a denial attributed to `binding`, or to the policy itself.
     pub(super) fn deny(&self, binding: Option<&Binding>, detail: &str, reason: Option<String>) -> Denial {
         let subject = T::describe(&self.name, binding.map(|binding| binding.name.as_str()));
-        Denial { message: format!("{subject} denied request: {detail}"), reason }
+        Denial { message: format!("{subject} denied request: {}", abbreviate(detail)), reason }
     }
 
     /// Builds the denial for a policy or binding that cannot be evaluated.
@@ -120,11 +121,6 @@ impl Binding {
             actions: spec["validationActions"].clone(),
         }
     }
-}
-
-/// Whether `binding` refers to `policy`.
-pub(super) fn is_binding_for(binding: &Value, policy: &Value) -> bool {
-    binding["spec"]["policyName"] == policy["metadata"]["name"]
 }
 
 fn parse_criteria(resources: &Value) -> Result<Criteria, String> {

@@ -41,7 +41,7 @@ fn with_inputs<T>(params: &Value, run: impl FnOnce(Inputs<'_>) -> T) -> T {
 
 fn policy<T: PolicyBody>(spec: Value) -> Policy<T> {
     let binding = json!({"metadata": {"name": "b"}, "spec": {"policyName": "p", "validationActions": ["Deny"]}});
-    Policy::compile(&json!({"metadata": {"name": "p"}, "spec": spec}), &[binding])
+    Policy::compile(&json!({"metadata": {"name": "p"}, "spec": spec}), &[&binding])
 }
 
 fn evaluate_policy(spec: Value) -> PolicyResult {

@@ -5,14 +5,18 @@
 //! accumulate.
 
 use super::rbac::Rules;
+use crate::cache::compiled::{Compiled as _, CompiledCache};
 use futures_util::{FutureExt as _, StreamExt as _};
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use store::{WatchItem, WatchStream};
-use tokio::time::Instant;
+
+/// Maximum number of clusters whose last invalidation is remembered.
+const MAX_TRACKED_CLUSTERS: usize = 4096;
 
 pub(super) struct Cache {
+    entries: CompiledCache,
     state: Mutex<State>,
     watch: tokio::sync::Mutex<Option<WatchStream>>,
     capacity: usize,
@@ -21,16 +25,26 @@ pub(super) struct Cache {
 
 #[derive(Default)]
 struct State {
-    entries: HashMap<String, (Arc<Rules>, Instant)>,
     /// Incremented on every invalidation, so that rules read before it are not cached.
     epoch: u64,
+    /// The epoch of each cluster's last invalidation since `oldest_epoch`.
+    invalidated_at: HashMap<String, u64>,
+    /// Rules that were read before this epoch are not cached.
+    oldest_epoch: u64,
     /// Whether the watch is open. Entries can be cached only while it is.
     is_watching: bool,
 }
 
+impl State {
+    fn forget_invalidations(&mut self) {
+        self.invalidated_at = HashMap::new();
+        self.oldest_epoch = self.epoch;
+    }
+}
+
 impl Cache {
-    pub(super) fn new(capacity: usize, idle_timeout: Duration) -> Self {
-        Self { state: Mutex::default(), watch: tokio::sync::Mutex::new(None), capacity, idle_timeout }
+    pub(super) fn new(entries: CompiledCache, capacity: usize, idle_timeout: Duration) -> Self {
+        Self { entries, state: Mutex::default(), watch: tokio::sync::Mutex::new(None), capacity, idle_timeout }
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -42,13 +56,19 @@ impl Cache {
         let mut watch = self.watch.lock().await;
         if watch.is_none() {
             let opened = open_watch.await.ok();
-            let mut state = self.state();
-            state.entries.clear();
-            state.epoch += 1;
-            state.is_watching = opened.is_some();
+            self.reset(opened.is_some());
             *watch = opened;
         }
         self.drain(&mut watch);
+    }
+
+    /// Invalidates all entries.
+    fn reset(&self, is_watching: bool) {
+        let mut state = self.state();
+        state.epoch += 1;
+        state.forget_invalidations();
+        state.is_watching = is_watching;
+        self.entries.sweep::<Rules>(Duration::ZERO);
     }
 
     /// Applies the watch events that are ready, without waiting.
@@ -60,19 +80,21 @@ impl Cache {
                 Some(Some(Ok(WatchItem::Changes { changes, .. }))) => {
                     let mut state = self.state();
                     state.epoch += 1;
+                    if state.invalidated_at.len() >= MAX_TRACKED_CLUSTERS {
+                        state.forget_invalidations();
+                    }
+                    let epoch = state.epoch;
                     for change in changes {
                         if let Some(cluster) = cluster_of(change.key()) {
-                            state.entries.remove(cluster);
+                            state.invalidated_at.insert(cluster.to_owned(), epoch);
+                            self.entries.remove::<Rules>(cluster);
                         }
                     }
                 }
                 // The watch ended, so changes may be missed. Disable caching until the next decision reopens it.
                 Some(Some(Err(_)) | None) => {
                     *watch = None;
-                    let mut state = self.state();
-                    state.entries.clear();
-                    state.epoch += 1;
-                    state.is_watching = false;
+                    self.reset(false);
                 }
             }
         }
@@ -83,33 +105,24 @@ impl Cache {
     }
 
     pub(super) fn get(&self, cluster: &str) -> Option<Arc<Rules>> {
-        let mut state = self.state();
-        let (rules, last_used) = state.entries.get_mut(cluster)?;
-        *last_used = Instant::now();
-        Some(Arc::clone(rules))
+        self.entries.get(cluster)
     }
 
-    /// Caches `rules`, unless an invalidation has occurred since `epoch`.
+    /// Caches `rules`, unless their cluster has been invalidated since `epoch`.
     pub(super) fn insert(&self, cluster: &str, rules: &Arc<Rules>, epoch: u64) {
-        let mut state = self.state();
-        if state.epoch != epoch || !state.is_watching {
-            return;
+        // An account above its budget must still be able to authorize the requests that reduce its use.
+        let _ = self.entries.charge(cluster, rules.footprint());
+        let state = self.state();
+        if state.is_watching && epoch >= state.invalidated_at.get(cluster).copied().unwrap_or(state.oldest_epoch) {
+            self.entries.insert(cluster, cluster, rules, self.capacity);
         }
-        if state.entries.len() >= self.capacity && !state.entries.contains_key(cluster) {
-            let oldest =
-                state.entries.iter().min_by_key(|(_, (_, last_used))| *last_used).map(|(name, _)| name.clone());
-            if let Some(oldest) = oldest {
-                state.entries.remove(&oldest);
-            }
-        }
-        state.entries.insert(cluster.to_owned(), (Arc::clone(rules), Instant::now()));
     }
 
     /// Applies pending invalidations and evicts idle entries.
     pub(super) async fn sweep(&self) {
         self.drain(&mut *self.watch.lock().await);
-        let idle_timeout = self.idle_timeout;
-        self.state().entries.retain(|_, (_, last_used)| last_used.elapsed() < idle_timeout);
+        self.state().forget_invalidations();
+        self.entries.sweep::<Rules>(self.idle_timeout);
     }
 }
 
@@ -149,7 +162,7 @@ mod tests {
     #[tokio::test]
     async fn a_change_invalidates_only_its_cluster() {
         let store: Arc<dyn Store> = Arc::new(store::Memory::default());
-        let cache = Cache::new(2, Duration::from_secs(60));
+        let cache = Cache::new(CompiledCache::default(), 2, Duration::from_secs(60));
         let rules = Arc::new(Rules::default());
         cache.sync(watch(&store)).await;
         for cluster in ["a", "b"] {
@@ -161,13 +174,15 @@ mod tests {
         assert!(cache.get("b").is_some());
         cache.insert("a", &rules, cache.epoch() - 1);
         assert!(cache.get("a").is_none(), "rules read before a change should not be cached");
+        cache.insert("c", &rules, cache.epoch() - 1);
+        assert!(cache.get("c").is_some(), "a change in another cluster should not prevent caching");
     }
 
     /// Events, for example from deleting a cluster, must not accumulate in the watch while no requests arrive.
     #[tokio::test]
     async fn sweep_applies_pending_invalidations() {
         let store: Arc<dyn Store> = Arc::new(store::Memory::default());
-        let cache = Cache::new(2, Duration::from_secs(60));
+        let cache = Cache::new(CompiledCache::default(), 2, Duration::from_secs(60));
         cache.sync(watch(&store)).await;
         cache.insert("a", &Arc::new(Rules::default()), cache.epoch());
         put(&store, "r/rbac.authorization.k8s.io/roles/a/x/y").await;
@@ -184,7 +199,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn evicts_by_capacity_and_idle_time() {
         let store: Arc<dyn Store> = Arc::new(store::Memory::default());
-        let cache = Cache::new(2, Duration::from_secs(60));
+        let cache = Cache::new(CompiledCache::default(), 2, Duration::from_secs(60));
         let rules = Arc::new(Rules::default());
         cache.insert("a", &rules, cache.epoch());
         assert!(cache.get("a").is_none(), "nothing is cached without a watch");

@@ -1,12 +1,16 @@
 //! Prevents privilege escalation: users can grant only the permissions that they hold.
 
-use super::rbac::{self, Rule};
-use super::{Attributes, Authorizer, RBAC_GROUP};
+use super::rbac::{self, Coverage, Rule};
+use super::{Attributes, Authorizer, RBAC_GROUP, read_rules};
+use crate::concurrency::offload;
 use crate::storage::Reader;
 use apimachinery::auth::{GROUP_MASTERS, UserInfo};
 use apimachinery::definition::GroupResource;
 use apimachinery::status::ApiError;
 use serde_json::Value;
+
+/// Maximum number of rules that an error lists.
+const MAX_REPORTED_RULES: usize = 100;
 
 /// Whether a request writes a role or a binding, and its user is not in `system:masters`.
 pub(crate) fn applies(user: &UserInfo, attributes: &Attributes) -> bool {
@@ -48,12 +52,18 @@ pub(crate) async fn check(
     let resource = GroupResource { group: RBAC_GROUP.into(), resource: kind.into() };
     let namespace = (kind == "roles").then_some(attributes.namespace.as_str());
     let stored = reader.get(cluster, &resource, namespace, role_name).await?;
-    let mut granted = if verb == "bind" {
+    let granted = if verb == "bind" {
         // Without the `bind` verb, the role must exist so that its rules can be checked.
         let role = stored.ok_or_else(|| ApiError::not_found(RBAC_GROUP, kind, role_name))?;
-        let cluster_roles =
-            if role["aggregationRule"].is_object() { reader.list(cluster, &resource, None).await? } else { vec![] };
-        rbac::effective_rules(&role, &cluster_roles)
+        if role["aggregationRule"].is_object() {
+            // The cached rules may lack a role that has just been written.
+            let current = read_rules(reader, cluster).await?;
+            let aggregated = current.rules_of_cluster_role(role_name).filter(|_| !current.is_incomplete());
+            let copy_rules = || aggregated.map_or_else(|| rules_of_role(&role), |rules| rules.cloned().collect());
+            offload::off_worker(copy_rules)
+        } else {
+            rbac::parse_rules(&role)
+        }
     } else {
         // A label change is checked too, because aggregated roles select roles by label.
         if stored.is_some_and(|stored| changes_only_gc_fields(object, &stored)) {
@@ -61,13 +71,19 @@ pub(crate) async fn check(
         }
         rules_of_role(object)
     };
-    let held: Vec<&Rule> = rules.rules_of(user, Some(&attributes.namespace)).collect();
-    granted.retain(|rule| !rbac::covers(&held, rule));
-    let missing = granted;
+    let missing = offload::run_expensive(|| missing_rules(rules.rules_of(user, Some(&attributes.namespace)), &granted));
+    let Some(missing) = missing else {
+        let message = format!(
+            "the role has too many combinations of verbs, groups, resources and names to compare with the permissions \
+             of user {:?}: make it smaller, or grant the user the {verb:?} verb on {kind}",
+            user.name
+        );
+        return Err(ApiError::forbidden(RBAC_GROUP, &attributes.resource, name, &message));
+    };
     if missing.is_empty() {
         return Ok(());
     }
-    let descriptions: Vec<String> = missing.iter().map(format_rule).collect();
+    let descriptions: Vec<String> = missing.into_iter().map(format_rule).collect();
     let message = format!(
         "user {:?} (groups={:?}) is attempting to grant RBAC permissions not currently held:\n{}",
         user.name,
@@ -75,6 +91,17 @@ pub(crate) async fn check(
         descriptions.join("\n")
     );
     Err(ApiError::forbidden(RBAC_GROUP, &attributes.resource, name, &message))
+}
+
+/// The first of the distinct `granted` rules that `held` does not cover. `None` if there is too much to compare.
+fn missing_rules<'h, 'g>(held: impl Iterator<Item = &'h Rule>, granted: &'g [Rule]) -> Option<Vec<&'g Rule>> {
+    let (mut coverage, mut missing) = (Coverage::new(held), Vec::new());
+    for rule in granted {
+        if missing.len() < MAX_REPORTED_RULES && !coverage.covers(rule)? && !missing.contains(&rule) {
+            missing.push(rule);
+        }
+    }
+    Some(missing)
 }
 
 /// Whether a write changes only the fields that garbage collection uses.

@@ -1,13 +1,27 @@
-//! Compiles and evaluates the RBAC roles and bindings of one cluster.
+//! Evaluates the RBAC roles and bindings of one cluster.
+
+mod aggregation;
+mod compile;
+
+pub(crate) use compile::{Compiler, MAX_RULES_BYTES};
 
 use super::attributes::Attributes;
+use crate::cache::compiled::{Compiled, Footprint};
+use crate::concurrency::offload;
 use apimachinery::auth::UserInfo;
 use serde_json::Value;
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
+/// Larger rule sets are evaluated off the async workers.
+const MAX_INLINE_RULES_BYTES: usize = 2 << 20;
+/// Maximum size of the rules that one escalation check may compare, counting each comparison.
+const MAX_COMPARED_BYTES: usize = 1 << 30;
+/// The memory of a string in a rule, apart from its text.
+const STRING_BYTES: usize = 40;
+
 /// One rule of a role.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Rule {
     pub(crate) verbs: Vec<String>,
     pub(crate) groups: Vec<String>,
@@ -36,90 +50,58 @@ impl std::fmt::Display for Subject {
     }
 }
 
-/// The rules that one binding grants.
+/// The role that one binding grants.
 #[derive(Clone, Debug)]
 struct Grant {
     /// `None` for a ClusterRoleBinding.
-    namespace: Option<String>,
-    rules: Arc<[Rule]>,
+    namespace: Option<Arc<str>>,
+    /// An index of [`Rules::roles`].
+    role: usize,
     /// Describes the binding and its role, for the decision's reason.
     source: Arc<str>,
+}
+
+#[derive(Debug)]
+struct Role {
+    rules: Vec<Rule>,
+    /// The indices of the roles whose rules it grants: its own, or those that it aggregates.
+    sources: Vec<usize>,
 }
 
 /// The compiled rules of one cluster.
 #[derive(Debug, Default)]
 pub(crate) struct Rules {
+    roles: Vec<Role>,
+    /// The index of each ClusterRole in `roles`, by name.
+    cluster_roles: HashMap<String, usize>,
     grants: HashMap<Subject, Vec<Grant>>,
+    is_incomplete: bool,
+    footprint: Footprint,
 }
 
-/// The four kinds of RBAC objects of a cluster.
-#[derive(Debug, Default)]
-pub(crate) struct Objects {
-    pub(crate) roles: Vec<Value>,
-    pub(crate) role_bindings: Vec<Value>,
-    pub(crate) cluster_roles: Vec<Value>,
-    pub(crate) cluster_role_bindings: Vec<Value>,
+impl Compiled for Rules {
+    fn footprint(&self) -> &Footprint {
+        &self.footprint
+    }
 }
 
 impl Rules {
-    /// Compiles the objects. A binding to a role that does not exist grants nothing.
-    pub(crate) fn compile(objects: &Objects) -> Self {
-        let cluster_roles = compile_cluster_roles(&objects.cluster_roles);
-        let roles: HashMap<(&str, &str), Arc<[Rule]>> = objects
-            .roles
-            .iter()
-            .map(|role| ((metadata_field(role, "namespace"), metadata_field(role, "name")), parse_rules(role).into()))
-            .collect();
-        let mut compiled = Self::default();
-        for binding in &objects.cluster_role_bindings {
-            let role = &binding["roleRef"];
-            if role["kind"] == "ClusterRole"
-                && let Some(rules) = cluster_roles.get(role["name"].as_str().unwrap_or_default())
-            {
-                compiled.add_binding(binding, None, rules);
-            }
-        }
-        for binding in &objects.role_bindings {
-            let namespace = metadata_field(binding, "namespace");
-            let role = &binding["roleRef"];
-            let name = role["name"].as_str().unwrap_or_default();
-            let rules = match role["kind"].as_str() {
-                Some("ClusterRole") => cluster_roles.get(name),
-                Some("Role") => roles.get(&(namespace, name)),
-                _ => None,
-            };
-            if let Some(rules) = rules {
-                compiled.add_binding(binding, Some(namespace), rules);
-            }
-        }
-        compiled
+    /// Adds a role and returns its index. `sources` are the roles that it aggregates.
+    fn add_role(&mut self, rules: Vec<Rule>, sources: Option<Vec<usize>>) -> usize {
+        let index = self.roles.len();
+        self.roles.push(Role { rules, sources: sources.unwrap_or_else(|| vec![index]) });
+        index
     }
 
-    fn add_binding(&mut self, binding: &Value, namespace: Option<&str>, rules: &Arc<[Rule]>) {
-        let (name, role) = (metadata_field(binding, "name"), &binding["roleRef"]);
-        let (kind, role) = (role["kind"].as_str().unwrap_or_default(), role["name"].as_str().unwrap_or_default());
-        let source: Arc<str> = match namespace {
-            Some(namespace) => format!("RoleBinding \"{name}/{namespace}\" of {kind} {role:?}"),
-            None => format!("ClusterRoleBinding {name:?} of {kind} {role:?}"),
-        }
-        .into();
-        for subject in binding["subjects"].as_array().into_iter().flatten() {
-            let name = subject["name"].as_str().unwrap_or_default();
-            let subject = match subject["kind"].as_str() {
-                Some("User") => Subject::User(name.to_owned()),
-                Some("Group") => Subject::Group(name.to_owned()),
-                Some("ServiceAccount") => {
-                    let account_namespace = subject["namespace"].as_str().or(namespace).unwrap_or_default();
-                    Subject::User(format!("system:serviceaccount:{account_namespace}:{name}"))
-                }
-                _ => continue,
-            };
-            self.grants.entry(subject).or_default().push(Grant {
-                namespace: namespace.map(str::to_owned),
-                rules: Arc::clone(rules),
-                source: Arc::clone(&source),
-            });
-        }
+    /// Whether some roles or bindings were left out because of [`MAX_RULES_BYTES`].
+    pub(crate) fn is_incomplete(&self) -> bool {
+        self.is_incomplete
+    }
+
+    /// The rules that a binding to a ClusterRole grants. `None` if the role has not been compiled.
+    pub(crate) fn rules_of_cluster_role(&self, name: &str) -> Option<impl Iterator<Item = &Rule> + use<'_>> {
+        let role = &self.roles[*self.cluster_roles.get(name)?];
+        Some(role.sources.iter().flat_map(|source| &self.roles[*source].rules))
     }
 
     /// Whether any rule allows the request.
@@ -129,37 +111,55 @@ impl Rules {
 
     /// Describes the binding that allows the request, if there is one.
     pub(crate) fn allow_reason(&self, user: &UserInfo, attributes: &Attributes) -> Option<String> {
-        self.grants_of(user, Some(&attributes.namespace))
-            .find(|(_, grant)| grant.rules.iter().any(|rule| rule.allows(attributes)))
-            .map(|(subject, grant)| format!("RBAC: allowed by {} to {subject}", grant.source))
+        let find_reason = || {
+            self.grants_of(user, Some(&attributes.namespace))
+                .find(|(_, _, rules)| rules.iter().any(|rule| rule.allows(attributes)))
+                .map(|(subject, grant, _)| format!("RBAC: allowed by {} to {subject}", grant.source))
+        };
+        if self.footprint.bytes() > MAX_INLINE_RULES_BYTES { offload::off_worker(find_reason) } else { find_reason() }
     }
 
-    /// The user's cluster-wide rules, plus those in `namespace`.
+    /// The user's distinct cluster-wide rules, plus those in `namespace`.
     pub(crate) fn rules_of<'a>(
         &'a self,
         user: &UserInfo,
         namespace: Option<&'a str>,
     ) -> impl Iterator<Item = &'a Rule> + use<'a> {
-        self.grants_of(user, namespace).flat_map(|(_, grant)| grant.rules.iter())
+        let mut seen = HashSet::new();
+        self.grants_of(user, namespace).flat_map(|(_, _, rules)| rules).filter(move |rule| seen.insert(*rule))
     }
 
+    /// The rules of each role that the user has, with the first grant of that role.
     fn grants_of<'a>(
         &'a self,
         user: &UserInfo,
         namespace: Option<&'a str>,
-    ) -> impl Iterator<Item = (&'a Subject, &'a Grant)> + use<'a> {
+    ) -> impl Iterator<Item = (&'a Subject, &'a Grant, &'a [Rule])> + use<'a> {
+        let mut seen_groups = HashSet::new();
         let mut subjects = vec![Subject::User(user.name.clone())];
-        subjects.extend(user.groups.iter().cloned().map(Subject::Group));
+        subjects.extend(user.groups.iter().filter(|group| seen_groups.insert(*group)).cloned().map(Subject::Group));
         let namespace = namespace.filter(|namespace| !namespace.is_empty());
+        let (mut seen_roles, mut seen_sources) = (HashSet::new(), HashSet::new());
         subjects
             .into_iter()
             .filter_map(|subject| self.grants.get_key_value(&subject))
             .flat_map(|(subject, grants)| grants.iter().map(move |grant| (subject, grant)))
             .filter(move |(_, grant)| grant.namespace.is_none() || grant.namespace.as_deref() == namespace)
+            .filter(move |(_, grant)| seen_roles.insert(grant.role))
+            .flat_map(|(subject, grant)| {
+                self.roles[grant.role].sources.iter().map(move |source| (subject, grant, *source))
+            })
+            .filter(move |(_, _, source)| seen_sources.insert(*source))
+            .map(|(subject, grant, source)| (subject, grant, self.roles[source].rules.as_slice()))
     }
 }
 
 impl Rule {
+    fn memory_bytes(&self) -> usize {
+        let strings = [&self.verbs, &self.groups, &self.resources, &self.names, &self.urls].into_iter().flatten();
+        size_of::<Self>() + strings.map(|text| STRING_BYTES + text.len()).sum::<usize>()
+    }
+
     /// Whether the rule allows a request. The caller checks the namespace.
     pub(crate) fn allows(&self, attributes: &Attributes) -> bool {
         if !contains_or_wildcard(&self.verbs, &attributes.verb) {
@@ -208,14 +208,46 @@ impl Rule {
     }
 }
 
-/// Whether the `held` rules together allow everything that `granted` allows. Used by the escalation check.
-pub(crate) fn covers(held: &[&Rule], granted: &Rule) -> bool {
-    let is_held = |attributes: &Attributes, any_name: bool| held.iter().any(|rule| rule.covers(attributes, any_name));
+/// Compares granted rules with the rules that a user holds, for one escalation check.
+pub(crate) struct Coverage<'a> {
+    /// Each rule with its size.
+    held: Vec<(&'a Rule, usize)>,
+    /// `None` once [`MAX_COMPARED_BYTES`] is exceeded.
+    bytes_left: Option<usize>,
+}
+
+impl<'a> Coverage<'a> {
+    pub(crate) fn new(held: impl Iterator<Item = &'a Rule>) -> Self {
+        Self { held: held.map(|rule| (rule, rule.memory_bytes())).collect(), bytes_left: Some(MAX_COMPARED_BYTES) }
+    }
+
+    /// Whether the held rules together allow everything that `granted` allows. A rule grants every combination of its
+    /// lists, so this returns `None` if there are too many.
+    pub(crate) fn covers(&mut self, granted: &Rule) -> Option<bool> {
+        let is_covered = all_permissions(granted, |attributes, any_name| {
+            let Attributes { verb, group, resource, subresource, name, path, .. } = attributes;
+            let texts = [verb, group, resource, subresource, name].into_iter().chain(path);
+            let permission_bytes: usize = texts.map(|text| STRING_BYTES + text.len()).sum();
+            for (rule, rule_bytes) in &self.held {
+                self.bytes_left = self.bytes_left.and_then(|left| left.checked_sub(permission_bytes + rule_bytes));
+                if self.bytes_left.is_none() || rule.covers(attributes, any_name) {
+                    return self.bytes_left.is_some();
+                }
+            }
+            false
+        });
+        self.bytes_left.map(|_| is_covered)
+    }
+}
+
+/// Whether `is_held` is true for each permission in `granted`. Its second argument is that of [`Rule::covers`].
+fn all_permissions(granted: &Rule, mut is_held: impl FnMut(&Attributes, bool) -> bool) -> bool {
+    let groups = if granted.resources.is_empty() { &[][..] } else { &granted.groups };
     granted.verbs.iter().all(|verb| {
         let covers_urls = granted.urls.iter().all(|url| {
             is_held(&Attributes { verb: verb.clone(), path: Some(url.clone()), ..Attributes::default() }, true)
         });
-        let covers_resources = granted.groups.iter().all(|group| {
+        let covers_resources = groups.iter().all(|group| {
             granted.resources.iter().all(|resource| {
                 let (resource, subresource) = resource.split_once('/').unwrap_or((resource, ""));
                 let mut attributes = Attributes {
@@ -241,7 +273,10 @@ pub(crate) fn covers(held: &[&Rule], granted: &Rule) -> bool {
 /// The rules of a role object.
 pub(crate) fn parse_rules(role: &Value) -> Vec<Rule> {
     let strings = |rule: &Value, field: &str| -> Vec<String> {
-        rule[field].as_array().into_iter().flatten().filter_map(Value::as_str).map(str::to_owned).collect()
+        let values = rule[field].as_array().into_iter().flatten();
+        let mut strings: Vec<String> = values.filter_map(Value::as_str).map(str::to_owned).collect();
+        strings.shrink_to_fit();
+        strings
     };
     role["rules"]
         .as_array()
@@ -255,62 +290,6 @@ pub(crate) fn parse_rules(role: &Value) -> Vec<Rule> {
             urls: strings(rule, "nonResourceURLs"),
         })
         .collect()
-}
-
-/// The effective rules of each ClusterRole, by name.
-fn compile_cluster_roles(objects: &[Value]) -> BTreeMap<&str, Arc<[Rule]>> {
-    objects.iter().map(|role| (metadata_field(role, "name"), effective_rules(role, objects).into())).collect()
-}
-
-/// The effective rules of a ClusterRole. An aggregated role gets the rules of the roles that it selects, transitively.
-/// Its own `rules` field is ignored, because a controller fills it and it may be stale.
-pub(crate) fn effective_rules(role: &Value, cluster_roles: &[Value]) -> Vec<Rule> {
-    let mut selected_roles = vec![role];
-    let mut next_index = 0;
-    while let Some(selected) = selected_roles.get(next_index) {
-        next_index += 1;
-        for selector in selected["aggregationRule"]["clusterRoleSelectors"].as_array().into_iter().flatten() {
-            for other in cluster_roles.iter().filter(|other| selects(selector, other)) {
-                if !selected_roles.iter().any(|known| metadata_field(known, "name") == metadata_field(other, "name")) {
-                    selected_roles.push(other);
-                }
-            }
-        }
-    }
-    let mut effective_rules: Vec<Rule> = Vec::new();
-    for rule in
-        selected_roles.into_iter().filter(|selected| !selected["aggregationRule"].is_object()).flat_map(parse_rules)
-    {
-        if !effective_rules.contains(&rule) {
-            effective_rules.push(rule);
-        }
-    }
-    effective_rules
-}
-
-/// Whether a label selector selects an object.
-fn selects(selector: &Value, object: &Value) -> bool {
-    let labels = &object["metadata"]["labels"];
-    let labels_match =
-        selector["matchLabels"].as_object().into_iter().flatten().all(|(key, value)| labels.get(key) == Some(value));
-    let expressions = selector["matchExpressions"].as_array();
-    let expressions_match = expressions.into_iter().flatten().all(|expression| {
-        let label = expression["key"].as_str().and_then(|key| labels.get(key));
-        let is_listed =
-            || expression["values"].as_array().is_some_and(|values| label.is_some_and(|l| values.contains(l)));
-        match expression["operator"].as_str() {
-            Some("In") => is_listed(),
-            Some("NotIn") => !is_listed(),
-            Some("Exists") => label.is_some(),
-            Some("DoesNotExist") => label.is_none(),
-            _ => false,
-        }
-    });
-    labels_match && expressions_match
-}
-
-fn metadata_field<'a>(object: &'a Value, field: &str) -> &'a str {
-    object["metadata"][field].as_str().unwrap_or_default()
 }
 
 fn contains_or_wildcard(list: &[String], value: &str) -> bool {

@@ -8,6 +8,7 @@
 //! of the clusters that share this server.
 
 use super::{ConcurrencyLimiter, FlowKey, Permit};
+use crate::concurrency::offload;
 use apimachinery::status::ApiError;
 use std::future::poll_fn;
 use std::pin::pin;
@@ -29,6 +30,7 @@ pub(crate) async fn release_seat_during<T>(wait: impl Future<Output = T>) -> T {
     if let Ok(output) = tokio::time::timeout(BLOCKED_AFTER, &mut wait).await {
         return output;
     }
+    let wait = offload::release_permit_during(wait);
     // In-process requests have no seat.
     let Ok(wait_guard) = BLOCKED_WAITS.try_with(Arc::clone) else { return wait.await };
     let output = wait.await;

@@ -4,7 +4,7 @@ use apimachinery::builtin::apiextensions::version_priority;
 use apimachinery::definition::{ResourceDefinition, Scope};
 use bytes::Bytes;
 use serde_json::{Map, Value, json};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use uuid::Uuid;
 
@@ -94,17 +94,19 @@ impl Documents {
 
 fn group_definitions(definitions: &[Arc<ResourceDefinition>]) -> Vec<Group<'_>> {
     let mut groups: Vec<Group<'_>> = Vec::new();
+    let (mut group_indices, mut version_indices) = (HashMap::new(), HashMap::new());
     for definition in definitions {
         let gvk = &definition.gvk;
-        let index = groups.iter().position(|g| g.name == gvk.group).unwrap_or_else(|| {
+        let index = *group_indices.entry(&gvk.group).or_insert_with(|| {
             groups.push(Group { name: &gvk.group, versions: Vec::new() });
             groups.len() - 1
         });
-        let Some(group) = groups.get_mut(index) else { continue };
-        match group.versions.iter_mut().find(|(version, _)| *version == gvk.version) {
-            Some((_, entries)) => entries.push(definition),
-            None => group.versions.push((&gvk.version, vec![definition])),
-        }
+        let versions = &mut groups[index].versions;
+        let index = *version_indices.entry((&gvk.group, &gvk.version)).or_insert_with(|| {
+            versions.push((&gvk.version, Vec::new()));
+            versions.len() - 1
+        });
+        versions[index].1.push(definition);
     }
     for group in &mut groups {
         group.versions.sort_by_key(|(version, _)| version_priority(version));

@@ -99,7 +99,7 @@ impl NewCluster {
 
     async fn encode_built_in(&mut self, kind: &Kind, path: ObjectPath<'_>, object: Value) -> Result<Bytes, ApiError> {
         let mut object = input::decode(kind, object, &[], FieldValidation::Ignore)?.object;
-        kind.apply_defaults(&mut object);
+        kind.try_apply_defaults(&mut object)?;
         if custom_kinds::is_crd(kind.resource()) {
             crd_names::correct(self.registry.definitions(), &mut object);
         }
@@ -175,7 +175,10 @@ impl NewCluster {
         };
         kind.schema.prune(&mut object);
         kind.schema.drop_nulls(&mut object);
-        kind.schema.apply_defaults(&mut object);
+        if kind.try_apply_defaults(&mut object).is_err() {
+            // The exporting server has served it without its defaults too.
+            return Ok(Object::encode(&object, []).bytes());
+        }
         Ok(kind.encode(&object).bytes())
     }
 }

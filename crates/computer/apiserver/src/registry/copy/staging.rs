@@ -242,7 +242,7 @@ impl NewCluster {
         let target = scope.target(name);
         for _ in 0..registry.options().attempts.max(1) {
             let mut object = input::decode(kind, self.object.clone(), &[], FieldValidation::Ignore)?.object;
-            create::initialize(kind, &mut object, &FieldTracking::Internal);
+            create::initialize(kind, &mut object, &FieldTracking::Internal)?;
             let mut context = WriteContext::new(registry, &scope, Part::Main, dry_run);
             let reviewer = registry.reviewer(&scope, Operation::Create, name).await?;
             registry.mutate_new(&mut context, reviewer.as_ref(), &mut object).await?;

@@ -42,19 +42,19 @@ fn binding(namespace: Option<&str>, kind: &str, role: &str, subjects: Value) -> 
 }
 
 fn sample_rules() -> Rules {
-    Rules::compile(&Objects {
-        roles: vec![role(
+    compile([
+        vec![role(
             "pods",
             Some("a"),
             json!([{"verbs": ["get", "list"], "apiGroups": [""], "resources": ["pods", "pods/log"]},
                    {"verbs": ["get"], "apiGroups": [""], "resources": ["secrets"], "resourceNames": ["one"]}]),
         )],
-        role_bindings: vec![
+        vec![
             binding(Some("a"), "Role", "pods", json!([{"kind": "User", "name": "ann"}])),
             binding(Some("b"), "Role", "pods", json!([{"kind": "User", "name": "ann"}])),
             binding(Some("b"), "ClusterRole", "view", json!([{"kind": "ServiceAccount", "name": "bot"}])),
         ],
-        cluster_roles: vec![
+        vec![
             role(
                 "all",
                 None,
@@ -68,13 +68,22 @@ fn sample_rules() -> Rules {
                    "rules": [{"verbs": ["get"], "apiGroups": ["apps"], "resources": ["replicasets"]}],
                    "aggregationRule": {"clusterRoleSelectors": [{"matchLabels": {"view": "true"}}]}}),
         ],
-        cluster_role_bindings: vec![
+        vec![
             binding(None, "ClusterRole", "all", json!([{"kind": "Group", "name": "admins"}])),
             binding(None, "ClusterRole", "health", json!([{"kind": "Group", "name": "everyone"}])),
             binding(None, "ClusterRole", "scale", json!([{"kind": "ServiceAccount", "namespace": "b", "name": "bot"}])),
             binding(None, "ClusterRole", "absent", json!([{"kind": "User", "name": "ann"}])),
         ],
-    })
+    ]
+    .concat())
+}
+
+fn compile(objects: Vec<Value>) -> Rules {
+    let mut compiler = Compiler::default();
+    for object in objects {
+        compiler.add(&object);
+    }
+    compiler.finish()
 }
 
 #[test]
@@ -119,7 +128,6 @@ fn rules_cover_only_permissions_that_are_held() {
         {"verbs": ["get"], "apiGroups": [""], "resources": ["secrets"], "resourceNames": ["one"]},
         {"verbs": ["get"], "nonResourceURLs": ["/a/*"]},
     ]));
-    let held: Vec<&Rule> = held.iter().collect();
     let table = [
         (json!({"verbs": ["get"], "apiGroups": [""], "resources": ["pods"]}), true),
         (json!({"verbs": ["get", "delete"], "apiGroups": [""], "resources": ["pods"]}), false),
@@ -138,11 +146,60 @@ fn rules_cover_only_permissions_that_are_held() {
     ];
     for (granted, covered) in table {
         let rule = parse(json!([granted])).remove(0);
-        assert_eq!(covers(&held, &rule), covered, "{granted}");
+        assert_eq!(Coverage::new(held.iter()).covers(&rule), Some(covered), "{granted}");
     }
     let everything = parse(
         json!([{"verbs": ["*"], "apiGroups": ["*"], "resources": ["*"]}, {"verbs": ["*"], "nonResourceURLs": ["*"]}]),
     );
-    let everything_held: Vec<&Rule> = everything.iter().collect();
-    assert!(everything.iter().all(|rule| covers(&everything_held, rule)));
+    assert!(everything.iter().all(|rule| Coverage::new(everything.iter()).covers(rule) == Some(true)));
+}
+
+fn url_rules(prefix: &str, count: usize) -> Value {
+    (0..count).map(|index| json!({"verbs": ["get"], "nonResourceURLs": [format!("/{prefix}{index}")]})).collect()
+}
+
+fn aggregated(name: &str, rules: Value) -> Value {
+    json!({"metadata": {"name": name}, "rules": rules, "aggregationRule": {"clusterRoleSelectors": [{}]}})
+}
+
+#[test]
+fn a_large_role_is_evaluated_once_however_often_it_is_bound() {
+    let mut objects = vec![role("large", None, url_rules("a", 30_000)), aggregated("all", json!([]))];
+    let subjects: Value = vec![json!({"kind": "Group", "name": "g"}); 10_000].into();
+    objects.extend(["large", "all"].map(|name| binding(None, "ClusterRole", name, subjects.clone())));
+    let (rules, member) = (compile(objects), user("ann", &["g"; 10_000]));
+    assert_eq!(rules.grants_of(&member, None).count(), 1);
+    assert!(rules.allows(&member, &attributes("get /a29999")) && !rules.allows(&member, &attributes("get /b")));
+    assert_eq!(rules.rules_of_cluster_role("all").unwrap().count(), 30_000);
+}
+
+#[test]
+fn aggregation_beyond_its_limit_uses_the_stored_rules() {
+    // Each role selects all others, so resolving one takes a million steps.
+    let mut objects: Vec<Value> =
+        (0..1000).map(|index| aggregated(&format!("r{index}"), url_rules("own", 1))).collect();
+    objects.push(role("part", None, url_rules("part", 1)));
+    let rules = compile(objects);
+    let urls: Vec<&String> = rules.rules_of_cluster_role("r999").unwrap().flat_map(|rule| &rule.urls).collect();
+    assert_eq!(urls, ["/own0"]);
+}
+
+#[test]
+fn objects_beyond_the_memory_limit_grant_nothing() {
+    let subjects = json!([{"kind": "User", "name": "ann"}]);
+    let mut huge_rules = url_rules("huge", 1);
+    huge_rules[0]["resourceNames"] = json!(["x".repeat(MAX_RULES_BYTES)]);
+    let mut objects = vec![role("small", None, url_rules("small", 1)), role("huge", None, huge_rules)];
+    objects.extend(["small", "huge"].map(|name| binding(None, "ClusterRole", name, subjects.clone())));
+    let (rules, ann) = (compile(objects), user("ann", &[]));
+    assert!(rules.is_incomplete());
+    assert!(rules.allows(&ann, &attributes("get /small0")) && !rules.allows(&ann, &attributes("get /huge0")));
+}
+
+#[test]
+fn the_escalation_check_gives_up_on_too_many_combinations() {
+    let names: Vec<String> = (0..1000).map(|index| format!("{index:01000}")).collect();
+    let granted = Rule { verbs: names.clone(), groups: names.clone(), resources: names.clone(), names, urls: vec![] };
+    let everything = parse_rules(&json!({"rules": [{"verbs": ["*"], "apiGroups": ["*"], "resources": ["*"]}]}));
+    assert_eq!(Coverage::new(everything.iter()).covers(&granted), None);
 }
