@@ -346,7 +346,12 @@ fn corrupt() -> ApiError {
     ApiError::internal("a stored object is corrupt")
 }
 
-/// The error of a list that contains an unreadable object. `key` ends in its namespace and name.
+/// The error of a list that contains an unreadable object. `key` ends in its namespace and name. The details
+/// name the object, so that the deletion of its namespace or CRD can remove it.
 pub(crate) fn corrupt_in_list(key: &str) -> ApiError {
-    ApiError::internal(format!("the stored object {key:?} is corrupt; delete it by name"))
+    let parts = super::keys::KeyParts::parse(key.as_bytes(), "");
+    let (namespace, name) = (parts.and_then(|parts| parts.namespace), parts.map(|parts| parts.name));
+    ApiError::internal(format!("the stored object {key:?} is corrupt; delete it by name")).with_details(
+        serde_json::json!({"name": name, "namespace": namespace, "causes": [{"reason": "CorruptObject"}]}),
+    )
 }

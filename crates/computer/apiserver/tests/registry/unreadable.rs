@@ -47,6 +47,9 @@ async fn reads_across_clusters_skip_a_corrupt_object_and_its_owner_can_delete_it
         for path in [CONFIG_MAPS, THINGS] {
             if data.is_none() {
                 let error = harness.call("a", &format!("list {path}"), Value::Null).await;
+                let details = &error.body["details"];
+                assert!(details["name"] == "bad" && details["causes"][0]["reason"] == "CorruptObject");
+                assert_eq!(details["namespace"].as_str(), (path == CONFIG_MAPS).then_some("default"));
                 assert!(error.expect_error(500, "InternalError").contains("/bad\" is corrupt"));
             }
             harness.call("a", &format!("delete {path}/bad"), Value::Null).await.expect(200);
