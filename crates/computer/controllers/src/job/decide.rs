@@ -144,7 +144,12 @@ pub(super) fn plan(job: &Job, spec: &JobSpec, owned_pods: &[Arc<Pod>], max_pods:
         finished_indexes = recorded.union(&IndexSet::of(indexes, completions));
         plan.status.completed_indexes = (!finished_indexes.is_empty()).then(|| finished_indexes.to_string());
     }
-    let index_failures = IndexFailures::of(spec, plan.status.failed_indexes.as_deref().unwrap_or_default(), owned_pods);
+    let mut index_failures =
+        IndexFailures::of(spec, plan.status.failed_indexes.as_deref().unwrap_or_default(), owned_pods);
+    if let Some(index_failures) = &mut index_failures {
+        // A replaced Pod can fail after its successor has succeeded. The API server rejects an index in both lists.
+        index_failures.failed = index_failures.failed.without(&finished_indexes);
+    }
     plan.status.failed_indexes = index_failures.as_ref().map(|index_failures| index_failures.failed.to_string());
     // The failure count of an index is stored on its Pods, so keep the last one until its replacement exists.
     let is_finishing = is_failing(&plan.status) || has_condition(&plan.status, "SuccessCriteriaMet");

@@ -42,6 +42,15 @@ impl IndexSet {
         Self::from_intervals(self.0.iter().chain(&other.0).cloned(), i32::MAX)
     }
 
+    /// The indexes that are not in `other`.
+    pub(super) fn without(&self, other: &Self) -> Self {
+        self.complement().union(other).complement()
+    }
+
+    fn complement(&self) -> Self {
+        Self::from_intervals(self.gaps(i32::MAX), i32::MAX)
+    }
+
     pub(super) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
@@ -64,9 +73,14 @@ impl IndexSet {
 
     /// The indexes in `0..completions` that are not in the set, in ascending order.
     pub(super) fn missing(&self, completions: i32) -> impl Iterator<Item = i32> {
+        self.gaps(completions).flatten()
+    }
+
+    /// The intervals in `0..completions` between those of the set. Some may be empty.
+    fn gaps(&self, completions: i32) -> impl Iterator<Item = Range<i32>> {
         let gap_starts = std::iter::once(0).chain(self.0.iter().map(|interval| interval.end));
         let gap_ends = self.0.iter().map(|interval| interval.start).chain([completions]);
-        gap_starts.zip(gap_ends).flat_map(move |(start, end)| start..end.min(completions))
+        gap_starts.zip(gap_ends).map(move |(start, end)| start..end.min(completions))
     }
 }
 
@@ -106,6 +120,7 @@ mod tests {
             let (one_set, other_set) = (IndexSet::of(one.iter().copied(), 20), IndexSet::of(other.iter().copied(), 20));
             assert_eq!(one_set.len() as usize, one.len());
             assert_eq!(one_set.common_len(&other_set) as usize, one.intersection(&other).count());
+            assert_eq!(one_set.without(&other_set), IndexSet::of(one.difference(&other).copied(), 20));
             assert_eq!(one_set.union(&other_set), IndexSet::of(one.union(&other).copied(), 20));
             assert!((-1..21).all(|index| one_set.contains(index) == one.contains(&index)));
             assert!(one_set.missing(15).eq((0..15).filter(|index| !one.contains(index))));

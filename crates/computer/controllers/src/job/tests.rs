@@ -328,6 +328,14 @@ fn indexes_back_off_and_fail_independently() {
 }
 
 #[test]
+fn a_completed_index_is_not_also_failed() {
+    let job = job(json!({"completions": 2, "parallelism": 2, "completionMode": "Indexed", "backoffLimitPerIndex": 0}));
+    let pods = [failed_pod("replaced", 2, Some(0), 1), pod("successor", "Succeeded", 1, Some(0))];
+    let status = settled_plan(&job, &pods, 3).status;
+    assert_eq!((status.completed_indexes.as_deref(), status.failed_indexes.as_deref()), (Some("0"), Some("")));
+}
+
+#[test]
 fn success_policy_completes_the_job_early() {
     let job_with_rules = |rules: Value| {
         job(json!({"completions": 5, "parallelism": 5, "completionMode": "Indexed", "successPolicy": {"rules": rules}}))
