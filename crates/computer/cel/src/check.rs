@@ -8,8 +8,10 @@ mod select;
 mod tests;
 
 use crate::bounds::Bounds;
+use crate::budget::Budget;
 use crate::environment::Environment;
 use crate::issue::Issue;
+use crate::library::pattern::Pattern;
 use crate::program::{Node, Program};
 use crate::syntax::{Expr, Kind, Literal};
 use crate::types::{Opaque, Type, common_type};
@@ -17,6 +19,9 @@ use crate::value::{Text, Value};
 
 /// Maximum issues reported per expression.
 const MAX_ISSUES: usize = 20;
+/// Maximum nesting of a type. The parser's limit does not bound it, because each macro can wrap the type of its
+/// variable again. It leaves room for the deepest schema inside the deepest literal.
+const MAX_TYPE_DEPTH: usize = 256;
 
 /// Standard type names that can be used as values.
 const STANDARD_TYPE_NAMES: [&str; 13] = [
@@ -68,6 +73,7 @@ pub(crate) fn check(environment: &Environment, source: &str, expr: &Expr) -> Res
         locals: Vec::new(),
         variables: Vec::new(),
         allow_mixed_types: false,
+        pattern_budget: Pattern::literal_budget(source),
     };
     let TypedExpr { node, type_, cost } = checker.check(expr);
     if !checker.issues.is_empty() {
@@ -86,10 +92,20 @@ struct Checker<'a> {
     variables: Vec<String>,
     /// Whether heterogeneous list and map literals are allowed, as in the arguments of `format`.
     allow_mixed_types: bool,
+    /// Limits the time and memory for compiling literal regular expressions.
+    pattern_budget: Budget,
 }
 
 impl Checker<'_> {
     fn check(&mut self, expr: &Expr) -> TypedExpr {
+        let checked = self.check_kind(expr);
+        if checked.type_.depth() > MAX_TYPE_DEPTH {
+            return self.report(expr.offset, format!("type is nested more than {MAX_TYPE_DEPTH} levels deep"));
+        }
+        checked
+    }
+
+    fn check_kind(&mut self, expr: &Expr) -> TypedExpr {
         match &expr.kind {
             Kind::Literal(value) => check_literal(value),
             Kind::Name(name) => self.check_name(expr.offset, name),

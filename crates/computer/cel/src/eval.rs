@@ -9,9 +9,13 @@ use crate::error::Error;
 use crate::library::{Function, cost};
 use crate::program::{Element, Field, Node};
 use crate::types::Fields;
-use crate::value::{Entries, Key, Map, Object, ObjectFields, Text, Value};
+use crate::value::{Entries, Key, Map, Object, Text, Value};
 use std::collections::BTreeMap;
 use std::sync::Arc;
+
+/// Maximum nesting of a value that an expression builds. Dropping a value recurses, and the parser's limit does not
+/// bound its depth, because each macro or variable can wrap an earlier result again.
+const MAX_VALUE_DEPTH: usize = 128;
 
 /// The values of the variables of an environment.
 pub trait Variables<'v> {
@@ -83,7 +87,7 @@ impl<'a, 'v> Evaluator<'a, 'v> {
                 self.budget.charge(1)?;
                 index_into(&operand, &index, *optional)
             }
-            Node::Call { functions, arguments } => self.eval_call(functions, arguments),
+            Node::Call { functions, arguments } => limit_depth(self.eval_call(functions, arguments)),
             Node::And(terms) => self.eval_logical(terms, false),
             Node::Or(terms) => self.eval_logical(terms, true),
             Node::Conditional(parts) => {
@@ -91,9 +95,9 @@ impl<'a, 'v> Evaluator<'a, 'v> {
                 let is_true = self.evaluate(condition)?.as_bool().ok_or(Error::NoSuchOverload)?;
                 self.evaluate(if is_true { if_true } else { if_false })
             }
-            Node::List(parts) => self.eval_list(parts),
-            Node::Map(parts) => self.eval_map(parts),
-            Node::Object { type_, fields } => self.eval_object(type_, fields),
+            Node::List(parts) => limit_depth(self.eval_list(parts)),
+            Node::Map(parts) => limit_depth(self.eval_map(parts)),
+            Node::Object { type_, fields } => limit_depth(self.eval_object(type_, fields)),
             Node::Bind { value, body } => {
                 let value = self.evaluate(value)?;
                 self.locals.push(value);
@@ -101,7 +105,7 @@ impl<'a, 'v> Evaluator<'a, 'v> {
                 self.locals.pop();
                 result
             }
-            Node::Comprehension(comprehension) => self.eval_comprehension(comprehension),
+            Node::Comprehension(comprehension) => limit_depth(self.eval_comprehension(comprehension)),
         }
     }
 
@@ -200,7 +204,7 @@ impl<'a, 'v> Evaluator<'a, 'v> {
                 fields.insert(name.clone(), value);
             }
         }
-        Ok(Value::Object(Object { type_: type_.clone(), fields: ObjectFields::Owned(Arc::new(fields)) }))
+        Ok(Value::Object(Object::new(type_.clone(), fields)))
     }
 
     /// Evaluates an element of a literal. Returns `None` for an absent optional element.
@@ -210,6 +214,13 @@ impl<'a, 'v> Evaluator<'a, 'v> {
             _ if element.optional => Err(Error::NoSuchOverload),
             value => Ok(Some(value)),
         }
+    }
+}
+
+fn limit_depth(result: Evaluated<'_>) -> Evaluated<'_> {
+    match result {
+        Ok(value) if value.depth() > MAX_VALUE_DEPTH => Err(Error::new("value is nested too deeply")),
+        result => result,
     }
 }
 

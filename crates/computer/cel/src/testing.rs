@@ -67,3 +67,10 @@ pub(crate) fn deployment() -> Json {
         ]},
     })
 }
+
+/// Returns an expression that applies `wrapper`, in which `x` is the operand, 2^`doublings` times to 1. Its own nesting
+/// grows by only a few levels with each doubling.
+pub(crate) fn wrap_repeatedly(wrapper: &str, doublings: u32) -> String {
+    let body = (0..doublings).fold(wrapper.to_owned(), |body, _| format!("cel.bind(x,{body},{body})"));
+    format!("cel.bind(x,1,{body})")
+}

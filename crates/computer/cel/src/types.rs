@@ -213,6 +213,17 @@ impl Type {
         self.item().map_or(self, Self::innermost)
     }
 
+    /// Returns the number of lists, maps and optionals around the innermost type. Map keys are never nested.
+    pub(crate) fn depth(&self) -> usize {
+        let inner_types = std::iter::successors(Some(self), |type_| match &type_.kind {
+            Kind::List(list) => Some(&list.item),
+            Kind::Map(map) => Some(&map.value),
+            Kind::Optional(value) => Some(value),
+            _ => None,
+        });
+        inner_types.count() - 1
+    }
+
     /// The type of the items of a list.
     pub(crate) fn item(&self) -> Option<&Self> {
         match &self.kind {

@@ -124,6 +124,17 @@ impl<'a> Value<'a> {
         })
     }
 
+    /// Returns the nesting depth of the containers that expressions have built. A part of a document counts as 0.
+    pub(crate) fn depth(&self) -> usize {
+        match self {
+            Self::List(list) => list.depth(),
+            Self::Map(map) => map.depth(),
+            Self::Object(Object { fields: ObjectFields::Owned { depth, .. }, .. }) => *depth as usize,
+            Self::Optional(Some(value)) => 1 + value.depth(),
+            _ => 0,
+        }
+    }
+
     /// Returns the size for cost accounting: bytes, items or entries, and 1 for other values.
     pub(crate) fn size(&self) -> usize {
         match self {
@@ -135,6 +146,12 @@ impl<'a> Value<'a> {
             _ => 1,
         }
     }
+}
+
+/// Returns the depth of a container of `values`.
+fn container_depth<'r, 'a: 'r>(values: impl Iterator<Item = &'r Value<'a>>) -> u32 {
+    let depth = 1 + values.map(Value::depth).max().unwrap_or(0);
+    u32::try_from(depth).unwrap_or(u32::MAX)
 }
 
 impl<'a> From<&'a str> for Value<'a> {

@@ -4,6 +4,7 @@ use super::select::dotted_name;
 use super::{Checker, TypedExpr};
 use crate::bounds::Bounds;
 use crate::budget::Budget;
+use crate::error::Error;
 use crate::library::{Function, estimate, overloads, pattern::Pattern};
 use crate::program::Node;
 use crate::syntax::Expr;
@@ -89,13 +90,15 @@ impl Checker<'_> {
         match (name, arguments) {
             ("matches" | "find" | "findAll", [_, pattern, ..]) => {
                 let Node::Literal(Value::String(text)) = &pattern.node else { return };
-                match Pattern::new(text) {
+                match Pattern::compile(text, &mut self.pattern_budget) {
                     // An evaluation compiles it again and pays for that, so that a program stays small.
                     Ok(compiled) if compiled.is_large() => {}
                     Ok(compiled) => {
                         let value = Value::Opaque(Opaque(OpaqueKind::Pattern(Arc::new(compiled))));
                         pattern.node = Node::Literal(value);
                     }
+                    // The evaluation compiles the pattern instead, and pays for it.
+                    Err(Error::CostLimit) if Pattern::is_valid(text) => {}
                     Err(_) => {
                         self.report(offset, format!("invalid {name} argument"));
                     }

@@ -345,3 +345,28 @@ fn open_objects_accept_any_field_but_check_nested_type_names() {
     let invalid = evaluate("Object{spec: Object.spec.selector{}}").unwrap_err();
     assert_eq!(invalid, "expected type of field 'spec' is 'Object.spec' but provided type is 'Object.spec.selector'");
 }
+
+#[test]
+fn macros_cannot_nest_a_type_without_limit() {
+    let brackets = format!("{}x{}", "[".repeat(64), "]".repeat(64));
+    for (wrapper, doublings) in [(brackets.as_str(), 9), ("{1:x}", 9), ("optional.of(x)", 9), ("[1].map(y,x)", 9)] {
+        let issues = Environment::new().compile(&crate::testing::wrap_repeatedly(wrapper, doublings)).unwrap_err();
+        assert_eq!(issues[0].message, "type is nested more than 256 levels deep", "{wrapper}");
+    }
+    Environment::new().compile(&crate::testing::wrap_repeatedly("[x]", 8)).unwrap();
+}
+
+#[test]
+fn large_literal_patterns_are_compiled_at_the_cost_of_the_evaluation() {
+    let cost = |source: &str| {
+        let mut budget = Budget::default();
+        let result = Environment::new().compile(source).unwrap().evaluate(&[], &mut budget);
+        assert_eq!(result.map(|value| value.as_bool()), Ok(Some(false)), "{source}");
+        Budget::default().left() - budget.left()
+    };
+    assert!(cost("'a'.matches('^[b-z]{1,63}$') || 'a'.matches('b+')") < 100);
+    let large = r"'a'.matches(r'\pL{10}')";
+    assert!(cost(large) > 16_000);
+    let issues = Environment::new().compile(&format!("{large} || 'a'.matches('(')")).unwrap_err();
+    assert_eq!(issues[0].message, "invalid matches argument");
+}

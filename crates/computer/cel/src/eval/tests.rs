@@ -1,10 +1,29 @@
 //! Tests of the core language semantics in the CEL specification.
 #![allow(clippy::unwrap_used)]
 
-use crate::testing::{assert_errors, assert_true, deployment, evaluate, evaluate_with_self};
+use crate::testing::{assert_errors, assert_true, deployment, evaluate, evaluate_with_self, wrap_repeatedly};
 use crate::{Budget, Environment, Error, Type, Value};
 use proptest::prelude::*;
 use serde_json::{Value as Json, json};
+
+#[test]
+fn macros_cannot_nest_a_value_without_limit() {
+    let environment = Environment::new().object("Object", Type::open_object("Object"));
+    let evaluate = |wrapper: &str, doublings| {
+        // `dyn` hides the nesting from the type checker.
+        let program = environment.compile(&wrap_repeatedly(&format!("dyn({wrapper})"), doublings)).unwrap();
+        program.evaluate(&[], &mut Budget::default()).map(drop)
+    };
+    let too_deep = Err(Error::new("value is nested too deeply"));
+    for wrapper in
+        ["[x]", "[]+[x]", "{1:x}", "Object{a:x}", "optional.of(x)", "[1].map(y,x)", "[1].transformMap(i,y,x)"]
+    {
+        assert_eq!(evaluate(wrapper, 7), Ok(()), "{wrapper}");
+        assert_eq!(evaluate(wrapper, 8), too_deep, "{wrapper}");
+    }
+    // Dropping these 32,768 lists would overflow the stack.
+    assert_eq!(evaluate(&format!("{}x{}", "[".repeat(64), "]".repeat(64)), 9), too_deep);
+}
 
 #[test]
 fn evaluates_literals() {

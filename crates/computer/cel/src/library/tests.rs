@@ -186,7 +186,7 @@ fn evaluates_regex_functions() {
     assert_errors(&[("'x'.matches(dyn('('))", "error parsing regexp: `(`")]);
     for invalid in ["(", "[a", "a**b)", r"\", "[z-a]", "x{99999}", "(?P<n", "((((a{99}){99}){99}){99})"] {
         assert_eq!(
-            pattern::Pattern::new(invalid).unwrap_err().to_string(),
+            pattern::Pattern::compile(invalid, &mut crate::Budget::default()).unwrap_err().to_string(),
             format!("error parsing regexp: `{invalid}`")
         );
     }

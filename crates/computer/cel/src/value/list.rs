@@ -1,6 +1,6 @@
 //! Lists, and how they are concatenated.
 
-use super::{Key, Text, Value};
+use super::{Key, Text, Value, container_depth};
 use crate::budget::Budget;
 use crate::error::Error;
 use crate::types::{ListType, Merge};
@@ -22,13 +22,18 @@ enum Repr<'a> {
 struct Owned<'a> {
     items: Vec<Value<'a>>,
     merge: Merge,
+    depth: u32,
 }
 
 impl<'a> List<'a> {
     /// A list of `items`.
     #[must_use]
     pub fn new(items: Vec<Value<'a>>) -> Self {
-        Self(Repr::Owned(Arc::new(Owned { items, merge: Merge::Atomic })))
+        Self::with_merge(items, Merge::Atomic)
+    }
+
+    fn with_merge(items: Vec<Value<'a>>, merge: Merge) -> Self {
+        Self(Repr::Owned(Arc::new(Owned { depth: container_depth(items.iter()), items, merge })))
     }
 
     pub(super) fn from_json(items: &'a [serde_json::Value], type_: Arc<ListType>) -> Self {
@@ -63,6 +68,14 @@ impl<'a> List<'a> {
         (0..self.len()).filter_map(|index| self.get(index))
     }
 
+    /// See [`Value::depth`].
+    pub(super) fn depth(&self) -> usize {
+        match &self.0 {
+            Repr::Json { .. } => 0,
+            Repr::Owned(owned) => owned.depth as usize,
+        }
+    }
+
     /// How it is compared and concatenated.
     pub(super) fn merge(&self) -> &Merge {
         match &self.0 {
@@ -79,7 +92,7 @@ impl<'a> List<'a> {
             for item in self.iter().chain(other.iter()) {
                 items.push(item?);
             }
-            return Ok(Self(Repr::Owned(Arc::new(Owned { items, merge }))));
+            return Ok(Self::with_merge(items, merge));
         }
         let mut positions = BTreeMap::new();
         for item in self.iter().chain(other.iter()) {
@@ -93,7 +106,7 @@ impl<'a> List<'a> {
                 Entry::Occupied(entry) => items[*entry.get()] = item,
             }
         }
-        Ok(Self(Repr::Owned(Arc::new(Owned { items, merge }))))
+        Ok(Self::with_merge(items, merge))
     }
 }
 

@@ -1,6 +1,6 @@
 //! Maps and objects.
 
-use super::{Text, Value};
+use super::{Text, Value, container_depth};
 use crate::error::Error;
 use crate::types::{Fields, MapType, Type};
 use std::cmp::Ordering;
@@ -16,7 +16,7 @@ pub struct Map<'a>(Repr<'a>);
 #[derive(Clone, Debug)]
 enum Repr<'a> {
     Json { fields: &'a Json, type_: Arc<MapType> },
-    Owned(Arc<Entries<'a>>),
+    Owned { entries: Arc<Entries<'a>>, depth: u32 },
 }
 
 /// The entries of a map that an expression made.
@@ -99,7 +99,7 @@ impl Eq for Key<'_> {}
 
 impl<'a> Map<'a> {
     pub(crate) fn new(entries: Entries<'a>) -> Self {
-        Self(Repr::Owned(Arc::new(entries)))
+        Self(Repr::Owned { depth: container_depth(entries.values()), entries: Arc::new(entries) })
     }
 
     pub(super) fn from_json(fields: &'a Json, type_: Arc<MapType>) -> Self {
@@ -111,7 +111,7 @@ impl<'a> Map<'a> {
     pub fn len(&self) -> usize {
         match &self.0 {
             Repr::Json { fields, .. } => fields.len(),
-            Repr::Owned(entries) => entries.len(),
+            Repr::Owned { entries, .. } => entries.len(),
         }
     }
 
@@ -121,6 +121,14 @@ impl<'a> Map<'a> {
         self.len() == 0
     }
 
+    /// See [`Value::depth`].
+    pub(super) fn depth(&self) -> usize {
+        match &self.0 {
+            Repr::Json { .. } => 0,
+            Repr::Owned { depth, .. } => *depth as usize,
+        }
+    }
+
     /// The value for `key`.
     pub(crate) fn get(&self, key: &Key<'a>) -> Option<Result<Value<'a>, Error>> {
         match (&self.0, key) {
@@ -128,7 +136,7 @@ impl<'a> Map<'a> {
                 Some(Value::from_json(fields.get(&**key)?, &type_.value))
             }
             (Repr::Json { .. }, _) => None,
-            (Repr::Owned(entries), _) => entries.get(key).cloned().map(Ok),
+            (Repr::Owned { entries, .. }, _) => entries.get(key).cloned().map(Ok),
         }
     }
 
@@ -136,7 +144,7 @@ impl<'a> Map<'a> {
     pub(crate) fn entries(&self) -> impl Iterator<Item = (Key<'a>, Result<Value<'a>, Error>)> + '_ {
         let (json, owned) = match &self.0 {
             Repr::Json { fields, type_ } => (Some((*fields, type_)), None),
-            Repr::Owned(entries) => (None, Some(entries)),
+            Repr::Owned { entries, .. } => (None, Some(entries)),
         };
         let json = json.into_iter().flat_map(|(fields, type_)| {
             let value = |value| Value::from_json(value, &type_.value);
@@ -159,10 +167,20 @@ pub struct Object<'a> {
 pub(crate) enum ObjectFields<'a> {
     Json(&'a Json),
     /// Keyed by unescaped field name.
-    Owned(Arc<BTreeMap<String, Value<'a>>>),
+    Owned {
+        fields: Arc<BTreeMap<String, Value<'a>>>,
+        depth: u32,
+    },
 }
 
 impl<'a> Object<'a> {
+    pub(crate) fn new(type_: Arc<dyn Fields>, fields: BTreeMap<String, Value<'a>>) -> Self {
+        Self {
+            type_,
+            fields: ObjectFields::Owned { depth: container_depth(fields.values()), fields: Arc::new(fields) },
+        }
+    }
+
     /// Returns the field with this JSON name if it is declared and set.
     pub fn get(&self, name: &str) -> Option<Result<Value<'a>, Error>> {
         self.type_.field(name).and_then(|type_| self.read(name, &type_))
@@ -172,7 +190,7 @@ impl<'a> Object<'a> {
     pub(super) fn fields(&self) -> impl Iterator<Item = (&str, Result<Value<'a>, Error>)> {
         let names: Vec<&str> = match &self.fields {
             ObjectFields::Json(fields) => fields.keys().map(String::as_str).collect(),
-            ObjectFields::Owned(fields) => fields.keys().map(String::as_str).collect(),
+            ObjectFields::Owned { fields, .. } => fields.keys().map(String::as_str).collect(),
         };
         names.into_iter().filter_map(|name| Some((name, self.get_or_dyn(name)?)))
     }
@@ -186,14 +204,14 @@ impl<'a> Object<'a> {
     pub(crate) fn read(&self, name: &str, type_: &Type) -> Option<Result<Value<'a>, Error>> {
         match &self.fields {
             ObjectFields::Json(fields) => Some(Value::from_json(fields.get(name)?, type_)),
-            ObjectFields::Owned(fields) => fields.get(name).cloned().map(Ok),
+            ObjectFields::Owned { fields, .. } => fields.get(name).cloned().map(Ok),
         }
     }
 
     pub(crate) fn len(&self) -> usize {
         match &self.fields {
             ObjectFields::Json(fields) => fields.len(),
-            ObjectFields::Owned(fields) => fields.len(),
+            ObjectFields::Owned { fields, .. } => fields.len(),
         }
     }
 }
