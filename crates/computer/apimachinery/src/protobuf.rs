@@ -18,6 +18,7 @@ pub use encode::{List, encode, encode_event, is_known};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use jiff::SignedDuration;
 use serde_json::{Map, Value, json};
 pub(crate) use table::is_omitted;
 use table::{Cardinality, Fields, Type, is_zero, message_fields, message_for_kind};
@@ -220,10 +221,10 @@ fn decode_time(type_: Type, bytes: &[u8]) -> Result<Value, Error> {
     if (seconds, nanoseconds) == (0, 0) {
         return Ok(Value::Null);
     }
-    let nanoseconds = i32::try_from(nanoseconds).map_err(|_| malformed("a time is out of range"))?;
-    let since_epoch = jiff::SignedDuration::new(seconds, nanoseconds);
-    let time = jiff::civil::date(1970, 1, 1).at(0, 0, 0, 0).checked_add(since_epoch);
-    let time = time.map_err(|_| malformed("a time is out of range"))?;
+    let out_of_range = || malformed("a time is out of range");
+    let nanoseconds = SignedDuration::from_nanos(i32::try_from(nanoseconds).map_err(|_| out_of_range())?.into());
+    let since_epoch = SignedDuration::from_secs(seconds).checked_add(nanoseconds).ok_or_else(out_of_range)?;
+    let time = jiff::civil::date(1970, 1, 1).at(0, 0, 0, 0).checked_add(since_epoch).map_err(|_| out_of_range())?;
     let format = if type_ == Type::MicroTime { "%Y-%m-%dT%H:%M:%S%.6fZ" } else { "%Y-%m-%dT%H:%M:%SZ" };
     Ok(time.strftime(format).to_string().into())
 }

@@ -35,6 +35,16 @@ fn envelope(api_version: &str, kind: &str, raw: &[u8]) -> Vec<u8> {
 }
 
 #[test]
+fn a_time_that_overflows_is_rejected() {
+    for (seconds, nanoseconds) in [(i64::MAX, 1_000_000_000), (i64::MIN, -1_000_000_000), (i64::MAX, 0), (i64::MIN, 0)]
+    {
+        let creation_time = bytes_field(8, [int_field(1, seconds), int_field(2, nanoseconds)].concat());
+        let body = envelope("v1", "ConfigMap", &bytes_field(1, creation_time));
+        assert_eq!(decode(&body), Err(malformed("a time is out of range")));
+    }
+}
+
+#[test]
 fn descriptor_table_is_complete() {
     for (name, fields) in descriptors() {
         for field in fields.values() {
