@@ -17,6 +17,8 @@ pub use http::{InvalidProxy, parse_proxy};
 pub use oci::Error;
 pub use options::{CacheLimits, Options};
 pub use pod_images::PodImages;
+#[doc(hidden)]
+pub use rootfs::flatten_layers;
 pub use service::ImageService;
 pub use store::{Listed, Source, Store};
 

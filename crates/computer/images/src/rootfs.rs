@@ -50,3 +50,12 @@ impl<'a> Builder<'a> {
         erofs::write(&self.tree, self.output)
     }
 }
+
+/// Writes the file system of layers that are in memory, each with its diff ID. It exists for the `layers` fuzz target.
+pub fn flatten_layers(layers: &[(&[u8], Digest)], file: &dyn BlobFile, options: &ImageOptions) -> Result<(), Error> {
+    let mut builder = Builder::new(file, options);
+    for (blob, diff_id) in layers {
+        builder.add_layer(&mut &blob[..], diff_id)?;
+    }
+    builder.finish()
+}

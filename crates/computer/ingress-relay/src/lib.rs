@@ -10,6 +10,8 @@
 
 mod client;
 mod frame;
+#[doc(hidden)]
+pub mod fuzzing;
 mod guest;
 mod headers;
 mod registration;
