@@ -1,4 +1,4 @@
-//! Development tasks: `cargo xtask check | test | e2e | demo | bench | dist`.
+//! Development tasks: `cargo xtask check | test | e2e | demo | bench | fuzz | dist`.
 
 mod artifacts;
 mod bench;
@@ -7,6 +7,7 @@ mod clients;
 mod debian;
 mod demo;
 mod dist;
+mod fuzz;
 mod host;
 mod interop;
 mod layers;
@@ -37,6 +38,8 @@ enum Command {
     Demo(demo::Options),
     /// Run a benchmark of docs/performance.md
     Bench(bench::Options),
+    /// Fuzz the parsers of untrusted input, with coverage guidance
+    Fuzz(fuzz::Options),
     /// Build the programs, a busybox image and kubectl into target/bin, and print their paths
     Artifacts,
     /// Build the release tarball and Debian package into target/dist
@@ -50,6 +53,7 @@ fn main() -> ExitCode {
         Command::E2e(options) => test::run_end_to_end(&options),
         Command::Demo(options) => demo::run(&options),
         Command::Bench(options) => bench::run(&options),
+        Command::Fuzz(options) => fuzz::run(&options),
         Command::Artifacts => artifacts::build_and_print(),
         Command::Dist => dist::run(),
     };
