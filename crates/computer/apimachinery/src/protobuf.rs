@@ -207,8 +207,11 @@ fn decode_value(type_: Type, payload: &Payload<'_>, depth: usize) -> Result<Opti
     }))
 }
 
-/// Decodes a timestamp message. The zero time becomes null.
+/// Decodes a timestamp message. An empty message is an unset time, whereas explicit zeros are the Unix epoch.
 fn decode_time(type_: Type, bytes: &[u8]) -> Result<Value, Error> {
+    if bytes.is_empty() {
+        return Ok(Value::Null);
+    }
     let (mut seconds, mut nanoseconds) = (0, 0);
     let mut reader = Reader::new(bytes);
     while let Some((number, payload)) = reader.next_field().map_err(malformed)? {
@@ -217,9 +220,6 @@ fn decode_time(type_: Type, bytes: &[u8]) -> Result<Value, Error> {
             (2, Payload::Varint(number)) => nanoseconds = to_signed(number),
             _ => return Err(malformed("a time is malformed")),
         }
-    }
-    if (seconds, nanoseconds) == (0, 0) {
-        return Ok(Value::Null);
     }
     let out_of_range = || malformed("a time is out of range");
     let nanoseconds = SignedDuration::from_nanos(i32::try_from(nanoseconds).map_err(|_| out_of_range())?.into());

@@ -45,6 +45,15 @@ fn a_time_that_overflows_is_rejected() {
 }
 
 #[test]
+fn the_unix_epoch_differs_from_an_unset_time() {
+    let spec = json!({"renewTime": "1970-01-01T00:00:00.000000Z"});
+    let lease = json!({"apiVersion": "coordination.k8s.io/v1", "kind": "Lease", "spec": spec});
+    assert_eq!(decode(&encode(&lease).unwrap()), Ok(lease));
+    let unset = envelope("coordination.k8s.io/v1", "Lease", &bytes_field(2, bytes_field(4, "")));
+    assert_eq!(decode(&unset).unwrap()["spec"]["renewTime"], Value::Null);
+}
+
+#[test]
 fn descriptor_table_is_complete() {
     for (name, fields) in descriptors() {
         for field in fields.values() {
