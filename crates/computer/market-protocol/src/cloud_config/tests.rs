@@ -43,6 +43,13 @@ fn any_text_survives_rendering() {
 }
 
 #[test]
+fn flow_scalars_do_not_become_block_syntax() {
+    let config = parse("{runcmd: [>, |a], >b: c, ... d: e}");
+    let expected = parse("{runcmd: ['>', '|a'], '>b': c, '... d': e}");
+    assert_eq!(CloudConfig::parse(&config.render()), Ok(expected));
+}
+
+#[test]
 fn common_spellings_are_accepted() {
     assert_eq!(CloudConfig::parse("\u{feff}#cloud-config \r\nruncmd:\r\n"), Ok(CloudConfig::default()));
     assert_eq!(parse("---\n# nothing\n"), CloudConfig::default());

@@ -215,10 +215,7 @@ pub(super) fn write(output: &mut String, node: &Node, indent: usize) {
 fn write_inline(output: &mut String, node: &Node) {
     match node {
         Node::Plain(text) if text.is_empty() => output.push('~'),
-        // These are plain in `[a, -]` or `{a: b:}`, but are indicators in block style.
-        Node::Plain(text) if text.ends_with(':') || matches!(text.as_str(), "-" | "?") || text.starts_with("---") => {
-            write_quoted(output, text);
-        }
+        Node::Plain(text) if is_block_indicator(text) => write_quoted(output, text),
         Node::Plain(text) => output.push_str(text),
         Node::String(text) => write_quoted(output, text),
         Node::Tagged { tag, text } => {
@@ -228,6 +225,13 @@ fn write_inline(output: &mut String, node: &Node) {
         Node::List(_) => output.push_str("[]"),
         Node::Map(_) => output.push_str("{}"),
     }
+}
+
+/// Returns whether a scalar that is plain in `[a, -]` or `{a: b:}` would be read as syntax in block style.
+fn is_block_indicator(text: &str) -> bool {
+    text.ends_with(':')
+        || matches!(text, "-" | "?")
+        || ["---", "... ", "|", ">"].iter().any(|prefix| text.starts_with(prefix))
 }
 
 fn write_quoted(output: &mut String, text: &str) {
