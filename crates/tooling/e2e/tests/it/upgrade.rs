@@ -1,5 +1,7 @@
 //! The server loads everything in a state directory that release 0.1.0 wrote. The fixture has the clusters `custom`,
-//! `empty` and `shop`; `fixtures/state-0.1.0/README.md` describes them.
+//! `empty` and `shop`; `fixtures/state-0.1.0/README.md` describes them. Later releases have a module each.
+
+mod d549371;
 
 use anyhow::{Context, Result, ensure};
 use e2e::{Artifacts, TestEnv, WAIT_TIMEOUT, until};
