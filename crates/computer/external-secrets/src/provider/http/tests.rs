@@ -1,4 +1,5 @@
 use super::*;
+use address_guard::Network;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpListener;
