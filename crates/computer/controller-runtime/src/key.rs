@@ -11,6 +11,8 @@ use std::sync::Arc;
 /// The annotation that holds an object's logical cluster in wildcard lists and watches.
 pub const CLUSTER_ANNOTATION: &str = "kcp.io/cluster";
 
+/// The name in a wildcard key. No object has it, because names cannot contain a slash.
+pub(crate) const WILDCARD: &str = "*/*";
 const ACCOUNT_ID_DIGITS: usize = 16;
 
 /// The ID of the account that a logical cluster belongs to, which is the last part of its name. `None` for the
@@ -31,6 +33,11 @@ pub(crate) fn account_or_operator(cluster: &str) -> &str {
 pub trait Key: Clone + Eq + Hash {
     /// The logical cluster.
     fn cluster(&self) -> &Arc<str>;
+
+    /// Whether the key stands for all objects of a namespace. See [`Store::select_keys`](crate::Store::select_keys).
+    fn is_wildcard(&self) -> bool {
+        false
+    }
 }
 
 /// Names one object of one kind. Ordered by cluster, namespace and name. Cheap to clone.
@@ -69,6 +76,10 @@ impl ObjectKey {
 impl Key for ObjectKey {
     fn cluster(&self) -> &Arc<str> {
         &self.cluster
+    }
+
+    fn is_wildcard(&self) -> bool {
+        &*self.name == WILDCARD
     }
 }
 

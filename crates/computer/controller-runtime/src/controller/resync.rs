@@ -67,7 +67,9 @@ impl<K: Key> Resync<K> {
     fn advance(&mut self, account: &str, queue: &Queue<K>, sources: &[Source<K>]) -> bool {
         loop {
             while let Some(key) = self.keys.front() {
-                if account_or_operator(key.cluster()) == account && !queue.add_if_room(key.clone()) {
+                // The resync visits a wildcard's objects anyway. Expanding it would drop keys and start another resync.
+                let is_needed = !key.is_wildcard() && account_or_operator(key.cluster()) == account;
+                if is_needed && !queue.add_if_room(key.clone()) {
                     return false;
                 }
                 self.keys.pop_front();

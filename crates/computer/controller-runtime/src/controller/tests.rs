@@ -209,3 +209,32 @@ async fn a_long_search_becomes_a_wildcard_key_that_a_worker_expands() {
     let keys = reconciler.keys.lock().unwrap();
     assert!(keys.len() == 1001 && !keys.contains(wildcard));
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_wildcard_with_more_objects_than_the_queue_holds_causes_a_finite_resync() {
+    const OBJECTS: usize = 200;
+    let cluster = "a-00000000000000b1";
+    let informers = Informers::new(&Client::new(Arc::new(ConfigMapList(0)), "root"), InformerOptions::default());
+    let (config_maps, mut tasks) = (informers.of::<ConfigMap>(), TaskSet::new(Shutdown::new()));
+    let queue = QueueOptions { max_keys: 50, ..QueueOptions::default() };
+    let reconciler = Arc::new(Recording { failing: "none", keys: Mutex::default() });
+    let wildcards = Arc::new(Mutex::new(0));
+    let counted_wildcards = wildcards.clone();
+    Controller::new("wildcards", ControllerOptions { queue, ..ControllerOptions::default() })
+        .primary(&config_maps)
+        .expand_wildcards(config_maps.store())
+        .watch(&config_maps, move |change| {
+            let mut count = counted_wildcards.lock().unwrap();
+            *count += 1;
+            // The limit ends an endless resync, which would keep the paused clock from advancing.
+            Vec::from_iter((*count < 50 * OBJECTS).then(|| change.key.sibling(crate::key::WILDCARD)))
+        })
+        .spawn(&mut tasks, reconciler.clone());
+    informers.start(&mut tasks);
+    config_maps.synced().await;
+    add_config_maps(config_maps.store(), cluster, OBJECTS);
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    assert_eq!(reconciler.keys.lock().unwrap().len(), OBJECTS);
+    let mapped_changes = *wildcards.lock().unwrap();
+    assert!(mapped_changes <= 5 * OBJECTS, "{mapped_changes}");
+}

@@ -4,14 +4,13 @@
 //! reconcile sees them even if the watch lags.
 
 use super::objects::{AnyObject, Object, Objects};
+use crate::key::{Key as _, WILDCARD};
 use crate::{ApiResource, ObjectKey};
 use std::any::Any;
 use std::marker::PhantomData;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// The name in a wildcard key. No object has it, because names cannot contain a slash.
-const WILDCARD: &str = "*/*";
 /// The number of objects and the time after which [`Store::select_keys`] gives up.
 const MAX_SEARCHED_OBJECTS: usize = 1000;
 const MAX_SEARCH_TIME: Duration = Duration::from_millis(2);
@@ -183,8 +182,7 @@ impl<K: ApiResource> Store<K> {
 
     /// The keys that a wildcard key stands for, or `None` for another key.
     pub(crate) fn expand_wildcard(&self, key: &ObjectKey) -> Option<Vec<ObjectKey>> {
-        let entries =
-            (&*key.name == WILDCARD).then(|| self.objects.in_scope(&key.cluster, &key.namespace, usize::MAX))?;
+        let entries = key.is_wildcard().then(|| self.objects.in_scope(&key.cluster, &key.namespace, usize::MAX))?;
         Some(entries.into_iter().map(|(key, _)| key).collect())
     }
 
