@@ -399,9 +399,13 @@ impl Storage {
         at: Revision,
         usage: &mut Usage,
     ) -> Result<(), ApiError> {
-        let options = RangeOptions { at: Some(at), limit: NonZeroUsize::new(SCAN_PAGE_ENTRIES) };
+        let mut options = RangeOptions { at: Some(at), limit: NonZeroUsize::new(SCAN_PAGE_ENTRIES) };
         loop {
-            let page = self.store().range(&range, options).await.map_err(store_error)?;
+            let page = match self.store().range(&range, options).await {
+                // Other accounts' writes can discard the revision. This account's own writes wait for the scan.
+                Err(store::Error::Compacted { .. }) if options.at.take().is_some() => continue,
+                page => page.map_err(store_error)?,
+            };
             let mut bytes_since_yield = 0;
             for entry in &page.entries {
                 let (footprint, _) = self.measure(&entry.key, &entry.value);
