@@ -14,6 +14,8 @@ pub use crate::deprecated::parse::*;
 pub const MAX_DEPTH: usize = 128;
 /// Maximum strict decoding errors reported per body, as upstream.
 const MAX_STRICT_ERRORS: usize = 100;
+/// The path of a duplicate key is cut off at this length, because each report would repeat the keys above it.
+const MAX_REPORTED_PATH_BYTES: usize = 1024;
 
 /// Parses JSON and names the duplicate keys, as `spec.foo` or `spec.containers[0].name`; the last
 /// of several values is kept, as in Go.
@@ -129,11 +131,11 @@ impl<'de> Visitor<'de> for ValueVisitor<'_> {
                 self.path.push('.');
             }
             self.path.push_str(&key);
-            if self.duplicates.len() < MAX_STRICT_ERRORS
-                && fields.contains_key(&key)
-                && !self.duplicates.contains(self.path)
-            {
-                self.duplicates.push(self.path.clone());
+            if self.duplicates.len() < MAX_STRICT_ERRORS && fields.contains_key(&key) {
+                let path = &self.path[..self.path.floor_char_boundary(MAX_REPORTED_PATH_BYTES)];
+                if !self.duplicates.iter().any(|reported| reported == path) {
+                    self.duplicates.push(path.to_owned());
+                }
             }
             let value =
                 map.next_value_seed(ValueVisitor { path: &mut *self.path, duplicates: &mut *self.duplicates })?;

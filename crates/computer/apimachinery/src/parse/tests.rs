@@ -13,6 +13,12 @@ fn reports_duplicate_keys() {
 }
 
 #[test]
+fn a_long_key_is_not_repeated_for_each_duplicate_below_it() {
+    let body = format!(r#"{{"{}":{{"a":1,"a":1,"b":1,"b":1}}}}"#, "k".repeat(100_000));
+    assert_eq!(strict(body.as_bytes()).unwrap().1, ["k".repeat(1024)]);
+}
+
+#[test]
 fn errors_match_go() {
     for (body, want) in [
         ("", "unexpected end of JSON input"),

@@ -16,6 +16,7 @@ use async_trait::async_trait;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::Value;
+use std::collections::HashMap;
 use std::time::Duration;
 
 #[derive(Debug)]
@@ -99,17 +100,14 @@ fn sign_if_approved(context: &WriteContext<'_>, old: &Value, new: &mut Value, ma
 }
 
 fn set_condition_times(new: &mut Value, old: &Value, now: &str) {
-    let existing = old["status"]["conditions"].as_array().cloned().unwrap_or_default();
+    let state = |condition: &Value| ["type", "status"].map(|field| meta::string_field(condition, field).to_owned());
+    // Reversed, so that the first of several equal conditions counts.
+    let existing = old["status"]["conditions"].as_array().into_iter().flatten().rev();
+    let transition_times: HashMap<[String; 2], &str> =
+        existing.map(|condition| (state(condition), meta::string_field(condition, "lastTransitionTime"))).collect();
     for condition in new["status"]["conditions"].as_array_mut().into_iter().flatten() {
-        let has_same_status =
-            |existing: &&Value| existing["type"] == condition["type"] && existing["status"] == condition["status"];
-        let transition_time = existing
-            .iter()
-            .find(has_same_status)
-            .map(|existing| meta::string_field(existing, "lastTransitionTime").to_owned());
-        let transition_time =
-            transition_time.filter(|transition_time| !transition_time.is_empty()).unwrap_or_else(|| now.to_owned());
-        for (field, time) in [("lastUpdateTime", now), ("lastTransitionTime", &transition_time)] {
+        let transition_time = transition_times.get(&state(condition)).copied().filter(|time| !time.is_empty());
+        for (field, time) in [("lastUpdateTime", now), ("lastTransitionTime", transition_time.unwrap_or(now))] {
             if meta::string_field(condition, field).is_empty() {
                 condition[field] = time.into();
             }
