@@ -3,9 +3,16 @@
 use crate::step::{cargo, run_step, workspace_root};
 use crate::{layers, licences, links};
 use anyhow::{Context, Result};
+use std::process::Command;
 
 /// Features that dev-dependencies enable. Passing them to rustdoc lets it reuse the dependencies that clippy checked.
 const TEST_FEATURES: &str = "controller-runtime/test-util,idunn/failpoints";
+/// The scripts that ShellCheck checks. Add each new one.
+const SHELL_SCRIPTS: [&str; 3] = [
+    "crates/tooling/e2e/src/package/postinst",
+    "crates/tooling/e2e/src/package/postrm",
+    "crates/tooling/fuzz/instrument.sh",
+];
 
 /// Runs every check, the quickest first.
 pub(crate) fn run() -> Result<()> {
@@ -16,6 +23,16 @@ pub(crate) fn run() -> Result<()> {
         "Fix clippy's findings.",
     )?;
     check_documentation()
+}
+
+/// Runs ShellCheck, which `cargo xtask test` installs.
+pub(crate) fn check_shell_scripts() -> Result<()> {
+    let mut shellcheck = Command::new("shellcheck");
+    run_step(
+        "shell scripts",
+        shellcheck.args(SHELL_SCRIPTS).current_dir(workspace_root()),
+        "Fix ShellCheck's findings.",
+    )
 }
 
 /// Runs the checks that need no compilation.

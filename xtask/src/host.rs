@@ -29,6 +29,7 @@ const PACKAGES: &[Package] = &[
     Package { name: "git", files: &["/usr/bin/git", "/usr/local/bin/git"] },
     Package { name: "openssh-client", files: &["/usr/bin/ssh-keygen"] },
     Package { name: "openssh-server", files: &["/usr/sbin/sshd"] },
+    Package { name: "shellcheck", files: &["/usr/bin/shellcheck", "/usr/local/bin/shellcheck"] },
     Package { name: "jq", files: &["/usr/bin/jq"] },
     Package { name: "git-lfs", files: &["/usr/bin/git-lfs", "/usr/local/bin/git-lfs"] },
     Package { name: "nodejs", files: &["/usr/bin/node", "/usr/local/bin/node"] },

@@ -47,6 +47,7 @@ pub(crate) fn run(options: &Options) -> Result<()> {
         interop::check()?;
         artifacts::build_agent(&["--quiet"])
     });
+    check::check_shell_scripts()?;
     check::run()?;
     // More threads than CPUs, because the slowest tests mostly wait for child processes.
     let thread_count = 2 * std::thread::available_parallelism()?.get();

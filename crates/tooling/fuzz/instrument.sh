@@ -10,7 +10,7 @@ case "$CARGO_CRATE_NAME" in
     *) exec "$@" ;;
 esac
 
-exec "$@" -Copt-level=$opt_level -Cdebug-assertions=on -Clto=off \
+exec "$@" -Copt-level="$opt_level" -Cdebug-assertions=on -Clto=off \
     -Cpasses=sancov-module \
     -Cllvm-args=-sanitizer-coverage-level=3 \
     -Cllvm-args=-sanitizer-coverage-inline-8bit-counters \
