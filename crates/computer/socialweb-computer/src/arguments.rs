@@ -277,6 +277,6 @@ pub(crate) struct AuditOptions {
     #[arg(long, value_name = "N", default_value_t = 10)]
     pub(crate) audit_log_maxbackup: u16,
     /// Do not keep the gateway's default audit log
-    #[arg(long, conflicts_with = "audit_policy_file")]
+    #[arg(long, conflicts_with_all = ["audit_policy_file", "audit_log_path"])]
     pub(crate) no_audit_log: bool,
 }

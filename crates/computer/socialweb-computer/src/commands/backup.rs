@@ -23,6 +23,8 @@ const PARTIAL_DIRECTORY: &str = "restore.partial";
 const STORE_DIRECTORY: &str = "store";
 /// The exit code of `backup` if it has written a file that lacks some volumes or logs.
 const INCOMPLETE_EXIT_CODE: u8 = 3;
+const DRILL_NOTE: &str = "\nthis is a drill copy, which cannot replace the original; it runs the tenants' Pods and calls \
+                          their webhooks";
 /// The store keys that `--drill` skips. With them, a copy could act as the original toward other servers.
 const OUTWARD_IDENTITY: [&str; 7] = [
     "vault/links/",
@@ -87,10 +89,11 @@ pub(crate) async fn restore(paths: &Paths, output: Format, options: RestoreOptio
             "the backup of {:.0}, with {clusters} cluster(s), {volumes} volume(s) and {entries} store entries",
             header.created_at
         );
+        let drill_note = if options.drill { DRILL_NOTE } else { "" };
         match &state_dir {
             None => format!("verified {content}"),
             Some(state_dir) => format!(
-                "restored {content}\nnext: socialweb-computer serve --state {} --encryption-key-file {}",
+                "restored {content}{drill_note}\nnext: socialweb-computer serve --state {} --encryption-key-file {}",
                 state_dir.display(),
                 key_file.display()
             ),
