@@ -291,7 +291,8 @@ impl Endpoints {
                 .await?;
         if escalation::applies(&context.user, attributes) {
             let _guard = release_seat_during(self.rbac_write_locks.lock(cluster.as_bytes())).await;
-            self.check_escalation(&context, cluster, attributes, &headers, &body).await?;
+            // Boxed, so that the futures of all other requests stay small.
+            Box::pin(self.check_escalation(&context, cluster, attributes, &headers, &body)).await?;
             return self.registry.serve(&context, &headers, body).await;
         }
         self.registry.serve(&context, &headers, body).await

@@ -267,7 +267,7 @@ impl FilterChain {
             return Ok(access::end_with_session(connection, &session, response));
         }
         let long_running = is_long_running(&context.info);
-        let work = self.serve_offloadable(Task::Shared, context, request, audit_details);
+        let work = pin!(self.serve_offloadable(Task::Shared, context, request, audit_details));
         if long_running { work.await } else { deadline::with_timeout(self.options.request_timeout, work).await }
     }
 }

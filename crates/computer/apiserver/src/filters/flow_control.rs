@@ -37,8 +37,9 @@ impl FilterChain {
         // A watch needs a seat while it starts; other streams need none.
         let needs_seat = !exempt && (!long_running || context.info.verb == "watch");
         let timeout = deadline::from_request(&context.info, self.options.request_timeout);
-        let work = async {
-            let handler = self.serve_offloadable(Task::Own, context, request, audit_details);
+        // Both futures are pinned, because each async function that takes one by value would hold two copies of it.
+        let work = pin!(async {
+            let handler = pin!(self.serve_offloadable(Task::Own, context, request, audit_details));
             if !needs_seat {
                 return handler.await;
             }
@@ -48,7 +49,7 @@ impl FilterChain {
                 streaming.hold(seat);
             }
             Ok(response)
-        };
+        });
         if !long_running {
             return deadline::with_timeout(timeout?, work).await;
         }
