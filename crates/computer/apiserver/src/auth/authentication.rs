@@ -24,7 +24,7 @@ use crate::options::Options;
 use crate::pki::{Binding, ServerKeys};
 use crate::request::GROUP_CONTROLLERS;
 use crate::routing::{ConnectionRoutes, Hello};
-use crate::storage::{Reader, Storage, meta};
+use crate::storage::{Reader, meta};
 use apimachinery::auth::{GROUP_AUTHENTICATED, UserInfo};
 use apimachinery::definition::GroupResource;
 use apimachinery::status::ApiError;
@@ -135,7 +135,6 @@ impl Peer {
 
 /// Maps credentials to users.
 pub(crate) struct Authenticator {
-    storage: Storage,
     reader: Reader,
     keys: Arc<ServerKeys>,
     tokens: TokenCache,
@@ -147,15 +146,14 @@ pub(crate) struct Authenticator {
 
 impl Authenticator {
     pub(crate) fn new(
-        storage: Storage,
+        reader: Reader,
         keys: Arc<ServerKeys>,
         issuers: Issuers,
         options: &Options,
         requires_node_claims: bool,
     ) -> Self {
         Self {
-            reader: Reader::new(storage.clone()),
-            storage,
+            reader,
             keys,
             tokens: TokenCache::default(),
             issuers,

@@ -230,13 +230,8 @@ impl ServerBuilder {
         }
         let catalog = Catalog::new(&definitions, &handled_subresources);
         let reader = registry.reader().clone();
-        let authenticator = Arc::new(Authenticator::new(
-            registry.storage().clone(),
-            Arc::clone(&keys),
-            issuers,
-            &options,
-            requires_node_claims,
-        ));
+        let authenticator =
+            Arc::new(Authenticator::new(reader.clone(), Arc::clone(&keys), issuers, &options, requires_node_claims));
         let authorizer = Arc::new(Authorizer::new(reader.clone(), &options));
         registry.set_authorizer(Arc::clone(&authorizer));
         let stopping = Shutdown::new();

@@ -8,12 +8,15 @@ use super::kinds::Kind;
 use super::logical_clusters::LogicalClusterRecord;
 use super::objects::Target;
 use super::selection::{ListOptions, Selection};
+use super::tenancy::Key;
 use super::{Definitions, Storage, keys, meta, store_error};
 use crate::cache::compiled::CompiledCache;
 use crate::concurrency::executor::FairExecutor;
+use api::account::CertificateRecord;
 use apimachinery::definition::GroupResource;
 use apimachinery::selector::LabelSelector;
 use apimachinery::status::ApiError;
+use jiff::Timestamp;
 use serde_json::Value;
 use std::sync::Arc;
 use store::{KeyRange, Revision, WatchStream};
@@ -49,6 +52,16 @@ impl Reader {
 
     pub(crate) async fn has_logical_cluster(&self, name: &str) -> Result<bool, ApiError> {
         self.0.has_logical_cluster(name).await
+    }
+
+    /// The record of an owner certificate.
+    pub(crate) async fn certificate(&self, cluster: &str, serial: &str) -> Result<Option<CertificateRecord>, ApiError> {
+        self.0.certificate(cluster, serial).await
+    }
+
+    /// The time up to which signing out everywhere has ended the credentials of an account's workspaces.
+    pub(crate) async fn signed_out_until(&self, account: &str) -> Result<Option<Timestamp>, ApiError> {
+        self.0.tenancy_record(Key::SignedOutUntil { account }).await
     }
 
     /// Whether the logical cluster `workspace` is a workspace below `ancestor`.

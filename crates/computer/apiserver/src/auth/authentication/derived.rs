@@ -9,11 +9,9 @@
 
 use super::{Authenticator, Identity, certificate};
 use crate::pki::Binding;
-use crate::storage::tenancy::Key;
 use api::account::{is_workspace, owning_account};
 use apimachinery::auth::UserInfo;
 use apimachinery::status::ApiError;
-use jiff::Timestamp;
 
 /// The key in a user's `extra` with the serial number of the credential's parent.
 const PARENT_KEY: &str = "socialweb.computer/parent";
@@ -38,7 +36,7 @@ impl Authenticator {
     pub(crate) async fn is_parent_revoked(&self, cluster: &str, user: &UserInfo) -> Result<bool, ApiError> {
         let Some(serial) = parent(user) else { return Ok(false) };
         let Some(account) = owning_account(cluster) else { return Ok(true) };
-        Ok(self.storage.certificate(account, serial).await?.is_none_or(|record| record.revoked_at.is_some()))
+        Ok(self.reader.certificate(account, serial).await?.is_none_or(|record| record.revoked_at.is_some()))
     }
 
     /// Whether a workspace's credential that no record covers was issued before the end of the owner's last sign-out
@@ -49,7 +47,7 @@ impl Authenticator {
         let Some(account) = owning_account(cluster).filter(|_| is_workspace(cluster) && !has_record) else {
             return Ok(false);
         };
-        let signed_out_until = self.storage.tenancy_record::<Timestamp>(Key::SignedOutUntil { account }).await?;
+        let signed_out_until = self.reader.signed_out_until(account).await?;
         Ok(signed_out_until.is_some_and(|time| issued_at <= time.as_second()))
     }
 }
