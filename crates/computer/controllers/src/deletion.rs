@@ -1,4 +1,4 @@
-//! What the deletion of a namespace and of a CRD have in common.
+//! Deletes the objects of a kind for the namespace controller and the CRD controller.
 
 use controller_runtime::{ClientError, DeleteOptions, ListOptions, ObjectSummary, ResourceClient};
 use jiff::Timestamp;

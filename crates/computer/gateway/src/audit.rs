@@ -36,7 +36,7 @@ pub struct Action {
     pub target: Vec<(&'static str, String)>,
 }
 
-/// What the handler learns about a request.
+/// The fields of a request's audit event that its handler sets.
 #[derive(Default)]
 struct Entry {
     did: OnceLock<Did>,

@@ -30,7 +30,7 @@ const LIMIT_TTL: Duration = Duration::from_secs(5);
 /// The spare capacity and the bookkeeping of a queued buffer.
 const BUFFER_OVERHEAD_BYTES: u64 = 512;
 
-/// What memory is used for.
+/// The category under which the server charges memory to an account.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Purpose {
     /// Decoded objects in the controllers' caches. The account's meter counts them, together with its stored bytes.

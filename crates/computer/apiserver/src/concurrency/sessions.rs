@@ -28,7 +28,7 @@ pub(crate) enum Revocation {
     All,
 }
 
-/// What a session's access depends on.
+/// The cluster and credentials whose revocation makes the server end a session.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Scope {
     pub(crate) cluster: String,

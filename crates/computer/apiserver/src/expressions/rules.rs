@@ -46,7 +46,7 @@ struct CompiledRule {
     message: Option<Program>,
 }
 
-/// What the rules may still use on one object.
+/// The remaining budgets for evaluating the validation rules of one object.
 struct Limits {
     budget: Budget,
     /// A rule that is constant or skipped has no cost, but takes time too.

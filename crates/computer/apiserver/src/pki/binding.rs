@@ -12,7 +12,7 @@ const RESERVED_URI_PREFIX: &str = "urn:socialweb-computer:";
 const NODE_CLAIM_URI_PREFIX: &str = "urn:socialweb-computer:node-claim:";
 const PARENT_URI_PREFIX: &str = "urn:socialweb-computer:parent:";
 
-/// What a credential depends on, apart from its issuer and its lifetime.
+/// The NodeClaim and parent certificate that the authenticator checks before it accepts a credential.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Binding {
     /// The UID of the NodeClaim of the node to which the credential was issued.

@@ -29,7 +29,7 @@ pub struct Summary {
     pub volumes: u64,
 }
 
-/// What a backup has, and what it lacks.
+/// A backup's summary, and the files that the backup omits.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Report {

@@ -20,7 +20,7 @@ use std::time::Instant;
 const LAUNCHER: &[&str] = &["env", "TOKIO_WORKER_THREADS=2", "prlimit", "--data=1073741824"];
 const FLAGS: &[&str] = &["--no-prepare", "--max-local-nodes", "0"];
 
-/// What a shape can use.
+/// The server and the API clients through which a shape sends its requests.
 struct Scene<'a> {
     env: &'a TestEnv,
     operator: Api,

@@ -6,7 +6,7 @@ use std::collections::HashSet;
 
 /// The selector terms and roles that the aggregation of one cluster may always examine.
 const BASE_STEPS: usize = 200_000;
-/// What it may examine in addition for each ClusterRole.
+/// The further selector terms and roles that the aggregation may examine for each ClusterRole.
 const STEPS_PER_ROLE: usize = 256;
 
 /// The parts of a ClusterRole that determine aggregation.
