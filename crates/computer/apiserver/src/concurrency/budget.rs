@@ -12,13 +12,14 @@ pub(crate) mod request;
 mod tests;
 
 use super::limiter::release_seat_during;
+use super::lock;
 use api::account::{DEFAULT_MAX_MEMORY_BYTES, owning_account};
 use apimachinery::status::ApiError;
 use bytes::Bytes;
 use std::collections::HashMap;
 use std::pin::pin;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::Instant;
@@ -358,8 +359,4 @@ fn fits(purpose: Purpose, limit: u64, others: u64, bytes: u64) -> bool {
         Some(_) if purpose.is_small(bytes) => total <= share / 4,
         Some(_) => total <= share - share / 4,
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

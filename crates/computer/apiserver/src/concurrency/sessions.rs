@@ -8,10 +8,11 @@
 //! it commits. Either the check sees the revocation, or the revocation sees the session. A session that has not ended
 //! therefore needs no further checks.
 
+use super::lock;
 use super::socket::CloseHandle;
 use runtime::Shutdown;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
+use std::sync::{Arc, Mutex, OnceLock, Weak};
 
 /// Selects the sessions to end.
 #[derive(Clone, Debug)]
@@ -126,10 +127,6 @@ impl ConnectionSessions {
             session.end();
         }
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]

@@ -4,6 +4,7 @@ use super::respond;
 use super::streaming::StreamingBodyGuard;
 use crate::concurrency::budget::request::RequestBudget;
 use crate::concurrency::budget::{Charge, Purpose};
+use crate::concurrency::lock;
 use crate::concurrency::socket::CloseHandle;
 use apimachinery::status::ApiError;
 use bytes::Bytes;
@@ -12,7 +13,7 @@ use http::{Response, header};
 use http_body::{Body as _, Frame, SizeHint};
 use serde_json::json;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Mutex, Weak};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 use tokio::sync::oneshot;
@@ -237,8 +238,4 @@ impl Drop for UnsentFrame {
         progress.unsent_frames -= 1;
         progress.last = Instant::now();
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
