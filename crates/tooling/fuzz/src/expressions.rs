@@ -23,7 +23,7 @@ static VARIABLES: LazyLock<[(&str, Type, serde_json::Value); 4]> = LazyLock::new
 
 /// Returns the seed file, and the expressions in the tests of the function library, which call every function.
 pub(crate) fn seeds() -> Vec<Vec<u8>> {
-    let library_tests = include_str!("../../../computer/cel/src/library/tests.rs");
+    let library_tests = include_str!("../../../kubernetes/cel/src/library/tests.rs");
     let first_string_literal = |line: &str| {
         let literal = line.trim_start().trim_start_matches('(');
         serde_json::Deserializer::from_str(literal).into_iter::<String>().next()?.ok()

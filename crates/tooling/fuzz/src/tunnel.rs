@@ -2,9 +2,9 @@
 
 // These modules are private and self-contained. Including them avoids an instrumented build of the whole API server.
 #[expect(dead_code)]
-#[path = "../../../computer/apiserver/src/endpoints/streams/spdy/frame.rs"]
+#[path = "../../../kubernetes/apiserver/src/endpoints/streams/spdy/frame.rs"]
 mod spdy_frame;
-#[path = "../../../computer/apiserver/src/endpoints/streams/spdy/headers.rs"]
+#[path = "../../../kubernetes/apiserver/src/endpoints/streams/spdy/headers.rs"]
 mod spdy_headers;
 
 use bytes::BytesMut;

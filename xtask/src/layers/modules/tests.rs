@@ -107,7 +107,7 @@ fn the_workspace_rules_reject_an_upward_import_in_a_copy_of_apiserver() {
     let rules = std::fs::read_to_string(root.join("layers.toml")).unwrap();
     let rules = &toml::from_str::<crate::layers::Rules>(&rules).unwrap().modules["apiserver"];
     let directory = tempfile::tempdir().unwrap();
-    let (original, src) = (root.join("crates/computer/apiserver/src"), directory.path().join("src"));
+    let (original, src) = (root.join("crates/kubernetes/apiserver/src"), directory.path().join("src"));
     assert!(std::process::Command::new("cp").arg("-r").args([&original, &src]).status().unwrap().success());
     assert_eq!(rules.find_violations(&src).unwrap(), [""; 0]);
 
