@@ -5,9 +5,10 @@
 
 use api::Cluster;
 use controller_runtime::{Change, Informer, ObjectKey};
+use parking_lot::RwLock;
 use runtime::Shrink;
 use std::collections::HashMap;
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 
 /// The key of the `Cluster` for each logical cluster name.
 #[derive(Clone, Debug, Default)]
@@ -24,7 +25,7 @@ impl ClusterIndex {
 
     fn apply(&self, change: &Change<Cluster>) {
         let Some(logical_cluster) = change.object().status.logical_cluster.as_deref() else { return };
-        let mut index = self.0.write().unwrap_or_else(PoisonError::into_inner);
+        let mut index = self.0.write();
         if change.after.is_some() {
             index.insert(logical_cluster.into(), change.key.clone());
         } else {
@@ -35,7 +36,7 @@ impl ClusterIndex {
 
     /// The `Cluster` object of a logical cluster.
     pub(crate) fn get(&self, logical_cluster: &str) -> Option<ObjectKey> {
-        self.0.read().unwrap_or_else(PoisonError::into_inner).get(logical_cluster).cloned()
+        self.0.read().get(logical_cluster).cloned()
     }
 }
 
@@ -58,7 +59,7 @@ mod tests {
         (0..5000).for_each(|number| index.apply(&change(number, true)));
         assert_eq!(index.get("cluster-7-0123abcd"), Some(key(7)));
         (0..5000).for_each(|number| index.apply(&change(number, false)));
-        let map = index.0.read().unwrap();
+        let map = index.0.read();
         assert!(map.is_empty() && map.capacity() < 100, "{}", map.capacity());
     }
 }

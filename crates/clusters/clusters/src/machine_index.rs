@@ -6,8 +6,9 @@
 use api::NodeClaim;
 use compute_api::MachineId;
 use controller_runtime::{Change, Informer};
+use parking_lot::RwLock;
 use std::collections::BTreeMap;
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 
 /// The machine of each node, by logical cluster and node name. It is built from `NodeClaim`s, which tenants cannot
 /// write.
@@ -27,14 +28,14 @@ impl MachineIndex {
     /// The machine of a node.
     #[must_use]
     pub fn get(&self, cluster: &str, node: &str) -> Option<MachineId> {
-        self.0.read().unwrap_or_else(PoisonError::into_inner).get(&(cluster.to_owned(), node.to_owned())).cloned()
+        self.0.read().get(&(cluster.to_owned(), node.to_owned())).cloned()
     }
 
     fn apply(&self, change: &Change<NodeClaim>) {
         let claim = change.object();
         let Some(id) = claim.metadata.uid.clone().map(MachineId) else { return };
         let key = (claim.spec.logical_cluster.clone(), claim.spec.node_name.clone());
-        let mut machines = self.0.write().unwrap_or_else(PoisonError::into_inner);
+        let mut machines = self.0.write();
         if change.after.is_some() {
             machines.insert(key, id);
         } else if machines.get(&key) == Some(&id) {

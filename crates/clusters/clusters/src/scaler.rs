@@ -27,10 +27,11 @@ use controller_runtime::{Action, BoxError, Client, EventRecorder, Informer, Obje
 use decide::{State, decide};
 use execute::Executor;
 use futures_util::future::join_all;
+use parking_lot::Mutex;
 use report::{Report, ReportedObstacles};
 use runtime::Shrink;
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// Maximum number of steps of one decision that are executed concurrently.
@@ -66,11 +67,11 @@ struct StateMap<T>(Mutex<HashMap<ObjectKey, T>>);
 
 impl<T: Clone + Default + PartialEq> StateMap<T> {
     fn get(&self, key: &ObjectKey) -> T {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).get(key).cloned().unwrap_or_default()
+        self.0.lock().get(key).cloned().unwrap_or_default()
     }
 
     fn set(&self, key: &ObjectKey, state: T) {
-        let mut states = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut states = self.0.lock();
         if state == T::default() {
             states.remove(key);
             states.shrink_if_sparse();

@@ -32,11 +32,12 @@ use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::{DaemonSet, Deployment, ReplicaSet, StatefulSet};
 use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Pod, ReplicationController};
+use parking_lot::{Mutex, MutexGuard};
 use runtime::TaskSet;
 use scheduling::meta::{name, uid};
 use scheduling::taints::draining_since;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 pub(crate) struct SleepReconciler {
@@ -102,7 +103,7 @@ impl SleepReconciler {
     }
 
     fn timers(&self) -> MutexGuard<'_, BTreeMap<ObjectKey, Timers>> {
-        self.timers.lock().unwrap_or_else(PoisonError::into_inner)
+        self.timers.lock()
     }
 
     /// Decides the sleep state, and sets it in the status of `cluster`. Returns when to decide again.

@@ -15,10 +15,11 @@ use controller_runtime::{
 };
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use parking_lot::Mutex;
 use scheduling::meta::name;
 use serde_json::json;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 /// Concurrent deletions share an fsync.
 const CONCURRENT_DELETIONS: usize = 16;
@@ -33,7 +34,7 @@ impl Terminating {
         let index = Self::default();
         let keys = index.0.clone();
         workspaces.store().on_change(move |change| {
-            let mut keys = keys.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut keys = keys.lock();
             if let Some(cluster) = change.before.as_ref().and_then(|workspace| workspace.spec.cluster.as_ref()) {
                 keys.remove(cluster);
             }
@@ -46,9 +47,7 @@ impl Terminating {
     /// Maps a change of an object to the Workspace that contains it, if that is being deleted.
     pub(crate) fn parent_of<K>(&self) -> impl Fn(&Change<K>) -> Vec<ObjectKey> + Send + Sync + use<K> {
         let keys = self.0.clone();
-        move |change| {
-            keys.lock().unwrap_or_else(PoisonError::into_inner).get(&*change.key.cluster).cloned().into_iter().collect()
-        }
+        move |change| keys.lock().get(&*change.key.cluster).cloned().into_iter().collect()
     }
 }
 

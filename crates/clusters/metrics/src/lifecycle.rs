@@ -1,13 +1,13 @@
 //! Metrics of objects that pass through phases, such as clusters and NodeClaims.
 
 use crate::Label;
+use parking_lot::{Mutex, MutexGuard};
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::Histogram;
 use prometheus_client::registry::Registry;
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
 const BUCKETS_SECONDS: [f64; 11] = [0.5, 1.0, 2.0, 3.0, 5.0, 10.0, 20.0, 30.0, 60.0, 120.0, 600.0];
@@ -95,14 +95,14 @@ impl PhaseTracker {
     }
 
     fn add(&self, phase: &'static str, count: i64) {
-        *self.counts.lock().unwrap_or_else(PoisonError::into_inner).entry(phase).or_default() += count;
+        *self.counts.lock().entry(phase).or_default() += count;
         self.phases.current.get_or_create(&[("phase", phase)]).inc_by(count);
     }
 }
 
 impl Drop for PhaseTracker {
     fn drop(&mut self) {
-        for (phase, count) in self.counts.get_mut().unwrap_or_else(PoisonError::into_inner).iter() {
+        for (phase, count) in self.counts.get_mut().iter() {
             self.phases.current.get_or_create(&[("phase", phase)]).dec_by(*count);
         }
     }
@@ -140,6 +140,6 @@ impl Stopwatches {
     }
 
     fn running(&self) -> MutexGuard<'_, BTreeMap<String, Instant>> {
-        self.running.lock().unwrap_or_else(PoisonError::into_inner)
+        self.running.lock()
     }
 }

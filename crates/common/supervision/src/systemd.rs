@@ -1,10 +1,10 @@
 //! A minimal D-Bus client for systemd.
 
 use os_linux::process::Ended;
+use parking_lot::Mutex;
 use rustix::time::{ClockId, clock_gettime};
 use std::collections::HashMap;
 use std::io;
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 use zbus::blocking::{Connection, connection};
 use zbus::zvariant::{DynamicType, OwnedObjectPath, OwnedValue, Value};
@@ -86,7 +86,7 @@ impl Bus {
     }
 
     fn connection(&self) -> zbus::Result<Connection> {
-        let mut connection = self.connection.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut connection = self.connection.lock();
         match &*connection {
             Some(connection) => Ok(connection.clone()),
             None => {
@@ -106,7 +106,7 @@ impl Bus {
             .and_then(|connection| connection.call_method(Some(BUS_NAME), path, Some(interface), method, body))
             .and_then(|reply| reply.body().deserialize());
         if matches!(result, Err(zbus::Error::InputOutput(_))) {
-            *self.connection.lock().unwrap_or_else(PoisonError::into_inner) = None;
+            *self.connection.lock() = None;
         }
         result
     }

@@ -6,10 +6,11 @@
 use crate::Error;
 use async_trait::async_trait;
 use controller_runtime::BoxError;
+use parking_lot::RwLock;
 use std::fs::DirBuilder;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 use std::time::Duration;
 use store::{Commit, Entry, KeyRange, RangeOptions, RangeResult, Revision, Store, Txn, WatchStream};
 use tokio::time::Instant;
@@ -44,7 +45,7 @@ impl ClosableStore {
 
     /// Rejects further operations. The directory is unlocked when the result is dropped and no operation is in progress.
     pub(crate) fn detach(&self) -> Option<Arc<dyn Store>> {
-        let mut state = self.0.write().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.0.write();
         let State::Open(store) = &*state else { return None };
         let store = store.clone();
         *state = State::Closed { revision: store.revision() };
@@ -66,14 +67,14 @@ impl ClosableStore {
     }
 
     fn current(&self) -> Result<Arc<dyn Store>, store::Error> {
-        match &*self.0.read().unwrap_or_else(PoisonError::into_inner) {
+        match &*self.0.read() {
             State::Open(store) => Ok(store.clone()),
             State::Closed { .. } => Err(store::Error::Closed),
         }
     }
 
     fn read_revision(&self, read: fn(&dyn Store) -> Revision) -> Revision {
-        match &*self.0.read().unwrap_or_else(PoisonError::into_inner) {
+        match &*self.0.read() {
             State::Open(store) => read(&**store),
             State::Closed { revision } => *revision,
         }

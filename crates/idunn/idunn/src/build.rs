@@ -20,6 +20,7 @@ use crate::source::{SourceCommit, Sources};
 use crate::system::cgroup::Cgroups;
 use crate::system::command::CancelToken;
 use idunn_runtime::{Digest, Name};
+use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, VecDeque};
 use std::fs::{self, DirBuilder};
@@ -27,7 +28,7 @@ use std::io;
 use std::os::unix::fs::DirBuilderExt;
 use std::panic::AssertUnwindSafe;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 /// Directories and limits for builds.
 #[derive(Clone, Debug)]
@@ -274,7 +275,7 @@ impl Options {
 impl Shared {
     fn state(&self) -> MutexGuard<'_, State> {
         // No code panics while it holds the lock, so the state is always consistent.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     /// Runs builds until the queue is empty.

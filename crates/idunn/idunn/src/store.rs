@@ -24,8 +24,9 @@ pub use releases::{ReleaseStore, Summary};
 use cultcache::{Change, ChangeError, CommitError, File, Listing, Lock, LockError, ReadError, Snapshot, Unreadable};
 use idunn_promotion::TargetState;
 use idunn_runtime::Name;
+use parking_lot::Mutex;
 use std::path::Path;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 const MAX_UPDATE_ATTEMPTS: usize = 1000;
 
@@ -78,11 +79,11 @@ impl CachedFile {
     }
 
     fn cached(&self) -> Arc<Snapshot> {
-        self.cached.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.cached.lock().clone()
     }
 
     fn set_cached(&self, snapshot: Arc<Snapshot>) {
-        *self.cached.lock().unwrap_or_else(PoisonError::into_inner) = snapshot;
+        *self.cached.lock() = snapshot;
     }
 }
 

@@ -2,8 +2,8 @@
 
 pub(crate) mod compiled;
 
+use parking_lot::Mutex;
 use std::collections::HashMap;
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -31,14 +31,14 @@ impl<V: Clone> IdleCache<V> {
     }
 
     pub(crate) fn get(&self, key: &str) -> Option<V> {
-        let mut entries = self.entries.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut entries = self.entries.lock();
         let entry = entries.get_mut(key)?;
         entry.last_used = Instant::now();
         Some(entry.value.clone())
     }
 
     pub(crate) fn insert(&self, key: &str, value: V) {
-        let mut entries = self.entries.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut entries = self.entries.lock();
         if entries.len() >= self.capacity && !entries.contains_key(key) {
             let oldest = entries.iter().min_by_key(|(_, entry)| entry.last_used).map(|(key, _)| key.clone());
             oldest.and_then(|oldest| entries.remove(&oldest));
@@ -47,13 +47,13 @@ impl<V: Clone> IdleCache<V> {
     }
 
     pub(crate) fn remove(&self, key: &str) {
-        let mut entries = self.entries.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut entries = self.entries.lock();
         entries.remove(key);
     }
 
     /// Evicts the entries that have been unused for `idle_timeout`.
     pub(crate) fn sweep(&self, idle_timeout: Duration) {
-        let mut entries = self.entries.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut entries = self.entries.lock();
         entries.retain(|_, entry| entry.last_used.elapsed() < idle_timeout);
         // Release the memory of a large map that is mostly empty.
         if entries.capacity() > 64 && entries.len() * 4 < entries.capacity() {
@@ -63,7 +63,7 @@ impl<V: Clone> IdleCache<V> {
 
     #[cfg(test)]
     fn len(&self) -> usize {
-        self.entries.lock().unwrap_or_else(PoisonError::into_inner).len()
+        self.entries.lock().len()
     }
 }
 

@@ -8,10 +8,3 @@ pub(crate) mod limiter;
 pub(crate) mod offload;
 pub(crate) mod sessions;
 pub(crate) mod socket;
-
-use std::sync::{Mutex, MutexGuard, PoisonError};
-
-/// Locks a mutex, also if a thread has panicked while it held the lock.
-pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}

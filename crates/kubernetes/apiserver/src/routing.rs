@@ -7,13 +7,14 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use controller_runtime::Body;
 use hyper::client::conn::http2::SendRequest;
+use parking_lot::Mutex;
 use runtime::Shutdown;
 use rustls::pki_types::CertificateDer;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::io;
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 
 /// The ALPN name of connections between replicas. After the TLS handshake, the client sends a [`Hello`], the server

@@ -13,11 +13,12 @@ use async_trait::async_trait;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use parking::Parking;
+use parking_lot::Mutex;
 use resync::Resyncs;
 use runtime::{BackoffOptions, Shutdown, TaskPolicy, TaskSet, error_chain};
 use std::fmt;
 use std::panic::AssertUnwindSafe;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
@@ -313,10 +314,7 @@ impl<K: Key + fmt::Debug + Send + Sync + 'static> Runner<K> {
 
     /// Re-enqueues cached objects after a queue overflow, as far as capacity allows.
     fn resync_after_overflow(&self) {
-        let Ok(mut resync) = self.resync.try_lock().or_else(|error| match error {
-            std::sync::TryLockError::Poisoned(poisoned) => Ok(PoisonError::into_inner(poisoned)),
-            error @ std::sync::TryLockError::WouldBlock => Err(error),
-        }) else {
+        let Some(mut resync) = self.resync.try_lock() else {
             return;
         };
         resync.advance(&self.queue, &self.resync_sources);

@@ -12,9 +12,10 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use http::{Method, Request, Response};
 use http_body_util::{BodyExt, Full, StreamBody};
+use parking_lot::{Mutex, MutexGuard};
 use serde_json::{Value, json};
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use store::{FakeStore, StorageKey};
 use tokio::sync::watch;
 
@@ -94,7 +95,7 @@ impl RequestUri {
 
 impl FakeApi {
     fn lock(&self) -> MutexGuard<'_, FakeStore> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     /// Discards the event history, so that watches from earlier versions fail with 410 Gone.
@@ -156,11 +157,7 @@ impl FakeApi {
                     }
                     loop {
                         changed.borrow_and_update();
-                        let events = state.lock().unwrap_or_else(PoisonError::into_inner).events_since(
-                            &kind,
-                            &cluster,
-                            resource_version,
-                        );
+                        let events = state.lock().events_since(&kind, &cluster, resource_version);
                         match events {
                             Ok((next, lines)) if !lines.is_empty() => {
                                 return Some((frame(&lines), (next, changed, false)));

@@ -22,9 +22,10 @@ pub(crate) use sweep::PendingWork;
 use crate::informer::Reflector;
 use crate::{BoxError, Queue, QueueOptions};
 use jiff::Timestamp;
+use parking_lot::{Mutex, MutexGuard};
 use state::{Phase, State};
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
@@ -116,7 +117,7 @@ impl Hibernation {
     /// Calls `subscriber` after a cluster has been evicted or loaded. It must not block.
     pub fn subscribe(&self, subscriber: impl Fn(&Arc<str>) + Send + Sync + 'static) {
         if let Some(shared) = &self.0 {
-            lock(&shared.subscribers).push(Box::new(subscriber));
+            shared.subscribers.lock().push(Box::new(subscriber));
         }
     }
 
@@ -174,13 +175,13 @@ impl Hibernation {
 
     pub(crate) fn add_reflector(&self, reflector: &Arc<Reflector>) {
         if let Some(shared) = &self.0 {
-            lock(&shared.reflectors).push(Arc::downgrade(reflector));
+            shared.reflectors.lock().push(Arc::downgrade(reflector));
         }
     }
 
     pub(crate) fn add_controller(&self, controller: Weak<dyn ControllerHandle>) {
         if let Some(shared) = &self.0 {
-            lock(&shared.controllers).push(controller);
+            shared.controllers.lock().push(controller);
         }
     }
 
@@ -189,24 +190,20 @@ impl Hibernation {
         let shared = self.0.as_ref()?;
         // This cannot fail, because `shared` owns the sender.
         let _ = shared.initialized.subscribe().wait_for(|initialized| *initialized).await;
-        lock(&shared.initial_snapshot).clone()
+        shared.initial_snapshot.lock().clone()
     }
 }
 
 impl Shared {
     fn state(&self) -> MutexGuard<'_, State> {
-        lock(&self.state)
+        self.state.lock()
     }
 
     fn reflectors(&self) -> Vec<Arc<Reflector>> {
-        lock(&self.reflectors).iter().filter_map(Weak::upgrade).collect()
+        self.reflectors.lock().iter().filter_map(Weak::upgrade).collect()
     }
 
     fn controllers(&self) -> Vec<Arc<dyn ControllerHandle>> {
-        lock(&self.controllers).iter().filter_map(Weak::upgrade).collect()
+        self.controllers.lock().iter().filter_map(Weak::upgrade).collect()
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

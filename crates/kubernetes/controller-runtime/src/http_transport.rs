@@ -8,9 +8,10 @@ use http::{HeaderValue, Request, Response, Uri, header};
 use http_body_util::{BodyExt, Full};
 use hyper::client::conn::{http1, http2};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use parking_lot::Mutex;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::TcpStream;
 
@@ -163,7 +164,7 @@ impl HttpTransport {
         }
         *http2_sender = None;
         {
-            let mut idle_http1_senders = self.idle_http1_senders.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut idle_http1_senders = self.idle_http1_senders.lock();
             while let Some(sender) = idle_http1_senders.pop() {
                 if sender.is_ready() {
                     return Ok(Connection::Http1(sender));
@@ -249,7 +250,7 @@ impl HttpTransport {
                 return;
             }
             if let Some(idle_http1_senders) = idle_http1_senders.upgrade() {
-                let mut idle_http1_senders = idle_http1_senders.lock().unwrap_or_else(PoisonError::into_inner);
+                let mut idle_http1_senders = idle_http1_senders.lock();
                 if idle_http1_senders.len() < max_idle {
                     idle_http1_senders.push(sender);
                 }

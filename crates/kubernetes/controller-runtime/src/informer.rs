@@ -15,10 +15,11 @@ pub use store::{Change, Indexer, OWNER_INDEX, Store};
 
 use crate::client::decode;
 use crate::{ApiKind, ApiResource, Client, Hibernation, HibernationStore};
+use parking_lot::Mutex;
 use runtime::{BackoffOptions, TaskPolicy, TaskSet};
 use std::any::{Any, TypeId};
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 
@@ -159,7 +160,7 @@ impl Informers {
 
     /// The informer of a kind. It is started by the next [`start`](Self::start).
     pub fn of<K: ApiResource>(&self) -> Informer<K> {
-        let mut registry = self.registry.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut registry = self.registry.lock();
         if let Some(existing) =
             registry.informers.get(&TypeId::of::<K>()).and_then(|existing| existing.downcast_ref::<Informer<K>>())
         {
@@ -184,7 +185,7 @@ impl Informers {
 
     /// Starts the informers that were created since the last call.
     pub fn start(&self, tasks: &mut TaskSet) {
-        let unstarted = std::mem::take(&mut self.registry.lock().unwrap_or_else(PoisonError::into_inner).unstarted);
+        let unstarted = std::mem::take(&mut self.registry.lock().unstarted);
         for reflector in unstarted {
             let (reflector, shutdown) = (Arc::new(reflector), tasks.shutdown().clone());
             self.hibernation.add_reflector(&reflector);
@@ -198,7 +199,7 @@ impl Informers {
                 }
             });
         }
-        if !std::mem::replace(&mut self.registry.lock().unwrap_or_else(PoisonError::into_inner).is_started, true) {
+        if !std::mem::replace(&mut self.registry.lock().is_started, true) {
             self.hibernation.start(self.options.backoff, tasks);
         }
     }

@@ -7,8 +7,9 @@
 
 use crate::owning_account;
 use futures_util::future::BoxFuture;
+use parking_lot::RwLock;
 use std::collections::BTreeMap;
-use std::sync::{Arc, LazyLock, PoisonError, RwLock};
+use std::sync::{Arc, LazyLock};
 use std::task::{Context, Poll, Wake, Waker};
 use std::time::{Duration, Instant};
 use tokio::sync::{Notify, Semaphore};
@@ -47,13 +48,13 @@ impl Entry {
 
 impl Limiters {
     fn get(&self, account: &str) -> Option<ThreadLimiter> {
-        let entries = self.0.read().unwrap_or_else(PoisonError::into_inner);
+        let entries = self.0.read();
         entries.get(account).filter(|entry| entry.is_live()).map(|entry| entry.limiter.clone())
     }
 
     /// Returns the account's limiter, and keeps it for at least `period`.
     fn get_or_insert(&self, account: &str, period: Duration) -> ThreadLimiter {
-        let mut entries = self.0.write().unwrap_or_else(PoisonError::into_inner);
+        let mut entries = self.0.write();
         if !entries.contains_key(account) {
             entries.retain(|_, entry| entry.is_live());
         }

@@ -11,11 +11,12 @@ mod shares;
 
 use crate::Key;
 use crate::key::account_or_operator;
+use parking_lot::{Mutex, MutexGuard};
 use ready::ReadyQueue;
 use runtime::{BackoffOptions, Shrink};
 use shares::Shares;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::Instant;
@@ -123,7 +124,7 @@ impl<K: Key> Queue<K> {
     }
 
     fn lock(&self) -> MutexGuard<'_, Inner<K>> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+        self.inner.lock()
     }
 
     /// Adds a key. A ready key keeps its position, and a delayed key becomes ready. Returns `false` if the queue or

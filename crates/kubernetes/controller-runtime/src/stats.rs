@@ -3,7 +3,8 @@
 //! They are plain counters, so that programs without a metrics endpoint, such as the node agent, need no metrics
 //! library.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use parking_lot::Mutex;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 static CONTROLLERS: Mutex<Vec<Weak<Recorder>>> = Mutex::new(Vec::new());
@@ -31,7 +32,7 @@ pub struct ControllerStats {
 /// Returns the statistics of all running controllers.
 #[must_use]
 pub fn controller_stats() -> Vec<ControllerStats> {
-    let recorders: Vec<_> = lock(&CONTROLLERS).iter().filter_map(Weak::upgrade).collect();
+    let recorders: Vec<_> = CONTROLLERS.lock().iter().filter_map(Weak::upgrade).collect();
     recorders.iter().map(|recorder| recorder.read()).collect()
 }
 
@@ -49,18 +50,18 @@ impl Recorder {
     ) -> Arc<Self> {
         let recorder =
             Arc::new(Self { stats: Mutex::new(ControllerStats { name, ..Default::default() }), queue_lengths });
-        let mut controllers = lock(&CONTROLLERS);
+        let mut controllers = CONTROLLERS.lock();
         controllers.retain(|other| other.strong_count() > 0);
         controllers.push(Arc::downgrade(&recorder));
         recorder
     }
 
     pub(crate) fn reconcile_started(&self) {
-        lock(&self.stats).active += 1;
+        self.stats.lock().active += 1;
     }
 
     pub(crate) fn reconcile_finished(&self, duration: Duration, failed: bool) {
-        let mut stats = lock(&self.stats);
+        let mut stats = self.stats.lock();
         stats.active -= 1;
         stats.reconciles += 1;
         stats.errors += u64::from(failed);
@@ -69,11 +70,7 @@ impl Recorder {
 
     fn read(&self) -> ControllerStats {
         let (keys, delayed) = (self.queue_lengths)();
-        let stats = *lock(&self.stats);
+        let stats = *self.stats.lock();
         ControllerStats { ready: keys.saturating_sub(delayed + stats.active), delayed, ..stats }
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

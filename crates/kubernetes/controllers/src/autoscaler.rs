@@ -24,10 +24,11 @@ use k8s_openapi::api::apps::v1::{Deployment, ReplicaSet, StatefulSet};
 use k8s_openapi::api::autoscaling::v2::{HorizontalPodAutoscaler, HorizontalPodAutoscalerStatus};
 use k8s_openapi::api::core::v1::{Node, Pod, ReplicationController};
 use k8s_openapi::kube_aggregator::pkg::apis::apiregistration::v1::APIService;
+use parking_lot::{Mutex, MutexGuard};
 use runtime::{Shrink, TaskSet};
 use source::{MetricsClient, Readings, serves_metrics};
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use target::{Scale, ScaleClient, TargetError};
 
@@ -257,7 +258,7 @@ impl Reconciler for AutoscalerReconciler {
 
 impl AutoscalerReconciler {
     fn states(&self) -> MutexGuard<'_, HashMap<ObjectKey, AutoscalerState>> {
-        self.states.lock().unwrap_or_else(PoisonError::into_inner)
+        self.states.lock()
     }
 
     /// Lists the target's Pods. Returns a condition reason and an event if the selector is invalid or overlaps with

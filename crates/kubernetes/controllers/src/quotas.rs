@@ -6,9 +6,10 @@ use crate::pod_control::write_status;
 use async_trait::async_trait;
 use controller_runtime::{Action, BoxError, Client, Controller, ObjectKey, Reconciler, Store};
 use k8s_openapi::api::core::v1::ResourceQuota;
+use parking_lot::{Mutex, MutexGuard};
 use runtime::TaskSet;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -33,7 +34,7 @@ struct QuotaReconciler {
 
 impl QuotaReconciler {
     fn reset_times(&self) -> MutexGuard<'_, BTreeMap<ObjectKey, Instant>> {
-        self.reset_times.lock().unwrap_or_else(PoisonError::into_inner)
+        self.reset_times.lock()
     }
 }
 

@@ -8,10 +8,11 @@ use futures_util::StreamExt;
 use http::header::AUTHORIZATION;
 use market_protocol::RecordType;
 use market_protocol::guest_events::{FRAME_TYPE, GuestEvent, SUBSCRIBE_PATH};
+use parking_lot::Mutex;
 use runtime::{Backoff, BackoffOptions, BoxError};
 use serde_json::Value;
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::net::TcpStream;
 use tokio::sync::watch;
@@ -55,7 +56,7 @@ impl Agent {
     /// It starts with the oldest retained event. A feature therefore misses nothing that was sent while the VM booted,
     /// but it sees events again after the agent restarts, and must handle them idempotently.
     pub fn events(&self) -> Subscription {
-        let mut shared = self.event_connection.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut shared = self.event_connection.0.lock();
         let connection = shared.upgrade().unwrap_or_else(|| {
             let (agent, (sender, receiver)) = (self.clone(), watch::channel(Received::default()));
             runtime::spawn(async move {

@@ -6,7 +6,7 @@
 //! RFPs and bids are public AT Protocol records. A record's URI consists of its author's account ID (`repo`, a `Did`),
 //! its type and a key (`rkey`).
 
-use crate::{Driver, ErrorKind, Inputs, Kind, Object, Repository, Result, Role, lock, secrets};
+use crate::{Driver, ErrorKind, Inputs, Kind, Object, Repository, Result, Role, secrets};
 use async_trait::async_trait;
 use atproto::Did;
 use jiff::Timestamp;
@@ -14,7 +14,8 @@ use market_protocol::bidder::{self, Bid, Context, Options, Usage};
 use market_protocol::outbox::{Action, Outbox};
 use market_protocol::records::{KeyBinding, TerminationReason, Vm};
 use market_protocol::{Message, MessageKind, Signer, StrongRef, rkey};
-use std::sync::{Arc, Mutex};
+use parking_lot::Mutex;
+use std::sync::Arc;
 use vault::Vault;
 
 /// A bidder's bids. Each is named after the key of its bid record.
@@ -60,12 +61,12 @@ impl Bidder {
 
     /// Returns the configuration.
     pub fn options(&self) -> Arc<Options> {
-        lock(&self.options).clone()
+        self.options.lock().clone()
     }
 
     /// Replaces the configuration, for example to suspend bidding.
     pub fn set_options(&self, options: Options) {
-        *lock(&self.options) = Arc::new(options);
+        *self.options.lock() = Arc::new(options);
     }
 }
 

@@ -17,16 +17,17 @@ pub use role::{Inputs, Role};
 pub use streams::{RecordChanges, Source};
 
 use crate::network::Reads;
-use crate::{Kind, Network, Object, Result, Table, lock, restart_on_panic, unavailable};
+use crate::{Kind, Network, Object, Result, Table, restart_on_panic, unavailable};
 use atproto::Url;
 use controller_runtime::Client;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use market_protocol::Facts;
+use parking_lot::Mutex;
 use runtime::{BoxError, TaskPolicy, TaskSet};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use tokio::sync::{broadcast, mpsc, watch};
 use tokio::task::JoinSet;
 
@@ -136,12 +137,12 @@ impl<R: Role> Driver<R> {
 
     /// Returns a stored state.
     pub fn get(&self, name: &str) -> Option<Arc<Object<R::State>>> {
-        lock(&self.0.states).get(name).map(|state| state.borrow().clone())
+        self.0.states.lock().get(name).map(|state| state.borrow().clone())
     }
 
     /// Returns all stored states, ordered by name.
     pub fn list(&self) -> Vec<Arc<Object<R::State>>> {
-        lock(&self.0.states).values().map(|state| state.borrow().clone()).collect()
+        self.0.states.lock().values().map(|state| state.borrow().clone()).collect()
     }
 
     /// Subscribes to the names of the states that are written or deleted. A receiver that lags must call [`Self::list`].
@@ -152,9 +153,9 @@ impl<R: Role> Driver<R> {
     /// Calls `handler` with the old and the new state of every change, where `None` stands for an absent state. The
     /// existing states are reported as additions. The handler must not block or call the driver.
     pub fn on_change(&self, handler: impl Fn(Option<&R::State>, Option<&R::State>) + Send + Sync + 'static) {
-        let states = lock(&self.0.states);
+        let states = self.0.states.lock();
         states.values().for_each(|state| handler(None, Some(&state.borrow().state)));
-        lock(&self.0.change_handlers).push(Box::new(handler));
+        self.0.change_handlers.lock().push(Box::new(handler));
     }
 
     /// Applies `change` to a state, where `None` stands for an absent one, and stores the result.
@@ -203,7 +204,7 @@ impl<R: Role> Driver<R> {
 
     /// Runs the tasks from `spawn`. A task that panics does not affect the others.
     async fn supervise(&self) -> Result<(), BoxError> {
-        let mut new_tasks = lock(&self.0.task_receiver).take().ok_or("the driver has already been started")?;
+        let mut new_tasks = self.0.task_receiver.lock().take().ok_or("the driver has already been started")?;
         let mut running = JoinSet::new();
         loop {
             tokio::select! {
@@ -230,9 +231,9 @@ impl<R: Role> Driver<R> {
 
     /// Updates the in-memory copy of a state. Starts the worker of a new state, and ends that of a deleted one.
     fn update_memory(&self, name: String, object: Option<Object<R::State>>) {
-        let mut states = lock(&self.0.states);
+        let mut states = self.0.states.lock();
         let before = states.get(&name).map(|state| state.borrow().clone());
-        for handler in lock(&self.0.change_handlers).iter() {
+        for handler in self.0.change_handlers.lock().iter() {
             handler(before.as_ref().map(|before| &before.state), object.as_ref().map(|after| &after.state));
         }
         match (object.map(Arc::new), states.get(&name)) {
@@ -254,7 +255,7 @@ impl<R: Role> Driver<R> {
 
     /// Subscribes to a state. The channel closes when the state is deleted.
     pub fn watch(&self, name: &str) -> Option<watch::Receiver<Arc<Object<R::State>>>> {
-        lock(&self.0.states).get(name).map(watch::Sender::subscribe)
+        self.0.states.lock().get(name).map(watch::Sender::subscribe)
     }
 
     fn state_syncs(&self) -> Table<StateSync> {

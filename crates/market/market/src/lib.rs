@@ -37,16 +37,9 @@ pub use secrets::VaultSessions;
 pub use table::{Object, Table};
 pub use tokens::{TOKEN_KEYS_PATH, TokenIssuer};
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
-
 /// Converts an I/O failure to the protocol's retryable error.
 fn unavailable(error: impl std::error::Error + 'static) -> Error {
     ErrorKind::Unavailable.error(runtime::error_chain(&error))
-}
-
-/// Locks a mutex, ignoring poisoning.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Returns a hash of `text` that is valid in an object name.

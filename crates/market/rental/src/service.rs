@@ -9,14 +9,15 @@ use atproto::{Did, Secret, random_bytes};
 use data_encoding::HEXLOWER;
 use jiff::Timestamp;
 use market::Contracts;
+use parking_lot::Mutex;
 use runtime::TaskSet;
 use russh::keys::PrivateKey;
 use russh::keys::ssh_key::LineEnding;
 use russh::keys::ssh_key::private::Ed25519Keypair;
 use serde_json::json;
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use tokio::sync::broadcast;
 use vault::{Expected, Vault};
 
@@ -50,7 +51,7 @@ struct Reservation {
 
 impl Drop for Reservation {
     fn drop(&mut self) {
-        self.rentals.0.reserved.lock().unwrap_or_else(PoisonError::into_inner).remove(&self.key);
+        self.rentals.0.reserved.lock().remove(&self.key);
     }
 }
 
@@ -106,7 +107,7 @@ impl Rentals {
     }
 
     fn reserve(&self, owner: &Did, name: &str) -> Result<Reservation> {
-        let mut reserved = self.0.reserved.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut reserved = self.0.reserved.lock();
         let active = self.stored_of(owner).into_iter().filter(Stored::is_active);
         let mut names: BTreeSet<String> = active.map(|stored| stored.name().to_owned()).collect();
         names.extend(reserved.iter().filter(|(did, _)| did == owner).map(|(_, name)| name.clone()));

@@ -7,8 +7,8 @@ use controller_runtime::{Informers, ObjectKey, Store};
 use jiff::Timestamp;
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::Node;
+use parking_lot::Mutex;
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 const LEASE_NAMESPACE: &str = "kube-node-lease";
@@ -45,13 +45,13 @@ impl Heartbeats {
             lease.and_then(|lease| Some(lease.spec.as_ref()?.renew_time.as_ref()?.0)),
             self.nodes.get(&key).and_then(|node| status_heartbeat(&node)),
         ];
-        let mut silences = self.silences.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut silences = self.silences.lock();
         let silence = silences.entry(key).or_insert(Silence { heartbeat, checked_at: now, duration: Duration::ZERO });
         silence.update(heartbeat, now) > grace_period + RECONNECT_ALLOWANCE + grace_period.min(MAX_RELAY_BACKOFF)
     }
 
     pub(crate) fn remove(&self, cluster: &str, node: &str) {
-        self.silences.lock().unwrap_or_else(PoisonError::into_inner).remove(&ObjectKey::new(cluster, "", node));
+        self.silences.lock().remove(&ObjectKey::new(cluster, "", node));
     }
 }
 

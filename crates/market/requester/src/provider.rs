@@ -23,9 +23,10 @@ use controller_runtime::{BoxError, Client, Informer, Informers, ListOptions};
 use jiff::{SignedDuration, Timestamp};
 use market::Contracts;
 use market_protocol::ErrorKind;
+use parking_lot::Mutex;
 use runtime::{TaskSet, error_chain};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use vault::{Expected, Vault};
 
@@ -93,11 +94,11 @@ impl Requester {
 
     /// Replaces the timeouts, also for the machines that are already rented.
     pub fn set_timeouts(&self, timeouts: Timeouts) {
-        *self.timeouts.lock().unwrap_or_else(PoisonError::into_inner) = timeouts;
+        *self.timeouts.lock() = timeouts;
     }
 
     fn timeouts(&self) -> Timeouts {
-        *self.timeouts.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.timeouts.lock()
     }
 
     /// Returns the HTTP routes that rented VMs call.

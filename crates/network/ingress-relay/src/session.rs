@@ -7,10 +7,11 @@ use crate::Io;
 use crate::frame::{self, Close, Frame, MAX_FRAME_BYTES};
 use data_encoding::BASE64;
 use futures_util::{SinkExt, StreamExt};
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::sync::{Semaphore, mpsc};
 use tokio::time::timeout;
@@ -217,7 +218,7 @@ impl Session {
     }
 
     fn routes(&self) -> MutexGuard<'_, Option<HashMap<String, Route>>> {
-        self.routes.lock().unwrap_or_else(PoisonError::into_inner)
+        self.routes.lock()
     }
 }
 

@@ -6,7 +6,8 @@
 use crate::Io;
 use crate::frame::Close;
 use crate::session::{Channel, Incoming, cost};
-use std::sync::{Mutex, OnceLock, PoisonError};
+use parking_lot::Mutex;
+use std::sync::OnceLock;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::{Instant, sleep_until, timeout};
@@ -33,12 +34,12 @@ impl Progress {
     }
 
     pub(crate) fn record_transfer(&self) {
-        *self.last_transfer.lock().unwrap_or_else(PoisonError::into_inner) = Instant::now();
+        *self.last_transfer.lock() = Instant::now();
     }
 
     /// Completes when no data has been transferred for `duration`.
     pub(crate) async fn idle_for(&self, duration: Duration) {
-        let deadline = || *self.last_transfer.lock().unwrap_or_else(PoisonError::into_inner) + duration;
+        let deadline = || *self.last_transfer.lock() + duration;
         while Instant::now() < deadline() {
             sleep_until(deadline()).await;
         }

@@ -7,8 +7,9 @@
 use crate::{Clusters, Options};
 use api::Cluster;
 use controller_runtime::{Change, Store};
+use parking_lot::RwLock;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 
 /// The clusters to which each host name or wildcard is granted.
 type Grants = BTreeMap<String, BTreeSet<Arc<str>>>;
@@ -26,7 +27,7 @@ impl Hosts {
         let grants = Arc::<RwLock<Grants>>::default();
         let watched_grants = grants.clone();
         cluster_objects.on_change(move |change| {
-            update_grants(&mut watched_grants.write().unwrap_or_else(PoisonError::into_inner), change);
+            update_grants(&mut watched_grants.write(), change);
         });
         Self { suffix: format!(".{}", options.domain), reserved: options.reserved_hosts.clone(), clusters, grants }
     }
@@ -45,7 +46,7 @@ impl Hosts {
         {
             return Some(cluster.into());
         }
-        let grants = self.grants.read().unwrap_or_else(PoisonError::into_inner);
+        let grants = self.grants.read();
         let grantees = grants.get(host).or_else(|| grants.get(&wildcard_for(host)))?;
         grantees.first().filter(|_| grantees.len() == 1).cloned()
     }

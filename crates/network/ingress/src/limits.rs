@@ -4,9 +4,10 @@
 
 use crate::Options;
 use crate::error::Error;
+use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv6Addr};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 /// The last quarter of the total is reserved for tenants that use fewer permits than this.
 const SMALL_TENANT_PERMITS: usize = 16;
@@ -50,7 +51,7 @@ impl Limiter {
     pub(crate) fn try_acquire(self: &Arc<Self>, cluster: &str, client: IpAddr) -> Result<Permit, Error> {
         let (tenant, network) = (Arc::<str>::from(tenant_of(cluster)), network_of(client));
         let client_key = (tenant.clone(), network);
-        let mut counts = self.counts.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut counts = self.counts.lock();
         let tenant_count = counts.by_tenant.get(&tenant).copied().unwrap_or(0);
         let client_count = counts.by_client.get(&client_key).copied().unwrap_or(0);
         if tenant_count >= self.max_per_tenant {
@@ -79,7 +80,7 @@ impl Permit {
 
 impl Drop for Permit {
     fn drop(&mut self) {
-        let mut counts = self.limiter.counts.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut counts = self.limiter.counts.lock();
         counts.total -= 1;
         decrement(&mut counts.by_tenant, &self.tenant);
         decrement(&mut counts.by_client, &(self.tenant.clone(), self.network));
@@ -124,7 +125,7 @@ mod tests {
             assert_eq!(permits.len() - before, expected_permits, "{cluster} from {client}");
         }
         drop(permits);
-        let counts = limiter.counts.lock().unwrap();
+        let counts = limiter.counts.lock();
         assert_eq!((counts.total, counts.by_tenant.len(), counts.by_client.len()), (0, 0, 0));
     }
 }

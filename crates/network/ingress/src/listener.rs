@@ -11,11 +11,12 @@ use crate::socket::ClientSocket;
 use crate::{Stream, proxy, tls};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use hyper_util::server::conn::auto;
+use parking_lot::Mutex;
 use runtime::BoxError;
 use std::collections::VecDeque;
 use std::convert::Infallible;
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 use tokio::net::TcpListener;
 use tokio::sync::{Notify, watch};
@@ -39,7 +40,7 @@ impl Connection {
     /// Counts the connection against the limits of a cluster's tenant instead of the previous request's tenant. A
     /// reverse proxy sends the requests of all tenants over the same connections.
     pub(crate) fn assign(&self, context: &Context, cluster: &str) -> Result<(), Error> {
-        let mut permit = self.permit.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut permit = self.permit.lock();
         if !permit.as_ref().is_some_and(|permit| permit.covers(cluster)) {
             *permit = Some(context.connection_limiter.try_acquire(cluster, self.peer)?);
         }
@@ -47,7 +48,7 @@ impl Connection {
     }
 
     fn is_assigned(&self) -> bool {
-        self.permit.lock().unwrap_or_else(PoisonError::into_inner).is_some()
+        self.permit.lock().is_some()
     }
 
     /// Completes if the connection is still unassigned when it is evicted or `timeout` expires.

@@ -15,12 +15,13 @@ use controller_runtime::{
     Action, BoxError, Controller, ControllerOptions, EventRecorder, ObjectKey, Patch, Reconciler,
 };
 use k8s_openapi::api::core::v1::{LoadBalancerIngress, PortStatus, Service};
+use parking_lot::{Mutex, MutexGuard};
 use ports::{AssignError, PortTable, Target};
 use runtime::TaskSet;
 use serde_json::json;
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 /// How often a Service that has no port tries again.
@@ -93,7 +94,7 @@ impl LoadBalancerReconciler {
     /// Locks the table. The first reconcile restores it, because the informers have synced by then.
     fn table(&self) -> MutexGuard<'_, PortTable> {
         let table = self.table.get_or_init(|| Mutex::new(PortTable::restore(self.context.clone(), self.range.clone())));
-        table.lock().unwrap_or_else(PoisonError::into_inner)
+        table.lock()
     }
 
     /// Returns one status per port in the Service's spec, or none if this controller does not serve the Service.

@@ -3,8 +3,9 @@
 //! If they all connected at once, they would overflow the application's listen backlog, and TCP retransmission would
 //! delay some of them by minutes.
 
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::sync::{Semaphore, oneshot};
 use tokio::time::timeout;
@@ -47,7 +48,7 @@ impl SlowStart {
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<Arc<str>, Weak<Semaphore>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

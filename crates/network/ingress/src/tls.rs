@@ -6,13 +6,14 @@ use crate::socket::ClientSocket;
 use controller_runtime::{Client, ClientError, ObjectKey, Store};
 use k8s_openapi::api::core::v1::Secret;
 use lru::LruCache;
+use parking_lot::Mutex;
 use runtime::BoxError;
 use rustls::ServerConfig;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio_rustls::LazyConfigAcceptor;
 
@@ -66,7 +67,7 @@ impl SecretCertificates {
         let Some(current) = self.secrets.get(key) else {
             return Ok(Err(CertificateError("it does not exist".to_owned())));
         };
-        if let Some(entry) = lock(&self.cache).get(key)
+        if let Some(entry) = self.cache.lock().get(key)
             && entry.resource_version == current.metadata.resource_version
         {
             return Ok(entry.certificate.clone());
@@ -76,7 +77,7 @@ impl SecretCertificates {
         let field = |name: &str| data.as_ref().and_then(|data| data.get(name)).map_or(&[][..], |value| &value.0);
         let certificate = parse(field("tls.crt"), field("tls.key"));
         let entry = CacheEntry { resource_version: metadata.resource_version, certificate: certificate.clone() };
-        lock(&self.cache).put(key.clone(), entry);
+        self.cache.lock().put(key.clone(), entry);
         Ok(certificate)
     }
 }
@@ -100,7 +101,7 @@ impl DefaultCertificate {
     }
 
     fn current(&self) -> Arc<ServerConfig> {
-        let (loaded_at, config) = &mut *lock(&self.loaded);
+        let (loaded_at, config) = &mut *self.loaded.lock();
         if loaded_at.elapsed() > RELOAD_INTERVAL {
             *loaded_at = Instant::now();
             match parse_files(&self.chain_file, &self.key_file) {
@@ -135,8 +136,4 @@ fn parse(chain_pem: &[u8], key_pem: &[u8]) -> ParsedCertificate {
         .map_err(|error| invalid(&format!("the key is unsupported or does not match the certificate ({error})")))?;
     config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
     Ok(Arc::new(config))
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -6,8 +6,9 @@
 //! without addresses, a discovery (pkarr) server supplies them. The optional guard then removes private addresses, to
 //! prevent server-side request forgery.
 
+use parking_lot::Mutex;
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures_util::future::Shared;
@@ -22,7 +23,7 @@ use tokio::time::{sleep, timeout};
 use crate::error::describe;
 use crate::guard::Guard;
 use crate::stream::{FULL_RECEIVE_WINDOW, SharedConnection};
-use crate::{Endpoint, Error, Stream, Ticket, dumbpipe, lock};
+use crate::{Endpoint, Error, Stream, Ticket, dumbpipe};
 
 /// The time limit for opening a stream, including the dial.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(20);
@@ -124,7 +125,7 @@ impl Pool {
 
     /// Returns the dial for `key`, and whether this call started it.
     fn get_or_dial(self: &Arc<Self>, key: PoolKey, detects_restarts: bool) -> (Dial, bool) {
-        let mut dials = lock(&self.dials);
+        let mut dials = self.dials.lock();
         if let Some(dial) = dials.get(&key).filter(|dial| is_pending_or_reusable(dial)) {
             return (dial.clone(), false);
         }
@@ -152,7 +153,7 @@ impl Pool {
             }
         }
         // The entry may already belong to a newer dial.
-        let mut dials = lock(&self.dials);
+        let mut dials = self.dials.lock();
         if !dials.get(&key).is_some_and(is_pending_or_reusable) {
             dials.remove(&key);
         }

@@ -30,13 +30,6 @@ pub use server::Handler;
 pub use stream::Stream;
 pub use ticket::Ticket;
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
-
-/// Locks `mutex`, ignoring poisoning. No critical section in this crate can leave its data inconsistent.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 /// Aborts a task when dropped.
 struct AbortOnDrop(tokio::task::JoinHandle<()>);
 

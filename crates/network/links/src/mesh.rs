@@ -9,8 +9,9 @@ mod packet;
 
 pub use ipnet::Ipv4Net;
 
+use parking_lot::Mutex;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -19,7 +20,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::{sleep, timeout};
 
 use crate::server::{Protocol, REFUSED};
-use crate::{AbortOnDrop, Client, Endpoint, Ticket, lock};
+use crate::{AbortOnDrop, Client, Endpoint, Ticket};
 use fragments::Reassembler;
 use packet::Header;
 
@@ -67,7 +68,7 @@ impl Mesh {
 
     /// Replaces the peers, and disconnects those that were removed. Must be called inside a tokio runtime.
     pub fn set_peers(&self, peers: Peers) {
-        let mut routes = lock(&self.routes);
+        let mut routes = self.routes.lock();
         routes.retain(|cidr, route| peers.get(cidr) == Some(&route.ticket));
         for (cidr, ticket) in &peers {
             routes.entry(*cidr).or_insert_with(|| {
@@ -82,7 +83,7 @@ impl Mesh {
     /// Queues a packet for the peer that owns its destination. Like a router, drops a packet that it cannot forward.
     pub fn send(&self, packet: &[u8]) {
         let Some(header) = Header::parse(packet).filter(|header| !self.is_sent_by_endpoint(header)) else { return };
-        if let Some((_, route)) = lock(&self.routes).iter().find(|(cidr, _)| cidr.contains(&header.destination)) {
+        if let Some((_, route)) = self.routes.lock().iter().find(|(cidr, _)| cidr.contains(&header.destination)) {
             let _ = route.queue.try_send(Bytes::copy_from_slice(packet));
         }
     }

@@ -2,8 +2,9 @@
 //!
 //! The endpoint uses iroh (a peer-to-peer QUIC library), which identifies each peer by its public key (`EndpointId`).
 
+use parking_lot::Mutex;
 use std::collections::{BTreeMap, HashMap};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
@@ -14,7 +15,7 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use crate::stream::SharedConnection;
-use crate::{Limits, Stream, dumbpipe, lock};
+use crate::{Limits, Stream, dumbpipe};
 
 /// The time limit for the handshake of a connection, and for that of a stream.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(20);
@@ -69,7 +70,7 @@ impl Server {
     }
 
     pub(crate) fn register(&self, alpn: &'static [u8], protocol: Protocol) {
-        let mut protocols = lock(&self.protocols);
+        let mut protocols = self.protocols.lock();
         // dumbpipe is a TCP forwarding protocol with one stream per connection. Also serve our multi-stream variant.
         if alpn == dumbpipe::ALPN {
             protocols.insert(dumbpipe::MULTIPLEXED_ALPN, protocol.clone());
@@ -83,7 +84,7 @@ impl Server {
 
     /// Drops the handlers, which may hold clones of the endpoint and would otherwise keep it alive.
     pub(crate) fn clear(&self) {
-        lock(&self.protocols).clear();
+        self.protocols.lock().clear();
     }
 
     /// Accepts connections until the endpoint closes.
@@ -112,7 +113,7 @@ impl Server {
         let Some(_permit) = PeerPermit::acquire(self, connection.remote_id()) else {
             return connection.close(REFUSED, b"too many connections from this endpoint");
         };
-        let protocol = lock(&self.protocols).get(connection.alpn()).cloned();
+        let protocol = self.protocols.lock().get(connection.alpn()).cloned();
         match protocol {
             Some(Protocol::Streams(handler)) => self.serve_streams(SharedConnection::new(connection), handler).await,
             Some(Protocol::Connections(handler)) => handler(connection).await,
@@ -151,7 +152,7 @@ struct PeerPermit<'a> {
 
 impl<'a> PeerPermit<'a> {
     fn acquire(server: &'a Server, peer: EndpointId) -> Option<Self> {
-        let count = *lock(&server.connections_by_peer).entry(peer).and_modify(|count| *count += 1).or_insert(1);
+        let count = *server.connections_by_peer.lock().entry(peer).and_modify(|count| *count += 1).or_insert(1);
         let permit = Self { server, peer };
         (count <= server.limits.connections_per_peer).then_some(permit)
     }
@@ -159,7 +160,7 @@ impl<'a> PeerPermit<'a> {
 
 impl Drop for PeerPermit<'_> {
     fn drop(&mut self) {
-        let mut counts = lock(&self.server.connections_by_peer);
+        let mut counts = self.server.connections_by_peer.lock();
         if let Some(count @ 2..) = counts.remove(&self.peer) {
             counts.insert(self.peer, count - 1);
         }

@@ -1,8 +1,9 @@
 //! A bidirectional byte stream on a QUIC connection between two peers.
 
+use parking_lot::Mutex;
 use std::io;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -10,8 +11,6 @@ use iroh::EndpointId;
 use iroh::endpoint::{Connection, RecvStream, SendStream, VarInt};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::Instant;
-
-use crate::lock;
 
 /// The first bytes of every stream. QUIC announces a stream only with its first data, so this lets the server speak
 /// first. The value is the one that the `dumbpipe` TCP forwarding tool sends, so that the two interoperate.
@@ -36,7 +35,7 @@ impl SharedConnection {
 
     /// Whether the caller holds the only reference, and no stream has been open for `duration`.
     pub(crate) fn is_idle_for(self: &Arc<Self>, duration: Duration) -> bool {
-        Arc::strong_count(self) == 1 && lock(&self.last_used).elapsed() >= duration
+        Arc::strong_count(self) == 1 && self.last_used.lock().elapsed() >= duration
     }
 }
 
@@ -80,7 +79,7 @@ impl Stream {
 
 impl Drop for Stream {
     fn drop(&mut self) {
-        *lock(&self.connection.last_used) = Instant::now();
+        *self.connection.last_used.lock() = Instant::now();
     }
 }
 

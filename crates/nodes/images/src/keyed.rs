@@ -1,7 +1,8 @@
 //! A set of semaphores, one per key. A key's semaphore exists only while it is in use.
 
+use parking_lot::Mutex;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Weak};
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
@@ -20,7 +21,7 @@ impl KeyedSemaphore {
     }
 
     fn semaphore(&self, key: &str) -> Arc<Semaphore> {
-        let mut semaphores = crate::lock(&self.semaphores);
+        let mut semaphores = self.semaphores.lock();
         semaphores.retain(|_, semaphore| semaphore.strong_count() > 0);
         semaphores.get(key).and_then(Weak::upgrade).unwrap_or_else(|| {
             let semaphore = Arc::new(Semaphore::new(self.permits_per_key));

@@ -21,8 +21,3 @@ pub use pod_images::PodImages;
 pub use rootfs::flatten_layers;
 pub use service::ImageService;
 pub use store::{Listed, Source, Store};
-
-/// Locks a mutex whose value is valid after every single change, and therefore after a panic.
-fn lock<T>(mutex: &std::sync::Mutex<T>) -> std::sync::MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
-}

@@ -6,9 +6,10 @@
 //! registry or the image does not fit in the cache, the host tells the node to pull *directly*, that is, by itself.
 //! A node can pull and attach only the images of its own Pods.
 
+use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use api_values::status::ApiError;
 use async_trait::async_trait;
@@ -24,7 +25,7 @@ use crate::grants::Grants;
 use crate::pod_images::{self, PodImages};
 use crate::pull::Puller;
 use crate::store::full_name;
-use crate::{Options, Store, lock};
+use crate::{Options, Store};
 
 const MAX_REQUEST_BYTES: usize = 128 << 10;
 /// Error messages are truncated to this size, because they can quote a registry's documents.
@@ -164,7 +165,7 @@ impl ImageService {
         name: &Reference,
         can_reuse: fn(&PullJob) -> bool,
     ) -> Result<watch::Receiver<PullStatus>, ApiError> {
-        let mut jobs_by_cluster = lock(&self.jobs);
+        let mut jobs_by_cluster = self.jobs.lock();
         let jobs = jobs_by_cluster.entry(cluster.to_owned()).or_default();
         if let Some(job) = jobs.get(&pull).filter(|job| can_reuse(job)) {
             job.polled.notify_one();
@@ -191,7 +192,7 @@ impl ImageService {
             let finished = Arc::downgrade(&job);
             drop(job);
             tokio::time::sleep(puller.options.abandon_timeout).await;
-            let mut jobs_by_cluster = lock(&jobs_by_cluster);
+            let mut jobs_by_cluster = jobs_by_cluster.lock();
             if let Some(jobs) = jobs_by_cluster.get_mut(&cluster) {
                 jobs.retain(|_, job| Arc::as_ptr(job) != finished.as_ptr());
                 if jobs.is_empty() {

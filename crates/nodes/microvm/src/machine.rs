@@ -15,11 +15,12 @@ use crate::{Error, HostOptions, console, files, hotplug, network, qemu, vm};
 use compute_api::{DiskAccess, DiskError, MachineId, MachineState, VmEndReason};
 use node_api::disk::DiskAddress;
 use os_linux::process::{self, Ended, Process};
+use parking_lot::{Mutex, MutexGuard};
 use std::fs::{self, OpenOptions};
 use std::io::{ErrorKind, Write};
 use std::os::fd::{AsFd, OwnedFd};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 const NETWORK_EXITED: &str = "the network process of its cluster has exited";
@@ -405,7 +406,7 @@ impl Machine {
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }
 

@@ -18,13 +18,13 @@ use egress::Rule;
 use node_api::BootConfig;
 use os_linux::process::ProcessId;
 use os_linux::socket_filter::{self, Instruction};
+use parking_lot::{Condvar, Mutex};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::net::{SocketAddr, SocketAddrV4, ToSocketAddrs};
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixDatagram;
 use std::path::{Path, PathBuf};
-use std::sync::{Condvar, Mutex, PoisonError};
 use std::{fs, io};
 
 /// Subdirectory of a network with one empty file per connected machine.
@@ -177,15 +177,14 @@ static NETWORK_UNLOCKED: Condvar = Condvar::new();
 
 impl NetworkLock {
     fn acquire(dir: &Path) -> Self {
-        let locked = LOCKED_NETWORKS.lock().unwrap_or_else(PoisonError::into_inner);
-        drop(NETWORK_UNLOCKED.wait_while(locked, |locked| !locked.insert(dir.to_owned())));
+        NETWORK_UNLOCKED.wait_while(&mut LOCKED_NETWORKS.lock(), |locked| !locked.insert(dir.to_owned()));
         Self(dir.to_owned())
     }
 }
 
 impl Drop for NetworkLock {
     fn drop(&mut self) {
-        LOCKED_NETWORKS.lock().unwrap_or_else(PoisonError::into_inner).remove(&self.0);
+        LOCKED_NETWORKS.lock().remove(&self.0);
         NETWORK_UNLOCKED.notify_all();
     }
 }

@@ -20,12 +20,13 @@ use compute_api::{
     ProvisionError, ProvisionOptions,
 };
 use node_api::disk::DiskAddress;
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
@@ -165,7 +166,7 @@ impl HostProvider {
 
 impl Inner {
     fn slots(&self) -> MutexGuard<'_, BTreeMap<MachineId, Arc<MachineSlot>>> {
-        self.slots.lock().unwrap_or_else(PoisonError::into_inner)
+        self.slots.lock()
     }
 
     fn slot(&self, id: &MachineId) -> Option<Arc<MachineSlot>> {

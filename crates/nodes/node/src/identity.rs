@@ -4,9 +4,10 @@ use async_trait::async_trait;
 use controller_runtime::{Body, BoxError, HttpOptions, HttpTransport, Transport};
 use http_body_util::BodyExt;
 use node_api::{BootConfig, JoinRequest, JoinResponse, JoinSecret, join_path};
+use parking_lot::RwLock;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 /// Maximum size of a join response.
@@ -139,18 +140,18 @@ impl NodeTransport {
     }
 
     pub(crate) fn identity(&self) -> Identity {
-        self.current.read().unwrap_or_else(PoisonError::into_inner).1.clone()
+        self.current.read().1.clone()
     }
 
     fn current_transport(&self) -> Arc<HttpTransport> {
-        self.current.read().unwrap_or_else(PoisonError::into_inner).0.clone()
+        self.current.read().0.clone()
     }
 
     /// Obtains a new certificate and switches to it.
     async fn renew(&self) -> Result<(), IdentityError> {
         let identity = request_certificate(&self.config, self.current_transport()).await?;
         let transport = Arc::new(build_transport(&self.config, &identity)?);
-        *self.current.write().unwrap_or_else(PoisonError::into_inner) = (transport, identity);
+        *self.current.write() = (transport, identity);
         Ok(())
     }
 

@@ -10,11 +10,12 @@ use compute_api::{DiskAccess, DiskAttacher, DiskError, MachineId};
 use export::Export;
 use futures_util::FutureExt;
 use node_api::disk::DiskAddress;
+use parking_lot::Mutex;
 use registry::{Registry, TOKEN_LENGTH};
 use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
@@ -138,7 +139,7 @@ impl RemoteDisks {
         operation: impl FnOnce(&mut Registry) -> io::Result<T> + Send + 'static,
     ) -> io::Result<T> {
         let registry = self.registry.clone();
-        blocking(move || operation(&mut registry.lock().unwrap_or_else(PoisonError::into_inner))).await
+        blocking(move || operation(&mut registry.lock())).await
     }
 }
 

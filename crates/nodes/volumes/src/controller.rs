@@ -21,9 +21,10 @@ use controller_runtime::{
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::api::storage::v1::StorageClass;
 use node_api::volume::DRIVER;
+use parking_lot::Mutex;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
@@ -39,7 +40,7 @@ impl StorageLimits {
         let logical_cluster = change.object().status.logical_cluster.as_deref()?;
         let limit = change.after.as_ref().and_then(|cluster| cluster.spec.storage.limit_mi_b);
         let limit = limit.map(|mib| u64::try_from(mib).unwrap_or_default() << 20);
-        let mut limits = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut limits = self.0.lock();
         let previous = match limit {
             Some(limit) => limits.insert(logical_cluster.to_owned(), limit),
             None => limits.remove(logical_cluster),
@@ -50,7 +51,7 @@ impl StorageLimits {
     }
 
     fn get(&self, cluster: &str) -> u64 {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).get(cluster).copied().unwrap_or(u64::MAX)
+        self.0.lock().get(cluster).copied().unwrap_or(u64::MAX)
     }
 }
 

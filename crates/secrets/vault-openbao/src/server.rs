@@ -10,10 +10,10 @@ use crate::client::{Client, read_credential, send};
 use crate::{Error, Login, RemoteOptions, ServerOptions};
 use files::{CERTIFICATE_FILE, DATA_DIRECTORY, INITIALIZING_FILE, ROOT_TOKEN_FILE, UNSEAL_KEY_FILE};
 use os_linux::process::Process;
+use parking_lot::{Mutex, MutexGuard};
 use std::fs::{self, File, TryLockError};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 /// A process that has not responded for this long is killed and restarted.
@@ -74,7 +74,7 @@ impl Server {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     pub(crate) fn pid(&self) -> Option<u32> {

@@ -3,9 +3,9 @@
 use crate::error::optional;
 use crate::{EnginePath, Error, OpenBao, Source, sync};
 use base64::prelude::{BASE64_STANDARD, Engine as _};
+use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use vault::{KeyWrapper, Secret, WrappedKeys};
 use vaultrs::transit::data;
@@ -106,7 +106,7 @@ impl TransitWrapper {
     }
 
     fn cache(&self) -> MutexGuard<'_, Option<(Value, String, Secret)>> {
-        self.decrypted.lock().unwrap_or_else(PoisonError::into_inner)
+        self.decrypted.lock()
     }
 }
 

@@ -1,21 +1,17 @@
 //! Rate and concurrency limits by key. An idle key has no entry.
 
 use crate::{ErrorKind, Result};
+use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::hash::Hash;
 use std::net::{IpAddr, Ipv6Addr};
 use std::num::NonZeroU32;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// A client can send the requests of this period in one burst.
 const BURST_PERIOD: Duration = Duration::from_secs(10);
 const MAX_RATE_LIMITED_KEYS: usize = 65_536;
-
-/// Locks a mutex whose data stays valid after a panic.
-pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
 
 /// Returns the key for per-address limits. An IPv6 client usually controls a whole /64.
 pub(crate) fn address_key(address: IpAddr) -> IpAddr {
@@ -38,7 +34,7 @@ impl<K: Eq + Hash> RateLimiter<K> {
 
     /// Takes `cost` tokens from the bucket of `key`.
     pub(crate) fn check(&self, key: K, cost: u32, now: Instant) -> Result<()> {
-        let mut buckets = lock(&self.full_at);
+        let mut buckets = self.full_at.lock();
         let current = buckets.get(&key).copied();
         let full_at = current.map_or(now, |time| time.max(now)) + self.refill_interval * cost;
         if full_at > now + BURST_PERIOD || (current.is_none() && buckets.len() >= MAX_RATE_LIMITED_KEYS) {
@@ -50,7 +46,7 @@ impl<K: Eq + Hash> RateLimiter<K> {
 
     /// Removes the buckets that are full.
     pub(crate) fn expire(&self, now: Instant) {
-        let mut buckets = lock(&self.full_at);
+        let mut buckets = self.full_at.lock();
         buckets.retain(|_, full_at| *full_at > now);
         buckets.shrink_to_fit();
     }
@@ -89,7 +85,7 @@ impl<K: Clone + Eq + Hash, V: Default> Leases<K, V> {
     }
 
     fn acquire_counted(&self, key: &K) -> (Lease<K, V>, usize) {
-        let mut counts = lock(&self.0);
+        let mut counts = self.0.lock();
         let (count, value) = counts.entry(key.clone()).or_default();
         *count += 1;
         (Lease { counts: self.0.clone(), key: key.clone(), value: value.clone() }, *count)
@@ -98,7 +94,7 @@ impl<K: Clone + Eq + Hash, V: Default> Leases<K, V> {
 
 impl<K: Eq + Hash, V> Drop for Lease<K, V> {
     fn drop(&mut self) {
-        let mut counts = lock(&self.counts);
+        let mut counts = self.counts.lock();
         match counts.get_mut(&self.key) {
             Some((count, _)) if *count > 1 => *count -= 1,
             _ => drop(counts.remove(&self.key)),
@@ -117,7 +113,7 @@ mod tests {
         assert_eq!((allowed("a", start), allowed("b", start)), (20, 20));
         assert_eq!(allowed("a", start + Duration::from_secs(3)), 6);
         limiter.expire(start + BURST_PERIOD);
-        assert_eq!(lock(&limiter.full_at).keys().collect::<Vec<_>>(), [&"a"]);
+        assert_eq!(limiter.full_at.lock().keys().collect::<Vec<_>>(), [&"a"]);
     }
 
     #[test]
@@ -126,7 +122,7 @@ mod tests {
         let held = ["a", "a", "b"].map(|key| leases.try_acquire(&key, 2, "calls").unwrap());
         assert_eq!(leases.try_acquire(&"a", 2, "calls").err().unwrap().kind, ErrorKind::RateLimitExceeded);
         drop(held);
-        assert!(lock(&leases.0).is_empty());
+        assert!(leases.0.lock().is_empty());
     }
 
     #[test]

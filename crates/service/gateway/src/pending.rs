@@ -1,10 +1,10 @@
 //! A bounded in-memory table of unfinished logins.
 
-use crate::limits::{address_key, lock};
+use crate::limits::address_key;
 use crate::{ErrorKind, Limits, Result};
+use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::net::IpAddr;
-use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 /// The time that a user has to finish a login.
@@ -34,7 +34,7 @@ impl<T> PendingLogins<T> {
     /// Adds a login. It may evict the oldest login of the same address, but never that of another.
     pub(crate) fn insert(&self, key: String, address: IpAddr, login: T) -> Result<()> {
         let address = address_key(address);
-        let mut entries = lock(&self.entries);
+        let mut entries = self.entries.lock();
         let same_address = entries.iter().filter(|(_, entry)| entry.address == address);
         if same_address.clone().count() >= self.capacity_per_address
             && let Some(oldest) = same_address.min_by_key(|(_, entry)| entry.expires_at).map(|(key, _)| key.clone())
@@ -50,15 +50,15 @@ impl<T> PendingLogins<T> {
 
     /// Calls `access` with the login, if it exists and has not expired.
     pub(crate) fn with<R>(&self, key: &str, access: impl FnOnce(&mut T) -> R) -> Option<R> {
-        Some(access(&mut lock(&self.entries).get_mut(key).filter(|entry| entry.expires_at > Instant::now())?.login))
+        Some(access(&mut self.entries.lock().get_mut(key).filter(|entry| entry.expires_at > Instant::now())?.login))
     }
 
     pub(crate) fn remove(&self, key: &str) -> Option<T> {
-        lock(&self.entries).remove(key).filter(|entry| entry.expires_at > Instant::now()).map(|entry| entry.login)
+        self.entries.lock().remove(key).filter(|entry| entry.expires_at > Instant::now()).map(|entry| entry.login)
     }
 
     pub(crate) fn expire(&self, now: Instant) {
-        let mut entries = lock(&self.entries);
+        let mut entries = self.entries.lock();
         entries.retain(|_, entry| entry.expires_at > now);
         entries.shrink_to_fit();
     }

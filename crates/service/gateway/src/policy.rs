@@ -5,12 +5,11 @@
 //! Accounts that are listed as *vouchers* may also invite other users. An invitation (a *vouch*) is a public record on
 //! the inviter's data server (PDS). The gateway fetches that record and briefly caches the result.
 
-use crate::limits::lock;
 use crate::{ErrorKind, Result};
 use atproto::{AtIdentifier, Did, Handle, ResolveError, Resolver, xrpc};
+use parking_lot::Mutex;
 use serde_json::Value;
 use std::collections::HashMap;
-use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 /// A record in this collection vouches for the DID that is its key.
@@ -86,11 +85,11 @@ impl PolicyChecker {
     }
 
     async fn is_vouched(&self, did: &Did) -> Result<bool> {
-        if let Some((vouched, _)) = lock(&self.vouched).get(did).filter(|(_, expiry)| *expiry > Instant::now()) {
+        if let Some((vouched, _)) = self.vouched.lock().get(did).filter(|(_, expiry)| *expiry > Instant::now()) {
             return Ok(*vouched);
         }
         let vouched = self.find_vouch(did).await?;
-        let mut cache = lock(&self.vouched);
+        let mut cache = self.vouched.lock();
         if cache.len() < MAX_CACHED_DECISIONS {
             cache.insert(did.clone(), (vouched, Instant::now() + if vouched { VOUCHED_TTL } else { NOT_VOUCHED_TTL }));
         }
@@ -130,6 +129,6 @@ impl PolicyChecker {
     }
 
     pub(crate) fn expire(&self, now: Instant) {
-        lock(&self.vouched).retain(|_, (_, expiry)| *expiry > now);
+        self.vouched.lock().retain(|_, (_, expiry)| *expiry > now);
     }
 }

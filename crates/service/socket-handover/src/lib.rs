@@ -6,12 +6,13 @@
 
 pub mod message;
 
+use parking_lot::{Mutex, MutexGuard};
 use rustix::net::{Shutdown, SocketAddrUnix};
 use std::io;
 use std::net::{SocketAddr, TcpListener};
 use std::os::fd::{AsFd, BorrowedFd};
 use std::os::unix::net::UnixDatagram;
-use std::sync::{LazyLock, Mutex, MutexGuard, PoisonError};
+use std::sync::LazyLock;
 use std::time::Duration;
 
 /// The number of connections that can wait for the next process. `net.core.somaxconn` may lower it.
@@ -62,7 +63,7 @@ pub fn notify_ready() {
 }
 
 fn unclaimed() -> MutexGuard<'static, Vec<(SocketAddr, TcpListener)>> {
-    UNCLAIMED.lock().unwrap_or_else(PoisonError::into_inner)
+    UNCLAIMED.lock()
 }
 
 fn bind_new(address: SocketAddr, unclaimed: &mut Vec<(SocketAddr, TcpListener)>) -> io::Result<TcpListener> {

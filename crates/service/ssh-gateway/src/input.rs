@@ -4,9 +4,8 @@
 //! a command such as `cat` reads only as fast as it can write. Adding to this queue therefore never blocks. `handler`
 //! bounds its length through the SSH window.
 
-use crate::lock;
 use bytes::{Bytes, BytesMut};
-use std::sync::Mutex;
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 const MAX_CHUNK_BYTES: usize = 32 << 10;
@@ -27,24 +26,24 @@ struct State {
 
 impl Input {
     pub(crate) fn push(&self, data: &[u8]) {
-        lock(&self.state).buffer.extend_from_slice(data);
+        self.state.lock().buffer.extend_from_slice(data);
         self.changed.notify_one();
     }
 
     pub(crate) fn push_eof(&self) {
-        lock(&self.state).is_at_eof = true;
+        self.state.lock().is_at_eof = true;
         self.changed.notify_one();
     }
 
     pub(crate) fn queued_bytes(&self) -> usize {
-        lock(&self.state).buffer.len()
+        self.state.lock().buffer.len()
     }
 
     /// Removes the next bytes. Returns `None` at the end of the input.
     pub(crate) async fn next(&self) -> Option<Bytes> {
         loop {
             {
-                let mut state = lock(&self.state);
+                let mut state = self.state.lock();
                 match state.buffer.len().min(MAX_CHUNK_BYTES) {
                     0 if state.is_at_eof => return None,
                     0 => {}
@@ -57,7 +56,7 @@ impl Input {
 
     /// Waits until the queue holds the byte that a terminal sends for Ctrl-C.
     pub(crate) async fn wait_for_ctrl_c(&self) {
-        while !lock(&self.state).buffer.contains(&CTRL_C) {
+        while !self.state.lock().buffer.contains(&CTRL_C) {
             self.changed.notified().await;
         }
     }

@@ -5,13 +5,14 @@
 //! need no reference count.
 
 use crate::environment::Settings;
-use crate::{Options, Vms, lock};
+use crate::{Options, Vms};
 use atproto::Did;
 use jiff::Timestamp;
 use market::{ErrorKind, Result};
+use parking_lot::Mutex;
 use rental::{Rental, Request};
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 /// A rental's name is this prefix and the value of `LC_SESSION`, or else a random suffix.
@@ -87,7 +88,7 @@ impl Leases {
     }
 
     fn name_lock(&self, owner: &Did, name: &str) -> Arc<NameLock> {
-        let mut locks = lock(&self.locks);
+        let mut locks = self.locks.lock();
         locks.retain(|_, lock| lock.strong_count() > 0);
         let entry = locks.entry((owner.clone(), name.into())).or_default();
         let name_lock = entry.upgrade().unwrap_or_default();

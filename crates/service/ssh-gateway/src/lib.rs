@@ -29,10 +29,3 @@ pub use login::Accounts;
 pub use options::Options;
 pub use server::start;
 pub use vms::{GuestConnection, MarketVms, Vms};
-
-use std::sync::{Mutex, MutexGuard, PoisonError};
-
-/// Locks a mutex whose data stays valid after a panic.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}

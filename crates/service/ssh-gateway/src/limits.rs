@@ -1,10 +1,10 @@
 //! Concurrency and rate limits by key. An unused key has no entry.
 
-use crate::lock;
+use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::hash::Hash;
 use std::net::{IpAddr, Ipv6Addr};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// A client can spend the tokens of this period in one burst.
@@ -38,7 +38,7 @@ impl<K: Clone + Eq + Hash> Limiter<K> {
     }
 
     pub(crate) fn try_acquire(&self, key: &K) -> Option<Permit<K>> {
-        let mut counts = lock(&self.counts);
+        let mut counts = self.counts.lock();
         if counts.get(key).copied().unwrap_or(0) >= self.per_key || counts.values().sum::<usize>() >= self.total {
             return None;
         }
@@ -49,7 +49,7 @@ impl<K: Clone + Eq + Hash> Limiter<K> {
 
 impl<K: Eq + Hash> Drop for Permit<K> {
     fn drop(&mut self) {
-        let mut counts = lock(&self.counts);
+        let mut counts = self.counts.lock();
         match counts.get_mut(&self.key) {
             Some(count) if *count > 1 => *count -= 1,
             _ => drop(counts.remove(&self.key)),
@@ -70,7 +70,7 @@ impl RateLimiter {
 
     /// Takes a token, and returns whether there was one.
     pub(crate) fn try_take(&self, address: IpAddr, now: Instant) -> bool {
-        let mut buckets = lock(&self.full_at);
+        let mut buckets = self.full_at.lock();
         buckets.retain(|_, full_at| *full_at > now);
         let current = buckets.get(&address).copied();
         let full_at = current.unwrap_or(now) + self.refill_interval;
@@ -83,7 +83,7 @@ impl RateLimiter {
 
     /// Returns a token to the bucket.
     pub(crate) fn refund(&self, address: IpAddr) {
-        if let Some(full_at) = lock(&self.full_at).get_mut(&address) {
+        if let Some(full_at) = self.full_at.lock().get_mut(&address) {
             *full_at -= self.refill_interval;
         }
     }
@@ -99,7 +99,7 @@ mod tests {
         let permits = ["a", "a", "a", "b", "c"].map(|key| limiter.try_acquire(&key));
         assert_eq!(permits.each_ref().map(Option::is_some), [true, true, false, true, false]);
         drop(permits);
-        assert!(lock(&limiter.counts).is_empty());
+        assert!(limiter.counts.lock().is_empty());
     }
 
     #[test]

@@ -18,11 +18,12 @@ use crate::disk::{self, Extraction};
 use crate::error::blocking;
 use crate::{Disk, Error, Result};
 use async_trait::async_trait;
+use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use std::fs::{File, TryLockError};
 use std::io::{self, ErrorKind, Write};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Notify;
 
@@ -224,7 +225,7 @@ impl Volumes {
     async fn lock<'a>(&'a self, cluster: &'a str) -> ClusterLock<'a> {
         loop {
             let finished = self.finished.notified();
-            if self.busy.lock().unwrap_or_else(PoisonError::into_inner).insert(cluster.to_owned()) {
+            if self.busy.lock().insert(cluster.to_owned()) {
                 return ClusterLock { volumes: self, cluster };
             }
             finished.await;
@@ -239,7 +240,7 @@ struct ClusterLock<'a> {
 
 impl Drop for ClusterLock<'_> {
     fn drop(&mut self) {
-        self.volumes.busy.lock().unwrap_or_else(PoisonError::into_inner).remove(self.cluster);
+        self.volumes.busy.lock().remove(self.cluster);
         self.volumes.finished.notify_waiters();
     }
 }

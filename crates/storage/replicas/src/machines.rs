@@ -12,11 +12,12 @@ use compute_api::{
     ProvisionError, ProvisionOptions,
 };
 use node_api::disk::DiskAddress;
+use parking_lot::{Mutex, MutexGuard};
 use runtime::{BoxError, error_chain};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::path::Path;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use store::{Commit, Condition, KeyRange, Op, RangeOptions, Txn};
 
 const ON_ANOTHER_HOST: &str = "the VM runs on the host of another replica";
@@ -122,7 +123,7 @@ impl Records {
     }
 
     fn own(&self) -> MutexGuard<'_, BTreeMap<MachineId, OwnMachine>> {
-        self.own.lock().unwrap_or_else(PoisonError::into_inner)
+        self.own.lock()
     }
 
     fn is_own(&self, id: &MachineId) -> bool {

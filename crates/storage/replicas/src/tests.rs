@@ -5,8 +5,9 @@ mod machines;
 
 use crate::{Options, Replica, Shard, Shards, Supervisor, Workload};
 use async_trait::async_trait;
+use parking_lot::Mutex;
 use runtime::{BoxError, Shutdown, TaskPolicy, TaskSet};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 use store::{Commit, Entry, Error, KeyRange, Op, RangeOptions, RangeResult, Revision, Store, Txn, WatchStream};
 use tokio::sync::watch;
@@ -84,7 +85,7 @@ impl Workload for Writer {
             async move {
                 loop {
                     if let Ok(Commit::Done { revision }) = replica.store().commit(put("data")).await {
-                        writes.lock().unwrap().push((revision, replica.options().name.clone(), shards));
+                        writes.lock().push((revision, replica.options().name.clone(), shards));
                     }
                     sleep(Duration::from_millis(200)).await;
                 }

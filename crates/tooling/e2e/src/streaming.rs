@@ -2,9 +2,10 @@
 
 use crate::program;
 use anyhow::{Context, Result, bail};
+use parking_lot::{Condvar, Mutex, MutexGuard};
 use std::io::{Read, Write};
 use std::process::{Child, ChildStdin, Command, ExitStatus, Stdio};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -33,7 +34,7 @@ struct CaptureState {
 
 impl Capture {
     fn lock(&self) -> MutexGuard<'_, CaptureState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     fn read_from(&self, mut pipe: impl Read) {
@@ -110,7 +111,7 @@ impl Streaming {
                     started.elapsed()
                 );
             }
-            state = self.capture.changed.wait_timeout(state, remaining).unwrap_or_else(PoisonError::into_inner).0;
+            self.capture.changed.wait_for(&mut state, remaining);
         }
     }
 
@@ -140,7 +141,7 @@ impl Streaming {
         let status = program::wait_or_kill(&mut self.child, timeout)?;
         let mut state = self.capture.lock();
         while state.closed_pipes < 2 {
-            state = self.capture.changed.wait(state).unwrap_or_else(PoisonError::into_inner);
+            self.capture.changed.wait(&mut state);
         }
         let text = String::from_utf8_lossy(&state.bytes).into_owned();
         let status =

@@ -3,8 +3,9 @@
 //!
 //! Runs are reproducible. `FUZZ_SEED` overrides the fixed seed, and `FUZZ_SECONDS` sets the duration.
 
+use parking_lot::Mutex;
+use std::sync::Arc;
 use std::sync::mpsc::{self, RecvTimeoutError};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 /// How long a fuzzer runs without `FUZZ_SECONDS`.
@@ -46,7 +47,7 @@ fn run(corpus: Vec<Vec<u8>>, seed: u64, duration: Duration, input_timeout: Durat
             let deadline = Instant::now() + duration;
             let mut inputs = Inputs::new(corpus, seed);
             while let Some(input) = inputs.next().filter(|_| Instant::now() < deadline) {
-                current_input.lock().unwrap_or_else(PoisonError::into_inner).clone_from(&input);
+                current_input.lock().clone_from(&input);
                 target(&input);
                 let _ = progress_sender.send(());
             }
@@ -62,7 +63,7 @@ fn run(corpus: Vec<Vec<u8>>, seed: u64, duration: Duration, input_timeout: Durat
         RecvTimeoutError::Disconnected if worker.join().is_ok() => return,
         RecvTimeoutError::Disconnected => "caused a panic",
     };
-    let input = current_input.lock().unwrap_or_else(PoisonError::into_inner);
+    let input = current_input.lock();
     panic!("seed {seed}: this input of {} bytes {failure}:\n{}", input.len(), input.escape_ascii());
 }
 

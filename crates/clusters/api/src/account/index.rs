@@ -1,8 +1,9 @@
 //! Finds the workspaces in which an account has Clusters, without visiting all of its workspaces.
 
 use super::{is_account_id, owning_account};
+use parking_lot::Mutex;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 /// The number of Clusters in each nested workspace that has any, by account ID. Clones share the same state.
 #[derive(Clone, Debug, Default)]
@@ -14,7 +15,7 @@ impl WorkspaceIndex {
         let Some(account) = owning_account(workspace).filter(|_| existed != exists && !is_account_id(workspace)) else {
             return;
         };
-        let mut accounts = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut accounts = self.0.lock();
         let workspaces = accounts.entry(account.to_owned()).or_default();
         let count = workspaces.entry(workspace.to_owned()).or_default();
         *count = if exists { *count + 1 } else { count.saturating_sub(1) };
@@ -29,7 +30,7 @@ impl WorkspaceIndex {
     /// Returns the account's own workspace, followed by its nested workspaces that contain Clusters.
     #[must_use]
     pub fn workspaces(&self, account: &str) -> Vec<String> {
-        let accounts = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let accounts = self.0.lock();
         let nested = accounts.get(account).into_iter().flat_map(BTreeMap::keys).cloned();
         std::iter::once(account.to_owned()).chain(nested).collect()
     }
@@ -51,6 +52,6 @@ mod tests {
         index.record(&nested, true, false);
         assert_eq!(index.workspaces(&account), [account.as_str(), &nested]);
         index.record(&nested, true, false);
-        assert!(index.0.lock().unwrap().is_empty());
+        assert!(index.0.lock().is_empty());
     }
 }

@@ -58,7 +58,7 @@ fn idle_clusters_release_memory() {
     (0..5000).for_each(|number| states.set(&key(number), holding.clone()));
     assert_eq!(states.get(&key(7)), holding);
     (0..5000).for_each(|number| states.set(&key(number), State::default()));
-    let map = states.0.lock().unwrap();
+    let map = states.0.lock();
     assert!(map.is_empty() && map.capacity() < 100, "{}", map.capacity());
 }
 

@@ -7,9 +7,10 @@
 use crate::cluster_index::ClusterIndex;
 use api::Cluster;
 use controller_runtime::{ObjectKey, Queue, Store};
+use parking_lot::{Mutex, MutexGuard};
 use runtime::Shrink;
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 /// Receives reports of the traffic that keeps clusters awake. Clones share their state.
@@ -108,7 +109,7 @@ impl Traffic {
     }
 
     fn usage(&self) -> MutexGuard<'_, HashMap<Box<str>, Usage>> {
-        self.0.usage.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.usage.lock()
     }
 }
 

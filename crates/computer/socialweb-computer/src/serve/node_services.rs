@@ -10,8 +10,9 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use clusters::MachineIndex;
 use compute_api::{CallingNode, NodeService};
+use parking_lot::RwLock;
 use std::collections::BTreeMap;
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 
 /// Maps the last segment of a request path to the service that handles it.
 pub(super) type NodeServices = BTreeMap<&'static str, Arc<dyn NodeService>>;
@@ -23,14 +24,14 @@ pub(super) struct NodeServiceRouter(RwLock<Option<Arc<(MachineIndex, NodeService
 
 impl NodeServiceRouter {
     pub(super) fn set(&self, machine_index: MachineIndex, services: NodeServices) {
-        *self.0.write().unwrap_or_else(PoisonError::into_inner) = Some(Arc::new((machine_index, services)));
+        *self.0.write() = Some(Arc::new((machine_index, services)));
     }
 }
 
 #[async_trait]
 impl NodeRequestHandler for NodeServiceRouter {
     async fn handle(&self, cluster: &str, node: &str, service: &str, body: Bytes) -> Result<Bytes, ApiError> {
-        let current = self.0.read().unwrap_or_else(PoisonError::into_inner).clone();
+        let current = self.0.read().clone();
         let (machine_index, services) =
             current.as_deref().ok_or_else(|| ApiError::unavailable("the server is starting"))?;
         let service = services.get(service).ok_or_else(ApiError::no_such_path)?;

@@ -26,13 +26,14 @@ use backup::stream::{self, ByteStream, StreamReader};
 use backup::volumes::{Limits, Volumes};
 use backup::{Disk, Error};
 use gateway::SpecFilter;
+use parking_lot::Mutex;
 use runtime::Shutdown;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use std::collections::BTreeSet;
 use std::io::{self, ErrorKind};
 use std::path::Path;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use tokio::runtime::Handle;
 use vault::clusters::ClusterVaults;
 
@@ -307,7 +308,7 @@ impl Transfers {
 
     /// Limits each account to one copy at a time, which also makes the check of its volume limit reliable.
     fn admit(&self, workspace: &str) -> Result<Permit, ApiError> {
-        let mut busy = self.busy_accounts.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut busy = self.busy_accounts.lock();
         let refusal = if workspace == ROOT {
             None
         } else if busy.len() >= MAX_BUSY_ACCOUNTS {
@@ -330,7 +331,7 @@ struct Permit {
 
 impl Drop for Permit {
     fn drop(&mut self) {
-        self.busy_accounts.lock().unwrap_or_else(PoisonError::into_inner).remove(&self.workspace);
+        self.busy_accounts.lock().remove(&self.workspace);
     }
 }
 

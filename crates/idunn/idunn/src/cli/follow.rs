@@ -10,8 +10,9 @@ use crate::release::instance::target_of;
 use idunn_promotion::{Failure, Operation, Outcome, Phase, TargetState, Transaction};
 use idunn_runtime::Name;
 use os_linux::termination::Termination;
+use parking_lot::Mutex;
 use std::io::IsTerminal;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// The status of a deployment, as far as the exit code is concerned.
@@ -96,7 +97,7 @@ impl InterruptHandler {
         let pending = shared.clone();
         std::thread::spawn(move || {
             termination.wait();
-            let Pending { submitted, not_submitted } = &*pending.lock().unwrap_or_else(PoisonError::into_inner);
+            let Pending { submitted, not_submitted } = &*pending.lock();
             for id in submitted {
                 eprint!("\n{id} continues: see `idunn status`, or cancel it with `idunn cancel {id}`");
             }
@@ -111,7 +112,7 @@ impl InterruptHandler {
 
     /// Records the submitted deployments and the targets that are still to be submitted.
     pub(super) fn set_pending(&self, ids: &[Name], not_submitted: Vec<Name>) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Pending { submitted: ids.to_vec(), not_submitted };
+        *self.0.lock() = Pending { submitted: ids.to_vec(), not_submitted };
     }
 }
 

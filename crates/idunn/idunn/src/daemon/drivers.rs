@@ -16,10 +16,11 @@ use crate::workload::systemd::{self, SystemdDriver};
 use crate::workload::{self, Observed, Workload, process};
 use idunn_runtime::{Digest, ProbeError};
 use os_linux::process::Process;
+use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 // The directories of the built-in proxies' control sockets, below the runtime directory.
 const TCP_PROXY_DIRECTORY: &str = "fronts";
@@ -61,7 +62,7 @@ impl Drivers {
     pub fn workload(&self, binding: &Binding) -> Result<Arc<dyn Workload>, workload::Error> {
         let uses_systemd = binding.workload.driver == WorkloadDriver::SystemdTransient;
         let key = if uses_systemd { binding.unit_prefix().to_string() } else { String::new() };
-        let mut open_drivers = self.workloads.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut open_drivers = self.workloads.lock();
         if let Some(driver) = open_drivers.get(&key) {
             return Ok(driver.clone());
         }
@@ -122,7 +123,7 @@ impl Drivers {
             false => (l4::Kind::Tcp, TCP_PROXY_DIRECTORY),
         };
         let key = fragment_dir.clone().unwrap_or_else(|| directory.into());
-        let mut open_drivers = self.routes.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut open_drivers = self.routes.lock();
         if let Some(driver) = open_drivers.get(&key) {
             return Ok(Some(driver.clone()));
         }

@@ -9,11 +9,11 @@ use crate::system::paths::Paths;
 use crate::util::http::{self, DeadlineStream};
 use crate::util::text::sanitize;
 use idunn_runtime::{Digest, IdentityBundle, Name, new_seed};
+use parking_lot::Mutex;
 use serde::Deserialize;
 use std::io::{self, Read, Write};
 use std::net::TcpStream;
 use std::path::Path;
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
@@ -74,7 +74,7 @@ impl Client {
         let state = state_store.target(odin).map_err(|error| outage(&runtime::error_chain(&error), "status"))?;
         let instance = state.and_then(|state| Some(state.serving()?.backend().instance));
         let instance = instance.ok_or_else(|| outage(&format!("the target {odin} is not up"), "up"))?;
-        let last_failure = || self.last_failure.lock().unwrap_or_else(PoisonError::into_inner);
+        let last_failure = || self.last_failure.lock();
         if let Some((failed_instance, failed_at, outage)) = &*last_failure()
             && *failed_instance == instance
             && failed_at.elapsed() < FAILURE_TTL

@@ -4,11 +4,11 @@
 use super::types::{ExternalProvider, Observations, ProbeResponse, RegisteredInstance};
 use crate::util::parallel::parallel_map;
 use idunn_runtime::{Challenge, Digest, request_health_report, request_health_report_over, unix_millis};
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::os::unix::net::UnixStream;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 /// A healthy local service responds within a few milliseconds.
@@ -120,7 +120,7 @@ impl Prober {
 
     fn cache(&self) -> MutexGuard<'_, Cache> {
         // Every update leaves the cache consistent.
-        self.cache.lock().unwrap_or_else(PoisonError::into_inner)
+        self.cache.lock()
     }
 }
 

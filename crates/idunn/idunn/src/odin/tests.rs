@@ -12,8 +12,9 @@ use idunn_runtime::{
     Algorithm, Capability, Challenge, Health, HealthReport, IdentityBundle, Role, Route, Service, SigningKey, Startup,
     StartupConfig, Transport,
 };
+use parking_lot::Mutex;
 use std::net::TcpListener;
-use std::sync::{Mutex, mpsc};
+use std::sync::mpsc;
 use std::time::Duration;
 
 const NOW: u64 = 1_767_323_045_678;
@@ -273,7 +274,7 @@ fn a_slow_probe_does_not_block_other_callers() {
     let resume_rx = Mutex::new(resume_rx);
     let slow = |_: &RegisteredInstance| {
         started_tx.send(()).unwrap();
-        resume_rx.lock().unwrap().recv_timeout(Duration::from_secs(60)).unwrap();
+        resume_rx.lock().recv_timeout(Duration::from_secs(60)).unwrap();
         Err("slow".to_owned())
     };
     std::thread::scope(|scope| {

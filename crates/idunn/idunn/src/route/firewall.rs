@@ -11,10 +11,10 @@ use crate::config::document::text::{Endpoint, FirewallSet};
 use crate::system::command::{CancelToken, Deadline, Subprocess};
 use idunn_runtime::Name;
 use os_linux::child::ChildLimits;
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::BTreeMap;
 use std::io::{self, Read};
 use std::process::{Command, Stdio};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 const PROGRAM: &str = "nft";
@@ -81,7 +81,7 @@ impl Firewall {
     }
 
     fn cache(&self) -> MutexGuard<'_, BTreeMap<FirewallSet, (Instant, Elements)>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -8,13 +8,14 @@ use crate::build::BuiltRelease;
 use crate::config::document::text::Revision;
 use cultcache::{File, Options, Record};
 use idunn_runtime::{Digest, Name};
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use std::collections::HashMap;
 use std::fs;
 use std::io;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 /// The cache is cleared when it reaches this size.
 const CACHE_CAPACITY: usize = 256;
@@ -76,7 +77,7 @@ impl ReleaseStore {
     /// # Errors
     /// Fails if the record is missing or unreadable.
     pub fn get(&self, target: &Name, release: &Digest) -> Result<Arc<BuiltRelease>, StoreError> {
-        let cache = || self.cache.lock().unwrap_or_else(PoisonError::into_inner);
+        let cache = || self.cache.lock();
         if let Some(built) = cache().get(release) {
             return Ok(built.clone());
         }

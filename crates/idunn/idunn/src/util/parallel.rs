@@ -1,8 +1,8 @@
 //! An order-preserving parallel map on scoped threads.
 
+use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Mutex, PoisonError};
 
 /// Applies `work` to each item on up to `concurrency` threads. The results are in the order of the items.
 pub(crate) fn parallel_map<T: Sync, R: Send>(items: &[T], concurrency: usize, work: impl Fn(&T) -> R + Sync) -> Vec<R> {
@@ -12,7 +12,7 @@ pub(crate) fn parallel_map<T: Sync, R: Send>(items: &[T], concurrency: usize, wo
             let index = next_index.fetch_add(1, Ordering::Relaxed);
             let Some(item) = items.get(index) else { break };
             let result = work(item);
-            results.lock().unwrap_or_else(PoisonError::into_inner).insert(index, result);
+            results.lock().insert(index, result);
         }
     };
     std::thread::scope(|scope| {
@@ -22,5 +22,5 @@ pub(crate) fn parallel_map<T: Sync, R: Send>(items: &[T], concurrency: usize, wo
         }
         worker();
     });
-    results.into_inner().unwrap_or_else(PoisonError::into_inner).into_values().collect()
+    results.into_inner().into_values().collect()
 }

@@ -3,12 +3,13 @@
 use super::{Error, IoContext, Process};
 use idunn_runtime::Digest;
 use os_linux::process::{self, ProcessId};
+use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
-use std::sync::{Mutex, OnceLock, PoisonError};
+use std::sync::OnceLock;
 
 /// The digest cache is cleared when it reaches this size.
 const CACHE_CAPACITY: usize = 256;
@@ -75,8 +76,8 @@ impl ProcessInspector {
         Ok(digest)
     }
 
-    fn cache(&self) -> std::sync::MutexGuard<'_, HashMap<FileVersion, Digest>> {
-        self.digests.lock().unwrap_or_else(PoisonError::into_inner)
+    fn cache(&self) -> parking_lot::MutexGuard<'_, HashMap<FileVersion, Digest>> {
+        self.digests.lock()
     }
 }
 

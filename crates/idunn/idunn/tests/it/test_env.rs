@@ -9,6 +9,7 @@ use crate::nginx;
 use idunn::config::binding::Binding;
 use idunn::config::document::Document;
 use idunn_runtime::{Digest, Name, Role, SigningKey, TrustAnchor, unix_millis};
+use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use std::fs::{self, File, Permissions};
 use std::io::{Read, Write};
@@ -16,7 +17,6 @@ use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::os::unix::fs::{PermissionsExt, chown};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
-use std::sync::Mutex;
 use std::time::Duration;
 use tempfile::TempDir;
 use test_support::{ProcessGuard, eventually_blocking};
@@ -128,7 +128,7 @@ static ALLOCATED_PORTS: Mutex<BTreeSet<u16>> = Mutex::new(BTreeSet::new());
 
 /// Allocates `count` consecutive free ports below the ephemeral range, and returns the first.
 pub(crate) fn allocate_ports(count: u16) -> u16 {
-    let mut allocated = ALLOCATED_PORTS.lock().unwrap();
+    let mut allocated = ALLOCATED_PORTS.lock();
     // Offset by the PID, so that concurrent test processes search different ranges.
     let search_start = 10_000 + u16::try_from(std::process::id() % 1000).unwrap() * 20;
     let is_free = |port: u16| !allocated.contains(&port) && TcpListener::bind(("127.0.0.1", port)).is_ok();
@@ -393,7 +393,7 @@ lifecycle_store = "{path}/brakes/lifecycle.cc"
     }
 
     fn run_daemon(&self, arguments: &[&str], environment: &[(&str, String)]) {
-        let mut daemon = self.daemon.lock().unwrap();
+        let mut daemon = self.daemon.lock();
         daemon.take();
         let log = File::options().append(true).create(true).open(self.path("daemon.log")).unwrap();
         let mut command = self.command(arguments);
@@ -403,7 +403,7 @@ lifecycle_store = "{path}/brakes/lifecycle.cc"
 
     /// Returns the daemon's CPU time and its resident memory in bytes.
     pub(crate) fn resource_usage(&self) -> (Duration, u64) {
-        let pid = self.daemon.lock().unwrap().as_ref().unwrap().pid();
+        let pid = self.daemon.lock().as_ref().unwrap().pid();
         let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap();
         let fields: Vec<u64> =
             stat.rsplit_once(')').unwrap().1.split_whitespace().map(|field| field.parse().unwrap_or(0)).collect();
@@ -413,11 +413,11 @@ lifecycle_store = "{path}/brakes/lifecycle.cc"
 
     /// Whether the daemon has exited.
     pub(crate) fn daemon_exited(&self) -> bool {
-        self.daemon.lock().unwrap().as_mut().is_none_or(|daemon| daemon.child().try_wait().unwrap().is_some())
+        self.daemon.lock().as_mut().is_none_or(|daemon| daemon.child().try_wait().unwrap().is_some())
     }
 
     pub(crate) fn kill_daemon(&self) {
-        self.daemon.lock().unwrap().take();
+        self.daemon.lock().take();
     }
 
     pub(crate) fn command(&self, arguments: &[&str]) -> Command {

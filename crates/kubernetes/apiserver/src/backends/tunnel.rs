@@ -20,12 +20,13 @@ use hyper::body::{Frame, Incoming};
 use hyper::client::conn::http2;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use node_api::tunnel::PROTOCOL;
+use parking_lot::{Mutex, RwLock};
 use runtime::Shrink;
 use serde_json::Value;
 use std::collections::HashMap;
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use tokio::sync::Notify;
 
 const NODE_USER_PREFIX: &str = "system:node:";
@@ -82,15 +83,15 @@ impl TunnelHub {
     /// Calls `observer` with the cluster's name whenever a client starts an exec, attach, port-forward, proxy or
     /// followed log stream to a Pod. The returned value is dropped when the stream ends. It replaces any earlier observer.
     pub fn observe_streams(&self, observer: impl Fn(&str) -> Box<dyn Send + Sync> + Send + Sync + 'static) {
-        *self.stream_observer.write().unwrap_or_else(PoisonError::into_inner) = Some(Box::new(observer));
+        *self.stream_observer.write() = Some(Box::new(observer));
     }
 
     pub(crate) fn begin_stream(&self, cluster: &str) -> Option<StreamGuard> {
-        self.stream_observer.read().unwrap_or_else(PoisonError::into_inner).as_ref().map(|observer| observer(cluster))
+        self.stream_observer.read().as_ref().map(|observer| observer(cluster))
     }
 
-    fn tunnels(&self) -> std::sync::MutexGuard<'_, HashMap<ClusterAndNode, Tunnel>> {
-        self.tunnels.lock().unwrap_or_else(PoisonError::into_inner)
+    fn tunnels(&self) -> parking_lot::MutexGuard<'_, HashMap<ClusterAndNode, Tunnel>> {
+        self.tunnels.lock()
     }
 
     pub(crate) fn is_connected(&self, cluster: &str, node: &str) -> bool {

@@ -9,10 +9,11 @@
 use crate::concurrency::budget::{Budgets, Charge, Purpose};
 use crate::concurrency::limiter::tenant_of;
 use apimachinery::status::ApiError;
+use parking_lot::{Mutex, MutexGuard};
 use runtime::Shrink as _;
 use std::any::{Any, TypeId};
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -129,7 +130,7 @@ impl CompiledCache {
     }
 
     fn lock(&self) -> MutexGuard<'_, HashMap<TypeId, Entries>> {
-        self.by_type.lock().unwrap_or_else(PoisonError::into_inner)
+        self.by_type.lock()
     }
 }
 

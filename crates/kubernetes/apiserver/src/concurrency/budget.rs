@@ -12,14 +12,14 @@ pub(crate) mod request;
 mod tests;
 
 use super::limiter::release_seat_during;
-use super::lock;
 use api::account::{DEFAULT_MAX_MEMORY_BYTES, owning_account};
 use apimachinery::status::ApiError;
 use bytes::Bytes;
+use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::pin::pin;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::Instant;
@@ -167,24 +167,26 @@ impl Budgets {
 
     /// Returns an account's budget if its limit was read recently.
     pub(crate) fn current(&self, account: &str) -> Option<Budget> {
-        let accounts = lock(&self.0.accounts);
+        let accounts = self.0.accounts.lock();
         let entry = accounts.get(account)?;
         entry.limit_read.filter(|read| read.elapsed() < LIMIT_TTL).map(|_| entry.budget.clone())
     }
 
     /// The bytes that all accounts use for `purpose`.
     pub(crate) fn total(&self, purpose: Purpose) -> u64 {
-        lock(&self.0.accounts).values().map(|entry| entry.budget.used(purpose)).sum()
+        self.0.accounts.lock().values().map(|entry| entry.budget.used(purpose)).sum()
     }
 
     /// Evicts the accounts that have had no charge for a while.
     pub(crate) fn sweep(&self) {
-        lock(&self.0.accounts)
+        self.0
+            .accounts
+            .lock()
             .retain(|_, entry| Arc::strong_count(&entry.budget.0) > 1 || entry.last_used.elapsed() < IDLE_TIMEOUT);
     }
 
     fn with_entry<T>(&self, account: &str, action: impl FnOnce(&mut Entry) -> T) -> T {
-        let (mut accounts, now) = (lock(&self.0.accounts), Instant::now());
+        let (mut accounts, now) = (self.0.accounts.lock(), Instant::now());
         let entry = accounts.entry(account.to_owned()).or_insert_with(|| {
             let ledger = Ledger { limit: AtomicU64::new(self.default_limit()), ..Ledger::default() };
             Entry { budget: Budget(Arc::new(ledger)), last_used: now, limit_read: None }
@@ -213,7 +215,7 @@ impl Budget {
     }
 
     pub(crate) fn used(&self, purpose: Purpose) -> u64 {
-        lock(&self.0.used)[purpose as usize].iter().sum()
+        self.0.used.lock()[purpose as usize].iter().sum()
     }
 
     /// A charge of no bytes, which can then grow.
@@ -312,7 +314,7 @@ impl Charge {
     fn update(&mut self, bytes: u64, is_checked: bool) -> Result<(), ApiError> {
         let purpose = self.purpose;
         if let Some(budget) = &self.budget {
-            let mut used = lock(&budget.0.used);
+            let mut used = budget.0.used.lock();
             let mut lanes = used[purpose as usize];
             lanes[usize::from(purpose.is_small(self.bytes))] -= self.bytes;
             let lane = usize::from(purpose.is_small(bytes));

@@ -7,9 +7,10 @@
 use super::limiter::{ConcurrencyLimiter, FlowKey, Permit};
 use super::sessions::ConnectionSessions;
 use apimachinery::status::ApiError;
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::{BTreeMap, HashMap};
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use tokio::sync::Notify;
 
 /// Tracks all open connections. Clones share the same state.
@@ -52,7 +53,7 @@ impl Connections {
     }
 
     fn unauthenticated(&self) -> MutexGuard<'_, UnauthenticatedConnections> {
-        self.unauthenticated.lock().unwrap_or_else(PoisonError::into_inner)
+        self.unauthenticated.lock()
     }
 }
 

@@ -1,8 +1,9 @@
 //! One asynchronous mutex per key. A key uses memory only while it is locked or awaited.
 
+use parking_lot::{Mutex, MutexGuard};
 use runtime::Shrink as _;
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use tokio::sync::OwnedMutexGuard;
 
 /// A set of mutexes that are addressed by key. Clones share the same locks.
@@ -39,7 +40,7 @@ impl KeyedMutex {
     }
 
     fn entries(&self) -> MutexGuard<'_, HashMap<Vec<u8>, Entry>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

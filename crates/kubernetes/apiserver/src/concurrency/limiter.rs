@@ -11,9 +11,10 @@ pub(crate) use queue::FlowKey;
 use crate::request::{ClusterScope, RequestInfo};
 use apimachinery::auth::{USER_ANONYMOUS, UserInfo};
 use apimachinery::status::ApiError;
+use parking_lot::{Mutex, MutexGuard};
 use queue::{Arrival, Queue};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
@@ -143,7 +144,7 @@ impl ConcurrencyLimiter {
     }
 
     fn queue(&self) -> MutexGuard<'_, WaiterQueue> {
-        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
+        self.queue.lock()
     }
 }
 

@@ -6,9 +6,10 @@
 
 use super::limiter::{ConcurrencyLimiter, FlowKey, Permit};
 use apimachinery::status::ApiError;
+use parking_lot::{Mutex, MutexGuard};
 use std::future::poll_fn;
 use std::pin::pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::runtime::{Handle, RuntimeFlavor};
 
@@ -52,7 +53,7 @@ impl Request {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     async fn acquire(&self) -> Result<(), ApiError> {

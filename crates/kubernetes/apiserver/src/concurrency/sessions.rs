@@ -8,11 +8,11 @@
 //! it commits. Either the check sees the revocation, or the revocation sees the session. A session that has not ended
 //! therefore needs no further checks.
 
-use super::lock;
 use super::socket::CloseHandle;
+use parking_lot::Mutex;
 use runtime::Shutdown;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, OnceLock, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 
 /// Selects the sessions to end.
 #[derive(Clone, Debug)]
@@ -73,13 +73,13 @@ impl Sessions {
     pub(crate) fn register(&self, scope: Scope) -> Arc<Session> {
         let session =
             Arc::new(Session { ended: Shutdown::new(), scope, socket: Mutex::default(), sessions: self.clone() });
-        lock(&self.0).insert(Arc::as_ptr(&session).addr(), Arc::downgrade(&session));
+        self.0.lock().insert(Arc::as_ptr(&session).addr(), Arc::downgrade(&session));
         session
     }
 
     pub(crate) fn end(&self, revocation: &Revocation) {
         // Collect first, because dropping a session takes the same lock.
-        let sessions: Vec<_> = lock(&self.0).values().filter_map(Weak::upgrade).collect();
+        let sessions: Vec<_> = self.0.lock().values().filter_map(Weak::upgrade).collect();
         sessions.iter().filter(|session| session.scope.matches(revocation)).for_each(|session| session.end());
     }
 }
@@ -87,13 +87,13 @@ impl Sessions {
 impl Session {
     fn end(&self) {
         self.ended.trigger();
-        lock(&self.socket).iter().for_each(CloseHandle::close);
+        self.socket.lock().iter().for_each(CloseHandle::close);
     }
 }
 
 impl Drop for Session {
     fn drop(&mut self) {
-        lock(&self.sessions.0).remove(&std::ptr::from_ref(self).addr());
+        self.sessions.0.lock().remove(&std::ptr::from_ref(self).addr());
     }
 }
 
@@ -107,21 +107,21 @@ pub(crate) struct ConnectionSessions {
 
 impl ConnectionSessions {
     pub(crate) fn get(&self, scope: &Scope) -> Option<Arc<Session>> {
-        let sessions = lock(&self.sessions);
+        let sessions = self.sessions.lock();
         let mut open = sessions.iter().filter(|session| !session.ended.is_triggered());
         open.find(|session| session.scope == *scope).cloned()
     }
 
     /// Caches a session that has passed the access check.
     pub(crate) fn insert(&self, session: &Arc<Session>) {
-        let mut sessions = lock(&self.sessions);
-        sessions.retain(|other| !Arc::ptr_eq(other, session) && lock(&other.socket).is_some());
+        let mut sessions = self.sessions.lock();
+        sessions.retain(|other| !Arc::ptr_eq(other, session) && other.socket.lock().is_some());
         sessions.push(Arc::clone(session));
     }
 
     /// Closes the connection when `session` ends, or now if it has ended.
     pub(crate) fn close_with(&self, session: &Arc<Session>) {
-        *lock(&session.socket) = self.socket.get().cloned();
+        *session.socket.lock() = self.socket.get().cloned();
         self.insert(session);
         if session.ended.is_triggered() {
             session.end();
@@ -140,11 +140,11 @@ mod tests {
         for cluster in ["a", "b", "c"] {
             connection.insert(&sessions.register(scope(cluster)));
         }
-        assert_eq!(lock(&sessions.0).len(), 1);
+        assert_eq!(sessions.0.lock().len(), 1);
         assert!(connection.get(&scope("c")).is_some());
         sessions.end(&Revocation::Cluster("c".into()));
         assert!(connection.get(&scope("c")).is_none());
         drop(connection);
-        assert!(lock(&sessions.0).is_empty());
+        assert!(sessions.0.lock().is_empty());
     }
 }

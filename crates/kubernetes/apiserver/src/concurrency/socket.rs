@@ -1,8 +1,9 @@
 //! A TCP stream that another task can close, even after a protocol upgrade has moved the stream out of the HTTP server.
 
+use parking_lot::Mutex;
 use std::io::{self, ErrorKind, IoSlice};
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::task::{Context, Poll};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
@@ -26,7 +27,7 @@ impl ClosableStream {
     }
 
     fn poll<T>(&self, poll: impl FnOnce(Pin<&mut TcpStream>) -> Poll<io::Result<T>>) -> Poll<io::Result<T>> {
-        let mut state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.0.lock();
         if state.closed {
             Poll::Ready(Err(ErrorKind::ConnectionAborted.into()))
         } else {
@@ -44,7 +45,7 @@ impl CloseHandle {
     /// Fails all pending and future reads and writes.
     pub(crate) fn close(&self) {
         let Some(state) = self.0.upgrade() else { return };
-        let mut state = state.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = state.lock();
         state.closed = true;
         // This notifies the peer and wakes the waiting tasks. It fails only if the connection has already ended.
         let _ = rustix::net::shutdown(&state.stream, rustix::net::Shutdown::Both);

@@ -20,10 +20,11 @@ use apimachinery::status::ApiError;
 use controller_runtime::{Body, BoxError};
 use http::{HeaderValue, Request, Response};
 use hyper::client::conn::http2::SendRequest;
+use parking_lot::Mutex;
 use runtime::{Shutdown, error_chain};
 use serde_json::json;
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -182,7 +183,7 @@ impl Forwarder {
     /// reach the new owner.
     fn bind_client(&self, caller: Caller<'_>, route: &Route) {
         let Some(peer) = caller.peer() else { return };
-        let mut used = lock(&peer.routes.local);
+        let mut used = peer.routes.local.lock();
         if !used.contains(&route.id)
             && let Some(socket) = peer.sessions().and_then(|sessions| sessions.socket.get())
         {
@@ -194,12 +195,12 @@ impl Forwarder {
     }
 
     fn close_when_ended(&self, route: &Route, socket: CloseHandle) {
-        let mut all_sockets = lock(&self.sockets);
+        let mut all_sockets = self.sockets.lock();
         let sockets = all_sockets.entry(route.id).or_insert_with(|| {
             let (all_sockets, route) = (Arc::clone(&self.sockets), route.clone());
             runtime::spawn(async move {
                 route.ended.triggered().await;
-                let sockets = lock(&all_sockets).remove(&route.id);
+                let sockets = all_sockets.lock().remove(&route.id);
                 sockets.iter().flatten().for_each(CloseHandle::close);
             });
             Vec::new()
@@ -214,8 +215,4 @@ impl Forwarder {
 /// The error for a request that has had no effect. Kubernetes clients retry it.
 fn retry_later(message: String) -> ApiError {
     ApiError::unavailable(message).with_details(json!({"retryAfterSeconds": 1}))
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

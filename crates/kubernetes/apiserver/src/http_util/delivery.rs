@@ -4,16 +4,16 @@ use super::respond;
 use super::streaming::StreamingBodyGuard;
 use crate::concurrency::budget::request::RequestBudget;
 use crate::concurrency::budget::{Charge, Purpose};
-use crate::concurrency::lock;
 use crate::concurrency::socket::CloseHandle;
 use apimachinery::status::ApiError;
 use bytes::Bytes;
 use controller_runtime::{Body, BoxError};
 use http::{Response, header};
 use http_body::{Body as _, Frame, SizeHint};
+use parking_lot::Mutex;
 use serde_json::json;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 use tokio::sync::oneshot;
@@ -102,7 +102,7 @@ pub(crate) fn track(
     let size = response.body().size_hint().exact();
     let is_gzipped = response.headers().contains_key(header::CONTENT_ENCODING);
     if let Some(size) = size.filter(|_| is_gzipped) {
-        lock(&charge).settle(size.min(MAX_CHARGED_BYTES));
+        charge.lock().settle(size.min(MAX_CHARGED_BYTES));
     }
     let (ended, on_end) = oneshot::channel();
     response.map(|body| {
@@ -141,14 +141,14 @@ async fn end_when_stalled(delivery: Weak<Delivery>, mut on_end: oneshot::Receive
     let mut deadline = Instant::now() + timeout;
     while tokio::time::timeout_at(deadline, &mut on_end).await.is_err() {
         let Some(delivery) = delivery.upgrade() else { return };
-        let (progress, now) = (lock(&delivery.progress), Instant::now());
+        let (progress, now) = (delivery.progress.lock(), Instant::now());
         // An in-process client may keep the frames that it has read.
         let awaits_client = progress.awaits_poll || progress.unsent_frames > 0 && delivery.socket.is_some();
         deadline = if awaits_client { progress.last } else { now } + timeout;
         drop(progress);
         if deadline <= now {
             tracing::debug!("ending a response that its client does not read");
-            lock(&delivery.body).take();
+            delivery.body.lock().take();
             return delivery.socket.iter().for_each(CloseHandle::close);
         }
     }
@@ -164,7 +164,7 @@ struct TrackedBody {
 
 impl TrackedBody {
     fn poll_next(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
-        let mut body = lock(&self.delivery.body);
+        let mut body = self.delivery.body.lock();
         let Some(body) = body.as_mut() else {
             self.chunk = Bytes::new();
             return Poll::Ready(Some(Err("the client did not read the response in time".into())));
@@ -175,7 +175,7 @@ impl TrackedBody {
                 other => return Poll::Ready(other),
             }
             if self.is_gzip_stream {
-                lock(&self.delivery.charge).settle(GZIP_STREAM_BYTES + self.chunk.len() as u64);
+                self.delivery.charge.lock().settle(GZIP_STREAM_BYTES + self.chunk.len() as u64);
             }
         }
         // Taking the last part leaves no reference to the buffer, which may have a charge of its own.
@@ -183,7 +183,7 @@ impl TrackedBody {
             ..=FRAME_BYTES => std::mem::take(&mut self.chunk),
             _ => self.chunk.split_to(FRAME_BYTES),
         };
-        let mut progress = lock(&self.delivery.progress);
+        let mut progress = self.delivery.progress.lock();
         if progress.unsent_frames == 0 || self.delivery.socket.is_none() {
             progress.last = Instant::now();
         }
@@ -199,24 +199,24 @@ impl http_body::Body for TrackedBody {
 
     fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
         let poll = self.poll_next(cx);
-        lock(&self.delivery.progress).awaits_poll = matches!(poll, Poll::Ready(Some(Ok(_))));
+        self.delivery.progress.lock().awaits_poll = matches!(poll, Poll::Ready(Some(Ok(_))));
         poll
     }
 
     fn is_end_stream(&self) -> bool {
-        self.chunk.is_empty() && lock(&self.delivery.body).as_ref().is_some_and(Body::is_end_stream)
+        self.chunk.is_empty() && self.delivery.body.lock().as_ref().is_some_and(Body::is_end_stream)
     }
 
     fn size_hint(&self) -> SizeHint {
-        let remaining = lock(&self.delivery.body).as_ref().and_then(|body| body.size_hint().exact());
+        let remaining = self.delivery.body.lock().as_ref().and_then(|body| body.size_hint().exact());
         remaining.map(|remaining| SizeHint::with_exact(remaining + self.chunk.len() as u64)).unwrap_or_default()
     }
 }
 
 impl Drop for TrackedBody {
     fn drop(&mut self) {
-        lock(&self.delivery.body).take();
-        lock(&self.delivery.progress).awaits_poll = false;
+        self.delivery.body.lock().take();
+        self.delivery.progress.lock().awaits_poll = false;
     }
 }
 
@@ -234,7 +234,7 @@ impl AsRef<[u8]> for UnsentFrame {
 
 impl Drop for UnsentFrame {
     fn drop(&mut self) {
-        let mut progress = lock(&self.delivery.progress);
+        let mut progress = self.delivery.progress.lock();
         progress.unsent_frames -= 1;
         progress.last = Instant::now();
     }

@@ -6,9 +6,10 @@ use flate2::write::GzEncoder;
 use futures_util::{TryStreamExt as _, stream};
 use http_body::Frame;
 use http_body_util::{BodyExt as _, StreamBody};
+use parking_lot::Mutex;
 use std::any::Any;
 use std::io::Write as _;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use tokio::sync::mpsc;
 
 /// A response extension that marks a streamed body. The producer holds a clone until it finishes.
@@ -18,7 +19,7 @@ pub(crate) struct StreamingBodyGuard(Arc<Mutex<Option<Box<dyn Any + Send>>>>);
 impl StreamingBodyGuard {
     /// Keeps a value, such as a flow control permit, alive until the producer finishes.
     pub(crate) fn hold(&self, guard: impl Any + Send) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(Box::new(guard));
+        *self.0.lock() = Some(Box::new(guard));
     }
 }
 

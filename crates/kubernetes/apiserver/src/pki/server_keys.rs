@@ -8,11 +8,12 @@ use super::{Authority, Error, Leaf, from_pem};
 use crate::options::Options;
 use apimachinery::builtin::base::FRONT_PROXY;
 use futures_util::TryStreamExt as _;
+use parking_lot::{RwLock, RwLockReadGuard};
 use runtime::error_chain;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer};
 use serde::{Deserialize, Serialize};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
-use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
+use std::sync::Arc;
 use std::time::Duration;
 use store::{KeyRange, Store, Txn, WatchItem};
 use tokio::sync::{Mutex, watch};
@@ -169,7 +170,7 @@ impl ServerKeys {
         let _guard = self.reloading.lock().await;
         if now() >= self.renewal_due() {
             let renewed = load_or_issue_serving(&*self.store, &self.current(), &self.options).await?;
-            self.state.write().unwrap_or_else(PoisonError::into_inner).serving = renewed;
+            self.state.write().serving = renewed;
         }
         Ok(())
     }
@@ -184,7 +185,7 @@ impl ServerKeys {
         } else {
             load_or_issue_serving(&*self.store, &keys, &self.options).await?
         };
-        *self.state.write().unwrap_or_else(PoisonError::into_inner) = State { keys: Arc::clone(&keys), serving };
+        *self.state.write() = State { keys: Arc::clone(&keys), serving };
         let bundle = keys.ca_bundle();
         if bundle != *self.ca_bundle.borrow() {
             self.ca_bundle.send_replace(bundle);
@@ -215,7 +216,7 @@ impl ServerKeys {
     }
 
     fn state(&self) -> RwLockReadGuard<'_, State> {
-        self.state.read().unwrap_or_else(PoisonError::into_inner)
+        self.state.read()
     }
 }
 

@@ -7,10 +7,11 @@ use apimachinery::protobuf;
 use apimachinery::status::ApiError;
 use apimachinery::table::IncludeObject;
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
 use serde_json::{Value, json};
 use std::collections::HashMap;
 use std::io::Write as _;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use store::Revision;
 
 /// The output format of a watch event.
@@ -92,7 +93,7 @@ impl EventCache {
     }
 
     fn entries(&self) -> MutexGuard<'_, Entries> {
-        self.entries.lock().unwrap_or_else(PoisonError::into_inner)
+        self.entries.lock()
     }
 }
 

@@ -1,8 +1,9 @@
 //! Collects the `annotations` of a request's audit event while the request is served.
 
 use apimachinery::validation::qualified_name;
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 /// Maximum total size of the annotations of one request. Annotations that do not fit are dropped.
 const MAX_BYTES: usize = 1 << 20;
@@ -59,7 +60,7 @@ impl AuditAnnotations {
 
 impl Inner {
     fn annotations(&self) -> MutexGuard<'_, BTreeMap<String, String>> {
-        self.annotations.lock().unwrap_or_else(PoisonError::into_inner)
+        self.annotations.lock()
     }
 }
 

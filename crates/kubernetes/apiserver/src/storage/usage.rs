@@ -24,9 +24,10 @@ use apimachinery::quantity::{Format, Quantity};
 use apimachinery::status::ApiError;
 use bytes::Bytes;
 use counts::Usage;
+use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::num::NonZeroUsize;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use store::{Entry, KeyRange, Op, RangeOptions, Revision, Txn};
 use tokio::sync::OnceCell;
@@ -102,7 +103,7 @@ impl Meters {
     /// Returns an account's meter, which is not evicted while the caller holds it. Otherwise, a second scan could start
     /// during the caller's write and miss that write.
     fn acquire(&self, account: &str) -> SharedMeter {
-        let (mut meters, now) = (lock(&self.0), Instant::now());
+        let (mut meters, now) = (self.0.lock(), Instant::now());
         let current = match self.1.get().map(|router| router.route(account)) {
             None => Validity::Always,
             Some(Some(route)) if route.remote.is_none() => Validity::Route(route.id),
@@ -122,7 +123,7 @@ impl Meters {
     }
 
     pub(super) fn sweep(&self) {
-        lock(&self.0).retain(|_, (meter, used, _)| Arc::strong_count(meter) > 1 || used.elapsed() < IDLE_TIMEOUT);
+        self.0.lock().retain(|_, (meter, used, _)| Arc::strong_count(meter) > 1 || used.elapsed() < IDLE_TIMEOUT);
     }
 }
 
@@ -143,7 +144,7 @@ struct Limits {
 impl Meter {
     /// Adds `growth`, or fails if a count would grow beyond what `allowance` permits.
     fn charge(&self, cluster: &str, growth: Footprint, limits: Limits, allowance: Allowance) -> Result<(), ApiError> {
-        let mut usage = lock(&self.usage);
+        let mut usage = self.usage.lock();
         let (used, total) = (usage.total, usage.total + growth);
         if growth.stored > 0 && total.stored > allowance.ceiling(limits.stored_bytes) {
             return Err(exceeded(growth.stored, used.stored, limits.stored_bytes));
@@ -157,7 +158,7 @@ impl Meter {
 
     /// Counts one more workspace. Returns false if the account already has `limit`.
     fn add_workspace(&self, limit: u64) -> bool {
-        let mut usage = lock(&self.usage);
+        let mut usage = self.usage.lock();
         let has_room = usage.workspaces < limit;
         usage.workspaces += u64::from(has_room);
         has_room
@@ -183,13 +184,13 @@ impl Storage {
     pub(crate) async fn footprint(&self, account: &str) -> Result<Footprint, ApiError> {
         let shared = self.0.meters.acquire(account);
         let meter = shared.get_or_try_init(|| self.scan_account(account)).await?;
-        Ok(lock(&meter.usage).total)
+        Ok(meter.usage.lock().total)
     }
 
     /// The decoded size of the objects of all accounts that have a meter.
     pub(crate) fn metered_cached_bytes(&self) -> u64 {
-        let meters = lock(&self.0.meters.0);
-        meters.values().filter_map(|(meter, ..)| meter.get()).map(|meter| lock(&meter.usage).total.cached).sum()
+        let meters = self.0.meters.0.lock();
+        meters.values().filter_map(|(meter, ..)| meter.get()).map(|meter| meter.usage.lock().total.cached).sum()
     }
 
     /// The stored sizes of a cluster's objects of one kind, or `None` if the cluster belongs to no account.
@@ -198,7 +199,7 @@ impl Storage {
         let shared = self.0.meters.acquire(account);
         // Boxed, so that the futures of lists stay small.
         let meter = shared.get_or_try_init(|| Box::pin(self.scan_account(account))).await?;
-        Ok(Some(lock(&meter.usage).sizes(cluster, &[kind.key_prefix(), cluster, "/"].concat())))
+        Ok(Some(meter.usage.lock().sizes(cluster, &[kind.key_prefix(), cluster, "/"].concat())))
     }
 
     /// The memory budget of the account that owns `cluster`, if there is one.
@@ -248,13 +249,13 @@ impl Storage {
         let (adds_workspace, removes_workspace) =
             if is_workspace(&record.name) { member_changes(account, &txn) } else { (false, false) };
         if adds_workspace && !meter.add_workspace(limits.workspaces) {
-            lock(&meter.usage).subtract(&record.name, growth);
+            meter.usage.lock().subtract(&record.name, growth);
             return Err(too_many_workspaces(limits.workspaces));
         }
         let result = self.commit(record, txn).await;
         let committed = matches!(result, Ok(CommitResult::Done(_)));
         // After a commit, subtract what the write freed. After a failure, undo the charges above.
-        let mut usage = lock(&meter.usage);
+        let mut usage = meter.usage.lock();
         usage.subtract(&record.name, if committed { before.saturating_sub(after) } else { growth });
         usage.workspaces =
             usage.workspaces.saturating_sub((if committed { removes_workspace } else { adds_workspace }).into());
@@ -296,7 +297,7 @@ impl Storage {
         });
         let (entries, total) = measure.await.map_err(ApiError::internal)??;
         meter.charge(cluster, total, limits, Allowance::Limit)?;
-        let mut usage = lock(&meter.usage);
+        let mut usage = meter.usage.lock();
         for (key, value) in entries.iter().filter(|(key, _)| key.starts_with(keys::OBJECTS_PREFIX.as_bytes())) {
             usage.resize_entry(cluster, key, 0, (key.len() + value.len()) as u64);
         }
@@ -306,7 +307,7 @@ impl Storage {
     /// Subtracts an entry, or with `None` the whole cluster, that was deleted at `revision` without
     /// [`Self::commit_metered`].
     pub(super) async fn refund(&self, cluster: &str, entry: Option<&Entry>, revision: Revision) {
-        let Some(account) = owning_account(cluster).filter(|id| lock(&self.0.meters.0).contains_key(*id)) else {
+        let Some(account) = owning_account(cluster).filter(|id| self.0.meters.0.lock().contains_key(*id)) else {
             return;
         };
         let shared = self.0.meters.acquire(account);
@@ -314,9 +315,9 @@ impl Storage {
         if let Ok(meter) = shared.get_or_try_init(|| self.scan_account(account)).await
             && meter.scanned_at < revision
         {
-            let Some(entry) = entry else { return lock(&meter.usage).remove_cluster(cluster) };
+            let Some(entry) = entry else { return meter.usage.lock().remove_cluster(cluster) };
             let (footprint, _) = self.measure(&entry.key, &entry.value);
-            let mut usage = lock(&meter.usage);
+            let mut usage = meter.usage.lock();
             usage.subtract(cluster, footprint);
             usage.resize_entry(cluster, &entry.key, footprint.stored, 0);
         }
@@ -449,10 +450,6 @@ fn exceeded(growth: u64, used: u64, limit: u64) -> ApiError {
     ApiError::new(403, "Forbidden", message)
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -465,6 +462,6 @@ mod tests {
         tokio::time::advance(IDLE_TIMEOUT).await;
         meters.acquire("recent");
         meters.sweep();
-        assert!(lock(&meters.0).keys().eq(["held", "recent"]));
+        assert!(meters.0.lock().keys().eq(["held", "recent"]));
     }
 }

@@ -7,11 +7,12 @@ use http::Response;
 use http_body_util::{BodyExt as _, Full};
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
+use parking_lot::Mutex;
 use rustls::pki_types::{PrivateKeyDer, PrivatePkcs8KeyDer};
 use serde_json::{Value, json};
 use std::convert::Infallible;
 use std::net::Ipv4Addr;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
 use tokio_rustls::TlsAcceptor;
@@ -59,7 +60,7 @@ impl MockWebhook {
 
     /// Returns and clears the recorded requests.
     pub(crate) fn take_requests(&self) -> Vec<Value> {
-        std::mem::take(&mut self.requests.lock().unwrap())
+        std::mem::take(&mut self.requests.lock())
     }
 }
 
@@ -78,7 +79,7 @@ async fn serve(listener: TcpListener, tls: TlsAcceptor, handler: Arc<Handler>, r
                     response["uid"] = review["request"]["uid"].clone();
                     let reply =
                         json!({"apiVersion": review["apiVersion"], "kind": review["kind"], "response": response});
-                    requests.lock().unwrap().push(review["request"].clone());
+                    requests.lock().push(review["request"].clone());
                     Ok::<_, Infallible>(Response::new(Full::new(Bytes::from(reply.to_string()))))
                 }
             });

@@ -4,9 +4,9 @@ use super::*;
 use async_trait::async_trait;
 use http_body_util::Full;
 use k8s_openapi::api::core::v1::{ConfigMap, Pod};
+use parking_lot::Mutex;
 use serde_json::json;
 use std::collections::VecDeque;
-use std::sync::Mutex;
 
 type RecordedRequest = (String, String, String, Value);
 
@@ -24,7 +24,7 @@ impl MockTransport {
     }
 
     fn sent(&self) -> Vec<RecordedRequest> {
-        self.sent.lock().unwrap().clone()
+        self.sent.lock().clone()
     }
 }
 
@@ -33,8 +33,8 @@ impl Transport for MockTransport {
     async fn send(&self, request: Request<Bytes>) -> Result<Response<Body>, crate::BoxError> {
         let content_type = request.headers()[header::CONTENT_TYPE].to_str()?.to_owned();
         let body = serde_json::from_slice(request.body()).unwrap_or(Value::Null);
-        self.sent.lock().unwrap().push((request.method().to_string(), request.uri().to_string(), content_type, body));
-        let (status, response) = self.responses.lock().unwrap().pop_front().ok_or("no more responses")?;
+        self.sent.lock().push((request.method().to_string(), request.uri().to_string(), content_type, body));
+        let (status, response) = self.responses.lock().pop_front().ok_or("no more responses")?;
         let body = Full::new(Bytes::from(response.to_string())).map_err(|never| match never {});
         Ok(Response::builder().status(status).body(Body::new(body))?)
     }

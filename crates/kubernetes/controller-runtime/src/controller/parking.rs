@@ -7,8 +7,9 @@ use super::{Controller, Runner};
 use crate::hibernation::{ControllerHandle, PendingWork};
 use crate::key::account_or_operator;
 use crate::{Hibernation, Key};
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::{BTreeMap, HashMap, HashSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 type ClustersOfKey<K> = Box<dyn Fn(&K) -> Vec<Arc<str>> + Send + Sync>;
 
@@ -82,13 +83,13 @@ impl<K: Key> Parking<K> {
     }
 
     fn parked(&self) -> MutexGuard<'_, BTreeMap<Arc<str>, HashSet<K>>> {
-        self.parked.lock().unwrap_or_else(PoisonError::into_inner)
+        self.parked.lock()
     }
 }
 
 impl<K: Key + std::fmt::Debug + Send + Sync + 'static> ControllerHandle for Runner<K> {
     fn report_work(&self, clusters: &mut HashMap<Arc<str>, PendingWork>) {
-        let resync = self.resync.lock().unwrap_or_else(PoisonError::into_inner);
+        let resync = self.resync.lock();
         let overflowed = self.queue.inspect(&mut |key, timer| {
             self.parking.for_each_cluster(key, &mut |cluster| {
                 let Some(work) = clusters.get_mut(cluster) else { return };

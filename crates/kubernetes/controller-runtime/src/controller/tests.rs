@@ -41,7 +41,7 @@ struct Flaky {
 impl Reconciler for Flaky {
     async fn reconcile(&self, key: &ObjectKey) -> Result<Action, BoxError> {
         let attempt = {
-            let mut attempts = self.attempts.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut attempts = self.attempts.lock();
             let attempt = attempts.entry(key.clone()).or_default();
             *attempt += 1;
             *attempt
@@ -51,7 +51,7 @@ impl Reconciler for Flaky {
             2 => panic!("injected panic"),
             3 => std::future::pending().await,
             _ => {
-                *self.succeeded.lock().unwrap().entry(key.clone()).or_default() += 1;
+                *self.succeeded.lock().entry(key.clone()).or_default() += 1;
                 Ok(Action::Done)
             }
         }
@@ -77,12 +77,12 @@ async fn all_keys_succeed_despite_overflow_and_failures() {
     informers.start(&mut tasks);
     for _ in 0..100_000 {
         assert!(queue.len() <= 7);
-        if flaky.succeeded.lock().unwrap().len() == OBJECTS {
+        if flaky.succeeded.lock().len() == OBJECTS {
             break;
         }
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
-    assert_eq!(flaky.succeeded.lock().unwrap().len(), OBJECTS);
+    assert_eq!(flaky.succeeded.lock().len(), OBJECTS);
     tasks.shutdown().trigger();
     tasks.join(Duration::from_secs(5)).await.unwrap();
 }
@@ -124,7 +124,7 @@ struct Blocked(Mutex<BTreeMap<Arc<str>, usize>>);
 #[async_trait]
 impl Reconciler for Blocked {
     async fn reconcile(&self, key: &ObjectKey) -> Result<Action, BoxError> {
-        *self.0.lock().unwrap().entry(key.cluster.clone()).or_default() += 1;
+        *self.0.lock().entry(key.cluster.clone()).or_default() += 1;
         std::future::pending().await
     }
 }
@@ -142,7 +142,7 @@ async fn blocked_clusters_release_their_workers_up_to_a_limit() {
             assert!((0..10).all(|name| queue.add(ObjectKey::new(cluster.to_string(), "n", name.to_string()))));
         }
         tokio::time::sleep(duration).await;
-        blocked.0.lock().unwrap().values().copied().collect::<Vec<_>>()
+        blocked.0.lock().values().copied().collect::<Vec<_>>()
     };
     let per_cluster = options.queue.per_cluster;
     assert_eq!(started_within(0..100, Duration::from_secs(3)).await, [per_cluster; 100]);
@@ -162,7 +162,7 @@ struct Recording {
 #[async_trait]
 impl Reconciler for Recording {
     async fn reconcile(&self, key: &ObjectKey) -> Result<Action, BoxError> {
-        self.keys.lock().unwrap().insert(key.clone());
+        self.keys.lock().insert(key.clone());
         if &*key.cluster == self.failing { Err("injected error".into()) } else { Ok(Action::Done) }
     }
 }
@@ -190,7 +190,7 @@ async fn failing_keys_of_one_account_do_not_keep_another_from_its_resync() {
     add_config_maps(config_maps.store(), failing, 200);
     add_config_maps(config_maps.store(), quiet, 200);
     tokio::time::sleep(Duration::from_secs(1)).await;
-    assert_eq!(reconciler.keys.lock().unwrap().iter().filter(|key| &*key.cluster == quiet).count(), 200);
+    assert_eq!(reconciler.keys.lock().iter().filter(|key| &*key.cluster == quiet).count(), 200);
 }
 
 #[tokio::test(start_paused = true)]
@@ -206,7 +206,7 @@ async fn a_long_search_becomes_a_wildcard_key_that_a_worker_expands() {
     let reconciler = Arc::new(Recording { failing: "", keys: Mutex::default() });
     controller.spawn(&mut tasks, reconciler.clone());
     tokio::time::sleep(Duration::from_secs(1)).await;
-    let keys = reconciler.keys.lock().unwrap();
+    let keys = reconciler.keys.lock();
     assert!(keys.len() == 1001 && !keys.contains(wildcard));
 }
 
@@ -224,7 +224,7 @@ async fn a_wildcard_with_more_objects_than_the_queue_holds_causes_a_finite_resyn
         .primary(&config_maps)
         .expand_wildcards(config_maps.store())
         .watch(&config_maps, move |change| {
-            let mut count = counted_wildcards.lock().unwrap();
+            let mut count = counted_wildcards.lock();
             *count += 1;
             // The limit ends an endless resync, which would keep the paused clock from advancing.
             Vec::from_iter((*count < 50 * OBJECTS).then(|| change.key.sibling(crate::key::WILDCARD)))
@@ -234,7 +234,7 @@ async fn a_wildcard_with_more_objects_than_the_queue_holds_causes_a_finite_resyn
     config_maps.synced().await;
     add_config_maps(config_maps.store(), cluster, OBJECTS);
     tokio::time::sleep(Duration::from_secs(1)).await;
-    assert_eq!(reconciler.keys.lock().unwrap().len(), OBJECTS);
-    let mapped_changes = *wildcards.lock().unwrap();
+    assert_eq!(reconciler.keys.lock().len(), OBJECTS);
+    let mapped_changes = *wildcards.lock();
     assert!(mapped_changes <= 5 * OBJECTS, "{mapped_changes}");
 }

@@ -122,7 +122,7 @@ async fn idle_recorder_expires_its_cache() {
 
 /// Never responds in clusters named `blocked-*`, and records the event messages of the others.
 #[derive(Default)]
-struct PartlyBlocked(std::sync::Mutex<Vec<String>>);
+struct PartlyBlocked(parking_lot::Mutex<Vec<String>>);
 
 #[async_trait::async_trait]
 impl crate::Transport for PartlyBlocked {
@@ -131,7 +131,7 @@ impl crate::Transport for PartlyBlocked {
             return std::future::pending().await;
         }
         let event: serde_json::Value = serde_json::from_slice(request.body())?;
-        self.0.lock().unwrap().push(event["message"].as_str().unwrap().to_owned());
+        self.0.lock().push(event["message"].as_str().unwrap().to_owned());
         Echo.send(request).await
     }
 }
@@ -149,5 +149,5 @@ async fn blocked_clusters_neither_delay_nor_displace_other_events() {
     let messages = ["first", "second", "third"];
     messages.iter().for_each(|message| recorder.record(event("pod", message)));
     sleep(Duration::from_millis(1)).await;
-    assert_eq!(*transport.0.lock().unwrap(), messages);
+    assert_eq!(*transport.0.lock(), messages);
 }

@@ -4,7 +4,7 @@
 //! load clusters accordingly. Another task deletes the markers whose wake time has come.
 
 use super::state::Phase;
-use super::{Hibernation, Shared, lock};
+use super::{Hibernation, Shared};
 use crate::{BoxError, Outcome};
 use futures_util::future::{BoxFuture, join_all, try_join_all};
 use futures_util::{FutureExt as _, TryStreamExt as _};
@@ -54,7 +54,7 @@ impl Shared {
         } else {
             // The informers have not listed yet, so there is nothing to evict.
             drop(changed);
-            *lock(&self.initial_snapshot) = Some(Arc::new(snapshot));
+            *self.initial_snapshot.lock() = Some(Arc::new(snapshot));
             self.initialized.send_replace(true);
         }
         self.timers_changed.notify_one();
@@ -73,7 +73,7 @@ impl Shared {
         for reflector in self.reflectors() {
             reflector.wait_for_sync().await;
         }
-        *lock(&self.initial_snapshot) = None;
+        *self.initial_snapshot.lock() = None;
         loop {
             let now = Timestamp::now();
             let due = self.state().due_timers(now, MAX_CONCURRENT_WAKES);
@@ -127,7 +127,7 @@ impl Shared {
         } else {
             tracing::debug!(%cluster, "hibernated");
         }
-        lock(&self.subscribers).iter().for_each(|subscriber| subscriber(cluster));
+        self.subscribers.lock().iter().for_each(|subscriber| subscriber(cluster));
         Ok(())
     }
 }

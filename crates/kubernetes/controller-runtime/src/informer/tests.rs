@@ -48,8 +48,8 @@ struct MockTransport {
 #[async_trait]
 impl Transport for MockTransport {
     async fn send(&self, request: Request<Bytes>) -> Result<Response<Body>, BoxError> {
-        self.requests.lock().unwrap().push(request.uri().to_string());
-        let response = self.responses.lock().unwrap().pop_front();
+        self.requests.lock().push(request.uri().to_string());
+        let response = self.responses.lock().pop_front();
         match response {
             Some(MockResponse::List(status, body)) => {
                 let body = Full::new(Bytes::from(body.to_string())).map_err(|never| match never {});
@@ -112,9 +112,9 @@ async fn lists_watches_and_lists_again_when_the_version_is_too_old() {
     first_watch.send(json!({"type": "DELETED", "object": config_map_json("a", "one", 7, "u1")})).unwrap();
     first_watch.send(json!({"type": "BOOKMARK", "object": {"metadata": {"resourceVersion": "9"}}})).unwrap();
     drop(first_watch);
-    wait_until("the watch restarts", || server.requests.lock().unwrap().len() == 4).await;
+    wait_until("the watch restarts", || server.requests.lock().len() == 4).await;
     assert_eq!(contents(&store), ["a|default/two@6", "b|default/one@4"]);
-    assert!(server.requests.lock().unwrap()[3].contains("resourceVersion=9&"), "from the bookmark");
+    assert!(server.requests.lock()[3].contains("resourceVersion=9&"), "from the bookmark");
 
     second_watch
         .send(json!({"type": "ERROR", "object": {"kind": "Status", "code": 410, "reason": "Expired"}}))
@@ -179,10 +179,10 @@ fn indexes_and_namespaces_follow_changes() {
     let changes = Arc::new(Mutex::new(Vec::new()));
     let recorded = changes.clone();
     store.on_change(move |change| {
-        recorded.lock().unwrap().push((change.key.to_string(), change.before.is_some(), change.after.is_some()));
+        recorded.lock().push((change.key.to_string(), change.before.is_some(), change.after.is_some()));
     });
     store.remove(&b, &config_map("one", 4, "u2"));
-    let recorded = changes.lock().unwrap().clone();
+    let recorded = changes.lock().clone();
     let expected = [("a|default/one", false, true), ("b|default/one", false, true), ("b|default/one", true, false)];
     assert_eq!(recorded, expected.map(|(key, before, after)| (key.to_owned(), before, after)));
 }

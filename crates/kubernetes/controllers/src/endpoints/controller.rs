@@ -15,9 +15,10 @@ use controller_runtime::{
 };
 use k8s_openapi::api::core::v1::{Endpoints, Node, Pod, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
+use parking_lot::{Mutex, MutexGuard};
 use runtime::{BoxError, TaskSet};
 use std::collections::{BTreeSet, HashSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 /// The index of slices by Service.
 const BY_SERVICE: &str = "endpoints.service";
@@ -61,8 +62,7 @@ pub fn spawn(client: &Client, informers: &Informers, options: Options, tasks: &m
         .expand_wildcards(services.store())
         .watch(&services, move |change| {
             let is_deleted = change.after.is_none();
-            is_deleted
-                .then(|| pending_cleanup.lock().unwrap_or_else(PoisonError::into_inner).insert(change.key.clone()));
+            is_deleted.then(|| pending_cleanup.lock().insert(change.key.clone()));
             if is_deleted { vec![change.key.clone()] } else { Vec::new() }
         })
         .watch(&pods, move |change| affected_services(change, &service_store))
@@ -240,7 +240,7 @@ impl EndpointsReconciler {
     }
 
     fn pending_cleanup(&self) -> MutexGuard<'_, HashSet<ObjectKey>> {
-        self.pending_cleanup.lock().unwrap_or_else(PoisonError::into_inner)
+        self.pending_cleanup.lock()
     }
 }
 

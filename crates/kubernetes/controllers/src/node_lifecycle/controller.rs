@@ -14,10 +14,11 @@ use futures_util::{StreamExt, stream};
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::{Node, Pod};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use parking_lot::Mutex;
 use runtime::{BoxError, Shrink, TaskSet};
 use serde_json::{Value, json};
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 const LEASE_NAMESPACE: &str = "kube-node-lease";
@@ -144,7 +145,7 @@ impl NodeReconciler {
         let conditions = node.status.as_ref().and_then(|status| status.conditions.as_deref()).unwrap_or_default();
         let ready = conditions.iter().find(|condition| condition.type_ == "Ready");
         let status_heartbeat_time = ready.and_then(|ready| ready.last_heartbeat_time.as_ref()).map(|time| time.0);
-        let mut heartbeats = self.heartbeats.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut heartbeats = self.heartbeats.lock();
         let last = heartbeats.entry(key.clone()).or_insert(ObservedHeartbeat {
             lease_renew_time,
             status_heartbeat_time,
@@ -158,7 +159,7 @@ impl NodeReconciler {
 
     /// Removes a node's heartbeat entry. Returns whether there was one.
     fn remove_heartbeat(&self, key: &ObjectKey) -> bool {
-        let mut heartbeats = self.heartbeats.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut heartbeats = self.heartbeats.lock();
         let existed = heartbeats.remove(key).is_some();
         heartbeats.shrink_if_sparse();
         existed

@@ -20,13 +20,14 @@ use k8s_openapi::api::core::v1::{LimitRange, Namespace, Node, PersistentVolume, 
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use k8s_openapi::api::storage::v1::StorageClass;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use parking_lot::{Mutex, MutexGuard};
 use runtime::{BoxError, Shrink, TaskSet};
 use scheduling::daemons::{Daemons, MAX_DAEMON_SETS};
 use scheduling::pods::{custom_scheduler, is_daemon, is_finished, is_pending, node_of, nominated_node, queue_key};
 use scheduling::{BindingState, Preparation, Snapshot, Storage};
 use serde_json::json;
 use std::collections::{BTreeSet, HashMap};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -185,7 +186,7 @@ fn uid(pod: &Pod) -> &str {
 
 impl Scheduler {
     fn assumed(&self) -> MutexGuard<'_, HashMap<Arc<str>, HashMap<ObjectKey, AssumedPod>>> {
-        self.assumed.lock().unwrap_or_else(PoisonError::into_inner)
+        self.assumed.lock()
     }
 
     /// Returns a cluster's assumed Pods, after removing those that are confirmed, expired or cannot get their volumes.

@@ -3,7 +3,8 @@
 
 use super::{ResolveError, ResolverOptions};
 use lru::LruCache;
-use std::sync::{Arc, Mutex, PoisonError};
+use parking_lot::Mutex;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// Whether a lookup may use a cached result.
@@ -72,7 +73,7 @@ impl<V: Clone> Cache<V> {
 
     /// Removes the entries that have no usable result and no fetch in progress.
     pub(super) fn remove_expired(&self) {
-        let (mut entries, now) = (self.entries.lock().unwrap_or_else(PoisonError::into_inner), Instant::now());
+        let (mut entries, now) = (self.entries.lock(), Instant::now());
         let is_unused = |entry: &Entry<V>| {
             entry.result.as_ref().is_none_or(|(_, expiry)| *expiry <= now) && Arc::strong_count(&entry.fetch_lock) == 1
         };
@@ -88,7 +89,7 @@ impl<V: Clone> Cache<V> {
     }
 
     fn with_entry<T>(&self, key: &str, access: impl FnOnce(&mut Entry<V>) -> T) -> T {
-        let mut entries = self.entries.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut entries = self.entries.lock();
         access(entries.get_or_insert_mut(key.to_owned(), || Entry {
             result: None,
             fetch_lock: Arc::default(),

@@ -5,9 +5,9 @@ use crate::jwt::{self, Header};
 use crate::{HttpClient, Secret, SigningKey, sha256_base64url};
 use http::{HeaderName, header};
 use lru::LruCache;
+use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 use std::num::NonZeroUsize;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 /// The `typ` header of a proof.
 pub const PROOF_TYPE: &str = "dpop+jwt";
@@ -89,7 +89,7 @@ impl Sender {
     }
 
     fn nonces(&self) -> MutexGuard<'_, LruCache<String, String>> {
-        self.nonces.lock().unwrap_or_else(PoisonError::into_inner)
+        self.nonces.lock()
     }
 }
 

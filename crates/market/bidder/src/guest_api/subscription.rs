@@ -11,11 +11,12 @@ use axum::response::Response;
 use market::Object;
 use market_protocol::bidder::{Bid, Phase};
 use market_protocol::guest_events::{EventLog, FRAME_TYPE};
+use parking_lot::Mutex;
 use runtime::Shutdown;
 use serde::Deserialize;
 use serde_json::json;
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{oneshot, watch};
 use tokio::time::{Instant, interval_at, timeout};
@@ -40,7 +41,7 @@ impl Subscriptions {
 
     /// Adds a stream. At the limit, it replaces the guest's oldest one, whose connection may be dead.
     pub(super) fn register(&self, vm_id: String, limit: usize) -> oneshot::Receiver<()> {
-        let mut all = self.streams.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = self.streams.lock();
         all.retain(|_, streams| {
             streams.retain(|stream| !stream.is_closed());
             !streams.is_empty()

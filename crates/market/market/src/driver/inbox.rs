@@ -9,14 +9,15 @@
 use super::admission::{self, Admission, MAX_STRANGER_MESSAGES, Pending, Standing};
 use super::{Driver, Inputs, Role, StateSync};
 use crate::network::Reads;
-use crate::{Error, ErrorKind, Object, Result, catch_panic, lock, name_hash, trust};
+use crate::{Error, ErrorKind, Object, Result, catch_panic, name_hash, trust};
 use atproto::Did;
 use jiff::{SignedDuration, Timestamp};
 use market_protocol::{Facts, Message, MessageKind};
+use parking_lot::Mutex;
 use runtime::{Backoff, BackoffOptions};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Notify, watch};
 use tokio::time::{sleep, timeout};
@@ -74,7 +75,7 @@ impl<R: Role> Driver<R> {
     /// Starts handling a message, and returns a future for its acknowledgement. Fails if the inbox is full.
     pub(super) fn enqueue(&self, delivery: Delivery) -> Result<impl Future<Output = Acknowledgement> + use<R>> {
         let (name, message) = (delivery.name(), self.pending(&delivery));
-        let mut inbox = lock(&self.0.inbox);
+        let mut inbox = self.0.inbox.lock();
         if !inbox.contains_key(&name) {
             let entries = inbox.iter().map(|(name, entry)| (name, &entry.message));
             let victim = match admission::decide(entries, &message.author, message.standing) {
@@ -102,7 +103,7 @@ impl<R: Role> Driver<R> {
         let (sender, acknowledgement) = watch::channel(Some(Ok(None)));
         let evicted = Arc::<Notify>::default();
         let entry = InboxEntry { message: self.pending(&delivery), acknowledgement, evicted: evicted.clone() };
-        lock(&self.0.inbox).insert(delivery.name(), entry);
+        self.0.inbox.lock().insert(delivery.name(), entry);
         let driver = self.clone();
         self.spawn(async move {
             let result = driver.handle(&delivery, &evicted).await;
@@ -125,7 +126,7 @@ impl<R: Role> Driver<R> {
         let name = delivery.name();
         let mut dispatch = Box::pin(self.handle(&delivery, &evicted));
         if let Ok(result) = timeout(INLINE_TIMEOUT, &mut dispatch).await {
-            lock(&self.0.inbox).remove(&name);
+            self.0.inbox.lock().remove(&name);
             sender.send_replace(Some(result));
             return;
         }
@@ -146,7 +147,7 @@ impl<R: Role> Driver<R> {
         if is_rejected {
             sleep(REJECTION_RETENTION).await;
         }
-        lock(&self.0.inbox).remove(name);
+        self.0.inbox.lock().remove(name);
     }
 
     /// Dispatches a message until it is decided, has expired or is displaced.
@@ -173,12 +174,12 @@ impl<R: Role> Driver<R> {
     async fn trust_if_vouched(&self, name: &str, author: &Did) {
         let Some(account) = self.role().single_account() else { return };
         // Most messages are decided before there is a reason to read the vouch.
-        let is_crowded = lock(&self.0.inbox).len() >= MAX_STRANGER_MESSAGES / 2;
+        let is_crowded = self.0.inbox.lock().len() >= MAX_STRANGER_MESSAGES / 2;
         if !is_crowded {
             sleep(INLINE_TIMEOUT).await;
         }
         if trust::has_vouched(self.network(), account, author).await == Ok(true)
-            && let Some(entry) = lock(&self.0.inbox).get_mut(name)
+            && let Some(entry) = self.0.inbox.lock().get_mut(name)
             && entry.message.standing == Standing::Stranger
         {
             entry.message.standing = Standing::Trusted;

@@ -10,7 +10,7 @@ use data_encoding::BASE64;
 use http::{HeaderValue, Method, StatusCode, header};
 use serde_json::json;
 use std::collections::BTreeMap;
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 
 const MAX_NONCE_REQUEST_BYTES: usize = 16 << 10;
 
@@ -54,7 +54,7 @@ async fn issue_nonce(relay: &Relay, request: Request) -> Result<Response, Failur
         let message = format!("this relay does not accept {key}; ask its operator to add the key with --allow-key");
         return Err(Failure::new(StatusCode::FORBIDDEN, "Forbidden", message));
     }
-    let nonce = relay.nonces.lock().unwrap_or_else(PoisonError::into_inner).issue(&key, relay.started.elapsed());
+    let nonce = relay.nonces.lock().issue(&key, relay.started.elapsed());
     Ok(respond::json(StatusCode::OK, &json!(NonceResponse { nonce: BASE64.encode(&nonce) })))
 }
 
@@ -86,6 +86,6 @@ fn verify_registration(
     let registration: Registration =
         serde_json::from_str(parameter("registration")).map_err(|_| "the registration is malformed")?;
     let nonce = registration.verify(&key)?;
-    relay.nonces.lock().unwrap_or_else(PoisonError::into_inner).consume(&nonce, &key, relay.started.elapsed())?;
+    relay.nonces.lock().consume(&nonce, &key, relay.started.elapsed())?;
     Ok(key)
 }

@@ -7,9 +7,10 @@ use crate::relay_url::subdomain;
 use crate::session::{Channel, Session, Side};
 use crate::websocket;
 use atproto::PublicKey;
+use parking_lot::{Mutex, MutexGuard};
 use runtime::Shutdown;
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::sleep;
 
@@ -71,7 +72,7 @@ impl Subscribers {
     }
 
     fn lock(&self) -> MutexGuard<'_, HashMap<String, Arc<Subscriber>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -8,12 +8,12 @@
 //! | `<key>.erofs` | A complete root file system. |
 //! | `<key>.json` | The [`Record`] of a `name@digest`. |
 
+use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io;
 use std::ops::Deref;
 use std::path::{Path, PathBuf};
-use std::sync::Mutex;
 
 use oci::protocol::Image;
 use oci::registry::BlobFile;
@@ -196,7 +196,7 @@ impl<F: Deref<Target = File> + Send + Sync> BlobFile for CacheFile<F> {
     }
 
     fn reserve(&self, bytes: u64) -> Result<(), Error> {
-        let mut reserved_bytes = crate::lock(&self.reserved_bytes);
+        let mut reserved_bytes = self.reserved_bytes.lock();
         if *reserved_bytes < bytes {
             let reservation = MAX_RESERVATION_BYTES.min(self.cache.limits.max_bytes / 64).max(bytes);
             self.cache.evict_to_fit(reservation)?;

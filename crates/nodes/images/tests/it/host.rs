@@ -1,10 +1,11 @@
 //! `TestHost`, a fixture that runs the host's image service in a temporary directory. Its methods send the requests
 //! that a node of the given cluster would send: to pull an image into the cache, or to attach it as a disk.
 
+use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use api_values::status::ApiError;
@@ -27,12 +28,12 @@ impl DiskAttacher for FakeDiskAttacher {
         let file = File::open(path).unwrap();
         assert_eq!((access, file.metadata().unwrap().len() % 4096), (DiskAccess::ReadOnly, 0));
         file.lock_shared().unwrap();
-        self.0.lock().unwrap().insert((machine.clone(), path.to_owned()), file);
+        self.0.lock().insert((machine.clone(), path.to_owned()), file);
         Ok(DiskAddress::Scsi { target: 0, serial: String::new() })
     }
 
     async fn detach(&self, machine: &MachineId, path: &Path) -> Result<(), DiskError> {
-        if let Some(file) = self.0.lock().unwrap().remove(&(machine.clone(), path.to_owned())) {
+        if let Some(file) = self.0.lock().remove(&(machine.clone(), path.to_owned())) {
             file.unlock().unwrap();
         }
         Ok(())
@@ -133,7 +134,7 @@ impl TestHost {
         let mut request = Request::Pull(pull_parameters(name, tokens));
         loop {
             match self.call(cluster, &request).await? {
-                PullStatus::Pending(warning) => self.warnings.lock().unwrap().extend(warning),
+                PullStatus::Pending(warning) => self.warnings.lock().extend(warning),
                 PullStatus::Pulled(name) => return Ok(name),
                 PullStatus::Failed(message) => return Err(message),
                 PullStatus::Direct(direct) => return Err(format!("direct: {}", direct.reason.unwrap_or_default())),

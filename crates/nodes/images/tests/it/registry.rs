@@ -1,7 +1,8 @@
 //! A loopback registry whose responses a test can override.
 
+use parking_lot::Mutex;
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use oci::Digest;
 use serde_json::json;
@@ -68,19 +69,18 @@ impl Registry {
     }
 
     pub(crate) fn put(&self, repository: &str, path: &str, content: &[u8]) {
-        self.state.lock().unwrap().content.insert(format!("/v2/{repository}/{path}"), content.to_vec());
+        self.state.lock().content.insert(format!("/v2/{repository}/{path}"), content.to_vec());
     }
 
     /// Applies a fault once, to the next request that contains `substring`.
     pub(crate) fn inject_fault(&self, substring: &str, fault: Fault) {
-        self.state.lock().unwrap().faults.push((substring.to_owned(), fault));
+        self.state.lock().faults.push((substring.to_owned(), fault));
     }
 
     /// Counts the requests that contain all of these substrings.
     pub(crate) fn request_count(&self, substrings: &[&str]) -> usize {
         self.state
             .lock()
-            .unwrap()
             .requests
             .iter()
             .filter(|request| substrings.iter().all(|substring| request.contains(substring)))
@@ -97,7 +97,7 @@ impl Registry {
     }
 
     fn respond(&self, request: &str) -> Option<Vec<u8>> {
-        let mut state = self.state.lock().unwrap();
+        let mut state = self.state.lock();
         state.requests.push(request.to_owned());
         let fault = state
             .faults

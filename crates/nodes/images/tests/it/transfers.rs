@@ -49,7 +49,7 @@ async fn retry_after_is_honoured_and_reported() {
     let start = Instant::now();
     host.pull("a", &name, &[]).await.unwrap();
     assert!(start.elapsed() >= Duration::from_secs(1));
-    assert!(host.warnings.lock().unwrap()[0].ends_with("429 Too Many Requests; retrying in 1.0s"));
+    assert!(host.warnings.lock()[0].ends_with("429 Too Many Requests; retrying in 1.0s"));
 }
 
 #[tokio::test]

@@ -10,7 +10,7 @@ use crate::{Error, GuestImage, Size};
 use async_trait::async_trait;
 use compute_api::{MachineId, MachineState, NodeProvider, ProvisionError, VmProvider, VmRequest, VmState};
 use std::path::Path;
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 const EXIT_POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -27,8 +27,7 @@ impl HostProvider {
     pub async fn set_guest_image(&self, image: GuestImage, program: &Path) -> Result<(), Error> {
         let (options, program) = (self.inner.options.clone(), program.to_owned());
         let tools = run_blocking(move || ToolsDrive::ensure(&options, &program)).await??;
-        *self.inner.vm_drives.lock().unwrap_or_else(PoisonError::into_inner) =
-            Some(Arc::new(SharedDrives { image, tools }));
+        *self.inner.vm_drives.lock() = Some(Arc::new(SharedDrives { image, tools }));
         Ok(())
     }
 }
@@ -38,7 +37,7 @@ impl Inner {
         let requested_ms = machine::now_ms();
         let (id, size) = (request.id.clone(), Size { cpus: request.cpus, memory_mib: request.memory_mib });
         let start = async {
-            let drives = self.vm_drives.lock().unwrap_or_else(PoisonError::into_inner).clone();
+            let drives = self.vm_drives.lock().clone();
             let drives = drives.ok_or_else(|| ProvisionError::Declined("this host has no guest image".to_owned()))?;
             let start = async {
                 vm::validate(&request, &drives.image)?;

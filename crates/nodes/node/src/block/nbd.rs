@@ -4,12 +4,12 @@
 //! control plane. A secret token identifies each disk.
 
 use super::nbd_driver::Device;
+use parking_lot::{Mutex, MutexGuard};
 use remote_disks::{ALPN, ExportInfo, client};
 use std::collections::BTreeMap;
 use std::io;
 use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::runtime::Handle;
 
@@ -70,5 +70,5 @@ fn server_connection() -> io::Result<(&'static links::Client, &'static Handle)> 
 }
 
 fn devices() -> MutexGuard<'static, BTreeMap<String, Device>> {
-    DEVICES_BY_TOKEN.lock().unwrap_or_else(PoisonError::into_inner)
+    DEVICES_BY_TOKEN.lock()
 }

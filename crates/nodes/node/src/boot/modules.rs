@@ -1,11 +1,12 @@
 //! Loads kernel modules on demand: from the initramfs, or with `modprobe` on an ordinary cloud image.
 
+use parking_lot::Mutex;
 use std::collections::HashSet;
 use std::fs::{self, File};
 use std::io;
 use std::path::PathBuf;
 use std::process::Command;
-use std::sync::{Mutex, OnceLock, PoisonError};
+use std::sync::OnceLock;
 
 /// The modules, by set, that need `modprobe` on a cloud image. Its kernel loads all others on first use.
 const MODPROBE_SETS: [(&str, &[&str]); 2] = [("nbd", &["nbd", "erofs"]), ("tun", &["tun"])];
@@ -44,7 +45,7 @@ impl Modules {
 
     /// Loads a set once. Skips modules that are already loaded.
     pub(crate) fn load(&self, set_name: &str) -> io::Result<()> {
-        let mut loaded_sets = self.loaded_sets.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut loaded_sets = self.loaded_sets.lock();
         if loaded_sets.contains(set_name) {
             return Ok(());
         }

@@ -1,8 +1,9 @@
 //! The state of one container, its output and supervisor tasks, and its exec and attach sessions.
 
+use parking_lot::Mutex;
 use std::os::fd::OwnedFd;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::FutureExt;
@@ -157,7 +158,7 @@ pub(super) async fn supervise(
         let _ = output_task.await;
     }
     container.stdin.lock().await.take();
-    container.output.lock().unwrap_or_else(PoisonError::into_inner).take();
+    container.output.lock().take();
     if let Err(error) = cgroup::remove(&container.cgroup, options.remove_timeout).await {
         tracing::warn!(%error, container = container.id, "cannot remove the container's cgroup");
     }
@@ -192,7 +193,7 @@ pub(super) fn attach(
     permit: OwnedSemaphorePermit,
     buffer_bytes: usize,
 ) -> Option<Session> {
-    let output = container.output.lock().unwrap_or_else(PoisonError::into_inner).as_ref()?.subscribe();
+    let output = container.output.lock().as_ref()?.subscribe();
     let (stdout, stdout_writer) = duplex(buffer_bytes);
     let (stderr, stderr_writer) = match container.tty {
         true => (None, None),

@@ -3,13 +3,14 @@
 //! A helper process, the *shim*, creates each container from a *plan* (its validated configuration), which the runtime
 //! writes to a request file.
 
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::{HashMap, HashSet};
 use std::fs::DirBuilder;
 use std::io;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use os_linux::process::{REAL_TIME_SIGNALS, real_time_signal};
 use rustix::io::Errno;
@@ -270,7 +271,7 @@ impl Runtime {
 
     fn containers(&self) -> MutexGuard<'_, HashMap<String, Arc<Container>>> {
         // Each update is a single call, so the map is consistent after a panic.
-        self.inner.containers.lock().unwrap_or_else(PoisonError::into_inner)
+        self.inner.containers.lock()
     }
 
     fn get(&self, id: &str) -> Result<Arc<Container>, Error> {

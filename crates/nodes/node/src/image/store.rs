@@ -3,12 +3,13 @@
 //! These come from preloaded archives, or from registries that the node pulls from without the host's image cache. Each
 //! layer is a directory for overlayfs, and the index of names and images is kept only in memory.
 
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::fs::{self, File};
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use oci::archive::{Archive, ArchivedImage};
@@ -301,7 +302,7 @@ impl Images {
 
     fn index(&self) -> MutexGuard<'_, Index> {
         // The index is consistent after each update, and therefore after a panic.
-        self.inner.index.lock().unwrap_or_else(PoisonError::into_inner)
+        self.inner.index.lock()
     }
 }
 

@@ -1,12 +1,12 @@
 //! Mounts images as read-only volumes, and protects their layers from garbage collection.
 
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::HashMap;
 use std::ffi::CString;
 use std::fs::{self, File};
 use std::io;
 use std::os::fd::AsRawFd;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use rustix::mount::MountFlags;
 
@@ -44,7 +44,7 @@ impl ImageVolumes {
     }
 
     fn current(&self) -> MutexGuard<'_, HashMap<PathBuf, Vec<PathBuf>>> {
-        let mut volumes = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut volumes = self.0.lock();
         volumes.retain(|target, _| target.exists());
         volumes
     }

@@ -15,10 +15,11 @@ use hyper::body::Incoming;
 use hyper_util::rt::TokioIo;
 use node_api::rented::{SecretFile, secret_files};
 use node_api::{GuestBoot, LinkBoot};
+use parking_lot::Mutex;
 use serde_json::{Value, json};
 use std::collections::VecDeque;
 use std::path::Path;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
 
@@ -36,8 +37,8 @@ impl ScriptedServer {
     async fn respond(self: Arc<Self>, request: Request<Incoming>) -> http::Result<Response<Full<Bytes>>> {
         let (head, body) = request.into_parts();
         let body = serde_json::from_slice(&body.collect().await.unwrap().to_bytes()).unwrap_or_default();
-        self.requests.lock().unwrap().push(Request::from_parts(head, body));
-        let (status, body) = self.responses.lock().unwrap().pop_front().expect("an unexpected request");
+        self.requests.lock().push(Request::from_parts(head, body));
+        let (status, body) = self.responses.lock().pop_front().expect("an unexpected request");
         Response::builder().status(status).body(body.to_string().into())
     }
 
@@ -94,7 +95,7 @@ async fn node_logs_in_again_after_a_bidder_restart_and_waits_for_the_gateway() {
     let gateway = ScriptedServer::new([(503, json!({"error": "NotReady"})), (200, json!(files))]);
     assert_eq!(fetch(bidder.clone(), gateway.clone(), Duration::from_secs(60)).await.unwrap(), files);
 
-    let requests = bidder.requests.lock().unwrap();
+    let requests = bidder.requests.lock();
     let last_segments: Vec<_> = requests.iter().filter_map(|request| request.uri().path().rsplit('/').next()).collect();
     // A token's path ends with the VM's name and the first 16 digits of the audience's digest.
     let token = "guest-vm1-ba7816bf8f01cfea";
@@ -106,7 +107,7 @@ async fn node_logs_in_again_after_a_bidder_restart_and_waits_for_the_gateway() {
         let signature = requests[index].body()["signature"].as_str().unwrap().parse().unwrap();
         key.verify("prove-sshd", message.as_bytes(), &signature).unwrap();
     }
-    assert_eq!(gateway.requests.lock().unwrap()[1].headers()["authorization"], "Bearer jwt2");
+    assert_eq!(gateway.requests.lock()[1].headers()["authorization"], "Bearer jwt2");
 }
 
 #[tokio::test]
@@ -145,6 +146,6 @@ async fn only_status_410_ends_the_contract() {
     gateway_endpoint.serve(links::http::ALPN, move |stream: links::Stream| server.clone().serve(stream));
     let ended = wait_until_ended(node_endpoint.client(gateway_endpoint.ticket()), "c1".to_owned(), Duration::ZERO);
     tokio::time::timeout(Duration::from_secs(60), ended).await.unwrap();
-    let requests = gateway.requests.lock().unwrap();
+    let requests = gateway.requests.lock();
     assert_eq!(requests.iter().map(|request| request.uri().path()).collect::<Vec<_>>(), ["/contracts/c1"; 4]);
 }

@@ -3,9 +3,10 @@
 use super::dns::Zone;
 use hickory_proto::op::{Edns, Header, Message, MessageType, OpCode, Query, ResponseCode};
 use hickory_proto::serialize::binary::{BinDecodable, BinEncodable, BinEncoder};
+use parking_lot::RwLock;
 use std::io;
 use std::net::SocketAddr;
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
@@ -43,11 +44,11 @@ pub(crate) struct SharedZone(Arc<RwLock<Arc<Zone>>>);
 
 impl SharedZone {
     pub(crate) fn get(&self) -> Arc<Zone> {
-        self.0.read().unwrap_or_else(PoisonError::into_inner).clone()
+        self.0.read().clone()
     }
 
     pub(crate) fn set(&self, zone: Zone) {
-        *self.0.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(zone);
+        *self.0.write() = Arc::new(zone);
     }
 }
 

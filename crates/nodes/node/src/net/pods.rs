@@ -6,13 +6,13 @@ use super::address::{AddressPool, Cidr};
 use super::link::{self, Links};
 use crate::boot::modules::Modules;
 use os_linux::namespace::{Namespace, within_new};
+use parking_lot::Mutex;
 use rustix::mount::{UnmountFlags, mount_bind, unmount};
 use std::fs::{self, File};
 use std::io;
 use std::net::Ipv4Addr;
 use std::os::fd::AsRawFd;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
 
 /// A Pod's network.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -57,7 +57,7 @@ impl PodNetworks {
     pub(crate) fn add(&self, uid: &str) -> io::Result<PodNetwork> {
         Modules::system().load("pod")?;
         let network = {
-            let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut state = self.state.lock();
             let address = state.pool.allocate().ok_or_else(|| io::Error::other("the node has no free Pod address"))?;
             state.links_created += 1;
             let veth_name = format!("pod{}", state.links_created);
@@ -78,7 +78,7 @@ impl PodNetworks {
             let _ = links.remove(&network.veth_name);
         }
         remove_namespace(&network.namespace);
-        self.state.lock().unwrap_or_else(PoisonError::into_inner).pool.release(network.address);
+        self.state.lock().pool.release(network.address);
     }
 }
 

@@ -13,11 +13,12 @@ use crate::events::Recorder;
 use file_system::FileSystem;
 use k8s_openapi::api::core::v1::Pod;
 use node_api::volume::{Attachment, Request, SERVICE};
+use parking_lot::{Mutex, MutexGuard};
 use runtime::{BoxError, error_chain};
 use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// The parent of all volume mount points. It is outside the Pod directories, because those are removed recursively.
@@ -180,7 +181,7 @@ impl PersistentVolumes {
     }
 
     fn volumes(&self) -> MutexGuard<'_, BTreeMap<String, Volume>> {
-        self.volumes.lock().unwrap_or_else(PoisonError::into_inner)
+        self.volumes.lock()
     }
 }
 

@@ -7,10 +7,11 @@ use super::{claims, tmpfs};
 use crate::net::pods::PodNetwork;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{Pod, ServiceAccount};
+use parking_lot::Mutex;
 use serde_json::json;
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 /// Cached service account tokens and their refresh times, by volume and path.
 pub(crate) type TokenCache = Arc<Mutex<BTreeMap<(String, String), (String, Timestamp)>>>;
@@ -152,7 +153,7 @@ async fn fresh_tokens(context: &Context, pod: &Pod, token_cache: &TokenCache) ->
     let service_account = pod.spec.as_ref().and_then(|spec| spec.service_account_name.as_deref()).unwrap_or("default");
     for (volume, source) in volumes::token_projections(pod) {
         let key = (volume, source.path.clone());
-        let cached = token_cache.lock().unwrap_or_else(PoisonError::into_inner).get(&key).cloned();
+        let cached = token_cache.lock().get(&key).cloned();
         if let Some((token, refresh_at)) = cached
             && Timestamp::now() < refresh_at
         {
@@ -179,7 +180,7 @@ async fn fresh_tokens(context: &Context, pod: &Pod, token_cache: &TokenCache) ->
         let token =
             response["status"]["token"].as_str().ok_or("failed to fetch token: the response has no token")?.to_owned();
         let entry = (token.clone(), token_refresh_time(&response, Timestamp::now()));
-        token_cache.lock().unwrap_or_else(PoisonError::into_inner).insert(key.clone(), entry);
+        token_cache.lock().insert(key.clone(), entry);
         valid_tokens.insert(key, token);
     }
     Ok(valid_tokens)

@@ -1,8 +1,9 @@
 //! Snapshots of Pod state that workers publish for logs, exec, attach and port forwarding.
 
+use parking_lot::RwLock;
 use std::collections::{BTreeMap, HashMap};
 use std::path::PathBuf;
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 
 /// The published state of a container.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -38,19 +39,19 @@ pub(crate) struct PodViews(Arc<RwLock<HashMap<String, PodView>>>);
 impl PodViews {
     /// Returns the Pod with this UID if its namespace and name match.
     pub(crate) fn get(&self, namespace: &str, name: &str, uid: &str) -> Option<PodView> {
-        let pod_views = self.0.read().unwrap_or_else(PoisonError::into_inner);
+        let pod_views = self.0.read();
         pod_views.get(uid).filter(|view| view.namespace == namespace && view.name == name).cloned()
     }
 
     pub(crate) fn all(&self) -> HashMap<String, PodView> {
-        self.0.read().unwrap_or_else(PoisonError::into_inner).clone()
+        self.0.read().clone()
     }
 
     pub(crate) fn set(&self, uid: &str, view: PodView) {
-        self.0.write().unwrap_or_else(PoisonError::into_inner).insert(uid.to_owned(), view);
+        self.0.write().insert(uid.to_owned(), view);
     }
 
     pub(crate) fn remove(&self, uid: &str) {
-        self.0.write().unwrap_or_else(PoisonError::into_inner).remove(uid);
+        self.0.write().remove(uid);
     }
 }

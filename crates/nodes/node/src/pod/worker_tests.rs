@@ -18,11 +18,12 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use oci::registry::Warn;
+use parking_lot::Mutex;
 use serde_json::{Value, json};
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::watch;
 
@@ -51,7 +52,7 @@ impl Transport for FakeApi {
             code = http::StatusCode::INTERNAL_SERVER_ERROR;
         } else {
             let patch: Value = serde_json::from_slice(request.body())?;
-            *self.status.lock().unwrap() = patch["status"].clone();
+            *self.status.lock() = patch["status"].clone();
             self.status_updates.send_replace(patch["status"].clone());
             response = json!({"metadata": {"name": "p"}, "status": patch["status"]});
         }
@@ -77,7 +78,7 @@ struct FakeEngine {
 
 impl FakeEngine {
     fn exit(&self, id: &str, code: i32) {
-        self.exit_codes.lock().unwrap()[id].send_replace(Some(code));
+        self.exit_codes.lock()[id].send_replace(Some(code));
     }
 }
 
@@ -113,13 +114,13 @@ impl Engine for FakeEngine {
     }
 
     async fn start(&self, spec: &ContainerSpec, _: &PodSettings) -> Result<Started, String> {
-        *self.joined_namespaces.lock().unwrap() = [spec.ipc_namespace.clone(), spec.pid_namespace.clone()];
+        *self.joined_namespaces.lock() = [spec.ipc_namespace.clone(), spec.pid_namespace.clone()];
         let mut id = String::new();
         self.start_count.send_modify(|count| {
             *count += 1;
             id = count.to_string();
         });
-        self.exit_codes.lock().unwrap().insert(id.clone(), watch::Sender::new(None));
+        self.exit_codes.lock().insert(id.clone(), watch::Sender::new(None));
         Ok(Started { id, pid: 1 })
     }
 
@@ -137,7 +138,7 @@ impl Engine for FakeEngine {
     }
 
     async fn wait(&self, id: &str) -> Option<ExitStatus> {
-        let mut exit = self.exit_codes.lock().unwrap().get(id)?.subscribe();
+        let mut exit = self.exit_codes.lock().get(id)?.subscribe();
         let code = (*exit.wait_for(Option::is_some).await.ok()?)?;
         Some(ExitStatus { code, signal: None, oom_killed: false, finished_at: Timestamp::now() })
     }
@@ -212,7 +213,7 @@ impl Harness {
         let mut status_updates = self.api.status_updates.subscribe();
         match tokio::time::timeout(TIMEOUT, status_updates.wait_for(|status| predicate(status))).await {
             Ok(status) => status.unwrap().clone(),
-            Err(_) => panic!("{description} was not seen; last: {}", self.api.status.lock().unwrap()),
+            Err(_) => panic!("{description} was not seen; last: {}", self.api.status.lock()),
         }
     }
 
@@ -274,7 +275,7 @@ async fn final_status_is_written_before_deletion() {
     harness.api.remaining_failures.store(20, Ordering::Relaxed);
     harness.update_pod(|pod| pod.metadata.deletion_timestamp = Some(Time(Timestamp::now())));
     harness.wait_for_deletion().await;
-    assert_eq!(harness.api.status.lock().unwrap()["phase"], "Failed");
+    assert_eq!(harness.api.status.lock()["phase"], "Failed");
     // The worker still handles updates while a finalizer holds the Pod.
     harness.update_pod(|pod| pod.metadata.generation = Some(2));
     harness.wait_for_status("the change", |status| status["observedGeneration"] == 2).await;
@@ -315,7 +316,7 @@ async fn ephemeral_container_joins_its_target() {
         let newest = ephemeral.as_array().unwrap().len() - 1;
         let state = |status: &Value| status["ephemeralContainerStatuses"][newest]["state"].clone();
         harness.wait_for_status("the ephemeral container", |status| state(status)["running"].is_object()).await;
-        assert_eq!(*harness.engine.joined_namespaces.lock().unwrap(), joined_namespaces);
+        assert_eq!(*harness.engine.joined_namespaces.lock(), joined_namespaces);
         harness.engine.exit(id, 3);
         let status =
             harness.wait_for_status("termination", |status| state(status)["terminated"]["exitCode"] == 3).await;
@@ -353,7 +354,7 @@ async fn containers_join_the_namespaces_in_the_pod_spec() {
         spec[field] = json!(true);
         let harness = start_worker(spec, false);
         harness.wait_for_status("Running", |status| status["phase"] == "Running").await;
-        assert_eq!(*harness.engine.joined_namespaces.lock().unwrap(), joined_namespaces, "{field}");
+        assert_eq!(*harness.engine.joined_namespaces.lock(), joined_namespaces, "{field}");
         assert_eq!(*harness.engine.pause_running.borrow(), field == "shareProcessNamespace");
         harness.desired.send_modify(|desired| desired.removed_from_api = true);
         tokio::time::timeout(TIMEOUT, harness.task).await.unwrap().unwrap();

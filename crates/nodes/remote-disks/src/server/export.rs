@@ -4,6 +4,7 @@
 //! was delayed on an old stream could overwrite newer data.
 
 use crate::protocol::{Command, Request};
+use parking_lot::{Mutex, MutexGuard};
 use rustix::fs::{FallocateFlags, fallocate};
 use rustix::io::Errno;
 use std::collections::BTreeSet;
@@ -11,7 +12,6 @@ use std::fs::File;
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use tokio::sync::watch;
 
 /// The granularity of tracked writes.
@@ -146,10 +146,10 @@ impl Export {
     }
 
     fn lock_written_blocks(&self) -> MutexGuard<'_, Option<BTreeSet<u64>>> {
-        self.written_blocks.lock().unwrap_or_else(PoisonError::into_inner)
+        self.written_blocks.lock()
     }
 
     fn lock_file(&self) -> MutexGuard<'_, Option<File>> {
-        self.file.lock().unwrap_or_else(PoisonError::into_inner)
+        self.file.lock()
     }
 }

@@ -1,8 +1,8 @@
 //! The limit on the work of the templates of one refresh.
 
 use gotmpl::{TemplateError, Value};
+use parking_lot::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Mutex, PoisonError};
 
 /// The budget, in units of about one byte that is read or written.
 const MAX_COST: usize = 32 << 20;
@@ -22,12 +22,12 @@ impl Budget {
     /// Records a message that may be shown to users, and returns the error that stops the template.
     pub(super) fn fail(&self, message: impl Into<String>) -> TemplateError {
         let message = message.into();
-        *self.error.lock().unwrap_or_else(PoisonError::into_inner) = Some(message.clone());
+        *self.error.lock() = Some(message.clone());
         TemplateError::Exec(message)
     }
 
     pub(super) fn take_error(&self) -> Option<String> {
-        self.error.lock().unwrap_or_else(PoisonError::into_inner).take()
+        self.error.lock().take()
     }
 
     /// Fails unless `cost` is available, without spending it.

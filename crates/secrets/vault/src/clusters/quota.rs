@@ -4,7 +4,7 @@ use super::{ClusterVaults, Error, entry_path};
 use async_trait::async_trait;
 use std::collections::HashMap;
 use std::hash::BuildHasher as _;
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::{Mutex, MutexGuard};
 
@@ -38,7 +38,7 @@ impl Allowance {
 /// A [`Quota`], and the sizes of the vaults that were recently checked against it.
 pub(super) struct Meter {
     quota: Arc<dyn Quota>,
-    sizes: std::sync::Mutex<HashMap<String, (u64, Instant)>>,
+    sizes: parking_lot::Mutex<HashMap<String, (u64, Instant)>>,
     /// Serializes the writes that enlarge an owner's vaults.
     owner_locks: [Mutex<()>; OWNER_LOCKS],
 }
@@ -53,8 +53,8 @@ impl Meter {
         self.sizes().remove(cluster);
     }
 
-    fn sizes(&self) -> std::sync::MutexGuard<'_, HashMap<String, (u64, Instant)>> {
-        self.sizes.lock().unwrap_or_else(PoisonError::into_inner)
+    fn sizes(&self) -> parking_lot::MutexGuard<'_, HashMap<String, (u64, Instant)>> {
+        self.sizes.lock()
     }
 }
 

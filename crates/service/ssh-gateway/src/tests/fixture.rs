@@ -1,10 +1,11 @@
 //! A gateway on loopback. Its accounts and rentals are in memory, and each connection to a "VM" starts OpenSSH's server.
 
-use crate::{Accounts, GuestConnection, HostKey, Options, Vms, lock};
+use crate::{Accounts, GuestConnection, HostKey, Options, Vms};
 use async_trait::async_trait;
 use atproto::{AtIdentifier, Did};
 use jiff::Timestamp;
 use market::{ErrorKind, Result};
+use parking_lot::Mutex;
 use rental::{Phase, Rental, Request};
 use runtime::{Shutdown, TaskSet};
 use russh::client;
@@ -14,8 +15,8 @@ use std::net::SocketAddr;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex};
 use test_support::{WAIT_TIMEOUT, eventually};
 use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncWrite, BufReader};
 use tokio::net::{TcpListener, TcpStream};
@@ -165,12 +166,12 @@ impl Accounts for TestAccounts {
         if ![USER, DID].contains(&account.to_string().as_str()) {
             return Err(ErrorKind::InvalidRequest.error(format!("{account} was not found")));
         }
-        Ok((DID.parse().unwrap(), lock(&self.keys).clone()))
+        Ok((DID.parse().unwrap(), self.keys.lock().clone()))
     }
 
     async fn admit(&self, _: &Did) -> Result<()> {
         self.admission_checks.fetch_add(1, Ordering::SeqCst);
-        lock(&self.refusal).clone().map_or(Ok(()), Err)
+        self.refusal.lock().clone().map_or(Ok(()), Err)
     }
 }
 
@@ -198,7 +199,7 @@ impl TestVms {
 impl Vms for TestVms {
     async fn request(&self, owner: &Did, request: Request) -> Result<Rental> {
         request.validate()?;
-        let mut requests = lock(&self.requests);
+        let mut requests = self.requests.lock();
         let now = Timestamp::now();
         let mut rental: Rental = test_support::from_value(json!({
             "id": requests.len().to_string(), "owner": owner, "name": request.name, "phase": "Starting", "cpus": 1,

@@ -1,7 +1,6 @@
 //! Tests when VMs are rented, reused, kept and released.
 
 use super::fixture::*;
-use crate::lock;
 use jiff::{SignedDuration, Timestamp};
 use rental::Phase::{Ended, Ready, Starting};
 use serde_json::json;
@@ -53,7 +52,7 @@ async fn variables_reach_the_request_and_a_kept_vm_can_be_revisited() {
     channel.exec(false, "true").await.unwrap();
     let mut stderr = String::new();
     bounded(channel.make_reader_ext(Some(1)).read_to_string(&mut stderr)).await.unwrap();
-    let request = json!(lock(&fixture.vms.requests)[0]);
+    let request = json!(fixture.vms.requests.lock()[0]);
     let fields = ["vmName", "policy", "policyArgs", "memory"].map(|field| &request[field]);
     assert_eq!(json!(fields), json!(["box", "under-4-cpus", {"maxCpus": "2"}, "512M"]));
 

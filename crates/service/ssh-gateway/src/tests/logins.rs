@@ -1,7 +1,6 @@
 //! Tests authentication, admission and the limits on connections.
 
 use super::fixture::*;
-use crate::lock;
 use market::ErrorKind;
 use rental::Phase::{Ended, Ready};
 use std::sync::atomic::Ordering;
@@ -26,7 +25,7 @@ async fn only_registered_keys_authenticate_within_six_tries() {
 
     for (name, algorithm) in [("ecdsa", "ecdsa"), ("rsa", "rsa -b 2048")] {
         let key = generate_key(directory, name, algorithm).await;
-        lock(&fixture.accounts.keys).push(key);
+        fixture.accounts.keys.lock().push(key);
         fixture.run(&format!("-i {name}"), "echo ok").await.expect(0, "ok\n", "");
     }
     fixture.run("-i rsa -o PubkeyAcceptedAlgorithms=ssh-rsa", "true").await.expect(255, "", "Permission denied");
@@ -41,10 +40,10 @@ async fn other_failures_are_explained_with_exit_code_1() {
     fixture.run("-o SetEnv=LC_POLICY=none", "true").await.expect(1, "", "error: LC_POLICY must");
     fixture.run("-o SetEnv=LC_VM_NAME=a/b:c", "true").await.expect(1, "", "error: cannot rent a VM");
 
-    *lock(&fixture.accounts.refusal) = Some(ErrorKind::Forbidden.error("suspended\x1b[2J"));
+    *fixture.accounts.refusal.lock() = Some(ErrorKind::Forbidden.error("suspended\x1b[2J"));
     fixture.run("", "true").await.expect(1, "", "error: suspended [2J\n");
     fixture.run("-i guest", "true").await.expect(255, "", "Permission denied");
-    lock(&fixture.accounts.keys).clear();
+    fixture.accounts.keys.lock().clear();
     fixture.run("", "true").await.expect(1, "", "has no SSH key; sign in at https://console.test");
     fixture.wait_for_phases(&[]).await;
 }
@@ -54,13 +53,13 @@ async fn a_refusal_ends_a_session_and_releases_its_vm_but_an_outage_does_not() {
     let fixture = Fixture::start(|options| options.admission_interval = Duration::from_millis(10)).await;
     let mut ssh = fixture.hold("-o SetEnv=LC_SESSION=work").await;
     let _open_input = ssh.stdin.take();
-    *lock(&fixture.accounts.refusal) = Some(ErrorKind::Unavailable.error("outage"));
+    *fixture.accounts.refusal.lock() = Some(ErrorKind::Unavailable.error("outage"));
     let checks = || fixture.accounts.admission_checks.load(Ordering::SeqCst);
     let expected = checks() + 3;
     eventually("further checks", || async { if checks() >= expected { Ok(()) } else { Err(checks()) } }).await;
     fixture.wait_for_phases(&[Ready]).await;
 
-    *lock(&fixture.accounts.refusal) = Some(ErrorKind::Forbidden.error("suspended"));
+    *fixture.accounts.refusal.lock() = Some(ErrorKind::Forbidden.error("suspended"));
     outcome(ssh).await.expect(1, "", "error: suspended");
     fixture.wait_for_phases(&[Ended]).await;
 }

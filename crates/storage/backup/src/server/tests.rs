@@ -4,8 +4,8 @@ use crate::archive::Reader;
 use crate::volumes::tests::volumes;
 use async_trait::async_trait;
 use futures_util::TryStreamExt;
+use parking_lot::Mutex;
 use std::fs;
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use store::{Commit, Entry, KeyRange, Memory, Op, RangeOptions, RangeResult, Revision, Txn, WatchStream};
 
@@ -186,7 +186,7 @@ async fn a_backup_continues_past_busy_and_unreadable_volumes_and_lists_them() {
     let (volumes, reported) = (Arc::new(volumes(state.path(), 0)), Arc::new(Mutex::new(Vec::new())));
     let on_omission = {
         let reported = reported.clone();
-        move |omission| reported.lock().unwrap().push(omission)
+        move |omission| reported.lock().push(omission)
     };
     let stream = backup_with_omissions(store.clone(), None, volumes.clone(), key.clone(), on_omission).await;
     let (reader, target) = (download(stream, &key).await, tempfile::tempdir().unwrap());
@@ -196,7 +196,7 @@ async fn a_backup_continues_past_busy_and_unreadable_volumes_and_lists_them() {
     let paths: Vec<_> = report.omissions.iter().map(|omission| omission.path.as_str()).collect();
     assert_eq!(paths, ["clusters/a/volumes/loop.img", "clusters/a/volumes/busy.img", "clusters/b/volumes"]);
     assert!(report.omissions[1].reason.starts_with("volume busy is moving between nodes"));
-    assert_eq!(report.omissions, *reported.lock().unwrap());
+    assert_eq!(report.omissions, *reported.lock());
     assert_eq!((report.summary.entries, report.summary.volumes), (4, 2));
     for path in ["a/volumes/idle.img", "b/logs/pod", "c/volumes/idle.img"] {
         assert_eq!(fs::read_to_string(target.path().join("clusters").join(path)).unwrap(), path);

@@ -40,7 +40,7 @@ async fn no_controller_commits_outside_its_shards_under_random_partitions() {
         processes.iter().for_each(|process| process.set_connected(true));
         sleep(Duration::from_secs(10)).await;
         until_balanced(&processes.each_ref()).await;
-        let writes = network.writes.lock().unwrap().clone();
+        let writes = network.writes.lock().clone();
         assert!(writes.len() > 100);
         for (revision, name, shards) in writes {
             let entry = network.store.get(&keys::TABLE, Some(revision)).await.unwrap().unwrap();

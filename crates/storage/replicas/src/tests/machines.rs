@@ -12,24 +12,24 @@ struct Host(Mutex<BTreeSet<MachineId>>);
 #[async_trait]
 impl NodeProvider for Host {
     async fn provision(&self, request: &NodeRequest) -> Result<Accepted, ProvisionError> {
-        self.0.lock().unwrap().insert(request.id.clone());
+        self.0.lock().insert(request.id.clone());
         Ok(Accepted { expiry: None })
     }
 
     async fn observe(&self, id: &MachineId) -> MachineState {
-        let exists = self.0.lock().unwrap().contains(id);
+        let exists = self.0.lock().contains(id);
         if exists { MachineState::Running } else { MachineState::Lost { reason: String::new() } }
     }
 
     async fn joined(&self, _: &MachineId) {}
 
     async fn release(&self, id: &MachineId) -> Result<(), String> {
-        self.0.lock().unwrap().remove(id);
+        self.0.lock().remove(id);
         Ok(())
     }
 
     async fn list(&self) -> Result<Vec<MachineId>, String> {
-        Ok(self.0.lock().unwrap().iter().cloned().collect())
+        Ok(self.0.lock().iter().cloned().collect())
     }
 }
 

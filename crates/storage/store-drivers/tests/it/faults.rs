@@ -1,9 +1,10 @@
 //! Servers that crash, freeze or lose data while clients write and watch.
 
 use crate::fixture::{all_keys, next_changes, open, put, try_put};
+use parking_lot::Mutex;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use store::{Error, Revision, Store, WatchOptions, WatchStream};
 use store_drivers::Options;
@@ -38,7 +39,7 @@ impl Workload {
             for number in (0_u64..).take_while(|_| !stop.load(Ordering::Relaxed)) {
                 let key = number.to_string();
                 match try_put(&*store, &key, "v").await {
-                    Ok(revision) => assert_eq!(results.lock().unwrap().insert(revision, key), None),
+                    Ok(revision) => assert_eq!(results.lock().insert(revision, key), None),
                     Err(error) => assert!(matches!(error, Error::Unavailable(_)), "{error}"),
                 }
                 tokio::time::sleep(Duration::from_millis(2)).await;
@@ -50,7 +51,7 @@ impl Workload {
     }
 
     async fn wait_for_writes(&self) {
-        let count = || self.acknowledged.lock().unwrap().len();
+        let count = || self.acknowledged.lock().len();
         let target = count() + 20;
         eventually("more writes", || async { if count() >= target { Ok(()) } else { Err(count()) } }).await;
     }
@@ -59,7 +60,7 @@ impl Workload {
     async fn check(mut self) {
         self.stopped.store(true, Ordering::Relaxed);
         self.writer.await.unwrap();
-        let acknowledged = self.acknowledged.lock().unwrap().clone();
+        let acknowledged = self.acknowledged.lock().clone();
         for expected in 1..=acknowledged.last_key_value().unwrap().0.0 {
             let (revision, changes) = next_changes(&mut self.watch).await;
             assert_eq!((revision.0, changes[0].previous()), (expected, None));

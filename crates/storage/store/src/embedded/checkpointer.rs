@@ -15,9 +15,9 @@ use super::schema::State;
 use super::shared::Shared;
 use super::write::Retention;
 use super::write_txn::WriteTxn;
+use parking_lot::{Condvar, Mutex, MutexGuard};
 use redb::Durability;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 /// Pause between batches of history trimming, so that other threads can acquire the data file lock.
@@ -62,7 +62,7 @@ struct Schedule {
 impl CheckpointControl {
     /// Locks the data file for writing. Do not wait for other threads while holding the guard.
     pub(super) fn lock_data_file(&self) -> MutexGuard<'_, DataFileWriter> {
-        self.file_writer.lock().unwrap_or_else(PoisonError::into_inner)
+        self.file_writer.lock()
     }
 
     /// Schedules the checkpointer to run no later than `delay` from now.
@@ -103,7 +103,7 @@ impl CheckpointControl {
     }
 
     fn schedule(&self) -> MutexGuard<'_, Schedule> {
-        self.schedule.lock().unwrap_or_else(PoisonError::into_inner)
+        self.schedule.lock()
     }
 
     /// Blocks until the next scheduled run. Returns `false` if the thread should stop.
@@ -111,18 +111,17 @@ impl CheckpointControl {
         let mut schedule = self.schedule();
         loop {
             let remaining = schedule.wake_at.map(|wake_at| wake_at.saturating_duration_since(Instant::now()));
-            schedule = match remaining {
+            match remaining {
                 _ if schedule.closed => return false,
                 Some(Duration::ZERO) => {
                     schedule.wake_at = None;
                     return true;
                 }
-                Some(remaining) => self
-                    .wakeup
-                    .wait_timeout(schedule, remaining)
-                    .map_or_else(|poison| poison.into_inner().0, |(schedule, _)| schedule),
-                None => self.wakeup.wait(schedule).unwrap_or_else(PoisonError::into_inner),
-            };
+                Some(remaining) => {
+                    self.wakeup.wait_for(&mut schedule, remaining);
+                }
+                None => self.wakeup.wait(&mut schedule),
+            }
         }
     }
 }

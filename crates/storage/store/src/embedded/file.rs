@@ -8,6 +8,7 @@ use super::Options;
 use super::header::{self, HEADER_BYTES};
 use super::journal::{self, Journal};
 use crate::Error;
+use parking_lot::RwLock;
 use redb::{BackendError, Database, StorageBackend, WriteTransaction};
 use rustix::fs::{FallocateFlags, fallocate, fstatvfs};
 use rustix::io::Errno;
@@ -15,8 +16,8 @@ use std::fs::{File, OpenOptions, TryLockError};
 use std::io;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, PoisonError, RwLock};
 
 const DATA_FILE: &str = "store.redb";
 const TEMP_FILE: &str = "store.redb.new";
@@ -226,7 +227,7 @@ impl OpenFile {
 
     /// Makes all further writes through this handle fail, so that the file can be reopened. Reads continue to work.
     pub(super) fn disable_writes(&self) {
-        *self.file.writes_disabled.write().unwrap_or_else(PoisonError::into_inner) = true;
+        *self.file.writes_disabled.write() = true;
     }
 
     /// Sets the allocation policy for future growth.
@@ -302,7 +303,7 @@ impl Storage {
     }
 
     fn modify<T>(&self, modify: impl FnOnce() -> io::Result<T>) -> Result<T, BackendError> {
-        let writes_disabled = self.writes_disabled.read().unwrap_or_else(PoisonError::into_inner);
+        let writes_disabled = self.writes_disabled.read();
         if *writes_disabled {
             return Err(BackendError::Io(io::Error::other(
                 "the data file has been reopened; this handle is read-only",

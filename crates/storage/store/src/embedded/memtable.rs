@@ -11,10 +11,11 @@ use super::read_cache::{Lookup, ReadCache};
 use crate::watch::Event;
 use crate::{Change, Entry, Error, KeyRange, Revision};
 use bytes::Bytes;
+use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 use std::collections::btree_map::Entry as MapEntry;
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::{Bound, Deref};
-use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::sync::Arc;
 use tokio::sync::watch;
 
 /// The latest entry of each key, in key order. `None` is a tombstone.
@@ -151,7 +152,7 @@ impl Memtable {
     /// Locks the memtable for reading. Hold the guard while taking a data file snapshot, so that the two are
     /// consistent.
     pub(super) fn read(&self) -> RwLockReadGuard<'_, State> {
-        self.state.read().unwrap_or_else(PoisonError::into_inner)
+        self.state.read()
     }
 
     /// Waits until all earlier writes are flushed, calling `request_flush` if any are pending.
@@ -170,7 +171,7 @@ impl Memtable {
     }
 
     fn write(&self) -> RwLockWriteGuard<'_, State> {
-        self.state.write().unwrap_or_else(PoisonError::into_inner)
+        self.state.write()
     }
 }
 

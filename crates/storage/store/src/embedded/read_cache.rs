@@ -8,8 +8,9 @@
 use super::read::LiveTable;
 use crate::Entry;
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 /// Estimated memory per entry in addition to its key and value.
 const ENTRY_OVERHEAD_BYTES: usize = 128;
@@ -124,7 +125,7 @@ impl ReadCache {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }
 

@@ -14,8 +14,9 @@ use super::{INLINE_ENTRIES, Options};
 use crate::watch::{ChangeLog, Chunk, Hub};
 use crate::{Entry, Error, KeyRange, RangeOptions, RangeResult, Revision};
 use async_trait::async_trait;
+use parking_lot::RwLock;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, timeout_at};
@@ -68,7 +69,7 @@ impl Shared {
 
     /// Returns the currently open data file.
     pub(super) fn file(&self) -> Result<Arc<OpenFile>, Error> {
-        match &*self.slot.read().unwrap_or_else(PoisonError::into_inner) {
+        match &*self.slot.read() {
             FileSlot::Open(file) => Ok(file.clone()),
             FileSlot::Broken(error) => Err(error.clone()),
             FileSlot::Closed => Err(Error::Closed),
@@ -91,7 +92,7 @@ impl Shared {
     /// # Errors
     /// When the file could not be opened; the next write tries again.
     pub(super) fn reopen_unused(&self, open: impl FnOnce() -> Result<OpenFile, Error>) -> Result<bool, Error> {
-        let mut slot = self.slot.write().unwrap_or_else(PoisonError::into_inner);
+        let mut slot = self.slot.write();
         // Readers clone the `Arc` under this lock, so no new read can start after this check.
         if !matches!(&*slot, FileSlot::Open(file) if Arc::strong_count(file) == 1 && file.has_no_readers()) {
             return Ok(false);
@@ -122,7 +123,7 @@ impl Shared {
 
     /// Returns the previous slot. Drop it outside all locks, because closing a database writes to disk.
     fn swap_slot(&self, new: FileSlot) -> FileSlot {
-        let old = std::mem::replace(&mut *self.slot.write().unwrap_or_else(PoisonError::into_inner), new);
+        let old = std::mem::replace(&mut *self.slot.write(), new);
         self.generation.send_modify(|generation| *generation += 1);
         old
     }

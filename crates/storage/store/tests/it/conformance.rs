@@ -1,6 +1,7 @@
 //! Runs the `Store` conformance suite against the in-memory driver and the embedded (on-disk) driver.
 
-use std::sync::{Arc, Mutex};
+use parking_lot::Mutex;
+use std::sync::Arc;
 use std::time::Duration;
 use store::{Embedded, Memory, Store, WatchOptions, embedded, memory};
 
@@ -27,7 +28,7 @@ async fn embedded_driver_conforms() {
     store::conformance::run(|| async {
         let directory = tempfile::tempdir().unwrap();
         let store = Embedded::open(directory.path(), options).unwrap();
-        directories.lock().unwrap().push(directory);
+        directories.lock().push(directory);
         Arc::new(store) as Arc<dyn Store>
     })
     .await;

@@ -11,13 +11,13 @@ use crate::wait::until;
 use anyhow::{Context, Result, ensure};
 use os_linux::process::{Process, ProcessId, start_ticks};
 use os_linux::termination::Termination;
+use parking_lot::Mutex;
 use serde_json::Value;
 use std::fs::{self, File, Permissions};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
@@ -160,8 +160,8 @@ impl Host {
         Ok(())
     }
 
-    fn lock_daemon(&self) -> std::sync::MutexGuard<'_, Option<Child>> {
-        self.daemon.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
+    fn lock_daemon(&self) -> parking_lot::MutexGuard<'_, Option<Child>> {
+        self.daemon.lock()
     }
 
     /// Kills all processes of this host.

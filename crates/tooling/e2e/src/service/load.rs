@@ -2,7 +2,8 @@
 
 use crate::{WAIT_TIMEOUT, until};
 use anyhow::{Result, ensure};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use parking_lot::Mutex;
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 /// The pause between requests. It is much shorter than the time for which a restart would close a port.
@@ -34,9 +35,9 @@ impl Load {
     /// errors are allowed, because a server that stops closes the connections that it has accepted.
     pub fn check(&self) -> Result<()> {
         for (name, statistics) in &self.clients {
-            let before = lock(statistics).successes;
-            let recovered = until("a success", WAIT_TIMEOUT, || Ok(lock(statistics).successes > before));
-            let errors = &lock(statistics).errors;
+            let before = statistics.lock().successes;
+            let recovered = until("a success", WAIT_TIMEOUT, || Ok(statistics.lock().successes > before));
+            let errors = &statistics.lock().errors;
             ensure!(recovered.is_ok(), "the requests to {name} keep failing: {:?}", errors.last());
             let refusal = errors.iter().find(|error| error.contains("Connection refused"));
             ensure!(refusal.is_none(), "{name} refused a connection: {refusal:?}");
@@ -48,7 +49,7 @@ impl Load {
     pub fn finish(self) -> Result<()> {
         self.check()?;
         for (name, statistics) in &self.clients {
-            let Statistics { successes, errors, slowest } = &*lock(statistics);
+            let Statistics { successes, errors, slowest } = &*statistics.lock();
             println!(
                 "{name}: {successes} succeeded, the slowest in {slowest:.1?}; {} failed: {errors:?}",
                 errors.len()
@@ -63,7 +64,7 @@ fn repeat(statistics: &Weak<Mutex<Statistics>>, mut request: impl FnMut() -> Res
         let started = Instant::now();
         let result = request();
         let Some(shared) = statistics.upgrade() else { return };
-        let mut statistics = lock(&shared);
+        let mut statistics = shared.lock();
         match result {
             Ok(()) => {
                 statistics.successes += 1;
@@ -74,8 +75,4 @@ fn repeat(statistics: &Weak<Mutex<Statistics>>, mut request: impl FnMut() -> Res
         drop(statistics);
         std::thread::sleep(REQUEST_INTERVAL);
     }
-}
-
-fn lock(statistics: &Mutex<Statistics>) -> MutexGuard<'_, Statistics> {
-    statistics.lock().unwrap_or_else(PoisonError::into_inner)
 }

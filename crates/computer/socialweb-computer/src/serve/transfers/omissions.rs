@@ -4,8 +4,9 @@
 //! names its backup with a random ID, and makes a second request.
 
 use backup::server::Omission;
+use parking_lot::Mutex;
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 const MAX_BACKUPS: usize = 16;
 
@@ -18,12 +19,12 @@ pub(super) struct RecentOmissions(Arc<Mutex<Lists>>);
 impl RecentOmissions {
     /// Starts an empty list, and returns the function that adds to it.
     pub(super) fn start(&self, id: &str) -> impl FnMut(Omission) + Send + use<> {
-        let mut lists = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut lists = self.0.lock();
         lists.truncate(MAX_BACKUPS - 1);
         lists.push_front((id.to_owned(), Vec::new()));
         let (shared, id) = (self.0.clone(), id.to_owned());
         move |omission| {
-            let mut lists = shared.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut lists = shared.lock();
             if let Some((_, omissions)) = lists.iter_mut().find(|(other, _)| *other == id) {
                 omissions.push(omission);
             }
@@ -31,7 +32,7 @@ impl RecentOmissions {
     }
 
     pub(super) fn get(&self, id: &str) -> Option<Vec<Omission>> {
-        let lists = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let lists = self.0.lock();
         lists.iter().find(|(other, _)| other == id).map(|(_, omissions)| omissions.clone())
     }
 }

@@ -1,12 +1,13 @@
 //! Validates TOML against a JSON Schema. Unlike serde, it reports all violations, not only the first.
 
 use super::text;
+use parking_lot::Mutex;
 use schemars::JsonSchema;
 use schemars::generate::SchemaSettings;
 use serde_json::{Map, Value};
 use std::borrow::Cow;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
@@ -21,7 +22,7 @@ pub(super) struct Violation {
 /// Returns the cached schema of a type, with references inlined. Uses draft 7, which TOML editors support.
 pub(super) fn schema<T: JsonSchema>() -> Arc<Value> {
     static CACHE: Mutex<BTreeMap<Cow<'static, str>, Arc<Value>>> = Mutex::new(BTreeMap::new());
-    let mut cache = CACHE.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut cache = CACHE.lock();
     let generate = || {
         let settings = SchemaSettings::draft07().for_deserialize().with(|settings| settings.inline_subschemas = true);
         Arc::new(settings.into_generator().into_root_schema_for::<T>().to_value())

@@ -8,11 +8,12 @@
 use crate::route::{Error, IoContext, RouteEntry};
 use idunn_runtime::Name;
 use os_linux::process::{Process, ProcessId, start_ticks};
+use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::fs;
 use std::io::{self, Read};
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 const MAX_MARKER_BYTES: u64 = 4096;
 
@@ -87,7 +88,7 @@ impl Workers {
         let Some(master) = self.master()? else { return Ok(Some(Vec::new())) };
         let pid = master.id().pid;
         let children = fs::read_to_string(format!("/proc/{pid}/task/{pid}/children"))?;
-        let mut cache = self.cache.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut cache = self.cache.lock();
         let (mut workers, mut new_cache) = (Vec::new(), HashMap::new());
         for pid in children.split_ascii_whitespace().filter_map(|pid| pid.parse::<u32>().ok()) {
             let Some(started) = start_ticks(pid)? else { continue };

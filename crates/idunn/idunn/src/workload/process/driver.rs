@@ -14,13 +14,13 @@ use crate::workload::inspector::ProcessInspector;
 use crate::workload::{Error, IoContext, Launch, Observed, ProcessExit, StartOptions, Workload, users};
 use idunn_runtime::Digest;
 use os_linux::process::{Process, find_by_argument};
+use parking_lot::Mutex;
 use rustix::time::{ClockId, clock_gettime};
 use std::ffi::OsStr;
 use std::fs;
 use std::io;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 use supervision::output;
 
@@ -105,7 +105,7 @@ impl ProcessDriver {
             Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error).context(action),
             _ => {}
         }
-        let _guard = self.uid_lock.lock().unwrap_or_else(PoisonError::into_inner);
+        let _guard = self.uid_lock.lock();
         if let Some(owner) = directory.owner().context(action)? {
             return Ok(owner);
         }

@@ -7,8 +7,9 @@
 use super::rbac::Rules;
 use crate::cache::compiled::{Compiled as _, CompiledCache};
 use futures_util::{FutureExt as _, StreamExt as _};
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use store::{WatchItem, WatchStream};
 
@@ -48,7 +49,7 @@ impl Cache {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     /// Applies pending invalidations. Awaits `open_watch` only if no watch is open.

@@ -3,9 +3,10 @@
 //! It is that of the account which the request addresses. In a virtual workspace, that is the provider. Requests of the
 //! in-process controllers have none, so an account's own clients cannot block them.
 
-use super::{Budget, Charge, Purpose, lock};
+use super::{Budget, Charge, Purpose};
 use apimachinery::status::ApiError;
-use std::sync::{Arc, Mutex};
+use parking_lot::Mutex;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// How long a write waits for room in the budget.
@@ -45,7 +46,7 @@ impl RequestBudget {
     pub(crate) async fn reserve(&self, bytes: u64) -> Result<(), ApiError> {
         let timeout = if self.purpose == Purpose::Deletes { DELETE_WAIT } else { WRITE_WAIT };
         let grow = || {
-            let mut charge = lock(&self.charge);
+            let mut charge = self.charge.lock();
             let total = charge.bytes.saturating_add(bytes);
             charge.resize(total)
         };

@@ -59,5 +59,5 @@ async fn only_idle_accounts_are_evicted() {
     budgets.set_limit("idle", MIB);
     tokio::time::advance(IDLE_TIMEOUT).await;
     budgets.sweep();
-    assert!(lock(&budgets.0.accounts).keys().eq(["held"]));
+    assert!(budgets.0.accounts.lock().keys().eq(["held"]));
 }

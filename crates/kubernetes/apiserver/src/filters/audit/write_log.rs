@@ -6,11 +6,11 @@
 
 use super::log::Log;
 use super::{Error, Options};
+use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::PathBuf;
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 pub(super) const POLICY: &str = include_str!("default-policy.yaml");
@@ -85,7 +85,7 @@ impl WriteLog {
     /// Queues a line without waiting. `account` is `None` for an unauthenticated client.
     pub(super) fn write(&self, account: Option<&str>, line: Vec<u8>) {
         let is_allowed = account.is_some_and(|account| {
-            let mut allowances = self.allowances.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut allowances = self.allowances.lock();
             allowances.try_charge(account, line.len(), Instant::now())
         });
         let log = if is_allowed { &self.main } else { &self.overflow };

@@ -11,8 +11,8 @@ use atproto::{PublicKey, Url, sha256, sha256_base64url};
 use axum::http::StatusCode;
 use axum::http::request::Parts;
 use axum::response::{IntoResponse, Response};
+use parking_lot::Mutex;
 use std::collections::{HashSet, VecDeque};
-use std::sync::{Mutex, PoisonError};
 
 /// A nonce is valid during its period and the next one.
 const NONCE_PERIOD_SECS: i64 = 120;
@@ -73,7 +73,7 @@ impl DpopVerifier {
     /// Records the ID of a proof or client assertion. Returns false if it is a replay or was not issued recently.
     pub(super) fn accept_once(&self, id: &str, issued_at: i64) -> Result<bool> {
         let (now, hash) = (jwt::now(), sha256(id));
-        let mut used = self.used_ids.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut used = self.used_ids.lock();
         while let Some((_, expired)) = used.by_expiry.pop_front_if(|(expiry, _)| *expiry < now) {
             used.hashes.remove(&expired);
         }

@@ -1,9 +1,10 @@
 //! Pulls from a registry that runs in the test.
 
+use parking_lot::Mutex;
 use std::collections::{BTreeMap, HashMap};
 use std::convert::Infallible;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use http::{Request, Response, StatusCode, header};
@@ -46,7 +47,7 @@ impl TestRegistry {
             while let Ok((stream, _)) = listener.accept().await {
                 let state = server_state.clone();
                 let service = service_fn(move |request: Request<Incoming>| {
-                    let response = handle_request(&mut state.lock().unwrap(), address, &request);
+                    let response = handle_request(&mut state.lock(), address, &request);
                     async move { Ok::<_, Infallible>(response) }
                 });
                 tokio::spawn(
@@ -58,7 +59,7 @@ impl TestRegistry {
     }
 
     fn request_count(&self, substring: &str) -> usize {
-        self.state.lock().unwrap().requests.iter().filter(|path| path.contains(substring)).count()
+        self.state.lock().requests.iter().filter(|path| path.contains(substring)).count()
     }
 
     fn open_store(&self, configure: impl FnOnce(&mut ImageOptions)) -> (tempfile::TempDir, Images) {

@@ -19,12 +19,13 @@ use market_protocol::RecordType;
 use market_protocol::records::{OnNetwork, Resources, TerminationReason, Vm};
 use market_protocol::requester::{Contract, Spec, Step};
 use node_api::{GuestBoot, JoinSecret, LinkBoot};
+use parking_lot::Mutex;
 use runtime::{Shutdown, TaskSet};
 use serde_json::{Value, json};
 use ssh_key::private::Ed25519Keypair;
 use ssh_key::{HashAlg, LineEnding, PrivateKey};
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use vault::Vault;
 
 const GRANTED_AUDIENCE: &str = "api://secrets?actx=test";
@@ -35,24 +36,24 @@ struct FakeProvider(Mutex<BTreeMap<MachineId, NodeRequest>>);
 #[async_trait]
 impl NodeProvider for FakeProvider {
     async fn provision(&self, request: &NodeRequest) -> Result<Accepted, ProvisionError> {
-        self.0.lock().unwrap().insert(request.id.clone(), request.clone());
+        self.0.lock().insert(request.id.clone(), request.clone());
         Ok(Accepted { expiry: None })
     }
 
     async fn observe(&self, id: &MachineId) -> MachineState {
-        let exists = self.0.lock().unwrap().contains_key(id);
+        let exists = self.0.lock().contains_key(id);
         if exists { MachineState::Running } else { MachineState::Lost { reason: "it was removed".into() } }
     }
 
     async fn joined(&self, _: &MachineId) {}
 
     async fn release(&self, id: &MachineId) -> Result<(), String> {
-        self.0.lock().unwrap().remove(id);
+        self.0.lock().remove(id);
         Ok(())
     }
 
     async fn list(&self) -> Result<Vec<MachineId>, String> {
-        Ok(self.0.lock().unwrap().keys().cloned().collect())
+        Ok(self.0.lock().keys().cloned().collect())
     }
 }
 
@@ -139,7 +140,7 @@ impl Fixture {
         let contract = self.wait_for(name, |contract| contract.step() == Step::Receipt)?;
         let id = MachineId(contract.winner.and_then(|winner| winner.receipt).unwrap().uri.rkey.to_string());
         until("the VM", WAIT_TIMEOUT, || Ok(block_on(self.provider.observe(&id)) == MachineState::Running))?;
-        let request = self.provider.0.lock().unwrap()[&id].clone();
+        let request = self.provider.0.lock()[&id].clone();
         Ok(Guest {
             boot: serde_json::from_str(&request.boot_config)?,
             bind_secret: serde_json::from_str::<JoinSecret>(request.join_secret.expose())?.token,
@@ -281,6 +282,6 @@ fn an_exited_vm_frees_its_capacity_and_loses_its_credentials() -> Result<()> {
     assert_eq!(winner.termination.unwrap().reason, TerminationReason::VmmExited);
     expect_forbidden(exiting.request_token(&login_token, GRANTED_AUDIENCE)?, "no VM has this role")?;
     assert_eq!(block_on(fixture.bidder_vault.list("bidder/guests/"))?.len(), 1);
-    until("the orphan's removal", WAIT_TIMEOUT, || Ok(fixture.provider.0.lock().unwrap().len() == 1))?;
+    until("the orphan's removal", WAIT_TIMEOUT, || Ok(fixture.provider.0.lock().len() == 1))?;
     fixture.rent("replacement").map(drop)
 }

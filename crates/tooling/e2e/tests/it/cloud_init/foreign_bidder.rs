@@ -16,9 +16,10 @@ use e2e::gateway::{PASSWORD, block_on};
 use e2e::market::{Account, Market};
 use market_protocol::records::Resources;
 use node_api::{GuestBoot, JoinSecret};
+use parking_lot::{Mutex, MutexGuard};
 use runtime::{Shutdown, TaskSet};
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use tempfile::NamedTempFile;
 
 const VM_COLLECTION: &str = "com.publicdomainrelay.temp.compute.vm";
@@ -144,7 +145,7 @@ struct CloudProvider {
 
 impl CloudProvider {
     fn vms(&self) -> MutexGuard<'_, BTreeMap<MachineId, Vm>> {
-        self.vms.lock().expect("a thread panicked while it held the lock")
+        self.vms.lock()
     }
 
     fn boot(&self, request: &NodeRequest) -> Result<()> {

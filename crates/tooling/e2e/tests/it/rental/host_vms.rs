@@ -9,6 +9,7 @@ use e2e::rental::{cache_dir, guest_image, is_debian, timeout};
 use e2e::{Artifacts, list_machines, until};
 use market_protocol::cloud_config::CloudConfig;
 use microvm::{GuestImage, HostOptions, HostProvider};
+use parking_lot::Mutex;
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::fs;
@@ -16,7 +17,7 @@ use std::io::{BufRead, BufReader, ErrorKind, Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 const END_OF_OUTPUT: &str = "end of output, status ";
@@ -66,12 +67,12 @@ impl Host {
         let mut request = VmRequest::new(MachineId(name.into()), name, Secret::new(config.render()));
         request.allowed_urls = vec![format!("http://127.0.0.1:{port}")];
         let guest = Arc::new(Guest { listener, shell: Mutex::default() });
-        self.guests.lock().unwrap().insert(request.id.clone(), guest.clone());
+        self.guests.lock().insert(request.id.clone(), guest.clone());
         Ok((request, guest))
     }
 
     fn guest(&self, id: &MachineId) -> Arc<Guest> {
-        self.guests.lock().unwrap()[id].clone()
+        self.guests.lock()[id].clone()
     }
 
     fn vm_dir(&self, id: &MachineId) -> PathBuf {
@@ -124,7 +125,7 @@ impl Guest {
 
     /// Waits until the guest has booted, runs a shell script in it, and returns the output. The script must succeed.
     pub(super) fn run(&self, script: &str) -> Result<String> {
-        let mut shell = self.shell.lock().unwrap();
+        let mut shell = self.shell.lock();
         let shell = match &mut *shell {
             Some(shell) => shell,
             None => shell.insert(BufReader::new(self.accept()?)),
@@ -145,7 +146,7 @@ impl Guest {
     /// Sends a command that ends the guest.
     fn end_with(&self, command: &str) -> Result<()> {
         self.run("true")?;
-        Ok(writeln!(self.shell.lock().unwrap().as_mut().context("no shell")?.get_mut(), "{command}")?)
+        Ok(writeln!(self.shell.lock().as_mut().context("no shell")?.get_mut(), "{command}")?)
     }
 
     /// Returns whether the guest reports that its init system is stopping the shell's unit.

@@ -6,9 +6,10 @@ use controller_runtime::Client;
 use e2e::gateway::block_on;
 use e2e::{WAIT_TIMEOUT, until};
 use http_body_util::BodyExt as _;
+use parking_lot::{Mutex, MutexGuard};
 use runtime::Shutdown;
 use serde_json::{Value, json};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
@@ -93,7 +94,7 @@ impl Drop for Load {
 
 impl Shared {
     fn history(&self) -> MutexGuard<'_, History> {
-        self.history.lock().unwrap_or_else(PoisonError::into_inner)
+        self.history.lock()
     }
 
     async fn write(&self) {

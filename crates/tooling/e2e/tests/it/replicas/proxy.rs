@@ -1,10 +1,11 @@
 //! A TCP proxy that serves as a load balancer, and simulates network partitions.
 
 use anyhow::Result;
+use parking_lot::{Condvar, Mutex, MutexGuard};
 use std::io::{Read as _, Write as _};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread;
 use std::time::Instant;
 
@@ -23,7 +24,7 @@ struct State {
 
 impl Partition {
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     pub(super) fn begin(&self) {
@@ -53,7 +54,7 @@ impl Partition {
         if state.trigger.take_if(|text| data.windows(text.len()).any(|window| window == text.as_bytes())).is_some() {
             state.began_at = Some(Instant::now());
         }
-        drop(self.healed.wait_while(state, |state| state.began_at.is_some()));
+        self.healed.wait_while(&mut state, |state| state.began_at.is_some());
     }
 }
 
@@ -74,7 +75,7 @@ impl Proxy {
             (proxy.backends.clone(), proxy.partition.clone(), proxy.is_stopped.clone());
         thread::spawn(move || {
             for client in listener.incoming().flatten().take_while(|_| !is_stopped.load(Ordering::SeqCst)) {
-                let backends = backends.lock().unwrap_or_else(PoisonError::into_inner).clone();
+                let backends = backends.lock().clone();
                 let Ok(server) = TcpStream::connect(&backends[..]) else { continue };
                 let (client, server) = (Arc::new(client), Arc::new(server));
                 for (from, to) in [(client.clone(), server.clone()), (server, client)] {
@@ -87,7 +88,7 @@ impl Proxy {
     }
 
     pub(super) fn set_backends(&self, backends: Vec<SocketAddr>) {
-        *self.backends.lock().unwrap_or_else(PoisonError::into_inner) = backends;
+        *self.backends.lock() = backends;
     }
 }
 

@@ -5,11 +5,12 @@ use super::jws::{self, Key, UnverifiedToken};
 use crate::http_util::respond;
 use controller_runtime::BoxError;
 use http_body_util::BodyExt as _;
+use parking_lot::Mutex;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
 use serde_json::Value;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -90,8 +91,8 @@ impl KeyCache {
         (too_soon || is_fresh && token.has_key(&cached.keys)).then(|| Arc::clone(&cached.keys))
     }
 
-    fn cached(&self) -> std::sync::MutexGuard<'_, CachedKeys> {
-        self.cached.lock().unwrap_or_else(PoisonError::into_inner)
+    fn cached(&self) -> parking_lot::MutexGuard<'_, CachedKeys> {
+        self.cached.lock()
     }
 
     async fn fetch(&self) -> Result<Vec<Key>, BoxError> {

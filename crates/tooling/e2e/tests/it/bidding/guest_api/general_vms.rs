@@ -18,6 +18,7 @@ use market_protocol::cloud_config::CloudConfig;
 use market_protocol::records::guest::Image;
 use market_protocol::records::{TerminationReason, Vm};
 use market_protocol::requester::{Spec, Step};
+use parking_lot::Mutex;
 use ssh_key::private::Ed25519Keypair;
 use ssh_key::{HashAlg, LineEnding, PrivateKey};
 use std::collections::BTreeMap;
@@ -26,7 +27,7 @@ use std::net::Ipv4Addr;
 use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
 use std::process::{Child, Command};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -41,22 +42,22 @@ struct FakeVms {
 #[async_trait]
 impl VmProvider for FakeVms {
     async fn start_vm(&self, request: &VmRequest) -> Result<(), ProvisionError> {
-        self.vms.lock().unwrap().insert(request.id.clone(), (request.clone(), VmState::Running));
+        self.vms.lock().insert(request.id.clone(), (request.clone(), VmState::Running));
         Ok(())
     }
 
     async fn observe_vm(&self, id: &MachineId) -> VmState {
-        self.vms.lock().unwrap().get(id).map_or(VmState::NotFound, |(_, state)| state.clone())
+        self.vms.lock().get(id).map_or(VmState::NotFound, |(_, state)| state.clone())
     }
 
     async fn stop_vm(&self, id: &MachineId, grace_period: Duration) -> Result<(), String> {
-        self.vms.lock().unwrap().remove(id);
-        self.stops.lock().unwrap().entry(id.clone()).or_insert(grace_period);
+        self.vms.lock().remove(id);
+        self.stops.lock().entry(id.clone()).or_insert(grace_period);
         Ok(())
     }
 
     async fn list_vms(&self) -> Result<Vec<MachineId>, String> {
-        Ok(self.vms.lock().unwrap().keys().cloned().collect())
+        Ok(self.vms.lock().keys().cloned().collect())
     }
 }
 
@@ -70,13 +71,13 @@ impl FakeVms {
         request(fixture, name, "#cloud-config\nruncmd: [echo hello]\n")?;
         let contract = fixture.wait_for(name, |contract| contract.step() == Step::Receipt)?;
         let id = MachineId(contract.winner.and_then(|winner| winner.receipt).unwrap().uri.rkey.to_string());
-        until("the VM", WAIT_TIMEOUT, || Ok(self.vms.lock().unwrap().contains_key(&id)))?;
-        Ok(self.vms.lock().unwrap()[&id].0.clone())
+        until("the VM", WAIT_TIMEOUT, || Ok(self.vms.lock().contains_key(&id)))?;
+        Ok(self.vms.lock()[&id].0.clone())
     }
 
     fn wait_for_stop(&self, id: &MachineId) -> Result<Duration> {
-        until("the VM's stop", WAIT_TIMEOUT, || Ok(self.stops.lock().unwrap().contains_key(id)))?;
-        Ok(self.stops.lock().unwrap()[id])
+        until("the VM's stop", WAIT_TIMEOUT, || Ok(self.stops.lock().contains_key(id)))?;
+        Ok(self.stops.lock()[id])
     }
 }
 
@@ -236,7 +237,7 @@ fn general_vms_share_capacity_with_nodes_and_report_why_they_ended() -> Result<(
         ("reboot", VmEndReason::HostReboot, TerminationReason::HostReboot),
     ] {
         let id = vms.rent(&fixture, name)?.id;
-        vms.vms.lock().unwrap().get_mut(&id).unwrap().1 = VmState::Ended { reason, message: String::new() };
+        vms.vms.lock().get_mut(&id).unwrap().1 = VmState::Ended { reason, message: String::new() };
         let winner = fixture.wait_for(name, |contract| contract.outcome.is_some())?.winner.unwrap();
         assert_eq!(winner.termination.unwrap().reason, expected);
     }

@@ -3,6 +3,7 @@
 use anyhow::{Context, Result, ensure};
 use e2e::rental::timeout;
 use e2e::until;
+use parking_lot::Mutex;
 use rustix::fs::{Mode, OFlags};
 use rustix::process::{Pid, Signal, kill_process};
 use rustix::pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt};
@@ -10,7 +11,7 @@ use rustix::termios::{LocalModes, Winsize, tcgetattr, tcsetwinsize};
 use std::fs::File;
 use std::io::{Read, Write};
 use std::process::{Command, Stdio};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::thread::JoinHandle;
 use test_support::ProcessGuard;
 
@@ -48,14 +49,14 @@ impl Background {
         let reader = std::thread::spawn(move || {
             let mut buffer = [0; 4096];
             while let Ok(count @ 1..) = source.read(&mut buffer) {
-                sink.lock().expect("no thread panics").extend(&buffer[..count]);
+                sink.lock().extend(&buffer[..count]);
             }
         });
         Self { process, output, reader: Some(reader), terminal }
     }
 
     pub(super) fn output(&self) -> String {
-        String::from_utf8_lossy(&self.output.lock().expect("no thread panics")).into_owned()
+        String::from_utf8_lossy(&self.output.lock()).into_owned()
     }
 
     pub(super) fn wait_for_output(&self, expected: &str) -> Result<()> {

@@ -166,8 +166,8 @@ impl Fixture {
         let rental = wait(rentals.wait_for(&id, |rental| rental.phase != Phase::Requesting))?.context("no rental")?;
         let receipt = rental.receipt.with_context(|| format!("{:?}", rental.end))?;
         let vm_id = compute_api::MachineId(receipt.rsplit('/').next().unwrap().into());
-        until("the VM", WAIT_TIMEOUT, || Ok(self.host.vms.vms.lock().unwrap().contains_key(&vm_id)))?;
-        let root = GuestRoot::new(&self.artifacts, &self.host.vms.vms.lock().unwrap()[&vm_id].0)?;
+        until("the VM", WAIT_TIMEOUT, || Ok(self.host.vms.vms.lock().contains_key(&vm_id)))?;
+        let root = GuestRoot::new(&self.artifacts, &self.host.vms.vms.lock()[&vm_id].0)?;
         let host_key = PrivateKey::from(Ed25519Keypair::from_seed(&atproto::random_bytes()));
         root.write("/etc/ssh/ssh_host_ed25519_key", &host_key.to_openssh(LineEnding::LF)?)?;
         root.write("/run/guest-fqdn", "iroh://ticket\n")?;
