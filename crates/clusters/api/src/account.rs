@@ -32,6 +32,8 @@ pub const DID_ANNOTATION: &str = "socialweb.computer/did";
 pub const HANDLE_ANNOTATION: &str = "socialweb.computer/handle";
 /// The Workspace annotation that denies the account. Its value is a [`Denial`].
 pub const DENIED_ANNOTATION: &str = "socialweb.computer/denied";
+/// The Workspace annotation with the time of the last suspension. Changing it invalidates the account's sessions.
+pub const SUSPENDED_AT_ANNOTATION: &str = "socialweb.computer/suspended-at";
 /// The group in the certificates of a cluster's owner.
 pub const OWNERS_GROUP: &str = "socialweb.computer:cluster-owners";
 

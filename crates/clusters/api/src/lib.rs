@@ -8,6 +8,7 @@
 pub mod account;
 pub mod cluster_link;
 mod definitions;
+pub mod host_process;
 pub mod ingress;
 pub mod kcp;
 pub mod market;

@@ -7,15 +7,12 @@ use crate::error::{IoContext, Result};
 use crate::installation::Installation;
 use crate::layout::Role;
 use crate::manager::{ManagerKind, Phase};
+use api::host_process::{GROUP, KIND, VERSION};
 use os_linux::process::{Process, ProcessId, start_ticks};
 use serde::Serialize;
 use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
 use std::{fs, io};
-
-pub(crate) const GROUP: &str = "host.socialweb.computer";
-pub(crate) const VERSION: &str = "v1alpha1";
-pub(crate) const KIND: &str = "HostProcess";
 
 /// The purpose of a process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
