@@ -12,7 +12,7 @@ use controller_runtime::{
     Transport,
 };
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
-use runtime::{BackoffOptions, Shutdown, TaskPolicy, TaskSet};
+use runtime::{Shutdown, TaskSet};
 use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
@@ -66,14 +66,7 @@ impl ControlPlane {
         controllers::run(&client, &informers, options, &mut tasks);
         let crds = informers.of().store().clone();
         informers.start(&mut tasks);
-        let (task_server, shutdown) = (server.clone(), tasks.shutdown().clone());
-        tasks.spawn("event expiry", TaskPolicy::Restart(BackoffOptions::default()), move || {
-            let (server, shutdown) = (task_server.clone(), shutdown.clone());
-            async move {
-                server.expire_events(&shutdown).await;
-                Ok(())
-            }
-        });
+        server.spawn_event_expiry(&mut tasks);
         Self { server, store, tasks, crds, address, url }
     }
 
@@ -95,11 +88,7 @@ impl ControlPlane {
 
     /// Accepts connections until shutdown.
     pub(crate) fn serve(&mut self, listener: TcpListener) {
-        let mut first_run = Some((self.server.clone(), listener, self.tasks.shutdown().clone()));
-        self.tasks.spawn("api server", TaskPolicy::Fail, move || {
-            let (server, listener, shutdown) = first_run.take().expect("this task is never restarted");
-            async move { Ok(server.serve(listener, shutdown).await?) }
-        });
+        self.server.spawn_listener(listener, &mut self.tasks);
     }
 
     /// Returns an in-process client with all permissions. It needs no listener, and its writes pass the same admission

@@ -10,6 +10,7 @@ mod key_updates;
 mod linger;
 mod local;
 mod revocations;
+mod tasks;
 mod tls;
 
 pub use accounts::Accounts;
