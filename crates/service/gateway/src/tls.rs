@@ -18,6 +18,14 @@ pub struct TlsFiles {
 }
 
 impl TlsFiles {
+    /// Reads the files.
+    ///
+    /// # Errors
+    /// If the gateway could not start with them.
+    pub fn check(&self) -> Result<(), StartError> {
+        self.load().map(drop)
+    }
+
     pub(crate) fn load(&self) -> Result<TlsAcceptor, StartError> {
         let chain = CertificateDer::pem_file_iter(&self.certificate)
             .and_then(Iterator::collect::<Result<Vec<_>, _>>)

@@ -43,8 +43,20 @@ pub async fn open(url: &str, options: Options) -> Result<Arc<dyn Store>, Error> 
     Ok(Arc::new(store))
 }
 
+/// Checks the syntax and the parameters of `url`, without connecting.
+///
+/// # Errors
+/// If [`open`] would reject the URL.
+pub fn check_url(url: &str) -> Result<(), Error> {
+    parse_url(url).map(drop)
+}
+
+fn parse_url(url: &str) -> Result<StoreUrl, Error> {
+    StoreUrl::parse(url).map_err(|reason| Error::Failed(format!("invalid store URL: {reason}")))
+}
+
 async fn connect(url: &str, options: &Options) -> Result<Arc<dyn Backend>, Error> {
-    let url = StoreUrl::parse(url).map_err(|reason| Error::Failed(format!("invalid store URL: {reason}")))?;
+    let url = parse_url(url)?;
     Ok(match url.driver {
         Driver::Etcd => Arc::new(etcd::Etcd::connect(&url, options).await?),
         Driver::Postgres => Arc::new(postgres::Postgres::connect(&url, options).await?),

@@ -87,16 +87,22 @@ pub(crate) struct AuditDetails {
     pub(crate) annotations: AuditAnnotations,
 }
 
+/// Reads the policy file that `options` name.
+fn read_policy(options: &Options) -> Result<Policy, Error> {
+    let path = || options.policy.clone();
+    let text = std::fs::read_to_string(&options.policy).map_err(|source| Error::File { path: path(), source })?;
+    Policy::parse(&text).map_err(|why| Error::Policy { path: path(), why })
+}
+
 impl Auditor {
+    /// Fails if [`open`](Self::open) would reject the policy.
+    pub(crate) fn check(options: &Options) -> Result<(), Error> {
+        read_policy(options).map(drop)
+    }
+
     pub(crate) fn open(options: &Options) -> Result<Self, Error> {
-        let file_error = |path: &PathBuf| {
-            let path = path.clone();
-            |source| Error::File { path, source }
-        };
-        let text = std::fs::read_to_string(&options.policy).map_err(file_error(&options.policy))?;
-        let policy =
-            Policy::parse(&text).map_err(|error| Error::Policy { path: options.policy.clone(), why: error })?;
-        let log = Log::open(options).map_err(file_error(&options.log))?;
+        let policy = read_policy(options)?;
+        let log = Log::open(options).map_err(|source| Error::File { path: options.log.clone(), source })?;
         Ok(Self { policy, sink: Arc::new(Sink::File(log)) })
     }
 

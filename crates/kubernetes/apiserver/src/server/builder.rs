@@ -77,6 +77,16 @@ impl std::fmt::Debug for ServerBuilder {
 }
 
 impl ServerBuilder {
+    /// Reads the authentication configuration and the audit policy that `options` name. Writes no file.
+    ///
+    /// # Errors
+    /// If [`open`](Self::open) would reject one of them.
+    pub fn check_files(options: &Options) -> Result<(), OpenError> {
+        Issuers::open(options)?;
+        options.audit.as_ref().map(Auditor::check).transpose()?;
+        Ok(())
+    }
+
     /// Loads the server's keys, opens the registry on `store`, and creates the workspace `root` if it is missing.
     ///
     /// `base` receives the serving CA certificate as PEM and returns the default objects that all clusters share. To
