@@ -52,7 +52,7 @@ impl TestEnv {
     /// When the server does not start.
     pub fn launched_by(artifacts: Artifacts, launcher: &[&str], flags: &[&str]) -> Result<Self> {
         let mut env = Self::without_server(artifacts, flags)?;
-        env.launch.launcher = launcher.iter().map(|argument| (*argument).to_owned()).collect();
+        env.set_launcher(launcher);
         env.start()?;
         Ok(env)
     }
@@ -114,6 +114,11 @@ impl TestEnv {
     /// Replaces the flags with which [`TestEnv::start`] runs `serve`.
     pub fn set_flags(&mut self, flags: &[&str]) {
         self.launch.flags = flags.iter().map(|flag| (*flag).to_owned()).collect();
+    }
+
+    /// Sets the command through which [`TestEnv::start`] runs `serve`.
+    pub fn set_launcher(&mut self, launcher: &[&str]) {
+        self.launch.launcher = launcher.iter().map(|argument| (*argument).to_owned()).collect();
     }
 
     /// The server's process ID. Fails if it is not running.

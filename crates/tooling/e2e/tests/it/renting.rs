@@ -3,7 +3,6 @@
 //! The *gateway* hosts the clusters of the *tenant*, and *bidders* run the VMs. A *rental*, in a Cluster's status, is
 //! one attempt to rent a node. Its *contract* consists of public records in the parties' AT Protocol repositories.
 
-mod cleanup;
 mod explanations;
 mod provider;
 mod restore;
@@ -30,7 +29,7 @@ fn start_market(bidder_count: usize, gateway_flags: &[&str]) -> Result<Market> {
     })
 }
 
-fn create_pod(kubectl: &Kubectl) -> Result<()> {
+pub(crate) fn create_pod(kubectl: &Kubectl) -> Result<()> {
     let overrides = r#"--overrides={"spec":{"terminationGracePeriodSeconds":1}}"#;
     kubectl.run_ok(&["run", "sleeper", "--image", IMAGE, overrides, "--command", "--", "sleep", "3600"])
 }
@@ -67,13 +66,13 @@ fn wait_for_event(kubectl: &Kubectl, reason: &str, text: &str) -> Result<()> {
 }
 
 /// Ends the tenant's browser and CLI sessions.
-fn sign_out(market: &Market) -> Result<()> {
+pub(crate) fn sign_out(market: &Market) -> Result<()> {
     market.gateway.call(&market.session, "deleteOtherSessions", &json!({}))?;
     market.gateway.call(&market.session, "deleteSession", &json!({})).map(drop)
 }
 
 /// Waits until the gateway has used the tenant's OAuth tokens to publish a request for a VM.
-fn wait_for_public_request(market: &Market) -> Result<()> {
+pub(crate) fn wait_for_public_request(market: &Market) -> Result<()> {
     until("a published request", WAIT_TIMEOUT, || Ok(!market.tenant.records(VM_COLLECTION)?.is_empty()))
 }
 

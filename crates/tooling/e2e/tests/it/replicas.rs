@@ -1,9 +1,9 @@
 //! Several replicas of `serve` on one etcd or PostgreSQL store, with failures of replicas and of the store.
 
 mod features;
-mod fleet;
+pub(crate) mod fleet;
 mod load;
-mod logs;
+pub(crate) mod logs;
 mod nodes;
 mod openbao;
 mod proxy;

@@ -2,12 +2,16 @@
 //!
 //! The heavy account sends each *shape*: a set of requests that would reach, stall or exhaust other accounts if a guard
 //! were missing. The quiet account's requests and controllers must proceed throughout, and after a restart with all of
-//! the heavy account's objects in the store.
+//! the heavy account's objects in the store. A shape that needs a market, replicas or a network namespace is a test of
+//! its own, with the same memory limit and quiet account.
 
 mod client;
 mod isolation;
+mod market;
 mod memory;
+mod own_address;
 mod quiet;
+mod replica_logs;
 mod work;
 
 use anyhow::{Context, Result};
@@ -68,12 +72,8 @@ fn a_heavy_account_cannot_reach_stall_or_exhaust_a_quiet_one() -> Result<()> {
         let peak = peak_memory(&env)?;
         eprintln!("{name}: {:.1?}; slowest quiet request: {slowest:.1?}; peak memory: {peak}", started.elapsed());
     }
-    drop(quiet);
 
-    env.crash();
-    env.start()?;
-    let quiet = QuietAccount::start(&scene.quiet.reconnect()?)?;
-    quiet.check().context("the quiet account, after a restart")?;
+    let quiet = quiet.check_around(|| restart(&env))?;
     // The heavy account is at its limits, and can still delete what it has stored.
     memory::delete_cached_objects(&scene.heavy.reconnect()?)?;
     let operator = Api::operator(&env)?;
@@ -83,6 +83,11 @@ fn a_heavy_account_cannot_reach_stall_or_exhaust_a_quiet_one() -> Result<()> {
     eprintln!("after a restart: peak memory: {}", peak_memory(&env)?);
     drop((quiet, scene));
     env.teardown()
+}
+
+fn restart(env: &TestEnv) -> Result<()> {
+    env.crash();
+    env.start()
 }
 
 fn peak_memory(env: &TestEnv) -> Result<String> {

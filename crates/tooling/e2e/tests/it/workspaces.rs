@@ -5,7 +5,6 @@
 
 mod accounts;
 mod mounts;
-mod own_address;
 mod types;
 
 use anyhow::{Context, Result, ensure};
@@ -50,7 +49,7 @@ fn origin(kubectl: &Kubectl) -> Result<String> {
 }
 
 /// Uses the same credential for another workspace, as `kubectl ws` does.
-fn at(kubectl: &Kubectl, path: &str) -> Result<Kubectl> {
+pub(crate) fn at(kubectl: &Kubectl, path: &str) -> Result<Kubectl> {
     at_url(kubectl, &format!("{}/clusters/{path}", origin(kubectl)?))
 }
 
@@ -79,7 +78,7 @@ fn tenancy_rule(verb: &str, resource: &str) -> Value {
     json!({"apiGroups": ["tenancy.kcp.io"], "resources": [resource], "verbs": [verb]})
 }
 
-fn workspace(name: &str, spec: Value) -> Value {
+pub(crate) fn workspace(name: &str, spec: Value) -> Value {
     json!({"apiVersion": "tenancy.kcp.io/v1alpha1", "kind": "Workspace", "metadata": {"name": name}, "spec": spec})
 }
 
@@ -88,7 +87,7 @@ fn cluster(name: &str) -> Value {
 }
 
 /// Creates an object, and returns the server's response.
-fn create(kubectl: &Kubectl, object: &Value) -> Result<Value> {
+pub(crate) fn create(kubectl: &Kubectl, object: &Value) -> Result<Value> {
     Ok(serde_json::from_str(&kubectl.run_with(&["create", "-o=json", "-f-"], object.to_string())?.ok()?)?)
 }
 

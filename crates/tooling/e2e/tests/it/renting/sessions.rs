@@ -65,18 +65,3 @@ fn tokens_outlive_a_sign_out_until_the_deleted_account_has_released_its_nodes() 
     );
     teardown(market)
 }
-
-#[test]
-fn a_market_cluster_in_a_nested_workspace_rents_after_a_sign_out() -> Result<()> {
-    let market = start_market(0, &[])?;
-    let (root, top) = (market.gateway.env.root_kubectl(), api::account::workspace_name(market.tenant.did.as_str()));
-    let path = format!("root:{top}:team");
-    let team = crate::workspaces::create_at(&root, &path)?;
-    let kubectl = crate::workspaces::create_cluster(&root, &path, CLUSTER)?;
-    team.run_ok(&["patch", "cluster", CLUSTER, "--type=merge", r#"-p={"spec":{"nodes":{"provider":"market"}}}"#])?;
-    sign_out(&market)?;
-
-    create_pod(&kubectl)?;
-    wait_for_public_request(&market)?;
-    market.teardown()
-}

@@ -17,16 +17,16 @@ use tempfile::TempDir;
 /// A client gives up on a replica after this time, because the replica may be frozen.
 pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 
-pub(super) struct Fleet {
-    pub(super) replicas: Vec<Replica>,
+pub(crate) struct Fleet {
+    pub(crate) replicas: Vec<Replica>,
     pub(super) balancer: Proxy,
     /// The flags of the last replica.
     pub(super) flags: Vec<String>,
     _shared_directory: TempDir,
 }
 
-pub(super) struct Replica {
-    pub(super) env: TestEnv,
+pub(crate) struct Replica {
+    pub(crate) env: TestEnv,
     pub(super) address: SocketAddr,
     /// Separates the replica from the store.
     pub(super) partition: Arc<Partition>,
@@ -34,7 +34,7 @@ pub(super) struct Replica {
 }
 
 /// A cluster.
-pub(super) struct Tenant {
+pub(crate) struct Tenant {
     shard: Shard,
     /// Connects through the load balancer.
     pub(super) kubectl: Kubectl,
@@ -45,6 +45,17 @@ pub(super) struct Tenant {
 impl Fleet {
     /// `store_url` receives the addresses of one replica's proxies for the `store_members`.
     pub(super) fn start(
+        count: usize,
+        store_members: &[SocketAddr],
+        store_url: impl Fn(&[SocketAddr]) -> String,
+        extra_flags: &[&str],
+    ) -> Result<Self> {
+        Self::launched_by(&[], count, store_members, store_url, extra_flags)
+    }
+
+    /// Like [`Fleet::start`], but starts each replica through a command such as `prlimit`.
+    pub(crate) fn launched_by(
+        launcher: &[&str],
         count: usize,
         store_members: &[SocketAddr],
         store_url: impl Fn(&[SocketAddr]) -> String,
@@ -66,7 +77,8 @@ impl Fleet {
             ];
             flags.extend(extra_flags.iter().map(|flag| (*flag).to_owned()));
             let arguments: Vec<&str> = flags.iter().map(String::as_str).collect();
-            let env = TestEnv::without_server(Artifacts::from_environment()?, &arguments)?;
+            let mut env = TestEnv::without_server(Artifacts::from_environment()?, &arguments)?;
+            env.set_launcher(launcher);
             if index == 0 {
                 env.run(&["key", "generate", &key_file])?;
             }
@@ -86,7 +98,7 @@ impl Fleet {
     }
 
     /// Waits until all replicas report the same owners, and each owns its share of the shards.
-    pub(super) fn wait_until_balanced(&self) -> Result<()> {
+    pub(crate) fn wait_until_balanced(&self) -> Result<()> {
         let share = usize::from(Shard::COUNT) / self.replicas.len();
         until("an even distribution of shards", WAIT_TIMEOUT, || {
             let view = |replica: &Replica| replica.status().iter().map(shards_in).collect::<Vec<_>>();
@@ -106,7 +118,7 @@ impl Fleet {
         Ok(owners[0])
     }
 
-    pub(super) fn create_cluster(&self, name: &str, flags: &[&str]) -> Result<Tenant> {
+    pub(crate) fn create_cluster(&self, name: &str, flags: &[&str]) -> Result<Tenant> {
         self.wait_until_balanced()?;
         let kubectl = self.replicas[0].env.cluster(name, flags)?;
         let config: Value = serde_json::from_str(&kubectl.output(&["config", "view", "--raw", "-o", "json"])?)?;
@@ -125,7 +137,7 @@ impl Fleet {
         Ok(Tenant { shard: Shard::of(logical_name), kubectl, clients })
     }
 
-    pub(super) fn teardown(self) -> Result<()> {
+    pub(crate) fn teardown(self) -> Result<()> {
         self.replicas.into_iter().try_for_each(|replica| replica.env.teardown())
     }
 }
@@ -139,7 +151,7 @@ impl Replica {
     }
 
     /// The shards that this replica reports as its own.
-    pub(super) fn shards(&self) -> Shards {
+    pub(crate) fn shards(&self) -> Shards {
         self.status().iter().find(|replica| replica["local"] == true).map(shards_in).unwrap_or_default()
     }
 

@@ -10,7 +10,7 @@ use std::fs;
 const OUTPUT: &str = "result: 42\n";
 
 /// Creates a finished Pod whose node is gone. No VM runs, so this writes the log as the collector does.
-pub(super) fn create(fleet: &Fleet, tenant: &Tenant) -> Result<()> {
+pub(crate) fn create(fleet: &Fleet, tenant: &Tenant) -> Result<()> {
     let spec = json!({"nodeName": "gone", "restartPolicy": "Never", "containers": [{"name": "main", "image": IMAGE}]});
     let kubectl = &tenant.kubectl;
     kubectl
@@ -28,7 +28,7 @@ pub(super) fn create(fleet: &Fleet, tenant: &Tenant) -> Result<()> {
     check(tenant)
 }
 
-pub(super) fn check(tenant: &Tenant) -> Result<()> {
+pub(crate) fn check(tenant: &Tenant) -> Result<()> {
     let log = tenant.kubectl.output(&["logs", "job"])?;
     ensure!(log == OUTPUT, "the retained log has changed: {log:?}");
     Ok(())

@@ -1,7 +1,8 @@
 //! The quiet account, whose requests and controllers must proceed.
 
 use super::client::{Api, CLUSTER_ROLES, CONFIG_MAPS, CRDS, JOBS, REPLICA_SETS, any_content, crd, idle_job, workload};
-use anyhow::{Result, bail, ensure};
+use anyhow::{Context, Result, bail, ensure};
+use e2e::TestEnv;
 use serde_json::{Value, json};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc::{self, Receiver};
@@ -22,6 +23,11 @@ pub(super) struct QuietAccount {
 }
 
 impl QuietAccount {
+    /// Creates the account and its cluster on a running server.
+    pub(super) fn create(env: &TestEnv) -> Result<Self> {
+        Self::start(&Api::operator(env)?.create_workspace("quiet")?.create_cluster("main")?)
+    }
+
     pub(super) fn start(api: &Api) -> Result<Self> {
         let created = api.post(CRDS, &crd("example.org", "Owner", any_content()))?;
         ensure!(matches!(created.status, 201 | 409), "status {}", created.status);
@@ -32,6 +38,16 @@ impl QuietAccount {
             }
         });
         Ok(Self { api: api.clone(), rounds })
+    }
+
+    /// Checks the account, pauses it while `disruption` restarts or kills a server, and checks it again.
+    pub(super) fn check_around(self, disruption: impl FnOnce() -> Result<()>) -> Result<Self> {
+        self.check().context("the quiet account, before a restart")?;
+        drop(self.rounds);
+        disruption()?;
+        let resumed = Self::start(&self.api.reconnect()?)?;
+        resumed.check().context("the quiet account, after a restart")?;
+        Ok(resumed)
     }
 
     /// Runs the controllers once, and checks the background requests since the last call. Returns the slowest.

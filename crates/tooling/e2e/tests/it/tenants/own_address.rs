@@ -2,8 +2,13 @@
 //!
 //! The test has a network namespace without routes. The address is a documentation address on its loopback interface.
 
-use super::*;
+use super::quiet::QuietAccount;
+use super::{FLAGS, LAUNCHER, restart};
+use crate::workspaces::{at, create, create_at, create_cluster, workspace};
+use anyhow::{Result, ensure};
 use e2e::hosts::with_hub_without_vms;
+use e2e::{Artifacts, Kubectl, TestEnv};
+use serde_json::json;
 use std::io::ErrorKind;
 use std::net::TcpListener;
 use std::process::Command;
@@ -48,7 +53,8 @@ fn a_public_address_of_the_host_is_refused_unless_it_is_allowed() -> Result<()> 
         service.set_nonblocking(true)?;
         let url = format!("https://{}", service.local_addr()?);
 
-        let mut env = start(&[])?;
+        let mut env = TestEnv::launched_by(Artifacts::from_environment()?, LAUNCHER, FLAGS)?;
+        let quiet = QuietAccount::create(&env)?;
         let cluster = point_to(&env.root_kubectl(), &url)?;
         let create_service = || cluster.run(&["create", "service", "clusterip", "web", "--tcp=80"]);
         at(&env.root_kubectl(), "root:org:own")?
@@ -62,12 +68,15 @@ fn a_public_address_of_the_host_is_refused_unless_it_is_allowed() -> Result<()> 
         ensure!(fetched.is_err_and(|error| matches!(error.kind, atproto::http::ErrorKind::Forbidden)));
         assert_eq!(service.accept().unwrap_err().kind(), ErrorKind::WouldBlock);
 
-        env.crash();
+        let quiet = quiet.check_around(|| restart(&env))?;
+        create_service()?.expect_error("--webhook-allow-network")?;
+
         env.set_flags(&["--no-prepare", &format!("--webhook-allow-network={ADDRESS}/32")]);
-        env.start()?;
+        let quiet = quiet.check_around(|| restart(&env))?;
         // The service never answers.
         create_service()?.expect_error("context deadline exceeded")?;
         service.accept()?;
+        drop(quiet);
         env.teardown()
     })
 }
