@@ -25,7 +25,8 @@ fn check(rules: &str, file: &str, source: &str) -> Vec<String> {
     }
     let package = json!({"id": "demo", "name": "demo", "manifest_path": directory.path().join("Cargo.toml")});
     let metadata = json!({"workspace_members": ["demo"], "packages": [package]});
-    let rules = format!("layers.L0 = ['demo']\nsame-layer = {{}}\n[modules.demo]\n{rules}");
+    let rules =
+        format!("crates = {{ products = [], interfaces = [], components = [], deny = {{}} }}\n[modules.demo]\n{rules}");
     let Err(error) = crate::layers::check(&metadata, &rules) else { return Vec::new() };
     let report = error.to_string().replace(&format!("{}/", src.display()), "");
     let (_, violations) = report.split_once('\n').expect(&report);
