@@ -1,0 +1,45 @@
+//! The network code that all components share. `clippy.toml` bans the raw forms that it replaces.
+//!
+//! | Module | Cargo feature | Content |
+//! | --- | --- | --- |
+//! | `blocking` | none | Deadlines and an HTTP client for programs without an async runtime |
+//! | `tcp` | `tcp` | The accept loop, and copying between connections |
+//! | `roots` | `tls` | The policy for trust roots |
+//! | `tls` | `tls` | Client and server configurations, and handshakes |
+//! | `http1` | `http1` | HTTP/1.1 requests over a connection that the caller has opened |
+//! | `proxy` | `http1` | Hop-by-hop headers, forwarding headers and protocol upgrades |
+//! | `http_client` | `reqwest` | Pooled HTTP clients |
+//!
+//! The caller sets the limits and timeouts, and decides which addresses it may connect to.
+//!
+//! ```no_run
+//! use transport::{http_client, roots, tcp, tls};
+//! # use std::{sync::Arc, time::Duration};
+//! # async fn example(ca_pem: &[u8], listener: tokio::net::TcpListener, config: Arc<rustls::ServerConfig>)
+//! # -> Result<(), runtime::BoxError> {
+//! // A client for a public service that also trusts a private CA.
+//! let mut trusted = roots::public();
+//! trusted.add_parsable_certificates(tls::certificates(ca_pem)?);
+//! let client = http_client::builder(tls::client(trusted)).timeout(Duration::from_secs(30)).build()?;
+//!
+//! // A server that handles each connection in a task.
+//! let serve = tcp::Acceptor::new(&listener, "the example").serve(|stream, _peer| {
+//!     tls::accept(Some(config.clone()), stream, Duration::from_secs(10))
+//! });
+//! match serve.await {}
+//! # }
+//! ```
+
+pub mod blocking;
+#[cfg(feature = "http1")]
+pub mod http1;
+#[cfg(feature = "reqwest")]
+pub mod http_client;
+#[cfg(feature = "http1")]
+pub mod proxy;
+#[cfg(feature = "tls")]
+pub mod roots;
+#[cfg(feature = "tcp")]
+pub mod tcp;
+#[cfg(feature = "tls")]
+pub mod tls;

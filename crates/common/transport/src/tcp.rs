@@ -1,0 +1,167 @@
+//! Accepts TCP connections, and copies data between connections.
+
+use std::convert::Infallible;
+use std::io::{self, IoSlice};
+use std::net::SocketAddr;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, ReadBuf};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
+
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
+const COPY_BUFFER_BYTES: usize = 16 << 10;
+const FORWARD_BUFFER_BYTES: usize = 64 << 10;
+
+/// A connection of any type, such as TCP, TLS or a stream of a tunnel.
+pub trait Stream: AsyncRead + AsyncWrite + Send + Unpin + 'static {}
+
+impl<T: AsyncRead + AsyncWrite + Send + Unpin + 'static> Stream for T {}
+
+/// Accepts connections and sets `TCP_NODELAY` on them. It logs an error, such as a lack of file descriptors, and retries
+/// after a delay. All methods are cancel safe, so a server stops accepting by dropping the future.
+#[derive(Clone, Copy, Debug)]
+pub struct Acceptor<'a> {
+    listener: &'a TcpListener,
+    name: &'static str,
+    retry_delay: Duration,
+}
+
+impl<'a> Acceptor<'a> {
+    /// Creates an acceptor. `name` identifies the server in the log, as in "the gateway".
+    pub fn new(listener: &'a TcpListener, name: &'static str) -> Self {
+        Self { listener, name, retry_delay: ACCEPT_RETRY_DELAY }
+    }
+
+    /// Sets the delay after an error. The default is 100 ms.
+    #[must_use]
+    pub fn retry_delay(self, retry_delay: Duration) -> Self {
+        Self { retry_delay, ..self }
+    }
+
+    /// Waits for the next connection.
+    #[expect(clippy::disallowed_methods, reason = "the shared implementation")]
+    pub async fn accept(self) -> (TcpStream, SocketAddr) {
+        loop {
+            match self.listener.accept().await {
+                Ok((stream, peer)) => {
+                    // With Nagle's algorithm, a response of several packets would wait for the client's delayed ACK.
+                    // The call fails only on a broken connection, which the first read reports.
+                    let _ = stream.set_nodelay(true);
+                    return (stream, peer);
+                }
+                Err(error) => {
+                    tracing::warn!(%error, "{} cannot accept a connection", self.name);
+                    tokio::time::sleep(self.retry_delay).await;
+                }
+            }
+        }
+    }
+
+    /// Waits for a permit, and then for a connection. Clients above the limit wait in the listener's backlog.
+    ///
+    /// # Panics
+    /// If `limit` is closed.
+    pub async fn accept_within(self, limit: &Arc<Semaphore>) -> (TcpStream, SocketAddr, OwnedSemaphorePermit) {
+        let permit = Arc::clone(limit).acquire_owned().await.expect("the semaphore is never closed");
+        let (stream, peer) = self.accept().await;
+        (stream, peer, permit)
+    }
+
+    /// Runs `handle` in a new task for each connection, with no limit. The tasks outlive this future.
+    pub async fn serve<F>(self, mut handle: impl FnMut(TcpStream, SocketAddr) -> F) -> Infallible
+    where
+        F: Future<Output: Send + 'static> + Send + 'static,
+    {
+        loop {
+            let (stream, peer) = self.accept().await;
+            runtime::spawn(handle(stream, peer));
+        }
+    }
+}
+
+/// Forwards each connection of `listener` to `target`. After an error, the client sees its connection close.
+pub async fn forward(listener: TcpListener, target: SocketAddr) -> Infallible {
+    let forward_connection = move |mut client: TcpStream, _| async move {
+        let mut server = TcpStream::connect(target).await?;
+        server.set_nodelay(true)?;
+        let size = FORWARD_BUFFER_BYTES;
+        tokio::io::copy_bidirectional_with_sizes(&mut client, &mut server, size, size).await
+    };
+    Acceptor::new(&listener, "a port forwarder").serve(forward_connection).await
+}
+
+/// Copies data in both directions until both ends have closed. Fails with [`io::ErrorKind::TimedOut`] if neither has
+/// sent anything for `idle_timeout`, even on a half-closed connection.
+pub async fn copy_until_idle(client: impl Stream, backend: impl Stream, idle_timeout: Duration) -> io::Result<()> {
+    let ((from_client, to_client), (from_backend, to_backend)) = (tokio::io::split(client), tokio::io::split(backend));
+    let progress = Notify::new();
+    let copy_both_ways =
+        async { tokio::try_join!(copy(from_client, to_backend, &progress), copy(from_backend, to_client, &progress)) };
+    let until_idle = async { while tokio::time::timeout(idle_timeout, progress.notified()).await.is_ok() {} };
+    tokio::select! {
+        result = copy_both_ways => result.map(drop),
+        () = until_idle => Err(io::ErrorKind::TimedOut.into()),
+    }
+}
+
+async fn copy(mut from: impl AsyncRead + Unpin, mut to: impl AsyncWrite + Unpin, progress: &Notify) -> io::Result<()> {
+    let mut buffer = vec![0; COPY_BUFFER_BYTES];
+    loop {
+        let length = from.read(&mut buffer).await?;
+        if length == 0 {
+            return to.shutdown().await;
+        }
+        to.write_all(&buffer[..length]).await?;
+        to.flush().await?;
+        progress.notify_one();
+    }
+}
+
+/// A stream that owns the permit of a connection limit, so that it still counts after a protocol upgrade.
+#[derive(Debug)]
+pub struct CountedStream<S, P> {
+    stream: S,
+    _permit: P,
+}
+
+impl<S, P> CountedStream<S, P> {
+    /// Holds `permit` until the stream is dropped.
+    pub fn new(stream: S, permit: P) -> Self {
+        Self { stream, _permit: permit }
+    }
+}
+
+impl<S: AsyncRead + Unpin, P: Unpin> AsyncRead for CountedStream<S, P> {
+    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_read(cx, buffer)
+    }
+}
+
+impl<S: AsyncWrite + Unpin, P: Unpin> AsyncWrite for CountedStream<S, P> {
+    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, data: &[u8]) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.stream).poll_write(cx, data)
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        slices: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.stream).poll_write_vectored(cx, slices)
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        self.stream.is_write_vectored()
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_flush(cx)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_shutdown(cx)
+    }
+}
