@@ -22,6 +22,12 @@ impl Default for BackoffOptions {
 }
 
 impl BackoffOptions {
+    /// Waits `delay` before every retry, without jitter.
+    #[must_use]
+    pub const fn constant(delay: Duration) -> Self {
+        Self { initial: delay, max: delay, factor: 1.0, jitter: 0.0 }
+    }
+
     /// Returns the delay before retry `attempt` (zero-based). `random` is a number in 0..1.
     ///
     /// The result is at most `max`. For a fixed `random`, it never decreases as `attempt` grows.
@@ -59,6 +65,15 @@ impl Backoff {
         let delay = self.options.delay(self.attempt, rand::random::<f64>());
         self.attempt = self.attempt.saturating_add(1);
         delay
+    }
+
+    /// Like [`Self::next_delay`], for a connection or task that failed after `run_time`. A run that outlasted the maximum
+    /// delay counts as a success, and starts the backoff over.
+    pub fn next_delay_after(&mut self, run_time: Duration) -> Duration {
+        if run_time > self.options.max {
+            self.reset();
+        }
+        self.next_delay()
     }
 
     /// Failures since the last success.

@@ -94,7 +94,7 @@ impl TaskSet {
         let shutdown = self.shutdown.clone();
         self.tasks.spawn(async move {
             let mut backoff = match policy {
-                TaskPolicy::Restart(options) => Some((Backoff::new(options), options.max)),
+                TaskPolicy::Restart(options) => Some(Backoff::new(options)),
                 TaskPolicy::Fail => None,
             };
             loop {
@@ -110,11 +110,8 @@ impl TaskSet {
                     },
                     Err(_) => return Ok(()),
                 };
-                let Some((backoff, max_delay)) = &mut backoff else { return Err(error) };
-                if started.elapsed() > *max_delay {
-                    backoff.reset();
-                }
-                let delay = backoff.next_delay();
+                let Some(backoff) = &mut backoff else { return Err(error) };
+                let delay = backoff.next_delay_after(started.elapsed());
                 tracing::warn!(error = error_chain(&error), ?delay, "restarting a task");
                 if shutdown.unless_triggered(tokio::time::sleep(delay)).await.is_none() {
                     return Ok(());

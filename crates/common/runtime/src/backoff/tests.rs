@@ -40,3 +40,10 @@ fn reset_starts_over() {
     backoff.reset();
     assert_eq!(backoff.next_delay(), Duration::from_millis(100));
 }
+
+#[test]
+fn a_long_run_starts_the_backoff_over() {
+    let options = BackoffOptions { initial: Duration::from_secs(1), jitter: 0.0, ..BackoffOptions::default() };
+    let mut backoff = Backoff::new(options);
+    assert_eq!([0, 30, 31].map(|seconds| backoff.next_delay_after(Duration::from_secs(seconds)).as_secs()), [1, 2, 1]);
+}
