@@ -1,0 +1,198 @@
+//! Writes a temporary file beside its destination, and renames it when it is complete.
+
+use crate::{parent_directory, remove_if_exists, sync_parent};
+use std::fs::{File, Metadata, Permissions};
+use std::io::{self, Write};
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt, fchown};
+use std::path::{Path, PathBuf};
+use tempfile::{NamedTempFile, TempPath};
+
+/// The state of a file after a power failure. Every level is atomic for readers, and if the process is killed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Durability {
+    /// Nothing is fsynced, so the file may be empty or partial.
+    None,
+    /// The file is fsynced before the rename, so it has either its old or its new content.
+    Content,
+    /// The directory is fsynced too, so the file has its new content.
+    Full,
+}
+
+/// The destination and the options of an atomic write.
+#[derive(Debug)]
+#[must_use]
+pub struct AtomicFile {
+    path: PathBuf,
+    temporary: TemporaryName,
+    /// The mode with which the temporary file is created. The umask applies.
+    creation_mode: u32,
+    final_mode: Option<u32>,
+    uid: Option<u32>,
+    gid: Option<u32>,
+    durability: Durability,
+}
+
+#[derive(Debug)]
+enum TemporaryName {
+    Random { prefix: &'static str, suffix: &'static str },
+    Fixed(PathBuf),
+}
+
+impl AtomicFile {
+    /// Prepares a write to `path`, whose directory must exist. The defaults are mode 0600, [`Durability::Full`], and a
+    /// random temporary name that starts with `.tmp`, which allows concurrent writers.
+    pub fn new(path: impl Into<PathBuf>) -> Self {
+        Self {
+            path: path.into(),
+            temporary: TemporaryName::Random { prefix: ".tmp", suffix: "" },
+            creation_mode: 0o600,
+            final_mode: None,
+            uid: None,
+            gid: None,
+            durability: Durability::Full,
+        }
+    }
+
+    /// Sets the start and the end of the random temporary name, so that the caller can find the files that a crash left.
+    pub fn temporary_affixes(self, prefix: &'static str, suffix: &'static str) -> Self {
+        Self { temporary: TemporaryName::Random { prefix, suffix }, ..self }
+    }
+
+    /// Uses a fixed temporary path, so that each write removes the file that a crash left. The caller must exclude other
+    /// writers.
+    pub fn temporary_path(self, path: impl Into<PathBuf>) -> Self {
+        Self { temporary: TemporaryName::Fixed(path.into()), ..self }
+    }
+
+    /// Like [`Self::temporary_path`], with the path `<destination>.<extension>`.
+    pub fn temporary_extension(self, extension: &str) -> Self {
+        let path = self.path.with_added_extension(extension);
+        self.temporary_path(path)
+    }
+
+    /// Sets the mode regardless of the umask. The file is private until its content is complete.
+    pub fn mode(self, mode: u32) -> Self {
+        Self { final_mode: Some(mode), ..self }
+    }
+
+    /// Creates the file with `mode` less the umask. [`std::fs::write`] uses 0o666.
+    pub fn mode_with_umask(self, mode: u32) -> Self {
+        Self { creation_mode: mode, ..self }
+    }
+
+    /// Sets the group.
+    pub fn group(self, gid: u32) -> Self {
+        Self { gid: Some(gid), ..self }
+    }
+
+    /// Copies the owner, the group and the mode of `original`.
+    pub fn inherit(self, original: &Metadata) -> Self {
+        Self { uid: Some(original.uid()), ..self }.group(original.gid()).mode(original.mode() & 0o7777)
+    }
+
+    /// Selects the fsyncs.
+    pub fn durability(self, durability: Durability) -> Self {
+        Self { durability, ..self }
+    }
+
+    /// Creates or replaces the file. After an error the old file is in place, unless the fsync of the directory failed.
+    pub fn write(self, content: impl AsRef<[u8]>) -> io::Result<()> {
+        let staged = self.stage()?;
+        staged.file().write_all(content.as_ref())?;
+        staged.commit().map(drop)
+    }
+
+    /// Creates the temporary file, for a caller that streams the content or acts before the rename.
+    pub fn stage(self) -> io::Result<StagedFile> {
+        let create =
+            |path: &Path| File::options().read(true).write(true).create_new(true).mode(self.creation_mode).open(path);
+        let temporary = match &self.temporary {
+            TemporaryName::Random { prefix, suffix } => {
+                tempfile::Builder::new().prefix(prefix).suffix(suffix).make_in(parent_directory(&self.path), create)?
+            }
+            TemporaryName::Fixed(path) => {
+                // A file that a crash left may have another mode, or be open in another process.
+                remove_if_exists(path)?;
+                NamedTempFile::from_parts(create(path)?, TempPath::try_from_path(path)?)
+            }
+        };
+        Ok(StagedFile { options: self, temporary, is_finished: false })
+    }
+}
+
+/// A temporary file that is removed on drop, unless it has been committed.
+#[derive(Debug)]
+pub struct StagedFile {
+    options: AtomicFile,
+    temporary: NamedTempFile,
+    is_finished: bool,
+}
+
+impl StagedFile {
+    /// Returns the temporary file, which is open for reading and writing.
+    #[must_use]
+    pub fn file(&self) -> &File {
+        self.temporary.as_file()
+    }
+
+    /// Returns the path of the temporary file.
+    #[must_use]
+    pub fn path(&self) -> &Path {
+        self.temporary.path()
+    }
+
+    /// Sets the owner and the mode, and fsyncs the content, which must not change afterwards. A commit does this itself
+    /// if the caller has not.
+    pub fn finish(&mut self) -> io::Result<()> {
+        if self.is_finished {
+            return Ok(());
+        }
+        let (file, options) = (self.file(), &self.options);
+        if options.uid.is_some() || options.gid.is_some() {
+            let current = file.metadata()?;
+            // Some file systems reject every `chown`.
+            if options.uid.is_some_and(|uid| uid != current.uid())
+                || options.gid.is_some_and(|gid| gid != current.gid())
+            {
+                fchown(file, options.uid, options.gid)?;
+            }
+        }
+        if let Some(mode) = options.final_mode {
+            file.set_permissions(Permissions::from_mode(mode))?;
+        }
+        if options.durability != Durability::None {
+            file.sync_all()?;
+        }
+        self.is_finished = true;
+        Ok(())
+    }
+
+    /// Creates or replaces the destination, and returns the open file.
+    #[expect(clippy::disallowed_methods, reason = "this is the shared implementation")]
+    pub fn commit(self) -> io::Result<File> {
+        self.commit_with(|temporary, path| Ok(temporary.persist(path)?))
+    }
+
+    /// Like [`Self::commit`], but fails with [`io::ErrorKind::AlreadyExists`] if the destination exists.
+    #[expect(clippy::disallowed_methods, reason = "this is the shared implementation")]
+    pub fn commit_new(self) -> io::Result<File> {
+        self.commit_with(|temporary, path| Ok(temporary.persist_noclobber(path)?))
+    }
+
+    /// Finishes and closes the file, but leaves it at its temporary path for a later [`rename`](crate::rename).
+    pub fn keep(mut self) -> io::Result<()> {
+        self.finish()?;
+        self.temporary.keep()?;
+        Ok(())
+    }
+
+    fn commit_with(mut self, rename: fn(NamedTempFile, &Path) -> io::Result<File>) -> io::Result<File> {
+        self.finish()?;
+        let file = rename(self.temporary, &self.options.path)?;
+        if self.options.durability == Durability::Full {
+            sync_parent(&self.options.path)?;
+        }
+        Ok(file)
+    }
+}
