@@ -1,4 +1,4 @@
-# Two VMs from the compute market. Apply it in your account's workspace; see docs/infra.md.
+# Two VMs from the compute market. Apply it in your account's workspace; see docs/guides/infra.md.
 # The spec is published in your repository, so it must not contain secrets.
 apiVersion: socialweb.computer/v1alpha1
 kind: Infra

@@ -1,4 +1,4 @@
-# Prometheus alerting rules for `socialweb-computer serve` and `run bidder`. docs/operations.md describes the metrics.
+# Prometheus alerting rules for `socialweb-computer serve` and `run bidder`. docs/operations/monitoring.md describes the metrics.
 # The rules assume that the scrape job is named `socialweb`. Adjust the thresholds to your hardware.
 groups:
   - name: socialweb-server

@@ -1,4 +1,4 @@
-//! `cargo xtask bench`: runs the benchmarks of `docs/performance.md`.
+//! `cargo xtask bench`: runs the benchmarks of `docs/reference/performance.md`.
 
 mod ingress;
 mod market;

@@ -94,8 +94,8 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     println!("the environment has stopped and its files are deleted\n");
     timings.print();
     println!("\nThe demo took {:.0} s. Next:", demo_started.elapsed().as_secs_f32());
-    println!("  {BIN_DIR}/socialweb-computer dev up           try the web console; see docs/local-network.md");
-    println!("  {BIN_DIR}/socialweb-computer serve --help     run your own server; see docs/getting-started.md");
+    println!("  {BIN_DIR}/socialweb-computer dev up           try the web console; see docs/guides/local-network.md");
+    println!("  {BIN_DIR}/socialweb-computer serve --help     run a server; see docs/tutorials/getting-started.md");
     println!("  cargo xtask test                              run every check and test");
     Ok(())
 }

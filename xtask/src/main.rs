@@ -36,7 +36,7 @@ enum Command {
     E2e(test::EndToEndOptions),
     /// Install prerequisites, then scale a cluster from zero nodes to a running Pod and back
     Demo(demo::Options),
-    /// Run a benchmark of docs/performance.md
+    /// Run a benchmark of docs/reference/performance.md
     Bench(bench::Options),
     /// Fuzz the parsers of untrusted input, with coverage guidance
     Fuzz(fuzz::Options),

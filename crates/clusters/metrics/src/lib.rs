@@ -1,4 +1,4 @@
-//! The Prometheus metrics of the server. `docs/operations.md` lists them.
+//! The Prometheus metrics of the server. `docs/operations/monitoring.md` lists them.
 //!
 //! The number of series does not depend on the number of clusters. Label values are `&'static str` or come from a set
 //! that is fixed at startup, so tenants cannot create series. Recording allocates only when a series is first used.

@@ -7,7 +7,7 @@
 //! - [`ControlPlane`] provides an in-process [`Client`] and kubeconfigs, and shuts everything down.
 //!
 //! The crate needs a Tokio runtime with I/O and timers enabled, and logs through `tracing`. The guide is
-//! `docs/embedding.md`.
+//! `docs/guides/embedding.md`.
 //!
 //! # Example
 //!

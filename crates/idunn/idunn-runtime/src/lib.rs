@@ -15,7 +15,7 @@
 //!
 //! A worker without a network endpoint calls [`Service::serve_probe_socket`] instead of listening.
 //!
-//! `docs/idunn-wire-format.md` specifies the protocol for services in other languages.
+//! `docs/idunn/wire-format.md` specifies the protocol for services in other languages.
 
 mod accessors;
 mod deprecated;

@@ -9,7 +9,8 @@
 //!   identity to the requester.
 //! - It publishes the *offering*, the record through which requesters find the host.
 //!
-//! VMs outlive the process, and the next [`Bidder::start`] on the same state adopts them. See `docs/bidder.md`.
+//! VMs outlive the process, and the next [`Bidder::start`] on the same state adopts them.
+//! See `docs/operations/bidder.md`.
 
 mod guest_api;
 mod guests;

@@ -5,7 +5,7 @@
 //! owner's AT Protocol repository. The controller keeps the two equal, and rents through [`rental::Rentals`].
 //!
 //! To serve the API, register [`definitions`] with the API server, request [`scopes`] at sign-in, and call [`start`].
-//! See `docs/infra.md`.
+//! See `docs/guides/infra.md`.
 
 mod controller;
 mod declaration;

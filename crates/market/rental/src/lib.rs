@@ -4,7 +4,7 @@
 //! the winner boots an ordinary cloud image. The `market` crate runs this exchange, which is called a *contract*. This
 //! crate adds what makes the VM usable: a name, SSH access, secrets and an expiry time.
 //!
-//! See `docs/rental.md`.
+//! See `docs/guides/rental.md`.
 
 mod explain;
 mod nested;

@@ -143,7 +143,7 @@ async fn claim(target: &KvVault, id: &str) -> Result<(), Error> {
     // `--openbao-kv-path` does not apply to a server that this program runs.
     let fix = if *target.root() == server_kv_path() {
         "If this store was restored or started with --previous-vault=lost, and these secrets are no longer needed, erase \
-         them with `bao secrets disable socialweb`. The section Backups of docs/openbao.md has the steps"
+         them with `bao secrets disable socialweb`. The section Backups of docs/operations/openbao.md has the steps"
     } else {
         "Choose another --openbao-kv-path, or delete everything below that path if that server no longer exists"
     };

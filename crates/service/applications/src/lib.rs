@@ -8,7 +8,7 @@
 //! - A Service is an API of a component, and an Exposure is a listener for a Service.
 //! - A ComponentLink allows one component to call another. A [`Link`] checks for it before each call.
 //!
-//! See `docs/applications.md`.
+//! See `docs/operations/applications.md`.
 
 mod children;
 mod component;

@@ -12,8 +12,10 @@ const NAME: &str = "socialweb-computer";
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 const NODE_DEPENDENCIES: &str = "qemu-system-x86, e2fsprogs";
 const KERNEL_FETCH_DEPENDENCIES: &str = "ca-certificates, curl, debian-archive-keyring, gpgv, xz-utils";
-const DOCUMENTS: [(&str, &str); 2] =
-    [("copyright", include_str!("../../../../LICENSE")), ("install.md", include_str!("../../../../docs/install.md"))];
+const DOCUMENTS: [(&str, &str); 2] = [
+    ("copyright", include_str!("../../../../LICENSE")),
+    ("install.md", include_str!("../../../../docs/operations/install.md")),
+];
 const MAINTAINER_SCRIPTS: [(&str, &str); 2] =
     [("postinst", include_str!("package/postinst")), ("postrm", include_str!("package/postrm"))];
 const TOOL_TIMEOUT: Duration = Duration::from_secs(600);

@@ -1,10 +1,10 @@
-//! Checks the example in `docs/idunn-wire-format.md` against the implementation. The example shows, in hexadecimal, a
+//! Checks the example in `docs/idunn/wire-format.md` against the implementation. The example shows, in hexadecimal, a
 //! health probe and the service's signed response.
 
 use crate::samples::{NONCE, certificate, instance_key, name, report, service_key, spec, unsigned_report};
 use idunn_runtime::{parse_response, request};
 
-const DOCUMENT: &str = include_str!("../../../../../docs/idunn-wire-format.md");
+const DOCUMENT: &str = include_str!("../../../../../docs/idunn/wire-format.md");
 
 /// The bytes of the block with this label.
 fn hex_block(label: &str) -> Vec<u8> {

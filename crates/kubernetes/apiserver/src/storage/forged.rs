@@ -18,7 +18,7 @@ const CHECKED_KEY: &[u8] = b"checked/object-keys";
 const PAGE_ENTRIES: usize = 64;
 /// The number of findings that are described. Further ones are only counted.
 const MAX_FINDINGS: usize = 1_000;
-const ADVICE: &str = "See \"Forged CRD names\" in docs/security.md";
+const ADVICE: &str = "See \"Forged CRD names\" in docs/operations/security.md";
 
 /// The parts of a CRD that determine its names. Decoding skips the schemas.
 #[derive(Deserialize)]

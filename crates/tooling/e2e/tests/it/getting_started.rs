@@ -1,4 +1,4 @@
-//! Runs the `sh` blocks of `docs/getting-started.md` unchanged in one shell, and expects its `text` blocks as output.
+//! Runs the `sh` blocks of `docs/tutorials/getting-started.md` unchanged in one shell, and expects its `text` blocks as output.
 
 use anyhow::{Context, Result, ensure};
 use e2e::{Artifacts, TestEnv};
@@ -7,7 +7,7 @@ use std::os::unix::fs::symlink;
 use std::path::Path;
 use std::process::Command;
 
-const GUIDE: &str = include_str!("../../../../../docs/getting-started.md");
+const GUIDE: &str = include_str!("../../../../../docs/tutorials/getting-started.md");
 const SCRIPT_TIMEOUT: &str = "600s";
 /// Stops the guide's background server if a command fails.
 const CLEANUP_TRAP: &str = "trap 'jobs -pr | xargs -r kill -KILL; wait' EXIT";

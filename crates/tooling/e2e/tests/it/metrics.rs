@@ -11,7 +11,7 @@ use std::path::Path;
 use std::process::Command;
 
 const ALERTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../examples/prometheus-alerts.yaml");
-const MANUAL: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../docs/operations.md");
+const MANUAL: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../docs/operations/monitoring.md");
 
 fn scrape(kubectl: &Kubectl) -> Result<String> {
     kubectl.output(&["get", "--raw", "/metrics"])
@@ -79,7 +79,7 @@ fn both_parties_report_a_rental_and_the_alerts_use_existing_metrics() -> Result<
     }
     for line in texts.iter().flat_map(|text| text.lines()) {
         if let Some((name, _)) = line.strip_prefix("# TYPE ").and_then(|rest| rest.split_once(' ')) {
-            ensure!(manual.contains(&format!("`{name}`")), "docs/operations.md does not describe {name}");
+            ensure!(manual.contains(&format!("`{name}`")), "docs/operations/monitoring.md does not describe {name}");
         }
     }
     check_with_promtool(&texts, market.gateway.env.directory())?;

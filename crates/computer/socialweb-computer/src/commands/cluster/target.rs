@@ -1,4 +1,4 @@
-//! Decides whether a `cluster` command uses the local server or a gateway. `docs/remote.md` states the rules.
+//! Decides whether a `cluster` command uses the local server or a gateway. `docs/guides/remote.md` states the rules.
 //!
 //! A gateway is the public API of a remote server. Flags take precedence over environment variables. With neither, the
 //! local server is used, unless it has never run and the user is logged in to a gateway.

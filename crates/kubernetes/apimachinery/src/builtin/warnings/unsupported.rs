@@ -1,6 +1,7 @@
 //! Warnings for the Pod and Service fields that the API accepts, but that nodes do not implement.
 //!
-//! A test checks that every other field is classified as supported, and that `docs/compatibility.md` lists these.
+//! A test checks that every other field is classified as supported, and that `docs/reference/compatibility.md`
+//! lists these.
 
 #[cfg(test)]
 mod tests;

@@ -1,5 +1,5 @@
 # The writes that only one of the servers accepts, apart from violations of the published schemas.
-# docs/compatibility.md lists the same differences.
+# docs/reference/compatibility.md lists the same differences.
 - kinds: [Job]
   cases: [suspended and complete without a start]
   accepted_here: true

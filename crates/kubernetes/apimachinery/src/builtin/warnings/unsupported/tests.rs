@@ -61,7 +61,7 @@ fn every_field_is_supported_or_causes_a_warning() {
 
 #[test]
 fn the_compatibility_page_lists_every_warning() {
-    let page = std::fs::read_to_string("../../../docs/compatibility.md").unwrap();
+    let page = std::fs::read_to_string("../../../docs/reference/compatibility.md").unwrap();
     for unsupported in [POD, POD_OR_CONTAINER, CONTAINER, SERVICE, LOAD_BALANCER].into_iter().flatten() {
         let words: Vec<_> = unsupported.path.split(['.', '|']).chain(unsupported.values.iter().copied()).collect();
         assert!(page.lines().any(|row| words.iter().all(|word| row.contains(word))), "no row mentions {words:?}");
