@@ -81,16 +81,6 @@ impl From<store::Error> for Error {
     }
 }
 
-impl From<jacquard_repo::RepoError> for Error {
-    fn from(error: jacquard_repo::RepoError) -> Self {
-        if matches!(error.kind(), jacquard_repo::RepoErrorKind::Storage) {
-            Self::internal(error)
-        } else {
-            Self::invalid(error)
-        }
-    }
-}
-
 impl From<atproto::data::Error> for Error {
     fn from(error: atproto::data::Error) -> Self {
         Self::invalid(error)

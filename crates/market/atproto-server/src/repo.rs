@@ -4,6 +4,7 @@
 //! As in Git, records, tree nodes and commits are *blocks* that are addressed by their hash (CID). A CAR file is an
 //! archive of blocks. A commit's revision is a timestamp (`Tid`), and a record's path is its type (collection) and key.
 
+mod car;
 mod nodes;
 pub(crate) mod tree;
 
@@ -15,7 +16,6 @@ use atproto::event_stream::Frame;
 use atproto::{Did, PublicKey, SigningKey, Tid};
 use bytes::Bytes;
 use ipld_core::ipld;
-use jacquard_repo::car;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -23,6 +23,8 @@ use std::collections::BTreeMap;
 pub(crate) const MAX_COMMIT_OPS: usize = 200;
 /// The protocol's limit on the blocks of one commit event.
 pub(crate) const MAX_COMMIT_BYTES: usize = 2_000_000;
+/// This server's limit on `COLLECTION/RKEY`. The protocol allows longer paths.
+pub(crate) const MAX_PATH_BYTES: usize = 256;
 
 const REPO_VERSION: u8 = 3;
 
@@ -57,34 +59,31 @@ impl Commit {
     }
 
     /// Writes a CAR file with this commit as its root.
-    pub(crate) async fn to_car(&self, mut blocks: Blocks) -> Result<Vec<u8>> {
+    pub(crate) fn to_car(&self, mut blocks: Blocks) -> Result<Vec<u8>> {
         blocks.insert(self.cid(), self.encode().into());
-        Ok(car::write_car_bytes(self.cid(), blocks).await?)
+        car::write(self.cid(), &blocks)
     }
 
     /// Reads a CAR file whose root is a commit. Verifies the hash of each block, but not the signature.
-    pub(crate) async fn from_car(bytes: &[u8]) -> Result<(Self, Blocks)> {
-        let car = car::parse_car_bytes(bytes).await?;
-        if car.blocks.iter().any(|(cid, block)| data::block_cid(block) != *cid) {
-            return Err(Error::invalid("a block does not match its CID"));
-        }
+    pub(crate) fn from_car(bytes: &[u8]) -> Result<(Self, Blocks)> {
+        let (root, blocks) = car::read(bytes)?;
         let commit: Self =
-            data::decode(car.blocks.get(&car.root).ok_or_else(|| Error::invalid("the commit block is missing"))?)?;
-        if commit.version != REPO_VERSION || commit.cid() != car.root {
+            data::decode(blocks.get(&root).ok_or_else(|| Error::invalid("the commit block is missing"))?)?;
+        if commit.version != REPO_VERSION || commit.cid() != root {
             return Err(Error::invalid("the root is not a canonical version 3 commit"));
         }
-        Ok((commit, car.blocks))
+        Ok((commit, blocks))
     }
 
     /// Builds the event that tells consumers to reset their copy of the repository to this commit.
-    pub(crate) async fn sync_event(&self) -> Result<Frame> {
-        let blocks = data::Ipld::Bytes(self.to_car(Blocks::new()).await?);
+    pub(crate) fn sync_event(&self) -> Result<Frame> {
+        let blocks = data::Ipld::Bytes(self.to_car(Blocks::new())?);
         let body = ipld!({"did": self.did.as_str(), "rev": self.rev.as_str(), "blocks": blocks});
         Ok(Frame::Message { kind: "#sync".into(), body })
     }
 
     /// Builds the `#commit` event. `blocks` holds the new records and the tree nodes that prove `ops`.
-    pub(crate) async fn event(&self, parent: Option<&Self>, ops: Vec<RecordOp>, blocks: Blocks) -> Result<Frame> {
+    pub(crate) fn event(&self, parent: Option<&Self>, ops: Vec<RecordOp>, blocks: Blocks) -> Result<Frame> {
         let event = CommitEvent {
             repo: self.did.clone(),
             commit: self.cid(),
@@ -92,7 +91,7 @@ impl Commit {
             since: parent.map(|parent| parent.rev.clone()),
             prev_data: parent.map(|parent| parent.data),
             ops,
-            blocks: self.to_car(blocks).await?,
+            blocks: self.to_car(blocks)?,
             blobs: Vec::new(),
             rebase: false,
             too_big: false,

@@ -116,7 +116,7 @@ impl Pds {
         let events = vec![
             Frame::message("#identity", &json!({"did": did, "handle": handle}))?,
             Frame::message("#account", &account.status())?,
-            account.head.event(None, Vec::new(), [(root, tree::EMPTY_NODE)].into()).await?,
+            account.head.event(None, Vec::new(), [(root, tree::EMPTY_NODE)].into())?,
         ];
         self.events.commit(batch, events).await?;
         Ok(Some(did))

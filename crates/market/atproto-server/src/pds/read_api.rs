@@ -116,7 +116,7 @@ async fn car_response(repo: &Snapshot, mut blocks: Blocks, paths: Vec<String>) -
     for path in paths {
         blocks.extend(repo.record(&path).await?.map(|record| (data::block_cid(&record), record)));
     }
-    Ok(([(header::CONTENT_TYPE, "application/vnd.ipld.car")], repo.account.head.to_car(blocks).await?).into_response())
+    Ok(([(header::CONTENT_TYPE, "application/vnd.ipld.car")], repo.account.head.to_car(blocks)?).into_response())
 }
 
 pub(super) async fn get_latest_commit(pds: PdsState, Params(params): Params<DidParam>) -> JsonResult {

@@ -125,7 +125,7 @@ impl Pds {
         account.head =
             Commit::sign(did.clone(), parent.rev.successor(), update.root, &self.credentials(did).await?.signing_key);
         batch.put(&account_key(did), &account)?;
-        self.events.commit(batch, vec![account.head.event(Some(&parent), ops, blocks).await?]).await?;
+        self.events.commit(batch, vec![account.head.event(Some(&parent), ops, blocks)?]).await?;
         Ok(Some(account.head))
     }
 

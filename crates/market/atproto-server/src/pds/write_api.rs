@@ -8,7 +8,7 @@ use super::auth::Caller;
 use super::repository::{Precondition, Write};
 use super::{Pds, PdsState, blobs};
 use crate::error::{Error, Result};
-use crate::repo::{Commit, MAX_COMMIT_OPS};
+use crate::repo::{Commit, MAX_COMMIT_OPS, MAX_PATH_BYTES};
 use crate::web::{Input, JsonResult};
 use atproto::oauth::scope::Permission;
 use atproto::{AtIdentifier, CidString, Did, Nsid, RecordKey, Tid, data};
@@ -16,9 +16,6 @@ use axum::Json;
 use bytes::Bytes;
 use serde::{Deserialize, Deserializer};
 use serde_json::{Value, json};
-
-/// The limit of `jacquard_repo`, the crate that implements the repository's tree. The protocol allows longer paths.
-const MAX_PATH_BYTES: usize = 256;
 
 /// The input fields that all write methods share.
 #[derive(Deserialize)]

@@ -29,7 +29,7 @@ async fn only_verified_events_are_forwarded() {
     let (did, hosted_elsewhere) = (register(&listener.url).await, register(network.pds_url()).await);
 
     let (root, empty_tree) = (tree::empty_root(), || [(tree::empty_root(), tree::EMPTY_NODE)].into());
-    let empty_commit = async |commit: &Commit| commit.event(None, Vec::new(), empty_tree()).await.unwrap();
+    let empty_commit = |commit: &Commit| commit.event(None, Vec::new(), empty_tree()).unwrap();
     let forged = Commit::sign(did.clone(), Tid::now(), root, &wrong_key);
     let foreign = Commit::sign(hosted_elsewhere, Tid::now(), root, &key);
     let valid = Commit::sign(did.clone(), Tid::now(), root, &key);
@@ -37,14 +37,14 @@ async fn only_verified_events_are_forwarded() {
     let ops = [RecordOp::new("com.example.note/a", None, Some(root))];
     let update = tree::update(Nodes::in_memory(empty_tree()), root, &ops).await.unwrap();
     let unproven = Commit::sign(did.clone(), Tid::now(), update.root, &key);
-    let car = unproven.to_car(update.added).await.unwrap();
+    let car = unproven.to_car(update.added).unwrap();
     let events = vec![
         Frame::message("#commit", &json!({"repo": did})).unwrap(),
-        empty_commit(&forged).await,
-        empty_commit(&foreign).await,
-        empty_commit(&valid).await,
-        empty_commit(&valid).await,
-        unproven.event(Some(&valid), Vec::new(), update.proof).await.unwrap(),
+        empty_commit(&forged),
+        empty_commit(&foreign),
+        empty_commit(&valid),
+        empty_commit(&valid),
+        unproven.event(Some(&valid), Vec::new(), update.proof).unwrap(),
     ];
 
     let (db, _) = Db::open(Arc::new(store::Memory::new(Default::default()))).await.unwrap();

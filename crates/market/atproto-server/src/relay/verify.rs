@@ -118,7 +118,7 @@ impl Verifier<'_> {
                 self.reindex().await?;
             }
         }
-        if is_proven { Ok(original) } else { commit.sync_event().await }
+        if is_proven { Ok(original) } else { commit.sync_event() }
     }
 
     async fn sync(&mut self, event: SyncEvent) -> Result<Frame> {
@@ -130,7 +130,7 @@ impl Verifier<'_> {
             self.reindex().await?;
         }
         self.state.forwarded_rev = Some(commit.rev.clone());
-        commit.sync_event().await
+        commit.sync_event()
     }
 
     /// Downloads the repository and counts its records, after a gap in its history.
@@ -152,7 +152,7 @@ impl Verifier<'_> {
     }
 
     async fn read_signed(&self, car: &[u8]) -> Result<(Commit, Blocks)> {
-        let (commit, blocks) = Commit::from_car(car).await?;
+        let (commit, blocks) = Commit::from_car(car)?;
         if commit.did != *self.did
             || !self.relay.resolver.verify_signature(self.did, |key| commit.is_signed_by(key)).await?
         {

@@ -1,11 +1,10 @@
-//! Operations on a repository's Merkle search tree (MST).
-//!
-//! `jacquard_repo` edits the tree. This module adds proofs, garbage collection and validation of untrusted nodes.
+//! A repository's Merkle search tree (MST): the encoding of its nodes, proofs, and the validation of untrusted nodes.
 //!
 //! The tree maps the paths of an AT Protocol account's records to their content hashes (CIDs). Its nodes are stored as
 //! *blocks*, also by hash. A *proof* is the subset of nodes with which a reader can undo a commit's changes and arrive
 //! at the previous root, without having the whole tree.
 
+mod edit;
 #[cfg(test)]
 mod tests;
 
@@ -13,12 +12,10 @@ use super::{Blocks, Nodes, RecordOp};
 use crate::error::{Error, Result};
 use atproto::data::{self, Cid};
 use bytes::Bytes;
-use jacquard_repo::mst::NodeData;
-use jacquard_repo::{BlockStore, Mst};
-use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 
-/// A key's level is half the number of leading zero bits of its hash. A deeper tree would need a key whose hash starts
+/// A key's layer is half the number of leading zero bits of its hash. A deeper tree would need a key whose hash starts
 /// with 64 zero bits.
 const MAX_DEPTH: usize = 32;
 /// A node with no entries and no left subtree: `{"e": [], "l": null}` in CBOR.
@@ -28,31 +25,78 @@ pub(crate) fn empty_root() -> Cid {
     data::block_cid(&EMPTY_NODE)
 }
 
+/// A node as it is stored.
+#[derive(Serialize, Deserialize)]
+struct EncodedNode {
+    #[serde(rename = "e")]
+    entries: Vec<EncodedEntry>,
+    /// The subtree before the first entry.
+    #[serde(rename = "l")]
+    left: Subtree,
+}
+
+#[derive(Serialize, Deserialize)]
+struct EncodedEntry {
+    #[serde(rename = "k")]
+    key_suffix: Bytes,
+    /// The number of bytes that the key shares with the previous one. The type limits the size of a decoded node.
+    #[serde(rename = "p")]
+    prefix_len: u8,
+    /// The subtree after this entry.
+    #[serde(rename = "t")]
+    right: Subtree,
+    #[serde(rename = "v")]
+    value: Cid,
+}
+
+/// The root of a subtree, or `None` if the subtree has no keys.
+type Subtree = Option<Cid>;
+
 struct Node {
-    block: Bytes,
     /// Record paths and CIDs.
     leaves: Vec<(String, Cid)>,
     /// The subtree before each leaf, and the one after the last leaf.
-    children: Vec<Option<Cid>>,
+    children: Vec<Subtree>,
 }
 
 impl Node {
-    fn parse(block: Bytes) -> Result<Self> {
-        let data: NodeData = data::decode(&block)?;
-        let mut node = Self { block, leaves: Vec::new(), children: vec![data.left] };
-        for entry in data.entries {
+    fn parse(block: &[u8]) -> Result<Self> {
+        let encoded: EncodedNode = data::decode(block)?;
+        let mut node = Self { leaves: Vec::new(), children: vec![encoded.left] };
+        for entry in encoded.entries {
             let previous = node.leaves.last().map_or("", |(path, _)| path);
             let prefix = previous.get(..usize::from(entry.prefix_len)).filter(|_| entry.key_suffix.is_ascii());
             let prefix = prefix.ok_or_else(|| Error::invalid("a tree node has a malformed key"))?;
             node.leaves.push((format!("{prefix}{}", String::from_utf8_lossy(&entry.key_suffix)), entry.value));
-            node.children.push(entry.tree);
+            node.children.push(entry.right);
         }
         Ok(node)
     }
 
-    async fn load(nodes: &Nodes, cid: Cid) -> Result<Self> {
-        Self::parse(nodes.get(&cid).await?.ok_or_else(|| Error::internal(format!("tree node {cid} is missing")))?)
+    fn encode(&self) -> Result<Vec<u8>> {
+        let mut entries = Vec::new();
+        let mut previous = "";
+        for ((path, value), right) in self.leaves.iter().zip(&self.children[1..]) {
+            let prefix_len = u8::try_from(common_prefix_len(previous, path)).unwrap_or(u8::MAX);
+            let key_suffix = Bytes::copy_from_slice(&path.as_bytes()[usize::from(prefix_len)..]);
+            entries.push(EncodedEntry { key_suffix, prefix_len, right: *right, value: *value });
+            previous = path;
+        }
+        Ok(data::encode(&EncodedNode { entries, left: self.children[0] })?)
     }
+
+    /// Returns the index of the leaf with `path`, or else that of the child in which it belongs.
+    fn search(&self, path: &str) -> std::result::Result<usize, usize> {
+        self.leaves.binary_search_by(|(leaf, _)| leaf.as_str().cmp(path))
+    }
+}
+
+fn common_prefix_len(left: &str, right: &str) -> usize {
+    left.bytes().zip(right.bytes()).take_while(|(left, right)| left == right).count()
+}
+
+async fn load(nodes: &Nodes, cid: Cid) -> Result<Bytes> {
+    nodes.get(&cid).await?.ok_or_else(|| Error::internal(format!("tree node {cid} is missing")))
 }
 
 /// The result of [`update`].
@@ -65,21 +109,9 @@ pub(crate) struct Update {
 }
 
 /// Applies `ops`. `nodes` must contain exactly the tree at `old_root`.
-pub(crate) async fn update(nodes: Nodes, old_root: Cid, ops: &[RecordOp]) -> Result<Update> {
-    let (root, added) = apply(&nodes, old_root, ops).await?.collect_blocks_sequential().await?;
-    // The new tree consists of the added nodes and the old subtrees that they point to. Other old nodes are garbage.
-    let mut reachable = BTreeSet::from([root]);
-    for block in added.values() {
-        reachable.extend(Node::parse(block.clone())?.children.into_iter().flatten());
-    }
-    let (mut removed, mut pending) = (Vec::new(), vec![old_root]);
-    while let Some(cid) = pending.pop() {
-        if !reachable.contains(&cid) {
-            pending.extend(Node::load(&nodes, cid).await?.children.into_iter().flatten());
-            removed.push(cid);
-        }
-    }
-    nodes.put_many(added.clone()).await?;
+pub(crate) async fn update(mut nodes: Nodes, old_root: Cid, ops: &[RecordOp]) -> Result<Update> {
+    let edit::Changes { root, added, removed } = edit::apply(&nodes, old_root, ops).await?;
+    nodes.extend(added.clone());
     let mut proof = added.clone();
     for op in ops {
         proof.extend(covering_proof(&nodes, root, &op.path).await?);
@@ -89,43 +121,25 @@ pub(crate) async fn update(nodes: Nodes, old_root: Cid, ops: &[RecordOp]) -> Res
 
 /// Undoes `ops` on an untrusted partial tree, and returns the previous root.
 pub(crate) async fn invert(blocks: Blocks, root: Cid, ops: &[RecordOp]) -> Result<Cid> {
-    // `jacquard_repo` panics on malformed keys and recurses without a limit, so the nodes are validated first.
+    // An edit recurses through the tree, so its depth is checked first.
     let nodes = Nodes::in_memory(blocks);
     walk(&nodes, root).await?;
     let inverse: Vec<_> = ops.iter().rev().map(RecordOp::inverse).collect();
-    Ok(apply(&nodes, root, &inverse).await?.root().await?)
-}
-
-async fn apply(nodes: &Nodes, root: Cid, ops: &[RecordOp]) -> Result<Mst<Nodes>> {
-    let nodes = Arc::new(nodes.clone());
-    let mut tree = Mst::load(nodes.clone(), root, None);
-    for op in ops {
-        if tree.get(&op.path).await? != op.prev {
-            return Err(Error::invalid(format!("the operation on {} does not match the tree", op.path)));
-        }
-        tree = match op.cid {
-            Some(cid) => tree.add(&op.path, cid).await?,
-            None => tree.delete(&op.path).await?,
-        };
-        // An emptied `Mst` keeps its height, so the next insertion would create a non-canonical root.
-        if tree.at_index(0).await?.is_none() {
-            tree = Mst::new(nodes.clone());
-        }
-    }
-    Ok(tree)
+    Ok(edit::apply(&nodes, root, &inverse).await?.root)
 }
 
 /// Returns the nodes on the way to `path` and to its two neighbors. They prove its presence or absence.
 pub(crate) async fn covering_proof(nodes: &Nodes, root: Cid, path: &str) -> Result<Blocks> {
     let (mut proof, mut pending) = (Blocks::new(), vec![root]);
     while let Some(cid) = pending.pop() {
-        let node = Node::load(nodes, cid).await?;
-        let adjacent = match node.leaves.binary_search_by(|(leaf, _)| leaf.as_str().cmp(path)) {
+        let block = load(nodes, cid).await?;
+        let node = Node::parse(&block)?;
+        let adjacent = match node.search(path) {
             Ok(index) => index..=index + 1,
             Err(index) => index..=index,
         };
         pending.extend(node.children[adjacent].iter().flatten());
-        proof.insert(cid, node.block);
+        proof.insert(cid, block);
     }
     Ok(proof)
 }
@@ -147,8 +161,8 @@ pub(crate) async fn walk(nodes: &Nodes, root: Cid) -> Result<Contents> {
             contents.has_missing_nodes = true;
             continue;
         };
-        let node = Node::parse(block)?;
-        if depth > MAX_DEPTH || contents.nodes.insert(cid, node.block).is_some() {
+        let node = Node::parse(&block)?;
+        if depth > MAX_DEPTH || contents.nodes.insert(cid, block).is_some() {
             return Err(Error::invalid("the tree is too deep or contains a node twice"));
         }
         contents.records.extend(node.leaves);

@@ -3,10 +3,11 @@
 //! The tree is a Merkle search tree from record paths to content hashes (CIDs). A commit's *proof* is the set of nodes
 //! (blocks) needed to undo it. `RecordOp::new` takes a path and the hashes before and after, with `None` for absent.
 
+use super::edit::layer_for_key;
 use super::*;
 use ipld_core::ipld;
-use jacquard_repo::mst::util::{common_prefix_len, layer_for_key};
 use serde_json::Value;
+use std::collections::BTreeSet;
 
 const ORACLE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../../shared/oracle/atproto");
 
@@ -120,6 +121,22 @@ async fn malformed_and_deep_trees_are_refused() {
     let deep = (0..100).fold(empty_root(), |child, _| add(ipld!({"l": child, "e": []})));
     for (root, reason) in [(bad_prefix, "malformed key"), (deep, "too deep")] {
         let error = invert(blocks.clone(), root, &[RecordOp::new("a/b", None, Some(root))]).await.unwrap_err();
+        assert!(error.to_string().contains(reason), "{error}");
+    }
+}
+
+#[tokio::test]
+async fn an_operation_must_match_the_tree_and_have_a_valid_path() {
+    let (stored, other) = (data::block_cid(b"stored"), data::block_cid(b"other"));
+    let tree = Tree::build([("a/b".to_owned(), stored)]).await;
+    for (op, reason) in [
+        (RecordOp::new("a/b", None, Some(other)), "does not match"),
+        (RecordOp::new("a/b", Some(other), None), "does not match"),
+        (RecordOp::new("a/c", Some(stored), Some(other)), "does not match"),
+        (RecordOp::new("a/b/c", None, Some(other)), "not a valid"),
+        (RecordOp::new(&format!("a/{}", "b".repeat(255)), None, Some(other)), "not a valid"),
+    ] {
+        let error = update(Nodes::in_memory(tree.blocks.clone()), tree.root, &[op]).await.err().unwrap();
         assert!(error.to_string().contains(reason), "{error}");
     }
 }
