@@ -7,6 +7,7 @@
 //! endpoints. A commit is retried only if it certainly was not applied.
 
 mod backend;
+#[cfg(feature = "etcd")]
 mod etcd;
 mod failover;
 mod follower;
@@ -58,7 +59,13 @@ fn parse_url(url: &str) -> Result<StoreUrl, Error> {
 async fn connect(url: &str, options: &Options) -> Result<Arc<dyn Backend>, Error> {
     let url = parse_url(url)?;
     Ok(match url.driver {
+        #[cfg(feature = "etcd")]
         Driver::Etcd => Arc::new(etcd::Etcd::connect(&url, options).await?),
+        #[cfg(not(feature = "etcd"))]
+        Driver::Etcd => {
+            let message = "this build has no etcd driver; install `protoc`, and build with the cargo feature `etcd`";
+            return Err(Error::Failed(message.to_owned()));
+        }
         Driver::Postgres => Arc::new(postgres::Postgres::connect(&url, options).await?),
     })
 }

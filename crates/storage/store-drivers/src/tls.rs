@@ -20,6 +20,7 @@ pub(crate) fn unused_config() -> Result<ClientConfig, Error> {
 }
 
 /// Returns the configuration for etcd.
+#[cfg(feature = "etcd")]
 pub(crate) fn etcd_config(files: &TlsFiles) -> Result<etcd_client::TlsOptions, Error> {
     let roots = roots(files)?;
     // Unlike tonic's errors, these name the file.
