@@ -6,7 +6,7 @@ use anyhow::{Context, Result};
 use std::process::Command;
 
 /// Features that dev-dependencies enable. Passing them to rustdoc lets it reuse the dependencies that clippy checked.
-const TEST_FEATURES: &str = "controller-runtime/test-util,idunn/failpoints";
+const TEST_FEATURES: &str = "controller-runtime/test-util,idunn/failpoints,tokio/test-util";
 /// The scripts that ShellCheck checks. Add each new one.
 const SHELL_SCRIPTS: [&str; 3] = [
     "crates/tooling/e2e/src/package/postinst",
