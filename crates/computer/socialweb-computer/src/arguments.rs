@@ -5,6 +5,7 @@
 
 pub(crate) mod account;
 mod accounts;
+mod aliases;
 pub(crate) mod backup;
 pub(crate) mod bidder;
 mod cluster;
@@ -12,6 +13,7 @@ pub(crate) mod dev;
 mod egress;
 pub(crate) mod encryption;
 pub(crate) mod gateway;
+mod help;
 pub(crate) mod images;
 pub(crate) mod ingress;
 pub(crate) mod ingress_relay;
@@ -24,11 +26,12 @@ pub(crate) mod remote;
 pub(crate) mod renting;
 mod replicas;
 pub(crate) mod request;
-pub(crate) mod run;
 pub(crate) mod secret;
 pub(crate) mod service;
 pub(crate) mod ssh_gateway;
 pub(crate) mod store;
+#[cfg(test)]
+mod tests;
 pub(crate) mod trust;
 mod units;
 pub(crate) mod vault;
@@ -42,34 +45,46 @@ pub(crate) use cluster::{
 use crate::commands::refresh_kernel::KernelFlags;
 use crate::output::Format;
 use crate::paths::Paths;
-use clap::{Args, Parser, Subcommand};
+use aliases::Alias;
+use clap::{Args, FromArgMatches, Subcommand};
+use std::ffi::OsString;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
-#[derive(Parser)]
-#[command(
-    name = "socialweb-computer",
-    version,
-    about = "Virtual Kubernetes clusters whose nodes scale to zero",
-    max_term_width = 100
-)]
-pub(crate) struct Arguments {
+#[derive(Args)]
+#[command(next_help_heading = help::GLOBAL_HEADING)]
+pub(crate) struct GlobalFlags {
     #[command(flatten)]
     pub(crate) paths: Paths,
     /// Output format
     #[arg(short, long, global = true, value_enum, default_value_t = Format::Human)]
     pub(crate) output: Format,
-    #[command(subcommand)]
-    pub(crate) command: Command,
 }
 
-#[derive(Subcommand)]
+/// Returns the command tree without the aliases.
+pub(crate) fn command_tree() -> clap::Command {
+    let root = Command::augment_subcommands(GlobalFlags::augment_args(clap::Command::new("socialweb-computer")))
+        .about("Virtual Kubernetes clusters whose nodes scale to zero")
+        .version(env!("CARGO_PKG_VERSION"))
+        .subcommand_required(true)
+        .arg_required_else_help(true)
+        .max_term_width(100);
+    help::arrange(root)
+}
+
+/// Parses a command line, whose first word is the program, and resolves an alias to its command.
+pub(crate) fn parse(words: impl IntoIterator<Item = OsString>) -> Result<(GlobalFlags, Command), clap::Error> {
+    let matches = aliases::add_to(command_tree()).try_get_matches_from(words)?;
+    let command = match matches.subcommand_name() {
+        Some(name) if Alias::has_subcommand(name) => Alias::from_arg_matches(&matches)?.resolve()?,
+        _ => Command::from_arg_matches(&matches)?,
+    };
+    Ok((GlobalFlags::from_arg_matches(&matches)?, command))
+}
+
+// The help shows a command only if `help::COMMAND_GROUPS` lists it.
+#[derive(Subcommand, Debug)]
 pub(crate) enum Command {
-    /// Run the control plane: API server, controllers and this host's microVMs
-    Serve(Box<ServeOptions>),
-    /// Rent a VM, or run a server of the compute market
-    #[command(subcommand)]
-    Run(run::RunCommand),
     /// Manage clusters and their kubeconfigs, on this host or on a gateway
     Cluster(Box<ClusterOptions>),
     /// Manage the versioned secrets in a cluster's vault, on this host or on a gateway
@@ -77,61 +92,42 @@ pub(crate) enum Command {
     /// Get a kubeconfig for a workspace, on this host or on a gateway
     #[command(subcommand)]
     Workspace(workspace::WorkspaceCommand),
+    /// Rent VMs on the compute market, connect to them and release them
+    Vm(Box<request::VmOptions>),
+    /// Publish a local HTTP server through an ingress relay
+    Expose(Box<ingress_relay::ExposeOptions>),
     /// Log in to a gateway with an atproto account
     Login(remote::LoginOptions),
     /// End the session on a gateway, and revoke the kubeconfigs that it issued
     Logout(remote::LogoutOptions),
     /// Show the account that is logged in, with its usage and limits
     Whoami(remote::RemoteFlags),
-    /// Choose the accounts that you trust to host your nodes or to rent your machines
-    Vouch(Box<trust::VouchOptions>),
-    /// Show your market identity, and link a bidder's account to its operator's
-    Identity(Box<trust::IdentityOptions>),
     /// Manage the keys with which you log in to a gateway over SSH
     SshKey(ssh_gateway::SshKeyOptions),
-    /// Check the policies that decide whom to rent from or to
+    /// Choose whom to rent from or to: vouches, identities and policies
     #[command(subcommand)]
-    Policy(trust::PolicyCommand),
+    Market(MarketCommand),
+    /// Rent out this host's VMs on the compute market
+    Bidder(bidder::BidderArguments),
+    /// Run the control plane: API server, controllers and this host's microVMs
+    #[command(mut_args(help::hide_unless_common))]
+    #[command(after_help = "These are the common flags. --help lists all.", after_long_help = "")]
+    Serve(Box<ServeOptions>),
+    /// Run a relay for hosts that have no inbound port
+    #[command(subcommand)]
+    Relay(RelayCommand),
+    /// Install, upgrade and inspect the gateway or the bidder as a service of this host
+    #[command(subcommand)]
+    Service(service::ServiceCommand),
+    /// Check and prepare this host for running VMs
+    #[command(subcommand)]
+    Host(HostCommand),
+    /// Administer the server on this host: accounts, images, backups, store and keys
+    #[command(subcommand)]
+    Admin(AdminCommand),
     /// Run a development environment: a local atproto network, a gateway and sample accounts
     #[command(subcommand)]
     Dev(dev::DevCommand),
-    /// List, limit, suspend and delete the accounts of the gateway
-    #[command(subcommand)]
-    Account(account::AccountCommand),
-    /// Inspect, suspend and drain this host's `run bidder`
-    Bidder(bidder::BidderArguments),
-    /// Build and verify the image of the general-purpose VMs that a bidder rents out
-    #[command(subcommand)]
-    GuestImage(crate::commands::guest_image::GuestImageCommand),
-    /// Import, list and remove container images
-    #[command(subcommand)]
-    Image(images::ImageCommand),
-    /// Grant host names to the Ingresses of clusters
-    #[command(subcommand)]
-    Ingress(ingress::IngressCommand),
-    /// Move the data between the embedded store, etcd and PostgreSQL
-    #[command(subcommand)]
-    Store(store::StoreCommand),
-    /// Manage the keys that encrypt secrets in the store
-    #[command(subcommand)]
-    Key(encryption::KeyCommand),
-    /// Write an encrypted backup of the running server: its store, volumes and imported images
-    Backup(backup::BackupOptions),
-    /// Verify a backup, and restore it into an empty state directory
-    Restore(backup::RestoreOptions),
-    #[command(flatten)]
-    Service(service::ServiceCommand),
-    /// Rotate the token signing key and the certificate authorities of the running server
-    #[command(subcommand)]
-    Pki(pki::PkiCommand),
-    /// Show whether the server is running, and its numbers of clusters and VMs
-    Status,
-    /// Check that this host can run nodes, and suggest fixes
-    CheckHost(MachineOptions),
-    /// Download the guest kernel and build the guest image and VM snapshot ahead of the first node
-    PrepareHost(MachineOptions),
-    /// Download the newest guest kernel into the cache
-    RefreshKernel(KernelFlags),
     /// Print the version
     Version,
     /// Print a shell's completion script
@@ -139,18 +135,82 @@ pub(crate) enum Command {
         /// The shell to generate the script for
         shell: clap_complete::Shell,
     },
+    /// The hidden `run guest-account`
+    #[command(skip)]
+    GuestAccount,
+    /// The hidden `supervise`, with its arguments
+    #[command(skip)]
+    Supervise(Vec<String>),
+}
+
+#[derive(Subcommand, Debug)]
+pub(crate) enum MarketCommand {
+    /// Choose the accounts that you trust to host your nodes or to rent your machines
+    Vouch(Box<trust::VouchOptions>),
+    /// Show your market identity, and link a bidder's account to its operator's
+    Identity(Box<trust::IdentityOptions>),
+    /// Check the policies that decide whom to rent from or to
+    #[command(subcommand)]
+    Policy(trust::PolicyCommand),
+}
+
+#[derive(Subcommand, Debug)]
+pub(crate) enum RelayCommand {
+    /// Run an iroh relay, through which gateways, bidders and rented nodes reach each other
+    Link(Box<relay::RelayOptions>),
+    /// Run an ingress relay, which gives public HTTPS URLs to servers and VMs that have no inbound port
+    Ingress(Box<ingress_relay::IngressRelayOptions>),
+}
+
+#[derive(Subcommand, Debug)]
+pub(crate) enum HostCommand {
+    /// Check that this host can run nodes, and suggest fixes
+    Check(MachineOptions),
+    /// Download the guest kernel and build the guest image and VM snapshot ahead of the first node
+    Prepare(MachineOptions),
+    /// Download the newest guest kernel into the cache
+    RefreshKernel(KernelFlags),
+}
+
+// Each of these is also a top-level alias, so its name must differ from those in `Command`.
+#[derive(Subcommand, Debug)]
+pub(crate) enum AdminCommand {
+    /// List, limit, suspend and delete the accounts of the gateway
+    #[command(subcommand)]
+    Account(account::AccountCommand),
+    /// Import, list and remove container images
+    #[command(subcommand)]
+    Image(images::ImageCommand),
+    /// Grant host names to the Ingresses of clusters
+    #[command(subcommand)]
+    Ingress(ingress::IngressCommand),
+    /// Write an encrypted backup of the running server: its store, volumes and imported images
+    Backup(backup::BackupOptions),
+    /// Verify a backup, and restore it into an empty state directory
+    Restore(backup::RestoreOptions),
+    /// Move the data between the embedded store, etcd and PostgreSQL
+    #[command(subcommand)]
+    Store(store::StoreCommand),
+    /// Manage the keys that encrypt secrets in the store
+    #[command(subcommand)]
+    Key(encryption::KeyCommand),
+    /// Rotate the token signing key and the certificate authorities of the running server
+    #[command(subcommand)]
+    Pki(pki::PkiCommand),
+    /// Show whether the server is running, and its numbers of clusters and VMs
+    Status,
 }
 
 /// Flags that configure the VMs on this host.
-#[derive(Args, Clone)]
+#[derive(Args, Clone, Debug)]
 pub(crate) struct MachineOptions {
     /// The node agent, a static executable [default: the embedded one, or socialweb-node beside this program]
-    #[arg(long, value_name = "FILE", env = "SOCIALWEB_AGENT", value_parser = existing_file)]
+    #[arg(long, value_name = "FILE", env = "SOCIALWEB_AGENT", value_parser = existing_file, help_heading = "VMs")]
     pub(crate) agent: Option<PathBuf>,
     #[command(flatten)]
     pub(crate) kernel: KernelFlags,
     /// Image archives (OCI layout or `docker save`, as tar) that `serve` imports for every cluster
-    #[arg(long = "image", value_name = "FILE", value_parser = existing_file)]
+    #[arg(long = "image", value_name = "FILE", value_parser = existing_file, help_heading = "Images")]
     pub(crate) images: Vec<PathBuf>,
     #[command(flatten)]
     pub(crate) egress: egress::EgressFlags,
@@ -159,10 +219,10 @@ pub(crate) struct MachineOptions {
 }
 
 /// Flags for the CPUs of the VMs on this host.
-#[derive(Args, Clone)]
+#[derive(Args, Clone, Debug)]
 pub(crate) struct CpuFlags {
     /// Let new VMs run VMs of their own with KVM. This exposes more of the host's kernel to them
-    #[arg(long)]
+    #[arg(long, help_heading = "VMs")]
     nested_virtualization: bool,
 }
 
@@ -183,55 +243,55 @@ fn existing_file(path: &str) -> Result<PathBuf, String> {
     }
 }
 
-#[derive(Args, Clone)]
+#[derive(Args, Clone, Debug)]
 pub(crate) struct ServeOptions {
     /// Address to listen on [default: the port of the last run, else a free one, on 127.0.0.1]
-    #[arg(long, value_name = "ADDRESS:PORT")]
+    #[arg(long, value_name = "ADDRESS:PORT", help_heading = "Server")]
     pub(crate) listen: Option<SocketAddr>,
     /// Additional host name or IP address for the server's TLS certificate
-    #[arg(long = "name", value_name = "NAME")]
+    #[arg(long = "name", value_name = "NAME", help_heading = "Server")]
     pub(crate) names: Vec<String>,
     #[command(flatten)]
     pub(crate) machines: MachineOptions,
     /// Run a gateway's local nodes even if this host cannot confine QEMU. An exploit of QEMU can then read the keys
-    #[arg(long)]
+    #[arg(long, help_heading = "VMs")]
     pub(crate) allow_unconfined_vms: bool,
     /// Do not prepare the kernel and the guest image before the first node needs them
-    #[arg(long)]
+    #[arg(long, help_heading = "VMs")]
     pub(crate) no_prepare: bool,
     /// Plain-HTTP registries that images may be pulled from
-    #[arg(long = "insecure-registry", value_name = "HOST:PORT")]
+    #[arg(long = "insecure-registry", value_name = "HOST:PORT", help_heading = "Images")]
     pub(crate) insecure_registries: Vec<String>,
     #[command(flatten)]
     pub(crate) image_flags: images::ImageFlags,
     /// How long an unneeded node is kept, in clusters that do not set --hold
-    #[arg(long, value_name = "DURATION", default_value = "2m", value_parser = units::seconds)]
+    #[arg(long, value_name = "DURATION", default_value = "2m", value_parser = units::seconds, help_heading = "Clusters")]
     pub(crate) hold: u32,
     #[command(flatten)]
     pub(crate) node_limits: cluster::NodeLimits,
     /// Idle time after which a cluster without nodes leaves the server's memory until its next write or timer; 0
     /// disables hibernation
-    #[arg(long, value_name = "DURATION", default_value = "5m", value_parser = units::seconds)]
+    #[arg(long, value_name = "DURATION", default_value = "5m", value_parser = units::seconds, help_heading = "Clusters")]
     pub(crate) hibernate_after: u32,
     /// How long an Event is kept after its last update; 0 disables expiry
-    #[arg(long, value_name = "DURATION", default_value = "1h", value_parser = units::seconds)]
+    #[arg(long, value_name = "DURATION", default_value = "1h", value_parser = units::seconds, help_heading = "Clusters")]
     pub(crate) event_ttl: u32,
     /// Maximum total capacity of one cluster's persistent volumes
-    #[arg(long, value_name = "SIZE", default_value = "100Gi", value_parser = units::mebibytes)]
+    #[arg(long, value_name = "SIZE", default_value = "100Gi", value_parser = units::mebibytes, help_heading = "Clusters")]
     pub(crate) max_cluster_storage: u32,
     #[command(flatten)]
     pub(crate) account_limits: accounts::AccountLimitFlags,
     /// AuthenticationConfiguration file (apiserver.config.k8s.io/v1) with OpenID Connect issuers. Each issuer's
     /// `clusters` field lists the logical clusters that accept its tokens
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, value_name = "FILE", help_heading = "Access")]
     pub(crate) authentication_config: Option<PathBuf>,
     /// Private network that webhook URLs may point to, such as 10.0.0.0/8. Any cluster's administrator can then send
     /// requests into it
-    #[arg(long = "webhook-allow-network", value_name = "CIDR")]
+    #[arg(long = "webhook-allow-network", value_name = "CIDR", help_heading = "Access")]
     pub(crate) webhook_networks: Vec<apiserver::Network>,
     /// Private network that the servers of SecretStores may be in, such as 10.0.0.0/8. Any tenant can then send requests
     /// into it
-    #[arg(long = "secret-store-allow-network", value_name = "CIDR")]
+    #[arg(long = "secret-store-allow-network", value_name = "CIDR", help_heading = "Access")]
     pub(crate) secret_store_networks: Vec<apiserver::Network>,
     #[command(flatten)]
     pub(crate) audit: AuditOptions,
@@ -246,10 +306,10 @@ pub(crate) struct ServeOptions {
     #[command(flatten)]
     pub(crate) replicas: replicas::ReplicaFlags,
     /// Log format: human or json
-    #[arg(long, value_name = "FORMAT", default_value = "human")]
+    #[arg(long, value_name = "FORMAT", default_value = "human", help_heading = "Logging")]
     pub(crate) log_format: String,
     /// Log filter, such as info or "info,apiserver=debug"
-    #[arg(long, value_name = "FILTER")]
+    #[arg(long, value_name = "FILTER", help_heading = "Logging")]
     pub(crate) log: Option<String>,
     #[command(flatten)]
     pub(crate) ingress: ingress::IngressFlags,
@@ -262,7 +322,8 @@ pub(crate) struct ServeOptions {
 }
 
 /// Flags for the audit log.
-#[derive(Args, Clone)]
+#[derive(Args, Clone, Debug)]
+#[command(next_help_heading = "Audit log")]
 pub(crate) struct AuditOptions {
     /// Audit policy file (audit.k8s.io/v1). Without it, only a gateway keeps a log: of writes, in the state directory
     #[arg(long, value_name = "FILE", requires = "audit_log_path")]

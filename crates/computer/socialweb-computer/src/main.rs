@@ -8,10 +8,10 @@ mod paths;
 mod remote;
 mod serve;
 
-use arguments::run::RunCommand;
-use arguments::ssh_gateway::RunGatewayCommand;
-use arguments::{Arguments, Command};
-use clap::{CommandFactory, Parser};
+use arguments::bidder::{BidderArguments, BidderCommand};
+use arguments::{AdminCommand, Command, GlobalFlags, HostCommand, MarketCommand, RelayCommand};
+use output::Format;
+use paths::Paths;
 use std::num::NonZero;
 use std::process::ExitCode;
 
@@ -25,8 +25,9 @@ fn main() -> ExitCode {
         return code;
     }
     os_linux::memory::limit_heaps(std::thread::available_parallelism().map_or(1, NonZero::get));
-    let arguments = Arguments::parse();
-    match run(arguments) {
+    let (GlobalFlags { paths, output }, command) =
+        arguments::parse(std::env::args_os()).unwrap_or_else(|error| error.exit());
+    match run(&paths, output, command) {
         Ok(code) => code,
         Err(error) => {
             eprintln!("error: {error:#}");
@@ -35,59 +36,59 @@ fn main() -> ExitCode {
     }
 }
 
-fn run(arguments: Arguments) -> anyhow::Result<ExitCode> {
-    let output = arguments.output;
-    match arguments.command {
-        Command::Completion { shell } => {
-            let mut script = Vec::new();
-            clap_complete::generate(shell, &mut Arguments::command(), "socialweb-computer", &mut script);
-            output::write_line(String::from_utf8_lossy(&script).trim_end())?;
-            Ok(ExitCode::SUCCESS)
-        }
-        Command::Version => commands::version(output),
+fn run(paths: &Paths, output: Format, command: Command) -> anyhow::Result<ExitCode> {
+    match command {
+        Command::Cluster(options) => block_on(commands::cluster::run(paths, output, *options)),
+        Command::Secret(options) => block_on(commands::secret::run(paths, output, *options)),
+        Command::Workspace(command) => block_on(commands::cluster::workspace::run(paths, output, command)),
+        Command::Vm(options) => block_on(commands::request::run(paths, output, *options)),
+        Command::Expose(options) => block_on(commands::ingress_relay::expose(output, *options)),
+        Command::Login(options) => block_on(commands::login::login(paths, output, options)),
+        Command::Logout(options) => block_on(commands::login::logout(output, options)),
+        Command::Whoami(flags) => block_on(commands::login::whoami(output, flags)),
+        Command::SshKey(options) => block_on(commands::ssh_key::run(output, options)),
+        Command::Market(MarketCommand::Vouch(options)) => block_on(commands::trust::vouch(output, *options)),
+        Command::Market(MarketCommand::Identity(options)) => block_on(commands::trust::identity(output, *options)),
+        Command::Market(MarketCommand::Policy(command)) => commands::trust::policy(output, command),
+        Command::Bidder(BidderArguments { state_dir, command }) => match command {
+            BidderCommand::Run(options) => block_on(serve::bidder::run(paths, *options)),
+            BidderCommand::Control(command) => {
+                block_on(commands::bidder::run(&state_dir.apply(paths)?, output, command))
+            }
+            BidderCommand::Image(command) => commands::guest_image::run(paths, output, command),
+        },
         Command::Serve(options) => {
             // Best effort: `SCHED_BATCH` keeps woken controllers from preempting request handlers.
             let _ = os_linux::sched::set_batch_policy();
-            block_on(serve::run(&arguments.paths, *options))
+            block_on(serve::run(paths, *options))
         }
-        Command::Bidder(command) => block_on(commands::bidder::run(&arguments.paths, output, command)),
-        Command::Run(RunCommand::Bidder(options)) => block_on(serve::bidder::run(&arguments.paths, *options)),
-        Command::Run(RunCommand::Gateway(RunGatewayCommand::Ssh(options))) => {
-            block_on(serve::run(&arguments.paths, options.serve))
+        Command::Relay(RelayCommand::Link(options)) => block_on(commands::relay::run(output, *options)),
+        Command::Relay(RelayCommand::Ingress(options)) => block_on(commands::ingress_relay::run(output, *options)),
+        Command::Service(command) => commands::service::run(paths, output, command),
+        Command::Host(HostCommand::Check(options)) => block_on(commands::check_host::run(paths, output, options)),
+        Command::Host(HostCommand::Prepare(options)) => block_on(commands::prepare_host::run(paths, output, options)),
+        Command::Host(HostCommand::RefreshKernel(flags)) => commands::refresh_kernel::run(paths, output, &flags),
+        Command::Admin(command) => match command {
+            AdminCommand::Account(command) => block_on(commands::account::run(paths, output, command)),
+            AdminCommand::Image(command) => commands::image::run(paths, output, command),
+            AdminCommand::Ingress(command) => block_on(commands::ingress::run(paths, output, command)),
+            AdminCommand::Backup(options) => block_on(commands::backup::backup(paths, output, options)),
+            AdminCommand::Restore(options) => block_on(commands::backup::restore(paths, output, options)),
+            AdminCommand::Store(command) => block_on(commands::store::run(paths, output, command)),
+            AdminCommand::Key(command) => block_on(commands::key::run(paths, output, command)),
+            AdminCommand::Pki(command) => block_on(commands::pki::run(paths, output, command)),
+            AdminCommand::Status => block_on(commands::status::run(paths, output)),
+        },
+        Command::Dev(command) => block_on(commands::dev::run(paths, output, command)),
+        Command::Version => commands::version(output),
+        Command::Completion { shell } => {
+            let mut script = Vec::new();
+            clap_complete::generate(shell, &mut arguments::command_tree(), "socialweb-computer", &mut script);
+            output::write_line(String::from_utf8_lossy(&script).trim_end())?;
+            Ok(ExitCode::SUCCESS)
         }
-        Command::Run(RunCommand::Relay(options)) => block_on(commands::relay::run(output, *options)),
-        Command::Run(RunCommand::IngressRelay(options)) => block_on(commands::ingress_relay::run(output, *options)),
-        Command::Run(RunCommand::Expose(options)) => block_on(commands::ingress_relay::expose(output, *options)),
-        Command::Run(RunCommand::Request(options)) => {
-            block_on(commands::request::run(&arguments.paths, output, *options))
-        }
-        Command::Run(RunCommand::GuestAccount) => block_on(serve::guest_account::run()),
-        Command::Run(RunCommand::Service(options)) => serve::service::run(&arguments.paths, &options),
-        Command::Service(command) => commands::service::run(&arguments.paths, output, command),
-        Command::Cluster(options) => block_on(commands::cluster::run(&arguments.paths, output, *options)),
-        Command::Secret(options) => block_on(commands::secret::run(&arguments.paths, output, *options)),
-        Command::Workspace(command) => block_on(commands::cluster::workspace::run(&arguments.paths, output, command)),
-        Command::Login(options) => block_on(commands::login::login(&arguments.paths, output, options)),
-        Command::Logout(options) => block_on(commands::login::logout(output, options)),
-        Command::Whoami(flags) => block_on(commands::login::whoami(output, flags)),
-        Command::Vouch(options) => block_on(commands::trust::vouch(output, *options)),
-        Command::Identity(options) => block_on(commands::trust::identity(output, *options)),
-        Command::SshKey(options) => block_on(commands::ssh_key::run(output, options)),
-        Command::Policy(command) => commands::trust::policy(output, command),
-        Command::Dev(command) => block_on(commands::dev::run(&arguments.paths, output, command)),
-        Command::Account(command) => block_on(commands::account::run(&arguments.paths, output, command)),
-        Command::GuestImage(command) => commands::guest_image::run(&arguments.paths, output, command),
-        Command::Image(command) => commands::image::run(&arguments.paths, output, command),
-        Command::Ingress(command) => block_on(commands::ingress::run(&arguments.paths, output, command)),
-        Command::Backup(options) => block_on(commands::backup::backup(&arguments.paths, output, options)),
-        Command::Restore(options) => block_on(commands::backup::restore(&arguments.paths, output, options)),
-        Command::Key(command) => block_on(commands::key::run(&arguments.paths, output, command)),
-        Command::Store(command) => block_on(commands::store::run(&arguments.paths, output, command)),
-        Command::Pki(command) => block_on(commands::pki::run(&arguments.paths, output, command)),
-        Command::Status => block_on(commands::status::run(&arguments.paths, output)),
-        Command::PrepareHost(options) => block_on(commands::prepare_host::run(&arguments.paths, output, options)),
-        Command::RefreshKernel(flags) => commands::refresh_kernel::run(&arguments.paths, output, &flags),
-        Command::CheckHost(options) => block_on(commands::check_host::run(&arguments.paths, output, options)),
+        Command::GuestAccount => block_on(serve::guest_account::run()),
+        Command::Supervise(arguments) => Ok(host::supervisor::run(&arguments)),
     }
 }
 

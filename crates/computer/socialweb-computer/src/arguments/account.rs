@@ -6,7 +6,7 @@ use super::units;
 use atproto::AtIdentifier;
 use clap::{Args, Subcommand, ValueEnum};
 
-#[derive(Subcommand)]
+#[derive(Subcommand, Debug)]
 pub(crate) enum AccountCommand {
     /// List accounts
     #[command(visible_alias = "ls")]
@@ -30,22 +30,23 @@ pub(crate) enum AccountCommand {
         #[command(flatten)]
         target: AccountArgument,
         /// Confirm the deletion of an account that has clusters
-        #[arg(long)]
+        #[arg(long, help_heading = "Deletion")]
         yes: bool,
         /// Do not wait for the deletion to finish
-        #[arg(long)]
+        #[arg(long, help_heading = "Deletion")]
         no_wait: bool,
     },
 }
 
-#[derive(Args)]
+#[derive(Args, Debug)]
 pub(crate) struct AccountArgument {
     /// The account's DID, or its handle at the last sign-in
     #[arg(value_parser = AtIdentifier::from_input)]
     pub(crate) account: AtIdentifier,
 }
 
-#[derive(Args)]
+#[derive(Args, Debug)]
+#[command(next_help_heading = "Limits")]
 pub(crate) struct LimitOverrides {
     /// Maximum number of clusters
     #[arg(long, value_name = "N")]
@@ -68,7 +69,7 @@ pub(crate) struct LimitOverrides {
 }
 
 /// Names one flag of [`LimitOverrides`], for `--reset`.
-#[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Limit {
     Clusters,
     Nodes,

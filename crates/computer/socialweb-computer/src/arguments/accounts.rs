@@ -4,7 +4,8 @@ use super::units;
 use api::account::Resources;
 use clap::Args;
 
-#[derive(Args, Clone)]
+#[derive(Args, Clone, Debug)]
+#[command(next_help_heading = "Account limits")]
 pub(crate) struct AccountLimitFlags {
     /// Maximum number of clusters per account
     #[arg(long, value_name = "COUNT", default_value_t = Resources::DEFAULT_LIMITS.clusters)]

@@ -1,5 +1,5 @@
-//! Command-line arguments for the *bidder*, the server that rents out this host's VMs. The `run bidder` command starts
-//! it, and the `bidder` commands manage it.
+//! Command-line arguments for the *bidder*, the server that rents out this host's VMs. `bidder run` starts it, and the
+//! other `bidder` commands manage it.
 //!
 //! A bidder acts as an AT Protocol account, which has a permanent ID (DID), a user name (handle) and a public
 //! *repository* of records on a server (PDS). The PLC directory is the public registry of DIDs.
@@ -8,6 +8,7 @@ use super::encryption::EncryptionFlags;
 use super::gateway::parse_origin;
 use super::link::LinkArguments;
 use super::{CpuFlags, MachineOptions, egress, existing_file, units};
+use crate::commands::guest_image::GuestImageCommand;
 use crate::commands::refresh_kernel::KernelFlags;
 use crate::paths::Paths;
 use atproto::{AtIdentifier, Network, Url};
@@ -16,10 +17,10 @@ use market_protocol::records::Resources;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
-#[derive(Args, Clone)]
+#[derive(Args, Clone, Debug, Default)]
 pub(crate) struct StateDirFlag {
     /// The bidder's state directory [default: `bidder` in the directory of --state]
-    #[arg(long, global = true, value_name = "DIR")]
+    #[arg(long, global = true, value_name = "DIR", help_heading = "Bidder")]
     state_dir: Option<PathBuf>,
 }
 
@@ -33,36 +34,36 @@ impl StateDirFlag {
     }
 }
 
-#[derive(Args, Clone)]
+#[derive(Args, Clone, Debug)]
 #[command(args_override_self = true, mut_arg("link_relay", |flag| flag.required(true)))]
 pub(crate) struct BidderOptions {
     #[command(flatten)]
     pub(crate) state_dir: StateDirFlag,
     /// Total virtual CPUs of all VMs. It may exceed the host's CPUs
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=4096))]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=4096), help_heading = "Capacity")]
     cpus: u32,
     /// Total memory of all VMs, such as 16Gi
-    #[arg(long, value_name = "SIZE", value_parser = units::mebibytes)]
+    #[arg(long, value_name = "SIZE", value_parser = units::mebibytes, help_heading = "Capacity")]
     memory: u32,
     /// Total disk size of all VMs, such as 200Gi. A default node has 20Gi
-    #[arg(long, value_name = "SIZE", value_parser = units::mebibytes)]
+    #[arg(long, value_name = "SIZE", value_parser = units::mebibytes, help_heading = "Capacity")]
     disk: u32,
     /// The policy that decides which accounts may rent VMs: a built-in name or a workflow file
-    #[arg(long, value_name = "NAME|FILE", default_value = "bidder-tangled-vouch")]
+    #[arg(long, value_name = "NAME|FILE", default_value = "bidder-tangled-vouch", help_heading = "Compute market")]
     pub(crate) policy: String,
     /// An atproto relay that lists this bidder and streams requests to it
-    #[arg(long = "market-relay", value_name = "URL", value_parser = parse_origin)]
+    #[arg(long = "market-relay", value_name = "URL", value_parser = parse_origin, help_heading = "Compute market")]
     pub(crate) relays: Vec<Url>,
     /// A Jetstream server that streams requests to this bidder, instead of the relays
-    #[arg(long = "market-jetstream", value_name = "URL")]
+    #[arg(long = "market-jetstream", value_name = "URL", help_heading = "Compute market")]
     pub(crate) jetstreams: Vec<Url>,
     /// An IPv4 address of this host on which VMs get UDP ports, so that browsers can reach their terminals directly
-    #[arg(long, value_name = "IP", value_parser = parse_host_address)]
+    #[arg(long, value_name = "IP", value_parser = parse_host_address, help_heading = "VMs")]
     pub(crate) webrtc_address: Option<std::net::Ipv4Addr>,
     #[command(flatten)]
     pub(crate) link: LinkArguments,
     /// The node agent, a static executable [default: the embedded one, or socialweb-node beside this program]
-    #[arg(long, value_name = "FILE", env = "SOCIALWEB_AGENT", value_parser = existing_file)]
+    #[arg(long, value_name = "FILE", env = "SOCIALWEB_AGENT", value_parser = existing_file, help_heading = "VMs")]
     agent: Option<PathBuf>,
     #[command(flatten)]
     kernel: KernelFlags,
@@ -73,20 +74,20 @@ pub(crate) struct BidderOptions {
     #[command(flatten)]
     pub(crate) cpu: CpuFlags,
     /// Run VMs even if this host cannot confine QEMU. An exploit of QEMU can then read the bidder's keys
-    #[arg(long)]
+    #[arg(long, help_heading = "VMs")]
     pub(crate) allow_unconfined_vms: bool,
     /// Bid without first preparing the image of nodes, which also checks that this host can run VMs
-    #[arg(long)]
+    #[arg(long, help_heading = "VMs")]
     pub(crate) no_prepare: bool,
     #[command(flatten)]
     pub(crate) encryption: EncryptionFlags,
     #[command(flatten)]
     pub(crate) vault: super::vault::VaultFlags,
     /// Log format: human or json
-    #[arg(long, value_name = "FORMAT", default_value = "human")]
+    #[arg(long, value_name = "FORMAT", default_value = "human", help_heading = "Logging")]
     pub(crate) log_format: String,
     /// Log filter, such as info or "info,market=debug"
-    #[arg(long, value_name = "FILTER")]
+    #[arg(long, value_name = "FILTER", help_heading = "Logging")]
     pub(crate) log: Option<String>,
     #[command(flatten)]
     pub(crate) identity: IdentityFlags,
@@ -109,7 +110,8 @@ impl BidderOptions {
     }
 }
 
-#[derive(Args, Clone)]
+#[derive(Args, Clone, Debug)]
+#[command(next_help_heading = "Guest image")]
 pub(crate) struct GuestImageFlags {
     /// The directory of an image from `guest-image build`. Without it, the bidder runs only the nodes of clusters
     #[arg(long, value_name = "DIR")]
@@ -128,7 +130,7 @@ fn parse_sha256(text: &str) -> Result<String, &'static str> {
     is_valid.then(|| digest.to_owned()).ok_or("expected 64 hexadecimal digits")
 }
 
-#[derive(Args, Clone)]
+#[derive(Args, Clone, Debug)]
 #[command(next_help_heading = "Identity")]
 #[command(group(ArgGroup::new("identity").args(["account", "local_repository"]).required(true)))]
 pub(crate) struct IdentityFlags {
@@ -164,7 +166,7 @@ pub(crate) struct IdentityFlags {
     pub(crate) atproto_networks: Vec<Network>,
 }
 
-#[derive(Args)]
+#[derive(Args, Debug)]
 pub(crate) struct BidderArguments {
     #[command(flatten)]
     pub(crate) state_dir: StateDirFlag,
@@ -172,8 +174,20 @@ pub(crate) struct BidderArguments {
     pub(crate) command: BidderCommand,
 }
 
-#[derive(Subcommand)]
+#[derive(Subcommand, Debug)]
 pub(crate) enum BidderCommand {
+    /// Rent out this host's VMs on the compute market
+    Run(Box<BidderOptions>),
+    #[command(flatten)]
+    Control(ControlCommand),
+    /// Build and verify the image of the general-purpose VMs that a bidder rents out
+    #[command(subcommand)]
+    Image(GuestImageCommand),
+}
+
+/// The commands that act on a running bidder.
+#[derive(Subcommand, Debug)]
+pub(crate) enum ControlCommand {
     /// Show the bidder's account, capacity and VMs
     Status,
     /// Stop bidding, also after a restart. VMs keep running
@@ -183,7 +197,7 @@ pub(crate) enum BidderCommand {
     /// Suspend the bidder, and wait until its VMs have been released
     Drain {
         /// Destroy the VMs that remain after this time, such as 10m or 0. Their unflushed writes are lost
-        #[arg(long, value_name = "DURATION", value_parser = units::seconds)]
+        #[arg(long, value_name = "DURATION", value_parser = units::seconds, help_heading = "Drain")]
         terminate_after: Option<u32>,
     },
     /// Destroy one VM and notify its requester. Its unflushed writes are lost

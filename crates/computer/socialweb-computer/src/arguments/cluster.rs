@@ -8,10 +8,10 @@ use super::units;
 use clap::{Args, Subcommand, ValueEnum};
 use std::path::PathBuf;
 
-#[derive(Args)]
+#[derive(Args, Debug)]
 pub(crate) struct ClusterOptions {
     /// Use the server on this host, even if `SOCIALWEB_GATEWAY` is set
-    #[arg(long, global = true, conflicts_with = "gateway")]
+    #[arg(long, global = true, conflicts_with = "gateway", help_heading = "Connection")]
     pub(crate) local: bool,
     #[command(flatten)]
     pub(crate) remote: RemoteFlags,
@@ -19,7 +19,7 @@ pub(crate) struct ClusterOptions {
     pub(crate) command: ClusterCommand,
 }
 
-#[derive(Subcommand)]
+#[derive(Subcommand, Debug)]
 pub(crate) enum ClusterCommand {
     /// Create a cluster and wait until it is Ready
     Create {
@@ -41,7 +41,7 @@ pub(crate) enum ClusterCommand {
         #[command(flatten)]
         nodes: NodeFlags,
         /// Return these settings to their defaults
-        #[arg(long, value_name = "SETTING", value_delimiter = ',')]
+        #[arg(long, value_name = "SETTING", value_delimiter = ',', help_heading = "Settings")]
         reset: Vec<Setting>,
     },
     /// List clusters
@@ -57,7 +57,7 @@ pub(crate) enum ClusterCommand {
         /// The cluster's name
         name: String,
         /// Do not wait until the nodes are released
-        #[arg(long)]
+        #[arg(long, help_heading = "Waiting")]
         no_wait: bool,
     },
     /// Start a stopped cluster and wait until it is Ready
@@ -70,7 +70,7 @@ pub(crate) enum ClusterCommand {
         /// The cluster's name
         name: String,
         /// Do not wait for the workloads
-        #[arg(long)]
+        #[arg(long, help_heading = "Waiting")]
         no_wait: bool,
     },
     /// Print a kubeconfig with a short-lived client certificate
@@ -96,23 +96,23 @@ pub(crate) enum ClusterCommand {
         /// The cluster's name
         name: String,
         /// Do not wait for the deletion to finish
-        #[arg(long)]
+        #[arg(long, help_heading = "Waiting")]
         no_wait: bool,
     },
 }
 
-#[derive(Args)]
+#[derive(Args, Debug)]
 pub(crate) struct ForkOptions {
     /// The cluster to copy. It keeps running
     pub(crate) source: String,
     /// The new cluster's name
     pub(crate) name: String,
     /// Create the cluster stopped, so that its workloads do not run until `cluster start`
-    #[arg(long)]
+    #[arg(long, help_heading = "Settings")]
     pub(crate) stopped: bool,
 }
 
-#[derive(Args)]
+#[derive(Args, Debug)]
 pub(crate) struct ExportOptions {
     /// The cluster's name
     pub(crate) name: String,
@@ -120,53 +120,54 @@ pub(crate) struct ExportOptions {
     pub(crate) file: PathBuf,
 }
 
-#[derive(Args)]
+#[derive(Args, Debug)]
 pub(crate) struct ImportOptions {
     /// The archive
     pub(crate) file: PathBuf,
     /// The new cluster's name
     pub(crate) name: String,
     /// Create the cluster stopped, so that its workloads do not run until `cluster start`
-    #[arg(long)]
+    #[arg(long, help_heading = "Settings")]
     pub(crate) stopped: bool,
     /// Ignore the archive's cluster settings, such as the node size and the market policy
-    #[arg(long)]
+    #[arg(long, help_heading = "Settings")]
     pub(crate) default_settings: bool,
 }
 
-#[derive(Args)]
+#[derive(Args, Debug)]
 pub(crate) struct KubeconfigOptions {
     /// The cluster's name
     pub(crate) name: String,
     /// Merge it into this file (mode 0600) as the current context, instead of printing it
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, value_name = "FILE", help_heading = "Kubeconfig")]
     pub(crate) file: Option<PathBuf>,
     /// How long the certificate is valid: from 10m to 7d, or from 1m to 24h on a gateway
-    #[arg(long, value_name = "DURATION", default_value = "1h", value_parser = units::seconds)]
+    #[arg(long, value_name = "DURATION", default_value = "1h", value_parser = units::seconds, help_heading = "Kubeconfig")]
     pub(crate) lifetime: u32,
     /// Make kubectl run this program for certificates, so that the kubeconfig has no key and does not expire
-    #[arg(long)]
+    #[arg(long, help_heading = "Kubeconfig")]
     pub(crate) exec: bool,
     /// Request a certificate that is valid until it is revoked. Needs a gateway
-    #[arg(long, conflicts_with_all = ["exec", "lifetime"])]
+    #[arg(long, conflicts_with_all = ["exec", "lifetime"], help_heading = "Kubeconfig")]
     pub(crate) no_expiry: bool,
 }
 
 /// Users' kubeconfigs contain these arguments, so they must stay compatible.
-#[derive(Args)]
+#[derive(Args, Debug)]
 pub(crate) struct CredentialOptions {
     /// The cluster's name
     pub(crate) name: String,
     /// The lifetime of a new certificate
-    #[arg(long, value_name = "SECONDS")]
+    #[arg(long, value_name = "SECONDS", help_heading = "Kubeconfig")]
     pub(crate) lifetime: u32,
     /// The account that must be logged in
-    #[arg(long)]
+    #[arg(long, help_heading = "Kubeconfig")]
     pub(crate) did: Option<atproto::Did>,
 }
 
 /// The settings of a cluster.
-#[derive(Args, Clone, Default)]
+#[derive(Args, Clone, Debug, Default)]
+#[command(next_help_heading = "Settings")]
 pub(crate) struct NodeFlags {
     /// Maximum number of nodes [default: 10]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(i32).range(1..))]
@@ -197,7 +198,7 @@ pub(crate) struct NodeFlags {
 }
 
 /// Names one flag of [`NodeFlags`], for `--reset`.
-#[derive(Clone, Copy, ValueEnum)]
+#[derive(Clone, Copy, Debug, ValueEnum)]
 pub(crate) enum Setting {
     NodeProvider,
     MarketPolicy,
@@ -234,7 +235,8 @@ impl Setting {
 }
 
 /// The operator's limits on the size of nodes.
-#[derive(Args, Clone)]
+#[derive(Args, Clone, Debug)]
+#[command(next_help_heading = "Clusters")]
 pub(crate) struct NodeLimits {
     /// Maximum virtual CPUs of a node in a cluster that does not set --cpus
     #[arg(long, value_name = "N", default_value_t = 4, value_parser = clap::value_parser!(u32).range(1..=255))]

@@ -7,15 +7,15 @@ use atproto::Handle;
 use clap::Subcommand;
 use std::path::PathBuf;
 
-#[derive(Subcommand)]
+#[derive(Subcommand, Debug)]
 pub(crate) enum DevCommand {
     /// Start the environment in the background, and wait until it is ready
     Up {
         /// An image archive to import, also into a running environment
-        #[arg(long = "image", value_name = "FILE", value_parser = existing_file)]
+        #[arg(long = "image", value_name = "FILE", value_parser = existing_file, help_heading = "Images")]
         images: Vec<PathBuf>,
         /// The image of plain VMs [default: the one that `guest-image build` creates, also while the environment runs]
-        #[arg(long, value_name = "DIR")]
+        #[arg(long, value_name = "DIR", help_heading = "Images")]
         guest_image: Option<PathBuf>,
         /// Flags for `serve`
         #[arg(last = true)]
@@ -38,7 +38,7 @@ pub(crate) enum DevCommand {
     /// The background process that `dev up` starts
     #[command(hide = true)]
     Daemon {
-        #[arg(long)]
+        #[arg(long, help_heading = "Images")]
         guest_image: Option<PathBuf>,
         #[arg(last = true)]
         serve_flags: Vec<String>,

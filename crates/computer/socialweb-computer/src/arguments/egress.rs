@@ -4,7 +4,8 @@ use clap::Args;
 use microvm::{EgressOptions, Ipv4Net};
 use std::net::Ipv4Addr;
 
-#[derive(Args, Clone)]
+#[derive(Args, Clone, Debug)]
+#[command(next_help_heading = "VMs")]
 pub(crate) struct EgressFlags {
     /// TCP port on the host's loopback interface that all clusters' Pods may reach, at 10.0.2.2
     #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..))]

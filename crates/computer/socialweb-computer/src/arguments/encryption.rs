@@ -7,16 +7,16 @@ use std::path::PathBuf;
 use vault_openbao::EnginePath;
 
 /// Flags that locate the key file.
-#[derive(Args, Clone)]
+#[derive(Args, Clone, Debug)]
 pub(crate) struct EncryptionFlags {
     /// Existing file with the keys that encrypt secrets in the store [default: encryption.key in the state directory,
     /// generated at the first start]
-    #[arg(long, value_name = "FILE", env = "SOCIALWEB_ENCRYPTION_KEY_FILE")]
+    #[arg(long, value_name = "FILE", env = "SOCIALWEB_ENCRYPTION_KEY_FILE", help_heading = "Store")]
     pub(crate) encryption_key_file: Option<PathBuf>,
 }
 
 /// Flags that locate the store and its key file.
-#[derive(Args)]
+#[derive(Args, Debug)]
 pub(crate) struct KeyFlags {
     #[command(flatten)]
     pub(crate) encryption: EncryptionFlags,
@@ -24,13 +24,13 @@ pub(crate) struct KeyFlags {
     pub(crate) store: StoreFlags,
 }
 
-#[derive(Args)]
+#[derive(Args, Debug)]
 pub(crate) struct WrapOptions {
     /// The OpenBao server: `openbao` for the one in the state directory, or a URL
-    #[arg(long, value_name = "VAULT")]
+    #[arg(long, value_name = "VAULT", help_heading = "Vault")]
     pub(crate) vault: String,
     /// The transit engine and the name of an existing key in it. Required for a URL
-    #[arg(long, value_name = "MOUNT/NAME")]
+    #[arg(long, value_name = "MOUNT/NAME", help_heading = "Vault")]
     pub(crate) transit_key: Option<EnginePath>,
     #[command(flatten)]
     pub(crate) openbao: OpenBaoFlags,
@@ -38,7 +38,7 @@ pub(crate) struct WrapOptions {
     pub(crate) encryption: EncryptionFlags,
 }
 
-#[derive(Subcommand)]
+#[derive(Subcommand, Debug)]
 pub(crate) enum KeyCommand {
     /// Create a key file for --encryption-key-file
     Generate {
@@ -61,7 +61,7 @@ pub(crate) enum KeyCommand {
     /// Decrypt a wrapped key file
     Unwrap {
         /// Write the plain keys to this new file, and leave the key file wrapped
-        #[arg(long, value_name = "FILE")]
+        #[arg(long, value_name = "FILE", help_heading = "Store")]
         to: Option<PathBuf>,
         #[command(flatten)]
         encryption: EncryptionFlags,

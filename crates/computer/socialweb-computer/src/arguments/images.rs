@@ -6,14 +6,14 @@ use oci::Reference;
 use oci::registry::{Proxy, parse_authorities};
 use std::path::PathBuf;
 
-#[derive(Subcommand)]
+#[derive(Subcommand, Debug)]
 pub(crate) enum ImageCommand {
     /// Make the images of an archive available to every cluster
     Import {
         /// An OCI layout or `docker save` tar archive, plain, gzip or zstd; `-` reads standard input
         file: PathBuf,
         /// Name for the archive's only image, instead of the names in the archive
-        #[arg(long)]
+        #[arg(long, help_heading = "Image")]
         name: Option<String>,
     },
     /// List imported and cached images
@@ -28,7 +28,7 @@ pub(crate) enum ImageCommand {
     },
 }
 
-#[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum PullMode {
     /// The host pulls each image once and attaches it to nodes
     Host,
@@ -36,7 +36,8 @@ pub(crate) enum PullMode {
     Node,
 }
 
-#[derive(Args, Clone)]
+#[derive(Args, Clone, Debug)]
+#[command(next_help_heading = "Images")]
 pub(crate) struct ImageFlags {
     /// Where images are pulled
     #[arg(long, value_enum, value_name = "WHERE", default_value_t = PullMode::Host)]

@@ -10,7 +10,7 @@ use std::path::PathBuf;
 /// Leaves room for a cluster's label in a DNS name of 253 characters.
 const MAX_DOMAIN_LENGTH: usize = 189;
 
-#[derive(Args, Clone)]
+#[derive(Args, Clone, Debug)]
 #[command(next_help_heading = "Ingress")]
 pub(crate) struct IngressFlags {
     /// Serve Ingresses over HTTP and HTTPS on this address (repeatable). Port 0 is the port of the last run, else a
@@ -43,7 +43,7 @@ pub(crate) struct IngressFlags {
     pub(crate) wake_timeout: u32,
 }
 
-#[derive(Subcommand)]
+#[derive(Subcommand, Debug)]
 pub(crate) enum IngressCommand {
     /// Let the Ingresses of a cluster serve a host name outside its subdomain
     Grant {
@@ -51,7 +51,7 @@ pub(crate) enum IngressCommand {
         #[arg(value_parser = parse_host)]
         host: String,
         /// The name of one of the operator's clusters, or the logical cluster that `cluster get` shows for any cluster
-        #[arg(long)]
+        #[arg(long, help_heading = "Grant")]
         cluster: String,
     },
     /// Withdraw the grant of a host name

@@ -10,7 +10,8 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::num::NonZeroU16;
 use std::path::PathBuf;
 
-#[derive(Args)]
+#[derive(Args, Debug)]
+#[command(next_help_heading = "Server")]
 pub(crate) struct IngressRelayOptions {
     /// Address to listen on; port 0 selects a free port
     #[arg(long, value_name = "ADDRESS:PORT", default_value = "127.0.0.1:3341")]
@@ -28,19 +29,19 @@ pub(crate) struct IngressRelayOptions {
     #[arg(long = "allow-key", value_name = "DID", value_delimiter = ',')]
     allowed_keys: Vec<PublicKey>,
     /// Maximum number of open connections, of visitors and subscribers together
-    #[arg(long, value_name = "N", default_value_t = Limits::default().connections, value_parser = count())]
+    #[arg(long, value_name = "N", default_value_t = Limits::default().connections, value_parser = count(), help_heading = "Limits")]
     max_connections: usize,
     /// Maximum number of registered subscribers
-    #[arg(long, value_name = "N", default_value_t = Limits::default().subscribers, value_parser = count())]
+    #[arg(long, value_name = "N", default_value_t = Limits::default().subscribers, value_parser = count(), help_heading = "Limits")]
     max_subscribers: usize,
     /// Maximum number of requests and WebSockets in flight for one subscriber
-    #[arg(long, value_name = "N", default_value_t = Limits::default().requests_per_subscriber, value_parser = count())]
+    #[arg(long, value_name = "N", default_value_t = Limits::default().requests_per_subscriber, value_parser = count(), help_heading = "Limits")]
     max_subscriber_requests: usize,
     /// Log format: human or json
-    #[arg(long, value_name = "FORMAT", default_value = "human")]
+    #[arg(long, value_name = "FORMAT", default_value = "human", help_heading = "Logging")]
     pub(crate) log_format: String,
     /// Log filter, such as info or debug
-    #[arg(long, value_name = "FILTER")]
+    #[arg(long, value_name = "FILTER", help_heading = "Logging")]
     pub(crate) log: Option<String>,
 }
 
@@ -58,16 +59,16 @@ impl IngressRelayOptions {
     }
 }
 
-#[derive(Args)]
+#[derive(Args, Debug)]
 pub(crate) struct ExposeOptions {
     /// The HTTP server to publish: a port on 127.0.0.1, or an IP address and port
     #[arg(value_name = "[ADDRESS:]PORT", value_parser = parse_target)]
     pub(crate) target: SocketAddr,
     /// The relay that serves the public URL
-    #[arg(long, value_name = "URL")]
+    #[arg(long, value_name = "URL", help_heading = "Relay")]
     pub(crate) ingress_relay: RelayUrl,
     /// A file with the key that determines the URL. It is created if it does not exist [default: a new key each time]
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, value_name = "FILE", help_heading = "Relay")]
     pub(crate) key_file: Option<PathBuf>,
 }
 

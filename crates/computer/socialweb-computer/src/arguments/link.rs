@@ -11,7 +11,8 @@ use std::net::SocketAddr;
 /// this many of them.
 const MAX_RELAYS: usize = 8;
 
-#[derive(Args, Clone, Default)]
+#[derive(Args, Clone, Debug, Default)]
+#[command(next_help_heading = "Links")]
 pub(crate) struct LinkArguments {
     /// iroh relay through which other hosts reach this one, such as one started by `run relay`
     #[arg(long, value_name = "URL", value_parser = parse_relay)]

@@ -1,26 +1,30 @@
-//! Generates `docs/cli.md` from the clap definitions, and tests that the committed file is up to date.
+//! Generates `docs/reference/cli.md` from the clap definitions, and tests that the committed file is up to date.
 
-use super::Arguments;
-use clap::{Arg, Command, CommandFactory, Id};
-use std::fs;
-
-const FILE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../docs/cli.md");
-const UPDATE_COMMAND: &str = "UPDATE_DOCS=1 cargo test -p socialweb-computer cli_reference";
+use super::command_tree;
+use super::help::COMMAND_GROUPS;
+use super::tests::{ALIASES, UPDATE_COMMAND, assert_snapshot};
+use clap::{Arg, Command, Id};
 
 #[test]
 fn cli_reference_is_up_to_date() {
-    let mut command = Arguments::command().disable_help_subcommand(true).disable_help_flag(true);
-    command.build();
+    let mut root = command_tree().disable_help_subcommand(true);
+    root.build();
     let mut page = format!(
         "# CLI reference\n\n<!-- Generated. Update with: {UPDATE_COMMAND} -->\n\n\
          Every command accepts `--help`, `--state`, `--cache` and `--output`. [Configuration](configuration.md) describes \
-         units and exit codes.\n"
+         units and exit codes.\n\n| Group | Commands |\n| --- | --- |\n"
     );
-    render_command(&mut command, &[], &mut page);
-    if std::env::var_os("UPDATE_DOCS").is_some() {
-        fs::write(FILE, &page).unwrap();
+    for (heading, names) in COMMAND_GROUPS {
+        let links: Vec<_> = names.iter().map(|name| format!("[`{name}`](#socialweb-computer-{name})")).collect();
+        page.push_str(&format!("| {heading} | {} |\n", links.join(", ")));
     }
-    assert!(fs::read_to_string(FILE).unwrap_or_default() == page, "docs/cli.md is stale; run `{UPDATE_COMMAND}`");
+    render_command(&mut root, &[], &mut page);
+    page.push_str(
+        "\n## Aliases\n\nThese earlier spellings accept the same subcommands and flags as their commands. The help and \
+         the completion scripts omit them.\n\n| Alias | Command |\n| --- | --- |\n",
+    );
+    page.extend(ALIASES.iter().map(|(alias, command)| format!("| `{alias}` | `{command}` |\n")));
+    assert_snapshot("../../../docs/reference/cli.md", &page);
 }
 
 /// Appends a section for `command` and for each of its subcommands. Omits the `inherited` global arguments.
@@ -33,10 +37,15 @@ fn render_command(command: &mut Command, inherited: &[Id], page: &mut String) {
         page.push_str(&format!("\nAlias: `{alias}`.\n"));
     }
     let is_listed = |argument: &&Arg| !argument.is_hide_set() && !inherited.contains(argument.get_id());
-    let rows: String = command.get_arguments().filter(is_listed).map(render_argument).collect();
-    if !rows.is_empty() {
-        page.push_str(&format!("\n| Argument | Description |\n| --- | --- |\n{rows}"));
+    let mut tables: Vec<(&str, String)> = Vec::new();
+    for argument in command.get_arguments().filter(is_listed) {
+        let (heading, row) = (argument.get_help_heading().unwrap_or("Argument"), render_argument(argument));
+        match tables.iter_mut().find(|(existing, _)| *existing == heading) {
+            Some((_, rows)) => rows.push_str(&row),
+            None => tables.push((heading, row)),
+        }
     }
+    page.extend(tables.iter().map(|(heading, rows)| format!("\n| {heading} | Description |\n| --- | --- |\n{rows}")));
     let globals: Vec<_> = command.get_arguments().filter(|a| a.is_global_set()).map(|a| a.get_id().clone()).collect();
     for subcommand in command.get_subcommands_mut().filter(|subcommand| !subcommand.is_hide_set()) {
         render_command(subcommand, &globals, page);

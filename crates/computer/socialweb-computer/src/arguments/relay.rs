@@ -8,7 +8,8 @@ use std::net::SocketAddr;
 use std::num::NonZeroU32;
 use std::path::PathBuf;
 
-#[derive(Args)]
+#[derive(Args, Debug)]
+#[command(next_help_heading = "Server")]
 pub(crate) struct RelayOptions {
     /// Address to listen on; port 0 selects a free port
     #[arg(long, value_name = "ADDRESS:PORT", default_value = "127.0.0.1:3340")]
@@ -23,16 +24,16 @@ pub(crate) struct RelayOptions {
     #[arg(long, requires = "tls_cert")]
     address_discovery: bool,
     /// Maximum number of connected gateways, bidders and nodes
-    #[arg(long, value_name = "N", default_value_t = DEFAULT_MAX_CLIENTS, value_parser = clap::value_parser!(u32).range(1..))]
+    #[arg(long, value_name = "N", default_value_t = DEFAULT_MAX_CLIENTS, value_parser = clap::value_parser!(u32).range(1..), help_heading = "Limits")]
     max_clients: u32,
     /// Data that each client may send per second, such as 50Mi [default: unlimited]
-    #[arg(long, value_name = "SIZE", value_parser = parse_rate)]
+    #[arg(long, value_name = "SIZE", value_parser = parse_rate, help_heading = "Limits")]
     client_rate_limit: Option<NonZeroU32>,
     /// Log format: human or json
-    #[arg(long, value_name = "FORMAT", default_value = "human")]
+    #[arg(long, value_name = "FORMAT", default_value = "human", help_heading = "Logging")]
     pub(crate) log_format: String,
     /// Log filter, such as info or debug
-    #[arg(long, value_name = "FILTER")]
+    #[arg(long, value_name = "FILTER", help_heading = "Logging")]
     pub(crate) log: Option<String>,
 }
 

@@ -10,10 +10,10 @@ use atproto::AtIdentifier;
 use clap::Args;
 use std::path::PathBuf;
 
-#[derive(Args)]
+#[derive(Args, Debug)]
 pub(crate) struct ConfigFlag {
     /// Directory for logins [default: socialweb-computer in the user's configuration directory]
-    #[arg(long, global = true, value_name = "DIR", env = "SOCIALWEB_CONFIG")]
+    #[arg(long, global = true, value_name = "DIR", env = "SOCIALWEB_CONFIG", help_heading = "Connection")]
     config: Option<PathBuf>,
 }
 
@@ -23,10 +23,10 @@ impl ConfigFlag {
     }
 }
 
-#[derive(Args)]
+#[derive(Args, Debug)]
 pub(crate) struct RemoteFlags {
     /// The gateway to use, such as `https://k8s.example.com`. Overrides `SOCIALWEB_GATEWAY`
-    #[arg(long, global = true, value_name = "URL")]
+    #[arg(long, global = true, value_name = "URL", help_heading = "Connection")]
     pub(crate) gateway: Option<GatewayUrl>,
     #[command(flatten)]
     pub(crate) config: ConfigFlag,
@@ -47,7 +47,7 @@ impl RemoteFlags {
     }
 }
 
-#[derive(Args)]
+#[derive(Args, Debug)]
 pub(crate) struct LoginOptions {
     /// Your atproto handle or DID
     #[arg(value_name = "HANDLE", value_parser = AtIdentifier::from_input)]
@@ -55,15 +55,15 @@ pub(crate) struct LoginOptions {
     #[command(flatten)]
     pub(crate) remote: RemoteFlags,
     /// Additional CA certificates (PEM) to trust for this gateway. They are saved with the login
-    #[arg(long, value_name = "FILE", value_parser = existing_file)]
+    #[arg(long, value_name = "FILE", value_parser = existing_file, help_heading = "Connection")]
     pub(crate) certificate_authority: Option<PathBuf>,
 }
 
-#[derive(Args)]
+#[derive(Args, Debug)]
 pub(crate) struct LogoutOptions {
     #[command(flatten)]
     pub(crate) remote: RemoteFlags,
     /// Remove the saved login even if the gateway cannot end the session
-    #[arg(long)]
+    #[arg(long, help_heading = "Connection")]
     pub(crate) force: bool,
 }

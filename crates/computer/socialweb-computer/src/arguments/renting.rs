@@ -9,7 +9,7 @@ use atproto::{Did, Url};
 use clap::Args;
 
 /// The flags of `serve`.
-#[derive(Args, Clone)]
+#[derive(Args, Clone, Debug)]
 #[command(next_help_heading = "Compute market")]
 pub(crate) struct RentingFlags {
     /// An atproto relay that lists bidders and streams their records. Enables renting
@@ -63,7 +63,8 @@ impl RentingFlags {
 }
 
 /// The flags of `cluster create` and `cluster update`.
-#[derive(Args, Clone, Default)]
+#[derive(Args, Clone, Debug, Default)]
+#[command(next_help_heading = "Compute market")]
 pub(crate) struct ClusterMarketFlags {
     /// Where new nodes run: local, market or local-first [default: `serve --default-node-provider`]
     #[arg(long, value_name = "PROVIDER")]

@@ -8,7 +8,8 @@ use std::net::SocketAddr;
 const MIN_LEASE_SECONDS: u32 = 2;
 const MAX_LEASE_SECONDS: u32 = 300;
 
-#[derive(Args, Clone)]
+#[derive(Args, Clone, Debug)]
+#[command(next_help_heading = "Replicas")]
 pub(crate) struct ReplicaFlags {
     /// Address at which other replicas on the same --store reach this one [default: that of --listen]
     #[arg(long, value_name = "HOST:PORT", value_parser = parse_address)]

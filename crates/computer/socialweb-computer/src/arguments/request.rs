@@ -1,4 +1,4 @@
-//! Arguments of `run request`, which rents a plain VM from another host (a *bidder*) on the compute market.
+//! Arguments of the `vm` commands, which rent plain VMs from other hosts (*bidders*) on the compute market.
 //!
 //! By default the *gateway* that the user is logged in to rents the VM. With `--account`, the command rents it
 //! directly as that AT Protocol (atproto) account. An account's permanent ID is its DID.
@@ -14,23 +14,42 @@ use std::path::PathBuf;
 
 const LEASE_SECONDS: std::ops::RangeInclusive<u32> = 10..=86_400;
 
-#[derive(Args)]
-pub(crate) struct RequestOptions {
+#[derive(Args, Debug)]
+pub(crate) struct VmOptions {
+    #[command(flatten)]
+    pub(crate) progress: QuietFlag,
+    #[command(flatten)]
+    pub(crate) backend: BackendFlags,
+    #[command(subcommand)]
+    pub(crate) command: VmCommand,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct QuietFlag {
+    /// Do not show progress
+    #[arg(short, long, global = true, help_heading = "Output")]
+    pub(crate) quiet: bool,
+}
+
+#[derive(Subcommand, Debug)]
+pub(crate) enum VmCommand {
+    /// Rent a VM on the compute market, run a command or shell in it, and release it
+    Run(Box<NewVmOptions>),
+    #[command(flatten)]
+    Existing(ExistingVmCommand),
+}
+
+#[derive(Args, Debug, Default, PartialEq)]
+pub(crate) struct NewVmOptions {
     #[command(flatten)]
     pub(crate) vm: VmFlags,
     #[command(flatten)]
     pub(crate) session: SessionFlags,
-    /// Do not show progress
-    #[arg(short, long, global = true)]
-    pub(crate) quiet: bool,
-    #[command(flatten)]
-    pub(crate) backend: BackendFlags,
-    #[command(subcommand)]
-    pub(crate) command: Option<RequestCommand>,
 }
 
 /// Describes a new VM.
-#[derive(Args, Default, PartialEq)]
+#[derive(Args, Debug, Default, PartialEq)]
+#[command(next_help_heading = "New VM")]
 pub(crate) struct VmFlags {
     /// The name of the VM, a DNS label [default: a random name]
     #[arg(long, value_name = "NAME", value_parser = parse_name)]
@@ -75,16 +94,16 @@ pub(crate) struct VmFlags {
     #[arg(long, value_name = "URL", value_parser = parse_origin, requires = "tunnels")]
     pub(crate) ingress_relay: Option<Url>,
     /// The policy that bids must satisfy: a built-in name or a workflow file [default: requester-tangled-vouch]
-    #[arg(long, value_name = "NAME|FILE", value_parser = parse_policy)]
+    #[arg(long, value_name = "NAME|FILE", value_parser = parse_policy, help_heading = "Compute market")]
     pub(crate) policy: Option<String>,
     /// An argument of the policy
-    #[arg(long = "policy-arg", value_name = "KEY=VALUE", value_parser = parse_policy_argument)]
+    #[arg(long = "policy-arg", value_name = "KEY=VALUE", value_parser = parse_policy_argument, help_heading = "Compute market")]
     pub(crate) policy_args: Vec<(String, String)>,
     /// Rent only from these bidders
-    #[arg(long = "bidder", value_name = "DID", value_delimiter = ',')]
+    #[arg(long = "bidder", value_name = "DID", value_delimiter = ',', help_heading = "Compute market")]
     pub(crate) bidders: Vec<Did>,
     /// Never rent from these bidders
-    #[arg(long = "deny-bidder", value_name = "DID", value_delimiter = ',')]
+    #[arg(long = "deny-bidder", value_name = "DID", value_delimiter = ',', help_heading = "Compute market")]
     pub(crate) denied_bidders: Vec<Did>,
     /// Serve a terminal in the gateway's web console [default: true with --hold on a gateway]
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
@@ -101,21 +120,21 @@ pub(crate) struct VmFlags {
 }
 
 /// Selects the command to run in a VM.
-#[derive(Args, Default, PartialEq)]
+#[derive(Args, Debug, Default, PartialEq)]
 pub(crate) struct SessionFlags {
     /// A shell command to run as root [default: an interactive shell]
-    #[arg(long, value_name = "COMMAND", conflicts_with = "words")]
+    #[arg(long, value_name = "COMMAND", conflicts_with = "words", help_heading = "Session")]
     pub(crate) exec: Option<String>,
     /// Give the command a terminal. A shell gets one if standard input is a terminal
-    #[arg(short, long)]
+    #[arg(short, long, help_heading = "Session")]
     pub(crate) tty: bool,
     /// A program and its arguments. A single word is run as a shell command
-    #[arg(last = true, value_name = "COMMAND")]
+    #[arg(last = true, value_name = "COMMAND", help_heading = "Session")]
     pub(crate) words: Vec<String>,
 }
 
 /// Selects the party that rents, and the networks through which VMs are reached.
-#[derive(Args)]
+#[derive(Args, Debug)]
 #[command(
     next_help_heading = "Connection",
     mut_arg("link_relay", |flag| flag.global(true).help(
@@ -153,12 +172,12 @@ pub(crate) struct BackendFlags {
     pub(crate) link: LinkArguments,
 }
 
-#[derive(Subcommand)]
-pub(crate) enum RequestCommand {
+#[derive(Subcommand, Debug)]
+pub(crate) enum ExistingVmCommand {
     /// List your VMs
     List {
         /// Include the VMs that ended in the last day
-        #[arg(short, long)]
+        #[arg(short, long, help_heading = "Output")]
         all: bool,
     },
     /// Run a command or a shell in a VM, and keep the VM
@@ -166,7 +185,7 @@ pub(crate) enum RequestCommand {
         #[command(flatten)]
         vm: VmName,
         /// Give the command a terminal. A shell gets one if standard input is a terminal
-        #[arg(short, long)]
+        #[arg(short, long, help_heading = "Session")]
         tty: bool,
         /// A program and its arguments. A single word is run as a shell command [default: an interactive shell]
         #[arg(trailing_var_arg = true, value_name = "COMMAND")]
@@ -192,7 +211,7 @@ pub(crate) enum RequestCommand {
     },
 }
 
-#[derive(Args)]
+#[derive(Args, Debug)]
 pub(crate) struct VmName {
     /// The name of the VM
     #[arg(value_name = "NAME", value_parser = parse_name)]

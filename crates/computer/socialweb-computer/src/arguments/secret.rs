@@ -6,10 +6,10 @@ use super::remote::RemoteFlags;
 use clap::{Args, Subcommand};
 use std::path::PathBuf;
 
-#[derive(Args)]
+#[derive(Args, Debug)]
 pub(crate) struct SecretOptions {
     /// Use the server on this host, even if `SOCIALWEB_GATEWAY` is set
-    #[arg(long, global = true, conflicts_with = "gateway")]
+    #[arg(long, global = true, conflicts_with = "gateway", help_heading = "Connection")]
     pub(crate) local: bool,
     #[command(flatten)]
     pub(crate) remote: RemoteFlags,
@@ -17,7 +17,7 @@ pub(crate) struct SecretOptions {
     pub(crate) command: SecretCommand,
 }
 
-#[derive(Subcommand)]
+#[derive(Subcommand, Debug)]
 pub(crate) enum SecretCommand {
     /// Create a secret, or add a version to it
     Put {
@@ -26,10 +26,10 @@ pub(crate) enum SecretCommand {
         #[command(flatten)]
         sources: ValueSources,
         /// Keep the other keys of the newest version
-        #[arg(long)]
+        #[arg(long, help_heading = "Values")]
         merge: bool,
         /// Fail unless this is the newest version. With 0, fail if the secret exists
-        #[arg(long, value_name = "VERSION")]
+        #[arg(long, value_name = "VERSION", help_heading = "Versions")]
         cas: Option<u64>,
     },
     /// Print the keys and values of a secret
@@ -37,10 +37,10 @@ pub(crate) enum SecretCommand {
         #[command(flatten)]
         secret: SecretName,
         /// The version to read [default: the newest]
-        #[arg(long)]
+        #[arg(long, help_heading = "Versions")]
         version: Option<u64>,
         /// Print only this key's value, exactly and without a final newline
-        #[arg(long)]
+        #[arg(long, help_heading = "Values")]
         key: Option<String>,
     },
     /// List the secrets of a cluster, without their values
@@ -58,7 +58,7 @@ pub(crate) enum SecretCommand {
         #[command(flatten)]
         secret: SecretName,
         /// The version whose values to use
-        #[arg(long)]
+        #[arg(long, help_heading = "Versions")]
         version: u64,
     },
     /// Hide versions of a secret until `secret undelete` restores them
@@ -70,14 +70,20 @@ pub(crate) enum SecretCommand {
         #[command(flatten)]
         secret: SecretName,
         /// The versions to erase
-        #[arg(long = "version", value_name = "VERSION", value_delimiter = ',', required = true)]
+        #[arg(
+            long = "version",
+            value_name = "VERSION",
+            value_delimiter = ',',
+            required = true,
+            help_heading = "Versions"
+        )]
         versions: Vec<u64>,
     },
     /// Permanently erase a secret with all its versions
     Purge(SecretName),
 }
 
-#[derive(Args)]
+#[derive(Args, Debug)]
 pub(crate) struct SecretName {
     /// The cluster's name
     pub(crate) cluster: String,
@@ -85,16 +91,17 @@ pub(crate) struct SecretName {
     pub(crate) path: String,
 }
 
-#[derive(Args)]
+#[derive(Args, Debug)]
 pub(crate) struct VersionSelection {
     #[command(flatten)]
     pub(crate) secret: SecretName,
     /// The versions to change [default: the newest]
-    #[arg(long = "version", value_name = "VERSION", value_delimiter = ',')]
+    #[arg(long = "version", value_name = "VERSION", value_delimiter = ',', help_heading = "Versions")]
     pub(crate) versions: Vec<u64>,
 }
 
-#[derive(Args)]
+#[derive(Args, Debug)]
+#[command(next_help_heading = "Values")]
 #[group(required = true, multiple = true)]
 pub(crate) struct ValueSources {
     /// Use a file's content as a value. The key defaults to the file's name. `KEY=-` reads standard input

@@ -6,7 +6,7 @@ use host::{ManagerKind, Role, Sha256};
 use std::path::PathBuf;
 use std::time::Duration;
 
-#[derive(Subcommand)]
+#[derive(Subcommand, Debug)]
 pub(crate) enum ServiceCommand {
     /// Install this program as a service, with its own account and configuration file, and start it
     Install(InstallOptions),
@@ -16,24 +16,23 @@ pub(crate) enum ServiceCommand {
     Upgrade(UpgradeOptions),
     /// Switch an installed service back to its previous executable
     Rollback(SwitchFlags),
-    /// List, audit, restart and stop the processes of the installed services
-    Units(UnitsOptions),
-    /// Run the built-in service manager. Only `install` and `units restart` use it
-    #[command(name = host::supervisor::SUBCOMMAND, hide = true)]
-    Supervise { arguments: Vec<String> },
+    #[command(flatten)]
+    Units(UnitsCommand),
+    /// Run the gateway or the bidder from a configuration file, as an installed service does
+    Run(RunServiceOptions),
 }
 
-#[derive(Args)]
+#[derive(Args, Debug)]
 pub(crate) struct RootFlag {
     /// Use this directory in place of /. No account or systemd unit is created there
-    #[arg(long, global = true, value_name = "DIR", default_value = "/")]
+    #[arg(long, global = true, value_name = "DIR", default_value = "/", help_heading = "Service")]
     pub(crate) root: PathBuf,
 }
 
-#[derive(Args)]
+#[derive(Args, Debug)]
 pub(crate) struct TimeoutFlag {
     /// How long the server may take to become ready
-    #[arg(long, value_name = "DURATION", default_value = "5m", value_parser = parse_positive_duration)]
+    #[arg(long, value_name = "DURATION", default_value = "5m", value_parser = parse_positive_duration, help_heading = "Service")]
     timeout: u32,
 }
 
@@ -43,24 +42,24 @@ impl TimeoutFlag {
     }
 }
 
-#[derive(Args)]
+#[derive(Args, Debug)]
 pub(crate) struct OptionalRole {
     /// The service. Required only if both are installed
     pub(crate) role: Option<Role>,
 }
 
-#[derive(Args)]
+#[derive(Args, Debug)]
 pub(crate) struct InstallOptions {
     /// The server to install
     pub(crate) role: Role,
     /// TOML file to install as the configuration. Its keys are the server's flags
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, value_name = "FILE", help_heading = "Service")]
     pub(crate) config_file: Option<PathBuf>,
     /// The service manager [default: systemd if it is running, else the supervisor]
-    #[arg(long)]
+    #[arg(long, help_heading = "Service")]
     pub(crate) manager: Option<ManagerKind>,
     /// Run the server under this existing account [default: a new system account, socialweb-ROLE]
-    #[arg(long, value_name = "NAME")]
+    #[arg(long, value_name = "NAME", help_heading = "Service")]
     pub(crate) user: Option<String>,
     #[command(flatten)]
     pub(crate) timeout: TimeoutFlag,
@@ -68,38 +67,38 @@ pub(crate) struct InstallOptions {
     pub(crate) root: RootFlag,
 }
 
-#[derive(Args)]
+#[derive(Args, Debug)]
 pub(crate) struct UninstallOptions {
     /// The service to remove
     pub(crate) role: Role,
     /// Also delete its configuration, account, logs, and default state and cache directories, with all clusters in them
-    #[arg(long)]
+    #[arg(long, help_heading = "Removal")]
     pub(crate) purge: bool,
     /// Kill its running VMs instead of refusing. Their unflushed writes are lost
-    #[arg(long)]
+    #[arg(long, help_heading = "Removal")]
     pub(crate) kill_vms: bool,
     #[command(flatten)]
     pub(crate) root: RootFlag,
 }
 
-#[derive(Args)]
+#[derive(Args, Debug)]
 pub(crate) struct UpgradeOptions {
     /// The new socialweb-computer executable
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, value_name = "FILE", help_heading = "Executable")]
     pub(crate) binary: PathBuf,
     /// The SHA-256 that the executable must have
-    #[arg(long, value_name = "HEX")]
+    #[arg(long, value_name = "HEX", help_heading = "Executable")]
     pub(crate) sha256: Sha256,
     #[command(flatten)]
     pub(crate) switch: SwitchFlags,
 }
 
-#[derive(Args)]
+#[derive(Args, Debug)]
 pub(crate) struct SwitchFlags {
     #[command(flatten)]
     pub(crate) service: OptionalRole,
     /// Accept an executable with another state format. Going back to an earlier format needs a backup
-    #[arg(long)]
+    #[arg(long, help_heading = "Executable")]
     pub(crate) allow_format_change: bool,
     #[command(flatten)]
     pub(crate) timeout: TimeoutFlag,
@@ -107,41 +106,40 @@ pub(crate) struct SwitchFlags {
     pub(crate) root: RootFlag,
 }
 
-#[derive(Args)]
-pub(crate) struct UnitsOptions {
-    #[command(flatten)]
-    pub(crate) root: RootFlag,
-    #[command(subcommand)]
-    pub(crate) command: UnitsCommand,
-}
-
-#[derive(Subcommand)]
+#[derive(Subcommand, Debug)]
 pub(crate) enum UnitsCommand {
     /// List the releases and the long-lived processes: servers, VMs and their networks
     #[command(visible_alias = "ls")]
-    List,
+    List(RootFlag),
     /// Check that the files and the running processes are those that were installed
-    Audit,
+    Audit(RootFlag),
     /// Check the configuration file, then start or restart a server. Its ports stay open
     Restart {
         #[command(flatten)]
         service: OptionalRole,
         #[command(flatten)]
         timeout: TimeoutFlag,
+        #[command(flatten)]
+        root: RootFlag,
     },
     /// Stop a server and close its ports. Its VMs keep running
-    Stop(OptionalRole),
+    Stop {
+        #[command(flatten)]
+        service: OptionalRole,
+        #[command(flatten)]
+        root: RootFlag,
+    },
 }
 
-/// The arguments of `run service`. Every later release must accept them, because installed units contain them.
-#[derive(Args)]
+/// The arguments of `service run`. Every later release must accept them, because installed units contain them.
+#[derive(Args, Debug)]
 pub(crate) struct RunServiceOptions {
     /// The server to run
     pub(crate) role: Role,
     /// TOML file whose keys are the flags of `serve` or `run bidder`
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, value_name = "FILE", help_heading = "Service")]
     pub(crate) config_file: PathBuf,
     /// Only check the file and the store's format and key, and print this build's version, state format and confinement of VMs as JSON
-    #[arg(long)]
+    #[arg(long, help_heading = "Service")]
     pub(crate) check: bool,
 }

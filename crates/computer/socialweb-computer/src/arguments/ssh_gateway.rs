@@ -9,7 +9,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 
 /// The flags of `serve`.
-#[derive(Args, Clone)]
+#[derive(Args, Clone, Debug)]
 #[command(next_help_heading = "SSH gateway")]
 pub(crate) struct SshFlags {
     /// Serve SSH on this address, and rent a VM for each session. Port 0 is the port of the last run, else a free one
@@ -60,7 +60,7 @@ pub(crate) enum RunGatewayCommand {
 }
 
 /// The flags of `serve`, with other defaults.
-#[derive(Args)]
+#[derive(Args, Debug)]
 #[command(mut_args(adapt_flag))]
 // clap does not count a default value as satisfying a requirement, here that of `--gateway-listen`.
 #[command(mut_group("GatewayFlags", |group| group.requires(Resettable::Reset)))]
@@ -85,7 +85,7 @@ fn adapt_flag(flag: Arg) -> Arg {
 }
 
 /// The arguments of `ssh-key`.
-#[derive(Args)]
+#[derive(Args, Debug)]
 pub(crate) struct SshKeyOptions {
     #[command(flatten)]
     pub(crate) remote: RemoteFlags,
@@ -93,14 +93,14 @@ pub(crate) struct SshKeyOptions {
     pub(crate) command: SshKeyCommand,
 }
 
-#[derive(Subcommand)]
+#[derive(Subcommand, Debug)]
 pub(crate) enum SshKeyCommand {
     /// Let an SSH key rent VMs in your name. The key and its name become public
     Add {
         /// The public key, such as `~/.ssh/id_ed25519.pub`, or - for standard input
         file: PathBuf,
         /// A label for the key [default: the key's comment]
-        #[arg(long)]
+        #[arg(long, help_heading = "Key")]
         name: Option<String>,
     },
     /// List your SSH keys

@@ -11,7 +11,8 @@ use clap::{Args, Subcommand};
 use std::path::PathBuf;
 
 /// Selects the acting account: the one that is logged in to a gateway, unless `--account` is given.
-#[derive(Args)]
+#[derive(Args, Debug)]
+#[command(next_help_heading = "Connection")]
 pub(crate) struct ActingAccountFlags {
     #[command(flatten)]
     pub(crate) remote: RemoteFlags,
@@ -32,14 +33,14 @@ pub(crate) struct ActingAccountFlags {
     pub(crate) allowed_networks: Vec<Network>,
 }
 
-#[derive(Args)]
+#[derive(Args, Debug)]
 pub(crate) struct OtherAccount {
     /// The other account's handle or DID
     #[arg(value_name = "ACCOUNT", value_parser = AtIdentifier::from_input)]
     pub(crate) subject: AtIdentifier,
 }
 
-#[derive(Args)]
+#[derive(Args, Debug)]
 pub(crate) struct VouchOptions {
     #[command(flatten)]
     pub(crate) flags: ActingAccountFlags,
@@ -47,7 +48,7 @@ pub(crate) struct VouchOptions {
     pub(crate) command: VouchCommand,
 }
 
-#[derive(Subcommand)]
+#[derive(Subcommand, Debug)]
 pub(crate) enum VouchCommand {
     /// Publish that you trust an account. By default, a rental needs a vouch in each direction
     Add(OtherAccount),
@@ -57,7 +58,7 @@ pub(crate) enum VouchCommand {
     List,
 }
 
-#[derive(Args)]
+#[derive(Args, Debug)]
 pub(crate) struct IdentityOptions {
     #[command(flatten)]
     pub(crate) flags: ActingAccountFlags,
@@ -65,7 +66,7 @@ pub(crate) struct IdentityOptions {
     pub(crate) command: IdentityCommand,
 }
 
-#[derive(Subcommand)]
+#[derive(Subcommand, Debug)]
 pub(crate) enum IdentityCommand {
     /// Show your DID, the accounts that you act for (operators) and those that act for you (agents)
     Show,
@@ -78,7 +79,7 @@ pub(crate) enum IdentityCommand {
     AgentOf(AgentOfCommand),
 }
 
-#[derive(Subcommand)]
+#[derive(Subcommand, Debug)]
 pub(crate) enum AgentOfCommand {
     /// Add an operator to your DID document
     Add(AgentOfOptions),
@@ -86,17 +87,17 @@ pub(crate) enum AgentOfCommand {
     Remove(AgentOfOptions),
 }
 
-#[derive(Args)]
+#[derive(Args, Debug)]
 pub(crate) struct AgentOfOptions {
     /// The operator's handle or DID
     #[arg(value_parser = AtIdentifier::from_input)]
     pub(crate) operator: AtIdentifier,
     /// The confirmation code that your server emails after a first attempt
-    #[arg(long, value_name = "CODE")]
+    #[arg(long, value_name = "CODE", help_heading = "Confirmation")]
     pub(crate) email_token: Option<String>,
 }
 
-#[derive(Subcommand)]
+#[derive(Subcommand, Debug)]
 pub(crate) enum PolicyCommand {
     /// Check a policy for mistakes, without contacting any server
     Check {

@@ -11,7 +11,8 @@ use vault_openbao::{EnginePath, Login, RemoteOptions, ServerOptions, Source};
 pub(crate) const OPENBAO_DIRECTORY: &str = "openbao";
 
 /// Flags that select the vault.
-#[derive(Args, Clone)]
+#[derive(Args, Clone, Debug)]
+#[command(next_help_heading = "Vault")]
 pub(crate) struct VaultFlags {
     /// Where to keep secrets: `embedded` (in the store), `openbao` (run OpenBao), or the URL of an OpenBao server.
     /// Secrets in the embedded vault are moved to OpenBao at startup
@@ -38,7 +39,8 @@ impl VaultFlags {
 }
 
 /// Flags for running OpenBao, or for logging in to it.
-#[derive(Args, Clone)]
+#[derive(Args, Clone, Debug)]
+#[command(next_help_heading = "Vault")]
 #[command(group(ArgGroup::new("openbao_login").args(["openbao_token_file", "openbao_role_id", "openbao_jwt_role"])))]
 pub(crate) struct OpenBaoFlags {
     /// For `openbao`: the executable, version 2.7 or later [default: bao in PATH]

@@ -2,7 +2,7 @@
 //!
 //! A bidder rents out this host's VMs to other accounts (*requesters*). It stores a Bid object for each request.
 
-use crate::arguments::bidder::{BidderArguments, BidderCommand};
+use crate::arguments::bidder::ControlCommand;
 use crate::kubeconfig;
 use crate::output::{Format, Progress, table};
 use crate::paths::Paths;
@@ -24,29 +24,28 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 const DESTROY_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// Runs one of the commands.
-pub(crate) async fn run(paths: &Paths, output: Format, arguments: BidderArguments) -> Result<ExitCode> {
-    let paths = arguments.state_dir.apply(paths)?;
+/// Runs a command on the bidder in the state directory of `paths`.
+pub(crate) async fn run(paths: &Paths, output: Format, command: ControlCommand) -> Result<ExitCode> {
     kubeconfig::check_permission(&paths.admin_kubeconfig()?)?;
-    let client = match connect(&paths).await {
-        Err(error) if matches!(arguments.command, BidderCommand::Status) => {
+    let client = match connect(paths).await {
+        Err(error) if matches!(command, ControlCommand::Status) => {
             output.print(&json!({"running": false}), || error.to_string())?;
             return Ok(ExitCode::from(EXIT_NOT_RUNNING));
         }
         client => client?,
     };
-    match arguments.command {
-        BidderCommand::Status => {}
-        BidderCommand::Suspend => OperatorAction::Suspend.invoke(&client, IDENTITY_NAME).await?,
-        BidderCommand::Resume => OperatorAction::Resume.invoke(&client, IDENTITY_NAME).await?,
-        BidderCommand::Drain { terminate_after } => {
+    match command {
+        ControlCommand::Status => {}
+        ControlCommand::Suspend => OperatorAction::Suspend.invoke(&client, IDENTITY_NAME).await?,
+        ControlCommand::Resume => OperatorAction::Resume.invoke(&client, IDENTITY_NAME).await?,
+        ControlCommand::Drain { terminate_after } => {
             drain(&client, terminate_after.map(|seconds| Duration::from_secs(seconds.into()))).await?
         }
-        BidderCommand::Terminate { vm: name } => {
+        ControlCommand::Terminate { vm: name } => {
             let vm = Report::read(&client).await?.vms.into_iter().find(|vm| vm.name == name);
             terminate(&client, &[vm.with_context(|| format!("no VM is called {name:?}; see `bidder status`"))?]).await?
         }
-        BidderCommand::Kubeconfig => {
+        ControlCommand::Kubeconfig => {
             let text = std::fs::read_to_string(paths.admin_kubeconfig()?)?;
             output.print(&serde_yaml_ng::from_str::<serde_json::Value>(&text)?, || text.clone())?;
             return Ok(ExitCode::SUCCESS);

@@ -13,7 +13,7 @@ use std::process::{Command, ExitCode};
 const SOURCE_FORMAT: &str =
     "deb [signed-by=/usr/share/keyrings/debian-archive-keyring.gpg] $(REPO_URI) $(RELEASE) $(COMPONENT)";
 
-#[derive(Subcommand)]
+#[derive(Subcommand, Debug)]
 pub(crate) enum GuestImageCommand {
     /// Build the image from Debian packages. This needs mmdebstrap
     Build {
@@ -21,13 +21,13 @@ pub(crate) enum GuestImageCommand {
         #[arg(value_name = "DIR")]
         dir: Option<PathBuf>,
         /// A Debian mirror's URL or a sources.list line [default: this host's sources for Debian 12, or deb.debian.org]
-        #[arg(long = "mirror", value_name = "MIRROR")]
+        #[arg(long = "mirror", value_name = "MIRROR", help_heading = "Image")]
         mirrors: Vec<String>,
         /// Additional packages to install
-        #[arg(long = "package", value_name = "NAME", value_delimiter = ',')]
+        #[arg(long = "package", value_name = "NAME", value_delimiter = ',', help_heading = "Image")]
         packages: Vec<String>,
         /// Replace the image in the directory. Running VMs are not affected
-        #[arg(long)]
+        #[arg(long, help_heading = "Image")]
         replace: bool,
     },
     /// Check that an image's files match its manifest, and print the manifest's SHA-256
@@ -36,7 +36,7 @@ pub(crate) enum GuestImageCommand {
         #[arg(value_name = "DIR")]
         dir: Option<PathBuf>,
         /// The SHA-256 that the manifest must have
-        #[arg(long, value_name = "HEX")]
+        #[arg(long, value_name = "HEX", help_heading = "Image")]
         sha256: Option<String>,
     },
 }

@@ -9,7 +9,8 @@ use serde_json::json;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-#[derive(Args, Clone)]
+#[derive(Args, Clone, Debug)]
+#[command(next_help_heading = "Guest kernel")]
 pub(crate) struct KernelFlags {
     /// Your own guest kernel: a .deb, or a directory with boot/vmlinuz-* and lib/modules
     #[arg(long, value_name = "PATH", value_parser = |path: &str| std::fs::canonicalize(path))]

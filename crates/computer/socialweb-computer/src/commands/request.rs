@@ -1,4 +1,4 @@
-//! `run request`: rents a plain VM on the compute market, and connects to it with SSH.
+//! The `vm` commands, which rent plain VMs on the compute market and connect to them with SSH.
 //!
 //! A [`Backend`] keeps the rental: either the gateway that the user is logged in to, or this process. In both cases
 //! the command dials the VM itself, so the gateway does not carry the session.
@@ -19,11 +19,11 @@ mod standalone;
 mod stdio;
 mod tracker;
 
-use crate::arguments::request::{BackendFlags, RequestCommand, RequestOptions, SessionFlags, VmFlags};
+use crate::arguments::request::{BackendFlags, ExistingVmCommand, NewVmOptions, SessionFlags, VmCommand, VmOptions};
 use crate::output::Format;
 use crate::paths::Paths;
 use crate::remote::printable;
-use anyhow::{Result, anyhow};
+use anyhow::Result;
 use backend::{Backend, Refused, refused};
 use lifecycle::Lifecycle;
 use openssh::KeyFiles;
@@ -34,7 +34,7 @@ use std::process::ExitCode;
 /// The exit code for a request that is invalid or not allowed. Nothing has been rented.
 const EXIT_REFUSED: u8 = 2;
 
-pub(crate) async fn run(paths: &Paths, output: Format, options: RequestOptions) -> Result<ExitCode> {
+pub(crate) async fn run(paths: &Paths, output: Format, options: VmOptions) -> Result<ExitCode> {
     // The standalone requester logs its retries, which would mix with the remote command's output.
     if let Ok(filter) = std::env::var(runtime::logging::FILTER_VARIABLE)
         && !filter.is_empty()
@@ -52,23 +52,15 @@ fn report(error: &anyhow::Error) {
     stdio::note(&format!("error: {}", printable(&format!("{error:#}"))));
 }
 
-async fn dispatch(paths: &Paths, output: Format, options: RequestOptions) -> Result<ExitCode> {
-    let RequestOptions { mut vm, session, quiet, backend: mut flags, command } = options;
-    let guest_paths = guest::apply(&mut flags, command.is_none().then_some(&mut vm)).await?;
-    let paths = guest_paths.as_ref().unwrap_or(paths);
-    let Some(command) = command else {
-        let plan = Plan::new(&vm, flags.account.is_some()).map_err(refused)?;
-        if vm.dry_run {
-            return plan.print(output).map(|()| ExitCode::SUCCESS);
-        }
-        let backend = open_backend(paths, &flags).await?;
-        let result = Lifecycle::new(&*backend, output, quiet)?.rent(plan, &Command::from(session)).await;
-        backend.close().await;
-        return result;
+async fn dispatch(paths: &Paths, output: Format, options: VmOptions) -> Result<ExitCode> {
+    let VmOptions { progress, backend: mut flags, command } = options;
+    let quiet = progress.quiet;
+    let command = match command {
+        VmCommand::Run(options) => return rent(paths, output, quiet, flags, *options).await,
+        VmCommand::Existing(command) => command,
     };
-    if vm != VmFlags::default() || session != SessionFlags::default() {
-        return Err(refused(anyhow!("the flags for a new VM cannot be combined with a subcommand")));
-    }
+    let guest_paths = guest::apply(&mut flags, None).await?;
+    let paths = guest_paths.as_ref().unwrap_or(paths);
     // An existing rental has its own network flags, so its handle must not be resolved with the default ones.
     if let Some(account) = &flags.account
         && let Some(did) = standalone::known_did(paths, account)?
@@ -77,6 +69,24 @@ async fn dispatch(paths: &Paths, output: Format, options: RequestOptions) -> Res
     }
     let backend = open_backend(paths, &flags).await?;
     let result = run_subcommand(&*backend, &flags, output, quiet, command).await;
+    backend.close().await;
+    result
+}
+
+async fn rent(
+    paths: &Paths,
+    output: Format,
+    quiet: bool,
+    mut flags: BackendFlags,
+    NewVmOptions { mut vm, session }: NewVmOptions,
+) -> Result<ExitCode> {
+    let guest_paths = guest::apply(&mut flags, Some(&mut vm)).await?;
+    let plan = Plan::new(&vm, flags.account.is_some()).map_err(refused)?;
+    if vm.dry_run {
+        return plan.print(output).map(|()| ExitCode::SUCCESS);
+    }
+    let backend = open_backend(guest_paths.as_ref().unwrap_or(paths), &flags).await?;
+    let result = Lifecycle::new(&*backend, output, quiet)?.rent(plan, &Command::from(session)).await;
     backend.close().await;
     result
 }
@@ -93,30 +103,30 @@ async fn run_subcommand(
     flags: &BackendFlags,
     output: Format,
     quiet: bool,
-    command: RequestCommand,
+    command: ExistingVmCommand,
 ) -> Result<ExitCode> {
     let lifecycle = || Lifecycle::new(backend, output, quiet);
     let key_files = || KeyFiles::new(&flags.remote.config);
     match command {
-        RequestCommand::List { all } => {
+        ExistingVmCommand::List { all } => {
             let rentals = backend.list().await?;
             if let Ok(key_files) = key_files() {
                 rentals.iter().filter(|rental| !rental.is_active()).for_each(|rental| key_files.remove(rental));
             }
             list::print(rentals, all, output)?;
         }
-        RequestCommand::Ssh { vm, tty, words } => {
+        ExistingVmCommand::Ssh { vm, tty, words } => {
             let command = Command::from(SessionFlags { exec: None, tty, words });
             let rental = backend.get(&vm.name).await?;
             return lifecycle()?.ssh(rental, &command).await;
         }
-        RequestCommand::Proxy(vm) => openssh::proxy(backend, backend.get(&vm.name).await?).await?,
-        RequestCommand::SshConfig(vm) => openssh::print_config(backend, &vm.name, &key_files()?, output).await?,
-        RequestCommand::Resume { vm, session } => {
+        ExistingVmCommand::Proxy(vm) => openssh::proxy(backend, backend.get(&vm.name).await?).await?,
+        ExistingVmCommand::SshConfig(vm) => openssh::print_config(backend, &vm.name, &key_files()?, output).await?,
+        ExistingVmCommand::Resume { vm, session } => {
             let rental = backend.get(&vm.name).await?;
             return lifecycle()?.resume(rental, &Command::from(session)).await;
         }
-        RequestCommand::Release { names } => {
+        ExistingVmCommand::Release { names } => {
             // A mistyped name must not leave the list half released.
             let mut rentals = Vec::new();
             for name in &names {

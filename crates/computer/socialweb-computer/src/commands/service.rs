@@ -1,7 +1,7 @@
 //! `install`, `uninstall`, `upgrade`, `rollback` and `units`: manage a server as a service of this host.
 
 use crate::arguments::service::{
-    InstallOptions, OptionalRole, RootFlag, ServiceCommand, SwitchFlags, UninstallOptions, UnitsCommand, UnitsOptions,
+    InstallOptions, OptionalRole, RootFlag, ServiceCommand, SwitchFlags, UninstallOptions, UnitsCommand,
 };
 use crate::output::{Format, table};
 use crate::paths::Paths;
@@ -23,8 +23,8 @@ pub(crate) fn run(paths: &Paths, output: Format, command: ServiceCommand) -> Res
             upgrade::upgrade(layout, &options.binary, options.sha256, switch_options)
         })?,
         ServiceCommand::Rollback(flags) => switch(output, &flags, upgrade::rollback)?,
-        ServiceCommand::Units(options) => return units(output, options),
-        ServiceCommand::Supervise { arguments } => return Ok(host::supervisor::run(&arguments)),
+        ServiceCommand::Units(command) => return units(output, command),
+        ServiceCommand::Run(options) => return crate::serve::service::run(paths, &options),
     }
     Ok(ExitCode::SUCCESS)
 }
@@ -136,21 +136,21 @@ fn switch(
     })
 }
 
-fn units(output: Format, UnitsOptions { root, command }: UnitsOptions) -> Result<ExitCode> {
+fn units(output: Format, command: UnitsCommand) -> Result<ExitCode> {
     let report = |layout: Layout, running: bool| {
         output.print(&json!({"role": layout.role, "running": running}), || {
             format!("the {} is {}", layout.role, if running { "running" } else { "stopped; its VMs keep running" })
         })
     };
     match command {
-        UnitsCommand::List => list(output, &installed(&root)?)?,
-        UnitsCommand::Audit => return audit(output, &installed(&root)?),
-        UnitsCommand::Restart { service, timeout } => {
+        UnitsCommand::List(root) => list(output, &installed(&root)?)?,
+        UnitsCommand::Audit(root) => return audit(output, &installed(&root)?),
+        UnitsCommand::Restart { service, timeout, root } => {
             let layout = select(&root, &service)?;
             upgrade::restart(&layout, timeout.get())?;
             report(layout, true)?;
         }
-        UnitsCommand::Stop(service) => {
+        UnitsCommand::Stop { service, root } => {
             let layout = select(&root, &service)?;
             Installation::stop(&layout)?;
             report(layout, false)?;

@@ -125,6 +125,7 @@ pub(super) async fn print_config(backend: &dyn Backend, name: &str, files: &KeyF
     write_private(&known_hosts_file, &rental::ssh::known_hosts(&rental, name)?)?;
 
     let program = std::env::current_exe().context("cannot find this program")?;
+    // The alias also works if the program is replaced with an earlier release.
     let mut words = vec![program.display().to_string(), "run".into(), "request".into(), "proxy".into(), name.into()];
     words.extend(backend.flags());
     let links = backend.link_settings(&rental)?;

@@ -1,0 +1,198 @@
+//! Tests of the help, and of the command lines that earlier releases accepted.
+
+use super::help::COMMAND_GROUPS;
+use super::{Command, aliases, command_tree, parse};
+use clap::error::ErrorKind;
+use clap::{Arg, ArgAction};
+use std::fs;
+use std::path::Path;
+
+pub(super) const UPDATE_COMMAND: &str = "UPDATE_DOCS=1 cargo test -p socialweb-computer arguments";
+
+/// Each alias with its command. The first entry that begins a command line applies.
+pub(super) const ALIASES: &[(&str, &str)] = &[
+    ("run request list", "vm list"),
+    ("run request ssh", "vm ssh"),
+    ("run request ssh-config", "vm ssh-config"),
+    ("run request proxy", "vm proxy"),
+    ("run request resume", "vm resume"),
+    ("run request release", "vm release"),
+    ("run request", "vm run"),
+    ("run expose", "expose"),
+    ("vouch", "market vouch"),
+    ("identity", "market identity"),
+    ("policy", "market policy"),
+    ("run bidder", "bidder run"),
+    ("guest-image", "bidder image"),
+    (
+        "run gateway ssh",
+        "serve --ssh-listen=127.0.0.1:2222 --gateway-listen=127.0.0.1:8788 --max-local-nodes=0 --max-accounts=64",
+    ),
+    ("run relay", "relay link"),
+    ("run ingress-relay", "relay ingress"),
+    ("install", "service install"),
+    ("uninstall", "service uninstall"),
+    ("upgrade", "service upgrade"),
+    ("rollback", "service rollback"),
+    ("units", "service"),
+    ("run service", "service run"),
+    ("check-host", "host check"),
+    ("prepare-host", "host prepare"),
+    ("refresh-kernel", "host refresh-kernel"),
+    ("account", "admin account"),
+    ("image", "admin image"),
+    ("ingress", "admin ingress"),
+    ("backup", "admin backup"),
+    ("restore", "admin restore"),
+    ("store", "admin store"),
+    ("key", "admin key"),
+    ("pki", "admin pki"),
+    ("status", "admin status"),
+];
+
+/// Asserts that a file has the given content, or writes it if `UPDATE_DOCS` is set. `path` starts at this package.
+pub(super) fn assert_snapshot(path: &str, content: &str) {
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join(path);
+    if std::env::var_os("UPDATE_DOCS").is_some() {
+        fs::write(&path, content).unwrap();
+    }
+    let is_current = fs::read_to_string(&path).unwrap_or_default() == content;
+    assert!(is_current, "{} is stale; run `{UPDATE_COMMAND}`", path.display());
+}
+
+fn parse_line(line: &str) -> Result<Command, clap::Error> {
+    let words = std::iter::once("socialweb-computer").chain(line.split_whitespace());
+    parse(words.map(Into::into)).map(|(_, command)| command)
+}
+
+/// Returns the help that a command line prints, without the values of environment variables.
+fn help(line: &str) -> String {
+    let error = parse_line(line).unwrap_err();
+    assert_eq!(error.kind(), ErrorKind::DisplayHelp, "{error}");
+    let variables = std::env::vars_os().map(|(name, value)| (name.display().to_string(), value));
+    variables.fold(error.to_string(), |text, (name, value)| {
+        text.replace(&format!("[env: {name}={}]", value.display()), &format!("[env: {name}=]"))
+    })
+}
+
+#[test]
+fn the_help_matches_its_snapshots() {
+    assert_snapshot("src/arguments/tests/help.txt", &help("-h"));
+    assert_snapshot("src/arguments/tests/serve-help.txt", &help("serve -h"));
+}
+
+#[test]
+fn the_groups_list_every_command() {
+    let (tree, grouped) = (command_tree(), COMMAND_GROUPS.iter().flat_map(|(_, names)| names.iter().copied()));
+    let commands: Vec<_> = tree.get_subcommands().map(clap::Command::get_name).collect();
+    assert_eq!(commands, grouped.collect::<Vec<_>>());
+}
+
+#[test]
+fn the_short_help_of_serve_fits_in_60_lines_and_the_long_help_has_every_flag() {
+    let (short, long) = (help("serve -h"), help("serve --help"));
+    assert!(short.lines().count() <= 60, "{short}");
+    for flag in command_tree().find_subcommand("serve").unwrap().get_arguments().filter_map(Arg::get_long) {
+        assert!(long.lines().any(|line| line.split_whitespace().next() == Some(&format!("--{flag}"))), "{flag}");
+    }
+}
+
+#[test]
+fn every_flag_has_a_heading() {
+    let mut root = aliases::add_to(command_tree());
+    root.build();
+    let mut pending = vec![&root];
+    while let Some(command) = pending.pop() {
+        for flag in command.get_arguments().filter(|argument| !argument.is_positional()) {
+            let name = command.get_bin_name().unwrap_or_default();
+            assert!(flag.get_help_heading().is_some(), "{flag} of `{name}` needs a `help_heading`");
+        }
+        pending.extend(command.get_subcommands());
+    }
+}
+
+/// Returns the command line in its current spelling.
+fn respell(line: &str) -> String {
+    let line = format!("{} ", line.split_whitespace().collect::<Vec<_>>().join(" "));
+    let find_alias =
+        |(alias, command): &(&str, &'static str)| Some((*command, line.strip_prefix(&format!("{alias} "))?));
+    let Some((command, rest)) = ALIASES.iter().find_map(find_alias) else { return line };
+    // The flags in `command` are the defaults of the alias, which the line may override.
+    let is_overridden = |word: &&str| word.split_once('=').is_some_and(|(flag, _)| rest.contains(&format!("{flag}=")));
+    command.split(' ').filter(|word| !is_overridden(word)).chain([rest]).collect::<Vec<_>>().join(" ")
+}
+
+/// Checks the properties that the fixture states for the first flag in `words`.
+fn assert_properties(root: &clap::Command, command_line: &str, words: &str, properties: &str) {
+    let path = command_line.split(' ').filter(|word| *word != "{}");
+    let command = path.fold(root, |command, word| command.find_subcommand(word).unwrap_or(command));
+    let long = words.strip_prefix("--").and_then(|flag| flag.split(['=', ' ']).next());
+    let argument = command.get_arguments().find(|argument| argument.get_long() == long).unwrap();
+    for property in properties.split(' ') {
+        let holds = match property.split_once('=') {
+            Some(("default", value)) => argument.get_default_values().iter().eq([value]),
+            Some(("env", name)) => argument.get_env().is_some_and(|variable| variable == name),
+            _ => property == "repeatable" && matches!(argument.get_action(), ArgAction::Append),
+        };
+        assert!(holds, "{argument} of `{command_line}` has lost the property {property}");
+    }
+}
+
+#[test]
+fn released_command_lines_parse_to_the_same_command_as_their_current_spelling() {
+    let mut root = aliases::add_to(command_tree());
+    root.build();
+    let parsed = |line: &str| format!("{:?}", parse_line(line).unwrap_or_else(|error| panic!("`{line}`: {error}")));
+    let mut command_line = "";
+    // Like the files that it names, its path starts at this package.
+    let fixture = fs::read_to_string("src/arguments/tests/released.txt").unwrap();
+    for line in fixture.lines().filter(|line| !line.starts_with('#')) {
+        let mut words = "";
+        match line.strip_prefix("  ").map(|case| case.split_once(" # ").unwrap_or((case, ""))) {
+            None => command_line = line,
+            Some((case, "")) => words = case,
+            Some((case, properties)) => {
+                assert_properties(&root, command_line, case, properties);
+                words = case;
+            }
+        }
+        // A flag that the command requires is already in its line.
+        if command_line.split(' ').any(|word| word == words) {
+            continue;
+        }
+        let flags_last = format!("{} {words}", command_line.replace("{}", ""));
+        let expected = parsed(&respell(&flags_last));
+        assert_eq!(parsed(&flags_last), expected, "`{flags_last}`");
+        if command_line.contains("{}") {
+            let flags_first = command_line.replace("{}", words);
+            assert_eq!(parsed(&flags_first), expected, "`{flags_first}`");
+        }
+    }
+}
+
+#[test]
+fn the_version_flag_prints_the_version() {
+    for flag in ["-V", "--version"] {
+        let output = parse_line(flag).unwrap_err();
+        assert_eq!(output.exit_code(), 0);
+        assert_eq!(output.to_string(), concat!("socialweb-computer ", env!("CARGO_PKG_VERSION"), "\n"));
+    }
+}
+
+#[test]
+fn run_request_rejects_the_flags_of_a_new_vm_before_a_subcommand() {
+    let error = parse_line("run request --cpus=2 list").unwrap_err();
+    assert_eq!(error.exit_code(), 2);
+    assert_eq!(error.to_string(), "error: the flags for a new VM cannot be combined with a subcommand\n");
+}
+
+#[test]
+fn released_examples_are_unchanged() {
+    let workspace = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../..");
+    for line in fs::read_to_string(workspace.join("examples/released/SHA256SUMS")).unwrap().lines() {
+        let (expected, path) = line.split_once("  ").unwrap();
+        let digest = ring::digest::digest(&ring::digest::SHA256, &fs::read(workspace.join(path)).unwrap());
+        let digest = data_encoding::HEXLOWER.encode(digest.as_ref());
+        assert_eq!(digest, expected, "{path} is released; see examples/released/README.md");
+    }
+}
