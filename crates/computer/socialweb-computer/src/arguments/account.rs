@@ -1,4 +1,4 @@
-//! Arguments of the `account` commands.
+//! Arguments of the `admin account` commands.
 //!
 //! An account belongs to an AT Protocol user, who has a permanent ID (DID) and a user name (handle).
 

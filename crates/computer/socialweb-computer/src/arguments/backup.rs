@@ -1,4 +1,4 @@
-//! Arguments of `backup` and `restore`.
+//! Arguments of `admin backup` and `admin restore`.
 
 use clap::Args;
 use std::path::PathBuf;
@@ -11,7 +11,7 @@ pub(crate) struct BackupOptions {
 
 #[derive(Args, Debug)]
 pub(crate) struct RestoreOptions {
-    /// The file that `backup` wrote
+    /// The file that `admin backup` wrote
     pub(crate) file: PathBuf,
     /// A copy of the original server's key file. The backup does not contain it
     #[arg(long, value_name = "FILE", env = "SOCIALWEB_ENCRYPTION_KEY_FILE", help_heading = "Restore")]

@@ -113,10 +113,10 @@ impl BidderOptions {
 #[derive(Args, Clone, Debug)]
 #[command(next_help_heading = "Guest image")]
 pub(crate) struct GuestImageFlags {
-    /// The directory of an image from `guest-image build`. Without it, the bidder runs only the nodes of clusters
+    /// The directory of an image from `bidder image build`. Without it, the bidder runs only the nodes of clusters
     #[arg(long, value_name = "DIR")]
     pub(crate) guest_image: Option<PathBuf>,
-    /// The digest that `guest-image build` printed. The bidder refuses any other image
+    /// The digest that `bidder image build` printed. The bidder refuses any other image
     #[arg(long, value_name = "HEX", value_parser = parse_sha256, requires = "guest_image")]
     pub(crate) guest_image_sha256: Option<String>,
     /// Whether the image may be built or replaced while the bidder runs.
@@ -152,7 +152,7 @@ pub(crate) struct IdentityFlags {
     /// Publish --local-repository through this ingress relay, so that it needs no inbound port
     #[arg(long, value_name = "URL", conflicts_with_all = ["account", "local_repository_url"])]
     pub(crate) local_repository_relay: Option<ingress_relay::RelayUrl>,
-    /// Declare that the bidder acts for this account, which then confirms with `identity associate`
+    /// Declare that the bidder acts for this account, which then confirms with `market identity associate`
     #[arg(long, value_name = "ACCOUNT", value_parser = AtIdentifier::from_input)]
     pub(crate) operator: Option<AtIdentifier>,
     /// The PLC directory that resolves did:plc

@@ -14,7 +14,7 @@ pub(crate) enum DevCommand {
         /// An image archive to import, also into a running environment
         #[arg(long = "image", value_name = "FILE", value_parser = existing_file, help_heading = "Images")]
         images: Vec<PathBuf>,
-        /// The image of plain VMs [default: the one that `guest-image build` creates, also while the environment runs]
+        /// The image of plain VMs [default: the one that `bidder image build` creates, also while the environment runs]
         #[arg(long, value_name = "DIR", help_heading = "Images")]
         guest_image: Option<PathBuf>,
         /// Flags for `serve`

@@ -51,7 +51,7 @@ pub(crate) enum KeyCommand {
     Rotate(KeyFlags),
     /// Delete an old key from the key file. Backups that were encrypted with it become unreadable
     Retire {
-        /// The key's ID, as shown by `key status`
+        /// The key's ID, as shown by `admin key status`
         id: String,
         #[command(flatten)]
         flags: KeyFlags,

@@ -1,4 +1,4 @@
-//! Arguments of the `image` command, and the server's flags for registries and the image cache.
+//! Arguments of the `admin image` command, and the server's flags for registries and the image cache.
 
 use super::units::mebibytes;
 use clap::{Args, Subcommand, ValueEnum};

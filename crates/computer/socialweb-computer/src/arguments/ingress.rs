@@ -1,4 +1,4 @@
-//! The server's flags for Ingresses, LoadBalancer Services and waking idle clusters. Also defines the `ingress`
+//! The server's flags for Ingresses, LoadBalancer Services and waking idle clusters. Also defines the `admin ingress`
 //! command, which grants host names to clusters.
 
 use super::{existing_file, units};

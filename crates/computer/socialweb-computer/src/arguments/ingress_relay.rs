@@ -1,5 +1,5 @@
-//! Flags of `run ingress-relay`, which gives public URLs to servers without inbound ports, and of its client,
-//! `run expose`.
+//! Flags of `relay ingress`, which gives public URLs to servers without inbound ports, and of its client,
+//! `expose`.
 
 use super::existing_file;
 use atproto::PublicKey;

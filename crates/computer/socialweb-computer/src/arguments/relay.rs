@@ -1,5 +1,5 @@
-//! Flags of the `run relay` command. It runs an iroh relay, which forwards encrypted packets between hosts that have no
-//! inbound ports.
+//! Flags of the `relay link` command. It runs an iroh relay, which forwards encrypted packets between hosts that have
+//! no inbound ports.
 
 use super::{existing_file, units};
 use clap::Args;

@@ -136,7 +136,7 @@ pub(crate) enum UnitsCommand {
 pub(crate) struct RunServiceOptions {
     /// The server to run
     pub(crate) role: Role,
-    /// TOML file whose keys are the flags of `serve` or `run bidder`
+    /// TOML file whose keys are the flags of `serve` or `bidder run`
     #[arg(long, value_name = "FILE", help_heading = "Service")]
     pub(crate) config_file: PathBuf,
     /// Only check the file and the store's format and key, and print this build's version, state format and confinement of VMs as JSON

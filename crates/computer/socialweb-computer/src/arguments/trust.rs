@@ -1,4 +1,4 @@
-//! Arguments of the `vouch`, `identity` and `policy` commands. They control which accounts may rent VMs from each
+//! Arguments of the `market` commands. They control which accounts may rent VMs from each
 //! other.
 //!
 //! An AT Protocol account has a user name (handle), a permanent ID (DID) and a home server (PDS). The PLC directory is

@@ -1,4 +1,4 @@
-//! `account list | get | set-limits | suspend | resume | delete`: the operator's view of the gateway's accounts.
+//! `admin account list | get | set-limits | suspend | resume | delete`: the operator's view of the gateway's accounts.
 //!
 //! Each user who signs in to the gateway (the public API) has a Workspace object, which these commands read and
 //! annotate. A user is named by their permanent AT Protocol ID (DID) or their user name (handle). A `Denial` annotation
@@ -68,12 +68,16 @@ async fn find_workspace(client: &Client, account: &AtIdentifier) -> Result<Works
         AtIdentifier::Handle(handle) => {
             let mut matches: Vec<Workspace> = client.list("", &ListOptions::default()).await?;
             matches.retain(|workspace| workspace.handle() == Some(handle.as_str()));
-            ensure!(matches.len() <= 1, "several accounts have signed in as {handle}; use a DID from `account list`");
+            ensure!(
+                matches.len() <= 1,
+                "several accounts have signed in as {handle}; use a DID from `admin account list`"
+            );
             matches.pop()
         }
     };
-    found
-        .with_context(|| format!("there is no account {account}; `socialweb-computer account list` shows all accounts"))
+    found.with_context(|| {
+        format!("there is no account {account}; `socialweb-computer admin account list` shows all accounts")
+    })
 }
 
 /// Patches the annotations and prints the account. A missing account is created if it is named by its DID.
@@ -81,7 +85,7 @@ async fn annotate(client: &Client, output: Format, account: &AtIdentifier, annot
     if let AtIdentifier::Did(did) = account {
         ensure!(
             did.as_str().strip_prefix("did:plc:").is_none_or(|identifier| identifier.len() == PLC_IDENTIFIER_LEN),
-            "{did} must have {PLC_IDENTIFIER_LEN} characters after did:plc:; copy it from `account list`"
+            "{did} must have {PLC_IDENTIFIER_LEN} characters after did:plc:; copy it from `admin account list`"
         );
         match client.create(&Workspace::for_account(did.as_str())).await {
             Ok(_) => eprintln!("warning: {did} had no account, so one was created"),

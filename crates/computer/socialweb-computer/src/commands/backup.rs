@@ -1,7 +1,7 @@
-//! The `backup` and `restore` commands.
+//! The `admin backup` and `admin restore` commands.
 //!
-//! `backup` downloads an archive from the running server. `restore` needs no server: it builds a state directory in a
-//! temporary subdirectory, and moves the content into place after the whole archive has been verified.
+//! `admin backup` downloads an archive from the running server. `admin restore` needs no server: it builds a state
+//! directory in a temporary subdirectory, and moves the content into place after the whole archive has been verified.
 
 use super::transfer::TransferClient;
 use crate::arguments::backup::{BackupOptions, RestoreOptions};
@@ -18,10 +18,10 @@ use std::io::{BufReader, ErrorKind};
 use std::path::Path;
 use std::process::ExitCode;
 
-/// The subdirectory that holds a restore in progress. Creating it also excludes a second `restore`.
+/// The subdirectory that holds a restore in progress. Creating it also excludes a second `admin restore`.
 const PARTIAL_DIRECTORY: &str = "restore.partial";
 const STORE_DIRECTORY: &str = "store";
-/// The exit code of `backup` if it has written a file that lacks some volumes or logs.
+/// The exit code of `admin backup` if it has written a file that lacks some volumes or logs.
 const INCOMPLETE_EXIT_CODE: u8 = 3;
 const DRILL_NOTE: &str = "\nthis is a drill copy, which cannot replace the original; it runs the tenants' Pods and calls \
                           their webhooks";
@@ -36,7 +36,7 @@ const OUTWARD_IDENTITY: [&str; 7] = [
     "r/market.socialweb.computer/",
 ];
 
-/// Runs `backup`.
+/// Runs `admin backup`.
 pub(crate) async fn backup(paths: &Paths, output: Format, options: BackupOptions) -> Result<ExitCode> {
     super::cluster::connect(paths).await?;
     let (saved, omissions) = TransferClient::local(paths)?.backup(&options.file).await?;
@@ -47,7 +47,7 @@ pub(crate) async fn backup(paths: &Paths, output: Format, options: BackupOptions
             format!(
                 "wrote {file} ({} MiB) and verified its checksum\n\
              It is encrypted with the server's key {key_id}, which it does not contain.\n\
-             Keep a copy of the key file somewhere else: `restore` needs it.",
+             Keep a copy of the key file somewhere else: `admin restore` needs it.",
                 saved.bytes.div_ceil(1 << 20)
             )
         },
@@ -62,7 +62,7 @@ fn warn_of(omissions: &[Omission]) {
     }
 }
 
-/// Runs `restore`.
+/// Runs `admin restore`.
 pub(crate) async fn restore(paths: &Paths, output: Format, options: RestoreOptions) -> Result<ExitCode> {
     let error_context = || format!("cannot restore {}", options.file.display());
     let file = File::open(&options.file).with_context(error_context)?;

@@ -65,7 +65,7 @@ pub(super) async fn connect(paths: &Paths) -> Result<Client> {
         anyhow::Ok(client)
     };
     connect.await.with_context(|| {
-        format!("no bidder is running in {}; start one with `run bidder`, or pass --state-dir", state_dir.display())
+        format!("no bidder is running in {}; start one with `bidder run`, or pass --state-dir", state_dir.display())
     })
 }
 

@@ -1,4 +1,4 @@
-//! `check-host`: reports whether this host can run nodes, and suggests fixes.
+//! `host check`: reports whether this host can run nodes, and suggests fixes.
 
 use crate::arguments::MachineOptions;
 use crate::output::Format;

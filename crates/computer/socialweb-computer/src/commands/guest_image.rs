@@ -1,4 +1,4 @@
-//! `guest-image`, which builds and verifies the image that a bidder's general-purpose VMs boot.
+//! `bidder image`, which builds and verifies the image that a bidder's general-purpose VMs boot.
 
 use crate::output::Format;
 use crate::paths::Paths;

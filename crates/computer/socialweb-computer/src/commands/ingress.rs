@@ -1,4 +1,4 @@
-//! The `ingress` commands, with which the operator grants host names to clusters.
+//! The `admin ingress` commands, with which the operator grants host names to clusters.
 //!
 //! Grants are stored in an annotation of each Cluster object. A *workspace* is the management API that holds the
 //! Clusters of one account or of the operator. A *logical cluster* is a cluster's unique name on the server.
@@ -43,7 +43,7 @@ async fn grant(clusters: &[StoredCluster], output: Format, host: &str, name: &st
     match clusters.iter().find(|cluster| cluster.has_grant(host)).map(StoredCluster::logical_name) {
         None => grantee.set_grants(grantee.object.granted_hosts().chain([host]).collect()).await?,
         Some(holder) if holder == grantee.logical_name() => {}
-        Some(holder) => bail!("{host} is already granted to {holder}; run `ingress revoke` first"),
+        Some(holder) => bail!("{host} is already granted to {holder}; run `admin ingress revoke` first"),
     }
     let cluster = grantee.logical_name();
     output.print(&json!({"host": host, "cluster": cluster}), || format!("{host} is granted to {cluster}"))
@@ -51,7 +51,7 @@ async fn grant(clusters: &[StoredCluster], output: Format, host: &str, name: &st
 
 async fn revoke(clusters: &[StoredCluster], output: Format, host: &str) -> Result<()> {
     let holders: Vec<_> = clusters.iter().filter(|cluster| cluster.has_grant(host)).collect();
-    ensure!(!holders.is_empty(), "{host} is not granted; `ingress list` shows all grants");
+    ensure!(!holders.is_empty(), "{host} is not granted; `admin ingress list` shows all grants");
     for holder in holders {
         holder.set_grants(holder.object.granted_hosts().filter(|granted| *granted != host).collect()).await?;
     }

@@ -1,4 +1,4 @@
-//! `run ingress-relay` gives public URLs to servers without inbound ports, and `run expose` publishes one such server.
+//! `relay ingress` gives public URLs to servers without inbound ports, and `expose` publishes one such server.
 
 use crate::arguments::ingress_relay::{ExposeOptions, IngressRelayOptions};
 use crate::output::Format;
@@ -58,7 +58,7 @@ fn load_or_create_key(file: &Path) -> Result<SigningKey> {
     match std::fs::read_to_string(file) {
         Ok(text) => SigningKey::try_from(text.trim().to_owned())
             .ok()
-            .with_context(|| format!("{} is not a key from `run expose`; pass another --key-file", file.display())),
+            .with_context(|| format!("{} is not a key from `expose`; pass another --key-file", file.display())),
         Err(error) if error.kind() == ErrorKind::NotFound => {
             let key = SigningKey::generate(Curve::K256);
             write_private(file, &format!("{}\n", json!(key).as_str().unwrap_or_default()))?;

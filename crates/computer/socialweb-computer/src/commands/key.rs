@@ -1,4 +1,4 @@
-//! `key`: generates, shows, rotates, retires and wraps the keys that encrypt the store.
+//! `admin key`: generates, shows, rotates, retires and wraps the keys that encrypt the store.
 
 mod wrap;
 
@@ -122,7 +122,9 @@ async fn print_status(target: &Target, output: Format, footer: &str) -> Result<(
         let summary = match &status.store_key {
             None => "not encrypted; the next start of the server encrypts it",
             Some(id) if status.keys.last() == Some(id) => "encrypted",
-            Some(_) if matches!(target, Target::External(..)) => "encrypted; `key rotate` switches to the pending key",
+            Some(_) if matches!(target, Target::External(..)) => {
+                "encrypted; `admin key rotate` switches to the pending key"
+            }
             Some(_) => "encrypted; the next start of the server switches to the pending key",
         };
         let rows: Vec<_> = status.keys.iter().map(|id| vec![id.clone(), key_state(&status, id).to_owned()]).collect();

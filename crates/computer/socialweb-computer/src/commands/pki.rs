@@ -1,4 +1,5 @@
-//! `pki status | rotate | retire`: rotates the token signing key and the certificate authorities of a running server.
+//! `admin pki status | rotate | retire`: rotates the token signing key and the certificate authorities of a running
+//! server.
 
 use crate::arguments::pki::{KeyKind, KeySelection, PkiCommand};
 use crate::output::{Format, table};
@@ -99,7 +100,7 @@ fn describe(key: KeyKind, status: &Value) -> String {
         KeyKind::ServingCa => "replace all kubeconfigs that were issued before that time",
         KeyKind::ClientCa => "replace the cluster's kubeconfigs and certificates that were issued before that time",
     };
-    let mut report = format!("{keys}\nA rotation began at {since:.0}. Before `pki retire`, {advice}.\n");
+    let mut report = format!("{keys}\nA rotation began at {since:.0}. Before `admin pki retire`, {advice}.\n");
     let rows: Vec<_> = items("dependents")
         .map(|item| ["cluster", "object", "action"].map(|field| text(&item[field])).into())
         .collect();

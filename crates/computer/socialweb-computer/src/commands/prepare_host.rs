@@ -1,4 +1,4 @@
-//! `prepare-host`: fills the caches that the first node would otherwise wait for.
+//! `host prepare`: fills the caches that the first node would otherwise wait for.
 
 use crate::arguments::MachineOptions;
 use crate::output::Format;

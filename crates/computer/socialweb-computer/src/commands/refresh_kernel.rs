@@ -1,4 +1,4 @@
-//! `refresh-kernel`, and the flags that select the guest kernel.
+//! `host refresh-kernel`, and the flags that select the guest kernel.
 
 use crate::output::Format;
 use crate::paths::Paths;

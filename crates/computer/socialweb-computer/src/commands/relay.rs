@@ -1,4 +1,4 @@
-//! `run relay`: an iroh server that forwards encrypted packets between hosts without inbound ports.
+//! `relay link`: an iroh server that forwards encrypted packets between hosts without inbound ports.
 
 use crate::arguments::relay::RelayOptions;
 use crate::output::Format;

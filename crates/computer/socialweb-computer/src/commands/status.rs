@@ -1,4 +1,4 @@
-//! `status`: reports whether the server is running, counts its clusters and VMs, and lists its replicas.
+//! `admin status`: reports whether the server is running, counts its clusters and VMs, and lists its replicas.
 
 use crate::kubeconfig;
 use crate::output::{self, Format};

@@ -1,4 +1,4 @@
-//! `store migrate`: moves the data between the embedded store, etcd and PostgreSQL.
+//! `admin store migrate`: moves the data between the embedded store, etcd and PostgreSQL.
 //!
 //! Encrypted values are copied as they are, together with the *label* that names their key, so no key is needed.
 

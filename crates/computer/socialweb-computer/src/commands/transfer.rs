@@ -109,7 +109,10 @@ impl TransferClient {
         let id = atproto::random_token();
         let saved = download(self.request(Method::GET, "backup", &[("id", &id)]), file).await?;
         let omissions = self.omissions(&id).await.with_context(|| {
-            format!("wrote {}, but cannot tell whether it lacks files; run `restore --verify-only`", file.display())
+            format!(
+                "wrote {}, but cannot tell whether it lacks files; run `admin restore --verify-only`",
+                file.display()
+            )
         })?;
         Ok((saved, omissions))
     }

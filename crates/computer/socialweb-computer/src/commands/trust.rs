@@ -1,4 +1,4 @@
-//! The `vouch`, `identity` and `policy` commands. They control which accounts may rent VMs from each other.
+//! The `market` commands. They control which accounts may rent VMs from each other.
 //!
 //! An AT Protocol account has a user name (handle) and a permanent ID (DID). A *vouch* is a public statement of trust
 //! in another account.
@@ -20,7 +20,7 @@ use market::trust::{self, Change, Related, Summary};
 use serde_json::json;
 use std::process::ExitCode;
 
-/// Runs `vouch`.
+/// Runs `market vouch`.
 pub(crate) async fn vouch(output: Format, VouchOptions { flags, command }: VouchOptions) -> Result<ExitCode> {
     match command {
         VouchCommand::Add(other) => apply(output, &flags, Change::Vouch, other).await?,
@@ -28,7 +28,7 @@ pub(crate) async fn vouch(output: Format, VouchOptions { flags, command }: Vouch
         VouchCommand::List => {
             let vouches = ActingAccount::select(&flags).await?.summary().await?.vouches;
             output.print(&vouches, || match vouches[..] {
-                [] => "no vouches; add one with `socialweb-computer vouch add ACCOUNT`".into(),
+                [] => "no vouches; add one with `socialweb-computer market vouch add ACCOUNT`".into(),
                 _ => accounts_table("HANDLE", "MUTUAL", &vouches),
             })?;
         }
@@ -36,7 +36,7 @@ pub(crate) async fn vouch(output: Format, VouchOptions { flags, command }: Vouch
     Ok(ExitCode::SUCCESS)
 }
 
-/// Runs `identity`.
+/// Runs `market identity`.
 pub(crate) async fn identity(output: Format, IdentityOptions { flags, command }: IdentityOptions) -> Result<ExitCode> {
     match command {
         IdentityCommand::Show => {
@@ -50,7 +50,7 @@ pub(crate) async fn identity(output: Format, IdentityOptions { flags, command }:
     Ok(ExitCode::SUCCESS)
 }
 
-/// Runs `policy`.
+/// Runs `market policy`.
 pub(crate) fn policy(output: Format, PolicyCommand::Check { policy }: PolicyCommand) -> Result<ExitCode> {
     output.print(&market::policy::load(&policy)?, || "the policy is valid".into())?;
     Ok(ExitCode::SUCCESS)
@@ -64,7 +64,7 @@ async fn apply(output: Format, flags: &ActingAccountFlags, change: Change, other
         Change::Vouch => format!("{name} vouches for {subject}"),
         Change::RemoveVouch => format!("{name} does not vouch for {subject}"),
         Change::Associate => format!(
-            "{name} confirms {subject} as its agent\n`identity show` tells whether the agent also names this operator"
+            "{name} confirms {subject} as its agent\n`market identity show` tells whether the agent also names this operator"
         ),
         Change::Dissociate => format!("{subject} is not an agent of {name}"),
     })
@@ -95,7 +95,7 @@ async fn set_operator(output: Format, flags: &ActingAccountFlags, command: Agent
     output.print(&json!({"did": repository.did(), "operator": operator, "isAgent": is_agent}), || {
         let operator = &options.operator;
         if is_agent {
-            format!("{agent} names {operator} as its operator\nnext, as {operator}: socialweb-computer identity associate {agent}")
+            format!("{agent} names {operator} as its operator\nnext, as {operator}: socialweb-computer market identity associate {agent}")
         } else {
             format!("{agent} is not an agent of {operator}")
         }

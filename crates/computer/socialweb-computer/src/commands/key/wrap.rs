@@ -1,4 +1,5 @@
-//! `key wrap` and `key unwrap`: encrypt the key file with a key of OpenBao's transit engine, and decrypt it.
+//! `admin key wrap` and `admin key unwrap`: encrypt the key file with a key of OpenBao's transit engine, and decrypt
+//! it.
 
 use crate::arguments::encryption::{EncryptionFlags, WrapOptions};
 use crate::output::Format;
@@ -25,7 +26,7 @@ pub(super) fn wrap(paths: &Paths, output: Format, options: WrapOptions) -> Resul
         format!(
             "Wrapped {} with {}.\n\
              The store and its backups are now unreadable without that OpenBao server. For disaster recovery, write a \
-             plain copy with `socialweb-computer key unwrap --to FILE`, and keep it offline.",
+             plain copy with `socialweb-computer admin key unwrap --to FILE`, and keep it offline.",
             file.display(),
             describe(&key)
         )

@@ -1,4 +1,4 @@
-//! The interface between `run request` and the party that keeps its rentals.
+//! The interface between `vm run` and the party that keeps its rentals.
 
 use super::link_settings::LinkSettings;
 use anyhow::{Result, anyhow};
@@ -62,5 +62,5 @@ pub(super) fn refused(error: anyhow::Error) -> anyhow::Error {
 }
 
 pub(super) fn not_found(name: &str) -> anyhow::Error {
-    anyhow!("you have no VM named {name}; `socialweb-computer run request list` shows your VMs")
+    anyhow!("you have no VM named {name}; `socialweb-computer vm list` shows your VMs")
 }

@@ -1,4 +1,4 @@
-//! Reads the files that the user passes to `run request`. No error quotes a secret.
+//! Reads the files that the user passes to `vm run`. No error quotes a secret.
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use atproto::Secret;

@@ -1,4 +1,4 @@
-//! Selects the account and the servers when `run request` runs in a VM that was rented with `--allow-renting`.
+//! Selects the account and the servers when `vm run` runs in a VM that was rented with `--allow-renting`.
 //!
 //! A service in that VM (`run guest-account`) creates an account for it, and writes the files that this module reads.
 

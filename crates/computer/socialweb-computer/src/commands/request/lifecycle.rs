@@ -149,7 +149,7 @@ impl<'a> Lifecycle<'a> {
                 result
             }
             Err(signal) => {
-                note("warning: the release is not confirmed; check it with `socialweb-computer run request list`");
+                note("warning: the release is not confirmed; check it with `socialweb-computer vm list`");
                 self.backend.abandon();
                 Ok(signal)
             }
@@ -167,7 +167,7 @@ pub(super) async fn release(backend: &dyn Backend, rental: Rental, quiet: bool) 
 async fn release_and_wait(backend: &dyn Backend, tracker: &Tracker<'_>) -> Result<Rental> {
     let rental = tracker.current();
     let name = &rental.name;
-    let hint = || format!("cannot release VM {name}; try `socialweb-computer run request release {name}` later");
+    let hint = || format!("cannot release VM {name}; try `socialweb-computer vm release {name}` later");
     backend.release(&rental).await.with_context(hint)?;
     let released = timeout(RELEASE_TIMEOUT, tracker.released()).await;
     released.unwrap_or_else(|_| Err(anyhow!("its bidder does not respond"))).with_context(hint)
@@ -182,9 +182,7 @@ async fn show_tunnels(tracker: &Tracker<'_>, tags: &[String]) -> Rental {
         note(&printable(&format!("Tunnel {tag}: {url}")));
     }
     for tag in missing(&rental) {
-        note(&format!(
-            "warning: the tunnel {tag} has no URL yet; `socialweb-computer run request list` shows it later"
-        ));
+        note(&format!("warning: the tunnel {tag} has no URL yet; `socialweb-computer vm list` shows it later"));
     }
     rental
 }
@@ -192,5 +190,5 @@ async fn show_tunnels(tracker: &Tracker<'_>, tags: &[String]) -> Rental {
 fn describe_held(rental: &Rental) -> String {
     let name = &rental.name;
     let end = rental.expires_at.map_or_else(|| "you release it".to_owned(), |time| format!("{time:.0}"));
-    format!("VM {name} is held until {end}. Connect with `socialweb-computer run request ssh {name}`")
+    format!("VM {name} is held until {end}. Connect with `socialweb-computer vm ssh {name}`")
 }

@@ -1,4 +1,4 @@
-//! `run request list`: shows the account's VMs.
+//! `vm list`: shows the account's VMs.
 
 use crate::output::{Format, table};
 use crate::remote::printable;
@@ -14,7 +14,7 @@ pub(super) fn print(mut rentals: Vec<Rental>, include_ended: bool, output: Forma
     rentals.sort_by_key(|rental| rental.created_at);
     output.print(&rentals, || {
         if rentals.is_empty() {
-            return "No VMs. Rent one with `socialweb-computer run request --hold`".to_owned();
+            return "No VMs. Rent one with `socialweb-computer vm run --hold`".to_owned();
         }
         let now = Timestamp::now();
         printable(&table(&HEADINGS, &rentals.iter().map(|rental| row(rental, now)).collect::<Vec<_>>()))

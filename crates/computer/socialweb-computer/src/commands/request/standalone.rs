@@ -283,7 +283,7 @@ impl Backend for Standalone {
 
     async fn close(&self) {
         if !self.settle().await {
-            note("warning: a release has not finished; the next `run request` command for this account continues it");
+            note("warning: a release has not finished; the next `vm run` command for this account continues it");
         }
         futures_util::future::join_all(self.runners.take().into_values().map(Runner::stop)).await;
     }

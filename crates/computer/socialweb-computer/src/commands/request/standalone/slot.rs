@@ -206,7 +206,7 @@ impl Lock {
             if let Some(lock) = Self::try_acquire(path)? {
                 return Ok(lock);
             }
-            ensure!(Instant::now() < deadline, "another `run request` command keeps {} locked", path.display());
+            ensure!(Instant::now() < deadline, "another `vm run` command keeps {} locked", path.display());
             tokio::time::sleep(LOCK_POLL_INTERVAL).await;
         }
     }
