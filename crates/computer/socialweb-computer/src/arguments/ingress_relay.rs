@@ -1,5 +1,4 @@
-//! Flags of `relay ingress`, which gives public URLs to servers without inbound ports, and of its client,
-//! `expose`.
+//! Flags of `relay ingress`, which gives public URLs to servers without inbound ports, and of its client, `expose`.
 
 use super::existing_file;
 use atproto::PublicKey;

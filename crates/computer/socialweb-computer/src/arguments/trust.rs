@@ -1,5 +1,4 @@
-//! Arguments of the `market` commands. They control which accounts may rent VMs from each
-//! other.
+//! Arguments of the `market` commands. They control which accounts may rent VMs from each other.
 //!
 //! An AT Protocol account has a user name (handle), a permanent ID (DID) and a home server (PDS). The PLC directory is
 //! the public registry of DIDs. A *bidder* is a host that rents out VMs.

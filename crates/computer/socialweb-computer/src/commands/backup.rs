@@ -160,8 +160,8 @@ fn move_into_place(partial: &Path, state_dir: &Path) -> Result<()> {
     for name in names {
         let target = state_dir.join(&name);
         ensure!(!target.exists(), "another process has created {}", target.display());
-        fs::rename(partial.join(&name), target)?;
+        durable_files::rename(&partial.join(&name), &target)?;
     }
     fs::remove_dir(partial)?;
-    Ok(File::open(state_dir)?.sync_all()?)
+    Ok(durable_files::sync(state_dir)?)
 }

@@ -10,7 +10,7 @@ use crate::serve::stores::{lock_state, require_embedded, require_unused, store_p
 use anyhow::{Context, Result, ensure};
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 use serde_json::json;
-use std::fs::{self, File};
+use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::Arc;
@@ -147,7 +147,7 @@ fn swap_in(new: &Path, path: &Path) -> Result<()> {
     let flags = if path.symlink_metadata().is_ok() { RenameFlags::EXCHANGE } else { RenameFlags::empty() };
     renameat_with(CWD, new, CWD, path, flags)
         .map_err(std::io::Error::from)
-        .and_then(|()| File::open(path.parent().unwrap_or(path))?.sync_all())
+        .and_then(|()| durable_files::sync_parent(path))
         .with_context(|| format!("cannot rename {} to {}", new.display(), path.display()))
 }
 

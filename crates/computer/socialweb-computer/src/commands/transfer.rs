@@ -11,17 +11,16 @@ use api::Cluster;
 use backup::archive::{Header, Kind, MEDIA_TYPE, Reader};
 use backup::server::Omission;
 use backup::stream::{self, StreamReader};
+use durable_files::AtomicFile;
 use futures_util::{StreamExt, TryStreamExt};
 use http::{Method, header};
 use reqwest::{RequestBuilder, Response};
-use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use serde_json::{Value, json};
 use std::fs::File;
 use std::io::{self, BufReader, Read, Write};
 use std::path::Path;
-use std::sync::Arc;
 use std::time::Duration;
+use transport::{roots, tls};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(15);
 /// Detects a peer that has disappeared while the client waits for a response.
@@ -48,21 +47,19 @@ impl TransferClient {
         let path = paths.admin_kubeconfig()?;
         let text = std::fs::read_to_string(&path).with_context(|| format!("cannot read {}", path.display()))?;
         let access = Access::parse(&text).with_context(|| format!("{} is not a kubeconfig", path.display()))?;
-        let key = PrivateKeyDer::from_pem_slice(access.credential.key.as_bytes())?;
-        let tls = tls_config(certificates(&access.ca_pem)?, rustls::RootCertStore::empty())?
-            .with_client_auth_cert(certificates(&access.credential.certificate)?, key)?;
+        let trusted = roots::from_certificates(tls::certificates(access.ca_pem.as_bytes())?);
+        let (certificate, key) = (access.credential.certificate.as_bytes(), access.credential.key.as_bytes());
+        let tls = tls::client_with_certificate(trusted, certificate, key).map_err(anyhow::Error::from_boxed)?;
         Ok(Self { http: http_client(tls)?, url: access.url.parse()?, token: None })
     }
 
     /// Creates a client that acts as the account of a saved login.
     pub(crate) fn gateway(login: &Login) -> Result<Self> {
-        let mut trusted = certificates(login.certificate_authority.as_deref().unwrap_or_default())?;
-        let mut roots = rustls::RootCertStore::empty();
-        if login.gateway.as_url().scheme() == "https" {
-            trusted.extend(rustls_native_certs::load_native_certs().certs);
-            roots.extend(webpki_roots::TLS_SERVER_ROOTS.iter().cloned());
-        }
-        let http = http_client(tls_config(trusted, roots)?.with_no_client_auth())?;
+        let is_https = login.gateway.as_url().scheme() == "https";
+        let mut trusted = if is_https { roots::public() } else { rustls::RootCertStore::empty() };
+        let ca_pem = login.certificate_authority.as_deref().unwrap_or_default();
+        trusted.add_parsable_certificates(tls::certificates(ca_pem.as_bytes())?);
+        let http = http_client(tls::client(trusted))?;
         Ok(Self { http, url: login.gateway.as_url().clone(), token: Some(login.token.clone()) })
     }
 
@@ -146,22 +143,11 @@ fn flag(value: bool) -> &'static str {
     if value { "true" } else { "false" }
 }
 
-fn certificates(pem: &str) -> Result<Vec<CertificateDer<'static>>> {
-    Ok(CertificateDer::pem_slice_iter(pem.as_bytes()).collect::<Result<_, _>>()?)
-}
-
-fn tls_config(
-    trusted: Vec<CertificateDer<'static>>,
-    mut roots: rustls::RootCertStore,
-) -> Result<rustls::ConfigBuilder<rustls::ClientConfig, rustls::client::WantsClientCert>> {
-    roots.add_parsable_certificates(trusted);
-    let builder = rustls::ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()));
-    Ok(builder.with_safe_default_protocol_versions()?.with_root_certificates(roots))
-}
-
 fn http_client(tls: rustls::ClientConfig) -> Result<reqwest::Client> {
-    let builder = reqwest::Client::builder().tls_backend_preconfigured(tls).redirect(reqwest::redirect::Policy::none());
-    Ok(builder.no_proxy().connect_timeout(CONNECT_TIMEOUT).tcp_keepalive(KEEPALIVE_INTERVAL).build()?)
+    Ok(transport::http_client::builder(tls)
+        .connect_timeout(CONNECT_TIMEOUT)
+        .tcp_keepalive(KEEPALIVE_INTERVAL)
+        .build()?)
 }
 
 /// Sends a request. An error response, which is a Kubernetes Status or an XRPC error, becomes its message.
@@ -196,17 +182,14 @@ async fn created_cluster(response: Response) -> Result<Cluster> {
 async fn download(request: RequestBuilder, path: &Path) -> Result<Saved> {
     let path = std::path::absolute(path)?;
     ensure!(path.symlink_metadata().is_err(), "{} exists; delete it, or choose another name", path.display());
-    let directory = path.parent().unwrap_or(&path).to_owned();
-    let partial = tempfile::Builder::new().prefix("socialweb-").suffix(".partial").tempfile_in(&directory);
+    let directory = durable_files::parent_directory(&path);
+    let partial = AtomicFile::new(&path).temporary_affixes("socialweb-", ".partial").stage();
     let partial = partial.with_context(|| format!("cannot create a file in {}", directory.display()))?;
     // The server sends nothing while it copies a cluster's volumes, which can take long.
     let input = StreamReader::without_timeout(send(request).await?.bytes_stream().map_err(io::Error::other).boxed());
     let save = move || {
-        let header = Reader::open(Tee { input, copy: partial.as_file() })?.verify_checksum()?;
-        partial.as_file().sync_all()?;
-        let file = partial.persist_noclobber(&path)?;
-        File::open(directory)?.sync_all()?;
-        Ok(Saved { header, bytes: file.metadata()?.len() })
+        let header = Reader::open(Tee { input, copy: partial.file() })?.verify_checksum()?;
+        Ok(Saved { header, bytes: partial.commit_new()?.metadata()?.len() })
     };
     let saved: Result<Saved> = runtime::spawn_blocking(save).await?;
     saved.context("the download failed, and no file was written")

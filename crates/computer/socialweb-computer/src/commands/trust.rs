@@ -64,7 +64,8 @@ async fn apply(output: Format, flags: &ActingAccountFlags, change: Change, other
         Change::Vouch => format!("{name} vouches for {subject}"),
         Change::RemoveVouch => format!("{name} does not vouch for {subject}"),
         Change::Associate => format!(
-            "{name} confirms {subject} as its agent\n`market identity show` tells whether the agent also names this operator"
+            "{name} confirms {subject} as its agent\n\
+                 `market identity show` tells whether the agent also names this operator"
         ),
         Change::Dissociate => format!("{subject} is not an agent of {name}"),
     })
@@ -95,7 +96,10 @@ async fn set_operator(output: Format, flags: &ActingAccountFlags, command: Agent
     output.print(&json!({"did": repository.did(), "operator": operator, "isAgent": is_agent}), || {
         let operator = &options.operator;
         if is_agent {
-            format!("{agent} names {operator} as its operator\nnext, as {operator}: socialweb-computer market identity associate {agent}")
+            format!(
+                "{agent} names {operator} as its operator\n\
+                 next, as {operator}: socialweb-computer market identity associate {agent}"
+            )
         } else {
             format!("{agent} is not an agent of {operator}")
         }

@@ -9,13 +9,12 @@ use atproto::http::{Request, append_path};
 use atproto::xrpc::{self, Call};
 use atproto::{HttpClient, HttpOptions, Secret};
 use http::{Method, header};
-use rustls::pki_types::CertificateDer;
-use rustls::pki_types::pem::PemObject;
+use runtime::{Attempts, BackoffOptions};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use std::time::Duration;
 
-const RATE_LIMIT_RETRIES: usize = 5;
+const RATE_LIMIT_RETRIES: u32 = 5;
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The full name of a cluster method.
@@ -48,8 +47,7 @@ impl Connection {
             options.allowed_networks.push("::/0".parse()?);
         }
         if let Some(pem) = ca_pem {
-            let roots: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem.as_bytes()).collect();
-            let roots = roots.ok().filter(|roots| !roots.is_empty());
+            let roots = transport::tls::certificates(pem.as_bytes()).ok().filter(|roots| !roots.is_empty());
             options.extra_roots = roots.context("--certificate-authority must contain PEM certificates")?;
         }
         let http = HttpClient::new(options);
@@ -67,19 +65,13 @@ impl Connection {
 
     /// Repeats `send` while the gateway responds with 429, and explains any other failure.
     async fn retry<T, F: Future<Output = Result<T, xrpc::Error>>>(send: impl Fn() -> F) -> Result<T> {
-        let mut retries = 0;
-        loop {
-            let error = match send().await {
-                Ok(output) => return Ok(output),
-                Err(error) => error,
-            };
+        let should_retry = |error: &xrpc::Error, attempts: Attempts| {
+            matches!(error, xrpc::Error::Status { status, .. } if *status == 429)
+                && attempts.failures <= RATE_LIMIT_RETRIES
+        };
+        runtime::retry(BackoffOptions::constant(RETRY_INTERVAL), send, should_retry).await.map_err(|error| {
             let explanation = match &error {
-                xrpc::Error::Status { status, .. } if *status == 429 && retries < RATE_LIMIT_RETRIES => {
-                    retries += 1;
-                    tokio::time::sleep(RETRY_INTERVAL).await;
-                    continue;
-                }
-                xrpc::Error::Status { error: name, .. } if name != "Unknown" => return Err(error.into()),
+                xrpc::Error::Status { error: name, .. } if name != "Unknown" => return error.into(),
                 xrpc::Error::Http(cause) if cause.to_string().contains("UnknownIssuer") => {
                     "the gateway's certificate is not trusted; pass its CA to `login --certificate-authority`"
                 }
@@ -95,8 +87,8 @@ impl Connection {
                 xrpc::Error::Http(_) => "cannot reach the gateway; check its URL and that it is running",
                 _ => "the response is not from a gateway; check the URL",
             };
-            return Err(error).context(explanation);
-        }
+            anyhow::Error::from(error).context(explanation)
+        })
     }
 }
 
