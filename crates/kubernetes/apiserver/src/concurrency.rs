@@ -3,7 +3,6 @@
 pub(crate) mod budget;
 pub(crate) mod connections;
 pub(crate) mod executor;
-pub(crate) mod keyed_mutex;
 pub(crate) mod limiter;
 pub(crate) mod offload;
 pub(crate) mod sessions;

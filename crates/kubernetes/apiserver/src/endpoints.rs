@@ -26,7 +26,6 @@ mod workspaces;
 
 use crate::auth::authentication::Authenticator;
 use crate::auth::authorization::{Attributes, Authorizer, escalation, forbidden, node, signers};
-use crate::concurrency::keyed_mutex::KeyedMutex;
 use crate::concurrency::limiter::release_seat_during;
 use crate::concurrency::offload;
 use crate::connect::{ConnectHandler, NodeRequestHandler};
@@ -51,6 +50,7 @@ use nodes::NodeJoinHandler;
 use paths::Health;
 use reviews::ReviewContext;
 use rotation::Rotation;
+use runtime::KeyedMutex;
 use runtime::Shutdown;
 use serde_json::Value;
 use std::collections::HashMap;
@@ -76,7 +76,7 @@ pub(crate) struct Endpoints {
     pub(crate) rotation: Rotation,
     pub(crate) max_body_bytes: usize,
     /// Serializes the escalation check and the write of roles and bindings, per cluster.
-    pub(crate) rbac_write_locks: KeyedMutex,
+    pub(crate) rbac_write_locks: KeyedMutex<String>,
     /// Makes `/readyz` fail once the server is shutting down.
     pub(crate) stopping: Shutdown,
 }
@@ -290,7 +290,7 @@ impl Endpoints {
             signers::authorized_signer(&self.authorizer, self.registry.reader(), cluster, &context.user, attributes)
                 .await?;
         if escalation::applies(&context.user, attributes) {
-            let _guard = release_seat_during(self.rbac_write_locks.lock(cluster.as_bytes())).await;
+            let _guard = release_seat_during(self.rbac_write_locks.lock(cluster.to_string())).await;
             // Boxed, so that the futures of all other requests stay small.
             Box::pin(self.check_escalation(&context, cluster, attributes, &headers, &body)).await?;
             return self.registry.serve(&context, &headers, body).await;

@@ -39,12 +39,12 @@ use crate::auth::authorization::Authorizer;
 use crate::backends::Dialer;
 use crate::backends::webhook::{Resolver, conversion};
 use crate::concurrency::executor::FairExecutor;
-use crate::concurrency::keyed_mutex::KeyedMutex;
 use crate::pki::Authority;
 use crate::storage::encoding::Object;
 use crate::storage::{Limits, Storage, hibernation, keys};
 use apimachinery::definition::{GroupResource, ResourceDefinition};
 use apimachinery::status::ApiError;
+use runtime::KeyedMutex;
 use serde_json::Value;
 use std::sync::Arc;
 use store::{KeyRange, Revision, Store};
@@ -61,7 +61,7 @@ struct Inner {
     strategies: Vec<Arc<dyn Strategy>>,
     events: events::EventCache,
     /// See [`Transaction::lock_key`].
-    key_locks: KeyedMutex,
+    key_locks: KeyedMutex<Vec<u8>>,
     /// The server's cache of RBAC rules. A registry without a server reads the rules on each use.
     authorizer: std::sync::OnceLock<Arc<Authorizer>>,
     options: Options,

@@ -9,7 +9,6 @@ pub(crate) mod signers;
 
 pub(crate) use attributes::Attributes;
 
-use crate::concurrency::keyed_mutex::KeyedMutex;
 use crate::options::Options;
 use crate::storage::Reader;
 use apimachinery::auth::{GROUP_MASTERS, UserInfo};
@@ -17,6 +16,7 @@ use apimachinery::definition::GroupResource;
 use apimachinery::status::ApiError;
 use cache::Cache;
 use rbac::{Compiler, MAX_RULES_BYTES, Rules};
+use runtime::KeyedMutex;
 use std::sync::Arc;
 
 /// API group of the RBAC kinds.
@@ -30,7 +30,7 @@ pub(crate) struct Authorizer {
     reader: Reader,
     cache: Cache,
     /// Lets one request at a time compile the rules of a cluster.
-    compile_locks: KeyedMutex,
+    compile_locks: KeyedMutex<String>,
 }
 
 impl Authorizer {
@@ -112,7 +112,7 @@ impl Authorizer {
     }
 
     async fn compile_rules(&self, cluster: &str) -> Result<Arc<Rules>, ApiError> {
-        let _guard = self.compile_locks.lock(cluster.as_bytes()).await;
+        let _guard = self.compile_locks.lock(cluster.to_string()).await;
         self.cache.sync(self.reader.watch_group(RBAC_GROUP)).await;
         if let Some(rules) = self.cache.get(cluster) {
             return Ok(rules);

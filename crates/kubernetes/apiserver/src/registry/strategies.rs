@@ -22,7 +22,7 @@ mod volume_claims;
 pub(crate) mod workspaces;
 
 use super::{Options, Strategy};
-use crate::concurrency::keyed_mutex::KeyedMutex;
+use runtime::KeyedMutex;
 use std::sync::Arc;
 
 /// Returns all strategies in the order in which they run.

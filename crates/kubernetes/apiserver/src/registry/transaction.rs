@@ -5,7 +5,6 @@
 
 use super::accounts::{Writer, allowance};
 use super::{Extensions, Registry};
-use crate::concurrency::keyed_mutex::KeyedGuard;
 use crate::concurrency::sessions::Revocation;
 use crate::storage::encoding::{Object, Stored};
 use crate::storage::logical_clusters::{check_cluster_name, new_authority};
@@ -14,6 +13,7 @@ use crate::storage::usage::metered_account;
 use crate::storage::{LogicalClusterKind, LogicalClusterRecord, Reader, Target, meta, store_error};
 use apimachinery::status::ApiError;
 use bytes::Bytes;
+use runtime::KeyedGuard;
 use serde_json::Value;
 use store::{Condition, Entry, Op, Revision, Txn};
 
@@ -34,7 +34,7 @@ pub struct Transaction<'a> {
     /// Set if the write revokes access, for example by stopping a cluster. It selects the open requests to end after
     /// the commit.
     pub(super) revocation: Option<Revocation>,
-    locks: Vec<KeyedGuard>,
+    locks: Vec<KeyedGuard<Vec<u8>>>,
     conflict_errors: Vec<(Bytes, ApiError)>,
 }
 
@@ -83,7 +83,7 @@ impl<'a> Transaction<'a> {
 
     /// Like [`Self::read_key`], but first waits for other transactions that have locked the key, to avoid conflicts.
     pub(super) async fn lock_key(&mut self, key: Bytes) -> Result<Option<Entry>, ApiError> {
-        self.locks.push(self.registry.0.key_locks.lock(&key).await);
+        self.locks.push(self.registry.0.key_locks.lock(key.to_vec()).await);
         self.read_key(key).await
     }
 

@@ -8,7 +8,6 @@
 mod certificates;
 
 use super::local::{LocalTransport, OwnerTransport};
-use crate::concurrency::keyed_mutex::KeyedMutex;
 use crate::filters::FilterChain;
 use crate::request::{GROUP_CONTROLLERS, ROOT_CLUSTER};
 use crate::storage::meta;
@@ -17,6 +16,7 @@ use api::account::{DENIED_ANNOTATION, Denial, HANDLE_ANNOTATION, NodeHistory, wo
 use apimachinery::auth::{GROUP_MASTERS, UserInfo};
 use apimachinery::status::ApiError;
 use controller_runtime::{Client, ClientError, ListOptions};
+use runtime::KeyedMutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -31,7 +31,7 @@ pub struct Accounts {
     filters: Arc<FilterChain>,
     root: Client,
     /// Serializes the issuing of certificates per cluster.
-    issuing: KeyedMutex,
+    issuing: KeyedMutex<String>,
 }
 
 impl std::fmt::Debug for Accounts {

@@ -1,7 +1,7 @@
 //! Deduplicates and rate-limits events. Performs no I/O.
 
 use super::{EventType, NewEvent};
-use runtime::{BackoffOptions, Shrink};
+use runtime::{BackoffOptions, Rate, Shrink, TokenBucket};
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -75,15 +75,15 @@ struct CachedEvent {
     updated_at: Instant,
 }
 
-struct TokenBucket {
-    used_tokens: f64,
+struct Allowance {
+    tokens: TokenBucket,
     updated_at: Instant,
 }
 
 pub(super) struct Correlator {
     options: EventOptions,
     cache: HashMap<EventKey, CachedEvent>,
-    buckets: HashMap<ObjectId, TokenBucket>,
+    buckets: HashMap<ObjectId, Allowance>,
     /// When expired entries were last removed.
     last_sweep: Instant,
 }
@@ -132,11 +132,8 @@ impl Correlator {
 
     /// Removes expired entries, so that deleted objects and clusters use no memory.
     pub(super) fn sweep(&mut self, now: Instant) {
-        let EventOptions { remembered_for, refill, .. } = self.options;
-        let elapsed = |updated_at: Instant| now.saturating_duration_since(updated_at);
-        self.cache.retain(|_, cached| elapsed(cached.updated_at) < remembered_for);
-        self.buckets
-            .retain(|_, bucket| elapsed(bucket.updated_at).as_secs_f64() < bucket.used_tokens * refill.as_secs_f64());
+        self.cache.retain(|_, cached| now.saturating_duration_since(cached.updated_at) < self.options.remembered_for);
+        self.buckets.retain(|_, bucket| !bucket.tokens.is_full(now.into_std()));
         self.cache.shrink_if_sparse();
         self.buckets.shrink_if_sparse();
         self.last_sweep = now;
@@ -165,16 +162,10 @@ impl Correlator {
         if !self.buckets.contains_key(object_id) {
             evict(&mut self.buckets, options.max_remembered, now, full_refill_time, |bucket| bucket.updated_at);
         }
-        let bucket = self.buckets.entry(object_id.clone()).or_insert(TokenBucket { used_tokens: 0.0, updated_at: now });
-        let elapsed = now.saturating_duration_since(bucket.updated_at).as_secs_f64();
-        let refilled = elapsed / options.refill.as_secs_f64().max(f64::MIN_POSITIVE);
-        bucket.used_tokens = (bucket.used_tokens - refilled).max(0.0);
+        let full = Allowance { tokens: TokenBucket::new(now.into_std()), updated_at: now };
+        let bucket = self.buckets.entry(object_id.clone()).or_insert(full);
         bucket.updated_at = now;
-        let allowed = bucket.used_tokens + 1.0 <= f64::from(options.burst);
-        if allowed {
-            bucket.used_tokens += 1.0;
-        }
-        allowed
+        bucket.tokens.try_take(Rate::new(options.refill, options.burst), 1, now.into_std())
     }
 }
 

@@ -106,24 +106,17 @@ impl Aggregator {
 
 /// The new `Available` condition, or `None` if it is unchanged.
 fn updated_condition(object: &Value, result: &ProbeResult, now: Timestamp) -> Option<Value> {
-    let status = if result.reason == PASSED { "True" } else { "False" };
-    let mut existing = object["status"]["conditions"].as_array().into_iter().flatten();
-    let existing = existing.find(|condition| condition["type"] == "Available");
-    let is_unchanged = |field: &str, value: &str| existing.is_some_and(|existing| existing[field] == value);
-    if is_unchanged("status", status)
-        && is_unchanged("reason", result.reason)
-        && is_unchanged("message", &result.message)
-    {
+    let (old, status) = (conditions::of_status(&object["status"]), conditions::status(result.reason == PASSED));
+    let existing = conditions::find_with_status(old, "Available", status);
+    if existing.is_some_and(|existing| existing["reason"] == result.reason && existing["message"] == result.message) {
         return None;
     }
-    let transition_time = match existing {
-        Some(existing) if is_unchanged("status", status) => existing["lastTransitionTime"].clone(),
-        _ => json!(now.strftime("%Y-%m-%dT%H:%M:%SZ").to_string()),
-    };
-    Some(json!({
+    let mut condition = json!({
         "type": "Available", "status": status, "reason": result.reason, "message": result.message,
-        "lastTransitionTime": transition_time,
-    }))
+        "lastTransitionTime": now.strftime("%Y-%m-%dT%H:%M:%SZ").to_string(),
+    });
+    conditions::keep_transition_time(&mut condition, old);
+    Some(condition)
 }
 
 #[cfg(test)]

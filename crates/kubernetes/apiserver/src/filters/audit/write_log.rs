@@ -6,8 +6,7 @@
 
 use super::log::Log;
 use super::{Error, Options};
-use parking_lot::Mutex;
-use std::collections::HashMap;
+use runtime::{Rate, RateLimiter};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::PathBuf;
@@ -17,8 +16,6 @@ pub(super) const POLICY: &str = include_str!("default-policy.yaml");
 
 const MAIN_FILE: &str = "audit.log";
 const OVERFLOW_FILE: &str = "overflow.log";
-/// Unused allowances are not removed while there are fewer than this.
-const MIN_SWEEP_LEN: usize = 1024;
 
 /// Configuration of the write log.
 #[derive(Clone, Debug)]
@@ -55,7 +52,8 @@ impl WriteLogOptions {
 pub struct WriteLog {
     main: Log,
     overflow: Log,
-    allowances: Mutex<Allowances>,
+    /// A token bucket of bytes for each account.
+    allowances: RateLimiter<String>,
 }
 
 impl WriteLog {
@@ -75,19 +73,19 @@ impl WriteLog {
             };
             opened.map_err(|source| Error::File { path, source })
         };
+        let time_per_byte = Duration::from_secs(1) / options.account_bytes_per_second.max(1);
         Ok(Self {
             main: open(MAIN_FILE, options.max_backups)?,
             overflow: open(OVERFLOW_FILE, options.max_backups.min(1))?,
-            allowances: Mutex::new(Allowances::new(options.account_bytes_per_second, options.account_burst_bytes)),
+            allowances: RateLimiter::new(Rate::new(time_per_byte, options.account_burst_bytes), usize::MAX),
         })
     }
 
     /// Queues a line without waiting. `account` is `None` for an unauthenticated client.
     pub(super) fn write(&self, account: Option<&str>, line: Vec<u8>) {
-        let is_allowed = account.is_some_and(|account| {
-            let mut allowances = self.allowances.lock();
-            allowances.try_charge(account, line.len(), Instant::now())
-        });
+        let bytes = u32::try_from(line.len()).unwrap_or(u32::MAX);
+        let is_allowed =
+            account.is_some_and(|account| self.allowances.try_take(account.to_owned(), bytes, Instant::now()));
         let log = if is_allowed { &self.main } else { &self.overflow };
         log.try_write(line);
     }
@@ -99,64 +97,4 @@ impl WriteLog {
 
 fn is_disk_full(error: &io::Error) -> bool {
     matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded)
-}
-
-/// A token bucket of bytes for each account that has written recently.
-#[derive(Debug)]
-struct Allowances {
-    /// When each bucket is full again. An account without an entry has a full bucket.
-    full_at: HashMap<String, Instant>,
-    time_per_byte: Duration,
-    /// How long an empty bucket takes to fill.
-    fill_time: Duration,
-    /// The number of entries at which full buckets are removed.
-    sweep_len: usize,
-}
-
-impl Allowances {
-    fn new(bytes_per_second: u32, burst_bytes: u32) -> Self {
-        let time_per_byte = Duration::from_secs(1) / bytes_per_second.max(1);
-        let fill_time = time_per_byte.saturating_mul(burst_bytes);
-        Self { full_at: HashMap::new(), time_per_byte, fill_time, sweep_len: MIN_SWEEP_LEN }
-    }
-
-    fn try_charge(&mut self, account: &str, bytes: usize, now: Instant) -> bool {
-        let cost = self.time_per_byte.saturating_mul(u32::try_from(bytes).unwrap_or(u32::MAX));
-        let used = self.full_at.get(account).map_or(Duration::ZERO, |full_at| full_at.saturating_duration_since(now));
-        if used + cost > self.fill_time {
-            return false;
-        }
-        if self.full_at.len() >= self.sweep_len {
-            self.full_at.retain(|_, full_at| *full_at > now);
-            self.sweep_len = MIN_SWEEP_LEN.max(2 * self.full_at.len());
-        }
-        self.full_at.insert(account.to_owned(), now + used + cost);
-        true
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn each_account_has_a_burst_and_a_rate() {
-        let (mut allowances, start) = (Allowances::new(100, 1000), Instant::now());
-        assert!(allowances.try_charge("a", 1000, start));
-        assert!(!allowances.try_charge("a", 1, start));
-        assert!(allowances.try_charge("b", 1000, start));
-        let later = start + Duration::from_secs(2);
-        assert!(!allowances.try_charge("a", 201, later));
-        assert!(allowances.try_charge("a", 200, later));
-        assert!(!allowances.try_charge("a", 1001, start + Duration::from_secs(3600)));
-    }
-
-    #[test]
-    fn idle_accounts_are_forgotten() {
-        let (mut allowances, start) = (Allowances::new(100, 1000), Instant::now());
-        for second in 0..5000 {
-            assert!(allowances.try_charge(&second.to_string(), 100, start + Duration::from_secs(second)));
-        }
-        assert!(allowances.full_at.len() <= MIN_SWEEP_LEN);
-    }
 }

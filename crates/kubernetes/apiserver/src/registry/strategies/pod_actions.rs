@@ -147,7 +147,6 @@ fn set_condition(pod: &mut Value, mut condition: Value) {
     let status = meta::object_mut(pod, "status");
     let conditions = status.entry("conditions").or_insert_with(|| json!([]));
     if let Some(conditions) = conditions.as_array_mut() {
-        conditions.retain(|existing| meta::string_field(existing, "type") != meta::string_field(&condition, "type"));
-        conditions.push(condition);
+        conditions::set_last(conditions, condition);
     }
 }

@@ -4,7 +4,6 @@
 //! Two writes therefore cannot both start from the same usage, and a new quota can count a stable set of objects. In a
 //! namespace without quotas, writes only require that the ledger is still absent.
 
-use crate::concurrency::keyed_mutex::{KeyedGuard, KeyedMutex};
 use crate::registry::{Registry, Strategy, Transaction};
 use crate::storage::encoding::Stored;
 use crate::storage::kinds::core;
@@ -16,6 +15,7 @@ use apimachinery::definition::GroupResource;
 use apimachinery::status::ApiError;
 use async_trait::async_trait;
 use bytes::Bytes;
+use runtime::{KeyedGuard, KeyedMutex};
 use serde_json::Value;
 use store::{Condition, KeyRange, Op, RangeOptions, Revision, Txn};
 
@@ -26,17 +26,17 @@ fn is_quota(kind: &GroupResource) -> bool {
 #[derive(Debug)]
 pub(super) struct Quotas {
     /// Serializes writers per ledger. This only avoids conflicts; the ledger keeps the count correct.
-    pub(super) locks: KeyedMutex,
+    pub(super) locks: KeyedMutex<Vec<u8>>,
 }
 
 /// The lock of a ledger, which the transaction holds until its commit has finished.
 struct LedgerLock {
-    _guard: KeyedGuard,
+    _guard: KeyedGuard<Vec<u8>>,
 }
 
 impl Quotas {
     async fn lock(&self, ledger: &[u8]) -> LedgerLock {
-        LedgerLock { _guard: self.locks.lock(ledger).await }
+        LedgerLock { _guard: self.locks.lock(ledger.to_vec()).await }
     }
 }
 

@@ -63,7 +63,7 @@ impl Accounts {
             revoked_at: None,
         };
 
-        let _guard = self.issuing.lock(cluster.as_bytes()).await;
+        let _guard = self.issuing.lock(cluster.to_string()).await;
         let existing = storage.certificates(cluster).await?;
         let mut ops = vec![Key::Certificate { cluster, serial: &record.serial }.put(&record)?];
         let dropped = make_room(&existing, now, is_workspace(cluster))?;

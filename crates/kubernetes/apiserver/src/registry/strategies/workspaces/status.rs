@@ -32,15 +32,10 @@ fn set(workspace: &mut Value, phase: &str, reason: &str, message: &str) {
     } else {
         (phase, reason, message)
     };
-    let (status, previous) =
-        (if phase == phase::READY { "True" } else { "False" }, &workspace["status"]["conditions"][0]);
-    let since = if previous["status"] == status {
-        previous["lastTransitionTime"].clone()
-    } else {
-        meta::rfc3339(meta::now()).into()
-    };
-    let ready =
-        json!({"type": "Ready", "status": status, "reason": reason, "message": message, "lastTransitionTime": since});
+    let (status, now) = (conditions::status(phase == phase::READY), meta::rfc3339(meta::now()));
+    let mut ready =
+        json!({"type": "Ready", "status": status, "reason": reason, "message": message, "lastTransitionTime": now});
+    conditions::keep_transition_time(&mut ready, conditions::of_status(&workspace["status"]));
     meta::object_mut(workspace, "status")
         .extend([("phase".into(), phase.into()), ("conditions".into(), json!([ready]))]);
 }
