@@ -5,10 +5,11 @@
 use crate::EncryptionError as Error;
 use crate::keyring::Keyring;
 use crate::wrapping::{KeyWrapper, WrappedKeys, wrapper_error};
+use durable_files::AtomicFile;
 use serde_json::Value;
-use std::fs::{self, File, Metadata, OpenOptions};
-use std::io::{self, ErrorKind, Read as _, Write as _};
-use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, fchown};
+use std::fs::{self, File};
+use std::io::{self, ErrorKind, Read as _};
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use zeroize::Zeroizing;
 
@@ -82,7 +83,7 @@ pub(crate) fn read_bytes(path: &Path) -> Result<Option<Zeroizing<Vec<u8>>>, Erro
 /// Fsyncs a key file that another program may just have written, before the store starts to depend on it.
 pub(crate) fn sync(path: &Path) -> Result<(), Error> {
     let target = fs::canonicalize(path).map_err(io_error("read", path))?;
-    match target.ancestors().take(2).try_for_each(|path| File::open(path)?.sync_all()) {
+    match target.ancestors().take(2).try_for_each(durable_files::sync) {
         // Read-only file systems may not support fsync, and the directory may not be readable.
         Err(cause)
             if matches!(
@@ -101,7 +102,7 @@ pub(crate) struct Writer<'a> {
     path: PathBuf,
     wrapper: Option<&'a dyn KeyWrapper>,
     /// Holds the lock. The file itself cannot, because each write replaces it.
-    directory: File,
+    _directory: File,
 }
 
 impl<'a> Writer<'a> {
@@ -111,7 +112,7 @@ impl<'a> Writer<'a> {
             let path = fs::canonicalize(path).or_else(|_| std::path::absolute(path))?;
             let directory = File::open(path.parent().unwrap_or(&path))?;
             directory.lock()?;
-            Ok(Self { path, wrapper, directory })
+            Ok(Self { path, wrapper, _directory: directory })
         };
         lock().map_err(io_error("open the directory of", path))
     }
@@ -135,28 +136,12 @@ impl<'a> Writer<'a> {
     }
 
     fn replace(self, text: &str) -> Result<(), Error> {
-        let temporary = self.path.with_added_extension("socialweb-tmp");
-        // A crash may have left this file. If it cannot be removed, creating it reports the error.
-        let _ = fs::remove_file(&temporary);
-        let result = create(&temporary, text, fs::metadata(&self.path).ok())
-            .and_then(|()| fs::rename(&temporary, &self.path))
-            .and_then(|()| self.directory.sync_all());
-        if result.is_err() {
-            // Best-effort cleanup; the original error is returned.
-            let _ = fs::remove_file(&temporary);
+        let mut file = AtomicFile::new(&self.path).temporary_extension("socialweb-tmp");
+        if let Ok(original) = fs::metadata(&self.path) {
+            file = file.inherit(&original);
         }
-        result.map_err(io_error("write", &self.path))
+        file.write(text).map_err(io_error("write", &self.path))
     }
-}
-
-fn create(path: &Path, text: &str, original: Option<Metadata>) -> io::Result<()> {
-    let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path)?;
-    if let Some(original) = original {
-        fchown(&file, Some(original.uid()), Some(original.gid()))?;
-        file.set_permissions(original.permissions())?;
-    }
-    file.write_all(text.as_bytes())?;
-    file.sync_all()
 }
 
 pub(crate) fn invalid(path: &Path) -> impl FnOnce(String) -> Error {

@@ -147,8 +147,7 @@ impl Directory {
     }
 
     fn sync(&self) -> Result<(), Error> {
-        File::open(&self.path)
-            .and_then(|directory| directory.sync_all())
+        durable_files::sync(&self.path)
             .map_err(|cause| io_error(&format!("cannot fsync {}", self.path.display()), &cause))
     }
 }
