@@ -14,7 +14,7 @@ use data_encoding::HEXLOWER;
 use http::{Request, StatusCode, header};
 use market_protocol::RecordType;
 use market_protocol::bidder::guest::{BIDDER_CONFIG_PATH, BIND_SECRET_PATH, BidderConfig};
-use runtime::{Backoff, BackoffOptions, BoxError};
+use runtime::{Attempts, BackoffOptions, BoxError};
 use serde_json::{Value, json};
 use ssh_key::{HashAlg, LineEnding, PrivateKey};
 use std::net::SocketAddr;
@@ -211,20 +211,14 @@ impl ControlPlane {
     }
 }
 
-async fn retry<T, F: Future<Output = Result<T>>>(mut attempt: impl FnMut() -> F) -> Result<T> {
-    let mut backoff = Backoff::new(RETRY);
-    loop {
-        match attempt().await {
-            Err(error) if error.is_retryable() => {
-                // The log gets sparser during a long outage.
-                if (backoff.attempts() + 1).is_power_of_two() {
-                    tracing::warn!(%error, "retrying a request to the bidder");
-                }
-                tokio::time::sleep(backoff.next_delay()).await;
-            }
-            result => return result,
+async fn retry<T, F: Future<Output = Result<T>>>(attempt: impl FnMut() -> F) -> Result<T> {
+    let should_retry = |error: &ControlPlaneError, attempts: Attempts| {
+        if error.is_retryable() && attempts.should_log() {
+            tracing::warn!(%error, "retrying a request to the bidder");
         }
-    }
+        error.is_retryable()
+    };
+    runtime::retry(RETRY, attempt, should_retry).await
 }
 
 /// Signs `message` in the format of `ssh-keygen -Y sign`.

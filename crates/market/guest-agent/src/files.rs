@@ -1,10 +1,11 @@
 //! Reads, writes and watches small files.
 
+use durable_files::{AtomicFile, Durability};
 use runtime::BoxError;
 use rustix::fs::inotify::{self, CreateFlags, WatchFlags};
 use serde::de::DeserializeOwned;
 use std::fs::{self, DirBuilder};
-use std::io::{self, Write};
+use std::io;
 use std::os::fd::OwnedFd;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
@@ -26,9 +27,7 @@ pub(crate) fn read_json<T: DeserializeOwned>(path: &Path) -> Result<T, BoxError>
 pub(crate) fn write_private(path: &Path, content: &[u8]) -> io::Result<()> {
     let directory = parent(path)?;
     DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
-    let mut file = tempfile::NamedTempFile::new_in(directory)?;
-    file.write_all(content)?;
-    file.persist(path).map(drop).map_err(|error| error.error)
+    AtomicFile::new(path).durability(Durability::None).write(content)
 }
 
 fn parent(path: &Path) -> io::Result<&Path> {

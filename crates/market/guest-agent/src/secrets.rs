@@ -5,6 +5,7 @@
 
 use crate::{Agent, files};
 use bytes::Bytes;
+use durable_files::{AtomicFile, Durability};
 use http::{Request, header};
 use links::{Endpoint, SecretKey, Ticket};
 use market_protocol::guest_secrets::{CONFIG_FILE_NAME, Config, GET_SECRETS_PATH, READY_PATH};
@@ -13,9 +14,9 @@ use market_protocol::sealing::Identity;
 use runtime::{Backoff, BackoffOptions, BoxError};
 use serde::Deserialize;
 use serde_json::Value;
-use std::fs::{DirBuilder, Permissions};
-use std::io::{self, Write};
-use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
+use std::fs::DirBuilder;
+use std::io;
+use std::os::unix::fs::DirBuilderExt;
 use std::path::{Component, Path};
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
@@ -69,21 +70,20 @@ async fn fetch(agent: &Agent, config: &Config, ticket: Ticket) -> Result<Vec<Sec
     let _forwarders = agent.forward_loopback(relays.iter().map(|relay| &**relay));
     let options = links::Options { relays, relay_ca_pem: config.relay_ca_pem.clone(), ..links::Options::default() };
     let endpoint = Endpoint::bind(SecretKey::generate(), options).await?;
-    let (client, mut backoff) = (endpoint.client(ticket), Backoff::new(RETRY));
-    loop {
-        match get_secrets(agent, config, &client).await {
-            Ok(secrets) => {
-                runtime::spawn(async move { endpoint.close().await });
-                return Ok(secrets);
-            }
-            // The log gets sparser during a long outage.
-            Err(error) if (backoff.attempts() + 1).is_power_of_two() => {
+    let client = endpoint.client(ticket);
+    let secrets = runtime::retry(
+        RETRY,
+        || get_secrets(agent, config, &client),
+        |error, attempts| {
+            if attempts.should_log() {
                 tracing::warn!(%error, "cannot fetch the VM's secrets; retrying");
             }
-            Err(_) => {}
-        }
-        sleep(backoff.next_delay()).await;
-    }
+            true
+        },
+    )
+    .await;
+    runtime::spawn(async move { endpoint.close().await });
+    secrets
 }
 
 async fn get_secrets(agent: &Agent, config: &Config, client: &links::Client) -> Result<Vec<SecretFile>, BoxError> {
@@ -136,16 +136,14 @@ fn write(root: &Path, secret: &SecretFile) -> io::Result<()> {
     let mode = mode.map_err(|_| io::Error::other("the mode must be an octal number"))? & MAX_MODE;
     // A directory such as /etc/app can also hold files that other users need.
     DirBuilder::new().recursive(true).mode(0o755).create(&directory)?;
-    let mut file = tempfile::NamedTempFile::new_in(&directory)?;
-    file.write_all(secret.value.as_bytes())?;
-    file.as_file().set_permissions(Permissions::from_mode(mode))?;
-    file.persist(files::under(root, path)).map(drop).map_err(|error| error.error)
+    AtomicFile::new(files::under(root, path)).mode(mode).durability(Durability::None).write(secret.value.as_bytes())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use std::fs;
+    use std::os::unix::fs::PermissionsExt;
 
     fn secret(path: &str, mode: Option<&str>) -> SecretFile {
         SecretFile { path: path.into(), value: "value".into(), mode: mode.map(String::from) }

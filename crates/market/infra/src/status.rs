@@ -3,7 +3,7 @@
 //! The doc comments of the fields become the descriptions in the API's schema.
 
 use jiff::Timestamp;
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -199,21 +199,12 @@ pub(crate) fn truncate(message: &str) -> String {
 
 /// Sets a condition, which is true unless there is a `problem`.
 pub(crate) fn set_condition(conditions: &mut Vec<Condition>, type_: &str, problem: Option<&Problem>, now: Timestamp) {
-    let condition = Condition {
-        type_: type_.into(),
-        status: if problem.is_none() { "True" } else { "False" }.into(),
-        reason: problem.map_or(type_, |problem| problem.reason).into(),
-        message: problem.map(|problem| problem.message.clone()).unwrap_or_default(),
-        last_transition_time: Time(whole_seconds(now)),
-        observed_generation: None,
-    };
-    match conditions.iter_mut().find(|existing| existing.type_ == type_) {
-        Some(existing) if existing.status == condition.status => {
-            (existing.reason, existing.message) = (condition.reason, condition.message);
-        }
-        Some(existing) => *existing = condition,
-        None => conditions.push(condition),
-    }
+    let status = conditions::status(problem.is_none());
+    let (reason, message) = problem.map_or((type_, ""), |problem| (problem.reason, &problem.message));
+    let mut condition = conditions::new(type_, status, reason, message, whole_seconds(now));
+    let unchanged = conditions::find_with_status(conditions, type_, status);
+    condition.observed_generation = unchanged.and_then(|existing| existing.observed_generation);
+    conditions::set(conditions, condition);
 }
 
 pub(crate) fn whole_seconds(time: Timestamp) -> Timestamp {

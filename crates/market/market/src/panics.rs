@@ -23,9 +23,6 @@ pub async fn restart_on_panic<F: Future>(subject: &str, mut start: impl FnMut() 
         if let Some(output) = catch_panic(subject, start()).await {
             return output;
         }
-        if started.elapsed() > options.max {
-            backoff.reset();
-        }
-        sleep(backoff.next_delay()).await;
+        sleep(backoff.next_delay_after(started.elapsed())).await;
     }
 }

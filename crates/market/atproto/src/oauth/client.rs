@@ -10,10 +10,9 @@ use super::{BoxError, ClientConfig, Error, Session, SessionStore, dpop};
 use crate::http::{Request, Response};
 use crate::xrpc::Call;
 use crate::{Did, Resolver, Secret, jwt};
+use runtime::KeyedMutex;
 use serde::de::DeserializeOwned;
-use std::collections::HashMap;
-use std::sync::{Arc, Weak};
-use tokio::sync::{Mutex, OwnedMutexGuard};
+use std::sync::Arc;
 use url::Url;
 
 /// An OAuth client for any number of accounts. Clones share their state.
@@ -26,7 +25,7 @@ struct Shared {
     store: Arc<dyn SessionStore>,
     dpop: dpop::Sender,
     /// Serializes the changes to each account's session.
-    locks: Mutex<HashMap<Did, Weak<Mutex<()>>>>,
+    locks: KeyedMutex<Did>,
 }
 
 fn store_error(error: BoxError) -> Error {
@@ -37,7 +36,7 @@ impl Client {
     /// Creates a client that sends its requests with the resolver's HTTP client.
     pub fn new(config: ClientConfig, resolver: Resolver, store: Arc<dyn SessionStore>) -> Self {
         let dpop = dpop::Sender::new(resolver.http().clone());
-        Self(Arc::new(Shared { config, resolver, store, dpop, locks: Mutex::default() }))
+        Self(Arc::new(Shared { config, resolver, store, dpop, locks: KeyedMutex::default() }))
     }
 
     /// Returns the configuration.
@@ -84,7 +83,7 @@ impl Client {
     ///
     /// If the server rejects the refresh token, the session is deleted. An outage leaves it in place.
     pub async fn refresh(&self, stale: &Session) -> Result<Session, Error> {
-        let lock = self.lock(&stale.did).await;
+        let lock = self.0.locks.lock(stale.did.clone()).await;
         let current = self.load(&stale.did).await?;
         if current.access_token != stale.access_token {
             return Ok(current);
@@ -105,7 +104,7 @@ impl Client {
 
     /// Deletes the account's session and asks the server to revoke it. Succeeds even if the server is unreachable.
     pub async fn revoke(&self, did: &Did) -> Result<(), Error> {
-        let _lock = self.lock(did).await;
+        let _lock = self.0.locks.lock(did.clone()).await;
         if let Some(session) = self.0.store.load(did).await.map_err(store_error)? {
             self.0.store.delete(did).await.map_err(store_error)?;
             self.revoke_tokens(&session).await;
@@ -135,7 +134,7 @@ impl Client {
     }
 
     pub(super) async fn replace_session(&self, session: &Session) -> Result<(), Error> {
-        let _lock = self.lock(&session.did).await;
+        let _lock = self.0.locks.lock(session.did.clone()).await;
         // An unreadable session must not prevent the sign-in that replaces it.
         let previous = self.load(&session.did).await.ok();
         self.0.store.save(session).await.map_err(store_error)?;
@@ -196,15 +195,6 @@ impl Client {
 
     async fn load(&self, did: &Did) -> Result<Session, Error> {
         self.0.store.load(did).await.map_err(store_error)?.ok_or_else(|| Error::SignInRequired(did.clone()))
-    }
-
-    async fn lock(&self, did: &Did) -> OwnedMutexGuard<()> {
-        let mut locks = self.0.locks.lock().await;
-        locks.retain(|_, lock| lock.strong_count() > 0);
-        let lock = locks.get(did).and_then(Weak::upgrade).unwrap_or_default();
-        locks.insert(did.clone(), Arc::downgrade(&lock));
-        drop(locks);
-        lock.lock_owned().await
     }
 }
 

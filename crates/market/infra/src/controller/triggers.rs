@@ -117,10 +117,7 @@ async fn stay_connected(state: &State, source: &Source, poll_now: &Notify) {
         let started = Instant::now();
         let Err(error) = consume(state, source, poll_now).await;
         tracing::warn!(%source, %error, "the event stream for Infra records failed; reconnecting");
-        if started.elapsed() > options.max {
-            backoff.reset();
-        }
-        sleep(backoff.next_delay()).await;
+        sleep(backoff.next_delay_after(started.elapsed())).await;
     }
 }
 

@@ -14,7 +14,7 @@ use atproto::Did;
 use jiff::{SignedDuration, Timestamp};
 use market_protocol::{Facts, Message, MessageKind};
 use parking_lot::Mutex;
-use runtime::{Backoff, BackoffOptions};
+use runtime::BackoffOptions;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -187,19 +187,13 @@ impl<R: Role> Driver<R> {
     }
 
     async fn dispatch_with_retries(&self, delivery: &Delivery) -> Acknowledgement {
-        let mut backoff =
-            Backoff::new(BackoffOptions { initial: Duration::from_millis(250), ..BackoffOptions::default() });
-        loop {
-            let error = match Box::pin(self.dispatch(delivery)).await {
-                Ok(name) => return Ok(name),
-                Err(error) => error,
-            };
+        let options = BackoffOptions { initial: Duration::from_millis(250), ..BackoffOptions::default() };
+        let dispatch = || Box::pin(self.dispatch(delivery));
+        runtime::retry(options, dispatch, |error, _| {
             tracing::debug!(record = %delivery.message.reference.uri, %error, "a market message was not accepted");
-            if !error.is_retryable() || Timestamp::now() > delivery.received_at + MAX_AGE {
-                return Err(error);
-            }
-            sleep(backoff.next_delay()).await;
-        }
+            error.is_retryable() && Timestamp::now() <= delivery.received_at + MAX_AGE
+        })
+        .await
     }
 
     async fn dispatch(&self, Delivery { message, recipient, .. }: &Delivery) -> Acknowledgement {

@@ -85,10 +85,7 @@ impl<R: Role> Driver<R> {
             if let Err(error) = Box::pin(self.consume(source, cursor_name)).await {
                 tracing::warn!(%source, %error, "an event stream failed; reconnecting");
             }
-            if started.elapsed() > options.max {
-                backoff.reset();
-            }
-            sleep(backoff.next_delay()).await;
+            sleep(backoff.next_delay_after(started.elapsed())).await;
         }
     }
 
