@@ -7,10 +7,11 @@ use crate::Name;
 use crate::records::HealthReport;
 use crate::verify::Challenge;
 use crate::wire::{self, ResponseError};
-use std::io::{self, BufRead, BufReader, Read, Write};
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpStream, UdpSocket};
+use std::io;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::os::unix::net::UnixStream;
 use std::time::{Duration, Instant};
+use transport::blocking::{DeadlineStream, Request, Socket};
 
 /// Maximum size of an HTTP response's status line and headers.
 const MAX_HEAD_BYTES: u64 = 32 << 10;
@@ -64,11 +65,14 @@ pub fn request_health_report(
     let connection_error = |source| ProbeError::Connection { endpoint: endpoint.to_owned(), source };
     let request = wire::request(&challenge.nonce, target);
     let deadline = Instant::now() + timeout;
-    let connect = || TcpStream::connect_timeout(&address, timeout).map(|stream| DeadlineStream { stream, deadline });
+    let connect = || DeadlineStream::connect(address, timeout);
     let response = match scheme {
         "http" => {
-            let (status, body) =
-                connect().and_then(|stream| post(stream, address, &request)).map_err(connection_error)?;
+            let post = Request::post(address, wire::PROBE_PATH, wire::CONTENT_TYPE, &request);
+            let mut response =
+                connect().and_then(|stream| post.send(stream, MAX_HEAD_BYTES)).map_err(connection_error)?;
+            let body = response.body(wire::MAX_RESPONSE_BYTES as u64).map_err(connection_error)?;
+            let status = response.status_line;
             if status.split(' ').nth(1) != Some("200") {
                 return Err(ProbeError::Refused { endpoint: endpoint.to_owned(), status });
             }
@@ -118,100 +122,12 @@ pub fn request_health_report_over(
     timeout: Duration,
 ) -> Result<HealthReport, ProbeError> {
     let connection_error = |source| ProbeError::Connection { endpoint: "its socket".to_owned(), source };
-    let stream = DeadlineStream { stream: connection, deadline: Instant::now() + timeout };
+    let stream = DeadlineStream::new(connection, timeout);
     let response = exchange_frames(stream, &wire::request(&challenge.nonce, target)).map_err(connection_error)?;
     Ok(wire::parse_response(target, &challenge.nonce, &response)?)
 }
 
-fn exchange_frames(mut stream: DeadlineStream<impl Stream>, request: &[u8]) -> io::Result<Vec<u8>> {
+fn exchange_frames(mut stream: DeadlineStream<impl Socket>, request: &[u8]) -> io::Result<Vec<u8>> {
     wire::write_frame(&mut stream, request)?;
     wire::read_frame(&mut stream, wire::MAX_RESPONSE_BYTES)?.ok_or_else(|| io::ErrorKind::UnexpectedEof.into())
-}
-
-/// Returns the first line of the response and its body.
-fn post(mut stream: DeadlineStream<TcpStream>, host: SocketAddr, body: &[u8]) -> io::Result<(String, Vec<u8>)> {
-    // HTTP/1.0 rules out chunked encoding and keep-alive.
-    let head = format!(
-        "POST {} HTTP/1.0\r\nHost: {host}\r\nContent-Type: {}\r\nContent-Length: {}\r\n\r\n",
-        wire::PROBE_PATH,
-        wire::CONTENT_TYPE,
-        body.len()
-    );
-    stream.write_all(&[head.as_bytes(), body].concat())?;
-    let mut input = BufReader::new(stream);
-    let mut head = input.by_ref().take(MAX_HEAD_BYTES);
-    let mut read_line = || {
-        let mut line = String::new();
-        head.read_line(&mut line)?;
-        if line.ends_with('\n') {
-            Ok(line.trim_end().to_owned())
-        } else {
-            Err(io::Error::from(io::ErrorKind::InvalidData))
-        }
-    };
-    let status = read_line()?;
-    let mut length = wire::MAX_RESPONSE_BYTES as u64;
-    loop {
-        let header = read_line()?;
-        let Some((name, value)) = header.split_once(':') else { break };
-        if name.eq_ignore_ascii_case("content-length") {
-            length = value.trim().parse::<u64>().map_or(length, |declared| declared.min(length));
-        }
-    }
-    let mut body = Vec::new();
-    input.take(length).read_to_end(&mut body)?;
-    Ok((status, body))
-}
-
-/// A stream with configurable timeouts.
-trait Stream: Read + Write {
-    fn apply_read_timeout(&self, timeout: Option<Duration>) -> io::Result<()>;
-    fn apply_write_timeout(&self, timeout: Option<Duration>) -> io::Result<()>;
-}
-
-macro_rules! impl_stream {
-    ($($stream:ty),*) => { $(
-        impl Stream for $stream {
-            fn apply_read_timeout(&self, timeout: Option<Duration>) -> io::Result<()> {
-                self.set_read_timeout(timeout)
-            }
-
-            fn apply_write_timeout(&self, timeout: Option<Duration>) -> io::Result<()> {
-                self.set_write_timeout(timeout)
-            }
-        }
-    )* };
-}
-
-impl_stream!(TcpStream, UnixStream);
-
-/// Applies one deadline to all reads and writes on a stream.
-struct DeadlineStream<S> {
-    stream: S,
-    deadline: Instant,
-}
-
-impl<S> DeadlineStream<S> {
-    fn remaining(&self) -> io::Result<Option<Duration>> {
-        let remaining = self.deadline.saturating_duration_since(Instant::now());
-        if remaining.is_zero() { Err(io::ErrorKind::TimedOut.into()) } else { Ok(Some(remaining)) }
-    }
-}
-
-impl<S: Stream> Read for DeadlineStream<S> {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        self.stream.apply_read_timeout(self.remaining()?)?;
-        self.stream.read(buffer)
-    }
-}
-
-impl<S: Stream> Write for DeadlineStream<S> {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.stream.apply_write_timeout(self.remaining()?)?;
-        self.stream.write(bytes)
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        self.stream.flush()
-    }
 }

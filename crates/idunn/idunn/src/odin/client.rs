@@ -6,15 +6,16 @@
 use super::report::Report;
 use crate::store::StateStore;
 use crate::system::paths::Paths;
-use crate::util::http::{self, DeadlineStream};
+use crate::util::http;
 use crate::util::text::sanitize;
 use idunn_runtime::{Digest, IdentityBundle, Name, new_seed};
 use parking_lot::Mutex;
 use serde::Deserialize;
-use std::io::{self, Read, Write};
+use std::io;
 use std::net::TcpStream;
 use std::path::Path;
 use std::time::{Duration, Instant};
+use transport::blocking::{DeadlineStream, Request};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a failure is cached. Otherwise a hung Odin would delay every step of a concurrent crash recovery.
@@ -95,15 +96,16 @@ fn fetch(bundle_dir: &Path, target: &Name) -> http::Result<Report> {
     let address = address.ok_or("its target has no HTTP route")?;
     let path = format!("/report/{target}/{}", Digest::of(new_seed()?).hex());
     let stream = TcpStream::connect_timeout(&address.parse()?, REQUEST_TIMEOUT)?;
-    let mut stream = DeadlineStream::new(&stream, REQUEST_TIMEOUT);
-    stream.write_all(format!("GET {path} HTTP/1.0\r\nHost: {address}\r\n\r\n").as_bytes())?;
-    let response = io::read_to_string(stream.take(MAX_RESPONSE_BYTES)).map_err(|error| match error.kind() {
+    let describe = |error: io::Error| match error.kind() {
         io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut => format!("no response within {REQUEST_TIMEOUT:?}"),
+        io::ErrorKind::InvalidData => "it closed the connection".to_owned(),
         _ => error.to_string(),
-    })?;
-    let (head, body) = response.split_once("\r\n\r\n").ok_or("it closed the connection")?;
-    match head.split(' ').nth(1).unwrap_or_default() {
-        "200" => Report::verify(body, &path, &bundle.certificate().public_key),
+    };
+    let stream = DeadlineStream::new(stream, REQUEST_TIMEOUT);
+    let mut response = Request::get(address, &path).send(stream, MAX_RESPONSE_BYTES).map_err(describe)?;
+    let body = String::from_utf8(response.body(MAX_RESPONSE_BYTES).map_err(describe)?)?;
+    match response.status_line.split(' ').nth(1).unwrap_or_default() {
+        "200" => Report::verify(&body, &path, &bundle.certificate().public_key),
         status => Err(sanitize(&format!("GET /report returned {status:.3}: {:.300}", body.trim())).into()),
     }
 }

@@ -6,10 +6,11 @@ use crate::util::parallel::parallel_map;
 use idunn_runtime::{Challenge, Digest, request_health_report, request_health_report_over, unix_millis};
 use parking_lot::{Mutex, MutexGuard};
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::{self, Read, Write};
-use std::net::{SocketAddr, TcpStream};
+use std::io;
+use std::net::SocketAddr;
 use std::os::unix::net::UnixStream;
 use std::time::{Duration, Instant};
+use transport::blocking::{DeadlineStream, Request};
 
 /// A healthy local service responds within a few milliseconds.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -21,7 +22,7 @@ const DEFAULT_TTL: Duration = Duration::from_secs(2);
 
 const MAX_CONCURRENT_PROBES: usize = 16;
 
-const MAX_STATUS_LINE_BYTES: usize = 256;
+const MAX_STATUS_LINE_BYTES: u64 = 256;
 
 /// Sends probes and caches their results.
 #[derive(Debug)]
@@ -150,25 +151,11 @@ fn probe_external(external: &ExternalProvider) -> io::Result<()> {
     let invalid = |description: String| io::Error::new(io::ErrorKind::InvalidData, description);
     let address = external.endpoint.split_once("://").and_then(|(_, address)| address.parse::<SocketAddr>().ok());
     let address = address.ok_or_else(|| invalid(format!("{} is not a valid address", external.endpoint)))?;
-    let deadline = Instant::now() + PROBE_TIMEOUT;
-    let mut stream = TcpStream::connect_timeout(&address, PROBE_TIMEOUT)?;
+    let stream = DeadlineStream::connect(address, PROBE_TIMEOUT)?;
     let Some(path) = &external.health_path else { return Ok(()) };
-    stream.set_write_timeout(Some(PROBE_TIMEOUT))?;
-    write!(stream, "GET {path} HTTP/1.0\r\nHost: {address}\r\nConnection: close\r\n\r\n")?;
-    let mut line = Vec::new();
-    while !line.contains(&b'\n') && line.len() < MAX_STATUS_LINE_BYTES {
-        let remaining = deadline.saturating_duration_since(Instant::now());
-        stream.set_read_timeout(
-            Some(remaining).filter(|remaining| !remaining.is_zero()).or(Some(Duration::from_millis(1))),
-        )?;
-        let mut chunk = [0; MAX_STATUS_LINE_BYTES];
-        match stream.read(&mut chunk)? {
-            0 => break,
-            count => line.extend(&chunk[..count]),
-        }
+    let response = Request::get(address, path).header("Connection", "close").send(stream, MAX_STATUS_LINE_BYTES)?;
+    match response.status() {
+        Some(200..300) => Ok(()),
+        _ => Err(invalid(format!("{path} returned {:?}", response.status_line))),
     }
-    let line = String::from_utf8_lossy(&line);
-    let line = line.lines().next().unwrap_or_default();
-    let healthy = line.starts_with("HTTP/") && line.split(' ').nth(1).is_some_and(|status| status.starts_with('2'));
-    if healthy { Ok(()) } else { Err(invalid(format!("{path} returned {line:?}"))) }
 }

@@ -4,7 +4,8 @@
 use crate::util::parallel::parallel_map;
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};
-use std::time::{Duration, Instant};
+use std::time::Duration;
+use transport::blocking::DeadlineStream;
 
 const MAX_REQUEST_BYTES: u64 = 8 << 10;
 /// The time to send a request, and again to receive the response.
@@ -71,60 +72,4 @@ fn respond(client: &TcpStream, handler: impl Fn(&str) -> Result<Response>) -> io
         "HTTP/1.1 {status}\r\nContent-Type: {content_type}\r\nContent-Length: {length}\r\nConnection: close\r\n\r\n{body}"
     );
     DeadlineStream::new(client, CLIENT_TIMEOUT).write_all(response.as_bytes())
-}
-
-/// A connection with one deadline for all reads and writes.
-pub(crate) struct DeadlineStream<'a> {
-    stream: &'a TcpStream,
-    deadline: Instant,
-}
-
-impl<'a> DeadlineStream<'a> {
-    pub(crate) fn new(stream: &'a TcpStream, timeout: Duration) -> Self {
-        Self { stream, deadline: Instant::now() + timeout }
-    }
-
-    fn remaining(&self) -> io::Result<Option<Duration>> {
-        let remaining = self.deadline.saturating_duration_since(Instant::now());
-        if remaining.is_zero() { Err(io::ErrorKind::TimedOut.into()) } else { Ok(Some(remaining)) }
-    }
-}
-
-impl Read for DeadlineStream<'_> {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        self.stream.set_read_timeout(self.remaining()?)?;
-        self.stream.read(buffer)
-    }
-}
-
-impl Write for DeadlineStream<'_> {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.stream.set_write_timeout(self.remaining()?)?;
-        self.stream.write(bytes)
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        self.stream.flush()
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_slow_client_cannot_extend_the_deadline() {
-        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        let mut slow_client = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
-        let (client, _) = listener.accept().unwrap();
-        let writer = std::thread::spawn(move || {
-            while slow_client.write_all(b"a").is_ok() {
-                std::thread::sleep(Duration::from_millis(5));
-            }
-        });
-        let error = DeadlineStream::new(&client, Duration::from_millis(100)).read_to_end(&mut Vec::new()).unwrap_err();
-        assert!(matches!(error.kind(), io::ErrorKind::TimedOut | io::ErrorKind::WouldBlock), "{error}");
-        drop(client);
-        writer.join().unwrap();
-    }
 }

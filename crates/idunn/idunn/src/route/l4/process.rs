@@ -27,6 +27,7 @@ use std::time::Duration;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::UnixStream;
 use tokio::sync::{Semaphore, watch};
+use transport::tcp::Acceptor;
 
 /// The subcommand of the helper executable `idunn-keeper` that runs [`run_proxy`].
 pub const PROXY_SUBCOMMAND: &str = "hold-endpoint";
@@ -211,12 +212,9 @@ async fn accept(
     backend_rx: watch::Receiver<Backend>,
     limits: Limits,
 ) -> Infallible {
+    let acceptor = Acceptor::new(&listener, "the route").retry_delay(ACCEPT_BACKOFF);
     loop {
-        let permit = Arc::clone(&permits).acquire_owned().await.expect("the semaphore is never closed");
-        let Ok((client, _)) = listener.accept().await else {
-            tokio::time::sleep(ACCEPT_BACKOFF).await;
-            continue;
-        };
+        let (client, _, permit) = acceptor.accept_within(&permits).await;
         let backend_rx = backend_rx.clone();
         runtime::spawn(async move {
             forward(client, backend_rx, limits).await;

@@ -7,10 +7,11 @@ use super::child::Child;
 use crate::config::recipe::{SupervisedProgram, Transport};
 use crate::system::command::{CancelToken, Deadline, Subprocess};
 use os_linux::child::ChildLimits;
-use std::io::{self, BufRead, BufReader, Read, Write};
+use std::io::{self, Read};
 use std::net::{SocketAddr, TcpStream};
 use std::process::Command;
 use std::time::Duration;
+use transport::blocking::Request;
 
 /// The maximum number of bytes of a response, or of a command's output, that an error message quotes.
 const MAX_QUOTED_BYTES: u64 = 200;
@@ -44,19 +45,16 @@ pub(super) fn check(program: &SupervisedProgram, child: &Child) -> Result<(), St
 }
 
 fn check_http(address: SocketAddr, path: &str, timeout: Duration) -> io::Result<()> {
-    let mut stream = TcpStream::connect_timeout(&address, timeout)?;
+    let stream = TcpStream::connect_timeout(&address, timeout)?;
     stream.set_read_timeout(Some(timeout))?;
-    stream.write_all(
-        format!("GET {path} HTTP/1.1\r\nHost: {address}\r\nUser-Agent: idunn-health\r\nConnection: close\r\n\r\n")
-            .as_bytes(),
-    )?;
-    let mut status_line = String::new();
-    BufReader::new((&stream).take(MAX_QUOTED_BYTES)).read_line(&mut status_line)?;
+    let request =
+        Request::get(address, path).http_1_1().header("User-Agent", "idunn-health").header("Connection", "close");
+    let response = request.send(&stream, MAX_QUOTED_BYTES)?;
     // Servers log an error when a client closes with unread data.
     let _ = crate::system::helper::read_message(&stream, BODY_TIMEOUT);
-    match status_line.strip_prefix("HTTP/").and_then(|rest| rest.split_whitespace().nth(1)?.parse::<u16>().ok()) {
+    match response.status() {
         Some(200..400) => Ok(()),
-        _ => Err(io::Error::other(format!("the response was {:?}", status_line.trim_end()))),
+        _ => Err(io::Error::other(format!("the response was {:?}", response.status_line))),
     }
 }
 

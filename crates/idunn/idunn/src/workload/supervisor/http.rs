@@ -68,9 +68,9 @@ async fn forward(proxy: &Proxy, mut request: Request<Incoming>) -> hyper::Result
     let Some((stream, backend)) = proxy.connect().await else {
         return Ok(build_response(StatusCode::SERVICE_UNAVAILABLE, "text/plain", "the service is not ready\n"));
     };
-    let (mut sender, connection) =
-        client::conn::http1::Builder::new().preserve_header_case(true).handshake(TokioIo::new(stream)).await?;
-    runtime::spawn(async move { drop(connection.with_upgrades().await) });
+    let mut sender =
+        transport::http1::handshake_with(client::conn::http1::Builder::new().preserve_header_case(true), stream)
+            .await?;
     if !request.headers().contains_key(UPGRADE) {
         request.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
     }
@@ -96,8 +96,8 @@ async fn forward(proxy: &Proxy, mut request: Request<Incoming>) -> hyper::Result
 }
 
 async fn tunnel(client: OnUpgrade, server: OnUpgrade) {
-    if let Ok((client, server)) = tokio::try_join!(client, server) {
-        let _ = tokio::io::copy_bidirectional(&mut TokioIo::new(client), &mut TokioIo::new(server)).await;
+    if let Ok((mut client, mut server)) = transport::proxy::upgraded(client, server).await {
+        let _ = tokio::io::copy_bidirectional(&mut client, &mut server).await;
     }
 }
 

@@ -16,6 +16,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
+use transport::tcp::Acceptor;
 
 const BACKLOG: i32 = 4096;
 /// How long to wait for Idunn's health probe at the start of a TCP connection. This delays protocols in which the
@@ -117,18 +118,14 @@ impl Proxy {
 
     async fn accept(self: Arc<Self>, listener: TcpListener, transport: Transport) {
         let mut stopping = self.stopping.subscribe();
+        let acceptor = Acceptor::new(&listener, "the supervisor").retry_delay(FAST_POLL_INTERVAL);
         loop {
             // Empty the backlog first: closing the listener resets the connections in it.
-            let accepted = tokio::select! {
+            let (client, _) = tokio::select! {
                 biased;
-                accepted = listener.accept() => accepted,
+                accepted = acceptor.accept() => accepted,
                 _ = stopping.wait_for(|stopping| *stopping) => return,
             };
-            let Ok((client, _)) = accepted else {
-                sleep(FAST_POLL_INTERVAL).await;
-                continue;
-            };
-            let _ = client.set_nodelay(true);
             let (proxy, stopping) = (self.clone(), stopping.clone());
             runtime::spawn(async move {
                 match transport {
