@@ -41,11 +41,10 @@ use std::time::Duration;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 use tokio_rustls::TlsAcceptor;
+use transport::tcp::{Acceptor, CountedStream};
 
 /// Maximum time between cache sweeps and checks of the serving certificate's expiry.
 const HOUSEKEEPING_INTERVAL: Duration = Duration::from_secs(60);
-/// The delay after a failed accept, for example when file descriptors have run out.
-const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 const UPGRADE_RETRY_DELAY: Duration = Duration::from_secs(5);
 
 /// A server that hosts many isolated Kubernetes APIs, called logical clusters. Clones share the same state.
@@ -120,9 +119,9 @@ impl Server {
     /// Serves connections until `shutdown`, then waits up to [`Options::shutdown_grace`] for requests in flight.
     ///
     /// # Errors
-    /// If TLS cannot be set up.
+    /// None at present.
     pub async fn serve(&self, listener: TcpListener, shutdown: Shutdown) -> Result<(), rustls::Error> {
-        let mut config = tls::config(Arc::clone(&self.keys))?;
+        let mut config = tls::config(Arc::clone(&self.keys));
         let mut connections: JoinSet<()> = JoinSet::new();
         if self.filters.forwarder.is_some() {
             config.alpn_protocols.push(routing::ALPN.to_vec());
@@ -143,8 +142,8 @@ impl Server {
         let mut housekeeping = tokio::time::interval(HOUSEKEEPING_INTERVAL.min(options.rbac_cache_idle));
         housekeeping.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         loop {
-            let accepted = tokio::select! {
-                accepted = listener.accept() => accepted,
+            let (stream, address) = tokio::select! {
+                accepted = Acceptor::new(&listener, "the API server").accept() => accepted,
                 _ = housekeeping.tick() => {
                     self.housekeeping().await;
                     continue;
@@ -152,26 +151,14 @@ impl Server {
                 Some(_) = connections.join_next() => continue,
                 () = shutdown.triggered() => break,
             };
-            match accepted {
-                Ok((stream, address)) => {
-                    // With Nagle's algorithm, a response of several packets would wait for the client's delayed ACK.
-                    if let Err(error) = stream.set_nodelay(true) {
-                        tracing::debug!(%address, error = error_chain(&error), "failed to set TCP_NODELAY");
-                    }
-                    let connection = Connection {
-                        filters: Arc::clone(&self.filters),
-                        acceptor: acceptor.clone(),
-                        address,
-                        slot: Arc::new(slots.register(address.ip())),
-                        shutdown: shutdown.clone(),
-                    };
-                    connections.spawn(connection.run(stream));
-                }
-                Err(error) => {
-                    tracing::warn!(error = error_chain(&error), "a connection could not be accepted");
-                    tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
-                }
-            }
+            let connection = Connection {
+                filters: Arc::clone(&self.filters),
+                acceptor: acceptor.clone(),
+                address,
+                slot: Arc::new(slots.register(address.ip())),
+                shutdown: shutdown.clone(),
+            };
+            connections.spawn(connection.run(stream));
         }
         self.filters.stopping.trigger();
         drop(listener);
@@ -255,7 +242,7 @@ impl Connection {
         let (stream, close_handle) = ClosableStream::new(stream);
         slot.sessions.socket.get_or_init(|| close_handle);
         // Tie the slot to the stream, so that it stays held after a protocol upgrade.
-        let stream = tls::SlotStream::new(stream, Arc::clone(&slot));
+        let stream = CountedStream::new(stream, Arc::clone(&slot));
         let options: &Options = &filters.options;
         let handshake = tokio::time::timeout(options.handshake_timeout, acceptor.accept(stream));
         let mut tls = match shutdown.unless_triggered(handshake).await {

@@ -9,11 +9,11 @@ use http_body_util::{BodyExt, Full};
 use hyper::client::conn::{http1, http2};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use parking_lot::Mutex;
-use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
+use rustls::pki_types::ServerName;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::TcpStream;
+use transport::{roots, tls};
 
 /// HTTP/2 flow control window of a stream.
 const STREAM_WINDOW_BYTES: u32 = 2 << 20;
@@ -194,7 +194,6 @@ impl HttpTransport {
         tcp.set_nodelay(true)?;
         let tls = self.tls.connect(self.server_name.clone(), tcp).await?;
         let is_http2 = tls.get_ref().1.alpn_protocol() == Some(b"h2");
-        let io = TokioIo::new(tls);
         if is_http2 {
             let (sender, connection) = http2::Builder::new(TokioExecutor::new())
                 .timer(TokioTimer::new())
@@ -203,7 +202,7 @@ impl HttpTransport {
                 .max_frame_size(MAX_FRAME_BYTES)
                 .keep_alive_interval(self.options.keep_alive_interval)
                 .keep_alive_timeout(self.options.keep_alive_timeout)
-                .handshake(io)
+                .handshake(TokioIo::new(tls))
                 .await
                 .map_err(std::io::Error::other)?;
             // The task exits when all senders and streams are dropped, or the connection fails.
@@ -214,13 +213,7 @@ impl HttpTransport {
             });
             Ok(Connection::Http2(sender))
         } else {
-            let (sender, connection) = http1::handshake(io).await.map_err(std::io::Error::other)?;
-            runtime::spawn(async move {
-                if let Err(error) = connection.await {
-                    tracing::debug!(error = runtime::error_chain(&error), "a connection to the API server ended");
-                }
-            });
-            Ok(Connection::Http1(sender))
+            Ok(Connection::Http1(transport::http1::handshake(tls).await.map_err(std::io::Error::other)?))
         }
     }
 
@@ -305,26 +298,14 @@ fn tls_config(options: &HttpOptions) -> Result<rustls::ClientConfig, HttpTranspo
     fn invalid<E: std::fmt::Display>(what: &'static str) -> impl Fn(E) -> HttpTransportError {
         move |error| HttpTransportError::Credential { what, reason: error.to_string() }
     }
-    let mut roots = rustls::RootCertStore::empty();
-    for certificate in CertificateDer::pem_slice_iter(options.certificate_authority.as_bytes()) {
-        let what = "certificate authority";
-        roots.add(certificate.map_err(invalid(what))?).map_err(invalid(what))?;
-    }
+    let roots = roots::from_pem(options.certificate_authority.as_bytes()).map_err(invalid("certificate authority"))?;
     if roots.is_empty() {
         return Err(invalid("certificate authority")("it holds no certificate"));
     }
-    let builder = rustls::ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
-        .with_safe_default_protocol_versions()
-        .map_err(invalid("TLS configuration"))?
-        .with_root_certificates(roots);
     let mut config = match &options.client_certificate {
-        None => builder.with_no_client_auth(),
-        Some((chain, key)) => {
-            let what = "client certificate";
-            let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(chain.as_bytes()).collect();
-            let key = PrivateKeyDer::from_pem_slice(key.as_bytes()).map_err(invalid(what))?;
-            builder.with_client_auth_cert(chain.map_err(invalid(what))?, key).map_err(invalid(what))?
-        }
+        None => tls::client(roots),
+        Some((chain, key)) => tls::client_with_certificate(roots, chain.as_bytes(), key.as_bytes())
+            .map_err(invalid("client certificate"))?,
     };
     config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
     Ok(config)

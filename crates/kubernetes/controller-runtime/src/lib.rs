@@ -30,6 +30,7 @@ pub mod shared_code;
 mod stats;
 mod transport;
 
+pub use self::transport::{Body, BoxError, Transport};
 pub use client::{
     Client, ClientError, ClientOptions, DeleteOptions, ListOptions, ObjectSummary, Patch, Preconditions, Propagation,
     ResourceClient,
@@ -49,4 +50,3 @@ pub use kind::{ApiKind, ApiResource, ScopeOf, encode};
 pub use logical_clusters::{ClientCredential, LogicalClusterError, LogicalClusters};
 pub use queue::{Outcome, Queue, QueueOptions};
 pub use stats::{ControllerStats, controller_stats};
-pub use transport::{Body, BoxError, Transport};

@@ -13,6 +13,7 @@ use std::collections::HashMap;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
+use transport::{http_client, roots, tls};
 use url::{Host, Url};
 
 /// Shorter than the keep-alive timeout of common servers, so that a request does not race with a close.
@@ -284,22 +285,13 @@ impl HttpClient {
 fn build_client(guard: Guard) -> reqwest::Client {
     let mut roots = rustls::RootCertStore::empty();
     if guard.tls {
-        roots.extend(webpki_roots::TLS_SERVER_ROOTS.iter().cloned());
-        roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+        roots = roots::public();
         roots.add_parsable_certificates(guard.options.extra_roots.iter().cloned());
     }
-    let tls = rustls::ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
-        .with_safe_default_protocol_versions()
-        .expect("ring supports the default TLS versions")
-        .with_root_certificates(roots)
-        .with_no_client_auth();
-    reqwest::Client::builder()
-        .user_agent(concat!("socialweb-computer/", env!("CARGO_PKG_VERSION")))
-        .tls_backend_preconfigured(tls)
-        .redirect(reqwest::redirect::Policy::none())
+    http_client::builder(tls::client(roots))
+        .user_agent(http_client::USER_AGENT)
         .pool_idle_timeout(POOL_IDLE_TIMEOUT)
         .dns_resolver(Arc::new(guard))
-        .no_proxy()
         .build()
         .expect("the client configuration is constant and valid")
 }

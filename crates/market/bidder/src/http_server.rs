@@ -10,12 +10,12 @@ use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
 use runtime::{BackoffOptions, TaskPolicy, TaskSet};
 use std::collections::VecDeque;
-use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::{AbortHandle, JoinSet};
 use tower_service::Service;
+use transport::tcp::Acceptor;
 
 const MAX_CONNECTIONS: usize = 256;
 const MAX_HEADER_BYTES: usize = 16 << 10;
@@ -26,14 +26,17 @@ pub(crate) fn spawn(tasks: &mut TaskSet, name: &str, listener: TcpListener, rout
     let (listener, shutdown) = (Arc::new(listener), tasks.shutdown().clone());
     tasks.spawn(name, TaskPolicy::Restart(BackoffOptions::default()), move || {
         let (server, shutdown) = (accept_connections(listener.clone(), router.clone()), shutdown.clone());
-        async move { Ok(shutdown.unless_triggered(server).await.unwrap_or(Ok(()))?) }
+        async move {
+            shutdown.unless_triggered(server).await;
+            Ok(())
+        }
     });
 }
 
-async fn accept_connections(listener: Arc<TcpListener>, router: Router) -> io::Result<()> {
+async fn accept_connections(listener: Arc<TcpListener>, router: Router) {
     let (mut connections, mut oldest_first) = (JoinSet::new(), VecDeque::<AbortHandle>::new());
     loop {
-        let (stream, _) = listener.accept().await?;
+        let (stream, _) = Acceptor::new(&listener, "the bidder").accept().await;
         while connections.try_join_next().is_some() {}
         oldest_first.retain(|connection| !connection.is_finished());
         if oldest_first.len() == MAX_CONNECTIONS
@@ -46,8 +49,6 @@ async fn accept_connections(listener: Arc<TcpListener>, router: Router) -> io::R
 }
 
 async fn serve_connection(stream: TcpStream, router: Router) {
-    // A failure only adds latency.
-    let _ = stream.set_nodelay(true);
     // A handler runs in its own task, so that a client cannot interrupt it between two writes by disconnecting.
     let service = service_fn(move |request| {
         let handler = runtime::spawn(router.clone().call(request));

@@ -7,12 +7,10 @@ use std::collections::BTreeSet;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::time::Duration;
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 
 const BIND_RETRY_DELAY: Duration = Duration::from_secs(1);
-const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
-const BUFFER_BYTES: usize = 64 << 10;
 
 /// Running forwarders. Dropping the value closes their ports.
 #[must_use]
@@ -56,18 +54,5 @@ async fn accept_connections(mut listener: Option<TcpListener>, target: SocketAdd
         }
         listener = listen(target.port()).ok();
     };
-    loop {
-        match listener.accept().await {
-            // After an error, the client sees its connection close.
-            Ok((client, _)) => drop(runtime::spawn(forward(client, target))),
-            Err(_) => tokio::time::sleep(ACCEPT_RETRY_DELAY).await,
-        }
-    }
-}
-
-async fn forward(mut client: TcpStream, target: SocketAddr) -> io::Result<()> {
-    let mut server = TcpStream::connect(target).await?;
-    client.set_nodelay(true)?;
-    server.set_nodelay(true)?;
-    tokio::io::copy_bidirectional_with_sizes(&mut client, &mut server, BUFFER_BYTES, BUFFER_BYTES).await.map(drop)
+    transport::tcp::forward(listener, target).await;
 }

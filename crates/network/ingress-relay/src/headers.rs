@@ -4,34 +4,21 @@ use crate::frame::Headers;
 use http::{HeaderMap, HeaderName, HeaderValue, header};
 use serde_json::Value;
 use std::net::IpAddr;
+use transport::proxy::{self, remove_if};
 
 /// Marks a response that the relay itself has produced. Its value is the error's name.
 pub(crate) const RELAY_ERROR: &str = "x-ingress-relay-error";
 /// The limit on the header values of one request or response frame.
 const MAX_FRAME_HEADERS: usize = 100;
 
-const HOP_BY_HOP: [&str; 6] = ["connection", "keep-alive", "te", "trailer", "transfer-encoding", "upgrade"];
 /// Response headers that act on more than the subscriber's origin, or that only the relay may set.
 const RESERVED: [&str; 6] =
     ["alt-svc", "clear-site-data", "set-cookie2", "strict-transport-security", "x-sendfile", RELAY_ERROR];
 
-pub(crate) fn remove_if(headers: &mut HeaderMap, matches: impl Fn(&str) -> bool) {
-    let names: Vec<_> = headers.keys().filter(|name| matches(name.as_str())).cloned().collect();
-    for name in names {
-        headers.remove(name);
-    }
-}
-
 /// Removes the headers that describe a single connection (RFC 9110, section 7.6.1).
 pub(crate) fn remove_hop_by_hop(headers: &mut HeaderMap) {
-    if headers.contains_key(header::TRANSFER_ENCODING) {
-        headers.remove(header::CONTENT_LENGTH);
-    }
-    let values = headers.get_all(header::CONNECTION).into_iter().filter_map(|value| value.to_str().ok());
-    let listed: Vec<_> = values.flat_map(|list| list.split(',')).map(|name| name.trim().to_ascii_lowercase()).collect();
-    remove_if(headers, |name| {
-        HOP_BY_HOP.contains(&name) || name.starts_with("proxy-") || listed.iter().any(|listed| listed == name)
-    });
+    proxy::remove_hop_by_hop(headers);
+    remove_if(headers, |name| name == "trailer" || name.starts_with("proxy-"));
 }
 
 pub(crate) fn is_websocket_upgrade(headers: &HeaderMap) -> bool {
@@ -39,18 +26,14 @@ pub(crate) fn is_websocket_upgrade(headers: &HeaderMap) -> bool {
 }
 
 pub(crate) fn add_websocket_upgrade(headers: &mut HeaderMap) {
-    headers.insert(header::CONNECTION, HeaderValue::from_static("Upgrade"));
-    headers.insert(header::UPGRADE, HeaderValue::from_static("websocket"));
+    proxy::set_upgrade(headers, HeaderValue::from_static("websocket"));
 }
 
 /// Prepares a visitor's request headers for the subscriber. The visitor's claims about its own address are replaced.
 pub(crate) fn filter_request(headers: &mut HeaderMap, scheme: &str, host: &str, visitor: IpAddr) {
     remove_hop_by_hop(headers);
-    // CGI and WSGI servers do not distinguish underscores from hyphens.
-    remove_if(headers, |name| {
-        let name = name.replace('_', "-");
-        matches!(name.as_str(), "expect" | "forwarded" | "x-real-ip") || name.starts_with("x-forwarded-")
-    });
+    proxy::remove_forwarding_headers(headers);
+    headers.remove(header::EXPECT);
     let visitor = visitor.to_canonical().to_string();
     for (name, value) in
         [("host", host), ("x-forwarded-host", host), ("x-forwarded-proto", scheme), ("x-forwarded-for", &visitor)]

@@ -29,8 +29,3 @@ pub use guest::{GuestTunnel, GuestTunnels};
 pub use relay_url::{InvalidRelayUrl, RelayUrl};
 pub use server::{Limits, Server, ServerError, ServerOptions, TlsFiles};
 pub use visitor::Visitor;
-
-/// A TCP or TLS connection.
-trait Io: tokio::io::AsyncRead + tokio::io::AsyncWrite + Send + Unpin {}
-
-impl<T: tokio::io::AsyncRead + tokio::io::AsyncWrite + Send + Unpin> Io for T {}

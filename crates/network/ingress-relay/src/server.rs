@@ -123,7 +123,7 @@ impl Server {
         if tls.is_some() && !url.is_https() {
             return Err(ServerError::PlainUrl);
         }
-        let tls = tls.map(listener::Tls::load).transpose()?;
+        let tls = tls.map(listener::load_tls).transpose()?;
         let failed = |error| ServerError::Listen(listen, error);
         let socket = TcpListener::bind(listen).await.map_err(failed)?;
         let address = socket.local_addr().map_err(failed)?;

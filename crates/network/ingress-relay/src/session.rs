@@ -3,7 +3,6 @@
 //! The reader never waits for a channel, so a slow consumer cannot delay other channels or the keepalive. Each channel
 //! has a queue with a size limit instead, and is closed if the peer exceeds it. Senders take turns in FIFO order.
 
-use crate::Io;
 use crate::frame::{self, Close, Frame, MAX_FRAME_BYTES};
 use data_encoding::BASE64;
 use futures_util::{SinkExt, StreamExt};
@@ -18,6 +17,7 @@ use tokio::time::timeout;
 use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::Message;
 use tokio_tungstenite::tungstenite::protocol::WebSocketConfig;
+use transport::tcp::Stream;
 
 const DATA_QUEUE_FRAMES: usize = 4;
 const CONTROL_QUEUE_FRAMES: usize = 256;
@@ -122,7 +122,7 @@ impl Session {
     /// `handle` receives the frames that are not for a channel. Returns the reason for the end.
     pub(crate) async fn run(
         &self,
-        socket: WebSocketStream<impl Io>,
+        socket: WebSocketStream<impl Stream>,
         mut outbox: Outbox,
         silence_timeout: Duration,
         stop: impl Future<Output = Close>,

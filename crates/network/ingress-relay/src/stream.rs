@@ -3,7 +3,6 @@
 //! Each side may have [`WINDOW_BYTES`] in flight, and gets credit for more when the other side has written them to its
 //! local connection. A slow reader therefore slows down only the writer of its own stream.
 
-use crate::Io;
 use crate::frame::Close;
 use crate::session::{Channel, Incoming, cost};
 use parking_lot::Mutex;
@@ -11,6 +10,7 @@ use std::sync::OnceLock;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::{Instant, sleep_until, timeout};
+use transport::tcp::Stream;
 
 /// The initial credit in each direction. It is part of the protocol.
 pub(crate) const WINDOW_BYTES: usize = 256 << 10;
@@ -52,7 +52,7 @@ impl Progress {
 }
 
 /// Copies data between a channel and a local connection until either ends.
-pub(crate) async fn pump(channel: Channel, connection: Box<dyn Io>, progress: &Progress) {
+pub(crate) async fn pump(channel: Channel, connection: Box<dyn Stream>, progress: &Progress) {
     let (mut reader, mut writer) = tokio::io::split(connection);
     let send = async {
         let mut buffer = vec![0; CHUNK_BYTES];

@@ -158,10 +158,8 @@ async fn echo_messages(upgrade: WebSocketUpgrade) -> Response {
 
 /// Returns an HTTP client that reaches the host of `url` on loopback, and trusts only `roots`.
 fn visitor_with_roots(url: &Url, roots: rustls::RootCertStore) -> reqwest::Client {
-    let tls = rustls::ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()));
-    let tls = tls.with_safe_default_protocol_versions().unwrap().with_root_certificates(roots).with_no_client_auth();
-    let builder = reqwest::Client::builder().tls_backend_preconfigured(tls).no_proxy().timeout(WAIT_TIMEOUT);
-    builder.redirect(reqwest::redirect::Policy::none()).resolve(url.domain().unwrap(), ANY_PORT).build().unwrap()
+    let builder = transport::http_client::builder(transport::tls::client(roots)).timeout(WAIT_TIMEOUT);
+    builder.resolve(url.domain().unwrap(), ANY_PORT).build().unwrap()
 }
 
 fn request(method: &str, url: &Url, path: &str) -> reqwest::RequestBuilder {

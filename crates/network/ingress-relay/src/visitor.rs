@@ -1,22 +1,22 @@
 //! Opens a WebSocket to a subscriber of a relay.
 
-use crate::client::connect::tls_connector;
-use crate::{Io, RelayUrl};
+use crate::RelayUrl;
 use atproto::PublicKey;
 use futures_util::{SinkExt, StreamExt};
 use http::StatusCode;
 use runtime::BoxError;
-use rustls::pki_types::ServerName;
 use std::net::Ipv4Addr;
 use tokio::net::TcpStream;
 use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::protocol::WebSocketConfig;
 use tokio_tungstenite::tungstenite::{Error, Message};
+use transport::tcp::Stream;
+use transport::{roots, tls};
 
 const MAX_MESSAGE_BYTES: usize = 64 << 10;
 
 /// A WebSocket to a subscriber that carries binary messages of up to 64 KiB.
-pub struct Visitor(WebSocketStream<Box<dyn Io>>);
+pub struct Visitor(WebSocketStream<Box<dyn Stream>>);
 
 impl Visitor {
     /// Connects to the XRPC subscription `nsid` of the subscriber with this key. Returns `None` if the relay has no
@@ -30,8 +30,8 @@ impl Visitor {
             TcpStream::connect((host, relay.port())).await?
         };
         stream.set_nodelay(true)?;
-        let stream: Box<dyn Io> = if relay.is_https() {
-            Box::new(tls_connector(&[]).connect(ServerName::try_from(host.to_owned())?, stream).await?)
+        let stream: Box<dyn Stream> = if relay.is_https() {
+            Box::new(tls::connect(tls::client(roots::public()), host, stream).await?)
         } else {
             Box::new(stream)
         };

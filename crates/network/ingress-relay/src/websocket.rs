@@ -1,6 +1,5 @@
 //! Carries the messages of a WebSocket over a subscription of the base protocol, which has no flow control.
 
-use crate::Io;
 use crate::frame::{Close, Frame};
 use crate::session::{Channel, Incoming, Side};
 use crate::stream::{IDLE_TIMEOUT, Progress, WRITE_TIMEOUT};
@@ -10,6 +9,7 @@ use tokio::time::timeout;
 use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::Message;
 use tokio_tungstenite::tungstenite::protocol::WebSocketConfig;
+use transport::tcp::Stream;
 
 /// A subscription is closed if its consumer is this far behind.
 pub(crate) const QUEUE_BYTES: usize = 4 << 20;
@@ -22,7 +22,7 @@ pub(crate) fn socket_config() -> WebSocketConfig {
 }
 
 /// Copies messages between a channel and a WebSocket until either ends, and passes the close code to the other.
-pub(crate) async fn pump(channel: Channel, mut socket: WebSocketStream<impl Io>) {
+pub(crate) async fn pump(channel: Channel, mut socket: WebSocketStream<impl Stream>) {
     let (mut sink, mut source) = (&mut socket).split();
     let progress = Progress::new();
     let send = async {
@@ -70,7 +70,7 @@ pub(crate) async fn pump(channel: Channel, mut socket: WebSocketStream<impl Io>)
 }
 
 /// Sends a close message, and waits briefly for the peer's, so that a reset does not discard it.
-pub(crate) async fn close(mut socket: WebSocketStream<impl Io>, reason: &Close) {
+pub(crate) async fn close(mut socket: WebSocketStream<impl Stream>, reason: &Close) {
     let handshake = async {
         let _ = socket.close(Some(reason.to_websocket())).await;
         while let Some(Ok(_)) = socket.next().await {}

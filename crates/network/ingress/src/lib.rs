@@ -29,6 +29,7 @@ mod tls;
 pub use options::Options;
 pub use routes::default_class;
 pub use tls::{CertificateError, DefaultCertificate};
+pub use transport::tcp::Stream;
 
 use api::Cluster;
 use async_trait::async_trait;
@@ -37,13 +38,7 @@ use controller_runtime::{Client, EventOptions, EventRecorder, Informers};
 use runtime::{BackoffOptions, BoxError, TaskPolicy, TaskSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
-use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpListener;
-
-/// A bidirectional byte stream.
-pub trait Stream: AsyncRead + AsyncWrite + Send + Unpin + 'static {}
-
-impl<T: AsyncRead + AsyncWrite + Send + Unpin + 'static> Stream for T {}
 
 /// The proxy's access to the clusters that it serves.
 #[async_trait]

@@ -10,7 +10,6 @@ use crate::context::Context;
 use crate::error::Error;
 use crate::limits::Permit;
 use crate::listener::Connection;
-use crate::socket::relay;
 use bytes::Bytes;
 use headers::Target;
 use http::request::Parts;
@@ -18,9 +17,7 @@ use http::{Request, Response, StatusCode, Version};
 use http_body_util::{Either, Empty, Full};
 use hyper::body::{Body, Frame, Incoming, SizeHint};
 use hyper::upgrade::OnUpgrade;
-use hyper_util::rt::TokioIo;
 use pool::Sender;
-use runtime::BoxError;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::Poll;
@@ -124,8 +121,7 @@ fn spawn_relay(context: &Context, client: OnUpgrade, backend: OnUpgrade, guard: 
     let (shutdown, idle_timeout) = (context.shutdown.clone(), context.options.idle_timeout);
     let relaying = async move {
         let _guard = guard;
-        let (client, backend) = tokio::try_join!(client, backend)?;
-        relay(TokioIo::new(client), TokioIo::new(backend), idle_timeout).await.map_err(BoxError::from)
+        transport::proxy::copy_upgraded(client, backend, idle_timeout).await
     };
     runtime::spawn(async move {
         if let Some(Err(error)) = shutdown.unless_triggered(relaying).await {

@@ -1,18 +1,15 @@
-//! Accepts and relays the TCP connections of clients, and closes those that stay silent.
+//! Accepts the TCP connections of clients, and closes those that stay silent.
 
-use crate::Stream;
 use std::io::{self, IoSlice};
 use std::net::IpAddr;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::Notify;
 use tokio::time::{Instant, Sleep};
+use transport::tcp::Acceptor;
 
-const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
-const COPY_BUFFER_BYTES: usize = 16 << 10;
 /// The first byte of a TLS connection. No HTTP request starts with it.
 const TLS_HANDSHAKE_RECORD: u8 = 0x16;
 
@@ -25,22 +22,11 @@ pub(crate) struct ClientSocket {
 }
 
 impl ClientSocket {
-    /// Waits for the next connection. Errors such as a lack of file descriptors are logged and retried.
+    /// Waits for the next connection.
     pub(crate) async fn accept(listener: &TcpListener, idle_timeout: Duration) -> Self {
-        loop {
-            match listener.accept().await {
-                Ok((stream, peer)) => {
-                    // This fails only on a broken connection, which the first read reports.
-                    let _ = stream.set_nodelay(true);
-                    let idle_deadline = Box::pin(tokio::time::sleep(idle_timeout));
-                    return Self { peer: peer.ip().to_canonical(), stream, idle_timeout, idle_deadline };
-                }
-                Err(error) => {
-                    tracing::warn!(%error, "the ingress cannot accept a connection");
-                    tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
-                }
-            }
-        }
+        let (stream, peer) = Acceptor::new(listener, "the ingress").accept().await;
+        let idle_deadline = Box::pin(tokio::time::sleep(idle_timeout));
+        Self { peer: peer.ip().to_canonical(), stream, idle_timeout, idle_deadline }
     }
 
     /// Waits for the first byte without consuming it, and returns whether it begins a TLS handshake.
@@ -91,33 +77,5 @@ impl AsyncWrite for ClientSocket {
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         Pin::new(&mut self.stream).poll_shutdown(cx)
-    }
-}
-
-/// Copies data in both directions until both ends have closed, or neither has sent anything for `idle_timeout`.
-///
-/// The timeout of [`ClientSocket`] is not enough here, because a half-closed socket is no longer polled.
-pub(crate) async fn relay(client: impl Stream, backend: impl Stream, idle_timeout: Duration) -> io::Result<()> {
-    let ((from_client, to_client), (from_backend, to_backend)) = (tokio::io::split(client), tokio::io::split(backend));
-    let progress = Notify::new();
-    let copy_both_ways =
-        async { tokio::try_join!(copy(from_client, to_backend, &progress), copy(from_backend, to_client, &progress)) };
-    let until_idle = async { while tokio::time::timeout(idle_timeout, progress.notified()).await.is_ok() {} };
-    tokio::select! {
-        result = copy_both_ways => result.map(drop),
-        () = until_idle => Err(io::ErrorKind::TimedOut.into()),
-    }
-}
-
-async fn copy(mut from: impl AsyncRead + Unpin, mut to: impl AsyncWrite + Unpin, progress: &Notify) -> io::Result<()> {
-    let mut buffer = vec![0; COPY_BUFFER_BYTES];
-    loop {
-        let length = from.read(&mut buffer).await?;
-        if length == 0 {
-            return to.shutdown().await;
-        }
-        to.write_all(&buffer[..length]).await?;
-        to.flush().await?;
-        progress.notify_one();
     }
 }

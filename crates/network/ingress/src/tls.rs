@@ -9,17 +9,16 @@ use lru::LruCache;
 use parking_lot::Mutex;
 use runtime::BoxError;
 use rustls::ServerConfig;
+use rustls::pki_types::PrivateKeyDer;
 use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
 use tokio_rustls::LazyConfigAcceptor;
+use transport::tls::{self, ReloadingConfig};
 
 const MAX_CACHED_SECRETS: NonZeroUsize = NonZeroUsize::new(256).expect("256 is not zero");
 const MAX_CHAIN_BYTES: usize = 64 << 10;
-const RELOAD_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The reason why a certificate cannot be used. It never quotes the key.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -39,7 +38,7 @@ pub(crate) async fn accept(context: &Context, socket: ClientSocket) -> Result<(B
         None => None,
     };
     let config = from_secret
-        .or_else(|| context.options.default_certificate.as_ref().map(DefaultCertificate::current))
+        .or_else(|| context.options.default_certificate.as_ref().map(|default| default.0.current()))
         .ok_or("the TLS server name has no certificate")?;
     Ok((Box::new(handshake.into_stream(config).await?), cluster))
 }
@@ -75,7 +74,7 @@ impl SecretCertificates {
         let secret = self.client.cluster(key.cluster.clone()).get(&key.namespace, &key.name).await?;
         let Secret { metadata, data, .. } = secret.unwrap_or_default();
         let field = |name: &str| data.as_ref().and_then(|data| data.get(name)).map_or(&[][..], |value| &value.0);
-        let certificate = parse(field("tls.crt"), field("tls.key"));
+        let certificate = parse(field("tls.crt"), field("tls.key")).map(Arc::new);
         let entry = CacheEntry { resource_version: metadata.resource_version, certificate: certificate.clone() };
         self.cache.lock().put(key.clone(), entry);
         Ok(certificate)
@@ -84,11 +83,7 @@ impl SecretCertificates {
 
 /// A certificate in PEM files, which are read again at most once a minute.
 #[derive(Debug)]
-pub struct DefaultCertificate {
-    chain_file: PathBuf,
-    key_file: PathBuf,
-    loaded: Mutex<(Instant, Arc<ServerConfig>)>,
-}
+pub struct DefaultCertificate(ReloadingConfig);
 
 impl DefaultCertificate {
     /// Loads the certificate chain and its private key.
@@ -96,44 +91,25 @@ impl DefaultCertificate {
     /// # Errors
     /// If a file is unreadable or invalid, or the key does not match the certificate.
     pub fn load(chain_file: PathBuf, key_file: PathBuf) -> Result<Self, CertificateError> {
-        let loaded = Mutex::new((Instant::now(), parse_files(&chain_file, &key_file)?));
-        Ok(Self { chain_file, key_file, loaded })
-    }
-
-    fn current(&self) -> Arc<ServerConfig> {
-        let (loaded_at, config) = &mut *self.loaded.lock();
-        if loaded_at.elapsed() > RELOAD_INTERVAL {
-            *loaded_at = Instant::now();
-            match parse_files(&self.chain_file, &self.key_file) {
-                Ok(reloaded) => *config = reloaded,
-                Err(error) => tracing::warn!(%error, "the ingress keeps its previous default certificate"),
-            }
-        }
-        config.clone()
+        let read =
+            |path: &Path| std::fs::read(path).map_err(|error| CertificateError(format!("{}: {error}", path.display())));
+        ReloadingConfig::new("the ingress", move || parse(&read(&chain_file)?, &read(&key_file)?)).map(Self)
     }
 }
 
-fn parse_files(chain_file: &Path, key_file: &Path) -> ParsedCertificate {
-    let read =
-        |path: &Path| std::fs::read(path).map_err(|error| CertificateError(format!("{}: {error}", path.display())));
-    parse(&read(chain_file)?, &read(key_file)?)
-}
-
-fn parse(chain_pem: &[u8], key_pem: &[u8]) -> ParsedCertificate {
+fn parse(chain_pem: &[u8], key_pem: &[u8]) -> Result<ServerConfig, CertificateError> {
     let invalid = |message: &str| CertificateError(message.to_owned());
     if chain_pem.len() > MAX_CHAIN_BYTES {
         return Err(invalid("the certificate chain is larger than 64 KiB"));
     }
-    let chain = CertificateDer::pem_slice_iter(chain_pem).collect::<Result<Vec<_>, _>>().unwrap_or_default();
+    let chain = tls::certificates(chain_pem).unwrap_or_default();
     if chain.is_empty() {
         return Err(invalid("the certificate is missing or not in PEM format"));
     }
     let key = PrivateKeyDer::from_pem_slice(key_pem)
         .map_err(|_| invalid("the private key is missing, encrypted or not in PEM format"))?;
-    let mut config = ServerConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
-        .with_safe_default_protocol_versions()
-        .and_then(|builder| builder.with_no_client_auth().with_single_cert(chain, key))
+    let mut config = tls::server(chain, key)
         .map_err(|error| invalid(&format!("the key is unsupported or does not match the certificate ({error})")))?;
     config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
-    Ok(Arc::new(config))
+    Ok(config)
 }

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, TcpStream};
+use transport::tcp::Acceptor;
 
 use crate::{Client, Handler, Stream};
 
@@ -22,8 +23,6 @@ pub(crate) const MULTIPLEXED_ALPN: &[u8] = b"socialweb/pipe/1";
 const COPY_BUFFER_BYTES: usize = 16 << 10;
 /// The time that the client may keep its direction open after the server has closed the other one.
 const HALF_CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
-/// The pause after `accept` fails, for example because the process has no free file descriptor.
-const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// Returns a handler that connects each stream to `target`, like `dumbpipe listen-tcp`.
 pub fn forward_to(target: SocketAddr) -> impl Handler {
@@ -41,11 +40,7 @@ pub fn forward_to(target: SocketAddr) -> impl Handler {
 /// Forwards each connection of `listener` to the client's peer, like `dumbpipe connect-tcp`. Never returns.
 pub async fn proxy(listener: TcpListener, client: Client) {
     loop {
-        let Ok((socket, _)) = listener.accept().await else {
-            tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
-            continue;
-        };
-        let _ = socket.set_nodelay(true);
+        let (socket, _) = Acceptor::new(&listener, "a link proxy").accept().await;
         let client = client.clone();
         runtime::spawn(async move {
             match client.open(ALPN).await {

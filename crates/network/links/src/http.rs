@@ -7,16 +7,16 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::header::HOST;
 use http::{HeaderValue, Request, Response, Uri};
-use http_body_util::{BodyExt, Full, LengthLimitError, Limited};
+use http_body_util::{Full, LengthLimitError};
 use hyper::body::{Body, Incoming};
 use hyper::service::{Service as _, service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
 use runtime::BoxError;
 use tokio::time::timeout;
+use transport::http1;
 
-use crate::error::describe;
-use crate::{AbortOnDrop, Client, EndpointId, Error, Handler, Stream};
+use crate::{Client, EndpointId, Error, Handler, Stream};
 
 /// The ALPN for HTTP on an endpoint that uses [`dumbpipe::ALPN`](crate::dumbpipe::ALPN) for another service.
 pub const ALPN: &[u8] = b"socialweb/http/1";
@@ -71,19 +71,16 @@ pub async fn send(
     request: Request<Bytes>,
     max_response_bytes: usize,
 ) -> Result<Response<Bytes>, Error> {
-    let http_error = |error: hyper::Error| Error::Http(describe(error));
     let exchange = async {
-        let stream = TokioIo::new(client.open(alpn).await?);
-        let (mut sender, connection) = hyper::client::conn::http1::handshake(stream).await.map_err(http_error)?;
-        // Errors of the connection also reach the request.
-        let _connection_task = AbortOnDrop(runtime::spawn(async { drop(connection.await) }));
-        let response = sender.send_request(to_origin_form(request).map(Full::new)).await.map_err(http_error)?;
-        let (head, body) = response.into_parts();
-        match Limited::new(body, max_response_bytes).collect().await {
-            Ok(body) => Ok(Response::from_parts(head, body.to_bytes())),
-            Err(error) if error.is::<LengthLimitError>() => Err(Error::ResponseTooLarge(max_response_bytes)),
-            Err(error) => Err(Error::Http(error.to_string())),
-        }
+        let response =
+            http1::fetch(client.open(alpn).await?, to_origin_form(request).map(Full::new), max_response_bytes);
+        response.await.map_err(|error| {
+            if error.is::<LengthLimitError>() {
+                Error::ResponseTooLarge(max_response_bytes)
+            } else {
+                Error::Http(runtime::error_chain(&*error))
+            }
+        })
     };
     timeout(REQUEST_TIMEOUT, exchange).await.map_err(|_| Error::Timeout)?
 }

@@ -116,7 +116,7 @@ impl Relay {
 }
 
 async fn load_tls(tls: &Tls) -> Result<rustls::ServerConfig, Error> {
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = transport::tls::provider();
     let (certificate, key) = (&tls.certificate_file, &tls.key_file);
     let load_error =
         |cause: String| Error::Tls(format!("cannot load {} and {}: {cause}", certificate.display(), key.display()));
@@ -124,8 +124,7 @@ async fn load_tls(tls: &Tls) -> Result<rustls::ServerConfig, Error> {
     let resolver = reloading_resolver(&provider, certificate.clone(), key.clone(), CERTIFICATE_RELOAD_INTERVAL)
         .await
         .map_err(|error| load_error(format!("{error:#}")))?;
-    let builder = rustls::ServerConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
-    Ok(builder.map_err(|error| Error::Tls(describe(error)))?.with_no_client_auth().with_cert_resolver(resolver))
+    Ok(transport::tls::server_builder().with_no_client_auth().with_cert_resolver(resolver))
 }
 
 /// Checks that there is a certificate and that it matches the key, which iroh's loader does not.

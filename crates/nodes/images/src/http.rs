@@ -16,6 +16,7 @@ use oci::Error;
 use oci::registry::{Proxy, Response, Transport, Url, api_host, common_authorities, tls_config};
 use runtime::BoxError;
 use rustls::RootCertStore;
+use transport::http_client;
 
 use crate::Options;
 
@@ -68,12 +69,9 @@ impl<'a> GuardedHttp<'a> {
         let registries = &self.options.registries;
         let mut roots = common_authorities(registries)?;
         roots.extend(system_root_certificates().roots.iter().cloned());
-        let builder = reqwest::Client::builder()
-            .user_agent(concat!("socialweb-computer/", env!("CARGO_PKG_VERSION")))
-            .tls_backend_preconfigured(tls_config(roots, registries, url)?)
-            .redirect(reqwest::redirect::Policy::none())
-            .connect_timeout(registries.connect_timeout)
-            .no_proxy();
+        let builder = http_client::builder(tls_config(roots, registries, url)?)
+            .user_agent(http_client::USER_AGENT)
+            .connect_timeout(registries.connect_timeout);
         let Some(proxy) = proxy else { return Ok(builder) };
         let mut tunnel = reqwest::Proxy::all(format!("http://{}", proxy.address))?;
         if let Some(authorization) = &proxy.authorization {
@@ -111,11 +109,7 @@ impl Transport for GuardedHttp<'_> {
 
 fn system_root_certificates() -> &'static RootCertStore {
     static ROOTS: OnceLock<RootCertStore> = OnceLock::new();
-    ROOTS.get_or_init(|| {
-        let mut roots = RootCertStore::empty();
-        roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-        roots
-    })
+    ROOTS.get_or_init(transport::roots::host)
 }
 
 /// The text is not the URL of an HTTP proxy.

@@ -15,14 +15,13 @@ pub(crate) use service::TunnelHandler;
 use crate::identity::NodeTransport;
 use http::header;
 use http_body_util::Empty;
-use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use hyper_util::rt::{TokioExecutor, TokioTimer};
 use node_api::{BootConfig, tunnel, tunnel_path};
 use runtime::{Backoff, BackoffOptions, BoxError};
-use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::TcpStream;
+use transport::{http1, roots, tls};
 
 /// The HTTP/2 receive window of one stream, which limits the data that is buffered for a slow Pod.
 const STREAM_WINDOW_BYTES: u32 = 256 << 10;
@@ -86,28 +85,18 @@ async fn open(config: &BootConfig, transport: &NodeTransport) -> Result<hyper::u
     let host = uri.host().ok_or("the server's address has no host")?.trim_matches(['[', ']']).to_owned();
     let port = uri.port_u16().unwrap_or(443);
     let identity = transport.identity();
-    let mut roots = rustls::RootCertStore::empty();
-    for certificate in CertificateDer::pem_slice_iter(config.certificate_authority.as_bytes()) {
-        roots.add(certificate?)?;
-    }
-    let chain = CertificateDer::pem_slice_iter(identity.certificate.as_bytes()).collect::<Result<Vec<_>, _>>()?;
-    let key = PrivateKeyDer::from_pem_slice(identity.key.as_bytes())?;
+    let roots = roots::from_pem(config.certificate_authority.as_bytes())?;
     // Offer no ALPN, because only HTTP/1.1 supports upgrades.
-    let tls = rustls::ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
-        .with_safe_default_protocol_versions()?
-        .with_root_certificates(roots)
-        .with_client_auth_cert(chain, key)?;
+    let tls = tls::client_with_certificate(roots, identity.certificate.as_bytes(), identity.key.as_bytes())?;
     let stream = TcpStream::connect((host.as_str(), port)).await?;
     stream.set_nodelay(true)?;
-    let stream = tokio_rustls::TlsConnector::from(Arc::new(tls)).connect(ServerName::try_from(host)?, stream).await?;
-    let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
-    runtime::spawn(connection.with_upgrades());
+    let stream = tls::connect(tls, &host, stream).await?;
     let request = http::Request::get(tunnel_path(&config.cluster, &config.node_name))
         .header(header::HOST, uri.authority().map_or("", |authority| authority.as_str()))
         .header(header::CONNECTION, "Upgrade")
         .header(header::UPGRADE, tunnel::PROTOCOL)
         .body(Empty::<bytes::Bytes>::new())?;
-    let response = sender.send_request(request).await?;
+    let response = http1::send(stream, request).await?;
     if response.status() != http::StatusCode::SWITCHING_PROTOCOLS {
         return Err(format!("the API server answered {}", response.status()).into());
     }

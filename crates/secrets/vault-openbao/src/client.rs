@@ -17,6 +17,7 @@ use std::time::Duration;
 use tokio::sync::{Mutex, Semaphore};
 use tracing::Dispatch;
 use tracing::instrument::WithSubscriber as _;
+use transport::{http_client, roots, tls};
 use url::Url;
 use vaultrs::api::EndpointMiddleware;
 use vaultrs::client::{VaultClient, VaultClientSettings};
@@ -48,16 +49,7 @@ impl Client {
         {
             return Err(Error::Invalid(format!("{mount:?} is not a valid path of an auth method, such as `approle`")));
         }
-        let tls = rustls::ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
-            .with_safe_default_protocol_versions()
-            .expect("ring supports the default TLS versions")
-            .with_root_certificates(trusted_roots(options.ca_file.as_deref())?)
-            .with_no_client_auth();
-        let http = reqwest::Client::builder()
-            .tls_backend_preconfigured(tls)
-            // A redirect would pass the token to another host.
-            .redirect(reqwest::redirect::Policy::none())
-            .no_proxy()
+        let http = http_client::builder(tls::client(trusted_roots(options.ca_file.as_deref())?))
             .connect_timeout(CONNECT_TIMEOUT)
             .timeout(REQUEST_TIMEOUT)
             .build()
@@ -149,13 +141,9 @@ pub(crate) async fn send<T>(operation: impl Future<Output = Result<T, ClientErro
 }
 
 fn trusted_roots(ca_file: Option<&Path>) -> Result<rustls::RootCertStore, Error> {
-    let mut roots = rustls::RootCertStore::empty();
-    let Some(path) = ca_file else {
-        roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-        return Ok(roots);
-    };
+    let Some(path) = ca_file else { return Ok(roots::host()) };
     let pem = std::fs::read(path).map_err(Error::io("read", path))?;
-    roots.add_parsable_certificates(CertificateDer::pem_slice_iter(&pem).map_while(Result::ok));
+    let roots = roots::from_certificates(CertificateDer::pem_slice_iter(&pem).map_while(Result::ok));
     if roots.is_empty() {
         return Err(Error::Invalid(format!("{} contains no certificate in PEM format", path.display())));
     }

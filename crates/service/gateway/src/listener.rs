@@ -6,18 +6,16 @@ use crate::service::Gateway;
 use axum::body::Body;
 use hyper::body::Incoming;
 use hyper_util::rt::{TokioIo, TokioTimer};
+use rustls::ServerConfig;
 use std::convert::Infallible;
 use std::net::IpAddr;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
-use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-use tokio_rustls::TlsAcceptor;
+use transport::tcp::Acceptor;
+use transport::tls::{self, ReloadingConfig};
 
 const MAX_HEADER_BYTES: usize = 32 << 10;
-const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
-const CERTIFICATE_RELOAD_INTERVAL: Duration = Duration::from_secs(60);
 /// The kernel closes a connection whose peer accepts no data for this long.
 const WRITE_TIMEOUT_MILLIS: u32 = 60_000;
 
@@ -27,24 +25,13 @@ pub(crate) struct ConnectionPermit {
     _per_address: Lease<IpAddr>,
 }
 
-trait Socket: AsyncRead + AsyncWrite + Send + Unpin {}
-
-impl<T: AsyncRead + AsyncWrite + Send + Unpin> Socket for T {}
-
 /// Accepts connections until it is cancelled. A connection above a limit is closed immediately.
-pub(crate) async fn serve(gateway: Arc<Gateway>, listener: Arc<TcpListener>, mut tls: Option<TlsAcceptor>) {
+pub(crate) async fn serve(gateway: Arc<Gateway>, listener: Arc<TcpListener>, tls: Option<Arc<ReloadingConfig>>) {
     let options = &gateway.options;
     let (total, per_address) = (Arc::new(Semaphore::new(options.limits.connections)), Leases::new());
-    let mut certificate_loaded_at = Instant::now();
     loop {
-        let (stream, peer) = match listener.accept().await {
-            Ok((stream, peer)) => (stream, peer.ip().to_canonical()),
-            Err(error) => {
-                tracing::warn!(%error, "the gateway cannot accept a connection");
-                tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
-                continue;
-            }
-        };
+        let (stream, peer) = Acceptor::new(&listener, "the gateway").accept().await;
+        let peer = peer.ip().to_canonical();
         let limit =
             if options.trusted_proxies.contains(&peer) { usize::MAX } else { options.limits.connections_per_address };
         let (Ok(_total), Ok(_per_address)) =
@@ -53,17 +40,9 @@ pub(crate) async fn serve(gateway: Arc<Gateway>, listener: Arc<TcpListener>, mut
             tracing::debug!(%peer, "closing a connection above the gateway's limit");
             continue;
         };
-        if let Some(files) = &options.tls
-            && certificate_loaded_at.elapsed() > CERTIFICATE_RELOAD_INTERVAL
-        {
-            certificate_loaded_at = Instant::now();
-            match files.load() {
-                Ok(reloaded) => tls = Some(reloaded),
-                Err(error) => tracing::warn!(%error, "the gateway keeps its previous certificate"),
-            }
-        }
         let permit = Arc::new(ConnectionPermit { _total, _per_address });
-        let connection = serve_connection(gateway.clone(), stream, peer, tls.clone(), permit);
+        let connection =
+            serve_connection(gateway.clone(), stream, peer, tls.as_deref().map(ReloadingConfig::current), permit);
         let shutdown = gateway.shutdown.clone();
         runtime::spawn(async move {
             if let Some(Err(error)) = shutdown.unless_triggered(connection).await {
@@ -77,16 +56,12 @@ async fn serve_connection(
     gateway: Arc<Gateway>,
     stream: TcpStream,
     peer: IpAddr,
-    tls: Option<TlsAcceptor>,
+    tls: Option<Arc<ServerConfig>>,
     permit: Arc<ConnectionPermit>,
 ) -> std::io::Result<()> {
     let read_timeout = gateway.options.limits.read_timeout;
-    stream.set_nodelay(true)?;
     rustix::net::sockopt::set_tcp_user_timeout(&stream, WRITE_TIMEOUT_MILLIS)?;
-    let socket: Box<dyn Socket> = match tls {
-        Some(tls) => Box::new(tokio::time::timeout(read_timeout, tls.accept(stream)).await??),
-        None => Box::new(stream),
-    };
+    let socket = tls::accept(tls, stream, read_timeout).await?;
     let service = hyper::service::service_fn(move |mut request: http::Request<Incoming>| {
         request.extensions_mut().insert(permit.clone());
         let response = Box::pin(dispatch::handle(gateway.clone(), peer, request.map(Body::new)));

@@ -81,7 +81,7 @@ pub async fn start_with_admission(
     options: Options,
     tasks: &mut TaskSet,
 ) -> Result<crate::Admission, StartError> {
-    let tls = options.tls.as_ref().map(TlsFiles::load).transpose()?;
+    let tls = options.tls.as_ref().map(TlsFiles::load).transpose()?.map(Arc::new);
     let site = Site::new(options.public_url.clone());
     let resolver = Resolver::new(HttpClient::new(options.http.clone()), options.resolver.clone());
     let oauth = match &options.renting {

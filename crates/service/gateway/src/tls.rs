@@ -2,11 +2,10 @@
 
 use crate::StartError;
 use rustls::ServerConfig;
+use rustls::pki_types::PrivateKeyDer;
 use rustls::pki_types::pem::{self, PemObject};
-use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
-use tokio_rustls::TlsAcceptor;
+use transport::tls::{self, ReloadingConfig};
 
 /// The PEM files of a server certificate.
 #[derive(Clone, Debug)]
@@ -26,21 +25,20 @@ impl TlsFiles {
         self.load().map(drop)
     }
 
-    pub(crate) fn load(&self) -> Result<TlsAcceptor, StartError> {
-        let chain = CertificateDer::pem_file_iter(&self.certificate)
-            .and_then(Iterator::collect::<Result<Vec<_>, _>>)
-            .and_then(|chain| if chain.is_empty() { Err(pem::Error::NoItemsFound) } else { Ok(chain) })
+    pub(crate) fn load(&self) -> Result<ReloadingConfig, StartError> {
+        let files = self.clone();
+        ReloadingConfig::new("the gateway", move || files.read())
+    }
+
+    fn read(&self) -> Result<ServerConfig, StartError> {
+        let chain = tls::read_certificates(&self.certificate)
             .map_err(|error| pem_error(&self.certificate, "certificate", error))?;
         let key =
             PrivateKeyDer::from_pem_file(&self.key).map_err(|error| pem_error(&self.key, "private key", error))?;
-        let config = ServerConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
-            .with_safe_default_protocol_versions()
-            .and_then(|builder| builder.with_no_client_auth().with_single_cert(chain, key))
-            .map_err(|error| StartError::Tls {
-                path: self.key.clone(),
-                reason: format!("the key is unsupported or does not match the certificate ({error})"),
-            })?;
-        Ok(Arc::new(config).into())
+        tls::server(chain, key).map_err(|error| StartError::Tls {
+            path: self.key.clone(),
+            reason: format!("the key is unsupported or does not match the certificate ({error})"),
+        })
     }
 }
 

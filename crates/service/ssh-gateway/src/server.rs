@@ -15,12 +15,11 @@ use std::time::Duration;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Semaphore, watch};
 use tokio::time::{Instant, sleep, timeout};
+use transport::tcp::Acceptor;
 
 /// The number of keys that a client may try.
 const MAX_KEY_ATTEMPTS: usize = 6;
 const MAX_MISSED_KEEPALIVES: u32 = 3;
-/// The pause after a failure to accept, such as for lack of file descriptors.
-const ACCEPT_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 /// How long sessions may take to notify their clients and release their VMs when the gateway stops.
 const SHUTDOWN_GRACE: Duration = Duration::from_secs(3);
 
@@ -114,14 +113,7 @@ fn config(host_key: HostKey) -> Config {
 
 async fn accept(gateway: &Arc<Gateway>, listener: &TcpListener) {
     loop {
-        let (stream, peer) = match listener.accept().await {
-            Ok(accepted) => accepted,
-            Err(error) => {
-                tracing::warn!(%error, "cannot accept an SSH connection");
-                sleep(ACCEPT_RETRY_INTERVAL).await;
-                continue;
-            }
-        };
+        let (stream, peer) = Acceptor::new(listener, "the SSH gateway").accept().await;
         let Some(permit) = gateway.pending_logins.try_acquire(&address_key(peer.ip())) else {
             tracing::debug!(%peer, "too many unauthenticated SSH connections");
             continue;
@@ -143,7 +135,6 @@ async fn serve(
     permit: Permit<IpAddr>,
 ) -> Result<(), russh::Error> {
     let login_deadline = Instant::now() + gateway.options.login_timeout;
-    stream.set_nodelay(true)?;
     // russh serves the stream in a task that cannot be aborted. Shutting down the socket ends that task.
     let stream = stream.into_std()?;
     let socket = stream.try_clone()?;

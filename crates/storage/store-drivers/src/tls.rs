@@ -1,13 +1,13 @@
 //! Loads the certificates that a store URL names, for both drivers' TLS clients.
 
 use crate::url::TlsFiles;
-use rustls::pki_types::pem::PemObject as _;
+use rustls::pki_types::pem::{self, PemObject as _};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::{ClientConfig, RootCertStore};
 use std::fmt::Display;
 use std::path::Path;
-use std::sync::Arc;
 use store::Error;
+use transport::{roots, tls};
 
 /// Returns the configuration for PostgreSQL.
 pub(crate) fn rustls_config(files: &TlsFiles) -> Result<ClientConfig, Error> {
@@ -32,10 +32,7 @@ pub(crate) fn etcd_config(files: &TlsFiles) -> Result<etcd_client::TlsOptions, E
 }
 
 fn build_config(roots: RootCertStore, files: &TlsFiles) -> Result<ClientConfig, Error> {
-    let builder = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
-        .with_safe_default_protocol_versions()
-        .expect("ring supports the default protocol versions")
-        .with_root_certificates(roots);
+    let builder = tls::client_builder().with_root_certificates(roots);
     let (Some(certificate), Some(key_file)) = (&files.certificate, &files.key) else {
         return Ok(builder.with_no_client_auth());
     };
@@ -44,21 +41,19 @@ fn build_config(roots: RootCertStore, files: &TlsFiles) -> Result<ClientConfig, 
 }
 
 fn roots(files: &TlsFiles) -> Result<RootCertStore, Error> {
+    let Some(path) = &files.ca else { return Ok(roots::host()) };
     let mut roots = RootCertStore::empty();
-    if let Some(path) = &files.ca {
-        for certificate in certificates(path)? {
-            roots.add(certificate).map_err(|cause| unusable(path, cause))?;
-        }
-    } else {
-        roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+    for certificate in certificates(path)? {
+        roots.add(certificate).map_err(|cause| unusable(path, cause))?;
     }
     Ok(roots)
 }
 
 fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, Error> {
-    let found: Vec<_> =
-        CertificateDer::pem_file_iter(path).and_then(Iterator::collect).map_err(|cause| unusable(path, cause))?;
-    if found.is_empty() { Err(unusable(path, "it has no PEM certificate")) } else { Ok(found) }
+    tls::read_certificates(path).map_err(|cause| match cause {
+        pem::Error::NoItemsFound => unusable(path, "it has no PEM certificate"),
+        cause => unusable(path, cause),
+    })
 }
 
 fn unusable(path: &Path, cause: impl Display) -> Error {

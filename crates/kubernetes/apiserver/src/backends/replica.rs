@@ -9,13 +9,10 @@ use http::{HeaderValue, Request, Response, Uri, Version, header};
 use http_body_util::BodyExt as _;
 use hyper::client::conn::http2::{self, SendRequest};
 use hyper_util::rt::{TokioExecutor, TokioIo};
-use rustls::pki_types::pem::PemObject as _;
-use rustls::pki_types::{CertificateDer, ServerName};
-use rustls::{ClientConfig, RootCertStore};
-use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::TcpStream;
 use tokio_rustls::client::TlsStream;
+use transport::{roots, tls};
 
 /// Every serving certificate has this name, so a replica can be verified at any address.
 const SERVER_NAME: &str = "kubernetes";
@@ -30,18 +27,12 @@ pub(crate) type Connection = TlsStream<ClosableStream>;
 
 /// Connects to a replica whose certificate is signed by `ca_pem`.
 pub(crate) async fn connect(address: &str, ca_pem: &str, hello: &Hello) -> Result<(Connection, CloseHandle), BoxError> {
-    let mut roots = RootCertStore::empty();
-    roots.add_parsable_certificates(CertificateDer::pem_slice_iter(ca_pem.as_bytes()).filter_map(Result::ok));
-    let mut config = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
-        .with_safe_default_protocol_versions()?
-        .with_root_certificates(roots)
-        .with_no_client_auth();
+    let mut config = tls::client(roots::from_pem_lossy(ca_pem.as_bytes()));
     config.alpn_protocols = vec![ALPN.to_vec()];
     let socket = TcpStream::connect(address).await?;
     socket.set_nodelay(true)?;
     let (socket, close_handle) = ClosableStream::new(socket);
-    let connector = tokio_rustls::TlsConnector::from(Arc::new(config));
-    let mut connection = connector.connect(ServerName::try_from(SERVER_NAME)?, socket).await?;
+    let mut connection = tls::connect(config, SERVER_NAME, socket).await?;
     hello.send(&mut connection).await?;
     Ok((connection, close_handle))
 }

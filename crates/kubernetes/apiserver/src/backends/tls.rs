@@ -1,15 +1,15 @@
 //! The TLS client for backends: server verification and client certificates.
 
 use super::tunnel::Connection;
-use rustls::client::WebPkiServerVerifier;
-use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::crypto::CryptoProvider;
+use rustls::client::danger::ServerCertVerifier as _;
+use rustls::client::{VerifierBuilderError, WantsClientCert, WebPkiServerVerifier};
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
-use rustls::{ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
+use rustls::{ClientConfig, ConfigBuilder, Error, RootCertStore};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio_rustls::client::TlsStream;
+use transport::{roots, tls};
 
 /// How a server certificate is verified.
 #[derive(Clone, Copy, Debug)]
@@ -53,89 +53,34 @@ fn client_config(
     verification: ServerVerification<'_>,
     client_certificate: Option<ClientCertificate>,
 ) -> Result<ClientConfig, TlsError> {
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let ca_bundle = match verification {
-        ServerVerification::SkipVerification => None,
-        ServerVerification::Bundle(pem) => Some(CaBundle::read(pem, &provider)?),
+    let builder = match verification {
+        ServerVerification::SkipVerification => tls::client_builder_with_check(|_, _, _, _| Ok(())),
+        ServerVerification::Bundle(pem) => {
+            let bundle: Vec<_> = CertificateDer::pem_slice_iter(pem).flatten().collect();
+            trust_bundle(roots::from_certificates(bundle.clone()), bundle).map_err(|_| TlsError::Bundle)?
+        }
     };
-    let builder = ClientConfig::builder_with_provider(Arc::clone(&provider))
-        .with_safe_default_protocol_versions()?
-        .dangerous()
-        .with_custom_certificate_verifier(Arc::new(Verifier { provider, ca_bundle }));
     Ok(match client_certificate {
         Some((chain, key)) => builder.with_client_auth_cert(chain, key)?,
         None => builder.with_no_client_auth(),
     })
 }
 
-/// The certificates of a CA bundle, and a chain verifier that uses them as roots.
-#[derive(Debug)]
-pub(crate) struct CaBundle {
-    pub(crate) certificates: Vec<CertificateDer<'static>>,
-    pub(crate) chain_verifier: Arc<WebPkiServerVerifier>,
-}
-
-impl CaBundle {
-    fn read(pem: &[u8], provider: &Arc<CryptoProvider>) -> Result<Self, TlsError> {
-        let certificates: Vec<CertificateDer<'static>> =
-            CertificateDer::pem_slice_iter(pem).filter_map(Result::ok).collect();
-        let mut roots = RootCertStore::empty();
-        roots.add_parsable_certificates(certificates.iter().cloned());
-        let chain_verifier = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), Arc::clone(provider));
-        Ok(Self { certificates, chain_verifier: chain_verifier.build().map_err(|_| TlsError::Bundle)? })
-    }
-}
-
-/// Verifies the certificates of proxy targets, aggregated API servers and webhooks.
-#[derive(Debug)]
-pub(crate) struct Verifier {
-    pub(crate) provider: Arc<CryptoProvider>,
-    /// `None` accepts any certificate.
-    pub(crate) ca_bundle: Option<CaBundle>,
-}
-
-impl ServerCertVerifier for Verifier {
-    fn verify_server_cert(
-        &self,
-        end_entity: &CertificateDer<'_>,
-        intermediates: &[CertificateDer<'_>],
-        server_name: &ServerName<'_>,
-        ocsp_response: &[u8],
-        now: UnixTime,
-    ) -> Result<ServerCertVerified, Error> {
-        let Some(ca_bundle) = &self.ca_bundle else { return Ok(ServerCertVerified::assertion()) };
-        if ca_bundle.certificates.contains(end_entity) {
+/// Starts a configuration that trusts a certificate that is signed by one of `roots`, or is itself in `bundle`.
+pub(crate) fn trust_bundle(
+    roots: RootCertStore,
+    bundle: Vec<CertificateDer<'static>>,
+) -> Result<ConfigBuilder<ClientConfig, WantsClientCert>, VerifierBuilderError> {
+    let chain_verifier = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), tls::provider()).build()?;
+    Ok(tls::client_builder_with_check(move |end_entity, intermediates, server_name, now| {
+        if bundle.iter().any(|listed| listed.as_ref() == end_entity.as_ref()) {
             // The bundle contains the server certificate itself, so there is no chain to verify.
             let parsed = rustls::server::ParsedCertificate::try_from(end_entity)?;
             rustls::client::verify_server_name(&parsed, server_name)?;
-            return check_validity(end_entity, now).map(|()| ServerCertVerified::assertion());
+            return check_validity(end_entity, now);
         }
-        ca_bundle.chain_verifier.verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now)
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        let algorithms = &self.provider.signature_verification_algorithms;
-        rustls::crypto::verify_tls12_signature(message, certificate, signature, algorithms)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        let algorithms = &self.provider.signature_verification_algorithms;
-        rustls::crypto::verify_tls13_signature(message, certificate, signature, algorithms)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.provider.signature_verification_algorithms.supported_schemes()
-    }
+        chain_verifier.verify_server_cert(end_entity, intermediates, server_name, &[], now).map(drop)
+    }))
 }
 
 fn check_validity(certificate: &CertificateDer<'_>, now: UnixTime) -> Result<(), Error> {

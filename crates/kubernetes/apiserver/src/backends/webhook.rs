@@ -21,8 +21,7 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use http::{Request, Uri, header};
 use http_body_util::{BodyExt as _, Full, Limited};
-use hyper::client::conn::http1;
-use hyper_util::rt::TokioIo;
+use hyper::body::Incoming;
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
 use serde_json::Value;
@@ -34,6 +33,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
+use transport::http1;
 
 const USER_AGENT: &str = "kube-apiserver-admission";
 const HTTPS_PORT: u16 = 443;
@@ -174,9 +174,6 @@ impl Client {
         let name = self.server_name.clone().map_err(|cause| post_error(&cause))?;
         let stream = TlsConnector::from(tls_config).connect(name, stream).await;
         let stream = stream.map_err(|error| post_error(&response::handshake_failed(&self.authority, &error)))?;
-        let (mut sender, connection) = http1::handshake(TokioIo::new(stream))
-            .await
-            .map_err(|error| post_error(&response::connection_failed(&error)))?;
         let request = Request::post(path)
             .header(header::HOST, &self.authority)
             .header(header::USER_AGENT, USER_AGENT)
@@ -184,25 +181,14 @@ impl Client {
             .header(header::ACCEPT, "application/json, */*")
             .body(Full::new(document))
             .map_err(|error| post_error(&error))?;
-        let receive = async {
-            let response =
-                sender.send_request(request).await.map_err(|error| post_error(&response::connection_failed(&error)))?;
+        let read = |response: http::Response<Incoming>| async move {
             let status = response.status();
             let body = Limited::new(response.into_body(), dialer.max_webhook_response_bytes);
             let body =
                 body.collect().await.map_err(|error| format!("failed to read the response: {error}"))?.to_bytes();
             response::parse(status, &body)
         };
-        // Drive the connection here instead of in a task, so that it closes with the call.
-        tokio::pin!(connection, receive);
-        tokio::select! {
-            biased;
-            response = &mut receive => response,
-            result = &mut connection => match result {
-                // The connection has closed, but the response may already be buffered.
-                Ok(()) => receive.await,
-                Err(error) => Err(post_error(&response::connection_failed(&error))),
-            },
-        }
+        let result = http1::exchange(stream, request, read).await;
+        result.map_err(|error| post_error(&response::connection_failed(&error)))?
     }
 }

@@ -1,37 +1,16 @@
 //! Header rewriting for proxied requests and responses.
 
 use http::Request;
-use http::header::{self, HeaderMap, HeaderName, HeaderValue};
+use http::header::{self, HeaderMap, HeaderValue};
+use transport::proxy;
+pub(crate) use transport::proxy::{header_values, upgrade_protocol};
 
-/// The standard hop-by-hop headers. `Connection` can name more.
-const HOP_BY_HOP: [HeaderName; 8] = [
-    header::CONNECTION,
-    HeaderName::from_static("proxy-connection"),
-    HeaderName::from_static("keep-alive"),
-    header::PROXY_AUTHENTICATE,
-    header::PROXY_AUTHORIZATION,
-    header::TE,
-    header::TRANSFER_ENCODING,
-    header::UPGRADE,
-];
 /// The name prefixes of headers that carry an identity.
 const IDENTITY_PREFIXES: [&str; 2] = ["impersonate-", "x-remote-"];
 /// The names of the web console's cookies contain one of these. Browsers send them to every port of the console's host.
 const CONSOLE_COOKIES: [&str; 2] = ["socialweb-session-", "socialweb-sign-in-"];
 /// The prefix of the WebSocket subprotocol in which browsers send a bearer token.
 pub(crate) const TOKEN_PROTOCOL_PREFIX: &str = "base64url.bearer.authorization.k8s.io.";
-
-/// The protocol to which a request or response upgrades.
-pub(crate) fn upgrade_protocol(headers: &HeaderMap) -> Option<HeaderValue> {
-    let is_upgrade = header_values(headers, &header::CONNECTION).any(|token| token.eq_ignore_ascii_case("upgrade"));
-    headers.get(header::UPGRADE).filter(|_| is_upgrade).cloned()
-}
-
-/// The elements of a comma-separated header.
-pub(crate) fn header_values<'a>(headers: &'a HeaderMap, name: &HeaderName) -> impl Iterator<Item = &'a str> {
-    let values = headers.get_all(name).iter().filter_map(|value| value.to_str().ok());
-    values.flat_map(|value| value.split(',')).map(str::trim).filter(|token| !token.is_empty())
-}
 
 /// The host that the client requested. HTTP/2 has it in the URI instead of a header.
 pub(crate) fn host<B>(request: &Request<B>) -> String {
@@ -42,14 +21,10 @@ pub(crate) fn host<B>(request: &Request<B>) -> String {
 /// Removes the hop-by-hop headers, except for those of a protocol upgrade.
 pub(crate) fn remove_hop_by_hop(headers: &mut HeaderMap) {
     let upgrade = upgrade_protocol(headers);
-    let names: Vec<HeaderName> =
-        header_values(headers, &header::CONNECTION).filter_map(|token| HeaderName::try_from(token).ok()).collect();
-    for name in names.iter().chain(&HOP_BY_HOP) {
-        headers.remove(name);
-    }
+    proxy::remove_hop_by_hop(headers);
+    headers.remove(header::PROXY_AUTHENTICATE);
     if let Some(protocol) = upgrade {
-        headers.insert(header::CONNECTION, HeaderValue::from_static("Upgrade"));
-        headers.insert(header::UPGRADE, protocol);
+        proxy::set_upgrade(headers, protocol);
     }
 }
 
@@ -57,12 +32,7 @@ pub(crate) fn remove_hop_by_hop(headers: &mut HeaderMap) {
 pub(crate) fn remove_credentials(headers: &mut HeaderMap) {
     headers.remove(header::AUTHORIZATION);
     remove_console_cookies(headers);
-    let is_identity_header =
-        |name: &HeaderName| IDENTITY_PREFIXES.iter().any(|prefix| name.as_str().starts_with(prefix));
-    let names: Vec<HeaderName> = headers.keys().filter(|name| is_identity_header(name)).cloned().collect();
-    for name in names {
-        headers.remove(name);
-    }
+    proxy::remove_if(headers, |name| IDENTITY_PREFIXES.iter().any(|prefix| name.starts_with(prefix)));
     if header_values(headers, &header::SEC_WEBSOCKET_PROTOCOL)
         .any(|protocol| protocol.starts_with(TOKEN_PROTOCOL_PREFIX))
     {
@@ -145,7 +115,7 @@ mod tests {
     use super::*;
 
     fn header_map(headers: &[(&'static str, &'static str)]) -> HeaderMap {
-        headers.iter().map(|(n, v)| (HeaderName::from_static(n), HeaderValue::from_static(v))).collect()
+        headers.iter().map(|(n, v)| (header::HeaderName::from_static(n), HeaderValue::from_static(v))).collect()
     }
 
     #[test]

@@ -1,6 +1,5 @@
 //! The TLS configuration of the listener.
 
-use crate::concurrency::connections::ConnectionSlot;
 use crate::pki::ServerKeys;
 use rustls::client::danger::HandshakeSignatureValid;
 use rustls::crypto::{CryptoProvider, verify_tls12_signature, verify_tls13_signature};
@@ -9,20 +8,16 @@ use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
 use rustls::{DigitallySignedStruct, DistinguishedName, Error, ServerConfig, SignatureScheme};
-use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll};
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use transport::tls;
 
 /// Builds a configuration that offers HTTP/2 and HTTP/1.1, with optional client certificates.
-pub(crate) fn config(keys: Arc<ServerKeys>) -> Result<ServerConfig, Error> {
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let mut config = ServerConfig::builder_with_provider(Arc::clone(&provider))
-        .with_safe_default_protocol_versions()?
-        .with_client_cert_verifier(Arc::new(DeferredClientCertVerifier { provider }))
+pub(crate) fn config(keys: Arc<ServerKeys>) -> ServerConfig {
+    let mut config = tls::server_builder()
+        .with_client_cert_verifier(Arc::new(DeferredClientCertVerifier { provider: tls::provider() }))
         .with_cert_resolver(Arc::new(CurrentCertResolver { keys }));
     config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
-    Ok(config)
+    config
 }
 
 /// Looks up the serving certificate for each handshake, so that a renewal needs no new listener.
@@ -87,49 +82,5 @@ impl ClientCertVerifier for DeferredClientCertVerifier {
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
         self.provider.signature_verification_algorithms.supported_schemes()
-    }
-}
-
-/// A stream that counts toward the server's connection limits until it is dropped.
-pub(crate) struct SlotStream<S> {
-    stream: S,
-    _slot: Arc<ConnectionSlot>,
-}
-
-impl<S> SlotStream<S> {
-    pub(crate) fn new(stream: S, slot: Arc<ConnectionSlot>) -> Self {
-        Self { stream, _slot: slot }
-    }
-}
-
-impl<S: AsyncRead + Unpin> AsyncRead for SlotStream<S> {
-    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<std::io::Result<()>> {
-        Pin::new(&mut self.stream).poll_read(cx, buf)
-    }
-}
-
-impl<S: AsyncWrite + Unpin> AsyncWrite for SlotStream<S> {
-    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<std::io::Result<usize>> {
-        Pin::new(&mut self.stream).poll_write(cx, buf)
-    }
-
-    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<std::io::Result<()>> {
-        Pin::new(&mut self.stream).poll_flush(cx)
-    }
-
-    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<std::io::Result<()>> {
-        Pin::new(&mut self.stream).poll_shutdown(cx)
-    }
-
-    fn poll_write_vectored(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        bufs: &[std::io::IoSlice<'_>],
-    ) -> Poll<std::io::Result<usize>> {
-        Pin::new(&mut self.stream).poll_write_vectored(cx, bufs)
-    }
-
-    fn is_write_vectored(&self) -> bool {
-        self.stream.is_write_vectored()
     }
 }

@@ -288,7 +288,7 @@ async fn a_cancelled_write_is_audited() {
     let request = request.body(Bytes::from(json!({"metadata": {"name": "a"}}).to_string())).unwrap();
     tokio::select! {
         response = owner.send(request) => panic!("the request ended with {}", response.unwrap().status()),
-        _ = silent.accept() => {}
+        _ = transport::tcp::Acceptor::new(&silent, "the test server").accept() => {}
     }
 
     let event = stop_and_read_events(env, directory.path()).await.pop().unwrap();

@@ -13,14 +13,12 @@ use controller_runtime::{Body, Transport as _};
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use http_body_util::{BodyExt as _, Full};
-use hyper_util::rt::TokioIo;
-use rustls::pki_types::pem::PemObject as _;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use serde_json::{Value, json};
 use std::io::Read as _;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::AsyncReadExt as _;
+use transport::{http1, roots, tls};
 
 #[tokio::test]
 async fn serves_http2_with_and_without_a_cluster_prefix() {
@@ -38,24 +36,14 @@ async fn serves_http2_with_and_without_a_cluster_prefix() {
 async fn serves_http1_with_a_client_certificate() {
     let env = start().await;
     let credential = env.credential("root", "admin", &[GROUP_MASTERS]).await;
-    let mut roots = rustls::RootCertStore::empty();
-    roots.add(CertificateDer::from_pem_slice(env.ca_pem().as_bytes()).unwrap()).unwrap();
-    let chain = vec![CertificateDer::from_pem_slice(credential.certificate.as_bytes()).unwrap()];
-    let key = PrivateKeyDer::from_pem_slice(credential.key.as_bytes()).unwrap();
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let mut config = rustls::ClientConfig::builder_with_provider(provider)
-        .with_safe_default_protocol_versions()
-        .unwrap()
-        .with_root_certificates(roots)
-        .with_client_auth_cert(chain, key)
-        .unwrap();
+    let roots = roots::from_pem(env.ca_pem().as_bytes()).unwrap();
+    let mut config =
+        tls::client_with_certificate(roots, credential.certificate.as_bytes(), credential.key.as_bytes()).unwrap();
     config.alpn_protocols = vec![b"http/1.1".to_vec()];
     let tcp = tokio::net::TcpStream::connect(env.address).await.unwrap();
-    let name = ServerName::try_from("kubernetes.default.svc").unwrap();
-    let tls = tokio_rustls::TlsConnector::from(Arc::new(config)).connect(name, tcp).await.unwrap();
+    let tls = tls::connect(config, "kubernetes.default.svc", tcp).await.unwrap();
     assert_eq!(tls.get_ref().1.alpn_protocol(), Some(&b"http/1.1"[..]));
-    let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(tls)).await.unwrap();
-    tokio::spawn(connection);
+    let mut sender = http1::handshake(tls).await.unwrap();
     for _ in 0..2 {
         let request = http::Request::get("/api/v1/nodes").header("host", "kubernetes").body(Full::new(Bytes::new()));
         let response = sender.send_request(request.unwrap()).await.unwrap();

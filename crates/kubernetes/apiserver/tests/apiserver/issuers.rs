@@ -17,6 +17,7 @@ use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use tokio::net::TcpListener;
+use transport::tcp::Acceptor;
 
 const TOKEN_REVIEWS: &str = "/apis/authentication.k8s.io/v1/tokenreviews";
 const SELF_REVIEWS: &str = "/apis/authentication.k8s.io/v1/selfsubjectreviews";
@@ -72,12 +73,7 @@ impl Issuer {
         let key = EcdsaKeyPair::from_pkcs8(&ECDSA_P256_SHA256_FIXED_SIGNING, pkcs8.as_ref(), &random).unwrap();
         let certified = rcgen::generate_simple_self_signed(vec!["127.0.0.1".to_owned()]).unwrap();
         let tls_key = PrivateKeyDer::try_from(certified.signing_key.serialize_der()).unwrap();
-        let tls = rustls::ServerConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
-            .with_safe_default_protocol_versions()
-            .unwrap()
-            .with_no_client_auth()
-            .with_single_cert(vec![certified.cert.der().clone()], tls_key)
-            .unwrap();
+        let tls = transport::tls::server(vec![certified.cert.der().clone()], tls_key).unwrap();
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
         let url = format!("https://{}", listener.local_addr().unwrap());
         let point = key.public_key().as_ref();
@@ -87,7 +83,8 @@ impl Issuer {
         let request_count = Arc::new(AtomicUsize::new(0));
         let (acceptor, count) = (tokio_rustls::TlsAcceptor::from(Arc::new(tls)), Arc::clone(&request_count));
         tokio::spawn(async move {
-            while let Ok((stream, _)) = listener.accept().await {
+            loop {
+                let (stream, _) = Acceptor::new(&listener, "the test server").accept().await;
                 let Ok(stream) = acceptor.accept(stream).await else { continue };
                 let reply = |request: http::Request<hyper::body::Incoming>| {
                     let document = match request.uri().path() {

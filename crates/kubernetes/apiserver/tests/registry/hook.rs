@@ -16,6 +16,7 @@ use std::sync::Arc;
 use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
 use tokio_rustls::TlsAcceptor;
+use transport::tcp::Acceptor;
 
 type Handler = dyn Fn(&Value) -> Value + Send + Sync;
 
@@ -38,13 +39,7 @@ impl MockWebhook {
     pub(crate) async fn start(handler: impl Fn(&Value) -> Value + Send + Sync + 'static) -> Self {
         let certified = rcgen::generate_simple_self_signed(vec!["127.0.0.1".to_owned()]).unwrap();
         let key = PrivateKeyDer::Pkcs8(PrivatePkcs8KeyDer::from(certified.signing_key.serialize_der()));
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
-        let tls = rustls::ServerConfig::builder_with_provider(provider)
-            .with_safe_default_protocol_versions()
-            .unwrap()
-            .with_no_client_auth()
-            .with_single_cert(vec![certified.cert.der().clone()], key)
-            .unwrap();
+        let tls = transport::tls::server(vec![certified.cert.der().clone()], key).unwrap();
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
         let url = format!("https://{}/hook", listener.local_addr().unwrap());
         let requests = Arc::new(Mutex::new(Vec::new()));
@@ -65,7 +60,8 @@ impl MockWebhook {
 }
 
 async fn serve(listener: TcpListener, tls: TlsAcceptor, handler: Arc<Handler>, requests: Arc<Mutex<Vec<Value>>>) {
-    while let Ok((stream, _)) = listener.accept().await {
+    loop {
+        let (stream, _) = Acceptor::new(&listener, "the test server").accept().await;
         let (tls, handler, requests) = (tls.clone(), Arc::clone(&handler), Arc::clone(&requests));
         tokio::spawn(async move {
             // The handshake fails if the client does not trust the certificate.

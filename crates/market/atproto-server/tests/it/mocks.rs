@@ -7,6 +7,7 @@ use rustls::pki_types::PrivateKeyDer;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
+use transport::tcp::Acceptor;
 
 pub(crate) async fn http(router: Router) -> Url {
     let listener = Listener::loopback(0).await.unwrap();
@@ -19,18 +20,16 @@ pub(crate) async fn https(hosts: &[&str], router: Router) -> HttpOptions {
     let hosts: Vec<_> = hosts.iter().map(ToString::to_string).collect();
     let identity = rcgen::generate_simple_self_signed(hosts.clone()).unwrap();
     let chain = vec![identity.cert.der().clone()];
-    let config = rustls::ServerConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
-        .with_safe_default_protocol_versions()
-        .unwrap()
-        .with_no_client_auth()
-        .with_single_cert(chain.clone(), PrivateKeyDer::Pkcs8(identity.signing_key.serialize_der().into()))
-        .unwrap();
+    let config =
+        transport::tls::server(chain.clone(), PrivateKeyDer::Pkcs8(identity.signing_key.serialize_der().into()))
+            .unwrap();
     let acceptor = tokio_rustls::TlsAcceptor::from(Arc::new(config));
     let backend_port = http(router).await.port().unwrap();
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let host_overrides = hosts.into_iter().map(|host| (host, listener.local_addr().unwrap())).collect();
     runtime::spawn(async move {
-        while let Ok((stream, _)) = listener.accept().await {
+        loop {
+            let (stream, _) = Acceptor::new(&listener, "the test server").accept().await;
             let handshake = acceptor.accept(stream);
             runtime::spawn(async move {
                 let mut backend = TcpStream::connect(("127.0.0.1", backend_port)).await?;

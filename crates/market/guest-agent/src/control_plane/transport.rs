@@ -3,8 +3,7 @@
 use super::{ControlPlaneError, Result, invalid};
 use bytes::Bytes;
 use http::{Request, StatusCode, header, request};
-use http_body_util::{BodyExt, Full, Limited};
-use hyper_util::rt::TokioIo;
+use http_body_util::Full;
 use runtime::BoxError;
 use serde_json::Value;
 use std::net::SocketAddr;
@@ -38,8 +37,6 @@ async fn exchange(
 ) -> std::result::Result<(StatusCode, Bytes), BoxError> {
     let stream = TcpStream::connect(address).await?;
     stream.set_nodelay(true)?;
-    let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
-    runtime::spawn(connection);
-    let (head, body) = sender.send_request(request).await?.into_parts();
-    Ok((head.status, Limited::new(body, MAX_RESPONSE_BYTES).collect().await?.to_bytes()))
+    let (head, body) = transport::http1::fetch(stream, request, MAX_RESPONSE_BYTES).await?.into_parts();
+    Ok((head.status, body))
 }

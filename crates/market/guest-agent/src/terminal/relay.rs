@@ -16,6 +16,7 @@ use tokio::task::JoinSet;
 use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::Message;
 use tokio_tungstenite::tungstenite::protocol::WebSocketConfig;
+use transport::tcp::Acceptor;
 
 const MAX_MESSAGE_BYTES: usize = 16 << 10;
 const MAX_UNAUTHENTICATED_CONNECTIONS: usize = 8;
@@ -26,12 +27,13 @@ pub(super) async fn run(mut options: ClientOptions, secret: Secret, channel: Cha
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?;
     options.target = listener.local_addr()?;
     let _registration = Client::start(options);
+    let acceptor = Acceptor::new(&listener, "the terminal");
     let mut attempts = JoinSet::new();
     let (mut socket, mut incoming, first) = loop {
         tokio::select! {
-            accepted = listener.accept(), if attempts.len() < MAX_UNAUTHENTICATED_CONNECTIONS => {
+            (stream, _) = acceptor.accept(), if attempts.len() < MAX_UNAUTHENTICATED_CONNECTIONS => {
                 let cipher = RelayCipher::new(&secret, Sender::Requester);
-                attempts.spawn(tokio::time::timeout(AUTHENTICATION_TIMEOUT, authenticate(accepted?.0, cipher)));
+                attempts.spawn(tokio::time::timeout(AUTHENTICATION_TIMEOUT, authenticate(stream, cipher)));
             }
             Some(attempt) = attempts.join_next() => {
                 if let Ok(Ok(Some(authenticated))) = attempt {

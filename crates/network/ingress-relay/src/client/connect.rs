@@ -3,33 +3,34 @@
 use super::ClientOptions;
 use crate::frame::{Close, Frame, printable};
 use crate::registration::{self, GET_NONCE, NonceRequest, NonceResponse, Registration, SUBSCRIBE};
-use crate::{Io, session};
+use crate::session;
 use bytes::Bytes;
 use futures_util::StreamExt;
 use http::{Request, header};
-use http_body_util::{BodyExt, Full, Limited};
-use hyper_util::rt::TokioIo;
+use http_body_util::Full;
 use runtime::BoxError;
-use rustls::pki_types::{CertificateDer, ServerName};
+use rustls::ClientConfig;
+use rustls::pki_types::CertificateDer;
 use serde_json::{Value, json};
 use std::sync::Arc;
 use tokio::net::TcpStream;
-use tokio_rustls::TlsConnector;
 use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::Message;
+use transport::tcp::Stream;
+use transport::{http1, roots, tls};
 
 const MAX_NONCE_RESPONSE_BYTES: usize = 64 << 10;
 
-pub(super) type Socket = WebSocketStream<Box<dyn Io>>;
+pub(super) type Socket = WebSocketStream<Box<dyn Stream>>;
 
 pub(super) struct Connector<'a> {
     options: &'a ClientOptions,
-    tls: Option<TlsConnector>,
+    tls: Option<Arc<ClientConfig>>,
 }
 
 impl<'a> Connector<'a> {
     pub(super) fn new(options: &'a ClientOptions) -> Self {
-        Self { options, tls: options.relay.is_https().then(|| tls_connector(&options.extra_roots)) }
+        Self { options, tls: options.relay.is_https().then(|| tls_config(&options.extra_roots)) }
     }
 
     /// Registers with a new nonce, and returns the WebSocket once the relay has confirmed the registration.
@@ -69,7 +70,7 @@ impl<'a> Connector<'a> {
             .header(header::AUTHORIZATION, format!("Bearer {}", registration::token(key, relay, GET_NONCE).expose()))
             .header(header::CONTENT_TYPE, "application/json")
             .body(Full::new(Bytes::from(input.to_string())))?;
-        let (head, body) = send(self.connect().await?, request, MAX_NONCE_RESPONSE_BYTES).await?.into_parts();
+        let (head, body) = http1::fetch(self.connect().await?, request, MAX_NONCE_RESPONSE_BYTES).await?.into_parts();
         match serde_json::from_slice::<NonceResponse>(&body) {
             Ok(response) if head.status.is_success() => Ok(response.nonce),
             _ => {
@@ -80,7 +81,7 @@ impl<'a> Connector<'a> {
         }
     }
 
-    async fn connect(&self) -> Result<Box<dyn Io>, BoxError> {
+    async fn connect(&self) -> Result<Box<dyn Stream>, BoxError> {
         let relay = &self.options.relay;
         let stream = if relay.is_localhost() {
             TcpStream::connect((self.options.localhost, relay.port())).await
@@ -90,35 +91,14 @@ impl<'a> Connector<'a> {
         let stream = stream.map_err(|error| format!("cannot connect to {relay}: {error}"))?;
         stream.set_nodelay(true)?;
         Ok(match &self.tls {
-            Some(tls) => Box::new(tls.connect(ServerName::try_from(relay.domain().to_owned())?, stream).await?),
+            Some(config) => Box::new(tls::connect(Arc::clone(config), relay.domain(), stream).await?),
             None => Box::new(stream),
         })
     }
 }
 
-/// Sends one HTTP request over a new connection, and reads a response of at most `limit` bytes.
-pub(super) async fn send(
-    connection: Box<dyn Io>,
-    request: Request<Full<Bytes>>,
-    limit: usize,
-) -> Result<http::Response<Bytes>, BoxError> {
-    let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(connection)).await?;
-    // The task ends when the sender and the response are dropped.
-    runtime::spawn(connection);
-    let (head, body) = sender.send_request(request).await?.into_parts();
-    let body = Limited::new(body, limit).collect().await?;
-    Ok(http::Response::from_parts(head, body.to_bytes()))
-}
-
-pub(crate) fn tls_connector(extra_roots: &[CertificateDer<'static>]) -> TlsConnector {
-    let mut roots = rustls::RootCertStore::empty();
-    roots.extend(webpki_roots::TLS_SERVER_ROOTS.iter().cloned());
-    roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+fn tls_config(extra_roots: &[CertificateDer<'static>]) -> Arc<ClientConfig> {
+    let mut roots = roots::public();
     roots.add_parsable_certificates(extra_roots.iter().cloned());
-    let config = rustls::ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
-        .with_safe_default_protocol_versions()
-        .expect("ring supports the default TLS versions")
-        .with_root_certificates(roots)
-        .with_no_client_auth();
-    Arc::new(config).into()
+    Arc::new(tls::client(roots))
 }

@@ -1,6 +1,6 @@
 //! Forwards the streams, requests and subscriptions of one registration to the local server.
 
-use super::connect::{self, Socket};
+use super::connect::Socket;
 use crate::frame::{self, Close, Frame, KEEPALIVE_PATH, MAX_FRAME_BYTES};
 use crate::session::{Channel, Session, Side};
 use crate::stream::{self, Progress};
@@ -19,6 +19,7 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::client::IntoClientRequest;
+use transport::{http1, proxy};
 
 /// The limit on concurrent calls to the local server. It applies if the relay's own limit is higher.
 const MAX_CALLS: usize = 1024;
@@ -102,7 +103,7 @@ async fn open_websocket(
     let mut request = format!("ws://{target}{path}").into_client_request()?;
     let mut forwarded = headers::from_frame(&subscribe.headers);
     // The relay has completed its own handshake with the visitor, so the target cannot negotiate anything.
-    headers::remove_if(&mut forwarded, |name| name.starts_with("sec-websocket-"));
+    proxy::remove_if(&mut forwarded, |name| name.starts_with("sec-websocket-"));
     request.headers_mut().extend(forwarded);
     let connection = connect_target(target).await?;
     Ok(tokio_tungstenite::client_async_with_config(request, connection, Some(websocket::socket_config())).await?.0)
@@ -132,8 +133,8 @@ async fn call_target(request: frame::Request, target: SocketAddr) -> Result<Fram
     // A compressed body would not be text.
     call.headers_mut().insert(header::ACCEPT_ENCODING, HeaderValue::from_static("identity"));
 
-    let connection = Box::new(connect_target(target).await?);
-    let (mut head, body) = connect::send(connection, call, MAX_FRAME_BYTES).await?.into_parts();
+    let connection = connect_target(target).await?;
+    let (mut head, body) = http1::fetch(connection, call, MAX_FRAME_BYTES).await?.into_parts();
     let body = String::from_utf8(body.into()).map_err(|_| "this relay cannot carry a binary response")?;
     headers::remove_hop_by_hop(&mut head.headers);
     let content_type = head.headers.remove(header::CONTENT_TYPE);

@@ -9,11 +9,11 @@ use http::{StatusCode, Version, header};
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use hyper::upgrade::OnUpgrade;
-use hyper_util::rt::TokioIo;
 use runtime::BoxError;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncWriteExt, DuplexStream};
+use transport::{http1, proxy};
 
 /// The size of the buffers towards the subscriber, which limits a response's headers.
 const BUFFER_BYTES: usize = 64 << 10;
@@ -71,17 +71,14 @@ fn open_stream(call: Call, progress: Arc<Progress>) -> Result<DuplexStream, Fail
 
 async fn send(connection: DuplexStream, request: Request) -> hyper::Result<http::Response<Incoming>> {
     let mut builder = hyper::client::conn::http1::Builder::new();
-    let (mut sender, connection) = builder.max_buf_size(BUFFER_BYTES).handshake(TokioIo::new(connection)).await?;
-    // The task ends when the response is complete or dropped.
-    runtime::spawn(connection.with_upgrades());
-    sender.send_request(request).await
+    http1::handshake_with(builder.max_buf_size(BUFFER_BYTES), connection).await?.send_request(request).await
 }
 
 /// Copies bytes between two upgraded connections until one of them ends.
 async fn splice(visitor: OnUpgrade, subscriber: OnUpgrade) {
-    let Ok((visitor, subscriber)) = tokio::try_join!(visitor, subscriber) else { return };
-    let (mut from_visitor, mut to_visitor) = tokio::io::split(TokioIo::new(visitor));
-    let (mut from_subscriber, mut to_subscriber) = tokio::io::split(TokioIo::new(subscriber));
+    let Ok((visitor, subscriber)) = proxy::upgraded(visitor, subscriber).await else { return };
+    let (mut from_visitor, mut to_visitor) = tokio::io::split(visitor);
+    let (mut from_subscriber, mut to_subscriber) = tokio::io::split(subscriber);
     tokio::select! {
         _ = tokio::io::copy(&mut from_visitor, &mut to_subscriber) => {}
         _ = tokio::io::copy(&mut from_subscriber, &mut to_visitor) => {}

@@ -3,6 +3,7 @@
 use super::*;
 use futures_util::SinkExt;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use transport::tcp::Acceptor;
 
 /// Starts a client for a [`Site`], and returns the relay's end of its connection. The relay accepts any registration.
 async fn register_client() -> (Client, Socket) {
@@ -10,7 +11,7 @@ async fn register_client() -> (Client, Socket) {
     let relay = RelayUrl::localhost(listener.local_addr().unwrap().port());
     let client = Client::start(client_options(&relay, Site::start("site").await.address));
     let accept = async {
-        let (mut connection, _) = listener.accept().await.unwrap();
+        let (mut connection, _) = Acceptor::new(&listener, "the test server").accept().await;
         let mut request = Vec::new();
         while !request.ends_with(b"}") {
             request.push(connection.read_u8().await.unwrap());
@@ -18,7 +19,7 @@ async fn register_client() -> (Client, Socket) {
         assert!(request.starts_with(b"POST /xrpc/com.fedproxy.temp.xrpc.getRegistrationNonce "));
         connection.write_all(b"HTTP/1.0 200 OK\r\n\r\n{\"nonce\": \"AAAA\", \"signatures\": []}").await.unwrap();
         drop(connection);
-        tokio_tungstenite::accept_async(listener.accept().await.unwrap().0).await.unwrap()
+        tokio_tungstenite::accept_async(Acceptor::new(&listener, "the test server").accept().await.0).await.unwrap()
     };
     let mut socket = bounded(accept).await;
     socket.send(frame("registered", json!({"subdomain": "name", "proxyRef": "did:web:name"}))).await.unwrap();

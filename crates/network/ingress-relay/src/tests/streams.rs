@@ -4,6 +4,7 @@ use super::*;
 use crate::{ServerError, Status, TlsFiles};
 use futures_util::SinkExt;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use transport::tcp::Acceptor;
 
 async fn disconnection(client: &Client) -> String {
     let mut status = client.status();
@@ -123,7 +124,7 @@ async fn failures_of_the_published_server_reach_the_visitor() {
     let listener = socket.listen(8).unwrap();
     let answer = async |text: &str| {
         let accept = async {
-            let (mut connection, _) = listener.accept().await.unwrap();
+            let (mut connection, _) = Acceptor::new(&listener, "the test server").accept().await;
             let mut head = Vec::new();
             while !head.ends_with(b"\r\n\r\n") {
                 head.push(connection.read_u8().await.unwrap());

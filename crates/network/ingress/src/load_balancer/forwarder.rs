@@ -3,7 +3,7 @@
 use super::ports::Target;
 use crate::backend::{Backend, Balancer};
 use crate::context::Context;
-use crate::socket::{ClientSocket, relay};
+use crate::socket::ClientSocket;
 use ipnet::IpNet;
 use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::api::networking::v1::ServiceBackendPort;
@@ -11,6 +11,7 @@ use runtime::{BoxError, Shutdown};
 use std::net::IpAddr;
 use std::sync::Arc;
 use tokio::net::TcpListener;
+use transport::tcp::copy_until_idle;
 
 const SOURCE_RANGES_ANNOTATION: &str = "service.beta.kubernetes.io/load-balancer-source-ranges";
 
@@ -62,7 +63,8 @@ async fn forward(context: &Context, target: &Target, socket: ClientSocket) -> Re
     loop {
         let endpoint = balancer.next_endpoint().await?;
         if let Some(stream) = balancer.connect(&endpoint).await {
-            return Ok(relay(socket, stream, context.options.idle_timeout).await?);
+            // The socket's own timeout is not enough, because a half-closed socket is no longer polled.
+            return Ok(copy_until_idle(socket, stream, context.options.idle_timeout).await?);
         }
     }
 }

@@ -2,10 +2,11 @@
 
 use crate::error::Error;
 use crate::listener::Connection;
-use http::header::{CONNECTION, CONTENT_LENGTH, COOKIE, HOST, TE, TRANSFER_ENCODING, UPGRADE};
+use http::header::{CONNECTION, COOKIE, HOST, TE, UPGRADE};
 use http::request::Parts;
 use http::uri::{Authority, PathAndQuery};
 use http::{HeaderMap, HeaderName, HeaderValue, Uri};
+use transport::proxy::{self, has_token};
 
 const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
 const INVALID_HOST: Error = Error::BadRequest("the request needs exactly one valid Host header");
@@ -58,20 +59,11 @@ impl Target {
 /// Removes the headers that apply to one connection only. Keeps a WebSocket upgrade, and returns whether there is one.
 /// Other upgrades are dropped, because `h2c` would let the client send further requests past the path rules.
 pub(super) fn remove_hop_by_hop(headers: &mut HeaderMap) -> bool {
-    let contains = |name, token: &str| tokens(headers, name).any(|listed| listed.eq_ignore_ascii_case(token));
-    let is_websocket = contains(CONNECTION, "upgrade") && contains(UPGRADE, "websocket");
-    let accepts_trailers = contains(TE, "trailers");
-    if headers.remove(TRANSFER_ENCODING).is_some() {
-        headers.remove(CONTENT_LENGTH);
-    }
-    let listed: Vec<HeaderName> = tokens(headers, CONNECTION).filter_map(|name| name.parse().ok()).collect();
-    for name in listed.into_iter().chain([CONNECTION, UPGRADE, TE]) {
-        headers.remove(name);
-    }
+    let is_websocket = has_token(headers, &CONNECTION, "upgrade") && has_token(headers, &UPGRADE, "websocket");
+    let accepts_trailers = has_token(headers, &TE, "trailers");
+    proxy::remove_hop_by_hop(headers);
     // A CGI server would turn `Proxy` into the variable `HTTP_PROXY`.
-    for name in ["keep-alive", "proxy", "proxy-authorization", "proxy-connection"] {
-        headers.remove(name);
-    }
+    headers.remove("proxy");
     if accepts_trailers {
         headers.insert(TE, HeaderValue::from_static("trailers"));
     }
@@ -90,9 +82,7 @@ pub(super) fn set_forwarding_headers(
     is_trusted: bool,
 ) -> Result<(), Error> {
     if !is_trusted {
-        for name in headers.keys().filter(|name| describes_client(name)).cloned().collect::<Vec<_>>() {
-            headers.remove(name);
-        }
+        proxy::remove_forwarding_headers(headers);
     }
     let host = header_value(target.authority.as_str().as_bytes())?;
     let peer = header_value(connection.peer.to_string().as_bytes())?;
@@ -105,16 +95,6 @@ pub(super) fn set_forwarding_headers(
     join_values(headers, FORWARDED_FOR, b", ")?;
     // HTTP/2 clients may split their cookies over several headers, which HTTP/1 does not allow.
     join_values(headers, COOKIE, b"; ")
-}
-
-/// Also matches names with underscores, which CGI and WSGI servers do not distinguish from hyphens.
-fn describes_client(name: &HeaderName) -> bool {
-    let name = name.as_str().replace('_', "-");
-    name.starts_with("x-forwarded-") || name == "forwarded" || name == "x-real-ip"
-}
-
-fn tokens(headers: &HeaderMap, name: HeaderName) -> impl Iterator<Item = &str> {
-    headers.get_all(name).into_iter().flat_map(|value| value.to_str().unwrap_or_default().split(',')).map(str::trim)
 }
 
 fn join_values(headers: &mut HeaderMap, name: HeaderName, separator: &[u8]) -> Result<(), Error> {

@@ -30,18 +30,16 @@ pub(super) enum Sender {
 
 impl Sender {
     pub(super) async fn handshake(stream: Box<dyn Stream>, endpoint: &Endpoint) -> hyper::Result<Self> {
-        let stream = TokioIo::new(stream);
         if endpoint.uses_http2 {
             let mut builder = http2::Builder::new(TokioExecutor::new());
-            let (sender, connection) = builder.initial_stream_window_size(MAX_BUFFER_BYTES).handshake(stream).await?;
+            let (sender, connection) =
+                builder.initial_stream_window_size(MAX_BUFFER_BYTES).handshake(TokioIo::new(stream)).await?;
             runtime::spawn(connection);
             return Ok(Self::Http2(sender));
         }
         let mut builder = http1::Builder::new();
         builder.max_buf_size(MAX_BUFFER_BYTES as usize).title_case_headers(true);
-        let (sender, connection) = builder.handshake(stream).await?;
-        runtime::spawn(connection.with_upgrades());
-        Ok(Self::Http1(sender))
+        Ok(Self::Http1(transport::http1::handshake_with(&builder, stream).await?))
     }
 
     /// Sends a request. The error contains the request if none of it was written.

@@ -8,6 +8,7 @@
 use links::{Error, SecretKey, Ticket, dumbpipe, testing};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
+use transport::tcp::Acceptor;
 
 use crate::support::*;
 
@@ -31,7 +32,7 @@ async fn dumbpipe_client_reaches_a_forwarded_port() {
     let (server, target) = (testing::endpoint().await, TcpListener::bind(ANY_LOOPBACK_PORT).await.unwrap());
     server.serve(dumbpipe::ALPN, dumbpipe::forward_to(target.local_addr().unwrap()));
     tokio::spawn(async move {
-        let (mut socket, mut request) = (target.accept().await.unwrap().0, Vec::new());
+        let (mut socket, mut request) = (Acceptor::new(&target, "the test server").accept().await.0, Vec::new());
         socket.read_to_end(&mut request).await.unwrap();
         socket.write_all(&request.to_ascii_uppercase()).await.unwrap();
     });

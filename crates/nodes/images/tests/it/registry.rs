@@ -8,6 +8,7 @@ use oci::Digest;
 use serde_json::json;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, TcpStream};
+use transport::tcp::Acceptor;
 
 use crate::fixtures::image_config;
 
@@ -44,7 +45,8 @@ impl Registry {
         let registry = Self { address: listener.local_addr().unwrap().to_string(), state: Arc::default() };
         let server = registry.clone();
         runtime::spawn(async move {
-            while let Ok((stream, _)) = listener.accept().await {
+            loop {
+                let (stream, _) = Acceptor::new(&listener, "the test server").accept().await;
                 runtime::spawn(server.clone().serve(BufReader::new(stream)));
             }
         });

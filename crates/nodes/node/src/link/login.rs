@@ -5,8 +5,7 @@
 
 use bytes::Bytes;
 use http::{Request, Response, StatusCode, header};
-use http_body_util::{BodyExt, Full, Limited};
-use hyper_util::rt::TokioIo;
+use http_body_util::Full;
 use node_api::GuestBoot;
 use runtime::BoxError;
 use serde_json::{Value, json};
@@ -122,11 +121,8 @@ async fn send_on_new_connection(
     let authority = uri.authority().filter(|_| uri.scheme_str() == Some("http")).ok_or("not an http:// URL")?;
     let stream = tokio::net::TcpStream::connect((authority.host(), authority.port_u16().unwrap_or(80))).await?;
     stream.set_nodelay(true)?;
-    let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
-    runtime::spawn(connection);
     let request = request.header(header::HOST, authority.as_str()).header(header::CONTENT_TYPE, "application/json");
-    let (head, body) = sender.send_request(request.body(Full::new(body))?).await?.into_parts();
-    Ok(Response::from_parts(head, Limited::new(body, MAX_RESPONSE_BYTES).collect().await?.to_bytes()))
+    transport::http1::fetch(stream, request.body(Full::new(body))?, MAX_RESPONSE_BYTES).await
 }
 
 /// Returns the path of a token, which names the audience by the first 16 hexadecimal digits of its SHA-256 digest.

@@ -22,6 +22,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
+use transport::tcp::Acceptor;
 
 /// An HTTP server that returns prepared responses in order, and records the requests.
 struct ScriptedServer {
@@ -68,7 +69,8 @@ async fn fetch(
         "acceptUri": "", "acceptCid": "", "relays": [],
     }))?;
     tokio::spawn(async move {
-        while let Ok((stream, _)) = listener.accept().await {
+        loop {
+            let (stream, _) = Acceptor::new(&listener, "the test server").accept().await;
             tokio::spawn(bidder.clone().serve(stream));
         }
     });

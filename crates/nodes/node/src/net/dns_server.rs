@@ -11,6 +11,7 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
 use tokio::sync::Semaphore;
+use transport::tcp::Acceptor;
 
 /// Maximum size of a UDP message, for clients that support EDNS.
 const MAX_UDP_BYTES: u16 = 4096;
@@ -52,7 +53,7 @@ impl SharedZone {
     }
 }
 
-/// Serves until a listening socket fails.
+/// Serves until the UDP socket fails.
 pub(crate) async fn serve(udp: UdpSocket, tcp: TcpListener, zone: SharedZone, options: DnsOptions) -> io::Result<()> {
     let permits = Arc::new(Semaphore::new(options.max_concurrent));
     tokio::try_join!(serve_udp(udp, zone.clone(), options, permits.clone()), serve_tcp(tcp, zone, options, permits))?;
@@ -99,7 +100,7 @@ async fn serve_tcp(
     permits: Arc<Semaphore>,
 ) -> io::Result<()> {
     loop {
-        let (stream, _) = listener.accept().await?;
+        let (stream, _) = Acceptor::new(&listener, "the DNS server").accept().await;
         let Ok(permit) = permits.clone().try_acquire_owned() else { continue };
         let zone = zone.clone();
         runtime::spawn(async move {

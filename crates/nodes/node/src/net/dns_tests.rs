@@ -10,6 +10,7 @@ use serde_json::json;
 use std::net::SocketAddr;
 use test_support::WAIT_TIMEOUT;
 use tokio::net::{TcpListener, UdpSocket};
+use transport::tcp::Acceptor;
 
 /// The upstream resolver answers every query with an address that reveals the transport.
 const UPSTREAM_UDP: &str = "192.0.2.17";
@@ -39,7 +40,8 @@ async fn start_upstream() -> SocketAddr {
         }
     });
     tokio::spawn(async move {
-        while let Ok((mut stream, _)) = tcp.accept().await {
+        loop {
+            let (mut stream, _) = Acceptor::new(&tcp, "the test server").accept().await;
             let query = read_message(&mut stream).await.unwrap();
             write_message(&mut stream, &answer(&query, UPSTREAM_TCP)).await.unwrap();
         }

@@ -4,15 +4,15 @@ mod grpc;
 
 use super::engine::Engine;
 use super::worker::{ProbeKind, Report};
-use http_body_util::{BodyExt, Empty};
-use hyper_util::rt::TokioIo;
+use http_body_util::{BodyExt, Full};
+use hyper::body::Incoming;
 use k8s_openapi::api::core::v1::{ContainerPort, ExecAction, HTTPGetAction, LifecycleHandler, Probe, TCPSocketAction};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
-use rustls::pki_types::ServerName;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::TcpStream;
 use tokio::sync::mpsc;
+use transport::{http1, tls};
 
 const USER_AGENT: &str = "kube-probe/1.36";
 
@@ -189,27 +189,21 @@ async fn http_get(action: &HTTPGetAction, target: &Target<'_>) -> Result<(), Str
             request = request.header(name, default);
         }
     }
-    let request = request.body(Empty::<bytes::Bytes>::new()).map_err(|error| request_error(&error))?;
+    let request = request.body(Full::default()).map_err(|error| request_error(&error))?;
     let status = if action.scheme.as_deref() == Some("HTTPS") {
-        let name = ServerName::try_from(host.to_owned()).map_err(|error| request_error(&error))?;
-        let connector =
-            tokio_rustls::TlsConnector::from(Arc::new(insecure::config().map_err(|error| request_error(&error))?));
-        fetch_status(connector.connect(name, stream).await.map_err(|error| request_error(&error))?, request).await
+        // A probed container has no known CA.
+        let stream =
+            tls::connect(tls::unverified_client(), host, stream).await.map_err(|error| request_error(&error))?;
+        http1::exchange(stream, request, read_status).await
     } else {
-        fetch_status(stream, request).await
+        http1::exchange(stream, request, read_status).await
     }
     .map_err(|error| request_error(&error))?;
     if (200..400).contains(&status) { Ok(()) } else { Err(format!("HTTP probe failed with statuscode: {status}")) }
 }
 
-async fn fetch_status<S>(stream: S, request: http::Request<Empty<bytes::Bytes>>) -> hyper::Result<u16>
-where
-    S: tokio::io::AsyncRead + tokio::io::AsyncWrite + Unpin + Send + 'static,
-{
+async fn read_status(response: http::Response<Incoming>) -> u16 {
     const MAX_BODY_BYTES: usize = 10 * 1024;
-    let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
-    let connection_task = runtime::spawn(connection);
-    let response = sender.send_request(request).await?;
     let status = response.status().as_u16();
     // Read a little, so that the server does not see the connection break.
     let mut body = response.into_body();
@@ -220,66 +214,7 @@ where
             break;
         }
     }
-    connection_task.abort();
-    Ok(status)
-}
-
-mod insecure {
-    //! TLS without certificate verification, because a probed container has no known CA.
-
-    use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-    use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
-    use rustls::{ClientConfig, DigitallySignedStruct, Error, SignatureScheme};
-    use std::sync::Arc;
-
-    #[derive(Debug)]
-    struct NoVerification(Vec<SignatureScheme>);
-
-    pub(super) fn config() -> Result<ClientConfig, Error> {
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
-        let schemes = provider.signature_verification_algorithms.supported_schemes();
-        let config = ClientConfig::builder_with_provider(provider)
-            .with_safe_default_protocol_versions()?
-            .dangerous()
-            .with_custom_certificate_verifier(Arc::new(NoVerification(schemes)))
-            .with_no_client_auth();
-        Ok(config)
-    }
-
-    impl ServerCertVerifier for NoVerification {
-        fn verify_server_cert(
-            &self,
-            _: &CertificateDer<'_>,
-            _: &[CertificateDer<'_>],
-            _: &ServerName<'_>,
-            _: &[u8],
-            _: UnixTime,
-        ) -> Result<ServerCertVerified, Error> {
-            Ok(ServerCertVerified::assertion())
-        }
-
-        fn verify_tls12_signature(
-            &self,
-            _: &[u8],
-            _: &CertificateDer<'_>,
-            _: &DigitallySignedStruct,
-        ) -> Result<HandshakeSignatureValid, Error> {
-            Ok(HandshakeSignatureValid::assertion())
-        }
-
-        fn verify_tls13_signature(
-            &self,
-            _: &[u8],
-            _: &CertificateDer<'_>,
-            _: &DigitallySignedStruct,
-        ) -> Result<HandshakeSignatureValid, Error> {
-            Ok(HandshakeSignatureValid::assertion())
-        }
-
-        fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-            self.0.clone()
-        }
-    }
+    status
 }
 
 #[cfg(test)]
@@ -287,6 +222,7 @@ mod tests {
     use super::{IntOrString, Target, ThresholdCounter, connect_tcp, http_get, resolve_port};
     use serde_json::json;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
+    use transport::tcp::Acceptor;
 
     #[test]
     fn thresholds_count_consecutive_results() {
@@ -313,7 +249,7 @@ mod tests {
         let number = listener.local_addr().unwrap().port();
         let server = runtime::spawn(async move {
             for status_line in ["204 No Content", "503 Busy"] {
-                let (mut stream, _) = listener.accept().await.unwrap();
+                let (mut stream, _) = Acceptor::new(&listener, "the test server").accept().await;
                 let mut request = vec![0; 1024];
                 let bytes_read = stream.read(&mut request).await.unwrap();
                 assert!(String::from_utf8_lossy(&request[..bytes_read]).starts_with("GET /health HTTP/1.1"));
@@ -322,7 +258,7 @@ mod tests {
                     .await
                     .unwrap();
             }
-            listener.accept().await.unwrap();
+            Acceptor::new(&listener, "the test server").accept().await;
         });
         let target = Target { container_id: "", pod_ip: "127.0.0.1", ports: None };
         let get = test_support::from_value(json!({"path": "health", "port": number})).unwrap();

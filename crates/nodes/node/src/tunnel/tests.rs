@@ -13,6 +13,7 @@ use hyper::server::conn::http2 as server;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use node_api::tunnel::{ExecOptions, LogOptions};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use transport::tcp::Acceptor;
 
 #[test]
 fn paths_are_parsed_into_routes() {
@@ -79,7 +80,7 @@ async fn connect_proxies_both_directions_until_eof() {
     let response = sender.send_request(connect_request(&address.to_string())).await.unwrap();
     assert_eq!(response.status(), 200);
     let mut tunnel = TokioIo::new(hyper::upgrade::on(response).await.unwrap());
-    let (mut backend, _) = listener.accept().await.unwrap();
+    let (mut backend, _) = Acceptor::new(&listener, "the test server").accept().await;
     tunnel.write_all(b"question").await.unwrap();
     tunnel.shutdown().await.unwrap();
     let mut received = String::new();

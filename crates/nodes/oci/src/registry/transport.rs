@@ -1,16 +1,14 @@
 //! The registry client's HTTP interface, and the TLS and proxy settings that its implementations apply.
 
 use std::io;
-use std::sync::Arc;
 
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures_util::stream::BoxStream;
 use http::{HeaderMap, Method};
-use rustls::pki_types::CertificateDer;
-use rustls::pki_types::pem::PemObject;
 use rustls::{ClientConfig, RootCertStore};
 use serde::{Deserialize, Serialize};
+use transport::{roots, tls};
 
 use super::Url;
 use crate::{Error, ImageOptions, IoContext};
@@ -56,16 +54,12 @@ impl Proxy {
 
 /// Parses PEM text into CA certificates.
 pub fn parse_authorities(pem: &[u8]) -> Result<RootCertStore, Error> {
-    let mut roots = RootCertStore::empty();
-    for certificate in CertificateDer::pem_slice_iter(pem) {
-        roots.add(certificate.map_err(Error::malformed)?).map_err(Error::malformed)?;
-    }
-    Ok(roots)
+    roots::from_pem(pem).map_err(Error::malformed)
 }
 
 /// The CAs that are trusted for every registry: Mozilla's and those of the options.
 pub fn common_authorities(options: &ImageOptions) -> Result<RootCertStore, Error> {
-    let mut roots = RootCertStore { roots: webpki_roots::TLS_SERVER_ROOTS.to_vec() };
+    let mut roots = roots::bundled();
     let file = options.ca_file.as_ref().map(std::fs::read).transpose().context("read the certificate authorities")?;
     for pem in file.as_deref().into_iter().chain(options.authorities.as_deref().map(str::as_bytes)) {
         roots.extend(parse_authorities(pem)?.roots);
@@ -78,9 +72,7 @@ pub fn tls_config(mut roots: RootCertStore, options: &ImageOptions, url: &Url) -
     for (_, pem) in options.registry_authorities.iter().filter(|(host, _)| url.is_on(host)) {
         roots.extend(parse_authorities(pem.as_bytes())?.roots);
     }
-    let builder = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()));
-    let builder = builder.with_safe_default_protocol_versions().map_err(|error| url.connection_error(error))?;
-    Ok(builder.with_root_certificates(roots).with_no_client_auth())
+    Ok(tls::client(roots))
 }
 
 #[cfg(test)]

@@ -17,6 +17,7 @@ use rustls::pki_types::pem::PemObject as _;
 use serde_json::Value;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
+use transport::{http_client, roots, tls};
 use url::{Host, Url};
 
 const MAX_PATH_BYTES: usize = 1024;
@@ -105,33 +106,23 @@ async fn allowed_addresses(server: &Url, options: &Options) -> Result<Vec<Socket
 }
 
 fn tls_config(ca_bundle: Option<&[u8]>) -> Result<rustls::ClientConfig, Failure> {
-    let mut roots = rustls::RootCertStore::empty();
-    match ca_bundle {
-        Some(bundle) => {
-            _ = roots.add_parsable_certificates(CertificateDer::pem_slice_iter(bundle).map_while(Result::ok))
-        }
-        None => roots.extend(webpki_roots::TLS_SERVER_ROOTS.iter().cloned()),
-    }
+    let roots = match ca_bundle {
+        Some(bundle) => roots::from_certificates(CertificateDer::pem_slice_iter(bundle).map_while(Result::ok)),
+        None => roots::bundled(),
+    };
     if roots.is_empty() {
         return Err(Failure::transient("the CA bundle contains no PEM certificate"));
     }
-    Ok(rustls::ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
-        .with_safe_default_protocol_versions()
-        .expect("ring supports the default TLS versions")
-        .with_root_certificates(roots)
-        .with_no_client_auth())
+    Ok(tls::client(roots))
 }
 
 impl Connection {
     /// Checks the server's addresses. With no `ca_bundle`, the public CAs are trusted.
     pub(super) async fn open(server: Url, ca_bundle: Option<&[u8]>, options: &Options) -> Result<Self, Failure> {
         let addresses = allowed_addresses(&server, options).await?;
-        let client = reqwest::Client::builder()
-            .user_agent(concat!("socialweb-computer/", env!("CARGO_PKG_VERSION")))
-            .tls_backend_preconfigured(tls_config(ca_bundle)?)
+        let client = http_client::builder(tls_config(ca_bundle)?)
+            .user_agent(http_client::USER_AGENT)
             .dns_resolver(Arc::new(CheckedAddresses(addresses)))
-            .redirect(reqwest::redirect::Policy::none())
-            .no_proxy()
             .http1_only()
             .timeout(options.request_timeout)
             .build()

@@ -8,6 +8,7 @@ use std::time::Duration;
 use test_support::eventually;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, TcpStream};
+use transport::tcp::Acceptor;
 
 #[tokio::test]
 async fn only_registered_keys_authenticate_within_six_tries() {
@@ -104,8 +105,10 @@ async fn a_client_that_misses_its_keepalives_loses_its_vm() {
     let gateway = std::mem::replace(&mut fixture.address, listener.local_addr().unwrap());
     let mut sockets = None;
     let proxy = async {
-        let (client, server) =
-            sockets.insert((listener.accept().await.unwrap().0, TcpStream::connect(gateway).await.unwrap()));
+        let (client, server) = sockets.insert((
+            Acceptor::new(&listener, "the test server").accept().await.0,
+            TcpStream::connect(gateway).await.unwrap(),
+        ));
         tokio::io::copy_bidirectional(client, server).await
     };
     fixture.vms.is_slow.store(true, Ordering::SeqCst);

@@ -94,7 +94,7 @@ impl Drop for Process {
 
 fn random_token() -> Result<String> {
     let mut bytes = [0; 16];
-    let random = rustls::crypto::ring::default_provider().secure_random;
+    let random = transport::tls::provider().secure_random;
     random.fill(&mut bytes).ok().context("the system has no random numbers")?;
     Ok(format!("{:032x}", u128::from_be_bytes(bytes)))
 }

@@ -2,12 +2,11 @@
 
 use anyhow::{Context, Result};
 use rcgen::{BasicConstraints, CertificateParams, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair};
-use rustls::pki_types::{PrivateKeyDer, PrivatePkcs8KeyDer};
-use rustls::{ClientConfig, RootCertStore};
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use tokio_rustls::TlsConnector;
+use transport::{roots, tls};
 
 /// The server's PEM files, and a TLS connector for its clients.
 pub(super) struct Credentials {
@@ -37,13 +36,9 @@ impl Credentials {
             std::fs::write(&path, text).with_context(|| path.display().to_string())?;
             anyhow::Ok(path)
         };
-        let mut roots = RootCertStore::empty();
-        roots.add(ca_certificate.der().clone())?;
-        let private_key = PrivateKeyDer::from(PrivatePkcs8KeyDer::from(key.serialize_der()));
-        let mut config = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
-            .with_safe_default_protocol_versions()?
-            .with_root_certificates(roots)
-            .with_client_auth_cert(vec![certificate.der().clone()], private_key)?;
+        let roots = roots::from_certificates([ca_certificate.der().clone()]);
+        let config = tls::client_with_certificate(roots, certificate.pem().as_bytes(), key.serialize_pem().as_bytes());
+        let mut config = config.map_err(anyhow::Error::from_boxed)?;
         config.alpn_protocols = vec![b"h2".to_vec()];
         Ok(Self {
             ca_file: write_file("ca.crt", ca_certificate.pem())?,

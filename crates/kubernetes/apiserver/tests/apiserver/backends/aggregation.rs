@@ -11,11 +11,12 @@ use http_body_util::{BodyExt as _, Full};
 use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
-use rustls::pki_types::pem::PemObject as _;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer};
+use rustls::pki_types::{PrivateKeyDer, PrivatePkcs8KeyDer};
 use serde_json::{Value, json};
 use std::convert::Infallible;
 use std::sync::Arc;
+use transport::tcp::Acceptor;
+use transport::{roots, tls};
 
 const API_SERVICES: &str = "/apis/apiregistration.k8s.io/v1/apiservices";
 const AGGREGATED: &str = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList";
@@ -26,17 +27,12 @@ async fn start_extension_server(admin: &impl Transport) -> (u16, String) {
     let path = "/api/v1/namespaces/kube-system/configmaps/extension-apiserver-authentication";
     let auth_config = get(admin, path).await.json()["data"].take();
     assert!(auth_config["client-ca-file"].as_str().unwrap().starts_with("-----BEGIN CERTIFICATE"));
-    let mut roots = rustls::RootCertStore::empty();
     let ca = auth_config["requestheader-client-ca-file"].as_str().unwrap();
-    roots.add(CertificateDer::from_pem_slice(ca.as_bytes()).unwrap()).unwrap();
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let client_verifier =
-        rustls::server::WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider.clone());
+    let roots = roots::from_pem(ca.as_bytes()).unwrap();
+    let client_verifier = rustls::server::WebPkiClientVerifier::builder_with_provider(Arc::new(roots), tls::provider());
     let key = rcgen::KeyPair::generate().unwrap();
     let certificate = rcgen::CertificateParams::new(["web.default.svc".to_owned()]).unwrap().self_signed(&key).unwrap();
-    let config = rustls::ServerConfig::builder_with_provider(provider)
-        .with_safe_default_protocol_versions()
-        .unwrap()
+    let config = tls::server_builder()
         .with_client_cert_verifier(client_verifier.build().unwrap())
         .with_single_cert(
             vec![certificate.der().clone()],
@@ -46,7 +42,8 @@ async fn start_extension_server(admin: &impl Transport) -> (u16, String) {
     let acceptor = tokio_rustls::TlsAcceptor::from(Arc::new(config));
     let (listener, port) = listen().await;
     tokio::spawn(async move {
-        while let Ok((connection, _)) = listener.accept().await {
+        loop {
+            let (connection, _) = Acceptor::new(&listener, "the test server").accept().await;
             let acceptor = acceptor.clone();
             tokio::spawn(async move {
                 let Ok(tls) = acceptor.accept(connection).await else { return };

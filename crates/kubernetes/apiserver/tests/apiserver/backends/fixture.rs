@@ -14,14 +14,14 @@ use http_body_util::{BodyExt as _, Empty, Full};
 use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo};
-use rustls::pki_types::pem::PemObject as _;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use serde_json::{Value, json};
 use std::convert::Infallible;
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
+use transport::tcp::Acceptor;
+use transport::{http1, roots, tls};
 
 /// The Pod's IP in the API objects. The fake node forwards every address to localhost.
 pub(super) const POD_IP: &str = "10.1.0.7";
@@ -40,22 +40,11 @@ pub(crate) async fn connect(
     env: &TestServer,
     credential: &ClientCredential,
 ) -> hyper::client::conn::http1::SendRequest<Empty<Bytes>> {
-    let mut roots = rustls::RootCertStore::empty();
-    roots.add(CertificateDer::from_pem_slice(env.ca_pem().as_bytes()).unwrap()).unwrap();
-    let chain = vec![CertificateDer::from_pem_slice(credential.certificate.as_bytes()).unwrap()];
-    let key = PrivateKeyDer::from_pem_slice(credential.key.as_bytes()).unwrap();
-    let config = rustls::ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
-        .with_safe_default_protocol_versions()
-        .unwrap()
-        .with_root_certificates(roots)
-        .with_client_auth_cert(chain, key)
-        .unwrap();
+    let roots = roots::from_pem(env.ca_pem().as_bytes()).unwrap();
+    let config =
+        tls::client_with_certificate(roots, credential.certificate.as_bytes(), credential.key.as_bytes()).unwrap();
     let tcp = TcpStream::connect(env.address).await.unwrap();
-    let name = ServerName::try_from("localhost").unwrap();
-    let tls = tokio_rustls::TlsConnector::from(Arc::new(config)).connect(name, tcp).await.unwrap();
-    let (sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(tls)).await.unwrap();
-    tokio::spawn(connection.with_upgrades());
-    sender
+    http1::handshake(tls::connect(config, "localhost", tcp).await.unwrap()).await.unwrap()
 }
 
 /// Builds a protocol upgrade request.
@@ -105,7 +94,8 @@ pub(super) async fn listen() -> (TcpListener, u16) {
 pub(super) async fn start_echo_backend() -> u16 {
     let (listener, port) = listen().await;
     tokio::spawn(async move {
-        while let Ok((connection, _)) = listener.accept().await {
+        loop {
+            let (connection, _) = Acceptor::new(&listener, "the test server").accept().await;
             tokio::spawn(serve(connection));
         }
     });

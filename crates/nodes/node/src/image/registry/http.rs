@@ -3,7 +3,6 @@
 use std::io;
 
 use async_trait::async_trait;
-use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt};
 use http::{HeaderMap, Method, Request, header};
 use http_body_util::{BodyExt, Empty};
@@ -13,10 +12,9 @@ use oci::registry::{Proxy, Response, Transport, Url, common_authorities, tls_con
 use oci::{Error, ImageOptions};
 use runtime::BoxError;
 use rustls::RootCertStore;
-use rustls::pki_types::ServerName;
-use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
-use tokio_rustls::TlsConnector;
+use transport::tcp::Stream;
+use transport::{http1, tls};
 
 use super::resolver::resolve;
 
@@ -52,9 +50,9 @@ impl HttpTransport {
             .uri(url.uri().path_and_query().map_or("/", |target| target.as_str()))
             .header(header::HOST, url.host())
             .header(header::USER_AGENT, "socialweb-node")
-            .body(Empty::new())?;
+            .body(Empty::<bytes::Bytes>::new())?;
         request.headers_mut().extend(headers);
-        Ok(send_over(stream, request).await?)
+        Ok(http1::send(stream, request).await?)
     }
 
     async fn connect(&self, url: &Url) -> Result<Box<dyn Stream>, BoxError> {
@@ -65,8 +63,8 @@ impl HttpTransport {
         if !url.is_secure() {
             return Ok(stream);
         }
-        let tls = TlsConnector::from(std::sync::Arc::new(tls_config(self.roots.clone(), &self.options, url)?));
-        Ok(Box::new(tls.connect(ServerName::try_from(url.name().to_owned())?, stream).await?))
+        let config = tls_config(self.roots.clone(), &self.options, url)?;
+        Ok(Box::new(tls::connect(config, url.name(), stream).await?))
     }
 
     async fn dial(&self, url: &Url) -> io::Result<Box<dyn Stream>> {
@@ -86,25 +84,10 @@ impl HttpTransport {
         if let Some(authorization) = &proxy.authorization {
             request = request.header(header::PROXY_AUTHORIZATION, authorization);
         }
-        let response = send_over(stream, request.body(Empty::new())?).await?;
+        let response = http1::send(stream, request.body(Empty::<bytes::Bytes>::new())?).await?;
         if !response.status().is_success() {
             return Err(format!("the proxy {} answered {}", proxy.address, response.status()).into());
         }
         Ok(Box::new(TokioIo::new(hyper::upgrade::on(response).await?)))
     }
 }
-
-async fn send_over(stream: Box<dyn Stream>, request: Request<Empty<Bytes>>) -> hyper::Result<http::Response<Incoming>> {
-    let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
-    // The task ends when the response's body is read or dropped.
-    runtime::spawn(async move {
-        if let Err(error) = connection.with_upgrades().await {
-            tracing::debug!(%error, "connection to a registry ended");
-        }
-    });
-    sender.send_request(request).await
-}
-
-trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
-
-impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}

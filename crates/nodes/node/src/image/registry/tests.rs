@@ -14,6 +14,7 @@ use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
 use serde_json::json;
 use tokio::net::TcpListener;
+use transport::tcp::Acceptor;
 
 use super::resolver;
 use crate::image::tests::{TarBuilder, config_and_manifest, gzip};
@@ -44,7 +45,8 @@ impl TestRegistry {
         let state = Arc::new(Mutex::new(state));
         let server_state = state.clone();
         tokio::spawn(async move {
-            while let Ok((stream, _)) = listener.accept().await {
+            loop {
+                let (stream, _) = Acceptor::new(&listener, "the test server").accept().await;
                 let state = server_state.clone();
                 let service = service_fn(move |request: Request<Incoming>| {
                     let response = handle_request(&mut state.lock(), address, &request);

@@ -3,6 +3,7 @@ use address_guard::Network;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpListener;
+use transport::tcp::Acceptor;
 
 fn loopback_options() -> Options {
     Options {
@@ -23,7 +24,7 @@ async fn exchange(path: &str, reply: &str, options: &Options) -> (Result<Respons
     let (listener, url) = listen().await;
     let mut connection = Connection::open(url, None, options).await.unwrap();
     let serve = async {
-        let (mut stream, _) = listener.accept().await.unwrap();
+        let (mut stream, _) = Acceptor::new(&listener, "the test server").accept().await;
         let mut head = Vec::new();
         while !head.ends_with(b"\r\n\r\n") {
             head.push(stream.read_u8().await.unwrap());

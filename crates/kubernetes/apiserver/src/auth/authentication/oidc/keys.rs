@@ -6,13 +6,12 @@ use crate::http_util::respond;
 use controller_runtime::BoxError;
 use http_body_util::BodyExt as _;
 use parking_lot::Mutex;
-use rustls::pki_types::CertificateDer;
-use rustls::pki_types::pem::PemObject as _;
 use serde_json::Value;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
+use transport::{http_client, roots, tls};
 
 /// Common locations of the system's CA bundle.
 const CA_BUNDLE_PATHS: [&str; 3] =
@@ -119,13 +118,8 @@ impl KeyCache {
 
     /// Builds a client that follows redirects to HTTPS URLs, and honours `HTTPS_PROXY` and `NO_PROXY`.
     async fn http_client(&self) -> Result<reqwest::Client, BoxError> {
-        let (mut roots, pem) = (rustls::RootCertStore::empty(), self.ca_certificates().await?);
-        roots.add_parsable_certificates(CertificateDer::pem_slice_iter(pem.as_bytes()).flatten());
-        let tls = rustls::ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
-            .with_safe_default_protocol_versions()?
-            .with_root_certificates(roots)
-            .with_no_client_auth();
-        Ok(reqwest::Client::builder().tls_backend_preconfigured(tls).https_only(true).build()?)
+        let roots = roots::from_pem_lossy(self.ca_certificates().await?.as_bytes());
+        Ok(http_client::builder_with_redirects_and_proxy(tls::client(roots)).https_only(true).build()?)
     }
 
     /// The trusted CA certificates, as PEM.

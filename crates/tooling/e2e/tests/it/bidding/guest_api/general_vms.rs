@@ -31,6 +31,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use transport::tcp::Acceptor;
 
 #[derive(Default)]
 struct FakeVms {
@@ -194,7 +195,7 @@ fn the_guest_programs_make_a_vm_reachable_and_identify_it() -> Result<()> {
     let exchange = async {
         let client = links::Endpoint::bind(links::SecretKey::generate(), link_options).await?.client(ticket);
         let mut stream = client.open(links::dumbpipe::ALPN).await?;
-        server.accept().await?.0.write_all(b"banner").await?;
+        Acceptor::new(&server, "the test server").accept().await.0.write_all(b"banner").await?;
         let mut received = String::new();
         stream.read_to_string(&mut received).await?;
         anyhow::Ok(received)
