@@ -12,6 +12,7 @@ mod clients;
 mod cloud_init;
 mod cluster_link;
 mod cluster_settings;
+mod commands;
 mod confinement;
 mod console;
 mod copies;
