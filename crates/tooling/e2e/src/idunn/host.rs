@@ -104,12 +104,15 @@ impl Host {
         Ok(())
     }
 
-    pub(super) fn path(&self) -> &Path {
+    /// The temporary directory, which is the root of all Idunn commands.
+    #[must_use]
+    pub fn path(&self) -> &Path {
         self.directory.path()
     }
 
     /// The address to which the service's clients connect.
-    pub(super) fn service_address(&self) -> SocketAddr {
+    #[must_use]
+    pub fn service_address(&self) -> SocketAddr {
         ([127, 0, 0, 1], self.first_port).into()
     }
 
@@ -365,7 +368,7 @@ fn clean_up(directory: &Path) -> Result<()> {
     })?;
     if !is_root() {
         // Releases are read-only, even for their owner.
-        for releases in ["ledger/releases", "pages/releases", "var/lib/idunn/builds"] {
+        for releases in ["ledger/releases", "pages/releases", "srv", "var/lib/idunn/builds"] {
             let _ = Command::new("chmod")
                 .args(["-R", "u+rwX"])
                 .arg(directory.join(releases))
