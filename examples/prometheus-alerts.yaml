@@ -1,4 +1,5 @@
-# Prometheus alerting rules for `socialweb-computer serve` and `run bidder`. docs/operations/monitoring.md describes the metrics.
+# Prometheus alerting rules for `socialweb-computer serve` and `bidder run`.
+# docs/operations/monitoring.md describes the metrics.
 # The rules assume that the scrape job is named `socialweb`. Adjust the thresholds to your hardware.
 groups:
   - name: socialweb-server
@@ -58,14 +59,14 @@ groups:
         expr: time() - (socialweb_pki_rotation_start_timestamp_seconds > 0) > 30 * 86400
         labels: {severity: info}
         annotations:
-          summary: "The old {{ $labels.key }} is still trusted after 30 days. See `socialweb-computer pki status`."
+          summary: "The old {{ $labels.key }} is still trusted after 30 days. See `socialweb-computer admin pki status`."
   - name: socialweb-nodes
     rules:
       - alert: SocialwebNodesFailing
         expr: increase(socialweb_node_claim_transitions_total{phase=~"Failed|Declined"}[15m]) > 3
         labels: {severity: warning}
         annotations:
-          summary: "Requests for nodes end as {{ $labels.phase }}. Check `socialweb-computer check-host` and the capacity."
+          summary: "Requests for nodes end as {{ $labels.phase }}. Check `socialweb-computer host check` and the capacity."
       - alert: SocialwebWakesFailing
         expr: increase(socialweb_cluster_transitions_total{phase="WakeFailed"}[15m]) > 3
         labels: {severity: warning}
