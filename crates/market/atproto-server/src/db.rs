@@ -9,10 +9,6 @@
 //! | `pds/events/`, `relay/events/` | event logs |
 //! | `relay/hosts/NAME`, `relay/repos/DID`, `relay/collections/NSID/DID` | cursors, repository state, index |
 //! | `secrets/credentials/DID`, `secrets/sessions/ID` | keys and password hash; token hashes |
-//!
-//! The three services of the embedded AT Protocol network share this etcd-like store: the identity directory (`plc`),
-//! the account server (`pds`) and the event aggregator (`relay`). A DID is an account ID, a handle is a user name, and
-//! an NSID is a record type. DAG-CBOR is canonical CBOR.
 
 use crate::error::{Error, Result};
 use atproto::data;

@@ -1,5 +1,4 @@
-//! The error type of the embedded AT Protocol servers. It becomes a JSON response in the format of OAuth or of XRPC,
-//! the protocol's HTTP API convention.
+//! The error type of the embedded servers. It becomes a JSON response in the format of OAuth or of XRPC.
 
 use axum::Json;
 use axum::http::{HeaderValue, StatusCode, header};

@@ -1,8 +1,6 @@
 //! A durable, numbered log of events, served as `com.atproto.sync.subscribeRepos`.
 //!
-//! The account server (PDS) and the relay, which merges the events of several such servers, each have one log, which
-//! announces changes to accounts and their records. Clients read it over a WebSocket, and resume by passing the last
-//! sequence number that they saw as the cursor. Only the newest `retained` events are kept.
+//! The PDS and the relay each have one log. Only the newest `retained` events are kept.
 
 use crate::db::{Batch, Db};
 use crate::error::{Error, Result};

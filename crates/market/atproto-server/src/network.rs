@@ -1,8 +1,4 @@
 //! Starts and administers a local AT Protocol network, for development and tests.
-//!
-//! The PLC directory registers account IDs (DIDs). The personal data server (PDS) hosts accounts, with their user names
-//! (handles) and repositories of records. The relay aggregates changes into one stream. To *tombstone* a DID is to
-//! delete it.
 
 use crate::db::Db;
 use crate::error::{Error, Result};

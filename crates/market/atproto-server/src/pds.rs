@@ -1,8 +1,4 @@
-//! The personal data server (PDS), which hosts accounts and their repositories.
-//!
-//! In the AT Protocol, a repository is an account's signed collection of public JSON records. This file holds the
-//! server's shared state and routes. `directory` is the registry of account IDs (DIDs), whose documents point to this
-//! server.
+//! The shared state and the routes of the PDS.
 
 mod accounts;
 mod auth;

@@ -1,8 +1,7 @@
 //! The PLC directory, which stores and verifies the operation log of each `did:plc`.
 //!
-//! A `did:plc` is an AT Protocol account ID. Each signed *operation* in its log replaces the account's keys, names and
-//! server, or deletes the ID (a tombstone). The directory serves the latest state as a *DID document*. An operation is
-//! *nullified* if a higher-priority key has undone it.
+//! Each signed *operation* replaces the account's keys, handles and PDS, or deletes the DID (a tombstone). An operation
+//! is *nullified* if a higher-priority key has undone it.
 
 mod log;
 mod operation;

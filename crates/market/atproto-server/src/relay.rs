@@ -1,8 +1,6 @@
-//! The relay, which verifies the event streams of several PDSes, merges them, and indexes repositories by collection.
+//! The AT Protocol relay, which verifies and merges the event streams of PDSes, and indexes repositories by collection.
 //!
-//! In the AT Protocol, a PDS (or *host*) stores one repository of records per account (DID), and a *collection* is a
-//! record type. To *crawl* a host is to stay subscribed to its events. Clients use the relay to follow all hosts at
-//! once, and to find the accounts that have records of a given type.
+//! The protocol calls such a PDS a *host*. To *crawl* a host is to stay subscribed to its events.
 
 mod crawler;
 mod index;

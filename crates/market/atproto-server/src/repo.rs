@@ -1,8 +1,8 @@
 //! The repository format that the PDS writes and the relay verifies: signed commits, CAR files and commit events.
 //!
-//! An AT Protocol repository is a Merkle tree of one account's (DID's) records, hosted on a personal data server (PDS).
-//! As in Git, records, tree nodes and commits are *blocks* that are addressed by their hash (CID). A CAR file is an
-//! archive of blocks. A commit's revision is a timestamp (`Tid`), and a record's path is its type (collection) and key.
+//! A repository is a Merkle tree. Its records, tree nodes and commits are *blocks* that are addressed by CID, and a CAR
+//! file is an archive of blocks. A commit's revision is a timestamp (`Tid`), and a record's path is its collection and
+//! key.
 
 mod car;
 mod nodes;

@@ -85,16 +85,16 @@ fn convert(value: &Value, depth: usize) -> Result<Ipld, Error> {
 
 fn convert_object(object: &Map<String, Value>, depth: usize) -> Result<Ipld, Error> {
     if let Some(link) = object.get("$link") {
-        let cid = link
-            .as_str()
-            .filter(|_| object.len() == 1)
-            .and_then(|text| text.parse::<CidString>().ok()?.as_str().parse().ok());
-        return cid.map(Ipld::Link).ok_or_else(|| invalid("$link must be a CID and the only field of its object"));
+        return match link.as_str().and_then(|text| text.parse::<CidString>().ok()?.as_str().parse().ok()) {
+            Some(cid) if object.len() == 1 => Ok(Ipld::Link(cid)),
+            _ => Err(invalid("$link must be a CID and the only field of its object")),
+        };
     }
     if let Some(bytes) = object.get("$bytes") {
-        let text = bytes.as_str().filter(|_| object.len() == 1);
-        let bytes = text.and_then(|text| BASE64_NOPAD.decode(text.trim_end_matches('=').as_bytes()).ok());
-        return bytes.map(Ipld::Bytes).ok_or_else(|| invalid("$bytes must be base64 and the only field of its object"));
+        return match bytes.as_str().and_then(|text| BASE64_NOPAD.decode(text.trim_end_matches('=').as_bytes()).ok()) {
+            Some(bytes) if object.len() == 1 => Ok(Ipld::Bytes(bytes)),
+            _ => Err(invalid("$bytes must be base64 and the only field of its object")),
+        };
     }
     let mut map = BTreeMap::new();
     for (key, value) in object {

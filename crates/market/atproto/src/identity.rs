@@ -1,8 +1,4 @@
 //! Resolves DIDs and handles, with a cache.
-//!
-//! An AT Protocol account has a permanent ID (DID) and a changeable domain name (handle). A handle resolves to a DID,
-//! and a DID resolves to a *DID document* with the account's key, server and claimed handle. The document of a
-//! `did:plc` comes from a registry, the PLC directory, and that of a `did:web` from the named host.
 
 mod cache;
 mod document;

@@ -61,7 +61,10 @@ pub struct Unverified<'a, C> {
 impl<'a, C: DeserializeOwned> Unverified<'a, C> {
     /// Parses a token. Returns `None` if it is malformed, lacks a required claim or exceeds 16 KiB.
     pub fn parse(token: &'a str) -> Option<Self> {
-        let (signing_input, signature) = token.rsplit_once('.').filter(|_| token.len() <= MAX_TOKEN_BYTES)?;
+        if token.len() > MAX_TOKEN_BYTES {
+            return None;
+        }
+        let (signing_input, signature) = token.rsplit_once('.')?;
         let (header, claims) = signing_input.split_once('.')?;
         let decode = |part: &str| BASE64URL_NOPAD.decode(part.as_bytes()).ok();
         Some(Self {

@@ -1,7 +1,9 @@
 //! AT Protocol client: account lookup, HTTP API calls (XRPC), JWTs for calls between services, and OAuth.
 //!
 //! Every request goes through an [`HttpClient`], which refuses private addresses unless the operator allows them. The
-//! crate has no default servers: a [`Resolver`] needs the URL of a PLC directory, the registry of account IDs.
+//! crate has no default servers: a [`Resolver`] needs the URL of a PLC directory.
+//!
+//! `docs/glossary.md` defines the terms.
 
 pub mod data;
 pub mod datetime;

@@ -1,7 +1,6 @@
-//! Service auth: short-lived JWTs, signed with an account's key, for one method of one service.
+//! Service tokens: short-lived JWTs, signed with an account's key, for one method of one service.
 //!
-//! Accounts and services are identified by DIDs, and methods by reverse-DNS names (NSIDs). The receiving service
-//! resolves the issuer's DID to get its public key, so the two need no shared secret.
+//! The receiving service resolves the issuer's DID to get its public key, so the two need no shared secret.
 
 use crate::jwt::{self, Header, Unverified};
 use crate::{Did, ResolveError, Resolver, Secret, SigningKey};

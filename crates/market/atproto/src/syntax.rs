@@ -1,6 +1,4 @@
 //! Validated identifiers. `FromStr` and serde are strict; `from_input` also accepts the forms that users type.
-//!
-//! In the AT Protocol, each account has a *repository* of JSON records, which are grouped by type into *collections*.
 
 use serde::{Deserialize, Serialize};
 use std::fmt;

@@ -1,7 +1,4 @@
-//! XRPC queries and procedures.
-//!
-//! XRPC is the AT Protocol's HTTP convention. A method has a reverse-DNS name (NSID) and is served at `/xrpc/NSID`. A
-//! query is a GET, and a procedure is a POST.
+//! XRPC queries (GET) and procedures (POST).
 
 use crate::http::{Request, Response, append_path};
 use crate::{HttpClient, Secret};

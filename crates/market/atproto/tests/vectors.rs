@@ -1,7 +1,4 @@
 //! Checks the parsers against the AT Protocol interop vectors in `../shared/oracle`. Skipped without them, except in CI.
-//!
-//! The vectors cover identifier syntax, the CBOR encoding of records with their content hashes (CIDs), signatures, and
-//! public keys in text form (`did:key`).
 #![cfg(test)]
 
 use atproto::identity::VerificationMethod;

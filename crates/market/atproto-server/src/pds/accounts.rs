@@ -1,9 +1,6 @@
 //! The lifecycle of accounts. Each change commits atomically with its PLC operation and its events.
 //!
-//! An account on this AT Protocol server (PDS) has a permanent ID (DID), a user name (handle) and a repository of
-//! records, whose latest commit is `head`. The DID is defined by a log of *operations* in the PLC directory: the first
-//! (genesis) creates it, and a *tombstone* deletes it. The rotation key signs those operations, and the signing key
-//! signs commits.
+//! The rotation key signs an account's PLC operations, and the signing key signs its commits.
 
 use super::Pds;
 use super::password::PasswordHash;

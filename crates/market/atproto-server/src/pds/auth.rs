@@ -1,8 +1,7 @@
 //! Authenticates XRPC requests and checks their scopes.
 //!
-//! API handlers of the AT Protocol account server (PDS) take `Caller` as an axum extractor. A password session sends a
-//! `Bearer` token. An OAuth session sends a `DPoP` token with a proof of the key that the token was issued for. An
-//! account is named by its ID (DID) or its user name (handle).
+//! Handlers take `Caller` as an axum extractor. A password session sends a `Bearer` token. An OAuth session sends a
+//! `DPoP` token with a proof of the key that the token was issued for.
 
 use super::Pds;
 use super::accounts::StoredAccount;

@@ -1,7 +1,4 @@
-//! Blobs. A blob is public once it is uploaded, and is kept until its account is tombstoned.
-//!
-//! A blob is a file that an AT Protocol account uploads to its server (PDS), so that its JSON records can refer to it.
-//! It is stored by account ID (DID) and content hash (CID). A *tombstoned* account is a deleted one.
+//! Blobs (uploaded files). A blob is public once it is uploaded, and is kept until its account is tombstoned.
 
 use super::PdsState;
 use super::auth::Caller;
@@ -38,7 +35,8 @@ pub(super) async fn upload(pds: PdsState, caller: Caller, headers: HeaderMap, bo
     let media_type = media_type.unwrap_or("application/octet-stream").trim().to_ascii_lowercase();
     caller.require(Permission::Blob(&media_type))?;
     let content = axum::body::to_bytes(body, MAX_BLOB_BYTES).await.map_err(|_| too_large(MAX_BLOB_BYTES))?;
-    let (cid, size) = (data::blob_cid(&content).to_string(), content.len());
+    let cid = data::blob_cid(&content).to_string();
+    let size = content.len();
     let mut batch = Batch::default();
     batch.put(&media_type_key(&caller.did, &cid), &media_type)?;
     batch.put_bytes(&content_key(&caller.did, &cid), content);

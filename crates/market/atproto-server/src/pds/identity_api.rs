@@ -1,7 +1,6 @@
 //! The `com.atproto.identity` methods with which an account changes the other names (`alsoKnownAs`) of its identity.
 //!
-//! An identity (DID) is defined by a log of signed *operations* in the PLC directory. This account server (PDS) holds
-//! the key that signs them. It sends no email, so it requires a password session instead of a confirmation code.
+//! The PDS sends no email, so it requires a password session instead of a confirmation code.
 
 use super::auth::Caller;
 use super::{Pds, PdsState};

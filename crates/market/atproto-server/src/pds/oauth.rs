@@ -1,7 +1,7 @@
 //! The OAuth authorization server: routes, metadata and form parsing.
 //!
-//! It is part of the AT Protocol server that hosts accounts (`Pds`). The scope `atproto` only identifies the user, and
-//! `transition:generic` also allows record writes, uploads and calls to other services.
+//! The scope `atproto` only identifies the user, and `transition:generic` also allows record writes, uploads and calls
+//! to other services.
 
 mod authorize;
 mod client;

@@ -1,8 +1,4 @@
 //! The public `com.atproto.repo` and `com.atproto.sync` methods that read repositories.
-//!
-//! Each account (DID) on this server (PDS) has a *repository*: a signed Merkle tree of JSON records. A record's path is
-//! its type (collection) and its key (`rkey`), and a CID is a content hash. The `sync` methods export records and tree
-//! nodes in a CAR archive, so that the client can verify them.
 
 use super::PdsState;
 use super::accounts::{ACCOUNTS, StoredAccount, account_key};
@@ -66,7 +62,8 @@ pub(super) async fn list_records(
 ) -> JsonResult {
     let repo = pds.snapshot(&params.repo).await?;
     // The keys come from the tree, because the store cannot scan backwards.
-    let (contents, prefix) = (repo.contents().await?, format!("{}/", params.collection));
+    let contents = repo.contents().await?;
+    let prefix = format!("{}/", params.collection);
     let mut rkeys: Vec<&str> = contents.records.keys().filter_map(|path| path.strip_prefix(&prefix)).collect();
     if params.reverse {
         rkeys.retain(|rkey| *rkey > page.cursor.as_str());
@@ -88,7 +85,8 @@ pub(super) struct RepoParam {
 
 pub(super) async fn describe_repo(pds: PdsState, Params(params): Params<RepoParam>) -> JsonResult {
     let repo = pds.snapshot(&params.repo).await?;
-    let (contents, document) = (repo.contents().await?, pds.directory.document(&repo.account.did).await?);
+    let contents = repo.contents().await?;
+    let document = pds.directory.document(&repo.account.did).await?;
     Ok(Json(json!({
         "did": repo.account.did,
         "handle": repo.account.handle,

@@ -1,8 +1,7 @@
 //! Stores repositories. Only the latest tree is kept, so readers use a snapshot of the store.
 //!
-//! An AT Protocol repository holds the records of one account (DID) in a Merkle tree, whose nodes and records are
-//! identified by content hash (CID). The account's `head` is the latest signed commit, and its `data` is the tree's
-//! root. `swapRecord` and `swap_commit` are compare-and-swap preconditions on a record's or the head's hash.
+//! An account's `head` is the latest signed commit, and its `data` is the tree's root. `swapRecord` and `swap_commit`
+//! are compare-and-swap preconditions on the CID of a record or of the head.
 
 use super::Pds;
 use super::accounts::{StoredAccount, account_key};
@@ -137,7 +136,8 @@ impl Pds {
             let earlier = last_writes.insert(&write.path, (stored, write));
             write.check_precondition(earlier.map_or(stored, |(_, earlier)| earlier.cid()))?;
         }
-        let (mut ops, mut records) = (Vec::new(), Blocks::new());
+        let mut ops = Vec::new();
+        let mut records = Blocks::new();
         for (stored, write) in last_writes.into_values().filter(|(stored, write)| *stored != write.cid()) {
             match &write.record {
                 Some(record) => batch.put_bytes(&record_key(did, &write.path), record.clone()),

@@ -1,7 +1,4 @@
-//! The `com.atproto.server` and `com.atproto.identity` methods.
-//!
-//! These handlers of the account server (PDS) cover registration, password sessions, and resolving a user name (handle)
-//! to an account ID (DID).
+//! The `com.atproto.server` and `com.atproto.identity` methods for registration, password sessions and handles.
 
 use super::accounts::StoredAccount;
 use super::auth::{self, Caller};

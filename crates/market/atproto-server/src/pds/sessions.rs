@@ -1,6 +1,4 @@
 //! Password and OAuth sessions. A token has the form `SESSION_ID.RANDOM`, and only its hash is stored.
-//!
-//! `Pds` is the AT Protocol server that hosts the accounts, and a `Did` is an account ID.
 
 use super::Pds;
 use super::accounts::StoredAccount;
@@ -88,7 +86,8 @@ impl Pds {
 
     /// Replaces both tokens. Returns `None` if the refresh token is invalid or belongs to another client.
     pub(super) async fn refresh_session(&self, token: &str, client: Option<&ClientBinding>) -> Result<Option<Tokens>> {
-        let (id, mut batch) = (session_id(token), Batch::default());
+        let id = session_id(token);
+        let mut batch = Batch::default();
         let session: Option<Session> = self.db.get_for_update(&mut batch, &session_key(id)).await?;
         let Some(session) = session.filter(|session| session.grant.client.as_ref() == client) else { return Ok(None) };
         if session.previous_refresh.is_some_and(|previous| previous.matches(token)) {

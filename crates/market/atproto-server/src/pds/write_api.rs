@@ -1,8 +1,6 @@
 //! The `com.atproto.repo` methods that write records.
 //!
-//! A record is a JSON object in the caller's repository on this AT Protocol server (PDS). Its path is its type
-//! (collection) and its key (`rkey`), which defaults to a timestamp (`Tid`). The `swap` fields are compare-and-swap
-//! preconditions on the content hash (CID) of the record or of the latest commit.
+//! The `swap` fields are compare-and-swap preconditions on the CID of the record or of the latest commit.
 
 use super::auth::Caller;
 use super::repository::{Precondition, Write};

@@ -1,8 +1,4 @@
 //! Signed PLC operations, and the DID document that they describe.
-//!
-//! The PLC directory is the AT Protocol's registry of account IDs (DIDs). It stores a chain of operations per account,
-//! linked by content hash (CID). The hash of the first, the *genesis* operation, is the DID. The latest one gives the
-//! account's keys, user name (handle) and data server (PDS).
 
 use crate::error::{Error, Result};
 use atproto::identity::{Service, VerificationMethod};

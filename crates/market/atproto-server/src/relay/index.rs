@@ -1,9 +1,7 @@
 //! The relay's state of each repository, and the index by collection. The relay stores no records.
 //!
-//! Each AT Protocol account (DID) has a repository of records, grouped by type into *collections*. The relay counts the
-//! records per collection as commits arrive, so that it can list the accounts that have any. A commit has a
-//! time-ordered revision (`Tid`) and a root hash (`data`). In a `RecordOp`, `prev` and `cid` are the record's hashes
-//! before and after, or `None` if it is absent.
+//! The relay counts the records per collection as commits arrive, so that it can list the accounts that have any. In a
+//! `RecordOp`, `prev` and `cid` are the record's CIDs before and after, or `None` if it is absent.
 
 use crate::db::Batch;
 use crate::error::{Error, Result};
@@ -71,14 +69,17 @@ impl RepoState {
 
     /// Adds the state to `batch`, with the index entries that differ from those of `previous`.
     pub(super) fn save(&self, batch: &mut Batch, did: &Did, previous: &Self) -> Result<()> {
-        let (old, new) = (previous.index_keys(did), self.index_keys(did));
+        let old = previous.index_keys(did);
+        let new = self.index_keys(did);
         old.difference(&new).for_each(|key| batch.delete(key));
         new.difference(&old).try_for_each(|key| batch.put(key, &true))?;
         batch.put(&repo_key(did), self)
     }
 
     fn index_keys(&self, did: &Did) -> BTreeSet<String> {
-        let collections = self.record_counts.keys().filter(|_| self.inactive_status.is_none());
-        collections.map(|collection| format!("{}{did}", collection_prefix(collection))).collect()
+        if self.inactive_status.is_some() {
+            return BTreeSet::new();
+        }
+        self.record_counts.keys().map(|collection| format!("{}{did}", collection_prefix(collection))).collect()
     }
 }

@@ -1,8 +1,8 @@
 //! Runs the relay against a mock PDS that sends invalid events.
 //!
-//! A PDS hosts AT Protocol accounts (DIDs) and streams their signed commits. The relay must drop a commit that is
-//! malformed, forged, repeated or for another server's account. If a signed commit does not match the changes that its
-//! event lists, the relay must download the repository (a CAR file) and send a `#sync` event instead.
+//! The relay must drop a commit that is malformed, forged, repeated or for another server's account. If a signed commit
+//! does not match the changes that its event lists, the relay must download the repository and send a `#sync` event
+//! instead.
 
 use super::*;
 use crate::db::Batch;

@@ -1,9 +1,8 @@
 //! Verifies an upstream event: the host's authority, the signature, the revision and the proof of the operations.
 //!
-//! The relay calls this for each event from a *host*, an AT Protocol account server (PDS). The account's identity (DID)
-//! document must name that host. A `#commit` event lists record changes (operations) and carries part of the account's
-//! Merkle tree in a CAR archive. The operations are *proven* if undoing them yields the previous root hash. A `#sync`
-//! event tells consumers to fetch the whole repository again.
+//! A `#commit` event lists record changes (operations) and carries part of the account's tree. The operations are
+//! *proven* if undoing them yields the previous root. A `#sync` event tells consumers to fetch the whole repository
+//! again.
 
 use super::Relay;
 use super::crawler::Host;

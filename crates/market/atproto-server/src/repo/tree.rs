@@ -1,8 +1,7 @@
 //! A repository's Merkle search tree (MST): the encoding of its nodes, proofs, and the validation of untrusted nodes.
 //!
-//! The tree maps the paths of an AT Protocol account's records to their content hashes (CIDs). Its nodes are stored as
-//! *blocks*, also by hash. A *proof* is the subset of nodes with which a reader can undo a commit's changes and arrive
-//! at the previous root, without having the whole tree.
+//! The tree maps the paths of records to their CIDs. A *proof* is the subset of nodes with which a reader can undo a
+//! commit's changes and arrive at the previous root, without having the whole tree.
 
 mod edit;
 #[cfg(test)]
@@ -65,8 +64,10 @@ impl Node {
         let mut node = Self { leaves: Vec::new(), children: vec![encoded.left] };
         for entry in encoded.entries {
             let previous = node.leaves.last().map_or("", |(path, _)| path);
-            let prefix = previous.get(..usize::from(entry.prefix_len)).filter(|_| entry.key_suffix.is_ascii());
-            let prefix = prefix.ok_or_else(|| Error::invalid("a tree node has a malformed key"))?;
+            let prefix = match previous.get(..usize::from(entry.prefix_len)) {
+                Some(prefix) if entry.key_suffix.is_ascii() => prefix,
+                _ => return Err(Error::invalid("a tree node has a malformed key")),
+            };
             node.leaves.push((format!("{prefix}{}", String::from_utf8_lossy(&entry.key_suffix)), entry.value));
             node.children.push(entry.right);
         }
@@ -130,7 +131,8 @@ pub(crate) async fn invert(blocks: Blocks, root: Cid, ops: &[RecordOp]) -> Resul
 
 /// Returns the nodes on the way to `path` and to its two neighbors. They prove its presence or absence.
 pub(crate) async fn covering_proof(nodes: &Nodes, root: Cid, path: &str) -> Result<Blocks> {
-    let (mut proof, mut pending) = (Blocks::new(), vec![root]);
+    let mut proof = Blocks::new();
+    let mut pending = vec![root];
     while let Some(cid) = pending.pop() {
         let block = load(nodes, cid).await?;
         let node = Node::parse(&block)?;
@@ -155,7 +157,8 @@ pub(crate) struct Contents {
 
 /// Reads and validates every available node of a tree.
 pub(crate) async fn walk(nodes: &Nodes, root: Cid) -> Result<Contents> {
-    let (mut contents, mut pending) = (Contents::default(), vec![(root, 0)]);
+    let mut contents = Contents::default();
+    let mut pending = vec![(root, 0)];
     while let Some((cid, depth)) = pending.pop() {
         let Some(block) = nodes.get(&cid).await? else {
             contents.has_missing_nodes = true;

@@ -1,5 +1,4 @@
-//! Tests that the account server (PDS) accepts an OAuth token only with a valid DPoP proof (RFC 9449), a single-use JWT
-//! that is signed with the session's key.
+//! Tests that the PDS accepts an OAuth token only with a valid DPoP proof (RFC 9449).
 
 use crate::*;
 use atproto::jwt::{self, Header};

@@ -1,8 +1,7 @@
 //! Event streams, and the relay's index.
 //!
-//! The account server (PDS) streams numbered events. The relay forwards them, and indexes which accounts have records
-//! of each type. Creating the fixture's account emits events 1 to 3, and each write of a note record emits a `#commit`.
-//! `subscribe` starts after the given number, and frames are written as `KIND NUMBER`. `tombstone` deletes the account.
+//! Creating the fixture's account emits events 1 to 3, and each write of a note record emits a `#commit`. `subscribe`
+//! starts after the given number, and frames are written as `KIND NUMBER`.
 
 use crate::*;
 

@@ -1,8 +1,4 @@
-//! Identity resolution and service auth.
-//!
-//! A handle (domain name) resolves to an account ID (DID), and that to a document with the account's key and server
-//! (PDS). The PLC directory stores those documents, and reports a deleted DID as *tombstoned*. A *service token* is a
-//! JWT that is signed with the account's key for one method (`lxm`). The fixture is a local network with one account.
+//! Identity resolution and service tokens, on a local network with one account.
 
 use crate::*;
 use atproto::http::{Request, append_path};

@@ -1,8 +1,4 @@
-//! Runs the `atproto` client against the local network and against mock servers on loopback.
-//!
-//! This file has the shared helpers. The network includes an account server (PDS) and a relay that indexes its records.
-//! An account has an ID (DID) and a user name (handle). API methods are queries (GET) or procedures (POST), and `NOTES`
-//! is the record type that the tests write.
+//! Runs the `atproto` client against the local network and mock servers on loopback. This file has the shared helpers.
 #![cfg(test)]
 
 mod dpop;

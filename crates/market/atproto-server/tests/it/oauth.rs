@@ -1,8 +1,7 @@
 //! The OAuth client against the local PDS. The tests read the callback URL and never request it.
 //!
-//! The PDS is the AT Protocol server that hosts the fixture's account, whose user name is `HANDLE` and whose ID is
-//! `did`. It is also the authorization server. `SCOPE` allows creating note records, and requesting tokens for one
-//! method of other services. Tests change private session fields by editing their JSON form.
+//! `SCOPE` allows creating note records, and requesting tokens for one method of other services. Tests change private
+//! session fields by editing their JSON form.
 
 use crate::*;
 use atproto::http::Request;

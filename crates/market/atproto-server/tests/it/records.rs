@@ -1,8 +1,7 @@
 //! Records, blobs and password sessions.
 //!
-//! The fixture is signed in to one account on a local AT Protocol server (PDS). Its `write` calls a method on a JSON
-//! record of type `NOTES`, whose key is `rkey`. The `swap` fields are compare-and-swap preconditions on a content hash
-//! (CID). A blob is an uploaded file.
+//! The fixture is signed in to one account. Its `write` calls a method on the record of type `NOTES` with the key
+//! `rkey`.
 
 use crate::*;
 

@@ -1,7 +1,6 @@
 //! Durability and the stored format.
 //!
-//! The local AT Protocol network has an account server (PDS) and a relay that forwards its numbered events. Creating
-//! the fixture's account emits events 1 to 3, and each record write emits a `#commit`.
+//! Creating the fixture's account emits events 1 to 3, and each record write emits a `#commit`.
 
 use crate::*;
 use atproto_server::{Listener, Listeners, SECRET_KEY_PREFIX};

@@ -1,5 +1,4 @@
-//! A bounded cache of account lookups (user name to ID, or ID to identity document). Concurrent lookups of one key
-//! share a fetch.
+//! A bounded cache of resolved handles and DID documents. Concurrent lookups of one key share a fetch.
 
 use super::{ResolveError, ResolverOptions};
 use lru::LruCache;
@@ -43,7 +42,7 @@ impl<V: Clone> Cache<V> {
         freshness: Freshness,
         fetch: impl Future<Output = Result<V, ResolveError>>,
     ) -> Result<V, ResolveError> {
-        let usable = || self.unexpired(key).filter(|_| freshness == Freshness::Cached);
+        let usable = || if freshness == Freshness::Cached { self.unexpired(key) } else { None };
         if let Some(result) = usable() {
             return result;
         }
@@ -73,7 +72,8 @@ impl<V: Clone> Cache<V> {
 
     /// Removes the entries that have no usable result and no fetch in progress.
     pub(super) fn remove_expired(&self) {
-        let (mut entries, now) = (self.entries.lock(), Instant::now());
+        let mut entries = self.entries.lock();
+        let now = Instant::now();
         let is_unused = |entry: &Entry<V>| {
             entry.result.as_ref().is_none_or(|(_, expiry)| *expiry <= now) && Arc::strong_count(&entry.fetch_lock) == 1
         };

@@ -1,7 +1,4 @@
-//! DID documents.
-//!
-//! A DID is an account's permanent ID. It resolves to this W3C document, which lists the account's user name (handle),
-//! its public signing key, and the personal data server (PDS) that hosts it.
+//! DID documents, which list an account's handle, signing key and PDS.
 
 use crate::keys::decode_multibase;
 use crate::{Curve, Did, Handle, PublicKey};

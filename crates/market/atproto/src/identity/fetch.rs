@@ -1,8 +1,7 @@
 //! Uncached lookups of DID documents and handles.
 //!
-//! A handle is an account's domain name. It resolves to the account's permanent ID (DID) through DNS or HTTPS. The
-//! DID's document, which lists its keys and server, comes from the PLC directory (a registry) for a `did:plc`, and from
-//! the named host for a `did:web`. A *tombstoned* DID has been deleted.
+//! A handle resolves through DNS or HTTPS. The document of a `did:plc` comes from the PLC directory, and that of a
+//! `did:web` from the named host.
 
 use super::{DidDocument, HandleResolution, ResolveError, ResolverOptions};
 use crate::http::{ErrorKind, Request, append_path};
@@ -148,6 +147,8 @@ async fn handle_by_https(http: &HttpClient, handle: &Handle) -> Result<Did, Reso
     if response.status.is_server_error() || response.status == StatusCode::TOO_MANY_REQUESTS {
         return Err(unavailable(handle, format!("the server returned {}", response.status)));
     }
-    let did = String::from_utf8_lossy(&response.body).trim().parse().ok();
-    did.filter(|_| response.status.is_success()).ok_or_else(|| ResolveError::NotFound(handle.to_string()))
+    match String::from_utf8_lossy(&response.body).trim().parse() {
+        Ok(did) if response.status.is_success() => Ok(did),
+        _ => Err(ResolveError::NotFound(handle.to_string())),
+    }
 }

@@ -1,8 +1,7 @@
 //! The authorization code flow.
 //!
-//! In the AT Protocol, the authorization server depends on the account. The client resolves the user's name (handle) or
-//! ID (DID) to their data server (PDS), which names it, and pushes the request there (PAR, RFC 9126). A `Binding` holds
-//! that server, the client ID and the proof-of-possession (DPoP) key, which stay fixed for the session.
+//! The client resolves the account to its PDS, which names the authorization server, and pushes the request there (PAR,
+//! RFC 9126). A `Binding` holds that server, the client ID and the DPoP key, which stay fixed for the session.
 
 use super::discovery::discover;
 use super::session::Binding;

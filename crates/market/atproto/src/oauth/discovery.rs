@@ -1,7 +1,7 @@
 //! Finds the authorization server of an account.
 //!
-//! The account's identity (DID) document names its personal data server (PDS). The PDS's metadata names the OAuth
-//! issuer, whose own metadata lists the endpoints. The user controls these URLs, so each step is validated.
+//! The PDS's metadata names the OAuth issuer, whose own metadata lists the endpoints. The user controls these URLs, so
+//! each step is validated.
 
 use super::Error;
 use crate::http::{Request, append_path, origin};
@@ -54,8 +54,8 @@ pub(super) async fn discover(http: &HttpClient, document: &DidDocument) -> Resul
 
 async fn fetch<T: DeserializeOwned>(http: &HttpClient, server: &Url, path: &str) -> Result<T, Error> {
     let response = http.send(Request::get(append_path(server, path)).max_response_bytes(MAX_METADATA_BYTES)).await?;
-    response
-        .json()
-        .filter(|_| response.status == http::StatusCode::OK)
-        .ok_or(Error::Protocol("it did not return valid OAuth metadata"))
+    match response.json() {
+        Some(metadata) if response.status == http::StatusCode::OK => Ok(metadata),
+        _ => Err(Error::Protocol("it did not return valid OAuth metadata")),
+    }
 }

@@ -1,8 +1,7 @@
 //! Evaluates OAuth scopes, such as `repo:com.example.note?action=create`. Unknown scopes grant nothing.
 //!
-//! AT Protocol scopes cover writing records to the user's repository, uploading files (blobs), and obtaining
-//! *service-auth tokens*, which are JWTs for calling one method (`lxm`) of another service (`aud`) as the user. An NSID
-//! is the reverse-DNS name of a method or of a record type (collection), and a DID identifies a service.
+//! Scopes cover writing records, uploading blobs, and obtaining service tokens for one method (`lxm`) of another
+//! service (`aud`).
 
 /// An operation that needs a scope.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

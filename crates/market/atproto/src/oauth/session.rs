@@ -1,7 +1,4 @@
 //! OAuth sessions and their storage.
-//!
-//! An AT Protocol account has a permanent ID (DID), a user name (handle) and a data server (PDS), which accepts the
-//! access token. Tokens are valid only with proof of the session's private key (DPoP, RFC 9449).
 
 use super::discovery::ServerMetadata;
 use super::{BoxError, Error};

@@ -1,8 +1,6 @@
-//! Pushed authorization requests, and the form on which the user approves them.
+//! Pushed authorization requests (RFC 9126), and the form on which the user approves them.
 //!
 //! Every approval needs the password and the server sets no cookie, so the form needs no CSRF token.
-//!
-//! This is the OAuth flow (RFC 9126) of the AT Protocol server that hosts accounts (`Pds`). A `Did` is an account ID.
 
 use super::{Form, client, invalid_request, page};
 use crate::error::{Error, Result};
@@ -137,7 +135,8 @@ pub(super) async fn submit_form(pds: PdsState, Params(params): Params<PageParams
 }
 
 fn redirect(pds: &Pds, request: &AuthorizationRequest, outcome: (&str, &str)) -> Response {
-    let (mut url, issuer) = (request.redirect_uri.clone(), pds.origin());
+    let mut url = request.redirect_uri.clone();
+    let issuer = pds.origin();
     let mut params = vec![outcome, ("iss", &issuer)];
     params.extend(request.state.as_deref().map(|state| ("state", state)));
     if request.respond_in_fragment {

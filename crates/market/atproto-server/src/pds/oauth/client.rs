@@ -1,8 +1,8 @@
 //! Loads the metadata of OAuth clients and authenticates them.
 //!
-//! AT Protocol clients do not register with the account server (`Pds`). A client's ID is the HTTPS URL of its metadata,
-//! or `http://localhost` for a *loopback client* on the user's machine. The resulting `ClientBinding` holds the ID and
-//! keys that later requests of the same session must present.
+//! Clients do not register. A client's ID is the HTTPS URL of its metadata, or `http://localhost` for a *loopback
+//! client* on the user's machine. The resulting `ClientBinding` holds the ID and keys that later requests of the same
+//! session must present.
 
 use super::Form;
 use crate::error::{Error, Result};
@@ -113,11 +113,11 @@ pub(super) async fn authenticate(pds: &Pds, request: &Parts, form: &Form) -> Res
 }
 
 async fn verify_assertion(pds: &Pds, metadata: &Metadata, form: &Form) -> Result<PublicKey> {
-    let assertion = form
-        .optional("client_assertion")
-        .filter(|_| form.optional("client_assertion_type") == Some(ASSERTION_TYPE))
-        .and_then(Unverified::<Assertion>::parse)
-        .ok_or_else(|| invalid_client("the client assertion is missing or malformed"))?;
+    let has_known_type = form.optional("client_assertion_type") == Some(ASSERTION_TYPE);
+    let assertion = match form.optional("client_assertion").and_then(Unverified::<Assertion>::parse) {
+        Some(assertion) if has_known_type => assertion,
+        _ => return Err(invalid_client("the client assertion is missing or malformed")),
+    };
     let key_set = match (&metadata.jwks, &metadata.jwks_uri) {
         (Some(key_set), None) => key_set.clone(),
         (None, Some(url)) => fetch(pds, url.clone()).await?,
@@ -146,8 +146,8 @@ async fn fetch<T: DeserializeOwned>(pds: &Pds, url: Url) -> Result<T> {
         .send(Request::get(url.clone()).max_response_bytes(MAX_METADATA_BYTES))
         .await
         .map_err(invalid_client)?;
-    response
-        .json()
-        .filter(|_| response.status.is_success())
-        .ok_or_else(|| invalid_client(format!("{url} did not return valid client metadata")))
+    match response.json() {
+        Some(metadata) if response.status.is_success() => Ok(metadata),
+        _ => Err(invalid_client(format!("{url} did not return valid client metadata"))),
+    }
 }

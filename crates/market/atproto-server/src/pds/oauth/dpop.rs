@@ -1,7 +1,4 @@
-//! Verifies DPoP proofs (RFC 9449).
-//!
-//! A proof is a single-use JWT that shows that an OAuth client holds the key of its tokens. `PdsState` is the state of
-//! the server that hosts the accounts.
+//! Verifies DPoP proofs (RFC 9449): single-use JWTs that show that an OAuth client holds the key of its tokens.
 
 use crate::error::{Error, Result};
 use crate::pds::PdsState;
@@ -51,7 +48,8 @@ impl DpopVerifier {
         let proof = proof
             .filter(|proof| proof.header.typ.as_deref() == Some(PROOF_TYPE))
             .ok_or_else(|| invalid("is missing or malformed"))?;
-        let (claims, now) = (&proof.claims, jwt::now());
+        let claims = &proof.claims;
+        let now = jwt::now();
         if ![now, now - NONCE_PERIOD_SECS].map(|time| Some(self.nonce_at(time))).contains(&claims.nonce) {
             return Err(Error::new(status, "use_dpop_nonce", "retry with the nonce of the DPoP-Nonce header"));
         }
@@ -72,7 +70,8 @@ impl DpopVerifier {
 
     /// Records the ID of a proof or client assertion. Returns false if it is a replay or was not issued recently.
     pub(super) fn accept_once(&self, id: &str, issued_at: i64) -> Result<bool> {
-        let (now, hash) = (jwt::now(), sha256(id));
+        let now = jwt::now();
+        let hash = sha256(id);
         let mut used = self.used_ids.lock();
         while let Some((_, expired)) = used.by_expiry.pop_front_if(|(expiry, _)| *expiry < now) {
             used.hashes.remove(&expired);

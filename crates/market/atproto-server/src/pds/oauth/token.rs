@@ -1,7 +1,5 @@
-//! The token and revocation endpoints.
-//!
-//! These are the OAuth endpoints of the AT Protocol account server (`Pds`). A `ClientBinding` is the authenticated
-//! client's ID and keys. A code or refresh token works only with the binding that it was issued to.
+//! The token and revocation endpoints. A code or refresh token works only with the `ClientBinding` that it was issued
+//! to.
 
 use super::{Form, client};
 use crate::error::{Error, Result};

@@ -1,7 +1,6 @@
 //! Tests of tree updates and proofs. Those that read `../shared/oracle` are skipped without it, except in CI.
 //!
-//! The tree is a Merkle search tree from record paths to content hashes (CIDs). A commit's *proof* is the set of nodes
-//! (blocks) needed to undo it. `RecordOp::new` takes a path and the hashes before and after, with `None` for absent.
+//! `RecordOp::new` takes a path and the CIDs before and after, with `None` for absent.
 
 use super::edit::layer_for_key;
 use super::*;
