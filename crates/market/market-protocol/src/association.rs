@@ -1,11 +1,7 @@
-//! Association chains, which link an agent, such as a VM host's service account, to the account of its operator.
+//! Resolves association chains, which link an agent to its principals.
 //!
 //! A link needs the consent of both sides. The agent's DID document names the principal, and the principal's repository
 //! holds an [`Endorsement`] and an [`Association`] for the agent.
-//!
-//! Trust policies in the VM market use this to treat a service account (the *agent*) like the account that it acts for
-//! (the *principal*). An AT Protocol account has an ID (DID), a public identity document and a *repository* of public
-//! records, which `Facts` reads. A link can be limited to the duration of one VM rental, or *contract*.
 
 use crate::error::ensure;
 use crate::records::{Accept, Association, Endorsement, Event, Receipt};
@@ -48,13 +44,14 @@ impl ContractLink {
     /// Reads the current expiry time, and returns whether the VMs that were rented through this link must end.
     ///
     /// The agent's own repository is not read, because it disappears with the agent's VM. During an outage of the
-    /// principal's server, the last known expiry time applies.
+    /// principal's PDS, the last known expiry time applies.
     pub(crate) fn poll_has_ended(&mut self, facts: &dyn Facts, now: Timestamp) -> bool {
         match facts.find::<Association>(&self.association.repo, self.association.rkey.clone()) {
             Ok(None) => return true,
             Ok(Some(Association { contract: None, .. })) => return false,
             Ok(Some(Association { contract: Some(contract), expires_at, .. })) => {
-                (self.contract, self.expires_at) = (contract, expires_at.unwrap_or(self.expires_at));
+                self.contract = contract;
+                self.expires_at = expires_at.unwrap_or(self.expires_at);
             }
             Err(_) => {}
         }
@@ -121,7 +118,7 @@ fn confirmation(
     Ok(is_valid.then(|| (RecordUri::new::<Association>(principal, key), association)))
 }
 
-/// Whether a rental is still running: the renter's `accept` record exists, and the host has published no termination.
+/// Returns whether a contract's accept exists, and its bidder has published no termination.
 fn is_contract_active(facts: &dyn Facts, accept: &StrongRef) -> Result<bool> {
     let record = facts.record(&accept.uri)?.filter(|record| record.cid == accept.cid);
     let Some(Accept { bid, .. }) = record.and_then(|record| record.parse().ok()) else { return Ok(false) };

@@ -1,12 +1,8 @@
 //! Inline record signatures (`network.attested.signature`), key bindings and receipt bindings.
 //!
-//! Participants in the VM market publish JSON records in their AT Protocol repositories, which `Facts` reads. A
-//! signature covers the record's content hash (CID) and its repository's account ID (DID), so a copy in another
-//! repository does not verify. A key is *bound* if the signature's issuer lists it in its DID document, or the
-//! repository has a `KeyBinding` record for it.
-//!
-//! A renter chooses a bid with an *accept* record, and the host confirms with a *receipt*. The *receipt binding* is a
-//! hash in the receipt that ties it to the exact content of that accept.
+//! A signature covers the record's CID and its repository's DID, so a copy in another repository does not verify. A key
+//! is *bound* if the signature's issuer lists it in its DID document, or the repository has a key binding for it. The
+//! *receipt binding* is a hash in the receipt that ties it to the exact content of the accept.
 
 use crate::error::{ensure, invalid};
 use crate::record::compute_cid;
@@ -22,7 +18,7 @@ use serde_json::{Value, json};
 const SIGNATURE_TYPE: &str = "network.attested.signature";
 const MAX_SIGNATURES: usize = 8;
 
-/// A participant's DID and attestation key.
+/// A party's DID and attestation key.
 #[derive(Clone, Debug)]
 pub struct Signer {
     /// The repository that holds the signed records.
@@ -60,8 +56,8 @@ impl Signer {
         now: Timestamp,
     ) -> Result<[Record; 2]> {
         let payload = self.sign(keys.payload, payload, now)?;
-        let event = self.sign(keys.event, &Event { receipt: receipt.clone(), payload: payload.reference() }, now)?;
-        Ok([payload, event])
+        let envelope = self.sign(keys.event, &Event { receipt: receipt.clone(), payload: payload.reference() }, now)?;
+        Ok([payload, envelope])
     }
 
     fn add_signature(&self, mut record: Record, max_bytes: usize) -> Result<Record> {
@@ -78,7 +74,7 @@ impl Signer {
 /// Decodes a record that has at least one valid signature by a bound key.
 ///
 /// This does not establish authorship, because the protocol lets a signature name any issuer. The record must come from
-/// the server that hosts its author's repository, or from a call that its author authenticated.
+/// its author's PDS, or from a call that its author authenticated.
 pub fn verify<T: RecordType>(facts: &dyn Facts, record: &Record) -> Result<T> {
     let fields = record.parse()?;
     let entries = record.value["signatures"].as_array().map(Vec::as_slice).unwrap_or_default();

@@ -1,9 +1,4 @@
 //! The bidder's state machine. There is one [`Bid`] per RFP, stored under the name [`rkey::bid`].
-//!
-//! A *bidder* is a host that rents out VMs. A *requester* publishes a request for proposals (RFP), the bidder answers
-//! with a bid, the requester chooses it with an *accept*, and the bidder confirms with a *receipt*, which forms the
-//! *contract*. Each of these is a signed record in its author's public AT Protocol repository. This code does no I/O:
-//! it reads records through `facts`, and queues writes and calls in the outbox for its caller to perform.
 
 mod context;
 pub mod guest;
@@ -56,7 +51,7 @@ pub struct Bid {
     pub rfp: StrongRef,
     /// The bid record.
     pub reference: StrongRef,
-    /// The record that says how the VM obtains OIDC tokens from this bidder.
+    /// The bid's [`WorkloadIdentity`] record.
     pub config: Record,
     /// The requested VM.
     pub vm: Vm,
@@ -72,7 +67,7 @@ pub struct Bid {
     pub contract: Option<Contract>,
     /// The pending side effects.
     pub outbox: Outbox,
-    /// The requester's rules for who may serve the RFP, kept to be checked again at the accept.
+    /// The requester's policies, kept to be checked again at the accept.
     attached_policies: Vec<Policy>,
     /// The content of the VM's record. Its `user_data` is emptied, because `vm` holds that large field.
     #[serde(default)]
@@ -89,9 +84,9 @@ pub struct Contract {
     pub receipt: StrongRef,
     /// The cause of the termination, once it has begun.
     pub termination: Option<Terminated>,
-    /// The address at which the requester wants to be notified of events.
+    /// The requester's callback for events.
     callback: Option<String>,
-    /// The events to and from the software in the VM.
+    /// The events to and from the guest.
     #[serde(default, skip_serializing_if = "guest_events::GuestChannel::is_unused")]
     guest: guest_events::GuestChannel,
     published_events: BTreeSet<RecordKey>,
@@ -125,7 +120,8 @@ impl Bid {
     /// Verifies the referenced RFP, checks the policies and the capacity, and queues the records of a free bid.
     fn new(context: &Context<'_>, reference: &StrongRef) -> Result<Self> {
         let Context { facts, signer, options, now, .. } = *context;
-        let (requester, bidder) = (&reference.uri.repo, &signer.did);
+        let requester = &reference.uri.repo;
+        let bidder = &signer.did;
         ensure!(!options.suspended, Suspended, "the bidder is suspended");
         // Checking the parties first avoids reading the records of untrusted requesters.
         check_policies(context, requester, &[], None)?;
@@ -274,6 +270,16 @@ impl Bid {
         self.outbox.cancel(Action::is_call);
         self.outbox.push(Action::CreateRecord(receipt));
         Ok(())
+    }
+
+    /// Queues the records of a signed event, and a message to the requester if it has a callback.
+    fn queue_event(&mut self, [payload, envelope]: [Record; 2]) {
+        let message = Message::new(MessageKind::Event, &envelope);
+        self.outbox.push(Action::CreateRecord(payload));
+        self.outbox.push(Action::CreateRecord(envelope));
+        if let Some(Contract { callback: Some(callback), .. }) = &self.contract {
+            self.outbox.push_call(&self.rfp.uri.repo, Some(callback.clone()), message);
+        }
     }
 }
 

@@ -1,7 +1,7 @@
 //! Validates and merges cloud-configs, the YAML documents with which cloud-init sets up a VM.
 //!
-//! The user, the renter's software (the requester) and the host (the bidder) each contribute to a VM's cloud-config.
-//! Only the keys that merging depends on are validated. cloud-init interprets the others.
+//! The user, the requester and the bidder each contribute to a VM's cloud-config. Only the keys that merging depends on
+//! are validated. cloud-init interprets the others.
 
 #[cfg(test)]
 mod tests;

@@ -1,7 +1,4 @@
 //! The protocol's errors and their XRPC form.
-//!
-//! In the VM market, a requester publishes a request for proposals (RFP), and hosts (bidders) bid on it. They call each
-//! other over XRPC, the AT Protocol's convention for JSON over HTTP.
 
 use serde::{Deserialize, Serialize};
 
@@ -16,7 +13,7 @@ pub type Result<T, E = Error> = std::result::Result<T, E>;
 pub enum ErrorKind {
     /// A message or record is malformed, too large, missing or incorrectly signed.
     InvalidRequest,
-    /// The message's author is not a party to the rental, or a trust policy denies the rental.
+    /// The message's author is not a party to the contract, or a policy denies the contract.
     Forbidden,
     /// The RFP or the bid has expired or is already decided.
     #[serde(rename = "RFPClosed")]

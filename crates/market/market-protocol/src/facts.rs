@@ -1,8 +1,4 @@
-//! Read access to repositories and DID documents.
-//!
-//! The state machines of the VM market do no I/O, so they read all external data through the `Facts` trait. In the AT
-//! Protocol, an account has an ID (DID), a document with its keys, and a *repository* of public records on its server
-//! (PDS). A CID is a record's content hash. The *runtime* is the caller that performs the network reads.
+//! Read access to repositories and DID documents, for state machines that perform no I/O.
 
 use crate::error::{ensure, invalid};
 use crate::{ErrorKind, Record, RecordType, RecordUri, Result, StrongRef};
@@ -16,7 +12,7 @@ const MAX_QUERIES: usize = 1024;
 /// The public data that decisions depend on.
 ///
 /// `Ok(None)` means that the authoritative server confirmed the absence. Every other failure must be
-/// [`ErrorKind::Unavailable`], because a host destroys a VM when the record with which it was rented is absent.
+/// [`ErrorKind::Unavailable`], because a bidder destroys a VM whose accept is absent.
 pub trait Facts {
     /// Returns the current version of a record from its author's PDS.
     fn record(&self, uri: &RecordUri) -> Result<Option<Record>>;
@@ -43,7 +39,7 @@ impl dyn Facts + '_ {
     }
 }
 
-/// A read that the runtime must perform and add to a [`Snapshot`].
+/// A read that the driver must perform and add to a [`Snapshot`].
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Query {
     /// See [`Facts::record`].
@@ -54,7 +50,7 @@ pub enum Query {
     Follows(Did, Did),
 }
 
-/// The results of the reads for one operation. It connects the synchronous [`Facts`] trait to an asynchronous runtime.
+/// The results of the reads for one operation. It connects the synchronous [`Facts`] trait to an asynchronous driver.
 #[derive(Debug, Default)]
 pub struct Snapshot {
     /// The results of [`Query::Record`].

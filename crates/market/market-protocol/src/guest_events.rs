@@ -1,9 +1,4 @@
-//! The parts of guest event delivery that both parties to a VM rental share.
-//!
-//! Guest events travel between the renter (requester) and the software in the VM (guest). The host (bidder) forwards
-//! the requester's events to the guest, and signs and publishes the guest's. Each event consists of two records: a
-//! *payload* of a type in [`records::guest`](crate::records::guest), and an envelope that ties it to the rental's
-//! receipt. An NSID is the name of a record type.
+//! The parts of guest event delivery that the requester and the bidder share.
 
 use crate::attestation::read_payload;
 use crate::error::{ensure, invalid};
@@ -173,7 +168,7 @@ pub struct GuestEvent {
 impl GuestEvent {
     /// Returns the payload if it is a valid `T`.
     pub fn parse<T: RecordType>(&self) -> Option<T> {
-        (self.record["$type"] == T::NSID).then(|| decode(&self.record).ok()).flatten()
+        if self.record["$type"] == T::NSID { decode(&self.record).ok() } else { None }
     }
 
     /// Returns the event's topic.
@@ -242,7 +237,8 @@ impl EventLog {
 
     /// Returns the index of the oldest event that is a signal or has a successor. It is never the newest event.
     fn oldest_outdated(&self) -> Option<usize> {
-        let (mut newer_topics, mut oldest) = (BTreeSet::new(), None);
+        let mut newer_topics = BTreeSet::new();
+        let mut oldest = None;
         for (index, event) in self.events.iter().enumerate().rev() {
             let is_old_signal = event.uri.is::<SignalWebRtc>() && !newer_topics.is_empty();
             if !newer_topics.insert(event.topic()) || is_old_signal {

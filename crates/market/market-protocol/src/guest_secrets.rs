@@ -1,7 +1,6 @@
-//! The configuration with which a rented VM (the guest) obtains its secret files from its renter (the requester).
+//! The configuration with which a guest fetches its secret files from the requester.
 //!
-//! A VM's user data is public, so it contains only this configuration. The guest calls the requester's method
-//! `getSecrets` with a *workload token*, a JWT in which the VM's host states which VM it was issued to.
+//! User data is public, so it contains only this configuration. The guest calls `getSecrets` with a workload token.
 
 use serde::{Deserialize, Serialize};
 
@@ -21,10 +20,10 @@ pub struct Config {
     pub contract: String,
     /// The audience of the workload token.
     pub audience: String,
-    /// The requester's address for the peer-to-peer transport iroh, if it has one.
+    /// The requester's ticket, if it has one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ticket: Option<String>,
-    /// CA certificates of the relays in the ticket, in addition to the public roots.
+    /// CA certificates of the link relays in the ticket, in addition to the public roots.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub relay_ca_pem: Option<String>,
     /// The full URL of `getSecrets` for this contract, for a guest that cannot use the ticket.

@@ -1,11 +1,13 @@
 //! The compute market protocol, without I/O.
 //!
-//! A requester publishes a request for proposals (RFP) for a VM in its AT Protocol repository. Bidders publish bids,
+//! A requester publishes a RFP (request for proposals) for a VM in its AT Protocol repository. Bidders publish bids,
 //! the requester accepts one, and the winner publishes a receipt and starts the VM.
 //!
-//! [`requester::Contract`] and [`bidder::Bid`] are the serializable state machines of the two roles. They read through
-//! [`Facts`], receive [`Message`]s, and queue their side effects in an [`outbox::Outbox`]. The caller, referred to as
-//! the runtime, stores the state and then performs the effects. See `docs/internals/market.md`.
+//! [`requester::Contract`] and [`bidder::Bid`] are the serializable state machines of the two parties. They read
+//! through [`Facts`], receive [`Message`]s, and queue their side effects in an [`outbox::Outbox`]. Their caller, the
+//! *driver*, stores the state and then performs the effects.
+//!
+//! `docs/glossary.md` defines the terms, and `docs/internals/market.md` describes the protocol.
 
 pub mod association;
 pub mod attestation;

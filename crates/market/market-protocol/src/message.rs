@@ -1,9 +1,4 @@
 //! Notifications of new records, and the XRPC procedures that carry them.
-//!
-//! A VM rental is a sequence of public records: the requester's request for proposals (RFP), a host's bid, the
-//! requester's *accept*, the host's *receipt*, and then events. Each is stored on its author's AT Protocol server
-//! (PDS), where `Facts` reads it by URI and content hash (CID). The other party learns of it from an event stream, or
-//! from an HTTP POST (an XRPC procedure, named by an NSID).
 
 use crate::error::{ensure, invalid};
 use crate::records::{Accept, Bid, Event, Receipt, Rfp};

@@ -1,11 +1,7 @@
 //! The pending side effects of a state machine.
 //!
-//! The outbox is part of the state, so one write commits a decision together with its effects. The runtime performs
-//! only stored entries, and repeats an entry if it crashes before storing the result.
-//!
-//! Both parties to a VM rental use an outbox, and the *runtime* is the program that drives them. They communicate by
-//! writing records to their own public repository on an AT Protocol server (PDS), and by notifying the peer over HTTP
-//! (XRPC). A DID is an account ID, and a CID is a content hash.
+//! The outbox is part of the state, so one write commits a decision together with its effects. The driver performs only
+//! stored entries, and repeats an entry if it crashes before storing the result.
 
 use crate::{Error, Message, MessageKind, Record, RecordUri, Result};
 use atproto::Did;
@@ -20,9 +16,9 @@ const MAX_CALL_ATTEMPTS: u32 = 16;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum Action {
-    /// Creates a record in the participant's repository. Succeeds if the record exists with the same CID.
+    /// Creates a record in the party's repository. Succeeds if the record exists with the same CID.
     CreateRecord(Record),
-    /// Deletes a record from the participant's repository. Succeeds if the record is absent.
+    /// Deletes a record from the party's repository. Succeeds if the record is absent.
     DeleteRecord(RecordUri),
     /// Calls a peer's procedure.
     Call(Call),
@@ -97,7 +93,7 @@ impl Outbox {
     }
 
     /// Returns the entries that are due. They may run concurrently, but a write or VM action must finish before the
-    /// runtime starts another one of the same category.
+    /// driver starts another one of the same category.
     pub fn ready(&self, now: Timestamp) -> impl Iterator<Item = &Entry> {
         self.unblocked().filter(move |entry| entry.retry_at <= now)
     }

@@ -1,10 +1,6 @@
 //! The policy engine. A policy is a gha-lite workflow: a subset of GitHub Actions whose steps are built-in actions.
 //!
 //! Bidders evaluate workflows that requesters wrote, so a workflow cannot run code and its cost is bounded.
-//!
-//! A policy decides whether a *requester*, who wants a VM, and a *bidder*, who hosts VMs, may trade. It sees their
-//! account IDs (DIDs) and the records exchanged so far: the request for proposals (RFP), the bid and its acceptance.
-//! `Facts` reads other public records, such as a *vouch*, in which one account declares its trust in another.
 
 mod actions;
 mod expression;
@@ -124,7 +120,7 @@ impl Policy {
     }
 
     fn inputs(&self, request: &Request<'_>) -> Value {
-        let (perspective, own, counterparty) = match request.perspective {
+        let (perspective, own, peer) = match request.perspective {
             Perspective::Bidder => ("bidder", request.bidder, request.requester),
             Perspective::Requester => ("requester", request.requester, request.bidder),
         };
@@ -133,7 +129,7 @@ impl Policy {
         let encode = |reference: &StrongRef| json!({"uri": reference.uri, "cid": reference.cid}).to_string();
         json!({
             "self-did": own,
-            "counterparty-did": counterparty,
+            "counterparty-did": peer,
             "subject-did": request.bidder,
             "root-requester-did": request.requester,
             "perspective": perspective,

@@ -1,8 +1,4 @@
 //! Untyped records, their addresses, and conversion to and from the types in [`crate::records`].
-//!
-//! Participants in the VM market communicate by publishing JSON records in their repositories on AT Protocol servers
-//! (PDSes). A record's address consists of its author's permanent ID (DID), its collection and a key. The collection is
-//! the record's reverse-DNS type name (NSID). A CID is the content hash of one version.
 
 use crate::error::{Error, Result, ensure, invalid};
 use crate::records::Policy;
@@ -28,7 +24,7 @@ pub trait RecordType: Serialize + DeserializeOwned {
     }
 }
 
-/// The address of a record. The repository must be a DID, because a user name can change owners.
+/// The address of a record. The repository must be a DID, because a handle can change owners.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct RecordUri {

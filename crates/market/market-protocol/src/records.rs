@@ -1,5 +1,4 @@
-//! The types of the JSON records that participants in the VM market publish in their AT Protocol repositories. Their
-//! schemas are in `lexicons/` at the root of the source tree.
+//! The types of the market's records. Their schemas are in `lexicons/` at the root of the source tree.
 
 mod compute;
 mod events;

@@ -1,9 +1,4 @@
 //! The requester's state machine. There is one [`Contract`] per rented VM.
-//!
-//! The *requester* publishes a request for proposals (RFP), and hosts (*bidders*) answer with bids. It chooses one with
-//! an *accept*, and the winner confirms with a *receipt* and starts the VM. The contract is `Held` while the VM is
-//! ready for use. Each message is a record in its author's public AT Protocol repository. This code reads them through
-//! `facts`, and queues writes and calls in the outbox for its caller, the *runtime*, to perform.
 
 mod auction;
 mod context;
@@ -56,7 +51,7 @@ impl Contract {
         self.history.last().map_or(Step::Requested, |transition| transition.step)
     }
 
-    /// Returns whether the runtime may delete this state. Deleting it earlier can leak a VM.
+    /// Returns whether the driver may delete this state. Deleting it earlier can leak a VM.
     pub fn is_finished(&self) -> bool {
         self.step() == Step::Released && self.outbox.entries().is_empty()
     }
@@ -74,7 +69,7 @@ impl Contract {
 
     /// Polls the bidders' repositories, selects a winner and applies timeouts.
     ///
-    /// The runtime calls this after every change to the state, and at the returned time.
+    /// The driver calls this after every change to the state, and at the returned time.
     pub fn reconcile(&mut self, context: &Context<'_>) -> Option<Timestamp> {
         let Context { options, now, .. } = *context;
         // Polling precedes the timeouts, so that records published during a restart still count.
@@ -156,6 +151,14 @@ impl Contract {
     fn create_record(&mut self, record: Record) {
         self.owned_records.push(record.uri.clone());
         self.outbox.push(Action::CreateRecord(record));
+    }
+
+    /// Queues the records of a signed event, and a message to the bidder of `bid`.
+    fn queue_event(&mut self, bid: &Candidate, [payload, envelope]: [Record; 2]) {
+        let message = Message::new(MessageKind::Event, &envelope);
+        self.create_record(payload);
+        self.create_record(envelope);
+        self.outbox.push_call(bid.bidder(), bid.callback.clone(), message);
     }
 
     /// Deletes the matching records, newest first, and cancels all pending creates and calls.

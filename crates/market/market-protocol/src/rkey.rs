@@ -1,19 +1,8 @@
-//! Computes the keys under which the records of a VM rental are stored.
+//! Computes the keys of a contract's records.
 //!
-//! Each account publishes its records at `at://ACCOUNT/TYPE/KEY`, where the account is named by its permanent ID
-//! ([`Did`]). A rental consists of these records:
-//!
-//! | Author | Record | Meaning |
-//! | --- | --- | --- |
-//! | Renter | RFP | A request for proposals, which describes the wanted VM |
-//! | Host (bidder) | Bid | An offer to run that VM |
-//! | Renter | Accept | The choice of one bid |
-//! | Host | Receipt | The confirmation of the accept |
-//! | Either | Event | A later report or instruction about the VM |
-//!
-//! Most keys are a hash of the preceding record's [`StrongRef`], which is its address (`uri`) and content hash (`cid`).
-//! A party can therefore fetch the reply that it expects without searching for it. The protocol fixes every prefix,
-//! separator and length below, and changing one breaks compatibility with other implementations.
+//! Most keys are a hash of the preceding record's [`StrongRef`]. A party can therefore fetch the reply that it expects
+//! without searching for it. The protocol fixes every prefix, separator and length below, and changing one breaks
+//! compatibility with other implementations.
 
 use crate::guest_events::Topic;
 use crate::{RecordUri, StrongRef};
@@ -30,19 +19,19 @@ const BASE32_KEY_LEN: usize = 13;
 /// A timestamp key ([`Tid`]) encodes the microseconds since 1970, followed by this many bits that prevent collisions.
 const TIE_BREAKER_BITS: u32 = 10;
 
-/// Returns the key for the types of which an account has only one record, such as a host's advertisement.
+/// Returns the key for the types of which an account has only one record, such as an offering.
 pub fn singleton() -> RecordKey {
     key("self")
 }
 
-/// Returns the key of a statement of trust in another account, which is that account's ID.
+/// Returns the key of a record about another account, which is that account's DID.
 ///
-/// Returns `None` if the ID has a character that keys cannot contain.
+/// Returns `None` if the DID has a character that keys cannot contain.
 pub fn subject(did: &Did) -> Option<RecordKey> {
     did.as_str().parse().ok()
 }
 
-/// Returns the key of a host's bid on an RFP.
+/// Returns the key of a bidder's bid on an RFP.
 pub fn bid(bidder: &Did, rfp: &StrongRef) -> RecordKey {
     key(&format!("bid-{}", hex_hash(&format!("{bidder}\0{}#{}", rfp.uri, rfp.cid), 20)))
 }
@@ -52,18 +41,19 @@ pub fn bid_payload(bidder: &Did, rfp: &StrongRef) -> RecordKey {
     key(&format!("{}-payload", bid(bidder, rfp)))
 }
 
-/// Returns the key of the record that says how the bid's VM obtains identity tokens.
+/// Returns the key of a bid's workload identity.
 pub fn bid_config(bidder: &Did, rfp: &StrongRef) -> RecordKey {
     key(&format!("{}-config", bid(bidder, rfp)))
 }
 
-/// Returns the key of the accept for a bid. `contract_name` is the renter's own name for the rental.
+/// Returns the key of the accept for a bid. `contract_name` is the requester's own name for the contract.
 pub fn accept(contract_name: &str, rfp: &StrongRef, bid: &StrongRef) -> RecordKey {
-    let (rfp_uri, bid_uri) = (rfp.uri.to_string(), bid.uri.to_string());
+    let rfp_uri = rfp.uri.to_string();
+    let bid_uri = bid.uri.to_string();
     base32_hash(&["accept", rfp.uri.repo.as_str(), contract_name, &rfp_uri, &rfp.cid, &bid_uri, &bid.cid])
 }
 
-/// Returns the key of the renter's permission for the host to issue identity tokens to the VM.
+/// Returns the key of the grant for an accept.
 ///
 /// Returns `None` if the result would exceed the maximum length of a key.
 pub fn grant(accept: &RecordUri) -> Option<RecordKey> {
@@ -75,7 +65,7 @@ pub fn receipt(accept: &StrongRef) -> RecordKey {
     key(&format!("receipt-{}", hex_hash(&format!("{}\n{}", accept.uri, accept.cid), 32)))
 }
 
-/// Returns the key of the record in which an account publishes one of its public signing keys.
+/// Returns the key of the key binding for one of an account's signing keys.
 pub fn key_binding(account: &Did, public_key: &PublicKey) -> RecordKey {
     let mut text = Base::Base58Btc.encode(&sha256(format!("{account}:{public_key}"))[..24]);
     text.truncate(32);
@@ -85,13 +75,13 @@ pub fn key_binding(account: &Did, public_key: &PublicKey) -> RecordKey {
 /// The keys of the two records of an event.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct EventKeys {
-    /// The key of the record with the event's content.
+    /// The key of the payload.
     pub payload: RecordKey,
-    /// The key of the record that links the content to the rental's receipt.
+    /// The key of the envelope.
     pub event: RecordKey,
 }
 
-/// Returns the keys of the event with which the renter ends the rental.
+/// Returns the keys of the event with which the requester releases the VM.
 pub fn delete(receipt: &RecordUri) -> EventKeys {
     let receipt = receipt.to_string();
     EventKeys { payload: base32_hash(&["delete", &receipt]), event: base32_hash(&["event", &receipt]) }
@@ -113,13 +103,13 @@ pub fn terminated(receipt: &RecordUri) -> EventKeys {
     bidder_event("termination", &format!("terminated:{receipt}"))
 }
 
-/// Returns the keys of an event that the host publishes for the VM. `index` counts the events of `topic` from 0.
+/// Returns the keys of an event that the bidder publishes for the guest. `index` counts the events of `topic` from 0.
 pub fn guest_event(receipt: &RecordUri, topic: &Topic, index: u64) -> EventKeys {
     bidder_event("guest", &format!("guest:{topic}:{index}:{receipt}"))
 }
 
-/// Returns the keys of an event that the renter sends to the VM. The renter chooses a unique `event_id`, so the host
-/// cannot poll for these.
+/// Returns the keys of an event that the requester sends to the guest. The requester chooses a unique `event_id`, so
+/// the bidder cannot poll for these.
 pub fn requester_event(event_id: &str) -> EventKeys {
     EventKeys {
         payload: base32_hash(&["contract-event", event_id]),
@@ -127,7 +117,7 @@ pub fn requester_event(event_id: &str) -> EventKeys {
     }
 }
 
-/// Returns the keys of an event that the host writes. `event_id` is unique among the host's events.
+/// Returns the keys of an event that the bidder writes. `event_id` is unique among the bidder's events.
 fn bidder_event(prefix: &str, event_id: &str) -> EventKeys {
     EventKeys {
         payload: key(&format!("{prefix}-payload-{}", hex_hash(event_id, 32))),
@@ -137,7 +127,7 @@ fn bidder_event(prefix: &str, event_id: &str) -> EventKeys {
 
 /// Returns a timestamp key in the same second as `now`. An RFP has such a key, because no record precedes it.
 ///
-/// The position within the second is a hash of `seed`, so concurrent rentals get different keys without a counter.
+/// The position within the second is a hash of `seed`, so concurrent contracts get different keys without a counter.
 pub(crate) fn from_timestamp(now: Timestamp, seed: &str) -> RecordKey {
     const KEYS_PER_SECOND: u64 = 1_000_000 << TIE_BREAKER_BITS;
     let seed_hash = u64::from_be_bytes(*sha256(seed).first_chunk().expect("a SHA-256 hash has 32 bytes"));

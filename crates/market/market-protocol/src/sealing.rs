@@ -95,8 +95,10 @@ pub(crate) fn check_ciphertext(ciphertext: &str, max_bytes: usize) -> Result<()>
 }
 
 fn parse_recipient(recipient: &str) -> Result<x25519::Recipient> {
-    let parsed = recipient.parse().ok().filter(|_| is_contributory(recipient));
-    parsed.ok_or_else(|| invalid("the key must be an age X25519 recipient (age1...)"))
+    match recipient.parse() {
+        Ok(parsed) if is_contributory(recipient) => Ok(parsed),
+        _ => Err(invalid("the key must be an age X25519 recipient (age1...)")),
+    }
 }
 
 /// Returns false for a point of low order. Every shared secret with it is zero, on which `age` panics.

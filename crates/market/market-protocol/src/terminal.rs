@@ -26,7 +26,7 @@ pub const MAX_SDP_BYTES: usize = 8 << 10;
 #[derive(Clone, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Offer {
-    /// The browser's session description with all its candidates, or empty to use only the relay.
+    /// The browser's session description with all its candidates, or empty to use only the ingress relay.
     pub sdp: String,
     /// The age recipient to which the guest seals its answer. It is new for each session, and identifies it.
     pub reply_to: String,
@@ -44,7 +44,7 @@ pub struct Offer {
 /// The ingress relay at which the guest waits for the fallback connection.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct RelayOffer {
-    /// The URL of the relay.
+    /// The URL of the ingress relay.
     pub url: String,
     /// A random value from which both ends derive the key of the [`RelayCipher`]. It is used for one connection.
     pub secret: Secret,
@@ -56,7 +56,7 @@ pub struct RelayOffer {
 pub struct Answer {
     /// The guest's session description, or empty if it does not attempt WebRTC.
     pub sdp: String,
-    /// The did:key under which the guest registers at the relay.
+    /// The did:key under which the guest registers at the ingress relay.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub relay_key: Option<PublicKey>,
     /// The reason that the guest has refused the session.

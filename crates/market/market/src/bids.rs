@@ -1,10 +1,4 @@
-//! The role of a *bidder*: a host that rents out VMs.
-//!
-//! It keeps one `Bid` for each request for proposals (RFP) that it answers. If the renting account (the *requester*)
-//! accepts the bid, the same state tracks the VM until it is destroyed.
-//!
-//! RFPs and bids are public AT Protocol records. A record's URI consists of its author's account ID (`repo`, a `Did`),
-//! its type and a key (`rkey`).
+//! The bidder's [`Role`]. It keeps one [`Bid`] per RFP, which also tracks the VM after the accept.
 
 use crate::{Driver, ErrorKind, Inputs, Kind, Object, Repository, Result, Role, secrets};
 use async_trait::async_trait;
@@ -21,13 +15,13 @@ use vault::Vault;
 /// A bidder's bids. Each is named after the key of its bid record.
 pub type Bids = Driver<Bidder>;
 
-/// Runs a bidder's VMs. A call may be repeated after a crash.
+/// Runs the VMs on a bidder's host. A call may be repeated after a crash.
 #[async_trait]
 pub trait VmHost: Send + Sync + 'static {
     /// Checks that the host can run a VM. The error is sent to the requester.
     fn check(&self, vm: &Vm) -> Result<(), String>;
 
-    /// Starts a VM, unless one with this ID exists or has exited. Any error but `Unavailable` ends the rental.
+    /// Starts a VM, unless one with this ID exists or has exited. Any error but `Unavailable` ends the contract.
     async fn start(&self, id: &str, bid: &Bid) -> Result<()>;
 
     /// Destroys a VM and its disks, if they exist. Every error is retried.
@@ -89,6 +83,7 @@ impl Bids {
     }
 }
 
+/// Runs `transition` with the bidder's current configuration and usage.
 fn with_context<T>(inputs: Inputs<'_, Bidder>, transition: impl FnOnce(&Context<'_>) -> T) -> T {
     let Inputs { driver, facts, signer } = inputs;
     transition(&Context {
@@ -125,7 +120,7 @@ impl Role for Bidder {
 
     async fn control_vm(&self, bid: &Bid, action: &Action) -> Result<()> {
         let termination = bid.contract.as_ref().and_then(|contract| contract.termination.as_ref());
-        let is_released = termination.is_some_and(|end| end.reason == TerminationReason::DeletedOnRequest);
+        let is_released = termination.is_some_and(|report| report.reason == TerminationReason::DeletedOnRequest);
         match action {
             Action::StartVm(id) => self.host.start(id, bid).await,
             Action::DestroyVm(id) if is_released => self.host.release(id, bid).await,
@@ -155,9 +150,13 @@ impl Role for Bidder {
     }
 
     fn receive(inputs: Inputs<'_, Self>, object: &mut Option<Object<Bid>>, message: &Message) -> Result<()> {
+        // An RFP creates the bid. A rejected accept closes it, so it is put back even after an error.
         let mut bid = object.take().map(|object| object.state);
         let result = with_context(inputs, |context| bidder::receive(context, &mut bid, message));
-        *object = bid.map(|bid| Object::new(bid.reference.uri.rkey.to_string(), bid));
+        if let Some(bid) = bid {
+            let name = bid.reference.uri.rkey.to_string();
+            *object = Some(Object::new(name, bid));
+        }
         result
     }
 

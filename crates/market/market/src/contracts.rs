@@ -1,7 +1,6 @@
-//! The role of a *requester*, which rents VMs on behalf of any number of accounts (DIDs).
+//! The requester's [`Role`]. It keeps one [`Contract`] per VM, for any number of accounts.
 //!
-//! It keeps one `Contract` per VM. A contract publishes a request for proposals (RFP), and accepts the bid of one host
-//! (bidder). Keys and sessions are loaded on demand, so an account without contracts uses no memory, task or socket.
+//! Keys and sessions are loaded on demand, so an account without contracts uses no memory, task or socket.
 
 use crate::network::Reads;
 use crate::{
@@ -14,6 +13,7 @@ use market_protocol::outbox::{Action, Outbox};
 use market_protocol::records::KeyBinding;
 use market_protocol::requester::{Context, Contract, Options, Spec};
 use market_protocol::{Facts, Message, MessageKind, Signer, StrongRef, rkey};
+use serde::Serialize;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -42,9 +42,10 @@ impl Accounts for oauth::Client {
 #[async_trait]
 impl Accounts for Repository {
     async fn repository(&self, did: &Did) -> Result<Repository> {
-        (did == self.did())
-            .then(|| self.clone())
-            .ok_or_else(|| ErrorKind::Forbidden.error(format!("{did} is not signed in")))
+        if did != self.did() {
+            return Err(ErrorKind::Forbidden.error(format!("{did} is not signed in")));
+        }
+        Ok(self.clone())
     }
 }
 
@@ -56,10 +57,27 @@ pub struct Requester {
     pub vault: Arc<dyn Vault>,
     /// The callback and the timeouts.
     pub options: Options,
-    /// The AT Protocol relays (indexes of records) on which to search for bidders.
+    /// The AT Protocol relays on which to search for bidders.
     pub relays: Vec<Url>,
-    /// Bidders to consider even if no relay lists them.
+    /// Bidders to consider even if no AT Protocol relay lists them.
     pub bidders: Vec<Did>,
+}
+
+/// The status of the MarketIdentity of an account for which a requester acts.
+#[derive(Serialize)]
+struct IdentityStatus<'a> {
+    did: &'a Did,
+    /// Empty if the account has none.
+    handle: String,
+    role: &'static str,
+    phase: IdentityPhase,
+    message: &'a str,
+}
+
+#[derive(Serialize)]
+enum IdentityPhase {
+    Ready,
+    SignInRequired,
 }
 
 impl Contracts {
@@ -138,15 +156,17 @@ impl Contracts {
     async fn check_account(&self, account: &Did) -> Result<Signer> {
         let access = self.role().repository(account).await?.check_access(&scopes::renting()).await;
         let (phase, message) = match &access {
-            Ok(()) => ("Ready", ""),
+            Ok(()) => (IdentityPhase::Ready, ""),
             Err(error) if error.is_retryable() => return Err(error.clone()),
-            Err(error) => ("SignInRequired", error.message.as_str()),
+            Err(error) => (IdentityPhase::SignInRequired, error.message.as_str()),
         };
         let handle =
             self.network().resolver().resolve_did(account).await.ok().and_then(|document| document.claimed_handle());
         let handle = handle.map(String::from).unwrap_or_default();
-        let state = json!({"did": account, "handle": handle, "role": "requester", "phase": phase, "message": message});
-        let (table, identity) = (self.table(Kind::MarketIdentity), Object::new(identity_name(account), state));
+        let status = IdentityStatus { did: account, handle, role: "requester", phase, message };
+        // The stored status is compared as JSON, so that one in any other form is replaced.
+        let identity = Object::new(identity_name(account), json!(status));
+        let table = self.table(Kind::MarketIdentity);
         if table.get(&identity.name).await?.as_ref() != Some(&identity) {
             // The object is informational, and concurrent requests for one account may race to create it.
             match table.put(&identity).await {
@@ -158,11 +178,11 @@ impl Contracts {
         self.role().signer(account).await
     }
 
-    /// Lets the bidders that only follow a relay see the account's RFPs.
+    /// Lets the bidders that only follow an AT Protocol relay see the account's RFPs.
     async fn register_with_relays(self, account: Did) {
         for relay in &self.role().relays {
             if let Err(error) = self.network().request_crawl(relay, &account).await {
-                tracing::info!(%relay, %account, %error, "a relay did not agree to index an account's server");
+                tracing::info!(%relay, %account, %error, "an AT Protocol relay did not agree to crawl a PDS");
             }
         }
     }
@@ -236,8 +256,8 @@ impl Role for Requester {
 
     fn accepts_from_stranger(contracts: &Contracts, message: &Message) -> bool {
         let uri = &message.reference.uri;
-        // A bid's record key (`rkey`) is derived from its author (`repo`) and its RFP. Older bidders use other keys,
-        // without `bid-`, so their bids could answer any RFP.
+        // A bid's record key is derived from its author and its RFP. Older bidders use other keys, without `bid-`, so
+        // their bids could answer any RFP.
         let may_answer =
             |rfp: &StrongRef| !uri.rkey.as_str().starts_with("bid-") || uri.rkey == rkey::bid(&uri.repo, rfp);
         let is_awaited_by =

@@ -1,11 +1,10 @@
-//! Sends events between the renter of a VM (the requester) and the software in it (the guest).
+//! Sends guest events for the requester, and publishes them for the bidder.
 //!
-//! Events are public records. The VM's host (the bidder) forwards the requester's events and publishes the guest's.
-//! Each account's session needs a permission for the record type, which a session from an older version lacks.
+//! An account's session needs the scope for the payload's collection, which a session from an older version lacks.
 
 use crate::contracts::{account_of, context};
 use crate::network::Reads;
-use crate::{Bids, Contracts, ErrorKind, Object, Result, Role};
+use crate::{Bids, Contracts, Error, ErrorKind, Inputs, Object, Result, Role};
 use jiff::Timestamp;
 use market_protocol::guest_events::{Sender, Topic};
 use market_protocol::requester::{Contract, Delivery, Step};
@@ -27,34 +26,26 @@ impl Contracts {
     /// - `InvalidRequest` if the payload is invalid or refused, or the VM is not running.
     /// - `Unavailable` if the event was not published within 30 seconds. It can still be published later.
     pub async fn send_guest_event<T: RecordType + Sync>(&self, name: &str, payload: &T) -> Result<()> {
-        let ended = || ErrorKind::InvalidRequest.error("the VM is not running");
-        let mut watcher = self.watch(name).ok_or_else(ended)?;
-        let account = account_of(&watcher.borrow().state).cloned().ok_or_else(ended)?;
+        let mut watcher = self.watch(name).ok_or_else(not_running)?;
+        let account = account_of(&watcher.borrow().state).cloned().ok_or_else(not_running)?;
         self.role().repository(&account).await?.check_access(&format!("repo:{}", T::NSID)).await?;
         let signer = &self.role().signer(&account).await?;
         let send = |facts: &dyn Facts, stored: &mut Option<Object<Contract>>| {
-            let mut object = stored.clone().ok_or_else(ended)?;
-            let context = context(crate::Inputs { driver: self, facts, signer }, &[]);
+            let mut object = stored.clone().ok_or_else(not_running)?;
+            let context = context(Inputs { driver: self, facts, signer }, &[]);
             let id = object.state.send_guest_event(&context, payload)?;
             *stored = Some(object);
-            Ok::<_, crate::Error>(id)
+            Ok::<_, Error>(id)
         };
         let id = self.transition(name, Reads::new(self.network()), send).await??;
 
-        let is_pending = |contract: &Contract| matches!(contract.delivery(id), Some(Delivery::Pending { .. }));
-        let is_settled = |contract: &Contract| !is_pending(contract) || contract.step() == Step::Released;
+        let is_settled = |contract: &Contract| {
+            contract.step() == Step::Released || !matches!(contract.delivery(id), Some(Delivery::Pending { .. }))
+        };
         // After a timeout or the deletion of the contract, its last state decides.
         let _ = timeout(SEND_TIMEOUT, watcher.wait_for(|object| is_settled(&object.state))).await;
         let object = watcher.borrow().clone();
-        match object.state.delivery(id) {
-            Some(Delivery::Failed(error)) => Err(error.clone()),
-            Some(Delivery::Pending { .. }) if object.state.step() == Step::Released => Err(ended()),
-            Some(Delivery::Pending { error }) => {
-                let cause = error.as_ref().map_or("a server is slow", |error| &error.message);
-                Err(ErrorKind::Unavailable.error(format!("the event for the guest is not delivered yet: {cause}")))
-            }
-            _ => Ok(()),
-        }
+        delivery_result(&object.state, id)
     }
 
     /// Makes a contract poll frequently for the guest's next event of `topic`. Ignores an unknown name.
@@ -79,11 +70,30 @@ impl Bids {
             && let Some(account) = self.role().single_account()
         {
             let access = self.role().repository(account).await?.check_access(&format!("repo:{nsid}")).await;
-            if let Some(error) = access.err().filter(|error| !error.is_retryable()) {
+            if let Err(error) = access
+                && !error.is_retryable()
+            {
                 tracing::warn!(%error, "cannot publish a guest's event");
                 return Err(ErrorKind::Unavailable.error("the bidder's operator must sign in again to publish events"));
             }
         }
         self.update(name, |bid, context| bid.publish_guest_event(context, record)).await
     }
+}
+
+/// Converts the progress of the sent event `id` to the result of [`Contracts::send_guest_event`].
+fn delivery_result(contract: &Contract, id: u64) -> Result<()> {
+    match contract.delivery(id) {
+        Some(Delivery::Failed(error)) => Err(error.clone()),
+        Some(Delivery::Pending { .. }) if contract.step() == Step::Released => Err(not_running()),
+        Some(Delivery::Pending { error }) => {
+            let cause = error.as_ref().map_or("a server is slow", |error| &error.message);
+            Err(ErrorKind::Unavailable.error(format!("the event for the guest is not delivered yet: {cause}")))
+        }
+        _ => Ok(()),
+    }
+}
+
+fn not_running() -> Error {
+    ErrorKind::InvalidRequest.error("the VM is not running")
 }

@@ -1,7 +1,7 @@
-//! The Kubernetes-style kinds in which the parties to a VM rental store their state.
+//! The kinds in which the parties store their state.
 //!
-//! The kinds are served by the operator's management API, not inside tenants' clusters. Each object keeps its whole
-//! state in `status`, so that one write commits it. A DID is an AT Protocol account ID.
+//! They are served by the operator's API, not inside tenants' clusters. Each object keeps its whole state in `status`,
+//! so that one write commits it.
 
 use apimachinery::definition::{
     Audience, Cell, GroupVersionKind, Names, PrinterColumn, ResourceDefinition, Rules, Scope, Subresources,
@@ -22,11 +22,11 @@ const VERSION: &str = "v1alpha1";
 pub enum Kind {
     /// An account that trades, and the state of its sign-in.
     MarketIdentity,
-    /// The renter's state of one VM rental.
+    /// The requester's state of one contract.
     ComputeContract,
-    /// The host's state of one offer and the resulting rental.
+    /// The bidder's state of one bid and the resulting contract.
     Bid,
-    /// A VM that the host runs for a renter.
+    /// A VM that the bidder runs for a requester.
     ComputeVm,
     /// The position in an event stream, or a received message that awaits processing.
     StateSync,
@@ -114,7 +114,7 @@ impl Kind {
     fn columns(self) -> Vec<PrinterColumn> {
         let text = |name, path| column(name, "string", path);
         let computed = |name, cell| PrinterColumn { cell: Cell::Function(cell), ..text(name, "") };
-        // The renter is the author of the request for proposals (`rfp`).
+        // The requester is the author of the RFP.
         let requester = computed("Requester", |object, _| author(&object["status"]["rfp"]));
         let message = PrinterColumn { priority: 1, ..text("Message", ".status.message") };
         match self {

@@ -1,13 +1,12 @@
 //! Runs the state machines of the compute market against real servers.
 //!
-//! A *requester* rents VMs from *bidders*. The two exchange signed records, which each publishes in its own AT Protocol
-//! repository. The `market-protocol` crate makes the decisions, and this crate performs the I/O:
+//! The `market-protocol` crate makes the decisions, and this crate performs the I/O:
 //!
 //! - [`Bids`] and [`Contracts`] are the [`Driver`]s of the two roles. They store their state as API objects.
 //! - [`Network`] reads other accounts' records and calls peers. [`Repository`] writes an account's own records.
 //! - [`trust`] and [`policy`] determine which accounts may trade.
 //!
-//! See `docs/internals/market.md`.
+//! `docs/glossary.md` defines the terms, and `docs/internals/market.md` describes the design.
 
 mod bids;
 mod contracts;

@@ -1,7 +1,6 @@
 //! Reads the public data of AT Protocol accounts.
 //!
-//! An account's ID (DID) resolves to a document that names its server (PDS), which serves the account's records. Peers
-//! choose these URLs, so every request goes through the resolver's HTTP client, which refuses private addresses.
+//! Peers choose the URLs, so every request goes through the resolver's HTTP client, which refuses private addresses.
 
 mod calls;
 mod discovery;
@@ -29,7 +28,7 @@ pub struct Network {
 }
 
 impl Network {
-    /// Creates a client. Without a peer-to-peer `endpoint`, it can call only the peers that have an HTTPS address.
+    /// Creates a client. Without a link `endpoint`, it can call only the peers that have an HTTPS address.
     pub fn new(resolver: Resolver, endpoint: Option<links::Endpoint>) -> Self {
         Self { resolver, endpoint }
     }
@@ -81,7 +80,9 @@ impl Network {
         let mut call = first_page.clone();
         for _ in 0..MAX_PAGES {
             let Page { records, cursor } = pds.call(&call).await.map_err(unavailable)?;
-            let cursor = cursor.filter(|_| !records.is_empty());
+            if records.is_empty() {
+                return Ok(false);
+            }
             if records.into_iter().take(RECORDS_PER_PAGE).try_for_each(&mut visit).is_break() {
                 return Ok(true);
             }
@@ -114,7 +115,7 @@ impl Network {
     }
 }
 
-/// Builds the request for the record with the URI's author (`repo`), type (`collection`) and key (`rkey`).
+/// Builds the request for a record.
 pub(crate) fn get_record_call(uri: &RecordUri) -> Call {
     Call::query("com.atproto.repo.getRecord")
         .param("repo", &uri.repo)

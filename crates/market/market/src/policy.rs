@@ -1,7 +1,6 @@
 //! Loads the policies that users supply.
 //!
-//! A policy decides whether to rent a VM from, or to, another account. It is the name of a built-in policy, or a YAML
-//! workflow that combines several. A faulty policy denies every rental, so mistakes are reported when it is loaded.
+//! A faulty policy denies every contract, so mistakes are reported when it is loaded.
 
 use crate::{ErrorKind, Result};
 use market_protocol::records::Policy;

@@ -1,7 +1,4 @@
 //! Writes an account's records.
-//!
-//! An AT Protocol account has an ID (DID) and a *repository* of public records on its server (PDS). A record's address
-//! consists of its type (collection) and a key (`rkey`), and a CID is its content hash.
 
 use crate::network::{get_record_call, pds_client};
 use crate::{ErrorKind, Result, scopes, unavailable};

@@ -1,7 +1,7 @@
-//! The OAuth scopes that an account must grant to rent VMs (as a requester) or to host them (as a bidder).
+//! The OAuth scopes that the account of a requester or a bidder must grant.
 //!
-//! A `repo:` scope permits writing one type of record, which is named by its `NSID`, and an `rpc:` scope permits
-//! calling one method of a peer. Each list is separated by spaces, and omits the base scope `atproto`.
+//! A `repo:` scope permits writing one collection, and an `rpc:` scope permits calling one method of a peer. Each list
+//! is separated by spaces, and omits the base scope `atproto`.
 
 use atproto::oauth::scope::{Permission, Scope};
 use market_protocol::guest_events::Sender;
@@ -21,13 +21,13 @@ pub fn required_of_requester() -> String {
     format!("{} {}", renting(), trust())
 }
 
-/// Returns the scopes to request for hosting VMs, including those for publishing guest events and those of [`trust`].
+/// Returns the scopes to request for bidding, including those for publishing guest events and those of [`trust`].
 pub fn bidder() -> String {
     let identity = [KeyBinding::NSID, Offering::NSID, Heartbeat::NSID, Relays::NSID];
     let contracts = [WorkloadIdentity::NSID, FreeBid::NSID, Bid::NSID, Receipt::NSID];
     let events = [Event::NSID, OnNetwork::NSID, HostKeys::NSID, Terminated::NSID];
-    let hosting = join(&[identity, contracts, events].concat(), &[MessageKind::Bid, MessageKind::Event]);
-    format!("{hosting} {} {}", trust(), guest_events(Sender::Guest))
+    let bidding = join(&[identity, contracts, events].concat(), &[MessageKind::Bid, MessageKind::Event]);
+    format!("{bidding} {} {}", trust(), guest_events(Sender::Guest))
 }
 
 /// Returns the scopes for the records of the [`trust`](crate::trust) module.

@@ -1,4 +1,4 @@
-//! Keeps signing keys and OAuth sessions in the vault. Accounts are identified by their DID (AT Protocol account ID).
+//! Keeps signing keys and OAuth sessions in the vault.
 
 use crate::{ErrorKind, Result, unavailable};
 use async_trait::async_trait;

@@ -1,7 +1,4 @@
-//! Workload tokens: short-lived JWTs with which a rented VM proves its identity.
-//!
-//! The VM's host (the bidder) issues them. The renter verifies them with the host's public keys before it sends secrets
-//! to the VM. The winning bid names the issuer and the template of the subject.
+//! Issues and verifies workload tokens. The winning bid names their issuer and the template of their subject.
 
 use crate::{ErrorKind, Network, Result, secrets};
 use atproto::jwt::{self, Header, Unverified};
@@ -50,7 +47,8 @@ impl TokenIssuer {
 
     /// Returns a token that is valid for five minutes.
     pub fn sign(&self, issuer: &str, subject: &str, audience: &str) -> Secret {
-        let (now, key_id) = (jwt::now(), self.key.public_key().thumbprint());
+        let now = jwt::now();
+        let key_id = self.key.public_key().thumbprint();
         let claims = json!({
             "iss": issuer,
             "sub": subject,
@@ -81,8 +79,7 @@ impl TokenIssuer {
 }
 
 impl Network {
-    /// Checks that the host that won a rental (`contract`) issued the token to that rental's VM. An invalid token is
-    /// `Forbidden`.
+    /// Checks that the winner of `contract` issued the token to that contract's guest. An invalid token is `Forbidden`.
     pub async fn verify_workload_token(&self, token: &str, contract: &Contract, audience: &str) -> Result<()> {
         let token = parse(token, audience, jwt::now())?;
         let winner = contract.winner.as_ref().ok_or_else(|| rejected("is for a contract without a winner"))?;

@@ -1,8 +1,6 @@
-//! Publishes the records that determine which accounts (DIDs) may trade VMs.
+//! Publishes vouches and associations.
 //!
-//! A *vouch* declares trust in another account. An *association* lets an *agent*, such as a host's own account, trade
-//! with the vouches of its *operator*. It needs both sides: the operator calls [`associate`], and the agent calls
-//! [`set_agent_of`]. All of these statements are public.
+//! An association needs both sides: the operator calls [`associate`], and the agent calls [`set_agent_of`].
 
 mod summary;
 
@@ -35,7 +33,7 @@ pub enum Change {
 }
 
 impl Change {
-    /// Applies the change to the account with the user name or DID `subject`, and returns its DID.
+    /// Applies the change to the account with the handle or DID `subject`, and returns its DID.
     pub async fn apply(self, network: &Network, repository: &Repository, subject: &AtIdentifier) -> Result<Did> {
         let subject = match (self, subject) {
             // Trust can be withdrawn from an account that no longer resolves.
@@ -115,12 +113,12 @@ pub async fn agents(network: &Network, operator: &Did) -> Result<Vec<Did>> {
     list_subjects(network, operator, |_: Association| true).await
 }
 
-/// Lists the accounts that an agent's identity document names as its operators, whether or not they agree.
+/// Lists the accounts that an agent's DID document names as its operators, whether or not they agree.
 pub fn claimed_operators(document: &DidDocument) -> Vec<Did> {
     document.also_known_as.iter().filter_map(|alias| alias.strip_prefix(AGENT_OF_PREFIX)?.parse().ok()).collect()
 }
 
-/// Adds `operator` to the agent's identity document, or removes it if `is_agent` is false.
+/// Adds `operator` to the agent's DID document, or removes it if `is_agent` is false.
 ///
 /// Most servers require the account's main password, and the `email_token` from [`request_email_token`].
 pub async fn set_agent_of(
@@ -130,19 +128,22 @@ pub async fn set_agent_of(
     is_agent: bool,
     email_token: Option<&str>,
 ) -> Result<()> {
-    let (did, alias) = (agent.did(), format!("{AGENT_OF_PREFIX}{operator}"));
+    let did = agent.did();
+    let alias = format!("{AGENT_OF_PREFIX}{operator}");
     let mut aliases = network.resolver().refresh_did(did).await.map_err(unavailable)?.also_known_as.clone();
     if aliases.contains(&alias) == is_agent {
         return Ok(());
     }
-    // Only `did:plc` documents are kept in a directory (PLC) that the account's server can update.
+    // Only `did:plc` documents are kept in the PLC directory, which the account's PDS can update.
     if !did.as_str().starts_with("did:plc:") {
         let verb = if is_agent { "add" } else { "remove" };
         let reason = format!("{did} hosts its own did.json; edit it to {verb} the alsoKnownAs entry {alias}");
         return Err(ErrorKind::InvalidRequest.error(reason));
     }
     aliases.retain(|existing| *existing != alias);
-    aliases.extend(is_agent.then_some(alias));
+    if is_agent {
+        aliases.push(alias);
+    }
     let mut input = json!({"alsoKnownAs": aliases});
     if let Some(token) = email_token {
         input["token"] = token.into();
@@ -152,7 +153,7 @@ pub async fn set_agent_of(
     network.resolver().refresh_did(did).await.map(drop).map_err(unavailable)
 }
 
-/// Asks the account's server to email the code that authorizes a change to its identity document.
+/// Asks the account's PDS to email the code that authorizes a change to its DID document.
 pub async fn request_email_token(account: &Repository) -> Result<()> {
     account.call(&Call::procedure("com.atproto.identity.requestPlcOperationSignature")).await.map(drop)
 }

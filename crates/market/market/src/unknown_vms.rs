@@ -1,7 +1,7 @@
 //! Releases the VMs that a requester has rented but no longer knows, as after a restore from a backup.
 //!
-//! The account's public *accept* record is the only trace of such a VM. It names the requester's callback. A bidder of
-//! this project destroys the VM when that record has been absent for a grace period.
+//! The accept is the only trace of such a VM. It names the requester's callback. A bidder of this project destroys the
+//! VM when the accept has been absent for a grace period.
 
 use crate::{Contracts, Result};
 use atproto::Did;

@@ -1,8 +1,4 @@
 //! The bidder's configuration and capacity checks.
-//!
-//! A *bidder* is a host that rents out VMs. It advertises itself with an *offering*, bids on requests for proposals
-//! (RFPs), and starts a VM when the requester publishes an *accept* record for its bid. The *runtime* is the caller
-//! that stores the bidder's state and performs its I/O.
 
 use super::{Bid, Phase};
 use crate::error::ensure;
@@ -17,9 +13,9 @@ use jiff::{SignedDuration, Timestamp};
 pub struct Options {
     /// The total resources of all VMs.
     pub capacity: Resources,
-    /// The public URL of the server that issues OIDC tokens to the VMs.
+    /// The public URL of the guest control plane.
     pub guest_control_plane_url: String,
-    /// The bidder's rules for which requests it serves.
+    /// The bidder's policy.
     pub policy: Policy,
     /// Rejects new RFPs and accepts. Existing VMs keep running.
     pub suspended: bool,
@@ -32,7 +28,7 @@ pub struct Options {
 }
 
 impl Options {
-    /// Returns the default configuration for a host.
+    /// Returns the default configuration.
     pub fn new(capacity: Resources, guest_control_plane_url: String) -> Self {
         Self {
             capacity,
@@ -88,15 +84,15 @@ impl Usage {
 /// The inputs of a bidder's state transition.
 #[derive(Clone, Copy)]
 pub struct Context<'a> {
-    /// Read access to the records and identity documents that accounts have published.
+    /// Read access to the records and DID documents that accounts have published.
     pub facts: &'a dyn Facts,
     /// The bidder's identity.
     pub signer: &'a Signer,
     /// The configuration.
     pub options: &'a Options,
-    /// The current totals. The runtime must handle accepts one at a time, so that these stay accurate.
+    /// The current totals. The driver must handle accepts one at a time, so that these stay accurate.
     pub usage: Usage,
-    /// Checks that the host supports a VM's user data, image and location. The error is sent to the requester.
+    /// Checks that the bidder supports a VM's user data, image and location. The error is sent to the requester.
     pub check_vm: &'a dyn Fn(&Vm) -> Result<(), String>,
     /// The current time.
     pub now: Timestamp,

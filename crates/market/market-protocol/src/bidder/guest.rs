@@ -1,5 +1,4 @@
-//! The files that a bidder (the host of a rented VM) writes into a general-purpose guest, and that the guest agent
-//! reads.
+//! The files that a bidder writes into a plain VM, and that the guest agent reads.
 
 use serde::{Deserialize, Serialize};
 
@@ -17,7 +16,7 @@ pub const ADDRESS_PATH: &str = "/run/guest-fqdn";
 #[serde(rename_all = "camelCase", default)]
 #[non_exhaustive]
 pub struct BidderConfig {
-    /// The URL of the bidder's HTTP API for guests, without a trailing slash.
+    /// The URL of the guest control plane, without a trailing slash.
     pub base: String,
     /// The token audience with which the guest publishes and receives events.
     pub audience: String,
@@ -27,9 +26,9 @@ pub struct BidderConfig {
     pub token_path: String,
     /// The guest's login name.
     pub role: String,
-    /// The URLs of the bidder's relays for iroh, a peer-to-peer transport.
+    /// The URLs of the bidder's link relays.
     pub link_relays: Vec<String>,
-    /// CA certificates of the relays, in addition to the public roots.
+    /// CA certificates of the link relays, in addition to the public roots.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub link_relay_ca_pem: Option<String>,
     /// The network settings for WebRTC.

@@ -1,14 +1,13 @@
-//! The host's (bidder's) forwarding of events between the renter (requester) and the software in its VM (the guest).
+//! The bidder's forwarding of guest events.
 //!
-//! The requester's events are verified and kept in a log, which the guest follows. The guest's events are signed and
-//! published in the bidder's repository, each as a payload and an envelope. They stay there, and a guest is not
-//! trusted, so their rate, number and size are limited.
+//! The requester's events are verified and kept in a log, which the guest follows. The guest's events stay in the
+//! bidder's repository, and a guest is not trusted, so their rate, number and size are limited.
 
 use super::{Bid, Context, Phase};
 use crate::error::{ensure, invalid};
 use crate::guest_events::{self, EventLog, MAX_TOPICS, Sender, Topic};
 use crate::outbox::Action;
-use crate::{Message, MessageKind, Result, StrongRef, rkey};
+use crate::{Result, StrongRef, rkey};
 use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -38,6 +37,36 @@ impl GuestChannel {
     pub(super) fn is_unused(&self) -> bool {
         *self == Self::default()
     }
+
+    /// Checks that the guest may publish another event of `topic` at `now`.
+    fn check_limits(&self, topic: &Topic, now: Timestamp) -> Result<()> {
+        ensure!(
+            self.next_index(topic) > 0 || self.published.len() < MAX_TOPICS,
+            InvalidRequest,
+            "a guest can use at most {MAX_TOPICS} combinations of type, tag and kind"
+        );
+        ensure!(
+            self.published.values().sum::<u64>() < MAX_EVENTS && self.published_bytes < MAX_PAYLOAD_BYTES,
+            InvalidRequest,
+            "a guest can publish at most {MAX_EVENTS} events and {} MiB",
+            MAX_PAYLOAD_BYTES >> 20
+        );
+        ensure!(
+            self.reset_after_event(now) <= now + EVENT_INTERVAL * MAX_BURST,
+            CapacityExceeded,
+            "a guest can publish {MAX_BURST} events at once, and then one every {EVENT_INTERVAL:#}"
+        );
+        Ok(())
+    }
+
+    fn next_index(&self, topic: &Topic) -> u64 {
+        self.published.get(topic).copied().unwrap_or(0)
+    }
+
+    /// Returns the value of `rate_limit_reset` after another event at `now`.
+    fn reset_after_event(&self, now: Timestamp) -> Timestamp {
+        self.rate_limit_reset.max(now) + EVENT_INTERVAL
+    }
 }
 
 impl Bid {
@@ -52,41 +81,21 @@ impl Bid {
     pub fn publish_guest_event(&mut self, context: &Context<'_>, record: &Value) -> Result<()> {
         let kind = Sender::Guest.kind(record["$type"].as_str().unwrap_or_default())?;
         let topic = (kind.topic)(record)?;
-        let contract = self.contract.as_mut().filter(|_| self.phase == Phase::Running);
-        let contract = contract.ok_or_else(|| invalid("the VM is not running"))?;
+        let (Phase::Running, Some(contract)) = (self.phase, &mut self.contract) else {
+            return Err(invalid("the VM is not running"));
+        };
         let channel = &mut contract.guest;
-        let index = channel.published.get(&topic).copied().unwrap_or(0);
-        ensure!(
-            index > 0 || channel.published.len() < MAX_TOPICS,
-            InvalidRequest,
-            "a guest can use at most {MAX_TOPICS} combinations of type, tag and kind"
-        );
-        ensure!(
-            channel.published.values().sum::<u64>() < MAX_EVENTS && channel.published_bytes < MAX_PAYLOAD_BYTES,
-            InvalidRequest,
-            "a guest can publish at most {MAX_EVENTS} events and {} MiB",
-            MAX_PAYLOAD_BYTES >> 20
-        );
-        let reset = channel.rate_limit_reset.max(context.now) + EVENT_INTERVAL;
-        ensure!(
-            reset <= context.now + EVENT_INTERVAL * MAX_BURST,
-            CapacityExceeded,
-            "a guest can publish {MAX_BURST} events at once, and then one every {EVENT_INTERVAL:#}"
-        );
+        channel.check_limits(&topic, context.now)?;
         let unwritten = self.outbox.entries().iter().filter(|entry| creates_payload(&entry.action)).count();
         ensure!(unwritten < MAX_UNWRITTEN_EVENTS, CapacityExceeded, "the guest's earlier events are not published yet");
 
+        let index = channel.next_index(&topic);
         let keys = rkey::guest_event(&contract.receipt.uri, &topic, index);
         let [payload, envelope] = (kind.sign)(context.signer, keys, &contract.receipt, record, context.now)?;
         channel.published.insert(topic, index + 1);
         channel.published_bytes += payload.value.to_string().len();
-        channel.rate_limit_reset = reset;
-        let message = Message::new(MessageKind::Event, &envelope);
-        self.outbox.push(Action::CreateRecord(payload));
-        self.outbox.push(Action::CreateRecord(envelope));
-        if contract.callback.is_some() {
-            self.outbox.push_call(&self.rfp.uri.repo, contract.callback.clone(), message);
-        }
+        channel.rate_limit_reset = channel.reset_after_event(context.now);
+        self.queue_event([payload, envelope]);
         Ok(())
     }
 
@@ -108,13 +117,15 @@ impl Bid {
     /// Writes are normally retried forever, but this one would block the report of the VM's termination. The later
     /// events of the topic are dropped too, because the requester stops reading at the first missing number.
     pub(super) fn drop_refused_guest_event(&mut self, id: u64, result: &Result<()>) -> bool {
-        let (Some(Action::CreateRecord(payload)), Some(contract)) = (self.outbox.action(id), &mut self.contract) else {
-            return false;
-        };
-        if !result.as_ref().is_err_and(|error| !error.is_retryable()) || !guest_events::is_payload(&payload.uri) {
+        let Some(Action::CreateRecord(payload)) = self.outbox.action(id) else { return false };
+        let Some(contract) = &mut self.contract else { return false };
+        let is_refused = result.as_ref().is_err_and(|error| !error.is_retryable());
+        if !is_refused || !guest_events::is_payload(&payload.uri) {
             return false;
         }
-        let (topic, refused) = (Topic::of_fields(&payload.uri.collection, &payload.value), payload.uri.rkey.clone());
+        let topic = Topic::of_fields(&payload.uri.collection, &payload.value);
+        let refused_key = payload.uri.rkey.clone();
+        // Cancel the topic's events from the newest back to the refused one.
         let count = contract.guest.published.entry(topic.clone()).or_default();
         while *count > 0 {
             *count -= 1;
@@ -124,7 +135,7 @@ impl Bid {
                 Action::Call(call) => call.message.reference.uri.rkey == keys.event,
                 _ => false,
             });
-            if keys.payload == refused {
+            if keys.payload == refused_key {
                 break;
             }
         }

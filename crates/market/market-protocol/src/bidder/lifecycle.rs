@@ -1,9 +1,4 @@
-//! The transitions after a bid is placed: expiry, VM start, guest reports and termination.
-//!
-//! This is the host's (bidder's) side of a VM rental. The renter (requester) chooses a bid on its request (RFP) by
-//! publishing an *accept* record, and the host confirms with a *receipt*. The renter ends the rental with a delete
-//! event or by removing its accept. `facts` reads records from each party's public repository. Side effects are queued
-//! in the outbox, and the caller (the runtime) reports their results to `complete`.
+//! The bidder's transitions after a bid is placed: expiry, VM start, guest reports and termination.
 
 use super::{Bid, Context, Phase};
 use crate::attestation::verify;
@@ -11,7 +6,7 @@ use crate::error::{ensure, invalid};
 use crate::outbox::Action;
 use crate::records::{Delete, Event, HostKeys, OnNetwork, Terminated, TerminationReason};
 use crate::rkey::{self, EventKeys};
-use crate::{Message, MessageKind, Record, RecordType, RecordUri, Result, guest_events};
+use crate::{Record, RecordType, RecordUri, Result, guest_events};
 use jiff::Timestamp;
 
 /// Limits the records that a guest can cause in the bidder's repository.
@@ -88,7 +83,7 @@ impl Bid {
         self.begin_termination(Terminated { reason, observed_at: now, exit_code, request: None });
     }
 
-    /// Returns whether the runtime may delete this state. A rejection is kept, so that a repeated accept gets it again.
+    /// Returns whether the driver may delete this state. A rejection is kept, so that a repeated accept gets it again.
     ///
     /// A later replay of the RFP is refused, because the RFP has expired or the bid record exists.
     pub fn is_finished(&self, now: Timestamp) -> bool {
@@ -136,7 +131,7 @@ impl Bid {
                     self.terminate(TerminationReason::DeletedOnRequest, None, context.now);
                 }
             }
-            // An outage is not evidence that the requester has ended the rental.
+            // An outage is not evidence that the requester has released the VM.
             Err(_) => {}
         }
         if let Ok(Some(event)) = context.facts.record(&delete) {
@@ -168,7 +163,7 @@ impl Bid {
         Ok(())
     }
 
-    /// Queues the records of an event and a call to notify the requester, unless the event was already published.
+    /// Signs and queues an event, unless it was already published.
     fn publish<T: RecordType>(
         &mut self,
         context: &Context<'_>,
@@ -180,14 +175,10 @@ impl Bid {
         if contract.published_events.contains(&keys.event) {
             return Ok(());
         }
-        let [payload, event] = context.signer.sign_event(keys, &contract.receipt, payload, context.now)?;
-        let message = Message::new(MessageKind::Event, &event);
-        contract.published_events.insert(event.uri.rkey.clone());
-        self.outbox.push(Action::CreateRecord(payload));
-        self.outbox.push(Action::CreateRecord(event));
-        if contract.callback.is_some() {
-            self.outbox.push_call(&self.rfp.uri.repo, contract.callback.clone(), message);
-        }
+        let event_key = keys.event.clone();
+        let records = context.signer.sign_event(keys, &contract.receipt, payload, context.now)?;
+        contract.published_events.insert(event_key);
+        self.queue_event(records);
         Ok(())
     }
 }

@@ -138,7 +138,9 @@ impl Reader<'_> {
 
     fn map(&mut self, depth: usize, line: usize) -> Result<Node> {
         self.count(NODE_BYTES)?;
-        let (mut fields, mut names, mut inherited) = (Vec::new(), BTreeSet::new(), Vec::new());
+        let mut fields = Vec::new();
+        let mut names = BTreeSet::new();
+        let mut inherited = Vec::new();
         while let Some(key) = self.next_node(depth + 1)? {
             let name = key.text().filter(|name| (1..=MAX_KEY_BYTES).contains(&name.len())).ok_or_else(|| {
                 invalid(format!("the keys of the mapping in line {line} must be text of 1 to {MAX_KEY_BYTES} bytes"))

@@ -1,9 +1,6 @@
 //! The built-in actions, which implement the named policies.
 //!
-//! A policy decides whether two accounts (DIDs) may enter a VM rental. It is written like a GitHub Actions workflow,
-//! whose steps can use only these actions. An account's *association chain* is the account and all that it acts for,
-//! and the ends of the chain are its *operators*. Accounts with a common operator always trust each other. Otherwise,
-//! trust needs a *vouch* (a published statement of trust) or mutual follows, which `Facts` looks up.
+//! Accounts with a common operator always trust each other. Otherwise, trust needs a vouch or mutual follows.
 
 use super::Request;
 use super::expression::to_text;
@@ -69,7 +66,8 @@ impl Action {
         let require = |violation: &str, relation: Relation| -> Result<Option<String>> {
             let did =
                 |name: &str| to_text(&inputs[name]).parse::<Did>().map_err(|error| invalid(format!("{name}: {error}")));
-            let (own, peer) = (did("self-did")?, did("counterparty-did")?);
+            let own = did("self-did")?;
+            let peer = did("counterparty-did")?;
             Ok((!are_related(facts, request, &own, &peer, relation)?).then(|| format!("{own} {violation} {peer}")))
         };
         match (self, request.terms) {

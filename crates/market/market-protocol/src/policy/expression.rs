@@ -1,6 +1,4 @@
 //! Evaluates `${{ }}` expressions: strings, booleans, context paths, parentheses, `!`, `==`, `!=`, `&&` and `||`.
-//!
-//! They appear in the policies for VM rentals, which are workflows in a subset of the GitHub Actions syntax.
 
 use crate::Result;
 use crate::error::{ensure, invalid};

@@ -1,7 +1,4 @@
 //! Finds mistakes in a policy before it is used, by running its workflow for two made-up accounts.
-//!
-//! A policy is a workflow in GitHub Actions syntax. It decides whether a host (bidder) may serve a requester's request
-//! for a VM (RFP), and reads the accounts' public records through `Facts`.
 
 use super::workflow::Workflow;
 use super::{Perspective, Request, Terms};
@@ -18,7 +15,7 @@ impl Policy {
         let requester: &Did = &"did:web:requester.invalid".parse().map_err(invalid)?;
         let bidder: &Did = &"did:web:bidder.invalid".parse().map_err(invalid)?;
         let now = Timestamp::UNIX_EPOCH;
-        // Creating the policy's record checks its size. Its reference also stands in for that of a request.
+        // Creating the policy's record checks its size. Its reference also stands in for that of an RFP.
         let rfp = &Record::new(requester, rkey::singleton(), self, now)?.reference();
         let terms = Terms { rfp, bid: Some(rfp), accept: None, cpus: 1, bid_payload: FreeBid::NSID };
         for perspective in [Perspective::Bidder, Perspective::Requester] {

@@ -1,8 +1,4 @@
-//! Parses and runs a workflow.
-//!
-//! A workflow is a policy that allows or denies a VM rental (`Request`), written in a subset of the GitHub Actions
-//! syntax. Each step runs a built-in check, which may read public records through `Facts`, and outputs `allow` and a
-//! list of `violations`.
+//! Parses and runs a workflow. Each step runs a built-in action, which outputs `allow` and a list of `violations`.
 
 use super::actions::{ARGUMENT_NAMES, Action};
 use super::expression::{Scope, to_text};

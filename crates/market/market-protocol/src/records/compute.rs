@@ -1,8 +1,4 @@
-//! The records that describe a VM and its workload identity.
-//!
-//! In the VM market, a renter (requester) publishes a `Vm` record, and a host (bidder) attaches a `WorkloadIdentity` to
-//! its bid. The latter tells software in the VM how to get OIDC tokens from the host's token server, the *guest control
-//! plane*. The protocol fixes the field names. `NSID` is a record's type name, and a DID is an account ID.
+//! The records that describe a VM and its workload identity. The protocol fixes their field names.
 
 use crate::error::{ensure, invalid};
 use crate::{RecordType, Result};
@@ -69,7 +65,7 @@ impl Vm {
     }
 }
 
-/// The size of a VM or the capacity of a host.
+/// The size of a VM or the capacity of a bidder.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Resources {

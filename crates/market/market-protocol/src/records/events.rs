@@ -1,8 +1,4 @@
-//! The payloads of VM events.
-//!
-//! During a VM rental, the host (bidder) publishes these records to report the guest's addresses, SSH host keys and
-//! termination. The renter (requester) publishes one to end the rental. `NSID` is a record's type name. An *iroh
-//! ticket* is an address for the peer-to-peer transport iroh.
+//! The payloads of the events that report a VM's addresses, host keys and termination, or release it.
 
 use crate::error::{ensure, invalid};
 use crate::{RecordType, Result, StrongRef};

@@ -1,9 +1,7 @@
-//! The payloads of guest events, which the renter of a VM (the requester) and the software in the VM (the guest)
-//! exchange.
+//! The payloads of guest events.
 //!
-//! A guest has no repository, so its host (the bidder) publishes its events. All of these records are public. A
-//! *ciphertext* is the output of [`sealing::seal`]. [`Sender`](crate::guest_events::Sender) defines which side may send
-//! each type.
+//! A *ciphertext* is the output of [`sealing::seal`]. [`Sender`](crate::guest_events::Sender) defines which side may
+//! send each type.
 
 use super::events::is_label;
 use crate::error::ensure;

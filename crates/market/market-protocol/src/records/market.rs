@@ -1,9 +1,4 @@
 //! The records that advertise a bidder and form a contract.
-//!
-//! A *contract* is a VM rental. The requester publishes a request for proposals (RFP), hosts (bidders) publish bids,
-//! the requester publishes an *accept* for one, and the winner confirms with a *receipt*. Records refer to each other
-//! by URI and content hash (`StrongRef`). An NSID is a type name, a DID is an account ID, and XRPC is the parties' HTTP
-//! API.
 
 use crate::error::ensure;
 use crate::{RecordType, RecordUri, Result, StrongRef};
@@ -52,7 +47,7 @@ impl Offering {
 pub struct Endpoint {
     /// `iroh`, `webrtc` or `https`.
     pub kind: String,
-    /// A peer-to-peer iroh address, a WebRTC listener or an origin, depending on the kind.
+    /// A ticket, a WebRTC listener or an origin, depending on the kind.
     pub address: String,
 }
 
@@ -74,7 +69,7 @@ impl RecordType for Heartbeat {
     const NSID: &'static str = "com.publicdomainrelay.temp.market.heartbeat";
 }
 
-/// The relays (servers that index and stream accounts' records) that a participant uses.
+/// The AT Protocol relays that a party uses.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Relays {
     /// The relay URLs.

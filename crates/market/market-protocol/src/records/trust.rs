@@ -1,9 +1,4 @@
 //! The records that express trust: key bindings, associations, vouches, policies and grants.
-//!
-//! Hosts (bidders) and renters (requesters) of VMs publish these in their AT Protocol repositories. A DID is an
-//! account's ID, and its DID document lists its keys. An *agent* is an account that acts for another, its *principal*.
-//! A *contract* is one rental, identified by the record that accepted the bid. gha-lite is a subset of the GitHub
-//! Actions syntax.
 
 use crate::{RecordType, StrongRef};
 use atproto::Did;
@@ -120,7 +115,7 @@ pub struct PolicyArguments {
     pub args: Option<Map<String, Value>>,
 }
 
-/// The requester's permission for a bidder to issue OIDC tokens to the rented VM.
+/// The requester's permission for a bidder to issue workload tokens to the rented VM.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Grant {

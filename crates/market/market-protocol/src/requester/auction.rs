@@ -1,9 +1,4 @@
-//! The transitions up to the accept: inviting bidders, verifying bids and selecting a winner.
-//!
-//! To rent a VM, the requester publishes a request for proposals (RFP) and invites hosts (bidders), which are
-//! identified by account ID (DID). It chooses a bid by publishing an *accept* record, and replaces the winner if no
-//! confirmation (*receipt*) follows. `declined` lists the bidders that refused the RFP, and `denied` those whose bid
-//! the requester refused. `facts` reads the peers' public records, and the outbox queues this side's writes and calls.
+//! The requester's transitions up to the accept: inviting bidders, verifying bids and selecting a winner.
 
 use super::{Candidate, Context, Contract, Outcome, Step, Winner};
 use crate::attestation::{read_payload, verify};
@@ -111,7 +106,8 @@ impl Contract {
     }
 
     fn verify_bid(&self, context: &Context<'_>, record: &Record) -> Result<Candidate> {
-        let (facts, bidder) = (context.facts, &record.uri.repo);
+        let facts = context.facts;
+        let bidder = &record.uri.repo;
         let Bid { payload, config, submit_accept, .. } = verify(facts, record)?;
         let cost = if payload.uri.is::<PaidBid>() {
             read_payload::<PaidBid>(facts, bidder, &payload)?.cost
@@ -173,7 +169,8 @@ impl Contract {
         }
     }
 
-    /// Makes `bid` the winner. If the VM needs OIDC tokens, also publishes a `Grant` that lets the bidder issue them.
+    /// Makes `bid` the winner. If the VM needs workload tokens, also publishes a `Grant` that lets the bidder issue
+    /// them.
     fn accept(&mut self, context: &Context<'_>, bid: &Candidate) -> Result<()> {
         let Context { signer, now, .. } = *context;
         // Check again, because the trust records that the policy reads may have changed since the bid arrived.

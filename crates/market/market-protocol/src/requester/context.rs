@@ -1,8 +1,4 @@
 //! The requester's configuration and the specification of a contract.
-//!
-//! A *contract* is the rental of one VM. The requester publishes a request for proposals (RFP), hosts (bidders) bid,
-//! the requester publishes an *accept*, and the winner confirms with a *receipt*. The VM is *held* from when it is
-//! ready until it is released. Parties are identified by their AT Protocol account ID (DID).
 
 use crate::guest_events::Topic;
 use crate::policy::Perspective;
@@ -68,7 +64,7 @@ pub struct Spec {
     pub bidder_dids: Vec<Did>,
     /// Bidders that cannot win.
     pub deny_bidder_dids: Vec<Did>,
-    /// The audiences for which the guest may obtain OIDC tokens from its host.
+    /// The audiences for which the guest may obtain workload tokens from the bidder.
     pub token_audiences: Vec<String>,
     /// Whether the guest must report an address and host keys. A guest that only dials out needs neither.
     pub wait_for_network: bool,
@@ -114,13 +110,13 @@ impl Spec {
 /// The inputs of a requester's state transition.
 #[derive(Clone, Copy)]
 pub struct Context<'a> {
-    /// Read access to the records and identity documents that accounts have published.
+    /// Read access to the records and DID documents that accounts have published.
     pub facts: &'a dyn Facts,
     /// The requester's identity.
     pub signer: &'a Signer,
     /// The configuration.
     pub options: &'a Options,
-    /// The accounts that advertise VMs, according to the network's indexing services (relays).
+    /// The bidders that the AT Protocol relays list.
     pub discovered_bidders: &'a [Did],
     /// The current time.
     pub now: Timestamp,

@@ -1,8 +1,6 @@
-//! The renter's (requester's) exchange of events with the software in its VM (the guest).
+//! The requester's exchange of events with its guest.
 //!
-//! The requester publishes an event as two records, a payload and an envelope, and then calls the host (bidder), which
-//! forwards it. The bidder publishes the guest's events in the same way. A requester without a callback or an event
-//! stream gets no notification of those, so it also polls the [`Topic`]s that it expects.
+//! A requester without a callback or an event stream gets no messages, so it also polls the [`Topic`]s that it expects.
 
 use super::{Context, Contract, Step, Winner};
 use crate::attestation::verify;
@@ -13,7 +11,7 @@ use crate::records::Event;
 use crate::records::guest::{
     R2Release, R2Released, RequesterDid, Secrets, SecretsApplied, SecretsUpdated, SignalKind, SignalWebRtc,
 };
-use crate::{Error, Message, MessageKind, Record, RecordType, RecordUri, Result, StrongRef, rkey};
+use crate::{Error, Record, RecordType, RecordUri, Result, StrongRef, rkey};
 use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -41,7 +39,7 @@ pub enum Delivery {
     Published,
     /// The bidder has acknowledged the event.
     Acknowledged,
-    /// The requester's server refused the records, or the bidder refused the event.
+    /// The requester's PDS refused the records, or the bidder refused the event.
     Failed(Error),
 }
 
@@ -91,8 +89,8 @@ impl GuestChannel {
     }
 
     fn progress(&mut self, topic: &Topic) -> Result<&mut Progress> {
-        let has_room = self.topics.len() < MAX_TOPICS || self.topics.contains_key(topic);
-        ensure!(has_room, InvalidRequest, "a guest can publish on at most {MAX_TOPICS} topics");
+        let is_within_limit = self.topics.len() < MAX_TOPICS || self.topics.contains_key(topic);
+        ensure!(is_within_limit, InvalidRequest, "a guest can publish on at most {MAX_TOPICS} topics");
         Ok(self.topics.entry(topic.clone()).or_default())
     }
 
@@ -133,7 +131,7 @@ impl Contract {
         let id = self.guest.next_id;
         let keys = rkey::requester_event(&format!("{}#{id}", receipt.uri));
         let [payload, envelope] = context.signer.sign_event(keys, &receipt, payload, context.now)?;
-        self.make_room()?;
+        self.evict_oldest_if_full()?;
         if let Some(topic) = reply_topic(&payload) {
             self.expect_guest_event(&topic, context.now)?;
         }
@@ -144,10 +142,7 @@ impl Contract {
             envelope: envelope.uri.clone(),
             delivery: Delivery::Pending { error: None },
         });
-        let message = Message::new(MessageKind::Event, &envelope);
-        self.create_record(payload);
-        self.create_record(envelope);
-        self.outbox.push_call(bid.bidder(), bid.callback.clone(), message);
+        self.queue_event(&bid, [payload, envelope]);
         Ok(id)
     }
 
@@ -165,7 +160,7 @@ impl Contract {
     }
 
     /// Deletes the oldest sent event if the limit is reached.
-    fn make_room(&mut self) -> Result<()> {
+    fn evict_oldest_if_full(&mut self) -> Result<()> {
         if self.guest.sent.len() < MAX_SENT_EVENTS {
             return Ok(());
         }

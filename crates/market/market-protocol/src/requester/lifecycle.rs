@@ -1,16 +1,14 @@
-//! The transitions after the accept: the receipt, the bidder's events and the release.
+//! The requester's transitions after the accept: the receipt, the bidder's events and the release.
 //!
-//! This is the renter's side of a VM rental (contract), after it has chosen a host (bidder) with an *accept* record.
-//! The host confirms with a *receipt*, and then publishes events with the VM's address, SSH host keys and termination.
-//! Notifications can be lost, so the renter also polls for these records through `facts`, at the keys that `rkey`
-//! computes.
+//! Messages can be lost, so the requester also polls for these records, at the keys that [`rkey`] computes.
 
 use super::{Context, Contract, Outcome, Step, Winner};
 use crate::attestation::{read_payload, verify, verify_receipt_binding};
 use crate::error::ensure;
 use crate::outbox::Action;
 use crate::records::{Accept, Delete, Event, HostKeys, OnNetwork, Receipt, Terminated};
-use crate::{ErrorKind, Facts, Message, MessageKind, Record, RecordUri, Result, guest_events, rkey};
+use crate::rkey::{self, EventKeys};
+use crate::{ErrorKind, Facts, Record, RecordUri, Result, guest_events};
 use jiff::Timestamp;
 use serde_json::json;
 
@@ -19,7 +17,10 @@ const MAX_ADDRESSES: usize = 32;
 impl Contract {
     /// Reads the records that the winner is expected to publish next. The next poll retries after an error.
     pub(super) fn poll_winner(&mut self, context: &Context<'_>) {
-        let Some(winner) = self.winner.as_ref().filter(|_| self.step() != Step::Released) else { return };
+        if self.step() == Step::Released {
+            return;
+        }
+        let Some(winner) = &self.winner else { return };
         let bidder = winner.bid.bidder().clone();
         let Some(receipt) = &winner.receipt else {
             let uri = RecordUri::new::<Receipt>(&bidder, rkey::receipt(&winner.accept.reference()));
@@ -28,22 +29,29 @@ impl Contract {
             }
             return;
         };
-        let is_starting = self.step() == Step::Receipt && self.spec.wait_for_network;
-        let expected = [
-            (is_starting && winner.address().is_none()).then(|| rkey::on_network(&receipt.uri, None)),
-            (is_starting && winner.host_keys.is_empty()).then(|| rkey::host_keys(&receipt.uri)),
-            Some(rkey::terminated(&receipt.uri)),
-        ];
-        let tagged = self.missing_address_tags().map(|tag| rkey::on_network(&receipt.uri, Some(tag)));
-        for keys in tagged.chain(expected.into_iter().flatten()).collect::<Vec<_>>() {
+        for keys in self.expected_events(winner, &receipt.uri) {
             if let Ok(Some(record)) = context.facts.record(&RecordUri::new::<Event>(&bidder, keys.event)) {
                 let _ = self.receive_event(context, &record);
             }
         }
     }
 
+    /// Returns the keys of the reports that the winner has not delivered yet.
+    fn expected_events(&self, winner: &Winner, receipt: &RecordUri) -> Vec<EventKeys> {
+        let mut keys: Vec<_> = self.missing_address_tags().map(|tag| rkey::on_network(receipt, Some(tag))).collect();
+        let awaits_network = self.step() == Step::Receipt && self.spec.wait_for_network;
+        if awaits_network && winner.address().is_none() {
+            keys.push(rkey::on_network(receipt, None));
+        }
+        if awaits_network && winner.host_keys.is_empty() {
+            keys.push(rkey::host_keys(receipt));
+        }
+        keys.push(rkey::terminated(receipt));
+        keys
+    }
+
     /// Returns the winner if it is the author of `record`.
-    fn authorize(&mut self, record: &Record) -> Result<&mut Winner> {
+    fn winner_if_author(&mut self, record: &Record) -> Result<&mut Winner> {
         let author = &record.uri.repo;
         let winner = self.winner.as_mut().filter(|winner| winner.bid.bidder() == author);
         winner.ok_or_else(|| ErrorKind::Forbidden.error(format!("{author} is not the winner of this contract")))
@@ -51,7 +59,7 @@ impl Contract {
 
     pub(super) fn receive_receipt(&mut self, context: &Context<'_>, record: &Record) -> Result<()> {
         let is_expected = matches!(self.step(), Step::WinnerSelected | Step::Accepted);
-        let winner = self.authorize(record)?;
+        let winner = self.winner_if_author(record)?;
         if !is_expected {
             return Ok(());
         }
@@ -68,9 +76,10 @@ impl Contract {
     }
 
     pub(super) fn receive_event(&mut self, context: &Context<'_>, record: &Record) -> Result<()> {
-        let (facts, bidder) = (context.facts, &record.uri.repo);
+        let facts = context.facts;
+        let bidder = &record.uri.repo;
         let is_released = self.step() == Step::Released;
-        let winner = self.authorize(record)?;
+        let winner = self.winner_if_author(record)?;
         if is_released {
             return Ok(());
         }
@@ -79,22 +88,16 @@ impl Contract {
         if winner.receipt.is_none() {
             self.receive_receipt(context, &facts.resolve(&receipt)?)?;
         }
-        let winner = self.authorize(record)?;
+        let winner = self.winner_if_author(record)?;
         ensure!(winner.receipt.as_ref() == Some(&receipt), InvalidRequest, "the event is for another contract");
         if payload.uri.is::<OnNetwork>() {
-            let address: OnNetwork = read_payload(facts, bidder, &payload)?;
-            if winner.addresses.iter().all(|known| known.tag != address.tag) {
-                ensure!(
-                    winner.addresses.len() < MAX_ADDRESSES,
-                    InvalidRequest,
-                    "a guest can have at most {MAX_ADDRESSES} addresses"
-                );
-                winner.addresses.push(address);
-            }
+            winner.add_address(read_payload(facts, bidder, &payload)?)?;
         } else if payload.uri.is::<HostKeys>() && winner.host_keys.is_empty() {
             winner.host_keys = read_payload::<HostKeys>(facts, bidder, &payload)?.keys;
         } else if payload.uri.is::<Terminated>() {
-            let reason = winner.termination.insert(read_payload(facts, bidder, &payload)?).reason;
+            let termination: Terminated = read_payload(facts, bidder, &payload)?;
+            let reason = termination.reason;
+            winner.termination = Some(termination);
             if self.outcome.is_none() {
                 self.outcome = Some(Outcome::Terminated);
                 self.message = format!("the VM stopped with the reason {}", json!(reason));
@@ -122,15 +125,10 @@ impl Contract {
             return self.clean_up(context.now);
         };
         let delete = Delete { reason: "released".into() };
-        let Ok([payload, event]) =
-            context.signer.sign_event(rkey::delete(&receipt.uri), &receipt, &delete, context.now)
-        else {
+        let Ok(records) = context.signer.sign_event(rkey::delete(&receipt.uri), &receipt, &delete, context.now) else {
             return self.clean_up(context.now);
         };
-        let message = Message::new(MessageKind::Event, &event);
-        self.create_record(payload);
-        self.create_record(event);
-        self.outbox.push_call(bid.bidder(), bid.callback.clone(), message);
+        self.queue_event(&bid, records);
         self.enter(Step::Releasing, context.now);
     }
 
@@ -142,6 +140,17 @@ impl Contract {
 }
 
 impl Winner {
+    /// Stores an address, unless one with its tag is known.
+    fn add_address(&mut self, address: OnNetwork) -> Result<()> {
+        if self.addresses.iter().all(|known| known.tag != address.tag) {
+            let count = self.addresses.len();
+            ensure!(count < MAX_ADDRESSES, InvalidRequest, "a guest can have at most {MAX_ADDRESSES} addresses");
+            self.addresses.push(address);
+        }
+        Ok(())
+    }
+
+    /// Verifies that `record` is the receipt for the accept, and stores its reference.
     fn store_receipt(&mut self, facts: &dyn Facts, record: &Record) -> Result<()> {
         let receipt: Receipt = verify(facts, record)?;
         let accept: Accept = self.accept.parse()?;
@@ -149,8 +158,8 @@ impl Winner {
             receipt.accept == self.accept.reference() && receipt.rfp == accept.rfp && receipt.bid == accept.bid;
         ensure!(is_match, InvalidRequest, "the receipt is for another contract");
         verify_receipt_binding(record, &self.accept)?;
-        // `submit_event` is an address for event notifications. Current bidders copy the renter's from the accept.
-        // Older ones write their own, to which the release must then be sent.
+        // `submit_event` is a callback. Current bidders copy the requester's from the accept. Older ones write their
+        // own, to which the release must then be sent.
         if receipt.submit_event.is_some() && receipt.submit_event != accept.submit_event {
             self.bid.callback = receipt.submit_event;
         }

@@ -1,8 +1,4 @@
-//! The stored state of a contract.
-//!
-//! A contract is one VM rental, seen by the renter (requester). It publishes a request for proposals (RFP), collects
-//! bids from hosts, chooses one with an *accept*, and gets a *receipt* as confirmation. These are public AT Protocol
-//! records. A `StrongRef` is a record's URI and content hash, and a `Did` is an account ID.
+//! The requester's stored state of a contract.
 
 use super::Spec;
 use super::guest_events::GuestChannel;
@@ -44,7 +40,7 @@ pub struct Contract {
     pub outbox: Outbox,
     /// The records to delete when the contract ends, in order of creation.
     pub(super) owned_records: Vec<RecordUri>,
-    /// The events to and from the software in the VM.
+    /// The events to and from the guest.
     #[serde(default, skip_serializing_if = "GuestChannel::is_unused")]
     pub(super) guest: GuestChannel,
 }
@@ -112,7 +108,7 @@ pub struct Candidate {
     pub payload_type: String,
     /// The price. Zero for a free bid.
     pub cost: u64,
-    /// The issuer and subject of the guest's OIDC tokens.
+    /// The issuer and subject of the guest's workload tokens.
     pub identity: Option<WorkloadIdentity>,
     /// The address at which an older bidder wants to be called. `None` selects its advertised addresses.
     pub(super) callback: Option<String>,
@@ -144,7 +140,7 @@ pub struct Winner {
 }
 
 impl Winner {
-    /// Returns the guest's main address, a ticket for the peer-to-peer transport iroh. Additional addresses have tags.
+    /// Returns the guest's main address, which is a ticket. Additional addresses have tags.
     pub fn address(&self) -> Option<&str> {
         self.addresses.iter().find(|report| report.tag.is_none()).map(|report| report.address.as_str())
     }

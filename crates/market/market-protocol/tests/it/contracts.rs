@@ -1,10 +1,7 @@
 //! The contract flow and its outcomes.
 //!
-//! A contract is a VM rental: a requester publishes a request (RFP), a host bids, the requester accepts, and the host
-//! issues a receipt and starts the VM. Each `Fixture` constructor stops at one stage, and `held` means that the VM is
-//! ready. `advance(n)` moves the clock by n seconds and runs both parties. `network` holds the records that they
-//! publish, and `offline` simulates an outage of an account's server (PDS). A `Grant` lets the host issue OIDC tokens
-//! to the VM.
+//! Each `Fixture` constructor stops at one step. `advance(n)` moves the clock by n seconds and runs both parties.
+//! `network` holds the records that they publish, and `offline` simulates an outage of a PDS.
 
 pub(crate) mod fixture;
 mod guest_events;

@@ -1,7 +1,4 @@
-//! Checks that the lexicons declare the fields that the state machines write.
-//!
-//! A lexicon is the AT Protocol schema of a record type or HTTP method, and an NSID is its name. The test runs one VM
-//! rental until the VM is ready (`held`), releases it, and checks every record and call of both parties.
+//! Checks that the lexicons declare the fields of every record and call of one complete contract.
 
 use crate::contracts::fixture::Fixture;
 use market_protocol::outbox::Action;

@@ -1,8 +1,4 @@
 //! Checks records that another implementation wrote, from `../shared/oracle`. Skipped without them, except in CI.
-//!
-//! The sample is one VM rental: a request (RFP), a bid, the renter's accept and the host's receipt. The *receipt
-//! binding* is a hash that ties the receipt to the accept's content. `Network` is an in-memory store of records and of
-//! DID documents, which list an account's public keys.
 
 use crate::support::{Network, assert_error};
 use market_protocol::ErrorKind::InvalidRequest;

@@ -1,8 +1,4 @@
 //! Named policies, association chains and workflows.
-//!
-//! A policy is a workflow in GitHub Actions syntax that decides whether a host (bidder) and a renter (requester) may
-//! trade. A *vouch* is one account's published trust in another. An *association* lets an agent account act for a
-//! principal, and the last principal in such a chain is the *operator*. `Network` holds these records in memory.
 
 use crate::support::*;
 use market_protocol::ErrorKind::{Forbidden, Unavailable};
@@ -81,8 +77,8 @@ fn association_requires_alias_endorsement_and_association_record() {
     }
 }
 
-/// An association that is tied to a VM rental (contract) needs an expiry in the future. It also ends when the host
-/// publishes a termination event, or the renter deletes the `Accept` record that began the rental.
+/// An association that is tied to a VM contract (contract) needs an expiry in the future. It also ends when the bidder
+/// publishes a termination event, or the requester deletes the `Accept` record that began the contract.
 #[test]
 fn association_ends_at_expiry_or_with_its_contract() {
     let mut network = Network::default();

@@ -1,8 +1,4 @@
 //! Record validation, signatures and snapshots.
-//!
-//! `Network` is an in-memory store of the records that accounts (DIDs) publish in the VM market. A signing key is
-//! *bound* if its account has published a record that authorizes it, as `add_account` does. A `Snapshot` holds
-//! prefetched reads, and reports those that an operation still needs.
 
 use crate::support::*;
 use market_protocol::ErrorKind::{InvalidRequest, Unavailable};

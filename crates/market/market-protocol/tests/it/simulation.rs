@@ -2,8 +2,7 @@
 //!
 //! `MARKET_SEEDS=100..200` selects other seeds for the random schedules.
 //!
-//! The requester rents VMs, one per *contract*, from two hosts (bidders) that each have room for one. A PDS is the
-//! server that stores a party's records. A *durable step* is a state write or a side effect. `World::run` fails if an
+//! Each bidder has capacity for one VM. A *durable step* is a state write or a side effect. `World::run` fails if an
 //! invariant is violated, and `started_accepts` has one entry per started VM.
 
 mod runtime;

@@ -1,8 +1,4 @@
 //! In-memory repositories and fixtures.
-//!
-//! `Network` stands in for the AT Protocol in tests of the VM market, which reads it through the `Facts` trait. Each
-//! account has an ID (DID), an identity document, and a repository of public records on its server (PDS). A *vouch* is
-//! a record of trust in another account, and a *key binding* is a record that authorizes a signing key.
 
 use atproto::{Curve, Did, DidDocument, SigningKey};
 use jiff::{SignedDuration, Timestamp};

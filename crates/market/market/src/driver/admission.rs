@@ -1,7 +1,7 @@
-//! Decides whether the inbox takes another message.
+//! Decides whether the inbox accepts another message.
 //!
-//! Anyone can create accounts, and keep messages pending by making their records unreadable. *Strangers* therefore share
-//! a fixed number of places, and displace each other. The messages of *trusted* accounts need none of these places.
+//! Anyone can create accounts, and keep messages pending by making their records unreadable. Strangers therefore share
+//! a fixed number of slots, and evict each other. The messages of trusted accounts need no slot.
 
 use atproto::Did;
 use jiff::Timestamp;
@@ -13,10 +13,10 @@ pub(super) const MAX_STRANGER_MESSAGES: usize = 256;
 /// How a pending message counts toward the limits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Standing {
-    /// Its author is a party to an existing rental, or the bidder has vouched for it.
+    /// Its author is a party to an existing bid or contract, or the bidder has vouched for it.
     Trusted,
     Stranger,
-    /// It has been displaced, and its stored copy is being deleted.
+    /// It has been evicted, and its stored copy is being deleted.
     Evicted,
 }
 
@@ -35,13 +35,16 @@ pub(super) enum Admission<Name> {
     Refuse,
 }
 
-/// Decides on a message of `author`. A stranger's displaces the oldest message of a stranger that has more of them.
+/// Decides on a message of `author`. A stranger's message evicts the oldest message of a stranger that has more of
+/// them.
 pub(super) fn decide<'a, Name>(
     inbox: impl Iterator<Item = (Name, &'a Pending)>,
     author: &Did,
     standing: Standing,
 ) -> Admission<Name> {
-    let (mut own_count, mut evicted_count, mut strangers) = (0, 0, Vec::new());
+    let mut own_count = 0;
+    let mut evicted_count = 0;
+    let mut strangers = Vec::new();
     for (name, message) in inbox {
         own_count += usize::from(message.author == *author);
         match message.standing {
@@ -94,7 +97,7 @@ mod tests {
     }
 
     #[test]
-    fn strangers_displace_only_strangers_with_more_messages() {
+    fn strangers_evict_only_strangers_with_more_messages() {
         const NEW: usize = 1000;
         for (groups, author, standing, expected) in [
             (&[(3, 64, Stranger)][..], NEW, Stranger, Accept),

@@ -1,7 +1,7 @@
-//! The task that advances one VM rental until its state is deleted.
+//! The task that advances one state until it is deleted.
 //!
-//! Two loops run concurrently. One *reconciles* the state after each change and timeout. The other performs the side
-//! effects in the state's *outbox*: writes to the account's public repository, calls to the peer, and VM operations.
+//! Two loops run concurrently. One reconciles the state after each change and timeout. The other performs the side
+//! effects in its outbox.
 
 use super::{Driver, Inputs, Role, Stored};
 use crate::network::Reads;
@@ -48,7 +48,6 @@ struct Worker<R: Role> {
 /// Runs the worker for the state that `watcher` observes.
 pub(super) fn run<R: Role>(driver: Driver<R>, watcher: watch::Receiver<Stored<R>>) -> BoxFuture<'static, ()> {
     let name = watcher.borrow().name.clone();
-    // The request for proposals (RFP) that started the rental determines the account that this worker acts for.
     let account = R::rfp(&watcher.borrow().state).map(|rfp| driver.account_for(rfp));
     Box::pin(async move {
         let Some(account) = account else { return };
@@ -88,9 +87,11 @@ impl<R: Role> Worker<R> {
     }
 
     async fn outbox_loop(&self, mut watcher: watch::Receiver<Stored<R>>) {
-        let (mut running, mut busy_groups) = (FuturesUnordered::new(), HashSet::new());
+        let mut running = FuturesUnordered::new();
+        let mut busy_groups = HashSet::new();
         loop {
-            let (object, now) = (watcher.borrow_and_update().clone(), Timestamp::now());
+            let object = watcher.borrow_and_update().clone();
+            let now = Timestamp::now();
             let outbox = R::outbox(&object.state);
             for entry in outbox.ready(now) {
                 let group = ConcurrencyGroup::of(entry);
@@ -129,7 +130,9 @@ impl<R: Role> Worker<R> {
 
     /// Performs an entry, together with the following writes if possible. Returns the IDs of the finished entries.
     async fn perform(&self, state: &R::State, entry: &Entry) -> Result<Vec<u64>> {
-        let (role, network, account) = (self.driver.role(), self.driver.network(), &self.signer.did);
+        let role = self.driver.role();
+        let network = self.driver.network();
+        let account = &self.signer.did;
         match &entry.action {
             Action::StartVm(_) | Action::DestroyVm(_) => role.control_vm(state, &entry.action).await?,
             Action::Call(call) => network.deliver(&role.repository(account).await?, call).await?,
@@ -174,7 +177,7 @@ impl<R: Role> Worker<R> {
     }
 }
 
-/// Returns whether the action publishes a party's first signed message: a request for proposals or a bid.
+/// Returns whether the action publishes a party's first signed record: an RFP or a bid.
 fn starts_negotiation(action: &Action) -> bool {
     matches!(action, Action::CreateRecord(record) if record.uri.is::<Rfp>() || record.uri.is::<Bid>())
 }

@@ -1,7 +1,4 @@
-//! The HTTP methods by which a peer announces a record of a VM rental.
-//!
-//! They follow XRPC, the AT Protocol's convention for JSON over HTTP. The caller authenticates with a *service token*:
-//! a JWT that is signed with its account's key, and whose audience is the recipient's account ID (DID).
+//! The XRPC procedures by which a peer delivers a message. The caller authenticates with a service token.
 
 use super::inbox::Delivery;
 use super::{Driver, Role};
@@ -21,7 +18,7 @@ use tokio::time::timeout;
 
 const BODY_TIMEOUT: Duration = Duration::from_secs(10);
 const PUBLISH_TIMEOUT: Duration = Duration::from_secs(1);
-/// The longest lifetime with which account servers issue service tokens.
+/// The longest lifetime with which PDSes issue service tokens.
 const MAX_TOKEN_LIFETIME: Duration = Duration::from_secs(3600);
 /// A token's audience is a DID, optionally followed by the protocol's name for the market or the event service.
 const AUDIENCE_SUFFIXES: [&str; 3] = ["#pdr_temp_market", "#pdr_temp_compute_event", ""];
@@ -73,8 +70,8 @@ impl<R: Role> Driver<R> {
         let message = Message::from_call(kind, &caller, &body)?;
         let result = self.enqueue(Delivery::new(message.clone(), recipient))?.await;
         if let (MessageKind::Rfp | MessageKind::Accept, Ok(Some(name))) = (kind, &result) {
-            // A request for proposals (`Rfp`) results in a bid, and an `Accept` in a receipt. The caller polls for that
-            // record after this reply, and should find it at the first attempt.
+            // An RFP results in a bid, and an accept in a receipt. The caller polls for that record after this reply,
+            // and should find it at the first attempt.
             let _ = timeout(PUBLISH_TIMEOUT, self.wait_for_writes(name)).await;
         }
         let (status, body) = message.response(result.err().as_ref());
@@ -87,16 +84,17 @@ impl<R: Role> Driver<R> {
         let claims = Unverified::<Claims>::parse(token).ok_or(service_auth::Error::Malformed)?.claims;
         let addressee: Option<Did> = claims.aud.split('#').next().and_then(|did| did.parse().ok());
         let server = self.server_did();
-        // For a role with many accounts, the inbox compares the addressee with the account of the rental.
+        // For a role with many accounts, the inbox compares the addressee with the account of the contract.
         let account = self.role().single_account().or(addressee.as_ref());
         let audiences =
             account.into_iter().chain(&server).flat_map(|did| AUDIENCE_SUFFIXES.map(|suffix| format!("{did}{suffix}")));
         let options = VerifierOptions { max_lifetime: MAX_TOKEN_LIFETIME, ..VerifierOptions::new(audiences.collect()) };
         let verified = Verifier::new(self.network().resolver().clone(), options).verify(token, method).await?;
-        Ok((verified.iss, if addressee == server { None } else { addressee }))
+        let recipient = if addressee == server { None } else { addressee };
+        Ok((verified.iss, recipient))
     }
 
-    /// Returns this server's own ID, which is `did:web:` followed by its public host name and port.
+    /// Returns this server's own DID, which is `did:web:` followed by its public host name and port.
     fn server_did(&self) -> Option<Did> {
         let url = self.0.options.public_url.as_ref()?;
         // A `did:web` cannot contain an IP address, and only a server on loopback has one in its URL.

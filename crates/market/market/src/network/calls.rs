@@ -1,8 +1,7 @@
-//! Sends HTTP requests to the other party of a VM rental.
+//! Sends HTTP requests to a peer.
 //!
-//! A host (bidder) lists its addresses in its *offering* record. An address is an HTTPS URL, or a ticket (public key
-//! and relay servers) for iroh, a peer-to-peer transport that needs no inbound port. A renter puts a *callback* in its
-//! records instead: a URL, or `DID#service` for a URL in an account's identity document.
+//! A bidder's offering lists its addresses, each an HTTPS URL or a ticket. A requester's records name its callback: a
+//! URL, or `DID#service` for a URL in a DID document.
 
 use super::Network;
 use crate::{ErrorKind, Repository, Result, unavailable};
@@ -36,7 +35,7 @@ impl Network {
         let Some(method) = call.message.kind.method() else { return Ok(()) };
         let audience = call.audience();
         let (addresses, token) = tokio::join!(self.recipient_addresses(call), sender.service_token(&audience, method));
-        // Only the peer can reject a message, so a failure of the sender's own server is always retryable.
+        // Only the peer can reject a message, so a failure of the sender's own PDS is always retryable.
         let post = Post { token: token.map_err(unavailable)?, body: call.message.body().to_string() };
         let mut failures = Vec::new();
         for address in addresses? {
@@ -44,8 +43,8 @@ impl Network {
             let failure = match response.map(|(status, body)| Message::parse_response(status, &body)) {
                 Ok(Err(error)) if error.is_retryable() => error,
                 Ok(decision) => return decision,
-                // A final error would withdraw the renter's acceptance of a bid, although the bidder may still see that
-                // record in an event stream.
+                // A final error would withdraw the accept, although the bidder may still see that record in an event
+                // stream.
                 Err(error) if call.message.kind == MessageKind::Accept => unavailable(error),
                 Err(error) => error,
             };
@@ -82,7 +81,7 @@ impl Network {
         let url = match callback.split_once('#').and_then(|(did, name)| Some((did.parse::<Did>().ok()?, name))) {
             Some((did, name)) => {
                 let document = self.resolver.resolve_did(&did).await.map_err(unavailable)?;
-                // These are the service types that the market protocol defines for identity documents.
+                // These are the service types that the market protocol defines for DID documents.
                 ["PDRTempMarket", "PDRTempComputeEvent"].iter().find_map(|kind| document.service_endpoint(name, kind))
             }
             None => callback.parse().ok(),

@@ -1,7 +1,4 @@
-//! Finds the hosts (bidders) that currently rent out VMs.
-//!
-//! A bidder publishes an *offering* record, and rewrites a *heartbeat* record while it runs. An AT Protocol *relay*
-//! indexes the records of many servers, and can list the accounts (DIDs) that have an offering.
+//! Finds the bidders that are online, among those whose offering an AT Protocol relay lists.
 
 use super::{Network, Reads, pds_url};
 use crate::{Result, unavailable};
@@ -26,7 +23,7 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 const TIMEOUT_AFTER_FIRST_RESULT: Duration = Duration::from_secs(1);
 
 impl Network {
-    /// Asks a relay to index the server that hosts `account`.
+    /// Asks an AT Protocol relay to crawl the PDS of `account`.
     pub async fn request_crawl(&self, relay: &Url, account: &Did) -> Result<()> {
         let pds = pds_url(&self.resolver, account).await.map_err(unavailable)?;
         let call = Call::procedure("com.atproto.sync.requestCrawl").json(&json!({"hostname": pds.authority()}));
@@ -51,7 +48,8 @@ impl Network {
 
         let mut checks =
             stream::iter(candidates).map(|did| self.read_if_online(did)).buffer_unordered(CONCURRENT_READS);
-        let (mut online, mut deadline) = (Vec::new(), Instant::now() + TIMEOUT);
+        let mut online = Vec::new();
+        let mut deadline = Instant::now() + TIMEOUT;
         while online.len() < MAX_ONLINE_BIDDERS
             && let Ok(Some(result)) = timeout_at(deadline, checks.next()).await
         {
@@ -63,7 +61,7 @@ impl Network {
         }
         match listings.into_iter().find_map(Result::err) {
             Some(error) if online.is_empty() => {
-                Err(error.kind.error(format!("cannot list the bidders on a relay: {error}")))
+                Err(error.kind.error(format!("cannot list the bidders on an AT Protocol relay: {error}")))
             }
             _ => Ok(online),
         }

@@ -2,9 +2,6 @@
 //!
 //! A decision is a synchronous function that reads from a `Snapshot`. If the snapshot lacks data, the decision reports
 //! the missing `Query`s. They are fetched concurrently, and the decision runs again.
-//!
-//! The data is public AT Protocol data: a record, the identity document of an account (`Did`), or whether one account
-//! follows another. The `repo` of a record's URI is its author.
 
 use super::Network;
 use crate::{ErrorKind, Result};
@@ -80,8 +77,8 @@ impl Reads {
         if !self.started.insert(query.clone()) {
             return;
         }
-        let (network, deadline) =
-            (self.network.clone(), *self.deadline.get_or_insert_with(|| Instant::now() + TIMEOUT));
+        let network = self.network.clone();
+        let deadline = *self.deadline.get_or_insert_with(|| Instant::now() + TIMEOUT);
         let read = async move {
             match query {
                 Query::Record(uri) => {
@@ -126,7 +123,7 @@ impl Reads {
         }
     }
 
-    /// Starts reading the records that a request (RFP) or a bid refers to, which saves a round trip for each.
+    /// Starts reading the records that an RFP or a bid refers to, which saves a round trip for each.
     fn prefetch_attachments(&mut self, record: &Record) {
         let attachments = match (record.parse::<Rfp>(), record.parse::<Bid>()) {
             (Ok(rfp), _) => [Some(rfp.payload), rfp.policies.into_iter().next()],

@@ -1,7 +1,4 @@
-//! Lists an account's trust relations for display.
-//!
-//! An account has a permanent ID (DID) and a user name (handle). It can *vouch* for other accounts, and act as the
-//! *agent* of an *operator*. Each relation is published by one side, and confirmed by a statement of the other.
+//! Lists an account's vouches and associations for display.
 
 use crate::{Network, Result, unavailable};
 use atproto::{Did, Handle};
@@ -43,7 +40,7 @@ pub struct Related {
     /// Its verified handle.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub handle: Option<Handle>,
-    /// Whether it vouches in return, or agrees to the association. `None` if its server did not answer.
+    /// Whether it vouches in return, or agrees to the association. `None` if its PDS did not answer.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub confirmed: Option<bool>,
 }
@@ -68,7 +65,8 @@ async fn look_up(
     accounts: Vec<Did>,
     confirms: impl Fn(&dyn Facts, &Did) -> Option<bool> + Sync,
 ) -> Vec<Related> {
-    let (deadline, confirms) = (Instant::now() + LOOKUP_TIMEOUT, &confirms);
+    let deadline = Instant::now() + LOOKUP_TIMEOUT;
+    let confirms = &confirms;
     let describe = |did: Did| async move {
         let mut related = Related { did: did.clone(), handle: None, confirmed: None };
         if Instant::now() >= deadline {

@@ -1,8 +1,7 @@
 //! One requester and one bidder that a test advances step by step.
 //!
-//! The requester rents a VM from the bidder: it publishes a request for proposals (RFP), gets a bid, and publishes an
-//! *accept*. `Contract` and `Bid` are their state machines. The fixture applies their queued writes to `Network`, an
-//! in-memory store of public records. The two accounts *vouch* for (trust) each other, as the default policy requires.
+//! The fixture applies their queued writes to `Network`. The two accounts vouch for each other, as the default policy
+//! requires.
 
 use crate::support::*;
 use jiff::Timestamp;

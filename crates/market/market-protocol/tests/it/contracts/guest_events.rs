@@ -1,8 +1,6 @@
-//! The exchange of events between the renter of a VM (the requester) and the software in it (the guest).
+//! The exchange of guest events.
 //!
-//! The host (bidder) forwards the requester's events and publishes the guest's. `Fixture::held` has a running VM, and
-//! `advance(n)` moves the clock by n seconds and runs both parties. It delivers no calls, so the requester depends on
-//! polling unless a test passes it an event.
+//! `Fixture::advance` delivers no calls, so the requester depends on polling unless a test passes it an event.
 
 use super::fixture::Fixture;
 use crate::support::*;

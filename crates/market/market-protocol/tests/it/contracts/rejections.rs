@@ -1,9 +1,7 @@
 //! Messages that a party must reject.
 //!
-//! A VM rental is a sequence of signed records: the requester's request (RFP), a host's bid, the requester's accept and
-//! the host's receipt. Each `Fixture` constructor stops at one stage: `accepted` before the host has seen the accept,
-//! and `held` when the VM is ready. `deliver` notifies the host of an existing record, and `send_to_*` publishes a
-//! record first. By default, each party requires its own *vouch* (statement of trust) for the other.
+//! `Fixture::accepted` stops before the bidder has seen the accept. `deliver` notifies the bidder of an existing
+//! record, and `send_to_*` publishes a record first.
 
 use super::assert_outcome;
 use super::fixture::Fixture;

@@ -1,8 +1,7 @@
-//! A minimal runtime for both roles: it processes the inbox, reconciles, commits and drains the outbox.
+//! A minimal driver for both parties: it processes the inbox, reconciles, commits and drains the outbox.
 //!
-//! The VM market's state machines do no I/O, and this code drives them in the simulation. The renter (requester) has a
-//! `Contract` per VM, and each host (bidder) has a `Bid` per request (RFP). `party` is an index into the participants.
-//! `crash_point` may end a party's turn before a write or side effect, and `fault` returns true at random.
+//! `party` is an index into the parties. `crash_point` may end a party's turn before a write or side effect, and
+//! `fault` returns true at random.
 
 use super::world::{Crash, Defect, REQUESTER, World};
 use crate::support::*;

@@ -1,9 +1,6 @@
 //! The simulated clock, network, repositories and hosts, with fault injection and the invariant checks.
 //!
-//! One requester rents VMs from two hosts (bidders), each with room for one VM. For each rental (contract), the parties
-//! publish a request (RFP), bids, an accept and a receipt, as records in their repositories. The receipt's key is the
-//! VM's ID. `durable_steps` counts state writes and side effects, and `crash_at` selects the one before which a party
-//! crashes.
+//! `durable_steps` counts state writes and side effects, and `crash_at` selects the one before which a party crashes.
 
 use crate::support::*;
 use atproto::RecordKey;

@@ -22,8 +22,8 @@ impl Network {
 }
 
 impl RecordChanges {
-    /// Returns the records that the next relevant commit has created, updated or deleted. The stream is not trusted,
-    /// so the caller must read them from their authors' servers. Cancel safe.
+    /// Returns the records that the next relevant commit has created, updated or deleted. The stream is not trusted, so
+    /// the caller must read them from their authors' PDSes. Cancel safe.
     pub async fn next(&mut self) -> Result<Vec<RecordUri>> {
         loop {
             if let Event::Records { mut changed, .. } = self.source.next(&mut self.subscription).await? {

@@ -1,10 +1,7 @@
 //! The two wire formats of the AT Protocol's event streams.
 //!
-//! Only the address and content hash (CID) of each record are decoded. A stream is not trusted, so the recipient
-//! fetches the record from its author's server.
-//!
-//! The address consists of the author's account ID (`repo` or `did`), the record's type (`collection`) and its key
-//! (`rkey`). A *cursor* is a position in a stream.
+//! Only the URI and CID of each record are decoded. A stream is not trusted, so the recipient fetches the record from
+//! its author's PDS.
 
 use crate::{ErrorKind, Result, unavailable};
 use atproto::data::Ipld;
@@ -18,7 +15,7 @@ use std::fmt;
 /// An event stream. Its URL may use `http`, `https`, `ws` or `wss`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Source {
-    /// `com.atproto.sync.subscribeRepos` of a relay or an account server (PDS): all changes, in CBOR.
+    /// `com.atproto.sync.subscribeRepos` of an AT Protocol relay or a PDS: all changes, in CBOR.
     Firehose(Url),
     /// A Jetstream server: the changes to selected record types, in JSON.
     Jetstream(Url),
@@ -111,7 +108,7 @@ fn firehose_event(mut body: Ipld) -> Option<Event> {
     }
     let body = atproto::data::to_json(&body);
     let operations = body["ops"].as_array().into_iter().flatten();
-    let changed = operations.clone().filter_map(|operation| address(&body["repo"], operation["path"].as_str()?));
+    let changed = operations.clone().filter_map(|operation| record_uri(&body["repo"], operation["path"].as_str()?));
     let creates = operations.filter(|operation| operation["action"] == "create");
     let created =
         creates.filter_map(|create| reference(&body["repo"], create["path"].as_str()?, &create["cid"]["$link"]));
@@ -120,14 +117,19 @@ fn firehose_event(mut body: Ipld) -> Option<Event> {
 
 fn jetstream_event(event: &Value) -> Option<Event> {
     let commit = &event["commit"];
-    let path = commit["collection"].as_str().zip(commit["rkey"].as_str()).map(|(kind, rkey)| format!("{kind}/{rkey}"));
-    let changed = path.iter().filter_map(|path| address(&event["did"], path));
-    let creates = path.iter().filter(|_| commit["operation"] == "create");
-    let created = creates.filter_map(|path| reference(&event["did"], path, &commit["cid"]));
-    Some(Event::Records { cursor: event["time_us"].as_u64()?, created: created.collect(), changed: changed.collect() })
+    let mut created = Vec::new();
+    let mut changed = Vec::new();
+    if let (Some(collection), Some(rkey)) = (commit["collection"].as_str(), commit["rkey"].as_str()) {
+        let path = format!("{collection}/{rkey}");
+        changed.extend(record_uri(&event["did"], &path));
+        if commit["operation"] == "create" {
+            created.extend(reference(&event["did"], &path, &commit["cid"]));
+        }
+    }
+    Some(Event::Records { cursor: event["time_us"].as_u64()?, created, changed })
 }
 
-fn address(author: &Value, path: &str) -> Option<RecordUri> {
+fn record_uri(author: &Value, path: &str) -> Option<RecordUri> {
     format!("at://{}/{path}", author.as_str()?).try_into().ok()
 }
 
