@@ -4,6 +4,7 @@ use apimachinery::definition::{
     Audience, Cell, GroupVersionKind, Names, PrinterColumn, ResourceDefinition, Rules, Scope, Subresources,
 };
 use apimachinery::schema::{Schema, object_meta};
+use serde::Serialize;
 use std::sync::Arc;
 
 /// The API group.
@@ -14,6 +15,66 @@ pub const VERSION: &str = "v1alpha1";
 pub const KIND: &str = "HostProcess";
 /// The name of the resource.
 pub const PLURAL: &str = "hostprocesses";
+
+/// The `spec` and `status` of a HostProcess. An absent value is serialized as null, so that a merge patch removes it.
+#[derive(Clone, Debug, Serialize)]
+#[non_exhaustive]
+pub struct Report {
+    /// The identity of the process.
+    pub spec: Spec,
+    /// The observed state.
+    pub status: Status,
+}
+
+impl Report {
+    /// Returns an otherwise empty report of a process with this purpose.
+    #[must_use]
+    pub fn new(type_: ProcessType) -> Self {
+        let spec = Spec { host: String::new(), role: String::new(), manager: String::new(), type_ };
+        Self { spec, status: Status::default() }
+    }
+}
+
+/// The identity of a process.
+#[derive(Clone, Debug, Serialize)]
+#[non_exhaustive]
+pub struct Spec {
+    /// The name of the host.
+    pub host: String,
+    /// The installation: `gateway` or `bidder`.
+    pub role: String,
+    /// The service manager: `systemd`, `supervisor`, or `server` for OpenBao.
+    pub manager: String,
+    /// The purpose.
+    #[serde(rename = "type")]
+    pub type_: ProcessType,
+}
+
+/// The purpose of a process.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+pub enum ProcessType {
+    /// The service manager, on hosts without systemd.
+    Supervisor,
+    /// The gateway or the bidder, or the OpenBao server that it runs.
+    Server,
+    /// The QEMU process of one node.
+    #[serde(rename = "VM")]
+    Vm,
+    /// The QEMU process that connects the VMs of one cluster.
+    Network,
+}
+
+/// The observed state of a process.
+#[derive(Clone, Debug, Default, Serialize)]
+#[non_exhaustive]
+pub struct Status {
+    /// `Starting`, `Running`, `Failed` or `Stopped`.
+    pub phase: String,
+    /// The process ID on the host.
+    pub pid: Option<u32>,
+    /// The file that the process executes.
+    pub executable: Option<String>,
+}
 
 /// Returns the definition to register with the API server.
 #[must_use]

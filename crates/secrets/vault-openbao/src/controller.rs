@@ -5,11 +5,13 @@ use crate::kinds::{self, OBJECT_NAME, OpenBaoServerSpec, OpenBaoServerStatus, Re
 use crate::server::Server;
 use crate::sync::{self, Failures, Synchronizer};
 use crate::{KvVault, Login, OpenBao, Source};
+use api::host_process::{self, ProcessType, Report};
 use apimachinery::definition::ResourceDefinition;
 use controller_runtime::{ApiKind, Client, ClientError, DeleteOptions, Patch};
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, ObjectMeta};
 use runtime::BoxError;
-use serde::Deserialize as _;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize as _, Serialize};
 use serde_json::{Value, json};
 use std::time::{Duration, Instant};
 
@@ -36,8 +38,13 @@ pub fn definition(source: &Source) -> ResourceDefinition {
 /// `bidder`. Only one process per store may run this function, which never returns.
 pub async fn run(backend: OpenBao, vault: KvVault, client: Client, role: &'static str) {
     let ResourceDefinition { gvk, names, .. } = definition(backend.source());
-    let (group, version, kind) = (gvk.group.into(), gvk.version.into(), gvk.kind.into());
-    let kind = ApiKind { group, version, kind, plural: names.plural.into(), namespaced: false };
+    let kind = ApiKind {
+        group: gvk.group.into(),
+        version: gvk.version.into(),
+        kind: gvk.kind.into(),
+        plural: names.plural.into(),
+        namespaced: false,
+    };
     let kv_path = vault.root().to_string();
     let mut controller =
         Controller { backend, client, kind, role, kv_path, synchronizer: Synchronizer::default(), last_sync: None };
@@ -79,8 +86,31 @@ struct Controller {
     role: &'static str,
     kv_path: String,
     synchronizer: Synchronizer,
-    /// The object's `resourceVersion` after the last synchronization, and the time of that synchronization.
-    last_sync: Option<(Value, Instant)>,
+    /// `None` if the next poll must synchronize.
+    last_sync: Option<LastSync>,
+}
+
+/// The last synchronization of the spec with the server.
+struct LastSync {
+    /// The object's version after the status was written.
+    resource_version: Option<String>,
+    time: Instant,
+}
+
+/// The stored object of this process.
+struct Stored<Status> {
+    metadata: ObjectMeta,
+    /// The default value if the stored status is absent or invalid.
+    status: Status,
+    /// The whole object, so that a write keeps the fields that this version does not know.
+    json: Value,
+}
+
+impl<Status: DeserializeOwned + Default> Stored<Status> {
+    fn decode(json: Value) -> Result<Self, BoxError> {
+        let metadata = ObjectMeta::deserialize(&json["metadata"])?;
+        Ok(Self { metadata, status: Status::deserialize(&json["status"]).unwrap_or_default(), json })
+    }
 }
 
 impl Controller {
@@ -94,58 +124,60 @@ impl Controller {
                     Login::AppRole { .. } => "AppRole",
                     Login::Jwt { .. } => "JWT",
                 };
-                let (address, kv_path) = (options.address.clone(), self.kv_path.clone());
-                self.reconcile_remote(RemoteOpenBaoSpec { address, auth_method: auth_method.into(), kv_path }, health)
-                    .await
+                let spec = RemoteOpenBaoSpec {
+                    address: options.address.clone(),
+                    auth_method: auth_method.into(),
+                    kv_path: self.kv_path.clone(),
+                };
+                self.reconcile_remote(spec, health).await
             }
         }
     }
 
     async fn reconcile_remote(&self, spec: RemoteOpenBaoSpec, health: Health) -> Result<(), BoxError> {
         let object = self.ensure(self.kind.clone(), OBJECT_NAME, json!({"spec": spec})).await?;
-        let old = RemoteOpenBaoStatus::deserialize(&object["status"]).unwrap_or_default();
+        let stored = Stored::<RemoteOpenBaoStatus>::decode(object)?;
+        let old = &stored.status;
         let mut status = RemoteOpenBaoStatus { conditions: health.conditions(), version: health.version };
         keep_transition_times(&mut status.conditions, &old.conditions);
-        if status != old {
-            self.write_status(object, json!(status)).await?;
-        }
-        Ok(())
+        self.write_status(stored, status).await.map(drop)
     }
 
     async fn reconcile_server(&mut self, health: Health) -> Result<(), BoxError> {
         if let Some(server) = self.backend.server() {
-            self.ensure(host_process_kind(), HOST_PROCESS_NAME, host_process(server, self.role)).await?;
+            self.ensure(host_process_kind(), HOST_PROCESS_NAME, json!(describe_process(server, self.role))).await?;
         }
-        let mut object = self.ensure(self.kind.clone(), OBJECT_NAME, json!({})).await?;
-        let old = OpenBaoServerStatus::deserialize(&object["status"]).unwrap_or_default();
+        let object = self.ensure(self.kind.clone(), OBJECT_NAME, json!({})).await?;
+        let stored = Stored::<OpenBaoServerStatus>::decode(object)?;
+        let old = &stored.status;
         let mut status = OpenBaoServerStatus {
             address: self.backend.address().to_owned(),
             conditions: health.conditions(),
             version: health.version,
             managed_paths: old.managed_paths.clone(),
         };
-        let mut last_sync = self.last_sync.take().filter(|(version, time)| {
-            *version == object["metadata"]["resourceVersion"] && time.elapsed() < RESYNC_INTERVAL
+        let current_sync = self.last_sync.take().filter(|sync| {
+            sync.resource_version == stored.metadata.resource_version && sync.time.elapsed() < RESYNC_INTERVAL
         });
+        let mut synced_at = None;
         if health.failure.is_some() {
-            last_sync = None;
             status.conditions.push(condition("Synced", "Unknown", "NotChecked", String::new()));
-        } else if last_sync.is_some() {
+        } else if let Some(sync) = current_sync {
+            synced_at = Some(sync.time);
             status.conditions.extend(old.conditions.iter().find(|old| old.type_ == "Synced").cloned());
         } else {
-            let spec = OpenBaoServerSpec::deserialize(object.get("spec").unwrap_or(&json!({})))?;
+            let spec = OpenBaoServerSpec::deserialize(stored.json.get("spec").unwrap_or(&json!({})))?;
             let failures = self.synchronize(&spec, &mut status.managed_paths).await;
-            let observed_generation = object["metadata"]["generation"].as_i64();
+            let observed_generation = stored.metadata.generation;
             status.conditions.push(Condition { observed_generation, ..synced_condition(&failures) });
             // After a transient failure, the next poll tries again.
-            last_sync =
-                (!failures.iter().any(|(_, error)| error.is_transient())).then(|| (Value::Null, Instant::now()));
+            if !failures.iter().any(|(_, error)| error.is_transient()) {
+                synced_at = Some(Instant::now());
+            }
         }
         keep_transition_times(&mut status.conditions, &old.conditions);
-        if status != old {
-            object = self.write_status(object, json!(status)).await?;
-        }
-        self.last_sync = last_sync.map(|(_, time)| (object["metadata"]["resourceVersion"].take(), time));
+        let ObjectMeta { resource_version, .. } = self.write_status(stored, status).await?;
+        self.last_sync = synced_at.map(|time| LastSync { resource_version, time });
         Ok(())
     }
 
@@ -173,9 +205,19 @@ impl Controller {
         if contains(&object, &fields) { Ok(object) } else { api.patch("", name, &Patch::Merge(fields)).await }
     }
 
-    async fn write_status(&self, mut object: Value, status: Value) -> Result<Value, ClientError> {
-        object["status"] = status;
-        self.client.dynamic(self.kind.clone()).update_subresource("", OBJECT_NAME, "status", &object).await
+    /// Stores `status` if it has changed. Returns the object's metadata afterwards.
+    async fn write_status<Status: PartialEq + Serialize>(
+        &self,
+        mut stored: Stored<Status>,
+        status: Status,
+    ) -> Result<ObjectMeta, BoxError> {
+        if status == stored.status {
+            return Ok(stored.metadata);
+        }
+        stored.json["status"] = json!(status);
+        let api = self.client.dynamic(self.kind.clone());
+        let updated = api.update_subresource("", OBJECT_NAME, "status", &stored.json).await?;
+        Ok(ObjectMeta::deserialize(&updated["metadata"])?)
     }
 }
 
@@ -198,18 +240,21 @@ fn synced_condition(failures: &Failures) -> Condition {
 
 fn host_process_kind() -> ApiKind {
     ApiKind {
-        group: "host.socialweb.computer".into(),
-        version: "v1alpha1".into(),
-        kind: "HostProcess".into(),
-        plural: "hostprocesses".into(),
+        group: host_process::GROUP.into(),
+        version: host_process::VERSION.into(),
+        kind: host_process::KIND.into(),
+        plural: host_process::PLURAL.into(),
         namespaced: false,
     }
 }
 
-fn host_process(server: &Server, role: &str) -> Value {
-    let (host, pid) = (rustix::system::uname().nodename().to_string_lossy().into_owned(), server.pid());
-    json!({
-        "spec": {"host": host, "role": role, "manager": "server", "type": "Server"},
-        "status": {"phase": if pid.is_some() { "Running" } else { "Failed" }, "pid": pid, "executable": server.executable.to_string_lossy()},
-    })
+fn describe_process(server: &Server, role: &str) -> Report {
+    let mut report = Report::new(ProcessType::Server);
+    report.spec.host = rustix::system::uname().nodename().to_string_lossy().into_owned();
+    report.spec.role = role.into();
+    report.spec.manager = "server".into();
+    report.status.pid = server.pid();
+    report.status.phase = if report.status.pid.is_some() { "Running" } else { "Failed" }.into();
+    report.status.executable = Some(server.executable.to_string_lossy().into_owned());
+    report
 }

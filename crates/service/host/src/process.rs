@@ -7,26 +7,13 @@ use crate::error::{IoContext, Result};
 use crate::installation::Installation;
 use crate::layout::Role;
 use crate::manager::{ManagerKind, Phase};
-use api::host_process::{GROUP, KIND, VERSION};
+use api::host_process::{GROUP, KIND, Report, VERSION};
 use os_linux::process::{Process, ProcessId, start_ticks};
-use serde::Serialize;
 use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-/// The purpose of a process.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
-pub enum ProcessType {
-    /// The service manager, on hosts without systemd.
-    Supervisor,
-    /// The gateway or the bidder, or the OpenBao server that it runs.
-    Server,
-    /// The QEMU process of one node.
-    #[serde(rename = "VM")]
-    Vm,
-    /// The QEMU process that connects the VMs of one cluster.
-    Network,
-}
+pub use api::host_process::ProcessType;
 
 /// A process that the server has started and recorded, and that outlives it.
 #[derive(Clone, Debug)]
@@ -74,17 +61,19 @@ impl HostProcess {
     /// Returns the API object. Its name starts with the host's, because several hosts can share one store.
     #[must_use]
     pub fn to_object(&self) -> Value {
-        let host = host_name();
+        let mut report = Report::new(self.kind);
+        report.spec.host = host_name();
+        report.spec.role = self.role.to_string();
+        report.spec.manager = self.manager.to_string();
+        report.status.phase = format!("{:?}", self.phase);
+        report.status.pid = self.pid;
+        report.status.executable = self.executable.as_ref().map(|path| path.to_string_lossy().into_owned());
         json!({
             "apiVersion": format!("{GROUP}/{VERSION}"),
             "kind": KIND,
-            "metadata": {"name": format!("{host}.{}", self.name)},
-            "spec": {"host": host, "role": self.role, "manager": self.manager, "type": self.kind},
-            "status": {
-                "phase": self.phase,
-                "pid": self.pid,
-                "executable": self.executable.as_deref().map(Path::to_string_lossy),
-            },
+            "metadata": {"name": format!("{}.{}", report.spec.host, self.name)},
+            "spec": report.spec,
+            "status": report.status,
         })
     }
 }
@@ -129,7 +118,8 @@ impl Processes<'_> {
 /// # Errors
 /// If the service manager or the state directory cannot be read.
 pub fn list(installation: &Installation, list_children: ListChildren) -> Result<Vec<HostProcess>> {
-    let (status, state_dir) = (installation.manager.status()?, installation.state_dir());
+    let status = installation.manager.status()?;
+    let state_dir = installation.state_dir();
     let processes = Processes {
         role: installation.layout.role,
         manager: installation.manager_kind(),
