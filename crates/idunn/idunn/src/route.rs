@@ -13,6 +13,7 @@ pub mod nginx;
 
 pub use crate::deprecated::route::*;
 
+use runtime::IoError;
 use crate::config::binding::Binding;
 use crate::config::document::text::AbsolutePath;
 use idunn_runtime::{Digest, Name};
@@ -168,13 +169,8 @@ pub enum Error {
     },
 }
 
-/// Wraps an I/O error in [`Error::System`] with a description of the operation.
-trait IoContext<T> {
-    fn context(self, action: impl FnOnce() -> String) -> Result<T, Error>;
-}
-
-impl<T, E: Into<io::Error>> IoContext<T> for Result<T, E> {
-    fn context(self, action: impl FnOnce() -> String) -> Result<T, Error> {
-        self.map_err(|source| Error::System { action: action(), source: source.into() })
+impl From<IoError> for Error {
+    fn from(error: IoError) -> Self {
+        Self::System { action: error.action, source: error.source }
     }
 }

@@ -16,6 +16,7 @@ pub use crate::deprecated::workload::*;
 
 pub use crate::system::cgroup::Limits;
 
+use runtime::IoError;
 use idunn_runtime::{Digest, Name};
 use os_linux::process::ProcessId;
 use serde::{Deserialize, Serialize};
@@ -295,13 +296,8 @@ pub enum Error {
     },
 }
 
-/// Wraps an I/O error in [`Error::System`] with a description of the operation.
-trait IoContext<T> {
-    fn context(self, action: impl FnOnce() -> String) -> Result<T, Error>;
-}
-
-impl<T, E: Into<io::Error>> IoContext<T> for Result<T, E> {
-    fn context(self, action: impl FnOnce() -> String) -> Result<T, Error> {
-        self.map_err(|source| Error::System { action: action(), source: source.into() })
+impl From<IoError> for Error {
+    fn from(error: IoError) -> Self {
+        Self::System { action: error.action, source: error.source }
     }
 }

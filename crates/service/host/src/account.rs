@@ -1,6 +1,7 @@
 //! The account under which a server runs.
 
-use crate::error::{Error, IoContext, Result};
+use runtime::IoContext;
+use crate::error::{Error, Result};
 use std::path::Path;
 use std::process::Command;
 use supervision::accounts;

@@ -1,6 +1,7 @@
 //! `units audit`: compares an installation's files and running processes with what was installed.
 
-use crate::error::{IoContext, Result};
+use runtime::IoContext;
+use crate::error::{Result};
 use crate::installation::Installation;
 use crate::layout::PROGRAM;
 use crate::manager::Phase;

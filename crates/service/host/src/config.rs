@@ -6,7 +6,8 @@
 #[cfg(test)]
 mod tests;
 
-use crate::error::{Error, IoContext, Result};
+use runtime::IoContext;
+use crate::error::{Error, Result};
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{Arg, ArgAction, ArgMatches, Command};
 use std::fs::File;

@@ -1,7 +1,7 @@
 //! The error type of this crate.
 
 use std::io;
-use std::path::Path;
+use runtime::{IoError, PathError};
 use supervision::systemd;
 
 /// Why an operation failed.
@@ -35,17 +35,14 @@ impl From<systemd::Error> for Error {
 
 pub(crate) type Result<T> = std::result::Result<T, Error>;
 
-/// Wraps an I/O error in [`Error::System`].
-pub(crate) trait IoContext<T>: Sized {
-    fn context(self, action: &str) -> Result<T>;
-
-    fn path_context(self, verb: &str, path: &Path) -> Result<T> {
-        self.context(&format!("{verb} {}", path.display()))
+impl From<IoError> for Error {
+    fn from(error: IoError) -> Self {
+        Self::System { action: error.action, source: error.source }
     }
 }
 
-impl<T, E: Into<io::Error>> IoContext<T> for std::result::Result<T, E> {
-    fn context(self, action: &str) -> Result<T> {
-        self.map_err(|source| Error::System { action: action.to_owned(), source: source.into() })
+impl From<PathError> for Error {
+    fn from(error: PathError) -> Self {
+        Self::System { action: format!("{} {}", error.operation, error.path.display()), source: error.source }
     }
 }

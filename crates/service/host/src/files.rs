@@ -1,9 +1,11 @@
 //! Durable and atomic file operations. Modes are set explicitly, so that the operator's umask does not matter.
 
-use crate::error::{IoContext, Result};
-use std::fs::{self, File, Permissions};
+use runtime::IoContext;
+use durable_files::{AtomicFile, ignore_not_found, replace_symlink, sync_parent};
+use crate::error::{Result};
+use std::fs::{self, Permissions};
 use std::io::{self, Read};
-use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 /// Creates a directory with `mode`, and its missing parents with mode 0755. Returns whether it was missing.
@@ -24,43 +26,34 @@ pub(crate) fn staging_path(path: &Path) -> PathBuf {
     path.with_added_extension("new")
 }
 
-/// Writes and fsyncs a file, and removes it after an error.
+/// Writes and fsyncs a file for a later [`rename`], and removes it after an error.
 pub(crate) fn write_new(path: &Path, mut content: impl Read, mode: u32) -> Result<()> {
     remove(path)?;
     let mut write = || {
-        let mut file = File::options().write(true).create_new(true).mode(0o600).open(path)?;
-        io::copy(&mut content, &mut file)?;
-        file.set_permissions(Permissions::from_mode(mode))?;
-        file.sync_all()
+        let staged = AtomicFile::new(path).temporary_path(path).mode(mode).stage()?;
+        io::copy(&mut content, &mut staged.file())?;
+        staged.keep()
     };
-    write().inspect_err(|_| drop(fs::remove_file(path))).path_context("write", path)
+    Ok(write().path_context("write", path)?)
 }
 
 /// Replaces a file atomically.
 pub(crate) fn replace(path: &Path, content: &[u8], mode: u32) -> Result<()> {
-    let staged = staging_path(path);
-    write_new(&staged, content, mode)?;
-    rename(&staged, path)
+    Ok(AtomicFile::new(path).temporary_path(staging_path(path)).mode(mode).write(content).path_context("write", path)?)
 }
 
 /// Creates or replaces a symbolic link atomically.
 pub(crate) fn replace_link(link: &Path, target: &Path) -> Result<()> {
-    let staged = staging_path(link);
-    remove(&staged)?;
-    std::os::unix::fs::symlink(target, &staged).path_context("create the link", &staged)?;
-    rename(&staged, link)
+    Ok(replace_symlink(link, target, &staging_path(link)).and_then(|()| sync_parent(link)).path_context("replace", link)?)
 }
 
 pub(crate) fn rename(from: &Path, to: &Path) -> Result<()> {
-    fs::rename(from, to).and_then(|()| sync_parent(to)).path_context("replace", to)
+    Ok(durable_files::rename(from, to).path_context("replace", to)?)
 }
 
 /// Returns `None` if the file does not exist.
 pub(crate) fn read(path: &Path) -> Result<Option<Vec<u8>>> {
-    match fs::read(path) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        result => result.map(Some).path_context("read", path),
-    }
+    Ok(ignore_not_found(fs::read(path)).path_context("read", path)?)
 }
 
 /// Removes a file, a link or a directory tree. Returns whether it existed.
@@ -70,9 +63,5 @@ pub(crate) fn remove(path: &Path) -> Result<bool> {
         Ok(metadata) if metadata.is_dir() => fs::remove_dir_all(path),
         _ => fs::remove_file(path),
     };
-    result.map(|()| true).path_context("remove", path)
-}
-
-fn sync_parent(path: &Path) -> io::Result<()> {
-    path.parent().map_or(Ok(()), |parent| File::open(parent)?.sync_all())
+    Ok(result.map(|()| true).path_context("remove", path)?)
 }

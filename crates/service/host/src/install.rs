@@ -2,8 +2,9 @@
 //!
 //! Each step checks its result first, so a repeated or interrupted installation changes only what is missing.
 
+use runtime::IoContext;
 use crate::account::{self, Account};
-use crate::error::{Error, IoContext, Result};
+use crate::error::{Error, Result};
 use crate::installation::{self, Installation, RECORD_FORMAT, Record, Settings};
 use crate::layout::{Layout, PROGRAM, Role};
 use crate::manager::{ManagerKind, Phase};

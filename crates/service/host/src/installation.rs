@@ -1,6 +1,7 @@
 //! An installed server: its record, and the operations that the commands share.
 
-use crate::error::{Error, IoContext, Result};
+use runtime::IoContext;
+use crate::error::{Error, Result};
 use crate::files;
 use crate::layout::{Layout, PROGRAM};
 use crate::manager::{self, ManagerKind, ServiceManager, ServiceSpec};
@@ -237,6 +238,6 @@ pub(crate) fn lock(layout: &Layout) -> Result<File> {
         Err(TryLockError::WouldBlock) => {
             Err(Error::Refused(format!("another command is changing the {}; wait for it to finish", layout.role)))
         }
-        Err(TryLockError::Error(error)) => Err(error).path_context("lock", &directory),
+        Err(TryLockError::Error(error)) => Err(error).path_context("lock", &directory).map_err(Error::from),
     }
 }

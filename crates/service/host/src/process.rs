@@ -3,7 +3,8 @@
 //! Like the mirror of a static Pod, an object reports a process and does not control it. The facts come from the
 //! service manager, the VMs' records and the kernel.
 
-use crate::error::{IoContext, Result};
+use runtime::IoContext;
+use crate::error::{Result};
 use crate::installation::Installation;
 use crate::layout::Role;
 use crate::manager::{ManagerKind, Phase};

@@ -1,6 +1,7 @@
 //! The executables of an installation. Each is in a directory that is named after its SHA-256.
 
-use crate::error::{Error, IoContext, Result};
+use runtime::IoContext;
+use crate::error::{Error, Result};
 use crate::files;
 use crate::layout::{Layout, PROGRAM};
 use data_encoding::{HEXLOWER, HEXLOWER_PERMISSIVE};

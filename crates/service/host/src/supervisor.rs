@@ -7,7 +7,8 @@
 pub(crate) mod launcher;
 mod service;
 
-use crate::error::{Error, IoContext, Result};
+use runtime::IoContext;
+use crate::error::{Error, Result};
 use crate::manager::ServiceSpec;
 use os_linux::isolation::{Fork, fork};
 use rustix::process::{Resource, Rlimit};
@@ -99,7 +100,7 @@ fn start() -> Result<()> {
         std::thread::spawn(move || log.copy(log_reader));
         tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(serve(spec, control, log_writer))
     };
-    supervise().context("supervise the server")
+    Ok(supervise().context("supervise the server")?)
 }
 
 /// Handles events until SIGTERM has stopped the server.

@@ -1,7 +1,8 @@
 //! `uninstall`: stops a server and removes its service and releases. Its data is removed only on request.
 
+use runtime::IoContext;
 use crate::account::{self, Account};
-use crate::error::{Error, IoContext, Result};
+use crate::error::{Error, Result};
 use crate::installation::{self, Installation};
 use crate::layout::{Layout, PROGRAM, Role};
 use crate::manager::STOP_TIMEOUT;

@@ -5,7 +5,8 @@
 //!
 //! A route is the proxy that forwards a service's client-facing address (its endpoint) to the current process.
 
-use super::{Changed, Error, IoContext};
+use runtime::IoContext;
+use super::{Changed, Error};
 use crate::config::binding::Binding;
 use crate::config::document::text::{Endpoint, FirewallSet};
 use crate::system::command::{CancelToken, Deadline, Subprocess};
@@ -63,7 +64,7 @@ impl Firewall {
         let add = desired.iter().map(|new| format!("add element {set} {{ {new} comment \"{route} {new}\" }}"));
         // One invocation of `nft` is one atomic transaction.
         let script: Vec<String> = remove.chain(add).collect();
-        run_nft(&[&script.join("; ")]).context(|| format!("change the set `{set}` of the firewall"))?;
+        run_nft(&[&script.join("; ")]).with_context(|| format!("change the set `{set}` of the firewall"))?;
         Ok(Changed::Yes)
     }
 
@@ -96,10 +97,10 @@ fn read_set(set: &FirewallSet) -> Result<Elements, Error> {
             return Err(Error::Refused(format!("{PROGRAM} is missing: `apt-get install nftables`")));
         }
         Err(error) if error.to_string().contains("No such file") => return Ok(None),
-        listing => listing.context(|| format!("read the set `{set}` of the firewall"))?,
+        listing => listing.with_context(|| format!("read the set `{set}` of the firewall"))?,
     };
     let listing: serde_json::Value =
-        serde_json::from_str(&listing).context(|| format!("parse the output of `{PROGRAM}` for `{set}`"))?;
+        serde_json::from_str(&listing).with_context(|| format!("parse the output of `{PROGRAM}` for `{set}`"))?;
     let sets =
         listing["nftables"].as_array().into_iter().flatten().filter_map(|object| object["set"]["elem"].as_array());
     let comments = sets.flatten().filter_map(|element| element["elem"]["comment"].as_str()?.split_once(' '));

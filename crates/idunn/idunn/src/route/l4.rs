@@ -19,7 +19,8 @@ pub use crate::deprecated::l4::*;
 
 pub use process::{PROXY_SUBCOMMAND, run_proxy};
 
-use super::{Changed, Error, IoContext, Route, RouteEntry};
+use runtime::IoContext;
+use super::{Changed, Error, Route, RouteEntry};
 use crate::system::helper;
 use connections::has_connections;
 use idunn_runtime::{Digest, Name};
@@ -102,7 +103,7 @@ impl L4ProxyDriver {
     /// Fails if the directory cannot be used.
     pub fn open(options: Options) -> Result<Self, Error> {
         let created = fs::DirBuilder::new().recursive(true).mode(0o700).create(&options.state);
-        created.context(|| format!("create the proxy directory {}", options.state.display()))?;
+        created.with_context(|| format!("create the proxy directory {}", options.state.display()))?;
         Ok(Self(options))
     }
 
@@ -129,7 +130,7 @@ impl L4ProxyDriver {
             BufReader::new(stream.take(MAX_RESPONSE_BYTES)).read_until(b'\n', &mut line)?;
             Ok(Some(serde_json::from_slice(&line)?))
         };
-        send().context(|| format!("query the proxy of route {route}"))
+        Ok(send().with_context(|| format!("query the proxy of route {route}"))?)
     }
 
     fn start_proxy(&self, route_entry: &RouteEntry) -> Result<(), Error> {
@@ -138,13 +139,13 @@ impl L4ProxyDriver {
             fs::DirBuilder::new().recursive(true).mode(0o700).create(&directory)?;
             fs::write(directory.join(ROUTE_FILE), route_entry.route.as_str())
         };
-        prepare().context(|| format!("use {}", directory.display()))?;
+        prepare().with_context(|| format!("use {}", directory.display()))?;
         let Options { kind, limits, .. } = self.0;
         let request = serde_json::to_vec(&StartRequest { route_entry: route_entry.clone(), kind, limits });
         let message = request.map_err(io::Error::from).and_then(|request| {
             helper::run(&self.0.program, PROXY_SUBCOMMAND, directory.as_os_str(), &request, self.0.timeout)
         });
-        match message.context(|| format!("start the proxy of route {}", route_entry.route))? {
+        match message.with_context(|| format!("start the proxy of route {}", route_entry.route))? {
             message if message.is_empty() => Ok(()),
             message => Err(Error::Refused(format!("route {} is not served: {message}", route_entry.route))),
         }
@@ -185,7 +186,7 @@ impl Route for L4ProxyDriver {
         let directory = self.directory(route);
         match fs::remove_dir_all(&directory) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                return Err(error).context(|| format!("remove {}", directory.display()));
+                return Err(error).with_context(|| format!("remove {}", directory.display())).map_err(Error::from);
             }
             _ => {}
         }
@@ -216,6 +217,6 @@ impl Route for L4ProxyDriver {
             routes.sort();
             Ok(routes)
         };
-        list().context(|| format!("list the proxies in {}", self.0.state.display()))
+        Ok(list().with_context(|| format!("list the proxies in {}", self.0.state.display()))?)
     }
 }

@@ -10,7 +10,8 @@
 mod fragment;
 mod workers;
 
-use super::{Changed, Error, IoContext, Route, RouteEntry, VirtualHost};
+use runtime::IoContext;
+use super::{Changed, Error, Route, RouteEntry, VirtualHost};
 use crate::system::command::{CancelToken, Deadline, lock_file};
 use crate::system::helper;
 use crate::util::atomic_file::replace_file;
@@ -86,7 +87,7 @@ impl Nginx {
         // Unprivileged workers reopen their marker files when logs are rotated.
         for (path, mode) in [(&options.fragments, 0o755), (&options.state, 0o711)] {
             let created = fs::DirBuilder::new().recursive(true).mode(mode).create(path);
-            created.context(|| format!("use the directory {}", path.display()))?;
+            created.with_context(|| format!("use the directory {}", path.display()))?;
         }
         let workers = Workers::new(options.pid_file.clone(), options.state.clone());
         Ok(Self { options, workers })
@@ -97,9 +98,9 @@ impl Nginx {
     fn lock(&self) -> Result<File, Error> {
         let state_dir = &self.options.state;
         let deadline = Deadline::new(2 * self.options.timeout, CancelToken::default());
-        File::open(state_dir)
+        Ok(File::open(state_dir)
             .and_then(|file| lock_file(file, &deadline))
-            .context(|| format!("lock {}", state_dir.display()))
+            .with_context(|| format!("lock {}", state_dir.display()))?)
     }
 
     fn fragment_path(&self, route: &Name) -> PathBuf {
@@ -114,7 +115,7 @@ impl Nginx {
         let path = self.fragment_path(route);
         match fs::read_to_string(&path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-            result => result.map(Some).context(|| format!("read {}", path.display())),
+            result => Ok(result.map(Some).with_context(|| format!("read {}", path.display()))?),
         }
     }
 
@@ -139,34 +140,34 @@ impl Nginx {
                 None => remove_if_exists(&path),
             }
         };
-        stage().context(action)?;
+        stage().with_context(action)?;
         // `nginx -t` recreates the marker, which proves that it read the fragment. Skip this check if the marker is in
         // use.
         let marker =
             fragment.filter(|fragment| !self.workers.may_use(&fragment.route_entry)).map(|fragment| &fragment.marker);
-        marker.map_or(Ok(()), |marker| remove_if_exists(marker)).context(action)?;
-        let (output, child_stderr) = io::pipe().context(action)?;
+        marker.map_or(Ok(()), |marker| remove_if_exists(marker)).with_context(action)?;
+        let (output, child_stderr) = io::pipe().with_context(action)?;
         let mut command = Command::new(&options.program);
         command.args(["-t", "-q", "-c"]).arg(&options.configuration).stdin(Stdio::null()).stdout(Stdio::null());
         command.stderr(child_stderr);
-        bind_mount_in_child(&mut command, &staged, &options.fragments).context(action)?;
+        bind_mount_in_child(&mut command, &staged, &options.fragments).with_context(action)?;
         let program = options.program.display();
         let mut child = match command.spawn() {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 return Err(Error::Refused(format!("{program} is missing: `apt-get install nginx`")));
             }
-            child => child.context(|| format!("run {program} with a mount namespace of its own"))?,
+            child => child.with_context(|| format!("run {program} with a mount namespace of its own"))?,
         };
         drop(command);
         let stderr = helper::read_message(output, options.timeout);
         if stderr.is_err() {
             let _ = child.kill();
         }
-        let status = child.wait().context(action)?;
-        let stderr = stderr.context(action)?;
+        let status = child.wait().with_context(action)?;
+        let stderr = stderr.with_context(action)?;
         let fragment_was_read = marker.is_none_or(|marker| marker.exists());
-        marker.map_or(Ok(()), |marker| remove_if_exists(marker)).context(action)?;
-        fs::remove_dir_all(&staged).context(action)?;
+        marker.map_or(Ok(()), |marker| remove_if_exists(marker)).with_context(action)?;
+        fs::remove_dir_all(&staged).with_context(action)?;
         if !status.success() {
             let stderr = String::from_utf8_lossy(&stderr);
             let module_hint =
@@ -227,7 +228,7 @@ impl Nginx {
             }
             Ok(())
         };
-        remove_markers().context(|| format!("clean up {}", self.options.state.display()))
+        Ok(remove_markers().with_context(|| format!("clean up {}", self.options.state.display()))?)
     }
 }
 
@@ -276,7 +277,7 @@ impl Route for Nginx {
             // The temporary file's name does not match nginx's `include` pattern.
             replace_file(&path, 0o644, fragment.text.as_bytes())
         };
-        write().context(|| format!("write {}", path.display()))?;
+        write().with_context(|| format!("write {}", path.display()))?;
         self.reload(route, Some(route_entry))?;
         self.remove_markers(route, Some(&fragment.marker))?;
         Ok(Changed::Yes)
@@ -290,7 +291,7 @@ impl Route for Nginx {
             self.test_configuration(route, None)?;
         }
         let path = self.fragment_path(route);
-        remove_if_exists(&path).context(|| format!("remove {}", path.display()))?;
+        remove_if_exists(&path).with_context(|| format!("remove {}", path.display()))?;
         if is_served {
             self.reload(route, None)?;
         }
@@ -311,7 +312,7 @@ impl Route for Nginx {
             }
             Ok(routes)
         };
-        let mut routes = list().context(|| format!("list {}", self.options.fragments.display()))?;
+        let mut routes = list().with_context(|| format!("list {}", self.options.fragments.display()))?;
         routes.extend(self.workers.routes()?);
         routes.sort();
         routes.dedup();

@@ -1,6 +1,7 @@
 //! Reads the identity, executable digest and user of a process from `/proc`.
 
-use super::{Error, IoContext, Process};
+use runtime::IoContext;
+use super::{Error, Process};
 use idunn_runtime::Digest;
 use os_linux::process::{self, ProcessId};
 use parking_lot::Mutex;
@@ -29,7 +30,7 @@ impl ProcessInspector {
         if let Some(cached) = self.boot_id.get() {
             return Ok(cached);
         }
-        let boot_id = process::boot_id().context(|| "read the id of this boot".to_owned())?;
+        let boot_id = process::boot_id().context("read the id of this boot")?;
         Ok(self.boot_id.get_or_init(|| boot_id))
     }
 
@@ -39,18 +40,18 @@ impl ProcessInspector {
             Ok(Process { id, boot_id: process::boot_id()?, executable, uid: effective_uid(id.pid)? })
         });
         // Check the start time last. If it still matches, the PID was not reused during the reads above.
-        let start_ticks = process::start_ticks(id.pid).context(|| format!("read the start of process {}", id.pid))?;
+        let start_ticks = process::start_ticks(id.pid).with_context(|| format!("read the start of process {}", id.pid))?;
         match identity {
             _ if start_ticks != Some(id.start_ticks) => Ok(None),
             // `/proc/PID/exe` disappears while a process is exiting.
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-            identity => identity.map(Some).context(|| format!("read the program and user of process {}", id.pid)),
+            identity => Ok(identity.map(Some).with_context(|| format!("read the program and user of process {}", id.pid))?),
         }
     }
 
     /// Checks that an executable has the digest that was recorded when its release was built.
     pub(super) fn verify_executable(&self, program: &Path, expected: &Digest) -> Result<(), Error> {
-        let actual = self.digest(program).context(|| format!("read {}", program.display()))?;
+        let actual = self.digest(program).with_context(|| format!("read {}", program.display()))?;
         if actual == *expected {
             return Ok(());
         }

@@ -7,8 +7,9 @@ mod unit;
 
 pub use crate::deprecated::systemd::*;
 
+use runtime::IoContext;
 use super::inspector::ProcessInspector;
-use super::{Error, IoContext, Launch, Observed, ProcessExit, StartOptions, Workload, users};
+use super::{Error, Launch, Observed, ProcessExit, StartOptions, Workload, users};
 use crate::system::helper;
 use idunn_runtime::Digest;
 use os_linux::process::{self, Ended, ProcessId};
@@ -79,7 +80,7 @@ impl SystemdDriver {
     pub fn open(options: Options) -> Result<Self, Error> {
         for path in [&options.state, &options.secrets] {
             let created = fs::DirBuilder::new().recursive(true).mode(0o700).create(path);
-            created.context(|| format!("use the directory {}", path.display()))?;
+            created.with_context(|| format!("use the directory {}", path.display()))?;
         }
         let bus = Bus::new(options.start_timeout);
         Ok(Self { options, inspector: ProcessInspector::default(), bus })
@@ -98,7 +99,7 @@ impl SystemdDriver {
         let action = || format!("read {}", path.display());
         match fs::read(&path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-            result => serde_json::from_slice(&result.context(action)?).map(Some).context(action),
+            result => Ok(Ok(serde_json::from_slice(&result.with_context(action)?)?).map(Some).with_context(action)?),
         }
     }
 
@@ -111,7 +112,7 @@ impl SystemdDriver {
             file.sync_all()?;
             fs::rename(staged, &path)
         };
-        write().context(|| format!("write {}", path.display()))
+        Ok(write().with_context(|| format!("write {}", path.display()))?)
     }
 
     /// Writes the files for `LoadCredential` and returns their directory.
@@ -127,7 +128,7 @@ impl SystemdDriver {
             }
             Ok(())
         };
-        write().context(|| format!("hand over the credentials of {}", launch.instance))?;
+        write().with_context(|| format!("hand over the credentials of {}", launch.instance))?;
         Ok(directory)
     }
 
@@ -140,7 +141,7 @@ impl SystemdDriver {
                     io::ErrorKind::TimedOut,
                     format!("it took longer than {:?}", self.options.start_timeout),
                 );
-                return Err(timeout_error).context(|| format!("wait for {unit} to start"));
+                return Err(timeout_error).with_context(|| format!("wait for {unit} to start")).map_err(Error::from);
             }
             std::thread::sleep(POLL_INTERVAL);
         }
@@ -168,7 +169,7 @@ impl SystemdDriver {
             return Err(unsettled());
         }
         let started =
-            process::start_ticks(unit_state.main_pid).context(|| format!("inspect process {}", unit_state.main_pid))?;
+            process::start_ticks(unit_state.main_pid).with_context(|| format!("inspect process {}", unit_state.main_pid))?;
         let id = ProcessId { pid: unit_state.main_pid, start_ticks: started.ok_or_else(unsettled)? };
         let process = self.inspector.process(id)?.ok_or_else(unsettled)?;
         // Query the unit again, to confirm that the inspected process is still its main process.
@@ -234,7 +235,7 @@ impl Workload for SystemdDriver {
         record.accepted = true;
         self.write_record(&launch.instance, &record)?;
         self.wait_for_start(&unit)?;
-        remove_directory(&secrets).context(|| format!("remove {}", secrets.display()))
+        Ok(remove_directory(&secrets).with_context(|| format!("remove {}", secrets.display()))?)
     }
 
     fn observe(&self, instance: &Digest) -> Result<Observed, Error> {
@@ -271,7 +272,7 @@ impl Workload for SystemdDriver {
                 .map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned()))
                 .collect()
         };
-        let records = list().context(|| format!("list {}", self.options.state.display()))?;
+        let records = list().with_context(|| format!("list {}", self.options.state.display()))?;
         // Also list units that have the prefix but no record.
         let prefix = format!("{}-", self.options.unit_prefix);
         let units = self.bus.units(&format!("{prefix}*.service"))?;
@@ -297,10 +298,10 @@ impl Workload for SystemdDriver {
             self.bus.reset_failed(&unit)?;
         }
         let secrets = self.options.secrets.join(instance.hex());
-        remove_directory(&secrets).context(|| format!("remove {}", secrets.display()))?;
+        remove_directory(&secrets).with_context(|| format!("remove {}", secrets.display()))?;
         match fs::remove_file(self.record_path(instance)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-            result => result.context(|| format!("remove the record of {instance}")),
+            result => Ok(result.with_context(|| format!("remove the record of {instance}"))?),
         }
     }
 
@@ -323,7 +324,7 @@ impl Workload for SystemdDriver {
             tail.drain(..tail.len().saturating_sub(max_bytes));
             Ok(tail)
         };
-        read().context(|| format!("read the journal of {instance}"))
+        Ok(read().with_context(|| format!("read the journal of {instance}"))?)
     }
 }
 

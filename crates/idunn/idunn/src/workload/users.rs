@@ -1,7 +1,8 @@
 //! Resolves named users, and allocates dynamic UIDs for service processes (instances). A `Launch` holds the settings
 //! with which one is started.
 
-use super::{Error, IoContext, Launch};
+use runtime::IoContext;
+use super::{Error, Launch};
 use crate::system::accounts;
 use idunn_runtime::Digest;
 use std::collections::BTreeSet;
@@ -57,10 +58,10 @@ pub(super) fn resolve_named(launch: &Launch) -> Result<ResolvedIds, Error> {
     };
     let (mut found_user, mut found_group) = (None, None);
     if let Some(name) = &launch.user {
-        found_user = Some(accounts::user(name).context(action)?.ok_or_else(|| missing("user", name, "useradd"))?);
+        found_user = Some(accounts::user(name).with_context(action)?.ok_or_else(|| missing("user", name, "useradd"))?);
     }
     if let Some(name) = &launch.group {
-        found_group = Some(accounts::group(name).context(action)?.ok_or_else(|| missing("group", name, "groupadd"))?);
+        found_group = Some(accounts::group(name).with_context(action)?.ok_or_else(|| missing("group", name, "groupadd"))?);
     }
     Ok((found_user, found_group))
 }

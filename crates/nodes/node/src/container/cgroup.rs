@@ -1,11 +1,11 @@
 //! Manages a container's cgroup: limits, usage, OOM kills and removal.
 
+use runtime::IoContext;
 use std::fs::File;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use super::error::IoContext;
 use super::{Error, Resources};
 
 /// Controllers to enable in every ancestor of a container's cgroup.
@@ -16,7 +16,7 @@ const CPU_PERIOD_MICROSECONDS: u32 = 100_000;
 
 /// Creates a container's cgroup and its ancestors, and sets its limits. Safe to call concurrently.
 pub(super) fn create(cgroup_mount: &Path, cgroup: &Path, resources: &Resources) -> Result<(), Error> {
-    std::fs::create_dir_all(cgroup).context("create cgroup", cgroup)?;
+    std::fs::create_dir_all(cgroup).path_context("create cgroup", cgroup)?;
     let ancestors = cgroup.ancestors().skip(1).take_while(|directory| directory.starts_with(cgroup_mount));
     for directory in ancestors.collect::<Vec<_>>().into_iter().rev() {
         let available = read_or_empty(&directory.join("cgroup.controllers"));
@@ -60,7 +60,7 @@ fn write_limits(cgroup: &Path, limits: Vec<(&str, String)>) -> Result<(), Error>
         match write_existing(&path, &value) {
             // A kernel without swap has nothing to limit.
             Err(error) if file == "memory.swap.max" && error.kind() == io::ErrorKind::NotFound => {}
-            result => result.context("set the limit", path)?,
+            result => result.path_context("set the limit", path)?,
         }
     }
     Ok(())

@@ -1,5 +1,6 @@
 //! Errors of the container runtime.
 
+use runtime::PathError;
 use std::io;
 use std::path::PathBuf;
 
@@ -42,14 +43,8 @@ pub enum Error {
     },
 }
 
-/// Adds the operation and path to an I/O error.
-pub(super) trait IoContext<T> {
-    /// Turns the error into [`Error::Io`].
-    fn context(self, operation: &'static str, path: impl Into<PathBuf>) -> Result<T, Error>;
-}
-
-impl<T, E: Into<io::Error>> IoContext<T> for Result<T, E> {
-    fn context(self, operation: &'static str, path: impl Into<PathBuf>) -> Result<T, Error> {
-        self.map_err(|error| Error::Io { what: operation, path: path.into(), source: error.into() })
+impl From<PathError> for Error {
+    fn from(error: PathError) -> Self {
+        Self::Io { what: error.operation, path: error.path, source: error.source }
     }
 }

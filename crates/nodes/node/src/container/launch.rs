@@ -3,6 +3,7 @@
 //! A shim is a single-threaded helper process that forks one container process and reports its start and exit over a
 //! Unix socket. A *job* names one run of the shim: `run` for a new container, or a number for an exec.
 
+use runtime::IoContext;
 use std::io;
 use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
@@ -17,7 +18,6 @@ use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::unix::pipe;
 use tokio::net::{UnixListener, UnixStream};
 
-use super::error::IoContext;
 use super::pty;
 use super::session::{Reader, Writer};
 use super::shim::{self, JobFiles, MAX_MESSAGE_BYTES, Message, SHIM_COMMAND};
@@ -63,16 +63,16 @@ pub(super) async fn launch(
     let files = JobFiles::new(directory, job);
     let _cleanup = RemoveOnDrop(vec![files.request.clone(), files.control.clone(), files.console.clone()]);
     let (child_streams, agent_streams) = create_pipes(streams)?;
-    let control_listener = UnixListener::bind(&files.control).context("listen at", &files.control)?;
+    let control_listener = UnixListener::bind(&files.control).path_context("listen at", &files.control)?;
     let console_listener = match streams.tty {
-        true => Some(UnixListener::bind(&files.console).context("listen at", &files.console)?),
+        true => Some(UnixListener::bind(&files.console).path_context("listen at", &files.console)?),
         false => None,
     };
     let mut command = tokio::process::Command::new(&options.shim);
     command.args(&options.shim_arguments).arg(SHIM_COMMAND).arg(directory).arg(job).env_clear();
     let ChildStreams { stdin, stdout, stderr } = child_streams;
     command.stdin(stdin).stdout(stdout).stderr(stderr);
-    let mut child = command.spawn().context("run", &options.shim)?;
+    let mut child = command.spawn().path_context("run", &options.shim)?;
     // Close this process's copies of the child's pipe ends.
     drop(command);
     let started = tokio::time::timeout(
@@ -98,7 +98,7 @@ pub(super) async fn launch(
     let terminal = terminal.map(Arc::new);
     let (stdin, stdout, stderr) = match &terminal {
         Some(terminal) => {
-            let (reader, writer) = pty::async_streams(terminal).context("use", "terminal")?;
+            let (reader, writer) = pty::async_streams(terminal).path_context("use", "terminal")?;
             (streams.stdin.then(|| Box::new(writer) as Writer), Some(Box::new(reader) as Reader), None)
         }
         None => agent_streams,
@@ -113,9 +113,9 @@ async fn wait_for_start(
     console_listener: Option<&UnixListener>,
 ) -> Result<(i32, Arc<OwnedFd>, ShimConnection, Option<OwnedFd>), Error> {
     let stream = tokio::select! {
-        accepted = control_listener.accept() => accepted.context("accept", "shim")?.0,
+        accepted = control_listener.accept() => accepted.path_context("accept", "shim")?.0,
         // A shim that failed quickly may have sent its error before exiting.
-        _ = child.wait() => match try_accept(control_listener).context("accept", "shim")? {
+        _ = child.wait() => match try_accept(control_listener).path_context("accept", "shim")? {
             Some(stream) => stream,
             None => return Err(Error::Start("the container shim exited before connecting".to_owned())),
         },
@@ -147,13 +147,13 @@ async fn wait_for_start(
         Some(result) => result,
         None => receive_terminal.await,
     };
-    let terminal = terminal.context("receive", "terminal")?;
+    let terminal = terminal.path_context("receive", "terminal")?;
     let pidfd = Pid::from_raw(pid)
         .ok_or(rustix::io::Errno::SRCH)
         .and_then(|pid| rustix::process::pidfd_open(pid, PidfdFlags::empty()))
-        .context("open", format!("process {pid}"))?;
+        .path_context("open", format!("process {pid}"))?;
     // Acknowledge the start, which allows the shim to reap the process.
-    connection.0.write_all(&[1]).await.context("write to", "shim")?;
+    connection.0.write_all(&[1]).await.path_context("write to", "shim")?;
     Ok((pid, Arc::new(pidfd), connection, terminal))
 }
 
@@ -187,14 +187,14 @@ fn create_pipes(streams: StdioOptions) -> Result<(ChildStreams, AgentStreams), E
     };
     let (stdin, writer) = match streams.stdin {
         true => {
-            let (read_end, write_end) = pipe_with(PipeFlags::CLOEXEC).context("create", "pipe")?;
-            let writer = pipe::Sender::from_owned_fd(write_end).context("use", "pipe")?;
+            let (read_end, write_end) = pipe_with(PipeFlags::CLOEXEC).path_context("create", "pipe")?;
+            let writer = pipe::Sender::from_owned_fd(write_end).path_context("use", "pipe")?;
             (Stdio::from(read_end), Some(Box::new(writer) as Writer))
         }
         false => (Stdio::null(), None),
     };
-    let (stdout, stdout_reader) = output_pipe().context("create", "pipe")?;
-    let (stderr, stderr_reader) = output_pipe().context("create", "pipe")?;
+    let (stdout, stdout_reader) = output_pipe().path_context("create", "pipe")?;
+    let (stderr, stderr_reader) = output_pipe().path_context("create", "pipe")?;
     Ok((ChildStreams { stdin, stdout, stderr }, (writer, stdout_reader, stderr_reader)))
 }
 

@@ -3,6 +3,7 @@
 //! A helper process, the *shim*, creates each container from a *plan* (its validated configuration), which the runtime
 //! writes to a request file.
 
+use runtime::IoContext;
 use parking_lot::{Mutex, MutexGuard};
 use std::collections::{HashMap, HashSet};
 use std::fs::DirBuilder;
@@ -20,7 +21,6 @@ use tokio::sync::{Semaphore, broadcast, oneshot, watch};
 
 use super::cgroup::{self, Usage};
 use super::container::{self, Container, ExitSenders};
-use super::error::IoContext;
 use super::launch::{StdioOptions, launch};
 use super::logs::{self, LogOptions, LogStream, LogWriter};
 use super::shim::{self, ExecRequest, JobFiles, RunRequest};
@@ -46,7 +46,7 @@ impl Runtime {
     /// Creates the runtime's directories. Containers do not survive a reboot, so there are none to recover.
     pub fn open(options: RuntimeOptions) -> Result<Self, Error> {
         create_directory(&options.root)?;
-        std::fs::create_dir_all(&options.log_root).context("create directory", &options.log_root)?;
+        std::fs::create_dir_all(&options.log_root).path_context("create directory", &options.log_root)?;
         let container_permits = Arc::new(Semaphore::new(options.max_containers));
         let inner = Inner { options, containers: Mutex::default(), container_permits, next_exec_id: AtomicU64::new(0) };
         Ok(Self { inner: Arc::new(inner) })
@@ -68,7 +68,7 @@ impl Runtime {
         let cgroup = plan.cgroup.clone();
         let (layers_root, layers) = split_layer_paths(&spec.image.layers)?;
         let log = LogWriter::open(&spec.log_path, options.log_max_bytes, options.log_max_files)
-            .context("open log", &spec.log_path)?;
+            .path_context("open log", &spec.log_path)?;
         let request = RunRequest {
             layers_root,
             layers,
@@ -171,7 +171,7 @@ impl Runtime {
     pub fn kill_all(&self, id: &str) -> Result<(), Error> {
         let container = self.get(id)?;
         super::session::send_signal(&container.pidfd, Signal::KILL)?;
-        cgroup::kill(&container.cgroup).context("kill", &container.cgroup)
+        Ok(cgroup::kill(&container.cgroup).path_context("kill", &container.cgroup)?)
     }
 
     /// Kills the container and removes everything except its log. Succeeds if the ID is unknown.
@@ -287,22 +287,22 @@ impl Runtime {
     }
 
     async fn remove_cgroup_and_directory(&self, directory: &Path, cgroup: &Path) -> Result<(), Error> {
-        cgroup::kill(cgroup).context("kill", cgroup)?;
-        cgroup::remove(cgroup, self.inner.options.remove_timeout).await.context("remove", cgroup)?;
+        cgroup::kill(cgroup).path_context("kill", cgroup)?;
+        cgroup::remove(cgroup, self.inner.options.remove_timeout).await.path_context("remove", cgroup)?;
         let directory = directory.to_owned();
         let removal = runtime::spawn_blocking(move || {
             let root = directory.join(shim::ROOTFS_DIR);
             match rustix::mount::unmount(&root, UnmountFlags::DETACH) {
                 // Not mounted. EPERM means that this process could not have mounted it either.
                 Ok(()) | Err(Errno::INVAL | Errno::NOENT | Errno::PERM) => {}
-                Err(error) => return Err(error).context("unmount", root),
+                Err(error) => return Err(error).path_context("unmount", root).map_err(Error::from),
             }
             match os_linux::tree::remove(&directory) {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-                result => result.context("remove", directory),
+                result => Ok(result.path_context("remove", directory)?),
             }
         });
-        removal.await.map_err(io::Error::other).context("remove", "container")?
+        removal.await.map_err(io::Error::other).path_context("remove", "container")?
     }
 }
 
@@ -335,7 +335,7 @@ fn parse_real_time_signal(name: &str) -> Option<i32> {
 }
 
 fn create_directory(path: &Path) -> Result<(), Error> {
-    DirBuilder::new().mode(0o700).recursive(true).create(path).context("create directory", path)
+    Ok(DirBuilder::new().mode(0o700).recursive(true).create(path).path_context("create directory", path)?)
 }
 
 fn create_container_directory(directory: &Path, request: &RunRequest) -> Result<(), Error> {
@@ -344,9 +344,9 @@ fn create_container_directory(directory: &Path, request: &RunRequest) -> Result<
     // The container's root directory takes its mode from the overlay's mount point and upper directory.
     for name in [shim::ROOTFS_DIR, "upper"] {
         let path = directory.join(name);
-        DirBuilder::new().mode(0o755).create(&path).context("create directory", &path)?;
+        DirBuilder::new().mode(0o755).create(&path).path_context("create directory", &path)?;
         std::fs::set_permissions(&path, std::os::unix::fs::PermissionsExt::from_mode(0o755))
-            .context("create directory", &path)?;
+            .path_context("create directory", &path)?;
     }
     write_request(&JobFiles::new(directory, "run").request, request)
 }
@@ -354,9 +354,9 @@ fn create_container_directory(directory: &Path, request: &RunRequest) -> Result<
 fn write_request(path: &Path, request: &impl serde::Serialize) -> Result<(), Error> {
     use std::io::Write;
     use std::os::unix::fs::OpenOptionsExt;
-    let content = serde_json::to_vec(request).map_err(io::Error::from).context("write", path)?;
+    let content = serde_json::to_vec(request).map_err(io::Error::from).path_context("write", path)?;
     let file = std::fs::OpenOptions::new().write(true).create_new(true).mode(0o600).open(path);
-    file.and_then(|mut file| file.write_all(&content)).context("write", path)
+    Ok(file.and_then(|mut file| file.write_all(&content)).path_context("write", path)?)
 }
 
 /// Splits layer paths into their common parent and their names.
@@ -374,7 +374,7 @@ fn new_id() -> Result<String, Error> {
     let mut bytes = [0; 32];
     ring::rand::SecureRandom::fill(&ring::rand::SystemRandom::new(), &mut bytes)
         .map_err(|_| io::Error::other("the random number generator failed"))
-        .context("read", "random numbers")?;
+        .path_context("read", "random numbers")?;
     Ok(bytes.iter().fold(String::new(), |mut id, byte| {
         let _ = write!(id, "{byte:02x}");
         id

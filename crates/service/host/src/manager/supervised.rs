@@ -1,7 +1,8 @@
 //! Runs a server under this program's own supervisor, and talks to that process through its control socket.
 
+use runtime::IoContext;
 use super::{STOP_TIMEOUT, ServiceManager, ServiceSpec, Status};
-use crate::error::{Error, IoContext, Result};
+use crate::error::{Error, Result};
 use crate::layout::Layout;
 use crate::supervisor::{self, Request, StartRequest};
 use crate::{files, process};
@@ -41,7 +42,7 @@ impl Supervised {
         };
         match exchange() {
             Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::ConnectionRefused) => Ok(None),
-            result => result.map(Some).path_context("reach the supervisor in", &directory),
+            result => Ok(result.map(Some).path_context("reach the supervisor in", &directory)?),
         }
     }
 
@@ -89,7 +90,7 @@ impl ServiceManager for Supervised {
             supervisor.terminate()?;
             if supervisor.wait_ended(2 * STOP_TIMEOUT)? { Ok(()) } else { Err(io::Error::from(ErrorKind::TimedOut)) }
         };
-        terminate().context(&format!("stop the supervisor, process {pid}"))
+        Ok(terminate().context(&format!("stop the supervisor, process {pid}"))?)
     }
 
     fn status(&self) -> Result<Status> {

@@ -4,9 +4,10 @@
 //! `sd_listen_fds(3)` requires the sockets to be descriptors 3, 4 and so on, and `LISTEN_PID` to be the server's PID. A
 //! new process has only descriptors 0 to 2, so the kernel assigns those numbers as the sockets arrive on stdin.
 
+use runtime::IoContext;
 use super::SUBCOMMAND;
 use crate::account::Account;
-use crate::error::{Error, IoContext, Result};
+use crate::error::{Error, Result};
 use crate::manager::ServiceSpec;
 use rustix::io::FdFlags;
 use rustix::net::{AddressFamily, SocketFlags, SocketType};
@@ -64,7 +65,7 @@ pub(super) fn run(spec: &str) -> Result<()> {
         command.env("LISTEN_PID", std::process::id().to_string());
         command.env("LISTEN_FDS", sockets.len().to_string()).env("LISTEN_FDNAMES", names.join(":"));
     }
-    Err(command.exec()).path_context("run", &spec.program)
+    Err(command.exec()).path_context("run", &spec.program).map_err(Error::from)
 }
 
 fn receive_sockets() -> io::Result<(Vec<String>, Vec<OwnedFd>)> {
@@ -102,5 +103,5 @@ fn switch_account(name: &str) -> Result<()> {
         }
         Ok(rustix::thread::set_no_new_privs(true)?)
     };
-    switch().context(&format!("switch to the account {name}"))
+    Ok(switch().context(&format!("switch to the account {name}"))?)
 }

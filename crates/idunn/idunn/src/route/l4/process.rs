@@ -4,10 +4,11 @@
 //! client-facing address and its current backend. `Withdraw` closes the endpoint, drains open connections
 //! and ends the process.
 
+use runtime::IoContext;
 use super::tcp::{Backend, forward};
 use super::udp::relay;
 use super::{Kind, Limits};
-use crate::route::{Error, IoContext, RouteEntry};
+use crate::route::{Error, RouteEntry};
 use crate::system::helper;
 use os_linux::isolation::{Fork, drop_privileges, fork};
 use rustix::fs::{FlockOperation, flock};
@@ -110,32 +111,32 @@ pub fn run_proxy(arguments: &[String]) -> ExitCode {
 }
 
 fn start(directory: &Path) -> Result<(), Error> {
-    let request = helper::read_request().context(|| "read the start request".to_owned())?;
+    let request = helper::read_request().context("read the start request")?;
     let StartRequest { route_entry, kind, limits } =
-        serde_json::from_slice(&request).context(|| "parse the start request".to_owned())?;
-    let lock = File::open(directory).context(|| format!("open {}", directory.display()))?;
+        serde_json::from_slice(&request).context("parse the start request")?;
+    let lock = File::open(directory).with_context(|| format!("open {}", directory.display()))?;
     match flock(&lock, FlockOperation::NonBlockingLockExclusive) {
         Err(Errno::WOULDBLOCK) => return Ok(()), // A proxy is already running.
-        result => result.context(|| format!("lock {}", directory.display()))?,
+        result => result.with_context(|| format!("lock {}", directory.display()))?,
     }
     let listen_address = route_entry.listen_address();
-    let endpoint = Endpoint::bind(kind, listen_address).context(|| format!("listen at {listen_address}"))?;
+    let endpoint = Endpoint::bind(kind, listen_address).with_context(|| format!("listen at {listen_address}"))?;
     let path = directory.join(CONTROL_SOCKET);
     let _ = fs::remove_file(&path); // A killed proxy leaves its socket behind.
-    let control = UnixListener::bind(&path).context(|| format!("listen at {}", path.display()))?;
-    helper::detach().context(|| "leave the daemon's session".to_owned())?;
+    let control = UnixListener::bind(&path).with_context(|| format!("listen at {}", path.display()))?;
+    helper::detach().context("leave the daemon's session")?;
     // Each connection takes two descriptors.
     let max_open_files = getrlimit(Resource::Nofile).maximum;
     setrlimit(Resource::Nofile, Rlimit { current: max_open_files, maximum: max_open_files })
-        .context(|| "raise the open file limit".to_owned())?;
-    match fork().context(|| "fork the proxy".to_owned())? {
+        .context("raise the open file limit")?;
+    match fork().context("fork the proxy")? {
         Fork::Parent(_) => Ok(()),
         Fork::Child => {
-            drop_privileges(UNPRIVILEGED_ID, UNPRIVILEGED_ID).context(|| "drop privileges".to_owned())?;
+            drop_privileges(UNPRIVILEGED_ID, UNPRIVILEGED_ID).context("drop privileges")?;
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-            let runtime = runtime.context(|| "create the async runtime".to_owned())?;
+            let runtime = runtime.context("create the async runtime")?;
             let proxy = Proxy { endpoint, control, lock, limits };
-            runtime.block_on(proxy.serve(route_entry)).context(|| format!("serve {listen_address}"))
+            Ok(runtime.block_on(proxy.serve(route_entry)).with_context(|| format!("serve {listen_address}"))?)
         }
     }
 }

@@ -5,7 +5,8 @@
 //!
 //! A route forwards one service's client-facing address to its current process, the backend.
 
-use crate::route::{Error, IoContext, RouteEntry};
+use runtime::IoContext;
+use crate::route::{Error, RouteEntry};
 use idunn_runtime::Name;
 use os_linux::process::{Process, ProcessId, start_ticks};
 use parking_lot::Mutex;
@@ -49,7 +50,7 @@ impl Workers {
 
     /// Returns the master process, or an error if nginx is not running.
     pub(super) fn require_master(&self) -> Result<Process, Error> {
-        let master = self.master().context(|| "look for nginx".to_owned())?;
+        let master = self.master().context("look for nginx")?;
         // The error is retryable, because nginx may be restarting.
         let not_running = || {
             let file = self.pid_file.display();
@@ -58,13 +59,13 @@ impl Workers {
                 format!("it is not running (no process matches {file}); run `systemctl start nginx`"),
             )
         };
-        master.ok_or_else(not_running).context(|| "use nginx".to_owned())
+        Ok(master.ok_or_else(not_running).context("use nginx")?)
     }
 
     /// Whether nginx has a TCP socket on this port, which a virtual host can then share.
     pub(super) fn listens_on(&self, port: u16) -> Result<bool, Error> {
         let pid = self.require_master()?.id().pid;
-        let descriptors = fs::read_dir(format!("/proc/{pid}/fd")).context(|| "list the sockets of nginx".to_owned())?;
+        let descriptors = fs::read_dir(format!("/proc/{pid}/fd")).context("list the sockets of nginx")?;
         let open_files: Vec<PathBuf> =
             descriptors.flatten().filter_map(|entry| fs::read_link(entry.path()).ok()).collect();
         // A host without IPv6 has no second table.
@@ -80,7 +81,7 @@ impl Workers {
     }
 
     pub(super) fn reload(&self) -> Result<(), Error> {
-        self.require_master()?.hang_up().context(|| "reload nginx".to_owned())
+        Ok(self.require_master()?.hang_up().context("reload nginx")?)
     }
 
     /// Returns the routes of each worker that accepts connections, or `None` while a worker is starting.
@@ -136,7 +137,7 @@ impl Workers {
     pub(super) fn route_entry(&self, route: &Name) -> Result<Option<RouteEntry>, Error> {
         let unsettled = || Error::Unsettled(route.clone(), "is being reloaded by nginx".to_owned());
         let workers =
-            self.routes_by_worker().context(|| "inspect the nginx workers".to_owned())?.ok_or_else(unsettled)?;
+            self.routes_by_worker().context("inspect the nginx workers")?.ok_or_else(unsettled)?;
         let mut backends = workers.iter().map(|routes| routes.iter().find(|route_entry| route_entry.route == *route));
         let first = backends.next().flatten();
         if backends.all(|other| other == first) { Ok(first.cloned()) } else { Err(unsettled()) }
@@ -153,7 +154,7 @@ impl Workers {
 
     /// Every route that some worker serves.
     pub(super) fn routes(&self) -> Result<Vec<Name>, Error> {
-        let workers = self.routes_by_worker().context(|| "inspect the nginx workers".to_owned())?.unwrap_or_default();
+        let workers = self.routes_by_worker().context("inspect the nginx workers")?.unwrap_or_default();
         Ok(workers.iter().flat_map(|routes| routes.iter().map(|route_entry| route_entry.route.clone())).collect())
     }
 }

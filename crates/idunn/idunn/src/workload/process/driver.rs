@@ -5,13 +5,14 @@
 //! PIDs there, then the completion of `exec`, and finally the exit status. `Error::Unsettled` means that an instance is
 //! between these steps and the caller should retry.
 
+use runtime::IoContext;
 use super::keeper::{KEEPER_SUBCOMMAND, Request, SELF_CHECK_ARGUMENT};
 use super::records::{InstanceDir, Owner, ProcessRecord, StopRequest};
 use super::sandbox;
 use crate::system::cgroup::Cgroups;
 use crate::system::helper;
 use crate::workload::inspector::ProcessInspector;
-use crate::workload::{Error, IoContext, Launch, Observed, ProcessExit, StartOptions, Workload, users};
+use crate::workload::{Error, Launch, Observed, ProcessExit, StartOptions, Workload, users};
 use idunn_runtime::Digest;
 use os_linux::process::{Process, find_by_argument};
 use parking_lot::Mutex;
@@ -87,7 +88,7 @@ impl ProcessDriver {
             }
             Ok(())
         };
-        prepare().context(|| format!("use the directory of instances {}", state_dir.display()))?;
+        prepare().with_context(|| format!("use the directory of instances {}", state_dir.display()))?;
         let is_root = rustix::process::geteuid().is_root();
         let cgroups = Cgroups::open(&options.cgroups, "idunn").map_err(|error| error.to_string());
         Ok(Self { options, inspector: ProcessInspector::default(), uid_lock: Mutex::new(()), cgroups, is_root })
@@ -102,16 +103,16 @@ impl ProcessDriver {
         let path = directory.path();
         let action = || format!("use {}", path.display());
         match fs::DirBuilder::new().mode(0o700).create(path) {
-            Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error).context(action),
+            Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error).with_context(action).map_err(Error::from),
             _ => {}
         }
         let _guard = self.uid_lock.lock();
-        if let Some(owner) = directory.owner().context(action)? {
+        if let Some(owner) = directory.owner().with_context(action)? {
             return Ok(owner);
         }
         let (uid, gid) = self.select_user(launch)?;
         let owner = Owner { target: launch.target.clone(), uid, gid };
-        directory.set_owner(&owner).context(action)?;
+        directory.set_owner(&owner).with_context(action)?;
         Ok(owner)
     }
 
@@ -128,11 +129,11 @@ impl ProcessDriver {
         let (uid, gid) = match named_user {
             Some(named_user) => named_user,
             None => {
-                let mut used_uids = users::used_uids().context(|| "read the users of this host".to_owned())?;
+                let mut used_uids = users::used_uids().context("read the users of this host")?;
                 for instance in self.instances()? {
                     let owner = self.directory(&instance).owner();
                     used_uids.extend(
-                        owner.context(|| format!("read the user of instance {instance}"))?.map(|owner| owner.uid),
+                        owner.with_context(|| format!("read the user of instance {instance}"))?.map(|owner| owner.uid),
                     );
                 }
                 let unused = users::find_unused_uid(&launch.instance, &used_uids);
@@ -173,13 +174,13 @@ impl ProcessDriver {
         if record.boot_id != self.inspector.boot_id()? {
             return Ok(Observed::LostToReboot);
         }
-        if let Some(exit_status) = directory.exit_status().context(action)? {
+        if let Some(exit_status) = directory.exit_status().with_context(action)? {
             return Ok(Observed::Exited(exit_status));
         }
-        let keeper = Process::open(record.keeper.into()).context(|| format!("look for the keeper of {instance}"))?;
+        let keeper = Process::open(record.keeper.into()).with_context(|| format!("look for the keeper of {instance}"))?;
         if keeper.is_none() {
             // A keeper records the exit status before it exits, so this second read is final.
-            let exit_status = directory.exit_status().context(action)?;
+            let exit_status = directory.exit_status().with_context(action)?;
             return Ok(Observed::Exited(exit_status.unwrap_or(ProcessExit::Unknown)));
         }
         if !record.exec_finished {
@@ -196,7 +197,7 @@ impl Workload for ProcessDriver {
     fn check(&self) -> Result<Vec<String>, Error> {
         let message = self
             .run_keeper_process(SELF_CHECK_ARGUMENT.as_ref(), &[])
-            .context(|| "test the service sandbox".to_owned())?;
+            .context("test the service sandbox")?;
         if !message.is_empty() {
             return Err(Error::Refused(format!("no service can run on this host: {message}")));
         }
@@ -229,7 +230,7 @@ impl Workload for ProcessDriver {
             Ok(cgroups) => Some(
                 cgroups
                     .create(&launch.instance.hex(), &launch.limits)
-                    .context(|| format!("limit {}", launch.instance))?,
+                    .with_context(|| format!("limit {}", launch.instance))?,
             ),
             Err(_) => None,
         };
@@ -249,12 +250,12 @@ impl Workload for ProcessDriver {
             max_tmpfs_bytes: self.options.most_temporary_bytes,
         };
         let request =
-            serde_json::to_vec(&request).context(|| format!("serialize the launch of {}", launch.instance))?;
+            serde_json::to_vec(&request).with_context(|| format!("serialize the launch of {}", launch.instance))?;
         let outcome = self.run_keeper_process(directory.path().as_os_str(), &request);
         if outcome.is_err() {
-            Self::kill_starting_keepers(&directory).context(|| format!("kill the keeper of {}", launch.instance))?;
+            Self::kill_starting_keepers(&directory).with_context(|| format!("kill the keeper of {}", launch.instance))?;
         }
-        match outcome.context(|| format!("start {} as {}", launch.target, launch.instance))? {
+        match outcome.with_context(|| format!("start {} as {}", launch.target, launch.instance))? {
             message if message.is_empty() => Ok(()),
             message => Err(Error::Refused(format!("{} did not start: {message}", launch.target))),
         }
@@ -270,11 +271,11 @@ impl Workload for ProcessDriver {
         // No process is recorded. If the lock is also free, nothing is running.
         match directory.lock() {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Observed::Absent),
-            Err(error) => Err(error).context(action),
+            Err(error) => Err(error).with_context(action).map_err(Error::from),
             Ok(None) => Err(Error::Unsettled(*instance, "is being started")),
             Ok(Some(_lock)) => match record {
                 // A keeper may have written the record just before it released the lock.
-                Ok(_) => match directory.record().context(action)? {
+                Ok(_) => match directory.record().with_context(action)? {
                     Some(record) => self.observe_recorded(instance, &directory, &record),
                     None => Ok(Observed::Absent),
                 },
@@ -282,7 +283,7 @@ impl Workload for ProcessDriver {
                 Err(error) if matches!(error.kind(), io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof) => {
                     Ok(Observed::LostToReboot)
                 }
-                Err(error) => Err(error).context(action),
+                Err(error) => Err(error).with_context(action).map_err(Error::from),
             },
         }
     }
@@ -292,26 +293,26 @@ impl Workload for ProcessDriver {
         let action = || format!("stop {instance}");
         let Observed::Running(running) = (match self.observe(instance) {
             Err(Error::Unsettled(..))
-                if !directory.record().context(action)?.is_some_and(|record| record.exec_finished) =>
+                if !directory.record().with_context(action)?.is_some_and(|record| record.exec_finished) =>
             {
-                return Self::kill_starting_keepers(&directory).context(action);
+                return Ok(Self::kill_starting_keepers(&directory).with_context(action)?);
             }
             Err(Error::Unsettled(..)) => return Ok(()),
             other => other?,
         }) else {
             return Ok(());
         };
-        let Some(process) = Process::open(running.id).context(action)? else { return Ok(()) };
+        let Some(process) = Process::open(running.id).with_context(action)? else { return Ok(()) };
         let now = clock_gettime(ClockId::Monotonic).tv_sec;
-        let stop_request = directory.stop_request().context(action)?;
+        let stop_request = directory.stop_request().with_context(action)?;
         let waited_seconds =
             stop_request.map_or(0, |stop_request| u64::try_from(now - stop_request.seconds).unwrap_or(0));
         if grace.is_zero() || (stop_request.is_some() && waited_seconds >= grace.as_secs()) {
-            return process.kill().context(action);
+            return Ok(process.kill().with_context(action)?);
         }
         if stop_request.is_none() {
-            process.terminate().context(action)?;
-            directory.set_stop_request(StopRequest { seconds: now }).context(action)?;
+            process.terminate().with_context(action)?;
+            directory.set_stop_request(StopRequest { seconds: now }).with_context(action)?;
         }
         Ok(())
     }
@@ -327,7 +328,7 @@ impl Workload for ProcessDriver {
             instances.sort();
             Ok(instances)
         };
-        list().context(|| format!("list the instances in {}", self.options.state.display()))
+        Ok(list().with_context(|| format!("list the instances in {}", self.options.state.display()))?)
     }
 
     fn remove(&self, instance: &Digest) -> Result<(), Error> {
@@ -346,10 +347,10 @@ impl Workload for ProcessDriver {
             }
             os_linux::tree::remove(&removed)
         };
-        remove().context(|| format!("remove {instance}"))
+        Ok(remove().with_context(|| format!("remove {instance}"))?)
     }
 
     fn logs(&self, instance: &Digest, max_bytes: usize) -> Result<Vec<u8>, Error> {
-        output::tail(&self.directory(instance).output(), max_bytes).context(|| format!("read the output of {instance}"))
+        Ok(output::tail(&self.directory(instance).output(), max_bytes).with_context(|| format!("read the output of {instance}"))?)
     }
 }

@@ -3,11 +3,12 @@
 //! It reads the service's command, sandbox settings and secrets from stdin and forks into the background. It reports a
 //! start error on stdout. Closing stdout without output means that the service is running.
 
+use runtime::IoContext;
 use super::records::{InstanceDir, ProcessRecord};
 use super::sandbox;
 use crate::system::cgroup::Group;
 use crate::system::helper;
-use crate::workload::{Error, IoContext, Launch, ProcessExit};
+use crate::workload::{Error, Launch, ProcessExit};
 use os_linux::isolation::{Fork, fork};
 use os_linux::process::{ProcessId, boot_id, start_ticks};
 use rustix::io::Errno;
@@ -74,17 +75,17 @@ pub fn run_keeper(arguments: &[String]) -> ExitCode {
 }
 
 fn start(directory: &InstanceDir) -> Result<(), Error> {
-    let request = helper::read_request().context(|| "read the start request".to_owned())?;
-    let request: Request = serde_json::from_slice(&request).context(|| "parse the start request".to_owned())?;
-    let Some(lock) = lock_with_retries(directory).context(|| format!("lock {}", directory.path().display()))? else {
+    let request = helper::read_request().context("read the start request")?;
+    let request: Request = serde_json::from_slice(&request).context("parse the start request")?;
+    let Some(lock) = lock_with_retries(directory).with_context(|| format!("lock {}", directory.path().display()))? else {
         return Ok(()); // Another keeper owns this instance.
     };
-    if directory.record().context(|| "read the instance's process record".to_owned())?.is_some() {
+    if directory.record().context("read the instance's process record")?.is_some() {
         return Ok(());
     }
-    helper::detach().context(|| "leave the daemon's session".to_owned())?;
+    helper::detach().context("leave the daemon's session")?;
     sandbox::unshare_pid_namespace()?;
-    match fork().context(|| "fork the keeper".to_owned())? {
+    match fork().context("fork the keeper")? {
         Fork::Parent(_) => Ok(()),
         Fork::Child => {
             let result = run_as_init(directory, &request);
@@ -107,10 +108,10 @@ fn lock_with_retries(directory: &InstanceDir) -> io::Result<Option<File>> {
 /// Runs as PID 1 of the new namespace. When it exits, the kernel kills all other processes there.
 fn run_as_init(directory: &InstanceDir, request: &Request) -> Result<(), Error> {
     let action = || "fork the service".to_owned();
-    let keeper = own_id().context(action)?;
-    let (output, child_output) = pipe_with(PipeFlags::CLOEXEC).context(action)?;
-    let (mut sync_socket, child_sync_socket) = UnixStream::pair().context(action)?;
-    let service = match fork().context(action)? {
+    let keeper = own_id().with_context(action)?;
+    let (output, child_output) = pipe_with(PipeFlags::CLOEXEC).with_context(action)?;
+    let (mut sync_socket, child_sync_socket) = UnixStream::pair().with_context(action)?;
+    let service = match fork().with_context(action)? {
         Fork::Parent(pid) => pid,
         Fork::Child => {
             drop((sync_socket, output));
@@ -119,27 +120,27 @@ fn run_as_init(directory: &InstanceDir, request: &Request) -> Result<(), Error> 
     };
     drop((child_sync_socket, child_output));
     let output_file =
-        Output::open(&directory.output(), request.max_output_bytes).context(|| "open its log".to_owned())?;
+        Output::open(&directory.output(), request.max_output_bytes).context("open its log")?;
     // The service blocks on `sync_socket` until its PID is recorded, so that no untracked service can run.
-    let id = receive_id(&mut sync_socket).context(action)?;
-    let boot_id = boot_id().context(|| "read the id of this boot".to_owned())?;
+    let id = receive_id(&mut sync_socket).with_context(action)?;
+    let boot_id = boot_id().context("read the id of this boot")?;
     let mut record = ProcessRecord { boot_id, keeper: keeper.into(), service: id.into(), exec_finished: false };
     let write_action = || format!("write into {}", directory.path().display());
-    directory.set_record(&record).context(write_action)?;
-    sync_socket.write_all(&[1]).context(action)?;
+    directory.set_record(&record).with_context(write_action)?;
+    sync_socket.write_all(&[1]).with_context(action)?;
     // The service's end of `sync_socket` closes on `exec` or exit.
-    sync_socket.read_to_end(&mut Vec::new()).context(action)?;
+    sync_socket.read_to_end(&mut Vec::new()).with_context(action)?;
     record.exec_finished = true;
-    directory.set_record(&record).context(write_action)?;
+    directory.set_record(&record).with_context(write_action)?;
     // Close stdout, on which the daemon is waiting. The service's copy closes on `exec`.
-    helper::close_stdio().context(action)?;
+    helper::close_stdio().with_context(action)?;
     // Prevent a service with the same UID from tracing its keeper.
-    rustix::process::set_dumpable_behavior(DumpableBehavior::NotDumpable).context(action)?;
+    rustix::process::set_dumpable_behavior(DumpableBehavior::NotDumpable).with_context(action)?;
     let copier = std::thread::spawn(move || output_file.copy(File::from(output)));
-    let exit_status = wait_for_service(service).context(|| "wait for the service".to_owned())?;
-    kill_remaining().context(|| "kill the service's remaining processes".to_owned())?;
+    let exit_status = wait_for_service(service).context("wait for the service")?;
+    kill_remaining().context("kill the service's remaining processes")?;
     let _ = copier.join();
-    directory.set_exit_status(exit_status).context(write_action)
+    Ok(directory.set_exit_status(exit_status).with_context(write_action)?)
 }
 
 /// Waits for the service to exit. Also reaps orphans, as PID 1 must.
@@ -181,19 +182,19 @@ fn exec_service(request: &Request, mut sync_socket: UnixStream, output: &OwnedFd
     let daemon_pipe = rustix::io::fcntl_dupfd_cloexec(io::stdout(), 3);
     let mut attempt = || -> Result<Infallible, Error> {
         let action = || "prepare the service's process".to_owned();
-        helper::close_stdio().context(action)?;
-        rustix::stdio::dup2_stdout(output).context(action)?;
-        rustix::stdio::dup2_stderr(output).context(action)?;
-        let id = own_id().context(action)?;
-        sync_socket.write_all(&id.pid.to_be_bytes()).context(action)?;
-        sync_socket.read_exact(&mut [0]).context(action)?;
+        helper::close_stdio().with_context(action)?;
+        rustix::stdio::dup2_stdout(output).with_context(action)?;
+        rustix::stdio::dup2_stderr(output).with_context(action)?;
+        let id = own_id().with_context(action)?;
+        sync_socket.write_all(&id.pid.to_be_bytes()).with_context(action)?;
+        sync_socket.read_exact(&mut [0]).with_context(action)?;
         sandbox::enter(request)?;
         let launch = &request.launch;
         rustix::process::chdir(&launch.working_directory)
-            .context(|| format!("enter the working directory {}", launch.working_directory.display()))?;
+            .with_context(|| format!("enter the working directory {}", launch.working_directory.display()))?;
         let mut command = Command::new(&launch.executable);
         Err(command.args(&launch.arguments).env_clear().envs(&request.variables).exec())
-            .context(|| format!("run {}", launch.executable.display()))
+            .with_context(|| format!("run {}", launch.executable.display())).map_err(Error::from)
     };
     let Err(error) = attempt();
     let message = runtime::error_chain(&error);

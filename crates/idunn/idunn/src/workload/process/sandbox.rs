@@ -2,8 +2,9 @@
 //!
 //! A `Launch` holds the service's settings, including the host paths that it may read or write.
 
+use runtime::IoContext;
 use super::keeper::Request;
-use crate::workload::{DEFAULT_OPEN_FILES_LIMIT, Error, IoContext, Network};
+use crate::workload::{DEFAULT_OPEN_FILES_LIMIT, Error, Network};
 use os_linux::isolation::{drop_privileges, raise_loopback, set_read_only, unshare};
 use rustix::fs::{CWD, FileType, Gid, Mode, Uid, chown, fstat};
 use rustix::mount::{
@@ -41,19 +42,19 @@ pub(super) fn unshare_pid_namespace() -> Result<(), Error> {
             fs::write("/proc/self/setgroups", "deny")?;
             fs::write("/proc/self/gid_map", format!("{gid} {gid} 1", gid = gid.as_raw()))
         };
-        enter().context(|| {
+        enter().with_context(|| {
             "create a user namespace, without which only root can run services here \
              (see `sysctl kernel.unprivileged_userns_clone user.max_user_namespaces`)"
                 .to_owned()
         })?;
     }
-    unshare(UnshareFlags::NEWPID).context(|| "create a PID namespace".to_owned())
+    Ok(unshare(UnshareFlags::NEWPID).context("create a PID namespace")?)
 }
 
 /// Checks that the namespaces can be created.
 pub(super) fn check() -> Result<(), Error> {
     unshare_pid_namespace()?;
-    unshare(UnshareFlags::NEWNS | UnshareFlags::NEWIPC).context(|| "create a mount namespace".to_owned())
+    Ok(unshare(UnshareFlags::NEWNS | UnshareFlags::NEWIPC).context("create a mount namespace")?)
 }
 
 /// Applies the whole sandbox and drops privileges. The caller then calls `exec`.
@@ -64,36 +65,36 @@ pub(super) fn enter(request: &Request) -> Result<(), Error> {
     if launch.network == Network::None {
         flags |= UnshareFlags::NEWNET;
     }
-    unshare(flags).context(|| "create the service's namespaces".to_owned())?;
+    unshare(flags).context("create the service's namespaces")?;
     if launch.network == Network::None {
-        raise_loopback().context(|| "bring up the service's loopback interface".to_owned())?;
+        raise_loopback().context("bring up the service's loopback interface")?;
     }
     // The service must be able to traverse new mount points, regardless of the daemon's umask.
     rustix::process::umask(Mode::WGRP | Mode::WOTH);
     set_up_mounts(request)?;
     rustix::process::umask(Mode::RWXO);
-    drop_privileges(request.uid, request.gid)
-        .context(|| format!("become user {} and group {}", request.uid, request.gid))
+    Ok(drop_privileges(request.uid, request.gid)
+        .with_context(|| format!("become user {} and group {}", request.uid, request.gid))?)
 }
 
 fn apply_limits(request: &Request) -> Result<(), Error> {
     let limits = &request.launch.limits;
     let set_limit = |resource, limit: u64| setrlimit(resource, Rlimit { current: Some(limit), maximum: Some(limit) });
     // A core dump would contain secrets.
-    set_limit(Resource::Core, 0).context(|| "forbid core dumps".to_owned())?;
+    set_limit(Resource::Core, 0).context("forbid core dumps")?;
     let hard_limit = request.open_files.or(getrlimit(Resource::Nofile).maximum);
     let open_files = request.open_files.unwrap_or(DEFAULT_OPEN_FILES_LIMIT).min(hard_limit.unwrap_or(u64::MAX));
     setrlimit(Resource::Nofile, Rlimit { current: Some(open_files), maximum: hard_limit })
-        .context(|| format!("allow {open_files} open files (`workload.open_files`)"))?;
+        .with_context(|| format!("allow {open_files} open files (`workload.open_files`)"))?;
     match &request.cgroup {
-        Some(group) => group.join().context(|| "join its control group".to_owned()),
+        Some(group) => Ok(group.join().context("join its control group")?),
         None => set_limit(Resource::Data, limits.memory_bytes)
             // The limit is per UID, so it is meaningful only for a dynamic user.
             .and_then(|()| match request.launch.user {
                 None => set_limit(Resource::Nproc, limits.tasks.into()),
                 Some(_) => Ok(()),
             })
-            .context(|| "limit memory and processes".to_owned()),
+            .context("limit memory and processes").map_err(Error::from),
     }
 }
 
@@ -102,7 +103,7 @@ fn apply_limits(request: &Request) -> Result<(), Error> {
 fn set_up_mounts(request: &Request) -> Result<(), Error> {
     let launch = &request.launch;
     let private = MountPropagationFlags::PRIVATE | MountPropagationFlags::REC;
-    mount_change("/", private).context(|| "separate the service's mounts from the host's".to_owned())?;
+    mount_change("/", private).context("separate the service's mounts from the host's")?;
 
     // Clone these mounts before masking, and attach them again afterwards.
     let mut visible: Vec<PathBuf> = DEVICES.iter().map(PathBuf::from).filter(|path| path.exists()).collect();
@@ -116,7 +117,7 @@ fn set_up_mounts(request: &Request) -> Result<(), Error> {
         .iter()
         .map(|path| {
             let flags = OpenTreeFlags::OPEN_TREE_CLONE | OpenTreeFlags::OPEN_TREE_CLOEXEC | OpenTreeFlags::AT_RECURSIVE;
-            let tree = open_tree(CWD, path, flags).context(|| format!("mount {} in the sandbox", path.display()))?;
+            let tree = open_tree(CWD, path, flags).with_context(|| format!("mount {} in the sandbox", path.display()))?;
             Ok((path, tree))
         })
         .collect::<Result<_, Error>>()?;
@@ -132,13 +133,13 @@ fn set_up_mounts(request: &Request) -> Result<(), Error> {
             create_mount_point(path, FileType::from_raw_mode(fstat(&tree)?.st_mode).is_dir())?;
             Ok(move_mount(&tree, "", CWD, path, MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH)?)
         };
-        attach().context(|| format!("mount {} in the sandbox", path.display()))?;
+        attach().with_context(|| format!("mount {} in the sandbox", path.display()))?;
     }
-    write_credentials(request).context(|| "hand over the credentials".to_owned())?;
+    write_credentials(request).context("hand over the credentials")?;
     let flags = MountFlags::NOSUID | MountFlags::NODEV | MountFlags::NOEXEC;
-    mount("proc", "/proc", "proc", flags, c"hidepid=2").context(|| "mount the service's own /proc".to_owned())?;
+    mount("proc", "/proc", "proc", flags, c"hidepid=2").context("mount the service's own /proc")?;
 
-    set_read_only(Path::new("/"), true).context(|| "make the file system read-only".to_owned())?;
+    set_read_only(Path::new("/"), true).context("make the file system read-only")?;
     let scratch_paths = WRITABLE_DIRECTORIES
         .iter()
         .chain(&["/dev/shm"])
@@ -148,7 +149,7 @@ fn set_up_mounts(request: &Request) -> Result<(), Error> {
     // The flag is applied recursively, parents first, so each listed path ends up with its own setting.
     let launch_paths = visible.iter().map(|path| (path.as_path(), !launch.read_write.contains(path)));
     for (path, read_only) in scratch_paths.chain(launch_paths) {
-        set_read_only(path, read_only).context(|| format!("set the access mode of {}", path.display()))?;
+        set_read_only(path, read_only).with_context(|| format!("set the access mode of {}", path.display()))?;
     }
     Ok(())
 }
@@ -166,16 +167,16 @@ fn is_directory(path: &str) -> bool {
 fn mount_tmpfs(path: &str, options: &str) -> Result<(), Error> {
     let options = CString::new(options).expect("options are made of numbers and letters");
     let flags = MountFlags::NOSUID | MountFlags::NODEV;
-    mount("tmpfs", path, "tmpfs", flags, options.as_c_str()).context(|| format!("create the service's own {path}"))
+    Ok(mount("tmpfs", path, "tmpfs", flags, options.as_c_str()).with_context(|| format!("create the service's own {path}"))?)
 }
 
 fn mount_dev(tmpfs_bytes: u64) -> Result<(), Error> {
     mount_tmpfs("/dev", "mode=755,size=64k")?;
     let action = || "create the service's own /dev".to_owned();
-    fs::create_dir("/dev/shm").context(action)?;
+    fs::create_dir("/dev/shm").with_context(action)?;
     mount_tmpfs("/dev/shm", &format!("mode=1777,size={tmpfs_bytes}"))?;
     for (link, target) in [("fd", "fd"), ("stdin", "fd/0"), ("stdout", "fd/1"), ("stderr", "fd/2")] {
-        symlink(format!("/proc/self/{target}"), format!("/dev/{link}")).context(action)?;
+        symlink(format!("/proc/self/{target}"), format!("/dev/{link}")).with_context(action)?;
     }
     Ok(())
 }
