@@ -7,10 +7,9 @@
 use crate::change::Change;
 use crate::format::{Contents, FormatError, Id};
 use crate::lock::{Lock, LockError};
-use crate::replace::{
-    is_own_suffix, parent_directory, remove_if_exists, replace, restore_previous, sync_parent_directory, with_suffix,
-};
+use crate::replace::{is_own_suffix, replace, restore_previous, with_suffix};
 use crate::snapshot::{Generation, Snapshot};
+use durable_files::{parent_directory, remove_if_exists, sync_parent};
 use rustix::fs::OFlags;
 use std::fs::{self, OpenOptions};
 use std::io::{self, Read};
@@ -209,7 +208,7 @@ impl File {
                 return Ok(true);
             }
             remove_if_exists(&self.path)?;
-            sync_parent_directory(&self.path).map(|()| false)
+            sync_parent(&self.path).map(|()| false)
         };
         let restored_previous = quarantine().map_err(|source| self.write_error(source))?;
         Ok(Some(Recovery { set_aside: quarantine_path, restored_previous }))

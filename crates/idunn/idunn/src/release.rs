@@ -19,7 +19,7 @@ pub(crate) use content::digest;
 pub use content::{MANIFEST, remove};
 use idunn_runtime::{Digest, Name};
 use serde::{Deserialize, Serialize};
-use std::fs::{self, File, Permissions};
+use std::fs::{self, Permissions};
 use std::io;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
@@ -177,8 +177,7 @@ impl InstalledReleases {
             let publish = || {
                 content::sync(&staged)?;
                 fs::set_permissions(&staged, Permissions::from_mode(0o555))?;
-                fs::rename(&staged, self.path(release))?;
-                File::open(&self.root)?.sync_all()
+                durable_files::rename(&staged, &self.path(release))
             };
             publish().map_err(install_error())
         });

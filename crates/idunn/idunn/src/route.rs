@@ -13,10 +13,10 @@ pub mod nginx;
 
 pub use crate::deprecated::route::*;
 
-use runtime::IoError;
 use crate::config::binding::Binding;
 use crate::config::document::text::AbsolutePath;
 use idunn_runtime::{Digest, Name};
+use runtime::IoError;
 use serde::{Deserialize, Serialize};
 use std::io;
 use std::net::SocketAddr;

@@ -16,9 +16,9 @@ pub use crate::deprecated::workload::*;
 
 pub use crate::system::cgroup::Limits;
 
-use runtime::IoError;
 use idunn_runtime::{Digest, Name};
 use os_linux::process::ProcessId;
+use runtime::IoError;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fmt;

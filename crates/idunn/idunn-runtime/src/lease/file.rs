@@ -8,7 +8,7 @@ use crate::lease::lock;
 use crate::records::Lease;
 use cultcache::{CommitError, File, LockError, Options, ReadError};
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
 
 /// The write lease of one target: a record file, and a lock file on which the writer holds a shared lock.
@@ -83,11 +83,8 @@ impl LeaseFile {
     /// When the record could not be removed, or perhaps not durably.
     pub fn revoke(&self) -> io::Result<()> {
         let path = self.file.path();
-        match std::fs::remove_file(path) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-            other => other?,
-        }
-        std::fs::File::open(path.parent().unwrap_or(Path::new("/")))?.sync_all()
+        durable_files::remove_if_exists(path)?;
+        durable_files::sync_parent(path)
     }
 
     /// Returns whether the lock is free. After a revocation, this means that no process can be writing.

@@ -11,12 +11,11 @@ use crate::config::document::text::AbsolutePath;
 use crate::release;
 use crate::route;
 use crate::state::access::{self, Access};
+use crate::util::atomic_file::volatile_file;
 use crate::workload;
 use crate::workload::supervisor::SUCCESSOR_FILE;
 use idunn_promotion::{Health, Observed, Phase, TargetState, Time, Via, WriteLease};
 use idunn_runtime::{Digest, IdentityBundle};
-use std::fs::{self, Permissions};
-use std::os::unix::fs::PermissionsExt;
 
 /// An event that a handover waits for. It produces no notification, so the daemon polls for it.
 #[derive(Clone, Copy)]
@@ -125,10 +124,7 @@ impl Daemon {
         for (instance, built) in self.instances(&state.target)? {
             if instance != successor.instance && built.plan.recipe().program.is_some() {
                 // No fsync: clients are waiting, and the reader does not survive a reboot either.
-                let staged = successor_file(&instance).with_extension("new");
-                fs::write(&staged, successor.backend.to_string())?;
-                fs::set_permissions(&staged, Permissions::from_mode(0o644))?;
-                fs::rename(staged, successor_file(&instance))?;
+                volatile_file(&successor_file(&instance)).mode(0o644).write(successor.backend.to_string())?;
             }
         }
         Ok(())

@@ -3,6 +3,7 @@
 //! The daemon writes the reasons to one JSON file per target under `/run`. The file names the revision of the stored
 //! deployment state that it describes, so that readers can ignore an outdated one.
 
+use crate::util::atomic_file::volatile_file;
 use idunn_promotion::TargetState;
 use serde::{Deserialize, Serialize};
 use std::fs;
@@ -73,8 +74,6 @@ impl StatusWriter {
     }
 
     fn write(&self, status: &LiveStatus) -> io::Result<()> {
-        let staged = self.path.with_extension("new");
-        fs::write(&staged, serde_json::to_vec(status)?)?;
-        fs::rename(staged, &self.path)
+        volatile_file(&self.path).temporary_path(self.path.with_extension("new")).write(serde_json::to_vec(status)?)
     }
 }

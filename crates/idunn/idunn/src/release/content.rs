@@ -188,7 +188,7 @@ pub(super) fn sync(path: &Path) -> io::Result<()> {
         }
     }
     // Syncing a directory also persists its symlinks.
-    if metadata.is_dir() || metadata.is_file() { File::open(path)?.sync_all() } else { Ok(()) }
+    if metadata.is_dir() || metadata.is_file() { durable_files::sync(path) } else { Ok(()) }
 }
 
 /// Removes a file or tree if it exists, even if it is read-only.

@@ -5,11 +5,12 @@
 
 pub use crate::deprecated::link::*;
 
+use durable_files::{AtomicFile, Durability, sync_parent};
 use idunn_runtime::Digest;
 use rustix::fs::{Mode, OFlags};
 use std::fs::{self, File, Permissions};
-use std::io::{self, Read, Write};
-use std::os::unix::fs::{OpenOptionsExt, PermissionsExt, symlink};
+use std::io::{self, Read};
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 /// The size limit of a carried file, which is meant for configuration.
@@ -112,11 +113,8 @@ impl SymlinkSwitch {
     }
 
     fn replace_symlink(&self, release: &Path) -> io::Result<()> {
-        let staged = self.current.with_added_extension("idunn-new");
-        remove_if_exists(&staged)?;
-        symlink(release, &staged)?;
-        fs::rename(&staged, &self.current)?;
-        sync_parent_directory(&self.current)
+        durable_files::replace_symlink(&self.current, release, &self.current.with_added_extension("idunn-new"))?;
+        sync_parent(&self.current)
     }
 }
 
@@ -133,15 +131,13 @@ impl Carry {
         let write = || -> io::Result<()> {
             // An installed release is read-only, so make it writable temporarily.
             fs::set_permissions(release, Permissions::from_mode(0o755))?;
-            let staged = destination.with_added_extension("idunn-new");
-            remove_if_exists(&staged)?;
-            let mut file = File::options().write(true).create_new(true).mode(0o444).open(&staged)?;
-            file.write_all(&bytes)?;
-            file.set_permissions(Permissions::from_mode(0o444))?; // Override the umask.
-            file.sync_all()?;
-            fs::rename(&staged, &destination)?;
+            AtomicFile::new(&destination)
+                .temporary_extension("idunn-new")
+                .mode(0o444)
+                .durability(Durability::Content)
+                .write(&bytes)?;
             fs::set_permissions(release, Permissions::from_mode(0o555))?;
-            sync_parent_directory(&destination)
+            sync_parent(&destination)
         };
         write().map_err(|source| system_error("write", &destination, source))?;
         Ok(Digest::of(bytes))
@@ -163,17 +159,6 @@ impl Carry {
     }
 }
 
-fn remove_if_exists(path: &Path) -> io::Result<()> {
-    match fs::remove_file(path) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        result => result,
-    }
-}
-
-fn sync_parent_directory(path: &Path) -> io::Result<()> {
-    File::open(path.parent().unwrap_or(path))?.sync_all()
-}
-
 fn system_error(action: &'static str, path: &Path, source: io::Error) -> Error {
     Error::System { action, path: path.to_owned(), source }
 }
@@ -183,6 +168,7 @@ mod tests {
     #![allow(clippy::unwrap_used)]
 
     use super::*;
+    use std::os::unix::fs::symlink;
     use tempfile::TempDir;
 
     fn site() -> (TempDir, SymlinkSwitch) {

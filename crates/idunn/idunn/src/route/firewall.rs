@@ -5,7 +5,6 @@
 //!
 //! A route is the proxy that forwards a service's client-facing address (its endpoint) to the current process.
 
-use runtime::IoContext;
 use super::{Changed, Error};
 use crate::config::binding::Binding;
 use crate::config::document::text::{Endpoint, FirewallSet};
@@ -13,6 +12,7 @@ use crate::system::command::{CancelToken, Deadline, Subprocess};
 use idunn_runtime::Name;
 use os_linux::child::ChildLimits;
 use parking_lot::{Mutex, MutexGuard};
+use runtime::IoContext;
 use std::collections::BTreeMap;
 use std::io::{self, Read};
 use std::process::{Command, Stdio};

@@ -19,12 +19,12 @@ pub use crate::deprecated::l4::*;
 
 pub use process::{PROXY_SUBCOMMAND, run_proxy};
 
-use runtime::IoContext;
 use super::{Changed, Error, Route, RouteEntry};
 use crate::system::helper;
 use connections::has_connections;
 use idunn_runtime::{Digest, Name};
 use process::{CONTROL_SOCKET, ControlRequest, ControlResponse, Endpoint, StartRequest};
+use runtime::IoContext;
 use serde::{Deserialize, Serialize};
 use std::fs;
 use std::io::{self, BufRead, BufReader, Read, Write};

@@ -10,15 +10,16 @@
 mod fragment;
 mod workers;
 
-use runtime::IoContext;
 use super::{Changed, Error, Route, RouteEntry, VirtualHost};
 use crate::system::command::{CancelToken, Deadline, lock_file};
 use crate::system::helper;
 use crate::util::atomic_file::replace_file;
+use durable_files::remove_if_exists;
 use fragment::Fragment;
 pub use fragment::Kind;
 use idunn_runtime::Name;
 use os_linux::isolation::bind_mount_in_child;
+use runtime::IoContext;
 use std::fs::{self, File};
 use std::io;
 use std::net::TcpListener;
@@ -317,12 +318,5 @@ impl Route for Nginx {
         routes.sort();
         routes.dedup();
         Ok(routes)
-    }
-}
-
-fn remove_if_exists(path: &Path) -> io::Result<()> {
-    match fs::remove_file(path) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        result => result,
     }
 }

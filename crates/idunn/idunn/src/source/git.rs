@@ -13,11 +13,12 @@ use crate::config::document::text::{Branch, Origin, RelativePath, Revision, TagP
 use crate::system::command::{Deadline, Subprocess, lock, run_as};
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
+use durable_files::{AtomicFile, Durability};
 use os_linux::child::ChildLimits;
 use std::ffi::OsStr;
 use std::fs::{self, File};
 use std::io::{self, BufRead, BufReader, Read};
-use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
+use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
@@ -53,10 +54,11 @@ const CONFIG: &str = "\
 pub(super) fn prepare(root: &Path) -> io::Result<()> {
     fs::DirBuilder::new().recursive(true).mode(0o711).create(root)?;
     // The daemon and its clients may do this at the same time.
-    let (config, staged) = (config_path(root), root.join(format!("gitconfig.{}", std::process::id())));
-    fs::write(&staged, CONFIG)?;
-    fs::set_permissions(&staged, fs::Permissions::from_mode(0o644))?;
-    fs::rename(staged, config)
+    AtomicFile::new(config_path(root))
+        .temporary_affixes("gitconfig.", "")
+        .mode(0o644)
+        .durability(Durability::None)
+        .write(CONFIG)
 }
 
 fn config_path(root: &Path) -> PathBuf {

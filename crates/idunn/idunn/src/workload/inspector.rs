@@ -1,10 +1,10 @@
 //! Reads the identity, executable digest and user of a process from `/proc`.
 
-use runtime::IoContext;
 use super::{Error, Process};
 use idunn_runtime::Digest;
 use os_linux::process::{self, ProcessId};
 use parking_lot::Mutex;
+use runtime::IoContext;
 use std::collections::HashMap;
 use std::fs::File;
 use std::io;
@@ -40,12 +40,15 @@ impl ProcessInspector {
             Ok(Process { id, boot_id: process::boot_id()?, executable, uid: effective_uid(id.pid)? })
         });
         // Check the start time last. If it still matches, the PID was not reused during the reads above.
-        let start_ticks = process::start_ticks(id.pid).with_context(|| format!("read the start of process {}", id.pid))?;
+        let start_ticks =
+            process::start_ticks(id.pid).with_context(|| format!("read the start of process {}", id.pid))?;
         match identity {
             _ if start_ticks != Some(id.start_ticks) => Ok(None),
             // `/proc/PID/exe` disappears while a process is exiting.
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-            identity => Ok(identity.map(Some).with_context(|| format!("read the program and user of process {}", id.pid))?),
+            identity => {
+                Ok(identity.map(Some).with_context(|| format!("read the program and user of process {}", id.pid))?)
+            }
         }
     }
 

@@ -7,12 +7,13 @@ mod unit;
 
 pub use crate::deprecated::systemd::*;
 
-use runtime::IoContext;
 use super::inspector::ProcessInspector;
 use super::{Error, Launch, Observed, ProcessExit, StartOptions, Workload, users};
 use crate::system::helper;
+use durable_files::{AtomicFile, Durability};
 use idunn_runtime::Digest;
 use os_linux::process::{self, Ended, ProcessId};
+use runtime::IoContext;
 use serde::{Deserialize, Serialize};
 use std::fs;
 use std::io;
@@ -99,18 +100,18 @@ impl SystemdDriver {
         let action = || format!("read {}", path.display());
         match fs::read(&path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-            result => Ok(Ok(serde_json::from_slice(&result.with_context(action)?)?).map(Some).with_context(action)?),
+            result => Ok(serde_json::from_slice(&result.with_context(action)?).map(Some).with_context(action)?),
         }
     }
 
     fn write_record(&self, instance: &Digest, record: &Record) -> Result<(), Error> {
         let path = self.record_path(instance);
         let write = || -> io::Result<()> {
-            let staged = path.with_extension("new");
-            let mut file = fs::File::create(&staged)?;
-            serde_json::to_writer(&mut file, record)?;
-            file.sync_all()?;
-            fs::rename(staged, &path)
+            AtomicFile::new(&path)
+                .temporary_extension("new")
+                .mode_with_umask(0o666)
+                .durability(Durability::Content)
+                .write(serde_json::to_vec(record)?)
         };
         Ok(write().with_context(|| format!("write {}", path.display()))?)
     }
@@ -168,8 +169,8 @@ impl SystemdDriver {
         if unit_state.main_pid == 0 || unit_state.active_state == "activating" {
             return Err(unsettled());
         }
-        let started =
-            process::start_ticks(unit_state.main_pid).with_context(|| format!("inspect process {}", unit_state.main_pid))?;
+        let started = process::start_ticks(unit_state.main_pid)
+            .with_context(|| format!("inspect process {}", unit_state.main_pid))?;
         let id = ProcessId { pid: unit_state.main_pid, start_ticks: started.ok_or_else(unsettled)? };
         let process = self.inspector.process(id)?.ok_or_else(unsettled)?;
         // Query the unit again, to confirm that the inspected process is still its main process.

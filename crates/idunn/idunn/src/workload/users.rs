@@ -1,10 +1,10 @@
 //! Resolves named users, and allocates dynamic UIDs for service processes (instances). A `Launch` holds the settings
 //! with which one is started.
 
-use runtime::IoContext;
 use super::{Error, Launch};
 use crate::system::accounts;
 use idunn_runtime::Digest;
+use runtime::IoContext;
 use std::collections::BTreeSet;
 use std::fs;
 use std::io;
@@ -61,7 +61,8 @@ pub(super) fn resolve_named(launch: &Launch) -> Result<ResolvedIds, Error> {
         found_user = Some(accounts::user(name).with_context(action)?.ok_or_else(|| missing("user", name, "useradd"))?);
     }
     if let Some(name) = &launch.group {
-        found_group = Some(accounts::group(name).with_context(action)?.ok_or_else(|| missing("group", name, "groupadd"))?);
+        found_group =
+            Some(accounts::group(name).with_context(action)?.ok_or_else(|| missing("group", name, "groupadd"))?);
     }
     Ok((found_user, found_group))
 }

@@ -4,13 +4,13 @@
 //! client-facing address and its current backend. `Withdraw` closes the endpoint, drains open connections
 //! and ends the process.
 
-use runtime::IoContext;
 use super::tcp::{Backend, forward};
 use super::udp::relay;
 use super::{Kind, Limits};
 use crate::route::{Error, RouteEntry};
 use crate::system::helper;
 use os_linux::isolation::{Fork, drop_privileges, fork};
+use runtime::IoContext;
 use rustix::fs::{FlockOperation, flock};
 use rustix::io::Errno;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};

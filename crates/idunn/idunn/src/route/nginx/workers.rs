@@ -5,11 +5,11 @@
 //!
 //! A route forwards one service's client-facing address to its current process, the backend.
 
-use runtime::IoContext;
 use crate::route::{Error, RouteEntry};
 use idunn_runtime::Name;
 use os_linux::process::{Process, ProcessId, start_ticks};
 use parking_lot::Mutex;
+use runtime::IoContext;
 use std::collections::HashMap;
 use std::fs;
 use std::io::{self, Read};
@@ -136,8 +136,7 @@ impl Workers {
     /// Returns the route's backend. Fails if the workers disagree.
     pub(super) fn route_entry(&self, route: &Name) -> Result<Option<RouteEntry>, Error> {
         let unsettled = || Error::Unsettled(route.clone(), "is being reloaded by nginx".to_owned());
-        let workers =
-            self.routes_by_worker().context("inspect the nginx workers")?.ok_or_else(unsettled)?;
+        let workers = self.routes_by_worker().context("inspect the nginx workers")?.ok_or_else(unsettled)?;
         let mut backends = workers.iter().map(|routes| routes.iter().find(|route_entry| route_entry.route == *route));
         let first = backends.next().flatten();
         if backends.all(|other| other == first) { Ok(first.cloned()) } else { Err(unsettled()) }

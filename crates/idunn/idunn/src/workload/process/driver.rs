@@ -5,7 +5,6 @@
 //! PIDs there, then the completion of `exec`, and finally the exit status. `Error::Unsettled` means that an instance is
 //! between these steps and the caller should retry.
 
-use runtime::IoContext;
 use super::keeper::{KEEPER_SUBCOMMAND, Request, SELF_CHECK_ARGUMENT};
 use super::records::{InstanceDir, Owner, ProcessRecord, StopRequest};
 use super::sandbox;
@@ -16,6 +15,7 @@ use crate::workload::{Error, Launch, Observed, ProcessExit, StartOptions, Worklo
 use idunn_runtime::Digest;
 use os_linux::process::{Process, find_by_argument};
 use parking_lot::Mutex;
+use runtime::IoContext;
 use rustix::time::{ClockId, clock_gettime};
 use std::ffi::OsStr;
 use std::fs;
@@ -103,7 +103,9 @@ impl ProcessDriver {
         let path = directory.path();
         let action = || format!("use {}", path.display());
         match fs::DirBuilder::new().mode(0o700).create(path) {
-            Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error).with_context(action).map_err(Error::from),
+            Err(error) if error.kind() != io::ErrorKind::AlreadyExists => {
+                return Err(error).with_context(action).map_err(Error::from);
+            }
             _ => {}
         }
         let _guard = self.uid_lock.lock();
@@ -177,7 +179,8 @@ impl ProcessDriver {
         if let Some(exit_status) = directory.exit_status().with_context(action)? {
             return Ok(Observed::Exited(exit_status));
         }
-        let keeper = Process::open(record.keeper.into()).with_context(|| format!("look for the keeper of {instance}"))?;
+        let keeper =
+            Process::open(record.keeper.into()).with_context(|| format!("look for the keeper of {instance}"))?;
         if keeper.is_none() {
             // A keeper records the exit status before it exits, so this second read is final.
             let exit_status = directory.exit_status().with_context(action)?;
@@ -195,9 +198,7 @@ impl ProcessDriver {
 
 impl Workload for ProcessDriver {
     fn check(&self) -> Result<Vec<String>, Error> {
-        let message = self
-            .run_keeper_process(SELF_CHECK_ARGUMENT.as_ref(), &[])
-            .context("test the service sandbox")?;
+        let message = self.run_keeper_process(SELF_CHECK_ARGUMENT.as_ref(), &[]).context("test the service sandbox")?;
         if !message.is_empty() {
             return Err(Error::Refused(format!("no service can run on this host: {message}")));
         }
@@ -253,7 +254,8 @@ impl Workload for ProcessDriver {
             serde_json::to_vec(&request).with_context(|| format!("serialize the launch of {}", launch.instance))?;
         let outcome = self.run_keeper_process(directory.path().as_os_str(), &request);
         if outcome.is_err() {
-            Self::kill_starting_keepers(&directory).with_context(|| format!("kill the keeper of {}", launch.instance))?;
+            Self::kill_starting_keepers(&directory)
+                .with_context(|| format!("kill the keeper of {}", launch.instance))?;
         }
         match outcome.with_context(|| format!("start {} as {}", launch.target, launch.instance))? {
             message if message.is_empty() => Ok(()),
@@ -351,6 +353,7 @@ impl Workload for ProcessDriver {
     }
 
     fn logs(&self, instance: &Digest, max_bytes: usize) -> Result<Vec<u8>, Error> {
-        Ok(output::tail(&self.directory(instance).output(), max_bytes).with_context(|| format!("read the output of {instance}"))?)
+        Ok(output::tail(&self.directory(instance).output(), max_bytes)
+            .with_context(|| format!("read the output of {instance}"))?)
     }
 }

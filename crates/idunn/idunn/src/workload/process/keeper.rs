@@ -3,7 +3,6 @@
 //! It reads the service's command, sandbox settings and secrets from stdin and forks into the background. It reports a
 //! start error on stdout. Closing stdout without output means that the service is running.
 
-use runtime::IoContext;
 use super::records::{InstanceDir, ProcessRecord};
 use super::sandbox;
 use crate::system::cgroup::Group;
@@ -11,6 +10,7 @@ use crate::system::helper;
 use crate::workload::{Error, Launch, ProcessExit};
 use os_linux::isolation::{Fork, fork};
 use os_linux::process::{ProcessId, boot_id, start_ticks};
+use runtime::IoContext;
 use rustix::io::Errno;
 use rustix::pipe::{PipeFlags, pipe_with};
 use rustix::process::{DumpableBehavior, Pid, Signal, WaitOptions};
@@ -77,7 +77,8 @@ pub fn run_keeper(arguments: &[String]) -> ExitCode {
 fn start(directory: &InstanceDir) -> Result<(), Error> {
     let request = helper::read_request().context("read the start request")?;
     let request: Request = serde_json::from_slice(&request).context("parse the start request")?;
-    let Some(lock) = lock_with_retries(directory).with_context(|| format!("lock {}", directory.path().display()))? else {
+    let Some(lock) = lock_with_retries(directory).with_context(|| format!("lock {}", directory.path().display()))?
+    else {
         return Ok(()); // Another keeper owns this instance.
     };
     if directory.record().context("read the instance's process record")?.is_some() {
@@ -119,8 +120,7 @@ fn run_as_init(directory: &InstanceDir, request: &Request) -> Result<(), Error> 
         }
     };
     drop((child_sync_socket, child_output));
-    let output_file =
-        Output::open(&directory.output(), request.max_output_bytes).context("open its log")?;
+    let output_file = Output::open(&directory.output(), request.max_output_bytes).context("open its log")?;
     // The service blocks on `sync_socket` until its PID is recorded, so that no untracked service can run.
     let id = receive_id(&mut sync_socket).with_context(action)?;
     let boot_id = boot_id().context("read the id of this boot")?;
@@ -194,7 +194,8 @@ fn exec_service(request: &Request, mut sync_socket: UnixStream, output: &OwnedFd
             .with_context(|| format!("enter the working directory {}", launch.working_directory.display()))?;
         let mut command = Command::new(&launch.executable);
         Err(command.args(&launch.arguments).env_clear().envs(&request.variables).exec())
-            .with_context(|| format!("run {}", launch.executable.display())).map_err(Error::from)
+            .with_context(|| format!("run {}", launch.executable.display()))
+            .map_err(Error::from)
     };
     let Err(error) = attempt();
     let message = runtime::error_chain(&error);

@@ -3,6 +3,7 @@
 //! The daemon shares them with the instance's keeper, the small parent process that monitors the service. They let a
 //! restarted daemon find running services again. Only the daemon's user can read them.
 
+use crate::util::atomic_file::volatile_file;
 use idunn_runtime::{Digest, Name};
 use os_linux::process::ProcessId;
 use rustix::fs::{FlockOperation, flock};
@@ -136,8 +137,6 @@ impl InstanceDir {
 
     /// No fsync is needed, because the recorded processes do not survive a power failure either.
     fn write<T: Serialize>(&self, name: &str, value: &T) -> io::Result<()> {
-        let staged = self.0.join(format!("{name}.new"));
-        fs::write(&staged, serde_json::to_vec(value)?)?;
-        fs::rename(staged, self.0.join(name))
+        volatile_file(&self.0.join(name)).write(serde_json::to_vec(value)?)
     }
 }

@@ -2,10 +2,10 @@
 //!
 //! A `Launch` holds the service's settings, including the host paths that it may read or write.
 
-use runtime::IoContext;
 use super::keeper::Request;
 use crate::workload::{DEFAULT_OPEN_FILES_LIMIT, Error, Network};
 use os_linux::isolation::{drop_privileges, raise_loopback, set_read_only, unshare};
+use runtime::IoContext;
 use rustix::fs::{CWD, FileType, Gid, Mode, Uid, chown, fstat};
 use rustix::mount::{
     MountFlags, MountPropagationFlags, MoveMountFlags, OpenTreeFlags, mount, mount_change, move_mount, open_tree,
@@ -94,7 +94,8 @@ fn apply_limits(request: &Request) -> Result<(), Error> {
                 None => set_limit(Resource::Nproc, limits.tasks.into()),
                 Some(_) => Ok(()),
             })
-            .context("limit memory and processes").map_err(Error::from),
+            .context("limit memory and processes")
+            .map_err(Error::from),
     }
 }
 
@@ -117,7 +118,8 @@ fn set_up_mounts(request: &Request) -> Result<(), Error> {
         .iter()
         .map(|path| {
             let flags = OpenTreeFlags::OPEN_TREE_CLONE | OpenTreeFlags::OPEN_TREE_CLOEXEC | OpenTreeFlags::AT_RECURSIVE;
-            let tree = open_tree(CWD, path, flags).with_context(|| format!("mount {} in the sandbox", path.display()))?;
+            let tree =
+                open_tree(CWD, path, flags).with_context(|| format!("mount {} in the sandbox", path.display()))?;
             Ok((path, tree))
         })
         .collect::<Result<_, Error>>()?;
@@ -167,7 +169,8 @@ fn is_directory(path: &str) -> bool {
 fn mount_tmpfs(path: &str, options: &str) -> Result<(), Error> {
     let options = CString::new(options).expect("options are made of numbers and letters");
     let flags = MountFlags::NOSUID | MountFlags::NODEV;
-    Ok(mount("tmpfs", path, "tmpfs", flags, options.as_c_str()).with_context(|| format!("create the service's own {path}"))?)
+    Ok(mount("tmpfs", path, "tmpfs", flags, options.as_c_str())
+        .with_context(|| format!("create the service's own {path}"))?)
 }
 
 fn mount_dev(tmpfs_bytes: u64) -> Result<(), Error> {
