@@ -5,7 +5,6 @@
 
 mod grants;
 mod http;
-mod keyed;
 mod options;
 mod pod_images;
 mod pull;

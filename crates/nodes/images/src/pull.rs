@@ -11,11 +11,11 @@ use std::sync::Arc;
 use oci::protocol::Image;
 use oci::registry::{BlobFile, Client, Contents, Layer, Remote, Warn};
 use oci::{Digest, Error, IoContext, Reference, RegistryAuth, blocking};
+use runtime::{KeyedMutex, KeyedSemaphore};
 use tokio::sync::Semaphore;
 
 use crate::Options;
 use crate::http::GuardedHttp;
-use crate::keyed::KeyedSemaphore;
 use crate::rootfs::Builder;
 use crate::store::cache::{Cache, WRITE_CONTEXT};
 use crate::store::{cache_key, files};
@@ -24,9 +24,9 @@ pub(crate) struct Puller {
     pub(crate) options: Options,
     cache: Cache,
     /// Allows one writer per image, per file system and per layer. The locks are acquired in that order.
-    write_locks: KeyedSemaphore,
-    cluster_pull_permits: KeyedSemaphore,
-    cluster_build_permits: KeyedSemaphore,
+    write_locks: KeyedMutex<String>,
+    cluster_pull_permits: KeyedSemaphore<String>,
+    cluster_build_permits: KeyedSemaphore<String>,
     build_permits: Arc<Semaphore>,
 }
 
@@ -34,7 +34,7 @@ impl Puller {
     pub(crate) fn new(cache: Cache, options: Options) -> Self {
         Self {
             cache,
-            write_locks: KeyedSemaphore::new(1),
+            write_locks: KeyedMutex::default(),
             cluster_pull_permits: KeyedSemaphore::new(options.pulls_per_cluster),
             cluster_build_permits: KeyedSemaphore::new(1),
             build_permits: Arc::new(Semaphore::new(options.builds)),
@@ -50,12 +50,12 @@ impl Puller {
         credentials: &[RegistryAuth],
         warn: Warn<'_>,
     ) -> Result<String, Error> {
-        let _pull_permit = self.cluster_pull_permits.acquire(cluster).await;
+        let _pull_permit = self.cluster_pull_permits.acquire(cluster.to_owned()).await;
         let transport = GuardedHttp::new(&self.options, &name.registry);
         let client = Client { transport: &transport, options: &self.options.registries, warn };
         let mut remote = client.resolve(name, credentials).await?;
         let repo_digest = remote.repo_digest();
-        let _write_lock = self.write_locks.acquire(&repo_digest).await;
+        let _write_lock = self.write_locks.lock(repo_digest.clone()).await;
         let (lookup_digest, tag) = (repo_digest.clone(), name.to_string());
         if let Some(cached) = self.with_cache(move |cache| cache.find(&lookup_digest).context(WRITE_CONTEXT)).await? {
             self.with_cache(move |cache| cache.insert(tag, cached.image.clone(), Vec::new())).await?;
@@ -82,7 +82,7 @@ impl Puller {
         rootfs_key: &Digest,
         layers: &[(Digest, Layer)],
     ) -> Result<files::LockedFile, Error> {
-        let write_lock = self.write_locks.acquire(rootfs_key.as_str()).await;
+        let write_lock = self.write_locks.lock(rootfs_key.as_str().to_owned()).await;
         let path = self.cache.rootfs_path(rootfs_key);
         if let Some(file) = blocking(move || files::pin_existing(&path).context(WRITE_CONTEXT)).await? {
             drop(write_lock);
@@ -93,14 +93,14 @@ impl Puller {
         }
         let mut blobs = Vec::new();
         for (key, layer) in layers.iter().cloned() {
-            let _write_lock = self.write_locks.acquire(key.as_str()).await;
+            let _write_lock = self.write_locks.lock(key.as_str().to_owned()).await;
             let blob = Arc::new(self.with_cache(move |cache| cache.open_layer(&key)).await?);
             remote.download(&layer, blob.clone()).await?;
             blobs.push((blob, layer.diff_id));
         }
         let permits = (
             write_lock,
-            self.cluster_build_permits.acquire(cluster).await,
+            self.cluster_build_permits.acquire(cluster.to_owned()).await,
             self.build_permits.clone().acquire_owned().await,
         );
         let (path, options) = (self.cache.rootfs_path(rootfs_key), self.options.registries.clone());
@@ -108,13 +108,13 @@ impl Puller {
             // The build continues if the pull is cancelled, so it owns the permits.
             let _permits = permits;
             let file = files::create_temporary(&path).context(WRITE_CONTEXT)?;
-            let output = cache.writer(file.as_file());
+            let output = cache.writer(file.file());
             let mut builder = Builder::new(&output, &options);
             for (blob, diff_id) in blobs {
                 builder.add_layer(&mut blob.file(), &diff_id)?;
             }
             builder.finish()?;
-            files::commit(file, &path).context(WRITE_CONTEXT)
+            files::commit(file).context(WRITE_CONTEXT)
         })
         .await
     }

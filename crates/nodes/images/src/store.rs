@@ -8,6 +8,7 @@ pub(crate) mod cache;
 pub(crate) mod files;
 mod imported;
 
+use durable_files::ignore_not_found;
 use std::io;
 use std::path::{Path, PathBuf};
 
@@ -75,7 +76,7 @@ impl PinnedImage {
 impl Store {
     /// Opens the store in `directory`, which need not exist. It writes nothing, so it works on a full disk.
     pub fn open(directory: &Path, limits: CacheLimits) -> Result<Self, Error> {
-        let entries = files::none_if_not_found(directory.read_dir()).context(READ_CONTEXT)?.into_iter().flatten();
+        let entries = ignore_not_found(directory.read_dir()).context(READ_CONTEXT)?.into_iter().flatten();
         let formats =
             entries.filter_map(|entry| entry.ok()?.file_name().to_str()?.strip_prefix('v')?.parse::<u32>().ok());
         if let Some(format) = formats.max().filter(|format| *format > FORMAT_VERSION) {

@@ -1,6 +1,7 @@
 //! File helpers: atomic writes, locks, hashes and free space checks.
 
 use crate::Error;
+use durable_files::AtomicFile;
 use ring::digest;
 use rustix::fs::FlockOperation;
 use std::fs::{self, File, OpenOptions};
@@ -41,22 +42,12 @@ pub(crate) fn create_dir(path: &Path) -> Result<(), Error> {
 
 /// Replaces a file atomically and durably.
 pub(crate) fn write_atomically(path: &Path, chunks: &[&[u8]]) -> Result<(), Error> {
-    let dir = path.parent().unwrap_or(Path::new("."));
-    let temp = temp_path(dir);
-    let result = (|| {
-        let mut file = create(&temp, 0o600)?;
-        for chunk in chunks {
-            file.write_all(chunk).map_err(Error::file("write", path))?;
-        }
-        file.sync_all().map_err(Error::file("write", path))?;
-        fs::rename(&temp, path).map_err(Error::file("write", path))?;
-        sync_dir(dir)
-    })();
-    if result.is_err() {
-        // Report the original error even if cleanup fails.
-        let _ = fs::remove_file(&temp);
-    }
-    result
+    let write = || {
+        let staged = AtomicFile::new(path).temporary_affixes(TEMP_PREFIX, "").stage()?;
+        chunks.iter().try_for_each(|chunk| staged.file().write_all(chunk))?;
+        staged.commit().map(drop)
+    };
+    write().map_err(Error::file("write", path))
 }
 
 /// Creates a file with this mode. Fails if it exists.
@@ -66,7 +57,7 @@ pub(crate) fn create(path: &Path, mode: u32) -> Result<File, Error> {
 
 /// Makes renames and removals in a directory durable.
 pub(crate) fn sync_dir(dir: &Path) -> Result<(), Error> {
-    File::open(dir).and_then(|dir| dir.sync_all()).map_err(Error::file("sync the directory", dir))
+    durable_files::sync(dir).map_err(Error::file("sync the directory", dir))
 }
 
 /// Removes a file or directory tree. Succeeds if it does not exist.

@@ -1,6 +1,7 @@
 //! Registers the Node, reports its status and renews its Lease.
 
 use crate::pod::disk::Disk;
+use conditions::Condition as _;
 use controller_runtime::{ApiKind, Client, ClientError, Patch};
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::Node;
@@ -139,11 +140,7 @@ pub(crate) fn build_status(config: &BootConfig, machine: &MachineInfo, options: 
 pub(crate) fn preserve_transition_times(new: &mut Value, old: &Value) {
     let Some(conditions) = new["conditions"].as_array_mut() else { return };
     for condition in conditions {
-        let unchanged = old["conditions"]
-            .as_array()
-            .into_iter()
-            .flatten()
-            .find(|other| other["type"] == condition["type"] && other["status"] == condition["status"]);
+        let unchanged = conditions::find_with_status(conditions::of_status(old), condition.type_(), condition.status());
         if let Some(time) = unchanged.map(|other| &other["lastTransitionTime"]).filter(|time| time.is_string()) {
             condition["lastTransitionTime"] = time.clone();
         }

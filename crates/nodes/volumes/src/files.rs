@@ -6,11 +6,12 @@
 //! committed image is removed only by the reclaim policy or with its cluster.
 
 use crate::Options;
+use durable_files::{AtomicFile, ignore_not_found};
 use os_linux::ext4::{self, Durability};
 use std::collections::BTreeMap;
 use std::fs::{self, DirBuilder, File, TryLockError};
 use std::io::{self, ErrorKind};
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
 const COMMITTED_EXTENSION: &str = "img";
@@ -93,17 +94,14 @@ impl ImageFiles {
         }
         self.require_free_space()?;
         DirBuilder::new().recursive(true).mode(0o700).create(&self.dir)?;
-        let temporary = self.dir.join(FORMATTING_FILE);
-        // Use a new inode, because an mke2fs process that outlived a killed control plane may still write to the old
+        // This is a new inode, because an mke2fs process that outlived a killed control plane may still write to the old
         // one.
-        ignore_not_found(fs::remove_file(&temporary))?;
-        let file = File::options().write(true).create_new(true).mode(0o600).open(&temporary)?;
-        file.set_len(bytes)?;
-        ext4::format(&temporary, Durability::Journaled)?;
-        file.sync_all()?;
-        fs::rename(&temporary, pending)?;
-        // Fsync `volumes`, `<cluster>`, `clusters` and the state directory, because each may have a new entry.
-        self.dir.ancestors().take(4).try_for_each(|dir| File::open(dir)?.sync_all())
+        let staged = AtomicFile::new(pending).temporary_path(self.dir.join(FORMATTING_FILE)).stage()?;
+        staged.file().set_len(bytes)?;
+        ext4::format(staged.path(), Durability::Journaled)?;
+        staged.commit()?;
+        // `<cluster>`, `clusters` and the state directory may have a new entry too.
+        self.dir.ancestors().skip(1).take(3).try_for_each(durable_files::sync)
     }
 
     /// Makes a pending image permanent, and returns the size of the image.
@@ -112,7 +110,7 @@ impl ImageFiles {
         if !committed.try_exists()? {
             ignore_not_found(fs::rename(committed.with_extension(PENDING_EXTENSION), &committed))?;
         }
-        File::open(&self.dir)?.sync_all()?;
+        durable_files::sync(&self.dir)?;
         self.size_bytes(handle)
     }
 
@@ -143,7 +141,7 @@ impl ImageFiles {
             TryLockError::Error(error) => error,
         })?;
         fs::remove_file(path)?;
-        File::open(&self.dir)?.sync_all()
+        durable_files::sync(&self.dir)
     }
 
     fn require_free_space(&self) -> io::Result<()> {
@@ -155,13 +153,6 @@ impl ImageFiles {
         let message =
             format!("the host's disk is full ({free} MiB free, {needed} MiB needed); its operator must free space");
         Err(io::Error::new(ErrorKind::StorageFull, message))
-    }
-}
-
-fn ignore_not_found<T>(result: io::Result<T>) -> io::Result<Option<T>> {
-    match result {
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
-        result => result.map(Some),
     }
 }
 

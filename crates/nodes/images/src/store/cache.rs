@@ -8,6 +8,7 @@
 //! | `<key>.erofs` | A complete root file system. |
 //! | `<key>.json` | The [`Record`] of a `name@digest`. |
 
+use durable_files::ignore_not_found;
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -136,7 +137,7 @@ impl Cache {
         let (removed, remaining): (Vec<_>, Vec<_>) = self.records()?.into_iter().partition(matches);
         let shared: BTreeSet<_> = remaining.iter().flat_map(|record| self.files_of(record)).collect();
         for record in &removed {
-            files::none_if_not_found(fs::remove_file(
+            ignore_not_found(fs::remove_file(
                 self.record_path(record.image.repo_digest.as_deref().unwrap_or_default()),
             ))?;
             self.files_of(record)

@@ -7,7 +7,7 @@ use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
-use tempfile::NamedTempFile;
+use durable_files::{AtomicFile, StagedFile, ignore_not_found, parent_directory};
 
 const TEMPORARY_PREFIX: &str = "tmp-";
 const BLOCK_BYTES: u64 = 4096;
@@ -44,14 +44,6 @@ impl Drop for LockedFile {
     }
 }
 
-/// Turns "not found" into `None`.
-pub(crate) fn none_if_not_found<T>(result: io::Result<T>) -> io::Result<Option<T>> {
-    match result {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        result => result.map(Some),
-    }
-}
-
 pub(crate) fn create_directory(path: &Path) -> io::Result<()> {
     fs::DirBuilder::new().recursive(true).mode(0o700).create(path)
 }
@@ -59,9 +51,9 @@ pub(crate) fn create_directory(path: &Path) -> io::Result<()> {
 /// Lists the regular files of a directory, which need not exist.
 pub(crate) fn list(directory: &Path) -> io::Result<Vec<Entry>> {
     let mut entries = Vec::new();
-    for entry in none_if_not_found(fs::read_dir(directory))?.into_iter().flatten() {
+    for entry in ignore_not_found(fs::read_dir(directory))?.into_iter().flatten() {
         let entry = entry?;
-        if let Some(file) = none_if_not_found(entry.metadata())?.filter(fs::Metadata::is_file) {
+        if let Some(file) = ignore_not_found(entry.metadata())?.filter(fs::Metadata::is_file) {
             let bytes = file.len().max(1).next_multiple_of(BLOCK_BYTES);
             entries.push(Entry { last_used: file.modified()?, path: entry.path(), bytes });
         }
@@ -83,33 +75,30 @@ pub(crate) fn pin(path: &Path, options: &mut OpenOptions) -> io::Result<LockedFi
 
 /// Pins a file if it exists.
 pub(crate) fn pin_existing(path: &Path) -> io::Result<Option<LockedFile>> {
-    none_if_not_found(pin(path, &mut File::options()))
+    ignore_not_found(pin(path, &mut File::options()))
 }
 
 /// Creates a pinned temporary file beside `destination`.
-pub(crate) fn create_temporary(destination: &Path) -> io::Result<NamedTempFile> {
-    create_directory(parent(destination))?;
+pub(crate) fn create_temporary(destination: &Path) -> io::Result<StagedFile> {
+    create_directory(parent_directory(destination))?;
     loop {
-        let file = NamedTempFile::with_prefix_in(TEMPORARY_PREFIX, parent(destination))?;
-        if lock_unless_removed(file.as_file())? {
+        let file = AtomicFile::new(destination).temporary_affixes(TEMPORARY_PREFIX, "").stage()?;
+        if lock_unless_removed(file.file())? {
             return Ok(file);
         }
     }
 }
 
 /// Moves a temporary file into place durably. It stays pinned.
-pub(crate) fn commit(file: NamedTempFile, destination: &Path) -> io::Result<LockedFile> {
-    file.as_file().sync_all()?;
-    let file = LockedFile(file.persist(destination)?);
-    File::open(parent(destination))?.sync_all()?;
-    Ok(file)
+pub(crate) fn commit(file: StagedFile) -> io::Result<LockedFile> {
+    file.commit().map(LockedFile)
 }
 
 /// Replaces a file atomically and durably.
 pub(crate) fn replace_atomically(path: &Path, content: &[u8]) -> io::Result<()> {
     let file = create_temporary(path)?;
-    file.as_file().write_all(content)?;
-    commit(file, path).map(drop)
+    file.file().write_all(content)?;
+    commit(file).map(drop)
 }
 
 pub(crate) fn is_pinned(path: &Path) -> bool {
@@ -118,11 +107,11 @@ pub(crate) fn is_pinned(path: &Path) -> bool {
 
 /// Removes a file unless it is pinned.
 pub(crate) fn remove_unless_pinned(path: &Path) -> io::Result<()> {
-    if let Some(file) = none_if_not_found(File::open(path))?.map(LockedFile)
+    if let Some(file) = ignore_not_found(File::open(path))?.map(LockedFile)
         && file.try_lock().is_ok()
         && file.metadata()?.nlink() > 0
     {
-        none_if_not_found(fs::remove_file(path))?;
+        ignore_not_found(fs::remove_file(path))?;
     }
     Ok(())
 }
@@ -131,8 +120,4 @@ pub(crate) fn remove_unless_pinned(path: &Path) -> io::Result<()> {
 fn lock_unless_removed(file: &File) -> io::Result<bool> {
     file.lock_shared()?;
     Ok(file.metadata()?.nlink() > 0)
-}
-
-fn parent(path: &Path) -> &Path {
-    path.parent().unwrap_or(path)
 }

@@ -4,6 +4,7 @@
 //!
 //! A file that a node's VM uses as a disk is *pinned* by a shared file lock, which prevents its removal.
 
+use durable_files::ignore_not_found;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::io::{self, BufReader};
@@ -166,12 +167,12 @@ impl Imported {
         let path = self.rootfs_path(&key);
         if !path.exists() {
             let file = files::create_temporary(&path).context(WRITE_CONTEXT)?;
-            let mut builder = Builder::new(file.as_file(), options);
+            let mut builder = Builder::new(file.file(), options);
             for ((layer, _), diff_id) in image.layers.iter().zip(diff_ids) {
                 builder.add_layer(&mut archive.content(layer)?, diff_id)?;
             }
             builder.finish()?;
-            files::commit(file, &path).context(WRITE_CONTEXT)?;
+            files::commit(file).context(WRITE_CONTEXT)?;
         }
         Ok((key, fs::metadata(path).context(WRITE_CONTEXT)?.len()))
     }
@@ -185,7 +186,7 @@ impl Imported {
 
     fn read_index(&self) -> Result<Index, Error> {
         const INDEX_CONTEXT: &str = "read the index of imported images";
-        let content = files::none_if_not_found(fs::read(self.directory.join(INDEX_FILE))).context(INDEX_CONTEXT)?;
+        let content = ignore_not_found(fs::read(self.directory.join(INDEX_FILE))).context(INDEX_CONTEXT)?;
         content.map_or(Ok(Index::default()), |content| serde_json::from_slice(&content).context(INDEX_CONTEXT))
     }
 

@@ -111,7 +111,7 @@ fn write_image(dir: &Path, parts: Parts) -> Result<(), Error> {
     files::write_atomically(&dir.join(INITRAMFS_FILE), &[&build_initramfs(&parts)?])?;
     let rootfs = dir.join(ROOTFS_FILE);
     fs::rename(&parts.rootfs, &rootfs)
-        .and_then(|()| fs::File::open(&rootfs)?.sync_all())
+        .and_then(|()| durable_files::sync(&rootfs))
         .map_err(Error::file("write", &rootfs))?;
     let pin =
         |name: &str| Ok::<_, Error>(PinnedFile { file: name.into(), sha256: files::sha256_file(&dir.join(name))? });

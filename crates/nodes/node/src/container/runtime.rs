@@ -3,8 +3,8 @@
 //! A helper process, the *shim*, creates each container from a *plan* (its validated configuration), which the runtime
 //! writes to a request file.
 
-use runtime::IoContext;
 use parking_lot::{Mutex, MutexGuard};
+use runtime::IoContext;
 use std::collections::{HashMap, HashSet};
 use std::fs::DirBuilder;
 use std::io;

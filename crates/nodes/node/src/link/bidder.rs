@@ -5,6 +5,7 @@
 //! tells the tenant that the VM has started.
 
 use super::login::GuestClient;
+use durable_files::{AtomicFile, Durability};
 use node_api::GuestBoot;
 use runtime::BoxError;
 use std::path::Path;
@@ -44,9 +45,8 @@ impl Bidder {
             Self::Native(client) => client.report_address(address).await,
             Self::Foreign => {
                 // The bidder's script polls for the file, and must not see it partly written.
-                let temporary_path = format!("{ADDRESS_FILE}.new");
-                std::fs::write(&temporary_path, format!("{address}\n"))?;
-                Ok(std::fs::rename(temporary_path, ADDRESS_FILE)?)
+                let file = AtomicFile::new(ADDRESS_FILE).temporary_extension("new").mode_with_umask(0o666);
+                Ok(file.durability(Durability::None).write(format!("{address}\n"))?)
             }
         }
     }

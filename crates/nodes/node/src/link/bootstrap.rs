@@ -12,11 +12,10 @@ use futures_util::FutureExt;
 use links::Ticket;
 use node_api::rented::{SecretFile, parse_secret_files};
 use node_api::{BootConfig, JoinSecret, LinkBoot};
-use runtime::{Backoff, BackoffOptions, BoxError};
+use runtime::{BackoffOptions, BoxError};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::Instant;
 
 /// How long a step is retried, for example while the bidder or the gateway restarts.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(300);
@@ -85,17 +84,13 @@ pub(super) async fn retry<T, F: Future<Output = Result<T, BoxError>>>(
     attempt: impl Fn() -> F,
 ) -> Result<T, BoxError> {
     let (initial, max) = (Duration::from_millis(100), Duration::from_secs(5));
-    let mut backoff = Backoff::new(BackoffOptions { initial, max, ..BackoffOptions::default() });
-    let started = Instant::now();
-    loop {
-        let error = match attempt().await {
-            Ok(value) => return Ok(value),
-            Err(error) => runtime::error_chain(&*error),
-        };
-        if started.elapsed() >= timeout {
-            return Err(format!("cannot {action}: {error}").into());
+    let options = BackoffOptions { initial, max, ..BackoffOptions::default() };
+    let result = runtime::retry(options, attempt, |error, attempts| {
+        let has_time_left = attempts.elapsed < timeout;
+        if has_time_left {
+            tracing::warn!(error = runtime::error_chain(&**error), "cannot {action} yet");
         }
-        tracing::warn!(error, "cannot {action} yet");
-        tokio::time::sleep(backoff.next_delay()).await;
-    }
+        has_time_left
+    });
+    result.await.map_err(|error| format!("cannot {action}: {}", runtime::error_chain(&*error)).into())
 }

@@ -322,8 +322,8 @@ fn build_conditions(pod: &Pod, state: &PodState, phase: &str, unready_containers
         }
     }
     let rendered = standard.into_iter().chain(disruption_target).chain(resizing).map(|(kind, condition)| {
-        let status_text = if condition.status { "True" } else { "False" };
-        let unchanged = old.iter().find(|old| old.type_ == kind && old.status == status_text);
+        let status_text = conditions::status(condition.status);
+        let unchanged = conditions::find_with_status(old, kind, status_text);
         let transition_time = unchanged.and_then(|old| old.last_transition_time.as_ref()).map_or(now, |time| time.0);
         // Explicit nulls make the patch clear an earlier reason and message.
         let mut value = json!({

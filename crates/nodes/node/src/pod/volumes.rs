@@ -266,10 +266,7 @@ fn write_files(dir: &Path, files: &[VolumeFile], fs_group: Option<u32>) -> io::R
             top_level_names.insert(top_level_name.to_owned());
         }
     }
-    let temp_link = dir.join("..data_tmp");
-    let _ = fs::remove_file(&temp_link);
-    symlink(&new_dir_name, &temp_link)?;
-    fs::rename(&temp_link, dir.join(DATA_LINK))?;
+    durable_files::replace_symlink(&dir.join(DATA_LINK), Path::new(&new_dir_name), &dir.join("..data_tmp"))?;
     for top_level_name in &top_level_names {
         let link = dir.join(top_level_name);
         if fs::symlink_metadata(&link).is_err() {

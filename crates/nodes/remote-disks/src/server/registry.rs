@@ -6,11 +6,12 @@
 use super::export::Export;
 use compute_api::MachineId;
 use data_encoding::HEXLOWER;
+use durable_files::{AtomicFile, Durability};
 use ring::rand::{SecureRandom, SystemRandom};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, VecDeque};
-use std::fs::{self, DirBuilder, File};
-use std::io::{self, ErrorKind, Write};
+use std::fs::{self, DirBuilder};
+use std::io::{self, ErrorKind};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -51,7 +52,7 @@ impl Registry {
     pub(super) fn open(state_dir: &Path) -> io::Result<Self> {
         let records_dir = state_dir.join("remote-disks");
         DirBuilder::new().recursive(true).mode(0o700).create(&records_dir)?;
-        File::open(state_dir)?.sync_all()?;
+        durable_files::sync(state_dir)?;
         let (state_dir, recently_revoked) = (state_dir.canonicalize()?, VecDeque::new());
         let mut registry = Self { state_dir, records_dir, attachments: BTreeMap::new(), recently_revoked };
         for entry in fs::read_dir(&registry.records_dir)? {
@@ -101,13 +102,14 @@ impl Registry {
         let export = Export::open(file, read_only)?;
         let token = random_token()?;
         let record = Record { version: FORMAT_VERSION, machine, path, read_only, token: token.clone() };
-        let temporary_path = self.records_dir.join(TEMPORARY_FILE);
-        let mut temporary_file = File::create(&temporary_path)?;
-        temporary_file.write_all(&serde_json::to_vec(&record)?)?;
-        temporary_file.sync_all()?;
-        fs::rename(temporary_path, self.records_dir.join(hash(token.as_bytes())))?;
+        // The directory is fsynced after the insertion, so that the registry matches the files even if that fails.
+        AtomicFile::new(self.records_dir.join(hash(token.as_bytes())))
+            .temporary_path(self.records_dir.join(TEMPORARY_FILE))
+            .mode_with_umask(0o666)
+            .durability(Durability::Content)
+            .write(serde_json::to_vec(&record)?)?;
         self.insert(record, export);
-        File::open(&self.records_dir)?.sync_all()?;
+        durable_files::sync(&self.records_dir)?;
         Ok(token)
     }
 
@@ -144,10 +146,8 @@ impl Registry {
         for token_hash in matching.map(|record| hash(record.token.as_bytes())).collect::<Vec<_>>() {
             // The deletion must be durable before another machine can lock the file. Otherwise a crash could restore
             // this machine's access.
-            match fs::remove_file(self.records_dir.join(&token_hash)) {
-                Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
-                _ => File::open(&self.records_dir)?.sync_all()?,
-            }
+            durable_files::remove_if_exists(&self.records_dir.join(&token_hash))?;
+            durable_files::sync(&self.records_dir)?;
             if let Some(attachment) = self.attachments.remove(&token_hash) {
                 attachment.export.close();
             }
