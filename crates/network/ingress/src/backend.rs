@@ -126,7 +126,7 @@ impl<'a> Balancer<'a> {
                 continue;
             };
             if std::mem::take(&mut self.needs_slot) {
-                self._slot = self.context.slow_start.clone().acquire(self.backend.service.cluster.clone()).await;
+                self._slot = self.context.slow_start.acquire(self.backend.service.cluster.clone()).await;
                 self.endpoint_deadline = Instant::now() + self.context.options.endpoint_timeout;
                 // More Pods may have become ready in the meantime.
                 continue;

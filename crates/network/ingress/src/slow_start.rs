@@ -3,11 +3,10 @@
 //! If they all connected at once, they would overflow the application's listen backlog, and TCP retransmission would
 //! delay some of them by minutes.
 
-use parking_lot::{Mutex, MutexGuard};
-use std::collections::BTreeMap;
-use std::sync::{Arc, Weak};
+use runtime::KeyedSemaphore;
+use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::{Semaphore, oneshot};
+use tokio::sync::oneshot;
 use tokio::time::timeout;
 
 /// Below the smallest common listen backlog, which is 5.
@@ -18,8 +17,13 @@ const SLOT_TIMEOUT: Duration = Duration::from_secs(1);
 const QUEUE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The slots of each cluster that is currently releasing requests.
-#[derive(Default)]
-pub(crate) struct SlowStart(Mutex<BTreeMap<Arc<str>, Weak<Semaphore>>>);
+pub(crate) struct SlowStart(KeyedSemaphore<Arc<str>>);
+
+impl Default for SlowStart {
+    fn default() -> Self {
+        Self(KeyedSemaphore::new(SLOTS_PER_CLUSTER))
+    }
+}
 
 /// Dropping this lets the next request proceed.
 pub(crate) struct Slot {
@@ -28,27 +32,14 @@ pub(crate) struct Slot {
 
 impl SlowStart {
     /// Waits for a slot. Returns `None` after [`QUEUE_TIMEOUT`].
-    pub(crate) async fn acquire(self: Arc<Self>, cluster: Arc<str>) -> Option<Slot> {
-        let permit = timeout(QUEUE_TIMEOUT, self.semaphore(cluster).acquire_owned()).await.ok()?.ok()?;
+    pub(crate) async fn acquire(&self, cluster: Arc<str>) -> Option<Slot> {
+        let permit = timeout(QUEUE_TIMEOUT, self.0.acquire(cluster)).await.ok()?;
         let (sender, released) = oneshot::channel::<()>();
         runtime::spawn(async move {
             let _ = timeout(SLOT_TIMEOUT, released).await;
             drop(permit);
-            self.lock().retain(|_, semaphore| semaphore.strong_count() > 0);
         });
         Some(Slot { _release_on_drop: sender })
-    }
-
-    fn semaphore(&self, cluster: Arc<str>) -> Arc<Semaphore> {
-        let mut by_cluster = self.lock();
-        let entry = by_cluster.entry(cluster).or_default();
-        let semaphore = entry.upgrade().unwrap_or_else(|| Arc::new(Semaphore::new(SLOTS_PER_CLUSTER)));
-        *entry = Arc::downgrade(&semaphore);
-        semaphore
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<Arc<str>, Weak<Semaphore>>> {
-        self.0.lock()
     }
 }
 
@@ -58,14 +49,13 @@ mod tests {
 
     #[tokio::test]
     async fn a_request_beyond_the_limit_waits_until_a_slot_expires() {
-        let (slow_start, started) = (Arc::new(SlowStart::default()), std::time::Instant::now());
+        let (slow_start, started) = (SlowStart::default(), std::time::Instant::now());
         let mut slots = Vec::new();
         for _ in 0..=SLOTS_PER_CLUSTER {
-            slots.push(slow_start.clone().acquire("cluster".into()).await.unwrap());
+            slots.push(slow_start.acquire("cluster".into()).await.unwrap());
         }
         assert!(started.elapsed() >= SLOT_TIMEOUT);
         drop(slots);
-        test_support::eventually("an empty map", || async { slow_start.lock().is_empty().then_some(()).ok_or(()) })
-            .await;
+        test_support::eventually("an empty map", || async { slow_start.0.is_empty().then_some(()).ok_or(()) }).await;
     }
 }

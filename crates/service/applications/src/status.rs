@@ -202,16 +202,9 @@ fn ready(problem: Option<&Problem>, object: &Value, now: Timestamp) -> Condition
 
 /// Builds a condition. It keeps the transition time that `object` has, unless the value has changed.
 fn condition(type_: &str, value: bool, reason: &str, message: &str, object: &Value, now: Timestamp) -> Condition {
-    let status = if value { "True" } else { "False" };
-    let mut stored = object["status"]["conditions"].as_array().into_iter().flatten();
-    let unchanged = stored.find(|stored| stored["type"] == type_ && stored["status"] == status);
+    let status = conditions::status(value);
+    let unchanged = conditions::find_with_status(conditions::of_status(&object["status"]), type_, status);
     let since = unchanged.and_then(|stored| Time::deserialize(&stored["lastTransitionTime"]).ok());
-    Condition {
-        type_: type_.into(),
-        status: status.into(),
-        reason: reason.into(),
-        message: message.into(),
-        last_transition_time: since.unwrap_or(Time(now)),
-        observed_generation: Some(generation(object)),
-    }
+    let condition = conditions::new(type_, status, reason, message, since.map_or(now, |time| time.0));
+    Condition { observed_generation: Some(generation(object)), ..condition }
 }

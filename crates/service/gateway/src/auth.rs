@@ -80,10 +80,10 @@ impl Caller {
 
     /// Waits until an open stream must end, and returns the reason.
     pub(crate) async fn wait_for_access_end(&self) -> Error {
-        let sign_outs = self.gateway.sign_outs.acquire(&self.account.did);
+        let sign_outs = self.gateway.sign_outs.acquire(self.account.did.clone());
         let revoked = async {
             loop {
-                let signed_out = sign_outs.value.notified();
+                let signed_out = sign_outs.value().notified();
                 if let Err(error) = self.revalidate().await {
                     return error;
                 }

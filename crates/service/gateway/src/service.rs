@@ -1,10 +1,9 @@
 //! The gateway's shared state and its tasks.
 //!
 //! The gateway is the public API and web console for managing clusters. Accounts are keyed by DID, the user's permanent
-//! AT Protocol ID. Each `Leases` map counts an account's concurrent uses of something, and can hold a value that they
-//! share. The entry is removed when the last use ends.
+//! AT Protocol ID. Each `Leases` map counts an account's concurrent uses of something.
 
-use crate::limits::{Lease, Leases, RateLimiter};
+use crate::limits::{Leases, RateLimiter};
 use crate::methods::device_login::DeviceLogin;
 use crate::pending::PendingLogins;
 use crate::policy::PolicyChecker;
@@ -15,12 +14,12 @@ use crate::{Account, ControlPlane, ErrorKind, Options, Result, StartError, TlsFi
 use api::account::Denial;
 use atproto::service_auth::{Verifier, VerifierOptions};
 use atproto::{Did, Handle, HttpClient, Resolver, oauth};
-use runtime::{BackoffOptions, Shutdown, TaskPolicy, TaskSet};
+use runtime::{BackoffOptions, KeyedGuard, KeyedMutex, KeyedRefs, Shutdown, TaskPolicy, TaskSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::net::TcpListener;
-use tokio::sync::{Mutex, Notify, OwnedMutexGuard};
+use tokio::sync::{Mutex, Notify};
 use vault::Vault;
 
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(10);
@@ -50,16 +49,10 @@ pub(crate) struct Gateway {
     pub(crate) proxy_reads: Leases<Did>,
     pub(crate) terminals: Leases<Did>,
     /// Tells an account's open streams to check their credentials again.
-    pub(crate) sign_outs: Leases<Did, Notify>,
-    account_locks: Leases<Did, Mutex<()>>,
+    pub(crate) sign_outs: KeyedRefs<Did, Notify>,
+    account_locks: KeyedMutex<Did>,
     /// An upper bound on the number of accounts, and the time of the last exact count.
     account_count: Mutex<Option<(usize, Instant)>>,
-}
-
-/// Serializes the issuing and revoking of one account's sessions and certificates.
-pub(crate) struct AccountLock {
-    _guard: OwnedMutexGuard<()>,
-    _lease: Lease<Did, Mutex<()>>,
 }
 
 /// Starts a gateway on `listener`. It stops when `tasks` shuts down.
@@ -106,8 +99,8 @@ pub async fn start_with_admission(
         subscriptions: Leases::new(),
         proxy_reads: Leases::new(),
         terminals: Leases::new(),
-        sign_outs: Leases::new(),
-        account_locks: Leases::new(),
+        sign_outs: KeyedRefs::default(),
+        account_locks: KeyedMutex::default(),
         account_count: Mutex::default(),
         options,
         site,
@@ -151,9 +144,9 @@ async fn expire_periodically(gateway: Arc<Gateway>) {
 }
 
 impl Gateway {
-    pub(crate) async fn lock_account(&self, did: &Did) -> AccountLock {
-        let lease = self.account_locks.acquire(did);
-        AccountLock { _guard: lease.value.clone().lock_owned().await, _lease: lease }
+    /// Serializes the issuing and revoking of one account's sessions and certificates.
+    pub(crate) async fn lock_account(&self, did: &Did) -> KeyedGuard<Did> {
+        self.account_locks.lock(did.clone()).await
     }
 
     /// Creates the account if it is missing and the account limit allows it, and records its handle.
@@ -195,7 +188,7 @@ impl Gateway {
     /// Ends the streams of deleted sessions. Revokes the OAuth tokens unless the account has another session, or needs
     /// them to rent or release nodes on other hosts.
     pub(crate) async fn finish_sign_out(&self, did: &Did) -> Result<()> {
-        self.sign_outs.acquire(did).value.notify_waiters();
+        self.sign_outs.acquire(did.clone()).value().notify_waiters();
         if self.sessions.list(did).await?.is_empty() {
             self.revoke_tokens_unless_needed(did).await?;
         }

@@ -1,7 +1,7 @@
 //! The account under which a server runs.
 
-use runtime::IoContext;
 use crate::error::{Error, Result};
+use runtime::IoContext;
 use std::path::Path;
 use std::process::Command;
 use supervision::accounts;

@@ -3,11 +3,11 @@
 //! Ubuntu 24.04 takes all capabilities from a process that creates a user namespace, unless its executable has a
 //! profile with the rule `userns,`. The profile restricts nothing.
 
-use runtime::IoContext;
 use crate::account::Account;
 use crate::error::{Error, Result};
 use crate::files;
 use crate::layout::{Layout, PROGRAM};
+use runtime::IoContext;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 

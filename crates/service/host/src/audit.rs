@@ -1,12 +1,12 @@
 //! `units audit`: compares an installation's files and running processes with what was installed.
 
-use runtime::IoContext;
-use crate::error::{Result};
+use crate::error::Result;
 use crate::installation::Installation;
 use crate::layout::PROGRAM;
 use crate::manager::Phase;
 use crate::process::{Child, ListChildren, ProcessType, executable_link};
 use crate::releases::{self, Sha256};
+use runtime::IoContext;
 use serde::Serialize;
 use std::fs;
 use std::os::unix::fs::MetadataExt;

@@ -6,10 +6,10 @@
 #[cfg(test)]
 mod tests;
 
-use runtime::IoContext;
 use crate::error::{Error, Result};
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{Arg, ArgAction, ArgMatches, Command};
+use runtime::IoContext;
 use std::fs::File;
 use std::io::Read;
 use std::path::{Path, PathBuf};

@@ -1,7 +1,7 @@
 //! The error type of this crate.
 
-use std::io;
 use runtime::{IoError, PathError};
+use std::io;
 use supervision::systemd;
 
 /// Why an operation failed.

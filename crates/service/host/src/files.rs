@@ -1,8 +1,8 @@
 //! Durable and atomic file operations. Modes are set explicitly, so that the operator's umask does not matter.
 
-use runtime::IoContext;
+use crate::error::Result;
 use durable_files::{AtomicFile, ignore_not_found, replace_symlink, sync_parent};
-use crate::error::{Result};
+use runtime::IoContext;
 use std::fs::{self, Permissions};
 use std::io::{self, Read};
 use std::os::unix::fs::PermissionsExt;
@@ -39,12 +39,18 @@ pub(crate) fn write_new(path: &Path, mut content: impl Read, mode: u32) -> Resul
 
 /// Replaces a file atomically.
 pub(crate) fn replace(path: &Path, content: &[u8], mode: u32) -> Result<()> {
-    Ok(AtomicFile::new(path).temporary_path(staging_path(path)).mode(mode).write(content).path_context("write", path)?)
+    Ok(AtomicFile::new(path)
+        .temporary_path(staging_path(path))
+        .mode(mode)
+        .write(content)
+        .path_context("write", path)?)
 }
 
 /// Creates or replaces a symbolic link atomically.
 pub(crate) fn replace_link(link: &Path, target: &Path) -> Result<()> {
-    Ok(replace_symlink(link, target, &staging_path(link)).and_then(|()| sync_parent(link)).path_context("replace", link)?)
+    Ok(replace_symlink(link, target, &staging_path(link))
+        .and_then(|()| sync_parent(link))
+        .path_context("replace", link)?)
 }
 
 pub(crate) fn rename(from: &Path, to: &Path) -> Result<()> {

@@ -2,7 +2,6 @@
 //!
 //! Each step checks its result first, so a repeated or interrupted installation changes only what is missing.
 
-use runtime::IoContext;
 use crate::account::{self, Account};
 use crate::error::{Error, Result};
 use crate::installation::{self, Installation, RECORD_FORMAT, Record, Settings};
@@ -10,6 +9,7 @@ use crate::layout::{Layout, PROGRAM, Role};
 use crate::manager::{ManagerKind, Phase};
 use crate::releases::{self, Release};
 use crate::{apparmor, config, files, upgrade};
+use runtime::IoContext;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;

@@ -1,12 +1,12 @@
 //! An installed server: its record, and the operations that the commands share.
 
-use runtime::IoContext;
 use crate::error::{Error, Result};
 use crate::files;
 use crate::layout::{Layout, PROGRAM};
 use crate::manager::{self, ManagerKind, ServiceManager, ServiceSpec};
 use crate::releases::{self, BuildInfo, Release, Sha256};
 use crate::supervisor::launcher;
+use runtime::IoContext;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fs::{File, TryLockError};

@@ -3,13 +3,13 @@
 //! Like the mirror of a static Pod, an object reports a process and does not control it. The facts come from the
 //! service manager, the VMs' records and the kernel.
 
-use runtime::IoContext;
-use crate::error::{Result};
+use crate::error::Result;
 use crate::installation::Installation;
 use crate::layout::Role;
 use crate::manager::{ManagerKind, Phase};
 use api::host_process::{GROUP, KIND, Report, VERSION};
 use os_linux::process::{Process, ProcessId, start_ticks};
+use runtime::IoContext;
 use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
 use std::{fs, io};

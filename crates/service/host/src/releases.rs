@@ -1,10 +1,10 @@
 //! The executables of an installation. Each is in a directory that is named after its SHA-256.
 
-use runtime::IoContext;
 use crate::error::{Error, Result};
 use crate::files;
 use crate::layout::{Layout, PROGRAM};
 use data_encoding::{HEXLOWER, HEXLOWER_PERMISSIVE};
+use runtime::IoContext;
 use serde::{Deserialize, Serialize};
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};

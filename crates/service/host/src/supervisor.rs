@@ -7,10 +7,10 @@
 pub(crate) mod launcher;
 mod service;
 
-use runtime::IoContext;
 use crate::error::{Error, Result};
 use crate::manager::ServiceSpec;
 use os_linux::isolation::{Fork, fork};
+use runtime::IoContext;
 use rustix::process::{Resource, Rlimit};
 use serde::{Deserialize, Serialize};
 use service::Service;

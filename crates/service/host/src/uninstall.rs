@@ -1,6 +1,5 @@
 //! `uninstall`: stops a server and removes its service and releases. Its data is removed only on request.
 
-use runtime::IoContext;
 use crate::account::{self, Account};
 use crate::error::{Error, Result};
 use crate::installation::{self, Installation};
@@ -9,6 +8,7 @@ use crate::manager::STOP_TIMEOUT;
 use crate::process::{self, ListChildren, ProcessType};
 use crate::{apparmor, files};
 use os_linux::process::Process;
+use runtime::IoContext;
 use serde::Serialize;
 use std::path::{Path, PathBuf};
 

@@ -9,10 +9,9 @@ use crate::{Options, Vms};
 use atproto::Did;
 use jiff::Timestamp;
 use market::{ErrorKind, Result};
-use parking_lot::Mutex;
 use rental::{Rental, Request};
-use std::collections::HashMap;
-use std::sync::{Arc, Weak};
+use runtime::{KeyedRef, KeyedRefs};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// A rental's name is this prefix and the value of `LC_SESSION`, or else a random suffix.
@@ -30,13 +29,13 @@ type NameLock = tokio::sync::Mutex<()>;
 /// Issues [`Lease`]s.
 pub(crate) struct Leases {
     vms: Arc<dyn Vms>,
-    locks: Mutex<HashMap<(Did, String), Weak<NameLock>>>,
+    locks: KeyedRefs<(Did, String), NameLock>,
 }
 
 /// One session's claim on a VM.
 pub(crate) struct Lease {
     vms: Arc<dyn Vms>,
-    lock: Arc<NameLock>,
+    lock: Arc<KeyedRef<(Did, String), NameLock>>,
     /// The rental at the start of the lease.
     pub(crate) rental: Rental,
     /// Whether an earlier session rented the VM.
@@ -47,7 +46,7 @@ pub(crate) struct Lease {
 
 impl Leases {
     pub(crate) fn new(vms: Arc<dyn Vms>) -> Self {
-        Self { vms, locks: Mutex::default() }
+        Self { vms, locks: KeyedRefs::default() }
     }
 
     /// Reuses the VM that `settings` names, or else requests one. Does not wait for it to boot.
@@ -59,8 +58,8 @@ impl Leases {
             (false, Some(_)) => (REUSABLE, options.idle_timeout),
             (false, None) => (SINGLE_USE, options.lease_duration),
         };
-        let name_lock = self.name_lock(owner, &name);
-        let _guard = name_lock.lock().await;
+        let name_lock = Arc::new(self.locks.acquire((owner.clone(), name.clone())));
+        let _guard = name_lock.value().lock().await;
         let lease =
             |rental, is_reused| Lease { vms: self.vms.clone(), lock: name_lock.clone(), rental, is_reused, duration };
         let find = || self.vms.get(owner, &name).filter(Rental::is_active);
@@ -86,15 +85,6 @@ impl Leases {
         request.labels.insert(LABEL.into(), label.into());
         Ok(lease(self.vms.request(owner, request).await?, false))
     }
-
-    fn name_lock(&self, owner: &Did, name: &str) -> Arc<NameLock> {
-        let mut locks = self.locks.lock();
-        locks.retain(|_, lock| lock.strong_count() > 0);
-        let entry = locks.entry((owner.clone(), name.into())).or_default();
-        let name_lock = entry.upgrade().unwrap_or_default();
-        *entry = Arc::downgrade(&name_lock);
-        name_lock
-    }
 }
 
 impl Lease {
@@ -112,7 +102,7 @@ impl Lease {
     }
 
     pub(crate) async fn renew(&self) {
-        let _guard = self.lock.lock().await;
+        let _guard = self.lock.value().lock().await;
         let current = self.vms.get(&self.rental.owner, &self.rental.name);
         if let Some(current) = current.filter(|current| current.id == self.rental.id && current.is_active())
             && let Err(error) = extend(&*self.vms, &current, self.duration).await

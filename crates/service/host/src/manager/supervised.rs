@@ -1,11 +1,11 @@
 //! Runs a server under this program's own supervisor, and talks to that process through its control socket.
 
-use runtime::IoContext;
 use super::{STOP_TIMEOUT, ServiceManager, ServiceSpec, Status};
 use crate::error::{Error, Result};
 use crate::layout::Layout;
 use crate::supervisor::{self, Request, StartRequest};
 use crate::{files, process};
+use runtime::IoContext;
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Write};
 use std::os::unix::net::UnixStream;

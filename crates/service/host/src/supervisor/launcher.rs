@@ -4,11 +4,11 @@
 //! `sd_listen_fds(3)` requires the sockets to be descriptors 3, 4 and so on, and `LISTEN_PID` to be the server's PID. A
 //! new process has only descriptors 0 to 2, so the kernel assigns those numbers as the sockets arrive on stdin.
 
-use runtime::IoContext;
 use super::SUBCOMMAND;
 use crate::account::Account;
 use crate::error::{Error, Result};
 use crate::manager::ServiceSpec;
+use runtime::IoContext;
 use rustix::io::FdFlags;
 use rustix::net::{AddressFamily, SocketFlags, SocketType};
 use rustix::process::Signal;
