@@ -1,26 +1,11 @@
 //! Helpers for status conditions.
 
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 
 /// Sets a condition. `lastTransitionTime` changes only if the status does.
 pub(crate) fn set(conditions: &mut Vec<Condition>, type_: &str, status: bool, reason: &str, message: &str) {
-    let status = if status { "True" } else { "False" };
-    let now = Time(jiff::Timestamp::now());
-    if let Some(condition) = conditions.iter_mut().find(|condition| condition.type_ == type_) {
-        if condition.status != status {
-            condition.last_transition_time = now;
-        }
-        status.clone_into(&mut condition.status);
-        reason.clone_into(&mut condition.reason);
-        message.clone_into(&mut condition.message);
-        return;
-    }
-    conditions.push(Condition {
-        type_: type_.to_owned(),
-        status: status.to_owned(),
-        reason: reason.to_owned(),
-        message: message.to_owned(),
-        last_transition_time: now,
-        observed_generation: None,
-    });
+    let mut condition = conditions::new(type_, conditions::status(status), reason, message, jiff::Timestamp::now());
+    condition.observed_generation =
+        conditions::find(conditions, type_).and_then(|existing| existing.observed_generation);
+    conditions::set(conditions, condition);
 }

@@ -273,19 +273,14 @@ fn set_condition(
         Some((reason, message)) => ("False", reason, message.to_owned()),
         None => ("True", reason, message),
     };
-    let existing = conditions.iter().position(|condition| condition.type_ == type_);
-    let unchanged = existing.and_then(|index| conditions.get(index)).filter(|existing| existing.status == status);
     let condition = NamespaceCondition {
         type_: type_.to_owned(),
         status: status.to_owned(),
         reason: Some(reason.to_owned()),
         message: Some(message),
-        last_transition_time: unchanged.map_or(Some(Time(now)), |existing| existing.last_transition_time.clone()),
+        last_transition_time: Some(Time(now)),
     };
-    match existing {
-        Some(index) => conditions[index] = condition,
-        None => conditions.push(condition),
-    }
+    conditions::set(conditions, condition);
 }
 
 #[cfg(test)]

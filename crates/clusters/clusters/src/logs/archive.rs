@@ -4,6 +4,7 @@
 //! deleted to make room, so that they are not copied again. All functions block.
 
 use super::text;
+use durable_files::ignore_not_found;
 use node_api::tunnel::LogOptions;
 use std::collections::HashSet;
 use std::fs::{self, DirBuilder, DirEntry, File};
@@ -97,9 +98,8 @@ impl LogArchive {
             file.set_modified(std::time::SystemTime::now())?;
             file.sync_all()?;
         }
-        File::open(&staging)?.sync_all()?;
-        fs::rename(&staging, join_checked(&directory, uid)?)?;
-        File::open(&directory)?.sync_all()
+        durable_files::sync(&staging)?;
+        durable_files::rename(&staging, &join_checked(&directory, uid)?)
     }
 
     /// Deletes the logs of all Pods except these. Returns the uids of the Pods that remain.
@@ -154,11 +154,4 @@ fn join_checked(directory: &Path, name: &str) -> io::Result<PathBuf> {
 
 fn entries(directory: &Path) -> io::Result<Vec<DirEntry>> {
     ignore_not_found(fs::read_dir(directory))?.into_iter().flatten().collect()
-}
-
-fn ignore_not_found<T>(result: io::Result<T>) -> io::Result<Option<T>> {
-    match result {
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
-        other => other.map(Some),
-    }
 }

@@ -57,19 +57,14 @@ pub(super) fn set_condition(
     (reason, message): (&str, impl Into<String>),
     now: Timestamp,
 ) {
-    let value = if is_true { "True" } else { "False" };
-    let conditions = status.conditions.get_or_insert_default();
-    let index = conditions.iter().position(|existing| existing.type_ == type_).unwrap_or_else(|| {
-        conditions.push(HorizontalPodAutoscalerCondition { type_: type_.to_owned(), ..Default::default() });
-        conditions.len() - 1
-    });
-    let condition = &mut conditions[index];
-    if condition.status != value {
-        condition.last_transition_time = Some(Time(now));
-    }
-    condition.status = value.to_owned();
-    condition.reason = Some(reason.to_owned());
-    condition.message = Some(message.into());
+    let condition = HorizontalPodAutoscalerCondition {
+        type_: type_.to_owned(),
+        status: conditions::status(is_true).to_owned(),
+        reason: Some(reason.to_owned()),
+        message: Some(message.into()),
+        last_transition_time: Some(Time(now)),
+    };
+    conditions::set(status.conditions.get_or_insert_default(), condition);
 }
 
 /// Whether the decision needs metrics. It does not if the target is scaled to zero or is outside the replica bounds.

@@ -81,22 +81,15 @@ impl Conditions {
 
     /// Sets a condition and its `lastUpdateTime`.
     fn set_and_refresh(&mut self, type_: &str, status: &str, reason: &str, message: &str) {
-        let since = self
-            .get(type_)
-            .filter(|existing| existing.status == status)
-            .map(|existing| existing.last_transition_time.clone());
         let condition = DeploymentCondition {
             type_: type_.to_owned(),
             status: status.to_owned(),
             reason: Some(reason.to_owned()),
             message: Some(message.to_owned()),
             last_update_time: Some(Time(self.now)),
-            last_transition_time: since.unwrap_or(Some(Time(self.now))),
+            last_transition_time: Some(Time(self.now)),
         };
-        match self.list.iter_mut().find(|existing| existing.type_ == type_) {
-            Some(existing) => *existing = condition,
-            None => self.list.push(condition),
-        }
+        conditions::set(&mut self.list, condition);
     }
 }
 

@@ -8,7 +8,7 @@ use crate::scale::{Round, resolve};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::api::policy::v1::{PodDisruptionBudget, PodDisruptionBudgetSpec, PodDisruptionBudgetStatus};
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -38,20 +38,10 @@ pub(super) fn status(
     let generation = budget.metadata.generation;
     let build_conditions = |is_allowed: bool, reason: &str, message: &str| {
         let mut updated = old_status.conditions.clone().unwrap_or_default();
-        let existing = updated
-            .iter()
-            .position(|condition| condition.type_ == DISRUPTION_ALLOWED)
-            .map(|index| updated.remove(index));
-        let status = if is_allowed { "True" } else { "False" };
-        let since = existing.filter(|existing| existing.status == status).map(|existing| existing.last_transition_time);
-        updated.push(Condition {
-            type_: DISRUPTION_ALLOWED.to_owned(),
-            status: status.to_owned(),
-            reason: reason.to_owned(),
-            message: message.to_owned(),
-            observed_generation: generation,
-            last_transition_time: since.unwrap_or(Time(now)),
-        });
+        let mut condition = conditions::new(DISRUPTION_ALLOWED, conditions::status(is_allowed), reason, message, now);
+        condition.observed_generation = generation;
+        conditions::keep_transition_time(&mut condition, &updated);
+        conditions::set_last(&mut updated, condition);
         Some(updated)
     };
     let (expected_pods, desired_healthy) = match counts {

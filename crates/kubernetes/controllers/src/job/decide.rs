@@ -66,10 +66,8 @@ fn set_condition(status: &mut JobStatus, type_: &str, value: &str, reason: &str,
         last_transition_time: Some(Time(now)),
     };
     let conditions = status.conditions.get_or_insert_default();
-    match conditions.iter_mut().find(|existing| existing.type_ == type_) {
-        Some(existing) if existing.status == value => {}
-        Some(existing) => *existing = condition,
-        None => conditions.push(condition),
+    if conditions::find_with_status(conditions, type_, value).is_none() {
+        conditions::set(conditions, condition);
     }
 }
 

@@ -72,11 +72,10 @@ pub(super) fn status(
     let terminating = owned.iter().filter(|pod| pod.metadata.deletion_timestamp.is_some() && !is_finished(pod)).count();
     let old_status = set.status.clone().unwrap_or_default();
     let mut conditions = old_status.conditions.unwrap_or_default();
-    let existing = conditions.iter().find(|condition| condition.type_ == "ReplicaFailure").cloned();
+    let existing = conditions::find_with_status(&conditions, "ReplicaFailure", "True").cloned();
     conditions.retain(|condition| condition.type_ != "ReplicaFailure");
     if let Some((reason, message)) = failure {
-        let unchanged =
-            existing.filter(|existing| existing.status == "True" && existing.reason.as_deref() == Some(reason));
+        let unchanged = existing.filter(|existing| existing.reason.as_deref() == Some(reason));
         // Keep the first message, as upstream does. It can contain a generated Pod name, and rewriting it would trigger
         // the next reconcile without backoff.
         conditions.push(unchanged.unwrap_or_else(|| ReplicaSetCondition {

@@ -313,16 +313,13 @@ impl Scheduler {
 
     async fn mark_unschedulable(&self, key: ObjectKey, pod: Arc<Pod>, cause: String) -> Result<(), ClientError> {
         let existing = pod.status.as_ref().and_then(|status| status.conditions.as_deref()).unwrap_or_default();
-        let existing = existing.iter().find(|condition| condition.type_ == "PodScheduled");
+        let existing = conditions::find_with_status(existing, "PodScheduled", "False");
         if existing.is_some_and(|existing| {
-            existing.status == "False"
-                && existing.reason.as_deref() == Some("Unschedulable")
-                && existing.message.as_deref() == Some(cause.as_str())
+            existing.reason.as_deref() == Some("Unschedulable") && existing.message.as_deref() == Some(cause.as_str())
         }) {
             return Ok(());
         }
         let transition_time = existing
-            .filter(|existing| existing.status == "False")
             .and_then(|existing| existing.last_transition_time.clone())
             .unwrap_or_else(|| Time(jiff::Timestamp::now()));
         let patch = json!({
