@@ -95,8 +95,7 @@ impl Object {
     }
 
     fn ready_condition(&self) -> &Value {
-        let mut conditions = self.status["conditions"].as_array().into_iter().flatten();
-        conditions.find(|condition| condition["type"] == "Ready").unwrap_or(&Value::Null)
+        conditions::find(conditions::of_status(&self.status), "Ready").unwrap_or(&Value::Null)
     }
 
     pub(crate) fn is_ready(&self) -> bool {
@@ -118,7 +117,7 @@ impl Object {
     /// The value of `status.conditions` that reports `ready`.
     pub(crate) fn conditions_with(&self, ready: &Ready, now: Timestamp) -> Value {
         json!([{
-            "type": "Ready", "status": if ready.is_true { "True" } else { "False" }, "reason": ready.reason,
+            "type": "Ready", "status": conditions::status(ready.is_true), "reason": ready.reason,
             "message": ready.message, "lastTransitionTime": rfc3339(self.transition_time(ready.is_true, now)),
         }])
     }

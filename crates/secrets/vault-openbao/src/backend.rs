@@ -5,6 +5,7 @@ use crate::health::{Check, Failure, Health};
 use crate::server::{self, Server};
 use crate::sync::{self, Synchronizer};
 use crate::{EnginePath, Error, KvVault, Source};
+use runtime::{Backoff, BackoffOptions};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
@@ -16,6 +17,8 @@ const REMOTE_PROBE_INTERVAL: Duration = Duration::from_secs(5);
 const PROBE_INTERVAL: Duration = Duration::from_secs(2);
 /// The first delay while waiting for a server to become ready. It doubles up to [`PROBE_INTERVAL`].
 const INITIAL_RETRY_DELAY: Duration = Duration::from_millis(50);
+const CONNECT_BACKOFF: BackoffOptions =
+    BackoffOptions { initial: INITIAL_RETRY_DELAY, max: PROBE_INTERVAL, factor: 2.0, jitter: 0.0 };
 /// How long a server that this process runs may take to start, in addition to the caller's timeout.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long a wait lasts before it is logged.
@@ -57,7 +60,10 @@ impl OpenBao {
 
     async fn open(source: &Source, timeout: Duration, exclusive: bool) -> Result<Self, Error> {
         let grace = if matches!(source, Source::Server(_)) { START_TIMEOUT } else { Duration::ZERO };
-        let (mut retry, mut opened) = (Retry::new(timeout + grace), None::<Self>);
+        let (started, timeout) = (Instant::now(), timeout + grace);
+        let mut backoff = Backoff::new(CONNECT_BACKOFF);
+        let mut has_logged = false;
+        let mut opened = None::<Self>;
         loop {
             // The controlling process may have exited meanwhile, so a mere client tries to take control again.
             let attempt = match opened.take().filter(|opened| opened.0.server.is_some()) {
@@ -74,7 +80,13 @@ impl OpenBao {
                 },
                 Err(error) => error,
             };
-            retry.wait(error).await?;
+            if !error.is_transient() || started.elapsed() >= timeout {
+                return Err(error);
+            }
+            if started.elapsed() > SILENT_WAIT && !std::mem::replace(&mut has_logged, true) {
+                tracing::warn!(%error, ?timeout, "waiting for OpenBao");
+            }
+            tokio::time::sleep(backoff.next_delay()).await;
         }
     }
 
@@ -208,31 +220,4 @@ impl OpenBao {
 
 async fn blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T, Error> + Send + 'static) -> Result<T, Error> {
     runtime::spawn_blocking(work).await.map_err(|error| Error::Invalid(error.to_string()))?
-}
-
-/// The delays between attempts to connect.
-struct Retry {
-    started: Instant,
-    timeout: Duration,
-    delay: Duration,
-    has_logged: bool,
-}
-
-impl Retry {
-    fn new(timeout: Duration) -> Self {
-        Self { started: Instant::now(), timeout, delay: INITIAL_RETRY_DELAY, has_logged: false }
-    }
-
-    /// Sleeps until the next attempt, or returns `error` if there is none.
-    async fn wait(&mut self, error: Error) -> Result<(), Error> {
-        if !error.is_transient() || self.started.elapsed() >= self.timeout {
-            return Err(error);
-        }
-        if self.started.elapsed() > SILENT_WAIT && !std::mem::replace(&mut self.has_logged, true) {
-            tracing::warn!(%error, timeout = ?self.timeout, "waiting for OpenBao");
-        }
-        tokio::time::sleep(self.delay).await;
-        self.delay = (self.delay * 2).min(PROBE_INTERVAL);
-        Ok(())
-    }
 }

@@ -1,7 +1,7 @@
 //! The result of probing a server, and its representation as conditions.
 
 use crate::Error;
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 
 /// The checks of a probe, in their order. Each is also the type of a condition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -70,22 +70,13 @@ impl Health {
 }
 
 pub(crate) fn condition(type_: &str, status: &str, reason: &str, message: String) -> Condition {
-    Condition {
-        type_: type_.to_owned(),
-        status: status.to_owned(),
-        reason: reason.to_owned(),
-        message,
-        last_transition_time: Time(jiff::Timestamp::now()),
-        observed_generation: None,
-    }
+    Condition { message, ..conditions::new(type_, status, reason, "", jiff::Timestamp::now()) }
 }
 
 /// Copies the transition time of each condition whose status has not changed.
 pub(crate) fn keep_transition_times(new: &mut [Condition], old: &[Condition]) {
     for condition in new {
-        if let Some(old) = old.iter().find(|old| old.type_ == condition.type_ && old.status == condition.status) {
-            condition.last_transition_time = old.last_transition_time.clone();
-        }
+        conditions::keep_transition_time(condition, old);
     }
 }
 

@@ -2,11 +2,11 @@
 
 use super::process::CONFIG_FILE;
 use crate::Error;
+use durable_files::{AtomicFile, sync_parent};
 use serde_json::{Value, json};
 use std::fs::{self, DirBuilder, File};
-use std::io::{self, Write as _};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
-use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _};
+use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
 use std::path::Path;
 
 pub(super) const CERTIFICATE_FILE: &str = "ca.pem";
@@ -82,23 +82,10 @@ pub(super) fn write_config(directory: &Path, address: SocketAddr) -> Result<(), 
 
 /// Replaces a file atomically and durably with one line or document, with mode 0600.
 pub(super) fn write_private(path: &Path, text: &str) -> Result<(), Error> {
-    let temporary = path.with_added_extension("tmp");
-    let write = || {
-        // A crash may have left this file. If it cannot be removed, creating it reports the error.
-        let _ = fs::remove_file(&temporary);
-        let mut file = File::options().write(true).create_new(true).mode(0o600).open(&temporary)?;
-        writeln!(file, "{}", text.trim_end())?;
-        file.sync_all()?;
-        fs::rename(&temporary, path)?;
-        sync_parent(path)
-    };
-    write().map_err(Error::io("write", path))
+    let content = format!("{}\n", text.trim_end());
+    AtomicFile::new(path).temporary_extension("tmp").write(content).map_err(Error::io("write", path))
 }
 
 pub(super) fn remove_durably(path: &Path) -> Result<(), Error> {
     fs::remove_file(path).and_then(|()| sync_parent(path)).map_err(Error::io("remove", path))
-}
-
-fn sync_parent(path: &Path) -> io::Result<()> {
-    File::open(path.parent().unwrap_or(path))?.sync_all()
 }
