@@ -40,7 +40,7 @@ impl Disk {
     /// Fsyncs a file, and the directories between it and the state directory.
     pub(crate) fn sync(&self, path: &Path) -> io::Result<()> {
         let mut paths = path.ancestors().take_while(|path| path.starts_with(&self.state_dir));
-        paths.try_for_each(|path| File::open(path)?.sync_all())
+        paths.try_for_each(durable_files::sync)
     }
 
     pub(crate) fn check_running(&self) -> io::Result<()> {

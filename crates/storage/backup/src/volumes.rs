@@ -18,14 +18,12 @@ use crate::disk::{self, Extraction};
 use crate::error::blocking;
 use crate::{Disk, Error, Result};
 use async_trait::async_trait;
-use parking_lot::Mutex;
-use std::collections::BTreeSet;
+use runtime::KeyedMutex;
 use std::fs::{File, TryLockError};
 use std::io::{self, ErrorKind, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::Notify;
 
 /// How often a snapshot is attempted while volumes are being attached or detached.
 const MAX_ATTEMPTS: usize = 4;
@@ -121,16 +119,15 @@ impl Copies {
 pub struct Volumes {
     disk: Disk,
     attachments: Arc<dyn Attachments>,
-    /// The clusters that have a snapshot in progress. A node tracks writes for one snapshot at a time.
-    busy: Mutex<BTreeSet<String>>,
-    finished: Notify,
+    /// Serializes the snapshots of each cluster, because a node tracks writes for one snapshot at a time.
+    snapshot_locks: KeyedMutex<String>,
 }
 
 impl Volumes {
     /// Creates the handle for a state directory.
     #[must_use]
     pub fn new(disk: Disk, attachments: Arc<dyn Attachments>) -> Self {
-        Self { disk, attachments, busy: Mutex::default(), finished: Notify::new() }
+        Self { disk, attachments, snapshot_locks: KeyedMutex::default() }
     }
 
     pub(crate) fn disk(&self) -> &Disk {
@@ -178,7 +175,7 @@ impl Volumes {
     }
 
     async fn copy_all(&self, cluster: &str, target: Option<(PathBuf, Limits)>) -> Result<Copies> {
-        let _lock = self.lock(cluster).await;
+        let _lock = self.snapshot_locks.lock(cluster.to_owned()).await;
         let mut attempts = 1;
         loop {
             let copies = self.try_copy_all(cluster, target.clone()).await?;
@@ -220,28 +217,6 @@ impl Volumes {
             }
         }
         Ok(Copies { snapshots, failures })
-    }
-
-    async fn lock<'a>(&'a self, cluster: &'a str) -> ClusterLock<'a> {
-        loop {
-            let finished = self.finished.notified();
-            if self.busy.lock().insert(cluster.to_owned()) {
-                return ClusterLock { volumes: self, cluster };
-            }
-            finished.await;
-        }
-    }
-}
-
-struct ClusterLock<'a> {
-    volumes: &'a Volumes,
-    cluster: &'a str,
-}
-
-impl Drop for ClusterLock<'_> {
-    fn drop(&mut self) {
-        self.volumes.busy.lock().remove(self.cluster);
-        self.volumes.finished.notify_waiters();
     }
 }
 
