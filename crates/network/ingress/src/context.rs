@@ -32,7 +32,7 @@ pub(crate) struct Context {
     pub(crate) routes: Routes,
     pub(crate) certificates: SecretCertificates,
     pub(crate) pool: Arc<Pool>,
-    pub(crate) slow_start: Arc<SlowStart>,
+    pub(crate) slow_start: SlowStart,
     pub(crate) connection_limiter: Arc<Limiter>,
     pub(crate) request_limiter: Arc<Limiter>,
 }
@@ -56,7 +56,7 @@ impl Context {
             routes: Routes::new(informers),
             certificates: SecretCertificates::new(client.clone(), informers.of().store().clone()),
             pool: Arc::default(),
-            slow_start: Arc::default(),
+            slow_start: SlowStart::default(),
             connection_limiter: Limiter::new(&options),
             request_limiter: Limiter::new(&options),
             options,

@@ -3,7 +3,8 @@
 //! The endpoint uses iroh (a peer-to-peer QUIC library), which identifies each peer by its public key (`EndpointId`).
 
 use parking_lot::Mutex;
-use std::collections::{BTreeMap, HashMap};
+use runtime::KeyedRefs;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -53,7 +54,7 @@ pub(crate) struct Server {
     iroh: iroh::Endpoint,
     limits: Limits,
     protocols: Mutex<BTreeMap<&'static [u8], Protocol>>,
-    connections_by_peer: Mutex<HashMap<EndpointId, usize>>,
+    connections_by_peer: KeyedRefs<EndpointId>,
     stream_permits: Arc<Semaphore>,
 }
 
@@ -64,7 +65,7 @@ impl Server {
             iroh,
             limits,
             protocols: Mutex::default(),
-            connections_by_peer: Mutex::default(),
+            connections_by_peer: KeyedRefs::default(),
             stream_permits,
         })
     }
@@ -110,7 +111,10 @@ impl Server {
     }
 
     async fn serve_connection(&self, connection: Connection) {
-        let Some(_permit) = PeerPermit::acquire(self, connection.remote_id()) else {
+        let limit = self.limits.connections_per_peer;
+        let Some(_permit) =
+            self.connections_by_peer.try_acquire(connection.remote_id(), |counts| counts.of_key < limit)
+        else {
             return connection.close(REFUSED, b"too many connections from this endpoint");
         };
         let protocol = self.protocols.lock().get(connection.alpn()).cloned();
@@ -140,29 +144,6 @@ impl Server {
                 }
                 drop(permit);
             });
-        }
-    }
-}
-
-/// Counts one connection against [`Limits::connections_per_peer`] until dropped.
-struct PeerPermit<'a> {
-    server: &'a Server,
-    peer: EndpointId,
-}
-
-impl<'a> PeerPermit<'a> {
-    fn acquire(server: &'a Server, peer: EndpointId) -> Option<Self> {
-        let count = *server.connections_by_peer.lock().entry(peer).and_modify(|count| *count += 1).or_insert(1);
-        let permit = Self { server, peer };
-        (count <= server.limits.connections_per_peer).then_some(permit)
-    }
-}
-
-impl Drop for PeerPermit<'_> {
-    fn drop(&mut self) {
-        let mut counts = self.server.connections_by_peer.lock();
-        if let Some(count @ 2..) = counts.remove(&self.peer) {
-            counts.insert(self.peer, count - 1);
         }
     }
 }
