@@ -1,11 +1,10 @@
 //! The HTTP API for the node agent in a rented VM. The agent fetches its join credential here, and checks whether the
 //! VM is still rented.
 //!
-//! A VM's user data is public, so the agent must fetch its join credential. It authenticates with a *workload token*: a
-//! JWT in which the host of the VM (the *bidder*) states which VM it was issued to. A *contract* is the rental of one
-//! VM, and its name is public too.
+//! User data is public, so the agent must fetch its join credential. It authenticates with a workload token. The
+//! contract's name in the path is public too.
 
-use crate::machine::{Machine, OWNER, secrets_path};
+use crate::node_contract::{NodeContract, secrets_path};
 use crate::spec::token_audience;
 use api::market::rented_node_labels;
 use axum::extract::{Path, State};
@@ -28,8 +27,8 @@ struct GuestApi {
 }
 
 impl GuestApi {
-    fn active_machine(&self, contract: &str) -> Option<Machine> {
-        self.contracts.get(contract).and_then(Machine::new).filter(Machine::is_active)
+    fn active_contract(&self, name: &str) -> Option<NodeContract> {
+        self.contracts.get(name).and_then(NodeContract::new).filter(NodeContract::is_active)
     }
 }
 
@@ -41,27 +40,28 @@ pub(crate) fn router(contracts: Contracts, vault: Arc<dyn Vault>) -> Router {
 }
 
 /// The agent powers its VM off on `410 Gone`. That frees the VM even if the bidder cannot be told to destroy it.
-async fn check_contract(State(api): State<GuestApi>, Path(contract): Path<String>) -> StatusCode {
-    if api.active_machine(&contract).is_some() { StatusCode::NO_CONTENT } else { StatusCode::GONE }
+async fn check_contract(State(api): State<GuestApi>, Path(name): Path<String>) -> StatusCode {
+    if api.active_contract(&name).is_some() { StatusCode::NO_CONTENT } else { StatusCode::GONE }
 }
 
 async fn get_secrets(
     State(api): State<GuestApi>,
-    Path(contract): Path<String>,
+    Path(name): Path<String>,
     headers: HeaderMap,
 ) -> Result<Response, Rejection> {
     let token = headers.get(header::AUTHORIZATION).and_then(|value| value.to_str().ok()?.strip_prefix("Bearer "));
     let token = token.ok_or_else(|| unauthorized("the request has no workload token"))?;
-    let machine = api.active_machine(&contract).ok_or_else(|| not_found("the contract does not exist or has ended"))?;
-    // The auction's winner can still be replaced until it has confirmed the rental with a receipt.
-    let bidder = machine.confirmed_at().and(machine.winner());
-    let bidder = bidder.ok_or_else(|| not_ready("the bidder's receipt has not arrived"))?;
-    let audience = token_audience(machine.annotation(OWNER));
-    if let Err(error) = api.contracts.network().verify_workload_token(token, machine.contract(), &audience).await {
-        tracing::debug!(contract, %error, "refused a workload token");
+    let contract = api.active_contract(&name).ok_or_else(|| not_found("the contract does not exist or has ended"))?;
+    // The winner can still be replaced until it has issued its receipt.
+    let (Some(bidder), Some(_)) = (contract.winner(), contract.confirmed_at()) else {
+        return Err(not_ready("the bidder's receipt has not arrived"));
+    };
+    let audience = token_audience(contract.owner());
+    if let Err(error) = api.contracts.network().verify_workload_token(token, contract.state(), &audience).await {
+        tracing::debug!(contract = name, %error, "refused a workload token");
         return Err(if error.is_retryable() { not_ready(error) } else { unauthorized(error) });
     }
-    let stored = api.vault.get(&secrets_path(&contract)).await.map_err(|_| not_ready("cannot read the vault"))?;
+    let stored = api.vault.get(&secrets_path(&name)).await.map_err(|_| not_ready("cannot read the vault"))?;
     let stored = stored.ok_or_else(|| not_found("the node has already joined"))?;
     // The parser's message could quote the secret.
     let files =

@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 const LEASE_NAMESPACE: &str = "kube-node-lease";
 /// An outage can begin one heartbeat interval after the last heartbeat, and the node then needs time to reconnect.
 const RECONNECT_ALLOWANCE: Duration = Duration::from_secs(25);
-/// The maximum delay between a node's attempts to reconnect to its relay server. The delay grows during an outage.
+/// The maximum delay between a node's attempts to reconnect to its link relay. The delay grows during an outage.
 const MAX_RELAY_BACKOFF: Duration = Duration::from_secs(35);
 /// Nodes are checked every second. A longer gap means that this process was paused, and could not receive heartbeats.
 const MAX_CHECK_INTERVAL: Duration = Duration::from_secs(10);
@@ -39,7 +39,8 @@ impl Heartbeats {
 
     /// Returns whether the node has been unreachable for longer than `grace_period`. Must be called periodically.
     pub(crate) fn is_overdue(&self, cluster: &str, node: &str, grace_period: Duration) -> bool {
-        let (key, now) = (ObjectKey::new(cluster, "", node), Instant::now());
+        let key = ObjectKey::new(cluster, "", node);
+        let now = Instant::now();
         let lease = self.leases.get(&ObjectKey::new(cluster, LEASE_NAMESPACE, node));
         let heartbeat = [
             lease.and_then(|lease| Some(lease.spec.as_ref()?.renew_time.as_ref()?.0)),

@@ -1,13 +1,13 @@
-//! The configuration for renting nodes from other hosts (bidders).
+//! The configuration for renting nodes.
 
 use std::time::Duration;
 
 /// The configuration of a [`Requester`](crate::Requester).
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// The peer-to-peer (iroh) address at which rented VMs connect to this server.
+    /// The ticket at which rented VMs connect to this server.
     pub ticket: String,
-    /// The CA certificates of the relay servers that `ticket` names, if they are not publicly trusted.
+    /// The CA certificates of the link relays that `ticket` names, if they are not publicly trusted.
     pub relay_ca_pem: Option<String>,
     /// The URL from which a VM with an ordinary cloud image downloads the node agent.
     pub agent_url: String,
@@ -20,7 +20,7 @@ pub struct Options {
 /// The timeouts for rented nodes.
 #[derive(Clone, Copy, Debug)]
 pub struct Timeouts {
-    /// How long a VM may take to join its cluster after the bidder has confirmed the rental.
+    /// How long a VM may take to join its cluster after the bidder has issued its receipt.
     pub join: Duration,
     /// How long a node may be unreachable without being replaced.
     pub grace_period: Duration,

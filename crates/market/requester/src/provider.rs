@@ -1,18 +1,11 @@
-//! The `NodeProvider` that rents each machine under the account of the cluster's owner.
-//!
-//! A machine is backed by one market *contract*, the agreement with the host (*bidder*) that runs its VM. Owners and
-//! bidders are identified by DID, their permanent AT Protocol ID.
-//!
-//! A *workspace* is one account's partition of the API server. It holds the account's Clusters and NodeClaims (requests
-//! for machines). `logical_cluster` is a cluster's unique ID.
+//! The `NodeProvider` that rents each node under the account of the cluster's owner. A machine's ID names its contract.
 
 use crate::heartbeats::Heartbeats;
-use crate::machine::{
-    CLUSTER, JOINED_AT, LOGICAL_CLUSTER, LOSS, Machine, NODE, OWNER, RELEASED_AT, SECRETS_PREFIX, secrets_path,
-    workspace_of,
+use crate::node_contract::{
+    CLUSTER, JOINED_AT, LOGICAL_CLUSTER, LOSS, NODE, NodeContract, OWNER, RELEASED_AT, SECRETS_PREFIX, secrets_path,
 };
 use crate::{Options, Timeouts, guest_api, rental, report, spec};
-use api::account::ROOT;
+use api::account::{ROOT, workspace_of};
 use api::{Cluster, NodeClaim, Workspace};
 use async_trait::async_trait;
 use atproto::Did;
@@ -32,7 +25,7 @@ use vault::{Expected, Vault};
 
 /// How long `release` waits for the bidder. The contract continues to end in the background after this time.
 const RELEASE_WAIT: Duration = Duration::from_secs(3);
-/// An account with this many released contracts rents no further node. Their clean-up needs the owner's server, so the
+/// An account with this many released contracts rents no further node. Their clean-up needs the owner's PDS, so the
 /// owner can delay it.
 const MAX_RELEASED_PER_ACCOUNT: usize = 64;
 const ACCOUNT_INDEX: &str = "requester.account";
@@ -44,7 +37,7 @@ const NO_OWNER: &str = "this cluster has no owner, and nodes are rented under th
 
 const SUSPENDED: &str = "the operator has suspended the renting of nodes (spec.suspend of the MarketRequester)";
 
-/// Rents machines from the compute market.
+/// Rents nodes from the compute market.
 pub struct Requester {
     contracts: Contracts,
     client: Client,
@@ -83,16 +76,17 @@ impl Requester {
         contracts.start(tasks);
         let status = report::spawn(contracts.clone(), client.clone(), tasks);
         let heartbeats = Heartbeats::new(informers);
-        let (timeouts, is_suspended) = (Mutex::new(options.timeouts), AtomicBool::new(false));
+        let timeouts = Mutex::new(options.timeouts);
+        let is_suspended = AtomicBool::new(false);
         Ok(Self { contracts, client, workspaces, heartbeats, status, vault, options, timeouts, is_suspended })
     }
 
-    /// Stops or resumes the renting of further machines. Existing contracts continue, and can be released.
+    /// Stops or resumes the renting of further nodes. Existing contracts continue, and can be released.
     pub fn set_suspended(&self, suspended: bool) {
         self.is_suspended.store(suspended, Ordering::SeqCst);
     }
 
-    /// Replaces the timeouts, also for the machines that are already rented.
+    /// Replaces the timeouts, also for the nodes that are already rented.
     pub fn set_timeouts(&self, timeouts: Timeouts) {
         *self.timeouts.lock() = timeouts;
     }
@@ -108,32 +102,32 @@ impl Requester {
 
     /// Returns whether the account has a contract, including one that is ending. Ending it needs the OAuth session.
     pub fn has_contracts(&self, owner: &Did) -> bool {
-        self.machines().any(|machine| machine.annotation(OWNER) == owner.as_str())
+        self.node_contracts().any(|contract| contract.owner() == owner.as_str())
     }
 
-    fn machine(&self, id: &MachineId) -> Option<Machine> {
-        self.contracts.get(&id.0).and_then(Machine::new)
+    fn node_contract(&self, id: &MachineId) -> Option<NodeContract> {
+        self.contracts.get(&id.0).and_then(NodeContract::new)
     }
 
-    fn machines(&self) -> impl Iterator<Item = Machine> + use<> {
-        self.contracts.list().into_iter().filter_map(Machine::new)
+    fn node_contracts(&self) -> impl Iterator<Item = NodeContract> + use<> {
+        self.contracts.list().into_iter().filter_map(NodeContract::new)
     }
 
     pub(crate) fn is_active(&self, id: &MachineId) -> bool {
-        self.machine(id).is_some_and(|machine| machine.is_active())
+        self.node_contract(id).is_some_and(|contract| contract.is_active())
     }
 
     /// Lists the machines whose NodeClaim no longer exists.
     pub(crate) async fn unclaimed(&self) -> Result<Vec<MachineId>, BoxError> {
         let mut ids = Vec::new();
-        for machine in self.machines() {
+        for contract in self.node_contracts() {
             let claims =
-                match self.client.cluster(machine.workspace()).list::<NodeClaim>("", &ListOptions::default()).await {
+                match self.client.cluster(contract.workspace()).list::<NodeClaim>("", &ListOptions::default()).await {
                     Err(error) if error.is_not_found() => Vec::new(),
                     claims => claims?,
                 };
-            if claims.iter().all(|claim| claim.metadata.uid.as_deref() != Some(machine.id())) {
-                ids.push(MachineId(machine.id().to_owned()));
+            if claims.iter().all(|claim| claim.metadata.uid.as_deref() != Some(contract.name())) {
+                ids.push(MachineId(contract.name().to_owned()));
             }
         }
         Ok(ids)
@@ -158,36 +152,36 @@ impl Requester {
         // The status outlives the contracts, but can lag behind them.
         let mut rentals = cluster.status.rentals.clone();
         let logical_cluster = cluster.status.logical_cluster.as_deref();
-        let machines = self.machines().filter(|machine| Some(machine.annotation(LOGICAL_CLUSTER)) == logical_cluster);
-        rentals.extend(machines.map(|machine| rental::summarize(&machine)));
+        let contracts = self.node_contracts().filter(|contract| Some(contract.logical_cluster()) == logical_cluster);
+        rentals.extend(contracts.map(|contract| rental::summarize(&contract)));
         rental::bidders_lost_since(&rentals, Timestamp::now() - self.timeouts().bidder_cooldown)
     }
 
     /// Returns an explanation if the node has missed the deadline for joining or for its next heartbeat.
-    fn check_deadlines(&self, machine: &Machine) -> Option<String> {
-        let (bidder, timeouts) = (machine.winner()?, self.timeouts());
-        let (is_overdue, problem, timeout) = if machine.time(JOINED_AT).is_some() {
-            let (cluster, node) = (machine.annotation(LOGICAL_CLUSTER), machine.annotation(NODE));
-            let is_overdue = self.heartbeats.is_overdue(cluster, node, timeouts.grace_period);
-            (is_overdue, "has been unreachable for more than", timeouts.grace_period)
-        } else {
-            (
-                machine.confirmed_at()? + timeouts.join < Timestamp::now(),
-                "did not join the cluster within",
-                timeouts.join,
-            )
+    fn check_deadlines(&self, contract: &NodeContract) -> Option<String> {
+        let bidder = contract.winner()?;
+        let Timeouts { join, grace_period, .. } = self.timeouts();
+        let explain = |problem: &str, timeout: Duration| {
+            let timeout = SignedDuration::try_from(timeout).ok()?;
+            Some(format!("the VM on bidder {bidder} {problem} {timeout:#}"))
         };
-        let timeout = SignedDuration::try_from(timeout).ok()?;
-        is_overdue.then(|| format!("the VM on bidder {bidder} {problem} {timeout:#}"))
+        let has_joined = contract.time(JOINED_AT).is_some();
+        if has_joined && self.heartbeats.is_overdue(contract.logical_cluster(), contract.node_name(), grace_period) {
+            explain("has been unreachable for more than", grace_period)
+        } else if !has_joined && contract.confirmed_at()? + join < Timestamp::now() {
+            explain("did not join the cluster within", join)
+        } else {
+            None
+        }
     }
 
-    /// Deletes the machine's join credential, and stores the current time in `annotation` unless it has a value.
+    /// Deletes the node's join credential, and stores the current time in `annotation` unless it has a value.
     async fn close_joining(&self, id: &MachineId, annotation: &str) -> Result<(), BoxError> {
-        let Some(machine) = self.machine(id) else { return Ok(()) };
+        let Some(contract) = self.node_contract(id) else { return Ok(()) };
         let deleted = self.vault.delete(&secrets_path(&id.0), Expected::Any).await;
         // A join is reported only once, and a node without the annotation is replaced after the join timeout. It is
         // therefore recorded even if the vault is unavailable. The release deletes the credential in that case.
-        if (deleted.is_ok() || annotation == JOINED_AT) && machine.time(annotation).is_none() {
+        if (deleted.is_ok() || annotation == JOINED_AT) && contract.time(annotation).is_none() {
             self.contracts.annotate(&id.0, annotation, Timestamp::now().to_string()).await?;
         }
         Ok(deleted.map(drop)?)
@@ -195,16 +189,16 @@ impl Requester {
 
     /// Starts to end the machine's contract, without waiting for the bidder.
     pub(crate) async fn begin_release(&self, id: &MachineId) -> Result<(), BoxError> {
-        let Some(machine) = self.machine(id) else { return Ok(()) };
+        let Some(contract) = self.node_contract(id) else { return Ok(()) };
         self.close_joining(id, RELEASED_AT).await?;
         // Write the failure to the Cluster's status now, so that the request for a replacement node excludes a bidder
         // that has just lost this one.
-        if rental::failure(&machine).is_some()
-            && let Err(error) = self.status.write(&machine, rental::summarize(&machine)).await
+        if rental::failure(&contract).is_some()
+            && let Err(error) = self.status.write(&contract, rental::summarize(&contract)).await
         {
             tracing::warn!(%id, %error, "cannot report a failed rental");
         }
-        self.heartbeats.remove(machine.annotation(LOGICAL_CLUSTER), machine.annotation(NODE));
+        self.heartbeats.remove(contract.logical_cluster(), contract.node_name());
         Ok(self.contracts.release(&id.0).await?)
     }
 }
@@ -233,7 +227,7 @@ impl NodeProvider for Requester {
         let owner = self.find_owner(api::account::account_of(&request.cluster).unwrap_or(ROOT)).await;
         let owner = owner.ok_or_else(|| ProvisionError::Declined(NO_OWNER.to_owned()))?;
         let released =
-            self.machines().filter(|machine| machine.is_released() && machine.annotation(OWNER) == owner.as_str());
+            self.node_contracts().filter(|contract| contract.is_released() && contract.owner() == owner.as_str());
         if released.count() >= MAX_RELEASED_PER_ACCOUNT {
             return Err(ProvisionError::Declined(format!(
                 "{MAX_RELEASED_PER_ACCOUNT} released nodes of {owner} are still being cleaned up. The clean-up deletes \
@@ -264,23 +258,23 @@ impl NodeProvider for Requester {
     }
 
     async fn observe(&self, id: &MachineId) -> MachineState {
-        let Some(machine) = self.machine(id).filter(|machine| !machine.is_released()) else {
+        let Some(contract) = self.node_contract(id).filter(|contract| !contract.is_released()) else {
             return MachineState::Lost { reason: "the machine has no contract".to_owned() };
         };
-        if let Some((_, reason)) = rental::failure(&machine) {
+        if let Some((_, reason)) = rental::failure(&contract) {
             return MachineState::Lost { reason };
         }
-        if let Some(reason) = self.check_deadlines(&machine) {
+        if let Some(reason) = self.check_deadlines(&contract) {
             return match self.contracts.annotate(&id.0, LOSS, reason.clone()).await {
                 Ok(()) => MachineState::Lost { reason },
                 Err(error) => MachineState::Unknown { reason: error.message },
             };
         }
-        if machine.confirmed_at().is_some() { MachineState::Running } else { MachineState::Starting }
+        if contract.confirmed_at().is_some() { MachineState::Running } else { MachineState::Starting }
     }
 
     fn is_rented(&self, id: &MachineId) -> bool {
-        self.machine(id).is_some()
+        self.node_contract(id).is_some()
     }
 
     async fn joined(&self, id: &MachineId) {
@@ -294,7 +288,7 @@ impl NodeProvider for Requester {
         let mut changes = self.contracts.changes();
         self.begin_release(id).await.map_err(|error| error_chain(&*error))?;
         let finished = async {
-            while self.machine(id).is_some_and(|machine| machine.loss().is_none()) {
+            while self.node_contract(id).is_some_and(|contract| contract.loss().is_none()) {
                 let _ = changes.recv().await;
             }
         };
@@ -303,7 +297,7 @@ impl NodeProvider for Requester {
     }
 
     async fn list(&self) -> Result<Vec<MachineId>, String> {
-        let machines = self.machines().filter(|machine| !machine.is_released());
-        Ok(machines.map(|machine| MachineId(machine.id().to_owned())).collect())
+        let contracts = self.node_contracts().filter(|contract| !contract.is_released());
+        Ok(contracts.map(|contract| MachineId(contract.name().to_owned())).collect())
     }
 }

@@ -1,12 +1,9 @@
-//! Converts a market contract to a `Rental`, the summary in a Cluster's status, and explains its failures.
-//!
-//! A *contract* is one attempt to rent a VM from another host (a *bidder*). Either party's *policy* can deny the trade.
-//! The default policies need a *vouch*, a public statement of trust, in each direction.
+//! Converts a node's contract to a `Rental`, the summary in a Cluster's status, and explains its failures.
 
 #[cfg(test)]
 mod tests;
 
-use crate::machine::{JOINED_AT, Machine, NODE, OWNER};
+use crate::node_contract::{JOINED_AT, NodeContract};
 use api::market::{Rental, RentalBid, RentalStep};
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
@@ -30,25 +27,25 @@ const MAX_ACTIVE_RENTALS: usize = 32;
 const MAX_LOST_RENTALS: usize = 8;
 const MAX_OTHER_ENDED_RENTALS: usize = 5;
 
-pub(crate) fn summarize(machine: &Machine) -> Rental {
-    let (outcome, message) = match failure(machine) {
+pub(crate) fn summarize(contract: &NodeContract) -> Rental {
+    let (outcome, message) = match failure(contract) {
         Some((outcome, message)) => (Some(outcome), Some(message)),
-        None if machine.is_active() => (None, None),
-        None => (Some(COMPLETE), release_problem(machine.contract())),
+        None if contract.is_active() => (None, None),
+        None => (Some(COMPLETE), release_problem(contract.state())),
     };
     Rental {
-        node: machine.annotation(NODE).to_owned(),
-        contract: machine.id().to_owned(),
-        bids: bids(machine.contract()),
-        winner: machine.winner().map(str::to_owned),
-        steps: steps(machine),
+        node: contract.node_name().to_owned(),
+        contract: contract.name().to_owned(),
+        bids: bids(contract.state()),
+        winner: contract.winner().map(str::to_owned),
+        steps: steps(contract),
         outcome: outcome.map(str::to_owned),
         message,
     }
 }
 
 /// Lists one response per bidder, most relevant first.
-fn bids(contract: &Contract) -> Vec<RentalBid> {
+fn bids(state: &Contract) -> Vec<RentalBid> {
     let response = |bidder: &atproto::Did, result: &str| RentalBid {
         bidder: bidder.to_string(),
         result: result.to_owned(),
@@ -56,17 +53,15 @@ fn bids(contract: &Contract) -> Vec<RentalBid> {
     };
     let offer =
         |bid: &Candidate, result| RentalBid { cost: bid.cost.try_into().ok(), ..response(bid.bidder(), result) };
-    let mut bids: Vec<_> = contract.winner.iter().map(|winner| offer(&winner.bid, "Won")).collect();
-    bids.extend(contract.bids.iter().map(|bid| offer(bid, "Offered")));
-    for (errors, result) in
-        [(&contract.replaced, "Replaced"), (&contract.denied, "Denied"), (&contract.declined, "Declined")]
-    {
+    let mut bids: Vec<_> = state.winner.iter().map(|winner| offer(&winner.bid, "Won")).collect();
+    bids.extend(state.bids.iter().map(|bid| offer(bid, "Offered")));
+    for (errors, result) in [(&state.replaced, "Replaced"), (&state.denied, "Denied"), (&state.declined, "Declined")] {
         for (bidder, error) in errors {
             let message = single_line(&error.message).chars().take(MAX_BID_MESSAGE_CHARS).collect();
             bids.push(RentalBid { message: Some(message), ..response(bidder, result) });
         }
     }
-    bids.extend(contract.invited.iter().map(|bidder| response(bidder, "Invited")));
+    bids.extend(state.invited.iter().map(|bidder| response(bidder, "Invited")));
     let mut listed = BTreeSet::new();
     bids.into_iter().filter(|bid| listed.insert(bid.bidder.clone())).take(MAX_BIDS).collect()
 }
@@ -76,9 +71,9 @@ fn single_line(text: &str) -> String {
     text.replace(char::is_control, " ")
 }
 
-fn steps(machine: &Machine) -> Vec<RentalStep> {
+fn steps(contract: &NodeContract) -> Vec<RentalStep> {
     let mut steps = Vec::new();
-    for transition in &machine.contract().history {
+    for transition in &contract.state().history {
         let name = match transition.step {
             Step::Requested => "Requested",
             Step::RfpSubmitted => "Published",
@@ -93,7 +88,7 @@ fn steps(machine: &Machine) -> Vec<RentalStep> {
         };
         steps.push(step(name, transition.time));
     }
-    steps.extend(machine.time(JOINED_AT).map(|time| step(JOINED, time)));
+    steps.extend(contract.time(JOINED_AT).map(|time| step(JOINED, time)));
     steps.sort_by_key(|step| step.time.0);
     steps
 }
@@ -117,31 +112,32 @@ pub(crate) fn sign_in_required(owner: &str) -> String {
     )
 }
 
-/// Returns the outcome and its explanation if the machine has failed.
-pub(crate) fn failure(machine: &Machine) -> Option<(&'static str, String)> {
-    if let Some(reason) = machine.loss() {
+/// Returns the outcome and its explanation if the rental has failed.
+pub(crate) fn failure(contract: &NodeContract) -> Option<(&'static str, String)> {
+    if let Some(reason) = contract.loss() {
         return Some((BIDDER_LOST, reason.to_owned()));
     }
-    let (contract, owner) = (machine.contract(), machine.annotation(OWNER));
-    let cause = single_line(&contract.message);
-    let from_winner = || format!("bidder {}: {cause}", machine.winner().unwrap_or_default());
+    let state = contract.state();
+    let owner = contract.owner();
+    let cause = single_line(&state.message);
+    let from_winner = || format!("bidder {}: {cause}", contract.winner().unwrap_or_default());
     // Revoked tokens are noticed only when a write fails. Retrying it until the contract's timeout would not help.
-    let writes = contract.outbox.entries().iter().filter(|entry| entry.action.is_write());
+    let writes = state.outbox.entries().iter().filter(|entry| entry.action.is_write());
     let is_signed_out = writes.flat_map(|entry| &entry.last_error).any(|error| error.kind == ErrorKind::Forbidden);
-    if is_signed_out && machine.confirmed_at().is_none() {
+    if is_signed_out && contract.confirmed_at().is_none() {
         return Some(("SignInRequired", sign_in_required(owner)));
     }
-    Some(match contract.outcome? {
+    Some(match state.outcome? {
         Outcome::Complete => return None,
-        Outcome::NoBids | Outcome::BidsDenied => match explain_denials(contract) {
+        Outcome::NoBids | Outcome::BidsDenied => match explain_denials(state) {
             Some(message) => ("PolicyDenied", message),
-            None => ("NoBids", explain_no_bids(contract, &cause)),
+            None => ("NoBids", explain_no_bids(state, &cause)),
         },
         Outcome::WriteFailed => ("WriteFailed", format!("cannot publish the request as {owner}: {cause}")),
         Outcome::NoReceipt => ("NotConfirmed", cause),
         Outcome::ReceiptInvalid => (BIDDER_LOST, from_winner()),
         // A bidder whose VMs never join must not win every retry.
-        Outcome::Terminated | Outcome::NetworkTimeout if machine.time(JOINED_AT).is_none() => {
+        Outcome::Terminated | Outcome::NetworkTimeout if contract.time(JOINED_AT).is_none() => {
             (BIDDER_LOST, from_winner())
         }
         Outcome::Terminated | Outcome::NetworkTimeout => ("Terminated", from_winner()),
@@ -149,8 +145,8 @@ pub(crate) fn failure(machine: &Machine) -> Option<(&'static str, String)> {
 }
 
 /// Returns `None` if neither party's policy denied a bid.
-fn explain_denials(contract: &Contract) -> Option<String> {
-    let errors = contract.denied.values().chain(contract.declined.values());
+fn explain_denials(state: &Contract) -> Option<String> {
+    let errors = state.denied.values().chain(state.declined.values());
     let denials = errors.filter(|error| error.kind == ErrorKind::Forbidden).take(MAX_DENIALS_IN_MESSAGE);
     let reasons =
         denials.map(|error| single_line(&error.message)).reduce(|text, reason| format!("{text}; {reason}"))?;
@@ -162,9 +158,9 @@ fn explain_denials(contract: &Contract) -> Option<String> {
     Some(format!("the rental was not allowed: {reasons}. {fix}"))
 }
 
-fn explain_no_bids(contract: &Contract, cause: &str) -> String {
-    let size = contract.spec.vm.resources().unwrap_or_default();
-    let excluded = match contract.spec.deny_bidder_dids.len() {
+fn explain_no_bids(state: &Contract, cause: &str) -> String {
+    let size = state.spec.vm.resources().unwrap_or_default();
+    let excluded = match state.spec.deny_bidder_dids.len() {
         0 => String::new(),
         count => format!(" ({count} excluded by --deny-bidder or for recently losing a node)"),
     };
@@ -175,8 +171,8 @@ fn explain_no_bids(contract: &Contract, cause: &str) -> String {
     )
 }
 
-fn release_problem(contract: &Contract) -> Option<String> {
-    let error = contract.outbox.entries().iter().find_map(|entry| entry.last_error.as_ref())?;
+fn release_problem(state: &Contract) -> Option<String> {
+    let error = state.outbox.entries().iter().find_map(|entry| entry.last_error.as_ref())?;
     Some(format!("the release will be retried: {}", single_line(&error.message)))
 }
 
@@ -197,14 +193,15 @@ pub(crate) fn insert(rentals: &mut Vec<Rental>, rental: Rental) {
     rentals.push(rental);
     // An old rental that has just ended counts as recent.
     rentals.sort_by_key(|rental| std::cmp::Reverse(rental.steps.last().map(|step| step.time.0)));
-    let (mut active, mut lost, mut ended) = (MAX_ACTIVE_RENTALS, MAX_LOST_RENTALS, MAX_OTHER_ENDED_RENTALS);
+    let (mut active, mut lost, mut ended) = (0, 0, 0);
     rentals.retain(|rental| {
-        let remaining = match rental.outcome.as_deref() {
-            None => &mut active,
-            Some(BIDDER_LOST) => &mut lost,
-            Some(_) => &mut ended,
+        let (count, limit) = match rental.outcome.as_deref() {
+            None => (&mut active, MAX_ACTIVE_RENTALS),
+            Some(BIDDER_LOST) => (&mut lost, MAX_LOST_RENTALS),
+            Some(_) => (&mut ended, MAX_OTHER_ENDED_RENTALS),
         };
-        std::mem::replace(remaining, remaining.saturating_sub(1)) > 0
+        *count += 1;
+        *count <= limit
     });
     rentals.sort_by_key(|rental| rental.steps.first().map(|step| step.time.0));
 }

@@ -1,12 +1,10 @@
 //! Chooses between the local host and the compute market for each machine, and routes later calls accordingly.
 //!
-//! The router stores nothing. A machine (a node's VM) is rented from another host if a market *contract* records its
-//! rental, and local otherwise.
+//! The router stores nothing. A machine is rented if it has a contract, and local otherwise.
 
 use crate::Requester;
-use crate::machine::workspace_of;
 use api::Cluster;
-use api::account::ROOT;
+use api::account::{ROOT, workspace_of};
 use api::market::NodeSource;
 use async_trait::async_trait;
 use compute_api::{
@@ -43,8 +41,8 @@ pub struct ProviderRouter<Local> {
 }
 
 impl<Local: NodeProvider> ProviderRouter<Local> {
-    /// Releases the rented machines that no longer have a NodeClaim, the object that requested them. This can happen if
-    /// the server ran with renting disabled.
+    /// Releases the rented machines that no longer have a NodeClaim. This can happen if the server ran with renting
+    /// disabled.
     ///
     /// # Errors
     /// If the claims cannot be read or a release cannot be stored.
@@ -70,7 +68,6 @@ impl<Local: NodeProvider> ProviderRouter<Local> {
         if self.is_rented(&request.id) {
             return Ok(NodeSource::Market);
         }
-        // The partition of the API server that holds the Cluster object: an account's, or the operator's (`ROOT`).
         let workspace = workspace_of(&request.cluster);
         let cluster = match &options.cluster_name {
             Some(name) => self.client.cluster(workspace).get::<Cluster>("", name).await?,

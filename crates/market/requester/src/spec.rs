@@ -1,7 +1,7 @@
-//! Builds the request for a node's VM, on which other hosts (bidders) bid. Its *policy* decides which of them may win.
+//! Builds the specification of a node's contract.
 //!
 //! The VM's description and the policy become public records, so they contain no secrets and no names of clusters or
-//! nodes. Accounts are identified by DID, their permanent AT Protocol ID.
+//! nodes.
 
 use crate::Options;
 use api::market::MarketSettings;
@@ -11,8 +11,7 @@ use market_protocol::records::{Policy, Vm};
 use market_protocol::requester::Spec;
 use node_api::rented::LinkBoot;
 
-/// Parses a Cluster's `spec.market.policy`. It is either the name of a built-in policy, or a custom policy in YAML (a
-/// *workflow*).
+/// Parses a Cluster's `spec.market.policy`. It is either the name of a built-in policy, or a workflow.
 ///
 /// # Errors
 /// A message for the user if the name is unknown, or the workflow is invalid or too large.
@@ -42,7 +41,7 @@ pub(crate) fn build(
         agent_sha256: options.agent_sha256.clone(),
     };
     let vm = Vm {
-        // `role` becomes part of the subject of the VM's identity token, so it must be unique.
+        // `role` becomes part of the subject of the VM's workload token, so it must be unique.
         role: format!("node-{}", request.id),
         user_data: node_api::cloud_config::render(&boot).map_err(|error| error.to_string())?,
         cpus: Some(request.cpus),

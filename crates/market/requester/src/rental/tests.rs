@@ -1,6 +1,4 @@
-//! Tests the list of rentals (attempts to rent a VM from another host, the bidder) in a Cluster's status.
-//!
-//! A rental is *lost* if its node never joined or became unreachable. Its bidder is then excluded for a while.
+//! Tests the list of rentals in a Cluster's status.
 
 use super::*;
 
@@ -34,7 +32,7 @@ fn failed_attempts_do_not_displace_active_or_lost_rentals() {
     assert_eq!(rentals[0].outcome.as_deref(), Some(COMPLETE));
 }
 
-/// The rental's state machine (`Contract`) first queues a write that publishes the request. The test fails that write.
+/// A contract first queues the writes of its RFP. The test fails the first one.
 #[test]
 fn a_refused_write_fails_the_rental_at_once_but_an_outage_does_not() {
     use market_protocol::requester::{Context, Options, Spec};
@@ -51,7 +49,7 @@ fn a_refused_write_fails_the_rental_at_once_but_an_outage_does_not() {
             contract
         });
         let object = market::Object { name: "node".into(), annotations: [].into(), state: contract.unwrap() };
-        assert_eq!(summarize(&Machine(object.into())).outcome.as_deref(), outcome);
+        assert_eq!(summarize(&NodeContract(object.into())).outcome.as_deref(), outcome);
     }
 }
 

@@ -1,19 +1,19 @@
-//! The stored state of one rented machine: a market contract, and annotations that connect it to a cluster.
+//! The stored contract of a rented node, with the annotations that connect it to a cluster.
 //!
-//! A *contract* tracks the rental of one VM from another host (the *bidder*). Releasing a VM can take longer than
-//! deleting its cluster or account. Contracts are therefore stored apart from both, in the operator's partition of the
-//! API server.
+//! Releasing a VM can take longer than deleting its cluster or account. Contracts are therefore stored apart from both,
+//! in `root`.
 
+use api::account::workspace_of;
 use jiff::Timestamp;
 use market::Object;
 use market_protocol::requester::{Contract, Step};
 use std::sync::Arc;
 
-/// The annotation with the DID (AT Protocol account ID) of the cluster's owner.
+/// The annotation with the DID of the cluster's owner.
 pub(crate) const OWNER: &str = "requester.socialweb.computer/owner";
 /// The annotation with the name of the `Cluster` object.
 pub(crate) const CLUSTER: &str = "requester.socialweb.computer/cluster";
-/// The annotation with the cluster's unique name on the server.
+/// The annotation with the name of the logical cluster.
 pub(crate) const LOGICAL_CLUSTER: &str = "requester.socialweb.computer/logical-cluster";
 /// The annotation with the name of the Node and its NodeClaim.
 pub(crate) const NODE: &str = "requester.socialweb.computer/node";
@@ -21,32 +21,32 @@ pub(crate) const NODE: &str = "requester.socialweb.computer/node";
 pub(crate) const JOINED_AT: &str = "requester.socialweb.computer/joined-at";
 /// The annotation that explains why the node was given up although its bidder reported no failure.
 pub(crate) const LOSS: &str = "requester.socialweb.computer/loss";
-/// The annotation with the time at which the cluster released the machine.
+/// The annotation with the time at which the cluster released the node.
 pub(crate) const RELEASED_AT: &str = "requester.socialweb.computer/released-at";
 
-/// The prefix of the vault paths of join credentials. The machine's ID follows it.
+/// The prefix of the vault paths of join credentials. The contract's name follows it.
 pub(crate) const SECRETS_PREFIX: &str = "requester/join/";
 
 #[derive(Clone)]
-pub(crate) struct Machine(pub(crate) Arc<Object<Contract>>);
+pub(crate) struct NodeContract(pub(crate) Arc<Object<Contract>>);
 
-impl Machine {
+impl NodeContract {
     /// Returns `None` for the contract of a VM that is not a node.
     pub(crate) fn new(object: Arc<Object<Contract>>) -> Option<Self> {
         object.annotations.contains_key(NODE).then_some(Self(object))
     }
 
-    /// The machine's ID, which is also the contract's name.
-    pub(crate) fn id(&self) -> &str {
+    /// The contract's name, which is also the machine's ID and the NodeClaim's UID.
+    pub(crate) fn name(&self) -> &str {
         &self.0.name
     }
 
-    pub(crate) fn contract(&self) -> &Contract {
+    pub(crate) fn state(&self) -> &Contract {
         &self.0.state
     }
 
     /// Returns the value of an annotation, or an empty string.
-    pub(crate) fn annotation(&self, key: &str) -> &str {
+    fn annotation(&self, key: &str) -> &str {
         self.0.annotations.get(key).map_or("", String::as_str)
     }
 
@@ -55,8 +55,24 @@ impl Machine {
         self.annotation(key).parse().ok()
     }
 
+    pub(crate) fn owner(&self) -> &str {
+        self.annotation(OWNER)
+    }
+
+    pub(crate) fn cluster_name(&self) -> &str {
+        self.annotation(CLUSTER)
+    }
+
+    pub(crate) fn logical_cluster(&self) -> &str {
+        self.annotation(LOGICAL_CLUSTER)
+    }
+
+    pub(crate) fn node_name(&self) -> &str {
+        self.annotation(NODE)
+    }
+
     pub(crate) fn workspace(&self) -> &str {
-        workspace_of(self.annotation(LOGICAL_CLUSTER))
+        workspace_of(self.logical_cluster())
     }
 
     pub(crate) fn is_released(&self) -> bool {
@@ -67,27 +83,22 @@ impl Machine {
         self.0.annotations.get(LOSS).map(String::as_str)
     }
 
-    /// Whether the cluster still uses the machine, or is waiting for it.
+    /// Whether the cluster still uses the node, or is waiting for it.
     pub(crate) fn is_active(&self) -> bool {
-        !self.is_released() && self.loss().is_none() && self.contract().outcome.is_none()
+        !self.is_released() && self.loss().is_none() && self.state().outcome.is_none()
     }
 
     /// The DID of the winning bidder.
     pub(crate) fn winner(&self) -> Option<&str> {
-        Some(self.contract().winner.as_ref()?.bid.bidder().as_str())
+        Some(self.state().winner.as_ref()?.bid.bidder().as_str())
     }
 
     /// The time at which the winner confirmed that it is starting the VM.
     pub(crate) fn confirmed_at(&self) -> Option<Timestamp> {
-        Some(self.contract().history.iter().find(|transition| transition.step == Step::Receipt)?.time)
+        Some(self.state().history.iter().find(|transition| transition.step == Step::Receipt)?.time)
     }
 }
 
-/// Returns the partition of the API server that holds a cluster's `Cluster` object and NodeClaims.
-pub(crate) fn workspace_of(logical_cluster: &str) -> &str {
-    api::account::workspace_of(logical_cluster)
-}
-
-pub(crate) fn secrets_path(id: &str) -> String {
-    format!("{SECRETS_PREFIX}{id}")
+pub(crate) fn secrets_path(contract_name: &str) -> String {
+    format!("{SECRETS_PREFIX}{contract_name}")
 }
