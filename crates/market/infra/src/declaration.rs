@@ -28,7 +28,7 @@ pub(crate) struct Declaration {
     pub(crate) description: Option<String>,
     /// The VMs, at most 64.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub(crate) contracts: Vec<Contract>,
+    pub(crate) contracts: Vec<ContractSpec>,
     /// The time from creation until all VMs are released. At least 60, and 3600 by default.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) ttl_seconds: Option<u32>,
@@ -55,7 +55,8 @@ pub(crate) enum State {
 /// One VM.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct Contract {
+#[schemars(rename = "Contract")]
+pub(crate) struct ContractSpec {
     /// A DNS label that is unique in the list.
     pub(crate) name: String,
     /// Only a contract in the state requested has a VM.
@@ -223,7 +224,8 @@ impl Declaration {
         }
         let mut names = BTreeSet::new();
         for (index, contract) in self.contracts.iter().enumerate().take(MAX_CONTRACTS) {
-            let (path, name) = (|field| format!("contracts[{index}].{field}"), Some(contract.name.as_str().into()));
+            let path = |field| format!("contracts[{index}].{field}");
+            let name = Some(contract.name.as_str().into());
             if !is_dns_label(&contract.name) {
                 let detail = "must be a DNS label: up to 63 lower-case letters, digits and inner hyphens";
                 reject(FieldErrorKind::Invalid, path("name"), name, detail.into());
@@ -260,7 +262,8 @@ impl VmSettings {
 
 fn decode<T: serde::de::DeserializeOwned>(value: &Value) -> Result<T, Vec<FieldError>> {
     serde_path_to_error::deserialize(value).map_err(|error| {
-        let (field, detail) = (error.path().to_string(), error.inner().to_string());
+        let field = error.path().to_string();
+        let detail = error.inner().to_string();
         vec![FieldError { kind: FieldErrorKind::Invalid, field, value: None, detail }]
     })
 }

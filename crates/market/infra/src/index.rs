@@ -114,7 +114,8 @@ impl Index {
             if position >= MAX_LIVE {
                 return false;
             }
-            let (created_at, added_at) = (datetime(times.created_at), datetime(times.now));
+            let created_at = datetime(times.created_at);
+            let added_at = datetime(times.now);
             let collection = kind.collection();
             self.live
                 .push(json!({"collection": collection, "rkey": rkey, "createdAt": created_at, "addedAt": added_at}));
@@ -136,7 +137,8 @@ impl Index {
     pub(crate) fn end(&mut self, kind: Kind, rkey: &str, ended_at: Timestamp, reason: EndReason) {
         self.remove(kind, rkey);
         self.recent_ended.retain(|entry| !is_entry_of(entry, kind, rkey));
-        let (collection, ended_at) = (kind.collection(), datetime(ended_at));
+        let collection = kind.collection();
+        let ended_at = datetime(ended_at);
         let entry = json!({"collection": collection, "rkey": rkey, "endedAt": ended_at, "endReason": reason});
         self.recent_ended.insert(0, entry);
         self.recent_ended.truncate(MAX_RECENT_ENDED);

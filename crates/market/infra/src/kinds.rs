@@ -79,12 +79,14 @@ impl Kind {
         };
         spec.properties.insert("sync".into(), Arc::new(sync));
         let mut columns = vec![
-            column("Phase", ".status.phase", 0),
-            column("Ready", ".status.readyContracts", 0),
-            column("Synced", SYNCED_PATH, 0),
+            column("Phase", ".status.phase"),
+            column("Ready", ".status.readyContracts"),
+            column("Synced", SYNCED_PATH),
         ];
-        columns.extend((self == Self::EphemeralInfra).then(|| column("Expires", ".status.expiresAt", 0)));
-        columns.extend([column("Record", ".status.record.uri", 1), column("Message", ".status.message", 1)]);
+        if self == Self::EphemeralInfra {
+            columns.push(column("Expires", ".status.expiresAt"));
+        }
+        columns.extend([wide_column("Record", ".status.record.uri"), wide_column("Message", ".status.message")]);
         let description = match self {
             Self::Infra => "VMs to rent from the compute market. It is published in the owner's repository.",
             Self::EphemeralInfra => "An Infra with a time limit.",
@@ -130,15 +132,15 @@ fn collection_definition() -> ResourceDefinition {
     let description = "Makes the gateway create an object for each Infra and EphemeralInfra record of the owner.";
     let spec = Schema { is_struct: true, ..of_type("object", "It has no fields.") };
     let columns = vec![
-        column("Ready", READY_PATH, 0),
-        column("Writer", ".status.writer", 1),
-        column("Message", ".status.message", 0),
+        column("Ready", READY_PATH),
+        wide_column("Writer", ".status.writer"),
+        column("Message", ".status.message"),
     ];
     definition(COLLECTION_KIND, object_schema(description, spec, "CollectionStatus"), columns, rules::COLLECTION)
 }
 
 fn definition(kind: &str, schema: Schema, mut columns: Vec<PrinterColumn>, rules: Rules) -> ResourceDefinition {
-    columns.push(PrinterColumn { type_: "date".into(), ..column("Age", ".metadata.creationTimestamp", 0) });
+    columns.push(PrinterColumn { type_: "date".into(), ..column("Age", ".metadata.creationTimestamp") });
     let verbs = ["create", "delete", "deletecollection", "get", "list", "patch", "update", "watch"];
     ResourceDefinition {
         gvk: GroupVersionKind { group: api::GROUP.into(), version: api::VERSION.into(), kind: kind.into() },
@@ -190,13 +192,18 @@ fn of_type(type_: &str, description: &str) -> Schema {
     Schema { type_: type_.into(), description: description.into(), ..Schema::default() }
 }
 
-fn column(name: &str, path: &str, priority: i32) -> PrinterColumn {
+/// Returns a column that only `kubectl get -o wide` shows.
+fn wide_column(name: &str, path: &str) -> PrinterColumn {
+    PrinterColumn { priority: 1, ..column(name, path) }
+}
+
+fn column(name: &str, path: &str) -> PrinterColumn {
     PrinterColumn {
         name: name.into(),
         type_: "string".into(),
         format: String::new(),
         description: String::new(),
-        priority,
+        priority: 0,
         cell: Cell::Path(path.into()),
     }
 }

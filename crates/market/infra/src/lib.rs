@@ -5,7 +5,7 @@
 //! owner's AT Protocol repository. The controller keeps the two equal, and rents through [`rental::Rentals`].
 //!
 //! To serve the API, register [`definitions`] with the API server, request [`scopes`] at sign-in, and call [`start`].
-//! See `docs/guides/infra.md`.
+//! See `docs/guides/infra.md`, and `docs/glossary.md` for the terms.
 
 mod controller;
 mod declaration;
@@ -33,7 +33,7 @@ pub const IMPORTED_ANNOTATION: &str = "socialweb.computer/imported-record";
 pub struct Options {
     /// The event streams that announce changes to records.
     pub sources: Vec<market::Source>,
-    /// The relays that are asked to index the server of an account that imports its records.
+    /// The AT Protocol relays that are asked to crawl the PDS of an account that imports its records.
     pub relays: Vec<atproto::Url>,
     /// The time between two reads of a record for which no stream has announced a change.
     pub poll_interval: Duration,

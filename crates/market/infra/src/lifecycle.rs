@@ -60,9 +60,11 @@ pub(crate) enum Effect {
 pub(crate) fn plan(input: Input<'_>) -> Plan {
     let Input { declaration, status: previous, now, .. } = input;
     let expires_at = deadline(declaration, input.started_at);
-    let mut end_reason = (previous.end_reason)
-        .or(expires_at.filter(|deadline| now >= *deadline).map(|_| EndReason::Deadline))
-        .or(input.is_deleted.then_some(EndReason::Deleted));
+    let mut end_reason = match previous.end_reason {
+        None if expires_at.is_some_and(|deadline| now >= deadline) => Some(EndReason::Deadline),
+        None if input.is_deleted => Some(EndReason::Deleted),
+        reason => reason,
+    };
 
     let context = contract::Context { input, expires_at, is_ending: end_reason.is_some() };
     let mut effects = Vec::new();
@@ -92,7 +94,8 @@ pub(crate) fn plan(input: Input<'_>) -> Plan {
     let deployed = contracts.iter().filter(|contract| contract.phase == ContractPhase::Deployed).count();
     let requested = declaration.contracts.iter().filter(|contract| contract.state == State::Requested).count();
     let retries = contracts.iter().filter_map(|contract| contract.attempt.as_ref()?.retry_at);
-    let wake_at = retries.chain(expires_at).filter(|time| *time > now && end_reason.is_none()).min();
+    let next_time = retries.chain(expires_at).filter(|time| *time > now).min();
+    let wake_at = if end_reason.is_none() { next_time } else { None };
     let status = Status {
         phase,
         message: first_message(&contracts),
@@ -113,16 +116,19 @@ pub(crate) fn deadline(declaration: &Declaration, started_at: Timestamp) -> Opti
 
 /// Returns the final status for a record whose object no longer exists.
 pub(crate) fn deleted_status(now: Timestamp) -> Status {
-    let (end_reason, ended_at) = (Some(EndReason::Deleted), Some(whole_seconds(now)));
+    let end_reason = Some(EndReason::Deleted);
+    let ended_at = Some(whole_seconds(now));
     Status { phase: Phase::Ended, end_reason, ended_at, ..Status::default() }
 }
 
 /// Shows in the status that the rental service has rejected a contract's request. The next plan repeats the request.
 pub(crate) fn report_rejection(status: &mut Status, contract: &str, message: String) {
     if let Some(contract) = status.contracts.iter_mut().find(|status| status.name == contract) {
-        (contract.phase, contract.message) = (ContractPhase::Failed, Some(message));
+        contract.phase = ContractPhase::Failed;
+        contract.message = Some(message);
     }
-    (status.phase, status.message) = (Phase::Degraded, first_message(&status.contracts));
+    status.phase = Phase::Degraded;
+    status.message = first_message(&status.contracts);
 }
 
 /// Returns whether an EphemeralInfra has contracts, and none of them can run again without an edit.

@@ -39,8 +39,10 @@ pub(crate) fn parse(kind: Kind, record: &Value) -> Result<Declaration, String> {
     if created_at(record).is_none() {
         errors.push("createdAt: must be a datetime such as 2026-01-31T12:00:00Z".into());
     }
-    let declaration = result.ok().filter(|_| errors.is_empty());
-    declaration.ok_or_else(|| truncate(&format!("the record is invalid: {}", errors.join("; "))))
+    match result {
+        Ok(declaration) if errors.is_empty() => Ok(declaration),
+        _ => Err(truncate(&format!("the record is invalid: {}", errors.join("; ")))),
+    }
 }
 
 /// Returns the `previous` record, which may be null, with another declaration.
@@ -129,7 +131,8 @@ fn replace_fields(old: &Value, new: &Value, names: &[&str]) -> Value {
 /// Returns the earliest time at which the record `old` may be replaced by `new`, which differs only in its status.
 /// `None` means immediately.
 pub(crate) fn next_status_write(old: &Value, new: &Value, written_at: Option<Timestamp>) -> Option<Timestamp> {
-    let (old, new) = (&old["status"], &new["status"]);
+    let old = &old["status"];
+    let new = &new["status"];
     let has_settled = old["phase"] != new["phase"] && SETTLED_PHASES.iter().any(|phase| new["phase"] == *phase);
     if has_settled || old["message"] != new["message"] {
         return None;
@@ -150,7 +153,10 @@ pub(crate) fn object_name(rkey: &str, record: &Value, is_in_use: impl Fn(&str) -
         return rkey.into();
     }
     let label = rkey.to_ascii_lowercase().replace(|character: char| !character.is_ascii_alphanumeric(), "-");
-    let label = Some(label.trim_start_matches('-')).filter(|label| !label.is_empty()).unwrap_or("record");
+    let label = match label.trim_start_matches('-') {
+        "" => "record",
+        label => label,
+    };
     label_with_hash(label, &format!("{rkey}/{}", record["createdAt"]))
 }
 

@@ -60,7 +60,7 @@ impl Origin {
 
 /// Returns a valid request with a placeholder for its name, or the reason that this gateway cannot rent the VM.
 pub(crate) fn build(vm: &VmSettings, expires_at: Option<Timestamp>) -> Result<Request, String> {
-    if let Some(reason) = unsupported(vm, expires_at.is_some()) {
+    if let Some(reason) = unsupported(vm, expires_at) {
         return Err(reason.into());
     }
     let mut request = Request::new("unnamed");
@@ -85,7 +85,7 @@ pub(crate) fn build(vm: &VmSettings, expires_at: Option<Timestamp>) -> Result<Re
     Ok(request)
 }
 
-fn unsupported(vm: &VmSettings, expires: bool) -> Option<&'static str> {
+fn unsupported(vm: &VmSettings, expires_at: Option<Timestamp>) -> Option<&'static str> {
     let association = vm.association.as_ref();
     let checks = [
         (vm.compute_kind.as_deref().is_some_and(|kind| kind != "vm"), "computeKind must be vm on this gateway"),
@@ -108,7 +108,7 @@ fn unsupported(vm: &VmSettings, expires: bool) -> Option<&'static str> {
             "association.subject and association.refFile are not supported; use association.fromGuest",
         ),
         (
-            !expires && association.is_some_and(|association| association.from_guest == Some(true)),
+            expires_at.is_none() && association.is_some_and(|association| association.from_guest == Some(true)),
             "association.fromGuest needs a time limit; use an EphemeralInfra",
         ),
     ];

@@ -70,8 +70,8 @@ pub(crate) enum Decision {
 
 pub(crate) fn decide(Input { mode, object, record, base, winner }: Input<'_>) -> Decision {
     // Even `Publish` does not overwrite a record that existed before the object.
-    let (follows_record, overwrites_record) =
-        (base.is_some() && mode == Mode::Both, base.is_some() && mode == Mode::Publish);
+    let follows_record = base.is_some() && mode == Mode::Both;
+    let overwrites_record = base.is_some() && mode == Mode::Publish;
     match record {
         Remote::Absent | Remote::Ended if follows_record => Decision::DeleteObject,
         Remote::Absent => Decision::Push,

@@ -9,8 +9,8 @@ use super::watched::Summary;
 use super::{REJECTION_RETRY_DELAY, State, object};
 use crate::index::{Claim, Index, MAX_LIVE};
 use crate::kinds::{COLLECTION_KIND, Kind, SELF};
+use crate::record;
 use crate::status::{CollectionStatus, Problem, set_condition};
-use crate::{IMPORTED_ANNOTATION, lifecycle, record};
 use controller_runtime::{Action, ApiKind, BoxError, Client, Patch};
 use jiff::Timestamp;
 use market_protocol::{Record, RecordUri};
@@ -29,7 +29,8 @@ pub(super) async fn reconcile_record(state: &State, account: &Arc<str>, uri: &Re
     let may_import = owner.as_ref().is_some_and(|owner| !owner.is_suspended) && state.caches.has_collection(account);
     let mut importer =
         Importer::new(state.client.cluster(account.clone()), state.repository(account, &uri.repo)).await?;
-    match importer.handle(kind, uri.rkey.as_str(), may_import).await {
+    let scope = if may_import { Scope::ImportOrEnd } else { Scope::EndOnly };
+    match importer.handle(kind, uri.rkey.as_str(), scope).await {
         // The records of a deleted account get one attempt, because its tokens are about to be revoked.
         Err(Problem { reason: UNAVAILABLE, message }) if owner.is_some() => Err(message.into()),
         Err(Problem { message, .. }) => {
@@ -74,13 +75,20 @@ pub(super) async fn reconcile_collection(state: &State, account: &Arc<str>) -> R
     }
 }
 
-/// Asks the relays to include the account's server in their event streams.
+/// Asks the AT Protocol relays to include the account's PDS in their event streams.
 async fn request_crawl(state: &State, Repository { did, .. }: &Repository<'_>) {
     for relay in &state.options.relays {
         if let Err(error) = state.contracts().network().request_crawl(relay, did).await {
-            tracing::info!(%relay, %did, %error, "a relay did not agree to index an account's server");
+            tracing::info!(%relay, %did, %error, "an AT Protocol relay did not agree to crawl a PDS");
         }
     }
+}
+
+/// The actions that are allowed for a record without an object.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Scope {
+    ImportOrEnd,
+    EndOnly,
 }
 
 struct Importer<'a> {
@@ -120,7 +128,7 @@ impl<'a> Importer<'a> {
         // A record that fails must not block the others.
         let mut result = Ok(());
         for (kind, rkey) in pending {
-            result = result.and(self.handle(kind, &rkey, true).await);
+            result = result.and(self.handle(kind, &rkey, Scope::ImportOrEnd).await);
         }
         result
     }
@@ -137,15 +145,18 @@ impl<'a> Importer<'a> {
             && !is_rejected()
     }
 
-    async fn handle(&mut self, kind: Kind, rkey: &str, may_import: bool) -> Result<(), Problem> {
+    async fn handle(&mut self, kind: Kind, rkey: &str, scope: Scope) -> Result<(), Problem> {
         if self.has_object(kind, rkey) {
             return Ok(());
         }
         let index = self.repository.read_index().await?.index;
         if index.claim_of(kind, rkey, &self.repository.writer) == Claim::Own {
-            return self.repository.end(kind, rkey, &lifecycle::deleted_status(Timestamp::now()), false).await;
+            return self.repository.end_as_deleted(kind, rkey).await;
         }
-        let record = if may_import { self.repository.read(kind, rkey).await? } else { None };
+        if scope == Scope::EndOnly {
+            return Ok(());
+        }
+        let record = self.repository.read(kind, rkey).await?;
         let Some(record) = record.filter(|record| self.needs_import(kind, record, &index)) else { return Ok(()) };
         let rejection = self.create_object(kind, &record, &index).await?;
         if let Some(value) = rejection.and_then(|message| record::with_rejection(&record.value, &message)) {
@@ -156,7 +167,8 @@ impl<'a> Importer<'a> {
 
     /// Creates the object of a record, or returns the reason for rejecting the record.
     async fn create_object(&mut self, kind: Kind, record: &Record, index: &Index) -> Result<Option<String>, Problem> {
-        let (rkey, value) = (record.uri.rkey.as_str(), &record.value);
+        let rkey = record.uri.rkey.as_str();
+        let value = &record.value;
         let declaration = match record::parse(kind, value) {
             Ok(declaration) => declaration,
             Err(message) => return Ok(Some(message)),
@@ -169,12 +181,7 @@ impl<'a> Importer<'a> {
         }
         let name =
             record::object_name(rkey, value, |name| self.objects[&kind].iter().any(|other| other.name() == name));
-        let object = json!({
-            "apiVersion": api::API_VERSION,
-            "kind": kind.to_string(),
-            "metadata": {"name": name, "annotations": {IMPORTED_ANNOTATION: rkey}},
-            "spec": declaration,
-        });
+        let object = object::imported(kind, name, rkey, declaration);
         match self.client.dynamic(kind.api_kind()).create("", &object).await {
             Ok(created) => self.objects.entry(kind).or_default().extend(Summary::deserialize(&created)),
             // For example, the account has reached its limit of stored bytes.

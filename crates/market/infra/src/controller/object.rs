@@ -11,10 +11,32 @@ use crate::sync::Mode;
 use controller_runtime::{BoxError, Client, ClientError, DeleteOptions, ListOptions, Patch};
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 const FINALIZER: &str = "socialweb.computer/infra";
+
+/// An Infra or EphemeralInfra, as the API serves it.
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Manifest {
+    #[serde(default)]
+    api_version: String,
+    #[serde(default)]
+    kind: String,
+    metadata: ObjectMeta,
+    spec: Spec,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    status: Option<Status>,
+}
+
+#[derive(Serialize, Deserialize)]
+struct Spec {
+    #[serde(flatten)]
+    declaration: Declaration,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    sync: Option<Mode>,
+}
 
 /// An object, with the status that a reconcile is computing.
 pub(super) struct Object {
@@ -35,18 +57,30 @@ pub(super) async fn list(client: &Client, kind: Kind) -> Result<Vec<Summary>, Cl
     }
 }
 
+/// Returns the manifest of a new object for the record with the key `rkey`.
+pub(super) fn imported(kind: Kind, name: String, rkey: &str, declaration: Declaration) -> Value {
+    let annotations = [(IMPORTED_ANNOTATION.into(), rkey.into())].into();
+    json!(Manifest {
+        api_version: api::API_VERSION.into(),
+        kind: kind.to_string(),
+        metadata: ObjectMeta { name: Some(name), annotations: Some(annotations), ..ObjectMeta::default() },
+        spec: Spec { declaration, sync: None },
+        status: None,
+    })
+}
+
 impl Object {
     pub(super) async fn get(client: Client, kind: Kind, name: &str) -> Result<Option<Self>, BoxError> {
         let Some(object) = client.dynamic(kind.api_kind()).get("", name).await? else { return Ok(None) };
-        let stored_status = Option::<Status>::deserialize(&object["status"])?;
+        let Manifest { metadata, spec, status, .. } = Manifest::deserialize(&object)?;
         Ok(Some(Self {
             client,
             kind,
-            metadata: ObjectMeta::deserialize(&object["metadata"])?,
-            mode: Option::deserialize(&object["spec"]["sync"])?.unwrap_or_default(),
-            declaration: Declaration::deserialize(&object["spec"])?,
-            status: stored_status.clone().unwrap_or_default(),
-            stored_status,
+            metadata,
+            mode: spec.sync.unwrap_or_default(),
+            declaration: spec.declaration,
+            status: status.clone().unwrap_or_default(),
+            stored_status: status,
         }))
     }
 
@@ -92,11 +126,11 @@ impl Object {
 
     /// Replaces the declaration in the spec. Fails if the spec has changed since it was read.
     pub(super) async fn set_declaration(&mut self, declaration: Declaration) -> Result<(), ClientError> {
-        let mut spec = json!(declaration);
-        spec["sync"] = json!(self.mode);
+        let spec = Spec { declaration, sync: Some(self.mode) };
         let is_unchanged = json!({"op": "test", "path": "/metadata/generation", "value": self.metadata.generation});
         let updated = self.patch([is_unchanged, json!({"op": "replace", "path": "/spec", "value": spec})]).await?;
-        (self.declaration, self.metadata.generation) = (declaration, updated["metadata"]["generation"].as_i64());
+        self.declaration = spec.declaration;
+        self.metadata.generation = updated["metadata"]["generation"].as_i64();
         Ok(())
     }
 
@@ -140,5 +174,26 @@ impl Object {
     fn json_patch(&self, operations: impl IntoIterator<Item = Value>) -> Patch {
         let is_same_object = json!({"op": "test", "path": "/metadata/uid", "value": self.uid()});
         Patch::Json(std::iter::once(is_same_object).chain(operations).collect())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_manifest_ignores_unknown_fields_and_writes_only_those_that_are_set() {
+        let spec = json!({"ttlSeconds": 60, "contracts": [{"name": "web", "state": "staged", "cpus": 2}]});
+        let mut stored = json!({"metadata": {}, "spec": spec, "status": null, "unknown": 1});
+        stored["spec"]["sync"] = json!("Publish");
+        stored["spec"]["unknown"] = json!(1);
+        let read = Manifest::deserialize(&stored).unwrap();
+        assert_eq!((read.spec.sync, read.status), (Some(Mode::Publish), None));
+
+        let metadata = json!({"name": "job", "annotations": {IMPORTED_ANNOTATION: "key"}});
+        assert_eq!(
+            imported(Kind::EphemeralInfra, "job".into(), "key", read.spec.declaration),
+            json!({"apiVersion": api::API_VERSION, "kind": "EphemeralInfra", "metadata": metadata, "spec": spec})
+        );
     }
 }

@@ -4,7 +4,7 @@
 //! gateway then claims that key in the index, and only then writes the record and rents VMs.
 
 use super::object::{self, Object};
-use super::repository::{Repository, StoredIndex, UNAVAILABLE, content};
+use super::repository::{Endable, Repository, StoredIndex, UNAVAILABLE, content};
 use crate::declaration::Declaration;
 use crate::index::{Claim, MAX_LIVE, Times};
 use crate::status::{Binding, EndReason, Problem, whole_seconds};
@@ -80,7 +80,7 @@ pub(super) async fn sync(repository: &Repository<'_>, object: &mut Object, has_v
 
     let problem = match (decision, &parsed) {
         (Decision::DeleteObject | Decision::ChooseNewKey, _) => {
-            repository.end(kind, &rkey, &lifecycle::deleted_status(Timestamp::now()), false).await?;
+            repository.end_as_deleted(kind, &rkey).await?;
             if decision == Decision::DeleteObject {
                 abandon(object);
                 return Ok(Synced::default());
@@ -129,7 +129,8 @@ pub(super) async fn sync(repository: &Repository<'_>, object: &mut Object, has_v
 
 /// Chooses and stores the first key whose record has not ended, and belongs to no other object.
 async fn bind(repository: &Repository<'_>, object: &mut Object) -> Result<String, Problem> {
-    let (objects, stored) = (object::list(object.client(), object.kind).await?, repository.read_index().await?);
+    let objects = object::list(object.client(), object.kind).await?;
+    let stored = repository.read_index().await?;
     for rkey in record::candidate_keys(object.name(), object.uid()) {
         if objects.iter().any(|other| other.name() != object.name() && other.record_key() == Some(&rkey)) {
             continue;
@@ -189,7 +190,8 @@ pub(super) async fn write_status(
 pub(super) async fn close(repository: &Repository<'_>, object: &mut Object) -> Result<(), Problem> {
     if let Some(rkey) = open_key(object) {
         let has_matched = binding(object).synced_hash.is_some();
-        repository.end(object.kind, &rkey, &object.status, has_matched).await?;
+        let endable = if has_matched { Endable::OwnOrUnclaimed } else { Endable::Own };
+        repository.end(object.kind, &rkey, &object.status, endable).await?;
     }
     binding(object).closed = true;
     Ok(())

@@ -110,7 +110,8 @@ impl Pass<'_> {
             now: Timestamp::now(),
         });
         let mut message = plan.status.message.clone();
-        (self.object.status, self.wake_at) = (plan.status, plan.wake_at);
+        self.object.status = plan.status;
+        self.wake_at = plan.wake_at;
         self.report(problem, message.clone()).await?;
         for effect in plan.effects {
             if let Some((contract, rejection)) = self.perform(effect, &all).await? {
@@ -124,13 +125,15 @@ impl Pass<'_> {
 
     /// Returns the contract's name and the reason if the rental service rejects a request.
     async fn perform(&self, effect: Effect, all: &[Rental]) -> Result<Option<(String, String)>, BoxError> {
-        let (rentals, object) = (&self.state.rentals, &self.object);
+        let rentals = &self.state.rentals;
+        let object = &self.object;
         match effect {
             Effect::Release(id) => rentals.release(&id).await?,
             Effect::SetExpiry(id, expires_at) => rentals.set_expiry(&id, Some(expires_at)).await?,
             Effect::Request { contract, attempt, mut request } => {
                 let Some(owner) = &self.owner else { return Ok(None) };
-                let (account, uid) = (self.account.into(), object.uid().into());
+                let account = self.account.into();
+                let uid = object.uid().into();
                 let origin =
                     Origin { account, kind: object.kind, object: object.name().into(), uid, contract, attempt };
                 request.name =
@@ -158,7 +161,8 @@ impl Pass<'_> {
 
     /// Stores the status with its conditions. A `problem` of the sync precedes the contracts' message.
     async fn report(&mut self, problem: Option<&Problem>, contracts_message: Option<String>) -> Result<(), BoxError> {
-        let (status, now) = (&mut self.object.status, Timestamp::now());
+        let status = &mut self.object.status;
+        let now = Timestamp::now();
         status.observed_generation = self.object.metadata.generation;
         status.message = problem.map(|problem| problem.message.clone()).or(contracts_message);
         let not_ready = Problem::new("NotDeployed", status.message.as_deref().unwrap_or_default());
@@ -169,8 +173,10 @@ impl Pass<'_> {
 
     /// Deletes the object or removes its finalizer when that is due. Returns whether it did.
     async fn remove_if_due(&mut self) -> Result<bool, BoxError> {
-        let (status, options) = (&self.object.status, &self.state.options);
-        let ended_at = status.ended_at.filter(|_| publish::open_key(&self.object).is_none());
+        let status = &self.object.status;
+        let options = &self.state.options;
+        let has_open_record = publish::open_key(&self.object).is_some();
+        let ended_at = if has_open_record { None } else { status.ended_at };
         let (since, delay) = match (self.object.deleted_at(), ended_at) {
             (Some(deleted_at), Some(_)) => (deleted_at, Duration::ZERO),
             (Some(deleted_at), None) => (deleted_at, options.finalizer_timeout),

@@ -2,8 +2,8 @@
 
 use crate::index::{Claim, Index, Writer};
 use crate::kinds::{Kind, SELF, scopes};
-use crate::record;
 use crate::status::{EndReason, Problem, Status};
+use crate::{lifecycle, record};
 use atproto::Did;
 use controller_runtime::ClientError;
 use jiff::Timestamp;
@@ -45,6 +45,13 @@ pub(super) struct StoredIndex {
     record: Option<Record>,
 }
 
+/// The records that [`Repository::end`] may end.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Endable {
+    Own,
+    OwnOrUnclaimed,
+}
+
 /// Returns the content of a record, or null.
 pub(super) fn content(record: Option<&Record>) -> &Value {
     record.map_or(&Value::Null, |record| &record.value)
@@ -55,7 +62,7 @@ impl Repository<'_> {
         Ok(RecordUri::try_from(format!("at://{}/{}/{rkey}", self.did, kind.collection()))?)
     }
 
-    /// Returns `None` only if the account's server confirms that the record does not exist.
+    /// Returns `None` only if the account's PDS confirms that the record does not exist.
     pub(super) async fn read(&self, kind: Kind, rkey: &str) -> Result<Option<Record>, Problem> {
         Ok(self.contracts.network().record(&self.uri(kind, rkey)?).await?)
     }
@@ -84,7 +91,8 @@ impl Repository<'_> {
         previous: Option<&Record>,
         value: Value,
     ) -> Result<Record, Problem> {
-        let (uri, expected) = (self.uri(kind, rkey)?, previous.map(|record| record.cid.as_str()));
+        let uri = self.uri(kind, rkey)?;
+        let expected = previous.map(|record| record.cid.as_str());
         match self.check_access().await?.swap(&uri, expected, &value).await? {
             Some(cid) => Ok(Record { uri, cid, value }),
             None => Err(Problem::new(UNAVAILABLE, format!("another client changed {uri} at the same time; retrying"))),
@@ -100,19 +108,17 @@ impl Repository<'_> {
         Ok(())
     }
 
-    /// Writes a final `status` to a record, and moves it to the index's ended entries. It changes nothing if the record
-    /// has another writer, or if it has none and `ends_unclaimed` is false.
-    pub(super) async fn end(
-        &self,
-        kind: Kind,
-        rkey: &str,
-        status: &Status,
-        ends_unclaimed: bool,
-    ) -> Result<(), Problem> {
+    /// Ends a record that this gateway has claimed, and whose object no longer exists or no longer uses it.
+    pub(super) async fn end_as_deleted(&self, kind: Kind, rkey: &str) -> Result<(), Problem> {
+        self.end(kind, rkey, &lifecycle::deleted_status(Timestamp::now()), Endable::Own).await
+    }
+
+    /// Writes a final `status` to an `endable` record, and moves it to the index's ended entries.
+    pub(super) async fn end(&self, kind: Kind, rkey: &str, status: &Status, endable: Endable) -> Result<(), Problem> {
         let (stored, current) = tokio::try_join!(self.read_index(), self.read(kind, rkey))?;
         match stored.index.claim_of(kind, rkey, &self.writer) {
             Claim::Own => {}
-            Claim::Unclaimed if ends_unclaimed => {}
+            Claim::Unclaimed if endable == Endable::OwnOrUnclaimed => {}
             Claim::Unclaimed | Claim::Foreign(_) => return Ok(()),
         }
         let mut index = stored.index.clone();

@@ -115,9 +115,9 @@ impl Caches {
             .watch(&self.infras, |change| keys_of(change, |name| Target::Object(Kind::Infra, name)))
             .watch(&self.ephemeral, |change| keys_of(change, |name| Target::Object(Kind::EphemeralInfra, name)))
             .watch(&self.collections, |change| keys_of(change, |_| Target::Collection))
-            .watch(workspaces, move |change| {
-                let account = change.object().spec.cluster.as_deref().filter(|_| &*change.key.cluster == ROOT);
-                account.map(|account| caches.syncing_keys(&account.into())).unwrap_or_default()
+            .watch(workspaces, move |change| match change.object().spec.cluster.as_deref() {
+                Some(account) if &*change.key.cluster == ROOT => caches.syncing_keys(&account.into()),
+                _ => Vec::new(),
             })
     }
 
@@ -151,7 +151,8 @@ impl Caches {
 
     /// Returns the keys of the account's objects that satisfy `filter`.
     pub(super) fn object_keys(&self, account: &Arc<str>, filter: impl Fn(Kind, &Summary) -> bool) -> Vec<Key> {
-        let (infras, ephemeral) = (self.infras.store().in_cluster(account), self.ephemeral.store().in_cluster(account));
+        let infras = self.infras.store().in_cluster(account);
+        let ephemeral = self.ephemeral.store().in_cluster(account);
         let infras = infras.iter().map(|object| (Kind::Infra, &object.0));
         let all = infras.chain(ephemeral.iter().map(|object| (Kind::EphemeralInfra, &object.0)));
         all.filter(|(kind, object)| filter(*kind, object))
@@ -162,17 +163,22 @@ impl Caches {
     /// Returns the keys of the account's objects that still depend on its repository.
     pub(super) fn syncing_keys(&self, account: &Arc<str>) -> Vec<Key> {
         let mut keys = self.object_keys(account, |_, object| object.record_key().is_some());
-        keys.extend(self.has_collection(account).then(|| Key { account: account.clone(), target: Target::Collection }));
+        if self.has_collection(account) {
+            keys.push(Key { account: account.clone(), target: Target::Collection });
+        }
         keys
     }
 }
 
 fn keys_of<K: AsRef<Summary>>(change: &Change<K>, target: fn(Arc<str>) -> Target) -> Vec<Key> {
     let [before, after] = [&change.before, &change.after].map(|object| object.as_deref().map(AsRef::as_ref));
-    let has_changed = before.map(Summary::inputs) != after.map(Summary::inputs);
+    let mut targets = Vec::new();
+    if before.map(Summary::inputs) != after.map(Summary::inputs) {
+        targets.push(target(change.key.name.clone()));
+    }
     // The object may have been removed before its record ended, or a new record may have taken the key.
-    let left_record = before.and_then(Summary::open_record).filter(|_| after.and_then(Summary::open_record).is_none());
-    let targets =
-        has_changed.then(|| target(change.key.name.clone())).into_iter().chain(left_record.map(Target::Record));
-    targets.map(|target| Key { account: change.key.cluster.clone(), target }).collect()
+    if after.and_then(Summary::open_record).is_none() {
+        targets.extend(before.and_then(Summary::open_record).map(Target::Record));
+    }
+    targets.into_iter().map(|target| Key { account: change.key.cluster.clone(), target }).collect()
 }

@@ -4,7 +4,7 @@
 //! contract is released, and a VM is requested only after those have ended.
 
 use super::{Effect, Input, Permission, add};
-use crate::declaration::{Contract, State};
+use crate::declaration::{ContractSpec, State};
 use crate::request;
 use crate::status::{Address, Attempt, ContractPhase, ContractStatus, truncate, whole_seconds};
 use jiff::{SignedDuration, Timestamp};
@@ -29,7 +29,7 @@ pub(super) struct Context<'a> {
 pub(super) fn plan(
     context: Context<'_>,
     name: &str,
-    contract: Option<&Contract>,
+    contract: Option<&ContractSpec>,
     effects: &mut Vec<Effect>,
 ) -> ContractStatus {
     let input = context.input;
@@ -54,7 +54,9 @@ pub(super) fn plan(
         _ => {
             let is_over = context.is_ending || contract.is_none_or(|contract| contract.state == State::Released);
             status.phase = if is_over { ContractPhase::Released } else { ContractPhase::Staged };
-            (status.attempt, status.message, status.addresses) = (None, None, Vec::new());
+            status.attempt = None;
+            status.message = None;
+            status.addresses = Vec::new();
             if !is_over {
                 (status.rental, status.winner, status.receipt) = (None, None, None);
             }
@@ -75,7 +77,9 @@ pub(super) fn plan(
         if rental.is_active() || repeats_release {
             effects.push(Effect::Release(rental.id.clone()));
         }
-        (status.phase, status.rental, request) = (ContractPhase::Releasing, Some(rental.name.clone()), None);
+        status.phase = ContractPhase::Releasing;
+        status.rental = Some(rental.name.clone());
+        request = None;
     }
     effects.extend(request);
     status
@@ -84,11 +88,12 @@ pub(super) fn plan(
 /// Updates the status of a requested contract. Returns the request to make, if its attempt has no rental yet.
 fn advance(
     context: Context<'_>,
-    contract: &Contract,
+    contract: &ContractSpec,
     rental: Option<&Rental>,
     status: &mut ContractStatus,
 ) -> Option<Effect> {
-    let (now, settings_hash) = (context.input.now, contract.vm.hash());
+    let now = context.input.now;
+    let settings_hash = contract.vm.hash();
     let is_outdated = status.attempt.as_ref().is_some_and(|attempt| attempt.settings_hash != settings_hash);
     if let Some(rental) = rental {
         observe(rental, status, now);
@@ -101,14 +106,16 @@ fn advance(
     }
 
     let fresh = |failures| Attempt { started_at: now, settings_hash, failures, finished: false, retry_at: None };
-    let attempt = match status.attempt.clone().filter(|_| !is_outdated) {
+    let attempt = match status.attempt.clone() {
         None => fresh(0),
+        Some(_) if is_outdated => fresh(0),
         Some(attempt) if !attempt.finished => attempt,
         Some(attempt) if attempt.retry_at.is_some_and(|time| now >= time) => fresh(attempt.failures.saturating_add(1)),
         Some(_) => return None,
     };
     // If the rental service has rejected this attempt, the reason stays visible while the request is repeated.
-    let rejection = status.message.take().filter(|_| status.attempt.as_ref() == Some(&attempt));
+    let is_repeated = status.attempt.as_ref() == Some(&attempt);
+    let rejection = if is_repeated { status.message.take() } else { None };
     *status = ContractStatus { name: contract.name.clone(), ..ContractStatus::default() };
     match request::build(&contract.vm, context.expires_at) {
         Err(reason) => (status.phase, status.message) = (ContractPhase::Failed, Some(truncate(&reason))),
@@ -116,8 +123,10 @@ fn advance(
         Ok(request) => {
             let started_at = attempt.started_at;
             status.phase = if rejection.is_some() { ContractPhase::Failed } else { ContractPhase::Requesting };
-            (status.attempt, status.message) = (Some(attempt), rejection);
-            let (contract, request) = (contract.name.clone(), Box::new(request));
+            status.attempt = Some(attempt);
+            status.message = rejection;
+            let contract = contract.name.clone();
+            let request = Box::new(request);
             return Some(Effect::Request { contract, attempt: started_at, request });
         }
     }
@@ -129,9 +138,9 @@ fn observe(rental: &Rental, status: &mut ContractStatus, now: Timestamp) {
     status.rental = Some(rental.name.clone());
     status.winner = rental.bidder.as_ref().map(ToString::to_string);
     status.receipt.clone_from(&rental.receipt);
-    let reports = rental.addresses.iter().filter(|_| rental.is_active());
+    let reports = if rental.is_active() { rental.addresses.as_slice() } else { &[] };
     status.addresses =
-        reports.map(|report| Address { tag: report.tag.clone(), address: report.address.clone() }).collect();
+        reports.iter().map(|report| Address { tag: report.tag.clone(), address: report.address.clone() }).collect();
     status.phase = match rental.phase {
         Phase::Requesting | Phase::Starting => ContractPhase::Requesting,
         Phase::Ready => ContractPhase::Deployed,
@@ -156,7 +165,7 @@ fn observe_end(rental: &Rental, status: &mut ContractStatus, now: Timestamp) {
 }
 
 /// Returns whether a released contract has a later `releaseRequestedAt` than its status, which is then updated.
-fn observe_release_request(contract: Option<&Contract>, status: &mut ContractStatus) -> bool {
+fn observe_release_request(contract: Option<&ContractSpec>, status: &mut ContractStatus) -> bool {
     let released = contract.filter(|contract| contract.state == State::Released);
     let requested_at = released.and_then(|contract| contract.release_requested_at.as_deref());
     let time = |text: Option<&str>| text.and_then(|text| atproto::datetime::parse(text).ok());
