@@ -6,7 +6,7 @@
 use crate::children::LinkSpec;
 use crate::links::LinkDenied;
 use crate::objects::{self, Key, Objects, ROOT_LABEL};
-use crate::render::{Application, render_all};
+use crate::render::{Application, Child, Parent, render_all};
 use crate::{Kind, Root, Runtime, flags, status};
 use controller_runtime::{Client, ClientError, EventOptions, EventRecorder, EventType, NewEvent};
 use futures_util::future::join_all;
@@ -102,7 +102,8 @@ impl Controller {
         let mut stored = objects::list(&self.client).await?;
         let roots = self.apply_roots(&runtime.0.declared, &mut stored).await?;
         let is_parent_suspended = runtime.0.parent.as_ref().is_some_and(|parent| parent.spec().suspend);
-        let mut applications = render_all(&roots, is_parent_suspended);
+        let parent = if is_parent_suspended { Parent::Suspended } else { Parent::Active };
+        let mut applications = render_all(&roots, parent);
         crate::render::add_exposures(&mut applications, &runtime.0.state.borrow().relay_exposures);
         let links = self.apply_children(&applications, &mut stored).await;
         let generations = stored.iter().filter(|((kind, _), _)| kind.is_root());
@@ -156,7 +157,7 @@ impl Controller {
         let (mut desired, mut writes) = (BTreeMap::new(), Vec::new());
         for application in applications {
             let root = root_key(application.root.kind());
-            for (kind, name, spec) in application.children() {
+            for Child { kind, name, spec } in application.children() {
                 let key = (kind, name);
                 let mut object = objects::with_spec(&key, stored.get(&key), spec.clone());
                 objects::set_owner(&mut object, &root, stored.get(&root));

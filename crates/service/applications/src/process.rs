@@ -3,7 +3,7 @@
 use crate::children::{ComponentSpec, ExposureSpec, LinkSpec, Transport};
 use crate::component::{ComponentHandle, Health};
 use crate::controller::Controller;
-use crate::render::{Application, render_all};
+use crate::render::{Application, Parent, render_all};
 use crate::{Kind, Root};
 use controller_runtime::{Client, Patch};
 use runtime::{BoxError, TaskSet};
@@ -84,7 +84,7 @@ impl Runtime {
     pub fn new(mut declared: Vec<Root>, parent: Option<ComponentHandle>) -> Self {
         declared.sort_by_key(Root::kind);
         // A stored root may be suspended, so the components take no work until it has been read.
-        let applications = render_all(&declared, true);
+        let applications = render_all(&declared, Parent::Suspended);
         let links = applications.iter().flat_map(|application| application.links.clone()).collect();
         let state = watch::Sender::new(State { applications, links, ..State::default() });
         Self(Arc::new(Shared { declared, parent, state, changed: Notify::new() }))

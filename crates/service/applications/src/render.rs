@@ -19,15 +19,41 @@ pub(crate) struct Application {
     pub(crate) links: Vec<LinkSpec>,
 }
 
+/// The state of the root that contains another one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Parent {
+    /// It is not suspended, or there is none.
+    Active,
+    Suspended,
+}
+
+/// An object that a root owns.
+pub(crate) struct Child {
+    pub(crate) kind: Kind,
+    pub(crate) name: String,
+    pub(crate) spec: Value,
+}
+
+/// A Service to add.
+#[derive(Clone, Copy)]
+struct Service<'a> {
+    name: &'a str,
+    component: &'a str,
+    protocol: &'static str,
+}
+
 /// Renders roots that are sorted by kind. Each one inherits the suspension of those before it: a MarketNetwork contains
 /// the Gateway, which contains the MarketRequester.
-pub(crate) fn render_all(roots: &[Root], mut is_parent_suspended: bool) -> Vec<Application> {
-    let render_next = |root| {
-        let application = render(root, is_parent_suspended);
-        is_parent_suspended = application.is_suspended();
-        application
-    };
-    roots.iter().map(render_next).collect()
+pub(crate) fn render_all(roots: &[Root], mut parent: Parent) -> Vec<Application> {
+    let mut applications = Vec::new();
+    for root in roots {
+        let application = render(root, parent);
+        if application.is_suspended() {
+            parent = Parent::Suspended;
+        }
+        applications.push(application);
+    }
+    applications
 }
 
 /// Adds each Exposure to the application that has its Service.
@@ -39,10 +65,11 @@ pub(crate) fn add_exposures(applications: &mut [Application], exposures: &BTreeM
     }
 }
 
-pub(crate) fn render(root: &Root, is_parent_suspended: bool) -> Application {
+/// Computes the children of one root.
+pub(crate) fn render(root: &Root, parent: Parent) -> Application {
     let mut application = Application {
         root: root.clone(),
-        is_parent_suspended,
+        is_parent_suspended: parent == Parent::Suspended,
         components: BTreeMap::new(),
         services: BTreeMap::new(),
         exposures: BTreeMap::new(),
@@ -52,7 +79,8 @@ pub(crate) fn render(root: &Root, is_parent_suspended: bool) -> Application {
         Root::Network(spec) => application.add_network(&spec.profile.bidders),
         Root::Gateway(spec) => application.add_gateway(&spec.profile),
         Root::Requester(spec) => {
-            application.add_participant(names::REQUESTER, ComponentType::Requester).requester = Some(spec.settings);
+            let component = application.add_party(names::REQUESTER, ComponentType::Requester);
+            component.requester = Some(spec.settings);
         }
         Root::Bidder(spec) => application.add_bidder(spec),
     }
@@ -64,13 +92,14 @@ impl Application {
         self.is_parent_suspended || self.root.suspend()
     }
 
-    /// Returns the kind, name and spec of each object to store.
-    pub(crate) fn children(&self) -> Vec<(Kind, String, Value)> {
-        let components = self.components.iter().map(|(name, spec)| (Kind::Component, name.clone(), json!(spec)));
-        let services = self.services.iter().map(|(name, spec)| (Kind::Service, name.clone(), json!(spec)));
-        let exposures = self.exposures.iter().map(|(name, spec)| (Kind::Exposure, name.clone(), json!(spec)));
+    /// Returns the objects to store.
+    pub(crate) fn children(&self) -> Vec<Child> {
+        let child = |kind, name: &str, spec| Child { kind, name: name.to_owned(), spec };
+        let components = self.components.iter().map(|(name, spec)| child(Kind::Component, name, json!(spec)));
+        let services = self.services.iter().map(|(name, spec)| child(Kind::Service, name, json!(spec)));
+        let exposures = self.exposures.iter().map(|(name, spec)| child(Kind::Exposure, name, json!(spec)));
         let links = self.links.iter().filter(|link| !self.root.disabled_links().contains(&link.name()));
-        let links = links.map(|link| (Kind::ComponentLink, link.name(), json!(link)));
+        let links = links.map(|link| child(Kind::ComponentLink, &link.name(), json!(link)));
         components.chain(services).chain(exposures).chain(links).collect()
     }
 
@@ -89,7 +118,7 @@ impl Application {
             (names::INGRESS_RELAY, ComponentType::IngressRelay, "HTTP"),
         ] {
             self.add_component(name, type_);
-            self.add_tcp_service(name, name, protocol, None);
+            self.add_tcp_service(Service { name, component: name, protocol }, None);
         }
         for bidder in bidders {
             self.add_suspendable(bidder, ComponentType::Application);
@@ -100,19 +129,20 @@ impl Application {
         self.add_control_plane(profile.listen.as_ref());
         self.add_suspendable(names::NODES, ComponentType::Nodes);
         if profile.link {
-            self.add_exposure(names::API_LINK, names::API, Transport::Iroh, None);
+            self.exposures.insert(names::API_LINK.into(), iroh_exposure(names::API));
         }
         if let Some(listen) = &profile.gateway_listen {
             self.add_component(names::GATEWAY, ComponentType::Gateway);
-            self.add_tcp_service(names::GATEWAY, names::GATEWAY, "XRPC", Some(listen));
+            let service = Service { name: names::GATEWAY, component: names::GATEWAY, protocol: "XRPC" };
+            self.add_tcp_service(service, Some(listen));
             self.links.push(LinkSpec::new(names::GATEWAY, names::VAULT));
         }
         if !profile.ingress_listen.is_empty() {
             self.add_component(names::INGRESS, ComponentType::Ingress);
-            self.add_service(names::INGRESS, names::INGRESS, "HTTP");
+            self.add_service(Service { name: names::INGRESS, component: names::INGRESS, protocol: "HTTP" });
             for (index, listen) in profile.ingress_listen.iter().enumerate() {
                 let name = format!("{}-{index}", names::INGRESS);
-                self.add_exposure(&name, names::INGRESS, Transport::Tcp, Some(listen));
+                self.exposures.insert(name, tcp_exposure(names::INGRESS, Some(listen)));
             }
             self.links.push(LinkSpec::new(names::INGRESS, names::NODES));
         }
@@ -120,33 +150,36 @@ impl Application {
 
     fn add_bidder(&mut self, spec: &MarketBidderSpec) {
         self.add_control_plane(None);
-        self.add_participant(names::BIDDER, ComponentType::Bidder).bidder = Some(spec.settings.clone());
-        self.add_tcp_service(names::GUEST, names::BIDDER, "HTTP", None);
-        let listen = spec.profile.listen.as_ref();
-        match spec.profile.identity {
-            BidderIdentity::Password => {}
-            BidderIdentity::OAuth => self.add_tcp_service(names::SIGN_IN, names::BIDDER, "HTTP", listen),
+        let component = self.add_party(names::BIDDER, ComponentType::Bidder);
+        component.bidder = Some(spec.settings.clone());
+        self.add_tcp_service(Service { name: names::GUEST, component: names::BIDDER, protocol: "HTTP" }, None);
+        let identity_service = match spec.profile.identity {
+            BidderIdentity::Password => return,
+            BidderIdentity::OAuth => Service { name: names::SIGN_IN, component: names::BIDDER, protocol: "HTTP" },
             BidderIdentity::LocalRepository => {
-                self.add_tcp_service(names::REPOSITORY, names::REPOSITORY, "XRPC", listen);
+                Service { name: names::REPOSITORY, component: names::REPOSITORY, protocol: "XRPC" }
             }
-        }
+        };
+        self.add_tcp_service(identity_service, spec.profile.listen.as_ref());
     }
 
     fn add_control_plane(&mut self, listen: Option<&String>) {
         self.add_component(names::API_SERVER, ComponentType::ApiServer);
-        self.add_tcp_service(names::API, names::API_SERVER, "Kubernetes", listen);
+        let service = Service { name: names::API, component: names::API_SERVER, protocol: "Kubernetes" };
+        self.add_tcp_service(service, listen);
         self.add_component(names::VAULT, ComponentType::Vault);
     }
 
     /// Adds a party to the market, and the repository in which it publishes its records.
-    fn add_participant(&mut self, name: &str, type_: ComponentType) -> &mut ComponentSpec {
+    fn add_party(&mut self, name: &str, type_: ComponentType) -> &mut ComponentSpec {
         self.add_component(names::REPOSITORY, ComponentType::Repository);
-        self.add_service(name, name, "HTTP");
-        self.add_exposure(name, name, Transport::Iroh, None);
+        self.add_service(Service { name, component: name, protocol: "HTTP" });
+        self.exposures.insert(name.into(), iroh_exposure(name));
         self.links.extend([names::VAULT, names::REPOSITORY].map(|callee| LinkSpec::new(name, callee)));
         self.add_suspendable(name, type_)
     }
 
+    /// Adds a Component that is suspended with its root.
     fn add_suspendable(&mut self, name: &str, type_: ComponentType) -> &mut ComponentSpec {
         let suspend = self.is_suspended();
         let component = self.add_component(name, type_);
@@ -158,22 +191,23 @@ impl Application {
         self.components.entry(name.to_owned()).or_insert(ComponentSpec::new(type_))
     }
 
-    fn add_service(&mut self, name: &str, component: &str, protocol: &str) {
+    fn add_service(&mut self, Service { name, component, protocol }: Service<'_>) {
         self.services.insert(name.into(), ServiceSpec { component: component.into(), protocol: protocol.into() });
     }
 
-    fn add_exposure(&mut self, name: &str, service: &str, transport: Transport, listen: Option<&String>) {
-        self.exposures.insert(
-            name.into(),
-            ExposureSpec { service: service.into(), transport, listen: listen.cloned(), relay: None },
-        );
+    /// Adds a Service, and a TCP Exposure with the same name.
+    fn add_tcp_service(&mut self, service: Service<'_>, listen: Option<&String>) {
+        self.add_service(service);
+        self.exposures.insert(service.name.into(), tcp_exposure(service.name, listen));
     }
+}
 
-    /// Adds a Service, and an Exposure with the same name.
-    fn add_tcp_service(&mut self, name: &str, component: &str, protocol: &str, listen: Option<&String>) {
-        self.add_service(name, component, protocol);
-        self.add_exposure(name, name, Transport::Tcp, listen);
-    }
+fn tcp_exposure(service: &str, listen: Option<&String>) -> ExposureSpec {
+    ExposureSpec { service: service.into(), transport: Transport::Tcp, listen: listen.cloned(), relay: None }
+}
+
+fn iroh_exposure(service: &str) -> ExposureSpec {
+    ExposureSpec { service: service.into(), transport: Transport::Iroh, listen: None, relay: None }
 }
 
 #[cfg(test)]
@@ -209,7 +243,7 @@ mod tests {
             (Kind::Gateway, &["nodes", "requester"]),
             (Kind::MarketRequester, &["requester"]),
         ] {
-            let applications = render_all(&dev_roots(kind), false);
+            let applications = render_all(&dev_roots(kind), Parent::Active);
             let components = applications.iter().flat_map(|application| &application.components);
             let suspended: Vec<_> = components.filter(|(_, spec)| spec.suspend).map(|(name, _)| name).collect();
             assert_eq!(suspended, expected, "{kind}");
@@ -219,8 +253,8 @@ mod tests {
     #[test]
     fn the_children_of_one_process_have_unique_names_and_valid_references() {
         let children: Vec<_> =
-            render_all(&dev_roots(Kind::Gateway), false).iter().flat_map(Application::children).collect();
-        let keys: BTreeSet<_> = children.iter().map(|(kind, name, _)| (*kind, name.as_str())).collect();
+            render_all(&dev_roots(Kind::Gateway), Parent::Active).iter().flat_map(Application::children).collect();
+        let keys: BTreeSet<_> = children.iter().map(|child| (child.kind, child.name.as_str())).collect();
         assert_eq!(keys.len(), children.len());
         let references = [
             ("component", Kind::Component),
@@ -228,7 +262,7 @@ mod tests {
             ("to", Kind::Component),
             ("service", Kind::Service),
         ];
-        for (_, name, spec) in &children {
+        for Child { name, spec, .. } in &children {
             for (field, kind) in references {
                 assert!(spec[field].as_str().is_none_or(|target| keys.contains(&(kind, target))), "{name}: {spec}");
             }
@@ -238,7 +272,8 @@ mod tests {
     #[test]
     fn a_disabled_link_is_omitted() {
         let root = Root::Gateway(GatewaySpec { disabled_links: vec!["gateway-to-vault".into()], ..public_gateway() });
-        let links = render(&root, false).children().into_iter().filter(|(kind, ..)| *kind == Kind::ComponentLink);
-        assert_eq!(links.map(|(_, name, _)| name).collect::<Vec<_>>(), ["ingress-to-nodes"]);
+        let links =
+            render(&root, Parent::Active).children().into_iter().filter(|child| child.kind == Kind::ComponentLink);
+        assert_eq!(links.map(|link| link.name).collect::<Vec<_>>(), ["ingress-to-nodes"]);
     }
 }

@@ -1,6 +1,6 @@
 //! Validates the objects of the API group, and limits the changes that the operator may make to them.
 
-use crate::render::render;
+use crate::render::{Parent, render};
 use crate::roots::{MAX_BIDDER_CPUS, PolicySource};
 use crate::{Kind, Root};
 use apimachinery::definition::Rules;
@@ -54,7 +54,7 @@ fn check_disabled_links(root: &Root, old: Option<&Value>) -> Option<FieldError> 
         return Some(invalid(path, None, format!("must have at most {MAX_ENTRIES} entries")));
     }
     let previous = Vec::<String>::deserialize(&old?["spec"]["disabledLinks"]).unwrap_or_default();
-    let known: Vec<String> = render(root, false).links.iter().map(|link| link.name()).collect();
+    let known: Vec<String> = render(root, Parent::Active).links.iter().map(|link| link.name()).collect();
     let unknown = disabled.iter().find(|name| !known.contains(name) && !previous.contains(name))?;
     let detail = format!("must name a link of this {}: [{}]", root.kind(), known.join(", "));
     Some(invalid(path, Some(&unknown.as_str().into()), detail))
