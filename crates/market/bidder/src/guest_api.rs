@@ -1,9 +1,9 @@
-//! The guest control plane: the HTTP API that rented VMs (guests) call on their host (the bidder).
+//! The guest control plane: the HTTP API that a bidder serves to its guests.
 //!
-//! A guest logs in with an SSH key (see [`login`]), and then requests *workload tokens*, JWTs that identify it to one
-//! audience each. The renter (requester) lists the allowed audiences in a public *grant* record. One further audience
-//! is always allowed: this API's own `/v1/events`, at which the guest reports its network address and sends events
-//! to the requester. The same token admits it to the stream of the requester's events (see [`subscription`]).
+//! A guest logs in with an SSH key (see [`login`]), and then requests workload tokens for the audiences in the
+//! requester's grant. One further audience is always allowed: this API's own `/v1/events`, at which the guest reports
+//! its address and sends guest events. The same token admits it to the stream of the requester's events (see
+//! [`subscription`]).
 
 mod error;
 mod login;
@@ -103,7 +103,7 @@ impl GuestApi {
         self.authenticate_for_events(token, role.unwrap_or_default()).await
     }
 
-    /// Returns the issuer and the subject of a guest's tokens, which this host published when it bid for the rental.
+    /// Returns the issuer and the subject of a guest's tokens, from its bid's workload identity.
     fn issuer_and_subject(&self, guest: &Guest) -> Result<(String, String), ApiError> {
         let bid = self.bids.get(&guest.bid_name).filter(|bid| bid.state.phase == Phase::Running);
         let bid = &bid.ok_or_else(|| ApiError::forbidden("the VM's contract has ended"))?.state;
@@ -163,7 +163,7 @@ async fn issue_token(State(api): ApiState, Path(name): Path<String>, headers: He
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct EventInput {
-    /// The requester's record that accepted the bid. With its content hash, `accept_cid`, it identifies the rental.
+    /// With `accept_cid`, the accept that identifies the contract.
     accept_uri: RecordUri,
     accept_cid: String,
     record: Value,

@@ -1,7 +1,7 @@
-//! The credentials with which rented VMs (guests) authenticate to their host, the bidder.
+//! The credentials with which guests authenticate to the bidder.
 //!
-//! A guest boots with two credentials. The *role* is its login name. The *bind secret* lets it register one SSH key.
-//! Both are stored in the vault, an encrypted key-value store.
+//! A guest boots with two credentials, which are stored in the vault. The *role* is its login name. The *bind secret*
+//! lets it register one SSH key.
 //!
 //! Challenges and login tokens are kept only in memory. A guest logs in again after the bidder restarts.
 
@@ -28,7 +28,6 @@ const MAX_REQUESTS_PER_WINDOW: u32 = 100;
 pub(crate) struct Guest {
     pub(crate) vm_id: String,
     pub(crate) bid_name: String,
-    /// The public record with which the VM's renter accepted this host's bid.
     pub(crate) accept: StrongRef,
     /// Random, so that other guests cannot use up this guest's challenges or rate limit.
     pub(crate) role: String,
@@ -48,14 +47,20 @@ pub(crate) struct Session {
 
 impl Session {
     fn new(guest: Guest) -> Self {
-        let (challenges, login_tokens) = Default::default();
-        Self { guest, challenges, login_tokens, window_start: Instant::now(), requests_in_window: 0 }
+        Self {
+            guest,
+            challenges: TokenSet::default(),
+            login_tokens: TokenSet::default(),
+            window_start: Instant::now(),
+            requests_in_window: 0,
+        }
     }
 
     /// Counts a request, and returns whether it is within the rate limit.
     pub(crate) fn admit_request(&mut self) -> bool {
         if self.window_start.elapsed() >= RATE_WINDOW {
-            (self.window_start, self.requests_in_window) = (Instant::now(), 0);
+            self.window_start = Instant::now();
+            self.requests_in_window = 0;
         }
         self.requests_in_window = self.requests_in_window.saturating_add(1);
         self.requests_in_window <= MAX_REQUESTS_PER_WINDOW
@@ -84,7 +89,8 @@ impl TokenSet {
     }
 
     fn position(&self, token: &str) -> Option<usize> {
-        let (wanted, now) = (sha256(token), Instant::now());
+        let wanted = sha256(token);
+        let now = Instant::now();
         self.0.iter().position(|(hash, expires_at)| *hash == wanted && now < *expires_at)
     }
 }
@@ -155,7 +161,8 @@ impl Guests {
     }
 
     async fn store(&self, guest: &Guest) -> Result<()> {
-        let (path, value) = (format!("{VAULT_PREFIX}{}", guest.vm_id), json!(guest).to_string());
+        let path = format!("{VAULT_PREFIX}{}", guest.vm_id);
+        let value = json!(guest).to_string();
         self.vault.put(&path, value.as_bytes(), Expected::Any).await.map(drop).map_err(unavailable)
     }
 }

@@ -1,16 +1,14 @@
 //! Rents out this host's VMs on the compute market.
 //!
-//! A *requester* publishes a request for a VM, and hosts (*bidders*) bid on it. The `market` crate runs that exchange,
-//! and stores a `Bid` for each request. This crate supplies the rest of a bidder:
+//! The `market` crate runs the bids and contracts. This crate supplies the rest of a bidder:
 //!
-//! - It starts and destroys the VMs of accepted bids, and reports their exits. A node of a cluster runs on a
-//!   [`compute_api::NodeProvider`], and any other VM on a [`compute_api::VmProvider`].
-//! - It serves the *guest control plane*, an HTTP API from which a VM obtains *workload tokens*: JWTs that prove its
-//!   identity to the requester.
-//! - It publishes the *offering*, the record through which requesters find the host.
+//! - It starts and destroys the VMs of accepted bids, and reports their exits. A node runs on a
+//!   [`compute_api::NodeProvider`], and a plain VM on a [`compute_api::VmProvider`].
+//! - It serves the guest control plane, from which guests obtain workload tokens.
+//! - It publishes the offering and the heartbeat.
 //!
-//! VMs outlive the process, and the next [`Bidder::start`] on the same state adopts them.
-//! See `docs/operations/bidder.md`.
+//! VMs outlive the process, and the next [`Bidder::start`] on the same state adopts them. See
+//! `docs/operations/bidder.md`, and `docs/glossary.md` for the terms.
 
 mod guest_api;
 mod guests;

@@ -1,8 +1,5 @@
 //! Compares the host's VMs with the accepted bids. It ends the contracts of VMs that have exited, destroys VMs that have
 //! no contract, and maintains a ComputeVM object for each VM so that the operator can list them.
-//!
-//! A *bid* is this host's offer to run a VM for a renter (requester). Once accepted, it holds the *contract*, the state
-//! of that rental.
 
 use crate::VmStatus;
 use crate::service::terminate;
@@ -27,7 +24,8 @@ pub(crate) struct Monitor {
 
 impl Monitor {
     pub(crate) fn spawn(self, tasks: &mut TaskSet) {
-        let (monitor, shutdown) = (Arc::new(self), tasks.shutdown().clone());
+        let monitor = Arc::new(self);
+        let shutdown = tasks.shutdown().clone();
         tasks.spawn("VM monitor", TaskPolicy::Restart(BackoffOptions::default()), move || {
             let (monitor, shutdown) = (monitor.clone(), shutdown.clone());
             async move { Ok(shutdown.unless_triggered(monitor.run()).await.unwrap_or(Ok(()))?) }
@@ -35,7 +33,8 @@ impl Monitor {
     }
 
     async fn run(&self) -> Result<()> {
-        let (mut synced, mut next_resync) = (BTreeMap::new(), Instant::now());
+        let mut synced = BTreeMap::new();
+        let mut next_resync = Instant::now();
         loop {
             let expected = self.expected_vms();
             for vm in expected.values().filter(|vm| vm.is_running()) {
@@ -46,7 +45,8 @@ impl Monitor {
             if expected != synced || Instant::now() >= next_resync {
                 self.sync_objects(expected.clone()).await?;
                 self.destroy_orphans().await?;
-                (synced, next_resync) = (expected, Instant::now() + RESYNC_INTERVAL);
+                synced = expected;
+                next_resync = Instant::now() + RESYNC_INTERVAL;
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }

@@ -1,9 +1,4 @@
-//! Advertises this host to renters (requesters). The host is a *bidder*: it rents out VMs.
-//!
-//! The bidder publishes two records in its AT Protocol account. The *offering* holds its address and capacity. The
-//! *heartbeat* shows that it is online. Requesters ignore an offering without a recent heartbeat.
-//!
-//! Requesters find these records through AT Protocol relays, which are servers that index (crawl) accounts.
+//! Publishes the bidder's offering and heartbeat. Requesters ignore an offering without a recent heartbeat.
 
 use crate::{Bidder, Phase, Status};
 use jiff::Timestamp;
@@ -22,13 +17,14 @@ const WITHDRAW_TIMEOUT: Duration = Duration::from_secs(3);
 pub(crate) async fn run(bidder: Arc<Bidder>, shutdown: Shutdown) -> Result<(), BoxError> {
     shutdown.unless_triggered(publish_periodically(&bidder)).await.transpose()?;
     // If this fails, requesters notice the stale heartbeat instead.
-    let _ = timeout(WITHDRAW_TIMEOUT, publish_offering(&bidder, true)).await;
+    let _ = timeout(WITHDRAW_TIMEOUT, publish_offering(&bidder, Availability::Withdrawn)).await;
     Ok(())
 }
 
 async fn publish_periodically(bidder: &Bidder) -> Result<()> {
     let interval = Heartbeat::INTERVAL.unsigned_abs();
-    let (mut published, mut retry_delay) = (Published::default(), INITIAL_RETRY_DELAY);
+    let mut published = Published::default();
+    let mut retry_delay = INITIAL_RETRY_DELAY;
     loop {
         let result = published.refresh(bidder).await;
         report(bidder, &result).await?;
@@ -50,8 +46,7 @@ impl Published {
     async fn refresh(&mut self, bidder: &Bidder) -> Result<()> {
         let did = bidder.repository.did();
         let has_link_relays = !bidder.endpoint.options().relays.is_empty();
-        // A link relay forwards peer-to-peer (iroh) connections, and is unrelated to the AT Protocol relays. VMs
-        // connect through it too, so requesters should not select a host that cannot reach one.
+        // VMs connect through the link relay too, so requesters should not select a bidder that cannot reach one.
         if has_link_relays && timeout(RELAY_CONNECT_TIMEOUT, bidder.endpoint.online()).await.is_err() {
             return Err(crate::unavailable("no link relay is reachable; check --link-relay"));
         }
@@ -59,14 +54,15 @@ impl Published {
         put(bidder, &Heartbeat { offering: RecordUri::new::<Offering>(did, rkey::singleton()) }).await?;
         let Status { suspended, capacity, .. } = bidder.status().await;
         if self.settings.take() != Some((suspended, capacity)) {
-            publish_offering(bidder, suspended).await?;
+            let availability = if suspended { Availability::Withdrawn } else { Availability::Open };
+            publish_offering(bidder, availability).await?;
         }
         self.settings = Some((suspended, capacity));
         if !self.is_crawl_requested {
             self.is_crawl_requested = true;
             for relay in &bidder.options.relays {
                 if let Err(error) = bidder.bids.network().request_crawl(relay, did).await {
-                    tracing::warn!(%relay, %error, "the relay may not list this bidder");
+                    tracing::warn!(%relay, %error, "the AT Protocol relay may not list this bidder");
                     self.is_crawl_requested &= !error.is_retryable();
                 }
             }
@@ -75,9 +71,15 @@ impl Published {
     }
 }
 
-async fn publish_offering(bidder: &Bidder, is_withdrawn: bool) -> Result<()> {
+#[derive(PartialEq)]
+enum Availability {
+    Open,
+    Withdrawn,
+}
+
+async fn publish_offering(bidder: &Bidder, availability: Availability) -> Result<()> {
     let mut options = Arc::unwrap_or_clone(bidder.bids.role().options());
-    options.suspended = is_withdrawn;
+    options.suspended = availability == Availability::Withdrawn;
     let endpoint = Endpoint { kind: "iroh".into(), address: bidder.endpoint.ticket().to_string() };
     put(bidder, &options.offering(vec![endpoint], Timestamp::now())).await
 }
@@ -100,7 +102,8 @@ async fn report(bidder: &Bidder, result: &Result<()>) -> Result<()> {
     };
     let chain = bidder.bids.network().evaluate(|facts| association::resolve(facts, did, Timestamp::now())).await;
     let update = bidder.update_status(|status| {
-        (status.phase, status.message) = (phase, message.clone());
+        status.phase = phase;
+        status.message = message.clone();
         if let Ok(chain) = chain {
             status.operators = chain.operators.into_iter().filter(|operator| operator != did).collect();
         }

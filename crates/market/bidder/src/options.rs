@@ -1,4 +1,4 @@
-//! The configuration of a bidder, which rents out this host's VMs, and the components that it uses.
+//! The configuration of a bidder, and the components that it uses.
 
 use atproto::{Handle, Resolver, Url};
 use compute_api::{NodeProvider, VmProvider};
@@ -10,7 +10,7 @@ use std::sync::Arc;
 use tokio::net::TcpListener;
 use vault::Vault;
 
-/// Checks that the host can start a VM of this size now. The error is sent to the party that requested the VM.
+/// Checks that the host can start a VM of this size now. The error is sent to the requester.
 pub type HostCheck = Box<dyn Fn(Resources) -> Result<(), String> + Send + Sync>;
 
 /// The settings of a [`Bidder`](crate::Bidder).
@@ -23,11 +23,11 @@ pub struct Options {
     pub guest_url: String,
     /// Decides which accounts may rent VMs.
     pub policy: Policy,
-    /// The user name of the bidder's account, for its status.
+    /// The handle of the bidder's account, for its status.
     pub handle: Option<Handle>,
-    /// The AT Protocol relays that index this bidder's records, and from which it streams requests.
+    /// The AT Protocol relays that index this bidder's records, and from which it streams RFPs.
     pub relays: Vec<Url>,
-    /// Jetstream servers to stream requests from instead. They filter a relay's stream down to the VM market's records.
+    /// Jetstream servers to stream RFPs from instead.
     pub jetstreams: Vec<Url>,
     /// Whether the bidder starts suspended. By default, it keeps the setting of its last run.
     pub suspended: Option<bool>,
@@ -68,26 +68,25 @@ pub struct Dependencies {
     pub sign_in: Option<crate::SignIn>,
     /// Resolves other accounts.
     pub resolver: Resolver,
-    /// The peer-to-peer endpoint at which requesters call the bidder. VMs may connect to the iroh servers that relay
-    /// its traffic.
+    /// The link endpoint at which requesters call the bidder. VMs may connect to its link relays.
     pub endpoint: links::Endpoint,
-    /// The socket of the API for VMs.
+    /// The socket of the guest control plane.
     pub guest_listener: TcpListener,
     /// A client for an API server that serves [`market::definitions`].
     pub client: Client,
     /// Stores the bidder's keys and the secrets of its VMs.
     pub vault: Arc<dyn Vault>,
-    /// Runs the nodes. It must not be shared, because the bidder destroys VMs that belong to no rental.
+    /// Runs the nodes. It must not be shared, because the bidder destroys VMs that have no contract.
     pub provider: Arc<dyn NodeProvider>,
     /// Runs before each bid on a node.
     pub check_host: HostCheck,
-    /// Runs the VMs that are not nodes. Without it, the bidder declines them.
+    /// Runs the plain VMs. Without it, the bidder declines them.
     pub general_vms: Option<GeneralVms>,
 }
 
-/// The host's support for general-purpose VMs, which cloud-init configures from the requester's user data.
+/// The host's support for plain VMs, which cloud-init configures from the requester's user data.
 pub struct GeneralVms {
-    /// Runs the VMs. It must not be shared, because the bidder destroys VMs that belong to no rental.
+    /// Runs the VMs. It must not be shared, because the bidder destroys VMs that have no contract.
     pub provider: Arc<dyn VmProvider>,
     /// Runs before each bid on such a VM.
     pub check_host: HostCheck,

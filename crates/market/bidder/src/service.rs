@@ -1,7 +1,4 @@
 //! Starts a bidder's tasks, and implements the operator's actions.
-//!
-//! A bidder rents out this host's VMs. `Bids` negotiates with the renters (requesters) and stores one `Bid` per
-//! request. The *offering* is the public record that advertises the bidder.
 
 use crate::guest_api::{self, GuestApi};
 use crate::guests::Guests;
@@ -65,14 +62,14 @@ impl Bidder {
         let vms = Arc::new(Vms {
             provider,
             check_host,
-            general_vms,
+            plain_vms: general_vms,
             guests: Guests::load(vault.clone()).await?,
             guest_url: options.guest_url.clone(),
-            relays: endpoint.options().relays.clone(),
+            link_relays: endpoint.options().relays.clone(),
             relay_ca_pem: endpoint.options().relay_ca_pem.clone(),
         });
         // The issuer of the VMs' tokens needs a URL, but the bidder has no public HTTP address. Build the URL from the
-        // public key of its peer-to-peer (iroh) endpoint.
+        // public key of its link endpoint.
         let public_url = format!("iroh://{}", endpoint.id());
         let issuer_uri = WorkloadIdentity::new(repository.did(), &public_url).issuer_uri;
         let mut bid_options = bidder::Options::new(options.capacity, public_url);
@@ -97,7 +94,9 @@ impl Bidder {
         Monitor { bids: bids.clone(), vms, objects: Table::new(client, Kind::ComputeVm) }.spawn(tasks);
         bids.start(tasks);
 
-        let (status, update_lock, republish) = (watch::Sender::new(status), Mutex::new(()), Notify::new());
+        let status = watch::Sender::new(status);
+        let update_lock = Mutex::new(());
+        let republish = Notify::new();
         let bidder = Arc::new(Self { bids, repository, endpoint, options, republish, status, update_lock, identities });
         if let Some(sign_in) = sign_in {
             sign_in.spawn(bidder.clone(), tasks);
@@ -131,10 +130,14 @@ impl Bidder {
         {
             let _guard = self.update_lock.lock().await;
             self.status.send_modify(|status| {
-                (status.capacity, status.policy, status.suspended) = (capacity, policy.name.clone(), suspended);
+                status.capacity = capacity;
+                status.policy = policy.name.clone();
+                status.suspended = suspended;
             });
             let mut bid_options = Arc::unwrap_or_clone(self.bids.role().options());
-            (bid_options.capacity, bid_options.policy, bid_options.suspended) = (capacity, policy, suspended);
+            bid_options.capacity = capacity;
+            bid_options.policy = policy;
+            bid_options.suspended = suspended;
             self.bids.role().set_options(bid_options);
         }
         self.republish.notify_one();
@@ -171,7 +174,7 @@ impl Bidder {
     }
 }
 
-/// Ends the rental that resulted from a bid. `bids` then destroys the VM and publishes `reason`.
+/// Ends the contract that resulted from a bid. `bids` then destroys the VM and publishes `reason`.
 pub(crate) async fn terminate(bids: &Bids, bid_name: &str, reason: TerminationReason) -> Result<()> {
     bids.update(bid_name, |bid, context| {
         bid.terminate(reason, None, context.now);

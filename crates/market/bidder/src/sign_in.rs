@@ -1,7 +1,4 @@
-//! Serves an OAuth sign-in page on loopback.
-//!
-//! This host rents out VMs (it is a *bidder*) under an AT Protocol account. The operator opens the page to give the
-//! host access to that account.
+//! Serves the page on loopback at which the operator signs the bidder in with OAuth.
 //!
 //! The page stays available, so that an expired session can be renewed without a restart. It needs no authentication of
 //! its own, because it accepts a session only for the configured account.

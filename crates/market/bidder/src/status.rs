@@ -1,6 +1,4 @@
-//! The status of a bidder and of the VMs that it rents out, as the operator sees them with kubectl.
-//!
-//! A bidder is a host that bids on other accounts' requests for VMs. They reach it over iroh, a peer-to-peer transport.
+//! The status of a bidder and of its VMs, as the operator sees them with kubectl.
 
 use atproto::{Did, Handle, Url};
 use market_protocol::bidder::{self, Bid};
@@ -13,7 +11,7 @@ use std::collections::BTreeSet;
 /// The name of the MarketIdentity object that holds the bidder's [`Status`].
 pub const IDENTITY_NAME: &str = "bidder";
 
-/// Whether a bidder is available for new rentals.
+/// Whether a bidder is available for new contracts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Phase {
     /// The bidder has not advertised itself yet.
@@ -22,9 +20,9 @@ pub enum Phase {
     Ready,
     /// The operator has stopped the bidding. VMs keep running.
     Suspended,
-    /// The account's server rejects the bidder's credentials.
+    /// The account's PDS rejects the bidder's credentials.
     SignInRequired,
-    /// The bidder cannot reach its account's server or its iroh relay.
+    /// The bidder cannot reach its account's PDS or its link relay.
     Unavailable,
 }
 
@@ -32,9 +30,9 @@ pub enum Phase {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Status {
-    /// The permanent ID of the bidder's account.
+    /// The bidder's account.
     pub did: Did,
-    /// The account's user name.
+    /// The account's handle.
     pub handle: Option<Handle>,
     /// Always `bidder`.
     pub role: String,
@@ -50,7 +48,7 @@ pub struct Status {
     pub policy: String,
     /// The accounts that have confirmed that this bidder acts for them.
     pub operators: BTreeSet<Did>,
-    /// The iroh address at which requesters call the bidder.
+    /// The ticket at which requesters call the bidder.
     pub ticket: String,
     /// The page at which the operator signs the bidder in, if it uses OAuth.
     pub sign_in_url: Option<Url>,
@@ -62,7 +60,7 @@ pub enum VmKind {
     /// A node of a cluster, which boots the bidder's node image.
     #[default]
     Node,
-    /// A general-purpose VM, which boots the guest image with the requester's cloud-config.
+    /// A plain VM, which boots the guest image with the requester's cloud-config.
     General,
 }
 
@@ -103,7 +101,7 @@ impl VmStatus {
             bidder::Phase::Terminating => "Terminating",
         };
         Some(Self {
-            // A VM is named after the key (`rkey`) of the record with which the host confirmed the rental.
+            // A VM is named after the record key of its receipt.
             name: bid.contract.as_ref()?.receipt.uri.rkey.to_string(),
             bid: bid.reference.uri.rkey.to_string(),
             kind: VmKind::of(&bid.vm),

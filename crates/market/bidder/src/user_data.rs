@@ -1,8 +1,8 @@
-//! Checks the cloud-config of a general-purpose VM (a *guest*), and adds the host's part to it.
+//! Checks the user data of a plain VM, and adds the bidder's part to it.
 //!
-//! The VM's renter (the *requester*) writes the cloud-config, and may be another implementation of the market. It
-//! relies on the files, programs and systemd units that its host (the *bidder*) adds here. All of the programs are
-//! symbolic links to the bidder's own executable, which the guest mounts from a read-only drive.
+//! The requester may be another implementation, which relies on the files, programs and systemd units that are added
+//! here. All of the programs are symbolic links to the bidder's own executable, which the guest mounts from a read-only
+//! drive.
 
 #[cfg(test)]
 mod tests;
@@ -44,7 +44,7 @@ pub(crate) struct Additions<'a> {
     pub(crate) config: BidderConfig,
     /// Lets the guest register its SSH host key.
     pub(crate) bind_secret: &'a Secret,
-    /// The requester's request for proposals, the bid on it, and the record with which the requester accepted the bid.
+    /// The RFP, the bid on it, and the accept.
     pub(crate) rfp: &'a StrongRef,
     pub(crate) bid: &'a StrongRef,
     pub(crate) accept: &'a StrongRef,
@@ -59,7 +59,9 @@ impl UserData {
     pub(crate) fn parse(vm: &Vm) -> Result<Self, String> {
         let config = CloudConfig::parse(&vm.user_data).map_err(|error| error.to_string())?;
         for path in config.file_paths() {
-            if let Some(tool) = path.strip_prefix(GUEST_TOOLS_DIRECTORY).filter(|tool| !GUEST_TOOLS.contains(tool)) {
+            if let Some(tool) = path.strip_prefix(GUEST_TOOLS_DIRECTORY)
+                && !GUEST_TOOLS.contains(&tool)
+            {
                 return Err(format!("this bidder has no guest tool \"{tool:.64}\"; it has {}", GUEST_TOOLS.join(", ")));
             }
             if let Some((_, program)) = UNSUPPORTED_FILES.iter().find(|(prefix, _)| path.starts_with(prefix)) {

@@ -1,14 +1,8 @@
 //! Decides which requested VMs this host can run, and starts and destroys them.
 //!
-//! A renter (requester) describes its VM with a cloud-config, the request's `user_data`. This host (the *bidder*) runs
-//! two kinds of VM:
-//!
-//! - If the cloud-config is exactly the one that sets up a node of a cluster, the host does not execute it. It extracts
-//!   the node's settings, and starts its own node image with them, which is much faster than a boot.
-//! - Any other cloud-config is passed to cloud-init in a *general-purpose* VM, together with the host's additions.
-//!
-//! A node's settings include a *ticket*, the peer-to-peer (iroh) address of the renter's server (the *gateway*). A
-//! ticket consists of a public key and a list of relay servers.
+//! If the user data is exactly that of a node, the bidder does not execute it. It extracts the node's settings, and
+//! starts its own node image with them, which is much faster than a boot. Any other user data is passed to cloud-init
+//! in a plain VM, together with the bidder's additions.
 
 use crate::guest_api::EVENTS_AUDIENCE_PREFIX;
 use crate::guests::{Guest, Guests};
@@ -31,19 +25,19 @@ use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How long a released general-purpose VM may take to shut down. The protocol fixes it.
+/// How long a released plain VM may take to shut down. The protocol fixes it.
 const STOP_GRACE_PERIOD: Duration = Duration::from_secs(100);
 
 /// The VMs of this host.
 pub(crate) struct Vms {
     pub(crate) provider: Arc<dyn NodeProvider>,
     pub(crate) check_host: HostCheck,
-    pub(crate) general_vms: Option<GeneralVms>,
+    pub(crate) plain_vms: Option<GeneralVms>,
     pub(crate) guests: Guests,
     /// The URL at which VMs call the bidder.
     pub(crate) guest_url: String,
-    /// The operator's iroh relays. VMs may connect to them even at private addresses.
-    pub(crate) relays: Vec<RelayUrl>,
+    /// The operator's link relays. VMs may connect to them even at private addresses.
+    pub(crate) link_relays: Vec<RelayUrl>,
     pub(crate) relay_ca_pem: Option<String>,
 }
 
@@ -51,34 +45,35 @@ pub(crate) struct Vms {
 #[derive(Debug)]
 enum Workload {
     Node(LinkBoot),
-    General(UserData),
+    Plain(UserData),
 }
 
 #[async_trait]
 impl VmHost for Vms {
     fn check(&self, vm: &Vm) -> Result<(), String> {
-        let check_host = match parse_request(vm, &self.relays)? {
+        let check_host = match parse_request(vm, &self.link_relays)? {
             Workload::Node(_) => &self.check_host,
-            Workload::General(_) => &self.general_vms()?.check_host,
+            Workload::Plain(_) => &self.plain_vms()?.check_host,
         };
         check_host(vm.resources().map_err(|error| error.to_string())?)
     }
 
     async fn start(&self, id: &str, bid: &Bid) -> Result<()> {
-        // A failure is not retried, so that the requester can rent from another host without delay.
+        // A failure is not retried, so that the requester can choose another bidder without delay.
         let start_failed = |error: String| {
             tracing::warn!(vm = id, error, "cannot start a VM");
             ErrorKind::Unservable.error(error)
         };
-        let workload = parse_request(&bid.vm, &self.relays).map_err(start_failed)?;
+        let workload = parse_request(&bid.vm, &self.link_relays).map_err(start_failed)?;
         let contract = bid.contract.as_ref().ok_or_else(|| start_failed("the bid has not been accepted".into()))?;
         let guest = self.guests.register(id, bid.reference.uri.rkey.as_str(), &contract.accept).await?;
         let started = match workload {
             Workload::Node(link) => self.start_node(bid, guest, link).await,
-            Workload::General(user_data) => self.start_general(bid, guest, user_data).await,
+            Workload::Plain(user_data) => self.start_plain_vm(bid, guest, user_data).await,
         };
         started.map_err(start_failed)?;
-        let (requester, size) = (&bid.rfp.uri.repo, bid.resources);
+        let requester = &bid.rfp.uri.repo;
+        let size = bid.resources;
         tracing::info!(vm = id, %requester, size.cpus, size.memory_mib, "started a VM");
         Ok(())
     }
@@ -99,8 +94,8 @@ impl Vms {
     /// Returns why a VM has ended, as the protocol's reason and as a message. Returns `None` if it may be running.
     pub(crate) async fn find_exit(&self, id: &str) -> Option<(TerminationReason, String)> {
         let id = MachineId(id.into());
-        if let Some(general_vms) = &self.general_vms {
-            match general_vms.provider.observe_vm(&id).await {
+        if let Some(plain_vms) = &self.plain_vms {
+            match plain_vms.provider.observe_vm(&id).await {
                 VmState::Ended { reason, message } => return Some((termination_reason(reason), message)),
                 VmState::Running | VmState::Unknown { .. } => return None,
                 VmState::NotFound => {}
@@ -113,24 +108,24 @@ impl Vms {
     /// Lists the VMs of both kinds, including those that have exited. The list may be incomplete.
     pub(crate) async fn list(&self) -> Result<BTreeSet<MachineId>> {
         let mut ids = self.provider.list().await.map_err(unavailable)?;
-        if let Some(general_vms) = &self.general_vms {
-            match general_vms.provider.list_vms().await {
-                Ok(general_ids) => ids.extend(general_ids),
-                Err(error) => tracing::warn!(error, "cannot list the general-purpose VMs"),
+        if let Some(plain_vms) = &self.plain_vms {
+            match plain_vms.provider.list_vms().await {
+                Ok(plain_ids) => ids.extend(plain_ids),
+                Err(error) => tracing::warn!(error, "cannot list the plain VMs"),
             }
         }
         Ok(ids.into_iter().collect())
     }
 
-    fn general_vms(&self) -> Result<&GeneralVms, String> {
-        self.general_vms.as_ref().ok_or_else(|| {
+    fn plain_vms(&self) -> Result<&GeneralVms, String> {
+        self.plain_vms.as_ref().ok_or_else(|| {
             let version = LinkBoot::VERSION;
             format!("this bidder runs only socialweb-computer nodes with version {version} of the user data")
         })
     }
 
     fn relay_urls(&self) -> Vec<String> {
-        self.relays.iter().map(ToString::to_string).collect()
+        self.link_relays.iter().map(ToString::to_string).collect()
     }
 
     async fn start_node(&self, bid: &Bid, guest: Guest, link: LinkBoot) -> Result<(), String> {
@@ -157,7 +152,7 @@ impl Vms {
         self.provider.provision_with(&request, &options).await.map(drop).map_err(|error| error.to_string())
     }
 
-    async fn start_general(&self, bid: &Bid, guest: Guest, user_data: UserData) -> Result<(), String> {
+    async fn start_plain_vm(&self, bid: &Bid, guest: Guest, user_data: UserData) -> Result<(), String> {
         let mut config = BidderConfig::default();
         config.base.clone_from(&self.guest_url);
         config.audience = format!("{EVENTS_AUDIENCE_PREFIX}{}", guest.role);
@@ -176,16 +171,18 @@ impl Vms {
         let user_data = Secret::new(user_data.render(&additions).map_err(|error| error.to_string())?);
         let mut request = VmRequest::new(MachineId(guest.vm_id), user_data::hostname(&bid.vm.role), user_data);
         let size = bid.resources;
-        (request.cpus, request.memory_mib, request.disk_mib) = (size.cpus, size.memory_mib, size.disk_mib);
+        request.cpus = size.cpus;
+        request.memory_mib = size.memory_mib;
+        request.disk_mib = size.disk_mib;
         request.allowed_urls = self.relay_urls();
         request.allowed_urls.push(self.guest_url.clone());
-        self.general_vms()?.provider.start_vm(&request).await.map_err(|error| error.to_string())
+        self.plain_vms()?.provider.start_vm(&request).await.map_err(|error| error.to_string())
     }
 
     /// Gives a VM `grace_period` to shut down, and destroys it.
     async fn stop(&self, id: &str, grace_period: Duration) -> Result<()> {
         let machine = MachineId(id.into());
-        if let Some(GeneralVms { provider, .. }) = &self.general_vms {
+        if let Some(GeneralVms { provider, .. }) = &self.plain_vms {
             provider.stop_vm(&machine, grace_period).await.map_err(unavailable)?;
         }
         self.provider.release(&machine).await.map_err(unavailable)?;
@@ -212,17 +209,20 @@ fn parse_request(vm: &Vm, allowed_relays: &[RelayUrl]) -> Result<Workload, Strin
     if vm.location.as_ref().is_some_and(|location| *location != json!({})) {
         return Err("this bidder does not guarantee a location".into());
     }
-    let Some(link) = cloud_config::recognise(&vm.user_data) else { return UserData::parse(vm).map(Workload::General) };
+    let Some(link) = cloud_config::recognise(&vm.user_data) else { return UserData::parse(vm).map(Workload::Plain) };
     let ticket: Ticket = link.ticket.parse().map_err(|_| "the gateway's ticket is invalid")?;
     if let Some(relay) = ticket.relays().next()
         && ticket.relays().all(|relay| is_private(relay) && !allowed_relays.contains(relay))
     {
-        return Err(format!("this bidder's VMs cannot reach the private relay {relay}; use the same --link-relay"));
+        return Err(format!(
+            "this bidder's VMs cannot reach the private link relay {relay}; use the same --link-relay"
+        ));
     }
     Ok(Workload::Node(link))
 }
 
-/// Detects relays that a VM's egress filter is certain to block. This only avoids useless bids, and enforces nothing.
+/// Detects link relays that a VM's egress filter is certain to block. This only avoids useless bids, and enforces
+/// nothing.
 fn is_private(relay: &RelayUrl) -> bool {
     let host = relay.host_str().unwrap_or_default().trim_end_matches('.');
     matches!(host, "localhost" | "[::1]") || host.parse().is_ok_and(|ip: Ipv4Addr| ip.is_loopback() || ip.is_private())
@@ -250,7 +250,7 @@ mod tests {
         let vm = node_request(&"https://relay.test".parse().unwrap());
         assert!(matches!(parse_request(&vm, &[]), Ok(Workload::Node(link)) if link.contract == "node"));
         let modified = Vm { user_data: format!("{}packages: [git]\n", vm.user_data), ..vm.clone() };
-        assert!(matches!(parse_request(&modified, &[]), Ok(Workload::General(_))));
+        assert!(matches!(parse_request(&modified, &[]), Ok(Workload::Plain(_))));
         for (request, expected) in [
             (Vm { image: Some(json!({"url": "https://image.test"})), ..vm.clone() }, "custom images"),
             (Vm { location: Some(json!({"country": "NZ"})), ..vm.clone() }, "location"),
@@ -264,7 +264,7 @@ mod tests {
     fn a_private_relay_must_be_one_of_the_operators() {
         let relay: RelayUrl = "http://127.0.0.1:3340".parse().unwrap();
         let vm = node_request(&relay);
-        assert!(parse_request(&vm, &[]).unwrap_err().contains("cannot reach the private relay"));
+        assert!(parse_request(&vm, &[]).unwrap_err().contains("cannot reach the private link relay"));
         assert!(matches!(parse_request(&vm, &[relay]), Ok(Workload::Node(_))));
     }
 }

@@ -1,6 +1,4 @@
 //! The state that the features of the guest agent share.
-//!
-//! The agent runs in a rented VM (the guest). The VM's host (the bidder) has written its configuration into the guest.
 
 use crate::events::SharedConnection;
 use crate::loopback::Forwarders;
@@ -38,15 +36,15 @@ impl Agent {
         &self.config
     }
 
-    /// Returns the client for the bidder's API.
+    /// Returns the client for the guest control plane.
     pub fn control_plane(&self) -> &ControlPlane {
         &self.control_plane
     }
 
-    /// Binds an iroh endpoint that peers reach through the bidder's relays. It contacts no default server.
+    /// Binds a link endpoint that peers reach through the bidder's link relays. It contacts no default server.
     ///
-    /// `peer_relays` are the relays in the tickets that the endpoint will dial. Keep the forwarders for as long as the
-    /// endpoint: they make relays on the host's loopback interface reachable.
+    /// `peer_relays` are the link relays in the tickets that the endpoint will dial. Keep the forwarders for as long as
+    /// the endpoint: they make link relays on the host's loopback interface reachable.
     pub(crate) async fn bind_link(
         &self,
         key: SecretKey,
@@ -67,7 +65,7 @@ impl Agent {
     }
 
     pub(crate) fn link_relays(&self) -> Result<Vec<RelayUrl>, BoxError> {
-        let parse = |url: &String| url.parse().map_err(|_| format!("{BIDDER_CONFIG_PATH}: invalid relay {url:?}"));
+        let parse = |url: &String| url.parse().map_err(|_| format!("{BIDDER_CONFIG_PATH}: invalid link relay {url:?}"));
         Ok(self.config.link_relays.iter().map(parse).collect::<Result<_, _>>()?)
     }
 }

@@ -1,10 +1,10 @@
-//! A replacement for `dumbpipe listen-tcp`, which forwards connections from iroh (peer-to-peer QUIC) to a TCP port.
+//! A replacement for `dumbpipe listen-tcp`, which forwards links to a TCP port.
 //!
-//! Renters' scripts start it in a rented VM and take the *ticket*, the VM's iroh address, from its output. It differs
-//! from dumbpipe 0.39 in three ways:
+//! Requesters' scripts start it in a rented VM and take the ticket from its output. It differs from dumbpipe 0.39 in
+//! three ways:
 //!
-//! - It uses the relay servers of the VM's host (the bidder) instead of public ones.
-//! - The ticket holds only the public key and the relays, because it becomes public.
+//! - It uses the bidder's link relays instead of public ones.
+//! - The ticket holds only the public key and the link relays, because it becomes public.
 //! - Without `IROH_SECRET`, it stores its key instead of printing it, so the ticket survives a restart.
 
 use crate::{Agent, files};
@@ -20,7 +20,7 @@ use std::time::Duration;
 
 const SECRET_VARIABLE: &str = "IROH_SECRET";
 const KEY_DIRECTORY: &str = "/var/lib/socialweb-guest-agent/dumbpipe";
-/// How long the ticket is held back while no relay is connected.
+/// How long the ticket is held back while no link relay is connected.
 const ONLINE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Forwards iroh connections to a TCP port. This is the subset of dumbpipe that a rented VM needs
@@ -75,7 +75,8 @@ pub(crate) async fn run(Command::ListenTcp(options): Command, root: &Path) -> Re
     shutdown.trigger_on_signals()?;
     let (endpoint, _forwarders) = agent.bind_link(key, udp_address.map_or(Udp::Auto, Udp::Bind), &[]).await?;
     endpoint.serve(links::dumbpipe::ALPN, links::dumbpipe::forward_to(target));
-    // A relay drops the packets for a peer that is not connected, which would delay the renter's first connection.
+    // A link relay drops the packets for a peer that is not connected, which would delay the requester's first
+    // connection.
     if tokio::time::timeout(ONLINE_TIMEOUT, endpoint.online()).await.is_err() {
         eprintln!("warning: no link relay is connected yet");
     }
@@ -110,7 +111,7 @@ fn stored_key(directory: &Path, host: &str) -> io::Result<(SecretKey, Option<Fil
     fs::create_dir_all(directory)?;
     let lock = File::create(path.with_extension("lock"))?;
     match lock.try_lock() {
-        // A relay serves only one endpoint per key.
+        // A link relay serves only one endpoint per key.
         Err(TryLockError::WouldBlock) => return Ok((SecretKey::generate(), None)),
         locked => locked?,
     }

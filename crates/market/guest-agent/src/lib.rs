@@ -1,12 +1,13 @@
-//! The agent that runs in a rented general-purpose VM (the *guest*).
+//! The agent that runs in a plain VM.
 //!
-//! The VM's host (the *bidder*) attaches its own executable to the VM and links it under two names:
+//! The bidder attaches its own executable to the VM and links it under two names:
 //!
-//! - `socialweb-guest-agent` logs in to the bidder's HTTP API (the *guest control plane*), prints tokens that identify
-//!   the VM, and runs a service that reports the VM's address to its renter (the *requester*).
-//! - `dumbpipe` forwards connections from iroh, a peer-to-peer transport, to a TCP port of the guest.
+//! - `socialweb-guest-agent` logs in to the guest control plane, prints workload tokens, and runs a service that
+//!   reports the VM's address to the requester.
+//! - `dumbpipe` forwards links to a TCP port of the guest.
 //!
 //! The requester enables each further feature of the service with a file in `/etc/socialweb-guest-agent`.
+//! `docs/glossary.md` defines the terms.
 
 mod agent;
 mod command;

@@ -1,4 +1,4 @@
-//! Reports the address and the image of a rented VM to its renter (the requester), through the VM's host (the bidder).
+//! Reports the VM's address and image to the requester, through the bidder.
 
 use crate::files::{self, FileWatch};
 use crate::{Agent, ControlPlaneError};

@@ -1,7 +1,7 @@
-//! The long-running service of a rented VM (the guest).
+//! The long-running service of a plain VM.
 //!
-//! It always keeps a session with the VM's host (the bidder) and reports the VM's address. The renter (requester)
-//! enables each further *feature* with a JSON file in `/etc/socialweb-guest-agent`.
+//! It always keeps a session with the bidder and reports the VM's address. The requester enables each further *feature*
+//! with a JSON file in `/etc/socialweb-guest-agent`.
 
 use crate::files::FileWatch;
 use crate::{Agent, reporter};
@@ -38,7 +38,8 @@ impl Service<'_> {
     {
         let (agent, shutdown) = (self.agent.clone(), self.tasks.shutdown().clone());
         self.tasks.spawn(name, TaskPolicy::Restart(BackoffOptions::default()), move || {
-            let (work, shutdown) = (run(agent.clone()), shutdown.clone());
+            let work = run(agent.clone());
+            let shutdown = shutdown.clone();
             async move { shutdown.unless_triggered(work).await.unwrap_or(Ok(())) }
         });
     }
@@ -76,7 +77,7 @@ async fn stay_logged_in(agent: Agent) -> Result<(), BoxError> {
     }
 }
 
-/// Makes relays on the host's loopback interface reachable for all programs in the guest.
+/// Makes link relays on the host's loopback interface reachable for all programs in the guest.
 async fn forward_relays(agent: Agent) -> Result<(), BoxError> {
     let _forwarders = agent.forward_loopback(agent.link_relays()?.iter().map(|relay| &**relay));
     std::future::pending().await

@@ -1,8 +1,8 @@
-//! Serves root shells to the browser of the VM's renter (the requester).
+//! Serves root shells to the owner's browser.
 //!
 //! The guest publishes an age key and the fingerprint of its DTLS certificate. The requester sends each WebRTC offer as
-//! an event that is sealed to that key. The VM's host (the bidder) delivers only events that the requester has signed,
-//! so an offer is the authorization for one session.
+//! an event that is sealed to that key. The bidder delivers only events that the requester has signed, so an offer is
+//! the authorization for one session.
 
 mod crypto;
 mod forward;
@@ -40,13 +40,14 @@ const STUN_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Answers offers. The feature's configuration file has no settings.
 pub(crate) async fn run(agent: Agent, _: IgnoredAny) -> Result<(), BoxError> {
-    let (identity, certificate) = (Identity::generate(), load_certificate(&agent)?);
+    let identity = Identity::generate();
+    let certificate = load_certificate(&agent)?;
     let mut events = agent.events();
     let fingerprint =
         Fingerprint { hash_func: "sha-256".into(), bytes: atproto::sha256(&certificate.certificate).into() };
     let report = OnNetwork { address: fingerprint.to_string(), kind: Some("webrtc".into()), tag: Some(TAG.into()) };
     agent.control_plane().publish(&guest::PublicKey::new(TAG, &identity)).await?;
-    // The bidder refuses a second fingerprint. The relay still works then.
+    // The bidder refuses a second fingerprint. The ingress relay still works then.
     if let Err(error) = agent.control_plane().publish(&report).await {
         tracing::warn!(%error, "cannot report the terminal's certificate");
     }
@@ -89,10 +90,14 @@ fn load_certificate(agent: &Agent) -> Result<DtlsCert, BoxError> {
 
 /// Answers an offer, and runs its session. If one transport cannot start, the answer offers only the other.
 async fn serve(agent: Agent, certificate: DtlsCert, offer: Offer) {
-    let (mut transports, mut reply) = (Transports::default(), Answer::default());
+    let mut transports = Transports::default();
+    let mut reply = Answer::default();
     let mut failure = None;
     if let Some(relay) = &offer.relay {
-        reply.relay_key = start_relay(&agent, relay, &mut transports).map_err(|error| failure = Some(error)).ok();
+        match start_relay(&agent, relay, &mut transports) {
+            Ok(key) => reply.relay_key = Some(key),
+            Err(error) => failure = Some(error),
+        }
     }
     if !offer.sdp.is_empty() {
         match start_webrtc(&agent, certificate, &offer, &mut transports).await {

@@ -1,4 +1,4 @@
-//! Publishes HTTP ports of a rented VM through ingress relays, and reports their URLs to the VM's renter.
+//! Publishes HTTP ports of the VM through ingress relays, and reports their URLs to the requester.
 
 use crate::{Agent, files};
 use atproto::{Curve, SigningKey};

@@ -1,7 +1,4 @@
 //! Explains to the user why a rental ended.
-//!
-//! A *bidder* is a host that offers VMs. Either party's policy can deny a rental. The default policies need a *vouch*, a
-//! public statement of trust, in each direction.
 
 use crate::ErrorKind;
 use market_protocol::records::TerminationReason;

@@ -1,10 +1,9 @@
-//! Rents general-purpose VMs from the compute market.
+//! Rents plain VMs from the compute market.
 //!
-//! [`Rentals`] publishes a [`Request`] in the AT Protocol repository of the VM's owner. Hosts (*bidders*) bid on it, and
-//! the winner boots an ordinary cloud image. The `market` crate runs this exchange, which is called a *contract*. This
-//! crate adds what makes the VM usable: a name, SSH access, secrets and an expiry time.
+//! [`Rentals`] starts a contract for each [`Request`], under the account of the VM's owner. The `market` crate runs
+//! that contract, and this crate adds what makes the VM usable: a name, SSH access, secrets and an expiry time.
 //!
-//! See `docs/guides/rental.md`.
+//! See `docs/guides/rental.md`, and `docs/glossary.md` for the terms.
 
 mod explain;
 mod nested;

@@ -1,13 +1,12 @@
-//! Lets a rented VM (a *guest*) rent further VMs as an *agent* of its owner.
+//! Lets a guest rent further VMs as an agent of its owner.
 //!
-//! The guest creates an AT Protocol account of its own, and reports that account's ID (DID). The owner then publishes an
-//! *association*, with which hosts trust the agent as they trust the owner. The association names the guest's contract,
-//! and is valid only while that contract lasts. The guest never gets the owner's credentials.
+//! The guest creates an account of its own, and reports its DID. The owner then publishes an association that is valid
+//! only while the guest's contract lasts. The guest never gets the owner's credentials.
 //!
-//! Before it releases the guest, the service asks it to release its own VMs. This is called *draining*. If the guest
-//! does not, their hosts notice that the association has ended.
+//! Before it releases the VM, the service asks the guest to release its own VMs. This is called *draining*. If the
+//! guest does not, their bidders notice that the association has ended.
 
-use crate::stored::{self, Stored};
+use crate::stored::{self, StoredRental};
 use crate::{ErrorKind, Options, Rentals, Result, invalid};
 use atproto::{Did, Url};
 use ingress_relay::RelayUrl;
@@ -30,7 +29,7 @@ pub(crate) const DRAINING_SINCE: &str = "rental.socialweb.computer/draining-sinc
 
 const DRAIN_TIMEOUT: SignedDuration = SignedDuration::from_mins(2);
 
-/// An empty file with this path asks the host to install the program.
+/// An empty file with this path asks the bidder to install the program.
 const PROGRAM_REQUEST_PATH: &str = "/etc/socialweb-computer/guest-tools/socialweb-computer";
 const UNIT_NAME: &str = "socialweb-guest-account.service";
 const UNIT: &str = "[Unit]
@@ -43,19 +42,19 @@ Restart=always
 RestartSec=2
 ";
 
-/// The public servers through which a guest finds hosts and resolves accounts.
+/// The public servers through which a guest finds bidders and resolves accounts.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct MarketServers {
-    /// The directory in which the guest registers its account.
+    /// The PLC directory in which the guest registers its account.
     pub plc_url: Url,
-    /// The account server that resolves user names, on a network without DNS.
+    /// The PDS that resolves handles, on a network without DNS.
     pub handle_resolver: Option<Url>,
-    /// The AT Protocol relays that list hosts and stream their records.
+    /// The AT Protocol relays that list bidders and stream their records.
     pub relays: Vec<Url>,
     /// Jetstream servers to stream records from, instead of the relays.
     pub jetstreams: Vec<Url>,
-    /// The hosts to invite if there is no relay.
+    /// The bidders to invite if there is no AT Protocol relay.
     pub bidders: Vec<Did>,
 }
 
@@ -66,7 +65,7 @@ pub struct MarketServers {
 pub struct GuestAccountConfig {
     /// The guest's owner.
     pub principal: Did,
-    /// The relay through which the guest serves its repository.
+    /// The ingress relay through which the guest serves its repository.
     pub ingress_relay: RelayUrl,
     /// The servers of the market.
     pub servers: MarketServers,
@@ -91,7 +90,7 @@ pub(crate) fn configure(config: &mut CloudConfig, owner: &Did, options: &Options
     Ok(())
 }
 
-impl Stored {
+impl StoredRental {
     pub(crate) fn agent(&self) -> Option<Did> {
         self.annotation(AGENT)?.parse().ok()
     }
@@ -116,7 +115,7 @@ pub(crate) async fn supervise(rentals: Rentals, id: String) {
     let mut backoff = Backoff::new(BackoffOptions::default());
     loop {
         let mut changes = rentals.changes();
-        let Some(stored) = rentals.stored(&id).filter(Stored::needs_association_task) else { return };
+        let Some(stored) = rentals.stored(&id).filter(StoredRental::needs_association_task) else { return };
         let delay = match task.step(&stored).await {
             Ok(delay) => {
                 backoff.reset();
@@ -139,7 +138,7 @@ struct Task {
 
 impl Task {
     /// Performs the next action. Returns the time until another is due, unless the rental changes first.
-    async fn step(&mut self, stored: &Stored) -> Result<Duration> {
+    async fn step(&mut self, stored: &StoredRental) -> Result<Duration> {
         match (stored.agent(), stored.draining_since()) {
             (Some(agent), _) if stored.contract().outcome.is_some() => self.dissociate(stored, &agent).await?,
             (_, Some(since)) => return self.drain(stored, since).await,
@@ -150,22 +149,22 @@ impl Task {
     }
 
     /// Stores the DID that the guest has reported, if that account confirms that it is this guest.
-    async fn verify_agent(&self, stored: &Stored) -> Result<()> {
+    async fn verify_agent(&self, stored: &StoredRental) -> Result<()> {
         let Some(RequesterDid { did }) = stored.contract().guest_events().latest() else { return Ok(()) };
         let key = rkey::subject(stored.owner()).ok_or_else(|| invalid("the owner's DID is not a valid record key"))?;
         let contracts = self.rentals.contracts();
         let record = contracts.network().record(&RecordUri::new::<AssociationRequest>(&did, key)).await?;
         let request = record.and_then(|record| record.parse::<AssociationRequest>().ok());
-        if !request
-            .is_some_and(|request| request.principal == *stored.owner() && Some(request.contract) == stored.accept())
-        {
+        let is_confirmed = request
+            .is_some_and(|request| request.principal == *stored.owner() && Some(request.contract) == stored.accept());
+        if !is_confirmed {
             return Err(invalid(format!("{did} has not requested an association for this contract")));
         }
         contracts.annotate(stored.id(), AGENT, did.to_string()).await
     }
 
     /// Publishes the association, and again whenever the rental's expiry time changes.
-    async fn associate(&mut self, stored: &Stored, agent: &Did) -> Result<()> {
+    async fn associate(&mut self, stored: &StoredRental, agent: &Did) -> Result<()> {
         if let (Some(accept), Some(expires_at)) = (stored.accept(), stored.expires_at())
             && self.published_expiry != Some(expires_at)
         {
@@ -175,14 +174,15 @@ impl Task {
         Ok(())
     }
 
-    async fn drain(&mut self, stored: &Stored, since: Timestamp) -> Result<Duration> {
+    async fn drain(&mut self, stored: &StoredRental, since: Timestamp) -> Result<Duration> {
         let contracts = self.rentals.contracts();
         let remaining = Duration::try_from(Timestamp::now().duration_until(since + DRAIN_TIMEOUT)).unwrap_or_default();
         let mut is_done = remaining.is_zero() || stored.contract().guest_events().latest::<R2Released>().is_some();
         if !is_done && !self.has_asked_to_drain {
             // A guest that cannot be asked must not delay its own release.
             let sent = timeout(remaining, contracts.send_guest_event(stored.id(), &R2Release {})).await;
-            (self.has_asked_to_drain, is_done) = (true, !matches!(sent, Ok(Ok(()))));
+            self.has_asked_to_drain = true;
+            is_done = !matches!(sent, Ok(Ok(())));
         }
         if is_done {
             contracts.end(stored.id(), None).await?;
@@ -190,7 +190,7 @@ impl Task {
         Ok(remaining)
     }
 
-    async fn dissociate(&self, stored: &Stored, agent: &Did) -> Result<()> {
+    async fn dissociate(&self, stored: &StoredRental, agent: &Did) -> Result<()> {
         match trust::dissociate(&self.repository(stored).await?, agent).await {
             // The owner has signed out. The records have no effect, because their contract has ended.
             Err(error) if error.kind == ErrorKind::Forbidden => {}
@@ -199,7 +199,7 @@ impl Task {
         self.rentals.contracts().annotate(stored.id(), AGENT, String::new()).await
     }
 
-    async fn repository(&self, stored: &Stored) -> Result<Repository> {
+    async fn repository(&self, stored: &StoredRental) -> Result<Repository> {
         self.rentals.contracts().role().accounts.repository(stored.owner()).await
     }
 }

@@ -9,14 +9,14 @@ use std::sync::Arc;
 #[derive(Clone)]
 #[non_exhaustive]
 pub struct Options {
-    /// The iroh address at which VMs reach [`Rentals::guest_api`](crate::Rentals::guest_api), if it is served.
+    /// The ticket at which VMs reach [`Rentals::guest_api`](crate::Rentals::guest_api), if it is served.
     pub ticket: Option<String>,
-    /// The CA certificates of the relays that `ticket` names, if they are not publicly trusted.
+    /// The CA certificates of the link relays that `ticket` names, if they are not publicly trusted.
     pub relay_ca_pem: Option<String>,
     /// The HTTPS URL under which [`Rentals::guest_api`](crate::Rentals::guest_api) is also served, if any. VMs on
     /// bidders that run other software fetch their secrets there.
     pub public_url: Option<Url>,
-    /// The relay of the tunnels that name none.
+    /// The ingress relay of the tunnels that name none.
     pub ingress_relay: Option<ingress_relay::RelayUrl>,
     /// The `HOST:PORT` of the STUN server at which browsers and VMs learn their public addresses for a terminal.
     pub stun_server: Option<String>,

@@ -44,7 +44,7 @@ pub struct Request {
     /// The time at which the requester releases the VM.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub expires_at: Option<Timestamp>,
-    /// How long the VM may take to become ready after the bidder has confirmed the rental. Defaults to 10 minutes.
+    /// How long the VM may take to become ready after the bidder has issued its receipt. Defaults to 10 minutes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ready_timeout_seconds: Option<u32>,
     /// Ports of the VM to publish.

@@ -1,7 +1,7 @@
 //! The files that a VM fetches from the requester after it has booted.
 //!
-//! The files are kept in the vault, and the VM's public user data only says where to fetch them. The agent that the
-//! VM's host (the *bidder*) provides calls [`guest_api`], or else asks for a [`sealed`] copy.
+//! The files are kept in the vault, and the public user data only says where to fetch them. The guest agent calls
+//! [`guest_api`], or else asks for a [`sealed`] copy.
 
 pub(crate) mod guest_api;
 pub(crate) mod sealed;
@@ -87,7 +87,7 @@ impl Delivery {
         config.url =
             options.public_url.as_ref().map(|url| append_path(url, &format!("{GET_SECRETS_PATH}/{id}")).into());
         config.sealed_fallback = request.sealed_secrets;
-        // A ticket without a relay holds an IP address instead, which must not be published.
+        // A ticket without a link relay holds an IP address instead, which must not be published.
         config.ticket.take_if(|ticket| !ticket.parse().is_ok_and(|ticket: links::Ticket| ticket.relays().count() > 0));
         if config.ticket.is_none() && !config.sealed_fallback {
             return Err(invalid(

@@ -1,6 +1,6 @@
 //! Creates, finds and releases rentals.
 
-use crate::stored::{self, EXPIRES_AT, RELEASE_REASON, Stored, vault_path};
+use crate::stored::{self, EXPIRES_AT, RELEASE_REASON, StoredRental, vault_path};
 use crate::{
     ErrorKind, Options, Rental, Request, Result, SecretFile, explain, invalid, secrets, supervisor, unavailable,
     user_data,
@@ -25,7 +25,7 @@ use vault::{Expected, Vault};
 pub const ID_PREFIX: &str = "vm-";
 const SSH_KEY_ENTRY: &str = "ssh-key";
 /// How many unfinished rentals an account may have beyond its limit of VMs. The clean-up of a rental needs the owner's
-/// server, so the owner can delay it.
+/// PDS, so the owner can delay it.
 const MAX_CLEANUP_BACKLOG: usize = 32;
 
 /// Rents VMs on behalf of any number of accounts. Clones share the state.
@@ -43,7 +43,7 @@ struct Shared {
     reserved: Mutex<BTreeSet<(Did, String)>>,
 }
 
-/// Holds a name, and a place in its owner's limit, until it is dropped.
+/// Holds a name, and one VM of its owner's limit, until it is dropped.
 struct Reservation {
     rentals: Rentals,
     key: (Did, String),
@@ -65,8 +65,9 @@ impl Rentals {
         options: Options,
         tasks: &mut TaskSet,
     ) -> Result<Self> {
-        let (is_suspended, reserved) = Default::default();
-        let rentals = Self(Arc::new(Shared { contracts, vault, options, is_suspended, reserved }));
+        let shared =
+            Shared { contracts, vault, options, is_suspended: AtomicBool::new(false), reserved: Mutex::default() };
+        let rentals = Self(Arc::new(shared));
         // A crash can come between storing a rental's key and storing its contract.
         for path in rentals.vault().list(stored::VAULT_PREFIX).await.map_err(unavailable)? {
             let id = path.trim_start_matches(stored::VAULT_PREFIX).split('/').next().unwrap_or_default();
@@ -108,7 +109,7 @@ impl Rentals {
 
     fn reserve(&self, owner: &Did, name: &str) -> Result<Reservation> {
         let mut reserved = self.0.reserved.lock();
-        let active = self.stored_of(owner).into_iter().filter(Stored::is_active);
+        let active = self.stored_of(owner).into_iter().filter(StoredRental::is_active);
         let mut names: BTreeSet<String> = active.map(|stored| stored.name().to_owned()).collect();
         names.extend(reserved.iter().filter(|(did, _)| did == owner).map(|(_, name)| name.clone()));
         if names.contains(name) {
@@ -155,9 +156,13 @@ impl Rentals {
             crate::nested::configure(&mut config, owner, self.options())?;
         }
         let delivery = secrets::Delivery::plan(self, owner, id, request, secrets).await?;
-        delivery.iter().for_each(|delivery| delivery.extend_user_data(request, &mut config));
+        if let Some(delivery) = &delivery {
+            delivery.extend_user_data(request, &mut config);
+        }
         let mut spec = request.spec(id, config.render())?;
-        delivery.iter().for_each(|delivery| delivery.extend_spec(&mut spec));
+        if let Some(delivery) = &delivery {
+            delivery.extend_spec(&mut spec);
+        }
         self.put_vault_entry(id, SSH_KEY_ENTRY, &key.to_openssh(LineEnding::LF).map_err(unavailable)?).await?;
         if !secrets.is_empty() {
             self.put_vault_entry(id, secrets::VAULT_ENTRY, &json!(secrets).to_string()).await?;
@@ -183,12 +188,12 @@ impl Rentals {
 
     /// Returns the owner's rentals, oldest first, including those that have recently ended.
     pub fn list(&self, owner: &Did) -> Vec<Rental> {
-        self.stored_of(owner).iter().map(Stored::status).collect()
+        self.stored_of(owner).iter().map(StoredRental::status).collect()
     }
 
     /// Returns the rentals of all accounts, oldest first.
     pub fn list_all(&self) -> Vec<Rental> {
-        self.all_stored().iter().map(Stored::status).collect()
+        self.all_stored().iter().map(StoredRental::status).collect()
     }
 
     /// Subscribes to the IDs of the contracts that change, which include those of other components. A receiver that
@@ -216,7 +221,7 @@ impl Rentals {
 
     /// Like [`release`](Self::release), with a reason that replaces the usual message.
     pub(crate) async fn end(&self, id: &str, reason: Option<&str>) -> Result<()> {
-        let Some(stored) = self.stored(id).filter(Stored::is_active) else { return Ok(()) };
+        let Some(stored) = self.stored(id).filter(StoredRental::is_active) else { return Ok(()) };
         if stored.agent().is_some() {
             return self.start_draining(id, reason).await;
         }
@@ -225,7 +230,7 @@ impl Rentals {
 
     /// Sets or removes the time at which the VM is released. Fails if the rental has ended.
     pub async fn set_expiry(&self, id: &str, expires_at: Option<Timestamp>) -> Result<()> {
-        let stored = self.stored(id).filter(Stored::is_active).ok_or_else(|| has_ended(id))?;
+        let stored = self.stored(id).filter(StoredRental::is_active).ok_or_else(|| has_ended(id))?;
         if expires_at.is_none() && stored.request().allow_renting {
             return Err(invalid("a VM that may rent further VMs needs an expiry time"));
         }
@@ -234,7 +239,7 @@ impl Rentals {
 
     /// Returns the OpenSSH private key that logs in to the VM as root. Fails if the rental has ended.
     pub async fn ssh_key(&self, id: &str) -> Result<Secret> {
-        self.stored(id).filter(Stored::is_active).ok_or_else(|| has_ended(id))?;
+        self.stored(id).filter(StoredRental::is_active).ok_or_else(|| has_ended(id))?;
         let entry = self.vault().get(&vault_path(id, SSH_KEY_ENTRY)).await.map_err(unavailable)?;
         Ok(Secret::new(String::from_utf8_lossy(entry.ok_or_else(|| has_ended(id))?.value.expose())))
     }
@@ -252,7 +257,7 @@ impl Rentals {
     /// Deletes the owner's rentals that have ended and whose records are deleted.
     pub async fn forget_ended(&self, owner: &Did) -> Result<()> {
         for stored in self.stored_of(owner).iter().filter(|stored| stored.is_finished()) {
-            self.forget(stored.id()).await?;
+            self.delete(stored.id()).await?;
         }
         Ok(())
     }
@@ -276,18 +281,18 @@ impl Rentals {
         &*self.0.vault
     }
 
-    pub(crate) fn stored(&self, id: &str) -> Option<Stored> {
-        self.contracts().get(id).and_then(Stored::new)
+    pub(crate) fn stored(&self, id: &str) -> Option<StoredRental> {
+        self.contracts().get(id).and_then(StoredRental::new)
     }
 
     /// Returns all rentals, oldest first.
-    pub(crate) fn all_stored(&self) -> Vec<Stored> {
-        let mut all: Vec<_> = self.contracts().list().into_iter().filter_map(Stored::new).collect();
-        all.sort_by_key(Stored::created_at);
+    pub(crate) fn all_stored(&self) -> Vec<StoredRental> {
+        let mut all: Vec<_> = self.contracts().list().into_iter().filter_map(StoredRental::new).collect();
+        all.sort_by_key(StoredRental::created_at);
         all
     }
 
-    fn stored_of(&self, owner: &Did) -> Vec<Stored> {
+    fn stored_of(&self, owner: &Did) -> Vec<StoredRental> {
         self.all_stored().into_iter().filter(|stored| stored.owner() == owner).collect()
     }
 
@@ -296,7 +301,7 @@ impl Rentals {
         admission.check(owner).await
     }
 
-    pub(crate) async fn forget(&self, id: &str) -> Result<()> {
+    pub(crate) async fn delete(&self, id: &str) -> Result<()> {
         self.delete_vault_entries(id).await?;
         self.contracts().discard(id).await
     }

@@ -77,7 +77,8 @@ impl Request {
     pub(crate) fn public_keys(&self) -> Result<Vec<String>> {
         check_count("authorized keys", self.authorized_keys.len(), MAX_KEYS)?;
         let parse = |(index, text): (usize, &String)| {
-            let key = PublicKey::from_openssh(text.trim()).ok().filter(|_| !text.trim().contains('\n'));
+            let text = text.trim();
+            let key = if text.contains('\n') { None } else { PublicKey::from_openssh(text).ok() };
             // The error does not quote the text, which may be a private key.
             key.and_then(|key| PublicKey::from(key.key_data().clone()).to_openssh().ok()).ok_or_else(|| {
                 invalid(format!("authorized key {} is not one OpenSSH public key, as in id_ed25519.pub", index + 1))
@@ -134,7 +135,9 @@ impl Request {
         spec.policy = self.parse_policy()?;
         spec.bidder_dids.clone_from(&self.bidders);
         spec.deny_bidder_dids.clone_from(&self.denied_bidders);
-        spec.guest_topics.extend(self.allow_renting.then(Topic::of::<RequesterDid>));
+        if self.allow_renting {
+            spec.guest_topics.push(Topic::of::<RequesterDid>());
+        }
         // A user is waiting for the answer.
         spec.end_when_refused = true;
         spec.network_timeout_seconds = Some(self.ready_timeout_seconds.unwrap_or(DEFAULT_READY_TIMEOUT_SECONDS));
@@ -148,16 +151,19 @@ fn check_label(subject: &str, text: &str, max_bytes: usize) -> Result<()> {
         && text.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-'))
         && !text.starts_with('-')
         && !text.ends_with('-');
-    is_label.then_some(()).ok_or_else(|| {
-        invalid(format!(
+    if !is_label {
+        return Err(invalid(format!(
             "{subject} must be 1 to {max_bytes} lower-case letters, digits or hyphens, with no hyphen at either end"
-        ))
-    })
+        )));
+    }
+    Ok(())
 }
 
 fn check_count(things: &str, count: usize, limit: usize) -> Result<()> {
-    let error = || invalid(format!("the request has {count} {things}; the limit is {limit}"));
-    (count <= limit).then_some(()).ok_or_else(error)
+    if count > limit {
+        return Err(invalid(format!("the request has {count} {things}; the limit is {limit}")));
+    }
+    Ok(())
 }
 
 #[cfg(test)]

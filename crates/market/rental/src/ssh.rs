@@ -1,7 +1,7 @@
 //! SSH connections to rented VMs.
 //!
-//! A VM has no inbound port. It forwards streams from iroh (a peer-to-peer QUIC library) to its SSH server, and its
-//! bidder reports the iroh address and the host keys. The client accepts only those keys.
+//! A VM has no inbound port. It forwards links to its SSH server, and its bidder reports the ticket and the host keys.
+//! The client accepts only those keys.
 
 mod progress;
 #[cfg(test)]
@@ -33,7 +33,7 @@ const MAX_MISSED_KEEPALIVES: usize = 3;
 /// An authenticated SSH connection.
 pub type Connection = Handle<HostKeyCheck>;
 
-/// Returns the iroh address of the VM's SSH server.
+/// Returns the ticket of the VM's SSH server.
 ///
 /// # Errors
 /// Fails if the VM has not reported a valid address.
@@ -70,7 +70,8 @@ pub async fn open_stream(endpoint: &Endpoint, rental: &Rental) -> Result<Stream>
 pub async fn connect(endpoint: &Endpoint, rental: &Rental, private_key: &str) -> Result<Connection> {
     let key = russh::keys::decode_secret_key(private_key, None)
         .map_err(|error| ErrorKind::InvalidRequest.error(format!("the SSH private key is invalid: {error}")))?;
-    let (key, check) = (Arc::new(key), HostKeyCheck::new(rental)?);
+    let key = Arc::new(key);
+    let check = HostKeyCheck::new(rental)?;
     ticket(rental)?;
     let deadline = Instant::now() + RETRY_PERIOD;
     loop {

@@ -42,7 +42,7 @@ pub struct Rental {
     /// The AT URI of the bidder's receipt.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub receipt: Option<String>,
-    /// The addresses that the VM has reported. The one without a tag reaches its SSH server over iroh.
+    /// The addresses that the VM has reported. The one without a tag reaches its SSH server over a link.
     pub addresses: Vec<OnNetwork>,
     /// The VM's SSH host keys.
     pub host_keys: Vec<HostKey>,
@@ -90,7 +90,7 @@ impl Rental {
         self.phase <= Phase::Ready
     }
 
-    /// Returns the address with this tag. `None` selects the iroh address of the SSH server.
+    /// Returns the address with this tag. `None` selects the ticket of the SSH server.
     pub fn address(&self, tag: Option<&str>) -> Option<&str> {
         self.addresses.iter().find(|report| report.tag.as_deref() == tag).map(|report| report.address.as_str())
     }

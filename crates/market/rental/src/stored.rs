@@ -44,12 +44,12 @@ pub(crate) fn time(time: Option<Timestamp>) -> String {
 }
 
 #[derive(Clone)]
-pub(crate) struct Stored {
+pub(crate) struct StoredRental {
     object: Arc<Object<Contract>>,
     owner: Did,
 }
 
-impl Stored {
+impl StoredRental {
     /// Returns `None` if the contract is not a rental of this crate.
     pub(crate) fn new(object: Arc<Object<Contract>>) -> Option<Self> {
         let owner = object.annotations.get(NAME).and(object.state.rfp.as_ref())?.uri.repo.clone();
@@ -116,7 +116,8 @@ impl Stored {
 
     pub(crate) fn status(&self) -> Rental {
         let contract = self.contract();
-        let (winner, size) = (contract.winner.as_ref(), contract.spec.vm.resources().unwrap_or_default());
+        let winner = contract.winner.as_ref();
+        let size = contract.spec.vm.resources().unwrap_or_default();
         let reason = self.annotation(RELEASE_REASON);
         Rental {
             id: self.id().to_owned(),

@@ -2,7 +2,7 @@
 //!
 //! One task serves all rentals. It has no timer while there are none.
 
-use crate::stored::{EXPIRED, Stored};
+use crate::stored::{EXPIRED, StoredRental};
 use crate::{ErrorKind, Phase, Rentals, Result, explain, nested};
 use atproto::Did;
 use jiff::{SignedDuration, Timestamp};
@@ -65,10 +65,12 @@ impl Supervisor {
 
     /// Returns the time until the next pass is needed.
     async fn pass(&mut self) -> Option<Duration> {
-        let (all, now) = (self.rentals.all_stored(), Timestamp::now());
+        let all = self.rentals.all_stored();
+        let now = Timestamp::now();
         self.start_association_tasks(&all);
         let refusals = self.check_owners(&all).await;
-        let (mut ended_counts, mut next_pass) = (BTreeMap::<&Did, usize>::new(), None::<Duration>);
+        let mut ended_counts = BTreeMap::<&Did, usize>::new();
+        let mut next_pass = None::<Duration>;
         self.cleaned.retain(|id| self.rentals.stored(id).is_some());
         for stored in all.iter().rev() {
             let (result, deadline) = if stored.is_active() {
@@ -78,8 +80,9 @@ impl Supervisor {
             } else {
                 let count = ended_counts.entry(stored.owner()).or_default();
                 *count += 1;
-                let deadline = deletion_time(stored, *count > MAX_ENDED_PER_ACCOUNT);
-                (catch_panic(stored.id(), self.clean_up(stored, deadline <= now)).await, deadline)
+                let retention = if *count > MAX_ENDED_PER_ACCOUNT { SignedDuration::ZERO } else { RETENTION };
+                let deadline = deletion_time(stored, retention);
+                (catch_panic(stored.id(), self.clean_up(stored, deadline, now)).await, deadline)
             };
             let delay = match result {
                 Some(Ok(())) => now.duration_until(deadline).try_into().unwrap_or_default(),
@@ -94,7 +97,7 @@ impl Supervisor {
         next_pass
     }
 
-    fn start_association_tasks(&mut self, all: &[Stored]) {
+    fn start_association_tasks(&mut self, all: &[StoredRental]) {
         while let Some(Ok(id)) = self.association_tasks.try_join_next() {
             self.has_association_task.remove(&id);
         }
@@ -110,13 +113,13 @@ impl Supervisor {
     }
 
     /// Returns the owners that may no longer have VMs, with the reasons. Any other error keeps the VMs.
-    async fn check_owners(&mut self, all: &[Stored]) -> BTreeMap<Did, String> {
+    async fn check_owners(&mut self, all: &[StoredRental]) -> BTreeMap<Did, String> {
         let mut refusals = BTreeMap::new();
         if self.owners_checked_at.is_some_and(|time| time.elapsed() < CHECK_INTERVAL / 2) {
             return refusals;
         }
         self.owners_checked_at = Some(Instant::now());
-        for owner in all.iter().filter(|stored| stored.is_active()).map(Stored::owner).collect::<BTreeSet<_>>() {
+        for owner in all.iter().filter(|stored| stored.is_active()).map(StoredRental::owner).collect::<BTreeSet<_>>() {
             if let Some(Err(error)) = catch_panic(owner.as_str(), self.rentals.check_admission(owner)).await
                 && error.kind == ErrorKind::Forbidden
             {
@@ -134,9 +137,9 @@ impl Supervisor {
         self.rentals.end(id, Some(reason)).await
     }
 
-    async fn clean_up(&mut self, stored: &Stored, is_due_for_deletion: bool) -> Result<()> {
-        if is_due_for_deletion {
-            return self.rentals.forget(stored.id()).await;
+    async fn clean_up(&mut self, stored: &StoredRental, delete_at: Timestamp, now: Timestamp) -> Result<()> {
+        if delete_at <= now {
+            return self.rentals.delete(stored.id()).await;
         }
         if !self.cleaned.contains(stored.id()) {
             self.rentals.delete_vault_entries(stored.id()).await?;
@@ -147,7 +150,7 @@ impl Supervisor {
 }
 
 /// Returns the reason to release an active rental now, if there is one.
-fn release_reason(stored: &Stored, now: Timestamp) -> Option<&'static str> {
+fn release_reason(stored: &StoredRental, now: Timestamp) -> Option<&'static str> {
     if stored.expires_at().is_some_and(|time| time <= now) {
         return Some(EXPIRED);
     }
@@ -158,12 +161,13 @@ fn release_reason(stored: &Stored, now: Timestamp) -> Option<&'static str> {
 }
 
 /// Returns the time at which a rental that is no longer active is deleted.
-fn deletion_time(stored: &Stored, is_above_limit: bool) -> Timestamp {
-    match (stored.is_finished(), is_above_limit) {
-        // The VM is still releasing the VMs that it has rented.
-        _ if stored.contract().outcome.is_none() => Timestamp::MAX,
-        (false, _) => stored.changed_at() + MAX_CLEANUP_DURATION,
-        (true, false) => stored.changed_at() + RETENTION,
-        (true, true) => stored.changed_at(),
+fn deletion_time(stored: &StoredRental, retention: SignedDuration) -> Timestamp {
+    if stored.contract().outcome.is_none() {
+        // The guest is still releasing the VMs that it has rented.
+        Timestamp::MAX
+    } else if stored.is_finished() {
+        stored.changed_at() + retention
+    } else {
+        stored.changed_at() + MAX_CLEANUP_DURATION
     }
 }

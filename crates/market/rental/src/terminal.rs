@@ -19,7 +19,7 @@ use market_protocol::terminal::{
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
-/// How long the VM has for each of its key, its answer and its registration at the relay.
+/// How long the VM has for each of its key, its answer and its registration at the ingress relay.
 const GUEST_TIMEOUT: Duration = Duration::from_secs(60);
 const RELAY_RETRY_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -46,7 +46,7 @@ pub struct Terminal {
     identity: Identity,
     /// The VM's key, once an offer may have been sent to it.
     guest_key: Option<String>,
-    /// The fallback connection's relay, the VM's key there, and the secret. It is taken when it is used.
+    /// The fallback connection's ingress relay, the VM's key there, and the secret. It is taken when it is used.
     fallback: Option<(RelayUrl, atproto::PublicKey, Secret)>,
 }
 
@@ -90,7 +90,7 @@ impl Terminal {
         if self.guest_key.is_some() {
             return Err(invalid("this terminal has already sent its offer"));
         }
-        let no_key = "the VM has not started its terminal; its host may not support one";
+        let no_key = "the VM has not started its terminal; its bidder may not support one";
         let (key, fingerprint, cursor) = self
             .wait_for(no_key, |contract| {
                 let addresses = &contract.winner.as_ref()?.addresses;
@@ -130,7 +130,7 @@ impl Terminal {
         Ok(answer.sdp)
     }
 
-    /// Connects to the VM through the relay. It can be called once, after [`Self::offer`].
+    /// Connects to the VM through the ingress relay. It can be called once, after [`Self::offer`].
     pub async fn connect_relay(&mut self) -> Result<RelayConnection> {
         let (relay, key, secret) = self.fallback.take().ok_or_else(|| invalid("this session has no ingress relay"))?;
         let connect = async {
@@ -153,7 +153,10 @@ impl Terminal {
     /// Tells the VM to end the session. A WebRTC connection would otherwise outlast the user's access.
     pub async fn close(self) {
         let is_running = self.rentals.by_id(&self.id).is_some_and(|rental| rental.is_active());
-        let Some(key) = self.guest_key.as_ref().filter(|_| is_running) else { return };
+        if !is_running {
+            return;
+        }
+        let Some(key) = &self.guest_key else { return };
         let close = Offer { reply_to: self.identity.recipient(), close: true, ..Offer::default() };
         if let Err(error) = self.send(key, &close).await {
             tracing::warn!(%error, rental = self.id, "cannot tell a VM to close a terminal");

@@ -7,7 +7,7 @@ use market_protocol::cloud_config::CloudConfig;
 use serde_json::json;
 
 impl Tunnel {
-    /// Returns the relay that the tunnel names, if any.
+    /// Returns the ingress relay that the tunnel names, if any.
     pub(crate) fn relay(&self) -> Result<Option<RelayUrl>> {
         let relay = self.server.as_deref().map(str::parse).transpose();
         relay.map_err(|error| invalid(format!("the server of the tunnel {} is invalid: {error}", self.tag)))

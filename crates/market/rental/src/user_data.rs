@@ -1,8 +1,7 @@
-//! Renders the cloud-config of a rented VM. It is public.
+//! Renders the user data of a plain VM. It is public.
 //!
-//! A VM has no inbound port. The cloud-config therefore runs `dumbpipe`, which forwards connections from the
-//! peer-to-peer transport iroh to the VM's SSH server. The host (the *bidder*) supplies that program, and publishes the
-//! address that it finds in `/run/guest-fqdn`.
+//! A VM has no inbound port, so it runs `dumbpipe`, which forwards links to its SSH server. The bidder supplies that
+//! program, and publishes the ticket that it finds in `/run/guest-fqdn`.
 
 use crate::{Request, Result};
 use market_protocol::cloud_config::CloudConfig;
@@ -51,7 +50,8 @@ pub(crate) fn render(request: &Request, public_key: &str) -> Result<CloudConfig>
     let mut config = request.cloud_config()?;
     let keys: String =
         request.public_keys()?.iter().map(String::as_str).chain([public_key]).flat_map(|key| [key, "\n"]).collect();
-    let keys_path = AUTHORIZED_KEYS_PATHS[usize::from(config.has_file(AUTHORIZED_KEYS_PATHS[0]))];
+    let [first_path, second_path] = AUTHORIZED_KEYS_PATHS;
+    let keys_path = if config.has_file(first_path) { second_path } else { first_path };
     config.add_file(keys_path, 0o600, keys);
     config.add_file("/usr/local/lib/iroh-ssh.sh", 0o755, TRANSPORT_SCRIPT);
     config.add_file("/etc/systemd/system/iroh.service", 0o644, TRANSPORT_UNIT);

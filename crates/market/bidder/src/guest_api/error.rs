@@ -1,4 +1,4 @@
-//! The error responses of the API that rented VMs call.
+//! The error responses of the guest control plane.
 
 use axum::Json;
 use axum::http::StatusCode;

@@ -1,8 +1,8 @@
-//! Authenticates a rented VM (guest) by its Ed25519 SSH host key.
+//! Authenticates a guest by its Ed25519 SSH host key.
 //!
-//! The guest first registers (*binds*) its key by signing the secret that this host gave it at boot. It can then log in
-//! at any time by signing a challenge. Signatures have the format of `ssh-keygen -Y sign`. `role` is the guest's login
-//! name.
+//! The guest first registers (*binds*) its key by signing the secret that the bidder gave it at boot. It can then log
+//! in at any time by signing a challenge. Signatures have the format of `ssh-keygen -Y sign`. `role` is the guest's
+//! login name.
 
 use super::{ApiError, ApiState, JsonResult};
 use atproto::{Secret, sha256};
@@ -20,7 +20,7 @@ const SIGNATURE_NAMESPACE: &str = "prove-sshd";
 const CHALLENGE_LIFETIME: Duration = Duration::from_secs(60);
 const LOGIN_LIFETIME: Duration = Duration::from_secs(3600);
 
-/// Registers the guest's key, and publishes it for the VM's renter.
+/// Registers the guest's key, and publishes it for the requester.
 pub(super) async fn bind(State(api): ApiState, body: Bytes) -> JsonResult {
     #[derive(Deserialize)]
     struct Input {
@@ -34,7 +34,8 @@ pub(super) async fn bind(State(api): ApiState, body: Bytes) -> JsonResult {
     let ["ssh-ed25519", key_base64, ..] = input.host_key.split_whitespace().collect::<Vec<_>>()[..] else {
         return Err(ApiError::invalid("host_key must be an ssh-ed25519 key in OpenSSH format"));
     };
-    let (openssh_key, host_key) = (format!("ssh-ed25519 {key_base64}"), HostKey::from_base64(key_base64)?);
+    let openssh_key = format!("ssh-ed25519 {key_base64}");
+    let host_key = HostKey::from_base64(key_base64)?;
     let guest = {
         let mut session = api.session(&input.role).await?;
         // Comparing hashes keeps the timing independent of the secret.

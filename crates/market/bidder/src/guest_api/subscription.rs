@@ -1,4 +1,4 @@
-//! Streams the events from a VM's renter (the requester) to the VM (the guest) over a WebSocket.
+//! Streams the requester's events to a guest over a WebSocket.
 //!
 //! Each event is a JSON text frame with a sequence number. The events come from the log in the VM's stored bid, so a
 //! guest can resume after a restart of either side by passing the last number that it saw as `cursor`.
@@ -46,7 +46,8 @@ impl Subscriptions {
             streams.retain(|stream| !stream.is_closed());
             !streams.is_empty()
         });
-        let (streams, (sender, receiver)) = (all.entry(vm_id).or_default(), oneshot::channel());
+        let (sender, receiver) = oneshot::channel();
+        let streams = all.entry(vm_id).or_default();
         streams.push_front(sender);
         streams.truncate(limit);
         receiver
@@ -69,8 +70,8 @@ pub(super) async fn subscribe(
     let guest = api.authenticate_stream(&headers).await?;
     let bid = api.bids.watch(&guest.bid_name);
     let bid = bid.ok_or_else(|| ApiError::new(StatusCode::NOT_FOUND, "UnknownGuest", "the VM's contract has ended"))?;
-    let (replaced, shutdown) =
-        (api.subscriptions.register(guest.vm_id, MAX_STREAMS_PER_GUEST), api.subscriptions.shutdown.clone());
+    let replaced = api.subscriptions.register(guest.vm_id, MAX_STREAMS_PER_GUEST);
+    let shutdown = api.subscriptions.shutdown.clone();
     let upgrade = upgrade
         .read_buffer_size(MAX_INCOMING_BYTES)
         .max_frame_size(MAX_INCOMING_BYTES)
@@ -93,7 +94,10 @@ async fn stream_events(
     let mut keepalive = interval_at(Instant::now() + KEEPALIVE_INTERVAL, KEEPALIVE_INTERVAL);
     loop {
         let object = bid.borrow_and_update().clone();
-        let log: &EventLog = object.state.requester_events().filter(|_| object.state.phase == Phase::Running)?;
+        if object.state.phase != Phase::Running {
+            return None;
+        }
+        let log: &EventLog = object.state.requester_events()?;
         if cursor > log.last_seq() {
             let message = format!("the newest event has the number {}; subscribe again from 0", log.last_seq());
             send(&mut socket, Message::text(json!({"error": "FutureCursor", "message": message}).to_string())).await?;

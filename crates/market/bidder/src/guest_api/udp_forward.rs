@@ -1,4 +1,4 @@
-//! Forwards a UDP port of the host to a VM (the guest) over a WebSocket, so that a browser can reach it with WebRTC.
+//! Forwards a UDP port of the host to a guest over a WebSocket, so that a browser can reach it with WebRTC.
 //!
 //! The datagrams bypass the VM's egress filter. The guest can therefore only reply to peers that have sent to the port.
 
@@ -44,7 +44,8 @@ pub(super) async fn open(
         tracing::warn!(%error, address = %ports.address, "cannot open a UDP port for WebRTC");
         ApiError::new(StatusCode::SERVICE_UNAVAILABLE, "Unavailable", "the bidder cannot open a UDP port")
     })?;
-    let (replaced, shutdown) = (ports.open.register(guest.vm_id, MAX_PORTS_PER_GUEST), ports.open.shutdown.clone());
+    let replaced = ports.open.register(guest.vm_id, MAX_PORTS_PER_GUEST);
+    let shutdown = ports.open.shutdown.clone();
     let upgrade = upgrade
         .read_buffer_size(MAX_MESSAGE_BYTES)
         .max_frame_size(MAX_MESSAGE_BYTES)

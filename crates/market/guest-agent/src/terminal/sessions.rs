@@ -75,7 +75,8 @@ impl Transports {
         F: Future<Output = Result<(), BoxError>> + Send + 'static,
     {
         let (shell_end, transport_end) = Channel::pair();
-        let (transport, mut task) = (run(transport_end), JoinSet::new());
+        let transport = run(transport_end);
+        let mut task = JoinSet::new();
         task.spawn(async move {
             if let Err(error) = transport.await {
                 tracing::warn!(%error, transport = name, "a terminal's connection failed");

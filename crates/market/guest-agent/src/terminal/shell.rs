@@ -68,12 +68,18 @@ async fn run(login: &Login, first: &[u8], channel: &mut Channel) -> io::Result<u
         .map_err(|error| io::Error::other(format!("cannot start {} with setsid: {error}", login.shell.display())))?;
     let mut input = VecDeque::<Vec<u8>>::new();
     let mut output = [0; MAX_DATA_BYTES];
-    let (mut credit, mut is_open, mut status, mut bytes_after_exit) = (WINDOW, true, None, 0);
+    let mut credit = WINDOW;
+    let mut is_open = true;
+    let mut status = None;
+    let mut bytes_after_exit = 0;
     loop {
-        if let Some(status) = status.filter(|_| credit > 0) {
+        if let Some(status) = status
+            && credit > 0
+        {
             match pty.try_read(&mut output) {
                 Ok(length @ 1..) if bytes_after_exit < MAX_BYTES_AFTER_EXIT => {
-                    (credit, bytes_after_exit) = (credit - 1, bytes_after_exit + length);
+                    credit -= 1;
+                    bytes_after_exit += length;
                     channel.send(DATA, &output[..length]).await?;
                     continue;
                 }

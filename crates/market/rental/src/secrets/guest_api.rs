@@ -1,9 +1,8 @@
-//! Serves `getSecrets`, the method with which a rented VM fetches its secret files.
+//! Serves `getSecrets`, with which a guest fetches its secret files.
 //!
-//! The VM authenticates with a *workload token*: a JWT in which its host (the *bidder*) states which VM it was issued
-//! to. The rental's ID in the path is public.
+//! The guest authenticates with a workload token. The rental's ID in the path is public.
 
-use crate::stored::Stored;
+use crate::stored::StoredRental;
 use crate::{Phase, Rentals};
 use axum::extract::{Path, State};
 use axum::http::{HeaderMap, StatusCode, header};
@@ -26,15 +25,18 @@ async fn get_secrets(
 ) -> Result<Response, Rejection> {
     let token = headers.get(header::AUTHORIZATION).and_then(|value| value.to_str().ok()?.strip_prefix("Bearer "));
     let token = token.ok_or_else(|| Rejection::Unauthorized("the request has no workload token".into()))?;
-    let stored = rentals.stored(&id).filter(Stored::is_active).ok_or(Rejection::NotFound)?;
-    // The auction's winner can still be replaced until it has confirmed the rental with a receipt.
+    let stored = rentals.stored(&id).filter(StoredRental::is_active).ok_or(Rejection::NotFound)?;
+    // The winner can still be replaced until it has issued its receipt.
     if stored.phase() == Phase::Requesting {
         return Err(Rejection::NotReady("the bidder's receipt has not arrived".into()));
     }
     let audience = super::token_audience(stored.owner(), &id, &stored.request());
     if let Err(error) = rentals.contracts().network().verify_workload_token(token, stored.contract(), &audience).await {
         tracing::debug!(rental = id, %error, "refused a workload token");
-        return Err(if error.is_retryable() { Rejection::NotReady } else { Rejection::Unauthorized }(error.message));
+        if error.is_retryable() {
+            return Err(Rejection::NotReady(error.message));
+        }
+        return Err(Rejection::Unauthorized(error.message));
     }
     let files = super::read(&rentals, &id).await.map_err(|_| Rejection::NotReady("cannot read the vault".into()))?;
     let files = files.ok_or(Rejection::NotFound)?;

@@ -3,7 +3,7 @@
 //! Anyone can keep a copy of that record. It is therefore published only if the rental's request allows it, and only
 //! after the VM has asked for it.
 
-use crate::stored::Stored;
+use crate::stored::StoredRental;
 use crate::{Rentals, Result};
 use market::restart_on_panic;
 use market_protocol::records::guest::{Secrets, SecretsRequested};
@@ -23,13 +23,16 @@ const RETRY_DELAY: Duration = Duration::from_secs(5);
 pub(crate) fn spawn(rentals: Rentals, tasks: &mut TaskSet) {
     let shutdown = tasks.shutdown().clone();
     tasks.spawn("sealed secrets", TaskPolicy::Restart(BackoffOptions::default()), move || {
-        let (work, shutdown) = (answer_requests(rentals.clone()), shutdown.clone());
+        let work = answer_requests(rentals.clone());
+        let shutdown = shutdown.clone();
         async move { shutdown.unless_triggered(work).await.unwrap_or(Ok(())) }
     });
 }
 
 async fn answer_requests(rentals: Rentals) -> Result<(), BoxError> {
-    let (mut changes, mut running, mut busy) = (rentals.changes(), JoinSet::new(), BTreeSet::new());
+    let mut changes = rentals.changes();
+    let mut running = JoinSet::new();
+    let mut busy = BTreeSet::new();
     let mut candidates = rentals.all_stored();
     loop {
         for stored in candidates {
@@ -57,16 +60,17 @@ async fn answer_requests(rentals: Rentals) -> Result<(), BoxError> {
 }
 
 /// Returns the key to which the VM wants its secrets sealed, if the rental allows that and has not done it.
-fn unanswered_key(stored: &Stored) -> Option<String> {
+fn unanswered_key(stored: &StoredRental) -> Option<String> {
     let events = stored.contract().guest_events();
-    let key = events.latest::<SecretsRequested>().and_then(|_| events.public_key(Secrets::KEY_TAG))?;
+    events.latest::<SecretsRequested>()?;
+    let key = events.public_key(Secrets::KEY_TAG)?;
     let answered: Vec<_> = stored.annotation(ANSWERED_KEYS).unwrap_or_default().split_whitespace().collect();
     let is_new = answered.len() < MAX_ANSWERED_KEYS && !answered.contains(&key.as_str());
     (is_new && stored.is_active() && stored.request().sealed_secrets).then_some(key)
 }
 
 /// Makes one attempt, and returns the rental's ID.
-async fn answer(rentals: Rentals, stored: Stored, key: String) -> String {
+async fn answer(rentals: Rentals, stored: StoredRental, key: String) -> String {
     let id = stored.id();
     let result = match publish(&rentals, id, &key).await {
         Err(error) if error.is_retryable() => Err(error),

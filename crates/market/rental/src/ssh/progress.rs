@@ -39,11 +39,16 @@ fn line(rental: &Rental, index: usize) -> String {
     let Transition { step, time } = rental.steps[index];
     // `Rental::bidder` is the latest winner, so it does not apply to a winner that was replaced.
     let is_replaced = rental.steps[index + 1..].iter().any(|later| later.step == Step::WinnerSelected);
-    let bidder = rental.bidder.as_ref().filter(|_| !is_replaced).map_or("a bidder", |did| did.as_str());
+    let bidder = match &rental.bidder {
+        Some(did) if !is_replaced => did.as_str(),
+        _ => "a bidder",
+    };
     let name = &rental.name;
     let text = match step {
         Step::Requested => {
-            let (cpus, memory, disk) = (rental.cpus, size(rental.memory_mib), size(rental.disk_mib));
+            let cpus = rental.cpus;
+            let memory = size(rental.memory_mib);
+            let disk = size(rental.disk_mib);
             format!("Requesting VM {name} ({cpus} CPU, {memory} memory, {disk} disk)")
         }
         Step::RfpSubmitted => "Waiting for bids".to_owned(),
