@@ -1,7 +1,7 @@
 //! An embedded AT Protocol network for development and tests: a PLC directory, a PDS and an AT Protocol relay.
 //!
-//! [`LocalNetwork`] runs all three on one [`store::Store`]. See `docs/local-network.md` for methods and limits, and
-//! `docs/glossary.md` for the terms.
+//! [`LocalNetwork`] runs all three on one [`store::Store`]. See `docs/guides/local-network.md` for methods and limits,
+//! and `docs/glossary.md` for the terms.
 
 mod db;
 mod error;

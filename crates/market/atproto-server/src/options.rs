@@ -1,7 +1,4 @@
 //! The configuration and listening sockets of a local network.
-//!
-//! The network has three AT Protocol services: a registry of account IDs or DIDs (the PLC directory), a server that
-//! hosts accounts (the PDS), and a relay that subscribes to (crawls) such servers and merges their events.
 
 use atproto::{HttpOptions, Url};
 use std::io;

@@ -1,6 +1,4 @@
 //! HTTP code that the embedded AT Protocol servers share: serving, CORS, extractors and pagination.
-//!
-//! XRPC is that protocol's HTTP convention: methods are at `/xrpc/NAME`, and errors are JSON with a name and a message.
 
 use crate::error::{Error, Result};
 use axum::extract::{DefaultBodyLimit, FromRequest, FromRequestParts, Request};

@@ -1,8 +1,6 @@
 //! XRPC subscriptions: WebSocket messages that each hold a DAG-CBOR header and body.
 //!
-//! A subscription is the AT Protocol's streaming API method, and `nsid` is its name. DAG-CBOR is a canonical subset of
-//! CBOR, and `Ipld` is a decoded value. Servers use `Frame` to encode events, and clients read them with
-//! `Subscription`.
+//! Servers use `Frame` to encode events, and clients read them with `Subscription`.
 
 use crate::data::{self, Ipld, invalid};
 use crate::http::{ErrorKind, HttpClient, Request, read_body};

@@ -1,8 +1,8 @@
-//! A client for the HTTP API that the host of a rented VM (the *bidder*) serves to its guests.
+//! A client for the guest control plane.
 //!
 //! The guest first registers (*binds*) its Ed25519 SSH host key with a secret from the bidder, which then publishes
 //! that key. The guest logs in by signing a challenge with the key. With the resulting *login token*, it requests
-//! *workload tokens*: JWTs that identify the VM to one audience each.
+//! workload tokens.
 //!
 //! The login token is kept in a file, so that all processes of the agent share one session.
 
@@ -87,7 +87,7 @@ impl ControlPlane {
         Ok(Self { root: root.into(), config, address, login_lock: Mutex::new(()) })
     }
 
-    /// Returns the address of the bidder's API.
+    /// Returns the address of the guest control plane.
     pub fn address(&self) -> SocketAddr {
         self.address
     }
@@ -160,7 +160,8 @@ impl ControlPlane {
     }
 
     async fn try_log_in(&self) -> Result<Secret> {
-        let (key, role) = (self.host_key()?, &self.config.role);
+        let key = self.host_key()?;
+        let role = &self.config.role;
         self.bind(&key).await?;
         let response = self.post("/v1/auth/sshsig/challenge", json!({"role": role})).await?;
         let challenge = string_at(&response, "/data/challenge")?;

@@ -1,7 +1,7 @@
-//! Receives the events that the renter of a VM (the requester) sends to the VM.
+//! Receives the requester's events.
 //!
-//! The VM's host (the bidder) verifies the events, keeps the latest ones, and streams them over a WebSocket. The
-//! features of the agent share one connection, which is open only while one of them is subscribed.
+//! The bidder verifies the events, keeps the latest ones, and streams them over a WebSocket. The features of the agent
+//! share one connection, which is open only while one of them is subscribed.
 
 use crate::Agent;
 use futures_util::StreamExt;
@@ -58,7 +58,8 @@ impl Agent {
     pub fn events(&self) -> Subscription {
         let mut shared = self.event_connection.0.lock();
         let connection = shared.upgrade().unwrap_or_else(|| {
-            let (agent, (sender, receiver)) = (self.clone(), watch::channel(Received::default()));
+            let agent = self.clone();
+            let (sender, receiver) = watch::channel(Received::default());
             runtime::spawn(async move {
                 tokio::select! {
                     () = sender.closed() => {}
@@ -96,7 +97,8 @@ impl Subscription {
 }
 
 async fn follow(agent: &Agent, sender: &watch::Sender<Received>) {
-    let (mut cursor, mut backoff) = (0, Backoff::new(RECONNECT));
+    let mut cursor = 0;
+    let mut backoff = Backoff::new(RECONNECT);
     loop {
         let error = match connect(agent, cursor).await {
             Ok(mut socket) => loop {

@@ -1,6 +1,6 @@
 //! Forwards ports of a VM's loopback interface to the same ports of its host's, as a development setup needs.
 //!
-//! Peers identify a relay server by its URL, so a guest must use `http://127.0.0.1:PORT` if its host does.
+//! Peers identify a link relay by its URL, so a guest must use `http://127.0.0.1:PORT` if its host does.
 
 use atproto::Url;
 use std::collections::BTreeSet;
@@ -31,8 +31,11 @@ impl Forwarders {
     /// Forwards `ports` to `host`. If another forwarder holds a port, this one takes over when the port is free.
     pub(crate) fn start(host: IpAddr, ports: BTreeSet<u16>) -> Self {
         let mut tasks = JoinSet::new();
-        // If the host is this machine, a forwarder would connect to itself.
-        for port in ports.into_iter().filter(|_| !host.is_loopback()) {
+        // If the host is this computer, a forwarder would connect to itself.
+        if host.is_loopback() {
+            return Self { _tasks: tasks };
+        }
+        for port in ports {
             // The first attempt is synchronous, so that the caller can connect at once.
             tasks.spawn(accept_connections(listen(port).ok(), (host, port).into()));
         }

@@ -1,7 +1,7 @@
-//! Obtains a rented VM's secret files from its renter (the requester), and reports when they are written.
+//! Obtains the VM's secret files from the requester, and reports when they are written.
 //!
-//! The agent calls the requester over iroh, a peer-to-peer transport. If that fails and the requester has allowed it,
-//! the agent publishes a key through the VM's host (the bidder), and the requester publishes the secrets sealed to it.
+//! The agent calls the requester over a link. If that fails and the requester has allowed it, the agent publishes a
+//! key, and the requester publishes the secrets sealed to it.
 
 use crate::{Agent, files};
 use bytes::Bytes;
@@ -61,7 +61,10 @@ async fn obtain(agent: &Agent, config: &Config) -> Result<Option<(SecretsSource,
             return Ok(Some((SecretsSource::GetSecrets, secrets?)));
         }
     }
-    Ok(if config.sealed_fallback { Some((SecretsSource::Sealed, request_sealed(agent).await?)) } else { None })
+    if !config.sealed_fallback {
+        return Ok(None);
+    }
+    Ok(Some((SecretsSource::Sealed, request_sealed(agent).await?)))
 }
 
 /// Calls `getSecrets` until it succeeds.
@@ -102,7 +105,8 @@ async fn get_secrets(agent: &Agent, config: &Config, client: &links::Client) -> 
 
 /// Asks for sealed secrets with an ephemeral key. The agent discards it, so the VM cannot decrypt the record later.
 async fn request_sealed(agent: &Agent) -> Result<Vec<SecretFile>, BoxError> {
-    let (identity, mut events) = (Identity::generate(), agent.events());
+    let identity = Identity::generate();
+    let mut events = agent.events();
     agent.control_plane().publish(&PublicKey::new(Secrets::KEY_TAG, &identity)).await?;
     agent.control_plane().publish(&SecretsRequested {}).await?;
     loop {
@@ -130,8 +134,10 @@ async fn write_with_retries(agent: &Agent, secrets: &[SecretFile]) {
 fn write(root: &Path, secret: &SecretFile) -> io::Result<()> {
     let path = Path::new(&secret.path);
     let is_valid = path.is_absolute() && !path.components().any(|component| component == Component::ParentDir);
-    let directory = path.parent().filter(|_| is_valid).map(|directory| files::under(root, directory));
-    let directory = directory.ok_or_else(|| io::Error::other("the path must be absolute, without `..`"))?;
+    let directory = match path.parent() {
+        Some(directory) if is_valid => files::under(root, directory),
+        _ => return Err(io::Error::other("the path must be absolute, without `..`")),
+    };
     let mode = secret.mode.as_ref().map_or(Ok(MAX_MODE), |mode| u32::from_str_radix(mode, 8));
     let mode = mode.map_err(|_| io::Error::other("the mode must be an octal number"))? & MAX_MODE;
     // A directory such as /etc/app can also hold files that other users need.

@@ -1,10 +1,8 @@
-//! Stores and advances the state machines of one party to VM rentals.
+//! Stores and advances the state machines of one party.
 //!
-//! There is one state per rental. A transition queues its side effects in an *outbox* inside the state, so one write
-//! commits both. The driver is the only writer of its objects, and keeps a copy of them in memory.
-//!
-//! Peers announce their records by HTTP calls (`xrpc`) and event streams (`streams`), and `inbox` passes these messages
-//! to the states. Each state has one task (`worker`) for its timeouts and its outbox.
+//! There is one state per RFP. The driver is the only writer of its objects, and keeps a copy of them in memory.
+//! Messages arrive by calls (`xrpc`) and event streams (`streams`), and `inbox` passes them to the states. Each state
+//! has one task (`worker`) for its timeouts and its outbox.
 
 mod admission;
 mod inbox;
@@ -38,8 +36,8 @@ const CHANGE_BUFFER: usize = 1024;
 pub struct DriverOptions {
     /// The event streams to follow.
     pub sources: Vec<Source>,
-    /// The URL at which [`Driver::router`] is served, if any. Callers may use `did:web:HOST`, the AT Protocol ID of
-    /// that URL's host, as the audience of their tokens.
+    /// The URL at which [`Driver::router`] is served, if any. Callers may use `did:web:HOST`, the DID of that URL's
+    /// host, as the audience of their tokens.
     pub public_url: Option<Url>,
 }
 
@@ -116,7 +114,7 @@ impl<R: Role> Driver<R> {
         Ok(driver)
     }
 
-    /// Runs the driver until `tasks` shuts down. Stopping it ends no rental.
+    /// Runs the driver until `tasks` shuts down. Stopping it ends no contract.
     pub fn start(&self, tasks: &mut TaskSet) {
         let (driver, shutdown) = (self.clone(), tasks.shutdown().clone());
         tasks.spawn("market", TaskPolicy::Fail, move || {
@@ -172,7 +170,8 @@ impl<R: Role> Driver<R> {
             &self.0.transition_locks[usize::from(atproto::sha256(name)[0]) % R::CONCURRENT_TRANSITIONS];
         loop {
             let guard = transition_lock.clone().lock_owned().await;
-            let (current, watcher) = (self.get(name), self.watch(name));
+            let current = self.get(name);
+            let watcher = self.watch(name);
             let mut next = current.as_deref().cloned();
             let missing = match reads.snapshot.run(|facts| change(facts, &mut next)) {
                 Ok(output) if next.as_ref() == current.as_deref() => return Ok(output),

@@ -1,4 +1,4 @@
-//! Confines a panic to the rental or the message whose work caused it.
+//! Confines a panic to the state or the message whose work caused it.
 //!
 //! A state changes only by a write of a finished copy, so a panic cannot leave one half updated.
 

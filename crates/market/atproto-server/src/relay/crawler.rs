@@ -1,7 +1,4 @@
 //! Follows the event stream of one host. The cursor is committed with each event, so a restart repeats and loses none.
-//!
-//! The relay runs one such task per *host*, an AT Protocol account server (PDS). It verifies each event, which may need
-//! the account's identity (DID) document or a download of its records, and appends it to the relay's own stream.
 
 use super::{Relay, verify};
 use crate::db::Batch;

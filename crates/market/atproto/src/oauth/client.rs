@@ -1,8 +1,4 @@
-//! Authenticated calls, token refresh and revocation.
-//!
-//! The client keeps one OAuth session per account ID (DID), for calls to that account's data server (PDS). A session's
-//! `Binding` holds the authorization server, the client ID and the key that its tokens are tied to. Every request
-//! proves possession of that key (DPoP, RFC 9449).
+//! Authenticated calls, token refresh and revocation. The client keeps one session per DID.
 
 use super::discovery::discover;
 use super::session::Binding;

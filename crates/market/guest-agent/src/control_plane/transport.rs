@@ -1,4 +1,4 @@
-//! Exchanges JSON over plain HTTP with the host of a rented VM (the bidder).
+//! Exchanges JSON with the guest control plane over plain HTTP.
 
 use super::{ControlPlaneError, Result, invalid};
 use bytes::Bytes;

@@ -1,7 +1,7 @@
 //! Carries a session's messages through an ingress relay, if WebRTC does not connect.
 //!
-//! The guest registers a new key at the relay for each session. Anyone who knows the resulting URL can connect, but only
-//! the requester can encrypt a valid first message.
+//! The guest registers a new key at the ingress relay for each session. Anyone who knows the resulting URL can connect,
+//! but only the requester can encrypt a valid first message.
 
 use super::shell::Channel;
 use atproto::Secret;
@@ -22,7 +22,8 @@ const MAX_MESSAGE_BYTES: usize = 16 << 10;
 const MAX_UNAUTHENTICATED_CONNECTIONS: usize = 8;
 const AUTHENTICATION_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Registers at the relay, and connects `channel` to the first visitor that knows `secret`. It sets `options.target`.
+/// Registers at the ingress relay, and connects `channel` to the first visitor that knows `secret`. It sets
+/// `options.target`.
 pub(super) async fn run(mut options: ClientOptions, secret: Secret, channel: Channel) -> Result<(), BoxError> {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?;
     options.target = listener.local_addr()?;

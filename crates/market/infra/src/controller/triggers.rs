@@ -13,7 +13,7 @@ use tokio::sync::broadcast::error::RecvError;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep};
 
-/// The pause between two keys of a poll, which spreads the load on the accounts' servers.
+/// The pause between two keys of a poll, which spreads the load on the accounts' PDSes.
 const POLL_PAUSE: Duration = Duration::from_millis(20);
 /// Combines the scans that follow changes of the index, most of which the controller has made itself.
 const SCAN_DELAY: Duration = Duration::from_secs(5);
@@ -41,7 +41,8 @@ fn spawn_until_shutdown<F: Future<Output = ()> + Send + 'static>(
 ) {
     let (state, shutdown) = (state.clone(), tasks.shutdown().clone());
     tasks.spawn(name, TaskPolicy::Restart(BackoffOptions::default()), move || {
-        let (task, shutdown) = (run(state.clone()), shutdown.clone());
+        let task = run(state.clone());
+        let shutdown = shutdown.clone();
         async move {
             shutdown.unless_triggered(task).await;
             Ok(())
@@ -134,7 +135,8 @@ fn enqueue_record(state: &State, uri: RecordUri) {
     let (Some(kind), Some(account)) = (Kind::of_collection(&uri.collection), state.account_of(&uri.repo)) else {
         return;
     };
-    let (rkey, has_collection) = (uri.rkey.as_str(), state.caches.has_collection(&account));
+    let rkey = uri.rkey.as_str();
+    let has_collection = state.caches.has_collection(&account);
     let is_index = kind == Kind::Infra && rkey == SELF;
     let keys = state.caches.object_keys(&account, |object_kind, object| {
         let Some(record_key) = object.record_key() else { return false };

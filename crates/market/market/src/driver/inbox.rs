@@ -1,10 +1,8 @@
 //! Passes the peers' messages to the state machines.
 //!
-//! A message announces a record of a VM rental, which is identified by its request for proposals (RFP). It is
-//! acknowledged only when a crash can no longer lose it. Usually the state machine handles it at once. Otherwise it is
-//! stored as a StateSync object and retried in the background. Handling a message twice has no further effect.
-//!
-//! Accounts are identified by `Did`. The `repo` of a record's URI is the account that published it.
+//! A message is acknowledged only when a crash can no longer lose it. Usually the state machine handles it at once.
+//! Otherwise it is stored as a StateSync object and retried in the background. Handling a message twice has no further
+//! effect.
 
 use super::admission::{self, Admission, MAX_STRANGER_MESSAGES, Pending, Standing};
 use super::{Driver, Inputs, Role, StateSync};
@@ -66,7 +64,7 @@ pub(super) struct InboxEntry {
     evicted: Arc<Notify>,
 }
 
-/// The error for a message that is refused or displaced.
+/// The error for a message that is refused or evicted.
 pub(super) fn inbox_full() -> Error {
     ErrorKind::Unavailable.error("too many messages are pending; retry later")
 }
@@ -74,7 +72,8 @@ pub(super) fn inbox_full() -> Error {
 impl<R: Role> Driver<R> {
     /// Starts handling a message, and returns a future for its acknowledgement. Fails if the inbox is full.
     pub(super) fn enqueue(&self, delivery: Delivery) -> Result<impl Future<Output = Acknowledgement> + use<R>> {
-        let (name, message) = (delivery.name(), self.pending(&delivery));
+        let name = delivery.name();
+        let message = self.pending(&delivery);
         let mut inbox = self.0.inbox.lock();
         if !inbox.contains_key(&name) {
             let entries = inbox.iter().map(|(name, entry)| (name, &entry.message));
@@ -87,7 +86,8 @@ impl<R: Role> Driver<R> {
                 victim.message.standing = Standing::Evicted;
                 victim.evicted.notify_one();
             }
-            let ((sender, acknowledgement), evicted) = (watch::channel(None), Arc::<Notify>::default());
+            let (sender, acknowledgement) = watch::channel(None);
+            let evicted = Arc::<Notify>::default();
             inbox.insert(name.clone(), InboxEntry { message, acknowledgement, evicted: evicted.clone() });
             self.spawn(self.clone().process_new(delivery, sender, evicted));
         }
@@ -113,7 +113,7 @@ impl<R: Role> Driver<R> {
 
     fn pending(&self, delivery: &Delivery) -> Pending {
         let author = delivery.author().clone();
-        let standing = if self.is_counterparty(&author) { Standing::Trusted } else { Standing::Stranger };
+        let standing = if self.is_known_peer(&author) { Standing::Trusted } else { Standing::Stranger };
         Pending { author, received_at: delivery.received_at, standing }
     }
 
@@ -150,7 +150,7 @@ impl<R: Role> Driver<R> {
         self.0.inbox.lock().remove(name);
     }
 
-    /// Dispatches a message until it is decided, has expired or is displaced.
+    /// Dispatches a message until it is decided, has expired or is evicted.
     async fn handle(&self, delivery: &Delivery, evicted: &Notify) -> Acknowledgement {
         let name = delivery.name();
         let work = async {
@@ -169,7 +169,7 @@ impl<R: Role> Driver<R> {
         catch_panic(&name, Box::pin(work)).await.unwrap_or_else(panicked)
     }
 
-    /// Protects a message from displacement if a bidder has vouched for its author. This reads only the bidder's own
+    /// Protects a message from eviction if a bidder has vouched for its author. This reads only the bidder's own
     /// records, so strangers cannot delay it.
     async fn trust_if_vouched(&self, name: &str, author: &Did) {
         let Some(account) = self.role().single_account() else { return };
@@ -207,7 +207,7 @@ impl<R: Role> Driver<R> {
         let name = match R::state_name(self, &rfp) {
             Some(name) => name,
             None if message.kind == MessageKind::Bid => return Err(ErrorKind::RfpClosed.error("the RFP is not open")),
-            // The last event of a rental usually arrives after its state was deleted.
+            // The last event of a contract usually arrives after its state was deleted.
             None => return Ok(None),
         };
         let signer = &self.role().signer(&account).await?;

@@ -1,7 +1,4 @@
-//! The interface between the generic driver and the two parties to a VM rental.
-//!
-//! Each rental starts with a request for proposals (RFP), and each party keeps one state for it. A `Message` announces
-//! a record that the other party has published. A DID is an account ID.
+//! The interface between the generic driver and the two parties.
 
 use crate::network::Reads;
 use crate::{Driver, Kind, Object, Repository, Result};
@@ -16,15 +13,15 @@ use serde::de::DeserializeOwned;
 /// The inputs of a state transition.
 pub struct Inputs<'a, R: Role> {
     pub(crate) driver: &'a Driver<R>,
-    /// The public records and identity documents that have been fetched for this transition.
+    /// The public records and DID documents that have been fetched for this transition.
     pub(crate) facts: &'a dyn Facts,
     pub(crate) signer: &'a Signer,
 }
 
-/// A party to rentals: [`Bidder`](crate::Bidder) or [`Requester`](crate::Requester).
+/// A party: [`Bidder`](crate::Bidder) or [`Requester`](crate::Requester).
 #[async_trait]
 pub trait Role: Sized + Send + Sync + 'static {
-    /// The state machine of one rental.
+    /// The state machine for one RFP.
     type State: Clone + PartialEq + Serialize + DeserializeOwned + Send + Sync + 'static;
 
     /// The kind of object that stores a state.
@@ -57,7 +54,7 @@ pub trait Role: Sized + Send + Sync + 'static {
     /// Returns the name of the state that handles the messages about `rfp`, if there can be one.
     fn state_name(driver: &Driver<Self>, rfp: &StrongRef) -> Option<String>;
 
-    /// Returns whether `peer` is a known counterparty of the rental.
+    /// Returns whether `peer` is a party to the state's bid or contract.
     fn involves(state: &Self::State, peer: &Did) -> bool;
 
     /// Returns whether a message from an unknown account can affect a state, judging only by its address.
@@ -82,12 +79,12 @@ pub trait Role: Sized + Send + Sync + 'static {
 }
 
 impl<R: Role> Driver<R> {
-    /// Returns the account for which this driver takes part in a rental.
+    /// Returns the account for which this driver handles an RFP.
     pub(super) fn account_for(&self, rfp: &StrongRef) -> Did {
         self.role().single_account().unwrap_or(&rfp.uri.repo).clone()
     }
 
-    pub(super) fn is_counterparty(&self, peer: &Did) -> bool {
+    pub(super) fn is_known_peer(&self, peer: &Did) -> bool {
         self.list().iter().any(|object| R::involves(&object.state, peer))
     }
 

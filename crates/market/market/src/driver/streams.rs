@@ -1,7 +1,7 @@
-//! Follows the AT Protocol's event streams, which announce every new record, and passes market records to the inbox.
+//! Follows event streams, and passes the market's records to the inbox.
 //!
-//! The position in each stream (the *cursor*) is stored as a StateSync object. It advances past an event only after
-//! the inbox has acknowledged the event's messages, so a restart may repeat messages but does not lose them.
+//! Each stream's cursor is stored as a StateSync object. It advances past an event only after the inbox has
+//! acknowledged the event's messages, so a restart may repeat messages but does not lose them.
 
 mod changes;
 mod source;
@@ -26,10 +26,9 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 const SAVE_INTERVAL: Duration = Duration::from_secs(2);
 /// An older cursor is ignored. Replaying from it would delay new records, and most of the missed ones have expired.
 const MAX_CURSOR_AGE: SignedDuration = SignedDuration::from_hours(1);
-/// How far back to start without a cursor on a Jetstream, a stream that is filtered by record type. A firehose, the
-/// unfiltered stream, starts with the next event instead.
+/// How far back to start without a cursor on a Jetstream. A firehose starts with the next event instead.
 const JETSTREAM_REPLAY: SignedDuration = SignedDuration::from_mins(1);
-/// A renter disconnects after this time without a rental.
+/// A requester disconnects after this time without a contract.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
 const MAX_UNACKNOWLEDGED_EVENTS: usize = 32;
 
@@ -43,8 +42,7 @@ pub(super) struct Cursor {
 }
 
 impl<R: Role> Driver<R> {
-    /// Follows a stream: always for a VM host, which waits for requests for proposals (`Rfp`), and for a renter only
-    /// while it has rentals.
+    /// Follows a stream: always for a bidder, which waits for RFPs, and for a requester only while it has contracts.
     pub(super) async fn follow(self, source: Source) {
         let cursor_name = format!("cursor-{}", name_hash(&source.to_string()));
         if R::MESSAGES.contains(&MessageKind::Rfp) {
@@ -56,7 +54,7 @@ impl<R: Role> Driver<R> {
                 () = self.stay_connected(&source, &cursor_name) => {}
                 () = self.wait_until_idle() => {}
             }
-            // The events until the next rental are irrelevant.
+            // The events until the next contract are irrelevant.
             if let Err(error) = self.state_syncs().delete(&cursor_name).await {
                 tracing::warn!(%source, %error, "cannot delete a stream cursor");
             }
@@ -103,7 +101,8 @@ impl<R: Role> Driver<R> {
         let collections = R::MESSAGES.map(|kind| kind.collection());
         let mut subscription = source.connect(self.network().resolver().http(), &collections, cursor).await?;
         let mut unacknowledged = FuturesOrdered::new();
-        let (mut unsaved_cursor, mut next_save) = (None, Instant::now());
+        let mut unsaved_cursor = None;
+        let mut next_save = Instant::now();
         loop {
             tokio::select! {
                 event = source.next(&mut subscription), if unacknowledged.len() < MAX_UNACKNOWLEDGED_EVENTS => {
@@ -122,7 +121,8 @@ impl<R: Role> Driver<R> {
                 } => {
                     let position = Cursor { source: source.to_string(), cursor, saved_at: Timestamp::now() };
                     table.put(&Object::new(cursor_name, StateSync::Cursor(position))).await?;
-                    (unsaved_cursor, next_save) = (None, Instant::now() + SAVE_INTERVAL);
+                    unsaved_cursor = None;
+                    next_save = Instant::now() + SAVE_INTERVAL;
                 }
             }
         }
@@ -134,7 +134,7 @@ impl<R: Role> Driver<R> {
         for message in created.into_iter().filter_map(Message::from_stream) {
             let author = message.reference.uri.repo.clone();
             if R::MESSAGES.contains(&message.kind)
-                && (R::accepts_from_stranger(self, &message) || self.is_counterparty(&author))
+                && (R::accepts_from_stranger(self, &message) || self.is_known_peer(&author))
             {
                 match self.enqueue(Delivery::new(message, None)) {
                     Ok(acknowledgement) => acknowledgements.push(acknowledgement),
@@ -144,7 +144,7 @@ impl<R: Role> Driver<R> {
             }
         }
         let mut errors = future::join_all(acknowledgements).await.into_iter().filter_map(Result::err);
-        // A displaced message is dropped, like one that finds the inbox full.
+        // An evicted message is dropped, like one that finds the inbox full.
         errors.find(|error| error.is_retryable() && *error != inbox_full()).map_or(Ok(cursor), Err)
     }
 }
