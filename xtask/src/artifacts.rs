@@ -5,14 +5,13 @@
 //! runs in each node's VM. Idunn is the workspace's separate deployment tool.
 
 use crate::step::{cache_directory, cargo, run_step, target_directory, workspace_root};
-use anyhow::{Context, Result, ensure};
-use e2e::idunn::Programs;
-use e2e::{Artifacts, IMAGE};
+use anyhow::{Context, Result, anyhow, ensure};
 use os_linux::child::{ChildLimits, confine};
 use std::fs;
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use test_artifacts::{Artifacts, BIN_DIR, IMAGE};
 
 const GUEST_TARGET: &str = "x86_64-unknown-linux-gnu";
 /// The environment variable that tells the build script of `socialweb-computer` whether to embed the node agent.
@@ -22,10 +21,12 @@ pub(crate) const IDUNN_PROGRAMS: [&str; 3] = ["idunn", "idunn-keeper", "idunn-pr
 
 /// Brings all artifacts up to date and links them into [`BIN_DIR`].
 pub(crate) fn build_all(build_mode: BuildMode) -> Result<Artifacts> {
-    build_package("the program", "socialweb-computer", build_mode)?;
+    // The agent has its own compiler flags, so it shares no dependency with the program. Its build fills idle CPU time.
+    let agent_build = std::thread::spawn(build_agent);
+    build_program(build_mode)?;
     let artifacts = Artifacts {
         program: build_mode.directory().join("socialweb-computer"),
-        agent: build_agent(&[])?,
+        agent: agent_build.join().map_err(|_| anyhow!("the thread that builds the node agent panicked"))??,
         image: build_busybox_image()?,
         kubectl: fetch_kubectl()?,
     };
@@ -35,13 +36,18 @@ pub(crate) fn build_all(build_mode: BuildMode) -> Result<Artifacts> {
     Ok(artifacts)
 }
 
-/// Builds the node agent at low CPU priority, passing `flags` to cargo. Tests also use the optimised profile, because
-/// an unoptimised agent is three times slower in an emulated VM.
-pub(crate) fn build_agent(flags: &[&str]) -> Result<PathBuf> {
+/// Builds `socialweb-computer`. Only the tests get its etcd driver, which needs `protoc`.
+pub(crate) fn build_program(build_mode: BuildMode) -> Result<()> {
+    let selection = ["--package", "socialweb-computer", "--bin", "socialweb-computer", "--no-default-features"];
+    run_step("building the program", &mut build_mode.command(&selection), "Fix the compiler errors.")
+}
+
+/// Builds the node agent at low CPU priority. Tests also use the optimised profile, because an unoptimised agent is three
+/// times slower in an emulated VM.
+pub(crate) fn build_agent() -> Result<PathBuf> {
     // An explicit target keeps `crt-static` away from build scripts and procedural macros.
-    let mut cargo_build =
-        cargo(&["build", "--profile", "node", "--target", GUEST_TARGET, "--package", "socialweb-node"]);
-    cargo_build.args(flags);
+    let cargo_build =
+        cargo(&["build", "--quiet", "--profile", "node", "--target", GUEST_TARGET, "--package", "socialweb-node"]);
     let mut nice = Command::new("nice");
     nice.arg(cargo_build.get_program()).args(cargo_build.get_args()).current_dir(workspace_root());
     for (name, value) in cargo_build.get_envs() {
@@ -57,53 +63,61 @@ pub(crate) fn build_agent(flags: &[&str]) -> Result<PathBuf> {
     Ok(target_directory().join(GUEST_TARGET).join("node/socialweb-node"))
 }
 
-/// Builds the programs of the `idunn` package.
-pub(crate) fn build_idunn(build_mode: BuildMode) -> Result<Programs> {
-    build_package("Idunn", "idunn", build_mode)?;
+/// Builds the programs of the `idunn` package, and returns their directory.
+pub(crate) fn build_idunn(build_mode: BuildMode) -> Result<PathBuf> {
+    let mut selection = vec!["--package", "idunn"];
+    selection.extend(IDUNN_PROGRAMS.into_iter().flat_map(|program| ["--bin", program]));
+    run_step("building Idunn", &mut build_mode.command(&selection), "Fix the compiler errors.")?;
     let directory = build_mode.directory();
     for program in IDUNN_PROGRAMS {
         link_into_bin(&directory.join(program))?;
     }
-    Ok(Programs::in_directory(directory))
+    Ok(directory)
 }
 
-/// Selects the profile and the packages of a build.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// Selects the profile and the packages of a build. Each mode is one cargo command, because a second one with other
+/// packages would change the features of the dependencies and build them again.
+#[derive(Clone, Copy, Debug)]
 pub(crate) enum BuildMode {
-    /// A debug build of one package, which is fastest in a fresh clone.
-    Demo,
-    /// A release build of one package.
-    Release,
-    /// A debug build of the whole workspace. It reuses the dependencies of the test build; selecting fewer packages
-    /// would change their features and rebuild them.
+    /// A debug build of one product and the named program of `e2e`, which is fastest in a fresh clone.
+    Debug(&'static str),
+    /// A release build of the same.
+    Release(&'static str),
+    /// A debug build of all programs and the end-to-end tests, with the features of `cargo test --workspace`.
     Tests,
 }
 
 impl BuildMode {
     /// Cargo's output directory for this mode.
-    fn directory(self) -> PathBuf {
-        target_directory().join(if self == Self::Release { "release" } else { "debug" })
+    pub(crate) fn directory(self) -> PathBuf {
+        target_directory().join(if matches!(self, Self::Release(_)) { "release" } else { "debug" })
     }
-}
 
-fn build_package(name: &str, package: &str, build_mode: BuildMode) -> Result<()> {
-    let arguments: &[&str] = match build_mode {
-        BuildMode::Demo => &["build", "--package", package, "--bins"],
-        BuildMode::Release => &["build", "--release", "--package", package, "--bins"],
-        BuildMode::Tests => {
-            &["build", "--workspace", "--bins", "--example", "greetings", "--example", "rent_vm", "--test", "e2e"]
+    /// Returns the build command. `selection` has the flags that select the product.
+    fn command(self, selection: &[&str]) -> Command {
+        let mut command = cargo(&["build"]);
+        match self {
+            Self::Debug(harness) | Self::Release(harness) => {
+                command.args(selection).args(["--package", "e2e", "--bin", harness])
+            }
+            Self::Tests => command.args([
+                "--workspace",
+                "--bins",
+                "--example",
+                "greetings",
+                "--example",
+                "rent_vm",
+                "--test",
+                "e2e",
+            ]),
+        };
+        if matches!(self, Self::Release(_)) {
+            // `build_all` builds the agent separately.
+            command.arg("--release").env(EMBED_AGENT_VARIABLE, "off");
         }
-    };
-    let mut command = cargo(arguments);
-    if build_mode == BuildMode::Release {
-        // `build_all` builds the agent separately.
-        command.env(EMBED_AGENT_VARIABLE, "off");
+        command
     }
-    run_step(&format!("building {name}"), &mut command, "Fix the compiler errors.")
 }
-
-/// A fixed location for the artifacts, independent of cargo's target directory.
-pub(crate) const BIN_DIR: &str = "target/bin";
 
 /// Hard-links or copies a file into [`BIN_DIR`]. The replacement is atomic, because the old file may be running. A symbolic
 /// link would not work: the programs locate each other relative to their resolved paths.
@@ -218,7 +232,7 @@ fn find_kubectl(directory: &Path) -> Option<PathBuf> {
 
 /// Builds the artifacts and prints their paths as JSON, for the end-to-end tests.
 pub(crate) fn build_and_print() -> Result<()> {
-    crate::host::install_cluster_demo_packages()?;
+    crate::host::install_artifact_packages()?;
     let artifacts = build_all(BuildMode::Tests)?;
     println!("{}", serde_json::to_string(&artifacts)?);
     Ok(())

@@ -1,12 +1,10 @@
 //! `cargo xtask bench`: runs the benchmarks of `docs/reference/performance.md`.
 
-mod ingress;
-mod market;
-mod wake;
-
+use crate::artifacts::{self, BuildMode};
+use crate::host;
 use crate::step::{cargo, run_step, target_directory};
-use anyhow::{Context, Result, bail};
-use clap::{Args, Parser};
+use anyhow::{Context, Result, bail, ensure};
+use clap::Args;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -20,20 +18,16 @@ pub(crate) struct Options {
 
 /// The number of services in the benchmark of Idunn, the deployment daemon.
 const IDUNN_SERVICE_COUNT: &str = "100";
+/// The program of `crates/tooling/e2e` with the benchmarks that run VMs.
+const VM_BENCHMARK_PROGRAM: &str = "e2e-bench";
 
 /// Builds and runs a benchmark.
 pub(crate) fn run(options: &Options) -> Result<()> {
-    if options.arguments.first().is_some_and(|benchmark| benchmark == "idunn") {
-        return run_idunn_benchmark();
-    }
-    if options.arguments.first().is_some_and(|benchmark| benchmark == "ingress") {
-        return ingress::run(&ingress::Options::parse_from(&options.arguments));
-    }
-    if options.arguments.first().is_some_and(|benchmark| benchmark == "wake") {
-        return wake::run(&wake::Options::parse_from(&options.arguments));
-    }
-    if options.arguments.first().is_some_and(|benchmark| benchmark == "market") {
-        return market::run(&market::Options::parse_from(&options.arguments));
+    let benchmark = options.arguments.first().map_or("", String::as_str);
+    match benchmark {
+        "idunn" => return run_idunn_benchmark(),
+        "ingress" | "market" | "wake" => return run_vm_benchmark(benchmark, &options.arguments),
+        _ => {}
     }
     run_step(
         "building with optimisations",
@@ -48,13 +42,13 @@ pub(crate) fn run(options: &Options) -> Result<()> {
             "--features",
             "socialweb-computer/jemalloc",
         ])
-        .env(crate::artifacts::EMBED_AGENT_VARIABLE, "off"),
+        .env(artifacts::EMBED_AGENT_VARIABLE, "off"),
         "Fix the compiler errors.",
     )?;
     let release_dir = target_directory().join("release");
     let mut command = Command::new(release_dir.join("benchmarks"));
     command.arg("--program").arg(release_dir.join("socialweb-computer")).args(&options.arguments);
-    if options.arguments.first().is_some_and(|benchmark| benchmark == "api") {
+    if benchmark == "api" {
         match find_or_download_etcd(&target_directory().join("etcd")) {
             Ok(program) => {
                 command.arg("--etcd").arg(program);
@@ -70,6 +64,29 @@ pub(crate) fn run(options: &Options) -> Result<()> {
             Err(error) => eprintln!("==> no comparison with etcd: {error:#}"),
         }
     }
+    run_step("benchmark", &mut command, "See the output above.")
+}
+
+/// Runs a benchmark with real VMs. `--release` and `--no-build` select the build; its program parses the other arguments.
+fn run_vm_benchmark(benchmark: &str, arguments: &[String]) -> Result<()> {
+    let has_flag = |flag: &str| arguments.iter().any(|argument| argument == flag);
+    ensure!(!(has_flag("--release") && has_flag("--no-build")), "`--release` cannot be used with `--no-build`");
+    let needs_artifacts = !(has_flag("--no-build") || has_flag("--help") || has_flag("-h"));
+    if benchmark != "market" {
+        host::install_test_packages()?;
+    } else if needs_artifacts {
+        host::install_cluster_demo_packages()?;
+    }
+    let is_release = needs_artifacts && (has_flag("--release") || benchmark == "market");
+    let build_mode = if is_release { BuildMode::Release(VM_BENCHMARK_PROGRAM) } else { BuildMode::Tests };
+    let mut command = Command::new(build_mode.directory().join(VM_BENCHMARK_PROGRAM));
+    if needs_artifacts {
+        command.envs([artifacts::build_all(build_mode)?.to_variable()?]);
+    } else {
+        let mut build = cargo(&["build", "--package", "e2e", "--bin", VM_BENCHMARK_PROGRAM]);
+        run_step("building the benchmark", &mut build, "Fix the compiler errors.")?;
+    }
+    command.args(arguments.iter().filter(|argument| !["--release", "--no-build"].contains(&argument.as_str())));
     run_step("benchmark", &mut command, "See the output above.")
 }
 

@@ -1,18 +1,24 @@
 //! `cargo xtask check`: static checks of the workspace.
 
-use crate::step::{cargo, run_step, workspace_root};
-use crate::{layers, licences, links};
+use crate::step::{cache_directory, cargo, run_step, workspace_root};
+use crate::{conda, layers, links};
 use anyhow::{Context, Result};
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 /// Features that dev-dependencies enable. Passing them to rustdoc lets it reuse the dependencies that clippy checked.
-const TEST_FEATURES: &str = "controller-runtime/test-util,idunn/failpoints,tokio/test-util";
+const TEST_FEATURES: &str = "controller-runtime/test-util,failpoints,tokio/test-util";
 /// The scripts that ShellCheck checks. Add each new one.
 const SHELL_SCRIPTS: [&str; 3] = [
-    "crates/tooling/e2e/src/package/postinst",
-    "crates/tooling/e2e/src/package/postrm",
+    "crates/tooling/test-artifacts/src/package/postinst",
+    "crates/tooling/test-artifacts/src/package/postrm",
     "crates/tooling/fuzz/instrument.sh",
 ];
+const CARGO_DENY: conda::Package = conda::Package {
+    name: "cargo-deny-0.19.0-hb17b654_0",
+    sha256: "2fde7b941f0dbffabd1bbf73bd28bc7f68b122b3aa096fb8da26feca76000ce8",
+    program: "cargo-deny",
+};
 
 /// Runs every check, the quickest first.
 pub(crate) fn run() -> Result<()> {
@@ -43,8 +49,20 @@ fn check_sources() -> Result<()> {
     layers::check(&metadata, &std::fs::read_to_string(workspace_root().join("layers.toml")).context("layers.toml")?)?;
     eprintln!("==> Markdown links");
     links::check(&workspace_root())?;
-    eprintln!("==> licences");
-    licences::check(&metadata)
+    check_dependencies()
+}
+
+/// Checks the licences, versions and sources of the dependencies against `deny.toml`. An installed cargo-deny is preferred.
+fn check_dependencies() -> Result<()> {
+    let is_installed = Command::new(CARGO_DENY.program).arg("--version").output().is_ok();
+    let program = if is_installed {
+        PathBuf::from(CARGO_DENY.program)
+    } else {
+        CARGO_DENY.fetch(&cache_directory()).context("cannot download cargo-deny; install it with `cargo install`")?
+    };
+    let mut command = Command::new(program);
+    command.args(["--locked", "check", "licenses", "bans", "sources"]).current_dir(workspace_root());
+    run_step("dependencies", &mut command, "Choose another dependency or version, or add an exception to deny.toml.")
 }
 
 /// Runs rustdoc with warnings denied.
@@ -52,6 +70,12 @@ fn check_documentation() -> Result<()> {
     let mut command = cargo(&["doc", "--workspace", "--no-deps", "--document-private-items", "--quiet"]);
     command.args(["--features", TEST_FEATURES]);
     command.env("RUSTDOCFLAGS", "-D warnings -A rustdoc::private-intra-doc-links");
+    // With the settings that `cargo clippy` passes to cargo, the workspace's crates are not checked a second time.
+    let clippy_driver = std::env::var_os("CARGO").map(|cargo| Path::new(&cargo).with_file_name("clippy-driver"));
+    if let Some(clippy_driver) = clippy_driver.filter(|path| path.exists()) {
+        command.env("RUSTC_WORKSPACE_WRAPPER", clippy_driver);
+        command.env("CLIPPY_ARGS", "-D__CLIPPY_HACKERY__warnings__CLIPPY_HACKERY__");
+    }
     run_step("documentation", &mut command, "Fix the doc comments.")
 }
 

@@ -72,7 +72,7 @@ fn build_root_archive(release: Option<&str>) -> Result<PathBuf> {
     let codename =
         release.or(host_codename).context("/etc/os-release has no VERSION_CODENAME: pass `--debian CODENAME`")?;
     // For any other release, mmdebstrap uses its default sources.
-    let sources = if Some(codename) == host_codename { e2e::debian_sources()? } else { String::new() };
+    let sources = if Some(codename) == host_codename { test_artifacts::debian_sources()? } else { String::new() };
     let options = [
         "--variant=essential",
         "--format=null",

@@ -4,10 +4,10 @@ use crate::artifacts::{self, EMBED_AGENT_VARIABLE};
 use crate::step::{cargo, run_step, target_directory, workspace_root};
 use crate::test;
 use anyhow::{Context, Result};
-use e2e::{INSTALLED_PROGRAM_VARIABLE, PackageFormat};
 use std::fs::{self, File};
 use std::path::PathBuf;
 use std::process::Command;
+use test_artifacts::{INSTALLED_PROGRAM_VARIABLE, PackageFormat};
 
 const FORMATS: [PackageFormat; 2] = [PackageFormat::Tarball, PackageFormat::Deb];
 const PROGRAM: &str = "socialweb-computer";

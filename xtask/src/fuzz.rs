@@ -6,6 +6,7 @@ use clap::Args;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::time::UNIX_EPOCH;
 
 /// The time after which one input counts as a hang. Instrumented code is many times slower than a release build.
 const INPUT_TIMEOUT_SECONDS: u32 = 20;
@@ -95,7 +96,7 @@ fn fuzz(program: &Path, target: &str, directory: &Path, seconds: u32) -> Result<
     }
     let lines: Vec<_> = log.lines().collect();
     eprintln!("{}", lines[lines.len().saturating_sub(FAILURE_LINES)..].join("\n"));
-    let saved_input = directory.join(format!("failure-{}", jiff::Timestamp::now().as_second()));
+    let saved_input = directory.join(format!("failure-{}", UNIX_EPOCH.elapsed()?.as_secs()));
     fs::rename(&last_input, &saved_input).with_context(|| format!("{target} ended before its first input"))?;
     eprintln!("    {target}: failed ({status}). Run `cargo xtask fuzz {target} --input {}`.", saved_input.display());
     Ok(false)

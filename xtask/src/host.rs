@@ -1,5 +1,6 @@
 //! Installs the Debian packages that the xtask commands need.
 
+use crate::step::run_step;
 use anyhow::{Context, Result, bail};
 use std::path::Path;
 use std::process::Command;
@@ -54,22 +55,41 @@ const PACKAGES: &[Package] = &[
 ];
 
 /// The packages that the cluster demo needs.
-const CLUSTER_DEMO_PACKAGES: [&str; 8] = [
-    "qemu-system-x86",
-    "e2fsprogs",
-    "protobuf-compiler",
-    "libprotobuf-dev",
-    "make",
-    "python3-pip",
-    "busybox-static",
-    "xz-utils",
-];
+const CLUSTER_DEMO_PACKAGES: [&str; 6] =
+    ["qemu-system-x86", "e2fsprogs", "make", "python3-pip", "busybox-static", "xz-utils"];
+
+/// The packages that build the etcd driver, which is part of every build of the whole workspace.
+const PROTOBUF_PACKAGES: [&str; 2] = ["protobuf-compiler", "libprotobuf-dev"];
 
 /// The packages for the demo of Idunn, the deployment daemon.
 const IDUNN_DEMO_PACKAGES: [&str; 3] = ["bubblewrap", "git", "nginx"];
 
 /// The packages that build a Debian root file system. `uidmap` is needed only without root.
 const DEBIAN_VM_PACKAGES: [&str; 3] = ["mmdebstrap", "cpio", "uidmap"];
+
+/// The packages that enable a service, with its systemd unit. The tests start their own servers.
+const SERVICES: [(&str, &str); 5] = [
+    ("docker-registry", "docker-registry"),
+    ("etcd-server", "etcd"),
+    ("nginx", "nginx"),
+    ("openssh-server", "ssh"),
+    ("postgresql", "postgresql"),
+];
+
+/// The program that Debian's packages ask before they start a service.
+const SERVICE_POLICY: &str = "/usr/sbin/policy-rc.d";
+
+/// Runs a command while the policy `$0` forbids every start, and removes the policy even after a signal. A policy that
+/// the host already has stays in force.
+const WITH_POLICY_SCRIPT: &str = r#"set -e
+if [ ! -e "$0" ] && [ ! -L "$0" ]; then
+    trap 'rm -f "$0"' EXIT
+    trap 'exit 1' HUP INT TERM
+    printf '#!/bin/sh\nexit 101\n' > "$0"
+    chmod 755 "$0"
+fi
+"$@"
+"#;
 
 /// Installs the packages that the tests need. Without root or apt, the error lists the missing ones.
 ///
@@ -80,12 +100,22 @@ pub(crate) fn install_test_packages() -> Result<()> {
     install_missing(|package| package.name != "cpio" && (package.name != "uidmap" || !is_root()))
 }
 
-/// Installs only the packages that the cluster demo needs. Some of the others start services.
+/// Installs only the packages that the cluster demo needs.
 ///
 /// # Errors
 /// See [`install_test_packages`].
 pub(crate) fn install_cluster_demo_packages() -> Result<()> {
     install_missing(|package| CLUSTER_DEMO_PACKAGES.contains(&package.name))
+}
+
+/// Installs only the packages that `cargo xtask artifacts` needs.
+///
+/// # Errors
+/// See [`install_test_packages`].
+pub(crate) fn install_artifact_packages() -> Result<()> {
+    install_missing(|package| {
+        CLUSTER_DEMO_PACKAGES.contains(&package.name) || PROTOBUF_PACKAGES.contains(&package.name)
+    })
 }
 
 /// Installs only the packages that the Idunn demo needs.
@@ -103,7 +133,7 @@ pub(crate) fn install_idunn_demo_packages() -> Result<()> {
 pub(crate) fn install_debian_vm_packages() -> Result<()> {
     install_missing(|package| match package.name {
         "uidmap" => !is_root(),
-        name => name == "qemu-system-x86" || DEBIAN_VM_PACKAGES.contains(&name),
+        name => name == "qemu-system-x86" || DEBIAN_VM_PACKAGES.contains(&name) || PROTOBUF_PACKAGES.contains(&name),
     })
 }
 
@@ -124,12 +154,31 @@ fn install_missing(is_needed: fn(&Package) -> bool) -> Result<()> {
     eprintln!("==> installing {}", missing.join(", "));
     run_apt_get(&["update", "-q"])?;
     let mut arguments = vec!["install", "-y", "-q", "--no-install-recommends"];
-    arguments.extend(missing);
-    run_apt_get(&arguments)
+    arguments.extend(&missing);
+    run_apt_get(&arguments)?;
+    disable_services(&missing)
+}
+
+/// Keeps the services of newly installed packages from starting at the next boot.
+fn disable_services(packages: &[&str]) -> Result<()> {
+    let units: Vec<&str> =
+        SERVICES.into_iter().filter(|(package, _)| packages.contains(package)).map(|(_, unit)| unit).collect();
+    if units.is_empty() || !Path::new("/run/systemd/system").exists() {
+        return Ok(());
+    }
+    let mut systemctl = Command::new("systemctl");
+    run_step("disabling the new services", systemctl.arg("disable").args(units), "Disable them by hand, and try again.")
+}
+
+/// Returns a command for `program` during which packages start no service.
+fn with_service_policy(policy: &Path, program: &str) -> Command {
+    let mut command = Command::new("sh");
+    command.args(["-c", WITH_POLICY_SCRIPT]).arg(policy).arg(program);
+    command
 }
 
 fn run_apt_get(arguments: &[&str]) -> Result<()> {
-    let output = Command::new("apt-get")
+    let output = with_service_policy(Path::new(SERVICE_POLICY), "apt-get")
         .args(arguments)
         .env("DEBIAN_FRONTEND", "noninteractive")
         .output()
@@ -143,4 +192,24 @@ fn run_apt_get(arguments: &[&str]) -> Result<()> {
 fn is_root() -> bool {
     use std::os::unix::fs::MetadataExt;
     std::fs::metadata("/proc/self").is_ok_and(|process| process.uid() == 0)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_service_policy_lasts_as_long_as_the_command() {
+        let directory = tempfile::tempdir().unwrap();
+        let policy = directory.path().join("policy-rc.d");
+        let run = |script: &str| with_service_policy(&policy, "sh").args(["-c", script]).arg(&policy).status().unwrap();
+        assert_eq!(run("\"$0\" nginx start").code(), Some(101));
+        assert!(!policy.exists());
+        assert_eq!(run("kill $PPID").code(), Some(1));
+        assert!(!policy.exists());
+
+        std::fs::write(&policy, "the host's").unwrap();
+        assert!(run("true").success());
+        assert_eq!(std::fs::read_to_string(&policy).unwrap(), "the host's");
+    }
 }

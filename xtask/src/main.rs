@@ -4,6 +4,7 @@ mod artifacts;
 mod bench;
 mod check;
 mod clients;
+mod conda;
 mod debian;
 mod demo;
 mod dist;
@@ -11,7 +12,6 @@ mod fuzz;
 mod host;
 mod interop;
 mod layers;
-mod licences;
 mod links;
 mod step;
 mod test;
@@ -28,7 +28,7 @@ struct Arguments {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Check formatting, layers, licences, Markdown links, clippy and rustdoc; warnings are errors
+    /// Check formatting, layers, Markdown links, dependencies, clippy and rustdoc; warnings are errors
     Check,
     /// Install prerequisites, then run all checks and tests
     Test(test::Options),

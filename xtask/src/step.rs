@@ -6,11 +6,11 @@ use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
 
-static INCREMENTAL: AtomicBool = AtomicBool::new(true);
+static IS_SINGLE_BUILD: AtomicBool = AtomicBool::new(false);
 
-/// Disables incremental compilation for later cargo commands, which speeds up a clean build by about 20%.
-pub(crate) fn disable_incremental() {
-    INCREMENTAL.store(false, Ordering::Relaxed);
+/// Makes later cargo commands omit incremental state and debug information, which only repay their time in an edit loop.
+pub(crate) fn use_single_build_profile() {
+    IS_SINGLE_BUILD.store(true, Ordering::Relaxed);
 }
 
 /// The root of the workspace.
@@ -29,8 +29,8 @@ pub(crate) fn cargo(arguments: &[&str]) -> Command {
             command.env_remove(name);
         }
     }
-    if !INCREMENTAL.load(Ordering::Relaxed) {
-        command.env("CARGO_INCREMENTAL", "0");
+    if IS_SINGLE_BUILD.load(Ordering::Relaxed) {
+        command.env("CARGO_INCREMENTAL", "0").env("CARGO_PROFILE_DEV_DEBUG", "0");
     }
     command
 }

@@ -1,14 +1,18 @@
 //! `cargo xtask test` and `cargo xtask e2e`: install prerequisites and run the tests.
 
 use crate::artifacts::BuildMode;
-use crate::step::{cache_directory, cargo, disable_incremental, run_step, target_directory};
+use crate::step::{cache_directory, cargo, run_step, target_directory, use_single_build_profile};
 use crate::{artifacts, check, clients, debian, dist, host, interop};
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use clap::Args;
+use std::fs::{self, File};
 use std::process::Command;
+use std::time::Instant;
+use test_artifacts::{CLIENTS_VARIABLE, GUEST_IMAGE_VARIABLE, IDUNN_VARIABLE};
 
 /// The number of end-to-end tests that run in parallel. It is low, because each test runs its own server and VMs.
 const E2E_THREADS: u32 = 3;
+const E2E_HINT: &str = "The failing test is named above; run it alone with `cargo xtask e2e <name>`.";
 
 #[derive(Args)]
 pub(crate) struct Options {
@@ -39,34 +43,51 @@ pub(crate) struct EndToEndOptions {
 
 /// Runs all checks and tests.
 pub(crate) fn run(options: &Options) -> Result<()> {
-    disable_incremental();
+    use_single_build_profile();
     host::install_test_packages()?;
     // Only the last step needs the clients and the node agent. Preparing them in the background uses idle CPU time.
     let e2e_preparation = std::thread::spawn(|| {
         clients::fetch(&artifacts::fetch_kubectl()?)?;
         interop::check()?;
-        artifacts::build_agent(&["--quiet"])
+        artifacts::build_agent()
     });
     check::check_shell_scripts()?;
     check::run()?;
-    // More threads than CPUs, because the slowest tests mostly wait for child processes.
-    let thread_count = 2 * std::thread::available_parallelism()?.get();
-    let test_command = |arguments: &[&str]| {
-        let mut command = cargo(&["test", "--workspace", "--quiet"]);
-        command.args(arguments).env("STORE_CRASH_ROUNDS", options.crash_rounds.to_string());
-        command.env("RUST_TEST_THREADS", thread_count.to_string());
+    let test_command = || {
+        let mut command = cargo(&["test", "--workspace", "--quiet", "--no-fail-fast"]);
+        command.env("STORE_CRASH_ROUNDS", options.crash_rounds.to_string());
         command
     };
-    run_step("building the tests", &mut test_command(&["--no-run"]), "Fix the compiler errors.")?;
-    run_step(
-        "tests",
-        &mut test_command(&[]),
-        "The failing test is named above; run it alone with `cargo test -p <crate> <name>`.",
-    )?;
+    // Everything is built before the first test starts, because a compiler would starve the VMs.
+    artifacts::build_program(BuildMode::Tests)?;
+    run_step("building the tests", test_command().arg("--no-run"), "Fix the compiler errors.")?;
     e2e_preparation.join().map_err(|_| anyhow::anyhow!("the thread that prepares the end-to-end tests panicked"))??;
-    run_e2e_suite(None)?;
+    run_side_by_side(&mut test_command(), &mut prepare_e2e_command(None)?)?;
     eprintln!("\nEverything passed. Next: `cargo xtask demo` shows the product at work.");
     Ok(())
+}
+
+/// Runs the end-to-end tests while cargo runs the other test binaries in turn, so that each side uses the CPU time in which
+/// the other waits. The output of the end-to-end tests is printed last.
+///
+/// Each binary stays one process, because its tests share fixtures, such as the schemas and the compiled test agent.
+fn run_side_by_side(tests: &mut Command, e2e_tests: &mut Command) -> Result<()> {
+    let log_path = target_directory().join("e2e.log");
+    let log = File::create(&log_path).with_context(|| format!("cannot create {}", log_path.display()))?;
+    eprintln!("==> end-to-end tests, logging to {}", log_path.display());
+    let start_time = Instant::now();
+    let mut e2e_process = e2e_tests.stdout(log.try_clone()?).stderr(log).spawn().context("cannot start cargo")?;
+    let tests_result =
+        run_step("tests", tests, "The failing test is named above; run it alone with `cargo test -p <crate> <name>`.");
+    if let Err(error) = &tests_result {
+        eprintln!("    {error:#}");
+    }
+    eprintln!("==> waiting for the end-to-end tests");
+    let e2e_status = e2e_process.wait()?;
+    print!("{}", String::from_utf8_lossy(&fs::read(&log_path)?));
+    ensure!(e2e_status.success(), "end-to-end tests failed ({e2e_status}). {E2E_HINT}");
+    eprintln!("    end-to-end tests: ok, {:.1} s", start_time.elapsed().as_secs_f32());
+    tests_result
 }
 
 /// Runs the end-to-end tests.
@@ -97,7 +118,7 @@ fn run_rental_tests_on_debian() -> Result<()> {
     // One test at a time, because one of them measures the boot.
     let mut tests = prepare_e2e_command_with(Some("rental::"), 1)?;
     tests.args(["--include-ignored", "--nocapture"]);
-    if !e2e::rental::is_debian() {
+    if std::env::var_os(GUEST_IMAGE_VARIABLE).is_none() {
         let dir = target_directory().join("guest-image");
         run_step(
             "building the Debian guest image",
@@ -106,7 +127,7 @@ fn run_rental_tests_on_debian() -> Result<()> {
                 .arg(&dir),
             "See mmdebstrap's output above.",
         )?;
-        tests.env(e2e::rental::IMAGE_VARIABLE, dir);
+        tests.env(GUEST_IMAGE_VARIABLE, dir);
     }
     run_step("VM rentals on Debian", &mut tests, "The guests' console output is above.")
 }
@@ -125,11 +146,7 @@ fn run_cloud_init_test() -> Result<()> {
 
 fn run_e2e_suite(filter: Option<&str>) -> Result<()> {
     interop::install()?;
-    run_step(
-        "end-to-end tests",
-        &mut prepare_e2e_command(filter)?,
-        "The failing test is named above; run it alone with `cargo xtask e2e <name>`.",
-    )
+    run_step("end-to-end tests", &mut prepare_e2e_command(filter)?, E2E_HINT)
 }
 
 /// Builds the artifacts, and returns the command that runs the end-to-end tests.
@@ -141,8 +158,7 @@ fn prepare_e2e_command_with(filter: Option<&str>, thread_count: u32) -> Result<C
     let artifacts = artifacts::build_all(BuildMode::Tests)?;
     let clients_dir = clients::fetch(&artifacts.kubectl)?;
     let (artifacts_variable, artifacts_json) = artifacts.to_variable()?;
-    let idunn = artifacts::build_idunn(BuildMode::Tests)?;
-    let (idunn_variable, idunn_dir) = idunn.to_variable();
+    let idunn_dir = artifacts::build_idunn(BuildMode::Tests)?;
     let mut command = cargo(&["test", "--workspace", "--test", "e2e", "--quiet", "--"]);
     command
         .arg(format!("--test-threads={thread_count}"))
@@ -150,8 +166,8 @@ fn prepare_e2e_command_with(filter: Option<&str>, thread_count: u32) -> Result<C
         .args(filter)
         .env("PATH", interop::search_path())
         .env(artifacts_variable, artifacts_json)
-        .env(e2e::Tools::variable(), clients_dir)
-        .env(idunn_variable, idunn_dir)
+        .env(CLIENTS_VARIABLE, clients_dir)
+        .env(IDUNN_VARIABLE, idunn_dir)
         .env("RUST_LIB_BACKTRACE", "0");
     Ok(command)
 }

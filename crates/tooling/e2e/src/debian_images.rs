@@ -1,6 +1,6 @@
 //! Container images that are built from Debian packages.
 
-use crate::{Registry, program};
+use crate::{Registry, debian_sources, program};
 use anyhow::{Context, Result};
 use serde_json::json;
 use std::fs::{self, File};
@@ -9,9 +9,6 @@ use std::process::Command;
 use std::time::Duration;
 
 const BUILD_TIMEOUT: Duration = Duration::from_secs(1200);
-/// The template with which `apt-get indextargets` prints a `sources.list` line.
-const SOURCE_FORMAT: &str =
-    "deb [signed-by=/usr/share/keyrings/debian-archive-keyring.gpg] $(REPO_URI) $(RELEASE) $(COMPONENT)";
 
 /// A single-layer image with a minimal Debian system and additional packages.
 #[derive(Clone, Copy, Debug)]
@@ -53,11 +50,4 @@ impl DebianImage {
         }
         Ok(layer)
     }
-}
-
-/// This host's apt sources for Debian, one per line. Empty if it has no package lists.
-pub fn debian_sources() -> Result<String> {
-    let mut command = Command::new("apt-get");
-    command.args(["indextargets", "--format", SOURCE_FORMAT, "Created-By: Packages", "Origin: Debian"]);
-    Ok(String::from_utf8(command.output().context("cannot run apt-get")?.stdout)?)
 }

@@ -4,7 +4,6 @@
 //! A [`TestEnv`] runs a server in a temporary directory. Dropping it removes the server, its VMs and its files, even
 //! after a failure. All waits poll observable state and have a timeout.
 
-mod artifacts;
 mod cli;
 mod clients;
 mod debian_images;
@@ -18,7 +17,6 @@ mod kubectl;
 mod machines;
 pub mod market;
 pub mod openbao;
-mod package;
 mod port_forward;
 mod program;
 mod registry;
@@ -29,18 +27,17 @@ mod streaming;
 mod test_env;
 mod wait;
 
-pub use artifacts::{Artifacts, IMAGE};
 pub use cli::Cli;
 pub use clients::{Session, Shell, Tools};
-pub use debian_images::{DebianImage, debian_sources};
+pub use debian_images::DebianImage;
 pub use kubectl::Kubectl;
 pub use machines::{Machine, list as list_machines};
-pub use package::PackageFormat;
 pub use port_forward::PortForward;
 pub use program::CommandOutput;
 pub use registry::Registry;
 pub use streaming::Streaming;
-pub use test_env::{INSTALLED_PROGRAM_VARIABLE, TestEnv};
+pub use test_artifacts::{Artifacts, IMAGE, INSTALLED_PROGRAM_VARIABLE, PackageFormat, debian_sources};
+pub use test_env::TestEnv;
 pub use test_support::stores;
 pub use wait::{WAIT_TIMEOUT, until};
 

@@ -5,7 +5,8 @@
 
 mod image;
 
-pub use image::{IMAGE_VARIABLE, cache_dir, guest_image, is_debian, timeout};
+pub use image::{cache_dir, guest_image, is_debian, timeout};
+pub use test_artifacts::GUEST_IMAGE_VARIABLE as IMAGE_VARIABLE;
 
 use crate::gateway::{block_on, cookie, http_client, output, send, string};
 use crate::market::{Account, Launch, Market, MarketOptions, Network};

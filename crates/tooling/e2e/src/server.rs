@@ -1,6 +1,6 @@
 //! Starts and stops `socialweb-computer serve`.
 
-use crate::artifacts::Artifacts;
+use crate::Artifacts;
 use crate::program;
 use crate::wait::until;
 use anyhow::{Context, Result, ensure};

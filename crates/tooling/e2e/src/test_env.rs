@@ -4,10 +4,8 @@
 //! (*machines*). The *agent* is the program that runs inside each VM. `Artifacts` holds the paths of the built
 //! programs.
 
-use crate::artifacts::Artifacts;
 use crate::kubectl::Kubectl;
 use crate::machines::{self, Machine};
-use crate::package::PackageFormat;
 use crate::program;
 use crate::server::{self, LaunchOptions, Server};
 use crate::wait::{WAIT_TIMEOUT, until};
@@ -18,9 +16,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 use tempfile::TempDir;
-
-/// The environment variable with the absolute path of the program that [`TestEnv::installed`] runs.
-pub const INSTALLED_PROGRAM_VARIABLE: &str = "E2E_INSTALLED_PROGRAM";
+use test_artifacts::{Artifacts, INSTALLED_PROGRAM_VARIABLE, PackageFormat};
 
 /// The timeout of one command. It is longer than the program's own timeouts.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(180);

@@ -8,8 +8,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
-
-const CLIENTS_VARIABLE: &str = "E2E_CLIENTS";
+use test_artifacts::CLIENTS_VARIABLE;
 
 /// The timeout of one command. It is longer than every `--timeout` in the sessions.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(240);

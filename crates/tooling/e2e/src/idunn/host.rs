@@ -21,6 +21,7 @@ use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
+use test_artifacts::IDUNN_VARIABLE;
 
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 const STOP_TIMEOUT: Duration = Duration::from_secs(60);
@@ -31,8 +32,6 @@ const PRIVATE_PORT_COUNT: u16 = 4;
 
 /// The time that the signal thread may need to notice Ctrl-C.
 const INTERRUPT_DELAY: Duration = Duration::from_millis(200);
-
-const PROGRAMS_VARIABLE: &str = "E2E_IDUNN";
 
 /// The directory of the Idunn executables.
 #[derive(Clone, Debug)]
@@ -50,16 +49,16 @@ impl Programs {
     /// # Errors
     /// Fails if the variable is not set, as outside `cargo xtask e2e`.
     pub fn from_environment() -> Result<Self> {
-        let directory = std::env::var_os(PROGRAMS_VARIABLE);
+        let directory = std::env::var_os(IDUNN_VARIABLE);
         let directory =
-            directory.with_context(|| format!("{PROGRAMS_VARIABLE} is not set: run `cargo xtask e2e idunn`"))?;
+            directory.with_context(|| format!("{IDUNN_VARIABLE} is not set: run `cargo xtask e2e idunn`"))?;
         Ok(Self(directory.into()))
     }
 
     /// Returns the name and value of the variable that [`Self::from_environment`] reads.
     #[must_use]
     pub fn to_variable(&self) -> (&'static str, &Path) {
-        (PROGRAMS_VARIABLE, &self.0)
+        (IDUNN_VARIABLE, &self.0)
     }
 }
 

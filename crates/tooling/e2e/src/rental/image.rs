@@ -12,9 +12,7 @@ use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
-
-/// The environment variable that names the directory of a Debian image, to use instead of the minimal one.
-pub const IMAGE_VARIABLE: &str = "E2E_GUEST_IMAGE";
+use test_artifacts::GUEST_IMAGE_VARIABLE;
 
 const DEBIAN_TIMEOUT: Duration = Duration::from_secs(900);
 const MINIMAL_TIMEOUT: Duration = Duration::from_secs(240);
@@ -50,7 +48,7 @@ const FILES: [(&str, &str); 9] = [
 
 /// Returns whether VMs boot the Debian image, as they do under `cargo xtask e2e rental`.
 pub fn is_debian() -> bool {
-    std::env::var_os(IMAGE_VARIABLE).is_some()
+    std::env::var_os(GUEST_IMAGE_VARIABLE).is_some()
 }
 
 /// The timeout for a step that includes booting a VM.
@@ -60,7 +58,7 @@ pub fn timeout() -> Duration {
 
 /// Returns the directory of the guest image. The minimal image is built once and cached.
 pub fn guest_image() -> Result<PathBuf> {
-    if let Some(dir) = std::env::var_os(IMAGE_VARIABLE) {
+    if let Some(dir) = std::env::var_os(GUEST_IMAGE_VARIABLE) {
         return Ok(dir.into());
     }
     let mut hasher = DefaultHasher::new();

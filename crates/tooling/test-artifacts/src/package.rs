@@ -1,12 +1,10 @@
 //! Builds the release tarball and Debian package. `cargo xtask dist` and the installation tests share this code.
 
-use crate::program;
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::Duration;
 
 const NAME: &str = "socialweb-computer";
 const VERSION: &str = env!("CARGO_PKG_VERSION");
@@ -18,7 +16,7 @@ const DOCUMENTS: [(&str, &str); 2] = [
 ];
 const MAINTAINER_SCRIPTS: [(&str, &str); 2] =
     [("postinst", include_str!("package/postinst")), ("postrm", include_str!("package/postrm"))];
-const TOOL_TIMEOUT: Duration = Duration::from_secs(600);
+const TOOL_TIMEOUT: &str = "600s";
 
 /// The format of a package.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -142,6 +140,15 @@ Description: virtual Kubernetes clusters whose nodes scale to zero
     ))
 }
 
-fn run_tool(command: &mut Command) -> Result<String> {
-    program::run(command, b"", TOOL_TIMEOUT)?.ok()
+fn run_tool(command: &Command) -> Result<String> {
+    let mut bounded = Command::new("timeout");
+    bounded.args(["--foreground", TOOL_TIMEOUT]).arg(command.get_program()).args(command.get_args());
+    let output = bounded.output().with_context(|| format!("{command:?} cannot be started"))?;
+    ensure!(
+        output.status.success(),
+        "{command:?} failed ({}): {}",
+        output.status,
+        String::from_utf8_lossy(&output.stderr)
+    );
+    Ok(String::from_utf8(output.stdout)?)
 }

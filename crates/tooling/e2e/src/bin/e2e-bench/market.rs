@@ -3,10 +3,8 @@
 //! It runs a cluster server (the *gateway*), a relay and one bidder as separate processes, with real VMs. A rental
 //! (*contract*) begins with the gateway's request for proposals (RFP), and is confirmed by the bidder's *receipt*.
 
-use crate::artifacts::{self, BuildMode};
-use crate::host;
 use anyhow::{Context, Result, ensure};
-use clap::Parser;
+use clap::Args;
 use e2e::gateway::string;
 use e2e::market::{Launch, Market, MarketOptions, Network};
 use e2e::{Artifacts, IMAGE, Kubectl, WAIT_TIMEOUT, until};
@@ -19,8 +17,7 @@ use std::time::{Duration, Instant};
 const SETTLE_TIME: Duration = Duration::from_secs(12);
 const MEMORY_SAMPLES: u32 = 5;
 
-#[derive(Parser)]
-#[command(bin_name = "cargo xtask bench market")]
+#[derive(Args)]
 pub(super) struct Options {
     /// Number of measured Pod starts per provider. One additional round runs first, to fill the caches
     #[arg(long, default_value_t = 9, value_parser = clap::value_parser!(u32).range(1..))]
@@ -31,18 +28,10 @@ pub(super) struct Options {
     /// Number of idle clusters to create
     #[arg(long, default_value_t = 200)]
     idle_clusters: u32,
-    /// Measure the programs that E2E_ARTIFACTS names instead of building with optimisations
-    #[arg(long)]
-    no_build: bool,
 }
 
 pub(super) fn run(options: &Options) -> Result<()> {
-    let artifacts = if options.no_build {
-        Artifacts::from_environment()?
-    } else {
-        host::install_cluster_demo_packages()?;
-        artifacts::build_all(BuildMode::Release)?
-    };
+    let artifacts = Artifacts::from_environment()?;
     let cluster_limit = format!("--account-max-clusters={}", options.idle_clusters.saturating_add(3));
     let gateway_flags = [&cluster_limit, "--gateway-rate-limit=100000", "--default-node-provider=market"];
     let market_options = MarketOptions { gateway: Launch::with_flags(&gateway_flags), ..MarketOptions::new(1) };

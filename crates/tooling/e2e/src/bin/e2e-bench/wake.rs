@@ -1,24 +1,18 @@
 //! `cargo xtask bench wake`: the time from creating a Pod at zero nodes until its container runs.
 
-use crate::artifacts::{self, BuildMode};
-use crate::host;
-use crate::step::target_directory;
+use crate::cache_directory;
 use anyhow::{Context, Result};
-use clap::Parser;
+use clap::Args;
 use e2e::{Artifacts, DebianImage, IMAGE, Kubectl, Registry, TestEnv, WAIT_TIMEOUT};
 use serde_json::{Value, json};
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-#[derive(Parser)]
-#[command(bin_name = "cargo xtask bench wake")]
+#[derive(Args)]
 pub(super) struct Options {
     /// Number of measured rounds. One additional round runs first, to fill the caches
     #[arg(long, default_value_t = 9, value_parser = clap::value_parser!(u32).range(1..))]
     runs: u32,
-    /// Build the control plane with optimisations. The node agent always has them
-    #[arg(long)]
-    release: bool,
     /// Also measure another version: the target/bin of its checkout, built with the same profile
     #[arg(long, value_name = "DIR")]
     baseline: Option<PathBuf>,
@@ -34,12 +28,11 @@ struct Case<'a> {
 }
 
 pub(super) fn run(options: &Options) -> Result<()> {
-    host::install_test_packages()?;
-    let artifacts = artifacts::build_all(if options.release { BuildMode::Release } else { BuildMode::Tests })?;
+    let artifacts = Artifacts::from_environment()?;
     let registry = Registry::start()?;
-    let postgres_image = DebianImage::POSTGRES.push(&registry, &target_directory().join("tmp"))?;
+    let postgres_image = DebianImage::POSTGRES.push(&registry, &cache_directory()?)?;
     let env = TestEnv::new(artifacts.clone(), &[&registry.serve_flag()])?;
-    let baseline_cache_flag = format!("--cache={}", target_directory().join("tmp/baseline-cache").display());
+    let baseline_cache_flag = format!("--cache={}", cache_directory()?.join("baseline-cache").display());
     let baseline_env = options.baseline.as_ref().map(|directory| {
         let (program, agent) = (directory.join("socialweb-computer"), directory.join("socialweb-node"));
         TestEnv::new(Artifacts { program, agent, ..artifacts }, &[&baseline_cache_flag])

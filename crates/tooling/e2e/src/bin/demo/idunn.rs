@@ -1,17 +1,13 @@
 //! `cargo xtask demo idunn`: deploys a stateful service, upgrades it and injects failures.
 
-use super::Options;
-use crate::artifacts::{self, BIN_DIR};
-use crate::host;
-use anyhow::{Result, ensure};
-use e2e::idunn::{Host, InterruptHandler, run_scenario};
+use anyhow::Result;
+use e2e::idunn::{Host, InterruptHandler, Programs, run_scenario};
 use std::time::Instant;
+use test_artifacts::BIN_DIR;
 
 /// Runs the demo in a temporary directory.
-pub(super) fn run(options: &Options) -> Result<()> {
-    ensure!(options.runs == 1, "`--runs` applies only to the clusters demo");
-    host::install_idunn_demo_packages()?;
-    let programs = artifacts::build_idunn(options.build_mode())?;
+pub(super) fn run() -> Result<()> {
+    let programs = Programs::from_environment()?;
     let interrupt_handler = InterruptHandler::install()?;
     let start_time = Instant::now();
     let host = Host::new(programs)?;

@@ -4,11 +4,9 @@
 //! proxy. The host has no route to Pods, so that proxy reaches the Pod through a LoadBalancer port. The rate of the
 //! port alone is measured too, as an upper bound for any HTTP proxy on this path.
 
-use crate::artifacts::{self, BuildMode};
-use crate::host;
-use crate::step::target_directory;
+use crate::cache_directory;
 use anyhow::{Context, Result, ensure};
-use clap::Parser;
+use clap::Args;
 use e2e::ingress::{LISTEN_FLAG, Site, free_port, single_port_flag, wait_until_asleep};
 use e2e::{Artifacts, DebianImage, Kubectl, Registry, TestEnv, WAIT_TIMEOUT};
 use serde_json::{Value, json};
@@ -18,8 +16,7 @@ use std::time::Instant;
 
 const CLUSTER: &str = "bench";
 
-#[derive(Parser)]
-#[command(bin_name = "cargo xtask bench ingress")]
+#[derive(Args)]
 pub(super) struct Options {
     /// Number of measured rounds. One additional round runs first, to fill the caches
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..))]
@@ -30,20 +27,12 @@ pub(super) struct Options {
     /// Number of concurrent keep-alive connections
     #[arg(long, default_value_t = 32)]
     connections: u32,
-    /// Build the control plane with optimisations. The node agent always has them
-    #[arg(long)]
-    release: bool,
-    /// Build nothing, and measure the programs in `E2E_ARTIFACTS` (see `cargo xtask artifacts`)
-    #[arg(long, conflicts_with = "release")]
-    no_build: bool,
 }
 
 pub(super) fn run(options: &Options) -> Result<()> {
-    host::install_test_packages()?;
-    let build_mode = if options.release { BuildMode::Release } else { BuildMode::Tests };
-    let artifacts = if options.no_build { Artifacts::from_environment()? } else { artifacts::build_all(build_mode)? };
+    let artifacts = Artifacts::from_environment()?;
     let registry = Registry::start()?;
-    let manifest = deployment(&DebianImage::NGINX.push(&registry, &target_directory().join("tmp"))?).to_string();
+    let manifest = deployment(&DebianImage::NGINX.push(&registry, &cache_directory()?)?).to_string();
     let env = TestEnv::new(artifacts, &[&registry.serve_flag(), LISTEN_FLAG, &single_port_flag()?])?;
     let kubectl = env.cluster(CLUSTER, &["--hold=1"])?;
     registry.create_secret(&kubectl, "registry")?;

@@ -1,0 +1,39 @@
+//! The benchmarks that run real VMs. `cargo xtask bench` builds the artifacts and runs this program.
+
+mod ingress;
+mod market;
+mod wake;
+
+use anyhow::{Context, Result};
+use clap::Parser;
+use std::path::PathBuf;
+
+/// The flags that xtask handles and removes.
+const BUILD_FLAGS: &str = "Build options:
+      --release   Build the control plane with optimisations. `market` and the node agent always have them
+      --no-build  Measure the programs in `E2E_ARTIFACTS` (see `cargo xtask artifacts`)";
+
+#[derive(Parser)]
+#[command(bin_name = "cargo xtask bench")]
+enum Benchmark {
+    #[command(after_help = BUILD_FLAGS)]
+    Ingress(ingress::Options),
+    #[command(after_help = BUILD_FLAGS)]
+    Market(market::Options),
+    #[command(after_help = BUILD_FLAGS)]
+    Wake(wake::Options),
+}
+
+fn main() -> Result<()> {
+    match Benchmark::parse() {
+        Benchmark::Ingress(options) => ingress::run(&options),
+        Benchmark::Market(options) => market::run(&options),
+        Benchmark::Wake(options) => wake::run(&options),
+    }
+}
+
+/// Returns `target/tmp`, in which the end-to-end tests also cache their images.
+fn cache_directory() -> Result<PathBuf> {
+    let program = std::env::current_exe()?;
+    Ok(program.ancestors().nth(2).context("this program is not in a target directory")?.join("tmp"))
+}
