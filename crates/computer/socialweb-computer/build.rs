@@ -4,6 +4,7 @@
 //! `SOCIALWEB_EMBED_AGENT` is `build`, `off`, or the absolute path of a prebuilt agent. The default is `build` for the
 //! release profile and for `cargo install --git`, and `off` otherwise.
 
+use std::collections::BTreeSet;
 use std::hash::{DefaultHasher, Hasher as _};
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
@@ -63,9 +64,6 @@ fn embeds_by_default() -> bool {
 /// Builds the static agent with a nested cargo. It needs its own target directory, because the outer cargo has locked
 /// the main one.
 fn build_agent(target_dir: &Path) -> Result<PathBuf, String> {
-    for input in ["Cargo.toml", "Cargo.lock", "crates"] {
-        println!("cargo::rerun-if-changed={WORKSPACE_ROOT}/{input}");
-    }
     let mut cargo = Command::new(env::var_os("CARGO").ok_or("CARGO is not set")?);
     // An explicit target keeps `crt-static` away from build scripts and procedural macros.
     cargo.args(["build", "--locked", "--profile", "node", "--target", GUEST_TARGET, "--package", AGENT_PACKAGE]);
@@ -88,5 +86,23 @@ fn build_agent(target_dir: &Path) -> Result<PathBuf, String> {
              Debian, glibc-static on Fedora)"
         ));
     }
-    Ok(target_dir.join(GUEST_TARGET).join("node").join(AGENT_PACKAGE))
+    let agent = target_dir.join(GUEST_TARGET).join("node").join(AGENT_PACKAGE);
+    watch_inputs(&agent.with_extension("d"))?;
+    Ok(agent)
+}
+
+/// Makes cargo rerun this script when one of the agent's source files or manifests changes. `dep_info` has the form
+/// `OUTPUT: INPUT INPUT`, with a backslash before each space in a path.
+fn watch_inputs(dep_info: &Path) -> Result<(), String> {
+    let text = fs::read_to_string(dep_info).map_err(|error| format!("cannot read {}: {error}", dep_info.display()))?;
+    let mut inputs = BTreeSet::from(["Cargo.toml", "Cargo.lock"].map(|name| Path::new(WORKSPACE_ROOT).join(name)));
+    for source in text.trim_end().replace("\\ ", "\0").split(' ').skip(1) {
+        let source = PathBuf::from(source.replace('\0', " "));
+        inputs.extend(source.ancestors().map(|directory| directory.join("Cargo.toml")).find(|path| path.exists()));
+        inputs.insert(source);
+    }
+    for input in inputs {
+        println!("cargo::rerun-if-changed={}", input.display());
+    }
+    Ok(())
 }
