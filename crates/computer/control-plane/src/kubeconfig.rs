@@ -4,7 +4,7 @@ use apimachinery::parse::yaml;
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use controller_runtime::ClientCredential;
 use serde_json::{Value, json};
-use std::io::{self, Write as _};
+use std::io;
 use std::path::Path;
 
 /// The name of the cluster, the user and the context.
@@ -37,11 +37,7 @@ pub(crate) fn write(file: &Path, kubeconfig: &str) -> io::Result<()> {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
         _ => {}
     }
-    let mut temp_file = tempfile::NamedTempFile::new_in(file.parent().unwrap_or(file))?;
-    temp_file.write_all(kubeconfig.as_bytes())?;
-    temp_file.as_file().sync_all()?;
-    temp_file.persist(file)?;
-    Ok(())
+    durable_files::AtomicFile::new(file).write(kubeconfig)
 }
 
 fn is_generated(text: &[u8]) -> bool {

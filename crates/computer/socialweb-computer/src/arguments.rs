@@ -27,6 +27,7 @@ pub(crate) mod renting;
 mod replicas;
 pub(crate) mod request;
 pub(crate) mod secret;
+pub(crate) mod serve;
 pub(crate) mod service;
 pub(crate) mod ssh_gateway;
 pub(crate) mod store;
@@ -74,11 +75,14 @@ pub(crate) fn command_tree() -> clap::Command {
 
 /// Parses a command line, whose first word is the program, and resolves an alias to its command.
 pub(crate) fn parse(words: impl IntoIterator<Item = OsString>) -> Result<(GlobalFlags, Command), clap::Error> {
-    let matches = aliases::add_to(command_tree()).try_get_matches_from(words)?;
-    let command = match matches.subcommand_name() {
+    let matches = serve::match_words(|| aliases::add_to(command_tree()), &Vec::from_iter(words))?;
+    let mut command = match matches.subcommand_name() {
         Some(name) if Alias::has_subcommand(name) => Alias::from_arg_matches(&matches)?.resolve()?,
         _ => Command::from_arg_matches(&matches)?,
     };
+    if let Command::Serve(command) = &mut command {
+        command.command_line = serve::matches_with_file(&matches).cloned();
+    }
     Ok((GlobalFlags::from_arg_matches(&matches)?, command))
 }
 
@@ -112,7 +116,7 @@ pub(crate) enum Command {
     /// Run the control plane: API server, controllers and this host's microVMs
     #[command(mut_args(help::hide_unless_common))]
     #[command(after_help = "These are the common flags. --help lists all.", after_long_help = "")]
-    Serve(Box<ServeOptions>),
+    Serve(Box<serve::ServeCommand>),
     /// Run a relay for hosts that have no inbound port
     #[command(subcommand)]
     Relay(RelayCommand),

@@ -57,10 +57,10 @@ fn run(paths: &Paths, output: Format, command: Command) -> anyhow::Result<ExitCo
             }
             BidderCommand::Image(command) => commands::guest_image::run(paths, output, command),
         },
-        Command::Serve(options) => {
+        Command::Serve(command) => {
             // Best effort: `SCHED_BATCH` keeps woken controllers from preempting request handlers.
             let _ = os_linux::sched::set_batch_policy();
-            block_on(serve::run(paths, *options))
+            block_on(serve::run(paths, *command))
         }
         Command::Relay(RelayCommand::Link(options)) => block_on(commands::relay::run(output, *options)),
         Command::Relay(RelayCommand::Ingress(options)) => block_on(commands::ingress_relay::run(output, *options)),

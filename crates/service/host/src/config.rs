@@ -84,6 +84,14 @@ impl Config {
         Ok(Self { path: path.to_owned(), flags, keys, arguments })
     }
 
+    /// Replaces the value of `key` with `arguments`, each of the form `--key` or `--key=value`.
+    pub fn replace(&mut self, key: &str, arguments: Vec<String>) {
+        let flag = format!("--{key}");
+        self.arguments.retain(|argument| argument.split('=').next() != Some(flag.as_str()));
+        self.arguments.extend(arguments);
+        self.keys.retain(|(name, _)| name != key);
+    }
+
     /// Validates the values, and the rules between keys. `extra_arguments` are parsed with them.
     ///
     /// # Errors
@@ -134,7 +142,7 @@ fn to_arguments(flags: &Command, key: &str, value: &DeValue<'_>) -> std::result:
         return Err(format!("`{key}` is a table, but the file has no sections; put each key at the top level"));
     }
     if let Some((_, flag)) = RESERVED_KEYS.iter().find(|(reserved, _)| *reserved == key) {
-        return Err(format!("`{key}` cannot be set in this file; pass {flag} to `install`"));
+        return Err(format!("`{key}` cannot be set in this file; pass {flag} to `install` or `serve`"));
     }
     let flag =
         flags.get_arguments().find(|flag| flag.get_long() == Some(key)).ok_or_else(|| unknown_key(flags, key))?;

@@ -107,7 +107,9 @@ impl Alias {
                 let state_dir = options.state_dir.clone();
                 Command::Bidder(BidderArguments { state_dir, command: BidderCommand::Run(options) })
             }
-            Self::Run(RunAlias::Gateway(RunGatewayCommand::Ssh(options))) => Command::Serve(Box::new(options.serve)),
+            Self::Run(RunAlias::Gateway(RunGatewayCommand::Ssh(options))) => {
+                Command::Serve(Box::new(options.serve.into()))
+            }
             Self::Run(RunAlias::Relay(options)) => Command::Relay(RelayCommand::Link(options)),
             Self::Run(RunAlias::IngressRelay(options)) => Command::Relay(RelayCommand::Ingress(options)),
             Self::Run(RunAlias::Expose(options)) => Command::Expose(options),

@@ -102,12 +102,6 @@ impl BidderOptions {
         let Self { agent, kernel, egress, cpu, .. } = self.clone();
         MachineOptions { agent, kernel, egress, cpu, images: Vec::new() }
     }
-
-    /// Replaces the agent, kernel, egress and CPU flags with those in `machines`.
-    pub(crate) fn set_machines(&mut self, machines: MachineOptions) {
-        (self.agent, self.kernel, self.egress) = (machines.agent, machines.kernel, machines.egress);
-        self.cpu = machines.cpu;
-    }
 }
 
 #[derive(Args, Clone, Debug)]
@@ -119,9 +113,6 @@ pub(crate) struct GuestImageFlags {
     /// The digest that `bidder image build` printed. The bidder refuses any other image
     #[arg(long, value_name = "HEX", value_parser = parse_sha256, requires = "guest_image")]
     pub(crate) guest_image_sha256: Option<String>,
-    /// Whether the image may be built or replaced while the bidder runs.
-    #[arg(skip)]
-    pub(crate) reload: bool,
 }
 
 fn parse_sha256(text: &str) -> Result<String, &'static str> {

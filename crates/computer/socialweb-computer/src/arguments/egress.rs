@@ -16,11 +16,6 @@ pub(crate) struct EgressFlags {
 }
 
 impl EgressFlags {
-    /// Adds a port as `--node-allow-host-port` does.
-    pub(crate) fn allow_host_port(&mut self, port: u16) {
-        self.node_allow_host_port.push(port);
-    }
-
     pub(crate) fn options(&self) -> EgressOptions {
         let mut options = EgressOptions::default();
         options.host_ports.clone_from(&self.node_allow_host_port);

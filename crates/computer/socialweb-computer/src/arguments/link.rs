@@ -34,10 +34,6 @@ impl LinkArguments {
         !self.link_relay.is_empty()
     }
 
-    pub(crate) fn relay_urls(&self) -> Vec<String> {
-        self.link_relay.iter().map(ToString::to_string).collect()
-    }
-
     /// Returns the options of an endpoint that dials private addresses only in `allowed_networks`.
     pub(crate) fn options(&self, allowed_networks: &[Network]) -> Result<links::Options> {
         ensure!(self.link_relay.len() <= MAX_RELAYS, "pass --link-relay at most {MAX_RELAYS} times");

@@ -56,12 +56,6 @@ pub(crate) struct RentingFlags {
     pub(crate) release_unknown_vms: bool,
 }
 
-impl RentingFlags {
-    pub(crate) fn is_enabled(&self) -> bool {
-        !self.market_relays.is_empty() || !self.market_bidders.is_empty()
-    }
-}
-
 /// The flags of `cluster create` and `cluster update`.
 #[derive(Args, Clone, Debug, Default)]
 #[command(next_help_heading = "Compute market")]

@@ -9,16 +9,15 @@ use crate::arguments::account::{AccountCommand, Limit, LimitOverrides};
 use crate::output::{Format, Progress, table};
 use crate::paths::Paths;
 use anyhow::{Context, Result, ensure};
-use api::account::{self, AccountUsage, DENIED_ANNOTATION, Denial, MemoryUsage, workspace_name, workspace_path};
+use api::account::{
+    self, AccountUsage, DENIED_ANNOTATION, Denial, MemoryUsage, SUSPENDED_AT_ANNOTATION, workspace_name, workspace_path,
+};
 use api::{Cluster, Workspace};
 use atproto::AtIdentifier;
 use controller_runtime::{ApiKind, Client, DeleteOptions, ListOptions, Patch};
 use serde_json::{Map, Value, json};
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
-
-/// The Workspace annotation with the time of the last suspension. Changing it invalidates the account's sessions.
-pub(crate) const SUSPENDED_AT_ANNOTATION: &str = "socialweb.computer/suspended-at";
 
 /// How long to wait for a deletion, which includes releasing the account's VMs.
 const DELETE_TIMEOUT: Duration = Duration::from_secs(120);

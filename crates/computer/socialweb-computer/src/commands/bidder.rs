@@ -6,7 +6,6 @@ use crate::arguments::bidder::ControlCommand;
 use crate::kubeconfig;
 use crate::output::{Format, Progress, table};
 use crate::paths::Paths;
-use crate::serve::bidder::OperatorAction;
 use anyhow::{Context, Result, ensure};
 use bidder::{IDENTITY_NAME, Status, VmStatus};
 use controller_runtime::Client;
@@ -15,6 +14,7 @@ use market_protocol::bidder::{Bid, Usage};
 use market_protocol::records::Resources;
 use serde::Serialize;
 use serde_json::json;
+use server::bidder::OperatorAction;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 

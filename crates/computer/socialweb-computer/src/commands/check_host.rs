@@ -11,8 +11,7 @@ use std::process::ExitCode;
 
 /// Runs the command. The exit code is nonzero if a finding prevents nodes from starting.
 pub(crate) async fn run(paths: &Paths, output: Format, vm_flags: MachineOptions) -> Result<ExitCode> {
-    let mut options = serve::host_options(paths, &vm_flags)?;
-    options.egress = vm_flags.egress.options();
+    let options = serve::host_options(paths, &vm_flags)?;
     let findings = microvm::check_host(&options);
     let findings_json: Vec<_> = findings
         .iter()

@@ -4,10 +4,10 @@
 use crate::arguments::images::ImageCommand;
 use crate::output::{Format, table};
 use crate::paths::Paths;
-use crate::serve::images::{import, open_store};
 use anyhow::{Context, Result, ensure};
 use images::{CacheLimits, Listed, Source};
 use serde_json::json;
+use server::images::{import, open_store};
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::process::ExitCode;

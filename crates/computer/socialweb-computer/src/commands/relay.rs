@@ -11,7 +11,7 @@ use std::process::ExitCode;
 /// Prints the relay's URL, and serves until SIGINT or SIGTERM.
 pub(crate) async fn run(output: Format, options: RelayOptions) -> Result<ExitCode> {
     runtime::logging::init(options.log_format.parse()?, &runtime::logging::filter_from_env(options.log.as_deref()))?;
-    crate::serve::file_limit::raise();
+    server::file_limit::raise();
     let shutdown = Shutdown::new();
     shutdown.trigger_on_signals().context("cannot handle signals")?;
     let relay = Relay::start(options.server_options()).await.context("cannot start the relay")?;

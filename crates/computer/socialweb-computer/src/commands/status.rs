@@ -6,43 +6,13 @@ use crate::paths::Paths;
 use anyhow::{Context, Result};
 use api::{Cluster, NodeClaim};
 use controller_runtime::ListOptions;
-use replicas::{Phase, Shard, Shards, Table};
-use serde::{Deserialize, Serialize};
+use replicas::Shard;
 use serde_json::json;
+use server::ReplicaStatus;
 use std::process::ExitCode;
 
 /// Exit code for a stopped server. It matches `systemctl status`.
 const EXIT_NOT_RUNNING: u8 = 3;
-
-/// One of the servers on an external store.
-#[derive(Serialize, Deserialize)]
-pub(crate) struct ReplicaStatus {
-    name: String,
-    address: String,
-    phase: Phase,
-    /// Whether it is the server of this state directory.
-    local: bool,
-    /// Whether it runs the gateway and the other tasks that exist once per store.
-    leader: bool,
-    /// The groups of clusters that it owns.
-    shards: Shards,
-    /// The number of clusters in those shards. The command computes it.
-    clusters: usize,
-}
-
-/// Describes the replicas. `serve` writes the result to a file for this command.
-pub(crate) fn replicas_in(table: &Table, local_name: &str) -> Vec<ReplicaStatus> {
-    let describe = |(name, member): (&String, &replicas::Member)| ReplicaStatus {
-        name: name.clone(),
-        address: member.address.clone(),
-        phase: member.phase,
-        local: name == local_name,
-        leader: member.shards.contains(Shard::ROOT),
-        shards: member.shards,
-        clusters: 0,
-    };
-    table.members.iter().map(describe).collect()
-}
 
 /// Returns an empty list for a server with the embedded store.
 fn read_replicas(paths: &Paths) -> Result<Vec<ReplicaStatus>> {

@@ -5,11 +5,11 @@
 use crate::arguments::store::StoreCommand;
 use crate::output::Format;
 use crate::paths::{Paths, private_directory};
-use crate::serve::encryption::{retry_while_locked, with_hint, with_shared_hint};
-use crate::serve::stores::{lock_state, require_embedded, require_unused, store_path, write_store_file};
 use anyhow::{Context, Result, ensure};
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 use serde_json::json;
+use server::encryption::{retry_while_locked, with_hint, with_shared_hint};
+use server::stores::{lock_state, require_embedded, require_unused, store_path, write_store_file};
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;

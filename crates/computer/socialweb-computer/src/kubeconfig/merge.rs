@@ -72,7 +72,7 @@ fn merge(existing: &[u8], generated: &str) -> Result<(String, String)> {
     }
     let context = new["contexts"][0]["name"].as_str().unwrap_or_default().to_owned();
     config["current-context"] = context.as_str().into();
-    Ok((super::to_yaml(config)?, context))
+    Ok((server::kubeconfig::to_yaml(config)?, context))
 }
 
 /// Decodes UTF-8, or the UTF-16 that Windows PowerShell writes.

@@ -4,9 +4,6 @@
 //! *agent* of the guest's owner, and the owner's gateway confirms that with an *association* record. `run request` in
 //! the guest then rents as this account.
 
-use super::bidder::local_repository::LocalRepository;
-use super::{encryption, relay_exposure};
-use crate::arguments::bidder::IdentityFlags;
 use crate::commands::request::guest::{self, Account};
 use crate::paths::private_directory;
 use anyhow::{Context, Result, bail};
@@ -19,6 +16,8 @@ use market_protocol::records::{Association, AssociationRequest};
 use market_protocol::{Record, RecordUri, rkey};
 use rental::GuestAccountConfig;
 use runtime::{Backoff, BackoffOptions, logging};
+use server::bidder::{LocalRepository, LocalRepositoryConfig};
+use server::{encryption, relay_exposure};
 use std::net::Ipv4Addr;
 use std::path::Path;
 use std::process::ExitCode;
@@ -40,13 +39,18 @@ pub(crate) async fn run() -> Result<ExitCode> {
     let urls = servers.relays.iter().chain(&servers.jetstreams).chain(&servers.handle_resolver);
     let _forwarders = agent.forward_loopback(urls.chain([&servers.plc_url, &ingress_relay]));
 
-    let flags = identity_flags(&config)?;
+    let relay = Some(config.ingress_relay.clone());
+    let addresses = LocalRepositoryConfig { listen: (Ipv4Addr::LOCALHOST, 0).into(), url: None, relay };
+    addresses.validate(&servers.plc_url)?;
+    let allowed_networks: Vec<atproto::Network> =
+        guest::allowed_network(&config).map(str::parse).into_iter().collect::<Result<_, _>>()?;
     let directory = Path::new(guest::STATE_DIRECTORY).join("account");
     private_directory(&directory)?;
     let store = encryption::open_store(&directory, None).await?;
-    let local = LocalRepository::start(&flags, HANDLE, store.clone(), &vault::Embedded::new(store), &mut 0).await?;
-    let http = HttpClient::new(HttpOptions { allowed_networks: flags.atproto_networks, ..HttpOptions::default() });
-    let resolver = Resolver::new(http, ResolverOptions::new(flags.plc_url, HandleResolution::DnsAndHttps));
+    let vault = vault::Embedded::new(store.clone());
+    let local = LocalRepository::start(&addresses, &allowed_networks, HANDLE, store, &vault, &mut 0).await?;
+    let http = HttpClient::new(HttpOptions { allowed_networks, ..HttpOptions::default() });
+    let resolver = Resolver::new(http, ResolverOptions::new(servers.plc_url.clone(), HandleResolution::DnsAndHttps));
 
     let did = local.repository.did();
     request_association(&agent, &config, &local, &resolver).await?;
@@ -60,21 +64,6 @@ pub(crate) async fn run() -> Result<ExitCode> {
     let message = guest::release_all().await.err().map(|error| format!("{:.256}", format!("{error:#}")));
     agent.control_plane().publish(&R2Released { ok: message.is_none(), message }).await?;
     std::future::pending().await
-}
-
-fn identity_flags(config: &GuestAccountConfig) -> Result<IdentityFlags> {
-    Ok(IdentityFlags {
-        account: None,
-        password_file: None,
-        sign_in_port: None,
-        local_repository: Some((Ipv4Addr::LOCALHOST, 0).into()),
-        local_repository_url: None,
-        local_repository_relay: Some(config.ingress_relay.clone()),
-        operator: None,
-        plc_url: config.servers.plc_url.clone(),
-        handle_resolver: None,
-        atproto_networks: guest::allowed_network(config).map(str::parse).into_iter().collect::<Result<_, _>>()?,
-    })
 }
 
 /// Publishes the account and its side of the association, and reports its DID to the owner.

@@ -1,7 +1,6 @@
-//! `run service`: runs the gateway or the bidder from a configuration file. An installed service runs this command.
+//! `service run`: runs the gateway or the bidder from a configuration file. An installed service runs this command.
 
-use super::vaults::Selection;
-use super::{bidder, confinement, encryption, renting};
+use super::{bidder, config_file, server_config};
 use crate::arguments::ServeOptions;
 use crate::arguments::bidder::BidderOptions;
 use crate::arguments::service::RunServiceOptions;
@@ -10,9 +9,9 @@ use crate::paths::Paths;
 use crate::{kubeconfig, output};
 use anyhow::{Context, Result};
 use clap::{Args, FromArgMatches};
-use host::config::{self, Config};
 use host::process::{Child, ProcessType};
 use host::{BuildInfo, Role};
+use server::encryption;
 use std::path::Path;
 use std::process::ExitCode;
 
@@ -24,39 +23,33 @@ const STATE_FORMAT: u32 = 2;
 /// Runs the command.
 pub(crate) fn run(paths: &Paths, options: &RunServiceOptions) -> Result<ExitCode> {
     let (role, paths) = (options.role, paths.to_absolute()?);
-    let config_file = std::path::absolute(&options.config_file)?;
-    let config = Config::parse(&config_file, &config::read(&config_file)?, &flags(role))?;
-    // Relative paths in the file start at its directory.
-    std::env::set_current_dir(config_file.parent().context("the configuration file has no directory")?)?;
+    let file = std::path::absolute(&options.config_file)?;
+    let keys = config_file::read(&file, role)?;
     match role {
         Role::Gateway => {
-            let server = ServeOptions::from_arg_matches(&config.matches(&[])?)?;
+            let flags = ServeOptions::from_arg_matches(&config_file::load(&file, &keys, &[])?)?;
             if options.check {
-                renting::check_flags(&server)?;
-                super::ssh_gateway::check_flags(&server)?;
-                confinement::check_server(&server)?;
-                Selection::new(&server.vault, &paths.state()?, server.store.url.is_some())?;
+                let config = server_config(&paths, flags)?;
+                config.validate()?;
                 // The server checks the format of an external store when it starts.
-                if server.store.url.is_some() {
+                if config.storage.url.is_some() {
                     return print_build();
                 }
-                super::stores::require_embedded(&paths.state()?)?;
-                return check(&paths, server.encryption.encryption_key_file.as_deref());
+                return check(&paths, config.storage.key_file.as_deref());
             }
             // Best effort: `SCHED_BATCH` keeps woken controllers from preempting request handlers.
             let _ = os_linux::sched::set_batch_policy();
-            crate::block_on(with_mirror(&paths, role, super::run(&paths, server)))
+            crate::block_on(with_mirror(&paths, role, super::run(&paths, flags.into())))
         }
         Role::Bidder => {
             let state_flag = format!("--state-dir={}", paths.state()?.display());
-            let server = BidderOptions::from_arg_matches(&config.matches(&[state_flag])?)?;
+            let flags = BidderOptions::from_arg_matches(&config_file::load(&file, &keys, &[state_flag])?)?;
             if options.check {
-                market::policy::load(&server.policy).context("invalid policy")?;
-                confinement::check_bidder(&server)?;
-                Selection::new(&server.vault, &paths.state()?, false)?;
-                return check(&paths, server.encryption.encryption_key_file.as_deref());
+                let config = bidder::bidder_config(&paths, flags)?;
+                config.validate()?;
+                return check(&paths, config.key_file.as_deref());
             }
-            crate::block_on(with_mirror(&paths, role, bidder::run(&paths, server)))
+            crate::block_on(with_mirror(&paths, role, bidder::run(&paths, flags)))
         }
     }
 }
@@ -65,7 +58,7 @@ pub(crate) fn run(paths: &Paths, options: &RunServiceOptions) -> Result<ExitCode
 pub(crate) fn flags(role: Role) -> clap::Command {
     match role {
         Role::Gateway => ServeOptions::augment_args(clap::Command::new("serve")),
-        Role::Bidder => BidderOptions::augment_args(clap::Command::new("run bidder")),
+        Role::Bidder => BidderOptions::augment_args(clap::Command::new("bidder run")),
     }
 }
 

@@ -62,30 +62,32 @@ pub(super) async fn run(
     let ingress_relay = ingress_relay::start(&mut record.ingress_relay).await?;
     environment.write_record(&record)?;
 
-    let mut options = parse_serve_flags(&[record.network_flags(), record.serve_flags.clone()].concat())?;
-    options.renting.ingress_relay.get_or_insert_with(|| ingress_relay.url().clone());
-    let gateway = &mut options.gateway;
+    let flags = parse_serve_flags(&[record.network_flags(), record.serve_flags.clone()].concat())?;
+    let mut config = serve::server_config(&environment.server_paths, flags)?;
+    config.renting.ingress_relay.get_or_insert_with(|| ingress_relay.url().clone());
     // Unless the flags set a sign-in policy, allow the local network's accounts.
-    if !gateway.allow_anyone && gateway.allowed_accounts.is_empty() && gateway.vouchers.is_empty() {
-        gateway.allowed_accounts = record.accounts.iter().map(|account| account.did.clone().into()).collect();
+    if let Some(gateway) = &mut config.gateway
+        && gateway.admits_nobody()
+    {
+        gateway.policy.accounts = record.accounts.iter().map(|account| account.did.clone().into()).collect();
     }
-    let application = declare_network(&options, &record);
+    let application = declare_network(&config, &record);
     application.report_address(names::INGRESS_RELAY, ingress_relay.local_addr());
     let [first_bidder, second_bidder] = market::BIDDER_HANDLES.map(|handle| {
-        Box::pin(market::run_bidder(environment, &record, handle, options.machines.clone(), &application))
+        Box::pin(market::run_bidder(environment, &record, handle, config.machines.clone(), &application))
     });
-    let server = Box::pin(serve::run_application(&environment.server_paths, options, application.clone()));
+    let server = Box::pin(server::run(config, application.clone()));
     let result = tokio::try_join!(server, first_bidder, second_bidder);
     ingress_relay.shutdown().await;
     link_relay.shutdown().await;
     network.shutdown().await;
-    result.map(|(exit_code, (), ())| exit_code)
+    result.map(|_| ExitCode::SUCCESS)
 }
 
 /// Returns the runtime of the server's roots and of the MarketNetwork that contains them.
-fn declare_network(options: &ServeOptions, record: &Record) -> Runtime {
+fn declare_network(config: &server::Config, record: &Record) -> Runtime {
     let profile = NetworkProfile { bidders: market::BIDDER_HANDLES.map(String::from).into() };
-    let mut roots = serve::application::roots(options);
+    let mut roots = config.roots();
     roots.push(Root::Network(MarketNetworkSpec { suspend: false, profile }));
     let application = Runtime::new(roots, None);
     for (exposure, url) in [
@@ -118,7 +120,7 @@ fn new_password() -> String {
 async fn start_network(environment: &Environment, record: &mut Record) -> Result<LocalNetwork> {
     let directory = environment.directory.join("atproto");
     private_directory(&directory)?;
-    let store = serve::encryption::open_store(&directory, None).await?;
+    let store = server::encryption::open_store(&directory, None).await?;
     let urls = &mut record.network;
     let listeners = Listeners {
         plc: bind(&mut urls.plc).await?,

@@ -6,18 +6,18 @@
 
 use super::daemon::SAMPLE_HANDLES;
 use super::environment::{Environment, Record};
-use crate::arguments::MachineOptions;
 use crate::arguments::bidder::BidderOptions;
 use crate::commands::bidder::{connect, read_status};
 use crate::paths::{Paths, private_directory, write_private};
 use crate::serve;
-use crate::serve::bidder::guest_image::manifest_version;
 use anyhow::{Context, Result, ensure};
 use atproto::{Secret, Url};
 use atproto_server::{Account, LocalNetwork};
 use clap::Parser;
 use links::relay::{self, Relay};
 use market::{Repository, trust};
+use server::bidder::{GuestImageConfig, manifest_version};
+use server::config::MachineConfig;
 use std::ffi::OsString;
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
@@ -72,7 +72,7 @@ pub(super) async fn run_bidder(
     environment: &Environment,
     record: &Record,
     handle: &str,
-    mut machines: MachineOptions,
+    mut machines: MachineConfig,
     network: &applications::Runtime,
 ) -> Result<()> {
     let paths = bidder_paths(environment, handle);
@@ -80,26 +80,31 @@ pub(super) async fn run_bidder(
     private_directory(&paths.state()?)?;
     write_private(&password_file, &record.password)?;
 
-    let fixed = "bidder --cpus=8 --memory=8Gi --disk=160Gi --no-prepare --atproto-allow-network=127.0.0.1/32";
+    let fixed = "bidder --cpus=8 --memory=8Gi --disk=160Gi --atproto-allow-network=127.0.0.1/32";
     let mut words: Vec<OsString> = fixed.split(' ').map(OsString::from).collect();
     words.extend(record.network_flags().into_iter().map(OsString::from));
     words.extend(["--account".into(), handle.into(), "--password-file".into(), password_file.into()]);
-    let mut options = BidderArguments::try_parse_from(words)?.options;
+    let flags = BidderArguments::try_parse_from(words)?.options;
     if let Some(relay) = &record.ingress_relay {
-        machines.egress.allow_host_port(relay.port());
+        machines.egress.host_ports.push(relay.port());
     }
     // A VM that rents further VMs uses the AT Protocol servers.
     for url in [&record.network.plc, &record.network.pds, &record.network.relay] {
-        machines.egress.allow_host_port(Url::parse(url)?.port().with_context(|| format!("{url} has no port"))?);
+        machines.egress.host_ports.push(Url::parse(url)?.port().with_context(|| format!("{url} has no port"))?);
     }
-    options.set_machines(machines);
-    options.webrtc_address = Some(std::net::Ipv4Addr::LOCALHOST);
-    options.image.guest_image.clone_from(&record.guest_image);
-    options.image.reload = true;
-    // The sample accounts are the developer's own.
-    options.allow_unconfined_vms = true;
+    let config = server::bidder::Config {
+        // The sample accounts are the developer's own.
+        machines: MachineConfig { allow_unconfined: true, prepare: false, ..machines },
+        guest_image: record.guest_image.clone().map(|directory| GuestImageConfig {
+            directory,
+            sha256: None,
+            reload: true,
+        }),
+        webrtc_address: Some(Ipv4Addr::LOCALHOST),
+        ..serve::bidder::bidder_config(&paths, flags)?
+    };
     let member = network.component(handle).with_context(|| format!("the MarketNetwork has no Component {handle}"))?;
-    serve::bidder::serve(&paths, &options, Some(member)).await.with_context(|| format!("the bidder {handle} failed"))
+    server::bidder::run(&config, Some(member)).await.with_context(|| format!("the bidder {handle} failed"))
 }
 
 /// Returns the absolute path of the directory of a guest image. `path` is that directory or its manifest.

@@ -4,9 +4,9 @@
 use crate::arguments::encryption::{EncryptionFlags, WrapOptions};
 use crate::output::Format;
 use crate::paths::Paths;
-use crate::serve::encryption::{KEY_WRAPPER, settings, with_hint};
 use anyhow::{Context, Result};
 use serde_json::json;
+use server::encryption::{KEY_WRAPPER, settings, with_hint};
 use std::path::{Path, PathBuf};
 use vault::WrappedKeys;
 use vault_openbao::Source;

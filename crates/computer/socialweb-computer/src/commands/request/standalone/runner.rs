@@ -1,12 +1,12 @@
 //! Runs the requester of a locked slot: applies the orders in the slot's files, and keeps its status file current.
 
 use super::slot::{Lock, Settings, Slot, Status};
-use crate::serve::embedded_requester::{self, EmbeddedRequester};
 use anyhow::{Result, ensure};
 use atproto::Secret;
 use market::Repository;
 use rental::{Phase, Rental, Rentals, Request, SecretFile};
 use runtime::{BackoffOptions, Shutdown, TaskError, TaskPolicy, TaskSet};
+use server::embedded_requester::{self, EmbeddedRequester};
 use std::time::Duration;
 use tokio::task::JoinHandle;
 

@@ -1,0 +1,228 @@
+//! The API server of the control plane. Each cluster has an isolated partition of it, called a *logical cluster*.
+//!
+//! Each node keeps a *tunnel* open to this server, for logs, exec and port forwarding.
+
+use super::{Profile, controller_user, definitions};
+use crate::Config;
+use crate::accounts::UsageReader;
+use crate::addresses::{HOST_IP_FROM_GUEST, address_from_guest, local_url};
+use crate::application::OperatorRules;
+use crate::audit::{self, AuditConfig};
+use crate::cluster_files::ClusterFileCleanup;
+use crate::cluster_secrets::{AccountQuota, Announcements, ClusterSecrets};
+use crate::credential::KubeconfigHandler;
+use crate::infra::InfraRules;
+use crate::node_services::{self, NodeServicePublisher};
+use crate::replication::Replication;
+use crate::retained_logs::ArchiveReader;
+use crate::stores::Storage;
+use anyhow::{Context, Result};
+use api::account::Resources;
+use apimachinery::builtin::base::{self, BaseParams};
+use apimachinery::definition::GroupResource;
+use apiserver::streams::{self, StreamOptions, TunnelHub};
+use apiserver::{Network, Server, ServerBuilder, registry};
+use clusters::LogArchive;
+use controller_runtime::{Client, LogicalClusters};
+use runtime::TaskSet;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::net::TcpListener;
+use vault::clusters::ClusterVaults;
+
+/// How long open requests may take to finish at shutdown. It is short, because watches and tunnels never finish.
+const SHUTDOWN_GRACE: Duration = Duration::from_secs(2);
+const KUBERNETES_SERVICE_IP: Ipv4Addr = Ipv4Addr::new(10, 96, 0, 1);
+const DNS_SERVICE_IP: Ipv4Addr = Ipv4Addr::new(10, 96, 0, 10);
+
+/// The configuration of the Kubernetes API.
+pub struct ApiConfig {
+    /// The address to listen on. The default is that of the last run, or else a free port on loopback.
+    pub listen: Option<SocketAddr>,
+    /// Additional host names and IP addresses for the serving certificate.
+    pub names: Vec<String>,
+    /// How long an Event is kept after its last update. Zero disables expiry.
+    pub event_lifetime: Duration,
+    /// The AuthenticationConfiguration file.
+    pub authentication_config: Option<PathBuf>,
+    /// The audit log.
+    pub audit: AuditConfig,
+    /// The private networks that webhook URLs may point to.
+    pub webhook_networks: Vec<Network>,
+    /// The default limits of an account.
+    pub account_limits: Resources,
+    /// The maximum memory that the server holds for an account.
+    pub account_memory_bytes: u64,
+}
+
+impl ApiConfig {
+    pub(crate) fn validate(&self) -> Result<()> {
+        ServerBuilder::check_files(&self.options(apiserver::Options::default())).context("cannot open the API server")
+    }
+
+    fn options(&self, defaults: apiserver::Options) -> apiserver::Options {
+        apiserver::Options {
+            shutdown_grace: SHUTDOWN_GRACE,
+            event_lifetime: self.event_lifetime,
+            authentication_config: self.authentication_config.clone(),
+            audit: self.audit.policy_options(),
+            ..defaults
+        }
+    }
+}
+
+/// The bound socket of the API server.
+pub(crate) struct Listener {
+    pub(crate) socket: TcpListener,
+    /// The host in the kubeconfigs that the gateway issues. The serving certificate must include it.
+    pub(crate) public_host: Option<String>,
+}
+
+/// The running API server, and the handles through which the other components extend it.
+#[derive(Clone)]
+pub(crate) struct Api {
+    pub(crate) server: Server,
+    /// The address that the server listens on.
+    pub(crate) address: SocketAddr,
+    /// The address for nodes, Pods and kubeconfigs: that of the load balancer, if there is one.
+    pub(crate) advertised: SocketAddr,
+    /// The controllers' client, which spans all logical clusters.
+    pub(crate) client: Client,
+    pub(crate) logical_clusters: Arc<dyn LogicalClusters>,
+    pub(crate) tunnels: Arc<TunnelHub>,
+    /// The logs of finished Pods.
+    pub(crate) logs: LogArchive,
+    pub(crate) secrets: ClusterSecrets,
+    pub(crate) node_services: NodeServicePublisher,
+}
+
+impl Api {
+    /// Opens the server, and accepts connections until `tasks` shuts down.
+    pub(crate) async fn start(
+        config: &Config,
+        storage: &Storage,
+        listener: Listener,
+        replication: Option<&Replication>,
+        tasks: &mut TaskSet,
+    ) -> Result<Self> {
+        let state_dir = &config.state_dir;
+        let address = listener.socket.local_addr()?;
+        let advertised = config.replicas.control_plane_endpoint.unwrap_or(address);
+        let tunnels = TunnelHub::new(StreamOptions::default());
+        let profile = Profile {
+            definitions: definitions().into_iter().chain(storage.vaults.definition()).collect(),
+            base_objects: base_objects(config, advertised),
+            options: server_options(&config.api, address, advertised, listener.public_host),
+            registry: registry_options(config, tunnels.clone()),
+        };
+        let mut builder = profile.open(storage.store.clone()).await?.default_crds(external_secrets::crds()).await?;
+        if let Some(log) = audit::open_default(config)? {
+            builder = builder.write_log(log);
+        }
+        let registry = builder.registry();
+        registry.set_account_memory_limit(config.api.account_memory_bytes);
+
+        let url = local_url(advertised);
+        let logs = LogArchive::new(state_dir);
+        let usage = Arc::new(UsageReader { registry: registry.clone(), state_dir: state_dir.clone() });
+        let kubeconfigs =
+            Arc::new(KubeconfigHandler { logical_clusters: Arc::new(builder.administration()), url: url.clone() });
+        let vaults = ClusterVaults::with_quota(storage.vault.clone(), Arc::new(AccountQuota(registry.clone())));
+        let announcements = replication.map(|_| Announcements::start(storage.store.clone(), vaults.clone(), tasks));
+        let secrets = ClusterSecrets { vaults: vaults.clone(), registry, announcements };
+        let (node_services, node_requests) = node_services::channel();
+        let server = builder
+            .url(&url)
+            .connect(workspaces(), api::USAGE, usage)
+            .connect(workspaces(), api::KUBECONFIG, kubeconfigs.clone())
+            .connect(cluster_objects(), api::KUBECONFIG, kubeconfigs)
+            .connect(cluster_objects(), api::VAULT, Arc::new(secrets.clone()))
+            .connect(pods(), "log", streams::log_with_retained(&tunnels, Arc::new(ArchiveReader(logs.clone()))))
+            .connect(pods(), "exec", streams::exec(&tunnels))
+            .connect(pods(), "attach", streams::attach(&tunnels))
+            .connect(pods(), "portforward", streams::port_forward(&tunnels))
+            .require_node_claims()
+            .node_tunnel(Arc::new(tunnels.clone()))
+            .node_requests(Arc::new(node_requests))
+            .router(replication.map(|replication| Arc::new(replication.clone()) as _))
+            .build();
+        server.spawn_listener(listener.socket, tasks);
+
+        let client = Client::wildcard(Arc::new(server.local(controller_user())));
+        let logical_clusters = Arc::new(ClusterFileCleanup {
+            inner: Arc::new(server.administration()),
+            state_dir: state_dir.clone(),
+            vaults,
+        });
+        Ok(Self { server, address, advertised, client, logical_clusters, tunnels, logs, secrets, node_services })
+    }
+}
+
+fn server_options(
+    config: &ApiConfig,
+    address: SocketAddr,
+    advertised: SocketAddr,
+    public_host: Option<String>,
+) -> apiserver::Options {
+    let mut options = config.options(crate::file_limit::server_defaults());
+    options.serving_addresses.push(HOST_IP_FROM_GUEST.into());
+    options.serving_addresses.push(KUBERNETES_SERVICE_IP.into());
+    if !address.ip().is_unspecified() {
+        options.serving_addresses.push(address.ip());
+    }
+    if advertised != address {
+        options.serving_addresses.push(advertised.ip());
+    }
+    for name in config.names.iter().cloned().chain(public_host) {
+        match name.parse::<IpAddr>() {
+            Ok(address) => options.serving_addresses.push(address),
+            Err(_) => options.serving_names.push(name),
+        }
+    }
+    options
+}
+
+fn registry_options(config: &Config, tunnels: Arc<TunnelHub>) -> registry::Options {
+    let infra_rules = InfraRules { is_renting_enabled: config.renting.is_enabled() };
+    registry::Options {
+        // Give each Cluster object its own partition of the API server.
+        hosts: Some(cluster_objects()),
+        nodes: Some(tunnels),
+        resource_metrics: true,
+        webhook_networks: config.api.webhook_networks.clone(),
+        account_limits: config.api.account_limits,
+        strategies: vec![Arc::new(OperatorRules), Arc::new(infra_rules)],
+        ..registry::Options::default()
+    }
+}
+
+/// The objects that every cluster starts with, such as the `kubernetes` Service.
+fn base_objects(config: &Config, advertised: SocketAddr) -> super::BaseObjects {
+    let ingress_class = config.ingress.is_some().then(ingress::default_class);
+    Box::new(move |ca_pem| {
+        let mut objects = base::objects(&BaseParams {
+            root_ca_pem: ca_pem.to_owned(),
+            kubernetes_ip: KUBERNETES_SERVICE_IP,
+            dns_ip: DNS_SERVICE_IP,
+            api_server: address_from_guest(advertised),
+            service_network: registry::Options::default().service_network,
+        });
+        objects.extend(ingress_class);
+        external_secrets::add_roles(&mut objects);
+        objects
+    })
+}
+
+fn cluster_objects() -> GroupResource {
+    GroupResource { group: api::GROUP.to_owned(), resource: "clusters".to_owned() }
+}
+
+fn workspaces() -> GroupResource {
+    GroupResource { group: api::TENANCY_GROUP.to_owned(), resource: "workspaces".to_owned() }
+}
+
+fn pods() -> GroupResource {
+    GroupResource { group: String::new(), resource: "pods".to_owned() }
+}

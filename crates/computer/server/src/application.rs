@@ -1,0 +1,125 @@
+//! Connects the server to the `applications` crate, which describes it as Gateway and MarketRequester objects.
+//!
+//! These *root* objects are built from the configuration and stored in the operator's workspace. Each owns Component objects,
+//! one per part of the server.
+
+use crate::Config;
+use apimachinery::definition::GroupResource;
+use apimachinery::status::ApiError;
+use apiserver::registry::{Strategy, WriteContext};
+use applications::{GatewayProfile, GatewaySpec, Kind, Link, MarketRequesterSpec, Root, names};
+use async_trait::async_trait;
+use compute_api::{Accepted, MachineId, MachineState, NodeProvider, NodeRequest, ProvisionError, ProvisionOptions};
+use controller_runtime::Client;
+use market::Repository;
+use serde_json::Value;
+use std::sync::Arc;
+
+const NODES_SUSPENDED: &str = "the operator has suspended the start of new nodes (spec.suspend of the Gateway)";
+
+impl Config {
+    /// Returns the root objects that describe this server.
+    pub fn roots(&self) -> Vec<Root> {
+        let profile = GatewayProfile {
+            listen: self.api.listen.map(|address| address.to_string()),
+            gateway_listen: self.gateway.as_ref().map(|gateway| gateway.listen.to_string()),
+            ingress_listen: self.ingress.iter().flat_map(|ingress| &ingress.listen).map(ToString::to_string).collect(),
+            link: self.link.is_some(),
+        };
+        let requester = MarketRequesterSpec {
+            settings: self.renting.settings,
+            profile: self.renting.profile.clone(),
+            ..MarketRequesterSpec::default()
+        };
+        let mut roots = vec![Root::Gateway(GatewaySpec { profile, ..GatewaySpec::default() })];
+        roots.extend(self.renting.is_enabled().then_some(Root::Requester(requester)));
+        roots
+    }
+}
+
+/// Makes each call to `repository` depend on `link`.
+pub(super) fn linked_repository(repository: Repository, link: Link) -> Repository {
+    repository.with_guard(move || link.check().map_err(|denied| denied.to_string()))
+}
+
+/// Rejects the writes to application objects that could have no effect.
+#[derive(Debug)]
+pub(super) struct OperatorRules;
+
+#[async_trait]
+impl Strategy for OperatorRules {
+    fn applies_to(&self, resource: &GroupResource) -> bool {
+        resource.group == applications::GROUP
+    }
+
+    fn validate_create(&self, context: &WriteContext<'_>, object: &Value) -> Result<(), ApiError> {
+        if *context.record.name != *api::account::ROOT {
+            return Err(context.forbidden(object, "this kind exists only in the operator's root workspace"));
+        }
+        if context.user.in_group(apiserver::GROUP_CONTROLLERS) {
+            return Ok(());
+        }
+        applications::check_create(object).map_err(|reason| context.forbidden(object, &reason))
+    }
+
+    async fn admit_update(&self, context: &mut WriteContext<'_>, old: &Value, new: &mut Value) -> Result<(), ApiError> {
+        let errors = applications::check_edit(old, new);
+        if errors.is_empty() || context.user.in_group(apiserver::GROUP_CONTROLLERS) {
+            return Ok(());
+        }
+        let (kind, name) = (new["kind"].as_str(), new["metadata"]["name"].as_str());
+        Err(ApiError::invalid(applications::GROUP, kind.unwrap_or_default(), name.unwrap_or_default(), &errors))
+    }
+}
+
+/// A provider that declines new machines while the `nodes` Component is suspended.
+///
+/// It reads the object for each request, because every replica starts nodes but only the leader watches the objects.
+pub(super) struct SuspendableNodes {
+    pub(super) inner: Arc<dyn NodeProvider>,
+    /// A client for the operator's workspace.
+    pub(super) root: Client,
+}
+
+#[async_trait]
+impl NodeProvider for SuspendableNodes {
+    async fn provision(&self, request: &NodeRequest) -> Result<Accepted, ProvisionError> {
+        self.provision_with(request, &ProvisionOptions::default()).await
+    }
+
+    async fn provision_with(
+        &self,
+        request: &NodeRequest,
+        options: &ProvisionOptions,
+    ) -> Result<Accepted, ProvisionError> {
+        let component = self.root.dynamic(Kind::Component.api_kind()).get("", names::NODES).await;
+        let component = component.map_err(|error| ProvisionError::Failed(runtime::error_chain(&error)))?;
+        // A repeated request for an existing machine must succeed, or its caller would release the machine.
+        if component.is_some_and(|component| component["spec"]["suspend"] == true)
+            && !self.inner.list().await.map_err(ProvisionError::Failed)?.contains(&request.id)
+        {
+            return Err(ProvisionError::Declined(NODES_SUSPENDED.to_owned()));
+        }
+        self.inner.provision_with(request, options).await
+    }
+
+    async fn observe(&self, id: &MachineId) -> MachineState {
+        self.inner.observe(id).await
+    }
+
+    fn is_rented(&self, id: &MachineId) -> bool {
+        self.inner.is_rented(id)
+    }
+
+    async fn joined(&self, id: &MachineId) {
+        self.inner.joined(id).await;
+    }
+
+    async fn release(&self, id: &MachineId) -> Result<(), String> {
+        self.inner.release(id).await
+    }
+
+    async fn list(&self) -> Result<Vec<MachineId>, String> {
+        self.inner.list().await
+    }
+}

@@ -1,0 +1,50 @@
+//! Chooses the audit log: the one that the operator's policy defines, or else a gateway's default log.
+
+use crate::Config;
+use anyhow::{Context, Result};
+use apiserver::audit::{self, WriteLog, WriteLogOptions};
+use std::path::PathBuf;
+
+/// The default log's directory in the state directory. Replicas do not share it.
+const DIRECTORY: &str = "audit";
+
+/// The configuration of the audit log.
+pub struct AuditConfig {
+    /// The operator's policy file, and the file that its events are appended to.
+    pub policy_and_log: Option<(PathBuf, PathBuf)>,
+    /// Whether a gateway without a policy logs writes in the state directory.
+    pub default_log: bool,
+    /// The size at which the log is rotated.
+    pub max_bytes: u64,
+    /// The number of rotated files to keep.
+    pub max_backups: usize,
+}
+
+impl AuditConfig {
+    /// Returns the options of the log with the operator's policy, if there is one.
+    pub(crate) fn policy_options(&self) -> Option<audit::Options> {
+        let (policy, log) = self.policy_and_log.clone()?;
+        let defaults = audit::Options::new(policy, log);
+        Some(audit::Options { max_bytes: self.max_bytes, max_backups: self.max_backups, ..defaults })
+    }
+}
+
+/// Opens the default log, if this server keeps one.
+pub(super) fn open_default(config: &Config) -> Result<Option<WriteLog>> {
+    let settings = &config.api.audit;
+    if config.gateway.is_none() || !settings.default_log || settings.policy_and_log.is_some() {
+        return Ok(None);
+    }
+    let mut options = WriteLogOptions::new(config.state_dir.join(DIRECTORY));
+    options.max_bytes = settings.max_bytes;
+    options.max_backups = settings.max_backups;
+    WriteLog::open(&options).map(Some).context("cannot keep the audit log; fix its directory, or pass --no-audit-log")
+}
+
+/// Adds an account's request to the gateway to the API server's log.
+pub(super) fn record(server: &apiserver::Server, action: gateway::Action) {
+    let code = action.status.map_or(audit::CODE_CANCELLED, |status| status.as_u16());
+    let mut event = audit::Action::new(action.did.to_string(), action.method, action.path, code);
+    (event.address, event.target) = (Some(action.address), action.target);
+    server.audit(event);
+}

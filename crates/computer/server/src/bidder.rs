@@ -1,0 +1,136 @@
+//! Assembles the server that rents out this host's VMs on the compute market.
+//!
+//! It consists of the `bidder` crate, the local VM provider, an iroh endpoint at which renters call it, and a small API
+//! server that stores its state.
+//!
+//! A *bidder* answers renters' requests for VMs. It publishes its bids in a *repository*, the public records of its AT
+//! Protocol account. With [`Account::Local`], this process also hosts that repository.
+
+mod component;
+mod config;
+mod control_plane;
+mod guest_image;
+mod host;
+mod identity;
+mod local_repository;
+mod ports;
+
+pub use config::Config;
+pub use control_plane::OperatorAction;
+pub use guest_image::{GuestImageConfig, manifest_version};
+pub use identity::{Account, IdentityConfig};
+pub use local_repository::{LocalRepository, LocalRepositoryConfig};
+
+use crate::addresses::address_from_guest;
+use crate::files::{self, private_directory};
+use crate::{SHUTDOWN_TIMEOUT, application, encryption, link, stores};
+use anyhow::{Context, Result};
+use applications::{ComponentHandle, Runtime, names};
+use bidder::{Bidder, Dependencies};
+use control_plane::ControlPlane;
+use host::Host;
+use identity::Identity;
+use ports::Ports;
+use runtime::{Shutdown, TaskSet};
+use std::net::SocketAddr;
+use std::sync::Arc;
+use vault::Vault;
+
+/// Runs a bidder until SIGINT or SIGTERM. Its VMs keep running. The caller sets up the log, because one process can run
+/// several bidders.
+///
+/// `parent` is the Component that represents the bidder in a MarketNetwork.
+pub async fn run(config: &Config, parent: Option<ComponentHandle>) -> Result<()> {
+    config.validate()?;
+    let shutdown = Shutdown::new();
+    shutdown.trigger_on_signals().context("cannot handle signals")?;
+    let mut tasks = TaskSet::new(shutdown.clone());
+    let Some(started) = shutdown.unless_triggered(Box::pin(start(config, parent, &mut tasks))).await else {
+        return Ok(());
+    };
+    let Connections { endpoint, local_repository, relay_client, vault_guard: _vault_guard } = started?;
+    socket_handover::notify_ready();
+    crate::tasks::spawn_heap_trimming(&mut tasks);
+    let result = tasks.join(SHUTDOWN_TIMEOUT).await.context("the bidder stopped");
+    endpoint.close().await;
+    drop((relay_client, local_repository));
+    tracing::info!("the bidder has stopped; its VMs keep running, and the next start adopts them");
+    result
+}
+
+/// The servers that must outlive the bidder's tasks.
+struct Connections {
+    endpoint: links::Endpoint,
+    local_repository: Option<atproto_server::LocalNetwork>,
+    relay_client: Option<ingress_relay::Client>,
+    vault_guard: super::vaults::VaultGuard,
+}
+
+async fn start(config: &Config, parent: Option<ComponentHandle>, tasks: &mut TaskSet) -> Result<Connections> {
+    let (state_dir, key_file, selection) = (&config.state_dir, config.key_file.as_deref(), config.vault_selection());
+    private_directory(state_dir)?;
+    let mut ports = Ports::load_or_create(state_dir)?;
+    selection.wait_for_key(state_dir, key_file).await?;
+    let store = encryption::open_store_with(state_dir, key_file, stores::small_store_options()).await?;
+    let (vaults, vault_guard) = selection.open(&store).await?;
+    let vault: Arc<dyn Vault> = vaults.vault(&store);
+    let control_plane = ControlPlane::open(store.clone(), vaults.definition()).await?;
+    let client = control_plane.client();
+    let application = Runtime::new(vec![component::root(config, &client).await?], parent);
+    if let Account::Local(LocalRepositoryConfig { relay: Some(relay), .. }) = &config.identity.account {
+        application.add_relay_exposure(names::REPOSITORY_PUBLIC, names::REPOSITORY, relay);
+    }
+    application.attach(client.clone(), tasks).await;
+    let component = application.component(names::BIDDER).context("the MarketBidder has no bidder Component")?;
+    let vault = component.vault(vault);
+    vaults.report_health(&application, tasks);
+    vaults.spawn_controller(&client, "bidder", tasks);
+
+    let Identity { resolver, repository, handle, sign_in, local_repository, relay_client } =
+        Identity::open(&config.identity, &client, store, &vault, &mut ports.repository).await?;
+    let Host { provider, check_host, general_vms, has_vms } = Host::open(config, tasks).await?;
+    let guest_listener = ports.bind_guest_port(has_vms)?;
+    let api_listener = ports.bind_api_port()?;
+    ports.save(state_dir)?;
+
+    let endpoint = link::bind(&*vault, config.link.clone()).await?;
+    if let Some(client) = &relay_client {
+        application.report_address(names::REPOSITORY_PUBLIC, atproto::http::origin(client.url()));
+    }
+    let connections = Connections { endpoint: endpoint.clone(), local_repository, relay_client, vault_guard };
+    let guest_url = format!("http://{}", address_from_guest(guest_listener.local_addr()?));
+    let mut bidder_options = component::options(&component.spec(), guest_url)?;
+    bidder_options.handle = handle;
+    bidder_options.webrtc_address = config.webrtc_address;
+    bidder_options.relays.clone_from(&config.relays);
+    bidder_options.jetstreams.clone_from(&config.jetstreams);
+    control_plane.write_kubeconfig(&api_listener, state_dir.join(files::ADMIN_KUBECONFIG), tasks).await?;
+    application.report_address(names::API, api_listener.local_addr()?);
+    application.report_address(names::GUEST, guest_listener.local_addr()?);
+    application.report_address(names::BIDDER, endpoint.ticket());
+    if let Some(sign_in) = &sign_in {
+        application.report_address(names::SIGN_IN, sign_in.local_addr()?);
+    }
+    if let Account::Local(LocalRepositoryConfig { listen: address, .. }) = &config.identity.account {
+        let port = if address.port() == 0 { ports.repository } else { address.port() };
+        application.report_address(names::REPOSITORY, SocketAddr::new(address.ip(), port));
+    }
+    let repository = application::linked_repository(repository, component.link_to(names::REPOSITORY));
+    let dependencies = Dependencies {
+        repository,
+        sign_in,
+        resolver,
+        endpoint,
+        guest_listener,
+        client,
+        vault,
+        provider,
+        check_host,
+        general_vms: Some(general_vms),
+    };
+    let bidder = Bidder::start(dependencies, bidder_options, tasks).await.context("cannot start the bidder")?;
+    component::connect(&component, &bidder, tasks);
+    application.finish_startup();
+    control_plane.serve(api_listener, bidder, application, tasks);
+    Ok(connections)
+}

@@ -1,0 +1,80 @@
+//! The configuration of the bidder.
+
+use super::guest_image::GuestImageConfig;
+use super::identity::IdentityConfig;
+use super::ports::Ports;
+use crate::config::{LogConfig, MachineConfig, VaultConfig};
+use crate::confinement;
+use crate::vaults::Selection;
+use anyhow::{Context, Result, ensure};
+use api::MIN_NODE_DISK_MIB;
+use atproto::Url;
+use market_protocol::records::{Policy, Resources};
+use microvm::HostOptions;
+use std::net::{Ipv4Addr, UdpSocket};
+use std::path::PathBuf;
+
+/// The configuration of a bidder.
+pub struct Config {
+    /// The absolute path of the bidder's own state directory.
+    pub state_dir: PathBuf,
+    /// The absolute path of the cache of kernels and guest images.
+    pub cache_dir: PathBuf,
+    /// The log.
+    pub log: LogConfig,
+    /// The file with the keys that encrypt the store. The default is generated in the state directory.
+    pub key_file: Option<PathBuf>,
+    /// The vault.
+    pub vault: VaultConfig,
+    /// The account to bid as.
+    pub identity: IdentityConfig,
+    /// The total size of all VMs.
+    pub capacity: Resources,
+    /// Decides which accounts may rent VMs.
+    pub policy: Policy,
+    /// The AT Protocol relays that list this bidder and stream requests to it.
+    pub relays: Vec<Url>,
+    /// The Jetstream servers to stream requests from, instead of the relays.
+    pub jetstreams: Vec<Url>,
+    /// The iroh endpoint at which requesters call the bidder.
+    pub link: links::Options,
+    /// The VMs.
+    pub machines: MachineConfig,
+    /// The image of general-purpose VMs. Without it, the bidder runs only the nodes of clusters.
+    pub guest_image: Option<GuestImageConfig>,
+    /// The address of this host on which VMs get UDP ports for their terminals.
+    pub webrtc_address: Option<Ipv4Addr>,
+}
+
+impl Config {
+    /// Makes the checks that need no network, except that of the guest image. It writes no file, so it can run beside
+    /// a bidder that uses the same state directory.
+    pub fn validate(&self) -> Result<()> {
+        self.log.validate()?;
+        if let Some(address) = self.webrtc_address {
+            UdpSocket::bind((address, 0)).context("--webrtc-address must be an address of this host")?;
+        }
+        self.validate_capacity()?;
+        confinement::check_bidder(&self.machines)?;
+        Ports::check_owner(&self.state_dir)?;
+        self.vault_selection().validate()?;
+        self.identity.validate()
+    }
+
+    fn validate_capacity(&self) -> Result<()> {
+        let Resources { memory_mib, disk_mib, .. } = self.capacity;
+        let min_memory_mib = HostOptions::new(&self.state_dir, &self.cache_dir, PathBuf::new()).min_memory_mib;
+        for (flag, mib, minimum) in [("--memory", memory_mib, min_memory_mib), ("--disk", disk_mib, MIN_NODE_DISK_MIB)]
+        {
+            ensure!(
+                mib >= minimum,
+                "{flag} is {mib} MiB, and the smallest VM needs {minimum}; pass a size such as 20Gi"
+            );
+        }
+        Ok(())
+    }
+
+    pub(super) fn vault_selection(&self) -> Selection<'_> {
+        Selection { config: &self.vault, is_store_shared: false }
+    }
+}

@@ -1,0 +1,119 @@
+//! The configuration of the control plane. Each component defines its own part, and the checks of that part.
+
+pub use crate::agent::{AgentConfig, EmbeddedAgent};
+pub use crate::api_server::ApiConfig;
+pub use crate::audit::AuditConfig;
+pub use crate::gateway::GatewayConfig;
+pub use crate::images::ImageConfig;
+pub use crate::ingress::IngressConfig;
+pub use crate::machines::MachineConfig;
+pub use crate::renting::RentingConfig;
+pub use crate::replication::ReplicaConfig;
+pub use crate::ssh_gateway::SshConfig;
+pub use crate::stores::StorageConfig;
+pub use crate::vaults::{PreviousVault, VaultConfig};
+
+use crate::{confinement, files, listen};
+use anyhow::{Result, ensure};
+use runtime::logging;
+use std::path::PathBuf;
+
+/// The configuration of the control plane. A component whose part is `None` does not run.
+///
+/// The components' own options hold the operator's settings. The server fills in the addresses and handles that exist
+/// only once it runs.
+pub struct Config {
+    /// The absolute path of the state directory.
+    pub state_dir: PathBuf,
+    /// The absolute path of the cache of kernels and guest images.
+    pub cache_dir: PathBuf,
+    /// The log.
+    pub log: LogConfig,
+    /// The store and the vault.
+    pub storage: StorageConfig,
+    /// Membership in the replicas. It applies only with an external store.
+    pub replicas: ReplicaConfig,
+    /// The Kubernetes API.
+    pub api: ApiConfig,
+    /// The VMs on this host.
+    pub machines: MachineConfig,
+    /// The maximum number of nodes on this host.
+    pub max_local_nodes: usize,
+    /// Container images.
+    pub images: ImageConfig,
+    /// Persistent volumes.
+    pub volumes: volumes::Options,
+    /// The lifecycle and scaling of clusters.
+    pub clusters: clusters::Options,
+    /// The controllers of ExternalSecrets.
+    pub external_secrets: external_secrets::Options,
+    /// The iroh endpoint through which other hosts reach this one.
+    pub link: Option<links::Options>,
+    /// The proxy for Ingresses and LoadBalancer Services.
+    pub ingress: Option<IngressConfig>,
+    /// The public API and web console.
+    pub gateway: Option<GatewayConfig>,
+    /// Renting from the compute market.
+    pub renting: RentingConfig,
+    /// The SSH gateway.
+    pub ssh: Option<SshConfig>,
+}
+
+impl Config {
+    /// Makes every check that needs neither the network nor a port. It reads the files that the configuration names,
+    /// and writes none, so it can run beside a server that uses the same state directory.
+    pub fn validate(&self) -> Result<()> {
+        self.log.validate()?;
+        self.renting.validate()?;
+        self.validate_dependencies()?;
+        if let Some(ssh) = &self.ssh {
+            ssh.validate()?;
+        }
+        confinement::check_server(self)?;
+        self.storage.validate(&self.state_dir)?;
+        if let Some(gateway) = &self.gateway {
+            gateway.validate(listen::choose_address(&self.state_dir.join(files::ADDRESS), self.api.listen))?;
+        }
+        self.api.validate()?;
+        if let Some(ingress) = &self.ingress {
+            ingress.validate()?;
+        }
+        Ok(())
+    }
+
+    /// Rejects a component that needs another one, which is disabled.
+    fn validate_dependencies(&self) -> Result<()> {
+        if self.renting.is_enabled() {
+            ensure!(
+                self.link.is_some(),
+                "renting needs --link-relay, through which nodes reach this server. `socialweb-computer run relay` \
+                 starts one"
+            );
+            ensure!(self.gateway.is_some(), "renting needs --gateway-listen, at which the renting accounts sign in");
+        }
+        ensure!(
+            self.ssh.is_none() || self.renting.is_enabled(),
+            "the SSH gateway rents its VMs from the compute market, so it needs --market-relay or --market-bidder"
+        );
+        Ok(())
+    }
+}
+
+/// The format and the filter of a server's log.
+pub struct LogConfig {
+    /// The format of each line.
+    pub format: logging::Format,
+    /// A filter such as `info,apiserver=debug`.
+    pub filter: String,
+}
+
+impl LogConfig {
+    /// Sets the logger of the process.
+    pub fn init(&self) -> Result<()> {
+        Ok(logging::init(self.format, &self.filter)?)
+    }
+
+    pub(crate) fn validate(&self) -> Result<()> {
+        Ok(logging::parse_filter(&self.filter).map(drop)?)
+    }
+}

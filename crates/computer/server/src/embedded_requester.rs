@@ -1,0 +1,81 @@
+//! Rents VMs for one account without a gateway.
+//!
+//! A *requester* is the renting side of the compute market's protocol. This one keeps its contracts in an API server
+//! that has no listener, on its own encrypted store. It has no callback address, so it learns of bids and events from
+//! the event streams of AT Protocol relays, and by polling.
+
+use crate::api_server::{self, Profile};
+use crate::files::private_directory;
+use crate::{encryption, link, stores};
+use anyhow::{Context, Result};
+use atproto::{Did, Resolver, Url};
+use jiff::SignedDuration;
+use market::{Contracts, DriverOptions, Network, Repository};
+use rental::Rentals;
+use runtime::TaskSet;
+use std::path::Path;
+use std::sync::Arc;
+use vault::Vault;
+
+/// The time for a winning bidder to confirm. The next bid is tried afterwards.
+const RECEIPT_TIMEOUT: SignedDuration = SignedDuration::from_secs(60);
+/// Without an event stream, this is the delay with which a booted VM is noticed.
+const POLL_INTERVAL: SignedDuration = SignedDuration::from_secs(1);
+/// Without an event stream, this is the delay with which a stopped VM is noticed.
+const HELD_POLL_INTERVAL: SignedDuration = SignedDuration::from_secs(15);
+
+/// The servers that the requester contacts.
+pub struct Options {
+    /// Resolves handles and DIDs.
+    pub resolver: Resolver,
+    /// AT Protocol relays that list bidders and stream their records.
+    pub relays: Vec<Url>,
+    /// Jetstream servers to stream records from, instead of the relays.
+    pub jetstreams: Vec<Url>,
+    /// Bidders to invite even if no relay lists them.
+    pub bidders: Vec<Did>,
+    /// The options of the iroh endpoint. VMs can fetch their secrets only if it has a relay.
+    pub links: links::Options,
+}
+
+/// A running requester.
+pub struct EmbeddedRequester {
+    /// The rentals of the account.
+    pub rentals: Rentals,
+    /// Calls bidders and serves VMs. Close it when the tasks stop.
+    pub endpoint: links::Endpoint,
+}
+
+impl EmbeddedRequester {
+    /// Opens or creates the store in `directory`, and continues its rentals until `tasks` shuts down.
+    pub async fn start(
+        directory: &Path,
+        repository: Repository,
+        Options { resolver, relays, jetstreams, bidders, links }: Options,
+        tasks: &mut TaskSet,
+    ) -> Result<Self> {
+        private_directory(directory)?;
+        let store = encryption::open_store_with(directory, None, stores::small_store_options()).await?;
+        let vault: Arc<dyn Vault> = Arc::new(vault::Embedded::new(store.clone()));
+        let client = api_server::root_client(&Profile::requester().open(store).await?.build());
+        let endpoint = link::bind(&*vault, links).await?;
+
+        let sources = crate::renting::sources(&relays, &jetstreams);
+        let mut options = market_protocol::requester::Options::default();
+        options.receipt_timeout = RECEIPT_TIMEOUT;
+        options.poll_interval = POLL_INTERVAL;
+        options.held_poll_interval = HELD_POLL_INTERVAL;
+        let role = market::Requester { accounts: Arc::new(repository), vault: vault.clone(), options, relays, bidders };
+        let network = Network::new(resolver, Some(endpoint.clone()));
+        let contracts = Contracts::open(role, network, client, DriverOptions { sources, public_url: None }).await;
+        let contracts = contracts.context("cannot load the market contracts")?;
+        contracts.start(tasks);
+
+        let mut options = rental::Options::default();
+        options.ticket = (!endpoint.options().relays.is_empty()).then(|| endpoint.ticket().to_string());
+        options.relay_ca_pem.clone_from(&endpoint.options().relay_ca_pem);
+        let rentals = Rentals::start(contracts, vault, options, tasks).await.context("cannot load the rentals")?;
+        endpoint.serve(links::http::ALPN, links::http::server(rentals.guest_api()));
+        Ok(Self { rentals, endpoint })
+    }
+}

@@ -1,0 +1,203 @@
+//! Validates the gateway's configuration, binds its socket and starts it.
+//!
+//! The gateway is the public API and web console through which users manage their clusters. It has its own port,
+//! separate from the Kubernetes API.
+//!
+//! Startup has two steps. `bind` runs before the API server starts, because that server's certificate needs the public
+//! host name. `start` runs once the API server is up.
+
+mod control_plane;
+
+use crate::Config;
+use crate::accounts::UsageReader;
+use crate::addresses::local_url;
+use crate::files::{self, tolerate_full_disk, write_private};
+use crate::renting::Market;
+use crate::ssh_gateway::BoundSshGateway;
+use crate::wiring::Core;
+use anyhow::{Context, Result, ensure};
+use applications::names;
+use atproto::http::origin;
+use atproto::{HttpOptions, ResolverOptions, Url};
+use control_plane::LocalControlPlane;
+use gateway::{Limits, SignInPolicy, TlsFiles};
+use runtime::TaskSet;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::net::TcpListener;
+
+/// The configuration of the gateway.
+pub struct GatewayConfig {
+    /// The address to listen on. Port 0 is the port of the last run, or else a free one.
+    pub listen: SocketAddr,
+    /// The URL at which users reach the gateway. The default is plain HTTP at `listen`.
+    pub public_url: Option<Url>,
+    /// The URL of the Kubernetes API in kubeconfigs. The default has the host of `public_url`.
+    pub public_api_url: Option<Url>,
+    /// The certificate, unless a proxy terminates TLS.
+    pub tls: Option<TlsFiles>,
+    /// The reverse proxies whose `X-Forwarded-For` header names the client.
+    pub trusted_proxies: Vec<IpAddr>,
+    /// The audiences of service tokens to accept besides the gateway's own DID.
+    pub audiences: Vec<String>,
+    /// The accounts that may sign in.
+    pub policy: SignInPolicy,
+    /// The client for AT Protocol servers.
+    pub http: HttpOptions,
+    /// The resolution of handles and DIDs.
+    pub resolver: ResolverOptions,
+    /// The pause between checks of all accounts for deleted DIDs.
+    pub sweep_interval: Duration,
+    /// The limits on clients.
+    pub limits: Limits,
+}
+
+impl GatewayConfig {
+    /// `api_address` is the address on which the Kubernetes API will listen.
+    pub(crate) fn validate(&self, api_address: SocketAddr) -> Result<()> {
+        resolve_public_url(self, self.listen)?;
+        resolve_api_url(self, api_address)?;
+        self.tls.as_ref().map_or(Ok(()), TlsFiles::check).context("cannot start the gateway")
+    }
+
+    /// Whether the policy admits no account.
+    pub fn admits_nobody(&self) -> bool {
+        !self.policy.anyone && self.policy.accounts.is_empty() && self.policy.vouchers.is_empty()
+    }
+}
+
+/// A gateway whose socket is bound.
+pub(super) struct BoundGateway {
+    listener: TcpListener,
+    ssh: Option<BoundSshGateway>,
+    options: gateway::Options,
+    /// The origin of the Kubernetes API in kubeconfigs.
+    api_url: Url,
+}
+
+impl BoundGateway {
+    /// Binds the sockets of the gateway and the SSH gateway. Returns `None` if the gateway is disabled.
+    pub(super) fn bind(config: &Config, api_address: SocketAddr) -> Result<Option<Self>> {
+        let Some(gateway) = &config.gateway else { return Ok(None) };
+        let last_url = std::fs::read_to_string(config.state_dir.join(files::GATEWAY_URL));
+        let last_port = last_url.ok().and_then(|url| Url::parse(url.trim()).ok()?.port());
+        let listener = bind_listener(gateway.listen, last_port.filter(|_| gateway.public_url.is_none()))?;
+        let options = gateway_options(gateway, resolve_public_url(gateway, listener.local_addr()?)?);
+        let api_url = resolve_api_url(gateway, api_address)?;
+        let ssh = config.ssh.as_ref().map(|ssh| BoundSshGateway::bind(ssh, &config.state_dir)).transpose()?;
+        Ok(Some(Self { listener, ssh, options, api_url }))
+    }
+
+    /// The gateway's settings, without the services that [`start`](Self::start) adds.
+    pub(super) fn options(&self) -> &gateway::Options {
+        &self.options
+    }
+
+    /// The name or IP address that the API server's certificate must include.
+    pub(super) fn api_host(&self) -> String {
+        self.api_url.host_str().unwrap_or_default().trim_matches(['[', ']']).to_owned()
+    }
+
+    /// Starts the gateway, and the SSH gateway if it is enabled. That one reaches its VMs through `endpoint`.
+    pub(super) async fn start(
+        self,
+        core: &Core,
+        market: Option<Market>,
+        endpoint: Option<links::Endpoint>,
+        tasks: &mut TaskSet,
+    ) -> Result<()> {
+        let Self { listener, ssh, mut options, api_url } = self;
+        let (server, state_dir) = (&core.api.server, &core.config.state_dir);
+        let Some(component) = core.application.component(names::GATEWAY) else { return Ok(()) };
+        component.report_address(names::GATEWAY, listener.local_addr()?);
+        let vault = component.vault(core.storage.vault.clone());
+        let control_plane = Arc::new(LocalControlPlane {
+            server: server.clone(),
+            accounts: server.accounts(),
+            usage: UsageReader { registry: server.registry(), state_dir: state_dir.clone() },
+            api_origin: origin(&api_url),
+            ca_pem: server.key_updates().ca_bundle(),
+        });
+        let rentals = market.as_ref().map(|market| market.rentals.clone());
+        let ssh = match ssh {
+            Some(ssh) => Some(ssh.prepare(rentals, endpoint, &*vault, &options).await?),
+            None => None,
+        };
+        // `gateway::Options` is non-exhaustive, so its services cannot be set in a struct expression.
+        options.transfers = Some(Arc::new(core.transfers.clone()));
+        options.secrets = Some(Arc::new(core.api.secrets.clone()));
+        options.renting = market.map(|market| market.gateway_service);
+        options.ssh = ssh.as_ref().map(|ssh| ssh.key_routes.clone());
+        let url = origin(&options.public_url);
+        let admission = gateway::start_with_admission(listener, control_plane, vault, options, tasks)
+            .await
+            .context("cannot start the gateway")?;
+        if let Some(ssh) = ssh {
+            ssh.start(admission, tasks);
+        }
+        tolerate_full_disk(write_private(&state_dir.join(files::GATEWAY_URL), &format!("{url}\n")))
+    }
+}
+
+/// Binds to `address`. For port 0, tries `last_port` first, because cookies and saved logins are tied to the URL.
+fn bind_listener(address: SocketAddr, last_port: Option<u16>) -> Result<TcpListener> {
+    if let Some(port) = last_port.filter(|_| address.port() == 0)
+        && let Ok(listener) = socket_handover::bind((address.ip(), port).into())
+    {
+        return Ok(listener);
+    }
+    socket_handover::bind(address)
+        .with_context(|| format!("cannot listen on {address}; free the port, or change --gateway-listen"))
+}
+
+/// Returns `--public-url`, or the URL of `address`. Plain HTTP is allowed only on loopback.
+fn resolve_public_url(config: &GatewayConfig, address: SocketAddr) -> Result<Url> {
+    let url = config.public_url.clone().map_or_else(|| format!("http://{address}").parse(), Ok)?;
+    if url.scheme() == "https" {
+        ensure!(url.domain().is_some(), "--public-url needs a host name, because OAuth does not accept an IP address");
+        return Ok(url);
+    }
+    ensure!(config.tls.is_none(), "--gateway-tls-cert needs a --public-url that uses https");
+    ensure!(
+        address.ip().is_loopback() && matches!(url.host_str(), Some("127.0.0.1" | "[::1]")),
+        "the gateway serves plain HTTP only on 127.0.0.1 and [::1]. Pass --public-url https://HOST, and either \
+         --gateway-tls-cert and --gateway-tls-key or run a TLS proxy in front of it"
+    );
+    Ok(url)
+}
+
+/// Returns the URL at which the gateway's users reach the Kubernetes API.
+fn resolve_api_url(config: &GatewayConfig, address: SocketAddr) -> Result<Url> {
+    if let Some(url) = &config.public_api_url {
+        return Ok(url.clone());
+    }
+    let Some(host) = config.public_url.as_ref().and_then(Url::domain) else {
+        return Ok(local_url(address).parse()?);
+    };
+    ensure!(
+        !address.ip().is_loopback(),
+        "the gateway is public, but the Kubernetes API listens only on loopback, so kubeconfigs would not work. \
+         Pass --listen 0.0.0.0:6443, or the address of a TCP proxy as --public-api-url"
+    );
+    Ok(format!("https://{host}:{}", address.port()).parse()?)
+}
+
+fn gateway_options(config: &GatewayConfig, public_url: Url) -> gateway::Options {
+    if config.admits_nobody() {
+        tracing::warn!("no account can sign in; pass --allow-account, --allow-vouched-by or --allow-anyone");
+    }
+    if public_url.scheme() == "https" && config.tls.is_none() && config.trusted_proxies.is_empty() {
+        tracing::warn!("all clients share the proxy's rate limit; pass its address as --gateway-trusted-proxy");
+    }
+    let mut options = gateway::Options::new(public_url, config.resolver.clone());
+    options.tls.clone_from(&config.tls);
+    options.trusted_proxies.clone_from(&config.trusted_proxies);
+    options.audiences.clone_from(&config.audiences);
+    options.policy.clone_from(&config.policy);
+    options.http.clone_from(&config.http);
+    options.sweep_interval = config.sweep_interval;
+    options.limits.clone_from(&config.limits);
+    options.limits.connections = config.limits.connections.min(crate::file_limit::soft_limit() / 8);
+    options
+}

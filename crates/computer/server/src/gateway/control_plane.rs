@@ -1,0 +1,160 @@
+//! Implements the gateway's control plane with the API server in this process.
+//!
+//! The gateway is the public API for users. Each account is stored as a Workspace object and identified by its owner's
+//! DID (AT Protocol user ID). To *deny* an account is to block it.
+
+use crate::accounts::UsageReader;
+use crate::kubeconfig;
+use api::account::{
+    AccountUsage, CertificateRecord, Denial, MemoryUsage, NodeHistory, SUSPENDED_AT_ANNOTATION, cluster_path,
+    workspace_name, workspace_path,
+};
+use api::{Cluster, Workspace};
+use async_trait::async_trait;
+use atproto::{Did, Handle, Secret};
+use controller_runtime::Client;
+use gateway::{Account, ControlPlane, ErrorKind, Result};
+use std::sync::Arc;
+use std::time::Duration;
+
+pub(super) struct LocalControlPlane {
+    pub(super) server: apiserver::Server,
+    pub(super) accounts: apiserver::Accounts,
+    pub(super) usage: UsageReader,
+    pub(super) api_origin: String,
+    pub(super) ca_pem: tokio::sync::watch::Receiver<String>,
+}
+
+impl LocalControlPlane {
+    /// The name of the logical cluster of the account's workspace.
+    async fn account_id(&self, account: &Account) -> Result<String> {
+        let id = self.accounts.get(account.did.as_str()).await?.and_then(|workspace| workspace.spec.cluster);
+        id.ok_or_else(|| ErrorKind::Forbidden.with("this account was deleted"))
+    }
+}
+
+fn to_account(did: &Did, workspace: &Workspace) -> Account {
+    let metadata = &workspace.metadata;
+    let suspended_at = metadata.annotations.as_ref().and_then(|annotations| annotations.get(SUSPENDED_AT_ANNOTATION));
+    Account {
+        did: did.clone(),
+        handle: workspace.handle().and_then(|handle| handle.parse().ok()),
+        // The epoch changes when the account is recreated or suspended, which invalidates its sessions.
+        session_epoch: metadata.uid.iter().chain(suspended_at).cloned().collect(),
+        deleting: metadata.deletion_timestamp.is_some(),
+    }
+}
+
+/// Returns the cluster's unique ID, which the API server assigns at creation. Certificates and node history are stored
+/// under this ID.
+fn logical_cluster(cluster: &Cluster) -> &str {
+    cluster.status.logical_cluster.as_deref().unwrap_or_default()
+}
+
+#[async_trait]
+impl ControlPlane for LocalControlPlane {
+    async fn account(&self, did: &Did) -> Result<Option<Account>> {
+        Ok(self.accounts.get(did.as_str()).await?.map(|workspace| to_account(did, &workspace)))
+    }
+
+    async fn ensure_account(&self, did: &Did, handle: Option<&Handle>) -> Result<Account> {
+        Ok(to_account(did, &self.accounts.ensure(did.as_str(), handle.map(Handle::as_str)).await?))
+    }
+
+    async fn account_dids(&self) -> Result<Vec<Did>> {
+        Ok(self.accounts.list().await?.iter().filter_map(|workspace| workspace.did()?.parse().ok()).collect())
+    }
+
+    async fn usage(&self, account: &Account) -> Result<AccountUsage> {
+        let workspace = self.accounts.get(account.did.as_str()).await?;
+        Ok(self.usage.read(&workspace.ok_or_else(|| ErrorKind::Forbidden.with("this account was deleted"))?).await?)
+    }
+
+    async fn memory(&self, account: &Account) -> Result<Option<MemoryUsage>> {
+        let Some(workspace) = self.accounts.get(account.did.as_str()).await? else { return Ok(None) };
+        Ok(Some(self.usage.memory(&workspace).await?))
+    }
+
+    async fn denial(&self, did: &Did) -> Result<Option<Denial>> {
+        Ok(self.accounts.denial(did.as_str()).await?)
+    }
+
+    async fn deny(&self, did: &Did, reason: Denial) -> Result<()> {
+        Ok(self.accounts.deny(did.as_str(), reason).await?)
+    }
+
+    async fn lift_user_denial(&self, did: &Did) -> Result<()> {
+        Ok(self.accounts.lift_denial(did.as_str(), Denial::User).await?)
+    }
+
+    fn workspace_client(&self, account: &Account) -> Client {
+        self.accounts.workspace_client(account.did.as_str())
+    }
+
+    async fn all_clusters(&self, account: &Account) -> Result<Vec<Cluster>> {
+        let logical_clusters = self.usage.registry.account_clusters(&self.account_id(account).await?).await?;
+        let workspaces: std::collections::BTreeSet<_> =
+            logical_clusters.iter().map(|name| api::account::workspace_of(name)).collect();
+        let (client, mut clusters) = (self.workspace_client(account), Vec::new());
+        for workspace in workspaces {
+            clusters.extend(client.cluster(workspace).list::<Cluster>("", &Default::default()).await?);
+        }
+        Ok(clusters)
+    }
+
+    fn owner_client(&self, account: &Account, cluster: &Cluster) -> Client {
+        let logical_name = logical_cluster(cluster);
+        Client::new(Arc::new(self.accounts.owner_transport(logical_name, account.did.as_str())), logical_name)
+    }
+
+    fn server_url(&self, account: &Account, cluster_name: &str) -> String {
+        format!("{}/clusters/{}", self.api_origin, cluster_path(&workspace_name(account.did.as_str()), cluster_name))
+    }
+
+    async fn issue_kubeconfig(
+        &self,
+        account: &Account,
+        cluster: &Cluster,
+        lifetime: Option<Duration>,
+        issued_by: &str,
+    ) -> Result<(Secret, CertificateRecord)> {
+        let (did, name) = (account.did.as_str(), cluster.metadata.name.as_deref().unwrap_or_default());
+        let (credential, record) =
+            self.accounts.issue_certificate(logical_cluster(cluster), did, lifetime, issued_by).await?;
+        let text = kubeconfig::render(name, &self.server_url(account, name), &self.ca_pem.borrow(), did, &credential);
+        Ok((Secret::new(text), record))
+    }
+
+    async fn issue_workspace_kubeconfig(
+        &self,
+        account: &Account,
+        lifetime: Duration,
+        issued_by: &str,
+    ) -> Result<(Secret, CertificateRecord)> {
+        let (did, id) = (account.did.as_str(), self.account_id(account).await?);
+        let (credential, record) = self.accounts.issue_certificate(&id, did, Some(lifetime), issued_by).await?;
+        let url = format!("{}/clusters/{}", self.api_origin, workspace_path(&workspace_name(did)));
+        Ok((Secret::new(kubeconfig::render("workspace", &url, &self.ca_pem.borrow(), did, &credential)), record))
+    }
+
+    async fn revoke_workspace_kubeconfigs(&self, account: &Account, issued_by: &str) -> Result<usize> {
+        let id = self.account_id(account).await?;
+        Ok(self.accounts.revoke_certificates_issued_by(&id, issued_by).await?)
+    }
+
+    async fn certificates(&self, cluster: &Cluster) -> Result<Vec<CertificateRecord>> {
+        Ok(self.accounts.certificates(logical_cluster(cluster)).await?)
+    }
+
+    async fn revoke_certificate(&self, cluster: &Cluster, serial: &str) -> Result<bool> {
+        Ok(self.accounts.revoke_certificate(logical_cluster(cluster), serial).await?)
+    }
+
+    async fn node_history(&self, cluster: &Cluster) -> Result<NodeHistory> {
+        Ok(self.accounts.node_history(logical_cluster(cluster)).await?)
+    }
+
+    fn audit(&self, action: gateway::Action) {
+        crate::audit::record(&self.server, action);
+    }
+}

@@ -1,0 +1,59 @@
+//! Connects the server to the `infra` crate, which rents the VMs that Infra objects and records declare.
+
+use crate::renting::RentingConfig;
+use apimachinery::definition::GroupResource;
+use apimachinery::status::ApiError;
+use apiserver::registry::{Strategy, WriteContext};
+use async_trait::async_trait;
+use controller_runtime::{Client, Informers};
+use runtime::TaskSet;
+use serde_json::Value;
+
+/// Starts the controller. It follows the same event streams as the renting of nodes.
+pub(super) fn start(
+    client: &Client,
+    informers: &Informers,
+    rentals: rental::Rentals,
+    config: &RentingConfig,
+    gateway: &gateway::Options,
+    tasks: &mut TaskSet,
+) -> infra::Handle {
+    let mut options = infra::Options::new(crate::renting::sources(&config.relays, &config.jetstreams));
+    options.relays.clone_from(&config.relays);
+    let public_url = atproto::http::origin(&gateway.public_url);
+    infra::start(infra::Dependencies { client, informers, rentals, public_url }, options, tasks)
+}
+
+/// Rejects the objects that the controller could not serve.
+#[derive(Debug)]
+pub(super) struct InfraRules {
+    pub(super) is_renting_enabled: bool,
+}
+
+#[async_trait]
+impl Strategy for InfraRules {
+    fn applies_to(&self, resource: &GroupResource) -> bool {
+        infra::is_own_resource(resource)
+    }
+
+    /// A copy of an imported object is a new object, and must not be bound to the original's record.
+    async fn mutate_create(&self, context: &mut WriteContext<'_>, object: &mut Value) -> Result<(), ApiError> {
+        if !context.user.in_group(apiserver::GROUP_CONTROLLERS)
+            && let Some(Value::Object(annotations)) = object.pointer_mut("/metadata/annotations")
+        {
+            annotations.remove(infra::IMPORTED_ANNOTATION);
+        }
+        Ok(())
+    }
+
+    fn validate_create(&self, context: &WriteContext<'_>, object: &Value) -> Result<(), ApiError> {
+        let reason = if !self.is_renting_enabled {
+            "this server does not rent VMs; its operator must pass --market-relay or --market-bidder"
+        } else if !api::account::is_account_id(&context.record.name) {
+            "this kind exists only in an account's top workspace; `socialweb-computer workspace kubeconfig` opens it"
+        } else {
+            return Ok(());
+        };
+        Err(context.forbidden(object, reason))
+    }
+}

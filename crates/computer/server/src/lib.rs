@@ -1,0 +1,130 @@
+//! The servers of `socialweb-computer`, assembled from the component crates. The program converts its flags and
+//! configuration files to a [`Config`] or a [`bidder::Config`]; this crate parses neither.
+//!
+//! | Role | Entry point |
+//! | --- | --- |
+//! | The control plane, with its optional gateway and SSH gateway | [`run`] |
+//! | The bidder, which rents out this host's VMs | [`bidder::run`] |
+//! | The requester of one account, without a gateway | [`embedded_requester`] |
+//!
+//! To add a component to the control plane, give it a module with its configuration and a `start` function, add the
+//! configuration to [`Config`] and its checks to [`Config::validate`], and call `start` in `wiring.rs`.
+//!
+//! The program is the only user of this crate, and its interface changes with the program's flags. To embed an API
+//! server in another program, use the crate `control-plane`.
+
+mod accounts;
+mod addresses;
+mod agent;
+mod api_server;
+mod application;
+mod audit;
+pub mod bidder;
+mod cluster_files;
+mod cluster_secrets;
+pub mod config;
+mod confinement;
+mod credential;
+pub mod embedded_requester;
+pub mod encryption;
+pub mod file_limit;
+pub mod files;
+mod gateway;
+pub mod images;
+mod infra;
+mod ingress;
+pub mod kubeconfig;
+mod link;
+mod listen;
+mod machines;
+mod monitoring;
+mod node_services;
+mod pod_images;
+pub mod relay_exposure;
+mod rentals;
+mod renting;
+mod replication;
+mod retained_logs;
+#[cfg(test)]
+mod schemas;
+mod ssh_gateway;
+pub mod stores;
+mod tasks;
+mod transfers;
+mod vaults;
+mod volume_flush;
+mod wiring;
+
+pub use self::config::Config;
+pub use self::machines::default_node_size;
+pub use self::replication::ReplicaStatus;
+pub use self::ssh_gateway::Endpoint as SshEndpoint;
+
+use self::credential::AdminKubeconfigIssuer;
+use self::files::{private_directory, tolerate_full_disk, write_private};
+use self::gateway::BoundGateway;
+use self::replication::Replication;
+use self::stores::Storage;
+use self::wiring::Core;
+use anyhow::{Context, Result};
+use replicas::Shards;
+use runtime::{Shutdown, TaskSet};
+use std::time::{Duration, Instant};
+
+/// How long tasks may take to stop.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Runs the control plane until SIGINT or SIGTERM. VMs keep running, and the next start adopts them.
+///
+/// `application` must have at least the [roots](Config::roots) of `config`.
+pub async fn run(config: Config, application: applications::Runtime) -> Result<()> {
+    let started = Instant::now();
+    config.log.init()?;
+    config.validate()?;
+    file_limit::raise();
+    let state_dir = config.state_dir.clone();
+    private_directory(&state_dir)?;
+    let shutdown = Shutdown::new();
+    shutdown.trigger_on_signals().context("cannot handle signals")?;
+
+    let Some(opened) = shutdown.unless_triggered(Box::pin(config.storage.open(&state_dir))).await else {
+        return Ok(());
+    };
+    let (store, vaults, _vault_guard) = opened?;
+    let address_file = state_dir.join(files::ADDRESS);
+    let listener = listen::bind(&address_file, config.api.listen).await?;
+    let address = listener.local_addr().context("the listener has no address")?;
+    let gateway = BoundGateway::bind(&config, address)?;
+    let replication = Replication::join(&config, &store, &vaults, address).await?;
+    let store = replication.as_ref().map_or(store, |replication| replication.replica.store());
+
+    let mut tasks = TaskSet::new(shutdown);
+    let listener = api_server::Listener { socket: listener, public_host: gateway.as_ref().map(BoundGateway::api_host) };
+    let storage = Storage::new(store, vaults);
+    let core = Core::start(config, application, storage, listener, replication.as_ref(), &mut tasks).await?;
+    let admin_issuer = AdminKubeconfigIssuer::new(&core.api.server, address);
+    match &replication {
+        Some(replication) => {
+            // Only the leader keeps the gateway's port open, which is how a load balancer finds it.
+            drop(gateway);
+            replication.supervise(core.clone(), &mut tasks).await?;
+        }
+        None => core.start_controllers(Shards::ALL, gateway, &mut tasks).await?,
+    }
+
+    let kubeconfig = state_dir.join(files::ADMIN_KUBECONFIG);
+    let refreshed = admin_issuer.refresh(&kubeconfig).await;
+    tolerate_full_disk(refreshed.and(write_private(&address_file, &format!("https://{address}\n"))))?;
+    tracing::info!(address = %address, state = %state_dir.display(), ready_ms = started.elapsed().as_millis(), "serving");
+    socket_handover::notify_ready();
+    credential::spawn_renewal(&mut tasks, admin_issuer, kubeconfig);
+    // From here on, only the tasks keep the components alive.
+    drop(core);
+    let stopped = tasks.join(SHUTDOWN_TIMEOUT).await;
+    if let Some(replication) = replication {
+        replication.replica.leave().await;
+    }
+    stopped.context("the control plane stopped")?;
+    tracing::info!("stopped; nodes keep running, and the next start adopts them");
+    Ok(())
+}

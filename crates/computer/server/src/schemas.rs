@@ -1,0 +1,87 @@
+//! Generates the APIResourceSchema files in `schemas/` from the kinds that the programs register, and tests that the
+//! committed files are up to date.
+
+mod render;
+mod revisions;
+
+use crate::api_server;
+use apimachinery::builtin::{self, apiextensions};
+use apimachinery::definition::ResourceDefinition;
+use apiserver::ServerBuilder;
+use revisions::Directory;
+use serde_json::{Value, json};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+const DIRECTORY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../schemas");
+const UPDATE_COMMAND: &str = "UPDATE_SCHEMAS=1 cargo test -p server api_schemas";
+/// The API groups of other projects, including their subdomains. Those projects publish their own schemas.
+const FOREIGN_DOMAINS: [&str; 3] = ["external-secrets.io", "k8s.io", "kcp.io"];
+
+#[tokio::test]
+async fn api_schemas_are_up_to_date() {
+    let specs: Vec<Value> = own_definitions().iter().map(render::spec).collect();
+    // This comes first, because a locked revision cannot be corrected.
+    assert_accepted_as_crds(&specs).await;
+    let mut directory = Directory::open(DIRECTORY.as_ref()).unwrap_or_else(|error| panic!("{error:#}"));
+    let mut stale = Vec::new();
+    for spec in &specs {
+        if directory.is_current(spec) {
+            continue;
+        }
+        if std::env::var_os("UPDATE_SCHEMAS").is_some() {
+            directory.append(spec).unwrap();
+        } else {
+            stale.push(spec["names"]["kind"].as_str().unwrap());
+        }
+    }
+    assert!(stale.is_empty(), "schemas/ lacks the current schema of {}; run `{UPDATE_COMMAND}`", stale.join(", "));
+}
+
+/// Returns this project's kinds among those that the server and the bidder serve.
+fn own_definitions() -> Vec<ResourceDefinition> {
+    let mut by_name = BTreeMap::new();
+    // A program serves a vault's kind only while it uses that vault.
+    let vault_kinds = vec![vault_openbao::kinds::server_definition(), vault_openbao::kinds::remote_definition()];
+    for definition in [api_server::definitions(), api_server::bidder_definitions(), vault_kinds].concat() {
+        let group = format!(".{}", definition.gvk.group);
+        let is_foreign = FOREIGN_DOMAINS.iter().any(|domain| group.ends_with(&format!(".{domain}")));
+        // Built-in groups such as `apps` are not domain names.
+        if definition.gvk.group.contains('.') && !is_foreign {
+            by_name.entry(definition.gvk.clone()).or_insert(definition);
+        }
+    }
+    assert!(by_name.keys().any(|gvk| gvk.group == api::GROUP && gvk.kind == "Cluster"));
+    by_name.into_values().collect()
+}
+
+/// Creates a CRD from each spec, in another group. The server rejects a schema that is not structural or has a `$ref`.
+async fn assert_accepted_as_crds(specs: &[Value]) {
+    let store = Arc::new(store::Memory::default());
+    let builder =
+        ServerBuilder::open(store, builtin::definitions(), |_| Vec::new(), Default::default(), Default::default());
+    let server = builder.await.unwrap().build();
+    let client = api_server::root_client(&server);
+    let mut rejections = Vec::new();
+    for spec in specs {
+        let text = |pointer: &str| spec.pointer(pointer).and_then(Value::as_str).unwrap();
+        let (version, plural) = (text("/versions/0/name"), text("/names/plural"));
+        let group = format!("{version}.{}.example.com", text("/group"));
+        let mut crd = json!({
+            "apiVersion": "apiextensions.k8s.io/v1", "kind": "CustomResourceDefinition",
+            "metadata": {"name": format!("{plural}.{group}")}, "spec": spec,
+        });
+        crd["spec"]["group"] = group.as_str().into();
+        crd["spec"]["versions"][0]["schema"] = json!({"openAPIV3Schema": spec["versions"][0]["schema"]});
+        let path = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions?fieldValidation=Strict";
+        match client.post_json::<Value>(path, &crd).await {
+            Ok(created) => {
+                assert!(apiextensions::is_established(&created), "{plural}: {}", created["status"]);
+                let list: Value = client.get_json(&format!("/apis/{group}/{version}/{plural}")).await.unwrap();
+                assert_eq!(list["kind"], text("/names/listKind"));
+            }
+            Err(error) => rejections.push(error.to_string()),
+        }
+    }
+    assert!(rejections.is_empty(), "the server rejects these schemas:\n{}", rejections.join("\n"));
+}

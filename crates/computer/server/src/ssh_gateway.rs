@@ -1,0 +1,225 @@
+//! Validates the SSH gateway's configuration, binds its socket and starts it.
+//!
+//! The SSH gateway rents a VM for each session. It runs beside the web gateway, which holds the users' sign-ins,
+//! decides which accounts are admitted, and serves the routes that manage SSH keys.
+
+use crate::files::{tolerate_full_disk, write_private};
+use anyhow::{Context, Result};
+use async_trait::async_trait;
+use atproto::http::origin;
+use atproto::{AtIdentifier, Did, HttpClient, Resolver, ResolverOptions, Url};
+use market::Repository;
+use runtime::TaskSet;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+use ssh_gateway::{HostKey, MarketVms, keys};
+use std::net::SocketAddr;
+use std::num::NonZeroUsize;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::net::TcpListener;
+use vault::Vault;
+
+/// The file in the state directory that holds the [`Endpoint`] of the last run.
+const ENDPOINT_FILE: &str = "ssh-gateway.json";
+/// The file in the state directory that lists the host key for `ssh -o UserKnownHostsFile`.
+const KNOWN_HOSTS_FILE: &str = "ssh-known-hosts";
+const DEFAULT_PORT: u16 = 22;
+/// Any SSH client can add entries to the cache of identities, so the SSH gateway has a small one of its own.
+const MAX_CACHED_IDENTITIES: NonZeroUsize = NonZeroUsize::new(256).expect("256 is not zero");
+
+/// The address at which users reach the SSH gateway, and its host key.
+#[derive(Clone, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Endpoint {
+    /// The host name or IP address.
+    pub host: String,
+    /// The TCP port.
+    pub port: u16,
+    host_key: String,
+    /// The fingerprint of the host key.
+    pub fingerprint: String,
+}
+
+impl Endpoint {
+    /// Reads the endpoint of the last server that used this state directory, if it had an SSH gateway.
+    pub fn read(state_dir: &Path) -> Option<Self> {
+        serde_json::from_slice(&std::fs::read(state_dir.join(ENDPOINT_FILE)).ok()?).ok()
+    }
+
+    /// Returns a shell command with which `account` logs in from the server's own host.
+    pub fn local_command(&self, state_dir: &Path, account: &str) -> String {
+        // The inner quotes are for ssh, which would split the path at spaces.
+        let option = format!("UserKnownHostsFile=\"{}\"", state_dir.join(KNOWN_HOSTS_FILE).display());
+        format!("ssh -p {} -o '{}' {account}@{}", self.port, option.replace('\'', r"'\''"), self.host)
+    }
+
+    fn write(&self, state_dir: &Path) -> Result<()> {
+        let Self { host, port, host_key, .. } = self;
+        let name = if *port == DEFAULT_PORT { host.clone() } else { format!("[{host}]:{port}") };
+        write_private(&state_dir.join(KNOWN_HOSTS_FILE), &format!("{name} {host_key}\n"))?;
+        write_private(&state_dir.join(ENDPOINT_FILE), &serde_json::to_string_pretty(self)?)
+    }
+}
+
+/// The configuration of the SSH gateway.
+#[derive(Clone)]
+pub struct SshConfig {
+    /// The address to listen on. Port 0 is the port of the last run, or else a free one.
+    pub listen: SocketAddr,
+    /// The host that the console shows. The default is that of the gateway.
+    pub public_host: Option<String>,
+    /// The port that the console shows. The default is that of `listen`.
+    pub public_port: Option<u16>,
+    /// The number of CPUs of each VM.
+    pub vm_cpus: Option<u32>,
+    /// The memory of each VM.
+    pub vm_memory_mib: Option<u32>,
+    /// The maximum duration of a session.
+    pub session_lifetime: Duration,
+    /// How long a named VM is kept without a session.
+    pub idle_timeout: Duration,
+    /// How long a VM is kept after a session that sets `LC_KEEP_VM`.
+    pub keep_duration: Duration,
+}
+
+impl SshConfig {
+    pub(crate) fn validate(&self) -> Result<()> {
+        let mut request = rental::Request::new("ssh");
+        request.cpus = self.vm_cpus;
+        request.memory = self.vm_memory_mib.map(|mib| format!("{mib}M"));
+        request.validate().context("--ssh-vm-cpus or --ssh-vm-memory is invalid")
+    }
+}
+
+/// An SSH gateway whose socket is bound.
+pub(super) struct BoundSshGateway {
+    listener: TcpListener,
+    config: SshConfig,
+    state_dir: PathBuf,
+}
+
+impl BoundSshGateway {
+    pub(super) fn bind(config: &SshConfig, state_dir: &Path) -> Result<Self> {
+        let address = config.listen;
+        // Clients remember the host key by address and port.
+        let last_port = Endpoint::read(state_dir).filter(|_| address.port() == 0 && config.public_port.is_none());
+        let listener = match last_port.map(|last| socket_handover::bind(SocketAddr::new(address.ip(), last.port))) {
+            Some(Ok(listener)) => listener,
+            _ => socket_handover::bind(address)
+                .with_context(|| format!("cannot listen on {address}; free the port, or change --ssh-listen"))?,
+        };
+        Ok(Self { listener, config: config.clone(), state_dir: state_dir.to_owned() })
+    }
+
+    /// Loads the host key, and publishes the endpoint. `web` are the options of the web gateway.
+    pub(super) async fn prepare(
+        self,
+        rentals: Option<rental::Rentals>,
+        link: Option<links::Endpoint>,
+        vault: &dyn Vault,
+        web: &gateway::Options,
+    ) -> Result<PreparedSshGateway> {
+        let Self { listener, config, state_dir } = self;
+        let vms = rentals.zip(link).map(|(rentals, endpoint)| MarketVms { rentals, endpoint });
+        let vms = vms.context("the SSH gateway cannot start, because this server does not rent VMs")?;
+        let host_key = HostKey::load(vault).await.context("cannot load the SSH host key")?;
+        let endpoint = Endpoint {
+            host: config.public_host.clone().unwrap_or_else(|| host_of(&web.public_url)),
+            port: config.public_port.unwrap_or(listener.local_addr()?.port()),
+            host_key: host_key.public_key(),
+            fingerprint: host_key.fingerprint(),
+        };
+        tolerate_full_disk(endpoint.write(&state_dir))?;
+        let resolver_options = ResolverOptions { cache_capacity: MAX_CACHED_IDENTITIES, ..web.resolver.clone() };
+        let resolver = Resolver::new(HttpClient::new(web.http.clone()), resolver_options);
+        let key_routes = Arc::new(KeyRoutes { endpoint, resolver: resolver.clone() });
+        Ok(PreparedSshGateway {
+            key_routes,
+            listener,
+            host_key,
+            vms,
+            resolver,
+            options: options(&config, &web.public_url),
+        })
+    }
+}
+
+fn host_of(url: &Url) -> String {
+    url.host_str().unwrap_or_default().trim_matches(['[', ']']).to_owned()
+}
+
+fn options(config: &SshConfig, console_url: &Url) -> ssh_gateway::Options {
+    let mut options = ssh_gateway::Options::new(origin(console_url));
+    options.vm_cpus = config.vm_cpus;
+    options.vm_memory_mib = config.vm_memory_mib;
+    options.session_lifetime = config.session_lifetime;
+    options.idle_timeout = config.idle_timeout;
+    options.keep_duration = config.keep_duration;
+    // A connection has two file descriptors.
+    let max_connections = super::file_limit::soft_limit() / 32;
+    options.connections = options.connections.min(max_connections);
+    options.pending_logins = options.pending_logins.min(max_connections);
+    options
+}
+
+/// An SSH gateway that can start once the web gateway runs.
+pub(super) struct PreparedSshGateway {
+    /// The routes that the web gateway serves for SSH keys.
+    pub(super) key_routes: Arc<dyn gateway::SshGateway>,
+    listener: TcpListener,
+    host_key: HostKey,
+    vms: MarketVms,
+    resolver: Resolver,
+    options: ssh_gateway::Options,
+}
+
+impl PreparedSshGateway {
+    pub(super) fn start(self, admission: gateway::Admission, tasks: &mut TaskSet) {
+        let accounts = Arc::new(GatewayAccounts { resolver: self.resolver, admission });
+        ssh_gateway::start(self.listener, self.host_key, accounts, Arc::new(self.vms), self.options, tasks);
+    }
+}
+
+struct GatewayAccounts {
+    resolver: Resolver,
+    admission: gateway::Admission,
+}
+
+#[async_trait]
+impl ssh_gateway::Accounts for GatewayAccounts {
+    async fn keys(&self, account: &AtIdentifier) -> market::Result<(Did, Vec<keys::PublicKey>)> {
+        let did = self.resolver.resolve(account).await.map_err(keys::resolve_error)?.did;
+        let keys = keys::list(&self.resolver, &did).await?;
+        Ok((did, keys.into_iter().map(|key| key.public_key).collect()))
+    }
+
+    async fn admit(&self, account: &Did) -> market::Result<()> {
+        self.admission.check(account).await
+    }
+}
+
+struct KeyRoutes {
+    endpoint: Endpoint,
+    resolver: Resolver,
+}
+
+#[async_trait]
+impl gateway::SshGateway for KeyRoutes {
+    fn describe(&self) -> Value {
+        json!(self.endpoint)
+    }
+
+    async fn keys(&self, account: &Did) -> market::Result<Vec<Value>> {
+        Ok(keys::list(&self.resolver, account).await?.iter().map(|key| json!(key)).collect())
+    }
+
+    async fn add_key(&self, repository: &Repository, public_key: &str, name: &str) -> market::Result<String> {
+        Ok(keys::add(&self.resolver, repository, public_key, name).await?.to_string())
+    }
+
+    async fn remove_key(&self, repository: &Repository, rkey: &str) -> market::Result<bool> {
+        keys::remove(&self.resolver, repository, rkey).await
+    }
+}

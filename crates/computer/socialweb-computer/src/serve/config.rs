@@ -1,0 +1,240 @@
+//! Converts the flags of `serve` to the server's configuration.
+
+use crate::arguments::gateway::GatewayFlags;
+use crate::arguments::images::{ImageFlags, PullMode};
+use crate::arguments::ingress::IngressFlags;
+use crate::arguments::renting::RentingFlags;
+use crate::arguments::ssh_gateway::SshFlags;
+use crate::arguments::vault::VaultFlags;
+use crate::arguments::{MachineOptions, ServeOptions};
+use crate::paths::Paths;
+use anyhow::{Context, Result};
+use applications::{RequesterProfile, RequesterSettings};
+use atproto::{HandleResolution, HttpOptions, ResolverOptions, Url};
+use gateway::{SignInPolicy, TlsFiles};
+use server::config::{
+    AgentConfig, ApiConfig, AuditConfig, Config, EmbeddedAgent, GatewayConfig, ImageConfig, IngressConfig, LogConfig,
+    MachineConfig, PreviousVault, RentingConfig, ReplicaConfig, SshConfig, StorageConfig, VaultConfig,
+};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+/// The agent's executable, as written by the build script. It is empty if this build embeds no agent.
+static EMBEDDED_AGENT: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/socialweb-node"));
+
+/// Returns the configuration that `flags` describe. It is not validated yet.
+pub(crate) fn server_config(paths: &Paths, flags: ServeOptions) -> Result<Config> {
+    let state_dir = paths.state()?;
+    let mut volumes = volumes::Options::new(state_dir.clone());
+    volumes.max_cluster_bytes = bytes(flags.max_cluster_storage);
+    volumes.account_limits = flags.account_limits.limits();
+    let mut external_secrets = external_secrets::Options::default();
+    external_secrets.allowed_networks.clone_from(&flags.secret_store_networks);
+    let clusters = clusters(&flags);
+    Ok(Config {
+        log: log(&flags.log_format, flags.log.as_deref())?,
+        api: api(&flags),
+        storage: StorageConfig {
+            url: flags.store.url,
+            key_file: flags.encryption.encryption_key_file,
+            vault: vault(&flags.vault, &state_dir)?,
+        },
+        replicas: ReplicaConfig {
+            address: flags.replicas.replica_address,
+            lease_duration: seconds(flags.replicas.replica_lease),
+            control_plane_endpoint: flags.replicas.control_plane_endpoint,
+        },
+        machines: MachineConfig {
+            allow_unconfined: flags.allow_unconfined_vms,
+            prepare: !flags.no_prepare,
+            ..machines(&flags.machines)
+        },
+        max_local_nodes: flags.renting.max_local_nodes,
+        images: images(flags.image_flags, flags.insecure_registries, flags.machines.images),
+        link: flags.link.is_configured().then(|| flags.link.options(&flags.gateway.atproto_networks)).transpose()?,
+        ingress: ingress(flags.ingress),
+        gateway: gateway(flags.gateway, &clusters),
+        renting: renting(flags.renting),
+        ssh: ssh(flags.ssh),
+        volumes,
+        clusters,
+        external_secrets,
+        state_dir,
+        cache_dir: paths.cache()?,
+    })
+}
+
+pub(super) fn log(format: &str, filter: Option<&str>) -> Result<LogConfig> {
+    Ok(LogConfig { format: format.parse()?, filter: runtime::logging::filter_from_env(filter) })
+}
+
+fn api(flags: &ServeOptions) -> ApiConfig {
+    let audit = &flags.audit;
+    ApiConfig {
+        listen: flags.listen,
+        names: flags.names.clone(),
+        event_lifetime: seconds(flags.event_ttl),
+        authentication_config: flags.authentication_config.clone(),
+        audit: AuditConfig {
+            policy_and_log: audit.audit_policy_file.clone().zip(audit.audit_log_path.clone()),
+            default_log: !audit.no_audit_log,
+            max_bytes: bytes(audit.audit_log_maxsize),
+            max_backups: audit.audit_log_maxbackup.into(),
+        },
+        webhook_networks: flags.webhook_networks.clone(),
+        account_limits: flags.account_limits.limits(),
+        account_memory_bytes: flags.account_limits.memory_bytes(),
+    }
+}
+
+pub(super) fn vault(flags: &VaultFlags, state_dir: &Path) -> Result<VaultConfig> {
+    let openbao = flags.openbao.source(&flags.vault, state_dir).context("invalid --vault")?;
+    let is_previous_lost = flags.previous_vault.as_deref() == Some("lost");
+    let previous_openbao = match &flags.previous_vault {
+        Some(vault) if !is_previous_lost => {
+            flags.openbao.source(vault, state_dir).context("invalid --previous-vault")?
+        }
+        _ => None,
+    };
+    flags.openbao.reject_unused(openbao.iter().chain(&previous_openbao))?;
+    let previous = match previous_openbao {
+        Some(source) => Some(PreviousVault::OpenBao(Box::new(source))),
+        None => is_previous_lost.then_some(PreviousVault::Lost),
+    };
+    Ok(VaultConfig {
+        openbao,
+        previous,
+        kv_path: flags.openbao_kv_path.clone(),
+        startup_timeout: flags.startup_timeout(),
+    })
+}
+
+/// The result requires confinement and prepares the guest image, unless the caller changes that.
+pub(super) fn machines(flags: &MachineOptions) -> MachineConfig {
+    let embedded = EmbeddedAgent { content: EMBEDDED_AGENT, id: env!("EMBEDDED_AGENT_ID") };
+    MachineConfig {
+        agent: AgentConfig { file: flags.agent.clone(), embedded: (!embedded.content.is_empty()).then_some(embedded) },
+        kernel: flags.kernel.source(),
+        egress: flags.egress.options(),
+        cpu: flags.cpu.features(),
+        allow_unconfined: false,
+        prepare: true,
+    }
+}
+
+fn images(flags: ImageFlags, insecure_registries: Vec<String>, archives: Vec<PathBuf>) -> ImageConfig {
+    let mut options = images::Options {
+        allowed_hosts: flags.allow_registry,
+        // With `direct`, nodes pull from the registries themselves.
+        direct: flags.image_pull == PullMode::Node,
+        ..images::Options::default()
+    };
+    options.registries.insecure_registries = insecure_registries;
+    options.registries.proxy = flags.registry_proxy;
+    for (registry, pem) in flags.registry_ca {
+        options.registries.registry_authorities.entry(registry).or_default().push_str(&pem);
+    }
+    for (registry, mirror) in flags.registry_mirror {
+        options.registries.mirrors.entry(registry).or_default().push(mirror);
+    }
+    let cache = images::CacheLimits { max_bytes: bytes(flags.image_cache_mib), ..Default::default() };
+    ImageConfig { options, cache, archives, no_proxy: flags.registry_no_proxy }
+}
+
+fn clusters(flags: &ServeOptions) -> clusters::Options {
+    let defaults = clusters::Options::default();
+    clusters::Options {
+        scale: clusters::scale::Options { hold: flags.hold.into(), ..defaults.scale.clone() },
+        hibernate_after: (flags.hibernate_after > 0).then(|| seconds(flags.hibernate_after)),
+        wake_timeout: seconds(flags.ingress.wake_timeout),
+        max_node_cpus: flags.node_limits.max_node_cpus,
+        max_node_memory_mib: flags.node_limits.max_node_memory,
+        max_node_disk_mib: flags.node_limits.max_node_disk,
+        account_limits: flags.account_limits.limits(),
+        ..defaults
+    }
+}
+
+fn ingress(flags: IngressFlags) -> Option<IngressConfig> {
+    (!flags.ingress_listen.is_empty()).then(|| IngressConfig {
+        listen: flags.ingress_listen,
+        domain: flags.ingress_domain,
+        default_certificate: tls_files(flags.ingress_tls_cert, flags.ingress_tls_key),
+        trusted_proxies: flags.ingress_trusted_proxy,
+        load_balancer_ports: flags.load_balancer_ports,
+        max_ports_per_tenant: flags.account_max_ports.into(),
+        max_connections_per_tenant: flags.account_max_connections.into(),
+    })
+}
+
+fn gateway(flags: GatewayFlags, clusters: &clusters::Options) -> Option<GatewayConfig> {
+    let mut limits = gateway::Limits::default();
+    limits.accounts = flags.max_accounts;
+    limits.requests_per_second = flags.gateway_rate_limit;
+    limits.node_cpus = clusters.max_node_cpus;
+    limits.node_memory_mib = clusters.max_node_memory_mib;
+    Some(GatewayConfig {
+        listen: flags.gateway_listen?,
+        public_url: flags.public_url,
+        public_api_url: flags.public_api_url,
+        tls: tls_files(flags.gateway_tls_cert, flags.gateway_tls_key),
+        trusted_proxies: flags.trusted_proxies,
+        audiences: flags.audiences,
+        policy: SignInPolicy { anyone: flags.allow_anyone, accounts: flags.allowed_accounts, vouchers: flags.vouchers },
+        http: HttpOptions { allowed_networks: flags.atproto_networks, ..HttpOptions::default() },
+        resolver: resolver(flags.plc_url, flags.handle_resolver),
+        sweep_interval: seconds(flags.tombstone_sweep_interval),
+        limits,
+    })
+}
+
+pub(super) fn resolver(plc_url: Url, handle_resolver: Option<Url>) -> ResolverOptions {
+    ResolverOptions::new(plc_url, handle_resolver.map_or(HandleResolution::DnsAndHttps, HandleResolution::Service))
+}
+
+fn renting(flags: RentingFlags) -> RentingConfig {
+    RentingConfig {
+        relays: flags.market_relays,
+        jetstreams: flags.market_jetstreams,
+        bidders: flags.market_bidders,
+        default_node_source: flags.default_node_provider,
+        settings: RequesterSettings {
+            grace_period_seconds: flags.market_grace_period,
+            bidder_cooldown_seconds: flags.market_bidder_cooldown,
+        },
+        profile: RequesterProfile {
+            bid_window_seconds: flags.market_bid_window,
+            join_timeout_seconds: flags.market_join_timeout,
+        },
+        agent_url: flags.market_agent_url,
+        ingress_relay: flags.ingress_relay,
+        stun_server: flags.stun_server,
+        max_vms_per_account: flags.account_max_vms,
+        release_unknown_vms: flags.release_unknown_vms,
+    }
+}
+
+fn ssh(flags: SshFlags) -> Option<SshConfig> {
+    Some(SshConfig {
+        listen: flags.ssh_listen?,
+        public_host: flags.ssh_public_host,
+        public_port: flags.ssh_public_port,
+        vm_cpus: flags.ssh_vm_cpus,
+        vm_memory_mib: flags.ssh_vm_memory,
+        session_lifetime: seconds(flags.ssh_session_limit),
+        idle_timeout: seconds(flags.ssh_idle_timeout),
+        keep_duration: seconds(flags.ssh_keep_limit),
+    })
+}
+
+fn tls_files(certificate: Option<PathBuf>, key: Option<PathBuf>) -> Option<TlsFiles> {
+    Some(TlsFiles { certificate: certificate?, key: key? })
+}
+
+fn seconds(seconds: u32) -> Duration {
+    Duration::from_secs(seconds.into())
+}
+
+fn bytes(mebibytes: u32) -> u64 {
+    u64::from(mebibytes) << 20
+}

@@ -1,0 +1,69 @@
+//! `serve --config-file`: reads the flags of `serve` from the TOML file of an installed service.
+//!
+//! A flag or an environment variable replaces the key of the same name. The server runs in the file's directory, as an
+//! installed one does, so the paths on the command line are made absolute first.
+
+use super::service::flags;
+use crate::arguments::ServeOptions;
+use crate::arguments::serve::ServeCommand;
+use anyhow::{Context, Result};
+use clap::parser::ValueSource;
+use clap::{Arg, ArgMatches, FromArgMatches};
+use host::Role;
+use host::config::{self, Config};
+use std::path::{Path, absolute};
+
+/// Returns the flags of `command`, completed from its configuration file if it has one.
+pub(super) fn resolve(command: ServeCommand) -> Result<ServeOptions> {
+    let (Some(file), Some(command_line)) = (command.config_file, command.command_line) else {
+        return Ok(command.options);
+    };
+    let file = absolute(file)?;
+    let config = merge(&file, &command_line)?;
+    Ok(ServeOptions::from_arg_matches(&load(&file, &config, &[])?)?)
+}
+
+/// Reads the configuration file of `role`.
+pub(super) fn read(file: &Path, role: Role) -> Result<Config> {
+    Ok(Config::parse(file, &config::read(file)?, &flags(role))?)
+}
+
+/// Changes to the directory of `file`, at which its relative paths start, and parses its values.
+pub(super) fn load(file: &Path, config: &Config, extra_arguments: &[String]) -> Result<ArgMatches> {
+    std::env::set_current_dir(file.parent().context("the configuration file has no directory")?)?;
+    Ok(config.matches(extra_arguments)?)
+}
+
+/// Reads `file`, and replaces the keys for which `command_line` has a value other than the default.
+pub(super) fn merge(file: &Path, command_line: &ArgMatches) -> Result<Config> {
+    let mut config = read(file, Role::Gateway)?;
+    for flag in flags(Role::Gateway).get_arguments() {
+        let id = flag.get_id().as_str();
+        let is_given =
+            matches!(command_line.value_source(id), Some(ValueSource::CommandLine | ValueSource::EnvVariable));
+        let (true, Some(key)) = (is_given, flag.get_long()) else { continue };
+        if !flag.get_action().takes_values() {
+            config.replace(key, vec![format!("--{key}")]);
+            continue;
+        }
+        let mut arguments = Vec::new();
+        for value in command_line.get_raw(id).into_iter().flatten() {
+            let value = value.to_str().with_context(|| format!("with --config-file, --{key} must be UTF-8"))?;
+            arguments.push(format!("--{key}={}", with_absolute_path(flag, value)?));
+        }
+        config.replace(key, arguments);
+    }
+    Ok(config)
+}
+
+/// Makes the path in a value of `flag` absolute. The name of the value shows whether it has one.
+fn with_absolute_path(flag: &Arg, value: &str) -> Result<String> {
+    let value_name = flag.get_value_names().and_then(<[_]>::first).map_or("", |name| name.as_str());
+    let (prefix, path) = match value.find('=') {
+        Some(separator) if value_name.ends_with("=FILE") => value.split_at(separator + 1),
+        // The other PATH is one in OpenBao's API.
+        _ if matches!(value_name, "FILE" | "DIR") || flag.get_long() == Some("kernel") => ("", value),
+        _ => return Ok(value.to_owned()),
+    };
+    Ok(format!("{prefix}{}", absolute(path)?.display()))
+}
