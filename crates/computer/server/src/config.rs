@@ -86,7 +86,7 @@ impl Config {
         if self.renting.is_enabled() {
             ensure!(
                 self.link.is_some(),
-                "renting needs --link-relay, through which nodes reach this server. `socialweb-computer run relay` \
+                "renting needs --link-relay, through which nodes reach this server. `socialweb-computer relay link` \
                  starts one"
             );
             ensure!(self.gateway.is_some(), "renting needs --gateway-listen, at which the renting accounts sign in");

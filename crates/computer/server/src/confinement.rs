@@ -25,7 +25,7 @@ fn require_confinement(role: &str, further_fixes: &str) -> Result<()> {
     bail!(
         "this {role} would run other people's VMs unconfined, because {cause}. A guest that exploits QEMU could then \
          read the server's keys. Do one of the following:\n  - {fix}\n  - run the server as root, with the privilege to \
-         create namespaces (`install {role} --user root`){further_fixes}\n  - pass --allow-unconfined-vms, if you \
-         trust every user"
+         create namespaces (`service install {role} --user root`){further_fixes}\n  - pass --allow-unconfined-vms, \
+         if you trust every user"
     )
 }

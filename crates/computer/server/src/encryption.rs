@@ -101,7 +101,7 @@ pub fn with_shared_hint(error: EncryptionError) -> anyhow::Error {
              with --encryption-key-file. Nothing was changed"
         }
         EncryptionError::RotationPending => {
-            "Stop all servers, and finish it with `socialweb-computer key rotate --store URL`"
+            "Stop all servers, and finish it with `socialweb-computer admin key rotate --store URL`"
         }
         EncryptionError::Unlabelled => "Check the URL",
         _ => return with_hint(error),
@@ -112,14 +112,16 @@ pub fn with_shared_hint(error: EncryptionError) -> anyhow::Error {
 /// Appends the command or flag that fixes the error.
 pub fn with_hint(error: EncryptionError) -> anyhow::Error {
     let hint = match &error {
-        EncryptionError::NoKeyFile { .. } => "Check the path, or create it with `socialweb-computer key generate FILE`",
+        EncryptionError::NoKeyFile { .. } => {
+            "Check the path, or create it with `socialweb-computer admin key generate FILE`"
+        }
         EncryptionError::MissingKey { .. } | EncryptionError::WrongKey { .. } => {
             "Pass the correct file with --encryption-key-file, or restore it from a backup. No file was changed"
         }
         EncryptionError::NotEncrypted(_) => {
             "Check --state, or run `socialweb-computer serve`, which encrypts the store"
         }
-        EncryptionError::UnknownKey(_) => "List the keys with `socialweb-computer key status`",
+        EncryptionError::UnknownKey(_) => "List the keys with `socialweb-computer admin key status`",
         EncryptionError::RotationPending => "Restart the server to finish it",
         EncryptionError::Store(store::Error::Locked { .. }) => "Stop the running server first",
         EncryptionError::Store(store::Error::OutOfSpace) => "Free disk space and try again",

@@ -68,7 +68,10 @@ pub fn open_store(state_dir: &Path, limits: CacheLimits) -> Result<Store> {
 pub fn import(store: &Store, archive: &Path, name: Option<&str>) -> Result<Vec<Listed>> {
     let images = store.import(archive, name).with_context(|| format!("cannot import {}", archive.display()))?;
     for image in images.iter().filter(|image| image.name == image.id.as_str()) {
-        tracing::warn!(id = image.name, "the archive does not name this image; name it with `image import --name`");
+        tracing::warn!(
+            id = image.name,
+            "the archive does not name this image; name it with `admin image import --name`"
+        );
     }
     Ok(images)
 }

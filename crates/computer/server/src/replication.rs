@@ -181,7 +181,7 @@ fn replicas_in(table: &Table, local_name: &str) -> Vec<ReplicaStatus> {
     table.members.iter().map(describe).collect()
 }
 
-/// Keeps the file that the `status` command reads up to date.
+/// Keeps the file that `admin status` reads up to date.
 async fn write_status(replica: Replica, file: PathBuf) -> Result<(), BoxError> {
     loop {
         let (table, file) = (replica.table(), file.clone());

@@ -128,8 +128,8 @@ fn require_external(state_dir: &Path) -> Result<()> {
     let path = store_path(state_dir);
     ensure!(
         !path.is_dir(),
-        "{} holds an embedded store. Copy it with `socialweb-computer store migrate --to URL`, or move it away to \
-         start without its data",
+        "{} holds an embedded store. Copy it with `socialweb-computer admin store migrate --to URL`, or move it away \
+         to start without its data",
         path.display()
     );
     Ok(())

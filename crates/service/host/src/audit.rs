@@ -1,4 +1,4 @@
-//! `units audit`: compares an installation's files and running processes with what was installed.
+//! `service audit`: compares an installation's files and running processes with what was installed.
 
 use crate::error::Result;
 use crate::installation::Installation;
@@ -41,17 +41,17 @@ fn audit_files(installation: &Installation) -> Result<Vec<Finding>> {
     let (layout, role, current) = (&installation.layout, installation.layout.role, installation.current());
     let mut findings = Vec::new();
     for release in [current].into_iter().chain(installation.previous()) {
-        let problem = format!("its file is missing or changed; run `{PROGRAM} upgrade` with a good copy");
+        let problem = format!("its file is missing or changed; run `{PROGRAM} service upgrade` with a good copy");
         findings.push(finding(format!("release {release}"), releases::is_intact(layout, release.sha256), problem));
     }
     let problem =
-        format!("it does not point to {current}, as after an interrupted upgrade; run `{PROGRAM} units restart`");
+        format!("it does not point to {current}, as after an interrupted upgrade; run `{PROGRAM} service restart`");
     findings.push(finding(
         layout.current_link().display(),
         releases::selected(layout) == Some(current.sha256),
         problem,
     ));
-    let problem = format!("it is missing, disabled or changed; run `{PROGRAM} install {role}`");
+    let problem = format!("it is missing, disabled or changed; run `{PROGRAM} service install {role}`");
     findings.push(finding("service definition", installation.manager.is_registered(&installation.spec())?, problem));
     for path in [&layout.config_file(), installation.state_dir()] {
         let is_private = path.metadata().is_ok_and(|metadata| metadata.mode() & 0o027 == 0);
@@ -70,7 +70,7 @@ fn audit_processes(installation: &Installation, children: &[Child]) -> Result<Ve
     let (status, current) = (installation.manager.status()?, installation.current());
     let digest = |path: &Path| Sha256::of_file(path).ok();
     let executable = |pid| fs::read_link(executable_link(pid)).unwrap_or_default().display().to_string();
-    let restart = format!("run `{PROGRAM} units restart {}`", installation.layout.role);
+    let restart = format!("run `{PROGRAM} service restart {}`", installation.layout.role);
     let mut findings = vec![match status.pid.filter(|_| status.phase == Phase::Running) {
         Some(pid) => {
             let problem = format!("it runs {}, which is not release {current}; {restart}", executable(pid));

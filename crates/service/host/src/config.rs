@@ -142,7 +142,7 @@ fn to_arguments(flags: &Command, key: &str, value: &DeValue<'_>) -> std::result:
         return Err(format!("`{key}` is a table, but the file has no sections; put each key at the top level"));
     }
     if let Some((_, flag)) = RESERVED_KEYS.iter().find(|(reserved, _)| *reserved == key) {
-        return Err(format!("`{key}` cannot be set in this file; pass {flag} to `install` or `serve`"));
+        return Err(format!("`{key}` cannot be set in this file; pass {flag} to `service install` or `serve`"));
     }
     let flag =
         flags.get_arguments().find(|flag| flag.get_long() == Some(key)).ok_or_else(|| unknown_key(flags, key))?;

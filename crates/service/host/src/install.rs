@@ -1,4 +1,4 @@
-//! `install`: creates a server's account, directories, configuration file and service, and starts it.
+//! `service install`: creates a server's account, directories, configuration file and service, and starts it.
 //!
 //! Each step checks its result first, so a repeated or interrupted installation changes only what is missing.
 
@@ -16,7 +16,7 @@ use std::time::Duration;
 
 /// The configuration of a gateway that is installed without one.
 const DEFAULT_GATEWAY_CONFIG: &str = r#"# Each key is a flag of `socialweb-computer serve`, without the leading dashes.
-# Apply changes with `socialweb-computer units restart gateway`.
+# Apply changes with `socialweb-computer service restart gateway`.
 
 # The Kubernetes API. Running nodes keep the address that it had when they started.
 listen = "127.0.0.1:6443"
@@ -27,7 +27,7 @@ gateway-listen = "127.0.0.1:8788"
 # allow-account = ["you.example.com"]
 "#;
 
-/// The choices of `install`. A missing one keeps its installed value, or else gets its default.
+/// The choices of `service install`. A missing one keeps its installed value, or else gets its default.
 #[derive(Clone, Debug, Default)]
 pub struct Options {
     /// The file to copy as the configuration.
@@ -101,7 +101,8 @@ pub fn install(layout: &Layout, options: &Options, flags: &clap::Command) -> Res
             manager.stop()?;
             let (role, file) = (layout.role, config_file.display());
             Err(Error::NotReady(format!(
-                "the {role} is installed but stopped, because {reason}\nFix {file}, and run `{PROGRAM} install {role}`"
+                "the {role} is installed but stopped, because {reason}\nFix {file}, and run \
+                 `{PROGRAM} service install {role}`"
             )))
         }
         (result, _) => result.map(|()| (installation, true)),
@@ -162,7 +163,7 @@ fn choose_settings(layout: &Layout, options: &Options, installed: Option<&Settin
         let (role, state_dir, cache_dir) = (layout.role, state_dir.display(), cache_dir.display());
         return Err(Error::Refused(format!(
             "the {role} is installed with --manager {manager} --user {user} --state {state_dir} --cache {cache_dir}. To \
-             change these, run `{PROGRAM} uninstall {role}` first, which keeps the data"
+             change these, run `{PROGRAM} service uninstall {role}` first, which keeps the data"
         )));
     }
     if settings.manager == ManagerKind::Systemd && !has_systemd {

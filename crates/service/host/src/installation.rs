@@ -137,7 +137,8 @@ impl Installation {
 
     /// Opens an installation for a command that changes it. The file holds the lock.
     pub(crate) fn open_locked(layout: &Layout) -> Result<(Self, File)> {
-        let missing = || Error::Refused(format!("no {0} is installed; run `{PROGRAM} install {0}`", layout.role));
+        let missing =
+            || Error::Refused(format!("no {0} is installed; run `{PROGRAM} service install {0}`", layout.role));
         Self::open(layout)?.ok_or_else(missing)?;
         let lock = lock(layout)?;
         Ok((Self::open(layout)?.ok_or_else(missing)?, lock))

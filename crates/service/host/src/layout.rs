@@ -13,7 +13,7 @@ pub(crate) const PROGRAM: &str = "socialweb-computer";
 pub enum Role {
     /// The control plane, `serve`
     Gateway,
-    /// The server that rents out this host, `run bidder`
+    /// The server that rents out this host, `bidder run`
     Bidder,
 }
 
@@ -21,7 +21,7 @@ impl Role {
     /// All roles.
     pub const ALL: [Self; 2] = [Self::Gateway, Self::Bidder];
 
-    /// The system account that `install` creates.
+    /// The system account that `service install` creates.
     pub(crate) fn default_user(self) -> String {
         format!("socialweb-{self}")
     }

@@ -65,7 +65,7 @@ pub fn run(arguments: &[String]) -> ExitCode {
     let result = match arguments {
         [mode] if mode == START => start(),
         [mode, spec] if mode == launcher::LAUNCH => launcher::run(spec),
-        _ => Err(Error::Refused("this command is internal; use `install` or `units restart`".to_owned())),
+        _ => Err(Error::Refused("this command is internal; use `service install` or `service restart`".to_owned())),
     };
     match result {
         Ok(()) => ExitCode::SUCCESS,

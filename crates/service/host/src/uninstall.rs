@@ -1,4 +1,4 @@
-//! `uninstall`: stops a server and removes its service and releases. Its data is removed only on request.
+//! `service uninstall`: stops a server and removes its service and releases. Its data is removed only on request.
 
 use crate::account::{self, Account};
 use crate::error::{Error, Result};
@@ -12,7 +12,7 @@ use runtime::IoContext;
 use serde::Serialize;
 use std::path::{Path, PathBuf};
 
-/// The choices of `uninstall`.
+/// The choices of `service uninstall`.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Options {
     /// Also remove the configuration file, the logs, the default state and cache directories, and the default account.
@@ -21,7 +21,7 @@ pub struct Options {
     pub kill_vms: bool,
 }
 
-/// The result of `uninstall`.
+/// The result of `service uninstall`.
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Outcome {

@@ -1,4 +1,4 @@
-//! `upgrade`, `rollback` and `units restart`: replace the server process while its sockets and VMs stay up.
+//! Upgrades, rollbacks and restarts, which replace the server process while its sockets and VMs stay up.
 //!
 //! A switch has three steps: point the `current` link at the new release, restart the server, and record the release
 //! once it is ready. If it does not become ready, the link is pointed back. If the command is interrupted, the link and
@@ -18,7 +18,7 @@ use std::time::Duration;
 /// The minimum time that the old release gets to become ready again, however short the timeout of the new one was.
 const MIN_UNDO_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// The choices of `upgrade` and `rollback`.
+/// The choices of `service upgrade` and `service rollback`.
 #[derive(Clone, Copy, Debug)]
 pub struct Options {
     /// How long the server may take to become ready.
@@ -58,7 +58,7 @@ pub fn upgrade(layout: &Layout, binary: &Path, sha256: Sha256, options: Options)
 pub fn rollback(layout: &Layout, options: Options) -> Result<Outcome> {
     let (mut installation, _lock) = Installation::open_locked(layout)?;
     finish_interrupted(&mut installation, options.timeout)?;
-    let fix = format!("run `{PROGRAM} upgrade` with the executable that you want");
+    let fix = format!("run `{PROGRAM} service upgrade` with the executable that you want");
     let Some(previous) = installation.previous().cloned() else {
         return Err(Error::Refused(format!("the {} has no previous release; {fix}", layout.role)));
     };
@@ -107,8 +107,8 @@ fn outcome(installation: Installation, changed: bool) -> Outcome {
 fn check_and_switch(installation: &mut Installation, digest: Sha256, options: Options) -> Result<()> {
     let (role, state_dir, current) = (installation.layout.role, installation.state_dir(), installation.current());
     let way_back = format!(
-        "To return to a release that cannot read the state, run `{PROGRAM} units stop {role}`, replace {} with a backup \
-         that this release wrote, and repeat this command with --allow-format-change. Later changes are then lost",
+        "To return to a release that cannot read the state, run `{PROGRAM} service stop {role}`, replace {} with a \
+         backup that this release wrote, and repeat this command with --allow-format-change. Later changes are then lost",
         state_dir.display()
     );
     let refuse = |reason: String, fix: &str| {
@@ -145,7 +145,7 @@ fn switch(installation: &mut Installation, release: Release, timeout: Duration) 
             Ok(()) => format!("The switch was undone, and the {role} runs {old} again"),
             Err(error) => format!(
                 "The {role} is DOWN. The previous release {old} failed too: {}\nFix the cause, or restore a backup of {}, \
-                 and run `{PROGRAM} units restart {role}`",
+                 and run `{PROGRAM} service restart {role}`",
                 runtime::error_chain(&error),
                 installation.state_dir().display()
             ),

@@ -17,15 +17,15 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 // Requesters see these messages, so they name no path.
 const NOT_CONFIGURED: &str = "this bidder runs only cluster nodes, because it has no guest image; its operator can \
-                              build one with `socialweb-computer guest-image build`, and pass it with --guest-image";
-const NOT_BUILT: &str = "this bidder has no guest image yet; build one with `socialweb-computer guest-image build`";
+                              build one with `socialweb-computer bidder image build`, and pass it with --guest-image";
+const NOT_BUILT: &str = "this bidder has no guest image yet; build one with `socialweb-computer bidder image build`";
 const LOADING: &str = "this bidder is loading its guest image; try again in a few seconds";
 const UNUSABLE: &str = "this bidder's guest image is unusable; the bidder's log has the cause";
 const CHANGED: &str = "this bidder's guest image has changed; its operator must restart the bidder";
 
 /// The configuration of the image of general-purpose VMs.
 pub struct GuestImageConfig {
-    /// The directory that `guest-image build` has written.
+    /// The directory that `bidder image build` has written.
     pub directory: PathBuf,
     /// The digest that the image must have.
     pub sha256: Option<String>,

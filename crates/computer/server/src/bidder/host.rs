@@ -40,7 +40,7 @@ impl Host {
         if config.machines.prepare {
             tracing::info!("preparing the guest image");
             let prepared = provider.prepare(default_node_size()).await;
-            match prepared.context("this host cannot start VMs; run `socialweb-computer check-host`") {
+            match prepared.context("this host cannot start VMs; run `socialweb-computer host check`") {
                 // Keep running, so that the VMs that are already rented can still be released.
                 Err(error) if has_vms => {
                     tracing::error!(error = format!("{error:#}"), "declining all requests until the next start");

@@ -187,7 +187,11 @@ async fn declare_operator(
         anyhow::Ok(market::trust::set_agent_of(&network, repository, &did, true, None).await?)
     };
     match declare.await {
-        Ok(()) => tracing::info!("to confirm this bidder, {operator} runs `identity associate {}`", repository.did()),
-        Err(error) => tracing::warn!("cannot declare the operator: {error:#}; use `identity agent-of add {operator}`"),
+        Ok(()) => {
+            tracing::info!("to confirm this bidder, {operator} runs `market identity associate {}`", repository.did())
+        }
+        Err(error) => {
+            tracing::warn!("cannot declare the operator: {error:#}; use `market identity agent-of add {operator}`")
+        }
     }
 }

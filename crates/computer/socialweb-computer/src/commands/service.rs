@@ -1,4 +1,4 @@
-//! `install`, `uninstall`, `upgrade`, `rollback` and `units`: manage a server as a service of this host.
+//! The `service` commands, which manage a server as a service of this host.
 
 use crate::arguments::service::{
     InstallOptions, OptionalRole, RootFlag, ServiceCommand, SwitchFlags, UninstallOptions, UnitsCommand,
@@ -42,7 +42,7 @@ fn installed(root: &RootFlag) -> Result<Vec<Installation>> {
     let root = root.root.display();
     ensure!(
         !installations.is_empty(),
-        "nothing is installed in {root}; run `socialweb-computer install gateway|bidder`"
+        "nothing is installed in {root}; run `socialweb-computer service install gateway|bidder`"
     );
     Ok(installations)
 }
@@ -82,7 +82,8 @@ fn install(paths: &Paths, output: Format, options: InstallOptions) -> Result<()>
     let confinement = installation.confinement()?;
     result["confinement"] = confinement.clone().into();
     output.print(&result, || {
-        let summary = if restarted { "is running" } else { "is already running; `upgrade` changes its release" };
+        let summary =
+            if restarted { "is running" } else { "is already running; `service upgrade` changes its release" };
         format!(
             "the {} {summary}\nrelease:        {}\nmanager:        {}\naccount:        {}\nconfiguration:  {}\nstate:          {}\nconfinement:    {}",
             layout.role,
@@ -100,9 +101,9 @@ fn describe_confinement(name: Option<&str>) -> &str {
     match name {
         Some("dedicated-uid") => "each VM has its own uid and namespaces",
         Some("user-namespace") => "each VM has its own namespaces, and the uid of the service",
-        Some("none") => "NONE: a guest that exploits QEMU can read the server's keys; see `check-host`",
+        Some("none") => "NONE: a guest that exploits QEMU can read the server's keys; see `host check`",
         Some(other) => other,
-        None => "unknown, because the installed release does not report it; run `upgrade`",
+        None => "unknown, because the installed release does not report it; run `service upgrade`",
     }
 }
 
@@ -130,7 +131,7 @@ fn switch(
     let options = upgrade::Options { timeout: flags.timeout.get(), allow_format_change: flags.allow_format_change };
     let outcome = operation(&layout, options)?;
     output.print(&outcome, || {
-        let previous = outcome.previous.as_ref().map(|previous| format!("; `rollback` returns to {previous}"));
+        let previous = outcome.previous.as_ref().map(|previous| format!("; `service rollback` returns to {previous}"));
         let verb = if outcome.changed { "now runs" } else { "already has" };
         format!("the {} {verb} {}{}", layout.role, outcome.current, previous.unwrap_or_default())
     })

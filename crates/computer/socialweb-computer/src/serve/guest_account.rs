@@ -1,7 +1,7 @@
 //! `run guest-account`: hosts the AT Protocol account with which a rented VM (the *guest*) rents further VMs.
 //!
 //! The account's server runs in the guest, and is public through an ingress relay. The account declares that it is an
-//! *agent* of the guest's owner, and the owner's gateway confirms that with an *association* record. `run request` in
+//! *agent* of the guest's owner, and the owner's gateway confirms that with an *association* record. `vm run` in
 //! the guest then rents as this account.
 
 use crate::commands::request::guest::{self, Account};
@@ -32,7 +32,7 @@ const ASSOCIATION_POLL: BackoffOptions =
 pub(crate) async fn run() -> Result<ExitCode> {
     logging::init(logging::Format::Human, &logging::filter_from_env(None))?;
     let Some(config) = guest::read_config()? else {
-        bail!("this command runs only in a VM that was rented with `run request --allow-renting`");
+        bail!("this command runs only in a VM that was rented with `vm run --allow-renting`");
     };
     let agent = Agent::open(Path::new("/")).map_err(anyhow::Error::from_boxed)?;
     let (servers, ingress_relay) = (&config.servers, config.ingress_relay.to_string().parse()?);

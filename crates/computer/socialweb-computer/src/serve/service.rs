@@ -16,8 +16,8 @@ use std::path::Path;
 use std::process::ExitCode;
 
 /// The format in which this build writes the state directory. Release 0.1.0 wrote format 1, and format 2 encrypts the
-/// store. Increase it when the previous release can no longer use what this build has written: `upgrade` and `rollback`
-/// compare it.
+/// store. Increase it when the previous release can no longer use what this build has written: `service upgrade` and
+/// `service rollback` compare it.
 const STATE_FORMAT: u32 = 2;
 
 /// Runs the command.

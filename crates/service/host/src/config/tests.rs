@@ -50,7 +50,7 @@ fn errors_name_the_line_and_the_fix() {
         (b"name = true", "a.toml:1: `name` must be one string or number"),
         (b"no-prepare = 'false'", "a.toml:1: `no-prepare` must be true or false"),
         (b"[gateway]\nlisten = 'a'", "a.toml:1: `gateway` is a table"),
-        (b"state = '/srv'", "a.toml:1: `state` cannot be set in this file; pass --state to `install`"),
+        (b"state = '/srv'", "a.toml:1: `state` cannot be set in this file; pass --state to `service install`"),
         (b"name = 'a'\nname = 'b'", "a.toml:2: invalid TOML: duplicate key"),
         (b"listen = 127.0.0.1:80", "a.toml:1: invalid TOML"),
         (b"domain = 'a'", "a.toml: these keys are missing: listen"),

@@ -153,7 +153,7 @@ fn unusable_releases_are_refused_or_undone() -> Result<()> {
     ensure!(!audit.status.success() && audit.output.contains("which is not release 9.0.0"), "{audit:?}");
     let server = host.process("gateway", "Server")?;
     let message = host.run("rollback")?.expect_error("but the state has format 99")?;
-    ensure!(message.contains("units stop gateway") && message.contains("backup"), "no way out: {message}");
+    ensure!(message.contains("service stop gateway") && message.contains("backup"), "no way out: {message}");
     // The flag does not override the previous release's own check of the store's header.
     let store = File::options().read(true).write(true).open(host.state("gateway").join("store/store.redb"))?;
     let mut format = [0; 4];

@@ -113,7 +113,7 @@ pub(super) fn find_guest_image(path: &Path) -> Result<PathBuf> {
     let directory = path.parent().filter(|_| path.is_file()).unwrap_or(&path);
     ensure!(
         manifest_version(directory).is_some(),
-        "{} has no guest image; create one with `socialweb-computer guest-image build`",
+        "{} has no guest image; create one with `socialweb-computer bidder image build`",
         directory.display()
     );
     Ok(directory.into())

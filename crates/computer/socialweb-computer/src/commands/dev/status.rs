@@ -60,7 +60,7 @@ impl Status {
         let ssh = self.ssh.as_ref().map_or("-".into(), |ssh| ssh.local_command(&self.state, SAMPLE_HANDLES[0]));
         let guest_image = match guest_image.as_deref().filter(|directory| manifest_version(directory).is_some()) {
             Some(directory) => directory.display().to_string(),
-            None => "none; to rent plain VMs, run `socialweb-computer guest-image build`".into(),
+            None => "none; to rent plain VMs, run `socialweb-computer bidder image build`".into(),
         };
         [
             format!("the development environment is running as process {}\n", self.pid),

@@ -24,9 +24,9 @@ fn dev_up_loads_an_image_that_is_built_while_it_runs() -> Result<()> {
     let cli = Cli::new(Artifacts::from_environment()?)?;
     cli.run("dev up --guest-image missing")?.expect_error("has no guest image")?;
     let output = cli.output("dev up --cache cache -- --no-prepare")?;
-    ensure!(output.contains("run `socialweb-computer guest-image build`"), "{output}");
+    ensure!(output.contains("run `socialweb-computer bidder image build`"), "{output}");
     cli.output("dev login")?;
-    cli.run("run request -- true")?.expect_error("build one with `socialweb-computer guest-image build`")?;
+    cli.run("run request -- true")?.expect_error("build one with `socialweb-computer bidder image build`")?;
 
     std::fs::create_dir_all(cli.home().join("cache"))?;
     std::os::unix::fs::symlink(guest_image()?, cli.home().join("cache/guest-image"))?;
