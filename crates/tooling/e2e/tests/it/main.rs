@@ -13,6 +13,7 @@ mod cloud_init;
 mod cluster_link;
 mod cluster_settings;
 mod commands;
+mod config_file;
 mod confinement;
 mod console;
 mod copies;
