@@ -2,6 +2,7 @@
 
 pub(crate) mod budget;
 pub(crate) mod connections;
+pub(crate) mod erased;
 pub(crate) mod executor;
 pub(crate) mod limiter;
 pub(crate) mod offload;

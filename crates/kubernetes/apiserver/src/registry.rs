@@ -38,6 +38,7 @@ use crate::admission::{AdmissionController, Operation, RequestScope, Reviewer};
 use crate::auth::authorization::Authorizer;
 use crate::backends::Dialer;
 use crate::backends::webhook::{Resolver, conversion};
+use crate::concurrency::erased::ErasedArc;
 use crate::concurrency::executor::FairExecutor;
 use crate::pki::Authority;
 use crate::storage::encoding::Object;
@@ -51,7 +52,7 @@ use store::{KeyRange, Revision, Store};
 
 /// Serves the objects of every kind in every logical cluster. Clones share the same state.
 #[derive(Clone)]
-pub struct Registry(Arc<Inner>);
+pub struct Registry(ErasedArc<Inner>);
 
 struct Inner {
     storage: Storage,
@@ -127,7 +128,7 @@ impl Registry {
         );
         let strategies = strategies::all(&options);
         let events = events::EventCache::new(options.shared_event_bytes);
-        Ok(Self(Arc::new(Inner {
+        Ok(Self(ErasedArc::new(Inner {
             storage,
             reader,
             dialer,

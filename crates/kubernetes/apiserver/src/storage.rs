@@ -49,6 +49,7 @@ pub use reader::Reader;
 use crate::cache::IdleCache;
 use crate::cache::compiled::CompiledCache;
 use crate::concurrency::budget::Budgets;
+use crate::concurrency::erased::ErasedArc;
 use crate::concurrency::executor::FairExecutor;
 use crate::concurrency::sessions::Sessions;
 use apimachinery::definition::ResourceDefinition;
@@ -91,7 +92,7 @@ pub(crate) struct Limits {
 
 /// Read and write access to the objects of all logical clusters. Clones share the same state.
 #[derive(Clone)]
-pub(crate) struct Storage(Arc<Inner>);
+pub(crate) struct Storage(ErasedArc<Inner>);
 
 struct Inner {
     store: Arc<dyn Store>,
@@ -129,7 +130,7 @@ impl Storage {
         let (budgets, records) = (Budgets::default(), IdleCache::new(limits.max_records));
         let metrics = Arc::new(Metrics::default());
         metrics.store.errors.declare(&measured::ERROR_REASONS);
-        Ok(Self(Arc::new(Inner {
+        Ok(Self(ErasedArc::new(Inner {
             store,
             definitions,
             base,

@@ -35,7 +35,7 @@ impl LocalTransport {
 #[async_trait]
 impl Transport for LocalTransport {
     async fn send(&self, request: Request<Bytes>) -> Result<Response<Body>, BoxError> {
-        Ok(self.filters.serve(Caller::Local(&self.user), request.map(respond::full_body)).await)
+        Ok(serve(&self.filters, Caller::Local(&self.user), request).await)
     }
 }
 
@@ -66,6 +66,15 @@ impl OwnerTransport {
 #[async_trait]
 impl Transport for OwnerTransport {
     async fn send(&self, request: Request<Bytes>) -> Result<Response<Body>, BoxError> {
-        Ok(self.filters.serve(Caller::Owner(&self.identity), request.map(respond::full_body)).await)
+        Ok(serve(&self.filters, Caller::Owner(&self.identity), request).await)
     }
+}
+
+/// Passes a request to the filters. The declared `Send` spares the compiler from checking them again for each transport.
+fn serve(
+    filters: &FilterChain,
+    caller: Caller<'_>,
+    request: Request<Bytes>,
+) -> impl Future<Output = Response<Body>> + Send {
+    filters.serve(caller, request.map(respond::full_body))
 }

@@ -12,6 +12,7 @@ use super::expire::ExpiringKind;
 use super::logical_clusters::LogicalClusterKind;
 use super::sharing::grants::StoredGrant;
 use crate::cache::compiled::Footprint;
+use crate::concurrency::erased::ErasedArc;
 use crate::concurrency::offload;
 use crate::expressions::SchemaRules;
 use apimachinery::definition::{
@@ -51,7 +52,7 @@ pub struct Kind {
     /// The fields that field management ignores in writes to the main resource, to `status` and to other subresources.
     ignored_fields: [FieldSet; 3],
     /// The CEL rules of a custom kind, compiled on the first write.
-    schema_rules: Arc<OnceLock<SchemaRules>>,
+    schema_rules: ErasedArc<OnceLock<SchemaRules>>,
     fields: Vec<SelectableField>,
     /// Limits the objects that a request from the provider of an APIExport can read and write.
     grant: Option<Box<StoredGrant>>,
@@ -137,7 +138,7 @@ impl Kind {
             resource,
             internal_resource,
             name_rule,
-            schema_rules: Arc::default(),
+            schema_rules: ErasedArc::new(OnceLock::new()),
             fields,
             grant: None,
         }
