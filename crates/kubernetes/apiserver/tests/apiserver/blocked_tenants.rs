@@ -43,6 +43,7 @@ async fn create_while_others_are_blocked(prefix: &str, resource: &str) {
         let path = "/apis/admissionregistration.k8s.io/v1/validatingwebhookconfigurations";
         assert_eq!(post(&client, path, configuration.clone()).await.status, 201);
         blocked.spawn(create(client));
+        #[expect(clippy::disallowed_methods, reason = "the test accepts one connection at a time")]
         connections.push(tokio::time::timeout(TIMEOUT, webhook.accept()).await.unwrap().unwrap());
     }
     assert_eq!(create(create_tenant(&env, "healthy").await).await, 201);
