@@ -43,8 +43,8 @@ pub(crate) fn run(options: &Options) -> Result<()> {
             host::install_cluster_demo_packages()?;
             let artifacts = artifacts::build_all(build_mode)?;
             let mut prepare = Command::new(&artifacts.program);
-            prepare.arg("prepare-host").env("SOCIALWEB_AGENT", &artifacts.agent);
-            run_step("preparing this host for VMs", &mut prepare, "Try `socialweb-computer check-host`.")?;
+            prepare.args(["host", "prepare"]).env("SOCIALWEB_AGENT", &artifacts.agent);
+            run_step("preparing this host for VMs", &mut prepare, "Try `socialweb-computer host check`.")?;
             demo.args(["clusters", &options.runs.to_string()]).envs([artifacts.to_variable()?]);
         }
         Scenario::Idunn => {

@@ -123,7 +123,7 @@ fn run_rental_tests_on_debian() -> Result<()> {
         run_step(
             "building the Debian guest image",
             Command::new(artifacts::build_all(BuildMode::Tests)?.program)
-                .args(["guest-image", "build", "--replace"])
+                .args(["bidder", "image", "build", "--replace"])
                 .arg(&dir),
             "See mmdebstrap's output above.",
         )?;

@@ -40,7 +40,7 @@ fn no_winner(contract: &Contract) -> String {
     let needs_vouch =
         responses.iter().any(|(_, error)| error.kind == ErrorKind::Forbidden && error.message.contains("vouch"));
     let fix = if needs_vouch {
-        ". You and the bidder must each run `socialweb-computer vouch add` for the other"
+        ". You and the bidder must each run `socialweb-computer market vouch add` for the other"
     } else {
         ""
     };

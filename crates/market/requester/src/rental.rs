@@ -151,7 +151,7 @@ fn explain_denials(state: &Contract) -> Option<String> {
     let reasons =
         denials.map(|error| single_line(&error.message)).reduce(|text, reason| format!("{text}; {reason}"))?;
     let fix = if reasons.contains("vouch") {
-        "The owner and the bidder must each run `socialweb-computer vouch add` for the other"
+        "The owner and the bidder must each run `socialweb-computer market vouch add` for the other"
     } else {
         "Change the cluster's policy with `cluster update --market-policy`, or contact the bidder's operator"
     };

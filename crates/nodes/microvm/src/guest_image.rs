@@ -86,7 +86,7 @@ impl GuestImage {
         let path = std::path::absolute(&path).map_err(Error::file("resolve", &path))?;
         let dir = path.parent().unwrap_or(&path);
         if !path.is_file() {
-            return Err(invalid(dir, "it has no image.json; create one with `socialweb-computer guest-image build`"));
+            return Err(invalid(dir, "it has no image.json; create one with `socialweb-computer bidder image build`"));
         }
         let mut json = Vec::new();
         File::open(&path)

@@ -72,7 +72,7 @@ impl Confinement {
                 "permit user namespaces in the container or the service that runs the server",
             ),
         };
-        tracing::warn!(cause, "cannot create namespaces, so QEMU can access this user's files; see check-host");
+        tracing::warn!(cause, "cannot create namespaces, so QEMU can access this user's files; see `host check`");
         Ok(STRONGEST.get_or_init(|| Self::Unconfined { cause, fix }))
     }
 

@@ -27,7 +27,7 @@ pub enum Kind {
     Gateway,
     /// The root of the part of `serve` that rents nodes.
     MarketRequester,
-    /// The root of `run bidder`.
+    /// The root of `bidder run`.
     MarketBidder,
     /// A part of the process.
     Component,
@@ -121,7 +121,7 @@ impl Kind {
         match self {
             Self::MarketNetwork => "`dev up`",
             Self::MarketRequester => "`serve` with --market-relay or --market-bidder",
-            Self::MarketBidder => "`run bidder`",
+            Self::MarketBidder => "`bidder run`",
             _ => "`serve`",
         }
     }

@@ -21,7 +21,7 @@ pub enum Root {
     Gateway(GatewaySpec),
     /// The part of `serve` that rents nodes.
     Requester(MarketRequesterSpec),
-    /// The server of `run bidder`.
+    /// The server of `bidder run`.
     Bidder(MarketBidderSpec),
 }
 

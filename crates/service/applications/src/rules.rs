@@ -11,7 +11,7 @@ use serde_json::Value;
 pub(crate) const RULES: Rules = Rules { default: None, prepare: None, validate: Some(validate) };
 
 const MAX_MIB: u64 = i32::MAX as u64;
-/// The lowest memory that `run bidder` accepts.
+/// The lowest memory that `bidder run` accepts.
 const MIN_MEMORY_MIB: u64 = 96;
 
 /// The path, minimum and maximum of each number that the operator can edit. They match the limits of the flags.

@@ -75,7 +75,7 @@ impl Header {
         match self.kind {
             kind if kind == expected => Ok(()),
             Kind::Cluster => Err(Error::WrongKind("this is an export of one cluster; use `cluster import`")),
-            Kind::Server => Err(Error::WrongKind("this is a backup of a whole server; use `restore`")),
+            Kind::Server => Err(Error::WrongKind("this is a backup of a whole server; use `admin restore`")),
         }
     }
 }

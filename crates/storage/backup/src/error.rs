@@ -10,7 +10,7 @@ pub type Result<T, E = Error> = std::result::Result<T, E>;
 #[non_exhaustive]
 pub enum Error {
     /// The input does not start like an archive.
-    #[error("this is not an archive that `cluster export` or `backup` wrote")]
+    #[error("this is not an archive that `cluster export` or `admin backup` wrote")]
     NotAnArchive,
     /// The archive has a newer format.
     #[error("the archive has format version {0}, which needs a newer release")]

@@ -25,13 +25,13 @@ pub const TENANT_HANDLE: &str = "tenant1.test";
 /// The processes of a [`Market`].
 #[derive(Clone, Debug)]
 pub struct MarketOptions {
-    /// `run relay`.
+    /// `relay link`.
     pub relay: Launch,
     /// The address on which the link relay listens.
     pub relay_ip: IpAddr,
     /// `serve`. The test process must be able to reach its loopback ports.
     pub gateway: Launch,
-    /// One `run bidder` each. Their flags override the harness's own, such as `--cpus`.
+    /// One `bidder run` each. Their flags override the harness's own, such as `--cpus`.
     pub bidders: Vec<Launch>,
     /// Whether the tenant and the bidders vouch for each other.
     pub vouch: bool,

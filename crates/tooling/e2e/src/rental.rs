@@ -66,7 +66,7 @@ impl RentalEnv {
         })
     }
 
-    /// Runs `serve` with `serve_flags` and one `run bidder`, with the accounts on the reference PDS.
+    /// Runs `serve` with `serve_flags` and one `bidder run`, with the accounts on the reference PDS.
     pub fn on_reference_pds(serve_flags: &[&str]) -> Result<Self> {
         let options = MarketOptions { gateway: Launch::with_flags(serve_flags), ..MarketOptions::new(1) };
         Self::on_market(Network::reference(1)?, options)
@@ -151,7 +151,7 @@ impl RentalEnv {
         self.wait_for_phase(&string(&request["name"])?, "Ready")
     }
 
-    /// Runs a shell command in a rented VM, through `run request ssh`. A nonzero exit status is not an error.
+    /// Runs a shell command in a rented VM, through `vm ssh`. A nonzero exit status is not an error.
     pub fn ssh(&self, name: &str, command: &str) -> Result<CommandOutput> {
         self.run(&["run", "request", "ssh", name, "--", command], b"")
     }

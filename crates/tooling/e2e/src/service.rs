@@ -130,7 +130,7 @@ impl ServiceHost {
         Ok(Site { host: url.authority().context("no host")?.to_string(), port: url.port_u16().unwrap_or(80) })
     }
 
-    /// Returns the HostProcess objects that `units list` prints for a role and a type, such as `VM`.
+    /// Returns the HostProcess objects that `service list` prints for a role and a type, such as `VM`.
     pub fn processes(&self, role: &str, type_: &str) -> Result<Vec<Value>> {
         let mut processes: Vec<Value> = serde_json::from_value(self.json("units list")?["processes"].take())?;
         processes.retain(|process| process["spec"]["role"] == role && process["spec"]["type"] == type_);

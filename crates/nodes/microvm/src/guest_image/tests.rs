@@ -24,7 +24,7 @@ fn assert_error<T: std::fmt::Debug>(result: Result<T, Error>, expected: &str) {
 fn an_image_loads_only_while_it_matches_its_digests() {
     let parent = tempfile::tempdir().unwrap();
     let dir = parent.path().join("image");
-    assert_error(GuestImage::load(&dir, None), "guest-image build");
+    assert_error(GuestImage::load(&dir, None), "bidder image build");
     let image = build_image(&dir, false).unwrap();
     assert_eq!((image.marker(), image.min_disk_mib()), ("a marker", 2));
     assert_eq!(image.sha256(), files::sha256_file(&dir.join(MANIFEST_FILE)).unwrap());

@@ -22,8 +22,8 @@ static RESTRICTIONS: [Restriction; 3] = [
     Restriction {
         name: "kernel.apparmor_restrict_unprivileged_userns",
         value: "1",
-        fix: "give this executable an AppArmor profile with the rule `userns,`, as `socialweb-computer install` and the \
-              Debian package do",
+        fix: "give this executable an AppArmor profile with the rule `userns,`, as \
+              `socialweb-computer service install` and the Debian package do",
     },
 ];
 

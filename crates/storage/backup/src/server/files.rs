@@ -27,7 +27,7 @@ impl<W: Write> FileWriter<'_, W> {
         }
         for version in file_names(&state_dir.join("images"))? {
             let imported = format!("images/{version}/imported");
-            // `image import` and `image remove` lock this directory, so its index matches its files.
+            // `admin image import` and `admin image remove` lock this directory, so its index matches its files.
             let Ok(directory) = File::open(state_dir.join(&imported)) else { continue };
             directory.lock_shared()?;
             self.write_tree(&imported)?;

@@ -1,4 +1,4 @@
-//! Runs `socialweb-computer run bidder`, the server with which a host rents out VMs, and its operator's commands.
+//! Runs `socialweb-computer bidder run`, the server with which a host rents out VMs, and its operator's commands.
 
 use super::service::Service;
 use super::{Account, Launch};

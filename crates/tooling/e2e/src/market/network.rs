@@ -68,7 +68,7 @@ impl Network {
         xrpc::Client::new(self.http.clone(), self.local.relay_url().clone())
     }
 
-    /// The flags that connect `serve` or `run bidder` to this network.
+    /// The flags that connect `serve` or `bidder run` to this network.
     pub fn flags(&self) -> Vec<String> {
         vec![
             format!("--atproto-allow-network={}/32", self.ip),

@@ -1,4 +1,4 @@
-//! Starts, kills and restarts the background processes of a test market, such as `socialweb-computer run relay`.
+//! Starts, kills and restarts the background processes of a test market, such as `socialweb-computer relay link`.
 
 use crate::{Artifacts, WAIT_TIMEOUT, program, until};
 use anyhow::{Context, Result, ensure};
@@ -129,7 +129,7 @@ impl Drop for Service {
     }
 }
 
-/// A `run relay`, which forwards traffic between parties that cannot connect directly.
+/// A `relay link`, which forwards traffic between parties that cannot connect directly.
 pub struct LinkRelay {
     /// The value for `--link-relay`.
     pub url: String,

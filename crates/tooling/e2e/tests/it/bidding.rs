@@ -1,4 +1,4 @@
-//! Tests `run bidder`, with which a host rents out VMs as the nodes of another server's (the *gateway's*) clusters.
+//! Tests `bidder run`, with which a host rents out VMs as the nodes of another server's (the *gateway's*) clusters.
 //!
 //! These tests cover crashes and the operator's commands. The *tenant* is the account that rents. A bidder advertises
 //! itself with a public *offering* record, and publishes a *terminated* record for each VM that it destroys.

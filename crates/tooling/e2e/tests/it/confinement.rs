@@ -167,7 +167,7 @@ fn check_vmm_sandbox(env: &TestEnv) -> Result<PathBuf> {
     Ok(vmm_proc_dir)
 }
 
-/// Runs `check-host` and returns the finding with this name.
+/// Runs `host check` and returns the finding with this name.
 fn check_host_finding(env: &TestEnv, agent: &Path, name: &str) -> Result<Value> {
     let agent = format!("--agent={}", agent.display());
     let findings: Vec<Value> = serde_json::from_str(&env.run(&["check-host", "-o=json", &agent])?)?;

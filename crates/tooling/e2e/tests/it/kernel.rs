@@ -1,8 +1,8 @@
 //! The guest kernel is refreshed through apt or from a signed loopback mirror, or supplied by the operator.
 //!
-//! The guest kernel is the Linux kernel that node VMs boot. The test caches Debian's kernel with `refresh-kernel` and
-//! republishes it on its own mirror. It corrupts each file of the signature chain in turn, and then refreshes from the
-//! intact mirror. Finally it boots a node from the unpacked package with `--kernel`.
+//! The guest kernel is the Linux kernel that node VMs boot. The test caches Debian's kernel with `host refresh-kernel`
+//! and republishes it on its own mirror. It corrupts each file of the signature chain in turn, and then refreshes from
+//! the intact mirror. Finally it boots a node from the unpacked package with `--kernel`.
 
 use crate::installed::run_a_pod;
 use anyhow::{Context, Result, ensure};

@@ -1,4 +1,4 @@
-//! `pki rotate` and `pki retire` on a running server.
+//! `admin pki rotate` and `admin pki retire` on a running server.
 
 use crate::{FAST_SCALE_DOWN, WEB, test_env};
 use anyhow::{Context, Result, ensure};

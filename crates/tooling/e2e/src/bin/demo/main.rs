@@ -43,7 +43,7 @@ fn demo_clusters(runs: u32) -> Result<()> {
     transcript.run_program("dev up --image busybox.tar")?;
     transcript.heading("Sign in with an atproto account that trusts both bidders");
     transcript.run_program("dev login")?;
-    transcript.run_program("vouch list")?;
+    transcript.run_program("market vouch list")?;
 
     for round in 1..=runs {
         if runs > 1 {

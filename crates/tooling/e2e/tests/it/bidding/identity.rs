@@ -1,4 +1,4 @@
-//! Tests the ways in which `run bidder` obtains its AT Protocol account, and its errors at startup.
+//! Tests the ways in which `bidder run` obtains its AT Protocol account, and its errors at startup.
 //!
 //! By default, a bidder rents VMs only to an account (the *tenant*) if the two have published *vouches* for each other,
 //! or if they act for the same *operator*.

@@ -102,7 +102,7 @@ fn a_bidders_repository_and_a_local_port_get_public_urls() -> Result<()> {
     let description: Value = get(&url, &describe)?.json().context("the description is not JSON")?;
     assert_eq!(description["didDoc"]["service"][0]["serviceEndpoint"], url);
 
-    // `run expose` publishes the repository's local port under a second URL, which its key file keeps stable.
+    // `expose` publishes the repository's local port under a second URL, which its key file keeps stable.
     let address = string(&bound_exposure(&bidder, "repository")?["status"]["address"])?;
     let expose = format!("run expose {address} --ingress-relay {relay_url} --key-file expose.key");
     let mut urls = Vec::new();

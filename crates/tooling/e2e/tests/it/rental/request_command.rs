@@ -1,4 +1,4 @@
-//! Tests `run request`, on a gateway and without one.
+//! Tests `vm run`, on a gateway and without one.
 
 mod background;
 
@@ -16,7 +16,7 @@ use std::process::Command;
 /// Prints `started`, and then runs until the VM stops.
 const LONG_COMMAND: &str = "echo started; sleep 100000";
 
-/// Runs `run request` with the flags that select a backend.
+/// Runs `vm run` with the flags that select a backend.
 struct Requests<'a> {
     env: &'a RentalEnv,
     /// The flags of every command.

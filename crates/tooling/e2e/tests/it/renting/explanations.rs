@@ -47,7 +47,7 @@ fn a_missing_vouch_is_explained_in_each_direction() -> Result<()> {
         let reason = format!("{} has not vouched for {}", author.did, subject.did);
         assert!(string(&bid["message"])?.contains(&reason), "{bid}");
     }
-    wait_for_event(&kubectl, "NotTriggerScaleUp", "socialweb-computer vouch add")?;
+    wait_for_event(&kubectl, "NotTriggerScaleUp", "socialweb-computer market vouch add")?;
 
     // The open policy would let `trusting` win, but the deny list excludes it.
     market.cli.output(&format!("cluster update {CLUSTER} --market-policy open --deny-bidder {}", trusting.did))?;
