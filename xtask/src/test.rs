@@ -12,6 +12,8 @@ use test_artifacts::{CLIENTS_VARIABLE, GUEST_IMAGE_VARIABLE, IDUNN_VARIABLE};
 
 /// The number of end-to-end tests that run in parallel. It is low, because each test runs its own server and VMs.
 const E2E_THREADS: u32 = 3;
+/// The part of a test's path that puts it into the `extended` suite.
+const EXTENDED_SUITE: &str = "::extended::";
 const E2E_HINT: &str = "The failing test is named above; run it alone with `cargo xtask e2e <name>`.";
 
 #[derive(Args)]
@@ -23,13 +25,16 @@ pub(crate) struct Options {
 
 #[derive(Args)]
 pub(crate) struct EndToEndOptions {
-    /// Only the tests whose path contains this, such as `crashes` [default: all but `systemd` and `cloud-init`]
+    /// Only the tests whose path contains this, such as `crashes` [default: all but `extended`, `systemd` and `cloud-init`]
     ///
     /// `systemd` tests Idunn and the installed services in Debian VMs. It takes several minutes without KVM.
     ///
     /// `cloud-init` rents a node that boots a Debian cloud image. It also takes several minutes.
     ///
-    /// `rental` builds the Debian guest image, and runs the tests of VM rentals on it instead of the minimal image.
+    /// `extended` builds the Debian guest image, and runs the slowest tests of VM rentals on it. It needs root, a memory
+    /// cgroup and no swap.
+    ///
+    /// `rental` does the same for all tests of VM rentals, which otherwise use a minimal image.
     ///
     /// `install` runs `cargo install --git` and `cargo xtask dist`, then a Pod from each result. It needs a release build.
     filter: Option<String>,
@@ -100,24 +105,21 @@ pub(crate) fn run_end_to_end(options: &EndToEndOptions) -> Result<()> {
         "`--debian` and `--only` apply only to the `systemd` test"
     );
     host::install_test_packages()?;
-    if options.filter.as_deref() == Some("install") {
-        return dist::test_installations();
+    match options.filter.as_deref() {
+        Some("install") => dist::test_installations(),
+        Some("cloud-init" | "cloud_init") => run_cloud_init_test(),
+        Some("extended") => run_tests_on_debian_image(EXTENDED_SUITE),
+        Some("rental") => run_tests_on_debian_image("rental::"),
+        filter => run_e2e_suite(filter),
     }
-    if matches!(options.filter.as_deref(), Some("cloud-init" | "cloud_init")) {
-        return run_cloud_init_test();
-    }
-    if options.filter.as_deref() == Some("rental") {
-        return run_rental_tests_on_debian();
-    }
-    run_e2e_suite(options.filter.as_deref())
 }
 
-/// Runs the rental tests on a new Debian image, or on the one that the environment names.
-fn run_rental_tests_on_debian() -> Result<()> {
+/// Runs tests of VM rentals on a new Debian image, or on the one that the environment names.
+fn run_tests_on_debian_image(filter: &str) -> Result<()> {
     interop::install()?;
     // One test at a time, because one of them measures the boot.
-    let mut tests = prepare_e2e_command_with(Some("rental::"), 1)?;
-    tests.args(["--include-ignored", "--nocapture"]);
+    let mut tests = prepare_e2e_command_with(Some(filter), 1)?;
+    tests.arg("--nocapture");
     if std::env::var_os(GUEST_IMAGE_VARIABLE).is_none() {
         let dir = target_directory().join("guest-image");
         run_step(
@@ -149,9 +151,11 @@ fn run_e2e_suite(filter: Option<&str>) -> Result<()> {
     run_step("end-to-end tests", &mut prepare_e2e_command(filter)?, E2E_HINT)
 }
 
-/// Builds the artifacts, and returns the command that runs the end-to-end tests.
+/// Builds the artifacts, and returns the command that runs the end-to-end tests without the named suites.
 pub(crate) fn prepare_e2e_command(filter: Option<&str>) -> Result<Command> {
-    prepare_e2e_command_with(filter, E2E_THREADS)
+    let mut command = prepare_e2e_command_with(filter, E2E_THREADS)?;
+    command.args(["--skip", EXTENDED_SUITE]);
+    Ok(command)
 }
 
 fn prepare_e2e_command_with(filter: Option<&str>, thread_count: u32) -> Result<Command> {

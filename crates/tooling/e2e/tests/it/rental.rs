@@ -1,9 +1,12 @@
 //! Tests of renting general-purpose VMs. They boot a minimal image, or Debian under `cargo xtask e2e rental`.
+//!
+//! The modules named `extended` are too slow for every run, or need more of the host. Only `cargo xtask e2e extended`
+//! and `cargo xtask e2e rental` run them.
 
 mod bidder_image;
 mod browser_terminal;
+mod extended;
 mod gateway_methods;
-mod guest_image;
 mod host_vms;
 mod infra_records;
 mod infra_sync;

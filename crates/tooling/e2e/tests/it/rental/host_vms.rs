@@ -1,5 +1,7 @@
 //! Runs general-purpose VMs directly on the host's provider, without a market.
 
+mod extended;
+
 use anyhow::{Context, Result, ensure};
 use async_trait::async_trait;
 use compute_api::vm_conformance::{self, Harness};
@@ -274,32 +276,4 @@ write_files: [{path: /etc/note, permissions: "0640", content: "it's \"quoted\" \
         block_on(provider.stop_vm(&id, timeout())).map_err(anyhow::Error::msg)?;
     }
     Ok(())
-}
-
-#[test]
-#[ignore = "needs a writable memory cgroup and no swap"]
-fn an_oom_kill_is_reported_after_a_restart() -> Result<()> {
-    let host = Host::new()?;
-    let (mut request, _) = host.prepare("oom", "bootcmd: [dd if=/dev/zero of=/dev/null bs=700M count=1]")?;
-    request.memory_mib = 1 << 10;
-    block_on(block_on(host.open_provider())?.start_vm(&request))?;
-    let pid = list_machines(host.dir.path())?[0].process()?.context("QEMU has not started")?.pid;
-    let memberships = fs::read_to_string(format!("/proc/{pid}/cgroup"))?;
-    let limit_file = memberships.lines().filter(|line| line.contains("/socialweb-sw-")).find_map(|line| {
-        match line.split(':').collect::<Vec<_>>()[..] {
-            [_, "memory", path] => Some(format!("/sys/fs/cgroup/memory{path}/memory.limit_in_bytes")),
-            [_, "", path] => Some(format!("/sys/fs/cgroup{path}/memory.max")),
-            _ => None,
-        }
-    });
-    let Some(limit_file) =
-        limit_file.filter(|_| fs::read_to_string("/proc/swaps").is_ok_and(|list| list.lines().count() == 1))
-    else {
-        println!("skipped: the VM has no memory cgroup, or the host has swap");
-        return Ok(());
-    };
-    fs::write(limit_file, (400 << 20).to_string())?;
-    let provider = block_on(host.open_provider())?;
-    assert_eq!(wait_for_end(&provider, &request.id)?.0, VmEndReason::OutOfMemory);
-    block_on(provider.stop_vm(&request.id, timeout())).map_err(anyhow::Error::msg)
 }

@@ -3,6 +3,8 @@
 //! The SSH gateway rents a VM for each session, in the name of the account that logs in. Users sign in to the web
 //! gateway once, and register their public keys there.
 
+mod extended;
+
 use anyhow::{Context, Result, ensure};
 use atproto::http::{Request, origin};
 use e2e::gateway::{Credential, PASSWORD, User, outcome, output, send, string};
@@ -104,34 +106,6 @@ fn openssh_runs_a_command_in_a_vm_that_is_then_released() -> Result<()> {
     ensure!(result.output == input, "{} of {} bytes returned", result.output.len(), input.len());
     ensure!(result.errors.contains("Waiting for bids") && result.errors.ends_with("warning\n"), "{}", result.errors);
     env.wait_for_no_machines()?;
-    env.teardown()
-}
-
-#[test]
-#[ignore = "boots a further VM; `cargo xtask e2e rental` runs it"]
-fn a_named_vm_survives_a_crash_of_the_gateway_but_not_a_sign_out_everywhere() -> Result<()> {
-    let env = RentalEnv::start(&["--ssh-vm-memory=512Mi"])?;
-    let (cli, user) = (env.cli(), DEV_TENANT_HANDLE);
-    let ssh = Ssh::new(cli.home().into(), &cli.json("dev status")?["ssh"], e2e::rental::timeout())?;
-    cli.output("ssh-key add key.pub")?;
-
-    let named = "-i key -o SetEnv=LC_SESSION=work";
-    ssh.run(named, env.tenant.did.as_str(), "echo kept > /root/file")?.ok()?;
-    env.crash_gateway()?;
-    env.restart_gateway()?;
-    let reused = ssh.run(named, user, "cat /root/file")?;
-    ensure!(reused.errors.contains("Reusing VM ssh-work"), "{}", reused.errors);
-    ensure!(reused.ok()?.trim() == "kept" && env.machines()?.len() == 1);
-    ensure!(env.vm("ssh-work")?["expiresAt"].is_string());
-
-    // Signing out everywhere ends a running session, and releases its VM.
-    let mut session = ssh.spawn(named, user, "echo; cat", Stdio::piped())?;
-    let _open_input = session.stdin.take();
-    std::io::Read::read_exact(session.stdout.as_mut().context("stdout is a pipe")?, &mut [0])?;
-    let revoke = atproto::xrpc::Call::procedure("com.publicdomainrelay.temp.cluster.revokeIdentity").json(&json!({}));
-    output(&env.send_as(&env.cookie, &revoke)?)?;
-    let result = finish(session)?;
-    ensure!(result.status.code() == Some(1), "{}: {}", result.status, result.errors);
     env.teardown()
 }
 

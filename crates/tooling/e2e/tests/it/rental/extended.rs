@@ -1,4 +1,4 @@
-//! Tests that need the Debian guest image. Only `cargo xtask e2e rental` runs them.
+//! Tests that need the Debian guest image. Part of `cargo xtask e2e extended`.
 
 use super::host_vms::Host;
 use anyhow::{Context, Result, ensure};
@@ -37,7 +37,6 @@ fn serve_repository() -> Result<u16> {
 }
 
 #[test]
-#[ignore = "needs the Debian image"]
 fn cloud_init_installs_packages_and_users_and_systemd_shuts_down() -> Result<()> {
     let (host, port) = (Host::new()?, serve_repository()?);
     let provider = block_on(host.open_provider())?;
@@ -63,7 +62,6 @@ runcmd: [[su, alice, -c, "sudo cp /etc/greeting /root/copy"]]"#
 
 /// Other implementations of the market write the cloud-config themselves, and rely on the bidder's files and units.
 #[test]
-#[ignore = "needs the Debian image"]
 fn a_foreign_cloud_config_finds_what_the_protocol_promises() -> Result<()> {
     let env = RentalEnv::start(&[])?;
     env.rent(serde_json::json!({"name": "foreign", "userData": include_str!("foreign-cloud-config.yaml")}))?;
@@ -75,7 +73,6 @@ fn a_foreign_cloud_config_finds_what_the_protocol_promises() -> Result<()> {
 
 /// Prints the time from a request to the first byte of its command, and the time that the image alone takes to boot.
 #[test]
-#[ignore = "needs the Debian image"]
 fn the_time_to_the_first_byte_is_measured_against_the_boot() -> Result<()> {
     let host = Host::new()?;
     let provider = block_on(host.open_provider())?;
