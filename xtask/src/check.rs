@@ -23,11 +23,11 @@ const CARGO_DENY: conda::Package = conda::Package {
 /// Runs every check, the quickest first.
 pub(crate) fn run() -> Result<()> {
     check_sources()?;
-    run_step(
-        "lint",
-        &mut cargo(&["clippy", "--workspace", "--all-targets", "--test", "e2e", "--quiet", "--", "-D", "warnings"]),
-        "Fix clippy's findings.",
-    )?;
+    // `--all-targets` omits the end-to-end tests, which have `test = false`, and overrides a `--test` beside it.
+    for (step, targets) in [("lint", "--all-targets"), ("lint of the end-to-end tests", "--test=e2e")] {
+        let mut clippy = cargo(&["clippy", "--workspace", targets, "--quiet", "--", "-D", "warnings"]);
+        run_step(step, &mut clippy, "Fix clippy's findings.")?;
+    }
     check_documentation()
 }
 

@@ -1,4 +1,5 @@
 //! The end-to-end tests, one module per scenario. Run them with `cargo xtask e2e [filter]`.
+#![allow(clippy::unwrap_used, reason = "clippy does not recognise the helpers of tests as test code")]
 
 mod accounts;
 mod api_sharing;
