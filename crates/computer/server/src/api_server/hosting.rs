@@ -26,6 +26,7 @@ use clusters::LogArchive;
 use controller_runtime::{Client, LogicalClusters};
 use runtime::TaskSet;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::os::unix::fs::FileTypeExt as _;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -59,7 +60,12 @@ pub struct ApiConfig {
 
 impl ApiConfig {
     pub(crate) fn validate(&self) -> Result<()> {
-        ServerBuilder::check_files(&self.options(apiserver::Options::default())).context("cannot open the API server")
+        // A pipe can be read only once, so the API server checks it when it opens.
+        let is_pipe = |path: &PathBuf| path.metadata().is_ok_and(|file| file.file_type().is_fifo());
+        let mut options = self.options(apiserver::Options::default());
+        options.authentication_config.take_if(|path| is_pipe(path));
+        options.audit.take_if(|audit| is_pipe(&audit.policy));
+        ServerBuilder::check_files(&options).context("cannot open the API server")
     }
 
     fn options(&self, defaults: apiserver::Options) -> apiserver::Options {

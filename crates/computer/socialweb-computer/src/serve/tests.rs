@@ -145,3 +145,17 @@ fn a_required_flag_must_be_on_the_command_line_or_in_the_file() {
     let error = arguments::parse(["socialweb-computer", "serve", "--allow-anyone"].map(OsString::from)).err().unwrap();
     assert_eq!(error.kind(), clap::error::ErrorKind::MissingRequiredArgument);
 }
+
+#[test]
+fn the_check_leaves_the_content_of_a_pipe_for_the_server() {
+    use std::io::{Write as _, read_to_string};
+    use std::os::fd::AsRawFd as _;
+    for flags in [&["--authentication-config"][..], &["--audit-log-path=audit.log", "--audit-policy-file"]] {
+        let (reader, mut writer) = std::io::pipe().unwrap();
+        writer.write_all(b"content").unwrap();
+        drop(writer);
+        let path = format!("/dev/fd/{}", reader.as_raw_fd());
+        Directory::with_file("").serve(&[flags, &[&path]].concat()).unwrap().validate().unwrap();
+        assert_eq!(read_to_string(reader).unwrap(), "content");
+    }
+}
