@@ -33,7 +33,7 @@ impl Ports {
         let exists = |name: &str| state_dir.join(name).try_exists();
         ensure!(
             exists(FILE_NAME)? || !exists("store")? && !exists("machines")?,
-            "{} holds the state of another server; give the bidder its own --state-dir",
+            "{} holds the state of another server; give the bidder its own --state-dir (with `service run`, its own --state)",
             state_dir.display()
         );
         Ok(())

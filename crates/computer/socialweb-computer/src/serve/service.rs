@@ -2,7 +2,7 @@
 
 use super::{bidder, config_file, server_config};
 use crate::arguments::ServeOptions;
-use crate::arguments::bidder::BidderOptions;
+use crate::arguments::bidder::{BidderOptions, StateDirFlag};
 use crate::arguments::service::RunServiceOptions;
 use crate::arguments::vault::OPENBAO_DIRECTORY;
 use crate::paths::Paths;
@@ -22,7 +22,11 @@ const STATE_FORMAT: u32 = 2;
 
 /// Runs the command.
 pub(crate) fn run(paths: &Paths, options: &RunServiceOptions) -> Result<ExitCode> {
-    let (role, paths) = (options.role, paths.to_absolute()?);
+    let role = options.role;
+    // The default state directory may belong to `serve`, which says nothing about a bidder's file.
+    let uses_bidder_default = role == Role::Bidder && options.check && paths.explicit_state().is_none();
+    let paths =
+        if uses_bidder_default { StateDirFlag::default().apply(paths)? } else { paths.clone() }.to_absolute()?;
     let file = std::path::absolute(&options.config_file)?;
     let keys = config_file::read(&file, role)?;
     match role {
