@@ -37,7 +37,7 @@ pub(crate) fn write(file: &Path, kubeconfig: &str) -> io::Result<()> {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
         _ => {}
     }
-    durable_files::AtomicFile::new(file).write(kubeconfig)
+    durable_files::AtomicFile::new(file).durability(durable_files::Durability::Content).write(kubeconfig)
 }
 
 fn is_generated(text: &[u8]) -> bool {

@@ -1,7 +1,7 @@
 //! Names the files through which commands find a server, and writes private files.
 
 use anyhow::{Context, Result};
-use durable_files::AtomicFile;
+use durable_files::{AtomicFile, Durability};
 use std::fs;
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
@@ -26,11 +26,15 @@ pub fn private_directory(path: &Path) -> Result<()> {
 }
 
 /// Atomically replaces a file, with mode 0600. An unchanged file is not rewritten, so this also works on a full disk.
+/// The directory is not fsynced, because the file systems of some home directories reject that.
 pub fn write_private(path: &Path, content: &str) -> Result<()> {
     if is_private(path) && fs::read(path).is_ok_and(|existing| existing == content.as_bytes()) {
         return Ok(());
     }
-    AtomicFile::new(path).write(content).with_context(|| format!("cannot write {}", path.display()))
+    AtomicFile::new(path)
+        .durability(Durability::Content)
+        .write(content)
+        .with_context(|| format!("cannot write {}", path.display()))
 }
 
 fn is_private(path: &Path) -> bool {
