@@ -75,7 +75,9 @@ pub(crate) fn command_tree() -> clap::Command {
 
 /// Parses a command line, whose first word is the program, and resolves an alias to its command.
 pub(crate) fn parse(words: impl IntoIterator<Item = OsString>) -> Result<(GlobalFlags, Command), clap::Error> {
-    let matches = serve::match_words(|| aliases::add_to(command_tree()), &Vec::from_iter(words))?;
+    let words = Vec::from_iter(words);
+    let matches = serve::match_words(|| aliases::add_to(command_tree()), &words)
+        .map_err(|error| aliases::suggest_commands(error, &words))?;
     let mut command = match matches.subcommand_name() {
         Some(name) if Alias::has_subcommand(name) => Alias::from_arg_matches(&matches)?.resolve()?,
         _ => Command::from_arg_matches(&matches)?,

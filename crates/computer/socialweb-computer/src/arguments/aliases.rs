@@ -16,8 +16,50 @@ use super::ssh_gateway::RunGatewayCommand;
 use super::{AdminCommand, Command, HostCommand, MachineOptions, MarketCommand, RelayCommand};
 use crate::commands::guest_image::GuestImageCommand;
 use crate::commands::refresh_kernel::KernelFlags;
-use clap::error::ErrorKind;
+use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{Args, Subcommand};
+use std::ffi::OsString;
+
+/// Each alias with its command. The first entry that begins a command line applies.
+pub(super) const ALIASES: &[(&str, &str)] = &[
+    ("run request list", "vm list"),
+    ("run request ssh", "vm ssh"),
+    ("run request ssh-config", "vm ssh-config"),
+    ("run request proxy", "vm proxy"),
+    ("run request resume", "vm resume"),
+    ("run request release", "vm release"),
+    ("run request", "vm run"),
+    ("run expose", "expose"),
+    ("vouch", "market vouch"),
+    ("identity", "market identity"),
+    ("policy", "market policy"),
+    ("run bidder", "bidder run"),
+    ("guest-image", "bidder image"),
+    (
+        "run gateway ssh",
+        "serve --ssh-listen=127.0.0.1:2222 --gateway-listen=127.0.0.1:8788 --max-local-nodes=0 --max-accounts=64",
+    ),
+    ("run relay", "relay link"),
+    ("run ingress-relay", "relay ingress"),
+    ("install", "service install"),
+    ("uninstall", "service uninstall"),
+    ("upgrade", "service upgrade"),
+    ("rollback", "service rollback"),
+    ("units", "service"),
+    ("run service", "service run"),
+    ("check-host", "host check"),
+    ("prepare-host", "host prepare"),
+    ("refresh-kernel", "host refresh-kernel"),
+    ("account", "admin account"),
+    ("image", "admin image"),
+    ("ingress", "admin ingress"),
+    ("backup", "admin backup"),
+    ("restore", "admin restore"),
+    ("store", "admin store"),
+    ("key", "admin key"),
+    ("pki", "admin pki"),
+    ("status", "admin status"),
+];
 
 #[derive(Subcommand)]
 pub(super) enum Alias {
@@ -96,6 +138,24 @@ pub(super) struct RequestAlias {
 pub(super) fn add_to(root: clap::Command) -> clap::Command {
     let aliases = Alias::augment_subcommands(clap::Command::default());
     root.subcommands(aliases.get_subcommands().map(|alias| alias.clone().hide(true)))
+}
+
+/// Replaces the aliases that clap suggests for a mistyped first word with their commands.
+pub(super) fn suggest_commands(mut error: clap::Error, words: &[OsString]) -> clap::Error {
+    let (Some(ContextValue::String(mistyped)), Some(ContextValue::Strings(suggestions))) =
+        (error.get(ContextKind::InvalidSubcommand), error.get(ContextKind::SuggestedSubcommand))
+    else {
+        return error;
+    };
+    if words.get(1).is_some_and(|first| first == mistyped.as_str()) {
+        let to_command = |name: &String| {
+            let entry = ALIASES.iter().find(|(alias, _)| alias == name);
+            entry.map_or_else(|| name.clone(), |(_, command)| (*command).to_owned())
+        };
+        let commands = suggestions.iter().map(to_command).collect();
+        error.insert(ContextKind::SuggestedSubcommand, ContextValue::Strings(commands));
+    }
+    error
 }
 
 impl Alias {

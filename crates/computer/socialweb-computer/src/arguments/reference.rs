@@ -1,8 +1,9 @@
 //! Generates `docs/reference/cli.md` from the clap definitions, and tests that the committed file is up to date.
 
+use super::aliases::ALIASES;
 use super::command_tree;
 use super::help::COMMAND_GROUPS;
-use super::tests::{ALIASES, UPDATE_COMMAND, assert_snapshot};
+use super::tests::{UPDATE_COMMAND, assert_snapshot};
 use clap::{Arg, Command, Id};
 
 #[test]

@@ -9,6 +9,8 @@ use std::path::PathBuf;
 #[derive(Args, Debug)]
 pub(crate) struct ServeCommand {
     /// TOML file whose keys are the other flags. A flag replaces its key
+    ///
+    /// `service run gateway --config-file FILE --check` checks a file without starting a server.
     #[arg(long, value_name = "FILE", help_heading = "Server")]
     pub(crate) config_file: Option<PathBuf>,
     #[command(flatten)]

@@ -1,5 +1,6 @@
 //! Tests of the help, and of the command lines that earlier releases accepted.
 
+use super::aliases::ALIASES;
 use super::help::COMMAND_GROUPS;
 use super::{Command, aliases, command_tree, parse};
 use clap::error::ErrorKind;
@@ -8,47 +9,6 @@ use std::fs;
 use std::path::Path;
 
 pub(super) const UPDATE_COMMAND: &str = "UPDATE_DOCS=1 cargo test -p socialweb-computer arguments";
-
-/// Each alias with its command. The first entry that begins a command line applies.
-pub(super) const ALIASES: &[(&str, &str)] = &[
-    ("run request list", "vm list"),
-    ("run request ssh", "vm ssh"),
-    ("run request ssh-config", "vm ssh-config"),
-    ("run request proxy", "vm proxy"),
-    ("run request resume", "vm resume"),
-    ("run request release", "vm release"),
-    ("run request", "vm run"),
-    ("run expose", "expose"),
-    ("vouch", "market vouch"),
-    ("identity", "market identity"),
-    ("policy", "market policy"),
-    ("run bidder", "bidder run"),
-    ("guest-image", "bidder image"),
-    (
-        "run gateway ssh",
-        "serve --ssh-listen=127.0.0.1:2222 --gateway-listen=127.0.0.1:8788 --max-local-nodes=0 --max-accounts=64",
-    ),
-    ("run relay", "relay link"),
-    ("run ingress-relay", "relay ingress"),
-    ("install", "service install"),
-    ("uninstall", "service uninstall"),
-    ("upgrade", "service upgrade"),
-    ("rollback", "service rollback"),
-    ("units", "service"),
-    ("run service", "service run"),
-    ("check-host", "host check"),
-    ("prepare-host", "host prepare"),
-    ("refresh-kernel", "host refresh-kernel"),
-    ("account", "admin account"),
-    ("image", "admin image"),
-    ("ingress", "admin ingress"),
-    ("backup", "admin backup"),
-    ("restore", "admin restore"),
-    ("store", "admin store"),
-    ("key", "admin key"),
-    ("pki", "admin pki"),
-    ("status", "admin status"),
-];
 
 /// Asserts that a file has the given content, or writes it if `UPDATE_DOCS` is set. `path` starts at this package.
 pub(super) fn assert_snapshot(path: &str, content: &str) {
@@ -195,4 +155,14 @@ fn released_examples_are_unchanged() {
         let digest = data_encoding::HEXLOWER.encode(digest.as_ref());
         assert_eq!(digest, expected, "{path} is released; see examples/released/README.md");
     }
+}
+
+#[test]
+fn a_mistyped_alias_suggests_its_command() {
+    let error = |words: &str| {
+        parse(format!("socialweb-computer {words}").split(' ').map(Into::into)).err().unwrap().to_string()
+    };
+    assert!(error("backp").contains("'admin backup'"), "{}", error("backp"));
+    assert!(error("check").contains("'host check'"), "{}", error("check"));
+    assert!(error("bidder stauts").contains("'status'"), "{}", error("bidder stauts"));
 }
