@@ -1,7 +1,7 @@
 //! `cargo xtask check`: static checks of the workspace.
 
 use crate::step::{cache_directory, cargo, run_step, workspace_root};
-use crate::{conda, layers, links};
+use crate::{conda, host, layers, links};
 use anyhow::{Context, Result};
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -22,6 +22,7 @@ const CARGO_DENY: conda::Package = conda::Package {
 
 /// Runs every check, the quickest first.
 pub(crate) fn run() -> Result<()> {
+    host::install_build_packages()?;
     check_sources()?;
     // `--all-targets` omits the end-to-end tests, which have `test = false`, and overrides a `--test` beside it.
     for (step, targets) in [("lint", "--all-targets"), ("lint of the end-to-end tests", "--test=e2e")] {

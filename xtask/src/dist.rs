@@ -20,6 +20,7 @@ fn output_directory() -> PathBuf {
 
 /// Builds the tarball, the Debian package and their checksums, and prints the paths of the packages.
 pub(crate) fn run() -> Result<()> {
+    crate::host::install_build_packages()?;
     // One build per package selects the features that `cargo install` does, so the two can share a target directory.
     for package in [PROGRAM, "idunn"] {
         let mut build = cargo(&["build", "--release", "--locked", "--bins", "--package", package]);

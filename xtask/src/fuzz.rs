@@ -54,6 +54,7 @@ pub(crate) fn run(options: &Options) -> Result<()> {
 
 /// Builds the instrumented program, and returns its path.
 fn build() -> Result<PathBuf> {
+    crate::host::install_build_packages()?;
     let mut command = cargo(&["build", "--workspace", "--example", "libfuzzer", "--features", "fuzz/libfuzzer"]);
     command.args(["--config", "profile.dev.package.libfuzzer-sys.opt-level=2"]);
     command.env("RUSTC_WORKSPACE_WRAPPER", workspace_root().join("crates/tooling/fuzz/instrument.sh"));

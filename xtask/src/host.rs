@@ -118,6 +118,16 @@ pub(crate) fn install_artifact_packages() -> Result<()> {
     })
 }
 
+/// Installs only the packages that compile the workspace and download the tools of `cargo xtask check`.
+///
+/// # Errors
+/// See [`install_test_packages`].
+pub(crate) fn install_build_packages() -> Result<()> {
+    install_missing(|package| {
+        PROTOBUF_PACKAGES.contains(&package.name) || ["curl", "python3-pip", "zstd"].contains(&package.name)
+    })
+}
+
 /// Installs only the packages that the Idunn demo needs.
 ///
 /// # Errors
