@@ -1,4 +1,4 @@
-//! Sets up the renting of general-purpose VMs. It shares the market contracts and the users' sign-ins with the renting
+//! Sets up the renting of plain VMs. It shares the market contracts and the users' sign-ins with the renting
 //! of nodes.
 
 use crate::renting::RentingConfig;

@@ -53,11 +53,11 @@ pub struct RentingConfig {
     pub profile: RequesterProfile,
     /// The gateway's URL for rented VMs that download the node agent. The default is its public URL.
     pub agent_url: Option<Url>,
-    /// The default relay for the ports of general-purpose VMs.
+    /// The default relay for the ports of plain VMs.
     pub ingress_relay: Option<ingress_relay::RelayUrl>,
     /// The STUN server for WebRTC terminals.
     pub stun_server: Option<String>,
-    /// The maximum number of general-purpose VMs that one account rents at a time.
+    /// The maximum number of plain VMs that one account rents at a time.
     pub max_vms_per_account: usize,
     /// Whether to release the VMs that were rented through this gateway's URL but have no contract here.
     pub release_unknown_vms: bool,
@@ -115,7 +115,7 @@ pub(crate) fn sources(relays: &[Url], jetstreams: &[Url]) -> Vec<Source> {
 pub(super) struct Market {
     /// Rents nodes.
     pub(super) requester: Arc<Requester>,
-    /// Rents general-purpose VMs.
+    /// Rents plain VMs.
     pub(super) rentals: rental::Rentals,
     /// The part that the gateway calls.
     pub(super) gateway_service: Arc<dyn gateway::Renting>,

@@ -162,7 +162,7 @@ pub(crate) enum MarketCommand {
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum RelayCommand {
-    /// Run an iroh relay, through which gateways, bidders and rented nodes reach each other
+    /// Run a link relay, through which gateways, bidders and rented nodes reach each other
     Link(Box<relay::RelayOptions>),
     /// Run an ingress relay, which gives public HTTPS URLs to servers and VMs that have no inbound port
     Ingress(Box<ingress_relay::IngressRelayOptions>),

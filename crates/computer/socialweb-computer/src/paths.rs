@@ -48,7 +48,7 @@ impl Paths {
         resolve(self.cache.as_deref(), "XDG_CACHE_HOME", ".cache", "--cache")
     }
 
-    /// The default directory of the image that general-purpose VMs boot.
+    /// The default directory of the image that plain VMs boot.
     pub(crate) fn guest_image(&self) -> Result<PathBuf> {
         Ok(self.cache()?.join("guest-image"))
     }

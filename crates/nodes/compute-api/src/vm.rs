@@ -1,4 +1,4 @@
-//! The [`VmProvider`] trait, which runs general-purpose VMs that cloud-init configures.
+//! The [`VmProvider`] trait, which runs plain VMs that cloud-init configures.
 //!
 //! # The guest
 //!
@@ -96,7 +96,7 @@ pub enum VmState {
     },
 }
 
-/// A provider of general-purpose VMs.
+/// A provider of plain VMs.
 ///
 /// All operations are idempotent by [`MachineId`]. Dropping a provider, or the process that holds it, destroys no VM.
 /// A new provider over the same state adopts the VMs.

@@ -1,4 +1,4 @@
-//! The image that general-purpose VMs boot: a directory with a kernel, an initramfs, a root file system, and a manifest
+//! The image that plain VMs boot: a directory with a kernel, an initramfs, a root file system, and a manifest
 //! that pins those files by SHA-256.
 
 mod build;

@@ -4,7 +4,7 @@
 //! a new [`HostProvider`] reads their records and adopts their processes. The kernel and initramfs are prepared once
 //! ([`HostProvider::prepare`]) and cached.
 //!
-//! [`HostProvider`] is also a `VmProvider`, whose general-purpose VMs boot a [`GuestImage`].
+//! [`HostProvider`] is also a `VmProvider`, whose plain VMs boot a [`GuestImage`].
 
 mod acceleration;
 mod changed_blocks;

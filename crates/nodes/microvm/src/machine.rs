@@ -1,4 +1,4 @@
-//! Manages one machine, the QEMU VM of a node or a general-purpose VM, for the provider.
+//! Manages one machine, the QEMU VM of a node or a plain VM, for the provider.
 //!
 //! QEMU outlives the control plane, so each machine has a *record*: a JSON file that identifies its process. After a
 //! restart, the provider *adopts* the machine by reopening that process. A machine is *lost* once QEMU exits, the guest
@@ -48,7 +48,7 @@ struct State {
 }
 
 impl State {
-    /// Returns the record of a general-purpose VM whose end has not been recorded yet.
+    /// Returns the record of a plain VM whose end has not been recorded yet.
     fn running_vm_record(&mut self) -> Option<&mut Record> {
         self.record.as_mut().filter(|record| record.is_general_purpose && record.lost_reason.is_none())
     }
@@ -257,7 +257,7 @@ impl Machine {
         let network_process = state.record.as_ref().and_then(|record| record.network_process);
         let network_exited =
             network_process.is_some_and(|network_process| matches!(Process::open(network_process.into()), Ok(None)));
-        // A general-purpose guest may print anything, and has no agent that reports on the console.
+        // A plain guest may print anything, and has no agent that reports on the console.
         let is_node = !state.record.as_ref().is_some_and(|record| record.is_general_purpose);
         let fatal_error = state.scanner.status.fatal_error.clone().filter(|_| is_node);
         if let Some(reason) = fatal_error.or(network_exited.then(|| NETWORK_EXITED.to_owned())) {
@@ -291,7 +291,7 @@ impl Machine {
         }
     }
 
-    /// Explains why QEMU exited, using the console and QEMU's log. Sets a general-purpose VM's `end_reason`.
+    /// Explains why QEMU exited, using the console and QEMU's log. Sets a plain VM's `end_reason`.
     fn exit_reason(&self, state: &mut State, exit: Option<Ended>) -> String {
         state.log_writers.finish();
         if state.running_vm_record().is_some() {

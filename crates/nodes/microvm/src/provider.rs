@@ -47,7 +47,7 @@ struct Inner {
     boot_files: OnceCell<BootFiles>,
     /// Set after a snapshot has failed. Later machines boot normally.
     snapshots_disabled: AtomicBool,
-    /// The image of general-purpose VMs, if the host has one.
+    /// The image of plain VMs, if the host has one.
     vm_drives: Mutex<Option<Arc<SharedDrives>>>,
     _lock: File,
 }

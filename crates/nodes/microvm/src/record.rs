@@ -45,7 +45,7 @@ pub(crate) struct Record {
     /// Whether it boots a guest image instead of the node agent.
     #[serde(default, rename = "general", skip_serializing_if = "std::ops::Not::not")]
     pub is_general_purpose: bool,
-    /// The category of `lost_reason`, if the machine is general-purpose and the cause is known.
+    /// The category of `lost_reason`, if the machine is a plain VM and the cause is known.
     #[serde(default, rename = "end", skip_serializing_if = "Option::is_none")]
     pub end_reason: Option<VmEndReason>,
 }

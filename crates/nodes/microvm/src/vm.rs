@@ -1,4 +1,4 @@
-//! Creates a general-purpose VM, which boots a [`GuestImage`] instead of the node agent.
+//! Creates a plain VM, which boots a [`GuestImage`] instead of the node agent.
 //!
 //! It has the same directory, state file (`Record`), confinement and network isolation as the VM of a rented node.
 

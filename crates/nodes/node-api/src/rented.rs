@@ -113,7 +113,7 @@ pub struct GuestBoot {
     pub accept_uri: String,
     /// The content hash (CID) of the record at `accept_uri`.
     pub accept_cid: String,
-    /// The URLs of the iroh relays that the bidder's operator has configured, as the host reaches them. The egress filter
+    /// The URLs of the link relays that the bidder's operator has configured, as the host reaches them. The egress filter
     /// allows them, even on the host's loopback interface or in a private network.
     pub relays: Vec<String>,
 }

@@ -34,5 +34,5 @@ pub const PDS: &str = "pds";
 pub const RELAY: &str = "relay";
 /// The Component and Exposure of a network's ingress relay.
 pub const INGRESS_RELAY: &str = "ingress-relay";
-/// The Component and Exposure of a network's iroh relay.
+/// The Component and Exposure of a network's link relay.
 pub const LINK_RELAY: &str = "link-relay";

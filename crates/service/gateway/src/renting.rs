@@ -53,7 +53,7 @@ pub trait Renting: Send + Sync + 'static {
     /// Deletes the account's market signing key. A later rental creates a new one.
     async fn forget_account(&self, account: &Did) -> Result<(), String>;
 
-    /// The service that rents general-purpose VMs, if there is one.
+    /// The service that rents plain VMs, if there is one.
     fn rentals(&self) -> Option<rental::Rentals> {
         None
     }

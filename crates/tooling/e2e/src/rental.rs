@@ -1,4 +1,4 @@
-//! Test harness for renting general-purpose VMs.
+//! Test harness for renting plain VMs.
 //!
 //! A [`RentalEnv`] runs a *gateway*, which rents VMs for its users, and the hosts that run them (*bidders*). One
 //! account, the *tenant*, is signed in. The VMs boot the image that [`guest_image`] returns.

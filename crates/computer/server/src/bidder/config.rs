@@ -40,7 +40,7 @@ pub struct Config {
     pub link: links::Options,
     /// The VMs.
     pub machines: MachineConfig,
-    /// The image of general-purpose VMs. Without it, the bidder runs only the nodes of clusters.
+    /// The image of plain VMs. Without it, the bidder runs only the nodes of clusters.
     pub guest_image: Option<GuestImageConfig>,
     /// The address of this host on which VMs get UDP ports for their terminals.
     pub webrtc_address: Option<Ipv4Addr>,

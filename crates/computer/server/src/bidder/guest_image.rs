@@ -1,4 +1,4 @@
-//! Loads the image that a bidder's general-purpose VMs boot, and checks before each bid that it suits the request.
+//! Loads the image that a bidder's plain VMs boot, and checks before each bid that it suits the request.
 //!
 //! A *bidder* rents out this host's VMs. Without an image, it runs only the nodes of clusters.
 
@@ -23,7 +23,7 @@ const LOADING: &str = "this bidder is loading its guest image; try again in a fe
 const UNUSABLE: &str = "this bidder's guest image is unusable; the bidder's log has the cause";
 const CHANGED: &str = "this bidder's guest image has changed; its operator must restart the bidder";
 
-/// The configuration of the image of general-purpose VMs.
+/// The configuration of the image of plain VMs.
 pub struct GuestImageConfig {
     /// The directory that `bidder image build` has written.
     pub directory: PathBuf,

@@ -51,7 +51,7 @@ pub(crate) struct BidderOptions {
     /// The policy that decides which accounts may rent VMs: a built-in name or a workflow file
     #[arg(long, value_name = "NAME|FILE", default_value = "bidder-tangled-vouch", help_heading = "Compute market")]
     pub(crate) policy: String,
-    /// An atproto relay that lists this bidder and streams requests to it
+    /// An AT Protocol relay that lists this bidder and streams requests to it
     #[arg(long = "market-relay", value_name = "URL", value_parser = parse_origin, help_heading = "Compute market")]
     pub(crate) relays: Vec<Url>,
     /// A Jetstream server that streams requests to this bidder, instead of the relays
@@ -171,7 +171,7 @@ pub(crate) enum BidderCommand {
     Run(Box<BidderOptions>),
     #[command(flatten)]
     Control(ControlCommand),
-    /// Build and verify the image of the general-purpose VMs that a bidder rents out
+    /// Build and verify the image of the plain VMs that a bidder rents out
     #[command(subcommand)]
     Image(GuestImageCommand),
 }

@@ -14,7 +14,7 @@ const MAX_RELAYS: usize = 8;
 #[derive(Args, Clone, Debug, Default)]
 #[command(next_help_heading = "Links")]
 pub(crate) struct LinkArguments {
-    /// iroh relay through which other hosts reach this one, such as one started by `relay link`
+    /// Link relay through which other hosts reach this one, such as one started by `relay link`
     #[arg(long, value_name = "URL", value_parser = parse_relay)]
     pub(crate) link_relay: Vec<RelayUrl>,
     /// PEM certificate of a private CA that signed the relay's certificate. It is published to rented nodes

@@ -1,4 +1,4 @@
-//! Flags of the `relay link` command. It runs an iroh relay, which forwards encrypted packets between hosts that have
+//! Flags of the `relay link` command. It runs a link relay, which forwards encrypted packets between hosts that have
 //! no inbound ports.
 
 use super::{existing_file, units};

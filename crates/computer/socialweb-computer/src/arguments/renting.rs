@@ -12,7 +12,7 @@ use clap::Args;
 #[derive(Args, Clone, Debug)]
 #[command(next_help_heading = "Compute market")]
 pub(crate) struct RentingFlags {
-    /// An atproto relay that lists bidders and streams their records. Enables renting
+    /// An AT Protocol relay that lists bidders and streams their records. Enables renting
     #[arg(long = "market-relay", value_name = "URL", requires = "gateway_listen", value_parser = super::gateway::parse_origin)]
     pub(crate) market_relays: Vec<Url>,
     /// A Jetstream server to stream records from, instead of the relays
@@ -42,10 +42,10 @@ pub(crate) struct RentingFlags {
     /// The gateway's URL for rented VMs that download the node agent [default: --public-url]
     #[arg(long, value_name = "URL", value_parser = super::gateway::parse_origin)]
     pub(crate) market_agent_url: Option<Url>,
-    /// The ingress relay that gives URLs to the ports of general-purpose VMs, unless a request names another
+    /// The ingress relay that gives URLs to the ports of plain VMs, unless a request names another
     #[arg(long, value_name = "URL")]
     pub(crate) ingress_relay: Option<ingress_relay::RelayUrl>,
-    /// Maximum number of general-purpose VMs that one account rents at a time. 0 disables them
+    /// Maximum number of plain VMs that one account rents at a time. 0 disables them
     #[arg(long, value_name = "N", default_value_t = 10)]
     pub(crate) account_max_vms: usize,
     /// The STUN server at which browsers and rented VMs learn their public addresses for WebRTC terminals

@@ -138,7 +138,7 @@ pub(crate) struct SessionFlags {
 #[command(
     next_help_heading = "Connection",
     mut_arg("link_relay", |flag| flag.global(true).help(
-        "An iroh relay to trust even if its address is private. With --account, VMs fetch their secrets through it"
+        "A link relay to trust even if its address is private. With --account, VMs fetch their secrets through it"
     )),
     mut_arg("link_relay_ca", |flag| flag.global(true).help("PEM certificate of a private CA that signed the relay's certificate")),
     mut_arg("link_udp", |flag| flag.global(true)),
@@ -153,7 +153,7 @@ pub(crate) struct BackendFlags {
     /// With --account: a file with its password or an app password
     #[arg(long, global = true, value_name = "FILE")]
     pub(crate) password_file: Option<PathBuf>,
-    /// With --account: an atproto relay that lists bidders and streams their records
+    /// With --account: an AT Protocol relay that lists bidders and streams their records
     #[arg(long = "market-relay", global = true, value_name = "URL", value_parser = parse_origin)]
     pub(crate) relays: Vec<Url>,
     /// With --account: a Jetstream server to stream records from, instead of the relays
@@ -165,7 +165,7 @@ pub(crate) struct BackendFlags {
     /// With --account: a PDS that resolves handles [default: DNS and HTTPS]
     #[arg(long, global = true, value_name = "URL", value_parser = parse_origin)]
     pub(crate) handle_resolver: Option<Url>,
-    /// A private network that atproto servers and the iroh relays of VMs may be in
+    /// A private network that atproto servers and the link relays of VMs may be in
     #[arg(long = "atproto-allow-network", global = true, value_name = "CIDR")]
     pub(crate) allowed_networks: Vec<Network>,
     #[command(flatten)]

@@ -1,4 +1,4 @@
-//! `bidder image`, which builds and verifies the image that a bidder's general-purpose VMs boot.
+//! `bidder image`, which builds and verifies the image that a bidder's plain VMs boot.
 
 use crate::output::Format;
 use crate::paths::Paths;

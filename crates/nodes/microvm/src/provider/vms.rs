@@ -19,7 +19,7 @@ const EXIT_POLL_INTERVAL: Duration = Duration::from_millis(50);
 const SHUTDOWN_REQUEST_INTERVAL: Duration = Duration::from_secs(2);
 
 impl HostProvider {
-    /// Sets the image of new general-purpose VMs, and the executable on their tools drive, which is built unless it is
+    /// Sets the image of new plain VMs, and the executable on their tools drive, which is built unless it is
     /// cached. Without an image, the provider declines to start VMs, but still observes and stops existing ones.
     ///
     /// # Errors

@@ -1,4 +1,4 @@
-//! Determines why a general-purpose VM has ended.
+//! Determines why a plain VM has ended.
 //!
 //! Only a process's parent learns its exit status, and the provider may have restarted since it started QEMU. The
 //! evidence is therefore QEMU's event log, the guest's console and the cgroup's counters.

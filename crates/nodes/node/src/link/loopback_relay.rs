@@ -1,4 +1,4 @@
-//! Makes an iroh relay on the host's loopback interface reachable from the VM, as a development setup needs.
+//! Makes a link relay on the host's loopback interface reachable from the VM, as a development setup needs.
 //!
 //! A relay is a server that forwards traffic between peers of iroh, a peer-to-peer QUIC library. iroh identifies a
 //! relay by its URL, so all peers must use the same one. The agent therefore listens at the relay's address in the VM,

@@ -1,4 +1,4 @@
-//! The methods with which a user rents general-purpose VMs from the compute market.
+//! The methods with which a user rents plain VMs from the compute market.
 //!
 //! This server (the gateway) publishes the requests with the OAuth session from the user's sign-in. A VM is addressed
 //! by the caller's own name for it, so no method can reach another account's VM.

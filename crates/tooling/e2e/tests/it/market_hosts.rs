@@ -1,7 +1,7 @@
 //! One cluster across several hosts, simulated with network namespaces.
 //!
 //! The *gateway* runs the control plane and rents nodes from *bidders*. Each bidder is on a host that accepts no inbound
-//! connection and has no route to the other bidders, so all traffic passes through an iroh relay on the gateway's host.
+//! connection and has no route to the other bidders, so all traffic passes through a link relay on the gateway's host.
 
 use crate::volumes::{claim, pod, shell, start};
 use anyhow::{Context, Result, ensure};

@@ -1,4 +1,4 @@
-//! Tests of renting general-purpose VMs. They boot a minimal image, or Debian under `cargo xtask e2e rental`.
+//! Tests of renting plain VMs. They boot a minimal image, or Debian under `cargo xtask e2e rental`.
 //!
 //! The modules named `extended` are too slow for every run, or need more of the host. Only `cargo xtask e2e extended`
 //! and `cargo xtask e2e rental` run them.

@@ -39,13 +39,13 @@ pub(super) struct Record {
     /// The accounts that rent out VMs.
     #[serde(default)]
     pub(super) bidders: Vec<Account>,
-    /// The URL of the iroh relay through which rented VMs reach the server.
+    /// The URL of the link relay through which rented VMs reach the server.
     #[serde(default)]
     pub(super) link_relay: String,
     /// The relay that gives URLs to the ports of rented VMs.
     #[serde(default)]
     pub(super) ingress_relay: Option<ingress_relay::RelayUrl>,
-    /// The directory in which the bidders look for the image of general-purpose VMs.
+    /// The directory in which the bidders look for the image of plain VMs.
     #[serde(default)]
     pub(super) guest_image: Option<PathBuf>,
 }

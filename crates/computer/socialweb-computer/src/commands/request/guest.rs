@@ -31,7 +31,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Account {
     pub(crate) did: Did,
-    /// The iroh relays of the VM's host.
+    /// The link relays of the VM's host.
     pub(crate) link_relays: Vec<String>,
 }
 

@@ -1,4 +1,4 @@
-//! Runs general-purpose VMs directly on the host's provider, without a market.
+//! Runs plain VMs directly on the host's provider, without a market.
 
 mod extended;
 

@@ -1,4 +1,4 @@
-//! Tests a bidder's general-purpose VMs and their guest agent, without a VM.
+//! Tests a bidder's plain VMs and their guest agent, without a VM.
 //!
 //! The bidder (the host) runs in this process with a fake VM provider. The test writes the files of a VM's cloud-config
 //! into a directory, and runs the real guest programs on that directory.
