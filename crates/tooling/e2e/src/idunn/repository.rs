@@ -14,7 +14,8 @@ use std::time::Duration;
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// The workspace crates that the service depends on.
-const LEDGER_DEPENDENCIES: [&str; 3] = ["idunn/cultcache", "idunn/idunn-runtime", "common/os-linux"];
+const LEDGER_DEPENDENCIES: [&str; 5] =
+    ["common/durable-files", "common/transport", "idunn/cultcache", "idunn/idunn-runtime", "common/os-linux"];
 
 const LEDGER_MANIFEST: &str = r#"[package]
 name = "ledger"
@@ -123,6 +124,12 @@ directory = "vendor"
 /// The default path of a recipe.
 const RECIPE_PATH: &str = "deployment/idunn/recipe.toml";
 
+/// Removes optional dependencies and the features that enable them, because `cargo vendor` would copy them all.
+fn remove_optional_dependencies(manifest: &str) -> String {
+    let is_required = |line: &&str| !line.contains("optional = true") && !line.contains("\"dep:");
+    manifest.split_inclusive('\n').filter(is_required).collect()
+}
+
 /// A repository on this host.
 #[derive(Debug)]
 pub(super) struct Repository(PathBuf);
@@ -134,7 +141,8 @@ impl Repository {
         for name in LEDGER_DEPENDENCIES {
             let (from, to) = (workspace.join("crates").join(name), path.join("crates").join(name));
             copy_directory(&from.join("src"), &to.join("src"))?;
-            fs::write(to.join("Cargo.toml"), remove_dev_dependencies(&fs::read_to_string(from.join("Cargo.toml"))?))?;
+            let manifest = remove_optional_dependencies(&fs::read_to_string(from.join("Cargo.toml"))?);
+            fs::write(to.join("Cargo.toml"), remove_dev_dependencies(&manifest))?;
         }
         let examples = workspace.join("crates/idunn/idunn-runtime/examples");
         for name in ["ledger", "http"] {
