@@ -9,6 +9,10 @@ use serde::{Deserialize, Serialize};
 /// recent sample to compare with. Agents that predate this path answer 404.
 pub const PATH: &str = "/stats";
 
+/// The port on which a node serves the kubelet's metrics and stats to its cluster's Pods. The API server sends requests
+/// for this port over the tunnel.
+pub const KUBELET_PORT: u16 = 10250;
+
 /// The usage of a node and its Pods.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]

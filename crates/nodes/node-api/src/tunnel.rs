@@ -12,7 +12,7 @@
 //! | `POST /flush` | `ok`, after the cached data of all persistent volumes is on their disks |
 //! | `GET /stats` | a [`Summary`](crate::stats::Summary) of CPU and memory usage |
 //! | `GET /healthz` | `ok` |
-//! | `GET /kubelet/...` | the endpoints of `nodes/proxy`: `healthz`, and `usage`, which equals `/stats` |
+//! | `GET /kubelet/...` | the endpoints of `nodes/proxy`: `healthz`, the kubelet's metrics and stats, and `usage`, which equals `/stats` |
 //!
 //! `<uid>` guards against a Pod recreated under the same name. A failure before streaming starts is
 //! an HTTP error whose body is a Kubernetes `Status`.

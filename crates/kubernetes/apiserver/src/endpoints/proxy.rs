@@ -17,6 +17,7 @@ use controller_runtime::{Body, BoxError};
 use http::uri::PathAndQuery;
 use http::{HeaderName, HeaderValue, Method, Request, Response, StatusCode, Uri, Version, header};
 use http_body_util::BodyExt as _;
+use node_api::stats::KUBELET_PORT;
 
 pub(crate) const SUBRESOURCE: &str = "proxy";
 /// The resources that have a `proxy` subresource.
@@ -62,7 +63,7 @@ impl<'a> ProxyTarget<'a> {
                 let port = if self.port.is_empty() { None } else { Some(self.port_number()?) };
                 Some(Destination::Pod { namespace, name, port, default_port: if self.use_tls { 443 } else { 80 } })
             }
-            _ if self.port.is_empty() => None,
+            _ if self.port.is_empty() || self.port.parse() == Ok(KUBELET_PORT) => None,
             _ => Some(Destination::Node { name, port: self.port_number()? }),
         })
     }

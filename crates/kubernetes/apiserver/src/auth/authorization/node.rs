@@ -68,6 +68,9 @@ pub(crate) fn decide(node: &str, attributes: &Attributes, node_selector: Option<
         // The TokenRequest handler verifies that the token is bound to one of the node's Pods.
         ("", "serviceaccounts/token", "create") => Decision::Allow,
         ("" | "events.k8s.io", "events", "create" | "patch" | "update") => Decision::Allow,
+        // The agent authenticates and authorizes the clients of its kubelet port.
+        ("authentication.k8s.io", "tokenreviews", "create") => Decision::Allow,
+        ("authorization.k8s.io", "subjectaccessreviews", "create") => Decision::Allow,
         _ => Decision::NoOpinion,
     }
 }
@@ -161,6 +164,8 @@ mod tests {
             (attributes("update", lease_group, "leases", "kube-node-lease", "n2"), None, NoOpinion),
             (attributes("update", lease_group, "leases", "default", "n1"), None, NoOpinion),
             (attributes("create", "", "events", "a", ""), None, Allow),
+            (attributes("create", "authentication.k8s.io", "tokenreviews", "", ""), None, Allow),
+            (attributes("create", "authorization.k8s.io", "subjectaccessreviews", "", ""), None, Allow),
             (attributes("create", "rbac.authorization.k8s.io", "clusterroles", "", ""), None, NoOpinion),
         ];
         for (attributes, selector, expected) in table {
