@@ -1,6 +1,7 @@
 //! API warnings for valid objects that use deprecated fields or contain likely mistakes. Covers the most common
 //! upstream warnings, with the same messages, and the fields that nodes do not implement.
 
+mod host_paths;
 mod unsupported;
 
 use crate::builtin::admission::classes::{INGRESS_CLASS_ANNOTATION, STORAGE_CLASS_ANNOTATION};
@@ -39,13 +40,16 @@ const DEPRECATED_ANNOTATIONS: [(&str, &str); 3] = [
 /// Returns the warnings for a create or update. Pods and Ingresses are checked only on create.
 #[must_use]
 pub fn warnings(kind: &GroupResource, new: &Value, old: Option<&Value>) -> Vec<String> {
-    let workload_spec_changed = |old: &Value| kind.resource != "pods" && new["spec"] != old["spec"];
+    let workload_spec_changed =
+        |old: &Value| kind.resource != "pods" && ["spec", "template"].iter().any(|field| new[field] != old[field]);
     if (kind.group.as_str(), kind.resource.as_str()) == (apiextensions::GROUP, apiextensions::PLURAL) {
         return apiextensions::warnings(new, old);
     }
     if security::applies_to(kind) && old.is_none_or(workload_spec_changed) {
         let (path, pod_template) = template::locate(kind, new);
-        return pod_warnings(pod_template, path);
+        let mut messages = pod_warnings(pod_template, path);
+        messages.extend(host_paths::warnings(kind, new));
+        return messages;
     }
     let class_annotated =
         kind.resource == "ingresses" && is_set(&new["metadata"]["annotations"], INGRESS_CLASS_ANNOTATION);
