@@ -100,11 +100,11 @@ fn only_unsupported_values_cause_a_warning() {
 
 #[test]
 fn an_added_ephemeral_container_is_checked() {
-    let containers = ["first", "second"].map(|name| json!({"name": name, "volumeDevices": [{"name": "disk"}]}));
+    let containers = ["first", "second"].map(|name| json!({"name": name, "resources": {"claims": [{"name": "a"}]}}));
     let pod = |count: usize| json!({"spec": {"ephemeralContainers": containers[..count]}});
     let messages = warnings(&GroupResource { group: String::new(), resource: "pods".into() }, &pod(2), Some(&pod(1)));
     assert!(
-        matches!(&messages[..], [only] if only.starts_with("spec.ephemeralContainers[1].volumeDevices")),
+        matches!(&messages[..], [only] if only.starts_with("spec.ephemeralContainers[1].resources.claims")),
         "{messages:?}"
     );
 }
