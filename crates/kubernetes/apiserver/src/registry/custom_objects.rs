@@ -124,6 +124,10 @@ fn custom_event(registry: &Registry, change: &Change, revision: Revision) -> Opt
         return None;
     }
     let (event, entry) = match change {
+        // The deletion of a base object stores a tombstone.
+        Change::Put { entry, .. } if matches!(Stored::decode(&entry.value), Ok(Stored::Tombstone)) => {
+            ("DELETED", change.previous()?)
+        }
         Change::Put { entry, .. } if change.previous().is_some() => ("MODIFIED", entry),
         Change::Put { entry, .. } => ("ADDED", entry),
         Change::Delete { previous } => ("DELETED", previous),

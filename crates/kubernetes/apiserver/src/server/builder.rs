@@ -151,6 +151,17 @@ impl ServerBuilder {
         Ok(self)
     }
 
+    /// Adds objects of the [default CRDs](Self::default_crds) to the base layer, so that every cluster starts with them.
+    /// Call this at most once.
+    ///
+    /// # Errors
+    /// If the kind of an object is not a cluster-scoped default CRD.
+    pub fn default_objects(self, objects: Vec<Value>) -> Result<Self, OpenError> {
+        let storage = self.registry.storage();
+        storage.base().set_custom_objects(objects, storage.default_crds())?;
+        Ok(self)
+    }
+
     /// The registry, for use by in-process handlers.
     #[must_use]
     pub fn registry(&self) -> Registry {

@@ -4,11 +4,12 @@
 //! object, the result is stored. When a client deletes one, a tombstone is stored. Either hides the template in that
 //! cluster.
 
+use super::default_crds::DefaultCrd;
 use super::encoding::Object;
 use super::kinds::{Definitions, Kind};
 use super::logical_clusters::LogicalClusterRecord;
 use super::{OpenError, keys, meta};
-use apimachinery::definition::GroupResource;
+use apimachinery::definition::{GroupResource, GroupVersionKind};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::ops::Bound;
@@ -32,6 +33,8 @@ const RECREATED_OBJECTS: [(&str, &str); 5] = [
 #[derive(Debug, Default)]
 pub(crate) struct Base {
     kinds: HashMap<GroupResource, BTreeMap<String, Value>>,
+    /// The objects of default CRDs, which are compiled after the registry is opened.
+    custom_kinds: OnceLock<HashMap<GroupVersionKind, BTreeMap<String, Value>>>,
     cluster_ips: HashSet<String>,
     /// The serving CA bundle that the templates contain, and the current one, which differs after a rotation.
     ca_bundle: OnceLock<(String, watch::Receiver<String>)>,
@@ -70,6 +73,33 @@ impl Base {
         Ok(base)
     }
 
+    /// Adds objects of the cluster-scoped kinds among `default_crds`.
+    pub(crate) fn set_custom_objects(&self, objects: Vec<Value>, default_crds: &[DefaultCrd]) -> Result<(), OpenError> {
+        let mut kinds: HashMap<GroupVersionKind, BTreeMap<String, Value>> = HashMap::new();
+        for mut object in objects {
+            let (api_version, kind) = (meta::string_field(&object, "apiVersion"), meta::string_field(&object, "kind"));
+            let kind = default_crds
+                .iter()
+                .map(|crd| &crd.kind)
+                .find(|known| {
+                    known.gvk.kind == kind && known.gvk.api_version() == api_version && !known.is_namespaced()
+                })
+                .ok_or_else(|| {
+                    OpenError::BaseObject(format!("{api_version} {kind} is not a cluster-scoped default CRD"))
+                })?;
+            kind.schema.apply_defaults(&mut object);
+            let key = keys::relative(None, meta::field(&object, "name"));
+            kinds.entry(kind.gvk.clone()).or_default().insert(key, object);
+        }
+        self.custom_kinds.set(kinds).map_err(|_| OpenError::BaseObject("the default objects are already set".into()))
+    }
+
+    /// The objects of a kind. A tenant's CRD that replaces a default CRD keeps them if it has the same version and scope.
+    fn objects_of(&self, kind: &Kind) -> Option<&BTreeMap<String, Value>> {
+        let custom = || self.custom_kinds.get().filter(|_| !kind.is_namespaced())?.get(&kind.gvk);
+        self.kinds.get(kind.storage_resource()).or_else(custom)
+    }
+
     /// Makes ConfigMaps whose template contains `initial` serve the value of `current` instead.
     pub(crate) fn follow_ca_bundle(&self, initial: String, current: watch::Receiver<String>) {
         self.ca_bundle.get_or_init(|| (initial, current));
@@ -81,12 +111,12 @@ impl Base {
     }
 
     pub(crate) fn contains(&self, kind: &Kind, relative_key: &str) -> bool {
-        self.kinds.get(kind.storage_resource()).is_some_and(|objects| objects.contains_key(relative_key))
+        self.objects_of(kind).is_some_and(|objects| objects.contains_key(relative_key))
     }
 
     /// Returns a base object as it appears in one cluster.
     pub(crate) fn get(&self, kind: &Kind, cluster_record: &LogicalClusterRecord, relative_key: &str) -> Option<Object> {
-        let object = self.kinds.get(kind.storage_resource())?.get(relative_key)?;
+        let object = self.objects_of(kind)?.get(relative_key)?;
         Some(self.instantiate(kind, cluster_record, relative_key, object))
     }
 
@@ -110,8 +140,7 @@ impl Base {
         start_key: &'a str,
     ) -> impl Iterator<Item = (&'a str, &'a Value)> + 'a {
         let start_key = start_key.max(prefix);
-        self.kinds
-            .get(kind.storage_resource())
+        self.objects_of(kind)
             .into_iter()
             .flat_map(move |objects| objects.range::<str, _>((Bound::Included(start_key), Bound::Unbounded)))
             .map(|(key, object)| (key.as_str(), object))

@@ -67,6 +67,7 @@ impl NewCluster {
                 tombstone()
             }
             Some(kind) => self.encode_built_in(&kind, path, parse(path, json)?).await?,
+            None if json.is_empty() && self.is_default_custom_object(path) => tombstone(),
             None => {
                 self.declare_bound_kind(path);
                 self.encode_custom(path, parse(path, json)?).await?
@@ -88,6 +89,11 @@ impl NewCluster {
             let crd = ImportedCrd { group, kind: String::new(), is_namespaced, value: tombstone() };
             self.imported_crds.insert(path.kind.to_owned(), crd);
         }
+    }
+
+    fn is_default_custom_object(&self, path: ObjectPath<'_>) -> bool {
+        let mut default_crds = self.registry.storage().default_crds().iter();
+        default_crds.any(|crd| crd.path() == path.kind && self.is_deletable_default(&crd.kind, path))
     }
 
     fn is_deletable_default(&self, kind: &Kind, path: ObjectPath<'_>) -> bool {
