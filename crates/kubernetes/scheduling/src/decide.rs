@@ -14,6 +14,8 @@ use std::collections::BTreeMap;
 
 const READ_WRITE_ONCE_POD_CONFLICT: &str =
     "node has pod using PersistentVolumeClaim with the same name and ReadWriteOncePod access mode";
+const SHARED_CLAIM_CONFLICT: &str = "node(s) couldn't attach a volume that a pod on another node uses (pods that share a \
+                                     claim run on one node in every access mode)";
 
 /// The reason why a Pod fits no node. It is displayed in the Pod's condition and in an event.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -119,7 +121,7 @@ impl<'a> Filters<'a> {
             if self.has_claim_conflict {
                 vec![READ_WRITE_ONCE_POD_CONFLICT]
             } else if self.disk_nodes.iter().any(|other| *other != node.name()) {
-                vec!["node(s) couldn't attach a ReadWriteOnce volume that a pod on another node uses"]
+                vec![SHARED_CLAIM_CONFLICT]
             } else {
                 self.claims.rejections(&self.snapshot.storage, node)
             }

@@ -73,7 +73,7 @@ pub(super) fn constraints(pod: &Pod, reasons: &[String], node: &Node, storage: &
             name(&volume.metadata)
         )
     }));
-    if reasons.iter().any(|reason| reason.contains("ReadWriteOnce")) {
+    if reasons.iter().any(|reason| reason.contains("ReadWriteOnce") || reason.contains("share a claim")) {
         let fix = "Pods that share a claim must fit on one node: give a Deployment `strategy: {type: Recreate}`, or use \
                    larger nodes";
         parts.push(fix.to_owned());

@@ -186,6 +186,6 @@ fn a_disk_is_used_on_one_node_at_a_time() {
     snapshot.place(pod_with_claims("second", &["b"]), "n1");
     assert!(
         placement(&snapshot, &pod_with_claims("p", &["a", "b"]))
-            .contains("2 node(s) couldn't attach a ReadWriteOnce volume")
+            .contains("2 node(s) couldn't attach a volume that a pod on another node uses (pods that share a claim")
     );
 }
