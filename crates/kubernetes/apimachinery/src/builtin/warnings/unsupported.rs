@@ -60,7 +60,6 @@ pub(super) const CONTAINER: &[Unsupported] = &[
     field("lifecycle.postStart|preStop.tcpSocket", "the hook does nothing"),
     values("ports.protocol", &["SCTP"], NO_SCTP),
     values("restartPolicyRules.action", &["RestartAllContainers"], "only this container is restarted"),
-    values("volumeMounts.mountPropagation", &["HostToContainer", "Bidirectional"], "later mounts are not propagated"),
     values("volumeMounts.recursiveReadOnly", &["Enabled", "IfPossible"], "submounts of a hostPath stay writable"),
 ];
 
