@@ -5,6 +5,9 @@ use serde::{Deserialize, Serialize};
 /// Serial number of the node's own disk: an empty ext4 file system for layers, `emptyDir` volumes and logs.
 pub const NODE_DISK_SERIAL: &str = "state";
 
+/// Serial number of the read-only ext4 drive that a node mounts at `/lib/modules/<kernel release>`.
+pub const MODULES_DRIVE_SERIAL: &str = "modules";
+
 /// Where a node finds a disk that was attached to it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
