@@ -99,6 +99,7 @@ struct Inner {
     definitions: Definitions,
     base: Base,
     default_crds: std::sync::OnceLock<Vec<default_crds::DefaultCrd>>,
+    watched_crds: std::sync::OnceLock<Vec<default_crds::DefaultCrd>>,
     compiled: CompiledCache,
     /// Each record is cached with the revision of its last change.
     records: IdleCache<(Arc<LogicalClusterRecord>, Revision)>,
@@ -135,6 +136,7 @@ impl Storage {
             definitions,
             base,
             default_crds: std::sync::OnceLock::new(),
+            watched_crds: std::sync::OnceLock::new(),
             compiled: CompiledCache::new(budgets.clone()),
             records,
             list_cache: ListCache::default(),

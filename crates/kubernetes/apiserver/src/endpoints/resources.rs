@@ -68,7 +68,7 @@ impl Registry {
             // Requests across all clusters can also read the management ("workspace") kinds.
             None => {
                 let registered = self.definitions().find_including_workspace_kinds(group, version, resource);
-                registered.or_else(|| self.storage().default_kind(group, version, resource)).cloned()
+                registered.or_else(|| self.storage().wildcard_kind(group, version, resource)).cloned()
             }
         };
         let is_served = |kind: &Arc<Kind>| kind.is_stored() || subresource::is_binding(kind);

@@ -151,6 +151,18 @@ impl ServerBuilder {
         Ok(self)
     }
 
+    /// Serves the kinds of these CustomResourceDefinitions only to lists and watches across all clusters, which then
+    /// return the objects of the tenants' own CRDs of the same names. Call this at most once.
+    ///
+    /// # Errors
+    /// If a CRD does not serve exactly one version, or defines a registered kind.
+    pub async fn watched_crds(self, crds: Vec<Value>) -> Result<Self, apimachinery::status::ApiError> {
+        let root = self.registry.logical_cluster(ROOT_CLUSTER).await?;
+        let root = root.ok_or_else(|| crate::storage::no_such_cluster(ROOT_CLUSTER))?;
+        self.registry.storage().set_watched_crds(&root, crds).await?;
+        Ok(self)
+    }
+
     /// Adds objects of the [default CRDs](Self::default_crds) to the base layer, so that every cluster starts with them.
     /// Call this at most once.
     ///

@@ -64,7 +64,7 @@ impl HibernationStore for RegistryHibernation {
             None
         } else {
             let found = self.0.definitions().find_including_workspace_kinds(&kind.group, &kind.version, &kind.plural);
-            let found = found.or_else(|| self.0.storage().default_kind(&kind.group, &kind.version, &kind.plural));
+            let found = found.or_else(|| self.0.storage().wildcard_kind(&kind.group, &kind.version, &kind.plural));
             Some(&**found.ok_or_else(|| format!("the server does not serve {}", kind.qualified()))?)
         };
         let (cluster, skipped, revision) = match scope {

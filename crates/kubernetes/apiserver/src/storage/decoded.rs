@@ -115,7 +115,9 @@ fn cache_layout<'a>(definitions: &'a Definitions, key: &[u8]) -> Option<(Layout<
         _ if resource.ends_with(grants::RESOURCE_SUFFIX) => return None,
         ("core", "events") => return Some((Layout::Ignored, &[])),
         // The only custom resources that controllers cache whole.
-        ("external-secrets.io" | "snapshot.storage.k8s.io", _) => return Some((Layout::FreeForm, &[])),
+        ("external-secrets.io" | "gateway.networking.k8s.io" | "snapshot.storage.k8s.io", _) => {
+            return Some((Layout::FreeForm, &[]));
+        }
         ("core", "configmaps") if path.ends_with("/kube-root-ca.crt") => &["binaryData"],
         ("core", "configmaps" | "secrets") => &["data", "binaryData"],
         ("apiextensions.k8s.io", _) => &["openAPIV3Schema"],

@@ -2,6 +2,9 @@
 //!
 //! They are compiled once and shared. They do not appear in the list of CRDs, so a tenant can create a CRD of the same
 //! name. That CRD then defines the kind in its cluster. It keeps the existing objects, because both use the same keys.
+//!
+//! A *watched CRD* defines its kind only for lists and watches across all clusters. They return the objects of the
+//! tenants' own CRDs of that name.
 
 use super::encoding::Stored;
 use super::kinds::Kind;
@@ -15,7 +18,7 @@ use serde_json::Value;
 use std::sync::Arc;
 use store::KeyRange;
 
-/// A default CRD, which has one version.
+/// A default or watched CRD, which has one version.
 #[derive(Debug)]
 pub(crate) struct DefaultCrd {
     pub(crate) kind: Arc<Kind>,
@@ -37,6 +40,25 @@ impl Storage {
         cluster_record: &LogicalClusterRecord,
         crds: Vec<Value>,
     ) -> Result<(), ApiError> {
+        let compiled = self.compile_unstored_crds(cluster_record, crds).await?;
+        self.0.default_crds.set(compiled).map_err(|_| ApiError::bad_request("the default CRDs are already set"))
+    }
+
+    /// Like [`Self::set_default_crds`], for the watched CRDs.
+    pub(crate) async fn set_watched_crds(
+        &self,
+        cluster_record: &LogicalClusterRecord,
+        crds: Vec<Value>,
+    ) -> Result<(), ApiError> {
+        let compiled = self.compile_unstored_crds(cluster_record, crds).await?;
+        self.0.watched_crds.set(compiled).map_err(|_| ApiError::bad_request("the watched CRDs are already set"))
+    }
+
+    async fn compile_unstored_crds(
+        &self,
+        cluster_record: &LogicalClusterRecord,
+        crds: Vec<Value>,
+    ) -> Result<Vec<DefaultCrd>, ApiError> {
         let resource = GroupResource { group: apiextensions::GROUP.into(), resource: apiextensions::PLURAL.into() };
         let crd_kind = self.definitions().resource(&resource);
         let crd_kind = crd_kind.ok_or_else(|| ApiError::bad_request("the server does not serve CRDs"))?;
@@ -57,18 +79,23 @@ impl Storage {
                 }
             }
         }
-        self.0.default_crds.set(compiled).map_err(|_| ApiError::bad_request("the default CRDs are already set"))
+        Ok(compiled)
     }
 
     pub(crate) fn default_crds(&self) -> &[DefaultCrd] {
         self.0.default_crds.get().map_or(&[], Vec::as_slice)
     }
 
-    /// Finds the kind of a default CRD. A list across all clusters also uses it for the objects of the tenants' own
-    /// CRDs of that name.
+    /// Finds the kind of a default CRD.
     pub(crate) fn default_kind(&self, group: &str, version: &str, resource: &str) -> Option<&Arc<Kind>> {
-        let mut kinds = self.default_crds().iter().map(|crd| &crd.kind);
-        kinds.find(|kind| kind.gvk.group == group && kind.gvk.version == version && kind.names.plural == resource)
+        find_kind(self.default_crds(), group, version, resource)
+    }
+
+    /// Finds the kind of a default or watched CRD, for a list across all clusters. The list also has the objects of the
+    /// tenants' own CRDs of that name.
+    pub(crate) fn wildcard_kind(&self, group: &str, version: &str, resource: &str) -> Option<&Arc<Kind>> {
+        let watched = || find_kind(self.0.watched_crds.get()?, group, version, resource);
+        self.default_kind(group, version, resource).or_else(watched)
     }
 
     /// Appends the default kinds that a cluster's custom `kinds` do not replace. They come last, so that kubectl
@@ -89,4 +116,9 @@ impl Storage {
         let resources = self.default_crds().iter().map(|crd| crd.kind.storage_resource());
         resources.map(move |resource| KeyRange::prefix(keys::cluster_prefix(resource, cluster, None)))
     }
+}
+
+fn find_kind<'a>(crds: &'a [DefaultCrd], group: &str, version: &str, resource: &str) -> Option<&'a Arc<Kind>> {
+    let mut kinds = crds.iter().map(|crd| &crd.kind);
+    kinds.find(|kind| kind.gvk.group == group && kind.gvk.version == version && kind.names.plural == resource)
 }
