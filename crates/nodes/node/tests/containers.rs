@@ -472,6 +472,13 @@ async fn volumes_and_devices_are_confined(node: &TestNode) {
     spec.security.privileged = true;
     let (_, log) = node.run(&spec).await;
     assert_eq!(log, "0\n");
+
+    // Only a privileged container sees the node's cgroups.
+    let cgroup_root = node.runtime.options().cgroup_root.display();
+    let mut spec = node.spec("cgroups", &format!("test -d {cgroup_root}; echo $?"));
+    assert_eq!(node.run(&spec).await.1, "1\n");
+    spec.security.privileged = true;
+    assert_eq!(node.run(&spec).await.1, "0\n");
 }
 
 fn image_contains(image: &PreparedImage, path: &str) -> bool {

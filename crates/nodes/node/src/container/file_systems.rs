@@ -110,8 +110,8 @@ pub(super) fn set_up_and_pivot(root: &Path, plan: &Plan) -> Result<PendingMounts
     if !plan.privileged {
         os_linux::isolation::forbid_devices(&root).map_err(|error| format!("forbid devices: {error}"))?;
     }
-    for volume in &plan.image_volumes {
-        create_image_volume(&root, volume, plan)
+    for (index, volume) in plan.image_volumes.iter().enumerate() {
+        create_image_volume(&root, volume, &plan.image_volumes_dir.join(index.to_string()), plan)
             .map_err(|error| format!("create the image's volume {}: {error}", volume.display()))?;
     }
     let has_no_bind_mount = |target: &str| !plan.bind_mounts.iter().any(|bind| bind.target == Path::new(target));
@@ -120,7 +120,11 @@ pub(super) fn set_up_and_pivot(root: &Path, plan: &Plan) -> Result<PendingMounts
         let mount_error = |error| format!("mount {}: {error}", file_system.target);
         // Reject symlinks: one could point into a bind mount, where kernel files would not be masked.
         let target = root.create_directory_no_follow(Path::new(file_system.target)).map_err(mount_error)?;
-        if DEFERRED_MOUNTS.contains(&file_system.target) {
+        if plan.privileged && file_system.fs_type == "cgroup2" {
+            // In the node's cgroup namespace, a new mount would reset options of the node's, such as `nsdelegate`.
+            let mounted = clone_mount(CWD, Path::new(file_system.target)).and_then(|clone| attach_mount(clone, target));
+            mounted.map_err(|error| mount_error(error.into()))?;
+        } else if DEFERRED_MOUNTS.contains(&file_system.target) {
             deferred.push((file_system, target));
         } else {
             mount_kernel_fs(file_system, target, plan).map_err(|error| mount_error(error.into()))?;
@@ -234,17 +238,43 @@ fn bind_device(root: &RootDir, device: &Path) -> std::io::Result<()> {
     Ok(attach_mount(clone_mount(CWD, device)?, root.create_file(device)?)?)
 }
 
-/// Creates a volume that the image declares. Under a read-only root it becomes a mount of its own, which stays writable
-/// and has the image's files and ownership without a copy.
-fn create_image_volume(root: &RootDir, path: &Path, plan: &Plan) -> std::io::Result<()> {
+/// Creates a volume that the image declares.
+///
+/// An empty volume is a bind mount of `node_dir`, because programs such as dockerd mount overlays in it, and an overlay
+/// cannot be the upper layer of another. A volume with files stays in the root file system, which saves a copy. Under a
+/// read-only root it becomes a mount of its own, which stays writable.
+fn create_image_volume(root: &RootDir, path: &Path, node_dir: &Path, plan: &Plan) -> std::io::Result<()> {
     let volume = match root.open_at(path, OFlags::PATH) {
         Err(Errno::NOENT) => root.create_directory(path, &|_| None)?,
         opened => opened?,
     };
-    if plan.read_only_root && rustix::fs::fstat(&volume)?.st_ino != rustix::fs::fstat(root)?.st_ino {
+    let (stat, root_stat) = (rustix::fs::fstat(&volume)?, rustix::fs::fstat(root)?);
+    if (stat.st_dev, stat.st_ino) == (root_stat.st_dev, root_stat.st_ino) {
+        return Ok(());
+    }
+    if FileType::from_raw_mode(stat.st_mode) == FileType::Directory && is_empty_directory(&volume)? {
+        std::fs::create_dir_all(node_dir)?;
+        std::os::unix::fs::chown(node_dir, Some(stat.st_uid), Some(stat.st_gid))?;
+        rustix::fs::chmod(node_dir, Mode::from_raw_mode(stat.st_mode))?;
+        let detached_mount = clone_mount(CWD, node_dir)?;
+        if !plan.privileged {
+            os_linux::isolation::forbid_devices(&detached_mount)?;
+        }
+        attach_mount(detached_mount, volume)?;
+    } else if plan.read_only_root {
         attach_mount(clone_mount(&volume, Path::new(""))?, volume)?;
     }
     Ok(())
+}
+
+fn is_empty_directory(directory: &OwnedFd) -> std::io::Result<bool> {
+    let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
+    for entry in rustix::fs::Dir::new(rustix::fs::openat(directory, ".", flags, Mode::empty())?)? {
+        if !matches!(entry?.file_name().to_bytes(), b"." | b"..") {
+            return Ok(false);
+        }
+    }
+    Ok(true)
 }
 
 fn bind_mount(root: &RootDir, bind: &BindMount, privileged: bool) -> std::io::Result<()> {

@@ -9,6 +9,7 @@ use std::path::{Component, Path, PathBuf};
 use rustix::thread::CapabilitySet;
 use serde::{Deserialize, Serialize};
 
+use super::shim::IMAGE_VOLUMES_DIR;
 use super::spec::{BindMount, ContainerSpec, NODE_NAMESPACES, Seccomp, Security};
 use super::{Error, RuntimeOptions};
 
@@ -49,6 +50,8 @@ pub(super) struct Plan {
     pub(super) read_only_root: bool,
     /// Directories that the image declares as volumes and that no other mount covers.
     pub(super) image_volumes: Vec<PathBuf>,
+    /// The directory on the node's disk that holds the content of `image_volumes`.
+    pub(super) image_volumes_dir: PathBuf,
     /// Whether the container may use all devices and write to `/sys`.
     pub(super) privileged: bool,
     /// Whether sensitive paths in `/proc` and `/sys` are masked or read-only.
@@ -84,6 +87,7 @@ pub(super) fn build_plan(spec: &ContainerSpec, options: &RuntimeOptions, id: &st
         bind_mounts: sorted_bind_mounts(spec)?,
         read_only_root: spec.read_only_root,
         image_volumes: image_volumes(spec),
+        image_volumes_dir: options.root.join(id).join(IMAGE_VOLUMES_DIR),
         privileged: security.privileged,
         mask_kernel_paths: !security.privileged && !security.unmasked,
         sysctls: validated_sysctls(spec)?,

@@ -140,9 +140,9 @@ impl Runtime {
         Ok(started)
     }
 
-    /// Returns the directory of a container's writable layer.
+    /// Returns the directory that holds a container's writable layer and its image's volumes.
     pub(crate) fn writable_layer(&self, id: &str) -> PathBuf {
-        self.inner.options.root.join(id).join("upper")
+        self.inner.options.root.join(id).join(shim::WRITABLE_DIR)
     }
 
     /// Waits for a container to exit. The status stays available until the container is removed.
@@ -341,8 +341,9 @@ fn create_directory(path: &Path) -> Result<(), Error> {
 fn create_container_directory(directory: &Path, request: &RunRequest) -> Result<(), Error> {
     create_directory(directory)?;
     create_directory(&directory.join("work"))?;
+    create_directory(&directory.join(shim::WRITABLE_DIR))?;
     // The container's root directory takes its mode from the overlay's mount point and upper directory.
-    for name in [shim::ROOTFS_DIR, "upper"] {
+    for name in [shim::ROOTFS_DIR, shim::UPPER_DIR] {
         let path = directory.join(name);
         DirBuilder::new().mode(0o755).create(&path).path_context("create directory", &path)?;
         std::fs::set_permissions(&path, std::os::unix::fs::PermissionsExt::from_mode(0o755))

@@ -39,6 +39,13 @@ const PROCESS_CONFIG_FILE: &str = "member.json";
 /// The mount point of the root file system in the container's directory.
 pub(super) const ROOTFS_DIR: &str = "root";
 
+/// The parent of [`UPPER_DIR`] and [`IMAGE_VOLUMES_DIR`]. Its size counts as the container's ephemeral storage.
+pub(super) const WRITABLE_DIR: &str = "writable";
+/// The upper layer of the root file system.
+pub(super) const UPPER_DIR: &str = "writable/upper";
+/// The content of the volumes that the image declares.
+pub(super) const IMAGE_VOLUMES_DIR: &str = "writable/volumes";
+
 /// Maximum size of a message on the socket.
 pub(super) const MAX_MESSAGE_BYTES: u64 = 64 << 10;
 
@@ -189,7 +196,11 @@ fn create_container(directory: &Path, files: &JobFiles, request: RunRequest) -> 
     fork_and_exec(|| {
         // Writing 0 moves the calling process into the cgroup.
         cgroup_procs.write_all(b"0")?;
-        unshare(UnshareFlags::NEWCGROUP)?;
+        // As with containerd, a privileged container sees the node's cgroups. A nested runtime needs the real root, because
+        // any other cgroup that has processes cannot enable controllers for its children.
+        if !plan.privileged {
+            unshare(UnshareFlags::NEWCGROUP)?;
+        }
         pending_mounts.complete(&plan)?;
         exec_program(&plan.process, &user, console_socket.as_ref())
     })
@@ -270,7 +281,7 @@ fn connect_console(files: &JobFiles, wants_terminal: bool) -> io::Result<Option<
 /// Mounts the overlay root. Layer paths are relative to the current directory, because mount options are limited to one
 /// page.
 fn mount_root(directory: &Path, root: &Path, request: &RunRequest) -> Result<(), BoxError> {
-    let (upper, work) = (directory.join("upper"), directory.join("work"));
+    let (upper, work) = (directory.join(UPPER_DIR), directory.join("work"));
     let empty = directory.join("empty");
     let lower = if request.layers.is_empty() {
         fs::create_dir_all(&empty)?;
