@@ -30,6 +30,9 @@ use crate::{Options, Store};
 const MAX_REQUEST_BYTES: usize = 128 << 10;
 /// Error messages are truncated to this size, because they can quote a registry's documents.
 const MAX_MESSAGE_BYTES: usize = 1024;
+/// A node pulls the name of an imported image only for a container with the policy `Always`.
+const IMPORTED_HINT: &str = "`imagePullPolicy: Always`, the default for :latest, ignores the imported image with this \
+                             name; to use that image, set `imagePullPolicy: IfNotPresent`";
 
 /// The [`NodeService`] for [`oci::protocol::SERVICE`].
 pub struct ImageService {
@@ -138,7 +141,8 @@ impl ImageService {
         self.authorize(node, &name.to_string()).await?;
         if options.direct || pull.in_cluster {
             let proxy = options.registries.proxy.clone().filter(|_| !pull.in_cluster);
-            return Ok(PullStatus::Direct(DirectPull { proxy, ..direct_pull_settings(options, &name) }));
+            let status = PullStatus::Direct(DirectPull { proxy, ..direct_pull_settings(options, &name) });
+            return Ok(self.mention_imported(&name, status).await);
         }
         let mut updates = self.subscribe(&node.cluster, pull, &name, can_reuse)?;
         if matches!(*updates.borrow(), PullStatus::Pending(_)) {
@@ -152,8 +156,24 @@ impl ImageService {
             if let Err(error) = granted.await {
                 return Ok(PullStatus::Failed(error_message(&error)));
             }
+            return Ok(status);
         }
-        Ok(status)
+        Ok(self.mention_imported(&name, status).await)
+    }
+
+    /// Adds [`IMPORTED_HINT`] to a pull that has failed or may still fail on the node, if an image of that name is imported.
+    async fn mention_imported(&self, name: &Reference, status: PullStatus) -> PullStatus {
+        let (store, name) = (self.store.clone(), name.to_string());
+        let is_imported = async { matches!(blocking(move || store.imported.find(&name)).await, Ok(Some(_))) };
+        match status {
+            PullStatus::Pending(_) | PullStatus::Pulled(_) => status,
+            _ if !is_imported.await => status,
+            PullStatus::Failed(message) => PullStatus::Failed(format!("{message}; {IMPORTED_HINT}")),
+            // The host's own reason suggests allowing the registry, which does not select the imported image.
+            PullStatus::Direct(settings) => {
+                PullStatus::Direct(DirectPull { reason: Some(IMPORTED_HINT.to_owned()), ..settings })
+            }
+        }
     }
 
     /// Returns the status channel of a pull. Spawns a job unless the cluster has an identical one that `can_reuse`

@@ -9,6 +9,7 @@ use oci::protocol::Request;
 
 use crate::fixtures::{docker_archive, layer, run};
 use crate::host::{TestHost, assert_fails};
+use crate::registry::Registry;
 
 #[test]
 fn compressed_archives_are_imported_and_unchanged_ones_are_skipped() {
@@ -56,6 +57,23 @@ async fn a_removed_image_is_deleted_when_its_last_node_detaches_it() {
     host.call::<()>("a", &Request::Detach(image.rootfs)).await.unwrap();
     assert!(host.files("imported", ".erofs").is_empty());
     assert!(matches!(host.store.remove(id.as_str()), Err(images::Error::NotFound { .. })));
+}
+
+#[tokio::test]
+async fn a_failed_pull_of_an_imported_name_reports_the_pull_policy() {
+    const HINT: &str = "to use that image, set `imagePullPolicy: IfNotPresent`";
+    let (allowed, refused) = (Registry::start().await, Registry::start().await);
+    let host = TestHost::new(&[&allowed]);
+    let names = [&allowed, &refused].map(|registry| format!("{}/app:latest", registry.address));
+    assert_fails(host.pull("a", &names[1], &[]).await, "--allow-registry");
+    for name in &names {
+        assert!(!host.pull("a", name, &[]).await.unwrap_err().contains(HINT));
+        host.import(&docker_archive(&[name], &[&layer("a", 1)])).unwrap();
+        let message = host.pull("a", name, &[]).await.unwrap_err();
+        assert!(message.contains(HINT) && !message.contains("--allow-registry"), "{message}");
+    }
+    let host = host.restart(|options, _| options.direct = true);
+    assert_fails(host.pull("a", &names[0], &[]).await, HINT);
 }
 
 #[test]
