@@ -8,6 +8,7 @@
 
 pub mod cloud_config;
 pub mod disk;
+pub mod exhaustion;
 pub mod frame;
 pub mod join_drive;
 pub mod peers;
