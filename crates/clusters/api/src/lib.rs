@@ -201,7 +201,7 @@ pub struct ClusterStatus {
     /// The current and the most recent attempts to rent a node from the compute market, oldest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub rentals: Vec<market::Rental>,
-    /// Conditions: `Ready`, `Scaling`, `Asleep`, `DiskLimited`.
+    /// Conditions: `Ready`, `Scaling`, `Asleep`, `WaitingForWebhooks`, `DiskLimited`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub conditions: Vec<Condition>,
 }

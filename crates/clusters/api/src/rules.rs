@@ -7,6 +7,7 @@
 use crate::account::{DENIED_ANNOTATION, DID_ANNOTATION, Denial, LIMIT_ANNOTATIONS, parse_limit, workspace_name};
 use crate::ingress::{HOSTS_ANNOTATION, is_host_pattern, split_hosts};
 use crate::market::{MAX_LISTED_BIDDERS, MAX_POLICY_BYTES, NodeSource};
+use crate::sleep::{MAX_EXEMPTIONS, check_exempt_path, check_exempt_user_agent};
 use apimachinery::definition::Rules;
 use apimachinery::status::{FieldError, FieldErrorKind};
 use apimachinery::validation::{dns1123_label, dns1123_subdomain};
@@ -47,6 +48,8 @@ fn prepare_cluster(new: &mut Value, old: Option<&Value>) {
 fn validate_cluster(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     let mut errors = validate_name(new);
     check_minimum(&mut errors, "spec.sleep.afterSeconds", &new["spec"]["sleep"]["afterSeconds"], 1);
+    check_exemptions(&mut errors, &new["spec"]["sleep"], "exemptPaths", check_exempt_path);
+    check_exemptions(&mut errors, &new["spec"]["sleep"], "exemptUserAgents", check_exempt_user_agent);
     let hosts = &new["metadata"]["annotations"][HOSTS_ANNOTATION];
     if !split_hosts(hosts.as_str().unwrap_or_default()).all(is_host_pattern) {
         let detail = "must be a comma-separated list of lowercase DNS names, each with an optional `*.` prefix";
@@ -64,6 +67,25 @@ fn validate_cluster(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
         }
     }
     errors
+}
+
+/// Checks a list of `spec.sleep` that selects the requests that do not wake the cluster.
+fn check_exemptions(
+    errors: &mut Vec<FieldError>,
+    sleep: &Value,
+    field: &str,
+    check: fn(&str) -> Result<(), &'static str>,
+) {
+    let (path, Some(items)) = (format!("spec.sleep.{field}"), sleep[field].as_array()) else { return };
+    if items.len() > MAX_EXEMPTIONS {
+        errors.push(invalid(&path, &json!(items.len()), format!("must have at most {MAX_EXEMPTIONS} items")));
+        return;
+    }
+    for (index, item) in items.iter().enumerate() {
+        if let Err(detail) = check(item.as_str().unwrap_or_default()) {
+            errors.push(invalid(&format!("{path}[{index}]"), item, detail.into()));
+        }
+    }
 }
 
 /// Checks the settings for renting nodes. The policy's content is checked when it is used.

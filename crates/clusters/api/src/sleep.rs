@@ -11,8 +11,21 @@ use std::collections::BTreeMap;
 
 /// The `Cluster` annotation that wakes the cluster whenever its value changes.
 pub const WAKE_ANNOTATION: &str = "socialweb.computer/wake";
+/// The `Cluster` annotation that requests an immediate sleep. The server removes it when it has accepted or refused the
+/// request.
+pub const SLEEP_ANNOTATION: &str = "socialweb.computer/sleep";
 /// The type of the `Cluster` condition that explains why the cluster is asleep or awake.
 pub const CONDITION: &str = "Asleep";
+/// The reason of [`CONDITION`] while an object prevents sleep.
+pub const KEPT_AWAKE: &str = "KeptAwake";
+/// The reason of [`CONDITION`] after a refused [`SLEEP_ANNOTATION`], if the cluster does not sleep by itself.
+pub const SLEEP_REFUSED: &str = "SleepRefused";
+/// The type of the `Cluster` condition that is true while a wake defers Pods until their admission webhooks respond.
+pub const WEBHOOKS_CONDITION: &str = "WaitingForWebhooks";
+/// Maximum number of exempt paths, and of exempt user agents.
+pub const MAX_EXEMPTIONS: usize = 32;
+/// Maximum length of an exempt path or user agent.
+pub const MAX_EXEMPTION_BYTES: usize = 256;
 
 /// The sleep settings of a cluster.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema, PartialEq)]
@@ -22,6 +35,16 @@ pub struct SleepSpec {
     /// released. By default, the cluster never sleeps.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub after_seconds: Option<i32>,
+    /// Whether sleep may discard the data in `emptyDir` volumes. By default, a Pod with one on disk prevents sleep.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub discard_empty_dirs: Option<bool>,
+    /// HTTP requests for these paths, or for paths below them, neither wake the cluster nor keep it awake. At most 32.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub exempt_paths: Vec<String>,
+    /// HTTP requests whose `User-Agent` contains one of these strings, in any case, neither wake the cluster nor keep it
+    /// awake. At most 32.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub exempt_user_agents: Vec<String>,
 }
 
 impl SleepSpec {
@@ -82,4 +105,92 @@ impl Cluster {
 #[must_use]
 pub fn wake_patch() -> Value {
     json!({"metadata": {"annotations": {WAKE_ANNOTATION: jiff::Timestamp::now().to_string()}}})
+}
+
+/// Returns a JSON merge patch that asks a `Cluster` to sleep now.
+#[must_use]
+pub fn sleep_patch() -> Value {
+    json!({"metadata": {"annotations": {SLEEP_ANNOTATION: jiff::Timestamp::now().to_string()}}})
+}
+
+/// Checks an item of `spec.sleep.exemptPaths`.
+///
+/// # Errors
+/// The rule that the path breaks.
+pub fn check_exempt_path(path: &str) -> Result<(), &'static str> {
+    if !path.starts_with('/') {
+        return Err("must begin with a slash, as in /healthz");
+    }
+    if path.len() > MAX_EXEMPTION_BYTES || !path.bytes().all(|byte| byte.is_ascii_graphic()) {
+        return Err("must have at most 256 printable ASCII characters and no spaces; percent-encode the others");
+    }
+    if path.contains(['?', '#', '*']) {
+        return Err("must have no query, fragment or wildcard; a path also covers the paths below it");
+    }
+    Ok(())
+}
+
+/// Checks an item of `spec.sleep.exemptUserAgents`.
+///
+/// # Errors
+/// The rule that the text breaks.
+pub fn check_exempt_user_agent(text: &str) -> Result<(), &'static str> {
+    let is_printable = text.bytes().all(|byte| byte == b' ' || byte.is_ascii_graphic());
+    if text.trim().is_empty() || text.len() > MAX_EXEMPTION_BYTES || !is_printable {
+        return Err("must have 1 to 256 printable ASCII characters, such as UptimeRobot");
+    }
+    Ok(())
+}
+
+/// Whether an entry of a webhook configuration's `webhooks` has a rule for the creation of Pods. Its selectors and
+/// match conditions are not considered.
+#[must_use]
+pub fn reviews_new_pods(webhook: &Value) -> bool {
+    let contains = |list: &Value, wanted: &str| {
+        let mut items = list.as_array().into_iter().flatten().filter_map(Value::as_str);
+        items.any(|item| [wanted, "*"].contains(&item.strip_suffix("/*").unwrap_or(item)))
+    };
+    webhook["rules"].as_array().into_iter().flatten().any(|rule| {
+        contains(&rule["operations"], "CREATE")
+            && contains(&rule["apiGroups"], "")
+            && contains(&rule["resources"], "pods")
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_rules_that_cover_new_pods_count() {
+        for (operation, group, resource, expected) in [
+            ("CREATE", "", "pods", true),
+            ("*", "*", "*/*", true),
+            ("UPDATE", "", "pods", false),
+            ("CREATE", "apps", "*", false),
+            ("CREATE", "", "pods/eviction", false),
+        ] {
+            let webhook =
+                json!({"rules": [{"operations": [operation], "apiGroups": [group], "resources": [resource]}]});
+            assert_eq!(reviews_new_pods(&webhook), expected, "{webhook}");
+        }
+    }
+
+    #[test]
+    fn invalid_exemptions_are_rejected_with_their_field() {
+        let validate = |sleep: Value| {
+            let cluster = json!({"metadata": {"name": "shop"}, "spec": {"sleep": sleep}});
+            let errors = crate::rules::CLUSTER.validate.unwrap()(&cluster, None);
+            errors.into_iter().map(|error| error.field).collect::<Vec<_>>()
+        };
+        assert!(validate(json!({"exemptPaths": ["/", "/a%20b/"], "exemptUserAgents": ["Uptime Kuma"]})).is_empty());
+        let long = format!("/{}", "a".repeat(MAX_EXEMPTION_BYTES));
+        for path in ["", "healthz", "/a?b", "/a/*", "/a b", &long] {
+            assert_eq!(validate(json!({"exemptPaths": ["/", path]})), ["spec.sleep.exemptPaths[1]"], "{path}");
+        }
+        for text in ["", " ", "a\n", &long] {
+            assert_eq!(validate(json!({"exemptUserAgents": [text]})), ["spec.sleep.exemptUserAgents[0]"], "{text}");
+        }
+        assert_eq!(validate(json!({"exemptPaths": vec!["/a"; MAX_EXEMPTIONS + 1]})), ["spec.sleep.exemptPaths"]);
+    }
 }

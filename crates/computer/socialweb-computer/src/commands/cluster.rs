@@ -194,7 +194,7 @@ fn spec(flags: &NodeFlags) -> ClusterSpec {
             memory_mi_b: signed(flags.memory),
             disk_mi_b: signed(flags.disk),
         },
-        sleep: api::sleep::SleepSpec { after_seconds: signed(flags.sleep_after) },
+        sleep: api::sleep::SleepSpec { after_seconds: signed(flags.sleep_after), ..Default::default() },
         storage: ClusterStorage { limit_mi_b: signed(flags.storage_limit) },
     }
 }
