@@ -8,7 +8,10 @@ mod parking;
 mod resync;
 
 use crate::stats::Recorder;
-use crate::{ApiResource, BoxError, Change, Informer, Key, ObjectKey, Outcome, Queue, QueueOptions, Store, isolation};
+use crate::{
+    ApiResource, BoxError, Change, ClientError, Informer, Key, ObjectKey, Outcome, Queue, QueueOptions, Store,
+    isolation,
+};
 use async_trait::async_trait;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
@@ -30,6 +33,8 @@ const DETACH_AFTER: Duration = Duration::from_millis(100);
 const MAX_DETACHED_PER_WORKER: usize = 128;
 /// A worker lets other tasks run at least this often between two reconciles.
 const YIELD_INTERVAL: Duration = Duration::from_millis(1);
+/// The delay of a key whose reconcile needs a Pod that a waking cluster is still starting.
+const WAKE_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// Whether to requeue a key after a successful reconcile.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -275,12 +280,20 @@ impl<K: Key + fmt::Debug + Send + Sync + 'static> Runner<K> {
         let (reconciler, owned_key) = (self.reconciler.clone(), key.clone());
         let reconcile = AssertUnwindSafe(async move { reconciler.reconcile(&owned_key).await }).catch_unwind();
         let reconcile = isolation::run(key.cluster(), reconcile.boxed());
+        let has_reason = |error: &BoxError, reason: &str| {
+            error.downcast_ref::<ClientError>().is_some_and(|error| error.has_reason(reason))
+        };
         let outcome = match tokio::time::timeout(self.timeout, reconcile).await {
+            Ok(Ok(Err(error))) if has_reason(&error, ClientError::CLUSTER_ASLEEP) => {
+                self.stats.reconcile_finished(started.elapsed(), false);
+                self.queue.suspend(key);
+                return self.resync_after_overflow();
+            }
+            Ok(Ok(Err(error))) if has_reason(&error, ClientError::CLUSTER_WAKING) => Outcome::After(WAKE_RETRY_DELAY),
             Ok(Ok(Ok(Action::Done))) => Outcome::Done,
             Ok(Ok(Ok(Action::After(delay)))) => Outcome::After(delay),
             Ok(Ok(Err(error))) => {
-                let is_conflict =
-                    error.downcast_ref::<crate::ClientError>().is_some_and(crate::ClientError::is_conflict);
+                let is_conflict = error.downcast_ref::<ClientError>().is_some_and(ClientError::is_conflict);
                 if is_conflict {
                     tracing::debug!(
                         controller = self.name,

@@ -49,6 +49,9 @@ pub(crate) trait ControllerHandle: Send + Sync {
 
     /// Enqueues the parked keys of a cluster that has been loaded.
     fn unpark(&self, cluster: &str);
+
+    /// Makes the delayed keys of a cluster ready, and forgets their failures.
+    fn reset_backoffs(&self, cluster: &str);
 }
 
 type Subscriber = Box<dyn Fn(&Arc<str>) + Send + Sync>;
@@ -182,6 +185,12 @@ impl Hibernation {
     pub(crate) fn add_controller(&self, controller: Weak<dyn ControllerHandle>) {
         if let Some(shared) = &self.0 {
             shared.controllers.lock().push(controller);
+        }
+    }
+
+    pub(crate) fn reset_backoffs(&self, cluster: &str) {
+        for controller in self.0.iter().flat_map(|shared| shared.controllers()) {
+            controller.reset_backoffs(cluster);
         }
     }
 

@@ -151,6 +151,12 @@ impl Informers {
         &self.hibernation
     }
 
+    /// Makes all controllers of these informers retry the keys of a logical cluster now, and forget their failures. It
+    /// has no effect without [`with_hibernation`](Self::with_hibernation), which registers the controllers.
+    pub fn reset_backoffs(&self, cluster: &str) {
+        self.hibernation.reset_backoffs(cluster);
+    }
+
     /// Makes the informers ignore an object unless `filter` accepts its logical cluster and the object itself. The
     /// result for an object must not change during its life.
     #[must_use]

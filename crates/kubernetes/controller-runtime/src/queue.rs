@@ -75,6 +75,8 @@ enum State {
 struct Entry {
     state: State,
     failures: u32,
+    /// Whether a delayed key waits for `Queue::reset_backoffs` instead of its timer.
+    is_suspended: bool,
 }
 
 struct Inner<K> {
@@ -156,7 +158,7 @@ impl<K: Key> Queue<K> {
                 if !inner.admit(&key, reports_overflow) {
                     return false;
                 }
-                inner.entries.insert(key.clone(), Entry { state: State::Ready, failures: 0 });
+                inner.entries.insert(key.clone(), Entry { state: State::Ready, failures: 0, is_suspended: false });
             }
         }
         inner.ready.add(key);
@@ -307,7 +309,8 @@ impl<K: Key> Inner<K> {
         self.sequence += 1;
         let ready_at = Instant::now() + delay.min(MAX_DELAY);
         self.delayed.insert((ready_at, self.sequence), key.clone());
-        self.entries.insert(key, Entry { state: State::Delayed(ready_at, self.sequence), failures });
+        self.entries
+            .insert(key, Entry { state: State::Delayed(ready_at, self.sequence), failures, is_suspended: false });
     }
 
     fn promote_due_keys(&mut self, now: Instant) {

@@ -65,7 +65,7 @@ impl PodControl {
                         self.recorder.normal(cluster, owner, "SuccessfulCreate", event_message(owner, "create", &pod));
                     }
                     Err(error) => {
-                        if !error.is_gone() {
+                        if !error.is_gone() && !error.is_deferred() {
                             let message = format!("Error creating: {error}");
                             self.recorder.warning(cluster, owner, "FailedCreate", message);
                         }

@@ -48,6 +48,13 @@ pub enum ClientError {
 }
 
 impl ClientError {
+    /// The reason of the error for a request that needs the Pods of a sleeping cluster. A controller that returns it is
+    /// retried after [`Informers::reset_backoffs`](crate::Informers::reset_backoffs), and its cluster may hibernate.
+    pub const CLUSTER_ASLEEP: &'static str = "ClusterAsleep";
+    /// The reason of the error for a request that needs a Pod which a waking cluster is still starting. A controller
+    /// that returns it is retried every second, without backoff.
+    pub const CLUSTER_WAKING: &'static str = "ClusterWaking";
+
     /// The error that the API server returned, if any.
     #[must_use]
     pub fn api(&self) -> Option<&ApiError> {
@@ -57,7 +64,7 @@ impl ClientError {
         }
     }
 
-    fn has_reason(&self, reason: &str) -> bool {
+    pub(crate) fn has_reason(&self, reason: &str) -> bool {
         self.api().is_some_and(|error| error.reason == reason)
     }
 
@@ -108,6 +115,12 @@ impl ClientError {
     #[must_use]
     pub fn is_gone(&self) -> bool {
         self.is_not_found() || self.is_namespace_terminating()
+    }
+
+    /// The request must wait until its cluster is awake.
+    #[must_use]
+    pub fn is_deferred(&self) -> bool {
+        self.has_reason(Self::CLUSTER_ASLEEP) || self.has_reason(Self::CLUSTER_WAKING)
     }
 
     /// Creation was refused because the namespace is being deleted.

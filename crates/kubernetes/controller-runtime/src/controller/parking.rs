@@ -130,6 +130,10 @@ impl<K: Key + std::fmt::Debug + Send + Sync + 'static> ControllerHandle for Runn
         }
     }
 
+    fn reset_backoffs(&self, cluster: &str) {
+        self.queue.reset_backoffs(cluster);
+    }
+
     fn unpark(&self, cluster: &str) {
         let keys = self.parking.parked().remove(cluster);
         keys.into_iter().flatten().for_each(|key| _ = self.queue.add(key));

@@ -40,6 +40,30 @@ async fn keys_are_deduplicated_and_processed_exclusively() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_reset_resumes_the_suspended_and_failed_keys_of_one_cluster() {
+    let queue = Queue::new(QueueOptions { max_keys: 100, ..OPTIONS });
+    for key in [1, 1000] {
+        queue.add(key);
+        queue.suspend(queue.next().await.unwrap());
+    }
+    queue.inspect(&mut |key, _| panic!("the suspended key {key} would prevent hibernation"));
+    queue.add(2);
+    for _ in 0..5 {
+        queue.done(queue.next().await.unwrap(), Outcome::Failed);
+    }
+    assert_eq!(next_within(&queue, Duration::from_secs(10)).await, None);
+
+    queue.reset_backoffs("0");
+    let mut resumed = [next_within(&queue, Duration::ZERO).await, next_within(&queue, Duration::ZERO).await];
+    resumed.sort_unstable();
+    assert_eq!(resumed, [Some(1), Some(2)]);
+    queue.done(1, Outcome::Done);
+    queue.done(2, Outcome::Failed);
+    assert_eq!(next_within(&queue, Duration::from_millis(1100)).await, Some(2), "the backoff starts again");
+    assert_eq!(next_within(&queue, Duration::from_secs(3600)).await, None, "the other cluster stays suspended");
+}
+
+#[tokio::test(start_paused = true)]
 async fn success_resets_backoff() {
     let queue = Queue::new(OPTIONS);
     let start = Instant::now();
