@@ -19,6 +19,7 @@ mod resource_metrics;
 mod resources;
 mod reviews;
 pub(crate) mod rotation;
+mod sleep;
 pub mod streams;
 pub(crate) mod token_request;
 pub(crate) mod virtual_workspace;
@@ -164,7 +165,7 @@ impl Endpoints {
         if resource.subresource.as_deref() == Some(proxy::SUBRESOURCE) {
             let path = split_proxy_path(request.uri().path()).map_or("", |(_, path)| path);
             self.registry.admission().admit_connect(&context, &cluster_record, &resource, path).await?;
-            return proxy::serve(&self.registry, &cluster_record, &resource, request).await;
+            return proxy::serve(&self.registry, &cluster_record, &resource, &context.user, request).await;
         }
         let reads_api_services =
             resource.group == "apiregistration.k8s.io" && matches!(attributes.verb.as_str(), "get" | "list" | "watch");
@@ -260,9 +261,15 @@ impl Endpoints {
             let object = self.registry.get(cluster, kind, resource.namespace.as_deref(), name).await?;
             let object = object.ok_or_else(|| ApiError::not_found(&resource.group, &resource.resource, name))?;
             self.registry.admission().admit_connect(&context, cluster_record, resource, "").await?;
+            if resource.resource == "pods" {
+                self.refuse_stream_while_asleep(cluster, &object).await?;
+            }
             let max_bytes = self.max_body_bytes;
             request = request.map(|body| respond::limit_body(body, max_bytes));
             return handler.connect(&context, object, request).await;
+        }
+        if sleep::is_kubectl_reading_pods(resource, attributes, request.headers()) {
+            return Box::pin(self.serve_with_sleep_warning(context, cluster, attributes, request)).await;
         }
         self.serve_stored(context, cluster, attributes, request).await
     }

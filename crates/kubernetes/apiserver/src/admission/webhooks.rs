@@ -3,6 +3,7 @@
 mod annotations;
 mod configuration;
 mod exchange;
+mod sleep;
 #[cfg(test)]
 mod tests;
 
@@ -11,6 +12,7 @@ use crate::concurrency::offload;
 use crate::expressions::{Activation, Expression, Inputs, PolicyVariables};
 use crate::storage::Kind;
 use crate::storage::defaulting::check_mutated_size;
+use crate::storage::tenancy::Sleep;
 use annotations::WebhookAuditor;
 use apimachinery::definition::GroupResource;
 use apimachinery::patch::json_patch;
@@ -67,7 +69,7 @@ impl Webhooks {
             let Some(matched_kind) = webhook.matched_kind(review, current_object) else { continue };
             let auditor =
                 WebhookAuditor { annotations: review.annotations, webhook, round: reinvocation.round(), index };
-            let call = WebhookCall { controller, review, webhook, matched_kind, auditor };
+            let call = WebhookCall { controller, review, webhooks: self, webhook, matched_kind, auditor };
             let Some(response) = call.call(current_object).await? else { continue };
             warnings.extend(response.warnings);
             let (mut changed, patch) = (false, Some(&*response.patch).filter(|patch| !is_empty_patch(patch)));
@@ -96,7 +98,7 @@ impl Webhooks {
         for (index, webhook) in self.validating.iter().enumerate() {
             if let Some(matched_kind) = webhook.matched_kind(review, object) {
                 let auditor = WebhookAuditor { annotations: review.annotations, webhook, round: 0, index };
-                calls.push(WebhookCall { controller, review, webhook, matched_kind, auditor });
+                calls.push(WebhookCall { controller, review, webhooks: self, webhook, matched_kind, auditor });
             }
         }
         let pending_calls: Vec<_> = calls.iter().map(|call| call.call(object)).collect();
@@ -113,6 +115,8 @@ impl Webhooks {
 struct WebhookCall<'a> {
     controller: &'a AdmissionController,
     review: &'a Review<'a>,
+    /// All webhooks of the cluster.
+    webhooks: &'a Webhooks,
     webhook: &'a Webhook,
     /// The version of the resource that the webhook matched.
     matched_kind: &'a Kind,
@@ -134,12 +138,17 @@ impl WebhookCall<'_> {
         if review.dry_run && !webhook.supports_dry_run {
             return Err(ApiError::bad_request(format!("admission webhook {name:?} does not support dry run")));
         }
+        let sleep = Box::pin(self.deferring_sleep(object.as_ref())).await?;
+        if sleep == Some(Sleep::Asleep) {
+            return Err(sleep::asleep_error(name));
+        }
         match self.send_review(request, object, old).await {
             Ok(response) => {
                 self.auditor.record_annotations(&response.annotations);
                 response.denial.map_or(Ok(()), Err)?;
                 Ok(Some(WebhookResponse { denial: None, ..response }))
             }
+            Err(error) if sleep.is_some() => Err(sleep::waking_error(name, &error)),
             Err(error) if webhook.ignores_failures => {
                 tracing::warn!(
                     cluster = review.cluster_record.name,

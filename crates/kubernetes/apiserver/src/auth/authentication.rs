@@ -47,7 +47,7 @@ use tokio::time::Instant;
 /// The key in a user's `extra` that identifies the credential.
 const CREDENTIAL_ID_KEY: &str = "authentication.kubernetes.io/credential-id";
 /// The keys with the names of the Pod and the Node to which a token is bound.
-const POD_NAME_KEY: &str = "authentication.kubernetes.io/pod-name";
+pub(crate) const POD_NAME_KEY: &str = "authentication.kubernetes.io/pod-name";
 const NODE_NAME_KEY: &str = "authentication.kubernetes.io/node-name";
 
 /// An authenticated user, and the logical cluster in which the credential is valid.

@@ -81,7 +81,8 @@ impl TunnelHub {
     }
 
     /// Calls `observer` with the cluster's name whenever a client starts an exec, attach, port-forward, proxy or
-    /// followed log stream to a Pod. The returned value is dropped when the stream ends. It replaces any earlier observer.
+    /// followed log stream to a Pod. Proxied requests and logs that a Pod of the cluster reads are not reported. The
+    /// returned value is dropped when the stream ends. It replaces any earlier observer.
     pub fn observe_streams(&self, observer: impl Fn(&str) -> Box<dyn Send + Sync> + Send + Sync + 'static) {
         *self.stream_observer.write() = Some(Box::new(observer));
     }

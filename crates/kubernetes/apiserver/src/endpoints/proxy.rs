@@ -4,6 +4,7 @@
 
 mod html;
 
+use super::sleep::counts_as_activity;
 use crate::backends::forward::{forward, unreachable};
 use crate::backends::tls::{self, ServerVerification};
 use crate::backends::{Destination, Port, locate};
@@ -11,6 +12,7 @@ use crate::http_util::{headers, respond};
 use crate::registry::Registry;
 use crate::request::{ResourceRequest, split_proxy_path};
 use crate::storage::LogicalClusterRecord;
+use apimachinery::auth::UserInfo;
 use apimachinery::definition::GroupResource;
 use apimachinery::status::ApiError;
 use controller_runtime::{Body, BoxError};
@@ -77,6 +79,7 @@ pub(crate) async fn serve(
     registry: &Registry,
     cluster_record: &LogicalClusterRecord,
     resource: &ResourceRequest,
+    user: &UserInfo,
     mut request: Request<Body>,
 ) -> Result<Response<Body>, ApiError> {
     let uri = request.uri().clone();
@@ -106,7 +109,7 @@ pub(crate) async fn serve(
     let connection =
         registry.dialer().dial(cluster_record, &backend).await.map_err(|error| unreachable(error.message))?;
     let stream_options = tunnels.options;
-    let stream_guard = tunnels.begin_stream(&cluster_record.name);
+    let stream_guard = counts_as_activity(user).then(|| tunnels.begin_stream(&cluster_record.name)).flatten();
     let mut response = if target.use_tls {
         let name = backend.address.ip().into();
         let tls_stream =

@@ -8,7 +8,7 @@ use super::kinds::Kind;
 use super::logical_clusters::LogicalClusterRecord;
 use super::objects::Target;
 use super::selection::{ListOptions, Selection};
-use super::tenancy::Key;
+use super::tenancy::{Key, Sleep};
 use super::{Definitions, Storage, keys, meta, store_error};
 use crate::cache::compiled::CompiledCache;
 use crate::concurrency::executor::FairExecutor;
@@ -62,6 +62,11 @@ impl Reader {
     /// The time up to which signing out everywhere has ended the credentials of an account's workspaces.
     pub(crate) async fn signed_out_until(&self, account: &str) -> Result<Option<Timestamp>, ApiError> {
         self.0.tenancy_record(Key::SignedOutUntil { account }).await
+    }
+
+    /// The sleep state of a cluster, or `None` if its Pods and webhooks should be running.
+    pub(crate) async fn sleep(&self, cluster: &str) -> Result<Option<Sleep>, ApiError> {
+        self.0.tenancy_record(Key::Sleep { cluster }).await
     }
 
     /// Whether the logical cluster `workspace` is a workspace below `ancestor`.

@@ -50,6 +50,8 @@ pub(crate) enum Key<'a> {
     Ledger { account: &'a str },
     /// A [`Closed`] value, present only while the cluster is stopped or being deleted.
     Closed { cluster: &'a str },
+    /// A [`Sleep`] value, present only while the cluster is asleep or its wake waits for webhooks.
+    Sleep { cluster: &'a str },
     /// A [`CertificateRecord`].
     Certificate { cluster: &'a str, serial: &'a str },
     /// The key prefix of a custom kind that an account's cluster has used. Objects can outlive their CRD.
@@ -61,6 +63,10 @@ pub(crate) enum Key<'a> {
 }
 
 const STOPPED_MESSAGE: &str = "the cluster is stopped; start it with `cluster start`";
+
+/// Explains an error or a missing Pod in a sleeping cluster.
+pub(crate) const ASLEEP_MESSAGE: &str =
+    "the cluster is asleep, so its Pods are not running; wake it with `socialweb-computer cluster wake NAME`";
 
 /// Keys below `<prefix>/<logical cluster>/` are purged with that logical cluster.
 pub(crate) const PURGED_PREFIX: &str = "tenancy/lc";
@@ -90,6 +96,7 @@ impl<'a> Key<'a> {
             Self::SignedOutUntil { account } => format!("{PURGED_PREFIX}/{account}/signed-out"),
             Self::Ledger { account } => format!("{PURGED_PREFIX}/{account}/ledger"),
             Self::Closed { cluster } => format!("{PURGED_PREFIX}/{cluster}/closed"),
+            Self::Sleep { cluster } => format!("{PURGED_PREFIX}/{cluster}/sleep"),
             Self::Certificate { cluster, serial } => format!("{PURGED_PREFIX}/{cluster}/certificates/{serial}"),
             Self::CustomKind { cluster, prefix } => format!("{PURGED_PREFIX}/{cluster}/kinds/{prefix}"),
             Self::Nodes { cluster } => format!("{PURGED_PREFIX}/{cluster}/nodes"),
@@ -120,6 +127,13 @@ pub(crate) struct Account {
 pub(crate) enum Closed {
     Stopped,
     Deleted,
+}
+
+/// The reason why the Pods of a cluster, including those that serve its webhooks, may not be running.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Sleep {
+    Asleep,
+    WaitingForWebhooks,
 }
 
 /// The current nodes of a cluster, and their count over time.

@@ -41,6 +41,8 @@ pub(super) struct Webhook {
     criteria: Criteria,
     pub(super) conditions: Conditions,
     pub(super) client: Client,
+    /// The namespace and name of the Service, if the webhook runs in the cluster and has a rule for new Pods.
+    pub(super) pod_review_service: Option<(String, String)>,
     /// The `AdmissionReview` version to send. `None` if the webhook accepts no supported version.
     pub(super) review_version: Option<&'static str>,
     pub(super) timeout: Duration,
@@ -84,6 +86,7 @@ impl Webhook {
             criteria: Criteria::of_webhook(webhook)?,
             conditions: compile_conditions(&webhook["matchConditions"]),
             client: Client::new(&webhook["clientConfig"]),
+            pod_review_service: pod_review_service(webhook),
             review_version: exchange::negotiate_version(&webhook["admissionReviewVersions"]),
             timeout: Duration::from_secs(webhook["timeoutSeconds"].as_u64().unwrap_or(DEFAULT_TIMEOUT_SECONDS)),
             ignores_failures,
@@ -91,6 +94,12 @@ impl Webhook {
             supports_dry_run: matches!(webhook["sideEffects"].as_str(), Some("None" | "NoneOnDryRun")),
         })
     }
+}
+
+fn pod_review_service(webhook: &Value) -> Option<(String, String)> {
+    let service = &webhook["clientConfig"]["service"];
+    let (namespace, name) = (service["namespace"].as_str()?, service["name"].as_str()?);
+    api::sleep::reviews_new_pods(webhook).then(|| (namespace.to_owned(), name.to_owned()))
 }
 
 fn compile_conditions(match_conditions: &Value) -> Conditions {

@@ -7,6 +7,7 @@ use super::websocket::{self, Handshake};
 use crate::backends::forward::hold_until_end;
 use crate::backends::tunnel::{TunnelHub, empty};
 use crate::connect::ConnectHandler;
+use crate::endpoints::sleep::counts_as_activity;
 use crate::request::RequestContext;
 use apimachinery::status::ApiError;
 use async_trait::async_trait;
@@ -95,7 +96,8 @@ impl Log {
         let request = Request::get(path).body(empty()).map_err(ApiError::internal)?;
         let from_node = async {
             let node_response = self.hub.send(target.cluster, node, request).await?;
-            let stream_guard = options.follow.then(|| self.hub.begin_stream(target.cluster));
+            let is_activity = options.follow && counts_as_activity(&context.user);
+            let stream_guard = is_activity.then(|| self.hub.begin_stream(target.cluster));
             text_response(hold_until_end(node_response.into_body(), stream_guard))
         };
         let is_finished = matches!(pod["status"]["phase"].as_str(), Some("Succeeded" | "Failed"));

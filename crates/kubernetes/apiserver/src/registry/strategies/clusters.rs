@@ -8,9 +8,10 @@ use crate::concurrency::sessions::Revocation;
 use crate::registry::accounts::{Counted, admit_one_more};
 use crate::registry::strategies::workspaces::protect_cluster_metadata;
 use crate::registry::{Strategy, Transaction, WriteContext};
-use crate::storage::tenancy::{Closed, Key};
+use crate::storage::tenancy::{Closed, Key, Sleep};
 use crate::storage::{LogicalClusterKind, Part, Target, hibernation, meta};
 use api::account::{account_of, logical_cluster_name};
+use api::sleep::WEBHOOKS_CONDITION;
 use apimachinery::definition::GroupResource;
 use apimachinery::status::ApiError;
 use async_trait::async_trait;
@@ -80,6 +81,11 @@ impl Strategy for Clusters {
         {
             transaction.txn.ops.push(hibernation::wake_op(cluster));
         }
+        match new.and_then(sleep_state) {
+            state if state == old.and_then(sleep_state) => {}
+            None => transaction.txn.ops.push(Key::Sleep { cluster }.delete()),
+            Some(state) => transaction.txn.ops.push(Key::Sleep { cluster }.put(&state)?),
+        }
         match new.and_then(closed_reason) {
             state if state == old.and_then(closed_reason) => {}
             None => transaction.txn.ops.push(Key::Closed { cluster }.delete()),
@@ -101,6 +107,17 @@ fn controller_inputs(object: &Value) -> [&Value; 4] {
     let mut conditions = object["status"]["conditions"].as_array().into_iter().flatten();
     let ready = conditions.find(|condition| condition["type"] == "Ready").unwrap_or(&Value::Null);
     [&object["spec"], &object["metadata"]["annotations"], &object["status"]["sleep"], &ready["reason"]]
+}
+
+/// The part of a Cluster's status that requests to the cluster itself need.
+fn sleep_state(object: &Value) -> Option<Sleep> {
+    if object["status"]["sleep"]["phase"] == "Asleep" {
+        return Some(Sleep::Asleep);
+    }
+    let mut conditions = object["status"]["conditions"].as_array().into_iter().flatten();
+    let is_waiting =
+        conditions.any(|condition| condition["type"] == WEBHOOKS_CONDITION && condition["status"] == "True");
+    is_waiting.then_some(Sleep::WaitingForWebhooks)
 }
 
 /// The reason that the cluster rejects requests, if any. Deleting an account's cluster revokes its credentials

@@ -8,7 +8,7 @@ use crate::request::{ROOT_CLUSTER, origin};
 use crate::storage::{Kind, LogicalClusterRecord, meta};
 use api::account::{is_account_id, is_workspace};
 use api::kcp::tenancy::CORE_GROUP;
-use api::sleep::WAKE_ANNOTATION;
+use api::sleep::{SLEEP_ANNOTATION, WAKE_ANNOTATION};
 use apimachinery::auth::UserInfo;
 use apimachinery::definition::{Audience, GroupResource};
 use apimachinery::status::ApiError;
@@ -93,7 +93,8 @@ pub(crate) fn protect_cluster_metadata(
     keep_finalizer(context, old, new, api::CLUSTER_FINALIZER);
     let (before, after) = (&old["metadata"]["annotations"], &new["metadata"]["annotations"]);
     let mut keys = [before, after].into_iter().filter_map(Value::as_object).flat_map(|annotations| annotations.keys());
-    let changed = keys.find(|key| key.starts_with(api::GROUP) && *key != WAKE_ANNOTATION && before[key] != after[key]);
+    let is_reserved = |key: &str| key.starts_with(api::GROUP) && ![SLEEP_ANNOTATION, WAKE_ANNOTATION].contains(&key);
+    let changed = keys.find(|key| is_reserved(key) && before[key] != after[key]);
     match changed.filter(|_| is_tenant(context.user, context.record)) {
         Some(key) => {
             Err(context.forbidden(new, &format!("only the server's operator can change the annotation {key}")))
