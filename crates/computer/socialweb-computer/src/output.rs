@@ -1,8 +1,12 @@
 //! Prints the results and progress of commands.
 
+mod status_line;
+
+pub(crate) use status_line::StatusLine;
+
 use anyhow::Result;
 use serde::Serialize;
-use std::io::{IsTerminal, Write};
+use std::io::Write;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub(crate) enum Format {
@@ -52,36 +56,29 @@ pub(crate) fn finding(severity: impl std::fmt::Display, check: &str, message: &s
     format!("{severity:<8} {check}: {message}{fix}\n")
 }
 
-/// Shows progress on standard error. On a terminal, each message replaces the previous one.
+/// Shows the steps of an operation on standard error: in a [`StatusLine`] on a terminal, and otherwise one per line.
 pub(crate) struct Progress {
-    is_terminal: bool,
+    status_line: StatusLine,
     last_message: String,
 }
 
 impl Progress {
     pub(crate) fn new() -> Self {
-        Self { is_terminal: std::io::stderr().is_terminal(), last_message: String::new() }
+        Self { status_line: StatusLine::start(""), last_message: String::new() }
     }
 
     /// Shows `text`, unless it repeats the previous message.
     pub(crate) fn update(&mut self, text: &str) {
-        if text == self.last_message {
-            return;
-        }
-        text.clone_into(&mut self.last_message);
-        if self.is_terminal {
-            // The escape sequence erases the current line.
-            eprint!("\r\x1b[K{text}");
-        } else {
-            eprintln!("{text}");
-        }
+        self.update_with_detail(text, "");
     }
-}
 
-impl Drop for Progress {
-    fn drop(&mut self) {
-        if self.is_terminal && !self.last_message.is_empty() {
-            eprint!("\r\x1b[K");
+    /// Like [`Self::update`]. Only a terminal shows `detail`, which may change often.
+    pub(crate) fn update_with_detail(&mut self, text: &str, detail: &str) {
+        let separator = if detail.is_empty() { "" } else { ": " };
+        self.status_line.set(&format!("{text}{separator}{detail}"));
+        if !self.status_line.is_visible() && text != self.last_message {
+            text.clone_into(&mut self.last_message);
+            eprintln!("{text}");
         }
     }
 }

@@ -7,7 +7,7 @@ mod repository;
 
 use super::transfer::TransferClient;
 use crate::arguments::backup::{BackupOptions, RestoreOptions};
-use crate::output::Format;
+use crate::output::{Format, StatusLine};
 use crate::paths::{Paths, private_directory};
 use anyhow::{Context, Result, bail, ensure};
 use backup::Disk;
@@ -150,10 +150,12 @@ pub(crate) async fn restore(paths: &Paths, output: Format, options: RestoreOptio
     let key_file = key_file.context("pass the key file with --encryption-key-file")?;
     let state_dir = if options.verify_only { None } else { Some(paths.state()?) };
     let purpose = if options.drill { Purpose::Drill } else { Purpose::Replacement };
+    let status = StatusLine::start(if options.verify_only { "verifying the backup" } else { "restoring the backup" });
     let report = match &state_dir {
         None => runtime::spawn_blocking(move || Ok(backup::server::inspect_from(&mut *records)?)).await?,
         Some(state_dir) => restore_into(state_dir, key_file, records, purpose).await,
     };
+    drop(status);
     let Report { summary, omissions, .. } = report.map_err(with_damage_hint).context(error_context)?;
     warn_of(&omissions);
     for file in &skipped_files {

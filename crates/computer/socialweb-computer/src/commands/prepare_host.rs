@@ -1,7 +1,7 @@
 //! `host prepare`: fills the caches that the first node would otherwise wait for.
 
 use crate::arguments::MachineOptions;
-use crate::output::Format;
+use crate::output::{Format, StatusLine};
 use crate::paths::Paths;
 use crate::serve;
 use anyhow::Result;
@@ -14,7 +14,9 @@ pub(crate) async fn run(paths: &Paths, output: Format, vm_flags: MachineOptions)
     let started = Instant::now();
     let options = serve::host_options(paths, &vm_flags)?;
     let prepare = move || microvm::prepare_with(&options, serve::default_node_size(), vm_flags.cpu.features());
+    let status = StatusLine::start("preparing the guest kernel and the VM snapshot");
     let snapshot_error = tokio::task::spawn_blocking(prepare).await??;
+    drop(status);
     let snapshot_error = snapshot_error.map(|error| runtime::error_chain(&error).to_string());
     let elapsed_secs = started.elapsed().as_secs_f64();
     // `nodesBootBecause` is the reason that nodes must boot instead of being restored from a snapshot.

@@ -1,6 +1,6 @@
 //! `host refresh-kernel`, and the flags that select the guest kernel.
 
-use crate::output::Format;
+use crate::output::{Format, StatusLine};
 use crate::paths::Paths;
 use anyhow::Result;
 use clap::Args;
@@ -47,7 +47,9 @@ pub(crate) fn run(paths: &Paths, output: Format, flags: &KernelFlags) -> Result<
     // Refreshing needs only the cache directory, so the paths of the state directory and the agent are empty.
     let mut options = HostOptions::new(PathBuf::new(), paths.cache()?, PathBuf::new());
     options.kernel_source = flags.source();
+    let status = StatusLine::start("fetching the guest kernel");
     let microvm::RefreshedKernel { package, version, changed, .. } = microvm::refresh_kernel(&options)?;
+    drop(status);
     output.print(&json!({"package": package, "version": version, "changed": changed}), || {
         let outcome =
             if changed { "is now the guest kernel; restart `serve` to use it for new nodes" } else { "is up to date" };

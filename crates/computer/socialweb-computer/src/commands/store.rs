@@ -3,7 +3,7 @@
 //! Encrypted values are copied as they are, together with the *label* that names their key, so no key is needed.
 
 use crate::arguments::store::StoreCommand;
-use crate::output::Format;
+use crate::output::{Format, StatusLine};
 use crate::paths::{Paths, private_directory};
 use anyhow::{Context, Result, ensure};
 use rustix::fs::{CWD, RenameFlags, renameat_with};
@@ -50,8 +50,10 @@ pub(crate) async fn run(paths: &Paths, output: Format, command: StoreCommand) ->
     let source = if from == EMBEDDED { open_embedded(&state_dir) } else { open_external(&from).await };
     let source = source.with_context(|| format!("cannot read {}", describe(&from)))?;
     let source_revision = source.store.revision();
+    let status = StatusLine::start(format!("copying to {}", describe(&to)));
     let result =
         if to == EMBEDDED { copy_to_embedded(&source, &path).await } else { copy_to_external(&source, &to).await };
+    drop(status);
     let (summary, revision) = result.with_context(|| format!("cannot migrate to {}", describe(&to)))?;
 
     let mut old_store = None;

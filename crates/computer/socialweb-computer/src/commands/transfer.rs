@@ -4,6 +4,7 @@
 //! limit their duration, so this one is separate. Like them, it follows no redirects and uses no proxy.
 
 use crate::kubeconfig::Access;
+use crate::output::StatusLine;
 use crate::paths::Paths;
 use crate::remote::{Login, gateway_nsid, printable};
 use anyhow::{Context, Result, bail, ensure};
@@ -65,6 +66,7 @@ impl TransferClient {
     }
 
     pub(crate) async fn fork(&self, source: &str, name: &str, stopped: bool) -> Result<Cluster> {
+        let _status = StatusLine::start(format!("copying {source} to {name}"));
         let request = match self.token {
             None => {
                 self.request(Method::POST, "fork", &[("source", source), ("name", name), ("stopped", flag(stopped))])
@@ -90,6 +92,7 @@ impl TransferClient {
     ) -> Result<Cluster> {
         let open = || File::open(file).with_context(|| format!("cannot read {}", file.display()));
         let mut source = open()?;
+        let status = StatusLine::start(format!("importing {}", file.display()));
         // The server checks this too, but only after the upload. A pipe can be read only once.
         if source.metadata()?.is_file() {
             let reader = Reader::open(BufReader::new(open()?))?;
@@ -97,6 +100,8 @@ impl TransferClient {
             runtime::spawn_blocking(move || reader.verify_checksum()).await??;
         }
         let body = stream::produce(move |mut output| Ok(io::copy(&mut source, &mut output).map(drop)?));
+        let count_bytes = status.byte_counter();
+        let body = body.inspect_ok(move |chunk| count_bytes(chunk.len()));
         let parameters = [("name", name), ("stopped", flag(stopped)), ("defaultSettings", flag(default_settings))];
         let request = self.request(Method::POST, "import", &parameters).header(header::CONTENT_TYPE, MEDIA_TYPE);
         created_cluster(send(request.body(reqwest::Body::wrap_stream(body))).await?).await
@@ -115,6 +120,7 @@ impl TransferClient {
 
     /// Restores one cluster. `parameters` is an object of strings and booleans, whose null fields are omitted.
     pub(crate) async fn restore_cluster(&self, parameters: &Value) -> Result<Cluster> {
+        let _status = StatusLine::start("restoring the cluster");
         let fields = parameters.as_object().into_iter().flatten().filter(|(_, value)| !value.is_null());
         let request = match self.token {
             None => {
@@ -225,7 +231,10 @@ async fn download(request: RequestBuilder, path: &Path) -> Result<Saved> {
     let partial = AtomicFile::new(&path).temporary_affixes("socialweb-", ".partial").stage();
     let partial = partial.with_context(|| format!("cannot create a file in {}", directory.display()))?;
     // The server sends nothing while it copies a cluster's volumes, which can take long.
-    let input = StreamReader::without_timeout(send(request).await?.bytes_stream().map_err(io::Error::other).boxed());
+    let status = StatusLine::start(format!("writing {}", path.display()));
+    let count_bytes = status.byte_counter();
+    let chunks = send(request).await?.bytes_stream().inspect_ok(move |chunk| count_bytes(chunk.len()));
+    let input = StreamReader::without_timeout(chunks.map_err(io::Error::other).boxed());
     let save = move || {
         let header = Reader::open(Tee { input, copy: partial.file() })?.verify_checksum()?;
         Ok(Saved { header, bytes: partial.commit_new()?.metadata()?.len() })

@@ -3,7 +3,7 @@
 use super::{INCOMPLETE_EXIT_CODE, warn_of};
 use crate::arguments::backup::{BackupCommand, RepositoryFlags};
 use crate::commands::transfer::TransferClient;
-use crate::output::{Format, table};
+use crate::output::{Format, StatusLine, table};
 use crate::paths::Paths;
 use crate::remote::printable;
 use anyhow::{Context, Result};
@@ -32,20 +32,28 @@ pub(super) async fn run(paths: &Paths, output: Format, command: BackupCommand) -
         BackupCommand::List(flags) => list(paths, output, &flags).await,
         BackupCommand::Verify(flags) => verify(paths, output, &flags).await,
         BackupCommand::Delete { id } => {
-            call(paths, Method::POST, "backups/delete", &[("id", &id)]).await?;
+            call(paths, "deleting the backup", Method::POST, "backups/delete", &[("id", &id)]).await?;
             let text = || format!("deleted {id}; the first backup after a day frees its space");
             output.print(&json!({"id": id}), text).map(|()| ExitCode::SUCCESS)
         }
     }
 }
 
-async fn call(paths: &Paths, method: Method, operation: &str, parameters: &[(&str, &str)]) -> Result<Value> {
+/// Calls the server. The terminal shows `activity` meanwhile.
+async fn call(
+    paths: &Paths,
+    activity: &str,
+    method: Method,
+    operation: &str,
+    parameters: &[(&str, &str)],
+) -> Result<Value> {
     crate::commands::cluster::connect(paths).await?;
+    let _status = StatusLine::start(activity);
     TransferClient::local(paths)?.call(method, operation, parameters).await
 }
 
 async fn create(paths: &Paths, output: Format) -> Result<ExitCode> {
-    let mut response = call(paths, Method::POST, "backups", &[]).await?;
+    let mut response = call(paths, "taking a backup", Method::POST, "backups", &[]).await?;
     let info: BackupInfo = from_value(response["backup"].take())?;
     let uploaded_bytes = response["uploadedBytes"].as_u64().unwrap_or_default();
     let repository = response["repository"].as_str().unwrap_or_default();
@@ -68,7 +76,7 @@ async fn create(paths: &Paths, output: Format) -> Result<ExitCode> {
 async fn list(paths: &Paths, output: Format, flags: &RepositoryFlags) -> Result<ExitCode> {
     let mut response = match open(flags)? {
         Some(repository) => json!({"repository": repository.to_string(), "listing": repository.list().await?}),
-        None => call(paths, Method::GET, "backups", &[]).await?,
+        None => call(paths, "listing the backups", Method::GET, "backups", &[]).await?,
     };
     let Listing { backups, unreadable, .. } = from_value(response["listing"].take())?;
     let (repository, server) = (response["repository"].as_str().unwrap_or_default(), response["server"].as_str());
@@ -105,9 +113,13 @@ fn row(info: &BackupInfo, server: Option<&str>) -> Vec<String> {
 }
 
 async fn verify(paths: &Paths, output: Format, flags: &RepositoryFlags) -> Result<ExitCode> {
+    const ACTIVITY: &str = "verifying the backups";
     let verification: Verification = match open(flags)? {
-        Some(repository) => repository.verify().await?,
-        None => from_value(call(paths, Method::POST, "backups/verify", &[]).await?["verification"].take())?,
+        Some(repository) => {
+            let _status = StatusLine::start(ACTIVITY);
+            repository.verify().await?
+        }
+        None => from_value(call(paths, ACTIVITY, Method::POST, "backups/verify", &[]).await?["verification"].take())?,
     };
     let Verification { intact, damaged, skipped, damaged_packs, pack_bytes, .. } = &verification;
     output.print(&verification, || {

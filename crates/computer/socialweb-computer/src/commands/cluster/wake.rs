@@ -36,7 +36,7 @@ pub(super) async fn run(backend: &Backend, output: Format, name: &str, no_wait: 
         if has_failed || started.elapsed() > WAIT_TIMEOUT {
             bail!("cluster {name:?} could not wake: {message}");
         }
-        progress.update(&format!("waking {name}"));
+        progress.update_with_detail(&format!("waking {name}"), &message);
         tokio::time::sleep(POLL_INTERVAL).await;
         cluster = get_running(backend, name).await?;
     }
