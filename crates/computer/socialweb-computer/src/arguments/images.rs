@@ -8,10 +8,15 @@ use std::path::PathBuf;
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum ImageCommand {
-    /// Make the images of an archive available to every cluster
+    /// Make the images of an archive, or an image of the local Docker or Podman, available to every cluster
     Import {
-        /// An OCI layout or `docker save` tar archive, plain, gzip or zstd; `-` reads standard input
+        /// An OCI layout or `docker save` tar archive, plain, gzip or zstd; `-` reads standard input. If there is no
+        /// such file, the name or ID of an image in Docker or Podman
+        #[arg(value_name = "FILE|IMAGE")]
         file: PathBuf,
+        /// Take the image from this program [default: the first that has it]
+        #[arg(long, value_enum, value_name = "PROGRAM", help_heading = "Image")]
+        from: Option<Engine>,
         /// Name for the archive's only image, instead of the names in the archive
         #[arg(long, help_heading = "Image")]
         name: Option<String>,
@@ -26,6 +31,22 @@ pub(crate) enum ImageCommand {
         #[arg(required = true, value_name = "IMAGE")]
         images: Vec<String>,
     },
+}
+
+/// A container engine on this host.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(crate) enum Engine {
+    Docker,
+    Podman,
+}
+
+impl Engine {
+    pub(crate) fn program(self) -> &'static str {
+        match self {
+            Self::Docker => "docker",
+            Self::Podman => "podman",
+        }
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]

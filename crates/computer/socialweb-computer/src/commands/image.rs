@@ -1,11 +1,13 @@
 //! The commands that import, list and remove container images. They work directly on the state directory, so the server
 //! does not have to be running.
 
-use crate::arguments::images::ImageCommand;
-use crate::output::{Format, table};
-use crate::paths::Paths;
+mod engine;
+
+use crate::arguments::images::{Engine, ImageCommand};
+use crate::output::{Format, StatusLine, table};
+use crate::paths::{Paths, private_directory};
 use anyhow::{Context, Result, ensure};
-use images::{CacheLimits, Listed, Source};
+use images::{CacheLimits, Listed, Source, Store};
 use serde_json::json;
 use server::images::{import, open_store};
 use std::os::unix::fs::MetadataExt;
@@ -17,10 +19,9 @@ pub(crate) fn run(paths: &Paths, output: Format, command: ImageCommand) -> Resul
     let state_dir = paths.state()?;
     let store = open_store(&state_dir, CacheLimits::default())?;
     match command {
-        ImageCommand::Import { file, name } => {
+        ImageCommand::Import { file, from, name } => {
             ensure_owner(&state_dir)?;
-            let file = if file == Path::new("-") { Path::new("/dev/stdin") } else { &file };
-            let images = import(&store, file, name.as_deref())?;
+            let images = import_from_source(&store, &state_dir, &file, from, name.as_deref())?;
             print_images(output, &images)?;
             if images.iter().any(|image| image.name.ends_with(":latest")) {
                 eprintln!("note: a Pod uses an imported :latest image only with `imagePullPolicy: IfNotPresent`");
@@ -36,6 +37,28 @@ pub(crate) fn run(paths: &Paths, output: Format, command: ImageCommand) -> Resul
         }
     }
     Ok(ExitCode::SUCCESS)
+}
+
+/// Imports `source`, which is an archive, `-`, or an image of a container engine.
+fn import_from_source(
+    store: &Store,
+    state_dir: &Path,
+    source: &Path,
+    from: Option<Engine>,
+    name: Option<&str>,
+) -> Result<Vec<Listed>> {
+    let argument = source.to_string_lossy();
+    let _status = StatusLine::start(format!("importing {argument}"));
+    // A directory is never an archive, and a project's directory often has the name of its image.
+    let is_file = source.symlink_metadata().is_ok() && !source.is_dir();
+    let engines = match from {
+        Some(engine) => vec![engine],
+        None if !is_file && engine::is_image_name(&argument) => vec![Engine::Docker, Engine::Podman],
+        None if argument == "-" => return import(store, Path::new("/dev/stdin"), name),
+        None => return import(store, source, name),
+    };
+    private_directory(state_dir)?;
+    engine::import(store, state_dir, &engines, &argument, name)
 }
 
 /// Fails unless the current user owns the state directory. Otherwise, the server could not read the files that this

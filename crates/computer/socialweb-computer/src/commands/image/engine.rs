@@ -1,0 +1,91 @@
+//! Imports an image from the local Docker or Podman, by running its `save` command.
+
+use crate::arguments::images::Engine;
+use anyhow::{Context, Result, bail, ensure};
+use images::{Listed, Store};
+use oci::{DEFAULT_REGISTRY, Reference};
+use std::fs::File;
+use std::io::ErrorKind;
+use std::os::fd::AsRawFd;
+use std::path::Path;
+use std::process::{Command, Stdio};
+
+/// A missing file with one of these endings is reported as missing, although its name is also a valid image name.
+const ARCHIVE_SUFFIXES: [&str; 4] = [".tar", ".tgz", ".gz", ".zst"];
+/// The length of the IDs that `docker images` shows.
+const SHORT_ID_DIGITS: usize = 12;
+
+/// Whether the argument of `image import` has the form of an image name or ID, and not that of an archive's path.
+pub(super) fn is_image_name(argument: &str) -> bool {
+    let is_path = argument.starts_with(['-', '.', '/']);
+    let is_archive = !argument.contains(':') && ARCHIVE_SUFFIXES.iter().any(|suffix| argument.ends_with(suffix));
+    !is_path && !is_archive && Reference::parse(argument, DEFAULT_REGISTRY).is_ok()
+}
+
+/// Imports `image` from the first of `engines` that has it. The archive is an unnamed file in `scratch_dir`.
+pub(super) fn import(
+    store: &Store,
+    scratch_dir: &Path,
+    engines: &[Engine],
+    image: &str,
+    new_name: Option<&str>,
+) -> Result<Vec<Listed>> {
+    ensure!(is_image_name(image), "{image:?} is not an image name or ID");
+    let (source, default_name) = if is_id(image) { (image.to_owned(), None) } else { (with_tag(image), Some(image)) };
+    let mut failures = Vec::new();
+    for engine in engines {
+        let archive = tempfile::tempfile_in(scratch_dir)
+            .with_context(|| format!("cannot create a file in {}", scratch_dir.display()))?;
+        match save(*engine, &source, &archive) {
+            // Podman would prefix the name with `localhost/`, so the name that the user gave is imported instead.
+            Ok(()) => {
+                let path = format!("/proc/self/fd/{}", archive.as_raw_fd());
+                let imported = store.import(Path::new(&path), new_name.or(default_name));
+                return imported.with_context(|| format!("cannot import {image} from {}", engine.program()));
+            }
+            Err(error) => failures.push(format!("\n  {}: {error:#}", engine.program())),
+        }
+    }
+    bail!("cannot import {image}: it is neither a file nor a local image{}", failures.concat())
+}
+
+fn save(engine: Engine, image: &str, archive: &File) -> Result<()> {
+    let mut command = Command::new(engine.program());
+    let output = match command.args(["save", image]).stdin(Stdio::null()).stdout(archive.try_clone()?).output() {
+        Err(error) if error.kind() == ErrorKind::NotFound => bail!("not installed"),
+        output => output?,
+    };
+    let errors = String::from_utf8_lossy(&output.stderr);
+    let message = errors.trim().lines().last().unwrap_or_default();
+    ensure!(output.status.success(), "{message} ({})", output.status);
+    Ok(())
+}
+
+fn is_id(image: &str) -> bool {
+    let digits = image.strip_prefix("sha256:").unwrap_or(image);
+    digits.len() >= SHORT_ID_DIGITS && digits.bytes().all(|digit| digit.is_ascii_hexdigit())
+}
+
+/// Adds the default tag, without which `docker save` writes every tag of the repository.
+fn with_tag(image: &str) -> String {
+    let has_tag_or_digest = image.rsplit('/').next().is_some_and(|last| last.contains(':'));
+    if has_tag_or_digest { image.to_owned() } else { format!("{image}:latest") }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn names_are_told_from_paths() {
+        for name in ["app", "app:1", "localhost:5000/team/app", "app:1.tar", "0123456789ab"] {
+            assert!(is_image_name(name), "{name}");
+        }
+        for path in ["app.tar", "out/app.tar.gz", "./app", "/tmp/app", "-", "--help", "My App"] {
+            assert!(!is_image_name(path), "{path}");
+        }
+        assert_eq!(with_tag("localhost:5000/app"), "localhost:5000/app:latest");
+        assert_eq!(with_tag("app:1"), "app:1");
+        assert!(is_id("sha256:0123456789ab") && !is_id("cafe"));
+    }
+}
