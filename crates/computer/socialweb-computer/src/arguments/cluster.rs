@@ -95,11 +95,14 @@ pub(crate) enum ClusterCommand {
     /// The credential plugin of `kubeconfig --exec`
     #[command(hide = true)]
     Credential(CredentialOptions),
-    /// Delete a cluster with everything in it, and wait until it is gone
+    /// Delete a cluster with everything in it, remove its kubeconfig context, and wait until it is gone
     #[command(visible_alias = "rm")]
     Delete {
         /// The cluster's name
         name: String,
+        /// Do not ask before deleting volumes. The command asks only on a terminal
+        #[arg(long, help_heading = "Deletion")]
+        yes: bool,
         /// Do not wait for the deletion to finish
         #[arg(long, help_heading = "Waiting")]
         no_wait: bool,

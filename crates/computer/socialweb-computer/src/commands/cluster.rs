@@ -6,6 +6,7 @@
 mod backend;
 mod backups;
 mod copies;
+mod delete;
 mod exec_plugin;
 mod kubeconfigs;
 mod rentals;
@@ -18,13 +19,12 @@ pub(super) use target::has_local_server;
 
 use crate::arguments::remote::RemoteFlags;
 use crate::arguments::{ClusterCommand, ClusterOptions, NodeFlags, Setting};
-use crate::output::{Format, Progress, table};
+use crate::output::{Format, Progress, StatusLine, table};
 use crate::paths::Paths;
 use crate::remote::{Session, printable};
 use anyhow::{Result, bail, ensure};
 use api::{Cluster, ClusterSpec, ClusterStorage, NodeScaling};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
-use serde_json::json;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 use target::Target;
@@ -78,7 +78,7 @@ pub(crate) async fn run(paths: &Paths, output: Format, options: ClusterOptions) 
             kubeconfigs::revoke(backend, output, &name, &serial).await?
         }
         ClusterCommand::Credential(options) => exec_plugin::run(backend, config, options).await?,
-        ClusterCommand::Delete { name, no_wait } => delete(backend, output, &name, no_wait).await?,
+        ClusterCommand::Delete { name, no_wait, yes } => delete::run(backend, output, &name, no_wait, yes).await?,
     }
     Ok(ExitCode::SUCCESS)
 }
@@ -135,7 +135,7 @@ async fn start(backend: &Backend, output: Format, name: &str) -> Result<()> {
 }
 
 async fn wait_until_ready(backend: &Backend, name: &str, mut cluster: Cluster) -> Result<Cluster> {
-    let started = Instant::now();
+    let (started, _status) = (Instant::now(), StatusLine::start(format!("waiting until {name} is Ready")));
     while condition(&cluster, "Ready").is_none_or(|ready| ready.status != "True") {
         ensure!(
             started.elapsed() < READY_TIMEOUT,
@@ -239,30 +239,6 @@ fn settings(spec: &ClusterSpec) -> String {
         all.into_iter().filter_map(|(flag, value, unit)| Some(format!("--{flag} {}{unit}", value?))).collect();
     set.extend(rentals::flags(spec));
     if set.is_empty() { "defaults".to_owned() } else { set.join(" ") }
-}
-
-async fn delete(backend: &Backend, output: Format, name: &str, no_wait: bool) -> Result<()> {
-    let started = Instant::now();
-    let uid = backend.get(name).await?.metadata.uid;
-    backend.delete(name).await?;
-    if no_wait {
-        return output.print(&json!({"deleting": name}), || format!("cluster {name} is being deleted"));
-    }
-    let mut progress = Progress::new();
-    while let Some(cluster) = backend.find(name).await?.filter(|cluster| cluster.metadata.uid == uid) {
-        let refused = cluster.status.conditions.iter().find(|c| c.reason == "TeardownRefused");
-        if let Some(condition) = refused {
-            bail!("cluster {name:?} cannot be deleted: {}", printable(&condition.message));
-        }
-        if started.elapsed() > RELEASE_TIMEOUT {
-            bail!("cluster {name:?} still exists after {RELEASE_TIMEOUT:?}; see the server's log");
-        }
-        let has_nodes = cluster.status.nodes.is_some_and(|nodes| nodes > 0);
-        progress.update(&format!("{} {name}", if has_nodes { "releasing the nodes of" } else { "removing" }));
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
-    drop(progress);
-    output.print(&json!({"deleted": name}), || format!("cluster {name} is deleted"))
 }
 
 fn rows(clusters: &[Cluster]) -> String {

@@ -20,11 +20,23 @@ const CREDENTIAL_FIELDS: [&str; 3] = ["client-certificate-data", "client-key-dat
 /// Adds the cluster, user and context of `generated` to a file and makes the context current. Returns the context's
 /// name. The file is unchanged after an error.
 pub(crate) fn merge_into_file(path: &Path, generated: &str) -> Result<String> {
+    edit_file(path, |existing| {
+        let (merged, context) = merge(existing, generated).with_context(|| {
+            let path = path.display();
+            format!("{path} is not a valid kubeconfig and was not changed; repair it or choose another --file")
+        })?;
+        Ok((Some(merged), context))
+    })
+}
+
+/// Replaces a file under a lock. `edit` gets the content, which is empty for a missing file, and returns the new content,
+/// if any, and the result.
+pub(super) fn edit_file<T>(path: &Path, edit: impl FnOnce(&[u8]) -> Result<(Option<String>, T)>) -> Result<T> {
     // Replace the target of a symbolic link, not the link.
     let path = fs::canonicalize(path).or_else(|_| std::path::absolute(path))?;
     let directory = path.parent().context("--file must name a file")?;
     private_directory(directory)?;
-    // Serializes concurrent merges, on file systems that can lock a directory.
+    // Serializes concurrent edits, on file systems that can lock a directory.
     let _lock = File::open(directory).and_then(|lock| lock.lock().map(|()| lock));
     let read_error = || format!("cannot read {}", path.display());
     let metadata = match fs::metadata(&path) {
@@ -37,15 +49,14 @@ pub(crate) fn merge_into_file(path: &Path, generated: &str) -> Result<String> {
         ensure!(metadata.len() <= MAX_FILE_BYTES, "{} is larger than 16 MiB; choose another --file", path.display());
         existing = fs::read(&path).with_context(read_error)?;
     }
-    let (merged, context) = merge(&existing, generated).with_context(|| {
-        format!("{} is not a valid kubeconfig and was not changed; repair it or choose another --file", path.display())
-    })?;
-    AtomicFile::new(&path).durability(Durability::Content).write_if_changed(&merged)?;
+    let (content, result) = edit(&existing)?;
+    let Some(content) = content else { return Ok(result) };
+    AtomicFile::new(&path).durability(Durability::Content).write_if_changed(&content)?;
     if let Some(metadata) = metadata {
         // Under sudo, the file must stay readable by its owner. Other users cannot change the owner.
         let _ = std::os::unix::fs::lchown(&path, Some(metadata.uid()), Some(metadata.gid()));
     }
-    Ok(context)
+    Ok(result)
 }
 
 /// Returns the merged YAML and the name of its current context.
@@ -77,7 +88,7 @@ fn merge(existing: &[u8], generated: &str) -> Result<(String, String)> {
 }
 
 /// Decodes UTF-8, or the UTF-16 that Windows PowerShell writes.
-fn decode(bytes: &[u8]) -> Result<String> {
+pub(super) fn decode(bytes: &[u8]) -> Result<String> {
     let (rest, decode_unit): (_, fn([u8; 2]) -> u16) = match bytes {
         [0xff, 0xfe, rest @ ..] => (rest, u16::from_le_bytes),
         [0xfe, 0xff, rest @ ..] => (rest, u16::from_be_bytes),
@@ -100,7 +111,7 @@ fn parse_single_document(text: &str) -> Result<Value> {
 }
 
 /// Parses a kubeconfig and adds the top-level fields that it omits.
-fn parse(text: &str) -> Result<Value> {
+pub(super) fn parse(text: &str) -> Result<Value> {
     // The YAML parser rejects the surrogate pairs that JSON encoders write.
     let mut config = serde_json::from_str(text).or_else(|_| parse_single_document(text))?;
     ensure!(config.is_null() || config.is_mapping(), "it is not a YAML mapping");

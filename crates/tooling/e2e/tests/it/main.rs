@@ -22,6 +22,7 @@ mod console;
 mod copies;
 mod crashes;
 mod custom_resources;
+mod daily_use;
 mod database;
 mod debugging;
 mod dev;

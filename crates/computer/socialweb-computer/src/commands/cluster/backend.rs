@@ -137,6 +137,15 @@ impl Backend {
         }
     }
 
+    /// The name of a cluster's kubeconfig context.
+    pub(super) fn context_name(&self, name: &str) -> String {
+        match self {
+            Self::Local(_) => name.to_owned(),
+            // Cluster names are unique only within an account.
+            Self::Gateway(session) => format!("{name}.{}", session.login.account()),
+        }
+    }
+
     /// Issues a client certificate. Without a lifetime, it does not expire.
     pub(super) async fn issue(&self, name: &str, lifetime_secs: Option<u32>) -> Result<Issued> {
         let output = match self {

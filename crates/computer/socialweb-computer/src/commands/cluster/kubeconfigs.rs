@@ -25,10 +25,10 @@ pub(super) async fn issue(
 ) -> Result<()> {
     let KubeconfigOptions { name, file, lifetime, exec, no_expiry } = options;
     let issued = backend.issue(&name, (!no_expiry).then_some(lifetime)).await?;
-    let (context, user) = match backend {
-        Backend::Local(_) => (name.clone(), "admin"),
-        // Cluster names are unique only within an account.
-        Backend::Gateway(session) => (format!("{name}.{}", session.login.account()), "owner"),
+    let context = backend.context_name(&name);
+    let user = match backend {
+        Backend::Local(_) => "admin",
+        Backend::Gateway(_) => "owner",
     };
     // A gateway's kubeconfig is never passed on as it is, because a kubeconfig can make kubectl run commands.
     let access = &issued.access;
