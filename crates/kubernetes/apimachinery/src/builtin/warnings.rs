@@ -143,6 +143,7 @@ fn pod_warnings(pod_template: &Value, prefix: &str) -> Vec<String> {
             warn_fractional_resources(&mut messages, container, &path);
             warn_unsupported_fields(&mut messages, container, &path);
             warn_duplicate_env(&mut messages, container, &path);
+            warn_read_only_devices(&mut messages, spec, container, &path);
             for (j, port) in list_field(container, "ports").iter().enumerate() {
                 let path = format!("{path}.ports[{j}]");
                 let numbers = (int_field(port, "containerPort"), int_field(port, "hostPort"));
@@ -172,6 +173,21 @@ fn ephemeral_container_warnings(new: &Value, old: &Value) -> Vec<String> {
 fn warn_unsupported_fields(messages: &mut Vec<String>, container: &Value, path: &str) {
     for fields in [unsupported::CONTAINER, unsupported::POD_OR_CONTAINER] {
         unsupported::warn(messages, fields, container, path);
+    }
+}
+
+/// Warns about a read-only claim in `volumeDevices`. Nodes have no device cgroup with which to enforce that.
+fn warn_read_only_devices(messages: &mut Vec<String>, spec: &Value, container: &Value, path: &str) {
+    let devices = list_field(container, "volumeDevices");
+    if devices.is_empty() {
+        return;
+    }
+    let volumes = list_field(spec, "volumes").iter();
+    let read_only = volumes.filter(|volume| volume["persistentVolumeClaim"]["readOnly"] == true);
+    let read_only: HashSet<&str> = read_only.map(|volume| str_field(volume, "name")).collect();
+    for (i, _) in devices.iter().enumerate().filter(|(_, device)| read_only.contains(str_field(device, "name"))) {
+        messages
+            .push(format!("{path}.volumeDevices[{i}]: the claim's readOnly is not supported; the device is writable"));
     }
 }
 
@@ -253,6 +269,16 @@ mod tests {
             (
                 json!({"imagePullSecrets": [{"name": "a"}, {"name": "a"}]}),
                 Some("spec.imagePullSecrets[1].name: duplicate name \"a\""),
+            ),
+            (
+                json!({
+                    "containers": [{"volumeDevices": [{"name": "a"}, {"name": "b"}]}],
+                    "volumes": [{"name": "a", "persistentVolumeClaim": {}},
+                        {"name": "b", "persistentVolumeClaim": {"readOnly": true}}],
+                }),
+                Some(
+                    "spec.containers[0].volumeDevices[1]: the claim's readOnly is not supported; the device is writable",
+                ),
             ),
             (json!({"imagePullSecrets": [{}]}), Some("spec.imagePullSecrets[0].name: invalid empty name \"\"")),
             (
