@@ -9,7 +9,16 @@ mod scsi;
 
 use node_api::disk::DiskAddress;
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+
+/// Holds the device files of volumes in block mode. They are the only bind mounts through which a container without
+/// privileges can open a device.
+pub(crate) const VOLUME_DEVICE_ROOT: &str = "/dev/volumes";
+
+/// Whether a path names the device file of a volume in block mode.
+pub(crate) fn is_volume_device(path: &Path) -> bool {
+    path.parent() == Some(Path::new(VOLUME_DEVICE_ROOT)) && path.file_name().is_some()
+}
 
 /// Registers an attached disk with the kernel and returns its device file.
 pub(crate) fn open(address: &DiskAddress) -> io::Result<PathBuf> {

@@ -296,7 +296,7 @@ fn bind_mount(root: &RootDir, bind: &BindMount, privileged: bool) -> std::io::Re
         _ => root.create_file(&bind.target)?,
     };
     let detached_mount = clone_mount(source, Path::new(""))?;
-    if !privileged {
+    if !privileged && !crate::block::is_volume_device(&bind.source) {
         os_linux::isolation::forbid_devices(&detached_mount)?;
     }
     if bind.read_only {

@@ -2,6 +2,8 @@
 
 use super::context::Context;
 use super::host_paths::{HostPath, apply_fs_group};
+use super::persistent::VolumeMode;
+use crate::block::is_volume_device;
 use controller_runtime::ClientError;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, PersistentVolumeSpec, Pod, Volume};
 use node_api::volume::DRIVER;
@@ -19,6 +21,8 @@ pub(crate) enum BackingPath {
         /// Whether `fsGroupChangePolicy` is `Always`.
         always_chown: bool,
     },
+    /// The device file of a volume in block mode.
+    Device(PathBuf),
 }
 
 /// The source of a PersistentVolume.
@@ -27,7 +31,7 @@ enum Source {
     /// A path on the node's file system.
     Path(BackingPath),
     /// A disk that the node must attach.
-    Disk { handle: String, mount_options: Vec<String> },
+    Disk { handle: String, mode: VolumeMode },
 }
 
 /// Returns the name of a volume's claim, if it has one.
@@ -54,12 +58,35 @@ pub(crate) async fn resolve(context: &Context, pod: &Pod, claim_name: &str) -> R
         .ok_or_else(|| pvc_error(format!("failed to fetch PV {pv_name} from API server: not found")))?;
     match volume_source(pod, pvc.as_ref(), &pv).map_err(pvc_error)? {
         Source::Path(backing) => Ok(backing),
-        Source::Disk { handle, mount_options } => {
+        Source::Disk { handle, mode } => {
             let persistent = context.persistent_volumes.as_ref().ok_or("this node cannot attach disks")?;
-            let path = persistent.acquire(pod, &handle, mount_options).await;
-            Ok(local_backing(pod, path.map_err(|error| pvc_error(runtime::error_chain(&*error)))?))
+            let path = persistent.acquire(pod, &handle, mode).await;
+            let path = path.map_err(|error| pvc_error(runtime::error_chain(&*error)))?;
+            Ok(if is_volume_device(&path) { BackingPath::Device(path) } else { local_backing(pod, path) })
         }
     }
+}
+
+/// Follows the symlink that [`BackingPath::mount`] has created for an entry of a container's `volumeMounts`.
+pub(crate) fn mount_source(link: &Path) -> Result<PathBuf, String> {
+    let path = link.canonicalize().map_err(|error| error.to_string())?;
+    if is_volume_device(&path) {
+        let name = link.file_name().unwrap_or_default().display();
+        return Err(format!("volume {name} has volumeMode Block; list it in volumeDevices instead of volumeMounts"));
+    }
+    Ok(path)
+}
+
+/// Like [`mount_source`], for an entry of `volumeDevices`.
+pub(crate) fn device_source(link: &Path) -> Result<PathBuf, String> {
+    let path = link.canonicalize().map_err(|error| error.to_string())?;
+    if !is_volume_device(&path) {
+        let name = link.file_name().unwrap_or_default().display();
+        return Err(format!(
+            "volume {name} has volumeMode Filesystem; list it in volumeMounts instead of volumeDevices"
+        ));
+    }
+    Ok(path)
 }
 
 fn local_backing(pod: &Pod, path: PathBuf) -> BackingPath {
@@ -94,18 +121,20 @@ fn volume_source(
     if bound_claim_uid.is_none() || bound_claim_uid != claim.and_then(|claim| claim.metadata.uid.as_deref()) {
         return Err(format!("found PV object {name} that is not bound to the claim"));
     }
-    if spec.volume_mode.as_deref() == Some("Block") {
-        return Err(format!("PV {name} is a block device, which this node does not support"));
+    let is_block = spec.volume_mode.as_deref() == Some("Block");
+    if let Some(source) = spec.csi.as_ref().filter(|source| source.driver == DRIVER) {
+        let mount_options = spec.mount_options.clone().unwrap_or_default();
+        let mode = if is_block { VolumeMode::Block } else { VolumeMode::FileSystem { mount_options } };
+        return Ok(Source::Disk { handle: source.volume_handle.clone(), mode });
+    }
+    if is_block {
+        return Err(format!("PV {name} is a block device of another driver; use the default StorageClass"));
     }
     if let Some(source) = &spec.host_path {
         return Ok(Source::Path(BackingPath::Host(HostPath::of(source))));
     }
     if let Some(source) = &spec.local {
         return Ok(Source::Path(local_backing(pod, source.path.clone().into())));
-    }
-    if let Some(source) = spec.csi.as_ref().filter(|source| source.driver == DRIVER) {
-        let mount_options = spec.mount_options.clone().unwrap_or_default();
-        return Ok(Source::Disk { handle: source.volume_handle.clone(), mount_options });
     }
     let kind = source_field_name(spec);
     Err(format!("PV {name} is of the kind {kind}, which this node does not support; use the default StorageClass"))
@@ -151,6 +180,7 @@ impl BackingPath {
                 }
                 path
             }
+            Self::Device(path) => path,
         };
         if let Some(parent) = link.parent() {
             fs::create_dir_all(parent)?;
@@ -205,6 +235,10 @@ mod tests {
             resolve_source(json!({"local": {"path": "/x"}}), "c"),
             Ok(Source::Path(BackingPath::Local { path: "/x".into(), always_chown: true }))
         );
+        assert_eq!(
+            resolve_source(json!({"csi": {"driver": DRIVER, "volumeHandle": "h"}, "volumeMode": "Block"}), "c"),
+            Ok(Source::Disk { handle: "h".into(), mode: VolumeMode::Block })
+        );
         let error = resolve_source(json!({"nfs": {"server": "s", "path": "/"}}), "c").unwrap_err();
         assert_eq!(error, "PV v is of the kind nfs, which this node does not support; use the default StorageClass");
         assert!(
@@ -227,6 +261,8 @@ mod tests {
         fs::write(data.join("file"), "kept").unwrap();
         local.mount(&link, None).unwrap();
         assert_eq!(fs::read(link.join("file")).unwrap(), b"kept");
+        assert_eq!(mount_source(&link).unwrap(), data.canonicalize().unwrap());
+        assert!(device_source(&link).unwrap_err().starts_with("volume a has volumeMode Filesystem"));
         fs::remove_dir_all(dir.path().join("pod")).unwrap();
         assert!(data.join("file").exists(), "the data outlives the Pod");
     }

@@ -1,19 +1,23 @@
 //! Attaches and mounts the persistent volumes of this node's Pods.
 //!
-//! A volume is an ext4 image on the host. At the node's request, the control plane attaches it to the node's VM as a
-//! disk.
+//! A volume is a disk image on the host. At the node's request, the control plane attaches it to the node's VM as a
+//! disk. The node mounts its ext4 file system, or in block mode passes the device to containers.
 //!
 //! A volume is mounted once, however many Pods use it. After the last one has stopped, the node unmounts and detaches
 //! the volume, so that another node can have it.
 
 mod file_system;
+mod raw_device;
 
+use crate::block::{self, VOLUME_DEVICE_ROOT};
 use crate::control_plane::ControlPlane;
 use crate::events::Recorder;
 use file_system::FileSystem;
 use k8s_openapi::api::core::v1::Pod;
+use node_api::disk::DiskAddress;
 use node_api::volume::{Attachment, Request, SERVICE};
 use parking_lot::{Mutex, MutexGuard};
+use raw_device::RawDevice;
 use runtime::{BoxError, error_chain};
 use std::collections::BTreeMap;
 use std::io;
@@ -46,9 +50,64 @@ struct Volume {
 struct VolumeState {
     /// Set before the attach request is sent, because the request may take effect even if its response is lost.
     may_be_attached: bool,
-    file_system: Option<FileSystem>,
-    /// The size to which the file system has been grown since it was mounted.
+    disk: Option<OpenDisk>,
+    /// The size that Pods see, to which a file system has been grown since it was mounted.
     size_bytes: u64,
+}
+
+/// The `volumeMode` of a PersistentVolume.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum VolumeMode {
+    FileSystem { mount_options: Vec<String> },
+    Block,
+}
+
+/// An attached disk that Pods can use. Every method blocks.
+#[derive(Clone)]
+enum OpenDisk {
+    FileSystem(FileSystem),
+    Block(RawDevice),
+}
+
+impl OpenDisk {
+    fn open(address: DiskAddress, handle: &str, mode: &VolumeMode) -> io::Result<Self> {
+        match mode {
+            VolumeMode::FileSystem { mount_options } => {
+                FileSystem::mount(address, Path::new(MOUNT_ROOT).join(handle), mount_options).map(Self::FileSystem)
+            }
+            VolumeMode::Block => RawDevice::open(address, handle).map(Self::Block),
+        }
+    }
+
+    /// The directory or the device file for Pods.
+    fn path(&self, mode: &VolumeMode) -> io::Result<PathBuf> {
+        match (self, mode) {
+            (Self::FileSystem(file_system), VolumeMode::FileSystem { .. }) => file_system.data_directory(),
+            (Self::Block(device), VolumeMode::Block) => Ok(device.path.clone()),
+            _ => Err(io::Error::other("another PersistentVolume uses this volumeHandle with a different volumeMode")),
+        }
+    }
+
+    fn rescan(&self) -> io::Result<()> {
+        match self {
+            Self::FileSystem(file_system) => file_system.rescan(),
+            Self::Block(device) => block::rescan(&device.address),
+        }
+    }
+
+    fn grow(&self, bytes: u64) -> io::Result<()> {
+        match self {
+            Self::FileSystem(file_system) => file_system.grow(bytes),
+            Self::Block(_) => Ok(()),
+        }
+    }
+
+    fn close(&self) -> io::Result<()> {
+        match self {
+            Self::FileSystem(file_system) => file_system.unmount(),
+            Self::Block(device) => device.close(),
+        }
+    }
 }
 
 impl PersistentVolumes {
@@ -67,9 +126,9 @@ impl PersistentVolumes {
         volumes
     }
 
-    /// Mounts a volume for a Pod and returns its directory. The caller calls [`release`](Self::release) even on
-    /// failure.
-    pub(crate) async fn acquire(&self, pod: &Pod, handle: &str, options: Vec<String>) -> Result<PathBuf, BoxError> {
+    /// Opens a volume for a Pod and returns its directory or device file. The caller calls [`release`](Self::release)
+    /// even on failure.
+    pub(crate) async fn acquire(&self, pod: &Pod, handle: &str, mode: VolumeMode) -> Result<PathBuf, BoxError> {
         let state = {
             let mut volumes = self.volumes();
             let volume = volumes.entry(handle.to_owned()).or_default();
@@ -78,19 +137,19 @@ impl PersistentVolumes {
             volume.state.clone()
         };
         let mut state = state.lock_owned().await;
-        if let Some(mounted) = state.file_system.clone() {
-            return blocking(move || mounted.data_directory()).await;
+        if let Some(disk) = state.disk.clone() {
+            return blocking(move || disk.path(&mode)).await;
         }
         state.may_be_attached = true;
-        // The attach fails unless the handle is a plain file name, so the handle is safe in the path below.
+        // The attach fails unless the handle is a plain file name, so the handle is safe in a path.
         let Attachment { address, bytes } = self.attach(handle).await?;
-        let mount_point = Path::new(MOUNT_ROOT).join(handle);
+        let handle = handle.to_owned();
         // The closure owns the lock, so the state stays correct if the caller is cancelled.
         blocking(move || {
-            let mounted = FileSystem::mount(address, mount_point, &options)?;
+            let disk = OpenDisk::open(address, &handle, &mode)?;
             // If growing fails, record size 0, so that the next sync tries again and reports the error.
-            state.size_bytes = mounted.grow(bytes).map_or(0, |()| bytes);
-            state.file_system.insert(mounted).data_directory()
+            state.size_bytes = disk.grow(bytes).map_or(0, |()| bytes);
+            state.disk.insert(disk).path(&mode)
         })
         .await
     }
@@ -98,8 +157,10 @@ impl PersistentVolumes {
     /// Writes the cached data of a Pod's volumes to the host's disk.
     pub(crate) async fn flush(&self, pod_uid: &str) {
         for handle in self.matching_handles(|volume| volume.pods.contains_key(pod_uid)) {
-            let mount_point = Path::new(MOUNT_ROOT).join(&handle);
-            if let Err(error) = blocking(move || file_system::flush(&mount_point)).await {
+            let [device, mount_point] = [VOLUME_DEVICE_ROOT, MOUNT_ROOT].map(|root| Path::new(root).join(&handle));
+            let flush =
+                move || if device.exists() { raw_device::flush(&device) } else { file_system::flush(&mount_point) };
+            if let Err(error) = blocking(flush).await {
                 self.record_warning(&handle, "VolumeFlushFailed", &error);
             }
         }
@@ -134,12 +195,12 @@ impl PersistentVolumes {
     }
 
     async fn detach(&self, handle: &str, state: &mut VolumeState) -> Result<(), BoxError> {
-        if let Some(mounted) = state.file_system.clone() {
+        if let Some(disk) = state.disk.clone() {
             // The file system may have been grown at mount time for a Pod that ended before the next sync. Report the
             // size now, so that the claim's resize completes.
             self.report_size(handle, state.size_bytes).await;
-            blocking(move || mounted.unmount()).await?;
-            state.file_system = None;
+            blocking(move || disk.close()).await?;
+            state.disk = None;
         }
         if state.may_be_attached {
             match self.control_plane.call(SERVICE, &Request::Detach { handle: handle.to_owned() }).await {
@@ -152,12 +213,13 @@ impl PersistentVolumes {
         Ok(())
     }
 
-    /// Grows the file system if the host has enlarged the volume. Attaching again makes the new size visible to the VM.
+    /// Grows the disk and its file system if the host has enlarged the volume. Attaching again makes the new size
+    /// visible to the VM.
     async fn expand(&self, handle: &str, state: &mut VolumeState) -> Result<(), BoxError> {
-        let Some(mounted) = state.file_system.clone() else { return Ok(()) };
+        let Some(disk) = state.disk.clone() else { return Ok(()) };
         if self.report_size(handle, state.size_bytes).await > Some(state.size_bytes) {
             let bytes = self.attach(handle).await?.bytes;
-            blocking(move || mounted.rescan().and_then(|()| mounted.grow(bytes))).await?;
+            blocking(move || disk.rescan().and_then(|()| disk.grow(bytes))).await?;
             state.size_bytes = bytes;
             self.report_size(handle, bytes).await;
         }
@@ -185,16 +247,25 @@ impl PersistentVolumes {
     }
 }
 
-/// Flushes every mounted volume, even if some fail. Returns the first error.
+/// Flushes every open volume, even if some fail. Returns the first error.
 pub(crate) async fn flush_all() -> Result<(), BoxError> {
     blocking(|| {
         let mut result = Ok(());
         for mount_point in std::fs::read_dir(MOUNT_ROOT).into_iter().flatten().flatten() {
             result = result.and(file_system::flush(&mount_point.path()));
         }
+        for device in std::fs::read_dir(VOLUME_DEVICE_ROOT).into_iter().flatten().flatten() {
+            result = result.and(raw_device::flush(&device.path()));
+        }
         result
     })
     .await
+}
+
+fn remove_device(address: &DiskAddress) {
+    if let Err(error) = block::close(address) {
+        tracing::warn!(%error, "cannot remove the device of a volume");
+    }
 }
 
 async fn blocking<T: Send + 'static>(work: impl FnOnce() -> io::Result<T> + Send + 'static) -> Result<T, BoxError> {

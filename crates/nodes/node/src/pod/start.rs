@@ -1,6 +1,6 @@
 //! Starts a container: pulls its image, builds its spec, starts the process and runs the `postStart` hook.
 
-use super::claims::claim_name;
+use super::claims::{claim_name, device_source, mount_source};
 use super::context::{Context, hostname};
 use super::env::{self, build_environment, expand, service_variables};
 use super::env_files;
@@ -373,6 +373,10 @@ fn prepare_mounts(
     std::fs::set_permissions(&message_path, std::os::unix::fs::PermissionsExt::from_mode(0o666)).map_err(to_message)?;
     let target = spec.termination_message_path.as_deref().unwrap_or("/dev/termination-log");
     mounts.push(writable_bind(message_path, target));
+    for device in spec.volume_devices.iter().flatten() {
+        let source = device_source(&pod_dir.join("volumes").join(&device.name))?;
+        mounts.push(writable_bind(source, &format!("/{}", device.device_path.trim_start_matches('/'))));
+    }
     for mount in volume_mounts {
         let volume =
             volumes.get(mount.name.as_str()).ok_or_else(|| format!("volume {:?} does not exist", mount.name))?;
@@ -380,7 +384,7 @@ fn prepare_mounts(
         let dir = match &volume.host_path {
             Some(host) => PathBuf::from(&host.path),
             // Resolve the symlink to the claim's backing path.
-            None if claim_name(pod, volume).is_some() => volume_dir.canonicalize().map_err(to_message)?,
+            None if claim_name(pod, volume).is_some() => mount_source(&volume_dir)?,
             None => volume_dir,
         };
         let relative_path = match &mount.sub_path_expr {

@@ -1,5 +1,6 @@
 //! The ext4 file system of an attached volume. Every function blocks.
 
+use super::remove_device;
 use crate::block;
 use node_api::disk::DiskAddress;
 use rustix::io::Errno;
@@ -76,12 +77,6 @@ impl FileSystem {
 
 pub(super) fn flush(mount_point: &Path) -> io::Result<()> {
     Ok(rustix::fs::syncfs(File::open(mount_point)?)?)
-}
-
-fn remove_device(address: &DiskAddress) {
-    if let Err(error) = block::close(address) {
-        tracing::warn!(%error, "cannot remove the device of a volume");
-    }
 }
 
 /// Separates generic mount flags from the options of ext4.
