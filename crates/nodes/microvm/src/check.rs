@@ -192,6 +192,11 @@ fn check_agent(options: &HostOptions) -> Finding {
 fn check_kernel_package(options: &HostOptions) -> Finding {
     const NAME: &str = "kernel package";
     match kernel::cached(options) {
+        Ok(Some(kernel)) if kernel.module_drive().is_none() => {
+            let detail =
+                "the cached kernel lacks the modules that Pods load; the server will try to fetch them".to_owned();
+            return problem(NAME, Severity::Warning, detail, "run `host refresh-kernel`");
+        }
         Ok(Some(kernel)) => {
             return passed(NAME, format!("{} {} is in the cache", kernel.manifest.package, kernel.manifest.version));
         }

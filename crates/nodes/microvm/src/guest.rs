@@ -8,7 +8,7 @@ use crate::acceleration::TRANSLATION_CACHE_MIB;
 use crate::prepared::BootFiles;
 use crate::qemu::{Drive, Memory, VmConfig};
 use crate::{CpuFeatures, Error, HostOptions, files};
-use node_api::disk::NODE_DISK_SERIAL;
+use node_api::disk::{MODULES_DRIVE_SERIAL, NODE_DISK_SERIAL};
 use os_linux::ext4::{self, Durability};
 use std::path::Path;
 
@@ -73,6 +73,7 @@ pub(crate) fn node_vm_config(
         drives.push(Drive::read_only(&format!("image{index}"), archive.clone()));
     }
     drives.push(Drive { serial: NODE_DISK_SERIAL.to_owned(), path: dir.join(DISK_FILE), writable: true, base: None });
+    drives.extend(boot_files.module_drive.clone().map(|path| Drive::read_only(MODULES_DRIVE_SERIAL, path)));
     VmConfig {
         name: process_name(dir),
         acceleration: boot_files.acceleration,

@@ -1,10 +1,12 @@
-//! The guests' kernel: Debian's cloud kernel or the operator's own, reduced to an uncompressed image and the few
-//! modules that a node needs, and kept in the cache directory.
+//! The guests' kernel: Debian's cloud kernel or the operator's own, kept in the cache directory as an uncompressed
+//! image, the few modules that the node agent needs, and a drive with all modules.
 
 mod archive;
 mod bzimage;
 mod deb;
+mod kmod_index;
 mod mirror;
+mod module_drive;
 mod modules;
 mod source;
 #[cfg(test)]
@@ -28,6 +30,8 @@ const MAX_CACHED_KERNELS: usize = 4;
 
 const MANIFEST_FILE: &str = "kernel.json";
 const IMAGE_FILE: &str = "vmlinux";
+/// The manifest does not list this file, so that releases with and without the drive can share a cache entry.
+const MODULE_DRIVE_FILE: &str = "modules.ext4";
 
 /// A kernel in the cache.
 #[derive(Clone, Debug)]
@@ -36,6 +40,13 @@ pub(crate) struct Kernel {
     pub image: PathBuf,
     pub modules_dir: PathBuf,
     pub manifest: Manifest,
+}
+
+impl Kernel {
+    /// Returns the drive with all modules. A kernel that an earlier release has cached has none.
+    pub(crate) fn module_drive(&self) -> Option<PathBuf> {
+        Some(self.image.with_file_name(MODULE_DRIVE_FILE)).filter(|path| path.exists())
+    }
 }
 
 /// The metadata of a cached kernel.
@@ -91,6 +102,24 @@ pub fn refresh_kernel(options: &HostOptions) -> Result<RefreshedKernel, Error> {
 /// The cached kernel, or a newly fetched one. The caller holds the cache's lock.
 pub(crate) fn ensure(options: &HostOptions) -> Result<Kernel, Error> {
     cached(options)?.map_or_else(|| install(options, archive::fetch), Ok)
+}
+
+/// Like [`ensure`], but fetches a cached kernel again if it has no module drive. If that fails, returns the cached
+/// kernel, so that an upgraded host without access to the kernel's source still starts nodes.
+pub(crate) fn ensure_with_module_drive(options: &HostOptions) -> Result<Kernel, Error> {
+    match cached(options)? {
+        None => install(options, archive::fetch),
+        Some(kernel) if kernel.module_drive().is_some() => Ok(kernel),
+        // The host's package lists may be older than a refreshed kernel.
+        Some(kernel) => install(options, archive::fetch_latest).or_else(|error| {
+            let error = runtime::error_chain(&error);
+            tracing::warn!(
+                error,
+                "cannot fetch the kernel's modules, so Pods cannot load any; run `host refresh-kernel`"
+            );
+            Ok(kernel)
+        }),
+    }
 }
 
 fn install(options: &HostOptions, apt_fetch: AptFetch) -> Result<Kernel, Error> {
@@ -224,10 +253,14 @@ fn build_cache_entry(options: &HostOptions, apt_fetch: AptFetch, work_dir: &Path
 
     let name = format!("{}_{}", directory_name(&manifest), &files::sha256(&json)[..12]);
     let destination = kernels_dir(options).join(&name);
-    if load_verified(&destination).is_some() {
+    if let Some(existing) = load_verified(&destination) {
         // Unchanged, and possibly in use.
+        if existing.module_drive().is_none() {
+            module_drive::build(&module_tree, &destination.join(MODULE_DRIVE_FILE), work_dir, options)?;
+        }
         return Ok(name);
     }
+    module_drive::build(&module_tree, &staging_dir.join(MODULE_DRIVE_FILE), work_dir, options)?;
     files::remove(&destination)?;
     fs::rename(&staging_dir, &destination).map_err(Error::file("move into place", &destination))?;
     files::sync_dir(&kernels_dir(options))?;

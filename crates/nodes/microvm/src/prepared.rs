@@ -12,6 +12,8 @@ use std::path::PathBuf;
 pub(crate) struct BootFiles {
     pub kernel: PathBuf,
     pub initramfs: PathBuf,
+    /// The drive with all of the kernel's modules.
+    pub module_drive: Option<PathBuf>,
     pub acceleration: Acceleration,
 }
 
@@ -23,10 +25,10 @@ pub(crate) fn prepare(options: &HostOptions, should_continue: &dyn Fn() -> bool)
         fs::File::open(archive).map_err(Error::file("read the image archive", archive))?;
     }
     let _lock = lock_cache(options, should_continue)?;
-    let kernel = kernel::ensure(options)?;
+    let kernel = kernel::ensure_with_module_drive(options)?;
     let initramfs = initramfs::ensure(options, &kernel)?;
     let acceleration = acceleration::choose(options, &kernel, should_continue)?;
-    Ok(BootFiles { kernel: kernel.image, initramfs, acceleration })
+    Ok(BootFiles { module_drive: kernel.module_drive(), kernel: kernel.image, initramfs, acceleration })
 }
 
 /// Fills the cache for machines of this size, without a state directory. Blocks. Returns `Ok(Some(error))` if only the

@@ -105,7 +105,8 @@ fn cache_key(options: &HostOptions, boot_files: &BootFiles, hardware: Hardware) 
         hash_input.push(b'\n');
     }
     let qemu = qemu::resolve_program(&options.qemu);
-    for path in [&qemu, &boot_files.kernel, &boot_files.initramfs].into_iter().chain(&options.image_archives) {
+    let drives = options.image_archives.iter().chain(&boot_files.module_drive);
+    for path in [&qemu, &boot_files.kernel, &boot_files.initramfs].into_iter().chain(drives) {
         // The code that opens a missing file reports a better error.
         let fingerprint = fs::metadata(path).map(|file| (file.ino(), file.len(), file.mtime(), file.mtime_nsec())).ok();
         hash_input.extend(format!("{fingerprint:?}\n").bytes());
@@ -218,7 +219,12 @@ mod tests {
     #[test]
     fn other_cpu_features_select_another_snapshot() {
         let options = HostOptions::new("/state", "/cache", "/agent");
-        let boot_files = BootFiles { kernel: "/k".into(), initramfs: "/i".into(), acceleration: Acceleration::Tcg };
+        let boot_files = BootFiles {
+            kernel: "/k".into(),
+            initramfs: "/i".into(),
+            module_drive: None,
+            acceleration: Acceleration::Tcg,
+        };
         let key = |nested_virtualization| {
             let (size, cpu_features) = (Size { cpus: 1, memory_mib: 256 }, CpuFeatures { nested_virtualization });
             cache_key(&options, &boot_files, Hardware { size, disk_mib: 64, cpu_features }).unwrap()

@@ -7,7 +7,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// The module sets of a node. It loads `base` at boot and the others on demand.
+/// The module sets in the initramfs, which the node agent itself needs. It loads `base` at boot and the others on
+/// demand. Pods get their modules from the module drive.
 pub(super) const MODULE_SETS: &[(&str, &[&str])] = &[
     ("base", &["virtio_pci", "virtio_blk", "virtio_net", "overlay"]),
     ("pod", &["veth", "bridge"]),
@@ -39,9 +40,16 @@ pub(super) struct Module {
 }
 
 /// The modules of an unpacked package.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct ModuleTree {
-    files: BTreeMap<String, PathBuf>,
+    /// The directories that contain a directory for each kernel release.
+    roots: Vec<PathBuf>,
+    /// The file of each module, by name.
+    pub files: BTreeMap<String, PathBuf>,
+    /// The content of `modules.builtin`.
+    pub builtin_list: String,
+    /// The content of `modules.builtin.modinfo`.
+    pub builtin_modinfo: Vec<u8>,
     /// Names and aliases of the built-in modules.
     builtin: BTreeSet<String>,
     /// Maps aliases to module names. Filled on first use, because that reads every module.
@@ -51,12 +59,12 @@ pub(super) struct ModuleTree {
 impl ModuleTree {
     /// Finds the modules below an unpacked package.
     pub(super) fn read(package_dir: &Path) -> Result<Self, Error> {
-        let mut modules = Self { files: BTreeMap::new(), builtin: BTreeSet::new(), aliases: OnceCell::new() };
         let mut pending_dirs: Vec<PathBuf> = ["lib/modules", "usr/lib/modules"]
             .iter()
             .map(|dir| package_dir.join(dir))
             .filter(|dir| dir.is_dir())
             .collect();
+        let mut modules = Self { roots: pending_dirs.clone(), ..Self::default() };
         while let Some(dir) = pending_dirs.pop() {
             for entry in fs::read_dir(&dir).map_err(Error::file("read", &dir))? {
                 let path = entry.map_err(Error::file("read", &dir))?.path();
@@ -69,18 +77,27 @@ impl ModuleTree {
                 } else if name == "modules.builtin" {
                     let list = fs::read_to_string(&path).map_err(Error::file("read", &path))?;
                     modules.builtin.extend(list.lines().filter_map(module_name));
+                    modules.builtin_list = list;
                 } else if name == "modules.builtin.modinfo" {
                     // Its entries have the form `module.key=value`.
                     let info = fs::read(&path).map_err(Error::file("read", &path))?;
                     modules
                         .builtin
                         .extend(modinfo_entries(&info).filter_map(|entry| parse_alias(entry.split_once('.')?.1)));
+                    modules.builtin_modinfo = info;
                 } else if let Some(name) = module_name(name) {
                     modules.files.insert(name, path);
                 }
             }
         }
         Ok(modules)
+    }
+
+    /// Returns the path of one of the [`Self::files`] within its release's directory, without a compression suffix.
+    pub(super) fn uncompressed_path(&self, file: &Path) -> String {
+        let path = self.roots.iter().find_map(|root| file.strip_prefix(root).ok()).unwrap_or(file).to_string_lossy();
+        let path = path.split_once('/').map_or(&*path, |(_release, path)| path);
+        format!("{}.ko", path.rsplit_once(".ko").map_or(path, |(stem, _)| stem))
     }
 
     /// Returns the named modules and their transitive dependencies, in load order.
@@ -163,13 +180,14 @@ impl ModuleTree {
 }
 
 /// Returns the module name for a file path. For example, `virtio-net.ko.xz` and `virtio_net.ko` both give `virtio_net`.
-fn module_name(path: &str) -> Option<String> {
+pub(super) fn module_name(path: &str) -> Option<String> {
     let file = path.rsplit('/').next()?;
     let (name, suffix) = file.split_once(".ko")?;
     matches!(suffix, "" | ".xz" | ".zst" | ".gz").then(|| name.replace('-', "_"))
 }
 
-fn read_module(path: &Path, work_dir: &Path, options: &HostOptions) -> Result<Vec<u8>, Error> {
+/// Reads a module, and decompresses it if necessary.
+pub(super) fn read_module(path: &Path, work_dir: &Path, options: &HostOptions) -> Result<Vec<u8>, Error> {
     let tool = match path.extension().and_then(|extension| extension.to_str()) {
         Some("xz") => "xz",
         Some("zst") => "zstd",
@@ -190,7 +208,7 @@ fn read_module(path: &Path, work_dir: &Path, options: &HostOptions) -> Result<Ve
 }
 
 /// Returns the `.modinfo` section, which holds NUL-terminated `key=value` strings.
-fn modinfo(elf: &[u8]) -> Option<&[u8]> {
+pub(super) fn modinfo(elf: &[u8]) -> Option<&[u8]> {
     if elf.get(..6)? != b"\x7fELF\x02\x01" {
         return None;
     }
@@ -214,7 +232,7 @@ fn modinfo(elf: &[u8]) -> Option<&[u8]> {
     })
 }
 
-fn modinfo_entries(info: &[u8]) -> impl Iterator<Item = &str> {
+pub(super) fn modinfo_entries(info: &[u8]) -> impl Iterator<Item = &str> {
     info.split(|byte| *byte == 0).filter_map(|entry| std::str::from_utf8(entry).ok())
 }
 
@@ -222,7 +240,7 @@ fn parse_alias(entry: &str) -> Option<String> {
     Some(entry.strip_prefix("alias=")?.replace('-', "_"))
 }
 
-fn parse_dependencies(info: &[u8]) -> Vec<String> {
+pub(super) fn parse_dependencies(info: &[u8]) -> Vec<String> {
     modinfo_entries(info)
         .filter_map(|entry| entry.strip_prefix("depends="))
         .flat_map(|list| list.split(','))
@@ -302,6 +320,12 @@ mod tests {
         let (_dir, tree) = module_tree(&[("a.ko", "nowhere"), ("b.ko", "c"), ("c.ko", "b")], "");
         assert!(load_order(&tree, &["a"]).unwrap_err().to_string().contains("nowhere"));
         assert!(load_order(&tree, &["b"]).unwrap_err().to_string().contains("depends on itself"));
+    }
+
+    #[test]
+    fn paths_on_the_drive_omit_the_release_and_the_compression() {
+        let (_dir, tree) = module_tree(&[("arch/a-b.ko.xz", "")], "");
+        assert_eq!(tree.uncompressed_path(&tree.files["a_b"]), "kernel/arch/a-b.ko");
     }
 
     #[test]

@@ -29,6 +29,22 @@ fn a_cached_kernel_without_a_module_set_is_rebuilt() {
 }
 
 #[test]
+fn a_cached_kernel_without_a_module_drive_gets_one_or_stays_in_use() {
+    let root = tempfile::tempdir().unwrap();
+    let options = local_kernel_options(root.path());
+    let kernel = ensure(&options).unwrap();
+    let drive = kernel.module_drive().unwrap();
+    fs::remove_file(&drive).unwrap();
+    assert_eq!(ensure_with_module_drive(&options).unwrap().module_drive(), Some(drive.clone()));
+
+    // The source can no longer supply the kernel.
+    fs::remove_file(&drive).unwrap();
+    fs::remove_dir_all(root.path().join("lib")).unwrap();
+    let fallback = ensure_with_module_drive(&options).unwrap();
+    assert_eq!((fallback.module_drive(), fallback.image), (None, kernel.image));
+}
+
+#[test]
 fn a_changed_local_kernel_is_read_again_and_old_ones_are_evicted() {
     let root = tempfile::tempdir().unwrap();
     let options = local_kernel_options(root.path());

@@ -41,7 +41,7 @@ async fn a_guest_finds_its_drives_modules_and_network() {
     host::wait_until_running(&provider, &machine).await;
     let console = fs::read_to_string(provider.console(&machine).unwrap()).unwrap();
     for line in [
-        r#"test: drives {"cidata": "vda", "image0": "vdc", "join": "vdb", "state": "vdd"}"#,
+        r#"test: drives {"cidata": "vda", "image0": "vdc", "join": "vdb", "modules": "vde", "state": "vdd"}"#,
         "test: network true",
         "test: header \"#socialweb-node\"",
         "test: restored from a snapshot true",
