@@ -20,16 +20,19 @@ mod tunnel;
 mod watch;
 
 use agent::Platform;
+use std::path::PathBuf;
 use std::process::ExitCode;
 
 /// The agent's exit code after it has reported a fatal error on the console.
 pub(crate) const EXIT_FATAL: i32 = 3;
 
-/// Runs as PID 1, the agent or a container shim, depending on the arguments.
+/// Runs as PID 1, the agent, a container shim or modprobe, depending on the arguments.
 #[must_use]
 pub fn main() -> ExitCode {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
+    let program = PathBuf::from(std::env::args_os().next().unwrap_or_default());
     match arguments.split_first() {
+        _ if program.ends_with(boot::modprobe::PROGRAM_NAME) => boot::modprobe::main(&arguments),
         Some((command, rest)) if command == container::SHIM_COMMAND => {
             ExitCode::from(u8::try_from(container::shim_main(rest)).unwrap_or(1))
         }

@@ -41,7 +41,7 @@ impl MachineInfo {
             has_disk_pressure: false,
             kernel_version: rustix::system::uname().release().to_string_lossy().into_owned(),
             boot_id: read("/proc/sys/kernel/random/boot_id"),
-            machine_id: read("/sys/class/dmi/id/product_uuid").replace('-', ""),
+            machine_id: read(crate::boot::machine_id::PATH),
             internal_ip,
         }
     }

@@ -5,13 +5,14 @@
 
 use crate::boot::drives::{self, UserData};
 use crate::boot::modules::Modules;
-use crate::boot::{init, service, template};
+use crate::boot::{init, limits, machine_id, service, template};
 use crate::container::RuntimeOptions;
 use crate::image::{ImageOptions, Images};
 use crate::link::{self, Bidder};
 use crate::net::link::{UplinkConfig, set_up_uplink};
 use node_api::{BootConfig, JoinSecret};
 use runtime::BoxError;
+use rustix::mount::{MountPropagationFlags, mount_change};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -62,6 +63,10 @@ impl LocalImages {
 }
 
 pub(super) async fn run(platform: Platform) -> Result<Bootstrap, BoxError> {
+    limits::raise();
+    // Only shared mounts propagate to and from containers.
+    mount_change("/", MountPropagationFlags::SHARED | MountPropagationFlags::REC)
+        .map_err(|error| format!("cannot make the node's mounts shared: {error}"))?;
     match platform {
         Platform::NodeImage => on_node_image().await,
         Platform::Systemd => under_systemd().await,
@@ -88,6 +93,7 @@ async fn on_node_image() -> Result<Bootstrap, BoxError> {
             template::wait_for_restore(drive_path("join")?).await?
         }
     };
+    machine_id::generate().map_err(|error| format!("cannot write {}: {error}", machine_id::PATH))?;
     let (config, secret) = match drives::read_user_data(drive_path("cidata")?)? {
         UserData::Local(config) => (config, secret),
         // Here the token from the join drive authenticates the VM to the *bidder*, the host that rents it out.

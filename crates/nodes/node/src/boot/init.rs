@@ -1,12 +1,13 @@
 //! PID 1: mounts the file systems, starts the agent, reaps orphans, and powers off when the agent exits.
 
-use super::{console, drives, modules::Modules};
+use super::{console, drives, modprobe, modules::Modules};
+use node_api::disk::{MODULES_DRIVE_SERIAL, NODE_DISK_SERIAL};
 use rustix::mount::{MountFlags, mount, mount_bind, mount_bind_recursive, mount_move};
-use rustix::process::{Resource, Rlimit, WaitOptions, wait};
+use rustix::process::{WaitOptions, wait};
 use std::fs;
 use std::io;
 use std::os::unix::process::CommandExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 /// The directory for image layers, `emptyDir` volumes and logs. It is on the node's disk, or on a tmpfs if there is no
@@ -57,10 +58,6 @@ fn prepare_system() -> io::Result<()> {
     }
     // Container limits need these controllers enabled in every ancestor cgroup.
     let _ = fs::write("/sys/fs/cgroup/cgroup.subtree_control", "+cpu +memory +pids +io");
-    // The default descriptor limit is too low for databases, and for an agent with many containers.
-    let max_open_files = Some(fs::read_to_string("/proc/sys/fs/nr_open")?.trim().parse().map_err(io::Error::other)?);
-    let limit = Rlimit { current: max_open_files, maximum: max_open_files };
-    rustix::process::setrlimit(Resource::Nofile, limit)?;
     // A container can reach this executable through /proc/self/exe. A read-only mount prevents overwriting it.
     fs::write(AGENT_PATH, b"")?;
     mount_bind("/proc/self/exe", AGENT_PATH)?;
@@ -70,12 +67,20 @@ fn prepare_system() -> io::Result<()> {
     fs::write("/etc/resolv.conf", "nameserver 10.0.2.3\n")?;
     fs::write("/etc/hosts", "127.0.0.1 localhost\n")?;
     Modules::system().load("base")?;
-    mount_state_dir().map_err(|error| io::Error::new(error.kind(), format!("cannot mount {STATE_DIR}: {error}")))
+    let drives = drives::list_by_serial(Path::new("/sys/block"), Path::new("/dev"))?;
+    if let Some(drive) = drives.get(MODULES_DRIVE_SERIAL)
+        && let Err(error) = modprobe::install(drive, Path::new(AGENT_PATH))
+    {
+        // Most Pods need no modules, so the node starts anyway.
+        eprintln!("socialweb-node: cannot use the drive with the kernel's modules: {error}");
+    }
+    mount_state_dir(drives.get(NODE_DISK_SERIAL))
+        .map_err(|error| io::Error::new(error.kind(), format!("cannot mount {STATE_DIR}: {error}")))
 }
 
-fn mount_state_dir() -> io::Result<()> {
+fn mount_state_dir(disk: Option<&PathBuf>) -> io::Result<()> {
     fs::create_dir_all(STATE_DIR)?;
-    match drives::list_by_serial(Path::new("/sys/block"), Path::new("/dev"))?.get(node_api::disk::NODE_DISK_SERIAL) {
+    match disk {
         // The disk is a sparse file: unused inode tables read as zeros, and discarded blocks return to the host.
         Some(disk) => mount(disk, STATE_DIR, "ext4", MountFlags::NOATIME, c"discard,noinit_itable,noauto_da_alloc")?,
         None => mount("tmpfs", STATE_DIR, "tmpfs", MountFlags::empty(), c"mode=755,size=80%")?,

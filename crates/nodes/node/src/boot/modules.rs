@@ -1,4 +1,4 @@
-//! Loads kernel modules on demand: from the initramfs, or with `modprobe` on an ordinary cloud image.
+//! Loads the kernel modules that the agent needs: from the initramfs, or with `modprobe` on an ordinary cloud image.
 
 use parking_lot::Mutex;
 use std::collections::HashSet;

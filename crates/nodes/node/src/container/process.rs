@@ -10,7 +10,6 @@ use std::process::Command;
 
 use runtime::BoxError;
 use rustix::fs::{Access, AtFlags, FileType, Mode, Uid};
-use rustix::process::{Resource, Rlimit};
 use rustix::pty::OpenptFlags;
 use rustix::thread::CapabilitySet;
 
@@ -18,9 +17,6 @@ use super::plan::Process;
 use super::spec::Seccomp;
 use super::user::ResolvedUser;
 use super::{pty, seccomp};
-
-/// The soft limit on open files.
-const NOFILE_SOFT_LIMIT: u64 = 1024;
 
 /// Executes the program; returns only on error. The caller must already be in the container's root. If `console_socket`
 /// is set, allocates a pseudoterminal and sends its master over that socket.
@@ -45,7 +41,6 @@ pub(super) fn exec_program(
         Seccomp::Unconfined => Vec::new(),
         Seccomp::RuntimeDefault => seccomp::compile_filters(capabilities)?,
     };
-    lower_open_file_limit()?;
     if process.no_new_privileges {
         rustix::thread::set_no_new_privs(true)?;
     }
@@ -81,14 +76,6 @@ fn chown_stdio(user: &ResolvedUser) -> io::Result<()> {
         }
     }
     Ok(())
-}
-
-/// Lowers the soft limit, because some programs use select(2) or close every possible descriptor. Programs that need
-/// more can raise it.
-fn lower_open_file_limit() -> io::Result<()> {
-    let limit = rustix::process::getrlimit(Resource::Nofile);
-    let current = limit.maximum.map_or(NOFILE_SOFT_LIMIT, |maximum| maximum.min(NOFILE_SOFT_LIMIT));
-    Ok(rustix::process::setrlimit(Resource::Nofile, Rlimit { current: Some(current), ..limit })?)
 }
 
 fn enter_directory(path: &Path) -> io::Result<()> {

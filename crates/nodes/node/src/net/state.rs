@@ -152,6 +152,9 @@ impl Firewall {
         Modules::system().load("nft-filter")?;
         self.table.write(&ruleset.chains)?;
         let previous = std::mem::replace(&mut self.applied, ruleset);
+        if previous.chains.is_empty() {
+            crate::boot::limits::raise_conntrack();
+        }
         if !previous.chains.is_empty()
             && let Err(error) = super::conntrack::delete_stale_flows(&previous.forwards, &self.applied.forwards)
         {
