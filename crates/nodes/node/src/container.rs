@@ -30,7 +30,7 @@ pub use pause::pause_container;
 pub use runtime::Runtime;
 pub use session::{Control, Reader, Session, Writer};
 pub use shim::{SHIM_COMMAND, shim_main};
-pub(crate) use spec::PodSettings;
 pub use spec::{
     BindMount, ContainerSpec, ExecSpec, ExitStatus, NODE_NAMESPACES, Resources, Seccomp, Security, Started, UserSpec,
 };
+pub(crate) use spec::{PodSettings, Propagation};

@@ -11,6 +11,7 @@ mod ephemeral;
 pub(crate) mod host_paths;
 pub(crate) mod manager;
 pub(crate) mod model;
+mod mounts;
 pub(crate) mod node_engine;
 pub(crate) mod persistent;
 pub(crate) mod plan;

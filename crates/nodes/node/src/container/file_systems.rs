@@ -5,7 +5,7 @@
 //!
 //! This code runs in the helper process that creates the container. `Plan` is the container's validated configuration.
 
-use std::os::fd::{AsFd, OwnedFd};
+use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
@@ -16,7 +16,7 @@ use rustix::mount::{
 };
 
 use super::plan::{Plan, swap_separators};
-use super::spec::BindMount;
+use super::spec::{BindMount, Propagation};
 use crate::rootdir::{NewEntry, RootDir, open_no_follow};
 
 const NOSUID_NOEXEC_NODEV: MountAttrFlags =
@@ -63,6 +63,10 @@ const KERNEL_FILE_SYSTEMS: &[KernelFileSystem] = &[
 /// Devices that every container may use.
 const DEVICES: &[&str] = &["/dev/null", "/dev/zero", "/dev/full", "/dev/random", "/dev/urandom", "/dev/tty"];
 
+/// The numbers of `/dev/net/tun`, which any container may use from a volume, as under runc. Creating an interface still
+/// needs `CAP_NET_ADMIN`.
+const TUN_DEVICE: (u32, u32) = (10, 200);
+
 /// Entries of the node's `/dev` that are not copied, because each container has its own.
 const PRIVATE_DEV_ENTRIES: &[&str] = &["pts", "ptmx", "console", "shm", "mqueue"];
 
@@ -104,6 +108,15 @@ pub(super) struct PendingMounts {
 ///
 /// The caller must be alone in its mount namespace, and in all of the container's namespaces except PID and cgroup.
 pub(super) fn set_up_and_pivot(root: &Path, plan: &Plan) -> Result<PendingMounts, String> {
+    let bind_error = |bind: &BindMount, error: std::io::Error| {
+        format!("mount {} at {}: {error}", bind.source.display(), bind.target.display())
+    };
+    // The mounts of this namespace are still peers of the node's, and so is a clone that is made now.
+    let mut peer_clones = Vec::new();
+    for bind in &plan.bind_mounts {
+        let clone = plan.mount_propagation.contains_key(&bind.target).then(|| clone_source(bind));
+        peer_clones.push(clone.transpose().map_err(|error| bind_error(bind, error))?);
+    }
     rustix::mount::mount_change("/", MountPropagationFlags::PRIVATE | MountPropagationFlags::REC)
         .map_err(|error| format!("make mounts private: {error}"))?;
     let root = RootDir::open(root).map_err(|error| format!("open the root file system: {error}"))?;
@@ -141,9 +154,11 @@ pub(super) fn set_up_and_pivot(root: &Path, plan: &Plan) -> Result<PendingMounts
     if has_no_bind_mount("/dev") {
         populate_dev(&root, plan.privileged).map_err(|error| format!("populate /dev: {error}"))?;
     }
-    for bind in &plan.bind_mounts {
-        bind_mount(&root, bind, plan.privileged)
-            .map_err(|error| format!("mount {} at {}: {error}", bind.source.display(), bind.target.display()))?;
+    for (bind, peer_clone) in plan.bind_mounts.iter().zip(peer_clones) {
+        peer_clone
+            .map_or_else(|| clone_source(bind), Ok)
+            .and_then(|detached_mount| attach_bind_mount(&root, bind, detached_mount, plan))
+            .map_err(|error| bind_error(bind, error))?;
     }
     if !plan.privileged {
         for device in DEVICES.iter().filter(|device| has_no_bind_mount(device)) {
@@ -197,7 +212,7 @@ fn clone_mount(directory: impl AsFd, path: &Path) -> Result<OwnedFd, Errno> {
     rustix::mount::open_tree(directory, path, flags | OpenTreeFlags::AT_EMPTY_PATH)
 }
 
-fn attach_mount(detached_mount: OwnedFd, target: OwnedFd) -> Result<(), Errno> {
+fn attach_mount(detached_mount: impl AsFd, target: OwnedFd) -> Result<(), Errno> {
     let flags = MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH | MoveMountFlags::MOVE_MOUNT_T_EMPTY_PATH;
     rustix::mount::move_mount(detached_mount, "", target, "", flags)
 }
@@ -277,7 +292,8 @@ fn is_empty_directory(directory: &OwnedFd) -> std::io::Result<bool> {
     Ok(true)
 }
 
-fn bind_mount(root: &RootDir, bind: &BindMount, privileged: bool) -> std::io::Result<()> {
+/// Creates a detached recursive bind mount of the source of `bind`.
+fn clone_source(bind: &BindMount) -> std::io::Result<OwnedFd> {
     let source = if bind.sub_path.as_os_str().is_empty() {
         rustix::fs::openat(CWD, &bind.source, OFlags::PATH | OFlags::CLOEXEC, Mode::empty())?
     } else {
@@ -291,18 +307,30 @@ fn bind_mount(root: &RootDir, bind: &BindMount, privileged: bool) -> std::io::Re
             opened => opened?,
         }
     };
-    let target = match FileType::from_raw_mode(rustix::fs::fstat(&source)?.st_mode) {
+    Ok(clone_mount(source, Path::new(""))?)
+}
+
+fn attach_bind_mount(root: &RootDir, bind: &BindMount, detached_mount: OwnedFd, plan: &Plan) -> std::io::Result<()> {
+    let source = rustix::fs::fstat(&detached_mount)?;
+    let file_type = FileType::from_raw_mode(source.st_mode);
+    let target = match file_type {
         FileType::Directory => root.create_directory(&bind.target, &|_| None)?,
         _ => root.create_file(&bind.target)?,
     };
-    let detached_mount = clone_mount(source, Path::new(""))?;
-    if !privileged && !crate::block::is_volume_device(&bind.source) {
+    let device = (rustix::fs::major(source.st_rdev), rustix::fs::minor(source.st_rdev));
+    let is_tun = file_type == FileType::CharacterDevice && device == TUN_DEVICE;
+    if !plan.privileged && !is_tun && !crate::block::is_volume_device(&bind.source) {
         os_linux::isolation::forbid_devices(&detached_mount)?;
     }
     if bind.read_only {
         os_linux::isolation::make_read_only(&detached_mount)?;
     }
-    Ok(attach_mount(detached_mount, target)?)
+    attach_mount(&detached_mount, target)?;
+    if plan.mount_propagation.get(&bind.target) == Some(&Propagation::HostToContainer) {
+        let mount_point = format!("/proc/self/fd/{}", detached_mount.as_raw_fd());
+        rustix::mount::mount_change(mount_point, MountPropagationFlags::DOWNSTREAM | MountPropagationFlags::REC)?;
+    }
+    Ok(())
 }
 
 /// Applies [`READ_ONLY_PATHS`] and [`MASKED_PATHS`] to the paths under `prefix`.

@@ -10,7 +10,7 @@ use rustix::thread::CapabilitySet;
 use serde::{Deserialize, Serialize};
 
 use super::shim::IMAGE_VOLUMES_DIR;
-use super::spec::{BindMount, ContainerSpec, NODE_NAMESPACES, Seccomp, Security};
+use super::spec::{BindMount, ContainerSpec, NODE_NAMESPACES, Propagation, Seccomp, Security};
 use super::{Error, RuntimeOptions};
 
 /// The default capabilities. Other runtimes add `MKNOD` and restrict devices by cgroup. This runtime has no device
@@ -47,6 +47,8 @@ pub(super) struct Plan {
     /// Sorted so that parents are mounted before their children.
     #[serde(rename = "binds")]
     pub(super) bind_mounts: Vec<BindMount>,
+    /// The propagation of the bind mounts that are not private, by target.
+    pub(super) mount_propagation: BTreeMap<PathBuf, Propagation>,
     pub(super) read_only_root: bool,
     /// Directories that the image declares as volumes and that no other mount covers.
     pub(super) image_volumes: Vec<PathBuf>,
@@ -85,6 +87,7 @@ pub(super) fn build_plan(spec: &ContainerSpec, options: &RuntimeOptions, id: &st
         ipc_namespace: spec.ipc_namespace.clone(),
         pid_namespace: spec.pid_namespace.clone(),
         bind_mounts: sorted_bind_mounts(spec)?,
+        mount_propagation: BTreeMap::new(),
         read_only_root: spec.read_only_root,
         image_volumes: image_volumes(spec),
         image_volumes_dir: options.root.join(id).join(IMAGE_VOLUMES_DIR),

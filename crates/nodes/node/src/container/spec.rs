@@ -59,13 +59,15 @@ pub struct ContainerSpec {
     pub sysctls: BTreeMap<String, String>,
 }
 
-/// Settings that apply to all containers of a Pod.
+/// The settings of a container's Pod that [`ContainerSpec`] lacks.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct PodSettings {
     /// Limits of the Pod's cgroup, which is the parent of its containers' cgroups.
     pub(crate) resources: Resources,
     /// Ignore the group memberships in the image's `/etc/group` (`supplementalGroupsPolicy: Strict`).
     pub(crate) strict_groups: bool,
+    /// The propagation of the container's mounts, by target. The other mounts are private.
+    pub(crate) mount_propagation: BTreeMap<PathBuf, Propagation>,
 }
 
 /// The user settings of a Pod. Unset fields default to the image's.
@@ -92,6 +94,15 @@ pub struct BindMount {
     pub target: PathBuf,
     /// Forbid writes through this mount.
     pub read_only: bool,
+}
+
+/// The direction in which later mounts below a [`BindMount`] propagate.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Propagation {
+    /// From the node to the container (`rslave`).
+    HostToContainer,
+    /// In both directions (`rshared`).
+    Bidirectional,
 }
 
 /// Limits of the container's cgroup; `None` is no limit.

@@ -206,7 +206,7 @@ pub(crate) async fn tear_down(context: &Context, uid: &str, sandbox: PodSandbox)
             networks.remove(&network);
         }
         shared::remove(&directory);
-        tmpfs::unmount_all(&directory.join("volumes"));
+        super::mounts::detach_below(&directory.join("volumes"));
         let _ = os_linux::tree::remove(&directory.join("volumes"));
     })
     .await;

@@ -11,11 +11,13 @@ use super::sandbox::PodSandbox;
 use super::shared::{SHM_PATH, shared_memory_dir, shared_namespaces};
 use super::volumes::validate_sub_path;
 use super::worker::Report;
-use crate::container::{BindMount, ContainerSpec, PodSettings, Resources, Seccomp, Security, UserSpec, logs};
+use crate::container::{
+    BindMount, ContainerSpec, PodSettings, Propagation, Resources, Seccomp, Security, UserSpec, logs,
+};
 use crate::image::{PreparedImage, PullPolicy, pull_secrets};
 use crate::net::pods::PodNetwork;
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::{Container, Pod, Secret};
+use k8s_openapi::api::core::v1::{Container, Pod, Secret, VolumeMount};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -81,7 +83,7 @@ async fn pull_and_start(
         context.recorder.warning(pod, container_name, "Failed", format!("Error: {message}"));
         StartFailure("CreateContainerConfigError", message)
     })?;
-    match context.engine.start(&runtime_spec, &pod_settings(pod)).await {
+    match context.engine.start(&runtime_spec, &pod_settings(pod, &spec)).await {
         Ok(started) => {
             context.recorder.normal(pod, container_name, "Created", format!("Container created: {}", spec.name));
             context.recorder.normal(pod, container_name, "Started", format!("Container started: {}", spec.name));
@@ -98,12 +100,23 @@ fn image_id(image: &PreparedImage) -> String {
     image.repo_digest.clone().unwrap_or_else(|| image.id.clone())
 }
 
-fn pod_settings(pod: &Pod) -> PodSettings {
+fn pod_settings(pod: &Pod, spec: &Container) -> PodSettings {
     let security = pod.spec.as_ref().and_then(|spec| spec.security_context.as_ref());
     PodSettings {
         resources: resources::pod_cgroup_limits(pod).into(),
         strict_groups: security.and_then(|security| security.supplemental_groups_policy.as_deref()) == Some("Strict"),
+        mount_propagation: spec.volume_mounts.iter().flatten().filter_map(mount_propagation).collect(),
     }
+}
+
+/// Returns the target and the propagation of a mount that is not private.
+fn mount_propagation(mount: &VolumeMount) -> Option<(PathBuf, Propagation)> {
+    let propagation = match mount.mount_propagation.as_deref()? {
+        "HostToContainer" => Propagation::HostToContainer,
+        "Bidirectional" => Propagation::Bidirectional,
+        _ => return None,
+    };
+    Some((Path::new("/").join(&mount.mount_path), propagation))
 }
 
 /// Pulls the container's image volumes that the Pod has not mounted yet, and returns them with their mount points.

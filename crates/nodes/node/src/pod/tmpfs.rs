@@ -2,7 +2,7 @@
 
 use api_values::quantity::Quantity;
 use k8s_openapi::api::core::v1::Volume;
-use rustix::mount::{MountFlags, UnmountFlags};
+use rustix::mount::MountFlags;
 use std::ffi::CString;
 use std::path::Path;
 use std::{fs, io};
@@ -21,12 +21,4 @@ pub(super) fn mount(dir: &Path, bytes: i64) -> io::Result<()> {
     fs::create_dir_all(dir)?;
     let options = CString::new(format!("size={bytes}"))?;
     Ok(rustix::mount::mount("tmpfs", dir, "tmpfs", MountFlags::empty(), options.as_c_str())?)
-}
-
-/// Unmounts the volumes in a Pod's `volumes` directory. A PersistentVolumeClaim appears there as a symlink to storage
-/// that other Pods may share, so symlinks are not followed.
-pub(super) fn unmount_all(volumes_dir: &Path) {
-    for entry in fs::read_dir(volumes_dir).into_iter().flatten().flatten() {
-        let _ = rustix::mount::unmount(entry.path(), UnmountFlags::DETACH | UnmountFlags::NOFOLLOW);
-    }
 }

@@ -64,6 +64,7 @@ impl FileSystem {
         if let Err(error) = flush(&self.mount_point) {
             tracing::warn!(%error, "cannot flush a volume");
         }
+        crate::pod::mounts::detach_below(&self.mount_point);
         match unmount(&self.mount_point, UnmountFlags::empty()) {
             Ok(()) | Err(Errno::INVAL | Errno::NOENT) => {}
             Err(error) => return Err(error.into()),
