@@ -3,7 +3,7 @@
 //! The DaemonSet controller creates a Pod after its node has joined. Without a reservation, the Pods that were waiting
 //! for the node would fill it first.
 
-use crate::meta::{annotation, controller_of, labels, uid};
+use crate::meta::{annotation, controller_of, labels, name, uid};
 use crate::pods::is_daemon;
 use crate::{Snapshot, filter};
 use k8s_openapi::api::apps::v1::DaemonSet;
@@ -101,6 +101,7 @@ fn placeholder(set: &DaemonSet, limit_ranges: &[Arc<LimitRange>], pods: &[Arc<Po
     metadata.namespace.clone_from(&set.metadata.namespace);
     metadata.owner_references = Some(vec![OwnerReference {
         kind: "DaemonSet".to_owned(),
+        name: name(&set.metadata).to_owned(),
         uid: uid(&set.metadata).to_owned(),
         controller: Some(true),
         ..OwnerReference::default()

@@ -8,6 +8,7 @@ use super::snapshot::{HostPort, NodeState, Snapshot, host_ports};
 use super::spread::Spread;
 use super::storage::Claims;
 use crate::pods::{is_daemon, is_terminating, nominated_node};
+use crate::sizing::Estimate;
 use crate::taints::UNSCHEDULABLE;
 use k8s_openapi::api::core::v1::{Pod, PodSpec, Taint};
 use std::collections::BTreeMap;
@@ -94,6 +95,7 @@ struct Filters<'a> {
     pod: &'a Pod,
     spec: &'a PodSpec,
     requests: Resources,
+    estimate: Estimate,
     /// Sorted by port.
     host_ports: Vec<HostPort>,
     claims: Claims<'a>,
@@ -112,7 +114,20 @@ impl<'a> Filters<'a> {
         let (affinity, spread) = (PodAffinity::of(snapshot, pod), Spread::of(snapshot, pod));
         let (requests, mut host_ports) = (requests(spec), host_ports(spec));
         host_ports.sort_by_key(|host_port| host_port.port);
-        Ok(Self { snapshot, pod, spec, requests, host_ports, claims, has_claim_conflict, disk_nodes, affinity, spread })
+        let estimate = snapshot.estimate(pod);
+        Ok(Self {
+            snapshot,
+            pod,
+            spec,
+            requests,
+            estimate,
+            host_ports,
+            claims,
+            has_claim_conflict,
+            disk_nodes,
+            affinity,
+            spread,
+        })
     }
 
     /// Returns the reasons why the Pod does not fit the node. The result is empty if it fits.
@@ -127,16 +142,21 @@ impl<'a> Filters<'a> {
             }
         };
         let reasons = rejections(node, self, volume_reasons);
-        if reasons.is_empty() && self.exceeds_pod_limit(node) { vec!["Too many pods".to_owned()] } else { reasons }
+        if reasons.is_empty() { self.soft_rejection(node).into_iter().collect() } else { reasons }
     }
 
-    /// Whether the node has reached the Pod limit in its `pods-per-node` label. DaemonSet Pods and a Pod that is
-    /// nominated for this node are exempt.
-    fn exceeds_pod_limit(&self, node: &NodeState) -> bool {
+    /// Rejects a node that has reached the Pod limit in its `pods-per-node` label, or has no room for the Pod's
+    /// estimate. DaemonSet Pods and a Pod that is nominated for this node are exempt.
+    fn soft_rejection(&self, node: &NodeState) -> Option<String> {
+        if is_daemon(self.pod) || nominated_node(self.pod) == Some(node.name()) {
+            return None;
+        }
         let counted = node.pods.iter().filter(|pod| !is_daemon(pod) && !is_terminating(pod));
-        !is_daemon(self.pod)
-            && nominated_node(self.pod) != Some(node.name())
-            && node.pod_limit.is_some_and(|limit| counted.count() >= limit)
+        if node.pod_limit.is_some_and(|limit| counted.count() >= limit) {
+            return Some("Too many pods".to_owned());
+        }
+        let resource = node.load.as_ref()?.shortage(&node.allocatable, self.estimate)?;
+        Some(format!("node(s) had too little {resource} for the pod's limit or expected usage"))
     }
 }
 

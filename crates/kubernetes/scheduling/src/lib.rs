@@ -12,6 +12,7 @@ pub mod pods;
 pub mod preemption;
 mod resources;
 mod score;
+pub mod sizing;
 mod snapshot;
 mod spread;
 mod storage;

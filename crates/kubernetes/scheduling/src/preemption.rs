@@ -35,7 +35,7 @@ pub fn has_candidates(snapshot: &Snapshot, pod: &Pod) -> bool {
 
 /// Finds the least disruptive preemption for `pod`, and reserves the capacity in the snapshot.
 pub fn preempt(snapshot: &mut Snapshot, pod: &Arc<Pod>, budgets: &[Arc<PodDisruptionBudget>]) -> Option<Preemption> {
-    // The autoscaler's Pods-per-node limit only spreads Pods, so it is no reason to delete one.
+    // The autoscaler's Pods-per-node limit and the usage estimates only spread Pods, so they are no reason to delete one.
     let mut unlimited = snapshot.clone();
     unlimited.ignore_pod_limits();
     if !has_candidates(snapshot, pod) || decide(&unlimited, pod).is_ok() {

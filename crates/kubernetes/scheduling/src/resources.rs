@@ -60,6 +60,20 @@ pub fn requests(spec: &PodSpec) -> Resources {
     effective_requests(spec, |container| parse_requests(container.resources.as_ref()))
 }
 
+/// The effective limits of a Pod. The request stands in for a limit that a container does not have.
+pub(crate) fn limits(spec: &PodSpec) -> Resources {
+    let parse_limits = |resources: Option<&ResourceRequirements>| {
+        Resources::of(resources.and_then(|resources| resources.limits.as_ref()))
+    };
+    let mut limits = effective_requests(spec, |container| {
+        let mut amounts = parse_requests(container.resources.as_ref());
+        amounts.set_max(&parse_limits(container.resources.as_ref()));
+        amounts
+    });
+    limits.0.extend(parse_limits(spec.resources.as_ref()).0);
+    limits
+}
+
 /// Like [`requests`], with defaults for containers that request no CPU or memory. Used for scoring.
 #[must_use]
 pub fn requests_with_defaults(spec: &PodSpec) -> Resources {

@@ -6,10 +6,12 @@
 use super::matching::{Labels, label};
 use super::resources::{Resources, requests, requests_with_defaults};
 use super::storage::{Claims, Preparation, Storage};
+use crate::meta::{labels, name, namespace};
 use crate::pods::{is_finished, node_of};
+use crate::sizing::{Estimate, Load, UsageRecords};
 use crate::taints::taints_by_state;
 use crate::{POD_LIMIT_LABEL, Unschedulable, decide};
-use k8s_openapi::api::core::v1::{Container, Node, Pod, PodSpec, Taint};
+use k8s_openapi::api::core::v1::{Container, Namespace, Node, Pod, PodSpec, Taint};
 use std::borrow::Cow;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -46,6 +48,8 @@ pub(super) struct NodeState {
     pub(super) pods: Vec<Arc<Pod>>,
     /// The maximum number of Pods from the node's `POD_LIMIT_LABEL`, which applies in addition to `allocatable`.
     pub(super) pod_limit: Option<usize>,
+    /// The estimated usage of the Pods, or `None` if only their requests count on this node.
+    pub(super) load: Option<Load>,
 }
 
 impl NodeState {
@@ -58,6 +62,7 @@ impl NodeState {
             ports: Vec::new(),
             pods: Vec::new(),
             pod_limit: label(node.metadata.labels.as_ref(), POD_LIMIT_LABEL).and_then(|limit| limit.parse().ok()),
+            load: Load::of(&node),
             node,
         }
     }
@@ -74,7 +79,15 @@ impl NodeState {
         label(self.labels(), key)
     }
 
-    fn add_pod(&mut self, pod: Arc<Pod>) {
+    fn ignore_soft_limits(&mut self) {
+        self.pod_limit = None;
+        self.load = None;
+    }
+
+    fn add_pod(&mut self, pod: Arc<Pod>, usage: &HashMap<String, UsageRecords>) {
+        if let Some(load) = &mut self.load {
+            load.add(&pod, Estimate::of(&pod, usage.get(namespace(&pod.metadata))));
+        }
         if let Some(spec) = &pod.spec {
             self.requested.add(&requests(spec));
             self.requests_with_defaults.add(&requests_with_defaults(spec));
@@ -91,6 +104,8 @@ pub struct Snapshot {
     pub(super) nodes: Vec<NodeState>,
     node_indexes: HashMap<String, usize>,
     namespaces: HashMap<String, BTreeMap<String, String>>,
+    /// The observed usage, by namespace.
+    usage: Arc<HashMap<String, UsageRecords>>,
     /// The claims, volumes and classes that pending Pods refer to.
     pub(super) storage: Storage,
 }
@@ -122,9 +137,22 @@ impl Snapshot {
         self.storage = storage;
     }
 
-    /// Makes later decisions ignore [`POD_LIMIT_LABEL`] on the current nodes.
+    /// Makes later decisions ignore [`POD_LIMIT_LABEL`] and the Pods' [`Estimate`]s on the current nodes.
     pub fn ignore_pod_limits(&mut self) {
-        self.nodes.iter_mut().for_each(|node| node.pod_limit = None);
+        self.nodes.iter_mut().for_each(NodeState::ignore_soft_limits);
+    }
+
+    /// The memory and disk that a Pod is expected to use.
+    #[must_use]
+    pub fn estimate(&self, pod: &Pod) -> Estimate {
+        Estimate::of(pod, self.usage.get(namespace(&pod.metadata)))
+    }
+
+    /// Whether a node has room for the [`Estimate`] of a Pod that is not on it.
+    #[must_use]
+    pub fn has_room_for(&self, pod: &Pod, node: &str) -> bool {
+        let shortage = |state: &NodeState| state.load.as_ref()?.shortage(&state.allocatable, self.estimate(pod));
+        self.node(node).and_then(shortage).is_none()
     }
 
     /// The allocatable resources of a node that no Pod has requested.
@@ -159,6 +187,15 @@ impl Snapshot {
         self.namespaces.insert(name.to_owned(), labels);
     }
 
+    /// Records the labels and the observed usage of a namespace. Call it before the namespace's Pods are placed.
+    pub fn add_namespace_object(&mut self, namespace: &Namespace) {
+        self.add_namespace(name(&namespace.metadata), labels(&namespace.metadata).clone());
+        let records = UsageRecords::of(namespace);
+        if !records.is_empty() {
+            Arc::make_mut(&mut self.usage).insert(name(&namespace.metadata).to_owned(), records);
+        }
+    }
+
     /// A node by name.
     pub(super) fn node(&self, name: &str) -> Option<&NodeState> {
         self.node_indexes.get(name).and_then(|index| self.nodes.get(*index))
@@ -169,7 +206,7 @@ impl Snapshot {
         if !is_finished(&pod)
             && let Some(node) = self.node_indexes.get(node).and_then(|index| self.nodes.get_mut(*index))
         {
-            node.add_pod(pod);
+            node.add_pod(pod, &self.usage);
         }
     }
 
@@ -182,7 +219,10 @@ impl Snapshot {
     pub(super) fn retain_pods(&mut self, node: &str, is_kept: impl Fn(&Pod) -> bool) {
         let Some(state) = self.node_indexes.get(node).and_then(|index| self.nodes.get_mut(*index)) else { return };
         let old_state = std::mem::replace(state, NodeState::new(state.node.clone()));
-        old_state.pods.into_iter().filter(|pod| is_kept(pod)).for_each(|pod| state.add_pod(pod));
+        if old_state.pod_limit.is_none() && old_state.load.is_none() {
+            state.ignore_soft_limits();
+        }
+        old_state.pods.into_iter().filter(|pod| is_kept(pod)).for_each(|pod| state.add_pod(pod, &self.usage));
     }
 
     /// The labels of a namespace. A built-in namespace such as `default` is missing from the snapshot until a user

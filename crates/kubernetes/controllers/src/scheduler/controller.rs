@@ -23,7 +23,9 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use parking_lot::{Mutex, MutexGuard};
 use runtime::{BoxError, Shrink, TaskSet};
 use scheduling::daemons::{Daemons, MAX_DAEMON_SETS};
+use scheduling::meta::annotation;
 use scheduling::pods::{custom_scheduler, is_daemon, is_finished, is_pending, node_of, nominated_node, queue_key};
+use scheduling::sizing::USAGE_ANNOTATION;
 use scheduling::{BindingState, Preparation, Snapshot, Storage};
 use serde_json::json;
 use std::collections::{BTreeSet, HashMap};
@@ -136,7 +138,10 @@ pub(super) fn node_affects_scheduling(change: &Change<Node>) -> bool {
 fn namespace_affects_scheduling(change: &Change<Namespace>) -> bool {
     let labels =
         |namespace: &Option<Arc<Namespace>>| namespace.as_ref().and_then(|namespace| namespace.metadata.labels.clone());
-    labels(&change.before) != labels(&change.after)
+    let usage = |namespace: &Option<Arc<Namespace>>| {
+        annotation(&namespace.as_ref()?.metadata, USAGE_ANNOTATION).map(str::to_owned)
+    };
+    labels(&change.before) != labels(&change.after) || usage(&change.before) != usage(&change.after)
 }
 
 /// Whether a Pod waits for this scheduler.
@@ -237,8 +242,7 @@ impl Scheduler {
         let mut snapshot = Snapshot::new(self.nodes.in_cluster(cluster));
         snapshot.set_storage(storage);
         for namespace in self.namespaces.in_cluster(cluster) {
-            let name = namespace.metadata.name.as_deref().unwrap_or_default();
-            snapshot.add_namespace(name, namespace.metadata.labels.clone().unwrap_or_default());
+            snapshot.add_namespace_object(&namespace);
         }
         for pod in self.pods.in_cluster(cluster) {
             let node = node_of(&pod).to_owned();

@@ -20,8 +20,9 @@ use std::collections::BTreeSet;
 
 /// The prefix of the labels that only the server and the cluster's administrators set.
 const SERVER_LABEL_PREFIX: &str = "socialweb.computer/";
-/// The label that a Node takes from its claim's labels.
-const POD_LIMIT_LABEL: &str = "socialweb.computer/pods-per-node";
+/// The labels that a Node takes from its claim's labels. The scheduler reads them.
+const SCHEDULING_LABELS: [&str; 3] =
+    ["socialweb.computer/pods-per-node", "socialweb.computer/max-memory", "socialweb.computer/max-ephemeral-storage"];
 
 #[derive(Debug)]
 pub(super) struct Nodes;
@@ -76,8 +77,9 @@ fn set_from_claim(node: &mut Value, claim: &NodeClaim) -> Result<(), ApiError> {
         .ok_or_else(|| ApiError::unavailable("the node's NodeClaim does not show its provider yet; try again"))?;
     let is_rented = !claimed_labels.is_empty();
     claimed_labels.extend(node_api::node_labels(&claim.spec.node_name));
-    let pod_limit = claim.metadata.labels.as_ref().and_then(|labels| labels.get_key_value(POD_LIMIT_LABEL));
-    claimed_labels.extend(pod_limit.map(|(key, value)| (key.clone(), value.clone())));
+    let scheduling_labels =
+        SCHEDULING_LABELS.iter().filter_map(|key| claim.metadata.labels.as_ref()?.get_key_value(*key));
+    claimed_labels.extend(scheduling_labels.map(|(key, value)| (key.clone(), value.clone())));
 
     let labels = meta::object_mut(&mut node["metadata"], "labels");
     // Like the capacity in the Node's status, the size label is the node's own report.
