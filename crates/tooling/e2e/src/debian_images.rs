@@ -2,13 +2,39 @@
 
 use crate::{Registry, debian_sources, program};
 use anyhow::{Context, Result};
-use serde_json::json;
+use serde_json::{Value, json};
 use std::fs::{self, File};
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
 const BUILD_TIMEOUT: Duration = Duration::from_secs(1200);
+
+/// Completes the unpacked Docker packages in `$1`, and removes the large files that a build does not need.
+///
+/// A wrapper starts containerd before dockerd, as Debian's units do. If dockerd starts it, dockerd waits for only 15 s,
+/// which is too short for an emulated node on a busy host.
+const DOCKER_SETUP: &str = r#"set -e; cd "$1"
+rm -rf usr/bin/ctr usr/bin/dnet usr/bin/containerd-shim usr/bin/containerd-shim-runc-v1 usr/sbin/ovrouter \
+    usr/bin/perl* usr/lib/*/*perl* usr/share/perl* usr/share/doc usr/share/locale usr/share/man
+ln -s iptables-nft usr/sbin/iptables
+ln -s ip6tables-nft usr/sbin/ip6tables
+mkdir -p bin
+busybox=$(ls bin/busybox usr/bin/busybox 2>/dev/null | head -n 1)
+for name in $("$busybox" --list); do [ -e "bin/$name" ] || [ -L "bin/$name" ] || ln -s "/$busybox" "bin/$name"; done
+echo root:x:0:0::/root:/bin/sh > etc/passwd
+printf 'root:x:0:\ndocker:x:999:\n' > etc/group
+mkdir -p root run tmp usr/local/bin
+cat > usr/local/bin/dockerd <<'END'
+#!/bin/sh
+containerd &
+until [ -S /run/containerd/containerd.sock ]; do sleep 1; done
+exec /usr/sbin/dockerd "$@"
+END
+chmod +x usr/local/bin/dockerd
+[ -e var/run ] || ln -s ../run var/run
+"#;
 
 /// A single-layer image with a minimal Debian system and additional packages.
 #[derive(Clone, Copy, Debug)]
@@ -16,26 +42,45 @@ pub struct DebianImage {
     name: &'static str,
     packages: &'static str,
     user: &'static str,
+    /// The directories that the image declares with `VOLUME`.
+    volumes: &'static [&'static str],
+    /// If set, the packages are only unpacked, which is several times faster, and this script replaces their own.
+    setup_script: Option<&'static str>,
 }
 
 impl DebianImage {
     /// A PostgreSQL server: about 450 MiB.
-    pub const POSTGRES: Self = Self { name: "postgres:1", packages: "postgresql", user: "postgres" };
+    pub const POSTGRES: Self = Self::new("postgres:1", "postgresql", "postgres");
     /// The nginx web server.
-    pub const NGINX: Self = Self { name: "nginx:1", packages: "nginx", user: "root" };
+    pub const NGINX: Self = Self::new("nginx:1", "nginx", "root");
     /// A web server and the PostgreSQL client.
-    pub const WEB: Self = Self { name: "web:1", packages: "busybox,postgresql-client", user: "www-data" };
+    pub const WEB: Self = Self::new("web:1", "busybox,postgresql-client", "www-data");
+    /// The Docker daemon and client, with busybox. Like `docker:dind`, it declares the daemon's directory as a volume.
+    pub const DOCKER: Self = Self {
+        volumes: &["/var/lib/docker"],
+        setup_script: Some(DOCKER_SETUP),
+        ..Self::new("docker:1", "docker.io,busybox-static", "root")
+    };
+
+    const fn new(name: &'static str, packages: &'static str, user: &'static str) -> Self {
+        Self { name, packages, user, volumes: &[], setup_script: None }
+    }
 
     /// Pushes the image and returns its full name. Its layer is built once and kept in `cache_dir`.
     pub fn push(self, registry: &Registry, cache_dir: &Path) -> Result<String> {
-        let config = json!({"User": self.user, "Env": ["PATH=/usr/bin:/bin"], "StopSignal": "SIGINT"});
+        let volumes: Value = self.volumes.iter().map(|path| (*path, json!({}))).collect();
+        let environment = ["PATH=/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"];
+        let config = json!({"User": self.user, "Env": environment, "StopSignal": "SIGINT", "Volumes": volumes});
         registry.push(self.name, &[&self.build_layer(cache_dir)?], &config)
     }
 
     fn build_layer(self, cache_dir: &Path) -> Result<PathBuf> {
         let directory = cache_dir.join("debian-layers");
         fs::create_dir_all(&directory)?;
-        let layer = directory.join(format!("{}.tar", self.packages));
+        // A changed script must not reuse the cached layer.
+        let hash = |script| BuildHasherDefault::<DefaultHasher>::default().hash_one(script);
+        let version = self.setup_script.map(|script| format!("-{:x}", hash(script))).unwrap_or_default();
+        let layer = directory.join(format!("{}{version}.tar", self.packages));
         let lock = File::create(layer.with_extension("lock"))?;
         lock.lock()?;
         if !layer.exists() {
@@ -43,7 +88,11 @@ impl DebianImage {
             let codename = os_release.lines().find_map(|line| line.strip_prefix("VERSION_CODENAME="));
             let temp_path = layer.with_extension("partial");
             let mut command = Command::new("mmdebstrap");
-            command.args(["--variant=minbase", "--format=tar", "--quiet", "--include", self.packages]);
+            match self.setup_script {
+                Some(script) => command.args(["--variant=extract", "--extract-hook", script]),
+                None => command.arg("--variant=minbase"),
+            };
+            command.args(["--format=tar", "--quiet", "--include", self.packages]);
             command.arg(codename.context("/etc/os-release has no VERSION_CODENAME")?).arg(&temp_path);
             program::run(command.args(debian_sources()?.lines()), b"", BUILD_TIMEOUT)?.ok()?;
             fs::rename(temp_path, &layer)?;

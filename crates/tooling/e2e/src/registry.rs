@@ -37,21 +37,26 @@ impl Registry {
             &format!("{openssl_req} -subj /CN=localhost -CA ca.pem -CAkey ca.key -keyout tls.key -out tls.pem"),
             &["-addext", "subjectAltName=DNS:localhost,IP:127.0.0.1", "-addext", "basicConstraints=CA:FALSE"],
         )?;
-        Self::launch(directory, &json!({"certificate": "tls.pem", "key": "tls.key"}))
+        Self::launch(directory, &json!({"certificate": "tls.pem", "key": "tls.key"}), &password_auth())
     }
 
     /// Starts a registry that serves plain HTTP.
     pub fn start_insecure() -> Result<Self> {
-        Self::launch(tempfile::tempdir()?, &json!({}))
+        Self::launch(tempfile::tempdir()?, &json!({}), &password_auth())
     }
 
-    fn launch(directory: TempDir, tls: &Value) -> Result<Self> {
+    /// Starts a registry that serves plain HTTP, and needs no password.
+    pub fn start_public() -> Result<Self> {
+        Self::launch(tempfile::tempdir()?, &json!({}), &json!({}))
+    }
+
+    fn launch(directory: TempDir, tls: &Value, auth: &Value) -> Result<Self> {
         let path = directory.path();
         run_tool(path, "htpasswd -Bbc htpasswd", &[Self::USER, Self::PASSWORD])?;
         let config = json!({
             "version": "0.1",
             "storage": {"filesystem": {"rootdirectory": path.join("data")}},
-            "auth": {"htpasswd": {"realm": "test", "path": "htpasswd"}},
+            "auth": auth,
             "http": {"addr": "127.0.0.1:0", "tls": tls},
         });
         fs::write(path.join("config.yaml"), config.to_string())?;
@@ -186,6 +191,10 @@ impl Drop for Registry {
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
+}
+
+fn password_auth() -> Value {
+    json!({"htpasswd": {"realm": "test", "path": "htpasswd"}})
 }
 
 fn credentials() -> String {

@@ -12,7 +12,7 @@ use std::process::Command;
 use std::sync::atomic::Ordering;
 
 /// Creates the files of a minimal image. The file `old` exists so that a later layer can delete it.
-const BUSYBOX_SCRIPT: &str =
+pub(crate) const BUSYBOX_SCRIPT: &str =
     "mkdir bin; cp /bin/busybox bin; for name in sh cat; do ln -s busybox bin/$name; done; touch old";
 
 fn run_on_host(directory: &Path, script: &str) -> Result<()> {
@@ -22,7 +22,7 @@ fn run_on_host(directory: &Path, script: &str) -> Result<()> {
 }
 
 /// Creates a layer with the files that a script writes. They belong to user 1000.
-fn create_layer(env: &TestEnv, name: &str, script: &str) -> Result<PathBuf> {
+pub(crate) fn create_layer(env: &TestEnv, name: &str, script: &str) -> Result<PathBuf> {
     run_on_host(env.directory(), &format!("mkdir {name}; cd {name}; {script}; tar -cf ../{name}.tar --owner=:1000 ."))?;
     Ok(env.directory().join(format!("{name}.tar")))
 }

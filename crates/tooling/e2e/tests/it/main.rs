@@ -11,6 +11,7 @@ mod bad_input;
 mod bidding;
 mod caddy;
 mod certificates;
+mod ci_runners;
 mod clients;
 mod cloud_init;
 mod cluster_link;
