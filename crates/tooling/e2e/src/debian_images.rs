@@ -61,6 +61,11 @@ impl DebianImage {
         setup_script: Some(DOCKER_SETUP),
         ..Self::new("docker:1", "docker.io,busybox-static", "root")
     };
+    /// iptables, ipset, iproute2 and kmod, with busybox.
+    pub const NETWORK_TOOLS: Self = Self {
+        setup_script: Some(r#"cd "$1"; rm -rf usr/share/doc usr/share/locale usr/share/man; mkdir -p run"#),
+        ..Self::new("network-tools:1", "iptables,ipset,iproute2,kmod,busybox-static", "0")
+    };
 
     const fn new(name: &'static str, packages: &'static str, user: &'static str) -> Self {
         Self { name, packages, user, volumes: &[], setup_script: None }

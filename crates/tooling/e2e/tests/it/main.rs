@@ -49,6 +49,7 @@ mod market_protocol;
 mod metrics;
 mod network;
 mod network_rules;
+mod node_system;
 mod oidc_proxy;
 mod openbao;
 mod pod_features;

@@ -51,11 +51,16 @@ fn pods_on_two_nodes_reach_each_other() -> Result<()> {
     kubectl.wait(&["pod", "--all"], "--for=condition=Ready")?;
     let (server, client) = (kubectl.get("pod/server")?, kubectl.get("pod/client")?);
     ensure!(server["spec"]["nodeName"] != client["spec"]["nodeName"], "the Pods share a node");
-    let boot_id = |pod: &serde_json::Value| {
+    let node_info = |pod: &serde_json::Value, field: &str| {
         let node = kubectl.get(&format!("node/{}", pod["spec"]["nodeName"].as_str().unwrap_or_default()))?;
-        Ok::<_, anyhow::Error>(node["status"]["nodeInfo"]["bootID"].clone())
+        Ok::<_, anyhow::Error>(node["status"]["nodeInfo"][field].clone())
     };
-    ensure!(boot_id(&server)? != boot_id(&client)?, "the nodes have the same boot ID: their RNGs were not reseeded");
+    for id in ["bootID", "machineID"] {
+        ensure!(
+            node_info(&server, id)? != node_info(&client, id)?,
+            "the nodes have the same {id}: their RNGs were not reseeded"
+        );
+    }
     let pod_ip = |pod: &serde_json::Value| pod["status"]["podIP"].as_str().unwrap_or_default().to_owned();
     let run_in_client = |command: &str| kubectl.run(&["exec", "client", "--", "sh", "-c", command]);
 
