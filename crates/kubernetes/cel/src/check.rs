@@ -22,6 +22,8 @@ const MAX_ISSUES: usize = 20;
 /// Maximum nesting of a type. The parser's limit does not bound it, because each macro can wrap the type of its
 /// variable again. It leaves room for the deepest schema inside the deepest literal.
 const MAX_TYPE_DEPTH: usize = 256;
+/// The variable of a validation rule that holds the validated value.
+const ROOT_VARIABLE: &str = "self";
 
 /// Standard type names that can be used as values.
 const STANDARD_TYPE_NAMES: [&str; 13] = [
@@ -98,9 +100,16 @@ struct Checker<'a> {
 
 impl Checker<'_> {
     fn check(&mut self, expr: &Expr) -> TypedExpr {
-        let checked = self.check_kind(expr);
+        let mut checked = self.check_kind(expr);
         if checked.type_.depth() > MAX_TYPE_DEPTH {
             return self.report(expr.offset, format!("type is nested more than {MAX_TYPE_DEPTH} levels deep"));
+        }
+        let has_path = matches!(
+            expr.kind,
+            Kind::Name(_) | Kind::Select { optional: false, .. } | Kind::Index { optional: false, .. }
+        );
+        if !has_path && let Some(root) = self.environment.type_of(ROOT_VARIABLE) {
+            checked.type_ = checked.type_.with_elements_capped_by(root);
         }
         checked
     }
@@ -138,6 +147,11 @@ impl Checker<'_> {
             }
             Kind::Comprehension(fold) => self.check_comprehension(expr.offset, fold),
         }
+    }
+
+    /// The type of an item or a field of a dynamic value, with the size that an element of any computed value gets.
+    fn dynamic_element(&self) -> Type {
+        self.environment.type_of(ROOT_VARIABLE).map_or(Type::DYN, |root| Type::DYN.at_most(root.size.max))
     }
 
     /// Records an issue and returns a `dyn` placeholder to avoid cascading errors.
@@ -220,7 +234,7 @@ fn check_literal(literal: &Literal) -> TypedExpr {
         Literal::Int(value) => (Value::Int(*value), Type::INT),
         Literal::Uint(value) => (Value::Uint(*value), Type::UINT),
         Literal::Double(value) => (Value::Double(*value), Type::DOUBLE),
-        Literal::String(text) => (Value::String(Text::from(text.as_str())), sized(Type::STRING, text.len())),
+        Literal::String(text) => (Value::String(Text::from(text.as_str())), sized(Type::STRING, text.chars().count())),
         Literal::Bytes(bytes) => (Value::Bytes(bytes.as_slice().into()), sized(Type::BYTES, bytes.len())),
     };
     TypedExpr { node: Node::Literal(value), type_, cost: Bounds::exactly(0) }

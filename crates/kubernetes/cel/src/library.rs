@@ -43,6 +43,8 @@ pub(crate) struct Function {
     signatures: &'static [&'static str],
     pub(crate) call: Call,
     pub(crate) cost: Cost,
+    /// The formula of the static estimate, which is `cost` unless Kubernetes estimates less.
+    pub(crate) estimate: Cost,
     /// How large the result can be.
     pub(crate) size: ResultSize,
     /// Whether the second argument is evaluated only if the first is an empty optional. Otherwise null is passed.
@@ -51,7 +53,13 @@ pub(crate) struct Function {
 
 impl Function {
     const fn new(signatures: &'static [&'static str], cost: Cost, call: Call) -> Self {
-        Self { signatures, call, cost, size: ResultSize::Declared, lazy: false }
+        Self { signatures, call, cost, estimate: cost, size: ResultSize::Declared, lazy: false }
+    }
+
+    /// Marks a function that Kubernetes estimates at the default cost of a call. An evaluation still pays `cost`.
+    const fn with_default_estimate(mut self) -> Self {
+        self.estimate = Cost::Fixed(1);
+        self
     }
 
     const fn with_size(mut self, size: ResultSize) -> Self {

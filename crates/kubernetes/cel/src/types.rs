@@ -1,6 +1,7 @@
 //! Static types and their size bounds.
 
 mod assign;
+mod derived;
 mod names;
 mod open;
 pub mod request;
@@ -103,6 +104,11 @@ pub trait Fields: fmt::Debug + Send + Sync {
     fn made(&self, name: &str) -> Option<Type> {
         self.field(name)
     }
+    /// The type that this one wraps to lower its size bounds. Only the checker's own types implement it.
+    #[doc(hidden)]
+    fn uncapped(&self) -> Option<&Arc<dyn Fields>> {
+        None
+    }
 }
 
 impl Type {
@@ -139,6 +145,8 @@ impl Type {
         let size = match kind {
             Kind::Dyn | Kind::Bottom | Kind::Parameter(_) => Bounds::UNKNOWN,
             Kind::String | Kind::Bytes | Kind::List(_) | Kind::Map(_) => Bounds::UNKNOWN,
+            // Kubernetes can estimate that comparing these is free.
+            Kind::Object(_) | Kind::Optional(_) | Kind::Opaque(_) | Kind::Type => Bounds::exactly(0),
             _ => Bounds::ONE,
         };
         Self { kind, size }

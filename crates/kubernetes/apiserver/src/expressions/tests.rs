@@ -248,3 +248,29 @@ fn an_exhausted_budget_is_reported_once() {
     let reported = rules.check(&json!({"s": "a".repeat(1 << 20), "l": vec![0; 200]}), None);
     assert!(reported.len() == 1 && reported[0].detail.contains("running out of cost budget"), "{reported:?}");
 }
+
+/// Each list has the largest `maxItems` with which kube-apiserver 1.34.3 accepts the rule on its items.
+#[test]
+fn rules_at_the_limit_of_kube_apiserver_are_accepted() {
+    let errors_for = |mut items: Value, rule: &str, max_items: u64| {
+        items["x-kubernetes-validations"] = json!([{"rule": rule}]);
+        let list = json!({"type": "array", "maxItems": max_items, "items": items});
+        let schema = json!({"type": "object", "properties": {"a": list}});
+        check_crd_rules(&json!({"spec": {"versions": [{"schema": {"openAPIV3Schema": schema}}]}}), None)
+    };
+    let (text, int_or_string) = (json!({"type": "string"}), json!({"x-kubernetes-int-or-string": true}));
+    let nested = json!({"type": "object", "properties": {"text": text}});
+    let object = json!({"type": "object", "properties": {"text": text, "nested": nested}});
+    for (items, rule, max_items) in [
+        (&text, "isURL(self)", 5_000_000),
+        (&text, "matches(self, '^a+$')", 5_000_000),
+        (&int_or_string, "self.matches('^a+$')", 31),
+        (&json!({"type": "integer"}), "self == 1", 10_000_000),
+        (&object, "self.text.split(':')[0].matches('^a+$')", 15),
+        (&object, "dyn(self.nested).text.contains('a')", 3_333_333),
+        (&object, "self.?nested.text.hasValue()", 3_333_333),
+    ] {
+        assert_eq!(errors_for(items.clone(), rule, max_items), [], "{rule}");
+        assert_eq!(errors_for(items.clone(), rule, max_items + 1).len(), 1, "{rule}");
+    }
+}

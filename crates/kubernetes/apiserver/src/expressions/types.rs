@@ -25,9 +25,12 @@ impl Fields for ObjectType {
         let path = || format!("{}.{name}", self.name);
         if self.is_resource {
             match name {
-                "apiVersion" | "kind" => return Some(Type::STRING.at_most(request::MAX_TEXT)),
+                "apiVersion" | "kind" => return Some(declared_string(&self.schema, name, request::MAX_TEXT)),
                 // CRD schemas do not describe metadata, so only its name fields are available.
-                "metadata" if !self.describes_metadata() => return Some(Type::object(Arc::new(Metadata))),
+                "metadata" if !self.describes_metadata() => {
+                    let schema = self.schema.properties.get(name).cloned().unwrap_or_default();
+                    return Some(Type::object(Arc::new(Metadata(schema))));
+                }
                 _ => {}
             }
         }
@@ -43,7 +46,7 @@ impl ObjectType {
 
 /// The part of `metadata` that CRD rules can read.
 #[derive(Debug)]
-struct Metadata;
+struct Metadata(Arc<Schema>);
 
 impl Fields for Metadata {
     fn name(&self) -> &str {
@@ -51,8 +54,20 @@ impl Fields for Metadata {
     }
 
     fn field(&self, name: &str) -> Option<Type> {
-        matches!(name, "name" | "generateName").then(|| Type::STRING.at_most(253))
+        matches!(name, "name" | "generateName").then(|| declared_string(&self.0, name, 253))
     }
+}
+
+/// The type of a string field that every resource has. The schema of its `parent` may lower its `max` length.
+fn declared_string(parent: &Schema, name: &str, max: u64) -> Type {
+    Type::STRING.at_most(parent.properties.get(name).map_or(max, |field| max_length(field).min(max)))
+}
+
+/// The maximum length of a string, from its `maxLength` or its enum values.
+fn max_length(schema: &Schema) -> u64 {
+    let declared = schema.constraints.as_deref().and_then(|constraints| constraints.max_length);
+    let longest_value = schema.enum_.iter().filter_map(|value| Some(value.as_str()?.len() as u64)).max();
+    declared.into_iter().chain(longest_value).min().unwrap_or(request::MAX_TEXT)
 }
 
 /// The CEL type of a root schema.
@@ -63,27 +78,20 @@ pub(crate) fn type_of(schema: &Arc<Schema>) -> Type {
 /// The CEL type of the schema node at `path`.
 pub(super) fn type_at(schema: &Arc<Schema>, path: &str, is_root: bool) -> Type {
     let constraints = schema.constraints.as_deref();
-    let with_max_length = |type_: Type| {
-        type_.at_most(constraints.and_then(|constraints| constraints.max_length).unwrap_or(request::MAX_TEXT))
-    };
     if schema.int_or_string {
-        return Type::DYN;
+        return Type::DYN.at_most(max_length(schema));
     }
     match schema.type_.as_str() {
-        "boolean" => Type::BOOL,
-        "integer" => Type::INT,
-        "number" => Type::DOUBLE,
+        // Kubernetes gives these the size 0, so comparing them for equality adds nothing to an estimate.
+        "boolean" => Type::BOOL.at_most(0),
+        "integer" => Type::INT.at_most(0),
+        "number" => Type::DOUBLE.at_most(0),
         "string" => match schema.format.as_str() {
-            "byte" => with_max_length(Type::BYTES),
+            "byte" => Type::BYTES.at_most(max_length(schema)),
             "date" | "date-time" | "datetime" => Type::TIMESTAMP,
             "duration" => Type::DURATION,
-            // UUIDs and enum values have a known maximum length, regardless of `maxLength`.
-            "uuid" | "uuid3" | "uuid4" | "uuid5" => Type::STRING.at_most(36),
-            _ if !schema.enum_.is_empty() => {
-                let longest = schema.enum_.iter().filter_map(|value| value.as_str().map(str::len)).max();
-                Type::STRING.at_most(longest.unwrap_or_default() as u64)
-            }
-            _ => with_max_length(Type::STRING),
+            "uuid" | "uuid3" | "uuid4" | "uuid5" => Type::STRING.at_most(max_length(schema).min(36)),
+            _ => Type::STRING.at_most(max_length(schema)),
         },
         "array" => {
             let Some(items) = &schema.items else { return Type::DYN };
@@ -126,7 +134,16 @@ fn min_json_bytes(schema: &Schema) -> u64 {
     match schema.type_.as_str() {
         // The constants count JSON syntax: `true`, a pair of quotes or brackets, and `"":,` for each field.
         "boolean" => 4,
-        "string" => 2 + constraints.and_then(|constraints| constraints.min_length).unwrap_or_default(),
+        "string" => {
+            let shortest_in_format = match schema.format.as_str() {
+                "duration" => "0".len(),
+                "date" => "2006-01-02".len(),
+                "date-time" => "2006-01-02T15:04:05".len(),
+                _ => 0,
+            };
+            let min_length = constraints.and_then(|constraints| constraints.min_length).unwrap_or_default();
+            min_length.max(shortest_in_format as u64).saturating_add(2)
+        }
         "array" | "object" => {
             let required = schema.required.iter().filter_map(|name| {
                 let field = schema.properties.get(name)?;

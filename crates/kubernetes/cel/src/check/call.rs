@@ -62,7 +62,7 @@ impl Checker<'_> {
                 functions.push(function);
             }
             let type_ = substitution.apply(&signature.result);
-            let (cost, type_) = estimate(function.cost, function.size, &arguments, type_);
+            let (cost, type_) = estimate(function.estimate, function.size, &arguments, type_);
             result = Some(match result {
                 Some((previous_cost, previous)) => {
                     let size = previous.size.union(type_.size);

@@ -12,7 +12,7 @@ impl Checker<'_> {
         let range = self.check(&expr.range);
         let has_two_variables = expr.variables.len() == 2;
         let (first_variable_type, second_variable_type) = match &range.type_.kind {
-            Kind::Dyn | Kind::Bottom => (Type::DYN, Type::DYN),
+            Kind::Dyn | Kind::Bottom => (self.dynamic_element(), self.dynamic_element()),
             Kind::List(list) if has_two_variables => (Type::INT, list.item.clone()),
             Kind::List(list) => (list.item.clone(), Type::DYN),
             Kind::Map(map) if expr.operation != Operation::Sort => (map.key.clone(), map.value.clone()),

@@ -21,9 +21,11 @@ impl Checker<'_> {
             return Self::error_placeholder();
         };
         let field = field_ref(field, &operand.type_, &type_);
+        // cel-go does not count a plain selection from an optional or dynamic value.
+        let is_counted = optional || !(operand_is_optional || operand.type_.is_dyn());
         TypedExpr {
             type_: if optional || operand_is_optional { into_optional(type_) } else { type_ },
-            cost: operand.cost.plus(Bounds::ONE),
+            cost: operand.cost.plus(Bounds::exactly(is_counted.into())),
             node: Node::Select { operand: Box::new(operand.node), field, optional },
         }
     }
@@ -41,7 +43,7 @@ impl Checker<'_> {
     /// Returns the field's type and whether the operand is optional.
     fn field_type(&mut self, offset: usize, type_: &Type, field: &str) -> Option<(Type, bool)> {
         let found = match &type_.kind {
-            types::Kind::Dyn | types::Kind::Bottom => Some(Type::DYN),
+            types::Kind::Dyn | types::Kind::Bottom => Some(self.dynamic_element()),
             types::Kind::Map(map) if common_type(&map.key, &Type::STRING).is_some() => Some(map.value.clone()),
             types::Kind::Object(fields) => {
                 let found = unescape(field).and_then(|name| fields.field(&name));
@@ -69,7 +71,7 @@ impl Checker<'_> {
             _ => (&operand.type_, false),
         };
         let type_ = match &inner.kind {
-            types::Kind::Dyn | types::Kind::Bottom => Some(Type::DYN),
+            types::Kind::Dyn | types::Kind::Bottom => Some(self.dynamic_element()),
             types::Kind::List(list) => common_type(&index.type_, &Type::INT).map(|_| list.item.clone()),
             types::Kind::Map(map) => common_type(&index.type_, &map.key).map(|_| map.value.clone()),
             _ => None,

@@ -202,6 +202,7 @@ fn estimates_cost() {
         ("strings.quote('ABCDEFGHIJ abcdefghij') == strings.quote('ABCDEFGHIJ abcdefghij')", 7, 11),
         ("cidr('192.168.0.0/16').containsCIDR(cidr('192.0.0.0/30'))", 7, 11),
         ("sets.contains([1, 2, 3, 4], [2, 3])", 29, 29),
+        ("self.many.slice(1, 3)", 13, 15),
         ("true || self.replicas > 1", 0, 3),
         ("self.replicas > 1 ? 1 : self.replicas + 1", 3, 6),
     ] {
@@ -214,6 +215,18 @@ fn estimates_cost() {
     }
     // Size bounds propagate to derived values.
     assert!(compile("self.names.map(x, x + 'a').all(x, x.split(',').all(y, y != ''))").estimate().max < 100_000);
+}
+
+#[test]
+fn a_low_estimate_does_not_lower_the_cost_of_an_evaluation() {
+    let text = "a".repeat(100_000);
+    for source in ["isURL(self)", "matches(self, 'b+')"] {
+        let program = Environment::new().variable("self", Type::STRING).compile(source).unwrap();
+        assert_eq!(program.estimate().max, 2, "{source}");
+        let variables = [("self", Value::String(text.as_str().into()))];
+        let result = program.evaluate(&variables, &mut Budget::new(5000));
+        assert_eq!(result.map(|value| value.as_bool()), Err(crate::Error::CostLimit), "{source}");
+    }
 }
 
 #[test]

@@ -1,8 +1,8 @@
 //! Runtime costs and static cost estimates of function calls.
 //!
-//! Source: the cost model of cel-go and of Kubernetes' library. Estimates are as upstream, because they
-//! decide which rules are accepted. Actual costs are never less than upstream's, and more where upstream
-//! undercounts the work.
+//! Source: the cost model of cel-go and of Kubernetes' library. Estimates never exceed upstream's, because they
+//! decide which rules are accepted, and so are no upper bound. Actual costs are never less than upstream's, and more
+//! where upstream undercounts the work.
 
 use crate::bounds::{Bounds, scale};
 use crate::check::TypedExpr;
@@ -50,6 +50,8 @@ pub(crate) enum Cost {
     Join,
     /// Copies the first argument into a new list.
     Copy,
+    /// Copies a part of the first argument into a new list.
+    Slice,
     /// Creates an integer range.
     Range,
     /// Flattens nested lists.
@@ -85,8 +87,8 @@ pub(crate) enum ResultSize {
     Replaced,
     /// All texts of a list with a separator.
     Joined,
-    /// All items of all lists of a list.
-    Flattened,
+    /// The items between the indexes in the second and third argument.
+    Sliced,
     /// The value of the first argument.
     FirstArgumentValue,
 }
@@ -117,7 +119,7 @@ impl Cost {
                 [Value::List(_), _] => (size(0) + size(1)).max(1),
                 _ => 1,
             },
-            Self::Copy => plus_new_list(size(0)),
+            Self::Copy | Self::Slice => plus_new_list(size(0)),
             Self::Range | Self::Flatten => plus_new_list(0),
             Self::SelfCompare => plus_new_list(pairwise_compare_cost(
                 size(0),
@@ -172,20 +174,13 @@ impl Cost {
             },
             Self::Join => joined_size(arguments).scaled(COST_PER_BYTE),
             Self::Copy => plus_new_list(size(0)),
+            Self::Slice => plus_new_list(sliced_size(arguments)),
             Self::Range => plus_new_list(literal_bounds(arguments.first())),
             Self::Flatten => {
                 let depth = if arguments.len() > 1 { literal_bounds(arguments.get(1)) } else { one };
                 plus_new_list(size(0).times(depth))
             }
-            Self::SelfCompare => {
-                let item_type = arguments.first().and_then(|argument| argument.type_.item());
-                let has_text_items = item_type.is_some_and(|item| matches!(item.kind, Kind::String | Kind::Bytes));
-                let Bounds { min, max } = size(0);
-                plus_new_list(Bounds {
-                    min: pairwise_compare_cost(min, has_text_items),
-                    max: pairwise_compare_cost(max, has_text_items),
-                })
-            }
+            Self::SelfCompare => plus_new_list(size(0).times(size(0)).times(Bounds::exactly(2))),
             Self::CrossCompare(passes) => size(0).times(size(1)).times(Bounds::exactly(passes)).plus(one),
             Self::ContainsIp => address_bytes.plus(address_bytes).scaled(COST_PER_BYTE).plus(parse_cost()),
             Self::ContainsCidr => address_bytes
@@ -205,14 +200,18 @@ pub(crate) fn estimate(cost: Cost, result: ResultSize, arguments: &[TypedExpr], 
     let type_ = match result {
         ResultSize::Declared => type_,
         ResultSize::SameAsFirstArgument => type_.with_size(size(0)),
-        ResultSize::AtMost(size) => type_.at_most(size),
+        // For a dynamic argument, upstream takes the size from the overloads that keep it.
+        ResultSize::AtMost(max) if arguments.first().is_some_and(|argument| argument.type_.is_dyn()) => {
+            type_.at_most(max.min(size(0).max))
+        }
+        ResultSize::AtMost(max) => type_.at_most(max),
         ResultSize::Quoted => {
             type_.with_size(Bounds { min: size(0).min, max: size(0).max.saturating_mul(2) }.plus(Bounds::exactly(2)))
         }
         ResultSize::Substrings => {
             let upper = size(0).max;
             let limit = arguments.get(2).and_then(TypedExpr::as_u64_literal).unwrap_or(u64::MAX);
-            Type::list(Type::STRING.at_most(upper)).at_most(upper.saturating_add(1).min(limit))
+            Type::list(Type::STRING.at_most(upper)).at_most(upper.min(limit))
         }
         ResultSize::Sum => match type_.kind {
             Kind::String | Kind::Bytes | Kind::List(_) => type_.with_size(size(0).plus(size(1))),
@@ -220,11 +219,7 @@ pub(crate) fn estimate(cost: Cost, result: ResultSize, arguments: &[TypedExpr], 
         },
         ResultSize::Replaced => type_.with_size(replaced_size(size(0), size(1), size(2))),
         ResultSize::Joined => type_.with_size(joined_size(arguments)),
-        ResultSize::Flattened => {
-            let inner =
-                arguments.first().and_then(|argument| argument.type_.item()).map_or(Bounds::UNKNOWN, |item| item.size);
-            type_.with_size(size(0).times(inner))
-        }
+        ResultSize::Sliced => type_.with_size(sliced_size(arguments)),
         ResultSize::FirstArgumentValue => type_.with_size(literal_bounds(arguments.first())),
     };
     (cost.estimate(arguments), type_)
@@ -233,6 +228,13 @@ pub(crate) fn estimate(cost: Cost, result: ResultSize, arguments: &[TypedExpr], 
 /// Returns exact bounds if the argument is an integer literal.
 fn literal_bounds(argument: Option<&TypedExpr>) -> Bounds {
     argument.and_then(TypedExpr::as_u64_literal).map_or(Bounds::UNKNOWN, Bounds::exactly)
+}
+
+/// Estimates the result size of `list.slice(start, end)`.
+fn sliced_size(arguments: &[TypedExpr]) -> Bounds {
+    let length = arguments.first().map_or(u64::MAX, |list| list.type_.size.max);
+    let (start, end) = (literal_bounds(arguments.get(1)).min, literal_bounds(arguments.get(2)).max);
+    Bounds::up_to(end.min(length).saturating_sub(start))
 }
 
 fn joined_size(arguments: &[TypedExpr]) -> Bounds {

@@ -55,14 +55,13 @@ pub(super) const FUNCTIONS: &[Function] = &[
     Function::new(&["(list(A)).lastIndexOf(A) -> int"], Cost::Scan, |arguments, budget| {
         index_of(arguments, |list, item| find(&mut (0..list.len()).rev().zip(list.iter().rev()), item, budget))
     }),
-    Function::new(&["(list(A)).slice(int, int) -> list(A)"], Cost::Copy, slice)
-        .with_size(ResultSize::SameAsFirstArgument),
+    Function::new(&["(list(A)).slice(int, int) -> list(A)"], Cost::Slice, slice).with_size(ResultSize::Sliced),
     Function::new(
         &["(list(list(A))).flatten() -> list(A)", "(list(dyn)).flatten(int) -> list(dyn)"],
         Cost::Flatten,
         flatten,
     )
-    .with_size(ResultSize::Flattened),
+    .with_size(ResultSize::SameAsFirstArgument),
     Function::new(&["(list(A)).reverse() -> list(A)"], Cost::Copy, |arguments, _| {
         let list = list_argument(arguments)?;
         list.iter().rev().collect::<Result<_, _>>().map(Value::list)

@@ -52,7 +52,8 @@ pub(super) const FUNCTIONS: &[Function] = &[
             }
             Ok(Value::list(values))
         },
-    ),
+    )
+    .with_default_estimate(),
 ];
 
 /// Whether `value` is the zero value of its type.

@@ -9,13 +9,8 @@ use crate::error::Error;
 use crate::value::{OpaqueKind, Text, Value};
 
 pub(super) const FUNCTIONS: &[Function] = &[
-    Function::new(
-        &["(string).matches(string) -> bool", "matches(string, string) -> bool"],
-        Cost::Match,
-        |arguments, budget| {
-            with_pattern(arguments, budget, |text, pattern, _| Ok(pattern.regex().is_match(text).into()))
-        },
-    ),
+    Function::new(&["(string).matches(string) -> bool"], Cost::Match, is_match),
+    Function::new(&["matches(string, string) -> bool"], Cost::Match, is_match).with_default_estimate(),
     Function::new(&["(string).find(string) -> string"], Cost::Match, |arguments, budget| {
         with_pattern(arguments, budget, |text, pattern, _| {
             Ok(pattern.regex().find(text).map_or_else(|| "".into(), |found| substring_value(text, found.as_str())))
@@ -40,6 +35,10 @@ pub(super) const FUNCTIONS: &[Function] = &[
     )
     .with_size(ResultSize::Substrings),
 ];
+
+fn is_match<'v>(arguments: &[Value<'v>], budget: &mut Budget) -> Result<Value<'v>, Error> {
+    with_pattern(arguments, budget, |text, pattern, _| Ok(pattern.regex().is_match(text).into()))
+}
 
 /// Calls `run` with the string argument and the compiled pattern.
 fn with_pattern<'v>(

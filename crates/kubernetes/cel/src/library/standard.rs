@@ -96,12 +96,14 @@ pub(super) const FUNCTIONS: &[Function] = &[
         _ => Err(Error::NoSuchOverload),
     })
     .with_size(ResultSize::SameAsFirstArgument),
-    Function::new(&["bytes(bytes) -> bytes", "bytes(string) -> bytes"], Cost::Traverse(1), |arguments, _| {
-        match arguments {
-            [Value::Bytes(bytes)] => Ok(Value::Bytes(bytes.clone())),
-            [Value::String(text)] => Ok(Value::Bytes(text.as_bytes().into())),
-            _ => Err(Error::NoSuchOverload),
-        }
+    Function::new(&["bytes(bytes) -> bytes"], Cost::Fixed(1), |arguments, _| match arguments {
+        [Value::Bytes(bytes)] => Ok(Value::Bytes(bytes.clone())),
+        _ => Err(Error::NoSuchOverload),
+    })
+    .with_size(ResultSize::SameAsFirstArgument),
+    Function::new(&["bytes(string) -> bytes"], Cost::Traverse(1), |arguments, _| match arguments {
+        [Value::String(text)] => Ok(Value::Bytes(text.as_bytes().into())),
+        _ => Err(Error::NoSuchOverload),
     })
     .with_size(ResultSize::SameAsFirstArgument),
 ];

@@ -160,7 +160,8 @@ pub(super) const FUNCTIONS: &[Function] = &[
     Function::new(&["isURL(string) -> bool"], Cost::Traverse(1), |arguments, _| match arguments {
         [Value::String(text)] => Ok(Url::parse(text).is_ok().into()),
         _ => Err(Error::NoSuchOverload),
-    }),
+    })
+    .with_default_estimate(),
     url_getter!("getScheme", |url| url.scheme.clone()),
     url_getter!("getHost", |url| url.host.clone()),
     url_getter!("getHostname", |url| url.host_and_port().0.to_owned()),
