@@ -14,6 +14,7 @@ pub(crate) mod webhook;
 
 pub(crate) use resolve::Port;
 
+use crate::concurrency::expiring::Expiring;
 use crate::storage::{LogicalClusterRecord, Reader};
 use apimachinery::definition::GroupResource;
 use apimachinery::status::ApiError;
@@ -47,6 +48,7 @@ pub(crate) struct Dialer {
     /// The tunnels of the connected nodes. If this is `None`, nothing inside a cluster is reachable.
     pub(crate) tunnels: Option<Arc<TunnelHub>>,
     pub(crate) resolver: webhook::Resolver,
+    pub(crate) webhook_connections: Expiring<webhook::Pool>,
     /// Private networks that webhook URLs may resolve to.
     pub(crate) webhook_networks: Vec<webhook::Network>,
     pub(crate) max_webhook_response_bytes: usize,

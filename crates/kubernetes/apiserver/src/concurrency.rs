@@ -4,6 +4,7 @@ pub(crate) mod budget;
 pub(crate) mod connections;
 pub(crate) mod erased;
 pub(crate) mod executor;
+pub(crate) mod expiring;
 pub(crate) mod limiter;
 pub(crate) mod offload;
 pub(crate) mod sessions;

@@ -103,6 +103,7 @@ impl Registry {
         let dialer = Arc::new(Dialer {
             tunnels: options.nodes.clone(),
             resolver: Resolver::default(),
+            webhook_connections: Default::default(),
             webhook_networks: options.webhook_networks.clone(),
             max_webhook_response_bytes: options.max_webhook_answer_bytes,
         });

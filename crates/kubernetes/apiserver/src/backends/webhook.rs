@@ -1,9 +1,10 @@
 //! The HTTPS client for admission and conversion webhooks.
 //!
-//! Each call uses its own connection, so an idle cluster holds none. For a URL, the client connects to exactly the IP
-//! address that it checked, which prevents DNS rebinding.
+//! Connections to a Service's Pods are reused. Each call to a URL uses its own connection, to exactly the IP address
+//! that the client checked, which prevents DNS rebinding.
 
 pub(crate) mod conversion;
+mod pool;
 mod resolver;
 mod response;
 #[cfg(test)]
@@ -11,17 +12,19 @@ mod tests;
 mod trust;
 
 pub use address_guard::{Network, ParseNetworkError};
+pub(crate) use pool::Pool;
 pub(crate) use resolver::Resolver;
 
-use super::{Destination, Dialer, Port};
+use super::{Destination, Dialer, Port, locate};
 use crate::concurrency::limiter::release_seat_during;
 use crate::storage::{LogicalClusterRecord, Reader};
 use apimachinery::schema::decode_bytes;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use http::{Request, Uri, header};
+use http::{Request, Response, Uri, header};
 use http_body_util::{BodyExt as _, Full, Limited};
 use hyper::body::Incoming;
+use pool::Peer;
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
 use serde_json::Value;
@@ -37,6 +40,8 @@ use transport::http1;
 
 const USER_AGENT: &str = "kube-apiserver-admission";
 const HTTPS_PORT: u16 = 443;
+/// Limits the response headers, and the read buffer that an idle connection holds.
+const MAX_BUFFER_BYTES: usize = 64 << 10;
 
 /// The client of one webhook. Configuration errors are stored, and reported when the webhook is called.
 #[derive(Clone, Debug)]
@@ -111,7 +116,7 @@ impl Client {
     ) -> Result<Value, String> {
         let document = Bytes::from(document.to_string());
         let path = format!("{}?timeout={}s", self.path, timeout.as_secs());
-        let post_error = |message: String| format!("Post \"https://{}{path}\": {message}", self.authority);
+        let post_error = |message: String| self.post_error(&path, &message);
         let exchange = async {
             match &self.location {
                 Location::Address { host, port } => {
@@ -120,15 +125,17 @@ impl Client {
                     let addresses =
                         addresses.map_err(|error| post_error(response::unreachable(&self.authority, &error)))?;
                     let stream = self.dial(addresses, allowed_networks).await.map_err(post_error)?;
-                    self.exchange(stream, &path, document, dialer).await
+                    let (stream, request) = (self.secure(stream, &path).await?, self.request(&path, document)?);
+                    let result = http1::exchange(stream, request, |response| read(response, dialer)).await;
+                    result.map_err(|error| post_error(response::connection_failed(&error)))?
                 }
                 Location::Service { namespace, name, port } => {
                     let destination = Destination::Service { namespace, name, port: Port::Number(*port) };
-                    let stream = dialer.connect(reader, cluster_record, &destination).await.map_err(|error| {
+                    let location = locate(reader, cluster_record, &destination).await.map_err(|error| {
                         let is_missing = error.reason == "NotFound";
                         post_error(if is_missing { format!("service {name:?} not found") } else { error.message })
                     })?;
-                    self.exchange(stream, &path, document, dialer).await
+                    self.post_to_pod(dialer, cluster_record, location, &path, document).await
                 }
             }
         };
@@ -136,6 +143,43 @@ impl Client {
             Ok(response) => response,
             Err(_) => Err(post_error("context deadline exceeded".into())),
         }
+    }
+
+    /// Posts over an idle connection to the Pod, or else over a new one, and keeps the connection for the next call.
+    async fn post_to_pod(
+        &self,
+        dialer: &Dialer,
+        cluster_record: &LogicalClusterRecord,
+        location: super::Location,
+        path: &str,
+        document: Bytes,
+    ) -> Result<Value, String> {
+        let connection_failed = |error: hyper::Error| self.post_error(path, &response::connection_failed(&error));
+        let (cluster, peer) = (&cluster_record.name, Peer { location, tls_config: self.tls_config.clone()? });
+        // The webhook may close an idle connection at any time. Webhooks must be idempotent, so the call is repeated.
+        let mut answered = None;
+        if let Some(mut sender) = dialer.webhook_connections.with(|pool| pool.take(cluster, &peer))
+            && sender.ready().await.is_ok()
+        {
+            let response = sender.send_request(self.request(path, document.clone())?).await;
+            answered = response.ok().map(|response| (sender, response));
+        }
+        let (sender, response) = match answered {
+            Some(answered) => answered,
+            None => {
+                let stream = dialer.dial(cluster_record, &peer.location).await;
+                let stream = stream.map_err(|error| self.post_error(path, &error.message))?;
+                let stream = self.secure(stream, path).await?;
+                let mut builder = hyper::client::conn::http1::Builder::new();
+                builder.max_buf_size(MAX_BUFFER_BYTES);
+                let mut sender = http1::handshake_with(&builder, stream).await.map_err(connection_failed)?;
+                let response = sender.send_request(self.request(path, document)?).await.map_err(connection_failed)?;
+                (sender, response)
+            }
+        };
+        let review = read(response, dialer).await?;
+        dialer.webhook_connections.with(|pool| pool.put(cluster, peer, sender));
+        Ok(review)
     }
 
     /// Opens a TLS connection to the host of a URL on behalf of `cluster`, for a protocol other than a webhook's.
@@ -165,30 +209,36 @@ impl Client {
         Err(last_error)
     }
 
-    async fn exchange<S>(&self, stream: S, path: &str, document: Bytes, dialer: &Dialer) -> Result<Value, String>
+    /// Performs the TLS handshake.
+    async fn secure<S>(&self, stream: S, path: &str) -> Result<TlsStream<S>, String>
     where
-        S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
+        S: AsyncRead + AsyncWrite + Unpin,
     {
-        let post_error = |cause: &dyn std::fmt::Display| format!("Post \"https://{}{path}\": {cause}", self.authority);
-        let tls_config = Arc::clone(self.tls_config.as_ref().map_err(Clone::clone)?);
-        let name = self.server_name.clone().map_err(|cause| post_error(&cause))?;
+        let tls_config = self.tls_config.clone()?;
+        let name = self.server_name.clone().map_err(|cause| self.post_error(path, &cause))?;
         let stream = TlsConnector::from(tls_config).connect(name, stream).await;
-        let stream = stream.map_err(|error| post_error(&response::handshake_failed(&self.authority, &error)))?;
-        let request = Request::post(path)
+        stream.map_err(|error| self.post_error(path, &response::handshake_failed(&self.authority, &error)))
+    }
+
+    fn request(&self, path: &str, document: Bytes) -> Result<Request<Full<Bytes>>, String> {
+        Request::post(path)
             .header(header::HOST, &self.authority)
             .header(header::USER_AGENT, USER_AGENT)
             .header(header::CONTENT_TYPE, "application/json")
             .header(header::ACCEPT, "application/json, */*")
             .body(Full::new(document))
-            .map_err(|error| post_error(&error))?;
-        let read = |response: http::Response<Incoming>| async move {
-            let status = response.status();
-            let body = Limited::new(response.into_body(), dialer.max_webhook_response_bytes);
-            let body =
-                body.collect().await.map_err(|error| format!("failed to read the response: {error}"))?.to_bytes();
-            response::parse(status, &body)
-        };
-        let result = http1::exchange(stream, request, read).await;
-        result.map_err(|error| post_error(&response::connection_failed(&error)))?
+            .map_err(|error| self.post_error(path, &error))
     }
+
+    fn post_error(&self, path: &str, cause: &dyn std::fmt::Display) -> String {
+        format!("Post \"https://{}{path}\": {cause}", self.authority)
+    }
+}
+
+/// Reads and parses a webhook's response.
+async fn read(response: Response<Incoming>, dialer: &Dialer) -> Result<Value, String> {
+    let status = response.status();
+    let body = Limited::new(response.into_body(), dialer.max_webhook_response_bytes);
+    let body = body.collect().await.map_err(|error| format!("failed to read the response: {error}"))?.to_bytes();
+    response::parse(status, &body)
 }
