@@ -19,8 +19,8 @@ pub use limits::{
 pub(crate) use limits::{LIMIT_ANNOTATIONS, parse_limit};
 pub(crate) use names::hash;
 pub use names::{
-    ROOT, account_of, cluster_path, is_account_id, is_workspace, logical_cluster_name, nested_workspace_name,
-    new_account_id, owning_account, parse_path, workspace_name, workspace_of, workspace_path,
+    ROOT, account_of, cluster_path, is_account_id, is_logical_cluster_name, is_workspace, logical_cluster_name,
+    nested_workspace_name, new_account_id, owning_account, parse_path, workspace_name, workspace_of, workspace_path,
 };
 
 use jiff::Timestamp;

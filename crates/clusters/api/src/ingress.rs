@@ -13,6 +13,9 @@ pub const HOSTS_ANNOTATION: &str = "socialweb.computer/ingress-hosts";
 pub const VERIFIED_HOSTS_ANNOTATION: &str = "socialweb.computer/verified-hosts";
 /// The `Cluster` annotation with the comma-separated host names that wait for their DNS record. It grants nothing.
 pub const PENDING_HOSTS_ANNOTATION: &str = "socialweb.computer/pending-hosts";
+/// The `Cluster` annotation that is `true` on a fork, an import or a restored copy. Such a cluster also serves the host
+/// names of its source below its own subdomain.
+pub const COPY_ANNOTATION: &str = "socialweb.computer/copy";
 
 /// A TCP port of the server that is forwarded to a LoadBalancer Service.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema, PartialEq, Eq)]
@@ -42,6 +45,13 @@ impl Cluster {
     /// The host names in [`PENDING_HOSTS_ANNOTATION`].
     pub fn pending_hosts(&self) -> impl Iterator<Item = &str> {
         self.hosts_in(PENDING_HOSTS_ANNOTATION)
+    }
+
+    /// Whether the cluster has the [`COPY_ANNOTATION`].
+    #[must_use]
+    pub fn is_copy(&self) -> bool {
+        let value = self.metadata.annotations.as_ref().and_then(|annotations| annotations.get(COPY_ANNOTATION));
+        value.is_some_and(|value| value == "true")
     }
 
     /// The value of the TXT record at [`challenge_name`] with which the owner of a domain assigns it to this cluster.

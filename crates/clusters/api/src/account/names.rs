@@ -90,6 +90,15 @@ pub fn logical_cluster_name(account: Option<&str>, name: &str, uid: &str) -> Str
     name.chars().take(MAX_LOGICAL_NAME.saturating_sub(suffix.len())).chain(suffix.chars()).collect()
 }
 
+/// Whether `name` has the form that [`logical_cluster_name`] returns, on this server or on another one.
+#[must_use]
+pub fn is_logical_cluster_name(name: &str) -> bool {
+    let without_account = name.rsplit_once('-').filter(|(_, last)| is_account_id(last)).map_or(name, |(rest, _)| rest);
+    without_account.rsplit_once('-').is_some_and(|(_, instance)| {
+        instance.len() == INSTANCE_DIGITS && instance.bytes().all(|byte| byte.is_ascii_hexdigit())
+    })
+}
+
 /// The ID of the account that owns a cluster or a nested workspace. `None` for the account's own workspace, and for
 /// `root` and its clusters.
 #[must_use]

@@ -47,7 +47,7 @@ pub(super) fn stored(
     let edit: Option<fn(Value) -> Option<Value>> = match path.kind {
         "core/pods" => Some(pod),
         "core/secrets" if object.field("type") != Some("Opaque") => Some(secret),
-        "core/services" if object.may_contain_field("ingress") => Some(service),
+        "core/services" | "networking.k8s.io/ingresses" if object.may_contain_field("ingress") => Some(load_balancer),
         "core/persistentvolumeclaims" => Some(claim),
         _ if has_status_rules(&kind.gvk) => None,
         _ => return Ok(Some(value.clone())),
@@ -92,10 +92,10 @@ fn secret(mut secret: Value) -> Option<Value> {
     (secret["type"] != BOOTSTRAP_TOKEN_TYPE).then_some(secret)
 }
 
-/// Removes the public address of the source's load balancer.
-fn service(mut service: Value) -> Option<Value> {
-    meta::object_mut(&mut service, "status").insert("loadBalancer".into(), json!({}));
-    Some(service)
+/// Removes the source's public address from a Service or an Ingress.
+fn load_balancer(mut object: Value) -> Option<Value> {
+    meta::object_mut(&mut object, "status").insert("loadBalancer".into(), json!({}));
+    Some(object)
 }
 
 fn claim(mut claim: Value) -> Option<Value> {

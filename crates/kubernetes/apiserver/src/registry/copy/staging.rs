@@ -21,6 +21,7 @@ use crate::storage::{
     Kind, LogicalClusterKind, LogicalClusterRecord, Part, hibernation, keys, meta, no_such_cluster, store_error,
 };
 use api::account::{is_account_id, logical_cluster_name};
+use api::ingress::COPY_ANNOTATION;
 use apimachinery::auth::{GROUP_MASTERS, UserInfo};
 use apimachinery::status::ApiError;
 use bytes::Bytes;
@@ -250,6 +251,8 @@ impl NewCluster {
             let identity = [("name", name), ("uid", self.uid.as_str())];
             meta::metadata_mut(&mut object).extend(identity.map(|(key, value)| (key.to_owned(), value.into())));
             registry.validate_new(&mut context, reviewer.as_ref(), &mut object).await?;
+            // This follows the validation, which refuses the server's annotations in an account's workspace.
+            object["metadata"]["annotations"][COPY_ANNOTATION] = "true".into();
             let current = registry.storage().read_state(&target).await?;
             if current.value.is_some() {
                 return Err(ApiError::already_exists(&kind.resource().group, &kind.resource().resource, name));
