@@ -2,9 +2,12 @@
 //!
 //! The number of series does not depend on the number of clusters. Label values are `&'static str` or come from a set
 //! that is fixed at startup, so tenants cannot create series. Recording allocates only when a series is first used.
+//!
+//! [`ClusterRequests`] is separate: it holds the series that one cluster serves to its own clients.
 
 mod backups;
 mod certificates;
+mod cluster_requests;
 mod lifecycle;
 mod requests;
 mod snapshot;
@@ -14,6 +17,7 @@ mod tests;
 
 pub use backups::Backups;
 pub use certificates::Certificates;
+pub use cluster_requests::{ClusterRequestLabels, ClusterRequestTimer, ClusterRequests, OpenWatch};
 pub use lifecycle::{LabelledCounter, PhaseTracker, Phases, Stopwatches};
 pub use requests::{RequestTimer, Requests};
 pub use snapshot::Snapshot;

@@ -12,7 +12,7 @@ use std::time::Instant;
 const BUCKETS_SECONDS: [f64; 13] = [0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 10.0, 60.0];
 
 /// The code of a request that was cancelled before it had a response, as in nginx.
-const CANCELLED: u16 = 499;
+pub(crate) const CANCELLED: u16 = 499;
 
 /// The status codes that have their own series. A proxied Pod can return any code, so the others are rounded down to a
 /// multiple of 100.
@@ -81,8 +81,13 @@ pub struct RequestTimer<'a> {
 impl RequestTimer<'_> {
     /// Records the request with its HTTP status code.
     pub fn finish(mut self, code: u16) {
-        self.code = if DISTINCT_CODES.contains(&code) { code } else { code.min(500) / 100 * 100 };
+        self.code = code_label(code);
     }
+}
+
+/// Returns the value of the `code` label for an HTTP status code.
+pub(crate) fn code_label(code: u16) -> u16 {
+    if DISTINCT_CODES.contains(&code) { code } else { code.min(500) / 100 * 100 }
 }
 
 impl Drop for RequestTimer<'_> {

@@ -8,6 +8,7 @@
 //! and releases it while it waits for the client or a backend.
 
 pub(crate) mod aggregation;
+pub(crate) mod cluster_metrics;
 pub(crate) mod discovery;
 mod metrics;
 pub(crate) mod nodes;
@@ -42,6 +43,7 @@ use apimachinery::auth::USER_ANONYMOUS;
 use apimachinery::definition::{GroupResource, ResourceDefinition};
 use apimachinery::status::ApiError;
 use bytes::Bytes;
+use cluster_metrics::ClusterMetrics;
 use controller_runtime::Body;
 use discovery::Catalog;
 use futures_util::FutureExt as _;
@@ -65,6 +67,7 @@ pub(crate) struct Endpoints {
     pub(crate) authorizer: Arc<Authorizer>,
     pub(crate) catalog: Catalog,
     pub(crate) aggregator: Aggregator,
+    pub(crate) cluster_metrics: ClusterMetrics,
     /// Connect handlers, by resource and subresource.
     pub(crate) handlers: HashMap<(GroupResource, String), Arc<dyn ConnectHandler>>,
     /// Accepts the connections that nodes keep open so that the server can reach them.
@@ -133,8 +136,10 @@ impl Endpoints {
             .await;
         }
         let Some(resource) = context.info.resource.clone() else {
-            if context.info.path == "/metrics" && context.info.verb == "get" && cluster == ROOT_CLUSTER {
-                let text = metrics::render(self.registry.storage(), &self.keys);
+            if context.info.path == "/metrics"
+                && context.info.verb == "get"
+                && let Some(text) = self.render_metrics(&cluster_record)
+            {
                 return Ok(respond::with_content_type(StatusCode::OK, metrics::MEDIA_TYPE, text));
             }
             if context.info.path.starts_with(rotation::PATH_PREFIX) && cluster == ROOT_CLUSTER {
@@ -178,6 +183,14 @@ impl Endpoints {
             return Ok(response.map(|body| GuardedBody::wrap(body, prober, &self.stopping)));
         }
         Ok(response)
+    }
+
+    /// Renders `/metrics`: those of the process in `root`, and a cluster's own in a cluster. Other workspaces have none.
+    fn render_metrics(&self, cluster_record: &LogicalClusterRecord) -> Option<String> {
+        if cluster_record.name == ROOT_CLUSTER {
+            return Some(metrics::render(self.registry.storage(), &self.keys));
+        }
+        (cluster_record.kind == LogicalClusterKind::Cluster).then(|| self.cluster_metrics.render(&cluster_record.name))
     }
 
     /// Finds the extension API server for a request whose group version is not served locally.

@@ -28,13 +28,13 @@ use crate::http_util::{bodies, delivery, respond};
 use crate::options::Options;
 use crate::request::{ClusterScope, ParsedRequest, ROOT_CLUSTER, RequestContext, RequestInfo, parse};
 use crate::storage::{Reader, Storage};
-use apimachinery::auth::UserInfo;
+use apimachinery::auth::{USER_ANONYMOUS, UserInfo};
 use apimachinery::status::ApiError;
 use audit::{AuditDetails, AuditRecord, AuditRequest, Auditor};
 use controller_runtime::Body;
 use flow_control::is_long_running;
 use http::{HeaderMap, HeaderValue, Request, Response, header};
-use metrics::RequestTimer;
+use metrics::{ClusterRequestTimer, RequestTimer};
 use request_labels::RequestLabels;
 use runtime::Shutdown;
 use std::pin::pin;
@@ -92,13 +92,16 @@ impl FilterChain {
         let encoding = respond::accepted_encoding(request.headers());
         let needs_id = is_network || self.auditor_of(caller).is_some();
         let id = if needs_id { audit::id(request.headers()) } else { String::new() };
-        let mut timer = None;
-        let response = match self.handle(caller, &id, request, &mut timer).await {
+        let (mut timer, mut cluster_timer) = (None, None);
+        let mut response = match self.handle(caller, &id, request, &mut timer, &mut cluster_timer).await {
             Ok(response) => response,
             Err(error) => respond::status_error_in(encoding, &error),
         };
         if let Some(timer) = timer {
             timer.finish(response.status().as_u16());
+        }
+        if let Some(open_watch) = cluster_timer.and_then(|timer| timer.finish(response.status().as_u16())) {
+            response = response.map(|body| respond::GuardedBody::wrap(body, open_watch, &self.stopping));
         }
         let stall_timeout = self.options.request_timeout / 2;
         if !is_network {
@@ -140,6 +143,7 @@ impl FilterChain {
         id: &str,
         mut request: Request<Body>,
         timer: &mut Option<RequestTimer<'a>>,
+        cluster_timer: &mut Option<ClusterRequestTimer>,
     ) -> Result<Response<Body>, ApiError> {
         let mut parsed = self.parse_and_start_timer(caller, &request, timer)?;
         let mut route = parsed.initializer.take().map(|path| WorkspaceRoute::Initializer(*path));
@@ -174,6 +178,10 @@ impl FilterChain {
             if let Some(response) = Box::pin(forwarder.forward(caller, id, destination, &mut request)).await? {
                 return Ok(response);
             }
+        }
+        // An anonymous client can name any cluster, and must not keep its metrics in memory.
+        if !matches!(caller, Caller::Local(_)) && user.as_ref().is_ok_and(|user| user.name != USER_ANONYMOUS) {
+            *cluster_timer = self.endpoints.cluster_metrics.start(&info);
         }
         if let Some(route) = route {
             request.extensions_mut().insert(route);

@@ -1,4 +1,4 @@
-//! `/metrics`: the metrics of this process, in the Prometheus text format.
+//! The operator's `/metrics`: the metrics of this process, in the Prometheus text format.
 //!
 //! Only the operator's cluster `root` serves it, because the values cover all clusters that the process hosts.
 

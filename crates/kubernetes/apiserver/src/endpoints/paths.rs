@@ -12,8 +12,8 @@ use serde_json::json;
 use std::sync::Arc;
 
 /// Version of the Kubernetes API that is served.
-const MINOR_VERSION: &str = "36";
-const GIT_VERSION: &str = concat!("v1.36.0+socialweb-computer.", env!("CARGO_PKG_VERSION"));
+pub(super) const MINOR_VERSION: &str = "36";
+pub(super) const GIT_VERSION: &str = concat!("v1.36.0+socialweb-computer.", env!("CARGO_PKG_VERSION"));
 /// The media type of OpenAPI v2 in protobuf. Clients also send the older spelling, whose `@` is not valid in a media
 /// type.
 const OPENAPI_PROTOBUF: &str = "application/com.github.proto-openapi.spec.v2.v1.0+protobuf";

@@ -289,6 +289,7 @@ impl ServerBuilder {
                 node_certificate_lifetime: options.node_certificate_lifetime,
             },
             max_body_bytes: options.max_body_bytes,
+            cluster_metrics: Default::default(),
             rbac_write_locks: KeyedMutex::default(),
             stopping: stopping.clone(),
             registry,

@@ -108,12 +108,14 @@ async fn process_metrics_are_served_only_in_root() {
     let response = get(&env.admin("root").await, "/metrics").await;
     assert_eq!(response.status, 200);
     assert!(response.headers["content-type"].to_str().unwrap().starts_with("text/plain; version=0.0.4"));
+    let of_cluster = get(&env.admin("a").await, "/clusters/a/metrics").await;
+    assert_eq!(of_cluster.status, 200);
     for name in ["process_resident_memory_bytes", "process_open_fds", "process_threads", "tokio_alive_tasks"] {
+        assert!(!of_cluster.text().contains(name), "{name}");
         let text = response.text();
         let line = text.lines().find(|line| line.starts_with(&format!("{name} ")));
         let value: u64 = line.and_then(|line| line.rsplit(' ').next()?.parse().ok()).expect(name);
         assert!(value > 0, "{name}");
     }
-    assert_eq!(get(&env.admin("a").await, "/clusters/a/metrics").await.status, 404);
     assert_eq!(get(&env.user("root", "bob", &[]).await, "/metrics").await.status, 403);
 }

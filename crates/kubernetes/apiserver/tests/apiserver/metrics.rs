@@ -63,3 +63,38 @@ async fn names_that_tenants_choose_create_no_series() {
     assert_eq!(rounds[1], rounds[2]);
     assert!(rounds[2].iter().any(|series| series.contains(r#"resource="other",code="200""#)));
 }
+
+#[tokio::test]
+async fn a_cluster_reports_only_its_own_requests() {
+    let env = start().await;
+    for cluster in ["a", "b"] {
+        env.create_cluster(cluster).await;
+    }
+    let (a, b) = (env.admin("a").await, env.admin("b").await);
+    let path = "/api/v1/namespaces/default/configmaps";
+    for expected in [201, 409, 409] {
+        assert_eq!(post(&a, path, json!({"metadata": {"name": "x"}})).await.status, expected);
+    }
+    assert_eq!(get(&b, "/apis/apps/v1/deployments").await.status, 200);
+    assert_eq!(get(&env.anonymous(), "/clusters/a/api/v1/secrets").await.status, 403);
+    assert_eq!(get(&b, "/clusters/a/api/v1/secrets").await.status, 401);
+
+    let text = get(&env.user("a", "prometheus", &["system:monitoring"]).await, "/metrics").await.text();
+    let labels = r#"component="apiserver",group="",resource="configmaps",scope="resource",subresource="",verb="POST",version="v1""#;
+    for line in [
+        format!(r#"apiserver_request_total{{code="201",{labels}}} 1"#),
+        format!(r#"apiserver_request_total{{code="409",{labels}}} 2"#),
+        format!("apiserver_request_duration_seconds_count{{{labels}}} 3"),
+        // The scrape itself.
+        r#"apiserver_current_inflight_requests{request_kind="readOnly"} 1"#.to_owned(),
+    ] {
+        assert!(text.lines().any(|found| found == line), "{line} is not in:\n{text}");
+    }
+    for foreign in ["deployments", "secrets", "socialweb_", "process_"] {
+        assert!(!text.contains(foreign), "{foreign} is in:\n{text}");
+    }
+    assert!(!get(&b, "/metrics").await.text().contains("configmaps"));
+    assert_eq!(get(&env.user("a", "bob", &[]).await, "/metrics").await.status, 403);
+    assert_eq!(get(&b, "/clusters/a/metrics").await.status, 401);
+    assert_eq!(get(&b, "/clusters/root/metrics").await.status, 401);
+}

@@ -48,7 +48,8 @@ fn scaling_and_wakes_are_reported_without_cluster_names() -> Result<()> {
 
     let text = scrape(&root)?;
     ensure!(!text.contains("observed"), "a series names the cluster:\n{text}");
-    kubectl.run(&["get", "--raw", "/metrics"])?.expect_error("NotFound")?;
+    let own = scrape(&kubectl)?;
+    ensure!(own.contains("apiserver_request_total{") && !own.contains("socialweb_"), "the cluster's metrics:\n{own}");
     env.run(&["cluster", "delete", "observed"])?;
     wait_for(&root, r#"socialweb_clusters{phase="Ready"}"#, |value| value == 0.0)?;
     env.wait_for_no_machines()?;
