@@ -209,7 +209,7 @@ async fn output_and_exit_code_are_reported(node: &TestNode) {
     let id = node.start(&spec).await;
     let status = node.wait(&id).await;
     assert_eq!((status.code, status.signal, status.oom_killed), (7, None, false));
-    assert_eq!(node.log(&spec, Some(Stream::Stdout)).await, "hello\nend\n");
+    assert_eq!(node.log(&spec, Some(Stream::Stdout)).await, "hello\nend");
     assert_eq!(node.log(&spec, Some(Stream::Stderr)).await, "bad\n");
     assert!(!node.runtime.is_running(&id));
     assert!(matches!(node.runtime.exec(&id, &ExecSpec::default()).await, Err(Error::NotRunning(_))));

@@ -6,7 +6,7 @@
 use crate::boot::drives::{self, UserData};
 use crate::boot::modules::Modules;
 use crate::boot::{init, limits, machine_id, service, template};
-use crate::container::RuntimeOptions;
+use crate::container::{RuntimeOptions, logs};
 use crate::image::{ImageOptions, Images};
 use crate::link::{self, Bidder};
 use crate::net::link::{UplinkConfig, set_up_uplink};
@@ -18,6 +18,9 @@ use std::time::Duration;
 
 /// How long to wait for the seed drive.
 const DRIVE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The kubelet's directory of container logs, in which log collectors read them.
+const LOG_ROOT: &str = "/var/log/pods";
 
 /// The system on which the agent runs.
 #[derive(Clone, Copy, Debug)]
@@ -63,6 +66,7 @@ impl LocalImages {
 }
 
 pub(super) async fn run(platform: Platform) -> Result<Bootstrap, BoxError> {
+    create_log_directories(platform).map_err(|error| format!("cannot set up /var/log: {error}"))?;
     limits::raise();
     // Only shared mounts propagate to and from containers.
     mount_change("/", MountPropagationFlags::SHARED | MountPropagationFlags::REC)
@@ -71,6 +75,18 @@ pub(super) async fn run(platform: Platform) -> Result<Bootstrap, BoxError> {
         Platform::NodeImage => on_node_image().await,
         Platform::Systemd => under_systemd().await,
     }
+}
+
+fn create_log_directories(platform: Platform) -> std::io::Result<()> {
+    // The node image's root file system is in memory. A symlink to the disk would not resolve in a Pod that mounts
+    // only /var/log.
+    if matches!(platform, Platform::NodeImage) {
+        let on_disk = Path::new(init::STATE_DIR).join("log");
+        std::fs::create_dir_all(&on_disk)?;
+        std::fs::create_dir_all("/var/log")?;
+        rustix::mount::mount_bind(&on_disk, "/var/log")?;
+    }
+    std::fs::create_dir_all(logs::link_directory(Path::new(LOG_ROOT)))
 }
 
 async fn on_node_image() -> Result<Bootstrap, BoxError> {
@@ -115,6 +131,6 @@ async fn under_systemd() -> Result<Bootstrap, BoxError> {
 /// Returns the options of a container runtime that changes no cgroup above `top_cgroup`.
 fn runtime_options(top_cgroup: &Path) -> RuntimeOptions {
     let state_dir = Path::new(init::STATE_DIR);
-    let options = RuntimeOptions::new(state_dir.join("run"), state_dir.join("logs"), top_cgroup.join("pods"));
+    let options = RuntimeOptions::new(state_dir.join("run"), LOG_ROOT, top_cgroup.join("pods"));
     RuntimeOptions { cgroup_mount: top_cgroup.to_owned(), ..options }
 }

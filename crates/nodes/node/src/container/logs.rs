@@ -3,6 +3,7 @@
 
 mod format;
 mod reader;
+mod retention;
 mod writer;
 
 #[cfg(test)]
@@ -12,6 +13,7 @@ use std::path::{Path, PathBuf};
 
 pub use format::Stream;
 pub use reader::{LogOptions, LogStream, read};
+pub(crate) use retention::{PodLogs, link_directory};
 pub(super) use writer::LogWriter;
 
 /// Returns the log path of a container. `attempt` is the container's restart count.

@@ -18,6 +18,7 @@ use super::start::{self, StartJob};
 use super::stop::{self, StopJob};
 use super::{probe, start::pod_ip};
 use crate::container::ExitStatus;
+use crate::container::logs::PodLogs;
 use futures_util::FutureExt;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::Pod;
@@ -205,6 +206,15 @@ fn to_unsigned(duration: SignedDuration) -> Duration {
 impl Worker {
     fn uid(&self) -> String {
         self.pod.metadata.uid.clone().unwrap_or_default()
+    }
+
+    fn logs(&self) -> PodLogs {
+        PodLogs {
+            log_root: self.context.log_root.clone(),
+            namespace: self.pod.metadata.namespace.clone().unwrap_or_default(),
+            pod: self.pod.metadata.name.clone().unwrap_or_default(),
+            uid: self.uid(),
+        }
     }
 
     fn container_mut(&mut self, name: &str) -> &mut ContainerState {
@@ -422,16 +432,10 @@ impl Worker {
         let uid = self.uid();
         self.context.pod_views.remove(&uid);
         sandbox::tear_down(&self.context, &uid, std::mem::take(&mut self.sandbox)).await;
-        let metadata = &self.pod.metadata;
-        let log_dir = crate::container::logs::pod_directory(
-            &self.context.log_root,
-            metadata.namespace.as_deref().unwrap_or_default(),
-            metadata.name.as_deref().unwrap_or_default(),
-            &uid,
-        );
+        let logs = self.logs();
         let dir = self.context.pod_dir(&uid);
         let _ = runtime::spawn_blocking(move || {
-            let _ = os_linux::tree::remove(&log_dir);
+            logs.remove();
             let _ = os_linux::tree::remove(&dir);
         })
         .await;

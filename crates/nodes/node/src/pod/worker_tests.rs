@@ -33,6 +33,9 @@ struct FakeApi {
     status: Mutex<Value>,
     /// Number of status writes to fail.
     remaining_failures: AtomicU32,
+    /// If set, requests for the Pod are forbidden, and a list returns these Pods.
+    forbidden_with_list: Mutex<Option<Value>>,
+    forbidden_count: watch::Sender<u32>,
     deleted: watch::Sender<bool>,
     status_updates: watch::Sender<Value>,
 }
@@ -44,7 +47,13 @@ impl Transport for FakeApi {
         let mut response = json!({"metadata": {"name": "x"}});
         let mut code = http::StatusCode::OK;
         let decrement = |left: u32| left.checked_sub(1);
-        if !path.ends_with("/pods/p/status") {
+        if let Some(pods) = self.forbidden_with_list.lock().clone().filter(|_| path.contains("/pods")) {
+            response = json!({"metadata": {}, "items": pods});
+            if path.contains("/pods/p") {
+                code = http::StatusCode::FORBIDDEN;
+                self.forbidden_count.send_modify(|count| *count += 1);
+            }
+        } else if !path.ends_with("/pods/p/status") {
             if path.ends_with("/pods/p") && request.method() == http::Method::DELETE {
                 self.deleted.send_replace(true);
             }
@@ -266,6 +275,21 @@ async fn a_pod_runs_restarts_and_is_deleted() {
     harness.desired.send_modify(|desired| desired.removed_from_api = true);
     tokio::time::timeout(TIMEOUT, harness.task).await.unwrap().unwrap();
     assert!(!harness.dir.path().join("pods/u").exists());
+}
+
+#[tokio::test]
+async fn a_forbidden_status_write_is_retried_only_while_the_pod_exists() {
+    let pod_with_uid = |uid: &str| json!([{"metadata": {"name": "p", "uid": uid}}]);
+    for (pods, is_retried) in [(pod_with_uid("u"), true), (pod_with_uid("replacement"), false), (json!([]), false)] {
+        let harness = start_worker(single_container_spec("Always"), false);
+        harness.wait_for_status("Running", |status| status["phase"] == "Running").await;
+        *harness.api.forbidden_with_list.lock() = Some(pods.clone());
+        harness.update_pod(|pod| pod.metadata.generation = Some(2));
+        let mut count = harness.api.forbidden_count.subscribe();
+        let timeout = if is_retried { TIMEOUT } else { Duration::from_millis(500) };
+        let retried = tokio::time::timeout(timeout, count.wait_for(|count| *count > 5)).await.is_ok();
+        assert_eq!(retried, is_retried, "{pods}");
+    }
 }
 
 #[tokio::test]

@@ -41,7 +41,7 @@ fn logs_are_served_at_zero_nodes_and_after_a_restart() -> Result<()> {
     kubectl.wait(&["job/report"], "--for=condition=Complete")?;
     let logs_from_node = read_logs(&kubectl)?;
     ensure!(
-        logs_from_node[..4] == ["one\n\ntwo words\nend\n", "two words\nend\n", "on", "prepared\n"],
+        logs_from_node[..4] == ["one\n\ntwo words\nend", "two words\nend", "on", "prepared\n"],
         "the node returned wrong logs: {logs_from_node:?}"
     );
     let pod = kubectl.output(&["get", "pods", "--output=jsonpath=--bound-object-name={.items[0].metadata.name}"])?;

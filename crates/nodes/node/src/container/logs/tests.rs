@@ -56,10 +56,10 @@ async fn records_have_a_timestamp_and_stream_and_finish_flushes() {
         (Stream::Stdout, true, b"one"),
         (Stream::Stderr, true, b"bad"),
         (Stream::Stdout, true, b"two"),
-        (Stream::Stdout, true, b"end"),
+        (Stream::Stdout, false, b"end"),
     ];
     assert_eq!(records, expected);
-    assert_eq!(read_log(&log, LogOptions::default()).await, "one\nbad\ntwo\nend\n");
+    assert_eq!(read_log(&log, LogOptions::default()).await, "one\nbad\ntwo\nend");
     let stderr = LogOptions { stream: Some(Stream::Stderr), ..LogOptions::default() };
     assert_eq!(read_log(&log, stderr).await, "bad\n");
 }
@@ -182,4 +182,13 @@ async fn tail_excludes_lines_that_are_written_during_the_request() {
     let stream = read(&log, options, log_complete, FOLLOW_INTERVAL).await.unwrap();
     LogWriter::open(&log, 1 << 20, 3).unwrap().write(Stream::Stdout, b"later\n").unwrap();
     assert_eq!(read_to_string(stream).await, "line 2\n");
+}
+
+#[test]
+fn a_rotated_file_has_the_name_that_the_kubelet_gives_it() {
+    let directory = tempfile::tempdir().unwrap();
+    let files = list_files(&write_log(directory.path(), 2, 50)).unwrap();
+    let [rotated, _current] = files.as_slice() else { panic!("expected one rotation: {files:?}") };
+    let name = rotated.file_name().unwrap().to_str().unwrap();
+    assert!(jiff::civil::DateTime::strptime("3.log.%Y%m%d-%H%M%S", name).is_ok(), "{name}");
 }

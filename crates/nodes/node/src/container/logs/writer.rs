@@ -18,6 +18,8 @@ pub(in crate::container) struct LogWriter {
     file_bytes: u64,
     max_bytes: u64,
     max_files: usize,
+    /// The time of the latest rotation, in Unix seconds.
+    rotated_at: Option<i64>,
     partial_stdout: Vec<u8>,
     partial_stderr: Vec<u8>,
 }
@@ -36,6 +38,7 @@ impl LogWriter {
             file_bytes,
             max_bytes,
             max_files,
+            rotated_at: None,
             partial_stdout: Vec::new(),
             partial_stderr: Vec::new(),
         })
@@ -68,14 +71,14 @@ impl LogWriter {
         self.append_and_rotate(&out)
     }
 
-    /// Flushes unterminated lines.
+    /// Flushes unterminated lines as partial records, to which readers add no newline.
     pub(in crate::container) fn finish(&mut self) -> io::Result<()> {
         let mut out = Vec::new();
         for (stream, partial_line) in
             [(Stream::Stdout, &mut self.partial_stdout), (Stream::Stderr, &mut self.partial_stderr)]
         {
             if !partial_line.is_empty() {
-                write_line(&mut out, Timestamp::now(), stream, true, &std::mem::take(partial_line));
+                write_line(&mut out, Timestamp::now(), stream, false, &std::mem::take(partial_line));
             }
         }
         self.append_and_rotate(&out)
@@ -104,7 +107,10 @@ impl LogWriter {
     }
 
     fn rotate(&mut self) -> io::Result<()> {
-        let timestamp = Timestamp::now().strftime("%Y%m%d-%H%M%S.%9f").to_string();
+        let now = Timestamp::now();
+        // The kubelet's names have whole seconds. Further files of the same second get a fraction, and sort after it.
+        let is_same_second = self.rotated_at.replace(now.as_second()) == Some(now.as_second());
+        let timestamp = now.strftime(if is_same_second { "%Y%m%d-%H%M%S.%9f" } else { "%Y%m%d-%H%M%S" }).to_string();
         let mut rotated_path = self.path.clone().into_os_string();
         rotated_path.push(format!(".{timestamp}"));
         fs::rename(&self.path, rotated_path)?;

@@ -5,7 +5,7 @@ use crate::pod::ephemeral::{as_container, ephemeral_containers};
 use crate::pod::model::{Phase, Role, containers};
 use crate::pod::status::{build_status, waiting_reason};
 use crate::pod::views::{ContainerView, PodView};
-use controller_runtime::{ApiKind, DeleteOptions, Patch};
+use controller_runtime::{ApiKind, ClientError, DeleteOptions, ListOptions, Patch};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
 use serde_json::{Value, json};
@@ -86,6 +86,9 @@ impl Worker {
                 !error.is_conflict()
             }
             Err(error) => {
+                if self.failed_because_pod_is_gone(&error).await {
+                    return true;
+                }
                 tracing::warn!(pod = name, error = runtime::error_chain(&error), "cannot write a Pod's status");
                 // Retrying an invalid status would fail again.
                 error.is_invalid()
@@ -120,10 +123,27 @@ impl Worker {
             Ok(()) => true,
             Err(error) if error.is_not_found() => true,
             Err(error) => {
-                tracing::warn!(pod = name, error = runtime::error_chain(&error), "cannot delete a Pod");
-                false
+                let is_gone = self.failed_because_pod_is_gone(&error).await;
+                if !is_gone {
+                    tracing::warn!(pod = name, error = runtime::error_chain(&error), "cannot delete a Pod");
+                }
+                is_gone
             }
         }
+    }
+
+    /// Whether a request failed because the Pod has been deleted or replaced, and the watch has yet to report that. A
+    /// node may access only its own Pods, so it gets "forbidden" for a missing one, as it does from admission control.
+    async fn failed_because_pod_is_gone(&self, error: &ClientError) -> bool {
+        if !(error.is_forbidden() || error.is_invalid() || error.is_conflict()) {
+            return false;
+        }
+        let metadata = &self.pod.metadata;
+        let (namespace, name) =
+            (metadata.namespace.as_deref().unwrap_or_default(), metadata.name.as_deref().unwrap_or_default());
+        let selector = ListOptions::fields(format!("spec.nodeName={},metadata.name={name}", self.context.node_name));
+        let listed = self.context.client.list::<Pod>(namespace, &selector).await;
+        listed.is_ok_and(|pods| pods.iter().all(|pod| pod.metadata.uid != metadata.uid))
     }
 }
 

@@ -4,7 +4,7 @@
 //! message in which such a task returns its result.
 
 use super::{ProbeKind, Report, Worker, to_signed};
-use crate::container::{ExitStatus, logs};
+use crate::container::ExitStatus;
 use crate::pod::model::{Phase, SandboxPhase, Terminated, find_container};
 use crate::pod::plan::{
     MAX_GRACE_SECONDS, crash_backoff, grace_period_seconds, is_finished, is_terminating, should_restart, start_backoff,
@@ -49,6 +49,8 @@ impl Worker {
                 observed.phase = Phase::Waiting { reason: reason.to_owned(), message };
             }
             Report::ProcessStartFailed { name, message } => {
+                let update_logs = self.update_logs(&name, None);
+                self.spawn(update_logs);
                 self.container_mut(&name).restart_cause = None;
                 self.record_termination(
                     &name,
@@ -90,10 +92,10 @@ impl Worker {
         let message_path = termination_message_file(&self.context.pod_dir(&self.uid()), name, attempt);
         let (context, reports, name) = (self.context.clone(), self.reports.clone(), name.to_owned());
         let uid = self.uid();
-        let [namespace, pod_name] =
-            [&self.pod.metadata.namespace, &self.pod.metadata.name].map(|text| text.as_deref().unwrap_or_default());
-        let log_path = logs::path(&context.log_root, namespace, pod_name, &uid, &name, attempt);
+        let log_path = self.logs().path(&name, attempt);
+        let update_logs = self.update_logs(&name, Some(id.clone()));
         self.spawn(async move {
+            update_logs.await;
             let status = context.engine.wait(&id).await;
             let mut message =
                 stop::read_termination_message(&message_path, context.options.max_termination_message_bytes).await;
@@ -108,6 +110,19 @@ impl Worker {
             }
             let _ = reports.send(Report::Exited { name, id, status, message }).await;
         });
+    }
+
+    /// Returns a task that links to the log of a container's current attempt, if that has an ID, and removes the logs of
+    /// old attempts.
+    fn update_logs(&self, name: &str, container_id: Option<String>) -> impl Future<Output = ()> + Send + use<> {
+        let (logs, name, attempt) = (self.logs(), name.to_owned(), self.state.container(name).restart_count);
+        let update = move || {
+            if let Some(Err(error)) = container_id.map(|id| logs.link(&name, attempt, &id)) {
+                tracing::warn!(pod = logs.pod, container = name, %error, "cannot link to a container's log");
+            }
+            logs.remove_old_attempts(&name, attempt);
+        };
+        async move { drop(runtime::spawn_blocking(update).await) }
     }
 
     fn on_exited(&mut self, name: &str, id: &str, status: Option<ExitStatus>, message: String, now: Timestamp) {
