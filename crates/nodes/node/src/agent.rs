@@ -21,6 +21,7 @@ use futures_util::FutureExt;
 use node_api::BootConfig;
 use runtime::BoxError;
 use std::convert::Infallible;
+use std::net::Ipv4Addr;
 use std::sync::Arc;
 use tokio::task::JoinSet;
 
@@ -30,7 +31,9 @@ struct JoinedNode {
     transport: Arc<NodeTransport>,
     client: Client,
     machine: MachineInfo,
+    ip: Ipv4Addr,
     pod_cidr: Cidr,
+    cluster_cidr: Cidr,
 }
 
 /// The agent's long-running tasks.
@@ -78,7 +81,8 @@ async fn run_tasks(platform: Platform) -> Result<Infallible, BoxError> {
     let pod_cidr: Cidr = config.pod_cidr.parse()?;
     // VMs behind QEMU's NAT all have the same `eth0` address, so the node advertises the gateway address of its Pods.
     let node_ip = pod_cidr.nth(1).ok_or("the Pod range has no gateway")?;
-    network::join_cluster_network(config.cluster_cidr.parse()?, node_ip)
+    let cluster_cidr: Cidr = config.cluster_cidr.parse()?;
+    network::join_cluster_network(cluster_cidr, node_ip)
         .map_err(|error| format!("cannot join the cluster's network: {error}"))?;
     let log_root = runtime_options.log_root.clone();
     let runtime = Runtime::open(runtime_options)?;
@@ -88,7 +92,8 @@ async fn run_tasks(platform: Platform) -> Result<Infallible, BoxError> {
     let client_options = ClientOptions { user_agent: "socialweb-node", ..ClientOptions::default() };
     let client = Client::with_options(transport.clone(), config.cluster.as_str(), client_options);
     let machine = MachineInfo::observe(node_ip.to_string(), init::STATE_DIR);
-    let node = JoinedNode { config, transport: transport.clone(), client, machine, pod_cidr };
+    let node =
+        JoinedNode { config, transport: transport.clone(), client, machine, ip: node_ip, pod_cidr, cluster_cidr };
     let node_options = NodeOptions::default();
     let node_uid = join::register(&node, &node_options).await?;
     console::report_ready();

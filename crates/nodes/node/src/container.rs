@@ -4,6 +4,7 @@
 mod cgroup;
 #[allow(clippy::module_inception)]
 mod container;
+pub(crate) mod counters;
 mod error;
 mod file_systems;
 mod launch;

@@ -116,6 +116,7 @@ pub(crate) fn build_status(config: &BootConfig, machine: &MachineInfo, options: 
             {"type": "InternalIP", "address": machine.internal_ip},
             {"type": "Hostname", "address": config.node_name},
         ],
+        "daemonEndpoints": {"kubeletEndpoint": {"Port": node_api::stats::KUBELET_PORT}},
         "conditions": [
             condition("MemoryPressure", "False", "KubeletHasSufficientMemory", "kubelet has sufficient memory available"),
             if machine.has_disk_pressure {

@@ -5,7 +5,6 @@ mod frames;
 mod reply;
 mod route;
 mod service;
-mod stats;
 
 #[cfg(test)]
 mod tests;

@@ -33,7 +33,7 @@ pub(super) async fn start(node: &JoinedNode, tasks: &mut Tasks) -> Result<(Netwo
     let network_config = NetworkConfig {
         node_name: config.node_name.clone(),
         pod_cidr: node.pod_cidr,
-        cluster_cidr: config.cluster_cidr.parse()?,
+        cluster_cidr: node.cluster_cidr,
         service_cidr: config.service_cidr.parse()?,
         cluster_domain: config.cluster_domain.clone(),
         cluster_dns,

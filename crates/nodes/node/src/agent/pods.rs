@@ -1,4 +1,4 @@
-//! Starts the tasks that run Pods, manage their images, and serve logs and exec.
+//! Starts the tasks that run Pods, manage their images, and serve logs, exec and metrics.
 
 use super::bootstrap::LocalImages;
 use super::{JoinedNode, Tasks};
@@ -7,6 +7,7 @@ use crate::container::Runtime;
 use crate::control_plane::ControlPlane;
 use crate::events::Recorder;
 use crate::image::ImageManager;
+use crate::kubelet::{self, Kubelet};
 use crate::net::controller::NetworkController;
 use crate::net::pods::PodNetworks;
 use crate::pod::context::{Context, PodOptions};
@@ -35,17 +36,6 @@ pub(super) fn start(node: &JoinedNode, tasks: &mut Tasks, dependencies: Dependen
     let state_dir = Path::new(init::STATE_DIR);
     let control_plane = ControlPlane::new(client.clone(), &config.node_name);
 
-    let pod_views = PodViews::default();
-    // The tunnel is a connection that the node opens, over which the API server sends log and exec requests.
-    let tunnel_handler = TunnelHandler {
-        runtime: runtime.clone(),
-        pod_views: pod_views.clone(),
-        log_root: log_root.clone(),
-        usage: Default::default(),
-    };
-    tasks
-        .spawn("tunnel", tunnel::run(config.clone(), node.transport.clone(), tunnel_handler, TunnelOptions::default()));
-
     let images =
         Arc::new(ImageManager::new(config.clone(), control_plane.clone(), state_dir, local_images.store.clone()));
     let (images_imported_tx, images_imported) = watch::channel(false);
@@ -58,11 +48,11 @@ pub(super) fn start(node: &JoinedNode, tasks: &mut Tasks, dependencies: Dependen
     let context = Context {
         persistent_volumes: Some(PersistentVolumes::start(control_plane, recorder.clone())),
         client: client.clone(),
-        engine: Arc::new(NodeEngine { runtime, images, images_imported }),
+        engine: Arc::new(NodeEngine { runtime: runtime.clone(), images, images_imported }),
         pod_networks: Some(Arc::new(pod_networks)),
         network: Some(network),
         recorder,
-        pod_views,
+        pod_views: PodViews::default(),
         options: PodOptions::default(),
         node_name: config.node_name.clone(),
         host_ip: machine.internal_ip.clone(),
@@ -73,5 +63,13 @@ pub(super) fn start(node: &JoinedNode, tasks: &mut Tasks, dependencies: Dependen
         pods_dir: state_dir.join("pods"),
         log_root,
     };
-    tasks.spawn("pods", manager::run(Arc::new(context)));
+    let context = Arc::new(context);
+    let kubelet = Kubelet::new(context.clone(), runtime.clone(), machine.clone());
+    tasks.spawn("kubelet-port", kubelet::server::run(kubelet.clone(), node.ip, node.cluster_cidr));
+    // The tunnel is a connection that the node opens, over which the API server sends log and exec requests.
+    let tunnel_handler =
+        TunnelHandler { runtime, pod_views: context.pod_views.clone(), log_root: context.log_root.clone(), kubelet };
+    tasks
+        .spawn("tunnel", tunnel::run(config.clone(), node.transport.clone(), tunnel_handler, TunnelOptions::default()));
+    tasks.spawn("pods", manager::run(context));
 }

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use super::{Error, Resources};
 
 /// Controllers to enable in every ancestor of a container's cgroup.
-const CONTROLLERS: &[&str] = &["cpu", "memory", "pids"];
+const CONTROLLERS: &[&str] = &["cpu", "io", "memory", "pids"];
 
 /// The period of the CPU quota.
 const CPU_PERIOD_MICROSECONDS: u32 = 100_000;
@@ -185,10 +185,10 @@ fn write_existing(path: &Path, text: &str) -> io::Result<()> {
     std::fs::OpenOptions::new().write(true).open(path)?.write_all(text.as_bytes())
 }
 
-fn read_or_empty(path: &Path) -> String {
+pub(super) fn read_or_empty(path: &Path) -> String {
     std::fs::read_to_string(path).unwrap_or_default()
 }
 
-fn stat_value(text: &str, key: &str) -> u64 {
+pub(super) fn stat_value(text: &str, key: &str) -> u64 {
     text.lines().find_map(|line| line.strip_prefix(key)?.strip_prefix(' ')?.trim().parse().ok()).unwrap_or(0)
 }

@@ -253,6 +253,11 @@ impl Runtime {
         Ok(cgroup::read_usage(&self.get(id)?.cgroup))
     }
 
+    /// Returns the cgroup directory and the process ID of a running container.
+    pub(crate) fn cgroup_and_pid(&self, id: &str) -> Option<(PathBuf, i32)> {
+        self.running_container(id).ok().map(|container| (container.cgroup.clone(), container.pid))
+    }
+
     /// Returns the resource usage of the whole machine.
     pub(crate) fn node_usage(&self) -> Usage {
         cgroup::read_usage(&self.inner.options.cgroup_mount)

@@ -1,5 +1,7 @@
-//! Snapshots of Pod state that workers publish for logs, exec, attach and port forwarding.
+//! Snapshots of Pod state that workers publish for logs, exec, attach, port forwarding and metrics.
 
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::Pod;
 use parking_lot::RwLock;
 use std::collections::{BTreeMap, HashMap};
 use std::path::PathBuf;
@@ -10,6 +12,8 @@ use std::sync::Arc;
 pub(crate) struct ContainerView {
     /// The container ID, if it is running.
     pub(crate) id: Option<String>,
+    /// The start time, if it is running.
+    pub(crate) started_at: Option<Timestamp>,
     /// The restart count.
     pub(crate) attempt: u32,
     /// Whether the container has ever started.
@@ -20,11 +24,23 @@ pub(crate) struct ContainerView {
     pub(crate) tty: bool,
     /// Whether it reads standard input.
     pub(crate) stdin: bool,
+    /// The results of the probes that have run, across restarts.
+    pub(crate) probes: Vec<ProbeCounts>,
+}
+
+/// The results of one probe.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct ProbeCounts {
+    /// `Startup`, `Liveness` or `Readiness`.
+    pub(crate) type_: &'static str,
+    pub(crate) successful: u64,
+    pub(crate) failed: u64,
 }
 
 /// The published state of a Pod.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct PodView {
+    pub(crate) pod: Arc<Pod>,
     pub(crate) namespace: String,
     pub(crate) name: String,
     /// The path of the network namespace, or `None` for the node's network.

@@ -16,6 +16,7 @@ use super::resize::allocated_resources;
 use super::sandbox::{self, PodSandbox, TokenCache};
 use super::start::{self, StartJob};
 use super::stop::{self, StopJob};
+use super::views::ProbeCounts;
 use super::{probe, start::pod_ip};
 use crate::container::ExitStatus;
 use crate::container::logs::PodLogs;
@@ -114,6 +115,8 @@ struct Worker {
     reports: mpsc::Sender<Report>,
     cancellations: BTreeMap<String, Arc<Notify>>,
     probes: BTreeMap<String, Vec<(ProbeKind, AbortHandle)>>,
+    /// The results of each container's probes.
+    probe_counts: BTreeMap<String, Vec<ProbeCounts>>,
     written_status: Option<Value>,
     status_written_at: tokio::time::Instant,
     /// Whether the Pod was in a terminal phase before this worker started.
@@ -139,6 +142,7 @@ pub(crate) async fn run(context: Arc<Context>, mut desired: watch::Receiver<Desi
         reports,
         cancellations: BTreeMap::new(),
         probes: BTreeMap::new(),
+        probe_counts: BTreeMap::new(),
         written_status: None,
         status_written_at: tokio::time::Instant::now(),
         already_terminal,

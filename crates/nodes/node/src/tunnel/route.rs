@@ -1,6 +1,7 @@
 //! Parses the paths and queries of the requests that the API server sends over the *tunnel*, a connection that the node
-//! keeps open in place of a kubelet port.
+//! keeps open.
 
+use crate::kubelet::Endpoint;
 use serde::de::DeserializeOwned;
 
 /// The Pod or container that a request addresses.
@@ -20,6 +21,8 @@ pub(super) enum Route {
     /// Writes the cached data of all persistent volumes to their disks.
     Flush,
     Stats,
+    /// The kubelet's metrics and stats, for `nodes/proxy`.
+    Kubelet(Endpoint),
     Logs(Target),
     Exec(Target),
     Attach(Target),
@@ -40,6 +43,7 @@ pub(super) fn parse_route(path: &str) -> Option<Route> {
         // Kubelet endpoints have their own prefix, because any user of `nodes/proxy` can reach them.
         ["healthz"] | ["kubelet", "healthz"] => Some(Route::Health),
         ["stats"] | ["kubelet", "usage"] => Some(Route::Stats),
+        ["kubelet", ..] => Endpoint::from_path(path.strip_prefix("/kubelet")?).map(Route::Kubelet),
         ["flush"] => Some(Route::Flush),
         ["logs", namespace, pod, uid, container] => Some(Route::Logs(target(namespace, pod, uid, container))),
         ["exec", namespace, pod, uid, container] => Some(Route::Exec(target(namespace, pod, uid, container))),

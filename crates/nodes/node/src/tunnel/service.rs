@@ -1,4 +1,4 @@
-//! Handles the API server's requests: logs, exec, attach, port forwarding, CONNECT, usage and health checks.
+//! Handles the API server's requests: logs, exec, attach, port forwarding, CONNECT, metrics and health checks.
 //!
 //! The requests arrive over the *tunnel*, a connection that the node opens to the API server. A *view* is the latest
 //! published state of a Pod or container.
@@ -8,9 +8,9 @@
 
 use super::reply::{Body, error_response, full_response, streaming_response};
 use super::route::{Route, Target, parse_options, parse_route, query_parameter};
-use super::stats::UsageSampler;
 use super::{dial, frames};
 use crate::container::{ExecSpec, Runtime, logs};
+use crate::kubelet::Kubelet;
 use crate::pod::views::{ContainerView, PodView, PodViews};
 use bytes::Bytes;
 use futures_util::StreamExt;
@@ -20,6 +20,7 @@ use hyper_util::rt::TokioIo;
 use jiff::{SignedDuration, Timestamp};
 use node_api::tunnel::{ExecOptions, LogOptions};
 use std::path::PathBuf;
+use std::sync::Arc;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 /// Number of output chunks buffered for a slow client.
@@ -33,7 +34,7 @@ pub(crate) struct TunnelHandler {
     pub(crate) runtime: Runtime,
     pub(crate) pod_views: PodViews,
     pub(crate) log_root: PathBuf,
-    pub(crate) usage: UsageSampler,
+    pub(crate) kubelet: Arc<Kubelet>,
 }
 
 type HandlerResult = Result<Response<Body>, Response<Body>>;
@@ -54,9 +55,13 @@ impl TunnelHandler {
                 Ok(()) => Ok(full_response(StatusCode::OK, "text/plain", "ok")),
                 Err(cause) => Err(error_response(500, "InternalError", cause.to_string())),
             },
-            Some(Route::Stats) => serde_json::to_vec(&self.usage.summary(&self.runtime, &self.pod_views).await)
+            Some(Route::Stats) => serde_json::to_vec(&self.kubelet.usage().await)
                 .map(|summary| full_response(StatusCode::OK, "application/json", summary))
                 .map_err(|cause| error_response(500, "InternalError", cause.to_string())),
+            Some(Route::Kubelet(endpoint)) => match self.kubelet.clone().render(endpoint).await {
+                Ok(body) => Ok(full_response(StatusCode::OK, endpoint.content_type(), body)),
+                Err(cause) => Err(error_response(500, "InternalError", cause.to_string())),
+            },
             Some(Route::Logs(target)) => self.logs(&target, query).await,
             Some(Route::Exec(target)) => self.exec(&target, query, body).await,
             Some(Route::Attach(target)) => self.attach(&target, query, body),

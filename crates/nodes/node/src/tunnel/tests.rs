@@ -5,6 +5,7 @@
 use super::frames::{exit_status, parse_terminal_size};
 use super::route::{Route, Target, parse_options, parse_route, query_parameter};
 use super::service::handle_connect;
+use crate::kubelet::Endpoint;
 use bytes::Bytes;
 use http::Request;
 use http_body_util::{BodyExt as _, Empty};
@@ -26,6 +27,8 @@ fn paths_are_parsed_into_routes() {
     for (path, expected) in [
         ("/healthz", Some(Route::Health)),
         ("/kubelet/healthz", Some(Route::Health)),
+        ("/kubelet/metrics/cadvisor", Some(Route::Kubelet(Endpoint::Cadvisor))),
+        ("/kubelet/stats/summary/", Some(Route::Kubelet(Endpoint::Summary))),
         ("/kubelet/logs/d/p/u/c", None),
         ("/logs/d/p/u/c%20d", Some(Route::Logs(target("c d")))),
         ("/exec/d/p/u/c", Some(Route::Exec(target("c")))),

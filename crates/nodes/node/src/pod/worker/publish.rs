@@ -11,14 +11,14 @@ use k8s_openapi::api::core::v1::Pod;
 use serde_json::{Value, json};
 
 impl Worker {
-    /// Publishes the state of the containers for logs, exec and attach.
+    /// Publishes the state of the containers for logs, exec, attach and metrics.
     pub(super) fn publish_view(&self) {
         let metadata = &self.pod.metadata;
         let view = |role, spec: &k8s_openapi::api::core::v1::Container| {
             let observed = self.state.container(&spec.name);
-            let id = match &observed.phase {
-                Phase::Running { id, .. } => Some(id.clone()),
-                _ => None,
+            let (id, started_at) = match &observed.phase {
+                Phase::Running { id, started_at, .. } => (Some(id.clone()), Some(*started_at)),
+                _ => (None, None),
             };
             let has_started =
                 id.is_some() || observed.last_termination.is_some() || matches!(observed.phase, Phase::Terminated(_));
@@ -29,17 +29,20 @@ impl Worker {
             let waiting_reason = waiting_reason(&self.pod, &self.state, role, reason);
             ContainerView {
                 id,
+                started_at,
                 attempt,
                 has_started,
                 waiting_reason,
                 tty: spec.tty == Some(true),
                 stdin: spec.stdin == Some(true),
+                probes: self.probe_counts.get(&spec.name).cloned().unwrap_or_default(),
             }
         };
         let regular = containers(&self.pod).map(|(role, spec)| (spec.name.clone(), view(role, spec)));
         let ephemeral =
             ephemeral_containers(&self.pod).map(|spec| (spec.name.clone(), view(Role::Ephemeral, &as_container(spec))));
         let view = PodView {
+            pod: self.pod.clone(),
             namespace: metadata.namespace.clone().unwrap_or_default(),
             name: metadata.name.clone().unwrap_or_default(),
             network_namespace: self.sandbox.network.as_ref().map(|network| network.namespace.clone()),

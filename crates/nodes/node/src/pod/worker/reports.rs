@@ -11,6 +11,7 @@ use crate::pod::plan::{
 };
 use crate::pod::start::termination_message_file;
 use crate::pod::stop;
+use crate::pod::views::ProbeCounts;
 use jiff::{SignedDuration, Timestamp};
 
 /// The exit code that is reported for a process that could not be started.
@@ -192,6 +193,19 @@ impl Worker {
         }
     }
 
+    /// Counts a probe's result. Only a failed probe has a message.
+    fn count_probe(&mut self, name: &str, type_: &'static str, message: &str) {
+        let (successful, failed) = (u64::from(message.is_empty()), u64::from(!message.is_empty()));
+        let probes = self.probe_counts.entry(name.to_owned()).or_default();
+        match probes.iter_mut().find(|counts| counts.type_ == type_) {
+            Some(counts) => {
+                counts.successful += successful;
+                counts.failed += failed;
+            }
+            None => probes.push(ProbeCounts { type_, successful, failed }),
+        }
+    }
+
     fn on_probe(&mut self, name: &str, id: &str, kind: ProbeKind, verdict: Option<bool>, message: &str) {
         let observed = self.container_mut(name);
         let Phase::Running { id: running_id, started, ready, stopping, .. } = &mut observed.phase else { return };
@@ -208,6 +222,7 @@ impl Worker {
             ProbeKind::Liveness => "Liveness",
             ProbeKind::Readiness => "Readiness",
         };
+        self.count_probe(name, probe_name, message);
         let container_name = Some(name);
         if !message.is_empty() {
             let event_message = format!("{probe_name} probe failed: {message}");

@@ -4,7 +4,6 @@ use crate::container::{Runtime, Usage};
 use crate::pod::views::PodViews;
 use node_api::stats::{self, ContainerStats, PodStats, Summary};
 use std::collections::HashMap;
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::Mutex;
 
@@ -14,9 +13,9 @@ const MAX_WINDOW: Duration = Duration::from_secs(60);
 /// Requests within this time get the same summary.
 const CACHE_TTL: Duration = Duration::from_secs(5);
 
-/// Remembers the latest sample and its summary. Clones share state.
-#[derive(Clone, Default)]
-pub(crate) struct UsageSampler(Arc<Mutex<Option<(Sample, Summary)>>>);
+/// Remembers the latest sample and its summary.
+#[derive(Default)]
+pub(super) struct UsageSampler(Mutex<Option<(Sample, Summary)>>);
 
 /// The cgroup counters at one instant.
 #[derive(Clone)]
