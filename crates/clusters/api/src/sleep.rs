@@ -18,7 +18,7 @@ pub const SLEEP_ANNOTATION: &str = "socialweb.computer/sleep";
 pub const CONDITION: &str = "Asleep";
 /// The reason of [`CONDITION`] while an object prevents sleep.
 pub const KEPT_AWAKE: &str = "KeptAwake";
-/// The reason of [`CONDITION`] after a refused [`SLEEP_ANNOTATION`], if the cluster does not sleep by itself.
+/// The type of the `Cluster` condition that explains, for one minute, why a [`SLEEP_ANNOTATION`] was refused.
 pub const SLEEP_REFUSED: &str = "SleepRefused";
 /// The type of the `Cluster` condition that is true while a wake defers Pods until their admission webhooks respond.
 pub const WEBHOOKS_CONDITION: &str = "WaitingForWebhooks";

@@ -120,8 +120,14 @@ impl Clusters {
                 tasks,
             );
         }
-        SleepReconciler::new(self.client.clone(), self.informers.clone(), cluster_index.clone(), options.clone())
-            .spawn(controller_options, tasks);
+        SleepReconciler::new(
+            self.client.clone(),
+            self.informers.clone(),
+            cluster_index.clone(),
+            options.clone(),
+            events.clone(),
+        )
+        .spawn(controller_options, tasks);
         Hibernator::new(self.client.clone(), &self.informers, cluster_index.clone(), options.hibernate_after).spawn(
             &self.informers,
             controller_options,

@@ -1,44 +1,50 @@
 //! The sleep controller: stops the Pods and releases the nodes of a cluster without traffic, and wakes it on demand.
 //!
 //! No workload spec is edited. The Pods are deleted, and their replacements stay Pending because the node autoscaler
-//! skips a cluster whose status says that it is asleep. Waking only changes that status.
+//! skips a cluster whose status says that it is asleep. Waking only changes that status. The API server
+//! reads it too, and defers the Pods whose admission webhooks are not running.
 //!
 //! The `workspace` client accesses the owner's management API, which holds the Cluster and its NodeClaims (one per
 //! machine). The `tenant` client accesses the cluster itself, whose name on the server is `logical_cluster`.
 
 mod blockers;
 mod decide;
+mod request;
 mod snapshot;
 #[cfg(test)]
 mod tests;
 mod traffic;
+mod webhooks;
 
 pub use traffic::{Traffic, TrafficGuard};
 
 use crate::cluster_index::ClusterIndex;
 use crate::hibernation::logical_cluster_of;
-use crate::observe::observe;
+use crate::observe::{View, observe};
 use crate::shutdown::{self, Step};
 use crate::{Options, conditions};
-use api::sleep::CONDITION;
+use api::sleep::{CONDITION, SleepPhase};
 use api::{Cluster, NodeClaim};
 use async_trait::async_trait;
 use controller_runtime::{
-    Action, ApiResource, BoxError, Client, Controller, ControllerOptions, DeleteOptions, Informers, ListOptions,
-    ObjectKey, Reconciler, Store,
+    Action, ApiResource, BoxError, Client, Controller, ControllerOptions, DeleteOptions, EventRecorder, Informers,
+    ListOptions, ObjectKey, Reconciler, Store,
 };
-use decide::{Input, Timers, decide};
+use decide::{Input, REQUESTED, Timers, decide};
 use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::{DaemonSet, Deployment, ReplicaSet, StatefulSet};
 use k8s_openapi::api::batch::v1::Job;
-use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Pod, ReplicationController};
+use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Pod, ReplicationController, Service};
 use parking_lot::{Mutex, MutexGuard};
 use runtime::TaskSet;
 use scheduling::meta::{name, uid};
 use scheduling::taints::draining_since;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
+
+/// How long traffic is remembered in a cluster that has no idle time, so that a short request still wakes it.
+const TRAFFIC_RETENTION: Duration = Duration::from_secs(60);
 
 pub(crate) struct SleepReconciler {
     client: Client,
@@ -46,18 +52,27 @@ pub(crate) struct SleepReconciler {
     clusters: Store<Cluster>,
     index: ClusterIndex,
     options: Arc<Options>,
+    events: EventRecorder,
     /// Has no entry for a cluster that is asleep or has no workloads.
     timers: Mutex<BTreeMap<ObjectKey, Timers>>,
+    /// The clusters whose wake has begun or ended, until their next reconcile.
+    woken: Arc<Mutex<BTreeSet<ObjectKey>>>,
 }
 
 impl SleepReconciler {
-    pub(crate) fn new(client: Client, informers: Arc<Informers>, index: ClusterIndex, options: Arc<Options>) -> Self {
+    pub(crate) fn new(
+        client: Client,
+        informers: Arc<Informers>,
+        index: ClusterIndex,
+        options: Arc<Options>,
+        events: EventRecorder,
+    ) -> Self {
         let clusters = informers.of::<Cluster>().store().clone();
-        Self { client, informers, clusters, index, options, timers: Mutex::default() }
+        Self { client, informers, clusters, index, options, events, timers: Mutex::default(), woken: Arc::default() }
     }
 
     pub(crate) fn spawn(self, controller_options: ControllerOptions, tasks: &mut TaskSet) {
-        let traffic = self.options.traffic.clone();
+        let (traffic, woken) = (self.options.traffic.clone(), self.woken.clone());
         let mut controller = Controller::new("sleep", controller_options)
             .reads_clusters(logical_cluster_of(&self.clusters))
             .watch(&self.informers.of::<Cluster>(), move |change| {
@@ -65,12 +80,25 @@ impl SleepReconciler {
                 if change.after.is_none() {
                     traffic.forget(cluster.status.logical_cluster.as_deref().unwrap_or_default());
                 }
-                let uses_sleep = cluster.spec.sleep.after_seconds.is_some() || !cluster.sleep_message().is_empty();
-                if uses_sleep { vec![change.key.clone()] } else { Vec::new() }
+                let has_woken = change.before.as_ref().is_some_and(|before| {
+                    (before.is_asleep() && !cluster.is_asleep())
+                        || (before.status.sleep.is_some() && cluster.status.sleep.is_none())
+                });
+                if has_woken {
+                    woken.lock().insert(change.key.clone());
+                }
+                let has_condition = !cluster.sleep_message().is_empty() || request::has_refusal(cluster);
+                let has_request = request::is_pending(cluster);
+                if cluster.spec.sleep.after_seconds.is_some() || has_condition || has_request || has_woken {
+                    vec![change.key.clone()]
+                } else {
+                    Vec::new()
+                }
             })
             .watch(&self.informers.of::<NodeClaim>(), |change| {
                 vec![change.key.sibling(&change.object().spec.cluster_name)]
             })
+            .require(&self.informers.of::<Service>())
             .require(&self.informers.of::<PersistentVolume>())
             .require(&self.informers.of::<PersistentVolumeClaim>());
         for watch in [
@@ -93,12 +121,12 @@ impl SleepReconciler {
         controller.spawn(tasks, Arc::new(self));
     }
 
-    /// Enqueues a cluster that has sleep enabled whenever one of its objects of kind `K` changes.
+    /// Enqueues a cluster that uses sleep whenever one of its objects of kind `K` changes.
     fn watch<K: ApiResource>(&self, controller: Controller) -> Controller {
         let (index, clusters) = (self.index.clone(), self.clusters.clone());
         controller.watch(&self.informers.of::<K>(), move |change| {
-            let may_sleep = |key: &ObjectKey| clusters.get(key).is_some_and(|cluster| sleep_after(&cluster).is_some());
-            index.get(&change.key.cluster).filter(may_sleep).into_iter().collect()
+            let needs_decision = |key: &ObjectKey| clusters.get(key).is_some_and(|cluster| uses_sleep(&cluster));
+            index.get(&change.key.cluster).filter(needs_decision).into_iter().collect()
         })
     }
 
@@ -109,25 +137,51 @@ impl SleepReconciler {
     /// Decides the sleep state, and sets it in the status of `cluster`. Returns when to decide again.
     fn apply_decision(&self, key: &ObjectKey, cluster: &mut Cluster, logical_cluster: &str) -> Option<Duration> {
         let mut timers = self.timers().remove(key).unwrap_or_default();
-        let Some(sleep_after) = sleep_after(cluster) else {
-            self.options.traffic.forget(logical_cluster);
+        let (traffic, generation) = (&self.options.traffic, cluster.metadata.generation);
+        let sleep_after =
+            cluster.spec.sleep.after_seconds.map(|seconds| Duration::from_secs(seconds.unsigned_abs().into()));
+        let condition = cluster.status.conditions.iter().find(|condition| condition.type_ == CONDITION);
+        let mut is_requested = condition.is_some_and(|condition| condition.reason == REQUESTED);
+        let has_new_spec = condition.is_none_or(|condition| condition.observed_generation != generation);
+        // Turning sleep off also ends a wake that has failed.
+        if sleep_after.is_none() && has_new_spec && cluster.sleep_phase() == Some(SleepPhase::WakeFailed) {
+            cluster.status.sleep = None;
+        }
+        let has_request = request::is_pending(cluster) && !is_stopped(cluster);
+        if !uses_sleep(cluster) && !has_request {
+            traffic.forget(logical_cluster);
             cluster.status.sleep = None;
             cluster.status.conditions.retain(|condition| condition.type_ != CONDITION);
             return None;
-        };
+        }
         let snapshot = snapshot::read(&self.informers, cluster, logical_cluster);
+        if has_request {
+            let (blocker, has_open_traffic) = (snapshot.blocker.as_deref(), traffic.is_open(logical_cluster));
+            if request::review(cluster, blocker, has_open_traffic) {
+                traffic.forget(logical_cluster);
+                is_requested = true;
+            }
+        }
         let input = Input {
             status: cluster.status.sleep.as_ref(),
             snapshot: &snapshot,
-            traffic_age: self.options.traffic.idle_time(logical_cluster, sleep_after),
+            traffic_age: traffic.idle_time(logical_cluster, sleep_after.unwrap_or(TRAFFIC_RETENTION)),
             sleep_after,
+            is_requested,
             wake_timeout: self.options.wake_timeout,
             now: Timestamp::now(),
         };
         let (was_asleep, decision) = (cluster.is_asleep(), decide(&input, &mut timers));
         cluster.status.sleep = decision.status;
+        if decision.reason.is_empty() {
+            cluster.status.conditions.retain(|condition| condition.type_ != CONDITION);
+            return None;
+        }
         let is_asleep = cluster.is_asleep();
         conditions::set(&mut cluster.status.conditions, CONDITION, is_asleep, decision.reason, &decision.message);
+        for condition in cluster.status.conditions.iter_mut().filter(|condition| condition.type_ == CONDITION) {
+            condition.observed_generation = generation;
+        }
         if is_asleep {
             // The node autoscaler, which otherwise maintains these fields, skips a sleeping cluster.
             let node_count = self.informers.of::<Node>().store().in_cluster(logical_cluster).len();
@@ -142,19 +196,53 @@ impl SleepReconciler {
         decision.recheck_after
     }
 
+    /// Sets the condition that makes the API server defer Pods during a wake. `was_asleep` is true at its beginning.
+    async fn wait_for_webhooks(
+        &self,
+        tenant: &Client,
+        cluster: &mut Cluster,
+        was_asleep: bool,
+    ) -> Result<webhooks::Progress, BoxError> {
+        if matches!(cluster.sleep_phase(), None | Some(SleepPhase::Asleep)) {
+            webhooks::remove_condition(cluster);
+            return Ok(webhooks::Progress::default());
+        }
+        if !was_asleep && !webhooks::is_waiting(cluster) {
+            return Ok(webhooks::Progress::default());
+        }
+        let (backends, logical_cluster) = (webhooks::backends(tenant, &self.informers).await?, tenant.cluster_name());
+        let workloads = snapshot::read(&self.informers, cluster, logical_cluster).workloads;
+        let wake = webhooks::Wake {
+            backends: &backends,
+            pods: &self.informers.of::<Pod>().store().in_cluster(logical_cluster),
+            nodes: &self.informers.of::<Node>().store().in_cluster(logical_cluster),
+            lacks_pods: workloads.iter().any(|workload| workload.ready_pods == 0 && workload.delay.is_none()),
+            timeout: self.options.wake_timeout,
+            now: Timestamp::now(),
+        };
+        Ok(wake.update_condition(cluster))
+    }
+
     /// Takes the next step toward zero nodes.
-    async fn shut_down(&self, key: &ObjectKey, workspace: &Client, tenant: &Client) -> Result<Action, BoxError> {
-        let view = observe(tenant, workspace, &key.name, &self.options).await?;
+    async fn shut_down(&self, cluster: &Cluster, workspace: &Client, tenant: &Client) -> Result<Action, BoxError> {
+        let view = observe(tenant, workspace, name(&cluster.metadata), &self.options).await?;
         if view.machines.is_empty() {
             return Ok(Action::Done);
         }
         let poll = Action::After(self.options.observe_interval);
         // The caches may not show a new Pod yet. When they do, it wakes the cluster.
-        if blockers::find(&[], &view.pods, &view.nodes, &view.storage).is_some() {
+        if blockers::find(&cluster.spec.sleep, &[], &view.pods, &view.nodes, &view.storage).is_some() {
             return Ok(poll);
         }
+        let backends = webhooks::backends(tenant, &self.informers).await?;
         let now = Timestamp::now().as_second();
-        let step = shutdown::next_step(&view, now);
+        // The backends of webhooks stop last, because they may also review the deletion of the other Pods.
+        let mut other_pods = view.pods.clone();
+        other_pods.retain(|pod| !backends.iter().any(|backend| webhooks::selects(backend, pod)));
+        let step = match shutdown::next_step(&View { pods: other_pods, ..view.clone() }, now) {
+            Step::Done => shutdown::next_step(&view, now),
+            step => step,
+        };
         shutdown::execute(tenant, &step, now).await?;
         match step {
             // A wake that follows immediately must not count these Pods as ready.
@@ -179,6 +267,7 @@ impl SleepReconciler {
 #[async_trait]
 impl Reconciler for SleepReconciler {
     async fn reconcile(&self, key: &ObjectKey) -> Result<Action, BoxError> {
+        let has_woken = self.woken.lock().remove(key);
         let Some(cached) = self.clusters.get(key).filter(|cluster| cluster.metadata.deletion_timestamp.is_none())
         else {
             self.timers().remove(key);
@@ -186,8 +275,13 @@ impl Reconciler for SleepReconciler {
         };
         let Some(logical_cluster) = cached.status.logical_cluster.as_deref() else { return Ok(Action::Done) };
         let (tenant, workspace) = (self.client.cluster(logical_cluster), self.client.cluster(key.cluster.clone()));
+        if has_woken {
+            self.informers.reset_backoffs(logical_cluster);
+        }
         let mut desired = Cluster::clone(&cached);
-        let recheck_after = self.apply_decision(key, &mut desired, logical_cluster);
+        let next_decision = self.apply_decision(key, &mut desired, logical_cluster);
+        let refusal_expiry = request::expire_refusal(&mut desired, Timestamp::now());
+        let webhook_progress = self.wait_for_webhooks(&tenant, &mut desired, cached.is_asleep()).await?;
         if cached.is_asleep()
             && !desired.is_asleep()
             && cached.is_running()
@@ -201,20 +295,31 @@ impl Reconciler for SleepReconciler {
                 tracing::info!(cluster = %key, phase = desired.display_phase(), "the sleep phase changed");
             }
         }
+        for backend in &webhook_progress.abandoned {
+            let message = "The waking cluster no longer waits for this Service's admission webhook, which does not \
+                respond. New Pods follow the webhook's failurePolicy";
+            self.events.warning(tenant.cluster_name(), &**backend, "WebhookUnavailable", message);
+        }
+        if request::is_pending(&cached) {
+            self.clusters.observe(&key.cluster, &request::acknowledge(&workspace, &cached).await?);
+        }
         // Stop the Pods only if the status already said Asleep when this reconcile began. A request may have arrived
         // just before that status was written. By now it has been recorded, and has cancelled the sleep.
         if cached.is_asleep() && desired.is_asleep() {
-            return self.shut_down(key, &workspace, &tenant).await;
+            return self.shut_down(&cached, &workspace, &tenant).await;
         }
+        let recheck_after = [next_decision, refusal_expiry, webhook_progress.recheck_after].into_iter().flatten().min();
         Ok(recheck_after.map_or(Action::Done, Action::After))
     }
 }
 
-/// The idle time after which the cluster sleeps. `None` if sleep is disabled, or the cluster is stopped or suspended.
-fn sleep_after(cluster: &Cluster) -> Option<Duration> {
-    let seconds = cluster.spec.sleep.after_seconds?;
-    let is_stopped = matches!(cluster.display_phase(), api::STOPPED | api::SUSPENDED);
-    (!is_stopped).then(|| Duration::from_secs(seconds.unsigned_abs().into()))
+/// Whether the cluster sleeps when it is idle, or has not yet woken from a sleep that the user requested.
+fn uses_sleep(cluster: &Cluster) -> bool {
+    (cluster.spec.sleep.after_seconds.is_some() || cluster.status.sleep.is_some()) && !is_stopped(cluster)
+}
+
+fn is_stopped(cluster: &Cluster) -> bool {
+    matches!(cluster.display_phase(), api::STOPPED | api::SUSPENDED)
 }
 
 /// Returns to service the nodes that an interrupted shutdown has cordoned but not yet released.

@@ -1,31 +1,91 @@
 //! Finds the Jobs, Pods and Nodes that keep a cluster awake, because stopping them would lose work or data.
 
+use api::sleep::SleepSpec;
 use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::api::core::v1::{Node, Pod};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use scheduling::Storage;
-use scheduling::meta::{annotation, controller_of, name, namespace};
+use scheduling::meta::{annotation, controller_of, name, namespace, uid};
 use scheduling::pods::{is_daemon, is_finished, is_terminating};
+use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
 
 const SAFE_TO_EVICT: &str = "cluster-autoscaler.kubernetes.io/safe-to-evict";
+const SAFE_LOCAL_VOLUMES: &str = "cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes";
 const DO_NOT_DISRUPT: &str = "karpenter.sh/do-not-disrupt";
 const SCALE_DOWN_DISABLED: &str = "cluster-autoscaler.kubernetes.io/scale-down-disabled";
+/// Limits the list of objects in a description, which is part of the Cluster's status.
+const MAX_LIST_BYTES: usize = 8 << 10;
+/// Limits the volumes that a description names for one Pod.
+const MAX_LISTED_VOLUMES: usize = 8;
 
-/// Describes the first object that keeps the cluster awake.
-pub(super) fn find(jobs: &[Arc<Job>], pods: &[Arc<Pod>], nodes: &[Arc<Node>], storage: &Storage) -> Option<String> {
-    if let Some(job) = jobs.iter().find(|job| is_running(job)) {
-        return Some(format!("Job {} is running", qualified_name(&job.metadata)));
+/// A change by which the user lets a Pod stop.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Fix {
+    DiscardEmptyDirs,
+    AnnotateVolumes,
+    UseController,
+}
+
+impl Fix {
+    fn describe(self) -> String {
+        match self {
+            Self::DiscardEmptyDirs => "To let sleep discard emptyDirs, run `cluster update NAME \
+                --sleep-discard-empty-dirs`, which sets spec.sleep.discardEmptyDirs"
+                .to_owned(),
+            Self::AnnotateVolumes => {
+                format!("To let sleep discard a volume, list it in the Pod template's annotation {SAFE_LOCAL_VOLUMES}")
+            }
+            Self::UseController => "Delete a Pod without a built-in controller, or use a Deployment".to_owned(),
+        }
     }
-    let mut live_pods = pods.iter().filter(|pod| !is_finished(pod) && !is_terminating(pod) && !is_daemon(pod));
-    if let Some((pod, reason)) = live_pods.find_map(|pod| Some((pod, reason_to_keep(pod, storage)?))) {
-        return Some(format!("Pod {} {reason}", qualified_name(&pod.metadata)));
+}
+
+/// Describes all objects that keep the cluster awake, separated by semicolons. A sentence for each fix follows.
+pub(super) fn find(
+    settings: &SleepSpec,
+    jobs: &[Arc<Job>],
+    pods: &[Arc<Pod>],
+    nodes: &[Arc<Node>],
+    storage: &Storage,
+) -> Option<String> {
+    let (mut entries, mut fixes, mut running_jobs) = (Vec::new(), BTreeSet::new(), HashSet::new());
+    for job in jobs.iter().filter(|job| is_running(job)) {
+        entries.push(format!("Job {} is running", qualified_name(&job.metadata)));
+        running_jobs.insert(uid(&job.metadata));
     }
-    nodes.iter().find_map(|node| {
+    for pod in pods.iter().filter(|pod| !is_finished(pod) && !is_terminating(pod) && !is_daemon(pod)) {
+        let is_listed_by_job = controller_of(&pod.metadata).is_some_and(|owner| running_jobs.contains(&*owner.uid));
+        if !is_listed_by_job && let Some(reason) = reason_to_keep(settings, pod, storage, &mut fixes) {
+            entries.push(format!("Pod {} {reason}", qualified_name(&pod.metadata)));
+        }
+    }
+    entries.extend(nodes.iter().filter_map(|node| {
         let is_set = |key: &&str| annotation(&node.metadata, key) == Some("true");
         let key = [SCALE_DOWN_DISABLED, DO_NOT_DISRUPT].into_iter().find(is_set)?;
         Some(format!("Node {} is annotated {key}", name(&node.metadata)))
-    })
+    }));
+    if entries.is_empty() {
+        return None;
+    }
+    let sentences: Vec<String> =
+        [join_bounded(entries)].into_iter().chain(fixes.into_iter().map(Fix::describe)).collect();
+    Some(sentences.join(". "))
+}
+
+/// Joins the entries that fit into [`MAX_LIST_BYTES`], and counts the others.
+fn join_bounded(mut entries: Vec<String>) -> String {
+    // A stable order avoids status writes.
+    entries.sort_unstable();
+    let (total, mut bytes) = (entries.len(), 0);
+    entries.retain(|entry| {
+        bytes += entry.len() + "; ".len();
+        bytes <= MAX_LIST_BYTES
+    });
+    if entries.len() < total {
+        entries.push(format!("and {} more", total - entries.len()));
+    }
+    entries.join("; ")
 }
 
 /// Returns `namespace/name`.
@@ -39,7 +99,8 @@ fn is_running(job: &Job) -> bool {
         && !conditions.any(|condition| matches!(&*condition.type_, "Complete" | "Failed") && condition.status == "True")
 }
 
-fn reason_to_keep(pod: &Pod, storage: &Storage) -> Option<String> {
+/// Explains why a Pod must keep running, and adds the changes that would let it stop to `fixes`.
+fn reason_to_keep(settings: &SleepSpec, pod: &Pod, storage: &Storage, fixes: &mut BTreeSet<Fix>) -> Option<String> {
     match (annotation(&pod.metadata, DO_NOT_DISRUPT), annotation(&pod.metadata, SAFE_TO_EVICT)) {
         (Some("true"), _) => return Some(format!("is annotated {DO_NOT_DISRUPT}")),
         (_, Some("false")) => return Some(format!("is annotated {SAFE_TO_EVICT}=false")),
@@ -48,23 +109,39 @@ fn reason_to_keep(pod: &Pod, storage: &Storage) -> Option<String> {
     }
     let owner_kind = controller_of(&pod.metadata).map(|owner| owner.kind.as_str());
     if !matches!(owner_kind, Some("ReplicaSet" | "StatefulSet" | "ReplicationController")) {
-        return Some("has no built-in controller that would recreate it; delete it, or use a Deployment".to_owned());
+        fixes.insert(Fix::UseController);
+        return Some("has no built-in controller that would recreate it".to_owned());
     }
-    let volume = node_local_volume(pod, storage)?;
-    Some(format!("would lose the data in volume {volume}; to allow that, annotate its template {SAFE_TO_EVICT}=true"))
+    let volumes = volumes_to_keep(settings, pod, storage);
+    fixes.extend(volumes.iter().map(|(_, fix)| *fix));
+    let names: Vec<&str> = volumes.iter().map(|(name, _)| *name).take(MAX_LISTED_VOLUMES).collect();
+    (!names.is_empty()).then(|| format!("would lose the data in volume {}", names.join(", ")))
 }
 
-/// The name of a volume whose data on disk is deleted with the Pod or with its node.
-fn node_local_volume(pod: &Pod, storage: &Storage) -> Option<String> {
-    let inline = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten()).find(|volume| {
-        volume.empty_dir.as_ref().is_some_and(|empty_dir| empty_dir.medium.as_deref() != Some("Memory"))
-            || volume.host_path.is_some()
-            || volume.ephemeral.is_some()
-    });
-    let persistent = storage
+/// The volumes whose data on disk is deleted with the Pod or with its node, unless the user allows that.
+fn volumes_to_keep<'a>(settings: &SleepSpec, pod: &'a Pod, storage: &Storage) -> Vec<(&'a str, Fix)> {
+    let safe_list = annotation(&pod.metadata, SAFE_LOCAL_VOLUMES).unwrap_or_default();
+    let safe_names: HashSet<&str> = safe_list.split(',').map(str::trim).collect();
+    let local_claims: HashSet<&str> = storage
         .volumes_of(pod)
-        .find(|volume| volume.spec.as_ref().is_some_and(|spec| spec.host_path.is_some() || spec.local.is_some()));
-    inline.map(|volume| volume.name.clone()).or_else(|| persistent?.metadata.name.clone())
+        .filter_map(|volume| volume.spec.as_ref().filter(|spec| spec.host_path.is_some() || spec.local.is_some()))
+        .filter_map(|spec| spec.claim_ref.as_ref()?.name.as_deref())
+        .collect();
+    let volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
+    volumes
+        .filter(|volume| !safe_names.contains(volume.name.as_str()))
+        .filter_map(|volume| {
+            if let Some(empty_dir) = &volume.empty_dir {
+                let is_kept =
+                    empty_dir.medium.as_deref() != Some("Memory") && settings.discard_empty_dirs != Some(true);
+                return is_kept.then_some((volume.name.as_str(), Fix::DiscardEmptyDirs));
+            }
+            let claim = volume.persistent_volume_claim.as_ref();
+            let has_local_claim = claim.is_some_and(|claim| local_claims.contains(claim.claim_name.as_str()));
+            let is_local = volume.host_path.is_some() || volume.ephemeral.is_some() || has_local_claim;
+            is_local.then_some((volume.name.as_str(), Fix::AnnotateVolumes))
+        })
+        .collect()
 }
 
 #[cfg(test)]
@@ -72,11 +149,14 @@ mod tests {
     use super::*;
     use serde_json::{Value, json};
 
-    fn blocker_for_pod(owner_kind: &str, annotations: Value, volumes: Value) -> Option<String> {
+    fn pod(name: &str, owner_kind: &str, annotations: Value, volumes: Value) -> Arc<Pod> {
         let owner = json!({"apiVersion": "v1", "kind": owner_kind, "name": "a", "uid": "a", "controller": true});
-        let pod =
-            json!({"metadata": {"ownerReferences": [owner], "annotations": annotations}, "spec": {"volumes": volumes}});
-        find(&[], &[Arc::new(test_support::from_value(pod).unwrap())], &[], &Storage::default())
+        let metadata = json!({"namespace": "ns", "name": name, "ownerReferences": [owner], "annotations": annotations});
+        Arc::new(test_support::from_value(json!({"metadata": metadata, "spec": {"volumes": volumes}})).unwrap())
+    }
+
+    fn blocker_for_pod(owner_kind: &str, annotations: Value, volumes: Value) -> Option<String> {
+        find(&SleepSpec::default(), &[], &[pod("a", owner_kind, annotations, volumes)], &[], &Storage::default())
     }
 
     #[test]
@@ -85,13 +165,41 @@ mod tests {
         assert_eq!(blocker_for_pod("StatefulSet", json!({}), json!([])), None);
         assert_eq!(blocker_for_pod("DaemonSet", json!({}), scratch()), None);
         assert_eq!(blocker_for_pod("ReplicaSet", json!({SAFE_TO_EVICT: "true"}), scratch()), None);
+        assert_eq!(blocker_for_pod("ReplicaSet", json!({SAFE_LOCAL_VOLUMES: "tmp, scratch"}), scratch()), None);
         for (blocker, expected) in [
             (blocker_for_pod("Workflow", json!({}), json!([])), "no built-in controller"),
             (blocker_for_pod("ReplicaSet", json!({}), scratch()), "data in volume scratch"),
+            (blocker_for_pod("ReplicaSet", json!({SAFE_LOCAL_VOLUMES: "scratch-2"}), scratch()), "volume scratch"),
             (blocker_for_pod("ReplicaSet", json!({DO_NOT_DISRUPT: "true"}), json!([])), DO_NOT_DISRUPT),
         ] {
             assert!(blocker.unwrap().contains(expected), "{expected}");
         }
+    }
+
+    #[test]
+    fn the_setting_discards_only_empty_dirs() {
+        let settings = SleepSpec { discard_empty_dirs: Some(true), ..SleepSpec::default() };
+        let blocker =
+            |volumes| find(&settings, &[], &[pod("a", "ReplicaSet", json!({}), volumes)], &[], &Storage::default());
+        assert_eq!(blocker(json!([{"name": "tmp", "emptyDir": {}}])), None);
+        let volumes = json!([{"name": "tmp", "emptyDir": {}}, {"name": "data", "hostPath": {"path": "/data"}}]);
+        let expected = format!("Pod ns/a would lose the data in volume data. {}", Fix::AnnotateVolumes.describe());
+        assert_eq!(blocker(volumes), Some(expected));
+    }
+
+    #[test]
+    fn all_pods_are_listed_up_to_the_size_limit() {
+        let describe = |count: usize| {
+            let volumes = || json!([{"name": "tmp", "emptyDir": {}}]);
+            let pods: Vec<_> =
+                (0..count).map(|n| pod(&format!("{n:04}"), "ReplicaSet", json!({}), volumes())).collect();
+            find(&SleepSpec::default(), &[], &pods, &[], &Storage::default()).unwrap()
+        };
+        assert_eq!(describe(100).matches("Pod ns/").count(), 100);
+        let long = describe(1000);
+        let omitted = 1000 - long.matches("Pod ns/").count();
+        assert!(long.len() < MAX_LIST_BYTES + 512 && long.contains(&format!("; and {omitted} more. ")), "{long}");
+        assert_eq!(long.matches("--sleep-discard-empty-dirs").count(), 1);
     }
 
     #[test]

@@ -7,10 +7,11 @@
 //! ```
 //!
 //! A sleeping cluster keeps its objects but runs no Pods. Its workloads have changed if their `fingerprint`, a
-//! checksum, differs. A `blocker` describes an object that must not be stopped, such as a running Job.
+//! checksum, differs. A `blocker` describes the objects that must not be stopped, such as a running Job. The user can
+//! also *request* a sleep, which skips the idle time.
 
 use super::snapshot::{Snapshot, Workload};
-use api::sleep::{SleepPhase, SleepStatus};
+use api::sleep::{KEPT_AWAKE, SleepPhase, SleepStatus};
 use jiff::Timestamp;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -23,6 +24,8 @@ const MIN_WAKE_ATTEMPT: Duration = Duration::from_secs(5);
 const SERVICE_PROPAGATION_DELAY: Duration = Duration::from_secs(1);
 /// Limits the size of the Cluster's status.
 const MAX_REQUIRED_WORKLOADS: usize = 100;
+/// The reason of the `Asleep` condition during a sleep that the user has requested.
+pub(super) const REQUESTED: &str = "Requested";
 
 pub(super) struct Input<'a> {
     /// `None` if the cluster is awake.
@@ -30,7 +33,10 @@ pub(super) struct Input<'a> {
     pub(super) snapshot: &'a Snapshot,
     /// The time since the last traffic, or `None` if there was none within `sleep_after`.
     pub(super) traffic_age: Option<Duration>,
-    pub(super) sleep_after: Duration,
+    /// `None` if the cluster sleeps only on request.
+    pub(super) sleep_after: Option<Duration>,
+    /// Whether the user has requested the current sleep, or requests one now and nothing prevents it.
+    pub(super) is_requested: bool,
     pub(super) wake_timeout: Duration,
     pub(super) now: Timestamp,
 }
@@ -49,7 +55,7 @@ pub(super) struct Timers {
 #[derive(Debug, Default)]
 pub(super) struct Decision {
     pub(super) status: Option<SleepStatus>,
-    /// The reason and message of the `Asleep` condition.
+    /// The reason and message of the `Asleep` condition. The reason is empty if the cluster needs no such condition.
     pub(super) reason: &'static str,
     pub(super) message: String,
     /// When to decide again if nothing changes.
@@ -57,35 +63,46 @@ pub(super) struct Decision {
 }
 
 pub(super) fn decide(input: &Input<'_>, timers: &mut Timers) -> Decision {
+    if input.is_requested && input.status.is_none_or(|status| status.phase != SleepPhase::Asleep) {
+        // During a wake, the Pods that are ready so far do not show which workloads work.
+        let unfinished_wake = input.status.map(|status| status.required_pods.clone());
+        let required = unfinished_wake.unwrap_or_else(|| required_pods(&input.snapshot.workloads));
+        return input.asleep(input.new_status(SleepPhase::Asleep, required));
+    }
     let Some(status) = input.status else { return input.decide_awake(timers) };
     let is_changed = status.fingerprint != input.snapshot.fingerprint;
     let is_asleep = status.phase == SleepPhase::Asleep;
-    if is_asleep && !is_changed && input.traffic_age.is_none() && input.snapshot.blocker.is_none() {
-        return asleep(status.clone());
+    let may_sleep = input.sleep_after.is_some() || input.is_requested;
+    if is_asleep && may_sleep && !is_changed && input.traffic_age.is_none() && input.snapshot.blocker.is_none() {
+        return input.asleep(status.clone());
     }
     if is_asleep || is_changed {
         *timers = Timers::default();
+        // A wake ends the requested sleep. A later one has another reason.
+        let input = Input { is_requested: false, ..*input };
         return input.decide_waking(input.new_status(SleepPhase::Waking, status.required_pods.clone()), timers);
     }
     input.decide_waking(status.clone(), timers)
 }
 
-fn asleep(status: SleepStatus) -> Decision {
-    let message = "the Pods are stopped until a request, a workload change or `cluster wake`".to_owned();
-    Decision { status: Some(status), reason: "Idle", message, recheck_after: None }
-}
-
 impl Input<'_> {
+    fn asleep(&self, status: SleepStatus) -> Decision {
+        let message = "the Pods are stopped until a request, a workload change or `cluster wake`".to_owned();
+        let reason = if self.is_requested { REQUESTED } else { "Idle" };
+        Decision { status: Some(status), reason, message, recheck_after: None }
+    }
+
     fn decide_awake(&self, timers: &mut Timers) -> Decision {
+        let Some(sleep_after) = self.sleep_after else { return Decision::default() };
         let Snapshot { workloads, fingerprint, blocker } = self.snapshot;
         let awake = |reason, message, recheck_after| Decision { status: None, reason, message, recheck_after };
-        let traffic_time_left = self.traffic_age.map(|age| self.sleep_after.saturating_sub(age));
+        let traffic_time_left = self.traffic_age.map(|age| sleep_after.saturating_sub(age));
         if timers.fingerprint != *fingerprint {
             *timers = Timers { fingerprint: fingerprint.clone(), rollout_since: Some(self.now), ..Timers::default() };
         }
         if let Some(blocker) = blocker {
             timers.idle_since = None;
-            return awake("KeptAwake", blocker.clone(), None);
+            return awake(KEPT_AWAKE, blocker.clone(), None);
         }
         if workloads.is_empty() {
             return awake("NoWorkloads", "there are no Pods to stop".to_owned(), traffic_time_left);
@@ -93,14 +110,14 @@ impl Input<'_> {
         if let Some(starting) = workloads.iter().find(|workload| workload.is_starting())
             && let Some(time_left) = timers.rollout_since.and_then(|since| self.time_left(since, ROLLOUT_TIMEOUT))
         {
-            return awake("KeptAwake", format!("{} is starting", starting.name), Some(time_left));
+            return awake(KEPT_AWAKE, format!("{} is starting", starting.name), Some(time_left));
         }
         timers.rollout_since = None;
-        let time_left = self.time_left(*timers.idle_since.get_or_insert(self.now), self.sleep_after);
+        let time_left = self.time_left(*timers.idle_since.get_or_insert(self.now), sleep_after);
         match time_left.max(traffic_time_left) {
-            None => asleep(self.new_status(SleepPhase::Asleep, required_pods(workloads))),
+            None => self.asleep(self.new_status(SleepPhase::Asleep, required_pods(workloads))),
             time_left => {
-                awake("Active", format!("sleeps after {} s without traffic", self.sleep_after.as_secs()), time_left)
+                awake("Active", format!("sleeps after {} s without traffic", sleep_after.as_secs()), time_left)
             }
         }
     }

@@ -26,7 +26,7 @@ pub(super) struct Snapshot {
     pub(super) workloads: Vec<Workload>,
     /// Changes when a workload's spec or the wake annotation does.
     pub(super) fingerprint: String,
-    /// Describes an object that must not be stopped.
+    /// Describes the objects that must not be stopped.
     pub(super) blocker: Option<String>,
 }
 
@@ -77,7 +77,7 @@ pub(super) fn read(informers: &Informers, cluster: &Cluster, logical_cluster: &s
         }
     }
     let storage = Storage::new(reader.list(), reader.list(), Vec::new());
-    let blocker = blockers::find(&reader.list(), &pods, &reader.list(), &storage);
+    let blocker = blockers::find(&cluster.spec.sleep, &reader.list(), &pods, &reader.list(), &storage);
     reader.workloads.retain(|workload| workload.desired_pods > 0);
     Snapshot { workloads: reader.workloads, fingerprint: format!("{:08x}", reader.checksum.finalize()), blocker }
 }
@@ -115,13 +115,13 @@ impl Reader<'_> {
     }
 }
 
-fn is_ready(pod: &Pod) -> bool {
+pub(super) fn is_ready(pod: &Pod) -> bool {
     let mut conditions = pod.status.iter().flat_map(|status| status.conditions.iter().flatten());
     conditions.any(|condition| condition.type_ == "Ready" && condition.status == "True")
 }
 
 /// Explains why a Pod is not ready. Anonymous clients see the text, so it omits the messages of containers.
-fn delay_of(pod: &Pod, cluster: &Cluster) -> Delay {
+pub(super) fn delay_of(pod: &Pod, cluster: &Cluster) -> Delay {
     if node_of(pod).is_empty() {
         return scaling_delay(cluster);
     }

@@ -18,6 +18,8 @@ struct TestCluster {
     status: Option<SleepStatus>,
     timers: Timers,
     traffic_age: Option<Duration>,
+    is_requested: bool,
+    is_sleep_disabled: bool,
     now: Timestamp,
 }
 
@@ -63,12 +65,14 @@ impl TestCluster {
             status: self.status.as_ref(),
             snapshot: &self.snapshot,
             traffic_age: self.traffic_age,
-            sleep_after: Duration::from_secs(60),
+            sleep_after: (!self.is_sleep_disabled).then_some(Duration::from_secs(60)),
+            is_requested: self.is_requested,
             wake_timeout: Duration::from_secs(120),
             now: self.now,
         };
         let decision = decide(&input, &mut self.timers);
         self.status = decision.status;
+        self.is_requested = decision.reason == "Requested";
         decision.reason
     }
 }
@@ -102,6 +106,37 @@ fn a_workload_change_wakes_the_cluster_but_a_server_restart_does_not() {
     cluster.timers = Timers::default();
     assert_eq!(cluster.reason_after(1000), "Idle");
     cluster.snapshot.fingerprint = "changed".into();
+    assert_eq!(cluster.reason_after(0), "Waking");
+}
+
+#[test]
+fn a_cluster_without_an_idle_time_sleeps_once_on_request() {
+    let mut cluster = TestCluster::awake();
+    (cluster.is_sleep_disabled, cluster.is_requested) = (true, true);
+    assert_eq!([0, 1000].map(|seconds| cluster.reason_after(seconds)), ["Requested", "Requested"]);
+    cluster.set_ready_pods(0, 0);
+    cluster.traffic_age = Some(Duration::ZERO);
+    assert_eq!(cluster.reason_after(0), "Waking");
+    cluster.traffic_age = None;
+    assert_eq!([120, 1000].map(|seconds| cluster.reason_after(seconds)), ["WakeFailed", "WakeFailed"]);
+    cluster.set_ready_pods(2, 2);
+    assert_eq!([0, 1, 1000].map(|seconds| cluster.reason_after(seconds)), ["Waking", "", ""]);
+    assert_eq!(cluster.status, None);
+}
+
+#[test]
+fn a_request_during_a_wake_keeps_its_required_pods() {
+    let mut cluster = TestCluster::waking();
+    cluster.set_ready_pods(1, 0);
+    cluster.is_requested = true;
+    assert_eq!(cluster.reason_after(0), "Requested");
+    assert_eq!(cluster.status.unwrap().required_pods, [("database".to_owned(), 2), ("web".to_owned(), 1)].into());
+}
+
+#[test]
+fn turning_sleep_off_wakes_an_idle_cluster() {
+    let mut cluster = TestCluster::asleep();
+    cluster.is_sleep_disabled = true;
     assert_eq!(cluster.reason_after(0), "Waking");
 }
 

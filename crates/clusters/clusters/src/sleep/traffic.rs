@@ -98,14 +98,17 @@ impl Traffic {
         idle_time
     }
 
+    pub(super) fn is_open(&self, logical_cluster: &str) -> bool {
+        self.usage().get(logical_cluster).is_some_and(|usage| usage.open_count > 0)
+    }
+
     /// Removes the cluster's entry, unless it has open traffic.
     pub(super) fn forget(&self, logical_cluster: &str) {
         self.idle_time(logical_cluster, Duration::ZERO);
     }
 
     fn may_sleep(&self, logical_cluster: &str) -> bool {
-        let cluster = self.cluster(logical_cluster);
-        cluster.is_some_and(|cluster| cluster.spec.sleep.after_seconds.is_some() && cluster.is_running())
+        self.cluster(logical_cluster).is_some_and(|cluster| super::uses_sleep(&cluster))
     }
 
     fn usage(&self) -> MutexGuard<'_, HashMap<Box<str>, Usage>> {
