@@ -24,6 +24,7 @@ mod load_balancer;
 mod options;
 mod proxy;
 mod routes;
+mod sleep;
 mod slow_start;
 mod socket;
 mod status;

@@ -84,7 +84,7 @@ async fn forward(
     request: Request<Incoming>,
 ) -> Result<Response<ResponseBody>, Error> {
     let (mut head, body) = request.into_parts();
-    let guard = RequestGuard::acquire(context, &connection, cluster)?;
+    let guard = RequestGuard::acquire(context, &connection, cluster, &head)?;
 
     let is_trusted = context.options.trusted_proxies.contains(&connection.peer);
     let is_upgrade = headers::remove_hop_by_hop(&mut head.headers);
@@ -166,15 +166,16 @@ fn spawn_relay(context: &Context, client: OnUpgrade, backend: OnUpgrade, guard: 
 struct RequestGuard {
     connection: Arc<Connection>,
     _permit: Permit,
-    _keep_awake: Box<dyn Send + Sync>,
+    _keep_awake: Option<Box<dyn Send + Sync>>,
 }
 
 impl RequestGuard {
-    fn acquire(context: &Context, connection: &Arc<Connection>, cluster: &str) -> Result<Self, Error> {
+    fn acquire(context: &Context, connection: &Arc<Connection>, cluster: &str, head: &Parts) -> Result<Self, Error> {
         connection.assign(context, cluster)?;
         let _permit = context.request_limiter.try_acquire(cluster, connection.peer)?;
+        let _keep_awake = crate::sleep::keep_awake(context, cluster, head)?;
         connection.open_requests.send_modify(|count| *count += 1);
-        Ok(Self { connection: connection.clone(), _permit, _keep_awake: context.clusters.keep_awake(cluster) })
+        Ok(Self { connection: connection.clone(), _permit, _keep_awake })
     }
 }
 
