@@ -86,6 +86,7 @@ async function checkLifecycle(): Promise<void> {
   assert.deepEqual(await call("createCluster", { name }), { phase: "Ready" });
   await call("createCluster", { name: "filtered" });
   await call("updateCluster", { name, spec: { nodes: { max: 1 } } });
+  await call("sleepCluster", { name });
   await call("wakeCluster", { name });
   assert.deepEqual(await call("controlPlaneDown", { name }), { phase: "Unavailable" });
   assert.deepEqual(await call("controlPlaneUp", { name }), { phase: "Ready" });

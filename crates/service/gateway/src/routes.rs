@@ -110,6 +110,7 @@ pub static ROUTES: &[Route] = &[
     xrpc!(GET, "computer.socialweb.gateway.getCluster", Cleanup, clusters::get),
     xrpc!(GET, "computer.socialweb.gateway.listClusterDetails", Cleanup, clusters::list_details),
     xrpc!(POST, "computer.socialweb.gateway.updateCluster", Full, clusters::update),
+    xrpc!(POST, "computer.socialweb.gateway.sleepCluster", Full, clusters::sleep),
     xrpc!(POST, "computer.socialweb.gateway.wakeCluster", Full, clusters::wake),
     xrpc!(POST, "computer.socialweb.gateway.forkCluster", Full, crate::transfers::fork),
     Route::new(Method::GET, "/xrpc/computer.socialweb.gateway.exportCluster", Handler::Export),

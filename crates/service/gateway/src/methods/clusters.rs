@@ -37,10 +37,19 @@ pub(crate) async fn stop(Call { caller, input }: Call) -> Result<Value> {
 }
 
 /// `wakeCluster`: resumes a cluster whose Pods were stopped for lack of traffic.
-pub(crate) async fn wake(Call { caller, input }: Call) -> Result<Value> {
+pub(crate) async fn wake(call: Call) -> Result<Value> {
+    annotate(call, api::sleep::wake_patch()).await
+}
+
+/// `sleepCluster`: asks a cluster to stop its Pods now, until the next request.
+pub(crate) async fn sleep(call: Call) -> Result<Value> {
+    annotate(call, api::sleep::sleep_patch()).await
+}
+
+async fn annotate(Call { caller, input }: Call, patch: Value) -> Result<Value> {
     let name = input.cluster_name()?;
     caller.ready_cluster(&name).await?;
-    let cluster = caller.workspace().patch("", &name, &Patch::Merge(api::sleep::wake_patch())).await?;
+    let cluster = caller.workspace().patch("", &name, &Patch::Merge(patch)).await?;
     Ok(json!({"phase": Phase::of(&cluster), "cluster": public_object(&caller, cluster)}))
 }
 
@@ -129,6 +138,8 @@ fn check_settings(spec: &Map<String, Value>, limits: &Limits) -> Result<()> {
                 ("nodes", "max" | "podsPerNode" | "holdSeconds" | "diskMiB")
                 | ("sleep", "afterSeconds")
                 | ("storage", "limitMiB") => i32::MAX.cast_unsigned(),
+                // These are not numbers. The API server checks their types and sizes.
+                ("sleep", "discardEmptyDirs" | "exemptPaths" | "exemptUserAgents") => continue,
                 _ => return Err(Error::invalid(format!("spec.{section}.{field} is not a setting"))),
             };
             if !value.is_null() && value.as_u64().is_none_or(|value| value > maximum.into()) {
