@@ -70,6 +70,14 @@ pub(crate) enum ClusterCommand {
         /// The cluster's name
         name: String,
     },
+    /// Stop a cluster's Pods and release its nodes now. A request or `cluster wake` starts them again
+    Sleep {
+        /// The cluster's name
+        name: String,
+        /// Do not wait until the nodes are released
+        #[arg(long, help_heading = "Waiting")]
+        no_wait: bool,
+    },
     /// Wake a sleeping cluster and wait until its workloads are ready
     Wake {
         /// The cluster's name
@@ -228,6 +236,15 @@ pub(crate) struct NodeFlags {
     /// Stop the Pods and release the nodes after this long without traffic; a request wakes them [default: never]
     #[arg(long, value_name = "DURATION", value_parser = super::ingress::parse_positive_duration)]
     pub(crate) sleep_after: Option<u32>,
+    /// Let sleep discard the data in emptyDir volumes, which otherwise keep the cluster awake [default: false]
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    pub(crate) sleep_discard_empty_dirs: Option<bool>,
+    /// Requests for this path, or below it, neither wake the cluster nor keep it awake. Repeatable; replaces the list
+    #[arg(long, value_name = "PATH", value_parser = parse_exempt_path)]
+    pub(crate) sleep_exempt_path: Vec<String>,
+    /// Requests whose User-Agent contains this text neither wake the cluster nor keep it awake. Repeatable; replaces the list
+    #[arg(long, value_name = "TEXT", value_parser = parse_exempt_user_agent)]
+    pub(crate) sleep_exempt_user_agent: Vec<String>,
     /// Virtual CPUs of a node [default: 1, or more if a Pod needs it]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(i32).range(1..))]
     pub(crate) cpus: Option<i32>,
@@ -255,6 +272,9 @@ pub(crate) enum Setting {
     PodsPerNode,
     Hold,
     SleepAfter,
+    SleepDiscardEmptyDirs,
+    SleepExemptPath,
+    SleepExemptUserAgent,
     Cpus,
     Memory,
     Disk,
@@ -273,6 +293,9 @@ impl Setting {
             Self::PodsPerNode => ("nodes", "podsPerNode"),
             Self::Hold => ("nodes", "holdSeconds"),
             Self::SleepAfter => ("sleep", "afterSeconds"),
+            Self::SleepDiscardEmptyDirs => ("sleep", "discardEmptyDirs"),
+            Self::SleepExemptPath => ("sleep", "exemptPaths"),
+            Self::SleepExemptUserAgent => ("sleep", "exemptUserAgents"),
             Self::Cpus => ("nodes", "cpus"),
             Self::Memory => ("nodes", "memoryMiB"),
             Self::Disk => ("nodes", "diskMiB"),
@@ -299,6 +322,14 @@ pub(crate) struct NodeLimits {
 fn parse_hold(text: &str) -> Result<u32, String> {
     let seconds = units::seconds(text)?;
     i32::try_from(seconds).map(|_| seconds).map_err(|_| format!("the maximum is {} seconds", i32::MAX))
+}
+
+fn parse_exempt_path(text: &str) -> Result<String, &'static str> {
+    api::sleep::check_exempt_path(text).map(|()| text.to_owned())
+}
+
+fn parse_exempt_user_agent(text: &str) -> Result<String, &'static str> {
+    api::sleep::check_exempt_user_agent(text).map(|()| text.to_owned())
 }
 
 fn parse_node_memory(text: &str) -> Result<u32, String> {

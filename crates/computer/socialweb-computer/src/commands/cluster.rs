@@ -10,6 +10,7 @@ mod delete;
 mod exec_plugin;
 mod kubeconfigs;
 mod rentals;
+mod sleep;
 mod target;
 mod wake;
 pub(crate) mod workspace;
@@ -71,6 +72,7 @@ pub(crate) async fn run(paths: &Paths, output: Format, options: ClusterOptions) 
         }
         ClusterCommand::Stop { name, no_wait } => stop(backend, output, &name, no_wait).await?,
         ClusterCommand::Start { name } => start(backend, output, &name).await?,
+        ClusterCommand::Sleep { name, no_wait } => sleep::run(backend, output, &name, no_wait).await?,
         ClusterCommand::Wake { name, no_wait } => wake::run(backend, output, &name, no_wait).await?,
         ClusterCommand::Kubeconfig(options) => kubeconfigs::issue(backend, paths, config, output, options).await?,
         ClusterCommand::ListKubeconfigs { name } => kubeconfigs::list(backend, output, &name).await?,
@@ -85,7 +87,9 @@ pub(crate) async fn run(paths: &Paths, output: Format, options: ClusterOptions) 
 
 async fn select_backend(paths: &Paths, options: &ClusterOptions) -> Result<Backend> {
     let changed_cluster = match &options.command {
-        ClusterCommand::Delete { name, .. } | ClusterCommand::Stop { name, .. } => Some(name.as_str()),
+        ClusterCommand::Delete { name, .. }
+        | ClusterCommand::Sleep { name, .. }
+        | ClusterCommand::Stop { name, .. } => Some(name.as_str()),
         _ => None,
     };
     connect_to_target(paths, options.local, &options.remote, changed_cluster).await
@@ -194,7 +198,7 @@ fn spec(flags: &NodeFlags) -> ClusterSpec {
             memory_mi_b: signed(flags.memory),
             disk_mi_b: signed(flags.disk),
         },
-        sleep: api::sleep::SleepSpec { after_seconds: signed(flags.sleep_after), ..Default::default() },
+        sleep: sleep::settings(flags),
         storage: ClusterStorage { limit_mi_b: signed(flags.storage_limit) },
     }
 }
@@ -213,6 +217,9 @@ async fn update(backend: &Backend, output: Format, name: &str, flags: &NodeFlags
     }
     let before = backend.get(name).await?;
     let cluster = backend.patch_spec(name, patch).await?;
+    if flags.sleep_after.is_some() || before.spec.sleep != cluster.spec.sleep {
+        sleep::warn_about_blockers(backend, name, &cluster).await;
+    }
     let size = |nodes: &NodeScaling| (nodes.cpus, nodes.memory_mi_b, nodes.disk_mi_b);
     output.print(&cluster, || {
         let mut text = format!("cluster {name} is updated: {}", settings(&cluster.spec));
@@ -237,6 +244,7 @@ fn settings(spec: &ClusterSpec) -> String {
     ];
     let mut set: Vec<_> =
         all.into_iter().filter_map(|(flag, value, unit)| Some(format!("--{flag} {}{unit}", value?))).collect();
+    set.extend(sleep::flags(&spec.sleep));
     set.extend(rentals::flags(spec));
     if set.is_empty() { "defaults".to_owned() } else { set.join(" ") }
 }

@@ -45,7 +45,7 @@ pub(super) async fn run(backend: &Backend, output: Format, name: &str, no_wait: 
     output.print(&cluster, || format!("cluster {name} is {state}"))
 }
 
-async fn get_running(backend: &Backend, name: &str) -> Result<Cluster> {
+pub(super) async fn get_running(backend: &Backend, name: &str) -> Result<Cluster> {
     let cluster = backend.get(name).await?;
     ensure!(cluster.metadata.deletion_timestamp.is_none(), "cluster {name:?} is being deleted");
     ensure!(cluster.is_running(), "cluster {name:?} is stopped; start it with `cluster start`");

@@ -1,0 +1,115 @@
+//! `cluster sleep` and the sleep settings, on this host or through a remote server's public API (the gateway).
+
+use super::backend::Backend;
+use super::wake::get_running;
+use super::{POLL_INTERVAL, READY_TIMEOUT, condition};
+use crate::arguments::NodeFlags;
+use crate::output::{Format, Progress};
+use crate::remote::{gateway_nsid, printable};
+use anyhow::{Result, bail, ensure};
+use api::Cluster;
+use api::sleep::{CONDITION, KEPT_AWAKE, SLEEP_ANNOTATION, SLEEP_REFUSED, SleepSpec, sleep_patch};
+use atproto::xrpc::Call;
+use controller_runtime::Patch;
+use serde_json::{Value, json};
+use std::time::{Duration, Instant};
+
+/// The maximum wait for the release of the nodes, which follows the grace periods of the Pods.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(900);
+/// How long `cluster update` waits for the server to look for objects that prevent sleep.
+const CONDITION_TIMEOUT: Duration = Duration::from_secs(2);
+const CONDITION_POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+pub(super) async fn run(backend: &Backend, output: Format, name: &str, no_wait: bool) -> Result<()> {
+    let mut cluster = request_sleep(backend, name).await?;
+    if !cluster.is_asleep()
+        && let Some(refusal) = condition(&cluster, SLEEP_REFUSED)
+    {
+        bail!("cluster {name:?} cannot sleep:{}", as_list(&refusal.message));
+    }
+    let (started, mut progress) = (Instant::now(), Progress::new());
+    loop {
+        ensure!(cluster.is_asleep(), "cluster {name:?} was woken again; `cluster get {name}` shows its state");
+        if no_wait || cluster.status.nodes == Some(0) {
+            break;
+        }
+        ensure!(started.elapsed() < SHUTDOWN_TIMEOUT, "cluster {name:?} still has nodes after {SHUTDOWN_TIMEOUT:?}");
+        progress.update(&format!("stopping the Pods of {name}"));
+        tokio::time::sleep(POLL_INTERVAL).await;
+        cluster = get_running(backend, name).await?;
+    }
+    drop(progress);
+    let state = if cluster.status.nodes == Some(0) { "asleep" } else { "falling asleep" };
+    output.print(&cluster, || format!("cluster {name} is {state}; a request or `cluster wake {name}` wakes it"))
+}
+
+/// Returns the cluster once the server has accepted or refused the request.
+async fn request_sleep(backend: &Backend, name: &str) -> Result<Cluster> {
+    let phase = get_running(backend, name).await?.display_phase();
+    ensure!(phase != api::SUSPENDED, "cluster {name:?} has no nodes, because its account is suspended");
+    match backend {
+        Backend::Local(client) => {
+            client.patch::<Cluster>("", name, &Patch::Merge(sleep_patch())).await?;
+        }
+        Backend::Gateway(session) => {
+            let call = Call::procedure(&gateway_nsid("sleepCluster")).json(&json!({"name": name}));
+            session.call::<Value>(&call).await?;
+        }
+    }
+    let started = Instant::now();
+    loop {
+        let cluster = get_running(backend, name).await?;
+        if !cluster.metadata.annotations.iter().any(|annotations| annotations.contains_key(SLEEP_ANNOTATION)) {
+            return Ok(cluster);
+        }
+        ensure!(
+            started.elapsed() < READY_TIMEOUT,
+            "the server has not processed the request after {READY_TIMEOUT:?}; it may need an upgrade"
+        );
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Prints the objects that keep a cluster awake, after its settings were changed to those of `updated`. The change has
+/// succeeded, so a failure to read them is ignored.
+pub(super) async fn warn_about_blockers(backend: &Backend, name: &str, updated: &Cluster) {
+    if updated.spec.sleep.after_seconds.is_none() || !updated.is_running() {
+        return;
+    }
+    let started = Instant::now();
+    while started.elapsed() < CONDITION_TIMEOUT
+        && let Ok(cluster) = backend.get(name).await
+    {
+        let asleep = condition(&cluster, CONDITION);
+        if let Some(asleep) = asleep.filter(|asleep| asleep.observed_generation >= updated.metadata.generation) {
+            if asleep.reason == KEPT_AWAKE {
+                eprintln!("warning: cluster {name} cannot sleep yet:{}", as_list(&asleep.message));
+            }
+            return;
+        }
+        tokio::time::sleep(CONDITION_POLL_INTERVAL).await;
+    }
+}
+
+/// Puts each object and each suggested fix of a condition's message on a line of its own.
+fn as_list(message: &str) -> String {
+    format!("\n  {}", printable(message).replace("; ", "\n  ").replace(". ", "\n"))
+}
+
+pub(super) fn settings(flags: &NodeFlags) -> SleepSpec {
+    SleepSpec {
+        // The flag's parser rejects values above `i32::MAX`.
+        after_seconds: flags.sleep_after.map(u32::cast_signed),
+        discard_empty_dirs: flags.sleep_discard_empty_dirs,
+        exempt_paths: flags.sleep_exempt_path.clone(),
+        exempt_user_agents: flags.sleep_exempt_user_agent.clone(),
+    }
+}
+
+/// The settings other than the idle time, as flags.
+pub(super) fn flags(settings: &SleepSpec) -> impl Iterator<Item = String> {
+    let discard = settings.discard_empty_dirs.map(|discard| format!("--sleep-discard-empty-dirs={discard}"));
+    let paths = settings.exempt_paths.iter().map(|path| format!("--sleep-exempt-path {path}"));
+    let user_agents = settings.exempt_user_agents.iter().map(|text| format!("--sleep-exempt-user-agent {text:?}"));
+    discard.into_iter().chain(paths).chain(user_agents)
+}
