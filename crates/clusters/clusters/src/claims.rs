@@ -22,6 +22,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
 use node_api::size::SIZE_LABEL;
 use node_api::{BootConfig, JoinSecret};
 use scheduling::POD_LIMIT_LABEL;
+use scheduling::sizing::CEILING_LABELS;
 use serde_json::json;
 use std::sync::Arc;
 
@@ -74,7 +75,7 @@ impl NodeClaimReconciler {
         let token = self.logical_clusters.issue_join_token(&spec.logical_cluster, &spec.node_name, lifetime).await?;
         let size = node_size(spec, &self.options);
         let mut labels = claim.metadata.labels.clone().unwrap_or_default();
-        labels.retain(|key, _| key == POD_LIMIT_LABEL);
+        labels.retain(|key, _| key == POD_LIMIT_LABEL || CEILING_LABELS.iter().any(|(_, label)| key == label));
         labels.insert(SIZE_LABEL.to_owned(), size.to_label());
         let boot_config = BootConfig {
             server: self.options.node_url.clone(),

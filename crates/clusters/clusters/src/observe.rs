@@ -9,7 +9,7 @@ mod convert;
 mod tests;
 mod view;
 
-pub(crate) use convert::{node_size, summarize_claim};
+pub(crate) use convert::{exhaustion_of, node_size, summarize_claim};
 pub(crate) use view::{Machine, View, is_ready};
 
 use crate::Options;
@@ -57,19 +57,22 @@ pub(crate) async fn observe(
     if !view.daemon_sets.is_empty() {
         view.limit_ranges = list(tenant, "", at_revision).await?.0;
     }
-    if view.pods.iter().any(|pod| pod.spec.as_ref().is_some_and(|spec| spec.affinity.is_some())) {
+    let node_names: HashSet<&str> = view.nodes.iter().map(|node| name(&node.metadata)).collect();
+    finished.retain(|pod| node_names.contains(node_of(pod)));
+    view.finished_exhausted_pods = finished.iter().filter(|pod| exhaustion_of(pod).is_some()).cloned().collect();
+    if !view.pods.is_empty() || !view.finished_exhausted_pods.is_empty() {
         view.namespaces = list(tenant, "", at_revision).await?.0;
     }
     if view.pods.iter().any(|pod| claims_of(pod).next().is_some()) {
         let (claims, volumes) = (list(tenant, "", at_revision).await?.0, list(tenant, "", at_revision).await?.0);
         view.storage = Storage::new(claims, volumes, list(tenant, "", at_revision).await?.0);
     }
-    if view.nodes.len() > 1 {
+    if view.nodes.len() > 1
+        || view.pods.iter().chain(&view.finished_exhausted_pods).any(|pod| exhaustion_of(pod).is_some())
+    {
         view.budgets = list(tenant, "", at_revision).await?.0;
     }
     // Find the nodes that must stay until the logs of their finished Pods have been copied to the server.
-    let node_names: HashSet<&str> = view.nodes.iter().map(|node| name(&node.metadata)).collect();
-    finished.retain(|pod| node_names.contains(node_of(pod)));
     if let Some(archive) = options.logs.clone().filter(|_| !finished.is_empty()) {
         let logical_cluster = tenant.cluster_name().clone();
         // An unreadable archive must not stop scaling. The collector reports the error.

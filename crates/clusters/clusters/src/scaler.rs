@@ -9,6 +9,7 @@
 mod consolidation;
 mod decide;
 mod execute;
+mod exhaustion;
 mod explain;
 mod plan;
 mod report;

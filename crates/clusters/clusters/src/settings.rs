@@ -4,6 +4,9 @@ use crate::accounts::NodeBudget;
 use crate::options::Options;
 use api::ClusterSpec;
 use node_api::size::NodeSize;
+use scheduling::POD_LIMIT_LABEL;
+use scheduling::sizing::CEILING_LABELS;
+use std::collections::BTreeMap;
 
 /// Minimum time that an empty node is kept. A controller needs a moment to replace a Pod, and the node must not be
 /// released in that gap.
@@ -41,6 +44,19 @@ impl Settings {
             sizes: sizes(options, spec),
             account_budget: None,
         }
+    }
+
+    /// The size with the most memory and the largest disk.
+    pub(crate) fn largest_size(&self) -> NodeSize {
+        self.sizes.last().copied().unwrap_or_default()
+    }
+
+    /// The labels from which the scheduler reads these settings. Each of the scaler's nodes has them.
+    pub(crate) fn node_labels(&self) -> BTreeMap<String, String> {
+        let mut largest = self.largest_size().allocatable();
+        let ceilings = CEILING_LABELS.map(|(resource, label)| (label, largest.remove(resource).unwrap_or_default()));
+        let labels = ceilings.into_iter().chain([(POD_LIMIT_LABEL, self.pods_per_node.to_string())]);
+        labels.map(|(label, value)| (label.to_owned(), value)).collect()
     }
 
     /// Adds the limits for a cluster of an account. Only the operator may exceed the maximum node size.

@@ -1,4 +1,5 @@
-//! Converts NodeClaims, the API objects that each request one machine, into the node autoscaler's input.
+//! Converts NodeClaims, the API objects that each request one machine, and the reports of nodes into the node
+//! autoscaler's input.
 //!
 //! `ClaimState::Coming` means that the machine is starting. A failed claim is `Declined` if the provider refused it or
 //! its node never joined, and the autoscaler then backs off. It is `Failed` if a working machine was lost, which is
@@ -7,6 +8,8 @@
 use crate::scale::{self, ClaimState};
 use api::{NodeClaim, NodeClaimPhase, NodeClaimSpec};
 use compute_api::NodeExpiry;
+use k8s_openapi::api::core::v1::Pod;
+use node_api::exhaustion::{CONDITION_TYPE, Exhaustion};
 use node_api::size::NodeSize;
 use scheduling::meta::name;
 
@@ -42,6 +45,13 @@ pub(crate) fn summarize_claim(claim: &NodeClaim) -> scale::Claim {
             .node_expiry
             .map(|expires_at| if expires_at == 0 { NodeExpiry::Unlimited } else { NodeExpiry::At(expires_at) }),
     }
+}
+
+/// The node's report that the Pod has exhausted it, and the Unix time of the latest occurrence.
+pub(crate) fn exhaustion_of(pod: &Pod) -> Option<(Exhaustion, i64)> {
+    let condition = conditions::find_with_status(pod.status.as_ref()?.conditions.as_deref()?, CONDITION_TYPE, "True")?;
+    let exhaustion = Exhaustion::parse(condition.reason.as_deref()?, condition.message.as_deref()?)?;
+    Some((exhaustion, condition.last_probe_time.as_ref()?.0.as_second()))
 }
 
 fn has_joined(claim: &NodeClaim) -> bool {

@@ -22,6 +22,8 @@ pub(crate) struct View {
     pub(crate) nodes: Vec<Arc<Node>>,
     /// Finished Pods are omitted.
     pub(crate) pods: Vec<Arc<Pod>>,
+    /// Finished Pods that have exhausted a node which still exists.
+    pub(crate) finished_exhausted_pods: Vec<Arc<Pod>>,
     pub(crate) daemon_sets: Vec<Arc<DaemonSet>>,
     pub(crate) limit_ranges: Vec<Arc<LimitRange>>,
     pub(crate) namespaces: Vec<Arc<Namespace>>,

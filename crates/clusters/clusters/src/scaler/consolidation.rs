@@ -6,6 +6,7 @@
 use super::simulation::Simulation;
 use crate::observe::{View, is_ready};
 use k8s_openapi::api::core::v1::{Node, Pod};
+use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use scheduling::meta::{annotation, controller_of, name};
 use scheduling::pods::{custom_scheduler, is_daemon, is_terminating, node_of};
 use scheduling::selects;
@@ -80,16 +81,25 @@ fn controller_uid(pod: &Pod) -> Option<&str> {
 }
 
 /// Whether the Pod can move without losing work or data. This requires a controller that replaces it.
-fn is_safe_to_move(view: &View, pod: &Pod) -> bool {
+pub(super) fn is_safe_to_move(view: &View, pod: &Pod) -> bool {
     let is_replicated = controller_of(&pod.metadata)
         .is_some_and(|owner| matches!(&*owner.kind, "ReplicaSet" | "StatefulSet" | "ReplicationController"));
-    let is_safe =
-        annotation(&pod.metadata, SAFE_TO_EVICT).map_or_else(|| !has_local_data(view, pod), |value| value == "true");
-    is_replicated
-        && is_safe
+    let is_safe = annotation(&pod.metadata, SAFE_TO_EVICT).is_some() || !has_local_data(view, pod);
+    is_replicated && is_safe && may_be_disrupted(pod) && custom_scheduler(pod).is_none() && !shares_pvc(view, pod)
+}
+
+/// Whether no annotation forbids the Pod's eviction.
+pub(super) fn may_be_disrupted(pod: &Pod) -> bool {
+    annotation(&pod.metadata, SAFE_TO_EVICT).is_none_or(|value| value == "true")
         && annotation(&pod.metadata, DO_NOT_DISRUPT) != Some("true")
-        && custom_scheduler(pod).is_none()
-        && !shares_pvc(view, pod)
+}
+
+/// The PodDisruptionBudgets that select the Pod.
+pub(super) fn budgets_of<'a>(view: &'a View, pod: &'a Pod) -> impl Iterator<Item = &'a Arc<PodDisruptionBudget>> {
+    view.budgets.iter().filter(|budget| {
+        let selector = budget.spec.as_ref().and_then(|spec| spec.selector.as_ref());
+        budget.metadata.namespace == pod.metadata.namespace && selects(selector, pod.metadata.labels.as_ref())
+    })
 }
 
 fn has_local_data(view: &View, pod: &Pod) -> bool {
@@ -117,10 +127,7 @@ fn availability_allows_eviction(view: &View, pod: &Pod) -> bool {
         let mut conditions = pod.status.iter().flat_map(|status| status.conditions.iter().flatten());
         !is_terminating(pod) && conditions.any(|condition| condition.type_ == "Ready" && condition.status == "True")
     };
-    let mut budgets = view.budgets.iter().filter(|budget| {
-        let selector = budget.spec.as_ref().and_then(|spec| spec.selector.as_ref());
-        budget.metadata.namespace == pod.metadata.namespace && selects(selector, pod.metadata.labels.as_ref())
-    });
+    let mut budgets = budgets_of(view, pod);
     budgets.next().is_none_or(|budget| budget.status.as_ref().is_some_and(|status| status.disruptions_allowed > Some(0)))
         // The Eviction API rejects a Pod that has two budgets.
         && budgets.next().is_none()

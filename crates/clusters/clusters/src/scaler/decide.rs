@@ -8,19 +8,23 @@
 //! node label. A *blocked* Pod is a pending Pod for which no node can be started, and its `Obstacle` is the reason.
 
 use super::consolidation::{self, is_protected, pods_to_move};
+use super::exhaustion::{self, Response};
 use super::explain::Obstacle;
 use super::scale_out::{self, ScaleOut};
-use super::simulation::{TERMINATION_WINDOW_SECONDS, has_scheduler, termination_deadline};
+use super::simulation::{
+    PRESSURE_WINDOW_SECONDS, TERMINATION_WINDOW_SECONDS, has_scheduler, memory_pressure_since, termination_deadline,
+};
 use crate::observe::{Machine, View};
 use crate::scale::{Backoff, Claim, ClaimState};
 use crate::settings::Settings;
 use k8s_openapi::api::core::v1::{Node, Pod};
 use node_api::size::NodeSize;
+use scheduling::SCALE_IN_ANNOTATION;
 use scheduling::meta::{annotation, labels, name, namespace};
 use scheduling::pods::{is_daemon, is_terminating};
+use scheduling::sizing::UsageRecords;
 use scheduling::taints::{condition, draining_since, is_cordoned};
 use scheduling::volumes::claims_of;
-use scheduling::{POD_LIMIT_LABEL, SCALE_IN_ANNOTATION};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -65,11 +69,16 @@ pub(super) enum Step {
     Cordon(String),
     Uncordon(String),
     Evict(Arc<Pod>),
+    /// Evict a Pod so that its replacement gets a larger node, and record an Event with this message.
+    Move(Arc<Pod>, String),
+    /// Write the observed usage of a namespace's workloads.
+    RecordUsage(String, UsageRecords),
     /// Delete a DaemonSet Pod, so that its volumes are unmounted before the machine stops.
     StopDaemon(Arc<Pod>),
-    /// Let the Pod exceed the Pod limit of the node.
+    /// Let the Pod run on the node regardless of the Pod limit and of its estimated usage.
     Nominate(Arc<Pod>, String),
-    SetPodLimit(String),
+    /// Update the labels from which the scheduler reads the cluster's settings.
+    SetLabels(String),
 }
 
 /// The Cluster's `Scaling` condition.
@@ -87,6 +96,7 @@ pub(super) struct Decision {
     pub(super) state: State,
     pub(super) status: Status,
     pub(super) scale_out: ScaleOut,
+    pub(super) exhaustion: Response,
     /// When to decide again if no object changes.
     pub(super) wake_at: Option<i64>,
 }
@@ -98,11 +108,12 @@ pub(super) fn decide(view: &View, state: &State, settings: &Settings, now: i64) 
     planner.abandon_failed_machines();
     if planner.decision.steps.is_empty() {
         planner.decision.scale_out = scale_out::plan(view, state, settings, now);
+        planner.move_exhausting_pods(state);
         planner.continue_drains();
         planner.scale_out();
         planner.release_empty_nodes();
         planner.start_drain();
-        planner.sync_pod_limits();
+        planner.sync_labels();
         planner.summarize();
     }
     planner.decision
@@ -180,11 +191,38 @@ impl Planner<'_> {
         }
     }
 
+    /// Records the usage of the Pods that have exhausted their nodes, and moves them to larger ones.
+    fn move_exhausting_pods(&mut self, state: &State) {
+        let view = self.view;
+        let mut response = exhaustion::plan(view, state, self.settings, self.now, &mut self.decision.scale_out);
+        let records = std::mem::take(&mut response.records).into_iter();
+        self.decision.steps.extend(records.map(|(namespace, records)| Step::RecordUsage(namespace, records)));
+        self.decision.steps.extend(response.moves.drain(..).map(|(pod, message)| Step::Move(pod, message)));
+        for node in &response.nodes_to_replace {
+            let message = format!("replacing node {node} with a larger one");
+            if view.node(node).is_some_and(|node| draining_since(node).is_some()) {
+                self.decision
+                    .steps
+                    .extend(pods_to_move(view, node).map(|pod| Step::Move(pod.clone(), message.clone())));
+            } else {
+                self.decision.steps.push(Step::Cordon(node.clone()));
+            }
+            self.set_status(true, "Replacing", message);
+        }
+        if let Some(time) = response.expires_at {
+            self.is_due_or_schedule(time);
+        }
+        self.decision.exhaustion = response;
+    }
+
     /// For each node that is being drained, evicts the next Pod, or cancels the drain if it should not finish.
     fn continue_drains(&mut self) {
         let (view, now) = (self.view, self.now);
         for node in view.active_machines().filter_map(|machine| view.node(&machine.claim.node)) {
             let name = name(&node.metadata);
+            if self.decision.exhaustion.nodes_to_replace.contains(name) {
+                continue;
+            }
             let Some(since) = draining_since(node) else {
                 // The user has uncordoned the node. Remove the annotation, or the user's next cordon would be mistaken
                 // for a drain.
@@ -220,12 +258,13 @@ impl Planner<'_> {
 
     /// Turns the scale-out plan into steps, and schedules decisions for when backoffs and Pod terminations end.
     fn scale_out(&mut self) {
-        let Decision { steps, state, scale_out: plan, .. } = &mut self.decision;
+        let Decision { steps, state, scale_out: plan, exhaustion, .. } = &mut self.decision;
         steps.extend(plan.nominations.iter().cloned().map(|(pod, node)| Step::Nominate(pod, node)));
         if !plan.sizes_to_launch.is_empty() {
             steps.push(Step::Launch(plan.sizes_to_launch.clone()));
         }
-        let is_backing_off = plan.blocked.iter().any(|(_, obstacle)| matches!(obstacle, Obstacle::BackingOff(_)));
+        let is_backing_off = exhaustion.is_backing_off
+            || plan.blocked.iter().any(|(_, obstacle)| matches!(obstacle, Obstacle::BackingOff { .. }));
         if plan.waiting_pods.is_empty() && plan.nominations.is_empty() && !is_backing_off {
             state.failures.clear();
         }
@@ -239,7 +278,11 @@ impl Planner<'_> {
             self.set_status(true, "Provisioning", message);
         }
         let deadlines = self.view.pods.iter().filter_map(|pod| termination_deadline(pod));
-        for time in deadlines.map(|deadline| deadline + TERMINATION_WINDOW_SECONDS).chain(retry_times) {
+        let pressures = self.view.nodes.iter().filter_map(|node| memory_pressure_since(node));
+        let pressure_ends = pressures.map(|since| since + PRESSURE_WINDOW_SECONDS);
+        for time in
+            deadlines.map(|deadline| deadline + TERMINATION_WINDOW_SECONDS).chain(retry_times).chain(pressure_ends)
+        {
             self.is_due_or_schedule(time);
         }
     }
@@ -321,11 +364,12 @@ impl Planner<'_> {
         }
     }
 
-    fn sync_pod_limits(&mut self) {
-        let (view, pod_limit) = (self.view, self.settings.pods_per_node.to_string());
+    fn sync_labels(&mut self) {
+        let (view, expected) = (self.view, self.settings.node_labels());
         let nodes = view.active_machines().filter_map(|machine| view.node(&machine.claim.node));
-        let outdated = nodes.filter(|node| labels(&node.metadata).get(POD_LIMIT_LABEL) != Some(&pod_limit));
-        self.decision.steps.extend(outdated.map(|node| Step::SetPodLimit(name(&node.metadata).to_owned())));
+        let outdated =
+            nodes.filter(|node| expected.iter().any(|(key, value)| labels(&node.metadata).get(key) != Some(value)));
+        self.decision.steps.extend(outdated.map(|node| Step::SetLabels(name(&node.metadata).to_owned())));
     }
 
     /// Sets the status if no earlier phase has, and drops the blocked Pods that are too new to get an Event.
@@ -333,7 +377,10 @@ impl Planner<'_> {
         let mut blocked = std::mem::take(&mut self.decision.scale_out.blocked);
         if let Some((pod, obstacle)) = blocked.first() {
             let message = format!("Pod {}/{} is pending: {obstacle}", namespace(&pod.metadata), name(&pod.metadata));
-            self.set_status(matches!(obstacle, Obstacle::BackingOff(_)), obstacle.reason(), message);
+            self.set_status(matches!(obstacle, Obstacle::BackingOff { .. }), obstacle.reason(), message);
+        }
+        if let Some(notice) = self.decision.exhaustion.notices.iter().find(|notice| notice.is_blocked) {
+            self.set_status(false, "NodeTooSmall", notice.message_with_pod());
         }
         blocked.retain(|(pod, _)| {
             let delay = if !has_scheduler(pod) {
@@ -364,5 +411,7 @@ impl Planner<'_> {
 mod fake_cluster;
 #[cfg(test)]
 mod properties;
+#[cfg(test)]
+mod sizing_tests;
 #[cfg(test)]
 mod tests;

@@ -11,10 +11,10 @@ use crate::scale::Claim;
 use crate::settings::Settings;
 use api::{Cluster, NodeClaim};
 use controller_runtime::{BoxError, Client, ClientError, DeleteOptions, EventRecorder, ListOptions, Patch};
-use k8s_openapi::api::core::v1::{Node, Pod};
-use scheduling::POD_LIMIT_LABEL;
+use k8s_openapi::api::core::v1::{Namespace, Node, Pod};
 use scheduling::meta::{name, namespace, uid};
 use scheduling::pods::{is_daemon, is_finished, is_pending, node_of};
+use scheduling::sizing::USAGE_ANNOTATION;
 use scheduling::taints::is_cordoned;
 use serde_json::{Value, json};
 
@@ -34,7 +34,7 @@ impl Executor<'_> {
         let cluster = name(&self.cluster.metadata);
         let result = match step {
             Step::Launch(sizes) => {
-                let claims = plan::build_claims(self.cluster, self.view, sizes, self.settings.pods_per_node)?;
+                let claims = plan::build_claims(self.cluster, self.view, sizes, &self.settings.node_labels())?;
                 for (claim, size) in claims.iter().zip(sizes) {
                     self.workspace.create(claim).await?;
                     tracing::info!(cluster, node = claim.spec.node_name, size = size.to_label(), "claimed");
@@ -49,11 +49,14 @@ impl Executor<'_> {
             Step::Cordon(node) => self.set_cordon(node, Some(self.now)).await,
             Step::Uncordon(node) => self.set_cordon(node, None).await,
             Step::Evict(pod) => {
-                let options = DeleteOptions::of_uid(uid(&pod.metadata));
-                self.tenant.evict(namespace(&pod.metadata), name(&pod.metadata), &options).await.inspect(|()| {
-                    let message = format!("evicted to release node {}, whose Pods fit on other nodes", node_of(pod));
-                    self.events.normal(self.tenant.cluster_name(), &**pod, "ScaleDown", message);
-                })
+                let message = format!("evicted to release node {}, whose Pods fit on other nodes", node_of(pod));
+                self.evict(pod, "ScaleDown", message).await
+            }
+            Step::Move(pod, message) => self.evict(pod, "MovedToLargerNode", message.clone()).await,
+            Step::RecordUsage(namespace, records) => {
+                let annotations = json!({USAGE_ANNOTATION: records.to_annotation()});
+                let patch = Patch::Merge(json!({"metadata": {"annotations": annotations}}));
+                self.tenant.patch::<Namespace>("", namespace, &patch).await.map(drop)
             }
             Step::StopDaemon(pod) => {
                 let options = DeleteOptions::of_uid(uid(&pod.metadata));
@@ -64,15 +67,22 @@ impl Executor<'_> {
                 let patch = Patch::Merge(patch);
                 self.tenant.patch_status::<Pod>(namespace(&pod.metadata), name(&pod.metadata), &patch).await.map(drop)
             }
-            Step::SetPodLimit(node) => {
-                let labels = json!({POD_LIMIT_LABEL: self.settings.pods_per_node.to_string()});
-                self.patch_node(node, json!({"metadata": {"labels": labels}})).await
+            Step::SetLabels(node) => {
+                self.patch_node(node, json!({"metadata": {"labels": self.settings.node_labels()}})).await
             }
         };
         match result {
             Err(error) if !error.is_not_found() => Err(error.into()),
             _ => Ok(()),
         }
+    }
+
+    /// Evicts a Pod, and records an Event with this reason and message.
+    async fn evict(&self, pod: &Pod, reason: &'static str, message: String) -> Result<(), ClientError> {
+        let options = DeleteOptions::of_uid(uid(&pod.metadata));
+        self.tenant.evict(namespace(&pod.metadata), name(&pod.metadata), &options).await?;
+        self.events.normal(self.tenant.cluster_name(), pod, reason, message);
+        Ok(())
     }
 
     /// Cordons an empty node and deletes its NodeClaim. The scheduler may have bound a Pod to the node since the

@@ -2,6 +2,7 @@
 
 use apimachinery::quantity::{Format, Quantity};
 use k8s_openapi::api::core::v1::{Node, Pod};
+use node_api::exhaustion::Resource;
 use node_api::size::NodeSize;
 use scheduling::meta::{labels, name};
 use scheduling::volumes::is_accessible_from;
@@ -21,8 +22,8 @@ pub(super) enum Obstacle {
          raise the limit"
     )]
     AccountNodes { limit: u64, size: NodeSize },
-    #[error("a node failed to start and will be retried: {0}")]
-    BackingOff(String),
+    #[error("a node failed to start and will be retried: {message}")]
+    BackingOff { message: String, size: NodeSize },
 }
 
 impl Obstacle {
@@ -33,7 +34,7 @@ impl Obstacle {
             Self::Constraints(_) => "Unschedulable",
             Self::MaxNodes { .. } => "MaxNodesReached",
             Self::AccountNodes { .. } => "AccountLimitReached",
-            Self::BackingOff(_) => "BackingOff",
+            Self::BackingOff { .. } => "BackingOff",
         }
     }
 }
@@ -59,6 +60,15 @@ pub(super) fn too_large(requested: &Resources, free: &Resources) -> Obstacle {
         )
     });
     Obstacle::TooLarge(reasons.collect::<Vec<_>>().join("; "))
+}
+
+/// Explains how to get nodes with more of a resource than the largest size has.
+pub(super) fn no_larger_size(resource: Resource) -> String {
+    let flag = if resource == Resource::Memory { "memory" } else { "disk" };
+    format!(
+        "the node is too small, and no larger size is allowed: raise `cluster update --{flag}`, or ask the operator to \
+         raise `serve --max-node-{flag}`"
+    )
 }
 
 /// Explains why a new `node` would not run the Pod: the scheduler's `reasons`, plus the labels and volumes that cause

@@ -3,14 +3,14 @@
 //! The autoscaler creates one NodeClaim to request each machine. Each claim gets a *Pod range*: an unused /24 of
 //! 10.244.0.0/16.
 //!
-//! `View` lists the existing machines. `logical_cluster` is the cluster's unique ID. `pod_limit` is the soft maximum of
-//! Pods on the node.
+//! `View` lists the existing machines. `logical_cluster` is the cluster's unique ID. `node_labels` are the labels that the
+//! Node takes from its claim.
 
 use crate::observe::{CLUSTER_LABEL, View};
 use api::{API_VERSION, Cluster, NODE_CLAIM_FINALIZER, NodeClaim, NodeClaimSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
 use node_api::size::NodeSize;
-use scheduling::POD_LIMIT_LABEL;
+use std::collections::BTreeMap;
 use std::fmt::Write;
 
 /// The reason why claims cannot be built.
@@ -29,12 +29,14 @@ pub(super) fn build_claims(
     cluster: &Cluster,
     view: &View,
     sizes: &[NodeSize],
-    pod_limit: u32,
+    node_labels: &BTreeMap<String, String>,
 ) -> Result<Vec<NodeClaim>, Error> {
     let name = cluster.metadata.name.clone().ok_or(Error::NoIdentity)?;
     let uid = cluster.metadata.uid.clone().ok_or(Error::NoIdentity)?;
     let logical_cluster = cluster.status.logical_cluster.clone().ok_or(Error::NoIdentity)?;
     let mut used_ranges: Vec<u8> = view.machines.iter().filter_map(|machine| machine.claim.pod_range).collect();
+    let mut labels = node_labels.clone();
+    labels.insert(CLUSTER_LABEL.to_owned(), name.clone());
     let mut claims = Vec::new();
     for size in sizes {
         let range = (0..=u8::MAX).find(|range| !used_ranges.contains(range)).ok_or(Error::NoRange)?;
@@ -45,10 +47,7 @@ pub(super) fn build_claims(
             kind: "NodeClaim".to_owned(),
             metadata: ObjectMeta {
                 name: Some(node_name.clone()),
-                labels: Some(
-                    [(CLUSTER_LABEL.to_owned(), name.clone()), (POD_LIMIT_LABEL.to_owned(), pod_limit.to_string())]
-                        .into(),
-                ),
+                labels: Some(labels.clone()),
                 finalizers: Some(vec![NODE_CLAIM_FINALIZER.to_owned()]),
                 owner_references: Some(vec![OwnerReference {
                     api_version: API_VERSION.to_owned(),

@@ -20,7 +20,8 @@ use std::sync::Arc;
 /// Maximum number of waiting Pods, and separately of blocked Pods, for which one decision records Events.
 const MAX_REPORTED_PODS: usize = 256;
 
-/// The obstacle last reported for each pending Pod, by uid. `None` if a node is starting for the Pod.
+/// The obstacle last reported for each pending Pod, by uid. `None` if a node is starting for the Pod. The
+/// notices about Pods that have exhausted their nodes are stored under `<uid>/exhausted`.
 pub(super) type ReportedObstacles = BTreeMap<String, Option<String>>;
 
 pub(super) struct Report<'a> {
@@ -39,7 +40,7 @@ impl Report<'_> {
         tenant: &Arc<str>,
         previous: ReportedObstacles,
     ) -> ReportedObstacles {
-        let Decision { steps, status, scale_out, .. } = self.decision;
+        let Decision { steps, status, scale_out, exhaustion, .. } = self.decision;
         // A decision that removes failed machines has not looked at the pending Pods, so their states stay as they are.
         if matches!(steps.first(), Some(Step::Abandon(_))) {
             events.warning(workspace, self.cluster, status.reason, &status.message);
@@ -73,6 +74,15 @@ impl Report<'_> {
                 let message =
                     format!("Pod {}/{} is pending: {obstacle}", namespace(&pod.metadata), name(&pod.metadata));
                 events.warning(workspace, self.cluster, "NotTriggerScaleUp", message);
+            }
+        }
+        for notice in &exhaustion.notices {
+            if is_new(&format!("{}/exhausted", uid(&notice.pod.metadata)), Some(notice.message.clone())) {
+                let reason = if notice.is_blocked { "NodeTooSmall" } else { "NodeExhausted" };
+                events.warning(tenant, &*notice.pod, reason, &notice.message);
+                if notice.is_blocked && reported_on_cluster.insert(notice.message.clone()) {
+                    events.warning(workspace, self.cluster, reason, notice.message_with_pod());
+                }
             }
         }
         current

@@ -3,12 +3,15 @@
 //! The node autoscaler calls `plan` with a snapshot of the cluster (`View`) and its recent launch failures (`State`).
 //! To choose a size for a Pod, it tests the Pod against a *trial node*, a hypothetical empty node of each size. Pods
 //! with the same scheduling constraints form a *class* and are tested once. The *Pod limit* is a soft maximum of Pods
-//! per node: it is exceeded only for Pods that cannot get a new node.
+//! per node: it is exceeded only for Pods that cannot get a new node. The same holds for a Pod's *estimate*, the memory
+//! and disk that its limits and its workload's observed usage suggest.
 
+use super::consolidation::{is_protected, pods_to_move};
 use super::decide::State;
 use super::explain::{self, Obstacle};
 use super::simulation::{PendingPod, Simulation, has_scheduler, new_node};
 use crate::observe::View;
+use crate::scale::ClaimState;
 use crate::settings::Settings;
 use k8s_openapi::api::core::v1::Pod;
 use node_api::size::NodeSize;
@@ -26,7 +29,8 @@ pub(super) struct ScaleOut {
     pub(super) sizes_to_launch: Vec<NodeSize>,
     /// Pods that will run on a node that is starting or is in `sizes_to_launch`.
     pub(super) waiting_pods: Vec<Arc<Pod>>,
-    /// Pods that cannot get a new node, each with an existing node that can run it if the Pod limit is ignored.
+    /// Pods that cannot get a new node, each with an existing node that can run it if the Pod limit and the
+    /// estimates are ignored.
     pub(super) nominations: Vec<(Arc<Pod>, String)>,
     /// Pods that stay pending.
     pub(super) blocked: Vec<(Arc<Pod>, Obstacle)>,
@@ -36,59 +40,22 @@ pub(super) struct ScaleOut {
 
 /// Adds simulated nodes until every pending Pod is placed or has an `Obstacle`, the reason why it cannot get a node.
 pub(super) fn plan(view: &View, state: &State, settings: &Settings, now: i64) -> ScaleOut {
-    let mut plan = ScaleOut::default();
-    let mut simulation = Simulation::new(view, now);
-    let placed_on_existing = simulation.placed.len();
-    for machine in view.starting_machines() {
-        simulation.add_node(&new_node(&machine.claim.node, machine.size, settings.pods_per_node));
-    }
-    let mut size_by_class = BTreeMap::new();
-    while !simulation.pending.is_empty() {
-        let trials = Trials::new(&simulation, settings);
-        let at_max_nodes = view.active_machines().count() + plan.sizes_to_launch.len() >= settings.max_nodes;
-        let exhausted_budget = settings
-            .account_budget
-            .filter(|budget| budget.is_exhausted_by(view.machines.len() + plan.sizes_to_launch.len()));
-        size_by_class.clear();
-        for PendingPod { pod, class } in &simulation.pending {
-            size_by_class.entry(*class).or_insert_with(|| {
-                let requested = pod.spec.as_ref().map(requests).unwrap_or_default();
-                let smallest = trials.size_for(pod, &requested, view)?;
-                let size = colocated_requests(pod, &simulation.pending, view)
-                    .and_then(|combined_requests| trials.size_for(pod, &combined_requests, view).ok())
-                    .filter(|size| !state.failures.contains_key(size))
-                    .unwrap_or(smallest);
-                match state.failures.get(&size).filter(|failure| now < failure.backoff.until) {
-                    _ if at_max_nodes => Err(Obstacle::MaxNodes { limit: settings.max_nodes, size }),
-                    _ if let Some(budget) = exhausted_budget => {
-                        Err(Obstacle::AccountNodes { limit: budget.limit, size })
-                    }
-                    Some(failure) => Err(Obstacle::BackingOff(failure.message.clone())),
-                    None => Ok(size),
-                }
-            });
-        }
-        // Launch the largest needed size first, because smaller Pods can use its remaining capacity.
-        let Some(size) = size_by_class.values().flatten().max().copied() else { break };
-        simulation.add_node(&new_node(&format!("~{:03}", plan.sizes_to_launch.len()), size, settings.pods_per_node));
-        plan.sizes_to_launch.push(size);
-    }
-    plan.waiting_pods = simulation.placed[placed_on_existing..].iter().map(|(pod, _)| pod.clone()).collect();
+    let mut planner = Planner::new(view, state, settings, now);
+    planner.add_preferred_nodes();
+    let waiting_for_release = planner.take_pods_waiting_for_release();
 
-    // The Pod limit spreads Pods over nodes, but must not keep a Pod from running.
-    let placed_within_limits = simulation.placed.len();
-    simulation.snapshot.ignore_pod_limits();
-    simulation.schedule_pending();
-    if plan.waiting_pods.is_empty() {
-        let above_limits = simulation.placed[placed_within_limits..].iter();
-        plan.nominations = above_limits.filter(|(pod, node)| nominated_node(pod) != Some(node)).cloned().collect();
+    // The Pod limit and the estimates spread Pods over nodes, but must not keep a Pod from running.
+    let placed_within_limits = planner.simulation.placed.len();
+    planner.simulation.snapshot.ignore_pod_limits();
+    planner.simulation.schedule_pending();
+    planner.add_smaller_nodes();
+    if planner.plan.waiting_pods.is_empty() {
+        let above_limits = planner.simulation.placed[placed_within_limits..].iter();
+        planner.plan.nominations =
+            above_limits.filter(|(pod, node)| nominated_node(pod) != Some(node)).cloned().collect();
     }
-    plan.receiving_nodes = simulation.placed.into_iter().map(|(_, node)| node).collect();
-    for PendingPod { pod, class } in simulation.pending {
-        if let Some(Err(obstacle)) = size_by_class.get(&class) {
-            plan.blocked.push((pod, obstacle.clone()));
-        }
-    }
+    planner.simulation.pending.extend(waiting_for_release);
+    let mut plan = planner.finish();
     for pod in view.pods.iter().filter(|pod| is_pending(pod) && !has_scheduler(pod)) {
         let scheduler = custom_scheduler(pod).unwrap_or_default();
         let message =
@@ -96,6 +63,151 @@ pub(super) fn plan(view: &View, state: &State, settings: &Settings, now: i64) ->
         plan.blocked.push((pod.clone(), Obstacle::Constraints(message)));
     }
     plan
+}
+
+/// Like [`plan`], but places a Pod only on a node with room for its estimate. Also returns the Pods that fit an
+/// existing node, with their nodes.
+pub(super) fn plan_moves(
+    view: &View,
+    state: &State,
+    settings: &Settings,
+    now: i64,
+) -> (ScaleOut, Vec<(Arc<Pod>, String)>) {
+    let mut planner = Planner::new(view, state, settings, now);
+    let placed_on_existing = planner.simulation.placed.clone();
+    planner.add_preferred_nodes();
+    (planner.finish(), placed_on_existing)
+}
+
+struct Planner<'a> {
+    view: &'a View,
+    state: &'a State,
+    settings: &'a Settings,
+    now: i64,
+    simulation: Simulation,
+    plan: ScaleOut,
+    /// For each class of the Pods that are still pending, the size that it prefers, or why that cannot start.
+    size_by_class: BTreeMap<usize, Result<NodeSize, Obstacle>>,
+}
+
+impl<'a> Planner<'a> {
+    fn new(view: &'a View, state: &'a State, settings: &'a Settings, now: i64) -> Self {
+        let simulation = Simulation::new(view, now);
+        Self { view, state, settings, now, simulation, plan: ScaleOut::default(), size_by_class: BTreeMap::new() }
+    }
+
+    /// Adds the nodes that are starting, and then nodes with room for the estimates of the pending Pods.
+    fn add_preferred_nodes(&mut self) {
+        let (view, settings) = (self.view, self.settings);
+        let placed_on_existing = self.simulation.placed.len();
+        for machine in view.starting_machines() {
+            self.simulation.add_node(&new_node(&machine.claim.node, machine.size, settings));
+        }
+        while !self.simulation.pending.is_empty() {
+            let trials = Trials::new(&self.simulation, settings);
+            let mut size_by_class = BTreeMap::new();
+            for PendingPod { pod, class } in &self.simulation.pending {
+                size_by_class.entry(*class).or_insert_with(|| {
+                    let requested = pod.spec.as_ref().map(requests).unwrap_or_default();
+                    let smallest = trials.size_for(pod, &requested, view, settings)?;
+                    let size = colocated_requests(pod, &self.simulation.pending, view)
+                        .and_then(|combined_requests| trials.size_for(pod, &combined_requests, view, settings).ok())
+                        .filter(|size| !self.state.failures.contains_key(size))
+                        .unwrap_or(smallest);
+                    self.check_launch(size)
+                });
+            }
+            self.size_by_class = size_by_class;
+            // Launch the largest needed size first, because smaller Pods can use its remaining capacity.
+            let Some(size) = self.size_by_class.values().flatten().max().copied() else { break };
+            self.launch(size);
+        }
+        self.plan.waiting_pods =
+            self.simulation.placed[placed_on_existing..].iter().map(|(pod, _)| pod.clone()).collect();
+    }
+
+    /// Returns the size if a node of it may start now.
+    fn check_launch(&self, size: NodeSize) -> Result<NodeSize, Obstacle> {
+        let (view, settings, launches) = (self.view, self.settings, self.plan.sizes_to_launch.len());
+        if view.active_machines().count() + launches >= settings.max_nodes {
+            return Err(Obstacle::MaxNodes { limit: settings.max_nodes, size });
+        }
+        if let Some(budget) =
+            settings.account_budget.filter(|budget| budget.is_exhausted_by(view.machines.len() + launches))
+        {
+            return Err(Obstacle::AccountNodes { limit: budget.limit, size });
+        }
+        match self.state.failures.get(&size).filter(|failure| self.now < failure.backoff.until) {
+            Some(failure) => Err(Obstacle::BackingOff { message: failure.message.clone(), size }),
+            None => Ok(size),
+        }
+    }
+
+    fn launch(&mut self, size: NodeSize) {
+        self.simulation.add_node(&new_node(&format!("~{:03}", self.plan.sizes_to_launch.len()), size, self.settings));
+        self.plan.sizes_to_launch.push(size);
+    }
+
+    /// Removes the pending Pods that get a node of their size as soon as an unused node is gone.
+    fn take_pods_waiting_for_release(&mut self) -> Vec<PendingPod> {
+        let (view, placed) = (self.view, &self.simulation.placed);
+        let is_unused = |node: &str| {
+            pods_to_move(view, node).next().is_none()
+                && !placed.iter().any(|(_, target)| target == node)
+                && view.node(node).is_some_and(|node| !is_protected(node))
+        };
+        let joined = view.machines.iter().filter(|machine| machine.claim.state != ClaimState::Coming);
+        let unused_sizes: Vec<_> =
+            joined.filter(|machine| is_unused(&machine.claim.node)).map(|machine| machine.size).collect();
+        let is_waiting = |pending: &mut PendingPod| match self.size_by_class.get(&pending.class) {
+            Some(Err(Obstacle::MaxNodes { size, .. } | Obstacle::AccountNodes { size, .. })) => {
+                // A size that has just failed is not worth a working node.
+                unused_sizes.iter().any(|unused| unused < size) && !self.state.failures.contains_key(size)
+            }
+            _ => false,
+        };
+        self.simulation.pending.extract_if(.., is_waiting).collect()
+    }
+
+    /// For the Pods whose preferred size has failed to start, adds the next smaller size that fits their requests.
+    fn add_smaller_nodes(&mut self) {
+        let is_backing_off = |result: &Result<NodeSize, Obstacle>| matches!(result, Err(Obstacle::BackingOff { .. }));
+        while self.size_by_class.values().any(is_backing_off) {
+            let mut trials = Trials::new(&self.simulation, self.settings);
+            trials.0.iter_mut().for_each(|(_, snapshot)| snapshot.ignore_pod_limits());
+            let mut tested_classes = BTreeSet::new();
+            let smaller_size = |PendingPod { pod, class }: &PendingPod| {
+                let Some(Err(Obstacle::BackingOff { size: failed, .. })) = self.size_by_class.get(class) else {
+                    return None;
+                };
+                let is_candidate = |(size, snapshot): &&(NodeSize, Snapshot)| {
+                    size < failed
+                        && size.disk_mib <= failed.disk_mib
+                        && self.check_launch(*size).is_ok()
+                        && filter(snapshot, pod, TRIAL_NODE).is_ok()
+                };
+                trials.0.iter().filter(is_candidate).map(|(size, _)| *size).max()
+            };
+            let classes = self.simulation.pending.iter().filter(|pending| tested_classes.insert(pending.class));
+            let Some(size) = classes.filter_map(smaller_size).max() else { return };
+            let placed_before = self.simulation.placed.len();
+            self.launch(size);
+            self.simulation.snapshot.ignore_pod_limits();
+            self.simulation.schedule_pending();
+            self.plan.waiting_pods.extend(self.simulation.placed[placed_before..].iter().map(|(pod, _)| pod.clone()));
+        }
+    }
+
+    fn finish(self) -> ScaleOut {
+        let Self { simulation, mut plan, size_by_class, .. } = self;
+        plan.receiving_nodes = simulation.placed.into_iter().map(|(_, node)| node).collect();
+        for PendingPod { pod, class } in simulation.pending {
+            if let Some(Err(obstacle)) = size_by_class.get(&class) {
+                plan.blocked.push((pod, obstacle.clone()));
+            }
+        }
+        plan
+    }
 }
 
 /// The total requests of all Pods that must run on the same node as `pod` because they share a disk: the pending Pods
@@ -127,7 +239,7 @@ impl Trials {
     fn new(simulation: &Simulation, settings: &Settings) -> Self {
         let trial = |size: &NodeSize| {
             let mut snapshot = simulation.snapshot.clone();
-            snapshot.add_node(new_node(TRIAL_NODE, *size, settings.pods_per_node));
+            snapshot.add_node(new_node(TRIAL_NODE, *size, settings));
             (simulation.daemons.reserve(&mut snapshot, TRIAL_NODE), *size, snapshot)
         };
         let mut trials: Vec<_> = settings.sizes.iter().map(trial).collect();
@@ -136,7 +248,13 @@ impl Trials {
     }
 
     /// Returns the first size whose trial node has `requested` free and passes the scheduler's filters for the Pod.
-    fn size_for(&self, pod: &Pod, requested: &Resources, view: &View) -> Result<NodeSize, Obstacle> {
+    fn size_for(
+        &self,
+        pod: &Pod,
+        requested: &Resources,
+        view: &View,
+        settings: &Settings,
+    ) -> Result<NodeSize, Obstacle> {
         let mut reasons = None;
         for (size, snapshot) in &self.0 {
             let free = snapshot.free(TRIAL_NODE);
@@ -149,7 +267,7 @@ impl Trials {
         }
         let (size, largest) = self.0.iter().max_by_key(|(size, _)| *size).expect("there is at least one size");
         Err(match reasons {
-            Some(reasons) => explain::constraints(pod, &reasons, &new_node(TRIAL_NODE, *size, 0), &view.storage),
+            Some(reasons) => explain::constraints(pod, &reasons, &new_node(TRIAL_NODE, *size, settings), &view.storage),
             None => explain::too_large(requested, &largest.free(TRIAL_NODE)),
         })
     }

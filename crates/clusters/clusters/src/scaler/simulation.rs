@@ -6,13 +6,14 @@
 
 use crate::observe::{View, is_ready};
 use crate::scale::ClaimState;
+use crate::settings::Settings;
 use k8s_openapi::api::core::v1::{Node, NodeCondition, NodeStatus, Pod};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use node_api::size::{NodeSize, SIZE_LABEL};
+use scheduling::Snapshot;
 use scheduling::daemons::Daemons;
-use scheduling::meta::{labels, name};
+use scheduling::meta::name;
 use scheduling::pods::{custom_scheduler, equivalence_key, is_daemon, is_pending, node_of, queue_key};
-use scheduling::{POD_LIMIT_LABEL, Snapshot};
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
@@ -25,6 +26,8 @@ const MAX_PASSES: usize = 32;
 /// The resources of a terminating Pod count as free within this time of its deadline. Waiting for them is cheaper than
 /// starting a node that would be unused afterwards.
 pub(super) const TERMINATION_WINDOW_SECONDS: i64 = 30;
+/// A node's memory pressure is ignored within this time of its start. It ends 30 s after the agent has evicted a Pod.
+pub(super) const PRESSURE_WINDOW_SECONDS: i64 = 45;
 
 #[derive(Clone)]
 pub(super) struct PendingPod {
@@ -48,11 +51,11 @@ impl Simulation {
         let releasing = view.machines.iter().filter(|machine| machine.claim.state == ClaimState::Releasing);
         let unavailable_nodes: HashSet<&str> =
             releasing.chain(view.starting_machines()).map(|machine| &*machine.claim.node).collect();
-        let mut snapshot =
-            Snapshot::new(view.nodes.iter().filter(|node| !unavailable_nodes.contains(name(&node.metadata))).cloned());
+        let available_nodes = view.nodes.iter().filter(|node| !unavailable_nodes.contains(name(&node.metadata)));
+        let mut snapshot = Snapshot::new(available_nodes.map(|node| without_recent_pressure(node, now)));
         snapshot.set_storage(view.storage.clone());
         for namespace in &view.namespaces {
-            snapshot.add_namespace(name(&namespace.metadata), labels(&namespace.metadata).clone());
+            snapshot.add_namespace_object(namespace);
         }
         let window = -TERMINATION_WINDOW_SECONDS..TERMINATION_WINDOW_SECONDS;
         let ready_nodes: HashSet<&str> =
@@ -74,7 +77,8 @@ impl Simulation {
         for pod in other_pods {
             if pending.len() < MAX_PENDING {
                 let next_class = classes.len();
-                let (class, count) = classes.entry(equivalence_key(pod)).or_insert((next_class, 0));
+                let (class, count) =
+                    classes.entry((equivalence_key(pod), snapshot.estimate(pod))).or_insert((next_class, 0));
                 *count += 1;
                 if *count <= MAX_PENDING_PER_CLASS {
                     pending.push(PendingPod { pod: pod.clone(), class: *class });
@@ -118,6 +122,22 @@ impl Simulation {
     }
 }
 
+/// The Unix time since which the node has reported memory pressure.
+pub(super) fn memory_pressure_since(node: &Node) -> Option<i64> {
+    let mut conditions = node.status.as_ref()?.conditions.iter().flatten();
+    let pressure = conditions.find(|condition| condition.type_ == "MemoryPressure" && condition.status == "True")?;
+    Some(pressure.last_transition_time.as_ref()?.0.as_second())
+}
+
+fn without_recent_pressure(node: &Arc<Node>, now: i64) -> Arc<Node> {
+    let mut node = node.clone();
+    if memory_pressure_since(&node).is_some_and(|since| (now - since).abs() < PRESSURE_WINDOW_SECONDS) {
+        let conditions = Arc::make_mut(&mut node).status.get_or_insert_default().conditions.get_or_insert_default();
+        conditions.retain(|condition| condition.type_ != "MemoryPressure");
+    }
+    node
+}
+
 /// Whether a running scheduler is responsible for the Pod. A custom scheduler counts as running once it has marked the
 /// Pod unschedulable.
 pub(super) fn has_scheduler(pod: &Pod) -> bool {
@@ -132,10 +152,10 @@ pub(super) fn termination_deadline(pod: &Pod) -> Option<i64> {
 }
 
 /// The Node that the agent of a new machine registers.
-pub(super) fn new_node(name: &str, size: NodeSize, pod_limit: u32) -> Arc<Node> {
+pub(super) fn new_node(name: &str, size: NodeSize, settings: &Settings) -> Arc<Node> {
     let mut labels = node_api::node_labels(name);
     labels.insert(SIZE_LABEL.to_owned(), size.to_label());
-    labels.insert(POD_LIMIT_LABEL.to_owned(), pod_limit.to_string());
+    labels.extend(settings.node_labels());
     let allocatable =
         size.allocatable().into_iter().map(|(name, amount)| (name.to_owned(), Quantity(amount))).collect();
     let ready = NodeCondition { type_: "Ready".to_owned(), status: "True".to_owned(), ..NodeCondition::default() };

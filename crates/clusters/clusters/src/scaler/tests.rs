@@ -1,7 +1,7 @@
 //! Tests of how the node autoscaler builds NodeClaims (requests for machines) and stores its per-cluster timers.
 //!
 //! A *range* is the N of a node's Pod CIDR, `10.244.N.0/24`. A cluster's *identity* is its names and UID. The last
-//! argument of `build_claims` is the number of Pods per node.
+//! argument of `build_claims` holds the labels of the nodes.
 
 use super::{StateMap, plan};
 use crate::observe::{Machine, View};
@@ -9,6 +9,7 @@ use crate::scale::{Claim, ClaimState, State};
 use api::Cluster;
 use controller_runtime::ObjectKey;
 use node_api::size::NodeSize;
+use std::collections::BTreeMap;
 
 fn cluster() -> Cluster {
     let mut cluster = Cluster::default();
@@ -31,7 +32,7 @@ fn claims_get_unique_names_and_the_lowest_free_ranges() {
     let size = NodeSize::default();
     let view =
         View { machines: [releasing(0), releasing(2)].map(|claim| Machine { claim, size }).into(), ..View::default() };
-    let claims = plan::build_claims(&cluster(), &view, &[size; 2], 8).unwrap();
+    let claims = plan::build_claims(&cluster(), &view, &[size; 2], &BTreeMap::new()).unwrap();
     let ranges: Vec<&str> = claims.iter().map(|claim| claim.spec.pod_cidr.as_str()).collect();
     assert_eq!(ranges, ["10.244.1.0/24", "10.244.3.0/24"], "a releasing machine keeps its range");
     assert_ne!(claims[0].spec.node_name, claims[1].spec.node_name);
@@ -42,10 +43,13 @@ fn claims_get_unique_names_and_the_lowest_free_ranges() {
 #[test]
 fn no_claim_without_a_free_range_or_an_identity() {
     let size = NodeSize::default();
-    assert!(matches!(plan::build_claims(&cluster(), &View::default(), &[size; 257], 8), Err(plan::Error::NoRange)));
-    assert_eq!(plan::build_claims(&cluster(), &View::default(), &[size; 256], 8).unwrap().len(), 256);
     assert!(matches!(
-        plan::build_claims(&Cluster::default(), &View::default(), &[size; 1], 8),
+        plan::build_claims(&cluster(), &View::default(), &[size; 257], &BTreeMap::new()),
+        Err(plan::Error::NoRange)
+    ));
+    assert_eq!(plan::build_claims(&cluster(), &View::default(), &[size; 256], &BTreeMap::new()).unwrap().len(), 256);
+    assert!(matches!(
+        plan::build_claims(&Cluster::default(), &View::default(), &[size; 1], &BTreeMap::new()),
         Err(plan::Error::NoIdentity)
     ));
 }

@@ -73,7 +73,7 @@ impl FakeCluster {
     }
 
     fn add_pod(&mut self, kind: &str, app: &str, name: &str, spec: &Value) {
-        let owner = json!({"kind": kind, "uid": app, "controller": true});
+        let owner = json!({"kind": kind, "name": app, "uid": app, "controller": true});
         self.view.pods.push(object(json!({
             "metadata": {"name": name, "uid": name, "namespace": "ns", "labels": {"app": app}, "ownerReferences": [owner]},
             "spec": spec,
@@ -110,6 +110,7 @@ impl FakeCluster {
     pub(super) fn schedule(&mut self) {
         let mut snapshot = Snapshot::new(self.view.nodes.clone());
         snapshot.set_storage(self.view.storage.clone());
+        self.view.namespaces.iter().for_each(|namespace| snapshot.add_namespace_object(namespace));
         self.view.pods.iter().for_each(|pod| snapshot.place(pod.clone(), node_of(pod)));
         self.view.pods.sort_by_cached_key(|pod| queue_key(pod));
         let mut bound_any = false;
@@ -135,7 +136,7 @@ impl FakeCluster {
         let Some(index) = choice.checked_rem(starting.len()) else { return false };
         starting[index].claim.state = ClaimState::Joined;
         let node = starting[index].claim.node.clone();
-        self.view.nodes.push(new_node(&node, starting[index].size, self.settings.pods_per_node));
+        self.view.nodes.push(new_node(&node, starting[index].size, &self.settings));
         if let Some(set) = self.view.daemon_sets.first() {
             let mut spec = json!(set.spec.as_ref().unwrap().template.spec);
             spec["nodeSelector"] = json!({HOSTNAME: node});
@@ -145,7 +146,7 @@ impl FakeCluster {
     }
 
     pub(super) fn execute(&mut self, step: &Step) {
-        let (now, pod_limit) = (self.now.to_string(), self.settings.pods_per_node.to_string());
+        let (now, node_labels) = (self.now.to_string(), self.settings.node_labels());
         match step {
             Step::Launch(sizes) => {
                 for size in sizes {
@@ -173,7 +174,7 @@ impl FakeCluster {
                 node.spec.get_or_insert_default().unschedulable = Some(cordon);
                 node.metadata.annotations = cordon.then(|| [(SCALE_IN_ANNOTATION.to_owned(), now)].into());
             }
-            Step::Evict(pod) => {
+            Step::Evict(pod) | Step::Move(pod, _) => {
                 self.evictions += 1;
                 let replacement = self.pod_mut(name(&pod.metadata));
                 replacement.spec.get_or_insert_default().node_name = None;
@@ -184,12 +185,11 @@ impl FakeCluster {
                 self.pod_mut(name(&pod.metadata)).status.get_or_insert_default().nominated_node_name =
                     Some(node.clone());
             }
-            Step::SetPodLimit(node) => {
-                self.node_mut(node)
-                    .metadata
-                    .labels
-                    .get_or_insert_default()
-                    .insert(POD_LIMIT_LABEL.to_owned(), pod_limit);
+            Step::SetLabels(node) => self.node_mut(node).metadata.labels.get_or_insert_default().extend(node_labels),
+            Step::RecordUsage(namespace, records) => {
+                let annotations = json!({scheduling::sizing::USAGE_ANNOTATION: records.to_annotation()});
+                self.view.namespaces =
+                    vec![object(json!({"metadata": {"name": namespace, "annotations": annotations}}))];
             }
         }
     }
