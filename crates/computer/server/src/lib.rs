@@ -37,6 +37,7 @@ mod gateway;
 pub mod images;
 mod infra;
 mod ingress;
+mod ingress_warnings;
 pub mod kubeconfig;
 mod link;
 mod listen;

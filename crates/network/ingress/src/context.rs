@@ -1,5 +1,6 @@
 //! The state that the listeners and the controllers of this crate share.
 
+use crate::copies::Copies;
 use crate::domains::{self, Trigger};
 use crate::error::Error;
 use crate::hosts::Hosts;
@@ -61,7 +62,7 @@ impl Context {
             pods: informers.of(),
             secrets: informers.of(),
             hosts,
-            routes: Routes::new(informers),
+            routes: Routes::new(informers, Copies::new(&options.domain, clusters.clone())),
             certificates: SecretCertificates::new(client.clone(), informers.of().store().clone()),
             certificate_source: None,
             public_port: None,

@@ -10,6 +10,8 @@ pub(crate) enum Error {
     BadRequest(&'static str),
     #[error("no Ingress matches this host name and path")]
     NotFound,
+    #[error("this Ingress is not served, because one of its annotations restricts access; see its Events")]
+    Restricted,
     #[error("this TLS connection was opened for another site")]
     Misdirected,
     #[error("too many connections or requests {0}; try again later")]
@@ -25,6 +27,7 @@ impl Error {
         let status = match self {
             Self::BadRequest(_) => StatusCode::BAD_REQUEST,
             Self::NotFound => StatusCode::NOT_FOUND,
+            Self::Restricted => StatusCode::FORBIDDEN,
             Self::Misdirected => StatusCode::MISDIRECTED_REQUEST,
             Self::LimitReached(_) | Self::Unavailable(_) => StatusCode::SERVICE_UNAVAILABLE,
             Self::BadGateway(_) => StatusCode::BAD_GATEWAY,

@@ -114,6 +114,11 @@ impl Hosts {
         format!("{cluster}{}", self.suffix)
     }
 
+    /// Whether a host name is in the domain of the clusters' subdomains.
+    pub(crate) fn is_in_domain(&self, host: &str) -> bool {
+        host.ends_with(&self.suffix)
+    }
+
     /// Returns the cluster that owns a lowercase host name. A name that is granted to two clusters has no owner.
     pub(crate) fn owner(&self, host: &str) -> Option<Arc<str>> {
         if self.is_reserved(host) {

@@ -11,10 +11,12 @@
 //! A cluster is identified by `status.logicalCluster`, its unique name on the server. A *tenant* is the account that
 //! owns a cluster, or the cluster itself if the operator owns it.
 
+mod annotations;
 mod backend;
 mod builder;
 mod certificates;
 mod context;
+mod copies;
 mod domains;
 mod error;
 mod hosts;
@@ -29,6 +31,7 @@ mod slow_start;
 mod socket;
 mod status;
 mod tls;
+mod warnings;
 
 pub use builder::Builder;
 pub use domains::TenantDomains;
@@ -36,6 +39,7 @@ pub use options::Options;
 pub use routes::default_class;
 pub use tls::{CertificateError, DefaultCertificate};
 pub use transport::tcp::Stream;
+pub use warnings::warnings;
 
 use api::Cluster;
 use async_trait::async_trait;

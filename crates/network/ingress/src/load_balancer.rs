@@ -140,7 +140,10 @@ impl LoadBalancerReconciler {
         let host = self.context.hosts.subdomain_of(cluster);
         let current = service.status.as_ref().and_then(|status| status.load_balancer.as_ref()?.ingress.as_deref());
         let current = current.unwrap_or_default();
-        let is_managed = is_served(service) || current.iter().any(|entry| entry.hostname.as_ref() == Some(&host));
+        // The controller of another class may publish this cluster's subdomain too.
+        let has_class = service.spec.as_ref().is_some_and(|spec| spec.load_balancer_class.is_some());
+        let has_own_address = !has_class && current.iter().any(|entry| entry.hostname.as_ref() == Some(&host));
+        let is_managed = is_served(service) || has_own_address;
         let mappings: Vec<String> = std::iter::zip(service_ports(service), &ports)
             .filter(|(_, public)| public.error.is_none())
             .map(|(port, public)| format!("port {} is at {host}:{}", port.port, public.port))

@@ -7,6 +7,7 @@ mod pool;
 pub(crate) use https::SUPPORTED_ANNOTATIONS;
 pub(crate) use pool::Pool;
 
+use crate::annotations;
 use crate::backend::{Backend, Balancer};
 use crate::context::Context;
 use crate::error::Error;
@@ -67,6 +68,9 @@ async fn route(
     let cluster = owner.ok_or(Error::NotFound)?;
     context.load(&cluster).await?;
     let (ingress, backend) = context.routes.find(&cluster, &target.host, &target.path).await.ok_or(Error::NotFound)?;
+    if context.routes.ingresses.store().get(&ingress).is_none_or(|ingress| annotations::is_restricted(&ingress)) {
+        return Err(Error::Restricted);
+    }
     if is_plain && let Some(response) = https::redirect_ingress(context, &ingress, &target, is_trusted).await {
         return Ok(response.map(Either::Right));
     }

@@ -2,6 +2,8 @@
 //!
 //! A search is linear in the host's rules, so it leaves the async workers if the account has large Ingresses.
 
+use crate::annotations::{covered_prefix, is_restricted};
+use crate::copies::{self, Copies};
 use crate::hosts::wildcard_for;
 use controller_runtime::{Informer, Informers, ObjectKey};
 use k8s_openapi::api::networking::v1::{
@@ -11,10 +13,10 @@ use serde_json::{Value, json};
 use std::cmp::Reverse;
 use std::sync::Arc;
 
-const CLASS_NAME: &str = "socialweb";
-const CONTROLLER_NAME: &str = "socialweb.computer/ingress";
-const LEGACY_CLASS_ANNOTATION: &str = "kubernetes.io/ingress.class";
-/// Indexes Ingresses by the hosts of their rules and TLS entries.
+pub(crate) const CLASS_NAME: &str = "socialweb";
+pub(crate) const CONTROLLER_NAME: &str = "socialweb.computer/ingress";
+pub(crate) const LEGACY_CLASS_ANNOTATION: &str = "kubernetes.io/ingress.class";
+/// Indexes Ingresses by the hosts of their rules and TLS entries, and by the relative names of those.
 const HOST_INDEX: &str = "ingress.host";
 /// The index value of a rule without a host, and of a default backend.
 const ANY_HOST: &str = "";
@@ -34,17 +36,18 @@ pub fn default_class() -> Value {
 pub(crate) struct Routes {
     pub(crate) ingresses: Informer<Ingress>,
     pub(crate) classes: Informer<IngressClass>,
+    pub(crate) copies: Copies,
 }
 
 impl Routes {
-    pub(crate) fn new(informers: &Informers) -> Self {
+    pub(crate) fn new(informers: &Informers, copies: Copies) -> Self {
         let ingresses = informers.of::<Ingress>();
         ingresses.store().add_index(HOST_INDEX, |ingress| {
             let hosts = rules(ingress).map(host_of).chain(tls_hosts(ingress));
             let hosts = hosts.chain(default_backend(ingress).map(|_| ANY_HOST));
-            hosts.map(str::to_owned).collect()
+            hosts.map(str::to_owned).chain(named_hosts(ingress).map(copies::relative_name)).collect()
         });
-        Self { ingresses, classes: informers.of() }
+        Self { ingresses, classes: informers.of(), copies }
     }
 
     /// Whether the Ingress has no class, or a class of this controller.
@@ -60,8 +63,8 @@ impl Routes {
 
     /// Returns the key of the matching Ingress, and its backend.
     ///
-    /// The order of precedence is: the most specific host, the longest path, `Exact` before `Prefix`, and the oldest
-    /// Ingress. Default backends apply only if no rule matches.
+    /// The order of precedence is: the most specific host, the longest path, `Exact` before `Prefix`, a restricted
+    /// Ingress, and the oldest Ingress. Default backends apply only if no rule matches.
     pub(crate) async fn find(&self, cluster: &Arc<str>, host: &str, path: &str) -> Option<(ObjectKey, IngressBackend)> {
         if !self.ingresses.store().is_large_for(cluster) {
             return self.search_rules(cluster, host, path);
@@ -72,11 +75,14 @@ impl Routes {
 
     fn search_rules(&self, cluster: &Arc<str>, host: &str, path: &str) -> Option<(ObjectKey, IngressBackend)> {
         let mut fallback = None;
-        for pattern in [host, &wildcard_for(host), ANY_HOST] {
+        let patterns = self.copies.patterns(cluster, host);
+        for pattern in patterns.iter().map(String::as_str).chain([ANY_HOST]) {
             let ingresses = self.with_host(cluster, pattern);
             let candidates = ingresses.iter().flat_map(|(key, ingress)| {
-                let entries = rules(ingress).filter(|rule| host_of(rule) == pattern).flat_map(paths);
-                entries.filter_map(move |entry| Some((match_rank(entry, path)?, key, &entry.backend)))
+                let entries = rules(ingress).filter(|rule| copies::matches(host_of(rule), pattern)).flat_map(paths);
+                let is_restricted = is_restricted(ingress);
+                let rank = if is_restricted { restricted_rank } else { match_rank };
+                entries.filter_map(move |entry| Some(((rank(entry, path)?, is_restricted), key, &entry.backend)))
             });
             if let Some((_, key, backend)) = candidates.min_by_key(|(rank, ..)| Reverse(*rank)) {
                 return Some((key.clone(), backend.clone()));
@@ -108,10 +114,13 @@ impl Routes {
         })
     }
 
-    /// Whether a rule or a TLS entry of a served Ingress has exactly this host.
+    /// Whether a rule or a TLS entry of a served Ingress has exactly this host, or its relative name.
     pub(crate) fn names_exactly(&self, cluster: &Arc<str>, host: &str) -> bool {
-        let ingresses = self.ingresses.store().indexed(HOST_INDEX, cluster, host);
-        ingresses.iter().any(|(_, ingress)| self.is_served(cluster, ingress))
+        let relative = self.copies.relative_pattern(cluster, host);
+        std::iter::once(host).chain(relative.as_deref()).any(|pattern| {
+            let ingresses = self.ingresses.store().indexed(HOST_INDEX, cluster, pattern);
+            ingresses.iter().any(|(_, ingress)| self.is_served(cluster, ingress))
+        })
     }
 
     /// The served Ingresses that mention a host pattern, oldest first.
@@ -162,4 +171,10 @@ fn match_rank(entry: &HTTPIngressPath, request_path: &str) -> Option<(usize, boo
     let prefix = path.trim_end_matches('/');
     let rest = request_path.strip_prefix(prefix)?;
     (rest.is_empty() || rest.starts_with('/')).then_some((prefix.len(), false))
+}
+
+/// Like [`match_rank`] for a restricted Ingress, whose paths also cover what they may match in other controllers.
+fn restricted_rank(entry: &HTTPIngressPath, request_path: &str) -> Option<(usize, bool)> {
+    let covered = || covered_prefix(entry.path.as_deref().unwrap_or_default(), &entry.path_type, request_path);
+    match_rank(entry, request_path).or_else(|| Some((covered()?, false)))
 }

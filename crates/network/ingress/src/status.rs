@@ -1,12 +1,12 @@
 //! The Ingress status controller: publishes each Ingress's address, and records an Event for each part of it that has
-//! no effect. Routing does not depend on this controller.
+//! no effect. It never touches an Ingress of another class. Routing does not depend on this controller.
 //!
 //! An Ingress may use its cluster's own subdomain, the host names that the operator has *granted* to the cluster, and
 //! those that the cluster has *verified*.
 
+use crate::annotations::{ignored_name, is_restricted, not_served_message, restricts_access};
 use crate::backend::Backend;
 use crate::context::Context;
-use crate::proxy::SUPPORTED_ANNOTATIONS;
 use crate::routes::{default_backend, host_of, paths, rules, tls_entries};
 use api::Cluster;
 use async_trait::async_trait;
@@ -18,8 +18,6 @@ use runtime::TaskSet;
 use serde_json::json;
 use std::sync::Arc;
 
-/// Other controllers' annotations contain this, as in `nginx.ingress.kubernetes.io/auth-url`.
-const FOREIGN_ANNOTATION_MARKER: &str = "ingress.kubernetes.io/";
 /// Limits the Secrets that one reconcile reads, and the Events that it records.
 const MAX_CHECKS: usize = 16;
 
@@ -72,19 +70,23 @@ impl Reconciler for StatusReconciler {
         let (Some(ingress), Some(_)) = (routes.ingresses.store().get(key), clusters.get(&key.cluster)) else {
             return Ok(Action::Done);
         };
-        let is_served = routes.is_served(&key.cluster, &ingress);
-        let is_reachable = is_served
-            && (default_backend(&ingress).is_some() || rules(&ingress).any(|rule| self.may_use(key, host_of(rule))));
+        if !routes.is_served(&key.cluster, &ingress) {
+            return Ok(Action::Done);
+        }
+        let has_route = |host| self.may_use(key, host) || routes.copies.alias(&key.cluster, host).is_some();
+        let is_reachable = !is_restricted(&ingress)
+            && (default_backend(&ingress).is_some() || rules(&ingress).map(host_of).any(has_route));
         let subdomain = hosts.subdomain_of(&key.cluster);
         let addresses = ingress.status.as_ref().and_then(|status| status.load_balancer.as_ref()?.ingress.as_deref());
-        let is_published =
-            addresses.unwrap_or_default().iter().any(|entry| entry.hostname.as_ref() == Some(&subdomain));
-        if is_published != is_reachable {
+        // Other addresses are left alone, because a second controller may serve an Ingress that has no class.
+        let hostnames = addresses.unwrap_or_default().iter().filter_map(|entry| entry.hostname.as_deref());
+        let published = hostnames.filter(|hostname| hosts.is_in_domain(hostname));
+        if published.ne(is_reachable.then_some(subdomain.as_str())) {
             let addresses = is_reachable.then(|| json!([{"hostname": subdomain}]));
             let patch = Patch::Merge(json!({"status": {"loadBalancer": {"ingress": addresses}}}));
             // This write causes another reconcile, which records the warnings.
             client.cluster(key.cluster.clone()).patch_status::<Ingress>(&key.namespace, &key.name, &patch).await?;
-        } else if is_served {
+        } else {
             for (reason, message) in self.warnings(key, &ingress).await?.into_iter().take(MAX_CHECKS) {
                 self.events.warning(&key.cluster, &*ingress, reason, message);
             }
@@ -101,22 +103,32 @@ impl StatusReconciler {
     /// Returns the reason and message of an Event for each problem.
     async fn warnings(&self, key: &ObjectKey, ingress: &Ingress) -> Result<Vec<(&'static str, String)>, BoxError> {
         let (context, mut warnings) = (&self.context, Vec::new());
-        // The domain controller reports the names that a DNS record can claim.
-        let needs_grant = |host: &&str| !self.may_use(key, host) && !context.hosts.is_claimable(host);
-        for host in rules(ingress).map(host_of).filter(needs_grant).take(MAX_CHECKS) {
-            let message = format!(
-                "this cluster does not own the host {host}; use {} or a name below it, or ask the operator for a grant",
-                context.hosts.subdomain_of(&key.cluster)
-            );
-            warnings.push(("HostNotGranted", message));
+        let annotations = || ingress.metadata.annotations.iter().flatten();
+        if let Some((annotation, _)) = annotations().find(|(annotation, value)| restricts_access(annotation, value)) {
+            warnings.push(("NotServed", not_served_message(annotation)));
+        }
+        for host in rules(ingress).map(host_of).filter(|host| !self.may_use(key, host)).take(MAX_CHECKS) {
+            if let Some(alias) = context.routes.copies.alias(&key.cluster, host) {
+                let message =
+                    format!("this cluster is a copy and does not own the host {host}; it serves it as {alias}");
+                warnings.push(("HostRenamed", message));
+            } else if !context.hosts.is_claimable(host) {
+                // The domain controller reports the names that a DNS record can claim.
+                let subdomain = context.hosts.subdomain_of(&key.cluster);
+                let message = format!(
+                    "this cluster does not own the host {host}; use {subdomain} or a name below it, or ask the operator \
+                     for a grant"
+                );
+                warnings.push(("HostNotGranted", message));
+            }
         }
         for backend in rules(ingress).flat_map(paths).map(|path| &path.backend).chain(default_backend(ingress)) {
             if let Err(error) = Backend::of_ingress(context, key, backend) {
                 warnings.push(("InvalidBackend", error.to_string()));
             }
         }
-        for (annotation, _) in ingress.metadata.annotations.iter().flatten() {
-            if annotation.contains(FOREIGN_ANNOTATION_MARKER) && !SUPPORTED_ANNOTATIONS.contains(&annotation.as_str()) {
+        for (annotation, _) in annotations() {
+            if ignored_name(annotation).is_some() {
                 warnings.push(("UnsupportedAnnotation", format!("the built-in controller ignores {annotation}")));
             }
         }

@@ -12,6 +12,7 @@ use crate::cluster_files::ClusterFileCleanup;
 use crate::cluster_secrets::{AccountQuota, Announcements, ClusterSecrets};
 use crate::credential::KubeconfigHandler;
 use crate::infra::InfraRules;
+use crate::ingress_warnings::IngressWarnings;
 use crate::node_services::{self, NodeServicePublisher};
 use crate::replication::Replication;
 use crate::retained_logs::ArchiveReader;
@@ -191,6 +192,10 @@ fn server_options(
 
 fn registry_options(config: &Config, tunnels: Arc<TunnelHub>) -> registry::Options {
     let infra_rules = InfraRules { is_renting_enabled: config.renting.is_enabled() };
+    let mut strategies: Vec<Arc<dyn registry::Strategy>> = vec![Arc::new(OperatorRules), Arc::new(infra_rules)];
+    if config.ingress.is_some() {
+        strategies.push(Arc::new(IngressWarnings));
+    }
     registry::Options {
         // Give each Cluster object its own partition of the API server.
         hosts: Some(cluster_objects()),
@@ -198,7 +203,7 @@ fn registry_options(config: &Config, tunnels: Arc<TunnelHub>) -> registry::Optio
         resource_metrics: true,
         webhook_networks: config.api.webhook_networks.clone(),
         account_limits: config.api.account_limits,
-        strategies: vec![Arc::new(OperatorRules), Arc::new(infra_rules)],
+        strategies,
         ..registry::Options::default()
     }
 }

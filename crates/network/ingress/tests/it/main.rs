@@ -1,7 +1,9 @@
 //! Tests the proxy over real sockets, with an in-memory API server and in-process applications in place of Pods.
 
+mod copies;
 mod fixture;
 mod https;
 mod protocols;
+mod restrictions;
 mod routing;
 mod tenants;
