@@ -86,10 +86,14 @@ fn a_remote_deletion_asks_and_removes_the_context() -> Result<()> {
     cli.output("cluster create ci")?;
     cli.kubectl("contexts", "kept")?;
     let kubectl = cli.kubectl("contexts", "ci --exec")?;
-    ensure!(!delete(cli, "ci", &variables, Some("no"))?.0);
-    kubectl.run_ok(&["get", "namespaces"])?;
+    kubectl.apply(VOLUME)?;
+    let (is_deleted, output) = delete(cli, "ci", &variables, Some("no"))?;
+    ensure!(!is_deleted && output.contains("shop/orders (1Gi)"), "{output}");
+    kubectl.run_ok(&["get", "persistentvolume/data"])?;
+    // The volumes of a stopped cluster cannot be listed.
+    cli.output("cluster stop ci")?;
     let (is_deleted, output) = delete(cli, "ci", &variables, Some("yes"))?;
-    ensure!(is_deleted, "{output}");
+    ensure!(is_deleted && output.contains("all of its volumes"), "{output}");
     assert_eq!(entries(&kubectl)?, "kept.first.test owner@kept.first.test kept.first.test");
     fixture.gateway.env.teardown()
 }

@@ -1,19 +1,23 @@
 //! `cluster delete`: asks before it destroys volumes, deletes the cluster, and removes its kubeconfig contexts.
 
-use super::backend::Backend;
+use super::backend::{Backend, Issued};
 use super::{POLL_INTERVAL, RELEASE_TIMEOUT};
 use crate::kubeconfig::{self, ClusterIdentity};
 use crate::output::{Format, Progress};
 use crate::remote::printable;
 use anyhow::{Result, bail, ensure};
 use api::Cluster;
-use controller_runtime::ListOptions;
+use controller_runtime::{Client, HttpOptions, HttpTransport, ListOptions};
 use k8s_openapi::api::core::v1::PersistentVolume;
 use serde_json::json;
 use std::io::IsTerminal;
-use std::time::Instant;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 const MAX_LISTED_VOLUMES: usize = 10;
+const LIST_TIMEOUT: Duration = Duration::from_secs(5);
+/// The shortest lifetime that the local server accepts.
+const CERTIFICATE_LIFETIME_SECS: u32 = 600;
 
 pub(super) async fn run(backend: &Backend, output: Format, name: &str, no_wait: bool, yes: bool) -> Result<()> {
     let cluster = backend.get(name).await?;
@@ -33,7 +37,8 @@ pub(super) async fn run(backend: &Backend, output: Format, name: &str, no_wait: 
 
 /// Asks the user, unless the cluster is known to have no volumes.
 async fn confirm(backend: &Backend, name: &str, cluster: &Cluster) -> Result<()> {
-    let Some(question) = question(name, list_volumes(backend, cluster).await.as_deref()) else { return Ok(()) };
+    let volumes = list_volumes(backend, name, cluster).await;
+    let Some(question) = question(name, volumes.as_deref()) else { return Ok(()) };
     eprint!("{} [y/N] ", printable(&question));
     let mut answer = String::new();
     std::io::stdin().read_line(&mut answer)?;
@@ -48,10 +53,23 @@ async fn confirm(backend: &Backend, name: &str, cluster: &Cluster) -> Result<()>
     Ok(())
 }
 
-/// Returns `None` if the volumes are unknown: a stopped cluster serves no API, and a gateway has no call that lists them.
-async fn list_volumes(backend: &Backend, cluster: &Cluster) -> Option<Vec<PersistentVolume>> {
-    let Backend::Local(root) = backend else { return None };
-    root.cluster(cluster.status.logical_cluster.as_deref()?).list("", &ListOptions::default()).await.ok()
+/// Returns `None` if the volumes are unknown, for example because the cluster is stopped.
+async fn list_volumes(backend: &Backend, name: &str, cluster: &Cluster) -> Option<Vec<PersistentVolume>> {
+    let (origin, cluster_path) = cluster.status.url.as_deref()?.split_once("/clusters/")?;
+    // Neither the operator's credential nor a gateway's session is valid inside a cluster.
+    let Issued { access, serial } = backend.issue(name, Some(CERTIFICATE_LIFETIME_SECS)).await.ok()?;
+    let mut options = HttpOptions::new(origin, access.ca_pem);
+    options.client_certificate = Some((access.credential.certificate, access.credential.key));
+    let list = async {
+        let client = Client::new(Arc::new(HttpTransport::new(options).ok()?), cluster_path);
+        client.list::<PersistentVolume>("", &ListOptions::default()).await.ok()
+    };
+    let volumes = tokio::time::timeout(LIST_TIMEOUT, list).await.ok().flatten();
+    if let Some(serial) = serial {
+        // The key is discarded, so a failure is harmless.
+        let _ = backend.revoke_kubeconfig(name, &serial).await;
+    }
+    volumes
 }
 
 fn question(name: &str, volumes: Option<&[PersistentVolume]>) -> Option<String> {
