@@ -84,6 +84,29 @@ fn a_remote_cluster_sleeps_and_wakes() -> Result<()> {
 }
 
 #[test]
+fn a_remote_cluster_reports_its_blockers_and_sleeps_on_request() -> Result<()> {
+    let Fixture { cli, gateway, network: _network, .. } = Fixture::new()?;
+    cli.run("cluster create app --sleep-exempt-path healthz")?.expect_error("must begin with a slash")?;
+    cli.output("cluster create app --sleep-exempt-path /healthz --sleep-exempt-user-agent monitor")?;
+    let kubectl = cli.kubectl("app.kubeconfig", "app")?;
+    kubectl.apply(&crate::sleep::unschedulable_site())?;
+    e2e::until("the Pod", WAIT_TIMEOUT, || Ok(kubectl.names(&["pods"])?.len() == 1))?;
+    cli.run("cluster sleep app")?.expect_error("would lose the data in volume tmp")?;
+    let warning = cli.run("cluster update app --sleep-after 1h")?.errors;
+    ensure!(warning.contains("Pod default/site-") && warning.contains("--sleep-discard-empty-dirs"), "{warning}");
+
+    let updated = cli.output("cluster update app --sleep-discard-empty-dirs --reset sleep-after,sleep-exempt-path")?;
+    ensure!(
+        updated.ends_with(": --sleep-discard-empty-dirs=true --sleep-exempt-user-agent \"monitor\"\n"),
+        "{updated}"
+    );
+    ensure!(cli.output("cluster sleep app")?.contains("is asleep"), "the cluster did not sleep");
+    let description = cli.output("cluster get app")?;
+    ensure!(description.contains("Asleep=True (Requested)") && !description.contains("SleepRefused"), "{description}");
+    gateway.env.teardown()
+}
+
+#[test]
 fn cluster_commands_print_the_same_locally_and_on_a_gateway() -> Result<()> {
     let fixture = Fixture::new()?;
     let Fixture { cli, gateway, .. } = &fixture;

@@ -1,5 +1,8 @@
 //! A cluster with `--sleep-after` stops its Pods and releases its VMs when it is idle, and wakes on demand.
 
+mod exemptions;
+mod webhooks;
+
 use crate::ingress::{SITE_MANIFEST, expose_load_balancer};
 use anyhow::{Context, Result, ensure};
 use e2e::ingress::{LISTEN_FLAG, Site, single_port_flag, wait_until_asleep};
@@ -147,6 +150,13 @@ fn a_request_wakes_a_cluster_whose_node_is_rented_from_another_host() -> Result<
     ensure!(market.gateway.env.machines()?.is_empty(), "the Pod ran on a local node");
     // The teardown waits until the next sleep has returned the VM.
     market.teardown()
+}
+
+/// The site with an emptyDir, and with a request that no node fits, so that no VM starts.
+pub(crate) fn unschedulable_site() -> String {
+    SITE_MANIFEST
+        .replace("env:", "resources: {requests: {cpu: 99}}\n          env:")
+        .replace("containers:", "volumes: [{name: tmp, emptyDir: {}}]\n      containers:")
 }
 
 fn start_cluster(serve_flag: &str) -> Result<(TestEnv, Kubectl, Site)> {

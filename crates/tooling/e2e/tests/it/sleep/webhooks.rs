@@ -1,0 +1,120 @@
+//! No Pod misses its admission webhook because of a sleep.
+
+use super::{CLUSTER, unschedulable_site};
+use anyhow::{Result, ensure};
+use e2e::{Artifacts, IMAGE, Kubectl, TestEnv, WAIT_TIMEOUT, until};
+use serde_json::{Value, json};
+
+/// A Deployment and a Service named `injector`, with the given Pod spec.
+fn apply_backend(kubectl: &Kubectl, pod_spec: Value) -> Result<()> {
+    let (metadata, labels) = (json!({"name": "injector"}), json!({"app": "injector"}));
+    let service = json!({"apiVersion": "v1", "kind": "Service", "metadata": metadata,
+        "spec": {"selector": labels, "ports": [{"port": 443}]}});
+    let deployment = json!({"apiVersion": "apps/v1", "kind": "Deployment", "metadata": metadata,
+        "spec": {"selector": {"matchLabels": labels}, "template": {"metadata": {"labels": labels}, "spec": pod_spec}}});
+    kubectl.apply(&format!("{service}\n{deployment}"))
+}
+
+/// Sends the new Pods that `selector` matches to the Service `injector`.
+fn apply_webhook(kubectl: &Kubectl, failure_policy: &str, selector: Value, ca_pem: &str) -> Result<()> {
+    let client_config = json!({"service": {"namespace": "default", "name": "injector"},
+        "caBundle": data_encoding::BASE64.encode(ca_pem.as_bytes())});
+    let webhook = json!({"name": "injector.example.test", "admissionReviewVersions": ["v1"], "sideEffects": "None",
+        "failurePolicy": failure_policy, "objectSelector": selector, "clientConfig": client_config,
+        "rules": [{"apiGroups": [""], "apiVersions": ["v1"], "operations": ["CREATE"], "resources": ["pods"]}]});
+    let configuration = json!({"apiVersion": "admissionregistration.k8s.io/v1", "kind": "MutatingWebhookConfiguration",
+        "metadata": {"name": "injector"}, "webhooks": [webhook]});
+    kubectl.apply(&configuration.to_string())
+}
+
+/// No node fits the Pods, so the webhook never responds, and the test needs no VM.
+#[test]
+fn pods_wait_for_their_webhook_until_the_wake_gives_up_on_it() -> Result<()> {
+    let flags = ["--wake-timeout=4s", "--hibernate-after=1s", "--no-prepare"];
+    let env = TestEnv::new(Artifacts::from_environment()?, &flags)?;
+    let kubectl = env.cluster(CLUSTER, &["--sleep-discard-empty-dirs"])?;
+    let count_pods = |app: &str| anyhow::Ok(kubectl.names(&["pods", &format!("--selector=app={app}")])?.len());
+    let container = json!({"name": "main", "image": IMAGE, "resources": {"requests": {"cpu": 99}}});
+    apply_backend(&kubectl, json!({"containers": [container]}))?;
+    kubectl.apply(&unschedulable_site())?;
+    until("the Pods", WAIT_TIMEOUT, || Ok(kubectl.names(&["pods"])?.len() == 2))?;
+    apply_webhook(&kubectl, "Ignore", json!({}), "")?;
+
+    env.run(&["cluster", "sleep", CLUSTER])?;
+    kubectl.run_ok(&["delete", "pods", "--all"])?;
+    until("the webhook's own Pod", WAIT_TIMEOUT, || Ok(count_pods("injector")? == 1))?;
+    kubectl.run(&["run", "bare", "--image", IMAGE])?.expect_error("but the cluster is asleep")?;
+    // A controller that kept retrying would prevent hibernation.
+    let describe = || env.run(&["cluster", "get", CLUSTER]);
+    until("hibernation", WAIT_TIMEOUT, || Ok(describe()?.contains("Hibernated=True")))?;
+    ensure!(count_pods("site")? == 0, "a Pod skipped its webhook during the sleep");
+
+    env.run(&["cluster", "wake", CLUSTER, "--no-wait"])?;
+    until("the site's Pod", WAIT_TIMEOUT, || Ok(count_pods("site")? == 1))?;
+    let description = describe()?;
+    ensure!(description.contains("WaitingForWebhooks=False"), "the Pod did not wait: {description}");
+    let events = || kubectl.output(&["events", "--for=service/injector"]);
+    until("the Event", WAIT_TIMEOUT, || Ok(events()?.contains("WebhookUnavailable")))?;
+    env.teardown()
+}
+
+mod extended {
+    use super::{apply_backend, apply_webhook};
+    use crate::ingress::SITE_MANIFEST;
+    use crate::sleep::{CLUSTER, delete_cluster, start_cluster};
+    use anyhow::{Result, ensure};
+    use e2e::{DebianImage, Registry};
+    use serde_json::json;
+    use std::path::Path;
+
+    /// The first server reads the request's UID from its body, and the second one responds with `PATCH`.
+    const NGINX_CONFIG: &str = r#"
+        daemon off;
+        events {}
+        http {
+            client_body_buffer_size 1m;
+            map $request_body $uid { '~"request":[{]"uid":"([^"]+)"' $1; '~"uid":"([^"]+)","userInfo"' $1; }
+            server {
+                listen 443 ssl;
+                ssl_certificate /config/tls.pem;
+                ssl_certificate_key /config/tls.pem;
+                location / { proxy_set_header Uid $uid; proxy_pass http://127.0.0.1:8080; }
+            }
+            server {
+                listen 8080;
+                default_type application/json;
+                return 200 '{"apiVersion": "admission.k8s.io/v1", "kind": "AdmissionReview",
+                    "response": {"uid": "$http_uid", "allowed": true, "patchType": "JSONPatch", "patch": "PATCH"}}';
+            }
+        }"#;
+
+    #[test]
+    fn the_first_request_after_a_sleep_reaches_an_injected_pod_with_either_failure_policy() -> Result<()> {
+        let registry = Registry::start_public()?;
+        let image = DebianImage::NGINX.push(&registry, Path::new(env!("CARGO_TARGET_TMPDIR")))?;
+        let (env, kubectl, site) = start_cluster(&registry.serve_flag())?;
+        let certified = rcgen::generate_simple_self_signed(["injector.default.svc".to_owned()])?;
+        let patch = json!([{"op": "replace", "path": "/spec/containers/0/env/0/value", "value": "injected"}]);
+        let config = NGINX_CONFIG.replace("PATCH", &data_encoding::BASE64.encode(patch.to_string().as_bytes()));
+        let pem = certified.cert.pem() + &certified.signing_key.serialize_pem();
+        let secret = json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "injector"},
+            "stringData": {"nginx.conf": config, "tls.pem": pem}});
+        kubectl.apply(&secret.to_string())?;
+        let container = json!({"name": "main", "image": image, "command": ["nginx", "-c", "/config/nginx.conf"],
+            "readinessProbe": {"tcpSocket": {"port": 443}, "periodSeconds": 1},
+            "volumeMounts": [{"name": "config", "mountPath": "/config"}]});
+        let volume = json!({"name": "config", "secret": {"secretName": "injector"}});
+        apply_backend(&kubectl, json!({"containers": [container], "volumes": [volume]}))?;
+        kubectl.apply(SITE_MANIFEST)?;
+        kubectl.wait(&["deployment/injector", "deployment/site"], "--for=condition=Available")?;
+
+        for failure_policy in ["Ignore", "Fail"] {
+            apply_webhook(&kubectl, failure_policy, json!({"matchLabels": {"app": "site"}}), &certified.cert.pem())?;
+            env.run(&["cluster", "sleep", CLUSTER])?;
+            let pods = kubectl.names(&["pods", "--selector=app=site"])?;
+            ensure!(pods.is_empty(), "{pods:?} exist during the sleep, with the policy {failure_policy}");
+            site.expect("/", 200, "version injected")?;
+        }
+        delete_cluster(env)
+    }
+}
