@@ -11,10 +11,12 @@ pub(crate) use bootstrap::Platform;
 
 use crate::boot::{console, init};
 use crate::container::Runtime;
+use crate::container::memory::PodMemory;
 use crate::events::{EventOptions, recorder};
 use crate::identity::NodeTransport;
 use crate::net::address::Cidr;
 use crate::node_object::{self, MachineInfo, NodeOptions};
+use crate::pod::pressure::MemoryMonitor;
 use bootstrap::Bootstrap;
 use controller_runtime::{Client, ClientOptions};
 use futures_util::FutureExt;
@@ -23,6 +25,7 @@ use runtime::BoxError;
 use std::convert::Infallible;
 use std::net::Ipv4Addr;
 use std::sync::Arc;
+use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 /// A node that has joined its cluster.
@@ -95,6 +98,9 @@ async fn run_tasks(platform: Platform) -> Result<Infallible, BoxError> {
     let node =
         JoinedNode { config, transport: transport.clone(), client, machine, ip: node_ip, pod_cidr, cluster_cidr };
     let node_options = NodeOptions::default();
+    let allocatable_bytes = node_object::allocatable_memory_bytes(&node.config, &node.machine, &node_options);
+    let (memory_pressure_sender, memory_pressure) = watch::channel(false);
+    let memory = MemoryMonitor::new(PodMemory::limit(runtime.options(), allocatable_bytes), memory_pressure_sender);
     let node_uid = join::register(&node, &node_options).await?;
     console::report_ready();
 
@@ -106,6 +112,7 @@ async fn run_tasks(platform: Platform) -> Result<Infallible, BoxError> {
         init::STATE_DIR,
         node_uid.clone(),
         node_options,
+        memory_pressure,
     );
     tasks.spawn("keep-alive", heartbeats);
     tasks.spawn("certificate", async move { transport.renew_periodically().await });
@@ -116,6 +123,10 @@ async fn run_tasks(platform: Platform) -> Result<Infallible, BoxError> {
     // The mesh is the encrypted network that carries Pod traffic to nodes on other hosts.
     tasks.spawn("mesh", crate::mesh::sync_task(node.client.clone(), &node.config)?);
     let (network, pod_networks) = network::start(&node, &mut tasks).await?;
-    pods::start(&node, &mut tasks, pods::Dependencies { runtime, log_root, images, network, pod_networks, recorder });
+    pods::start(
+        &node,
+        &mut tasks,
+        pods::Dependencies { runtime, log_root, images, network, pod_networks, recorder, memory },
+    );
     Err(tasks.first_failure().await)
 }

@@ -9,6 +9,7 @@ mod error;
 mod file_systems;
 mod launch;
 pub mod logs;
+pub(crate) mod memory;
 mod options;
 mod pause;
 mod plan;

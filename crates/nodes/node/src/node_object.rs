@@ -1,6 +1,7 @@
 //! Registers the Node, reports its status and renews its Lease.
 
 use crate::pod::disk::Disk;
+use api_values::quantity::Quantity;
 use conditions::Condition as _;
 use controller_runtime::{ApiKind, Client, ClientError, Patch};
 use k8s_openapi::api::coordination::v1::Lease;
@@ -10,6 +11,7 @@ use node_api::size::{MAX_PODS, NodeSize, SIZE_LABEL};
 use serde_json::{Value, json};
 use std::fs;
 use std::time::Duration;
+use tokio::sync::watch;
 use tokio::time::Instant;
 
 /// The Kubernetes version whose behaviour the agent follows.
@@ -23,6 +25,8 @@ pub(crate) struct MachineInfo {
     pub(crate) storage_bytes: u64,
     /// Whether the disk that holds Pod data is nearly full.
     pub(crate) has_disk_pressure: bool,
+    /// Whether the memory for Pods is nearly used up, or has recently been.
+    pub(crate) has_memory_pressure: bool,
     pub(crate) kernel_version: String,
     pub(crate) boot_id: String,
     pub(crate) machine_id: String,
@@ -39,6 +43,7 @@ impl MachineInfo {
             storage_bytes: rustix::fs::statvfs(storage_dir)
                 .map_or(0, |stat| stat.f_frsize.saturating_mul(stat.f_blocks)),
             has_disk_pressure: false,
+            has_memory_pressure: false,
             kernel_version: rustix::system::uname().release().to_string_lossy().into_owned(),
             boot_id: read("/proc/sys/kernel/random/boot_id"),
             machine_id: read(crate::boot::machine_id::PATH),
@@ -118,7 +123,11 @@ pub(crate) fn build_status(config: &BootConfig, machine: &MachineInfo, options: 
         ],
         "daemonEndpoints": {"kubeletEndpoint": {"Port": node_api::stats::KUBELET_PORT}},
         "conditions": [
-            condition("MemoryPressure", "False", "KubeletHasSufficientMemory", "kubelet has sufficient memory available"),
+            if machine.has_memory_pressure {
+                condition("MemoryPressure", "True", "KubeletHasInsufficientMemory", "kubelet has insufficient memory available")
+            } else {
+                condition("MemoryPressure", "False", "KubeletHasSufficientMemory", "kubelet has sufficient memory available")
+            },
             if machine.has_disk_pressure {
                 condition("DiskPressure", "True", "KubeletHasDiskPressure", "kubelet has disk pressure")
             } else {
@@ -135,6 +144,13 @@ pub(crate) fn build_status(config: &BootConfig, machine: &MachineInfo, options: 
             "kubeletVersion": KUBERNETES_VERSION, "kubeProxyVersion": KUBERNETES_VERSION,
         },
     })
+}
+
+/// The Node's `status.allocatable.memory`.
+pub(crate) fn allocatable_memory_bytes(config: &BootConfig, machine: &MachineInfo, options: &NodeOptions) -> u64 {
+    let status = build_status(config, machine, options, "");
+    let quantity = status["allocatable"]["memory"].as_str().and_then(|text| Quantity::parse(text).ok());
+    quantity.map_or(machine.memory_kib << 10, |quantity| quantity.value().unsigned_abs())
 }
 
 /// Preserves `lastTransitionTime` of the conditions whose status is unchanged.
@@ -242,13 +258,20 @@ pub(crate) async fn send_heartbeats(
     storage_dir: &'static str,
     node_uid: String,
     options: NodeOptions,
+    mut memory_pressure: watch::Receiver<bool>,
 ) {
     let mut ticker = tokio::time::interval(options.lease_interval);
     ticker.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     let (mut status_written_at, mut lease_renewed_at) = (Instant::now(), Instant::now());
     let mut pending_writes = 0;
     loop {
-        ticker.tick().await;
+        tokio::select! {
+            _ = ticker.tick() => {}
+            Ok(()) = memory_pressure.changed() => {
+                machine.has_memory_pressure = *memory_pressure.borrow_and_update();
+                pending_writes = i32::max(pending_writes, 1);
+            }
+        }
         // The monotonic clock does not show that the host has paused the VM.
         if crate::boot::clock::catch_up().unwrap_or_default() {
             pending_writes = RECOVERY_WRITES;

@@ -15,6 +15,7 @@ mod mounts;
 pub(crate) mod node_engine;
 pub(crate) mod persistent;
 pub(crate) mod plan;
+pub(crate) mod pressure;
 mod probe;
 mod resize;
 mod resources;

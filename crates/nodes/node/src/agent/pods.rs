@@ -14,6 +14,7 @@ use crate::pod::context::{Context, PodOptions};
 use crate::pod::manager;
 use crate::pod::node_engine::NodeEngine;
 use crate::pod::persistent::PersistentVolumes;
+use crate::pod::pressure::MemoryMonitor;
 use crate::pod::views::PodViews;
 use crate::tunnel::{self, TunnelHandler, TunnelOptions};
 use std::path::{Path, PathBuf};
@@ -28,11 +29,13 @@ pub(super) struct Dependencies {
     pub(super) network: NetworkController,
     pub(super) pod_networks: PodNetworks,
     pub(super) recorder: Recorder,
+    pub(super) memory: MemoryMonitor,
 }
 
 pub(super) fn start(node: &JoinedNode, tasks: &mut Tasks, dependencies: Dependencies) {
     let JoinedNode { config, client, machine, .. } = node;
-    let Dependencies { runtime, log_root, images: mut local_images, network, pod_networks, recorder } = dependencies;
+    let Dependencies { runtime, log_root, images: mut local_images, network, pod_networks, recorder, memory } =
+        dependencies;
     let state_dir = Path::new(init::STATE_DIR);
     let control_plane = ControlPlane::new(client.clone(), &config.node_name);
 
@@ -71,5 +74,5 @@ pub(super) fn start(node: &JoinedNode, tasks: &mut Tasks, dependencies: Dependen
         TunnelHandler { runtime, pod_views: context.pod_views.clone(), log_root: context.log_root.clone(), kubelet };
     tasks
         .spawn("tunnel", tunnel::run(config.clone(), node.transport.clone(), tunnel_handler, TunnelOptions::default()));
-    tasks.spawn("pods", manager::run(context));
+    tasks.spawn("pods", manager::run(context, memory));
 }

@@ -3,7 +3,7 @@
 use parking_lot::Mutex;
 use std::os::fd::OwnedFd;
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use futures_util::FutureExt;
@@ -16,6 +16,7 @@ use tokio::task::JoinHandle;
 use super::cgroup;
 use super::launch::{LaunchedProcess, ShimConnection};
 use super::logs::{LogWriter, Stream};
+use super::memory::{self, NodeOomKills};
 use super::session::{Control, Reader, Session, Writer};
 use super::shim::Message;
 use super::{Error, ExitStatus, RuntimeOptions};
@@ -48,6 +49,8 @@ pub(super) struct Container {
     pub(super) session_permits: Arc<Semaphore>,
     pub(super) tty: bool,
     pub(super) stop_signal: Signal,
+    /// Set on exit, because the cgroup is removed then.
+    pub(super) final_node_oom_kills: OnceLock<Option<NodeOomKills>>,
     /// Counts this container against `max_containers`.
     pub(super) _permit: OwnedSemaphorePermit,
 }
@@ -148,6 +151,7 @@ pub(super) async fn supervise(
         }
     };
     let oom_killed = code != 0 && cgroup::oom_kill_count(&container.cgroup) > 0;
+    container.final_node_oom_kills.get_or_init(|| memory::node_oom_kills(&container.cgroup));
     if let Err(error) = cgroup::kill(&container.cgroup) {
         tracing::warn!(%error, container = container.id, "cannot kill the container's remaining processes");
     }

@@ -23,6 +23,7 @@ use super::cgroup::{self, Usage};
 use super::container::{self, Container, ExitSenders};
 use super::launch::{StdioOptions, launch};
 use super::logs::{self, LogOptions, LogStream, LogWriter};
+use super::memory::{self, NodeOomKills};
 use super::shim::{self, ExecRequest, JobFiles, RunRequest};
 use super::user::UserRequest;
 use super::{
@@ -123,6 +124,7 @@ impl Runtime {
             session_permits: Arc::new(Semaphore::new(options.max_sessions)),
             tty: spec.tty,
             stop_signal: parse_stop_signal(&spec.image.config.stop_signal),
+            final_node_oom_kills: Default::default(),
             _permit: container_permit,
         });
         self.containers().insert(id, container.clone());
@@ -261,6 +263,12 @@ impl Runtime {
     /// Returns the resource usage of the whole machine.
     pub(crate) fn node_usage(&self) -> Usage {
         cgroup::read_usage(&self.inner.options.cgroup_mount)
+    }
+
+    /// Returns the container's processes that the kernel has killed because the node was out of memory.
+    pub(crate) fn node_oom_kills(&self, id: &str) -> Option<NodeOomKills> {
+        let container = self.get(id).ok()?;
+        container.final_node_oom_kills.get().copied().unwrap_or_else(|| memory::node_oom_kills(&container.cgroup))
     }
 
     /// Changes the limits of a running container and of its Pod. Fails if a memory limit is below the current usage.

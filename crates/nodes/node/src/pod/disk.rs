@@ -6,10 +6,12 @@ mod tests;
 
 use super::context::Context;
 use super::model::{Role, containers, find_container};
+use super::pressure::Finding;
 use super::resources::{Requirement, resource_amount};
 use crate::container::logs::pod_directory;
 use api_values::quantity::{Format, Quantity};
 use k8s_openapi::api::core::v1::{Container, Pod};
+use node_api::exhaustion::{Exhaustion, Resource};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -48,20 +50,41 @@ impl Disk {
     }
 }
 
-/// Returns the UID and eviction message of each Pod to evict. Blocks.
-pub(crate) fn find_evictions(context: &Context, pods: &[Arc<Pod>]) -> Vec<(String, String)> {
-    let uid = |pod: &Pod| pod.metadata.uid.clone().unwrap_or_default();
+/// Returns the Pods to evict. Blocks.
+pub(crate) fn find_evictions(context: &Context, pods: &[Arc<Pod>]) -> Vec<Finding> {
+    let evict = |pod: &Pod, message, exhaustion| Finding {
+        uid: pod.metadata.uid.clone().unwrap_or_default(),
+        eviction_message: Some(message),
+        exhaustion,
+    };
     let low_disk = Disk::of(&context.pods_dir).ok().filter(|disk| disk.is_low());
     let candidates = pods.iter().filter(|pod| low_disk.is_some() || has_storage_limit(pod));
     let usages: Vec<_> = candidates.map(|pod| (&**pod, measure_usage(context, pod))).collect();
     let mut evictions: Vec<_> =
-        usages.iter().filter_map(|(pod, usage)| Some((uid(pod), limit_violation(pod, usage)?))).collect();
+        usages.iter().filter_map(|(pod, usage)| Some(evict(pod, limit_violation(pod, usage)?, None))).collect();
     if evictions.is_empty() {
-        evictions.extend(
-            low_disk.and_then(|disk| largest_consumer(&usages, disk)).map(|(pod, message)| (uid(pod), message)),
-        );
+        let largest = low_disk.and_then(|disk| largest_consumer(&usages, disk));
+        evictions.extend(largest.map(|(pod, message)| evict(pod, message, find_exhaustion(context, pod))));
     }
     evictions
+}
+
+/// Checks whether the disk is low, and the Pod uses a large part of it without exceeding its own limits. Blocks.
+pub(super) fn find_exhaustion(context: &Context, pod: &Pod) -> Option<Exhaustion> {
+    let disk = Disk::of(&context.pods_dir).ok().filter(|disk| disk.is_low())?;
+    let usage = measure_usage(context, pod);
+    // A node without a disk stores these files in memory.
+    let is_in_memory = tmpfs_used_bytes(&context.pods_dir).is_some();
+    let resource = if is_in_memory { Resource::Memory } else { Resource::EphemeralStorage };
+    (total_bytes(&usage) > disk.total_bytes / MIN_RECLAIM_DIVISOR && limit_violation(pod, &usage).is_none())
+        .then(|| Exhaustion::new(resource, total_bytes(&usage)))
+}
+
+/// Returns the used space of the file system that holds `path`, if that is a tmpfs.
+pub(super) fn tmpfs_used_bytes(path: &Path) -> Option<u64> {
+    const TMPFS_MAGIC: rustix::fs::FsWord = 0x0102_1994;
+    let disk = Disk::of(path).ok()?;
+    (rustix::fs::statfs(path).ok()?.f_type == TMPFS_MAGIC).then(|| disk.total_bytes.saturating_sub(disk.free_bytes))
 }
 
 /// Returns the name and `sizeLimit` of each `emptyDir` volume.
@@ -175,6 +198,6 @@ fn total_bytes(usage: &Usage) -> u64 {
 }
 
 /// Formats bytes as the kubelet's eviction messages do.
-fn to_quantity(bytes: u64) -> Quantity {
+pub(super) fn to_quantity(bytes: u64) -> Quantity {
     Quantity::from_units(i64::try_from(bytes).unwrap_or(i64::MAX), Format::BinarySi)
 }

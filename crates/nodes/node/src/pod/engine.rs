@@ -1,5 +1,6 @@
 //! The interface from Pod workers to the image store and container runtime. Tests use a fake.
 
+use crate::container::memory::NodeOomKills;
 use crate::container::{ContainerSpec, ExitStatus, PodSettings, Resources, Started};
 use crate::image::{PreparedImage, RegistryAuth};
 use async_trait::async_trait;
@@ -38,6 +39,8 @@ pub(crate) trait Engine: Send + Sync + 'static {
     fn namespace_path(&self, id: &str, kind: &str) -> Result<PathBuf, String>;
     /// Returns the directory of a container's writable layer.
     fn writable_layer(&self, id: &str) -> Option<PathBuf>;
+    /// Returns the container's processes that the kernel has killed because the node was out of memory.
+    fn node_oom_kills(&self, id: &str) -> Option<NodeOomKills>;
     /// Waits for a container to exit. Returns `None` if the container is unknown.
     async fn wait(&self, id: &str) -> Option<ExitStatus>;
     /// Sends a container its stop signal.

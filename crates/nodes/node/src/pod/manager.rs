@@ -7,10 +7,12 @@ use super::admission::{Refusal, admit, admit_resize};
 use super::context::Context;
 use super::disk;
 use super::model::has_terminal_phase;
+use super::pressure::{self, Finding, MemoryMonitor};
 use super::resize::with_resources_of;
 use super::worker::{self, DesiredPod};
 use crate::watch::{Change, WatchOptions, list_and_watch};
 use controller_runtime::ListOptions;
+use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Node, Pod};
 use std::cmp::Reverse;
 use std::collections::{HashMap, HashSet};
@@ -19,12 +21,13 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::{Id, JoinSet};
 use tokio::time::MissedTickBehavior;
 
-/// Watches the node's Pods, forwards changes to their workers and checks disk usage. Runs until cancelled.
-pub(crate) async fn run(context: Arc<Context>) {
+/// Watches the node's Pods, forwards changes to their workers and checks disk and memory usage. Runs until
+/// cancelled.
+pub(crate) async fn run(context: Arc<Context>, memory: MemoryMonitor) {
     let (sender, changes) = mpsc::channel(64);
     let selector = ListOptions::fields(format!("spec.nodeName={}", context.node_name));
     let watcher = list_and_watch::<Pod>(context.client.clone(), selector, WatchOptions::default(), sender);
-    tokio::join!(watcher, dispatch(context, changes));
+    tokio::join!(watcher, dispatch(context, memory, changes));
 }
 
 struct Manager {
@@ -44,22 +47,22 @@ struct ManagedPod {
     worker: Id,
 }
 
-async fn dispatch(context: Arc<Context>, mut changes: mpsc::Receiver<Change<Pod>>) {
+async fn dispatch(context: Arc<Context>, mut memory: MemoryMonitor, mut changes: mpsc::Receiver<Change<Pod>>) {
     let mut disk_check_timer = tokio::time::interval(context.options.disk_check_interval);
     disk_check_timer.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut memory_check_timer = tokio::time::interval(pressure::CHECK_INTERVAL);
+    memory_check_timer.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut disk_checks = JoinSet::new();
     let mut manager =
         Manager { node: read_node(&context).await, context, pods: HashMap::new(), workers: JoinSet::new() };
     loop {
         tokio::select! {
             _ = disk_check_timer.tick(), if disk_checks.is_empty() && !manager.pods.is_empty() => {
-                let pods: Vec<_> = manager.pods.values().map(|pod| pod.requested.clone()).collect();
-                let context = manager.context.clone();
+                let (context, pods) = (manager.context.clone(), manager.all_pods());
                 disk_checks.spawn_blocking(move || disk::find_evictions(&context, &pods));
             }
-            Some(evictions) = disk_checks.join_next() => for (uid, message) in evictions.unwrap_or_default() {
-                manager.update_desired(&uid, |desired| desired.eviction_message = Some(message));
-            },
+            Some(findings) = disk_checks.join_next() => manager.apply_findings(findings.unwrap_or_default()),
+            _ = memory_check_timer.tick() => manager.apply_findings(memory.check(&manager.context, &manager.all_pods())),
             change = changes.recv() => match change {
                 Some(change) => manager.apply(change).await,
                 None => return,
@@ -107,6 +110,19 @@ impl Manager {
             }
         }
         self.retry_pending_resizes();
+    }
+
+    fn all_pods(&self) -> Vec<Arc<Pod>> {
+        self.pods.values().map(|pod| pod.requested.clone()).collect()
+    }
+
+    fn apply_findings(&self, findings: Vec<Finding>) {
+        for Finding { uid, eviction_message, exhaustion } in findings {
+            self.update_desired(&uid, |desired| {
+                desired.eviction_message = eviction_message.or(desired.eviction_message.take());
+                desired.exhaustion = exhaustion.map(|exhaustion| (exhaustion, Timestamp::now())).or(desired.exhaustion);
+            });
+        }
     }
 
     fn update_desired(&self, uid: &str, change: impl FnOnce(&mut DesiredPod)) {

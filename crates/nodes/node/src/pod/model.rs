@@ -5,6 +5,7 @@ use super::ephemeral::{as_container, ephemeral_containers};
 use super::resources::CgroupLimits;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Container, Pod, ResourceRequirements};
+use node_api::exhaustion::Exhaustion;
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
@@ -169,6 +170,8 @@ pub(crate) struct PodState {
     pub(crate) accepted_at: Option<Timestamp>,
     /// The reason and message of a permanent Pod-level failure.
     pub(crate) failure: Option<(String, String)>,
+    /// How and when the Pod last exhausted the node.
+    pub(crate) exhaustion: Option<(Exhaustion, Timestamp)>,
     /// Why the node has not admitted the requested resize.
     pub(crate) pending_resize: Option<Refusal>,
     /// The error of the last attempt to apply a resize, and the time of the next attempt.

@@ -1,6 +1,7 @@
 //! Implements [`Engine`] with the node's image manager and container runtime.
 
 use super::engine::Engine;
+use crate::container::memory::NodeOomKills;
 use crate::container::{
     ContainerSpec, ExecSpec, ExitStatus, PodSettings, Resources, Runtime, Started, pause_container,
 };
@@ -77,6 +78,10 @@ impl Engine for NodeEngine {
 
     fn writable_layer(&self, id: &str) -> Option<PathBuf> {
         Some(self.runtime.writable_layer(id))
+    }
+
+    fn node_oom_kills(&self, id: &str) -> Option<NodeOomKills> {
+        self.runtime.node_oom_kills(id)
     }
 
     async fn wait(&self, id: &str) -> Option<ExitStatus> {

@@ -6,6 +6,7 @@ use super::plan::{crash_backoff, is_evicted, is_finished, is_initialized, is_ter
 use super::resize;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Container, Pod};
+use node_api::exhaustion::CONDITION_TYPE;
 use serde_json::{Value, json};
 
 /// Formats a time in RFC 3339 format, in whole seconds.
@@ -310,6 +311,12 @@ fn build_conditions(pod: &Pod, state: &PodState, phase: &str, unready_containers
         let condition = Condition { status: true, reason: Some("TerminationByKubelet"), message: Some(message) };
         ("DisruptionTarget", condition)
     });
+    let exhausted = state.exhaustion.map(|(exhaustion, _)| {
+        (
+            CONDITION_TYPE,
+            Condition { status: true, reason: Some(exhaustion.resource.reason()), message: Some(exhaustion.message()) },
+        )
+    });
     let (mut resizing, mut deletions) = (Vec::new(), Vec::new());
     for (kind, condition) in resize_conditions(pod, state) {
         match condition.filter(|_| terminal_reason.is_none()) {
@@ -321,19 +328,24 @@ fn build_conditions(pod: &Pod, state: &PodState, phase: &str, unready_containers
             None => {}
         }
     }
-    let rendered = standard.into_iter().chain(disruption_target).chain(resizing).map(|(kind, condition)| {
-        let status_text = conditions::status(condition.status);
-        let unchanged = conditions::find_with_status(old, kind, status_text);
-        let transition_time = unchanged.and_then(|old| old.last_transition_time.as_ref()).map_or(now, |time| time.0);
-        // Explicit nulls make the patch clear an earlier reason and message.
-        let mut value = json!({
-            "type": kind, "status": status_text, "lastTransitionTime": format_time(transition_time),
-            "reason": condition.reason, "message": condition.message,
+    let rendered =
+        standard.into_iter().chain(disruption_target).chain(exhausted).chain(resizing).map(|(kind, condition)| {
+            let status_text = conditions::status(condition.status);
+            let unchanged = conditions::find_with_status(old, kind, status_text);
+            let transition_time =
+                unchanged.and_then(|old| old.last_transition_time.as_ref()).map_or(now, |time| time.0);
+            // Explicit nulls make the patch clear an earlier reason and message.
+            let mut value = json!({
+                "type": kind, "status": status_text, "lastTransitionTime": format_time(transition_time),
+                "reason": condition.reason, "message": condition.message,
+            });
+            if let Some(generation) = pod.metadata.generation {
+                value["observedGeneration"] = generation.into();
+            }
+            if let Some((_, time)) = state.exhaustion.filter(|_| kind == CONDITION_TYPE) {
+                value["lastProbeTime"] = format_time(time).into();
+            }
+            value
         });
-        if let Some(generation) = pod.metadata.generation {
-            value["observedGeneration"] = generation.into();
-        }
-        value
-    });
     rendered.chain(deletions).collect()
 }

@@ -23,6 +23,7 @@ use crate::container::logs::PodLogs;
 use futures_util::FutureExt;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::Pod;
+use node_api::exhaustion::Exhaustion;
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -44,6 +45,8 @@ pub(crate) struct DesiredPod {
     pub(crate) removed_from_api: bool,
     /// The eviction message, if the Pod must be evicted.
     pub(crate) eviction_message: Option<String>,
+    /// How and when a memory or disk check last found that the Pod has exhausted the node.
+    pub(crate) exhaustion: Option<(Exhaustion, Timestamp)>,
     /// Why the node has not admitted the Pod.
     pub(crate) rejection: Option<Refusal>,
     /// Why the node has not admitted the requested resize.
@@ -66,6 +69,8 @@ pub(crate) enum Report {
     TornDown,
     /// The files of the volumes have been refreshed.
     Refreshed,
+    /// A container has failed because the Pod has exhausted the node.
+    Exhausted(Exhaustion),
     Pulled {
         name: String,
         image_id: String,
@@ -232,6 +237,8 @@ impl Worker {
         self.pod = desired.pod;
         self.state.removed_from_api |= desired.removed_from_api;
         self.set_pending_resize(desired.pending_resize);
+        self.state.exhaustion =
+            self.state.exhaustion.into_iter().chain(desired.exhaustion).max_by_key(|(_, time)| *time);
         if let Some(message) = desired.eviction_message {
             self.evict(message);
         }

@@ -7,6 +7,7 @@ use super::context::{Context, PodOptions};
 use super::engine::Engine;
 use super::views::PodViews;
 use super::worker::{DesiredPod, run};
+use crate::container::memory::NodeOomKills;
 use crate::container::{ContainerSpec, ExitStatus, PodSettings, Resources, Started};
 use crate::events::{EventOptions, recorder};
 use crate::image::{ImageConfig, PreparedImage, RegistryAuth};
@@ -143,6 +144,10 @@ impl Engine for FakeEngine {
     }
 
     fn writable_layer(&self, _: &str) -> Option<PathBuf> {
+        None
+    }
+
+    fn node_oom_kills(&self, _: &str) -> Option<NodeOomKills> {
         None
     }
 

@@ -9,6 +9,7 @@ use crate::pod::model::{Phase, SandboxPhase, Terminated, find_container};
 use crate::pod::plan::{
     MAX_GRACE_SECONDS, crash_backoff, grace_period_seconds, is_finished, is_terminating, should_restart, start_backoff,
 };
+use crate::pod::pressure::exhaustion_at_exit;
 use crate::pod::start::termination_message_file;
 use crate::pod::stop;
 use crate::pod::views::ProbeCounts;
@@ -35,6 +36,7 @@ impl Worker {
             }
             Report::TornDown => self.state.sandbox = SandboxPhase::Removed,
             Report::Refreshed => {}
+            Report::Exhausted(exhaustion) => self.state.exhaustion = Some((exhaustion, now)),
             Report::Pulled { name, image_id } => {
                 let observed = self.container_mut(&name);
                 observed.image_id = image_id;
@@ -95,9 +97,15 @@ impl Worker {
         let uid = self.uid();
         let log_path = self.logs().path(&name, attempt);
         let update_logs = self.update_logs(&name, Some(id.clone()));
+        let pod = self.pod.clone();
         self.spawn(async move {
             update_logs.await;
             let status = context.engine.wait(&id).await;
+            if status.as_ref().is_some_and(|status| status.code != 0)
+                && let Some(exhaustion) = exhaustion_at_exit(&context, pod, &id).await
+            {
+                let _ = reports.send(Report::Exhausted(exhaustion)).await;
+            }
             let mut message =
                 stop::read_termination_message(&message_path, context.options.max_termination_message_bytes).await;
             if message.is_empty() && falls_back_to_log && status.as_ref().is_none_or(|status| status.code != 0) {
