@@ -162,6 +162,43 @@ impl Volumes {
             .await
     }
 
+    /// Replaces the content of `target` with a copy of one volume. The caller fsyncs it.
+    ///
+    /// # Errors
+    /// Like [`Self::snapshot`], or if the cluster has no volume with this handle.
+    pub async fn copy_volume(&self, cluster: &str, handle: &str, target: Arc<File>) -> Result<()> {
+        let _lock = self.snapshot_locks.lock(cluster.to_owned()).await;
+        for _ in 1..MAX_ATTEMPTS {
+            match self.try_copy_volume(cluster, handle, target.clone()).await {
+                Err(Error::VolumeBusy(_)) => tokio::time::sleep(RETRY_DELAY).await,
+                result => return result,
+            }
+        }
+        self.try_copy_volume(cluster, handle, target).await
+    }
+
+    async fn try_copy_volume(&self, cluster: &str, handle: &str, target: Arc<File>) -> Result<()> {
+        let name = format!("{handle}.img");
+        if !is_image_name(&name) {
+            return Err(io::Error::new(ErrorKind::InvalidInput, "the volume's handle is invalid").into());
+        }
+        let source = directory(&self.disk, cluster);
+        let Image { path, file, size, is_attached, .. } = blocking(move || open_image(&source, name)).await?;
+        if is_attached {
+            self.attachments.track_writes(cluster, std::slice::from_ref(&path)).await?;
+        }
+        let (disk, copy) = (self.disk.clone(), target.clone());
+        blocking(move || {
+            copy.set_len(0)?;
+            disk.copy(&file, &copy, size)
+        })
+        .await?;
+        if is_attached && self.attachments.copy_writes(cluster, &[(path, target)]).await?.is_empty() {
+            return Err(Error::VolumeBusy(handle.to_owned()));
+        }
+        Ok(())
+    }
+
     /// Returns the receiver of the volumes that an archive has for the new cluster `target`.
     #[must_use]
     pub fn importer(&self, target: &str, limits: Limits) -> Importer {
@@ -253,24 +290,25 @@ struct Image {
     is_attached: bool,
 }
 
-fn open_images(directory: &Path) -> Result<(Vec<Image>, Vec<Failure>)> {
-    let open = |name: String| -> Result<Image> {
-        let path = directory.join(&name);
-        let file = match File::open(&path) {
-            // It has been renamed or deleted since the directory was listed.
-            Err(error) if error.kind() == ErrorKind::NotFound => return Err(Error::VolumeBusy(name)),
-            file => file?,
-        };
-        let is_attached = match file.try_lock_shared() {
-            Ok(()) => false,
-            Err(TryLockError::WouldBlock) => true,
-            Err(TryLockError::Error(error)) => return Err(error.into()),
-        };
-        Ok(Image { name, path, size: file.metadata()?.len(), file, is_attached })
+fn open_image(directory: &Path, name: String) -> Result<Image> {
+    let path = directory.join(&name);
+    let file = match File::open(&path) {
+        // It has been renamed or deleted since the directory was listed.
+        Err(error) if error.kind() == ErrorKind::NotFound => return Err(Error::VolumeBusy(name)),
+        file => file?,
     };
+    let is_attached = match file.try_lock_shared() {
+        Ok(()) => false,
+        Err(TryLockError::WouldBlock) => true,
+        Err(TryLockError::Error(error)) => return Err(error.into()),
+    };
+    Ok(Image { name, path, size: file.metadata()?.len(), file, is_attached })
+}
+
+fn open_images(directory: &Path) -> Result<(Vec<Image>, Vec<Failure>)> {
     let (mut images, mut failures) = (Vec::new(), Vec::new());
     for name in disk::file_names(directory)?.into_iter().filter(|name| is_image_name(name)) {
-        match open(name.clone()) {
+        match open_image(directory, name.clone()) {
             Ok(image) => images.push(image),
             Err(error) => failures.push((name, error)),
         }

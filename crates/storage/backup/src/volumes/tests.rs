@@ -43,6 +43,24 @@ async fn a_fork_is_sparse_and_never_copies_an_image_that_an_unknown_node_writes(
     assert!(matches!(volumes.snapshot("a").await, Err(Error::VolumeBusy(name)) if name == "v"));
 }
 
+#[tokio::test]
+async fn one_volume_is_copied_only_from_its_cluster_and_only_consistently() {
+    let state = tempfile::tempdir().unwrap();
+    let volumes = volumes(state.path(), 0);
+    let image = volumes.disk.create(&directory(&volumes.disk, "a").join("v.img")).unwrap();
+    image.write_all_at(b"row", 0).unwrap();
+    let path = state.path().join("copy");
+    let target = Arc::new(volumes.disk.create(&path).unwrap());
+    target.write_all_at(b"earlier content", 0).unwrap();
+    volumes.copy_volume("a", "v", target.clone()).await.unwrap();
+    assert_eq!(fs::read(&path).unwrap(), b"row");
+
+    let escape = volumes.copy_volume("b", "../../a/volumes/v", target.clone()).await;
+    assert!(matches!(escape, Err(Error::Io(error)) if error.kind() == ErrorKind::InvalidInput));
+    image.lock().unwrap();
+    assert!(matches!(volumes.copy_volume("a", "v", target).await, Err(Error::VolumeBusy(name)) if name == "v"));
+}
+
 #[test]
 fn an_import_stays_within_its_directory_its_limits_and_the_free_space() {
     let state = tempfile::tempdir().unwrap();
