@@ -7,6 +7,7 @@ use crate::Options;
 use crate::controller::patch_claim_status;
 use crate::files::ImageFiles;
 use crate::objects::{self, RESIZE_PENDING, name, quantity};
+use crate::snapshots::objects::is_snapshot_handle;
 use api_values::status::ApiError;
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -37,6 +38,10 @@ impl NodeService for Attachments {
         let to_api_error = |error| file_error(handle, &error);
         let response = match request {
             Request::Attach { .. } => {
+                if is_snapshot_handle(handle) {
+                    let message = "a snapshot cannot be attached; name its VolumeSnapshot as the dataSource of a claim";
+                    return Err(ApiError::bad_request(message));
+                }
                 self.authorize(node, handle).await?;
                 // A new image is marked as pending, which lets the provisioner discard it. Make it permanent before a
                 // node can write to it.
@@ -96,7 +101,8 @@ impl Attachments {
             let status =
                 json!({"capacity": {"storage": size}, "conditions": [{"type": RESIZE_PENDING, "$patch": "delete"}]});
             if patch_claim_status(&client, claim, status).await.map_err(ApiError::internal)? {
-                let message = format!("Node {} has grown the file system to {size}", node.name);
+                let resized = if objects::is_block(claim) { "device" } else { "file system" };
+                let message = format!("Node {} has grown the {resized} to {size}", node.name);
                 self.events.normal(client.cluster_name(), &**claim, "FileSystemResizeSuccessful", message);
             }
         }

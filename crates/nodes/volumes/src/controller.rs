@@ -9,14 +9,17 @@
 
 use crate::Options;
 use crate::accounts::{Accounts, Budget, queue_key, used_bytes};
-use crate::files::ImageFiles;
+use crate::files::{Format, ImageFiles};
 use crate::objects::{self, FINALIZER, PROVISIONED_BY, RESIZE_PENDING, name, quantity, volume_handle};
-use crate::plan::{PROVISIONING_FAILED, RESIZE_FAILED, Snapshot, Step, plan};
+use crate::patches::{self, ignore_conflict};
+use crate::plan::{Inventory, Owner, PROVISIONING_FAILED, RESIZE_FAILED, Step, plan};
+use crate::snapshots::objects::{Content, UPSTREAM_CONTENT_FINALIZER, VolumeSnapshot, error_status};
 use api::Cluster;
 use api::account::{account_of, is_account_id};
 use async_trait::async_trait;
 use controller_runtime::{
-    Action, BoxError, Change, Client, DeleteOptions, EventRecorder, Hibernation, ObjectKey, Patch, Reconciler, Store,
+    Action, BoxError, Change, Client, DeleteOptions, EventRecorder, Hibernation, ObjectKey, Patch, Queue, Reconciler,
+    Store,
 };
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::api::storage::v1::StorageClass;
@@ -59,6 +62,10 @@ pub(crate) struct Provisioner {
     pub client: Client,
     pub claims: Store<PersistentVolumeClaim>,
     pub volumes: Store<PersistentVolume>,
+    pub snapshots: Store<VolumeSnapshot>,
+    pub contents: Store<Content>,
+    /// The queue of the controller that copies images, if there is one.
+    pub copies: Option<Queue<ObjectKey>>,
     pub limits: StorageLimits,
     pub accounts: Accounts,
     pub hibernation: Hibernation,
@@ -103,21 +110,38 @@ impl Provisioner {
         }
         let (client, files) = (self.client.cluster(cluster.clone()), ImageFiles::new(&self.options, cluster));
         let files_to_list = files.clone();
-        let snapshot = Snapshot {
+        let inventory = Inventory {
             images: runtime::spawn_blocking(move || files_to_list.list()).await??,
             claims: self.claims.in_cluster(cluster),
             volumes: self.volumes.in_cluster(cluster),
+            snapshots: self.snapshots.in_cluster(cluster),
+            contents: self
+                .contents
+                .in_cluster(cluster)
+                .into_iter()
+                .filter(|content| content.has_built_in_driver())
+                .collect(),
             max_bytes: self.limits.get(cluster).min(self.options.max_cluster_bytes),
             max_volumes: self.options.max_cluster_volumes,
             account,
         };
         let mut action = Action::Done;
-        for step in plan(&snapshot) {
+        for step in plan(&inventory) {
             let Err(error) = self.execute(&client, &files, &step).await else { continue };
             action = Action::After(RETRY_INTERVAL);
             let message = runtime::error_chain(&*error);
             match step {
-                Step::Provision { claim, .. } => self.events.warning(cluster, claim, PROVISIONING_FAILED, message),
+                Step::Provision { claim, .. } | Step::Reserve { owner: Owner::Claim(claim), .. } => {
+                    self.events.warning(cluster, claim, PROVISIONING_FAILED, message)
+                }
+                Step::Reserve { owner: Owner::Content(content), .. } => {
+                    if let Err(error) = report_content_error(&client, content, &message).await {
+                        tracing::debug!(%cluster, error = runtime::error_chain(&*error), "cannot report a failed snapshot");
+                    }
+                }
+                Step::ReleaseContent { content, .. } => {
+                    self.events.warning(cluster, content, "SnapshotDeleteError", message)
+                }
                 Step::Expand { claim, .. } => self.events.warning(cluster, claim, RESIZE_FAILED, message),
                 Step::Delete(volume) => self.events.warning(cluster, volume, "VolumeFailedDelete", message),
                 _ => tracing::warn!(%cluster, error = message, "cannot update a volume"),
@@ -135,22 +159,67 @@ impl Provisioner {
             }
             Step::Commit(handle) => files.run_blocking(handle, ImageFiles::commit).await.map(drop)?,
             Step::Discard(handle) => files.run_blocking(handle, ImageFiles::discard_pending).await?,
+            Step::Reserve { owner, ref source, bytes } => self.reserve(client, files, owner, source, bytes).await?,
+            Step::Copy(handle) => self.start_copy(client, handle),
             Step::Adopt(volume) => {
-                let finalizers: Vec<&str> = other_finalizers(volume).chain([FINALIZER]).collect();
-                let metadata = json!({"finalizers": finalizers, "annotations": {PROVISIONED_BY: DRIVER}});
-                patch_metadata(client, volume, metadata).await?;
+                let mut patch = patches::add_finalizer(volume);
+                patch["metadata"]["annotations"] = json!({PROVISIONED_BY: DRIVER});
+                patches::merge(client, volume, patch).await?;
             }
             Step::Retain(volume) => remove_volume_object(client, volume).await?,
             Step::Delete(volume) => {
                 // The cache may lag behind a user who has just changed the policy or bound the volume again.
-                let live = client.get::<PersistentVolume>("", name(&volume.metadata)).await?;
-                if live.is_some_and(|live| live.metadata.resource_version == volume.metadata.resource_version) {
+                if patches::is_unchanged(client, volume).await? {
                     files.run_blocking(volume_handle(volume).unwrap_or_default(), ImageFiles::delete).await?;
                     remove_volume_object(client, volume).await?;
                 }
             }
+            Step::AdoptContent(content) => {
+                patches::merge(client, content, patches::add_finalizer(content)).await.map(drop)?
+            }
+            Step::CompleteContent(content) => complete_content(client, files, content).await?,
+            Step::FailContent { content, ref message } => report_content_error(client, content, message).await?,
+            Step::ReleaseContent { content, deletes_image } => {
+                if patches::is_unchanged(client, content).await? {
+                    if deletes_image {
+                        files.run_blocking(&content.handle(), ImageFiles::delete).await?;
+                    }
+                    let patch = patches::remove_finalizers(content, &[FINALIZER, UPSTREAM_CONTENT_FINALIZER]);
+                    patches::merge(client, content, patch).await?;
+                }
+            }
         }
         Ok(())
+    }
+
+    async fn reserve(
+        &self,
+        client: &Client,
+        files: &ImageFiles,
+        owner: Owner<'_>,
+        source: &str,
+        bytes: u64,
+    ) -> Result<(), BoxError> {
+        if self.copies.is_none() {
+            return Err("this server cannot copy volumes; remove dataSource and dataSourceRef".into());
+        }
+        let handle = match owner {
+            Owner::Claim(claim) => objects::handle_for(claim),
+            Owner::Content(content) => content.handle(),
+        };
+        let source = source.to_owned();
+        files.run_blocking(&handle, move |files, handle| files.reserve(handle, &source, bytes)).await?;
+        if let Owner::Claim(claim) = owner {
+            self.events.normal(client.cluster_name(), claim, "Provisioning", "Copying the data of the source");
+        }
+        self.start_copy(client, &handle);
+        Ok(())
+    }
+
+    fn start_copy(&self, client: &Client, handle: &str) {
+        if let Some(queue) = &self.copies {
+            queue.add(ObjectKey::new(client.cluster_name().clone(), "", handle));
+        }
     }
 
     async fn provision(
@@ -166,7 +235,11 @@ impl Provisioner {
             class.ok_or_else(|| format!("there is no StorageClass {class_name:?} with the provisioner {DRIVER}"))?;
         let volume = objects::new_volume(claim, &class, bytes)?;
         let handle = name(&volume.metadata);
-        files.run_blocking(handle, move |files, handle| files.create(handle, bytes)).await?;
+        // The image of a claim with a source is complete by now.
+        if objects::data_source(claim).is_none() {
+            let format = if objects::is_block(claim) { Format::Zeros } else { Format::Ext4 };
+            files.run_blocking(handle, move |files, handle| files.create(handle, bytes, format)).await?;
+        }
         match client.create(&volume).await {
             Err(error) if error.is_already_exists() => return Ok(()),
             created => self.volumes.observe(client.cluster_name(), &created?),
@@ -190,7 +263,11 @@ async fn expand(
         .await?;
     let capacity = json!({"spec": {"capacity": {"storage": quantity(bytes)}}});
     client.patch::<PersistentVolume>("", name(&volume.metadata), &Patch::Merge(capacity)).await?;
-    let message = "Waiting for a node that mounts the volume to grow its file system.";
+    let message = if objects::is_block(claim) {
+        "Waiting for a node that attaches the volume to report its new size."
+    } else {
+        "Waiting for a node that mounts the volume to grow its file system."
+    };
     let pending = json!({"conditions": [{"type": RESIZE_PENDING, "status": "True", "message": message}]});
     patch_claim_status(client, claim, pending).await.map(drop)
 }
@@ -210,30 +287,28 @@ pub(crate) async fn patch_claim_status(
 /// Deletes a PersistentVolume, or removes the finalizer if it is being deleted.
 async fn remove_volume_object(client: &Client, volume: &PersistentVolume) -> Result<(), BoxError> {
     if volume.metadata.deletion_timestamp.is_some() {
-        return patch_metadata(client, volume, json!({"finalizers": other_finalizers(volume).collect::<Vec<_>>()}))
-            .await;
+        return patches::merge(client, volume, patches::remove_finalizers(volume, &[FINALIZER])).await.map(drop);
     }
     let options =
         DeleteOptions::default().with_resource_version(volume.metadata.resource_version.clone().unwrap_or_default());
     ignore_conflict(client.delete::<PersistentVolume>("", name(&volume.metadata), &options).await).map(drop)
 }
 
-async fn patch_metadata(client: &Client, volume: &PersistentVolume, mut metadata: Value) -> Result<(), BoxError> {
-    metadata["resourceVersion"] = json!(volume.metadata.resource_version);
-    let patch = Patch::Merge(json!({"metadata": metadata}));
-    ignore_conflict(client.patch::<PersistentVolume>("", name(&volume.metadata), &patch).await).map(drop)
+async fn complete_content(client: &Client, files: &ImageFiles, content: &Content) -> Result<(), BoxError> {
+    let handle = content.handle();
+    let bytes = files.run_blocking(&handle, ImageFiles::commit).await?;
+    let now = i64::try_from(jiff::Timestamp::now().as_nanosecond()).ok();
+    let status = json!({
+        "readyToUse": true, "snapshotHandle": handle, "restoreSize": bytes, "error": null,
+        "creationTime": content.status["creationTime"].as_i64().or(now),
+    });
+    patches::merge_status(client, content, status).await.map(drop)
 }
 
-fn other_finalizers(volume: &PersistentVolume) -> impl Iterator<Item = &str> {
-    volume.metadata.finalizers.iter().flatten().map(String::as_str).filter(|finalizer| *finalizer != FINALIZER)
-}
-
-/// Returns whether a write was applied. A conflict or a missing object is not an error, because the change that caused
-/// it triggers another reconcile.
-fn ignore_conflict<T>(result: Result<T, controller_runtime::ClientError>) -> Result<bool, BoxError> {
-    match result {
-        Ok(_) => Ok(true),
-        Err(error) if error.is_conflict() || error.is_not_found() => Ok(false),
-        Err(error) => Err(error.into()),
+/// Records an error in the status of a content, from which the binder copies it to the VolumeSnapshot.
+pub(crate) async fn report_content_error(client: &Client, content: &Content, message: &str) -> Result<(), BoxError> {
+    if content.is_ready() || content.error_message() != Some(message) {
+        patches::merge_status(client, content, error_status(message)).await?;
     }
+    Ok(())
 }

@@ -1,12 +1,16 @@
-//! The ext4 disk images on the host that back one cluster's persistent volumes. Each is named by its *handle*, the
-//! `spec.csi.volumeHandle` of its PersistentVolume. The file operations block.
+//! The disk images on the host that back one cluster's persistent volumes and snapshots. Each is named by its *handle*,
+//! such as the `spec.csi.volumeHandle` of its PersistentVolume. The file operations block.
 //!
 //! An image is `<handle>.pending` until its PersistentVolume exists, and is then *committed* by renaming it to
-//! `<handle>.img`. A pending image has never been attached to a node, so it holds no data and may be removed. A
-//! committed image is removed only by the reclaim policy or with its cluster.
+//! `<handle>.img`. A pending image has never been attached to a node, so it holds no data of its own and may be
+//! removed. A committed image is removed only by its object's policy or with its cluster.
+//!
+//! The copy of another image starts as a *reservation*: the empty file `<handle>.from-<source handle>`, whose length
+//! counts toward the limits. The data goes into `<handle>.copy-<time>`, which becomes the pending image when it is
+//! complete. Forks and backups include neither of these files.
 
 use crate::Options;
-use durable_files::{AtomicFile, ignore_not_found};
+use durable_files::{AtomicFile, StagedFile, ignore_not_found};
 use os_linux::ext4::{self, Durability};
 use std::collections::BTreeMap;
 use std::fs::{self, DirBuilder, File, TryLockError};
@@ -16,14 +20,31 @@ use std::path::{Path, PathBuf};
 
 const COMMITTED_EXTENSION: &str = "img";
 const PENDING_EXTENSION: &str = "pending";
+const RESERVATION_PREFIX: &str = "from-";
+const COPY_PREFIX: &str = "copy-";
 /// The temporary file name of an image that is being formatted. A cluster creates only one image at a time.
 const FORMATTING_FILE: &str = "formatting";
 const MAX_HANDLE_LENGTH: usize = 63;
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Image {
     pub bytes: u64,
-    pub pending: bool,
+    pub state: ImageState,
+}
+
+/// The states of an image, in the order in which it passes through them.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum ImageState {
+    Reserved { source: String },
+    Pending,
+    Committed,
+}
+
+/// The initial content of a volume that is not a copy.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Format {
+    Ext4,
+    Zeros,
 }
 
 #[derive(Clone, Debug)]
@@ -69,24 +90,32 @@ impl ImageFiles {
     }
 
     pub(crate) fn list(&self) -> io::Result<BTreeMap<String, Image>> {
-        let mut images = BTreeMap::new();
-        for entry in ignore_not_found(fs::read_dir(&self.dir))?.into_iter().flatten() {
-            let entry = entry?;
-            let name = entry.file_name();
-            if let Some((handle, extension @ (COMMITTED_EXTENSION | PENDING_EXTENSION))) =
-                name.to_str().and_then(|name| name.split_once('.'))
+        let mut images: BTreeMap<String, Image> = BTreeMap::new();
+        for name in self.file_names()? {
+            let Some((handle, extension)) = name.split_once('.') else { continue };
+            let state = match (extension, extension.strip_prefix(RESERVATION_PREFIX)) {
+                (COMMITTED_EXTENSION, _) => ImageState::Committed,
+                (PENDING_EXTENSION, _) => ImageState::Pending,
+                (_, Some(source)) => ImageState::Reserved { source: source.to_owned() },
+                _ => continue,
+            };
+            // A reservation stays until its image is committed.
+            if images.get(handle).is_none_or(|other| other.state < state)
+                && let Some(metadata) = ignore_not_found(fs::metadata(self.dir.join(&name)))?
             {
-                images.insert(
-                    handle.to_owned(),
-                    Image { bytes: entry.metadata()?.len(), pending: extension == PENDING_EXTENSION },
-                );
+                images.insert(handle.to_owned(), Image { bytes: metadata.len(), state });
             }
         }
         Ok(images)
     }
 
+    fn file_names(&self) -> io::Result<Vec<String>> {
+        let entries = ignore_not_found(fs::read_dir(&self.dir))?.into_iter().flatten();
+        entries.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned())).collect()
+    }
+
     /// Creates a pending image, unless the volume has an image.
-    pub(crate) fn create(&self, handle: &str, bytes: u64) -> io::Result<()> {
+    pub(crate) fn create(&self, handle: &str, bytes: u64, format: Format) -> io::Result<()> {
         let committed = self.path(handle)?;
         let pending = committed.with_extension(PENDING_EXTENSION);
         if pending.try_exists()? || committed.try_exists()? {
@@ -94,21 +123,63 @@ impl ImageFiles {
         }
         self.require_free_space()?;
         DirBuilder::new().recursive(true).mode(0o700).create(&self.dir)?;
-        // This is a new inode, because an mke2fs process that outlived a killed control plane may still write to the old
-        // one.
-        let staged = AtomicFile::new(pending).temporary_path(self.dir.join(FORMATTING_FILE)).stage()?;
-        staged.file().set_len(bytes)?;
-        ext4::format(staged.path(), Durability::Journaled)?;
-        staged.commit()?;
+        self.write_sparse_file(pending, bytes, format)?;
         // `<cluster>`, `clusters` and the state directory may have a new entry too.
         self.dir.ancestors().skip(1).take(3).try_for_each(durable_files::sync)
+    }
+
+    fn write_sparse_file(&self, path: PathBuf, bytes: u64, format: Format) -> io::Result<()> {
+        // This is a new inode, because an mke2fs process that outlived a killed control plane may still write to the old
+        // one.
+        let staged = AtomicFile::new(path).temporary_path(self.dir.join(FORMATTING_FILE)).stage()?;
+        staged.file().set_len(bytes)?;
+        if let Format::Ext4 = format {
+            ext4::format(staged.path(), Durability::Journaled)?;
+        }
+        staged.commit().map(drop)
+    }
+
+    /// Reserves `bytes` for a copy of the committed image `source`.
+    pub(crate) fn reserve(&self, handle: &str, source: &str, bytes: u64) -> io::Result<()> {
+        fs::metadata(self.path(source)?)?;
+        self.require_free_space()?;
+        let reservation = self.path(handle)?.with_extension(format!("{RESERVATION_PREFIX}{source}"));
+        self.write_sparse_file(reservation, bytes, Format::Zeros)
+    }
+
+    /// Returns the source of a reserved image and an empty file for its data, or `None` if the image is not reserved.
+    pub(crate) fn begin_copy(&self, handle: &str) -> io::Result<Option<(String, StagedFile)>> {
+        let Some(Image { state: ImageState::Reserved { source }, .. }) = self.list()?.remove(handle) else {
+            return Ok(None);
+        };
+        // Each attempt has its own file, because an earlier one may still be running in this or another replica.
+        self.remove_files(handle, |extension| extension.starts_with(COPY_PREFIX))?;
+        let path = self.path(handle)?;
+        let temporary = path.with_extension(format!("{COPY_PREFIX}{}", jiff::Timestamp::now().as_nanosecond()));
+        let staged = AtomicFile::new(path.with_extension(PENDING_EXTENSION)).temporary_path(temporary).stage()?;
+        Ok(Some((source, staged)))
+    }
+
+    /// Extends a complete copy to the reserved size, and makes it the pending image. If the source has outgrown the
+    /// reservation, removes both, so that the limits are checked again.
+    pub(crate) fn finish_copy(&self, handle: &str, staged: StagedFile) -> io::Result<()> {
+        let Some(Image { state: ImageState::Reserved { .. }, bytes }) = self.list()?.remove(handle) else {
+            return Ok(());
+        };
+        if staged.file().metadata()?.len() > bytes {
+            return self.discard_pending(handle);
+        }
+        staged.file().set_len(bytes)?;
+        staged.commit().map(drop)
     }
 
     /// Makes a pending image permanent, and returns the size of the image.
     pub(crate) fn commit(&self, handle: &str) -> io::Result<u64> {
         let committed = self.path(handle)?;
-        if !committed.try_exists()? {
-            ignore_not_found(fs::rename(committed.with_extension(PENDING_EXTENSION), &committed))?;
+        let pending = committed.with_extension(PENDING_EXTENSION);
+        if !committed.try_exists()? && pending.try_exists()? {
+            self.remove_files(handle, |extension| extension.starts_with(RESERVATION_PREFIX))?;
+            ignore_not_found(fs::rename(pending, &committed))?;
         }
         durable_files::sync(&self.dir)?;
         self.size_bytes(handle)
@@ -128,14 +199,26 @@ impl ImageFiles {
         file.sync_all()
     }
 
+    /// Removes every file of a handle except its committed image.
     pub(crate) fn discard_pending(&self, handle: &str) -> io::Result<()> {
-        ignore_not_found(fs::remove_file(self.path(handle)?.with_extension(PENDING_EXTENSION))).map(drop)
+        self.remove_files(handle, |extension| extension != COMMITTED_EXTENSION)
+    }
+
+    fn remove_files(&self, handle: &str, is_selected: impl Fn(&str) -> bool) -> io::Result<()> {
+        let mut names = self.file_names()?;
+        names.retain(|name| {
+            name.split_once('.').is_some_and(|(stem, extension)| stem == handle && is_selected(extension))
+        });
+        // A reservation sorts after its partial copy, so a crash cannot leave data that counts toward no limit.
+        names.sort();
+        names.iter().try_for_each(|name| durable_files::remove_if_exists(&self.dir.join(name)))
     }
 
     /// Deletes an image that no node has attached.
     pub(crate) fn delete(&self, handle: &str) -> io::Result<()> {
         let path = self.path(handle)?;
-        let Some(file) = ignore_not_found(File::open(&path))? else { return self.discard_pending(handle) };
+        self.discard_pending(handle)?;
+        let Some(file) = ignore_not_found(File::open(&path))? else { return Ok(()) };
         file.try_lock().map_err(|error| match error {
             TryLockError::WouldBlock => io::Error::other("the volume is still attached to a node"),
             TryLockError::Error(error) => error,
@@ -165,14 +248,14 @@ mod tests {
     fn a_committed_image_is_never_reformatted_shrunk_or_deleted_while_attached() {
         let dir = tempfile::tempdir().unwrap();
         let files = ImageFiles::new(&Options::new(dir.path().to_owned()), "c");
-        files.create("v", 10 << 30).unwrap();
-        assert_eq!(files.list().unwrap()["v"], Image { bytes: 10 << 30, pending: true });
+        files.create("v", 10 << 30, Format::Ext4).unwrap();
+        assert_eq!(files.list().unwrap()["v"], Image { bytes: 10 << 30, state: ImageState::Pending });
         assert_eq!(files.commit("v").unwrap(), 10 << 30);
         let path = files.path("v").unwrap();
         assert!(fs::metadata(&path).unwrap().blocks() * 512 < 8 << 20, "the image is sparse");
 
         fs::write(&path, "data").unwrap();
-        files.create("v", 16 << 20).unwrap();
+        files.create("v", 16 << 20, Format::Ext4).unwrap();
         files.commit("v").unwrap();
         files.discard_pending("v").unwrap();
         files.grow("v", 1).unwrap();
@@ -184,6 +267,34 @@ mod tests {
         attachment.unlock().unwrap();
         files.delete("v").unwrap();
         assert!(files.list().unwrap().is_empty());
+    }
+
+    #[test]
+    fn a_copy_counts_from_its_reservation_and_only_its_last_attempt_is_kept() {
+        let dir = tempfile::tempdir().unwrap();
+        let files = ImageFiles::new(&Options::new(dir.path().to_owned()), "c");
+        files.create("v", 4096, Format::Zeros).unwrap();
+        files.commit("v").unwrap();
+        assert_eq!(files.reserve("w", "../other", 8192).unwrap_err().kind(), ErrorKind::InvalidInput);
+        files.reserve("w", "v", 8192).unwrap();
+        let (_, abandoned) = files.begin_copy("w").unwrap().unwrap();
+        let (source, staged) = files.begin_copy("w").unwrap().unwrap();
+        assert_eq!(files.list().unwrap()["w"], Image { bytes: 8192, state: ImageState::Reserved { source } });
+        assert_eq!(files.finish_copy("w", abandoned).unwrap_err().kind(), ErrorKind::NotFound);
+        assert_eq!(files.commit("w").unwrap_err().kind(), ErrorKind::NotFound, "an incomplete copy was committed");
+
+        fs::write(staged.path(), "data").unwrap();
+        files.finish_copy("w", staged).unwrap();
+        assert_eq!(files.list().unwrap()["w"], Image { bytes: 8192, state: ImageState::Pending });
+        assert!(files.begin_copy("w").unwrap().is_none());
+        assert_eq!(files.commit("w").unwrap(), 8192);
+        assert!(fs::read(files.path("w").unwrap()).unwrap().starts_with(b"data"));
+
+        files.reserve("outgrown", "v", 4096).unwrap();
+        let (_, staged) = files.begin_copy("outgrown").unwrap().unwrap();
+        staged.file().set_len(8192).unwrap();
+        files.finish_copy("outgrown", staged).unwrap();
+        assert_eq!(files.file_names().unwrap().len(), 2, "{:?}", files.file_names());
     }
 
     #[test]

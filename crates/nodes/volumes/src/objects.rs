@@ -4,6 +4,7 @@ use api_values::quantity::{Format, Quantity};
 use controller_runtime::reference;
 use k8s_openapi::api::core::v1::{
     CSIPersistentVolumeSource, ObjectReference, PersistentVolume, PersistentVolumeClaim, PersistentVolumeSpec,
+    TypedObjectReference,
 };
 use k8s_openapi::api::storage::v1::StorageClass;
 use k8s_openapi::apimachinery::pkg::api::resource;
@@ -11,7 +12,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use node_api::volume::DRIVER;
 use std::collections::BTreeMap;
 
-/// Keeps a PersistentVolume until its reclaim policy has been applied.
+/// Keeps a PersistentVolume, VolumeSnapshot or VolumeSnapshotContent until its policy for deletion has been applied.
 pub(crate) const FINALIZER: &str = "disk.socialweb.computer/reclaim";
 pub(crate) const PROVISIONED_BY: &str = "pv.kubernetes.io/provisioned-by";
 /// The condition of a claim whose image has grown, until a node has grown the file system.
@@ -46,6 +47,19 @@ pub(crate) fn volume_name(claim: &PersistentVolumeClaim) -> &str {
 pub(crate) fn are_bound(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> bool {
     volume_name(claim) == name(&volume.metadata)
         && claim_ref(volume).is_some_and(|claim_ref| claim_ref.uid == claim.metadata.uid)
+}
+
+pub(crate) fn volume_mode(claim: &PersistentVolumeClaim) -> &str {
+    claim.spec.as_ref().and_then(|spec| spec.volume_mode.as_deref()).unwrap_or("Filesystem")
+}
+
+pub(crate) fn is_block(claim: &PersistentVolumeClaim) -> bool {
+    volume_mode(claim) == "Block"
+}
+
+/// The object whose data a claim starts with. The API server copies `dataSource` into this field.
+pub(crate) fn data_source(claim: &PersistentVolumeClaim) -> Option<&TypedObjectReference> {
+    claim.spec.as_ref()?.data_source_ref.as_ref()
 }
 
 pub(crate) fn class_name(claim: &PersistentVolumeClaim) -> &str {
@@ -108,7 +122,7 @@ pub(crate) fn new_volume(
     let csi = CSIPersistentVolumeSource {
         driver: DRIVER.to_owned(),
         volume_handle: handle_for(claim),
-        fs_type: Some("ext4".to_owned()),
+        fs_type: (!is_block(claim)).then(|| "ext4".to_owned()),
         ..CSIPersistentVolumeSource::default()
     };
     let spec = PersistentVolumeSpec {
@@ -119,6 +133,7 @@ pub(crate) fn new_volume(
         mount_options: class.mount_options.clone(),
         persistent_volume_reclaim_policy: class.reclaim_policy.clone(),
         storage_class_name: class.metadata.name.clone(),
+        volume_mode: Some(volume_mode(claim).to_owned()),
         ..PersistentVolumeSpec::default()
     };
     Ok(PersistentVolume { metadata, spec: Some(spec), status: None })

@@ -1,4 +1,4 @@
-//! Starts the volume controller and the disk monitor.
+//! Starts the volume controllers and the disk monitor.
 //!
 //! The controller provisions the persistent volumes of all clusters as disk images on the host, and the monitor warns
 //! when the host's disk is full. Capacity is limited per `Cluster` and per *account* (tenant). An account's limits are
@@ -7,12 +7,15 @@
 use crate::accounts::{Accounts, queue_key};
 use crate::attachments::Attachments;
 use crate::controller::{Provisioner, StorageLimits};
+use crate::copies::{self, VolumeCopier};
 use crate::disk_pressure;
+use crate::snapshots::binder;
+use crate::snapshots::objects::{Content, VolumeSnapshot};
 use api::account::{Resources, is_account_id};
 use api::{Cluster, Workspace};
 use compute_api::{DiskAttacher, NodeService};
 use controller_runtime::{
-    Change, Client, Controller, ControllerOptions, EventOptions, EventRecorder, Informers, ObjectKey,
+    Change, Client, Controller, ControllerOptions, EventOptions, EventRecorder, Informers, ObjectKey, Store,
 };
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use runtime::TaskSet;
@@ -25,9 +28,9 @@ use std::sync::Arc;
 pub struct Options {
     /// The state directory. Images are in `clusters/<cluster ID>/volumes` below it.
     pub state_dir: PathBuf,
-    /// Maximum total capacity of one cluster's volumes. A `Cluster` may set a lower limit.
+    /// Maximum total capacity of one cluster's volumes and snapshots. A `Cluster` may set a lower limit.
     pub max_cluster_bytes: u64,
-    /// Maximum number of volumes of one cluster.
+    /// Maximum number of volumes and snapshots of one cluster.
     pub max_cluster_volumes: usize,
     /// Free space that the host's disk must have to create or expand a volume.
     pub min_free_bytes: u64,
@@ -50,11 +53,34 @@ impl Options {
 }
 
 /// Starts the tasks and returns the handler for the requests that nodes send to [`node_api::volume::SERVICE`]. The
-/// caller starts the informers.
+/// caller starts the informers. Clones and snapshots need [`start_with_copier`] instead.
 pub fn start(
     client: &Client,
     informers: &Informers,
     attacher: Arc<dyn DiskAttacher>,
+    options: Options,
+    tasks: &mut TaskSet,
+) -> Arc<dyn NodeService> {
+    start_controllers(client, informers, attacher, None, options, tasks)
+}
+
+/// Like [`start`], with clones and snapshots. The API server must serve the [snapshot API](crate::snapshots).
+pub fn start_with_copier(
+    client: &Client,
+    informers: &Informers,
+    attacher: Arc<dyn DiskAttacher>,
+    copier: Arc<dyn VolumeCopier>,
+    options: Options,
+    tasks: &mut TaskSet,
+) -> Arc<dyn NodeService> {
+    start_controllers(client, informers, attacher, Some(copier), options, tasks)
+}
+
+fn start_controllers(
+    client: &Client,
+    informers: &Informers,
+    attacher: Arc<dyn DiskAttacher>,
+    copier: Option<Arc<dyn VolumeCopier>>,
     options: Options,
     tasks: &mut TaskSet,
 ) -> Arc<dyn NodeService> {
@@ -63,22 +89,39 @@ pub fn start(
     disk_pressure::start(options.state_dir.clone(), informers, events.clone(), tasks);
     let limits = StorageLimits::default();
     let accounts = Accounts::new(informers, options.account_limits);
-    let provisioner = Provisioner {
+    let mut provisioner = Provisioner {
         client: client.clone(),
         claims: claims.store().clone(),
         volumes: volumes.store().clone(),
+        snapshots: Store::new(),
+        contents: Store::new(),
+        copies: None,
         limits: limits.clone(),
         accounts: accounts.clone(),
         hibernation: informers.hibernation().clone(),
         events: events.clone(),
         options: options.clone(),
     };
-    let controller = Controller::new("volume-provisioner", ControllerOptions::default());
+    let mut controller = Controller::new("volume-provisioner", ControllerOptions::default());
+    if let Some(copier) = copier {
+        let (snapshots, contents) = (informers.of::<VolumeSnapshot>(), informers.of::<Content>());
+        let queue = controller.queue().clone();
+        provisioner.snapshots = snapshots.store().clone();
+        provisioner.contents = contents.store().clone();
+        provisioner.copies =
+            Some(copies::start(client, informers, copier, queue, events.clone(), options.clone(), tasks));
+        controller = controller.watch(&snapshots, cluster_key).watch(&contents, cluster_key);
+        binder::start(client, informers, events.clone(), tasks);
+    }
     // The provisioner skips a cluster until it is loaded, so reconcile it again afterwards.
     let (queue, cached_claims, cached_volumes) =
         (controller.queue().clone(), claims.store().clone(), volumes.store().clone());
+    let cached_contents = provisioner.contents.clone();
     informers.hibernation().subscribe(move |cluster| {
-        if !cached_claims.in_cluster(cluster).is_empty() || !cached_volumes.in_cluster(cluster).is_empty() {
+        if !cached_claims.in_cluster(cluster).is_empty()
+            || !cached_volumes.in_cluster(cluster).is_empty()
+            || !cached_contents.in_cluster(cluster).is_empty()
+        {
             queue.add(queue_key(cluster));
         }
     });

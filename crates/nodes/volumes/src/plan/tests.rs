@@ -7,27 +7,27 @@
 use super::*;
 use serde_json::{Value, json};
 
-fn claim(uid: &str, size: &str) -> Value {
+pub(super) fn claim(uid: &str, size: &str) -> Value {
     json!({"metadata": {"name": uid, "uid": uid, "annotations": {PROVISIONER: DRIVER}},
         "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": size}}}})
 }
 
 /// Returns claim `a`, which is bound to 1 GiB and now requests `size`.
-fn bound_claim(size: &str) -> Value {
+pub(super) fn bound_claim(size: &str) -> Value {
     let mut claim = claim("a", size);
     claim["spec"]["volumeName"] = "pvc-a".into();
     claim["status"] = json!({"capacity": {"storage": "1Gi"}});
     claim
 }
 
-fn volume(policy: &str, phase: &str) -> Value {
+pub(super) fn volume(policy: &str, phase: &str) -> Value {
     json!({"metadata": {"name": "pvc-a", "finalizers": [FINALIZER]}, "status": {"phase": phase},
         "spec": {"csi": {"driver": DRIVER, "volumeHandle": "pvc-a"}, "claimRef": {"uid": "a"},
             "capacity": {"storage": "1Gi"}, "persistentVolumeReclaimPolicy": policy}})
 }
 
-const COMMITTED: Option<Image> = Some(Image { bytes: 1 << 30, pending: false });
-const PENDING: Option<Image> = Some(Image { bytes: 1 << 30, pending: true });
+const COMMITTED: Option<Image> = Some(Image { bytes: 1 << 30, state: ImageState::Committed });
+const PENDING: Option<Image> = Some(Image { bytes: 1 << 30, state: ImageState::Pending });
 
 /// Runs the planner and describes each step as text. A rejected claim appears as its error message.
 fn steps(claims: &[Value], volumes: &[Value], image: Option<Image>) -> Vec<String> {
@@ -36,7 +36,9 @@ fn steps(claims: &[Value], volumes: &[Value], image: Option<Image>) -> Vec<Strin
 
 /// Like `steps`, with a limit that the cluster shares with the other clusters of its tenant (account).
 fn steps_in_account(account: Option<Budget>, claims: &[Value], volumes: &[Value], image: Option<Image>) -> Vec<String> {
-    let snapshot = Snapshot {
+    let inventory = Inventory {
+        snapshots: Vec::new(),
+        contents: Vec::new(),
         claims: claims.iter().map(|claim| Arc::new(test_support::from_value(claim.clone()).unwrap())).collect(),
         volumes: volumes.iter().map(|volume| Arc::new(test_support::from_value(volume.clone()).unwrap())).collect(),
         images: image.map(|image| ("pvc-a".to_owned(), image)).into_iter().collect(),
@@ -50,7 +52,7 @@ fn steps_in_account(account: Option<Budget>, claims: &[Value], volumes: &[Value]
         Step::Reject { message, .. } => message,
         other => format!("{other:?}").split('(').next().unwrap().to_lowercase(),
     };
-    plan(&snapshot).into_iter().map(describe).collect()
+    plan(&inventory).into_iter().map(describe).collect()
 }
 
 #[test]
@@ -67,14 +69,26 @@ fn concurrent_claims_and_retained_images_share_the_limits() {
 #[test]
 fn an_unsupported_claim_is_rejected_with_a_fix() {
     for (field, value, fix) in [
-        ("accessModes", json!(["ReadWriteMany"]), "use the access mode ReadWriteOnce"),
-        ("volumeMode", json!("Block"), "use Filesystem"),
-        ("dataSource", json!({"kind": "PersistentVolumeClaim", "name": "b"}), "remove dataSource"),
+        ("dataSourceRef", json!({"apiGroup": "example.com", "kind": "Archive", "name": "b"}), "or a VolumeSnapshot"),
+        ("volumeAttributesClassName", json!("fast"), "remove volumeAttributesClassName"),
         ("selector", json!({}), "remove the selector"),
     ] {
         let mut claim = claim("a", "1Gi");
         claim["spec"][field] = value;
         assert!(steps(&[claim], &[], None)[0].contains(fix), "{field}");
+    }
+}
+
+#[test]
+fn every_access_mode_and_volume_mode_is_provisioned() {
+    for (field, value) in [
+        ("accessModes", json!(["ReadWriteMany"])),
+        ("accessModes", json!(["ReadOnlyMany"])),
+        ("volumeMode", json!("Block")),
+    ] {
+        let mut claim = claim("a", "1Gi");
+        claim["spec"][field] = value;
+        assert_eq!(steps(&[claim], &[], None), ["provision 1Gi"], "{field}");
     }
 }
 
