@@ -13,6 +13,7 @@ mod omissions;
 mod operator;
 mod restore;
 mod secrets;
+mod volume_copier;
 
 pub(super) use attachments::NodeDisks;
 

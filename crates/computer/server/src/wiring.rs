@@ -185,7 +185,8 @@ impl Core {
     /// Starts the standard controllers, the scheduler, and the controllers of ExternalSecrets.
     fn start_kubernetes_controllers(&self, informers: &Arc<Informers>, tasks: &mut TaskSet) {
         let Self { config, api, .. } = self;
-        let definitions = [api_server::definitions(), external_secrets::definitions()].concat();
+        let definitions =
+            [api_server::definitions(), external_secrets::definitions(), volumes::snapshots::definitions()].concat();
         let mut options = controllers::Options::new(definitions, api.logical_clusters.certificate_authority());
         options.root_ca_updates = Some(api.server.key_updates().ca_bundle());
         controllers::run(&api.client, informers, options, tasks);
@@ -196,8 +197,9 @@ impl Core {
     /// Starts the services that attach volumes and images to nodes.
     fn start_node_services(&self, informers: &Informers, attacher: Arc<dyn DiskAttacher>, tasks: &mut TaskSet) {
         let Self { config, api, nodes, .. } = self;
+        let (copier, options) = (self.transfers.volume_copier(), config.volumes.clone());
         api.node_services.publish(NodeServices {
-            volumes: volumes::start(&api.client, informers, attacher.clone(), config.volumes.clone(), tasks),
+            volumes: volumes::start_with_copier(&api.client, informers, attacher.clone(), copier, options, tasks),
             images: crate::images::create_service(config, nodes.images.clone(), attacher, &api.client),
             machine_index: MachineIndex::new(&informers.of()),
         });

@@ -123,7 +123,9 @@ impl Api {
             options: server_options(&config.api, address, advertised, listener.public_host),
             registry: registry_options(config, tunnels.clone()),
         };
-        let mut builder = profile.open(storage.store.clone()).await?.default_crds(external_secrets::crds()).await?;
+        let default_crds = [external_secrets::crds(), volumes::snapshots::crds()].concat();
+        let mut builder = profile.open(storage.store.clone()).await?.default_crds(default_crds).await?;
+        builder = builder.default_objects(vec![volumes::snapshots::default_class()])?;
         if let Some(log) = audit::open_default(config)? {
             builder = builder.write_log(log);
         }
