@@ -62,7 +62,7 @@ impl Backend {
         let unusable = |reason: &str| Error::Unavailable(format!("Service {}/{} {reason}", key.namespace, key.name));
         let service = context.services.store().get(&key).ok_or_else(|| unusable("does not exist"))?;
         let spec = service.spec.as_ref().filter(|spec| spec.type_.as_deref() != Some("ExternalName"));
-        let spec = spec.ok_or_else(|| unusable("has the type ExternalName, which an Ingress cannot use"))?;
+        let spec = spec.ok_or_else(|| unusable("has the type ExternalName, which the proxy does not support"))?;
         let port = service_ports(&service)
             .iter()
             .filter(|port| is_tcp(port))

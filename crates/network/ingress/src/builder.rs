@@ -2,7 +2,7 @@
 
 use crate::context::Context;
 use crate::hosts::{Hosts, ServerHost, ServerNames};
-use crate::{Clusters, Options, TenantDomains, certificates, domains, listener, load_balancer, status};
+use crate::{Clusters, Options, TenantDomains, certificates, domains, gateway_api, listener, load_balancer, status};
 use controller_runtime::{Client, EventOptions, EventRecorder, Informers};
 use runtime::{BackoffOptions, TaskPolicy, TaskSet};
 use std::sync::Arc;
@@ -61,6 +61,7 @@ impl Builder {
     }
 
     /// Starts the controllers, and serves HTTP and HTTPS on each listener. The caller starts the informers afterwards.
+    /// The API server must serve the [`watched_crds`](crate::watched_crds).
     pub fn start(
         self,
         listeners: Vec<Listener>,
@@ -84,6 +85,7 @@ impl Builder {
         if let Some(tenant_domains) = tenant_domains {
             domains::spawn(context.clone(), tenant_domains, events.clone(), tasks);
         }
+        gateway_api::spawn(context.clone(), informers, events.clone(), tasks);
         load_balancer::spawn(context.clone(), events, tasks);
         let restart = || TaskPolicy::Restart(BackoffOptions::default());
         for listener in listeners {

@@ -1,7 +1,8 @@
 //! Decides which host names get an automatic certificate, and orders it when an Ingress appears.
 //!
 //! Any client can choose a TLS server name, and a cluster owns an unlimited number of names below its subdomain and its
-//! wildcards. So only the subdomain itself and the exact hosts of Ingresses can cause an order.
+//! wildcards. So only the subdomain itself and the exact hosts of Ingresses, listeners and HTTPRoutes
+//! can cause an order.
 
 use crate::context::Context;
 use crate::limits::tenant_of;
@@ -9,7 +10,6 @@ use crate::routes::{default_backend, host_of, named_hosts, rules};
 use crate::status::ingress_controller;
 use async_trait::async_trait;
 use controller_runtime::{Action, BoxError, EventRecorder, ObjectKey, Reconciler};
-use k8s_openapi::api::networking::v1::Ingress;
 use runtime::TaskSet;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -17,37 +17,38 @@ use std::time::Duration;
 use tokio::time::Instant;
 use transport::certificates::{Holder, PendingCertificate};
 
-/// The number of certificates that an Ingress orders in advance. The first handshake orders each of the others.
-const MAX_HOSTS_PER_INGRESS: usize = 16;
+/// The number of certificates that an Ingress, or the Gateways of a cluster, order in advance. The first handshake orders
+/// each of the others.
+const MAX_ADVANCE_ORDERS: usize = 16;
 /// How long one reconcile waits for its orders.
 const ORDER_WAIT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const RETRY_INTERVAL: Duration = Duration::from_secs(600);
 
 /// Requests the automatic certificate of a host name that `cluster` owns, if the name may have one.
-pub(crate) fn request<'a>(
+pub(crate) async fn request<'a>(
     context: &'a Context,
     cluster: &'a Arc<str>,
     host: &'a str,
 ) -> Option<PendingCertificate<'a>> {
-    let source = context.certificate_source.as_ref().filter(|_| is_automatic(context, cluster, host))?;
-    Some(source.certificate(host, Holder::Tenant(tenant_of(cluster))))
+    let source = context.certificate_source.as_ref()?;
+    is_automatic(context, cluster, host).await.then(|| source.certificate(host, Holder::Tenant(tenant_of(cluster))))
 }
 
 /// Whether a host name that `cluster` owns has a certificate, or can get one.
 pub(crate) async fn has_tls(context: &Context, cluster: &Arc<str>, host: &str) -> bool {
     default_covers(context, host)
-        || is_automatic(context, cluster, host)
+        || is_automatic(context, cluster, host).await
         || context.routes.tls_secret(cluster, host).await.is_some()
 }
 
-fn is_automatic(context: &Context, cluster: &Arc<str>, host: &str) -> bool {
-    context.certificate_source.is_some() && !default_covers(context, host) && may_order(context, cluster, host)
+async fn is_automatic(context: &Context, cluster: &Arc<str>, host: &str) -> bool {
+    context.certificate_source.is_some() && !default_covers(context, host) && may_order(context, cluster, host).await
 }
 
 /// Whether a host name that `cluster` owns may cause an order.
-pub(crate) fn may_order(context: &Context, cluster: &Arc<str>, host: &str) -> bool {
-    host == context.hosts.subdomain_of(cluster) || context.routes.names_exactly(cluster, host)
+pub(crate) async fn may_order(context: &Context, cluster: &Arc<str>, host: &str) -> bool {
+    host == context.hosts.subdomain_of(cluster) || context.routes.names_exactly(cluster, host).await
 }
 
 fn default_covers(context: &Context, host: &str) -> bool {
@@ -73,42 +74,55 @@ impl Reconciler for CertificateReconciler {
         let Some(ingress) = ingress.filter(|ingress| context.routes.is_served(cluster, ingress)) else {
             return Ok(Action::Done);
         };
-        let (deadline, mut failures) = (Instant::now() + ORDER_WAIT, Vec::new());
-        for host in self.owned_hosts(cluster, &ingress) {
-            if crate::tls::secret_config(context, cluster, &host).await?.is_some() {
-                continue;
-            }
-            let Some(certificate) = request(context, cluster, &host) else { continue };
-            match tokio::time::timeout_at(deadline, certificate).await {
-                Ok(Ok(_)) => {}
-                Ok(Err(reason)) => failures.push(format!("cannot obtain a certificate for {host}: {reason}")),
-                // The order continues, and the next reconcile reports all failures.
-                Err(_) => return Ok(Action::After(POLL_INTERVAL)),
-            }
-        }
-        let action = if failures.is_empty() { Action::Done } else { Action::After(RETRY_INTERVAL) };
-        for message in failures {
+        let serves_any_host =
+            default_backend(&ingress).is_some() || rules(&ingress).any(|rule| host_of(rule).is_empty());
+        let subdomain = serves_any_host.then(|| context.hosts.subdomain_of(cluster));
+        let hosts = first_owned_hosts(context, cluster, subdomain.as_deref().into_iter().chain(named_hosts(&ingress)));
+        let (action, failures) = order(context, cluster, hosts).await?;
+        for (_, message) in failures {
             self.events.warning(cluster, &*ingress, "CertificateFailed", message);
         }
         Ok(action)
     }
 }
 
-impl CertificateReconciler {
-    /// Returns the exact host names at which visitors reach an Ingress.
-    fn owned_hosts(&self, cluster: &Arc<str>, ingress: &Ingress) -> BTreeSet<String> {
-        let hosts = &self.context.hosts;
-        let serves_any_host = default_backend(ingress).is_some() || rules(ingress).any(|rule| host_of(rule).is_empty());
-        let subdomain = serves_any_host.then(|| hosts.subdomain_of(cluster));
-        let named = named_hosts(ingress).filter(|host| !host.starts_with('*'));
-        let owned = named.filter(|host| hosts.owner(host).as_ref() == Some(cluster)).map(str::to_owned);
-        let mut distinct = BTreeSet::new();
-        for host in subdomain.into_iter().chain(owned) {
-            distinct.insert(host);
-            if distinct.len() == MAX_HOSTS_PER_INGRESS {
-                break;
-            }
+/// Returns the first exact host names among `hosts` that the cluster owns.
+pub(crate) fn first_owned_hosts<'a>(
+    context: &Context,
+    cluster: &Arc<str>,
+    hosts: impl Iterator<Item = &'a str>,
+) -> BTreeSet<String> {
+    let mut distinct = BTreeSet::new();
+    for host in hosts.filter(|host| !host.starts_with('*') && context.hosts.owner(host).as_ref() == Some(cluster)) {
+        distinct.insert(host.to_owned());
+        if distinct.len() == MAX_ADVANCE_ORDERS {
+            break;
         }
-        distinct
     }
+    distinct
+}
+
+/// Orders the certificates of the hosts that have no other one. Returns when to try again, and the host name and message
+/// of each failure.
+pub(crate) async fn order(
+    context: &Context,
+    cluster: &Arc<str>,
+    hosts: BTreeSet<String>,
+) -> Result<(Action, Vec<(String, String)>), BoxError> {
+    let (deadline, mut failures) = (Instant::now() + ORDER_WAIT, Vec::new());
+    for host in &hosts {
+        if crate::tls::secret_config(context, cluster, host).await?.is_some() {
+            continue;
+        }
+        let Some(certificate) = request(context, cluster, host).await else { continue };
+        match tokio::time::timeout_at(deadline, certificate).await {
+            Ok(Ok(_)) => {}
+            Ok(Err(reason)) => {
+                failures.push((host.clone(), format!("cannot obtain a certificate for {host}: {reason}")))
+            }
+            // The order continues, and the next reconcile reports all failures.
+            Err(_) => return Ok((Action::After(POLL_INTERVAL), Vec::new())),
+        }
+    }
+    Ok((if failures.is_empty() { Action::Done } else { Action::After(RETRY_INTERVAL) }, failures))
 }

@@ -104,5 +104,6 @@ impl Context {
         self.secrets.synced().await;
         self.routes.ingresses.synced().await;
         self.routes.classes.synced().await;
+        self.routes.gateways.synced().await;
     }
 }

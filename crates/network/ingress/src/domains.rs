@@ -1,9 +1,9 @@
 //! The domain controller: lets a cluster claim a tenant's own domain with a DNS record.
 //!
-//! A host name that an Ingress uses and its cluster does not own is *pending*. It becomes *verified* when its TXT
-//! record has the cluster's value, and stays so until no Ingress uses it or another cluster verifies it. Verified names
-//! are not looked up again, so they need no timer and outlast a DNS outage. Both lists are annotations of the Cluster
-//! object, which a tenant cannot write and a copy of the cluster does not inherit.
+//! A host name that an Ingress, Gateway or HTTPRoute uses and its cluster does not own is *pending*. It becomes
+//! *verified* when its TXT record has the cluster's value, and stays so until no object uses it or another cluster
+//! verifies it. Verified names are not looked up again, so they need no timer and outlast a DNS outage. Both lists are
+//! annotations of the Cluster object, which a tenant cannot write and a copy of the cluster does not inherit.
 //!
 //! One reconcile handles a whole cluster. A hibernated cluster is not polled, but a request for one of its pending
 //! names causes a lookup.
@@ -12,14 +12,16 @@ mod claims;
 mod dns;
 
 use crate::context::Context;
+use crate::hosts::HostUser;
 use crate::limits::tenant_of;
 use crate::routes::named_hosts;
 use api::Cluster;
 use async_trait::async_trait;
 use claims::{Claims, Obstacle};
-use controller_runtime::{Action, BoxError, Controller, ControllerOptions, EventRecorder, Patch, Queue, Reconciler};
+use controller_runtime::{
+    Action, BoxError, Controller, ControllerOptions, EventRecorder, EventType, Patch, Queue, Reconciler,
+};
 use futures_util::future::join_all;
-use k8s_openapi::api::networking::v1::Ingress;
 use parking_lot::Mutex;
 use runtime::{Rate, RateLimiter, TaskSet};
 use serde_json::json;
@@ -89,10 +91,10 @@ pub(crate) fn spawn(context: Arc<Context>, options: TenantDomains, events: Event
     let limiter = RateLimiter::new(Rate::new(REQUEST_TRIGGER_INTERVAL, 1), usize::MAX);
     context.domain_trigger.get_or_init(|| Trigger { queue: queue.clone(), limiter });
     // The reconciler ignores a cluster's Ingresses until it is loaded, so reconcile it again afterwards.
-    let (clusters, ingresses) = (context.clusters.clone(), context.routes.ingresses.store().clone());
+    let (clusters, routes) = (context.clusters.clone(), context.routes.clone());
     context.routes.ingresses.hibernation().subscribe(move |name| {
         let has_claims = clusters.get(name).is_some_and(|cluster| Claims::of(&cluster) != Claims::default());
-        if has_claims || !ingresses.in_cluster(name).is_empty() {
+        if has_claims || routes.exist_in(name) {
             queue.add(name.clone());
         }
     });
@@ -105,7 +107,8 @@ pub(crate) fn spawn(context: Arc<Context>, options: TenantDomains, events: Event
         write_lock: tokio::sync::Mutex::default(),
         progress: Mutex::default(),
     };
-    let ingresses = context.routes.ingresses.store().clone();
+    let routes = context.routes.clone();
+    let controller = context.routes.gateways.watch(controller);
     controller
         .reconcile_hibernated()
         .without_durable_timers()
@@ -121,8 +124,7 @@ pub(crate) fn spawn(context: Arc<Context>, options: TenantDomains, events: Event
             };
             let Some(name) = change.object().status.logical_cluster.as_deref() else { return Vec::new() };
             // The Ingresses of a fork, import or restore can reach the caches before its Cluster does.
-            let may_lack_claims =
-                Claims::of(change.object()) == Claims::default() && !ingresses.in_cluster(name).is_empty();
+            let may_lack_claims = Claims::of(change.object()) == Claims::default() && routes.exist_in(name);
             let is_relevant = may_lack_claims || owned(&change.before) != owned(&change.after);
             if is_relevant { vec![name.into()] } else { Vec::new() }
         })
@@ -146,7 +148,7 @@ struct Progress {
     /// The time at which the newest pending name appeared.
     since: Instant,
     pending: BTreeSet<String>,
-    /// The Ingress UID, host name and cause of the latest Events. Repeating them would prevent hibernation.
+    /// The object's UID, host name and cause of the latest Events. Repeating them would prevent hibernation.
     reported: BTreeSet<(Option<String>, String, Obstacle)>,
 }
 
@@ -160,17 +162,17 @@ impl Reconciler<Arc<str>> for DomainReconciler {
             self.progress.lock().remove(name);
             return Ok(Action::Done);
         };
-        let ingresses = self.served_ingresses(name);
+        let users = self.host_users(name).await;
         let mut outcomes = Outcomes::new();
-        if let Some(ingresses) = &ingresses {
+        if let Some(users) = &users {
             let limit = self.limit();
-            let excess = self.follow_ingresses(name, ingresses).await?;
+            let excess = self.follow_users(name, users).await?;
             outcomes.extend(excess.into_iter().take(limit).map(|host| (host, Err(Obstacle::TooManyPending(limit)))));
         }
         let pending = self.context.clusters.get(name).map(|cluster| Claims::of(&cluster).pending).unwrap_or_default();
         let lookup_count = u32::try_from(pending.len())?;
         if lookup_count > 0 && !self.lookups.try_take(tenant_of(name).to_owned(), lookup_count, Instant::now()) {
-            if ingresses.is_some() {
+            if users.is_some() {
                 return Ok(Action::After(LOOKUP_INTERVAL * lookup_count));
             }
         } else {
@@ -186,11 +188,11 @@ impl Reconciler<Arc<str>> for DomainReconciler {
                 outcomes.insert(host.clone(), outcome);
             }
         }
-        let Some(ingresses) = ingresses else {
+        let Some(users) = users else {
             self.progress.lock().remove(name);
             return Ok(Action::Done);
         };
-        Ok(self.report(name, &value, &ingresses, &outcomes))
+        Ok(self.report(name, &value, &users, &outcomes))
     }
 }
 
@@ -199,21 +201,22 @@ impl DomainReconciler {
         self.options.max_per_tenant.into()
     }
 
-    /// Returns the Ingresses of this controller, or `None` if the cluster is not in the caches.
-    fn served_ingresses(&self, name: &Arc<str>) -> Option<Vec<Arc<Ingress>>> {
+    /// Returns the objects of this controller that use host names, or `None` if the cluster is not in the caches.
+    async fn host_users(&self, name: &Arc<str>) -> Option<Vec<HostUser>> {
         let routes = &self.context.routes;
         let is_loaded = || routes.ingresses.hibernation().is_loaded(name);
-        let mut ingresses = is_loaded().then(|| routes.ingresses.store().in_cluster(name))?;
-        ingresses.retain(|ingress| routes.is_served(name, ingress));
+        let ingresses = is_loaded().then(|| routes.ingresses.store().in_cluster(name))?;
+        let served = ingresses.iter().filter(|ingress| routes.is_served(name, ingress));
+        let mut users: Vec<_> = served.map(|ingress| HostUser::new(&**ingress, named_hosts(ingress))).collect();
+        users.extend(routes.gateways.host_users(name).await);
         // An incomplete list would release domains.
-        is_loaded().then_some(ingresses)
+        is_loaded().then_some(users)
     }
 
-    /// Makes the claims match the hosts of the Ingresses. Returns the names that exceed the limit of pending names.
-    async fn follow_ingresses(&self, name: &Arc<str>, ingresses: &[Arc<Ingress>]) -> Result<Vec<String>, BoxError> {
+    /// Makes the claims match the hosts of `users`. Returns the names that exceed the limit of pending names.
+    async fn follow_users(&self, name: &Arc<str>, users: &[HostUser]) -> Result<Vec<String>, BoxError> {
         let Context { hosts, clusters, .. } = &*self.context;
-        let named: BTreeSet<String> =
-            ingresses.iter().flat_map(|ingress| named_hosts(ingress)).map(str::to_owned).collect();
+        let named: BTreeSet<String> = users.iter().flat_map(|user| &user.hosts).cloned().collect();
         let needs_claim = |host: &&String| hosts.is_claimable(host) && hosts.owner(host).as_ref() != Some(name);
         // Another cluster may take a name before the lock is held. That write causes another reconcile.
         let unowned: BTreeSet<String> = named.iter().filter(needs_claim).cloned().collect();
@@ -273,22 +276,23 @@ impl DomainReconciler {
     }
 
     /// Records an Event for each new outcome, and schedules the next lookups.
-    fn report(&self, name: &Arc<str>, value: &str, ingresses: &[Arc<Ingress>], outcomes: &Outcomes) -> Action {
+    fn report(&self, name: &Arc<str>, value: &str, users: &[HostUser], outcomes: &Outcomes) -> Action {
         let previous = self.progress.lock().remove(name);
         let mut reported = BTreeSet::new();
-        for ingress in ingresses.iter().filter(|_| !outcomes.is_empty()) {
-            let named: BTreeSet<&str> = named_hosts(ingress).collect();
-            for (host, outcome) in outcomes.iter().filter(|(host, _)| named.contains(host.as_str())) {
+        for user in users {
+            for (host, outcome) in outcomes.iter().filter(|(host, _)| user.hosts.contains(*host)) {
                 let Err(obstacle) = *outcome else {
-                    self.events.normal(name, &**ingress, "DomainVerified", format!("this cluster now serves {host}"));
+                    let message = format!("this cluster now serves {host}");
+                    user.record(&self.events, name, EventType::Normal, "DomainVerified", message);
                     continue;
                 };
                 if reported.len() == MAX_EVENTS {
                     continue;
                 }
-                let event = (ingress.metadata.uid.clone(), host.clone(), obstacle);
+                let event = (user.object.uid.clone(), host.clone(), obstacle);
                 if !previous.as_ref().is_some_and(|previous| previous.reported.contains(&event)) {
-                    self.events.warning(name, &**ingress, "DomainNotVerified", obstacle.describe(host, value));
+                    let message = obstacle.describe(host, value);
+                    user.record(&self.events, name, EventType::Warning, "DomainNotVerified", message);
                 }
                 reported.insert(event);
             }

@@ -10,6 +10,12 @@ pub(crate) enum Error {
     BadRequest(&'static str),
     #[error("no Ingress matches this host name and path")]
     NotFound,
+    #[error("no HTTPRoute or Ingress matches this request")]
+    NoRoute,
+    #[error("the matching rule of an HTTPRoute cannot be served: {0}")]
+    InvalidRule(String),
+    #[error("the application did not respond within the timeout of its HTTPRoute")]
+    Timeout,
     #[error("this Ingress is not served, because one of its annotations restricts access; see its Events")]
     Restricted,
     #[error("this TLS connection was opened for another site")]
@@ -26,7 +32,9 @@ impl Error {
     pub(crate) fn into_response(self) -> Response<Full<Bytes>> {
         let status = match self {
             Self::BadRequest(_) => StatusCode::BAD_REQUEST,
-            Self::NotFound => StatusCode::NOT_FOUND,
+            Self::NotFound | Self::NoRoute => StatusCode::NOT_FOUND,
+            Self::InvalidRule(_) => StatusCode::INTERNAL_SERVER_ERROR,
+            Self::Timeout => StatusCode::GATEWAY_TIMEOUT,
             Self::Restricted => StatusCode::FORBIDDEN,
             Self::Misdirected => StatusCode::MISDIRECTED_REQUEST,
             Self::LimitReached(_) | Self::Unavailable(_) => StatusCode::SERVICE_UNAVAILABLE,

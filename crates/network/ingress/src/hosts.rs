@@ -8,7 +8,9 @@ use crate::limits::tenant_of;
 use crate::{Clusters, Options};
 use api::Cluster;
 use api::ingress::{challenge_name, is_host_pattern};
-use controller_runtime::Informers;
+use controller_runtime::{ApiResource, EventRecorder, EventType, Informers, NewEvent};
+use k8s_openapi::api::core::v1::ObjectReference;
+use k8s_openapi::jiff::Timestamp;
 use parking_lot::RwLock;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -29,6 +31,31 @@ pub(crate) struct ServerHost {
     /// A host name, or `*.NAME` for all names below `NAME`.
     pub(crate) pattern: String,
     pub(crate) https_port: u16,
+}
+
+/// An Ingress, Gateway or HTTPRoute, with the host names and wildcards that it uses.
+pub(crate) struct HostUser {
+    pub(crate) object: ObjectReference,
+    pub(crate) hosts: BTreeSet<String>,
+}
+
+impl HostUser {
+    pub(crate) fn new<'a>(object: &impl ApiResource, hosts: impl IntoIterator<Item = &'a str>) -> Self {
+        Self { object: controller_runtime::reference(object), hosts: hosts.into_iter().map(str::to_owned).collect() }
+    }
+
+    /// Records an Event about the object.
+    pub(crate) fn record(
+        &self,
+        events: &EventRecorder,
+        cluster: &Arc<str>,
+        type_: EventType,
+        reason: &str,
+        message: String,
+    ) {
+        let (cluster, about, reason) = (cluster.clone(), self.object.clone(), reason.to_owned());
+        events.record(NewEvent { cluster, about, type_, reason, message, at: Timestamp::now() });
+    }
 }
 
 /// The clusters that list each host name or wildcard.

@@ -1,4 +1,4 @@
-//! The built-in Ingress controller and TCP load balancer. One instance serves all clusters of a server.
+//! The built-in Ingress and Gateway API controllers and TCP load balancer. One instance serves all clusters.
 //!
 //! ```text
 //! client -> listener -> tls -> proxy (hosts, routes) -+-> backend -> Clusters::connect -> node -> Pod
@@ -19,6 +19,7 @@ mod context;
 mod copies;
 mod domains;
 mod error;
+mod gateway_api;
 mod hosts;
 mod limits;
 mod listener;
@@ -35,6 +36,7 @@ mod warnings;
 
 pub use builder::Builder;
 pub use domains::TenantDomains;
+pub use gateway_api::watched_crds;
 pub use options::Options;
 pub use routes::default_class;
 pub use tls::{CertificateError, DefaultCertificate};

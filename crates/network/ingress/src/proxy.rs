@@ -1,6 +1,7 @@
 //! Routes one HTTP request, forwards it to a Pod, and streams the response back. Bodies are never buffered.
 
 mod headers;
+mod http_route;
 mod https;
 mod pool;
 
@@ -13,17 +14,20 @@ use crate::context::Context;
 use crate::error::Error;
 use crate::limits::Permit;
 use crate::listener::Connection;
+use crate::routes::Route;
 use bytes::Bytes;
 use headers::Target;
 use http::request::Parts;
 use http::{Request, Response, StatusCode, Version};
 use http_body_util::{Either, Empty, Full};
+use http_route::Changes;
 use hyper::body::{Body, Frame, Incoming, SizeHint};
 use hyper::upgrade::OnUpgrade;
 use pool::Sender;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::Poll;
+use std::time::Duration;
 
 /// How often an idempotent request is sent again after a Pod has closed the connection without a response.
 const MAX_REPLAYS: usize = 3;
@@ -67,7 +71,16 @@ async fn route(
     }
     let cluster = owner.ok_or(Error::NotFound)?;
     context.load(&cluster).await?;
-    let (ingress, backend) = context.routes.find(&cluster, &target.host, &target.path).await.ok_or(Error::NotFound)?;
+    let describe = |host| http_route::describe(host, &head, &target, &connection, is_trusted);
+    let (ingress, backend) = match context.routes.find(&cluster, &target.host, &target.path, describe).await {
+        Some(Route::Ingress(ingress, backend)) => (ingress, backend),
+        Some(Route::Http(rule)) => {
+            return http_route::serve(context, connection, &cluster, &rule, target, Request::from_parts(head, body))
+                .await;
+        }
+        None if context.routes.gateways.exist_in(&cluster) => return Err(Error::NoRoute),
+        None => return Err(Error::NotFound),
+    };
     if context.routes.ingresses.store().get(&ingress).is_none_or(|ingress| annotations::is_restricted(&ingress)) {
         return Err(Error::Restricted);
     }
@@ -75,7 +88,8 @@ async fn route(
         return Ok(response.map(Either::Right));
     }
     let backend = Backend::of_ingress(context, &ingress, &backend)?;
-    let response = forward(context, connection, &cluster, backend, target, Request::from_parts(head, body)).await?;
+    let request = Request::from_parts(head, body);
+    let response = forward(context, connection, &cluster, backend, target, request, &Changes::default()).await?;
     Ok(response.map(Either::Left))
 }
 
@@ -84,8 +98,9 @@ async fn forward(
     connection: Arc<Connection>,
     cluster: &Arc<str>,
     backend: Backend,
-    target: Target,
+    mut target: Target,
     request: Request<Incoming>,
+    changes: &Changes<'_>,
 ) -> Result<Response<ResponseBody>, Error> {
     let (mut head, body) = request.into_parts();
     let guard = RequestGuard::acquire(context, &connection, cluster, &head)?;
@@ -94,8 +109,9 @@ async fn forward(
     let is_upgrade = headers::remove_hop_by_hop(&mut head.headers);
     let client_upgrade = head.extensions.remove::<OnUpgrade>().filter(|_| is_upgrade);
     headers::set_forwarding_headers(&mut head.headers, &target, &connection, is_trusted)?;
+    changes.apply_to_request(&mut head.headers, &mut target)?;
     let balancer = Balancer::new(context, backend, connection.peer);
-    let mut response = send(&context.pool, cluster, balancer, &head, &target, body).await?;
+    let mut response = send(&context.pool, cluster, balancer, &head, &target, body, changes.timeout).await?;
 
     *response.version_mut() = Version::HTTP_11;
     headers::remove_hop_by_hop(response.headers_mut());
@@ -108,6 +124,7 @@ async fn forward(
 }
 
 /// Sends the request to an endpoint. Tries another one if nothing was sent, or if the request is safe to repeat.
+/// `timeout` limits the wait for the response headers of each attempt.
 async fn send(
     pool: &Arc<Pool>,
     cluster: &Arc<str>,
@@ -115,6 +132,7 @@ async fn send(
     head: &Parts,
     target: &Target,
     body: Incoming,
+    timeout: Option<Duration>,
 ) -> Result<Response<Incoming>, Error> {
     let mut replays_left = if head.method.is_idempotent() && body.is_end_stream() { MAX_REPLAYS } else { 0 };
     let mut body = Either::Left(body);
@@ -131,7 +149,11 @@ async fn send(
         *request.method_mut() = head.method.clone();
         *request.uri_mut() = if endpoint.uses_http2 { target.absolute_uri()? } else { target.relative_uri() };
         *request.headers_mut() = head.headers.clone();
-        let mut failure = match sender.send(request).await {
+        let result = match timeout {
+            Some(timeout) => tokio::time::timeout(timeout, sender.send(request)).await.map_err(|_| Error::Timeout)?,
+            None => sender.send(request).await,
+        };
+        let mut failure = match result {
             Ok(response) => {
                 pool.put_when_ready(cluster.clone(), endpoint, sender);
                 return Ok(response);

@@ -1,9 +1,10 @@
-//! Matches a host name and a path against the Ingresses of one cluster.
+//! Matches a request against the Ingresses and HTTPRoutes of one cluster.
 //!
 //! A search is linear in the host's rules, so it leaves the async workers if the account has large Ingresses.
 
 use crate::annotations::{covered_prefix, is_restricted};
 use crate::copies::{self, Copies};
+use crate::gateway_api::{Gateways, HostKind, MatchedRule, Request, RequestedHost};
 use crate::hosts::wildcard_for;
 use controller_runtime::{Informer, Informers, ObjectKey};
 use k8s_openapi::api::networking::v1::{
@@ -32,10 +33,18 @@ pub fn default_class() -> Value {
     })
 }
 
+/// The rule that matches a request.
+pub(crate) enum Route {
+    /// The key of an Ingress, and its backend.
+    Ingress(ObjectKey, IngressBackend),
+    Http(MatchedRule),
+}
+
 #[derive(Clone)]
 pub(crate) struct Routes {
     pub(crate) ingresses: Informer<Ingress>,
     pub(crate) classes: Informer<IngressClass>,
+    pub(crate) gateways: Gateways,
     pub(crate) copies: Copies,
 }
 
@@ -47,7 +56,12 @@ impl Routes {
             let hosts = hosts.chain(default_backend(ingress).map(|_| ANY_HOST));
             hosts.map(str::to_owned).chain(named_hosts(ingress).map(copies::relative_name)).collect()
         });
-        Self { ingresses, classes: informers.of(), copies }
+        Self { ingresses, classes: informers.of(), gateways: Gateways::new(informers), copies }
+    }
+
+    /// Whether a cluster has an Ingress or a Gateway of any class.
+    pub(crate) fn exist_in(&self, cluster: &str) -> bool {
+        !self.ingresses.store().in_cluster(cluster).is_empty() || self.gateways.exist_in(cluster)
     }
 
     /// Whether the Ingress has no class, or a class of this controller.
@@ -61,22 +75,56 @@ impl Routes {
         }
     }
 
-    /// Returns the key of the matching Ingress, and its backend.
+    /// Finds the rule for a request. `describe` is called only if the cluster has a Gateway.
+    ///
+    /// The more specific host decides between an Ingress and an HTTPRoute, and the Ingress wins a tie.
+    pub(crate) async fn find(
+        &self,
+        cluster: &Arc<str>,
+        host: &str,
+        path: &str,
+        describe: impl FnOnce(RequestedHost) -> Request,
+    ) -> Option<Route> {
+        let rule = self.gateways.find(cluster, || describe(RequestedHost::new(&self.copies, cluster, host))).await;
+        match self.find_ingress(cluster, host, path, rule.as_ref().map(|rule| rule.host_kind)).await {
+            Some((ingress, backend)) => Some(Route::Ingress(ingress, backend)),
+            None => rule.map(Route::Http),
+        }
+    }
+
+    /// Returns the key of the matching Ingress, and its backend. `http_route` is the kind of host with which an
+    /// HTTPRoute matches.
     ///
     /// The order of precedence is: the most specific host, the longest path, `Exact` before `Prefix`, a restricted
     /// Ingress, and the oldest Ingress. Default backends apply only if no rule matches.
-    pub(crate) async fn find(&self, cluster: &Arc<str>, host: &str, path: &str) -> Option<(ObjectKey, IngressBackend)> {
+    async fn find_ingress(
+        &self,
+        cluster: &Arc<str>,
+        host: &str,
+        path: &str,
+        http_route: Option<HostKind>,
+    ) -> Option<(ObjectKey, IngressBackend)> {
         if !self.ingresses.store().is_large_for(cluster) {
-            return self.search_rules(cluster, host, path);
+            return self.search_rules(cluster, host, path, http_route);
         }
         let (routes, owned_cluster, host, path) = (self.clone(), cluster.clone(), host.to_owned(), path.to_owned());
-        controller_runtime::compute(cluster, move || routes.search_rules(&owned_cluster, &host, &path)).await
+        controller_runtime::compute(cluster, move || routes.search_rules(&owned_cluster, &host, &path, http_route))
+            .await
     }
 
-    fn search_rules(&self, cluster: &Arc<str>, host: &str, path: &str) -> Option<(ObjectKey, IngressBackend)> {
+    fn search_rules(
+        &self,
+        cluster: &Arc<str>,
+        host: &str,
+        path: &str,
+        http_route: Option<HostKind>,
+    ) -> Option<(ObjectKey, IngressBackend)> {
         let mut fallback = None;
         let patterns = self.copies.patterns(cluster, host);
         for pattern in patterns.iter().map(String::as_str).chain([ANY_HOST]) {
+            if http_route > Some(HostKind::of(pattern)) {
+                break;
+            }
             let ingresses = self.with_host(cluster, pattern);
             let candidates = ingresses.iter().flat_map(|(key, ingress)| {
                 let entries = rules(ingress).filter(|rule| copies::matches(host_of(rule), pattern)).flat_map(paths);
@@ -91,11 +139,18 @@ impl Routes {
                 ingresses.iter().find_map(|(key, ingress)| Some((key.clone(), default_backend(ingress)?.clone())))
             });
         }
-        fallback
+        fallback.filter(|_| http_route.is_none())
     }
 
-    /// Returns the key of the Secret with the certificate for a host name.
+    /// Returns the key of the Secret with the certificate for a host name. That of an Ingress has precedence.
     pub(crate) async fn tls_secret(&self, cluster: &Arc<str>, host: &str) -> Option<ObjectKey> {
+        match self.ingress_secret(cluster, host).await {
+            Some(secret) => Some(secret),
+            None => self.gateways.attachments(cluster).await?.tls_secret(host),
+        }
+    }
+
+    async fn ingress_secret(&self, cluster: &Arc<str>, host: &str) -> Option<ObjectKey> {
         if !self.ingresses.store().is_large_for(cluster) {
             return self.search_tls_entries(cluster, host);
         }
@@ -114,8 +169,17 @@ impl Routes {
         })
     }
 
-    /// Whether a rule or a TLS entry of a served Ingress has exactly this host, or its relative name.
-    pub(crate) fn names_exactly(&self, cluster: &Arc<str>, host: &str) -> bool {
+    /// Whether a served Ingress, listener or HTTPRoute has exactly this host, or its relative name.
+    pub(crate) async fn names_exactly(&self, cluster: &Arc<str>, host: &str) -> bool {
+        if self.ingress_names_exactly(cluster, host) {
+            return true;
+        }
+        let attachments = self.gateways.attachments(cluster).await;
+        attachments
+            .is_some_and(|attachments| attachments.names_exactly(&RequestedHost::new(&self.copies, cluster, host)))
+    }
+
+    fn ingress_names_exactly(&self, cluster: &Arc<str>, host: &str) -> bool {
         let relative = self.copies.relative_pattern(cluster, host);
         std::iter::once(host).chain(relative.as_deref()).any(|pattern| {
             let ingresses = self.ingresses.store().indexed(HOST_INDEX, cluster, pattern);

@@ -46,7 +46,7 @@ pub(crate) fn ingress_controller(name: &'static str, context: &Context) -> Contr
 }
 
 /// Returns the cluster's name on the server if it is new, or its host names have changed.
-fn cluster_with_changed_grants(change: &Change<Cluster>) -> Option<&str> {
+pub(crate) fn cluster_with_changed_grants(change: &Change<Cluster>) -> Option<&str> {
     let after = change.after.as_ref()?;
     let is_changed = change.before.as_ref().is_none_or(|before| {
         before.granted_hosts().ne(after.granted_hosts()) || before.verified_hosts().ne(after.verified_hosts())

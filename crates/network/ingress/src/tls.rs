@@ -1,5 +1,5 @@
-//! Terminates TLS with the certificate from an Ingress's Secret, the operator's default certificate, or an automatic
-//! one.
+//! Terminates TLS with the certificate from the Secret of an Ingress or a Gateway, the operator's default certificate,
+//! or an automatic one.
 
 use crate::context::Context;
 use crate::listener::Connection;
@@ -75,7 +75,7 @@ async fn automatic_config(
     cluster: &Arc<str>,
     host: &str,
 ) -> Result<Option<Arc<ServerConfig>>, BoxError> {
-    let Some(mut pending) = certificates::request(context, cluster, host) else { return Ok(None) };
+    let Some(mut pending) = certificates::request(context, cluster, host).await else { return Ok(None) };
     let result = match (&mut pending).now_or_never() {
         Some(result) => result,
         None => {

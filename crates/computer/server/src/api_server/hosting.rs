@@ -126,6 +126,9 @@ impl Api {
         let default_crds = [external_secrets::crds(), volumes::snapshots::crds()].concat();
         let mut builder = profile.open(storage.store.clone()).await?.default_crds(default_crds).await?;
         builder = builder.default_objects(vec![volumes::snapshots::default_class()])?;
+        if config.ingress.is_some() {
+            builder = builder.watched_crds(ingress::watched_crds()).await?;
+        }
         if let Some(log) = audit::open_default(config)? {
             builder = builder.write_log(log);
         }

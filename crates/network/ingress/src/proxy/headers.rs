@@ -17,8 +17,9 @@ pub(super) struct Target {
     pub(super) host: String,
     /// Percent-decoded and without repeated slashes. It is used only for routing.
     pub(super) path: String,
-    authority: Authority,
-    original_path_and_query: PathAndQuery,
+    /// This and `path_and_query` are as the client sent them, until an HTTPRoute rewrites them.
+    pub(super) authority: Authority,
+    pub(super) path_and_query: PathAndQuery,
 }
 
 impl Target {
@@ -41,7 +42,7 @@ impl Target {
             return Err(Error::BadRequest("the path must not contain `.` or `..` segments"));
         }
         let host = authority.host().trim_end_matches('.').to_ascii_lowercase();
-        Ok(Self { host, path, authority, original_path_and_query: original.clone() })
+        Ok(Self { host, path, authority, path_and_query: original.clone() })
     }
 
     /// The port in the `Host` header.
@@ -51,13 +52,13 @@ impl Target {
 
     /// The URI for an HTTP/1 backend.
     pub(super) fn relative_uri(&self) -> Uri {
-        self.original_path_and_query.clone().into()
+        self.path_and_query.clone().into()
     }
 
     /// The URI for an HTTP/2 backend.
     pub(super) fn absolute_uri(&self) -> Result<Uri, Error> {
         let origin = Uri::builder().scheme("http").authority(self.authority.clone());
-        origin.path_and_query(self.original_path_and_query.clone()).build().map_err(|_| INVALID_HOST)
+        origin.path_and_query(self.path_and_query.clone()).build().map_err(|_| INVALID_HOST)
     }
 }
 

@@ -20,8 +20,8 @@ pub(crate) const SUPPORTED_ANNOTATIONS: [&str; 2] = [REDIRECT_ANNOTATION, FORCE_
 
 const CHALLENGE_PREFIX: &str = "/.well-known/acme-challenge/";
 const HOST_CHECK_PATH: &str = "/.well-known/socialweb-computer/host";
-const HTTP_PORT: u16 = 80;
-const HTTPS_PORT: u16 = 443;
+pub(super) const HTTP_PORT: u16 = 80;
+pub(super) const HTTPS_PORT: u16 = 443;
 
 /// Whether the client is known to use plain HTTP. Behind a trusted proxy, only `X-Forwarded-Proto` can show that. A
 /// redirect without it could loop.
@@ -29,9 +29,20 @@ pub(super) fn is_plain(headers: &HeaderMap, connection: &Connection, is_trusted:
     if !is_trusted {
         return connection.tls_cluster.get().is_none();
     }
-    let protocols = headers.get("x-forwarded-proto").and_then(|value| value.to_str().ok()).unwrap_or_default();
+    forwarded_protocol(headers).is_some_and(|protocol| protocol.eq_ignore_ascii_case("http"))
+}
+
+/// Whether the client uses HTTPS, to this proxy or to a trusted one.
+pub(super) fn is_https(headers: &HeaderMap, connection: &Connection, is_trusted: bool) -> bool {
+    match forwarded_protocol(headers).filter(|_| is_trusted) {
+        Some(protocol) => protocol.eq_ignore_ascii_case("https"),
+        None => connection.tls_cluster.get().is_some(),
+    }
+}
+
+fn forwarded_protocol(headers: &HeaderMap) -> Option<&str> {
     // The first entry is from the proxy that is nearest to the client.
-    protocols.split(',').next().is_some_and(|protocol| protocol.trim().eq_ignore_ascii_case("http"))
+    headers.get("x-forwarded-proto")?.to_str().ok()?.split(',').next().map(str::trim)
 }
 
 /// Responds to the HTTP-01 challenge of an order in progress.
@@ -53,7 +64,7 @@ pub(super) async fn check_host(context: &Context, target: &Target) -> Result<Res
     let host = host.ok_or(Error::BadRequest("the query needs the parameter `domain`"))?.to_ascii_lowercase();
     let cluster = context.resolve(&host).filter(|_| !host.contains('*')).ok_or(Error::NotFound)?;
     context.load(&cluster).await?;
-    if !certificates::may_order(context, &cluster, &host) {
+    if !certificates::may_order(context, &cluster, &host).await {
         return Err(Error::NotFound);
     }
     Ok(text_response(StatusCode::OK, format!("{host}\n")))
@@ -87,9 +98,12 @@ pub(super) async fn redirect_ingress(
 
 fn redirect(target: &Target, port: u16) -> Option<Response<Full<Bytes>>> {
     let port = if port == HTTPS_PORT { String::new() } else { format!(":{port}") };
-    let location = format!("https://{}{port}{}", target.host, target.relative_uri());
-    let header_value = HeaderValue::try_from(&location).ok()?;
-    let mut response = text_response(StatusCode::PERMANENT_REDIRECT, format!("{location}\n"));
+    redirect_to(StatusCode::PERMANENT_REDIRECT, &format!("https://{}{port}{}", target.host, target.relative_uri()))
+}
+
+pub(super) fn redirect_to(status: StatusCode, location: &str) -> Option<Response<Full<Bytes>>> {
+    let header_value = HeaderValue::try_from(location).ok()?;
+    let mut response = text_response(status, format!("{location}\n"));
     response.headers_mut().insert(header::LOCATION, header_value);
     Some(response)
 }

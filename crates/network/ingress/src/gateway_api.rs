@@ -1,0 +1,177 @@
+//! Gateway API: the built-in GatewayClass, and the Gateways and HTTPRoutes that the proxy serves beside Ingresses.
+//!
+//! The tenant installs the CRDs. The shared informers hold the objects of all clusters, so hibernation and the accounts'
+//! memory limits apply as they do to Ingresses. A cluster without a Gateway has no state here.
+//!
+//! ```text
+//! informers -> objects (gateway, route, matches, filters) -> attachments -+-> routes, proxy
+//!                                                                         +-> status -> controller
+//! ```
+
+mod attachments;
+mod controller;
+mod filters;
+mod gateway;
+mod matches;
+mod objects;
+mod route;
+mod status;
+
+pub(crate) use attachments::{Attachments, MatchedRule};
+pub(crate) use controller::spawn;
+pub(crate) use filters::{Filters, PathChange, Redirect};
+pub(crate) use matches::{HostKind, Query, Request, RequestedHost};
+pub use objects::watched_crds;
+
+use crate::backend::Backend;
+use crate::context::Context;
+use crate::hosts::HostUser;
+use attachments::Snapshot;
+use controller_runtime::{ApiResource, Change, Controller, Informer, Informers, ObjectKey};
+use k8s_openapi::api::core::v1::Namespace;
+use k8s_openapi::api::networking::v1::ServiceBackendPort;
+use objects::{Gateway, GatewayClass, HttpRoute, Object, Problem, Reference, ReferenceGrant, Spec};
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use tokio::sync::OnceCell;
+
+const CLASS_NAME: &str = "socialweb";
+const CONTROLLER_NAME: &str = "socialweb.computer/gateway";
+
+/// A change removes the entry of its cluster, and the next reader computes it again.
+type Cache = Mutex<BTreeMap<Arc<str>, Arc<OnceCell<Arc<Attachments>>>>>;
+
+/// The Gateways and HTTPRoutes of all clusters.
+#[derive(Clone)]
+pub(crate) struct Gateways {
+    classes: Informer<GatewayClass>,
+    gateways: Informer<Gateway>,
+    routes: Informer<HttpRoute>,
+    grants: Informer<ReferenceGrant>,
+    namespaces: Informer<Namespace>,
+    cache: Arc<Cache>,
+}
+
+impl Gateways {
+    /// Call this before a controller watches the informers, so that its reconciles never read an outdated entry.
+    pub(crate) fn new(informers: &Informers) -> Self {
+        let cache = Arc::<Cache>::default();
+        let evicted_cache = cache.clone();
+        informers.hibernation().subscribe(move |cluster| drop(evicted_cache.lock().remove(cluster)));
+        Self {
+            classes: invalidating(informers, &cache),
+            gateways: invalidating(informers, &cache),
+            routes: invalidating(informers, &cache),
+            grants: invalidating(informers, &cache),
+            namespaces: invalidating(informers, &cache),
+            cache,
+        }
+    }
+
+    pub(crate) async fn synced(&self) {
+        self.classes.synced().await;
+        self.gateways.synced().await;
+        self.routes.synced().await;
+        self.grants.synced().await;
+        self.namespaces.synced().await;
+    }
+
+    /// Whether a cluster has a Gateway of any class.
+    pub(crate) fn exist_in(&self, cluster: &str) -> bool {
+        let next = self.gateways.store().after(Some(&ObjectKey::new(cluster, "", "")), 1);
+        next.first().is_some_and(|(key, _)| *key.cluster == *cluster)
+    }
+
+    /// Returns `None` if the cluster has no Gateway.
+    pub(crate) async fn attachments(&self, cluster: &Arc<str>) -> Option<Arc<Attachments>> {
+        if !self.exist_in(cluster) {
+            return None;
+        }
+        let entry = self.cache.lock().entry(cluster.clone()).or_default().clone();
+        // The last Gateway may have been removed before the entry was added.
+        if !entry.initialized() && !self.exist_in(cluster) {
+            self.cache.lock().remove(cluster);
+        }
+        Some(entry.get_or_init(|| self.compute_attachments(cluster)).await.clone())
+    }
+
+    async fn compute_attachments(&self, cluster: &Arc<str>) -> Arc<Attachments> {
+        let (this, name) = (self.clone(), cluster.clone());
+        let compute = move || {
+            let snapshot = Snapshot {
+                classes: this.classes.store().in_cluster(&name),
+                gateways: this.gateways.store().in_cluster(&name),
+                routes: this.routes.store().in_cluster(&name),
+                grants: this.grants.store().in_cluster(&name),
+            };
+            Arc::new(Attachments::new(name, snapshot, this.namespaces.store().clone()))
+        };
+        controller_runtime::compute(cluster, compute).await
+    }
+
+    /// Finds the rule for a request. Calls `describe` only if the cluster has a Gateway.
+    pub(crate) async fn find(&self, cluster: &Arc<str>, describe: impl FnOnce() -> Request) -> Option<MatchedRule> {
+        let attachments = self.attachments(cluster).await?;
+        let request = describe();
+        if !self.routes.store().is_large_for(cluster) {
+            return attachments.find(&request);
+        }
+        controller_runtime::compute(cluster, move || attachments.find(&request)).await
+    }
+
+    /// Returns the Gateways and HTTPRoutes of this controller that have host names.
+    pub(crate) async fn host_users(&self, cluster: &Arc<str>) -> Vec<HostUser> {
+        self.attachments(cluster).await.map(|attachments| attachments.host_users()).unwrap_or_default()
+    }
+
+    /// Makes a controller reconcile a cluster whenever its [`Attachments`] may have changed.
+    pub(crate) fn watch(&self, controller: Controller<Arc<str>>) -> Controller<Arc<str>> {
+        controller
+            .watch(&self.classes, cluster_with_changed_spec)
+            .watch(&self.gateways, cluster_with_changed_spec)
+            .watch(&self.routes, cluster_with_changed_spec)
+            .watch(&self.grants, cluster_with_changed_spec)
+            .watch(&self.namespaces, self.cluster_with_gateway())
+    }
+
+    /// Maps a change to its cluster, if that has a Gateway.
+    fn cluster_with_gateway<K>(&self) -> impl Fn(&Change<K>) -> Vec<Arc<str>> + use<K> {
+        let this = self.clone();
+        move |change| if this.exist_in(&change.key.cluster) { vec![change.key.cluster.clone()] } else { Vec::new() }
+    }
+}
+
+/// Returns an informer whose changes remove their cluster from `cache`.
+fn invalidating<K: ApiResource>(informers: &Informers, cache: &Arc<Cache>) -> Informer<K> {
+    let (informer, cache) = (informers.of::<K>(), cache.clone());
+    informer.store().on_change(move |change| drop(cache.lock().remove(&change.key.cluster)));
+    informer
+}
+
+/// Ignores changes to the status. A tenant's schema or webhook can alter each status that the controller writes, which
+/// would otherwise cause an endless series of writes.
+fn cluster_with_changed_spec<S: Spec>(change: &Change<Object<S>>) -> Vec<Arc<str>> {
+    let is_unchanged = change.before.as_ref().zip(change.after.as_ref()).is_some_and(|(before, after)| {
+        before.metadata.uid == after.metadata.uid && before.metadata.generation == after.metadata.generation
+    });
+    if is_unchanged { Vec::new() } else { vec![change.key.cluster.clone()] }
+}
+
+impl MatchedRule {
+    /// Resolves one of the rule's `backendRefs`.
+    pub(crate) fn backend(&self, context: &Context, service: &Reference) -> Result<Backend, Problem> {
+        resolve_backend(context, &self.attachments, &self.route, service)
+    }
+}
+
+fn resolve_backend(
+    context: &Context,
+    attachments: &Attachments,
+    route: &HttpRoute,
+    service: &Reference,
+) -> Result<Backend, Problem> {
+    let port = ServiceBackendPort { number: service.port.map(i32::from), name: None };
+    let backend = Backend::resolve(context, attachments.resolve_service(route, service)?, &port);
+    backend.map_err(|error| Problem::new("BackendNotFound", error.to_string()))
+}
