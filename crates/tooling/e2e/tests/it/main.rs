@@ -42,6 +42,7 @@ mod ingress;
 mod installed;
 mod isolation;
 mod kernel;
+mod kubelet;
 mod lifecycle;
 mod market_guest;
 mod market_hosts;

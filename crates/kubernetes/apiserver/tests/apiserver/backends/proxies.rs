@@ -58,6 +58,7 @@ async fn requests_are_forwarded_to_pods_services_and_nodes() {
 
     let health = get(&admin, "/api/v1/nodes/n/proxy/healthz?verbose").await;
     assert_eq!((health.status, &*health.text()), (200, "/kubelet/healthz?verbose"));
+    assert_eq!(get(&admin, "/api/v1/nodes/https:n:10250/proxy/metrics").await.text(), "/kubelet/metrics");
     let response = get(&admin, &format!("/api/v1/nodes/n:{port}/proxy/x")).await;
     assert_eq!((response.status, &response.json()["uri"]), (200, &"/x".into()));
 }
