@@ -1,7 +1,10 @@
 //! Issues kubeconfigs: the operator's `admin.kubeconfig`, and those for tenant clusters.
 //!
-//! The API server has isolated partitions, called *logical clusters*. Each is served at `/clusters/NAME`, and a
-//! kubeconfig points to one of them. The operator's partition is the workspace `root`.
+//! The API server has isolated partitions, called *logical clusters*. Each is served at `/clusters/NAME`. The
+//! operator's partition is the workspace `root`.
+//!
+//! A workspace's kubeconfig has such a path, because its certificate is also valid in other workspaces. A cluster's has
+//! none: its certificate identifies the cluster, and some clients and the links of proxied pages assume no path.
 
 use crate::addresses::local_url;
 use crate::kubeconfig;
@@ -124,8 +127,8 @@ impl ConnectHandler for KubeconfigHandler {
         request: http::Request<Body>,
     ) -> Result<http::Response<Body>, ApiError> {
         let name = object["metadata"]["name"].as_str().unwrap_or_default();
-        let (logical_cluster, address) = locate(name, &object)?;
-        let url = format!("{}/clusters/{address}", self.url);
+        let (logical_cluster, path) = locate(name, &object)?;
+        let url = path.map_or_else(|| self.url.clone(), |path| format!("{}/clusters/{path}", self.url));
         let body = read_body(request.into_body()).await?;
         let lifetime_secs = parse_lifetime_secs(&body)?;
         let groups = [apimachinery::auth::GROUP_MASTERS.to_owned()];
@@ -155,17 +158,17 @@ impl ConnectHandler for KubeconfigHandler {
     }
 }
 
-/// Returns the logical cluster of a Cluster or Workspace, and the name or path that its URL ends with.
-fn locate<'a>(name: &str, object: &'a Value) -> Result<(&'a str, &'a str), ApiError> {
+/// Returns the logical cluster of a Cluster or Workspace, and for a Workspace the path that its URL ends with.
+fn locate<'a>(name: &str, object: &'a Value) -> Result<(&'a str, Option<&'a str>), ApiError> {
     if object["kind"] != "Workspace" {
         let not_ready = || ApiError::unavailable(format!("cluster {name:?} is not Ready yet; try again"));
-        return object["status"]["logicalCluster"].as_str().map(|name| (name, name)).ok_or_else(not_ready);
+        return object["status"]["logicalCluster"].as_str().map(|name| (name, None)).ok_or_else(not_ready);
     }
     let Some(logical_cluster) = object["spec"]["cluster"].as_str() else {
         return Err(ApiError::bad_request(format!("workspace {name:?} is a mount; get a credential from its target")));
     };
     let path = object["spec"]["URL"].as_str().and_then(|url| url.rsplit('/').next());
-    Ok((logical_cluster, path.unwrap_or(logical_cluster)))
+    Ok((logical_cluster, Some(path.unwrap_or(logical_cluster))))
 }
 
 /// Reads a request body of at most [`MAX_BODY_BYTES`].

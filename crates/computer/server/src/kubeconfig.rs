@@ -109,10 +109,11 @@ pub fn client(path: &Path) -> Result<Client> {
     let text = std::fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display()))?;
     let parse = || -> Option<Client> {
         let Access { url, ca_pem, credential } = Access::parse(&text)?;
-        let (server, workspace) = url.split_once("/clusters/")?;
+        let (server, workspace) = url.split_once("/clusters/").map_or((&*url, None), |(url, path)| (url, Some(path)));
         let mut options = HttpOptions::new(server, ca_pem);
         options.client_certificate = Some((credential.certificate, credential.key));
-        Some(Client::new(Arc::new(HttpTransport::new(options).ok()?), workspace))
+        let client = Client::of_credential(Arc::new(HttpTransport::new(options).ok()?));
+        Some(workspace.map_or_else(|| client.clone(), |workspace| client.cluster(workspace)))
     };
     parse().with_context(|| format!("{} is not a kubeconfig of this server", path.display()))
 }

@@ -55,6 +55,9 @@ impl ApiRequest<'_> {
     }
 }
 
+/// Stands in for the name of the cluster in a client whose requests name none. No cluster can have this name.
+const CLUSTER_OF_CREDENTIAL: &str = "(cluster of the credential)";
+
 impl Client {
     /// Creates a client for a logical cluster.
     pub fn new(transport: Arc<dyn Transport>, cluster: impl Into<Arc<str>>) -> Self {
@@ -69,6 +72,11 @@ impl Client {
     /// Creates a wildcard client, which lists and watches across all logical clusters.
     pub fn wildcard(transport: Arc<dyn Transport>) -> Self {
         Self::new(transport, "*")
+    }
+
+    /// Creates a client for the logical cluster that the transport's credential belongs to, without knowing its name.
+    pub fn of_credential(transport: Arc<dyn Transport>) -> Self {
+        Self::new(transport, CLUSTER_OF_CREDENTIAL)
     }
 
     /// Returns a client for another logical cluster with the same transport and options.
@@ -158,8 +166,11 @@ impl Client {
 
     /// Sends a request and returns when the response headers arrive, regardless of the status.
     pub(crate) async fn send(&self, request: &ApiRequest<'_>) -> Result<Response<Body>, ClientError> {
-        let cluster = if &*self.cluster == "*" { "*".into() } else { encode(&self.cluster) };
-        let uri = format!("/clusters/{cluster}{}", request.path);
+        let uri = match &*self.cluster {
+            CLUSTER_OF_CREDENTIAL => request.path.to_string(),
+            "*" => format!("/clusters/*{}", request.path),
+            cluster => format!("/clusters/{}{}", encode(cluster), request.path),
+        };
         let transport_error =
             |source| ClientError::Transport { method: request.method.clone(), path: uri.clone(), source };
         let http_request = Request::builder()

@@ -125,11 +125,12 @@ pub(crate) fn peak_rss_kib(pid: u32) -> Option<u64> {
 /// Creates a client from the text of a kubeconfig.
 pub(crate) fn client(kubeconfig: &str) -> Result<Client> {
     let (options, cluster) = parse_kubeconfig(kubeconfig)?;
-    Ok(Client::new(Arc::new(HttpTransport::new(options)?), cluster))
+    let client = Client::of_credential(Arc::new(HttpTransport::new(options)?));
+    Ok(cluster.map_or_else(|| client.clone(), |cluster| client.cluster(cluster)))
 }
 
-/// Returns the connection options and the name of the cluster.
-fn parse_kubeconfig(kubeconfig: &str) -> Result<(HttpOptions, String)> {
+/// Returns the connection options and the workspace if the URL names one.
+fn parse_kubeconfig(kubeconfig: &str) -> Result<(HttpOptions, Option<String>)> {
     let config: Value = serde_yaml_ng::from_str(kubeconfig)?;
     let decode = |value: &Value| -> Result<String> {
         Ok(String::from_utf8(STANDARD.decode(value.as_str().context("invalid kubeconfig")?)?)?)
@@ -137,9 +138,8 @@ fn parse_kubeconfig(kubeconfig: &str) -> Result<(HttpOptions, String)> {
     let cluster = &config["clusters"][0]["cluster"];
     let user = &config["users"][0]["user"];
     let url = cluster["server"].as_str().context("invalid kubeconfig")?;
-    // The server hosts many clusters, and the URL ends with the name of the one that this kubeconfig is for.
-    let (server, workspace) = url.split_once("/clusters/").context("invalid kubeconfig")?;
+    let (server, workspace) = url.split_once("/clusters/").map_or((url, None), |(url, path)| (url, Some(path)));
     let mut options = HttpOptions::new(server, decode(&cluster["certificate-authority-data"])?);
     options.client_certificate = Some((decode(&user["client-certificate-data"])?, decode(&user["client-key-data"])?));
-    Ok((options, workspace.to_owned()))
+    Ok((options, workspace.map(str::to_owned)))
 }

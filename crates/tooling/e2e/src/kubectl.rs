@@ -12,6 +12,7 @@ use std::time::Duration;
 
 /// The timeout of one command. It is longer than every `--timeout` that the tests pass to kubectl.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(180);
+const OPENID_DISCOVERY_PATH: &str = "/.well-known/openid-configuration";
 
 /// A kubectl binary and a kubeconfig. Every command fails if it cannot start or exceeds a timeout.
 #[derive(Clone, Debug)]
@@ -39,6 +40,20 @@ impl Kubectl {
     #[must_use]
     pub fn kubeconfig(&self) -> &Path {
         &self.kubeconfig
+    }
+
+    /// Returns the name of the cluster on its server, which the issuer of its ServiceAccount tokens ends with.
+    pub fn logical_cluster(&self) -> Result<String> {
+        let discovery: Value = serde_json::from_str(&self.output(&["get", "--raw", OPENID_DISCOVERY_PATH])?)?;
+        let name = discovery["issuer"].as_str().and_then(|issuer| issuer.rsplit('/').next());
+        Ok(name.context("the cluster has no issuer")?.to_owned())
+    }
+
+    /// Returns the URL that names the cluster in its path, so that it reaches this cluster with any credential.
+    pub fn cluster_url(&self) -> Result<String> {
+        let server = self.output(&["config", "view", "--minify", "-o=jsonpath={.clusters[0].cluster.server}"])?;
+        let origin = server.split("/clusters/").next().unwrap_or_default();
+        Ok(format!("{origin}/clusters/{}", self.logical_cluster()?))
     }
 
     /// The path of the kubectl binary.

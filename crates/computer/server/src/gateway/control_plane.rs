@@ -121,7 +121,7 @@ impl ControlPlane for LocalControlPlane {
         let (did, name) = (account.did.as_str(), cluster.metadata.name.as_deref().unwrap_or_default());
         let (credential, record) =
             self.accounts.issue_certificate(logical_cluster(cluster), did, lifetime, issued_by).await?;
-        let text = kubeconfig::render(name, &self.server_url(account, name), &self.ca_pem.borrow(), did, &credential);
+        let text = kubeconfig::render(name, &self.api_origin, &self.ca_pem.borrow(), did, &credential);
         Ok((Secret::new(text), record))
     }
 

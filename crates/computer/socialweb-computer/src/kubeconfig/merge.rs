@@ -148,13 +148,16 @@ fn conflicts(config: &Value, new: &Value) -> bool {
 
 /// Renames the new entries to avoid a conflict. The name depends on the form of the server URL.
 ///
-/// A path that starts with `/clusters/root:` can be the same on several servers, so the name is `CONTEXT@HOST`. Any
-/// other path ends in a unique ID such as `dev-0123abcd`, which becomes the name.
+/// Without a path, or with one that starts with `/clusters/root:` and so can be the same on several servers, the name is
+/// `CONTEXT@HOST`. Any other path ends in a unique ID such as `dev-0123abcd`, which becomes the name.
 fn use_unique_name(new: &mut Value) {
     let server = new["clusters"][0]["cluster"]["server"].as_str().unwrap_or_default();
-    let name = match server.trim_start_matches("https://").split_once("/clusters/root:") {
-        Some((host, _)) => format!("{}@{host}", new["contexts"][0]["name"].as_str().unwrap_or_default()),
-        None => server.rsplit('/').next().unwrap_or_default().to_owned(),
+    let address = server.trim_start_matches("https://");
+    let (host, path) = address.split_once("/clusters/").unwrap_or((address, ""));
+    let name = if path.is_empty() || path.starts_with("root:") {
+        format!("{}@{host}", new["contexts"][0]["name"].as_str().unwrap_or_default())
+    } else {
+        path.to_owned()
     };
     let (name, user) = (Value::from(name.as_str()), Value::from(format!("admin@{name}")));
     new["clusters"][0]["name"] = name.clone();

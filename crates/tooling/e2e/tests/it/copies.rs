@@ -64,6 +64,8 @@ fn token(kubectl: &Kubectl) -> Result<String> {
 /// Returns a kubectl with the address of `cluster` and another credential.
 fn with_user(cluster: &Kubectl, user: Value) -> Result<Kubectl> {
     let mut config = kubeconfig(cluster)?;
+    // Without a path, the credential would select its own cluster.
+    config["clusters"][0]["cluster"]["server"] = cluster.cluster_url()?.into();
     config["users"][0]["user"] = user;
     let path = cluster.kubeconfig().with_extension("other-user");
     std::fs::write(&path, config.to_string())?;

@@ -143,7 +143,6 @@ fn certificate_mistakes_are_logged_at_startup_and_only_the_operator_reads_the_fi
     cli.output("--state own cluster create tenant")?;
     let tenant = cli.kubectl("tenant.kubeconfig", "tenant --state own")?;
     tenant.run(&["get", "--raw", "/doctor"])?.expect_error("NotFound")?;
-    // kubectl appends the path to that of the kubeconfig's server, which names the tenant's cluster.
     let address = fs::read_to_string(cli.home().join("own/address"))?;
     let of_root = ["--server", address.trim(), "get", "--raw", "/clusters/root/doctor"];
     tenant.run(&of_root)?.expect_error("must be logged in")?;

@@ -3,7 +3,6 @@
 use crate::{FAST_SCALE_DOWN, WEB, test_env};
 use anyhow::{Context, Result, ensure};
 use e2e::{Kubectl, TestEnv};
-use std::fs;
 
 /// Creates a cluster with a web server that serves the cluster's name.
 fn create_web_cluster(env: &TestEnv, name: &str) -> Result<Kubectl> {
@@ -14,13 +13,6 @@ fn create_web_cluster(env: &TestEnv, name: &str) -> Result<Kubectl> {
 
 fn web_manifest(name: &str) -> String {
     WEB.replace("a page from a ConfigMap", &format!("a page of {name}"))
-}
-
-/// The address of the cluster's API in a kubeconfig.
-fn server_url(kubectl: &Kubectl) -> Result<String> {
-    let kubeconfig = fs::read_to_string(kubectl.kubeconfig())?;
-    let server = kubeconfig.lines().find_map(|line| line.trim().strip_prefix("server:"));
-    Ok(server.context("the kubeconfig names no server")?.trim().trim_matches('"').to_owned())
 }
 
 #[test]
@@ -70,7 +62,7 @@ fn check_object_isolation(alpha: &Kubectl, beta: &Kubectl) -> Result<()> {
 /// A cluster's client certificate is rejected by the other cluster. kubectl reports a 401 in one of two ways.
 fn check_certificate_isolation(alpha: &Kubectl, beta: &Kubectl) -> Result<()> {
     for (own_cluster, other_cluster) in [(alpha, beta), (beta, alpha)] {
-        let other_server_flag = format!("--server={}", server_url(other_cluster)?);
+        let other_server_flag = format!("--server={}", other_cluster.cluster_url()?);
         for command in [["get", "pods"], ["get", "nodes"], ["delete", "deployment/web"]] {
             let result =
                 own_cluster.run(&[&command[..], &[&other_server_flag, "--insecure-skip-tls-verify"]].concat())?;
@@ -112,11 +104,11 @@ fn check_token_isolation(alpha: &Kubectl, beta: &Kubectl) -> Result<()> {
     };
     alpha.run_ok(&["create", "rolebinding", "viewer", "--clusterrole=view", "--serviceaccount=default:default"])?;
     let token = alpha.output(&["create", "token", "default"])?;
-    list_pods(&server_url(alpha)?, &token)?.ok()?;
-    list_pods(&server_url(beta)?, &token)?.expect_error("must be logged in")?;
+    list_pods(&alpha.cluster_url()?, &token)?.ok()?;
+    list_pods(&beta.cluster_url()?, &token)?.expect_error("must be logged in")?;
     let token_path = "/var/run/secrets/kubernetes.io/serviceaccount/token";
     let token = alpha.output(&["exec", "deployment/web", "--", "cat", token_path])?;
-    list_pods(&server_url(alpha)?, &token)?.ok()?;
-    list_pods(&server_url(beta)?, &token)?.expect_error("must be logged in")?;
+    list_pods(&alpha.cluster_url()?, &token)?.ok()?;
+    list_pods(&beta.cluster_url()?, &token)?.expect_error("must be logged in")?;
     Ok(())
 }

@@ -81,9 +81,11 @@ fn a_certificate_and_an_exec_plugin_replace_each_other() {
 
 #[test]
 fn the_same_cluster_name_on_a_second_gateway_gets_its_own_context() {
-    let [old, new] = ["a.example", "b.example"].map(|host| {
-        let url = format!("https://{host}/clusters/root:account:ci:clusters");
-        crate::kubeconfig::render_with_user("ci.first.test", &url, host, "owner", serde_json::json!({}))
-    });
-    assert_eq!(merge(old.as_bytes(), &new).unwrap().1, "ci.first.test@b.example");
+    for path in ["", "/clusters/root:account:ci:clusters"] {
+        let [old, new] = ["a.example", "b.example"].map(|host| {
+            let url = format!("https://{host}{path}");
+            crate::kubeconfig::render_with_user("ci.first.test", &url, host, "owner", serde_json::json!({}))
+        });
+        assert_eq!(merge(old.as_bytes(), &new).unwrap().1, "ci.first.test@b.example");
+    }
 }

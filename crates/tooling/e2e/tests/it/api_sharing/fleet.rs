@@ -116,7 +116,12 @@ async fn create_consumer(root: &Client, index: usize) -> Result<(String, String)
     let (clusters, name) = (format!("/apis/{}/clusters", api::API_VERSION), cluster_name(index));
     root.post_json::<Value>(&clusters, &json!({"metadata": {"name": name}})).await?;
     let issued: Value = root.post_json(&format!("{clusters}/{name}/kubeconfig"), &json!({})).await?;
-    let consumer = client(&from_yaml(text(&issued["status"]["kubeconfig"])?)?)?;
+    let cluster: Value = root.get_json(&format!("{clusters}/{name}")).await?;
+    let mut kubeconfig = from_yaml(text(&issued["status"]["kubeconfig"])?)?;
+    let server = text(&kubeconfig["clusters"][0]["cluster"]["server"])?;
+    let url = format!("{server}/clusters/{}", text(&cluster["status"]["logicalCluster"])?);
+    kubeconfig["clusters"][0]["cluster"]["server"] = url.into();
+    let consumer = client(&kubeconfig)?;
     let binding: Value = consumer.post_json("/apis/apis.kcp.io/v1alpha2/apibindings", &from_yaml(BINDING)?).await?;
     ensure!(binding["status"]["phase"] == "Bound", "the binding is not complete: {binding}");
     let (colour, private) = (format!("colour-{index}"), json!({"metadata": {"name": "private"}}));

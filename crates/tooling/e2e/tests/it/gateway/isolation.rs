@@ -58,7 +58,7 @@ fn two_accounts_with_a_cluster_named_ci_are_isolated_on_every_route() -> Result<
 
     let (kubectl, _) = gateway.cluster(&tokens, "ci")?;
     kubectl
-        .run(&["--server", &server_url(&other_kubectl)?, "get", "--raw", "/api/v1/namespaces"])?
+        .run(&["--server", &other_kubectl.cluster_url()?, "get", "--raw", "/api/v1/namespaces"])?
         .expect_error("You must be logged in")?;
     let mut subscription = subscribe(&gateway, &tokens)?;
     let mut other_subscription = subscribe(&gateway, &other.tokens())?;

@@ -124,8 +124,7 @@ impl Fleet {
         let config: Value = serde_json::from_str(&kubectl.output(&["config", "view", "--raw", "-o", "json"])?)?;
         let (cluster, user) = (&config["clusters"][0]["cluster"], &config["users"][0]["user"]);
         let decode = |value| anyhow::Ok(String::from_utf8(data_encoding::BASE64.decode(string(value)?.as_bytes())?)?);
-        let server = string(&cluster["server"])?;
-        let (_, logical_name) = server.split_once("/clusters/").context("the URL names no cluster")?;
+        let logical_name = &*kubectl.logical_cluster()?;
         let client = |replica: &Replica| {
             let ca = decode(&cluster["certificate-authority-data"])?;
             let mut options = HttpOptions::new(format!("https://{}", replica.address), ca);

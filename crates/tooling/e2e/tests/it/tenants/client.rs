@@ -58,7 +58,14 @@ impl Api {
         options.client_certificate =
             Some((decode(&user["client-certificate-data"])?, decode(&user["client-key-data"])?));
         (options.connect_timeout, options.keep_alive_timeout) = (WAIT_TIMEOUT, WAIT_TIMEOUT);
-        Self::connect(options, url.path().trim_end_matches('/'))
+        let mut api = Self::connect(options, url.path().trim_end_matches('/'))?;
+        if api.prefix.is_empty() {
+            // Other credentials and the requests of nodes need the cluster's path, which its token issuer has.
+            let discovery = api.get("/.well-known/openid-configuration")?.ok()?;
+            let issuer: http::Uri = discovery["issuer"].as_str().context("the cluster has no issuer")?.parse()?;
+            api.prefix = issuer.path().to_owned();
+        }
+        Ok(api)
     }
 
     fn connect(options: HttpOptions, prefix: &str) -> Result<Self> {
