@@ -39,6 +39,7 @@ mod idunn;
 mod images;
 mod in_cluster;
 mod ingress;
+mod ingress_classes;
 mod installed;
 mod isolation;
 mod kernel;
