@@ -66,6 +66,7 @@ mod scaling;
 mod secrets;
 mod service;
 mod shared_port;
+mod sizing;
 mod sleep;
 mod stateful;
 mod status_validation;
