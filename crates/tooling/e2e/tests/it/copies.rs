@@ -1,7 +1,7 @@
 //! `cluster fork`, `cluster export`, `cluster import`, `backup` and `restore`.
 
 mod accounts;
-mod backups;
+pub(crate) mod backups;
 mod bad_archives;
 mod database;
 mod repository;

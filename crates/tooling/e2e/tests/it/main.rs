@@ -68,6 +68,7 @@ mod service;
 mod shared_port;
 mod sizing;
 mod sleep;
+mod snapshots;
 mod stateful;
 mod status_validation;
 mod stores;

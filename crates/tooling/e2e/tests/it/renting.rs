@@ -19,10 +19,10 @@ use e2e::{IMAGE, Kubectl, WAIT_TIMEOUT, until};
 use serde_json::{Value, json};
 use std::path::Path;
 
-const CLUSTER: &str = "private-name";
+pub(crate) const CLUSTER: &str = "private-name";
 const VM_COLLECTION: &str = "com.publicdomainrelay.temp.compute.vm";
 
-fn start_market(bidder_count: usize, gateway_flags: &[&str]) -> Result<Market> {
+pub(crate) fn start_market(bidder_count: usize, gateway_flags: &[&str]) -> Result<Market> {
     Market::with_options(MarketOptions {
         gateway: Launch::with_flags(gateway_flags),
         ..MarketOptions::new(bidder_count)

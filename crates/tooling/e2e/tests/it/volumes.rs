@@ -38,12 +38,12 @@ pub(crate) fn shell(kubectl: &Kubectl, pod: &str, script: &str) -> Result<String
     Ok(kubectl.output(&["exec", pod, "--", "sh", "-ec", script])?.trim().to_owned())
 }
 
-fn wait_for_warning(kubectl: &Kubectl, object: &str, text: &str) -> Result<()> {
+pub(crate) fn wait_for_warning(kubectl: &Kubectl, object: &str, text: &str) -> Result<()> {
     until(text, WAIT_TIMEOUT, || Ok(kubectl.output(&["events", "--types=Warning", "--for", object])?.contains(text)))
         .with_context(|| kubectl.output(&["events"]).unwrap_or_default())
 }
 
-fn wait_for_capacity(kubectl: &Kubectl, claim: &str, size: &str) -> Result<()> {
+pub(crate) fn wait_for_capacity(kubectl: &Kubectl, claim: &str, size: &str) -> Result<()> {
     kubectl
         .until(claim, |claim| claim["status"]["capacity"]["storage"] == size && claim["status"]["conditions"].is_null())
         .with_context(|| kubectl.output(&["events"]).unwrap_or_default())

@@ -9,13 +9,13 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 /// Writes a counter to the file `a` and then to `b`, and fsyncs each. At any instant, `a` is `b` or `b + 1`. The
 /// padding lies between them on the disk, so a copy that is not of one instant could break this rule.
-const COUNTER: &str = r#"
+pub(crate) const COUNTER: &str = r#"
     put() { printf %09d $2 | dd of=/data/$1 conv=notrunc,fsync 2>/dev/null; }
     put a 0; head -c 1000000 /dev/urandom >/data/seed; for i in $(seq 16); do cat /data/seed; done >/data/padding; sync; put b 0
     (i=0; while true; do i=$((i + 1)); put a $i; put b $i; done) >/dev/null 2>&1 &
 "#;
 
-fn counter(kubectl: &Kubectl, pod: &str, name: &str) -> Result<u64> {
+pub(crate) fn counter(kubectl: &Kubectl, pod: &str, name: &str) -> Result<u64> {
     Ok(shell(kubectl, pod, &format!("cat /data/{name}"))?.parse()?)
 }
 
