@@ -126,6 +126,7 @@ pub(super) fn start(core: &Core, informers: &Informers, tasks: &mut TaskSet) -> 
         core.checks.register(DOMAINS_CHECK, move || check_resolver(tenant_domains.clone(), domain.clone()));
     }
     let builder = ingress::Builder::new(options)
+        .gateway_api()
         .certificates(core.certificates.clone())
         .tenant_domains(config.tenant_domains.clone())
         .public_port(config.public_port);

@@ -1,7 +1,9 @@
 //! Starts the proxy and its controllers, with the optional features that [`Options`] does not cover.
 
 use crate::context::Context;
+use crate::gateway_api::Gateways;
 use crate::hosts::{Hosts, ServerHost, ServerNames};
+use crate::routes::Routes;
 use crate::{Clusters, Options, TenantDomains, certificates, domains, gateway_api, listener, load_balancer, status};
 use controller_runtime::{Client, EventOptions, EventRecorder, Informers};
 use runtime::{BackoffOptions, TaskPolicy, TaskSet};
@@ -18,6 +20,7 @@ pub struct Builder {
     tenant_domains: Option<TenantDomains>,
     public_port: Option<u16>,
     server_names: ServerNames,
+    serves_gateways: bool,
 }
 
 impl Builder {
@@ -29,6 +32,7 @@ impl Builder {
             tenant_domains: None,
             public_port: None,
             server_names: ServerNames::default(),
+            serves_gateways: false,
         }
     }
 
@@ -40,6 +44,11 @@ impl Builder {
     /// Lets tenants claim their own domains with a DNS record.
     pub fn tenant_domains(self, tenant_domains: Option<TenantDomains>) -> Self {
         Self { tenant_domains, ..self }
+    }
+
+    /// Serves Gateways and HTTPRoutes. The API server must serve the [`watched_crds`](crate::watched_crds).
+    pub fn gateway_api(self) -> Self {
+        Self { serves_gateways: true, ..self }
     }
 
     /// Sets the HTTPS port of the [trusted proxies](Options::trusted_proxies), for redirects. The default is 443.
@@ -61,7 +70,6 @@ impl Builder {
     }
 
     /// Starts the controllers, and serves HTTP and HTTPS on each listener. The caller starts the informers afterwards.
-    /// The API server must serve the [`watched_crds`](crate::watched_crds).
     pub fn start(
         self,
         listeners: Vec<Listener>,
@@ -70,14 +78,16 @@ impl Builder {
         informers: &Informers,
         tasks: &mut TaskSet,
     ) {
-        let Self { options, certificate_source, tenant_domains, public_port, mut server_names } = self;
+        let Self { options, certificate_source, tenant_domains, public_port, mut server_names, serves_gateways } = self;
         server_names.domains.push(options.domain.clone());
         let allows_claims = tenant_domains.is_some();
         let hosts = Hosts::new(&options, server_names, allows_claims, clusters.clone(), informers);
         let events = EventRecorder::start(client, "ingress-controller", EventOptions::default(), tasks);
         let shutdown = tasks.shutdown().clone();
         let context = Context::new(clusters, client.clone(), informers, options, hosts, shutdown);
-        let context = Arc::new(Context { certificate_source, public_port, ..context });
+        let gateways = serves_gateways.then(|| Gateways::new(informers));
+        let routes = Routes { gateways: gateways.clone(), ..context.routes.clone() };
+        let context = Arc::new(Context { routes, certificate_source, public_port, ..context });
         status::spawn(context.clone(), events.clone(), tasks);
         if context.certificate_source.is_some() {
             certificates::spawn(context.clone(), events.clone(), tasks);
@@ -85,7 +95,9 @@ impl Builder {
         if let Some(tenant_domains) = tenant_domains {
             domains::spawn(context.clone(), tenant_domains, events.clone(), tasks);
         }
-        gateway_api::spawn(context.clone(), informers, events.clone(), tasks);
+        if let Some(gateways) = &gateways {
+            gateway_api::spawn(&context, gateways, informers, events.clone(), tasks);
+        }
         load_balancer::spawn(context.clone(), events, tasks);
         let restart = || TaskPolicy::Restart(BackoffOptions::default());
         for listener in listeners {

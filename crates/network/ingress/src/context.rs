@@ -104,6 +104,8 @@ impl Context {
         self.secrets.synced().await;
         self.routes.ingresses.synced().await;
         self.routes.classes.synced().await;
-        self.routes.gateways.synced().await;
+        if let Some(gateways) = &self.routes.gateways {
+            gateways.synced().await;
+        }
     }
 }

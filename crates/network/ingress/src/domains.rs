@@ -108,7 +108,10 @@ pub(crate) fn spawn(context: Arc<Context>, options: TenantDomains, events: Event
         progress: Mutex::default(),
     };
     let routes = context.routes.clone();
-    let controller = context.routes.gateways.watch(controller);
+    let controller = match &routes.gateways {
+        Some(gateways) => gateways.watch(controller),
+        None => controller,
+    };
     controller
         .reconcile_hibernated()
         .without_durable_timers()
@@ -208,7 +211,9 @@ impl DomainReconciler {
         let ingresses = is_loaded().then(|| routes.ingresses.store().in_cluster(name))?;
         let served = ingresses.iter().filter(|ingress| routes.is_served(name, ingress));
         let mut users: Vec<_> = served.map(|ingress| HostUser::new(&**ingress, named_hosts(ingress))).collect();
-        users.extend(routes.gateways.host_users(name).await);
+        if let Some(attachments) = routes.attachments(name).await {
+            users.extend(attachments.host_users());
+        }
         // An incomplete list would release domains.
         is_loaded().then_some(users)
     }

@@ -25,7 +25,6 @@ pub use objects::watched_crds;
 
 use crate::backend::Backend;
 use crate::context::Context;
-use crate::hosts::HostUser;
 use attachments::Snapshot;
 use controller_runtime::{ApiResource, Change, Controller, Informer, Informers, ObjectKey};
 use k8s_openapi::api::core::v1::Namespace;
@@ -118,11 +117,6 @@ impl Gateways {
             return attachments.find(&request);
         }
         controller_runtime::compute(cluster, move || attachments.find(&request)).await
-    }
-
-    /// Returns the Gateways and HTTPRoutes of this controller that have host names.
-    pub(crate) async fn host_users(&self, cluster: &Arc<str>) -> Vec<HostUser> {
-        self.attachments(cluster).await.map(|attachments| attachments.host_users()).unwrap_or_default()
     }
 
     /// Makes a controller reconcile a cluster whenever its [`Attachments`] may have changed.

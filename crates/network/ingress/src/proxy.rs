@@ -78,7 +78,7 @@ async fn route(
             return http_route::serve(context, connection, &cluster, &rule, target, Request::from_parts(head, body))
                 .await;
         }
-        None if context.routes.gateways.exist_in(&cluster) => return Err(Error::NoRoute),
+        None if context.routes.has_gateway(&cluster) => return Err(Error::NoRoute),
         None => return Err(Error::NotFound),
     };
     if context.routes.ingresses.store().get(&ingress).is_none_or(|ingress| annotations::is_restricted(&ingress)) {

@@ -4,7 +4,7 @@
 
 use crate::annotations::{covered_prefix, is_restricted};
 use crate::copies::{self, Copies};
-use crate::gateway_api::{Gateways, HostKind, MatchedRule, Request, RequestedHost};
+use crate::gateway_api::{Attachments, Gateways, HostKind, MatchedRule, Request, RequestedHost};
 use crate::hosts::wildcard_for;
 use controller_runtime::{Informer, Informers, ObjectKey};
 use k8s_openapi::api::networking::v1::{
@@ -44,7 +44,8 @@ pub(crate) enum Route {
 pub(crate) struct Routes {
     pub(crate) ingresses: Informer<Ingress>,
     pub(crate) classes: Informer<IngressClass>,
-    pub(crate) gateways: Gateways,
+    /// Set if the proxy serves Gateway API.
+    pub(crate) gateways: Option<Gateways>,
     pub(crate) copies: Copies,
 }
 
@@ -56,12 +57,21 @@ impl Routes {
             let hosts = hosts.chain(default_backend(ingress).map(|_| ANY_HOST));
             hosts.map(str::to_owned).chain(named_hosts(ingress).map(copies::relative_name)).collect()
         });
-        Self { ingresses, classes: informers.of(), gateways: Gateways::new(informers), copies }
+        Self { ingresses, classes: informers.of(), gateways: None, copies }
     }
 
     /// Whether a cluster has an Ingress or a Gateway of any class.
     pub(crate) fn exist_in(&self, cluster: &str) -> bool {
-        !self.ingresses.store().in_cluster(cluster).is_empty() || self.gateways.exist_in(cluster)
+        !self.ingresses.store().in_cluster(cluster).is_empty() || self.has_gateway(cluster)
+    }
+
+    pub(crate) fn has_gateway(&self, cluster: &str) -> bool {
+        self.gateways.as_ref().is_some_and(|gateways| gateways.exist_in(cluster))
+    }
+
+    /// Returns the attached HTTPRoutes of a cluster, or `None` if it has no Gateway.
+    pub(crate) async fn attachments(&self, cluster: &Arc<str>) -> Option<Arc<Attachments>> {
+        self.gateways.as_ref()?.attachments(cluster).await
     }
 
     /// Whether the Ingress has no class, or a class of this controller.
@@ -85,7 +95,12 @@ impl Routes {
         path: &str,
         describe: impl FnOnce(RequestedHost) -> Request,
     ) -> Option<Route> {
-        let rule = self.gateways.find(cluster, || describe(RequestedHost::new(&self.copies, cluster, host))).await;
+        let rule = match &self.gateways {
+            Some(gateways) => {
+                gateways.find(cluster, || describe(RequestedHost::new(&self.copies, cluster, host))).await
+            }
+            None => None,
+        };
         match self.find_ingress(cluster, host, path, rule.as_ref().map(|rule| rule.host_kind)).await {
             Some((ingress, backend)) => Some(Route::Ingress(ingress, backend)),
             None => rule.map(Route::Http),
@@ -146,7 +161,7 @@ impl Routes {
     pub(crate) async fn tls_secret(&self, cluster: &Arc<str>, host: &str) -> Option<ObjectKey> {
         match self.ingress_secret(cluster, host).await {
             Some(secret) => Some(secret),
-            None => self.gateways.attachments(cluster).await?.tls_secret(host),
+            None => self.attachments(cluster).await?.tls_secret(host),
         }
     }
 
@@ -174,7 +189,7 @@ impl Routes {
         if self.ingress_names_exactly(cluster, host) {
             return true;
         }
-        let attachments = self.gateways.attachments(cluster).await;
+        let attachments = self.attachments(cluster).await;
         attachments
             .is_some_and(|attachments| attachments.names_exactly(&RequestedHost::new(&self.copies, cluster, host)))
     }

@@ -8,7 +8,7 @@ use super::objects::{
     GROUP, GatewayClass, GrpcRoute, HttpRoute, Object, Problem, Reference, Route, Spec, TcpRoute, TlsRoute, UdpRoute,
 };
 use super::status::{self, Environment};
-use super::{CLASS_NAME, CONTROLLER_NAME, cluster_with_changed_spec, resolve_backend};
+use super::{CLASS_NAME, CONTROLLER_NAME, Gateways, cluster_with_changed_spec, resolve_backend};
 use crate::certificates;
 use crate::context::Context;
 use crate::hosts::HostUser;
@@ -27,8 +27,13 @@ use std::sync::Arc;
 /// A reconcile that waits for the API server leaves its worker, so few are needed.
 const WORKERS: usize = 4;
 
-pub(crate) fn spawn(context: Arc<Context>, informers: &Informers, events: EventRecorder, tasks: &mut TaskSet) {
-    let gateways = &context.routes.gateways;
+pub(crate) fn spawn(
+    context: &Arc<Context>,
+    gateways: &Gateways,
+    informers: &Informers,
+    events: EventRecorder,
+    tasks: &mut TaskSet,
+) {
     let crds = informers.of::<CustomResourceDefinition>();
     let new_controller = |name: &'static str| {
         let crds = crds.store().clone();
@@ -50,6 +55,7 @@ pub(crate) fn spawn(context: Arc<Context>, informers: &Informers, events: EventR
     }
     let reconciler = StatusReconciler {
         context: context.clone(),
+        gateways: gateways.clone(),
         crds: crds.store().clone(),
         grpc_routes: informers.of(),
         tls_routes: informers.of(),
@@ -92,6 +98,7 @@ fn ignore_rejection<T>(cluster: &str, result: Result<T, ClientError>) -> Result<
 
 struct StatusReconciler {
     context: Arc<Context>,
+    gateways: Gateways,
     crds: Store<CustomResourceDefinition>,
     grpc_routes: Informer<GrpcRoute>,
     tls_routes: Informer<TlsRoute>,
@@ -102,7 +109,7 @@ struct StatusReconciler {
 #[async_trait]
 impl Reconciler<Arc<str>> for StatusReconciler {
     async fn reconcile(&self, cluster: &Arc<str>) -> Result<Action, BoxError> {
-        let (context, gateways) = (&*self.context, &self.context.routes.gateways);
+        let (context, gateways) = (&*self.context, &self.gateways);
         if context.clusters.get(cluster).is_none() {
             return Ok(Action::Done);
         }
@@ -139,7 +146,7 @@ impl StatusReconciler {
     /// Creates the built-in class if the cluster has the CRD, and no class of that name.
     async fn create_class(&self, cluster: &Arc<str>) -> Result<(), ClientError> {
         let key = ObjectKey::new(cluster.clone(), "", CLASS_NAME);
-        let is_missing = self.context.routes.gateways.classes.store().get(&key).is_none();
+        let is_missing = self.gateways.classes.store().get(&key).is_none();
         let Some(kind) = served_kind(&self.crds, cluster, GatewayClass::kind()).filter(|_| is_missing) else {
             return Ok(());
         };
@@ -277,7 +284,7 @@ struct CertificateReconciler {
 impl Reconciler<Arc<str>> for CertificateReconciler {
     async fn reconcile(&self, cluster: &Arc<str>) -> Result<Action, BoxError> {
         let context = &*self.context;
-        let Some(attachments) = context.routes.gateways.attachments(cluster).await else { return Ok(Action::Done) };
+        let Some(attachments) = context.routes.attachments(cluster).await else { return Ok(Action::Done) };
         let mut users = attachments.host_users();
         if let Some(gateway) = attachments.gateway_for_any_host() {
             users.insert(0, HostUser::new(gateway, [&*context.hosts.subdomain_of(cluster)]));
