@@ -1,7 +1,7 @@
 //! A running proxy for the domain `test`, with the clusters `first` and `second`.
 //!
 //! The name of an endpoint's node selects its behaviour: `refusing` refuses connections, `crashing` closes them after
-//! it has read a request, and any other node runs [`application`].
+//! it has read a request, `silent` never responds, and any other node runs [`application`].
 
 use api::Cluster;
 use async_trait::async_trait;
@@ -58,6 +58,11 @@ impl Proxy {
             proxy.create_cluster(name).await;
         }
         proxy
+    }
+
+    /// Returns a client of the API server for one cluster.
+    pub(crate) fn client(&self, cluster: &str) -> Client {
+        self.client.cluster(cluster)
     }
 
     /// Returns a Cluster from the proxy's cache.
@@ -178,6 +183,7 @@ impl ingress::Clusters for FakeClusters {
         match node {
             "refusing" => return Err("connection refused".into()),
             "crashing" => runtime::spawn(async move { drop(pod_end.read_u8().await) }),
+            "silent" => runtime::spawn(async move { drop(pod_end.read_to_end(&mut Vec::new()).await) }),
             _ => runtime::spawn(async move {
                 let server = auto::Builder::new(TokioExecutor::new());
                 drop(server.serve_connection_with_upgrades(TokioIo::new(pod_end), service).await);

@@ -13,6 +13,7 @@ use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::time::Duration;
 use test_support::eventually;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::sync::watch;
 use transport::certificates::{CertificateSource, Holder, PendingCertificate};
 
@@ -221,4 +222,45 @@ async fn a_host_becomes_pending_if_the_cluster_arrives_after_its_ingress() {
         if pending == ["shop.example"] { Ok(()) } else { Err(pending) }
     })
     .await;
+}
+
+#[tokio::test]
+async fn the_hosts_of_gateways_and_routes_get_certificates_and_claim_domains() {
+    let silent_dns = tokio::net::UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
+    let (source, mut tenant_domains) = (RecordingSource::new(), TenantDomains::default());
+    tenant_domains.dns_server = Some(silent_dns.local_addr().unwrap());
+    let configure = |builder: ingress::Builder| builder.gateway_api().certificates(Some(source.clone()));
+    let proxy =
+        Proxy::start_with(Options::default(), |builder| configure(builder).tenant_domains(Some(tenant_domains))).await;
+    proxy.install_crds().await;
+    proxy.create_service("first", "web", &["node"]).await;
+    proxy.gateway("main", json!([{"name": "http", "protocol": "HTTP", "port": 80}])).await;
+    let hostnames = ["www.first.test", "*.first.test", "a.second.test", "shop.example"];
+    proxy
+        .route("web", json!({"hostnames": hostnames, "rules": [{"backendRefs": [{"name": "web", "port": 80}]}]}))
+        .await;
+    let unattached = json!([{"name": "main", "sectionName": "other"}]);
+    proxy
+        .route("unattached", json!({"parentRefs": unattached, "hostnames": ["idle.first.test", "idle.example"]}))
+        .await;
+    let in_advance = r#"www.first.test for Tenant("first")"#;
+    eventually("the order and the claim", || async {
+        let pending: Vec<String> = proxy.cluster("first").pending_hosts().map(str::to_owned).collect();
+        let requests = source.requests();
+        if requests == [in_advance] && pending == ["shop.example"] { Ok(()) } else { Err((requests, pending)) }
+    })
+    .await;
+    for name in ["made-up.first.test", "idle.first.test", "a.second.test", "shop.example"] {
+        assert!(!handshake(&proxy, name).await, "{name}");
+    }
+
+    // Without an HTTPS listener, the HTTP listener also receives the requests over TLS.
+    let socket = proxy.send("").await;
+    let mut stream =
+        transport::tls::connect(transport::tls::unverified_client(), "www.first.test", socket).await.unwrap();
+    stream.write_all(b"GET / HTTP/1.0\r\nHost: www.first.test\r\n\r\n").await.unwrap();
+    let mut response = String::new();
+    stream.read_to_string(&mut response).await.unwrap();
+    assert!(response.contains("first/node."), "{response}");
+    assert_eq!(source.requests(), [in_advance]);
 }

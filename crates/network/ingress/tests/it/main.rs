@@ -2,6 +2,7 @@
 
 mod copies;
 mod fixture;
+mod http_routes;
 mod https;
 mod protocols;
 mod restrictions;

@@ -35,6 +35,7 @@ mod external_secrets;
 mod finished_pods;
 mod gateway;
 mod hibernation;
+mod http_routes;
 mod idunn;
 mod images;
 mod in_cluster;
