@@ -5,7 +5,7 @@
 
 use crate::boot::drives::{self, UserData};
 use crate::boot::modules::Modules;
-use crate::boot::{init, limits, machine_id, service, template};
+use crate::boot::{init, limits, machine_id, modprobe, service, template};
 use crate::container::{RuntimeOptions, logs};
 use crate::image::{ImageOptions, Images};
 use crate::link::{self, Bidder};
@@ -95,6 +95,7 @@ async fn on_node_image() -> Result<Bootstrap, BoxError> {
     let drive_path =
         |name: &str| drive_paths.get(name).ok_or_else(|| format!("there is no drive with the serial number {name}"));
     let mut images = LocalImages::open(drives::image_archives(&drive_paths))?;
+    modprobe::preload();
     let secret = match drives::read_join_secret(drive_path("join")?)? {
         Some((_, secret)) => secret,
         None => {

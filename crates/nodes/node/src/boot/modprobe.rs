@@ -29,6 +29,9 @@ const LOOP_DEVICE_COUNT: u32 = 8;
 const DEFAULT_PARAMETERS: [(&str, &str); 3] =
     [("bonding", "max_bonds=0"), ("dummy", "numdummies=0"), ("ifb", "numifbs=0")];
 
+/// Modules that the kernel never requests, and that systemd or the setup of Kubernetes loads on other nodes.
+const PRELOADED_MODULES: [&str; 3] = ["ip_tables", "ip6_tables", "br_netfilter"];
+
 fn modules_dir() -> PathBuf {
     Path::new("/lib/modules").join(&*rustix::system::uname().release().to_string_lossy())
 }
@@ -50,6 +53,17 @@ pub(super) fn install(drive: &Path, agent: &Path) -> io::Result<()> {
     // A privileged container gets a copy of `/dev`, and would miss the devices that the driver adds later.
     (0..LOOP_DEVICE_COUNT)
         .try_for_each(|minor| create_device(&format!("loop{minor}"), FileType::BlockDevice, LOOP_MAJOR, minor))
+}
+
+/// Loads the [`PRELOADED_MODULES`]. The node may lack the module drive, or the kernel one of them.
+pub(crate) fn preload() {
+    let dir = modules_dir();
+    let Ok(index) = Index::read(&dir) else { return };
+    for name in PRELOADED_MODULES {
+        if let Err(error) = load(&index, &dir, name, "") {
+            tracing::debug!(error = runtime::error_chain(&*error), "cannot preload a kernel module");
+        }
+    }
 }
 
 /// Parses a line such as `tun net/tun c10:200`.

@@ -30,7 +30,7 @@ fn shell(kubectl: &Kubectl, container: &str, script: &str) -> Result<String> {
 
 fn check_modules(kubectl: &Kubectl) -> Result<()> {
     let loaded = shell(kubectl, "unprivileged", "cut -d ' ' -f 1 /proc/modules")?;
-    ensure!(!loaded.lines().any(|name| ["x_tables", "fuse", "loop"].contains(&name)), "already loaded:\n{loaded}");
+    ensure!(!loaded.lines().any(|name| ["nft_compat", "fuse", "loop"].contains(&name)), "already loaded:\n{loaded}");
     // This container has neither modules nor the right to load them, so the kernel must request each one.
     let script = "
         iptables-nft -t nat -A POSTROUTING -m addrtype --dst-type BROADCAST -j MASQUERADE
@@ -38,6 +38,8 @@ fn check_modules(kubectl: &Kubectl) -> Result<()> {
         ip6tables-nft -t nat -A OUTPUT -p tcp --dport 2 -j REDIRECT --to-ports 3
         ipset create blocked hash:ip
         iptables-legacy -t mangle -A INPUT -m set --match-set blocked src -j MARK --set-mark 1
+        ip6tables-legacy -A INPUT -p udp -j REJECT
+        test -e /proc/sys/net/bridge/bridge-nf-call-iptables
         /bin/ip link add dummy0 type dummy
         /bin/ip link add wg0 type wireguard
         /bin/ip link add vx0 type vxlan id 1 dstport 4789
@@ -49,9 +51,9 @@ fn check_modules(kubectl: &Kubectl) -> Result<()> {
         grep fuse /proc/filesystems
         truncate -s 1M /image
         losetup -f /image
-        /sbin/modprobe -a br_netfilter fs-binfmt_misc ext4
+        /sbin/modprobe -a ip_vs_rr fs-binfmt_misc ext4
         grep binfmt_misc /proc/filesystems
-        test -e /proc/sys/net/bridge/bridge-nf-call-iptables";
+        test -e /proc/net/ip_vs";
     shell(kubectl, "privileged", script).map(drop)
 }
 
