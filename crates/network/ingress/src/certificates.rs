@@ -17,8 +17,8 @@ use std::time::Duration;
 use tokio::time::Instant;
 use transport::certificates::{Holder, PendingCertificate};
 
-/// The number of certificates that an Ingress, or the Gateways of a cluster, order in advance. The first handshake orders
-/// each of the others.
+/// The number of certificates that an Ingress, or the Gateways of a cluster, order in advance. The first handshake
+/// orders each of the others.
 const MAX_ADVANCE_ORDERS: usize = 16;
 /// How long one reconcile waits for its orders.
 const ORDER_WAIT: Duration = Duration::from_secs(10);
@@ -102,8 +102,8 @@ pub(crate) fn first_owned_hosts<'a>(
     distinct
 }
 
-/// Orders the certificates of the hosts that have no other one. Returns when to try again, and the host name and message
-/// of each failure.
+/// Orders the certificates of the hosts that have no other one. Returns when to try again, and the host name and
+/// message of each failure.
 pub(crate) async fn order(
     context: &Context,
     cluster: &Arc<str>,

@@ -1,7 +1,7 @@
 //! Gateway API: the built-in GatewayClass, and the Gateways and HTTPRoutes that the proxy serves beside Ingresses.
 //!
-//! The tenant installs the CRDs. The shared informers hold the objects of all clusters, so hibernation and the accounts'
-//! memory limits apply as they do to Ingresses. A cluster without a Gateway has no state here.
+//! The tenant installs the CRDs. The shared informers hold the objects of all clusters, so hibernation and the
+//! accounts' memory limits apply as they do to Ingresses. A cluster without a Gateway has no state here.
 //!
 //! ```text
 //! informers -> objects (gateway, route, matches, filters) -> attachments -+-> routes, proxy
@@ -113,10 +113,22 @@ impl Gateways {
     pub(crate) async fn find(&self, cluster: &Arc<str>, describe: impl FnOnce() -> Request) -> Option<MatchedRule> {
         let attachments = self.attachments(cluster).await?;
         let request = describe();
-        if !self.routes.store().is_large_for(cluster) {
-            return attachments.find(&request);
+        self.search(cluster, move || attachments.find(&request)).await
+    }
+
+    /// Whether a listener or an attached route has exactly this host name.
+    pub(crate) async fn names_exactly(&self, cluster: &Arc<str>, host: RequestedHost) -> bool {
+        let Some(attachments) = self.attachments(cluster).await else { return false };
+        self.search(cluster, move || attachments.names_exactly(&host)).await
+    }
+
+    /// A search is linear in the cluster's routes, so it leaves the async workers if the account has many.
+    async fn search<T: Send + 'static>(&self, cluster: &str, search: impl FnOnce() -> T + Send + 'static) -> T {
+        if self.routes.store().is_large_for(cluster) {
+            controller_runtime::compute(cluster, search).await
+        } else {
+            search()
         }
-        controller_runtime::compute(cluster, move || attachments.find(&request)).await
     }
 
     /// Makes a controller reconcile a cluster whenever its [`Attachments`] may have changed.

@@ -189,9 +189,8 @@ impl Routes {
         if self.ingress_names_exactly(cluster, host) {
             return true;
         }
-        let attachments = self.attachments(cluster).await;
-        attachments
-            .is_some_and(|attachments| attachments.names_exactly(&RequestedHost::new(&self.copies, cluster, host)))
+        let Some(gateways) = &self.gateways else { return false };
+        gateways.names_exactly(cluster, RequestedHost::new(&self.copies, cluster, host)).await
     }
 
     fn ingress_names_exactly(&self, cluster: &Arc<str>, host: &str) -> bool {

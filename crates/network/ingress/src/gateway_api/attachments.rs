@@ -165,7 +165,7 @@ impl Attachments {
             parent.section_name.as_ref().is_none_or(|name| *name == listener.name)
                 && parent.port.is_none_or(|port| port == listener.port)
         })?;
-        require("NotAllowedByListeners", "no listener allows HTTPRoutes from this namespace", &|listener| {
+        require("NotAllowedByListeners", "no listener allows this kind of route from this namespace", &|listener| {
             listener.allows_http_routes && self.allows_namespace(&gateway.object, listener, route.namespace())
         })?;
         let hostnames = route.spec.hostnames();
@@ -255,7 +255,7 @@ impl Attachments {
     }
 
     /// Whether a listener or an attached route has exactly this host name.
-    pub(crate) fn names_exactly(&self, host: &RequestedHost) -> bool {
+    pub(super) fn names_exactly(&self, host: &RequestedHost) -> bool {
         self.valid_listeners().any(|(_, listener)| host.is_exactly(&listener.hostname))
             || self.routes.iter().any(|(route, attached)| {
                 route.spec.hostnames().iter().any(|name| host.is_exactly(name) && self.serves(*attached, name))
@@ -284,9 +284,9 @@ impl Attachments {
 
     /// Selects the listeners that receive a request.
     ///
-    /// An HTTPS request goes to the HTTP listeners if no HTTPS listener matches its host. Within a Gateway, the listeners
-    /// on the request's port have precedence, and then those with the most specific host name. A rejected listener
-    /// takes part in this, so that its requests do not reach another one.
+    /// An HTTPS request goes to the HTTP listeners if no HTTPS listener matches its host. Within a Gateway, the
+    /// listeners on the request's port have precedence, and then those with the most specific host name. A rejected
+    /// listener takes part in this, so that its requests do not reach another one.
     fn select_listeners(&self, request: &Request) -> Vec<(usize, HostRank)> {
         let matching = |protocol: Protocol| -> Vec<(usize, HostRank)> {
             let listeners = self.listeners.iter().map(|(_, listener)| listener).enumerate();

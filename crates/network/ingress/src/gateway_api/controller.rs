@@ -83,8 +83,8 @@ fn served_kind(crds: &Store<CustomResourceDefinition>, cluster: &Arc<str>, kind:
     crd.metadata.deletion_timestamp.is_none().then(|| ApiKind { version: version.name.clone().into(), ..kind })
 }
 
-/// Treats a write as done if the object is gone, or if the tenant's schema or policies reject it. Retries would fail too,
-/// and would keep the cluster from hibernating.
+/// Treats a write as done if the object is gone, or if the tenant's schema or policies reject it. Retries would fail
+/// too, and would keep the cluster from hibernating.
 fn ignore_rejection<T>(cluster: &str, result: Result<T, ClientError>) -> Result<Option<T>, ClientError> {
     match result {
         Ok(written) => Ok(Some(written)),

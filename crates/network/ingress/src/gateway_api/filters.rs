@@ -11,8 +11,8 @@ const MAX_FILTERS: usize = 16;
 const MAX_HEADERS: usize = 16;
 const MAX_VALUE_BYTES: usize = 4096;
 const MAX_PATH_BYTES: usize = 1024;
-/// The headers that address or frame a message. A reverse proxy sends all tenants' traffic over the same connections, so
-/// a wrong length could corrupt another tenant's response.
+/// The headers that address or frame a message. A reverse proxy sends all tenants' traffic over the same connections,
+/// so a wrong length could corrupt another tenant's response.
 const PROTECTED_HEADERS: [&str; 9] = [
     "connection",
     "content-length",

@@ -145,8 +145,7 @@ pub(crate) struct Problem {
 impl Problem {
     pub(super) fn new(reason: &'static str, message: impl AsRef<str>) -> Self {
         let message = message.as_ref();
-        let end = (0..=MAX_MESSAGE_BYTES.min(message.len())).rfind(|end| message.is_char_boundary(*end));
-        Self { reason, message: message[..end.unwrap_or(0)].into() }
+        Self { reason, message: message[..message.floor_char_boundary(MAX_MESSAGE_BYTES)].into() }
     }
 
     pub(super) fn unsupported(message: impl AsRef<str>) -> Self {

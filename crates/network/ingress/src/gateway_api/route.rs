@@ -1,8 +1,8 @@
 //! Decodes the spec of a route.
 //!
 //! A malformed host name or match rejects the whole route, because the requests that it means are unknown. Any other
-//! problem affects one rule, which keeps its matches and responds with 500. Its requests therefore never bypass a filter
-//! through a less specific rule.
+//! problem affects one rule, which keeps its matches and responds with 500. Its requests therefore never bypass a
+//! filter through a less specific rule.
 
 use super::filters::Filters;
 use super::matches::Match;

@@ -1,7 +1,7 @@
 //! Computes the status of GatewayClasses, Gateways and routes.
 //!
-//! Each function returns the fields of `status` that this controller owns. It keeps the conditions and `parents` entries
-//! of other controllers.
+//! Each function returns the fields of `status` that this controller owns. It keeps the conditions and `parents`
+//! entries of other controllers.
 
 use super::CONTROLLER_NAME;
 use super::attachments::{Attachments, ListenerSet, OwnGateway, indexes_of};

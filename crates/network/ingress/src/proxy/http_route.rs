@@ -52,7 +52,8 @@ impl Changes<'_> {
         self.filters.iter().flatten().copied()
     }
 
-    /// Call this after the forwarding headers are set. They describe the original request, and a filter can change them.
+    /// Call this after the forwarding headers are set. They describe the original request, and a filter can change
+    /// them.
     pub(super) fn apply_to_request(&self, headers: &mut HeaderMap, target: &mut Target) -> Result<(), Error> {
         self.filters()
             .filter_map(|filters| filters.request_headers.as_ref())
@@ -118,8 +119,8 @@ pub(super) async fn serve(
 
 /// Returns the scheme, host and port of a redirect.
 ///
-/// A Gateway does not listen on the ports that it declares. For a host that this proxy serves, the scheme's default port
-/// therefore stands for the port at which the client reaches the proxy.
+/// A Gateway does not listen on the ports that it declares. For a host that this proxy serves, the scheme's default
+/// port therefore stands for the port at which the client reaches the proxy.
 fn redirect_origin(
     context: &Context,
     connection: &Connection,

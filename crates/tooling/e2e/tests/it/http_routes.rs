@@ -15,7 +15,10 @@ const WAKE_FAILURE: &str = "it requests cpu 2, but the largest node has";
 /// The CRDs store `v1beta1`, as those of early releases do, while the server watches `v1`.
 fn install_crds(kubectl: &Kubectl) -> Result<()> {
     let schema = json!({"openAPIV3Schema": {"type": "object", "x-kubernetes-preserve-unknown-fields": true}});
-    let version = |name: &str, storage: bool| json!({"name": name, "served": true, "storage": storage, "schema": schema, "subresources": {"status": {}}});
+    let versions = [("v1", false), ("v1beta1", true)].map(|(name, storage)| {
+        json!({"name": name, "served": true, "storage": storage, "schema": schema, "subresources": {"status": {}}})
+    });
+    let annotations = json!({"api-approved.kubernetes.io": "unapproved"});
     let kinds = [
         ("GatewayClass", "gatewayclasses", "Cluster"),
         ("Gateway", "gateways", "Namespaced"),
@@ -24,11 +27,8 @@ fn install_crds(kubectl: &Kubectl) -> Result<()> {
     let items = kinds.map(|(kind, plural, scope)| {
         json!({
             "apiVersion": "apiextensions.k8s.io/v1", "kind": "CustomResourceDefinition",
-            "metadata": {"name": format!("{plural}.{GROUP}"), "annotations": {"api-approved.kubernetes.io": "unapproved"}},
-            "spec": {
-                "group": GROUP, "scope": scope, "names": {"kind": kind, "plural": plural},
-                "versions": [version("v1", false), version("v1beta1", true)],
-            },
+            "metadata": {"name": format!("{plural}.{GROUP}"), "annotations": annotations},
+            "spec": {"group": GROUP, "scope": scope, "names": {"kind": kind, "plural": plural}, "versions": versions},
         })
     });
     kubectl.apply(&json!({"apiVersion": "v1", "kind": "List", "items": items}).to_string())
