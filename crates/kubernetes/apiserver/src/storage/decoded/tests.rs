@@ -105,6 +105,12 @@ fn what_the_controllers_drop_is_not_cached() {
 }
 
 #[test]
+fn an_http_route_is_cached_whole() {
+    let route = json!({"spec": {"hostnames": ["x".repeat(10_000)]}});
+    assert!(measure("gateway.networking.k8s.io/httproutes", &route).cached > 10_000);
+}
+
+#[test]
 fn an_oversized_object_may_shrink_but_not_grow() {
     let size = |cached| DecodedSize { cached, ..DecodedSize::default() };
     let (large, larger) = (size(MAX_DECODED_BYTES + 1), size(MAX_DECODED_BYTES + 2));
