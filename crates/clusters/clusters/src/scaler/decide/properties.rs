@@ -21,6 +21,8 @@ enum Constraint {
     Selector(&'static str),
     Claim(&'static str),
     HostPort,
+    MemoryLimit(&'static str),
+    NoRequests,
 }
 
 #[derive(Clone, Debug)]
@@ -41,6 +43,8 @@ fn cases() -> impl Strategy<Value = Case> {
         1 => select(vec!["linux", "windows"]).prop_map(Constraint::Selector),
         1 => select(vec!["disk", "disk", "local", "missing"]).prop_map(Constraint::Claim),
         1 => Just(Constraint::HostPort),
+        2 => select(vec!["2Gi", "64Gi"]).prop_map(Constraint::MemoryLimit),
+        2 => Just(Constraint::NoRequests),
     ];
     let cpu = select(vec![0, 0, 100, 250, 400, 600, 1000, 1500, 5000]);
     let memory = select(vec![0, 0, 64, 200, 421, 422, 1500]);
@@ -71,6 +75,14 @@ fn build_cluster(case: &Case) -> FakeCluster {
                 Constraint::Spread(key, min_domains) => spread(key, &app(index), *min_domains),
                 Constraint::Selector(os) => json!({"nodeSelector": {"kubernetes.io/os": os}}),
                 Constraint::Claim(name) => pvc_volume(name),
+                Constraint::MemoryLimit(limit) => {
+                    spec["containers"][0]["resources"]["limits"] = json!({"memory": limit});
+                    continue;
+                }
+                Constraint::NoRequests => {
+                    spec["containers"][0]["resources"]["requests"] = json!({});
+                    continue;
+                }
                 Constraint::HostPort => {
                     spec["containers"][0]["ports"] = json!([{"containerPort": 80, "hostPort": 80}]);
                     continue;
