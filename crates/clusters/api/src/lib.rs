@@ -15,6 +15,7 @@ pub mod market;
 mod resource;
 mod rules;
 pub mod sleep;
+mod wire;
 mod workspace;
 
 pub use definitions::{KUBECONFIG, USAGE, VAULT, definitions};
@@ -49,7 +50,7 @@ pub const MIN_NODE_MEMORY_MIB: u32 = 128;
 pub const MIN_NODE_DISK_MIB: u32 = 256;
 
 /// A virtual Kubernetes cluster whose nodes are provisioned on demand.
-#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema, PartialEq)]
+#[derive(Clone, Debug, Default, JsonSchema, PartialEq)]
 #[serde(rename_all = "camelCase")]
 pub struct Cluster {
     /// `socialweb.computer/v1alpha1`.
@@ -105,6 +106,7 @@ pub struct ClusterSpec {
     pub nodes: NodeScaling,
     /// Stops the Pods of the cluster while it has no traffic.
     #[serde(default, skip_serializing_if = "sleep::SleepSpec::is_unset")]
+    #[schemars(with = "wire::WireSleep")]
     pub sleep: sleep::SleepSpec,
     /// Limits on its persistent volumes.
     #[serde(default, skip_serializing_if = "ClusterStorage::is_unset")]

@@ -35,6 +35,13 @@ pub struct SleepSpec {
     /// released. By default, the cluster never sleeps.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub after_seconds: Option<i32>,
+}
+
+/// The other fields of `spec.sleep`. [`Cluster::sleep_options`] returns them.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema, PartialEq)]
+#[serde(rename_all = "camelCase")]
+#[non_exhaustive]
+pub struct SleepOptions {
     /// Whether sleep may discard the data in `emptyDir` volumes. By default, a Pod with one on disk prevents sleep.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub discard_empty_dirs: Option<bool>,

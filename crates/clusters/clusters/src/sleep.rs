@@ -231,7 +231,7 @@ impl SleepReconciler {
         }
         let poll = Action::After(self.options.observe_interval);
         // The caches may not show a new Pod yet. When they do, it wakes the cluster.
-        if blockers::find(&cluster.spec.sleep, &[], &view.pods, &view.nodes, &view.storage).is_some() {
+        if blockers::find(&cluster.sleep_options(), &[], &view.pods, &view.nodes, &view.storage).is_some() {
             return Ok(poll);
         }
         let backends = webhooks::backends(tenant, &self.informers).await?;

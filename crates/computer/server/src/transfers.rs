@@ -364,8 +364,9 @@ fn being_deleted() -> ApiError {
 
 /// The settings that a copy inherits.
 fn settings(cluster: &Cluster) -> Result<Map<String, Value>, ApiError> {
-    let spec = api::ClusterSpec { running: None, ..cluster.spec.clone() };
-    serde_json::to_value(spec).and_then(serde_json::from_value).map_err(ApiError::internal)
+    let mut spec: Map<String, Value> = serde_json::from_value(cluster.spec_json()).map_err(ApiError::internal)?;
+    spec.remove("running");
+    Ok(spec)
 }
 
 fn api_error(error: Error) -> ApiError {

@@ -77,7 +77,7 @@ pub(super) fn read(informers: &Informers, cluster: &Cluster, logical_cluster: &s
         }
     }
     let storage = Storage::new(reader.list(), reader.list(), Vec::new());
-    let blocker = blockers::find(&cluster.spec.sleep, &reader.list(), &pods, &reader.list(), &storage);
+    let blocker = blockers::find(&cluster.sleep_options(), &reader.list(), &pods, &reader.list(), &storage);
     reader.workloads.retain(|workload| workload.desired_pods > 0);
     Snapshot { workloads: reader.workloads, fingerprint: format!("{:08x}", reader.checksum.finalize()), blocker }
 }

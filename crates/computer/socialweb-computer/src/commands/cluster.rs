@@ -117,7 +117,7 @@ pub(super) async fn connect_to_target(
 
 async fn create(backend: &Backend, output: Format, name: &str, nodes: &NodeFlags, target_flag: &str) -> Result<()> {
     let started = Instant::now();
-    let cluster = wait_until_ready(backend, name, backend.create(name, spec(nodes)).await?).await?;
+    let cluster = wait_until_ready(backend, name, backend.create(name, requested_cluster(nodes)).await?).await?;
     let elapsed = started.elapsed();
     if let Some(limited) = condition(&cluster, "DiskLimited") {
         eprintln!("warning: {}", printable(&limited.message));
@@ -183,10 +183,11 @@ fn condition<'a>(cluster: &'a Cluster, condition_type: &str) -> Option<&'a Condi
     cluster.status.conditions.iter().find(|condition| condition.type_ == condition_type)
 }
 
-fn spec(flags: &NodeFlags) -> ClusterSpec {
+/// A Cluster that has only the settings that the flags give.
+fn requested_cluster(flags: &NodeFlags) -> Cluster {
     // The flags' parsers reject values above `i32::MAX`.
     let signed = |value: Option<u32>| value.map(u32::cast_signed);
-    ClusterSpec {
+    let spec = ClusterSpec {
         running: None,
         market: flags.market.settings(),
         nodes: NodeScaling {
@@ -198,18 +199,21 @@ fn spec(flags: &NodeFlags) -> ClusterSpec {
             memory_mi_b: signed(flags.memory),
             disk_mi_b: signed(flags.disk),
         },
-        sleep: sleep::settings(flags),
+        sleep: api::sleep::SleepSpec { after_seconds: signed(flags.sleep_after) },
         storage: ClusterStorage { limit_mi_b: signed(flags.storage_limit) },
-    }
+    };
+    let mut cluster = Cluster { spec, ..Cluster::default() };
+    cluster.set_sleep_options(&sleep::options(flags));
+    cluster
 }
 
 async fn update(backend: &Backend, output: Format, name: &str, flags: &NodeFlags, reset: &[Setting]) -> Result<()> {
-    let spec = spec(flags);
+    let requested = requested_cluster(flags);
     ensure!(
-        spec != ClusterSpec::default() || !reset.is_empty(),
+        requested != Cluster::default() || !reset.is_empty(),
         "nothing to update; give a setting such as `--memory 2Gi`, or `--reset memory`"
     );
-    let mut patch = serde_json::to_value(spec)?;
+    let mut patch = requested.spec_json();
     for setting in reset {
         let (section, field) = setting.field();
         ensure!(patch[section][field].is_null(), "cannot both set and reset spec.{section}.{field}");
@@ -217,12 +221,12 @@ async fn update(backend: &Backend, output: Format, name: &str, flags: &NodeFlags
     }
     let before = backend.get(name).await?;
     let cluster = backend.patch_spec(name, patch).await?;
-    if flags.sleep_after.is_some() || before.spec.sleep != cluster.spec.sleep {
+    if flags.sleep_after.is_some() || before.sleep_options() != cluster.sleep_options() {
         sleep::warn_about_blockers(backend, name, &cluster).await;
     }
     let size = |nodes: &NodeScaling| (nodes.cpus, nodes.memory_mi_b, nodes.disk_mi_b);
     output.print(&cluster, || {
-        let mut text = format!("cluster {name} is updated: {}", settings(&cluster.spec));
+        let mut text = format!("cluster {name} is updated: {}", settings(&cluster));
         if size(&before.spec.nodes) != size(&cluster.spec.nodes) && cluster.status.nodes > Some(0) {
             text.push_str("\nrunning nodes keep their size; `kubectl drain` a node to replace it");
         }
@@ -231,7 +235,8 @@ async fn update(backend: &Backend, output: Format, name: &str, flags: &NodeFlags
 }
 
 /// The settings that the cluster specifies, as flags.
-fn settings(spec: &ClusterSpec) -> String {
+fn settings(cluster: &Cluster) -> String {
+    let spec = &cluster.spec;
     let all = [
         ("max-nodes", spec.nodes.max, ""),
         ("pods-per-node", spec.nodes.pods_per_node, ""),
@@ -244,7 +249,7 @@ fn settings(spec: &ClusterSpec) -> String {
     ];
     let mut set: Vec<_> =
         all.into_iter().filter_map(|(flag, value, unit)| Some(format!("--{flag} {}{unit}", value?))).collect();
-    set.extend(sleep::flags(&spec.sleep));
+    set.extend(sleep::flags(&cluster.sleep_options()));
     set.extend(rentals::flags(spec));
     if set.is_empty() { "defaults".to_owned() } else { set.join(" ") }
 }
@@ -273,7 +278,7 @@ fn describe(cluster: &Cluster) -> String {
         format!("logical cluster:  {}", status.logical_cluster.as_deref().unwrap_or("-")),
         format!("url:              {}", status.url.as_deref().unwrap_or("-")),
         format!("nodes:            {}", status.nodes.unwrap_or(0)),
-        format!("settings:         {}", settings(&cluster.spec)),
+        format!("settings:         {}", settings(cluster)),
     ];
     lines.extend(status.ingress_url.iter().map(|url| format!("ingress:          {url}")));
     lines.extend(cluster.granted_hosts().map(|host| format!("granted host:     {host}")));

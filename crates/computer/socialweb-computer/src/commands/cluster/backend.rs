@@ -9,7 +9,7 @@ use crate::output::Progress;
 use crate::paths::Paths;
 use crate::remote::{Session, cluster_nsid, error_name, gateway_nsid};
 use anyhow::{Context, Result, bail, ensure};
-use api::{API_VERSION, Cluster, ClusterSpec};
+use api::{API_VERSION, Cluster};
 use atproto::xrpc::Call;
 use controller_runtime::{ApiKind, Client, DeleteOptions, ListOptions, Patch};
 use jiff::Timestamp;
@@ -78,15 +78,14 @@ impl Backend {
     }
 
     /// Creates a cluster. Fails if it exists.
-    pub(super) async fn create(&self, name: &str, spec: ClusterSpec) -> Result<Cluster> {
+    pub(super) async fn create(&self, name: &str, requested: Cluster) -> Result<Cluster> {
         match self {
             Self::Local(client) => {
                 let cluster = Cluster {
                     api_version: API_VERSION.to_owned(),
                     kind: "Cluster".to_owned(),
-                    metadata: ObjectMeta { name: Some(name.to_owned()), ..ObjectMeta::default() },
-                    spec,
-                    ..Cluster::default()
+                    metadata: ObjectMeta { name: Some(name.to_owned()), ..requested.metadata },
+                    ..requested
                 };
                 Ok(client.create(&cluster).await?)
             }
@@ -94,10 +93,10 @@ impl Backend {
                 // `createCluster` accepts an existing cluster, and takes no settings.
                 ensure!(self.find(name).await?.is_none(), "clusters.{} {name:?} already exists", api::GROUP);
                 procedure(session, "createCluster", json!({"name": name})).await?;
-                if spec == ClusterSpec::default() {
+                if requested == Cluster::default() {
                     return self.get(name).await;
                 }
-                let configured = self.patch_spec(name, json!(spec)).await;
+                let configured = self.patch_spec(name, requested.spec_json()).await;
                 if let Err(error) = &configured {
                     // Otherwise the cluster could be used without its settings, such as a restrictive market policy.
                     procedure(session, "deleteCluster", json!({"name": name})).await.with_context(|| {

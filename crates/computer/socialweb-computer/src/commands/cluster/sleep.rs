@@ -8,7 +8,7 @@ use crate::output::{Format, Progress};
 use crate::remote::{gateway_nsid, printable};
 use anyhow::{Result, bail, ensure};
 use api::Cluster;
-use api::sleep::{CONDITION, KEPT_AWAKE, SLEEP_ANNOTATION, SLEEP_REFUSED, SleepSpec, sleep_patch};
+use api::sleep::{CONDITION, KEPT_AWAKE, SLEEP_ANNOTATION, SLEEP_REFUSED, SleepOptions, sleep_patch};
 use atproto::xrpc::Call;
 use controller_runtime::Patch;
 use serde_json::{Value, json};
@@ -96,18 +96,16 @@ fn as_list(message: &str) -> String {
     format!("\n  {}", printable(message).replace("; ", "\n  ").replace(". ", "\n"))
 }
 
-pub(super) fn settings(flags: &NodeFlags) -> SleepSpec {
-    SleepSpec {
-        // The flag's parser rejects values above `i32::MAX`.
-        after_seconds: flags.sleep_after.map(u32::cast_signed),
-        discard_empty_dirs: flags.sleep_discard_empty_dirs,
-        exempt_paths: flags.sleep_exempt_path.clone(),
-        exempt_user_agents: flags.sleep_exempt_user_agent.clone(),
-    }
+pub(super) fn options(flags: &NodeFlags) -> SleepOptions {
+    let mut options = SleepOptions::default();
+    options.discard_empty_dirs = flags.sleep_discard_empty_dirs;
+    options.exempt_paths.clone_from(&flags.sleep_exempt_path);
+    options.exempt_user_agents.clone_from(&flags.sleep_exempt_user_agent);
+    options
 }
 
 /// The settings other than the idle time, as flags.
-pub(super) fn flags(settings: &SleepSpec) -> impl Iterator<Item = String> {
+pub(super) fn flags(settings: &SleepOptions) -> impl Iterator<Item = String> {
     let discard = settings.discard_empty_dirs.map(|discard| format!("--sleep-discard-empty-dirs={discard}"));
     let paths = settings.exempt_paths.iter().map(|path| format!("--sleep-exempt-path {path}"));
     let user_agents = settings.exempt_user_agents.iter().map(|text| format!("--sleep-exempt-user-agent {text:?}"));
