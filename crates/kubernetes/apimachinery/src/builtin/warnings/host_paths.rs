@@ -7,9 +7,22 @@ use crate::builtin::groups::core::template;
 use crate::definition::GroupResource;
 use serde_json::Value;
 use std::collections::HashSet;
+use std::path::Path;
 
 /// The values of `hostPath.type` that name no stored data.
 const SPECIAL_FILE_TYPES: [&str; 3] = ["BlockDevice", "CharDevice", "Socket"];
+/// The paths through which Pods reach the node's devices, kernel, identity and daemons. No node keeps data there.
+const SYSTEM_PATHS: [&str; 9] = [
+    "/dev",
+    "/etc/localtime",
+    "/etc/machine-id",
+    "/lib/modules",
+    "/proc",
+    "/run",
+    "/sys",
+    "/usr/lib/modules",
+    "/var/run",
+];
 
 /// Returns a warning for each writable `hostPath` volume of a Pod or of an object with a Pod template.
 pub(super) fn warnings(kind: &GroupResource, object: &Value) -> Vec<String> {
@@ -27,7 +40,7 @@ pub(super) fn warnings(kind: &GroupResource, object: &Value) -> Vec<String> {
         .collect();
     let loses_data = |volume: &Value| {
         is_set(volume, "hostPath")
-            && !SPECIAL_FILE_TYPES.contains(&str_field(&volume["hostPath"], "type"))
+            && can_store_data(&volume["hostPath"])
             && writable_volumes.contains(str_field(volume, "name"))
     };
     let volumes = list_field(spec, "volumes").iter().enumerate().filter(|(_, volume)| loses_data(volume));
@@ -37,6 +50,14 @@ pub(super) fn warnings(kind: &GroupResource, object: &Value) -> Vec<String> {
             format!("{prefix}spec.volumes[{i}].hostPath: data written here is lost when the node is released; {advice}")
         })
         .collect()
+}
+
+/// Charts often omit the type, so the path counts too.
+fn can_store_data(host_path: &Value) -> bool {
+    let path = Path::new(str_field(host_path, "path"));
+    let is_system_path = SYSTEM_PATHS.iter().any(|system_path| path.starts_with(system_path));
+    let is_socket = path.extension().is_some_and(|extension| extension == "sock");
+    !is_system_path && !is_socket && !SPECIAL_FILE_TYPES.contains(&str_field(host_path, "type"))
 }
 
 #[cfg(test)]
@@ -85,5 +106,19 @@ mod tests {
         assert!(warned_fields("", "pods", &pod(&json!({"path": "/srv"}), true), None).is_empty());
         let device = json!({"path": "/dev/fuse", "type": "CharDevice"});
         assert!(warned_fields("", "pods", &pod(&device, false), None).is_empty());
+        for (path, is_warned) in [
+            ("/etc/machine-id", false),
+            ("/lib/modules/", false),
+            ("/dev/net/tun", false),
+            ("/sys/fs/cgroup", false),
+            ("/var/run/docker.sock", false),
+            ("/var/lib/agent/agent.sock", false),
+            ("/development", true),
+            ("/var/lib/docker", true),
+            ("/", true),
+        ] {
+            let fields = warned_fields("", "pods", &pod(&json!({"path": path}), false), None);
+            assert_eq!(!fields.is_empty(), is_warned, "{path}");
+        }
     }
 }
