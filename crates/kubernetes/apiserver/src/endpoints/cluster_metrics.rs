@@ -6,6 +6,7 @@
 use super::paths::{GIT_VERSION, MINOR_VERSION};
 use crate::concurrency::expiring::{Expire, Expiring};
 use crate::request::{ClusterScope, RequestInfo};
+use api::account::account_of;
 use metrics::{ClusterRequestLabels, ClusterRequestTimer, ClusterRequests};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,6 +16,7 @@ use tokio::time::Instant;
 /// Longer than the usual scrape intervals, and as long as Prometheus considers a sample current.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(300);
 const MAX_CLUSTERS: usize = 512;
+const MAX_CLUSTERS_PER_ACCOUNT: usize = 32;
 const CONNECT_SUBRESOURCES: [&str; 4] = ["attach", "exec", "portforward", "proxy"];
 
 #[derive(Debug)]
@@ -25,30 +27,56 @@ struct Entry {
 }
 
 #[derive(Debug, Default)]
-struct Table(BTreeMap<String, Entry>);
+struct Table {
+    by_cluster: BTreeMap<String, Entry>,
+    /// The number of entries of each account that has any.
+    account_counts: BTreeMap<String, usize>,
+}
 
 impl Table {
-    /// Marks a cluster as in use, and returns its entry. Returns `None` if it has none and the table is full.
+    /// Marks a cluster as in use, and returns its entry. Returns `None` if it has none, and a limit is reached.
     fn touch(&mut self, cluster: &str) -> Option<&mut Entry> {
-        if self.0.len() < MAX_CLUSTERS && !self.0.contains_key(cluster) {
+        if !self.by_cluster.contains_key(cluster) && self.has_room_for(cluster) {
             let entry = Entry { requests: Arc::default(), last_request: Instant::now(), last_scrape: None };
-            self.0.insert(cluster.to_owned(), entry);
+            self.by_cluster.insert(cluster.to_owned(), entry);
+            if let Some(account) = account_of(cluster) {
+                *self.account_counts.entry(account.to_owned()).or_default() += 1;
+            }
         }
-        let entry = self.0.get_mut(cluster)?;
+        let entry = self.by_cluster.get_mut(cluster)?;
         entry.last_request = Instant::now();
         Some(entry)
     }
 
-    /// Returns the metrics of a cluster. In a full table, it replaces a cluster that has not been scraped recently.
+    /// Returns the metrics of a cluster. At a limit, it replaces a cluster that has not been scraped recently.
     fn scrape(&mut self, cluster: &str) -> Option<Arc<ClusterRequests>> {
-        if self.0.len() >= MAX_CLUSTERS && !self.0.contains_key(cluster) {
+        if !self.by_cluster.contains_key(cluster) && !self.has_room_for(cluster) {
+            let is_account_full = self.is_account_full(cluster);
+            let makes_room = |name: &str| !is_account_full || account_of(name) == account_of(cluster);
             let is_unread = |entry: &Entry| entry.last_scrape.is_none_or(|time| time.elapsed() >= IDLE_TIMEOUT);
-            let unread = self.0.iter().find(|(_, entry)| is_unread(entry)).map(|(name, _)| name.clone())?;
-            self.0.remove(&unread);
+            let unread = self.by_cluster.iter().find(|(name, entry)| makes_room(name) && is_unread(entry))?.0.clone();
+            self.by_cluster.remove(&unread);
+            self.count_accounts();
         }
         let entry = self.touch(cluster)?;
         entry.last_scrape = Some(Instant::now());
         Some(Arc::clone(&entry.requests))
+    }
+
+    fn has_room_for(&self, cluster: &str) -> bool {
+        self.by_cluster.len() < MAX_CLUSTERS && !self.is_account_full(cluster)
+    }
+
+    fn is_account_full(&self, cluster: &str) -> bool {
+        let count = account_of(cluster).and_then(|account| self.account_counts.get(account));
+        count.is_some_and(|count| *count >= MAX_CLUSTERS_PER_ACCOUNT)
+    }
+
+    fn count_accounts(&mut self) {
+        self.account_counts.clear();
+        for account in self.by_cluster.keys().filter_map(|cluster| account_of(cluster)) {
+            *self.account_counts.entry(account.to_owned()).or_default() += 1;
+        }
     }
 }
 
@@ -57,11 +85,13 @@ impl Expire for Table {
 
     fn remove_expired(&mut self) {
         // Each open request and watch holds a reference.
-        self.0.retain(|_, entry| entry.last_request.elapsed() < IDLE_TIMEOUT || Arc::strong_count(&entry.requests) > 1);
+        self.by_cluster
+            .retain(|_, entry| entry.last_request.elapsed() < IDLE_TIMEOUT || Arc::strong_count(&entry.requests) > 1);
+        self.count_accounts();
     }
 
     fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.by_cluster.is_empty()
     }
 }
 
@@ -130,7 +160,7 @@ mod tests {
         drop(metrics.start(&request("idle")));
         let open_request = metrics.start(&request("busy"));
         tokio::time::sleep(2 * IDLE_TIMEOUT).await;
-        assert_eq!(metrics.0.with(|table| Vec::from_iter(table.0.keys().cloned())), ["busy"]);
+        assert_eq!(metrics.0.with(|table| Vec::from_iter(table.by_cluster.keys().cloned())), ["busy"]);
         drop(open_request);
         tokio::time::sleep(2 * Table::SWEEP_INTERVAL).await;
         assert!(metrics.0.with(|table| table.is_empty()));
@@ -143,6 +173,28 @@ mod tests {
         assert!(metrics.start(&request("late")).is_none());
         metrics.render("late");
         assert!(metrics.start(&request("late")).is_some());
-        assert_eq!(metrics.0.with(|table| table.0.len()), MAX_CLUSTERS);
+        assert_eq!(metrics.0.with(|table| table.by_cluster.len()), MAX_CLUSTERS);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn one_account_cannot_fill_the_table() {
+        let metrics = ClusterMetrics::default();
+        let is_recorded = |cluster: &str| metrics.start(&request(cluster)).is_some();
+        let (own, other) = (|index: usize| format!("c{index}-00000000000000a1"), "a-00000000000000a2");
+        assert!(is_recorded(other));
+        assert_eq!((0..MAX_CLUSTERS).filter(|index| is_recorded(&own(*index))).count(), MAX_CLUSTERS_PER_ACCOUNT);
+
+        // Its scrapes replace only its own entries.
+        for index in (0..MAX_CLUSTERS).rev() {
+            metrics.render(&own(index));
+        }
+        assert!(is_recorded(&own(MAX_CLUSTERS - 1)) && !is_recorded(&own(0)));
+        metrics.0.with(|table| {
+            assert_eq!(table.by_cluster.len(), MAX_CLUSTERS_PER_ACCOUNT + 1);
+            assert!(table.by_cluster.contains_key(other));
+        });
+
+        tokio::time::sleep(2 * IDLE_TIMEOUT).await;
+        assert!(is_recorded(&own(0)));
     }
 }

@@ -2,6 +2,7 @@
 
 use crate::backends::Location;
 use crate::concurrency::expiring::Expire;
+use api::account::owning_account;
 use bytes::Bytes;
 use http_body_util::Full;
 use hyper::client::conn::http1::SendRequest;
@@ -13,6 +14,7 @@ use tokio::time::Instant;
 
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 const MAX_IDLE_PER_CLUSTER: usize = 16;
+const MAX_IDLE_PER_ACCOUNT: usize = 64;
 const MAX_IDLE: usize = 1024;
 
 /// The sending half of a connection, which closes when this is dropped.
@@ -56,13 +58,21 @@ impl Pool {
 
     /// Keeps a connection. At a limit, it replaces the cluster's oldest, or is closed if the cluster has none.
     pub(super) fn put(&mut self, cluster: &str, peer: Peer, sender: Sender) {
+        let is_full = self.count >= MAX_IDLE || self.count_in_account_of(cluster) >= MAX_IDLE_PER_ACCOUNT;
         let connections = self.by_cluster.entry(cluster.to_owned()).or_default();
         connections.push(IdleConnection { peer, sender, idle_since: Instant::now() });
-        if connections.len() > MAX_IDLE_PER_CLUSTER || self.count >= MAX_IDLE {
+        if connections.len() > MAX_IDLE_PER_CLUSTER || is_full {
             connections.remove(0);
         } else {
             self.count += 1;
         }
+    }
+
+    /// Counts the connections of the account that owns `cluster`. Returns 0 for the operator's clusters.
+    fn count_in_account_of(&self, cluster: &str) -> usize {
+        let Some(account) = owning_account(cluster) else { return 0 };
+        let own = self.by_cluster.iter().filter(|(name, _)| owning_account(name) == Some(account));
+        own.map(|(_, connections)| connections.len()).sum()
     }
 }
 
@@ -114,5 +124,23 @@ mod tests {
         for mut server_end in server_ends {
             assert_eq!(server_end.read(&mut [0]).await.unwrap(), 0);
         }
+    }
+
+    #[tokio::test]
+    async fn one_account_cannot_fill_the_pool() {
+        let (mut pool, config) = (Pool::default(), Arc::new(super::super::trust::config(&[]).unwrap()));
+        let peer = || Peer {
+            location: Location { node: "n".into(), address: ([10, 1, 0, 7], 443).into() },
+            tls_config: Arc::clone(&config),
+        };
+        let other = "a-00000000000000a2";
+        let mut server_ends = Vec::new();
+        for cluster in (0..MAX_IDLE).map(|index| format!("c{index}-00000000000000a1")).chain([other.to_owned()]) {
+            let (client_end, server_end) = tokio::io::duplex(64);
+            pool.put(&cluster, peer(), transport::http1::handshake(client_end).await.unwrap());
+            server_ends.push(server_end);
+        }
+        assert_eq!(pool.count, MAX_IDLE_PER_ACCOUNT + 1);
+        assert!(pool.take(other, &peer()).is_some());
     }
 }
