@@ -23,11 +23,15 @@ use std::fs::{File, TryLockError};
 use std::io::{self, ErrorKind, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// How often a snapshot is attempted while volumes are being attached or detached.
 const MAX_ATTEMPTS: usize = 4;
 const RETRY_DELAY: Duration = Duration::from_millis(500);
+/// The longest wait for another replica that copies the volumes of the same cluster.
+const REPLICA_TIMEOUT: Duration = Duration::from_secs(3600);
+/// This is short, so that a waiting replica gets its turn between two copies of another one.
+const REPLICA_POLL_INTERVAL: Duration = Duration::from_millis(20);
 const MAX_HANDLE_LENGTH: usize = 63;
 /// The length of an image is a multiple of this.
 const BLOCK_BYTES: u64 = 4096;
@@ -168,6 +172,7 @@ impl Volumes {
     /// Like [`Self::snapshot`], or if the cluster has no volume with this handle.
     pub async fn copy_volume(&self, cluster: &str, handle: &str, target: Arc<File>) -> Result<()> {
         let _lock = self.snapshot_locks.lock(cluster.to_owned()).await;
+        let _directory_lock = self.lock_directory(cluster).await?;
         for _ in 1..MAX_ATTEMPTS {
             match self.try_copy_volume(cluster, handle, target.clone()).await {
                 Err(Error::VolumeBusy(_)) => tokio::time::sleep(RETRY_DELAY).await,
@@ -215,8 +220,30 @@ impl Volumes {
         blocking(move || remove_directory(&directory)).await
     }
 
+    /// Excludes the copies of other replicas on this host, which would reset the writes that a node tracks for this one.
+    /// Returns the locked directory, or `None` if the cluster has never had a volume.
+    async fn lock_directory(&self, cluster: &str) -> Result<Option<File>> {
+        let path = directory(&self.disk, cluster);
+        let opened = blocking(move || Ok(durable_files::ignore_not_found(File::open(path))?)).await?;
+        let Some(directory) = opened else { return Ok(None) };
+        let deadline = Instant::now() + REPLICA_TIMEOUT;
+        loop {
+            match directory.try_lock() {
+                Ok(()) => return Ok(Some(directory)),
+                Err(TryLockError::WouldBlock) if Instant::now() < deadline => self.disk.check_running()?,
+                Err(TryLockError::WouldBlock) => {
+                    let message = "another replica is still copying the cluster's volumes; try again later";
+                    return Err(io::Error::new(ErrorKind::TimedOut, message).into());
+                }
+                Err(TryLockError::Error(error)) => return Err(error.into()),
+            }
+            tokio::time::sleep(REPLICA_POLL_INTERVAL).await;
+        }
+    }
+
     async fn copy_all(&self, cluster: &str, target: Option<(PathBuf, Limits)>) -> Result<Copies> {
         let _lock = self.snapshot_locks.lock(cluster.to_owned()).await;
+        let _directory_lock = self.lock_directory(cluster).await?;
         let mut attempts = 1;
         loop {
             let copies = self.try_copy_all(cluster, target.clone()).await?;

@@ -61,6 +61,36 @@ async fn one_volume_is_copied_only_from_its_cluster_and_only_consistently() {
     assert!(matches!(volumes.copy_volume("a", "v", target).await, Err(Error::VolumeBusy(name)) if name == "v"));
 }
 
+#[tokio::test]
+async fn two_replicas_never_track_the_writes_of_one_cluster_at_once() {
+    /// Records the calls that a node receives from all replicas.
+    #[derive(Default)]
+    struct Node(tokio::sync::Mutex<Vec<&'static str>>);
+
+    #[async_trait]
+    impl Attachments for Node {
+        async fn track_writes(&self, _: &str, _: &[PathBuf]) -> io::Result<()> {
+            self.0.lock().await.push("track");
+            tokio::time::sleep(Duration::from_millis(100)).await;
+            Ok(())
+        }
+
+        async fn copy_writes(&self, _: &str, copies: &[(PathBuf, Arc<File>)]) -> io::Result<Vec<PathBuf>> {
+            self.0.lock().await.push("copy");
+            Ok(copies.iter().map(|(path, _)| path.clone()).collect())
+        }
+    }
+
+    let (state, node) = (tempfile::tempdir().unwrap(), Arc::new(Node::default()));
+    let disk = volumes(state.path(), 0).disk;
+    let [owner, leader] = [(); 2].map(|()| Volumes::new(disk.clone(), node.clone()));
+    let image = disk.create(&directory(&disk, "a").join("v.img")).unwrap();
+    image.lock().unwrap();
+    let target = Arc::new(disk.scratch_file().unwrap());
+    tokio::try_join!(owner.copy_volume("a", "v", target), leader.snapshot("a")).unwrap();
+    assert_eq!(*node.0.lock().await, ["track", "copy", "track", "copy"]);
+}
+
 #[test]
 fn an_import_stays_within_its_directory_its_limits_and_the_free_space() {
     let state = tempfile::tempdir().unwrap();
