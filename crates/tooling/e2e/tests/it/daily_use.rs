@@ -13,6 +13,9 @@ const QUESTION: &str = "[y/N]";
 const VOLUME: &str = "{apiVersion: v1, kind: PersistentVolume, metadata: {name: data}, spec: {
   capacity: {storage: 1Gi}, accessModes: [ReadWriteOnce], hostPath: {path: /data},
   claimRef: {namespace: shop, name: orders}}}";
+const SNAPSHOT: &str = "{apiVersion: snapshot.storage.k8s.io/v1, kind: VolumeSnapshotContent, metadata: {name: kept},
+  spec: {driver: disk.socialweb.computer, deletionPolicy: Retain, source: {snapshotHandle: snapshot-1},
+  volumeSnapshotRef: {namespace: shop, name: monday}}}";
 
 /// Starts the CLI on a pseudo-terminal.
 fn on_terminal(cli: &Cli, line: &str, variables: &[(&str, &str)]) -> Result<Streaming> {
@@ -66,6 +69,11 @@ fn a_local_deletion_asks_about_volumes_and_removes_the_context() -> Result<()> {
     let (is_deleted, output) = delete(&cli, "asked", &variables, Some(""))?;
     ensure!(!is_deleted && output.contains("shop/orders (1Gi)"), "{output}");
     kubectl.run_ok(&["--context=asked", "get", "persistentvolume/data"])?;
+    // A snapshot outlives its volume.
+    kubectl.run_ok(&["--context=asked", "delete", "persistentvolume/data"])?;
+    kubectl.run_with(&["--context=asked", "create", "-f", "-"], SNAPSHOT.to_owned())?.ok()?;
+    let (is_deleted, output) = delete(&cli, "asked", &variables, Some("n"))?;
+    ensure!(!is_deleted && output.contains("shop/monday (snapshot)"), "{output}");
     for (arguments, answer) in [("asked", Some("y")), ("empty", None), ("forced --yes", None)] {
         let (is_deleted, output) = delete(&cli, arguments, &variables, answer)?;
         ensure!(is_deleted && output.contains("removed the context"), "{output}");

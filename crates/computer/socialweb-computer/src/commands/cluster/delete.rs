@@ -1,4 +1,4 @@
-//! `cluster delete`: asks before it destroys volumes, deletes the cluster, and removes its kubeconfig contexts.
+//! `cluster delete`: asks before it destroys volumes or snapshots, deletes the cluster, and removes its kubeconfig contexts.
 
 use super::backend::{Backend, Issued};
 use super::{POLL_INTERVAL, RELEASE_TIMEOUT};
@@ -7,9 +7,9 @@ use crate::output::{Format, Progress};
 use crate::remote::printable;
 use anyhow::{Result, bail, ensure};
 use api::Cluster;
-use controller_runtime::{Client, HttpOptions, HttpTransport, ListOptions};
+use controller_runtime::{ApiKind, Client, HttpOptions, HttpTransport, ListOptions};
 use k8s_openapi::api::core::v1::PersistentVolume;
-use serde_json::json;
+use serde_json::{Value, json};
 use std::io::IsTerminal;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -35,7 +35,7 @@ pub(super) async fn run(backend: &Backend, output: Format, name: &str, no_wait: 
     output.print(&json!({"deleted": name}), || format!("cluster {name} is deleted"))
 }
 
-/// Asks the user, unless the cluster is known to have no volumes.
+/// Asks the user, unless the cluster is known to have no volumes and no snapshots.
 async fn confirm(backend: &Backend, name: &str, cluster: &Cluster) -> Result<()> {
     let volumes = list_volumes(backend, name, cluster).await;
     let Some(question) = question(name, volumes.as_deref()) else { return Ok(()) };
@@ -53,8 +53,8 @@ async fn confirm(backend: &Backend, name: &str, cluster: &Cluster) -> Result<()>
     Ok(())
 }
 
-/// Returns `None` if the volumes are unknown, for example because the cluster is stopped.
-async fn list_volumes(backend: &Backend, name: &str, cluster: &Cluster) -> Option<Vec<PersistentVolume>> {
+/// Describes each volume and snapshot. Returns `None` if they are unknown, for example because the cluster is stopped.
+async fn list_volumes(backend: &Backend, name: &str, cluster: &Cluster) -> Option<Vec<String>> {
     let (origin, cluster_path) = cluster.status.url.as_deref()?.split_once("/clusters/")?;
     // Neither the operator's credential nor a gateway's session is valid inside a cluster.
     let Issued { access, serial } = backend.issue(name, Some(CERTIFICATE_LIFETIME_SECS)).await.ok()?;
@@ -62,7 +62,9 @@ async fn list_volumes(backend: &Backend, name: &str, cluster: &Cluster) -> Optio
     options.client_certificate = Some((access.credential.certificate, access.credential.key));
     let list = async {
         let client = Client::new(Arc::new(HttpTransport::new(options).ok()?), cluster_path);
-        client.list::<PersistentVolume>("", &ListOptions::default()).await.ok()
+        let volumes = client.list::<PersistentVolume>("", &ListOptions::default()).await.ok()?;
+        let snapshots = list_snapshots(&client).await?;
+        Some(volumes.iter().map(describe_volume).chain(snapshots.iter().map(describe_snapshot)).collect())
     };
     let volumes = tokio::time::timeout(LIST_TIMEOUT, list).await.ok().flatten();
     if let Some(serial) = serial {
@@ -72,11 +74,27 @@ async fn list_volumes(backend: &Backend, name: &str, cluster: &Cluster) -> Optio
     volumes
 }
 
-fn question(name: &str, volumes: Option<&[PersistentVolume]>) -> Option<String> {
+/// Lists the VolumeSnapshotContents, which also include retained snapshots.
+async fn list_snapshots(client: &Client) -> Option<Vec<Value>> {
+    let kind = ApiKind {
+        group: "snapshot.storage.k8s.io".into(),
+        version: "v1".into(),
+        kind: "VolumeSnapshotContent".into(),
+        plural: "volumesnapshotcontents".into(),
+        namespaced: false,
+    };
+    match client.dynamic(kind).list("", &ListOptions::default()).await {
+        // A server of an earlier release has no snapshot API.
+        Err(error) if error.is_not_found() => Some(Vec::new()),
+        result => result.ok(),
+    }
+}
+
+fn question(name: &str, volumes: Option<&[String]>) -> Option<String> {
     let Some(volumes) = volumes else {
         return Some(format!("Delete cluster {name} and the data on all of its volumes?"));
     };
-    let mut lines: Vec<_> = volumes.iter().take(MAX_LISTED_VOLUMES).map(describe_volume).collect();
+    let mut lines: Vec<_> = volumes.iter().take(MAX_LISTED_VOLUMES).cloned().collect();
     if volumes.len() > MAX_LISTED_VOLUMES {
         lines.push(format!("and {} more", volumes.len() - MAX_LISTED_VOLUMES));
     }
@@ -95,6 +113,13 @@ fn describe_volume(volume: &PersistentVolume) -> String {
         Some(size) => format!("{name} ({})", size.0),
         None => name,
     }
+}
+
+/// Returns the VolumeSnapshot that a VolumeSnapshotContent belongs to.
+fn describe_snapshot(content: &Value) -> String {
+    let reference = &content["spec"]["volumeSnapshotRef"];
+    let [namespace, name] = ["namespace", "name"].map(|field| reference[field].as_str().unwrap_or_default());
+    format!("{namespace}/{name} (snapshot)")
 }
 
 /// A failure is only a warning, because the cluster is already being deleted.
