@@ -87,7 +87,9 @@ impl SleepReconciler {
                 if has_woken {
                     woken.lock().insert(change.key.clone());
                 }
-                let has_condition = !cluster.sleep_message().is_empty() || request::has_refusal(cluster);
+                let has_condition = !cluster.sleep_message().is_empty()
+                    || request::has_refusal(cluster)
+                    || webhooks::has_condition(cluster);
                 let has_request = request::is_pending(cluster);
                 if cluster.spec.sleep.after_seconds.is_some() || has_condition || has_request || has_woken {
                     vec![change.key.clone()]
@@ -125,7 +127,9 @@ impl SleepReconciler {
     fn watch<K: ApiResource>(&self, controller: Controller) -> Controller {
         let (index, clusters) = (self.index.clone(), self.clusters.clone());
         controller.watch(&self.informers.of::<K>(), move |change| {
-            let needs_decision = |key: &ObjectKey| clusters.get(key).is_some_and(|cluster| uses_sleep(&cluster));
+            let needs_decision = |key: &ObjectKey| {
+                clusters.get(key).is_some_and(|cluster| uses_sleep(&cluster) || webhooks::has_condition(&cluster))
+            };
             index.get(&change.key.cluster).filter(needs_decision).into_iter().collect()
         })
     }
@@ -203,20 +207,32 @@ impl SleepReconciler {
         cluster: &mut Cluster,
         was_asleep: bool,
     ) -> Result<webhooks::Progress, BoxError> {
-        if matches!(cluster.sleep_phase(), None | Some(SleepPhase::Asleep)) {
+        if !was_asleep && !webhooks::has_condition(cluster) {
+            return Ok(webhooks::Progress::default());
+        }
+        let logical_cluster = tenant.cluster_name();
+        let jobs = self.informers.of::<Job>().store().in_cluster(logical_cluster);
+        let job_lacks_pod = jobs.iter().any(|job| webhooks::lacks_pod(job));
+        let is_over = match cluster.sleep_phase() {
+            // A wake does not wait for Jobs, and a backend may be ready before its webhook responds.
+            None => !job_lacks_pod || !webhooks::is_waiting(cluster) || is_stopped(cluster),
+            Some(phase) => phase == SleepPhase::Asleep,
+        };
+        if is_over {
             webhooks::remove_condition(cluster);
             return Ok(webhooks::Progress::default());
         }
         if !was_asleep && !webhooks::is_waiting(cluster) {
             return Ok(webhooks::Progress::default());
         }
-        let (backends, logical_cluster) = (webhooks::backends(tenant, &self.informers).await?, tenant.cluster_name());
+        let backends = webhooks::backends(tenant, &self.informers).await?;
         let workloads = snapshot::read(&self.informers, cluster, logical_cluster).workloads;
         let wake = webhooks::Wake {
             backends: &backends,
             pods: &self.informers.of::<Pod>().store().in_cluster(logical_cluster),
             nodes: &self.informers.of::<Node>().store().in_cluster(logical_cluster),
-            lacks_pods: workloads.iter().any(|workload| workload.ready_pods == 0 && workload.delay.is_none()),
+            lacks_pods: job_lacks_pod
+                || workloads.iter().any(|workload| workload.ready_pods == 0 && workload.delay.is_none()),
             timeout: self.options.wake_timeout,
             now: Timestamp::now(),
         };

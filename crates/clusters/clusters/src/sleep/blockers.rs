@@ -93,7 +93,7 @@ pub(super) fn qualified_name(metadata: &ObjectMeta) -> String {
     format!("{}/{}", namespace(metadata), name(metadata))
 }
 
-fn is_running(job: &Job) -> bool {
+pub(super) fn is_running(job: &Job) -> bool {
     let mut conditions = job.status.iter().flat_map(|status| status.conditions.iter().flatten());
     job.spec.as_ref().is_some_and(|spec| spec.suspend != Some(true) && spec.parallelism != Some(0))
         && !conditions.any(|condition| matches!(&*condition.type_, "Complete" | "Failed") && condition.status == "True")

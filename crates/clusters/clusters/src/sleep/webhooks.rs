@@ -3,7 +3,7 @@
 //! While the `WaitingForWebhooks` condition is true, the API server defers each Pod whose webhook does not respond. A
 //! *backend* is the Service of such a webhook, with the Pods that it selects.
 
-use super::blockers::qualified_name;
+use super::blockers::{is_running, qualified_name};
 use super::snapshot::{delay_of, is_ready};
 use crate::{conditions, observe};
 use api::Cluster;
@@ -11,6 +11,7 @@ use api::sleep::{WEBHOOKS_CONDITION, reviews_new_pods};
 use controller_runtime::{BoxError, Client, Informers, ListOptions, ObjectKey};
 use jiff::Timestamp;
 use k8s_openapi::api::admissionregistration::v1::{MutatingWebhookConfiguration, ValidatingWebhookConfiguration};
+use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::api::core::v1::{Node, Pod, Service};
 use scheduling::meta::{labels, namespace};
 use scheduling::pods::{is_finished, is_terminating, node_of};
@@ -89,6 +90,15 @@ fn waiting_since(cluster: &Cluster) -> Option<Timestamp> {
     Some(condition.last_transition_time.0)
 }
 
+pub(super) fn has_condition(cluster: &Cluster) -> bool {
+    cluster.status.conditions.iter().any(|condition| condition.type_ == WEBHOOKS_CONDITION)
+}
+
+/// Whether a Job should run, but has no Pod.
+pub(super) fn lacks_pod(job: &Job) -> bool {
+    is_running(job) && job.status.as_ref().and_then(|status| status.active).unwrap_or(0) == 0
+}
+
 pub(super) fn remove_condition(cluster: &mut Cluster) {
     cluster.status.conditions.retain(|condition| condition.type_ != WEBHOOKS_CONDITION);
 }
@@ -98,7 +108,7 @@ pub(super) struct Wake<'a> {
     pub(super) backends: &'a [Arc<Service>],
     pub(super) pods: &'a [Arc<Pod>],
     pub(super) nodes: &'a [Arc<Node>],
-    /// Whether a workload has no Pod that is starting, although it needs more.
+    /// Whether a workload or a Job has no Pod that is starting, although it needs more.
     pub(super) lacks_pods: bool,
     pub(super) timeout: Duration,
     pub(super) now: Timestamp,

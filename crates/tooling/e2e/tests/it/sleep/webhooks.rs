@@ -58,6 +58,35 @@ fn pods_wait_for_their_webhook_until_the_wake_gives_up_on_it() -> Result<()> {
     env.teardown()
 }
 
+/// The test marks the backend's Pod ready, which stands for a process that does not listen yet.
+#[test]
+fn a_job_waits_for_its_webhook_after_the_backend_is_ready() -> Result<()> {
+    let env = TestEnv::new(Artifacts::from_environment()?, &["--wake-timeout=5m", "--no-prepare"])?;
+    let kubectl = env.cluster(CLUSTER, &[])?;
+    let container = json!({"name": "main", "image": IMAGE, "resources": {"requests": {"cpu": 99}}});
+    apply_backend(&kubectl, json!({"containers": [container]}))?;
+    until("the backend's Pod", WAIT_TIMEOUT, || Ok(kubectl.names(&["pods"])?.len() == 1))?;
+    let backend = kubectl.names(&["pods"])?.concat();
+    apply_webhook(&kubectl, "Ignore", json!({}), "")?;
+    env.run(&["cluster", "sleep", CLUSTER])?;
+
+    let job = json!({"apiVersion": "batch/v1", "kind": "Job", "metadata": {"name": "report"},
+        "spec": {"template": {"spec": {"restartPolicy": "Never", "containers": [container]}}}});
+    kubectl.apply(&job.to_string())?;
+    let is_waiting = || anyhow::Ok(env.run(&["cluster", "get", CLUSTER])?.contains("WaitingForWebhooks=True"));
+    until("the wake", WAIT_TIMEOUT, &is_waiting)?;
+    let ready = json!({"status": {"conditions": [{"type": "Ready", "status": "True"}]}}).to_string();
+    kubectl.run_ok(&["patch", &backend, "--subresource=status", "-p", &ready])?;
+    env.root_kubectl().until(&format!("cluster/{CLUSTER}"), |cluster| cluster["status"]["sleep"].is_null())?;
+    ensure!(is_waiting()?, "the wait ended before the Job had a Pod");
+    assert_eq!(kubectl.names(&["pods"])?, [backend]);
+
+    kubectl.run_ok(&["delete", "mutatingwebhookconfiguration/injector"])?;
+    until("the Job's Pod", WAIT_TIMEOUT, || Ok(kubectl.names(&["pods"])?.len() == 2))?;
+    until("the end of the wait", WAIT_TIMEOUT, || Ok(!is_waiting()?))?;
+    env.teardown()
+}
+
 mod extended {
     use super::{apply_backend, apply_webhook};
     use crate::ingress::SITE_MANIFEST;
