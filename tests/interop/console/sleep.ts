@@ -1,6 +1,7 @@
 // Shows the address of an Ingress, enables sleep, and wakes the cluster. Its Pod fits no node, so no node starts.
 
-import { runScenario, screenshot } from "./harness.ts";
+import assert from "node:assert/strict";
+import { input, runScenario, screenshot } from "./harness.ts";
 import { IMAGE, button, createCluster, downloadKubeconfig, field, openTab, row, signIn, waitForText } from "./steps.ts";
 
 await runScenario(async (page) => {
@@ -27,4 +28,10 @@ await runScenario(async (page) => {
   await openTab(page, "Workloads");
   await row(page, "web", ".localhost").waitFor();
   await screenshot(page, "waking");
+
+  // A sleep that `cluster sleep` requests has the same notice.
+  const request = { data: { name: "shop" }, headers: { origin: input.origin } };
+  assert.equal((await page.request.post("/xrpc/computer.socialweb.gateway.sleepCluster", request)).status(), 200);
+  await openTab(page, "Overview");
+  await button(page, "Wake").waitFor();
 });

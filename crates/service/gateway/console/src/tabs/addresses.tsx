@@ -15,6 +15,7 @@ import { toastError } from "../ui/toast";
 /** The notice's heading for each reason of the Cluster's `Asleep` condition. Other reasons need no notice. */
 const SLEEP_HEADINGS: Partial<Record<string, string>> = {
   Idle: "This cluster is asleep.",
+  Requested: "This cluster is asleep.",
   Waking: "This cluster is waking.",
   WakeFailed: "This cluster could not wake.",
   KeptAwake: "This cluster cannot sleep yet.",
@@ -24,14 +25,15 @@ export function SleepNotice({ account, cluster }: { account: Account; cluster: C
   const { reason = "", message = "" } = findCondition(cluster, "Asleep") ?? {};
   const heading = SLEEP_HEADINGS[reason];
   if (!heading) return null;
+  const isAsleep = cluster.status?.sleep?.phase === "Asleep";
   const wake = () => gateway.wakeCluster(cluster.metadata.name).then(() => account.refresh(), toastError);
   return (
     <Notice tone={reason === "WakeFailed" ? "warning" : "neutral"}>
       <div class="row spread">
         <p>
-          <strong>{heading}</strong> {reason === "Idle" ? "A request or a workload change wakes it." : sentence(message)}
+          <strong>{heading}</strong> {isAsleep ? "A request or a workload change wakes it." : sentence(message)}
         </p>
-        {reason === "Idle" && (
+        {isAsleep && (
           <Button icon="play" onclick={() => void wake()}>
             Wake
           </Button>
