@@ -68,6 +68,7 @@ await runScenario(
     await createCluster(page, "dev");
     const kubectl = await downloadKubeconfig(page);
     await kubectl("create", "service", "clusterip", "web", "--tcp=80");
+    await kubectl("create", "ingress", "shop", "--rule=shop.example.test/*=web:80");
 
     await openTab(page, "Settings");
     await button(page, "Fork").click();
@@ -75,6 +76,8 @@ await runScenario(
     await screenshot(page, "fork");
     await submitDialog(page, "Fork cluster");
     await expectCopy(page, "branch");
+    await openTab(page, "Overview");
+    await row(page, /http:\/\/shop\.example\.test\.branch-.*\.localhost:\d+/, "Ingress default/shop").waitFor();
 
     await openTab(page, "Settings");
     await button(page, "Export").click();

@@ -51,7 +51,8 @@ fn a_user_applies_manifests_and_manages_a_cluster() -> Result<()> {
 fn a_user_forks_exports_imports_and_restores_a_cluster() -> Result<()> {
     let (network, backups) = (local_network()?, BackupDirectory::new()?);
     User::create(&network, HANDLE)?;
-    let gateway = GatewayEnv::new(&network, &["--allow-anyone", "--no-prepare", &backups.flag()])?;
+    let flags = ["--allow-anyone", "--no-prepare", e2e::ingress::LISTEN_FLAG, &backups.flag()];
+    let gateway = GatewayEnv::new(&network, &flags)?;
     run_scenario("copy-cluster", gateway, "local", PASSWORD)
 }
 

@@ -8,6 +8,7 @@ export interface KubeObject {
     resourceVersion: string;
     creationTimestamp: string;
     deletionTimestamp?: string;
+    annotations?: Partial<Record<string, string>>;
   };
 }
 

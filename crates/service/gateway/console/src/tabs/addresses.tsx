@@ -21,6 +21,9 @@ const SLEEP_HEADINGS: Partial<Record<string, string>> = {
   KeptAwake: "This cluster cannot sleep yet.",
 };
 
+/** The first label of a cluster's subdomain, on this server or on another one. */
+const CLUSTER_LABEL = /-[\da-f]{8}(-[\da-f]{16})?$/;
+
 export function SleepNotice({ account, cluster }: { account: Account; cluster: Cluster }) {
   const { reason = "", message = "" } = findCondition(cluster, "Asleep") ?? {};
   const heading = SLEEP_HEADINGS[reason];
@@ -49,7 +52,10 @@ export function Addresses({ cluster, ingresses }: { cluster: Cluster; ingresses:
   const base = new URL(cluster.status.ingressUrl);
   const served = ingresses.filter(({ status }) => status?.loadBalancer?.ingress?.[0]?.hostname === base.hostname);
   const siteRows = served.flatMap((ingress) =>
-    origins(ingress, base).map((origin) => ({ address: siteLink(origin), target: `Ingress ${objectKey(ingress)}` })),
+    origins(cluster, ingress, base).map((origin) => ({
+      address: siteLink(origin),
+      target: `Ingress ${objectKey(ingress)}`,
+    })),
   );
   const portRows = (cluster.status.loadBalancers ?? []).map(({ namespace, service, servicePort, port }) => ({
     address: <code>{`${base.hostname}:${port}`}</code>,
@@ -66,8 +72,18 @@ export function Addresses({ cluster, ingresses }: { cluster: Cluster; ingresses:
   );
 }
 
-function origins({ spec }: Ingress, base: URL): string[] {
-  const hosts = spec.rules?.map(({ host = base.hostname }) => host) ?? [base.hostname];
+/** Returns the name at which a cluster serves a host. A copy serves its source's hosts below its own subdomain. */
+function servedName({ metadata: { annotations = {} } }: Cluster, host: string, subdomain: string): string {
+  const owned = ["ingress-hosts", "verified-hosts"].flatMap((name) => annotations[`socialweb.computer/${name}`]?.split(",") ?? []);
+  const isOwned = owned.some((pattern) => [host, host.replace(/^[^.]*/, "*")].includes(pattern.trim()));
+  if (annotations["socialweb.computer/copy"] !== "true" || isOwned) return host;
+  const labels = host.split(".");
+  const clusterIndex = labels.findLastIndex((label) => CLUSTER_LABEL.test(label));
+  return [...(clusterIndex < 0 ? labels : labels.slice(0, clusterIndex)), subdomain].join(".");
+}
+
+function origins(cluster: Cluster, { spec }: Ingress, base: URL): string[] {
+  const hosts = spec.rules?.map(({ host = base.hostname }) => servedName(cluster, host, base.hostname)) ?? [base.hostname];
   return [...new Set(hosts)].map((host) => {
     const protocol = spec.tls?.some((tls) => tls.hosts?.includes(host)) ? "https:" : base.protocol;
     return `${protocol}//${host}${base.port && `:${base.port}`}`;
