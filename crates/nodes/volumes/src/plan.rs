@@ -122,6 +122,7 @@ pub(crate) fn plan(inventory: &Inventory) -> Vec<Step<'_>> {
         Step::Reserve { source, .. } => Some(source.as_str()),
         _ => None,
     }));
+    copy_sources.extend(contents::awaited_volumes(inventory));
     // The source of a copy stays until the copy is complete.
     let reclaims = inventory.volumes.iter().filter_map(|volume| plan_reclaim(inventory, volume));
     steps.extend(reclaims.filter(|step| {

@@ -5,10 +5,21 @@ use crate::files::ImageState;
 use crate::objects::FINALIZER;
 use crate::snapshots::objects::{Content, UPSTREAM_CONTENT_FINALIZER, is_snapshot_handle, text};
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 /// Whether a content still needs a copy of its source volume.
 pub(super) fn needs_copy(content: &Content) -> bool {
     content.source_volume().is_some() && !content.is_deleting()
+}
+
+/// The volumes whose snapshots have no image yet, for example because of a limit.
+pub(super) fn awaited_volumes(inventory: &Inventory) -> impl Iterator<Item = &str> {
+    let is_waiting = |content: &&Arc<Content>| {
+        needs_copy(content)
+            && text(&content.status["snapshotHandle"]).is_none()
+            && !inventory.images.contains_key(&content.handle())
+    };
+    inventory.contents.iter().filter(is_waiting).filter_map(|content| content.source_volume())
 }
 
 /// Returns the steps for all contents. `copy_sources` are the images that copies in progress read.

@@ -108,6 +108,21 @@ fn a_copy_keeps_its_deleted_source_until_it_is_complete_or_cancelled() {
 }
 
 #[test]
+fn a_snapshot_that_waits_for_capacity_keeps_its_deleted_source() {
+    let deletes_source = |content: &Value, state| {
+        let volumes = vec![object(&volume("Delete", "Released"))];
+        let inventory = Inventory { claims: Vec::new(), volumes, max_bytes: 1 << 30, ..with_snapshot(content, state) };
+        plan(&inventory).iter().any(|step| matches!(step, Step::Delete(_)))
+    };
+    assert!(!deletes_source(&content(), None));
+    assert!(deletes_source(&content(), Some(ImageState::Pending)));
+    assert!(deletes_source(&ready_content(), None), "a lost image is not copied again");
+    let mut cancelled = content();
+    cancelled["metadata"]["deletionTimestamp"] = "2026-01-01T00:00:00Z".into();
+    assert!(deletes_source(&cancelled, None));
+}
+
+#[test]
 fn a_snapshot_is_taken_once_and_counts_toward_the_limits() {
     assert_eq!(steps(with_snapshot(&content(), None), &[]), "reserve 1Gi from pvc-a");
     assert_eq!(steps(with_snapshot(&content(), Some(copy_of("pvc-a"))), &[]), "Copy");
