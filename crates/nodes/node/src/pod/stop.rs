@@ -44,8 +44,13 @@ pub(crate) async fn stop(context: Arc<Context>, job: StopJob) {
     context.engine.stop(&job.container_id);
     // Allow one second to handle the signal, even if the hook has used up the grace period.
     let deadline = deadline.max(tokio::time::Instant::now() + Duration::from_secs(1));
-    if tokio::time::timeout_at(deadline, context.engine.wait(&job.container_id)).await.is_err() {
-        context.engine.kill(&job.container_id);
+    kill_at(context, job.container_id, deadline).await;
+}
+
+/// Kills a container at `deadline`, unless it has exited by then.
+pub(crate) async fn kill_at(context: Arc<Context>, container_id: String, deadline: tokio::time::Instant) {
+    if tokio::time::timeout_at(deadline, context.engine.wait(&container_id)).await.is_err() {
+        context.engine.kill(&container_id);
     }
 }
 

@@ -11,7 +11,7 @@ mod updates;
 use super::admission::Refusal;
 use super::context::Context;
 use super::model::{ContainerState, Phase, PodState, SandboxPhase, find_container, has_terminal_phase};
-use super::plan::{Action, EVICTED, build_plan, is_finished, is_terminating, start_backoff};
+use super::plan::{Action, EVICTED, build_plan, grace_period_seconds, is_finished, is_terminating, start_backoff};
 use super::resize::allocated_resources;
 use super::sandbox::{self, PodSandbox, TokenCache};
 use super::start::{self, StartJob};
@@ -231,6 +231,7 @@ impl Worker {
     }
 
     fn set_desired(&mut self, desired: DesiredPod) {
+        let previous_grace_seconds = grace_period_seconds(&self.pod, &self.state);
         if desired.pod.metadata.generation != self.pod.metadata.generation {
             self.state.resize_error = None;
         }
@@ -241,6 +242,20 @@ impl Worker {
             self.state.exhaustion.into_iter().chain(desired.exhaustion).max_by_key(|(_, time)| *time);
         if let Some(message) = desired.eviction_message {
             self.evict(message);
+        }
+        let grace_seconds = grace_period_seconds(&self.pod, &self.state);
+        if grace_seconds < previous_grace_seconds {
+            self.shorten_grace_period(grace_seconds);
+        }
+    }
+
+    /// Gives the containers that are already stopping at most `grace_seconds` more, as after `kubectl delete --force`.
+    fn shorten_grace_period(&mut self, grace_seconds: i64) {
+        let deadline = tokio::time::Instant::now() + Duration::from_secs(grace_seconds.unsigned_abs());
+        for observed in self.state.containers.values() {
+            if let Phase::Running { id, stopping: true, .. } = &observed.phase {
+                self.tasks.spawn(stop::kill_at(self.context.clone(), id.clone(), deadline).boxed());
+            }
         }
     }
 

@@ -83,6 +83,8 @@ struct FakeEngine {
     image_missing: bool,
     /// Whether containers ignore the stop signal.
     ignores_stop: AtomicBool,
+    /// Whether a container has received the stop signal.
+    signalled: watch::Sender<bool>,
     refuses_resize: AtomicBool,
 }
 
@@ -158,6 +160,7 @@ impl Engine for FakeEngine {
     }
 
     fn stop(&self, id: &str) {
+        self.signalled.send_replace(true);
         if !self.ignores_stop.load(Ordering::Relaxed) {
             self.exit(id, 143);
         }
@@ -370,6 +373,29 @@ async fn terminating_container_stays_ready_until_exit() {
         container["state"]["terminated"]["exitCode"] == 137
     };
     harness.wait_for_status("termination", was_killed).await;
+}
+
+#[tokio::test]
+async fn a_second_deletion_shortens_the_grace_period() {
+    for force in [false, true] {
+        let harness = start_worker(single_container_spec("Always"), false);
+        harness.wait_for_status("Running", |status| status["phase"] == "Running").await;
+        harness.engine.ignores_stop.store(true, Ordering::Relaxed);
+        harness.update_pod(|pod| {
+            pod.metadata.deletion_timestamp = Some(Time(Timestamp::now()));
+            pod.metadata.deletion_grace_period_seconds = Some(600);
+        });
+        let timeout = Duration::from_secs(30);
+        let mut signalled = harness.engine.signalled.subscribe();
+        tokio::time::timeout(timeout, signalled.wait_for(|signalled| *signalled)).await.unwrap().unwrap();
+        if force {
+            harness.desired.send_modify(|desired| desired.removed_from_api = true);
+        } else {
+            harness.update_pod(|pod| pod.metadata.deletion_grace_period_seconds = Some(1));
+        }
+        assert_eq!(tokio::time::timeout(timeout, harness.engine.wait("1")).await.unwrap().unwrap().code, 137);
+        harness.task.abort();
+    }
 }
 
 #[tokio::test]
