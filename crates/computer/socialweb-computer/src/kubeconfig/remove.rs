@@ -16,13 +16,19 @@ pub(crate) struct ClusterIdentity<'a> {
 
 impl ClusterIdentity<'_> {
     /// Whether an entry of `clusters` refers to this cluster. A URL without a path is shared by all clusters of a
-    /// server, so the entry must then also have one of the names that a merge chooses.
-    fn matches(&self, entry: &Value) -> bool {
+    /// server, and by other distributions on the same address. The entry must then also have one of the names that a
+    /// merge chooses, and one of the `contexts` must give it the user that a merge adds.
+    fn matches(&self, entry: &Value, contexts: &[Value]) -> bool {
         let server = entry["cluster"]["server"].as_str().unwrap_or_default().trim_end_matches('/');
         let Some((origin, _)) = self.url.split_once("/clusters/") else { return false };
         let with_host = format!("{}@{}", self.context, origin.trim_start_matches("https://"));
         let has_own_name = [self.context, self.logical_cluster, &with_host].iter().any(|name| entry["name"] == *name);
-        server == self.url || (server == origin && has_own_name)
+        let has_own_user = contexts.iter().map(|context| &context["context"]).any(|context| {
+            let user = context["user"].as_str().and_then(|user| user.split_once('@'));
+            context["cluster"] == entry["name"]
+                && matches!(user, Some(("admin" | "owner", cluster)) if entry["name"] == cluster)
+        });
+        server == self.url || (server == origin && has_own_name && has_own_user)
     }
 }
 
@@ -52,7 +58,8 @@ pub(crate) fn remove_from_file(path: &Path, cluster: &ClusterIdentity<'_>) -> Re
 /// Removes the cluster, its contexts, and the users that no other context has. Returns the names of the contexts, or
 /// `None` if `config` does not have the cluster.
 fn remove(config: &mut Value, cluster: &ClusterIdentity<'_>) -> Option<Vec<String>> {
-    let clusters = extract(config, "clusters", |entry| cluster.matches(entry));
+    let all_contexts = config["contexts"].as_sequence().cloned().unwrap_or_default();
+    let clusters = extract(config, "clusters", |entry| cluster.matches(entry, &all_contexts));
     if clusters.is_empty() {
         return None;
     }
@@ -99,7 +106,26 @@ mod tests {
             ("dev", "https://a.example:6443/clusters/root", false),
         ] {
             let entry = serde_yaml_ng::from_str(&format!("{{name: '{name}', cluster: {{server: '{server}'}}}}"));
-            assert_eq!(DEV.matches(&entry.unwrap()), expected, "{name} {server}");
+            let context = serde_yaml_ng::from_str(&format!("context: {{cluster: '{name}', user: 'admin@{name}'}}"));
+            assert_eq!(DEV.matches(&entry.unwrap(), &[context.unwrap()]), expected, "{name} {server}");
+        }
+    }
+
+    #[test]
+    fn another_distribution_with_the_same_name_and_address_stays() {
+        let directory = tempfile::tempdir().unwrap();
+        let file = directory.path().join("config");
+        let other = "clusters: [{name: dev, cluster: {server: 'https://a.example:6443'}}]
+users: [{name: dev, user: {token: only-copy}}]
+contexts: [{name: dev, context: {cluster: dev, user: dev}}]
+current-context: ''";
+        for user in ["admin", "owner"] {
+            std::fs::write(&file, other).unwrap();
+            let settings = serde_json::json!({});
+            let generated = crate::kubeconfig::render_with_user("dev", "https://a.example:6443", "CA", user, settings);
+            crate::kubeconfig::merge_into_file(&file, &generated).unwrap();
+            assert_eq!(remove_from_file(&file, &DEV).unwrap(), ["dev@a.example:6443"]);
+            assert_eq!(parse(&std::fs::read_to_string(&file).unwrap()).unwrap(), parse(other).unwrap());
         }
     }
 
