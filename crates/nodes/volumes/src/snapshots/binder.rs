@@ -20,6 +20,8 @@ use serde_json::{Value, json};
 use std::sync::Arc;
 
 const CONTENT_INDEX: &str = "content";
+/// The cause of a 404 for a whole kind. A retry would not help, and would keep the cluster from hibernating.
+const VERSION_NOT_SERVED: &str = "the cluster's snapshot CRDs do not serve v1; upgrade or delete them";
 
 struct Binder {
     client: Client,
@@ -125,7 +127,10 @@ impl Binder {
 
     async fn create_content(&self, client: &Client, snapshot: &VolumeSnapshot, claim: &str) -> Result<(), BoxError> {
         // The informers lack the built-in class, and may lag behind the binding of the claim.
-        let classes = client.list::<Class>("", &ListOptions::default()).await?;
+        let classes = match client.list::<Class>("", &ListOptions::default()).await {
+            Err(error) if error.is_not_found() => return self.fail(client, snapshot, VERSION_NOT_SERVED).await,
+            classes => classes?,
+        };
         let class = match choose_class(snapshot, &classes) {
             Ok(Some(class)) if class.driver != DRIVER => return Ok(()),
             Ok(class) => class,
@@ -142,6 +147,7 @@ impl Binder {
         patch["spec"] = json!({"volumeSnapshotClassName": class.map(Class::name)});
         if patches::merge(client, snapshot, patch).await? {
             match client.dynamic(ApiKind::of::<Content>()).create("", &content).await {
+                Err(error) if error.is_not_found() => return self.fail(client, snapshot, VERSION_NOT_SERVED).await,
                 Err(error) if !error.is_already_exists() => return Err(error.into()),
                 _ => {}
             }

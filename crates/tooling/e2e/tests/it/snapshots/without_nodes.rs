@@ -128,6 +128,16 @@ fn a_snapshot_is_limited_retained_and_copied_with_its_cluster() -> Result<()> {
     env.teardown()
 }
 
+fn create_crd(kubectl: &Kubectl, kind: &str, plural: &str, scope: &str, version: &str) -> Result<()> {
+    let crd = json!({"apiVersion": "apiextensions.k8s.io/v1", "kind": "CustomResourceDefinition",
+        "metadata": {"name": format!("{plural}.snapshot.storage.k8s.io"),
+            "annotations": {"api-approved.kubernetes.io": "unapproved, a test"}},
+        "spec": {"group": "snapshot.storage.k8s.io", "scope": scope, "names": {"kind": kind, "plural": plural},
+            "versions": [{"name": version, "served": true, "storage": true, "subresources": {"status": {}},
+                "schema": {"openAPIV3Schema": {"type": "object", "x-kubernetes-preserve-unknown-fields": true}}}]}});
+    kubectl.run_with(&["create", "-f", "-"], crd.to_string())?.ok().map(drop)
+}
+
 #[test]
 fn snapshots_keep_working_with_the_tenants_crds() -> Result<()> {
     let env = start()?;
@@ -139,13 +149,7 @@ fn snapshots_keep_working_with_the_tenants_crds() -> Result<()> {
         ("VolumeSnapshotContent", "volumesnapshotcontents", "Cluster"),
         ("VolumeSnapshotClass", "volumesnapshotclasses", "Cluster"),
     ] {
-        let crd = json!({"apiVersion": "apiextensions.k8s.io/v1", "kind": "CustomResourceDefinition",
-            "metadata": {"name": format!("{plural}.snapshot.storage.k8s.io"),
-                "annotations": {"api-approved.kubernetes.io": "unapproved, a test"}},
-            "spec": {"group": "snapshot.storage.k8s.io", "scope": scope, "names": {"kind": kind, "plural": plural},
-                "versions": [{"name": "v1", "served": true, "storage": true, "subresources": {"status": {}},
-                    "schema": {"openAPIV3Schema": {"type": "object", "x-kubernetes-preserve-unknown-fields": true}}}]}});
-        kubectl.run_with(&["create", "-f", "-"], crd.to_string())?.ok()?;
+        create_crd(kubectl, kind, plural, scope, "v1")?;
     }
     let class = json!({"apiVersion": API_VERSION, "kind": "VolumeSnapshotClass", "metadata": {"name": "foreign"},
         "driver": "example.com", "deletionPolicy": "Delete"});
@@ -163,6 +167,11 @@ fn snapshots_keep_working_with_the_tenants_crds() -> Result<()> {
     kubectl.run_ok(&["delete", "crds", "--all"])?;
     shop.wait_for_files(1)?;
     take(kubectl, &snapshot("last", "data"))?;
+
+    // A CRD without v1 is reported, and not retried for ever.
+    create_crd(kubectl, "VolumeSnapshotClass", "volumesnapshotclasses", "Cluster", "v1beta1")?;
+    kubectl.apply(&snapshot("unserved", "data").to_string())?;
+    wait_for_warning(kubectl, "volumesnapshot/unserved", "do not serve v1")?;
     env.teardown()
 }
 
