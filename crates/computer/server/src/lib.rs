@@ -22,6 +22,7 @@ mod audit;
 pub mod backups;
 pub mod bidder;
 mod certificates;
+mod claim_warnings;
 mod cluster_files;
 mod cluster_secrets;
 pub mod config;

@@ -8,6 +8,7 @@ use crate::accounts::UsageReader;
 use crate::addresses::{HOST_IP_FROM_GUEST, address_from_guest, local_url};
 use crate::application::OperatorRules;
 use crate::audit::{self, AuditConfig};
+use crate::claim_warnings::ClaimWarnings;
 use crate::cluster_files::ClusterFileCleanup;
 use crate::cluster_secrets::{AccountQuota, Announcements, ClusterSecrets};
 use crate::credential::KubeconfigHandler;
@@ -197,7 +198,8 @@ fn server_options(
 
 fn registry_options(config: &Config, tunnels: Arc<TunnelHub>) -> registry::Options {
     let infra_rules = InfraRules { is_renting_enabled: config.renting.is_enabled() };
-    let mut strategies: Vec<Arc<dyn registry::Strategy>> = vec![Arc::new(OperatorRules), Arc::new(infra_rules)];
+    let mut strategies: Vec<Arc<dyn registry::Strategy>> =
+        vec![Arc::new(OperatorRules), Arc::new(infra_rules), Arc::new(ClaimWarnings)];
     if config.ingress.is_some() {
         strategies.push(Arc::new(IngressWarnings));
     }

@@ -31,8 +31,14 @@
                   type: object
                   description: Exactly one of these fields. It cannot be changed.
                   properties:
-                    persistentVolumeClaimName: {type: string, description: "The claim to copy, in the same namespace."}
-                    volumeSnapshotContentName: {type: string, description: An existing VolumeSnapshotContent to bind.}
+                    persistentVolumeClaimName:
+                      type: string
+                      minLength: 1
+                      description: The claim to copy, in the same namespace.
+                    volumeSnapshotContentName:
+                      type: string
+                      minLength: 1
+                      description: An existing VolumeSnapshotContent to bind.
                   x-kubernetes-validations:
                     - rule: has(self.persistentVolumeClaimName) != has(self.volumeSnapshotContentName)
                       message: set either persistentVolumeClaimName or volumeSnapshotContentName

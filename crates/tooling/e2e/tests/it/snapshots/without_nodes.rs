@@ -76,6 +76,28 @@ fn start() -> Result<TestEnv> {
 }
 
 #[test]
+fn a_mistyped_source_is_reported_at_apply() -> Result<()> {
+    let env = start()?;
+    let kubectl = env.cluster("shop", &[])?;
+    let warnings = |object: &Value, flag: &str| {
+        kubectl
+            .run_with(&["apply", "--dry-run=server", flag, "-f", "-"], object.to_string())
+            .map(|output| output.errors)
+    };
+    for flag in ["--server-side=false", "--server-side=true"] {
+        assert_eq!(warnings(&with_source(claim("copy", "1Gi"), "PersistentVolumeClaim", "data"), flag)?, "");
+        let mut restored = with_source(claim("copy", "1Gi"), "VolumeSnapshot", "daily");
+        assert_eq!(warnings(&restored, flag)?, "");
+        restored["spec"]["dataSource"]["apiGroup"] = API_VERSION.into();
+        let warning = warnings(&restored, flag)?;
+        ensure!(warning.contains("the volume starts empty"), "{flag}: {warning}");
+    }
+    let error = warnings(&snapshot("daily", ""), "--server-side=false")?;
+    ensure!(error.contains("spec.source.persistentVolumeClaimName: Invalid value"), "{error}");
+    Ok(())
+}
+
+#[test]
 fn a_snapshot_is_limited_retained_and_copied_with_its_cluster() -> Result<()> {
     let env = start()?;
     let shop = Cluster::create(&env, "shop", &["--storage-limit=16Mi"])?;
