@@ -15,6 +15,7 @@ mod guest_events;
 mod kinds;
 mod network;
 mod panics;
+mod password_session;
 pub mod policy;
 mod repository;
 pub mod scopes;

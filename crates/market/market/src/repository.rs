@@ -1,6 +1,7 @@
 //! Writes an account's records.
 
-use crate::network::{get_record_call, pds_client};
+use crate::network::get_record_call;
+use crate::password_session::PasswordSession;
 use crate::{ErrorKind, Result, scopes, unavailable};
 use atproto::xrpc::{self, Call};
 use atproto::{Did, Resolver, Secret, oauth};
@@ -8,7 +9,6 @@ use market_protocol::outbox::Action;
 use market_protocol::{Record, RecordUri};
 use serde_json::{Value, json};
 use std::sync::Arc;
-use tokio::sync::Mutex;
 
 /// Write access to one repository. Errors are `Forbidden` if the user must sign in again.
 #[derive(Clone, Debug)]
@@ -42,7 +42,7 @@ impl Repository {
 
     /// Signs in with a password on first use, and again whenever the access token expires.
     pub fn password(resolver: Resolver, did: Did, password: Secret) -> Self {
-        let session = PasswordSession { resolver, password, access_token: Mutex::default() };
+        let session = PasswordSession::new(resolver, password);
         Self { did, credential: Credential::Password(Arc::new(session)), guard: None }
     }
 
@@ -164,47 +164,7 @@ impl Repository {
     }
 }
 
-#[derive(Debug)]
-struct PasswordSession {
-    resolver: Resolver,
-    password: Secret,
-    access_token: Mutex<Option<Secret>>,
-}
-
-impl PasswordSession {
-    async fn call(&self, did: &Did, call: &Call) -> Result<Value> {
-        let (client, token) = self.client(did).await?;
-        match client.call(call).await {
-            Err(error) if matches!(error.name(), Some("ExpiredToken" | "InvalidToken" | "AuthenticationRequired")) => {
-                // A concurrent call may already have replaced the token.
-                self.access_token.lock().await.take_if(|current| *current == token);
-                let (client, _) = self.client(did).await?;
-                client.call(call).await.map_err(xrpc_error)
-            }
-            result => result.map_err(xrpc_error),
-        }
-    }
-
-    /// Returns an authenticated client and its token, after signing in if necessary.
-    async fn client(&self, did: &Did) -> Result<(xrpc::Client, Secret)> {
-        let pds = pds_client(&self.resolver, did).await.map_err(unavailable)?;
-        let mut cached = self.access_token.lock().await;
-        let token = match &*cached {
-            Some(token) => token.clone(),
-            None => {
-                let input = json!({"identifier": did, "password": self.password});
-                let output = pds.call(&Call::procedure("com.atproto.server.createSession").json(&input)).await;
-                let output = output
-                    .map_err(xrpc_error)
-                    .map_err(|error| error.kind.error(format!("cannot sign in as {did}: {error}")))?;
-                cached.insert(token_field(&output, "accessJwt")?).clone()
-            }
-        };
-        Ok((pds.with_bearer(token.clone()), token))
-    }
-}
-
-fn token_field(output: &Value, name: &str) -> Result<Secret> {
+pub(crate) fn token_field(output: &Value, name: &str) -> Result<Secret> {
     output[name].as_str().map(Secret::new).ok_or_else(|| ErrorKind::Unavailable.error("the PDS returned no token"))
 }
 
@@ -216,7 +176,7 @@ fn oauth_error(error: oauth::Error) -> crate::Error {
     }
 }
 
-fn xrpc_error(error: xrpc::Error) -> crate::Error {
+pub(crate) fn xrpc_error(error: xrpc::Error) -> crate::Error {
     let xrpc::Error::Status { status, .. } = &error else { return unavailable(error) };
     match status.as_u16() {
         400 | 413 => ErrorKind::InvalidRequest.error(error),
