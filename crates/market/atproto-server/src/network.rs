@@ -6,6 +6,7 @@ use crate::pds::Pds;
 use crate::relay::Relay;
 use crate::{Listeners, Options, pds, plc, relay, web};
 use atproto::http::Request;
+use atproto::oauth::schedule::Lifetimes;
 use atproto::service_auth::Claims;
 use atproto::{Did, Handle, HandleResolution, HttpClient, Resolver, ResolverOptions, Secret, SigningKey, Url};
 use runtime::Shutdown;
@@ -94,6 +95,13 @@ impl LocalNetwork {
             None => self.pds.account(&handle.clone().into()).await?.did,
         };
         Ok(Account { did, handle })
+    }
+
+    /// Limits the OAuth sessions of public and of confidential clients, from their next refresh on. Pass
+    /// [`Lifetimes::reference`] for the limits of the reference PDS. By default, only
+    /// [`Options::refresh_token_lifetime`] applies.
+    pub fn set_session_lifetimes(&self, public: Lifetimes, confidential: Lifetimes) {
+        self.pds.set_session_lifetimes(public, confidential);
     }
 
     /// Lists the accounts that are not tombstoned, ordered by handle.

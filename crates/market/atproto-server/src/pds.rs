@@ -34,6 +34,7 @@ pub(crate) struct Pds {
     /// Serializes changes to accounts and repositories, so that concurrent writers do not see conflicts.
     write_lock: Mutex<()>,
     password_attempts: password::AttemptLimiter,
+    session_lifetimes: parking_lot::Mutex<Option<sessions::SessionLifetimes>>,
     dpop: oauth::DpopVerifier,
     authorizations: oauth::Authorizations,
 }
@@ -48,6 +49,7 @@ impl Pds {
             events: EventLog::new(db.clone(), "pds", options.retained_events, shutdown),
             write_lock: Mutex::new(()),
             password_attempts: password::AttemptLimiter::default(),
+            session_lifetimes: parking_lot::Mutex::default(),
             dpop: oauth::DpopVerifier::new(&url),
             authorizations: oauth::Authorizations::new(),
             db: db.clone(),

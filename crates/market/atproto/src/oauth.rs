@@ -6,12 +6,15 @@
 //! 2. At the redirect URI, the caller removes the pending authorization from its storage, so that it is used only
 //!    once, and passes it to [`Client::callback`].
 //! 3. [`Client::call`] then calls the account's PDS, until [`Client::revoke`] ends the session.
+//!
+//! The server ends a session that is not used. [`schedule`] decides when to refresh an idle one.
 
 mod authorize;
 mod client;
 mod config;
 mod discovery;
 pub mod dpop;
+pub mod schedule;
 pub mod scope;
 mod session;
 
@@ -19,7 +22,7 @@ pub use authorize::{CallbackParams, PendingAuthorization};
 pub use client::Client;
 pub use config::ClientConfig;
 pub use runtime::BoxError;
-pub use session::{MemorySessionStore, Session, SessionStore};
+pub use session::{MemorySessionStore, Session, SessionLock, SessionStore};
 
 use crate::{Did, ResolveError, xrpc};
 

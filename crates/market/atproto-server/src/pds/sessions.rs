@@ -4,12 +4,20 @@ use super::Pds;
 use super::accounts::StoredAccount;
 use crate::db::{Batch, Db};
 use crate::error::Result;
+use atproto::oauth::schedule::Lifetimes;
 use atproto::{Did, PublicKey, jwt, random_token, sha256_base64url};
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
 const SESSIONS: &str = "secrets/sessions/";
 const CLEANUP_INTERVAL: Duration = Duration::from_secs(3600);
+
+/// The limits of OAuth sessions, by the kind of their client.
+#[derive(Clone, Copy)]
+pub(super) struct SessionLifetimes {
+    public: Lifetimes,
+    confidential: Lifetimes,
+}
 
 /// The account and permissions of a session.
 #[derive(Serialize, Deserialize)]
@@ -37,6 +45,8 @@ pub(super) struct Session {
     refresh: TokenHash,
     /// Reuse of the previous refresh token indicates theft.
     previous_refresh: Option<TokenHash>,
+    #[serde(default = "jwt::now")]
+    created_at: i64,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -46,8 +56,8 @@ pub(super) struct TokenHash {
 }
 
 impl TokenHash {
-    fn new(token: &str, lifetime: Duration) -> Self {
-        Self { hash: sha256_base64url(token), expires_at: jwt::now().saturating_add_unsigned(lifetime.as_secs()) }
+    fn new(token: &str, expires_at: i64) -> Self {
+        Self { hash: sha256_base64url(token), expires_at }
     }
 
     fn matches(&self, token: &str) -> bool {
@@ -75,8 +85,20 @@ fn session_key(id: &str) -> String {
 }
 
 impl Pds {
+    pub(crate) fn set_session_lifetimes(&self, public: Lifetimes, confidential: Lifetimes) {
+        *self.session_lifetimes.lock() = Some(SessionLifetimes { public, confidential });
+    }
+
+    fn lifetimes_of(&self, grant: &Grant) -> Lifetimes {
+        match (*self.session_lifetimes.lock(), &grant.client) {
+            (Some(lifetimes), Some(client)) if client.client_key.is_some() => lifetimes.confidential,
+            (Some(lifetimes), Some(_)) => lifetimes.public,
+            _ => Lifetimes::new(Duration::MAX, self.options.refresh_token_lifetime),
+        }
+    }
+
     pub(super) async fn create_session(&self, id: &str, grant: Grant) -> Result<Tokens> {
-        self.issue_tokens(Batch::default(), id, grant, None).await
+        self.issue_tokens(Batch::default(), id, grant, None, jwt::now()).await
     }
 
     /// Returns the session that a token names. The caller must check the token against it.
@@ -98,7 +120,7 @@ impl Pds {
         {
             return Ok(None);
         }
-        self.issue_tokens(batch, id, session.grant, Some(session.refresh)).await.map(Some)
+        self.issue_tokens(batch, id, session.grant, Some(session.refresh), session.created_at).await.map(Some)
     }
 
     /// Ends the session of an access or refresh token. Ignores unknown tokens.
@@ -121,13 +143,18 @@ impl Pds {
         id: &str,
         grant: Grant,
         previous_refresh: Option<TokenHash>,
+        created_at: i64,
     ) -> Result<Tokens> {
         let (access, refresh) = (format!("{id}.{}", random_token()), format!("{id}.{}", random_token()));
+        let now = jwt::now();
+        let access_expiry = now.saturating_add_unsigned(self.options.access_token_lifetime.as_secs());
+        let refresh_expiry = self.lifetimes_of(&grant).refresh_token_expiry(created_at, now);
         let session = Session {
             grant,
-            access: TokenHash::new(&access, self.options.access_token_lifetime),
-            refresh: TokenHash::new(&refresh, self.options.refresh_token_lifetime),
+            access: TokenHash::new(&access, access_expiry),
+            refresh: TokenHash::new(&refresh, refresh_expiry),
             previous_refresh,
+            created_at,
         };
         batch.put(&session_key(id), &session)?;
         self.db.commit(batch).await?;

@@ -1,6 +1,7 @@
 //! Authenticated calls, token refresh and revocation. The client keeps one session per DID.
 
 use super::discovery::discover;
+use super::schedule::ClientKind;
 use super::session::Binding;
 use super::{BoxError, ClientConfig, Error, Session, SessionStore, dpop};
 use crate::http::{Request, Response};
@@ -44,6 +45,11 @@ impl Client {
         &self.0.resolver
     }
 
+    /// Returns the account's session as it is stored, without contacting its server.
+    pub async fn stored_session(&self, did: &Did) -> Result<Option<Session>, Error> {
+        self.0.store.load(did).await.map_err(store_error)
+    }
+
     /// Returns the account's session, after refreshing it if the access token is about to expire.
     pub async fn session(&self, did: &Did) -> Result<Session, Error> {
         let session = self.load(did).await?;
@@ -84,10 +90,22 @@ impl Client {
         if current.access_token != stale.access_token {
             return Ok(current);
         }
+        // The key of another confidential client is not available. The session is kept for a return to that URL.
+        if current.binding.client_kind() == ClientKind::Confidential
+            && current.binding.client_id != self.config().client_id
+        {
+            return Err(Error::SignInRequired(current.did));
+        }
         // The refresh token is single-use. A separate task saves its replacement even if the caller is cancelled.
         let client = self.clone();
         let task = runtime::spawn(async move {
             let _lock = lock;
+            let _store_lock = client.0.store.lock(&current.did).await.map_err(store_error)?;
+            // Another process may have held that lock.
+            let latest = client.load(&current.did).await?;
+            if latest.access_token != current.access_token {
+                return Ok(latest);
+            }
             let Some(session) = client.request_refresh(&current).await? else {
                 client.0.store.delete(&current.did).await.map_err(store_error)?;
                 return Err(Error::SignInRequired(current.did));
@@ -119,6 +137,7 @@ impl Client {
         };
         let mut session = Session::from_response(&response, old.binding.clone(), pds, old.handle.clone())?;
         session.refresh_token.get_or_insert_with(|| token.clone());
+        session.signed_in_at = old.signed_in_at;
         Ok((session.did == old.did).then_some(session))
     }
 
@@ -157,7 +176,9 @@ impl Client {
         fields: &[(&str, &str)],
     ) -> Result<Response, Error> {
         let build = || {
-            let assertion = self.config().assertion(&binding.server.issuer);
+            // A session may date from before the client became confidential.
+            let is_confidential = binding.client_kind() == ClientKind::Confidential;
+            let assertion = is_confidential.then(|| self.config().assertion(&binding.server.issuer)).flatten();
             let mut fields = fields.to_vec();
             fields.push(("client_id", &binding.client_id));
             if let Some(assertion) = &assertion {
@@ -190,7 +211,7 @@ impl Client {
     }
 
     async fn load(&self, did: &Did) -> Result<Session, Error> {
-        self.0.store.load(did).await.map_err(store_error)?.ok_or_else(|| Error::SignInRequired(did.clone()))
+        self.stored_session(did).await?.ok_or_else(|| Error::SignInRequired(did.clone()))
     }
 }
 

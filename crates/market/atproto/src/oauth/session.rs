@@ -1,6 +1,7 @@
 //! OAuth sessions and their storage.
 
 use super::discovery::ServerMetadata;
+use super::schedule::{ClientKind, Schedule};
 use super::{BoxError, Error};
 use crate::http::Response;
 use crate::{Did, Handle, Secret, SigningKey, jwt};
@@ -28,6 +29,11 @@ pub struct Session {
     pub(super) access_token: Secret,
     pub(super) refresh_token: Option<Secret>,
     pub(super) refresh_at: Option<i64>,
+    #[serde(default)]
+    pub(super) signed_in_at: Option<i64>,
+    /// The time at which the tokens were issued. If it is unknown, the session is due for a refresh.
+    #[serde(default)]
+    refreshed_at: i64,
 }
 
 /// The server, client ID and DPoP key that an authorization and its tokens are bound to.
@@ -37,6 +43,12 @@ pub(super) struct Binding {
     /// Stored because a loopback client's ID changes with its port and scope.
     pub(super) client_id: String,
     pub(super) dpop_key: SigningKey,
+}
+
+impl Binding {
+    pub(super) fn client_kind(&self) -> ClientKind {
+        if self.client_id.starts_with("https:") { ClientKind::Confidential } else { ClientKind::Public }
+    }
 }
 
 #[derive(Deserialize)]
@@ -50,6 +62,11 @@ struct TokenResponse {
 }
 
 impl Session {
+    /// Returns the times at which the session needs a refresh, and a new sign-in.
+    pub fn schedule(&self) -> Schedule {
+        Schedule::new(self.binding.client_kind(), self.signed_in_at, self.refreshed_at)
+    }
+
     /// Parses a token response. The caller must verify `did`.
     pub(super) fn from_response(
         response: &Response,
@@ -72,14 +89,19 @@ impl Session {
             access_token: tokens.access_token,
             refresh_token: tokens.refresh_token,
             refresh_at,
+            signed_in_at: Some(jwt::now()),
+            refreshed_at: jwt::now(),
         })
     }
 }
 
+/// Holds the lock of [`SessionStore::lock`], and releases it on drop.
+pub type SessionLock = Box<dyn Send + Sync>;
+
 /// Stores one session per account.
 ///
-/// Refresh tokens are single-use, so `save` must be durable when it returns, and only one [`Client`](super::Client)
-/// and its clones may use a store at a time.
+/// Refresh tokens are single-use, so `save` must be durable when it returns. Unless the store implements `lock`, only
+/// one [`Client`](super::Client) and its clones may use it at a time.
 #[async_trait]
 pub trait SessionStore: Send + Sync + 'static {
     /// Returns the account's session, if it has one.
@@ -90,6 +112,11 @@ pub trait SessionStore: Send + Sync + 'static {
 
     /// Deletes the account's session, if it has one.
     async fn delete(&self, did: &Did) -> Result<(), BoxError>;
+
+    /// Keeps other processes from refreshing the account's session. The default excludes none.
+    async fn lock(&self, _did: &Did) -> Result<SessionLock, BoxError> {
+        Ok(Box::new(()))
+    }
 }
 
 /// A [`SessionStore`] for sessions that end with the process.
