@@ -13,6 +13,7 @@ pub mod identity;
 pub mod jwt;
 pub mod keys;
 pub mod oauth;
+pub mod rate_limit;
 mod secret;
 pub mod service_auth;
 mod syntax;

@@ -1,9 +1,10 @@
 //! XRPC queries (GET) and procedures (POST).
 
 use crate::http::{Request, Response, append_path};
-use crate::{HttpClient, Secret};
+use crate::{HttpClient, Secret, rate_limit};
 use bytes::Bytes;
 use http::{Method, StatusCode, header};
+use jiff::Timestamp;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use url::Url;
@@ -38,15 +39,29 @@ impl Error {
         }
     }
 
+    /// Returns the time at which the server's rate limit resets, if a 429 response has stated it. The message includes
+    /// it too.
+    pub fn retry_time(&self) -> Option<Timestamp> {
+        match self {
+            Self::Status { status: StatusCode::TOO_MANY_REQUESTS, message, .. } => rate_limit::retry_time(message),
+            _ => None,
+        }
+    }
+
     pub(crate) fn from_response(response: &Response) -> Self {
         let field = |name, default: &str| {
             Some(response.error_field(name)).filter(|text| !text.is_empty()).unwrap_or_else(|| default.into())
         };
-        Self::Status {
-            status: response.status,
-            error: field("error", "Unknown"),
-            message: field("message", "the server returned an error"),
+        let error = field("error", "Unknown");
+        let mut message = field("message", "the server returned an error");
+        // Other errors with this status, such as `ClusterInitializing`, are not rate limits.
+        if response.status == StatusCode::TOO_MANY_REQUESTS
+            && matches!(error.as_str(), "RateLimitExceeded" | "Unknown")
+            && let Some(time) = rate_limit::reset_time(response, Timestamp::now())
+        {
+            message = rate_limit::with_retry_time(&message, time);
         }
+        Self::Status { status: response.status, error, message }
     }
 }
 
