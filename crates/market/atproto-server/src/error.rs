@@ -1,8 +1,10 @@
 //! The error type of the embedded servers. It becomes a JSON response in the format of OAuth or of XRPC.
 
+use atproto::rate_limit::Limit;
 use axum::Json;
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
+use jiff::Timestamp;
 use serde_json::json;
 
 pub(crate) type Result<T> = std::result::Result<T, Error>;
@@ -14,6 +16,8 @@ pub struct Error {
     pub(crate) status: StatusCode,
     name: &'static str,
     message: String,
+    /// The exceeded rate limit, and the end of its window.
+    rate_limit: Option<(Limit, Timestamp)>,
 }
 
 impl Error {
@@ -23,7 +27,13 @@ impl Error {
     }
 
     pub(crate) fn new(status: StatusCode, name: &'static str, message: impl ToString) -> Self {
-        Self { status, name, message: message.to_string() }
+        Self { status, name, message: message.to_string(), rate_limit: None }
+    }
+
+    pub(crate) fn rate_limited(limit: Limit, reset_time: Timestamp) -> Self {
+        let message = format!("the rate limit of {} per {:#} is exceeded", limit.points, limit.window);
+        let error = Self::new(StatusCode::TOO_MANY_REQUESTS, "RateLimitExceeded", message);
+        Self { rate_limit: Some((limit, reset_time)), ..error }
     }
 
     pub(crate) fn bad_request(name: &'static str, message: impl ToString) -> Self {
@@ -69,6 +79,17 @@ impl IntoResponse for Error {
             let challenge =
                 HeaderValue::from_str(&format!("DPoP error=\"{}\"", self.name)).expect("error codes are ASCII");
             response.headers_mut().insert(header::WWW_AUTHENTICATE, challenge);
+        }
+        if let Some((limit, reset_time)) = self.rate_limit {
+            let delay_seconds = reset_time.duration_since(Timestamp::now()).as_secs_f64().ceil().max(1.0);
+            let headers = [
+                ("retry-after", delay_seconds.to_string()),
+                ("ratelimit-limit", limit.points.to_string()),
+                ("ratelimit-remaining", "0".into()),
+                ("ratelimit-reset", reset_time.as_second().to_string()),
+                ("ratelimit-policy", format!("{};w={}", limit.points, limit.window.as_secs())),
+            ];
+            return (headers, response).into_response();
         }
         response
     }

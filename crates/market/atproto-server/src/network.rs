@@ -4,7 +4,7 @@ use crate::db::Db;
 use crate::error::{Error, Result};
 use crate::pds::Pds;
 use crate::relay::Relay;
-use crate::{Listeners, Options, pds, plc, relay, web};
+use crate::{Listeners, Options, RateLimitUsage, RateLimits, pds, plc, relay, web};
 use atproto::http::Request;
 use atproto::oauth::schedule::Lifetimes;
 use atproto::service_auth::Claims;
@@ -85,6 +85,16 @@ impl LocalNetwork {
     /// Creates a resolver for this network, with an empty cache.
     pub fn resolver(&self) -> Resolver {
         Resolver::new(self.pds.http.clone(), self.resolver_options.clone())
+    }
+
+    /// Replaces the rate limits of the PDS, which starts without any, and resets their counters.
+    pub fn set_rate_limits(&self, limits: RateLimits) {
+        self.pds.rate_limits.reset(limits);
+    }
+
+    /// Returns the totals that the rate limits have counted. The PDS counts even without limits.
+    pub fn rate_limit_usage(&self) -> RateLimitUsage {
+        self.pds.rate_limits.usage()
     }
 
     /// Creates an account such as `first.test`. If the handle exists, returns its account and keeps its password.

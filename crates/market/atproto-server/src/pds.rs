@@ -6,6 +6,7 @@ mod blobs;
 mod identity_api;
 mod oauth;
 mod password;
+pub(crate) mod rate_limits;
 mod read_api;
 mod repository;
 mod server_api;
@@ -29,6 +30,7 @@ pub(crate) struct Pds {
     pub(crate) options: Options,
     pub(crate) http: HttpClient,
     pub(crate) directory: Directory,
+    pub(crate) rate_limits: rate_limits::RateLimitCounters,
     db: Db,
     events: Arc<EventLog>,
     /// Serializes changes to accounts and repositories, so that concurrent writers do not see conflicts.
@@ -47,6 +49,7 @@ impl Pds {
             http: HttpClient::new(options.http.clone()),
             directory: Directory { db: db.clone() },
             events: EventLog::new(db.clone(), "pds", options.retained_events, shutdown),
+            rate_limits: rate_limits::RateLimitCounters::new(),
             write_lock: Mutex::new(()),
             password_attempts: password::AttemptLimiter::default(),
             session_lifetimes: parking_lot::Mutex::default(),
@@ -100,6 +103,7 @@ pub(crate) fn router(pds: Arc<Pds>) -> Router {
     methods
         .into_iter()
         .fold(oauth::router(), |router, (name, route)| router.route(&format!("/xrpc/com.atproto.{name}"), route))
+        .layer(middleware::from_fn_with_state(pds.clone(), rate_limits::limit_requests))
         .layer(middleware::map_response_with_state(pds.clone(), oauth::add_dpop_nonce))
         .with_state(pds)
 }

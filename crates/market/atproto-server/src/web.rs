@@ -14,10 +14,13 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::value::RawValue;
 use serde_json::{Value, json};
+use std::net::SocketAddr;
 use std::time::Duration;
 use tokio::net::TcpListener;
 
 const MAX_BODY_BYTES: usize = 1_000_000;
+const EXPOSED_HEADERS: &str = "dpop-nonce, www-authenticate, retry-after, ratelimit-limit, ratelimit-remaining, \
+    ratelimit-reset, ratelimit-policy";
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The result of a handler that returns JSON.
@@ -37,8 +40,9 @@ pub(crate) fn serve(socket: TcpListener, router: Router, shutdown: &Shutdown) {
         let _ = stream.set_nodelay(true);
     });
     let shutdown = shutdown.clone();
+    let service = router.into_make_service_with_connect_info::<SocketAddr>();
     runtime::spawn(
-        axum::serve(socket, router).with_graceful_shutdown(async move { shutdown.triggered().await }).into_future(),
+        axum::serve(socket, service).with_graceful_shutdown(async move { shutdown.triggered().await }).into_future(),
     );
 }
 
@@ -66,7 +70,7 @@ async fn with_timeout_and_headers(request: Request, next: Next) -> Response {
     for (name, value) in [
         (header::ACCESS_CONTROL_ALLOW_ORIGIN, "*"),
         (header::ACCESS_CONTROL_ALLOW_HEADERS, "*, authorization"),
-        (header::ACCESS_CONTROL_EXPOSE_HEADERS, "dpop-nonce, www-authenticate"),
+        (header::ACCESS_CONTROL_EXPOSE_HEADERS, EXPOSED_HEADERS),
         (header::CACHE_CONTROL, "no-store"),
         (header::CONTENT_SECURITY_POLICY, "default-src 'none'; sandbox"),
         (header::REFERRER_POLICY, "no-referrer"),

@@ -2,6 +2,7 @@
 
 use super::accounts::StoredAccount;
 use super::auth::{self, Caller};
+use super::rate_limits::Subject;
 use super::sessions::{Grant, Tokens};
 use super::{Pds, PdsState};
 use crate::error::{Error, Result};
@@ -10,9 +11,11 @@ use atproto::oauth::scope::Permission;
 use atproto::service_auth::Claims;
 use atproto::{Did, Handle, Nsid, Secret, jwt};
 use axum::Json;
+use axum::extract::ConnectInfo;
 use axum::http::{HeaderMap, StatusCode};
 use serde::Deserialize;
 use serde_json::json;
+use std::net::SocketAddr;
 use std::time::Duration;
 
 /// Self-registered handles must be under this reserved domain, because the PDS does not verify domain ownership.
@@ -71,7 +74,12 @@ pub(super) struct CreateSession {
     password: Secret,
 }
 
-pub(super) async fn create_session(pds: PdsState, Input(input): Input<CreateSession>) -> JsonResult {
+pub(super) async fn create_session(
+    pds: PdsState,
+    ConnectInfo(client): ConnectInfo<SocketAddr>,
+    Input(input): Input<CreateSession>,
+) -> JsonResult {
+    pds.rate_limits.consume(Subject::sign_ins(&input.identifier, client), 1)?;
     start_session(&pds, pds.check_password(&input.identifier, input.password).await?.did).await
 }
 

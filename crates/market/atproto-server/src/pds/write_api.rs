@@ -3,12 +3,14 @@
 //! The `swap` fields are compare-and-swap preconditions on the CID of the record or of the latest commit.
 
 use super::auth::Caller;
+use super::rate_limits::Subject;
 use super::repository::{Precondition, Write};
 use super::{Pds, PdsState, blobs};
 use crate::error::{Error, Result};
 use crate::repo::{Commit, MAX_COMMIT_OPS, MAX_PATH_BYTES};
 use crate::web::{Input, JsonResult};
 use atproto::oauth::scope::Permission;
+use atproto::rate_limit::{CREATE_POINTS, DELETE_POINTS, UPDATE_POINTS};
 use atproto::{AtIdentifier, CidString, Did, Nsid, RecordKey, Tid, data};
 use axum::Json;
 use bytes::Bytes;
@@ -58,6 +60,16 @@ enum Action {
     Delete,
 }
 
+impl Action {
+    fn points(self) -> u32 {
+        match self {
+            Self::Create => CREATE_POINTS,
+            Self::Update | Self::Put => UPDATE_POINTS,
+            Self::Delete => DELETE_POINTS,
+        }
+    }
+}
+
 impl<T> WriteInput<T> {
     fn check(&self, caller: &Caller) -> Result<()> {
         if self.validate == Some(true) {
@@ -100,7 +112,7 @@ pub(super) async fn apply_writes(
     if input.rest.writes.len() > MAX_COMMIT_OPS {
         return Err(Error::invalid(format!("applyWrites accepts at most {MAX_COMMIT_OPS} writes")));
     }
-    let (mut writes, mut results) = (Vec::new(), Vec::new());
+    let (mut writes, mut results, mut points) = (Vec::new(), Vec::new(), 0);
     for item in input.rest.writes {
         let action = match item.kind.strip_prefix("com.atproto.repo.applyWrites#") {
             Some("create") => Action::Create,
@@ -114,13 +126,16 @@ pub(super) async fn apply_writes(
         result["$type"] = result_type.into();
         results.push(result);
         writes.push(write);
+        points += action.points();
     }
+    pds.rate_limits.consume(Subject::Writes(caller.did.clone()), points)?;
     let commit = pds.write(&caller.did, &writes, input.swap_commit.as_ref()).await?;
     Ok(with_commit(json!({"results": results}), commit))
 }
 
 async fn write_one(pds: &Pds, caller: &Caller, action: Action, input: WriteInput<RecordInput>) -> JsonResult {
     input.check(caller)?;
+    pds.rate_limits.consume(Subject::Writes(caller.did.clone()), action.points())?;
     let write = prepare(pds, caller, action, input.rest).await?;
     let result = write_result(&caller.did, &write);
     Ok(with_commit(result, pds.write(&caller.did, &[write], input.swap_commit.as_ref()).await?))

@@ -7,6 +7,7 @@ mod http;
 mod identity;
 mod mocks;
 mod oauth;
+mod rate_limits;
 mod records;
 mod restart;
 
