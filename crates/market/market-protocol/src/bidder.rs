@@ -10,6 +10,7 @@ pub use context::{Context, Options, Usage};
 use crate::association::{self, ContractLink};
 use crate::attestation::{read_payload, verify};
 use crate::error::{ensure, invalid};
+use crate::guest_features::{BidConfig, GuestFeature};
 use crate::outbox::{Action, Outbox};
 use crate::policy::{Perspective, Request, Terms};
 use crate::records::{self, Accept, FreeBid, Policy, Receipt, Resources, Rfp, Terminated, Vm, WorkloadIdentity};
@@ -160,7 +161,8 @@ impl Bid {
         check_policies(context, requester, &attached_policies, Some(terms))?;
 
         let identity = WorkloadIdentity::new(bidder, &options.guest_control_plane_url);
-        let config = Record::new(bidder, rkey::bid_config(bidder, reference), &identity, now)?;
+        let config = BidConfig { identity, guest_features: Some(GuestFeature::SERVED.into()) };
+        let config = Record::new(bidder, rkey::bid_config(bidder, reference), &config, now)?;
         let price = signer.sign(rkey::bid_payload(bidder, reference), &FreeBid { reason: "free".into() }, now)?;
         let fields = records::Bid {
             rfp: reference.clone(),

@@ -16,6 +16,7 @@ pub mod cloud_config;
 mod error;
 pub mod facts;
 pub mod guest_events;
+pub mod guest_features;
 pub mod guest_secrets;
 mod message;
 pub mod outbox;
@@ -26,6 +27,7 @@ pub mod requester;
 pub mod rkey;
 pub mod sealing;
 pub mod terminal;
+pub mod tunnels;
 
 pub use attestation::Signer;
 pub use error::{Error, ErrorKind, Result};

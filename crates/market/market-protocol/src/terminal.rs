@@ -1,4 +1,4 @@
-//! The messages with which a requester opens a terminal in a guest.
+//! The messages with which a requester opens a terminal or a WebRTC tunnel in a guest.
 //!
 //! An [`Offer`] and its [`Answer`] are the plaintext of `signalWebRTC` events. Besides the session descriptions, they
 //! carry the parameters of a fallback connection through an ingress relay, which [`RelayCipher`] encrypts.
@@ -66,8 +66,13 @@ pub struct Answer {
 
 /// Seals an [`Offer`] or an [`Answer`] to an age recipient.
 pub fn seal(kind: SignalKind, recipient: &str, message: &impl Serialize) -> Result<SignalWebRtc> {
+    seal_for_tag(TAG, kind, recipient, message)
+}
+
+/// Like [`seal`], for the WebRTC tunnel with this tag. Its messages have no fallback connection.
+pub fn seal_for_tag(tag: &str, kind: SignalKind, recipient: &str, message: &impl Serialize) -> Result<SignalWebRtc> {
     let ciphertext = sealing::seal_json(recipient, message, SignalWebRtc::MAX_CIPHERTEXT_BYTES)?;
-    Ok(SignalWebRtc { kind, tag: TAG.into(), ciphertext })
+    Ok(SignalWebRtc { kind, tag: tag.into(), ciphertext })
 }
 
 /// Prefixes a datagram of a forwarded port with its remote end: an IPv6 or IPv4-mapped address, and a port.

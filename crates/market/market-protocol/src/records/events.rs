@@ -29,7 +29,7 @@ impl RecordType for OnNetwork {
         let address = self.address.as_str();
         ensure!(address.len() <= MAX_ADDRESS_BYTES, InvalidRequest, "the address exceeds {MAX_ADDRESS_BYTES} bytes");
         ensure!(
-            self.tag.as_deref().is_none_or(|tag| is_label(tag, MAX_TAG_BYTES)),
+            self.tag.as_deref().is_none_or(is_tag),
             InvalidRequest,
             "the tag must be a DNS label of at most {MAX_TAG_BYTES} bytes"
         );
@@ -49,6 +49,11 @@ impl RecordType for OnNetwork {
         );
         Ok(())
     }
+}
+
+/// Returns whether `text` can be the tag of an address.
+pub(crate) fn is_tag(text: &str) -> bool {
+    is_label(text, MAX_TAG_BYTES)
 }
 
 /// Returns whether `text` is a lower-case DNS label of at most `max_bytes`.

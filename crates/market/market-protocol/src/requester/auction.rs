@@ -3,6 +3,7 @@
 use super::{Candidate, Context, Contract, Outcome, Step, Winner};
 use crate::attestation::{read_payload, verify};
 use crate::error::{ensure, invalid};
+use crate::guest_features::{self, BidConfig};
 use crate::outbox::Action;
 use crate::policy::{Perspective, Request, Terms};
 use crate::records::{Accept, Bid, FreeBid, Grant, Heartbeat, Offering, PaidBid, Resources, Rfp, Vm};
@@ -114,7 +115,9 @@ impl Contract {
         } else {
             read_payload::<FreeBid>(facts, bidder, &payload).map(|_| 0)?
         };
-        let identity = config.map(|config| read_payload(facts, bidder, &config)).transpose()?;
+        let config: Option<BidConfig> = config.map(|config| read_payload(facts, bidder, &config)).transpose()?;
+        guest_features::check(config.as_ref(), &self.spec.guest_features)?;
+        let identity = config.map(|config| config.identity);
         let bid = Candidate {
             reference: record.reference(),
             payload_type: payload.uri.collection,

@@ -1,6 +1,7 @@
 //! The requester's configuration and the specification of a contract.
 
 use crate::guest_events::Topic;
+use crate::guest_features::GuestFeature;
 use crate::policy::Perspective;
 use crate::records::{Policy, Vm};
 use crate::{Facts, Signer};
@@ -79,6 +80,9 @@ pub struct Spec {
     /// The topics on which the guest will publish events without being asked. The requester polls them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub guest_topics: Vec<Topic>,
+    /// The features that the winner's guest agent must have.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub guest_features: Vec<GuestFeature>,
     /// Whether the auction ends before its bid window if every invited bidder has refused.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub end_when_refused: bool,
@@ -101,6 +105,7 @@ impl Spec {
             wait_for_secrets: false,
             address_tags: Vec::new(),
             guest_topics: Vec::new(),
+            guest_features: Vec::new(),
             end_when_refused: false,
             network_timeout_seconds: None,
         }

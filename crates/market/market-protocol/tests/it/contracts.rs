@@ -5,6 +5,7 @@
 
 pub(crate) mod fixture;
 mod guest_events;
+mod guest_features;
 mod nested;
 mod rejections;
 
