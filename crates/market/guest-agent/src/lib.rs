@@ -19,6 +19,7 @@ mod loopback;
 mod reporter;
 mod secrets;
 mod service;
+mod signalling;
 mod terminal;
 mod tunnels;
 

@@ -22,7 +22,7 @@ pub fn start_service(agent: &Agent, tasks: &mut TaskSet) {
     service.task("relay forwarder", forward_relays);
     service.feature(market_protocol::guest_secrets::CONFIG_FILE_NAME, crate::secrets::run);
     service.feature(market_protocol::terminal::CONFIG_FILE_NAME, crate::terminal::run);
-    service.feature(ingress_relay::GuestTunnels::FILE_NAME, crate::tunnels::run);
+    service.feature(market_protocol::tunnels::CONFIG_FILE_NAME, crate::tunnels::run);
 }
 
 struct Service<'a> {

@@ -1,12 +1,15 @@
-//! Publishes HTTP ports of the VM through ingress relays, and reports their URLs to the requester.
+//! Serves tunnels to ports of the VM, through ingress relays and over WebRTC.
+
+mod webrtc;
 
 use crate::{Agent, files};
 use atproto::{Curve, SigningKey};
-use ingress_relay::{Client, ClientOptions, GuestTunnel, GuestTunnels};
-use market_protocol::RecordType;
+use ingress_relay::{Client, ClientOptions};
 use market_protocol::records::OnNetwork;
+use market_protocol::tunnels::{Config, Tunnel};
 use runtime::BoxError;
 use serde_json::json;
+use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 use std::path::Path;
 use tokio::task::JoinSet;
@@ -14,26 +17,37 @@ use tokio::task::JoinSet;
 /// Holds one key per tunnel. The key determines the URL, and the VM can report only one URL per tag.
 const KEY_DIRECTORY: &str = "/var/lib/socialweb-guest-agent/tunnels";
 
-/// Serves the tunnels until the agent stops. A tunnel that fails does not affect the others.
-pub(crate) async fn run(agent: Agent, config: GuestTunnels) -> Result<(), BoxError> {
+/// Serves the tunnels until the agent stops. An invalid tunnel does not affect the others.
+pub(crate) async fn run(agent: Agent, config: Config) -> Result<(), BoxError> {
     let mut tasks = JoinSet::new();
+    let mut webrtc_ports = BTreeMap::new();
     for tunnel in config.tunnels {
-        let tag = tunnel.tag.clone();
-        let served = serve(agent.clone(), tunnel);
-        tasks.spawn(
-            async move { served.await.inspect_err(|error| tracing::error!(tag, %error, "a tunnel has failed")) },
-        );
+        if let Err(error) = tunnel.validate() {
+            tracing::error!(%error, "ignoring a tunnel");
+            continue;
+        }
+        let Tunnel { tag, port, server, .. } = tunnel;
+        let Some(server) = server else {
+            webrtc_ports.insert(tag, port);
+            continue;
+        };
+        let agent = agent.clone();
+        tasks.spawn(async move {
+            if let Err(error) = publish(agent, &tag, port, &server).await {
+                tracing::error!(tag, %error, "a tunnel has failed");
+            }
+        });
     }
+    webrtc::run(&agent, &webrtc_ports).await?;
     tasks.join_all().await;
     Ok(())
 }
 
-async fn serve(agent: Agent, GuestTunnel { tag, port, server }: GuestTunnel) -> Result<(), BoxError> {
-    let report = |address: String| OnNetwork { address, kind: Some("https".into()), tag: Some(tag.clone()) };
-    // This checks that the tag is a DNS label, and thus safe as a file name.
-    report(format!("https://{}", server.domain())).validate()?;
+/// Publishes an HTTP port through the ingress relay `server`, and reports its URL. `tag` is a DNS label.
+async fn publish(agent: Agent, tag: &str, port: u16, server: &str) -> Result<(), BoxError> {
+    let report = |address: String| OnNetwork { address, kind: Some("https".into()), tag: Some(tag.into()) };
     let key = load_or_create_key(&agent.path(KEY_DIRECTORY).join(format!("{tag}.key")))?;
-    let mut options = ClientOptions::new(server, key, (Ipv4Addr::LOCALHOST, port).into());
+    let mut options = ClientOptions::new(server.parse()?, key, (Ipv4Addr::LOCALHOST, port).into());
     options.localhost = agent.control_plane().address().ip();
     let client = Client::start(options);
 

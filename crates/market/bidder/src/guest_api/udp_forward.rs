@@ -14,7 +14,8 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::time::{Duration, Instant};
 use tokio::net::UdpSocket;
 
-const MAX_PORTS_PER_GUEST: usize = 16;
+/// One for each terminal and each connection of a WebRTC tunnel.
+const MAX_PORTS_PER_GUEST: usize = 32;
 const MAX_PEERS: usize = 16;
 const MAX_MESSAGE_BYTES: usize = 2048;
 /// How long after a peer's last datagram the guest may send to it. ICE sends a check about every 5 seconds.

@@ -1,21 +1,17 @@
 //! Runs real shells for a WebRTC peer on loopback.
 
 use super::pty::Login;
-use super::sessions::{Admission, MAX_SESSIONS, Sessions, Transports};
+use super::relay;
 use super::shell::{self, ACK, Channel, DATA, ERROR, EXIT, RESIZE, WINDOW};
-use super::webrtc::{ForwardedPort, Peer};
-use super::{crypto, relay, stun};
+use super::transports::Transports;
 use atproto::{Curve, Secret, SigningKey};
+use data_channels::{ForwardedPort, Offer, Peer, Socket};
 use ingress_relay::{ClientOptions, Server, ServerOptions, Visitor};
-use market_protocol::terminal::{Offer, RELAY_NSID, RelayCipher, Sender};
+use market_protocol::terminal::{RELAY_NSID, RelayCipher, Sender};
 use std::net::Ipv4Addr;
-use std::time::{Duration, Instant};
-use str0m::change::SdpAnswer;
-use str0m::media::{Direction, MediaKind};
-use str0m::net::Protocol;
-use str0m::{Candidate, Rtc};
+use std::time::Duration;
 use tokio::net::UdpSocket;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::mpsc;
 
 const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
 const START: [u8; 5] = [RESIZE, 0, 80, 0, 24];
@@ -26,10 +22,6 @@ async fn within<T>(work: impl Future<Output = T>) -> T {
 
 async fn loopback_socket() -> UdpSocket {
     UdpSocket::bind("127.0.0.1:0").await.unwrap()
-}
-
-fn new_rtc() -> Rtc {
-    Rtc::builder().set_crypto_provider(crypto::provider()).build(Instant::now())
 }
 
 fn login(home: &tempfile::TempDir) -> Login {
@@ -49,32 +41,25 @@ impl Client {
 
     /// Starts a shell over WebRTC. With a forwarded port, the offer hides its address behind mDNS, as a browser does.
     async fn webrtc(login: Login, forwarded: Option<ForwardedPort>) -> Self {
-        let (mut rtc, socket) = (new_rtc(), loopback_socket().await);
-        let address = socket.local_addr().unwrap();
-        rtc.add_local_candidate(Candidate::host(address, Protocol::Udp).unwrap());
-        let mut changes = rtc.sdp_api();
-        changes.add_channel("terminal".into());
-        let (offer, pending) = changes.apply().unwrap();
+        let (pending, mut offer) =
+            Offer::new(Socket::advertised(loopback_socket().await).unwrap(), "terminal").unwrap();
         let is_candidate = |line: &str| line.starts_with("a=candidate");
-        let mut offer = offer.to_sdp_string();
         if forwarded.is_some() {
             offer = offer.replace(" 127.0.0.1 ", " 0f9d1c3e-5b7a-4c2d-9e8f-1a2b3c4d5e6f.local ");
             assert!(offer.lines().any(|line| is_candidate(line) && line.contains(".local")));
         }
 
         let expected_candidates = usize::from(forwarded.is_some());
-        let certificate = crypto::generate_certificate().unwrap();
-        let (guest, answer) =
-            Peer::answer(&offer, certificate, loopback_socket().await, None, forwarded).await.unwrap();
+        let certificate = data_channels::generate_certificate().unwrap();
+        let (guest, answer) = Peer::answer(&offer, certificate, Socket::bind(None).await.unwrap(), forwarded).unwrap();
         assert_eq!(answer.lines().filter(|line| is_candidate(line)).count(), expected_candidates);
         let mut transports = Transports::default();
         transports.add("failed", |_| async { Err("unreachable".into()) });
-        transports.add("webrtc", |channel| guest.run(channel));
+        transports.add("webrtc", |channel| guest.carry_messages(channel.sender, channel.receiver));
         tokio::spawn(async move { transports.serve(&login).await });
 
-        rtc.sdp_api().accept_answer(pending, SdpAnswer::from_sdp_string(&answer).unwrap()).unwrap();
         let (client, transport) = Channel::pair();
-        tokio::spawn(Peer { rtc, socket, address, forwarded: None }.run(transport));
+        tokio::spawn(pending.accept(&answer).unwrap().carry_messages(transport.sender, transport.receiver));
         client.sender.send(START.into()).await.unwrap();
         Self(client)
     }
@@ -131,7 +116,7 @@ async fn a_peer_that_hides_its_address_connects_through_a_forwarded_port() {
     let socket = loopback_socket().await;
     let address = socket.local_addr().unwrap();
     let ((sender, mut outgoing), (incoming, receiver)) = (mpsc::channel(64), mpsc::channel(64));
-    let port = ForwardedPort { address, sender, receiver };
+    let port = ForwardedPort::new(address, sender, receiver);
     tokio::spawn(async move {
         let mut buffer = [0; 1500];
         loop {
@@ -183,29 +168,6 @@ async fn only_a_visitor_with_the_secret_opens_a_shell_through_the_relay() {
 }
 
 #[tokio::test]
-async fn a_stun_server_adds_the_public_address_to_the_answer() {
-    let server = loopback_socket().await;
-    let server_address = server.local_addr().unwrap().to_string();
-    tokio::spawn(async move {
-        let mut request = [0; 20];
-        while let Ok((_, client)) = server.recv_from(&mut request).await {
-            // XOR-MAPPED-ADDRESS of 198.51.100.7:40000.
-            let attribute = [0, 0x20, 0, 8, 0, 1, 0xbd, 0x52, 0xe7, 0x21, 0xc0, 0x45];
-            server.send_to(&[&[1, 1, 0, 12], &request[4..], &attribute].concat(), client).await.unwrap();
-        }
-    });
-    let mut rtc = new_rtc();
-    let mut changes = rtc.sdp_api();
-    changes.add_channel("terminal".into());
-    let (offer, certificate) = (changes.apply().unwrap().0.to_sdp_string(), crypto::generate_certificate().unwrap());
-    let socket = loopback_socket().await;
-    let public = within(stun::public_address(&socket, &server_address)).await;
-    let (_, answer) = Peer::answer(&offer, certificate, socket, public, None).await.unwrap();
-    let candidates: Vec<_> = answer.lines().filter(|line| line.starts_with("a=candidate")).collect();
-    assert!(matches!(candidates[..], [only] if only.contains("198.51.100.7 40000 typ srflx")), "{answer}");
-}
-
-#[tokio::test]
 async fn output_stops_at_the_window_and_a_disconnect_hangs_up_the_shell() {
     let home = tempfile::tempdir().unwrap();
     let mut client = Client::direct(login(&home), &START);
@@ -228,7 +190,7 @@ async fn output_stops_at_the_window_and_a_disconnect_hangs_up_the_shell() {
 }
 
 #[tokio::test]
-async fn invalid_messages_and_offers_are_refused_with_their_cause() {
+async fn invalid_messages_are_refused_with_their_cause() {
     let home = tempfile::tempdir().unwrap();
     let error = async |mut client: Client| {
         let (_, last) = client.read(None).await;
@@ -241,43 +203,6 @@ async fn invalid_messages_and_offers_are_refused_with_their_cause() {
         client.send(message).await;
         assert!(error(client).await.contains("invalid message"));
     }
-
-    let mut rtc = new_rtc();
-    let mut changes = rtc.sdp_api();
-    changes.add_media(MediaKind::Audio, Direction::SendRecv, None, None, None);
-    let audio = changes.apply().unwrap().0.to_sdp_string();
-    for (offer, cause) in [("v=1", "not a valid session description"), (&audio, "only a data channel")] {
-        let certificate = crypto::generate_certificate().unwrap();
-        let result = Peer::answer(offer, certificate, loopback_socket().await, None, None).await;
-        assert!(result.err().unwrap().to_string().contains(cause));
-    }
-}
-
-#[tokio::test]
-async fn an_offer_opens_one_session_and_the_number_of_sessions_is_limited() {
-    let offer = |id: usize, close| Offer { reply_to: id.to_string(), close, ..Offer::default() };
-    let mut sessions = Sessions::default();
-    let mut ended = Vec::new();
-    for id in 0..MAX_SESSIONS {
-        assert_eq!(sessions.admit(&offer(id, false)), Admission::Open);
-        let (running, receiver) = oneshot::channel::<()>();
-        sessions.spawn(id.to_string(), async move {
-            let _running = running;
-            std::future::pending().await
-        });
-        ended.push(receiver);
-    }
-    assert!(
-        matches!(sessions.admit(&offer(100, false)), Admission::Refuse(reason) if reason.contains("already has 8"))
-    );
-    assert_eq!(sessions.admit(&offer(0, true)), Admission::Closed);
-    within(ended.remove(0)).await.unwrap_err();
-    // There is room again, but not for an offer that was served, refused or closed in advance.
-    assert_eq!(sessions.admit(&offer(101, true)), Admission::Closed);
-    for id in [0, 1, 100, 101] {
-        assert_eq!(sessions.admit(&offer(id, false)), Admission::Replay);
-    }
-    assert_eq!(sessions.admit(&offer(102, false)), Admission::Open);
 }
 
 #[test]
