@@ -54,7 +54,9 @@ impl Agent {
         let relays = self.link_relays()?;
         let forwarders = self.forward_loopback(relays.iter().chain(peer_relays).map(|relay| &**relay));
         let relay_ca_pem = self.config.link_relay_ca_pem.clone();
-        let endpoint = Endpoint::bind(key, links::Options { relays, relay_ca_pem, udp, ..Default::default() }).await?;
+        let discovery = self.config.link_discovery.clone();
+        let options = links::Options { relays, relay_ca_pem, discovery, udp, ..Default::default() };
+        let endpoint = Endpoint::bind(key, options).await?;
         Ok((endpoint, forwarders))
     }
 

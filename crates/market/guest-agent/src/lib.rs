@@ -4,7 +4,7 @@
 //!
 //! - `socialweb-guest-agent` logs in to the guest control plane, prints workload tokens, and runs a service that
 //!   reports the VM's address to the requester.
-//! - `dumbpipe` forwards links to a TCP port of the guest.
+//! - `dumbpipe` forwards links to a TCP port of the guest, and local connections to a link.
 //!
 //! The requester enables each further feature of the service with a file in `/etc/socialweb-guest-agent`.
 //! `docs/glossary.md` defines the terms.

@@ -31,6 +31,9 @@ pub struct BidderConfig {
     /// CA certificates of the link relays, in addition to the public roots.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub link_relay_ca_pem: Option<String>,
+    /// The pkarr server that resolves tickets which hold only a key.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub link_discovery: Option<atproto::Url>,
     /// The network settings for WebRTC.
     pub webrtc: WebRtcConfig,
 }
