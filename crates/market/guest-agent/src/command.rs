@@ -1,6 +1,6 @@
 //! The command lines of the programs that run in a rented VM. They are links to one executable.
 
-use crate::{Agent, dumbpipe, start_service};
+use crate::{Agent, dumbpipe, secrets, start_service};
 use clap::Parser;
 use runtime::{BoxError, Shutdown, TaskSet, logging};
 use std::io::{self, Write};
@@ -27,6 +27,8 @@ enum Command {
         /// An audience that the VM's requester has granted, such as api://NAME?actx=ID
         audience: String,
     },
+    /// Wait until the VM's secret files are written
+    WaitSecrets,
 }
 
 /// Runs a guest program if this process was started under its name, and returns its exit code.
@@ -35,8 +37,10 @@ pub fn run_if_invoked() -> Option<ExitCode> {
     let root = std::env::var_os(ROOT_VARIABLE).map_or_else(|| PathBuf::from("/"), PathBuf::from);
     let result = match program.file_name()?.to_str()? {
         "socialweb-guest-agent" => block_on("info", run(Command::parse(), &root)),
-        // Scripts parse the output of this program, so it logs only errors.
-        "dumbpipe" => block_on("error", dumbpipe::run(dumbpipe::Command::parse(), &root)),
+        // Scripts parse the output of this program, so it logs only errors and failed connections.
+        "dumbpipe" => {
+            block_on("error,links::dumbpipe=warn,guest_agent=warn", dumbpipe::run(dumbpipe::Command::parse(), &root))
+        }
         _ => return None,
     };
     Some(result.map_or_else(
@@ -73,6 +77,7 @@ async fn run(command: Command, root: &Path) -> Result<(), BoxError> {
             let token = with_timeout(agent.control_plane().token(&audience)).await??;
             Ok(writeln!(io::stdout(), "{}", token.expose())?)
         }
+        Command::WaitSecrets => Ok(secrets::wait_until_written(&agent).await?),
     }
 }
 

@@ -25,9 +25,22 @@ pub(crate) fn read_json<T: DeserializeOwned>(path: &Path) -> Result<T, BoxError>
 
 /// Replaces a file atomically. The file and any new directories are accessible only to their owner.
 pub(crate) fn write_with_parents(path: &Path, content: &[u8]) -> io::Result<()> {
-    let directory = parent(path)?;
-    DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
+    create_parents(path)?;
     AtomicFile::new(path).durability(Durability::None).write(content)
+}
+
+/// Waits until a file exists, even an empty one. Creates its directory if necessary.
+pub(crate) async fn wait_until_exists(path: PathBuf) -> io::Result<()> {
+    create_parents(&path)?;
+    let watch = FileWatch::new(path)?;
+    while !watch.path.try_exists()? {
+        watch.directory_changed().await?;
+    }
+    Ok(())
+}
+
+fn create_parents(path: &Path) -> io::Result<()> {
+    DirBuilder::new().recursive(true).mode(0o700).create(parent(path)?)
 }
 
 fn parent(path: &Path) -> io::Result<&Path> {
@@ -63,9 +76,13 @@ impl FileWatch {
                 Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
                 _ => {}
             }
-            // Any event in the directory leads to another read, so the events need no decoding.
-            let discard_events = |inotify: &OwnedFd| Ok(rustix::io::read(inotify, &mut [0; 4096])?);
-            self.inotify.async_io(Interest::READABLE, discard_events).await?;
+            self.directory_changed().await?;
         }
+    }
+
+    /// Any event in the directory leads to another read, so the events need no decoding.
+    async fn directory_changed(&self) -> io::Result<()> {
+        let discard_events = |inotify: &OwnedFd| Ok(rustix::io::read(inotify, &mut [0; 4096])?);
+        self.inotify.async_io(Interest::READABLE, discard_events).await.map(drop)
     }
 }

@@ -1,20 +1,22 @@
 //! Obtains the VM's secret files from the requester, and reports when they are written.
 //!
-//! The agent calls the requester over a link. If that fails and the requester has allowed it, the agent publishes a
-//! key, and the requester publishes the secrets sealed to it.
+//! The agent calls the requester over a link, or leaves the call to a script in the user data. If the call fails and the
+//! requester has allowed it, the agent publishes a key, and the requester publishes the secrets sealed to it.
 
 use crate::{Agent, files};
 use bytes::Bytes;
 use durable_files::{AtomicFile, Durability};
 use http::{Request, header};
 use links::{Endpoint, SecretKey, Ticket};
-use market_protocol::guest_secrets::{CONFIG_FILE_NAME, Config, GET_SECRETS_PATH, READY_PATH};
+use market_protocol::guest_secrets::{
+    CONFIG_FILE_NAME, Config, FALLBACK_SEALED, GET_SECRETS_PATH, READY_PATH, REQUEST_PATH,
+};
 use market_protocol::records::guest::{PublicKey, Secrets, SecretsApplied, SecretsRequested, SecretsSource};
 use market_protocol::sealing::Identity;
 use runtime::{Backoff, BackoffOptions, BoxError};
 use serde::Deserialize;
 use serde_json::Value;
-use std::fs::DirBuilder;
+use std::fs::{self, DirBuilder};
 use std::io;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Component, Path};
@@ -37,31 +39,49 @@ struct SecretFile {
 
 /// Writes the secrets once per boot, so that a restart of the agent keeps the changes that users have made to them.
 pub(crate) async fn run(agent: Agent, config: Config) -> Result<(), BoxError> {
-    let report: SecretsApplied = match files::read_json(&agent.path(READY_PATH)) {
-        Ok(report) => report,
+    if config.relies_on_script() {
+        tokio::select! {
+            written = wait_until_written(&agent) => written?,
+            requested = files::wait_until_exists(agent.path(REQUEST_PATH)), if config.allows_sealed() => requested?,
+        }
+    }
+    let report = match fs::read_to_string(agent.path(READY_PATH)) {
+        Ok(text) => parse_ready_file(&text),
         Err(_) => {
             let Some((via, secrets)) = obtain(&agent, &config).await? else {
                 tracing::warn!("{CONFIG_FILE_NAME} names no source of secrets that this agent supports");
                 return Ok(());
             };
             write_with_retries(&agent, &secrets).await;
-            let report = SecretsApplied { via, count: secrets.len().try_into().ok() };
-            files::write_with_parents(&agent.path(READY_PATH), &serde_json::to_vec(&report)?)?;
-            tracing::info!(count = secrets.len(), ?via, "wrote the VM's secrets");
-            report
+            let source = if via == SecretsSource::Sealed { FALLBACK_SEALED } else { "getSecrets" };
+            files::write_with_parents(&agent.path(READY_PATH), format!("{source} {}\n", secrets.len()).as_bytes())?;
+            tracing::info!(count = secrets.len(), source, "wrote the VM's secrets");
+            SecretsApplied { via, count: secrets.len().try_into().ok() }
         }
     };
     Ok(agent.control_plane().publish(&report).await?)
 }
 
+/// Waits until the agent or the requester's script has written the secrets.
+pub(crate) async fn wait_until_written(agent: &Agent) -> io::Result<()> {
+    files::wait_until_exists(agent.path(READY_PATH)).await
+}
+
+/// Reads the content of [`READY_PATH`]. A requester's script may leave out the number, or both fields.
+fn parse_ready_file(text: &str) -> SecretsApplied {
+    let mut fields = text.split_whitespace();
+    let via = if fields.next() == Some(FALLBACK_SEALED) { SecretsSource::Sealed } else { SecretsSource::GetSecrets };
+    SecretsApplied { via, count: fields.next().and_then(|count| count.parse().ok()) }
+}
+
 async fn obtain(agent: &Agent, config: &Config) -> Result<Option<(SecretsSource, Vec<SecretFile>)>, BoxError> {
     if let Some(ticket) = &config.ticket {
-        let deadline = if config.sealed_fallback { FALLBACK_DELAY } else { Duration::MAX };
+        let deadline = if config.allows_sealed() { FALLBACK_DELAY } else { Duration::MAX };
         if let Ok(secrets) = timeout(deadline, fetch(agent, config, ticket.parse()?)).await {
             return Ok(Some((SecretsSource::GetSecrets, secrets?)));
         }
     }
-    if !config.sealed_fallback {
+    if !config.allows_sealed() {
         return Ok(None);
     }
     Ok(Some((SecretsSource::Sealed, request_sealed(agent).await?)))
@@ -148,7 +168,6 @@ fn write(root: &Path, secret: &SecretFile) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::fs;
     use std::os::unix::fs::PermissionsExt;
 
     fn secret(path: &str, mode: Option<&str>) -> SecretFile {
