@@ -3,6 +3,7 @@
 use crate::files::{self, FileWatch};
 use crate::{Agent, ControlPlaneError};
 use http::StatusCode;
+use links::Ticket;
 use market_protocol::RecordType;
 use market_protocol::bidder::guest::ADDRESS_PATH;
 use market_protocol::records::OnNetwork;
@@ -41,7 +42,7 @@ pub(crate) async fn report_address(agent: Agent) -> Result<(), BoxError> {
     let mut file = FileWatch::new(agent.path(ADDRESS_PATH))?;
     loop {
         let content = String::from_utf8_lossy(file.next().await?);
-        let address = content.lines().next().unwrap_or_default().trim().to_owned();
+        let address = without_ip_addresses(content.lines().next().unwrap_or_default().trim());
         let record = OnNetwork { address, kind: Some("iroh".into()), tag: None };
         if let Err(error) = record.validate() {
             tracing::warn!(%error, "{ADDRESS_PATH} must hold one line of the form iroh://TICKET");
@@ -57,5 +58,33 @@ pub(crate) async fn report_address(agent: Agent) -> Result<(), BoxError> {
                 return Ok(());
             }
         }
+    }
+}
+
+/// Removes the IP addresses from a ticket that also names a link relay. The original `dumbpipe` prints those of the VM
+/// and its host, and a report is public.
+fn without_ip_addresses(address: &str) -> String {
+    match address.parse::<Ticket>() {
+        Ok(ticket) if ticket.relays().next().is_some() => {
+            format!("iroh://{}", Ticket::new(ticket.id(), ticket.relays().cloned()))
+        }
+        _ => address.to_owned(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use data_encoding::BASE32_NOPAD;
+
+    #[test]
+    fn a_report_holds_no_ip_address() {
+        let (id, relay) = (links::SecretKey::from_bytes(&[7; 32]).public(), "https://relay.test/");
+        // The format's version, the key, and two addresses: a relay's URL, and 192.0.2.7 with port 22.
+        let (relay_header, ip_address) = ([2, 0, relay.len() as u8], [1, 0, 192, 0, 2, 7, 22]);
+        let bytes = [&[0][..], id.as_bytes(), &relay_header, relay.as_bytes(), &ip_address].concat();
+        let full = format!("iroh://endpoint{}", BASE32_NOPAD.encode(&bytes).to_lowercase());
+        assert!(format!("{:?}", full.parse::<Ticket>().unwrap()).contains("192.0.2.7:22"));
+        assert_eq!(without_ip_addresses(&full), format!("iroh://{}", Ticket::new(id, [relay.parse().unwrap()])));
     }
 }
