@@ -75,7 +75,10 @@ impl EmbeddedRequester {
         options.ticket = (!endpoint.options().relays.is_empty()).then(|| endpoint.ticket().to_string());
         options.relay_ca_pem.clone_from(&endpoint.options().relay_ca_pem);
         let rentals = Rentals::start(contracts, vault, options, tasks).await.context("cannot load the rentals")?;
-        endpoint.serve(links::http::ALPN, links::http::server(rentals.guest_api()));
+        // A guest on another implementation's bidder has only the `dumbpipe` program.
+        for alpn in [links::http::ALPN, links::dumbpipe::ALPN] {
+            endpoint.serve(alpn, links::http::server(rentals.guest_api()));
+        }
         Ok(Self { rentals, endpoint })
     }
 }

@@ -14,7 +14,7 @@ use market_protocol::RecordType;
 use market_protocol::bidder::guest::{BIDDER_CONFIG_PATH, CONFIG_DIRECTORY};
 use market_protocol::cloud_config::CloudConfig;
 use market_protocol::guest_events::Topic;
-use market_protocol::guest_secrets::{CONFIG_FILE_NAME, Config, GET_SECRETS_PATH, READY_PATH};
+use market_protocol::guest_secrets::{CONFIG_FILE_NAME, Config, FALLBACK_SEALED, GET_SECRETS_PATH, READY_PATH};
 use market_protocol::records::guest::{Secrets, SecretsApplied, SecretsRequested};
 use market_protocol::requester::Spec;
 use serde_json::json;
@@ -95,6 +95,10 @@ impl Delivery {
                  allow sealed secrets",
             ));
         }
+        if config.sealed_fallback {
+            config.fallback = FALLBACK_SEALED.into();
+        }
+        config.get_secrets = config.url.is_some() || config.ticket.is_some();
         Ok(Self(config))
     }
 
@@ -104,7 +108,7 @@ impl Delivery {
         if request.user_data.is_some() {
             user_data.prepend_command(&["sh", "-c", &format!("until [ -e {READY_PATH} ]; do sleep 0.2; done")]);
         }
-        if self.0.url.is_some() {
+        if self.0.get_secrets {
             // Only this program's bidder writes `linkRelays`, and only its agent is known to read the configuration.
             let command = format!(
                 "grep -qs linkRelays {BIDDER_CONFIG_PATH} || systemd-run --no-block /bin/sh {FETCH_SCRIPT_PATH}"
@@ -170,6 +174,26 @@ mod tests {
         let files = [file("/a", None, &"x".repeat(MAX_BYTES - overhead))];
         SecretFile::validate_all(&files).unwrap();
         sealing::seal_json(&sealing::Identity::generate().recipient(), &files, Secrets::MAX_CIPHERTEXT_BYTES).unwrap();
+    }
+
+    #[test]
+    fn another_implementations_agent_can_select_the_path() {
+        let relay = "https://relay.test".parse().unwrap();
+        let ticket = links::Ticket::new(links::SecretKey::generate().public(), [relay]).to_string();
+        for (ticket, sealed_secrets, expected) in [
+            (Some(&ticket), false, json!([null, true])),
+            (Some(&ticket), true, json!(["sealed", true])),
+            (None, true, json!(["sealed", false])),
+        ] {
+            let options = Options { ticket: ticket.cloned(), ..Options::default() };
+            let (request, mut user_data) = (Request { sealed_secrets, ..Request::default() }, CloudConfig::default());
+            let delivery = Delivery::new(&options, &"did:plc:a".parse().unwrap(), "vm-1", &request).unwrap();
+            delivery.extend_user_data(&request, &mut user_data);
+            let file = user_data.file("/etc/socialweb-guest-agent/secrets.json").unwrap();
+            let file: serde_json::Value = serde_json::from_str(file).unwrap();
+            assert_eq!(json!([file["fallback"], file["getSecrets"]]), expected);
+            assert_eq!(user_data.has_file(FETCH_SCRIPT_PATH), ticket.is_some());
+        }
     }
 
     #[test]

@@ -1,10 +1,11 @@
 #!/bin/sh
-# Fetches this VM's secret files from its renter's public URL, and reports them to the VM's host. It replaces
-# socialweb-computer's guest agent on other hosts, and needs only curl, jq and the host's guest-login.sh.
+# Fetches this VM's secret files from its renter, and reports them to the VM's host. It replaces
+# socialweb-computer's guest agent on other hosts, and needs only curl, jq, dumbpipe and the host's guest-login.sh.
 set -eu
 root=${SOCIALWEB_GUEST_ROOT:-}
 config=$root/etc/socialweb-guest-agent
 ready=$root/run/socialweb-guest-agent/secrets.ready
+socket=$root/run/socialweb-guest-agent/secrets.sock
 
 # Usage: call AUDIENCE CURL_ARGUMENT... The token is passed on standard input, where other users cannot see it.
 call() {
@@ -13,12 +14,41 @@ call() {
     printf 'Authorization: Bearer %s\n' "$token" | curl --fail --silent --show-error --max-time 30 --header @- "$@"
 }
 
+setting() {
+    jq -r ".$1 // empty" "$config/secrets.json"
+}
+
+# Calls getSecrets at the renter's public URL, or else through its ticket.
+fetch() {
+    if [ -n "$(setting url)" ]; then
+        call "$(setting audience)" --output "$files" "$(setting url)"
+        return
+    fi
+    (umask 077; exec dumbpipe connect-unix --socket-path "$socket" "$(setting ticket)" > /dev/null) &
+    link=$!
+    for _ in $(seq 150); do
+        if [ -S "$socket" ] || ! kill -0 "$link" 2> /dev/null; then break; fi
+        sleep 0.2
+    done
+    status=0
+    call "$(setting audience)" --output "$files" --unix-socket "$socket" \
+        "http://localhost/xrpc/com.publicdomainrelay.temp.compute.secrets.getSecrets/$(setting contract)" || status=$?
+    kill "$link" 2> /dev/null || true
+    wait "$link" || true
+    rm -f "$socket"
+    return $status
+}
+
 mkdir -p "${ready%/*}"
 files=$(mktemp "$ready.XXXXXX")
 trap 'rm -f "$files"' EXIT
-until call "$(jq -r .audience "$config/secrets.json")" --output "$files" "$(jq -r .url "$config/secrets.json")"; do
-    # The host's own agent may have received a sealed copy.
-    [ ! -e "$ready" ] || exit 0
+fallback_time=$(($(date +%s) + 90))
+until fetch; do
+    if [ "$(setting fallback)" = sealed ] && [ "$(date +%s)" -ge $fallback_time ]; then
+        # The host's own agent now asks for a sealed copy.
+        : > "${ready%/*}/secrets.request"
+        exit 0
+    fi
     sleep 2
 done
 
@@ -31,7 +61,8 @@ for index in $(seq 0 $((count - 1))); do
     chmod "$(jq -r ".[$index].mode // \"0600\"" "$files")" "$temporary"
     mv -T "$temporary" "$path"
 done
-: > "$ready"
+echo "getSecrets $count" > "$ready.new"
+mv "$ready.new" "$ready"
 
 report=$(jq -c --argjson count "$count" '{
     acceptUri: .accept.uri,
