@@ -9,26 +9,11 @@ use market_protocol::cloud_config::CloudConfig;
 /// sshd reads both files by default.
 const AUTHORIZED_KEYS_PATHS: [&str; 2] = ["/root/.ssh/authorized_keys", "/root/.ssh/authorized_keys2"];
 
-const START_TRANSPORT: [&str; 4] = ["systemctl", "start", "--no-block", "iroh.service"];
+/// The transport's script waits for this file. systemd loads a new unit on demand, so a slow `daemon-reload` is not
+/// needed.
+const START_TRANSPORT: &str = ": > /var/lib/iroh-ssh.enabled; systemctl start --no-block iroh.service";
 
-/// The key is kept, because a bidder publishes only the first address.
-const TRANSPORT_SCRIPT: &str = r#"#!/bin/sh
-set -eu
-key=/var/lib/iroh/secret
-if [ ! -s "$key" ]; then
-  mkdir -p /var/lib/iroh
-  (umask 077; od -An -v -N32 -tx1 /dev/urandom | tr -d ' \n' > "$key.new")
-  mv "$key.new" "$key"
-fi
-IROH_SECRET=$(cat "$key") dumbpipe listen-tcp --host 127.0.0.1:22 2>&1 | while read -r line; do
-  case $line in
-    "dumbpipe connect-tcp "*)
-      echo "iroh://${line##* }" > /run/guest-fqdn.new
-      mv /run/guest-fqdn.new /run/guest-fqdn ;;
-    *) echo "$line" ;;
-  esac
-done
-"#;
+const TRANSPORT_SCRIPT: &str = include_str!("user_data/iroh-ssh.sh");
 
 const TRANSPORT_UNIT: &str = "[Unit]
 Description=SSH over iroh
@@ -56,11 +41,10 @@ pub(crate) fn render(request: &Request, public_key: &str) -> Result<CloudConfig>
     config.add_file("/usr/local/lib/iroh-ssh.sh", 0o755, TRANSPORT_SCRIPT);
     config.add_file("/etc/systemd/system/iroh.service", 0o644, TRANSPORT_UNIT);
     crate::terminal::configure(request, &mut config);
-    // systemd loads a new unit on demand, so a slow `daemon-reload` is not needed.
-    config.append_command(&START_TRANSPORT);
+    config.append_command(&["eval", START_TRANSPORT]);
     if request.user_data.is_some() {
         // cloud-init joins all commands into one shell script, which the user's `exit` or `set -e` can end early.
-        config.prepend_command(&["trap", &START_TRANSPORT.join(" "), "EXIT"]);
+        config.prepend_command(&["trap", START_TRANSPORT, "EXIT"]);
     }
     Ok(config)
 }
@@ -68,6 +52,48 @@ pub(crate) fn render(request: &Request, public_key: &str) -> Result<CloudConfig>
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::fs;
+    use std::os::unix::fs::PermissionsExt;
+    use std::process::Command;
+
+    /// Runs the transport's script with a `dumbpipe` that prints `output`, on a host that has a reporter unit. The
+    /// user's commands end at the script's first `sleep`. Returns the programs that ran, and the published address.
+    fn run_transport(output: &str) -> (String, Option<String>) {
+        let root = tempfile::tempdir().unwrap();
+        let path = |path: &str| root.path().join(path);
+        for directory in ["bin", "run", "var/lib", "etc/systemd/system"] {
+            fs::create_dir_all(path(directory)).unwrap();
+        }
+        fs::write(path("etc/systemd/system/guest-onnetwork.service"), "").unwrap();
+        let print = format!("printf '{output}' >&2");
+        for (name, body) in [("dumbpipe", print.as_str()), ("sleep", ": > var/lib/iroh-ssh.enabled"), ("systemctl", "")]
+        {
+            let program = path(&format!("bin/{name}"));
+            fs::write(&program, format!("#!/bin/sh\necho {name} \"$@\" >> calls\n{body}\n")).unwrap();
+            fs::set_permissions(program, fs::Permissions::from_mode(0o755)).unwrap();
+        }
+        let mut shell = Command::new("sh");
+        shell.args(["-c", TRANSPORT_SCRIPT]).current_dir(&root).env("SOCIALWEB_GUEST_ROOT", root.path());
+        shell.env("PATH", format!("{}:/usr/bin:/bin", path("bin").display())).output().unwrap();
+        (fs::read_to_string(path("calls")).unwrap(), fs::read_to_string(path("run/guest-fqdn")).ok())
+    }
+
+    const TICKETS: &str = "dumbpipe connect-tcp withaddresses\nor:\ndumbpipe connect-tcp short\n";
+
+    #[test]
+    fn only_a_ticket_with_a_relay_and_without_addresses_is_published() {
+        assert_eq!(run_transport(TICKETS).1.as_deref(), Some("iroh://short\n"));
+        assert_eq!(run_transport(&format!("Warning: Failed to connect to the home relay\n{TICKETS}")).1, None);
+    }
+
+    #[test]
+    fn another_hosts_reporter_runs_after_the_users_commands() {
+        let expected = "sleep 0.2\ndumbpipe listen-tcp -v --host 127.0.0.1:22\n\
+                        systemctl restart --no-block guest-onnetwork.service\n";
+        assert_eq!(run_transport(TICKETS).0, expected);
+        let user_data = render(&Request::new("web"), "key").unwrap().render();
+        assert!(user_data.contains(": > /var/lib/iroh-ssh.enabled") && !user_data.contains("guest-onnetwork.service"));
+    }
 
     #[test]
     fn the_users_own_keys_and_commands_are_kept() {
@@ -79,7 +105,7 @@ mod tests {
         let config = render(&request, "key").unwrap();
         assert_eq!(AUTHORIZED_KEYS_PATHS.map(|path| config.file(path)), [Some("own"), Some("key\n")]);
         let text = config.render();
-        let positions = [text.find("EXIT"), text.find("mine"), text.rfind("--no-block")].map(Option::unwrap);
+        let positions = [text.find("EXIT"), text.find("mine"), text.rfind("systemctl start")].map(Option::unwrap);
         assert!(positions.is_sorted(), "{text}");
     }
 }
