@@ -75,7 +75,7 @@ pub(crate) struct VmFlags {
     /// The manifest of an image to boot instead of the bidder's own, and its SHA-256 digest
     #[arg(long, value_name = "URL#SHA256", value_parser = parse_image)]
     pub(crate) image: Option<rental::Image>,
-    /// A cloud-config file. It is published, so it must not contain secrets
+    /// A cloud-config file. It is published permanently, so it must not contain secrets
     #[arg(long, value_name = "FILE")]
     pub(crate) user_data: Option<PathBuf>,
     /// A file with OpenSSH public keys that may also log in as root

@@ -82,6 +82,9 @@ async fn rent(
 ) -> Result<ExitCode> {
     let guest_paths = guest::apply(&mut flags, Some(&mut vm)).await?;
     let plan = Plan::new(&vm, flags.account.is_some()).map_err(refused)?;
+    if vm.user_data.is_some() && !quiet {
+        stdio::note("warning: --user-data is public, and copies outlast the rental; pass private files with --secrets");
+    }
     if vm.dry_run {
         return plan.print(output).map(|()| ExitCode::SUCCESS);
     }

@@ -118,6 +118,8 @@ fn a_gateway_rents_vms_for_commands_and_for_openssh() -> Result<()> {
 
     fs::write(home.join("bad.yaml"), "#cloud-config\nruncmd: 5\n")?;
     requests.expect_exit("--user-data bad.yaml", 2, "runcmd must be a list")?;
+    fs::write(home.join("good.yaml"), "#cloud-config\nruncmd: [date]\n")?;
+    requests.expect_exit("--user-data good.yaml --dry-run", 0, "copies outlast the rental")?;
     fs::write(home.join("bad.json"), r#"[{"path": "relative", "value": "x"}]"#)?;
     requests.expect_exit("--secrets bad.json", 2, "must be absolute")?;
     requests.expect_exit("ssh missing", 1, "you have no VM named missing")?;
