@@ -14,12 +14,14 @@ mod host;
 mod identity;
 mod local_repository;
 mod ports;
+mod public;
 
-pub use config::Config;
+pub use config::{Config, Options};
 pub use control_plane::OperatorAction;
 pub use guest_image::{GuestImageConfig, manifest_version};
 pub use identity::{Account, IdentityConfig};
 pub use local_repository::{LocalRepository, LocalRepositoryConfig};
+pub use public::PublicConfig;
 
 use crate::addresses::address_from_guest;
 use crate::files::{self, private_directory};
@@ -31,6 +33,7 @@ use control_plane::ControlPlane;
 use host::Host;
 use identity::Identity;
 use ports::Ports;
+use public::Public;
 use runtime::{Shutdown, TaskSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -41,19 +44,26 @@ use vault::Vault;
 ///
 /// `parent` is the Component that represents the bidder in a MarketNetwork.
 pub async fn run(config: &Config, parent: Option<ComponentHandle>) -> Result<()> {
+    run_with(config, &Options::default(), parent).await
+}
+
+/// Like [`run`], with optional settings.
+pub async fn run_with(config: &Config, options: &Options, parent: Option<ComponentHandle>) -> Result<()> {
     config.validate()?;
+    options.validate(config)?;
     let shutdown = Shutdown::new();
     shutdown.trigger_on_signals().context("cannot handle signals")?;
     let mut tasks = TaskSet::new(shutdown.clone());
-    let Some(started) = shutdown.unless_triggered(Box::pin(start(config, parent, &mut tasks))).await else {
+    let Some(started) = shutdown.unless_triggered(Box::pin(start(config, options, parent, &mut tasks))).await else {
         return Ok(());
     };
-    let Connections { endpoint, local_repository, relay_client, vault_guard: _vault_guard } = started?;
+    let Connections { endpoint, local_repository, relay_client, public_relay_client, vault_guard: _vault_guard } =
+        started?;
     socket_handover::notify_ready();
     crate::tasks::spawn_heap_trimming(&mut tasks);
     let result = tasks.join(SHUTDOWN_TIMEOUT).await.context("the bidder stopped");
     endpoint.close().await;
-    drop((relay_client, local_repository));
+    drop((public_relay_client, relay_client, local_repository));
     tracing::info!("the bidder has stopped; its VMs keep running, and the next start adopts them");
     result
 }
@@ -63,10 +73,16 @@ struct Connections {
     endpoint: links::Endpoint,
     local_repository: Option<atproto_server::LocalNetwork>,
     relay_client: Option<ingress_relay::Client>,
+    public_relay_client: Option<ingress_relay::Client>,
     vault_guard: super::vaults::VaultGuard,
 }
 
-async fn start(config: &Config, parent: Option<ComponentHandle>, tasks: &mut TaskSet) -> Result<Connections> {
+async fn start(
+    config: &Config,
+    options: &Options,
+    parent: Option<ComponentHandle>,
+    tasks: &mut TaskSet,
+) -> Result<Connections> {
     let (state_dir, key_file, selection) = (&config.state_dir, config.key_file.as_deref(), config.vault_selection());
     private_directory(state_dir)?;
     let mut ports = Ports::load_or_create(state_dir)?;
@@ -80,12 +96,19 @@ async fn start(config: &Config, parent: Option<ComponentHandle>, tasks: &mut Tas
     if let Account::Local(LocalRepositoryConfig { relay: Some(relay), .. }) = &config.identity.account {
         application.add_relay_exposure(names::REPOSITORY_PUBLIC, names::REPOSITORY, relay);
     }
+    if let Some(PublicConfig::Relay(relay)) = &options.public {
+        application.add_relay_exposure(public::EXPOSURE, names::BIDDER, relay);
+    }
     application.attach(client.clone(), tasks).await;
     let component = application.component(names::BIDDER).context("the MarketBidder has no bidder Component")?;
     let vault = component.vault(vault);
     vaults.report_health(&application, tasks);
     vaults.spawn_controller(&client, "bidder", tasks);
 
+    let mut public = match &options.public {
+        Some(public) => Some(Public::open(public, &*vault, &mut ports.public).await?),
+        None => None,
+    };
     let Identity { resolver, repository, handle, sign_in, local_repository, relay_client } =
         Identity::open(&config.identity, &client, store, &vault, &mut ports.repository).await?;
     let Host { provider, check_host, general_vms, has_vms } = Host::open(config, tasks).await?;
@@ -97,10 +120,17 @@ async fn start(config: &Config, parent: Option<ComponentHandle>, tasks: &mut Tas
     if let Some(client) = &relay_client {
         application.report_address(names::REPOSITORY_PUBLIC, atproto::http::origin(client.url()));
     }
-    let connections = Connections { endpoint: endpoint.clone(), local_repository, relay_client, vault_guard };
+    let public_relay_client = public.as_mut().and_then(|public| public.relay_client.take());
+    if let Some(client) = &public_relay_client {
+        application.report_address(public::EXPOSURE, atproto::http::origin(client.url()));
+    }
+    let connections =
+        Connections { endpoint: endpoint.clone(), local_repository, relay_client, public_relay_client, vault_guard };
     let guest_url = format!("http://{}", address_from_guest(guest_listener.local_addr()?));
     let mut bidder_options = component::options(&component.spec(), guest_url)?;
     bidder_options.handle = handle;
+    bidder_options.public_url = public.as_ref().map(|public| public.url.clone());
+    bidder_options.public_relay_status = connections.public_relay_client.as_ref().map(ingress_relay::Client::status);
     bidder_options.webrtc_address = config.webrtc_address;
     bidder_options.relays.clone_from(&config.relays);
     bidder_options.jetstreams.clone_from(&config.jetstreams);
@@ -129,6 +159,9 @@ async fn start(config: &Config, parent: Option<ComponentHandle>, tasks: &mut Tas
         general_vms: Some(general_vms),
     };
     let bidder = Bidder::start(dependencies, bidder_options, tasks).await.context("cannot start the bidder")?;
+    if let Some(public) = public {
+        bidder.serve_public(public.listener, tasks);
+    }
     component::connect(&component, &bidder, tasks);
     application.finish_startup();
     control_plane.serve(api_listener, bidder, application, tasks);

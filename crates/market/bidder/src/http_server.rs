@@ -1,6 +1,6 @@
-//! Serves short HTTP/1.1 exchanges to untrusted local clients.
+//! Serves short HTTP/1.1 exchanges to untrusted clients.
 //!
-//! All VMs connect from the same address, so connections cannot be limited per client. At the total limit, the server
+//! All VMs connect from one address, as do all visitors behind a proxy, so connections cannot be limited per client. At the total limit, the server
 //! closes its oldest connection. A VM therefore cannot lock out the others by holding connections open. A handler that
 //! upgrades a connection must limit it by itself.
 

@@ -33,6 +33,11 @@ pub struct Options {
     pub suspended: Option<bool>,
     /// The host's address on which VMs get UDP ports for WebRTC. Without it, they can only connect outward.
     pub webrtc_address: Option<std::net::Ipv4Addr>,
+    /// The URL at which other hosts reach [`Bidder::serve_public`](crate::Bidder::serve_public). The issuer of workload
+    /// tokens is below it. Without it, the bidder declines user data whose requester needs HTTP to verify a token.
+    pub public_url: Option<Url>,
+    /// The connection to the ingress relay that serves `public_url`, if one does.
+    pub public_relay_status: Option<tokio::sync::watch::Receiver<ingress_relay::Status>>,
 }
 
 impl Options {
@@ -48,6 +53,8 @@ impl Options {
             jetstreams: Vec::new(),
             suspended: None,
             webrtc_address: None,
+            public_url: None,
+            public_relay_status: None,
         }
     }
 

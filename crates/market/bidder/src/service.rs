@@ -3,13 +3,16 @@
 use crate::guest_api::{self, GuestApi};
 use crate::guests::Guests;
 use crate::monitor::Monitor;
+use crate::user_data::PublicIssuer;
 use crate::vms::Vms;
 use crate::{Dependencies, IDENTITY_NAME, Options, Phase, Status, http_server, offering};
+use axum::Router;
 use market::{Bids, DriverOptions, Kind, Network, Object, Repository, Table, TokenIssuer};
 use market_protocol::records::{Policy, Resources, TerminationReason, WorkloadIdentity};
 use market_protocol::{Result, bidder};
 use runtime::{BackoffOptions, TaskPolicy, TaskSet};
 use std::sync::Arc;
+use tokio::net::TcpListener;
 use tokio::sync::{Mutex, Notify, watch};
 
 /// A running bidder.
@@ -25,6 +28,8 @@ pub struct Bidder {
     /// Held while the status or the bidding options change.
     update_lock: Mutex<()>,
     identities: Table<Status>,
+    /// The routes of the public URL.
+    public_routes: Router,
 }
 
 impl Bidder {
@@ -67,10 +72,13 @@ impl Bidder {
             guest_url: options.guest_url.clone(),
             link_relays: endpoint.options().relays.clone(),
             relay_ca_pem: endpoint.options().relay_ca_pem.clone(),
+            link_discovery: endpoint.options().discovery.clone(),
+            issuer: PublicIssuer::of(&options),
         });
-        // The issuer of the VMs' tokens needs a URL, but the bidder has no public HTTP address. Build the URL from the
-        // public key of its link endpoint.
-        let public_url = format!("iroh://{}", endpoint.id());
+        // The issuer of the VMs' tokens needs a URL. Without a public one, it is named after the link endpoint, at which
+        // this program's requesters fetch the keys.
+        let link_url = || format!("iroh://{}", endpoint.id());
+        let public_url = options.public_url.as_ref().map_or_else(link_url, atproto::http::origin);
         let issuer_uri = WorkloadIdentity::new(repository.did(), &public_url).issuer_uri;
         let mut bid_options = bidder::Options::new(options.capacity, public_url);
         bid_options.policy = options.policy.clone();
@@ -90,14 +98,25 @@ impl Bidder {
         });
         let guest_routes =
             GuestApi { bids: bids.clone(), vms: vms.clone(), issuer, subscriptions, forwarded_ports }.into_router();
-        http_server::spawn(tasks, "guest control plane", guest_listener, guest_routes.merge(issuer_routes));
+        http_server::spawn(tasks, "guest control plane", guest_listener, guest_routes.merge(issuer_routes.clone()));
+        let public_routes = issuer_routes;
         Monitor { bids: bids.clone(), vms, objects: Table::new(client, Kind::ComputeVm) }.spawn(tasks);
         bids.start(tasks);
 
         let status = watch::Sender::new(status);
         let update_lock = Mutex::new(());
         let republish = Notify::new();
-        let bidder = Arc::new(Self { bids, repository, endpoint, options, republish, status, update_lock, identities });
+        let bidder = Arc::new(Self {
+            bids,
+            repository,
+            endpoint,
+            options,
+            republish,
+            status,
+            update_lock,
+            identities,
+            public_routes,
+        });
         if let Some(sign_in) = sign_in {
             sign_in.spawn(bidder.clone(), tasks);
         }
@@ -106,6 +125,11 @@ impl Bidder {
             offering::run(task_bidder.clone(), shutdown.clone())
         });
         Ok(bidder)
+    }
+
+    /// Serves the requests for [`Options::public_url`] over plain HTTP, until the shutdown.
+    pub fn serve_public(&self, listener: TcpListener, tasks: &mut TaskSet) {
+        http_server::spawn(tasks, "public URL", listener, self.public_routes.clone());
     }
 
     /// Returns the driver that stores the bids.

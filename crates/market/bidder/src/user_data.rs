@@ -4,8 +4,11 @@
 //! here. All of the programs are symbolic links to the bidder's own executable, which the guest mounts from a read-only
 //! drive.
 
+mod requirements;
 #[cfg(test)]
 mod tests;
+
+pub(crate) use requirements::PublicIssuer;
 
 use atproto::Secret;
 use compute_api::vm::{MAX_USER_DATA_BYTES, TOOLS_PROGRAM};
@@ -13,22 +16,23 @@ use market_protocol::bidder::guest::{BIDDER_CONFIG_PATH, BIND_SECRET_PATH, Bidde
 use market_protocol::cloud_config::CloudConfig;
 use market_protocol::records::{Accept, Vm, WorkloadIdentity};
 use market_protocol::{Record, RecordType, StrongRef};
+use requirements::{PEER_NODE_CONFIG_PATH, Requirements};
 use serde_json::json;
 
-/// An empty file in this directory asks for the program of the same name.
-const GUEST_TOOLS_DIRECTORY: &str = "/etc/socialweb-computer/guest-tools/";
-const GUEST_TOOLS: [&str; 1] = ["socialweb-computer"];
-/// The prefixes of the files that ask for a program that this bidder does not have, and that program.
-const UNSUPPORTED_FILES: [(&str, &str); 2] =
-    [("/etc/systemd/system/guest-tunnel-", "opentunnel"), ("/etc/socialweb-guest-agent/agent.json", "atirc")];
 /// Every guest image has these packages. Listing one would only make cloud-init download the package index.
-const PREINSTALLED_PACKAGES: [&str; 5] = ["bash", "ca-certificates", "curl", "jq", "openssh-server"];
+const PREINSTALLED_PACKAGES: [&str; 6] = ["bash", "ca-certificates", "curl", "iptables", "jq", "openssh-server"];
 /// More than the size of the additions, apart from the copy of the request in `accept.json`.
 const ADDITIONS_BYTES: usize = 128 << 10;
 const MAX_HOSTNAME_BYTES: usize = 63;
 
+/// Other implementations configure their nodes with the resolver that their own hosts provide.
+const PEER_RESOLVER: &str = "nameserver 172.30.0.1";
+const OWN_RESOLVER: &str = "nameserver 10.0.2.3";
+
 const SETUP_SCRIPT_PATH: &str = "/usr/local/bin/setup-guest-binaries.sh";
 const AGENT_UNIT: &str = "socialweb-guest-agent.service";
+/// Becomes active when the secrets are written. The units of other implementations are ordered after it.
+const SECRETS_UNIT: &str = "socialweb-guest-secrets.service";
 const UNITS: [(&str, &str); 3] = [
     (AGENT_UNIT, include_str!("user_data/socialweb-guest-agent.service")),
     ("guest-login.service", include_str!("user_data/guest-login.service")),
@@ -37,7 +41,10 @@ const UNITS: [(&str, &str); 3] = [
 
 /// A requester's cloud-config that this bidder can serve.
 #[derive(Debug)]
-pub(crate) struct UserData(CloudConfig);
+pub(crate) struct UserData {
+    config: CloudConfig,
+    requirements: Requirements,
+}
 
 /// The data about one contract that the guest receives.
 pub(crate) struct Additions<'a> {
@@ -57,29 +64,27 @@ pub(crate) struct Additions<'a> {
 impl UserData {
     /// Parses the user data of a request, or explains to the requester why this bidder cannot serve it.
     pub(crate) fn parse(vm: &Vm) -> Result<Self, String> {
-        let config = CloudConfig::parse(&vm.user_data).map_err(|error| error.to_string())?;
-        for path in config.file_paths() {
-            if let Some(tool) = path.strip_prefix(GUEST_TOOLS_DIRECTORY)
-                && !GUEST_TOOLS.contains(&tool)
-            {
-                return Err(format!("this bidder has no guest tool \"{tool:.64}\"; it has {}", GUEST_TOOLS.join(", ")));
-            }
-            if let Some((_, program)) = UNSUPPORTED_FILES.iter().find(|(prefix, _)| path.starts_with(prefix)) {
-                return Err(format!(
-                    "user_data writes {path:.128}, which needs {program}; this bidder does not have it"
-                ));
-            }
+        let parse = |text: &str| CloudConfig::parse(text).map_err(|error| error.to_string());
+        let mut config = parse(&vm.user_data)?;
+        if config.has_file(PEER_NODE_CONFIG_PATH) {
+            config = parse(&vm.user_data.replace(PEER_RESOLVER, OWN_RESOLVER))?;
         }
+        let requirements = Requirements::of(&config)?;
         // Quoting the request as a YAML string at most doubles its size.
         if config.render().len() + 2 * json!(vm).to_string().len() + ADDITIONS_BYTES > MAX_USER_DATA_BYTES {
             return Err(format!("user_data exceeds {} KiB with this bidder's additions", MAX_USER_DATA_BYTES >> 10));
         }
-        Ok(Self(config))
+        Ok(Self { config, requirements })
+    }
+
+    /// Explains to the requester why it could not verify this VM's workload tokens, if that is so.
+    pub(crate) fn check_issuer(&self, issuer: &PublicIssuer) -> Result<(), String> {
+        self.requirements.check_issuer(issuer)
     }
 
     /// Returns the user data that the guest boots with. It contains the bind secret.
     pub(crate) fn render(self, additions: &Additions<'_>) -> market_protocol::Result<String> {
-        let Self(mut config) = self;
+        let Self { mut config, requirements } = self;
         let identity: WorkloadIdentity = additions.identity.parse()?;
         let base_url = &additions.config.base;
         let contract = json!({
@@ -106,8 +111,14 @@ impl UserData {
         for (name, unit) in UNITS {
             config.add_file(&format!("/etc/systemd/system/{name}"), 0o644, unit);
         }
+        let mut start_units = vec!["systemctl", "start", "--no-block", AGENT_UNIT];
+        if requirements.needs_secrets_unit {
+            let unit = include_str!("user_data/socialweb-guest-secrets.service");
+            config.add_file(&format!("/etc/systemd/system/{SECRETS_UNIT}"), 0o644, unit);
+            start_units.push(SECRETS_UNIT);
+        }
         // These run before the requester's commands, in the opposite order.
-        config.prepend_command(&["systemctl", "start", "--no-block", AGENT_UNIT]);
+        config.prepend_command(&start_units);
         config.prepend_command(&[SETUP_SCRIPT_PATH]);
         Ok(config.render())
     }

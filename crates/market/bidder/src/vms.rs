@@ -6,7 +6,7 @@
 
 use crate::guest_api::EVENTS_AUDIENCE_PREFIX;
 use crate::guests::{Guest, Guests};
-use crate::user_data::{self, Additions, UserData};
+use crate::user_data::{self, Additions, PublicIssuer, UserData};
 use crate::{GeneralVms, HostCheck, VmKind, unavailable};
 use async_trait::async_trait;
 use compute_api::{
@@ -39,6 +39,9 @@ pub(crate) struct Vms {
     /// The operator's link relays. VMs may connect to them even at private addresses.
     pub(crate) link_relays: Vec<RelayUrl>,
     pub(crate) relay_ca_pem: Option<String>,
+    /// The pkarr server at which VMs resolve tickets that hold only a key.
+    pub(crate) link_discovery: Option<atproto::Url>,
+    pub(crate) issuer: PublicIssuer,
 }
 
 /// The software that a request asks for.
@@ -53,7 +56,11 @@ impl VmHost for Vms {
     fn check(&self, vm: &Vm) -> Result<(), String> {
         let check_host = match parse_request(vm, &self.link_relays)? {
             Workload::Node(_) => &self.check_host,
-            Workload::Plain(_) => &self.plain_vms()?.check_host,
+            Workload::Plain(user_data) => {
+                let check_host = &self.plain_vms()?.check_host;
+                user_data.check_issuer(&self.issuer)?;
+                check_host
+            }
         };
         check_host(vm.resources().map_err(|error| error.to_string())?)
     }
@@ -159,6 +166,7 @@ impl Vms {
         config.role = guest.role;
         config.link_relays = self.relay_urls();
         config.link_relay_ca_pem.clone_from(&self.relay_ca_pem);
+        config.link_discovery.clone_from(&self.link_discovery);
         let additions = Additions {
             config,
             bind_secret: &guest.bind_secret,

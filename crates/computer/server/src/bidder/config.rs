@@ -3,6 +3,7 @@
 use super::guest_image::GuestImageConfig;
 use super::identity::IdentityConfig;
 use super::ports::Ports;
+use super::public::PublicConfig;
 use crate::config::{LogConfig, MachineConfig, VaultConfig};
 use crate::confinement;
 use crate::vaults::Selection;
@@ -44,6 +45,24 @@ pub struct Config {
     pub guest_image: Option<GuestImageConfig>,
     /// The address of this host on which VMs get UDP ports for their terminals.
     pub webrtc_address: Option<Ipv4Addr>,
+}
+
+/// The optional settings of a bidder, in addition to its [`Config`].
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct Options {
+    /// The bidder's public URL. Without one, the bidder declines the requesters that cannot call it over a link.
+    pub public: Option<PublicConfig>,
+}
+
+impl Options {
+    /// Checks the settings against `config`, without the network.
+    pub fn validate(&self, config: &Config) -> Result<()> {
+        if let Some(public) = &self.public {
+            public.validate(&config.identity.resolver.plc_url)?;
+        }
+        Ok(())
+    }
 }
 
 impl Config {

@@ -24,6 +24,9 @@ pub(super) struct Ports {
     api: u16,
     /// The optional HTTP server that hosts the bidder's account and its public records.
     pub(super) repository: u16,
+    /// The optional HTTP server behind the bidder's public URL.
+    #[serde(default)]
+    pub(super) public: u16,
 }
 
 impl Ports {

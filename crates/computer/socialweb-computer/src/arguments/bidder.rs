@@ -61,6 +61,8 @@ pub(crate) struct BidderOptions {
     #[arg(long, value_name = "IP", value_parser = parse_host_address, help_heading = "VMs")]
     pub(crate) webrtc_address: Option<std::net::Ipv4Addr>,
     #[command(flatten)]
+    pub(crate) public: PublicFlags,
+    #[command(flatten)]
     pub(crate) link: LinkArguments,
     /// The node agent, a static executable [default: the embedded one, or socialweb-node beside this program]
     #[arg(long, value_name = "FILE", env = "SOCIALWEB_AGENT", value_parser = existing_file, help_heading = "VMs")]
@@ -102,6 +104,20 @@ impl BidderOptions {
         let Self { agent, kernel, egress, cpu, .. } = self.clone();
         MachineOptions { agent, kernel, egress, cpu, images: Vec::new() }
     }
+}
+
+#[derive(Args, Clone, Debug)]
+#[command(next_help_heading = "Public URL")]
+pub(crate) struct PublicFlags {
+    /// Get a public URL from this ingress relay. Other implementations need one for their secrets and nodes
+    #[arg(long, value_name = "URL", conflicts_with_all = ["public_listen", "public_url"])]
+    pub(crate) ingress_relay: Option<ingress_relay::RelayUrl>,
+    /// Serve the public URL over HTTP on this address instead, for a TLS proxy of your own
+    #[arg(long, value_name = "ADDRESS:PORT", value_parser = units::address)]
+    pub(crate) public_listen: Option<SocketAddr>,
+    /// The HTTPS URL at which other hosts reach --public-listen
+    #[arg(long, value_name = "URL", value_parser = parse_origin, requires = "public_listen")]
+    pub(crate) public_url: Option<Url>,
 }
 
 #[derive(Args, Clone, Debug)]

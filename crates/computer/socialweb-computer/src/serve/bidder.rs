@@ -5,17 +5,27 @@ use crate::arguments::bidder::{BidderOptions, IdentityFlags};
 use crate::paths::Paths;
 use anyhow::{Context, Result};
 use atproto::HttpOptions;
-use server::bidder::{Account, Config, GuestImageConfig, IdentityConfig, LocalRepositoryConfig};
+use server::bidder::{Account, Config, GuestImageConfig, IdentityConfig, LocalRepositoryConfig, Options, PublicConfig};
 use server::config::MachineConfig;
 use std::process::ExitCode;
 
 /// Runs the bidder until SIGINT or SIGTERM.
 pub(crate) async fn run(paths: &Paths, options: BidderOptions) -> Result<ExitCode> {
+    let settings = optional_settings(&options);
     let config = bidder_config(&options.state_dir.apply(paths)?, options)?;
     config.log.init()?;
     server::file_limit::raise();
-    server::bidder::run(&config, None).await?;
+    server::bidder::run_with(&config, &settings, None).await?;
     Ok(ExitCode::SUCCESS)
+}
+
+/// Returns the settings that are not part of [`bidder_config`]. They are not validated yet.
+pub(crate) fn optional_settings(flags: &BidderOptions) -> Options {
+    let mut options = Options::default();
+    let listen = |address| PublicConfig::Listen { address, url: flags.public.public_url.clone() };
+    let relay = flags.public.ingress_relay.clone().map(PublicConfig::Relay);
+    options.public = relay.or(flags.public.public_listen.map(listen));
+    options
 }
 
 /// Returns the configuration of the bidder whose state is in `paths`. It is not validated yet.

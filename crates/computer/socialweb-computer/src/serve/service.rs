@@ -50,8 +50,10 @@ pub(crate) fn run(paths: &Paths, options: &RunServiceOptions) -> Result<ExitCode
             let state_flag = format!("--state-dir={}", paths.state()?.display());
             let flags = BidderOptions::from_arg_matches(&config_file::load(&file, &keys, &[state_flag])?)?;
             if options.check {
+                let settings = bidder::optional_settings(&flags);
                 let config = bidder::bidder_config(&paths, flags)?;
                 config.validate()?;
+                settings.validate(&config)?;
                 return check(&paths, config.key_file.as_deref());
             }
             crate::block_on(with_mirror(&paths, role, bidder::run(&paths, flags)))

@@ -19,3 +19,4 @@ fi
 wants=/etc/systemd/system/multi-user.target.wants
 [ -d $wants ] || mkdir -p $wants
 ln -sf ../socialweb-guest-agent.service $wants/
+[ ! -e $wants/../socialweb-guest-secrets.service ] || ln -sf ../socialweb-guest-secrets.service $wants/

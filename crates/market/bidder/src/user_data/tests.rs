@@ -6,6 +6,16 @@ fn request(user_data: &str) -> Vm {
     Vm { role: "web".into(), user_data: user_data.into(), ..Vm::default() }
 }
 
+fn with_files(files: &[(&str, &str)]) -> String {
+    let mut config = CloudConfig::default();
+    files.iter().for_each(|(path, content)| config.add_file(path, 0o644, content));
+    config.render()
+}
+
+fn agent_file(name: &str, content: &str) -> String {
+    with_files(&[(&format!("/etc/socialweb-guest-agent/{name}"), content)])
+}
+
 fn render(user_data: &str) -> CloudConfig {
     let (did, now) = ("did:web:host.test".parse().unwrap(), jiff::Timestamp::UNIX_EPOCH);
     let identity = Record::new(&did, rkey::singleton(), &WorkloadIdentity::new(&did, "iroh://host"), now).unwrap();
@@ -65,12 +75,61 @@ fn unservable_requests_name_their_cause() {
         (with_file("/etc/socialweb-computer/guest-tools/vim"), "no guest tool \"vim\""),
         (with_file("/etc/systemd/system/guest-tunnel-web.service"), "needs opentunnel"),
         (with_file("/etc/socialweb-guest-agent/agent.json"), "needs atirc"),
+        (with_file("/etc/systemd/system/wootty-shell.service"), "needs wootty"),
+        (with_file("/etc/socialweb-guest-agent/association.json"), "association.json, which this bidder's guest agent"),
+        (with_file("/etc/socialweb-guest-agent/future.json"), "future.json, which this bidder's guest agent"),
+        (agent_file("secrets.json", "fallback"), "secrets.json is not valid"),
+        (agent_file("secrets.json", r#"{"fallback": "plain"}"#), "fallback \"plain\""),
+        (agent_file("secrets.json", "{}"), "names no source"),
+        (agent_file("tunnels.json", r#"{"tunnels": [{"tag": "tools", "port": 0, "mcp": true}]}"#), "MCP"),
+        (agent_file("tunnels.json", r#"{"tunnels": [{"tag": "Web", "port": 80}]}"#), "DNS label"),
+        (agent_file("tunnels.json", r#"{"tunnels": [{"tag": "web", "port": 0}]}"#), "needs a port"),
         (anchor, "with this bidder's additions"),
     ] {
         let error = UserData::parse(&request(&user_data)).unwrap_err();
         assert!(error.contains(expected), "{error}");
     }
     UserData::parse(&request(&with_file("/etc/socialweb-computer/guest-tools/socialweb-computer"))).unwrap();
+}
+
+#[test]
+fn user_data_whose_tokens_are_verified_over_http_needs_a_reachable_issuer() {
+    let (script, node) = (("/usr/local/bin/setup-secrets.sh", ""), (PEER_NODE_CONFIG_PATH, "{}"));
+    let sealed = ("/etc/socialweb-guest-agent/secrets.json", r#"{"fallback": "sealed", "getSecrets": true}"#);
+    let own = ("/etc/socialweb-guest-agent/secrets.json", r#"{"contract": "vm-1", "ticket": "endpoint"}"#);
+    let tunnel = ("/etc/socialweb-guest-agent/tunnels.json", r#"{"tunnels": [{"tag": "ssh", "port": 22}]}"#);
+    let behind_relay = |status| PublicIssuer::BehindRelay(tokio::sync::watch::channel(status).1);
+    for (files, needs_issuer) in [
+        (&[script][..], true),
+        (&[node, script, sealed], true),
+        (&[script, sealed], false),
+        (&[own], false),
+        (&[tunnel], false),
+    ] {
+        let user_data = UserData::parse(&request(&with_files(files))).unwrap();
+        user_data.check_issuer(&PublicIssuer::Direct).unwrap();
+        user_data.check_issuer(&behind_relay(ingress_relay::Status::Registered)).unwrap();
+        for (issuer, expected) in
+            [(PublicIssuer::None, "no public URL"), (behind_relay(ingress_relay::Status::Connecting), "not connected")]
+        {
+            let is_explained = user_data.check_issuer(&issuer).err().map(|error| error.contains(expected));
+            assert_eq!(is_explained, needs_issuer.then_some(true), "{files:?}");
+        }
+    }
+}
+
+#[test]
+fn another_implementations_node_gets_this_hosts_resolver_and_the_secrets_unit() {
+    let resolver = ("/etc/resolv.conf", "nameserver 172.30.0.1\n");
+    let sealed = ("/etc/socialweb-guest-agent/secrets.json", r#"{"fallback": "sealed", "getSecrets": false}"#);
+    let node = render(&with_files(&[(PEER_NODE_CONFIG_PATH, "{}"), resolver, sealed]));
+    assert_eq!(node.file(resolver.0), Some("nameserver 10.0.2.3\n"));
+    assert!(node.file(&format!("/etc/systemd/system/{SECRETS_UNIT}")).unwrap().contains("wait-secrets"));
+    assert!(node.render().split_once("\nruncmd:").unwrap().1.contains(SECRETS_UNIT));
+
+    let other = render(&with_files(&[resolver]));
+    assert_eq!(other.file(resolver.0), Some(resolver.1));
+    assert!(!other.has_file(&format!("/etc/systemd/system/{SECRETS_UNIT}")));
 }
 
 #[test]
