@@ -11,6 +11,7 @@ pub mod disk;
 pub mod exhaustion;
 pub mod frame;
 pub mod join_drive;
+pub mod kernel;
 pub mod peers;
 pub mod rented;
 pub mod size;

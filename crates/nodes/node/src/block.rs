@@ -7,6 +7,7 @@ mod nbd;
 mod nbd_driver;
 mod scsi;
 
+pub(crate) use nbd_driver::has_nbd;
 use node_api::disk::DiskAddress;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -46,5 +47,6 @@ pub(crate) fn close(address: &DiskAddress) -> io::Result<()> {
 
 /// Whether this node can mount the control plane's images. Another provider's kernel may lack the drivers.
 pub(crate) fn can_mount_images() -> bool {
-    !crate::link::is_rented() || nbd_driver::supports_images()
+    let features = crate::kernel_features::KernelFeatures::get();
+    features.has_nbd && features.has_erofs
 }

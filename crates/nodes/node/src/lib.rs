@@ -9,6 +9,7 @@ mod deprecated;
 mod events;
 mod identity;
 pub mod image;
+mod kernel_features;
 mod kubelet;
 mod link;
 mod mesh;

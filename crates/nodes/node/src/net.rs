@@ -2,7 +2,7 @@
 
 pub(crate) mod address;
 pub(crate) mod cluster;
-mod conntrack;
+pub(crate) mod conntrack;
 pub(crate) mod controller;
 mod dns;
 pub(crate) mod dns_server;

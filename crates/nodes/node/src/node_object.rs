@@ -1,5 +1,6 @@
 //! Registers the Node, reports its status and renews its Lease.
 
+use crate::kernel_features::KernelFeatures;
 use crate::pod::disk::Disk;
 use api_values::quantity::Quantity;
 use conditions::Condition as _;
@@ -28,6 +29,8 @@ pub(crate) struct MachineInfo {
     /// Whether the memory for Pods is nearly used up, or has recently been.
     pub(crate) has_memory_pressure: bool,
     pub(crate) kernel_version: String,
+    /// Reported by rented nodes only.
+    pub(crate) kernel_features: Option<KernelFeatures>,
     pub(crate) boot_id: String,
     pub(crate) machine_id: String,
     pub(crate) internal_ip: String,
@@ -45,6 +48,7 @@ impl MachineInfo {
             has_disk_pressure: false,
             has_memory_pressure: false,
             kernel_version: rustix::system::uname().release().to_string_lossy().into_owned(),
+            kernel_features: crate::link::is_rented().then(KernelFeatures::get),
             boot_id: read("/proc/sys/kernel/random/boot_id"),
             machine_id: read(crate::boot::machine_id::PATH),
             internal_ip,
@@ -114,7 +118,7 @@ pub(crate) fn build_status(config: &BootConfig, machine: &MachineInfo, options: 
             "lastHeartbeatTime": now, "lastTransitionTime": now,
         })
     };
-    json!({
+    let mut status = json!({
         "capacity": resources(machine.memory_kib),
         "allocatable": allocatable,
         "addresses": [
@@ -143,7 +147,16 @@ pub(crate) fn build_status(config: &BootConfig, machine: &MachineInfo, options: 
             "containerRuntimeVersion": concat!("socialweb-node://", env!("CARGO_PKG_VERSION")),
             "kubeletVersion": KUBERNETES_VERSION, "kubeProxyVersion": KUBERNETES_VERSION,
         },
-    })
+    });
+    if let (Some(features), Some(conditions)) = (machine.kernel_features, status["conditions"].as_array_mut()) {
+        let kernel_conditions = features.conditions().map(|(kind, consequence)| match consequence {
+            Some(consequence) => condition(kind, "True", "FeatureMissing", consequence),
+            None => condition(kind, "False", "FeaturePresent", "the kernel has the feature"),
+        });
+        // Some tools read the last condition as Ready.
+        conditions.splice(..0, kernel_conditions);
+    }
+    status
 }
 
 /// The Node's `status.allocatable.memory`.

@@ -77,9 +77,9 @@ impl Device {
     }
 }
 
-/// Whether the kernel has NBD, and EROFS, the file system of images.
-pub(super) fn supports_images() -> bool {
-    nbd_family().is_ok() && fs::read_to_string("/proc/filesystems").is_ok_and(|names| names.contains("erofs"))
+/// Whether the kernel has NBD.
+pub(crate) fn has_nbd() -> bool {
+    nbd_family().is_ok()
 }
 
 /// Loads the driver, and returns the ID of its generic netlink family.

@@ -8,8 +8,11 @@ use super::netlink::{Connection, Message, NETLINK_NETFILTER, find_attribute, fla
 use super::ruleset::Forward;
 use crate::boot::modules::Modules;
 use std::collections::{BTreeMap, BTreeSet};
-use std::io;
 use std::net::SocketAddrV4;
+use std::time::Duration;
+use std::{fs, io};
+
+pub(super) const UDP_TIMEOUT_PATH: &str = "/proc/sys/net/netfilter/nf_conntrack_udp_timeout";
 
 // From `linux/netfilter/nfnetlink_conntrack.h`. The high byte of a message type is the subsystem.
 const IPCTNL_MSG_CT_GET: u16 = 0x101;
@@ -25,6 +28,20 @@ const CTA_PROTO_SRC_PORT: u16 = 2;
 const CTA_PROTO_DST_PORT: u16 = 3;
 /// A `struct nfgenmsg` that selects IPv4.
 const IPV4_HEADER: [u8; 4] = [2, 0, 0, 0];
+
+/// Whether the kernel has conntrack's netlink interface. Blocks.
+pub(crate) fn has_netlink_interface() -> bool {
+    let mut request = Message::new(IPCTNL_MSG_CT_GET, flag::DUMP);
+    request.raw(&IPV4_HEADER);
+    Connection::open(NETLINK_NETFILTER).and_then(|mut connection| connection.dump(request, |_| None::<()>)).is_ok()
+}
+
+/// Makes every idle UDP entry expire as soon as one without replies does, and returns that time.
+pub(super) fn shorten_udp_timeout() -> io::Result<Duration> {
+    let seconds = fs::read_to_string(UDP_TIMEOUT_PATH)?;
+    fs::write(format!("{UDP_TIMEOUT_PATH}_stream"), &seconds)?;
+    seconds.trim().parse().map(Duration::from_secs).map_err(io::Error::other)
+}
 
 /// Deletes the flows that the change from `old` to `new` has made stale. Blocks.
 pub(super) fn delete_stale_flows(old: &[Forward], new: &[Forward]) -> io::Result<()> {
@@ -59,7 +76,7 @@ pub(super) fn delete_stale_flows(old: &[Forward], new: &[Forward]) -> io::Result
 }
 
 /// Returns the endpoints of each UDP frontend.
-fn udp_endpoints(forwards: &[Forward]) -> BTreeMap<SocketAddrV4, BTreeSet<SocketAddrV4>> {
+pub(super) fn udp_endpoints(forwards: &[Forward]) -> BTreeMap<SocketAddrV4, BTreeSet<SocketAddrV4>> {
     let mut endpoints: BTreeMap<_, BTreeSet<_>> = BTreeMap::new();
     for forward in forwards.iter().filter(|forward| forward.protocol == Protocol::Udp) {
         endpoints.entry(forward.frontend).or_default().extend(&forward.endpoints);

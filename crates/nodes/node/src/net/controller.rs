@@ -3,6 +3,7 @@
 use super::NetworkConfig;
 use super::dns_server::SharedZone;
 use super::state::{Cache, Firewall, LocalPod, NetworkState, highest_version};
+use crate::kernel_features::KernelFeatures;
 use crate::watch::{WatchOptions, list_and_watch};
 use controller_runtime::{ApiResource, Client, ListOptions};
 use http_body_util::BodyExt;
@@ -151,7 +152,8 @@ impl NetworkController {
     async fn apply_changes(&self, config: &NetworkConfig, zone: &SharedZone) {
         let mut changes = self.state.subscribe();
         let _ = changes.wait_for(|state| state.services.version.and(state.slices.version).is_some()).await;
-        let mut firewall = Firewall::default();
+        let new_firewall = || Firewall::new(KernelFeatures::get().has_conntrack_netlink);
+        let mut firewall = new_firewall();
         loop {
             let (generation, ruleset) = {
                 let state = changes.borrow_and_update();
@@ -162,7 +164,7 @@ impl NetworkController {
             if is_changed {
                 let written = runtime::spawn_blocking(move || (firewall.apply(ruleset), firewall)).await;
                 let result;
-                (result, firewall) = written.unwrap_or_else(|panic| (Err(panic.into()), Firewall::default()));
+                (result, firewall) = written.unwrap_or_else(|panic| (Err(panic.into()), new_firewall()));
                 if let Err(error) = result {
                     tracing::warn!(%error, "cannot write the nftables rules");
                     self.applied.send_modify(|applied| *applied = Err(error.to_string()));

@@ -54,6 +54,11 @@ struct TestCluster {
 impl TestCluster {
     /// Creates the nodes 10.244.0.1 and 10.244.1.1. Each has TCP servers named `node` (port 7000), `dns` and `api`.
     fn new() -> Option<Self> {
+        Self::with_flow_deletion(true)
+    }
+
+    /// Like `new`. Without `can_delete_flows`, the nodes act as if the kernel lacked conntrack's netlink interface.
+    fn with_flow_deletion(can_delete_flows: bool) -> Option<Self> {
         let new_host = || match within_new(Namespace::Network, || File::open("/proc/thread-self/ns/net")) {
             Err(error) if error.kind() == ErrorKind::PermissionDenied => {
                 eprintln!("skipped: creating a network namespace needs root");
@@ -79,7 +84,7 @@ impl TestCluster {
                 }
                 PodNetworks::new(config.pod_cidr, namespace_dir.path())
             });
-            let (pods, state, firewall) = Default::default();
+            let ((pods, state), firewall) = (Default::default(), Firewall::new(can_delete_flows));
             Node { host, config, networks: networks.unwrap(), pods, state, firewall }
         });
         let mut cluster = Self { nodes, listeners, _namespace_dir: namespace_dir };

@@ -71,6 +71,9 @@ pub(super) enum Statement {
     In(Field, Cidr),
     NotIn(Field, Cidr),
     InSet(Field, Set),
+    NotInSet(Field, Set),
+    /// Matches the client's packets of a connection that had this destination before NAT.
+    SentTo(SocketAddrV4),
     /// Matches the protocol and the destination port.
     Ports(Protocol, RangeInclusive<u16>),
     NotFromLoopback,
@@ -117,7 +120,8 @@ impl Table {
         let mut unused_sets = self.sets.take().unwrap_or_default();
         let mut sets = SetNames::new();
         for statement in chains.iter().flat_map(|chain| &chain.rules).flatten() {
-            if let Statement::InSet(_, set) | Statement::RememberSource(set, _) = statement
+            if let Statement::InSet(_, set) | Statement::NotInSet(_, set) | Statement::RememberSource(set, _) =
+                statement
                 && !sets.contains_key(set)
             {
                 let name = unused_sets.remove(set).unwrap_or_else(|| self.create_set(set, &mut messages));

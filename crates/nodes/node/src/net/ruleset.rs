@@ -98,6 +98,38 @@ pub(super) fn build_chains(config: &NetworkConfig, forwards: &[Forward], policy:
     chains.map(|(name, kind, rules)| Chain { name, kind, rules }).into()
 }
 
+/// Builds the chains that end stale UDP flows on a kernel that cannot delete conntrack entries.
+///
+/// A client whose datagram goes to a former endpoint is blocked from that frontend for `block_time`. Its datagrams are
+/// dropped before conntrack sees them, so the entry expires, and the next datagram is translated again.
+pub(super) fn build_flow_expiry_chains(forwards: &[Forward], block_time: Duration) -> Vec<Chain> {
+    let (mut detect, mut block) = (Vec::new(), Vec::new());
+    for (frontend, endpoints) in super::conntrack::udp_endpoints(forwards) {
+        let clients = Set::Dynamic(format!("stale/{frontend}"));
+        let addresses = Set::Fixed(endpoints.iter().map(|endpoint| *endpoint.ip()).collect());
+        detect.push(vec![
+            Ports(Protocol::Udp, 0..=u16::MAX),
+            Statement::SentTo(frontend),
+            Statement::NotInSet(Destination, addresses),
+            // The first datagram to a frontend without endpoints is not translated, and is rejected later.
+            NotIn(Destination, (*frontend.ip()).into()),
+            Statement::RememberSource(clients.clone(), block_time),
+        ]);
+        block
+            .push([match_destination(Protocol::Udp, frontend), vec![InSet(Source, clients), Statement::Drop]].concat());
+    }
+    let jump = |chain| vec![vec![Jump(chain)]];
+    let chains = [
+        ("stale-block-prerouting", ChainKind::Filter(Hook::Prerouting, RAW), jump("stale-block")),
+        ("stale-block-output", ChainKind::Filter(Hook::Output, RAW), jump("stale-block")),
+        ("stale-detect-prerouting", ChainKind::Filter(Hook::Prerouting, FILTER), jump("stale-detect")),
+        ("stale-detect-output", ChainKind::Filter(Hook::Output, FILTER), jump("stale-detect")),
+        ("stale-block", ChainKind::Regular, block),
+        ("stale-detect", ChainKind::Regular, detect),
+    ];
+    chains.map(|(name, kind, rules)| Chain { name, kind, rules }).into()
+}
+
 /// Returns the conditions that match packets to an address and port.
 pub(super) fn match_destination(protocol: Protocol, destination: SocketAddrV4) -> Rule {
     vec![In(Destination, (*destination.ip()).into()), Ports(protocol, destination.port()..=destination.port())]

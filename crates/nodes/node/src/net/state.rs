@@ -5,7 +5,7 @@ use super::dns::Zone;
 use super::host_ports::{HostPort, container_ports, host_ports};
 use super::nft::{Chain, Table};
 use super::policy::{PolicyCompiler, dns_peer};
-use super::ruleset::{Forward, build_chains};
+use super::ruleset::{Forward, build_chains, build_flow_expiry_chains};
 use super::services::ServiceEndpoints;
 use crate::boot::modules::Modules;
 use crate::watch::Change;
@@ -17,6 +17,7 @@ use node_api::peers::{PeerPort, PodPeer};
 use std::collections::BTreeMap;
 use std::io;
 use std::net::Ipv4Addr;
+use std::time::Duration;
 
 /// The watched objects of one kind.
 #[derive(Debug, Default)]
@@ -138,24 +139,41 @@ pub(super) struct Ruleset {
     chains: Vec<Chain>,
 }
 
+/// The kernel's default lifetime of an idle conntrack entry for a UDP flow with replies.
+const DEFAULT_UDP_STREAM_TIMEOUT: Duration = Duration::from_secs(120);
+
 /// The rules that are in the kernel.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct Firewall {
     table: Table,
+    can_delete_flows: bool,
     pub(super) applied: Ruleset,
 }
 
 impl Firewall {
+    /// `can_delete_flows` is whether the kernel has conntrack's netlink interface.
+    pub(super) fn new(can_delete_flows: bool) -> Self {
+        Self { table: Table::default(), can_delete_flows, applied: Ruleset::default() }
+    }
+
     /// Replaces the rules. On failure, the previous rules stay in force. Blocks.
     pub(super) fn apply(&mut self, ruleset: Ruleset) -> io::Result<()> {
         Modules::system().load("nft")?;
         Modules::system().load("nft-filter")?;
-        self.table.write(&ruleset.chains)?;
+        if self.can_delete_flows {
+            self.table.write(&ruleset.chains)?;
+        } else {
+            // The parameters do not exist until the first rules have loaded conntrack, or on a kernel without sysctls.
+            let timeout = super::conntrack::shorten_udp_timeout().unwrap_or(DEFAULT_UDP_STREAM_TIMEOUT);
+            let expiry_chains = build_flow_expiry_chains(&ruleset.forwards, timeout + Duration::from_secs(1));
+            self.table.write(&[ruleset.chains.as_slice(), &expiry_chains].concat())?;
+        }
         let previous = std::mem::replace(&mut self.applied, ruleset);
         if previous.chains.is_empty() {
             crate::boot::limits::raise_conntrack();
         }
-        if !previous.chains.is_empty()
+        if self.can_delete_flows
+            && !previous.chains.is_empty()
             && let Err(error) = super::conntrack::delete_stale_flows(&previous.forwards, &self.applied.forwards)
         {
             tracing::warn!(%error, "cannot delete stale UDP flows");

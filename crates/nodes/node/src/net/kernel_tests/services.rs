@@ -1,6 +1,7 @@
 //! Tests Services and host ports with real packets.
 
 use super::{Host, TestCluster};
+use crate::net::conntrack::UDP_TIMEOUT_PATH;
 use serde_json::json;
 use std::collections::BTreeSet;
 use std::net::UdpSocket;
@@ -110,6 +111,45 @@ fn a_udp_flow_moves_to_the_replacement_endpoint() {
     for (address, server) in [("10.244.0.2", &old), ("10.244.0.3", &new)] {
         cluster.set_service("statsd", json!({"clusterIP": "10.96.0.7"}), &[address]);
         assert_datagram_arrives(&client, "10.96.0.7:80", server);
+    }
+}
+
+#[test]
+fn a_udp_flow_moves_without_conntrack_netlink() {
+    let Some(mut cluster) = TestCluster::with_flow_deletion(false) else { return };
+    cluster.nodes[0].host.enter(|| std::fs::write(UDP_TIMEOUT_PATH, "1")).unwrap();
+    let [old, new, pod_client] =
+        ["old", "new", "client"].map(|name| udp_socket(&cluster.add_pod(0, "default", name, json!([]))));
+    let clients = [pod_client, udp_socket(&cluster.nodes[0].host)];
+    cluster.set_service("statsd", json!({"clusterIP": "10.96.0.7"}), &["10.244.0.2"]);
+    for client in clients.iter().chain(&clients) {
+        client.send_to(b"ping", "10.96.0.7:80").unwrap();
+        old.set_read_timeout(Some(test_support::WAIT_TIMEOUT)).unwrap();
+        old.send_to(b"pong", old.recv_from(&mut [0; 16]).unwrap().1).unwrap();
+    }
+
+    cluster.set_service("statsd", json!({"clusterIP": "10.96.0.7"}), &["10.244.0.3"]);
+    // The clients send often enough to keep their entries from expiring.
+    new.set_read_timeout(Some(Duration::from_millis(50))).unwrap();
+    let mut moved_clients = BTreeSet::new();
+    test_support::eventually_blocking("both flows to move", || {
+        // A socket of the node itself gets an error for a dropped datagram.
+        clients.iter().for_each(|client| drop(client.send_to(b"ping", "10.96.0.7:80")));
+        moved_clients.extend(std::iter::from_fn(|| Some(new.recv_from(&mut [0; 16]).ok()?.1)));
+        (moved_clients.len() == clients.len()).then_some(()).ok_or("stale")
+    });
+}
+
+#[test]
+fn connections_are_spread_evenly() {
+    let Some(mut cluster) = TestCluster::new() else { return };
+    let [.., client] = ["a", "b", "c", "client"].map(|name| cluster.add_pod(0, "default", name, json!([])));
+    cluster.set_service("web", json!({"clusterIP": "10.96.0.7"}), &["10.244.0.2", "10.244.0.3", "10.244.0.4"]);
+    let answers: Vec<_> = (0..600).map(|_| cluster.connect(&client, "10.96.0.7:80")).collect();
+    for backend in ["a ", "b ", "c "] {
+        // The bounds are six standard deviations from the mean.
+        let count = answers.iter().filter(|answer| answer.starts_with(backend)).count();
+        assert!((130..=270).contains(&count), "{backend}got {count} of 600 connections");
     }
 }
 

@@ -24,6 +24,13 @@ fn encode_statement(list: &mut Message, statement: &Statement, sets: &SetNames) 
     match statement {
         Statement::In(field, range) => match_cidr(list, *field, NFT_CMP_EQ, *range),
         Statement::NotIn(field, range) => match_cidr(list, *field, NFT_CMP_NEQ, *range),
+        Statement::NotInSet(field, set) => {
+            load_address(list, *field);
+            add_expression(list, "lookup", |data| {
+                data.string(NFTA_LOOKUP_SET, &sets[set]).be32(NFTA_LOOKUP_SREG, NFT_REG_1);
+                data.be32(NFTA_LOOKUP_FLAGS, NFT_LOOKUP_F_INV);
+            });
+        }
         Statement::InSet(field, set) => {
             load_address(list, *field);
             add_expression(list, "lookup", |data| {
@@ -45,10 +52,16 @@ fn encode_statement(list: &mut Message, statement: &Statement, sets: &SetNames) 
         Statement::Established => match_conntrack(list, NFT_CT_STATE, ESTABLISHED_OR_RELATED, NFT_CMP_NEQ),
         Statement::NotDnat => match_conntrack(list, NFT_CT_STATUS, IPS_DST_NAT, NFT_CMP_EQ),
         Statement::OneIn(modulus) => {
-            add_expression(list, "numgen", |data| {
-                data.be32(NFTA_NG_DREG, NFT_REG_1).be32(NFTA_NG_MODULUS, *modulus).be32(NFTA_NG_TYPE, NFT_NG_RANDOM);
+            // Unlike `numgen`, `meta random` is in every kernel with nftables. A comparison reads it as big-endian.
+            match_meta(list, NFT_META_PRANDOM, NFT_CMP_LTE, &(u32::MAX / modulus).to_be_bytes());
+        }
+        Statement::SentTo(frontend) => {
+            add_expression(list, "ct", |data| {
+                data.be32(NFTA_CT_DREG, NFT_REG_1).be32(NFTA_CT_KEY, NFT_CT_DIRECTION);
             });
-            compare(list, NFT_CMP_EQ, &[0; 4]);
+            compare(list, NFT_CMP_EQ, &[IP_CT_DIR_ORIGINAL]);
+            match_original_tuple(list, NFT_CT_DST_IP, &frontend.ip().octets());
+            match_original_tuple(list, NFT_CT_PROTO_DST, &frontend.port().to_be_bytes());
         }
         Statement::RememberSource(set, timeout) => {
             load_address(list, Field::Source);
@@ -124,6 +137,14 @@ fn match_conntrack(list: &mut Message, key: u32, bits: u32, operator: u32) {
     });
     apply_mask(list, bits.to_ne_bytes());
     compare(list, operator, &[0; 4]);
+}
+
+/// Compares a field of the connection's first packet, before NAT, with `value`.
+fn match_original_tuple(list: &mut Message, key: u32, value: &[u8]) {
+    add_expression(list, "ct", |data| {
+        data.be32(NFTA_CT_DREG, NFT_REG_1).be32(NFTA_CT_KEY, key).attribute(NFTA_CT_DIRECTION, &[IP_CT_DIR_ORIGINAL]);
+    });
+    compare(list, NFT_CMP_EQ, value);
 }
 
 fn match_cidr(list: &mut Message, field: Field, operator: u32, range: Cidr) {
