@@ -17,6 +17,9 @@ use std::sync::Arc;
 /// The CSI driver name of volumes that are disks, which can be attached to one node at a time.
 pub const DISK_DRIVER: &str = apimachinery::builtin::base::DISK_PROVISIONER;
 
+/// The Node condition that is `True` if the node's kernel cannot attach disks.
+const LACKS_DISK_DRIVER: &str = "KernelLacksNBD";
+
 /// The claims, volumes and storage classes of one cluster.
 #[derive(Clone, Debug, Default)]
 pub struct Storage {
@@ -196,6 +199,12 @@ impl<'a> Claims<'a> {
     /// The reasons why the claims cannot be used on a node.
     pub(super) fn rejections(&self, storage: &Storage, node: &NodeState) -> Vec<&'static str> {
         let mut rejections = Vec::new();
+        let mut conditions = node.node.status.iter().flat_map(|status| status.conditions.iter().flatten());
+        if !self.disk_claims.is_empty()
+            && conditions.any(|condition| condition.type_ == LACKS_DISK_DRIVER && condition.status == "True")
+        {
+            rejections.push("node(s) had a kernel that cannot attach volumes");
+        }
         if self.bound_volumes.iter().flatten().any(|volume| !is_accessible_from(volume, &node.node)) {
             rejections.push("node(s) didn't match PersistentVolume's node affinity");
         }

@@ -51,6 +51,10 @@ impl Heartbeats {
         silence.update(heartbeat, now) > grace_period + RECONNECT_ALLOWANCE + grace_period.min(MAX_RELAY_BACKOFF)
     }
 
+    pub(crate) fn node(&self, cluster: &str, node: &str) -> Option<std::sync::Arc<Node>> {
+        self.nodes.get(&ObjectKey::new(cluster, "", node))
+    }
+
     pub(crate) fn remove(&self, cluster: &str, node: &str) {
         self.silences.lock().remove(&ObjectKey::new(cluster, "", node));
     }

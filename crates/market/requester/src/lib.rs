@@ -20,6 +20,7 @@ mod rental;
 mod report;
 mod router;
 mod spec;
+mod volume_support;
 
 pub use options::{Options, Timeouts};
 pub use provider::Requester;

@@ -19,6 +19,8 @@ pub(crate) const LOGICAL_CLUSTER: &str = "requester.socialweb.computer/logical-c
 pub(crate) const NODE: &str = "requester.socialweb.computer/node";
 /// The annotation with the time at which the node became Ready.
 pub(crate) const JOINED_AT: &str = "requester.socialweb.computer/joined-at";
+/// The annotation of a node whose kernel cannot attach volumes.
+pub(crate) const LACKS_VOLUMES: &str = "requester.socialweb.computer/lacks-volumes";
 /// The annotation that explains why the node was given up although its bidder reported no failure.
 pub(crate) const LOSS: &str = "requester.socialweb.computer/loss";
 /// The annotation with the time at which the cluster released the node.
@@ -77,6 +79,10 @@ impl NodeContract {
 
     pub(crate) fn is_released(&self) -> bool {
         self.time(RELEASED_AT).is_some()
+    }
+
+    pub(crate) fn lacks_volumes(&self) -> bool {
+        self.0.annotations.contains_key(LACKS_VOLUMES)
     }
 
     pub(crate) fn loss(&self) -> Option<&str> {

@@ -2,9 +2,10 @@
 
 use crate::heartbeats::Heartbeats;
 use crate::node_contract::{
-    CLUSTER, JOINED_AT, LOGICAL_CLUSTER, LOSS, NODE, NodeContract, OWNER, RELEASED_AT, SECRETS_PREFIX, secrets_path,
+    CLUSTER, JOINED_AT, LACKS_VOLUMES, LOGICAL_CLUSTER, LOSS, NODE, NodeContract, OWNER, RELEASED_AT, SECRETS_PREFIX,
+    secrets_path,
 };
-use crate::{Options, Timeouts, guest_api, rental, report, spec};
+use crate::{Options, Timeouts, guest_api, rental, report, spec, volume_support};
 use api::account::{ROOT, workspace_of};
 use api::{Cluster, NodeClaim, Workspace};
 use async_trait::async_trait;
@@ -18,6 +19,7 @@ use market::Contracts;
 use market_protocol::ErrorKind;
 use parking_lot::Mutex;
 use runtime::{TaskSet, error_chain};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -157,6 +159,39 @@ impl Requester {
         rental::bidders_lost_since(&rentals, Timestamp::now() - self.timeouts().bidder_cooldown)
     }
 
+    /// Annotates the contract if its node reports that it cannot attach volumes.
+    async fn record_volume_support(&self, id: &MachineId) -> Result<(), BoxError> {
+        let Some(contract) = self.node_contract(id).filter(|contract| !contract.lacks_volumes()) else { return Ok(()) };
+        let node = self.heartbeats.node(contract.logical_cluster(), contract.node_name());
+        if node.is_some_and(|node| volume_support::cannot_attach_volumes(&node)) {
+            self.contracts.annotate(&id.0, LACKS_VOLUMES, "true".to_owned()).await?;
+        }
+        Ok(())
+    }
+
+    /// Lists the bidders whose nodes could run none of the cluster's waiting Pods, because these have volumes.
+    async fn bidders_without_needed_volumes(
+        &self,
+        cluster: &Cluster,
+        logical_cluster: &str,
+    ) -> Result<BTreeSet<String>, ProvisionError> {
+        let mut bidders = volume_support::bidders_without_volumes(&cluster.status.rentals, Timestamp::now());
+        // The scaler can see a new Node before its contract and the status do.
+        for contract in self.node_contracts().filter(|contract| contract.logical_cluster() == logical_cluster) {
+            let node = self.heartbeats.node(logical_cluster, contract.node_name());
+            if node.is_some_and(|node| volume_support::cannot_attach_volumes(&node)) {
+                bidders.extend(contract.winner().map(str::to_owned));
+            }
+        }
+        if !bidders.is_empty() {
+            let pods = self.client.cluster(logical_cluster).list("", &ListOptions::default()).await.map_err(failed)?;
+            if !volume_support::only_volume_pods_wait(&pods) {
+                bidders.clear();
+            }
+        }
+        Ok(bidders)
+    }
+
     /// Returns an explanation if the node has missed the deadline for joining or for its next heartbeat.
     fn check_deadlines(&self, contract: &NodeContract) -> Option<String> {
         let bidder = contract.winner()?;
@@ -237,6 +272,7 @@ impl NodeProvider for Requester {
         let cluster = self.find_cluster(&request.cluster).await?;
         let mut settings = cluster.spec.market.clone();
         settings.denied_bidders.extend(self.bidders_in_cooldown(&cluster));
+        settings.denied_bidders.extend(self.bidders_without_needed_volumes(&cluster, &request.cluster).await?);
         let spec = spec::build(&self.options, &owner, &settings, request, options).map_err(ProvisionError::Declined)?;
         let annotations = [
             (OWNER, owner.as_str()),
@@ -278,6 +314,9 @@ impl NodeProvider for Requester {
     }
 
     async fn joined(&self, id: &MachineId) {
+        if let Err(error) = self.record_volume_support(id).await {
+            tracing::warn!(%id, error = error_chain(&*error), "cannot record that a rented node lacks volumes");
+        }
         if let Err(error) = self.close_joining(id, JOINED_AT).await {
             tracing::warn!(%id, error = error_chain(&*error), "cannot record that a rented node has joined");
         }

@@ -4,6 +4,7 @@
 mod tests;
 
 use crate::node_contract::{JOINED_AT, NodeContract};
+use crate::volume_support;
 use api::market::{Rental, RentalBid, RentalStep};
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
@@ -33,10 +34,14 @@ pub(crate) fn summarize(contract: &NodeContract) -> Rental {
         None if contract.is_active() => (None, None),
         None => (Some(COMPLETE), release_problem(contract.state())),
     };
+    let mut bids = bids(contract.state());
+    if let Some(winning_bid) = bids.first_mut().filter(|_| contract.lacks_volumes()) {
+        winning_bid.message = Some(volume_support::NO_VOLUMES.to_owned());
+    }
     Rental {
         node: contract.node_name().to_owned(),
         contract: contract.name().to_owned(),
-        bids: bids(contract.state()),
+        bids,
         winner: contract.winner().map(str::to_owned),
         steps: steps(contract),
         outcome: outcome.map(str::to_owned),
@@ -162,7 +167,9 @@ fn explain_no_bids(state: &Contract, cause: &str) -> String {
     let size = state.spec.vm.resources().unwrap_or_default();
     let excluded = match state.spec.deny_bidder_dids.len() {
         0 => String::new(),
-        count => format!(" ({count} excluded by --deny-bidder or for recently losing a node)"),
+        count => format!(
+            " ({count} excluded by --deny-bidder, for recently losing a node, or because their nodes cannot attach volumes)"
+        ),
     };
     format!(
         "no bids for {} CPU, {} MiB of memory and {} MiB of disk: {cause}{excluded}. Check that a bidder is online and \
@@ -198,6 +205,7 @@ pub(crate) fn insert(rentals: &mut Vec<Rental>, rental: Rental) {
         let (count, limit) = match rental.outcome.as_deref() {
             None => (&mut active, MAX_ACTIVE_RENTALS),
             Some(BIDDER_LOST) => (&mut lost, MAX_LOST_RENTALS),
+            Some(_) if volume_support::lacks_volumes(rental) => (&mut lost, MAX_LOST_RENTALS),
             Some(_) => (&mut ended, MAX_OTHER_ENDED_RENTALS),
         };
         *count += 1;

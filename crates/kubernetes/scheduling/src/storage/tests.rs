@@ -189,3 +189,23 @@ fn a_disk_is_used_on_one_node_at_a_time() {
             .contains("2 node(s) couldn't attach a volume that a pod on another node uses (pods that share a claim")
     );
 }
+
+#[test]
+fn disks_avoid_nodes_whose_kernel_cannot_attach_them() {
+    let node_with_nbd = |name, has_nbd| {
+        let mut node = node(name, json!({}));
+        let condition = json!({"type": LACKS_DISK_DRIVER, "status": if has_nbd { "False" } else { "True" }});
+        let status = Arc::make_mut(&mut node).status.get_or_insert_default();
+        status.conditions.get_or_insert_default().push(test_support::from_value(condition).unwrap());
+        node
+    };
+    let place = |nodes: Vec<_>, provisioner, claims: &[&str]| {
+        let mut cluster = Snapshot::new(nodes);
+        cluster.storage = snapshot(&[claim("data", "1Gi", json!({}))], &[], provisioner).storage;
+        placement(&cluster, &pod_with_claims("web", claims))
+    };
+    assert_eq!(place(vec![node_with_nbd("n1", false), node_with_nbd("n2", true)], DISK_DRIVER, &["data"]), "n2");
+    assert!(place(vec![node_with_nbd("n1", false)], DISK_DRIVER, &["data"]).contains("cannot attach volumes"));
+    assert_eq!(place(vec![node_with_nbd("n1", false)], DISK_DRIVER, &[]), "n1");
+    assert_eq!(place(vec![node_with_nbd("n1", false)], "example.com/nfs", &["data"]), "n1");
+}

@@ -3,6 +3,7 @@
 
 mod foreign_bidder;
 mod image;
+mod small_kernel;
 
 use crate::market_guest::PROBE_API_SERVER;
 use anyhow::{Context, Result, ensure};
@@ -55,11 +56,9 @@ spec:
 
 #[test]
 fn debian_guest_joins_from_the_published_user_data_and_runs_a_pod() -> Result<()> {
-    let cache_dir = std::env::var_os("E2E_CACHE").context("E2E_CACHE is not set: run `cargo xtask e2e cloud-init`")?;
-    let image = CloudImage::build(Path::new(&cache_dir))?;
-    let gateway = Launch::with_flags(&[&format!("--market-join-timeout={}s", BOOT_TIMEOUT.as_secs())]);
-    let market = Market::with_options(MarketOptions { gateway, ..MarketOptions::new(0) })?;
-    let bidder = ForeignBidder::start(&market, image)?;
+    let image = build_image()?;
+    let market = start_market(&[])?;
+    let bidder = ForeignBidder::start(&market, image, &[])?;
     let kubectl = market.cluster("debian", &[])?;
     kubectl.apply(MANIFEST)?;
     until("a VM", WAIT_TIMEOUT, || Ok(bidder.vm_count() == 1))?;
@@ -85,6 +84,18 @@ fn debian_guest_joins_from_the_published_user_data_and_runs_a_pod() -> Result<()
     ensure!(console.contains("reboot: Power down"), "the VM did not power itself off");
     until("the removal of the Node", WAIT_TIMEOUT, || Ok(kubectl.names(&["nodes"])?.is_empty()))?;
     market.teardown()
+}
+
+fn build_image() -> Result<CloudImage> {
+    let cache_dir = std::env::var_os("E2E_CACHE").context("E2E_CACHE is not set: run `cargo xtask e2e cloud-init`")?;
+    CloudImage::build(Path::new(&cache_dir))
+}
+
+/// Starts a market without bidders, whose gateway waits long enough for an emulated cloud image.
+fn start_market(gateway_flags: &[&str]) -> Result<Market> {
+    let join_timeout = format!("--market-join-timeout={}s", BOOT_TIMEOUT.as_secs());
+    let gateway = Launch::with_flags(&[&[join_timeout.as_str()], gateway_flags].concat());
+    Market::with_options(MarketOptions { gateway, ..MarketOptions::new(0) })
 }
 
 /// Checks logs, exec, the memory limit, DNS, Services and the volume.

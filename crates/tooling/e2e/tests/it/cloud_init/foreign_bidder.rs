@@ -70,8 +70,9 @@ pub(super) struct ForeignBidder {
 }
 
 impl ForeignBidder {
-    /// Starts a bidder that trusts the market's tenant and is trusted by it.
-    pub(super) fn start(market: &Market, image: CloudImage) -> Result<Self> {
+    /// Starts a bidder that trusts the market's tenant and is trusted by it. Its VMs also reach the loopback ports
+    /// `other_ports`.
+    pub(super) fn start(market: &Market, image: CloudImage, other_ports: &[u16]) -> Result<Self> {
         let account = market.network.account("foreign.test")?;
         account.vouch_for(&market.tenant.did)?;
         market.tenant.vouch_for(&account.did)?;
@@ -82,7 +83,7 @@ impl ForeignBidder {
         let provider = Arc::new(CloudProvider {
             image,
             tenant: market.tenant.clone(),
-            host_ports: [guest_port, port(&relay_url)?, port(&market.gateway.url)?],
+            host_ports: [&[guest_port, port(&relay_url)?, port(&market.gateway.url)?], other_ports].concat(),
             console_log: NamedTempFile::new()?,
             vms: Mutex::default(),
         });
@@ -138,7 +139,7 @@ async fn start_api_server() -> Result<Client> {
 struct CloudProvider {
     image: CloudImage,
     tenant: Account,
-    host_ports: [u16; 3],
+    host_ports: Vec<u16>,
     console_log: NamedTempFile,
     vms: Mutex<BTreeMap<MachineId, Vm>>,
 }

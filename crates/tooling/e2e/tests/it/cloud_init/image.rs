@@ -1,6 +1,7 @@
 //! Builds and boots a Debian cloud image: the distribution's kernel, systemd, networkd, resolved and cloud-init.
 
 use anyhow::{Context, Result, ensure};
+use parking_lot::Mutex;
 use serde_json::json;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
@@ -35,7 +36,10 @@ const KERNEL_COMMAND_LINE: &str = "root=/dev/vda rw console=ttyS0 quiet panic=-1
 const MAC_ADDRESS: &str = "52:54:00:00:00:01";
 
 /// A directory with a kernel, an initramfs and a root disk.
-pub(crate) struct CloudImage(PathBuf);
+pub(crate) struct CloudImage {
+    dir: PathBuf,
+    kernel_command_line: String,
+}
 
 /// The settings of one VM.
 pub(crate) struct VmOptions<'a> {
@@ -55,6 +59,8 @@ pub(crate) struct Vm {
 impl CloudImage {
     /// Returns the image for the host's Debian release. It is rebuilt when the mmdebstrap arguments change.
     pub(crate) fn build(cache_dir: &Path) -> Result<Self> {
+        static BUILD: Mutex<()> = Mutex::new(());
+        let _one_build = BUILD.lock();
         let os_release = fs::read_to_string("/etc/os-release")?;
         let codename = os_release.lines().find_map(|line| line.strip_prefix("VERSION_CODENAME="));
         let arguments = [
@@ -78,7 +84,13 @@ impl CloudImage {
             ensure!(mmdebstrap.status().context("cannot run mmdebstrap")?.success(), "mmdebstrap failed");
             fs::write(cache_key_file, cache_key)?;
         }
-        Ok(Self(dir))
+        Ok(Self { dir, kernel_command_line: KERNEL_COMMAND_LINE.to_owned() })
+    }
+
+    /// Makes the kernel refuse to load these modules.
+    pub(crate) fn without_modules(mut self, modules: &[&str]) -> Self {
+        self.kernel_command_line += &format!(" module_blacklist={}", modules.join(","));
+        self
     }
 
     /// Boots an emulated VM from a copy of the image, and copies its console output to `console_log`.
@@ -86,7 +98,7 @@ impl CloudImage {
         let dir = tempfile::tempdir()?;
         write_nocloud_seed(&dir.path().join("seed"), options)?;
         let disk = dir.path().join("root.img");
-        fs::copy(self.0.join("root.img"), &disk)?;
+        fs::copy(self.dir.join("root.img"), &disk)?;
         File::options().write(true).open(disk)?.set_len(DISK_BYTES)?;
 
         let mut network = vec!["user,id=uplink,ipv6=off,host=10.0.2.1,restrict=on".to_owned()];
@@ -94,8 +106,8 @@ impl CloudImage {
         network.extend(options.host_ports.iter().map(forward));
         let mut qemu = Command::new("qemu-system-x86_64");
         qemu.args(["-nodefaults", "-no-reboot", "-display", "none", "-M", "q35", "-accel", "tcg", "-cpu", "max"]);
-        qemu.args(["-m", &options.memory_mib.to_string(), "-append", KERNEL_COMMAND_LINE]);
-        qemu.arg("-kernel").arg(self.0.join("vmlinuz")).arg("-initrd").arg(self.0.join("initrd.img"));
+        qemu.args(["-m", &options.memory_mib.to_string(), "-append", &self.kernel_command_line]);
+        qemu.arg("-kernel").arg(self.dir.join("vmlinuz")).arg("-initrd").arg(self.dir.join("initrd.img"));
         qemu.args(["-drive", "if=virtio,format=raw,cache=unsafe,file=root.img"]);
         qemu.args(["-drive", "if=virtio,driver=vvfat,dir=seed,label=CIDATA,read-only=on"]);
         qemu.args(["-netdev", &network.join(",")]);

@@ -1,0 +1,83 @@
+//! Keeps a cluster whose Pods wait for volumes from renting again from a bidder whose nodes cannot attach them.
+//!
+//! A bid does not describe the guest kernel, so the cluster learns this from the bidder's first node. The fact is kept
+//! in the Cluster's status, as the message of the winning bid.
+
+use api::market::Rental;
+use jiff::{SignedDuration, Timestamp};
+use k8s_openapi::api::core::v1::{Node, Pod};
+use std::collections::BTreeSet;
+
+/// The message of a winning bid whose node cannot attach volumes.
+pub(crate) const NO_VOLUMES: &str = "its nodes cannot attach volumes";
+/// After this time the bidder is tried again, because its kernel may have changed.
+const RETRY_INTERVAL: SignedDuration = SignedDuration::from_hours(24);
+
+pub(crate) fn cannot_attach_volumes(node: &Node) -> bool {
+    let mut conditions = node.status.iter().flat_map(|status| status.conditions.iter().flatten());
+    conditions.any(|condition| condition.type_ == node_api::kernel::LACKS_NBD && condition.status == "True")
+}
+
+pub(crate) fn lacks_volumes(rental: &Rental) -> bool {
+    rental.bids.first().is_some_and(|bid| bid.result == "Won" && bid.message.as_deref() == Some(NO_VOLUMES))
+}
+
+/// Lists the bidders whose current or recent nodes could not attach volumes.
+pub(crate) fn bidders_without_volumes(rentals: &[Rental], now: Timestamp) -> BTreeSet<String> {
+    let is_recent = |rental: &&Rental| {
+        rental.outcome.is_none()
+            || rental.steps.last().is_some_and(|step| now.duration_since(step.time.0) < RETRY_INTERVAL)
+    };
+    let matching = rentals.iter().filter(|rental| lacks_volumes(rental)).filter(is_recent);
+    matching.filter_map(|rental| rental.winner.clone()).collect()
+}
+
+/// Whether Pods wait for a node, and all of them have a volume claim. A node without volumes is useful to any other Pod.
+pub(crate) fn only_volume_pods_wait(pods: &[Pod]) -> bool {
+    let specs = pods.iter().filter(|pod| pod.metadata.deletion_timestamp.is_none()).filter_map(|pod| pod.spec.as_ref());
+    let mut waiting = specs.filter(|spec| spec.node_name.as_deref().unwrap_or_default().is_empty()).peekable();
+    waiting.peek().is_some()
+        && waiting.all(|spec| {
+            let mut volumes = spec.volumes.iter().flatten();
+            volumes.any(|volume| volume.persistent_volume_claim.is_some() || volume.ephemeral.is_some())
+        })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn a_bidder_is_remembered_for_a_day_after_its_node() {
+        let rental = |winner: &str, message: Option<&str>, outcome: Option<&str>, time: &str| -> Rental {
+            let rental = json!({
+                "node": "n", "contract": winner, "winner": winner, "outcome": outcome,
+                "bids": [{"bidder": winner, "result": "Won", "message": message}],
+                "steps": [{"name": "Joined", "time": time}],
+            });
+            serde_json::from_str(&rental.to_string()).unwrap()
+        };
+        let (old, recent) = ("2030-01-01T00:00:00.000000Z", "2030-01-03T00:00:00.000000Z");
+        let rentals = [
+            rental("active", Some(NO_VOLUMES), None, old),
+            rental("recent", Some(NO_VOLUMES), Some("Complete"), recent),
+            rental("old", Some(NO_VOLUMES), Some("Complete"), old),
+            rental("capable", None, None, recent),
+        ];
+        let bidders = bidders_without_volumes(&rentals, "2030-01-03T12:00:00Z".parse().unwrap());
+        assert_eq!(Vec::from_iter(bidders), ["active", "recent"]);
+    }
+
+    #[test]
+    fn a_waiting_pod_without_a_claim_can_use_any_bidder() {
+        let pod =
+            |spec: serde_json::Value| -> Pod { serde_json::from_str(&json!({"spec": spec}).to_string()).unwrap() };
+        let with_claim =
+            pod(json!({"containers": [], "volumes": [{"name": "v", "persistentVolumeClaim": {"claimName": "c"}}]}));
+        let (plain, bound) = (pod(json!({"containers": []})), pod(json!({"containers": [], "nodeName": "n"})));
+        assert!(only_volume_pods_wait(&[with_claim.clone(), bound.clone()]));
+        assert!(!only_volume_pods_wait(&[with_claim, plain]));
+        assert!(!only_volume_pods_wait(&[bound]));
+    }
+}
