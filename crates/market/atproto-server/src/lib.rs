@@ -18,4 +18,5 @@ pub use db::{KEY_PREFIX, SECRET_KEY_PREFIX};
 pub use error::Error;
 pub use network::{Account, LocalNetwork, submit_sign_in_form};
 pub use options::{Listener, Listeners, Options};
+pub use pds::AccountState;
 pub use pds::rate_limits::{RateLimitUsage, RateLimits};

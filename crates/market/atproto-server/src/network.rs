@@ -4,7 +4,7 @@ use crate::db::Db;
 use crate::error::{Error, Result};
 use crate::pds::Pds;
 use crate::relay::Relay;
-use crate::{Listeners, Options, RateLimitUsage, RateLimits, pds, plc, relay, web};
+use crate::{AccountState, Listeners, Options, RateLimitUsage, RateLimits, pds, plc, relay, web};
 use atproto::http::Request;
 use atproto::oauth::schedule::Lifetimes;
 use atproto::service_auth::Claims;
@@ -132,6 +132,18 @@ impl LocalNetwork {
     /// Tombstones a DID, deletes its repository and keys, ends its sessions and frees its handle. Idempotent.
     pub async fn tombstone(&self, did: &Did) -> Result<()> {
         self.pds.tombstone(did).await
+    }
+
+    /// Deactivates, bans, deletes or restores an account. Its DID and its stored data remain.
+    pub async fn set_account_state(&self, did: &Did, state: AccountState) -> Result<()> {
+        self.pds.set_account_state(did, state).await
+    }
+
+    /// Moves an account to the PDS of `target`, with its records and password but without its sessions.
+    ///
+    /// The DID then points at that PDS in both directories, and the account's state here is [`AccountState::Migrated`].
+    pub async fn migrate_account(&self, did: &Did, target: &Self) -> Result<()> {
+        self.pds.migrate_account(did, &target.pds).await
     }
 
     /// Stops the services, and waits up to ten seconds until they have released the store and the sockets.

@@ -13,6 +13,8 @@ mod server_api;
 mod sessions;
 mod write_api;
 
+pub use accounts::AccountState;
+
 use crate::Options;
 use crate::db::Db;
 use crate::error::Result;

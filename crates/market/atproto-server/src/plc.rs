@@ -40,6 +40,11 @@ impl Directory {
         batch.put(&log_key(did), &entries)
     }
 
+    /// Adds the log of a DID to `batch`, which belongs to another directory.
+    pub(crate) async fn copy_log(&self, batch: &mut Batch, did: &Did) -> Result<()> {
+        batch.put(&log_key(did), &self.entries(did).await?)
+    }
+
     pub(crate) async fn last_operation(&self, did: &Did) -> Result<Operation> {
         self.entries(did).await?.pop().map(|entry| entry.operation).ok_or_else(|| not_registered(did))
     }

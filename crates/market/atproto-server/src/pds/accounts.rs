@@ -2,6 +2,10 @@
 //!
 //! The rotation key signs an account's PLC operations, and the signing key signs its commits.
 
+mod state;
+
+pub use state::AccountState;
+
 use super::Pds;
 use super::password::PasswordHash;
 use super::repository::{node_key, repo_prefix};
@@ -38,6 +42,8 @@ pub(crate) struct StoredAccount {
     pub(super) head: Commit,
     /// False once the account is tombstoned.
     pub(super) active: bool,
+    #[serde(default)]
+    pub(super) state: AccountState,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -48,8 +54,13 @@ pub(crate) struct Credentials {
 }
 
 impl StoredAccount {
-    /// Looks up an active account.
+    /// Looks up an account that is neither tombstoned nor deleted.
     pub(super) async fn find(db: &Db, identifier: &AtIdentifier) -> Result<Option<Self>> {
+        Ok(Self::find_in_any_state(db, identifier).await?.filter(|account| account.state != AccountState::Deleted))
+    }
+
+    /// Looks up an account that is not tombstoned.
+    pub(super) async fn find_in_any_state(db: &Db, identifier: &AtIdentifier) -> Result<Option<Self>> {
         let did = match identifier {
             AtIdentifier::Did(did) => Some(did.clone()),
             AtIdentifier::Handle(handle) => db.get(&handle_key(handle)).await?,
@@ -60,9 +71,10 @@ impl StoredAccount {
 
     /// The fields that `#account` events, `getRepoStatus` and `listRepos` share.
     pub(super) fn status(&self) -> Value {
-        let mut status = json!({"did": self.did, "active": self.active});
-        if !self.active {
-            status["status"] = "deleted".into();
+        let state = if self.active { self.state } else { AccountState::Deleted };
+        let mut status = json!({"did": self.did, "active": state == AccountState::Active});
+        if let Some(name) = state.status() {
+            status["status"] = name.into();
         }
         status
     }
@@ -105,7 +117,8 @@ impl Pds {
 
         let root = tree::empty_root();
         let head = Commit::sign(did.clone(), Tid::now(), root, &credentials.signing_key);
-        let account = StoredAccount { did: did.clone(), handle: handle.clone(), head, active: true };
+        let account =
+            StoredAccount { did: did.clone(), handle: handle.clone(), head, active: true, state: AccountState::Active };
         batch.put(&account_key(&did), &account)?;
         batch.put(&handle_key(handle), &did)?;
         batch.put(&credentials_key(&did), &credentials)?;
@@ -143,6 +156,11 @@ impl Pds {
     /// Points the DID documents at the current URL if the PDS has moved.
     pub(super) async fn update_did_documents(&self) -> Result<()> {
         for Account { did, handle } in self.active_accounts().await? {
+            // The DID of such an account may point at another PDS.
+            let account = StoredAccount::find(&self.db, &did.clone().into()).await?;
+            if account.is_none_or(|account| account.state == AccountState::Migrated) {
+                continue;
+            }
             let credentials = self.credentials(&did).await?;
             let last = self.directory.last_operation(&did).await?;
             let mut data = self.did_data(&handle, &credentials);
@@ -173,6 +191,7 @@ impl Pds {
             return Err(refused());
         }
         self.password_attempts.reset(&account.did).await;
+        account.state.check_sign_in()?;
         Ok(account)
     }
 

@@ -1,7 +1,7 @@
 //! The public `com.atproto.repo` and `com.atproto.sync` methods that read repositories.
 
 use super::PdsState;
-use super::accounts::{ACCOUNTS, StoredAccount, account_key};
+use super::accounts::{ACCOUNTS, AccountState, StoredAccount, account_key};
 use super::repository::Snapshot;
 use crate::error::{Error, Result};
 use crate::repo::{Blocks, collection_of, tree};
@@ -39,7 +39,13 @@ async fn record_output(repo: &Snapshot, path: &str) -> Result<Value> {
 }
 
 pub(super) async fn get_record(pds: PdsState, Params(params): Params<RecordParams>) -> JsonResult {
-    let output = record_output(&pds.snapshot(&params.repo).await?, &params.path()).await?;
+    let repo = pds.snapshot(&params.repo).await;
+    if repo.is_err()
+        && let Some(account) = StoredAccount::find_in_any_state(&pds.db, &params.repo).await?
+    {
+        account.state.check_record_read()?;
+    }
+    let output = record_output(&repo?, &params.path()).await?;
     if params.cid.is_some_and(|cid| output["cid"] != cid.as_str()) {
         return Err(Error::bad_request("RecordNotFound", "the record has a different CID"));
     }
@@ -118,12 +124,14 @@ async fn car_response(repo: &Snapshot, mut blocks: Blocks, paths: Vec<String>) -
 }
 
 pub(super) async fn get_latest_commit(pds: PdsState, Params(params): Params<DidParam>) -> JsonResult {
-    let head = pds.account(&params.did.into()).await?.head;
+    let head = pds.snapshot(&params.did.into()).await?.account.head;
     Ok(Json(json!({"cid": head.cid().to_string(), "rev": head.rev})))
 }
 
 pub(super) async fn get_repo_status(pds: PdsState, Params(DidParam { did }): Params<DidParam>) -> JsonResult {
-    Ok(Json(repo_status(&pds.db.get(&account_key(&did)).await?.ok_or_else(|| Error::repo_not_found(&did))?)))
+    let account: Option<StoredAccount> = pds.db.get(&account_key(&did)).await?;
+    let account = account.filter(|account| account.state != AccountState::Deleted);
+    Ok(Json(repo_status(&account.ok_or_else(|| Error::repo_not_found(&did))?)))
 }
 
 pub(super) async fn list_repos(pds: PdsState, Params(page): Params<Page<1000>>) -> JsonResult {

@@ -90,7 +90,9 @@ impl Write {
 impl Pds {
     pub(super) async fn snapshot(&self, repo: &AtIdentifier) -> Result<Snapshot> {
         let db = self.db.snapshot();
-        Ok(Snapshot { account: StoredAccount::find(&db, repo).await?.ok_or_else(|| Error::repo_not_found(repo))?, db })
+        let account = StoredAccount::find(&db, repo).await?.ok_or_else(|| Error::repo_not_found(repo))?;
+        account.state.check_read(&account.did)?;
+        Ok(Snapshot { account, db })
     }
 
     /// Applies all writes in one signed commit. Returns `None` if they change nothing.
@@ -104,6 +106,7 @@ impl Pds {
         let mut batch = Batch::default();
         let account: Option<StoredAccount> = self.db.get_for_update(&mut batch, &account_key(did)).await?;
         let mut account = account.filter(|account| account.active).ok_or_else(|| Error::repo_not_found(did))?;
+        account.state.check_write()?;
         let parent = account.head;
         if swap_commit.is_some_and(|expected| expected.as_str() != parent.cid().to_string()) {
             return Err(Error::bad_request("InvalidSwap", format!("the latest commit is {}", parent.cid())));

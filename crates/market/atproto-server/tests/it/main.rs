@@ -1,6 +1,7 @@
 //! Runs the `atproto` client against the local network and mock servers on loopback. This file has the shared helpers.
 #![cfg(test)]
 
+mod account_states;
 mod dpop;
 mod firehose;
 mod http;
