@@ -4,12 +4,14 @@ mod context;
 pub mod guest;
 mod guest_events;
 mod lifecycle;
+mod lifetime;
 
 pub use context::{Context, Options, Usage};
 
 use crate::association::{self, ContractLink};
 use crate::attestation::{read_payload, verify};
 use crate::error::{ensure, invalid};
+use crate::expiry::Expiring;
 use crate::guest_features::{BidConfig, GuestFeature};
 use crate::outbox::{Action, Outbox};
 use crate::policy::{Perspective, Request, Terms};
@@ -17,6 +19,7 @@ use crate::records::{self, Accept, FreeBid, Policy, Receipt, Resources, Rfp, Ter
 use crate::{Error, ErrorKind, Message, MessageKind, Record, RecordType, RecordUri, Result, StrongRef, rkey};
 use atproto::{Did, RecordKey};
 use jiff::{SignedDuration, Timestamp};
+use lifetime::Lifetime;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
@@ -73,6 +76,9 @@ pub struct Bid {
     /// The content of the VM's record. Its `user_data` is emptied, because `vm` holds that large field.
     #[serde(default)]
     vm_value: Value,
+    /// The end of the contract. Without one, the VM runs until it is released.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    lifetime: Option<Lifetime>,
 }
 
 /// The bidder's state of an accepted bid.
@@ -93,6 +99,9 @@ pub struct Contract {
     published_events: BTreeSet<RecordKey>,
     /// When polling first found that the requester had deleted its accept.
     accept_missing_since: Option<Timestamp>,
+    /// When polling first found that the requester's account was deactivated, taken down or deleted.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    requester_inactive_since: Option<Timestamp>,
     /// The associations with which the VM ends, if the requester is itself a rented VM.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     requester_links: Vec<ContractLink>,
@@ -143,7 +152,9 @@ impl Bid {
         ensure!(rfp.payload.uri.is::<Vm>(), Unservable, "this bidder serves only {}", Vm::NSID);
         let vm: Vm = read_payload(facts, requester, &rfp.payload)?;
         let resources = context.admit(&vm)?;
-        let mut vm_value = facts.resolve(&rfp.payload)?.value;
+        let vm_record = facts.resolve(&rfp.payload)?;
+        let lifetime = Lifetime::offer(context, &vm_record)?;
+        let mut vm_value = vm_record.value;
         if let Some(Value::String(user_data)) = vm_value.get_mut("user_data") {
             *user_data = String::new();
         }
@@ -170,7 +181,8 @@ impl Bid {
             config: Some(config.reference()),
             submit_accept: None,
         };
-        let bid = signer.sign(uri.rkey, &fields, now)?;
+        let offered_expiry = lifetime.map(|lifetime| lifetime.expires_at);
+        let bid = signer.sign(uri.rkey, &Expiring::new(fields.clone(), offered_expiry), now)?;
         let mut outbox = Outbox::default();
         for record in [config.clone(), price, bid.clone()] {
             outbox.push(Action::CreateRecord(record));
@@ -192,7 +204,13 @@ impl Bid {
             outbox,
             attached_policies,
             vm_value,
+            lifetime,
         })
+    }
+
+    /// Returns the time at which the contract ends, if it is limited. The VM is destroyed after a grace period.
+    pub fn contract_expires_at(&self) -> Option<Timestamp> {
+        self.lifetime.map(|lifetime| lifetime.expires_at)
     }
 
     /// Returns the record of the requested VM, as the requester published it.
@@ -221,6 +239,8 @@ impl Bid {
             return Err(rejection.clone());
         }
         self.check_open(context.now)?;
+        let has_time_left = self.contract_expires_at().is_none_or(|time| context.now < time);
+        ensure!(has_time_left, RfpClosed, "the lifetime of the VM has already passed");
         let record = message.record(context.facts)?;
         let accept: Accept = verify(context.facts, &record)?;
         ensure!(
@@ -265,6 +285,7 @@ impl Bid {
             guest: guest_events::GuestChannel::default(),
             published_events: BTreeSet::new(),
             accept_missing_since: None,
+            requester_inactive_since: None,
             requester_links: chain.map(|chain| chain.contract_links).unwrap_or_default(),
         });
         self.phase = Phase::Accepted;

@@ -11,8 +11,9 @@ const MAX_QUERIES: usize = 1024;
 
 /// The public data that decisions depend on.
 ///
-/// `Ok(None)` means that the authoritative server confirmed the absence. Every other failure must be
-/// [`ErrorKind::Unavailable`], because a bidder destroys a VM whose accept is absent.
+/// `Ok(None)` means that the authoritative server confirmed the absence, and [`ErrorKind::Forbidden`] that it reports
+/// the account as deactivated, taken down or deleted. An outage must be [`ErrorKind::Unavailable`], because a bidder
+/// destroys a VM in the other two cases.
 pub trait Facts {
     /// Returns the current version of a record from its author's PDS.
     fn record(&self, uri: &RecordUri) -> Result<Option<Record>>;

@@ -14,6 +14,7 @@ pub mod attestation;
 pub mod bidder;
 pub mod cloud_config;
 mod error;
+mod expiry;
 pub mod facts;
 pub mod guest_events;
 pub mod guest_features;

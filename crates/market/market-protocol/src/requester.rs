@@ -5,6 +5,7 @@ mod context;
 mod guest_events;
 mod lifecycle;
 mod state;
+mod withdrawal;
 
 pub use context::{Context, Options, Spec};
 pub use guest_events::Delivery;
@@ -12,9 +13,12 @@ pub use state::{Candidate, Contract, Outcome, Step, Transition, Winner};
 
 use crate::error::{ensure, invalid};
 use crate::outbox::{Action, Outbox};
-use crate::{ErrorKind, Message, MessageKind, Record, RecordUri, Result};
+use crate::{ErrorKind, Message, MessageKind, Record, RecordUri, Result, expiry};
 use jiff::{SignedDuration, Timestamp};
 use std::collections::BTreeMap;
+
+/// Most bidders report the end of a VM soon after its release, so polling starts at this interval and slows down.
+const MIN_RELEASE_POLL_INTERVAL: SignedDuration = SignedDuration::from_millis(200);
 
 impl Contract {
     /// Validates `spec` and queues the RFP.
@@ -26,6 +30,8 @@ impl Contract {
             "user_data must start with #cloud-config"
         );
         spec.policy.check()?;
+        let usual_expiry = context.now.checked_add(context.options.lifetime).map_err(invalid)?;
+        let requested_expiry = expiry::truncate(usual_expiry.max(spec.needed_until.unwrap_or(usual_expiry)));
         let mut contract = Self {
             spec,
             history: Vec::new(),
@@ -41,6 +47,8 @@ impl Contract {
             outbox: Outbox::default(),
             owned_records: Vec::new(),
             guest: guest_events::GuestChannel::default(),
+            requested_expiry: Some(requested_expiry),
+            withdrawals: Vec::new(),
         };
         contract.open_rfp(context)?;
         Ok(contract)
@@ -51,9 +59,22 @@ impl Contract {
         self.history.last().map_or(Step::Requested, |transition| transition.step)
     }
 
+    /// Returns the time at which the contract ends, if it is limited. The winner's bid can make it earlier.
+    pub fn expires_at(&self) -> Option<Timestamp> {
+        let offered = self.winner.as_ref().and_then(|winner| winner.bid.expires_at);
+        self.requested_expiry.into_iter().chain(offered).min()
+    }
+
+    /// Returns whether the contract has ended because its lifetime has passed.
+    pub fn has_expired(&self) -> bool {
+        let is_ending = |transition: &&Transition| matches!(transition.step, Step::Releasing | Step::Released);
+        let ended_at = self.history.iter().find(is_ending).map(|transition| transition.time);
+        self.outcome == Some(Outcome::Terminated) && self.expires_at().is_some_and(|time| ended_at >= Some(time))
+    }
+
     /// Returns whether the driver may delete this state. Deleting it earlier can leak a VM.
     pub fn is_finished(&self) -> bool {
-        self.step() == Step::Released && self.outbox.entries().is_empty()
+        self.step() == Step::Released && self.outbox.entries().is_empty() && self.withdrawals.is_empty()
     }
 
     /// Handles a message. The caller must store the state even after an error, because it lists denied bids.
@@ -61,6 +82,7 @@ impl Contract {
         let record = message.record(context.facts)?;
         match message.kind {
             MessageKind::Bid => self.receive_bid(context, &record),
+            MessageKind::Receipt if self.receive_late_receipt(context, &record) => Ok(()),
             MessageKind::Receipt => self.receive_receipt(context, &record),
             MessageKind::Event => self.receive_event(context, &record),
             MessageKind::Rfp | MessageKind::Accept => Err(invalid("a requester does not accept RFPs or accepts")),
@@ -78,7 +100,12 @@ impl Contract {
         self.poll_winner(context);
         let elapsed = now.duration_since(self.history.last().map_or(now, |transition| transition.time));
         let network_timeout = self.network_timeout(options);
+        let expires_at = self.expires_at().unwrap_or(Timestamp::MAX);
         match (self.step(), self.outbox.pending_write()) {
+            // An older bidder does not end the VM by itself.
+            (Step::Receipt | Step::Held, _) if now >= expires_at => {
+                self.end(context, Outcome::Terminated, format!("the contract expired at {expires_at:.0}"));
+            }
             (Step::Requested, None) => self.enter(Step::RfpSubmitted, now),
             (Step::WinnerSelected, None) => self.enter(Step::Accepted, now),
             (Step::Requested | Step::WinnerSelected, Some(write)) if elapsed >= options.write_timeout => {
@@ -106,12 +133,16 @@ impl Contract {
             (Step::Releasing, _) if elapsed >= options.release_timeout => self.clean_up(now),
             _ => {}
         }
-        match self.step() {
+        let withdrawal_poll = self.reconcile_withdrawals(context);
+        let next_time = match self.step() {
             Step::Released => None,
+            Step::Releasing => Some(now + (elapsed / 2).max(MIN_RELEASE_POLL_INTERVAL).min(options.poll_interval)),
             Step::Receipt => Some(now + self.guest_poll_interval(context).unwrap_or(options.poll_interval)),
             Step::Held => Some(now + self.guest_poll_interval(context).unwrap_or(options.held_poll_interval)),
             _ => Some(now + options.poll_interval),
-        }
+        };
+        let expiry = matches!(self.step(), Step::Receipt | Step::Held).then_some(expires_at);
+        [next_time, withdrawal_poll, expiry].into_iter().flatten().min()
     }
 
     /// Records the result of an outbox entry. Unknown IDs are ignored.
@@ -129,7 +160,8 @@ impl Contract {
             (MessageKind::Rfp | MessageKind::Accept, _) => {
                 self.outbox.push_at(Action::Call(call), context.now + context.options.poll_interval);
             }
-            (MessageKind::Event, Ok(())) => self.clean_up(context.now),
+            // The bidder may read the event later, so its records remain until the bidder reports the termination.
+            (MessageKind::Event, _) => self.complete_withdrawal_call(&call.message),
             _ => {}
         }
     }

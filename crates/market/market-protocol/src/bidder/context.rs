@@ -25,6 +25,10 @@ pub struct Options {
     pub poll_interval: SignedDuration,
     /// The time for which an accept must be absent before its VM is destroyed.
     pub orphan_grace_period: SignedDuration,
+    /// The time for which a requester's account must be deactivated, taken down or deleted before its VMs are destroyed.
+    pub inactive_grace_period: SignedDuration,
+    /// The longest contract that a new bid offers. With `None`, only the requester limits it.
+    pub max_lifetime: Option<SignedDuration>,
 }
 
 impl Options {
@@ -38,6 +42,8 @@ impl Options {
             max_open_bids: 256,
             poll_interval: SignedDuration::from_secs(30),
             orphan_grace_period: SignedDuration::from_mins(2),
+            inactive_grace_period: SignedDuration::from_hours(1),
+            max_lifetime: Some(SignedDuration::from_hours(30 * 24)),
         }
     }
 

@@ -6,7 +6,7 @@ use crate::error::{ensure, invalid};
 use crate::outbox::Action;
 use crate::records::{Delete, Event, HostKeys, OnNetwork, Terminated, TerminationReason};
 use crate::rkey::{self, EventKeys};
-use crate::{Record, RecordType, RecordUri, Result, guest_events};
+use crate::{ErrorKind, Record, RecordType, RecordUri, Result, guest_events};
 use jiff::Timestamp;
 
 /// Limits the records that a guest can cause in the bidder's repository.
@@ -30,9 +30,14 @@ impl Bid {
                 self.outbox.cancel(Action::is_call);
             }
             Phase::Accepted | Phase::Running => {
+                let destroy_at = self.lifetime.map_or(Timestamp::MAX, |lifetime| lifetime.destroy_at);
+                if context.now >= destroy_at {
+                    self.terminate(TerminationReason::Expired, None, context.now);
+                    return Some(context.now + context.options.poll_interval);
+                }
                 self.poll_requester(context);
                 self.poll_requester_links(context);
-                return Some(context.now + context.options.poll_interval);
+                return Some(destroy_at.min(context.now + context.options.poll_interval));
             }
             _ => {}
         }
@@ -105,7 +110,7 @@ impl Bid {
         if guest_events::is_payload(&payload.uri) {
             return self.receive_guest_event(context, &payload);
         }
-        // The payload is not read, because the requester deletes it as soon as the event is acknowledged.
+        // The payload is not read, because some requesters delete it as soon as the event is acknowledged.
         if payload.uri.is::<Delete>() {
             let reason = TerminationReason::DeletedOnRequest;
             self.begin_termination(Terminated {
@@ -118,18 +123,27 @@ impl Bid {
         Ok(())
     }
 
-    /// Detects a delete event whose notification was lost, and a requester that withdrew its accept without seeing the
-    /// receipt.
+    /// Detects a delete event whose notification was lost, a requester that withdrew its accept without seeing the
+    /// receipt, and one whose account is no longer active.
     fn poll_requester(&mut self, context: &Context<'_>) {
         let Some(contract) = &mut self.contract else { return };
         let delete = RecordUri::new::<Event>(&self.rfp.uri.repo, rkey::delete(&contract.receipt.uri).event);
         match context.facts.record(&contract.accept.uri) {
-            Ok(Some(_)) => contract.accept_missing_since = None,
+            Ok(Some(_)) => (contract.accept_missing_since, contract.requester_inactive_since) = (None, None),
             Ok(None) => {
+                contract.requester_inactive_since = None;
                 let since = *contract.accept_missing_since.get_or_insert(context.now);
                 if context.now.duration_since(since) >= context.options.orphan_grace_period {
                     self.terminate(TerminationReason::DeletedOnRequest, None, context.now);
                 }
+            }
+            // Such a requester can no longer release the VM.
+            Err(error) if error.kind == ErrorKind::Forbidden => {
+                let since = *contract.requester_inactive_since.get_or_insert(context.now);
+                if context.now.duration_since(since) >= context.options.inactive_grace_period {
+                    self.terminate(TerminationReason::Expired, None, context.now);
+                }
+                return;
             }
             // An outage is not evidence that the requester has released the VM.
             Err(_) => {}

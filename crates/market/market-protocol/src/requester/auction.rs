@@ -3,6 +3,7 @@
 use super::{Candidate, Context, Contract, Outcome, Step, Winner};
 use crate::attestation::{read_payload, verify};
 use crate::error::{ensure, invalid};
+use crate::expiry::{self, Expiring};
 use crate::guest_features::{self, BidConfig};
 use crate::outbox::Action;
 use crate::policy::{Perspective, Request, Terms};
@@ -24,7 +25,8 @@ impl Contract {
         let Context { signer, now, .. } = *context;
         let key = rkey::from_timestamp(now, &format!("{}/{}", self.spec.name, self.replaced.len()));
         let resources = self.spec.vm.resources()?;
-        let vm = Record::new(&signer.did, key.clone(), &self.spec.vm, now)?;
+        let vm = Expiring::new(self.spec.vm.clone(), self.requested_expiry);
+        let vm = Record::new(&signer.did, key.clone(), &vm, now)?;
         let policy = Record::new(&signer.did, key.clone(), &self.spec.policy, now)?;
         let fields = Rfp {
             payload: vm.reference(),
@@ -124,7 +126,9 @@ impl Contract {
             cost,
             identity,
             callback: submit_accept,
+            expires_at: expiry::read(record)?,
         };
+        self.check_lifetime(&bid, context.now)?;
         self.check_policy(context, &bid)?;
         Ok(bid)
     }
@@ -209,6 +213,7 @@ impl Contract {
     /// Withdraws the accept and continues with the remaining bids or a new RFP.
     pub(super) fn replace_winner(&mut self, context: &Context<'_>, cause: Error) {
         let Some(winner) = self.winner.take() else { return };
+        self.watch_replaced_winner(&winner, &cause, context.now);
         self.replaced.insert(winner.bid.bidder().clone(), cause);
         self.delete_records(|uri| uri.is::<Accept>() || uri.is::<Grant>());
         if self.replaced.len() > context.options.max_replacements {

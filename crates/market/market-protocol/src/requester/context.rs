@@ -24,8 +24,10 @@ pub struct Options {
     pub receipt_timeout: SignedDuration,
     /// The time to wait for the guest's address and host keys.
     pub network_timeout: SignedDuration,
-    /// The time to wait for the bidder to acknowledge a release.
+    /// The time to wait for the bidder to report the end of a released VM, and for the receipt of a withdrawn accept.
     pub release_timeout: SignedDuration,
+    /// The lifetime that a new contract requests, unless [`Spec::needed_until`] is later.
+    pub lifetime: SignedDuration,
     /// The interval between polls while the requester waits for a bidder.
     pub poll_interval: SignedDuration,
     /// The interval between polls for the termination of a held VM.
@@ -43,6 +45,7 @@ impl Default for Options {
             receipt_timeout: SignedDuration::from_mins(5),
             network_timeout: SignedDuration::from_mins(4),
             release_timeout: SignedDuration::from_mins(10),
+            lifetime: SignedDuration::from_hours(30 * 24),
             poll_interval: SignedDuration::from_secs(2),
             held_poll_interval: SignedDuration::from_secs(30),
             max_replacements: 3,
@@ -89,6 +92,9 @@ pub struct Spec {
     /// Replaces [`Options::network_timeout`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub network_timeout_seconds: Option<u32>,
+    /// The time until which the contract must last. A bid that ends earlier is denied.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub needed_until: Option<Timestamp>,
 }
 
 impl Spec {
@@ -108,6 +114,7 @@ impl Spec {
             guest_features: Vec::new(),
             end_when_refused: false,
             network_timeout_seconds: None,
+            needed_until: None,
         }
     }
 }

@@ -2,13 +2,13 @@
 //!
 //! Messages can be lost, so the requester also polls for these records, at the keys that [`rkey`] computes.
 
-use super::{Context, Contract, Outcome, Step, Winner};
+use super::{Candidate, Context, Contract, Outcome, Step, Winner};
 use crate::attestation::{read_payload, verify, verify_receipt_binding};
 use crate::error::ensure;
 use crate::outbox::Action;
 use crate::records::{Accept, Delete, Event, HostKeys, OnNetwork, Receipt, Terminated};
 use crate::rkey::{self, EventKeys};
-use crate::{ErrorKind, Facts, Record, RecordUri, Result, guest_events};
+use crate::{ErrorKind, Facts, Record, RecordUri, Result, StrongRef, expiry, guest_events};
 use jiff::Timestamp;
 use serde_json::json;
 
@@ -109,6 +109,18 @@ impl Contract {
         Ok(())
     }
 
+    /// Checks that a bid lasts for as long as the VM is needed.
+    pub(super) fn check_lifetime(&self, bid: &Candidate, now: Timestamp) -> Result<()> {
+        let Some(offered) = bid.expires_at else { return Ok(()) };
+        let needed = self.spec.needed_until.map_or(now, expiry::truncate);
+        ensure!(
+            offered >= needed,
+            Unservable,
+            "the bidder would end the VM at {offered:.0}, but it is needed until {needed:.0}; choose an earlier expiry"
+        );
+        Ok(())
+    }
+
     pub(super) fn is_guest_ready(&self) -> bool {
         !self.spec.wait_for_network
             || self.winner.as_ref().is_some_and(|winner| winner.address().is_some() && !winner.host_keys.is_empty())
@@ -121,14 +133,13 @@ impl Contract {
         }
         self.outcome = Some(outcome);
         self.message = message;
-        let Some(Winner { bid, receipt: Some(receipt), .. }) = self.winner.clone() else {
+        let Some(winner) = self.winner.clone() else { return self.clean_up(context.now) };
+        let Some(receipt) = &winner.receipt else {
+            self.watch_withdrawn_accept(&winner, context.now);
             return self.clean_up(context.now);
         };
-        let delete = Delete { reason: "released".into() };
-        let Ok(records) = context.signer.sign_event(rkey::delete(&receipt.uri), &receipt, &delete, context.now) else {
-            return self.clean_up(context.now);
-        };
-        self.queue_event(&bid, records);
+        let Ok(records) = sign_delete_event(context, receipt) else { return self.clean_up(context.now) };
+        self.queue_event(&winner.bid, records);
         self.enter(Step::Releasing, context.now);
     }
 
@@ -137,6 +148,12 @@ impl Contract {
         self.delete_records(|_| true);
         self.enter(Step::Released, now);
     }
+}
+
+/// Returns the payload and the envelope of the event that releases the VM of a receipt.
+pub(super) fn sign_delete_event(context: &Context<'_>, receipt: &StrongRef) -> Result<[Record; 2]> {
+    let delete = Delete { reason: "released".into() };
+    context.signer.sign_event(rkey::delete(&receipt.uri), receipt, &delete, context.now)
 }
 
 impl Winner {

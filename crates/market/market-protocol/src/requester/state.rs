@@ -2,6 +2,7 @@
 
 use super::Spec;
 use super::guest_events::GuestChannel;
+use super::withdrawal::Withdrawal;
 use crate::outbox::Outbox;
 use crate::records::{HostKey, OnNetwork, Terminated, WorkloadIdentity};
 use crate::{Error, Record, RecordUri, StrongRef};
@@ -43,6 +44,12 @@ pub struct Contract {
     /// The events to and from the guest.
     #[serde(default, skip_serializing_if = "GuestChannel::is_unused")]
     pub(super) guest: GuestChannel,
+    /// The `expiresAt` of the VM's record. Without one, the contract lasts until it is released.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) requested_expiry: Option<Timestamp>,
+    /// The withdrawn accepts whose bidders may still start a VM.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) withdrawals: Vec<Withdrawal>,
 }
 
 /// A step of a [`Contract`].
@@ -61,7 +68,7 @@ pub enum Step {
     Receipt,
     /// The VM is ready for use.
     Held,
-    /// The requester is waiting for the bidder to acknowledge the release.
+    /// The requester is waiting for the bidder to report that it has destroyed the VM.
     Releasing,
     /// The contract has ended. The outbox may still be deleting its records.
     Released,
@@ -94,7 +101,7 @@ pub enum Outcome {
     ReceiptInvalid,
     /// The guest did not report its address and host keys in time.
     NetworkTimeout,
-    /// The VM stopped before the requester released it.
+    /// The VM stopped or the contract expired before the requester released it.
     Terminated,
 }
 
@@ -112,6 +119,9 @@ pub struct Candidate {
     pub identity: Option<WorkloadIdentity>,
     /// The address at which an older bidder wants to be called. `None` selects its advertised addresses.
     pub(super) callback: Option<String>,
+    /// The time until which the bidder will run the VM, if the bid states one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) expires_at: Option<Timestamp>,
 }
 
 impl Candidate {

@@ -6,6 +6,7 @@
 pub(crate) mod fixture;
 mod guest_events;
 mod guest_features;
+mod lifetime;
 mod nested;
 mod rejections;
 
