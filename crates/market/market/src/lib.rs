@@ -30,7 +30,7 @@ pub use contracts::{Accounts, Contracts, Requester};
 pub use driver::{Driver, DriverOptions, Inputs, RecordChanges, Role, Source};
 pub use kinds::{GROUP, Kind, definitions};
 pub use market_protocol::{Error, ErrorKind, Result};
-pub use network::Network;
+pub use network::{AccountStatus, Network};
 pub use panics::{catch_panic, restart_on_panic};
 pub use repository::Repository;
 pub use secrets::VaultSessions;

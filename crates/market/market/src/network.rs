@@ -2,15 +2,18 @@
 //!
 //! Peers choose the URLs, so every request goes through the resolver's HTTP client, which refuses private addresses.
 
+mod account_status;
 mod calls;
 mod discovery;
 mod reads;
 
+pub use account_status::AccountStatus;
 pub(crate) use reads::Reads;
 
 use crate::{ErrorKind, Result, unavailable};
 use atproto::xrpc::{self, Call};
 use atproto::{Did, DidDocument, ResolveError, Resolver, http};
+use market_protocol::records::{Accept, Association};
 use market_protocol::{Facts, Record, RecordUri};
 use serde::Deserialize;
 use std::ops::ControlFlow;
@@ -39,12 +42,23 @@ impl Network {
     }
 
     /// Reads a record, without a cache. Returns `None` only if the PDS confirms its absence or the DID was deleted.
+    ///
+    /// Fails with `Forbidden` if the account is deactivated, taken down or deleted.
     pub async fn record(&self, uri: &RecordUri) -> Result<Option<Record>> {
-        let pds = match pds_client(&self.resolver, &uri.repo).await {
+        let pds = match pds_url(&self.resolver, &uri.repo).await {
             Err(ResolveError::Tombstoned(_)) => return Ok(None),
             result => result.map_err(unavailable)?,
         };
-        match pds.call::<Record>(&get_record_call(uri)).await {
+        let mut response = self.get_record(pds, uri).await;
+        if response.as_ref().is_err_and(|error| needs_account_status(uri, error)) {
+            match self.account_status(&uri.repo).await? {
+                AccountStatus::Tombstoned => return Ok(None),
+                status => status.check(&uri.repo)?,
+            }
+            // The account may have moved, or become active since the first read.
+            response = self.get_record(pds_url(&self.resolver, &uri.repo).await.map_err(unavailable)?, uri).await;
+        }
+        match response {
             Ok(record) if record.uri == *uri => Ok(Some(record)),
             Ok(_) => Err(ErrorKind::Unavailable.error(format!("the PDS returned another record for {uri}"))),
             Err(error) if error.name() == Some("RecordNotFound") => Ok(None),
@@ -53,6 +67,10 @@ impl Network {
             }
             Err(error) => Err(ErrorKind::Unavailable.error(format!("cannot read {uri}: {error}"))),
         }
+    }
+
+    async fn get_record(&self, pds: atproto::Url, uri: &RecordUri) -> Result<Record, xrpc::Error> {
+        xrpc::Client::new(self.resolver.http().clone(), pds).call(&get_record_call(uri)).await
     }
 
     /// Runs `operation` repeatedly, until all the data that it reads has been fetched.
@@ -113,6 +131,15 @@ impl Network {
         };
         self.scan(follower, "app.bsky.graph.follow", stop_at_subject).await
     }
+}
+
+/// Returns whether a failed read could mean that the account has moved or is not active.
+fn needs_account_status(uri: &RecordUri, error: &xrpc::Error) -> bool {
+    if error.name() == Some("RecordNotFound") {
+        // Polling finds most records absent, but only the absence of these ends a VM.
+        return uri.is::<Accept>() || uri.is::<Association>();
+    }
+    matches!(error, xrpc::Error::Status { status, .. } if matches!(status.as_u16(), 400 | 404))
 }
 
 /// Builds the request for a record.
