@@ -8,12 +8,14 @@ use clap::Args;
 use std::fs::{self, File};
 use std::process::Command;
 use std::time::Instant;
-use test_artifacts::{CLIENTS_VARIABLE, GUEST_IMAGE_VARIABLE, IDUNN_VARIABLE};
+use test_artifacts::{CLIENTS_VARIABLE, DUMBPIPE_VARIABLE, GUEST_IMAGE_VARIABLE, IDUNN_VARIABLE};
 
 /// The number of end-to-end tests that run in parallel. It is low, because each test runs its own server and VMs.
 const E2E_THREADS: u32 = 3;
 /// The part of a test's path that puts it into the `extended` suite.
 const EXTENDED_SUITE: &str = "::extended::";
+/// The release that other implementations of the market run in their guests.
+const DUMBPIPE_VERSION: &str = "0.39.0";
 const E2E_HINT: &str = "The failing test is named above; run it alone with `cargo xtask e2e <name>`.";
 
 #[derive(Args)]
@@ -25,7 +27,7 @@ pub(crate) struct Options {
 
 #[derive(Args)]
 pub(crate) struct EndToEndOptions {
-    /// Only the tests whose path contains this, such as `crashes` [default: all but `extended`, `systemd` and `cloud-init`]
+    /// Only the tests whose path contains this, such as `crashes` [default: all but the suites below]
     ///
     /// `systemd` tests Idunn and the installed services in Debian VMs. It takes several minutes without KVM.
     ///
@@ -38,6 +40,8 @@ pub(crate) struct EndToEndOptions {
     ///
     /// `idunn-extended` kills Idunn's daemon at every step of a deployment and of a failing Django migration, and runs
     /// all tests of the Podman runner. It takes minutes.
+    ///
+    /// `real-dumbpipe` compiles dumbpipe from crates.io, and connects it to the guest's. It needs root.
     ///
     /// `install` runs `cargo install --git` and `cargo xtask dist`, then a Pod from each result. It needs a release build.
     filter: Option<String>,
@@ -112,6 +116,7 @@ pub(crate) fn run_end_to_end(options: &EndToEndOptions) -> Result<()> {
         Some("idunn-extended") => run_extended_idunn_tests(),
         Some("install") => dist::test_installations(),
         Some("cloud-init" | "cloud_init") => run_cloud_init_test(),
+        Some("real-dumbpipe" | "real_dumbpipe") => run_real_dumbpipe_test(),
         Some("extended") => run_tests_on_debian_image(EXTENDED_SUITE),
         Some("rental") => run_tests_on_debian_image("rental::"),
         filter => run_e2e_suite(filter),
@@ -157,6 +162,21 @@ fn run_cloud_init_test() -> Result<()> {
     )
 }
 
+/// No distribution packages dumbpipe, so it is compiled once into the cache, with its own lock file.
+fn run_real_dumbpipe_test() -> Result<()> {
+    let root = cache_directory().join(format!("dumbpipe-{DUMBPIPE_VERSION}"));
+    let mut install = cargo(&["install", "dumbpipe", "--version", DUMBPIPE_VERSION, "--locked", "--debug", "--root"]);
+    run_step("building dumbpipe", install.arg(&root).env_remove("CARGO_TARGET_DIR"), "This needs crates.io.")?;
+    let (artifacts_variable, artifacts_json) = artifacts::build_all(BuildMode::Tests)?.to_variable()?;
+    run_step(
+        "the original dumbpipe",
+        cargo(&["test", "--workspace", "--test", "e2e", "--quiet", "--", "real_dumbpipe::"])
+            .env(artifacts_variable, artifacts_json)
+            .env(DUMBPIPE_VARIABLE, root.join("bin/dumbpipe")),
+        "The output of both programs is above.",
+    )
+}
+
 fn run_e2e_suite(filter: Option<&str>) -> Result<()> {
     interop::install()?;
     run_step("end-to-end tests", &mut prepare_e2e_command(filter)?, E2E_HINT)
@@ -177,7 +197,7 @@ fn prepare_e2e_command_with(filter: Option<&str>, thread_count: u32) -> Result<C
     let mut command = cargo(&["test", "--workspace", "--test", "e2e", "--quiet", "--"]);
     command
         .arg(format!("--test-threads={thread_count}"))
-        .args(["--skip", "systemd::", "--skip", "cloud_init::"])
+        .args(["--skip", "systemd::", "--skip", "cloud_init::", "--skip", "real_dumbpipe::"])
         .args(filter)
         .env("PATH", interop::search_path())
         .env(artifacts_variable, artifacts_json)

@@ -18,6 +18,8 @@ pub const BIN_DIR: &str = "target/bin";
 
 /// The environment variable that names the directory of the Kubernetes clients.
 pub const CLIENTS_VARIABLE: &str = "E2E_CLIENTS";
+/// The environment variable with the path of the original `dumbpipe`.
+pub const DUMBPIPE_VARIABLE: &str = "E2E_DUMBPIPE";
 /// The environment variable that names the directory of a Debian image, to use instead of the minimal one.
 pub const GUEST_IMAGE_VARIABLE: &str = "E2E_GUEST_IMAGE";
 /// The environment variable that names the directory of Idunn's programs.

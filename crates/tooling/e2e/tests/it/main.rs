@@ -58,6 +58,7 @@ mod openbao;
 mod pod_features;
 mod preemption;
 mod proxies;
+mod real_dumbpipe;
 mod remote_cli;
 mod rental;
 mod renting;
