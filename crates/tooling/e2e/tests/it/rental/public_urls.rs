@@ -89,7 +89,14 @@ fn a_bidders_repository_and_a_local_port_get_public_urls() -> Result<()> {
     let line = relay.wait_for_rest_of_line("The ingress relay ", WAIT_TIMEOUT)?;
     let relay_url = line.split_whitespace().next().context("the relay printed no URL")?;
 
-    let flags = ["--no-prepare", "--local-repository=127.0.0.1:0", "--local-repository-relay", relay_url];
+    let flags = [
+        "--no-prepare",
+        "--local-repository=127.0.0.1:0",
+        "--local-repository-relay",
+        relay_url,
+        "--ingress-relay",
+        relay_url,
+    ];
     let bidder = Bidder::new(&Artifacts::from_environment()?, market.tenant.clone(), &market.bidder_launch(&flags))?;
     bidder.start()?;
     let exposure = bound_exposure(&bidder, "repository-public")?;
@@ -101,6 +108,14 @@ fn a_bidders_repository_and_a_local_port_get_public_urls() -> Result<()> {
     let describe = format!("/xrpc/com.atproto.repo.describeRepo?repo={did}");
     let description: Value = get(&url, &describe)?.json().context("the description is not JSON")?;
     assert_eq!(description["didDoc"]["service"][0]["serviceEndpoint"], url);
+
+    // The bidder's own public URL serves its token issuer, and not the guest control plane.
+    let public_url = string(&bound_exposure(&bidder, "bidder-public")?["status"]["address"])?;
+    wait_for_status(&public_url, "/v1/identity/oidc/.well-known/keys", 200)?;
+    let discovery = get(&public_url, "/v1/identity/oidc/.well-known/openid-configuration")?;
+    let discovery: Value = discovery.json().context("the issuer's configuration is not JSON")?;
+    assert_eq!(discovery["issuer"], format!("{public_url}/v1/identity/oidc"));
+    assert_eq!(get(&public_url, "/v1/auth/sshsig/login")?.status, 404);
 
     // `expose` publishes the repository's local port under a second URL, which its key file keeps stable.
     let address = string(&bound_exposure(&bidder, "repository")?["status"]["address"])?;
@@ -119,6 +134,7 @@ fn a_bidders_repository_and_a_local_port_get_public_urls() -> Result<()> {
     wait_for_status(&url, &describe, 404)?;
     bidder.start()?;
     wait_for_status(&url, &describe, 200)?;
+    wait_for_status(&public_url, "/v1/identity/oidc/.well-known/keys", 200)?;
 
     bidder.teardown()?;
     std::fs::write(market.cli.home().join("expose.key"), "notes")?;

@@ -192,6 +192,23 @@ fn the_guest_programs_make_a_vm_reachable_and_identify_it() -> Result<()> {
     drop(first_dumbpipe);
     let (_dumbpipe, second_ticket) = guest.listen(&target, None)?;
     assert_eq!(second_ticket, ticket);
+    // Another implementation's node reaches its cluster through `connect-tcp`.
+    let local_address = std::net::TcpListener::bind("127.0.0.1:0")?.local_addr()?.to_string();
+    let connect = ["dumbpipe", "connect-tcp", "--addr", &local_address, &ticket.to_string()];
+    let _connector = Running(guest.command(&connect).spawn()?);
+    let mut socket = None;
+    until("the port of connect-tcp", WAIT_TIMEOUT, || {
+        socket = std::net::TcpStream::connect(&local_address).ok();
+        Ok(socket.is_some())
+    })?;
+    let greet = async { Acceptor::new(&server, "the test server").accept().await.0.write_all(b"hello").await };
+    block_on(async { tokio::time::timeout(WAIT_TIMEOUT, greet).await })??;
+    let socket = socket.context("no connection")?;
+    socket.set_read_timeout(Some(WAIT_TIMEOUT))?;
+    assert_eq!(std::io::read_to_string(socket)?, "hello");
+    let key_only = links::Ticket::new(ticket.id(), []).to_string();
+    let error = guest.run(&["dumbpipe", "connect-tcp", "--addr", "127.0.0.1:0", &key_only])?.unwrap_err();
+    ensure!(error.contains("--link-discovery"), "{error}");
     let exchange = async {
         let client = links::Endpoint::bind(links::SecretKey::generate(), link_options).await?.client(ticket);
         let mut stream = client.open(links::dumbpipe::ALPN).await?;
@@ -230,6 +247,8 @@ fn general_vms_share_capacity_with_nodes_and_report_why_they_ended() -> Result<(
     };
     let error = decline("tool", "#cloud-config\nwrite_files: [{path: /etc/socialweb-computer/guest-tools/vim}]\n")?;
     ensure!(error.kind == market::ErrorKind::Unservable && error.to_string().contains("guest tool"), "{error}");
+    let error = decline("foreign-node", "#cloud-config\nwrite_files: [{path: /etc/socialweb/node/join.json}]\n")?;
+    ensure!(error.kind == market::ErrorKind::Unservable && error.to_string().contains("no public URL"), "{error}");
 
     let node = fixture.rent("node")?;
     node.log_in()?;

@@ -3,6 +3,8 @@
 //! The requester, the host (bidder) and the agent run in this process, and a directory stands in for each guest's file
 //! system. The requester has neither a callback nor an event stream, and its regular polls are an hour apart.
 
+mod foreign_secrets;
+
 use super::super::FakeProvider;
 use super::{FakeVms, GuestRoot, Running};
 use anyhow::{Context, Result, ensure};
@@ -108,7 +110,9 @@ impl Fixture {
         let (host, mut tasks) = (&self.host, TaskSet::new(Shutdown::new()));
         let endpoint = self.bind(host.key.clone())?;
         let capacity = Resources { cpus: 4, memory_mib: 4 << 10, disk_mib: 40 << 10 };
-        let options = bidder::Options::new(capacity, format!("http://{}", host.listener.local_addr()?));
+        let mut options = bidder::Options::new(capacity, format!("http://{}", host.listener.local_addr()?));
+        let public_listener = block_on(tokio::net::TcpListener::bind("127.0.0.1:0"))?;
+        options.public_url = Some(format!("http://{}", public_listener.local_addr()?).parse()?);
         let dependencies = bidder::Dependencies {
             repository: self.repository(&host.account),
             sign_in: None,
@@ -121,7 +125,8 @@ impl Fixture {
             check_host: Box::new(|_| Ok(())),
             general_vms: Some(bidder::GeneralVms { provider: host.vms.clone(), check_host: Box::new(|_| Ok(())) }),
         };
-        block_on(bidder::Bidder::start(dependencies, options, &mut tasks))?;
+        let bidder = block_on(bidder::Bidder::start(dependencies, options, &mut tasks))?;
+        block_on(async { bidder.serve_public(public_listener, &mut tasks) });
         self.network.wait_for_offering(&host.account.did)?;
         Ok((endpoint, tasks))
     }
@@ -147,7 +152,9 @@ impl Fixture {
             let contracts = Contracts::open(role, peers, new_client().await?, Default::default()).await?;
             contracts.start(tasks);
             let rentals = Rentals::start(contracts, new_vault(), options, tasks).await?;
-            endpoint.serve(links::http::ALPN, links::http::server(rentals.guest_api()));
+            for alpn in [links::http::ALPN, links::dumbpipe::ALPN] {
+                endpoint.serve(alpn, links::http::server(rentals.guest_api()));
+            }
             runtime::spawn(axum::serve(listener, rentals.guest_api()).into_future());
             Ok(rentals)
         })
@@ -214,7 +221,10 @@ impl Guest {
         let script = format!("#!/bin/sh\nexec '{}' \"$@\"\n", agent.display());
         fs::write(&login, script)?;
         fs::set_permissions(login, fs::Permissions::from_mode(0o755))?;
+        let programs = self.root.path("/usr/local/bin");
+        symlink(&self.root.program, programs.join("dumbpipe"))?;
         let mut command = std::process::Command::new("sh");
+        command.env("PATH", format!("{}:{}", programs.display(), std::env::var("PATH")?));
         command.arg(self.root.path("/usr/local/lib/fetch-secrets.sh")).env("no_proxy", "*");
         Ok(Running(command.env("SOCIALWEB_GUEST_ROOT", self.root.directory.path()).spawn()?))
     }
