@@ -1,13 +1,9 @@
 //! Determines which features of the bidder a cloud-config needs. A requester asks for a feature by writing a file.
 
 use crate::Options;
-use market_protocol::RecordType;
 use market_protocol::bidder::guest::{BIDDER_CONFIG_PATH, CONFIG_DIRECTORY};
 use market_protocol::cloud_config::CloudConfig;
-use market_protocol::records::OnNetwork;
-use market_protocol::{guest_secrets, terminal};
-use serde::Deserialize;
-use serde::de::DeserializeOwned;
+use market_protocol::{guest_secrets, terminal, tunnels};
 use tokio::sync::watch;
 
 /// An empty file in this directory asks for the program of the same name.
@@ -59,9 +55,10 @@ impl Requirements {
             let Some(name) = path.strip_prefix(CONFIG_DIRECTORY).and_then(|rest| rest.strip_prefix('/')) else {
                 continue;
             };
+            let content = config.file(path).unwrap_or_default();
             match name {
-                guest_secrets::CONFIG_FILE_NAME => secrets = Some(check_secrets(read(config, path)?)?),
-                ingress_relay::GuestTunnels::FILE_NAME => check_tunnels(read(config, path)?)?,
+                guest_secrets::CONFIG_FILE_NAME => secrets = Some(read_secrets(content)?),
+                tunnels::CONFIG_FILE_NAME => drop(tunnels::Config::parse(content).map_err(|error| error.message)?),
                 terminal::CONFIG_FILE_NAME => {}
                 // The bidder replaces its own file.
                 _ if path == BIDDER_CONFIG_PATH => {}
@@ -105,13 +102,11 @@ fn check_programs(path: &str) -> Result<(), String> {
     }
 }
 
-fn read<T: DeserializeOwned>(config: &CloudConfig, path: &str) -> Result<T, String> {
-    serde_json::from_str(config.file(path).unwrap_or_default())
-        .map_err(|error| format!("{path} is not valid, or not plain JSON: {:.128}", error.to_string()))
-}
-
-fn check_secrets(secrets: guest_secrets::Config) -> Result<guest_secrets::Config, String> {
-    let (name, fallback) = (guest_secrets::CONFIG_FILE_NAME, secrets.fallback.as_str());
+fn read_secrets(content: &str) -> Result<guest_secrets::Config, String> {
+    let name = guest_secrets::CONFIG_FILE_NAME;
+    let secrets: guest_secrets::Config = serde_json::from_str(content)
+        .map_err(|error| format!("{name} is not valid, or not plain JSON: {:.128}", error.to_string()))?;
+    let fallback = secrets.fallback.as_str();
     if !["", guest_secrets::FALLBACK_SEALED].contains(&fallback) {
         return Err(format!("{name} asks for the fallback \"{fallback:.32}\"; this bidder has only \"sealed\""));
     }
@@ -119,34 +114,4 @@ fn check_secrets(secrets: guest_secrets::Config) -> Result<guest_secrets::Config
         return Err(format!("{name} names no source of secrets that this bidder's guest agent supports"));
     }
     Ok(secrets)
-}
-
-#[derive(Deserialize)]
-struct Tunnels {
-    tunnels: Vec<Tunnel>,
-}
-
-#[derive(Deserialize)]
-struct Tunnel {
-    tag: String,
-    #[serde(default)]
-    port: u16,
-    /// Asks for a Model Context Protocol server in the guest agent, instead of a port.
-    #[serde(default)]
-    mcp: bool,
-}
-
-fn check_tunnels(Tunnels { tunnels }: Tunnels) -> Result<(), String> {
-    for Tunnel { tag, port, mcp } in tunnels {
-        let refuse = |reason: &str| format!("cannot serve the tunnel \"{tag:.64}\": {reason}");
-        if mcp {
-            return Err(refuse("this bidder's guest agent has no MCP server"));
-        }
-        if port == 0 {
-            return Err(refuse("it needs a port"));
-        }
-        let report = OnNetwork { address: "https://tunnel.invalid".into(), kind: None, tag: Some(tag.clone()) };
-        report.validate().map_err(|error| refuse(&error.message))?;
-    }
-    Ok(())
 }

@@ -83,7 +83,7 @@ fn unservable_requests_name_their_cause() {
         (agent_file("secrets.json", "{}"), "names no source"),
         (agent_file("tunnels.json", r#"{"tunnels": [{"tag": "tools", "port": 0, "mcp": true}]}"#), "MCP"),
         (agent_file("tunnels.json", r#"{"tunnels": [{"tag": "Web", "port": 80}]}"#), "DNS label"),
-        (agent_file("tunnels.json", r#"{"tunnels": [{"tag": "web", "port": 0}]}"#), "needs a port"),
+        (agent_file("tunnels.json", r#"{"tunnels": [{"tag": "web", "port": 0}]}"#), "must be 1 to 65535"),
         (anchor, "with this bidder's additions"),
     ] {
         let error = UserData::parse(&request(&user_data)).unwrap_err();
