@@ -1,6 +1,7 @@
 //! Wire compatibility with the `dumbpipe` program, which forwards TCP over iroh.
 //!
 //! The program always contacts public servers, so a plain iroh endpoint takes its place.
+//! `cargo xtask e2e real-dumbpipe` tests the program itself, in a network namespace.
 //!
 //! iroh is a peer-to-peer QUIC library. A ticket holds a peer's public key and addresses. In dumbpipe's protocol, the
 //! client starts every stream with `hello`.
