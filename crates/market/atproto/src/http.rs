@@ -206,6 +206,31 @@ impl std::fmt::Debug for Response {
     }
 }
 
+/// A response whose body is read in parts.
+pub struct Download {
+    response: reqwest::Response,
+    timeout: Duration,
+}
+
+impl Download {
+    /// Returns the status.
+    pub fn status(&self) -> StatusCode {
+        self.response.status()
+    }
+
+    /// Returns the size of the body, if the server has announced it. Call it before [`Self::chunk`].
+    pub fn content_length(&self) -> Option<u64> {
+        self.response.content_length()
+    }
+
+    /// Returns the next part of the body, or `None` at its end. The client's time limit applies to each call.
+    pub async fn chunk(&mut self) -> Result<Option<Bytes>, Error> {
+        let chunk = tokio::time::timeout(self.timeout, self.response.chunk()).await;
+        let chunk = chunk.map_or(Err(ErrorKind::Timeout), |chunk| chunk.map_err(classify));
+        chunk.map_err(|kind| Error::new(self.response.url(), kind))
+    }
+}
+
 /// Makes a peer's text safe for logs and terminals.
 pub(crate) fn printable(text: &str) -> String {
     text.chars().filter(|c| !c.is_control()).take(500).collect()
@@ -234,12 +259,24 @@ impl HttpClient {
             .unwrap_or(Err(timed_out))
     }
 
-    async fn send_and_follow(&self, mut request: Request) -> Result<Response, Error> {
+    /// Sends a request, and returns the response before its body is read. The caller limits the body's size.
+    pub async fn open(&self, request: Request) -> Result<Download, Error> {
+        let (timed_out, timeout) = (Error::new(&request.url, ErrorKind::Timeout), self.options.timeout);
+        let response = tokio::time::timeout(timeout, Box::pin(self.start_and_follow(request))).await;
+        Ok(Download { response: response.unwrap_or(Err(timed_out))?, timeout })
+    }
+
+    async fn send_and_follow(&self, request: Request) -> Result<Response, Error> {
         let limit = request.max_response_bytes.unwrap_or(self.options.max_response_bytes);
+        read_body(self.start_and_follow(request).await?, limit).await
+    }
+
+    async fn start_and_follow(&self, mut request: Request) -> Result<reqwest::Response, Error> {
         for _ in 0..=self.options.max_redirects {
-            let response = read_body(self.start(&request).await?, limit).await?;
-            match response.header("location").and_then(|location| request.url.join(location).ok()) {
-                Some(url) if request.follow_redirects && response.status.is_redirection() => {
+            let response = self.start(&request).await?;
+            let location = response.headers().get(header::LOCATION).and_then(|location| location.to_str().ok());
+            match location.and_then(|location| request.url.join(location).ok()) {
+                Some(url) if request.follow_redirects && response.status().is_redirection() => {
                     request = Request::get(url).follow_redirects()
                 }
                 _ => return Ok(response),
