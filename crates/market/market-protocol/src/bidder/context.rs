@@ -105,6 +105,9 @@ pub struct Context<'a> {
 }
 
 impl Context<'_> {
+    /// The error with which `check_vm` postpones its decision. The driver then handles the message again.
+    pub const CHECK_PENDING: &'static str = "the bidder is still checking the request";
+
     /// Checks that the bidder can bid on `vm`, and returns its size.
     pub(super) fn admit(&self, vm: &Vm) -> Result<Resources> {
         let resources = vm.resources()?;
@@ -114,7 +117,7 @@ impl Context<'_> {
             "this bidder serves only the kind \"vm\""
         );
         ensure!(resources.fits_in(self.options.capacity), Unservable, "the VM exceeds the bidder's total capacity");
-        (self.check_vm)(vm).map_err(|reason| ErrorKind::Unservable.error(reason))?;
+        self.check_host(vm, ErrorKind::Unservable)?;
         ensure!(
             self.usage.open_bids < self.options.max_open_bids,
             CapacityExceeded,
@@ -122,6 +125,12 @@ impl Context<'_> {
         );
         self.check_capacity(resources)?;
         Ok(resources)
+    }
+
+    /// Calls `check_vm`, and reports a refusal as an error of this kind.
+    pub(super) fn check_host(&self, vm: &Vm, kind: ErrorKind) -> Result<()> {
+        let classify = |reason: &str| if reason == Self::CHECK_PENDING { ErrorKind::Unavailable } else { kind };
+        (self.check_vm)(vm).map_err(|reason| classify(&reason).error(reason))
     }
 
     pub(super) fn check_capacity(&self, resources: Resources) -> Result<()> {

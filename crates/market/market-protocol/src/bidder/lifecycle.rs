@@ -59,7 +59,12 @@ impl Bid {
                 self.phase = Phase::Running;
             }
             (Action::StartVm(_), _) if result.is_err() => {
-                self.terminate(TerminationReason::VmmExited, None, context.now)
+                // The host reports an image that it cannot download or verify as an invalid request.
+                let is_invalid = result.as_ref().is_err_and(|error| error.kind == crate::ErrorKind::InvalidRequest);
+                let is_image_refused = is_invalid && self.vm.image.is_some();
+                let reason =
+                    if is_image_refused { TerminationReason::ImageRefused } else { TerminationReason::VmmExited };
+                self.terminate(reason, None, context.now)
             }
             (Action::DestroyVm(_), Some(termination)) => {
                 self.publish(context, rkey::terminated, &termination)?;
