@@ -10,6 +10,7 @@ pub mod disk_conformance;
 mod node_service;
 pub mod vm;
 pub mod vm_conformance;
+pub mod vm_image;
 
 pub use disk::{DiskAccess, DiskAttacher, DiskError};
 pub use node_service::{CallingNode, NodeService};

@@ -16,7 +16,10 @@
 //!
 //! Before `bootcmd`, the image also configures the first network card. The guest reaches the host's loopback interface
 //! at 10.0.2.2. By the time that `runcmd` runs, `/etc/ssh/ssh_host_ed25519_key` exists and sshd is starting or running.
+//!
+//! A guest that reboots keeps its drives, and its state remains [`VmState::Running`].
 
+use crate::vm_image::ImageFiles;
 use crate::{MachineId, ProvisionError, Secret};
 use async_trait::async_trait;
 use serde::{Deserialize, Serialize};
@@ -50,6 +53,9 @@ pub struct VmRequest {
     /// HTTP or HTTPS URLs that the guest may reach although they are on the host or in a private network. They must
     /// come from the host's operator, never from a tenant.
     pub allowed_urls: Vec<String>,
+    /// The image to boot instead of the provider's own. Set it only if [`VmProvider::boots_other_images`] returns true,
+    /// and keep the files until the VM is stopped.
+    pub image: Option<ImageFiles>,
 }
 
 impl VmRequest {
@@ -57,7 +63,8 @@ impl VmRequest {
     #[must_use]
     pub fn new(id: MachineId, hostname: impl Into<String>, user_data: Secret) -> Self {
         let hostname = hostname.into();
-        Self { id, cpus: 1, memory_mib: 512, disk_mib: 4 << 10, hostname, user_data, allowed_urls: Vec::new() }
+        let allowed_urls = Vec::new();
+        Self { id, cpus: 1, memory_mib: 512, disk_mib: 4 << 10, hostname, user_data, allowed_urls, image: None }
     }
 }
 
@@ -65,7 +72,7 @@ impl VmRequest {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum VmEndReason {
-    /// The guest powered off or rebooted.
+    /// The guest powered off.
     GuestPowerOff,
     /// The virtual machine monitor exited or was killed, or the guest's kernel panicked.
     VmmExited,
@@ -124,4 +131,9 @@ pub trait VmProvider: Send + Sync + 'static {
     /// # Errors
     /// If the list cannot be read.
     async fn list_vms(&self) -> Result<Vec<MachineId>, String>;
+
+    /// Returns whether the provider can now start a VM with a [`VmRequest::image`].
+    fn boots_other_images(&self) -> bool {
+        false
+    }
 }

@@ -15,6 +15,8 @@ const READY_MARKER: &str = "socialweb-node: ready";
 const SNAPSHOT_READY_MARKER: &str = "socialweb-node: waiting";
 const FATAL_MARKER: &str = "socialweb-node: fatal:";
 const PANIC_MARKER: &str = "Kernel panic - not syncing";
+/// The last line of a kernel that halts after a panic.
+const HALT_MARKER: &str = "---[ end Kernel panic - not syncing";
 
 /// Longer lines are truncated.
 const MAX_LINE_BYTES: usize = 1024;
@@ -90,6 +92,12 @@ impl ConsoleScanner {
 }
 
 impl ConsoleStatus {
+    /// Returns the kernel's message if the output ends with a panic after which the kernel has halted.
+    pub(crate) fn halting_panic(&self) -> Option<String> {
+        let line = &self.last_line[self.last_line.find(HALT_MARKER)?..];
+        Some(line.trim_start_matches("---[ end ").trim_end_matches(" ]---").to_owned())
+    }
+
     fn observe_line(&mut self, line: &[u8]) {
         let line = sanitize(line);
         if line.is_empty() {

@@ -86,6 +86,7 @@ pub(crate) fn node_vm_config(
         initramfs: Some(boot_files.initramfs.clone()),
         kernel_command_line: KERNEL_COMMAND_LINE,
         has_node_devices: true,
+        can_reboot: false,
         descriptors: None,
         drives,
         console_path: dir.join(CONSOLE_FILE),

@@ -9,38 +9,12 @@ mod tests;
 pub use debian::DebianImageOptions;
 
 use crate::{Error, files};
-use serde::{Deserialize, Serialize};
+use compute_api::vm_image::{MANIFEST_FILE, MAX_MANIFEST_BYTES, Manifest, PinnedFile};
 use std::fs::{self, File};
 use std::io::Read;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
-
-const MANIFEST_FILE: &str = "image.json";
-const MAX_MANIFEST_BYTES: u64 = 64 << 10;
-const FORMAT_VERSION: u32 = 1;
-const ARCHITECTURE: &str = "x86_64";
-const MAX_MARKER_BYTES: usize = 256;
-
-/// The content of `image.json`.
-#[derive(Debug, Serialize, Deserialize)]
-struct Manifest {
-    version: u32,
-    architecture: String,
-    /// The first line of `/etc/swc-image` in the root file system.
-    marker: String,
-    kernel: PinnedFile,
-    initramfs: PinnedFile,
-    /// A raw ext4 file system without a partition table.
-    rootfs: PinnedFile,
-}
-
-#[derive(Debug, Serialize, Deserialize)]
-struct PinnedFile {
-    /// The name of a file in the manifest's directory.
-    file: String,
-    sha256: String,
-}
 
 /// A guest image whose files matched its manifest when it was loaded.
 #[derive(Clone, Debug)]
@@ -73,6 +47,11 @@ impl FileVersion {
         let modified = metadata.modified().map_err(Error::file("read", path))?;
         Ok(Self { inode: metadata.ino(), bytes: metadata.len(), modified })
     }
+
+    /// Returns the file's size in MiB, rounded up.
+    pub(crate) fn mib(&self) -> u32 {
+        u32::try_from(self.bytes.div_ceil(1 << 20)).unwrap_or(u32::MAX)
+    }
 }
 
 impl GuestImage {
@@ -90,15 +69,19 @@ impl GuestImage {
         }
         let mut json = Vec::new();
         File::open(&path)
-            .and_then(|file| file.take(MAX_MANIFEST_BYTES + 1).read_to_end(&mut json))
+            .and_then(|file| file.take(MAX_MANIFEST_BYTES as u64 + 1).read_to_end(&mut json))
             .map_err(Error::file("read", &path))?;
-        let manifest = parse_manifest(&json, sha256).map_err(|why| invalid(dir, &why))?;
+        let digest = files::sha256(&json);
+        if let Some(pinned) = sha256.filter(|pinned| !pinned.eq_ignore_ascii_case(&digest)) {
+            return Err(invalid(dir, &format!("image.json has SHA-256 {digest}, but {pinned} is required")));
+        }
+        let manifest = Manifest::parse(&json).map_err(|error| invalid(dir, &error.to_string()))?;
         Ok(Self {
             kernel: verify(dir, &manifest.kernel)?,
             initramfs: verify(dir, &manifest.initramfs)?,
             rootfs: verify(dir, &manifest.rootfs)?,
             dir: dir.to_owned(),
-            sha256: files::sha256(&json),
+            sha256: digest,
             marker: manifest.marker,
         })
     }
@@ -124,7 +107,7 @@ impl GuestImage {
     /// The size of the smallest disk that holds the image, in MiB.
     #[must_use]
     pub fn min_disk_mib(&self) -> u32 {
-        u32::try_from(self.rootfs.version.bytes.div_ceil(1 << 20)).unwrap_or(u32::MAX)
+        self.rootfs.version.mib()
     }
 
     /// Checks, without reading them, that the files have not been changed or replaced since they were verified.
@@ -142,38 +125,6 @@ impl GuestImage {
     }
 }
 
-fn parse_manifest(json: &[u8], pinned_sha256: Option<&str>) -> Result<Manifest, String> {
-    #[derive(Deserialize)]
-    struct Versioned {
-        version: u32,
-    }
-    if json.len() as u64 > MAX_MANIFEST_BYTES {
-        return Err(format!("image.json is larger than {MAX_MANIFEST_BYTES} bytes"));
-    }
-    let sha256 = files::sha256(json);
-    if let Some(pinned) = pinned_sha256.filter(|pinned| !pinned.eq_ignore_ascii_case(&sha256)) {
-        return Err(format!("image.json has SHA-256 {sha256}, but {pinned} is required"));
-    }
-    let malformed = |error| format!("image.json is malformed: {error}");
-    let Versioned { version } = serde_json::from_slice(json).map_err(malformed)?;
-    if version != FORMAT_VERSION {
-        return Err(format!("it has format version {version}, and this program reads version {FORMAT_VERSION}"));
-    }
-    let manifest: Manifest = serde_json::from_slice(json).map_err(malformed)?;
-    if manifest.architecture != ARCHITECTURE {
-        return Err(format!("it is for {:?}, and this host runs {ARCHITECTURE} guests", manifest.architecture));
-    }
-    if !(1..=MAX_MARKER_BYTES).contains(&manifest.marker.len()) || manifest.marker.contains(char::is_control) {
-        return Err(format!("its marker must be one line of 1 to {MAX_MARKER_BYTES} bytes"));
-    }
-    for PinnedFile { file, .. } in [&manifest.kernel, &manifest.initramfs, &manifest.rootfs] {
-        if Path::new(file).file_name() != Some(file.as_ref()) {
-            return Err(format!("{file:?} is not the name of a file beside image.json"));
-        }
-    }
-    Ok(manifest)
-}
-
 fn verify(dir: &Path, pinned: &PinnedFile) -> Result<VerifiedFile, Error> {
     let path = dir.join(&pinned.file);
     if !path.is_file() {
@@ -182,7 +133,7 @@ fn verify(dir: &Path, pinned: &PinnedFile) -> Result<VerifiedFile, Error> {
     // Read the version first, so that a concurrent change fails a later check.
     let (version, sha256) = (FileVersion::read(&path)?, files::sha256_file(&path)?);
     if sha256 != pinned.sha256 {
-        let PinnedFile { file, sha256: expected } = pinned;
+        let PinnedFile { file, sha256: expected, .. } = pinned;
         let why =
             format!("{file} has SHA-256 {sha256}, but image.json lists {expected}; build or copy the image again");
         return Err(invalid(dir, &why));

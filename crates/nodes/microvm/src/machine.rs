@@ -149,7 +149,7 @@ impl Machine {
 
     /// Asks the guest to shut down.
     pub(crate) fn request_shutdown(&self) -> Result<(), DiskError> {
-        self.if_running(Monitor::press_ctrl_alt_del)
+        self.if_running(Monitor::request_shutdown)
     }
 
     /// Returns why a lost machine has ended, or `None` if it has been released.
@@ -259,7 +259,8 @@ impl Machine {
             network_process.is_some_and(|network_process| matches!(Process::open(network_process.into()), Ok(None)));
         // A plain guest may print anything, and has no agent that reports on the console.
         let is_node = !state.record.as_ref().is_some_and(|record| record.is_general_purpose);
-        let fatal_error = state.scanner.status.fatal_error.clone().filter(|_| is_node);
+        let console = &state.scanner.status;
+        let fatal_error = if is_node { console.fatal_error.clone() } else { console.halting_panic() };
         if let Some(reason) = fatal_error.or(network_exited.then(|| NETWORK_EXITED.to_owned())) {
             // QEMU may keep running until the machine is released.
             if let Some(record) = &mut state.record

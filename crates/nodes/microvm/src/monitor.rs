@@ -76,9 +76,10 @@ impl Monitor {
         Ok(())
     }
 
-    /// Presses Ctrl-Alt-Del, on which the guest's init process shuts down. Unlike the ACPI power button, the keyboard
-    /// needs neither kernel modules nor a daemon in the guest.
-    pub(crate) fn press_ctrl_alt_del(&mut self) -> io::Result<()> {
+    /// Presses Ctrl-Alt-Del, on which the guest's init process shuts down, and makes QEMU exit at the reset that
+    /// follows. Unlike the ACPI power button, the keyboard needs neither kernel modules nor a daemon in the guest.
+    pub(crate) fn request_shutdown(&mut self) -> io::Result<()> {
+        self.execute("set-action", &json!({"reboot": "shutdown"}), None)?;
         let keys = ["ctrl", "alt", "delete"].map(|key| json!({"type": "qcode", "data": key}));
         self.execute("send-key", &json!({"keys": keys}), None).map(drop)
     }

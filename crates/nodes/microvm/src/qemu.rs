@@ -18,10 +18,9 @@ use std::process::{Command, Stdio};
 const LOG_GROWTH_FACTOR: u64 = 4;
 
 /// Arguments of every QEMU process: no default devices, and the seccomp filter.
-pub(crate) const COMMON_ARGUMENTS: [&str; 7] = [
+pub(crate) const COMMON_ARGUMENTS: [&str; 6] = [
     "-nodefaults",
     "-no-user-config",
-    "-no-reboot",
     "-display",
     "none",
     "-sandbox",
@@ -90,6 +89,8 @@ pub(crate) struct VmConfig {
     pub kernel_command_line: &'static str,
     /// Whether it has the two network cards and the SCSI controller of a node.
     pub has_node_devices: bool,
+    /// Whether a reset boots the guest again. Otherwise QEMU exits.
+    pub can_reboot: bool,
     /// Without descriptors, QEMU opens its files by path and its network cards are not connected.
     pub descriptors: Option<InheritedFds>,
     /// Drives, in order.
@@ -190,6 +191,9 @@ pub(crate) fn arguments(guest: &VmConfig) -> Vec<OsString> {
         let is_restored = matches!(guest.memory, Memory::Snapshot(_) | Memory::SnapshotCopy(_));
         let first_client = if is_restored { FirstClient::AtStartup } else { FirstClient::AfterBoot };
         arguments.extend(monitor_arguments(descriptors.monitor, first_client));
+    }
+    if !guest.can_reboot {
+        arguments.push("-no-reboot".into());
     }
     arguments.extend(COMMON_ARGUMENTS.map(OsString::from));
     arguments

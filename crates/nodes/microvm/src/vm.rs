@@ -6,6 +6,7 @@ pub(crate) mod end;
 mod overlay;
 
 use crate::guest::{CONSOLE_FILE, QEMU_LOG_FILE, RECORD_FILE, SEED_FILE, process_name};
+use crate::guest_image::FileVersion;
 use crate::iso9660::{self, File};
 use crate::machine::now_ms;
 use crate::qemu::{Drive, Memory, VmConfig};
@@ -23,7 +24,8 @@ const OVERLAY_FILE: &str = "disk.qcow2";
 /// The file that receives QEMU's monitor events.
 const EVENT_LOG_FILE: &str = "events.log";
 
-const KERNEL_COMMAND_LINE: &str = "console=ttyS0 quiet panic=-1 cryptomgr.notests";
+/// The kernel halts after a panic, because the host could not tell a reset from a reboot.
+const KERNEL_COMMAND_LINE: &str = "console=ttyS0 quiet panic=0 cryptomgr.notests";
 const MAX_HOSTNAME_BYTES: usize = 63;
 
 /// The drives that all VMs of a provider share.
@@ -36,7 +38,11 @@ pub(crate) struct SharedDrives {
 /// Checks the parts of a request that nodes do not have.
 pub(crate) fn validate(request: &VmRequest, image: &GuestImage) -> Result<(), Error> {
     let VmRequest { hostname, disk_mib, user_data, .. } = request;
-    let (min_disk_mib, max_disk_mib) = (image.min_disk_mib(), overlay::MAX_DISK_MIB);
+    let min_disk_mib = match &request.image {
+        Some(requested) => FileVersion::read(&requested.rootfs)?.mib(),
+        None => image.min_disk_mib(),
+    };
+    let max_disk_mib = overlay::MAX_DISK_MIB;
     let is_dns_label = (1..=MAX_HOSTNAME_BYTES).contains(&hostname.len())
         && hostname.trim_matches('-') == hostname
         && hostname.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-');
@@ -71,7 +77,9 @@ impl VmSpec<'_> {
         options: &HostOptions,
     ) -> Result<(Record, Process), Error> {
         let request = self.request;
-        self.drives.image.check_unchanged()?;
+        if request.image.is_none() {
+            self.drives.image.check_unchanged()?;
+        }
         let endpoints: Vec<_> = request.allowed_urls.iter().flat_map(|url| network::url_endpoints(url)).collect();
         let mut record = Record::new(Timings { requested_ms: self.requested_ms, ..Timings::default() })?;
         record.is_general_purpose = true;
@@ -91,7 +99,11 @@ impl VmSpec<'_> {
 
     fn vm_config(&self, dir: &Path) -> VmConfig {
         let SharedDrives { image, tools } = self.drives;
-        let base = Some(image.rootfs.path.clone());
+        let (kernel, initramfs, rootfs) = match &self.request.image {
+            Some(requested) => (&requested.kernel, &requested.initramfs, &requested.rootfs),
+            None => (&image.kernel.path, &image.initramfs.path, &image.rootfs.path),
+        };
+        let base = Some(rootfs.clone());
         VmConfig {
             name: process_name(dir),
             acceleration: self.acceleration,
@@ -100,10 +112,11 @@ impl VmSpec<'_> {
             cpu_features: self.cpu_features,
             memory_mib: self.request.memory_mib,
             memory: Memory::Anonymous,
-            kernel: image.kernel.path.clone(),
-            initramfs: Some(image.initramfs.path.clone()),
+            kernel: kernel.clone(),
+            initramfs: Some(initramfs.clone()),
             kernel_command_line: KERNEL_COMMAND_LINE,
             has_node_devices: true,
+            can_reboot: true,
             descriptors: None,
             // The image's initramfs relies on this order.
             drives: vec![

@@ -57,3 +57,14 @@ fn growing_file_is_followed_and_rotated() {
     scanner.poll(&path, 1000).unwrap();
     assert_eq!(scanner.status.fatal_error.as_deref(), Some("socialweb-node: fatal: late"));
 }
+
+#[test]
+fn only_a_panic_at_the_end_of_the_output_is_a_halt() {
+    let mut scanner = ConsoleScanner::default();
+    scanner.feed(b"[ 9.1] Kernel panic - not syncing: test\n");
+    assert_eq!(scanner.status.halting_panic(), None, "the guest may be configured to reboot");
+    scanner.feed(b"[ 9.2] ---[ end Kernel panic - not syncing: test ]---\r\n");
+    assert_eq!(scanner.status.halting_panic().as_deref(), Some("Kernel panic - not syncing: test"));
+    scanner.feed(b"the end of a log that the guest has printed\n");
+    assert_eq!(scanner.status.halting_panic(), None);
+}

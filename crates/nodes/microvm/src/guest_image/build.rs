@@ -3,18 +3,16 @@
 //! The initramfs contains busybox, the drivers and `init.sh`, which mounts the drives and configures the network. The
 //! root file system therefore needs neither udev nor a DHCP client.
 
-use super::{ARCHITECTURE, FORMAT_VERSION, GuestImage, MANIFEST_FILE, Manifest, PinnedFile, invalid};
+use super::{GuestImage, invalid};
 use crate::initramfs::{CpioArchive, DIRECTORY_MODE, EXECUTABLE_MODE, FILE_MODE};
 use crate::{Error, HostOptions, file_system, files, prepared};
+use compute_api::vm_image::{INITRAMFS_FILE, KERNEL_FILE, MANIFEST_FILE, Manifest, PinnedFile, ROOTFS_FILE};
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 use std::fs::{self, Permissions};
 use std::io;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
-const KERNEL_FILE: &str = "vmlinux";
-const INITRAMFS_FILE: &str = "initramfs.cpio";
-pub(super) const ROOTFS_FILE: &str = "rootfs.ext4";
 const IMAGE_FILES: [&str; 4] = [KERNEL_FILE, INITRAMFS_FILE, ROOTFS_FILE, MANIFEST_FILE];
 
 /// The free space of a root file system before the guest grows it.
@@ -113,16 +111,8 @@ fn write_image(dir: &Path, parts: Parts) -> Result<(), Error> {
     fs::rename(&parts.rootfs, &rootfs)
         .and_then(|()| durable_files::sync(&rootfs))
         .map_err(Error::file("write", &rootfs))?;
-    let pin =
-        |name: &str| Ok::<_, Error>(PinnedFile { file: name.into(), sha256: files::sha256_file(&dir.join(name))? });
-    let manifest = Manifest {
-        version: FORMAT_VERSION,
-        architecture: ARCHITECTURE.into(),
-        marker: parts.marker,
-        kernel: pin(KERNEL_FILE)?,
-        initramfs: pin(INITRAMFS_FILE)?,
-        rootfs: pin(ROOTFS_FILE)?,
-    };
+    let pin = |name: &str| Ok::<_, Error>(PinnedFile::new(name, files::sha256_file(&dir.join(name))?));
+    let manifest = Manifest::new(parts.marker, pin(KERNEL_FILE)?, pin(INITRAMFS_FILE)?, pin(ROOTFS_FILE)?);
     let json = serde_json::to_vec_pretty(&manifest).expect("a manifest is valid JSON");
     files::write_atomically(&dir.join(MANIFEST_FILE), &[&json, b"\n"])?;
     // An image contains no secrets, and the bidder may run as another user.

@@ -1,8 +1,9 @@
 //! Builds the general guest image from Debian packages with mmdebstrap.
 
 use super::GuestImage;
-use super::build::{self, Parts, ROOTFS_FILE, ROOTFS_FREE_MIB};
+use super::build::{self, Parts, ROOTFS_FREE_MIB};
 use crate::{Error, file_system, files, kernel};
+use compute_api::vm_image::ROOTFS_FILE;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};

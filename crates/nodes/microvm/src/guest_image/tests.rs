@@ -64,6 +64,7 @@ fn invalid_manifests_are_refused() {
     for (text, expected) in [
         (r#"{"version": 2}"#.to_owned(), "format version 2"),
         ("{".to_owned(), "malformed"),
+        (r#"{"hypervisor": "firecracker"}"#.to_owned(), "of another implementation"),
         (manifest.clone() + &" ".repeat(64 << 10), "larger than"),
         (manifest.replace("x86_64", "aarch64"), "aarch64"),
         (manifest.replace("a marker", "a\\nmarker"), "one line"),

@@ -114,4 +114,9 @@ impl VmProvider for HostProvider {
         };
         run_blocking(list).await.and_then(|vms| vms).map_err(|error| runtime::error_chain(&error))
     }
+
+    fn boots_other_images(&self) -> bool {
+        // Every image needs the tools drive.
+        self.inner.vm_drives.lock().is_some()
+    }
 }

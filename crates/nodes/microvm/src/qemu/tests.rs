@@ -17,6 +17,7 @@ fn commas_in_paths_are_doubled_and_drives_keep_their_order() {
         initramfs: Some("/i".into()),
         kernel_command_line: "quiet",
         has_node_devices: true,
+        can_reboot: false,
         descriptors: None,
         drives: vec![drive("cidata", "/a,b/seed"), drive("join", "/join"), drive("image0", "/x.tar")],
         console_path: "/a,b/console".into(),

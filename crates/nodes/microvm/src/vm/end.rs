@@ -14,7 +14,9 @@ use std::path::Path;
 const EVENT_LOG_TAIL_BYTES: u64 = 16 << 10;
 
 /// Returns the reason and a message if the VM in `dir` has not simply lost its QEMU. Call it after QEMU has exited.
-/// `has_panicked` reports whether the console shows a kernel panic, after which the kernel resets the VM.
+///
+/// A reset ends only a VM that is being stopped, or that an earlier release started. The kernel of the latter also
+/// resets it after a panic, and `has_panicked` reports whether the console shows one.
 pub(crate) fn find_cause(dir: &Path, has_panicked: bool) -> Option<(VmEndReason, &'static str)> {
     let path = dir.join(EVENT_LOG_FILE);
     vmm::wait_for_log(&path);
