@@ -11,6 +11,7 @@ mod options;
 mod request;
 mod secrets;
 mod service;
+mod signalling;
 mod spec;
 pub mod ssh;
 mod status;
@@ -23,7 +24,7 @@ mod user_data;
 pub use market::{Error, ErrorKind, Result};
 pub use nested::{GuestAccountConfig, MarketServers};
 pub use options::{Admission, Options};
-pub use request::{Image, Request, SecretFile, Tunnel};
+pub use request::{Image, Request, SecretFile, Tunnel, WebRtcTunnel};
 pub use service::{ID_PREFIX, Rentals};
 pub use status::{End, Phase, Rental};
 

@@ -49,6 +49,9 @@ pub struct Request {
     pub ready_timeout_seconds: Option<u32>,
     /// Ports of the VM to publish.
     pub tunnels: Vec<Tunnel>,
+    /// TCP ports of the VM that the owner reaches over WebRTC.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub webrtc_tunnels: Vec<WebRtcTunnel>,
     /// Whether the VM serves a terminal to the owner's browser.
     pub terminal: bool,
     /// Whether the VM may rent further VMs as an agent of the owner. It requires `expires_at`.
@@ -88,6 +91,24 @@ pub struct Tunnel {
     /// The URL of the ingress relay. Defaults to the requester's.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub server: Option<String>,
+}
+
+/// A TCP port of the VM that only its owner reaches, over WebRTC.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+#[non_exhaustive]
+pub struct WebRtcTunnel {
+    /// A DNS label of up to 32 characters that names the tunnel.
+    pub tag: String,
+    /// The port on the VM's loopback interface.
+    pub port: u16,
+}
+
+impl WebRtcTunnel {
+    /// Returns a tunnel to `port`.
+    pub fn new(tag: impl Into<String>, port: u16) -> Self {
+        Self { tag: tag.into(), port }
+    }
 }
 
 /// A file that the VM fetches from the requester after it has booted. It is never published in clear.

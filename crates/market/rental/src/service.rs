@@ -151,7 +151,7 @@ impl Rentals {
     async fn create(&self, id: &str, owner: &Did, request: &Request, secrets: &[SecretFile]) -> Result<Rental> {
         let key = PrivateKey::from(Ed25519Keypair::from_seed(&random_bytes()));
         let mut config = user_data::render(request, &key.public_key().to_openssh().map_err(unavailable)?)?;
-        crate::tunnels::configure(&mut config, &request.tunnels, self.options().ingress_relay.as_ref())?;
+        crate::tunnels::configure(&mut config, request, self.options().ingress_relay.as_ref())?;
         if request.allow_renting {
             crate::nested::configure(&mut config, owner, self.options())?;
         }

@@ -9,6 +9,7 @@ use market_protocol::policy::Perspective;
 use market_protocol::records::guest::RequesterDid;
 use market_protocol::records::{Policy, Vm};
 use market_protocol::requester::Spec;
+use market_protocol::tunnels::MAX_TUNNELS;
 use russh::keys::PublicKey;
 use serde_json::json;
 use std::collections::BTreeSet;
@@ -26,7 +27,6 @@ const MAX_TAG_BYTES: usize = 32;
 const MAX_USER_DATA_BYTES: usize = 64 << 10;
 const MAX_KEYS: usize = 16;
 const MAX_BIDDERS: usize = 32;
-const MAX_TUNNELS: usize = 8;
 const MAX_URL_BYTES: usize = 2048;
 /// The limit on the labels, and on the policy's arguments, as JSON.
 const MAX_MAP_BYTES: usize = 4 << 10;
@@ -96,16 +96,19 @@ impl Request {
     }
 
     fn check_tunnels(&self) -> Result<()> {
-        check_count("tunnels", self.tunnels.len(), MAX_TUNNELS)?;
+        check_count("tunnels", self.tunnel_tags().count(), MAX_TUNNELS)?;
         let mut tags = BTreeSet::new();
-        for tunnel in &self.tunnels {
-            check_label("a tunnel's tag", &tunnel.tag, MAX_TAG_BYTES)?;
-            if !tags.insert(&tunnel.tag) {
-                return Err(invalid(format!("two tunnels have the tag {}", tunnel.tag)));
+        for tag in self.tunnel_tags() {
+            check_label("a tunnel's tag", tag, MAX_TAG_BYTES)?;
+            if !tags.insert(tag) {
+                return Err(invalid(format!("two tunnels have the tag {tag}")));
             }
-            if self.terminal && tunnel.tag == market_protocol::terminal::TAG {
+            if self.terminal && tag == market_protocol::terminal::TAG {
                 return Err(invalid("the terminal uses the tag terminal; choose another tag for the tunnel"));
             }
+        }
+        self.webrtc_entries().try_for_each(|tunnel| tunnel.validate())?;
+        for tunnel in &self.tunnels {
             if tunnel.port == 0 {
                 return Err(invalid(format!("the port of the tunnel {} must be 1 to 65535", tunnel.tag)));
             }
@@ -131,7 +134,7 @@ impl Request {
     pub(crate) fn spec(&self, id: &str, user_data: String) -> Result<Spec> {
         let mut spec = Spec::new(id.to_owned(), self.vm(id, user_data));
         spec.vm.validate()?;
-        spec.address_tags.extend(self.tunnels.iter().map(|tunnel| tunnel.tag.clone()));
+        crate::tunnels::extend_spec(self, &mut spec);
         spec.policy = self.parse_policy()?;
         spec.bidder_dids.clone_from(&self.bidders);
         spec.deny_bidder_dids.clone_from(&self.denied_bidders);
@@ -191,6 +194,8 @@ mod tests {
             (json!({"authorizedKeys": [KEY, format!("{KEY} a\n{KEY}")]}), "authorized key 2 is not"),
             (json!({"policy": "opne"}), "use one of open"),
             (json!({"tunnels": [tunnel, tunnel]}), "two tunnels have the tag web"),
+            (json!({"tunnels": [tunnel], "webrtcTunnels": [tunnel]}), "two tunnels have the tag web"),
+            (json!({"webrtcTunnels": [{"tag": "secrets", "port": 1}]}), "the tag secrets is reserved"),
             (json!({"image": {"url": "http://image.test", "sha256": ""}}), "an https URL"),
             (json!({"readyTimeoutSeconds": 1}), "10 to 3600 seconds"),
             (json!({"expiresAt": "2001-01-01T00:00:00Z"}), "in the past"),

@@ -14,6 +14,7 @@ use links::{Endpoint, Stream, Ticket};
 use market::{ErrorKind, Result};
 use russh::client::{AuthResult, Config, Handle, Handler};
 use russh::keys::{Algorithm, HashAlg, PrivateKey, PrivateKeyWithHashAlg, PublicKey, PublicKeyOrCertificate};
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::Rental;
@@ -68,14 +69,26 @@ pub async fn open_stream(endpoint: &Endpoint, rental: &Rental) -> Result<Stream>
 /// Fails at once with `Forbidden` if the server's host key is not one of the rental's, or if the server rejects
 /// `private_key`. Fails with `Unavailable` if the server stays unreachable.
 pub async fn connect(endpoint: &Endpoint, rental: &Rental, private_key: &str) -> Result<Connection> {
+    ticket(rental)?;
+    connect_over(rental, private_key, || open_stream(endpoint, rental)).await
+}
+
+/// Like [`connect`], over another transport. `open` opens a byte stream to the SSH server for each attempt.
+///
+/// # Errors
+/// Fails like [`connect`], and with an error of `open` that is not retryable.
+pub async fn connect_over<S, F>(rental: &Rental, private_key: &str, open: impl Fn() -> F) -> Result<Connection>
+where
+    S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
+    F: Future<Output = Result<S>>,
+{
     let key = russh::keys::decode_secret_key(private_key, None)
         .map_err(|error| ErrorKind::InvalidRequest.error(format!("the SSH private key is invalid: {error}")))?;
     let key = Arc::new(key);
     let check = HostKeyCheck::new(rental)?;
-    ticket(rental)?;
     let deadline = Instant::now() + RETRY_PERIOD;
     loop {
-        let attempt = timeout(ATTEMPT_TIMEOUT, Box::pin(log_in(endpoint, rental, check.clone(), Arc::clone(&key))));
+        let attempt = timeout(ATTEMPT_TIMEOUT, Box::pin(log_in(open(), rental, check.clone(), Arc::clone(&key))));
         let timed_out = |_| ErrorKind::Unavailable.error(format!("the SSH server of VM {} is silent", rental.name));
         match attempt.await.map_err(timed_out)? {
             Err(error) if error.is_retryable() && Instant::now() < deadline => sleep(RETRY_INTERVAL).await,
@@ -94,7 +107,12 @@ pub fn known_hosts(rental: &Rental, host: &str) -> Result<String> {
     Ok(keys.iter().filter_map(|key| key.to_openssh().ok()).map(|key| format!("{host} {key}\n")).collect())
 }
 
-async fn log_in(endpoint: &Endpoint, rental: &Rental, check: HostKeyCheck, key: Arc<PrivateKey>) -> Result<Connection> {
+async fn log_in(
+    stream: impl Future<Output = Result<impl AsyncRead + AsyncWrite + Send + Unpin + 'static>>,
+    rental: &Rental,
+    check: HostKeyCheck,
+    key: Arc<PrivateKey>,
+) -> Result<Connection> {
     let name = &rental.name;
     let failed = |error| match error {
         russh::Error::UnknownKey | russh::Error::NoCommonAlgo { kind: russh::AlgorithmKind::Key, .. } => {
@@ -105,7 +123,7 @@ async fn log_in(endpoint: &Endpoint, rental: &Rental, check: HostKeyCheck, key: 
         }
         error => ErrorKind::Unavailable.error(format!("cannot connect to the SSH server of VM {name}: {error}")),
     };
-    let stream = open_stream(endpoint, rental).await?;
+    let stream = stream.await?;
     let mut connection =
         russh::client::connect_stream(Arc::new(check.config()), stream, check).await.map_err(failed)?;
     // The hash applies only to RSA keys.

@@ -34,6 +34,9 @@ pub struct Rental {
     /// Whether the VM serves a terminal to the owner's browser.
     #[serde(default)]
     pub terminal: bool,
+    /// The VM's WebRTC tunnels.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub webrtc_tunnels: Vec<crate::WebRtcTunnel>,
     /// The steps of the contract so far, oldest first.
     pub steps: Vec<Transition>,
     /// The bidder whose bid was accepted.

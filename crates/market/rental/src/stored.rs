@@ -130,6 +130,7 @@ impl StoredRental {
             created_at: self.created_at(),
             expires_at: self.expires_at(),
             terminal: self.request().terminal,
+            webrtc_tunnels: self.request().webrtc_tunnels,
             steps: contract.history.clone(),
             bidder: winner.map(|winner| winner.bid.bidder().clone()),
             receipt: winner.and_then(|winner| Some(winner.receipt.as_ref()?.uri.to_string())),
