@@ -142,6 +142,8 @@ pub static ROUTES: &[Route] = &[
     xrpc!(POST, "computer.socialweb.vm.releaseVm", Cleanup, vms::release),
     xrpc!(POST, "computer.socialweb.vm.renewVm", Full, vms::renew),
     xrpc!(POST, "computer.socialweb.vm.getSshKey", Full, vms::ssh_key),
+    xrpc!(GET, "computer.socialweb.vm.getStunServer", Full, vms::stun_server),
+    xrpc!(POST, "computer.socialweb.vm.connectTunnel", Full, vms::connect_tunnel),
     Route::new(Method::GET, "/xrpc/computer.socialweb.vm.openTerminal", Handler::Terminal),
     Route::new(Method::GET, "/k8s/", Handler::KubernetesProxy),
     Route::new(Method::POST, "/oauth/login", Handler::StartSignIn),

@@ -120,6 +120,29 @@ pub(crate) async fn ssh_key(Call { caller, input }: Call) -> Result<Value> {
     Ok(json!({"privateKey": rentals.ssh_key(&rental.id).await.map_err(rental_error)?.expose()}))
 }
 
+/// `getStunServer`: returns the server at which a client learns its public address for a WebRTC offer.
+pub(crate) async fn stun_server(Call { caller, .. }: Call) -> Result<Value> {
+    Ok(super::omit_nulls(json!({"stunServer": caller.rentals()?.options().stun_server})))
+}
+
+/// `connectTunnel`: sends a WebRTC offer to one of the VM's tunnels, and waits for the answer.
+pub(crate) async fn connect_tunnel(Call { caller, input }: Call) -> Result<Value> {
+    #[derive(Deserialize)]
+    #[serde(rename_all = "camelCase")]
+    struct Offer {
+        tag: String,
+        sdp: String,
+        stun_server: Option<String>,
+    }
+    let (gateway, rentals, rental) = (&caller.gateway, caller.rentals()?, caller.vm(input.parse()?)?);
+    let Offer { tag, sdp, stun_server } = input.parse()?;
+    let limit = gateway.options.limits.terminals_per_account;
+    let _permit = gateway.terminals.try_acquire(&caller.account.did, limit, "terminals and pending tunnel offers")?;
+    let answer = gateway.shutdown.unless_triggered(rentals.connect_tunnel(&rental.id, &tag, sdp, stun_server)).await;
+    let answer = answer.ok_or_else(|| ErrorKind::ClusterUnavailable.with("the gateway is shutting down; try again"))?;
+    Ok(json!({"sdp": answer.map_err(rental_error)?}))
+}
+
 pub(crate) fn rental_error(error: rental::Error) -> Error {
     use rental::ErrorKind::{CapacityExceeded, Forbidden, Suspended, Unavailable};
     match error.kind {
