@@ -26,6 +26,7 @@ pub(super) const ALIASES: &[(&str, &str)] = &[
     ("run request ssh", "vm ssh"),
     ("run request ssh-config", "vm ssh-config"),
     ("run request proxy", "vm proxy"),
+    ("run request port-forward", "vm port-forward"),
     ("run request resume", "vm resume"),
     ("run request release", "vm release"),
     ("run request", "vm run"),

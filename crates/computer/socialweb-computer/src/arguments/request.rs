@@ -6,10 +6,11 @@
 use super::gateway::parse_origin;
 use super::link::LinkArguments;
 use super::remote::RemoteFlags;
-use super::renting::parse_policy;
+use super::renting::{parse_policy, parse_stun_server};
 use super::units;
 use atproto::{AtIdentifier, Did, Network, Url};
-use clap::{Args, Subcommand};
+use clap::{Args, Subcommand, ValueEnum};
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 
 const LEASE_SECONDS: std::ops::RangeInclusive<u32> = 10..=86_400;
@@ -87,9 +88,9 @@ pub(crate) struct VmFlags {
     /// If the VM cannot fetch --secrets, publish them in a record that is encrypted to the VM's key
     #[arg(long, requires = "secrets")]
     pub(crate) sealed_secrets: bool,
-    /// Publish an HTTP port of the VM at an https URL, such as web:8080
-    #[arg(long = "tunnel", value_name = "TAG:PORT", value_parser = parse_tunnel)]
-    pub(crate) tunnels: Vec<(String, u16)>,
+    /// Publish an HTTP port of the VM at an https URL, as in web:8080, or open any TCP port to `port-forward`, as in db:5432:webrtc
+    #[arg(long = "tunnel", value_name = "TAG:PORT[:webrtc]", value_parser = parse_tunnel)]
+    pub(crate) tunnels: Vec<TunnelFlag>,
     /// The ingress relay that serves the URLs of --tunnel [default: the gateway's]
     #[arg(long, value_name = "URL", value_parser = parse_origin, requires = "tunnels")]
     pub(crate) ingress_relay: Option<Url>,
@@ -117,6 +118,32 @@ pub(crate) struct VmFlags {
     /// Check the flags and files and print the request, without renting
     #[arg(long)]
     pub(crate) dry_run: bool,
+}
+
+/// A value of `--tunnel`.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct TunnelFlag {
+    pub(crate) tag: String,
+    pub(crate) port: u16,
+    pub(crate) is_webrtc: bool,
+}
+
+/// Selects the way in which the command reaches a VM.
+#[derive(Args, Debug, Default)]
+pub(crate) struct TransportFlags {
+    /// The transport of SSH. With webrtc, a new VM gets a WebRTC tunnel to port 22
+    #[arg(long, global = true, value_enum, default_value_t, help_heading = "Connection")]
+    pub(crate) transport: Transport,
+    /// The STUN server at which this computer and the VM learn their public addresses for WebRTC [default: the gateway's]
+    #[arg(long, global = true, value_name = "HOST:PORT", value_parser = parse_stun_server, help_heading = "Connection")]
+    pub(crate) stun_server: Option<String>,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, ValueEnum)]
+pub(crate) enum Transport {
+    #[default]
+    Iroh,
+    Webrtc,
 }
 
 /// Selects the command to run in a VM.
@@ -169,6 +196,8 @@ pub(crate) struct BackendFlags {
     #[arg(long = "atproto-allow-network", global = true, value_name = "CIDR")]
     pub(crate) allowed_networks: Vec<Network>,
     #[command(flatten)]
+    pub(crate) ssh: TransportFlags,
+    #[command(flatten)]
     pub(crate) link: LinkArguments,
 }
 
@@ -193,6 +222,17 @@ pub(crate) enum ExistingVmCommand {
     },
     /// Connect standard input and output to a VM's SSH server, as a ProxyCommand of OpenSSH
     Proxy(VmName),
+    /// Forward a local port to a WebRTC tunnel of a VM
+    PortForward {
+        #[command(flatten)]
+        vm: VmName,
+        /// The tag of a tunnel from `vm run --tunnel TAG:PORT:webrtc`
+        #[arg(value_name = "TAG")]
+        tag: String,
+        /// The local port. With 0, a free one is chosen
+        #[arg(long, value_name = "[IP:]PORT", default_value = "127.0.0.1:0", value_parser = parse_listen, help_heading = "Session")]
+        listen: SocketAddr,
+    },
     /// Print an OpenSSH configuration for a VM, for use with ssh, scp and rsync
     SshConfig(VmName),
     /// Continue a request whose command was killed: wait for the VM, run a command or shell, and release the VM unless
@@ -239,9 +279,22 @@ fn parse_image(text: &str) -> Result<rental::Image, &'static str> {
     Ok(rental::Image { url: url.to_owned(), sha256: digest.trim_start_matches("sha256:").to_ascii_lowercase() })
 }
 
-fn parse_tunnel(text: &str) -> Result<(String, u16), &'static str> {
-    let tunnel = text.split_once(':').and_then(|(tag, port)| Some((tag.to_owned(), port.parse().ok()?)));
-    tunnel.filter(|(_, port)| *port > 0).ok_or("expected a tag and a port from 1 to 65535, such as web:8080")
+fn parse_tunnel(text: &str) -> Result<TunnelFlag, String> {
+    const EXPECTED: &str = "expected a tag and a port from 1 to 65535, such as web:8080 or db:5432:webrtc";
+    let (tag, rest) = text.split_once(':').ok_or(EXPECTED)?;
+    let (port, transport) = rest.split_once(':').unwrap_or((rest, "https"));
+    let port = port.parse().ok().filter(|port| *port > 0).ok_or(EXPECTED)?;
+    if !["https", "webrtc"].contains(&transport) {
+        return Err(format!(
+            "the transport {transport:?} is not supported; use https, which gets a URL from an ingress relay, or webrtc"
+        ));
+    }
+    Ok(TunnelFlag { tag: tag.to_owned(), port, is_webrtc: transport == "webrtc" })
+}
+
+fn parse_listen(text: &str) -> Result<SocketAddr, &'static str> {
+    let on_loopback = text.parse::<u16>().map(|port| SocketAddr::from((Ipv4Addr::LOCALHOST, port)));
+    on_loopback.or_else(|_| text.parse()).map_err(|_| "expected a port, or an IP address and a port")
 }
 
 fn parse_policy_argument(text: &str) -> Result<(String, String), &'static str> {

@@ -4,6 +4,7 @@
 //! the command dials the VM itself, so the gateway does not carry the session.
 
 mod backend;
+mod dialer;
 mod files;
 mod gateway;
 pub(crate) mod guest;
@@ -18,6 +19,7 @@ mod signals;
 mod standalone;
 mod stdio;
 mod tracker;
+mod webrtc;
 
 use crate::arguments::request::{BackendFlags, ExistingVmCommand, NewVmOptions, SessionFlags, VmCommand, VmOptions};
 use crate::output::Format;
@@ -81,7 +83,7 @@ async fn rent(
     NewVmOptions { mut vm, session }: NewVmOptions,
 ) -> Result<ExitCode> {
     let guest_paths = guest::apply(&mut flags, Some(&mut vm)).await?;
-    let plan = Plan::new(&vm, flags.account.is_some()).map_err(refused)?;
+    let plan = Plan::new(&vm, flags.account.is_some(), flags.ssh.transport).map_err(refused)?;
     if vm.user_data.is_some() && !quiet {
         stdio::note("warning: --user-data is public, and copies outlast the rental; pass private files with --secrets");
     }
@@ -89,7 +91,7 @@ async fn rent(
         return plan.print(output).map(|()| ExitCode::SUCCESS);
     }
     let backend = open_backend(guest_paths.as_ref().unwrap_or(paths), &flags).await?;
-    let result = Lifecycle::new(&*backend, output, quiet)?.rent(plan, &Command::from(session)).await;
+    let result = Lifecycle::new(&*backend, &flags.ssh, output, quiet)?.rent(plan, &Command::from(session)).await;
     backend.close().await;
     result
 }
@@ -108,7 +110,7 @@ async fn run_subcommand(
     quiet: bool,
     command: ExistingVmCommand,
 ) -> Result<ExitCode> {
-    let lifecycle = || Lifecycle::new(backend, output, quiet);
+    let lifecycle = || Lifecycle::new(backend, &flags.ssh, output, quiet);
     let key_files = || KeyFiles::new(&flags.remote.config);
     match command {
         ExistingVmCommand::List { all } => {
@@ -123,8 +125,13 @@ async fn run_subcommand(
             let rental = backend.get(&vm.name).await?;
             return lifecycle()?.ssh(rental, &command).await;
         }
-        ExistingVmCommand::Proxy(vm) => openssh::proxy(backend, backend.get(&vm.name).await?).await?,
-        ExistingVmCommand::SshConfig(vm) => openssh::print_config(backend, &vm.name, &key_files()?, output).await?,
+        ExistingVmCommand::Proxy(vm) => openssh::proxy(backend, &flags.ssh, backend.get(&vm.name).await?).await?,
+        ExistingVmCommand::PortForward { vm, tag, listen } => {
+            webrtc::port_forward(backend, &flags.ssh, backend.get(&vm.name).await?, &tag, listen, output).await?;
+        }
+        ExistingVmCommand::SshConfig(vm) => {
+            openssh::print_config(backend, &flags.ssh, &vm.name, &key_files()?, output).await?
+        }
         ExistingVmCommand::Resume { vm, session } => {
             let rental = backend.get(&vm.name).await?;
             return lifecycle()?.resume(rental, &Command::from(session)).await;

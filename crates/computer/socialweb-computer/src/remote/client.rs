@@ -41,7 +41,10 @@ pub(crate) struct Connection {
 impl Connection {
     /// Creates an unauthenticated client that also trusts the CAs in `ca_pem`.
     pub(crate) fn new(gateway: &GatewayUrl, ca_pem: Option<&str>) -> Result<Self> {
-        let mut options = HttpOptions::loopback();
+        Self::with_options(gateway, ca_pem, HttpOptions::loopback())
+    }
+
+    fn with_options(gateway: &GatewayUrl, ca_pem: Option<&str>, mut options: HttpOptions) -> Result<Self> {
         if gateway.as_url().scheme() == "https" {
             // The user chose the gateway, so it may have a private address. This range includes IPv4.
             options.allowed_networks.push("::/0".parse()?);
@@ -100,7 +103,13 @@ pub(crate) struct Session {
 
 impl Session {
     pub(crate) fn new(login: Login) -> Result<Self> {
-        let connection = Connection::new(&login.gateway, login.certificate_authority.as_deref())?;
+        Self::with_timeout(login, HttpOptions::default().timeout)
+    }
+
+    /// Creates a client whose requests may take up to `timeout`.
+    pub(crate) fn with_timeout(login: Login, timeout: Duration) -> Result<Self> {
+        let options = HttpOptions { timeout, ..HttpOptions::loopback() };
+        let connection = Connection::with_options(&login.gateway, login.certificate_authority.as_deref(), options)?;
         Ok(Self { connection: connection.with_token(login.token.clone()), login })
     }
 

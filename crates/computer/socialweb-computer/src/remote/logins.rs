@@ -16,7 +16,7 @@ use std::path::{Path, PathBuf};
 const LOGIN_FILE: &str = "login.json";
 
 /// A session token and the only gateway that it may be sent to.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Login {
     pub(crate) gateway: GatewayUrl,

@@ -1,6 +1,7 @@
 //! The interface between `vm run` and the party that keeps its rentals.
 
 use super::link_settings::LinkSettings;
+use super::webrtc::TunnelOffer;
 use anyhow::{Result, anyhow};
 use async_trait::async_trait;
 use atproto::Secret;
@@ -30,6 +31,12 @@ pub(super) trait Backend {
 
     /// Returns the OpenSSH private key for root.
     async fn ssh_key(&self, rental: &Rental) -> Result<Secret>;
+
+    /// Returns the default STUN server for WebRTC.
+    async fn stun_server(&self) -> Result<Option<String>>;
+
+    /// Sends an offer to a WebRTC tunnel of the VM, and returns the session description of its answer.
+    async fn connect_tunnel(&self, rental: &Rental, offer: TunnelOffer) -> Result<String>;
 
     /// Returns the settings for dialing the VM.
     fn link_settings(&self, rental: &Rental) -> Result<LinkSettings>;

@@ -2,6 +2,7 @@
 
 use super::backend::{Backend, not_found, refused};
 use super::link_settings::LinkSettings;
+use super::webrtc::{SIGNALLING_TIMEOUT, TunnelOffer};
 use crate::arguments::request::BackendFlags;
 use crate::remote::Session;
 use anyhow::{Context, Result, ensure};
@@ -117,6 +118,22 @@ impl Backend for Gateway {
             private_key: Secret,
         }
         Ok(self.procedure::<Output>("getSshKey", json!({"name": rental.name, "id": rental.id})).await?.private_key)
+    }
+
+    async fn stun_server(&self) -> Result<Option<String>> {
+        let output: Value = self.session.call(&Call::query(&nsid("getStunServer"))).await?;
+        Ok(output["stunServer"].as_str().map(String::from))
+    }
+
+    async fn connect_tunnel(&self, rental: &Rental, offer: TunnelOffer) -> Result<String> {
+        #[derive(Deserialize)]
+        struct Output {
+            sdp: String,
+        }
+        let mut input = json!(offer);
+        input["name"] = json!(rental.name);
+        let session = Session::with_timeout(self.session.login.clone(), SIGNALLING_TIMEOUT)?;
+        Ok(session.call::<Output>(&Call::procedure(&nsid("connectTunnel")).json(&input)).await?.sdp)
     }
 
     fn link_settings(&self, _: &Rental) -> Result<LinkSettings> {

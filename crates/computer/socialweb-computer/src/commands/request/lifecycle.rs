@@ -1,6 +1,7 @@
 //! The course of a rental as the command sees it: request the VM, wait for it, run a session, and release it.
 
 use super::backend::Backend;
+use super::dialer::Dialer;
 use super::lease::{self, Terms};
 use super::link_settings::with_hint;
 use super::plan::Plan;
@@ -8,6 +9,7 @@ use super::session::{self, Command, Exit};
 use super::signals::Signals;
 use super::stdio::note;
 use super::tracker::Tracker;
+use crate::arguments::request::TransportFlags;
 use crate::output::Format;
 use crate::remote::printable;
 use anyhow::{Context, Result, anyhow};
@@ -29,6 +31,7 @@ const RELEASE_TIMEOUT: Duration = Duration::from_secs(120);
 
 pub(super) struct Lifecycle<'a> {
     backend: &'a dyn Backend,
+    transport: &'a TransportFlags,
     output: Format,
     quiet: bool,
     signals: Signals,
@@ -36,8 +39,13 @@ pub(super) struct Lifecycle<'a> {
 
 impl<'a> Lifecycle<'a> {
     /// From this call on, signals no longer terminate the process.
-    pub(super) fn new(backend: &'a dyn Backend, output: Format, quiet: bool) -> Result<Self> {
-        Ok(Self { backend, output, quiet, signals: Signals::new().context("cannot handle signals")? })
+    pub(super) fn new(
+        backend: &'a dyn Backend,
+        transport: &'a TransportFlags,
+        output: Format,
+        quiet: bool,
+    ) -> Result<Self> {
+        Ok(Self { backend, transport, output, quiet, signals: Signals::new().context("cannot handle signals")? })
     }
 
     /// Rents a VM, runs the command, and releases the VM unless it is held.
@@ -110,9 +118,13 @@ impl<'a> Lifecycle<'a> {
     /// Runs the command. If the VM stops first, the error has the reason.
     async fn run_session(&self, tracker: &Tracker<'_>, rental: &Rental, command: &Command) -> Result<ExitCode> {
         let key = self.backend.ssh_key(rental).await?;
-        let endpoint = self.backend.link_settings(rental)?.bind().await?;
+        let dialer = tokio::select! {
+            dialer = Box::pin(Dialer::new(self.backend, self.transport, rental)) => dialer?,
+            error = tracker.end() => return Err(error),
+        };
         let session = async {
-            let connection = rental::ssh::connect(&endpoint, rental, key.expose()).await.map_err(with_hint)?;
+            let connection =
+                rental::ssh::connect_over(rental, key.expose(), || dialer.open(rental)).await.map_err(with_hint)?;
             session::run(&connection, command).await
         };
         let end = async {
@@ -125,7 +137,7 @@ impl<'a> Lifecycle<'a> {
             error = end => error,
         };
         // The guest's end of the connection would otherwise stay open until it times out.
-        endpoint.close().await;
+        dialer.close().await;
         match exit? {
             Exit::Code(code) => Ok(code.into()),
             Exit::ConnectionLost => {

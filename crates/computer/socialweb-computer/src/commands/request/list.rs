@@ -32,7 +32,8 @@ pub(super) fn urls(rental: &Rental) -> impl Iterator<Item = (&str, &str)> {
 fn row(rental: &Rental, now: Timestamp) -> Vec<String> {
     let (expires, details) = if rental.is_active() {
         let expires = rental.expires_at.map_or_else(|| "never".to_owned(), |time| format!("in {}", between(now, time)));
-        (expires, urls(rental).map(|(tag, url)| format!("{tag}={url}")).collect::<Vec<_>>().join(" "))
+        let webrtc = rental.webrtc_tunnels.iter().map(|tunnel| format!("{}=webrtc:{}", tunnel.tag, tunnel.port));
+        (expires, urls(rental).map(|(tag, url)| format!("{tag}={url}")).chain(webrtc).collect::<Vec<_>>().join(" "))
     } else {
         ("-".to_owned(), describe_end(rental))
     };

@@ -1,17 +1,18 @@
 //! Lets OpenSSH reach a VM: `proxy` carries its connection, and `ssh-config` configures it.
 
 use super::backend::Backend;
+use super::dialer::{Dialer, Stream};
 use super::link_settings::with_hint;
 use super::session::join_quoted;
 use super::stdio::{self, CHUNK_BYTES, Chunk, Output};
 use super::tracker::Tracker;
 use crate::arguments::remote::ConfigFlag;
+use crate::arguments::request::{Transport, TransportFlags};
 use crate::output::Format;
 use crate::paths::private_directory;
 use anyhow::{Context, Result, bail, ensure};
 use bytes::Bytes;
 use durable_files::{AtomicFile, Durability};
-use links::{Endpoint, Stream};
 use rental::Rental;
 use serde_json::json;
 use std::convert::Infallible;
@@ -25,30 +26,30 @@ const GREETING_TIMEOUT: Duration = Duration::from_secs(60);
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Connects standard input and output to the VM's SSH server until the server closes the connection.
-pub(super) async fn proxy(backend: &dyn Backend, rental: Rental) -> Result<()> {
-    let endpoint = backend.link_settings(&rental)?.bind().await?;
+pub(super) async fn proxy(backend: &dyn Backend, flags: &TransportFlags, rental: Rental) -> Result<()> {
     let tracker = Tracker::new(backend, rental, None);
     let work = async {
         let rental = tracker.ready().await?;
+        let dialer = Dialer::new(backend, flags, &rental).await?;
         let forward = async {
-            let stream = timeout(GREETING_TIMEOUT, open_when_listening(&endpoint, &rental)).await;
+            let stream = timeout(GREETING_TIMEOUT, open_when_listening(&dialer, &rental)).await;
             forward(stream.ok().with_context(|| format!("the SSH server of VM {} does not respond", rental.name))??)
                 .await
         };
-        tokio::select! {
+        let result = tokio::select! {
             result = forward => result,
             error = tracker.end() => Err(error),
-        }
+        };
+        dialer.close().await;
+        result
     };
-    let result = tracker.during(Box::pin(work)).await;
-    endpoint.close().await;
-    result
+    tracker.during(Box::pin(work)).await
 }
 
 /// Opens streams until one has data. A VM closes the stream at once while its SSH server is not listening.
-async fn open_when_listening(endpoint: &Endpoint, rental: &Rental) -> Result<BufReader<Stream>> {
+async fn open_when_listening(dialer: &Dialer, rental: &Rental) -> Result<BufReader<Stream>> {
     loop {
-        match rental::ssh::open_stream(endpoint, rental).await {
+        match dialer.open(rental).await {
             Ok(stream) => {
                 let mut stream = BufReader::new(stream);
                 if stream.fill_buf().await.is_ok_and(|data| !data.is_empty()) {
@@ -116,7 +117,13 @@ impl KeyFiles {
 }
 
 /// Writes the VM's key files, and prints a `Host` section that uses them.
-pub(super) async fn print_config(backend: &dyn Backend, name: &str, files: &KeyFiles, output: Format) -> Result<()> {
+pub(super) async fn print_config(
+    backend: &dyn Backend,
+    flags: &TransportFlags,
+    name: &str,
+    files: &KeyFiles,
+    output: Format,
+) -> Result<()> {
     let tracker = Tracker::new(backend, backend.get(name).await?, None);
     let rental = tracker.during(tracker.ready()).await?;
     let directory = files.directory(&rental);
@@ -133,6 +140,11 @@ pub(super) async fn print_config(backend: &dyn Backend, name: &str, files: &KeyF
     // The alias also works if the program is replaced with an earlier release.
     let mut words = vec![program.display().to_string(), "run".into(), "request".into(), "proxy".into(), name.into()];
     words.extend(backend.flags());
+    if flags.transport == Transport::Webrtc {
+        super::webrtc::ssh_tag(&rental)?;
+        words.push("--transport=webrtc".into());
+        words.extend(flags.stun_server.iter().map(|server| format!("--stun-server={server}")));
+    }
     let links = backend.link_settings(&rental)?;
     words.extend(links.allowed_networks.iter().map(|network| format!("--atproto-allow-network={network}")));
     // The other link flags require --link-relay.

@@ -2,11 +2,12 @@
 
 use super::files;
 use super::lease::Terms;
-use crate::arguments::request::VmFlags;
+use super::webrtc::SSH_PORT;
+use crate::arguments::request::{Transport, TunnelFlag, VmFlags};
 use crate::output::Format;
 use anyhow::{Result, ensure};
 use jiff::Timestamp;
-use rental::{Request, SecretFile, Tunnel};
+use rental::{Request, SecretFile, Tunnel, WebRtcTunnel};
 use serde_json::json;
 
 pub(super) struct Plan {
@@ -15,13 +16,13 @@ pub(super) struct Plan {
 }
 
 impl Plan {
-    pub(super) fn new(flags: &VmFlags, is_standalone: bool) -> Result<Self> {
+    pub(super) fn new(flags: &VmFlags, is_standalone: bool, transport: Transport) -> Result<Self> {
         ensure!(
             !is_standalone || flags.terminal != Some(true),
             "--terminal needs a gateway's web console, so it cannot be used with --account"
         );
         ensure!(
-            !is_standalone || flags.tunnels.is_empty() || flags.ingress_relay.is_some(),
+            !is_standalone || flags.tunnels.iter().all(|tunnel| tunnel.is_webrtc) || flags.ingress_relay.is_some(),
             "with --account, --tunnel needs --ingress-relay"
         );
         let random_name = || format!("vm-{}", data_encoding::HEXLOWER.encode(&atproto::random_bytes::<4>()));
@@ -39,8 +40,16 @@ impl Plan {
         request.allow_renting = flags.allow_renting;
         request.sealed_secrets = flags.sealed_secrets;
         let server = flags.ingress_relay.as_ref().map(atproto::http::origin);
-        let tunnel = |(tag, port): &(String, u16)| Tunnel { tag: tag.clone(), port: *port, server: server.clone() };
-        request.tunnels = flags.tunnels.iter().map(tunnel).collect();
+        for TunnelFlag { tag, port, is_webrtc } in flags.tunnels.iter().cloned() {
+            if is_webrtc {
+                request.webrtc_tunnels.push(WebRtcTunnel::new(tag, port));
+            } else {
+                request.tunnels.push(Tunnel { tag, port, server: server.clone() });
+            }
+        }
+        if transport == Transport::Webrtc && !request.webrtc_tunnels.iter().any(|tunnel| tunnel.port == SSH_PORT) {
+            request.webrtc_tunnels.push(WebRtcTunnel::new("ssh", SSH_PORT));
+        }
         if let Some(path) = &flags.user_data {
             request.user_data = Some(files::read("--user-data", path, files::parse_user_data)?);
         }
@@ -53,6 +62,10 @@ impl Plan {
         let now = Timestamp::now();
         let terms = Terms::new(flags, now);
         (request.expires_at, request.labels) = (terms.expiry(now), terms.to_labels());
+        // A terminal that the user has not asked for must not exclude any bidder.
+        if request.terminal && flags.terminal.is_none() {
+            request.labels.insert(rental::terminal::OPTIONAL_LABEL.into(), "true".into());
+        }
         request.validate()?;
         Ok(Self { request, secrets })
     }

@@ -6,12 +6,14 @@
 //! when the lock is free, and every command takes over the slots whose VMs have expired.
 
 mod runner;
+mod signalling;
 mod slot;
 
 use super::backend::{Backend, not_found, refused};
 use super::files;
 use super::link_settings::LinkSettings;
 use super::stdio::note;
+use super::webrtc::{SIGNALLING_TIMEOUT, TunnelOffer};
 use crate::arguments::request::BackendFlags;
 use crate::paths::{Paths, private_directory};
 use crate::remote::printable;
@@ -270,6 +272,28 @@ impl Backend for Standalone {
 
     async fn ssh_key(&self, rental: &Rental) -> Result<Secret> {
         self.find(rental)?.1.ssh_keys.remove(&rental.id).with_context(|| format!("VM {} has ended", rental.name))
+    }
+
+    async fn stun_server(&self) -> Result<Option<String>> {
+        Ok(None)
+    }
+
+    async fn connect_tunnel(&self, rental: &Rental, offer: TunnelOffer) -> Result<String> {
+        let (slot, _) = self.find(rental)?;
+        let (pending, deadline) =
+            (signalling::PendingOffer::write(&slot, &offer)?, Instant::now() + SIGNALLING_TIMEOUT);
+        loop {
+            if let Some(answer) = pending.answer() {
+                return Ok(answer?);
+            }
+            ensure!(
+                Instant::now() < deadline,
+                "the command that runs the requester of VM {} does not respond",
+                rental.name
+            );
+            self.ensure_running(&slot).await?;
+            sleep(POLL_INTERVAL).await;
+        }
     }
 
     fn link_settings(&self, rental: &Rental) -> Result<LinkSettings> {

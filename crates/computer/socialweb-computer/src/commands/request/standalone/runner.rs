@@ -1,5 +1,6 @@
 //! Runs the requester of a locked slot: applies the orders in the slot's files, and keeps its status file current.
 
+use super::signalling::Answerer;
 use super::slot::{Lock, Settings, Slot, Status};
 use anyhow::{Result, ensure};
 use atproto::Secret;
@@ -83,7 +84,9 @@ impl Runner {
 /// Returns only on failure.
 async fn synchronize(slot: &Slot, rentals: &Rentals) -> Result<()> {
     let (mut changes, mut written) = (rentals.changes(), slot.status()?);
+    let mut answerer = Answerer::default();
     loop {
+        answerer.poll(slot, rentals);
         let active = |id: &str| rentals.by_id(id).filter(Rental::is_active);
         if let Some(id) = slot.ordered_release()?.filter(|id| active(id).is_some()) {
             rentals.release(&id).await?;

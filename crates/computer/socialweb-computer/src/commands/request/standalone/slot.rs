@@ -7,6 +7,7 @@
 //! | `settings.json` | The command that rents | The account and the network flags |
 //! | `status.json` | The process with the lock | The rentals, and the SSH key of the active one |
 //! | `release.json`, `expiry.json` | Any command | Orders for the process with the lock |
+//! | `signals/` | Both | WebRTC offers and their answers |
 
 use crate::arguments::request::BackendFlags;
 use crate::commands::request::link_settings::LinkSettings;
