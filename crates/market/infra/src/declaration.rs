@@ -1,5 +1,7 @@
 //! The desired state of an Infra or EphemeralInfra, which its object and its record have in common.
 //!
+//! Other implementations capitalize the values of `state` and `endWhen` in objects. Records have them in lower case.
+//!
 //! The doc comments of the fields become the descriptions in the API's schema.
 
 use crate::kinds::Kind;
@@ -39,16 +41,23 @@ pub(crate) struct Declaration {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
+#[schemars(extend("enum" = ["complete", "deadline", "Complete", "Deadline"]))]
 pub(crate) enum EndWhen {
+    #[serde(alias = "Complete")]
     Complete,
+    #[serde(alias = "Deadline")]
     Deadline,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
+#[schemars(extend("enum" = ["staged", "requested", "released", "Staged", "Requested", "Released"]))]
 pub(crate) enum State {
+    #[serde(alias = "Staged")]
     Staged,
+    #[serde(alias = "Requested")]
     Requested,
+    #[serde(alias = "Released")]
     Released,
 }
 
@@ -59,7 +68,7 @@ pub(crate) enum State {
 pub(crate) struct ContractSpec {
     /// A DNS label that is unique in the list.
     pub(crate) name: String,
-    /// Only a contract in the state requested has a VM.
+    /// Only a contract in the state requested has a VM. An object defaults to staged.
     pub(crate) state: State,
     /// A later time repeats the release of a contract in the state released.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -114,7 +123,7 @@ pub(crate) struct VmSettings {
     /// How long the VM may take to become ready after the bidder has confirmed the rental.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) vm_ready_timeout_sec: Option<u32>,
-    /// HTTP ports of the VM that get a public URL.
+    /// Ports of the VM that get a public URL or a WebRTC tunnel.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) tunnels: Vec<Tunnel>,
     /// Whether the VM serves a terminal in the web console.
@@ -131,14 +140,15 @@ pub(crate) struct VmSettings {
     pub(crate) guest_tools: Vec<String>,
 }
 
-/// A published port.
+/// A tunnel to one port.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub(crate) struct Tunnel {
-    /// A DNS label of up to 32 characters, under which the VM reports the URL.
+    /// A DNS label of up to 32 characters, under which the VM reports the tunnel's address.
     pub(crate) tag: String,
     /// The port on the VM's loopback interface.
     pub(crate) port: u16,
-    /// Only opentunnel, the default, is supported.
+    /// With webrtc, the owner reaches any TCP port. The default, opentunnel, gives an HTTP port a public URL, for which
+    /// this gateway uses an ingress relay.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) transport: Option<String>,
     /// The URL of the ingress relay. Defaults to the gateway's.

@@ -18,6 +18,15 @@ pub(crate) const COLLECTION_KIND: &str = "InfraCollection";
 /// The key of the index record, and the name of the only InfraCollection.
 pub(crate) const SELF: &str = "self";
 
+/// The fields of another implementation's `spec` that are refused, each with its replacement. The schema declares them,
+/// because the API server would otherwise drop them and rent the VMs anyway.
+pub(crate) const UNSUPPORTED_FIELDS: [(&str, &str); 4] = [
+    ("secrets", "rent a VM that needs secrets with `socialweb-computer vm run --secrets`"),
+    ("record", "remove it, because the gateway publishes each object in its owner's repository"),
+    ("nodes", "remove it, because a cluster rents its own nodes"),
+    ("clusterRef", "remove it, because a cluster rents its own nodes"),
+];
+
 /// A kind that declares VMs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Kind {
@@ -78,6 +87,10 @@ impl Kind {
             ..of_type("string", "With Both, changes to the record also change this object. With Publish, they do not.")
         };
         spec.properties.insert("sync".into(), Arc::new(sync));
+        for (field, advice) in UNSUPPORTED_FIELDS {
+            let schema = Schema { preserve_unknown_fields: true, ..of_type("", &format!("Not supported; {advice}.")) };
+            spec.properties.insert(field.into(), Arc::new(schema));
+        }
         let mut columns = vec![
             column("Phase", ".status.phase"),
             column("Ready", ".status.readyContracts"),

@@ -1,15 +1,16 @@
 //! Converts a contract to a rental request, and finds the object to which a rental belongs.
 
-use crate::declaration::VmSettings;
+use crate::declaration::{Tunnel, VmSettings};
 use crate::kinds::Kind;
 use crate::{is_dns_label, label_with_hash};
 use jiff::Timestamp;
-use rental::{Rental, Request};
+use rental::{Rental, Request, WebRtcTunnel};
 use serde_json::{Map, Value};
 use std::collections::BTreeMap;
 
 /// The label of a rental that holds its [`Origin`].
 const ORIGIN_LABEL: &str = "socialweb.computer/infra";
+const OPENTUNNEL: &str = "opentunnel";
 
 /// The object, contract and attempt for which a rental was requested. It is stored with the rental in the same write,
 /// so the controller finds every rental again after a crash.
@@ -64,9 +65,10 @@ pub(crate) fn build(vm: &VmSettings, expires_at: Option<Timestamp>) -> Result<Re
         return Err(reason.into());
     }
     let mut request = Request::new("unnamed");
-    request.vm_name.clone_from(&vm.vm_name);
-    request.cpus = vm.cpus;
-    request.memory.clone_from(&vm.mem);
+    // Other implementations write zero or an empty text for a default.
+    request.vm_name = vm.vm_name.clone().filter(|name| !name.is_empty());
+    request.cpus = vm.cpus.filter(|cpus| *cpus > 0);
+    request.memory = vm.mem.clone().filter(|size| !size.is_empty());
     request.disk.clone_from(&vm.disk);
     request.user_data = vm.user_data.clone().filter(|text| !text.trim().is_empty());
     request.authorized_keys.clone_from(&vm.ssh_authorized_keys);
@@ -74,15 +76,36 @@ pub(crate) fn build(vm: &VmSettings, expires_at: Option<Timestamp>) -> Result<Re
     request.denied_bidders.clone_from(&vm.deny_bidder_dids);
     request.policy = vm.policy.clone().filter(|policy| !policy.is_empty());
     request.policy_args = policy_args(vm.policy_args.as_deref().unwrap_or_default())?;
-    request.ready_timeout_seconds = vm.vm_ready_timeout_sec;
-    request.tunnels = (vm.tunnels.iter())
-        .map(|tunnel| rental::Tunnel { tag: tunnel.tag.clone(), port: tunnel.port, server: tunnel.server.clone() })
-        .collect();
+    request.ready_timeout_seconds = vm.vm_ready_timeout_sec.filter(|seconds| *seconds > 0);
+    vm.tunnels.iter().try_for_each(|tunnel| add_tunnel(&mut request, tunnel))?;
     request.terminal = vm.terminal == Some(true);
     request.allow_renting = vm.association.as_ref().is_some_and(|association| association.from_guest == Some(true));
     request.expires_at = expires_at;
     request.validate().map_err(|error| error.message)?;
     Ok(request)
+}
+
+fn add_tunnel(request: &mut Request, tunnel: &Tunnel) -> Result<(), String> {
+    let Tunnel { tag, port, transport, server, .. } = tunnel.clone();
+    match transport.as_deref() {
+        None | Some(OPENTUNNEL) => request.tunnels.push(rental::Tunnel { tag, port, server }),
+        Some("webrtc") if server.is_some() => {
+            return Err(format!("tunnels[].server does not apply to the WebRTC tunnel {tag}; remove it"));
+        }
+        Some("webrtc") => request.webrtc_tunnels.push(WebRtcTunnel::new(tag, port)),
+        Some(other) => {
+            return Err(format!(
+                "tunnels[].transport \"{other:.40}\" is not supported; use webrtc, or remove it to get a public URL"
+            ));
+        }
+    }
+    Ok(())
+}
+
+/// Returns a notice if the contract names a transport for which this gateway uses another.
+pub(crate) fn substitution(vm: &VmSettings) -> Option<String> {
+    let tunnel = vm.tunnels.iter().find(|tunnel| tunnel.transport.as_deref() == Some(OPENTUNNEL))?;
+    Some(format!("the tunnel {} uses an ingress relay instead of {OPENTUNNEL}", tunnel.tag))
 }
 
 fn unsupported(vm: &VmSettings, expires_at: Option<Timestamp>) -> Option<&'static str> {
@@ -98,10 +121,6 @@ fn unsupported(vm: &VmSettings, expires_at: Option<Timestamp>) -> Option<&'stati
         (
             vm.tunnels.iter().any(|tunnel| tunnel.shell.is_some()),
             "tunnels[].shell is not supported; set the contract's field terminal to true",
-        ),
-        (
-            vm.tunnels.iter().any(|tunnel| tunnel.transport.as_deref().is_some_and(|name| name != "opentunnel")),
-            "tunnels[].transport must be opentunnel on this gateway",
         ),
         (
             association.is_some_and(|association| association.subject.is_some() || association.ref_file.is_some()),
@@ -156,6 +175,15 @@ mod tests {
     }
 
     #[test]
+    fn a_webrtc_tunnel_and_zero_defaults_are_served() {
+        let tunnels = json!([{"tag": "ssh", "port": 22, "transport": "webrtc"}]);
+        let settings = json!({"cpus": 0, "vmReadyTimeoutSec": 0, "mem": "", "vmName": "", "tunnels": tunnels});
+        let mut expected = Request::new("unnamed");
+        expected.webrtc_tunnels.push(WebRtcTunnel::new("ssh", 22));
+        assert_eq!(request(settings, None), Ok(expected));
+    }
+
+    #[test]
     fn a_refusal_names_the_cause() {
         for (settings, expected) in [
             (json!({"computeKind": "deno"}), "computeKind"),
@@ -163,7 +191,8 @@ mod tests {
             (json!({"agent": {}}), "agent is"),
             (json!({"guestTools": ["gh"]}), "guestTools"),
             (json!({"tunnels": [{"tag": "a", "port": 1, "shell": {}}]}), "tunnels[].shell"),
-            (json!({"tunnels": [{"tag": "a", "port": 1, "transport": "webrtc"}]}), "tunnels[].transport"),
+            (json!({"tunnels": [{"tag": "a", "port": 1, "transport": "ngrok"}]}), "transport \"ngrok\" is not"),
+            (json!({"tunnels": [{"tag": "a", "port": 1, "transport": "webrtc", "server": "x"}]}), "tunnels[].server"),
             (json!({"association": {"subject": "did:web:a.example"}}), "association.subject"),
             (json!({"association": {"fromGuest": true}}), "EphemeralInfra"),
             (json!({"policyArgs": "[1]"}), "policyArgs"),

@@ -2,7 +2,7 @@
 
 use crate::declaration::Declaration;
 use crate::is_dns_label;
-use crate::kinds::{Kind, SELF};
+use crate::kinds::{Kind, SELF, UNSUPPORTED_FIELDS};
 use crate::sync::{RESOLVE_ANNOTATION, Side};
 use apimachinery::definition::Rules;
 use apimachinery::status::{FieldError, FieldErrorKind};
@@ -18,6 +18,10 @@ fn kind_of(object: &Value) -> Kind {
 }
 
 fn set_defaults(object: &mut Value) {
+    let contracts = object.pointer_mut("/spec/contracts").and_then(Value::as_array_mut);
+    for contract in contracts.into_iter().flatten().filter_map(Value::as_object_mut) {
+        contract.entry("state").or_insert("staged".into());
+    }
     if let (Kind::EphemeralInfra, Some(Value::Object(spec))) = (kind_of(object), object.get_mut("spec")) {
         spec.entry("ttlSeconds").or_insert(DEFAULT_TTL_SECONDS.into());
         spec.entry("endWhen").or_insert("complete".into());
@@ -29,6 +33,13 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     if new["spec"].is_object() {
         errors = Declaration::parse(kind_of(new), &new["spec"]).err().unwrap_or_default();
         errors.iter_mut().for_each(|error| error.field.insert_str(0, "spec."));
+    }
+    for (field, advice) in UNSUPPORTED_FIELDS {
+        let value = &new["spec"][field];
+        if !value.is_null() && !value.as_array().is_some_and(Vec::is_empty) {
+            let (field, detail) = (format!("spec.{field}"), format!("is not supported; {advice}"));
+            errors.push(FieldError { kind: FieldErrorKind::Forbidden, field, value: None, detail });
+        }
     }
     let name = &new["metadata"]["name"];
     if name == SELF {
@@ -83,6 +94,26 @@ mod tests {
             let errors = validate(&edited, None);
             assert!(matches!(&errors[..], [error] if error.field.starts_with(field)), "{errors:?}");
         }
+    }
+
+    #[test]
+    fn another_implementations_object_has_the_same_record() {
+        let record = |spec: Value| {
+            let mut object = json!({"kind": "EphemeralInfra", "metadata": {"name": "job"}, "spec": spec});
+            set_defaults(&mut object);
+            assert_eq!(validate(&object, None), []);
+            json!(Declaration::parse(Kind::EphemeralInfra, &object["spec"]).unwrap())
+        };
+        let theirs = json!([{"name": "a", "state": "Requested"}, {"name": "b", "state": "Released"}, {"name": "c"}]);
+        let ours = [("a", "requested"), ("b", "released"), ("c", "staged")];
+        let ours = ours.map(|(name, state)| json!({"name": name, "state": state}));
+        assert_eq!(
+            record(json!({"endWhen": "Deadline", "contracts": theirs, "secrets": []})),
+            json!({"ttlSeconds": 3600, "endWhen": "deadline", "contracts": ours})
+        );
+        let mut object = object();
+        object["spec"]["secrets"] = json!([{"contract": "a", "secretsRef": {"path": "a"}}]);
+        assert!(validate(&object, None)[0].to_string().starts_with("spec.secrets: Forbidden: is not supported"));
     }
 
     #[test]

@@ -269,3 +269,14 @@ fn end_when_decides_whether_finished_contracts_end_the_object() {
         assert_eq!(world.status.ended_at.is_some(), expected.is_some());
     }
 }
+
+#[test]
+fn the_status_names_the_transport_that_replaces_opentunnel() {
+    let mut world = World::new(None);
+    world.spec["contracts"][0]["tunnels"] = json!([{"tag": "site", "port": 80, "transport": "opentunnel"}]);
+    assert_eq!(world.reconcile(), ["request"]);
+    world.set_phase(Ready);
+    world.reconcile();
+    assert_eq!(world.status.phase, Phase::Deployed);
+    assert_eq!(world.status.message.unwrap(), "web: the tunnel site uses an ingress relay instead of opentunnel");
+}
