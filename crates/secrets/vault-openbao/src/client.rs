@@ -4,6 +4,7 @@ mod session;
 
 pub(crate) use session::read_credential;
 
+use crate::kv::RecentWrites;
 use crate::options::is_api_path;
 use crate::{Error, Login, RemoteOptions};
 use rustify::enums::{RequestMethod, RequestType, ResponseType};
@@ -38,6 +39,7 @@ pub(crate) struct Client {
     login: Login,
     session: Mutex<session::Session>,
     permits: Semaphore,
+    pub(crate) recent_writes: RecentWrites,
 }
 
 impl Client {
@@ -55,7 +57,8 @@ impl Client {
             .build()
             .expect("the client configuration is valid");
         let permits = Semaphore::new(MAX_CONCURRENT_CALLS);
-        Ok(Self { url, http, login: options.login.clone(), session: Mutex::default(), permits })
+        let (login, recent_writes) = (options.login.clone(), RecentWrites::default());
+        Ok(Self { url, http, login, session: Mutex::default(), permits, recent_writes })
     }
 
     /// Returns a client that sends `token`, or no token if it is empty. The `vaultrs` constructor is not used, because

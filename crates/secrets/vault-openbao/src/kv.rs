@@ -6,7 +6,10 @@
 //! Below the vault's path, `secrets/` holds the entries and `owner` identifies the store that they belong to.
 
 mod path;
+mod recent_writes;
 mod record;
+
+pub(crate) use recent_writes::RecentWrites;
 
 use crate::client::Client;
 use crate::error::optional;
@@ -32,6 +35,9 @@ const MAX_DESTROYED_VERSIONS: u64 = 256;
 /// of a request, so a delayed removal cannot affect a new value.
 const PURGE_TIMEOUT: Duration = Duration::from_secs(120);
 const PURGE_POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// How long a read waits for a standby to apply a write of this process.
+const STALE_READ_TIMEOUT: Duration = Duration::from_secs(5);
+const STALE_READ_POLL_INTERVAL: Duration = Duration::from_millis(25);
 
 /// A vault below one path of a KV v2 engine. Clones share the connection.
 #[derive(Clone)]
@@ -166,10 +172,34 @@ impl KvVault {
 
     async fn remove(&self, key: &str) -> Result<(), Error> {
         let mount = self.root.mount.as_str();
+        self.client.recent_writes.forget(&self.mounted(key));
         self.client.call(|api| async move { kv2::delete_metadata(&*api, mount, key).await }).await
     }
 
+    /// Returns a key that is unique among the engines of the server.
+    fn mounted(&self, key: &str) -> String {
+        format!("{}/{key}", self.root.mount)
+    }
+
+    /// Reads an entry that is at least as new as this process's last write to it.
     async fn read(&self, key: &str) -> Result<Option<Entry>, Error> {
+        let deadline = tokio::time::Instant::now() + STALE_READ_TIMEOUT;
+        loop {
+            let entry = self.read_once(key).await?;
+            let version = entry.as_ref().map(|entry| entry.engine_version);
+            if !self.client.recent_writes.is_stale(&self.mounted(key), version) {
+                return Ok(entry);
+            }
+            if tokio::time::Instant::now() >= deadline {
+                return Err(Error::Unreachable(
+                    "it still returns data from before a write; check the replication to its standbys".to_owned(),
+                ));
+            }
+            tokio::time::sleep(STALE_READ_POLL_INTERVAL).await;
+        }
+    }
+
+    async fn read_once(&self, key: &str) -> Result<Option<Entry>, Error> {
         let Some((document, engine_version)) = self.read_document(key).await? else {
             return self.check_owner().await.map(|()| None);
         };
@@ -181,7 +211,13 @@ impl KvVault {
     async fn replace(&self, key: &str, current: Option<&Entry>, state: State) -> Result<Option<u64>, Error> {
         let record = Record::after(current.map(|entry| &entry.record), state);
         let cas = current.map_or(0, |entry| entry.engine_version);
-        Ok(self.write_document(key, &record.encode(), cas).await?.then_some(record.version))
+        if !self.write_document(key, &record.encode(), cas).await? {
+            // An immediate read from a standby would find the same version again.
+            tokio::time::sleep(STALE_READ_POLL_INTERVAL).await;
+            return Ok(None);
+        }
+        self.client.recent_writes.record(&self.mounted(key), cas + 1, record.is_present());
+        Ok(Some(record.version))
     }
 
     /// Destroys the values up to the engine's version `newest`.
@@ -218,6 +254,12 @@ impl KvVault {
                 }
             }
         }
+        // A standby may not list the newest entries yet.
+        let root = self.mounted(&self.key(""));
+        let recent = self.client.recent_writes.keys(&self.mounted(&self.key(prefix)));
+        paths.extend(recent.iter().filter_map(|key| path::decode(key.strip_prefix(&root)?)));
+        paths.sort_unstable();
+        paths.dedup();
         Ok(paths)
     }
 
