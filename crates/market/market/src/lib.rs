@@ -20,6 +20,7 @@ pub mod policy;
 mod repository;
 pub mod scopes;
 mod secrets;
+mod sign_in_page;
 mod table;
 mod tokens;
 pub mod trust;
@@ -32,8 +33,10 @@ pub use kinds::{GROUP, Kind, definitions};
 pub use market_protocol::{Error, ErrorKind, Result};
 pub use network::{AccountStatus, Network};
 pub use panics::{catch_panic, restart_on_panic};
+pub use password_session::PasswordSessionStore;
 pub use repository::Repository;
 pub use secrets::VaultSessions;
+pub use sign_in_page::SignInPage;
 pub use table::{Object, Table};
 pub use tokens::{TOKEN_KEYS_PATH, TokenIssuer};
 

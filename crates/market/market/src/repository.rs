@@ -1,7 +1,7 @@
 //! Writes an account's records.
 
 use crate::network::get_record_call;
-use crate::password_session::PasswordSession;
+use crate::password_session::{PasswordSession, PasswordSessionStore};
 use crate::{ErrorKind, Result, scopes, unavailable};
 use atproto::xrpc::{self, Call};
 use atproto::{Did, Resolver, Secret, oauth};
@@ -40,10 +40,21 @@ impl Repository {
         Self { did, credential: Credential::OAuth(client), guard: None }
     }
 
-    /// Signs in with a password on first use, and again whenever the access token expires.
+    /// Signs in with a password on first use, and refreshes that session afterwards.
     pub fn password(resolver: Resolver, did: Did, password: Secret) -> Self {
-        let session = PasswordSession::new(resolver, password);
+        let session = PasswordSession::new(resolver, password, None);
         Self { did, credential: Credential::Password(Arc::new(session)), guard: None }
+    }
+
+    /// Like [`Self::password`], but continues the session in `store`, so that a new process need not sign in.
+    pub fn stored_password(
+        resolver: Resolver,
+        did: Did,
+        password: Secret,
+        store: Arc<dyn PasswordSessionStore>,
+    ) -> Self {
+        let session = PasswordSession::new(resolver.clone(), password.clone(), Some(store));
+        Self { credential: Credential::Password(Arc::new(session)), ..Self::password(resolver, did, password) }
     }
 
     /// Runs `guard` before each call. If it returns an error, the call fails with that message and can be retried.

@@ -1,9 +1,9 @@
-//! Keeps signing keys and OAuth sessions in the vault.
+//! Keeps signing keys and sessions in the vault.
 
 use crate::{ErrorKind, Result, unavailable};
 use async_trait::async_trait;
 use atproto::oauth::{BoxError, Session, SessionStore};
-use atproto::{Curve, Did, SigningKey};
+use atproto::{Curve, Did, Secret, SigningKey};
 use market_protocol::Signer;
 use std::sync::Arc;
 use vault::{Expected, Vault};
@@ -33,7 +33,7 @@ pub(crate) async fn load_signer(vault: &dyn Vault, did: &Did) -> Result<Signer> 
     Ok(Signer { did: did.clone(), key: load_key(vault, &signer_path(did), Curve::K256).await? })
 }
 
-/// Stores OAuth sessions in a vault.
+/// Stores OAuth and password sessions in a vault.
 pub struct VaultSessions(pub Arc<dyn Vault>);
 
 fn session_path(did: &Did) -> String {
@@ -54,6 +54,23 @@ impl SessionStore for VaultSessions {
 
     async fn delete(&self, did: &Did) -> Result<(), BoxError> {
         self.0.delete(&session_path(did), Expected::Any).await?;
+        Ok(())
+    }
+}
+
+fn password_session_path(did: &Did) -> String {
+    format!("market/password-sessions/{did}")
+}
+
+#[async_trait]
+impl crate::PasswordSessionStore for VaultSessions {
+    async fn load(&self, did: &Did) -> Result<Option<Secret>, BoxError> {
+        let stored = self.0.get(&password_session_path(did)).await?;
+        Ok(stored.map(|stored| Secret::new(String::from_utf8_lossy(stored.value.expose()))))
+    }
+
+    async fn save(&self, did: &Did, session: &Secret) -> Result<(), BoxError> {
+        self.0.put(&password_session_path(did), session.expose().as_bytes(), Expected::Any).await?;
         Ok(())
     }
 }
