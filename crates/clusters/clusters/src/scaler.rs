@@ -105,7 +105,8 @@ impl Reconciler for Scaler {
         }
         let ((mut state, reported), now) = (self.states.get(key), jiff::Timestamp::now().as_second());
         // New settings, such as another node provider, are tried without waiting for the backoff.
-        if state.failed_generation != cluster.metadata.generation {
+        let retry_request = api::market::retry_request(&cluster).cloned();
+        if state.failed_generation != cluster.metadata.generation || state.failed_retry_request != retry_request {
             state.failures.clear();
         }
         // Simulating a large cluster takes too long for a thread that also serves requests.
@@ -120,6 +121,7 @@ impl Reconciler for Scaler {
         // The state holds only timers, which are valid whether or not the steps succeed.
         let mut state = decision.state.clone();
         state.failed_generation = cluster.metadata.generation.filter(|_| !state.failures.is_empty());
+        state.failed_retry_request = retry_request.filter(|_| !state.failures.is_empty());
         self.states.set(key, (state, reported));
         let executor = Executor { tenant, workspace, events: &self.events, cluster, view, settings, now };
         let mut retry_at = None;

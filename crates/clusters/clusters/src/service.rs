@@ -15,6 +15,7 @@ use crate::options::Options;
 use crate::scaler::Scaler;
 use crate::sleep::SleepReconciler;
 use crate::workspaces::{Terminating, WorkspaceReconciler};
+use api::market::retry_request;
 use api::{Cluster, NodeClaim, Workspace};
 use compute_api::NodeProvider;
 use controller_runtime::{
@@ -138,6 +139,9 @@ impl Clusters {
             .reads_clusters(logical_cluster_of(clusters.store()))
             .watch(&clusters, |change| match (&change.before, &change.after) {
                 (Some(before), Some(after)) if before.spec != after.spec || before.is_asleep() != after.is_asleep() => {
+                    vec![change.key.clone()]
+                }
+                (Some(before), Some(after)) if retry_request(before) != retry_request(after) => {
                     vec![change.key.clone()]
                 }
                 // After a restart, the cluster's Pods may have been listed before the cluster was indexed.

@@ -112,8 +112,8 @@ pub(crate) fn time_of(rental: &Rental, step_name: &str) -> Option<Timestamp> {
 
 pub(crate) fn sign_in_required(owner: &str) -> String {
     format!(
-        "the sign-in of {owner} has expired or does not permit renting. Sign in again on the cluster's Market tab in \
-         the web console"
+        "the sign-in of {owner} has expired or does not permit renting. Sign in again with `socialweb-computer \
+         login`, or in the web console"
     )
 }
 

@@ -35,6 +35,7 @@ mod subscription;
 mod sweep;
 mod terminal;
 mod tls;
+mod tokens;
 mod transfers;
 mod websocket;
 

@@ -102,6 +102,9 @@ pub struct Limits {
     pub browser_session_lifetime: Duration,
     /// The lifetime of a command-line session.
     pub cli_session_lifetime: Duration,
+    /// The age at which the OAuth tokens of an idle account are refreshed. The default is that of
+    /// [`Schedule`](atproto::oauth::schedule::Schedule).
+    pub token_refresh_interval: Option<Duration>,
     /// The value of `spec.nodes.cpus` that an account can set.
     pub node_cpus: u32,
     /// The value of `spec.nodes.memoryMiB` that an account can set.
@@ -127,6 +130,7 @@ impl Default for Limits {
             sessions_per_account: 32,
             browser_session_lifetime: 14 * DAY,
             cli_session_lifetime: 90 * DAY,
+            token_refresh_interval: None,
             node_cpus: 4,
             node_memory_mib: 8192,
         }

@@ -101,7 +101,13 @@ impl Gateway {
     /// Returns the `market` field of `getSession`.
     pub(crate) async fn describe_renting(&self, did: &Did) -> Option<Value> {
         let renting = self.options.renting.as_ref()?;
-        Some(json!({"defaultProvider": renting.default_source(), "signInRequired": renting.needs_sign_in(did).await}))
+        let is_required = renting.needs_sign_in(did).await;
+        let mut market = json!({"defaultProvider": renting.default_source(), "signInRequired": is_required});
+        if !is_required && let Some((time, is_soon)) = self.sign_in_expiry(did).await {
+            market["signInExpiresAt"] = json!(crate::methods::datetime(time));
+            market["signInExpiresSoon"] = is_soon.into();
+        }
+        Some(market)
     }
 
     /// Revokes the OAuth tokens of an account that has no session, unless it needs them to rent or release VMs.

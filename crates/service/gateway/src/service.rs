@@ -123,6 +123,10 @@ pub async fn start_on(
     spawn(tasks, "gateway", gateway.clone(), move |gateway| listener::serve(gateway, listener.clone(), tls.clone()));
     spawn(tasks, "gateway expiry", gateway.clone(), expire_periodically);
     spawn(tasks, "gateway sweep", gateway.clone(), sweep::run);
+    // Only renting uses the tokens. A gateway without it may be a restored copy of one that still does.
+    if gateway.options.renting.is_some() {
+        spawn(tasks, "gateway token refresh", gateway.clone(), crate::tokens::refresh_periodically);
+    }
     Ok(crate::Admission(gateway))
 }
 

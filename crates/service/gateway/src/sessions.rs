@@ -5,6 +5,8 @@
 //! The vault is the server's encrypted key-value store. The account key is a hash of the user's DID (AT Protocol user
 //! ID), so an account's sessions share a path prefix.
 
+mod lease;
+
 use crate::{Account, Error, Limits, Result};
 use async_trait::async_trait;
 use atproto::{Curve, Did, Secret, SigningKey, oauth};
@@ -19,6 +21,7 @@ use vault::{Expected, Vault};
 pub(crate) const TOKEN_PREFIX: &str = "swc_";
 const SESSIONS_PREFIX: &str = "gateway/sessions/";
 const OAUTH_PREFIX: &str = "gateway/oauth/";
+const LEASE_PREFIX: &str = "gateway/refresh-leases/";
 const CLIENT_KEY_PATH: &str = "gateway/client-key";
 const ACCOUNT_KEY_BYTES: usize = 16;
 
@@ -148,11 +151,19 @@ impl Sessions {
         Ok(self.vault.list(SESSIONS_PREFIX).await?)
     }
 
+    pub(crate) async fn token_paths(&self) -> Result<Vec<String>> {
+        Ok(self.vault.list(OAUTH_PREFIX).await?)
+    }
+
+    pub(crate) async fn tokens_at(&self, path: &str) -> Result<Option<oauth::Session>> {
+        self.read(path).await
+    }
+
     /// Lists the accounts that have OAuth tokens but no session.
     pub(crate) async fn signed_out_with_tokens(&self) -> Result<Vec<Did>> {
         let mut dids = Vec::new();
-        for path in self.vault.list(OAUTH_PREFIX).await? {
-            if let Some(tokens) = self.read::<oauth::Session>(&path).await?
+        for path in self.token_paths().await? {
+            if let Some(tokens) = self.tokens_at(&path).await?
                 && self.paths(&tokens.did).await?.is_empty()
             {
                 dids.push(tokens.did);
@@ -209,6 +220,11 @@ impl oauth::SessionStore for Sessions {
 
     async fn delete(&self, did: &Did) -> Result<(), BoxError> {
         Ok(self.delete_tokens(did).await?)
+    }
+
+    async fn lock(&self, did: &Did) -> Result<oauth::SessionLock, BoxError> {
+        let path = format!("{LEASE_PREFIX}{}", account_key(did));
+        Ok(Box::new(lease::Lease::acquire(self.vault.clone(), path).await?))
     }
 }
 

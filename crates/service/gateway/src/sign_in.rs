@@ -133,6 +133,10 @@ async fn complete(gateway: &Gateway, parts: &Parts) -> Result<(Secret, Url)> {
     if gateway.site.cookie(&parts.headers, CookieKind::SignIn).map(atproto::sha256) != Some(pending.cookie_hash) {
         return Err(unknown());
     }
+    let could_not_rent = match &gateway.options.renting {
+        Some(renting) => renting.needs_sign_in(&pending.authorization.did).await,
+        None => false,
+    };
     let verified = gateway.oauth.callback(pending.authorization, &params).await.map_err(|error| match error {
         oauth::Error::Denied => ErrorKind::LoginDeclined.with(error),
         error => Error::invalid(error),
@@ -142,6 +146,9 @@ async fn complete(gateway: &Gateway, parts: &Parts) -> Result<(Secret, Url)> {
         gateway.finish_sign_out(&verified.did).await?;
     }
     let token = token?;
+    if could_not_rent && let Err(error) = gateway.retry_renting(&verified.did).await {
+        tracing::warn!(did = %verified.did, %error, "the account's clusters rent only after their backoff");
+    }
     crate::audit::set_account(parts, &verified.did);
     Ok((token, pending.return_url))
 }

@@ -45,6 +45,8 @@ pub(super) struct State {
     pub(super) failures: BTreeMap<NodeSize, Failure>,
     /// The generation of the Cluster at the time of `failures`.
     pub(super) failed_generation: Option<i64>,
+    /// The Cluster's request for a retry at that time.
+    pub(super) failed_retry_request: Option<String>,
     empty_since: BTreeMap<String, i64>,
     /// The node to drain next, and since when it has qualified.
     drain_candidate: Option<(String, i64)>,
