@@ -86,7 +86,8 @@ pub(crate) fn definitions() -> Vec<ResourceDefinition> {
 /// Returns the definitions of the resources that the bidder serves.
 pub(crate) fn bidder_definitions() -> Vec<ResourceDefinition> {
     let mut definitions = market::definitions();
-    for (resource, subresource) in OperatorAction::ALL.map(OperatorAction::resource_and_subresource) {
+    let actions = OperatorAction::ALL.map(OperatorAction::resource_and_subresource);
+    for (resource, subresource) in actions.into_iter().chain([crate::bidder::trust::RESOURCE_AND_SUBRESOURCE]) {
         let definition = definitions.iter_mut().find(|definition| definition.names.plural == resource);
         let definition = definition.expect("the market defines this resource");
         let (name, kind, verbs) = (subresource.into(), definition.gvk.clone(), vec!["create".into()]);

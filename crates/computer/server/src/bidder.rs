@@ -15,6 +15,8 @@ mod identity;
 mod local_repository;
 mod ports;
 mod public;
+mod sign_in;
+pub(crate) mod trust;
 
 pub use config::{Config, Options};
 pub use control_plane::OperatorAction;
@@ -22,6 +24,7 @@ pub use guest_image::{GuestImageConfig, manifest_version};
 pub use identity::{Account, IdentityConfig};
 pub use local_repository::{LocalRepository, LocalRepositoryConfig};
 pub use public::PublicConfig;
+pub use trust::change_trust;
 
 use crate::addresses::address_from_guest;
 use crate::files::{self, private_directory};
@@ -109,8 +112,9 @@ async fn start(
         Some(public) => Some(Public::open(public, &*vault, &mut ports.public).await?),
         None => None,
     };
+    let public_url = public.as_ref().map(|public| &public.url);
     let Identity { resolver, repository, handle, sign_in, local_repository, relay_client } =
-        Identity::open(&config.identity, &client, store, &vault, &mut ports.repository).await?;
+        Identity::open(&config.identity, public_url, &client, store, &vault, &mut ports.repository).await?;
     let Host { provider, check_host, general_vms, has_vms } = Host::open(config, tasks).await?;
     let guest_listener = ports.bind_guest_port(has_vms)?;
     let api_listener = ports.bind_api_port()?;

@@ -10,7 +10,7 @@ use vault::{Expected, Vault};
 ///
 /// The key of the Exposure `name` is in the vault, so the URL survives restarts.
 pub(super) async fn start(vault: &dyn Vault, name: &str, relay: RelayUrl, mut listener: SocketAddr) -> Result<Client> {
-    let key = load_or_create_key(vault, &format!("exposures/{name}/key")).await;
+    let key = load_or_create_key(vault, &format!("exposures/{name}/key"), Curve::K256).await;
     let key = key.with_context(|| format!("cannot load the key of the Exposure {name}"))?;
     if listener.ip().is_unspecified() {
         listener.set_ip(if listener.is_ipv4() { Ipv4Addr::LOCALHOST.into() } else { Ipv6Addr::LOCALHOST.into() });
@@ -27,11 +27,11 @@ pub async fn first_registration(client: &Client) -> Result<()> {
     Ok(())
 }
 
-async fn load_or_create_key(vault: &dyn Vault, path: &str) -> Result<SigningKey> {
+pub(super) async fn load_or_create_key(vault: &dyn Vault, path: &str, curve: Curve) -> Result<SigningKey> {
     if let Some(stored) = vault.get(path).await? {
         return Ok(serde_json::from_slice(stored.value.expose())?);
     }
-    let key = SigningKey::generate(Curve::K256);
+    let key = SigningKey::generate(curve);
     vault.put(path, &serde_json::to_vec(&key)?, Expected::Absent).await?;
     Ok(key)
 }

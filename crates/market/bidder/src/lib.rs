@@ -24,7 +24,7 @@ mod vms;
 
 pub use options::{Dependencies, GeneralVms, HostCheck, Options};
 pub use service::Bidder;
-pub use sign_in::SignIn;
+pub use sign_in::{SIGN_IN_EXPIRY_ANNOTATION, SignIn};
 pub use status::{IDENTITY_NAME, Phase, Status, VmKind, VmStatus};
 
 /// Converts a failure of the host to the protocol's retryable error.

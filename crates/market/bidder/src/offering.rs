@@ -94,10 +94,11 @@ async fn put<T: RecordType + Sync>(bidder: &Bidder, fields: &T) -> Result<()> {
 async fn report(bidder: &Bidder, result: &Result<()>) -> Result<()> {
     let previous = bidder.status().await;
     let did = &previous.did;
+    let expiry_warning = bidder.session_expiry.check(did).await;
     let (phase, message) = match (result, &previous.sign_in_url) {
-        (Ok(()), _) => (Phase::Ready, String::new()),
+        (Ok(()), _) => (Phase::Ready, expiry_warning.unwrap_or_default()),
         (Err(error), _) if error.kind != ErrorKind::Forbidden => (Phase::Unavailable, error.to_string()),
-        (Err(_), Some(url)) => (Phase::SignInRequired, format!("open {url} in a browser to sign in")),
+        (Err(_), Some(url)) => (Phase::SignInRequired, format!("run `bidder sign-in`, or open {url} in a browser")),
         (Err(error), None) => (Phase::SignInRequired, error.to_string()),
     };
     let chain = bidder.bids.network().evaluate(|facts| association::resolve(facts, did, Timestamp::now())).await;
@@ -113,6 +114,9 @@ async fn report(bidder: &Bidder, result: &Result<()>) -> Result<()> {
         tracing::warn!(%did, "the bidder cannot publish its offering: {message}");
     } else if result.is_ok() && !matches!(previous.phase, Phase::Ready | Phase::Suspended) {
         tracing::info!(%did, suspended = previous.suspended, "the bidder is ready");
+    }
+    if result.is_ok() && !message.is_empty() && message != previous.message {
+        tracing::warn!(%did, "{message}");
     }
     Ok(())
 }

@@ -3,6 +3,7 @@
 use crate::guest_api::{self, GuestApi};
 use crate::guests::Guests;
 use crate::monitor::Monitor;
+use crate::sign_in::SessionExpiry;
 use crate::user_data::PublicIssuer;
 use crate::vms::Vms;
 use crate::{Dependencies, IDENTITY_NAME, Options, Phase, Status, http_server, offering};
@@ -22,7 +23,8 @@ pub struct Bidder {
     pub(crate) endpoint: links::Endpoint,
     pub(crate) options: Options,
     /// Makes the offering's task publish immediately.
-    pub(crate) republish: Notify,
+    pub(crate) republish: Arc<Notify>,
+    pub(crate) session_expiry: SessionExpiry,
     /// A copy of the stored status.
     status: watch::Sender<Status>,
     /// Held while the status or the bidding options change.
@@ -99,27 +101,26 @@ impl Bidder {
         let guest_routes =
             GuestApi { bids: bids.clone(), vms: vms.clone(), issuer, subscriptions, forwarded_ports }.into_router();
         http_server::spawn(tasks, "guest control plane", guest_listener, guest_routes.merge(issuer_routes.clone()));
-        let public_routes = issuer_routes;
+        let (republish, session_expiry) = (Arc::new(Notify::new()), SessionExpiry::new(sign_in.as_ref()));
+        let sign_in_routes = sign_in.map(|sign_in| sign_in.spawn(repository.did(), republish.clone(), tasks));
+        let public_routes = issuer_routes.merge(sign_in_routes.unwrap_or_default());
         Monitor { bids: bids.clone(), vms, objects: Table::new(client, Kind::ComputeVm) }.spawn(tasks);
         bids.start(tasks);
 
         let status = watch::Sender::new(status);
         let update_lock = Mutex::new(());
-        let republish = Notify::new();
         let bidder = Arc::new(Self {
             bids,
             repository,
             endpoint,
             options,
             republish,
+            session_expiry,
             status,
             update_lock,
             identities,
             public_routes,
         });
-        if let Some(sign_in) = sign_in {
-            sign_in.spawn(bidder.clone(), tasks);
-        }
         let (task_bidder, shutdown) = (bidder.clone(), tasks.shutdown().clone());
         tasks.spawn("offering", TaskPolicy::Restart(BackoffOptions::default()), move || {
             offering::run(task_bidder.clone(), shutdown.clone())
@@ -181,6 +182,15 @@ impl Bidder {
         terminate(&self.bids, bid_name, TerminationReason::Expired).await
     }
 
+    /// Changes the bidder's own vouch for `subject`, or its association with it. Returns the DID of `subject`.
+    pub async fn change_trust(
+        &self,
+        change: market::trust::Change,
+        subject: &atproto::AtIdentifier,
+    ) -> Result<atproto::Did> {
+        change.apply(self.bids.network(), &self.repository, subject).await
+    }
+
     /// Stores a change to the status, and then applies its `suspended` setting.
     pub(crate) async fn update_status(&self, change: impl FnOnce(&mut Status)) -> Result<()> {
         let _guard = self.update_lock.lock().await;
@@ -189,7 +199,8 @@ impl Bidder {
         if matches!(status.phase, Phase::Ready | Phase::Suspended) {
             status.phase = if status.suspended { Phase::Suspended } else { Phase::Ready };
         }
-        self.identities.put(&Object::new(IDENTITY_NAME, status.clone())).await?;
+        let annotations = self.session_expiry.annotations();
+        self.identities.put(&Object { annotations, ..Object::new(IDENTITY_NAME, status.clone()) }).await?;
         let mut bid_options = Arc::unwrap_or_clone(self.bids.role().options());
         bid_options.suspended = status.suspended;
         self.bids.role().set_options(bid_options);

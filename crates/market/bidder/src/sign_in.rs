@@ -1,48 +1,50 @@
-//! Serves the page on loopback at which the operator signs the bidder in with OAuth.
+//! Serves the page at which the operator signs the bidder in with OAuth, and announces the end of the session.
 //!
-//! The page stays available, so that an expired session can be renewed without a restart. It needs no authentication of
-//! its own, because it accepts a session only for the configured account.
+//! The page stays available, so that a session can be renewed without a restart.
 
-use crate::{Bidder, http_server};
-use atproto::oauth::{self, CallbackParams, ClientConfig, PendingAuthorization};
-use atproto::{Did, Resolver, Url};
+use crate::http_server;
+use atproto::{Did, Resolver, SigningKey, Url, oauth};
 use axum::Router;
-use axum::extract::{RawQuery, State};
-use axum::http::StatusCode;
-use axum::response::Redirect;
-use axum::routing::get;
-use market::{Repository, VaultSessions};
+use jiff::Timestamp;
+use market::{Repository, SignInPage, VaultSessions};
+use parking_lot::Mutex;
 use runtime::{BoxError, TaskSet};
-use std::collections::VecDeque;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use tokio::net::TcpListener;
-use tokio::sync::Mutex;
+use tokio::sync::Notify;
 use vault::Vault;
 
-/// Several sign-ins can be pending, because a browser may load the page more than once.
-const MAX_PENDING_SIGN_INS: usize = 8;
+/// The annotation of the bidder's MarketIdentity with the time at which its OAuth session is expected to end.
+pub const SIGN_IN_EXPIRY_ANNOTATION: &str = "socialweb.computer/sign-in-expires-at";
 
 /// An OAuth client and the socket of its sign-in page.
 pub struct SignIn {
     pub(crate) url: Url,
     listener: TcpListener,
-    client: oauth::Client,
+    page: SignInPage,
 }
-
-struct Page {
-    bidder: Arc<Bidder>,
-    client: oauth::Client,
-    pending: Mutex<VecDeque<PendingAuthorization>>,
-}
-
-type PageResult<T> = Result<T, (StatusCode, String)>;
 
 impl SignIn {
-    /// Creates a client that stores its session in `vault`. `listener` must be bound to 127.0.0.1.
+    /// Creates a public client that stores its session in `vault`. `listener` must be bound to 127.0.0.1.
     pub fn new(listener: TcpListener, resolver: Resolver, vault: Arc<dyn Vault>) -> Result<Self, BoxError> {
-        let url: Url = format!("http://{}/sign-in", listener.local_addr()?).parse()?;
-        let config = ClientConfig::loopback(url.join("/callback")?, &format!("atproto {}", market::scopes::bidder()))?;
-        Ok(Self { url, listener, client: oauth::Client::new(config, resolver, Arc::new(VaultSessions(vault))) })
+        let store = Arc::new(VaultSessions(vault));
+        let page = SignInPage::loopback(listener.local_addr()?, &market::scopes::bidder(), resolver, store)?;
+        Ok(Self { url: page.url().clone(), listener, page })
+    }
+
+    /// Creates a confidential client, whose sessions last longer. The HTTPS `origin` must be the bidder's public URL.
+    /// Sessions are bound to it and to the P-256 `key`.
+    pub fn hosted(
+        listener: TcpListener,
+        origin: &Url,
+        key: SigningKey,
+        resolver: Resolver,
+        vault: Arc<dyn Vault>,
+    ) -> Result<Self, BoxError> {
+        let store = Arc::new(VaultSessions(vault));
+        let page = SignInPage::hosted(origin, key, &market::scopes::bidder(), resolver, store)?;
+        Ok(Self { url: page.url().clone(), listener, page })
     }
 
     /// Returns the address of the page's listener.
@@ -52,37 +54,39 @@ impl SignIn {
 
     /// Returns a client that writes the account's public records. Writes fail until the operator has signed in.
     pub fn repository(&self, account: Did) -> Repository {
-        Repository::oauth(self.client.clone(), account)
+        self.page.repository(account)
     }
 
-    pub(crate) fn spawn(self, bidder: Arc<Bidder>, tasks: &mut TaskSet) {
-        let page = Arc::new(Page { bidder, client: self.client, pending: Mutex::default() });
-        let router = Router::new().route("/sign-in", get(start)).route("/callback", get(finish)).with_state(page);
-        http_server::spawn(tasks, "sign-in page", self.listener, router);
+    /// Serves the page on its listener, and returns the routes to serve at the bidder's public URL.
+    pub(crate) fn spawn(self, account: &Did, signed_in: Arc<Notify>, tasks: &mut TaskSet) -> Router {
+        let router = self.page.router(account.clone(), move || signed_in.notify_one());
+        http_server::spawn(tasks, "sign-in page", self.listener, router.clone());
+        if self.url.scheme() == "https" { router } else { Router::new() }
     }
 }
 
-fn failed(error: impl std::fmt::Display) -> (StatusCode, String) {
-    (StatusCode::BAD_REQUEST, format!("The sign-in failed: {error}. Open /sign-in to try again.\n"))
+/// Tracks the end of the bidder's OAuth session, if it has one.
+pub(crate) struct SessionExpiry {
+    page: Option<SignInPage>,
+    ends_at: Mutex<Option<Timestamp>>,
 }
 
-async fn start(State(page): State<Arc<Page>>) -> PageResult<Redirect> {
-    let account = page.bidder.repository.did().clone().into();
-    let (url, authorization) = page.client.authorize(&account).await.map_err(failed)?;
-    let mut pending = page.pending.lock().await;
-    pending.push_front(authorization);
-    pending.truncate(MAX_PENDING_SIGN_INS);
-    Ok(Redirect::to(url.as_str()))
-}
+impl SessionExpiry {
+    pub(crate) fn new(sign_in: Option<&SignIn>) -> Self {
+        Self { page: sign_in.map(|sign_in| sign_in.page.clone()), ends_at: Mutex::default() }
+    }
 
-async fn finish(State(page): State<Arc<Page>>, RawQuery(query): RawQuery) -> PageResult<&'static str> {
-    let params = CallbackParams::from_query(&query.unwrap_or_default()).map_err(failed)?;
-    let authorization = {
-        let mut pending = page.pending.lock().await;
-        let index = pending.iter().position(|authorization| authorization.state == params.state);
-        index.and_then(|index| pending.remove(index)).ok_or_else(|| failed("it is unknown or already finished"))?
-    };
-    page.client.callback(authorization, &params).await.map_err(failed)?;
-    page.bidder.republish.notify_one();
-    Ok("The bidder is signed in. You can close this page.\n")
+    /// Reads the stored session, and returns a warning if it ends soon.
+    pub(crate) async fn check(&self, did: &Did) -> Option<String> {
+        let page = self.page.as_ref()?;
+        let schedule = page.client().stored_session(did).await.ok()?.as_ref().map(oauth::Session::schedule);
+        let ends_at = schedule.and_then(|schedule| Timestamp::from_second(schedule.ends_at()?).ok());
+        *self.ends_at.lock() = ends_at;
+        let end = ends_at.filter(|_| schedule.is_some_and(|schedule| schedule.ends_soon(atproto::jwt::now())))?;
+        Some(format!("the sign-in ends at {end}; renew it with `bidder sign-in`, or open {}", page.url()))
+    }
+
+    pub(crate) fn annotations(&self) -> BTreeMap<String, String> {
+        self.ends_at.lock().iter().map(|time| (SIGN_IN_EXPIRY_ANNOTATION.to_owned(), time.to_string())).collect()
+    }
 }

@@ -38,7 +38,7 @@ pub struct Status {
     pub role: String,
     /// The current phase.
     pub phase: Phase,
-    /// The cause of a failure. Otherwise empty.
+    /// The cause of a failure, or the warning that the sign-in ends soon. Otherwise empty.
     pub message: String,
     /// The operator's setting, which persists across restarts.
     pub suspended: bool,

@@ -83,8 +83,9 @@ impl ControlPlane {
     pub(super) async fn open(store: Arc<dyn Store>, vault_kind: Option<ResourceDefinition>) -> Result<Self> {
         let mut builder = Profile::bidder(vault_kind).open(store).await?;
         let bidder = BidderSlot::default();
-        for action in OperatorAction::ALL {
-            let (resource, subresource) = action.resource_and_subresource();
+        for action in OperatorAction::ALL.map(Some).into_iter().chain([None]) {
+            let (resource, subresource) =
+                action.map_or(super::trust::RESOURCE_AND_SUBRESOURCE, OperatorAction::resource_and_subresource);
             let resource = GroupResource { group: market::GROUP.into(), resource: resource.into() };
             builder =
                 builder.connect(resource, subresource, Arc::new(ActionHandler { action, bidder: bidder.clone() }));
@@ -129,7 +130,8 @@ impl ControlPlane {
 }
 
 struct ActionHandler {
-    action: OperatorAction,
+    /// `None` for the subresource `trust`, which has a request body.
+    action: Option<OperatorAction>,
     bidder: BidderSlot,
 }
 
@@ -146,16 +148,20 @@ impl ConnectHandler for ActionHandler {
         }
         let running = self.bidder.get().and_then(|(bidder, root)| bidder.upgrade().zip(root.upgrade()));
         let (bidder, root) = running.ok_or_else(|| ApiError::unavailable("the bidder is stopping"))?;
+        let mut status = json!({"apiVersion": "v1", "kind": "Status", "status": "Success"});
         let result = match self.action {
-            OperatorAction::Suspend => root.set_suspended(true).await,
-            OperatorAction::Resume => root.set_suspended(false).await,
-            OperatorAction::Terminate => bidder
+            None => {
+                status["details"] = json!({"name": super::trust::serve(&bidder, request.into_body()).await?});
+                Ok(())
+            }
+            Some(OperatorAction::Suspend) => root.set_suspended(true).await,
+            Some(OperatorAction::Resume) => root.set_suspended(false).await,
+            Some(OperatorAction::Terminate) => bidder
                 .terminate(object["metadata"]["name"].as_str().unwrap_or_default())
                 .await
                 .map_err(|error| error.to_string()),
         };
         result.map_err(ApiError::internal)?;
-        let status = json!({"apiVersion": "v1", "kind": "Status", "status": "Success"});
         let body = Full::new(Bytes::from(status.to_string())).map_err(|never| match never {}).boxed_unsync();
         let response = http::Response::builder().header(http::header::CONTENT_TYPE, "application/json").body(body);
         response.map_err(|error| ApiError::internal(error.to_string()))

@@ -6,18 +6,17 @@
 //! VMs unmanaged.
 
 use super::local_repository::{LocalRepository, LocalRepositoryConfig};
+use super::sign_in;
 use crate::relay_exposure;
 use anyhow::{Context, Result, ensure};
 use atproto::{AtIdentifier, Did, Handle, HttpClient, HttpOptions, Resolver, ResolverOptions, Secret};
 use atproto_server::LocalNetwork;
 use bidder::{IDENTITY_NAME, SignIn, Status};
 use controller_runtime::Client;
-use market::{Kind, Network, Repository, Table};
-use std::net::Ipv4Addr;
+use market::{Kind, Network, Repository, Table, VaultSessions};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use store::Store;
-use tokio::net::TcpListener;
 use vault::Vault;
 
 /// The user name of an account that the bidder hosts itself. It does not resolve, so other parties use the DID.
@@ -79,6 +78,7 @@ impl Identity {
     /// receives the chosen port.
     pub(super) async fn open(
         config: &IdentityConfig,
+        public_url: Option<&atproto::Url>,
         client: &Client,
         store: Arc<dyn Store>,
         vault: &Arc<dyn Vault>,
@@ -96,17 +96,15 @@ impl Identity {
             }
             Account::Password { account, password_file } => {
                 let (did, handle) = resolve(&resolver, account, previous).await?;
-                let repository = Repository::password(resolver.clone(), did, read_password(password_file)?);
+                let (password, sessions) = (read_password(password_file)?, Arc::new(VaultSessions(vault.clone())));
+                let repository = Repository::stored_password(resolver.clone(), did, password, sessions);
                 let access = repository.check_access(&market::scopes::bidder()).await;
                 require_at_first_start(previous, access.with_context(|| format!("cannot use --account {account}")))?;
                 (repository, handle, None)
             }
             Account::OAuth { account, sign_in_port } => {
                 let (did, handle) = resolve(&resolver, account, previous).await?;
-                let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, sign_in_port.unwrap_or(0))).await;
-                let listener = listener.context("cannot serve the sign-in page; change --sign-in-port")?;
-                let sign_in =
-                    SignIn::new(listener, resolver.clone(), vault.clone()).map_err(anyhow::Error::from_boxed)?;
+                let sign_in = sign_in::open(public_url, *sign_in_port, &resolver, vault).await?;
                 (sign_in.repository(did), handle, Some(sign_in))
             }
         };
