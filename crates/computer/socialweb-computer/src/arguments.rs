@@ -161,6 +161,10 @@ pub(crate) enum MarketCommand {
     Vouch(Box<trust::VouchOptions>),
     /// Show your market identity, and link a bidder's account to its operator's
     Identity(Box<trust::IdentityOptions>),
+    /// Sign in to an --account by link or QR code, so that commands need no password for it
+    SignIn(Box<trust::SignInOptions>),
+    /// End the stored sessions of an --account
+    SignOut(Box<trust::ActingAccountFlags>),
     /// Check the policies that decide whom to rent from or to
     #[command(subcommand)]
     Policy(trust::PolicyCommand),

@@ -1,6 +1,7 @@
 //! Implementations of the subcommands other than `serve`.
 
 pub(crate) mod account;
+mod answers;
 pub(crate) mod backup;
 pub(crate) mod bidder;
 pub(crate) mod check_host;
@@ -20,6 +21,7 @@ pub(crate) mod relay;
 pub(crate) mod request;
 pub(crate) mod secret;
 pub(crate) mod service;
+pub(crate) mod sign_in;
 pub(crate) mod ssh_key;
 pub(crate) mod status;
 pub(crate) mod store;

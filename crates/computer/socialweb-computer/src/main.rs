@@ -47,8 +47,14 @@ fn run(paths: &Paths, output: Format, command: Command) -> anyhow::Result<ExitCo
         Command::Logout(options) => block_on(commands::login::logout(output, options)),
         Command::Whoami(flags) => block_on(commands::login::whoami(output, flags)),
         Command::SshKey(options) => block_on(commands::ssh_key::run(output, options)),
-        Command::Market(MarketCommand::Vouch(options)) => block_on(commands::trust::vouch(output, *options)),
-        Command::Market(MarketCommand::Identity(options)) => block_on(commands::trust::identity(output, *options)),
+        Command::Market(MarketCommand::Vouch(options)) => block_on(commands::trust::vouch(paths, output, *options)),
+        Command::Market(MarketCommand::Identity(options)) => {
+            block_on(commands::trust::identity(paths, output, *options))
+        }
+        Command::Market(MarketCommand::SignIn(options)) => {
+            block_on(commands::sign_in::sign_in(paths, output, *options))
+        }
+        Command::Market(MarketCommand::SignOut(flags)) => block_on(commands::sign_in::sign_out(paths, output, *flags)),
         Command::Market(MarketCommand::Policy(command)) => commands::trust::policy(output, command),
         Command::Bidder(BidderArguments { state_dir, command }) => match command {
             BidderCommand::Run(options) => block_on(serve::bidder::run(paths, *options)),

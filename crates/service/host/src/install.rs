@@ -143,7 +143,7 @@ fn choose_config(
         Role::Gateway => DEFAULT_GATEWAY_CONFIG.into(),
         Role::Bidder => {
             return Err(Error::Refused(
-                "a bidder has no default configuration. Pass --config-file with a TOML file such as:\n\n    \
+                "a bidder has no default configuration. Pass --guided, or --config-file with a TOML file such as:\n\n    \
                  cpus = 8\n    memory = \"16Gi\"\n    disk = \"200Gi\"\n    link-relay = \"https://relay.example.com\"\n    \
                  account = \"bidder.example.com\""
                     .to_owned(),

@@ -141,7 +141,7 @@ fn parse_sha256(text: &str) -> Result<String, &'static str> {
 #[command(next_help_heading = "Identity")]
 #[command(group(ArgGroup::new("identity").args(["account", "local_repository"]).required(true)))]
 pub(crate) struct IdentityFlags {
-    /// The handle or DID to bid as. Without --password-file, the bidder logs a page at which to sign in
+    /// The handle or DID to bid as. Without --password-file, sign in with `bidder sign-in`
     #[arg(long, value_name = "ACCOUNT", value_parser = AtIdentifier::from_input)]
     pub(crate) account: Option<AtIdentifier>,
     /// A file with the account's password or app password
@@ -197,6 +197,17 @@ pub(crate) enum BidderCommand {
 pub(crate) enum ControlCommand {
     /// Show the bidder's account, capacity and VMs
     Status,
+    /// Sign the bidder in to its --account by link or QR code, or renew its sign-in
+    SignIn,
+    /// Publish that the bidder trusts a tenant. By default, a rental needs a vouch in each direction
+    Vouch {
+        /// The tenant's handle or DID
+        #[arg(value_name = "ACCOUNT", value_parser = AtIdentifier::from_input)]
+        subject: AtIdentifier,
+        /// Withdraw the vouch instead. Running VMs are not affected
+        #[arg(long, help_heading = "Vouch")]
+        remove: bool,
+    },
     /// Stop bidding, also after a restart. VMs keep running
     Suspend,
     /// Start bidding again after `suspend` or `drain`

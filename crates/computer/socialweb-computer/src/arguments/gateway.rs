@@ -63,6 +63,9 @@ pub(crate) struct GatewayFlags {
     /// The pause between checks of all accounts for deleted DIDs; at least 1s
     #[arg(long, value_name = "DURATION", default_value = "1h", value_parser = parse_sweep_interval)]
     pub(crate) tombstone_sweep_interval: u32,
+    /// The age at which the OAuth tokens of idle accounts are refreshed [default: 7 days, or 12 hours without HTTPS]
+    #[arg(long, value_name = "DURATION", value_parser = parse_sweep_interval)]
+    pub(crate) token_refresh_interval: Option<u32>,
 }
 
 pub(super) fn parse_origin(text: &str) -> Result<Url, String> {

@@ -177,7 +177,7 @@ pub(crate) struct BackendFlags {
     /// Rent as this handle or DID, without a gateway [default: the account of `login`]
     #[arg(long, global = true, value_name = "ACCOUNT", value_parser = AtIdentifier::from_input, conflicts_with = "gateway")]
     pub(crate) account: Option<AtIdentifier>,
-    /// With --account: a file with its password or an app password
+    /// With --account: a file with its password or an app password [default: the session of `market sign-in`]
     #[arg(long, global = true, value_name = "FILE")]
     pub(crate) password_file: Option<PathBuf>,
     /// With --account: an AT Protocol relay that lists bidders and streams their records

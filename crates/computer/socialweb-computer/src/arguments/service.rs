@@ -56,6 +56,9 @@ pub(crate) struct InstallOptions {
     /// TOML file to install as the configuration. Its keys are the server's flags
     #[arg(long, value_name = "FILE", help_heading = "Service")]
     pub(crate) config_file: Option<PathBuf>,
+    /// Ask for a bidder's missing settings, its sign-in, guest image and vouches [default: on a terminal, if it has no configuration]
+    #[arg(long, help_heading = "Service")]
+    pub(crate) guided: bool,
     /// The service manager [default: systemd if it is running, else the supervisor]
     #[arg(long, help_heading = "Service")]
     pub(crate) manager: Option<ManagerKind>,

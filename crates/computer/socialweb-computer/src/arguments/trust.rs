@@ -18,7 +18,7 @@ pub(crate) struct ActingAccountFlags {
     /// Act as this handle or DID, without a gateway [default: the account of `login`]
     #[arg(long, global = true, value_name = "ACCOUNT", value_parser = AtIdentifier::from_input, conflicts_with = "gateway")]
     pub(crate) account: Option<AtIdentifier>,
-    /// A file with the password or an app password of --account. Needed only for changes
+    /// A file with the password or an app password of --account. Changes need it, or `market sign-in`
     #[arg(long, global = true, value_name = "FILE", value_parser = existing_file)]
     pub(crate) password_file: Option<PathBuf>,
     /// With --account: the PLC directory that resolves did:plc
@@ -30,6 +30,20 @@ pub(crate) struct ActingAccountFlags {
     /// With --account: a private network that atproto servers may be in
     #[arg(long = "atproto-allow-network", global = true, value_name = "CIDR")]
     pub(crate) allowed_networks: Vec<Network>,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct SignInOptions {
+    #[command(flatten)]
+    pub(crate) flags: ActingAccountFlags,
+    /// Serve the sign-in page through this ingress relay. The session then lasts 2 years instead of 14 days
+    #[arg(long, value_name = "URL", value_parser = parse_https_relay, help_heading = "Sign-in")]
+    pub(crate) ingress_relay: Option<ingress_relay::RelayUrl>,
+}
+
+fn parse_https_relay(text: &str) -> Result<ingress_relay::RelayUrl, String> {
+    let relay: ingress_relay::RelayUrl = text.parse().map_err(|error| format!("{error}"))?;
+    if relay.is_https() { Ok(relay) } else { Err("OAuth needs a relay that uses https".to_owned()) }
 }
 
 #[derive(Args, Debug)]

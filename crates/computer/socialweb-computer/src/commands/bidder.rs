@@ -2,13 +2,18 @@
 //!
 //! A bidder rents out this host's VMs to other accounts (*requesters*). It stores a Bid object for each request.
 
+pub(super) mod sign_in;
+
+use super::answers::Answers;
 use crate::arguments::bidder::ControlCommand;
 use crate::kubeconfig;
 use crate::output::{Format, Progress, table};
 use crate::paths::Paths;
 use anyhow::{Context, Result, ensure};
+use atproto::{AtIdentifier, Did};
 use bidder::{IDENTITY_NAME, Status, VmStatus};
 use controller_runtime::Client;
+use market::trust::Change;
 use market::{Kind, Table};
 use market_protocol::bidder::{Bid, Usage};
 use market_protocol::records::Resources;
@@ -36,6 +41,13 @@ pub(crate) async fn run(paths: &Paths, output: Format, command: ControlCommand) 
     };
     match command {
         ControlCommand::Status => {}
+        ControlCommand::SignIn => sign_in::run(&client, &mut Answers::default()).await?,
+        ControlCommand::Vouch { subject, remove } => {
+            let change = if remove { Change::RemoveVouch } else { Change::Vouch };
+            let (did, message) = change_trust(&client, change, &subject).await?;
+            output.print(&json!({"change": change, "did": did}), || message)?;
+            return Ok(ExitCode::SUCCESS);
+        }
         ControlCommand::Suspend => OperatorAction::Suspend.invoke(&client, IDENTITY_NAME).await?,
         ControlCommand::Resume => OperatorAction::Resume.invoke(&client, IDENTITY_NAME).await?,
         ControlCommand::Drain { terminate_after } => {
@@ -70,8 +82,21 @@ pub(super) async fn connect(paths: &Paths) -> Result<Client> {
 }
 
 pub(super) async fn read_status(client: &Client) -> Result<Status> {
-    let identity = Table::<Status>::new(client.clone(), Kind::MarketIdentity).get(IDENTITY_NAME).await?;
-    Ok(identity.context("the server is not a bidder")?.state)
+    Ok(sign_in::read(client).await?.0)
+}
+
+/// Changes the bidder's vouch for `subject`. Returns the subject's DID, and a message for the operator.
+pub(super) async fn change_trust(client: &Client, change: Change, subject: &AtIdentifier) -> Result<(Did, String)> {
+    let did = server::bidder::change_trust(client, change, subject).await?;
+    let status = read_status(client).await?;
+    let name = status.handle.map_or_else(|| status.did.to_string(), String::from);
+    let message = match change {
+        Change::Vouch => {
+            format!("{name} vouches for {subject}\nnext, as {subject}: socialweb-computer market vouch add {name}")
+        }
+        _ => format!("{name} does not vouch for {subject}"),
+    };
+    Ok((did, message))
 }
 
 async fn drain(client: &Client, terminate_after: Option<Duration>) -> Result<()> {
@@ -112,6 +137,8 @@ struct Report {
     running: bool,
     #[serde(flatten)]
     status: Status,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    sign_in_expires_at: Option<String>,
     reserved: Resources,
     open_bids: usize,
     vms: Vec<VmStatus>,
@@ -123,7 +150,8 @@ impl Report {
         let bids = Table::<Bid>::new(client.clone(), Kind::Bid).list().await.context("cannot list the bids")?;
         let Usage { reserved, open_bids } = Usage::of(bids.iter().map(|bid| &bid.state));
         let vms = bids.iter().filter_map(|bid| VmStatus::of(&bid.state)).collect();
-        Ok(Self { running: true, status: read_status(client).await?, reserved, open_bids, vms })
+        let (status, sign_in_expires_at) = sign_in::read(client).await?;
+        Ok(Self { running: true, status, sign_in_expires_at, reserved, open_bids, vms })
     }
 
     fn describe(&self) -> String {
@@ -141,6 +169,9 @@ impl Report {
             format!("disk:       {} of {} MiB rented", reserved.disk_mib, status.capacity.disk_mib),
             format!("open bids:  {}\n", self.open_bids),
         ];
+        if let Some(time) = &self.sign_in_expires_at {
+            lines.insert(2, format!("sign-in:    until {time}"));
+        }
         let row = |vm: &VmStatus| {
             let (cpus, memory) = (vm.resources.cpus.to_string(), format!("{}Mi", vm.resources.memory_mib));
             let (disk, kind) = (format!("{}Mi", vm.resources.disk_mib), format!("{:?}", vm.kind));

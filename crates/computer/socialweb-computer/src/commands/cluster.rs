@@ -65,6 +65,9 @@ pub(crate) async fn run(paths: &Paths, output: Format, options: ClusterOptions) 
                 [] => "no clusters".to_owned(),
                 some => printable(&rows(some)),
             })?;
+            if let Backend::Gateway(session) = backend {
+                super::login::warn_about_sign_in(session, &clusters).await;
+            }
         }
         ClusterCommand::Get { name } => {
             let cluster = backend.get(&name).await?;

@@ -61,6 +61,14 @@ pub(crate) fn run(paths: &Paths, output: Format, command: GuestImageCommand) -> 
     Ok(ExitCode::SUCCESS)
 }
 
+/// Builds the image that `bidder image build` does without flags, in place of an earlier one.
+pub(super) fn build_default(dir: &std::path::Path) -> Result<GuestImage> {
+    let mut options = DebianImageOptions::default();
+    options.mirrors = host_sources();
+    options.replace = true;
+    Ok(GuestImage::build_debian(dir, &options)?)
+}
+
 /// Returns this host's apt sources for the image's Debian release. A host without apt has none.
 fn host_sources() -> Vec<String> {
     let mut command = Command::new("apt-get");

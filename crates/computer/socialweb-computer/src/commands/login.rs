@@ -4,7 +4,12 @@
 //! device flow: the CLI shows a code and polls until the user approves it in a browser. A user has an AT Protocol user
 //! name (handle) and a permanent ID (DID). `gateway_nsid` builds the full name of an API method.
 
+mod renting;
+
+pub(super) use renting::warn_about_sign_in;
+
 use super::cluster::has_local_server;
+use super::sign_in::link;
 use crate::arguments::remote::{LoginOptions, LogoutOptions, RemoteFlags};
 use crate::output::Format;
 use crate::paths::Paths;
@@ -12,6 +17,7 @@ use crate::remote::{Connection, GatewayUrl, Login, LoginStore, Session, error_na
 use anyhow::{Context, Result, ensure};
 use atproto::xrpc::Call;
 use atproto::{AtIdentifier, Did, Handle, Secret, Url};
+use renting::Renting;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use std::process::ExitCode;
@@ -48,13 +54,23 @@ pub(crate) async fn login(paths: &Paths, output: Format, options: LoginOptions) 
         }
         None => store.get(&gateway)?.and_then(|login| login.certificate_authority),
     };
+    let mut is_new = false;
     let prompt = async |pending: &PendingLogin| {
-        let (url, code) = (&pending.verification_url, printable(&pending.user_code));
-        eprintln!("Open this page in a browser, and approve the code {code}\n\n    {url}\n\nWaiting for approval...");
+        is_new = true;
+        let (link, code) = (link::display(&pending.verification_url), printable(&pending.user_code));
+        eprintln!("Open this page in a browser, and approve the code {code}{link}Waiting for approval...");
         Ok(())
     };
     let login = ensure_login(&store, gateway, ca_pem, &options.account, prompt).await?;
-    print_login(paths, output, &store, &login)
+    let session = Session::new(login)?;
+    let renting = get_session(&session).await.ok().as_ref().and_then(Renting::of);
+    match renting.filter(Renting::needs_renewal) {
+        // The page of the code has offered the sign-in. A program that approves codes cannot complete one.
+        Some(renting) if is_new => eprintln!("warning: renting {}", renting.describe(&session)),
+        Some(_) => renting::renew(&session).await?,
+        None => {}
+    }
+    print_login(paths, output, &store, &session.login)
 }
 
 /// Returns the saved login if it is still valid. Otherwise runs the device flow and saves the new login.
@@ -165,6 +181,7 @@ pub(crate) async fn whoami(output: Format, flags: RemoteFlags) -> Result<ExitCod
         if account["limits"]["memoryBytes"].is_u64() {
             lines.push(format!("memory:       {} MiB", usage("memoryBytes", 1 << 20)));
         }
+        lines.extend(Renting::of(&account).map(|renting| format!("renting:      {}", renting.describe(&session))));
         lines.join("\n")
     })?;
     Ok(ExitCode::SUCCESS)

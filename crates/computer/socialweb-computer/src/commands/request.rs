@@ -21,6 +21,8 @@ mod stdio;
 mod tracker;
 mod webrtc;
 
+pub(super) use standalone::Lock;
+
 use crate::arguments::request::{BackendFlags, ExistingVmCommand, NewVmOptions, SessionFlags, VmCommand, VmOptions};
 use crate::output::Format;
 use crate::paths::Paths;

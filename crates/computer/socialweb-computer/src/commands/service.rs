@@ -1,5 +1,7 @@
 //! The `service` commands, which manage a server as a service of this host.
 
+mod bidder_guide;
+
 use crate::arguments::service::{
     InstallOptions, OptionalRole, RootFlag, ServiceCommand, SwitchFlags, UninstallOptions, UnitsCommand,
 };
@@ -69,6 +71,8 @@ fn to_json(installation: &Installation) -> Value {
 
 fn install(paths: &Paths, output: Format, options: InstallOptions) -> Result<()> {
     let layout = layout(&options.root, options.role)?;
+    ensure!(layout.role == Role::Bidder || !options.guided, "--guided applies only to a bidder");
+    let is_guided = bidder_guide::is_wanted(&options, &layout);
     let settings = options.settings.0;
     ensure!(
         layout.role == Role::Gateway || settings.is_empty(),
@@ -82,7 +86,12 @@ fn install(paths: &Paths, output: Format, options: InstallOptions) -> Result<()>
         cache_dir: paths.explicit_cache().map(absolute).transpose()?,
         timeout: options.timeout.get(),
     };
-    let (installation, restarted) = host::install::install_with(&layout, &options, &settings, &flags(layout.role))?;
+    let (installation, restarted) = if is_guided {
+        bidder_guide::install(paths, &layout, &options)?
+    } else {
+        host::install::install_with(&layout, &options, &settings, &flags(layout.role))?
+    };
+    let next_steps = (layout.role == Role::Bidder && !is_guided).then(|| bidder_guide::next_steps(&installation));
     let mut result = to_json(&installation);
     result["changed"] = restarted.into();
     let confinement = installation.confinement()?;
@@ -106,7 +115,7 @@ fn install(paths: &Paths, output: Format, options: InstallOptions) -> Result<()>
             layout.config_file().display(),
             installation.state_dir().display(),
             describe_confinement(confinement.as_deref()),
-            setup.map(|setup| format!("\n\n{setup}")).unwrap_or_default()
+            setup.map(|setup| format!("\n\n{setup}")).or(next_steps).unwrap_or_default()
         )
     })
 }

@@ -8,25 +8,32 @@
 
 mod acting_account;
 
+pub(super) use acting_account::DirectAccess;
+
 use crate::arguments::trust::{
     ActingAccountFlags, AgentOfCommand, IdentityCommand, IdentityOptions, OtherAccount, PolicyCommand, VouchCommand,
     VouchOptions,
 };
 use crate::output::{Format, table};
-use acting_account::{ActingAccount, DirectAccess};
-use anyhow::{Context, Result, bail};
+use crate::paths::Paths;
+use acting_account::ActingAccount;
+use anyhow::{Context, Result, bail, ensure};
 use atproto::{AtIdentifier, Handle};
 use market::trust::{self, Change, Related, Summary};
 use serde_json::json;
 use std::process::ExitCode;
 
 /// Runs `market vouch`.
-pub(crate) async fn vouch(output: Format, VouchOptions { flags, command }: VouchOptions) -> Result<ExitCode> {
+pub(crate) async fn vouch(
+    paths: &Paths,
+    output: Format,
+    VouchOptions { flags, command }: VouchOptions,
+) -> Result<ExitCode> {
     match command {
-        VouchCommand::Add(other) => apply(output, &flags, Change::Vouch, other).await?,
-        VouchCommand::Remove(other) => apply(output, &flags, Change::RemoveVouch, other).await?,
+        VouchCommand::Add(other) => apply(paths, output, &flags, Change::Vouch, other).await?,
+        VouchCommand::Remove(other) => apply(paths, output, &flags, Change::RemoveVouch, other).await?,
         VouchCommand::List => {
-            let vouches = ActingAccount::select(&flags).await?.summary().await?.vouches;
+            let vouches = ActingAccount::select(paths, &flags).await?.summary().await?.vouches;
             output.print(&vouches, || match vouches[..] {
                 [] => "no vouches; add one with `socialweb-computer market vouch add ACCOUNT`".into(),
                 _ => accounts_table("HANDLE", "MUTUAL", &vouches),
@@ -37,15 +44,19 @@ pub(crate) async fn vouch(output: Format, VouchOptions { flags, command }: Vouch
 }
 
 /// Runs `market identity`.
-pub(crate) async fn identity(output: Format, IdentityOptions { flags, command }: IdentityOptions) -> Result<ExitCode> {
+pub(crate) async fn identity(
+    paths: &Paths,
+    output: Format,
+    IdentityOptions { flags, command }: IdentityOptions,
+) -> Result<ExitCode> {
     match command {
         IdentityCommand::Show => {
-            let summary = ActingAccount::select(&flags).await?.summary().await?;
+            let summary = ActingAccount::select(paths, &flags).await?.summary().await?;
             output.print(&summary, || describe(&summary))?;
         }
-        IdentityCommand::Associate(other) => apply(output, &flags, Change::Associate, other).await?,
-        IdentityCommand::Dissociate(other) => apply(output, &flags, Change::Dissociate, other).await?,
-        IdentityCommand::AgentOf(command) => set_operator(output, &flags, command).await?,
+        IdentityCommand::Associate(other) => apply(paths, output, &flags, Change::Associate, other).await?,
+        IdentityCommand::Dissociate(other) => apply(paths, output, &flags, Change::Dissociate, other).await?,
+        IdentityCommand::AgentOf(command) => set_operator(paths, output, &flags, command).await?,
     }
     Ok(ExitCode::SUCCESS)
 }
@@ -56,8 +67,14 @@ pub(crate) fn policy(output: Format, PolicyCommand::Check { policy }: PolicyComm
     Ok(ExitCode::SUCCESS)
 }
 
-async fn apply(output: Format, flags: &ActingAccountFlags, change: Change, other: OtherAccount) -> Result<()> {
-    let (account, subject) = (ActingAccount::select(flags).await?, other.subject);
+async fn apply(
+    paths: &Paths,
+    output: Format,
+    flags: &ActingAccountFlags,
+    change: Change,
+    other: OtherAccount,
+) -> Result<()> {
+    let (account, subject) = (ActingAccount::select(paths, flags).await?, other.subject);
     let did = account.apply(change, &subject).await?;
     let name = account.name();
     output.print(&json!({"change": change, "did": did}), || match change {
@@ -72,14 +89,20 @@ async fn apply(output: Format, flags: &ActingAccountFlags, change: Change, other
 }
 
 /// Adds an operator to the account's DID document, or removes one.
-async fn set_operator(output: Format, flags: &ActingAccountFlags, command: AgentOfCommand) -> Result<()> {
+async fn set_operator(
+    paths: &Paths,
+    output: Format,
+    flags: &ActingAccountFlags,
+    command: AgentOfCommand,
+) -> Result<()> {
     let (is_agent, options) = match command {
         AgentOfCommand::Add(options) => (true, options),
         AgentOfCommand::Remove(options) => (false, options),
     };
     let agent =
         flags.account.as_ref().context("a gateway cannot change a DID document; pass --account and --password-file")?;
-    let access = DirectAccess::new(flags, agent).await?;
+    ensure!(flags.password_file.is_some(), "a change of the DID document needs --password-file");
+    let access = DirectAccess::new(paths, flags, agent).await?;
     let operator = match &options.operator {
         AtIdentifier::Did(did) if !is_agent => did.clone(),
         operator => access.network.resolver().resolve(operator).await?.did,

@@ -182,6 +182,7 @@ fn gateway(flags: GatewayFlags, clusters: &clusters::Options) -> Option<GatewayC
     let mut limits = gateway::Limits::default();
     limits.accounts = flags.max_accounts;
     limits.requests_per_second = flags.gateway_rate_limit;
+    limits.token_refresh_interval = flags.token_refresh_interval.map(seconds);
     limits.node_cpus = clusters.max_node_cpus;
     limits.node_memory_mib = clusters.max_node_memory_mib;
     Some(GatewayConfig {

@@ -9,21 +9,25 @@ mod runner;
 mod signalling;
 mod slot;
 
+pub(in crate::commands) use slot::Lock;
+
 use super::backend::{Backend, not_found, refused};
 use super::files;
 use super::link_settings::LinkSettings;
 use super::stdio::note;
 use super::webrtc::{SIGNALLING_TIMEOUT, TunnelOffer};
 use crate::arguments::request::BackendFlags;
+use crate::commands::sign_in::Sessions;
 use crate::paths::{Paths, private_directory};
 use crate::remote::printable;
 use anyhow::{Context, Result, anyhow, ensure};
 use async_trait::async_trait;
 use atproto::{AtIdentifier, Did, Secret};
 use jiff::Timestamp;
+use market::Repository;
 use rental::{Phase, Rental, Request, SecretFile};
 use runner::Runner;
-use slot::{Lock, NetworkSettings, Settings, Slot, Status};
+use slot::{NetworkSettings, Settings, Slot, Status};
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -85,7 +89,7 @@ impl Standalone {
         };
         let password = flags.password_file.as_ref().map(read_password).transpose()?;
         let (state_directory, network) = (paths.state()?, NetworkSettings::from_flags(flags).map_err(refused)?);
-        // Only a command with a password can rent. The others find the account in the slots, without the network.
+        // A command without a password finds the account in the slots, so that it needs no network to list them.
         let did = match (account, known_did(paths, account)?) {
             (AtIdentifier::Did(did), _) => did.clone(),
             (_, Some(did)) if password.is_none() => did,
@@ -143,13 +147,18 @@ impl Standalone {
         }
         let Some(lock) = slot.try_lock()? else { return Ok(()) };
         let settings = slot.settings()?.context("the rental's settings are missing")?;
-        let password = match &self.password {
-            Some((_, password)) => password.clone(),
-            None => read_stored_password(&settings.password_file)?,
-        };
-        let (runner, _) = Box::pin(Runner::start(slot, lock, &settings, password, None)).await?;
+        let (runner, _) = Box::pin(Runner::start(slot, lock, &settings, self.repository(&settings)?, None)).await?;
         self.runners.borrow_mut().insert(slot.clone(), runner);
         Ok(())
+    }
+
+    /// Returns write access with this command's password, or else in the way of the command that rented the VM.
+    fn repository(&self, settings: &Settings) -> Result<Repository> {
+        let password = match &self.password {
+            Some((_, password)) => Some(password.clone()),
+            None => settings.password_file.as_deref().map(read_stored_password).transpose()?,
+        };
+        Sessions::new(&self.state_directory, self.did.clone(), settings.network.resolver()?).repository(password)
     }
 
     /// Locks a slot for a new rental. Slots are reused, because each one publishes a signing key for the account.
@@ -182,11 +191,12 @@ impl Standalone {
         true
     }
 
-    /// Checks that the flags suffice for a new rental, and returns its settings and the password.
-    fn settings_for(&self, request: &Request, secrets: &[SecretFile]) -> Result<(Settings, Secret)> {
-        let (password_file, password) =
-            self.password.clone().context("renting with --account needs --password-file")?;
-        let network = self.network.clone();
+    /// Checks that the flags suffice for a new rental, and returns its settings and its repository.
+    fn settings_for(&self, request: &Request, secrets: &[SecretFile]) -> Result<(Settings, Repository)> {
+        let (password_file, network) = (self.password.as_ref().map(|(file, _)| file.clone()), &self.network);
+        let settings =
+            Settings { account: self.account.clone(), did: self.did.clone(), password_file, network: network.clone() };
+        let repository = self.repository(&settings)?;
         ensure!(
             !network.relays.is_empty() || !request.bidders.is_empty(),
             "renting with --account needs --market-relay or --bidder"
@@ -195,14 +205,14 @@ impl Standalone {
             !network.links.relays.is_empty() || secrets.is_empty() || request.sealed_secrets,
             "with --account, --secrets needs --link-relay, through which the VM fetches them, or --sealed-secrets"
         );
-        Ok((Settings { account: self.account.clone(), did: self.did.clone(), password_file, network }, password))
+        Ok((settings, repository))
     }
 }
 
 #[async_trait(?Send)]
 impl Backend for Standalone {
     async fn request(&self, request: Request, secrets: Vec<SecretFile>) -> Result<Rental> {
-        let (settings, password) = self.settings_for(&request, &secrets).map_err(refused)?;
+        let (settings, repository) = self.settings_for(&request, &secrets).map_err(refused)?;
         self.settle().await;
         // This lock keeps names unique. It is held until the new rental is in its slot's status file.
         let directory = Slot::parent(&self.state_directory);
@@ -215,7 +225,7 @@ impl Backend for Standalone {
         let (slot, lock) = self.allocate()?;
         slot.prepare(&settings)?;
         let (runner, rental) =
-            Box::pin(Runner::start(&slot, lock, &settings, password, Some((request, secrets)))).await?;
+            Box::pin(Runner::start(&slot, lock, &settings, repository, Some((request, secrets)))).await?;
         self.runners.borrow_mut().insert(slot, runner);
         rental.expect("the runner was given a request").map_err(|error| match error {
             error if error.is_retryable() => error.into(),

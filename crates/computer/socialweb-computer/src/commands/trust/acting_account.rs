@@ -4,6 +4,8 @@
 //! `--account` flag, it contacts the account's own server instead.
 
 use crate::arguments::trust::ActingAccountFlags;
+use crate::commands::sign_in::Sessions;
+use crate::paths::Paths;
 use crate::remote::{Session, gateway_nsid};
 use anyhow::{Context, Result, ensure};
 use atproto::xrpc::Call;
@@ -22,9 +24,9 @@ pub(super) enum ActingAccount {
 }
 
 impl ActingAccount {
-    pub(super) async fn select(flags: &ActingAccountFlags) -> Result<Self> {
+    pub(super) async fn select(paths: &Paths, flags: &ActingAccountFlags) -> Result<Self> {
         if let Some(account) = &flags.account {
-            return Ok(Self::Direct(DirectAccess::new(flags, account).await?.into()));
+            return Ok(Self::Direct(DirectAccess::new(paths, flags, account).await?.into()));
         }
         ensure!(flags.password_file.is_none(), "--password-file needs --account");
         let login = flags.remote.config.login_store()?.select(flags.remote.selected_gateway()?.as_ref());
@@ -62,28 +64,51 @@ impl ActingAccount {
 }
 
 /// Access to an account without a gateway.
-pub(super) struct DirectAccess {
+pub(in crate::commands) struct DirectAccess {
     pub(super) network: Network,
     identity: Identity,
     password_file: Option<PathBuf>,
+    paths: Paths,
 }
 
 impl DirectAccess {
-    pub(super) async fn new(flags: &ActingAccountFlags, account: &AtIdentifier) -> Result<Self> {
+    pub(in crate::commands) async fn new(
+        paths: &Paths,
+        flags: &ActingAccountFlags,
+        account: &AtIdentifier,
+    ) -> Result<Self> {
         let http =
             HttpClient::new(HttpOptions { allowed_networks: flags.allowed_networks.clone(), ..HttpOptions::default() });
         let handles = flags.handle_resolver.clone().map_or(HandleResolution::DnsAndHttps, HandleResolution::Service);
         let resolver = Resolver::new(http, ResolverOptions::new(flags.plc_url.clone(), handles));
         let identity = resolver.resolve(account).await?;
-        Ok(Self { network: Network::new(resolver, None), identity, password_file: flags.password_file.clone() })
+        Ok(Self {
+            network: Network::new(resolver, None),
+            identity,
+            password_file: flags.password_file.clone(),
+            paths: paths.clone(),
+        })
+    }
+
+    pub(in crate::commands) fn did(&self) -> &Did {
+        &self.identity.did
+    }
+
+    pub(in crate::commands) fn sessions(&self) -> Result<Sessions> {
+        Ok(Sessions::new(&self.paths.state()?, self.did().clone(), self.network.resolver().clone()))
     }
 
     /// Returns write access to the account's records.
     pub(super) fn repository(&self) -> Result<Repository> {
-        let file = self.password_file.as_ref().context("a change with --account needs --password-file")?;
+        let Some(file) = &self.password_file else { return self.sessions()?.repository(None) };
         let text = std::fs::read_to_string(file).with_context(|| format!("cannot read {}", file.display()))?;
         let password = text.trim_start_matches('\u{feff}').trim_end_matches(['\r', '\n']);
         ensure!(!password.is_empty(), "{} is empty", file.display());
-        Ok(Repository::password(self.network.resolver().clone(), self.identity.did.clone(), Secret::new(password)))
+        let password = Secret::new(password);
+        match self.sessions() {
+            Ok(sessions) => sessions.repository(Some(password)),
+            // Without a home directory, there is no state directory.
+            Err(_) => Ok(Repository::password(self.network.resolver().clone(), self.did().clone(), password)),
+        }
     }
 }

@@ -3,7 +3,6 @@
 use super::signalling::Answerer;
 use super::slot::{Lock, Settings, Slot, Status};
 use anyhow::{Result, ensure};
-use atproto::Secret;
 use market::Repository;
 use rental::{Phase, Rental, Rentals, Request, SecretFile};
 use runtime::{BackoffOptions, Shutdown, TaskError, TaskPolicy, TaskSet};
@@ -27,12 +26,11 @@ impl Runner {
         slot: &Slot,
         lock: Lock,
         settings: &Settings,
-        password: Secret,
+        repository: Repository,
         request: Option<(Request, Vec<SecretFile>)>,
     ) -> Result<(Self, Option<Result<Rental, rental::Error>>)> {
         let (network, shutdown) = (&settings.network, Shutdown::new());
         let resolver = network.resolver()?;
-        let repository = Repository::password(resolver.clone(), settings.did.clone(), password);
         let options = embedded_requester::Options {
             resolver,
             relays: network.relays.clone(),

@@ -40,7 +40,8 @@ pub(super) struct Settings {
     /// The value of `--account`.
     pub(super) account: AtIdentifier,
     pub(super) did: Did,
-    pub(super) password_file: PathBuf,
+    /// `None` if the rental uses the session of `market sign-in`.
+    pub(super) password_file: Option<PathBuf>,
     pub(super) network: NetworkSettings,
 }
 
@@ -198,18 +199,18 @@ impl Slot {
 }
 
 /// An exclusive lock on a file, which ends when it is dropped or the process exits.
-pub(super) struct Lock {
+pub(in crate::commands) struct Lock {
     _file: File,
 }
 
 impl Lock {
-    pub(super) async fn acquire(path: &Path, timeout: Duration) -> Result<Self> {
+    pub(in crate::commands) async fn acquire(path: &Path, timeout: Duration) -> Result<Self> {
         let deadline = Instant::now() + timeout;
         loop {
             if let Some(lock) = Self::try_acquire(path)? {
                 return Ok(lock);
             }
-            ensure!(Instant::now() < deadline, "another `vm run` command keeps {} locked", path.display());
+            ensure!(Instant::now() < deadline, "another command keeps {} locked", path.display());
             tokio::time::sleep(LOCK_POLL_INTERVAL).await;
         }
     }
