@@ -21,6 +21,7 @@ pub mod guest_features;
 pub mod guest_secrets;
 mod message;
 pub mod outbox;
+pub mod pause;
 pub mod policy;
 mod record;
 pub mod records;

@@ -3,7 +3,7 @@
 //! The outbox is part of the state, so one write commits a decision together with its effects. The driver performs only
 //! stored entries, and repeats an entry if it crashes before storing the result.
 
-use crate::{Error, Message, MessageKind, Record, RecordUri, Result};
+use crate::{Error, Message, MessageKind, Record, RecordUri, Result, pause};
 use atproto::Did;
 use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
@@ -73,6 +73,13 @@ pub struct Entry {
     /// The error of the last attempt.
     pub last_error: Option<Error>,
     retry_at: Timestamp,
+}
+
+impl Entry {
+    /// Returns whether the PDS has paused this entry until after `deadline`.
+    pub(crate) fn is_deferred_past(&self, deadline: Timestamp) -> bool {
+        self.last_error.as_ref().is_some_and(|error| pause::retry_time(error, deadline).is_some())
+    }
 }
 
 /// A queue of actions.
@@ -154,7 +161,9 @@ impl Outbox {
             };
             if should_retry {
                 let backoff = 2_i64.saturating_pow(entry.failures).min(MAX_BACKOFF_SECONDS);
-                entry.retry_at = now + SignedDuration::from_secs(backoff);
+                // A peer must not be able to keep a state alive, so only the party's own PDS can ask for a longer wait.
+                let pause_end = pause::retry_time(error, now).filter(|_| entry.action.is_write());
+                entry.retry_at = pause_end.unwrap_or(now + SignedDuration::from_secs(backoff));
                 entry.failures = entry.failures.saturating_add(1);
                 entry.last_error = Some(error.clone());
                 return None;

@@ -108,7 +108,10 @@ impl Contract {
             }
             (Step::Requested, None) => self.enter(Step::RfpSubmitted, now),
             (Step::WinnerSelected, None) => self.enter(Step::Accepted, now),
-            (Step::Requested | Step::WinnerSelected, Some(write)) if elapsed >= options.write_timeout => {
+            (Step::Requested | Step::WinnerSelected, Some(write))
+                if elapsed >= options.write_timeout
+                    || write.is_deferred_past(now - elapsed + options.write_timeout) =>
+            {
                 if let Some(error) = &write.last_error {
                     self.end(context, Outcome::WriteFailed, format!("cannot write to the repository: {error}"));
                 }
