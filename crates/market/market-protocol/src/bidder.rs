@@ -1,12 +1,16 @@
 //! The bidder's state machine. There is one [`Bid`] per RFP, stored under the name [`rkey::bid`].
 
+mod budget;
 mod context;
 pub mod guest;
 mod guest_events;
 mod lifecycle;
 mod lifetime;
+mod retention;
 
+pub use budget::{Commitments, WriteBudget, WriteLimits};
 pub use context::{Context, Options, Usage};
+pub use retention::Retention;
 
 use crate::association::{self, ContractLink};
 use crate::attestation::{read_payload, verify};

@@ -1,7 +1,8 @@
 //! The bidder's forwarding of guest events.
 //!
 //! The requester's events are verified and kept in a log, which the guest follows. The guest's events stay in the
-//! bidder's repository, and a guest is not trusted, so their rate, number and size are limited.
+//! bidder's repository, and a guest is not trusted, so their rate, number and size are limited. The
+//! [`WriteBudget`](super::WriteBudget) limits the rate of all guests together.
 
 use super::{Bid, Context, Phase};
 use crate::error::{ensure, invalid};

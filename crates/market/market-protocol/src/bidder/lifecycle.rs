@@ -95,7 +95,7 @@ impl Bid {
 
     /// Returns whether the driver may delete this state. A rejection is kept, so that a repeated accept gets it again.
     ///
-    /// A later replay of the RFP is refused, because the RFP has expired or the bid record exists.
+    /// A later replay of the RFP is refused, because the bid record exists until the RFP has expired.
     pub fn is_finished(&self, now: Timestamp) -> bool {
         matches!(self.phase, Phase::Closed | Phase::Terminated)
             && self.outbox.entries().is_empty()
