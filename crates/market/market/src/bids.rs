@@ -35,7 +35,7 @@ pub trait VmHost: Send + Sync + 'static {
 
 /// A bidder's account, configuration and VMs.
 pub struct Bidder {
-    repository: Repository,
+    pub(crate) repository: Repository,
     signer: Signer,
     options: Mutex<Arc<Options>>,
     host: Arc<dyn VmHost>,
@@ -150,6 +150,9 @@ impl Role for Bidder {
     }
 
     fn receive(inputs: Inputs<'_, Self>, object: &mut Option<Object<Bid>>, message: &Message) -> Result<()> {
+        if object.is_none() && message.kind == MessageKind::Rfp {
+            inputs.driver.check_write_budget()?;
+        }
         // An RFP creates the bid. A rejected accept closes it, so it is put back even after an error.
         let mut bid = object.take().map(|object| object.state);
         let result = with_context(inputs, |context| bidder::receive(context, &mut bid, message));

@@ -78,6 +78,8 @@ struct IdentityStatus<'a> {
 enum IdentityPhase {
     Ready,
     SignInRequired,
+    /// The account has reached a rate limit, or is deactivated or taken down.
+    Unavailable,
 }
 
 impl Contracts {
@@ -154,9 +156,12 @@ impl Contracts {
 
     /// Checks the account's session, records the result in its MarketIdentity, and returns its signing key.
     async fn check_account(&self, account: &Did) -> Result<Signer> {
-        let access = self.role().repository(account).await?.check_access(&scopes::renting()).await;
+        let access = self.repository(account).await?.check_access(&scopes::renting()).await;
         let (phase, message) = match &access {
             Ok(()) => (IdentityPhase::Ready, ""),
+            Err(error) if atproto::rate_limit::retry_time(&error.message).is_some() => {
+                (IdentityPhase::Unavailable, error.message.as_str())
+            }
             Err(error) if error.is_retryable() => return Err(error.clone()),
             Err(error) => (IdentityPhase::SignInRequired, error.message.as_str()),
         };

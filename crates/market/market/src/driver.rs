@@ -15,6 +15,7 @@ pub use role::{Inputs, Role};
 pub use streams::{RecordChanges, Source};
 
 use crate::network::Reads;
+use crate::pauses::Pauses;
 use crate::{Kind, Network, Object, Result, Table, restart_on_panic, unavailable};
 use atproto::Url;
 use controller_runtime::Client;
@@ -66,6 +67,7 @@ struct Shared<R: Role> {
     change_handlers: Mutex<Vec<ChangeHandler<R::State>>>,
     has_states: watch::Sender<bool>,
     inbox: inbox::Inbox,
+    pauses: Pauses,
     /// Tasks wait in this channel until `start`. The number of states and the inbox's limits bound it.
     task_sender: mpsc::UnboundedSender<Task>,
     task_receiver: Mutex<Option<mpsc::UnboundedReceiver<Task>>>,
@@ -94,6 +96,7 @@ impl<R: Role> Driver<R> {
             change_handlers: Mutex::default(),
             has_states: watch::Sender::new(false),
             inbox: inbox::Inbox::default(),
+            pauses: Pauses::default(),
             task_sender,
             task_receiver: Mutex::new(Some(task_receiver)),
         }));
@@ -189,6 +192,10 @@ impl<R: Role> Driver<R> {
                 Some(_) = async { Some(watcher?.changed().await) } => {}
             }
         }
+    }
+
+    pub(crate) fn pauses(&self) -> Pauses {
+        self.0.pauses.clone()
     }
 
     pub(crate) fn table<T: Serialize + serde::de::DeserializeOwned>(&self, kind: Kind) -> Table<T> {

@@ -28,7 +28,7 @@ impl Contracts {
     pub async fn send_guest_event<T: RecordType + Sync>(&self, name: &str, payload: &T) -> Result<()> {
         let mut watcher = self.watch(name).ok_or_else(not_running)?;
         let account = account_of(&watcher.borrow().state).cloned().ok_or_else(not_running)?;
-        self.role().repository(&account).await?.check_access(&format!("repo:{}", T::NSID)).await?;
+        self.repository(&account).await?.check_access(&format!("repo:{}", T::NSID)).await?;
         let signer = &self.role().signer(&account).await?;
         let send = |facts: &dyn Facts, stored: &mut Option<Object<Contract>>| {
             let mut object = stored.clone().ok_or_else(not_running)?;
@@ -63,7 +63,7 @@ impl Contracts {
 impl Bids {
     /// Queues an event from the guest of the bid `name` for publication. `record` is the payload with its `$type`.
     ///
-    /// Fails with `CapacityExceeded` if the guest exceeds its rate, and with `Unavailable` while the bidder's account
+    /// Fails with `CapacityExceeded` if the guest exceeds its rate or its share of the write budget, and with `Unavailable` while the bidder's account
     /// cannot write the record.
     pub async fn publish_guest_event(&self, name: &str, record: &Value) -> Result<()> {
         if let Some(nsid) = Sender::Guest.collections().find(|nsid| record["$type"] == *nsid)
@@ -77,7 +77,7 @@ impl Bids {
                 return Err(ErrorKind::Unavailable.error("the bidder's operator must sign in again to publish events"));
             }
         }
-        self.update(name, |bid, context| bid.publish_guest_event(context, record)).await
+        self.update_for_guest(name, |bid, context| bid.publish_guest_event(context, record)).await
     }
 }
 

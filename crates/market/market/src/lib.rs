@@ -16,15 +16,18 @@ mod kinds;
 mod network;
 mod panics;
 mod password_session;
+mod pauses;
 pub mod policy;
 mod repository;
 pub mod scopes;
 mod secrets;
 mod sign_in_page;
+mod sweep;
 mod table;
 mod tokens;
 pub mod trust;
 mod unknown_vms;
+mod write_budget;
 
 pub use bids::{Bidder, Bids, VmHost};
 pub use contracts::{Accounts, Contracts, Requester};

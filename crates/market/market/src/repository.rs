@@ -2,20 +2,32 @@
 
 use crate::network::get_record_call;
 use crate::password_session::{PasswordSession, PasswordSessionStore};
+use crate::pauses::Pauses;
 use crate::{ErrorKind, Result, scopes, unavailable};
+use atproto::rate_limit::{CREATE_POINTS, DELETE_POINTS, UPDATE_POINTS};
 use atproto::xrpc::{self, Call};
 use atproto::{Did, Resolver, Secret, oauth};
+use jiff::Timestamp;
+use market_protocol::bidder::{WriteBudget, WriteLimits};
 use market_protocol::outbox::Action;
+use market_protocol::pause::{self, CallKind};
 use market_protocol::{Record, RecordUri};
+use parking_lot::{Mutex, MutexGuard};
 use serde_json::{Value, json};
 use std::sync::Arc;
 
 /// Write access to one repository. Errors are `Forbidden` if the user must sign in again.
+///
+/// After a rate limit, and while the account is deactivated or taken down, calls fail without a request. The error is
+/// `Unavailable` and names the time of the next attempt. Clones share that state.
 #[derive(Clone, Debug)]
 pub struct Repository {
     did: Did,
     credential: Credential,
     guard: Option<Guard>,
+    pauses: Pauses,
+    /// Counts the points of all writes. Only a bidder consults it.
+    budget: Arc<Mutex<WriteBudget>>,
 }
 
 /// Decides whether a call may be made now.
@@ -35,15 +47,20 @@ enum Credential {
 }
 
 impl Repository {
+    fn new(did: Did, credential: Credential) -> Self {
+        let budget = Arc::new(Mutex::new(WriteBudget::new(WriteLimits::REFERENCE)));
+        Self { did, credential, guard: None, pauses: Pauses::default(), budget }
+    }
+
     /// Uses the OAuth session that `client` holds for the account.
     pub fn oauth(client: oauth::Client, did: Did) -> Self {
-        Self { did, credential: Credential::OAuth(client), guard: None }
+        Self::new(did, Credential::OAuth(client))
     }
 
     /// Signs in with a password on first use, and refreshes that session afterwards.
     pub fn password(resolver: Resolver, did: Did, password: Secret) -> Self {
         let session = PasswordSession::new(resolver, password, None);
-        Self { did, credential: Credential::Password(Arc::new(session)), guard: None }
+        Self::new(did, Credential::Password(Arc::new(session)))
     }
 
     /// Like [`Self::password`], but continues the session in `store`, so that a new process need not sign in.
@@ -53,8 +70,8 @@ impl Repository {
         password: Secret,
         store: Arc<dyn PasswordSessionStore>,
     ) -> Self {
-        let session = PasswordSession::new(resolver.clone(), password.clone(), Some(store));
-        Self { credential: Credential::Password(Arc::new(session)), ..Self::password(resolver, did, password) }
+        let session = PasswordSession::new(resolver, password, Some(store));
+        Self::new(did, Credential::Password(Arc::new(session)))
     }
 
     /// Runs `guard` before each call. If it returns an error, the call fails with that message and can be retried.
@@ -67,14 +84,31 @@ impl Repository {
         self.guard.as_ref().map_or(Ok(()), |guard| guard.0().map_err(|reason| ErrorKind::Unavailable.error(reason)))
     }
 
+    pub(crate) fn with_pauses(self, pauses: Pauses) -> Self {
+        Self { pauses, ..self }
+    }
+
+    pub(crate) fn check_pause(&self, kind: CallKind) -> Result<()> {
+        self.pauses.check(&self.did, kind)
+    }
+
+    pub(crate) fn budget(&self) -> MutexGuard<'_, WriteBudget> {
+        self.budget.lock()
+    }
+
     /// Returns the account.
     pub fn did(&self) -> &Did {
         &self.did
     }
 
-    /// Checks that the account is signed in, and has granted the space-separated `required_scopes`.
+    /// Checks that the account is signed in and not paused, and has granted the space-separated `required_scopes`.
     pub async fn check_access(&self, required_scopes: &str) -> Result<()> {
         self.check_guard()?;
+        self.check_pause(CallKind::Write)?;
+        self.pauses.observe(&self.did, CallKind::Query, self.check_session(required_scopes).await)
+    }
+
+    async fn check_session(&self, required_scopes: &str) -> Result<()> {
         let did = &self.did;
         let granted = match &self.credential {
             Credential::Password(session) => return session.client(did).await.map(drop),
@@ -87,7 +121,10 @@ impl Repository {
 
     /// Creates a record. Succeeds if it already exists with the same content.
     pub async fn create(&self, record: &Record) -> Result<()> {
-        let Err(error) = self.write("createRecord", &record.uri, Some(&record.value)).await else { return Ok(()) };
+        let Err(error) = self.write("createRecord", CREATE_POINTS, &record.uri, Some(&record.value)).await else {
+            return Ok(());
+        };
+        self.check_pause(CallKind::Write)?;
         // The protocol defines no error name for an existing record.
         match self.call(&get_record_call(&record.uri)).await {
             Ok(existing) if existing["cid"] == record.cid => Ok(()),
@@ -97,7 +134,7 @@ impl Repository {
 
     /// Creates or replaces a record.
     pub async fn put(&self, record: &Record) -> Result<()> {
-        self.write("putRecord", &record.uri, Some(&record.value)).await
+        self.write("putRecord", UPDATE_POINTS, &record.uri, Some(&record.value)).await
     }
 
     /// Writes a record if its current CID is `expected`, or if it is absent and `expected` is `None`. Returns the new
@@ -106,7 +143,7 @@ impl Repository {
         let RecordUri { repo, collection, rkey } = uri;
         let input =
             json!({"repo": repo, "collection": collection, "rkey": rkey, "record": value, "swapRecord": expected});
-        match self.call(&Call::procedure("com.atproto.repo.putRecord").json(&input)).await {
+        match self.call_write("putRecord", UPDATE_POINTS, &input).await {
             Ok(output) => match output["cid"].as_str() {
                 Some(cid) => Ok(Some(cid.into())),
                 None => Err(ErrorKind::Unavailable.error("the PDS returned no CID")),
@@ -120,7 +157,7 @@ impl Repository {
 
     /// Deletes a record, if it exists.
     pub async fn delete(&self, uri: &RecordUri) -> Result<()> {
-        self.write("deleteRecord", uri, None).await
+        self.write("deleteRecord", DELETE_POINTS, uri, None).await
     }
 
     /// Returns a short-lived token with which the account can call one method of the service `audience`.
@@ -154,24 +191,41 @@ impl Repository {
             _ => None,
         });
         let input = json!({"repo": self.did, "writes": writes.collect::<Value>()});
-        self.call(&Call::procedure("com.atproto.repo.applyWrites").json(&input)).await.map(drop)
+        let points = actions.iter().map(|action| match action {
+            Action::CreateRecord(_) => CREATE_POINTS,
+            Action::DeleteRecord(_) => DELETE_POINTS,
+            _ => 0,
+        });
+        self.call_write("applyWrites", points.sum(), &input).await.map(drop)
     }
 
     /// Calls a method of the account's PDS.
     pub(crate) async fn call(&self, call: &Call) -> Result<Value> {
-        self.check_guard()?;
-        match &self.credential {
-            Credential::OAuth(client) => Box::pin(client.call(&self.did, call)).await.map_err(oauth_error),
-            Credential::Password(session) => Box::pin(session.call(&self.did, call)).await,
-        }
+        self.send(CallKind::Query, call).await
     }
 
-    async fn write(&self, method: &str, uri: &RecordUri, record: Option<&Value>) -> Result<()> {
+    /// Calls a procedure of `com.atproto.repo` that costs `points`.
+    async fn call_write(&self, method: &str, points: u32, input: &Value) -> Result<Value> {
+        let call = Call::procedure(&format!("com.atproto.repo.{method}")).json(input);
+        self.send(CallKind::Write, &call).await.inspect(|_| self.budget().spend(points, Timestamp::now()))
+    }
+
+    async fn send(&self, kind: CallKind, call: &Call) -> Result<Value> {
+        self.check_guard()?;
+        self.check_pause(kind)?;
+        let result = match &self.credential {
+            Credential::OAuth(client) => Box::pin(client.call(&self.did, call)).await.map_err(oauth_error),
+            Credential::Password(session) => Box::pin(session.call(&self.did, call)).await,
+        };
+        self.pauses.observe(&self.did, kind, result)
+    }
+
+    async fn write(&self, method: &str, points: u32, uri: &RecordUri, record: Option<&Value>) -> Result<()> {
         let mut input = json!({"repo": uri.repo, "collection": uri.collection, "rkey": uri.rkey});
         if let Some(record) = record {
             input["record"] = record.clone();
         }
-        self.call(&Call::procedure(&format!("com.atproto.repo.{method}")).json(&input)).await.map(drop)
+        self.call_write(method, points, &input).await.map(drop)
     }
 }
 
@@ -188,6 +242,9 @@ fn oauth_error(error: oauth::Error) -> crate::Error {
 }
 
 pub(crate) fn xrpc_error(error: xrpc::Error) -> crate::Error {
+    if let Some(error) = pause::pds_error(&error) {
+        return error;
+    }
     let xrpc::Error::Status { status, .. } = &error else { return unavailable(error) };
     match status.as_u16() {
         400 | 413 => ErrorKind::InvalidRequest.error(error),

@@ -31,7 +31,7 @@ impl Contracts {
         let known: Vec<_> = contracts.iter().filter_map(|object| object.state.winner.as_ref()).collect();
         accepts.retain(|uri| known.iter().all(|winner| winner.accept.uri != *uri));
         for accept in &accepts {
-            let repository = self.role().accounts.repository(account).await?;
+            let repository = self.repository(account).await?;
             // The accept is deleted last, so that another call finds it after a failure.
             if let Some(key) = rkey::grant(accept) {
                 repository.delete(&RecordUri::new::<Grant>(account, key)).await?;

@@ -200,7 +200,7 @@ impl Task {
     }
 
     async fn repository(&self, stored: &StoredRental) -> Result<Repository> {
-        self.rentals.contracts().role().accounts.repository(stored.owner()).await
+        self.rentals.contracts().repository(stored.owner()).await
     }
 }
 

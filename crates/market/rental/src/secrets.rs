@@ -72,7 +72,7 @@ impl Delivery {
             return Ok(None);
         }
         if request.sealed_secrets {
-            let repository = rentals.contracts().role().accounts.repository(owner).await?;
+            let repository = rentals.contracts().repository(owner).await?;
             repository.check_access(&format!("repo:{}", Secrets::NSID)).await?;
         }
         Self::new(rentals.options(), owner, id, request).map(Some)

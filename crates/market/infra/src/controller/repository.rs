@@ -78,7 +78,7 @@ impl Repository<'_> {
 
     /// Checks that the account's session may write the records.
     pub(super) async fn check_access(&self) -> Result<market::Repository, Problem> {
-        let repository = self.contracts.role().accounts.repository(&self.did).await?;
+        let repository = self.contracts.repository(&self.did).await?;
         repository.check_access(&scopes()).await?;
         Ok(repository)
     }

@@ -11,8 +11,9 @@ use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 use jiff::Timestamp;
 use market_protocol::outbox::{Action, Entry, Outbox};
+use market_protocol::pause::CallKind;
 use market_protocol::records::{Bid, Rfp};
-use market_protocol::{Facts, Signer};
+use market_protocol::{ErrorKind, Facts, Signer};
 use std::collections::HashSet;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -135,7 +136,7 @@ impl<R: Role> Worker<R> {
         let account = &self.signer.did;
         match &entry.action {
             Action::StartVm(_) | Action::DestroyVm(_) => role.control_vm(state, &entry.action).await?,
-            Action::Call(call) => network.deliver(&role.repository(account).await?, call).await?,
+            Action::Call(call) => network.deliver(&self.driver.repository(account).await?, call).await?,
             // A deleted account cannot sign in, and its records no longer exist.
             Action::DeleteRecord(_) if network.is_deleted(account).await => {}
             Action::CreateRecord(_) | Action::DeleteRecord(_) => return self.write(R::outbox(state), entry).await,
@@ -145,7 +146,7 @@ impl<R: Role> Worker<R> {
 
     /// Tries to write the outbox's leading creates or deletes in one commit, and otherwise writes only `first`.
     async fn write(&self, outbox: &Outbox, first: &Entry) -> Result<Vec<u64>> {
-        let repository = self.driver.role().repository(&self.signer.did).await?;
+        let repository = self.driver.repository(&self.signer.did).await?;
         let (ids, batch): (Vec<_>, Vec<_>) = outbox
             .entries()
             .iter()
@@ -170,10 +171,13 @@ impl<R: Role> Worker<R> {
     /// Publishes the public key, without which peers reject the account's signatures, unless it is already published.
     async fn publish_key(&self, repository: &Repository) -> Result<()> {
         let binding = self.signer.key_binding(R::KEY_PURPOSE, Timestamp::now())?;
-        if self.driver.network().record(&binding.uri).await?.is_none() {
-            repository.put(&binding).await?;
+        repository.check_pause(CallKind::Write)?;
+        match self.driver.network().record(&binding.uri).await {
+            Ok(Some(_)) => Ok(()),
+            Err(error) if error.kind != ErrorKind::Forbidden => Err(error),
+            // If the account is inactive, the write reports that and starts a pause.
+            _ => repository.put(&binding).await,
         }
-        Ok(())
     }
 }
 
