@@ -35,6 +35,7 @@ use bidder::{Bidder, Dependencies};
 use control_plane::ControlPlane;
 use host::Host;
 use identity::Identity;
+use market_protocol::bidder::WriteLimits;
 use ports::Ports;
 use public::Public;
 use runtime::{Shutdown, TaskSet};
@@ -135,6 +136,9 @@ async fn start(
     bidder_options.handle = handle;
     bidder_options.public_url = public.as_ref().map(|public| public.url.clone());
     bidder_options.public_relay_status = connections.public_relay_client.as_ref().map(ingress_relay::Client::status);
+    let is_local = matches!(config.identity.account, Account::Local(_));
+    let default_write_limits = if is_local { WriteLimits::UNLIMITED } else { WriteLimits::REFERENCE };
+    bidder_options.write_limits = options.write_limits.unwrap_or(default_write_limits);
     bidder_options.webrtc_address = config.webrtc_address;
     bidder_options.relays.clone_from(&config.relays);
     bidder_options.jetstreams.clone_from(&config.jetstreams);

@@ -181,7 +181,7 @@ async fn publish_event(State(api): ApiState, headers: HeaderMap, body: Bytes) ->
     if input.record["$type"] == OnNetwork::NSID {
         let address: OnNetwork = serde_json::from_value(input.record)?;
         address.validate()?;
-        api.bids.update(&guest.bid_name, |bid, context| bid.report_address(context, &address)).await?;
+        api.bids.report_address(&guest.bid_name, &address).await?;
     } else {
         api.bids.publish_guest_event(&guest.bid_name, &input.record).await?;
     }

@@ -21,6 +21,7 @@ mod sign_in;
 mod status;
 mod user_data;
 mod vms;
+mod write_budget;
 
 pub use options::{Dependencies, GeneralVms, HostCheck, Options};
 pub use service::Bidder;

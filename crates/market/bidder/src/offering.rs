@@ -95,8 +95,9 @@ async fn report(bidder: &Bidder, result: &Result<()>) -> Result<()> {
     let previous = bidder.status().await;
     let did = &previous.did;
     let expiry_warning = bidder.session_expiry.check(did).await;
+    let budget_warning = bidder.bids.check_write_budget().err().map(|error| error.message);
     let (phase, message) = match (result, &previous.sign_in_url) {
-        (Ok(()), _) => (Phase::Ready, expiry_warning.unwrap_or_default()),
+        (Ok(()), _) => (Phase::Ready, expiry_warning.or(budget_warning).unwrap_or_default()),
         (Err(error), _) if error.kind != ErrorKind::Forbidden => (Phase::Unavailable, error.to_string()),
         (Err(_), Some(url)) => (Phase::SignInRequired, format!("run `bidder sign-in`, or open {url} in a browser")),
         (Err(error), None) => (Phase::SignInRequired, error.to_string()),

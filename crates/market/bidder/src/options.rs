@@ -4,6 +4,7 @@ use atproto::{Handle, Resolver, Url};
 use compute_api::{NodeProvider, VmProvider};
 use controller_runtime::Client;
 use market::{Repository, Source};
+use market_protocol::bidder::WriteLimits;
 use market_protocol::policy::Perspective;
 use market_protocol::records::{Policy, Resources};
 use std::sync::Arc;
@@ -33,6 +34,8 @@ pub struct Options {
     pub suspended: Option<bool>,
     /// The host's address on which VMs get UDP ports for WebRTC. Without it, they can only connect outward.
     pub webrtc_address: Option<std::net::Ipv4Addr>,
+    /// The write points that the account's PDS allows.
+    pub write_limits: WriteLimits,
     /// The URL at which other hosts reach [`Bidder::serve_public`](crate::Bidder::serve_public). The issuer of workload
     /// tokens is below it. Without it, the bidder declines user data whose requester needs HTTP to verify a token.
     pub public_url: Option<Url>,
@@ -53,6 +56,7 @@ impl Options {
             jetstreams: Vec::new(),
             suspended: None,
             webrtc_address: None,
+            write_limits: WriteLimits::REFERENCE,
             public_url: None,
             public_relay_status: None,
         }

@@ -6,9 +6,9 @@ use crate::monitor::Monitor;
 use crate::sign_in::SessionExpiry;
 use crate::user_data::PublicIssuer;
 use crate::vms::Vms;
-use crate::{Dependencies, IDENTITY_NAME, Options, Phase, Status, http_server, offering};
+use crate::{Dependencies, IDENTITY_NAME, Options, Phase, Status, http_server, offering, write_budget};
 use axum::Router;
-use market::{Bids, DriverOptions, Kind, Network, Object, Repository, Table, TokenIssuer};
+use market::{Bids, DriverOptions, Kind, Network, Repository, Table, TokenIssuer};
 use market_protocol::records::{Policy, Resources, TerminationReason, WorkloadIdentity};
 use market_protocol::{Result, bidder};
 use runtime::{BackoffOptions, TaskPolicy, TaskSet};
@@ -50,7 +50,9 @@ impl Bidder {
             general_vms,
         } = dependencies;
         let identities = Table::<Status>::new(client.clone(), Kind::MarketIdentity);
-        let was_suspended = identities.get(IDENTITY_NAME).await?.is_some_and(|stored| stored.state.suspended);
+        let stored = identities.get(IDENTITY_NAME).await?;
+        let was_suspended = stored.as_ref().is_some_and(|stored| stored.state.suspended);
+        let budget = write_budget::load(stored.as_ref(), options.write_limits);
         let status = Status {
             did: repository.did().clone(),
             handle: options.handle.clone(),
@@ -64,7 +66,7 @@ impl Bidder {
             ticket: endpoint.ticket().to_string(),
             sign_in_url: sign_in.as_ref().map(|sign_in| sign_in.url.clone()),
         };
-        identities.put(&Object::new(IDENTITY_NAME, status.clone())).await?;
+        identities.put(&write_budget::identity(status.clone(), budget.full_at())).await?;
 
         let vms = Arc::new(Vms {
             provider,
@@ -105,6 +107,8 @@ impl Bidder {
         let sign_in_routes = sign_in.map(|sign_in| sign_in.spawn(repository.did(), republish.clone(), tasks));
         let public_routes = issuer_routes.merge(sign_in_routes.unwrap_or_default());
         Monitor { bids: bids.clone(), vms, objects: Table::new(client, Kind::ComputeVm) }.spawn(tasks);
+        bids.set_write_budget(budget);
+        bids.sweep_periodically();
         bids.start(tasks);
 
         let status = watch::Sender::new(status);
@@ -199,8 +203,9 @@ impl Bidder {
         if matches!(status.phase, Phase::Ready | Phase::Suspended) {
             status.phase = if status.suspended { Phase::Suspended } else { Phase::Ready };
         }
-        let annotations = self.session_expiry.annotations();
-        self.identities.put(&Object { annotations, ..Object::new(IDENTITY_NAME, status.clone()) }).await?;
+        let mut identity = write_budget::identity(status.clone(), self.bids.write_budget_full_at());
+        identity.annotations.extend(self.session_expiry.annotations());
+        self.identities.put(&identity).await?;
         let mut bid_options = Arc::unwrap_or_clone(self.bids.role().options());
         bid_options.suspended = status.suspended;
         self.bids.role().set_options(bid_options);

@@ -22,7 +22,7 @@ pub enum Phase {
     Suspended,
     /// The account's PDS rejects the bidder's credentials.
     SignInRequired,
-    /// The bidder cannot reach its account's PDS or its link relay.
+    /// The bidder cannot reach its link relay or its account's PDS, or that PDS accepts no writes from the account.
     Unavailable,
 }
 
@@ -38,7 +38,7 @@ pub struct Status {
     pub role: String,
     /// The current phase.
     pub phase: Phase,
-    /// The cause of a failure, or the warning that the sign-in ends soon. Otherwise empty.
+    /// The cause of a failure, or a warning that the sign-in ends soon or write points are low. Otherwise empty.
     pub message: String,
     /// The operator's setting, which persists across restarts.
     pub suspended: bool,

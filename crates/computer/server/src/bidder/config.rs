@@ -10,6 +10,7 @@ use crate::vaults::Selection;
 use anyhow::{Context, Result, ensure};
 use api::MIN_NODE_DISK_MIB;
 use atproto::Url;
+use market_protocol::bidder::WriteLimits;
 use market_protocol::records::{Policy, Resources};
 use microvm::HostOptions;
 use std::net::{Ipv4Addr, UdpSocket};
@@ -53,6 +54,8 @@ pub struct Config {
 pub struct Options {
     /// The bidder's public URL. Without one, the bidder declines the requesters that cannot call it over a link.
     pub public: Option<PublicConfig>,
+    /// The write limits of the PDS. The default is the reference's, and no limit for a local repository.
+    pub write_limits: Option<WriteLimits>,
 }
 
 impl Options {

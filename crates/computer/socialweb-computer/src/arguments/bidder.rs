@@ -13,6 +13,7 @@ use crate::commands::refresh_kernel::KernelFlags;
 use crate::paths::Paths;
 use atproto::{AtIdentifier, Network, Url};
 use clap::{ArgGroup, Args, Subcommand};
+use market_protocol::bidder::WriteLimits;
 use market_protocol::records::Resources;
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -57,6 +58,10 @@ pub(crate) struct BidderOptions {
     /// A Jetstream server that streams requests to this bidder, instead of the relays
     #[arg(long = "market-jetstream", value_name = "URL", help_heading = "Compute market")]
     pub(crate) jetstreams: Vec<Url>,
+    /// The write points that the account's PDS allows per hour and per day, or `none` [default: 5000/35000]
+    #[arg(long, value_name = "HOUR/DAY", value_parser = parse_write_limits, help_heading = "Compute market")]
+    #[arg(conflicts_with = "local_repository")]
+    pub(crate) pds_write_limits: Option<WriteLimits>,
     /// An IPv4 address of this host on which VMs get UDP ports, so that browsers can reach their terminals directly
     #[arg(long, value_name = "IP", value_parser = parse_host_address, help_heading = "VMs")]
     pub(crate) webrtc_address: Option<std::net::Ipv4Addr>,
@@ -129,6 +134,19 @@ pub(crate) struct GuestImageFlags {
     /// The digest that `bidder image build` printed. The bidder refuses any other image
     #[arg(long, value_name = "HEX", value_parser = parse_sha256, requires = "guest_image")]
     pub(crate) guest_image_sha256: Option<String>,
+}
+
+fn parse_write_limits(text: &str) -> Result<WriteLimits, String> {
+    if text == "none" {
+        return Ok(WriteLimits::UNLIMITED);
+    }
+    let min = WriteLimits::MIN;
+    text.split_once('/')
+        .and_then(|(hour, day)| Some(WriteLimits::new(hour.parse().ok()?, day.parse().ok()?)))
+        .filter(|limits| limits.per_hour >= min.per_hour && limits.per_day >= min.per_day)
+        .ok_or_else(|| {
+            format!("expected `none`, or points per hour and per day of at least {}/{}", min.per_hour, min.per_day)
+        })
 }
 
 fn parse_sha256(text: &str) -> Result<String, &'static str> {

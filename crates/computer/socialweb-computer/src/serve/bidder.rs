@@ -24,6 +24,7 @@ pub(crate) fn optional_settings(flags: &BidderOptions) -> Options {
     let mut options = Options::default();
     let listen = |address| PublicConfig::Listen { address, url: flags.public.public_url.clone() };
     let relay = flags.public.ingress_relay.clone().map(PublicConfig::Relay);
+    options.write_limits = flags.pds_write_limits;
     options.public = relay.or(flags.public.public_listen.map(listen));
     options
 }
