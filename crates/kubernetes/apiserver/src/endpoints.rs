@@ -169,13 +169,13 @@ impl Endpoints {
         };
         if resource.subresource.as_deref() == Some(proxy::SUBRESOURCE) {
             let path = split_proxy_path(request.uri().path()).map_or("", |(_, path)| path);
-            self.registry.admission().admit_connect(&context, &cluster_record, &resource, path).await?;
-            return proxy::serve(&self.registry, &cluster_record, &resource, &context.user, request).await;
+            Box::pin(self.registry.admission().admit_connect(&context, &cluster_record, &resource, path)).await?;
+            return Box::pin(proxy::serve(&self.registry, &cluster_record, &resource, &context.user, request)).await;
         }
         let reads_api_services =
             resource.group == "apiregistration.k8s.io" && matches!(attributes.verb.as_str(), "get" | "list" | "watch");
         if reads_api_services {
-            self.aggregator.probe_all(&cluster_record).await?;
+            Box::pin(self.aggregator.probe_all(&cluster_record)).await?;
         }
         let response = self.serve_resource(context, &cluster_record, &resource, attributes, request).await?;
         if reads_api_services && attributes.verb == "watch" {
@@ -273,7 +273,7 @@ impl Endpoints {
             let kind = kind.ok_or_else(ApiError::no_such_path)?.internal_resource();
             let object = self.registry.get(cluster, kind, resource.namespace.as_deref(), name).await?;
             let object = object.ok_or_else(|| ApiError::not_found(&resource.group, &resource.resource, name))?;
-            self.registry.admission().admit_connect(&context, cluster_record, resource, "").await?;
+            Box::pin(self.registry.admission().admit_connect(&context, cluster_record, resource, "")).await?;
             if resource.resource == "pods" {
                 self.refuse_stream_while_asleep(cluster, &object).await?;
             }
