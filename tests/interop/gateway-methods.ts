@@ -229,6 +229,12 @@ await checkCopies();
 await checkJob();
 await checkDeviceLogin();
 assert.deepEqual(await call("getTrust"), { did: pds.did, handle, vouches: [], agents: [], operators: [] });
+assert.deepEqual(await call("resolveAccounts", { accounts: [handle, pds.did] }), {
+  accounts: [
+    { did: pds.did, handle },
+    { did: pds.did, handle },
+  ],
+});
 await assert.rejects(call("updateTrust", { change: "vouch", subject: handle }), /does not use the compute market/);
 assert.deepEqual(await call("deleteCluster", { name }), { phase: "Draining" });
 await waitForEvent("#cluster", { name, deleted: true });

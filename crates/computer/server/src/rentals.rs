@@ -37,7 +37,7 @@ pub(super) async fn start(
         },
         relays: config.relays.clone(),
         jetstreams: config.jetstreams.clone(),
-        bidders: config.bidders.clone(),
+        bidders: contracts.role().bidders.clone(),
     });
     options.ingress_relay.clone_from(&config.ingress_relay);
     options.stun_server.clone_from(&config.stun_server);

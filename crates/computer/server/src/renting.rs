@@ -16,7 +16,7 @@ use api::market::NodeSource;
 use applications::{ComponentSpec, Link, RequesterProfile, RequesterSettings, names};
 use async_trait::async_trait;
 use atproto::http::origin;
-use atproto::{Did, HttpClient, Resolver, Url, oauth};
+use atproto::{AtIdentifier, Did, HttpClient, Resolver, Url, oauth};
 use axum::extract::Request;
 use axum::response::Response;
 use compute_api::{DiskAccess, DiskAttacher, DiskError, MachineId};
@@ -44,7 +44,7 @@ pub struct RentingConfig {
     /// The Jetstream servers to stream records from, instead of the relays.
     pub jetstreams: Vec<Url>,
     /// The bidders to invite even if no relay lists them.
-    pub bidders: Vec<Did>,
+    pub bidders: Vec<AtIdentifier>,
     /// The source of nodes for accounts' clusters that choose none.
     pub default_node_source: NodeSource,
     /// The timeouts that the operator can change while the server runs.
@@ -143,12 +143,13 @@ pub(super) async fn start(
     let resolver = Resolver::new(HttpClient::new(gateway.http.clone()), gateway.resolver.clone());
     let scopes = format!("{} {}", market::scopes::requester(), infra::scopes());
     let oauth = gateway::oauth_client(gateway, resolver.clone(), session_vault, &scopes).await?;
+    let bidders = resolve_bidders(&resolver, &config.bidders).await?;
     let role = market::Requester {
         accounts: Arc::new(LinkedAccounts { oauth: oauth.clone(), link: component.link_to(names::REPOSITORY) }),
         vault: vault.clone(),
         options: config.auction_options(Some(&gateway.public_url)),
         relays: config.relays.clone(),
-        bidders: config.bidders.clone(),
+        bidders,
     };
     let sources = sources(&config.relays, &config.jetstreams);
     let driver_options = DriverOptions { sources, public_url: Some(gateway.public_url.clone()) };
@@ -295,4 +296,19 @@ impl RevocableDisks for RentedDisks {
     async fn revoke(&self, machine: &MachineId) -> std::io::Result<()> {
         self.0.revoke(machine).await
     }
+}
+
+/// Resolves the handles of `--market-bidder`.
+async fn resolve_bidders(resolver: &Resolver, accounts: &[AtIdentifier]) -> Result<Vec<Did>> {
+    let mut dids = Vec::new();
+    for account in accounts {
+        dids.push(match account {
+            AtIdentifier::Did(did) => did.clone(),
+            AtIdentifier::Handle(_) => {
+                let identity = resolver.resolve(account).await;
+                identity.context("cannot resolve --market-bidder; a DID needs no lookup at startup")?.did
+            }
+        });
+    }
+    Ok(dids)
 }

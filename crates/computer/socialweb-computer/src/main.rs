@@ -1,5 +1,6 @@
 //! `socialweb-computer`: virtual Kubernetes clusters whose nodes scale to zero.
 
+mod account_names;
 mod arguments;
 mod commands;
 mod kubeconfig;

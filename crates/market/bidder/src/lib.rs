@@ -26,7 +26,7 @@ mod write_budget;
 pub use options::{Dependencies, GeneralVms, HostCheck, Options};
 pub use service::Bidder;
 pub use sign_in::{SIGN_IN_EXPIRY_ANNOTATION, SignIn};
-pub use status::{IDENTITY_NAME, Phase, Status, VmKind, VmStatus};
+pub use status::{IDENTITY_NAME, Phase, REQUESTER_HANDLE, Status, VmKind, VmStatus};
 
 /// Converts a failure of the host to the protocol's retryable error.
 fn unavailable(error: impl ToString) -> market_protocol::Error {

@@ -1,9 +1,9 @@
 //! Compares the host's VMs with the accepted bids. It ends the contracts of VMs that have exited, destroys VMs that have
 //! no contract, and maintains a ComputeVM object for each VM so that the operator can list them.
 
-use crate::VmStatus;
 use crate::service::terminate;
 use crate::vms::Vms;
+use crate::{REQUESTER_HANDLE, VmStatus};
 use compute_api::MachineId;
 use market::{Bids, Object, Table, VmHost, catch_panic};
 use market_protocol::Result;
@@ -15,6 +15,8 @@ use std::time::{Duration, Instant};
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// How often the VMs and objects are listed although no bid has changed.
 const RESYNC_INTERVAL: Duration = Duration::from_secs(60);
+/// The handle is only displayed, so a slow lookup is abandoned.
+const HANDLE_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(crate) struct Monitor {
     pub(crate) bids: Bids,
@@ -74,7 +76,12 @@ impl Monitor {
             }
         }
         for (name, status) in unwritten {
-            self.objects.put(&Object::new(name, status)).await?;
+            let requester = vec![status.requester.clone().into()];
+            let found = market::names::look_up(self.bids.network().resolver(), requester, HANDLE_TIMEOUT).await;
+            let mut object = Object::new(name, status);
+            let handle = found.into_iter().find_map(|name| name.handle);
+            object.annotations.extend(handle.map(|handle| (REQUESTER_HANDLE.to_owned(), handle.to_string())));
+            self.objects.put(&object).await?;
         }
         Ok(())
     }

@@ -10,6 +10,8 @@ use std::collections::BTreeSet;
 
 /// The name of the MarketIdentity object that holds the bidder's [`Status`].
 pub const IDENTITY_NAME: &str = "bidder";
+/// The annotation of a ComputeVM with the verified handle of its requester.
+pub const REQUESTER_HANDLE: &str = "market.socialweb.computer/requester-handle";
 
 /// Whether a bidder is available for new contracts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

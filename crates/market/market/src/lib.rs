@@ -13,6 +13,7 @@ mod contracts;
 mod driver;
 mod guest_events;
 mod kinds;
+pub mod names;
 mod network;
 mod panics;
 mod password_session;

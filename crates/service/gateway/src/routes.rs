@@ -131,6 +131,7 @@ pub static ROUTES: &[Route] = &[
     xrpc!(POST, "computer.socialweb.gateway.destroySecret", Full, secrets::destroy),
     xrpc!(POST, "computer.socialweb.gateway.purgeSecret", Full, secrets::purge),
     xrpc!(GET, "computer.socialweb.gateway.getTrust", Full, trust::get),
+    xrpc!(POST, "computer.socialweb.gateway.resolveAccounts", Full, trust::resolve_accounts),
     xrpc!(POST, "computer.socialweb.gateway.updateTrust", Full, trust::update),
     xrpc!(POST, "computer.socialweb.gateway.startDeviceLogin", Anonymous, device_login::start),
     xrpc!(GET, "computer.socialweb.gateway.getDeviceLogin", Full, device_login::get),

@@ -44,11 +44,11 @@ pub(crate) struct BidderOptions {
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=4096), help_heading = "Capacity")]
     cpus: u32,
     /// Total memory of all VMs, such as 16Gi
-    #[arg(long, value_name = "SIZE", value_parser = units::mebibytes, help_heading = "Capacity")]
-    memory: u32,
+    #[arg(long, value_name = "SIZE", value_parser = units::capacity, help_heading = "Capacity")]
+    memory: units::Capacity,
     /// Total disk size of all VMs, such as 200Gi. A default node has 20Gi
-    #[arg(long, value_name = "SIZE", value_parser = units::mebibytes, help_heading = "Capacity")]
-    disk: u32,
+    #[arg(long, value_name = "SIZE", value_parser = units::capacity, help_heading = "Capacity")]
+    disk: units::Capacity,
     /// The policy that decides which accounts may rent VMs: a built-in name or a workflow file
     #[arg(long, value_name = "NAME|FILE", default_value = "bidder-tangled-vouch", help_heading = "Compute market")]
     pub(crate) policy: String,
@@ -102,7 +102,14 @@ pub(crate) struct BidderOptions {
 
 impl BidderOptions {
     pub(crate) fn capacity(&self) -> Resources {
-        Resources { cpus: self.cpus, memory_mib: self.memory, disk_mib: self.disk }
+        Resources { cpus: self.cpus, memory_mib: self.memory.mib, disk_mib: self.disk.mib }
+    }
+
+    /// Warns about sizes that offer less than a requester would expect from their spelling.
+    pub(crate) fn warn_about_capacity(&self) {
+        for (flag, capacity) in [("--memory", &self.memory), ("--disk", &self.disk)] {
+            capacity.warning.iter().for_each(|warning| eprintln!("warning: {flag} {warning}"));
+        }
     }
 
     pub(crate) fn machines(&self) -> MachineOptions {

@@ -249,7 +249,7 @@ pub(crate) struct NodeFlags {
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(i32).range(1..))]
     pub(crate) cpus: Option<i32>,
     /// Memory of a node, such as 2Gi [default: 512Mi, or more if a Pod needs it]
-    #[arg(long, value_name = "SIZE", value_parser = parse_node_memory)]
+    #[arg(long, alias = "mem", value_name = "SIZE", value_parser = parse_node_memory)]
     pub(crate) memory: Option<u32>,
     /// Disk of a node, up to `serve --max-node-disk` [default: 20Gi, or more if a Pod needs it]
     #[arg(long, value_name = "SIZE", value_parser = parse_node_disk)]

@@ -5,7 +5,7 @@
 
 use super::units;
 use api::market::{MarketSettings, NodeSource};
-use atproto::{Did, Url};
+use atproto::{AtIdentifier, Url};
 use clap::Args;
 
 /// The flags of `serve`.
@@ -18,9 +18,9 @@ pub(crate) struct RentingFlags {
     /// A Jetstream server to stream records from, instead of the relays
     #[arg(long = "market-jetstream", value_name = "URL")]
     pub(crate) market_jetstreams: Vec<Url>,
-    /// A bidder to invite even if no relay lists it. Enables renting
-    #[arg(long = "market-bidder", value_name = "DID", value_delimiter = ',', requires = "has_gateway")]
-    pub(crate) market_bidders: Vec<Did>,
+    /// The handle or DID of a bidder to invite even if no relay lists it. Enables renting
+    #[arg(long = "market-bidder", value_name = "ACCOUNT", value_delimiter = ',', requires = "has_gateway")]
+    pub(crate) market_bidders: Vec<AtIdentifier>,
     /// The provider for accounts' clusters that do not set --node-provider: local, market or local-first
     #[arg(long, value_name = "PROVIDER", default_value = "local")]
     pub(crate) default_node_provider: NodeSource,
@@ -66,20 +66,20 @@ pub(crate) struct ClusterMarketFlags {
     /// The policy that bids must satisfy: a built-in name or a workflow file [default: requester-tangled-vouch]
     #[arg(long, value_name = "NAME|FILE", value_parser = parse_policy)]
     market_policy: Option<String>,
-    /// Rent only from these bidders
-    #[arg(long = "bidder", value_name = "DID", value_delimiter = ',')]
-    bidders: Vec<Did>,
+    /// Rent only from these bidders, given as handles or DIDs
+    #[arg(long = "bidder", value_name = "ACCOUNT", value_delimiter = ',')]
+    pub(crate) bidders: Vec<AtIdentifier>,
     /// Never rent from these bidders
-    #[arg(long = "deny-bidder", value_name = "DID", value_delimiter = ',')]
-    denied_bidders: Vec<Did>,
+    #[arg(long = "deny-bidder", value_name = "ACCOUNT", value_delimiter = ',')]
+    pub(crate) denied_bidders: Vec<AtIdentifier>,
 }
 
 impl ClusterMarketFlags {
     pub(crate) fn settings(&self) -> MarketSettings {
         MarketSettings {
             policy: self.market_policy.clone(),
-            bidders: self.bidders.iter().map(Did::to_string).collect(),
-            denied_bidders: self.denied_bidders.iter().map(Did::to_string).collect(),
+            bidders: self.bidders.iter().map(ToString::to_string).collect(),
+            denied_bidders: self.denied_bidders.iter().map(ToString::to_string).collect(),
         }
     }
 }

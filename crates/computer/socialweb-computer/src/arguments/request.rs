@@ -8,7 +8,7 @@ use super::link::LinkArguments;
 use super::remote::RemoteFlags;
 use super::renting::{parse_policy, parse_stun_server};
 use super::units;
-use atproto::{AtIdentifier, Did, Network, Url};
+use atproto::{AtIdentifier, Network, Url};
 use clap::{Args, Subcommand, ValueEnum};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
@@ -67,11 +67,11 @@ pub(crate) struct VmFlags {
     /// Number of virtual CPUs [default: 1]
     #[arg(long, value_name = "N")]
     pub(crate) cpus: Option<u32>,
-    /// Memory size in binary units, such as 512M or 4G [default: 1G]
-    #[arg(long, alias = "memory", value_name = "SIZE")]
+    /// Memory size, such as 512Mi or 1.5Gi. Here M and G also mean Mi and Gi [default: 1Gi]
+    #[arg(long, alias = "memory", value_name = "SIZE", value_parser = units::vm_size)]
     pub(crate) mem: Option<String>,
-    /// Disk size in binary units [default: 10G]
-    #[arg(long, value_name = "SIZE")]
+    /// Disk size [default: 10Gi]
+    #[arg(long, value_name = "SIZE", value_parser = units::vm_size)]
     pub(crate) disk: Option<String>,
     /// The manifest of an image to boot instead of the bidder's own, and its SHA-256 digest
     #[arg(long, value_name = "URL#SHA256", value_parser = parse_image)]
@@ -100,12 +100,12 @@ pub(crate) struct VmFlags {
     /// An argument of the policy
     #[arg(long = "policy-arg", value_name = "KEY=VALUE", value_parser = parse_policy_argument, help_heading = "Compute market")]
     pub(crate) policy_args: Vec<(String, String)>,
-    /// Rent only from these bidders
-    #[arg(long = "bidder", value_name = "DID", value_delimiter = ',', help_heading = "Compute market")]
-    pub(crate) bidders: Vec<Did>,
+    /// Rent only from these bidders, given as handles or DIDs
+    #[arg(long = "bidder", value_name = "ACCOUNT", value_delimiter = ',', help_heading = "Compute market")]
+    pub(crate) bidders: Vec<AtIdentifier>,
     /// Never rent from these bidders
-    #[arg(long = "deny-bidder", value_name = "DID", value_delimiter = ',', help_heading = "Compute market")]
-    pub(crate) denied_bidders: Vec<Did>,
+    #[arg(long = "deny-bidder", value_name = "ACCOUNT", value_delimiter = ',', help_heading = "Compute market")]
+    pub(crate) denied_bidders: Vec<AtIdentifier>,
     /// Serve a terminal in the gateway's web console [default: true with --hold on a gateway]
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     pub(crate) terminal: Option<bool>,

@@ -2,8 +2,44 @@
 
 use std::net::{Ipv4Addr, SocketAddr};
 
+const DECIMAL_BASE: f64 = 1000.0;
+const BINARY_BASE: f64 = 1024.0;
+
 /// Parses a size such as `512Mi`, `2Gi` or `1.5G` into MiB, rounding up. A number without a unit is in MiB.
 pub(crate) fn mebibytes(text: &str) -> Result<u32, String> {
+    parse_size(text, DECIMAL_BASE)
+}
+
+/// Parses the size of a rented VM, and writes it as market records do: a whole number of `M` or `G`, which are binary
+/// there.
+pub(crate) fn vm_size(text: &str) -> Result<String, String> {
+    match parse_size(text, BINARY_BASE)? {
+        0 => Err("the minimum is 1Mi".to_owned()),
+        mib if mib % 1024 == 0 => Ok(format!("{}G", mib / 1024)),
+        mib => Ok(format!("{mib}M")),
+    }
+}
+
+/// The memory or disk space that a bidder offers.
+#[derive(Clone, Debug)]
+pub(crate) struct Capacity {
+    pub(crate) mib: u32,
+    /// Set if a request with the same spelling asks for more.
+    pub(crate) warning: Option<String>,
+}
+
+pub(crate) fn capacity(text: &str) -> Result<Capacity, String> {
+    let (mib, requested_mib) = (mebibytes(text)?, parse_size(text, BINARY_BASE).unwrap_or(u32::MAX));
+    let warning = (mib < requested_mib).then(|| {
+        format!(
+            "{text} offers {mib}Mi, but a request for {text} needs {requested_mib}Mi; write Mi, Gi or Ti to serve it"
+        )
+    });
+    Ok(Capacity { mib, warning })
+}
+
+/// `base` is the factor between the units without `i`.
+fn parse_size(text: &str, base: f64) -> Result<u32, String> {
     const MIB: f64 = 1024.0 * 1024.0;
     let syntax_error = || "expected a size such as 512Mi, 2Gi or 1Ti; a number without a unit is in MiB".to_owned();
     let (number, unit) = text.split_at(text.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(text.len()));
@@ -12,9 +48,9 @@ pub(crate) fn mebibytes(text: &str) -> Result<u32, String> {
         "ki" | "kib" => 1024.0,
         "gi" | "gib" => MIB * 1024.0,
         "ti" | "tib" => MIB * MIB,
-        "m" | "mb" => 1e6,
-        "g" | "gb" => 1e9,
-        "t" | "tb" => 1e12,
+        "m" | "mb" => base.powi(2),
+        "g" | "gb" => base.powi(3),
+        "t" | "tb" => base.powi(4),
         _ => return Err(syntax_error()),
     };
     let mib = (number.parse::<f64>().map_err(|_| syntax_error())? * unit_bytes / MIB).ceil();
@@ -65,6 +101,24 @@ mod tests {
             assert!(mebibytes(text).unwrap_err().starts_with("expected a size"), "{text}");
         }
         assert_eq!(mebibytes("9999Ti").unwrap_err(), "the maximum is 2147483647 MiB");
+    }
+
+    #[test]
+    fn vm_sizes_have_the_same_grammar_and_binary_units() {
+        let sizes =
+            [("1.5G", "1536M"), ("0.5G", "512M"), ("2048", "2G"), ("2GB", "2G"), ("2Gi", "2G"), ("512m", "512M")];
+        for (text, written) in sizes {
+            assert_eq!(vm_size(text).as_deref(), Ok(written), "{text}");
+        }
+        assert!(vm_size("0G").is_err() && vm_size("2X").is_err());
+    }
+
+    #[test]
+    fn a_decimal_capacity_keeps_its_meaning_and_has_a_warning() {
+        let Capacity { mib, warning } = capacity("4GB").unwrap();
+        assert_eq!(mib, 3815);
+        assert!(warning.unwrap().starts_with("4GB offers 3815Mi, but a request for 4GB needs 4096Mi"));
+        assert_eq!(["4Gi", "4096"].map(|text| capacity(text).unwrap().warning), [None, None]);
     }
 
     #[test]

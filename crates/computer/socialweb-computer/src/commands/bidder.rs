@@ -20,6 +20,7 @@ use market_protocol::records::Resources;
 use serde::Serialize;
 use serde_json::json;
 use server::bidder::OperatorAction;
+use std::collections::BTreeMap;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
@@ -142,6 +143,8 @@ struct Report {
     reserved: Resources,
     open_bids: usize,
     vms: Vec<VmStatus>,
+    /// The handles of the VMs' requesters, by DID.
+    handles: BTreeMap<Did, String>,
 }
 
 impl Report {
@@ -150,8 +153,13 @@ impl Report {
         let bids = Table::<Bid>::new(client.clone(), Kind::Bid).list().await.context("cannot list the bids")?;
         let Usage { reserved, open_bids } = Usage::of(bids.iter().map(|bid| &bid.state));
         let vms = bids.iter().filter_map(|bid| VmStatus::of(&bid.state)).collect();
+        let objects = Table::<VmStatus>::new(client.clone(), Kind::ComputeVm).list().await?;
+        let handles = objects
+            .into_iter()
+            .filter_map(|mut vm| Some((vm.state.requester, vm.annotations.remove(bidder::REQUESTER_HANDLE)?)))
+            .collect();
         let (status, sign_in_expires_at) = sign_in::read(client).await?;
-        Ok(Self { running: true, status, sign_in_expires_at, reserved, open_bids, vms })
+        Ok(Self { running: true, handles, status, sign_in_expires_at, reserved, open_bids, vms })
     }
 
     fn describe(&self) -> String {
@@ -175,7 +183,8 @@ impl Report {
         let row = |vm: &VmStatus| {
             let (cpus, memory) = (vm.resources.cpus.to_string(), format!("{}Mi", vm.resources.memory_mib));
             let (disk, kind) = (format!("{}Mi", vm.resources.disk_mib), format!("{:?}", vm.kind));
-            vec![vm.name.clone(), vm.phase.clone(), vm.requester.to_string(), cpus, memory, disk, kind]
+            let handle = self.handles.get(&vm.requester).map(|handle| format!(" ({handle})")).unwrap_or_default();
+            vec![vm.name.clone(), vm.phase.clone(), format!("{}{handle}", vm.requester), cpus, memory, disk, kind]
         };
         if !self.vms.is_empty() {
             let rows: Vec<_> = self.vms.iter().map(row).collect();

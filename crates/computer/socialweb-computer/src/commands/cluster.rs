@@ -37,8 +37,13 @@ const MIN_POLL_INTERVAL: Duration = Duration::from_millis(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Runs one of the commands.
-pub(crate) async fn run(paths: &Paths, output: Format, options: ClusterOptions) -> Result<ExitCode> {
+pub(crate) async fn run(paths: &Paths, output: Format, mut options: ClusterOptions) -> Result<ExitCode> {
     let backend = &select_backend(paths, &options).await?;
+    if let ClusterCommand::Create { nodes, .. } | ClusterCommand::Update { nodes, .. } = &mut options.command {
+        for accounts in [&mut nodes.market.bidders, &mut nodes.market.denied_bidders] {
+            *accounts = backend.directory().to_dids(accounts).await?.into_iter().map(Into::into).collect();
+        }
+    }
     let config = &options.remote.config;
     // Suggested commands must select the same target as this one.
     let target_flag = match &options.remote.gateway {
@@ -71,7 +76,9 @@ pub(crate) async fn run(paths: &Paths, output: Format, options: ClusterOptions) 
         }
         ClusterCommand::Get { name } => {
             let cluster = backend.get(&name).await?;
-            output.print(&cluster, || printable(&describe(&cluster)))?;
+            let text = describe(&cluster);
+            let handles = backend.directory().handles_for(output, &text).await;
+            output.print(&cluster, || printable(&handles.annotate(&text)))?;
         }
         ClusterCommand::Stop { name, no_wait } => stop(backend, output, &name, no_wait).await?,
         ClusterCommand::Start { name } => start(backend, output, &name).await?,

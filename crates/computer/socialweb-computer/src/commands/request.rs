@@ -23,7 +23,10 @@ mod webrtc;
 
 pub(super) use standalone::Lock;
 
-use crate::arguments::request::{BackendFlags, ExistingVmCommand, NewVmOptions, SessionFlags, VmCommand, VmOptions};
+use crate::account_names::Directory;
+use crate::arguments::request::{
+    BackendFlags, ExistingVmCommand, NewVmOptions, SessionFlags, VmCommand, VmFlags, VmOptions,
+};
 use crate::output::Format;
 use crate::paths::Paths;
 use crate::remote::printable;
@@ -31,7 +34,7 @@ use anyhow::Result;
 use backend::{Backend, Refused, refused};
 use lifecycle::Lifecycle;
 use openssh::KeyFiles;
-use plan::Plan;
+use plan::{Bidders, Plan};
 use session::Command;
 use std::process::ExitCode;
 
@@ -85,17 +88,30 @@ async fn rent(
     NewVmOptions { mut vm, session }: NewVmOptions,
 ) -> Result<ExitCode> {
     let guest_paths = guest::apply(&mut flags, Some(&mut vm)).await?;
-    let plan = Plan::new(&vm, flags.account.is_some(), flags.ssh.transport).map_err(refused)?;
+    let paths = guest_paths.as_ref().unwrap_or(paths);
+    let bidders = resolve_bidders(paths, &flags, &vm).await?;
+    let plan = Plan::new(&vm, bidders, flags.account.is_some(), flags.ssh.transport).map_err(refused)?;
     if vm.user_data.is_some() && !quiet {
         stdio::note("warning: --user-data is public, and copies outlast the rental; pass private files with --secrets");
     }
     if vm.dry_run {
         return plan.print(output).map(|()| ExitCode::SUCCESS);
     }
-    let backend = open_backend(guest_paths.as_ref().unwrap_or(paths), &flags).await?;
+    let backend = open_backend(paths, &flags).await?;
     let result = Lifecycle::new(&*backend, &flags.ssh, output, quiet)?.rent(plan, &Command::from(session)).await;
     backend.close().await;
     result
+}
+
+/// Contacts a server only if a bidder is given by its handle.
+async fn resolve_bidders(paths: &Paths, flags: &BackendFlags, vm: &VmFlags) -> Result<Bidders> {
+    if !Bidders::has_handles(vm) {
+        return Bidders::resolve(vm, Directory::None).await;
+    }
+    let backend = open_backend(paths, flags).await?;
+    let bidders = Bidders::resolve(vm, backend.directory()).await.map_err(refused);
+    backend.close().await;
+    bidders
 }
 
 async fn open_backend(paths: &Paths, flags: &BackendFlags) -> Result<Box<dyn Backend>> {
@@ -120,7 +136,7 @@ async fn run_subcommand(
             if let Ok(key_files) = key_files() {
                 rentals.iter().filter(|rental| !rental.is_active()).for_each(|rental| key_files.remove(rental));
             }
-            list::print(rentals, all, output)?;
+            list::print(rentals, all, output, backend.directory()).await?;
         }
         ExistingVmCommand::Ssh { vm, tty, words } => {
             let command = Command::from(SessionFlags { exec: None, tty, words });

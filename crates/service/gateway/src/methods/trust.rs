@@ -7,9 +7,12 @@ use super::Call;
 use crate::{Error, ErrorKind, Result};
 use atproto::AtIdentifier;
 use market::trust::{Change, Summary};
-use market::{Network, Repository};
+use market::{Network, Repository, names};
 use serde::Deserialize;
 use serde_json::{Value, json};
+use std::time::Duration;
+
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// `getTrust`.
 pub(crate) async fn get(Call { caller, .. }: Call) -> Result<Value> {
@@ -36,6 +39,19 @@ pub(crate) async fn update(Call { caller, input }: Call) -> Result<Value> {
     repository.check_access(&market::scopes::trust()).await.map_err(market_error)?;
     let network = Network::new(gateway.resolver.clone(), None);
     Ok(json!({"did": change.apply(&network, &repository, &subject).await.map_err(market_error)?}))
+}
+
+/// `resolveAccounts`: looks up the DID and the handle of each account.
+pub(crate) async fn resolve_accounts(Call { caller, input }: Call) -> Result<Value> {
+    #[derive(Deserialize)]
+    struct Input {
+        accounts: Vec<AtIdentifier>,
+    }
+    let Input { accounts } = input.parse()?;
+    if accounts.len() > names::MAX_ACCOUNTS {
+        return Err(Error::invalid(format!("at most {} accounts can be resolved at once", names::MAX_ACCOUNTS)));
+    }
+    Ok(json!({"accounts": names::look_up(&caller.gateway.resolver, accounts, LOOKUP_TIMEOUT).await}))
 }
 
 pub(crate) fn market_error(error: market::Error) -> Error {

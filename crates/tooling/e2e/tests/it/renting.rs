@@ -124,7 +124,7 @@ fn a_pod_runs_on_a_rented_vm_and_the_cluster_returns_to_zero() -> Result<()> {
     wait_for_event(&kubectl, "BidAccepted", bidder.did.as_str())?;
     wait_for_event(&kubectl, "RentedNodeJoined", "WinnerSelected +")?;
     let description = market.cli.output(&format!("cluster get {CLUSTER}"))?;
-    assert!(description.contains(&format!("{} Won: free", bidder.did)), "{description}");
+    assert!(description.contains(&format!("{} (bidder1.test) Won: free", bidder.did)), "{description}");
 
     // The records contain no JWT, PEM block or session token, and do not name the cluster.
     let records = public_records(&market.tenant)? + &public_records(bidder)?;

@@ -4,6 +4,7 @@
 //! Kubernetes-style management API. A gateway is the public API of a remote server. It has queries (GET) and procedures
 //! (POST), whose full names (NSIDs) the `*_nsid` functions build.
 
+use crate::account_names::Directory;
 use crate::kubeconfig::{self, Access};
 use crate::output::Progress;
 use crate::paths::Paths;
@@ -50,6 +51,13 @@ pub(super) struct KubeconfigRecord {
 }
 
 impl Backend {
+    pub(super) fn directory(&self) -> Directory<'_> {
+        match self {
+            Self::Local(_) => Directory::None,
+            Self::Gateway(session) => Directory::Gateway(session),
+        }
+    }
+
     pub(super) async fn list(&self) -> Result<Vec<Cluster>> {
         match self {
             Self::Local(client) => Ok(client.list("", &ListOptions::default()).await?),

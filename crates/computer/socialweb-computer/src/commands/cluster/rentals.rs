@@ -36,7 +36,9 @@ pub(super) fn describe(rental: &Rental) -> Vec<String> {
     let mut lines = vec![format!("rental:           {} ({})", rental.node, state.map_or("Requested", String::as_str))];
     for bid in &rental.bids {
         let price = bid.cost.map(|cost| if cost == 0 { "free".to_owned() } else { format!("cost {cost}") });
-        let detail = price.or(bid.message.clone()).map(|text| format!(": {text}")).unwrap_or_default();
+        let details =
+            price.into_iter().chain(bid.message.clone()).reduce(|price, message| format!("{price}; {message}"));
+        let detail = details.map(|text| format!(": {text}")).unwrap_or_default();
         lines.push(format!("  bidder:         {} {}{detail}", bid.bidder, bid.result));
     }
     let steps: Vec<_> =

@@ -2,6 +2,7 @@
 
 use super::link_settings::LinkSettings;
 use super::webrtc::TunnelOffer;
+use crate::account_names::Directory;
 use anyhow::{Result, anyhow};
 use async_trait::async_trait;
 use atproto::Secret;
@@ -43,6 +44,9 @@ pub(super) trait Backend {
 
     /// Returns the flags that select this backend in another process, regardless of its environment.
     fn flags(&self) -> Vec<String>;
+
+    /// Returns the party that looks up other accounts.
+    fn directory(&self) -> Directory<'_>;
 
     /// Finishes the work that would otherwise be left to a later command.
     async fn close(&self) {}

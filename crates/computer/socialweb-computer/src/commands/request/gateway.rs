@@ -3,6 +3,7 @@
 use super::backend::{Backend, not_found, refused};
 use super::link_settings::LinkSettings;
 use super::webrtc::{SIGNALLING_TIMEOUT, TunnelOffer};
+use crate::account_names::Directory;
 use crate::arguments::request::BackendFlags;
 use crate::remote::Session;
 use anyhow::{Context, Result, ensure};
@@ -138,6 +139,10 @@ impl Backend for Gateway {
 
     fn link_settings(&self, _: &Rental) -> Result<LinkSettings> {
         Ok(self.links.clone())
+    }
+
+    fn directory(&self) -> Directory<'_> {
+        Directory::Gateway(&self.session)
     }
 
     fn flags(&self) -> Vec<String> {

@@ -110,7 +110,7 @@ pub(super) async fn apply(flags: &mut BackendFlags, vm: Option<&mut VmFlags>) ->
             vm.ingress_relay = Some(config.ingress_relay.to_string().parse()?);
         }
         if vm.bidders.is_empty() && config.servers.relays.is_empty() {
-            vm.bidders = config.servers.bidders;
+            vm.bidders = config.servers.bidders.into_iter().map(Into::into).collect();
         }
     }
     Ok(Some(paths))

@@ -1,5 +1,6 @@
 //! `vm list`: shows the account's VMs.
 
+use crate::account_names::{Directory, Handles};
 use crate::output::{Format, table};
 use crate::remote::printable;
 use anyhow::Result;
@@ -9,15 +10,22 @@ use rental::{Phase, Rental};
 
 const HEADINGS: [&str; 8] = ["NAME", "PHASE", "CPUS", "MEMORY", "AGE", "EXPIRES", "BIDDER", "DETAILS"];
 
-pub(super) fn print(mut rentals: Vec<Rental>, include_ended: bool, output: Format) -> Result<()> {
+pub(super) async fn print(
+    mut rentals: Vec<Rental>,
+    include_ended: bool,
+    output: Format,
+    directory: Directory<'_>,
+) -> Result<()> {
     rentals.retain(|rental| include_ended || rental.phase != Phase::Ended);
     rentals.sort_by_key(|rental| rental.created_at);
+    let bidders: Vec<_> = rentals.iter().filter_map(|rental| Some(rental.bidder.as_ref()?.as_str())).collect();
+    let handles = directory.handles_for(output, &bidders.join(" ")).await;
     output.print(&rentals, || {
         if rentals.is_empty() {
             return "No VMs. Rent one with `socialweb-computer vm run --hold`".to_owned();
         }
         let now = Timestamp::now();
-        printable(&table(&HEADINGS, &rentals.iter().map(|rental| row(rental, now)).collect::<Vec<_>>()))
+        printable(&table(&HEADINGS, &rentals.iter().map(|rental| row(rental, now, &handles)).collect::<Vec<_>>()))
     })
 }
 
@@ -29,7 +37,7 @@ pub(super) fn urls(rental: &Rental) -> impl Iterator<Item = (&str, &str)> {
     reports.filter_map(|report| Some((report.tag.as_deref()?, report.address.as_str())))
 }
 
-fn row(rental: &Rental, now: Timestamp) -> Vec<String> {
+fn row(rental: &Rental, now: Timestamp, handles: &Handles) -> Vec<String> {
     let (expires, details) = if rental.is_active() {
         let expires = rental.expires_at.map_or_else(|| "never".to_owned(), |time| format!("in {}", between(now, time)));
         let webrtc = rental.webrtc_tunnels.iter().map(|tunnel| format!("{}=webrtc:{}", tunnel.tag, tunnel.port));
@@ -44,7 +52,7 @@ fn row(rental: &Rental, now: Timestamp) -> Vec<String> {
         format!("{}Mi", rental.memory_mib),
         between(rental.created_at, now),
         expires,
-        rental.bidder.as_ref().map_or_else(|| "-".to_owned(), ToString::to_string),
+        rental.bidder.as_ref().map_or_else(|| "-".to_owned(), |did| handles.annotate(did.as_str())),
         details,
     ]
 }

@@ -1,11 +1,13 @@
-//! Builds the request for a new VM from the flags, and checks it before any server is contacted.
+//! Builds the request for a new VM from the flags, and checks it before anything is rented.
 
 use super::files;
 use super::lease::Terms;
 use super::webrtc::SSH_PORT;
 use crate::arguments::request::{Transport, TunnelFlag, VmFlags};
+use crate::account_names::Directory;
 use crate::output::Format;
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
+use atproto::{AtIdentifier, Did};
 use jiff::Timestamp;
 use rental::{Request, SecretFile, Tunnel, WebRtcTunnel};
 use serde_json::json;
@@ -15,8 +17,26 @@ pub(super) struct Plan {
     pub(super) secrets: Vec<SecretFile>,
 }
 
+/// The DIDs of `--bidder` and `--deny-bidder`.
+pub(super) struct Bidders {
+    allowed: Vec<Did>,
+    denied: Vec<Did>,
+}
+
+impl Bidders {
+    pub(super) fn has_handles(flags: &VmFlags) -> bool {
+        flags.bidders.iter().chain(&flags.denied_bidders).any(|account| matches!(account, AtIdentifier::Handle(_)))
+    }
+
+    pub(super) async fn resolve(flags: &VmFlags, directory: Directory<'_>) -> Result<Self> {
+        let allowed = directory.to_dids(&flags.bidders).await.context("invalid --bidder")?;
+        let denied = directory.to_dids(&flags.denied_bidders).await.context("invalid --deny-bidder")?;
+        Ok(Self { allowed, denied })
+    }
+}
+
 impl Plan {
-    pub(super) fn new(flags: &VmFlags, is_standalone: bool, transport: Transport) -> Result<Self> {
+    pub(super) fn new(flags: &VmFlags, bidders: Bidders, is_standalone: bool, transport: Transport) -> Result<Self> {
         ensure!(
             !is_standalone || flags.terminal != Some(true),
             "--terminal needs a gateway's web console, so it cannot be used with --account"
@@ -33,8 +53,7 @@ impl Plan {
         request.image.clone_from(&flags.image);
         request.policy.clone_from(&flags.policy);
         request.policy_args = flags.policy_args.iter().cloned().collect();
-        request.bidders.clone_from(&flags.bidders);
-        request.denied_bidders.clone_from(&flags.denied_bidders);
+        (request.bidders, request.denied_bidders) = (bidders.allowed, bidders.denied);
         request.ready_timeout_seconds = flags.ready_timeout;
         request.terminal = flags.terminal.unwrap_or(flags.hold && !is_standalone);
         request.allow_renting = flags.allow_renting;

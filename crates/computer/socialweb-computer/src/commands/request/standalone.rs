@@ -16,6 +16,7 @@ use super::files;
 use super::link_settings::LinkSettings;
 use super::stdio::note;
 use super::webrtc::{SIGNALLING_TIMEOUT, TunnelOffer};
+use crate::account_names::Directory;
 use crate::arguments::request::BackendFlags;
 use crate::commands::sign_in::Sessions;
 use crate::paths::{Paths, private_directory};
@@ -309,6 +310,10 @@ impl Backend for Standalone {
     fn link_settings(&self, rental: &Rental) -> Result<LinkSettings> {
         let stored = self.find(rental)?.0.settings()?.context("the rental's settings are missing")?.network.links;
         Ok(if self.network.links == LinkSettings::default() { stored } else { self.network.links.clone() })
+    }
+
+    fn directory(&self) -> Directory<'_> {
+        self.network.resolver().map_or(Directory::None, Directory::Direct)
     }
 
     fn flags(&self) -> Vec<String> {

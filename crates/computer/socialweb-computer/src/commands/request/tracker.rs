@@ -2,6 +2,7 @@
 
 use super::backend::Backend;
 use super::stdio::note;
+use crate::account_names::Handles;
 use crate::remote::printable;
 use anyhow::{Result, anyhow};
 use market_protocol::requester::Step;
@@ -21,6 +22,8 @@ pub(super) struct Tracker<'a> {
     state: watch::Sender<State>,
     /// `None` if progress is not shown.
     progress: RefCell<Option<Progress>>,
+    /// The handle of the winning bidder.
+    handles: RefCell<Handles>,
 }
 
 struct State {
@@ -31,7 +34,12 @@ struct State {
 
 impl<'a> Tracker<'a> {
     pub(super) fn new(backend: &'a dyn Backend, rental: Rental, progress: Option<Progress>) -> Self {
-        Self { backend, state: watch::Sender::new(State { rental, outage: None }), progress: RefCell::new(progress) }
+        Self {
+            backend,
+            state: watch::Sender::new(State { rental, outage: None }),
+            progress: RefCell::new(progress),
+            handles: RefCell::default(),
+        }
     }
 
     /// Runs `work` while polling the backend. The other methods see changes only inside `work`.
@@ -86,7 +94,7 @@ impl<'a> Tracker<'a> {
 
     fn show_progress(&self, rental: &Rental) {
         if let Some(progress) = self.progress.borrow_mut().as_mut() {
-            progress.update(rental).iter().for_each(|line| note(&printable(line)));
+            progress.update(rental).iter().for_each(|line| note(&printable(&self.handles.borrow().annotate(line))));
         }
     }
 
@@ -100,6 +108,12 @@ impl<'a> Tracker<'a> {
             match self.backend.poll(&seen).await {
                 Ok(rental) => {
                     failing_since = None;
+                    let is_progress_shown = self.progress.borrow().is_some();
+                    if let Some(bidder) =
+                        rental.bidder.as_ref().filter(|_| is_progress_shown && rental.bidder != seen.bidder)
+                    {
+                        self.handles.replace(self.backend.directory().handles_in(bidder.as_str()).await);
+                    }
                     self.state.send_replace(State { rental, outage: None });
                 }
                 Err(error) => {

@@ -7,6 +7,7 @@ import { Outlet } from "../core/outlet";
 import type { Poller } from "../core/poller";
 import { currentRoute, setTitle, vmLink } from "../core/router";
 import { createTerminalView } from "../terminal/view";
+import { AccountName } from "../ui/account-name";
 import { Button } from "../ui/controls";
 import { Age, Card, Empty, Notice } from "../ui/display";
 import { Table } from "../ui/table";
@@ -104,7 +105,7 @@ function Overview({ vm }: { vm: Vm }) {
         <Table
           rows={[vm]}
           columns={{
-            Host: ({ bidder }) => (bidder ? <code>{bidder}</code> : "–"),
+            Host: ({ bidder }) => (bidder ? <AccountName did={bidder} /> : "–"),
             Created: ({ createdAt }) => <Age time={createdAt} />,
             Expires: ({ expiresAt }) => (expiresAt ? formatDate(expiresAt) : "Never"),
           }}

@@ -1,6 +1,7 @@
 // The form that selects where a cluster's nodes run, and which hosts (bidders) they may be rented from.
 
 import { type MarketPatch, PROVIDERS, updateMarketSettings } from "../api/market";
+import { toDids } from "../api/names";
 import { Action } from "../core/action";
 import { type View, h } from "../core/dom";
 import { Button, Field, Form, Select, VERBATIM, inputValue } from "../ui/controls";
@@ -22,7 +23,10 @@ export function createMarketSettings({ account, name, cluster }: TabContext): Vi
     for (const [field, text] of submitted) {
       if (field === "provider") patch.nodes.provider = text;
       else if (field === "policy") patch.market.policy = text.trim() === "" ? null : text;
-      else patch.market[field] = text.match(/[^\s,]+/g);
+      else {
+        const accounts = text.match(/[^\s,]+/g);
+        patch.market[field] = accounts && (await toDids(accounts));
+      }
     }
     await updateMarketSettings(name, patch);
     await account.refresh();

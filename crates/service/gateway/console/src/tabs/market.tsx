@@ -6,6 +6,7 @@ import { Action } from "../core/action";
 import { Fragment, type View, h } from "../core/dom";
 import { formatDuration, sentence, toWords } from "../core/format";
 import type { Status } from "../kubernetes/status";
+import { AccountName } from "../ui/account-name";
 import { Button } from "../ui/controls";
 import { Age, Badge, Card, ErrorNotice, Notice } from "../ui/display";
 import { Table } from "../ui/table";
@@ -77,7 +78,7 @@ function RentalCard({ rental }: { rental: Rental }) {
       <Table
         rows={bids}
         columns={{
-          Bidder: ({ bidder }) => <code>{bidder}</code>,
+          Bidder: ({ bidder }) => <AccountName did={bidder} />,
           Result: (bid) => [
             <Badge label={bid.result} tone={BID_TONES[bid.result] ?? "neutral"} />,
             bid.message && <p class="hint">{sentence(bid.message)}</p>,

@@ -69,7 +69,7 @@ fn two_accounts_with_a_cluster_named_ci_are_isolated_on_every_route() -> Result<
         json!({
             "name": cluster, "cluster": cluster, "source": cluster, "namespace": "default", "apiVersion": "batch/v1", "kind": "Job",
             "serial": other_serial, "userCode": other_login["userCode"], "spec": {"nodes": {"max": 1}},
-            "path": "database", "data": {"key": "value"}, "version": 1, "versions": [1],
+            "path": "database", "data": {"key": "value"}, "version": 1, "versions": [1], "accounts": [HANDLE],
             "manifest": {"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": cluster}},
         })
     };
