@@ -18,6 +18,7 @@ const PACKAGES: &[Package] = &[
     Package { name: "libprotobuf-dev", files: &["/usr/include/google/protobuf/descriptor.proto"] },
     Package { name: "etcd-server", files: &["/usr/bin/etcd"] },
     Package { name: "postgresql", files: &["/usr/bin/pg_ctlcluster"] },
+    Package { name: "pgbouncer", files: &["/usr/sbin/pgbouncer"] },
     Package { name: "make", files: &["/usr/bin/make"] },
     Package { name: "g++", files: &["/usr/bin/g++"] },
     Package { name: "python3-pip", files: &["/usr/bin/pip3", "/usr/local/bin/pip3"] },
@@ -79,13 +80,14 @@ const IDUNN_DEMO_PACKAGES: [&str; 3] = ["bubblewrap", "git", "nginx"];
 const DEBIAN_VM_PACKAGES: [&str; 3] = ["mmdebstrap", "cpio", "uidmap"];
 
 /// The packages that enable a service, with its systemd unit. The tests start their own servers.
-const SERVICES: [(&str, &str); 7] = [
+const SERVICES: [(&str, &str); 8] = [
     ("bind9", "named"),
     ("caddy", "caddy"),
     ("docker-registry", "docker-registry"),
     ("etcd-server", "etcd"),
     ("nginx", "nginx"),
     ("openssh-server", "ssh"),
+    ("pgbouncer", "pgbouncer"),
     ("postgresql", "postgresql"),
 ];
 

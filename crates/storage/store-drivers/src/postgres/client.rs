@@ -5,7 +5,7 @@ use crate::failover::{Connector, Failure};
 use crate::url::{Endpoint, StoreUrl};
 use crate::{Options, tls};
 use async_trait::async_trait;
-use deadpool_postgres::{Manager, Pool, PoolError};
+use deadpool_postgres::{ClientWrapper, Hook, HookError, Manager, Pool, PoolError};
 use runtime::error_chain;
 use std::future::poll_fn;
 use std::sync::Arc;
@@ -20,6 +20,8 @@ use tokio_postgres_rustls::MakeRustlsConnect;
 pub(super) struct PostgresConnector {
     /// Everything but the host and the port.
     config: Config,
+    /// Configures a new session. Poolers refuse or drop settings in the startup message.
+    set_statements: Arc<str>,
     tls: MakeRustlsConnect,
     schema: String,
     pool_connections: usize,
@@ -46,9 +48,9 @@ impl PostgresConnector {
     pub(super) fn new(url: &StoreUrl, options: &Options, committed: Arc<Notify>) -> Result<Self, Error> {
         let timeout_ms = options.request_timeout.as_millis();
         let settings = [
-            format!("search_path={}", url.namespace),
+            format!("search_path=\"{}\"", url.namespace),
             // After it gets the lock, `store_commit` must see the previous writer's rows.
-            r"default_transaction_isolation=read\ committed".to_owned(),
+            "default_transaction_isolation='read committed'".to_owned(),
             format!("statement_timeout={timeout_ms}"),
             format!("tcp_user_timeout={timeout_ms}"),
             // A plan that was cached while the table was small must still use the indexes when it is large.
@@ -63,7 +65,6 @@ impl PostgresConnector {
             .dbname(&url.database)
             .application_name(url.application_name.as_deref().unwrap_or("socialweb-computer"))
             .channel_binding(url.channel_binding)
-            .options(settings.map(|setting| format!("-c {setting}")).join(" "))
             .ssl_mode(if url.tls.is_some() { SslMode::Require } else { SslMode::Disable })
             // A standby would serve stale reads.
             .target_session_attrs(TargetSessionAttrs::ReadWrite)
@@ -73,7 +74,8 @@ impl PostgresConnector {
         }
         let tls = MakeRustlsConnect::new(url.tls.as_ref().map_or_else(tls::unused_config, tls::rustls_config)?);
         let pool_connections = options.pool_connections.max(1);
-        Ok(Self { config, tls, schema: url.namespace.clone(), pool_connections, committed })
+        let set_statements = settings.map(|setting| format!("SET {setting};")).concat().into();
+        Ok(Self { config, set_statements, tls, schema: url.namespace.clone(), pool_connections, committed })
     }
 }
 
@@ -93,10 +95,19 @@ impl Connector for PostgresConnector {
                 }
             }
         }));
-        listener.batch_execute(&format!("LISTEN \"{}\"", self.schema)).await.map_err(classify)?;
+        listener
+            .batch_execute(&format!("{} LISTEN \"{}\"", self.set_statements, self.schema))
+            .await
+            .map_err(classify)?;
         // Notifications were lost while there was no connection.
         self.committed.notify_waiters();
+        let set_statements = self.set_statements.clone();
+        let configure = Hook::async_fn(move |client: &mut ClientWrapper, _| {
+            let set_statements = set_statements.clone();
+            Box::pin(async move { client.batch_execute(&set_statements).await.map_err(HookError::Backend) })
+        });
         let pool = Pool::builder(Manager::new(config, self.tls.clone()))
+            .post_create(configure)
             .max_size(self.pool_connections)
             .build()
             .expect("a pool without timeouts needs no runtime");
@@ -112,7 +123,7 @@ impl Connection {
             failure => failure,
         };
         let client = self.pool.get().await.map_err(|error| match error {
-            PoolError::Backend(error) => before_sending(error),
+            PoolError::Backend(error) | PoolError::PostCreateHook(HookError::Backend(error)) => before_sending(error),
             error => Failure::NotApplied(error.to_string()),
         })?;
         let statement = client.prepare_cached(sql).await.map_err(before_sending)?;

@@ -34,3 +34,18 @@ async fn postgres_conforms() {
     let postgres = Postgres::start_with_tls().unwrap();
     run(|schema| postgres.url_for(&[postgres.address()], schema)).await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn postgres_works_through_pgbouncer_in_session_mode() {
+    let mut postgres = Postgres::start().unwrap();
+    let pooler = postgres.start_pooler().unwrap();
+    let url = postgres.url_for(&[pooler], "pooled");
+    let (writer, reader) = (fixture::open(&url).await, fixture::open(&url).await);
+    let first = fixture::put(&*writer, "a", "1").await;
+    let mut watch = reader.watch(&fixture::all_keys(), first).await.unwrap();
+    let second = fixture::put(&*writer, "b", "2").await;
+    assert_eq!(fixture::next_changes(&mut watch).await.0, second);
+    let schemas =
+        "select distinct table_schema from information_schema.tables where table_schema in ('pooled', 'public')";
+    assert_eq!(postgres.execute(schemas).unwrap().trim(), "pooled");
+}

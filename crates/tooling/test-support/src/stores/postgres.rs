@@ -19,6 +19,7 @@ const USER: &str = "tester";
 /// A running PostgreSQL server.
 #[derive(Debug)]
 pub struct Postgres {
+    pooler: Option<Process>,
     process: Option<Process>,
     address: SocketAddr,
     certificates: Option<Certificates>,
@@ -56,7 +57,7 @@ impl Postgres {
                 chown(file, Some(UNPRIVILEGED_ID), Some(UNPRIVILEGED_ID))?;
             }
         }
-        let mut postgres = Self { process: None, address, certificates, directory };
+        let mut postgres = Self { pooler: None, process: None, address, certificates, directory };
         let mut initdb = postgres.command("initdb")?;
         initdb.args([
             "-D",
@@ -102,6 +103,26 @@ impl Postgres {
     pub fn execute(&self, sql: &str) -> Result<String> {
         let url = format!("postgres://{USER}@{}/postgres?{}", self.address, self.tls_parameters());
         run(self.command("psql")?.env("PGPASSWORD", Self::PASSWORD).args(["-XAt", "-d", &url, "-c", sql]), "")
+    }
+
+    /// Starts PgBouncer in session mode with its default settings, in front of a server without TLS. Returns its address.
+    pub fn start_pooler(&mut self) -> Result<SocketAddr> {
+        let (path, address) = (self.directory.path(), free_address()?);
+        let config = format!(
+            "[databases]\n* = host={} port={}\n[pgbouncer]\nlisten_addr = {}\nlisten_port = {}\nunix_socket_dir =\n\
+             pool_mode = session\nauth_type = scram-sha-256\nauth_file = users\n",
+            self.address.ip(),
+            self.address.port(),
+            address.ip(),
+            address.port()
+        );
+        fs::write(path.join("pgbouncer.ini"), config)?;
+        fs::write(path.join("users"), format!("\"{USER}\" \"{}\"\n", Self::PASSWORD))?;
+        // An absolute path replaces the directory of PostgreSQL's programs.
+        let mut command = self.command("/usr/sbin/pgbouncer")?;
+        let process = Process::spawn(command.arg("pgbouncer.ini"), &path.join("pgbouncer.log"), Signal::KILL)?;
+        self.pooler.insert(process).wait_for_log("process up")?;
+        Ok(address)
     }
 
     /// Stops the server without a checkpoint, like a crash.
