@@ -54,7 +54,9 @@ fn a_missing_vouch_is_explained_in_each_direction() -> Result<()> {
     wait_for_rental(&market, |rental| {
         rental["outcome"].is_string() && !rental.to_string().contains(trusting.did.as_str())
     })?;
-    market.cli.output(&format!("cluster update {CLUSTER} --reset deny-bidder --bidder {}", trusting.did))?;
+    market.cli.output(&format!("cluster update {CLUSTER} --reset deny-bidder --bidder bidder2.test"))?;
+    let description = market.cli.output(&format!("cluster get {CLUSTER}"))?;
+    assert!(description.contains(&format!("--bidder {} (bidder2.test)", trusting.did)), "{description}");
     let rental = wait_for_rental(&market, |rental| rental["winner"].is_string())?;
     assert_eq!(rental["bids"], json!([{"bidder": trusting.did, "result": "Won", "cost": 0}]));
     wait_for_pod(&kubectl)?;
