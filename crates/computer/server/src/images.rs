@@ -23,6 +23,8 @@ pub struct ImageConfig {
     pub archives: Vec<PathBuf>,
     /// The hosts and domains that are reached without the proxy, whether `options` or the environment names it.
     pub no_proxy: Vec<String>,
+    /// The operator's credential for each registry or mirror, with which the host pulls public images.
+    pub credentials: Vec<(String, oci::RegistryAuth)>,
 }
 
 impl ImageConfig {
@@ -101,6 +103,12 @@ pub(super) fn create_service(
     let mut options = config.images.options.clone();
     options.registries.proxy = config.images.proxy();
     let service = ImageService::new(store, config.state_dir.join("clusters"), disk_attacher, options);
+    let credentials = config.images.credentials.iter().cloned();
+    let shared_pulls = credentials
+        .fold(images::SharedPulls::new(api::account::account_of), |shared, (host, credential)| {
+            shared.credential(host, credential)
+        });
+    let service = service.with_shared_pulls(shared_pulls);
     Arc::new(service.restricted_to(Arc::new(PodImageLister(client.clone()))))
 }
 

@@ -3,6 +3,7 @@
 //! The host pulls each image once, flattens its layers into an EROFS file system and attaches that file read-only to
 //! the nodes that need it. [`Store`] holds the files, and [`ImageService`] answers the nodes.
 
+mod allowance;
 mod grants;
 mod http;
 mod options;
@@ -12,6 +13,7 @@ mod rootfs;
 mod service;
 mod store;
 
+pub use allowance::{AccountOf, SharedPulls};
 pub use http::{InvalidProxy, parse_proxy};
 pub use oci::Error;
 pub use options::{CacheLimits, Options};

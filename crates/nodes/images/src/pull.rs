@@ -15,6 +15,7 @@ use runtime::{KeyedMutex, KeyedSemaphore};
 use tokio::sync::Semaphore;
 
 use crate::Options;
+use crate::allowance::{SharedPulls, Usage};
 use crate::http::GuardedHttp;
 use crate::rootfs::Builder;
 use crate::store::cache::{Cache, WRITE_CONTEXT};
@@ -22,6 +23,8 @@ use crate::store::{cache_key, files};
 
 pub(crate) struct Puller {
     pub(crate) options: Options,
+    pub(crate) shared: SharedPulls,
+    usage: Usage,
     cache: Cache,
     /// Allows one writer per image, per file system and per layer. The locks are acquired in that order.
     write_locks: KeyedMutex<String>,
@@ -33,6 +36,8 @@ pub(crate) struct Puller {
 impl Puller {
     pub(crate) fn new(cache: Cache, options: Options) -> Self {
         Self {
+            shared: SharedPulls::new(|_| None),
+            usage: Usage::default(),
             cache,
             write_locks: KeyedMutex::default(),
             cluster_pull_permits: KeyedSemaphore::new(options.pulls_per_cluster),
@@ -61,6 +66,23 @@ impl Puller {
             self.with_cache(move |cache| cache.insert(tag, cached.image.clone(), Vec::new())).await?;
             return Ok(repo_digest);
         }
+        if remote.is_anonymous() {
+            // The operator's credential is used only for a public image, so it never gives a tenant a private one.
+            if let Some(credential) = self.shared.credentials.get(remote.host()) {
+                remote = match remote.log_in(credential).await {
+                    Err(Error::Denied { .. }) => {
+                        tracing::warn!(registry = name.registry, "the registry refuses the --registry-login");
+                        let anonymous = client.resolve(name, credentials).await?;
+                        if anonymous.repo_digest() != repo_digest {
+                            return Err(Error::Malformed(format!("{name} has changed during the pull")));
+                        }
+                        anonymous
+                    }
+                    logged_in => logged_in?,
+                };
+            }
+            self.count_shared_pull(cluster, &remote)?;
+        }
         let Contents { id, document, layers } = remote.contents().await?;
         let layer_key = |layer: &Layer| cache_key([&name.registry, layer.digest.as_str(), &layer.size.to_string()]);
         let layers: Vec<_> = layers.into_iter().map(|layer| (layer_key(&layer), layer)).collect();
@@ -72,6 +94,16 @@ impl Puller {
         self.with_cache(move |cache| cache.insert(tag, image, layers.into_iter().map(|(key, _)| key).collect()))
             .await?;
         Ok(repo_digest)
+    }
+
+    /// Counts the download of a public image toward its account's share of the registry's allowance.
+    fn count_shared_pull(&self, cluster: &str, remote: &Remote<'_>) -> Result<(), Error> {
+        if let (Some(account), Some(allowance)) = ((self.shared.account_of)(cluster), remote.allowance())
+            && !self.usage.try_count(account, remote.host(), allowance)
+        {
+            return Err(Error::ShareUsed { host: remote.host().to_owned() });
+        }
+        Ok(())
     }
 
     /// Returns the file system for these layers, pinned against eviction. Builds it if it is not cached.

@@ -21,6 +21,7 @@ use runtime::error_chain;
 use tokio::sync::{Notify, watch};
 use tokio::time::timeout;
 
+use crate::allowance::SharedPulls;
 use crate::grants::Grants;
 use crate::pod_images::{self, PodImages};
 use crate::pull::Puller;
@@ -79,6 +80,14 @@ impl ImageService {
     pub fn new(store: Store, clusters_dir: PathBuf, disks: Arc<dyn DiskAttacher>, options: Options) -> Self {
         let puller = Arc::new(Puller::new(store.cache.clone(), options));
         Self { store, clusters_dir, disks, puller, jobs: Arc::default(), pod_images: None }
+    }
+
+    /// Sets how pulls without a tenant's credential are made and limited.
+    #[must_use]
+    pub fn with_shared_pulls(self, shared: SharedPulls) -> Self {
+        let mut puller = Puller::new(self.store.cache.clone(), self.puller.options.clone());
+        puller.shared = shared;
+        Self { puller: Arc::new(puller), ..self }
     }
 
     /// Refuses to pull or attach an image that no Pod on the calling node uses. Without this, a node can attach every

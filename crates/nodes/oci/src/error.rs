@@ -11,6 +11,15 @@ use crate::digest::{Digest, InvalidDigest};
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
+    /// The account has used its share of the pulls that a registry allows to the host.
+    #[error(
+        "this account has used its share of the server's pulls from {host}; add an image pull secret for that registry, \
+         or try again later"
+    )]
+    ShareUsed {
+        /// The registry or mirror.
+        host: String,
+    },
     /// The image reference is invalid.
     #[error("invalid reference format: {0:?}")]
     Reference(String),

@@ -6,6 +6,8 @@ mod session;
 mod transport;
 mod url;
 
+use std::time::Duration;
+
 use http::Method;
 
 use crate::model::{ManifestOrIndex, select_platform_manifest};
@@ -36,6 +38,26 @@ pub struct Remote<'a> {
     session: Session<'a>,
     /// The manifest or index, if resolving the name required fetching it.
     manifest: Option<Vec<u8>>,
+    allowance: Option<Allowance>,
+}
+
+/// The pulls that a registry still allows to its caller.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Allowance {
+    /// The number of pulls.
+    pub remaining: u32,
+    /// The time for which a pull counts.
+    pub window: Duration,
+}
+
+impl Allowance {
+    /// Parses Docker Hub's `ratelimit-remaining` header, such as `76;w=21600`.
+    fn parse(text: &str) -> Option<Self> {
+        let (remaining, seconds) = text.split_once(";w=")?;
+        let window = Duration::from_secs(seconds.trim().parse::<u32>().ok()?.into());
+        Some(Self { remaining: remaining.trim().parse().ok()?, window })
+    }
 }
 
 /// The parts of an image for this platform.
@@ -89,8 +111,10 @@ impl<'a> Remote<'a> {
     async fn resolve(mut session: Session<'a>) -> Result<Self, Error> {
         let name = session.name;
         let path = format!("manifests/{}", name.selector());
+        let mut allowance = None;
         let header_digest = match session.request(Method::HEAD, &path, 0).await {
             Ok(response) => {
+                allowance = header_text(&response, "ratelimit-remaining").and_then(Allowance::parse);
                 header_text(&response, "docker-content-digest").and_then(|text| text.to_owned().try_into().ok())
             }
             Err(Error::Status { status: 400 | 405 | 501, .. }) => None,
@@ -99,14 +123,39 @@ impl<'a> Remote<'a> {
         if let Some(digest) =
             header_digest.filter(|digest| name.digest.as_ref().is_none_or(|expected| expected == digest))
         {
-            return Ok(Self { digest, session, manifest: None });
+            return Ok(Self { digest, session, manifest: None, allowance });
         }
         let manifest = session.fetch_document(&path).await?;
         let digest = Digest::of(&manifest);
         if let Some(expected) = &name.digest {
             expected.check(digest.clone())?;
         }
-        Ok(Self { digest, session, manifest: Some(manifest) })
+        Ok(Self { digest, session, manifest: Some(manifest), allowance })
+    }
+
+    /// Resolves the same name on the same registry or mirror again, with `credential`.
+    ///
+    /// # Errors
+    /// If the registry refuses the credential, or the name has meanwhile changed its digest.
+    pub async fn log_in(self, credential: &'a RegistryAuth) -> Result<Self, Error> {
+        let remote = Self::resolve(self.session.with_credential(credential)).await?;
+        self.digest.check(remote.digest.clone())?;
+        Ok(remote)
+    }
+
+    /// Whether the registry or mirror granted access without a credential.
+    pub fn is_anonymous(&self) -> bool {
+        self.session.is_anonymous()
+    }
+
+    /// The registry or mirror that serves the image, as `HOST[:PORT]`.
+    pub fn host(&self) -> &str {
+        &self.session.host
+    }
+
+    /// The pulls that the registry still allows, if it reports a limit.
+    pub fn allowance(&self) -> Option<Allowance> {
+        self.allowance
     }
 
     /// `name@digest` of the image.

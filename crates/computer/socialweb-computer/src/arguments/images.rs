@@ -75,6 +75,9 @@ pub(crate) struct ImageFlags {
     /// Mirror to try before a registry, such as docker.io=mirror.example:5000
     #[arg(long, value_name = "REGISTRY=HOST[:PORT]", value_parser = parse_mirror)]
     pub(crate) registry_mirror: Vec<(String, String)>,
+    /// File with USER:PASSWORD, with which the host pulls public images from a registry or mirror
+    #[arg(long, value_name = "HOST[:PORT]=FILE", value_parser = parse_login)]
+    pub(crate) registry_login: Vec<(String, oci::RegistryAuth)>,
     /// HTTP proxy for HTTPS registries [default: $HTTPS_PROXY, for pulls by the host]
     #[arg(long, value_name = "URL", value_parser = images::parse_proxy)]
     pub(crate) registry_proxy: Option<Proxy>,
@@ -91,6 +94,20 @@ fn parse_host(text: &str) -> Result<String, String> {
 fn parse_mirror(text: &str) -> Result<(String, String), String> {
     let (registry, mirror) = text.split_once('=').ok_or("expected REGISTRY=HOST[:PORT]")?;
     Ok((parse_host(registry)?, parse_host(mirror)?))
+}
+
+fn parse_login(text: &str) -> Result<(String, oci::RegistryAuth), String> {
+    let (registry, file) = text.split_once('=').ok_or("expected HOST[:PORT]=FILE")?;
+    let content = std::fs::read_to_string(file).map_err(|error| format!("cannot read {file}: {error}"))?;
+    let line = content.trim_start_matches('\u{feff}').trim();
+    let login = line
+        .split_once(':')
+        .filter(|(user, password)| !user.is_empty() && !password.is_empty() && !line.contains('\n'));
+    let (username, password) = login.ok_or_else(|| format!("{file} must contain one line, USER:PASSWORD"))?;
+    Ok((
+        parse_host(registry)?,
+        oci::RegistryAuth::Basic { username: username.to_owned(), password: password.to_owned() },
+    ))
 }
 
 /// Parses `HOST=FILE` into the host and the file's PEM certificates. The result is sent to nodes, so any private key in

@@ -147,7 +147,7 @@ fn images(flags: ImageFlags, insecure_registries: Vec<String>, archives: Vec<Pat
         options.registries.mirrors.entry(registry).or_default().push(mirror);
     }
     let cache = images::CacheLimits { max_bytes: bytes(flags.image_cache_mib), ..Default::default() };
-    ImageConfig { options, cache, archives, no_proxy: flags.registry_no_proxy }
+    ImageConfig { options, cache, archives, no_proxy: flags.registry_no_proxy, credentials: flags.registry_login }
 }
 
 fn clusters(flags: &ServeOptions) -> clusters::Options {

@@ -79,6 +79,10 @@ impl TestHost {
         Self { service: self.service.restricted_to(Arc::new(images)), ..self }
     }
 
+    pub(crate) fn with_shared_pulls(self, shared: images::SharedPulls) -> Self {
+        Self { service: self.service.with_shared_pulls(shared), ..self }
+    }
+
     fn open(directory: tempfile::TempDir, options: Options, limits: CacheLimits) -> Self {
         let store = Store::open(&directory.path().join("images"), limits).unwrap();
         store.clean().unwrap();

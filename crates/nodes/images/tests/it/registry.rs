@@ -31,6 +31,8 @@ struct State {
     content: HashMap<String, Vec<u8>>,
     faults: Vec<(String, Fault)>,
     requests: Vec<String>,
+    /// The manifests that callers without `TOKEN` may still download.
+    anonymous_pulls: Option<u32>,
 }
 
 #[derive(Clone)]
@@ -70,6 +72,10 @@ impl Registry {
         format!("{}/{repository}:1", self.address)
     }
 
+    pub(crate) fn manifest(&self, repository: &str) -> Vec<u8> {
+        self.state.lock().content[&format!("/v2/{repository}/manifests/1")].clone()
+    }
+
     pub(crate) fn put(&self, repository: &str, path: &str, content: &[u8]) {
         self.state.lock().content.insert(format!("/v2/{repository}/{path}"), content.to_vec());
     }
@@ -77,6 +83,11 @@ impl Registry {
     /// Applies a fault once, to the next request that contains `substring`.
     pub(crate) fn inject_fault(&self, substring: &str, fault: Fault) {
         self.state.lock().faults.push((substring.to_owned(), fault));
+    }
+
+    /// Limits anonymous downloads of manifests, and reports the limit, as Docker Hub does.
+    pub(crate) fn limit_anonymous_pulls(&self, count: u32) {
+        self.state.lock().anonymous_pulls = Some(count);
     }
 
     /// Counts the requests that contain all of these substrings.
@@ -107,6 +118,19 @@ impl Registry {
             .next()
             .map(|(_, fault)| fault);
         let path = request.split(' ').nth(1)?;
+        let mut limit_header = String::new();
+        if let Some(remaining) = &mut state.anonymous_pulls
+            && path.contains("/manifests/")
+            && !request.contains(TOKEN)
+        {
+            if request.starts_with("GET") {
+                let Some(left) = remaining.checked_sub(1) else {
+                    return Some(b"HTTP/1.1 429 Too Many Requests\r\ncontent-length: 0\r\n\r\n".to_vec());
+                };
+                *remaining = left;
+            }
+            limit_header = format!("ratelimit-remaining: {remaining};w=21600\r\n");
+        }
         let offset = request
             .lines()
             .find_map(|line| line.strip_prefix("range: bytes=")?.strip_suffix('-')?.parse::<usize>().ok());
@@ -120,7 +144,8 @@ impl Registry {
                 (format!("200 OK\r\ndocker-content-digest: {}", Digest::of(content)), content.clone())
             }
         };
-        let head = format!("HTTP/1.1 {status}\r\nconnection: close\r\ncontent-length: {}\r\n\r\n", body.len());
+        let head =
+            format!("HTTP/1.1 {status}\r\n{limit_header}connection: close\r\ncontent-length: {}\r\n\r\n", body.len());
         match fault {
             _ if request.starts_with("HEAD") => body.clear(),
             Some(Fault::Truncate(length)) => body.truncate(length),

@@ -19,6 +19,7 @@ const MAX_REDIRECTS: usize = 5;
 pub(super) struct Session<'a> {
     pub(super) client: Client<'a>,
     pub(super) name: &'a Reference,
+    pub(super) host: String,
     base_url: Url,
     credential: Option<&'a RegistryAuth>,
     authorization: Option<HeaderValue>,
@@ -33,7 +34,15 @@ impl<'a> Session<'a> {
     ) -> Result<Self, Error> {
         let insecure = client.options.insecure_registries.iter().any(|insecure| insecure == host);
         let base_url = Url::new(if insecure { "http" } else { "https" }, api_host(host))?;
-        Ok(Self { client, name, base_url, credential, authorization: None })
+        Ok(Self { client, name, host: host.to_owned(), base_url, credential, authorization: None })
+    }
+
+    pub(super) fn with_credential(self, credential: &'a RegistryAuth) -> Self {
+        Self { credential: Some(credential), authorization: None, ..self }
+    }
+
+    pub(super) fn is_anonymous(&self) -> bool {
+        self.credential.is_none()
     }
 
     /// Requests a path of the repository from byte `offset` on, and logs in if the registry demands it.

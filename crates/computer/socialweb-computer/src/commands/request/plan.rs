@@ -3,8 +3,8 @@
 use super::files;
 use super::lease::Terms;
 use super::webrtc::SSH_PORT;
-use crate::arguments::request::{Transport, TunnelFlag, VmFlags};
 use crate::account_names::Directory;
+use crate::arguments::request::{Transport, TunnelFlag, VmFlags};
 use crate::output::Format;
 use anyhow::{Context, Result, ensure};
 use atproto::{AtIdentifier, Did};
