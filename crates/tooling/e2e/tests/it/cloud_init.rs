@@ -2,7 +2,7 @@
 //! the agent. This takes several minutes, so only `cargo xtask e2e cloud-init` runs it.
 
 mod foreign_bidder;
-mod image;
+pub(crate) mod image;
 mod small_kernel;
 
 use crate::market_guest::PROBE_API_SERVER;

@@ -48,6 +48,7 @@ mod kubelet;
 mod lifecycle;
 mod market_guest;
 mod market_hosts;
+mod market_peer;
 mod market_protocol;
 mod metrics;
 mod network;

@@ -4,6 +4,7 @@
 //! system. The requester has neither a callback nor an event stream, and its regular polls are an hour apart.
 
 mod foreign_secrets;
+mod market_peer;
 
 use super::super::FakeProvider;
 use super::{FakeVms, GuestRoot, Running};

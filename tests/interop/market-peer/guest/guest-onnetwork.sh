@@ -1,0 +1,12 @@
+#!/bin/sh
+# The bidder's reporter. It publishes any text in /run/guest-fqdn, and gives up silently after 90 seconds.
+set -eu
+deadline=$(($(date +%s) + 90))
+until [ -s /run/guest-fqdn ]; do
+    [ "$(date +%s)" -lt "$deadline" ] || exit 0
+    sleep 0.2
+done
+jq --arg address "$(cat /run/guest-fqdn)" --arg type "${record_type:?}" \
+    '{acceptUri: .accept.uri, acceptCid: .accept.cid, record: {"$type": $type, $address}}' "${accept_path:?}" |
+    curl --fail --silent --show-error --output /dev/null --data @- \
+        --oauth2-bearer "$(/usr/local/bin/guest-login.sh token "${audience:?}")" "${bidder:?}/v1/events"

@@ -1,0 +1,77 @@
+// A party of the compute market that follows the formats and behaviour of the protocol's other implementation,
+// publicdomainrelay/socialweb-computer-kcp. It shares no code with this project's bidder or requester.
+//
+// A test drives it with lines of the form `[ID, COMMAND, ARGUMENT]`. The reply is a line `reply ID: JSON`.
+
+import { createInterface } from "node:readline";
+import { readInput } from "../input.ts";
+import { Account, type Login } from "./account.ts";
+import { Bidder } from "./bidder.ts";
+import { type Order, Requester } from "./requester.ts";
+import { type Image, Sandbox } from "./sandbox.ts";
+import { faults, until } from "./support.ts";
+
+interface Input extends Login {
+  role: "bidder" | "requester";
+  /** The parent directory of sandboxes. */
+  directory: string;
+  /** The address at which VMs reach this host's loopback interface. */
+  hostAddress: string;
+}
+
+type Commands = Record<string, (argument: never) => unknown>;
+
+const input = readInput<Input>();
+
+async function requesterCommands(): Promise<Commands> {
+  const requester = new Requester(await Account.open(input, "market_requester"));
+  requester.hostAddress = input.hostAddress;
+  return {
+    listen: () => requester.listen(),
+    setClusterTicket: (ticket: string) => (requester.cluster.ticket = ticket),
+    rent: (order: Order) => requester.rent(order),
+    // The VM belongs to the other party, whose own provider is a fake.
+    boot: ({ userData, ...image }: Image & { userData: string }) => new Sandbox(input.directory, userData, image).root,
+    waitUntilHeld: (name: string) => requester.waitUntilHeld(name),
+    release: (name: string) => requester.release(name),
+    waitUntilTerminated: (name: string) => requester.waitUntilTerminated(name),
+  };
+}
+
+async function bidderCommands(): Promise<Commands> {
+  const bidder = new Bidder(await Account.open(input, "bidder_attestation"));
+  bidder.controlPlane.hostAddress = input.hostAddress;
+  return {
+    listen: () => bidder.listen(),
+    offer: (ticket: string) => bidder.offer(ticket),
+    delayEvents: (milliseconds: number) => (bidder.eventDelayMs = milliseconds),
+    withholdReceipt: (role: string) => void bidder.withheldReceipts.add(role),
+    waitForAccept: (role: string) => until(`the accept of ${role}`, () => bidder.accepted.has(role) || undefined),
+    issueReceipt: (role: string) => bidder.withheldReceipts.delete(role),
+    boot: async ({ role, ticket }: { role: string; ticket: string }) =>
+      (await bidder.machine(role)).boot(input.directory, ticket),
+    firstUserData: async () => (await bidder.machine()).userData(),
+    expire: (hours: number) => bidder.expire(hours),
+    waitUntilTerminated: async (role: string) => {
+      const machine = await bidder.machine(role);
+      return until(`the end of ${role}`, () => machine.endReason);
+    },
+  };
+}
+
+/** Rejects at the first fault, which a command could otherwise wait on until its timeout. */
+const firstFault = new Promise((_, reject) => {
+  setInterval(() => faults.length > 0 && reject(new Error(faults[0])), 50);
+});
+firstFault.catch(() => {});
+
+const commands: Commands = await (input.role === "bidder" ? bidderCommands() : requesterCommands());
+commands.faults = () => faults;
+// A command may still be waiting when the test is killed.
+process.stdin.on("end", () => process.exit());
+for await (const line of createInterface(process.stdin)) {
+  const [id, name, argument] = JSON.parse(line) as [number, string, never];
+  const run = async () => ({ output: await Promise.race([commands[name](argument), firstFault]) });
+  const reply = await run().catch((error: unknown) => ({ error: String(error) }));
+  console.log(`reply ${id}: ${JSON.stringify(reply)}`);
+}
