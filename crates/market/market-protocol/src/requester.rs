@@ -3,6 +3,7 @@
 mod auction;
 mod context;
 mod guest_events;
+mod invitations;
 mod lifecycle;
 mod state;
 mod withdrawal;
@@ -46,6 +47,7 @@ impl Contract {
             message: String::new(),
             outbox: Outbox::default(),
             owned_records: Vec::new(),
+            invitations: invitations::Invitations::default(),
             guest: guest_events::GuestChannel::default(),
             requested_expiry: Some(requested_expiry),
             withdrawals: Vec::new(),
@@ -98,7 +100,7 @@ impl Contract {
         self.poll_bids(context);
         self.poll_guest(context);
         self.poll_winner(context);
-        let elapsed = now.duration_since(self.history.last().map_or(now, |transition| transition.time));
+        let elapsed = self.time_in_step(now);
         let network_timeout = self.network_timeout(options);
         let expires_at = self.expires_at().unwrap_or(Timestamp::MAX);
         match (self.step(), self.outbox.pending_write()) {
@@ -155,12 +157,10 @@ impl Contract {
         }
         let Some(Action::Call(call)) = self.outbox.complete(id, result, context.now) else { return };
         match (call.message.kind, result) {
-            (MessageKind::Rfp, Err(error)) => {
-                self.declined.insert(call.peer, error.clone());
-            }
+            (MessageKind::Rfp, _) => self.complete_invitation(context, call, result),
             (MessageKind::Accept, Err(error)) if !error.is_retryable() => self.replace_winner(context, error.clone()),
             // Success only means that the bidder queued the message. Repeating the call reveals a later rejection.
-            (MessageKind::Rfp | MessageKind::Accept, _) => {
+            (MessageKind::Accept, _) => {
                 self.outbox.push_at(Action::Call(call), context.now + context.options.poll_interval);
             }
             // The bidder may read the event later, so its records remain until the bidder reports the termination.

@@ -7,14 +7,15 @@ use crate::expiry::{self, Expiring};
 use crate::guest_features::{self, BidConfig};
 use crate::outbox::Action;
 use crate::policy::{Perspective, Request, Terms};
-use crate::records::{Accept, Bid, FreeBid, Grant, Heartbeat, Offering, PaidBid, Resources, Rfp, Vm};
-use crate::{Error, Message, MessageKind, Record, RecordType, RecordUri, Result, StrongRef, rkey};
+use crate::records::{Accept, Bid, FreeBid, Grant, Heartbeat, Offering, PaidBid, Policy, Resources, Rfp, Vm};
+use crate::{Error, ErrorKind, Message, MessageKind, Record, RecordType, RecordUri, Result, StrongRef, rkey};
 use atproto::Did;
 use jiff::SignedDuration;
-use std::collections::BTreeMap;
+use serde_json::json;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The limit on invitations, allowed bids and listed denials. Each has its own, so denials cannot displace bids.
-const MAX_BIDDERS: usize = 32;
+pub(super) const MAX_BIDDERS: usize = 32;
 const MAX_REASONS_IN_MESSAGE: usize = 4;
 /// The time that is left for bidders that were not invited, and have seen the RFP in an event stream.
 const MIN_BID_WINDOW: SignedDuration = SignedDuration::from_secs(3);
@@ -40,10 +41,12 @@ impl Contract {
 
         let is_restricted = !self.spec.bidder_dids.is_empty();
         let bidders = if is_restricted { &self.spec.bidder_dids } else { context.discovered_bidders };
-        self.invited = bidders
+        let mut seen = BTreeSet::new();
+        let candidates = bidders
             .iter()
-            .filter(|bidder| self.is_eligible(bidder) && (is_restricted || is_available(context, bidder, resources)))
-            .take(MAX_BIDDERS)
+            .chain(&self.invitations.standby)
+            .filter(|bidder| seen.insert(*bidder) && self.is_eligible(bidder))
+            .filter(|bidder| is_restricted || is_available(context, bidder, resources))
             .cloned()
             .collect();
         self.rfp = Some(rfp.reference());
@@ -53,9 +56,7 @@ impl Contract {
         for record in [vm, policy, rfp] {
             self.create_record(record);
         }
-        for bidder in &self.invited {
-            self.outbox.push_call(bidder, None, message.clone());
-        }
+        self.invite(candidates, &message);
         self.enter(Step::Requested, now);
         Ok(())
     }
@@ -76,10 +77,15 @@ impl Contract {
             return;
         }
         let Some(rfp) = self.rfp.clone() else { return };
-        for bidder in self.invited.clone() {
-            if let Ok(Some(record)) = context.facts.record(&RecordUri::new::<Bid>(&bidder, rkey::bid(&bidder, &rfp))) {
+        let is_last_poll = self.time_in_step(context.now) >= context.options.bid_window;
+        for bidder in self.take_due_polls(context) {
+            match context.facts.record(&RecordUri::new::<Bid>(&bidder, rkey::bid(&bidder, &rfp))) {
                 // Errors are listed in `denied`.
-                let _ = self.receive_bid(context, &record);
+                Ok(Some(record)) => drop(self.receive_bid(context, &record)),
+                Err(error) if is_last_poll => {
+                    self.declined.entry(bidder).or_insert(error.kind.error(format!("its PDS failed: {error}")));
+                }
+                _ => {}
             }
         }
     }
@@ -90,7 +96,8 @@ impl Contract {
         if self.outcome.is_some() || known.any(|bid| bid.bidder() == bidder) {
             return Ok(());
         }
-        ensure!(self.is_eligible(bidder), Forbidden, "{bidder} is excluded from this RFP");
+        let is_avoided = self.spec.avoided_bidder_dids.contains(bidder) && !self.invited.contains(bidder);
+        ensure!(self.is_eligible(bidder) && !is_avoided, Forbidden, "{bidder} is excluded from this RFP");
         ensure!(self.bids.len() < MAX_BIDDERS, RfpClosed, "the RFP already has {MAX_BIDDERS} bids");
         ensure!(record.parse::<Bid>()?.rfp == *self.current_rfp()?, InvalidRequest, "the bid is for another RFP");
         if let Some(error) = self.denied.get(bidder).filter(|error| !error.is_retryable()) {
@@ -113,7 +120,7 @@ impl Contract {
         let bidder = &record.uri.repo;
         let Bid { payload, config, submit_accept, .. } = verify(facts, record)?;
         let cost = if payload.uri.is::<PaidBid>() {
-            read_payload::<PaidBid>(facts, bidder, &payload)?.cost
+            check_price(&self.spec.policy, &read_payload(facts, bidder, &payload)?)?
         } else {
             read_payload::<FreeBid>(facts, bidder, &payload).map(|_| 0)?
         };
@@ -169,9 +176,10 @@ impl Contract {
                 Err(error) => self.deny(bid.bidder(), &error),
             }
         }
-        let has_refused = |bidder| self.declined.contains_key(bidder) || self.denied.contains_key(bidder);
-        let is_refused = !self.invited.is_empty() && self.invited.iter().all(has_refused);
-        if has_timed_out || (self.spec.end_when_refused && is_refused && elapsed >= MIN_BID_WINDOW) {
+        if self.is_refused_by_all() || elapsed >= context.options.bid_window / 2 {
+            self.invite_standby();
+        }
+        if has_timed_out || (self.spec.end_when_refused && self.is_refused_by_all() && elapsed >= MIN_BID_WINDOW) {
             self.end_without_winner(context);
         }
     }
@@ -212,6 +220,12 @@ impl Contract {
 
     /// Withdraws the accept and continues with the remaining bids or a new RFP.
     pub(super) fn replace_winner(&mut self, context: &Context<'_>, cause: Error) {
+        let mut call_errors = self.outbox.entries().iter().filter_map(|entry| entry.last_error.as_ref());
+        if let Some(error) = call_errors.find(|error| error.is_unsent()) {
+            // The winner is not at fault, and the next one could not be called either.
+            let message = format!("the accept was {error}");
+            return self.end(context, Outcome::WriteFailed, message);
+        }
         let Some(winner) = self.winner.take() else { return };
         self.watch_replaced_winner(&winner, &cause, context.now);
         self.replaced.insert(winner.bid.bidder().clone(), cause);
@@ -227,14 +241,20 @@ impl Contract {
 
     fn end_without_winner(&mut self, context: &Context<'_>) {
         for entry in self.outbox.entries() {
-            if let (Action::Call(call), Some(error)) = (&entry.action, &entry.last_error) {
+            if let (Action::Call(call), Some(error)) = (&entry.action, &entry.last_error)
+                && !(error.is_unsent() && self.invitations.acknowledged.contains(&call.peer))
+            {
                 self.declined.insert(call.peer.clone(), error.clone());
             }
         }
+        let unsent_error = |bidder| self.declined.get(bidder).filter(|error| error.is_unsent());
+        let unsent_errors: Option<Vec<_>> = self.invited.iter().map(unsent_error).collect();
         let (outcome, message) = if !self.replaced.is_empty() {
             (Outcome::NoReceipt, explain("no winner issued a receipt", &self.replaced))
         } else if !self.denied.is_empty() {
             (Outcome::BidsDenied, explain("every bid was denied", &self.denied))
+        } else if let Some(error) = unsent_errors.unwrap_or_default().first() {
+            (Outcome::WriteFailed, format!("the invitations were {error}"))
         } else if self.invited.is_empty() {
             (Outcome::NoBids, "no online bidder offers a VM of this size".into())
         } else {
@@ -242,6 +262,21 @@ impl Contract {
         };
         self.end(context, outcome, message);
     }
+}
+
+/// Returns the cost of a bid. The requester never pays, so a price is allowed only if the policy names its record type.
+fn check_price(policy: &Policy, price: &PaidBid) -> Result<u64> {
+    let policy_text = json!(policy).to_string();
+    if price.cost == 0 || (policy_text.contains("allowedPayloadNsids") && policy_text.contains(PaidBid::NSID)) {
+        return Ok(price.cost);
+    }
+    Err(ErrorKind::Forbidden.error(format!(
+        "the bid has a price ({} {:.16}), and this requester does not pay; to allow such bids, list {} in the policy's \
+         allowedPayloadNsids",
+        price.cost,
+        price.currency,
+        PaidBid::NSID
+    )))
 }
 
 fn explain(summary: &str, reasons: &BTreeMap<Did, Error>) -> String {

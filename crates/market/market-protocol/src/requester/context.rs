@@ -68,6 +68,9 @@ pub struct Spec {
     pub bidder_dids: Vec<Did>,
     /// Bidders that cannot win.
     pub deny_bidder_dids: Vec<Did>,
+    /// Bidders that are invited only if there is no other, if all others refuse, or after half of the bid window.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub avoided_bidder_dids: Vec<Did>,
     /// The audiences for which the guest may obtain workload tokens from the bidder.
     pub token_audiences: Vec<String>,
     /// Whether the guest must report an address and host keys. A guest that only dials out needs neither.
@@ -106,6 +109,7 @@ impl Spec {
             policy: Policy::default_for(Perspective::Requester),
             bidder_dids: Vec::new(),
             deny_bidder_dids: Vec::new(),
+            avoided_bidder_dids: Vec::new(),
             token_audiences: Vec::new(),
             wait_for_network: true,
             wait_for_secrets: false,

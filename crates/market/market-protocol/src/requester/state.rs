@@ -2,6 +2,7 @@
 
 use super::Spec;
 use super::guest_events::GuestChannel;
+use super::invitations::Invitations;
 use super::withdrawal::Withdrawal;
 use crate::outbox::Outbox;
 use crate::records::{HostKey, OnNetwork, Terminated, WorkloadIdentity};
@@ -41,6 +42,9 @@ pub struct Contract {
     pub outbox: Outbox,
     /// The records to delete when the contract ends, in order of creation.
     pub(super) owned_records: Vec<RecordUri>,
+    /// The progress of the invitations to the current RFP.
+    #[serde(default, skip_serializing_if = "Invitations::is_unused")]
+    pub(super) invitations: Invitations,
     /// The events to and from the guest.
     #[serde(default, skip_serializing_if = "GuestChannel::is_unused")]
     pub(super) guest: GuestChannel,

@@ -3,6 +3,7 @@
 //! Each `Fixture` constructor stops at one step. `advance(n)` moves the clock by n seconds and runs both parties.
 //! `network` holds the records that they publish, and `offline` simulates an outage of a PDS.
 
+mod auctions;
 pub(crate) mod fixture;
 mod guest_events;
 mod guest_features;
@@ -86,6 +87,7 @@ fn stale_and_small_bidders_are_not_invited() {
 fn cheapest_paid_bid_wins_and_the_next_replaces_it() {
     let mut fixture = Fixture::requested();
     fixture.contract.spec.token_audiences.clear();
+    fixture.contract.spec.policy = auctions::priced_policy();
     for (name, cost) in [("high", 9), ("low", 1), ("middle", 5)] {
         let network = &mut fixture.env.network;
         let bidder = network.add_account(name);
