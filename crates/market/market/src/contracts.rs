@@ -2,7 +2,7 @@
 //!
 //! Keys and sessions are loaded on demand, so an account without contracts uses no memory, task or socket.
 
-use crate::network::Reads;
+use crate::network::{Reads, Search};
 use crate::{
     Driver, ErrorKind, Inputs, Kind, Object, Repository, Result, Role, name_hash, scopes, secrets, unavailable,
 };
@@ -11,7 +11,7 @@ use atproto::{Did, Url, oauth};
 use jiff::Timestamp;
 use market_protocol::outbox::{Action, Outbox};
 use market_protocol::records::KeyBinding;
-use market_protocol::requester::{Context, Contract, Options, Spec};
+use market_protocol::requester::{Context, Contract, Options, Spec, Step};
 use market_protocol::{Facts, Message, MessageKind, Signer, StrongRef, rkey};
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -89,8 +89,10 @@ impl Contracts {
             return Ok(());
         }
         let mut reads = Reads::new(self.network());
-        let (signer, bidders) =
-            tokio::try_join!(Box::pin(self.check_account(account)), Box::pin(self.discover(&spec, &mut reads)))?;
+        let (signer, bidders) = tokio::try_join!(
+            Box::pin(self.check_account(account)),
+            Box::pin(self.discover(account, &spec, &mut reads))
+        )?;
         let create = |facts: &dyn Facts, object: &mut Option<Object<Contract>>| {
             if object.is_none() {
                 let context = context(Inputs { driver: self, facts, signer: &signer }, &bidders);
@@ -192,9 +194,10 @@ impl Contracts {
         }
     }
 
-    async fn discover(&self, spec: &Spec, reads: &mut Reads) -> Result<Vec<Did>> {
+    async fn discover(&self, requester: &Did, spec: &Spec, reads: &mut Reads) -> Result<Vec<Did>> {
         if spec.bidder_dids.is_empty() {
-            self.network().online_bidders(&self.role().relays, &self.role().bidders, reads).await
+            let search = Search { relays: &self.role().relays, configured: &self.role().bidders, requester };
+            self.network().online_bidders(search, reads).await
         } else {
             Ok(spec.bidder_dids.clone())
         }
@@ -285,6 +288,17 @@ impl Role for Requester {
 
     fn expects_messages(contract: &Contract) -> bool {
         !contract.is_finished()
+    }
+
+    fn requires_streams(contract: &Contract) -> bool {
+        // The records of an older bidder have keys that the requester cannot poll.
+        let winning_bid = contract.winner.as_ref().map(|winner| &winner.bid.reference.uri);
+        let can_poll = winning_bid.is_some_and(|bid| bid.rkey.as_str().starts_with("bid-"));
+        match contract.step() {
+            Step::Requested | Step::RfpSubmitted | Step::WinnerSelected | Step::Accepted => true,
+            Step::Receipt => !can_poll,
+            Step::Held | Step::Releasing | Step::Released => false,
+        }
     }
 
     fn is_finished(object: &Object<Contract>) -> bool {

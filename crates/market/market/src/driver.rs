@@ -65,7 +65,7 @@ struct Shared<R: Role> {
     transition_locks: Vec<Arc<tokio::sync::Mutex<()>>>,
     changes: broadcast::Sender<String>,
     change_handlers: Mutex<Vec<ChangeHandler<R::State>>>,
-    has_states: watch::Sender<bool>,
+    stream_demand: watch::Sender<streams::Demand>,
     inbox: inbox::Inbox,
     pauses: Pauses,
     /// Tasks wait in this channel until `start`. The number of states and the inbox's limits bound it.
@@ -94,7 +94,7 @@ impl<R: Role> Driver<R> {
             transition_locks: (0..R::CONCURRENT_TRANSITIONS).map(|_| Arc::default()).collect(),
             changes: broadcast::Sender::new(CHANGE_BUFFER),
             change_handlers: Mutex::default(),
-            has_states: watch::Sender::new(false),
+            stream_demand: watch::Sender::default(),
             inbox: inbox::Inbox::default(),
             pauses: Pauses::default(),
             task_sender,
@@ -254,7 +254,7 @@ impl<R: Role> Driver<R> {
             }
             (None, _) => drop(states.remove(&name)),
         }
-        self.0.has_states.send_replace(states.values().any(|state| R::expects_messages(&state.borrow().state)));
+        self.update_stream_demand(states.values().map(|state| state.borrow().clone()));
         // Sending fails if there are no subscribers.
         let _ = self.0.changes.send(name);
     }

@@ -35,7 +35,7 @@ pub use contracts::{Accounts, Contracts, Requester};
 pub use driver::{Driver, DriverOptions, Inputs, RecordChanges, Role, Source};
 pub use kinds::{GROUP, Kind, definitions};
 pub use market_protocol::{Error, ErrorKind, Result};
-pub use network::{AccountStatus, Network};
+pub use network::{AccountStatus, Network, RelayRegistration};
 pub use panics::{catch_panic, restart_on_panic};
 pub use password_session::PasswordSessionStore;
 pub use repository::Repository;

@@ -5,10 +5,15 @@
 mod account_status;
 mod calls;
 mod discovery;
+mod invitations;
 mod reads;
+mod relays;
+pub(crate) mod traffic;
 
 pub use account_status::AccountStatus;
+pub(crate) use discovery::Search;
 pub(crate) use reads::Reads;
+pub use relays::RelayRegistration;
 
 use crate::{ErrorKind, Result, unavailable};
 use atproto::xrpc::{self, Call};
@@ -17,6 +22,7 @@ use market_protocol::records::{Accept, Association};
 use market_protocol::{Facts, Record, RecordUri};
 use serde::Deserialize;
 use std::ops::ControlFlow;
+use std::sync::Arc;
 
 /// Exceeds the largest valid record, with room for a less compact JSON encoding.
 const MAX_RECORD_RESPONSE_BYTES: usize = 256 << 10;
@@ -28,12 +34,15 @@ const MAX_PAGES: usize = 100;
 pub struct Network {
     resolver: Resolver,
     endpoint: Option<links::Endpoint>,
+    directory: Arc<discovery::Directory>,
+    invitations: Arc<invitations::InvitationCache>,
+    pub(crate) traffic: Arc<traffic::Traffic>,
 }
 
 impl Network {
     /// Creates a client. Without a link `endpoint`, it can call only the peers that have an HTTPS address.
     pub fn new(resolver: Resolver, endpoint: Option<links::Endpoint>) -> Self {
-        Self { resolver, endpoint }
+        Self { resolver, endpoint, directory: Arc::default(), invitations: Arc::default(), traffic: Arc::default() }
     }
 
     /// Returns the resolver.

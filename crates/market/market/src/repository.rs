@@ -165,8 +165,10 @@ impl Repository {
         let call =
             |audience| Call::query("com.atproto.server.getServiceAuth").param("aud", audience).param("lxm", method);
         // Some servers reject an audience of the form `DID#service`, the reference PDS 0.4 with status 500.
-        let is_rejection =
-            |error: &crate::Error| error.kind == ErrorKind::InvalidRequest || error.message.contains("HTTP 500)");
+        let is_rejection = |error: &crate::Error| {
+            let is_response = error.kind == ErrorKind::InvalidRequest || error.message.contains(", HTTP ");
+            is_response && !error.message.contains("HTTP 429")
+        };
         let output = match (self.call(&call(audience)).await, audience.split_once('#')) {
             // Peers also accept the DID alone.
             (Err(error), Some((did, _))) if is_rejection(&error) => self.call(&call(did)).await?,

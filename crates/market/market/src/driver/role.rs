@@ -74,6 +74,12 @@ pub trait Role: Sized + Send + Sync + 'static {
         true
     }
 
+    /// Returns whether a state may miss a message without the event streams. They are then followed whatever their
+    /// traffic.
+    fn requires_streams(_state: &Self::State) -> bool {
+        false
+    }
+
     /// Returns whether the object can be deleted.
     fn is_finished(object: &Object<Self::State>) -> bool;
 }

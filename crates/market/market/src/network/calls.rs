@@ -3,12 +3,13 @@
 //! A bidder's offering lists its addresses, each an HTTPS URL or a ticket. A requester's records name its callback: a
 //! URL, or `DID#service` for a URL in a DID document.
 
-use super::Network;
-use crate::{ErrorKind, Repository, Result, unavailable};
-use atproto::http::{Request, append_path};
+use super::{Network, pds_url};
+use crate::{Error, ErrorKind, Repository, Result, unavailable};
+use atproto::http::{Request, append_path, origin};
 use atproto::{Did, Secret, Url};
 use axum::body::Bytes;
 use axum::http::{self, header};
+use futures_util::FutureExt;
 use market_protocol::outbox::Call;
 use market_protocol::records::Offering;
 use market_protocol::{Message, MessageKind, RecordUri, rkey};
@@ -33,16 +34,17 @@ impl Network {
     /// Notifies a peer of a new record in the `sender`'s repository. Tries each address until the peer decides.
     pub async fn deliver(&self, sender: &Repository, call: &Call) -> Result<()> {
         let Some(method) = call.message.kind.method() else { return Ok(()) };
-        let audience = call.audience();
-        let (addresses, token) = tokio::join!(self.recipient_addresses(call), sender.service_token(&audience, method));
-        // Only the peer can reject a message, so a failure of the sender's own PDS is always retryable.
-        let post = Post { token: token.map_err(unavailable)?, body: call.message.body().to_string() };
+        let (addresses, token) = tokio::join!(self.recipient_addresses(call), self.service_token(sender, call, method));
+        let post = Post { token: token?, body: call.message.body().to_string() };
         let mut failures = Vec::new();
         for address in addresses? {
             let response = self.send(&address, &format!("/xrpc/{method}"), Some(&post)).await;
             let failure = match response.map(|(status, body)| Message::parse_response(status, &body)) {
+                // The peer's own text must not pass for a failure on this side.
+                Ok(Err(error)) if error.is_unsent() => error.kind.error(format!("the peer replied: {error}")),
                 Ok(Err(error)) if error.is_retryable() => error,
                 Ok(decision) => return decision,
+                Err(_) if matches!(address, Address::Iroh(_)) && self.is_link_relay_down() => self.link_relay_error(),
                 // A final error would withdraw the accept, although the bidder may still see that record in an event
                 // stream.
                 Err(error) if call.message.kind == MessageKind::Accept => unavailable(error),
@@ -50,14 +52,39 @@ impl Network {
             };
             failures.push(failure);
         }
-        let failure = failures.into_iter().max_by_key(crate::Error::is_retryable);
+        let failure = failures.into_iter().max_by_key(Error::is_retryable);
         Err(failure
             .unwrap_or_else(|| ErrorKind::Unavailable.error(format!("{} publishes no usable address", call.peer))))
     }
 
+    /// Returns whether this host has link relays, and is connected to none of them.
+    pub fn is_link_relay_down(&self) -> bool {
+        let has_relays = |endpoint: &&links::Endpoint| !endpoint.options().relays.is_empty();
+        self.endpoint.as_ref().filter(has_relays).is_some_and(|endpoint| endpoint.offline().now_or_never().is_some())
+    }
+
+    fn link_relay_error(&self) -> Error {
+        let relays = self.endpoint.iter().flat_map(|endpoint| &endpoint.options().relays);
+        let relays: Vec<_> = relays.map(|relay| origin(relay)).collect();
+        Error::unsent(format!("this host cannot reach its own link relay {}", relays.join(", ")))
+    }
+
+    /// Only the peer can reject a message, so a failure of the sender's own PDS is always retryable.
+    async fn service_token(&self, sender: &Repository, call: &Call, method: &str) -> Result<Secret> {
+        let audience = call.audience();
+        let fetch = Box::pin(sender.service_token(&audience, method));
+        let result = match call.message.kind {
+            MessageKind::Rfp => self.invitations.tokens.get(format!("{} {audience}", sender.did()), fetch).await,
+            _ => fetch.await,
+        };
+        let Err(error) = result else { return result };
+        let pds = pds_url(&self.resolver, sender.did()).await.map(|url| format!(" {}", origin(&url)));
+        Err(Error::unsent(format!("the account's own PDS{} issued no service token: {error}", pds.unwrap_or_default())))
+    }
+
     /// Fetches the JSON Web Keys of a bidder's token issuer: over iroh if the bidder serves them there, else by URL.
     pub(crate) async fn issuer_keys(&self, bidder: &Did, issuer: &str) -> Result<Vec<Value>> {
-        let offered = self.offered_addresses(bidder).await.unwrap_or_default();
+        let offered = self.offered_addresses(&self.offering(bidder).await.unwrap_or_default());
         let mut locations = Vec::new();
         for address in offered.into_iter().filter(|address| matches!(address, Address::Iroh(_))) {
             locations.push((address, crate::TOKEN_KEYS_PATH));
@@ -77,7 +104,15 @@ impl Network {
     }
 
     async fn recipient_addresses(&self, call: &Call) -> Result<Vec<Address>> {
-        let Some(callback) = &call.callback else { return self.offered_addresses(&call.peer).await };
+        let Some(callback) = &call.callback else {
+            let fetch = Box::pin(self.offering(&call.peer));
+            let offering = if call.message.kind == MessageKind::Rfp {
+                self.invitations.offerings.get(format!("{} {}", call.message.reference.uri, call.peer), fetch).await
+            } else {
+                fetch.await
+            };
+            return Ok(self.offered_addresses(&offering?));
+        };
         let url = match callback.split_once('#').and_then(|(did, name)| Some((did.parse::<Did>().ok()?, name))) {
             Some((did, name)) => {
                 let document = self.resolver.resolve_did(&did).await.map_err(unavailable)?;
@@ -89,15 +124,18 @@ impl Network {
         Ok(url.map(Address::Https).into_iter().collect())
     }
 
-    async fn offered_addresses(&self, bidder: &Did) -> Result<Vec<Address>> {
+    async fn offering(&self, bidder: &Did) -> Result<Offering> {
         let record = self.record(&RecordUri::new::<Offering>(bidder, rkey::singleton())).await?;
-        let offering: Offering = record.and_then(|record| record.parse().ok()).unwrap_or_default();
+        Ok(record.and_then(|record| record.parse().ok()).unwrap_or_default())
+    }
+
+    fn offered_addresses(&self, offering: &Offering) -> Vec<Address> {
         let addresses = offering.preferred_endpoints().into_iter().filter_map(|offered| match offered.kind.as_str() {
             "iroh" => Some(Address::Iroh(self.endpoint.as_ref()?.client(offered.address.parse().ok()?))),
             "https" => offered.address.parse().ok().map(Address::Https),
             _ => None,
         });
-        Ok(addresses.take(MAX_ADDRESSES).collect())
+        addresses.take(MAX_ADDRESSES).collect()
     }
 
     /// Sends a GET or POST request. Returns the status and the body, which is null unless it is JSON.
@@ -136,7 +174,7 @@ impl Network {
 }
 
 /// Converts a failed request. It is not retried if the HTTP client refused the URL, for example for a private address.
-fn http_error(error: atproto::http::Error) -> crate::Error {
+fn http_error(error: atproto::http::Error) -> Error {
     use atproto::http::ErrorKind::{Forbidden, UnsupportedUrl};
     if matches!(error.kind, Forbidden | UnsupportedUrl) {
         ErrorKind::InvalidRequest.error(error)

@@ -1,96 +1,281 @@
 //! Finds the bidders that are online, among those whose offering an AT Protocol relay lists.
+//!
+//! Most listed offerings are abandoned. The `Directory` remembers their accounts, so that a search reads few of them.
 
 use super::{Network, Reads, pds_url};
-use crate::{Result, unavailable};
-use atproto::xrpc::{self, Call};
+use crate::{Error, ErrorKind, Result, trust};
+use atproto::http::origin;
 use atproto::{Did, Url};
-use futures_util::{StreamExt, future, stream};
+use futures_util::stream::FuturesUnordered;
+use futures_util::{StreamExt, future};
 use jiff::Timestamp;
 use market_protocol::records::{Heartbeat, Offering};
 use market_protocol::{Record, RecordType, RecordUri, rkey};
-use serde::Deserialize;
-use serde_json::{Value, json};
-use std::collections::HashSet;
+use runtime::{Rate, RateLimiter};
+use std::collections::{HashMap, HashSet};
 use std::time::Duration;
+use tokio::sync::Mutex;
 use tokio::time::{Instant, timeout, timeout_at};
 
-const MAX_CANDIDATES_PER_RELAY: usize = 1000;
 const MAX_ONLINE_BIDDERS: usize = 64;
-const CONCURRENT_READS: usize = 32;
-/// The time limit for querying the relays, and again for reading the bidders' records.
-const TIMEOUT: Duration = Duration::from_secs(5);
-/// Once one bidder is known to be online, unresponsive servers delay the search by at most this time.
-const TIMEOUT_AFTER_FIRST_RESULT: Duration = Duration::from_secs(1);
+/// An auction invites this many bidders. In a longer list, the order matters.
+const MAX_INVITATIONS: usize = 32;
+const CONCURRENT_CHECKS: usize = 128;
+/// The time limit for all checks of a search. The next search continues with the accounts that remain.
+const SEARCH_TIMEOUT: Duration = Duration::from_secs(10);
+const CHECK_TIMEOUT: Duration = Duration::from_secs(5);
+const VOUCHES_TIMEOUT: Duration = Duration::from_secs(2);
+/// Once a bidder is online and all checks have started, the search waits this long for each further result.
+const STRAGGLER_TIMEOUT: Duration = Duration::from_secs(1);
+/// The time for which an account counts as offline without a new check.
+const OFFLINE_TTL: Duration = Duration::from_secs(600);
+/// Each search also checks this many of the accounts that count as offline.
+const OFFLINE_CHECKS_PER_SEARCH: usize = 64;
+/// The checks of unknown and offline accounts on one PDS: 1,500 at once, and 300 in 5 minutes. The reference PDS allows
+/// an address 3,000 requests in that time.
+const CHECK_BURST_PER_HOST: u32 = 1500;
+const CHECK_INTERVAL_PER_HOST: Duration = Duration::from_secs(1);
+const MAX_HOSTS: usize = 10_000;
+
+/// The results of earlier searches.
+pub(super) struct Directory {
+    /// A search holds the lock while it checks accounts, so that concurrent searches share its results.
+    accounts: Mutex<HashMap<Did, Check>>,
+    checks_per_host: RateLimiter<String>,
+}
+
+impl Default for Directory {
+    fn default() -> Self {
+        let rate = Rate::new(CHECK_INTERVAL_PER_HOST, CHECK_BURST_PER_HOST);
+        Self { accounts: Mutex::default(), checks_per_host: RateLimiter::new(rate, MAX_HOSTS) }
+    }
+}
+
+struct Check {
+    time: Instant,
+    status: Status,
+}
+
+enum Status {
+    /// The heartbeat and the offering.
+    Online(Box<[Record; 2]>),
+    Offline,
+    Unreadable(Error),
+    /// The PDS refused the read because of its rate limit.
+    Throttled(Error),
+}
+
+/// The parameters of a search.
+pub(crate) struct Search<'a> {
+    pub(crate) relays: &'a [Url],
+    /// Bidders to check even if no relay lists them.
+    pub(crate) configured: &'a [Did],
+    /// The account that rents. The bidders that it has vouched for come first.
+    pub(crate) requester: &'a Did,
+}
 
 impl Network {
-    /// Asks an AT Protocol relay to crawl the PDS of `account`.
-    pub async fn request_crawl(&self, relay: &Url, account: &Did) -> Result<()> {
-        let pds = pds_url(&self.resolver, account).await.map_err(unavailable)?;
-        let call = Call::procedure("com.atproto.sync.requestCrawl").json(&json!({"hostname": pds.authority()}));
-        self.relay_client(relay).call_bytes(&call).await.map(drop).map_err(unavailable)
-    }
-
-    /// Returns the bidders with a recent heartbeat, among the `configured` ones and those that the relays list.
+    /// Returns the bidders with a recent heartbeat, the configured and the vouched ones first.
     ///
     /// Adds their records to `reads`, so that a bidder cannot stall a request by answering only the first read.
-    /// Fails only if a relay fails and no bidder is found.
-    pub(crate) async fn online_bidders(
-        &self,
-        relays: &[Url],
-        configured: &[Did],
-        reads: &mut Reads,
-    ) -> Result<Vec<Did>> {
-        let mut listings = future::join_all(relays.iter().map(|relay| self.list_bidders(relay))).await;
-        let mut candidates = configured.to_vec();
-        listings.iter_mut().flatten().for_each(|listed| candidates.append(listed));
+    /// Fails only if no bidder is found, and a server's failure may be the reason.
+    pub(crate) async fn online_bidders(&self, search: Search<'_>, reads: &mut Reads) -> Result<Vec<Did>> {
+        let started = Instant::now();
+        let listings = future::join_all(search.relays.iter().map(|relay| self.list_bidders(relay))).await;
+        let listing_error = listings.iter().find_map(|listing| listing.error.clone());
+        // Abandoned offerings are at the start of a list.
+        let listed = listings.into_iter().flat_map(|listing| listing.accounts.into_iter().rev());
+        let mut candidates: Vec<Did> = search.configured.iter().cloned().chain(listed).collect();
+        let mut preferred: HashSet<Did> = search.configured.iter().cloned().collect();
+        if candidates.len() > MAX_INVITATIONS {
+            let vouches = timeout(VOUCHES_TIMEOUT, trust::vouches(self, search.requester)).await;
+            preferred.extend(vouches.into_iter().flatten().flatten().take(MAX_INVITATIONS));
+        }
+
+        let deadline = Instant::now() + SEARCH_TIMEOUT;
+        let mut accounts = self.directory.accounts.lock().await;
+        if listing_error.is_some() {
+            // The outage of a relay does not stop rentals from the bidders that it has listed before.
+            candidates.extend(accounts.iter().filter(|(_, check)| check.is_online()).map(|(did, _)| did.clone()));
+        }
         let mut seen = HashSet::new();
         candidates.retain(|did| seen.insert(did.clone()));
+        accounts.retain(|did, _| seen.contains(did));
+        candidates.sort_by_key(|did| !preferred.contains(did));
 
-        let mut checks =
-            stream::iter(candidates).map(|did| self.read_if_online(did)).buffer_unordered(CONCURRENT_READS);
+        let queue = plan_checks(&candidates, &preferred, &accounts, started);
+        self.run_checks(queue, &mut accounts, started, deadline).await;
+
         let mut online = Vec::new();
-        let mut deadline = Instant::now() + TIMEOUT;
-        while online.len() < MAX_ONLINE_BIDDERS
-            && let Ok(Some(result)) = timeout_at(deadline, checks.next()).await
-        {
-            if let Some((bidder, records)) = result {
-                reads.snapshot.records.extend(records.map(|record| (record.uri.clone(), Ok(Some(record)))));
-                online.push(bidder);
-                deadline = deadline.min(Instant::now() + TIMEOUT_AFTER_FIRST_RESULT);
+        for did in &candidates {
+            let Some(Check { status: Status::Online(records), .. }) = accounts.get(did) else { continue };
+            if online.len() < MAX_ONLINE_BIDDERS && is_recent(&records[0]) {
+                let found = records.iter().map(|record| (record.uri.clone(), Ok(Some(record.clone()))));
+                reads.snapshot.records.extend(found);
+                online.push(did.clone());
+            } else {
+                accounts.remove(did);
             }
         }
-        match listings.into_iter().find_map(Result::err) {
-            Some(error) if online.is_empty() => {
-                Err(error.kind.error(format!("cannot list the bidders on an AT Protocol relay: {error}")))
-            }
+        match listing_error.or_else(|| explain_failed_checks(&accounts, started)) {
+            Some(error) if online.is_empty() => Err(ErrorKind::Unavailable.error(error)),
             _ => Ok(online),
         }
     }
 
-    async fn list_bidders(&self, relay: &Url) -> Result<Vec<Did>> {
-        let call = Call::query("com.atproto.sync.listReposByCollection")
-            .param("collection", Offering::NSID)
-            .param("limit", MAX_CANDIDATES_PER_RELAY);
-        let output: Value =
-            timeout(TIMEOUT, self.relay_client(relay).call(&call)).await.map_err(unavailable)?.map_err(unavailable)?;
-        let repos = output["repos"].as_array().into_iter().flatten().take(MAX_CANDIDATES_PER_RELAY);
-        Ok(repos.filter_map(|repo| Did::deserialize(&repo["did"]).ok()).collect())
+    async fn run_checks(
+        &self,
+        queue: Vec<(Did, Priority)>,
+        accounts: &mut HashMap<Did, Check>,
+        started: Instant,
+        deadline: Instant,
+    ) {
+        let throttled_hosts = parking_lot::Mutex::new(HashSet::new());
+        let mut online = accounts.values().filter(|check| check.time >= started && check.is_online()).count();
+        let mut queue = queue.into_iter();
+        let mut running = FuturesUnordered::new();
+        let mut unanswered = HashSet::new();
+        while Instant::now() < deadline {
+            while running.len() < CONCURRENT_CHECKS
+                && let Some((did, priority)) = queue.next()
+            {
+                if online < MAX_ONLINE_BIDDERS || priority == Priority::Preferred {
+                    unanswered.insert(did.clone());
+                    running.push(self.check_account(did, priority, &throttled_hosts));
+                }
+            }
+            let has_only_stragglers = online > 0 && queue.len() == 0;
+            let limit = if has_only_stragglers { deadline.min(Instant::now() + STRAGGLER_TIMEOUT) } else { deadline };
+            let Ok(Some((did, status))) = timeout_at(limit, running.next()).await else { break };
+            unanswered.remove(&did);
+            if let Some(status) = status {
+                online += usize::from(matches!(status, Status::Online(_)));
+                accounts.insert(did, Check { time: Instant::now(), status });
+            }
+        }
+        // The checks that only the deadline has ended remain due.
+        if Instant::now() < deadline {
+            for did in unanswered {
+                let status = Status::Unreadable(no_response(&did));
+                accounts.insert(did, Check { time: Instant::now(), status });
+            }
+        }
     }
 
-    /// Returns a bidder with its heartbeat and offering, if both are valid and the heartbeat is recent.
-    async fn read_if_online(&self, bidder: Did) -> Option<(Did, [Record; 2])> {
-        let (heartbeat, offering) =
-            tokio::join!(self.read_valid::<Heartbeat>(&bidder), self.read_valid::<Offering>(&bidder));
-        let age = Timestamp::now().duration_since(heartbeat.as_ref()?.created_at()?);
-        (age.abs() <= Heartbeat::MAX_AGE).then_some((bidder, [heartbeat?, offering?]))
+    /// Returns no status if the check is postponed, to stay within the rate limit of the account's PDS.
+    async fn check_account(
+        &self,
+        did: Did,
+        priority: Priority,
+        throttled_hosts: &parking_lot::Mutex<HashSet<String>>,
+    ) -> (Did, Option<Status>) {
+        let check = async {
+            let host = match pds_url(&self.resolver, &did).await {
+                Ok(url) => origin(&url),
+                Err(error) => return Some(Status::Unreadable(crate::unavailable(error))),
+            };
+            let is_throttled = throttled_hosts.lock().contains(&host);
+            if priority > Priority::Online
+                && (is_throttled
+                    || !self.directory.checks_per_host.try_take(host.clone(), 1, Instant::now().into_std()))
+            {
+                return None;
+            }
+            Some(match self.read_status(&did).await {
+                Ok(status) => status,
+                Err(error) if error.message.contains("HTTP 429") => {
+                    let message = format!("the PDS {host} is limiting the requests from this host: {error}");
+                    throttled_hosts.lock().insert(host);
+                    Status::Throttled(error.kind.error(message))
+                }
+                Err(error) => Status::Unreadable(error),
+            })
+        };
+        let status = timeout(CHECK_TIMEOUT, check).await;
+        let status = status.unwrap_or_else(|_| Some(Status::Unreadable(no_response(&did))));
+        (did, status)
     }
 
-    async fn read_valid<T: RecordType>(&self, bidder: &Did) -> Option<Record> {
-        let record = self.record(&RecordUri::new::<T>(bidder, rkey::singleton())).await.ok()?;
-        record.filter(|record| record.parse::<T>().is_ok())
+    async fn read_status(&self, bidder: &Did) -> Result<Status> {
+        let Some(heartbeat) = self.read_valid::<Heartbeat>(bidder).await?.filter(is_recent) else {
+            return Ok(Status::Offline);
+        };
+        let offering = self.read_valid::<Offering>(bidder).await?;
+        Ok(offering.map_or(Status::Offline, |offering| Status::Online(Box::new([heartbeat, offering]))))
     }
 
-    fn relay_client(&self, relay: &Url) -> xrpc::Client {
-        xrpc::Client::new(self.resolver.http().clone(), relay.clone())
+    async fn read_valid<T: RecordType>(&self, bidder: &Did) -> Result<Option<Record>> {
+        let record = self.record(&RecordUri::new::<T>(bidder, rkey::singleton())).await?;
+        Ok(record.filter(|record| record.parse::<T>().is_ok()))
     }
+}
+
+impl Check {
+    fn is_online(&self) -> bool {
+        matches!(self.status, Status::Online(_))
+    }
+}
+
+/// The order in which accounts are checked.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Priority {
+    Preferred,
+    Online,
+    Unknown,
+    /// The account was offline at this time.
+    Offline(Instant),
+}
+
+/// Returns the accounts to check, in order. Those that a concurrent search has checked since `started` are left out.
+fn plan_checks(
+    candidates: &[Did],
+    preferred: &HashSet<Did>,
+    accounts: &HashMap<Did, Check>,
+    started: Instant,
+) -> Vec<(Did, Priority)> {
+    let mut queue = Vec::new();
+    let mut offline_checks = OFFLINE_CHECKS_PER_SEARCH;
+    for did in candidates {
+        let priority = match accounts.get(did) {
+            Some(check) if check.time >= started => {
+                offline_checks = offline_checks.saturating_sub(usize::from(!check.is_online()));
+                continue;
+            }
+            _ if preferred.contains(did) => Priority::Preferred,
+            Some(Check { status: Status::Online(_), .. }) => Priority::Online,
+            None | Some(Check { status: Status::Throttled(_), .. }) => Priority::Unknown,
+            Some(check) => Priority::Offline(check.time),
+        };
+        queue.push((did.clone(), priority));
+    }
+    queue.sort_by_key(|(_, priority)| *priority);
+    let is_optional =
+        |priority: &Priority| matches!(priority, Priority::Offline(time) if started < *time + OFFLINE_TTL);
+    queue.truncate(queue.partition_point(|(_, priority)| !is_optional(priority)) + offline_checks);
+    queue
+}
+
+/// Returns an error if failed reads make the market look empty.
+fn explain_failed_checks(accounts: &HashMap<Did, Check>, started: Instant) -> Option<Error> {
+    let mut cause = None;
+    let mut has_read_any = false;
+    for check in accounts.values() {
+        match &check.status {
+            Status::Throttled(error) if check.time >= started => {
+                return Some(error.kind.error(format!("cannot search for bidders: {error}")));
+            }
+            Status::Throttled(error) | Status::Unreadable(error) => cause = Some(error),
+            Status::Online(_) | Status::Offline => has_read_any = true,
+        }
+    }
+    let cause = cause.filter(|_| !has_read_any)?;
+    Some(cause.kind.error(format!("cannot read the records of any bidder: {cause}")))
+}
+
+fn no_response(account: &Did) -> Error {
+    ErrorKind::Unavailable.error(format!("the PDS or the DID directory of {account} does not respond"))
+}
+
+fn is_recent(heartbeat: &Record) -> bool {
+    heartbeat.created_at().is_some_and(|time| Timestamp::now().duration_since(time).abs() <= Heartbeat::MAX_AGE)
 }

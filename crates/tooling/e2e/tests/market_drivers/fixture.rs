@@ -68,6 +68,14 @@ impl Fixture {
     }
 
     pub(crate) async fn start_requester(&self, sources: &[Source]) -> Result<Running<Requester>> {
+        self.start_requester_with(sources, |_| {}).await
+    }
+
+    pub(crate) async fn start_requester_with(
+        &self,
+        sources: &[Source],
+        configure: impl FnOnce(&mut Requester),
+    ) -> Result<Running<Requester>> {
         let mut options = requester::Options::default();
         (options.bid_window, options.held_poll_interval) = (NEVER, NEVER);
         options.callback.clone_from(&self.callback);
@@ -75,13 +83,14 @@ impl Fixture {
         if !sources.is_empty() {
             options.poll_interval = NEVER;
         }
-        let role = Requester {
+        let mut role = Requester {
             accounts: Arc::new(self.requester.repository.clone()),
             vault: self.requester.vault.clone(),
             options,
             relays: vec![self.servers.relay_url().clone()],
             bidders: vec![self.bidder.repository.did().clone()],
         };
+        configure(&mut role);
         self.start(role, &self.requester, sources).await
     }
 

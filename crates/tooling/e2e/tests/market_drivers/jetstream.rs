@@ -1,8 +1,8 @@
 //! A stand-in for Jetstream, the service that converts an AT Protocol relay's event stream to JSON and filters it by
 //! record type (collection).
 //!
-//! A real Jetstream cursor is a time. This one uses the relay's sequence numbers, and starts at the newest event when
-//! it is given a time.
+//! A real Jetstream cursor is a time. This one adds the relay's sequence number to its own start time, and starts at
+//! the newest event when it is given any other time.
 
 use anyhow::{Context, Result};
 use atproto::Url;
@@ -19,9 +19,10 @@ type Parameters = Vec<(String, String)>;
 /// Starts the server on loopback, and returns its URL.
 pub(crate) async fn start(relay_url: &Url) -> Result<Url> {
     let relay = xrpc::Client::new(e2e::gateway::http_client(), relay_url.clone());
-    let subscribe = |Query(parameters): Query<Parameters>, upgrade: WebSocketUpgrade| async {
+    let epoch = jiff::Timestamp::now().as_microsecond();
+    let subscribe = move |Query(parameters): Query<Parameters>, upgrade: WebSocketUpgrade| async move {
         // Forwarding ends with an error when the subscriber disconnects.
-        upgrade.on_upgrade(|socket| async { drop(forward(relay, parameters, socket).await) })
+        upgrade.on_upgrade(move |socket| async move { drop(forward(relay, epoch, parameters, socket).await) })
     };
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await?;
     let url = format!("ws://{}", listener.local_addr()?).parse()?;
@@ -29,23 +30,22 @@ pub(crate) async fn start(relay_url: &Url) -> Result<Url> {
     Ok(url)
 }
 
-async fn forward(relay: xrpc::Client, parameters: Parameters, mut socket: WebSocket) -> Result<()> {
+async fn forward(relay: xrpc::Client, epoch: i64, parameters: Parameters, mut socket: WebSocket) -> Result<()> {
     let mut call = Call::query("com.atproto.sync.subscribeRepos");
-    // A time in microseconds does not fit in 32 bits.
-    if let Some((_, sequence)) =
-        parameters.iter().find(|(name, value)| name == "cursor" && value.parse::<u32>().is_ok())
-    {
+    let cursor = parameters.iter().find(|(name, _)| name == "cursor").and_then(|(_, time)| time.parse::<i64>().ok());
+    if let Some(sequence) = cursor.map(|time| time - epoch).filter(|sequence| (0..1000).contains(sequence)) {
         call = call.param("cursor", sequence);
     }
     let mut subscription = Subscription::open(&relay, &call).await?;
     socket.send(Message::text("a malformed event, which the subscriber must skip")).await?;
     while let Some(Frame::Message { body, .. }) = subscription.next().await? {
         let commit = atproto::data::to_json(&body);
+        let time = epoch + commit["seq"].as_i64().unwrap_or(0);
         for operation in commit["ops"].as_array().into_iter().flatten() {
             let (collection, key) =
                 operation["path"].as_str().and_then(|path| path.split_once('/')).context("invalid path")?;
             // Other changes become identity events, which Jetstream sends regardless of the filter.
-            let mut event = json!({"did": commit["repo"], "time_us": commit["seq"], "kind": "identity"});
+            let mut event = json!({"did": commit["repo"], "time_us": time, "kind": "identity"});
             if parameters.contains(&("wantedCollections".into(), collection.into())) {
                 event["kind"] = json!("commit");
                 event["commit"] = json!({

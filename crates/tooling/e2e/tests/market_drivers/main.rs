@@ -7,9 +7,11 @@
 //! A stream comes from an account server (PDS), from a relay that merges such streams (both are a `Firehose`), or from
 //! Jetstream, which filters a relay's stream. StateSync objects store the cursors and the unprocessed messages.
 
+mod discovery;
 mod fixture;
 mod isolation;
 mod jetstream;
+mod public_network;
 mod restore;
 
 use anyhow::{Context, Result};

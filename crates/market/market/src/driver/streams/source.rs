@@ -3,14 +3,23 @@
 //! Only the URI and CID of each record are decoded. A stream is not trusted, so the recipient fetches the record from
 //! its author's PDS.
 
-use crate::{ErrorKind, Result, unavailable};
+use crate::network::traffic::Meter;
+use crate::{ErrorKind, Network, Result, unavailable};
+use atproto::Url;
 use atproto::data::Ipld;
 use atproto::event_stream::{Frame, Subscription};
 use atproto::xrpc::{self, Call};
-use atproto::{HttpClient, Url};
+use jiff::Timestamp;
 use market_protocol::{RecordUri, StrongRef};
+use memchr::memmem::{self, Finder};
 use serde_json::{Value, json};
 use std::fmt;
+use std::time::{Duration, Instant};
+
+/// Commits that mention no wanted collection are decoded only this often, for their cursor and time.
+const SAMPLE_INTERVAL: Duration = Duration::from_millis(50);
+/// A frame's type is within this many bytes of its start.
+const MAX_HEADER_BYTES: usize = 16;
 
 /// An event stream. Its URL may use `http`, `https`, `ws` or `wss`.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -24,12 +33,25 @@ pub enum Source {
 pub(super) enum Event {
     Records {
         cursor: u64,
+        /// The time of the event, according to the stream.
+        time: Option<Timestamp>,
         created: Vec<StrongRef>,
         /// The records that were created, updated or deleted.
         changed: Vec<RecordUri>,
     },
     /// The requested cursor is ahead of the stream, for example because the server was reset.
     UnknownCursor,
+    /// The server has dropped the connection, because its events were not read fast enough.
+    ConsumerTooSlow,
+}
+
+/// An open stream.
+pub(super) struct Connection {
+    pub(super) meter: Meter,
+    is_firehose: bool,
+    subscription: Subscription,
+    collections: Vec<Finder<'static>>,
+    next_sample: Instant,
 }
 
 impl fmt::Display for Source {
@@ -45,10 +67,11 @@ impl Source {
     /// Subscribes to the events after `cursor`, or to new events if there is none.
     pub(super) async fn connect(
         &self,
-        http: &HttpClient,
+        network: &Network,
         collections: &[&str],
         cursor: Option<u64>,
-    ) -> Result<Subscription> {
+    ) -> Result<Connection> {
+        let http = network.resolver().http();
         let result = match self {
             Self::Firehose(url) => {
                 let mut call = Call::query("com.atproto.sync.subscribeRepos");
@@ -68,30 +91,61 @@ impl Source {
                 Subscription::open_url(http, url).await
             }
         };
-        result.map_err(unavailable)
+        Ok(Connection {
+            meter: network.traffic.meter(self),
+            is_firehose: matches!(self, Self::Firehose(_)),
+            subscription: result.map_err(unavailable)?,
+            collections: collections.iter().map(|collection| Finder::new(collection).into_owned()).collect(),
+            next_sample: Instant::now(),
+        })
     }
+}
 
+impl Connection {
     /// Returns the next event. Cancel safe.
-    pub(super) async fn next(&self, subscription: &mut Subscription) -> Result<Event> {
+    pub(super) async fn next(&mut self) -> Result<Event> {
         let closed = || ErrorKind::Unavailable.error("the server closed the stream");
         loop {
-            let bytes = subscription.next_message().await.map_err(unavailable)?.ok_or_else(closed)?;
+            // Buffered messages are returned without yielding, which would delay the pause of the stream.
+            tokio::task::coop::consume_budget().await;
+            let bytes = self.subscription.next_message().await.map_err(unavailable)?.ok_or_else(closed)?;
+            self.meter.record(bytes.len());
             // A malformed event is skipped, because reconnecting would only receive it again.
-            let event = match self {
-                Self::Jetstream(_) => serde_json::from_slice(&bytes).ok().and_then(|event| jetstream_event(&event)),
-                Self::Firehose(_) => match Frame::decode(&bytes) {
-                    Ok(Frame::Message { body, .. }) => firehose_event(body),
-                    Ok(Frame::Error { error, .. }) if error == "FutureCursor" => Some(Event::UnknownCursor),
-                    Ok(Frame::Error { error, message }) => {
-                        return Err(ErrorKind::Unavailable.error(format!("{error}: {message}")));
-                    }
-                    Err(_) => None,
-                },
+            let event = if !self.is_firehose {
+                serde_json::from_slice(&bytes).ok().and_then(|event| jetstream_event(&event))
+            } else if self.should_decode(&bytes) {
+                firehose_frame(&bytes)?
+            } else {
+                None
             };
             if let Some(event) = event {
                 return Ok(event);
             }
         }
+    }
+
+    /// Searches the undecoded frame. A commit lists the path of each changed record as a plain string.
+    fn should_decode(&mut self, frame: &[u8]) -> bool {
+        let is_commit = memmem::find(frame.get(..MAX_HEADER_BYTES).unwrap_or(frame), b"#commit").is_some();
+        if !is_commit || self.collections.iter().any(|collection| collection.find(frame).is_some()) {
+            return true;
+        }
+        let now = Instant::now();
+        let is_sample = now >= self.next_sample;
+        if is_sample {
+            self.next_sample = now + SAMPLE_INTERVAL;
+        }
+        is_sample
+    }
+}
+
+fn firehose_frame(bytes: &[u8]) -> Result<Option<Event>> {
+    match Frame::decode(bytes) {
+        Ok(Frame::Message { body, .. }) => Ok(firehose_event(body)),
+        Ok(Frame::Error { error, .. }) if error == "FutureCursor" => Ok(Some(Event::UnknownCursor)),
+        Ok(Frame::Error { error, .. }) if error == "ConsumerTooSlow" => Ok(Some(Event::ConsumerTooSlow)),
+        Ok(Frame::Error { error, message }) => Err(ErrorKind::Unavailable.error(format!("{error}: {message}"))),
+        Err(_) => Ok(None),
     }
 }
 
@@ -112,7 +166,8 @@ fn firehose_event(mut body: Ipld) -> Option<Event> {
     let creates = operations.filter(|operation| operation["action"] == "create");
     let created =
         creates.filter_map(|create| reference(&body["repo"], create["path"].as_str()?, &create["cid"]["$link"]));
-    Some(Event::Records { cursor: body["seq"].as_u64()?, created: created.collect(), changed: changed.collect() })
+    let time = body["time"].as_str().and_then(|time| time.parse().ok());
+    Some(Event::Records { cursor: body["seq"].as_u64()?, time, created: created.collect(), changed: changed.collect() })
 }
 
 fn jetstream_event(event: &Value) -> Option<Event> {
@@ -126,7 +181,8 @@ fn jetstream_event(event: &Value) -> Option<Event> {
             created.extend(reference(&event["did"], &path, &commit["cid"]));
         }
     }
-    Some(Event::Records { cursor: event["time_us"].as_u64()?, created, changed })
+    let time = event["time_us"].as_i64().and_then(|time| Timestamp::from_microsecond(time).ok());
+    Some(Event::Records { cursor: event["time_us"].as_u64()?, time, created, changed })
 }
 
 fn record_uri(author: &Value, path: &str) -> Option<RecordUri> {
