@@ -17,20 +17,31 @@ use tokio::time::{Instant, sleep};
 const POLL_PAUSE: Duration = Duration::from_millis(20);
 /// Combines the scans that follow changes of the index, most of which the controller has made itself.
 const SCAN_DELAY: Duration = Duration::from_secs(5);
+/// The interval between polls while no stream is connected, unless the configured one is shorter.
+const UNSTREAMED_POLL_INTERVAL: Duration = Duration::from_secs(60);
+
+/// The streams' influence on polling.
+#[derive(Default)]
+struct Polling {
+    /// Starts a poll immediately.
+    now: Notify,
+    /// Each connected stream holds a clone.
+    connections: Arc<()>,
+}
 
 pub(super) fn spawn(state: &Arc<State>, tasks: &mut TaskSet) {
-    let poll_now = Arc::new(Notify::new());
+    let polling = Arc::new(Polling::default());
     let (sender, object_changes) = watch::channel(());
     state.caches.on_change(move || sender.send_replace(()));
 
     spawn_until_shutdown(tasks, "infra rentals".into(), state, follow_rentals);
     for source in state.options.sources.clone() {
-        let (poll_now, object_changes) = (poll_now.clone(), object_changes.clone());
+        let (polling, object_changes) = (polling.clone(), object_changes.clone());
         spawn_until_shutdown(tasks, format!("infra stream {source}"), state, move |state| {
-            follow_records(state, source.clone(), object_changes.clone(), poll_now.clone())
+            follow_records(state, source.clone(), object_changes.clone(), polling.clone())
         });
     }
-    spawn_until_shutdown(tasks, "infra poll".into(), state, move |state| poll(state, poll_now.clone()));
+    spawn_until_shutdown(tasks, "infra poll".into(), state, move |state| poll(state, polling.clone()));
 }
 
 fn spawn_until_shutdown<F: Future<Output = ()> + Send + 'static>(
@@ -69,11 +80,22 @@ async fn follow_rentals(state: Arc<State>) {
 }
 
 /// Makes the controller read all records, in case no stream has announced a change.
-async fn poll(state: Arc<State>, poll_now: Arc<Notify>) {
+async fn poll(state: Arc<State>, polling: Arc<Polling>) {
+    let interval = state.options.poll_interval;
     loop {
+        let started = Instant::now();
+        let due = async {
+            loop {
+                sleep(interval.min(UNSTREAMED_POLL_INTERVAL)).await;
+                let is_streaming = Arc::strong_count(&polling.connections) > 1;
+                if !is_streaming || started.elapsed() >= interval {
+                    break;
+                }
+            }
+        };
         tokio::select! {
-            () = sleep(state.options.poll_interval) => {}
-            () = poll_now.notified() => {}
+            () = due => {}
+            () = polling.now.notified() => {}
         }
         for account in state.caches.accounts() {
             for key in state.caches.syncing_keys(&account) {
@@ -84,17 +106,18 @@ async fn poll(state: Arc<State>, poll_now: Arc<Notify>) {
     }
 }
 
-/// Follows an event stream while any account has objects.
+/// Follows an event stream while any account has objects, and the stream is within its allowance.
 async fn follow_records(
     state: Arc<State>,
     source: Source,
     mut object_changes: watch::Receiver<()>,
-    poll_now: Arc<Notify>,
+    polling: Arc<Polling>,
 ) {
     loop {
         wait_until(&mut object_changes, || !state.caches.is_empty()).await;
+        let follow = || stay_connected(&state, &source, &polling);
         tokio::select! {
-            () = stay_connected(&state, &source, &poll_now) => {}
+            () = state.contracts().network().follow_within_allowance(&source, follow) => {}
             () = wait_until(&mut object_changes, || state.caches.is_empty()) => {}
         }
     }
@@ -110,24 +133,29 @@ async fn wait_until(changes: &mut watch::Receiver<()>, condition: impl Fn() -> b
     }
 }
 
-async fn stay_connected(state: &State, source: &Source, poll_now: &Notify) {
+async fn stay_connected(state: &State, source: &Source, polling: &Polling) {
     let options =
         BackoffOptions { initial: Duration::from_secs(1), max: Duration::from_secs(60), ..Default::default() };
     let mut backoff = Backoff::new(options);
     loop {
         let started = Instant::now();
-        let Err(error) = consume(state, source, poll_now).await;
+        let Err(error) = consume(state, source, polling).await;
         tracing::warn!(%source, %error, "the event stream for Infra records failed; reconnecting");
         sleep(backoff.next_delay_after(started.elapsed())).await;
     }
 }
 
-async fn consume(state: &State, source: &Source, poll_now: &Notify) -> market::Result<std::convert::Infallible> {
+async fn consume(state: &State, source: &Source, polling: &Polling) -> market::Result<std::convert::Infallible> {
     let mut changes = state.contracts().network().record_changes(source, &Kind::ALL.map(Kind::collection)).await?;
     // The stream starts at the present, so a poll finds the earlier changes.
-    poll_now.notify_one();
+    polling.now.notify_one();
+    let _connected = polling.connections.clone();
     loop {
-        changes.next().await?.into_iter().for_each(|uri| enqueue_record(state, uri));
+        let uris = changes.next().await?;
+        if uris.iter().any(|uri| state.account_of(&uri.repo).is_some()) {
+            changes.renew_allowance();
+        }
+        uris.into_iter().for_each(|uri| enqueue_record(state, uri));
     }
 }
 
