@@ -1,7 +1,8 @@
 //! Detects rented nodes that have become unreachable.
 //!
 //! A node's heartbeat is the renewal of its Lease, or an update of its Ready condition. Silence is measured with the
-//! local monotonic clock and is not stored, so neither a node's clock nor the server's own downtime counts.
+//! local monotonic clock and is not stored, so neither a node's clock nor the server's own downtime counts. Nor does
+//! the time during which the server has no link relay.
 
 use controller_runtime::{Informers, ObjectKey, Store};
 use jiff::Timestamp;
@@ -37,8 +38,9 @@ impl Heartbeats {
         }
     }
 
-    /// Returns whether the node has been unreachable for longer than `grace_period`. Must be called periodically.
-    pub(crate) fn is_overdue(&self, cluster: &str, node: &str, grace_period: Duration) -> bool {
+    /// Updates and returns the node's silence. Must be called periodically. `is_reachable` is false while an outage on
+    /// this side keeps nodes from connecting.
+    pub(crate) fn observe(&self, cluster: &str, node: &str, is_reachable: bool) -> Silence {
         let key = ObjectKey::new(cluster, "", node);
         let now = Instant::now();
         let lease = self.leases.get(&ObjectKey::new(cluster, LEASE_NAMESPACE, node));
@@ -47,8 +49,17 @@ impl Heartbeats {
             self.nodes.get(&key).and_then(|node| status_heartbeat(&node)),
         ];
         let mut silences = self.silences.lock();
-        let silence = silences.entry(key).or_insert(Silence { heartbeat, checked_at: now, duration: Duration::ZERO });
-        silence.update(heartbeat, now) > grace_period + RECONNECT_ALLOWANCE + grace_period.min(MAX_RELAY_BACKOFF)
+        let silence = silences.entry(key).or_insert(Silence::new(heartbeat, now));
+        silence.update(heartbeat, now, is_reachable);
+        *silence
+    }
+
+    /// Gives the node more time, after an outage on this side that lasted for an unknown time.
+    pub(crate) fn excuse(&self, cluster: &str, node: &str) {
+        if let Some(silence) = self.silences.lock().get_mut(&ObjectKey::new(cluster, "", node)) {
+            silence.duration = Duration::ZERO;
+            silence.excused += RECONNECT_ALLOWANCE + MAX_RELAY_BACKOFF;
+        }
     }
 
     pub(crate) fn node(&self, cluster: &str, node: &str) -> Option<std::sync::Arc<Node>> {
@@ -66,18 +77,37 @@ fn status_heartbeat(node: &Node) -> Option<Timestamp> {
 }
 
 /// The time for which a node's heartbeat has not changed.
-struct Silence {
+#[derive(Clone, Copy)]
+pub(crate) struct Silence {
     heartbeat: Heartbeat,
     checked_at: Instant,
     duration: Duration,
+    /// The total length of the outages on this side.
+    pub(crate) excused: Duration,
 }
 
 impl Silence {
-    fn update(&mut self, heartbeat: Heartbeat, now: Instant) -> Duration {
+    fn new(heartbeat: Heartbeat, now: Instant) -> Self {
+        Self { heartbeat, checked_at: now, duration: Duration::ZERO, excused: Duration::ZERO }
+    }
+
+    /// Returns whether the node has been unreachable for longer than `grace_period`.
+    pub(crate) fn exceeds(&self, grace_period: Duration) -> bool {
+        self.duration > grace_period + RECONNECT_ALLOWANCE + grace_period.min(MAX_RELAY_BACKOFF)
+    }
+
+    fn update(&mut self, heartbeat: Heartbeat, now: Instant, is_reachable: bool) -> Duration {
         let elapsed = now.duration_since(self.checked_at).min(MAX_CHECK_INTERVAL);
-        let duration = if heartbeat == self.heartbeat { self.duration + elapsed } else { Duration::ZERO };
-        *self = Self { heartbeat, checked_at: now, duration };
-        duration
+        if !is_reachable {
+            self.excused += elapsed;
+        }
+        if heartbeat != self.heartbeat {
+            self.duration = Duration::ZERO;
+        } else if is_reachable {
+            self.duration += elapsed;
+        }
+        (self.heartbeat, self.checked_at) = (heartbeat, now);
+        self.duration
     }
 }
 
@@ -88,9 +118,22 @@ mod tests {
     #[test]
     fn silence_excludes_pauses_of_the_server_and_ends_at_any_new_heartbeat() {
         let (start, heartbeat) = (Instant::now(), [Some(Timestamp::MAX), None]);
-        let mut silence = Silence { heartbeat, checked_at: start, duration: Duration::ZERO };
-        let mut check = |heartbeat, second| silence.update(heartbeat, start + Duration::from_secs(second)).as_secs();
+        let mut silence = Silence::new(heartbeat, start);
+        let mut check =
+            |heartbeat, second| silence.update(heartbeat, start + Duration::from_secs(second), true).as_secs();
         assert_eq!([check(heartbeat, 1), check(heartbeat, 3), check(heartbeat, 3600)], [1, 3, 13]);
         assert_eq!(check([Some(Timestamp::UNIX_EPOCH), None], 3601), 0, "the node's clock may go backwards");
+    }
+
+    #[test]
+    fn an_outage_of_the_link_relay_does_not_count() {
+        let (start, heartbeat) = (Instant::now(), [None, None]);
+        let mut silence = Silence::new(heartbeat, start);
+        for second in 1..=600 {
+            let has_relay = !(11..=590).contains(&second);
+            silence.update(heartbeat, start + Duration::from_secs(second), has_relay);
+        }
+        assert_eq!((silence.duration.as_secs(), silence.excused.as_secs()), (20, 580));
+        assert!(!silence.exceeds(Duration::from_secs(120)));
     }
 }

@@ -24,6 +24,6 @@ pub struct Timeouts {
     pub join: Duration,
     /// How long a node may be unreachable without being replaced.
     pub grace_period: Duration,
-    /// How long a cluster excludes a bidder after either of these timeouts.
+    /// How long a cluster prefers other bidders after either of these timeouts.
     pub bidder_cooldown: Duration,
 }

@@ -16,7 +16,7 @@ use compute_api::{
 use controller_runtime::{BoxError, Client, Informer, Informers, ListOptions};
 use jiff::{SignedDuration, Timestamp};
 use market::Contracts;
-use market_protocol::ErrorKind;
+use market_protocol::{ErrorKind, RecordUri};
 use parking_lot::Mutex;
 use runtime::{TaskSet, error_chain};
 use std::collections::BTreeSet;
@@ -30,6 +30,7 @@ const RELEASE_WAIT: Duration = Duration::from_secs(3);
 /// An account with this many released contracts rents no further node. Their clean-up needs the owner's PDS, so the
 /// owner can delay it.
 const MAX_RELEASED_PER_ACCOUNT: usize = 64;
+const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 const ACCOUNT_INDEX: &str = "requester.account";
 /// Contracts have no end date.
 const ACCEPTED: Accepted = Accepted { expiry: Some(NodeExpiry::Unlimited) };
@@ -201,12 +202,33 @@ impl Requester {
             Some(format!("the VM on bidder {bidder} {problem} {timeout:#}"))
         };
         let has_joined = contract.time(JOINED_AT).is_some();
-        if has_joined && self.heartbeats.is_overdue(contract.logical_cluster(), contract.node_name(), grace_period) {
+        let is_reachable = !self.contracts.network().is_link_relay_down();
+        let silence = self.heartbeats.observe(contract.logical_cluster(), contract.node_name(), is_reachable);
+        if !is_reachable {
+            None
+        } else if has_joined && silence.exceeds(grace_period) {
             explain("has been unreachable for more than", grace_period)
-        } else if !has_joined && contract.confirmed_at()? + join < Timestamp::now() {
+        } else if !has_joined && contract.confirmed_at()? + join + silence.excused < Timestamp::now() {
             explain("did not join the cluster within", join)
         } else {
             None
+        }
+    }
+
+    /// Returns whether this host can reach neither party's PDS. It is then more likely to be offline than the node.
+    /// This detects an outage of the network in which the link relay, on the same host, stays connected.
+    async fn is_network_down(&self, contract: &NodeContract) -> bool {
+        let Some(winner) = &contract.state().winner else { return false };
+        tokio::join!(self.is_unreachable(&winner.accept.uri), self.is_unreachable(&winner.bid.reference.uri))
+            == (true, true)
+    }
+
+    async fn is_unreachable(&self, uri: &RecordUri) -> bool {
+        match tokio::time::timeout(PROBE_TIMEOUT, self.contracts.network().record(uri)).await {
+            Ok(Ok(_)) => false,
+            // An error status is a response.
+            Ok(Err(error)) => error.is_retryable() && !error.message.contains("HTTP "),
+            Err(_) => true,
         }
     }
 
@@ -271,9 +293,10 @@ impl NodeProvider for Requester {
         }
         let cluster = self.find_cluster(&request.cluster).await?;
         let mut settings = cluster.spec.market.clone();
-        settings.denied_bidders.extend(self.bidders_in_cooldown(&cluster));
         settings.denied_bidders.extend(self.bidders_without_needed_volumes(&cluster, &request.cluster).await?);
-        let spec = spec::build(&self.options, &owner, &settings, request, options).map_err(ProvisionError::Declined)?;
+        let mut spec =
+            spec::build(&self.options, &owner, &settings, request, options).map_err(ProvisionError::Declined)?;
+        spec.avoided_bidder_dids.extend(self.bidders_in_cooldown(&cluster).iter().flat_map(|did| did.parse::<Did>()));
         let annotations = [
             (OWNER, owner.as_str()),
             (CLUSTER, cluster.metadata.name.as_deref().unwrap_or_default()),
@@ -301,6 +324,11 @@ impl NodeProvider for Requester {
             return MachineState::Lost { reason };
         }
         if let Some(reason) = self.check_deadlines(&contract) {
+            if Box::pin(self.is_network_down(&contract)).await {
+                tracing::warn!(%id, "keeping a silent node, because this host cannot reach any PDS either");
+                self.heartbeats.excuse(contract.logical_cluster(), contract.node_name());
+                return MachineState::Running;
+            }
             return match self.contracts.annotate(&id.0, LOSS, reason.clone()).await {
                 Ok(()) => MachineState::Lost { reason },
                 Err(error) => MachineState::Unknown { reason: error.message },

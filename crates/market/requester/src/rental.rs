@@ -59,10 +59,17 @@ fn bids(state: &Contract) -> Vec<RentalBid> {
     let offer =
         |bid: &Candidate, result| RentalBid { cost: bid.cost.try_into().ok(), ..response(bid.bidder(), result) };
     let mut bids: Vec<_> = state.winner.iter().map(|winner| offer(&winner.bid, "Won")).collect();
-    bids.extend(state.bids.iter().map(|bid| offer(bid, "Offered")));
+    for bid in &state.bids {
+        let loss = state.winner.as_ref().map(|winner| {
+            if winner.bid.cost < bid.cost { "the winning bid is cheaper" } else { "the winning bid arrived first" }
+        });
+        bids.push(RentalBid { message: loss.map(str::to_owned), ..offer(bid, "Offered") });
+    }
     for (errors, result) in [(&state.replaced, "Replaced"), (&state.denied, "Denied"), (&state.declined, "Declined")] {
         for (bidder, error) in errors {
             let message = single_line(&error.message).chars().take(MAX_BID_MESSAGE_CHARS).collect();
+            // A bidder that was not reached because of a failure on this side has not declined.
+            let result = if error.is_unsent() { "Invited" } else { result };
             bids.push(RentalBid { message: Some(message), ..response(bidder, result) });
         }
     }
@@ -167,9 +174,7 @@ fn explain_no_bids(state: &Contract, cause: &str) -> String {
     let size = state.spec.vm.resources().unwrap_or_default();
     let excluded = match state.spec.deny_bidder_dids.len() {
         0 => String::new(),
-        count => format!(
-            " ({count} excluded by --deny-bidder, for recently losing a node, or because their nodes cannot attach volumes)"
-        ),
+        count => format!(" ({count} excluded by --deny-bidder or because their nodes cannot attach volumes)"),
     };
     format!(
         "no bids for {} CPU, {} MiB of memory and {} MiB of disk: {cause}{excluded}. Check that a bidder is online and \
