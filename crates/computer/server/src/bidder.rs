@@ -142,6 +142,7 @@ async fn start(
     bidder_options.webrtc_address = config.webrtc_address;
     bidder_options.relays.clone_from(&config.relays);
     bidder_options.jetstreams.clone_from(&config.jetstreams);
+    bidder_options.full_firehose = config.full_firehose;
     control_plane.write_kubeconfig(&api_listener, state_dir.join(files::ADMIN_KUBECONFIG), tasks).await?;
     application.report_address(names::API, api_listener.local_addr()?);
     application.report_address(names::GUEST, guest_listener.local_addr()?);

@@ -154,6 +154,7 @@ pub(super) async fn start(
     let sources = sources(&config.relays, &config.jetstreams);
     let driver_options = DriverOptions { sources, public_url: Some(gateway.public_url.clone()) };
     let network = Network::new(resolver, Some(endpoint.clone()));
+    warn_about_relays(&network, &config.relays, tasks);
     let contracts = Contracts::open(role, network, client.cluster(api::account::ROOT), driver_options)
         .await
         .context("cannot load the market contracts")?;
@@ -199,6 +200,20 @@ pub(super) async fn start(
         oauth,
     });
     Ok(Some(Market { requester, rentals, gateway_service }))
+}
+
+/// Reports the relays that cannot list bidders, without delaying the start.
+fn warn_about_relays(network: &Network, relays: &[Url], tasks: &TaskSet) {
+    for relay in relays {
+        let (network, relay, shutdown) = (network.clone(), relay.clone(), tasks.shutdown().clone());
+        runtime::spawn(async move {
+            if let Some(Err(error)) = shutdown.unless_triggered(network.check_relay(&relay)).await
+                && !error.is_retryable()
+            {
+                tracing::warn!("{error}");
+            }
+        });
+    }
 }
 
 fn timeouts(spec: &ComponentSpec, join: Duration) -> Timeouts {

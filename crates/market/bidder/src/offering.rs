@@ -2,12 +2,13 @@
 
 use crate::{Bidder, Phase, Status};
 use jiff::Timestamp;
+use market::RelayRegistration;
 use market_protocol::records::{Endpoint, Heartbeat, Offering, Resources};
 use market_protocol::{ErrorKind, Record, RecordType, RecordUri, Result, association, rkey};
 use runtime::{BoxError, Shutdown};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 const INITIAL_RETRY_DELAY: Duration = Duration::from_secs(1);
 const RELAY_CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -23,23 +24,24 @@ pub(crate) async fn run(bidder: Arc<Bidder>, shutdown: Shutdown) -> Result<(), B
 
 async fn publish_periodically(bidder: &Bidder) -> Result<()> {
     let interval = Heartbeat::INTERVAL.unsigned_abs();
-    let mut published = Published::default();
+    let registrations = bidder.options.relays.iter().cloned().map(RelayRegistration::new).collect();
+    let mut published = Published { settings: None, registrations };
     let mut retry_delay = INITIAL_RETRY_DELAY;
     loop {
         let result = published.refresh(bidder).await;
         report(bidder, &result).await?;
-        let delay = if result.is_ok() { interval } else { retry_delay };
+        let next_checks = published.registrations.iter().map(|registration| registration.next_check() - Instant::now());
+        let delay = if result.is_ok() { next_checks.fold(interval, Duration::min) } else { retry_delay };
         retry_delay = if result.is_ok() { INITIAL_RETRY_DELAY } else { interval.min(retry_delay * 2) };
         let _ = timeout(delay, bidder.republish.notified()).await;
     }
 }
 
 /// The writes that this process has completed and does not need to repeat.
-#[derive(Default)]
 struct Published {
     /// The suspension and the capacity in the published offering. `None` if the offering must be written.
     settings: Option<(bool, Resources)>,
-    is_crawl_requested: bool,
+    registrations: Vec<RelayRegistration>,
 }
 
 impl Published {
@@ -53,25 +55,26 @@ impl Published {
         // The heartbeat comes first, so that a new offering never appears stale.
         put(bidder, &Heartbeat { offering: RecordUri::new::<Offering>(did, rkey::singleton()) }).await?;
         let Status { suspended, capacity, .. } = bidder.status().await;
+        let availability = if suspended { Availability::Withdrawn } else { Availability::Open };
+        // This write comes first, so that an unresponsive relay cannot delay it.
         if self.settings.take() != Some((suspended, capacity)) {
-            let availability = if suspended { Availability::Withdrawn } else { Availability::Open };
+            publish_offering(bidder, availability).await?;
+        }
+        let mut is_unlisted = false;
+        for registration in &mut self.registrations {
+            if registration.next_check() <= Instant::now() {
+                is_unlisted |= registration.check(bidder.bids.network(), did).await;
+            }
+        }
+        if is_unlisted {
             publish_offering(bidder, availability).await?;
         }
         self.settings = Some((suspended, capacity));
-        if !self.is_crawl_requested {
-            self.is_crawl_requested = true;
-            for relay in &bidder.options.relays {
-                if let Err(error) = bidder.bids.network().request_crawl(relay, did).await {
-                    tracing::warn!(%relay, %error, "the AT Protocol relay may not list this bidder");
-                    self.is_crawl_requested &= !error.is_retryable();
-                }
-            }
-        }
         Ok(())
     }
 }
 
-#[derive(PartialEq)]
+#[derive(Clone, Copy, PartialEq)]
 enum Availability {
     Open,
     Withdrawn,

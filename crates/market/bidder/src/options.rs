@@ -30,6 +30,8 @@ pub struct Options {
     pub relays: Vec<Url>,
     /// Jetstream servers to stream RFPs from instead.
     pub jetstreams: Vec<Url>,
+    /// Whether the relays' firehoses are followed whatever their traffic.
+    pub full_firehose: bool,
     /// Whether the bidder starts suspended. By default, it keeps the setting of its last run.
     pub suspended: Option<bool>,
     /// The host's address on which VMs get UDP ports for WebRTC. Without it, they can only connect outward.
@@ -54,6 +56,7 @@ impl Options {
             handle: None,
             relays: Vec::new(),
             jetstreams: Vec::new(),
+            full_firehose: false,
             suspended: None,
             webrtc_address: None,
             write_limits: WriteLimits::REFERENCE,

@@ -91,6 +91,9 @@ impl Bidder {
         let driver_options = DriverOptions { sources: options.event_sources(), ..DriverOptions::default() };
         let network = Network::new(resolver, Some(endpoint.clone()));
         let bids = Bids::open(role, network, client.clone(), driver_options).await?;
+        if options.full_firehose {
+            bids.remove_stream_limit();
+        }
         let issuer = TokenIssuer::open(&*vault).await?;
 
         let issuer_routes = guest_api::issuer_routes(&issuer, &issuer_uri);

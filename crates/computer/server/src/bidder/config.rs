@@ -38,6 +38,8 @@ pub struct Config {
     pub relays: Vec<Url>,
     /// The Jetstream servers to stream requests from, instead of the relays.
     pub jetstreams: Vec<Url>,
+    /// Whether the relays' firehoses are followed whatever their traffic.
+    pub full_firehose: bool,
     /// The iroh endpoint at which requesters call the bidder.
     pub link: links::Options,
     /// The VMs.

@@ -19,6 +19,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const NOT_CONFIGURED: &str = "this bidder runs only cluster nodes, because it has no guest image; its operator can \
                               build one with `socialweb-computer bidder image build`, and pass it with --guest-image";
 const NOT_BUILT: &str = "this bidder has no guest image yet; build one with `socialweb-computer bidder image build`";
+/// Requesters repeat their invitation after a refusal that contains "try again".
 const LOADING: &str = "this bidder is loading its guest image; try again in a few seconds";
 const UNUSABLE: &str = "this bidder's guest image is unusable; the bidder's log has the cause";
 const CHANGED: &str = "this bidder's guest image has changed; its operator must restart the bidder";

@@ -3,7 +3,7 @@
 use super::{Finding, probe};
 use crate::Config;
 use atproto::http::{Request, append_path, origin};
-use atproto::{HttpClient, Url};
+use atproto::{HttpClient, Resolver, Url};
 use futures_util::future::join_all;
 use http::StatusCode;
 
@@ -51,9 +51,17 @@ pub(super) async fn check_market(config: &Config) -> Vec<Finding> {
     let mut checks = Vec::new();
     for url in config.renting.relays.clone() {
         let client = client.clone();
+        let network = market::Network::new(Resolver::new(client.clone(), gateway.resolver.clone()), None);
         checks.push(async move {
             let response = client.send(Request::get(append_path(&url, XRPC_HEALTH_PATH))).await;
             let status = response.map(|response| response.status).map_err(|error| runtime::error_chain(&error));
+            if status.as_ref().is_ok_and(StatusCode::is_success)
+                && network.check_relay(&url).await.is_err_and(|error| !error.is_retryable())
+            {
+                let problem = format!("{} does not serve listReposByCollection, so it lists no bidders", origin(&url));
+                let fix = "use a relay with a collection directory, or name the bidders with --market-bidder";
+                return Finding::warning("market-relay", problem, fix);
+            }
             judge(
                 "market-relay",
                 &url,

@@ -62,6 +62,9 @@ pub(crate) struct BidderOptions {
     #[arg(long, value_name = "HOUR/DAY", value_parser = parse_write_limits, help_heading = "Compute market")]
     #[arg(conflicts_with = "local_repository")]
     pub(crate) pds_write_limits: Option<WriteLimits>,
+    /// Follow each relay's firehose even if it exceeds 64 MiB an hour. That of the public network has 10 TB a month
+    #[arg(long, conflicts_with = "jetstreams", help_heading = "Compute market")]
+    pub(crate) market_full_firehose: bool,
     /// An IPv4 address of this host on which VMs get UDP ports, so that browsers can reach their terminals directly
     #[arg(long, value_name = "IP", value_parser = parse_host_address, help_heading = "VMs")]
     pub(crate) webrtc_address: Option<std::net::Ipv4Addr>,

@@ -48,6 +48,7 @@ pub(crate) fn bidder_config(paths: &Paths, flags: BidderOptions) -> Result<Confi
         identity: identity(flags.identity)?,
         relays: flags.relays,
         jetstreams: flags.jetstreams,
+        full_firehose: flags.market_full_firehose,
         guest_image: flags.image.guest_image.map(|directory| GuestImageConfig {
             directory,
             sha256: flags.image.guest_image_sha256,
