@@ -1,10 +1,12 @@
 //! Serves the SSH messages of one client connection.
 //!
-//! Only session channels are accepted. russh rejects the other types, and requests for port and agent forwarding.
+//! Session channels and local port forwarding are accepted. russh rejects the other channel types, and requests for
+//! remote port forwarding and agent forwarding.
 //!
 //! russh runs these callbacks in the task that also writes to the client, so none of them waits for a VM.
 
 use crate::environment::Environment;
+use crate::forwarding::{self, Destination, Forwarder, SessionVm};
 use crate::input::Input;
 use crate::login::{Identity, Login};
 use crate::relay::{Client, Program, Terminal, TerminalSize};
@@ -33,10 +35,10 @@ const THROTTLE_DELAY: Duration = Duration::from_millis(20);
 /// An older connection cannot open channels, so that a shared one (`ControlMaster`) stops working after its key is
 /// deleted.
 const MAX_CONNECTION_AGE: Duration = Duration::from_secs(3600);
-const MAX_CHANNELS: usize = 10;
+const MAX_SESSION_CHANNELS: usize = 10;
 const MAX_QUEUED_SIGNALS: usize = 16;
 
-type Result<T> = std::result::Result<T, russh::Error>;
+type Result<T, E = russh::Error> = std::result::Result<T, E>;
 
 pub(crate) struct Handler {
     gateway: Arc<Gateway>,
@@ -45,17 +47,27 @@ pub(crate) struct Handler {
     identity: Identity,
     connected_at: Instant,
     channels: HashMap<ChannelId, OpenChannel>,
+    /// Created for the first forwarded connection.
+    forwarder: Option<Arc<Forwarder>>,
+    /// The VM of the newest session channel, to which `localhost` refers.
+    session_vm: Option<SessionVm>,
     /// Whether the window was just refilled while the client is throttled.
     must_delay: bool,
 }
 
-/// The handler's side of a session channel.
+/// The handler's side of a channel.
 struct OpenChannel {
     input: Arc<Input>,
-    signals: mpsc::Sender<Sig>,
-    size: watch::Sender<TerminalSize>,
     /// Triggered when either side has closed the channel.
     closed: Shutdown,
+    /// `None` for a forwarded connection.
+    session: Option<SessionChannel>,
+}
+
+/// The state that only a session channel has.
+struct SessionChannel {
+    signals: mpsc::Sender<Sig>,
+    size: watch::Sender<TerminalSize>,
     /// `None` once the client has requested a shell or a command.
     setup: Option<Setup>,
 }
@@ -66,6 +78,7 @@ struct Setup {
     signals: mpsc::Receiver<Sig>,
     terminal: Option<Terminal>,
     environment: Environment,
+    vm_name: watch::Sender<Option<String>>,
 }
 
 impl Handler {
@@ -75,6 +88,8 @@ impl Handler {
             identity: Err("the connection has not authenticated".into()),
             connected_at: Instant::now(),
             channels: HashMap::new(),
+            forwarder: None,
+            session_vm: None,
             must_delay: false,
             gateway,
             state,
@@ -85,20 +100,37 @@ impl Handler {
         self.channels.retain(|_, channel| !channel.closed.is_triggered());
     }
 
+    fn session(&mut self, id: ChannelId) -> Option<&mut SessionChannel> {
+        self.channels.get_mut(&id)?.session.as_mut()
+    }
+
     fn setup(&mut self, id: ChannelId) -> Option<&mut Setup> {
-        self.channels.get_mut(&id)?.setup.as_mut()
+        self.session(id)?.setup.as_mut()
+    }
+
+    /// Checks a request to forward a connection, as far as that needs no waiting.
+    fn admit_forwarding(&mut self, host: &str, port: u32) -> Result<(Arc<Forwarder>, Destination), ChannelOpenFailure> {
+        let owner = self.identity.clone().map_err(forwarding::prohibited)?;
+        if self.connected_at.elapsed() > MAX_CONNECTION_AGE.max(self.gateway.options.session_lifetime) {
+            return Err(forwarding::shortage("this connection is too old to forward ports; connect again"));
+        }
+        let destination = Destination::parse(host, port)?;
+        let create = || Arc::new(Forwarder::new(self.gateway.clone(), self.state.clone(), owner));
+        Ok((self.forwarder.get_or_insert_with(create).clone(), destination))
     }
 
     /// Starts the channel's session, unless it has started already.
     fn start(&mut self, id: ChannelId, program: Program, session: &mut Session) -> Result<()> {
-        let Some(channel) = self.channels.get_mut(&id) else { return session.channel_failure(id) };
-        let Some(Setup { output, signals, terminal, environment }) = channel.setup.take() else {
+        let Some(OpenChannel { input, closed, session: Some(channel) }) = self.channels.get_mut(&id) else {
             return session.channel_failure(id);
         };
-        let (input, size) = (channel.input.clone(), channel.size.subscribe());
+        let Some(Setup { output, signals, terminal, environment, vm_name }) = channel.setup.take() else {
+            return session.channel_failure(id);
+        };
+        let (input, size) = (input.clone(), channel.size.subscribe());
         let (connection, signals) = (session.handle(), signals.into());
-        let client = Client { output, connection, input, signals, terminal, size, has_sent_eof: false.into() };
-        let (gateway, identity, closed) = (self.gateway.clone(), self.identity.clone(), channel.closed.clone());
+        let client = Client { output, connection, input, signals, terminal, size, has_sent_eof: false.into(), vm_name };
+        let (gateway, identity, closed) = (self.gateway.clone(), self.identity.clone(), closed.clone());
         let running = (gateway.running_tasks.subscribe(), self.state.running_sessions.subscribe());
         runtime::spawn(async move {
             Box::pin(session::run(&gateway, identity, environment, &program, &client, &closed)).await;
@@ -149,23 +181,54 @@ impl russh::server::Handler for Handler {
     ) -> Result<()> {
         self.remove_closed_channels();
         let is_too_old = self.connected_at.elapsed() > MAX_CONNECTION_AGE;
-        let limit = if self.identity.is_ok() { MAX_CHANNELS } else { 1 };
-        if is_too_old || self.channels.len() >= limit {
+        let limit = if self.identity.is_ok() { MAX_SESSION_CHANNELS } else { 1 };
+        if is_too_old || self.channels.values().filter(|channel| channel.session.is_some()).count() >= limit {
             reply.reject(ChannelOpenFailure::ResourceShortage).await;
             return Ok(());
         }
         // russh blocks the connection while the read half is full. Without it, messages reach only the callbacks.
         let (_, output) = channel.split();
         let (id, (signals, signal_receiver)) = (output.id(), mpsc::channel(MAX_QUEUED_SIGNALS));
-        let setup = Setup { output, signals: signal_receiver, terminal: None, environment: Environment::default() };
-        let (size, closed) = (watch::Sender::default(), self.state.closed.child());
-        self.channels.insert(id, OpenChannel { input: Arc::default(), signals, size, closed, setup: Some(setup) });
+        let (vm_name, session_vm) = watch::channel(None);
+        self.session_vm = Some(session_vm);
+        let environment = Environment::default();
+        let setup = Setup { output, signals: signal_receiver, terminal: None, environment, vm_name };
+        let session = Some(SessionChannel { signals, size: watch::Sender::default(), setup: Some(setup) });
+        self.channels.insert(id, OpenChannel { input: Arc::default(), closed: self.state.closed.child(), session });
         reply.accept().await;
+        Ok(())
+    }
+
+    async fn channel_open_direct_tcpip(
+        &mut self,
+        channel: Channel<Msg>,
+        host: &str,
+        port: u32,
+        _: &str,
+        _: u32,
+        reply: ChannelOpenHandle,
+        _: &mut Session,
+    ) -> Result<()> {
+        self.remove_closed_channels();
+        let (forwarder, destination) = match self.admit_forwarding(host, port) {
+            Ok(admitted) => admitted,
+            Err(failure) => {
+                reply.reject(failure).await;
+                return Ok(());
+            }
+        };
+        let (_, output) = channel.split();
+        let (input, closed) = (Arc::<Input>::default(), self.state.closed.child());
+        self.channels.insert(output.id(), OpenChannel { input: input.clone(), closed: closed.clone(), session: None });
+        let request =
+            forwarding::Request { destination, session: self.session_vm.clone(), reply, output, input, closed };
+        runtime::spawn(async move { forwarder.serve(request).await });
         Ok(())
     }
 
     async fn channel_close(&mut self, id: ChannelId, _: &mut Session) -> Result<()> {
         if let Some(channel) = self.channels.remove(&id) {
+            channel.input.push_eof();
             channel.closed.trigger();
         }
         Ok(())
@@ -227,7 +290,7 @@ impl russh::server::Handler for Handler {
         session: &mut Session,
     ) -> Result<()> {
         let size = TerminalSize { columns, rows, width_pixels, height_pixels };
-        reply(session, id, self.channels.get(&id).map(|channel| channel.size.send_replace(size)).is_some())
+        reply(session, id, self.session(id).map(|channel| channel.size.send_replace(size)).is_some())
     }
 
     async fn env_request(&mut self, id: ChannelId, name: &str, value: &str, session: &mut Session) -> Result<()> {
@@ -235,7 +298,7 @@ impl russh::server::Handler for Handler {
     }
 
     async fn signal(&mut self, id: ChannelId, signal: Sig, session: &mut Session) -> Result<()> {
-        reply(session, id, self.channels.get(&id).is_some_and(|channel| channel.signals.try_send(signal).is_ok()))
+        reply(session, id, self.session(id).is_some_and(|channel| channel.signals.try_send(signal).is_ok()))
     }
 
     async fn shell_request(&mut self, id: ChannelId, session: &mut Session) -> Result<()> {
@@ -246,8 +309,8 @@ impl russh::server::Handler for Handler {
         self.start(id, Program::Command(command.into()), session)
     }
 
-    async fn subsystem_request(&mut self, id: ChannelId, _: &str, session: &mut Session) -> Result<()> {
-        session.channel_failure(id)
+    async fn subsystem_request(&mut self, id: ChannelId, name: &str, session: &mut Session) -> Result<()> {
+        if name == "sftp" { self.start(id, Program::Sftp, session) } else { session.channel_failure(id) }
     }
 
     async fn x11_request(

@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// A rental's name is this prefix and the value of `LC_SESSION`, or else a random suffix.
-const NAME_PREFIX: &str = "ssh-";
+pub(crate) const NAME_PREFIX: &str = "ssh-";
 /// The label that marks the gateway's rentals. Its value is [`REUSABLE`] or [`SINGLE_USE`].
 const LABEL: &str = "socialweb.computer/ssh-gateway";
 const REUSABLE: &str = "reusable";
@@ -84,6 +84,27 @@ impl Leases {
         request.expires_at = Some(Timestamp::now() + duration);
         request.labels.insert(LABEL.into(), label.into());
         Ok(lease(self.vms.request(owner, request).await?, false))
+    }
+
+    /// Takes a further lease on a VM that a session has rented. Returns `None` if there is none of this name.
+    pub(crate) async fn join(&self, owner: &Did, name: &str, options: &Options) -> Option<Lease> {
+        let rental = self.vms.get(owner, name).filter(Rental::is_active)?;
+        let duration =
+            if rental.labels.get(LABEL)? == REUSABLE { options.idle_timeout } else { options.lease_duration };
+        let lock = Arc::new(self.locks.acquire((owner.clone(), name.into())));
+        let lease = Lease { vms: self.vms.clone(), lock, rental, is_reused: true, duration };
+        lease.renew().await;
+        Some(lease)
+    }
+
+    /// Returns the names of the owner's VMs that `LC_SESSION` can select, in order.
+    pub(crate) fn reusable_names(&self, owner: &Did) -> Vec<String> {
+        let is_reusable =
+            |rental: &Rental| rental.is_active() && rental.labels.get(LABEL).is_some_and(|label| label == REUSABLE);
+        let mut names: Vec<_> =
+            self.vms.list(owner).into_iter().filter(is_reusable).map(|rental| rental.name).collect();
+        names.sort();
+        names
     }
 }
 

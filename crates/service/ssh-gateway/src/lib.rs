@@ -5,9 +5,10 @@
 //!
 //! `server` accepts connections, and `handler` serves the protocol messages of each. `login` authenticates the client.
 //! For each shell or command, `session` obtains a VM through `lease`, and `relay` connects the client to that VM's own
-//! SSH server. The caller supplies the [`Accounts`] and the [`Vms`].
+//! SSH server. `forwarding` connects it to the VM's ports. The caller supplies the [`Accounts`] and the [`Vms`].
 
 mod environment;
+mod forwarding;
 mod handler;
 mod host_key;
 mod input;

@@ -46,6 +46,10 @@ pub struct Options {
     pub sessions: usize,
     /// The maximum number of running sessions of one account.
     pub sessions_per_account: usize,
+    /// The maximum number of forwarded TCP connections.
+    pub forwards: usize,
+    /// The maximum number of forwarded TCP connections of one account.
+    pub forwards_per_account: usize,
 }
 
 impl Options {
@@ -72,6 +76,8 @@ impl Options {
             connections_per_account: 32,
             sessions: 512,
             sessions_per_account: 16,
+            forwards: 1024,
+            forwards_per_account: 64,
         }
     }
 }

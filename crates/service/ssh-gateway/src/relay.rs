@@ -27,6 +27,8 @@ pub(crate) struct Client {
     pub(crate) size: watch::Receiver<TerminalSize>,
     /// Whether the VM has ended its output. OpenSSH disconnects if more follows.
     pub(crate) has_sent_eof: AtomicBool,
+    /// Receives the name of the session's VM, to which the client can then forward ports.
+    pub(crate) vm_name: watch::Sender<Option<String>>,
 }
 
 /// The pseudo-terminal that a client has requested.
@@ -48,6 +50,8 @@ pub(crate) struct TerminalSize {
 pub(crate) enum Program {
     Shell,
     Command(Vec<u8>),
+    /// The SFTP subsystem, which `scp` uses too.
+    Sftp,
 }
 
 /// The way in which a program ended.
@@ -125,6 +129,7 @@ pub(crate) async fn run(
     match program {
         Program::Shell => guest.request_shell(true).await?,
         Program::Command(command) => guest.exec(true, command.as_slice()).await?,
+        Program::Sftp => guest.request_subsystem(true, "sftp").await?,
     }
     // A failure in this direction leaves output to be delivered, and then shows as the end of `reader`.
     let to_guest = async {
@@ -141,7 +146,7 @@ pub(crate) async fn run(
     }
 }
 
-async fn forward_input(input: &Input, guest: &GuestWriter) -> Result<(), russh::Error> {
+pub(crate) async fn forward_input(input: &Input, guest: &GuestWriter) -> Result<(), russh::Error> {
     while let Some(chunk) = input.next().await {
         guest.data_bytes(chunk).await?;
     }

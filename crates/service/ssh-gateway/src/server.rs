@@ -34,6 +34,7 @@ pub(crate) struct Gateway {
     pub(crate) failed_lookups: RateLimiter,
     pub(crate) connections: Limiter<Did>,
     pub(crate) sessions: Limiter<Did>,
+    pub(crate) forwards: Limiter<Did>,
     /// Each connection and session holds a receiver, so that the shutdown can wait for them.
     pub(crate) running_tasks: watch::Sender<()>,
     pending_logins: Limiter<IpAddr>,
@@ -69,6 +70,7 @@ pub fn start(
         failed_lookups: RateLimiter::new(options.failed_lookups_per_minute),
         connections: Limiter::new(options.connections, options.connections_per_account),
         sessions: Limiter::new(options.sessions, options.sessions_per_account),
+        forwards: Limiter::new(options.forwards, options.forwards_per_account),
         running_tasks: watch::Sender::default(),
         pending_logins: Limiter::new(options.pending_logins, options.pending_logins_per_address),
         config: Arc::new(config(host_key)),

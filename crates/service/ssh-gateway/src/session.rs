@@ -1,4 +1,4 @@
-//! Runs one shell or command: obtains a VM, shows its progress, relays the streams, and releases or keeps the VM.
+//! Runs one shell, command or file transfer: obtains a VM, shows its progress, relays the streams, and releases or keeps the VM.
 
 use crate::environment::{Environment, Settings};
 use crate::lease::Lease;
@@ -25,7 +25,7 @@ const MESSAGE_TIMEOUT: Duration = Duration::from_secs(10);
 const END_REPORT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The reason that a session ended without an exit status from the VM.
-enum Abort {
+pub(crate) enum Abort {
     /// The client has closed the channel or the connection.
     Disconnected,
     /// The user interrupted the wait for the VM.
@@ -66,9 +66,15 @@ pub(crate) async fn run(
     };
     let Rental { owner, id, .. } = &lease.rental;
     tracing::info!(%owner, rental = id, reused = lease.is_reused, "an SSH session started");
+    client.vm_name.send_replace(Some(lease.rental.name.clone()));
 
     let mut has_started = false;
     let work = async {
+        if matches!(program, Program::Sftp) && !outlives_session(&settings, true) {
+            client
+                .print("This VM and its files are deleted after the transfer; set LC_SESSION=NAME to keep them")
+                .await;
+        }
         let (rental, guest) = tokio::select! {
             connected = connect(&*gateway.vms, &lease, &settings, client) => connected?,
             () = client.interrupted() => return Err(Abort::Interrupted),
@@ -163,7 +169,7 @@ fn notices(lease: &Lease, settings: &Settings) -> Vec<String> {
     lines
 }
 
-async fn wait_for_end(vms: &dyn Vms, mut rental: Rental) -> Abort {
+pub(crate) async fn wait_for_end(vms: &dyn Vms, mut rental: Rental) -> Abort {
     while rental.is_active() {
         let Some(changed) = vms.changed(&rental).await else { break };
         rental = changed;
@@ -172,7 +178,7 @@ async fn wait_for_end(vms: &dyn Vms, mut rental: Rental) -> Abort {
 }
 
 /// Waits until the account is refused, and returns the reason. An outage does not end running sessions.
-async fn wait_for_revocation(gateway: &Gateway, owner: &Did) -> String {
+pub(crate) async fn wait_for_revocation(gateway: &Gateway, owner: &Did) -> String {
     loop {
         sleep(gateway.options.admission_interval).await;
         match gateway.accounts.admit(owner).await {

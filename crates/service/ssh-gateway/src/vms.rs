@@ -12,12 +12,21 @@ use russh::{Channel, client};
 pub trait GuestConnection: Send + Sync {
     /// Opens a session channel.
     async fn open_session(&self) -> Result<Channel<client::Msg>, russh::Error>;
+
+    /// Opens a channel to a TCP port, to which the VM's SSH server connects. By default, it is refused.
+    async fn open_tcp(&self, _host: &str, _port: u16) -> Result<Channel<client::Msg>, russh::Error> {
+        Err(russh::Error::ChannelOpenFailure(russh::ChannelOpenFailure::AdministrativelyProhibited))
+    }
 }
 
 #[async_trait]
 impl<H: client::Handler> GuestConnection for client::Handle<H> {
     async fn open_session(&self) -> Result<Channel<client::Msg>, russh::Error> {
         self.channel_open_session().await
+    }
+
+    async fn open_tcp(&self, host: &str, port: u16) -> Result<Channel<client::Msg>, russh::Error> {
+        self.channel_open_direct_tcpip(host, port.into(), "127.0.0.1", 0).await
     }
 }
 
@@ -29,6 +38,11 @@ pub trait Vms: Send + Sync + 'static {
 
     /// Returns the owner's newest rental of this name.
     fn get(&self, owner: &Did, name: &str) -> Option<Rental>;
+
+    /// Returns the owner's rentals. Without them, a client that forwards ports without a session must name the VM.
+    fn list(&self, _owner: &Did) -> Vec<Rental> {
+        Vec::new()
+    }
 
     /// Waits until the rental differs from `known`. Returns `None` if it no longer exists.
     async fn changed(&self, known: &Rental) -> Option<Rental>;
@@ -59,6 +73,10 @@ impl Vms for MarketVms {
 
     fn get(&self, owner: &Did, name: &str) -> Option<Rental> {
         self.rentals.get(owner, name)
+    }
+
+    fn list(&self, owner: &Did) -> Vec<Rental> {
+        self.rentals.list(owner)
     }
 
     async fn changed(&self, known: &Rental) -> Option<Rental> {

@@ -73,19 +73,30 @@ impl Fixture {
         key.public_key()
     }
 
-    /// Starts OpenSSH's client. `arguments` are separated by spaces. Without an `-i`, it uses the key `user`.
-    pub(super) fn spawn(&self, arguments: &str, user: &str, command: &str) -> Child {
-        let mut ssh = Command::new("ssh");
-        ssh.args(["-F", "/dev/null", "-p", &self.address.port().to_string(), "-l", user]);
+    /// Prepares `ssh`, `scp` or `sftp` for this gateway, without a key.
+    fn client_without_key(&self, program: &str) -> Command {
+        let mut client = Command::new(program);
+        client.args(["-F", "/dev/null", "-o", &format!("Port={}", self.address.port())]);
         let options = "BatchMode=yes IdentitiesOnly=yes IdentityAgent=none StrictHostKeyChecking=yes HostKeyAlias=gateway \
             UserKnownHostsFile=known_hosts GlobalKnownHostsFile=/dev/null";
-        ssh.args(options.split(' ').flat_map(|option| ["-o", option]));
-        if !arguments.contains("-i ") {
-            ssh.args(["-i", "user"]);
-        }
-        ssh.args(arguments.split_whitespace()).arg("127.0.0.1").args(Some(command).filter(|text| !text.is_empty()));
-        ssh.current_dir(&self.directory).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
-        ssh.kill_on_drop(true).spawn().unwrap()
+        client.args(options.split(' ').flat_map(|option| ["-o", option]));
+        client.current_dir(&self.directory).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
+        client.kill_on_drop(true);
+        client
+    }
+
+    /// Prepares `scp` or `sftp` for this gateway, with the key `user`.
+    pub(super) fn client(&self, program: &str) -> Command {
+        let mut client = self.client_without_key(program);
+        client.args(["-i", "user"]);
+        client
+    }
+
+    /// Starts OpenSSH's client. `arguments` are separated by spaces. Without an `-i`, it uses the key `user`.
+    pub(super) fn spawn(&self, arguments: &str, user: &str, command: &str) -> Child {
+        let mut ssh = if arguments.contains("-i ") { self.client_without_key("ssh") } else { self.client("ssh") };
+        ssh.args(["-l", user]).args(arguments.split_whitespace()).arg("127.0.0.1");
+        ssh.args(Some(command).filter(|text| !text.is_empty())).spawn().unwrap()
     }
 
     pub(super) async fn run(&self, arguments: &str, command: &str) -> Outcome {
@@ -221,6 +232,10 @@ impl Vms for TestVms {
         self.rentals.borrow().iter().rfind(|rental| rental.owner == *owner && rental.name == name).cloned()
     }
 
+    fn list(&self, owner: &Did) -> Vec<Rental> {
+        self.rentals.borrow().iter().filter(|rental| rental.owner == *owner).cloned().collect()
+    }
+
     async fn changed(&self, known: &Rental) -> Option<Rental> {
         let mut rentals = self.rentals.subscribe();
         let rentals = rentals.wait_for(|rentals| !rentals.contains(known)).await.ok()?;
@@ -240,7 +255,7 @@ impl Vms for TestVms {
     async fn connect(&self, _: &Rental) -> Result<Box<dyn GuestConnection>> {
         const SSHD: &str = "exec /usr/sbin/sshd -i -e -f /dev/null -h \"$PWD/guest\" -o StrictModes=no \
             -o LogLevel=ERROR -o PrintMotd=no -o PrintLastLog=no -o 'AcceptEnv=LC_*' -o \"SetEnv=HOME=$PWD\" \
-            -o \"AuthorizedKeysFile=$PWD/guest.pub\"";
+            -o 'Subsystem=sftp internal-sftp' -o \"AuthorizedKeysFile=$PWD/guest.pub\"";
         // As root, sshd needs a directory in /run and records logins. A mount namespace keeps both off the host.
         let mut command = if std::fs::metadata("/proc/self").unwrap().uid() == 0 {
             let mounts = "for path in /run /var/log; do mount -t tmpfs -o mode=755 none $path; done; mkdir /run/sshd";

@@ -96,12 +96,13 @@ async fn terminals_size_changes_and_signals_reach_the_vm() {
 }
 
 #[tokio::test]
-async fn forwarding_and_subsystems_are_refused_without_renting() {
+async fn other_hosts_remote_forwarding_and_other_subsystems_are_refused_without_renting() {
     let fixture = Fixture::start(|_| {}).await;
     let own_address = fixture.address;
-    fixture.run(&format!("-W {own_address}"), "").await.expect(255, "", "administratively prohibited");
+    fixture.run("-W other.test:80", "").await.expect(255, "", "administratively prohibited: only a VM's own ports");
+    fixture.run(&format!("-W {own_address}"), "").await.expect(255, "", "you have no VM to forward to");
     let remote_forward = format!("-N -o ExitOnForwardFailure=yes -R 127.0.0.1:0:{own_address}");
     fixture.run(&remote_forward, "").await.expect(255, "", "remote port forwarding failed");
-    fixture.run("-s", "sftp").await.expect(255, "", "subsystem request failed");
+    fixture.run("-s", "netconf").await.expect(255, "", "subsystem request failed");
     fixture.wait_for_phases(&[]).await;
 }
