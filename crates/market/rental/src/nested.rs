@@ -84,7 +84,7 @@ pub(crate) fn configure(config: &mut CloudConfig, owner: &Did, options: &Options
     let file = GuestAccountConfig { principal: owner.clone(), ingress_relay, servers };
     config.add_file(GuestAccountConfig::PATH, 0o644, json!(file).to_string());
     config.add_file(PROGRAM_REQUEST_PATH, 0o644, "");
-    config.add_file(&format!("/etc/systemd/system/{UNIT_NAME}"), 0o644, UNIT);
+    crate::user_data::add_service(config, UNIT_NAME, UNIT);
     // It starts first, so that the user's own commands can rent.
     config.prepend_command(&["systemctl", "start", "--no-block", UNIT_NAME]);
     Ok(())

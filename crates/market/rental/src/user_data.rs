@@ -17,6 +17,7 @@ const TRANSPORT_SCRIPT: &str = include_str!("user_data/iroh-ssh.sh");
 
 const TRANSPORT_UNIT: &str = "[Unit]
 Description=SSH over iroh
+After=ssh.service
 StartLimitIntervalSec=0
 
 [Service]
@@ -39,7 +40,7 @@ pub(crate) fn render(request: &Request, public_key: &str) -> Result<CloudConfig>
     let keys_path = if config.has_file(first_path) { second_path } else { first_path };
     config.add_file(keys_path, 0o600, keys);
     config.add_file("/usr/local/lib/iroh-ssh.sh", 0o755, TRANSPORT_SCRIPT);
-    config.add_file("/etc/systemd/system/iroh.service", 0o644, TRANSPORT_UNIT);
+    add_service(&mut config, "iroh.service", TRANSPORT_UNIT);
     crate::terminal::configure(request, &mut config);
     config.append_command(&["eval", START_TRANSPORT]);
     if request.user_data.is_some() {
@@ -47,6 +48,14 @@ pub(crate) fn render(request: &Request, public_key: &str) -> Result<CloudConfig>
         config.prepend_command(&["trap", START_TRANSPORT, "EXIT"]);
     }
     Ok(config)
+}
+
+/// Adds a systemd unit that starts after each reboot. On the first boot, a command must start it.
+pub(crate) fn add_service(config: &mut CloudConfig, name: &str, unit: &str) {
+    config.add_file(&format!("/etc/systemd/system/{name}"), 0o644, unit);
+    // This has the effect of `systemctl enable`, without its slow reload.
+    let drop_in = format!("/etc/systemd/system/multi-user.target.d/{name}.conf");
+    config.add_file(&drop_in, 0o644, format!("[Unit]\nWants={name}\n"));
 }
 
 #[cfg(test)]

@@ -75,7 +75,14 @@ awk '
 ' $seed/user-data
 
 sh /run/bootcmd
+host_key=/etc/ssh/ssh_host_ed25519_key
+if [ -e $host_key ]; then
+    # After a reboot, only the enabled units start.
+    /usr/sbin/sshd -E /var/log/sshd.log
+    target=/etc/systemd/system/multi-user.target
+    exec systemctl start --no-block $(ls $target.wants) $(sed -n 's/^Wants=//p' $target.d/*.conf)
+fi
 . /run/write_files
-ssh-keygen -q -t ed25519 -N '' -f /etc/ssh/ssh_host_ed25519_key
+ssh-keygen -q -t ed25519 -N '' -f $host_key
 /usr/sbin/sshd -E /var/log/sshd.log
 sh /run/runcmd

@@ -245,7 +245,7 @@ write_files: [{path: /etc/note, permissions: "0640", content: "it's \"quoted\" \
     let first_identity = first.run(&format!("echo changed > /etc/swc-image; sync; {identity}"))?;
     assert_eq!(first_identity.lines().count(), 1 + usize::from(is_debian()), "{first_identity}");
 
-    // The kernel resets the VM after a panic, which must not look like a reboot.
+    // A panic ends the VM, and must not look like a reboot.
     first.end_with("echo c > /proc/sysrq-trigger")?;
     let (reason, message) = wait_for_end(&provider, &request.id)?;
     ensure!(reason == VmEndReason::VmmExited && message.contains("Kernel panic"), "{reason:?}: {message}");

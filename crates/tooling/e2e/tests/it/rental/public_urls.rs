@@ -53,14 +53,17 @@ fn bound_exposure(bidder: &Bidder, name: &str) -> Result<Value> {
 }
 
 #[test]
-fn a_page_in_a_rented_vm_is_served_at_its_tunnel_url() -> Result<()> {
+fn a_page_in_a_rented_vm_is_served_at_its_tunnel_url_also_after_a_reboot() -> Result<()> {
     let env = RentalEnv::start(&[])?;
     let invalid = json!({"name": "site", "tunnels": [{"tag": "web", "port": 80, "server": "http://relay.test"}]});
     let error = env.call("requestVm", &json!({"request": invalid, "secrets": []})).unwrap_err();
     ensure!(format!("{error:#}").contains("must use https"), "{error:#}");
 
     let tunnels = json!([{"tag": "web", "port": 8000}, {"tag": "closed", "port": 8001}]);
-    env.rent(json!({"name": "site", "userData": WEB_SERVER, "tunnels": tunnels}))?;
+    let seconds = timeout().as_secs();
+    let request = json!({"name": "site", "userData": WEB_SERVER, "tunnels": tunnels, "readyTimeoutSeconds": seconds});
+    env.call("requestVm", &json!({"request": request, "secrets": [{"path": "/run/token", "value": "secret"}]}))?;
+    env.wait_for_phase("site", "Ready")?;
     let (web, closed) = (tunnel_url(&env, "web")?, tunnel_url(&env, "closed")?);
     let relay = string(&env.cli().json("dev status")?["ingressRelay"])?.replace("http://", ".");
     ensure!(web.starts_with("http://did-key-") && web.ends_with(&relay) && web != closed, "{web} {closed}");
@@ -76,6 +79,18 @@ fn a_page_in_a_rented_vm_is_served_at_its_tunnel_url() -> Result<()> {
     wait_for_status(&web, "/", 404)?;
     env.ssh("site", "systemctl start socialweb-guest-agent.service")?.ok()?;
     wait_for_status(&web, "/", 200)?;
+
+    // A reboot keeps the disk, the host key and the URL, and the secret in memory is fetched again.
+    let boot_id = "/proc/sys/kernel/random/boot_id";
+    env.ssh("site", &format!("cp {boot_id} /srv/first-boot"))?.ok()?;
+    // The connection may end before the command does.
+    drop(env.ssh("site", "systemctl reboot"));
+    let after_reboot = format!("! cmp -s {boot_id} /srv/first-boot && cat /run/token && systemctl start web.service");
+    until("the reboot", timeout(), || {
+        ensure!(env.vm("site")?["phase"] == "Ready", "the reboot has ended the rental");
+        Ok(env.ssh("site", &after_reboot).and_then(|result| result.ok()).is_ok_and(|output| output == "secret"))
+    })?;
+    wait_for_status(&web, "/first-boot", 200)?;
 
     env.release("site")?;
     wait_for_status(&web, "/", 404)?;
