@@ -31,7 +31,7 @@ use crate::files::{self, private_directory};
 use crate::{SHUTDOWN_TIMEOUT, application, encryption, link, stores};
 use anyhow::{Context, Result};
 use applications::{ComponentHandle, Runtime, names};
-use bidder::{Bidder, Dependencies};
+use bidder::{Bidder, Dependencies, ImageCacheOptions};
 use control_plane::ControlPlane;
 use host::Host;
 use identity::Identity;
@@ -134,6 +134,8 @@ async fn start(
     let guest_url = format!("http://{}", address_from_guest(guest_listener.local_addr()?));
     let mut bidder_options = component::options(&component.spec(), guest_url)?;
     bidder_options.handle = handle;
+    let image_cache_bytes = u64::from(options.image_cache_mib.unwrap_or(ImageCacheOptions::DEFAULT_MIB)) << 20;
+    bidder_options.image_cache = Some(ImageCacheOptions::new(state_dir.join("requested-images"), image_cache_bytes));
     bidder_options.public_url = public.as_ref().map(|public| public.url.clone());
     bidder_options.public_relay_status = connections.public_relay_client.as_ref().map(ingress_relay::Client::status);
     let is_local = matches!(config.identity.account, Account::Local(_));

@@ -13,6 +13,7 @@
 mod guest_api;
 mod guests;
 mod http_server;
+mod images;
 mod monitor;
 mod offering;
 mod options;
@@ -23,7 +24,7 @@ mod user_data;
 mod vms;
 mod write_budget;
 
-pub use options::{Dependencies, GeneralVms, HostCheck, Options};
+pub use options::{Dependencies, GeneralVms, HostCheck, ImageCacheOptions, Options};
 pub use service::Bidder;
 pub use sign_in::{SIGN_IN_EXPIRY_ANNOTATION, SignIn};
 pub use status::{IDENTITY_NAME, Phase, REQUESTER_HANDLE, Status, VmKind, VmStatus};

@@ -26,6 +26,12 @@ pub(crate) struct Monitor {
 
 impl Monitor {
     pub(crate) fn spawn(self, tasks: &mut TaskSet) {
+        // This must precede the first download, which could evict the images of running VMs.
+        for bid in self.bids.list() {
+            if let Some(vm) = VmStatus::of(&bid.state) {
+                self.vms.claim_image(&vm.name, &bid.state.vm);
+            }
+        }
         let monitor = Arc::new(self);
         let shutdown = tasks.shutdown().clone();
         tasks.spawn("VM monitor", TaskPolicy::Restart(BackoffOptions::default()), move || {
@@ -45,6 +51,8 @@ impl Monitor {
                 }
             }
             if expected != synced || Instant::now() >= next_resync {
+                let terminating = expected.values().filter(|vm| vm.is_terminating()).map(|vm| vm.name.clone());
+                self.vms.terminating.send_replace(terminating.collect());
                 self.sync_objects(expected.clone()).await?;
                 self.destroy_orphans().await?;
                 synced = expected;

@@ -36,6 +36,8 @@ pub struct Options {
     pub suspended: Option<bool>,
     /// The host's address on which VMs get UDP ports for WebRTC. Without it, they can only connect outward.
     pub webrtc_address: Option<std::net::Ipv4Addr>,
+    /// The cache of the guest images that requesters name. Without it, the bidder declines such requests.
+    pub image_cache: Option<ImageCacheOptions>,
     /// The write points that the account's PDS allows.
     pub write_limits: WriteLimits,
     /// The URL at which other hosts reach [`Bidder::serve_public`](crate::Bidder::serve_public). The issuer of workload
@@ -59,6 +61,7 @@ impl Options {
             full_firehose: false,
             suspended: None,
             webrtc_address: None,
+            image_cache: None,
             write_limits: WriteLimits::REFERENCE,
             public_url: None,
             public_relay_status: None,
@@ -71,6 +74,26 @@ impl Options {
         } else {
             self.jetstreams.iter().cloned().map(Source::Jetstream).collect()
         }
+    }
+}
+
+/// The location and the size of the cache of requested guest images.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct ImageCacheOptions {
+    /// A directory for the cache alone. The bidder deletes anything else in it.
+    pub directory: std::path::PathBuf,
+    /// The maximum total size of the images.
+    pub max_bytes: u64,
+}
+
+impl ImageCacheOptions {
+    /// The default size in MiB.
+    pub const DEFAULT_MIB: u32 = 16 << 10;
+
+    /// Returns the options of a cache of this size.
+    pub fn new(directory: std::path::PathBuf, max_bytes: u64) -> Self {
+        Self { directory, max_bytes }
     }
 }
 

@@ -72,6 +72,8 @@ impl Bidder {
             provider,
             check_host,
             plain_vms: general_vms,
+            images: Vms::open_image_cache(&options, &resolver).await?,
+            terminating: watch::Sender::default(),
             guests: Guests::load(vault.clone()).await?,
             guest_url: options.guest_url.clone(),
             link_relays: endpoint.options().relays.clone(),

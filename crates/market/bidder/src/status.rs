@@ -116,4 +116,8 @@ impl VmStatus {
     pub(crate) fn is_running(&self) -> bool {
         self.phase == "Running"
     }
+
+    pub(crate) fn is_terminating(&self) -> bool {
+        self.phase == "Terminating"
+    }
 }

@@ -6,9 +6,11 @@
 
 use crate::guest_api::EVENTS_AUDIENCE_PREFIX;
 use crate::guests::{Guest, Guests};
+use crate::images::{ImageCache, Source};
 use crate::user_data::{self, Additions, PublicIssuer, UserData};
-use crate::{GeneralVms, HostCheck, VmKind, unavailable};
+use crate::{GeneralVms, HostCheck, Options, VmKind, unavailable};
 use async_trait::async_trait;
+use compute_api::vm_image::ImageFiles;
 use compute_api::{
     MachineId, MachineState, NodeProvider, NodeRequest, ProvisionOptions, Secret, VmEndReason, VmRequest, VmState,
 };
@@ -24,6 +26,7 @@ use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::watch;
 
 /// How long a released plain VM may take to shut down. The protocol fixes it.
 const STOP_GRACE_PERIOD: Duration = Duration::from_secs(100);
@@ -33,6 +36,9 @@ pub(crate) struct Vms {
     pub(crate) provider: Arc<dyn NodeProvider>,
     pub(crate) check_host: HostCheck,
     pub(crate) plain_vms: Option<GeneralVms>,
+    pub(crate) images: Option<Arc<ImageCache>>,
+    /// The IDs of the VMs whose contracts are ending. Their downloads are cancelled.
+    pub(crate) terminating: watch::Sender<BTreeSet<String>>,
     pub(crate) guests: Guests,
     /// The URL at which VMs call the bidder.
     pub(crate) guest_url: String,
@@ -62,7 +68,10 @@ impl VmHost for Vms {
                 check_host
             }
         };
-        check_host(vm.resources().map_err(|error| error.to_string())?)
+        let size = vm.resources().map_err(|error| error.to_string())?;
+        check_host(size)?;
+        let Some((images, source)) = self.requested_image(vm)? else { return Ok(()) };
+        images.check(&source, size.disk_mib).map_err(|error| error.to_string())
     }
 
     async fn start(&self, id: &str, bid: &Bid) -> Result<()> {
@@ -73,10 +82,14 @@ impl VmHost for Vms {
         };
         let workload = parse_request(&bid.vm, &self.link_relays).map_err(start_failed)?;
         let contract = bid.contract.as_ref().ok_or_else(|| start_failed("the bid has not been accepted".into()))?;
+        let image = self.acquire_image(id, bid).await.map_err(|error| {
+            tracing::warn!(vm = id, error, "cannot obtain the image of a VM");
+            ErrorKind::InvalidRequest.error(error)
+        })?;
         let guest = self.guests.register(id, bid.reference.uri.rkey.as_str(), &contract.accept).await?;
         let started = match workload {
             Workload::Node(link) => self.start_node(bid, guest, link).await,
-            Workload::Plain(user_data) => self.start_plain_vm(bid, guest, user_data).await,
+            Workload::Plain(user_data) => self.start_plain_vm(bid, guest, user_data, image).await,
         };
         started.map_err(start_failed)?;
         let requester = &bid.rfp.uri.repo;
@@ -98,6 +111,44 @@ impl VmHost for Vms {
 }
 
 impl Vms {
+    /// Opens the cache that `options` configure, if any. It downloads through the resolver's address guard.
+    pub(crate) async fn open_image_cache(
+        options: &Options,
+        resolver: &atproto::Resolver,
+    ) -> Result<Option<Arc<ImageCache>>> {
+        let (Some(options), http) = (options.image_cache.clone(), resolver.http().clone()) else { return Ok(None) };
+        let cache = runtime::spawn_blocking(move || ImageCache::open(options, http)).await.map_err(unavailable)?;
+        let cache = cache.map_err(|error| unavailable(format!("cannot open the cache of guest images: {error}")))?;
+        Ok(Some(Arc::new(cache)))
+    }
+
+    /// Protects the image of a VM that an earlier run has started.
+    pub(crate) fn claim_image(&self, id: &str, vm: &Vm) {
+        if let (Some(images), Ok(Some(source))) = (&self.images, Source::of(vm)) {
+            images.claim(id, &source);
+        }
+    }
+
+    /// Returns the image that a request names, and the cache for it.
+    fn requested_image(&self, vm: &Vm) -> Result<Option<(&Arc<ImageCache>, Source)>, String> {
+        let Some(source) = Source::of(vm).map_err(|error| error.to_string())? else { return Ok(None) };
+        let can_boot = self.plain_vms()?.provider.boots_other_images();
+        let images = self.images.as_ref().filter(|_| can_boot).ok_or("this bidder does not run custom images")?;
+        Ok(Some((images, source)))
+    }
+
+    /// Downloads the image that a bid's request names, unless it is cached.
+    async fn acquire_image(&self, id: &str, bid: &Bid) -> Result<Option<ImageFiles>, String> {
+        let Some((images, source)) = self.requested_image(&bid.vm)? else { return Ok(None) };
+        // A VM is destroyed only after its start has returned.
+        let mut terminating = self.terminating.subscribe();
+        let ended = async { drop(terminating.wait_for(|ids| ids.contains(id)).await) };
+        tokio::select! {
+            files = images.acquire(id, &source, bid.resources.disk_mib) => files.map(Some).map_err(|error| error.to_string()),
+            () = ended => Err("the contract ended during the download".into()),
+        }
+    }
+
     /// Returns why a VM has ended, as the protocol's reason and as a message. Returns `None` if it may be running.
     pub(crate) async fn find_exit(&self, id: &str) -> Option<(TerminationReason, String)> {
         let id = MachineId(id.into());
@@ -159,7 +210,13 @@ impl Vms {
         self.provider.provision_with(&request, &options).await.map(drop).map_err(|error| error.to_string())
     }
 
-    async fn start_plain_vm(&self, bid: &Bid, guest: Guest, user_data: UserData) -> Result<(), String> {
+    async fn start_plain_vm(
+        &self,
+        bid: &Bid,
+        guest: Guest,
+        user_data: UserData,
+        image: Option<ImageFiles>,
+    ) -> Result<(), String> {
         let mut config = BidderConfig::default();
         config.base.clone_from(&self.guest_url);
         config.audience = format!("{EVENTS_AUDIENCE_PREFIX}{}", guest.role);
@@ -182,6 +239,7 @@ impl Vms {
         request.cpus = size.cpus;
         request.memory_mib = size.memory_mib;
         request.disk_mib = size.disk_mib;
+        request.image = image;
         request.allowed_urls = self.relay_urls();
         request.allowed_urls.push(self.guest_url.clone());
         self.plain_vms()?.provider.start_vm(&request).await.map_err(|error| error.to_string())
@@ -195,6 +253,9 @@ impl Vms {
         }
         self.provider.release(&machine).await.map_err(unavailable)?;
         self.guests.remove(id).await?;
+        if let Some(images) = &self.images {
+            images.release(id);
+        }
         tracing::info!(vm = id, "destroyed a VM");
         Ok(())
     }
@@ -211,13 +272,13 @@ fn termination_reason(reason: VmEndReason) -> TerminationReason {
 
 /// Determines the workload of a request, or explains why this bidder cannot serve it.
 fn parse_request(vm: &Vm, allowed_relays: &[RelayUrl]) -> Result<Workload, String> {
-    if vm.image.is_some() {
-        return Err("this bidder does not run custom images".into());
-    }
     if vm.location.as_ref().is_some_and(|location| *location != json!({})) {
         return Err("this bidder does not guarantee a location".into());
     }
     let Some(link) = cloud_config::recognise(&vm.user_data) else { return UserData::parse(vm).map(Workload::Plain) };
+    if vm.image.is_some() {
+        return Err("this bidder does not run nodes on custom images".into());
+    }
     let ticket: Ticket = link.ticket.parse().map_err(|_| "the gateway's ticket is invalid")?;
     if let Some(relay) = ticket.relays().next()
         && ticket.relays().all(|relay| is_private(relay) && !allowed_relays.contains(relay))

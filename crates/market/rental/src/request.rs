@@ -44,7 +44,8 @@ pub struct Request {
     /// The time at which the requester releases the VM.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub expires_at: Option<Timestamp>,
-    /// How long the VM may take to become ready after the bidder has issued its receipt. Defaults to 10 minutes.
+    /// How long the VM may take to become ready after the bidder has issued its receipt. Defaults to 10 minutes,
+    /// or to 40 with an `image`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ready_timeout_seconds: Option<u32>,
     /// Ports of the VM to publish.
@@ -74,7 +75,7 @@ impl Request {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Image {
-    /// The HTTPS URL of the image's manifest.
+    /// The HTTPS URL of the image's directory, or of the `image.json` in it.
     pub url: String,
     /// The SHA-256 digest of the manifest, in lower-case hexadecimal.
     pub sha256: String,

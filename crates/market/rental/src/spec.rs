@@ -20,6 +20,8 @@ const DEFAULT_MEMORY: &str = "1G";
 const DEFAULT_DISK: &str = "10G";
 /// Leaves time for the user data to install packages.
 const DEFAULT_READY_TIMEOUT_SECONDS: u32 = 600;
+/// The time that bidders allow for the download of a requested image.
+const IMAGE_DOWNLOAD_SECONDS: u32 = 1800;
 const READY_TIMEOUT_SECONDS: RangeInclusive<u32> = 10..=3600;
 
 const MAX_NAME_BYTES: usize = 63;
@@ -49,7 +51,9 @@ impl Request {
         if let Some(image) = &self.image {
             let is_digest =
                 image.sha256.len() == 64 && image.sha256.bytes().all(|b| matches!(b, b'0'..=b'9' | b'a'..=b'f'));
-            if !is_digest || !image.url.starts_with("https://") || image.url.len() > MAX_URL_BYTES {
+            // The bidders of `dev up` run on this host.
+            let has_scheme = ["https://", "http://127.0.0.1:"].iter().any(|prefix| image.url.starts_with(prefix));
+            if !is_digest || !has_scheme || image.url.len() > MAX_URL_BYTES {
                 return Err(invalid("an image needs an https URL and a SHA-256 digest of 64 lower-case hex digits"));
             }
         }
@@ -125,7 +129,11 @@ impl Request {
             cpus: Some(self.cpus.unwrap_or(DEFAULT_CPUS)),
             mem: Some(self.memory.as_deref().unwrap_or(DEFAULT_MEMORY).to_owned()),
             disk: Some(self.disk.as_deref().unwrap_or(DEFAULT_DISK).to_owned()),
-            image: self.image.as_ref().map(|image| json!(image)),
+            // The record names the image's directory.
+            image: self
+                .image
+                .as_ref()
+                .map(|image| json!({"url": image.url.trim_end_matches("/image.json"), "sha256": image.sha256})),
             ..Vm::default()
         }
     }
@@ -143,7 +151,8 @@ impl Request {
         }
         // A user is waiting for the answer.
         spec.end_when_refused = true;
-        spec.network_timeout_seconds = Some(self.ready_timeout_seconds.unwrap_or(DEFAULT_READY_TIMEOUT_SECONDS));
+        let default_timeout = DEFAULT_READY_TIMEOUT_SECONDS + self.image.as_ref().map_or(0, |_| IMAGE_DOWNLOAD_SECONDS);
+        spec.network_timeout_seconds = Some(self.ready_timeout_seconds.unwrap_or(default_timeout));
         crate::terminal::expect_reports(self, &mut spec);
         Ok(spec)
     }

@@ -56,6 +56,8 @@ pub struct Config {
 pub struct Options {
     /// The bidder's public URL. Without one, the bidder declines the requesters that cannot call it over a link.
     pub public: Option<PublicConfig>,
+    /// The size of the cache of the guest images that requesters name, in MiB. The default is 16 GiB.
+    pub image_cache_mib: Option<u32>,
     /// The write limits of the PDS. The default is the reference's, and no limit for a local repository.
     pub write_limits: Option<WriteLimits>,
 }

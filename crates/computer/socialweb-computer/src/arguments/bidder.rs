@@ -144,6 +144,9 @@ pub(crate) struct GuestImageFlags {
     /// The digest that `bidder image build` printed. The bidder refuses any other image
     #[arg(long, value_name = "HEX", value_parser = parse_sha256, requires = "guest_image")]
     pub(crate) guest_image_sha256: Option<String>,
+    /// The disk space for images that requesters name by URL. With 0, the bidder declines them [default: 16Gi]
+    #[arg(long, value_name = "SIZE", value_parser = parse_cache_size, requires = "guest_image")]
+    pub(crate) image_cache_size: Option<u32>,
 }
 
 fn parse_write_limits(text: &str) -> Result<WriteLimits, String> {
@@ -157,6 +160,10 @@ fn parse_write_limits(text: &str) -> Result<WriteLimits, String> {
         .ok_or_else(|| {
             format!("expected `none`, or points per hour and per day of at least {}/{}", min.per_hour, min.per_day)
         })
+}
+
+fn parse_cache_size(text: &str) -> Result<u32, String> {
+    if text == "0" { Ok(0) } else { units::mebibytes(text) }
 }
 
 fn parse_sha256(text: &str) -> Result<String, &'static str> {

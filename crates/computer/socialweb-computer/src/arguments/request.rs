@@ -73,7 +73,7 @@ pub(crate) struct VmFlags {
     /// Disk size [default: 10Gi]
     #[arg(long, value_name = "SIZE", value_parser = units::vm_size)]
     pub(crate) disk: Option<String>,
-    /// The manifest of an image to boot instead of the bidder's own, and its SHA-256 digest
+    /// An image to boot instead of the bidder's own: the URL of its directory, and the digest of its image.json
     #[arg(long, value_name = "URL#SHA256", value_parser = parse_image)]
     pub(crate) image: Option<rental::Image>,
     /// A cloud-config file. It is published permanently, so it must not contain secrets
@@ -275,7 +275,7 @@ fn parse_lease(text: &str) -> Result<u32, String> {
 }
 
 fn parse_image(text: &str) -> Result<rental::Image, &'static str> {
-    let (url, digest) = text.rsplit_once('#').ok_or("append # and the manifest's SHA-256 digest to the URL")?;
+    let (url, digest) = text.rsplit_once(['#', '@']).ok_or("append # and the manifest's SHA-256 digest to the URL")?;
     Ok(rental::Image { url: url.to_owned(), sha256: digest.trim_start_matches("sha256:").to_ascii_lowercase() })
 }
 

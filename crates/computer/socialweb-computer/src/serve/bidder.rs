@@ -22,6 +22,7 @@ pub(crate) async fn run(paths: &Paths, options: BidderOptions) -> Result<ExitCod
 /// Returns the settings that are not part of [`bidder_config`]. They are not validated yet.
 pub(crate) fn optional_settings(flags: &BidderOptions) -> Options {
     let mut options = Options::default();
+    options.image_cache_mib = flags.image.image_cache_size;
     let listen = |address| PublicConfig::Listen { address, url: flags.public.public_url.clone() };
     let relay = flags.public.ingress_relay.clone().map(PublicConfig::Relay);
     options.write_limits = flags.pds_write_limits;

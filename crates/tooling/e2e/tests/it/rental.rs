@@ -13,6 +13,7 @@ mod infra_sync;
 mod nested;
 mod public_urls;
 mod request_command;
+mod requested_image;
 mod secrets;
 mod ssh_gateway;
 mod termination;

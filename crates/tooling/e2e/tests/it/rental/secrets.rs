@@ -1,5 +1,6 @@
 //! Tests the delivery of secret files to a rented VM.
 
+use super::requested_image::ServedImage;
 use anyhow::{Result, ensure};
 use atproto::xrpc::Call;
 use e2e::gateway::{block_on, string};
@@ -26,8 +27,12 @@ fn all_records(account: &Account) -> Result<Value> {
 #[test]
 fn a_vm_has_its_secrets_before_its_commands_run_and_no_record_holds_them() -> Result<()> {
     let env = RentalEnv::start(&[])?;
+    // The same VM tests requested images, which saves a boot.
+    let image = ServedImage::start()?;
+    image.check_wrong_digest_gets_no_bid(&env)?;
     let request = json!({
         "name": "secretive",
+        "image": image.reference(),
         "readyTimeoutSeconds": timeout().as_secs(),
         "userData": "#cloud-config\nruncmd:\n- [cp, /etc/app/token, /root/copy]\n",
     });
@@ -37,6 +42,7 @@ fn a_vm_has_its_secrets_before_its_commands_run_and_no_record_holds_them() -> Re
     ]);
     env.call("requestVm", &json!({"request": request, "secrets": secrets}))?;
     let vm = env.wait_for_phase("secretive", "Ready")?;
+    image.check_booted(&env)?;
     let output = env.ssh("secretive", "stat -c %a /etc/app/token /root/empty; cat /root/copy")?.ok()?;
     assert_eq!(output.split_whitespace().collect::<Vec<_>>(), ["400", "600", SECRET]);
 
