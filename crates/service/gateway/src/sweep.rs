@@ -1,13 +1,15 @@
-//! Periodically revokes the accounts of deleted DIDs, and deletes expired sessions and unneeded OAuth tokens.
+//! Periodically revokes deleted and banned accounts, and deletes expired sessions and unneeded OAuth tokens.
 //!
 //! A DID is a user's permanent AT Protocol ID. Those that start with `did:plc:` are registered in a public service, the
 //! PLC directory, which reports a deleted one as *tombstoned*. The gateway is not notified of that, so it polls the
-//! directory for each account. `Denial::Tombstone` marks an account that is already blocked for this reason.
+//! directory for each account, and asks the account's server (PDS) whether it has deleted or banned the account.
+//! `Denial::Tombstone` marks an account that is already blocked for one of these reasons.
 
 use crate::Result;
 use crate::service::Gateway;
 use api::account::Denial;
-use atproto::{Did, ResolveError, Resolver, ResolverOptions};
+use atproto::{Did, Resolver, ResolverOptions};
+use market::{AccountStatus, Network};
 use std::collections::BTreeSet;
 use std::num::NonZeroUsize;
 use std::sync::Arc;
@@ -20,9 +22,9 @@ const MAX_INITIAL_DELAY: Duration = Duration::from_secs(60);
 
 pub(crate) async fn run(gateway: Arc<Gateway>) {
     tokio::time::sleep(gateway.options.sweep_interval.min(MAX_INITIAL_DELAY)).await;
-    let mut signed_out = BTreeSet::new();
+    let (mut removed, mut signed_out) = (BTreeSet::new(), BTreeSet::new());
     loop {
-        if let Err(error) = revoke_tombstoned(&gateway).await {
+        if let Err(error) = revoke_removed(&gateway, &mut removed).await {
             tracing::warn!(%error, "the tombstone sweep failed");
         }
         if let Err(error) = delete_stale_sessions(&gateway).await {
@@ -35,10 +37,13 @@ pub(crate) async fn run(gateway: Arc<Gateway>) {
     }
 }
 
-async fn revoke_tombstoned(gateway: &Gateway) -> Result<()> {
+/// A PDS can restore an account, so two consecutive sweeps must find it deleted or taken down. `removed` holds the
+/// previous sweep's accounts.
+async fn revoke_removed(gateway: &Gateway, removed: &mut BTreeSet<Did>) -> Result<()> {
+    let previously_removed = std::mem::take(removed);
     // A separate resolver keeps idle accounts out of the shared cache.
     let options = ResolverOptions { cache_capacity: NonZeroUsize::MIN, ..gateway.options.resolver.clone() };
-    let resolver = Resolver::new(gateway.resolver.http().clone(), options);
+    let network = Network::new(Resolver::new(gateway.resolver.http().clone(), options), None);
     let mut dids = gateway.control_plane.account_dids().await?;
     dids.retain(|did| did.as_str().starts_with("did:plc:"));
     // A random order lets interrupted sweeps reach every account eventually.
@@ -48,11 +53,15 @@ async fn revoke_tombstoned(gateway: &Gateway) -> Result<()> {
         if gateway.control_plane.denial(&did).await? == Some(Denial::Tombstone) {
             continue;
         }
-        match resolver.refresh_did(&did).await {
-            Ok(_) => {}
-            Err(ResolveError::Tombstoned(_)) => {
+        match network.account_status(&did).await {
+            Ok(AccountStatus::Deleted | AccountStatus::TakenDown) if !previously_removed.contains(&did) => {
+                removed.insert(did);
+            }
+            Ok(AccountStatus::Deleted | AccountStatus::TakenDown | AccountStatus::Tombstoned) => {
                 isolate(did.as_str(), gateway.revoke_account(&did, Denial::Tombstone)).await
             }
+            // The owner can undo a deactivation.
+            Ok(_) => {}
             // This includes "not found", which a misconfigured directory returns for every DID.
             Err(error) => (unresolved, last_error) = (unresolved + 1, Some(error)),
         }

@@ -177,5 +177,15 @@ fn the_sweep_revokes_a_tombstoned_did_but_nothing_during_an_outage() -> Result<(
     assert_eq!(gateway.outcome(&deleted.tokens(), "listClusters", &json!({}))?, "403 IdentityRevoked");
     expect_revoked(&deleted_kubectl)?;
     expect_accepted(&kept_kubectl)?;
+
+    // A ban leaves the DID in place. A deactivation, which the owner can undo, revokes nothing.
+    let banned = User::create(&network, "banned.test")?;
+    gateway.cluster(&banned.tokens(), "ci")?;
+    block_on(network.set_account_state(&kept.did, atproto_server::AccountState::Deactivated))?;
+    block_on(network.set_account_state(&banned.did, atproto_server::AccountState::TakenDown))?;
+    until("the revocation of the banned account", WAIT_TIMEOUT, || {
+        Ok(run_account_command(&gateway, &["get", banned.did.as_str()])?["state"] == "Tombstoned")
+    })?;
+    expect_accepted(&kept_kubectl)?;
     gateway.env.teardown()
 }
