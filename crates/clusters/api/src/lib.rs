@@ -262,7 +262,8 @@ pub enum NodeClaimPhase {
     Releasing,
 }
 
-/// The observed state of a claim. The node-claim controller writes every field except `rental`.
+/// The observed state of a claim. The node-claim controller writes it, and the requester adds `rental` and corrects
+/// `nodeExpiry`.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema, PartialEq)]
 #[serde(rename_all = "camelCase")]
 pub struct NodeClaimStatus {

@@ -11,6 +11,9 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+/// The annotation of a `NodeClaim` that names the expiring node which it replaces. Such a claim may exceed the limits
+/// on the number of nodes.
+pub const REPLACES_ANNOTATION: &str = "socialweb.computer/replaces";
 /// The `status.provider` of a rented `NodeClaim`, and the [`PROVIDER_LABEL`] of its Node.
 pub const PROVIDER: &str = "market";
 /// The label that marks a rented Node.

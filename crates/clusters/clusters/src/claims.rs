@@ -113,7 +113,8 @@ impl NodeClaimReconciler {
                 self.update(workspace, claim, |claim| {
                     claim.status.phase = NodeClaimPhase::Provisioning;
                     claim.status.provider = Some(provider.to_owned());
-                    claim.status.node_expiry = expiry;
+                    // The requester may already have reported the earlier time of the winning bid.
+                    claim.status.node_expiry = claim.status.node_expiry.or(expiry);
                     conditions::set(
                         &mut claim.status.conditions,
                         "Accepted",
@@ -317,4 +318,4 @@ fn may_keep_flushing(claim: &NodeClaim, now: jiff::Timestamp) -> bool {
 }
 
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;

@@ -113,9 +113,11 @@ impl LifecycleReconciler {
         }
         let to_delete: Vec<_> = claims.iter().filter(|claim| claim.metadata.deletion_timestamp.is_none()).collect();
         let observed: Vec<_> = to_delete.iter().map(|claim| crate::observe::summarize_claim(claim)).collect();
-        // A provider may lend a machine for a limited time. The release is refused if that time is unknown or has
-        // passed.
-        let expiry_check = check_teardown(earliest_expiry(&observed), jiff::Timestamp::now().as_second());
+        // A provider may lend a machine for a limited time. The release is refused if that time is unknown, or could
+        // pass while the node flushes its volumes.
+        let expiry = earliest_expiry(&observed);
+        let ends_at = |flushes: u32| (jiff::Timestamp::now() + self.options.flush_timeout * flushes).as_second();
+        let expiry_check = check_teardown(expiry, ends_at(1));
         let (reason, message) = match &expiry_check {
             Ok(()) => (reason, "releasing nodes"),
             Err(message) => ("TeardownRefused", message.as_str()),
@@ -130,7 +132,9 @@ impl LifecycleReconciler {
             return Ok(Some(Action::After(retry_interval)));
         }
         // The nodes of a denied account have lost their API access, so they cannot stop their Pods.
-        if reason == api::STOPPED && !self.accounts.is_denied(&key.cluster) {
+        // Waiting for the Pods must not use up the time for the flush.
+        let has_time = check_teardown(expiry, ends_at(2)).is_ok();
+        if reason == api::STOPPED && has_time && !self.accounts.is_denied(&key.cluster) {
             match self.stop_pods(workspace, &key.name).await {
                 Ok(Step::Done) => {}
                 Ok(_) => return Ok(Some(Action::After(self.options.observe_interval))),
@@ -185,3 +189,6 @@ impl LifecycleReconciler {
         Ok(Action::Done)
     }
 }
+
+#[cfg(test)]
+mod tests;

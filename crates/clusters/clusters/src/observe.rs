@@ -14,10 +14,11 @@ pub(crate) use view::{Machine, View, is_ready};
 
 use crate::Options;
 use api::NodeClaim;
+use api::market::REPLACES_ANNOTATION;
 use controller_runtime::{ApiKind, ApiResource, BoxError, Client};
 use k8s_openapi::api::core::v1::{Node, Pod};
 use scheduling::Storage;
-use scheduling::meta::{name, uid};
+use scheduling::meta::{annotation, name, uid};
 use scheduling::pods::{is_finished, node_of};
 use scheduling::volumes::claims_of;
 use serde::Deserialize;
@@ -48,7 +49,11 @@ pub(crate) async fn observe(
         list::<Pod>(tenant, "", at_revision).await?.0.into_iter().partition(|pod| is_finished(pod));
     let rented_claims = claims.iter().filter(|claim| claim.status.provider.as_deref() == Some(api::market::PROVIDER));
     let rented_nodes = rented_claims.map(|claim| claim.spec.node_name.clone()).collect();
-    let mut view = View { machines, nodes, pods, rented_nodes, ..View::default() };
+    let replaced_node = |claim: &Arc<NodeClaim>| {
+        Some((claim.spec.node_name.clone(), annotation(&claim.metadata, REPLACES_ANNOTATION)?.to_owned()))
+    };
+    let replaced_nodes = claims.iter().filter_map(replaced_node).collect();
+    let mut view = View { machines, nodes, pods, rented_nodes, replaced_nodes, ..View::default() };
 
     // The other kinds are read only if they can affect the decision.
     if !view.pods.is_empty() {

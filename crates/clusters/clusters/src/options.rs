@@ -66,7 +66,7 @@ pub struct Options {
     /// Timeout for `volume_flusher`.
     pub flush_timeout: Duration,
     /// Retry interval after a stop or deletion was refused. That happens if the provider's time limit for a machine is
-    /// unknown or has passed.
+    /// unknown or too close.
     pub gate_interval: Duration,
     /// Maximum concurrent reconciles per controller.
     pub workers: usize,

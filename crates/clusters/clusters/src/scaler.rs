@@ -12,6 +12,7 @@ mod execute;
 mod exhaustion;
 mod explain;
 mod plan;
+mod replacement;
 mod report;
 mod scale_out;
 mod simulation;

@@ -94,6 +94,11 @@ impl NodeContract {
         !self.is_released() && self.loss().is_none() && self.state().outcome.is_none()
     }
 
+    /// The Unix time at which the contract ends. A contract of an earlier release has none.
+    pub(crate) fn expires_at(&self) -> Option<i64> {
+        self.state().expires_at().map(Timestamp::as_second)
+    }
+
     /// The DID of the winning bidder.
     pub(crate) fn winner(&self) -> Option<&str> {
         Some(self.state().winner.as_ref()?.bid.bidder().as_str())

@@ -32,8 +32,6 @@ const RELEASE_WAIT: Duration = Duration::from_secs(3);
 const MAX_RELEASED_PER_ACCOUNT: usize = 64;
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 const ACCOUNT_INDEX: &str = "requester.account";
-/// Contracts have no end date.
-const ACCEPTED: Accepted = Accepted { expiry: Some(NodeExpiry::Unlimited) };
 
 const NO_OWNER: &str = "this cluster has no owner, and nodes are rented under the owner's atproto account. Create the \
                         cluster through the gateway after `socialweb-computer login`, or use `--node-provider local`";
@@ -110,6 +108,11 @@ impl Requester {
 
     fn node_contract(&self, id: &MachineId) -> Option<NodeContract> {
         self.contracts.get(&id.0).and_then(NodeContract::new)
+    }
+
+    fn accepted(&self, id: &MachineId) -> Accepted {
+        let expiry = |contract: NodeContract| contract.expires_at().map_or(NodeExpiry::Unlimited, NodeExpiry::At);
+        Accepted { expiry: self.node_contract(id).map(expiry) }
     }
 
     fn node_contracts(&self) -> impl Iterator<Item = NodeContract> + use<> {
@@ -276,7 +279,7 @@ impl NodeProvider for Requester {
         options: &ProvisionOptions,
     ) -> Result<Accepted, ProvisionError> {
         if self.is_rented(&request.id) {
-            return Ok(ACCEPTED);
+            return Ok(self.accepted(&request.id));
         }
         if self.is_suspended.load(Ordering::SeqCst) {
             return Err(ProvisionError::Declined(SUSPENDED.to_owned()));
@@ -308,7 +311,9 @@ impl NodeProvider for Requester {
         let path = secrets_path(&request.id.0);
         let files = node_api::rented::secret_files(&request.boot_config, request.join_secret.expose());
         self.vault.put(&path, &serde_json::to_vec(&files).map_err(failed)?, Expected::Any).await.map_err(failed)?;
-        let Err(error) = self.contracts.request(&owner, spec, annotations).await else { return Ok(ACCEPTED) };
+        let Err(error) = self.contracts.request(&owner, spec, annotations).await else {
+            return Ok(self.accepted(&request.id));
+        };
         self.vault.delete(&path, Expected::Any).await.map_err(failed)?;
         Err(match error.kind {
             ErrorKind::Forbidden => ProvisionError::Declined(rental::sign_in_required(owner.as_str())),
@@ -322,6 +327,9 @@ impl NodeProvider for Requester {
         };
         if let Some((_, reason)) = rental::failure(&contract) {
             return MachineState::Lost { reason };
+        }
+        if contract.state().outcome.is_some() {
+            return MachineState::Lost { reason: "the operator has ended its contract".to_owned() };
         }
         if let Some(reason) = self.check_deadlines(&contract) {
             if Box::pin(self.is_network_down(&contract)).await {

@@ -152,6 +152,7 @@ pub(crate) fn failure(contract: &NodeContract) -> Option<(&'static str, String)>
         Outcome::Terminated | Outcome::NetworkTimeout if contract.time(JOINED_AT).is_none() => {
             (BIDDER_LOST, from_winner())
         }
+        Outcome::Terminated if state.has_expired() => ("Expired", cause),
         Outcome::Terminated | Outcome::NetworkTimeout => ("Terminated", from_winner()),
     })
 }

@@ -203,13 +203,16 @@ impl StatusWriter {
     }
 }
 
-/// Sets `status.rental` of the contract's NodeClaim, unless that claim has been replaced or is being deleted.
+/// Sets the rental and the expiry in the contract's NodeClaim, unless that claim has been replaced or is being deleted.
 async fn update_claim(workspace: &Client, contract: &NodeContract, rental: &Rental) -> Result<(), ClientError> {
+    // Zero means that the machine does not expire.
+    let expiry = Some(contract.expires_at().unwrap_or(0));
     if let Some(mut claim) = workspace.get::<NodeClaim>("", &rental.node).await?
         && claim.metadata.uid.as_deref() == Some(contract.name())
         && claim.metadata.deletion_timestamp.is_none()
-        && claim.status.rental.as_ref() != Some(rental)
+        && (claim.status.rental.as_ref() != Some(rental) || claim.status.node_expiry != expiry)
     {
+        claim.status.node_expiry = expiry;
         claim.status.rental = Some(rental.clone());
         workspace.update_status(&claim).await?;
     }

@@ -9,7 +9,7 @@ use runtime::{Shutdown, TaskSet};
 use std::time::Duration;
 
 /// A provider whose machines keep running, in a server that issues no credentials.
-struct UnreachableHost;
+pub(crate) struct UnreachableHost;
 
 #[async_trait]
 impl NodeProvider for UnreachableHost {
@@ -54,7 +54,7 @@ impl LogicalClusters for UnreachableHost {
 }
 
 /// Stores the claim `n` of a rented node in `root`, and its Node, without labels, in `dev`.
-async fn joined_node() -> Client {
+pub(crate) async fn joined_node() -> Client {
     let workspace = Client::new(Arc::new(FakeApi::default()), "root");
     let mut claim =
         NodeClaim { api_version: api::API_VERSION.into(), kind: "NodeClaim".into(), ..NodeClaim::default() };

@@ -11,7 +11,7 @@ use node_api::size::NodeSize;
 use scheduling::Storage;
 use scheduling::meta::name;
 use scheduling::pods::node_of;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// The input of a scaling decision.
@@ -31,6 +31,8 @@ pub(crate) struct View {
     pub(crate) storage: Storage,
     /// Nodes that are rented from other hosts.
     pub(crate) rented_nodes: BTreeSet<String>,
+    /// For each machine that was requested to replace an expiring node, the name of that node, by its own node's name.
+    pub(crate) replaced_nodes: BTreeMap<String, String>,
     /// Nodes that have a finished Pod whose logs are not archived yet.
     pub(crate) nodes_with_unarchived_logs: BTreeSet<String>,
 }

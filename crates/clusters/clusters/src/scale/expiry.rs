@@ -28,8 +28,9 @@ pub fn check_teardown(expiry: Option<NodeExpiry>, ends_at: i64) -> Result<(), St
         None => Err("the provider has not reported when the nodes expire (status.nodeExpiry is absent)".to_owned()),
         Some(NodeExpiry::Unlimited) => Ok(()),
         Some(NodeExpiry::At(expires_at)) if ends_at <= expires_at => Ok(()),
-        Some(NodeExpiry::At(expires_at)) => {
-            Err(format!("the nodes expire at {expires_at}, before the teardown would end at {ends_at}"))
-        }
+        Some(NodeExpiry::At(expires_at)) => Err(format!(
+            "the nodes expire at {expires_at}, before the teardown would end at {ends_at}; it continues after the \
+                 expiry"
+        )),
     }
 }

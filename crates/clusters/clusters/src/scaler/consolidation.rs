@@ -76,7 +76,7 @@ pub(super) fn next_eviction(view: &View, node: &str) -> Option<Arc<Pod>> {
     pods_to_move(view, node).next().filter(|pod| previous_is_gone && availability_allows_eviction(view, pod)).cloned()
 }
 
-fn controller_uid(pod: &Pod) -> Option<&str> {
+pub(super) fn controller_uid(pod: &Pod) -> Option<&str> {
     controller_of(&pod.metadata).map(|owner| owner.uid.as_str())
 }
 
@@ -123,13 +123,24 @@ fn shares_pvc(view: &View, pod: &Pod) -> bool {
 
 /// Whether all replicas are Ready and the Eviction API would allow the eviction now.
 fn availability_allows_eviction(view: &View, pod: &Pod) -> bool {
-    let is_available = |pod: &Pod| {
-        let mut conditions = pod.status.iter().flat_map(|status| status.conditions.iter().flatten());
-        !is_terminating(pod) && conditions.any(|condition| condition.type_ == "Ready" && condition.status == "True")
+    budget_allows_eviction(view, pod) && replicas_are_available(view, pod)
+}
+
+/// Whether the Eviction API would allow the eviction now. It rejects a Pod that has two budgets.
+pub(super) fn budget_allows_eviction(view: &View, pod: &Pod) -> bool {
+    let has_room = |budget: &Arc<PodDisruptionBudget>| {
+        budget.status.as_ref().is_some_and(|status| status.disruptions_allowed > Some(0))
     };
     let mut budgets = budgets_of(view, pod);
-    budgets.next().is_none_or(|budget| budget.status.as_ref().is_some_and(|status| status.disruptions_allowed > Some(0)))
-        // The Eviction API rejects a Pod that has two budgets.
-        && budgets.next().is_none()
-        && view.pods.iter().filter(|other| controller_uid(other) == controller_uid(pod)).all(|replica| is_available(replica))
+    budgets.next().is_none_or(has_room) && budgets.next().is_none()
+}
+
+/// Whether all Pods of this Pod's controller are Ready.
+pub(super) fn replicas_are_available(view: &View, pod: &Pod) -> bool {
+    view.pods.iter().filter(|other| controller_uid(other) == controller_uid(pod)).all(|replica| is_available(replica))
+}
+
+pub(super) fn is_available(pod: &Pod) -> bool {
+    let mut conditions = pod.status.iter().flat_map(|status| status.conditions.iter().flatten());
+    !is_terminating(pod) && conditions.any(|condition| condition.type_ == "Ready" && condition.status == "True")
 }

@@ -10,6 +10,7 @@
 use super::consolidation::{self, is_protected, pods_to_move};
 use super::exhaustion::{self, Response};
 use super::explain::Obstacle;
+use super::replacement;
 use super::scale_out::{self, ScaleOut};
 use super::simulation::{
     PRESSURE_WINDOW_SECONDS, TERMINATION_WINDOW_SECONDS, has_scheduler, memory_pressure_since, termination_deadline,
@@ -64,7 +65,13 @@ pub(super) struct Failure {
 pub(super) enum Step {
     /// Create one NodeClaim per size.
     Launch(Vec<NodeSize>),
-    /// Delete the NodeClaim of a machine that failed.
+    /// Create a NodeClaim of the given size for each of these expiring nodes.
+    Replace(Vec<(String, NodeSize)>),
+    /// Evict a Pod from a node that expires.
+    EvictFromExpiring(Arc<Pod>),
+    /// Delete a Pod regardless of its budget, because its node is about to expire.
+    DeleteFromExpiring(Arc<Pod>),
+    /// Delete the NodeClaim of a machine that failed or is about to expire.
     Abandon(Claim),
     /// Cordon the node and, if it is still empty, delete its NodeClaim.
     Release(Claim),
@@ -99,6 +106,7 @@ pub(super) struct Decision {
     pub(super) status: Status,
     pub(super) scale_out: ScaleOut,
     pub(super) exhaustion: Response,
+    replacement: replacement::Plan,
     /// When to decide again if no object changes.
     pub(super) wake_at: Option<i64>,
 }
@@ -110,8 +118,10 @@ pub(super) fn decide(view: &View, state: &State, settings: &Settings, now: i64) 
     planner.abandon_failed_machines();
     if planner.decision.steps.is_empty() {
         planner.decision.scale_out = scale_out::plan(view, state, settings, now);
+        planner.decision.replacement = replacement::plan(view, state, settings, now);
         planner.move_exhausting_pods(state);
         planner.continue_drains();
+        planner.replace_expiring_nodes();
         planner.scale_out();
         planner.release_empty_nodes();
         planner.start_drain();
@@ -174,6 +184,9 @@ impl Planner<'_> {
                 }
                 (ClaimState::Failed, _) => ("MachineLost", claim.message.as_str()),
                 (ClaimState::Joined, None) => ("MachineLost", "its Node object was deleted"),
+                (ClaimState::Joined, Some(node)) if replacement::must_release(view, claim, node, now) => {
+                    ("NodeExpired", "its contract is about to end")
+                }
                 // The provider of a rented node has its own grace period for missed heartbeats.
                 (ClaimState::Joined, Some(node))
                     if view.rented_nodes.contains(&claim.node) && condition(node, "Ready") == Some("Unknown") =>
@@ -217,12 +230,32 @@ impl Planner<'_> {
         self.decision.exhaustion = response;
     }
 
+    /// Turns the replacement plan into steps.
+    fn replace_expiring_nodes(&mut self) {
+        let Decision { steps, scale_out, replacement: plan, .. } = &mut self.decision;
+        steps.append(&mut plan.steps);
+        scale_out.receiving_nodes.append(&mut plan.new_nodes);
+        // Concurrent steps would choose the same Pod ranges. Creating the other NodeClaims causes the next decision.
+        if !plan.launches.is_empty() && scale_out.sizes_to_launch.is_empty() {
+            steps.push(Step::Replace(std::mem::take(&mut plan.launches)));
+        }
+        let (message, wake_at) = (plan.message.take(), plan.wake_at);
+        if let Some(message) = message {
+            self.set_status(true, "Expiring", message);
+        }
+        if let Some(time) = wake_at {
+            self.is_due_or_schedule(time);
+        }
+    }
+
     /// For each node that is being drained, evicts the next Pod, or cancels the drain if it should not finish.
     fn continue_drains(&mut self) {
         let (view, now) = (self.view, self.now);
         for node in view.active_machines().filter_map(|machine| view.node(&machine.claim.node)) {
             let name = name(&node.metadata);
-            if self.decision.exhaustion.nodes_to_replace.contains(name) {
+            if self.decision.exhaustion.nodes_to_replace.contains(name)
+                || self.decision.replacement.due_nodes.contains(name)
+            {
                 continue;
             }
             let Some(since) = draining_since(node) else {
@@ -260,12 +293,13 @@ impl Planner<'_> {
 
     /// Turns the scale-out plan into steps, and schedules decisions for when backoffs and Pod terminations end.
     fn scale_out(&mut self) {
-        let Decision { steps, state, scale_out: plan, exhaustion, .. } = &mut self.decision;
+        let Decision { steps, state, scale_out: plan, exhaustion, replacement, .. } = &mut self.decision;
         steps.extend(plan.nominations.iter().cloned().map(|(pod, node)| Step::Nominate(pod, node)));
         if !plan.sizes_to_launch.is_empty() {
             steps.push(Step::Launch(plan.sizes_to_launch.clone()));
         }
         let is_backing_off = exhaustion.is_backing_off
+            || replacement.awaits_node
             || plan.blocked.iter().any(|(_, obstacle)| matches!(obstacle, Obstacle::BackingOff { .. }));
         if plan.waiting_pods.is_empty() && plan.nominations.is_empty() && !is_backing_off {
             state.failures.clear();
@@ -346,7 +380,7 @@ impl Planner<'_> {
         {
             return;
         }
-        if !self.decision.steps.is_empty() {
+        if !self.decision.steps.is_empty() || !self.decision.replacement.due_nodes.is_empty() {
             return;
         }
         self.decision.state.no_drain_until = None;
@@ -409,6 +443,8 @@ impl Planner<'_> {
     }
 }
 
+#[cfg(test)]
+mod expiry_tests;
 #[cfg(test)]
 mod fake_cluster;
 #[cfg(test)]

@@ -9,9 +9,11 @@ use super::plan;
 use crate::observe::View;
 use crate::scale::Claim;
 use crate::settings::Settings;
+use api::market::REPLACES_ANNOTATION;
 use api::{Cluster, NodeClaim};
 use controller_runtime::{BoxError, Client, ClientError, DeleteOptions, EventRecorder, ListOptions, Patch};
 use k8s_openapi::api::core::v1::{Namespace, Node, Pod};
+use node_api::size::NodeSize;
 use scheduling::meta::{name, namespace, uid};
 use scheduling::pods::{is_daemon, is_finished, is_pending, node_of};
 use scheduling::sizing::USAGE_ANNOTATION;
@@ -33,13 +35,18 @@ impl Executor<'_> {
     pub(super) async fn execute(&self, step: &Step) -> Result<(), BoxError> {
         let cluster = name(&self.cluster.metadata);
         let result = match step {
-            Step::Launch(sizes) => {
-                let claims = plan::build_claims(self.cluster, self.view, sizes, &self.settings.node_labels())?;
-                for (claim, size) in claims.iter().zip(sizes) {
-                    self.workspace.create(claim).await?;
-                    tracing::info!(cluster, node = claim.spec.node_name, size = size.to_label(), "claimed");
-                }
-                Ok(())
+            Step::Launch(sizes) => return self.launch(sizes, &[]).await,
+            Step::Replace(nodes) => {
+                let (replaced, sizes): (Vec<_>, Vec<_>) = nodes.iter().cloned().unzip();
+                return self.launch(&sizes, &replaced).await;
+            }
+            Step::EvictFromExpiring(pod) => {
+                self.evict(pod, "NodeExpiring", format!("evicted because node {} expires soon", node_of(pod))).await
+            }
+            Step::DeleteFromExpiring(pod) => {
+                let message = format!("deleted because node {} is about to expire", node_of(pod));
+                self.events.warning(self.tenant.cluster_name(), &**pod, "NodeExpired", message);
+                self.delete(pod).await
             }
             Step::Abandon(claim) => {
                 tracing::warn!(cluster, node = claim.node, reason = claim.message, "removing a failed machine");
@@ -58,10 +65,7 @@ impl Executor<'_> {
                 let patch = Patch::Merge(json!({"metadata": {"annotations": annotations}}));
                 self.tenant.patch::<Namespace>("", namespace, &patch).await.map(drop)
             }
-            Step::StopDaemon(pod) => {
-                let options = DeleteOptions::of_uid(uid(&pod.metadata));
-                self.tenant.delete::<Pod>(namespace(&pod.metadata), name(&pod.metadata), &options).await
-            }
+            Step::StopDaemon(pod) => self.delete(pod).await,
             Step::Nominate(pod, node) => {
                 let patch = json!({"metadata": {"uid": uid(&pod.metadata)}, "status": {"nominatedNodeName": node}});
                 let patch = Patch::Merge(patch);
@@ -75,6 +79,25 @@ impl Executor<'_> {
             Err(error) if !error.is_not_found() => Err(error.into()),
             _ => Ok(()),
         }
+    }
+
+    /// Creates one NodeClaim per size. `replaced` is empty, or names the node that each of them replaces.
+    async fn launch(&self, sizes: &[NodeSize], replaced: &[String]) -> Result<(), BoxError> {
+        let cluster = name(&self.cluster.metadata);
+        let mut claims = plan::build_claims(self.cluster, self.view, sizes, &self.settings.node_labels())?;
+        for (claim, node) in claims.iter_mut().zip(replaced) {
+            claim.metadata.annotations = Some([(REPLACES_ANNOTATION.to_owned(), node.clone())].into());
+        }
+        for (claim, size) in claims.iter().zip(sizes) {
+            self.workspace.create(claim).await?;
+            tracing::info!(cluster, node = claim.spec.node_name, size = size.to_label(), "claimed");
+        }
+        Ok(())
+    }
+
+    async fn delete(&self, pod: &Pod) -> Result<(), ClientError> {
+        let options = DeleteOptions::of_uid(uid(&pod.metadata));
+        self.tenant.delete::<Pod>(namespace(&pod.metadata), name(&pod.metadata), &options).await
     }
 
     /// Evicts a Pod, and records an Event with this reason and message.

@@ -96,6 +96,8 @@ impl Registry {
 pub(super) enum Counted {
     Clusters,
     Nodes,
+    /// A node that runs beside the expiring node which it replaces. Each node of the limit can have one.
+    ReplacementNodes,
 }
 
 /// Fails with 403 if the transaction's workspace or its account is being deleted, or the account is denied. The
@@ -141,9 +143,10 @@ pub(super) async fn admit_one_more(transaction: &mut Transaction<'_>, counted: C
     let limits = registry.options().account_limits.with_overrides(&annotations);
     let (limit, noun) = match counted {
         Counted::Clusters => (limits.clusters, "cluster"),
-        Counted::Nodes => (limits.nodes, "node"),
+        Counted::Nodes | Counted::ReplacementNodes => (limits.nodes, "node"),
     };
-    if registry.count(counted, account).await? >= limit {
+    let surge = if counted == Counted::ReplacementNodes { limit } else { 0 };
+    if registry.count(counted, account).await? >= limit.saturating_add(surge) {
         let message = format!(
             "the account has its maximum of {limit} {noun}(s); delete one, or ask the operator to raise the limit"
         );

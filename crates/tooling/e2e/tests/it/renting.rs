@@ -4,6 +4,7 @@
 //! one attempt to rent a node. Its *contract* consists of public records in the parties' AT Protocol repositories.
 
 mod explanations;
+mod extended;
 mod provider;
 mod restore;
 mod sessions;
@@ -118,6 +119,11 @@ fn a_pod_runs_on_a_rented_vm_and_the_cluster_returns_to_zero() -> Result<()> {
 
     let rental = wait_for_rental(&market, |rental| step_names(rental).contains(&"Joined"))?;
     assert_eq!(rental["bids"], json!([{"bidder": bidder.did, "result": "Won", "cost": 0}]));
+    until("the expiry of the contract in the cluster's status", WAIT_TIMEOUT, || {
+        let output = market.gateway.call(&market.session, "getCluster", &json!({"name": CLUSTER}))?;
+        let in_29_days = jiff::Timestamp::now().as_second() + 29 * 24 * 3600;
+        Ok(output["cluster"]["status"]["nodeExpiry"].as_i64() > Some(in_29_days))
+    })?;
     let node = kubectl.get(&format!("node/{}", string(&rental["node"])?))?;
     let label = string(&node["metadata"]["labels"]["socialweb.computer/bidder"])?;
     assert_eq!(format!("did:plc:{label}"), bidder.did.as_str());

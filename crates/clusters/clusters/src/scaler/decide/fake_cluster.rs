@@ -163,6 +163,12 @@ impl FakeCluster {
                     self.launched.push(*size);
                 }
             }
+            Step::Replace(nodes) => {
+                for (old, size) in nodes {
+                    self.view.replaced_nodes.insert(format!("n{:02}", self.launched.len()), old.clone());
+                    self.execute(&Step::Launch(vec![*size]));
+                }
+            }
             Step::Abandon(claim) | Step::Release(claim) => {
                 assert!(matches!(step, Step::Abandon(_)) || pods_to_move(&self.view, &claim.node).next().is_none());
                 self.view.machines.retain(|machine| machine.claim != *claim);
@@ -174,7 +180,7 @@ impl FakeCluster {
                 node.spec.get_or_insert_default().unschedulable = Some(cordon);
                 node.metadata.annotations = cordon.then(|| [(SCALE_IN_ANNOTATION.to_owned(), now)].into());
             }
-            Step::Evict(pod) | Step::Move(pod, _) => {
+            Step::Evict(pod) | Step::Move(pod, _) | Step::EvictFromExpiring(pod) | Step::DeleteFromExpiring(pod) => {
                 self.evictions += 1;
                 let replacement = self.pod_mut(name(&pod.metadata));
                 replacement.spec.get_or_insert_default().node_name = None;
@@ -200,7 +206,8 @@ impl FakeCluster {
         let decision = decide(&self.view, &self.state, &self.settings, self.now);
         self.state = decision.state.clone();
         decision.steps.iter().for_each(|step| self.execute(step));
-        assert!(self.view.machines.len() <= self.settings.max_nodes);
+        let is_replaced = |machine: &&Machine| self.view.replaced_nodes.values().any(|old| *old == machine.claim.node);
+        assert!(self.view.machines.iter().filter(|machine| !is_replaced(machine)).count() <= self.settings.max_nodes);
         decision
     }
 

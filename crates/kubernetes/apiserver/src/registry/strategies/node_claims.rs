@@ -30,7 +30,11 @@ impl Strategy for NodeClaims {
         old: Option<&Value>,
         new: Option<&Value>,
     ) -> Result<(), ApiError> {
-        let Some(old) = old else { return admit_one_more(transaction, Counted::Nodes).await.map(drop) };
+        let Some(old) = old else {
+            // Only the autoscaler and the operator can create a claim.
+            let counted = if new.is_some_and(is_replacement) { Counted::ReplacementNodes } else { Counted::Nodes };
+            return admit_one_more(transaction, counted).await.map(drop);
+        };
         let (cluster, node) =
             (meta::string_field(&old["spec"], "logicalCluster"), meta::string_field(&old["spec"], "nodeName"));
         let (joined, is_released) = (new.is_some_and(is_joined), is_live(old) && !new.is_some_and(is_live));
@@ -58,6 +62,10 @@ impl Strategy for NodeClaims {
         transaction.txn.ops.push(key.put(&nodes)?);
         Ok(())
     }
+}
+
+fn is_replacement(claim: &Value) -> bool {
+    claim["metadata"]["annotations"][api::market::REPLACES_ANNOTATION].is_string()
 }
 
 fn is_joined(claim: &Value) -> bool {

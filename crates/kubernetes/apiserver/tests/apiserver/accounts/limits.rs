@@ -47,6 +47,12 @@ async fn cluster_and_node_limits_hold_under_concurrency_and_restarts() {
     let admin = env.admin("root").await;
     assert_eq!(create_concurrently(&admin, &clusters, named, "maximum of 4 cluster").await, 3);
     assert_eq!(create_concurrently(&admin, &claims, |name| claim(&cluster, name), "maximum of 2 node").await, 2);
+    let replacement = |name: &str| {
+        let mut claim = claim(&cluster, &format!("new-{name}"));
+        claim["metadata"]["annotations"] = json!({api::market::REPLACES_ANNOTATION: "old"});
+        claim
+    };
+    assert_eq!(create_concurrently(&admin, &claims, replacement, "maximum of 2 node").await, 2);
 
     let env = restart(env).await;
     let admin = env.admin("root").await;

@@ -1,0 +1,206 @@
+//! Decides how to replace the nodes whose machines expire. Times are Unix times, and durations are in seconds.
+//!
+//! A node is *due* for a lead time before its expiry. It first gets a new node of its size, regardless of the limits on
+//! the number of nodes. Once that is Ready, the old node is cordoned and its Pods are evicted one at a time. Shortly
+//! before the expiry, the remaining Pods are deleted and the machine is released, so that its volumes are still flushed.
+
+use super::consolidation::{
+    budget_allows_eviction, controller_uid, is_available, may_be_disrupted, pods_to_move, replicas_are_available,
+};
+use super::decide::{State, Step, keeps_node_in_use};
+use crate::observe::{Machine, View, is_ready};
+use crate::scale::{Claim, ClaimState};
+use crate::settings::Settings;
+use compute_api::NodeExpiry;
+use k8s_openapi::api::core::v1::{Node, Pod};
+use node_api::size::NodeSize;
+use scheduling::meta::controller_of;
+use scheduling::pods::{is_pending, is_terminating};
+use scheduling::taints::draining_since;
+use scheduling::volumes::claims_of;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+const BASE_LEAD_SECONDS: i64 = 3600;
+/// A larger cluster starts earlier, because the replicas of a workload move one at a time.
+const LEAD_SECONDS_PER_NODE: i64 = 600;
+/// The remaining Pods are deleted at most this long before the expiry.
+const MAX_SHUTDOWN_SECONDS: i64 = 300;
+/// Keeps the timer of a distant expiry within the range of the controller's queue.
+const MAX_WAIT_SECONDS: i64 = 24 * 3600;
+
+/// The response to the expiry of nodes.
+#[derive(Debug, Default)]
+pub(super) struct Plan {
+    pub(super) due_nodes: BTreeSet<String>,
+    /// The due nodes that need a new node now, each with its size.
+    pub(super) launches: Vec<(String, NodeSize)>,
+    /// The new nodes, which must be kept although they may still be empty.
+    pub(super) new_nodes: BTreeSet<String>,
+    pub(super) steps: Vec<Step>,
+    /// Whether a due node has no Ready replacement yet.
+    pub(super) awaits_node: bool,
+    /// The progress of the first due node that has Pods.
+    pub(super) message: Option<String>,
+    pub(super) wake_at: Option<i64>,
+}
+
+/// The stages of one node's replacement.
+struct Schedule {
+    due_at: i64,
+    /// From this time, an eviction waits only for PodDisruptionBudgets, and not for unavailable replicas.
+    hurry_at: i64,
+    delete_pods_at: i64,
+    release_at: i64,
+    expires_at: i64,
+}
+
+impl Schedule {
+    /// Returns `None` if the machine does not expire. A node is never due in the first half of its life.
+    fn of(view: &View, claim: &Claim, node: &Node) -> Option<Self> {
+        let Some(NodeExpiry::At(expires_at)) = claim.expiry else { return None };
+        let joined_at = node.metadata.creation_timestamp.as_ref().map_or(0, |time| time.0.as_second());
+        let node_count = i64::try_from(view.nodes.len()).unwrap_or(0);
+        let lead = (BASE_LEAD_SECONDS + LEAD_SECONDS_PER_NODE * node_count).min((expires_at - joined_at).max(0) / 2);
+        let shutdown = (lead / 4).min(MAX_SHUTDOWN_SECONDS);
+        Some(Self {
+            due_at: expires_at - lead,
+            hurry_at: expires_at - lead / 2,
+            delete_pods_at: expires_at - shutdown,
+            release_at: expires_at - shutdown / 4,
+            expires_at,
+        })
+    }
+
+    fn next_stage_after(&self, now: i64) -> Option<i64> {
+        let stages = [self.due_at, self.hurry_at, self.delete_pods_at, self.release_at];
+        stages.into_iter().find(|time| *time > now).map(|time| time.min(now + MAX_WAIT_SECONDS))
+    }
+}
+
+/// Returns whether a joined machine expires so soon that it must be released, whatever runs on it.
+pub(super) fn must_release(view: &View, claim: &Claim, node: &Node, now: i64) -> bool {
+    Schedule::of(view, claim, node).is_some_and(|schedule| now >= schedule.release_at)
+}
+
+/// Plans the next steps for each node that is due.
+pub(super) fn plan(view: &View, state: &State, settings: &Settings, now: i64) -> Plan {
+    let mut planner = Planner { view, state, settings, now, plan: Plan::default(), disrupted: BTreeSet::new() };
+    for machine in view.machines.iter().filter(|machine| machine.claim.state == ClaimState::Joined) {
+        let Some(node) = view.node(&machine.claim.node) else { continue };
+        let Some(schedule) = Schedule::of(view, &machine.claim, node) else { continue };
+        planner.plan.wake_at = planner.plan.wake_at.into_iter().chain(schedule.next_stage_after(now)).min();
+        if now >= schedule.due_at {
+            planner.replace(machine, node, &schedule);
+        }
+    }
+    planner.plan
+}
+
+struct Planner<'a> {
+    view: &'a View,
+    state: &'a State,
+    settings: &'a Settings,
+    now: i64,
+    plan: Plan,
+    /// The controllers of the Pods that this decision evicts.
+    disrupted: BTreeSet<Option<&'a str>>,
+}
+
+impl<'a> Planner<'a> {
+    fn replace(&mut self, machine: &'a Machine, node: &Node, schedule: &Schedule) {
+        let (view, now, name) = (self.view, self.now, machine.claim.node.as_str());
+        self.plan.due_nodes.insert(name.to_owned());
+        let is_cordoned = draining_since(node).is_some();
+        if !view.pods_on(name).any(|pod| keeps_node_in_use(pod, now)) {
+            // The scaler releases an empty node as soon as it has cordoned it.
+            self.plan.steps.extend((!is_cordoned).then(|| Step::Cordon(name.to_owned())));
+            return;
+        }
+        let obstacle = self.ensure_new_node(machine);
+        let is_shutting_down = now >= schedule.delete_pods_at;
+        let progress = if let Some(obstacle) = obstacle.filter(|_| !is_shutting_down) {
+            obstacle
+        } else if !is_cordoned {
+            self.plan.steps.push(Step::Cordon(name.to_owned()));
+            "moving its Pods".to_owned()
+        } else if is_shutting_down {
+            self.plan.steps.extend(pods_to_move(view, name).cloned().map(Step::DeleteFromExpiring));
+            "deleting the Pods that could not be evicted".to_owned()
+        } else {
+            self.evict_next(name, now >= schedule.hurry_at).to_owned()
+        };
+        let time = jiff::Timestamp::from_second(schedule.expires_at).unwrap_or_default();
+        self.plan.message.get_or_insert(format!("replacing node {name}, which expires at {time}: {progress}"));
+    }
+
+    /// Requests the replacement of a machine unless it exists. Returns the reason why it is not Ready yet.
+    fn ensure_new_node(&mut self, old: &Machine) -> Option<String> {
+        let view = self.view;
+        let replaces_old = |machine: &&Machine| view.replaced_nodes.get(&machine.claim.node) == Some(&old.claim.node);
+        let obstacle = if let Some(new) = view.active_machines().find(replaces_old) {
+            self.plan.new_nodes.insert(new.claim.node.clone());
+            if view.node(&new.claim.node).is_some_and(|node| is_ready(node)) {
+                return None;
+            }
+            format!("waiting for node {}", new.claim.node)
+        } else {
+            let size = replacement_size(old.size, self.settings);
+            match self.state.failures.get(&size).filter(|failure| self.now < failure.backoff.until) {
+                Some(failure) => format!("a new node has failed to start: {}", failure.message),
+                None => {
+                    self.plan.launches.push((old.claim.node.clone(), size));
+                    "starting a new node".to_owned()
+                }
+            }
+        };
+        self.plan.awaits_node = true;
+        Some(obstacle)
+    }
+
+    /// Evicts one Pod of the node, if the previous one is gone. Returns a description of the progress.
+    fn evict_next(&mut self, node: &'a str, is_urgent: bool) -> &'static str {
+        let view = self.view;
+        if view.pods_on(node).any(|pod| is_terminating(pod) && keeps_node_in_use(pod, self.now)) {
+            return "moving its Pods";
+        }
+        let movable: Vec<&'a Arc<Pod>> = pods_to_move(view, node).filter(|pod| is_movable(pod)).collect();
+        let may_evict = |pod: &Pod| {
+            let keeps_workload_available = !is_available(pod) || replicas_are_available(view, pod);
+            !self.disrupted.contains(&controller_uid(pod))
+                && budget_allows_eviction(view, pod)
+                && (keeps_workload_available || is_urgent || blocks_pending_pod(view, pod))
+        };
+        match movable.iter().copied().find(|pod| may_evict(pod)) {
+            Some(pod) => {
+                self.disrupted.insert(controller_uid(pod));
+                self.plan.steps.push(Step::EvictFromExpiring(pod.clone()));
+                "moving its Pods"
+            }
+            None if movable.is_empty() => "waiting for Jobs, Pods without a controller and Pods that forbid eviction",
+            None => "waiting for a PodDisruptionBudget or an unavailable replica",
+        }
+    }
+}
+
+/// Returns the smallest allowed size that is no smaller than `old`, or else the largest.
+fn replacement_size(old: NodeSize, settings: &Settings) -> NodeSize {
+    let covers =
+        |size: &NodeSize| size.cpus >= old.cpus && size.memory_mib >= old.memory_mib && size.disk_mib >= old.disk_mib;
+    settings.sizes.iter().copied().find(covers).unwrap_or_else(|| settings.largest_size())
+}
+
+/// Whether a controller replaces the Pod without losing work. The other Pods get as much time as possible to finish.
+fn is_movable(pod: &Pod) -> bool {
+    let runs_to_completion =
+        pod.spec.as_ref().and_then(|spec| spec.restart_policy.as_deref()).is_some_and(|policy| policy != "Always");
+    controller_of(&pod.metadata).is_some() && !runs_to_completion && may_be_disrupted(pod)
+}
+
+/// Whether a pending Pod uses one of this Pod's PVCs, and may therefore be unable to start until this Pod has moved.
+fn blocks_pending_pod(view: &View, pod: &Pod) -> bool {
+    let pending = view.pods.iter().filter(|other| is_pending(other));
+    pending
+        .filter(|other| other.metadata.namespace == pod.metadata.namespace)
+        .any(|other| claims_of(other).any(|pvc| claims_of(pod).any(|own| own == pvc)))
+}

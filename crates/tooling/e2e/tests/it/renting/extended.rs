@@ -1,0 +1,69 @@
+//! The replacement of a rented node at the end of its contract, which takes several minutes.
+
+use super::*;
+
+/// The node must join and start its Pods in the first half of this time, and be replaced in the second.
+const LIFETIME: &str = "--max-lifetime=8m";
+
+/// Two replicas, which keep serving for a moment after they have left the Service.
+const MANIFEST: &str = r#"
+apiVersion: apps/v1
+kind: Deployment
+metadata: {name: web}
+spec:
+  replicas: 2
+  selector: {matchLabels: {app: web}}
+  template:
+    metadata: {labels: {app: web}}
+    spec:
+      terminationGracePeriodSeconds: 6
+      containers:
+        - name: web
+          image: localhost/busybox:1
+          command: [httpd, -f, -p, "8080", -h, /etc]
+          readinessProbe: {httpGet: {path: /hosts, port: 8080}, periodSeconds: 1, timeoutSeconds: 10}
+          lifecycle: {preStop: {exec: {command: [sleep, "5"]}}}
+---
+apiVersion: v1
+kind: Service
+metadata: {name: web}
+spec:
+  selector: {app: web}
+  ports: [{port: 80, targetPort: 8080}]
+---
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata: {name: web}
+spec:
+  minAvailable: 1
+  selector: {matchLabels: {app: web}}
+"#;
+
+#[test]
+fn replacing_an_expiring_node_at_the_account_limit_fails_no_request() -> Result<()> {
+    let market = Market::with_options(MarketOptions {
+        gateway: Launch::with_flags(&["--account-max-nodes=1"]),
+        bidders: vec![Launch::with_flags(&[LIFETIME])],
+        ..MarketOptions::new(1)
+    })?;
+    let kubectl = market.cluster(CLUSTER, &["--max-nodes=1"])?;
+    kubectl.apply(MANIFEST)?;
+    kubectl.wait(&["deployment/web"], "--for=jsonpath={.status.readyReplicas}=2")?;
+    let old_nodes = kubectl.names(&["nodes"])?;
+
+    let (started, mut requests) = (std::time::Instant::now(), 0);
+    while kubectl.names(&["nodes"])?.contains(&old_nodes[0]) {
+        anyhow::ensure!(started.elapsed().as_secs() < 600, "the node was not replaced");
+        let page = kubectl.output(&["get", "--raw", "/api/v1/namespaces/default/services/web:80/proxy/hosts"]);
+        assert!(page.with_context(|| format!("request {requests} failed"))?.contains("web-"));
+        requests += 1;
+        std::thread::sleep(std::time::Duration::from_millis(200));
+    }
+    eprintln!("{requests} requests succeeded");
+    assert_eq!(kubectl.names(&["nodes"])?.len(), 1);
+    wait_for_event(&kubectl, "NodeExpiring", "expires soon")?;
+    assert!(!kubectl.output(&["get", "events"])?.contains("NodeExpired"), "the drain did not finish in time");
+    wait_for_rental(&market, |rental| rental["outcome"] == "Complete")?;
+    market.cli.output(&format!("cluster delete {CLUSTER}"))?;
+    teardown(market)
+}
