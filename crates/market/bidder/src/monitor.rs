@@ -7,6 +7,7 @@ use crate::{REQUESTER_HANDLE, VmStatus};
 use compute_api::MachineId;
 use market::{Bids, Object, Table, VmHost, catch_panic};
 use market_protocol::Result;
+use market_protocol::records::TerminationReason;
 use runtime::{BackoffOptions, TaskPolicy, TaskSet};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -36,8 +37,19 @@ impl Monitor {
         let shutdown = tasks.shutdown().clone();
         tasks.spawn("VM monitor", TaskPolicy::Restart(BackoffOptions::default()), move || {
             let (monitor, shutdown) = (monitor.clone(), shutdown.clone());
-            async move { Ok(shutdown.unless_triggered(monitor.run()).await.unwrap_or(Ok(()))?) }
+            async move {
+                tokio::select! {
+                    result = shutdown.unless_triggered(monitor.run()) => Ok(result.unwrap_or(Ok(()))?),
+                    () = monitor.objects.follow_release_requests(|name, _| monitor.release(name)) => Ok(()),
+                }
+            }
         });
+    }
+
+    /// Ends the contract of a VM whose object the operator has deleted or marked with `spec.release`.
+    async fn release(&self, name: String) -> Result<()> {
+        let Some(vm) = self.expected_vms().remove(&name) else { return Ok(()) };
+        terminate(&self.bids, &vm.bid, TerminationReason::Expired).await
     }
 
     async fn run(&self) -> Result<()> {

@@ -4,7 +4,8 @@
 
 use crate::network::{Reads, Search};
 use crate::{
-    Driver, ErrorKind, Inputs, Kind, Object, Repository, Result, Role, name_hash, scopes, secrets, unavailable,
+    Driver, ErrorKind, Inputs, Kind, Object, ReleaseRequest, Repository, Result, Role, name_hash, scopes, secrets,
+    unavailable,
 };
 use async_trait::async_trait;
 use atproto::{Did, Url, oauth};
@@ -299,6 +300,17 @@ impl Role for Requester {
             Step::Receipt => !can_poll,
             Step::Held | Step::Releasing | Step::Released => false,
         }
+    }
+
+    async fn run(contracts: Contracts) {
+        let contracts = &contracts;
+        let release = move |name: String, request| async move {
+            match request {
+                ReleaseRequest::Release => contracts.end(&name, None).await,
+                ReleaseRequest::Delete => contracts.release(&name).await,
+            }
+        };
+        contracts.table::<Contract>(Self::KIND).follow_release_requests(release).await;
     }
 
     fn is_finished(object: &Object<Contract>) -> bool {

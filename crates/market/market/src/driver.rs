@@ -114,6 +114,8 @@ impl<R: Role> Driver<R> {
                 restart_on_panic(&source.to_string(), || follower.clone().follow(source.clone())).await;
             });
         }
+        let role_driver = driver.clone();
+        driver.spawn(async move { restart_on_panic("role", || R::run(role_driver.clone())).await });
         Ok(driver)
     }
 

@@ -58,6 +58,11 @@ impl Kind {
         }
     }
 
+    /// Returns whether deleting an object of this kind, or setting its `spec.release`, ends its contract.
+    pub(crate) fn is_releasable(self) -> bool {
+        matches!(self, Self::ComputeContract | Self::ComputeVm)
+    }
+
     fn definition(self) -> ResourceDefinition {
         let ApiKind { kind, plural, .. } = self.api_kind();
         let mut columns = self.columns();
@@ -99,14 +104,20 @@ impl Kind {
             Self::StateSync => "The position in an event stream, or a received message that awaits processing.",
         };
         let status = of_type("object", "The state. The server reads it only at startup; do not edit it.");
-        let properties = [
+        let mut properties = vec![
             ("apiVersion", Arc::new(of_type("string", "The API group and version."))),
             ("kind", Arc::new(of_type("string", "The kind."))),
             ("metadata", object_meta().clone()),
             ("status", Arc::new(Schema { preserve_unknown_fields: true, map_atomic: true, ..status })),
         ];
+        if self.is_releasable() {
+            let release = of_type("boolean", "Ends the contract and destroys its VM. This cannot be undone.");
+            let fields = [("release".into(), Arc::new(release))].into();
+            let spec = Schema { properties: fields, ..of_type("object", "The operator's instructions.") };
+            properties.push(("spec", Arc::new(spec)));
+        }
         Schema {
-            properties: properties.map(|(name, schema)| (name.into(), schema)).into(),
+            properties: properties.into_iter().map(|(name, schema)| (name.into(), schema)).collect(),
             ..of_type("object", description)
         }
     }

@@ -41,7 +41,7 @@ pub use password_session::PasswordSessionStore;
 pub use repository::Repository;
 pub use secrets::VaultSessions;
 pub use sign_in_page::SignInPage;
-pub use table::{Object, Table};
+pub use table::{Object, ReleaseRequest, Table};
 pub use tokens::{TOKEN_KEYS_PATH, TokenIssuer};
 
 /// Converts an I/O failure to the protocol's retryable error.

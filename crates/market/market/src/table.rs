@@ -1,5 +1,9 @@
 //! Stores serializable values as API objects, so that an operator can inspect them with kubectl.
 
+mod release_requests;
+
+pub use release_requests::ReleaseRequest;
+
 use crate::{ErrorKind, Kind, Result, unavailable};
 use controller_runtime::{Client, DeleteOptions, ListOptions, Patch, ResourceClient};
 use serde::de::DeserializeOwned;
@@ -43,6 +47,12 @@ impl<T> Clone for Table<T> {
     }
 }
 
+impl<T> Table<T> {
+    fn api(&self) -> ResourceClient<'_, Value> {
+        self.client.dynamic(self.kind.api_kind())
+    }
+}
+
 impl<T: Serialize + DeserializeOwned> Table<T> {
     /// Creates a table whose objects are stored through `client`.
     pub fn new(client: Client, kind: Kind) -> Self {
@@ -71,10 +81,11 @@ impl<T: Serialize + DeserializeOwned> Table<T> {
         ]));
         let result = match api.patch(NO_NAMESPACE, &object.name, &patch).await {
             Err(error) if error.is_not_found() => {
+                let finalizers = Vec::from_iter(self.kind.is_releasable().then_some(release_requests::FINALIZER));
                 let body = json!({
                     "apiVersion": api.kind().api_version(),
                     "kind": api.kind().kind,
-                    "metadata": {"name": object.name, "annotations": object.annotations},
+                    "metadata": {"name": object.name, "annotations": object.annotations, "finalizers": finalizers},
                     "status": object.state,
                 });
                 api.create(NO_NAMESPACE, &body).await
@@ -86,14 +97,14 @@ impl<T: Serialize + DeserializeOwned> Table<T> {
 
     /// Deletes an object, if it exists.
     pub async fn delete(&self, name: &str) -> Result<()> {
-        match self.api().delete(NO_NAMESPACE, name, &DeleteOptions::default()).await {
+        let mut result = self.api().delete(NO_NAMESPACE, name, &DeleteOptions::default()).await;
+        if result.is_ok() && self.kind.is_releasable() {
+            result = self.remove_finalizer(name).await;
+        }
+        match result {
             Err(error) if !error.is_not_found() => Err(unavailable(error)),
             _ => Ok(()),
         }
-    }
-
-    fn api(&self) -> ResourceClient<'_, Value> {
-        self.client.dynamic(self.kind.api_kind())
     }
 
     fn decode(&self, object: &Value) -> Result<Object<T>> {

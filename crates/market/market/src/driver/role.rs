@@ -80,6 +80,9 @@ pub trait Role: Sized + Send + Sync + 'static {
         false
     }
 
+    /// Runs the role's own background work. The driver cancels it at shutdown.
+    async fn run(_driver: Driver<Self>) {}
+
     /// Returns whether the object can be deleted.
     fn is_finished(object: &Object<Self::State>) -> bool;
 }

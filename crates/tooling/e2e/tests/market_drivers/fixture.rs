@@ -135,7 +135,7 @@ impl Fixture {
 /// The account and the storage of one party, which outlive its restarts.
 pub(crate) struct Party {
     pub(crate) repository: Repository,
-    client: Client,
+    pub(crate) client: Client,
     vault: Arc<vault::Embedded>,
 }
 

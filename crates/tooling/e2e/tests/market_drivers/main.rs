@@ -11,6 +11,7 @@ mod discovery;
 mod fixture;
 mod isolation;
 mod jetstream;
+mod lifetime;
 mod public_network;
 mod restore;
 

@@ -276,6 +276,18 @@ fn only_the_token_of_the_node_itself_obtains_its_secrets() -> Result<()> {
     block_on(requester.joined(own));
     assert_eq!(get_secrets(&token)?.0, 404, "the secrets are deleted once the node has joined");
 
+    // The bidder's operator ends both VMs with kubectl.
+    let operator = bidder.kubectl();
+    until("two ComputeVMs", WAIT_TIMEOUT, || Ok(operator.list(&["computevms"])?.len() == 2))?;
+    let vms = operator.list(&["computevms"])?;
+    let [first, second] = [string(&vms[0]["metadata"]["name"])?, string(&vms[1]["metadata"]["name"])?];
+    operator.run_ok(&["delete", "computevm", &first])?;
+    assert_eq!(bidder.machines()?.iter().filter(|vm| vm.id() == first).count(), 0, "the deletion waits for the VM");
+    operator.run_ok(&["patch", "computevm", &second, "--type=merge", r#"--patch={"spec":{"release":true}}"#])?;
+    until("the loss of both machines", WAIT_TIMEOUT, || {
+        Ok([own, other].iter().all(|id| matches!(block_on(requester.observe(id)), MachineState::Lost { .. })))
+    })?;
+
     for id in [own, other] {
         assert_eq!(block_on(requester.release(id)), Ok(()));
         assert_eq!(block_on(fixture.traces(id)), [""; 0]);
