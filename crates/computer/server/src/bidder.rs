@@ -141,6 +141,7 @@ async fn start(
     let is_local = matches!(config.identity.account, Account::Local(_));
     let default_write_limits = if is_local { WriteLimits::UNLIMITED } else { WriteLimits::REFERENCE };
     bidder_options.write_limits = options.write_limits.unwrap_or(default_write_limits);
+    bidder_options.lifetimes = options.lifetimes;
     bidder_options.webrtc_address = config.webrtc_address;
     bidder_options.relays.clone_from(&config.relays);
     bidder_options.jetstreams.clone_from(&config.jetstreams);

@@ -32,8 +32,6 @@ use std::sync::Arc;
 use std::time::Duration;
 use tower_service::Service;
 
-/// The time for a winning bidder to confirm. The next bid is tried afterwards.
-const RECEIPT_TIMEOUT: SignedDuration = SignedDuration::from_secs(60);
 /// The console checks the sign-in on every poll, which must not wait for a slow account server.
 const SIGN_IN_CHECK_TIMEOUT: Duration = Duration::from_millis(500);
 
@@ -51,6 +49,12 @@ pub struct RentingConfig {
     pub settings: RequesterSettings,
     /// The timeouts of the auction and of a node's boot.
     pub profile: RequesterProfile,
+    /// The time for a winning bidder to confirm. The next bid is tried afterwards.
+    pub receipt_timeout_seconds: u32,
+    /// The time for a bidder to report the end of a released VM.
+    pub release_timeout_seconds: u32,
+    /// The lifetime of new contracts.
+    pub lifetime_seconds: u32,
     /// The gateway's URL for rented VMs that download the node agent. The default is its public URL.
     pub agent_url: Option<Url>,
     /// The default relay for the ports of plain VMs.
@@ -96,7 +100,9 @@ impl RentingConfig {
         let mut options = market_protocol::requester::Options::default();
         options.callback = callback.map(origin);
         options.bid_window = SignedDuration::from_secs(self.profile.bid_window_seconds.into());
-        options.receipt_timeout = RECEIPT_TIMEOUT;
+        options.receipt_timeout = SignedDuration::from_secs(self.receipt_timeout_seconds.into());
+        options.release_timeout = SignedDuration::from_secs(self.release_timeout_seconds.into());
+        options.lifetime = SignedDuration::from_secs(self.lifetime_seconds.into());
         options
     }
 }

@@ -14,6 +14,7 @@ mod guest_api;
 mod guests;
 mod http_server;
 mod images;
+mod lifetimes;
 mod monitor;
 mod offering;
 mod options;
@@ -24,6 +25,7 @@ mod user_data;
 mod vms;
 mod write_budget;
 
+pub use lifetimes::Lifetimes;
 pub use options::{Dependencies, GeneralVms, HostCheck, ImageCacheOptions, Options};
 pub use service::Bidder;
 pub use sign_in::{SIGN_IN_EXPIRY_ANNOTATION, SignIn};

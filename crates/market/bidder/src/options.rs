@@ -1,5 +1,6 @@
 //! The configuration of a bidder, and the components that it uses.
 
+use crate::Lifetimes;
 use atproto::{Handle, Resolver, Url};
 use compute_api::{NodeProvider, VmProvider};
 use controller_runtime::Client;
@@ -38,6 +39,8 @@ pub struct Options {
     pub webrtc_address: Option<std::net::Ipv4Addr>,
     /// The cache of the guest images that requesters name. Without it, the bidder declines such requests.
     pub image_cache: Option<ImageCacheOptions>,
+    /// The limits on the time for which VMs run.
+    pub lifetimes: Lifetimes,
     /// The write points that the account's PDS allows.
     pub write_limits: WriteLimits,
     /// The URL at which other hosts reach [`Bidder::serve_public`](crate::Bidder::serve_public). The issuer of workload
@@ -62,6 +65,7 @@ impl Options {
             suspended: None,
             webrtc_address: None,
             image_cache: None,
+            lifetimes: Lifetimes::default(),
             write_limits: WriteLimits::REFERENCE,
             public_url: None,
             public_relay_status: None,

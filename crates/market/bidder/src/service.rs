@@ -88,6 +88,7 @@ impl Bidder {
         let issuer_uri = WorkloadIdentity::new(repository.did(), &public_url).issuer_uri;
         let mut bid_options = bidder::Options::new(options.capacity, public_url);
         bid_options.policy = options.policy.clone();
+        options.lifetimes.apply(&mut bid_options);
         bid_options.suspended = status.suspended;
         let role = market::Bidder::open(repository.clone(), &*vault, bid_options, vms.clone()).await?;
         let driver_options = DriverOptions { sources: options.event_sources(), ..DriverOptions::default() };

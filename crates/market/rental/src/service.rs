@@ -228,11 +228,14 @@ impl Rentals {
         self.contracts().end(id, reason.map(|reason| (RELEASE_REASON, reason))).await
     }
 
-    /// Sets or removes the time at which the VM is released. Fails if the rental has ended.
+    /// Sets or removes the time at which the VM is released. Fails if the rental has ended, or its contract ends earlier.
     pub async fn set_expiry(&self, id: &str, expires_at: Option<Timestamp>) -> Result<()> {
         let stored = self.stored(id).filter(StoredRental::is_active).ok_or_else(|| has_ended(id))?;
         if expires_at.is_none() && stored.request().allow_renting {
             return Err(invalid("a VM that may rent further VMs needs an expiry time"));
+        }
+        if let Some(limit) = stored.contract().expires_at().filter(|limit| expires_at > Some(*limit)) {
+            return Err(invalid(format!("the VM's contract ends at {limit:.0}; choose that time or an earlier one")));
         }
         self.contracts().annotate(id, EXPIRES_AT, stored::time(expires_at)).await
     }

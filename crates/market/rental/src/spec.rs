@@ -149,6 +149,7 @@ impl Request {
         if self.allow_renting {
             spec.guest_topics.push(Topic::of::<RequesterDid>());
         }
+        spec.needed_until = self.expires_at;
         // A user is waiting for the answer.
         spec.end_when_refused = true;
         let default_timeout = DEFAULT_READY_TIMEOUT_SECONDS + self.image.as_ref().map_or(0, |_| IMAGE_DOWNLOAD_SECONDS);

@@ -128,7 +128,7 @@ impl StoredRental {
             memory_mib: size.memory_mib,
             disk_mib: size.disk_mib,
             created_at: self.created_at(),
-            expires_at: self.expires_at(),
+            expires_at: self.expires_at().into_iter().chain(contract.expires_at()).min(),
             terminal: self.request().terminal,
             webrtc_tunnels: self.request().webrtc_tunnels,
             steps: contract.history.clone(),
@@ -138,7 +138,7 @@ impl StoredRental {
             host_keys: winner.map(|winner| winner.host_keys.clone()).unwrap_or_default(),
             end: contract.outcome.map(|outcome| End {
                 outcome,
-                expired: reason == Some(EXPIRED),
+                expired: reason == Some(EXPIRED) || contract.has_expired(),
                 termination: winner.and_then(|winner| Some(winner.termination.as_ref()?.reason)),
                 message: reason.map_or_else(|| explain::outcome(contract, outcome), str::to_owned),
             }),

@@ -58,6 +58,8 @@ pub struct Options {
     pub public: Option<PublicConfig>,
     /// The size of the cache of the guest images that requesters name, in MiB. The default is 16 GiB.
     pub image_cache_mib: Option<u32>,
+    /// The limits on the time for which VMs run.
+    pub lifetimes: bidder::Lifetimes,
     /// The write limits of the PDS. The default is the reference's, and no limit for a local repository.
     pub write_limits: Option<WriteLimits>,
 }

@@ -58,6 +58,14 @@ pub(crate) struct BidderOptions {
     /// A Jetstream server that streams requests to this bidder, instead of the relays
     #[arg(long = "market-jetstream", value_name = "URL", help_heading = "Compute market")]
     pub(crate) jetstreams: Vec<Url>,
+    /// The longest time for which a new VM runs. With 0, only its renter limits it
+    #[arg(long, value_name = "DURATION", default_value = "30d", value_parser = units::seconds)]
+    #[arg(help_heading = "Compute market")]
+    pub(crate) max_lifetime: u32,
+    /// How long a renter's account may be deactivated, banned or deleted before its VMs are destroyed
+    #[arg(long, value_name = "DURATION", default_value = "1h", value_parser = units::seconds)]
+    #[arg(help_heading = "Compute market")]
+    pub(crate) inactive_renter_timeout: u32,
     /// The write points that the account's PDS allows per hour and per day, or `none` [default: 5000/35000]
     #[arg(long, value_name = "HOUR/DAY", value_parser = parse_write_limits, help_heading = "Compute market")]
     #[arg(conflicts_with = "local_repository")]

@@ -30,6 +30,15 @@ pub(crate) struct RentingFlags {
     /// How long to wait for bids. The first allowed free bid wins immediately
     #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = parse_timeout)]
     pub(crate) market_bid_window: u32,
+    /// How long to wait for the winning bidder to confirm before the next bid is tried
+    #[arg(long, value_name = "DURATION", default_value = "60s", value_parser = parse_timeout)]
+    pub(crate) market_receipt_timeout: u32,
+    /// How long to wait for a bidder to report the end of a released VM
+    #[arg(long, value_name = "DURATION", default_value = "10m", value_parser = parse_timeout)]
+    pub(crate) market_release_timeout: u32,
+    /// The lifetime of new contracts. Rented nodes are replaced before it ends
+    #[arg(long, value_name = "DURATION", default_value = "30d", value_parser = parse_lifetime)]
+    pub(crate) market_lifetime: u32,
     /// How long a rented VM may take to boot and join its cluster
     #[arg(long, value_name = "DURATION", default_value = "10m", value_parser = parse_timeout)]
     pub(crate) market_join_timeout: u32,
@@ -94,6 +103,10 @@ pub(super) fn parse_stun_server(text: &str) -> Result<String, String> {
         Some((host, port)) if is_host(host) && port.parse::<std::num::NonZeroU16>().is_ok() => Ok(server.to_owned()),
         _ => Err("must be a DNS name or IPv4 address and a port, as in stun.example.com:3478".to_owned()),
     }
+}
+
+fn parse_lifetime(text: &str) -> Result<u32, String> {
+    Some(units::seconds(text)?).filter(|seconds| *seconds > 0).ok_or_else(|| "must be at least 1s".to_owned())
 }
 
 fn parse_timeout(text: &str) -> Result<u32, String> {

@@ -25,6 +25,9 @@ pub(crate) fn optional_settings(flags: &BidderOptions) -> Options {
     options.image_cache_mib = flags.image.image_cache_size;
     let listen = |address| PublicConfig::Listen { address, url: flags.public.public_url.clone() };
     let relay = flags.public.ingress_relay.clone().map(PublicConfig::Relay);
+    let duration = |seconds: u32| Some(std::time::Duration::from_secs(seconds.into()));
+    options.lifetimes.max_lifetime = duration(flags.max_lifetime);
+    options.lifetimes.inactive_renter_timeout = duration(flags.inactive_renter_timeout);
     options.write_limits = flags.pds_write_limits;
     options.public = relay.or(flags.public.public_listen.map(listen));
     options

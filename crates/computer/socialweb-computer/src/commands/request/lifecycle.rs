@@ -201,6 +201,6 @@ async fn show_tunnels(tracker: &Tracker<'_>, tags: &[String]) -> Rental {
 
 fn describe_held(rental: &Rental) -> String {
     let name = &rental.name;
-    let end = rental.expires_at.map_or_else(|| "you release it".to_owned(), |time| format!("{time:.0}"));
-    format!("VM {name} is held until {end}. Connect with `socialweb-computer vm ssh {name}`")
+    let limit = rental.expires_at.map(|time| format!(", and at most until {time:.0}")).unwrap_or_default();
+    format!("VM {name} is held until you release it{limit}. Connect with `socialweb-computer vm ssh {name}`")
 }

@@ -35,6 +35,7 @@ fn rentals_are_private_limited_and_end_at_expiry_or_suspension() -> Result<()> {
 
     let renew = |time: Timestamp| env.call("renewVm", &json!({"name": "web", "expiresAt": time}));
     assert_refused(renew(Timestamp::UNIX_EPOCH), "in the past");
+    assert_refused(renew(Timestamp::now() + SignedDuration::from_hours(31 * 24)), "the VM's contract ends at");
     renew(Timestamp::now() + SignedDuration::from_secs(5))?;
     assert_eq!(env.wait_for_phase("web", "Ended")?["end"]["expired"], true);
     assert_refused(env.call("getSshKey", &input), "has ended");
