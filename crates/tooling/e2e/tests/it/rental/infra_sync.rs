@@ -104,7 +104,9 @@ impl Fixture<'_> {
     }
 
     fn an_object_is_published_and_both_sides_can_edit_it(&self) -> Result<()> {
-        self.kubectl.apply(&EXAMPLE.replace("state: requested", "state: staged"))?;
+        // Another implementation's objects omit or capitalize the state.
+        self.kubectl
+            .apply(&EXAMPLE.replace("      state: requested\n", "").replace("state: staged", "state: Staged"))?;
         let published = self.wait_for_record("shop", |record| record["status"]["phase"] == "staged")?;
         ensure!(published["contracts"][1] == json!({"name": "db", "state": "staged", "mem": "2G", "disk": "20G"}));
         self.wait_for_record("self", |record| record["index"]["live"][0]["rkey"] == "shop")?;

@@ -2,6 +2,7 @@
 
 mod background;
 mod extended;
+mod webrtc;
 
 use anyhow::{Context, Result, ensure};
 use background::Background;
@@ -122,6 +123,7 @@ fn a_gateway_rents_vms_for_commands_and_for_openssh() -> Result<()> {
     requests.expect_exit("--user-data good.yaml --dry-run", 0, "copies outlast the rental")?;
     fs::write(home.join("bad.json"), r#"[{"path": "relative", "value": "x"}]"#)?;
     requests.expect_exit("--secrets bad.json", 2, "must be absolute")?;
+    requests.expect_exit("--tunnel web:80:opentunnel", 2, "the transport \"opentunnel\" is not supported")?;
     requests.expect_exit("ssh missing", 1, "you have no VM named missing")?;
     assert_eq!((env.tenant.records(Rfp::NSID)?.len(), env.tenant.records(Vm::NSID)?.len()), (0, 0));
 
@@ -141,13 +143,19 @@ fn a_gateway_rents_vms_for_commands_and_for_openssh() -> Result<()> {
     assert_eq!(env.vm("interrupted")?["end"]["outcome"], "complete");
     env.wait_for_no_machines()?;
 
-    assert!(requests.output("--hold --name box")?.contains("VM box is held until you release it"));
+    assert!(
+        requests
+            .output(&format!("--hold --name box {}", webrtc::FLAGS))?
+            .contains("VM box is held until you release it")
+    );
     requests.expect_exit("--hold --name box", 2, "already exists")?;
     let table = requests.output("list")?;
     assert!(table.lines().count() == 2 && table.contains("box    Ready"), "{table}");
     check_interactive_shell(&requests, "box")?;
     requests.check_scp("box")?;
     check_wrong_keys_are_refused(&requests, "box")?;
+    webrtc::check_ssh(&requests, "box")?;
+    webrtc::check_port_forward(&requests, "box")?;
 
     let mut session = requests.start_session("ssh box")?;
     assert_eq!(requests.output("release box")?, "Released VM box\n");
@@ -194,12 +202,13 @@ fn an_account_rents_without_a_gateway() -> Result<()> {
     requests.expect_exit("--terminal", 2, "needs a gateway")?;
 
     // Other commands work while the first one runs its requester.
-    let mut first = requests.start_session("--name first --lease 1h")?;
+    let mut first = requests.start_session(&format!("--name first --lease 1h {}", webrtc::FLAGS))?;
     let vm = requests.vm("first")?;
     assert!(vm["phase"] == "Ready" && vm["expiresAt"].is_string(), "{vm}");
     requests.expect_exit("--name first", 2, "already have a VM named first")?;
     assert_eq!(requests.run("ssh first", &["cat"], b"text")?.ok()?, "text");
     requests.check_scp("first")?;
+    webrtc::check_ssh(&requests, "first")?;
 
     // No process is left to release this VM when it expires.
     let mut forgotten = Background::start(requests.command("--name forgotten --hold --expires-in 25s", &[]))?;
