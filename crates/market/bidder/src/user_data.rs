@@ -100,7 +100,10 @@ impl UserData {
         bidder_config.accept_path.clone_from(&identity.accept_path);
         bidder_config.token_path = identity.token_path;
 
-        config.remove_packages(&PREINSTALLED_PACKAGES);
+        // A requester's own image may lack them.
+        if additions.vm.value["image"].is_null() {
+            config.remove_packages(&PREINSTALLED_PACKAGES);
+        }
         config.add_file(&identity.accept_path, 0o600, contract.to_string());
         config.add_file(&identity.url_path, 0o600, base_url);
         config.add_file(BIND_SECRET_PATH, 0o600, additions.bind_secret.expose());
