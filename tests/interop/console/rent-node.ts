@@ -18,6 +18,17 @@ import {
 await runScenario(
   async (page) => {
     await signIn(page);
+    // Signing in has just renewed the tokens, so their loss is simulated.
+    await page.route("**/*.getSession", async (route) => {
+      const session = (await (await route.fetch()).json()) as { market: object };
+      await route.fulfill({ json: { ...session, market: { defaultProvider: "local", signInRequired: true } } });
+    });
+    await heading(page, "Sign in again to rent nodes").waitFor();
+    await page.unrouteAll({ behavior: "wait" });
+    await page.goto(new URL("/?renew=1", page.url()).href);
+    await waitForText(page, "Sign in again to keep renting.");
+    await page.reload();
+
     await createCluster(page, "dev");
     const kubectl = await downloadKubeconfig(page);
     await openTab(page, "Market");

@@ -5,7 +5,7 @@ mod load;
 pub use load::Load;
 
 use crate::ingress::Site;
-use crate::market::{Launch, LinkRelay, Network};
+use crate::market::{Launch, LinkRelay, Network, TENANT_HANDLE};
 use crate::{Artifacts, CommandOutput, Kubectl, WAIT_TIMEOUT, gateway, program, until};
 use anyhow::{Context, Result, ensure};
 use os_linux::process::{Process, ProcessId, start_ticks};
@@ -97,9 +97,13 @@ impl ServiceHost {
     }
 
     fn run_program(&self, line: &str, flag: &str, path: &Path) -> Result<CommandOutput> {
+        self.run_with_input(line, flag, path, b"")
+    }
+
+    fn run_with_input(&self, line: &str, flag: &str, path: &Path, input: &[u8]) -> Result<CommandOutput> {
         let mut command = Command::new(&self.artifacts.program);
         command.args(line.split_whitespace()).arg(flag).arg(path);
-        program::run(command.env_remove("SOCIALWEB_STATE").env_remove("SOCIALWEB_CACHE"), b"", COMMAND_TIMEOUT)
+        program::run(command.env_remove("SOCIALWEB_STATE").env_remove("SOCIALWEB_CACHE"), input, COMMAND_TIMEOUT)
     }
 
     /// Runs a command that accepts `--root`. The line is split at whitespace. A nonzero exit status is not an error.
@@ -193,7 +197,7 @@ impl ServiceHost {
         let relay = LinkRelay::start(&self.artifacts, Ipv4Addr::LOCALHOST.into(), &Launch::default())?;
         let account = network.account("bidder1.test")?;
         let config = format!(
-            "cpus = 2\nmemory = '2Gi'\ndisk = '40Gi'\nno-prepare = true\naccount = '{}'\npassword-file = '{}'\n\
+            "cpus = 2\nmemory = '2Gi'\nno-prepare = true\naccount = '{}'\npassword-file = '{}'\n\
              link-relay = '{}'\nplc-url = '{}'\nhandle-resolver = '{}'\natproto-allow-network = ['127.0.0.1/32', '::1/128']\n",
             account.handle,
             self.write("password", gateway::PASSWORD)?,
@@ -201,7 +205,13 @@ impl ServiceHost {
             network.local.plc_url(),
             network.pds_url(),
         );
-        self.run(&format!("install bidder --config-file {}", self.write("bidder.toml", &config)?))?.ok()?;
+        // The command asks for the disk, the guest image and vouches. It rejects `large` and `/no/image`.
+        let answers = format!("large\n40Gi\n/no/image\nnone\n{}\n\n", network.account(TENANT_HANDLE)?.handle);
+        let install = format!("install bidder --guided --config-file {}", self.write("bidder.toml", &config)?);
+        self.run_with_input(&install, "--root", &self.root, answers.as_bytes())?.ok()?;
+        ensure!(account.records("sh.tangled.graph.vouch")?.len() == 1, "the bidder has not vouched");
+        let summary = self.run("install bidder")?.ok()?;
+        ensure!(summary.contains("is already running") && summary.contains("bidder vouch ACCOUNT"), "{summary}");
         let status = self.run_program("bidder status", "--state-dir", &self.state("bidder"))?.ok()?;
         ensure!(status.contains(&account.did.to_string()), "the bidder has not signed in: {status}");
         check()?;

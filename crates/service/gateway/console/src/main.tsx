@@ -41,6 +41,12 @@ connection.onSessionEnded = () => {
 };
 
 if (callbackError) showSignIn({ error: callbackError });
+// `socialweb-computer login` opens this page for new OAuth tokens, whether or not the browser has a session.
+const query = new URLSearchParams(location.search);
+if (query.has("renew")) {
+  history.replaceState(null, "", "/");
+  showSignIn({ notice: "Sign in again to keep renting.", handle: query.get("handle") ?? undefined });
+}
 window.addEventListener("hashchange", () => {
   closeDialog();
   scrollTo(0, 0);

@@ -38,9 +38,16 @@ impl Network {
 
     /// Starts this project's servers on `ip`, in the calling thread's network namespace.
     pub fn local_on(ip: Ipv4Addr) -> Result<Self> {
+        Self::local_with(ip, |_| ())
+    }
+
+    /// Like [`Self::local_on`], with changed options. Their HTTP options also apply to [`Self::http`].
+    pub fn local_with(ip: Ipv4Addr, configure: impl FnOnce(&mut atproto_server::Options)) -> Result<Self> {
         let mut http = HttpOptions { timeout: WAIT_TIMEOUT, ..HttpOptions::loopback() };
         http.allowed_networks.push(format!("{ip}/32").parse()?);
-        let options = atproto_server::Options { http: http.clone(), ..atproto_server::Options::for_tests() };
+        let mut options = atproto_server::Options { http, ..atproto_server::Options::for_tests() };
+        configure(&mut options);
+        let http = options.http.clone();
         let bind = || block_on(async { Listener::new(TcpListener::bind((ip, 0)).await?) });
         let listeners = Listeners { plc: bind()?, pds: bind()?, relay: bind()? };
         let store = Arc::new(store::Memory::new(Default::default()));

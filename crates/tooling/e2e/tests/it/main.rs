@@ -69,6 +69,7 @@ mod scaling;
 mod secrets;
 mod service;
 mod shared_port;
+mod sign_in;
 mod sizing;
 mod sleep;
 mod snapshots;

@@ -57,7 +57,7 @@ fn step_names(rental: &Value) -> Vec<&str> {
 }
 
 /// Waits until the cluster has an Event with this reason whose message contains `text`.
-fn wait_for_event(kubectl: &Kubectl, reason: &str, text: &str) -> Result<()> {
+pub(crate) fn wait_for_event(kubectl: &Kubectl, reason: &str, text: &str) -> Result<()> {
     let mut events = String::new();
     until(&format!("an Event {reason} with {text:?}"), WAIT_TIMEOUT, || {
         events = kubectl.output(&["get", "events"])?;

@@ -18,7 +18,7 @@ export interface Session {
   limits: Resources;
   usage: Resources;
   /** Present if the gateway rents nodes. */
-  market?: { defaultProvider: string; signInRequired: boolean };
+  market?: { defaultProvider: string; signInRequired: boolean; signInExpiresAt?: string; signInExpiresSoon?: boolean };
   /** Present if the gateway has an SSH server. */
   ssh?: SshEndpoint;
   /** Present if the server takes scheduled backups. */

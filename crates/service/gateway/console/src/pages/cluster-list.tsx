@@ -11,6 +11,7 @@ import { Icon } from "../ui/icon";
 import { Table } from "../ui/table";
 import { ClusterBadge, StartStopButton, openCreateDialog, openDeleteDialog } from "./cluster-actions";
 import { openImportDialog } from "./cluster-copies";
+import { SignInRenewal } from "./sign-in-renewal";
 
 /** The fraction of a limit at which its meter changes colour. */
 const WARNING_THRESHOLD = 0.9;
@@ -50,6 +51,7 @@ export function ClusterList({ account, state }: { account: Account; state: Accou
           )}
         </div>
       </header>
+      <SignInRenewal session={state} subject="nodes" />
       <section class="card stats" aria-label="Account usage">
         {usage("Clusters", "clusters", formatNumber)}
         {usage("Nodes", "nodes", formatNumber)}

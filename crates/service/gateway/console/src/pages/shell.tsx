@@ -13,6 +13,7 @@ import { createClusterPage } from "./cluster";
 import { ClusterList } from "./cluster-list";
 import { createDevicePage } from "./device";
 import { createVmSection } from "./vm-list";
+import { SignInRenewal } from "./sign-in-renewal";
 import { createSshPage } from "./ssh";
 
 interface SessionCallbacks {
@@ -25,7 +26,8 @@ export function createShell(lifetime: AbortSignal, account: Account, callbacks: 
 
   function page(state: AccountState) {
     if (location.pathname === "/device") {
-      return outlet.render("device", () => createDevicePage(state, callbacks.switchAccount));
+      const device = outlet.render("device", () => createDevicePage(state, callbacks.switchAccount));
+      return [<SignInRenewal session={state} subject="nodes" />, device];
     }
     const [section, name] = currentRoute().segments;
     if (section === "vms") return outlet.render("vms", (signal) => createVmSection(signal, account));

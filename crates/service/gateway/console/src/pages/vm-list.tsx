@@ -1,17 +1,16 @@
 // The VMs section: the list of the account's rented VMs, or the page of one of them.
 
 import type { Account } from "../api/account";
-import { gateway } from "../api/gateway";
 import { type Vm, isActive, vms } from "../api/vms";
-import { Action } from "../core/action";
 import { type View, h } from "../core/dom";
 import { formatDate } from "../core/format";
 import { Outlet } from "../core/outlet";
 import { Poller } from "../core/poller";
 import { currentRoute, setTitle, vmLink } from "../core/router";
 import { Button, IconButton } from "../ui/controls";
-import { Age, Card, Empty, ErrorNotice, whenLoaded } from "../ui/display";
+import { Age, Empty, whenLoaded } from "../ui/display";
 import { Table } from "../ui/table";
+import { SignInRenewal } from "./sign-in-renewal";
 import { createVmPage } from "./vm";
 import { VmBadge, formatSize, openReleaseDialog, openRentDialog } from "./vm-actions";
 
@@ -22,12 +21,6 @@ export function createVmSection(lifetime: AbortSignal, account: Account): View {
   const newestFirst = (a: Vm, b: Vm) => Date.parse(b.createdAt) - Date.parse(a.createdAt);
   const list = new Poller(lifetime, async (signal) => (await vms.list(signal)).sort(newestFirst), POLL_INTERVAL_MS);
   const outlet = new Outlet(lifetime);
-  const signIn = new Action();
-
-  async function signInAgain() {
-    const { url } = await gateway.login(account.value?.did ?? "", location.pathname + location.hash);
-    location.assign(url);
-  }
 
   function page(rows: Vm[]) {
     // An ended VM whose name has been reused is reachable by its ID.
@@ -50,18 +43,7 @@ export function createVmSection(lifetime: AbortSignal, account: Account): View {
   }
 
   return () => [
-    account.value?.market?.signInRequired && (
-      <Card
-        title="Sign in again to rent VMs"
-        description="Your sign-in has expired or does not permit renting. Running VMs are not affected."
-        actions={
-          <Button variant="primary" busy={signIn.busy} onclick={() => signIn.run(signInAgain)}>
-            Sign in again
-          </Button>
-        }
-      />
-    ),
-    <ErrorNotice error={signIn.error} />,
+    <SignInRenewal session={account.value} subject="VMs" />,
     whenLoaded(list, page),
   ];
 }

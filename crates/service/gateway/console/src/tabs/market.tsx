@@ -1,14 +1,12 @@
 // The Market tab: the nodes that the cluster has rented from other hosts (bidders), and the settings for renting.
 
-import { gateway } from "../api/gateway";
 import type { Rental } from "../api/market";
-import { Action } from "../core/action";
 import { Fragment, type View, h } from "../core/dom";
 import { formatDuration, sentence, toWords } from "../core/format";
 import type { Status } from "../kubernetes/status";
+import { SignInRenewal } from "../pages/sign-in-renewal";
 import { AccountName } from "../ui/account-name";
-import { Button } from "../ui/controls";
-import { Age, Badge, Card, ErrorNotice, Notice } from "../ui/display";
+import { Age, Badge, Card, Notice } from "../ui/display";
 import { Table } from "../ui/table";
 import { createMarketSettings } from "./market-settings";
 import type { Tab, TabContext } from "./tab";
@@ -25,27 +23,10 @@ export const marketTab: Tab = { id: "market", title: "Market", availableWhenStop
 function create(context: TabContext): View {
   const { account, cluster } = context;
   const settings = createMarketSettings(context);
-  const action = new Action();
-
-  async function signInAgain() {
-    const { url } = await gateway.login(account.value?.did ?? "", location.pathname + location.hash);
-    location.assign(url);
-  }
 
   return () => (
     <>
-      {account.value?.market?.signInRequired && (
-        <Card
-          title="Sign in again to rent nodes"
-          description="Your sign-in has expired or does not permit renting. Running nodes are not affected."
-          actions={
-            <Button variant="primary" busy={action.busy} onclick={() => action.run(signInAgain)}>
-              Sign in again
-            </Button>
-          }
-        />
-      )}
-      <ErrorNotice error={action.error} />
+      <SignInRenewal session={account.value} subject="nodes" />
       <div key="rentals" class="stack">
         {[...(cluster().status?.rentals ?? [])].reverse().map((rental) => (
           <RentalCard rental={rental} />

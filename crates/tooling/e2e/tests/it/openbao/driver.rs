@@ -104,3 +104,56 @@ fn tokens_are_verified_renewed_and_replaced() -> Result<()> {
     assert_eq!(block_on(vault.list(""))?, ["a"]);
     Ok(())
 }
+
+/// Forwards to `bao` like a standby that lags: after a write, it returns the entry's previous state and empty lists.
+async fn lagging_proxy(bao: &OpenBao, lag: Duration) -> Result<atproto::Url> {
+    use atproto::http::Request;
+    use axum::http::{Method, StatusCode, Uri};
+    type Reply = (StatusCode, axum::body::Bytes);
+    let stale = Arc::new(parking_lot::Mutex::new(None::<(std::time::Instant, Uri, Reply)>));
+    let (origin, token) = (bao.cli.url.clone(), bao.cli.token.clone());
+    let forward = move |method: Method, uri: Uri, body: axum::body::Bytes| async move {
+        let url: atproto::Url = format!("{origin}{uri}").parse().expect("the URL is valid");
+        let send = async |request: Request| -> Reply {
+            let request = request.header(axum::http::header::AUTHORIZATION, format!("Bearer {token}"));
+            let response = e2e::gateway::http_client().send(request).await.expect("OpenBao responds");
+            (response.status, response.body)
+        };
+        if method == Method::POST {
+            let previous = send(Request::get(url.clone())).await;
+            let reply = send(Request::post(url, "application/json", body)).await;
+            if uri.path().contains("/data/") && reply.0.is_success() {
+                *stale.lock() = Some((std::time::Instant::now(), uri, previous));
+            }
+            return reply;
+        }
+        let lagging = stale.lock().clone().filter(|(written_at, ..)| written_at.elapsed() < lag);
+        match lagging {
+            Some((_, written, previous)) if written == uri => previous,
+            Some(_) if uri.path().contains("/metadata/") => (StatusCode::NOT_FOUND, r#"{"errors":[]}"#.into()),
+            _ => send(Request::new(method, url)).await,
+        }
+    };
+    let listener = atproto_server::Listener::loopback(0).await?;
+    runtime::spawn(axum::serve(listener.socket, axum::Router::new().fallback(forward)).into_future());
+    Ok(listener.url)
+}
+
+#[test]
+fn a_lagging_standby_does_not_hide_a_write() -> Result<()> {
+    let bao = OpenBao::start()?;
+    let proxy = block_on(lagging_proxy(&bao, Duration::from_millis(200)))?;
+    let login = token_options(&bao, &bao.cli.token)?.login;
+    let mut options = RemoteOptions::new(&atproto::http::origin(&proxy), login);
+    options.allow_http = true;
+    let vault = vault_at(&connect(options)?, "secret/app");
+    block_on(async {
+        let first = vault.put("session", b"first", Expected::Absent).await?;
+        assert_eq!(vault.list("").await?, ["session"]);
+        vault.put("session", b"second", Expected::Version(first)).await?;
+        assert_eq!(vault.get("session").await?.context("the secret is missing")?.value.expose(), b"second");
+        assert!(vault.delete("session", Expected::Any).await?);
+        assert!(vault.get("session").await?.is_none());
+        Ok(())
+    })
+}
