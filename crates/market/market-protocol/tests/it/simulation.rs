@@ -7,6 +7,7 @@
 
 mod runtime;
 mod world;
+mod year;
 
 use market_protocol::requester::Outcome;
 use world::{Defect, Scenario, Violation, World};
