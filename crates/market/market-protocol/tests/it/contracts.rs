@@ -10,6 +10,8 @@ mod guest_features;
 mod lifetime;
 mod nested;
 mod rejections;
+mod retention;
+mod write_limits;
 
 use crate::support::*;
 use fixture::Fixture;
