@@ -251,7 +251,7 @@ impl Requester {
     pub(crate) async fn begin_release(&self, id: &MachineId) -> Result<(), BoxError> {
         let Some(contract) = self.node_contract(id) else { return Ok(()) };
         self.close_joining(id, RELEASED_AT).await?;
-        // Write the failure to the Cluster's status now, so that the request for a replacement node excludes a bidder
+        // Write the failure to the Cluster's status now, so that the request for a replacement node avoids a bidder
         // that has just lost this one.
         if rental::failure(&contract).is_some()
             && let Err(error) = self.status.write(&contract, rental::summarize(&contract)).await

@@ -45,7 +45,7 @@ pub(crate) struct RentingFlags {
     /// How long a rented node may be unreachable before it is replaced
     #[arg(long, value_name = "DURATION", default_value = "2m", value_parser = parse_timeout)]
     pub(crate) market_grace_period: u32,
-    /// How long a cluster excludes a bidder whose node became unreachable or never joined
+    /// How long a cluster prefers other bidders to one whose node became unreachable or never joined
     #[arg(long, value_name = "DURATION", default_value = "5m", value_parser = units::seconds)]
     pub(crate) market_bidder_cooldown: u32,
     /// The gateway's URL for rented VMs that download the node agent [default: --public-url]
