@@ -11,11 +11,16 @@ use crate::store::{IncidentRecord, StoreError};
 use cultcache::File;
 use idunn_promotion::{ReleaseSpec, TargetState};
 use idunn_runtime::{Issuer, Name, unix_millis};
+use runtime::{BackoffOptions, retry_blocking};
 use serde::Serialize;
 use std::fmt::Write as _;
+use std::time::Duration;
 
 /// The number of past transactions in a target's details.
 const MAX_HISTORY_ENTRIES: usize = 5;
+
+/// The time that the daemon gets to publish a lease that it has granted.
+const LEASE_PUBLICATION_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The status of one target, as in the JSON output.
 #[derive(Serialize)]
@@ -102,7 +107,23 @@ pub(super) fn print_status(ctx: &Context, target: Option<&str>, show_instances: 
 }
 
 /// Probes the instances (processes) of one target, or of all targets.
+///
+/// The daemon publishes a lease after it has stored the target's state, so `up` can return in between. A lease that
+/// differs from the published one is therefore checked again for [`LEASE_PUBLICATION_TIMEOUT`].
 pub(super) fn check_readiness<'a>(
+    ctx: &Context,
+    states: impl Iterator<Item = &'a TargetState> + Clone,
+    target: Option<&Name>,
+) -> Result<Vec<InstanceStatus>> {
+    let attempt = || match probe_instances(ctx, states.clone(), target) {
+        Ok(statuses) if statuses.iter().any(InstanceStatus::has_unpublished_lease) => Err(statuses),
+        result => Ok(result),
+    };
+    let interval = BackoffOptions::constant(Duration::from_millis(200));
+    retry_blocking(interval, attempt, |_, attempts| attempts.elapsed < LEASE_PUBLICATION_TIMEOUT).unwrap_or_else(Ok)
+}
+
+fn probe_instances<'a>(
     ctx: &Context,
     states: impl Iterator<Item = &'a TargetState>,
     target: Option<&Name>,

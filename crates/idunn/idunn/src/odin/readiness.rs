@@ -257,6 +257,14 @@ fn health_name(health: Health) -> &'static str {
     }
 }
 
+impl InstanceStatus {
+    /// Whether the current process reports a lease that is not the published one.
+    pub(crate) fn has_unpublished_lease(&self) -> bool {
+        let is_other_lease = |check: &FailedCheck| check.code == LEASE_CHECK && check.observed.is_some();
+        self.is_current() && self.failed_checks().iter().any(is_other_lease)
+    }
+}
+
 impl fmt::Display for InstanceStatus {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let role = if self.is_current() { "admitted" } else { "candidate" };
