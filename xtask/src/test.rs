@@ -33,10 +33,10 @@ pub(crate) struct EndToEndOptions {
     ///
     /// `cloud-init` rents a node that boots a Debian cloud image. It also takes several minutes.
     ///
-    /// `extended` builds the Debian guest image, and runs the slowest tests of VM rentals on it. It needs root, a memory
-    /// cgroup and no swap.
+    /// `extended` builds the Debian guest image, and runs the long variants of the other tests, those of VM rentals on
+    /// that image. It needs root, a memory cgroup and no swap.
     ///
-    /// `rental` does the same for all tests of VM rentals, which otherwise use a minimal image.
+    /// `rental` runs all tests of VM rentals on the Debian guest image. They otherwise use a minimal image.
     ///
     /// `idunn-extended` kills Idunn's daemon at every step of a deployment and of a failing Django migration, and runs
     /// all tests of the Podman runner. It takes minutes.
