@@ -37,6 +37,8 @@ export class ControlPlane {
   /** The address at which VMs reach this host's loopback interface. */
   hostAddress = "127.0.0.1";
   port = 0;
+  /** How long the reporter of a new VM waits for its address. */
+  reporterTimeoutSeconds = 90;
   private readonly keys = generateKeyPairSync("ec", { namedCurve: "P-256" });
 
   constructor(readonly account: Account) {}
@@ -134,7 +136,8 @@ export class Machine implements Channel {
       config.addFile(`${AGENT_CONFIG_DIRECTORY}/bidder.json`, JSON.stringify(settings));
     }
     if (!vm.value.user_data.includes(REPORTER_UNIT)) {
-      const settings = { bidder, audience, accept_path: ACCEPT_PATH, record_type: NSID.onNetwork };
+      const timeout_seconds = String(this.controlPlane.reporterTimeoutSeconds);
+      const settings = { bidder, audience, accept_path: ACCEPT_PATH, record_type: NSID.onNetwork, timeout_seconds };
       const reporter = oneshot(config.addScript("guest-onnetwork.sh", settings));
       // The unit starts the requester's transport, ahead of the requester's own commands.
       config.prepend(config.addUnit(REPORTER_UNIT, reporter, ["iroh.service", "guest-login.service"]));
@@ -144,7 +147,7 @@ export class Machine implements Channel {
     return config.render();
   }
 
-  /** Runs the VM in a sandbox, and returns its root directory. Its `dumbpipe` only prints `ticket`. */
+  /** Runs the VM in a sandbox, and returns its root directory. Its `dumbpipe` only prints tickets. */
   boot(parent: string, ticket: string): string {
     const dumbpipe = guestScript("dumbpipe.sh", { ticket });
     const scripts = { "/usr/local/bin/dumbpipe": dumbpipe, "/usr/local/bin/dumbpipe.version": "0.39.0\n" };

@@ -45,6 +45,7 @@ async function bidderCommands(): Promise<Commands> {
     listen: () => bidder.listen(),
     offer: (ticket: string) => bidder.offer(ticket),
     delayEvents: (milliseconds: number) => (bidder.eventDelayMs = milliseconds),
+    setReporterTimeout: (seconds: number) => (bidder.controlPlane.reporterTimeoutSeconds = seconds),
     withholdReceipt: (role: string) => void bidder.withheldReceipts.add(role),
     waitForAccept: (role: string) => until(`the accept of ${role}`, () => bidder.accepted.has(role) || undefined),
     issueReceipt: (role: string) => bidder.withheldReceipts.delete(role),

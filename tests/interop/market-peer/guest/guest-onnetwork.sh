@@ -1,7 +1,7 @@
 #!/bin/sh
-# The bidder's reporter. It publishes any text in /run/guest-fqdn, and gives up silently after 90 seconds.
+# The bidder's reporter. It publishes any text in /run/guest-fqdn, and gives up silently after a timeout.
 set -eu
-deadline=$(($(date +%s) + 90))
+deadline=$(($(date +%s) + ${timeout_seconds:?}))
 until [ -s /run/guest-fqdn ]; do
     [ "$(date +%s)" -lt "$deadline" ] || exit 0
     sleep 0.2

@@ -79,7 +79,12 @@ impl Peer {
     fn expose(&self, name: &str) -> Result<String> {
         let handler = links::dumbpipe::forward_to((Ipv4Addr::LOCALHOST, self.port(name)?).into());
         block_on(async { self.endpoint.serve(links::dumbpipe::ALPN, handler) });
-        Ok(self.endpoint.ticket().to_string())
+        Ok(self.ticket())
+    }
+
+    /// Returns the ticket of the peer's endpoint, which is also the short ticket of its bidder's sandboxes.
+    pub(crate) fn ticket(&self) -> String {
+        self.endpoint.ticket().to_string()
     }
 
     pub(crate) fn port(&self, name: &str) -> Result<u16> {
@@ -118,7 +123,7 @@ impl Peer {
 
     /// Makes the bidder run the VM with this role in a sandbox, and returns the sandbox's root directory.
     pub(crate) fn boot(&mut self, role: &str) -> Result<String> {
-        let ticket = self.endpoint.ticket().to_string();
+        let ticket = self.ticket();
         string(&self.call("boot", json!({"role": role, "ticket": ticket}))?)
     }
 
