@@ -4,6 +4,7 @@
 //! gateway once, and register their public keys there.
 
 mod extended;
+mod transfers;
 
 use anyhow::{Context, Result, ensure};
 use atproto::http::{Request, origin};
@@ -19,6 +20,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 const KEY_COLLECTION: &str = "com.publicdomainrelay.temp.badgeBlueKeys";
+const NAMED_SESSION: &str = "-i key -o SetEnv=LC_SESSION=work";
 
 /// OpenSSH's client, with the key files `key` and `other-key` in its directory.
 struct Ssh {
@@ -47,15 +49,22 @@ impl Ssh {
         Ok(fs::read_to_string(self.directory.join(format!("{name}.pub")))?.trim().to_owned())
     }
 
-    /// `flags` are separated by spaces.
+    /// Returns the command for `ssh`, `scp` or `sftp`. `flags` are separated by spaces.
+    fn command(&self, program: &str, flags: &str) -> Command {
+        let options = format!(
+            "Port={} BatchMode=yes IdentitiesOnly=yes IdentityAgent=none StrictHostKeyChecking=yes \
+             UserKnownHostsFile=known_hosts GlobalKnownHostsFile=/dev/null",
+            self.port
+        );
+        let mut client = Command::new("timeout");
+        client.args([&self.timeout.as_secs().to_string(), program, "-F", "/dev/null"]);
+        client.args(options.split(' ').flat_map(|option| ["-o", option])).args(flags.split(' '));
+        client.current_dir(&self.directory).stdout(Stdio::piped()).stderr(Stdio::piped());
+        client
+    }
+
     fn spawn(&self, flags: &str, user: &str, command: &str, input: Stdio) -> Result<Child> {
-        let options = "BatchMode=yes IdentitiesOnly=yes IdentityAgent=none StrictHostKeyChecking=yes \
-            UserKnownHostsFile=known_hosts GlobalKnownHostsFile=/dev/null";
-        let mut ssh = Command::new("timeout");
-        ssh.args([&self.timeout.as_secs().to_string(), "ssh", "-F", "/dev/null", "-p", &self.port]);
-        ssh.args(options.split(' ').flat_map(|option| ["-o", option])).args(flags.split(' '));
-        ssh.args([&format!("{user}@127.0.0.1"), command]).current_dir(&self.directory);
-        Ok(ssh.stdin(input).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?)
+        Ok(self.command("ssh", flags).args([&format!("{user}@127.0.0.1"), command]).stdin(input).spawn()?)
     }
 
     fn run(&self, flags: &str, user: &str, command: &str) -> Result<CommandOutput> {
@@ -77,7 +86,7 @@ fn finish(ssh: Child) -> Result<CommandOutput> {
 }
 
 #[test]
-fn openssh_runs_a_command_in_a_vm_that_is_then_released() -> Result<()> {
+fn openssh_runs_a_command_copies_files_and_forwards_ports() -> Result<()> {
     let env = RentalEnv::start(&["--ssh-vm-memory=512Mi"])?;
     let (cli, user) = (env.cli(), DEV_TENANT_HANDLE);
     let endpoint = cli.json("dev status")?["ssh"].take();
@@ -101,11 +110,13 @@ fn openssh_runs_a_command_in_a_vm_that_is_then_released() -> Result<()> {
     let input: String = (0..500_000).map(|line| format!("{line:07}\n")).collect();
     fs::write(cli.home().join("input"), &input)?;
     let stdin = fs::File::open(cli.home().join("input"))?.into();
-    let result = finish(ssh.spawn("-i key", user, "cat; echo warning >&2; exit 7", stdin)?)?;
+    let result = finish(ssh.spawn(NAMED_SESSION, user, "cat; echo warning >&2; exit 7", stdin)?)?;
     ensure!(result.status.code() == Some(7), "{}: {}", result.status, result.errors);
     ensure!(result.output == input, "{} of {} bytes returned", result.output.len(), input.len());
     ensure!(result.errors.contains("Waiting for bids") && result.errors.ends_with("warning\n"), "{}", result.errors);
-    env.wait_for_no_machines()?;
+    transfers::check(&ssh)?;
+    ensure!(env.machines()?.len() == 1);
+    env.release("ssh-work")?;
     env.teardown()
 }
 

@@ -1,15 +1,19 @@
-//! A test that boots a further VM. Part of `cargo xtask e2e extended`.
+//! A test that boots further VMs. Part of `cargo xtask e2e extended`.
 
 use super::*;
 
 #[test]
-fn a_named_vm_survives_a_crash_of_the_gateway_but_not_a_sign_out_everywhere() -> Result<()> {
+fn only_a_named_vm_is_kept_also_after_a_crash_until_a_sign_out_everywhere() -> Result<()> {
     let env = RentalEnv::start(&["--ssh-vm-memory=512Mi"])?;
     let (cli, user) = (env.cli(), DEV_TENANT_HANDLE);
     let ssh = Ssh::new(cli.home().into(), &cli.json("dev status")?["ssh"], e2e::rental::timeout())?;
     cli.output("ssh-key add key.pub")?;
 
-    let named = "-i key -o SetEnv=LC_SESSION=work";
+    // A VM without a name is released when its command has exited.
+    assert_eq!(ssh.run("-i key", user, "echo once")?.ok()?.trim(), "once");
+    env.wait_for_no_machines()?;
+
+    let named = NAMED_SESSION;
     ssh.run(named, env.tenant.did.as_str(), "echo kept > /root/file")?.ok()?;
     env.crash_gateway()?;
     env.restart_gateway()?;
