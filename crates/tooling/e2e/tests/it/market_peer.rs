@@ -4,6 +4,7 @@
 
 pub(crate) mod driver;
 mod extended;
+mod guest_features;
 
 use anyhow::{Result, ensure};
 use driver::{Guests, Peer};
