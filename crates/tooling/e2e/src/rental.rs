@@ -68,7 +68,8 @@ impl RentalEnv {
 
     /// Runs `serve` with `serve_flags` and one `bidder run`, with the accounts on the reference PDS.
     pub fn on_reference_pds(serve_flags: &[&str]) -> Result<Self> {
-        let options = MarketOptions { gateway: Launch::with_flags(serve_flags), ..MarketOptions::new(1) };
+        let bidders = vec![Launch::with_flags(&["--webrtc-address=127.0.0.1"])];
+        let options = MarketOptions { gateway: Launch::with_flags(serve_flags), bidders, ..MarketOptions::new(1) };
         Self::on_market(Network::reference(1)?, options)
     }
 

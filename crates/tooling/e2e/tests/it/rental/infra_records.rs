@@ -15,7 +15,8 @@ fn write_records(env: &RentalEnv, writes: Value) -> Result<String> {
 }
 
 fn contracts(state: &str) -> Value {
-    json!([{"name": "web", "state": state, "vmReadyTimeoutSec": timeout().as_secs(), "note": "kept"}])
+    let (seconds, tunnels) = (timeout().as_secs(), json!([{"tag": "ssh", "port": 22, "transport": "webrtc"}]));
+    json!([{"name": "web", "state": state, "vmReadyTimeoutSec": seconds, "tunnels": tunnels, "note": "kept"}])
 }
 
 #[test]
@@ -43,6 +44,8 @@ fn records_start_and_release_vms_and_a_time_limit_survives_a_crash() -> Result<(
     ensure!(shop["status"]["contracts"] == json!([expected]) && shop["contracts"][0]["note"] == "kept", "{shop}");
     kubectl.until("infra/shop", |object| object["status"]["contracts"][0]["addresses"][0]["address"].is_string())?;
     ensure!(env.machines()?.len() == 2 && env.cli().output("run request list")?.contains("job-web"));
+    let login = ["vm", "ssh", "--transport=webrtc", "--atproto-allow-network=127.0.0.0/8", "shop-web", "--", "true"];
+    env.run(&login, b"")?.ok()?;
 
     let ttl_seconds = created_at.duration_until(Timestamp::now()).as_secs() + 5;
     let deadline = created_at + SignedDuration::from_secs(ttl_seconds);
@@ -64,7 +67,7 @@ fn records_start_and_release_vms_and_a_time_limit_survives_a_crash() -> Result<(
     wait_for_record(tenant, INFRA, "shop", |record| record["status"]["phase"] == "released")?;
 
     // Deleting the account does not wait for the finalizers of its objects, and still releases their VMs.
-    let patch = json!([{"op": "replace", "path": "/spec/contracts/0/state", "value": "requested"}]).to_string();
+    let patch = json!([{"op": "replace", "path": "/spec/contracts/0/state", "value": "Requested"}]).to_string();
     kubectl.run_ok(&["patch", "infra/shop", "--type=json", "-p", &patch])?;
     env.market()?.wait_for_winner()?;
     let server = &env.market()?.gateway.env;

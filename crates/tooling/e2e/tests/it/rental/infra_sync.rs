@@ -195,6 +195,16 @@ impl Fixture<'_> {
         until("the deletion of the object", WAIT_TIMEOUT, || Ok(!self.exists("infra/early")?))
     }
 
+    fn capitalized_values_are_published_in_lower_case(&self) -> Result<()> {
+        let spec = json!({"endWhen": "Complete", "contracts": [{"name": "job", "state": "Staged"}]});
+        let mut object = json!({"apiVersion": "socialweb.computer/v1alpha1", "kind": "EphemeralInfra", "spec": spec});
+        object["metadata"] = json!({"name": "batch"});
+        self.kubectl.apply(&object.to_string())?;
+        let record = wait_for_record(self.tenant, EPHEMERAL, "batch", |record| record["status"]["phase"] == "staged")?;
+        ensure!(record["endWhen"] == "complete" && record["contracts"][0]["state"] == "staged", "{record}");
+        Ok(())
+    }
+
     fn problems_are_reported(&self) -> Result<()> {
         let invalid = self.apply("bad", json!({"contracts": [{"name": "Web", "state": "staged"}]}));
         ensure!(invalid.is_err_and(|error| format!("{error:#}").contains("spec.contracts[0].name")));
@@ -202,6 +212,12 @@ impl Fixture<'_> {
         root.run_with(&["apply", "-f", "-"], EXAMPLE)?.expect_error("only in an account's top workspace")?;
         let status = ["patch", "infra/shop", "--subresource=status", "--type=merge", "-p", "{}"];
         self.kubectl.run(&status)?.expect_error("only the server's operator")?;
+
+        let refused = self.apply("secretive", json!({"secrets": [{"name": "token"}]}));
+        ensure!(refused.is_err_and(|error| format!("{error:#}").contains("spec.secrets: Forbidden: is not supported")));
+        let tunnels = json!([{"tag": "web", "port": 80, "transport": "ngrok"}]);
+        self.apply("ngrok", json!({"contracts": [{"name": "web", "state": "Requested", "tunnels": tunnels}]}))?;
+        self.kubectl.until("infra/ngrok", |object| message(object).contains(r#""ngrok" is not supported"#))?;
 
         let contract = json!({"name": "web", "state": "requested", "computeKind": "deno"});
         self.apply("deno", json!({"contracts": [contract]}))?;
@@ -231,6 +247,7 @@ fn objects_and_records_stay_in_sync() -> Result<()> {
     fixture.two_changes_are_a_conflict()?;
     fixture.an_ended_record_stays_and_publish_is_one_way()?;
     fixture.records_are_imported_after_the_account_has_opted_in()?;
+    fixture.capitalized_values_are_published_in_lower_case()?;
     fixture.problems_are_reported()?;
     fixture.the_sync_continues_after_a_sign_out()?;
     market.teardown()

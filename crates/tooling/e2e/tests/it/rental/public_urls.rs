@@ -61,7 +61,9 @@ fn a_page_in_a_rented_vm_is_served_at_its_tunnel_url_also_after_a_reboot() -> Re
 
     let tunnels = json!([{"tag": "web", "port": 8000}, {"tag": "closed", "port": 8001}]);
     let seconds = timeout().as_secs();
-    let request = json!({"name": "site", "userData": WEB_SERVER, "tunnels": tunnels, "readyTimeoutSeconds": seconds});
+    let mut request =
+        json!({"name": "site", "userData": WEB_SERVER, "tunnels": tunnels, "readyTimeoutSeconds": seconds});
+    request["webrtcTunnels"] = json!([{"tag": "ssh", "port": 22}]);
     env.call("requestVm", &json!({"request": request, "secrets": [{"path": "/run/token", "value": "secret"}]}))?;
     env.wait_for_phase("site", "Ready")?;
     let (web, closed) = (tunnel_url(&env, "web")?, tunnel_url(&env, "closed")?);
@@ -91,6 +93,7 @@ fn a_page_in_a_rented_vm_is_served_at_its_tunnel_url_also_after_a_reboot() -> Re
         Ok(env.ssh("site", &after_reboot).and_then(|result| result.ok()).is_ok_and(|output| output == "secret"))
     })?;
     wait_for_status(&web, "/first-boot", 200)?;
+    env.run(&["vm", "ssh", "--transport=webrtc", "site", "--", "test -e /srv/first-boot"], b"")?.ok()?;
 
     env.release("site")?;
     wait_for_status(&web, "/", 404)?;
