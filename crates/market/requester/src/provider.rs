@@ -153,14 +153,16 @@ impl Requester {
         cluster.ok_or_else(|| ProvisionError::Failed("its cluster does not exist".to_owned()))
     }
 
-    /// Lists the bidders that have recently lost a node of the cluster.
-    fn bidders_in_cooldown(&self, cluster: &Cluster) -> Vec<String> {
+    /// Lists the bidders that have recently lost a node of the cluster, or whose latest node never joined it.
+    fn bidders_to_avoid(&self, cluster: &Cluster) -> Vec<Did> {
         // The status outlives the contracts, but can lag behind them.
         let mut rentals = cluster.status.rentals.clone();
         let logical_cluster = cluster.status.logical_cluster.as_deref();
         let contracts = self.node_contracts().filter(|contract| Some(contract.logical_cluster()) == logical_cluster);
         rentals.extend(contracts.map(|contract| rental::summarize(&contract)));
-        rental::bidders_lost_since(&rentals, Timestamp::now() - self.timeouts().bidder_cooldown)
+        let mut bidders = rental::bidders_that_failed_to_join(&rentals);
+        bidders.extend(rental::bidders_lost_since(&rentals, Timestamp::now() - self.timeouts().bidder_cooldown));
+        bidders.iter().flat_map(|did| did.parse::<Did>()).collect()
     }
 
     /// Annotates the contract if its node reports that it cannot attach volumes.
@@ -299,7 +301,7 @@ impl NodeProvider for Requester {
         settings.denied_bidders.extend(self.bidders_without_needed_volumes(&cluster, &request.cluster).await?);
         let mut spec =
             spec::build(&self.options, &owner, &settings, request, options).map_err(ProvisionError::Declined)?;
-        spec.avoided_bidder_dids.extend(self.bidders_in_cooldown(&cluster).iter().flat_map(|did| did.parse::<Did>()));
+        spec.avoided_bidder_dids.extend(self.bidders_to_avoid(&cluster));
         let annotations = [
             (OWNER, owner.as_str()),
             (CLUSTER, cluster.metadata.name.as_deref().unwrap_or_default()),

@@ -200,13 +200,14 @@ pub(crate) fn finish(rental: &mut Rental, now: Timestamp) {
 }
 
 /// Adds or replaces `rental`, and drops the oldest entries above the limits. Lost rentals have their own limit, because
-/// they determine which bidders are excluded.
+/// they determine which bidders are avoided.
 pub(crate) fn insert(rentals: &mut Vec<Rental>, rental: Rental) {
     rentals.retain(|other| other.contract != rental.contract);
     rentals.push(rental);
     // An old rental that has just ended counts as recent.
     rentals.sort_by_key(|rental| std::cmp::Reverse(rental.steps.last().map(|step| step.time.0)));
     let (mut active, mut lost, mut ended) = (0, 0, 0);
+    let mut dropped = Vec::new();
     rentals.retain(|rental| {
         let (count, limit) = match rental.outcome.as_deref() {
             None => (&mut active, MAX_ACTIVE_RENTALS),
@@ -215,8 +216,13 @@ pub(crate) fn insert(rentals: &mut Vec<Rental>, rental: Rental) {
             Some(_) => (&mut ended, MAX_OTHER_ENDED_RENTALS),
         };
         *count += 1;
+        if *count > limit {
+            dropped.push(rental.clone());
+        }
         *count <= limit
     });
+    // A failure to join must not outlast the rental that has cleared its bidder.
+    rentals.retain(|rental| !(has_failed_to_join(rental) && has_joined_since(&dropped, rental)));
     rentals.sort_by_key(|rental| rental.steps.first().map(|step| step.time.0));
 }
 
@@ -226,4 +232,21 @@ pub(crate) fn bidders_lost_since(rentals: &[Rental], since: Timestamp) -> Vec<St
         |rental: &&Rental| time_of(rental, RELEASING).or(time_of(rental, RELEASED)).is_none_or(|end| end > since);
     let lost = rentals.iter().filter(|rental| rental.outcome.as_deref() == Some(BIDDER_LOST)).filter(is_recent);
     lost.filter_map(|rental| rental.winner.clone()).collect::<BTreeSet<_>>().into_iter().collect()
+}
+
+/// Lists the bidders whose latest node never joined, for example because it has another architecture. A node that is
+/// still starting does not count.
+pub(crate) fn bidders_that_failed_to_join(rentals: &[Rental]) -> BTreeSet<String> {
+    let failures = rentals.iter().filter(|rental| has_failed_to_join(rental) && !has_joined_since(rentals, rental));
+    failures.filter_map(|rental| rental.winner.clone()).collect()
+}
+
+fn has_failed_to_join(rental: &Rental) -> bool {
+    rental.outcome.as_deref() == Some(BIDDER_LOST) && time_of(rental, JOINED).is_none()
+}
+
+/// Returns whether one of `rentals` has joined from the winner of `failure`, after that rental was requested.
+fn has_joined_since(rentals: &[Rental], failure: &Rental) -> bool {
+    let requested_at = failure.steps.first().map(|step| step.time.0);
+    rentals.iter().any(|rental| rental.winner == failure.winner && time_of(rental, JOINED) > requested_at)
 }

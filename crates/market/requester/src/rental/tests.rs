@@ -54,10 +54,31 @@ fn a_refused_write_fails_the_rental_at_once_but_an_outage_does_not() {
 }
 
 #[test]
-fn a_bidder_is_excluded_from_the_time_of_its_loss() {
+fn a_bidder_is_avoided_from_the_time_of_its_loss() {
     let mut rentals = [rental(10, Some(BIDDER_LOST)), rental(20, Some(BIDDER_LOST)), rental(30, Some(COMPLETE))];
-    // The first rental was lost at 10 s, and its release finishes only at 600 s. The exclusion still counts from 10 s.
+    // The first rental was lost at 10 s, and its release finishes only at 600 s. The cooldown still counts from 10 s.
     finish(&mut rentals[0], time(600));
     assert_eq!(bidders_lost_since(&rentals, time(15)), ["did:web:20.test"]);
     assert_eq!(bidders_lost_since(&rentals, time(25)), [""; 0]);
+}
+
+#[test]
+fn a_bidder_whose_node_never_joined_is_avoided_until_a_later_one_does() {
+    let from_bidder = |start, outcome, has_joined: bool| {
+        let mut rental = Rental { winner: Some("did:web:bidder.test".into()), ..rental(start, outcome) };
+        rental.steps.extend(has_joined.then(|| step(JOINED, time(start))));
+        rental
+    };
+    let is_avoided = |rentals: &[Rental]| bidders_that_failed_to_join(rentals).contains("did:web:bidder.test");
+    let mut rentals = vec![from_bidder(1, Some(BIDDER_LOST), true)];
+    assert!(!is_avoided(&rentals), "only the cooldown follows the loss of a node that has joined");
+    insert(&mut rentals, from_bidder(2, Some(BIDDER_LOST), false));
+    (3..20).for_each(|start| insert(&mut rentals, rental(start, Some(COMPLETE))));
+    insert(&mut rentals, from_bidder(20, None, false));
+    assert!(is_avoided(&rentals));
+
+    insert(&mut rentals, from_bidder(20, Some(COMPLETE), true));
+    assert!(!is_avoided(&rentals) && names(&rentals).contains(&"2"));
+    (21..40).for_each(|start| insert(&mut rentals, rental(start, Some(COMPLETE))));
+    assert!(!is_avoided(&rentals) && !names(&rentals).contains(&"20"));
 }

@@ -34,7 +34,6 @@ struct Fixture<'a> {
     vault: Arc<dyn Vault>,
     endpoint: links::Endpoint,
     join_timeout: Duration,
-    cooldown: Duration,
     /// The state and the tasks of the most recently opened requester.
     running: Mutex<Option<(Contracts, TaskSet)>>,
 }
@@ -71,7 +70,6 @@ impl<'a> Fixture<'a> {
             vault: Arc::new(vault::Embedded::new(store)),
             endpoint: links::Endpoint::bind(links::SecretKey::generate(), link_options).await?,
             join_timeout: Duration::from_secs(3600),
-            cooldown: Duration::ZERO,
             running: Mutex::default(),
         })
     }
@@ -117,7 +115,7 @@ impl Harness for Fixture<'_> {
             relay_ca_pem: None,
             agent_url: "https://unused.invalid".into(),
             agent_sha256: "0".repeat(64),
-            timeouts: Timeouts { join: self.join_timeout, grace_period: WAIT_TIMEOUT, bidder_cooldown: self.cooldown },
+            timeouts: Timeouts { join: self.join_timeout, grace_period: WAIT_TIMEOUT, bidder_cooldown: Duration::ZERO },
         };
         let (informers, mut tasks) =
             (Informers::new(&self.client, InformerOptions::default()), TaskSet::new(Shutdown::new()));
@@ -206,9 +204,9 @@ fn the_requester_passes_the_conformance_suite() -> Result<()> {
 }
 
 #[test]
-fn a_bidder_whose_vm_does_not_join_is_excluded_from_the_next_auction() -> Result<()> {
+fn a_bidder_whose_vm_does_not_join_is_avoided_even_after_the_cooldown() -> Result<()> {
     let market = Market::start(2)?;
-    let fixture = Fixture { join_timeout: Duration::ZERO, cooldown: WAIT_TIMEOUT, ..block_on(Fixture::new(&market))? };
+    let fixture = Fixture { join_timeout: Duration::ZERO, ..block_on(Fixture::new(&market))? };
     let requester = block_on(fixture.open());
     let mut remaining: Vec<_> = market.bidders.iter().map(|bidder| bidder.account.did.clone()).collect();
     for id in ["first", "second"].map(|name| MachineId(name.into())) {
