@@ -93,7 +93,8 @@ impl Silence {
 
     /// Returns whether the node has been unreachable for longer than `grace_period`.
     pub(crate) fn exceeds(&self, grace_period: Duration) -> bool {
-        self.duration > grace_period + RECONNECT_ALLOWANCE + grace_period.min(MAX_RELAY_BACKOFF)
+        let relay_backoff = (grace_period + self.excused).min(MAX_RELAY_BACKOFF);
+        self.duration > grace_period + RECONNECT_ALLOWANCE + relay_backoff
     }
 
     fn update(&mut self, heartbeat: Heartbeat, now: Instant, is_reachable: bool) -> Duration {

@@ -319,6 +319,8 @@ impl NodeProvider for Requester {
         self.vault.delete(&path, Expected::Any).await.map_err(failed)?;
         Err(match error.kind {
             ErrorKind::Forbidden => ProvisionError::Declined(rental::sign_in_required(owner.as_str())),
+            // The scaler backs off only after a refusal. Without that, it would flood a relay or PDS that is failing.
+            ErrorKind::Unavailable => ProvisionError::Declined(error.message),
             _ => failed(error),
         })
     }

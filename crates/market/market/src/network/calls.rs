@@ -14,9 +14,13 @@ use market_protocol::outbox::Call;
 use market_protocol::records::Offering;
 use market_protocol::{Message, MessageKind, RecordUri, rkey};
 use serde_json::Value;
+use std::time::Duration;
+use tokio::time::timeout;
 
 const MAX_RESPONSE_BYTES: usize = 64 << 10;
 const MAX_ADDRESSES: usize = 4;
+/// A process that has just started needs a moment to connect to its link relay.
+const LINK_RELAY_TIMEOUT: Duration = Duration::from_secs(3);
 const JSON: &str = "application/json";
 
 enum Address {
@@ -44,7 +48,9 @@ impl Network {
                 Ok(Err(error)) if error.is_unsent() => error.kind.error(format!("the peer replied: {error}")),
                 Ok(Err(error)) if error.is_retryable() => error,
                 Ok(decision) => return decision,
-                Err(_) if matches!(address, Address::Iroh(_)) && self.is_link_relay_down() => self.link_relay_error(),
+                Err(_) if matches!(address, Address::Iroh(_)) && self.is_link_relay_down() => {
+                    Error::unsent(self.describe_link_relay_outage())
+                }
                 // A final error would withdraw the accept, although the bidder may still see that record in an event
                 // stream.
                 Err(error) if call.message.kind == MessageKind::Accept => unavailable(error),
@@ -63,10 +69,17 @@ impl Network {
         self.endpoint.as_ref().filter(has_relays).is_some_and(|endpoint| endpoint.offline().now_or_never().is_some())
     }
 
-    fn link_relay_error(&self) -> Error {
+    /// Fails unless this host is connected to one of its link relays, or has none.
+    pub(super) async fn check_link_relay(&self) -> Result<()> {
+        let Some(endpoint) = &self.endpoint else { return Ok(()) };
+        let connected = timeout(LINK_RELAY_TIMEOUT, endpoint.online()).await;
+        connected.map_err(|_| ErrorKind::Unavailable.error(self.describe_link_relay_outage()))
+    }
+
+    fn describe_link_relay_outage(&self) -> String {
         let relays = self.endpoint.iter().flat_map(|endpoint| &endpoint.options().relays);
         let relays: Vec<_> = relays.map(|relay| origin(relay)).collect();
-        Error::unsent(format!("this host cannot reach its own link relay {}", relays.join(", ")))
+        format!("this host cannot reach its own link relay {}", relays.join(", "))
     }
 
     /// Only the peer can reject a message, so a failure of the sender's own PDS is always retryable.

@@ -117,10 +117,15 @@ impl Network {
                 accounts.remove(did);
             }
         }
-        match listing_error.or_else(|| explain_failed_checks(&accounts, started)) {
-            Some(error) if online.is_empty() => Err(ErrorKind::Unavailable.error(error)),
-            _ => Ok(online),
+        if online.is_empty() {
+            if let Some(error) = listing_error.or_else(|| explain_failed_checks(&accounts, started)) {
+                return Err(ErrorKind::Unavailable.error(error));
+            }
+            drop(accounts);
+            // Bidders that use the same link relay stop their heartbeats while it is down.
+            self.check_link_relay().await?;
         }
+        Ok(online)
     }
 
     async fn run_checks(

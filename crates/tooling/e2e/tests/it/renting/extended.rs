@@ -1,4 +1,4 @@
-//! The replacement of a rented node at the end of its contract, which takes several minutes.
+//! Tests of rented nodes that take minutes: the end of a contract, and an outage of the link relay.
 
 use super::*;
 
@@ -64,6 +64,31 @@ fn replacing_an_expiring_node_at_the_account_limit_fails_no_request() -> Result<
     wait_for_event(&kubectl, "NodeExpiring", "expires soon")?;
     assert!(!kubectl.output(&["get", "events"])?.contains("NodeExpired"), "the drain did not finish in time");
     wait_for_rental(&market, |rental| rental["outcome"] == "Complete")?;
+    market.cli.output(&format!("cluster delete {CLUSTER}"))?;
+    teardown(market)
+}
+
+#[test]
+fn a_node_outlasts_an_outage_of_the_link_relay() -> Result<()> {
+    // With this grace period, a silent node is given up after 45 seconds.
+    let market = start_market(1, &["--market-grace-period=10s"])?;
+    let kubectl = market.cluster(CLUSTER, &[])?;
+    create_pod(&kubectl)?;
+    wait_for_pod(&kubectl)?;
+    let machine_ids = || anyhow::Ok(market.machines()?.iter().map(e2e::Machine::id).collect::<Vec<_>>());
+    let before = machine_ids()?;
+
+    market.relay.crash();
+    std::thread::sleep(std::time::Duration::from_secs(75));
+    let ready = kubectl.output(&["get", "nodes", "--no-headers"])?;
+    assert!(ready.contains("NotReady"), "the node must depend on the relay: {ready}");
+    market.relay.restart()?;
+    until("the node's new connection", WAIT_TIMEOUT, || {
+        Ok(kubectl.run(&["exec", "sleeper", "--", "true"])?.status.success())
+    })?;
+    assert_eq!((before.len(), machine_ids()?), (1, before));
+    let description = market.cli.output(&format!("cluster get {CLUSTER}"))?;
+    assert!(!description.contains("BidderLost"), "{description}");
     market.cli.output(&format!("cluster delete {CLUSTER}"))?;
     teardown(market)
 }

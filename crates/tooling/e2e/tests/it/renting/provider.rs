@@ -7,7 +7,7 @@ use super::*;
 use apimachinery::auth::{GROUP_MASTERS, UserInfo};
 use async_trait::async_trait;
 use compute_api::conformance::{self, Harness};
-use compute_api::{MachineId, MachineState, NodeProvider, NodeRequest, Secret};
+use compute_api::{MachineId, MachineState, NodeProvider, NodeRequest, ProvisionError, Secret};
 use controller_runtime::{Client, FakeApi, InformerOptions, Informers};
 use market::{Contracts, DriverOptions, Repository, TokenIssuer};
 use requester::{Requester, Timeouts};
@@ -292,6 +292,21 @@ fn only_the_token_of_the_node_itself_obtains_its_secrets() -> Result<()> {
     }
     drop(fixture);
     teardown(market)
+}
+
+#[test]
+fn an_outage_of_the_link_relay_is_named_and_makes_the_scaler_back_off() -> Result<()> {
+    let market = Market::start(0)?;
+    let fixture = block_on(Fixture::new(&market))?;
+    let requester = block_on(fixture.open());
+    // Bidders that share the relay stop their heartbeats, so the market looks empty.
+    market.relay.crash();
+    block_on(fixture.endpoint.offline());
+    let result = block_on(requester.provision(&fixture.request(&MachineId("node".into()))));
+    let expected = format!("its own link relay {}", market.relay.url);
+    assert!(matches!(&result, Err(ProvisionError::Declined(reason)) if reason.contains(&expected)), "{result:?}");
+    drop(fixture);
+    market.teardown()
 }
 
 #[test]
