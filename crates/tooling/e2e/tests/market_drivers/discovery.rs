@@ -1,6 +1,6 @@
 //! Finds bidders on a large and busy network, within its rate limits, and names the server that fails.
 
-use crate::fixture::{Fixture, Running, until};
+use crate::fixture::{Fixture, REFUSED_AT_FIRST, Running, until};
 use crate::public_network::{PublicNetwork, fake_did};
 use anyhow::{Context, Result};
 use atproto::Secret;
@@ -144,6 +144,36 @@ async fn an_error_names_the_server_that_failed() -> Result<()> {
     fixture.request(&requester, "next").await?;
     assert_eq!(requester.get("next").context("no contract")?.state.invited.len(), 2);
     Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_account_rents_although_its_pds_refuses_a_service_in_the_audience() -> Result<()> {
+    let mut fixture = Fixture::new().await?;
+    let bidder = fixture.start_bidder(&[]).await?;
+    let _endpoint = fixture.advertise(&bidder).await?;
+    let public = PublicNetwork::start(&fixture).await?;
+    public.state.lock().listed = vec![fixture.bidder.repository.did().clone()];
+    for status in [StatusCode::INTERNAL_SERVER_ERROR, StatusCode::BAD_REQUEST, StatusCode::FORBIDDEN] {
+        public.state.lock().service_audience_status = Some(status);
+        // A new requester has no cached token.
+        let requester = start_requester(&mut fixture, &public, &[], SignedDuration::from_secs(15)).await?;
+        let name = format!("vm-{}", status.as_u16());
+        fixture.request(&requester, &name).await?;
+        requester.wait_for_step(&name, Step::Held).await?;
+        requester.stop().await?;
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_bidder_that_is_loading_its_image_wins_within_the_bid_window() -> Result<()> {
+    let fixture = Fixture::new().await?;
+    let bidder = fixture.start_bidder(&[]).await?;
+    let _endpoint = fixture.advertise(&bidder).await?;
+    let poll_often = |role: &mut Requester| role.options.poll_interval = SignedDuration::from_millis(200);
+    let requester = fixture.start_requester_with(&[], poll_often).await?;
+    fixture.request(&requester, REFUSED_AT_FIRST).await?;
+    requester.wait_for_step(REFUSED_AT_FIRST, Step::Held).await
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -24,7 +24,7 @@ use runtime::{Shutdown, TaskSet};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 use tokio::sync::Mutex;
 
@@ -34,6 +34,8 @@ pub(crate) const BIDDER_CPUS: usize = 3;
 pub(crate) const PANICS_IN_CHECK: &str = "panics-in-check";
 /// The bidder panics at the first start of a VM of this name.
 pub(crate) const PANICS_IN_START: &str = "panics-in-start";
+/// The bidder refuses the first two invitations for a VM of this name, as it does while it loads its guest image.
+pub(crate) const REFUSED_AT_FIRST: &str = "refused-at-first";
 /// A polling interval that is longer than any test, so that polling cannot hide a lost message.
 const NEVER: SignedDuration = SignedDuration::from_hours(1);
 
@@ -226,12 +228,16 @@ impl<R: Role> std::ops::Deref for Running<R> {
 struct FakeVms {
     running: Mutex<BTreeSet<String>>,
     has_panicked: AtomicBool,
+    refusals: AtomicUsize,
 }
 
 #[async_trait::async_trait]
 impl VmHost for FakeVms {
     fn check(&self, vm: &Vm) -> Result<(), String> {
         assert_ne!(vm.role, PANICS_IN_CHECK, "a deliberate panic");
+        if vm.role == REFUSED_AT_FIRST && self.refusals.fetch_add(1, Ordering::SeqCst) < 2 {
+            return Err("the guest image is loading; try again in a few seconds".into());
+        }
         Ok(())
     }
 

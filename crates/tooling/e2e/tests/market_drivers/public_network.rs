@@ -46,6 +46,8 @@ pub(crate) struct NetworkState {
     pub(crate) latency: Duration,
     /// The error status of these methods. `getRecord` fails only for fake accounts.
     pub(crate) failures: HashMap<&'static str, StatusCode>,
+    /// The status with which the PDS refuses a service token for an audience of the form `DID#service`.
+    pub(crate) service_audience_status: Option<StatusCode>,
     /// Ends the next connection with `ConsumerTooSlow`.
     pub(crate) drops_consumer: bool,
     /// The number of requests per method. `getRecord` counts only fake accounts.
@@ -157,7 +159,11 @@ async fn forward(State(network): Shared, method: Method, uri: Uri, headers: Head
     }
 }
 
-async fn service_token(network: Shared, uri: Uri, headers: HeaderMap) -> Response {
+async fn service_token(network: Shared, Query(parameters): Parameters, uri: Uri, headers: HeaderMap) -> Response {
+    let refusal = network.state.lock().service_audience_status;
+    if let Some(status) = refusal.filter(|_| parameters["aud"].contains('#')) {
+        return (status, Json(json!({"error": "Refused", "message": "unsupported audience"}))).into_response();
+    }
     match network.admit("getServiceAuth") {
         Some(failure) => failure,
         None => forward(network, Method::GET, uri, headers, Bytes::new()).await,
