@@ -22,6 +22,8 @@ use vault::{Expected, Vault};
 
 /// Marks a contract whose outcome is no longer needed.
 const RELEASED_ANNOTATION: &str = "market.socialweb.computer/released";
+/// Marks a contract whose object the operator has deleted.
+const DELETION_ANNOTATION: &str = "market.socialweb.computer/deletion-requested";
 
 /// A requester's contracts. Each is named after [`Spec::name`].
 pub type Contracts = Driver<Requester>;
@@ -131,6 +133,12 @@ impl Contracts {
             Ok(())
         })
         .await
+    }
+
+    /// Returns whether the operator has deleted a contract's object. That ends the contract, but the deletion waits until
+    /// the contract's user has removed its own data and called [`release`](Self::release) or [`discard`](Self::discard).
+    pub fn is_deletion_requested(&self, name: &str) -> bool {
+        self.get(name).is_some_and(|object| object.annotations.contains_key(DELETION_ANNOTATION))
     }
 
     /// Sets an annotation of a contract. Ignores an unknown name.
@@ -305,10 +313,11 @@ impl Role for Requester {
     async fn run(contracts: Contracts) {
         let contracts = &contracts;
         let release = move |name: String, request| async move {
-            match request {
-                ReleaseRequest::Release => contracts.end(&name, None).await,
-                ReleaseRequest::Delete => contracts.release(&name).await,
+            contracts.end(&name, None).await?;
+            if request == ReleaseRequest::Delete {
+                contracts.annotate(&name, DELETION_ANNOTATION, "true".into()).await?;
             }
+            Ok(())
         };
         contracts.table::<Contract>(Self::KIND).follow_release_requests(release).await;
     }

@@ -80,7 +80,9 @@ impl Supervisor {
             } else {
                 let count = ended_counts.entry(stored.owner()).or_default();
                 *count += 1;
-                let retention = if *count > MAX_ENDED_PER_ACCOUNT { SignedDuration::ZERO } else { RETENTION };
+                let is_unwanted =
+                    *count > MAX_ENDED_PER_ACCOUNT || self.rentals.contracts().is_deletion_requested(stored.id());
+                let retention = if is_unwanted { SignedDuration::ZERO } else { RETENTION };
                 let deadline = deletion_time(stored, retention);
                 (catch_panic(stored.id(), self.clean_up(stored, deadline, now)).await, deadline)
             };

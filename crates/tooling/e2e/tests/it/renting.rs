@@ -182,6 +182,12 @@ fn local_first_rents_above_the_local_limit_and_both_nodes_share_a_network() -> R
     kubectl.run_ok(&["exec", "sleeper", "--", "httpd", "-p", "8080", "-h", "/etc"])?;
     let rented_pod_ip = string(&kubectl.get("pod/sleeper")?["status"]["podIP"])?;
     wait_for_page("deployment/web", &format!("http://{rented_pod_ip}:8080/hosts"), "sleeper")?;
+
+    // The deletion of the contract waits until the cluster has given up the node.
+    market.gateway.env.root_kubectl().run_ok(&["delete", "computecontracts", "--all"])?;
+    assert_eq!(market.machines()?.len(), 0);
+    wait_for_rental(&market, |rental| rental["outcome"] == "Complete")?;
+    until("the removal of the rented node", WAIT_TIMEOUT, || Ok(kubectl.names(&["nodes"])?.len() == 1))?;
     market.cli.output(&format!("cluster delete {CLUSTER}"))?;
     teardown(market)
 }

@@ -83,6 +83,9 @@ async fn deleting_a_contract_or_setting_release_ends_it() -> Result<()> {
     let api = fixture.requester.client.dynamic(Kind::ComputeContract.api_kind());
 
     api.delete("", "deleted", &DeleteOptions::default()).await?;
+    requester.wait_for_step("deleted", Step::Released).await?;
+    until("the request for the deletion", async || Ok(requester.is_deletion_requested("deleted"))).await?;
+    requester.release("deleted").await?;
     until("the object's removal", async || Ok(api.get("", "deleted").await?.is_none())).await?;
     assert_eq!(fixture.count_records::<Accept>().await?, 2);
     fixture.wait_for_vms(2).await?;
@@ -96,7 +99,8 @@ async fn deleting_a_contract_or_setting_release_ends_it() -> Result<()> {
     api.delete("", "deleted-while-stopped", &DeleteOptions::default()).await?;
     let requester = fixture.start_requester(&[]).await?;
     fixture.wait_for_vms(0).await?;
-    until("the end of the deleted contract", async || Ok(requester.list().len() == 1)).await?;
-    assert_eq!(fixture.requester.objects(Kind::ComputeContract).await?.len(), 1);
+    until("the request for the deletion", async || Ok(requester.is_deletion_requested("deleted-while-stopped")))
+        .await?;
+    assert!(!requester.is_deletion_requested("released"));
     Ok(())
 }

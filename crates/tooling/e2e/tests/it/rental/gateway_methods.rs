@@ -6,8 +6,10 @@ use anyhow::{Result, ensure};
 use atproto::xrpc::Call;
 use e2e::gateway::{outcome, output, string};
 use e2e::rental::RentalEnv;
+use e2e::{Artifacts, Kubectl};
 use jiff::{SignedDuration, Timestamp};
 use serde_json::{Value, json};
+use std::path::Path;
 
 fn request(env: &RentalEnv, name: &str) -> Result<Value> {
     env.call("requestVm", &json!({"request": {"name": name, "memory": "256M"}}))
@@ -43,10 +45,20 @@ fn rentals_are_private_limited_and_end_at_expiry_or_suspension() -> Result<()> {
 
     // The name and the place in the limit are free again.
     ensure!(request(&env, "web")?["id"] != id.as_str(), "the ID was reused");
-    e2e::until("the VM", e2e::rental::timeout(), || {
-        Ok(env.vm("web")?["receipt"].is_string() && !env.machines()?.is_empty())
-    })?;
+    let has_vm = || Ok(env.vm("web")?["receipt"].is_string() && !env.machines()?.is_empty());
+    e2e::until("the VM", e2e::rental::timeout(), has_vm)?;
+
+    // The operator deletes the contracts of the ended and of the running VM.
     let state = string(&env.cli().json("dev status")?["state"])?;
+    let kubeconfig = Path::new(&state).join("admin.kubeconfig");
+    let operator = Kubectl::new(&Artifacts::from_environment()?.kubectl, env.cli().home(), kubeconfig);
+    operator.run_ok(&["delete", "computecontracts", "--all"])?;
+    assert_eq!(env.machines()?.len(), 0);
+    let list = || output(&env.send_as(&env.cookie, &Call::query(&nsid("listVms")))?);
+    e2e::until("an empty list", e2e::rental::timeout(), || Ok(list()?["vms"] == json!([])))?;
+
+    request(&env, "web")?;
+    e2e::until("the VM", e2e::rental::timeout(), has_vm)?;
     env.run(&["account", "suspend", env.tenant.did.as_str(), "--state", &state], b"")?.ok()?;
     env.teardown()
 }
