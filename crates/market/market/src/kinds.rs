@@ -8,6 +8,7 @@ use apimachinery::definition::{
 };
 use apimachinery::schema::{Schema, object_meta};
 use controller_runtime::ApiKind;
+use jiff::Timestamp;
 use market_protocol::RecordUri;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -141,6 +142,7 @@ impl Kind {
                 computed("Step", |object, _| current_step(object)),
                 computed("Winner", |object, _| author(&object["status"]["winner"]["bid"]["reference"])),
                 text("Outcome", ".status.outcome"),
+                computed("Expires", |object, _| earliest_time(&contract_expiries(&object["status"]))),
                 message,
             ],
             Self::Bid => vec![
@@ -148,6 +150,7 @@ impl Kind {
                 text("Phase", ".status.phase"),
                 column("CPUs", "integer", ".status.resources.cpus"),
                 column("Memory-MiB", "integer", ".status.resources.memoryMib"),
+                computed("Expires", |object, _| earliest_time(&[&object["status"]["lifetime"]["expiresAt"]])),
             ],
             Self::ComputeVm => vec![
                 text("Requester", ".status.requester"),
@@ -179,6 +182,17 @@ fn column(name: &str, type_: &str, path: &str) -> PrinterColumn {
 /// Returns the account that published the referenced record.
 fn author(reference: &Value) -> Value {
     json!(RecordUri::deserialize(&reference["uri"]).ok().map(|uri| uri.repo))
+}
+
+/// Returns the ends that a contract's request and its winning bid state.
+fn contract_expiries(status: &Value) -> [&Value; 2] {
+    [&status["requestedExpiry"], &status["winner"]["bid"]["expiresAt"]]
+}
+
+/// Formats the earliest of the times that are present.
+fn earliest_time(times: &[&Value]) -> Value {
+    let earliest = times.iter().filter_map(|time| Timestamp::deserialize(*time).ok()).min();
+    json!(earliest.map(|time| format!("{time:.0}")))
 }
 
 fn current_step(contract: &Value) -> Value {

@@ -29,8 +29,13 @@ pub fn check_teardown(expiry: Option<NodeExpiry>, ends_at: i64) -> Result<(), St
         Some(NodeExpiry::Unlimited) => Ok(()),
         Some(NodeExpiry::At(expires_at)) if ends_at <= expires_at => Ok(()),
         Some(NodeExpiry::At(expires_at)) => Err(format!(
-            "the nodes expire at {expires_at}, before the teardown would end at {ends_at}; it continues after the \
-                 expiry"
+            "the nodes expire at {}, before the teardown would end at {}; it continues after the expiry",
+            format_time(expires_at),
+            format_time(ends_at)
         )),
     }
+}
+
+fn format_time(seconds: i64) -> String {
+    jiff::Timestamp::from_second(seconds).map_or_else(|_| seconds.to_string(), |time| time.to_string())
 }

@@ -290,6 +290,9 @@ fn describe(cluster: &Cluster) -> String {
         format!("nodes:            {}", status.nodes.unwrap_or(0)),
         format!("settings:         {}", settings(cluster)),
     ];
+    // Zero means that no node expires.
+    let expiry = status.node_expiry.filter(|time| *time > 0).and_then(|time| jiff::Timestamp::from_second(time).ok());
+    lines.extend(expiry.map(|time| format!("node expiry:      {time}")));
     lines.extend(status.ingress_url.iter().map(|url| format!("ingress:          {url}")));
     lines.extend(cluster.granted_hosts().map(|host| format!("granted host:     {host}")));
     lines.extend(cluster.verified_hosts().map(|host| format!("verified host:    {host}")));

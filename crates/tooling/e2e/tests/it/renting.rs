@@ -52,6 +52,17 @@ fn wait_for_rental(market: &Market, predicate: impl Fn(&Value) -> bool) -> Resul
     find(&rentals).context("no rental matches")
 }
 
+/// Waits until the cluster has a node that expires, and returns the earliest expiry.
+fn wait_for_expiry(market: &Market) -> Result<jiff::Timestamp> {
+    let mut seconds = 0;
+    until("an expiry in the cluster's status", WAIT_TIMEOUT, || {
+        let output = market.gateway.call(&market.session, "getCluster", &json!({"name": CLUSTER}))?;
+        seconds = output["cluster"]["status"]["nodeExpiry"].as_i64().unwrap_or(0);
+        Ok(seconds > 0)
+    })?;
+    Ok(jiff::Timestamp::from_second(seconds)?)
+}
+
 fn step_names(rental: &Value) -> Vec<&str> {
     rental["steps"].as_array().into_iter().flatten().filter_map(|step| step["name"].as_str()).collect()
 }
@@ -119,11 +130,15 @@ fn a_pod_runs_on_a_rented_vm_and_the_cluster_returns_to_zero() -> Result<()> {
 
     let rental = wait_for_rental(&market, |rental| step_names(rental).contains(&"Joined"))?;
     assert_eq!(rental["bids"], json!([{"bidder": bidder.did, "result": "Won", "cost": 0}]));
-    until("the expiry of the contract in the cluster's status", WAIT_TIMEOUT, || {
-        let output = market.gateway.call(&market.session, "getCluster", &json!({"name": CLUSTER}))?;
-        let in_29_days = jiff::Timestamp::now().as_second() + 29 * 24 * 3600;
-        Ok(output["cluster"]["status"]["nodeExpiry"].as_i64() > Some(in_29_days))
-    })?;
+    let expiry = wait_for_expiry(&market)?;
+    assert!(expiry > jiff::Timestamp::now() + jiff::SignedDuration::from_hours(29 * 24), "{expiry}");
+    for table in [
+        market.cli.output(&format!("cluster get {CLUSTER}"))?,
+        market.gateway.env.root_kubectl().output(&["get", "computecontracts"])?,
+        market.bidders[0].kubectl().output(&["get", "bids"])?,
+    ] {
+        assert!(table.contains(&expiry.to_string()), "{table}");
+    }
     let node = kubectl.get(&format!("node/{}", string(&rental["node"])?))?;
     let label = string(&node["metadata"]["labels"]["socialweb.computer/bidder"])?;
     assert_eq!(format!("did:plc:{label}"), bidder.did.as_str());

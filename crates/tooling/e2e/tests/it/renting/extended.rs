@@ -92,3 +92,24 @@ fn a_node_outlasts_an_outage_of_the_link_relay() -> Result<()> {
     market.cli.output(&format!("cluster delete {CLUSTER}"))?;
     teardown(market)
 }
+
+#[test]
+fn a_deletion_shortly_before_the_expiry_is_refused_and_continues_afterwards() -> Result<()> {
+    // The bidder has no room for a replacement.
+    let bidders = vec![Launch::with_flags(&["--max-lifetime=3m", "--cpus=1"])];
+    let market = Market::with_options(MarketOptions { bidders, ..MarketOptions::new(1) })?;
+    let kubectl = market.cluster(CLUSTER, &[])?;
+    // This Pod ignores SIGTERM, so it keeps the node in use after the scaler has deleted it.
+    let overrides = r#"--overrides={"spec":{"terminationGracePeriodSeconds":600}}"#;
+    kubectl.run_ok(&["run", "sleeper", "--image", IMAGE, overrides, "--command", "--", "sleep", "3600"])?;
+    wait_for_pod(&kubectl)?;
+
+    // A node has 20 seconds to flush its volumes.
+    let expiry = wait_for_expiry(&market)?;
+    let deletion_time = expiry - jiff::SignedDuration::from_secs(18);
+    std::thread::sleep(jiff::Timestamp::now().duration_until(deletion_time).try_into()?);
+    market.cli.run(&format!("cluster delete {CLUSTER}"))?.expect_error(&format!("the nodes expire at {expiry}"))?;
+    until("the removal of the cluster", WAIT_TIMEOUT, || Ok(!market.cli.output("cluster list")?.contains(CLUSTER)))?;
+    assert!(jiff::Timestamp::now() >= expiry);
+    teardown(market)
+}
