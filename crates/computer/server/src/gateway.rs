@@ -50,7 +50,7 @@ pub struct GatewayConfig {
     pub http: HttpOptions,
     /// The resolution of handles and DIDs.
     pub resolver: ResolverOptions,
-    /// The pause between checks of all accounts for deleted DIDs.
+    /// The pause between checks of all accounts for deletions and bans.
     pub sweep_interval: Duration,
     /// The limits on clients.
     pub limits: Limits,

@@ -60,7 +60,7 @@ pub(crate) struct GatewayFlags {
     /// A private network that atproto servers may be in. Any visitor can then make the gateway send requests into it
     #[arg(long = "atproto-allow-network", value_name = "CIDR")]
     pub(crate) atproto_networks: Vec<Network>,
-    /// The pause between checks of all accounts for deleted DIDs; at least 1s
+    /// The pause between checks of all accounts for deletions and bans; at least 1s
     #[arg(long, value_name = "DURATION", default_value = "1h", value_parser = parse_sweep_interval)]
     pub(crate) tombstone_sweep_interval: u32,
     /// The age at which the OAuth tokens of idle accounts are refreshed [default: 7 days, or 12 hours without HTTPS]
