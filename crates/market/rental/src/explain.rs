@@ -15,7 +15,9 @@ pub(crate) fn outcome(contract: &Contract, outcome: Outcome) -> String {
     let termination = contract.winner.as_ref().and_then(|winner| winner.termination.as_ref());
     let message = match (outcome, termination) {
         (Outcome::NoBids | Outcome::BidsDenied, _) => no_winner(contract),
-        (Outcome::Terminated, Some(report)) => format!("{cause}: {}", termination_cause(report.reason)),
+        (Outcome::Terminated, Some(report)) if !contract.has_expired() => {
+            format!("{cause}: {}", termination_cause(report.reason))
+        }
         (Outcome::NetworkTimeout, _) if contract.is_waiting_for_secrets() => {
             format!("{cause}. Check that the VM can reach the requester, and that each secret's path can be written")
         }

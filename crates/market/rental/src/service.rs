@@ -228,14 +228,21 @@ impl Rentals {
         self.contracts().end(id, reason.map(|reason| (RELEASE_REASON, reason))).await
     }
 
-    /// Sets or removes the time at which the VM is released. Fails if the rental has ended, or its contract ends earlier.
+    /// Like [`set_expiry`](Self::set_expiry), but fails if the contract ends before `expires_at`.
+    pub async fn renew(&self, id: &str, expires_at: Option<Timestamp>) -> Result<()> {
+        let contract_end = self.stored(id).filter(StoredRental::is_active).and_then(|vm| vm.contract().expires_at());
+        if let Some(end) = contract_end.filter(|end| expires_at > Some(*end)) {
+            return Err(invalid(format!("the VM's contract ends at {end:.0}; choose that time or an earlier one")));
+        }
+        self.set_expiry(id, expires_at).await
+    }
+
+    /// Sets or removes the time at which the VM is released, unless its contract ends earlier. Fails if the rental has
+    /// ended.
     pub async fn set_expiry(&self, id: &str, expires_at: Option<Timestamp>) -> Result<()> {
         let stored = self.stored(id).filter(StoredRental::is_active).ok_or_else(|| has_ended(id))?;
         if expires_at.is_none() && stored.request().allow_renting {
             return Err(invalid("a VM that may rent further VMs needs an expiry time"));
-        }
-        if let Some(limit) = stored.contract().expires_at().filter(|limit| expires_at > Some(*limit)) {
-            return Err(invalid(format!("the VM's contract ends at {limit:.0}; choose that time or an earlier one")));
         }
         self.contracts().annotate(id, EXPIRES_AT, stored::time(expires_at)).await
     }

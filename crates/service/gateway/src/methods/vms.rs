@@ -110,7 +110,7 @@ pub(crate) async fn renew(Call { caller, input }: Call) -> Result<Value> {
     if expires_at.is_some_and(|time| time <= Timestamp::now()) {
         return Err(Error::invalid("expiresAt is in the past; check this computer's clock"));
     }
-    rentals.set_expiry(&rental.id, expires_at).await.map_err(rental_error)?;
+    rentals.renew(&rental.id, expires_at).await.map_err(rental_error)?;
     Ok(json!(rentals.by_id(&rental.id).unwrap_or(rental)))
 }
 

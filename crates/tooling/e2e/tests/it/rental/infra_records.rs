@@ -2,6 +2,7 @@
 
 use super::infra_sync::{COLLECTION, EPHEMERAL, INFRA, wait_for_record, workspace_kubectl};
 use anyhow::{Result, ensure};
+use e2e::gateway::string;
 use e2e::interop::run_script;
 use e2e::rental::{RentalEnv, timeout};
 use e2e::{WAIT_TIMEOUT, until};
@@ -46,6 +47,14 @@ fn records_start_and_release_vms_and_a_time_limit_survives_a_crash() -> Result<(
     ensure!(env.machines()?.len() == 2 && env.cli().output("run request list")?.contains("job-web"));
     let login = ["vm", "ssh", "--transport=webrtc", "--atproto-allow-network=127.0.0.0/8", "shop-web", "--", "true"];
     env.run(&login, b"")?.ok()?;
+
+    // A deadline after the end of the contract keeps the VM until that end.
+    let patch = json!({"spec": {"ttlSeconds": 60 * 24 * 3600}}).to_string();
+    kubectl.run_ok(&["patch", "ephemeralinfra/job", "--type=merge", "-p", &patch])?;
+    until("an expiry in 30 days", WAIT_TIMEOUT, || {
+        let expiry: Timestamp = string(&env.vm("job-web")?["expiresAt"])?.parse()?;
+        Ok(Timestamp::now().duration_until(expiry).as_hours() / 24 == 29)
+    })?;
 
     let ttl_seconds = created_at.duration_until(Timestamp::now()).as_secs() + 5;
     let deadline = created_at + SignedDuration::from_secs(ttl_seconds);

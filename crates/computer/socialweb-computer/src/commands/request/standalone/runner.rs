@@ -92,11 +92,7 @@ async fn synchronize(slot: &Slot, rentals: &Rentals) -> Result<()> {
         if let Some((id, time)) = slot.ordered_expiry()?
             && active(&id).is_some_and(|rental| rental.expires_at.is_some_and(|current| current < time))
         {
-            // A time after the contract's end is refused, and the current expiry then stays.
-            rentals
-                .set_expiry(&id, Some(time))
-                .await
-                .or_else(|error| if error.is_retryable() { Err(error) } else { Ok(()) })?;
+            rentals.set_expiry(&id, Some(time)).await?;
         }
         let status = read_status(rentals).await?;
         if status != written {
