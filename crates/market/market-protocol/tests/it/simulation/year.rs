@@ -2,7 +2,8 @@
 //!
 //! The state machines, the write budget, the pauses, the retention rules and the refresh schedule are the product's.
 //! The simulation supplies the clock, the PDS, the users and a minimal driver. To keep it short, the tasks that the
-//! product runs every 30 seconds or every hour run every [`SLOW_INTERVAL`]. Heartbeats keep their interval.
+//! product runs every 30 seconds or every hour run every [`SLOW_INTERVAL`]. Heartbeats keep their interval, and so
+//! do the bidder's polls after a ban or a migration.
 //!
 //! `MARKET_YEAR_SEED` selects another schedule.
 
@@ -12,7 +13,7 @@ mod plan;
 mod renter;
 
 use crate::support::*;
-use account::{Account, Internet};
+use account::{Account, Inactive, Internet};
 use atproto::oauth::schedule::ClientKind;
 use host::Host;
 use jiff::{SignedDuration, Timestamp};
@@ -24,6 +25,10 @@ use std::collections::{BTreeMap, VecDeque};
 const SLOW_INTERVAL: SignedDuration = SignedDuration::from_hours(6);
 /// The limit on the records of one account, except in the days after a flood of events or requests.
 const MAX_RECORDS: usize = 60;
+/// The limit in those days.
+const MAX_FLOOD_RECORDS: usize = 5000;
+/// The documented grace period for an inactive renter, and two polls.
+const BAN_TIMEOUT: SignedDuration = SignedDuration::from_mins(61);
 /// One probe every 15 minutes, and the shorter intervals before.
 const MAX_REJECTED_WRITES_PER_DAY: u32 = 110;
 
@@ -37,6 +42,7 @@ enum Rule {
     SignInWarning,
     Expiry,
     InactiveAccounts,
+    InactiveGracePeriod,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -76,6 +82,7 @@ impl Year {
             year.host.send_heartbeat(year.now)?;
             // Most minutes have only the heartbeat.
             if year.now >= next_work {
+                year.host.check_vms(year.now)?;
                 while let Some((_, event)) = events.pop_front_if(|(time, _)| *time <= year.now) {
                     year.apply(event)?;
                 }
@@ -104,6 +111,28 @@ impl Year {
         self.renters.get_mut(&role).unwrap()
     }
 
+    /// Returns the account of a renter, or else the bidder's.
+    fn account(&mut self, party: Option<Role>) -> &mut Account {
+        match party {
+            Some(role) => &mut self.renter(role).account,
+            None => &mut self.host.account,
+        }
+    }
+
+    /// Makes an account inactive or active, and lets every party read it in that state.
+    fn set_state(&mut self, party: Option<Role>, inactive: Option<Inactive>) {
+        let (now, account) = (self.now, self.account(party));
+        account.inactive = inactive;
+        let did = account.signer.did.clone();
+        if inactive.is_some() {
+            self.internet.inactive.insert(did);
+        } else {
+            self.internet.inactive.remove(&did);
+        }
+        self.host.poll_often(now, now + BAN_TIMEOUT);
+        self.renters.values_mut().for_each(|renter| renter.poll(now));
+    }
+
     fn apply(&mut self, event: Event) -> Result<(), Violation> {
         let now = self.now;
         match event {
@@ -111,16 +140,17 @@ impl Year {
             Event::Sleep(role) => self.renter(role).sleep(now),
             Event::LoseState(role) => self.renter(role).lose_state(),
             Event::Ban(role) => {
-                self.internet.banned.insert(role.did());
-                self.renter(role).ban(now);
-                self.host.expect_end_of_vms(role, now + SLOW_INTERVAL * 2);
+                self.set_state(Some(role), Some(Inactive::TakenDown));
+                // The renter tries to release its VM, and cannot.
+                self.renter(role).sleep(now);
+                self.host.expect_end_of_vms(role, now + BAN_TIMEOUT);
             }
-            Event::LiftBan(role) => {
-                self.internet.banned.remove(&role.did());
-                self.renter(role).account.is_banned = false;
+            Event::LiftBan(role) => self.set_state(Some(role), None),
+            Event::StartMigration(party) => self.set_state(party, Some(Inactive::Deactivated)),
+            Event::FinishMigration(party) => {
+                self.set_state(party, None);
+                self.account(party).sign_in_at_new_pds(now);
             }
-            Event::Migrate(Some(role)) => self.renter(role).account.migrate(now),
-            Event::Migrate(None) => self.host.account.migrate(now),
             Event::ExhaustWritePoints(role) => self.renter(role).account.exhaust_hourly_points(now),
             Event::LostAuction => {
                 // The bidder checks its budget first, so a declined RFP need not exist.
@@ -151,13 +181,13 @@ impl Year {
             self.host.start_sweep(&self.internet, now);
         }
         self.host.restart(now);
-        self.host.check_vms(now)?;
+        let max_records = if now < self.cleanup_deadline { MAX_FLOOD_RECORDS } else { MAX_RECORDS };
         let renters = self.renters.iter().filter(|(role, _)| **role != Role::Crowd).map(|(_, renter)| &renter.account);
         for account in renters.chain([&self.host.account]) {
             if account.peak_rejections_per_day > MAX_REJECTED_WRITES_PER_DAY {
                 return Err(Violation::RetriesRejectedWrites);
             }
-            if now >= self.cleanup_deadline && self.internet.records_of(&account.signer.did).count() > MAX_RECORDS {
+            if self.internet.records_of(&account.signer.did).count() > max_records {
                 return Err(Violation::RepositoryGrows);
             }
         }
@@ -175,13 +205,31 @@ fn the_market_works_for_a_year() {
     let Host { account, totals, .. } = &year.host;
     let records = year.internet.records_of(&account.signer.did).count();
     eprintln!("{totals:?}; {records} records remain");
-    assert_eq!(account.rate_limited_writes, 0);
-    assert!(totals.heartbeats > days(365).as_secs() / Heartbeat::INTERVAL.as_secs() - 100);
+    let renter = |role: Role| &year.renters[&role];
+
+    // The limits, the session lifetimes, the migrations, the ban and the floods have all had an effect.
+    assert!(renter(Role::Limited).account.rate_limited_writes > 0);
+    assert!(account.sign_ins >= 365 / 14, "{} sign-ins", account.sign_ins);
+    assert!(account.peak_rejections_per_day > 0, "no heartbeat met a migration");
+    assert!(renter(Role::Banned).account.peak_rejections_per_day > 0, "no write met the ban");
     assert!(totals.bids > 150 && totals.declined_bids > 0, "the crowd did not reach the budget");
     assert!(totals.guest_events > 1000 && totals.refused_guest_events > totals.guest_events, "there was no flood");
-    assert_eq!(year.renters[&Role::Sleeper].rentals, 2);
-    assert!(year.renters[&Role::Steady].rentals >= 12);
-    assert!(year.renters[&Role::Limited].account.rate_limited_writes > 0);
+
+    // Heartbeats continue. The run has also checked that none was ever stale.
+    assert_eq!(account.rate_limited_writes, 0);
+    assert!(totals.heartbeats > days(365).as_secs() / Heartbeat::INTERVAL.as_secs() - 20);
+
+    // The sleeper wakes without a new sign-in, and the visitor rents during the flood.
+    let sleeper = renter(Role::Sleeper);
+    let [first, second] = sleeper.rentals[..] else { panic!("the sleeper rented at {:?}", sleeper.rentals) };
+    assert!(second.duration_since(first) > days(183));
+    assert_eq!(sleeper.account.sign_ins, 1);
+    assert!(sleeper.longest_wait.max(renter(Role::Visitor).longest_wait) < seconds(60));
+    assert!(renter(Role::Steady).rentals.len() >= 12);
+
+    // No VM is left without a contract, and no record of the floods remains.
+    assert_eq!(year.host.renters_with_vms(), [Role::Steady]);
+    assert!(records <= MAX_RECORDS);
 }
 
 #[test]
@@ -194,6 +242,7 @@ fn the_year_fails_without_any_one_rule() {
         (Rule::SignInWarning, Violation::HeartbeatStopped),
         (Rule::Expiry, Violation::VmWithoutContract(Role::Lost)),
         (Rule::InactiveAccounts, Violation::VmWithoutContract(Role::Banned)),
+        (Rule::InactiveGracePeriod, Violation::LostVm(Role::Steady)),
     ] {
         assert_eq!(Year::run(seed(), Some(rule)).err(), Some(violation), "{rule:?}");
     }

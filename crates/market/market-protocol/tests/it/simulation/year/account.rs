@@ -12,14 +12,19 @@ use market_protocol::{Error, ErrorKind, Facts, Record, RecordUri, Result, Signer
 use std::collections::BTreeSet;
 
 const ACCESS_TOKEN_SECONDS: i64 = 900;
-/// After a migration, the client calls the old PDS for this long, and the owner then signs in at the new one.
-const MIGRATION_SECONDS: i64 = 120;
+
+/// A state in which an account cannot write, and its records cannot be read.
+#[derive(Clone, Copy)]
+pub(super) enum Inactive {
+    Deactivated,
+    TakenDown,
+}
 
 /// All repositories.
 #[derive(Default)]
 pub(super) struct Internet {
     pub(super) network: Network,
-    pub(super) banned: BTreeSet<Did>,
+    pub(super) inactive: BTreeSet<Did>,
 }
 
 impl Internet {
@@ -30,8 +35,8 @@ impl Internet {
 
 impl Facts for Internet {
     fn record(&self, uri: &RecordUri) -> Result<Option<Record>> {
-        if self.banned.contains(&uri.repo) {
-            return Err(ErrorKind::Forbidden.error("the account is taken down"));
+        if self.inactive.contains(&uri.repo) {
+            return Err(ErrorKind::Forbidden.error("the account is not active"));
         }
         self.network.record(uri)
     }
@@ -47,14 +52,14 @@ impl Facts for Internet {
 
 pub(super) struct Account {
     pub(super) signer: Signer,
-    pub(super) is_banned: bool,
+    pub(super) inactive: Option<Inactive>,
+    pub(super) sign_ins: u32,
     pub(super) rate_limited_writes: u32,
     pub(super) peak_rejections_per_day: u32,
     /// The start of a day, and the writes that the PDS has rejected since.
     rejections: (Timestamp, u32),
     hour: Window,
     day: Window,
-    migrating_until: Timestamp,
     session: Schedule,
     pause: Option<Pause>,
     uses_pauses: bool,
@@ -64,13 +69,13 @@ impl Account {
     pub(super) fn new(internet: &mut Internet, name: &str, kind: ClientKind, disabled: Option<Rule>) -> Self {
         Self {
             signer: internet.network.add_account(name),
-            is_banned: false,
+            inactive: None,
+            sign_ins: 1,
             rate_limited_writes: 0,
             peak_rejections_per_day: 0,
             rejections: (START, 0),
             hour: Window::default(),
             day: Window::default(),
-            migrating_until: START,
             session: new_session(kind, START),
             pause: None,
             uses_pauses: disabled != Some(Rule::Pauses),
@@ -80,8 +85,13 @@ impl Account {
     /// The owner signs in again when the product announces the end of the session.
     pub(super) fn sign_in_if_warned(&mut self, now: Timestamp) {
         if self.session.ends_soon(now.as_second()) {
-            self.session = new_session(self.session.kind, now);
+            self.sign_in(now);
         }
+    }
+
+    fn sign_in(&mut self, now: Timestamp) {
+        self.session = new_session(self.session.kind, now);
+        self.sign_ins += 1;
     }
 
     pub(super) fn refresh_if_due(&mut self, now: Timestamp) {
@@ -99,9 +109,8 @@ impl Account {
         Ok(())
     }
 
-    pub(super) fn migrate(&mut self, now: Timestamp) {
-        self.migrating_until = now + seconds(MIGRATION_SECONDS);
-        self.session = new_session(self.session.kind, now);
+    pub(super) fn sign_in_at_new_pds(&mut self, now: Timestamp) {
+        self.sign_in(now);
         (self.hour, self.day) = Default::default();
     }
 
@@ -150,11 +159,10 @@ impl Account {
             error: error.into(),
             message,
         };
-        if self.is_banned {
-            return Err(response(401, "AccountTakedown", String::new()));
-        }
-        if now < self.migrating_until {
-            return Err(response(401, "AccountDeactivated", String::new()));
+        match self.inactive {
+            Some(Inactive::TakenDown) => return Err(response(401, "AccountTakedown", String::new())),
+            Some(Inactive::Deactivated) => return Err(response(401, "AccountDeactivated", String::new())),
+            None => {}
         }
         let hourly = self.hour.consume(Limit::WRITES_PER_HOUR, points, now);
         let Err(reset) = hourly.and(self.day.consume(Limit::WRITES_PER_DAY, points, now)) else { return Ok(()) };

@@ -6,7 +6,7 @@ use super::{Rule, SLOW_INTERVAL, Violation, days};
 use crate::support::*;
 use atproto::RecordKey;
 use atproto::rate_limit::UPDATE_POINTS;
-use jiff::Timestamp;
+use jiff::{SignedDuration, Timestamp};
 use market_protocol::bidder::{self, Bid, Commitments, Context, Retention, Usage, WriteBudget, WriteLimits};
 use market_protocol::outbox::Action;
 use market_protocol::records::guest::Image;
@@ -16,6 +16,8 @@ use serde_json::json;
 use std::collections::BTreeMap;
 
 const DELETIONS_PER_COMMIT: usize = 40;
+/// The time within which a released VM must end. The renter may have to wait for the hourly window of its PDS.
+const RELEASE_TIMEOUT: SignedDuration = SignedDuration::from_mins(80);
 
 #[derive(Debug, Default)]
 pub(super) struct Totals {
@@ -39,6 +41,8 @@ pub(super) struct Host {
     pub(super) next_heartbeat: Timestamp,
     stale_at: Timestamp,
     options: bidder::Options,
+    /// The time until which the bidder polls at the product's interval.
+    polls_often_until: Timestamp,
     limits: WriteLimits,
     budget: WriteBudget,
     bids: BTreeMap<RecordKey, Bid>,
@@ -54,10 +58,10 @@ impl Host {
     pub(super) fn new(account: Account, disabled: Option<Rule>) -> Self {
         let mut options = bidder_options();
         options.capacity = Resources { cpus: 32, memory_mib: 1 << 20, disk_mib: 1 << 20 };
-        options.poll_interval = SLOW_INTERVAL;
         match disabled {
             Some(Rule::Expiry) => options.max_lifetime = None,
             Some(Rule::InactiveAccounts) => options.inactive_grace_period = days(1000),
+            Some(Rule::InactiveGracePeriod) => options.inactive_grace_period = SignedDuration::ZERO,
             _ => {}
         }
         let limits = if disabled == Some(Rule::WriteBudget) { WriteLimits::UNLIMITED } else { WriteLimits::REFERENCE };
@@ -67,6 +71,7 @@ impl Host {
             next_heartbeat: START,
             stale_at: START + Heartbeat::MAX_AGE,
             options,
+            polls_often_until: START,
             limits,
             budget: WriteBudget::new(limits),
             bids: BTreeMap::new(),
@@ -148,7 +153,16 @@ impl Host {
         result
     }
 
+    pub(super) fn poll_often(&mut self, now: Timestamp, until: Timestamp) {
+        self.options.poll_interval = bidder_options().poll_interval;
+        self.polls_often_until = until;
+        self.due.values_mut().for_each(|due| *due = now);
+    }
+
     pub(super) fn run(&mut self, internet: &mut Internet, now: Timestamp) {
+        if now >= self.polls_often_until {
+            self.options.poll_interval = SLOW_INTERVAL;
+        }
         let due: Vec<_> = self.due.extract_if(.., |_, time| *time <= now).map(|(name, _)| name).collect();
         for name in due {
             let mut bid = self.bids.remove(&name).unwrap();
@@ -196,11 +210,15 @@ impl Host {
         self.vms.values_mut().filter(|vm| vm.renter == renter).for_each(|vm| vm.deadline = vm.deadline.min(deadline));
     }
 
-    /// Notes that a renter has released the VM of a receipt. A lost call is made up for by the next poll.
+    /// Notes that a renter has released the VM of a receipt.
     pub(super) fn expect_release(&mut self, receipt: &RecordUri, now: Timestamp) {
         if let Some(vm) = self.vms.get_mut(receipt.rkey.as_str()) {
-            vm.deadline = vm.deadline.min(now + SLOW_INTERVAL * 2);
+            vm.deadline = vm.deadline.min(now + RELEASE_TIMEOUT);
         }
+    }
+
+    pub(super) fn renters_with_vms(&self) -> Vec<Role> {
+        self.vms.values().map(|vm| vm.renter).collect()
     }
 
     pub(super) fn check_vms(&self, now: Timestamp) -> Result<(), Violation> {

@@ -9,6 +9,7 @@ use rand::{RngExt, SeedableRng};
 
 /// A flood at the hourly limit of the PDS would reach its daily limit in 7 hours.
 const FLOOD_HOURS: i64 = 9;
+const MIGRATION_SECONDS: i64 = 120;
 
 /// A renter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -59,8 +60,9 @@ pub(super) enum Event {
     LoseState(Role),
     Ban(Role),
     LiftBan(Role),
-    /// A renter, or else the bidder, moves to another PDS.
-    Migrate(Option<Role>),
+    /// A renter, or else the bidder, is deactivated at its PDS in order to move to another one.
+    StartMigration(Option<Role>),
+    FinishMigration(Option<Role>),
     ExhaustWritePoints(Role),
     LostAuction,
     /// A flood of auctions or of guest events begins.
@@ -92,8 +94,11 @@ pub(super) fn events(seed: u64) -> Vec<(Timestamp, Event)> {
         (banned + days(20), Event::LiftBan(Role::Banned)),
         (limited - seconds(1), Event::ExhaustWritePoints(Role::Limited)),
     ]);
-    for account in [None, None, Some(Role::Steady), Some(Role::Steady)] {
-        events.push((between(60, 365), Event::Migrate(account)));
+    let steady = Some(Role::Steady);
+    for (party, first, end) in [(steady, 8, 20), (None, 60, 180), (steady, 60, 364), (None, 205, 364)] {
+        let start = between(first, end);
+        events.push((start, Event::StartMigration(party)));
+        events.push((start + seconds(MIGRATION_SECONDS), Event::FinishMigration(party)));
     }
     events.extend((0..73).map(|index| (between(index * 5, index * 5 + 5), Event::LostAuction)));
 

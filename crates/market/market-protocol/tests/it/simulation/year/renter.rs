@@ -18,8 +18,10 @@ const REPLACEMENT_AGE: SignedDuration = days(29);
 
 pub(super) struct Renter {
     pub(super) account: Account,
-    /// The number of contracts that have been held.
-    pub(super) rentals: u32,
+    /// The times at which the renter got a VM.
+    pub(super) rentals: Vec<Timestamp>,
+    /// The longest time for which it has needed one before that.
+    pub(super) longest_wait: SignedDuration,
     role: Role,
     options: Options,
     /// The contracts, with the next time at which each has work.
@@ -41,8 +43,17 @@ impl Renter {
         if disabled == Some(Rule::Expiry) {
             options.lifetime = days(1000);
         }
-        let contracts = Vec::new();
-        Self { account, rentals: 0, role, options, contracts, current: None, needs_vm_at: None, next_request: START }
+        Self {
+            account,
+            rentals: Vec::new(),
+            longest_wait: SignedDuration::ZERO,
+            role,
+            options,
+            contracts: Vec::new(),
+            current: None,
+            needs_vm_at: None,
+            next_request: START,
+        }
     }
 
     pub(super) fn wake(&mut self, now: Timestamp) {
@@ -51,17 +62,15 @@ impl Renter {
 
     pub(super) fn sleep(&mut self, now: Timestamp) {
         (self.current, self.needs_vm_at) = (None, None);
+        self.poll(now);
+    }
+
+    pub(super) fn poll(&mut self, now: Timestamp) {
         self.contracts.iter_mut().for_each(|(_, due)| *due = now);
     }
 
     pub(super) fn lose_state(&mut self) {
         (self.contracts, self.current, self.needs_vm_at) = Default::default();
-    }
-
-    /// A banned renter tries to release its VM, and cannot.
-    pub(super) fn ban(&mut self, now: Timestamp) {
-        self.account.is_banned = true;
-        self.sleep(now);
     }
 
     fn is_requesting(&self) -> bool {
@@ -133,11 +142,12 @@ impl Renter {
             let step = contract.step();
             let next_time = contract.reconcile(&self.context(internet, now));
             if step != Step::Held && contract.step() == Step::Held {
+                self.longest_wait = self.longest_wait.max(now.duration_since(self.needs_vm_at.unwrap_or(now)));
                 // This makes the previous contract release its VM.
                 self.sleep(now);
                 self.current = Some(contract.spec.name.clone());
                 self.needs_vm_at = Some(now + REPLACEMENT_AGE);
-                self.rentals += 1;
+                self.rentals.push(now);
             }
             let Some(entry) = contract.outbox.ready(now).next().cloned() else {
                 if step != contract.step() {
