@@ -25,3 +25,28 @@ pub(crate) fn identity(status: Status, budget_full_at: Timestamp) -> Object<Stat
     }
     identity
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use market_protocol::bidder::Commitments;
+    use market_protocol::records::Resources;
+    use serde_json::json;
+
+    #[test]
+    fn the_stored_identity_carries_a_low_budget_across_a_restart() {
+        let status = json!({
+            "did": "did:plc:bidder", "role": "bidder", "phase": "Ready", "message": "", "suspended": false,
+            "capacity": Resources::default(), "policy": "open", "operators": [], "ticket": "",
+        });
+        let status: Status = serde_json::from_value(status).unwrap();
+        for (points, is_stored, can_bid) in [(2, false, true), (300, true, true), (3000, true, false)] {
+            let mut budget = load(None, WriteLimits::REFERENCE);
+            budget.spend(points, Timestamp::now());
+            let stored = identity(status.clone(), budget.full_at());
+            assert_eq!(stored.annotations.contains_key(FULL_AT_ANNOTATION), is_stored, "{points}");
+            let resumed = load(Some(&stored), WriteLimits::REFERENCE);
+            assert_eq!(resumed.check_bid(Commitments::default(), Timestamp::now()).is_ok(), can_bid, "{points}");
+        }
+    }
+}

@@ -63,8 +63,8 @@ impl Contracts {
 impl Bids {
     /// Queues an event from the guest of the bid `name` for publication. `record` is the payload with its `$type`.
     ///
-    /// Fails with `CapacityExceeded` if the guest exceeds its rate or its share of the write budget, and with `Unavailable` while the bidder's account
-    /// cannot write the record.
+    /// Fails with `CapacityExceeded` if the guest exceeds its rate or its share of the write budget, and with
+    /// `Unavailable` while the bidder's account cannot write the record.
     pub async fn publish_guest_event(&self, name: &str, record: &Value) -> Result<()> {
         if let Some(nsid) = Sender::Guest.collections().find(|nsid| record["$type"] == *nsid)
             && let Some(account) = self.role().single_account()

@@ -276,3 +276,17 @@ fn parse_host_address(text: &str) -> Result<std::net::Ipv4Addr, String> {
     };
     text.parse().ok().filter(is_usable).ok_or_else(|| "must be one IPv4 address that browsers can reach".to_owned())
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn write_limits_are_none_or_two_sufficient_numbers() {
+        assert_eq!(parse_write_limits("none"), Ok(WriteLimits::UNLIMITED));
+        assert_eq!(parse_write_limits("5000/35000"), Ok(WriteLimits::REFERENCE));
+        for text in ["", "5000", "999/35000", "5000/9999", "-1/35000", "5000/35000/1"] {
+            assert!(parse_write_limits(text).unwrap_err().contains("at least 1000/10000"), "{text}");
+        }
+    }
+}

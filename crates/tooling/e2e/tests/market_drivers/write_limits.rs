@@ -60,6 +60,27 @@ async fn an_inactive_account_is_reported_as_such_and_not_called_again() -> Resul
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_deactivated_requester_is_not_told_to_sign_in() -> Result<()> {
+    let fixture = Fixture::new().await?;
+    let requester = fixture.start_requester(&[]).await?;
+    fixture.servers.set_rate_limits(RateLimits::reference());
+    fixture.servers.set_account_state(fixture.requester.repository.did(), AccountState::Deactivated).await?;
+    fixture.request(&requester, "first").await?;
+    until("the RFP to wait for the next probe", async || {
+        let contract = requester.get("first").context("no contract")?;
+        let next_attempt = contract.state.outbox.next_due();
+        Ok(next_attempt.is_some_and(|time| time > Timestamp::now() + SignedDuration::from_secs(30)))
+    })
+    .await?;
+
+    let error = fixture.request(&requester, "second").await.unwrap_err();
+    assert!(error.to_string().contains("the account is deactivated"), "{error}");
+    assert_eq!(fixture.requester.objects(Kind::MarketIdentity).await?[0]["phase"], "Unavailable");
+    assert_eq!(fixture.servers.rate_limit_usage().write_points, u64::from(atproto::rate_limit::UPDATE_POINTS));
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_low_budget_refuses_bids_and_guest_events_but_not_a_termination() -> Result<()> {
     let fixture = Fixture::new().await?;
     let bidder = fixture.start_bidder(&[]).await?;
