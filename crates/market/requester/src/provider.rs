@@ -191,7 +191,7 @@ impl Requester {
         }
         if !bidders.is_empty() {
             let pods = self.client.cluster(logical_cluster).list("", &ListOptions::default()).await.map_err(failed)?;
-            if !volume_support::only_volume_pods_wait(&pods) {
+            if !volume_support::next_node_needs_volumes(&pods) {
                 bidders.clear();
             }
         }

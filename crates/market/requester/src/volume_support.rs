@@ -5,7 +5,7 @@
 
 use api::market::Rental;
 use jiff::{SignedDuration, Timestamp};
-use k8s_openapi::api::core::v1::{Node, Pod};
+use k8s_openapi::api::core::v1::{Node, Pod, PodSpec};
 use std::collections::BTreeSet;
 
 /// The message of a winning bid whose node cannot attach volumes.
@@ -32,15 +32,17 @@ pub(crate) fn bidders_without_volumes(rentals: &[Rental], now: Timestamp) -> BTr
     matching.filter_map(|rental| rental.winner.clone()).collect()
 }
 
-/// Whether Pods wait for a node, and all of them have a volume claim. A node without volumes is useful to any other Pod.
-pub(crate) fn only_volume_pods_wait(pods: &[Pod]) -> bool {
+/// Whether the next node is useless unless it can attach volumes. That holds if all waiting Pods have a volume claim. If
+/// no Pod waits, the node replaces one that expires, and any running Pod with a claim may have to move to it.
+pub(crate) fn next_node_needs_volumes(pods: &[Pod]) -> bool {
     let specs = pods.iter().filter(|pod| pod.metadata.deletion_timestamp.is_none()).filter_map(|pod| pod.spec.as_ref());
-    let mut waiting = specs.filter(|spec| spec.node_name.as_deref().unwrap_or_default().is_empty()).peekable();
-    waiting.peek().is_some()
-        && waiting.all(|spec| {
-            let mut volumes = spec.volumes.iter().flatten();
-            volumes.any(|volume| volume.persistent_volume_claim.is_some() || volume.ephemeral.is_some())
-        })
+    let (waiting, bound): (Vec<&PodSpec>, Vec<&PodSpec>) =
+        specs.partition(|spec| spec.node_name.as_deref().unwrap_or_default().is_empty());
+    if waiting.is_empty() { bound.into_iter().any(has_claim) } else { waiting.into_iter().all(has_claim) }
+}
+
+fn has_claim(spec: &PodSpec) -> bool {
+    spec.volumes.iter().flatten().any(|volume| volume.persistent_volume_claim.is_some() || volume.ephemeral.is_some())
 }
 
 #[cfg(test)]
@@ -76,8 +78,11 @@ mod tests {
         let with_claim =
             pod(json!({"containers": [], "volumes": [{"name": "v", "persistentVolumeClaim": {"claimName": "c"}}]}));
         let (plain, bound) = (pod(json!({"containers": []})), pod(json!({"containers": [], "nodeName": "n"})));
-        assert!(only_volume_pods_wait(&[with_claim.clone(), bound.clone()]));
-        assert!(!only_volume_pods_wait(&[with_claim, plain]));
-        assert!(!only_volume_pods_wait(&[bound]));
+        let mut bound_with_claim = with_claim.clone();
+        bound_with_claim.spec.as_mut().unwrap().node_name = Some("n".into());
+        assert!(next_node_needs_volumes(&[bound_with_claim, bound.clone()]));
+        assert!(next_node_needs_volumes(&[with_claim.clone(), bound.clone()]));
+        assert!(!next_node_needs_volumes(&[with_claim, plain]));
+        assert!(!next_node_needs_volumes(&[bound]));
     }
 }
