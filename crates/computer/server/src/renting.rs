@@ -149,7 +149,7 @@ pub(super) async fn start(
     let resolver = Resolver::new(HttpClient::new(gateway.http.clone()), gateway.resolver.clone());
     let scopes = format!("{} {}", market::scopes::requester(), infra::scopes());
     let oauth = gateway::oauth_client(gateway, resolver.clone(), session_vault, &scopes).await?;
-    let bidders = resolve_bidders(&resolver, &config.bidders).await?;
+    let bidders = resolve_bidders(&resolver, &config.bidders).await;
     let role = market::Requester {
         accounts: Arc::new(LinkedAccounts { oauth: oauth.clone(), link: component.link_to(names::REPOSITORY) }),
         vault: vault.clone(),
@@ -320,16 +320,21 @@ impl RevocableDisks for RentedDisks {
 }
 
 /// Resolves the handles of `--market-bidder`.
-async fn resolve_bidders(resolver: &Resolver, accounts: &[AtIdentifier]) -> Result<Vec<Did>> {
+async fn resolve_bidders(resolver: &Resolver, accounts: &[AtIdentifier]) -> Vec<Did> {
     let mut dids = Vec::new();
     for account in accounts {
-        dids.push(match account {
-            AtIdentifier::Did(did) => did.clone(),
-            AtIdentifier::Handle(_) => {
-                let identity = resolver.resolve(account).await;
-                identity.context("cannot resolve --market-bidder; a DID needs no lookup at startup")?.did
-            }
-        });
+        match account {
+            AtIdentifier::Did(did) => dids.push(did.clone()),
+            // Another account's handle must not keep the server from starting.
+            AtIdentifier::Handle(_) => match resolver.resolve(account).await {
+                Ok(identity) => dids.push(identity.did),
+                Err(error) => tracing::error!(
+                    %account,
+                    error = runtime::error_chain(&error),
+                    "cannot resolve a --market-bidder, so it is ignored until the next start; a DID needs no lookup"
+                ),
+            },
+        }
     }
-    Ok(dids)
+    dids
 }
