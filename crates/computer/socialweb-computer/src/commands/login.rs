@@ -67,7 +67,7 @@ pub(crate) async fn login(paths: &Paths, output: Format, options: LoginOptions) 
     match renting.filter(Renting::needs_renewal) {
         // The page of the code has offered the sign-in. A program that approves codes cannot complete one.
         Some(renting) if is_new => eprintln!("warning: renting {}", renting.describe(&session)),
-        Some(_) => renting::renew(&session).await?,
+        Some(renting) => renting::renew(&session, &renting).await?,
         None => {}
     }
     print_login(paths, output, &store, &session.login)

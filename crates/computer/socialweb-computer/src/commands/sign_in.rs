@@ -39,7 +39,11 @@ pub(crate) async fn sign_in(paths: &Paths, output: Format, options: SignInOption
     };
     let signed_in = Arc::new(Notify::new());
     let notifier = signed_in.clone();
-    let server = sessions.serve(client.as_ref(), move || notifier.notify_one()).await?;
+    let server =
+        sessions.serve(client.as_ref(), move || notifier.notify_one()).await.map_err(|error| match client {
+            Some(_) => error.context("pass another --ingress-relay, or run `market sign-out` to sign in without one"),
+            None => error,
+        })?;
     let completion = async {
         signed_in.notified().await;
         sessions.set_client(client.as_ref())

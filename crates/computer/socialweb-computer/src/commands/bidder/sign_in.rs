@@ -34,6 +34,9 @@ pub(in crate::commands) async fn read_started(client: &Client) -> Result<(Status
 pub(in crate::commands) async fn run(client: &Client, answers: &mut Answers) -> Result<()> {
     let (status, previous_expiry) = read_started(client).await?;
     let page = status.sign_in_url.context("this bidder uses a password or its own repository, and needs no sign-in")?;
+    if page.scheme() == "https" {
+        eprintln!("The bidder serves its sign-in page at its public URL. If the page does not load, see its log.");
+    }
     let signed_in = async {
         loop {
             let (_, expiry) = read(client).await?;

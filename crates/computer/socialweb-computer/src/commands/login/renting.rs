@@ -2,14 +2,16 @@
 
 use super::get_session;
 use crate::commands::sign_in::link;
-use crate::remote::Session;
+use crate::remote::{Session, gateway_nsid};
 use anyhow::{Result, ensure};
 use api::Cluster;
 use api::market::NodeSource;
 use atproto::Url;
+use atproto::xrpc::Call;
 use jiff::Timestamp;
 use serde::Deserialize;
 use serde_json::Value;
+use std::io::IsTerminal;
 use std::time::{Duration, Instant};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -35,6 +37,10 @@ impl Renting {
         self.sign_in_required || self.sign_in_expires_soon
     }
 
+    fn may_rent_nodes(&self, clusters: &[Cluster]) -> bool {
+        clusters.iter().any(|cluster| cluster.spec.nodes.provider.unwrap_or(self.default_provider) != NodeSource::Local)
+    }
+
     pub(super) fn describe(&self, session: &Session) -> String {
         let (account, gateway) = (session.login.account(), &session.login.gateway);
         let fix = format!("run `socialweb-computer login {account} --gateway {gateway}`");
@@ -52,19 +58,33 @@ pub(in crate::commands) async fn warn_about_sign_in(session: &Session, clusters:
     if !clusters.is_empty()
         && let Some(renting) = get_session(session).await.ok().as_ref().and_then(Renting::of)
         && renting.needs_renewal()
-        && clusters
-            .iter()
-            .any(|cluster| cluster.spec.nodes.provider.unwrap_or(renting.default_provider) != NodeSource::Local)
+        && renting.may_rent_nodes(clusters)
     {
         eprintln!("warning: renting nodes {}", renting.describe(session));
     }
 }
 
+async fn list_clusters(session: &Session) -> Result<Vec<Cluster>> {
+    #[derive(Deserialize)]
+    struct Output {
+        clusters: Vec<Cluster>,
+    }
+    Ok(session.call::<Output>(&Call::query(&gateway_nsid("listClusterDetails"))).await?.clusters)
+}
+
 /// Sends the user to the console's sign-in page, and waits until the gateway has new tokens.
-pub(super) async fn renew(session: &Session) -> Result<()> {
+///
+/// Scripts run `login` unconditionally. Without a terminal, it therefore waits only if a cluster cannot get nodes.
+pub(super) async fn renew(session: &Session, renting: &Renting) -> Result<()> {
     let mut url: Url = session.login.gateway.to_string().parse()?;
     url.query_pairs_mut().append_pair("renew", "1").append_pair("handle", session.login.account());
     let link = link::display(&url);
+    let should_wait = std::io::stderr().is_terminal()
+        || renting.sign_in_required && list_clusters(session).await.is_ok_and(|list| renting.may_rent_nodes(&list));
+    if !should_wait {
+        eprint!("warning: renting needs a new sign-in. Open this page in a browser, and sign in{link}");
+        return Ok(());
+    }
     eprintln!("Renting needs a new sign-in. Open this page in a browser, and sign in{link}Waiting for the sign-in...");
     let deadline = Instant::now() + link::SIGN_IN_TIMEOUT;
     loop {

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::renting::{CLUSTER, create_pod, start_market, wait_for_event};
-use e2e::market::{Market, TENANT_HANDLE};
+use e2e::market::Market;
 use serde_json::json;
 
 /// Shorter than the scaler's first backoff.
@@ -12,21 +12,12 @@ fn renting(market: &Market) -> Result<Value> {
     Ok(market.cli.json("whoami")?["market"].take())
 }
 
-/// Runs `login` although the CLI is logged in, and signs in at the page that it names.
-fn renew(market: &Market) -> Result<()> {
-    let login = market.cli.stream(&format!("login {TENANT_HANDLE} --gateway {}", market.gateway.url))?;
-    let prompt = login.wait_for_output("Waiting for the sign-in", WAIT_TIMEOUT)?;
-    ensure!(prompt.contains(&format!("{}?renew=1&handle={TENANT_HANDLE}", market.gateway.url)), "{prompt}");
-    market.sign_in(TENANT_HANDLE)?;
-    let (status, text) = login.wait(WAIT_TIMEOUT)?;
-    ensure!(status.success() && text.contains("logged in"), "{text}");
-    Ok(())
-}
-
 #[test]
 fn idle_tokens_are_refreshed_and_their_end_is_announced_shown_and_repaired() -> Result<()> {
     let market = start_market(0, &["--token-refresh-interval=1s"])?;
     let (pds, idle_lifetime) = (&market.network.local, Duration::from_secs(5));
+    let login_command = format!("login {TENANT_HANDLE} --gateway {}", market.gateway.url);
+    let renewal_link = format!("{}?renew=1&handle={TENANT_HANDLE}", market.gateway.url);
     assert_eq!(days_until(&renting(&market)?["signInExpiresAt"])?, 14);
     let kubectl = market.cluster(CLUSTER, &[])?;
     ensure!(!market.cli.run("cluster list")?.errors.contains("sign-in"));
@@ -36,7 +27,11 @@ fn idle_tokens_are_refreshed_and_their_end_is_announced_shown_and_repaired() -> 
     market.gateway.env.start()?;
     ensure!(market.cli.output("whoami")?.contains("needs a new sign-in before"));
     pds.set_session_lifetimes(Lifetimes::new(Duration::MAX, idle_lifetime), NO_REFRESH);
-    renew(&market)?;
+    // Renting still works, so `login` does not make a script wait.
+    let login = market.cli.run(&login_command)?;
+    ensure!(login.errors.contains(&renewal_link), "{}", login.errors);
+    login.ok()?;
+    market.sign_in(TENANT_HANDLE)?;
     std::thread::sleep(idle_lifetime + Duration::from_secs(2));
     let state = renting(&market)?;
     ensure!(state["signInRequired"] == false && state["signInExpiresSoon"] == false, "{state}");
@@ -50,9 +45,15 @@ fn idle_tokens_are_refreshed_and_their_end_is_announced_shown_and_repaired() -> 
 
     create_pod(&kubectl)?;
     wait_for_event(&kubectl, "NotTriggerScaleUp", "has expired or does not permit renting")?;
-    renew(&market)?;
+    let login = market.cli.stream(&login_command)?;
+    let prompt = login.wait_for_output("Waiting for the sign-in", WAIT_TIMEOUT)?;
+    ensure!(prompt.contains(&renewal_link), "{prompt}");
+    market.sign_in(TENANT_HANDLE)?;
     until("a new rental", RETRY_TIMEOUT, || {
         let output = market.gateway.call(&market.session, "getCluster", &json!({"name": CLUSTER}))?;
         Ok(output["cluster"]["status"]["rentals"].is_array())
-    })
+    })?;
+    let (status, text) = login.wait(WAIT_TIMEOUT)?;
+    ensure!(status.success() && text.contains("logged in"), "{text}");
+    Ok(())
 }
