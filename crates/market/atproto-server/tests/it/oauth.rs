@@ -5,6 +5,7 @@
 
 use crate::*;
 use atproto::http::Request;
+use atproto::oauth::schedule::{ClientKind, Lifetimes};
 use atproto::oauth::{
     CallbackParams, Client, ClientConfig, Error, MemorySessionStore, PendingAuthorization, Session, SessionStore,
 };
@@ -94,6 +95,27 @@ async fn revocation_ends_a_session_but_a_failed_request_does_not() {
     store.save(&session).await.unwrap();
     assert_error(write(&client, &fixture.did, "createRecord", NOTES).await, "sign in again");
     assert!(store.load(&fixture.did).await.unwrap().is_none());
+}
+
+#[tokio::test]
+async fn refreshing_does_not_extend_the_session_of_a_public_client() {
+    let (fixture, lifetime) = (Fixture::new().await, std::time::Duration::from_secs(3));
+    let confidential = Lifetimes::reference(ClientKind::Confidential);
+    fixture.network.set_session_lifetimes(Lifetimes::new(lifetime, lifetime), confidential);
+    let (client, first) = signed_in(&fixture).await;
+    let refresh_until_refused = async {
+        let mut session = first.clone();
+        loop {
+            match client.refresh(&session).await {
+                Ok(refreshed) => session = refreshed,
+                Err(error) => return error,
+            }
+            assert_eq!(session.schedule().ends_at(), first.schedule().ends_at());
+            tokio::time::sleep(lifetime / 10).await;
+        }
+    };
+    let error = tokio::time::timeout(lifetime * 10, refresh_until_refused).await.unwrap();
+    assert!(matches!(error, Error::SignInRequired(_)), "{error}");
 }
 
 #[tokio::test]
