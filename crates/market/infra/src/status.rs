@@ -118,6 +118,11 @@ pub(crate) struct ContractStatus {
     /// The addresses that the VM has reported.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) addresses: Vec<Address>,
+    /// The time at which the VM and its disk are deleted: the object's deadline, or the end of the contract with the
+    /// bidder if that is earlier.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "Option<String>")]
+    pub(crate) expires_at: Option<Timestamp>,
     /// The current attempt to rent the VM.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) attempt: Option<Attempt>,

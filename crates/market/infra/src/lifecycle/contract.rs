@@ -57,6 +57,7 @@ pub(super) fn plan(
             status.attempt = None;
             status.message = None;
             status.addresses = Vec::new();
+            status.expires_at = None;
             if !is_over {
                 (status.rental, status.winner, status.receipt) = (None, None, None);
             }
@@ -139,6 +140,7 @@ fn observe(rental: &Rental, status: &mut ContractStatus, now: Timestamp) {
     status.rental = Some(rental.name.clone());
     status.winner = rental.bidder.as_ref().map(ToString::to_string);
     status.receipt.clone_from(&rental.receipt);
+    status.expires_at = rental.expires_at.filter(|_| rental.is_active());
     let reports = if rental.is_active() { rental.addresses.as_slice() } else { &[] };
     status.addresses =
         reports.iter().map(|report| Address { tag: report.tag.clone(), address: report.address.clone() }).collect();

@@ -280,3 +280,13 @@ fn the_status_names_the_transport_that_replaces_opentunnel() {
     assert_eq!(world.status.phase, Phase::Deployed);
     assert_eq!(world.status.message.unwrap(), "web: the tunnel site uses an ingress relay instead of opentunnel");
 }
+
+#[test]
+fn the_status_shows_when_a_vm_without_a_deadline_ends() {
+    let mut world = World::deployed(None);
+    let contract_end = World::START + SignedDuration::from_hours(30 * 24);
+    world.rental().expires_at = Some(contract_end);
+    assert_eq!((world.reconcile().len(), world.contract().expires_at), (0, Some(contract_end)));
+    world.edit("state", json!("released"));
+    assert_eq!((world.reconcile(), world.contract().expires_at), (vec!["release"], None));
+}

@@ -44,6 +44,7 @@ fn records_start_and_release_vms_and_a_time_limit_survives_a_crash() -> Result<(
     let expected = json!({"name": "web", "phase": "deployed", "winner": env.bidders[0].did, "receipt": vm["receipt"]});
     ensure!(shop["status"]["contracts"] == json!([expected]) && shop["contracts"][0]["note"] == "kept", "{shop}");
     kubectl.until("infra/shop", |object| object["status"]["contracts"][0]["addresses"][0]["address"].is_string())?;
+    ensure!(kubectl.get("infra/shop")?["status"]["contracts"][0]["expiresAt"] == string(&vm["expiresAt"])?);
     ensure!(env.machines()?.len() == 2 && env.cli().output("run request list")?.contains("job-web"));
     let login = ["vm", "ssh", "--transport=webrtc", "--atproto-allow-network=127.0.0.0/8", "shop-web", "--", "true"];
     env.run(&login, b"")?.ok()?;
