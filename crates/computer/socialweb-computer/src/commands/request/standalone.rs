@@ -180,10 +180,13 @@ impl Standalone {
 
     /// Waits until this process has finished its releases. Returns false if it gives up.
     async fn settle(&self) -> bool {
-        let deadline = Instant::now() + SETTLE_TIMEOUT;
-        let has_work = |slot: &Slot| slot.status().and_then(|status| slot.has_work(&status)).unwrap_or(false);
+        let started = Instant::now();
+        let has_work = |slot: &Slot| {
+            let status = slot.status().ok().filter(|status| !status.can_defer(started.elapsed()));
+            status.is_some_and(|status| slot.has_work(&status).unwrap_or(false))
+        };
         while self.runners.borrow().keys().any(has_work) {
-            if self.is_abandoned.get() || Instant::now() >= deadline {
+            if self.is_abandoned.get() || started.elapsed() >= SETTLE_TIMEOUT {
                 self.abandon();
                 return false;
             }

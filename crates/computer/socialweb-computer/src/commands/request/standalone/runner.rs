@@ -113,7 +113,10 @@ async fn read_status(rentals: &Rentals) -> Result<Status> {
             Err(_) => {}
         }
     }
-    status.is_settled = status.rentals.iter().all(|rental| rental.phase == Phase::Ended)
-        && rentals.contracts().list().iter().all(|contract| contract.state.is_finished());
+    let contracts = rentals.contracts().list();
+    let is_idle = status.rentals.iter().all(|rental| rental.phase == Phase::Ended)
+        && contracts.iter().all(|contract| contract.state.outbox.entries().is_empty());
+    status.is_settled = is_idle && contracts.iter().all(|contract| contract.state.is_finished());
+    status.is_watching = is_idle && !status.is_settled;
     Ok(status)
 }

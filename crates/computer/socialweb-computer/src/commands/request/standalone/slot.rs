@@ -32,6 +32,8 @@ const STATUS_FILE: &str = "status.json";
 const RELEASE_FILE: &str = "release.json";
 const EXPIRY_FILE: &str = "expiry.json";
 const LOCK_POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// How long a command watches for a late receipt. It is enough to read the bidder's repository once.
+const WATCH_DURATION: Duration = Duration::from_secs(3);
 
 /// Everything that a later command needs to continue a rental.
 #[derive(Serialize, Deserialize)]
@@ -83,9 +85,17 @@ pub(super) struct Status {
     pub(super) ssh_keys: BTreeMap<String, Secret>,
     /// Whether all rentals have ended and their public records are deleted.
     pub(super) is_settled: bool,
+    /// Whether the only remaining work is to watch for the late receipt of a withdrawn accept, which takes minutes.
+    #[serde(default)]
+    pub(super) is_watching: bool,
 }
 
 impl Status {
+    /// Returns whether a command that has waited this long may leave the slot's remaining work to later commands.
+    pub(super) fn can_defer(&self, waited: Duration) -> bool {
+        self.is_watching && waited >= WATCH_DURATION
+    }
+
     pub(super) fn rental(&self, id: &str) -> Option<&Rental> {
         self.rentals.iter().find(|rental| rental.id == id)
     }
@@ -145,7 +155,7 @@ impl Slot {
     /// Prepares a locked slot for a new rental. If the process dies from here on, a later command checks the store.
     pub(super) fn prepare(&self, settings: &Settings) -> Result<()> {
         self.write(SETTINGS_FILE, serde_json::to_value(settings)?)?;
-        self.write_status(&Status { is_settled: false, ..self.status()? })
+        self.write_status(&Status { is_settled: false, is_watching: false, ..self.status()? })
     }
 
     pub(super) fn order_release(&self, id: &str) -> Result<()> {
@@ -223,5 +233,19 @@ impl Lock {
             Err(TryLockError::WouldBlock) => Ok(None),
             Err(TryLockError::Error(error)) => Err(error).with_context(context),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_command_defers_only_the_watch_for_a_late_receipt() {
+        let released_format = json!({"rentals": [], "sshKeys": {}, "isSettled": false});
+        let releasing: Status = serde_json::from_value(released_format).unwrap();
+        assert!(!releasing.can_defer(Duration::MAX));
+        let watching = Status { is_watching: true, ..releasing };
+        assert!(!watching.can_defer(Duration::ZERO) && watching.can_defer(WATCH_DURATION));
     }
 }
