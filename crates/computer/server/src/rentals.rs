@@ -66,7 +66,7 @@ impl rental::Admission for AccountAdmission {
         let reason = match self.0.denial(owner.as_str()).await.map_err(unavailable)? {
             Some(Denial::User) => "the account's credentials were revoked",
             Some(Denial::Operator) => "the account is suspended",
-            Some(Denial::Tombstone) => "the account has been deleted or taken down",
+            Some(Denial::Tombstone) => "the account's DID has been deleted",
             None if workspace.is_some_and(|workspace| workspace.metadata.deletion_timestamp.is_none()) => return Ok(()),
             None => "the account does not exist on this gateway",
         };

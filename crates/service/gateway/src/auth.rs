@@ -168,7 +168,7 @@ pub(crate) fn denied(reason: Denial) -> Error {
     ErrorKind::IdentityRevoked.with(match reason {
         Denial::User => "this account's credentials were revoked; sign in to the web console to use it again",
         Denial::Operator => "this account is suspended; contact the gateway's operator",
-        Denial::Tombstone => "this account has been deleted or taken down",
+        Denial::Tombstone => "this account's DID has been deleted",
     })
 }
 

@@ -3,7 +3,9 @@
 //! A DID is a user's permanent AT Protocol ID. Those that start with `did:plc:` are registered in a public service, the
 //! PLC directory, which reports a deleted one as *tombstoned*. The gateway is not notified of that, so it polls the
 //! directory for each account, and asks the account's server (PDS) whether it has deleted or banned the account.
-//! `Denial::Tombstone` marks an account that is already blocked for one of these reasons.
+//!
+//! A tombstone is final. A PDS can restore an account, so its report has the effect of a sign-out everywhere
+//! (`Denial::User`): the owner's next sign-in lifts it, and it never replaces the operator's suspension.
 
 use crate::Result;
 use crate::service::Gateway;
@@ -37,8 +39,8 @@ pub(crate) async fn run(gateway: Arc<Gateway>) {
     }
 }
 
-/// A PDS can restore an account, so two consecutive sweeps must find it deleted or taken down. `removed` holds the
-/// previous sweep's accounts.
+/// Two consecutive sweeps must find an account deleted or taken down, because a PDS can report that by mistake. `removed`
+/// holds the previous sweep's accounts.
 async fn revoke_removed(gateway: &Gateway, removed: &mut BTreeSet<Did>) -> Result<()> {
     let previously_removed = std::mem::take(removed);
     // A separate resolver keeps idle accounts out of the shared cache.
@@ -50,15 +52,20 @@ async fn revoke_removed(gateway: &Gateway, removed: &mut BTreeSet<Did>) -> Resul
     dids.sort_by_cached_key(|_: &Did| atproto::random_bytes::<4>());
     let (mut unresolved, mut last_error) = (0, None);
     for did in dids {
-        if gateway.control_plane.denial(&did).await? == Some(Denial::Tombstone) {
+        let denial = gateway.control_plane.denial(&did).await?;
+        if denial == Some(Denial::Tombstone) {
             continue;
         }
         match network.account_status(&did).await {
-            Ok(AccountStatus::Deleted | AccountStatus::TakenDown) if !previously_removed.contains(&did) => {
-                removed.insert(did);
-            }
-            Ok(AccountStatus::Deleted | AccountStatus::TakenDown | AccountStatus::Tombstoned) => {
+            Ok(AccountStatus::Tombstoned) => {
                 isolate(did.as_str(), gateway.revoke_account(&did, Denial::Tombstone)).await
+            }
+            Ok(status @ (AccountStatus::Deleted | AccountStatus::TakenDown)) if denial.is_none() => {
+                if previously_removed.contains(&did) {
+                    tracing::warn!(%did, ?status, "revoking an account that its PDS no longer serves");
+                    isolate(did.as_str(), gateway.revoke_account(&did, Denial::User)).await;
+                }
+                removed.insert(did);
             }
             // The owner can undo a deactivation.
             Ok(_) => {}

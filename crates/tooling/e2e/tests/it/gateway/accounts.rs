@@ -180,12 +180,18 @@ fn the_sweep_revokes_a_tombstoned_did_but_nothing_during_an_outage() -> Result<(
 
     // A ban leaves the DID in place. A deactivation, which the owner can undo, revokes nothing.
     let banned = User::create(&network, "banned.test")?;
-    gateway.cluster(&banned.tokens(), "ci")?;
+    let (banned_kubectl, _) = gateway.cluster(&banned.tokens(), "ci")?;
     block_on(network.set_account_state(&kept.did, atproto_server::AccountState::Deactivated))?;
     block_on(network.set_account_state(&banned.did, atproto_server::AccountState::TakenDown))?;
     until("the revocation of the banned account", WAIT_TIMEOUT, || {
-        Ok(run_account_command(&gateway, &["get", banned.did.as_str()])?["state"] == "Tombstoned")
+        Ok(run_account_command(&gateway, &["get", banned.did.as_str()])?["state"] == "Revoked")
     })?;
+    expect_revoked(&banned_kubectl)?;
     expect_accepted(&kept_kubectl)?;
+
+    // After the ban, the owner needs no help from the operator.
+    block_on(network.set_account_state(&banned.did, atproto_server::AccountState::Active))?;
+    let session = gateway.sign_in("banned.test")?;
+    expect_accepted(&gateway.cluster(&session, "ci")?.0)?;
     gateway.env.teardown()
 }
