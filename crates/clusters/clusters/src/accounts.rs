@@ -9,8 +9,11 @@
 //! topmost one is the account ID.
 
 use api::account::{ROOT, Resources, WorkspaceIndex, owning_account};
+use api::market::REPLACES_ANNOTATION;
 use api::{Cluster, NodeClaim, Workspace};
 use controller_runtime::{Change, Informers, ObjectKey, Store};
+use scheduling::meta::annotation;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 const ACCOUNT_INDEX: &str = "account";
@@ -20,12 +23,19 @@ const ACCOUNT_INDEX: &str = "account";
 pub(crate) struct NodeBudget {
     pub(crate) limit: u64,
     pub(crate) used_elsewhere: usize,
+    /// The part of `used_elsewhere` that is being replaced, and whose replacement is counted too.
+    pub(crate) replaced_elsewhere: usize,
 }
 
 impl NodeBudget {
     /// Whether the account has no room for another node when this cluster has `node_count` nodes.
     pub(crate) fn is_exhausted_by(self, node_count: usize) -> bool {
         (self.used_elsewhere + node_count) as u64 >= self.limit
+    }
+
+    /// Returns the budget that applies once the other clusters have released their replaced nodes.
+    pub(crate) fn after_replacements(self) -> Self {
+        Self { used_elsewhere: self.used_elsewhere - self.replaced_elsewhere, replaced_elsewhere: 0, ..self }
     }
 }
 
@@ -61,15 +71,17 @@ impl Accounts {
     pub(crate) fn node_budget(&self, cluster: &ObjectKey) -> Option<NodeBudget> {
         let (account, defaults) = (owning_account(&cluster.cluster)?, self.default_limits);
         let limits = self.account(account).map_or(defaults, |account| account.limits(defaults));
-        let count_others = |workspace: &String| {
-            let is_own =
-                |claim: &NodeClaim| **workspace == *cluster.cluster && claim.spec.cluster_name == *cluster.name;
-            self.claims.in_cluster(workspace).iter().filter(|claim| !is_own(claim)).count()
-        };
-        Some(NodeBudget {
-            limit: limits.nodes,
-            used_elsewhere: self.index.workspaces(account).iter().map(count_others).sum(),
-        })
+        let mut budget = NodeBudget { limit: limits.nodes, used_elsewhere: 0, replaced_elsewhere: 0 };
+        for workspace in self.index.workspaces(account).iter() {
+            let mut others = self.claims.in_cluster(workspace);
+            others.retain(|claim| **workspace != *cluster.cluster || claim.spec.cluster_name != *cluster.name);
+            let replaced: BTreeSet<&str> =
+                others.iter().filter_map(|claim| annotation(&claim.metadata, REPLACES_ANNOTATION)).collect();
+            budget.used_elsewhere += others.len();
+            budget.replaced_elsewhere +=
+                others.iter().filter(|claim| replaced.contains(claim.spec.node_name.as_str())).count();
+        }
+        Some(budget)
     }
 
     /// Maps an update of an account's Workspace to all Clusters of the account.

@@ -1,8 +1,9 @@
 //! Decides how to replace the nodes whose machines expire. Times are Unix times, and durations are in seconds.
 //!
-//! A node is *due* for a lead time before its expiry. It first gets a new node of its size, regardless of the limits on
-//! the number of nodes. Once that is Ready, the old node is cordoned and its Pods are evicted one at a time. Shortly
-//! before the expiry, the remaining Pods are deleted and the machine is released, so that its volumes are still flushed.
+//! A node is *due* for a lead time before its expiry. It first gets a new node of its size, for which due nodes do
+//! not count toward the limits on the number of nodes. Once that is Ready, the old node is cordoned and its Pods are
+//! evicted one at a time. Shortly before the expiry, the remaining Pods are deleted and the machine is released, so that
+//! its volumes are still flushed.
 
 use super::consolidation::{
     budget_allows_eviction, controller_uid, is_available, may_be_disrupted, pods_to_move, replicas_are_available,
@@ -13,10 +14,11 @@ use crate::scale::{Claim, ClaimState};
 use crate::settings::Settings;
 use compute_api::NodeExpiry;
 use k8s_openapi::api::core::v1::{Node, Pod};
+use node_api::kernel::LACKS_NBD;
 use node_api::size::NodeSize;
 use scheduling::meta::controller_of;
 use scheduling::pods::{is_pending, is_terminating};
-use scheduling::taints::draining_since;
+use scheduling::taints::{condition, draining_since};
 use scheduling::volumes::claims_of;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -86,13 +88,18 @@ pub(super) fn must_release(view: &View, claim: &Claim, node: &Node, now: i64) ->
 /// Plans the next steps for each node that is due.
 pub(super) fn plan(view: &View, state: &State, settings: &Settings, now: i64) -> Plan {
     let mut planner = Planner { view, state, settings, now, plan: Plan::default(), disrupted: BTreeSet::new() };
+    let mut due = Vec::new();
     for machine in view.machines.iter().filter(|machine| machine.claim.state == ClaimState::Joined) {
         let Some(node) = view.node(&machine.claim.node) else { continue };
         let Some(schedule) = Schedule::of(view, &machine.claim, node) else { continue };
         planner.plan.wake_at = planner.plan.wake_at.into_iter().chain(schedule.next_stage_after(now)).min();
         if now >= schedule.due_at {
-            planner.replace(machine, node, &schedule);
+            planner.plan.due_nodes.insert(machine.claim.node.clone());
+            due.push((machine, node, schedule));
         }
+    }
+    for (machine, node, schedule) in due {
+        planner.replace(machine, node, &schedule);
     }
     planner.plan
 }
@@ -110,7 +117,6 @@ struct Planner<'a> {
 impl<'a> Planner<'a> {
     fn replace(&mut self, machine: &'a Machine, node: &Node, schedule: &Schedule) {
         let (view, now, name) = (self.view, self.now, machine.claim.node.as_str());
-        self.plan.due_nodes.insert(name.to_owned());
         let is_cordoned = draining_since(node).is_some();
         if !view.pods_on(name).any(|pod| keeps_node_in_use(pod, now)) {
             // The scaler releases an empty node as soon as it has cordoned it.
@@ -137,13 +143,22 @@ impl<'a> Planner<'a> {
     /// Requests the replacement of a machine unless it exists. Returns the reason why it is not Ready yet.
     fn ensure_new_node(&mut self, old: &Machine) -> Option<String> {
         let view = self.view;
-        let replaces_old = |machine: &&Machine| view.replaced_nodes.get(&machine.claim.node) == Some(&old.claim.node);
+        let lacks_disks = |machine: &Machine| {
+            view.node(&machine.claim.node).is_some_and(|node| condition(node, LACKS_NBD) == Some("True"))
+        };
+        let needs_disks = !lacks_disks(old) && view.pods_on(&old.claim.node).any(|pod| claims_of(pod).next().is_some());
+        let replaces_old = |machine: &&Machine| {
+            view.replaced_nodes.get(&machine.claim.node) == Some(&old.claim.node)
+                && !(needs_disks && lacks_disks(machine))
+        };
         let obstacle = if let Some(new) = view.active_machines().find(replaces_old) {
             self.plan.new_nodes.insert(new.claim.node.clone());
             if view.node(&new.claim.node).is_some_and(|node| is_ready(node)) {
                 return None;
             }
             format!("waiting for node {}", new.claim.node)
+        } else if !self.has_room_for_new_node() {
+            "the limit on the number of nodes allows no new one".to_owned()
         } else {
             let size = replacement_size(old.size, self.settings);
             match self.state.failures.get(&size).filter(|failure| self.now < failure.backoff.until) {
@@ -156,6 +171,15 @@ impl<'a> Planner<'a> {
         };
         self.plan.awaits_node = true;
         Some(obstacle)
+    }
+
+    /// Whether one more node stays within the limits once the due nodes are gone.
+    fn has_room_for_new_node(&self) -> bool {
+        let remaining =
+            self.view.active_machines().filter(|machine| !self.plan.due_nodes.contains(&machine.claim.node));
+        let count = remaining.count() + self.plan.launches.len();
+        count < self.settings.max_nodes
+            && self.settings.account_budget.is_none_or(|budget| !budget.after_replacements().is_exhausted_by(count))
     }
 
     /// Evicts one Pod of the node, if the previous one is gone. Returns a description of the progress.

@@ -14,7 +14,8 @@ const DUE: i64 = EXPIRY - 4200;
 /// Returns a cluster with two replicas, whose nodes all expire. It is at its own and its account's limit of nodes.
 fn expiring_cluster(node_count: usize, spec: &Value) -> FakeCluster {
     let mut cluster = FakeCluster::new(json!({"max": node_count}));
-    cluster.settings.account_budget = Some(NodeBudget { limit: node_count as u64, used_elsewhere: 0 });
+    cluster.settings.account_budget =
+        Some(NodeBudget { limit: node_count as u64, used_elsewhere: 0, replaced_elsewhere: 0 });
     cluster.deploy("web", 2, spec);
     cluster.settle();
     cluster.view.machines.iter_mut().for_each(|machine| machine.claim.expiry = Some(NodeExpiry::At(EXPIRY)));
@@ -141,4 +142,30 @@ fn an_empty_node_is_released_without_a_replacement() {
     cluster.now = DUE;
     cluster.settle();
     assert_eq!((cluster.launched.len(), cluster.view.machines.len(), cluster.now), (1, 0, DUE));
+}
+
+#[test]
+fn a_new_node_that_cannot_attach_disks_does_not_replace_one_with_volumes() {
+    let mut cluster = expiring_cluster(1, &spec(0, 0, pvc_volume("disk")));
+    cluster.now = DUE;
+    cluster.step();
+    cluster.join_node(0);
+    let conditions = cluster.node_mut("n01").status.get_or_insert_default().conditions.get_or_insert_default();
+    conditions.push(test_support::from_value(json!({"type": node_api::kernel::LACKS_NBD, "status": "True"})).unwrap());
+    assert_eq!(cluster.step().steps, []);
+    cluster.settle();
+    assert_eq!((nodes_of_pods(&cluster), cluster.view.machines.len()), (vec!["n02", "n02"], 1));
+    assert!(cluster.now < DUE + 1200);
+}
+
+#[test]
+fn replacements_never_leave_more_nodes_than_the_limits_allow() {
+    // The columns are the cluster's limit, the account's nodes in other clusters, and how many of these are replaced.
+    for (max_nodes, used_elsewhere, replaced_elsewhere, expected) in [(1, 0, 0, 1), (2, 2, 0, 1), (2, 2, 1, 2)] {
+        let mut cluster = expiring_cluster(2, &spec(0, 0, affinity("podAntiAffinity", "web")));
+        cluster.settings.max_nodes = max_nodes;
+        cluster.settings.account_budget = Some(NodeBudget { limit: 3, used_elsewhere, replaced_elsewhere });
+        let decision = decide(&cluster.view, &cluster.state, &cluster.settings, DUE);
+        assert!(matches!(&decision.steps[..], [Step::Replace(nodes)] if nodes.len() == expected), "{decision:?}");
+    }
 }

@@ -242,7 +242,7 @@ fn an_account_limits_the_number_and_size_of_nodes() {
     for (used_elsewhere, nodes, reason) in
         [(3, 0, "AccountLimitReached"), (1, 2, "AccountLimitReached"), (0, 3, "Steady")]
     {
-        let budget = crate::accounts::NodeBudget { limit: 3, used_elsewhere };
+        let budget = crate::accounts::NodeBudget { limit: 3, used_elsewhere, replaced_elsewhere: 0 };
         cluster.settings.limit_to_account(&crate::Options::default(), budget);
         cluster.settle();
         assert_eq!(cluster.launched, vec![NodeSize::from_label("4cpu-8192Mi-20480Mi").unwrap(); nodes]);
