@@ -4,7 +4,7 @@
 //! in `root`.
 
 use api::account::workspace_of;
-use jiff::Timestamp;
+use jiff::{SignedDuration, Timestamp};
 use market::Object;
 use market_protocol::requester::{Contract, Step};
 use std::sync::Arc;
@@ -97,6 +97,11 @@ impl NodeContract {
     /// The Unix time at which the contract ends. A contract of an earlier release has none.
     pub(crate) fn expires_at(&self) -> Option<i64> {
         self.state().expires_at().map(Timestamp::as_second)
+    }
+
+    /// The time from the request until the contract ends.
+    pub(crate) fn lifetime(&self) -> Option<SignedDuration> {
+        Some(self.state().history.first()?.time.duration_until(self.state().expires_at()?))
     }
 
     /// The DID of the winning bidder.

@@ -31,6 +31,8 @@ const RELEASE_WAIT: Duration = Duration::from_secs(3);
 /// owner can delay it.
 const MAX_RELEASED_PER_ACCOUNT: usize = 64;
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
+/// The first free bid wins, so a bidder that offers less than this could otherwise win every replacement of its node.
+const MIN_PREFERRED_LIFETIME: SignedDuration = SignedDuration::from_hours(12);
 const ACCOUNT_INDEX: &str = "requester.account";
 
 const NO_OWNER: &str = "this cluster has no owner, and nodes are rented under the owner's atproto account. Create the \
@@ -153,14 +155,19 @@ impl Requester {
         cluster.ok_or_else(|| ProvisionError::Failed("its cluster does not exist".to_owned()))
     }
 
-    /// Lists the bidders that have recently lost a node of the cluster, or whose latest node never joined it.
+    /// Lists the bidders that have recently lost a node of the cluster, whose latest node never joined it, or that
+    /// have given one of its nodes a short lifetime.
     fn bidders_to_avoid(&self, cluster: &Cluster) -> Vec<Did> {
         // The status outlives the contracts, but can lag behind them.
         let mut rentals = cluster.status.rentals.clone();
         let logical_cluster = cluster.status.logical_cluster.as_deref();
-        let contracts = self.node_contracts().filter(|contract| Some(contract.logical_cluster()) == logical_cluster);
-        rentals.extend(contracts.map(|contract| rental::summarize(&contract)));
+        let contracts: Vec<_> =
+            self.node_contracts().filter(|contract| Some(contract.logical_cluster()) == logical_cluster).collect();
+        rentals.extend(contracts.iter().map(rental::summarize));
         let mut bidders = rental::bidders_that_failed_to_join(&rentals);
+        let min_lifetime = MIN_PREFERRED_LIFETIME.min(self.contracts.role().options.lifetime / 2);
+        let short = contracts.iter().filter(|contract| contract.lifetime().is_some_and(|time| time < min_lifetime));
+        bidders.extend(short.filter_map(|contract| contract.winner().map(str::to_owned)));
         bidders.extend(rental::bidders_lost_since(&rentals, Timestamp::now() - self.timeouts().bidder_cooldown));
         bidders.iter().flat_map(|did| did.parse::<Did>()).collect()
     }

@@ -333,3 +333,29 @@ fn an_account_with_many_unfinished_releases_rents_no_further_node() -> Result<()
     drop(fixture);
     market.teardown()
 }
+
+mod extended {
+    use super::*;
+
+    #[test]
+    fn a_bidder_that_gave_a_node_a_short_lifetime_is_avoided() -> Result<()> {
+        let bidders = vec![Launch::with_flags(&["--max-lifetime=1h"]); 2];
+        let market = Market::with_options(MarketOptions { bidders, ..MarketOptions::new(2) })?;
+        let fixture = block_on(Fixture::new(&market))?;
+        let requester = block_on(fixture.open());
+        let ids = ["first", "second"].map(|name| MachineId(name.into()));
+        let mut winners = Vec::new();
+        for id in &ids {
+            assert_eq!(rent(&fixture, &requester, id)?, MachineState::Running);
+            let contract = block_on(fixture.contract(id)).context("no contract")?;
+            assert!(contract.invited.iter().all(|bidder| !winners.contains(bidder)), "{:?}", contract.invited);
+            winners.push(contract.winner.context("no winner")?.bid.bidder().clone());
+        }
+        for id in &ids {
+            assert_eq!(block_on(requester.release(id)), Ok(()));
+            assert_eq!(block_on(fixture.traces(id)), [""; 0]);
+        }
+        drop(fixture);
+        teardown(market)
+    }
+}
