@@ -63,7 +63,7 @@ type Parameters = Query<HashMap<String, String>>;
 
 pub(crate) fn fake_did(index: usize) -> Did {
     let letters: String = format!("{index:020}").bytes().map(|digit| char::from(digit - b'0' + b'a')).collect();
-    format!("{FAKE_PREFIX}{letters}").parse().unwrap()
+    format!("{FAKE_PREFIX}{letters}").parse().expect("the DID is valid")
 }
 
 impl PublicNetwork {
@@ -140,18 +140,18 @@ async fn document(State(network): Shared, Path(did): Path<String>) -> Response {
         return Json(json!({"id": did, "service": [pds]})).into_response();
     }
     let url = atproto::http::append_path(&network.real_directory, &format!("/{did}"));
-    let response = network.http.send(Request::get(url)).await.unwrap();
+    let response = network.http.send(Request::get(url)).await.expect("the PLC directory responds");
     let document = String::from_utf8_lossy(&response.body).replace(&origin(&network.real_pds), &own_url);
     (response.status, [(header::CONTENT_TYPE, "application/json")], document).into_response()
 }
 
 /// Passes a request to the real PDS.
 async fn forward(State(network): Shared, method: Method, uri: Uri, headers: HeaderMap, body: Bytes) -> Response {
-    let url = network.real_pds.join(&uri.to_string()).unwrap();
+    let url = network.real_pds.join(&uri.to_string()).expect("the path is valid");
     let mut request =
         if method == Method::POST { Request::post(url, "application/json", body) } else { Request::get(url) };
     if let Some(token) = headers.get(header::AUTHORIZATION) {
-        request = request.header(header::AUTHORIZATION, token.to_str().unwrap());
+        request = request.header(header::AUTHORIZATION, token.to_str().expect("the token is ASCII"));
     }
     match network.http.send(request).await {
         Ok(response) => (response.status, response.body).into_response(),
@@ -179,7 +179,11 @@ async fn get_record(network: Shared, Query(parameters): Parameters, uri: Uri) ->
     }
     let latency = network.state.lock().latency;
     tokio::time::sleep(latency).await;
-    match fake_record(&network, &parameters["repo"].parse().unwrap(), &parameters["collection"]) {
+    match fake_record(
+        &network,
+        &parameters["repo"].parse().expect("the repository is a DID"),
+        &parameters["collection"],
+    ) {
         Ok(record) => Json(record).into_response(),
         Err(_) => (StatusCode::BAD_REQUEST, Json(json!({"error": "RecordNotFound"}))).into_response(),
     }
@@ -202,7 +206,8 @@ async fn list(network: Shared, Query(parameters): Parameters) -> Response {
     if let Some(failure) = network.admit("listReposByCollection") {
         return failure;
     }
-    let number = |name: &str| parameters.get(name).map_or(0, |text| text.parse::<usize>().unwrap());
+    let number =
+        |name: &str| parameters.get(name).map_or(0, |text| text.parse::<usize>().expect("the parameter is a number"));
     let (start, limit) = (number("cursor"), number("limit").min(500));
     let state = network.state.lock();
     let repos: Vec<_> = state.listed.iter().skip(start).take(limit).map(|did| json!({"did": did})).collect();

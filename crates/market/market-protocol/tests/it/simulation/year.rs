@@ -160,8 +160,10 @@ impl Year {
                 }
             }
             Event::Flood => self.cleanup_deadline = now + days(4),
-            Event::GuestEvent(Role::Flooder) => drop(self.host.publish_guest_event(&self.internet, Role::Flooder, now)),
-            Event::GuestEvent(role) => {
+            Event::GuestReport(Role::Flooder) => {
+                drop(self.host.publish_guest_event(&self.internet, Role::Flooder, now))
+            }
+            Event::GuestReport(role) => {
                 self.host.publish_guest_event(&self.internet, role, now).map_err(|_| Violation::GuestStarved)?;
             }
         }

@@ -67,7 +67,7 @@ pub(super) enum Event {
     LostAuction,
     /// A flood of auctions or of guest events begins.
     Flood,
-    GuestEvent(Role),
+    GuestReport(Role),
 }
 
 /// Returns the events of a year in order.
@@ -109,8 +109,8 @@ pub(super) fn events(seed: u64) -> Vec<(Timestamp, Event)> {
     repeat(Event::Flood, busy_hour, 0, 1);
     repeat(Event::LostAuction, busy_hour, 6, 600);
     repeat(Event::Flood, flooder, 0, 1);
-    repeat(Event::GuestEvent(Role::Flooder), flooder + seconds(600), 2, FLOOD_HOURS * 1800);
-    repeat(Event::GuestEvent(Role::Visitor), visitor + seconds(600), 300, 36);
+    repeat(Event::GuestReport(Role::Flooder), flooder + seconds(600), 2, FLOOD_HOURS * 1800);
+    repeat(Event::GuestReport(Role::Visitor), visitor + seconds(600), 300, 36);
     events.sort_by_key(|(time, _)| *time);
     events
 }
