@@ -9,6 +9,7 @@ use market::names::{self, AccountName};
 use serde::Deserialize;
 use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Display;
 use std::time::Duration;
 
 const INPUT_TIMEOUT: Duration = Duration::from_secs(20);
@@ -36,6 +37,18 @@ impl Directory<'_> {
             name.did.ok_or_else(|| anyhow!(name.error.unwrap_or_else(|| format!("cannot resolve {account}"))))
         };
         futures_util::future::try_join_all(accounts.iter().map(to_did)).await
+    }
+
+    /// Fails if an account is both an allowed and a denied bidder. The lists contain DIDs.
+    pub(crate) async fn check_bidder_lists<T: Display + PartialEq>(&self, allowed: &[T], denied: &[T]) -> Result<()> {
+        let Some(did) = allowed.iter().find(|did| denied.contains(did)) else { return Ok(()) };
+        let account = self.annotate(&did.to_string()).await;
+        bail!("{account} is in both --bidder and --deny-bidder; remove it from one of them")
+    }
+
+    /// Looks up the handles of the DIDs in `text`, and writes each after its DID.
+    pub(crate) async fn annotate(&self, text: &str) -> String {
+        self.handles_in(text).await.annotate(text)
     }
 
     /// Like [`Self::handles_in`], but looks up nothing for JSON output, which has no handles.
@@ -98,6 +111,14 @@ fn did_of(word: &str) -> Option<Did> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn a_bidder_cannot_be_both_allowed_and_denied() {
+        let allowed = ["did:web:a.test", "did:web:b.test"];
+        Directory::None.check_bidder_lists(&allowed, &["did:web:c.test"]).await.unwrap();
+        let error = Directory::None.check_bidder_lists(&allowed, &["did:web:b.test"]).await.unwrap_err();
+        assert!(error.to_string().starts_with("did:web:b.test is in both --bidder and --deny-bidder"), "{error}");
+    }
 
     #[test]
     fn handles_follow_whole_dids_only() {

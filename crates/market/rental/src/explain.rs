@@ -36,7 +36,7 @@ fn no_winner(contract: &Contract) -> String {
         size.cpus, size.memory_mib, size.disk_mib
     );
     if responses.is_empty() {
-        return format!("{summary}: {}. Check that a bidder is online", contract.message);
+        return format!("{summary}: {}. Check that a bidder is online, or request a smaller VM", contract.message);
     }
     let quoted: Vec<_> = responses.iter().map(|(bidder, error)| format!("{bidder}: {error}")).collect();
     let needs_vouch =

@@ -66,11 +66,11 @@ pub(crate) struct BidderOptions {
     #[arg(long, value_name = "DURATION", default_value = "1h", value_parser = units::seconds)]
     #[arg(help_heading = "Compute market")]
     pub(crate) inactive_renter_timeout: u32,
-    /// The write points that the account's PDS allows per hour and per day, or `none` [default: 5000/35000]
+    /// The write points that the account's PDS allows per hour and per day, at least 1000/10000, or `none` [default: 5000/35000]
     #[arg(long, value_name = "HOUR/DAY", value_parser = parse_write_limits, help_heading = "Compute market")]
     #[arg(conflicts_with = "local_repository")]
     pub(crate) pds_write_limits: Option<WriteLimits>,
-    /// Follow each relay's firehose even if it exceeds 64 MiB an hour. That of the public network has 10 TB a month
+    /// Follow each relay's firehose even if it exceeds 64 MiB an hour. The public network's firehose is about 10 TB a month
     #[arg(long, conflicts_with = "jetstreams", help_heading = "Compute market")]
     pub(crate) market_full_firehose: bool,
     /// An IPv4 address of this host on which VMs get UDP ports, so that browsers can reach their terminals directly
@@ -116,8 +116,12 @@ impl BidderOptions {
         Resources { cpus: self.cpus, memory_mib: self.memory.mib, disk_mib: self.disk.mib }
     }
 
-    /// Warns about sizes that offer less than a requester would expect from their spelling.
-    pub(crate) fn warn_about_capacity(&self) {
+    /// Warns about sizes that offer less than a requester would expect from their spelling, and about a short
+    /// `--max-lifetime`.
+    pub(crate) fn print_warnings(&self) {
+        if let Some(warning) = super::renting::lifetime_warning("--max-lifetime", self.max_lifetime) {
+            eprintln!("warning: {warning}");
+        }
         for (flag, capacity) in [("--memory", &self.memory), ("--disk", &self.disk)] {
             capacity.warning.iter().for_each(|warning| eprintln!("warning: {flag} {warning}"));
         }

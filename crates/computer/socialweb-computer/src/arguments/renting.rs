@@ -8,6 +8,9 @@ use api::market::{MarketSettings, NodeSource};
 use atproto::{AtIdentifier, Url};
 use clap::Args;
 
+/// A shorter contract may end before its VM is of any use.
+const SHORT_LIFETIME_SECONDS: u32 = 300;
+
 /// The flags of `serve`.
 #[derive(Args, Clone, Debug)]
 #[command(next_help_heading = "Compute market")]
@@ -19,7 +22,7 @@ pub(crate) struct RentingFlags {
     #[arg(long = "market-jetstream", value_name = "URL")]
     pub(crate) market_jetstreams: Vec<Url>,
     /// The handle or DID of a bidder to invite even if no relay lists it. Enables renting
-    #[arg(long = "market-bidder", value_name = "ACCOUNT", value_delimiter = ',', requires = "has_gateway")]
+    #[arg(long = "market-bidder", value_name = "ACCOUNT", value_delimiter = ',', value_parser = AtIdentifier::from_input, requires = "has_gateway")]
     pub(crate) market_bidders: Vec<AtIdentifier>,
     /// The provider for accounts' clusters that do not set --node-provider: local, market or local-first
     #[arg(long, value_name = "PROVIDER", default_value = "local")]
@@ -76,10 +79,10 @@ pub(crate) struct ClusterMarketFlags {
     #[arg(long, value_name = "NAME|FILE", value_parser = parse_policy)]
     market_policy: Option<String>,
     /// Rent only from these bidders, given as handles or DIDs
-    #[arg(long = "bidder", value_name = "ACCOUNT", value_delimiter = ',')]
+    #[arg(long = "bidder", value_name = "ACCOUNT", value_delimiter = ',', value_parser = AtIdentifier::from_input)]
     pub(crate) bidders: Vec<AtIdentifier>,
     /// Never rent from these bidders
-    #[arg(long = "deny-bidder", value_name = "ACCOUNT", value_delimiter = ',')]
+    #[arg(long = "deny-bidder", value_name = "ACCOUNT", value_delimiter = ',', value_parser = AtIdentifier::from_input)]
     pub(crate) denied_bidders: Vec<AtIdentifier>,
 }
 
@@ -103,6 +106,13 @@ pub(super) fn parse_stun_server(text: &str) -> Result<String, String> {
         Some((host, port)) if is_host(host) && port.parse::<std::num::NonZeroU16>().is_ok() => Ok(server.to_owned()),
         _ => Err("must be a DNS name or IPv4 address and a port, as in stun.example.com:3478".to_owned()),
     }
+}
+
+/// Returns a warning if `flag` sets a very short lifetime of contracts. Zero stands for no limit.
+pub(crate) fn lifetime_warning(flag: &str, seconds: u32) -> Option<String> {
+    (1..SHORT_LIFETIME_SECONDS).contains(&seconds).then(|| {
+        format!("with {flag} {seconds}s, contracts may end before their VMs have booted; use at least {SHORT_LIFETIME_SECONDS}s")
+    })
 }
 
 fn parse_lifetime(text: &str) -> Result<u32, String> {

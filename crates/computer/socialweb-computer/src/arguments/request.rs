@@ -67,7 +67,7 @@ pub(crate) struct VmFlags {
     /// Number of virtual CPUs [default: 1]
     #[arg(long, value_name = "N")]
     pub(crate) cpus: Option<u32>,
-    /// Memory size, such as 512Mi or 1.5Gi. Here M and G also mean Mi and Gi [default: 1Gi]
+    /// Memory size, such as 512Mi or 1.5Gi, rounded up to whole MiB. Here M and G also mean Mi and Gi [default: 1Gi]
     #[arg(long, alias = "memory", value_name = "SIZE", value_parser = units::vm_size)]
     pub(crate) mem: Option<String>,
     /// Disk size [default: 10Gi]
@@ -101,10 +101,10 @@ pub(crate) struct VmFlags {
     #[arg(long = "policy-arg", value_name = "KEY=VALUE", value_parser = parse_policy_argument, help_heading = "Compute market")]
     pub(crate) policy_args: Vec<(String, String)>,
     /// Rent only from these bidders, given as handles or DIDs
-    #[arg(long = "bidder", value_name = "ACCOUNT", value_delimiter = ',', help_heading = "Compute market")]
+    #[arg(long = "bidder", value_name = "ACCOUNT", value_delimiter = ',', value_parser = AtIdentifier::from_input, help_heading = "Compute market")]
     pub(crate) bidders: Vec<AtIdentifier>,
     /// Never rent from these bidders
-    #[arg(long = "deny-bidder", value_name = "ACCOUNT", value_delimiter = ',', help_heading = "Compute market")]
+    #[arg(long = "deny-bidder", value_name = "ACCOUNT", value_delimiter = ',', value_parser = AtIdentifier::from_input, help_heading = "Compute market")]
     pub(crate) denied_bidders: Vec<AtIdentifier>,
     /// Serve a terminal in the gateway's web console [default: true with --hold on a gateway]
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
@@ -112,7 +112,7 @@ pub(crate) struct VmFlags {
     /// Let the VM rent further VMs as your agent until it expires. They are released with it
     #[arg(long, requires = "expires_in")]
     pub(crate) allow_renting: bool,
-    /// How long the VM may take to boot [default: 10m]
+    /// How long the VM may take to boot [default: 10m, or 40m with --image]
     #[arg(long, value_name = "DURATION", value_parser = parse_positive_seconds)]
     pub(crate) ready_timeout: Option<u32>,
     /// Check the flags and files and print the request, without renting

@@ -147,6 +147,22 @@ fn run_request_rejects_the_flags_of_a_new_vm_before_a_subcommand() {
 }
 
 #[test]
+fn a_bidder_may_be_written_with_an_at_sign_and_capitals() {
+    for command in
+        ["vm run --bidder", "vm run --deny-bidder", "cluster create a --bidder", "cluster update a --deny-bidder"]
+    {
+        let parsed = |account: &str| format!("{:?}", parse_line(&format!("{command} {account}")).unwrap());
+        assert_eq!(parsed("@Bidder1.test"), parsed("bidder1.test"));
+    }
+}
+
+#[test]
+fn only_a_short_lifetime_has_a_warning() {
+    let has_warning = |seconds| super::renting::lifetime_warning("--max-lifetime", seconds).is_some();
+    assert_eq!([0, 1, 299, 300].map(has_warning), [false, true, true, false]);
+}
+
+#[test]
 fn released_examples_are_unchanged() {
     let workspace = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../..");
     for line in fs::read_to_string(workspace.join("examples/released/SHA256SUMS")).unwrap().lines() {

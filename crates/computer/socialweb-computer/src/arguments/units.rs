@@ -1,6 +1,7 @@
 //! Parsers for sizes, durations and addresses.
 
 use std::net::{Ipv4Addr, SocketAddr};
+use std::time::Duration;
 
 const DECIMAL_BASE: f64 = 1000.0;
 const BINARY_BASE: f64 = 1024.0;
@@ -60,17 +61,26 @@ fn parse_size(text: &str, base: f64) -> Result<u32, String> {
 /// Parses a duration such as `90s`, `5m`, `1h30m` or `7d` into seconds, rounding up. A number without a unit is in
 /// seconds.
 pub(crate) fn seconds(text: &str) -> Result<u32, String> {
+    let too_long = || format!("the maximum is {} seconds", u32::MAX);
     let text = text.trim().to_ascii_lowercase();
-    if let Ok(seconds) = text.parse() {
-        return Ok(seconds);
+    if let Some(duration) = parse_duration(&text) {
+        return u32::try_from(duration.as_nanos().div_ceil(1_000_000_000)).map_err(|_| too_long());
     }
-    let duration = text
-        .parse::<jiff::Span>()
-        .and_then(|span| span.to_duration(jiff::SpanRelativeTo::days_are_24_hours()))
-        .and_then(std::time::Duration::try_from)
-        .map_err(|_| "expected a duration such as 90s, 5m, 1h30m or 7d; a number without a unit is in seconds")?;
-    u32::try_from(duration.as_nanos().div_ceil(1_000_000_000))
-        .map_err(|_| format!("the maximum is {} seconds", u32::MAX))
+    // The parser does not tell an overflow from bad syntax. Only an overflow disappears with one-digit numbers.
+    let mut shortened: Vec<char> = text.chars().collect();
+    shortened.dedup_by(|next, previous| next.is_ascii_digit() && previous.is_ascii_digit());
+    if parse_duration(&String::from_iter(shortened)).is_some() {
+        return Err(too_long());
+    }
+    Err("expected a duration such as 90s, 5m, 1h30m or 7d; a number without a unit is in seconds".to_owned())
+}
+
+fn parse_duration(text: &str) -> Option<Duration> {
+    if let Ok(seconds) = text.parse() {
+        return Some(Duration::from_secs(seconds));
+    }
+    let span: jiff::Span = text.parse().ok()?;
+    span.to_duration(jiff::SpanRelativeTo::days_are_24_hours()).ok()?.try_into().ok()
 }
 
 /// Parses an IP address and a port. `:PORT` and `*:PORT` stand for all IPv4 addresses, and `localhost` for 127.0.0.1.
@@ -154,6 +164,8 @@ mod tests {
         for text in ["", "m", "-5m", "-1", "5x", "1mo"] {
             assert!(seconds(text).unwrap_err().starts_with("expected a duration"), "{text}");
         }
-        assert_eq!(seconds("99999d").unwrap_err(), "the maximum is 4294967295 seconds");
+        for text in ["99999d", "99999999d", "4294967296", "99999999999999999999999"] {
+            assert_eq!(seconds(text).unwrap_err(), "the maximum is 4294967295 seconds", "{text}");
+        }
     }
 }

@@ -9,10 +9,11 @@ use crate::arguments::bidder::ControlCommand;
 use crate::kubeconfig;
 use crate::output::{Format, Progress, table};
 use crate::paths::Paths;
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use atproto::{AtIdentifier, Did};
-use bidder::{IDENTITY_NAME, Status, VmStatus};
+use bidder::{IDENTITY_NAME, Phase, Status, VmStatus};
 use controller_runtime::Client;
+use jiff::Timestamp;
 use market::trust::Change;
 use market::{Kind, Table};
 use market_protocol::bidder::{Bid, Usage};
@@ -55,7 +56,7 @@ pub(crate) async fn run(paths: &Paths, output: Format, command: ControlCommand) 
             drain(&client, terminate_after.map(|seconds| Duration::from_secs(seconds.into()))).await?
         }
         ControlCommand::Terminate { vm: name } => {
-            let vm = Report::read(&client).await?.vms.into_iter().find(|vm| vm.name == name);
+            let vm = Report::read(&client).await?.vms.into_iter().find(|vm| vm.status.name == name);
             terminate(&client, &[vm.with_context(|| format!("no VM is called {name:?}; see `bidder status`"))?]).await?
         }
         ControlCommand::Kubeconfig => {
@@ -88,8 +89,14 @@ pub(super) async fn read_status(client: &Client) -> Result<Status> {
 
 /// Changes the bidder's vouch for `subject`. Returns the subject's DID, and a message for the operator.
 pub(super) async fn change_trust(client: &Client, change: Change, subject: &AtIdentifier) -> Result<(Did, String)> {
-    let did = server::bidder::change_trust(client, change, subject).await?;
-    let status = read_status(client).await?;
+    let result = server::bidder::change_trust(client, change, subject).await;
+    if result.is_err()
+        && let Ok((Status { phase: Phase::SignInRequired, sign_in_url: Some(_), .. }, _)) =
+            sign_in::read_started(client).await
+    {
+        bail!("cannot change the bidder's trust in {subject}: the bidder is not signed in; run `bidder sign-in` first");
+    }
+    let (did, status) = (result?, read_status(client).await?);
     let name = status.handle.map_or_else(|| status.did.to_string(), String::from);
     let message = match change {
         Change::Vouch => {
@@ -119,12 +126,13 @@ async fn drain(client: &Client, terminate_after: Option<Duration>) -> Result<()>
 }
 
 /// Ends the rentals of `vms`, and waits until they have been destroyed.
-async fn terminate(client: &Client, vms: &[VmStatus]) -> Result<()> {
+async fn terminate(client: &Client, vms: &[ReportedVm]) -> Result<()> {
     for vm in vms {
-        OperatorAction::Terminate.invoke(client, &vm.bid).await?;
+        OperatorAction::Terminate.invoke(client, &vm.status.bid).await?;
     }
     let started = Instant::now();
-    while Report::read(client).await?.vms.iter().any(|remaining| vms.iter().any(|vm| vm.name == remaining.name)) {
+    let is_selected = |remaining: &ReportedVm| vms.iter().any(|vm| vm.status.name == remaining.status.name);
+    while Report::read(client).await?.vms.iter().any(is_selected) {
         ensure!(started.elapsed() < DESTROY_TIMEOUT, "the bidder is still trying to destroy a VM; see its log");
         tokio::time::sleep(POLL_INTERVAL).await;
     }
@@ -142,9 +150,24 @@ struct Report {
     sign_in_expires_at: Option<String>,
     reserved: Resources,
     open_bids: usize,
-    vms: Vec<VmStatus>,
+    vms: Vec<ReportedVm>,
     /// The handles of the VMs' requesters, by DID.
     handles: BTreeMap<Did, String>,
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct ReportedVm {
+    #[serde(flatten)]
+    status: VmStatus,
+    /// The end of the contract, if it has one.
+    expires_at: Option<Timestamp>,
+}
+
+impl ReportedVm {
+    fn of(bid: &Bid) -> Option<Self> {
+        Some(Self { status: VmStatus::of(bid)?, expires_at: bid.contract_expires_at() })
+    }
 }
 
 impl Report {
@@ -152,7 +175,7 @@ impl Report {
     async fn read(client: &Client) -> Result<Self> {
         let bids = Table::<Bid>::new(client.clone(), Kind::Bid).list().await.context("cannot list the bids")?;
         let Usage { reserved, open_bids } = Usage::of(bids.iter().map(|bid| &bid.state));
-        let vms = bids.iter().filter_map(|bid| VmStatus::of(&bid.state)).collect();
+        let vms = bids.iter().filter_map(|bid| ReportedVm::of(&bid.state)).collect();
         let objects = Table::<VmStatus>::new(client.clone(), Kind::ComputeVm).list().await?;
         let handles = objects
             .into_iter()
@@ -180,15 +203,25 @@ impl Report {
         if let Some(time) = &self.sign_in_expires_at {
             lines.insert(2, format!("sign-in:    until {time}"));
         }
-        let row = |vm: &VmStatus| {
+        let row = |ReportedVm { status: vm, expires_at }: &ReportedVm| {
+            let expires = expires_at.map_or_else(|| "never".to_owned(), |time| format!("{time:.0}"));
             let (cpus, memory) = (vm.resources.cpus.to_string(), format!("{}Mi", vm.resources.memory_mib));
             let (disk, kind) = (format!("{}Mi", vm.resources.disk_mib), format!("{:?}", vm.kind));
             let handle = self.handles.get(&vm.requester).map(|handle| format!(" ({handle})")).unwrap_or_default();
-            vec![vm.name.clone(), vm.phase.clone(), format!("{}{handle}", vm.requester), cpus, memory, disk, kind]
+            vec![
+                vm.name.clone(),
+                vm.phase.clone(),
+                format!("{}{handle}", vm.requester),
+                cpus,
+                memory,
+                disk,
+                kind,
+                expires,
+            ]
         };
         if !self.vms.is_empty() {
             let rows: Vec<_> = self.vms.iter().map(row).collect();
-            lines.push(table(&["VM", "PHASE", "REQUESTER", "CPUS", "MEMORY", "DISK", "KIND"], &rows));
+            lines.push(table(&["VM", "PHASE", "REQUESTER", "CPUS", "MEMORY", "DISK", "KIND", "EXPIRES"], &rows));
         }
         lines.join("\n")
     }

@@ -43,6 +43,7 @@ pub(crate) async fn run(paths: &Paths, output: Format, mut options: ClusterOptio
         for accounts in [&mut nodes.market.bidders, &mut nodes.market.denied_bidders] {
             *accounts = backend.directory().to_dids(accounts).await?.into_iter().map(Into::into).collect();
         }
+        backend.directory().check_bidder_lists(&nodes.market.bidders, &nodes.market.denied_bidders).await?;
     }
     let config = &options.remote.config;
     // Suggested commands must select the same target as this one.
@@ -230,13 +231,23 @@ async fn update(backend: &Backend, output: Format, name: &str, flags: &NodeFlags
         patch[section][field] = serde_json::Value::Null;
     }
     let before = backend.get(name).await?;
+    // A new list must also agree with the stored list that the patch keeps.
+    let (new, stored, directory) = (&requested.spec.market, &before.spec.market, backend.directory());
+    if patch["market"].get("deniedBidders").is_none() {
+        directory.check_bidder_lists(&new.bidders, &stored.denied_bidders).await?;
+    }
+    if patch["market"].get("bidders").is_none() {
+        directory.check_bidder_lists(&stored.bidders, &new.denied_bidders).await?;
+    }
     let cluster = backend.patch_spec(name, patch).await?;
     if flags.sleep_after.is_some() || before.sleep_options() != cluster.sleep_options() {
         sleep::warn_about_blockers(backend, name, &cluster).await;
     }
     let size = |nodes: &NodeScaling| (nodes.cpus, nodes.memory_mi_b, nodes.disk_mi_b);
+    let settings = settings(&cluster);
+    let handles = directory.handles_for(output, &settings).await;
     output.print(&cluster, || {
-        let mut text = format!("cluster {name} is updated: {}", settings(&cluster));
+        let mut text = format!("cluster {name} is updated: {}", handles.annotate(&settings));
         if size(&before.spec.nodes) != size(&cluster.spec.nodes) && cluster.status.nodes > Some(0) {
             text.push_str("\nrunning nodes keep their size; `kubectl drain` a node to replace it");
         }

@@ -106,7 +106,7 @@ async fn rent(
 /// Contacts a server only if a bidder is given by its handle.
 async fn resolve_bidders(paths: &Paths, flags: &BackendFlags, vm: &VmFlags) -> Result<Bidders> {
     if !Bidders::has_handles(vm) {
-        return Bidders::resolve(vm, Directory::None).await;
+        return Bidders::resolve(vm, Directory::None).await.map_err(refused);
     }
     let backend = open_backend(paths, flags).await?;
     let bidders = Bidders::resolve(vm, backend.directory()).await.map_err(refused);

@@ -24,7 +24,7 @@ const RESPONSE_DELIVERY_TIME: Duration = Duration::from_millis(500);
 
 fn selected_account(flags: &ActingAccountFlags) -> Result<&AtIdentifier> {
     ensure!(flags.password_file.is_none(), "this command uses no password; omit --password-file");
-    flags.account.as_ref().context("pass --account; the sign-in to a gateway belongs to `login` and `logout`")
+    flags.account.as_ref().context("pass --account; to sign in to or out of a gateway, use `login` or `logout`")
 }
 
 /// Runs `market sign-in`.
@@ -65,6 +65,7 @@ pub(crate) async fn sign_out(paths: &Paths, output: Format, flags: ActingAccount
     let account = selected_account(&flags)?;
     let access = DirectAccess::new(paths, &flags, account).await?;
     let (sessions, did) = (access.sessions()?, access.did());
+    let had_session = sessions.has_session();
     let revoke = async {
         let server = sessions.serve(sessions.client()?.as_ref(), || ()).await?;
         anyhow::Ok(server.page.client().revoke(did).await?)
@@ -73,6 +74,8 @@ pub(crate) async fn sign_out(paths: &Paths, output: Format, flags: ActingAccount
         eprintln!("warning: the session is deleted here, but not revoked at the account's server: {error:#}");
     }
     sessions.remove_all()?;
-    output.print(&json!({"did": did}), || format!("signed out of {account}"))?;
+    output.print(&json!({"did": did}), || {
+        if had_session { format!("signed out of {account}") } else { format!("no session of {account} is stored") }
+    })?;
     Ok(ExitCode::SUCCESS)
 }

@@ -36,7 +36,7 @@ pub(crate) fn optional_settings(flags: &BidderOptions) -> Options {
 /// Returns the configuration of the bidder whose state is in `paths`. It is not validated yet.
 pub(crate) fn bidder_config(paths: &Paths, flags: BidderOptions) -> Result<Config> {
     let state_dir = paths.state()?;
-    flags.warn_about_capacity();
+    flags.print_warnings();
     Ok(Config {
         log: log(&flags.log_format, flags.log.as_deref())?,
         policy: market::policy::load(&flags.policy).context("invalid --policy")?,

@@ -205,6 +205,9 @@ pub(super) fn resolver(plc_url: Url, handle_resolver: Option<Url>) -> ResolverOp
 }
 
 fn renting(flags: RentingFlags) -> RentingConfig {
+    if let Some(warning) = crate::arguments::renting::lifetime_warning("--market-lifetime", flags.market_lifetime) {
+        eprintln!("warning: {warning}");
+    }
     RentingConfig {
         relays: flags.market_relays,
         jetstreams: flags.market_jetstreams,

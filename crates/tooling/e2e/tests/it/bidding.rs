@@ -161,6 +161,9 @@ fn a_suspended_bidder_keeps_its_vm_and_a_drain_moves_the_pod() -> Result<()> {
     first.start()?;
     let status = first.status()?;
     ensure!(status["phase"] == "Suspended" && status["vms"][0]["phase"] == "Running", "{status}");
+    let expiry = status["vms"][0]["expiresAt"].as_str().and_then(|time| time.split(['.', 'Z']).next());
+    let table = first.run("bidder status")?.ok()?;
+    ensure!(expiry.is_some_and(|time| table.contains(time)), "{status}\n{table}");
     kubectl.run_ok(&["exec", "deployment/web", "--", "true"])?;
 
     first.run("bidder drain --terminate-after 1s")?.ok()?;

@@ -31,6 +31,7 @@ impl Bidders {
     pub(super) async fn resolve(flags: &VmFlags, directory: Directory<'_>) -> Result<Self> {
         let allowed = directory.to_dids(&flags.bidders).await.context("invalid --bidder")?;
         let denied = directory.to_dids(&flags.denied_bidders).await.context("invalid --deny-bidder")?;
+        directory.check_bidder_lists(&allowed, &denied).await?;
         Ok(Self { allowed, denied })
     }
 }
@@ -67,6 +68,10 @@ impl Plan {
             }
         }
         if transport == Transport::Webrtc && !request.webrtc_tunnels.iter().any(|tunnel| tunnel.port == SSH_PORT) {
+            ensure!(
+                flags.tunnels.iter().all(|tunnel| tunnel.tag != "ssh"),
+                "--transport webrtc adds the tunnel ssh:{SSH_PORT}:webrtc; choose another tag for your --tunnel"
+            );
             request.webrtc_tunnels.push(WebRtcTunnel::new("ssh", SSH_PORT));
         }
         if let Some(path) = &flags.user_data {
@@ -95,5 +100,19 @@ impl Plan {
         let plan = json!({"request": self.request, "secrets": self.secrets.iter().map(describe).collect::<Vec<_>>()});
         let yaml = serde_yaml_ng::to_string(&plan)?;
         output.print(&plan, || yaml)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_conflict_with_the_implicit_ssh_tunnel_is_explained() {
+        let tunnel = TunnelFlag { tag: "ssh".into(), port: 80, is_webrtc: false };
+        let flags = VmFlags { tunnels: vec![tunnel], ..VmFlags::default() };
+        let bidders = Bidders { allowed: Vec::new(), denied: Vec::new() };
+        let error = Plan::new(&flags, bidders, false, Transport::Webrtc).err().unwrap();
+        assert!(error.to_string().starts_with("--transport webrtc adds the tunnel ssh:22:webrtc"), "{error}");
     }
 }

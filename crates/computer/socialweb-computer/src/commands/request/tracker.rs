@@ -64,7 +64,10 @@ impl<'a> Tracker<'a> {
             rental.phase >= Phase::Ready
         };
         let rental = self.wait_for(show_and_check).await?;
-        if rental.is_active() { Ok(rental) } else { Err(ended(&rental)) }
+        if rental.is_active() {
+            return Ok(rental);
+        }
+        Err(anyhow!(self.backend.directory().annotate(&ended(&rental).to_string()).await))
     }
 
     /// Shows progress until the rental has ended.

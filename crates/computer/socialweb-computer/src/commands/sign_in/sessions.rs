@@ -103,6 +103,10 @@ impl Sessions {
         }
     }
 
+    pub(super) fn has_session(&self) -> bool {
+        [OAUTH_FILE, PASSWORD_FILE].iter().any(|name| self.directory.join(name).exists())
+    }
+
     pub(super) fn remove_all(&self) -> Result<()> {
         [OAUTH_FILE, CLIENT_FILE, PASSWORD_FILE].into_iter().try_for_each(|name| self.remove(name))
     }

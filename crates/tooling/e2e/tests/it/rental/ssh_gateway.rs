@@ -158,7 +158,7 @@ fn keys_are_managed_in_the_console_and_work_until_a_sign_out_everywhere() -> Res
     gateway.call(&market.session, "deleteSession", &json!({}))?;
     gateway.env.crash();
     gateway.env.start()?;
-    ssh.expect_failure("-i key", user, 1, "Check that a bidder is online")?;
+    ssh.expect_failure("-i key", user, 1, "Check that a bidder is online, or request a smaller VM")?;
 
     let did = market.tenant.did.as_str();
     gateway.env.run(&["account", "suspend", did])?;

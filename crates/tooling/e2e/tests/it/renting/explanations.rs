@@ -54,7 +54,10 @@ fn a_missing_vouch_is_explained_in_each_direction() -> Result<()> {
     wait_for_rental(&market, |rental| {
         rental["outcome"].is_string() && !rental.to_string().contains(trusting.did.as_str())
     })?;
-    market.cli.output(&format!("cluster update {CLUSTER} --reset deny-bidder --bidder bidder2.test"))?;
+    let conflict = market.cli.run(&format!("cluster update {CLUSTER} --bidder bidder2.test"))?;
+    conflict.expect_error("(bidder2.test) is in both --bidder and --deny-bidder")?;
+    let updated = market.cli.output(&format!("cluster update {CLUSTER} --reset deny-bidder --bidder bidder2.test"))?;
+    assert!(updated.contains(&format!("--bidder {} (bidder2.test)", trusting.did)), "{updated}");
     let description = market.cli.output(&format!("cluster get {CLUSTER}"))?;
     assert!(description.contains(&format!("--bidder {} (bidder2.test)", trusting.did)), "{description}");
     let rental = wait_for_rental(&market, |rental| rental["winner"].is_string())?;

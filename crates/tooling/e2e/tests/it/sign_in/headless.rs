@@ -85,6 +85,7 @@ fn a_bidder_with_a_public_url_is_a_confidential_client_and_announces_its_end() -
         Ok(())
     };
     bidder.start_until("run `bidder sign-in`")?;
+    bidder.run(&format!("bidder vouch {TENANT_HANDLE}"))?.expect_error("run `bidder sign-in` first")?;
     sign_in()?;
     bidder.run(&format!("bidder vouch {TENANT_HANDLE}"))?.ok()?;
     assert_eq!(bidder.account.records(VOUCH)?.len(), 1);
@@ -141,6 +142,7 @@ fn a_command_signs_in_by_a_pasted_address_or_through_a_relay() -> Result<()> {
     }
     assert_eq!(account.records(VOUCH)?.len(), 0);
 
-    finish(command("market sign-out")?)?;
+    ensure!(finish(command("market sign-out")?)?.contains("signed out of"));
+    ensure!(finish(command("market sign-out")?)?.contains("no session of"));
     cli.run(&format!("{vouch} {flags}"))?.expect_error("or a sign-in with `market sign-in").map(drop)
 }
