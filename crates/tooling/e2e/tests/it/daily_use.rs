@@ -71,7 +71,7 @@ fn a_local_deletion_asks_about_volumes_and_removes_the_context() -> Result<()> {
     kubectl.run_ok(&["--context=asked", "get", "persistentvolume/data"])?;
     // A snapshot outlives its volume.
     kubectl.run_ok(&["--context=asked", "delete", "persistentvolume/data"])?;
-    kubectl.run_with(&["--context=asked", "create", "-f", "-"], SNAPSHOT.to_owned())?.ok()?;
+    kubectl.run_with(&["--context=asked", "create", "-f", "-"], SNAPSHOT)?.ok()?;
     let (is_deleted, output) = delete(&cli, "asked", &variables, Some("n"))?;
     ensure!(!is_deleted && output.contains("shop/monday (snapshot)"), "{output}");
     for (arguments, answer) in [("asked", Some("y")), ("empty", None), ("forced --yes", None)] {
