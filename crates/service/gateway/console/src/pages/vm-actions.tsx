@@ -10,7 +10,7 @@ import { Checkbox, Field, Select, bind, focusOnCreate } from "../ui/controls";
 import { openDialog } from "../ui/dialog";
 import { Badge } from "../ui/display";
 
-const LIFETIME_HOURS = { "1 hour": 1, "8 hours": 8, "1 day": 24, "7 days": 168, "Until released": undefined };
+const LIFETIME_HOURS = { "1 hour": 1, "8 hours": 8, "1 day": 24, "7 days": 168, "Until the contract ends": undefined };
 type Lifetime = keyof typeof LIFETIME_HOURS;
 
 function expiry(lifetime: Lifetime): string | undefined {
