@@ -9,11 +9,14 @@ use std::process::Command;
 /// Features that dev-dependencies enable. Passing them to rustdoc lets it reuse the dependencies that clippy checked.
 const TEST_FEATURES: &str = "controller-runtime/test-util,failpoints,tokio/test-util";
 /// The scripts that ShellCheck checks. Add each new one.
-const SHELL_SCRIPTS: [&str; 3] = [
+const SHELL_SCRIPTS: [&str; 4] = [
+    "crates/market/rental/src/user_data/iroh-ssh.sh",
     "crates/tooling/test-artifacts/src/package/postinst",
     "crates/tooling/test-artifacts/src/package/postrm",
     "crates/tooling/fuzz/instrument.sh",
 ];
+/// A directory in which ShellCheck checks every file.
+const PEER_SCRIPTS_DIR: &str = "tests/interop/market-peer/guest";
 const CARGO_DENY: conda::Package = conda::Package {
     name: "cargo-deny-0.19.0-hb17b654_0",
     sha256: "2fde7b941f0dbffabd1bbf73bd28bc7f68b122b3aa096fb8da26feca76000ce8",
@@ -35,6 +38,9 @@ pub(crate) fn run() -> Result<()> {
 /// Runs ShellCheck, which `cargo xtask test` installs.
 pub(crate) fn check_shell_scripts() -> Result<()> {
     let mut shellcheck = Command::new("shellcheck");
+    for entry in std::fs::read_dir(workspace_root().join(PEER_SCRIPTS_DIR)).context(PEER_SCRIPTS_DIR)? {
+        shellcheck.arg(entry?.path());
+    }
     run_step(
         "shell scripts",
         shellcheck.args(SHELL_SCRIPTS).current_dir(workspace_root()),
