@@ -6,6 +6,7 @@ use crate::{artifacts, check, clients, debian, dist, host, interop};
 use anyhow::{Context, Result, ensure};
 use clap::Args;
 use std::fs::{self, File};
+use std::path::Path;
 use std::process::Command;
 use std::time::Instant;
 use test_artifacts::{CLIENTS_VARIABLE, DUMBPIPE_VARIABLE, GUEST_IMAGE_VARIABLE, IDUNN_VARIABLE};
@@ -16,6 +17,8 @@ const E2E_THREADS: u32 = 3;
 const EXTENDED_SUITE: &str = "::extended::";
 /// The release that other implementations of the market run in their guests.
 const DUMBPIPE_VERSION: &str = "0.39.0";
+/// The space for the images and state directories of the tests, and the reserve that Idunn leaves free.
+const MIN_FREE_GIB: u64 = 6;
 const E2E_HINT: &str = "The failing test is named above; run it alone with `cargo xtask e2e <name>`.";
 
 #[derive(Args)]
@@ -74,8 +77,21 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     artifacts::build_program(BuildMode::Tests)?;
     run_step("building the tests", test_command().arg("--no-run"), "Fix the compiler errors.")?;
     e2e_preparation.join().map_err(|_| anyhow::anyhow!("the thread that prepares the end-to-end tests panicked"))??;
+    require_free_space(&std::env::temp_dir())?;
     run_side_by_side(&mut test_command(), &mut prepare_e2e_command(None)?)?;
     eprintln!("\nEverything passed. Next: `cargo xtask demo` shows the product at work.");
+    Ok(())
+}
+
+/// On a full disk, many tests would fail only after their timeouts, and without naming the cause.
+fn require_free_space(directory: &Path) -> Result<()> {
+    let disk = rustix::fs::statvfs(directory).with_context(|| format!("cannot examine {}", directory.display()))?;
+    let free_gib = disk.f_bavail.saturating_mul(disk.f_frsize) >> 30;
+    ensure!(
+        free_gib >= MIN_FREE_GIB,
+        "the tests need {MIN_FREE_GIB} GiB in {}, which has {free_gib} GiB free; delete files, or set TMPDIR",
+        directory.display()
+    );
     Ok(())
 }
 
