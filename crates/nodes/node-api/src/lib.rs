@@ -16,6 +16,7 @@ pub mod peers;
 pub mod rented;
 pub mod size;
 pub mod stats;
+pub mod suspension;
 pub mod tunnel;
 pub mod volume;
 

@@ -10,6 +10,8 @@
 //! | `POST /portforward/<ns>/<pod>/<uid>?port=N` | raw bytes both ways |
 //! | `CONNECT <address>:<port>` | a TCP connection from the node, to a Pod or to the node itself |
 //! | `POST /flush` | `ok`, after the cached data of all persistent volumes is on their disks |
+//! | `POST /freeze` | [`Frozen`](crate::suspension::Frozen), once the node is ready to be [suspended](crate::suspension) |
+//! | `POST /thaw` | `ok`, once the containers run again |
 //! | `GET /stats` | a [`Summary`](crate::stats::Summary) of CPU and memory usage |
 //! | `GET /healthz` | `ok` |
 //! | `GET /kubelet/...` | the endpoints of `nodes/proxy`: `healthz`, the kubelet's metrics and stats, and `usage`, which equals `/stats` |

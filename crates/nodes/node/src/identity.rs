@@ -1,5 +1,6 @@
 //! Obtains and renews the node's client certificate.
 
+use crate::suspension;
 use async_trait::async_trait;
 use controller_runtime::{Body, BoxError, HttpOptions, HttpTransport, Transport};
 use http_body_util::BodyExt;
@@ -155,18 +156,41 @@ impl NodeTransport {
         Ok(())
     }
 
+    /// Replaces the connections after a suspension, and renews the certificate if it is due.
+    pub(crate) async fn reconnect(&self) -> Result<(), IdentityError> {
+        let transport = Arc::new(build_transport(&self.config, &self.identity())?);
+        self.current.write().0 = transport;
+        if wall_clock() >= self.renewal_time() { self.renew().await } else { Ok(()) }
+    }
+
+    fn renewal_time(&self) -> u64 {
+        let (not_before, not_after) = validity_period(&self.identity().certificate).unwrap_or((0, 0));
+        renewal_time(not_before, not_after)
+    }
+
     /// Renews whenever a third of the certificate's lifetime is left, or less. The API server also renews a certificate
     /// that has expired during an outage.
     pub(crate) async fn renew_periodically(&self) {
-        let wall_clock = || SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |now| now.as_secs());
         loop {
-            let (not_before, not_after) = validity_period(&self.identity().certificate).unwrap_or((0, 0));
-            wait_until(renewal_time(not_before, not_after), wall_clock).await;
-            if let Err(error) = self.renew().await {
-                tracing::warn!(error = runtime::error_chain(&error), "cannot renew the certificate");
+            let renew_when_due = async {
+                wait_until(self.renewal_time(), wall_clock).await;
+                suspension::until_online().await;
+                self.renew().await
+            };
+            tokio::select! {
+                biased;
+                () = suspension::next_resume() => {}
+                result = renew_when_due => if let Err(error) = result {
+                    tracing::warn!(error = runtime::error_chain(&error), "cannot renew the certificate");
+                },
             }
         }
     }
+}
+
+/// The current time, in Unix seconds.
+fn wall_clock() -> u64 {
+    SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |now| now.as_secs())
 }
 
 /// Waits at least one interval, and until `wall_clock` reaches `deadline`. One long sleep would end too late, because the
@@ -203,7 +227,12 @@ fn build_transport(config: &BootConfig, identity: &Identity) -> Result<HttpTrans
 #[async_trait]
 impl Transport for NodeTransport {
     async fn send(&self, request: http::Request<bytes::Bytes>) -> Result<http::Response<Body>, BoxError> {
-        self.current_transport().send(request).await
+        suspension::until_online().await;
+        let transport = self.current_transport();
+        tokio::select! {
+            response = transport.send(request) => response,
+            () = suspension::next_resume() => Err("the node was suspended during the request".into()),
+        }
     }
 }
 

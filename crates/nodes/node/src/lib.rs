@@ -7,6 +7,7 @@ pub mod container;
 mod control_plane;
 mod deprecated;
 mod events;
+mod freezer;
 mod identity;
 pub mod image;
 mod kernel_features;
@@ -18,6 +19,7 @@ mod node_object;
 mod pod;
 mod rootdir;
 mod selectors;
+mod suspension;
 mod tunnel;
 mod watch;
 

@@ -54,16 +54,30 @@ impl Default for TunnelOptions {
     }
 }
 
-/// Serves the tunnel and reconnects whenever it closes.
+/// Serves the tunnel and reconnects whenever it closes or the node has been suspended.
 pub(crate) async fn run(
     config: BootConfig,
     transport: Arc<NodeTransport>,
     handler: TunnelHandler,
     options: TunnelOptions,
 ) {
+    loop {
+        tokio::select! {
+            () = serve_and_reconnect(&config, &transport, &handler, options) => {}
+            () = crate::suspension::next_resume() => {}
+        }
+    }
+}
+
+async fn serve_and_reconnect(
+    config: &BootConfig,
+    transport: &NodeTransport,
+    handler: &TunnelHandler,
+    options: TunnelOptions,
+) {
     let mut backoff = Backoff::new(options.backoff);
     loop {
-        match tokio::time::timeout(options.open_timeout, open(&config, &transport)).await {
+        match tokio::time::timeout(options.open_timeout, open(config, transport)).await {
             Ok(Ok(upgraded)) => {
                 backoff.reset();
                 if let Err(error) = serve(upgraded, handler.clone(), &options).await {

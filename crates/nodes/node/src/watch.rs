@@ -58,6 +58,8 @@ enum WatchOutcome {
     Resume(String),
     /// List again.
     Relist,
+    /// Resume from this resource version on a new connection, because the node was suspended.
+    Reconnect(String),
     /// Stop, because the receiver was dropped.
     Stop,
 }
@@ -100,6 +102,11 @@ pub(crate) async fn list_and_watch<K: ApiResource>(
                 }
                 resource_version = Some(next_version);
             }
+            Ok(WatchOutcome::Reconnect(next_version)) => {
+                backoff.reset();
+                tokio::time::sleep(crate::suspension::CATCH_UP_DELAY).await;
+                resource_version = Some(next_version);
+            }
             Ok(WatchOutcome::Relist) => tokio::time::sleep(backoff.next_delay()).await,
             Err(error) => {
                 tracing::warn!(kind = K::KIND, error = runtime::error_chain(&error), "cannot watch");
@@ -140,8 +147,10 @@ async fn watch_once<K: ApiResource>(
     let mut buffer = Vec::new();
     // The server normally ends the watch. This later deadline detects a dead connection.
     let deadline = tokio::time::Instant::now() + options.request_timeout + Duration::from_secs(30);
+    let mut resumed = std::pin::pin!(crate::suspension::next_resume());
     loop {
         let frame = tokio::select! {
+            () = &mut resumed => return Ok(WatchOutcome::Reconnect(resource_version)),
             frame = tokio::time::timeout_at(deadline, body.frame()) => frame,
             () = changes.closed() => return Ok(WatchOutcome::Stop),
         };

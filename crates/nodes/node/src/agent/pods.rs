@@ -6,6 +6,7 @@ use crate::boot::init;
 use crate::container::Runtime;
 use crate::control_plane::ControlPlane;
 use crate::events::Recorder;
+use crate::freezer::Freezer;
 use crate::image::ImageManager;
 use crate::kubelet::{self, Kubelet};
 use crate::net::controller::NetworkController;
@@ -69,9 +70,11 @@ pub(super) fn start(node: &JoinedNode, tasks: &mut Tasks, dependencies: Dependen
     let context = Arc::new(context);
     let kubelet = Kubelet::new(context.clone(), runtime.clone(), machine.clone());
     tasks.spawn("kubelet-port", kubelet::server::run(kubelet.clone(), node.ip, node.cluster_cidr));
+    let (freezer, freezer_task) = Freezer::new(runtime.options().cgroup_root.clone(), node.transport.clone());
+    tasks.spawn("freezer", freezer_task);
     // The tunnel is a connection that the node opens, over which the API server sends log and exec requests.
-    let tunnel_handler =
-        TunnelHandler { runtime, pod_views: context.pod_views.clone(), log_root: context.log_root.clone(), kubelet };
+    let (pod_views, log_root) = (context.pod_views.clone(), context.log_root.clone());
+    let tunnel_handler = TunnelHandler { runtime, pod_views, log_root, kubelet, freezer };
     tasks
         .spawn("tunnel", tunnel::run(config.clone(), node.transport.clone(), tunnel_handler, TunnelOptions::default()));
     tasks.spawn("pods", manager::run(context, memory));

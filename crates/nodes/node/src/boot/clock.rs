@@ -31,6 +31,13 @@ pub(crate) fn catch_up() -> io::Result<bool> {
     Ok(is_behind)
 }
 
+/// Sets the system clock to the time at which the host resumed the VM. If the VM stayed paused after that, the hardware
+/// clock corrects it.
+pub(crate) fn set_after_resume(since_epoch: Duration) -> io::Result<()> {
+    clock_settime(ClockId::Realtime, Timespec::try_from(since_epoch).map_err(io::Error::other)?)?;
+    catch_up().map(drop)
+}
+
 /// Advances an approximate system clock to the API server's time. With a clock that is behind, clients that request logs
 /// with `sinceTime`, such as `kubectl run --stdin`, would miss lines.
 pub(crate) fn advance_to_server_time(since_epoch: Duration) {

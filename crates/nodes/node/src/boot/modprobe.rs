@@ -66,6 +66,15 @@ pub(crate) fn preload() {
     }
 }
 
+/// Loads a module from the module drive.
+pub(crate) fn load_module(name: &str) -> Result<(), BoxError> {
+    if Path::new("/sys/module").join(name).exists() {
+        return Ok(());
+    }
+    let dir = modules_dir();
+    load(&Index::read(&dir)?, &dir, name, "")
+}
+
 /// Parses a line such as `tun net/tun c10:200`.
 fn parse_device(line: &str) -> Option<(&str, FileType, u32, u32)> {
     let mut words = line.split(' ').skip(1);

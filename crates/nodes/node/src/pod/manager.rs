@@ -62,7 +62,9 @@ async fn dispatch(context: Arc<Context>, mut memory: MemoryMonitor, mut changes:
                 disk_checks.spawn_blocking(move || disk::find_evictions(&context, &pods));
             }
             Some(findings) = disk_checks.join_next() => manager.apply_findings(findings.unwrap_or_default()),
-            _ = memory_check_timer.tick() => manager.apply_findings(memory.check(&manager.context, &manager.all_pods())),
+            _ = memory_check_timer.tick() => if !crate::suspension::is_memory_in_balloon() {
+                manager.apply_findings(memory.check(&manager.context, &manager.all_pods()));
+            },
             change = changes.recv() => match change {
                 Some(change) => manager.apply(change).await,
                 None => return,

@@ -81,7 +81,11 @@ pub(crate) async fn run_periodically(
     loop {
         ticker.tick().await;
         let target = Target { container_id: &container_id, pod_ip: &pod_ip, ports: ports.as_deref() };
-        let result = probe_once(&*engine, &probe, &target, timeout).await;
+        let Some(result) = crate::suspension::unless_frozen(probe_once(&*engine, &probe, &target, timeout)).await
+        else {
+            ticker.reset();
+            continue;
+        };
         let verdict = thresholds.record(result.is_ok());
         let message = result.err().unwrap_or_default();
         let report = Report::Probe { name: container_name.clone(), id: container_id.clone(), kind, verdict, message };

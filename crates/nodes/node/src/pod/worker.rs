@@ -20,6 +20,7 @@ use super::views::ProbeCounts;
 use super::{probe, start::pod_ip};
 use crate::container::ExitStatus;
 use crate::container::logs::PodLogs;
+use crate::suspension::{self, ThawGuard};
 use futures_util::FutureExt;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::Pod;
@@ -164,6 +165,7 @@ pub(crate) async fn run(context: Arc<Context>, mut desired: watch::Receiver<Desi
         worker.state.failure = Some((reason, message));
     }
     worker.set_desired(initial);
+    let mut resumes = suspension::subscribe_to_resumes();
     loop {
         // NetworkPolicies must see changes to the Pod's labels.
         if let (Some(controller), Some(network)) = (&worker.context.network, &worker.sandbox.network) {
@@ -193,6 +195,7 @@ pub(crate) async fn run(context: Arc<Context>, mut desired: watch::Receiver<Desi
                 worker.set_desired(next);
             }
             Some(_) = worker.tasks.join_next() => {}
+            Ok(guard) = resumes.recv() => worker.handle_resume(guard, Timestamp::now()),
             () = tokio::time::sleep(sleep_time.max(Duration::from_millis(1))) => worker.handle_timers(Timestamp::now()),
         }
         // Handle all queued reports before reconciling.
@@ -200,6 +203,7 @@ pub(crate) async fn run(context: Arc<Context>, mut desired: watch::Receiver<Desi
             worker.handle_report(report, Timestamp::now());
         }
     }
+    drop(resumes);
     worker.tasks.shutdown().await;
     worker.clean_up().await;
 }
@@ -308,17 +312,32 @@ impl Worker {
             }
         }
         if now >= self.refresh_at {
-            self.refresh_at = now + to_signed(self.context.options.volume_refresh_interval);
-            if self.state.sandbox == SandboxPhase::Ready && super::volumes::needs_refresh(&self.pod) {
-                let (context, pod, reports) = (self.context.clone(), self.pod.clone(), self.reports.clone());
-                let (tokens, pod_ip) = (self.tokens.clone(), self.state.pod_ip);
-                self.spawn(async move {
-                    if let Err(message) = sandbox::sync_volumes(&context, &pod, pod_ip, &tokens).await {
-                        context.recorder.warning(&pod, None, "FailedMount", message);
-                    }
-                    let _ = reports.send(Report::Refreshed).await;
-                });
-            }
+            self.refresh_volumes(now, None);
+        }
+    }
+
+    /// Renews the tokens that are due before the containers run again. The other files can wait.
+    fn handle_resume(&mut self, guard: ThawGuard, now: Timestamp) {
+        let has_due_token = self.tokens.lock().values().any(|(_, renew_at)| now >= *renew_at);
+        if has_due_token {
+            self.refresh_volumes(now, Some(guard));
+        } else {
+            self.refresh_at = now + suspension::CATCH_UP_DELAY;
+        }
+    }
+
+    fn refresh_volumes(&mut self, now: Timestamp, guard: Option<ThawGuard>) {
+        self.refresh_at = now + to_signed(self.context.options.volume_refresh_interval);
+        if self.state.sandbox == SandboxPhase::Ready && super::volumes::needs_refresh(&self.pod) {
+            let (context, pod, reports) = (self.context.clone(), self.pod.clone(), self.reports.clone());
+            let (tokens, pod_ip) = (self.tokens.clone(), self.state.pod_ip);
+            self.spawn(async move {
+                if let Err(message) = sandbox::sync_volumes(&context, &pod, pod_ip, &tokens).await {
+                    context.recorder.warning(&pod, None, "FailedMount", message);
+                }
+                drop(guard);
+                let _ = reports.send(Report::Refreshed).await;
+            });
         }
     }
 

@@ -20,6 +20,10 @@ pub(super) enum Route {
     Health,
     /// Writes the cached data of all persistent volumes to their disks.
     Flush,
+    /// Prepares the node for its suspension.
+    Freeze,
+    /// Lets frozen containers run again.
+    Thaw,
     Stats,
     /// The kubelet's metrics and stats, for `nodes/proxy`.
     Kubelet(Endpoint),
@@ -45,6 +49,8 @@ pub(super) fn parse_route(path: &str) -> Option<Route> {
         ["stats"] | ["kubelet", "usage"] => Some(Route::Stats),
         ["kubelet", ..] => Endpoint::from_path(path.strip_prefix("/kubelet")?).map(Route::Kubelet),
         ["flush"] => Some(Route::Flush),
+        ["freeze"] => Some(Route::Freeze),
+        ["thaw"] => Some(Route::Thaw),
         ["logs", namespace, pod, uid, container] => Some(Route::Logs(target(namespace, pod, uid, container))),
         ["exec", namespace, pod, uid, container] => Some(Route::Exec(target(namespace, pod, uid, container))),
         ["attach", namespace, pod, uid, container] => Some(Route::Attach(target(namespace, pod, uid, container))),

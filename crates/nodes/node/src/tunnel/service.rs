@@ -10,6 +10,7 @@ use super::reply::{Body, error_response, full_response, streaming_response};
 use super::route::{Route, Target, parse_options, parse_route, query_parameter};
 use super::{dial, frames};
 use crate::container::{ExecSpec, Runtime, logs};
+use crate::freezer::Freezer;
 use crate::kubelet::Kubelet;
 use crate::pod::views::{ContainerView, PodView, PodViews};
 use bytes::Bytes;
@@ -19,6 +20,8 @@ use http_body_util::BodyExt;
 use hyper_util::rt::TokioIo;
 use jiff::{SignedDuration, Timestamp};
 use node_api::tunnel::{ExecOptions, LogOptions};
+use runtime::BoxError;
+use serde::Serialize;
 use std::path::PathBuf;
 use std::sync::Arc;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -35,6 +38,7 @@ pub(crate) struct TunnelHandler {
     pub(crate) pod_views: PodViews,
     pub(crate) log_root: PathBuf,
     pub(crate) kubelet: Arc<Kubelet>,
+    pub(crate) freezer: Freezer,
 }
 
 type HandlerResult = Result<Response<Body>, Response<Body>>;
@@ -51,13 +55,10 @@ impl TunnelHandler {
         let query = parts.uri.query();
         let result = match parse_route(parts.uri.path()) {
             Some(Route::Health) => Ok(full_response(StatusCode::OK, "text/plain", "ok")),
-            Some(Route::Flush) => match crate::pod::persistent::flush_all().await {
-                Ok(()) => Ok(full_response(StatusCode::OK, "text/plain", "ok")),
-                Err(cause) => Err(error_response(500, "InternalError", cause.to_string())),
-            },
-            Some(Route::Stats) => serde_json::to_vec(&self.kubelet.usage().await)
-                .map(|summary| full_response(StatusCode::OK, "application/json", summary))
-                .map_err(|cause| error_response(500, "InternalError", cause.to_string())),
+            Some(Route::Flush) => ok_response(crate::pod::persistent::flush_all().await),
+            Some(Route::Freeze) => json_response(self.freezer.freeze().await),
+            Some(Route::Thaw) => ok_response(self.freezer.thaw().await),
+            Some(Route::Stats) => json_response(Ok(self.kubelet.usage().await)),
             Some(Route::Kubelet(endpoint)) => match self.kubelet.clone().render(endpoint).await {
                 Ok(body) => Ok(full_response(StatusCode::OK, endpoint.content_type(), body)),
                 Err(cause) => Err(error_response(500, "InternalError", cause.to_string())),
@@ -243,6 +244,19 @@ impl TunnelHandler {
         });
         Ok(response)
     }
+}
+
+fn ok_response(result: Result<(), BoxError>) -> HandlerResult {
+    result.map(|()| full_response(StatusCode::OK, "text/plain", "ok")).map_err(internal_error)
+}
+
+fn json_response(result: Result<impl Serialize, BoxError>) -> HandlerResult {
+    let json = result.and_then(|value| Ok(serde_json::to_vec(&value)?));
+    json.map(|json| full_response(StatusCode::OK, "application/json", json)).map_err(internal_error)
+}
+
+fn internal_error(cause: BoxError) -> Response<Body> {
+    error_response(500, "InternalError", cause.to_string())
 }
 
 /// Handles `CONNECT` by proxying a TCP connection to the requested address.
