@@ -49,7 +49,7 @@ pub enum Network {
 enum Entry {
     Directory(CString),
     File(CString),
-    Bind { source: CString, target: CString },
+    Bind { source: CString, target: CString, is_writable: bool },
     Device { target: CString, device_number: u64 },
     Copy { source: File, target: CString },
 }
@@ -92,6 +92,17 @@ impl Jail {
         self.add_mount(source, target, false)
     }
 
+    /// Mounts a file at another path, so that the process can write to it if its mode allows that.
+    ///
+    /// # Errors
+    /// When a path contains a NUL byte.
+    pub fn bind_writable_file_at(&mut self, source: &Path, target: &Path) -> io::Result<()> {
+        let target = self.add_parents(target)?;
+        self.entries.push(Entry::File(target.clone()));
+        self.entries.push(Entry::Bind { source: c_path(source)?, target, is_writable: true });
+        Ok(())
+    }
+
     /// Gives the process the caller's access to a character device.
     ///
     /// # Errors
@@ -121,7 +132,7 @@ impl Jail {
     fn add_mount(&mut self, source: &Path, target: &Path, is_directory: bool) -> io::Result<()> {
         let target = self.add_parents(target)?;
         self.entries.push(if is_directory { Entry::Directory(target.clone()) } else { Entry::File(target.clone()) });
-        self.entries.push(Entry::Bind { source: c_path(source)?, target });
+        self.entries.push(Entry::Bind { source: c_path(source)?, target, is_writable: false });
         Ok(())
     }
 
@@ -183,9 +194,9 @@ impl Entry {
                 Err(error) => Err(error.into()),
             },
             Self::File(path) => Ok(raw::open(path, flags, mode).map(drop)?),
-            Self::Bind { source, target } => {
+            Self::Bind { source, target, is_writable } => {
                 mount::mount_bind_recursive(source, target)?;
-                let attributes = libc::MOUNT_ATTR_RDONLY | libc::MOUNT_ATTR_NOSUID;
+                let attributes = libc::MOUNT_ATTR_NOSUID | if *is_writable { 0 } else { libc::MOUNT_ATTR_RDONLY };
                 crate::isolation::set_mount_attributes(CWD, target, libc::AT_RECURSIVE, (attributes, 0))
             }
             Self::Device { target, device_number } => {

@@ -140,6 +140,7 @@ fn test_boot_in(
         initramfs: None,
         kernel_command_line: "console=ttyS0 panic=-1 cryptomgr.notests",
         has_node_devices: false,
+        has_balloon: false,
         can_reboot: false,
         descriptors: None,
         drives: Vec::new(),

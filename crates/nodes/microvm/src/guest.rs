@@ -19,6 +19,8 @@ pub(crate) const SEED_FILE: &str = "seed.iso";
 pub(crate) const JOIN_FILE: &str = "join.img";
 pub(crate) const CONSOLE_FILE: &str = "console.log";
 pub(crate) const QEMU_LOG_FILE: &str = "qemu.log";
+/// Lists the machine's egress rules for the operator.
+pub(crate) const EGRESS_RULES_FILE: &str = "egress.rules";
 
 const KERNEL_COMMAND_LINE: &str = "console=ttyS0 quiet panic=-1 cryptomgr.notests";
 
@@ -86,6 +88,7 @@ pub(crate) fn node_vm_config(
         initramfs: Some(boot_files.initramfs.clone()),
         kernel_command_line: KERNEL_COMMAND_LINE,
         has_node_devices: true,
+        has_balloon: boot_files.has_balloon,
         can_reboot: false,
         descriptors: None,
         drives,

@@ -44,14 +44,19 @@ pub(crate) fn attach(monitor: &mut Monitor, path: &Path, access: DiskAccess) -> 
         }
     }
     if existing_target.is_none() {
-        // If the host's disk is full, QEMU pauses the machine and repeats the write later.
-        let device = json!({
-            "driver": "scsi-hd", "id": format!("{DEVICE_PREFIX}{target}"), "bus": "scsi.0", "scsi-id": target, "lun": 0,
-            "drive": name, "serial": name, "werror": "enospc", "rotation_rate": 1,
-        });
-        monitor.execute("device_add", &device, None).map_err(disk_error)?;
+        add_device(monitor, &name, target).map_err(disk_error)?;
     }
     Ok(DiskAddress::Scsi { target, serial: name })
+}
+
+/// Adds the SCSI disk for a block node.
+pub(crate) fn add_device(monitor: &mut Monitor, name: &str, target: u8) -> io::Result<()> {
+    // If the host's disk is full, QEMU pauses the machine and repeats the write later.
+    let device = json!({
+        "driver": "scsi-hd", "id": format!("{DEVICE_PREFIX}{target}"), "bus": "scsi.0", "scsi-id": target, "lun": 0,
+        "drive": name, "serial": name, "werror": "enospc", "rotation_rate": 1,
+    });
+    monitor.execute("device_add", &device, None).map(drop)
 }
 
 /// Detaches a file. QEMU flushes and closes it before this returns.
@@ -82,7 +87,7 @@ pub(crate) fn block_node_name(path: &Path) -> String {
     format!("d{}", &files::sha256(path.as_os_str().as_encoded_bytes())[..19])
 }
 
-fn lock_file(file: &File, access: DiskAccess) -> Result<(), DiskError> {
+pub(crate) fn lock_file(file: &File, access: DiskAccess) -> Result<(), DiskError> {
     let deadline = Instant::now() + LOCK_TIMEOUT;
     loop {
         match if access == DiskAccess::ReadOnly { file.try_lock_shared() } else { file.try_lock() } {
@@ -113,7 +118,7 @@ fn block_node_access(monitor: &mut Monitor, name: &str) -> io::Result<Option<Dis
 }
 
 /// The SCSI target of each attached block node.
-fn scsi_targets(monitor: &mut Monitor) -> io::Result<BTreeMap<String, u8>> {
+pub(crate) fn scsi_targets(monitor: &mut Monitor) -> io::Result<BTreeMap<String, u8>> {
     let devices = monitor.execute("query-block", &json!({}), None)?;
     let targets = devices.as_array().into_iter().flatten().filter_map(|device| {
         let target = device["qdev"].as_str()?.strip_prefix(DEVICE_PREFIX)?.parse().ok()?;

@@ -5,22 +5,20 @@
 //! cards are sockets to the *network process*, a helper that acts as the cluster's switch and NAT. The `Record` is the
 //! state file from which a restarted control plane finds both processes.
 
-use crate::guest::{self, Hardware, RECORD_FILE};
+use crate::guest::{self, EGRESS_RULES_FILE, Hardware, RECORD_FILE};
 use crate::machine::now_ms;
 use crate::network::{self, Links};
 use crate::prepared::BootFiles;
 use crate::qemu::Memory;
 use crate::record::{Record, Timings};
+use crate::suspension::Setup;
 use crate::template::{self, Template};
 use crate::vmm::{self, LogWriters};
 use crate::{Error, HostOptions, files, seed};
 use compute_api::NodeRequest;
-use os_linux::process::Process;
+use os_linux::process::{Process, ProcessId};
 use std::net::SocketAddrV4;
 use std::path::Path;
-
-/// Lists the machine's egress rules for the operator.
-const EGRESS_RULES_FILE: &str = "egress.rules";
 
 /// The parameters of a new machine.
 #[derive(Clone, Debug)]
@@ -47,9 +45,10 @@ impl LaunchSpec {
         let join_drive = seed::build_join_drive(request)?;
         let mut record = Record::new(Timings { requested_ms: *requested_ms, ..Timings::default() })?;
         record.from_snapshot = template.is_some();
-        let (vmm_links, network_links) = create_dir_and_links(dir, &record, &seed.required_endpoints, options)?;
+        let links = create_dir_and_links(dir, &record, &seed.required_endpoints, options)?;
+        Setup::store(dir, *hardware, boot_files, &seed, options)?;
 
-        let mut start_vmm = |links| {
+        let start_vmm = |links| {
             guest::write_drives(dir, &seed.image, &join_drive)?;
             match template {
                 Some(template) => template.copy_disk_to(dir)?,
@@ -58,34 +57,41 @@ impl LaunchSpec {
             let memory =
                 template.as_ref().map_or(Memory::Anonymous, |template| Memory::Snapshot(template.memory_file.clone()));
             record.timings.started_ms = Some(now_ms());
-            vmm::start(
-                dir,
-                guest::node_vm_config(dir, *hardware, memory, boot_files, options),
-                links,
-                log_writers,
-                options,
-            )
+            let guest = guest::node_vm_config(dir, *hardware, memory, boot_files, options);
+            vmm::start(dir, guest, links, log_writers, options)
         };
-        let (process, network_process) = std::thread::scope(|scope| {
-            let network_thread =
-                scope.spawn(|| network::connect(options, &seed.network_name, &request.id.0, network_links));
-            (start_vmm(vmm_links), network_thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
-        });
-        let process = process?;
-        let resumed = network_process.and_then(|network_process| {
-            record.network_process = Some(network_process.into());
-            template.as_ref().map_or(Ok(()), |template| template::resume(template, dir, options))
-        });
-        if let Err(error) = resumed {
-            // The caller releases the machine next, which reports an error if the process is still running.
-            let _ = process.kill();
-            let _ = process.wait_ended(options.release_timeout);
-            let _ = process.reap();
-            return Err(error);
+        let (process, network_process) = start_processes(&request.id.0, &seed.network_name, links, start_vmm, options)?;
+        if let Some(template) = template {
+            template::resume(template, dir, options).inspect_err(|_| kill(&process, options))?;
         }
-        record.process = Some(process.id().into());
+        (record.process, record.network_process) = (Some(process.id().into()), Some(network_process.into()));
         Ok((record, process))
     }
+}
+
+/// Starts a machine's VMM, and meanwhile connects its links to the network process. Returns both processes.
+pub(crate) fn start_processes(
+    machine_id: &str,
+    network_name: &str,
+    (vmm_links, network_links): (Links, Links),
+    start_vmm: impl FnOnce(Links) -> Result<Process, Error>,
+    options: &HostOptions,
+) -> Result<(Process, ProcessId), Error> {
+    let (process, network_process) = std::thread::scope(|scope| {
+        let network_thread = scope.spawn(|| network::connect(options, network_name, machine_id, network_links));
+        (start_vmm(vmm_links), network_thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
+    });
+    let process = process?;
+    let network_process = network_process.inspect_err(|_| kill(&process, options))?;
+    Ok((process, network_process))
+}
+
+/// Kills a VMM that has nothing to flush. The caller then cleans up the machine, which reports an error if the process
+/// is still running.
+pub(crate) fn kill(process: &Process, options: &HostOptions) {
+    let _ = process.kill();
+    let _ = process.wait_ended(options.release_timeout);
+    let _ = process.reap();
 }
 
 /// Creates a machine's directory with its record, and its network links, which may reach `required_endpoints`. Returns
@@ -96,10 +102,19 @@ pub(crate) fn create_dir_and_links(
     required_endpoints: &[SocketAddrV4],
     options: &HostOptions,
 ) -> Result<(Links, Links), Error> {
-    let rules = network::egress_rules(options, required_endpoints)?;
-    let links = Links::pair(&rules).map_err(Error::file("create the network links of", dir))?;
     files::create_dir(dir)?;
     record.write(&dir.join(RECORD_FILE))?;
+    create_links(dir, required_endpoints, options)
+}
+
+/// Creates the network links of the machine in `dir`, and lists their egress rules there.
+pub(crate) fn create_links(
+    dir: &Path,
+    required_endpoints: &[SocketAddrV4],
+    options: &HostOptions,
+) -> Result<(Links, Links), Error> {
+    let rules = network::egress_rules(options, required_endpoints)?;
+    let links = Links::pair(&rules).map_err(Error::file("create the network links of", dir))?;
     let rules_text: String = rules.iter().map(|rule| format!("{rule}\n")).collect();
     std::fs::write(dir.join(EGRESS_RULES_FILE), rules_text).map_err(Error::file("write the egress rules in", dir))?;
     Ok(links)

@@ -4,6 +4,8 @@
 //! a new [`HostProvider`] reads their records and adopts their processes. The kernel and initramfs are prepared once
 //! ([`HostProvider::prepare`]) and cached.
 //!
+//! A node's machine can be [suspended](HostProvider::suspend) to disk, and then has no process.
+//!
 //! [`HostProvider`] is also a `VmProvider`, whose plain VMs boot a [`GuestImage`].
 
 mod acceleration;
@@ -33,6 +35,7 @@ mod record;
 mod sandbox;
 mod seed;
 mod standalone;
+mod suspension;
 mod template;
 mod tools_drive;
 mod vm;
@@ -53,3 +56,4 @@ pub use provider::HostProvider;
 pub use record::Timings;
 pub use sandbox::Confinement;
 pub use standalone::{Extra, Standalone};
+pub use suspension::{SavedSize, SuspensionError};

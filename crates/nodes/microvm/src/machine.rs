@@ -5,13 +5,15 @@
 //! reports a fatal error, or the helper process that carries its cluster's network exits. Its files remain until it is
 //! *released*, which stops QEMU and deletes them.
 
+mod suspend;
+
 use crate::console::{ConsoleScanner, ConsoleStatus};
 use crate::guest::{CONSOLE_FILE, JOIN_FILE, QEMU_LOG_FILE, RECORD_FILE, process_name};
 use crate::monitor::{self, Monitor};
 use crate::record::{Record, Recovery, Timings, plan_recovery};
 use crate::sandbox::cgroup;
 use crate::vmm::{self, LogWriters};
-use crate::{Error, HostOptions, console, files, hotplug, network, qemu, vm};
+use crate::{Error, HostOptions, console, files, hotplug, network, qemu, suspension, vm};
 use compute_api::{DiskAccess, DiskError, MachineId, MachineState, VmEndReason};
 use node_api::disk::DiskAddress;
 use os_linux::process::{self, Ended, Process};
@@ -45,6 +47,8 @@ struct State {
     log_writers: LogWriters,
     /// Whether the record has changes that are not on disk.
     record_dirty: bool,
+    /// How often QEMU has refused the saved state.
+    rejected_loads: u32,
 }
 
 impl State {
@@ -60,6 +64,8 @@ enum VmmState {
     Unknown(String),
     /// A handle to the QEMU process.
     Open(Process),
+    /// The guest is saved on disk, and has no process.
+    Suspended,
     /// The machine is lost, for this reason.
     Lost(String),
     /// The process and files have been removed.
@@ -118,20 +124,25 @@ impl Machine {
             scanner: ConsoleScanner::default(),
             log_writers: LogWriters::default(),
             record_dirty: false,
+            rejected_loads: 0,
         };
         Self { id: id.clone(), dir, options, state: Mutex::new(state) }
     }
 
     pub(crate) fn attach(&self, file: &Path, access: DiskAccess) -> Result<DiskAddress, DiskError> {
-        hotplug::attach(&mut self.connect_monitor().map_err(hotplug::disk_error)?, file, access)
+        let address = hotplug::attach(&mut self.connect_monitor().map_err(hotplug::disk_error)?, file, access)?;
+        // Only a suspension needs the entry, and fails without it.
+        if let Err(error) = suspension::disks::remember(&self.dir, &hotplug::block_node_name(file), file, access) {
+            tracing::warn!(error = %runtime::error_chain(&error), "cannot record a machine's disk");
+        }
+        Ok(address)
     }
 
     pub(crate) fn detach(&self, file: &Path) -> Result<(), DiskError> {
-        match self.connect_monitor() {
-            // QEMU has exited, which closed the file.
-            Err(error) if matches!(error.kind(), ErrorKind::ConnectionRefused | ErrorKind::NotFound) => Ok(()),
-            monitor => monitor.and_then(|mut monitor| hotplug::detach(&mut monitor, file)).map_err(hotplug::disk_error),
-        }
+        // A QEMU that has exited has closed the file.
+        self.if_running(|monitor| hotplug::detach(monitor, file))?;
+        suspension::disks::forget(&self.dir, &hotplug::block_node_name(file))
+            .map_err(|error| DiskError::Failed(runtime::error_chain(&error)))
     }
 
     /// Runs an operation on the monitor. Returns the default value if QEMU has exited.
@@ -198,6 +209,9 @@ impl Machine {
         let boot_id = process::boot_id();
         let recovery = plan_recovery(&record, &boot_id);
         state.record = record.ok().flatten();
+        if suspension::is_saved(&self.dir) {
+            return self.enter_suspension(state);
+        }
         if let Some(record) = state.running_vm_record()
             && boot_id.is_ok_and(|boot_id| boot_id != record.boot_id)
         {
@@ -232,6 +246,11 @@ impl Machine {
                 Err(error) => VmmState::Unknown(format!("processes cannot be listed: {error}")),
             },
         };
+        if matches!(state.vmm, VmmState::Open(_))
+            && let Err(error) = self.run_guest()
+        {
+            state.vmm = VmmState::Unknown(format!("its interrupted suspension cannot be cancelled: {error}"));
+        }
         self.record_loss(state);
     }
 
@@ -239,6 +258,7 @@ impl Machine {
         let has_exited = match &state.vmm {
             VmmState::Unknown(reason) => return MachineState::Unknown { reason: reason.clone() },
             VmmState::Lost(reason) => return MachineState::Lost { reason: reason.clone() },
+            VmmState::Suspended => return MachineState::Unknown { reason: "the machine is suspended".to_owned() },
             VmmState::Released => return MachineState::Lost { reason: "the machine was released".to_owned() },
             VmmState::Open(process) => process.wait_ended(Duration::ZERO),
         };
@@ -333,6 +353,16 @@ impl Machine {
     /// Stops the machine and removes its resources.
     pub(crate) fn release(&self) -> Result<(), Error> {
         let mut state = self.lock();
+        self.stop_processes(&mut state)?;
+        files::remove(&self.dir)?;
+        files::sync_dir(&self.options.machines_dir())?;
+        state.vmm = VmmState::Released;
+        state.record_dirty = false;
+        Ok(())
+    }
+
+    /// Stops the VMM and its helpers, and removes its cgroup.
+    fn stop_processes(&self, state: &mut State) -> Result<(), Error> {
         if let VmmState::Open(process) = &state.vmm {
             self.stop(process)?;
         }
@@ -342,12 +372,7 @@ impl Machine {
         }
         state.log_writers.finish();
         cgroup::remove(&process_name(&self.dir));
-        network::disconnect(&self.options, &self.id.0)?;
-        files::remove(&self.dir)?;
-        files::sync_dir(&self.options.machines_dir())?;
-        state.vmm = VmmState::Released;
-        state.record_dirty = false;
-        Ok(())
+        network::disconnect(&self.options, &self.id.0)
     }
 
     fn stop(&self, process: &Process) -> Result<(), Error> {

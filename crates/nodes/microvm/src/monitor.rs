@@ -19,6 +19,10 @@ const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 /// The QMP name of the migration stream's descriptor.
 const MIGRATION_FD_NAME: &str = "devices";
+/// The statuses of a migration that has not ended.
+const MIGRATING: [&str; 4] = ["setup", "active", "device", "cancelling"];
+/// In bytes per second. QEMU's default is 128 MiB.
+const UNLIMITED_BANDWIDTH: u64 = 1 << 40;
 
 /// Creates a monitor socket pair. The second end becomes QEMU's standard input.
 pub(crate) fn socket_pair() -> io::Result<(UnixStream, Stdio)> {
@@ -71,7 +75,7 @@ impl Monitor {
     pub(crate) fn resume_after_disk_full(&mut self) -> io::Result<()> {
         if self.execute("query-status", &json!({}), None)?["status"] == "io-error" {
             tracing::info!("resuming a machine that was paused because the disk was full");
-            self.execute("cont", &json!({}), None)?;
+            self.unpause()?;
         }
         Ok(())
     }
@@ -84,35 +88,69 @@ impl Monitor {
         self.execute("send-key", &json!({"keys": keys}), None).map(drop)
     }
 
-    /// Leaves the guest's memory, which has its own file, out of the migration stream.
-    fn exclude_memory(&mut self) -> io::Result<()> {
-        let capabilities = json!({"capabilities": [{"capability": "x-ignore-shared", "state": true}]});
+    /// Sets whether the migration stream omits memory that is a shared mapping of a file.
+    pub(crate) fn exclude_shared_memory(&mut self, is_excluded: bool) -> io::Result<()> {
+        let capabilities = json!({"capabilities": [{"capability": "x-ignore-shared", "state": is_excluded}]});
         self.execute("migrate-set-capabilities", &capabilities, None).map(drop)
     }
 
-    /// Pauses the VM and saves its CPU and device state.
+    /// Pauses the VM and saves its CPU and device state, without the memory, which has its own file.
     pub(crate) fn save(&mut self, mut state_file: File) -> io::Result<()> {
-        self.exclude_memory()?;
+        self.exclude_shared_memory(true)?;
+        self.migrate(|mut stream| io::copy(&mut stream, &mut state_file).map(drop))
+    }
+
+    /// Pauses the VM, which flushes its disks, and passes its migration stream to `read`.
+    pub(crate) fn migrate(&mut self, read: impl FnOnce(UnixStream) -> io::Result<()>) -> io::Result<()> {
         self.execute("stop", &json!({}), None)?;
+        self.execute("migrate-set-parameters", &json!({"max-bandwidth": UNLIMITED_BANDWIDTH}), None)?;
         // QEMU cannot migrate to a regular file descriptor.
-        let (mut stream, qemu_end) = UnixStream::pair()?;
+        let (stream, qemu_end) = UnixStream::pair()?;
+        stream.set_read_timeout(Some(self.timeout))?;
         self.execute("getfd", &json!({"fdname": MIGRATION_FD_NAME}), Some(qemu_end.into()))?;
-        let copy_thread = std::thread::spawn(move || io::copy(&mut stream, &mut state_file));
         self.execute("migrate", &json!({"uri": format!("fd:{MIGRATION_FD_NAME}")}), None)?;
-        self.wait_for_status("query-migrate", "completed", &["setup", "active", "device"])?;
-        copy_thread.join().map_err(|_| io::Error::other("the writing thread panicked"))?.map(drop)
+        read(stream)?;
+        self.wait_for_status("query-migrate", "completed", &MIGRATING)
     }
 
     /// Restores the state that [`save`](Self::save) wrote, and resumes the VM.
-    pub(crate) fn load(&mut self, mut state_file: File) -> io::Result<()> {
-        self.exclude_memory()?;
+    pub(crate) fn load(&mut self, state_file: File) -> io::Result<()> {
+        self.exclude_shared_memory(true)?;
+        self.load_paused(state_file)?;
+        self.unpause()
+    }
+
+    /// Loads a migration stream. The VM stays paused, as it was when it was saved.
+    pub(crate) fn load_paused(&mut self, mut state: impl Read + Send + 'static) -> io::Result<()> {
         let (mut stream, qemu_end) = UnixStream::pair()?;
         self.execute("getfd", &json!({"fdname": MIGRATION_FD_NAME}), Some(qemu_end.into()))?;
         // The thread exits when QEMU has read everything or has exited. QMP reports any failure.
-        std::thread::spawn(move || io::copy(&mut state_file, &mut stream));
+        std::thread::spawn(move || io::copy(&mut state, &mut stream));
         self.execute("migrate-incoming", &json!({"uri": format!("fd:{MIGRATION_FD_NAME}")}), None)?;
-        // The VM was paused when it was saved.
-        self.wait_for_status("query-status", "paused", &["inmigrate"])?;
+        self.wait_for_status("query-status", "paused", &["inmigrate"])
+    }
+
+    /// Cancels the outgoing migration, if there is one.
+    pub(crate) fn cancel_migration(&mut self) -> io::Result<()> {
+        self.execute("migrate_cancel", &json!({}), None)?;
+        let started_at = Instant::now();
+        loop {
+            let response = self.execute("query-migrate", &json!({}), None)?;
+            if !response["status"].as_str().is_some_and(|status| MIGRATING.contains(&status)) {
+                return Ok(());
+            }
+            if started_at.elapsed() >= self.timeout {
+                return Err(io::ErrorKind::TimedOut.into());
+            }
+            std::thread::sleep(POLL_INTERVAL);
+        }
+    }
+
+    pub(crate) fn is_running(&mut self) -> io::Result<bool> {
+        Ok(self.execute("query-status", &json!({}), None)?["status"] == "running")
+    }
+
+    pub(crate) fn unpause(&mut self) -> io::Result<()> {
         self.execute("cont", &json!({}), None).map(drop)
     }
 

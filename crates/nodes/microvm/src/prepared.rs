@@ -1,9 +1,11 @@
 //! Fills the host's cache with the files that all node VMs need: the guest kernel, the initramfs with the node agent,
-//! and the result of probing KVM. Without KVM, the cache also holds a snapshot of a booted VM (a *template*), from
+//! and the result of probing KVM. The cache also holds a snapshot of a booted VM (a *template*), from
 //! which VMs start faster than by booting.
 
 use crate::guest::Hardware;
-use crate::{Acceleration, CpuFeatures, Error, HostOptions, Size, acceleration, files, initramfs, kernel, template};
+use crate::{
+    Acceleration, Confinement, CpuFeatures, Error, HostOptions, Size, acceleration, files, initramfs, kernel, template,
+};
 use std::fs::{self, File};
 use std::path::PathBuf;
 
@@ -15,6 +17,8 @@ pub(crate) struct BootFiles {
     /// The drive with all of the kernel's modules.
     pub module_drive: Option<PathBuf>,
     pub acceleration: Acceleration,
+    /// An unconfined QEMU maps the template's own file, from which a balloon would remove pages that other guests use.
+    pub has_balloon: bool,
 }
 
 /// Fills the cache while holding its lock. Stops early if `should_continue` returns false.
@@ -28,7 +32,9 @@ pub(crate) fn prepare(options: &HostOptions, should_continue: &dyn Fn() -> bool)
     let kernel = kernel::ensure_with_module_drive(options)?;
     let initramfs = initramfs::ensure(options, &kernel)?;
     let acceleration = acceleration::choose(options, &kernel, should_continue)?;
-    Ok(BootFiles { module_drive: kernel.module_drive(), kernel: kernel.image, initramfs, acceleration })
+    let confinement = Confinement::probe().map_err(Error::file("confine", &options.qemu))?;
+    let has_balloon = !matches!(confinement, Confinement::Unconfined { .. });
+    Ok(BootFiles { module_drive: kernel.module_drive(), kernel: kernel.image, initramfs, acceleration, has_balloon })
 }
 
 /// Fills the cache for machines of this size, without a state directory. Blocks. Returns `Ok(Some(error))` if only the

@@ -4,6 +4,7 @@
 //! booted VM. Machines outlive this process, and the next provider takes over (*adopts*) those in the state directory.
 //! A machine that has died is *lost*, and stays listed until `release` deletes it.
 
+mod suspend;
 mod vms;
 
 use crate::guest::Hardware;
@@ -55,17 +56,19 @@ struct Inner {
 /// The entry of one machine, from its request until its release.
 #[derive(Debug, Default)]
 struct MachineSlot {
-    /// Locked during provision and release. The value becomes true when the slot is removed from the map.
+    /// Locked during provision, suspension, resume and release. The value becomes true when the slot is removed from the map.
     removed: tokio::sync::Mutex<bool>,
     machine: OnceLock<Arc<Machine>>,
     /// Serializes a machine's disk operations, so that they occupy at most one blocking thread.
     monitor_lock: Arc<tokio::sync::Mutex<()>>,
-    watcher: OnceLock<AbortHandle>,
+    watcher: Mutex<Option<AbortHandle>>,
+    /// Whether the machine is suspended, and so does not count toward the host's capacity.
+    is_suspended: AtomicBool,
 }
 
 impl Drop for MachineSlot {
     fn drop(&mut self) {
-        if let Some(watcher) = self.watcher.get() {
+        if let Some(watcher) = self.watcher.get_mut() {
             watcher.abort();
         }
     }
@@ -74,10 +77,19 @@ impl Drop for MachineSlot {
 impl MachineSlot {
     /// Stores the machine and watches it until it is lost or the slot is dropped.
     fn set_machine(&self, machine: Arc<Machine>, options: &Arc<HostOptions>) {
-        let watcher = runtime::spawn(watch_machine(machine.clone(), options.clone()));
-        // Both cells are set only here, by the single operation that owns the slot.
-        let _ = self.watcher.set(watcher.abort_handle());
+        self.watch(machine.clone(), options);
+        // The cell is set only here, by the single operation that owns the slot.
         let _ = self.machine.set(machine);
+    }
+
+    /// Replaces the task that watches the machine. A suspended machine has none.
+    fn watch(&self, machine: Arc<Machine>, options: &Arc<HostOptions>) {
+        let is_suspended = machine.is_suspended();
+        self.is_suspended.store(is_suspended, Ordering::Relaxed);
+        let watcher = (!is_suspended).then(|| runtime::spawn(watch_machine(machine, options.clone())).abort_handle());
+        if let Some(previous) = std::mem::replace(&mut *self.watcher.lock(), watcher) {
+            previous.abort();
+        }
     }
 }
 
@@ -214,7 +226,7 @@ impl Inner {
                 self.fall_back_to_boot(&error);
                 Ok(None)
             }
-            template => template,
+            Ok(template) => Ok(Some(template)),
         }
     }
 
@@ -267,17 +279,7 @@ impl Inner {
         }
         let options = &self.options;
         validate_request(id, size, options).map_err(|error| provision_failed(&error))?;
-        if slots.len() >= options.max_machines {
-            return Err(ProvisionError::Declined(format!("this host runs {} machines, its limit", slots.len())));
-        }
-        let needed_mib = u64::from(size.memory_mib) + options.memory_overhead_mib + options.memory_reserve_mib;
-        if let Some(free_mib) = check::available_memory_mib()
-            && free_mib < needed_mib
-        {
-            return Err(ProvisionError::Declined(format!(
-                "the host has {free_mib} MiB of memory available, and {needed_mib} MiB are needed"
-            )));
-        }
+        check_capacity(&slots, &[size.memory_mib], options).map_err(ProvisionError::Declined)?;
         let slot = Arc::new(MachineSlot::default());
         slots.insert(id.clone(), slot.clone());
         Ok(slot)
@@ -468,6 +470,26 @@ fn machine_ids(dir: &Path) -> Result<BTreeSet<MachineId>, Error> {
         }
     }
     Ok(ids)
+}
+
+/// Explains why the host cannot run more machines with these amounts of memory.
+fn check_capacity(
+    slots: &BTreeMap<MachineId, Arc<MachineSlot>>,
+    memory_mib: &[u32],
+    options: &HostOptions,
+) -> Result<(), String> {
+    let running = slots.values().filter(|slot| !slot.is_suspended.load(Ordering::Relaxed)).count();
+    if running + memory_mib.len() > options.max_machines {
+        return Err(format!("this host runs {running} machines, its limit"));
+    }
+    let machines_mib: u64 = memory_mib.iter().map(|mib| u64::from(*mib) + options.memory_overhead_mib).sum();
+    let needed_mib = machines_mib + options.memory_reserve_mib;
+    match check::available_memory_mib().filter(|free_mib| *free_mib < needed_mib) {
+        Some(free_mib) => {
+            Err(format!("the host has {free_mib} MiB of memory available, and {needed_mib} MiB are needed"))
+        }
+        None => Ok(()),
+    }
 }
 
 fn validate_request(id: &MachineId, size: Size, options: &HostOptions) -> Result<(), Error> {

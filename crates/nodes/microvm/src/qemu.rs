@@ -27,6 +27,9 @@ pub(crate) const COMMON_ARGUMENTS: [&str; 6] = [
     "on,obsolete=deny,elevateprivileges=deny,spawn=deny,resourcecontrol=deny",
 ];
 
+/// The name of a guest's memory in a migration stream. QEMU gives this name to anonymous memory.
+pub(crate) const MEMORY_ID: &str = "pc.ram";
+
 /// The file descriptors that a node's QEMU process inherits.
 #[derive(Clone, Debug)]
 pub(crate) struct InheritedFds {
@@ -68,6 +71,15 @@ pub(crate) enum Memory {
     Snapshot(PathBuf),
     /// Like `Snapshot`, but the file belongs to this guest, which writes to it.
     SnapshotCopy(PathBuf),
+    /// A private mapping of the memory that this guest had when it was suspended.
+    Saved(PathBuf),
+}
+
+impl Memory {
+    /// Whether the guest waits for its device state instead of booting.
+    fn is_restored(&self) -> bool {
+        matches!(self, Self::Snapshot(_) | Self::SnapshotCopy(_) | Self::Saved(_))
+    }
 }
 
 /// The configuration of one VM.
@@ -89,6 +101,8 @@ pub(crate) struct VmConfig {
     pub kernel_command_line: &'static str,
     /// Whether it has the two network cards and the SCSI controller of a node.
     pub has_node_devices: bool,
+    /// Whether it has a balloon device, through which the guest returns free memory before it is suspended.
+    pub has_balloon: bool,
     /// Whether a reset boots the guest again. Otherwise QEMU exits.
     pub can_reboot: bool,
     /// Without descriptors, QEMU opens its files by path and its network cards are not connected.
@@ -127,12 +141,13 @@ pub(crate) fn arguments(guest: &VmConfig) -> Vec<OsString> {
         None => path.to_owned(),
     };
     let machine_type = match &guest.memory {
-        Memory::Anonymous => "q35",
-        Memory::Template(path) | Memory::Snapshot(path) | Memory::SnapshotCopy(path) => {
-            let shared = if matches!(guest.memory, Memory::Snapshot(_)) { "off" } else { "on" };
-            let prefix = format!("memory-backend-file,id=memory,size={}M,share={shared},mem-path=", guest.memory_mib);
+        Memory::Anonymous => "q35".to_owned(),
+        Memory::Template(path) | Memory::Snapshot(path) | Memory::SnapshotCopy(path) | Memory::Saved(path) => {
+            let shared = if matches!(guest.memory, Memory::Snapshot(_) | Memory::Saved(_)) { "off" } else { "on" };
+            let size_mib = guest.memory_mib;
+            let prefix = format!("memory-backend-file,id={MEMORY_ID},size={size_mib}M,share={shared},mem-path=");
             add("-object", option_with_path(&prefix, path, ""));
-            "q35,memory-backend=memory"
+            format!("q35,memory-backend={MEMORY_ID}")
         }
     };
     match guest.memory {
@@ -141,7 +156,7 @@ pub(crate) fn arguments(guest: &VmConfig) -> Vec<OsString> {
             add("-chardev", "socket,id=monitor,fd=0".into());
             add("-mon", "chardev=monitor,mode=control".into());
         }
-        Memory::Snapshot(_) | Memory::SnapshotCopy(_) => add("-incoming", "defer".into()),
+        Memory::Snapshot(_) | Memory::SnapshotCopy(_) | Memory::Saved(_) => add("-incoming", "defer".into()),
     }
     add("-M", machine_type.into());
     add("-accel", guest.acceleration.accel_argument(guest.translation_cache_mib).into());
@@ -187,9 +202,11 @@ pub(crate) fn arguments(guest: &VmConfig) -> Vec<OsString> {
         // The agent scans for the disks that it has requested, so the guest needs no events.
         add("-device", "virtio-scsi-pci,id=scsi,hotplug=off,param_change=off".into());
     }
+    if guest.has_balloon {
+        add("-device", "virtio-balloon-pci,deflate-on-oom=on".into());
+    }
     if let Some(descriptors) = &guest.descriptors {
-        let is_restored = matches!(guest.memory, Memory::Snapshot(_) | Memory::SnapshotCopy(_));
-        let first_client = if is_restored { FirstClient::AtStartup } else { FirstClient::AfterBoot };
+        let first_client = if guest.memory.is_restored() { FirstClient::AtStartup } else { FirstClient::AfterBoot };
         arguments.extend(monitor_arguments(descriptors.monitor, first_client));
     }
     if !guest.can_reboot {

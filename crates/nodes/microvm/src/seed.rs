@@ -108,9 +108,14 @@ fn build_image(request: &NodeRequest, header: &str, config: &impl Serialize) -> 
 pub(crate) fn build_join_drive(request: &NodeRequest) -> Result<Vec<u8>, Error> {
     let invalid = || Error::Request("the join secret is malformed".to_owned());
     let secret: JoinSecret = serde_json::from_str(request.join_secret.expose()).map_err(|_| invalid())?;
+    join_drive::write(&generate_entropy()?, &secret).map_err(|_| invalid())
+}
+
+/// Generates the seed of a guest's random number generator.
+pub(crate) fn generate_entropy() -> Result<[u8; join_drive::ENTROPY], Error> {
     let mut entropy = [0; join_drive::ENTROPY];
     SystemRandom::new()
         .fill(&mut entropy)
         .map_err(|_| Error::Request("the random number generator failed".to_owned()))?;
-    join_drive::write(&entropy, &secret).map_err(|_| invalid())
+    Ok(entropy)
 }

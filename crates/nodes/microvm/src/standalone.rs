@@ -61,6 +61,7 @@ impl Standalone<'_> {
             initramfs: Some("/proc/self/fd/0".into()),
             kernel_command_line: "console=ttyS0 quiet loglevel=3 panic=-1 cryptomgr.notests",
             has_node_devices: false,
+            has_balloon: false,
             can_reboot: false,
             descriptors: None,
             drives: Vec::new(),

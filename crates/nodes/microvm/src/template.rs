@@ -1,4 +1,4 @@
-//! Templates: snapshots of booted VMs. Emulated machines are restored from one, because the kernel boot would dominate
+//! Templates: snapshots of booted VMs. Machines are restored from one, because the kernel boot would dominate
 //! their start time.
 //!
 //! A template belongs to no cluster. It is taken while the node agent in the guest polls a blank drive for the token
@@ -10,7 +10,7 @@ use crate::guest::{self, Hardware};
 use crate::monitor::{self, Monitor};
 use crate::prepared::BootFiles;
 use crate::qemu::{self, Memory, VmConfig};
-use crate::{Acceleration, Error, HostOptions, files, seed};
+use crate::{Error, HostOptions, files, seed};
 use os_linux::child::{ChildLimits, confine};
 use std::fs::{self, File};
 use std::os::unix::fs::MetadataExt;
@@ -57,21 +57,17 @@ impl Template {
     }
 }
 
-/// Returns the snapshot for this hardware, creating it if necessary. Returns `None` with KVM, where booting is fast and
-/// a restore depends on the host's CPU.
+/// Returns the snapshot for this hardware, creating it if necessary.
 pub(crate) fn ensure(
     options: &HostOptions,
     boot_files: &BootFiles,
     hardware: Hardware,
     should_continue: &dyn Fn() -> bool,
-) -> Result<Option<Template>, Error> {
-    if boot_files.acceleration == Acceleration::Kvm {
-        return Ok(None);
-    }
+) -> Result<Template, Error> {
     let templates_dir = options.cache_dir.join("templates");
     let template = Template::at(templates_dir.join(cache_key(options, boot_files, hardware)?));
     if template.touch() {
-        return Ok(Some(template));
+        return Ok(template);
     }
     files::create_dir(&templates_dir)?;
     // A separate lock, so that callers that need only the kernel do not wait.
@@ -89,10 +85,11 @@ pub(crate) fn ensure(
         files::remove(&work_dir)?;
         created?;
     }
-    Ok(Some(template))
+    Ok(template)
 }
 
-/// Hashes all inputs of a snapshot. Including the host's boot ID invalidates files that a crash may have left unsynced.
+/// Hashes all inputs of a snapshot. Including the host's boot ID invalidates files that a crash may have left unsynced,
+/// and those of another CPU.
 fn cache_key(options: &HostOptions, boot_files: &BootFiles, hardware: Hardware) -> Result<String, Error> {
     let boot_id = os_linux::process::boot_id().map_err(Error::file("read the boot id of", Path::new("/proc")))?;
     let drive_sizes = [seed::IMAGE_BYTES, node_api::join_drive::SIZE];
@@ -214,7 +211,7 @@ pub(crate) fn resume(template: &Template, dir: &Path, options: &HostOptions) -> 
 #[allow(clippy::unwrap_used)]
 mod tests {
     use super::*;
-    use crate::{CpuFeatures, Size};
+    use crate::{Acceleration, CpuFeatures, Size};
 
     #[test]
     fn other_cpu_features_select_another_snapshot() {
@@ -224,6 +221,7 @@ mod tests {
             initramfs: "/i".into(),
             module_drive: None,
             acceleration: Acceleration::Tcg,
+            has_balloon: true,
         };
         let key = |nested_virtualization| {
             let (size, cpu_features) = (Size { cpus: 1, memory_mib: 256 }, CpuFeatures { nested_virtualization });

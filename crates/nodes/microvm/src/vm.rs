@@ -116,6 +116,7 @@ impl VmSpec<'_> {
             initramfs: Some(initramfs.clone()),
             kernel_command_line: KERNEL_COMMAND_LINE,
             has_node_devices: true,
+            has_balloon: false,
             can_reboot: true,
             descriptors: None,
             // The image's initramfs relies on this order.

@@ -135,6 +135,14 @@ fn add_boot_files(jail: &mut Jail, guest: &mut VmConfig) -> Result<(), Error> {
         jail.copy(snapshot, target).map_err(|error| Error::Template(error.to_string()))?;
         guest.memory = Memory::SnapshotCopy(target.into());
     }
+    if let Memory::Saved(saved) = &guest.memory {
+        // The file is in a directory that only this process's user can enter.
+        let target = Path::new("/memory");
+        fs::set_permissions(saved, Permissions::from_mode(0o666))
+            .and_then(|()| jail.bind_writable_file_at(saved, target))
+            .map_err(Error::file("share", saved))?;
+        guest.memory = Memory::Saved(target.into());
+    }
     if guest.acceleration == Acceleration::Kvm {
         let device = Path::new("/dev/kvm");
         jail.device(device).map_err(Error::file("share", device))?;

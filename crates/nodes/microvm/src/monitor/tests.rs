@@ -39,7 +39,7 @@ fn load_resumes_the_vm_after_migration() {
 #[test]
 fn qmp_errors_include_the_description() {
     const ERROR_RESPONSE: &str = r#"{"error": {"class": "GenericError", "desc": "no such fd"}}"#;
-    let (socket, _commands) = fake_qemu(&[SUCCESS, SUCCESS, SUCCESS, ERROR_RESPONSE]);
+    let (socket, _commands) = fake_qemu(&[SUCCESS, SUCCESS, SUCCESS, SUCCESS, ERROR_RESPONSE]);
     let mut monitor = Monitor::new(socket, Duration::from_secs(10)).unwrap();
     let error = monitor.save(File::open("/dev/null").unwrap()).unwrap_err();
     assert_eq!(error.to_string(), "getfd: no such fd");

@@ -17,6 +17,7 @@ fn commas_in_paths_are_doubled_and_drives_keep_their_order() {
         initramfs: Some("/i".into()),
         kernel_command_line: "quiet",
         has_node_devices: true,
+        has_balloon: false,
         can_reboot: false,
         descriptors: None,
         drives: vec![drive("cidata", "/a,b/seed"), drive("join", "/join"), drive("image0", "/x.tar")],
@@ -43,14 +44,16 @@ fn commas_in_paths_are_doubled_and_drives_keep_their_order() {
     assert!(position("q35").is_some() && position("-incoming").is_none() && position("-mon").is_none());
     // A VM that will be snapshotted (`Template`) writes to its memory file. A VM that is restored (`Snapshot`) maps the
     // file privately, and waits for its device state as an incoming migration.
-    for (memory, shared, expects_incoming) in
-        [(Memory::Template("/m,m".into()), "on", false), (Memory::Snapshot("/m,m".into()), "off", true)]
-    {
+    for (memory, shared, expects_incoming) in [
+        (Memory::Template("/m,m".into()), "on", false),
+        (Memory::Snapshot("/m,m".into()), "off", true),
+        (Memory::Saved("/m,m".into()), "off", true),
+    ] {
         let argv = arguments(&VmConfig { memory: memory.clone(), ..guest.clone() });
-        let object = format!("memory-backend-file,id=memory,size=256M,share={shared},mem-path=/m,,m");
+        let object = format!("memory-backend-file,id=pc.ram,size=256M,share={shared},mem-path=/m,,m");
         assert!(
             argv.iter().any(|argument| *argument == *object)
-                && argv.iter().any(|argument| argument == "q35,memory-backend=memory")
+                && argv.iter().any(|argument| argument == "q35,memory-backend=pc.ram")
         );
         assert_eq!(argv.iter().any(|argument| argument == "-incoming"), expects_incoming);
         // Only a restored VM has a monitor client while QEMU starts.

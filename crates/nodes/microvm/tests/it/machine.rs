@@ -56,7 +56,8 @@ async fn a_guest_finds_its_drives_modules_and_network() {
     provider.joined(&machine).await;
     for entry in fs::read_dir(&machine_dir).unwrap() {
         let path = entry.unwrap().path();
-        if path.ends_with("monitor.sock") {
+        // `disks` has only links to the kernel and the images, which all machines share.
+        if path.ends_with("monitor.sock") || path.ends_with("disks") {
             continue;
         }
         let content = fs::read(&path).unwrap();
