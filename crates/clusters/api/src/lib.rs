@@ -15,6 +15,7 @@ pub mod market;
 mod resource;
 mod rules;
 pub mod sleep;
+pub mod suspension;
 mod wire;
 mod workspace;
 
@@ -104,7 +105,7 @@ pub struct ClusterSpec {
     /// Node scaling settings.
     #[serde(default)]
     pub nodes: NodeScaling,
-    /// Stops the Pods of the cluster while it has no traffic.
+    /// Stops or suspends the Pods of the cluster while it has no traffic.
     #[serde(default, skip_serializing_if = "sleep::SleepSpec::is_unset")]
     #[schemars(with = "wire::WireSleep")]
     pub sleep: sleep::SleepSpec,

@@ -7,7 +7,7 @@
 use crate::account::{DENIED_ANNOTATION, DID_ANNOTATION, Denial, LIMIT_ANNOTATIONS, parse_limit, workspace_name};
 use crate::ingress::{HOSTS_ANNOTATION, is_host_pattern, split_hosts};
 use crate::market::{MAX_LISTED_BIDDERS, MAX_POLICY_BYTES, NodeSource};
-use crate::sleep::{MAX_EXEMPTIONS, check_exempt_path, check_exempt_user_agent};
+use crate::sleep::{MAX_EXEMPTIONS, SleepMode, check_exempt_path, check_exempt_user_agent};
 use apimachinery::definition::Rules;
 use apimachinery::status::{FieldError, FieldErrorKind};
 use apimachinery::validation::{dns1123_label, dns1123_subdomain};
@@ -48,6 +48,10 @@ fn prepare_cluster(new: &mut Value, old: Option<&Value>) {
 fn validate_cluster(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     let mut errors = validate_name(new);
     check_minimum(&mut errors, "spec.sleep.afterSeconds", &new["spec"]["sleep"]["afterSeconds"], 1);
+    let sleep_mode = &new["spec"]["sleep"]["mode"];
+    if let Some(Err(detail)) = sleep_mode.as_str().map(str::parse::<SleepMode>) {
+        errors.push(invalid("spec.sleep.mode", sleep_mode, detail.into()));
+    }
     check_exemptions(&mut errors, &new["spec"]["sleep"], "exemptPaths", check_exempt_path);
     check_exemptions(&mut errors, &new["spec"]["sleep"], "exemptUserAgents", check_exempt_user_agent);
     let hosts = &new["metadata"]["annotations"][HOSTS_ANNOTATION];

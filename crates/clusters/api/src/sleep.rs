@@ -1,7 +1,7 @@
 //! The sleep settings and status of a `Cluster`.
 //!
-//! A cluster *sleeps* when it has had no traffic for a while: its Pods are stopped and its nodes are released, but its
-//! API stays available.
+//! A cluster *sleeps* when it has had no traffic for a while: its nodes are released or [suspended](crate::suspension),
+//! but its API stays available.
 
 use crate::Cluster;
 use schemars::JsonSchema;
@@ -18,7 +18,8 @@ pub const SLEEP_ANNOTATION: &str = "socialweb.computer/sleep";
 pub const CONDITION: &str = "Asleep";
 /// The reason of [`CONDITION`] while an object prevents sleep.
 pub const KEPT_AWAKE: &str = "KeptAwake";
-/// The type of the `Cluster` condition that explains, for one minute, why a [`SLEEP_ANNOTATION`] was refused.
+/// The type of the `Cluster` condition that explains why a [`SLEEP_ANNOTATION`] was refused or a suspension has failed. It
+/// expires after a few minutes at most.
 pub const SLEEP_REFUSED: &str = "SleepRefused";
 /// The type of the `Cluster` condition that is true while a wake defers Pods until their admission webhooks respond.
 pub const WEBHOOKS_CONDITION: &str = "WaitingForWebhooks";
@@ -31,8 +32,8 @@ pub const MAX_EXEMPTION_BYTES: usize = 256;
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema, PartialEq)]
 #[serde(rename_all = "camelCase")]
 pub struct SleepSpec {
-    /// Seconds without traffic, running Jobs or open streams after which the Pods are stopped and the nodes are
-    /// released. By default, the cluster never sleeps.
+    /// Seconds without traffic, running Jobs or open streams after which the nodes are released or suspended. By
+    /// default, the cluster never sleeps.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub after_seconds: Option<i32>,
 }
@@ -42,6 +43,11 @@ pub struct SleepSpec {
 #[serde(rename_all = "camelCase")]
 #[non_exhaustive]
 pub struct SleepOptions {
+    /// How the cluster sleeps: `stop` deletes the Pods and releases the nodes, and `suspend` saves the nodes to disk with
+    /// their Pods. Default `stop`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "Option<String>")]
+    pub mode: Option<SleepMode>,
     /// Whether sleep may discard the data in `emptyDir` volumes. By default, a Pod with one on disk prevents sleep.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub discard_empty_dirs: Option<bool>,
@@ -52,6 +58,36 @@ pub struct SleepOptions {
     /// awake. At most 32.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub exempt_user_agents: Vec<String>,
+}
+
+/// How a cluster sleeps.
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize, PartialEq, Eq)]
+#[serde(rename_all = "lowercase")]
+#[non_exhaustive]
+pub enum SleepMode {
+    /// The Pods are deleted, and the nodes are released.
+    #[default]
+    Stop,
+    /// The nodes are saved to disk with their Pods.
+    Suspend,
+}
+
+impl std::str::FromStr for SleepMode {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        match text {
+            "stop" => Ok(Self::Stop),
+            "suspend" => Ok(Self::Suspend),
+            _ => Err("must be stop or suspend"),
+        }
+    }
+}
+
+impl std::fmt::Display for SleepMode {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(if *self == Self::Stop { "stop" } else { "suspend" })
+    }
 }
 
 impl SleepSpec {
@@ -184,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn invalid_exemptions_are_rejected_with_their_field() {
+    fn invalid_settings_are_rejected_with_their_field() {
         let validate = |sleep: Value| {
             let cluster = json!({"metadata": {"name": "shop"}, "spec": {"sleep": sleep}});
             let errors = crate::rules::CLUSTER.validate.unwrap()(&cluster, None);
@@ -198,6 +234,7 @@ mod tests {
         for text in ["", " ", "a\n", &long] {
             assert_eq!(validate(json!({"exemptUserAgents": [text]})), ["spec.sleep.exemptUserAgents[0]"], "{text}");
         }
+        assert_eq!(validate(json!({"mode": "pause"})), ["spec.sleep.mode"]);
         assert_eq!(validate(json!({"exemptPaths": vec!["/a"; MAX_EXEMPTIONS + 1]})), ["spec.sleep.exemptPaths"]);
     }
 }

@@ -75,6 +75,7 @@ impl Accounts {
         for workspace in self.index.workspaces(account).iter() {
             let mut others = self.claims.in_cluster(workspace);
             others.retain(|claim| **workspace != *cluster.cluster || claim.spec.cluster_name != *cluster.name);
+            others.retain(|claim| !claim.is_suspended());
             let replaced: BTreeSet<&str> =
                 others.iter().filter_map(|claim| annotation(&claim.metadata, REPLACES_ANNOTATION)).collect();
             budget.used_elsewhere += others.len();
@@ -94,11 +95,11 @@ impl Accounts {
         }
     }
 
-    /// Maps the removal of a NodeClaim to all Clusters of its account, because they may be waiting for a node.
+    /// Maps the removal or suspension of a NodeClaim to all Clusters of its account, because they may be waiting for a node.
     pub(crate) fn on_claim_removal(&self) -> impl Fn(&Change<NodeClaim>) -> Vec<ObjectKey> + Send + Sync + use<> {
         let accounts = self.clone();
         move |change| {
-            let account = owning_account(&change.key.cluster).filter(|_| change.after.is_none());
+            let account = owning_account(&change.key.cluster).filter(|_| frees_node(change));
             account.map(|account| accounts.cluster_keys(account)).unwrap_or_default()
         }
     }
@@ -115,4 +116,9 @@ impl Accounts {
     fn account(&self, id: &str) -> Option<Arc<Workspace>> {
         self.workspaces.indexed(ACCOUNT_INDEX, &ROOT.into(), id).pop().map(|(_, workspace)| workspace)
     }
+}
+
+fn frees_node(change: &Change<NodeClaim>) -> bool {
+    let was_suspended = change.before.as_ref().is_none_or(|before| before.is_suspended());
+    change.after.as_ref().is_none_or(|after| after.is_suspended() && !was_suspended)
 }

@@ -9,13 +9,15 @@
 use crate::conditions;
 use crate::observe::{is_ready, node_size};
 use crate::options::{Options, POD_CIDR};
-use api::{NODE_CLAIM_FINALIZER, NodeClaim, NodeClaimPhase};
+use crate::sleep::NodeSuspender;
+use api::{Cluster, NODE_CLAIM_FINALIZER, NodeClaim, NodeClaimPhase};
 use async_trait::async_trait;
 use compute_api::{
     MachineId, MachineState, NodeExpiry, NodeProvider, NodeRequest, ProvisionError, ProvisionOptions, Secret,
 };
 use controller_runtime::{
     Action, BoxError, Client, DeleteOptions, EventRecorder, Informer, LogicalClusters, ObjectKey, Patch, Reconciler,
+    Store,
 };
 use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
@@ -23,6 +25,7 @@ use node_api::size::SIZE_LABEL;
 use node_api::{BootConfig, JoinSecret};
 use scheduling::POD_LIMIT_LABEL;
 use scheduling::sizing::CEILING_LABELS;
+use scheduling::taints::{SUSPENDED_CONDITION, is_suspended};
 use serde_json::json;
 use std::sync::Arc;
 
@@ -42,6 +45,8 @@ pub(crate) struct NodeClaimReconciler {
     pub(crate) client: Client,
     pub(crate) claims: Informer<NodeClaim>,
     pub(crate) nodes: Informer<Node>,
+    pub(crate) clusters: Store<Cluster>,
+    pub(crate) suspender: Option<Arc<dyn NodeSuspender>>,
     pub(crate) logical_clusters: Arc<dyn LogicalClusters>,
     pub(crate) provider: Arc<dyn NodeProvider>,
     pub(crate) events: EventRecorder,
@@ -61,6 +66,7 @@ impl Reconciler for NodeClaimReconciler {
         match claim.status.phase {
             NodeClaimPhase::Pending => self.provision(&workspace, &claim, &id).await,
             NodeClaimPhase::Provisioning => self.await_join(&workspace, &claim, &id).await,
+            NodeClaimPhase::Joined if claim.is_suspended() => Ok(Action::Done),
             NodeClaimPhase::Joined => self.monitor(&workspace, &claim, &id).await,
             NodeClaimPhase::Failed | NodeClaimPhase::Releasing => Ok(Action::Done),
         }
@@ -171,6 +177,7 @@ impl NodeClaimReconciler {
     async fn monitor(&self, workspace: &Client, claim: &NodeClaim, id: &MachineId) -> Result<Action, BoxError> {
         let MachineState::Lost { reason } = self.provider.observe(id).await else {
             self.restore_provider_labels(claim).await;
+            self.clear_suspended_condition(workspace, claim).await;
             return Ok(Action::After(self.options.observe_interval));
         };
         if let Some(node) = self.node(claim) {
@@ -208,6 +215,25 @@ impl NodeClaimReconciler {
         }
     }
 
+    /// Removes the condition `Suspended` from the Node of a cluster that is not suspended. This is not part of a wake, so
+    /// that it neither delays a request nor is lost in a crash.
+    async fn clear_suspended_condition(&self, workspace: &Client, claim: &NodeClaim) {
+        // The Node is read first, because it gets the condition after the Cluster.
+        let Some(node) = self.node(claim).filter(|node| is_suspended(node)) else { return };
+        let cluster_key = ObjectKey::new(workspace.cluster_name().clone(), "", claim.spec.cluster_name.as_str());
+        if self.clusters.get(&cluster_key).is_none_or(|cluster| cluster.is_asleep() || cluster.has_frozen_pods()) {
+            return;
+        }
+        let version = &node.metadata.resource_version;
+        let conditions = json!([{"type": SUSPENDED_CONDITION, "$patch": "delete"}]);
+        let patch =
+            Patch::Strategic(json!({"metadata": {"resourceVersion": version}, "status": {"conditions": conditions}}));
+        let tenant = self.client.cluster(claim.spec.logical_cluster.as_str());
+        if let Err(error) = tenant.patch_status::<Node>("", &claim.spec.node_name, &patch).await {
+            tracing::debug!(node = claim.spec.node_name, %error, "cannot mark a Node as resumed");
+        }
+    }
+
     /// Revokes the node's credentials, destroys the machine, deletes its Node (the agent no longer can), and removes the
     /// claim's finalizer.
     async fn release(&self, workspace: &Client, claim: &NodeClaim, id: &MachineId) -> Result<Action, BoxError> {
@@ -224,12 +250,15 @@ impl NodeClaimReconciler {
         let revoked = self.update(workspace, claim, |claim| claim.status.phase = NodeClaimPhase::Releasing).await;
         self.provider.release(id).await?;
         revoked?;
+        if let Some(suspender) = &self.suspender {
+            suspender.forget(&claim.spec.logical_cluster, id).await?;
+        }
         let tenant = self.client.cluster(claim.spec.logical_cluster.as_str());
         match tenant.delete::<Node>("", &claim.spec.node_name, &DeleteOptions::default()).await {
             // The cluster itself may be gone.
             Err(error) if !error.is_not_found() && !error.is_forbidden() => {
                 // A failing webhook must not block the deletion of its cluster, which removes the Node anyway.
-                let cluster = workspace.get::<api::Cluster>("", &claim.spec.cluster_name).await?;
+                let cluster = workspace.get::<Cluster>("", &claim.spec.cluster_name).await?;
                 if cluster.is_some_and(|cluster| cluster.metadata.deletion_timestamp.is_none()) {
                     return Err(error.into());
                 }

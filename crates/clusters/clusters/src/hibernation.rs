@@ -7,6 +7,7 @@
 use crate::cluster_index::ClusterIndex;
 use crate::conditions;
 use crate::update::update_object;
+use api::suspension::Step;
 use api::{Cluster, ClusterPhase, NodeClaim};
 use async_trait::async_trait;
 use controller_runtime::{
@@ -21,7 +22,7 @@ use std::time::Duration;
 /// The type of the condition that a `Cluster` has while it is hibernated.
 const CONDITION: &str = "Hibernated";
 /// Indexes NodeClaims by their logical cluster.
-const CLUSTER_INDEX: &str = "hibernation.cluster";
+pub(crate) const CLUSTER_INDEX: &str = "hibernation.cluster";
 /// The interval between searches for idle clusters is a quarter of the idle period, within these bounds.
 const MIN_SWEEP_INTERVAL: Duration = Duration::from_millis(250);
 const MAX_SWEEP_INTERVAL: Duration = Duration::from_secs(30);
@@ -95,10 +96,14 @@ impl Hibernator {
     /// A logical cluster without a cached `Cluster` is a workspace, or belongs to another process.
     fn is_eligible(&self, logical_cluster: &str) -> bool {
         let Some(key) = self.index.get(logical_cluster).filter(|_| self.idle_period.is_some()) else { return false };
-        let has_machines = !self.claims.indexed(CLUSTER_INDEX, &key.cluster, logical_cluster).is_empty()
-            || !self.nodes.in_cluster(logical_cluster).is_empty();
+        let Some(cluster) = self.clusters.get(&key) else { return false };
+        let claims = self.claims.indexed(CLUSTER_INDEX, &key.cluster, logical_cluster);
+        let has_machines = match cluster.suspension_step() {
+            Some(Step::Saved) => claims.iter().any(|(_, claim)| !claim.is_suspended()),
+            _ => !claims.is_empty() || !self.nodes.in_cluster(logical_cluster).is_empty(),
+        };
         let has_unfinished_pods = self.pods.in_cluster(logical_cluster).iter().any(|pod| !is_finished(pod));
-        self.clusters.get(&key).is_some_and(|cluster| may_hibernate(&cluster, has_machines, has_unfinished_pods))
+        may_hibernate(&cluster, has_machines, has_unfinished_pods)
     }
 }
 

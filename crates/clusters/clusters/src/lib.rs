@@ -5,7 +5,7 @@
 //! - The lifecycle controller initializes, stops and deletes `Cluster`s.
 //! - The scaler simulates the scheduler to create and delete `NodeClaim`s.
 //! - The NodeClaim controller provisions machines from a `compute_api::NodeProvider`.
-//! - The sleep controller stops the Pods of clusters without traffic, and wakes the clusters on demand.
+//! - The sleep controller stops or suspends the nodes of clusters without traffic, and wakes the clusters on demand.
 //! - The hibernation controller removes idle clusters from the informer caches.
 //! - The log collector archives the logs of finished Pods.
 //!
@@ -36,4 +36,4 @@ pub use logs::{ArchivedLog, LogArchive};
 pub use machine_index::MachineIndex;
 pub use options::Options;
 pub use service::Clusters;
-pub use sleep::{Traffic, TrafficGuard};
+pub use sleep::{ClaimedNode, DiscardedNode, NodeSuspender, SavedNodes, Traffic, TrafficGuard};

@@ -154,7 +154,12 @@ impl LifecycleReconciler {
 
     /// Takes and returns the next step of a graceful shutdown of the Pods.
     async fn stop_pods(&self, workspace: &Client, name: &str) -> Result<Step, BoxError> {
-        let status = workspace.get::<Cluster>("", name).await?.unwrap_or_default().status;
+        let cluster = workspace.get::<Cluster>("", name).await?.unwrap_or_default();
+        // Frozen Pods cannot exit, and have flushed their volumes.
+        if cluster.has_frozen_pods() {
+            return Ok(Step::Done);
+        }
+        let status = cluster.status;
         // The Ready condition became false when the stop began.
         let ready = status.conditions.iter().find(|condition| condition.type_ == "Ready");
         let (Some(ready), Some(logical_cluster)) = (ready, status.logical_cluster) else { return Ok(Step::Done) };

@@ -91,6 +91,7 @@ impl Reconciler for Scaler {
                 && cluster.status.phase != ClusterPhase::Draining
                 && cluster.is_running()
                 && !cluster.is_asleep()
+                && !cluster.has_frozen_pods()
                 && !self.accounts.is_denied(&key.cluster)
         };
         let Some(cluster) = self.clusters.store().get(key).filter(is_active) else {

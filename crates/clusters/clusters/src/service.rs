@@ -13,7 +13,7 @@ use crate::hibernation::{Hibernator, logical_cluster_of};
 use crate::lifecycle::LifecycleReconciler;
 use crate::options::Options;
 use crate::scaler::Scaler;
-use crate::sleep::SleepReconciler;
+use crate::sleep::{NodeSuspender, SleepReconciler};
 use crate::workspaces::{Terminating, WorkspaceReconciler};
 use api::market::retry_request;
 use api::{Cluster, NodeClaim, Workspace};
@@ -46,6 +46,15 @@ pub struct Clusters {
 impl Clusters {
     /// Starts the controllers in `tasks`; the caller starts the informers afterwards.
     pub fn spawn(self, tasks: &mut TaskSet) {
+        self.spawn_controllers(None, tasks);
+    }
+
+    /// Like [`Self::spawn`], with support for the sleep mode `suspend`.
+    pub fn spawn_with_suspender(self, suspender: Arc<dyn NodeSuspender>, tasks: &mut TaskSet) {
+        self.spawn_controllers(Some(suspender), tasks);
+    }
+
+    fn spawn_controllers(self, suspender: Option<Arc<dyn NodeSuspender>>, tasks: &mut TaskSet) {
         let options = Arc::new(self.options);
         let clusters = self.informers.of::<Cluster>();
         let claims = self.informers.of::<NodeClaim>();
@@ -105,6 +114,8 @@ impl Clusters {
                     client: self.client.clone(),
                     claims: claims.clone(),
                     nodes: nodes.clone(),
+                    clusters: clusters.store().clone(),
+                    suspender: suspender.clone(),
                     logical_clusters: self.logical_clusters,
                     provider: self.provider,
                     events: events.clone(),
@@ -127,6 +138,7 @@ impl Clusters {
             cluster_index.clone(),
             options.clone(),
             events.clone(),
+            suspender,
         )
         .spawn(controller_options, tasks);
         Hibernator::new(self.client.clone(), &self.informers, cluster_index.clone(), options.hibernate_after).spawn(
@@ -139,6 +151,9 @@ impl Clusters {
             .reads_clusters(logical_cluster_of(clusters.store()))
             .watch(&clusters, |change| match (&change.before, &change.after) {
                 (Some(before), Some(after)) if before.spec != after.spec || before.is_asleep() != after.is_asleep() => {
+                    vec![change.key.clone()]
+                }
+                (Some(before), Some(after)) if before.has_frozen_pods() && !after.has_frozen_pods() => {
                     vec![change.key.clone()]
                 }
                 (Some(before), Some(after)) if retry_request(before) != retry_request(after) => {

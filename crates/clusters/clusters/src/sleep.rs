@@ -4,18 +4,24 @@
 //! skips a cluster whose status says that it is asleep. Waking only changes that status. The API server
 //! reads it too, and defers the Pods whose admission webhooks are not running.
 //!
+//! In the mode `suspend`, the Pods remain, and [`suspension`] saves the nodes to disk instead.
+//!
 //! The `workspace` client accesses the owner's management API, which holds the Cluster and its NodeClaims (one per
 //! machine). The `tenant` client accesses the cluster itself, whose name on the server is `logical_cluster`.
 
 mod blockers;
 mod decide;
+mod operations;
 mod request;
 mod snapshot;
+mod suspender;
+mod suspension;
 #[cfg(test)]
 mod tests;
 mod traffic;
 mod webhooks;
 
+pub use suspender::{ClaimedNode, DiscardedNode, NodeSuspender, SavedNodes};
 pub use traffic::{Traffic, TrafficGuard};
 
 use crate::cluster_index::ClusterIndex;
@@ -23,14 +29,15 @@ use crate::hibernation::logical_cluster_of;
 use crate::observe::{View, observe};
 use crate::shutdown::{self, Step};
 use crate::{Options, conditions};
-use api::sleep::{CONDITION, SleepPhase};
+use api::sleep::{CONDITION, SleepMode, SleepPhase};
+use api::suspension::Step as SuspensionStep;
 use api::{Cluster, NodeClaim};
 use async_trait::async_trait;
 use controller_runtime::{
     Action, ApiResource, BoxError, Client, Controller, ControllerOptions, DeleteOptions, EventRecorder, Informers,
     ListOptions, ObjectKey, Reconciler, Store,
 };
-use decide::{Input, REQUESTED, Timers, decide};
+use decide::{Input, REQUESTED, Resumption, Timers, decide};
 use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::{DaemonSet, Deployment, ReplicaSet, StatefulSet};
 use k8s_openapi::api::batch::v1::Job;
@@ -42,6 +49,7 @@ use scheduling::taints::draining_since;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
+use suspension::{Suspension, Target};
 
 /// How long traffic is remembered in a cluster that has no idle time, so that a short request still wakes it.
 const TRAFFIC_RETENTION: Duration = Duration::from_secs(60);
@@ -53,6 +61,7 @@ pub(crate) struct SleepReconciler {
     index: ClusterIndex,
     options: Arc<Options>,
     events: EventRecorder,
+    suspension: Suspension,
     /// Has no entry for a cluster that is asleep or has no workloads.
     timers: Mutex<BTreeMap<ObjectKey, Timers>>,
     /// The clusters whose wake has begun or ended, until their next reconcile.
@@ -66,9 +75,21 @@ impl SleepReconciler {
         index: ClusterIndex,
         options: Arc<Options>,
         events: EventRecorder,
+        suspender: Option<Arc<dyn NodeSuspender>>,
     ) -> Self {
+        let suspension = Suspension::new(suspender, &informers, events.clone());
         let clusters = informers.of::<Cluster>().store().clone();
-        Self { client, informers, clusters, index, options, events, timers: Mutex::default(), woken: Arc::default() }
+        Self {
+            client,
+            informers,
+            clusters,
+            index,
+            options,
+            events,
+            suspension,
+            timers: Mutex::default(),
+            woken: Arc::default(),
+        }
     }
 
     pub(crate) fn spawn(self, controller_options: ControllerOptions, tasks: &mut TaskSet) {
@@ -89,7 +110,8 @@ impl SleepReconciler {
                 }
                 let has_condition = !cluster.sleep_message().is_empty()
                     || request::has_refusal(cluster)
-                    || webhooks::has_condition(cluster);
+                    || webhooks::has_condition(cluster)
+                    || suspension::is_relevant(cluster);
                 let has_request = request::is_pending(cluster);
                 if cluster.spec.sleep.after_seconds.is_some() || has_condition || has_request || has_woken {
                     vec![change.key.clone()]
@@ -101,11 +123,11 @@ impl SleepReconciler {
                 vec![change.key.sibling(&change.object().spec.cluster_name)]
             })
             .require(&self.informers.of::<Service>())
-            .require(&self.informers.of::<PersistentVolume>())
-            .require(&self.informers.of::<PersistentVolumeClaim>());
+            .require(&self.informers.of::<PersistentVolume>());
         for watch in [
             Self::watch::<Pod>,
             Self::watch::<Node>,
+            Self::watch::<PersistentVolumeClaim>,
             Self::watch::<Job>,
             Self::watch::<Deployment>,
             Self::watch::<ReplicaSet>,
@@ -119,7 +141,9 @@ impl SleepReconciler {
             index: self.index.clone(),
             clusters: self.clusters.clone(),
             queue: controller.queue().clone(),
+            hibernation: self.informers.hibernation().clone(),
         });
+        self.suspension.operations.attach(controller.queue().clone());
         controller.spawn(tasks, Arc::new(self));
     }
 
@@ -139,7 +163,14 @@ impl SleepReconciler {
     }
 
     /// Decides the sleep state, and sets it in the status of `cluster`. Returns when to decide again.
-    fn apply_decision(&self, key: &ObjectKey, cluster: &mut Cluster, logical_cluster: &str) -> Option<Duration> {
+    fn apply_decision(
+        &self,
+        key: &ObjectKey,
+        cluster: &mut Cluster,
+        logical_cluster: &str,
+        mode: SleepMode,
+        resumption: &Resumption,
+    ) -> Option<Duration> {
         let mut timers = self.timers().remove(key).unwrap_or_default();
         let (traffic, generation) = (&self.options.traffic, cluster.metadata.generation);
         let sleep_after =
@@ -158,7 +189,10 @@ impl SleepReconciler {
             cluster.status.conditions.retain(|condition| condition.type_ != CONDITION);
             return None;
         }
-        let snapshot = snapshot::read(&self.informers, cluster, logical_cluster);
+        let mut snapshot = snapshot::read(&self.informers, cluster, logical_cluster, mode);
+        if let Some(failure) = request::recent_failure(cluster).filter(|_| mode == SleepMode::Suspend) {
+            snapshot.blocker = Some(failure.to_owned());
+        }
         if has_request {
             let (blocker, has_open_traffic) = (snapshot.blocker.as_deref(), traffic.is_open(logical_cluster));
             if request::review(cluster, blocker, has_open_traffic) {
@@ -169,6 +203,7 @@ impl SleepReconciler {
         let input = Input {
             status: cluster.status.sleep.as_ref(),
             snapshot: &snapshot,
+            resumption,
             traffic_age: traffic.idle_time(logical_cluster, sleep_after.unwrap_or(TRAFFIC_RETENTION)),
             sleep_after,
             is_requested,
@@ -188,7 +223,10 @@ impl SleepReconciler {
         }
         if is_asleep {
             // The node autoscaler, which otherwise maintains these fields, skips a sleeping cluster.
-            let node_count = self.informers.of::<Node>().store().in_cluster(logical_cluster).len();
+            let node_count = match cluster.suspension_step() {
+                Some(SuspensionStep::Saved) => 0,
+                _ => self.informers.of::<Node>().store().in_cluster(logical_cluster).len(),
+            };
             cluster.status.nodes = i32::try_from(node_count).ok();
             cluster.status.conditions.retain(|condition| condition.type_ != "Scaling");
         }
@@ -226,7 +264,7 @@ impl SleepReconciler {
             return Ok(webhooks::Progress::default());
         }
         let backends = webhooks::backends(tenant, &self.informers).await?;
-        let workloads = snapshot::read(&self.informers, cluster, logical_cluster).workloads;
+        let workloads = snapshot::read(&self.informers, cluster, logical_cluster, SleepMode::Stop).workloads;
         let wake = webhooks::Wake {
             backends: &backends,
             pods: &self.informers.of::<Pod>().store().in_cluster(logical_cluster),
@@ -287,6 +325,7 @@ impl Reconciler for SleepReconciler {
         let Some(cached) = self.clusters.get(key).filter(|cluster| cluster.metadata.deletion_timestamp.is_none())
         else {
             self.timers().remove(key);
+            self.suspension.forget(key);
             return Ok(Action::Done);
         };
         let Some(logical_cluster) = cached.status.logical_cluster.as_deref() else { return Ok(Action::Done) };
@@ -295,10 +334,16 @@ impl Reconciler for SleepReconciler {
             self.informers.reset_backoffs(logical_cluster);
         }
         let mut desired = Cluster::clone(&cached);
-        let next_decision = self.apply_decision(key, &mut desired, logical_cluster);
+        let target = Target { key, workspace: &workspace, tenant: &tenant };
+        let resumption = self.suspension.continue_wake(&target, &mut desired).await?;
+        let mode = self.suspension.choose_mode(&target, &mut desired).await;
+        let next_decision = self.apply_decision(key, &mut desired, logical_cluster, mode, &resumption);
+        self.suspension.follow_decision(&target, &mut desired, mode).await?;
         let refusal_expiry = request::expire_refusal(&mut desired, Timestamp::now());
-        let webhook_progress = self.wait_for_webhooks(&tenant, &mut desired, cached.is_asleep()).await?;
-        if cached.is_asleep()
+        let has_stopped_pods = cached.is_asleep() && cached.suspension_step().is_none();
+        let starts_cold = has_stopped_pods || resumption == Resumption::Discarded;
+        let webhook_progress = self.wait_for_webhooks(&tenant, &mut desired, starts_cold).await?;
+        if has_stopped_pods
             && !desired.is_asleep()
             && cached.is_running()
             && let Err(error) = uncordon_nodes(&workspace, &tenant).await
@@ -311,6 +356,7 @@ impl Reconciler for SleepReconciler {
                 tracing::info!(cluster = %key, phase = desired.display_phase(), "the sleep phase changed");
             }
         }
+        self.suspension.acknowledge(key, &desired);
         for backend in &webhook_progress.abandoned {
             let message = "The waking cluster no longer waits for this Service's admission webhook, which does not \
                 respond. New Pods follow the webhook's failurePolicy";
@@ -321,11 +367,16 @@ impl Reconciler for SleepReconciler {
         }
         // Stop the Pods only if the status already said Asleep when this reconcile began. A request may have arrived
         // just before that status was written. By now it has been recorded, and has cancelled the sleep.
-        if cached.is_asleep() && desired.is_asleep() {
+        if has_stopped_pods && desired.is_asleep() {
             return self.shut_down(&cached, &workspace, &tenant).await;
         }
-        let recheck_after = [next_decision, refusal_expiry, webhook_progress.recheck_after].into_iter().flatten().min();
-        Ok(recheck_after.map_or(Action::Done, Action::After))
+        let next_attempt = match resumption {
+            Resumption::Blocked { retry_after, .. } => Some(retry_after),
+            _ if desired.suspension_step() == Some(SuspensionStep::Discarding) => Some(self.options.observe_interval),
+            _ => None,
+        };
+        let delays = [next_decision, refusal_expiry, webhook_progress.recheck_after, next_attempt];
+        Ok(delays.into_iter().flatten().min().map_or(Action::Done, Action::After))
     }
 }
 

@@ -30,7 +30,7 @@ impl UsageReader {
         let mut report = self.registry.account_usage(account).await?;
         let clusters = self.registry.account_clusters(account).await?;
         report.usage.volume_bytes =
-            volumes::used_bytes(&self.state_dir, &clusters).await.map_err(ApiError::internal)?;
+            volumes::charged_bytes(&self.state_dir, &clusters).await.map_err(ApiError::internal)?;
         Ok(report)
     }
 

@@ -45,6 +45,7 @@ mod listen;
 mod machines;
 mod monitoring;
 mod node_services;
+mod node_suspension;
 mod pod_images;
 pub mod relay_exposure;
 mod relays;

@@ -59,6 +59,7 @@ fn claim_phase(claim: &NodeClaim) -> &'static str {
     match claim.status.phase {
         NodeClaimPhase::Pending => "Pending",
         NodeClaimPhase::Provisioning => "Provisioning",
+        NodeClaimPhase::Joined if claim.is_suspended() => "Suspended",
         NodeClaimPhase::Joined => "Joined",
         NodeClaimPhase::Failed if claim.status.declined => "Declined",
         NodeClaimPhase::Failed => "Failed",

@@ -283,7 +283,7 @@ impl Transfers {
     }
 
     async fn volume_bytes(&self, clusters: &[String]) -> Result<u64, ApiError> {
-        volumes::used_bytes(&self.volume_options.state_dir, clusters).await.map_err(ApiError::internal)
+        volumes::charged_bytes(&self.volume_options.state_dir, clusters).await.map_err(ApiError::internal)
     }
 
     async fn publish(&self, cluster: NewCluster) -> Result<Cluster, ApiError> {

@@ -17,6 +17,7 @@ use crate::ingress::Ingress;
 use crate::listen::SharedPorts;
 use crate::machines::{self, LocalHost};
 use crate::node_services::NodeServices;
+use crate::node_suspension::{LocalSuspender, TrafficWaker};
 use crate::renting::{self, Market, RentedDisks};
 use crate::replication::Replication;
 use crate::stores::Storage;
@@ -57,6 +58,7 @@ pub(crate) struct Core {
 /// The VMs and files that this host provides to nodes.
 #[derive(Clone)]
 pub(crate) struct NodeResources {
+    host: Arc<HostProvider>,
     machines: Machines<HostProvider>,
     images: images::Store,
     pub(crate) rented_disks: RemoteDisks,
@@ -93,10 +95,10 @@ impl Core {
         let transfers = transfers::start(&config, &storage, &api, node_disks, backups, tasks.shutdown().clone()).await;
         transfers.backups.iter().for_each(|backups| backups.register_check(&checks));
         let machines = match replication {
-            Some(replication) => replication.share_machines(provider, &api.client, tasks).await?,
-            None => Machines::unshared(provider),
+            Some(replication) => replication.share_machines(provider.clone(), &api.client, tasks).await?,
+            None => Machines::unshared(provider.clone()),
         };
-        let nodes = NodeResources { machines, images, rented_disks, agent };
+        let nodes = NodeResources { host: provider, machines, images, rented_disks, agent };
         let acme = AutomaticCertificates::new(&config, storage.vault.clone(), &api.server.metrics(), &checks)?;
         Ok(Self {
             config: Arc::new(config),
@@ -214,6 +216,14 @@ impl Core {
         tasks: &mut TaskSet,
     ) {
         let Self { config, api, .. } = self;
+        let waker = TrafficWaker { traffic: ingress.traffic.clone(), timeout: config.clusters.wake_timeout };
+        api.tunnels.set_suspended_clusters(Arc::new(waker));
+        let suspender = LocalSuspender {
+            host: self.nodes.host.clone(),
+            tunnels: api.tunnels.clone(),
+            registry: api.server.registry(),
+            state_dir: config.state_dir.clone(),
+        };
         let options = clusters::Options {
             url: local_url(api.advertised),
             node_url: format!("https://{}", address_from_guest(api.advertised)),
@@ -233,6 +243,6 @@ impl Core {
             provider: Arc::new(SuspendableNodes { inner: provider, root: api.client.cluster(ROOT) }),
             options,
         }
-        .spawn(tasks);
+        .spawn_with_suspender(Arc::new(suspender), tasks);
     }
 }

@@ -311,6 +311,9 @@ pub(crate) struct ServeOptions {
     /// `clusters` field lists the logical clusters that accept its tokens
     #[arg(long, value_name = "FILE", help_heading = "Access")]
     pub(crate) authentication_config: Option<PathBuf>,
+    /// Shortens the lifetime of node certificates and ServiceAccount tokens, for tests
+    #[arg(long, hide = true, value_name = "DURATION", value_parser = units::seconds, help_heading = "Access")]
+    pub(crate) test_credential_lifetime: Option<u32>,
     /// Private network that webhook URLs may point to, such as 10.0.0.0/8. Any cluster's administrator can then send
     /// requests into it
     #[arg(long = "webhook-allow-network", value_name = "CIDR", help_heading = "Access")]

@@ -55,6 +55,11 @@ pub(crate) struct Dialer {
 }
 
 impl Dialer {
+    /// Wakes a cluster whose nodes are suspended. It stays awake until the result is dropped.
+    pub(crate) async fn wake_if_suspended(&self, cluster: &str) -> Option<tunnel::StreamGuard> {
+        self.tunnels.as_ref()?.wake_if_suspended(cluster).await
+    }
+
     /// Resolves a destination and connects to it, within the timeouts of [`tunnel::StreamOptions`].
     ///
     /// # Errors

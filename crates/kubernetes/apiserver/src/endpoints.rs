@@ -274,9 +274,10 @@ impl Endpoints {
             let object = self.registry.get(cluster, kind, resource.namespace.as_deref(), name).await?;
             let object = object.ok_or_else(|| ApiError::not_found(&resource.group, &resource.resource, name))?;
             Box::pin(self.registry.admission().admit_connect(&context, cluster_record, resource, "")).await?;
-            if resource.resource == "pods" {
-                self.refuse_stream_while_asleep(cluster, &object).await?;
-            }
+            let _awake = match resource.resource.as_str() {
+                "pods" => Box::pin(self.prepare_stream(&context.user, cluster, &object)).await?,
+                _ => None,
+            };
             let max_bytes = self.max_body_bytes;
             request = request.map(|body| respond::limit_body(body, max_bytes));
             return handler.connect(&context, object, request).await;

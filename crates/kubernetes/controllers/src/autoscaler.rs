@@ -26,6 +26,7 @@ use k8s_openapi::api::core::v1::{Node, Pod, ReplicationController};
 use k8s_openapi::kube_aggregator::pkg::apis::apiregistration::v1::APIService;
 use parking_lot::{Mutex, MutexGuard};
 use runtime::{Shrink, TaskSet};
+use scheduling::taints::is_suspended;
 use source::{MetricsClient, Readings, serves_metrics};
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -91,7 +92,7 @@ pub(crate) fn start(context: &Context, tasks: &mut TaskSet) {
             on_target_change(store, |object: &ReplicationController| object.spec.as_ref()?.replicas),
         )
         .watch(&api_services, enqueue_cluster_if(store, changes_metrics_api))
-        .watch(&informers.of::<Node>(), enqueue_cluster_if(store, |change| change.before.is_none()))
+        .watch(&informers.of::<Node>(), enqueue_cluster_if(store, starts_node))
         .require(&informers.of::<Pod>())
         .spawn(tasks, Arc::new(reconciler));
 }
@@ -125,6 +126,12 @@ fn enqueue_cluster_if<K: ApiResource>(
         }
         keys_in_cluster(&autoscalers, &change.key.cluster)
     }
+}
+
+/// Whether a node has joined, or is no longer suspended.
+fn starts_node(change: &Change<Node>) -> bool {
+    let is_still_suspended = change.after.as_deref().is_some_and(is_suspended);
+    change.before.as_deref().is_none_or(|before| is_suspended(before) && !is_still_suspended)
 }
 
 fn changes_metrics_api(change: &Change<APIService>) -> bool {
@@ -164,6 +171,10 @@ impl Reconciler for AutoscalerReconciler {
             states.shrink_if_sparse();
             return Ok(Action::Done);
         };
+        // Frozen Pods have no metrics. The resume triggers a reconcile.
+        if self.nodes.in_cluster(&key.cluster).iter().any(|node| is_suspended(node)) {
+            return Ok(Action::Done);
+        }
         let spec = &autoscaler.spec;
         let client = self.client.cluster(key.cluster.clone());
         let target = &spec.scale_target_ref;

@@ -21,6 +21,15 @@ pub fn condition<'a>(node: &'a Node, type_: &str) -> Option<&'a str> {
     conditions.iter().find(|condition| condition.type_ == type_).map(|condition| condition.status.as_str())
 }
 
+/// The type of the condition that a Node has while its VM is saved on disk. The Node stays Ready.
+pub const SUSPENDED_CONDITION: &str = "Suspended";
+
+/// Whether the node is suspended, and so sends neither heartbeats nor metrics.
+#[must_use]
+pub fn is_suspended(node: &Node) -> bool {
+    condition(node, SUSPENDED_CONDITION) == Some("True")
+}
+
 /// Whether `spec.unschedulable` is set.
 pub fn is_cordoned(node: &Node) -> bool {
     node.spec.as_ref().is_some_and(|spec| spec.unschedulable == Some(true))

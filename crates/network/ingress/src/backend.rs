@@ -17,8 +17,9 @@ use std::time::{Duration, Instant};
 
 /// Indexes EndpointSlices by `<namespace>/<Service name>`.
 const SERVICE_INDEX: &str = "ingress.service";
-/// How often a waiting request checks the caches.
-const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// A waiting request checks the caches after a fiftieth of the time that it has waited, within these bounds.
+const MIN_POLL_INTERVAL: Duration = Duration::from_millis(10);
+const MAX_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The pause before another attempt on an endpoint that has already failed.
 const RETRY_DELAY: Duration = Duration::from_millis(250);
 /// A request gets this many attempts even after the endpoint timeout, because one failed attempt can outlast it.
@@ -94,6 +95,7 @@ pub(crate) struct Balancer<'a> {
     client: IpAddr,
     /// The address and error message of each failed attempt.
     failures: Vec<(SocketAddr, String)>,
+    started_at: Instant,
     wake_deadline: Instant,
     endpoint_deadline: Instant,
     /// Set while the request waits for a wake, after which it must also wait for a `Slot`. Slots let such requests
@@ -111,6 +113,7 @@ impl<'a> Balancer<'a> {
             backend,
             client,
             failures: Vec::new(),
+            started_at: now,
             wake_deadline,
             endpoint_deadline,
             needs_slot: false,
@@ -122,7 +125,7 @@ impl<'a> Balancer<'a> {
     pub(crate) async fn next_endpoint(&mut self) -> Result<Endpoint, Error> {
         loop {
             let Some(endpoint) = self.try_next_endpoint()? else {
-                tokio::time::sleep(POLL_INTERVAL).await;
+                tokio::time::sleep((self.started_at.elapsed() / 50).clamp(MIN_POLL_INTERVAL, MAX_POLL_INTERVAL)).await;
                 continue;
             };
             if std::mem::take(&mut self.needs_slot) {
@@ -169,6 +172,9 @@ impl<'a> Balancer<'a> {
             self.needs_slot = true;
             self.endpoint_deadline = now + self.context.options.endpoint_timeout;
             return Ok(None);
+        }
+        if cluster.has_frozen_pods() {
+            return Err(wake_failed());
         }
         let has_time_left = now < self.endpoint_deadline;
         match (self.select(), self.failures.last()) {

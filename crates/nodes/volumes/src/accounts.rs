@@ -5,8 +5,8 @@
 //! The API server stores objects in isolated partitions, which the code calls *logical clusters*. The `ROOT` partition
 //! holds the Workspaces of all accounts. Each account has one or more partitions for its `Cluster` objects.
 
-use crate::Options;
 use crate::files::ImageFiles;
+use crate::{Options, suspended_nodes};
 use api::account::{ROOT, Resources, WorkspaceIndex, account_of};
 use api::{Cluster, Workspace};
 use controller_runtime::{Informers, ObjectKey, Store};
@@ -80,4 +80,16 @@ pub async fn used_bytes(state_dir: &Path, clusters: &[String]) -> io::Result<u64
         total_bytes += images.values().map(|image| image.bytes).sum::<u64>();
     }
     Ok(total_bytes)
+}
+
+/// Returns the storage that these clusters count toward their account's limit: [`used_bytes`], and the files of their
+/// suspended nodes.
+///
+/// # Errors
+/// If a directory cannot be read.
+pub async fn charged_bytes(state_dir: &Path, clusters: &[String]) -> io::Result<u64> {
+    let (dir, names) = (state_dir.to_owned(), clusters.to_vec());
+    let sum_nodes = move || names.iter().map(|cluster| suspended_nodes::total_bytes(&dir, cluster)).sum();
+    let node_bytes: io::Result<u64> = runtime::spawn_blocking(sum_nodes).await.map_err(io::Error::other)?;
+    Ok(node_bytes? + used_bytes(state_dir, clusters).await?)
 }

@@ -8,12 +8,13 @@
 //! is reconciled under its own ID.
 
 use crate::Options;
-use crate::accounts::{Accounts, Budget, queue_key, used_bytes};
+use crate::accounts::{Accounts, Budget, charged_bytes, queue_key, used_bytes};
 use crate::files::{Format, ImageFiles};
 use crate::objects::{self, FINALIZER, PROVISIONED_BY, RESIZE_PENDING, name, quantity, volume_handle};
 use crate::patches::{self, ignore_conflict};
 use crate::plan::{Inventory, Owner, PROVISIONING_FAILED, RESIZE_FAILED, Step, plan};
 use crate::snapshots::objects::{Content, UPSTREAM_CONTENT_FINALIZER, VolumeSnapshot, error_status};
+use crate::suspended_nodes::SuspendedClusters;
 use api::Cluster;
 use api::account::{account_of, is_account_id};
 use async_trait::async_trait;
@@ -67,6 +68,7 @@ pub(crate) struct Provisioner {
     /// The queue of the controller that copies images, if there is one.
     pub copies: Option<Queue<ObjectKey>>,
     pub limits: StorageLimits,
+    pub suspended_clusters: SuspendedClusters,
     pub accounts: Accounts,
     pub hibernation: Hibernation,
     pub events: EventRecorder,
@@ -89,7 +91,7 @@ impl Provisioner {
     async fn reconcile_account(&self, account: &str) -> Result<Action, BoxError> {
         let Some(limit) = self.accounts.limit(account) else { return Ok(Action::Done) };
         let clusters = self.accounts.logical_clusters(account);
-        let mut account_bytes = used_bytes(&self.options.state_dir, &clusters).await?;
+        let mut account_bytes = charged_bytes(&self.options.state_dir, &clusters).await?;
         let mut action = Action::Done;
         for cluster in &clusters {
             let cluster_bytes = || used_bytes(&self.options.state_dir, std::slice::from_ref(cluster));
@@ -127,6 +129,10 @@ impl Provisioner {
         };
         let mut action = Action::Done;
         for step in plan(&inventory) {
+            // The change would make the saved memory unusable. The request wakes the cluster.
+            if matches!(step, Step::Expand { .. }) && self.suspended_clusters.contains(cluster) {
+                continue;
+            }
             let Err(error) = self.execute(&client, &files, &step).await else { continue };
             action = Action::After(RETRY_INTERVAL);
             let message = runtime::error_chain(&*error);

@@ -16,7 +16,8 @@ mod patches;
 mod plan;
 mod service;
 pub mod snapshots;
+pub mod suspended_nodes;
 
-pub use accounts::used_bytes;
+pub use accounts::{charged_bytes, used_bytes};
 pub use copies::VolumeCopier;
 pub use service::{Options, start, start_with_copier};

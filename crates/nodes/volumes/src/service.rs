@@ -11,6 +11,7 @@ use crate::copies::{self, VolumeCopier};
 use crate::disk_pressure;
 use crate::snapshots::binder;
 use crate::snapshots::objects::{Content, VolumeSnapshot};
+use crate::suspended_nodes::SuspendedClusters;
 use api::account::{Resources, is_account_id};
 use api::{Cluster, Workspace};
 use compute_api::{DiskAttacher, NodeService};
@@ -87,7 +88,7 @@ fn start_controllers(
     let (claims, volumes) = (informers.of::<PersistentVolumeClaim>(), informers.of::<PersistentVolume>());
     let events = EventRecorder::start(client, node_api::volume::DRIVER, EventOptions::default(), tasks);
     disk_pressure::start(options.state_dir.clone(), informers, events.clone(), tasks);
-    let limits = StorageLimits::default();
+    let (limits, suspended_clusters) = (StorageLimits::default(), SuspendedClusters::default());
     let accounts = Accounts::new(informers, options.account_limits);
     let mut provisioner = Provisioner {
         client: client.clone(),
@@ -97,6 +98,7 @@ fn start_controllers(
         contents: Store::new(),
         copies: None,
         limits: limits.clone(),
+        suspended_clusters: suspended_clusters.clone(),
         accounts: accounts.clone(),
         hibernation: informers.hibernation().clone(),
         events: events.clone(),
@@ -137,6 +139,7 @@ fn start_controllers(
         .watch(&claims, cluster_key)
         .watch(&volumes, cluster_key)
         .watch(&informers.of::<Cluster>(), move |change| limits.apply(change).into_iter().collect())
+        .watch(&informers.of::<Cluster>(), move |change| suspended_clusters.apply(change).into_iter().collect())
         .watch(&informers.of::<Workspace>(), |change| {
             change.object().spec.cluster.as_deref().filter(|id| is_account_id(id)).map(queue_key).into_iter().collect()
         })

@@ -77,6 +77,8 @@ async fn reconcile(client: &Client) -> Result<Action, BoxError> {
         client: client.clone(),
         claims: informers.of(),
         nodes: informers.of(),
+        clusters: Store::new(),
+        suspender: None,
         logical_clusters: Arc::new(UnreachableHost),
         provider: Arc::new(UnreachableHost),
         events: EventRecorder::channel(1).0,

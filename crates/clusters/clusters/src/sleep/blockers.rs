@@ -36,7 +36,10 @@ impl Fix {
             Self::AnnotateVolumes => {
                 format!("To let sleep discard a volume, list it in the Pod template's annotation {SAFE_LOCAL_VOLUMES}")
             }
-            Self::UseController => "Delete a Pod without a built-in controller, or use a Deployment".to_owned(),
+            Self::UseController => {
+                "Delete a Pod without a built-in controller, use a Deployment, or keep it with `--sleep-mode suspend`"
+                    .to_owned()
+            }
         }
     }
 }
@@ -71,6 +74,27 @@ pub(super) fn find(
     let sentences: Vec<String> =
         [join_bounded(entries)].into_iter().chain(fixes.into_iter().map(Fix::describe)).collect();
     Some(sentences.join(". "))
+}
+
+/// Like [`find`], for a suspension. It loses no data, so only unfinished work and an explicit request count.
+pub(super) fn find_for_suspension(jobs: &[Arc<Job>], pods: &[Arc<Pod>], nodes: &[Arc<Node>]) -> Option<String> {
+    let running_jobs = jobs.iter().filter(|job| is_running(job));
+    let mut entries: Vec<_> =
+        running_jobs.map(|job| format!("Job {} is running", qualified_name(&job.metadata))).collect();
+    let is_protected = |metadata| annotation(metadata, DO_NOT_DISRUPT) == Some("true");
+    for pod in pods.iter().filter(|pod| !is_finished(pod)) {
+        if is_terminating(pod) {
+            entries.push(format!("Pod {} is terminating", qualified_name(&pod.metadata)));
+        } else if is_protected(&pod.metadata) {
+            entries.push(format!("Pod {} is annotated {DO_NOT_DISRUPT}", qualified_name(&pod.metadata)));
+        }
+    }
+    let protected_nodes = nodes.iter().filter(|node| is_protected(&node.metadata));
+    entries.extend(protected_nodes.map(|node| format!("Node {} is annotated {DO_NOT_DISRUPT}", name(&node.metadata))));
+    // The other nodes would stay frozen while the suspension waits for this one.
+    let unready_nodes = nodes.iter().filter(|node| !crate::observe::is_ready(node));
+    entries.extend(unready_nodes.map(|node| format!("Node {} is not Ready", name(&node.metadata))));
+    (!entries.is_empty()).then(|| join_bounded(entries))
 }
 
 /// Joins the entries that fit into [`MAX_LIST_BYTES`], and counts the others.
@@ -174,6 +198,18 @@ mod tests {
         ] {
             assert!(blocker.unwrap().contains(expected), "{expected}");
         }
+    }
+
+    #[test]
+    fn only_an_annotation_or_a_deletion_keeps_a_pod_from_being_suspended() {
+        let blocker = |pod: Arc<Pod>| find_for_suspension(&[], &[pod], &[]);
+        let scratch = json!([{"name": "scratch", "emptyDir": {}}]);
+        let mut kept = pod("a", "Workflow", json!({SAFE_TO_EVICT: "false"}), scratch);
+        assert_eq!(blocker(kept.clone()), None);
+        Arc::make_mut(&mut kept).metadata.deletion_timestamp =
+            test_support::from_value(json!("2026-01-01T00:00:00Z")).unwrap();
+        assert_eq!(blocker(kept).unwrap(), "Pod ns/a is terminating");
+        assert!(blocker(pod("a", "ReplicaSet", json!({DO_NOT_DISRUPT: "true"}), json!([]))).is_some());
     }
 
     #[test]

@@ -8,10 +8,11 @@
 //!
 //! A sleeping cluster keeps its objects but runs no Pods. Its workloads have changed if their `fingerprint`, a
 //! checksum, differs. A `blocker` describes the objects that must not be stopped, such as a running Job. The user can
-//! also *request* a sleep, which skips the idle time.
+//! also *request* a sleep, which skips the idle time. The Pods of a suspended cluster remain, and a change to them wakes it
+//! too.
 
 use super::snapshot::{Snapshot, Workload};
-use api::sleep::{KEPT_AWAKE, SleepPhase, SleepStatus};
+use api::sleep::{KEPT_AWAKE, SleepMode, SleepPhase, SleepStatus};
 use jiff::Timestamp;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -27,10 +28,27 @@ const MAX_REQUIRED_WORKLOADS: usize = 100;
 /// The reason of the `Asleep` condition during a sleep that the user has requested.
 pub(super) const REQUESTED: &str = "Requested";
 
+/// The progress of the suspended nodes in a wake.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) enum Resumption {
+    /// No node is suspended.
+    #[default]
+    None,
+    /// The Pods look ready, but may be frozen.
+    Pending,
+    /// The nodes cannot be resumed yet.
+    Blocked { reason: String, retry_after: Duration },
+    /// The Pods have just continued.
+    Finished,
+    /// The nodes have just been discarded, and the wake continues as if the Pods had been stopped.
+    Discarded,
+}
+
 pub(super) struct Input<'a> {
     /// `None` if the cluster is awake.
     pub(super) status: Option<&'a SleepStatus>,
     pub(super) snapshot: &'a Snapshot,
+    pub(super) resumption: &'a Resumption,
     /// The time since the last traffic, or `None` if there was none within `sleep_after`.
     pub(super) traffic_age: Option<Duration>,
     /// `None` if the cluster sleeps only on request.
@@ -70,7 +88,7 @@ pub(super) fn decide(input: &Input<'_>, timers: &mut Timers) -> Decision {
         return input.asleep(input.new_status(SleepPhase::Asleep, required));
     }
     let Some(status) = input.status else { return input.decide_awake(timers) };
-    let is_changed = status.fingerprint != input.snapshot.fingerprint;
+    let is_changed = status.fingerprint != input.snapshot.fingerprint_in(status.phase);
     let is_asleep = status.phase == SleepPhase::Asleep;
     let may_sleep = input.sleep_after.is_some() || input.is_requested;
     if is_asleep && may_sleep && !is_changed && input.traffic_age.is_none() && input.snapshot.blocker.is_none() {
@@ -87,18 +105,23 @@ pub(super) fn decide(input: &Input<'_>, timers: &mut Timers) -> Decision {
 
 impl Input<'_> {
     fn asleep(&self, status: SleepStatus) -> Decision {
-        let message = "the Pods are stopped until a request, a workload change or `cluster wake`".to_owned();
+        let state = if self.snapshot.mode == SleepMode::Suspend { "suspended" } else { "stopped" };
+        let message = format!("the Pods are {state} until a request, a workload change or `cluster wake`");
         let reason = if self.is_requested { REQUESTED } else { "Idle" };
         Decision { status: Some(status), reason, message, recheck_after: None }
     }
 
     fn decide_awake(&self, timers: &mut Timers) -> Decision {
         let Some(sleep_after) = self.sleep_after else { return Decision::default() };
-        let Snapshot { workloads, fingerprint, blocker } = self.snapshot;
+        let Snapshot { workloads, fingerprint, blocker, .. } = self.snapshot;
         let awake = |reason, message, recheck_after| Decision { status: None, reason, message, recheck_after };
         let traffic_time_left = self.traffic_age.map(|age| sleep_after.saturating_sub(age));
-        if timers.fingerprint != *fingerprint {
-            *timers = Timers { fingerprint: fingerprint.clone(), rollout_since: Some(self.now), ..Timers::default() };
+        // A new Pod without a controller is a rollout too.
+        let single_pods = workloads.iter().filter(|workload| workload.is_single_pod);
+        let names = single_pods.map(|pod| crc32fast::hash(pod.name.as_bytes())).fold(0, u32::wrapping_add);
+        let fingerprint = format!("{fingerprint} {names}");
+        if timers.fingerprint != fingerprint {
+            *timers = Timers { fingerprint, rollout_since: Some(self.now), ..Timers::default() };
         }
         if let Some(blocker) = blocker {
             timers.idle_since = None;
@@ -135,20 +158,31 @@ impl Input<'_> {
             message,
             recheck_after: Some(time_left),
         };
-        let Some(first_unready) = unready.first() else {
-            let ready_since = *timers.ready_since.get_or_insert(self.now);
-            if status.required_pods.len() > 1
-                && let Some(time_left) = self.time_left(ready_since, SERVICE_PROPAGATION_DELAY)
-            {
-                return waking("the workloads are ready".to_owned(), time_left);
+        let (message, can_progress) = match (self.resumption, unready.first()) {
+            (Resumption::Pending, _) => ("waiting for the suspended nodes".to_owned(), true),
+            (Resumption::Blocked { reason, .. }, _) => (format!("the nodes cannot be resumed: {reason}"), false),
+            (_, Some(first_unready)) => {
+                let cause =
+                    first_unready.delay.as_ref().map_or("its Pods have not been created", |delay| &delay.message);
+                (
+                    format!("waiting for {}: {cause}", first_unready.name),
+                    unready.iter().any(|workload| workload.is_starting()),
+                )
             }
-            *timers = Timers::default();
-            return self.decide_awake(timers);
+            (resumption, None) => {
+                let ready_since = *timers.ready_since.get_or_insert(self.now);
+                // Resumed nodes have kept their Service rules.
+                if status.required_pods.len() > 1
+                    && *resumption != Resumption::Finished
+                    && let Some(time_left) = self.time_left(ready_since, SERVICE_PROPAGATION_DELAY)
+                {
+                    return waking("the workloads are ready".to_owned(), time_left);
+                }
+                *timers = Timers::default();
+                return self.decide_awake(timers);
+            }
         };
         timers.ready_since = None;
-        let cause = first_unready.delay.as_ref().map_or("its Pods have not been created", |delay| &delay.message);
-        let message = format!("waiting for {}: {cause}", first_unready.name);
-        let can_progress = unready.iter().any(|workload| workload.is_starting());
         let timeout = if can_progress { self.wake_timeout } else { MIN_WAKE_ATTEMPT.min(self.wake_timeout) };
         if let Some(time_left) = self.time_left(Timestamp::from_second(status.since).unwrap_or_default(), timeout) {
             return waking(message, time_left);
@@ -163,7 +197,7 @@ impl Input<'_> {
     }
 
     fn new_status(&self, phase: SleepPhase, required_pods: BTreeMap<String, i32>) -> SleepStatus {
-        let fingerprint = self.snapshot.fingerprint.clone();
+        let fingerprint = self.snapshot.fingerprint_in(phase);
         SleepStatus { phase, since: self.now.as_second(), fingerprint, required_pods }
     }
 

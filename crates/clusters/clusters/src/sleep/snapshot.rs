@@ -3,10 +3,11 @@
 
 use super::blockers::{self, qualified_name};
 use api::Cluster;
-use api::sleep::WAKE_ANNOTATION;
+use api::sleep::{SleepMode, SleepPhase, WAKE_ANNOTATION};
 use controller_runtime::{ApiResource, Informers};
 use k8s_openapi::api::apps::v1::{DaemonSet, Deployment, ReplicaSet, StatefulSet};
-use k8s_openapi::api::core::v1::{Pod, ReplicationController};
+use k8s_openapi::api::core::v1::{Node, PersistentVolumeClaim, Pod, ReplicationController};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use scheduling::Storage;
 use scheduling::meta::{annotation, controller_of, uid};
 use scheduling::pods::{is_finished, is_terminating, node_of};
@@ -26,8 +27,21 @@ pub(super) struct Snapshot {
     pub(super) workloads: Vec<Workload>,
     /// Changes when a workload's spec or the wake annotation does.
     pub(super) fingerprint: String,
+    /// Changes when a Pod or a Node is added, changed or deleted, or a volume must be expanded.
+    pub(super) pod_fingerprint: u32,
     /// Describes the objects that must not be stopped.
     pub(super) blocker: Option<String>,
+    pub(super) mode: SleepMode,
+}
+
+impl Snapshot {
+    /// The fingerprint whose change ends a phase.
+    pub(super) fn fingerprint_in(&self, phase: SleepPhase) -> String {
+        if self.mode == SleepMode::Suspend && phase == SleepPhase::Asleep {
+            return format!("{}-{:08x}", self.fingerprint, self.pod_fingerprint);
+        }
+        self.fingerprint.clone()
+    }
 }
 
 #[derive(Debug, Default)]
@@ -35,6 +49,8 @@ pub(super) struct Workload {
     /// For example, `Deployment default/web`.
     pub(super) name: String,
     pub(super) is_stateful: bool,
+    /// Whether it is a Pod without a built-in controller.
+    pub(super) is_single_pod: bool,
     pub(super) desired_pods: i32,
     pub(super) ready_pods: i32,
     /// The reason why one of its Pods is not ready.
@@ -49,7 +65,7 @@ pub(super) struct Delay {
 }
 
 /// Reads the objects of `cluster`, which are stored under the name `logical_cluster`.
-pub(super) fn read(informers: &Informers, cluster: &Cluster, logical_cluster: &str) -> Snapshot {
+pub(super) fn read(informers: &Informers, cluster: &Cluster, logical_cluster: &str, mode: SleepMode) -> Snapshot {
     let mut reader = Reader {
         informers,
         logical_cluster,
@@ -65,10 +81,21 @@ pub(super) fn read(informers: &Informers, cluster: &Cluster, logical_cluster: &s
     // DaemonSets never start a node, so they count only toward the fingerprint.
     reader.add_workloads(|_: &DaemonSet| Some(0));
 
-    let pods = reader.list::<Pod>();
+    let (pods, nodes) = (reader.list::<Pod>(), reader.list::<Node>());
+    let fingerprint = format!("{:08x}", reader.checksum.clone().finalize());
     for pod in pods.iter().filter(|pod| !is_terminating(pod) && !is_finished(pod)) {
-        let index = controller_of(&pod.metadata).and_then(|owner| reader.index_by_uid.get(&owner.uid));
-        let Some(workload) = index.map(|index| &mut reader.workloads[*index]) else { continue };
+        let owner = controller_of(&pod.metadata);
+        let index = match owner.and_then(|owner| reader.index_by_uid.get(&owner.uid)) {
+            Some(index) => *index,
+            // A suspension also keeps bare Pods and those of operators. A wake does not wait for Jobs.
+            None if mode == SleepMode::Suspend && owner.is_none_or(|owner| owner.kind != "Job") => {
+                let name = format!("Pod {}", qualified_name(&pod.metadata));
+                reader.workloads.push(Workload { name, is_single_pod: true, desired_pods: 1, ..Workload::default() });
+                reader.workloads.len() - 1
+            }
+            None => continue,
+        };
+        let workload = &mut reader.workloads[index];
         if is_ready(pod) {
             workload.ready_pods += 1;
         } else if workload.delay.as_ref().is_none_or(|delay| delay.is_permanent) {
@@ -76,10 +103,36 @@ pub(super) fn read(informers: &Informers, cluster: &Cluster, logical_cluster: &s
             workload.delay = Some(delay_of(pod, cluster));
         }
     }
-    let storage = Storage::new(reader.list(), reader.list(), Vec::new());
-    let blocker = blockers::find(&cluster.sleep_options(), &reader.list(), &pods, &reader.list(), &storage);
+    let blocker = if mode == SleepMode::Suspend {
+        blockers::find_for_suspension(&reader.list(), &pods, &nodes)
+    } else {
+        let storage = Storage::new(reader.list(), reader.list(), Vec::new());
+        blockers::find(&cluster.sleep_options(), &reader.list(), &pods, &nodes, &storage)
+    };
+    let unfinished_pods = pods.iter().filter(|pod| !is_finished(pod)).map(|pod| &pod.metadata);
+    let pod_fingerprint = checksum_of_set(unfinished_pods.chain(nodes.iter().map(|node| &node.metadata)));
+    let expanding_claims =
+        reader.list::<PersistentVolumeClaim>().into_iter().filter_map(|claim| requested_expansion(&claim));
+    let pod_fingerprint =
+        expanding_claims.map(|request| crc32fast::hash(request.as_bytes())).fold(pod_fingerprint, u32::wrapping_add);
     reader.workloads.retain(|workload| workload.desired_pods > 0);
-    Snapshot { workloads: reader.workloads, fingerprint: format!("{:08x}", reader.checksum.finalize()), blocker }
+    Snapshot { workloads: reader.workloads, fingerprint, pod_fingerprint, blocker, mode }
+}
+
+/// Identifies the request of a bound claim that differs from its capacity. Its volume grows only while the nodes run.
+fn requested_expansion(claim: &PersistentVolumeClaim) -> Option<String> {
+    let requested = claim.spec.as_ref()?.resources.as_ref()?.requests.as_ref()?.get("storage")?;
+    let capacity = claim.status.as_ref()?.capacity.as_ref()?.get("storage")?;
+    (requested != capacity).then(|| format!("{} {}", uid(&claim.metadata), requested.0))
+}
+
+/// A checksum of the identities and specs of objects, in any order.
+fn checksum_of_set<'a>(objects: impl Iterator<Item = &'a ObjectMeta>) -> u32 {
+    let checksum_of = |metadata: &ObjectMeta| {
+        let is_deleting = metadata.deletion_timestamp.is_some();
+        crc32fast::hash(format!("{} {:?} {is_deleting}", uid(metadata), metadata.generation).as_bytes())
+    };
+    objects.map(checksum_of).fold(0, u32::wrapping_add)
 }
 
 struct Reader<'a> {

@@ -3,11 +3,11 @@
 //! A sleeping cluster runs no Pods, and has the reason `Idle`. An awake one is `Active` while its idle timer runs, and
 //! `KeptAwake` during a Job or a rollout. Changing the `fingerprint` simulates an edit of a workload.
 
-use super::decide::{Input, Timers, decide};
+use super::decide::{Input, Resumption, Timers, decide};
 use super::snapshot::{Delay, Snapshot, Workload, scaling_delay};
 use api::Cluster;
 use api::market::Rental;
-use api::sleep::SleepStatus;
+use api::sleep::{SleepMode, SleepStatus};
 use jiff::Timestamp;
 use std::time::Duration;
 
@@ -15,6 +15,7 @@ use std::time::Duration;
 #[derive(Default)]
 struct TestCluster {
     snapshot: Snapshot,
+    resumption: Resumption,
     status: Option<SleepStatus>,
     timers: Timers,
     traffic_age: Option<Duration>,
@@ -32,7 +33,7 @@ impl TestCluster {
             is_stateful,
             desired_pods: 2,
             ready_pods: 2,
-            delay: None,
+            ..Workload::default()
         }));
         assert_eq!(cluster.reason_after(0), "Active");
         cluster
@@ -42,6 +43,16 @@ impl TestCluster {
         let mut cluster = Self::awake();
         assert_eq!(cluster.reason_after(60), "Idle");
         cluster.set_ready_pods(0, 0);
+        cluster
+    }
+
+    /// Its Pods stay ready.
+    fn suspended() -> Self {
+        let mut cluster = Self::awake();
+        cluster.snapshot.mode = SleepMode::Suspend;
+        assert_eq!(cluster.reason_after(60), "Idle");
+        cluster.resumption = Resumption::Pending;
+        assert_eq!(cluster.reason_after(1000), "Idle");
         cluster
     }
 
@@ -64,6 +75,7 @@ impl TestCluster {
         let input = Input {
             status: self.status.as_ref(),
             snapshot: &self.snapshot,
+            resumption: &self.resumption,
             traffic_age: self.traffic_age,
             sleep_after: (!self.is_sleep_disabled).then_some(Duration::from_secs(60)),
             is_requested: self.is_requested,
@@ -182,4 +194,23 @@ fn the_public_reason_omits_provider_messages_and_a_policy_denial_is_permanent() 
         let delay = scaling_delay(&cluster);
         assert_eq!((delay.message.as_str(), delay.is_permanent), expected, "{reason} after {outcome:?}");
     }
+}
+
+#[test]
+fn a_changed_pod_wakes_a_suspended_cluster_which_is_awake_as_soon_as_its_nodes_run() {
+    let mut cluster = TestCluster::suspended();
+    cluster.snapshot.pod_fingerprint += 1;
+    assert_eq!([cluster.reason_after(0), cluster.reason_after(30)], ["Waking", "Waking"]);
+    cluster.resumption = Resumption::Finished;
+    assert_eq!(cluster.reason_after(0), "Active");
+}
+
+#[test]
+fn a_blocked_resume_fails_the_wake_early_until_it_succeeds() {
+    let mut cluster = TestCluster::suspended();
+    cluster.snapshot.fingerprint = "changed".into();
+    cluster.resumption = Resumption::Blocked { reason: "no room".into(), retry_after: Duration::ZERO };
+    assert_eq!([cluster.reason_after(0), cluster.reason_after(5)], ["Waking", "WakeFailed"]);
+    cluster.resumption = Resumption::Finished;
+    assert_eq!(cluster.reason_after(0), "Active");
 }

@@ -6,12 +6,15 @@
 
 use crate::cluster_index::ClusterIndex;
 use api::Cluster;
-use controller_runtime::{ObjectKey, Queue, Store};
+use api::sleep::SleepPhase;
+use controller_runtime::{Hibernation, ObjectKey, Queue, Store};
 use parking_lot::{Mutex, MutexGuard};
 use runtime::Shrink;
 use std::collections::HashMap;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
+
+const RESUME_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Receives reports of the traffic that keeps clusters awake. Clones share their state.
 #[derive(Clone, Default)]
@@ -28,6 +31,7 @@ pub(super) struct ControllerHandle {
     pub(super) index: ClusterIndex,
     pub(super) clusters: Store<Cluster>,
     pub(super) queue: Queue<ObjectKey>,
+    pub(super) hibernation: Hibernation,
 }
 
 struct Usage {
@@ -68,6 +72,26 @@ impl Traffic {
             controller.queue.add(key);
         }
         TrafficGuard { traffic: self.clone(), logical_cluster: logical_cluster.into() }
+    }
+
+    /// Like [`Self::begin`], and waits up to `timeout` while the cluster's Pods are frozen and its wake has not failed.
+    pub async fn resume(&self, logical_cluster: &str, timeout: Duration) -> TrafficGuard {
+        let (guard, started_at) = (self.begin(logical_cluster), Instant::now());
+        // The sleep controller does not see a hibernated cluster.
+        if let Some(controller) = self.0.controller.get()
+            && let Err(error) = controller.hibernation.wake(logical_cluster).await
+        {
+            tracing::warn!(cluster = logical_cluster, %error, "cannot load a suspended cluster");
+        }
+        let must_wait = |cluster: Arc<Cluster>| {
+            let can_wake = cluster.metadata.deletion_timestamp.is_none() && !super::is_stopped(&cluster);
+            let is_waking = matches!(cluster.sleep_phase(), Some(SleepPhase::Asleep | SleepPhase::Waking));
+            cluster.has_frozen_pods() && can_wake && is_waking
+        };
+        while self.cluster(logical_cluster).is_some_and(must_wait) && started_at.elapsed() < timeout {
+            tokio::time::sleep(RESUME_POLL_INTERVAL).await;
+        }
+        guard
     }
 
     /// Returns the cached `Cluster` object, or `None` if it does not exist or the controllers have not started.

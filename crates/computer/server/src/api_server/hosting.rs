@@ -57,6 +57,8 @@ pub struct ApiConfig {
     pub account_limits: Resources,
     /// The maximum memory that the server holds for an account.
     pub account_memory_bytes: u64,
+    /// Replaces the lifetime of node certificates and the maximum lifetime of ServiceAccount tokens.
+    pub credential_lifetime: Option<Duration>,
 }
 
 impl ApiConfig {
@@ -75,6 +77,8 @@ impl ApiConfig {
             event_lifetime: self.event_lifetime,
             authentication_config: self.authentication_config.clone(),
             audit: self.audit.policy_options(),
+            node_certificate_lifetime: self.credential_lifetime.unwrap_or(defaults.node_certificate_lifetime),
+            max_token_lifetime: self.credential_lifetime.unwrap_or(defaults.max_token_lifetime),
             ..defaults
         }
     }

@@ -70,11 +70,11 @@ pub(crate) enum ClusterCommand {
         /// The cluster's name
         name: String,
     },
-    /// Stop a cluster's Pods and release its nodes now. A request or `cluster wake` starts them again
+    /// Stop or suspend a cluster's nodes now. A request or `cluster wake` starts them again
     Sleep {
         /// The cluster's name
         name: String,
-        /// Do not wait until the nodes are released
+        /// Do not wait until the nodes are released or suspended
         #[arg(long, help_heading = "Waiting")]
         no_wait: bool,
     },
@@ -233,9 +233,12 @@ pub(crate) struct NodeFlags {
     /// How long an unneeded node is kept, such as 30s or 5m [default: `serve --hold`]
     #[arg(long, value_name = "DURATION", value_parser = parse_hold)]
     pub(crate) hold: Option<u32>,
-    /// Stop the Pods and release the nodes after this long without traffic; a request wakes them [default: never]
+    /// Stop or suspend the nodes after this long without traffic; a request wakes them [default: never]
     #[arg(long, value_name = "DURATION", value_parser = super::ingress::parse_positive_duration)]
     pub(crate) sleep_after: Option<u32>,
+    /// How to sleep: `stop` deletes the Pods, and `suspend` saves them to disk with their memory [default: stop]
+    #[arg(long, value_name = "MODE")]
+    pub(crate) sleep_mode: Option<api::sleep::SleepMode>,
     /// Let sleep discard the data in emptyDir volumes, which otherwise keep the cluster awake [default: false]
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     pub(crate) sleep_discard_empty_dirs: Option<bool>,
@@ -272,6 +275,7 @@ pub(crate) enum Setting {
     PodsPerNode,
     Hold,
     SleepAfter,
+    SleepMode,
     SleepDiscardEmptyDirs,
     SleepExemptPath,
     SleepExemptUserAgent,
@@ -293,6 +297,7 @@ impl Setting {
             Self::PodsPerNode => ("nodes", "podsPerNode"),
             Self::Hold => ("nodes", "holdSeconds"),
             Self::SleepAfter => ("sleep", "afterSeconds"),
+            Self::SleepMode => ("sleep", "mode"),
             Self::SleepDiscardEmptyDirs => ("sleep", "discardEmptyDirs"),
             Self::SleepExemptPath => ("sleep", "exemptPaths"),
             Self::SleepExemptUserAgent => ("sleep", "exemptUserAgents"),

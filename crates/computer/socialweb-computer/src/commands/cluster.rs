@@ -163,16 +163,21 @@ async fn wait_until_ready(backend: &Backend, name: &str, mut cluster: Cluster) -
 }
 
 async fn stop(backend: &Backend, output: Format, name: &str, no_wait: bool) -> Result<()> {
-    ensure!(backend.get(name).await?.metadata.deletion_timestamp.is_none(), "cluster {name:?} is being deleted");
+    let before = backend.get(name).await?;
+    ensure!(before.metadata.deletion_timestamp.is_none(), "cluster {name:?} is being deleted");
     backend.set_running(name, false).await?;
+    if before.has_frozen_pods() {
+        eprintln!("warning: the stop discards the suspended nodes, with the memory and emptyDir volumes of their Pods");
+    }
     let mut cluster = backend.get(name).await?;
     if no_wait {
         return output.print(&cluster, || format!("cluster {name} is being stopped"));
     }
     let (started, mut progress) = (Instant::now(), Progress::new());
     loop {
+        let has_no_nodes = cluster.status.nodes == Some(0) && cluster.suspension_step().is_none();
         match condition(&cluster, "Ready") {
-            Some(ready) if ready.reason == api::STOPPED && cluster.status.nodes == Some(0) => break,
+            Some(ready) if ready.reason == api::STOPPED && has_no_nodes => break,
             Some(ready) if ready.reason == "TeardownRefused" => {
                 bail!("cannot release the nodes of cluster {name:?}: {}", printable(&ready.message))
             }

@@ -70,8 +70,9 @@ pub(crate) async fn run(paths: &Paths, output: Format) -> Result<ExitCode> {
             let names = clusters.iter().filter_map(|cluster| cluster.status.logical_cluster.as_deref());
             replica.clusters += names.filter(|name| replica.shards.contains(Shard::of(name))).count();
         }
-        // Each NodeClaim represents one VM.
-        machine_count += workspace.list::<NodeClaim>("", &all).await.context("cannot list NodeClaims")?.len();
+        // Each NodeClaim represents one VM. A suspended one does not run.
+        let claims = workspace.list::<NodeClaim>("", &all).await.context("cannot list NodeClaims")?;
+        machine_count += claims.iter().filter(|claim| !claim.is_suspended()).count();
     }
     let mut status_json = json!({
         "running": true, "state": state_dir, "address": address,

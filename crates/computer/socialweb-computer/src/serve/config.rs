@@ -93,6 +93,7 @@ fn api(flags: &ServeOptions) -> ApiConfig {
         webhook_networks: flags.webhook_networks.clone(),
         account_limits: flags.account_limits.limits(),
         account_memory_bytes: flags.account_limits.memory_bytes(),
+        credential_lifetime: flags.test_credential_lifetime.map(seconds),
     }
 }
 

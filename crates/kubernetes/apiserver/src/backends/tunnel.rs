@@ -4,8 +4,10 @@
 //! requests.
 
 mod options;
+mod suspension;
 
 pub use options::StreamOptions;
+pub use suspension::SuspendedClusters;
 
 use crate::connect::ConnectHandler;
 use crate::request::{ClusterScope, RequestContext};
@@ -59,6 +61,7 @@ pub struct TunnelHub {
     connected: Notify,
     next_id: AtomicU64,
     stream_observer: RwLock<Option<StreamObserver>>,
+    suspended_clusters: RwLock<Option<Arc<dyn SuspendedClusters>>>,
 }
 
 impl std::fmt::Debug for TunnelHub {
@@ -77,6 +80,7 @@ impl TunnelHub {
             connected: Notify::new(),
             next_id: AtomicU64::new(0),
             stream_observer: RwLock::default(),
+            suspended_clusters: RwLock::default(),
         })
     }
 
@@ -117,8 +121,19 @@ impl TunnelHub {
     /// Sends a request to a node. The response body may still be streaming.
     ///
     /// # Errors
-    /// If the node has no tunnel, times out, or responds with an error status.
+    /// If the node is suspended, has no tunnel, times out, or responds with an error status.
     pub(crate) async fn send(
+        &self,
+        cluster: &str,
+        node: &str,
+        request: Request<Body>,
+    ) -> Result<Response<Incoming>, ApiError> {
+        self.refuse_if_suspended(cluster)?;
+        self.send_to_agent(cluster, node, request).await
+    }
+
+    /// Like [`Self::send`], for a request that the agent answers even if the node's Pods are frozen.
+    async fn send_to_agent(
         &self,
         cluster: &str,
         node: &str,
@@ -163,8 +178,12 @@ impl TunnelHub {
     /// # Errors
     /// When the node has no tunnel, does not respond, or reports an error.
     pub async fn flush_volumes(&self, cluster: &str, node: &str) -> Result<(), ApiError> {
-        let request = Request::post("http://node/flush").body(empty()).map_err(ApiError::internal)?;
-        self.send(cluster, node, request).await.map(drop)
+        self.command(cluster, node, "flush").await.map(drop)
+    }
+
+    async fn command(&self, cluster: &str, node: &str, name: &str) -> Result<Response<Incoming>, ApiError> {
+        let request = Request::post(format!("http://node/{name}")).body(empty()).map_err(ApiError::internal)?;
+        self.send_to_agent(cluster, node, request).await
     }
 
     /// Opens a TCP connection from a node to `address`.

@@ -117,6 +117,11 @@ impl Client {
         let document = Bytes::from(document.to_string());
         let path = format!("{}?timeout={}s", self.path, timeout.as_secs());
         let post_error = |message: String| self.post_error(&path, &message);
+        // The wake does not count toward the webhook's timeout.
+        let _awake = match self.location {
+            Location::Service { .. } => dialer.wake_if_suspended(&cluster_record.name).await,
+            Location::Address { .. } => None,
+        };
         let exchange = async {
             match &self.location {
                 Location::Address { host, port } => {

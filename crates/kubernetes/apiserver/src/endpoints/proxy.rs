@@ -100,6 +100,7 @@ pub(crate) async fn serve(
         let response = tunnels.send(&cluster_record.name, target.name, request).await?;
         return Ok(response.map(|body| body.map_err(BoxError::from).boxed_unsync()));
     };
+    let _awake = if counts_as_activity(user) { tunnels.wake_if_suspended(&cluster_record.name).await } else { None };
     let backend = locate(registry.reader(), cluster_record, &destination).await?;
     let is_read = matches!(*request.method(), Method::GET | Method::HEAD);
     if path.is_empty() && is_read && headers::upgrade_protocol(request.headers()).is_none() {

@@ -4,8 +4,11 @@
 use super::Endpoints;
 use crate::auth::authentication::POD_NAME_KEY;
 use crate::auth::authorization::Attributes;
+use crate::backends::tunnel::StreamGuard;
 use crate::http_util::respond;
 use crate::request::{RequestContext, ResourceRequest};
+use crate::storage::kinds::core;
+use crate::storage::meta;
 use crate::storage::tenancy::{ASLEEP_MESSAGE, Sleep};
 use apimachinery::auth::UserInfo;
 use apimachinery::status::ApiError;
@@ -51,13 +54,30 @@ impl Endpoints {
         Ok(respond::with_warnings(response, &[ASLEEP_MESSAGE.to_owned()]))
     }
 
-    /// Fails if the Pod of a log or another stream has no node because of the sleep.
-    pub(super) async fn refuse_stream_while_asleep(&self, cluster: &str, pod: &Value) -> Result<(), ApiError> {
+    /// Wakes the suspended node of a Pod for a log or another stream. Fails if the Pod has no node because of the sleep.
+    pub(super) async fn prepare_stream(
+        &self,
+        user: &UserInfo,
+        cluster: &str,
+        pod: &Value,
+    ) -> Result<Option<StreamGuard>, ApiError> {
         let is_unscheduled = pod["spec"]["nodeName"].as_str().is_none_or(str::is_empty);
         if is_unscheduled && self.is_asleep(cluster).await? {
             return Err(ApiError::new(503, ClientError::CLUSTER_ASLEEP, ASLEEP_MESSAGE));
         }
-        Ok(())
+        // The server has a copy of a finished Pod's logs.
+        let is_finished = matches!(pod["status"]["phase"].as_str(), Some("Succeeded" | "Failed"));
+        let needs_node = !is_unscheduled && !is_finished && counts_as_activity(user);
+        let guard = if needs_node { self.registry.dialer().wake_if_suspended(cluster).await } else { None };
+        if guard.is_some() {
+            let (namespace, name) = (meta::field(pod, "namespace"), meta::field(pod, "name"));
+            let current = self.registry.get(cluster, &core("pods"), Some(namespace), name).await?;
+            if current.is_none_or(|current| meta::field(&current, "uid") != meta::field(pod, "uid")) {
+                let message = format!("pod {name:?} was deleted while its cluster woke; `kubectl events` shows why");
+                return Err(ApiError::new(404, "NotFound", message));
+            }
+        }
+        Ok(guard)
     }
 
     async fn is_asleep(&self, cluster: &str) -> Result<bool, ApiError> {

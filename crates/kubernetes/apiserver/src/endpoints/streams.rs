@@ -10,7 +10,7 @@ mod port_forward;
 mod spdy;
 mod websocket;
 
-pub use crate::backends::tunnel::{StreamOptions, TunnelHub};
+pub use crate::backends::tunnel::{StreamOptions, SuspendedClusters, TunnelHub};
 pub use log::{RetainedLog, RetainedLogs};
 pub use node_api::tunnel::LogOptions;
 

@@ -11,15 +11,15 @@ use crate::storage::kinds::is_core;
 use crate::storage::tenancy::{Account, Key, account_denied, decode};
 use crate::storage::usage::Allowance;
 use crate::storage::workspaces::stored_object;
-use crate::storage::{Target, keys, meta, no_such_cluster, store_error};
+use crate::storage::{Target, meta, no_such_cluster};
 use api::account::{AccountUsage, MemoryShare, MemoryUsage, Resources, is_account_id, owning_account, workspace_of};
 use api::kcp::tenancy::{PHASE_LABEL, phase};
+use api::suspension::is_suspended_claim;
 use apimachinery::definition::GroupResource;
 use apimachinery::selector::Labels as _;
 use apimachinery::status::ApiError;
 use serde_json::Value;
 use std::collections::BTreeSet;
-use store::KeyRange;
 
 /// The origin of an object's new content.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -74,7 +74,7 @@ impl Registry {
         self.storage().account_clusters(account).await
     }
 
-    /// Counts the objects in all workspaces of an account.
+    /// Counts the objects in all workspaces of an account, except for suspended nodes.
     async fn count(&self, counted: Counted, account: &str) -> Result<u64, ApiError> {
         let clusters = self.account_clusters(account).await?;
         if counted == Counted::Clusters {
@@ -84,8 +84,9 @@ impl Registry {
         let workspaces: BTreeSet<&str> = clusters.iter().map(|name| workspace_of(name)).chain([account]).collect();
         let mut count = 0;
         for workspace in workspaces {
-            let range = KeyRange::prefix(keys::cluster_prefix(&claims, workspace, None));
-            count += self.store().count(&range, None).await.map_err(store_error)? as u64;
+            let Some(workspace) = self.reader().logical_cluster(workspace).await? else { continue };
+            let claims = self.reader().list_in(&workspace, &claims, None).await?;
+            count += claims.iter().filter(|claim| !is_suspended_claim(claim)).count() as u64;
         }
         Ok(count)
     }
@@ -98,6 +99,8 @@ pub(super) enum Counted {
     Nodes,
     /// A node that runs beside the expiring node which it replaces. Each node of the limit can have one.
     ReplacementNodes,
+    /// A suspended node that starts to run again. Its NodeClaim exists already.
+    ResumedNodes,
 }
 
 /// Fails with 403 if the transaction's workspace or its account is being deleted, or the account is denied. The
@@ -137,13 +140,15 @@ pub(super) async fn admit_one_more(transaction: &mut Transaction<'_>, counted: C
     transaction.lock_key(ledger.bytes()).await?;
     transaction.txn.ops.push(ledger.put(&())?);
     // A concurrent request may have created the object while this one waited for the lock.
-    if registry.storage().read_raw_state(&transaction.target).await?.object.is_some() {
+    if counted != Counted::ResumedNodes
+        && registry.storage().read_raw_state(&transaction.target).await?.object.is_some()
+    {
         return Err(ApiError::already_exists(&kind.resource().group, &kind.resource().resource, name));
     }
     let limits = registry.options().account_limits.with_overrides(&annotations);
     let (limit, noun) = match counted {
         Counted::Clusters => (limits.clusters, "cluster"),
-        Counted::Nodes | Counted::ReplacementNodes => (limits.nodes, "node"),
+        Counted::Nodes | Counted::ReplacementNodes | Counted::ResumedNodes => (limits.nodes, "node"),
     };
     let surge = if counted == Counted::ReplacementNodes { limit } else { 0 };
     if registry.count(counted, account).await? >= limit.saturating_add(surge) {

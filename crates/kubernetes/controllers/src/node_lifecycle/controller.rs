@@ -3,7 +3,7 @@
 use super::absent::{excess_finished, quarantine_left};
 use super::condition;
 use super::evict::{Eviction, eviction};
-use super::health::health;
+use super::health::{Health, health};
 use super::taints_to_write;
 use async_trait::async_trait;
 use controller_runtime::{
@@ -16,6 +16,7 @@ use k8s_openapi::api::core::v1::{Node, Pod};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use parking_lot::Mutex;
 use runtime::{BoxError, Shrink, TaskSet};
+use scheduling::taints::is_suspended;
 use serde_json::{Value, json};
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -281,8 +282,13 @@ impl NodeReconciler {
         node: Arc<Node>,
         now: jiff::Timestamp,
     ) -> Result<(Arc<Node>, Option<Duration>), BoxError> {
-        let last_heartbeat = self.last_heartbeat(key, &node, now);
-        let health = health(&node, last_heartbeat, now, self.options.grace, self.options.startup_grace);
+        let health = if is_suspended(&node) {
+            // The grace period begins again when the node is resumed.
+            self.remove_heartbeat(key);
+            Health::default()
+        } else {
+            health(&node, self.last_heartbeat(key, &node, now), now, self.options.grace, self.options.startup_grace)
+        };
         let client = self.client.cluster(key.cluster.clone());
         let mut node = node;
         if !health.conditions.is_empty() {

@@ -139,7 +139,7 @@ fn check_settings(spec: &Map<String, Value>, limits: &Limits) -> Result<()> {
                 | ("sleep", "afterSeconds")
                 | ("storage", "limitMiB") => i32::MAX.cast_unsigned(),
                 // These are not numbers. The API server checks their types and sizes.
-                ("sleep", "discardEmptyDirs" | "exemptPaths" | "exemptUserAgents") => continue,
+                ("sleep", "mode" | "discardEmptyDirs" | "exemptPaths" | "exemptUserAgents") => continue,
                 _ => return Err(Error::invalid(format!("spec.{section}.{field} is not a setting"))),
             };
             if !value.is_null() && value.as_u64().is_none_or(|value| value > maximum.into()) {

@@ -22,25 +22,29 @@ const CONDITION_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 pub(super) async fn run(backend: &Backend, output: Format, name: &str, no_wait: bool) -> Result<()> {
     let mut cluster = request_sleep(backend, name).await?;
-    if !cluster.is_asleep()
-        && let Some(refusal) = condition(&cluster, SLEEP_REFUSED)
-    {
-        bail!("cluster {name:?} cannot sleep:{}", as_list(&refusal.message));
-    }
     let (started, mut progress) = (Instant::now(), Progress::new());
     loop {
+        if !cluster.is_asleep()
+            && let Some(refusal) = condition(&cluster, SLEEP_REFUSED)
+        {
+            bail!("cluster {name:?} cannot sleep:{}", as_list(&refusal.message));
+        }
         ensure!(cluster.is_asleep(), "cluster {name:?} was woken again; `cluster get {name}` shows its state");
         if no_wait || cluster.status.nodes == Some(0) {
             break;
         }
         ensure!(started.elapsed() < SHUTDOWN_TIMEOUT, "cluster {name:?} still has nodes after {SHUTDOWN_TIMEOUT:?}");
-        progress.update(&format!("stopping the Pods of {name}"));
+        let action = if cluster.suspension_step().is_some() { "suspending the nodes" } else { "stopping the Pods" };
+        progress.update(&format!("{action} of {name}"));
         tokio::time::sleep(POLL_INTERVAL).await;
         cluster = get_running(backend, name).await?;
     }
     drop(progress);
     let state = if cluster.status.nodes == Some(0) { "asleep" } else { "falling asleep" };
-    output.print(&cluster, || format!("cluster {name} is {state}; a request or `cluster wake {name}` wakes it"))
+    let suspension = condition(&cluster, api::suspension::CONDITION);
+    let details = suspension.map(|suspension| format!("\n{}", printable(&suspension.message))).unwrap_or_default();
+    output
+        .print(&cluster, || format!("cluster {name} is {state}; a request or `cluster wake {name}` wakes it{details}"))
 }
 
 /// Returns the cluster once the server has accepted or refused the request.
@@ -98,6 +102,7 @@ fn as_list(message: &str) -> String {
 
 pub(super) fn options(flags: &NodeFlags) -> SleepOptions {
     let mut options = SleepOptions::default();
+    options.mode = flags.sleep_mode;
     options.discard_empty_dirs = flags.sleep_discard_empty_dirs;
     options.exempt_paths.clone_from(&flags.sleep_exempt_path);
     options.exempt_user_agents.clone_from(&flags.sleep_exempt_user_agent);
@@ -106,8 +111,9 @@ pub(super) fn options(flags: &NodeFlags) -> SleepOptions {
 
 /// The settings other than the idle time, as flags.
 pub(super) fn flags(settings: &SleepOptions) -> impl Iterator<Item = String> {
+    let mode = settings.mode.map(|mode| format!("--sleep-mode {mode}"));
     let discard = settings.discard_empty_dirs.map(|discard| format!("--sleep-discard-empty-dirs={discard}"));
     let paths = settings.exempt_paths.iter().map(|path| format!("--sleep-exempt-path {path}"));
     let user_agents = settings.exempt_user_agents.iter().map(|text| format!("--sleep-exempt-user-agent {text:?}"));
-    discard.into_iter().chain(paths).chain(user_agents)
+    mode.into_iter().chain(discard).chain(paths).chain(user_agents)
 }

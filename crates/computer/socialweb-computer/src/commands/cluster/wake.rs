@@ -7,6 +7,7 @@ use crate::remote::{gateway_nsid, printable};
 use anyhow::{Result, bail, ensure};
 use api::Cluster;
 use api::sleep::{SleepPhase, wake_patch};
+use api::suspension::{COLD_START, LAST_WAKE_CONDITION};
 use atproto::xrpc::Call;
 use controller_runtime::Patch;
 use serde_json::{Value, json};
@@ -18,7 +19,9 @@ const WAIT_TIMEOUT: Duration = Duration::from_secs(900);
 pub(super) async fn run(backend: &Backend, output: Format, name: &str, no_wait: bool) -> Result<()> {
     // The status may still show the failure of an earlier wake. Its fingerprint (a checksum) changes once the server
     // has seen the new request, so save the old value to tell them apart.
-    let old_fingerprint = get_running(backend, name).await?.status.sleep.map(|sleep| sleep.fingerprint);
+    let before = get_running(backend, name).await?;
+    let was_suspended = before.suspension_step().is_some();
+    let old_fingerprint = before.status.sleep.map(|sleep| sleep.fingerprint);
     match backend {
         Backend::Local(client) => {
             client.patch::<Cluster>("", name, &Patch::Merge(wake_patch())).await?;
@@ -41,6 +44,12 @@ pub(super) async fn run(backend: &Backend, output: Format, name: &str, no_wait: 
         cluster = get_running(backend, name).await?;
     }
     drop(progress);
+    if was_suspended
+        && cluster.status.sleep.is_none()
+        && let Some(wake) = super::condition(&cluster, LAST_WAKE_CONDITION).filter(|wake| wake.reason == COLD_START)
+    {
+        eprintln!("warning: {}", printable(&wake.message));
+    }
     let state = if cluster.status.sleep.is_some() { "waking" } else { "awake" };
     output.print(&cluster, || format!("cluster {name} is {state}"))
 }

@@ -160,6 +160,9 @@ fn claim_without_new_ca(claim: &Value, since: Timestamp) -> Option<String> {
 
 fn claim_with_old_certificate(claim: &Value, since: Timestamp, lifetime: Duration, now: Timestamp) -> Option<String> {
     let renewed_by = since.checked_add(lifetime).unwrap_or(Timestamp::MAX);
+    if is_old_machine(claim, since) && api::suspension::is_suspended_claim(claim) {
+        return Some("its node is suspended and cannot renew its certificate; run `cluster wake`".to_owned());
+    }
     (is_old_machine(claim, since) && now < renewed_by)
         .then(|| format!("its node renews its certificate by {renewed_by:.0}; wait, or delete the NodeClaim"))
 }

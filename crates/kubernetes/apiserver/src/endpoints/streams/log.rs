@@ -118,7 +118,8 @@ impl Log {
         if let Some(log) = from_retained.await? {
             return log.into_response();
         }
-        // The node may be about to reconnect.
+        // The node may be suspended, or about to reconnect.
+        let _awake = self.hub.wake_if_suspended(target.cluster).await;
         from_node.await.map_err(|error| match error.code {
             503 => ApiError::unavailable(format!(
                 "node {node:?} is not connected, and this log of container {container:?} was not retained: it never \

@@ -12,6 +12,7 @@ use crate::storage::tenancy::{Closed, Key, Sleep};
 use crate::storage::{LogicalClusterKind, Part, Target, hibernation, meta};
 use api::account::{account_of, logical_cluster_name};
 use api::sleep::WEBHOOKS_CONDITION;
+use api::suspension;
 use apimachinery::definition::GroupResource;
 use apimachinery::status::ApiError;
 use async_trait::async_trait;
@@ -111,10 +112,15 @@ fn controller_inputs(object: &Value) -> [&Value; 4] {
 
 /// The part of a Cluster's status that requests to the cluster itself need.
 fn sleep_state(object: &Value) -> Option<Sleep> {
+    let mut conditions = object["status"]["conditions"].as_array().into_iter().flatten();
+    let suspension = conditions.clone().find(|condition| condition["type"] == suspension::CONDITION);
+    // A call resumes a suspended webhook. If that fails, the Pod must wait as it does in a wake.
+    if suspension.and_then(|condition| suspension::Step::from_reason(condition["reason"].as_str()?)).is_some() {
+        return Some(Sleep::WaitingForWebhooks);
+    }
     if object["status"]["sleep"]["phase"] == "Asleep" {
         return Some(Sleep::Asleep);
     }
-    let mut conditions = object["status"]["conditions"].as_array().into_iter().flatten();
     let is_waiting =
         conditions.any(|condition| condition["type"] == WEBHOOKS_CONDITION && condition["status"] == "True");
     is_waiting.then_some(Sleep::WaitingForWebhooks)

@@ -2,7 +2,7 @@
 //!
 //! A NodeClaim requests one node for the cluster in `spec.logicalCluster`. Creating one counts toward the limit of the
 //! user account that owns it. When a claim enters or leaves the phase `Joined`, the same transaction updates the
-//! cluster's set of node names and appends the new node count to its history.
+//! cluster's set of node names and appends the new node count to its history. A suspended claim counts toward neither.
 
 use crate::auth::authentication::node_claims::is_live;
 use crate::concurrency::sessions::Revocation;
@@ -10,6 +10,7 @@ use crate::registry::accounts::{Counted, admit_one_more};
 use crate::registry::{Strategy, Transaction};
 use crate::storage::meta;
 use crate::storage::tenancy::{JoinedNodes, Key, decode};
+use api::suspension::is_suspended_claim;
 use apimachinery::definition::GroupResource;
 use apimachinery::status::ApiError;
 use async_trait::async_trait;
@@ -38,6 +39,9 @@ impl Strategy for NodeClaims {
         let (cluster, node) =
             (meta::string_field(&old["spec"], "logicalCluster"), meta::string_field(&old["spec"], "nodeName"));
         let (joined, is_released) = (new.is_some_and(is_joined), is_live(old) && !new.is_some_and(is_live));
+        if is_suspended_claim(old) && joined {
+            admit_one_more(transaction, Counted::ResumedNodes).await?;
+        }
         if is_released {
             transaction.revocation = Some(Revocation::Node { cluster: cluster.to_owned(), node: node.to_owned() });
         }
@@ -69,5 +73,5 @@ fn is_replacement(claim: &Value) -> bool {
 }
 
 fn is_joined(claim: &Value) -> bool {
-    claim["status"]["phase"] == "Joined"
+    claim["status"]["phase"] == "Joined" && !is_suspended_claim(claim)
 }

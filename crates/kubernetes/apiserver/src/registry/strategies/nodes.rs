@@ -24,6 +24,9 @@ const SERVER_LABEL_PREFIX: &str = "socialweb.computer/";
 const SCHEDULING_LABELS: [&str; 3] =
     ["socialweb.computer/pods-per-node", "socialweb.computer/max-memory", "socialweb.computer/max-ephemeral-storage"];
 
+/// This condition stops the monitoring of a node, and the cluster's autoscalers.
+const SUSPENDED_FIELD: &str = "the condition Suspended";
+
 #[derive(Debug)]
 pub(super) struct Nodes;
 
@@ -49,18 +52,28 @@ impl Strategy for Nodes {
 
     async fn admit_create(&self, context: &mut WriteContext<'_>, object: &mut Value) -> Result<(), ApiError> {
         let Some(node) = node_name(context.user) else { return Ok(()) };
+        if is_suspended(object) {
+            return Err(context.forbidden(object, &format!("node {node:?} is not allowed to set {SUSPENDED_FIELD}")));
+        }
         admission::check_node_write(node, object, &Value::Null).map_err(|reason| context.forbidden(object, &reason))
     }
 
     async fn admit_update(&self, context: &mut WriteContext<'_>, old: &Value, new: &mut Value) -> Result<(), ApiError> {
         let Some(node) = node_name(context.user) else { return Ok(()) };
         admission::check_node_write(node, new, old).map_err(|reason| context.forbidden(new, &reason))?;
-        let changed = changed_server_fields(new, old);
+        let mut changed = changed_server_fields(new, old);
+        if is_suspended(new) && !is_suspended(old) {
+            changed.push(SUSPENDED_FIELD.into());
+        }
         if changed.is_empty() {
             return Ok(());
         }
         Err(context.forbidden(new, &format!("node {node:?} is not allowed to modify {}", changed.join(", "))))
     }
+}
+
+fn is_suspended(node: &Value) -> bool {
+    node["status"]["conditions"].as_array().into_iter().flatten().any(|condition| condition["type"] == "Suspended")
 }
 
 /// The live claim of the node that makes the request.

@@ -46,6 +46,17 @@ export function SleepNotice({ account, cluster }: { account: Account; cluster: C
   );
 }
 
+/** The state of a cluster in the sleep mode `suspend`: its saved size, and the duration of its last wake. */
+export function SuspensionNotice({ cluster }: { cluster: Cluster }) {
+  if (cluster.spec?.sleep?.mode !== "suspend") return null;
+  const messages = ["NodesSuspended", "LastWake"].flatMap((type) => findCondition(cluster, type)?.message ?? []);
+  return (
+    <Notice tone="neutral">
+      <strong>Sleep mode: suspend.</strong> {messages.map(sentence).join(" ")}
+    </Notice>
+  );
+}
+
 /** Lists the hosts of the served Ingresses, and the ports of the LoadBalancer Services. */
 export function Addresses({ cluster, ingresses }: { cluster: Cluster; ingresses: Ingress[] }) {
   if (!cluster.status?.ingressUrl) return null;

@@ -11,7 +11,7 @@ import type { KubeEvent, KubeNode, Pod } from "../kubernetes/types";
 import { objectKey, watch } from "../kubernetes/watch";
 import { Age, Badge, Card, Notice, Stat, whenLoaded } from "../ui/display";
 import { Table } from "../ui/table";
-import { Addresses, SleepNotice } from "./addresses";
+import { Addresses, SleepNotice, SuspensionNotice } from "./addresses";
 import { createNodeChart } from "./node-chart";
 import type { Tab, TabContext } from "./tab";
 
@@ -34,6 +34,7 @@ function create({ lifetime, account, name, cluster }: TabContext): View {
   return () => (
     <>
       <SleepNotice account={account} cluster={cluster()} />
+      <SuspensionNotice cluster={cluster()} />
       {pods.value?.length === 0 && (
         <Card
           title="Run a workload"

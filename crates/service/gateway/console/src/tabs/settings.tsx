@@ -5,7 +5,7 @@ import { Action } from "../core/action";
 import { Fragment, type View, h } from "../core/dom";
 import { openDeleteDialog } from "../pages/cluster-actions";
 import { openExportDialog, openForkDialog } from "../pages/cluster-copies";
-import { Button, Field, Form, inputValue } from "../ui/controls";
+import { Button, Field, Form, Select, inputValue } from "../ui/controls";
 import { Card, ErrorNotice } from "../ui/display";
 import { toast } from "../ui/toast";
 import type { Tab, TabContext } from "./tab";
@@ -29,6 +29,8 @@ const SLEEP: Setting[] = [
   { path: ["sleep", "afterSeconds"], label: "Sleep after (seconds)", min: 1, hint: "The time without traffic or Jobs." },
 ];
 
+const SLEEP_MODE: Pick<Setting, "path"> = { path: ["sleep", "mode"] };
+
 const NODE_SIZE: Setting[] = [
   { path: ["nodes", "cpus"], label: "CPUs", min: 1, hint: "Virtual CPUs of each node." },
   { path: ["nodes", "memoryMiB"], label: "Memory (MiB)", min: 128, hint: "At least 128 MiB." },
@@ -43,7 +45,7 @@ export const settingsTab: Tab = { id: "settings", title: "Settings", availableWh
 
 function create({ account, name, cluster }: TabContext): View {
   // Only edited fields are saved, which preserves concurrent changes to the others.
-  const edits = new Map<Setting, string>();
+  const edits = new Map<Pick<Setting, "path">, string>();
   const action = new Action();
 
   async function save() {
@@ -52,7 +54,8 @@ function create({ account, name, cluster }: TabContext): View {
     const patch: Settings = {};
     for (const [setting, text] of submitted) {
       const [section, field] = setting.path;
-      (patch[section] ??= {})[field] = text === "" ? null : Number(text);
+      const value = setting === SLEEP_MODE ? text : Number(text);
+      (patch[section] ??= {})[field] = text === "" ? null : value;
     }
     await gateway.updateCluster(name, patch);
     await account.refresh();
@@ -86,7 +89,18 @@ function create({ account, name, cluster }: TabContext): View {
     <>
       <Form onSubmit={() => action.run(save)}>
         <Card title="Scaling">{fields(SCALING, "Default")}</Card>
-        <Card title="Sleep" description="A sleeping cluster stops its Pods and has no nodes. A request wakes it.">
+        <Card
+          title="Sleep"
+          description="A sleeping cluster deletes its Pods (stop) or saves them with their memory (suspend). A request wakes it."
+          actions={
+            <Select
+              label="Mode"
+              options={["stop", "suspend"]}
+              value={edits.get(SLEEP_MODE) ?? String(cluster().spec?.sleep?.mode ?? "stop")}
+              onChange={(mode) => edits.set(SLEEP_MODE, mode)}
+            />
+          }
+        >
           {fields(SLEEP, "Never")}
         </Card>
         <Card title="Node size" description="Applies to new nodes. By default, a node is sized to fit its Pods.">

@@ -132,6 +132,9 @@ fn node_status(node: &Value) -> String {
     if bool_field(&node["spec"], "unschedulable") {
         status.push_str(",SchedulingDisabled");
     }
+    if conditions.iter().any(|condition| condition["type"] == "Suspended" && condition["status"] == "True") {
+        status.push_str(",Suspended");
+    }
     status
 }
 
