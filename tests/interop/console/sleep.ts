@@ -17,10 +17,12 @@ await runScenario(async (page) => {
 
   await openTab(page, "Settings");
   await field(page, "Sleep after (seconds)").fill("15");
+  await page.getByRole("combobox", { name: "Mode" }).selectOption("suspend");
   await button(page, "Save changes").click();
   await waitForText(page, "Settings saved");
   await openTab(page, "Overview");
   await waitForText(page, "This cluster is asleep");
+  await waitForText(page, "Sleep mode: suspend");
   await screenshot(page, "asleep");
 
   await button(page, "Wake").click();

@@ -24,6 +24,20 @@ impl Machine {
         self.directory.file_name().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default()
     }
 
+    /// The directory with the VM's files.
+    #[must_use]
+    pub fn directory(&self) -> &Path {
+        &self.directory
+    }
+
+    /// Kills QEMU with SIGKILL if it runs, even if it has not been recorded yet.
+    ///
+    /// # Errors
+    /// If the processes cannot be listed.
+    pub fn kill_if_running(&self) -> Result<()> {
+        kill_all(&self.directory)
+    }
+
     /// The time at which the server created the VM's directory.
     ///
     /// # Errors
@@ -94,20 +108,29 @@ pub fn list(state_dir: &Path) -> Result<Vec<Machine>> {
 /// Kills all VMs and network processes of a state directory. The server must be stopped first.
 /// This includes an OpenBao server that runs in the directory.
 pub(crate) fn kill_all(state_dir: &Path) -> Result<()> {
+    let is_child = |name: &str| name.starts_with("sw-") || name.starts_with("qemu") || name == "bao";
+    for (_, process) in processes_using(state_dir, is_child)? {
+        process.kill()?;
+        process.wait_ended(EXIT_TIMEOUT)?;
+    }
+    Ok(())
+}
+
+/// Lists the selected processes that have a file below `directory` open, with their names. A VM that is starting has no
+/// PID in its `record.json` yet.
+pub(crate) fn processes_using(directory: &Path, is_selected: fn(&str) -> bool) -> Result<Vec<(String, Process)>> {
+    let mut processes = Vec::new();
     for entry in fs::read_dir("/proc")?.flatten() {
         let Some(pid) = entry.file_name().to_str().and_then(|name| name.parse().ok()) else { continue };
-        // Match processes by their open files, because a VM that is starting has no PID in its `record.json` yet.
-        let is_child = fs::read(entry.path().join("comm"))
-            .is_ok_and(|name| name.starts_with(b"sw-") || name.starts_with(b"qemu") || name == b"bao\n");
+        let name = fs::read_to_string(entry.path().join("comm")).unwrap_or_default().trim_end().to_owned();
         let mut open_files = fs::read_dir(entry.path().join("fd")).into_iter().flatten().flatten();
-        if is_child
-            && open_files.any(|file| fs::read_link(file.path()).is_ok_and(|path| path.starts_with(state_dir)))
+        if is_selected(&name)
+            && open_files.any(|file| fs::read_link(file.path()).is_ok_and(|path| path.starts_with(directory)))
             && let Some(start_ticks) = start_ticks(pid)?
             && let Some(process) = Process::open(ProcessId { pid, start_ticks })?
         {
-            process.kill()?;
-            process.wait_ended(EXIT_TIMEOUT)?;
+            processes.push((name, process));
         }
     }
-    Ok(())
+    Ok(processes)
 }

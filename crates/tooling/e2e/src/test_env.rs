@@ -184,6 +184,13 @@ impl TestEnv {
         machines::list(&server::state(self.directory()))
     }
 
+    /// The names of the processes, other than the server, that have a file of the state directory open.
+    pub fn helper_processes(&self) -> Result<Vec<String>> {
+        let (server_pid, processes) =
+            (self.pid()?, machines::processes_using(&server::state(self.directory()), |_| true)?);
+        Ok(processes.into_iter().filter(|(_, process)| process.id().pid != server_pid).map(|(name, _)| name).collect())
+    }
+
     /// Waits up to [`WAIT_TIMEOUT`] for a VM to exist, and returns the oldest.
     pub fn wait_for_machine(&self) -> Result<Machine> {
         let mut machines = Vec::new();

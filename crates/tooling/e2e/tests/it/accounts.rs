@@ -14,7 +14,7 @@ use std::fs;
 use std::time::Duration;
 
 /// Creates a Workspace, and returns the operator's kubectl for it.
-fn create_account(env: &TestEnv, name: &str) -> Result<Kubectl> {
+pub(crate) fn create_account(env: &TestEnv, name: &str) -> Result<Kubectl> {
     let root = env.root_kubectl();
     root.apply(
         &json!({"apiVersion": "tenancy.kcp.io/v1alpha1", "kind": "Workspace", "metadata": {"name": name}}).to_string(),
@@ -33,7 +33,7 @@ fn cluster_manifest(name: &str, running: bool) -> String {
 }
 
 /// Creates a cluster in an account, and returns a kubectl for the cluster.
-fn create_cluster(account: &Kubectl, name: &str) -> Result<Kubectl> {
+pub(crate) fn create_cluster(account: &Kubectl, name: &str) -> Result<Kubectl> {
     account.apply(&cluster_manifest(name, true))?;
     let url = format!("/apis/socialweb.computer/v1alpha1/clusters/{name}/kubeconfig");
     let response: Value = serde_json::from_str(&account.run_with(&["create", "--raw", &url, "-f", "-"], "{}")?.ok()?)?;

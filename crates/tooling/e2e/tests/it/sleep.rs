@@ -1,6 +1,7 @@
 //! A cluster with `--sleep-after` stops its Pods and releases its VMs when it is idle, and wakes on demand.
 
 mod exemptions;
+mod suspend;
 mod webhooks;
 
 use crate::ingress::{SITE_MANIFEST, expose_load_balancer};
@@ -140,11 +141,13 @@ fn pods_get_sigterm_on_stop_and_on_sleep_and_a_tcp_connection_wakes_them() -> Re
 fn a_request_wakes_a_cluster_whose_node_is_rented_from_another_host() -> Result<()> {
     let gateway = Launch::with_flags(&[LISTEN_FLAG, "--wake-timeout=5m"]);
     let market = Market::with_options(MarketOptions { gateway, ..MarketOptions::new(1) })?;
-    market.cluster(CLUSTER, &["--sleep-after=2s"])?.apply(SITE_MANIFEST)?;
+    market.cluster(CLUSTER, &["--sleep-after=2s", "--sleep-mode=suspend"])?.apply(SITE_MANIFEST)?;
     let get_cluster = || market.cli.json(&format!("cluster get {CLUSTER}"));
     market.wait_for_winner()?;
     until("sleep", 2 * WAIT_TIMEOUT, || Ok(get_cluster()?["status"]["sleep"]["phase"] == "Asleep"))?;
     market.wait_for_no_machines()?;
+    let description = market.cli.output(&format!("cluster get {CLUSTER}"))?;
+    ensure!(description.contains("sleeps in the mode stop") && description.contains("it is rented"), "{description}");
 
     Site::of_cluster(&get_cluster()?)?.expect("/", 200, "version 1")?;
     ensure!(market.gateway.env.machines()?.is_empty(), "the Pod ran on a local node");

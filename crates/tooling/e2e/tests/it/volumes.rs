@@ -190,7 +190,17 @@ fn an_empty_dir_is_on_the_node_disk_unless_it_requests_memory() -> Result<()> {
 }
 
 /// A small file system that is unmounted on drop.
-struct SmallDisk(PathBuf);
+pub(crate) struct SmallDisk(pub(crate) PathBuf);
+
+impl SmallDisk {
+    /// Replaces the state directory of a stopped server.
+    pub(crate) fn mount(env: &TestEnv, size_mib: u32) -> Result<Self> {
+        let (disk, size) = (Self(env.directory().join("state")), format!("size={size_mib}m"));
+        let status = Command::new("mount").args(["-t", "tmpfs", "-o", &size, "small"]).arg(&disk.0).status()?;
+        ensure!(status.success(), "cannot mount the tmpfs");
+        Ok(disk)
+    }
+}
 
 impl Drop for SmallDisk {
     fn drop(&mut self) {
@@ -207,11 +217,7 @@ fn a_full_host_disk_pauses_writers_and_loses_nothing() -> Result<()> {
     let disk;
     let env = test_env()?;
     env.crash();
-    disk = SmallDisk(env.directory().join("state"));
-    ensure!(
-        Command::new("mount").args(["-t", "tmpfs", "-o", "size=400m", "small"]).arg(&disk.0).status()?.success(),
-        "cannot mount the tmpfs"
-    );
+    disk = SmallDisk::mount(&env, 400)?;
     env.start()?;
     let kubectl = env.cluster("full", &[])?;
     kubectl.apply(&claim("data", "1Gi").to_string())?;

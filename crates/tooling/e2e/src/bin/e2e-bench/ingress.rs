@@ -27,9 +27,19 @@ pub(super) struct Options {
     /// Number of concurrent keep-alive connections
     #[arg(long, default_value_t = 32)]
     connections: u32,
+    /// Measure only the sleep modes, with a PostgreSQL application
+    #[arg(long)]
+    only_sleep_modes: bool,
 }
 
 pub(super) fn run(options: &Options) -> Result<()> {
+    if !options.only_sleep_modes {
+        measure_nginx(options)?;
+    }
+    crate::suspension::run(options.runs)
+}
+
+fn measure_nginx(options: &Options) -> Result<()> {
     let artifacts = Artifacts::from_environment()?;
     let registry = Registry::start()?;
     let manifest = deployment(&DebianImage::NGINX.push(&registry, &cache_directory()?)?).to_string();
@@ -56,13 +66,13 @@ pub(super) fn run(options: &Options) -> Result<()> {
         ])
     })?;
     println!("Ingress / nginx: {:.2} (target: at least 0.5)", ingress_rate / nginx_rate);
-    println!("Ingress / LoadBalancer alone: {:.2}", ingress_rate / tcp_rate);
+    println!("Ingress / LoadBalancer alone: {:.2}\n", ingress_rate / tcp_rate);
     env.run(&["cluster", "delete", CLUSTER])?;
     env.teardown()
 }
 
 /// Runs a warm-up round and `runs` measured rounds, prints a table, and returns the median of each case.
-fn measure_medians<const CASES: usize>(
+pub(super) fn measure_medians<const CASES: usize>(
     runs: u32,
     unit: &str,
     names: [&str; CASES],

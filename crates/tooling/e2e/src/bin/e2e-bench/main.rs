@@ -2,6 +2,7 @@
 
 mod ingress;
 mod market;
+mod suspension;
 mod wake;
 
 use anyhow::{Context, Result};

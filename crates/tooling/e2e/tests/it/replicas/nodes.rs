@@ -114,3 +114,34 @@ fn create_pod_with_volume(tenant: &Tenant) -> Result<()> {
     tenant.kubectl.apply(&volumes::claim("data", "32Mi").to_string())?;
     tenant.kubectl.apply(&volumes::pod("main", "data").to_string())
 }
+
+mod extended {
+    use super::*;
+
+    #[test]
+    fn a_suspended_cluster_starts_cold_after_a_failover() -> Result<()> {
+        let postgres = Postgres::start()?;
+        let mut fleet = Fleet::start(2, &[postgres.address()], |proxies| postgres.url_for(proxies, "replicas"), &[])?;
+        let tenant = fleet.create_cluster("asleep", &["--sleep-mode=suspend", "--memory=256Mi"])?;
+        let home = fleet.replicas.remove(fleet.owner(&tenant)?);
+        let (kubectl, survivor) = (&tenant.kubectl, &fleet.replicas[0]);
+        fleet.balancer.set_backends(vec![survivor.address]);
+        create_pod_with_volume(&tenant)?;
+        kubectl.wait(&["pod/main"], "--for=condition=Ready")?;
+        volumes::shell(kubectl, "main", "echo kept > /data/file")?;
+        until("the suspension", WAIT_TIMEOUT, || Ok(home.env.run(&["cluster", "sleep", "asleep"]).is_ok()))?;
+
+        home.env.crash();
+        until("the failover", WAIT_TIMEOUT, || Ok(survivor.owns(&tenant)))?;
+        until("the wake", WAIT_TIMEOUT, || Ok(survivor.env.run(&["cluster", "wake", "asleep"]).is_ok()))?;
+        until("the Event", WAIT_TIMEOUT, || Ok(kubectl.output(&["events"])?.contains("as after a failover")))?;
+        volumes::start(kubectl, &volumes::pod("main", "data"))?;
+        ensure!(volumes::shell(kubectl, "main", "cat /data/file")? == "kept");
+
+        home.env.start()?;
+        home.env.wait_for_no_machines()?;
+        survivor.env.run(&["cluster", "delete", "asleep"])?;
+        home.env.teardown()?;
+        fleet.teardown()
+    }
+}

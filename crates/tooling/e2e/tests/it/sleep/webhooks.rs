@@ -5,6 +5,44 @@ use anyhow::{Result, ensure};
 use e2e::{Artifacts, IMAGE, Kubectl, TestEnv, WAIT_TIMEOUT, until};
 use serde_json::{Value, json};
 
+/// The first server reads the request's UID from its body, and the second one responds with `PATCH`.
+const NGINX_CONFIG: &str = r#"
+    daemon off;
+    events {}
+    http {
+        client_body_buffer_size 1m;
+        map $request_body $uid { '~"request":[{]"uid":"([^"]+)"' $1; '~"uid":"([^"]+)","userInfo"' $1; }
+        server {
+            listen 443 ssl;
+            ssl_certificate /config/tls.pem;
+            ssl_certificate_key /config/tls.pem;
+            location / { proxy_set_header Uid $uid; proxy_pass http://127.0.0.1:8080; }
+        }
+        server {
+            listen 8080;
+            default_type application/json;
+            return 200 '{"apiVersion": "admission.k8s.io/v1", "kind": "AdmissionReview",
+                "response": {"uid": "$http_uid", "allowed": true, "patchType": "JSONPatch", "patch": "PATCH"}}';
+        }
+    }"#;
+
+/// Runs a webhook that sets the first variable of a Pod to `injected`, from an nginx image. Returns its CA.
+pub(super) fn apply_injector(kubectl: &Kubectl, image: &str) -> Result<String> {
+    let certified = rcgen::generate_simple_self_signed(["injector.default.svc".to_owned()])?;
+    let patch = json!([{"op": "replace", "path": "/spec/containers/0/env/0/value", "value": "injected"}]);
+    let config = NGINX_CONFIG.replace("PATCH", &data_encoding::BASE64.encode(patch.to_string().as_bytes()));
+    let pem = certified.cert.pem() + &certified.signing_key.serialize_pem();
+    let secret = json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "injector"},
+        "stringData": {"nginx.conf": config, "tls.pem": pem}});
+    kubectl.apply(&secret.to_string())?;
+    let container = json!({"name": "main", "image": image, "command": ["nginx", "-c", "/config/nginx.conf"],
+        "readinessProbe": {"tcpSocket": {"port": 443}, "periodSeconds": 1},
+        "volumeMounts": [{"name": "config", "mountPath": "/config"}]});
+    let volume = json!({"name": "config", "secret": {"secretName": "injector"}});
+    apply_backend(kubectl, json!({"containers": [container], "volumes": [volume]}))?;
+    Ok(certified.cert.pem())
+}
+
 /// A Deployment and a Service named `injector`, with the given Pod spec.
 fn apply_backend(kubectl: &Kubectl, pod_spec: Value) -> Result<()> {
     let (metadata, labels) = (json!({"name": "injector"}), json!({"app": "injector"}));
@@ -16,7 +54,7 @@ fn apply_backend(kubectl: &Kubectl, pod_spec: Value) -> Result<()> {
 }
 
 /// Sends the new Pods that `selector` matches to the Service `injector`.
-fn apply_webhook(kubectl: &Kubectl, failure_policy: &str, selector: Value, ca_pem: &str) -> Result<()> {
+pub(super) fn apply_webhook(kubectl: &Kubectl, failure_policy: &str, selector: Value, ca_pem: &str) -> Result<()> {
     let client_config = json!({"service": {"namespace": "default", "name": "injector"},
         "caBundle": data_encoding::BASE64.encode(ca_pem.as_bytes())});
     let webhook = json!({"name": "injector.example.test", "admissionReviewVersions": ["v1"], "sideEffects": "None",
@@ -88,7 +126,7 @@ fn a_job_waits_for_its_webhook_after_the_backend_is_ready() -> Result<()> {
 }
 
 mod extended {
-    use super::{apply_backend, apply_webhook};
+    use super::{apply_injector, apply_webhook};
     use crate::ingress::SITE_MANIFEST;
     use crate::sleep::{CLUSTER, delete_cluster, start_cluster};
     use anyhow::{Result, ensure};
@@ -96,49 +134,17 @@ mod extended {
     use serde_json::json;
     use std::path::Path;
 
-    /// The first server reads the request's UID from its body, and the second one responds with `PATCH`.
-    const NGINX_CONFIG: &str = r#"
-        daemon off;
-        events {}
-        http {
-            client_body_buffer_size 1m;
-            map $request_body $uid { '~"request":[{]"uid":"([^"]+)"' $1; '~"uid":"([^"]+)","userInfo"' $1; }
-            server {
-                listen 443 ssl;
-                ssl_certificate /config/tls.pem;
-                ssl_certificate_key /config/tls.pem;
-                location / { proxy_set_header Uid $uid; proxy_pass http://127.0.0.1:8080; }
-            }
-            server {
-                listen 8080;
-                default_type application/json;
-                return 200 '{"apiVersion": "admission.k8s.io/v1", "kind": "AdmissionReview",
-                    "response": {"uid": "$http_uid", "allowed": true, "patchType": "JSONPatch", "patch": "PATCH"}}';
-            }
-        }"#;
-
     #[test]
     fn the_first_request_after_a_sleep_reaches_an_injected_pod_with_either_failure_policy() -> Result<()> {
         let registry = Registry::start_public()?;
         let image = DebianImage::NGINX.push(&registry, Path::new(env!("CARGO_TARGET_TMPDIR")))?;
         let (env, kubectl, site) = start_cluster(&registry.serve_flag())?;
-        let certified = rcgen::generate_simple_self_signed(["injector.default.svc".to_owned()])?;
-        let patch = json!([{"op": "replace", "path": "/spec/containers/0/env/0/value", "value": "injected"}]);
-        let config = NGINX_CONFIG.replace("PATCH", &data_encoding::BASE64.encode(patch.to_string().as_bytes()));
-        let pem = certified.cert.pem() + &certified.signing_key.serialize_pem();
-        let secret = json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "injector"},
-            "stringData": {"nginx.conf": config, "tls.pem": pem}});
-        kubectl.apply(&secret.to_string())?;
-        let container = json!({"name": "main", "image": image, "command": ["nginx", "-c", "/config/nginx.conf"],
-            "readinessProbe": {"tcpSocket": {"port": 443}, "periodSeconds": 1},
-            "volumeMounts": [{"name": "config", "mountPath": "/config"}]});
-        let volume = json!({"name": "config", "secret": {"secretName": "injector"}});
-        apply_backend(&kubectl, json!({"containers": [container], "volumes": [volume]}))?;
+        let ca_pem = apply_injector(&kubectl, &image)?;
         kubectl.apply(SITE_MANIFEST)?;
         kubectl.wait(&["deployment/injector", "deployment/site"], "--for=condition=Available")?;
 
         for failure_policy in ["Ignore", "Fail"] {
-            apply_webhook(&kubectl, failure_policy, json!({"matchLabels": {"app": "site"}}), &certified.cert.pem())?;
+            apply_webhook(&kubectl, failure_policy, json!({"matchLabels": {"app": "site"}}), &ca_pem)?;
             env.run(&["cluster", "sleep", CLUSTER])?;
             let pods = kubectl.names(&["pods", "--selector=app=site"])?;
             ensure!(pods.is_empty(), "{pods:?} exist during the sleep, with the policy {failure_policy}");
