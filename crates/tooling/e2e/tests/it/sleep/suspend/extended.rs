@@ -272,7 +272,7 @@ fn copies_hold_the_volume_and_a_changed_volume_or_a_deleted_node_starts_cold() -
     thread::scope(|scope| {
         let request = scope.spawn(|| site.expect("/", 200, "version 1"));
         thread::sleep(Duration::from_secs(8));
-        volume.unlock()?;
+        drop(volume);
         request.join().expect("the client does not panic")
     })?;
     assert_eq!(pod_identities(&kubectl)?, identities);
