@@ -6,12 +6,14 @@
 //! repository being pulled contains each layer. The write locks use the same keys, so a slow registry delays only the
 //! pulls from that registry.
 
+mod account;
+
 use std::sync::Arc;
 
 use oci::protocol::Image;
 use oci::registry::{BlobFile, Client, Contents, Layer, Remote, Warn};
 use oci::{Digest, Error, IoContext, Reference, RegistryAuth, blocking};
-use runtime::{KeyedMutex, KeyedSemaphore};
+use runtime::{KeyedGuard, KeyedMutex, KeyedSemaphore};
 use tokio::sync::Semaphore;
 
 use crate::Options;
@@ -61,9 +63,7 @@ impl Puller {
         let mut remote = client.resolve(name, credentials).await?;
         let repo_digest = remote.repo_digest();
         let _write_lock = self.write_locks.lock(repo_digest.clone()).await;
-        let (lookup_digest, tag) = (repo_digest.clone(), name.to_string());
-        if let Some(cached) = self.with_cache(move |cache| cache.find(&lookup_digest).context(WRITE_CONTEXT)).await? {
-            self.with_cache(move |cache| cache.insert(tag, cached.image.clone(), Vec::new())).await?;
+        if self.add_name_if_cached(name, &repo_digest).await? {
             return Ok(repo_digest);
         }
         if remote.is_anonymous() {
@@ -91,9 +91,20 @@ impl Puller {
         let size = rootfs_file.metadata().context(WRITE_CONTEXT)?.len();
         let image =
             Image { id, repo_digest: Some(repo_digest.clone()), config: document.config, rootfs: rootfs_key, size };
+        let tag = name.to_string();
         self.with_cache(move |cache| cache.insert(tag, image, layers.into_iter().map(|(key, _)| key).collect()))
             .await?;
         Ok(repo_digest)
+    }
+
+    /// Returns whether the image is cached. If it is, records `name` for it.
+    async fn add_name_if_cached(&self, name: &Reference, repo_digest: &str) -> Result<bool, Error> {
+        let (name, repo_digest) = (name.to_string(), repo_digest.to_owned());
+        self.with_cache(move |cache| {
+            let Some(cached) = cache.find(&repo_digest).context(WRITE_CONTEXT)? else { return Ok(false) };
+            cache.insert(name, cached.image.clone(), Vec::new()).map(|()| true)
+        })
+        .await
     }
 
     /// Counts the download of a public image toward its account's share of the registry's allowance.
@@ -130,6 +141,17 @@ impl Puller {
             remote.download(&layer, blob.clone()).await?;
             blobs.push((blob, layer.diff_id));
         }
+        self.build_rootfs(cluster, rootfs_key, write_lock, blobs).await
+    }
+
+    /// Builds a file system from layers with their diff IDs, and returns it pinned against eviction.
+    async fn build_rootfs(
+        &self,
+        cluster: &str,
+        rootfs_key: &Digest,
+        write_lock: KeyedGuard<String>,
+        blobs: Vec<(Arc<impl BlobFile + 'static>, Digest)>,
+    ) -> Result<files::LockedFile, Error> {
         let permits = (
             write_lock,
             self.cluster_build_permits.acquire(cluster.to_owned()).await,

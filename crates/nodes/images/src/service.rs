@@ -15,6 +15,7 @@ use api_values::status::ApiError;
 use async_trait::async_trait;
 use bytes::Bytes;
 use compute_api::{CallingNode, DiskAccess, DiskAttacher, NodeService};
+use image_registry::Registry;
 use oci::protocol::{Attached, DirectPull, MAX_CREDENTIALS, Pull, PullStatus, Request};
 use oci::{DEFAULT_REGISTRY, Digest, Error, IoContext, Reference, blocking};
 use runtime::error_chain;
@@ -34,6 +35,9 @@ const MAX_MESSAGE_BYTES: usize = 1024;
 /// A node pulls the name of an imported image only for a container with the policy `Always`.
 const IMPORTED_HINT: &str = "`imagePullPolicy: Always`, the default for :latest, ignores the imported image with this \
                              name; to use that image, set `imagePullPolicy: IfNotPresent`";
+/// Why a node that cannot mount the host's images may be denied an image of its own account.
+const PULL_SECRET_HINT: &str =
+    "it cannot mount the host's images, so it needs an image pull secret with a registry token";
 
 /// The [`NodeService`] for [`oci::protocol::SERVICE`].
 pub struct ImageService {
@@ -43,6 +47,8 @@ pub struct ImageService {
     puller: Arc<Puller>,
     jobs: Arc<Mutex<Jobs>>,
     pod_images: Option<Arc<dyn PodImages>>,
+    /// The names, as `HOST[:PORT]`, under which each cluster finds the registry of its own account.
+    account_registry_hosts: Vec<String>,
 }
 
 /// Running and recently finished pulls by cluster.
@@ -79,7 +85,15 @@ impl ImageService {
     /// Creates the service. It records each cluster's pulls in `<clusters>/<cluster name>/images`.
     pub fn new(store: Store, clusters_dir: PathBuf, disks: Arc<dyn DiskAttacher>, options: Options) -> Self {
         let puller = Arc::new(Puller::new(store.cache.clone(), options));
-        Self { store, clusters_dir, disks, puller, jobs: Arc::default(), pod_images: None }
+        Self {
+            store,
+            clusters_dir,
+            disks,
+            puller,
+            jobs: Arc::default(),
+            pod_images: None,
+            account_registry_hosts: Vec::new(),
+        }
     }
 
     /// Sets how pulls without a tenant's credential are made and limited.
@@ -95,6 +109,20 @@ impl ImageService {
     #[must_use]
     pub fn restricted_to(self, pod_images: Arc<dyn PodImages>) -> Self {
         Self { pod_images: Some(pod_images), ..self }
+    }
+
+    /// Serves the images on these hosts from the [`Registry`] of the calling cluster's account, without a credential.
+    /// The [`SharedPulls`] determine the account.
+    #[must_use]
+    pub fn with_account_registries(self, hosts: Vec<String>) -> Self {
+        Self { account_registry_hosts: hosts, ..self }
+    }
+
+    /// Returns the registry of the cluster's account, if `name` refers to it.
+    fn account_registry(&self, cluster: &str, name: &Reference) -> Option<Registry> {
+        let account = (self.puller.shared.account_of)(cluster)?;
+        let is_named = self.account_registry_hosts.iter().any(|host| host.eq_ignore_ascii_case(&name.registry));
+        is_named.then(|| Registry::of_account(&self.clusters_dir, account))
     }
 
     /// Checks that a Pod on the node uses the image with the full name `name`.
@@ -148,9 +176,11 @@ impl ImageService {
             return Err(ApiError::bad_request(format!("a pull may have at most {MAX_CREDENTIALS} credentials")));
         }
         self.authorize(node, &name.to_string()).await?;
-        if options.direct || pull.in_cluster {
+        let is_own_image = self.account_registry(&node.cluster, &name).is_some();
+        if (options.direct && !is_own_image) || pull.in_cluster {
+            let reason = is_own_image.then(|| PULL_SECRET_HINT.to_owned());
             let proxy = options.registries.proxy.clone().filter(|_| !pull.in_cluster);
-            let status = PullStatus::Direct(DirectPull { proxy, ..direct_pull_settings(options, &name) });
+            let status = PullStatus::Direct(DirectPull { proxy, reason, ..direct_pull_settings(options, &name) });
             return Ok(self.mention_imported(&name, status).await);
         }
         let mut updates = self.subscribe(&node.cluster, pull, &name, can_reuse)?;
@@ -213,10 +243,11 @@ impl ImageService {
         let (status, updates) = watch::channel(PullStatus::Pending(None));
         let job = Arc::new(PullJob { status, polled: Notify::new() });
         jobs.insert(pull.clone(), job.clone());
+        let registry = self.account_registry(cluster, name);
         let (puller, jobs_by_cluster, cluster, name) =
             (self.puller.clone(), self.jobs.clone(), cluster.to_owned(), name.clone());
         runtime::spawn(async move {
-            job.status.send_replace(Box::pin(run_pull(&puller, &cluster, &name, pull, &job)).await);
+            job.status.send_replace(Box::pin(run_pull(&puller, &cluster, &name, pull, registry, &job)).await);
             // A node that is between two polls still needs the result.
             let finished = Arc::downgrade(&job);
             drop(job);
@@ -237,13 +268,26 @@ impl ImageService {
     }
 }
 
-/// Runs a pull until it ends, times out or is abandoned.
-async fn run_pull(puller: &Puller, cluster: &str, name: &Reference, pull: Pull, job: &PullJob) -> PullStatus {
+/// Runs a pull until it ends, times out or is abandoned. `registry` is the account's own, if the image is there.
+async fn run_pull(
+    puller: &Puller,
+    cluster: &str,
+    name: &Reference,
+    pull: Pull,
+    registry: Option<Registry>,
+    job: &PullJob,
+) -> PullStatus {
     let options = &puller.options;
     let warn = |warning| drop(job.status.send_replace(PullStatus::Pending(Some(warning))));
     let abandoned = async { while timeout(options.abandon_timeout, job.polled.notified()).await.is_ok() {} };
+    let pulled = async {
+        match &registry {
+            Some(registry) => puller.pull_from_account(cluster, name, registry).await,
+            None => puller.pull(cluster, name, &pull.credentials, &warn).await,
+        }
+    };
     let result = tokio::select! {
-        result = timeout(options.pull_timeout, puller.pull(cluster, name, &pull.credentials, &warn)) => result,
+        result = timeout(options.pull_timeout, pulled) => result,
         () = abandoned => return PullStatus::Failed("the pull was cancelled because no node waited for it".into()),
     };
     match result {

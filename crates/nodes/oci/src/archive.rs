@@ -3,11 +3,12 @@
 
 use std::collections::{BTreeMap, HashMap};
 use std::fs::File;
-use std::io::{self, Read, Seek, SeekFrom};
+use std::io::{self, BufReader, Read, Seek, SeekFrom};
 use std::path::{Component, Path, PathBuf};
 
 use serde::de::DeserializeOwned;
 
+use crate::compression::Compression;
 use crate::digest::Digest;
 use crate::error::{Error, IoContext};
 use crate::model::{Descriptor, Document, ManifestOrIndex, SavedImage, select_platform_manifest};
@@ -71,6 +72,26 @@ impl Archive {
         Ok(Self { file: archive.into_inner(), entries, max_document_bytes: options.max_document_bytes })
     }
 
+    /// Like [`open`](Self::open), for an archive that may be compressed or be a pipe. Such an archive is copied into
+    /// the empty file that `create_scratch_file` returns.
+    pub fn open_any(
+        file: File,
+        options: &ImageOptions,
+        create_scratch_file: impl FnOnce() -> io::Result<File>,
+    ) -> Result<Self, Error> {
+        let make_seekable = || -> io::Result<File> {
+            let mut input = BufReader::new(file);
+            let compression = Compression::detect(&mut input)?;
+            if compression == Compression::None && input.get_ref().metadata()?.is_file() {
+                return Ok(input.into_inner());
+            }
+            let mut decompressed = create_scratch_file()?;
+            io::copy(&mut compression.decoder(&mut input), &mut decompressed)?;
+            Ok(decompressed)
+        };
+        Self::open(make_seekable().context("decompress the archive")?, options)
+    }
+
     /// Lists the images without reading or verifying their layers.
     pub fn images(&self, options: &ImageOptions) -> Result<Vec<ArchivedImage>, Error> {
         let images = if self.entries.contains_key(Path::new("manifest.json")) {
@@ -93,6 +114,25 @@ impl Archive {
         let (offset, size) = self.locate(path)?;
         let file = self.file.try_clone().context("read the archive")?;
         Ok(OffsetReader { file, offset }.take(size))
+    }
+
+    /// The length of a file.
+    pub fn size(&self, path: &Path) -> Result<u64, Error> {
+        Ok(self.locate(path)?.1)
+    }
+
+    /// The path of the configuration of one of the archive's images.
+    pub fn configuration_path(&self, image: &ArchivedImage) -> Result<PathBuf, Error> {
+        if image.manifest.is_some() {
+            return Ok(blob_path(&image.id));
+        }
+        for saved in self.read_json::<Vec<SavedImage>>(Path::new("manifest.json"))? {
+            let path = normalized(Path::new(&saved.config));
+            if Digest::of(&self.read_document(&path)?) == image.id {
+                return Ok(path);
+            }
+        }
+        Err(Error::Malformed(format!("the archive has no configuration {}", image.id)))
     }
 
     fn locate(&self, path: &Path) -> Result<(u64, u64), Error> {

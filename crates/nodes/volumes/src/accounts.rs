@@ -10,6 +10,7 @@ use crate::{Options, suspended_nodes};
 use api::account::{ROOT, Resources, WorkspaceIndex, account_of};
 use api::{Cluster, Workspace};
 use controller_runtime::{Informers, ObjectKey, Store};
+use image_registry::Registry;
 use std::io;
 use std::path::Path;
 
@@ -92,4 +93,17 @@ pub async fn charged_bytes(state_dir: &Path, clusters: &[String]) -> io::Result<
     let sum_nodes = move || names.iter().map(|cluster| suspended_nodes::total_bytes(&dir, cluster)).sum();
     let node_bytes: io::Result<u64> = runtime::spawn_blocking(sum_nodes).await.map_err(io::Error::other)?;
     Ok(node_bytes? + used_bytes(state_dir, clusters).await?)
+}
+
+/// Returns all storage that counts toward an account's limit: the [`charged_bytes`] of its clusters, and its registry.
+///
+/// # Errors
+/// If a directory cannot be read.
+pub async fn account_bytes(state_dir: &Path, account: &str, clusters: &[String]) -> io::Result<u64> {
+    Ok(registry_bytes(state_dir, account).await? + charged_bytes(state_dir, clusters).await?)
+}
+
+pub(crate) async fn registry_bytes(state_dir: &Path, account: &str) -> io::Result<u64> {
+    let registry = Registry::of_account(&state_dir.join("clusters"), account);
+    runtime::spawn_blocking(move || registry.used_bytes()).await.map_err(io::Error::other)?
 }

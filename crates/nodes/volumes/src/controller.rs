@@ -8,7 +8,7 @@
 //! is reconciled under its own ID.
 
 use crate::Options;
-use crate::accounts::{Accounts, Budget, charged_bytes, queue_key, used_bytes};
+use crate::accounts::{Accounts, Budget, account_bytes, queue_key, registry_bytes, used_bytes};
 use crate::files::{Format, ImageFiles};
 use crate::objects::{self, FINALIZER, PROVISIONED_BY, RESIZE_PENDING, name, quantity, volume_handle};
 use crate::patches::{self, ignore_conflict};
@@ -32,6 +32,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
+/// How often a rejected claim is planned again while its account has images, because no watch reports their deletion.
+const REGISTRY_POLL_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Maps a cluster's ID to its storage limit in bytes, if it sets one.
 #[derive(Clone, Default)]
@@ -91,7 +93,7 @@ impl Provisioner {
     async fn reconcile_account(&self, account: &str) -> Result<Action, BoxError> {
         let Some(limit) = self.accounts.limit(account) else { return Ok(Action::Done) };
         let clusters = self.accounts.logical_clusters(account);
-        let mut account_bytes = charged_bytes(&self.options.state_dir, &clusters).await?;
+        let mut account_bytes = account_bytes(&self.options.state_dir, account, &clusters).await?;
         let mut action = Action::Done;
         for cluster in &clusters {
             let cluster_bytes = || used_bytes(&self.options.state_dir, std::slice::from_ref(cluster));
@@ -127,8 +129,15 @@ impl Provisioner {
             max_volumes: self.options.max_cluster_volumes,
             account,
         };
+        let steps = plan(&inventory);
         let mut action = Action::Done;
-        for step in plan(&inventory) {
+        if steps.iter().any(|step| matches!(step, Step::Reject { .. }))
+            && let Some(account) = account_of(cluster)
+            && registry_bytes(&self.options.state_dir, account).await? > 0
+        {
+            action = Action::After(REGISTRY_POLL_INTERVAL);
+        }
+        for step in steps {
             // The change would make the saved memory unusable. The request wakes the cluster.
             if matches!(step, Step::Expand { .. }) && self.suspended_clusters.contains(cluster) {
                 continue;

@@ -18,6 +18,6 @@ mod service;
 pub mod snapshots;
 pub mod suspended_nodes;
 
-pub use accounts::{charged_bytes, used_bytes};
+pub use accounts::{account_bytes, charged_bytes, used_bytes};
 pub use copies::VolumeCopier;
 pub use service::{Options, start, start_with_copier};

@@ -248,8 +248,8 @@ impl Usage {
         {
             let [requested, limit, used] = [bytes, limit, used_elsewhere + self.bytes].map(quantity);
             format!(
-                "{requested} more would exceed the account's volume limit of {limit} ({used} in use across its clusters); \
-                 delete a volume, or ask the operator to raise the limit"
+                "{requested} more would exceed the account's volume limit of {limit} ({used} in use across its clusters \
+                 and its registry); delete a volume or an image, or ask the operator to raise the limit"
             )
         } else if self.bytes.saturating_add(bytes) > inventory.max_bytes {
             let [requested, limit, used] = [bytes, inventory.max_bytes, self.bytes].map(quantity);

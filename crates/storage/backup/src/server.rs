@@ -1,7 +1,7 @@
 //! Backup and restore of a whole server.
 //!
 //! A backup is an encrypted archive with the store's entries at one revision, followed by the files that cannot be
-//! recreated: each cluster's volumes and retained logs, and the imported images.
+//! recreated: each cluster's volumes and retained logs, each account's registry, and the imported images.
 
 mod external_vault;
 mod files;

@@ -7,12 +7,10 @@
 use durable_files::ignore_not_found;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
-use std::io::{self, BufReader};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use oci::archive::{Archive, ArchivedImage};
-use oci::compression::Compression;
 use oci::protocol::Image;
 use oci::{DEFAULT_REGISTRY, Digest, Error, ImageOptions, IoContext, Reference};
 use serde::{Deserialize, Serialize};
@@ -118,7 +116,7 @@ impl Imported {
 
     fn convert_archive(&self, file: File, name: Option<&Reference>) -> Result<Images, Error> {
         let options = ImageOptions::default();
-        let archive = Archive::open(self.make_seekable(file).context("decompress the archive")?, &options)?;
+        let archive = Archive::open_any(file, &options, || tempfile::tempfile_in(&self.directory))?;
         let mut archived_images = archive.images(&options)?;
         match (archived_images.as_mut_slice(), name) {
             ([], _) => return Err(Error::malformed("the archive contains no image")),
@@ -141,18 +139,6 @@ impl Imported {
             images.extend(names.into_iter().map(|name| (name, image.clone())));
         }
         Ok(images)
-    }
-
-    /// Copies a compressed archive or a pipe into an unnamed temporary file.
-    fn make_seekable(&self, file: File) -> io::Result<File> {
-        let mut input = BufReader::new(file);
-        let compression = Compression::detect(&mut input)?;
-        if compression == Compression::None && input.get_ref().metadata()?.is_file() {
-            return Ok(input.into_inner());
-        }
-        let mut decompressed = tempfile::tempfile_in(&self.directory)?;
-        io::copy(&mut compression.decoder(&mut input), &mut decompressed)?;
-        Ok(decompressed)
     }
 
     /// Builds an image's file system unless it exists. Returns its key and length.

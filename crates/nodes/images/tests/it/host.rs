@@ -83,6 +83,10 @@ impl TestHost {
         Self { service: self.service.with_shared_pulls(shared), ..self }
     }
 
+    pub(crate) fn with_account_registries(self, host: &str) -> Self {
+        Self { service: self.service.with_account_registries(vec![host.to_owned()]), ..self }
+    }
+
     fn open(directory: tempfile::TempDir, options: Options, limits: CacheLimits) -> Self {
         let store = Store::open(&directory.path().join("images"), limits).unwrap();
         store.clean().unwrap();

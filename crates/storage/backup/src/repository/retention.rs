@@ -62,16 +62,21 @@ impl Retention {
     }
 }
 
-/// Returns the ID of the last backup with all volumes of each cluster of which the newest backup lacks one. `intact` is
-/// ordered oldest first.
+/// Returns the ID of the last backup with all volumes of each cluster of which the newest backup lacks one, and the same
+/// for the registries of accounts. `intact` is ordered oldest first.
 ///
 /// While one cluster makes every backup incomplete, the newest complete backup does not protect the others.
 pub(super) fn last_whole_copies<'a>(intact: &[&'a BackupInfo], now: Timestamp) -> BTreeSet<&'a str> {
     let mut newest_first = intact.iter().rev().filter(|info| info.created_at <= now);
-    let mut wanted = newest_first.next().map(|info| incomplete_clusters(info)).unwrap_or_default();
+    let Some(newest) = newest_first.next() else { return BTreeSet::new() };
     let mut kept = BTreeSet::new();
+    for account in incomplete_clusters(newest, "registry") {
+        let whole = newest_first.clone().find(|info| !incomplete_clusters(info, "registry").contains(account));
+        kept.extend(whole.map(|info| info.id.as_str()));
+    }
+    let mut wanted = incomplete_clusters(newest, "volumes");
     for info in newest_first {
-        let incomplete = incomplete_clusters(info);
+        let incomplete = incomplete_clusters(info, "volumes");
         for cluster in info.clusters.iter().map(|cluster| cluster.logical_cluster.as_str()) {
             if !incomplete.contains(cluster) && wanted.remove(cluster) {
                 kept.insert(info.id.as_str());
@@ -81,10 +86,10 @@ pub(super) fn last_whole_copies<'a>(intact: &[&'a BackupInfo], now: Timestamp) -
     kept
 }
 
-/// Returns the logical clusters of which a backup lacks a volume.
-fn incomplete_clusters(info: &BackupInfo) -> BTreeSet<&str> {
+/// Returns the logical clusters of which a backup lacks a file in `directory`. An account is a logical cluster too.
+fn incomplete_clusters<'a>(info: &'a BackupInfo, directory: &str) -> BTreeSet<&'a str> {
     let paths = info.omissions.iter().filter_map(|omission| omission.path.strip_prefix("clusters/")?.split_once('/'));
-    paths.filter(|(_, path)| path.starts_with("volumes")).map(|(cluster, _)| cluster).collect()
+    paths.filter(|(_, path)| path.starts_with(directory)).map(|(cluster, _)| cluster).collect()
 }
 
 /// Returns the newest backup without omissions, apart from those that are dated in the future. `backups` are ordered
@@ -151,6 +156,14 @@ mod tests {
         ];
         let kept = last_whole_copies(&backups.each_ref(), Timestamp::from_second(6).unwrap());
         assert_eq!(Vec::from_iter(kept), ["1", "3"]);
+    }
+
+    #[test]
+    fn an_account_keeps_the_last_whole_copy_of_its_registry() {
+        let omissions = [&["x/volumes"][..], &["x/volumes"], &["x/volumes", "a/registry/blobs/1"], &["a/registry"]];
+        let backups = [0, 1, 2, 3].map(|index| info(index as i64, &[], omissions[index]));
+        let kept = last_whole_copies(&backups.each_ref(), Timestamp::from_second(6).unwrap());
+        assert_eq!(Vec::from_iter(kept), ["1"]);
     }
 
     #[test]

@@ -8,6 +8,7 @@ use crate::{Error, Result};
 use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::ErrorKind;
+use std::os::unix::fs::OpenOptionsExt;
 use tokio::runtime::Handle;
 
 pub(crate) struct FileWriter<'a, W> {
@@ -18,12 +19,13 @@ pub(crate) struct FileWriter<'a, W> {
 }
 
 impl<W: RecordSink> FileWriter<'_, W> {
-    /// Appends the volumes and logs of `clusters`, and the imported images.
+    /// Appends the volumes, logs and registries of `clusters`, and the imported images.
     pub(crate) fn write_all(&mut self, clusters: &BTreeSet<String>, runtime: &Handle) -> Result<()> {
         let state_dir = &self.volumes.disk().state_dir;
         for cluster in file_names(&state_dir.join("clusters"))?.iter().filter(|name| clusters.contains(*name)) {
             self.write_volumes(cluster, runtime)?;
             self.write_tree(&format!("clusters/{cluster}/logs"))?;
+            self.write_registry(cluster)?;
         }
         for version in file_names(&state_dir.join("images"))? {
             let imported = format!("images/{version}/imported");
@@ -45,6 +47,22 @@ impl<W: RecordSink> FileWriter<'_, W> {
             self.omit(format!("{directory}/{name}"), error)?;
         }
         copies.snapshots.iter().try_for_each(|snapshot| snapshot.write_records(self.writer, &format!("{directory}/")))
+    }
+
+    /// Appends the registry of an account, without its unfinished uploads. Pushes continue meanwhile.
+    fn write_registry(&mut self, account: &str) -> Result<()> {
+        let registry = format!("clusters/{account}/registry");
+        // The registry deletes no blob while this file is locked. It adds a blob before the index refers to it, so a
+        // listing that follows the copy of the index has all of that index's blobs.
+        let lock_path = self.volumes.disk().state_dir.join(&registry).join("blobs.lock");
+        let lock = File::options().read(true).write(true).create(true).truncate(false).mode(0o600).open(lock_path);
+        let _lock = match lock.and_then(|file| file.lock_shared().map(|()| file)) {
+            Ok(file) => file,
+            Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => return Ok(()),
+            Err(error) => return self.omit(registry, error.into()),
+        };
+        self.write_tree(&format!("{registry}/index.json"))?;
+        self.write_tree(&format!("{registry}/blobs"))
     }
 
     /// Appends the regular files at or below a path in the state directory. Files that are deleted meanwhile are skipped.
