@@ -1,0 +1,80 @@
+//! The host names at which a deployment is served.
+
+use api::Cluster;
+use api::ingress::challenge_name;
+
+/// The address of a deployment in its cluster's subdomain.
+pub(crate) struct Address {
+    pub(crate) host: String,
+    pub(crate) url: String,
+}
+
+impl Address {
+    /// A deployment with the name of its cluster gets the subdomain itself, and any other one a name below it. Returns
+    /// `None` if the server serves no Ingresses.
+    pub(crate) fn of(cluster: &Cluster, name: &str) -> Option<Self> {
+        let (scheme, authority) = cluster.status.ingress_url.as_ref()?.trim_end_matches('/').split_once("://")?;
+        let has_cluster_name = cluster.metadata.name.as_deref() == Some(name);
+        let authority = if has_cluster_name { authority.to_owned() } else { format!("{name}.{authority}") };
+        Some(Self { host: authority.split(':').next()?.to_owned(), url: format!("{scheme}://{authority}") })
+    }
+}
+
+/// Explains how to get `host` served. Returns `None` if the cluster owns it.
+pub(crate) fn explain_unserved(cluster: &Cluster, host: &str) -> Option<String> {
+    let subdomain = Address::of(cluster, cluster.metadata.name.as_deref()?)?.host;
+    let wildcard = host.split_once('.').map(|(_, parent)| format!("*.{parent}"));
+    let matches = |owned: &str| owned == host || Some(owned) == wildcard.as_deref();
+    let is_in_subdomain = host == subdomain || host.ends_with(&format!(".{subdomain}"));
+    if is_in_subdomain || cluster.granted_hosts().chain(cluster.verified_hosts()).any(matches) {
+        return None;
+    }
+    let logical_cluster = cluster.status.logical_cluster.as_deref().unwrap_or_default();
+    match cluster.challenge_value().filter(|_| cluster.pending_hosts().any(|pending| pending == host)) {
+        Some(value) => Some(format!(
+            "{host} is not served yet: create a CNAME record to {subdomain}, and the TXT record {} with the value \
+             {value}",
+            challenge_name(host)
+        )),
+        // A copy serves the hosts of its source below its own subdomain.
+        None if cluster.is_copy() => None,
+        None => Some(format!(
+            "{host} is not served yet: point it at the server, and ask the operator to run `admin ingress grant {host} \
+             --cluster {logical_cluster}`"
+        )),
+    }
+}
+
+#[cfg(test)]
+pub(crate) mod tests {
+    use super::*;
+    use api::ingress::{HOSTS_ANNOTATION, PENDING_HOSTS_ANNOTATION};
+
+    pub(crate) fn cluster() -> Cluster {
+        let mut cluster = crate::new_cluster("shop");
+        cluster.metadata.uid = Some("uid".into());
+        cluster.status.logical_cluster = Some("shop-1".into());
+        cluster.status.ingress_url = Some("https://shop-1.apps.test:8443".into());
+        cluster
+    }
+
+    #[test]
+    fn only_the_deployment_with_the_name_of_the_cluster_gets_its_subdomain() {
+        assert_eq!(Address::of(&cluster(), "shop").unwrap().url, "https://shop-1.apps.test:8443");
+        assert_eq!(Address::of(&cluster(), "api").unwrap().host, "api.shop-1.apps.test");
+        assert!(Address::of(&Cluster::default(), "shop").is_none());
+    }
+
+    #[test]
+    fn a_host_that_the_cluster_does_not_own_is_explained() {
+        let mut cluster = cluster();
+        let annotations = [(HOSTS_ANNOTATION, "*.granted.test"), (PENDING_HOSTS_ANNOTATION, "pending.test")];
+        cluster.metadata.annotations = Some(annotations.map(|(key, value)| (key.into(), value.into())).into());
+        for owned in ["shop-1.apps.test", "api.shop-1.apps.test", "a.granted.test"] {
+            assert_eq!(explain_unserved(&cluster, owned), None, "{owned}");
+        }
+        let pending = explain_unserved(&cluster, "pending.test").unwrap();
+        assert!(pending.ends_with("_socialweb-challenge.pending.test with the value shop-1:uid"), "{pending}");
+        assert!(explain_unserved(&cluster, "other.test").unwrap().contains("grant other.test --cluster shop-1"));
+    }
+}

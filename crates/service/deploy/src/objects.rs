@@ -1,0 +1,347 @@
+//! Builds the objects of a deployment from its settings and its current objects.
+//!
+//! An existing object is edited rather than generated again, so that changes from kubectl or the console are kept.
+
+use crate::hosts::Address;
+use crate::{Error, NAMESPACE, Settings, Volume, elements, text};
+use apimachinery::quantity::Quantity;
+use data_encoding::{BASE64, HEXLOWER};
+use jiff::Timestamp;
+use ring::digest::{SHA256, digest};
+use serde_json::{Value, json};
+use std::collections::BTreeMap;
+
+pub(crate) const NAME_LABEL: &str = "app.kubernetes.io/name";
+const MANAGED_BY_LABEL: &str = "app.kubernetes.io/managed-by";
+const MANAGER: &str = "socialweb-computer";
+/// Changes the Pod template at each run, so that the Pods also get new secret values and a tag's new image.
+const DEPLOYED_AT_ANNOTATION: &str = "socialweb.computer/deployed-at";
+const REDIRECT_ANNOTATION: &str = "nginx.ingress.kubernetes.io/ssl-redirect";
+pub(crate) const CONTAINER: &str = "app";
+pub(crate) const PORT_NAME: &str = "http";
+const PORT_VARIABLE: &str = "PORT";
+const DEFAULT_VOLUME_MIB: u32 = 1024;
+const MAX_VOLUME_PREFIX_BYTES: usize = 15;
+
+/// The kinds of a deployment's objects.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Kind {
+    Secret,
+    PersistentVolumeClaim,
+    Deployment,
+    Service,
+    Ingress,
+}
+
+impl Kind {
+    pub(crate) fn api_kind(self) -> controller_runtime::ApiKind {
+        let (group, plural) = match self {
+            Self::Secret => ("", "secrets"),
+            Self::PersistentVolumeClaim => ("", "persistentvolumeclaims"),
+            Self::Deployment => ("apps", "deployments"),
+            Self::Service => ("", "services"),
+            Self::Ingress => ("networking.k8s.io", "ingresses"),
+        };
+        let kind = format!("{self:?}").into();
+        controller_runtime::ApiKind {
+            group: group.into(),
+            version: "v1".into(),
+            kind,
+            plural: plural.into(),
+            namespaced: true,
+        }
+    }
+}
+
+/// Objects by kind and name. The order is that in which they are written.
+pub(crate) type Objects = BTreeMap<(Kind, String), Value>;
+
+/// Lists the objects that a run with these settings may write.
+pub(crate) fn keys(settings: &Settings) -> Vec<(Kind, String)> {
+    let mut keys = vec![(Kind::Secret, secret_name(settings))];
+    keys.extend(settings.volumes.iter().map(|volume| (Kind::PersistentVolumeClaim, claim_name(settings, volume))));
+    keys.extend([Kind::Deployment, Kind::Service, Kind::Ingress].map(|kind| (kind, settings.name.clone())));
+    keys
+}
+
+/// Returns the desired objects. `current` holds those of [`keys`] that exist.
+pub(crate) fn build(
+    settings: &Settings,
+    address: Option<&Address>,
+    current: &Objects,
+    now: Timestamp,
+) -> Result<Objects, Error> {
+    let mut desired = Objects::new();
+    for key in keys(settings) {
+        let (kind, name) = &key;
+        let existing = current.get(&key);
+        if *kind == Kind::Secret && settings.secrets.is_empty() && !existing.is_some_and(is_managed) {
+            continue;
+        }
+        let mut object = match existing {
+            Some(object) => check_editable(*kind, name, object)?.clone(),
+            None => new_object(*kind, name, settings),
+        };
+        match kind {
+            Kind::Secret => edit_secret(&mut object, settings),
+            Kind::PersistentVolumeClaim => edit_claim(&mut object, name, settings)?,
+            Kind::Deployment => edit_deployment(&mut object, settings, now)?,
+            Kind::Service => {}
+            Kind::Ingress => edit_ingress(&mut object, settings, address),
+        }
+        desired.insert(key, object);
+    }
+    Ok(desired)
+}
+
+/// Removes the fields that the server sets, and the secret values that `settings` does not contain.
+pub(crate) fn to_manifest(mut object: Value, settings: &Settings) -> Value {
+    remove(&mut object, "status");
+    for field in ["creationTimestamp", "generation", "managedFields", "resourceVersion", "uid"] {
+        remove(&mut object["metadata"], field);
+    }
+    if let Some(data) = object.get_mut("data").and_then(Value::as_object_mut) {
+        data.retain(|key, _| settings.secrets.contains_key(key));
+        // kubectl's record of the last apply contains the values too.
+        remove(&mut object["metadata"], "annotations");
+    }
+    object
+}
+
+fn is_managed(object: &Value) -> bool {
+    object["metadata"]["labels"][MANAGED_BY_LABEL] == MANAGER
+}
+
+fn check_editable<'a>(kind: Kind, name: &str, object: &'a Value) -> Result<&'a Value, Error> {
+    let problem = if !is_managed(object) {
+        "exists, and `deploy` did not create it; choose another name, or delete it"
+    } else if !object["metadata"]["deletionTimestamp"].is_null() {
+        "is being deleted; try again when it is gone"
+    } else {
+        return Ok(object);
+    };
+    Err(Error::Conflict(format!("{kind:?} {name:?} {problem}")))
+}
+
+fn new_object(kind: Kind, name: &str, settings: &Settings) -> Value {
+    let labels = json!({NAME_LABEL: settings.name, MANAGED_BY_LABEL: MANAGER});
+    let mut object = match kind {
+        Kind::Secret => json!({"data": {}}),
+        Kind::PersistentVolumeClaim => json!({"spec": {
+            "accessModes": ["ReadWriteOnce"],
+            "resources": {"requests": {"storage": format!("{DEFAULT_VOLUME_MIB}Mi")}},
+        }}),
+        Kind::Deployment => json!({"spec": {
+            "replicas": 1,
+            "selector": {"matchLabels": labels},
+            "strategy": rolling_update(),
+            "template": {"metadata": {"labels": labels}, "spec": {
+                // The variables of a Service named `redis` would include REDIS_PORT, which many programs read.
+                "enableServiceLinks": false,
+                "containers": [{
+                    "name": CONTAINER,
+                    "readinessProbe": {"tcpSocket": {"port": PORT_NAME}, "periodSeconds": 1},
+                    "resources": {"requests": {"cpu": "100m", "memory": "64Mi"}},
+                }],
+            }},
+        }}),
+        Kind::Service => {
+            json!({"spec": {"selector": labels, "ports": [{"name": PORT_NAME, "port": 80, "targetPort": PORT_NAME}]}})
+        }
+        Kind::Ingress => json!({"spec": {}}),
+    };
+    object["apiVersion"] = kind.api_kind().api_version().into();
+    object["kind"] = format!("{kind:?}").into();
+    object["metadata"] = json!({"name": name, "namespace": NAMESPACE, "labels": labels});
+    object
+}
+
+fn rolling_update() -> Value {
+    json!({"type": "RollingUpdate", "rollingUpdate": {"maxUnavailable": 0, "maxSurge": "25%"}})
+}
+
+fn secret_name(settings: &Settings) -> String {
+    format!("{}-env", settings.name)
+}
+
+/// The name follows from the path, so that a volume that is mounted again has its old data.
+fn volume_name(settings: &Settings, volume: &Volume) -> String {
+    let path = volume.mount_path();
+    let directory = path.rsplit('/').next().unwrap_or_default().to_ascii_lowercase();
+    let prefix: String = directory.chars().filter(char::is_ascii_alphanumeric).take(MAX_VOLUME_PREFIX_BYTES).collect();
+    let hash = HEXLOWER.encode(&digest(&SHA256, format!("{}{path}", settings.name).as_bytes()).as_ref()[..3]);
+    if prefix.is_empty() { hash } else { format!("{prefix}-{hash}") }
+}
+
+fn claim_name(settings: &Settings, volume: &Volume) -> String {
+    format!("{}-{}", settings.name, volume_name(settings, volume))
+}
+
+fn edit_secret(secret: &mut Value, settings: &Settings) {
+    if let Some(data) = secret.get_mut("data").and_then(Value::as_object_mut) {
+        data.retain(|key, _| !settings.is_unset(key) && !settings.env.contains_key(key));
+    }
+    for (key, value) in &settings.secrets {
+        secret["data"][key] = BASE64.encode(value.as_bytes()).into();
+    }
+}
+
+fn edit_claim(claim: &mut Value, name: &str, settings: &Settings) -> Result<(), Error> {
+    let volume = settings.volumes.iter().find(|volume| claim_name(settings, volume) == name);
+    let Some((volume, size_mib)) = volume.and_then(|volume| Some((volume, volume.size_mib?))) else { return Ok(()) };
+    let capacity = &claim["status"]["capacity"]["storage"];
+    if Quantity::from_value(capacity).is_ok_and(|capacity| capacity.value() > i64::from(size_mib) << 20) {
+        let (path, capacity) = (volume.mount_path(), text(capacity));
+        return Err(Error::Invalid(format!("the volume {path} has {capacity} and cannot shrink; omit its size")));
+    }
+    claim["spec"]["resources"]["requests"]["storage"] = format!("{size_mib}Mi").into();
+    Ok(())
+}
+
+fn edit_deployment(deployment: &mut Value, settings: &Settings, now: Timestamp) -> Result<(), Error> {
+    let spec = &mut deployment["spec"];
+    if let Some(replicas) = settings.replicas {
+        spec["replicas"] = replicas.into();
+    }
+    spec["template"]["metadata"]["annotations"][DEPLOYED_AT_ANNOTATION] = now.to_string().into();
+    let pod = &mut spec["template"]["spec"];
+    let index = elements(&pod["containers"]).iter().position(|container| container["name"] == CONTAINER);
+    let index = index.ok_or_else(|| {
+        Error::Conflict(format!("Deployment {:?} has no container named {CONTAINER:?}; rename it back", settings.name))
+    })?;
+    edit_container(&mut pod["containers"][index], settings)?;
+    let had_claims = has_claims(pod);
+    edit_volumes(pod, index, settings);
+    // Two releases must not write to a volume at the same time.
+    match (had_claims, has_claims(pod)) {
+        (false, true) => spec["strategy"] = json!({"type": "Recreate"}),
+        (true, false) => spec["strategy"] = rolling_update(),
+        _ => {}
+    }
+    Ok(())
+}
+
+fn edit_container(container: &mut Value, settings: &Settings) -> Result<(), Error> {
+    if container["image"] != settings.image.as_str() {
+        container["image"] = settings.image.as_str().into();
+        // The server's default depends on the tag.
+        remove(container, "imagePullPolicy");
+    }
+    if let Some(command) = &settings.command {
+        remove(container, "args");
+        edit_list(container, "command", |words| *words = command.iter().map(|word| escape(word).into()).collect());
+    }
+    edit_port(container, settings)?;
+    edit_list(container, "env", |variables| {
+        variables.retain(|variable| !settings.is_unset(text(&variable["name"])));
+        for (name, value) in &settings.env {
+            upsert(variables, "name", json!({"name": name, "value": escape(value)}));
+        }
+        for name in settings.secrets.keys() {
+            // The key is optional, so that an older revision still starts after it was unset.
+            let source = json!({"secretKeyRef": {"name": secret_name(settings), "key": name, "optional": true}});
+            upsert(variables, "name", json!({"name": name, "valueFrom": source}));
+        }
+    });
+    Ok(())
+}
+
+/// Sets the port. The variable `PORT` follows it, unless the user has changed or removed that variable.
+fn edit_port(container: &mut Value, settings: &Settings) -> Result<(), Error> {
+    let old_port = http_port(container);
+    let Some(port) = settings.port else {
+        let message = "the first deployment needs the port on which the container serves HTTP, such as 8080";
+        return old_port.map(drop).ok_or_else(|| Error::Invalid(message.to_owned()));
+    };
+    edit_list(container, "ports", |ports| upsert(ports, "name", json!({"name": PORT_NAME, "containerPort": port})));
+    edit_list(container, "env", |variables| {
+        let variable = |port: u64| json!({"name": PORT_VARIABLE, "value": port.to_string()});
+        if old_port.is_none_or(|old_port| variables.contains(&variable(old_port))) {
+            upsert(variables, "name", variable(port.into()));
+        }
+    });
+    Ok(())
+}
+
+pub(crate) fn http_port(container: &Value) -> Option<u64> {
+    elements(&container["ports"]).iter().find(|port| port["name"] == PORT_NAME)?["containerPort"].as_u64()
+}
+
+fn has_claims(pod: &Value) -> bool {
+    elements(&pod["volumes"]).iter().any(|volume| volume["persistentVolumeClaim"].is_object())
+}
+
+/// Adds and removes mounts. The claim of a removed mount is kept with its data.
+fn edit_volumes(pod: &mut Value, container_index: usize, settings: &Settings) {
+    let mut unmounted = Vec::new();
+    edit_list(&mut pod["containers"][container_index], "volumeMounts", |mounts| {
+        unmounted.extend(mounts.extract_if(.., |mount| settings.is_unset(text(&mount["mountPath"]))));
+        for volume in &settings.volumes {
+            upsert(
+                mounts,
+                "mountPath",
+                json!({"name": volume_name(settings, volume), "mountPath": volume.mount_path()}),
+            );
+        }
+    });
+    let containers = elements(&pod["containers"]).iter().chain(elements(&pod["initContainers"]));
+    let remaining: Vec<&Value> = containers.flat_map(|container| elements(&container["volumeMounts"])).collect();
+    unmounted.retain(|removed| !remaining.iter().any(|mount| mount["name"] == removed["name"]));
+    edit_list(pod, "volumes", |volumes| {
+        volumes.retain(|volume| !unmounted.iter().any(|mount| mount["name"] == volume["name"]));
+        for volume in &settings.volumes {
+            let source = json!({"claimName": claim_name(settings, volume)});
+            upsert(volumes, "name", json!({"name": volume_name(settings, volume), "persistentVolumeClaim": source}));
+        }
+    });
+}
+
+fn edit_ingress(ingress: &mut Value, settings: &Settings, address: Option<&Address>) {
+    let is_new = ingress["metadata"]["uid"].is_null();
+    if is_new && address.is_some_and(|address| address.url.starts_with("https:")) {
+        ingress["metadata"]["annotations"][REDIRECT_ANNOTATION] = "true".into();
+    }
+    let backend = json!({"service": {"name": settings.name, "port": {"name": PORT_NAME}}});
+    let http = json!({"paths": [{"path": "/", "pathType": "Prefix", "backend": backend}]});
+    edit_list(&mut ingress["spec"], "rules", |rules| {
+        rules.retain(|rule| !settings.is_unset(text(&rule["host"])));
+        for host in address.map(|address| &address.host).into_iter().chain(&settings.domains) {
+            if !rules.iter().any(|rule| rule["host"] == host.as_str()) {
+                rules.push(json!({"host": host, "http": http}));
+            }
+        }
+        // A rule without a host applies to every name of the cluster.
+        if rules.is_empty() {
+            rules.push(json!({"http": http}));
+        }
+    });
+}
+
+/// Keeps Kubernetes from expanding `$(NAME)` and `$$`.
+fn escape(value: &str) -> String {
+    if value.contains("$(") || value.contains("$$") { value.replace('$', "$$") } else { value.to_owned() }
+}
+
+/// Edits a list that may be absent, and removes it if it is empty afterwards.
+fn edit_list(object: &mut Value, field: &str, edit: impl FnOnce(&mut Vec<Value>)) {
+    let mut list = elements(&object[field]).to_vec();
+    edit(&mut list);
+    if list.is_empty() { remove(object, field) } else { object[field] = list.into() }
+}
+
+/// Replaces the element that has the same `key` field as `item`, or else appends `item`.
+fn upsert(list: &mut Vec<Value>, key: &str, item: Value) {
+    match list.iter_mut().find(|existing| existing[key] == item[key]) {
+        Some(existing) => *existing = item,
+        None => list.push(item),
+    }
+}
+
+fn remove(object: &mut Value, field: &str) {
+    if let Some(fields) = object.as_object_mut() {
+        fields.remove(field);
+    }
+}
+
+#[cfg(test)]
+mod tests;

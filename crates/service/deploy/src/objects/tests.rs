@@ -1,0 +1,101 @@
+use super::*;
+use crate::hosts::tests::cluster;
+
+fn settings(mut fields: Value) -> Settings {
+    fields["name"] = "shop".into();
+    fields.as_object_mut().unwrap().entry("image").or_insert("shop:1".into());
+    serde_json::from_value(fields).unwrap()
+}
+
+fn run(fields: Value, current: &Objects) -> Result<Objects, Error> {
+    build(&settings(fields), Address::of(&cluster(), "shop").as_ref(), current, Timestamp::UNIX_EPOCH)
+}
+
+fn first_run() -> Objects {
+    let fields = json!({
+        "port": 80, "env": {"A": "1"}, "secrets": {"B": "2"}, "volumes": [{"path": "/var/data/", "sizeMiB": 64}],
+        "replicas": 2, "domains": ["shop.test"], "command": ["echo", "$(A) $B"],
+    });
+    run(fields, &Objects::new()).unwrap()
+}
+
+fn of_kind(objects: &Objects, kind: Kind) -> &Value {
+    objects.iter().find(|(key, _)| key.0 == kind).unwrap().1
+}
+
+fn pod(objects: &Objects) -> &Value {
+    &of_kind(objects, Kind::Deployment)["spec"]["template"]["spec"]
+}
+
+fn field_of_each<'a>(list: &'a Value, field: &str) -> Vec<&'a str> {
+    elements(list).iter().map(|item| text(&item[field])).collect()
+}
+
+#[test]
+fn the_first_run_creates_connected_objects() {
+    let objects = first_run();
+    let (claim, container) = (of_kind(&objects, Kind::PersistentVolumeClaim), &pod(&objects)["containers"][0]);
+    assert!(objects.len() == 5 && objects.values().all(is_managed));
+    assert_eq!(field_of_each(&container["env"], "name"), ["PORT", "A", "B"]);
+    assert_eq!(container["command"], json!(["echo", "$$(A) $$B"]));
+    assert_eq!(of_kind(&objects, Kind::Secret)["data"], json!({"B": "Mg=="}));
+    assert_eq!(claim["spec"]["resources"]["requests"]["storage"], "64Mi");
+    assert_eq!(pod(&objects)["volumes"][0]["persistentVolumeClaim"]["claimName"], claim["metadata"]["name"]);
+    assert_eq!(
+        container["volumeMounts"],
+        json!([{"name": pod(&objects)["volumes"][0]["name"], "mountPath": "/var/data"}])
+    );
+    assert_eq!(of_kind(&objects, Kind::Deployment)["spec"]["strategy"], json!({"type": "Recreate"}));
+    let rules = &of_kind(&objects, Kind::Ingress)["spec"]["rules"];
+    assert_eq!(field_of_each(rules, "host"), ["shop-1.apps.test", "shop.test"]);
+}
+
+#[test]
+fn a_later_run_changes_only_the_given_settings() {
+    let mut current = first_run();
+    current.retain(|key, _| key.0 != Kind::PersistentVolumeClaim);
+    let key = (Kind::Deployment, "shop".to_owned());
+    current.get_mut(&key).unwrap()["spec"]["template"]["spec"]["containers"][0]["resources"] = json!({"limits": {}});
+    let desired = run(json!({"image": "shop:2"}), &current).unwrap();
+    current.get_mut(&key).unwrap()["spec"]["template"]["spec"]["containers"][0]["image"] = "shop:2".into();
+    assert_eq!(desired, current);
+}
+
+#[test]
+fn unset_removes_variables_mounts_and_domains() {
+    let objects = run(json!({"unset": ["A", "B", "/var/data", "shop.test"], "command": []}), &first_run()).unwrap();
+    let container = &pod(&objects)["containers"][0];
+    assert_eq!(field_of_each(&container["env"], "name"), ["PORT"]);
+    assert!(
+        container["volumeMounts"].is_null() && container["command"].is_null() && pod(&objects)["volumes"].is_null()
+    );
+    assert_eq!(of_kind(&objects, Kind::Secret)["data"], json!({}));
+    assert_eq!(of_kind(&objects, Kind::Deployment)["spec"]["strategy"], rolling_update());
+    assert_eq!(field_of_each(&of_kind(&objects, Kind::Ingress)["spec"]["rules"], "host"), ["shop-1.apps.test"]);
+}
+
+#[test]
+fn the_port_variable_follows_the_port_unless_it_was_changed() {
+    let port_variable = |objects: &Objects| pod(objects)["containers"][0]["env"][0]["value"].clone();
+    assert_eq!(port_variable(&run(json!({"port": 81}), &first_run()).unwrap()), "81");
+    let changed = run(json!({"env": {"PORT": "7"}}), &first_run()).unwrap();
+    assert_eq!(port_variable(&run(json!({"port": 81}), &changed).unwrap()), "7");
+    assert!(matches!(run(json!({}), &Objects::new()), Err(Error::Invalid(message)) if message.contains("--port")));
+}
+
+#[test]
+fn an_object_of_another_origin_is_not_changed() {
+    let foreign = |kind, name: &str| Objects::from([((kind, name.to_owned()), json!({"metadata": {"name": name}}))]);
+    assert!(matches!(run(json!({"port": 80}), &foreign(Kind::Service, "shop")), Err(Error::Conflict(_))));
+    let secret = foreign(Kind::Secret, "shop-env");
+    assert_eq!(run(json!({"port": 80}), &secret).unwrap().len(), 3);
+    assert!(matches!(run(json!({"port": 80, "secrets": {"A": ""}}), &secret), Err(Error::Conflict(_))));
+}
+
+#[test]
+fn a_manifest_has_no_stored_secret_value() {
+    let fields = json!({"secrets": {"C": "3"}});
+    let secret = of_kind(&run(fields.clone(), &first_run()).unwrap(), Kind::Secret).clone();
+    assert_eq!(secret["data"], json!({"B": "Mg==", "C": "Mw=="}));
+    assert_eq!(to_manifest(secret, &settings(fields))["data"], json!({"C": "Mw=="}));
+}

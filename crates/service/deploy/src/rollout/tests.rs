@@ -1,0 +1,72 @@
+use super::*;
+use crate::hosts::tests::cluster;
+use serde_json::json;
+
+const LONG_AGO: &str = "2026-01-01T00:00:00Z";
+const NOW: &str = "2026-01-01T01:00:00Z";
+
+fn snapshot(cluster: &Cluster, status: Value, pods: Vec<Value>) -> Snapshot<'_> {
+    let deployment = json!({"metadata": {"name": "shop", "generation": 2}, "spec": {"replicas": 1}, "status": status});
+    let ingress = json!({"status": {"loadBalancer": {"ingress": [{"hostname": "shop-1.apps.test"}]}}});
+    Snapshot { cluster, deployment, pods, ingress, now: NOW.parse().unwrap() }
+}
+
+fn status(observed_generation: u32, replicas: u32) -> Value {
+    json!({"observedGeneration": observed_generation, "replicas": replicas, "updatedReplicas": 1, "availableReplicas": 1})
+}
+
+fn pod(mut container: Value) -> Value {
+    container["name"] = CONTAINER.into();
+    json!({
+        "metadata": {"name": "shop-a"},
+        "spec": {"nodeName": "node", "containers": [{"name": CONTAINER, "ports": [{"name": "http", "containerPort": 80}]}]},
+        "status": {"containerStatuses": [container]},
+    })
+}
+
+#[test]
+fn a_rollout_is_ready_only_when_no_old_pod_remains() {
+    let cluster = cluster();
+    let assess = |status| snapshot(&cluster, status, Vec::new()).assess();
+    assert_eq!(assess(status(1, 1)).phase, Phase::Progressing);
+    assert_eq!(assess(status(2, 2)).phase, Phase::Progressing);
+    let ready = assess(status(2, 1));
+    assert_eq!((ready.phase, ready.url.as_deref()), (Phase::Ready, Some("https://shop-1.apps.test:8443")));
+    assert_eq!(snapshot(&Cluster::default(), status(2, 1), Vec::new()).assess().warnings, [NO_INGRESS]);
+    let mut stopped = snapshot(&cluster, json!({"observedGeneration": 2}), Vec::new());
+    stopped.deployment["spec"]["replicas"] = 0.into();
+    assert_eq!(stopped.assess().phase, Phase::Failed);
+}
+
+#[test]
+fn the_state_of_the_container_gives_the_step_and_the_cause() {
+    let waiting = |reason: &str| json!({"waiting": {"reason": reason, "message": "no such tag"}});
+    let exit = json!({"terminated": {"exitCode": 3}});
+    for (container, phase, step, message) in [
+        (json!({"state": waiting("ContainerCreating")}), Phase::Progressing, Step::Image, "pulling"),
+        (json!({"state": exit, "restartCount": 0}), Phase::Progressing, Step::Image, "starting"),
+        (json!({"state": {"running": {"startedAt": NOW}}}), Phase::Progressing, Step::Port, "port 80"),
+        (json!({"state": {"running": {"startedAt": LONG_AGO}}}), Phase::Failed, Step::Port, "0.0.0.0:80"),
+        (json!({"state": waiting("ErrImagePull")}), Phase::Failed, Step::Image, "no such tag"),
+        (json!({"state": exit, "restartCount": 1}), Phase::Failed, Step::Image, "code 3"),
+        (json!({"state": waiting("CrashLoopBackOff"), "lastState": exit}), Phase::Failed, Step::Image, "code 3"),
+    ] {
+        let rollout = snapshot(&cluster(), status(2, 2), vec![pod(json!({"ready": true})), pod(container)]).assess();
+        assert_eq!((rollout.phase, rollout.step), (phase, step), "{message}");
+        assert!(rollout.message.contains(message), "{}", rollout.message);
+        assert_eq!(rollout.pod.is_some(), phase == Phase::Failed);
+    }
+}
+
+#[test]
+fn an_obstacle_of_the_scaler_fails_only_a_pod_that_it_has_seen() {
+    let mut cluster = cluster();
+    let condition = json!({
+        "type": "Scaling", "status": "True", "reason": "BackingOff", "message": "no bids", "lastTransitionTime": NOW,
+    });
+    cluster.status.conditions.push(serde_json::from_value(condition).unwrap());
+    let assess =
+        |time| snapshot(&cluster, status(2, 2), vec![json!({"metadata": {"creationTimestamp": time}})]).assess();
+    assert_eq!(assess(NOW).phase, Phase::Progressing);
+    assert_eq!((assess(LONG_AGO).phase, assess(LONG_AGO).message.as_str()), (Phase::Failed, "no bids"));
+}

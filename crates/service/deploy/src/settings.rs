@@ -1,0 +1,233 @@
+//! The input of a deployment, and its validation.
+
+use crate::Error;
+use apimachinery::validation::dns1035_label;
+use oci::{DEFAULT_REGISTRY, Reference};
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Leaves room for the suffixes of Pods and claims.
+const MAX_NAME_BYTES: usize = 40;
+const MAX_REPLICAS: u32 = 100;
+const MAX_VARIABLES: usize = 256;
+const MAX_VARIABLE_NAME_BYTES: usize = 253;
+/// Linux accepts 128 KiB for a variable with its name.
+const MAX_VALUE_BYTES: usize = 64 << 10;
+const MAX_VOLUMES: usize = 8;
+const MAX_PATH_BYTES: usize = 1024;
+/// The server orders certificates for 16 hosts of an Ingress, one of which is in the cluster's subdomain.
+const MAX_DOMAINS: usize = 15;
+
+/// The settings of one run. Those that are omitted keep their current value.
+#[derive(Clone, Default, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+#[non_exhaustive]
+pub struct Settings {
+    /// The name of the Deployment, the Service and the Ingress.
+    pub name: String,
+    /// The image reference.
+    pub image: String,
+    /// The port on which the container serves HTTP. The first run needs it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub port: Option<u32>,
+    /// Environment variables.
+    pub env: BTreeMap<String, String>,
+    /// Environment variables whose values are stored in a Secret.
+    pub secrets: BTreeMap<String, String>,
+    /// Persistent volumes.
+    pub volumes: Vec<Volume>,
+    /// The number of Pods.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub replicas: Option<u32>,
+    /// Host names to serve besides the one in the cluster's subdomain.
+    pub domains: Vec<String>,
+    /// Replaces the image's entrypoint and arguments. An empty list restores them.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub command: Option<Vec<String>>,
+    /// The variables, mount paths and domains to remove.
+    pub unset: BTreeSet<String>,
+}
+
+/// A persistent volume and its mount point.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Volume {
+    /// The absolute path in the container.
+    pub path: String,
+    /// The capacity. By default, a new volume has 1 GiB, and an existing one keeps its size.
+    #[serde(rename = "sizeMiB", default, skip_serializing_if = "Option::is_none")]
+    pub size_mib: Option<u32>,
+}
+
+impl Volume {
+    /// Describes a volume at `path`. A trailing slash is ignored.
+    pub fn new(path: &str, size_mib: Option<u32>) -> Self {
+        Self { path: path.to_owned(), size_mib }
+    }
+
+    pub(crate) fn mount_path(&self) -> &str {
+        self.path.trim_end_matches('/')
+    }
+}
+
+/// Derives a name from the last path segment of an image reference. Returns `None` if that yields no valid name.
+pub fn default_name(image: &str) -> Option<String> {
+    let repository = image.split('@').next()?.rsplit('/').next()?.split(':').next()?;
+    let replace =
+        |character: char| if character.is_ascii_alphanumeric() { character.to_ascii_lowercase() } else { '-' };
+    let name: String = repository.chars().map(replace).take(MAX_NAME_BYTES).collect();
+    Some(name.trim_matches('-').to_owned()).filter(|name| check_name(name).is_ok())
+}
+
+/// Checks that `name` is valid for all objects of a deployment.
+pub fn check_name(name: &str) -> Result<(), Error> {
+    require(name.len() <= MAX_NAME_BYTES && dns1035_label(name).is_empty(), || {
+        format!(
+            "the name must have 1 to {MAX_NAME_BYTES} lowercase letters, digits or hyphens, start with a letter, and \
+             not end with a hyphen"
+        )
+    })
+}
+
+impl Settings {
+    /// Makes the checks that need no cluster. No error contains the value of a variable.
+    pub fn validate(&self) -> Result<(), Error> {
+        // Each of the two can be derived from the other. An invalid image yields an empty name.
+        if !self.name.is_empty() {
+            check_name(&self.name)?;
+        }
+        require(Reference::parse(&self.image, DEFAULT_REGISTRY).is_ok(), || {
+            "the image must be a reference such as nginx:1.27 or ghcr.io/team/app:1".to_owned()
+        })?;
+        check_name(&self.name)?;
+        require(self.port.is_none_or(|port| (1..=65_535).contains(&port)), || {
+            "the port must be from 1 to 65535".to_owned()
+        })?;
+        require(self.replicas.is_none_or(|replicas| (1..=MAX_REPLICAS).contains(&replicas)), || {
+            format!("replicas must be from 1 to {MAX_REPLICAS}")
+        })?;
+        require(self.command.iter().flatten().all(|word| !word.contains('\0')), || {
+            "the command must not contain a NUL character".to_owned()
+        })?;
+        self.validate_variables()?;
+        self.validate_volumes()?;
+        self.validate_domains()?;
+        let variables = self.env.keys().chain(self.secrets.keys()).map(String::as_str);
+        let paths = self.volumes.iter().map(Volume::mount_path);
+        let mut given = variables.chain(paths).chain(self.domains.iter().map(String::as_str));
+        match given.find(|item| self.is_unset(item)) {
+            Some(item) => Err(Error::Invalid(format!("cannot both set and unset {item:?}"))),
+            None => Ok(()),
+        }
+    }
+
+    /// Whether a variable, a mount path or a domain is to be removed.
+    pub(crate) fn is_unset(&self, item: &str) -> bool {
+        !item.is_empty() && self.unset.iter().any(|unset| unset.trim_end_matches('/') == item)
+    }
+
+    fn validate_variables(&self) -> Result<(), Error> {
+        require(self.env.len() + self.secrets.len() <= MAX_VARIABLES && self.unset.len() <= MAX_VARIABLES, || {
+            format!("one run can set at most {MAX_VARIABLES} variables, and unset as many")
+        })?;
+        for (name, value) in self.env.iter().chain(&self.secrets) {
+            // An invalid name may be a value that the user has put in the wrong place.
+            require(is_variable_name(name), || {
+                "the name of a variable must consist of letters, digits, `_`, `-` and `.`, and start with a letter or `_`"
+                    .to_owned()
+            })?;
+            require(value.len() <= MAX_VALUE_BYTES && !value.contains('\0'), || {
+                format!("the value of {name} must have at most {} KiB, and no NUL character", MAX_VALUE_BYTES >> 10)
+            })?;
+            require(!self.env.contains_key(name) || !self.secrets.contains_key(name), || {
+                format!("{name} is given both as a variable and as a secret; remove one")
+            })?;
+        }
+        Ok(())
+    }
+
+    fn validate_volumes(&self) -> Result<(), Error> {
+        require(self.volumes.len() <= MAX_VOLUMES, || format!("one run can add at most {MAX_VOLUMES} volumes"))?;
+        let mut paths = BTreeSet::new();
+        for volume in &self.volumes {
+            let path = volume.mount_path();
+            require(is_mount_path(path), || {
+                "the path of a volume must be a directory below /, such as /data, without `.` or `..`".to_owned()
+            })?;
+            require(volume.size_mib != Some(0), || format!("the volume {path} needs a size of at least 1Mi"))?;
+            require(paths.insert(path), || format!("the volume {path} is given more than once"))?;
+        }
+        Ok(())
+    }
+
+    fn validate_domains(&self) -> Result<(), Error> {
+        require(self.domains.len() <= MAX_DOMAINS, || format!("one run can add at most {MAX_DOMAINS} domains"))?;
+        let is_domain = |domain: &String| api::ingress::is_host_pattern(domain) && domain.contains('.');
+        require(self.domains.iter().all(is_domain), || {
+            "a domain must be a lowercase host name such as shop.example.com, without a scheme or a port".to_owned()
+        })
+    }
+}
+
+fn require(condition: bool, message: impl FnOnce() -> String) -> Result<(), Error> {
+    if condition { Ok(()) } else { Err(Error::Invalid(message())) }
+}
+
+fn is_variable_name(name: &str) -> bool {
+    name.len() <= MAX_VARIABLE_NAME_BYTES
+        && name.starts_with(|first: char| first.is_ascii_alphabetic() || first == '_')
+        && name.chars().all(|character| character.is_ascii_alphanumeric() || "_-.".contains(character))
+}
+
+fn is_mount_path(path: &str) -> bool {
+    let Some(relative) = path.strip_prefix('/') else { return false };
+    path.len() <= MAX_PATH_BYTES
+        && !path.contains(char::is_control)
+        && relative.split('/').all(|segment| !matches!(segment, "" | "." | ".."))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn the_default_name_is_the_last_segment_of_the_repository() {
+        for (image, expected) in [
+            ("nginx", Some("nginx")),
+            ("localhost:5000/team/my_app.v2:1", Some("my-app-v2")),
+            ("ghcr.io/a/web@sha256:00", Some("web")),
+            ("2048", None),
+            ("", None),
+        ] {
+            assert_eq!(default_name(image).as_deref(), expected, "{image}");
+        }
+    }
+
+    #[test]
+    fn each_invalid_setting_names_its_cause() {
+        for (mut input, expected) in [
+            (json!({"image": "Not An Image"}), "the image must be"),
+            (json!({"name": "1st"}), "the name must have"),
+            (json!({"name": "a".repeat(41)}), "the name must have"),
+            (json!({"port": 65_536}), "the port must be"),
+            (json!({"replicas": 0}), "replicas must be"),
+            (json!({"secrets": {"hunter 2": ""}}), "the name of a variable"),
+            (json!({"secrets": {"A": "hunter\0"}}), "the value of A"),
+            (json!({"env": {"A": ""}, "secrets": {"A": "hunter"}}), "both as a variable and as a secret"),
+            (json!({"volumes": [{"path": "data"}]}), "the path of a volume"),
+            (json!({"volumes": [{"path": "/"}]}), "the path of a volume"),
+            (json!({"volumes": [{"path": "/a/../b"}]}), "the path of a volume"),
+            (json!({"volumes": [{"path": "/a", "sizeMiB": 0}]}), "at least 1Mi"),
+            (json!({"volumes": [{"path": "/a"}, {"path": "/a/"}]}), "more than once"),
+            (json!({"domains": ["https://a.test"]}), "a domain must be"),
+            (json!({"volumes": [{"path": "/a"}], "unset": ["/a/"]}), "both set and unset"),
+        ] {
+            for field in ["name", "image"] {
+                input.as_object_mut().unwrap().entry(field).or_insert("web".into());
+            }
+            let error = serde_json::from_value::<Settings>(input).unwrap().validate().unwrap_err().to_string();
+            assert!(error.contains(expected) && !error.contains("hunter"), "{expected}: {error}");
+        }
+    }
+}
