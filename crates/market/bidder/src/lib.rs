@@ -21,6 +21,7 @@ mod options;
 mod service;
 mod sign_in;
 mod status;
+mod status_page;
 mod user_data;
 mod vms;
 mod write_budget;

@@ -6,7 +6,7 @@ use crate::monitor::Monitor;
 use crate::sign_in::SessionExpiry;
 use crate::user_data::PublicIssuer;
 use crate::vms::Vms;
-use crate::{Dependencies, IDENTITY_NAME, Options, Phase, Status, http_server, offering, write_budget};
+use crate::{Dependencies, IDENTITY_NAME, Options, Phase, Status, VmStatus, http_server, offering, write_budget};
 use axum::Router;
 use market::{Bids, DriverOptions, Kind, Network, Repository, Table, TokenIssuer};
 use market_protocol::records::{Policy, Resources, TerminationReason, WorkloadIdentity};
@@ -30,6 +30,7 @@ pub struct Bidder {
     /// Held while the status or the bidding options change.
     update_lock: Mutex<()>,
     identities: Table<Status>,
+    pub(crate) vm_objects: Table<VmStatus>,
     /// The routes of the public URL.
     public_routes: Router,
 }
@@ -112,6 +113,7 @@ impl Bidder {
         let (republish, session_expiry) = (Arc::new(Notify::new()), SessionExpiry::new(sign_in.as_ref()));
         let sign_in_routes = sign_in.map(|sign_in| sign_in.spawn(repository.did(), republish.clone(), tasks));
         let public_routes = issuer_routes.merge(sign_in_routes.unwrap_or_default());
+        let vm_objects = Table::new(client.clone(), Kind::ComputeVm);
         Monitor { bids: bids.clone(), vms, objects: Table::new(client, Kind::ComputeVm) }.spawn(tasks);
         bids.set_write_budget(budget);
         bids.sweep_periodically();
@@ -129,6 +131,7 @@ impl Bidder {
             status,
             update_lock,
             identities,
+            vm_objects,
             public_routes,
         });
         let (task_bidder, shutdown) = (bidder.clone(), tasks.shutdown().clone());

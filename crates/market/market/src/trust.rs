@@ -4,6 +4,7 @@
 
 mod summary;
 
+pub(crate) use summary::trusts;
 pub use summary::{Related, Summary};
 
 use crate::network::get_record_call;

@@ -84,7 +84,7 @@ async fn look_up(
 }
 
 /// Returns whether the default policy lets `account` trade with `peer`.
-fn trusts(facts: &dyn Facts, account: &Did, peer: &Did) -> Option<bool> {
+pub(crate) fn trusts(facts: &dyn Facts, account: &Did, peer: &Did) -> Option<bool> {
     let perspective = Perspective::Bidder;
     let request = Request { perspective, bidder: account, requester: peer, terms: None, now: Timestamp::now() };
     match Policy::default_for(perspective).evaluate(facts, &request) {
