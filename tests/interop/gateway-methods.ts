@@ -208,6 +208,51 @@ async function checkJob(): Promise<void> {
   assert.match((await call<{ kubeconfig: string }>("getWorkspaceKubeconfig", {})).kubeconfig, /clusters\/root:/);
 }
 
+/** Follows `checkJob`, whose node the Deployment uses. */
+async function checkDeploy(): Promise<void> {
+  const target = { cluster: name, name: "web" };
+  const settings = { image, port: 80, command: ["sh", "-c", "trap exit TERM; httpd -f & wait"] };
+  assert.equal((await call("deployImage", { ...target, ...settings })).clusterCreated, false);
+  await until("the rollout", async () => (await call("getRollout", target)).phase === "Ready");
+  const { clusters } = await call<{ clusters: Fields[] }>("listClusterHealth");
+  assert.deepEqual(clusters.find((cluster) => cluster.name === name)?.problems, []);
+  const patch = { metadata: { labels: { patched: "yes" } } };
+  const service = { ...target, apiVersion: "v1", kind: "Service" };
+  const { object } = await call("patchObject", { ...service, patchType: "merge", patch });
+  await call("updateObject", { cluster: name, manifest: JSON.stringify(object) });
+  // The reference client cannot send messages on a subscription.
+  const { nsid, headers } = await prepare("execPod");
+  const url = new URL(`/xrpc/${nsid}?cluster=${name}&namespace=default&name=web`, gatewayUrl);
+  assert.equal((await fetch(url, { headers })).status, 426);
+}
+
+async function checkOperatorMethods(): Promise<void> {
+  const needsOperator = /needs the session of an operator/;
+  for (const method of ["listAccounts", "getDoctorReport"]) await assert.rejects(call(method), needsOperator);
+  for (const method of ["getAccount", "updateAccount"]) {
+    await assert.rejects(call(method, { subject: pds.did }), needsOperator);
+  }
+}
+
+async function checkRegistry(): Promise<void> {
+  const { id, token, registry } = await call<Record<string, string>>("createRegistryToken", { name: "ci" });
+  const { tokens } = await call<{ tokens: Fields[] }>("listRegistryTokens");
+  assert.deepEqual([tokens.length, tokens[0].id], [1, id]);
+  const push = () =>
+    fetch(new URL("/v2/empty/manifests/1", gatewayUrl), {
+      method: "PUT",
+      headers: { authorization: `Bearer ${token}`, "content-type": "application/vnd.oci.image.index.v1+json" },
+      body: JSON.stringify({ schemaVersion: 2, manifests: [] }),
+    });
+  assert.equal((await push()).status, 201);
+  const { images } = await call<{ images: Fields[] }>("listImages");
+  assert.deepEqual([images.length, images[0].repository, images[0].tags], [1, "empty", ["1"]]);
+  await call("deleteImage", { name: "empty:1" });
+  assert.deepEqual(await call("listImages"), { registry, images: [] });
+  await call("revokeRegistryToken", { id });
+  assert.equal((await push()).status, 401);
+}
+
 async function checkDeviceLogin(): Promise<void> {
   const { deviceCode, userCode } = await call("startDeviceLogin", { handle });
   assert.equal((await call("getDeviceLogin", { userCode })).handle, handle);
@@ -227,6 +272,10 @@ await checkApply();
 await checkSecrets();
 await checkCopies();
 await checkJob();
+await checkDeploy();
+await checkOperatorMethods();
+await assert.rejects(call("listBidders"), /does not use the compute market/);
+await checkRegistry();
 await checkDeviceLogin();
 assert.deepEqual(await call("getTrust"), { did: pds.did, handle, vouches: [], agents: [], operators: [] });
 assert.deepEqual(await call("resolveAccounts", { accounts: [handle, pds.did] }), {

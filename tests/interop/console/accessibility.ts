@@ -2,10 +2,11 @@
 
 import assert from "node:assert/strict";
 import type { Page } from "playwright-core";
-import { runScenario, screenshot, until } from "./harness.ts";
+import { runScenario, until } from "./harness.ts";
 import {
   assertFitsScreen,
   button,
+  checkPage,
   createPendingPod,
   downloadKubeconfig,
   field,
@@ -21,6 +22,7 @@ import {
 
 /** The longest valid name, with no place for a line break. */
 const LONG_NAME = "long".padEnd(63, "0123456789");
+const MAX_FIRST_LOAD_BYTES = 250_000;
 
 async function createClusterWithKeyboard(page: Page) {
   await tabTo(button(page, "New cluster"));
@@ -78,7 +80,7 @@ async function switchThemes(page: Page) {
   await page.emulateMedia({ colorScheme: "dark" });
   await until("the dark theme", isDark);
   await button(page, /^Account/).click();
-  await screenshot(page, "dark");
+  await checkPage(page, "dark");
   await button(page, "Light").click();
   await page.reload();
   await heading(page, LONG_NAME).waitFor();
@@ -99,13 +101,38 @@ async function visitAllPagesOnPhone(page: Page) {
   await button(page, `Delete ${LONG_NAME}`).click();
   await page.getByRole("dialog").waitFor();
   await assertFitsScreen(page, "dialog");
+  await page.keyboard.press("Escape");
+  await link(page, "Deploy an image").click();
+  await page.getByText("More settings").click();
+  await assertFitsScreen(page, "deploy");
   await page.context().clearCookies();
   await focused(field(page, "Handle")).waitFor();
   await assertFitsScreen(page, "sign-in");
 }
 
+/** Counts the bytes on the wire, with headers, of the page and of all that it loads. */
+async function measureFirstLoad(page: Page) {
+  const devTools = await page.context().newCDPSession(page);
+  await devTools.send("Network.clearBrowserCache");
+  await devTools.detach();
+  await page.reload();
+  await heading(page, "Deploy an image").waitFor();
+  const bytes = await page.evaluate(() =>
+    performance
+      .getEntries()
+      .filter((entry) => entry instanceof PerformanceResourceTiming)
+      .reduce((sum, { transferSize, encodedBodySize }) => sum + Math.max(transferSize, encodedBodySize), 0),
+  );
+  console.log(`the first load has ${bytes} bytes`);
+  assert(bytes > 50_000 && bytes <= MAX_FIRST_LOAD_BYTES, `the first load has ${bytes} bytes`);
+}
+
 await runScenario(async (page) => {
+  await heading(page, "Sign in").waitFor();
+  await checkPage(page, "sign-in");
   await signIn(page);
+  await measureFirstLoad(page);
+  await checkPage(page, "home");
   await createClusterWithKeyboard(page);
   await keepFocusDuringUpdates(page);
   await switchThemes(page);

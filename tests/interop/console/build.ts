@@ -5,7 +5,9 @@ import { readFileSync } from "node:fs";
 import { join } from "node:path";
 import { type BuildOptions, build } from "esbuild";
 import { ESLint } from "eslint";
-import { MODULES, xtermLicences, xtermWithoutInlineStyles } from "./build-xterm.ts";
+import { MODULES, licences, xtermLicences, xtermWithoutInlineStyles } from "./build-libraries.ts";
+
+const PACKAGE_NAME = /.*node_modules[/]((?:@[^/]+[/])?[^/]+)/;
 
 const directory = join(import.meta.dirname, "../../../crates/service/gateway/console");
 const check = process.argv.includes("--check");
@@ -21,6 +23,17 @@ const options: BuildOptions = {
   write: !check,
 };
 const xtermBanner = `${banner}\n${xtermLicences()}`;
+
+/** Builds a bundle that loads on demand. It carries the licences of the packages in it. */
+async function buildLibrary(source: string, name: string) {
+  // The paths in tsconfig.json lead to type declarations.
+  const library = { ...options, entryPoints: [{ in: source, out: name }], nodePaths: [MODULES], tsconfigRaw: {} };
+  const { metafile } = await build({ ...library, write: false, metafile: true });
+  const packages = Object.keys(metafile.inputs).flatMap((path) => PACKAGE_NAME.exec(path)?.[1] ?? []);
+  const header = `${banner}\n${licences([...new Set(packages)].sort())}`;
+  return build({ ...library, legalComments: "none", banner: { js: header, css: header } });
+}
+
 const results = await Promise.all([
   build({
     ...options,
@@ -28,7 +41,7 @@ const results = await Promise.all([
       { in: "src/main.tsx", out: "console" },
       { in: "styles/console.css", out: "console" },
     ],
-    external: ["/assets/xterm.js"],
+    external: ["/assets/*"],
     banner: { js: banner, css: banner },
   }),
   build({
@@ -39,6 +52,8 @@ const results = await Promise.all([
     legalComments: "none",
     banner: { js: xtermBanner, css: xtermBanner },
   }),
+  buildLibrary("src/editor/codemirror.ts", "editor"),
+  buildLibrary("src/charts/uplot.ts", "charts"),
 ]);
 const outputFiles = results.flatMap((result) => result.outputFiles ?? []);
 assert.equal(results.flatMap(({ warnings }) => warnings).length, 0, "esbuild reported warnings");

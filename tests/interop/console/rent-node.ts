@@ -1,19 +1,37 @@
-// Switches a cluster to the compute market, and follows the auction for its first node on the Market tab.
+// Vouches for a bidder, switches a cluster to the compute market, and follows the auction for its first node.
 
+import type { Page } from "playwright-core";
 import { runScenario, screenshot } from "./harness.ts";
 import {
   IMAGE,
   button,
+  card,
+  checkPage,
   createCluster,
   downloadKubeconfig,
   field,
   heading,
+  link,
   openTab,
   row,
   signIn,
   submitDialog,
   waitForText,
 } from "./steps.ts";
+
+async function withdrawAndVouch(page: Page) {
+  await link(page, "Market").click();
+  const bidders = card(page, "Online bidders");
+  await bidders.getByRole("row", { name: /\.test.*CPU.*Mutual/ }).waitFor();
+  await checkPage(page, "bidders");
+  await button(bidders, /^Withdraw/).click();
+  await submitDialog(page, "Withdraw");
+  await waitForText(bidders, "Vouches for you");
+  await button(bidders, /^Vouch for/).click();
+  await submitDialog(page, "Vouch");
+  await waitForText(card(page, "Your vouches"), "Mutual");
+  await link(page, "Clusters").click();
+}
 
 await runScenario(
   async (page) => {
@@ -29,6 +47,7 @@ await runScenario(
     await waitForText(page, "Sign in again to keep renting.");
     await page.reload();
 
+    await withdrawAndVouch(page);
     await createCluster(page, "dev");
     const kubectl = await downloadKubeconfig(page);
     await openTab(page, "Market");
@@ -45,12 +64,13 @@ await runScenario(
     await kubectl("run", "hello", `--image=${IMAGE}`, "--command", "--", "sleep", "3600");
     await row(page, "did:plc:", "Declined", "does not share an operator").first().waitFor();
     await waitForText(page, "The rental was not allowed");
+    await waitForText(page.locator("main header").first(), /Rental failed|\d problems/);
 
     await field(page, "Policy").fill("");
     await button(page, "Save changes").click();
     await row(page, "did:plc:", "Won", "Free").waitFor();
     await waitForText(page.getByRole("list", { name: "Steps" }), "Joined");
-    await screenshot(page, "market");
+    await checkPage(page, "market");
     await page.setViewportSize({ width: 390, height: 800 });
     await screenshot(page, "market-phone");
 

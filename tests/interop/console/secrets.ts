@@ -7,6 +7,7 @@ import {
   MARKUP,
   assertMarkupIsText,
   button,
+  checkPage,
   createCluster,
   field,
   heading,
@@ -93,7 +94,7 @@ async function deleteVersions(page: Page) {
   await button(page, "Delete version 3").click();
   await button(page, "Undelete version 3").click();
   assert.deepEqual(await reveal(page, 3), ["/wAB", "third"]);
-  await screenshot(page, "history");
+  await checkPage(page, "history");
 }
 
 await runScenario(
@@ -107,7 +108,7 @@ await runScenario(
 
     await link(page, "All secrets").click();
     await link(page, PATH).waitFor();
-    await screenshot(page, "list");
+    await checkPage(page, "list");
     await link(page, PATH).click();
     await heading(page, PATH).waitFor();
     await button(page, "Purge").click();

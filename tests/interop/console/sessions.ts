@@ -9,6 +9,7 @@ import { input, runScenario, screenshot } from "./harness.ts";
 import {
   assertRevoked,
   button,
+  checkPage,
   createCluster,
   downloadKubeconfig,
   field,
@@ -49,7 +50,7 @@ async function approveDeviceLogin(page: Page): Promise<string> {
   await page.goto(verificationUrl);
   await signIn(page);
   await waitForText(page, userCode);
-  await screenshot(page, "device");
+  await checkPage(page, "device");
   assert.equal((await callAsCli("pollDeviceLogin", { deviceCode })).status, "pending");
   await button(page, "Approve").click();
   await heading(page, "Login approved").waitFor();
@@ -110,7 +111,7 @@ const EXPECTED_ERRORS = [
   /status of 400.*oauth\/login/,
   /status of 403.*deleteCluster/,
   // A poll can coincide with signing out everywhere.
-  /status of 403.*(getSession|listClusterDetails)/,
+  /status of 403.*(getSession|listClusterDetails|listClusterHealth|listImages)/,
 ];
 
 await runScenario(async (page) => {

@@ -18,8 +18,19 @@ await runScenario(async (page) => {
   await openTab(page, "Settings");
   await field(page, "Sleep after (seconds)").fill("15");
   await page.getByRole("combobox", { name: "Mode" }).selectOption("suspend");
+  await field(page, "Exempt paths").fill("/healthz\n /robots.txt\n");
+  await field(page, "Exempt user agents").fill("Uptime, Inc");
+  await field(page, "Discard emptyDir volumes").check();
   await button(page, "Save changes").click();
   await waitForText(page, "Settings saved");
+  const saved = await page.request.get("/xrpc/computer.socialweb.gateway.listClusterDetails");
+  assert.deepEqual(((await saved.json()) as { clusters: { spec: { sleep: object } }[] }).clusters[0].spec.sleep, {
+    afterSeconds: 15,
+    mode: "suspend",
+    discardEmptyDirs: true,
+    exemptPaths: ["/healthz", "/robots.txt"],
+    exemptUserAgents: ["Uptime, Inc"],
+  });
   await openTab(page, "Overview");
   await waitForText(page, "This cluster is asleep");
   await waitForText(page, "Sleep mode: suspend");

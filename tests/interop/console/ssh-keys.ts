@@ -6,6 +6,7 @@ import {
   MARKUP,
   assertMarkupIsText,
   button,
+  checkPage,
   field,
   heading,
   link,
@@ -43,7 +44,7 @@ await runScenario(
     await field(page, "Name").fill(MARKUP);
     await submitDialog(page, "Add key");
     await assertMarkupIsText(page.locator("tbody"));
-    await screenshot(page, "keys");
+    await checkPage(page, "keys");
     await page.setViewportSize({ width: 390, height: 800 });
     await screenshot(page, "keys-phone");
 

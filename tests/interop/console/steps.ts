@@ -3,8 +3,10 @@
 import assert from "node:assert/strict";
 import { execFile } from "node:child_process";
 import { randomUUID } from "node:crypto";
+import { writeFile } from "node:fs/promises";
 import { join } from "node:path";
 import { promisify } from "node:util";
+import axe from "axe-core";
 import type { Locator, Page } from "playwright-core";
 import { TIMEOUT_MS, input, screenshot, until } from "./harness.ts";
 
@@ -19,6 +21,7 @@ export const button = (scope: Page | Locator, name: string | RegExp) =>
 export const link = (page: Page, name: string) => page.getByRole("link", { name, exact: true });
 export const heading = (page: Page, name: string) => page.getByRole("heading", { name, exact: true });
 export const field = (page: Page, label: string) => page.getByLabel(label, { exact: true });
+export const card = (page: Page, name: string) => page.getByRole("region", { name, exact: true });
 
 /** Locates the table rows that contain all of `texts`. */
 export function row(page: Page, ...texts: (string | RegExp)[]): Locator {
@@ -30,8 +33,9 @@ export async function waitForText(scope: Page | Locator, text: string | RegExp):
 }
 
 export async function openTab(page: Page, title: string): Promise<void> {
-  await link(page, title).click();
-  await link(page, title).and(page.locator("[aria-current=page]")).waitFor();
+  const tab = link(page, title).and(page.locator(".tabs a"));
+  await tab.click();
+  await tab.and(page.locator("[aria-current=page]")).waitFor();
 }
 
 export async function submitDialog(page: Page, label: string): Promise<void> {
@@ -44,8 +48,9 @@ export async function submitHandle(page: Page, handle: string): Promise<void> {
   await page.keyboard.press("Enter");
 }
 
-export async function signIn(page: Page, handle = input.handle): Promise<void> {
-  await submitHandle(page, handle);
+/** `typed` is the text that the user enters for the account `handle`. */
+export async function signIn(page: Page, typed = input.handle, handle = input.handle): Promise<void> {
+  await submitHandle(page, typed);
   await page.locator("input[type=password]").fill(input.password);
   if (input.pds === "reference") {
     await button(page, "Sign in").click();
@@ -53,7 +58,7 @@ export async function signIn(page: Page, handle = input.handle): Promise<void> {
   } else {
     await button(page, "Sign in and authorize").click();
   }
-  await button(page, `Account: ${input.handle}`).waitFor();
+  await button(page, `Account: ${handle}`).waitFor();
 }
 
 export async function createCluster(page: Page, name: string): Promise<void> {
@@ -82,9 +87,42 @@ export async function createPendingPod(kubectl: Kubectl, name: string): Promise<
   await kubectl("run", name, `--image=${IMAGE}`, '--overrides={"spec":{"nodeSelector":{"disk":"tape"}}}');
 }
 
+export async function applyObjects(kubectl: Kubectl, items: object[], verb: "apply" | "create" = "apply") {
+  const file = join(input.directory, `${randomUUID()}.json`);
+  await writeFile(file, JSON.stringify({ apiVersion: "v1", kind: "List", items }));
+  await kubectl(verb, "--validate=false", `--filename=${file}`);
+}
+
+/** Replaces text in the YAML editor. The editor renders only the lines in view, so this uses the clipboard. */
+export async function editYaml(page: Page, from: string | RegExp, to: string): Promise<void> {
+  await page.context().grantPermissions(["clipboard-read", "clipboard-write"]);
+  await field(page, "Object YAML").press("Control+a");
+  await page.keyboard.press("Control+c");
+  const text = await page.evaluate(() => navigator.clipboard.readText());
+  const edited = text.replace(from, () => to);
+  assert.notEqual(edited, text);
+  await page.evaluate((replacement) => navigator.clipboard.writeText(replacement), edited);
+  await page.keyboard.press("Control+v");
+}
+
+/** Waits for the page to load, saves a screenshot, and runs all default rules of axe-core. */
+export async function checkPage(page: Page, name: string): Promise<void> {
+  await until(`${name} to load`, async () => (await field(page, "Loading").count()) === 0);
+  await screenshot(page, name);
+  // The CSP does not apply to scripts that the debugger evaluates.
+  if (!(await page.evaluate(() => "axe" in window))) await page.evaluate(axe.source);
+  const { violations } = await page.evaluate<axe.AxeResults>(
+    "axe.run({ preload: false, resultTypes: ['violations'] })",
+  );
+  const failures = violations.flatMap(({ id, nodes }) =>
+    nodes.map((node) => `${id}: ${node.html}: ${node.failureSummary}`),
+  );
+  assert.deepEqual(failures, [], `${name} is not accessible`);
+}
+
 export async function assertMarkupIsText(scope: Locator): Promise<void> {
   await waitForText(scope, MARKUP);
-  assert.equal(await scope.locator("img, b").count(), 0);
+  assert.equal(await scope.locator("img:not(.cm-widgetBuffer), b").count(), 0);
 }
 
 const MAX_TAB_PRESSES = 40;
@@ -100,8 +138,7 @@ export async function tabTo(target: Locator) {
 }
 
 export async function assertFitsScreen(page: Page, name: string) {
-  await until(`${name} to load`, async () => (await field(page, "Loading").count()) === 0);
-  await screenshot(page, `phone-${name}`);
+  await checkPage(page, `phone-${name}`);
   const overflowing = await page
     .locator("html, .card, dialog")
     .evaluateAll((elements) =>

@@ -6,7 +6,7 @@ import assert from "node:assert/strict";
 import type { Page } from "playwright-core";
 import { readInput } from "../input.ts";
 import { runScenario, screenshot, until } from "./harness.ts";
-import { button, field, heading, link, openTab, row, signIn, submitDialog, waitForText } from "./steps.ts";
+import { button, checkPage, field, heading, link, openTab, row, signIn, submitDialog, waitForText } from "./steps.ts";
 
 const { pdsUrl, repositories, memory, disk, secret, readyTimeoutSeconds } = readInput<{
   pdsUrl: string;
@@ -82,14 +82,15 @@ await runScenario(
     await button(page, "Rent VM").click();
     await page.getByRole("dialog").getByRole("alert").waitFor();
     await field(page, "Name").fill("box");
-    await screenshot(page, "rent");
+    await checkPage(page, "rent");
     await submitDialog(page, "Rent VM");
     const steps = page.getByRole("list", { name: "Steps" });
     await steps.getByText("Ready").waitFor({ timeout: readyTimeoutSeconds * 1000 });
     await row(page, "SSH", "iroh://").waitFor();
+    await waitForText(page, "socialweb-computer vm ssh ");
     await row(page, "terminal", "WebRTC sha-256").waitFor();
     const hostKey = await row(page, "SHA256:").locator("code").last().innerText();
-    await screenshot(page, "overview");
+    await checkPage(page, "overview");
     assert(!hasLoadedXterm);
 
     await openTab(page, "Terminal");
@@ -141,7 +142,7 @@ await runScenario(
     await heading(page, "This VM was rented without a terminal").waitFor();
     await link(page, "VMs").click();
     await row(page, "box", "Released").waitFor();
-    await screenshot(page, "list");
+    await checkPage(page, "list");
     console.log(JSON.stringify({ descriptions, records }));
   },
   [/400/],

@@ -21,3 +21,8 @@ export function clusterState(cluster: Cluster): "Ready" | "Stopped" | "Deleting"
   if (cluster.metadata.deletionTimestamp) return "Deleting";
   return cluster.spec?.running === false ? "Stopped" : "Ready";
 }
+
+/** Returns the command that signs the CLI in to this gateway. */
+export function loginCommand({ handle, did }: Session): string {
+  return `socialweb-computer login ${handle ?? did} --gateway ${location.origin}`;
+}

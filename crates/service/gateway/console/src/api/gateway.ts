@@ -6,7 +6,7 @@ import type { MarketSettings, Rental } from "./market";
 import type { SshEndpoint } from "./ssh";
 
 const CLUSTER = "/xrpc/com.publicdomainrelay.temp.cluster";
-const GATEWAY = "/xrpc/computer.socialweb.gateway";
+export const GATEWAY = "/xrpc/computer.socialweb.gateway";
 /** Copying volumes can take long. The gateway ends a transfer after this time. */
 const COPY_TIMEOUT_MS = 3_600_000;
 
@@ -23,10 +23,14 @@ export interface Session {
   ssh?: SshEndpoint;
   /** Present if the server takes scheduled backups. */
   backups?: boolean;
+  /** Present if the account may use the operator's methods. */
+  operator?: boolean;
 }
 
+export type SettingValue = number | string | boolean | string[];
+
 /** Settings by section and name. In an update, null restores the default. */
-export type Settings = Partial<Record<"nodes" | "sleep" | "storage", Record<string, number | string | null>>>;
+export type Settings = Partial<Record<"nodes" | "sleep" | "storage", Record<string, SettingValue | null>>>;
 
 export interface Cluster extends KubeObject {
   spec?: Settings & { running?: boolean; market?: MarketSettings };

@@ -10,6 +10,16 @@ export class NetworkError extends Error {
   }
 }
 
+export class ResponseError extends Error {
+  /** `code` is the name of the XRPC error. */
+  constructor(
+    message: string,
+    readonly code?: string,
+  ) {
+    super(message);
+  }
+}
+
 export const connection: { offline: boolean; onSessionEnded?: () => void } = { offline: false };
 
 export type Query = Record<string, string | number | boolean | undefined>;
@@ -37,7 +47,7 @@ export async function send(url: string, init: RequestInit, timeoutMs = REQUEST_T
   const body = (await response.json().catch(() => ({}))) as { error?: string; message?: string };
   if (response.status === 401 || body.error === "IdentityRevoked") connection.onSessionEnded?.();
   const message = body.message?.replace(FORBIDDEN_PREFIX, "");
-  throw new Error(message ?? `The server responded with status ${response.status}.`);
+  throw new ResponseError(message ?? `The server responded with status ${response.status}.`, body.error);
 }
 
 export async function getJson<T>(url: string, signal?: AbortSignal): Promise<T> {

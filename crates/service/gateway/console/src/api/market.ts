@@ -1,6 +1,7 @@
-// A Cluster's settings and status for renting nodes from other hosts (bidders) on the compute market.
+// The compute market: the hosts (bidders) that rent out nodes, vouches for them, and a Cluster's settings and rentals.
 
-import { postJson } from "./http";
+import { GATEWAY } from "./gateway";
+import { getJson, postJson } from "./http";
 
 export const PROVIDERS = ["local", "market", "local-first"];
 
@@ -27,5 +28,31 @@ export interface Rental {
 }
 
 export function updateMarketSettings(name: string, spec: MarketPatch) {
-  return postJson("/xrpc/computer.socialweb.gateway.updateCluster", { name, spec });
+  return postJson(`${GATEWAY}.updateCluster`, { name, spec });
+}
+
+export interface NamedAccount {
+  did: string;
+  handle?: string;
+}
+
+export interface Bidder extends NamedAccount {
+  maxCpus?: number;
+  maxMemory?: string;
+  accepting: boolean;
+  vouched: boolean;
+  /** Absent if the bidder's server did not respond. */
+  vouchesBack?: boolean;
+}
+
+export async function listBidders(signal: AbortSignal): Promise<Bidder[]> {
+  return (await getJson<{ bidders: Bidder[] }>(`${GATEWAY}.listBidders`, signal)).bidders;
+}
+
+export function getTrust(signal: AbortSignal) {
+  return getJson<{ vouches: (NamedAccount & { confirmed?: boolean })[] }>(`${GATEWAY}.getTrust`, signal);
+}
+
+export function updateTrust(change: "vouch" | "removeVouch", subject: string) {
+  return postJson(`${GATEWAY}.updateTrust`, { change, subject });
 }

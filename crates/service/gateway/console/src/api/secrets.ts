@@ -1,8 +1,7 @@
 // The gateway's methods for the versioned secrets in a cluster's vault.
 
+import { GATEWAY } from "./gateway";
 import { getJson, postJson, withQuery } from "./http";
-
-const GATEWAY = "/xrpc/computer.socialweb.gateway";
 
 /** Identifies a secret. */
 export type SecretName = { cluster: string; path: string };

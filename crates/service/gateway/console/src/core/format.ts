@@ -30,6 +30,15 @@ export function formatQuantity(quantity = "–"): string {
   return match ? formatBytes(Number(match[1]) * 1024 ** " KMGT".indexOf(match[2] ?? " ")) : quantity;
 }
 
+const DECIMAL_EXPONENTS = new Map(Object.entries({ n: -9, u: -6, m: -3, k: 3, M: 6, G: 9, T: 12 }));
+
+/** Converts a Kubernetes quantity, such as `250m` or `64Mi`, to a number. */
+export function parseQuantity(quantity: string): number {
+  const [, digits, prefix = "", binary] = /^(.*?)(?:([numkKMGT])(i)?)?$/.exec(quantity) ?? [];
+  const factor = binary ? 1024 ** " KMGT".indexOf(prefix) : 10 ** (DECIMAL_EXPONENTS.get(prefix) ?? 0);
+  return Number(digits) * factor;
+}
+
 export function formatAge(time: string): string {
   const seconds = Math.max(0, (Date.now() - Date.parse(time)) / 1000);
   if (seconds < 60) return `${Math.floor(seconds)}s`;
@@ -45,7 +54,10 @@ export function sentence(message: string): string {
 
 /** Converts `WinnerSelected` or `winner_selected` to `Winner selected`. */
 export function toWords(name: string): string {
-  const words = name.replace(/\B[A-Z]/g, (letter) => ` ${letter.toLowerCase()}`).replaceAll("_", " ");
+  const words = name
+    .replace(/([a-z\d])([A-Z])/g, "$1 $2")
+    .replace(/ [A-Z](?=[a-z])/g, (initial) => initial.toLowerCase())
+    .replaceAll("_", " ");
   return words.charAt(0).toUpperCase() + words.slice(1);
 }
 

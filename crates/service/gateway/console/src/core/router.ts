@@ -1,12 +1,53 @@
 // Routes are stored in the URL fragment, as in `#/clusters/dev/logs?pod=default/web`.
 
+/** Stands for the namespace in the route of a cluster-scoped object. */
+export const NO_NAMESPACE = "-";
+
+function decodeSegment(segment: string): string {
+  try {
+    return decodeURIComponent(segment);
+  } catch {
+    return segment;
+  }
+}
+
+function link(segments: string[], query?: Record<string, string>): string {
+  return `#/${segments.map(encodeURIComponent).join("/")}${query ? `?${new URLSearchParams(query).toString()}` : ""}`;
+}
+
 export function currentRoute(): { segments: string[]; query: URLSearchParams } {
   const [path = "", query] = location.hash.slice(1).split("?");
-  return { segments: path.split("/").filter(Boolean), query: new URLSearchParams(query) };
+  return { segments: path.split("/").filter(Boolean).map(decodeSegment), query: new URLSearchParams(query) };
 }
 
 export function clusterLink(name: string, tab = "overview", query?: Record<string, string>): string {
-  return `#/clusters/${name}/${tab}${query ? `?${new URLSearchParams(query).toString()}` : ""}`;
+  return link(["clusters", name, tab], query);
+}
+
+/** `kind` includes the API group, as in `Deployment.apps`. */
+export function kindLink(cluster: string, kind: string): string {
+  return link(["clusters", cluster, "objects", kind]);
+}
+
+export function objectLink(
+  cluster: string,
+  kind: string,
+  object: { namespace?: string; name: string },
+  view = "overview",
+) {
+  return link(["clusters", cluster, "objects", kind, object.namespace || NO_NAMESPACE, object.name, view]);
+}
+
+export function deployLink(initial?: { cluster?: string; name?: string; image?: string }): string {
+  return link(["deploy"], initial);
+}
+
+export function rolloutLink({ cluster, name, image }: { cluster: string; name: string; image: string }): string {
+  return link(["deploy", cluster, name], { image });
+}
+
+export function operatorLink(...segments: string[]): string {
+  return link(["operator", ...segments]);
 }
 
 export function backupsLink(cluster?: string): string {

@@ -9,7 +9,14 @@ export interface KubeObject {
     creationTimestamp: string;
     deletionTimestamp?: string;
     annotations?: Partial<Record<string, string>>;
+    labels?: Partial<Record<string, string>>;
+    ownerReferences?: { apiVersion: string; kind: string; name: string; uid: string }[];
   };
+}
+
+export interface LabelSelector {
+  matchLabels?: Record<string, string>;
+  matchExpressions?: { key: string; operator: string; values?: string[] }[];
 }
 
 export interface Condition {
@@ -22,8 +29,13 @@ export interface Condition {
 export interface PodSpec {
   nodeName?: string;
   containers: { name: string; image?: string }[];
-  initContainers?: { name: string }[];
+  initContainers?: { name: string; image?: string }[];
   schedulingGates?: { name: string }[];
+}
+
+export interface PodTemplate {
+  metadata?: { labels?: Record<string, string> };
+  spec: PodSpec;
 }
 
 export interface ContainerStatus {
@@ -56,7 +68,7 @@ export interface KubeNode extends KubeObject {
 }
 
 export interface KubeEvent extends KubeObject {
-  involvedObject: { kind?: string; name?: string; uid?: string };
+  involvedObject: { apiVersion?: string; kind?: string; namespace?: string; name?: string; uid?: string };
   type?: string;
   reason?: string;
   message?: string;
@@ -66,20 +78,47 @@ export interface KubeEvent extends KubeObject {
   series?: { lastObservedTime?: string };
 }
 
-/** The combined fields of Deployments, StatefulSets, DaemonSets, Jobs and CronJobs. */
+/** The combined fields of Deployments, ReplicaSets, StatefulSets, DaemonSets, Jobs and CronJobs. */
 export interface Workload extends KubeObject {
   spec: {
     replicas?: number;
     schedule?: string;
     suspend?: boolean;
-    template?: { spec: PodSpec };
+    paused?: boolean;
+    selector?: LabelSelector;
+    template?: PodTemplate;
     jobTemplate?: { spec: { template: { spec: PodSpec } } };
   };
-  status?: { readyReplicas?: number; numberReady?: number; desiredNumberScheduled?: number; conditions?: Condition[] };
+  status?: {
+    replicas?: number;
+    updatedReplicas?: number;
+    readyReplicas?: number;
+    numberReady?: number;
+    desiredNumberScheduled?: number;
+    conditions?: Condition[];
+  };
+}
+
+export interface ControllerRevision extends KubeObject {
+  revision: number;
+  /** A strategic merge patch of the workload. */
+  data?: { spec?: { template?: PodTemplate } };
+}
+
+/** A ConfigMap or a Secret. */
+export interface DataObject extends KubeObject {
+  data?: Record<string, string>;
+  binaryData?: Record<string, string>;
 }
 
 export interface Service extends KubeObject {
-  spec: { type?: string; clusterIP?: string; externalName?: string; ports?: { port: number; protocol?: string }[] };
+  spec: {
+    type?: string;
+    clusterIP?: string;
+    externalName?: string;
+    selector?: Record<string, string>;
+    ports?: { port: number; protocol?: string }[];
+  };
 }
 
 export interface Ingress extends KubeObject {
@@ -90,4 +129,20 @@ export interface Ingress extends KubeObject {
 export interface VolumeClaim extends KubeObject {
   spec: { resources?: { requests?: { storage?: string } } };
   status?: { phase?: string };
+}
+
+/** A Gateway of Kubernetes' Gateway API. */
+export interface Gateway extends KubeObject {
+  spec?: { listeners?: { name: string; protocol: string; port: number; hostname?: string }[] };
+}
+
+export interface HttpRoute extends KubeObject {
+  spec?: { hostnames?: string[] };
+  status?: {
+    parents?: {
+      controllerName: string;
+      parentRef: { namespace?: string; name: string; sectionName?: string; port?: number };
+      conditions?: Condition[];
+    }[];
+  };
 }

@@ -27,7 +27,7 @@ export function AccountMenu({ session, onSignedOut }: { session: Session; onSign
       title: "End other sessions?",
       description:
         "Your other browsers and command lines are signed out, and their kubeconfigs are revoked. " +
-        "Your clusters keep running.",
+        "Your clusters keep running. Registry tokens stay valid: if a device is lost, also review them under Images.",
       submitLabel: "End other sessions",
       destructive: true,
       submit: async () => {
@@ -39,8 +39,8 @@ export function AccountMenu({ session, onSignedOut }: { session: Session; onSign
     confirm({
       title: "Sign out everywhere?",
       description:
-        "All browser, command-line and SSH sessions end, and all kubeconfigs are revoked. Your nodes are released, so " +
-        "workloads stop until you sign in again. Clusters keep their objects and volumes. " +
+        "All browser, command-line and SSH sessions end, and all kubeconfigs and registry tokens are revoked. " +
+        "Your nodes are released, so workloads stop until you sign in again. Clusters keep their objects and volumes. " +
         "Rented VMs are released and their disks are deleted, which cannot be undone.",
       submitLabel: "Sign out everywhere",
       destructive: true,
@@ -50,7 +50,7 @@ export function AccountMenu({ session, onSignedOut }: { session: Session; onSign
   return (
     <>
       <Button variant="quiet" popovertarget="account-menu" aria-label={`Account: ${name}`}>
-        <span class="avatar">{name[0]}</span>
+        <span class="avatar" data-initial={name[0]} aria-hidden="true" />
         <span class="handle">{name}</span>
         <Icon name="chevron" />
       </Button>

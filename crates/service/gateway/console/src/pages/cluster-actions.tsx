@@ -2,12 +2,14 @@
 
 import { type Account, clusterState } from "../api/account";
 import { type Cluster, gateway } from "../api/gateway";
+import { type Health, problemsOf } from "../api/health";
 import { h } from "../core/dom";
 import { clusterLink } from "../core/router";
 import { Button, Field, bind } from "../ui/controls";
 import { openDialog } from "../ui/dialog";
 import { Badge } from "../ui/display";
 import { toast, toastError } from "../ui/toast";
+import { problemStatus } from "./problems";
 
 const DNS_LABEL = /^[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?$/;
 const TONES = { Ready: "good", Stopped: "neutral", Deleting: "warning" } as const;
@@ -17,9 +19,14 @@ const SLEEP_BADGES = {
   WakeFailed: { label: "Wake failed", tone: "warning" },
 } as const;
 
-export function ClusterBadge({ cluster }: { cluster: Cluster }) {
+export function ClusterBadge({ cluster, health }: { cluster: Cluster; health: Health }) {
   const state = clusterState(cluster);
+  const problem = problemStatus(problemsOf(health, cluster.metadata.name));
+  if (state === "Ready" && problem) return <Badge {...problem} />;
   if (state === "Ready" && cluster.status?.sleep) return <Badge {...SLEEP_BADGES[cluster.status.sleep.phase]} />;
+  // Without a report of its health, the cluster is not known to be well.
+  if (state === "Ready" && !health.value)
+    return <Badge label={health.error ? "Health unknown" : "Checking"} tone="neutral" />;
   return <Badge label={state} tone={TONES[state]} />;
 }
 

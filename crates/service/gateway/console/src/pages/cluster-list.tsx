@@ -1,25 +1,54 @@
-// The home page: the account's usage and its clusters.
+// The home page: the account's usage and its clusters, or the deploy form while it has none.
 
 import { type Account, type AccountState, clusterState } from "../api/account";
-import type { Resources } from "../api/gateway";
-import { h } from "../core/dom";
+import type { Cluster, Resources } from "../api/gateway";
+import { type Health, pollHealth, problemsOf } from "../api/health";
+import { type View, h } from "../core/dom";
 import { formatBytes, formatNumber } from "../core/format";
-import { backupsLink, clusterLink, setTitle } from "../core/router";
+import { backupsLink, clusterLink, deployLink, setTitle } from "../core/router";
 import { Button, IconButton } from "../ui/controls";
-import { Age, Empty, Stat } from "../ui/display";
+import { Age, Stat } from "../ui/display";
 import { Icon } from "../ui/icon";
 import { Table } from "../ui/table";
 import { ClusterBadge, StartStopButton, openCreateDialog, openDeleteDialog } from "./cluster-actions";
 import { openImportDialog } from "./cluster-copies";
+import { createDeployForm } from "./deploy";
+import { ProblemLine } from "./problems";
 import { SignInRenewal } from "./sign-in-renewal";
 
 /** The fraction of a limit at which its meter changes colour. */
 const WARNING_THRESHOLD = 0.9;
+/** The number of problems that a cluster's row lists. Its Overview tab has all of them. */
+const MAX_LISTED_PROBLEMS = 3;
 
-export function ClusterList({ account, state }: { account: Account; state: AccountState }) {
-  setTitle("Clusters");
-  const create = () => openCreateDialog(account);
+export function createHomePage(lifetime: AbortSignal, account: Account): View {
+  const health = pollHealth(lifetime);
+  // Stays once it is shown, so that its input and errors survive the creation of a cluster.
+  let form: View | undefined;
+  return () => {
+    const state = account.value;
+    if (!state) return null;
+    setTitle("Clusters");
+    const isNew = state.clusters.length === 0;
+    if (isNew) form ??= createDeployForm(lifetime, account);
+    return (
+      <div key="clusters" class="stack">
+        <Header account={account} state={state} />
+        <SignInRenewal session={state} subject="nodes" />
+        {isNew && (
+          <p class="muted">
+            No clusters yet. Deploy an image to get one with a URL, or create an empty one for kubectl.
+          </p>
+        )}
+        {form?.()}
+        <Usage state={state} />
+        {!isNew && <ClusterTable account={account} clusters={state.clusters} health={health} />}
+      </div>
+    );
+  };
+}
 
+function Usage({ state }: { state: AccountState }) {
   function usage(label: string, resource: keyof Resources, format: (amount: number) => string) {
     const [used, limit] = [state.usage[resource], state.limits[resource]];
     const fraction = used >= limit ? 1 : used / limit;
@@ -33,62 +62,71 @@ export function ClusterList({ account, state }: { account: Account; state: Accou
   }
 
   return (
-    <div key="clusters" class="stack">
-      <header class="row spread">
-        <h1>Clusters</h1>
-        <div class="row">
-          <Button variant="primary" icon="plus" onclick={create}>
-            New cluster
-          </Button>
-          <Button icon="file" onclick={() => openImportDialog(account)}>
-            Import
-          </Button>
-          {state.backups && (
-            <a class="button" href={backupsLink()}>
-              <Icon name="clock" />
-              All backups
-            </a>
-          )}
-        </div>
-      </header>
-      <SignInRenewal session={state} subject="nodes" />
-      <section class="card stats" aria-label="Account usage">
-        {usage("Clusters", "clusters", formatNumber)}
-        {usage("Nodes", "nodes", formatNumber)}
-        {usage("Volumes", "volumeBytes", formatBytes)}
-        {usage("Stored objects", "apiBytes", formatBytes)}
-      </section>
-      <div class="card">
-        <Table
-          rows={state.clusters}
-          rowKey={({ metadata }) => metadata.uid}
-          columns={{
-            Name: ({ metadata }) => <a href={clusterLink(metadata.name)}>{metadata.name}</a>,
-            Status: (cluster) => <ClusterBadge cluster={cluster} />,
-            Nodes: ({ status }) => status?.nodes ?? 0,
-            Created: ({ metadata }) => <Age time={metadata.creationTimestamp} />,
-          }}
-          actions={(cluster) =>
-            clusterState(cluster) !== "Deleting" && [
-              <StartStopButton account={account} cluster={cluster} variant="quiet" />,
-              <IconButton
-                icon="trash"
-                label={`Delete ${cluster.metadata.name}`}
-                onclick={() => openDeleteDialog(account, cluster.metadata.name)}
-              />,
-            ]
-          }
-          empty={
-            <Empty
-              icon="server"
-              title="No clusters yet"
-              action={<Button onclick={create}>Create your first cluster</Button>}
-            >
-              A cluster is ready as soon as you create it, and uses no nodes until you run a Pod.
-            </Empty>
-          }
-        />
+    <section class="card stats" aria-label="Account usage">
+      {usage("Clusters", "clusters", formatNumber)}
+      {usage("Nodes", "nodes", formatNumber)}
+      {usage("Volumes and images", "volumeBytes", formatBytes)}
+      {usage("Stored objects", "apiBytes", formatBytes)}
+    </section>
+  );
+}
+
+function Header({ account, state }: { account: Account; state: AccountState }) {
+  return (
+    <header class="row spread">
+      <h1>Clusters</h1>
+      <div class="row">
+        {state.clusters.length > 0 && (
+          <a class="button primary" href={deployLink()}>
+            <Icon name="box" />
+            Deploy an image
+          </a>
+        )}
+        <Button icon="plus" onclick={() => openCreateDialog(account)}>
+          New cluster
+        </Button>
+        <Button icon="file" onclick={() => openImportDialog(account)}>
+          Import
+        </Button>
+        {state.backups && (
+          <a class="button" href={backupsLink()}>
+            <Icon name="clock" />
+            All backups
+          </a>
+        )}
       </div>
+    </header>
+  );
+}
+
+function ClusterTable({ account, clusters, health }: { account: Account; clusters: Cluster[]; health: Health }) {
+  return (
+    <div class="card">
+      <Table
+        rows={clusters}
+        rowKey={({ metadata }) => metadata.uid}
+        columns={{
+          Name: ({ metadata: { name } }) => [
+            <a href={clusterLink(name)}>{name}</a>,
+            problemsOf(health, name)
+              .slice(0, MAX_LISTED_PROBLEMS)
+              .map((problem) => <ProblemLine cluster={name} problem={problem} />),
+          ],
+          Status: (cluster) => <ClusterBadge cluster={cluster} health={health} />,
+          Nodes: ({ status }) => status?.nodes ?? 0,
+          Created: ({ metadata }) => <Age time={metadata.creationTimestamp} />,
+        }}
+        actions={(cluster) =>
+          clusterState(cluster) !== "Deleting" && [
+            <StartStopButton account={account} cluster={cluster} variant="quiet" />,
+            <IconButton
+              icon="trash"
+              label={`Delete ${cluster.metadata.name}`}
+              onclick={() => openDeleteDialog(account, cluster.metadata.name)}
+            />,
+          ]
+        }
+      />
     </div>
   );
 }

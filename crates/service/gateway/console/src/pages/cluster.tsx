@@ -2,6 +2,7 @@
 
 import { type Account, clusterState } from "../api/account";
 import type { Cluster } from "../api/gateway";
+import { pollHealth, problemsOf } from "../api/health";
 import { type View, h } from "../core/dom";
 import { sentence } from "../core/format";
 import { Outlet } from "../core/outlet";
@@ -13,6 +14,7 @@ import { backupsTab } from "../tabs/backups";
 import { eventsTab } from "../tabs/events";
 import { logsTab } from "../tabs/logs";
 import { marketTab } from "../tabs/market";
+import { objectsTab } from "../tabs/objects";
 import { overviewTab } from "../tabs/overview";
 import { secretsTab } from "../tabs/secrets";
 import { settingsTab } from "../tabs/settings";
@@ -25,6 +27,7 @@ import { ClusterBadge, StartStopButton } from "./cluster-actions";
 const TABS: Tab[] = [
   overviewTab,
   workloadsTab,
+  objectsTab,
   logsTab,
   eventsTab,
   marketTab,
@@ -35,15 +38,22 @@ const TABS: Tab[] = [
   settingsTab,
 ];
 
+/** The length of `clusters/CLUSTER/objects/KIND/NAMESPACE/NAME`. */
+const OBJECT_ROUTE_SEGMENTS = 6;
+
 export function createClusterPage(pageLifetime: AbortSignal, account: Account, initial: Cluster): View {
   const { name, uid } = initial.metadata;
   const cluster = () => account.value?.clusters.find(({ metadata }) => metadata.uid === uid) ?? initial;
+  const health = pollHealth(pageLifetime);
+  const problems = () => problemsOf(health, name);
   const outlet = new Outlet(pageLifetime);
 
   function content(tab: Tab) {
     const state = clusterState(cluster());
     if (state === "Ready" || (state === "Stopped" && tab.availableWhenStopped)) {
-      return outlet.render(`${tab.id}/${state}`, (lifetime) => tab.create({ lifetime, account, name, cluster }));
+      return outlet.render(`${tab.id}/${state}`, (lifetime) =>
+        tab.create({ lifetime, account, name, cluster, problems }),
+      );
     }
     outlet.clear();
     return (
@@ -67,13 +77,14 @@ export function createClusterPage(pageLifetime: AbortSignal, account: Account, i
     );
     const tab = tabs.find(({ id }) => id === currentRoute().segments[2]) ?? overviewTab;
     const state = clusterState(cluster());
-    setTitle(tab.title, name);
+    // The page of an object sets its own title.
+    if (tab !== objectsTab || currentRoute().segments.length < OBJECT_ROUTE_SEGMENTS) setTitle(tab.title, name);
     return (
       <div key={uid} class="stack">
         <header class="row spread">
           <div class="row">
             <h1>{name}</h1>
-            <ClusterBadge cluster={cluster()} />
+            <ClusterBadge cluster={cluster()} health={health} />
           </div>
           <div class="row">
             {state !== "Deleting" && (

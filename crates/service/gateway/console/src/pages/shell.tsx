@@ -10,8 +10,13 @@ import { Brand, Empty, Notice, whenLoaded } from "../ui/display";
 import { AccountMenu } from "./account-menu";
 import { createBackupsPage } from "./backups";
 import { createClusterPage } from "./cluster";
-import { ClusterList } from "./cluster-list";
+import { createHomePage } from "./cluster-list";
+import { createDeployPage } from "./deploy";
 import { createDevicePage } from "./device";
+import { createImagesPage } from "./images";
+import { createMarketPage } from "./market";
+import { createOperatorSection } from "./operator";
+import { createRolloutPage } from "./rollout";
 import { createVmSection } from "./vm-list";
 import { SignInRenewal } from "./sign-in-renewal";
 import { createSshPage } from "./ssh";
@@ -29,8 +34,17 @@ export function createShell(lifetime: AbortSignal, account: Account, callbacks: 
       const device = outlet.render("device", () => createDevicePage(state, callbacks.switchAccount));
       return [<SignInRenewal session={state} subject="nodes" />, device];
     }
-    const [section, name] = currentRoute().segments;
-    if (section === "vms") return outlet.render("vms", (signal) => createVmSection(signal, account));
+    const [section, name, app] = currentRoute().segments;
+    if (section === "vms") return outlet.render("vms", (signal) => createVmSection(signal, account, state));
+    if (section === "deploy") {
+      return outlet.render(location.hash, (signal) =>
+        name && app ? createRolloutPage(signal, name, app) : createDeployPage(signal, account),
+      );
+    }
+    if (section === "images") return outlet.render("images", (signal) => createImagesPage(signal, state));
+    if (section === "market" && state.market)
+      return outlet.render("market", (signal) => createMarketPage(signal, account));
+    if (section === "operator" && state.operator) return outlet.render("operator", createOperatorSection);
     const cluster = section === "clusters" && state.clusters.find(({ metadata }) => metadata.name === name);
     if (cluster) return outlet.render(cluster.metadata.uid, (signal) => createClusterPage(signal, account, cluster));
     if (section === "backups" && state.backups) {
@@ -38,20 +52,25 @@ export function createShell(lifetime: AbortSignal, account: Account, callbacks: 
     }
     const { ssh } = state;
     if (section === "ssh" && ssh) return outlet.render("ssh", (signal) => createSshPage(signal, state, ssh));
+    if (!section || (section === "clusters" && !name)) {
+      return outlet.render("home", (signal) => createHomePage(signal, account));
+    }
     outlet.clear();
-    if (!name) return <ClusterList account={account} state={state} />;
-    setTitle("Cluster not found");
+    const title = section === "clusters" ? "Cluster not found" : "Page not found";
+    setTitle(title);
     return (
       <Empty
         icon="alert"
-        title="Cluster not found"
+        title={title}
         action={
           <a class="button" href="#/">
             View your clusters
           </a>
         }
       >
-        This account has no cluster with that name. It may have been deleted.
+        {section === "clusters"
+          ? "This account has no cluster with that name. It may have been deleted."
+          : "This server has no such page for your account."}
       </Empty>
     );
   }
@@ -65,8 +84,11 @@ export function createShell(lifetime: AbortSignal, account: Account, callbacks: 
         <Brand />
         <nav aria-label="Main">
           <a href="/#/">Clusters</a>
+          <a href="/#/images">Images</a>
+          {account.value?.market && <a href="/#/market">Market</a>}
           {account.value?.market && <a href="/#/vms">VMs</a>}
           {account.value?.ssh && <a href="/#/ssh">SSH</a>}
+          {account.value?.operator && <a href="/#/operator">Operator</a>}
         </nav>
         {account.value && <AccountMenu session={account.value} onSignedOut={callbacks.signedOut} />}
       </header>

@@ -1,6 +1,7 @@
 // The VMs section: the list of the account's rented VMs, or the page of one of them.
 
 import type { Account } from "../api/account";
+import type { Session } from "../api/gateway";
 import { type Vm, isActive, vms } from "../api/vms";
 import { type View, h } from "../core/dom";
 import { formatDate } from "../core/format";
@@ -17,7 +18,7 @@ import { VmBadge, formatSize, openReleaseDialog, openRentDialog } from "./vm-act
 /** A rental passes several steps within seconds. */
 const POLL_INTERVAL_MS = 1500;
 
-export function createVmSection(lifetime: AbortSignal, account: Account): View {
+export function createVmSection(lifetime: AbortSignal, account: Account, session: Session): View {
   const newestFirst = (a: Vm, b: Vm) => Date.parse(b.createdAt) - Date.parse(a.createdAt);
   const list = new Poller(lifetime, async (signal) => (await vms.list(signal)).sort(newestFirst), POLL_INTERVAL_MS);
   const outlet = new Outlet(lifetime);
@@ -26,7 +27,7 @@ export function createVmSection(lifetime: AbortSignal, account: Account): View {
     // An ended VM whose name has been reused is reachable by its ID.
     const [, name] = currentRoute().segments;
     const vm = rows.find((row) => row.name === name || row.id === name);
-    if (vm) return outlet.render(vm.id, (signal) => createVmPage(signal, list, vm));
+    if (vm) return outlet.render(vm.id, (signal) => createVmPage(signal, session, list, vm));
     outlet.clear();
     if (!name) return <VmList list={list} rows={rows} />;
     setTitle("VM not found");
@@ -42,10 +43,7 @@ export function createVmSection(lifetime: AbortSignal, account: Account): View {
     );
   }
 
-  return () => [
-    <SignInRenewal session={account.value} subject="VMs" />,
-    whenLoaded(list, page),
-  ];
+  return () => [<SignInRenewal session={account.value} subject="VMs" />, whenLoaded(list, page)];
 }
 
 function VmList({ list, rows }: { list: Poller<Vm[]>; rows: Vm[] }) {

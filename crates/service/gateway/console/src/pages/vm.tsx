@@ -1,15 +1,18 @@
 // The page of one rented VM: its steps, addresses and host keys, and its terminal.
 
+import { loginCommand } from "../api/account";
+import type { Session } from "../api/gateway";
 import { type Vm, isActive } from "../api/vms";
 import { Fragment, type View, h } from "../core/dom";
 import { formatDate, formatDuration, sentence, toWords } from "../core/format";
 import { Outlet } from "../core/outlet";
 import type { Poller } from "../core/poller";
 import { currentRoute, setTitle, vmLink } from "../core/router";
-import { createTerminalView } from "../terminal/view";
+import { createVmTerminal } from "../terminal/vm";
 import { AccountName } from "../ui/account-name";
 import { Button } from "../ui/controls";
-import { Age, Card, Empty, Notice } from "../ui/display";
+import { Age, Card, Empty, Notice, WebAddress } from "../ui/display";
+import { Snippet } from "../ui/export";
 import { Table } from "../ui/table";
 import { VmBadge, formatSize, openLifetimeDialog, openReleaseDialog, vmStatus } from "./vm-actions";
 
@@ -19,13 +22,13 @@ const STEP_LABELS: Partial<Record<string, string>> = {
   held: "Ready",
 };
 
-export function createVmPage(lifetime: AbortSignal, list: Poller<Vm[]>, initial: Vm): View {
+export function createVmPage(lifetime: AbortSignal, session: Session, list: Poller<Vm[]>, initial: Vm): View {
   const { id, name } = initial;
   const outlet = new Outlet(lifetime);
 
   function terminal(vm: Vm) {
     if (vm.terminal && vm.phase === "Ready") {
-      return outlet.render("terminal", (signal) => createTerminalView(signal, name));
+      return outlet.render("terminal", (signal) => createVmTerminal(signal, name));
     }
     outlet.clear();
     return (
@@ -81,14 +84,14 @@ export function createVmPage(lifetime: AbortSignal, list: Poller<Vm[]>, initial:
         </nav>
         {vm.end && <Notice tone={vmStatus(vm).tone === "bad" ? "bad" : "neutral"}>{sentence(vm.end.message)}</Notice>}
         <div key={String(showTerminal)} class="stack">
-          {showTerminal ? terminal(vm) : <Overview vm={vm} />}
+          {showTerminal ? terminal(vm) : <Overview vm={vm} session={session} />}
         </div>
       </div>
     );
   };
 }
 
-function Overview({ vm }: { vm: Vm }) {
+function Overview({ vm, session }: { vm: Vm; session: Session }) {
   return (
     <>
       <Card title="Rental" description={formatSize(vm)}>
@@ -112,10 +115,23 @@ function Overview({ vm }: { vm: Vm }) {
         />
       </Card>
       {isActive(vm) && (
+        <Card title="Log in">
+          <div class="card-body stack tight">
+            <p class="hint">Sign the command line in to this server, once</p>
+            <Snippet label="the sign-in command" text={loginCommand(session)} />
+            <p class="hint">Open a root shell</p>
+            <Snippet label="the SSH command" text={`socialweb-computer vm ssh ${vm.name}`} />
+          </div>
+        </Card>
+      )}
+      {isActive(vm) && (
         <Card title="Addresses">
           <Table
             rows={vm.addresses}
-            columns={{ Service: ({ tag }) => tag ?? "SSH", Address: (report) => <Address {...report} /> }}
+            columns={{
+              Service: ({ tag }) => tag ?? "SSH",
+              Address: ({ address, kind }) => <WebAddress url={kind === "webrtc" ? `WebRTC ${address}` : address} />,
+            }}
             empty="The VM has not reported an address yet."
           />
         </Card>
@@ -132,15 +148,5 @@ function Overview({ vm }: { vm: Vm }) {
         </Card>
       )}
     </>
-  );
-}
-
-/** The VM chooses its addresses, so only web URLs become links. */
-function Address({ address, kind }: Vm["addresses"][number]) {
-  if (!/^https?:[/][/]/.test(address)) return <code>{kind === "webrtc" ? `WebRTC ${address}` : address}</code>;
-  return (
-    <a href={address} target="_blank" rel="noopener noreferrer">
-      {address}
-    </a>
   );
 }

@@ -4,11 +4,13 @@ import type { Account } from "../api/account";
 import { type Cluster, gateway } from "../api/gateway";
 import { h } from "../core/dom";
 import { sentence } from "../core/format";
+import { objectLink } from "../core/router";
+import { HTTP_ROUTE, type RouteHost, routeHosts } from "../kubernetes/http-routes";
 import { findCondition } from "../kubernetes/status";
-import type { Ingress } from "../kubernetes/types";
+import type { Gateway, HttpRoute, Ingress, KubeObject } from "../kubernetes/types";
 import { objectKey } from "../kubernetes/watch";
 import { Button } from "../ui/controls";
-import { Card, Notice } from "../ui/display";
+import { Card, Notice, WebAddress } from "../ui/display";
 import { Table } from "../ui/table";
 import { toastError } from "../ui/toast";
 
@@ -57,17 +59,31 @@ export function SuspensionNotice({ cluster }: { cluster: Cluster }) {
   );
 }
 
-/** Lists the hosts of the served Ingresses, and the ports of the LoadBalancer Services. */
-export function Addresses({ cluster, ingresses }: { cluster: Cluster; ingresses: Ingress[] }) {
+interface AddressesProps {
+  cluster: Cluster;
+  ingresses: Ingress[];
+  routes: HttpRoute[];
+  gateways: Gateway[];
+}
+
+/** Lists the hosts of the served Ingresses and HTTPRoutes, and the ports of the LoadBalancer Services. */
+export function Addresses({ cluster, ingresses, routes, gateways }: AddressesProps) {
   if (!cluster.status?.ingressUrl) return null;
   const base = new URL(cluster.status.ingressUrl);
   const served = ingresses.filter(({ status }) => status?.loadBalancer?.ingress?.[0]?.hostname === base.hostname);
-  const siteRows = served.flatMap((ingress) =>
-    origins(cluster, ingress, base).map((origin) => ({
-      address: siteLink(origin),
-      target: `Ingress ${objectKey(ingress)}`,
-    })),
-  );
+  const sites = (kind: string, object: KubeObject, hosts: RouteHost[]) =>
+    origins(cluster, hosts, base).map((origin) => ({
+      address: <WebAddress url={origin} />,
+      target: (
+        <a
+          href={objectLink(cluster.metadata.name, kind, object.metadata)}
+        >{`${kind.split(".")[0]} ${objectKey(object)}`}</a>
+      ),
+    }));
+  const siteRows = [
+    ...served.flatMap((ingress) => sites("Ingress.networking.k8s.io", ingress, ingressHosts(ingress, base.hostname))),
+    ...routes.flatMap((route) => sites(HTTP_ROUTE, route, routeHosts(route, gateways))),
+  ];
   const portRows = (cluster.status.loadBalancers ?? []).map(({ namespace, service, servicePort, port }) => ({
     address: <code>{`${base.hostname}:${port}`}</code>,
     target: `Service ${namespace}/${service}, port ${servicePort}`,
@@ -77,7 +93,7 @@ export function Addresses({ cluster, ingresses }: { cluster: Cluster; ingresses:
       <Table
         rows={[...siteRows, ...portRows]}
         columns={{ Address: ({ address }) => address, Target: ({ target }) => target }}
-        empty={`Create an Ingress to serve ${base.origin} and its subdomains.`}
+        empty={`Create an Ingress or an HTTPRoute to serve ${base.origin} and its subdomains.`}
       />
     </Card>
   );
@@ -85,7 +101,9 @@ export function Addresses({ cluster, ingresses }: { cluster: Cluster; ingresses:
 
 /** Returns the name at which a cluster serves a host. A copy serves its source's hosts below its own subdomain. */
 function servedName({ metadata: { annotations = {} } }: Cluster, host: string, subdomain: string): string {
-  const owned = ["ingress-hosts", "verified-hosts"].flatMap((name) => annotations[`socialweb.computer/${name}`]?.split(",") ?? []);
+  const owned = ["ingress-hosts", "verified-hosts"].flatMap(
+    (name) => annotations[`socialweb.computer/${name}`]?.split(",") ?? [],
+  );
   const isOwned = owned.some((pattern) => [host, host.replace(/^[^.]*/, "*")].includes(pattern.trim()));
   if (annotations["socialweb.computer/copy"] !== "true" || isOwned) return host;
   const labels = host.split(".");
@@ -93,19 +111,18 @@ function servedName({ metadata: { annotations = {} } }: Cluster, host: string, s
   return [...(clusterIndex < 0 ? labels : labels.slice(0, clusterIndex)), subdomain].join(".");
 }
 
-function origins(cluster: Cluster, { spec }: Ingress, base: URL): string[] {
-  const hosts = spec.rules?.map(({ host = base.hostname }) => servedName(cluster, host, base.hostname)) ?? [base.hostname];
-  return [...new Set(hosts)].map((host) => {
-    const protocol = spec.tls?.some((tls) => tls.hosts?.includes(host)) ? "https:" : base.protocol;
-    return `${protocol}//${host}${base.port && `:${base.port}`}`;
-  });
+function ingressHosts({ spec: { rules = [{}], tls = [] } }: Ingress, subdomain: string): RouteHost[] {
+  return rules.map(({ host }) => ({ host, isHttps: tls.some(({ hosts }) => hosts?.includes(host ?? subdomain)) }));
 }
 
-function siteLink(origin: string) {
-  if (origin.includes("*")) return <code>{origin}</code>;
-  return (
-    <a href={origin} target="_blank" rel="noreferrer">
-      {origin}
-    </a>
-  );
+/** Returns one origin for each host, with HTTPS if any of its entries has that. */
+function origins(cluster: Cluster, hosts: RouteHost[], base: URL): string[] {
+  const protocols = new Map<string, string>();
+  for (const { host = base.hostname, isHttps } of hosts) {
+    const name = servedName(cluster, host, base.hostname);
+    // The certificate of a copy's source does not cover the new name.
+    if (isHttps && name === host) protocols.set(name, "https:");
+    else if (!protocols.has(name)) protocols.set(name, base.protocol);
+  }
+  return [...protocols].map(([name, protocol]) => `${protocol}//${name}${base.port && `:${base.port}`}`);
 }

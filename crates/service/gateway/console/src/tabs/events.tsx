@@ -1,11 +1,12 @@
 // The Events tab: the cluster's Events, newest first.
 
 import { type View, h } from "../core/dom";
-import { eventTime, newestFirst } from "../kubernetes/status";
+import { newestFirst } from "../kubernetes/status";
 import type { KubeEvent } from "../kubernetes/types";
 import { objectKey, watch } from "../kubernetes/watch";
+import { EVENT_COLUMNS, eventObjectColumn } from "../objects/tables";
 import { Checkbox, Search, bind, matches } from "../ui/controls";
-import { Age, Badge, whenLoaded } from "../ui/display";
+import { whenLoaded } from "../ui/display";
 import { Table } from "../ui/table";
 import type { Tab, TabContext } from "./tab";
 
@@ -14,6 +15,7 @@ export const eventsTab: Tab = { id: "events", title: "Events", create };
 function create({ lifetime, name }: TabContext): View {
   const events = watch(lifetime, name, "Event");
   const filter = { text: "", warningsOnly: false };
+  const paging = { page: 0 };
   const isVisible = ({ type, reason, message, involvedObject, metadata }: KubeEvent) =>
     (!filter.warningsOnly || type === "Warning") &&
     matches(filter.text, reason, message, involvedObject.kind, involvedObject.name, metadata.namespace);
@@ -31,19 +33,8 @@ function create({ lifetime, name }: TabContext): View {
           rows={newestFirst(all.filter(isVisible))}
           rowKey={objectKey}
           empty={all.length > 0 ? "No events match the filter." : "No recent events. New ones appear as they happen."}
-          columns={{
-            Object: ({ involvedObject, metadata }) => [
-              <strong>{involvedObject.name}</strong>,
-              <p class="hint">
-                {involvedObject.kind} · {metadata.namespace}
-              </p>,
-            ],
-            Reason: ({ type, reason = "Unknown" }) => (
-              <Badge label={reason} tone={type === "Warning" ? "warning" : "neutral"} />
-            ),
-            Message: ({ message, count = 1 }) => [message, count > 1 && <span class="muted"> ({count} times)</span>],
-            "Last seen": (event) => <Age time={eventTime(event)} />,
-          }}
+          paging={paging}
+          columns={{ Object: (event) => eventObjectColumn(name, event), ...EVENT_COLUMNS }}
         />
       ))}
     </section>

@@ -4,7 +4,7 @@ import { type MarketPatch, PROVIDERS, updateMarketSettings } from "../api/market
 import { toDids } from "../api/names";
 import { Action } from "../core/action";
 import { type View, h } from "../core/dom";
-import { Button, Field, Form, Select, VERBATIM, inputValue } from "../ui/controls";
+import { Button, Field, Form, Select, TextArea, inputValue } from "../ui/controls";
 import { Card, ErrorNotice } from "../ui/display";
 import { toast } from "../ui/toast";
 import type { TabContext } from "./tab";
@@ -45,7 +45,6 @@ export function createMarketSettings({ account, name, cluster }: TabContext): Vi
   return () => {
     const { nodes, market } = cluster().spec ?? {};
     const provider = edits.get("provider") ?? String(nodes?.provider ?? account.value?.market?.defaultProvider);
-    const policy = bindEdit("policy", market?.policy);
     return (
       <Form onSubmit={() => action.run(save)}>
         <Card
@@ -72,20 +71,12 @@ export function createMarketSettings({ account, name, cluster }: TabContext): Vi
               placeholder="None"
               {...bindEdit("deniedBidders", market?.deniedBidders?.join(", "))}
             />
-            <div class="field">
-              <label for="policy">Policy</label>
-              <textarea
-                class="policy"
-                rows={policy.value.split("\n").length}
-                placeholder="requester-tangled-vouch"
-                aria-describedby="policy-hint"
-                {...VERBATIM}
-                {...policy}
-              />
-              <p class="hint" id="policy-hint">
-                A built-in policy's name, or a workflow in YAML. By default, you and the bidder must vouch for each other.
-              </p>
-            </div>
+            <TextArea
+              label="Policy"
+              placeholder="requester-tangled-vouch"
+              hint="A built-in policy's name, or a workflow in YAML. By default, you and the bidder must vouch for each other."
+              {...bindEdit("policy", market?.policy)}
+            />
           </div>
         </Card>
         <ErrorNotice error={action.error} />

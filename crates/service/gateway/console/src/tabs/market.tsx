@@ -28,23 +28,52 @@ function create(context: TabContext): View {
     <>
       <SignInRenewal session={account.value} subject="nodes" />
       <div key="rentals" class="stack">
-        {[...(cluster().status?.rentals ?? [])].reverse().map((rental) => (
-          <RentalCard rental={rental} />
+        {collapseFailures(cluster().status?.rentals ?? []).map((entry) => (
+          <RentalCard {...entry} />
         ))}
         {!cluster().status?.rentals && (
           <Card title="No rented nodes yet" description="Bids appear here when a Pod needs a node from the market." />
         )}
       </div>
+      <Card
+        title="Bidders"
+        description="See which hosts are online, and vouch for the ones that you trust."
+        actions={
+          <a class="button" href="#/market">
+            View bidders
+          </a>
+        }
+      />
       <div key="settings">{settings()}</div>
     </>
   );
 }
 
-function RentalCard({ rental }: { rental: Rental }) {
+interface RentalEntry {
+  rental: Rental;
+  attempts: number;
+}
+
+/** Lists the rentals, newest first. Consecutive failures with the same outcome become one entry, with the newest. */
+function collapseFailures(rentals: Rental[]): RentalEntry[] {
+  const entries: RentalEntry[] = [];
+  for (const rental of rentals.toReversed()) {
+    const newer = entries.at(-1);
+    if (newer && rentalStatus(rental).tone === "bad" && newer.rental.outcome === rental.outcome) newer.attempts += 1;
+    else entries.push({ rental, attempts: 1 });
+  }
+  return entries;
+}
+
+function RentalCard({ rental, attempts }: RentalEntry) {
   const { node, bids = [], steps = [], message } = rental;
   const start = steps[0]?.time ?? "";
   return (
-    <Card title={node} actions={[start && <Age time={start} />, <Badge {...rentalStatus(rental)} />]}>
+    <Card
+      title={node}
+      description={attempts > 1 ? `The newest of ${attempts} attempts that failed in the same way.` : undefined}
+      actions={[start && <Age time={start} />, <Badge {...rentalStatus(rental)} />]}
+    >
       <div class="card-body stack tight">
         <ol class="rental-steps" aria-label="Steps">
           {steps.map(({ name, time }) => (

@@ -2,24 +2,31 @@
 
 import { clusterState } from "../api/account";
 import { gateway } from "../api/gateway";
+import type { Problem } from "../api/health";
 import { Fragment, type View, h } from "../core/dom";
-import { formatNumber, formatQuantity } from "../core/format";
+import { formatNumber, formatQuantity, plural } from "../core/format";
 import { Poller } from "../core/poller";
-import { clusterLink } from "../core/router";
-import { explainPod, isFinished, nodeStatus } from "../kubernetes/status";
-import type { KubeEvent, KubeNode, Pod } from "../kubernetes/types";
-import { objectKey, watch } from "../kubernetes/watch";
+import { clusterLink, deployLink, objectLink } from "../core/router";
+import { HTTP_ROUTE, ROUTE_GATEWAY } from "../kubernetes/http-routes";
+import { explainPod, isFinished, nodeStatus, podStatus } from "../kubernetes/status";
+import type { Gateway, HttpRoute, KubeEvent, KubeNode, Pod } from "../kubernetes/types";
+import { objectKey, watch, watchIfServed } from "../kubernetes/watch";
+import { ObjectName } from "../objects/tables";
+import { ProblemNotice } from "../pages/problems";
 import { Age, Badge, Card, Notice, Stat, whenLoaded } from "../ui/display";
 import { Table } from "../ui/table";
 import { Addresses, SleepNotice, SuspensionNotice } from "./addresses";
 import { createNodeChart } from "./node-chart";
 import type { Tab, TabContext } from "./tab";
 
-const MAX_LISTED_PODS = 3;
+const MAX_LISTED_CAUSES = 3;
+
+/** The other notices explain failing Pods and a failed wake. */
+const isShownNowhereElse = ({ reason, pod }: Problem) => !pod && reason !== "WakeFailed";
 
 export const overviewTab: Tab = { id: "overview", title: "Overview", availableWhenStopped: true, create };
 
-function create({ lifetime, account, name, cluster }: TabContext): View {
+function create({ lifetime, account, name, cluster, problems }: TabContext): View {
   const history = new Poller(lifetime, (signal) => gateway.getNodeHistory(name, signal));
   const chart = createNodeChart(history);
   if (clusterState(cluster()) === "Stopped") {
@@ -29,21 +36,28 @@ function create({ lifetime, account, name, cluster }: TabContext): View {
   const pods = watch(lifetime, name, "Pod");
   const events = watch(lifetime, name, "Event");
   const ingresses = watch(lifetime, name, "Ingress");
-  const countPods = (phase: string) => pods.value?.filter(({ status }) => status?.phase === phase).length;
+  const routes = watchIfServed<HttpRoute>(lifetime, name, HTTP_ROUTE);
+  const gateways = watchIfServed<Gateway>(lifetime, name, ROUTE_GATEWAY);
+  // A Pod whose container keeps crashing has the phase Running, but another label.
+  const countPods = (label: string) => pods.value?.filter((pod) => podStatus(pod).label === label).length;
 
   return () => (
     <>
+      <ProblemNotice cluster={name} problems={problems().filter(isShownNowhereElse)} />
       <SleepNotice account={account} cluster={cluster()} />
       <SuspensionNotice cluster={cluster()} />
       {pods.value?.length === 0 && (
         <Card
           title="Run a workload"
-          description="Apply a manifest here, or download a kubeconfig and use kubectl or Helm."
-          actions={
+          description="Deploy an image or apply a manifest here, or download a kubeconfig and use kubectl or Helm."
+          actions={[
+            <a class="button" href={deployLink({ cluster: name })}>
+              Deploy an image
+            </a>,
             <a class="button" href={clusterLink(name, "apply")}>
               Apply a manifest
-            </a>
-          }
+            </a>,
+          ]}
         />
       )}
       <div class="card stats">
@@ -57,43 +71,61 @@ function create({ lifetime, account, name, cluster }: TabContext): View {
         />
       </div>
       {!cluster().status?.sleep && <WaitingPods cluster={name} pods={pods.value ?? []} events={events.value} />}
-      <Addresses cluster={cluster()} ingresses={ingresses.value ?? []} />
+      <Addresses
+        cluster={cluster()}
+        ingresses={ingresses.value ?? []}
+        routes={routes.value ?? []}
+        gateways={gateways.value ?? []}
+      />
       {chart()}
       <Card title="Nodes">
         {whenLoaded(nodes, (rows) => (
-          <NodeTable nodes={rows} pods={pods.value} />
+          <NodeTable cluster={name} nodes={rows} pods={pods.value} />
         ))}
       </Card>
     </>
   );
 }
 
+/** Shows one entry for the Pods of a controller that have the same status. */
 function WaitingPods({ cluster, pods, events }: { cluster: string; pods: Pod[]; events?: KubeEvent[] }) {
-  const waiting = pods.filter((pod) => !isFinished(pod) && explainPod(pod));
+  const groups = new Map<string, { pod: Pod; count: number }>();
+  for (const pod of pods) {
+    const { label, tone } = podStatus(pod);
+    if (isFinished(pod) || (tone !== "bad" && label !== "Pending")) continue;
+    const key = `${pod.metadata.ownerReferences?.[0]?.uid ?? pod.metadata.uid}/${label}`;
+    const group = groups.get(key) ?? { pod, count: 0 };
+    group.count += 1;
+    groups.set(key, group);
+  }
   return (
-    waiting.length > 0 && (
+    groups.size > 0 && (
       <Notice tone="warning">
-        {waiting.slice(0, MAX_LISTED_PODS).map((pod) => (
+        {[...groups.values()].slice(0, MAX_LISTED_CAUSES).map(({ pod, count }) => (
           <p>
-            <strong>{pod.metadata.name} is not running.</strong> {explainPod(pod, events)}
+            <strong>
+              <a href={objectLink(cluster, "Pod", pod.metadata)}>{pod.metadata.name}</a>
+              {count > 1 ? ` and ${plural(count - 1, "other Pod")} are` : " is"} not running.
+            </strong>{" "}
+            {explainPod(pod, events)}
           </p>
         ))}
-        {waiting.length > MAX_LISTED_PODS && (
-          <a href={clusterLink(cluster, "workloads")}>View {waiting.length - MAX_LISTED_PODS} more</a>
+        {groups.size > MAX_LISTED_CAUSES && (
+          <a href={clusterLink(cluster, "workloads")}>View {formatNumber(groups.size - MAX_LISTED_CAUSES)} more</a>
         )}
       </Notice>
     )
   );
 }
 
-function NodeTable({ nodes, pods }: { nodes: KubeNode[]; pods?: Pod[] }) {
+function NodeTable({ cluster, nodes, pods }: { cluster: string; nodes: KubeNode[]; pods?: Pod[] }) {
   return (
     <Table
       rows={nodes}
       rowKey={objectKey}
       empty="Scaled to zero. A node starts when a Pod needs one."
       columns={{
-        Name: ({ metadata }) => <strong>{metadata.name}</strong>,
+        Name: (node) => <ObjectName cluster={cluster} kind="Node" object={node} />,
         Status: (node) => <Badge {...nodeStatus(node)} />,
         CPUs: ({ status }) => status?.capacity?.cpu,
         Memory: ({ status }) => formatQuantity(status?.capacity?.memory),

@@ -1,19 +1,24 @@
 // The Settings tab: scaling, sleep, node size, storage and deletion.
 
-import { type Settings, gateway } from "../api/gateway";
+import { type SettingValue, type Settings, gateway } from "../api/gateway";
 import { Action } from "../core/action";
 import { Fragment, type View, h } from "../core/dom";
 import { openDeleteDialog } from "../pages/cluster-actions";
 import { openExportDialog, openForkDialog } from "../pages/cluster-copies";
-import { Button, Field, Form, Select, inputValue } from "../ui/controls";
+import { Button, Field, Form, Select, TextArea, inputValue } from "../ui/controls";
 import { Card, ErrorNotice } from "../ui/display";
 import { toast } from "../ui/toast";
 import type { Tab, TabContext } from "./tab";
 
 const MAX_INT32 = 2 ** 31 - 1;
 
-interface Setting {
+interface Editable {
   path: [section: keyof Settings, field: string];
+  /** Converts the control's text to the field's value. Defaults to `Number`. */
+  parse?: (text: string) => SettingValue;
+}
+
+interface Setting extends Editable {
   label: string;
   min: number;
   hint: string;
@@ -26,10 +31,33 @@ const SCALING: Setting[] = [
 ];
 
 const SLEEP: Setting[] = [
-  { path: ["sleep", "afterSeconds"], label: "Sleep after (seconds)", min: 1, hint: "The time without traffic or Jobs." },
+  {
+    path: ["sleep", "afterSeconds"],
+    label: "Sleep after (seconds)",
+    min: 1,
+    hint: "The time without traffic or Jobs.",
+  },
 ];
 
-const SLEEP_MODE: Pick<Setting, "path"> = { path: ["sleep", "mode"] };
+const toList = (text: string) => text.split("\n").flatMap((line) => line.trim() || []);
+
+const SLEEP_MODE: Editable = { path: ["sleep", "mode"], parse: String };
+const DISCARD_EMPTY_DIRS: Editable = { path: ["sleep", "discardEmptyDirs"], parse: (text) => text === "true" };
+
+const EXEMPTIONS: (Editable & { label: string; hint: string })[] = [
+  {
+    path: ["sleep", "exemptPaths"],
+    parse: toList,
+    label: "Exempt paths",
+    hint: "One on each line, such as /healthz. Their requests neither wake the cluster nor keep it awake.",
+  },
+  {
+    path: ["sleep", "exemptUserAgents"],
+    parse: toList,
+    label: "Exempt user agents",
+    hint: "One on each line, such as UptimeRobot. Matches any part of the header.",
+  },
+];
 
 const NODE_SIZE: Setting[] = [
   { path: ["nodes", "cpus"], label: "CPUs", min: 1, hint: "Virtual CPUs of each node." },
@@ -45,7 +73,7 @@ export const settingsTab: Tab = { id: "settings", title: "Settings", availableWh
 
 function create({ account, name, cluster }: TabContext): View {
   // Only edited fields are saved, which preserves concurrent changes to the others.
-  const edits = new Map<Pick<Setting, "path">, string>();
+  const edits = new Map<Editable, string>();
   const action = new Action();
 
   async function save() {
@@ -54,8 +82,8 @@ function create({ account, name, cluster }: TabContext): View {
     const patch: Settings = {};
     for (const [setting, text] of submitted) {
       const [section, field] = setting.path;
-      const value = setting === SLEEP_MODE ? text : Number(text);
-      (patch[section] ??= {})[field] = text === "" ? null : value;
+      const { parse = Number } = setting;
+      (patch[section] ??= {})[field] = text === "" ? null : parse(text);
     }
     await gateway.updateCluster(name, patch);
     await account.refresh();
@@ -65,19 +93,24 @@ function create({ account, name, cluster }: TabContext): View {
     toast("Settings saved.");
   }
 
+  function textOf(setting: Editable): string {
+    const [section, field] = setting.path;
+    const saved = cluster().spec?.[section]?.[field] ?? "";
+    return edits.get(setting) ?? (Array.isArray(saved) ? saved.join("\n") : String(saved));
+  }
+
   const fields = (settings: Setting[], placeholder: string) => (
     <div class="card-body fields">
       {settings.map((setting) => {
         const { path, ...attributes } = setting;
-        const [section, field] = path;
         return (
           <Field
-            id={field}
+            id={path[1]}
             type="number"
             max={MAX_INT32}
             placeholder={placeholder}
             {...attributes}
-            value={edits.get(setting) ?? String(cluster().spec?.[section]?.[field] ?? "")}
+            value={textOf(setting)}
             oninput={(event) => edits.set(setting, inputValue(event))}
           />
         );
@@ -96,12 +129,34 @@ function create({ account, name, cluster }: TabContext): View {
             <Select
               label="Mode"
               options={["stop", "suspend"]}
-              value={edits.get(SLEEP_MODE) ?? String(cluster().spec?.sleep?.mode ?? "stop")}
+              value={textOf(SLEEP_MODE) || "stop"}
               onChange={(mode) => edits.set(SLEEP_MODE, mode)}
             />
           }
         >
           {fields(SLEEP, "Never")}
+          <div class="card-body fields">
+            {EXEMPTIONS.map((setting) => (
+              <TextArea
+                id={setting.path[1]}
+                label={setting.label}
+                hint={setting.hint}
+                value={textOf(setting)}
+                oninput={(event) => edits.set(setting, inputValue(event))}
+              />
+            ))}
+          </div>
+          <div class="card-body">
+            <label class="inline-label">
+              <input
+                type="checkbox"
+                checked={textOf(DISCARD_EMPTY_DIRS) === "true"}
+                onchange={() => edits.set(DISCARD_EMPTY_DIRS, String(textOf(DISCARD_EMPTY_DIRS) !== "true"))}
+              />
+              Discard emptyDir volumes
+            </label>
+            <p class="hint">Otherwise, a Pod with such a volume on disk prevents sleep in the mode stop.</p>
+          </div>
         </Card>
         <Card title="Node size" description="Applies to new nodes. By default, a node is sized to fit its Pods.">
           {fields(NODE_SIZE, "Automatic")}

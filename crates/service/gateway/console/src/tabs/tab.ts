@@ -2,6 +2,7 @@
 
 import type { Account } from "../api/account";
 import type { Cluster } from "../api/gateway";
+import type { Problem } from "../api/health";
 import type { View } from "../core/dom";
 
 export interface Tab {
@@ -21,4 +22,5 @@ export interface TabContext {
   name: string;
   /** Returns the latest Cluster object. */
   cluster: () => Cluster;
+  problems: () => Problem[];
 }

@@ -1,21 +1,20 @@
 // The Workloads tab: Pods, their controllers, Services, Ingresses and volume claims.
 
-import { gateway } from "../api/gateway";
-import { type Child, Fragment, type View, h } from "../core/dom";
+import { Fragment, type View, h } from "../core/dom";
 import { formatQuantity } from "../core/format";
 import type { Poller } from "../core/poller";
 import { clusterLink } from "../core/router";
-import { containerStatuses, explainPod, podStatus, workloadStatus } from "../kubernetes/status";
-import type { Ingress, KubeObject, Pod, Service, VolumeClaim, Workload } from "../kubernetes/types";
+import { kindId } from "../kubernetes/resources";
+import { workloadStatus } from "../kubernetes/status";
+import type { Ingress, KubeObject, Service, VolumeClaim, Workload } from "../kubernetes/types";
 import { type Kind, RESOURCES, objectKey, watch } from "../kubernetes/watch";
+import { openDeleteObjectDialog } from "../objects/delete";
+import { type Columns, ObjectName, createdColumn, podColumns } from "../objects/tables";
 import { IconButton, Search, bind, matches } from "../ui/controls";
-import { openDialog } from "../ui/dialog";
-import { Age, Badge, Card, Empty, whenLoaded } from "../ui/display";
+import { Badge, Card, Empty, whenLoaded } from "../ui/display";
 import { Table } from "../ui/table";
 import { SleepNotice } from "./addresses";
 import type { Tab, TabContext } from "./tab";
-
-type Columns<T> = Record<string, (object: T) => Child>;
 
 const CONTROLLER_KINDS = ["Deployment", "StatefulSet", "DaemonSet", "Job", "CronJob"] as const;
 
@@ -41,13 +40,6 @@ const CLAIM_COLUMNS: Columns<VolumeClaim> = {
   Size: ({ spec }) => formatQuantity(spec.resources?.requests?.storage),
 };
 
-const DELETE_WARNINGS: Partial<Record<Kind, string>> = {
-  Pod: "Its containers stop and its logs are deleted. If the Pod has a controller, the controller may replace it.",
-  Service: "Its address and DNS name stop working.",
-  Ingress: "Its hosts and paths are no longer served.",
-  PersistentVolumeClaim: "The volume's data is deleted too, unless its reclaim policy is Retain.",
-};
-
 export const workloadsTab: Tab = { id: "workloads", title: "Workloads", create };
 
 function create({ lifetime, account, name, cluster }: TabContext): View {
@@ -58,18 +50,7 @@ function create({ lifetime, account, name, cluster }: TabContext): View {
   const services = watch(lifetime, name, "Service");
   const ingresses = watch(lifetime, name, "Ingress");
   const claims = watch(lifetime, name, "PersistentVolumeClaim");
-
-  const podColumns: Columns<Pod> = {
-    Name: (pod) => [
-      objectName(pod),
-      <p class={`explanation ${podStatus(pod).tone}`}>{explainPod(pod, events.value)}</p>,
-    ],
-    Status: (pod) => <Badge {...podStatus(pod)} />,
-    Ready: ({ spec, status }) =>
-      `${status?.containerStatuses?.filter(({ ready }) => ready).length ?? 0}/${spec.containers.length}`,
-    Restarts: (pod) => containerStatuses(pod).reduce((sum, { restartCount }) => sum + restartCount, 0),
-    Node: ({ spec }) => spec.nodeName,
-  };
+  const pages: Partial<Record<Kind, { page: number }>> = {};
 
   /** Renders the table of one kind. Except for Pods, a kind without matching objects is hidden. */
   function section<T extends KubeObject>(kind: Kind, source: Poller<T[]>, columns: Columns<T>) {
@@ -84,10 +65,13 @@ function create({ lifetime, account, name, cluster }: TabContext): View {
           <Table
             rows={rows}
             rowKey={objectKey}
+            paging={(pages[kind] ??= { page: 0 })}
             columns={{
-              Name: objectName,
+              Name: (object) => (
+                <ObjectName cluster={name} kind={kindId({ ...RESOURCES[kind], kind })} object={object} />
+              ),
               ...columns,
-              Created: ({ metadata }) => <Age time={metadata.creationTimestamp} />,
+              Created: createdColumn,
             }}
             actions={(object) => <RowActions cluster={name} kind={kind} object={object} />}
             empty={filter.text ? "No Pods match the filter." : <NoPods cluster={name} />}
@@ -103,7 +87,7 @@ function create({ lifetime, account, name, cluster }: TabContext): View {
       <div class="row">
         <Search label="Filter by name or namespace" {...bind(filter, "text")} />
       </div>
-      {section("Pod", pods, podColumns)}
+      {section("Pod", pods, podColumns(name, events.value))}
       {controllers.map(({ kind, source }) => section(kind, source, controllerColumns(kind)))}
       {section("Service", services, SERVICE_COLUMNS)}
       {section("Ingress", ingresses, INGRESS_COLUMNS)}
@@ -128,15 +112,6 @@ export function NoPods({ cluster }: { cluster: string }) {
   );
 }
 
-function objectName({ metadata }: KubeObject) {
-  return (
-    <p>
-      <span class="muted">{metadata.namespace}/</span>
-      <strong>{metadata.name}</strong>
-    </p>
-  );
-}
-
 function controllerColumns(kind: Kind): Columns<Workload> {
   return {
     Status: (workload) => <Badge {...workloadStatus(kind, workload)} />,
@@ -151,13 +126,7 @@ function controllerColumns(kind: Kind): Columns<Workload> {
 function RowActions({ cluster, kind, object }: { cluster: string; kind: Kind; object: KubeObject }) {
   const { name, namespace } = object.metadata;
   const confirmDelete = () =>
-    openDialog({
-      title: `Delete ${kind} ${objectKey(object)}?`,
-      description: DELETE_WARNINGS[kind] ?? "Its Pods and their logs are deleted too.",
-      submitLabel: "Delete",
-      destructive: true,
-      submit: () => gateway.deleteObject(cluster, { apiVersion: RESOURCES[kind].apiVersion, kind, namespace, name }),
-    });
+    openDeleteObjectDialog(cluster, { apiVersion: RESOURCES[kind].apiVersion, kind, namespace, name });
   return (
     <>
       {kind === "Pod" && (

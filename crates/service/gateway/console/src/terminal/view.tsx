@@ -1,23 +1,41 @@
-// A VM's Terminal tab. Each connection starts a new shell, which ends when the user leaves the tab.
+// The terminal of a VM or a Pod. Each connection starts a new shell, which ends when the user leaves the page.
 
 import type { Terminal } from "@xterm/xterm";
 import { toError } from "../core/action";
-import { type View, h, redraw } from "../core/dom";
-import { preferences } from "../core/storage";
-import { Button, Segmented } from "../ui/controls";
+import { type Child, type View, h, redraw } from "../core/dom";
+import { explainLoadFailure, loadStyleSheet } from "../core/lazy";
+import { Button } from "../ui/controls";
 import { Badge, Card, ErrorNotice } from "../ui/display";
-import { TRANSPORTS, type Transport, connect } from "./connect";
-import { Shell } from "./protocol";
 
-const TRANSPORT_KEY = "terminal-transport";
 const SCROLLBACK_LINES = 5000;
 /** Limits the rate of resize messages while the user drags the window. */
 const RESIZE_DELAY_MS = 100;
 
-export function createTerminalView(lifetime: AbortSignal, name: string): View {
-  let transport = TRANSPORTS.find((option) => option === preferences.get(TRANSPORT_KEY)) ?? "Auto";
+export interface ShellEvents {
+  /** Aborting it closes the connection. The reason is an Error after a failure, and otherwise the status to show. */
+  session: AbortController;
+  progress: (text: string) => void;
+  /** Displays output, and then calls `done`. */
+  output: (data: Uint8Array, done: () => void) => void;
+}
+
+export interface RemoteShell {
+  /** The text of the badge while the shell is connected. */
+  label: string;
+  write: (input: Uint8Array) => void;
+  resize: (columns: number, rows: number) => void;
+}
+
+interface TerminalOptions {
+  title: string;
+  open: (events: ShellEvents) => Promise<RemoteShell>;
+  /** Renders the settings of the connection. */
+  controls: (reconnect: () => void) => Child;
+}
+
+export function createTerminalView(lifetime: AbortSignal, { title, open, controls }: TerminalOptions): View {
   let status = "Loading…";
-  let connectedOver: Transport | undefined;
+  let connectedLabel: string | undefined;
   let error: Error | undefined;
   let session = new AbortController();
   let container: HTMLElement | undefined;
@@ -35,7 +53,7 @@ export function createTerminalView(lifetime: AbortSignal, name: string): View {
     error = undefined;
     current.signal.addEventListener("abort", () => {
       const reason: unknown = current.signal.reason;
-      connectedOver = undefined;
+      connectedLabel = undefined;
       if (reason instanceof Error && reason.name !== "AbortError") error = reason;
       setStatus(typeof reason === "string" ? reason : "Disconnected.");
     });
@@ -46,17 +64,10 @@ export function createTerminalView(lifetime: AbortSignal, name: string): View {
     if (!container) return;
     const screen = await (terminal ??= openTerminal(container, lifetime));
     session.signal.throwIfAborted();
-    const shell = new Shell((message) => connection.send(message), {
-      output: (data, done) => screen.write(data, done),
-      exit: (code) => session.abort(`The shell exited with status ${code}.`),
-      error: (message) => session.abort(new Error(message)),
-    });
-    const connection = await connect({
-      name,
-      transport,
+    const shell = await open({
       session,
       progress: (text) => session.signal.aborted || setStatus(text),
-      receive: (message) => shell.receive(message),
+      output: (data, done) => screen.write(data, done),
     });
     session.signal.throwIfAborted();
     screen.reset();
@@ -68,14 +79,8 @@ export function createTerminalView(lifetime: AbortSignal, name: string): View {
     ];
     session.signal.addEventListener("abort", () => listeners.forEach((listener) => listener.dispose()));
     screen.focus();
-    connectedOver = connection.transport;
+    connectedLabel = shell.label;
     setStatus("Shift+Esc moves the focus out of the terminal.");
-  }
-
-  function choose(option: Transport) {
-    if (option === transport) return;
-    preferences.set(TRANSPORT_KEY, (transport = option));
-    start();
   }
 
   function attach(element: HTMLElement, created: boolean) {
@@ -86,13 +91,11 @@ export function createTerminalView(lifetime: AbortSignal, name: string): View {
   return () => [
     <ErrorNotice error={error} />,
     <Card
-      title="Root shell"
+      title={title}
       actions={[
-        connectedOver && (
-          <Badge label={connectedOver === "Relay" ? "Connected by relay" : "Connected by WebRTC"} tone="good" />
-        ),
+        connectedLabel && <Badge label={connectedLabel} tone="good" />,
         session.signal.aborted && <Button onclick={start}>Reconnect</Button>,
-        <Segmented label="Transport" options={TRANSPORTS} value={transport} onChange={choose} />,
+        controls(start),
       ]}
     >
       <div class="terminal-frame">
@@ -107,12 +110,8 @@ export function createTerminalView(lifetime: AbortSignal, name: string): View {
 
 /** Loads xterm.js, and keeps a terminal at the size of `container`. */
 async function openTerminal(container: HTMLElement, lifetime: AbortSignal): Promise<Terminal> {
-  const styles = Object.assign(document.createElement("link"), { rel: "stylesheet", href: "/assets/xterm.css" });
-  const stylesLoaded = new Promise((resolve, reject) => Object.assign(styles, { onload: resolve, onerror: reject }));
-  container.append(styles);
-  const [{ Terminal, FitAddon }] = await Promise.all([import("/assets/xterm.js"), stylesLoaded]).catch(() => {
-    throw new Error("The terminal could not be loaded. Reload the page.");
-  });
+  const bundle = Promise.all([import("/assets/xterm.js"), loadStyleSheet("/assets/xterm.css")]);
+  const [{ Terminal, FitAddon }] = await bundle.catch(explainLoadFailure("terminal"));
   lifetime.throwIfAborted();
   const { fontFamily, color, backgroundColor } = getComputedStyle(container);
   const terminal = new Terminal({

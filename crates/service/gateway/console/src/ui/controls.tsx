@@ -68,6 +68,21 @@ export function Field(props: Attributes & { id: string; label: Child; hint?: str
   );
 }
 
+/** A field with several lines, which grows with its text. */
+export function TextArea(props: Attributes & { id: string; label: string; hint: string; value?: string }) {
+  const { label, hint, ...attributes } = props;
+  const rows = props.value?.split("\n").length;
+  return (
+    <div class="field">
+      <label for={props.id}>{label}</label>
+      <textarea {...VERBATIM} rows={rows} aria-describedby={`${props.id}-hint`} {...attributes} />
+      <p class="hint" id={`${props.id}-hint`}>
+        {hint}
+      </p>
+    </div>
+  );
+}
+
 export function Search({ label, ...attributes }: Attributes & { label: string }) {
   return <input type="search" aria-label={label} placeholder={label} {...VERBATIM} {...attributes} />;
 }

@@ -58,6 +58,16 @@ export function Age({ time }: { time: string }) {
   );
 }
 
+/** Tenants and VMs choose addresses, so only a web URL without a wildcard becomes a link. */
+export function WebAddress({ url }: { url: string }) {
+  if (!/^https?:[/][/][^*]+$/.test(url)) return <code>{url}</code>;
+  return (
+    <a href={url} target="_blank" rel="noopener noreferrer">
+      {url}
+    </a>
+  );
+}
+
 export function Empty(props: { icon: IconName; title: string; action?: Child; children?: Child }) {
   return (
     <div class="empty">

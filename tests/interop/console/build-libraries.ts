@@ -1,4 +1,4 @@
-// The parts of the console's build that bundle xterm.js, its only runtime dependency.
+// The parts of the console's build that bundle its runtime dependencies.
 
 import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";
@@ -7,13 +7,17 @@ import type { Plugin } from "esbuild";
 
 export const MODULES = join(import.meta.dirname, "../node_modules");
 
-/** Returns a comment with the licences of the bundled packages. */
+const read = (file: string) => readFileSync(join(MODULES, file), "utf8");
+
+/** Returns a comment with the licences of the packages. */
+export function licences(packages: string[]): string {
+  return `/*!\n${packages.map((name) => `${name}\n\n${read(`${name}/LICENSE`)}`).join("\n")}*/\n`;
+}
+
 export function xtermLicences(): string {
-  const read = (file: string) => readFileSync(join(MODULES, file), "utf8");
-  const licences = ["@xterm/xterm", "@xterm/addon-fit"].map((name) => `${name}\n\n${read(`${name}/LICENSE`)}`);
   // The header also names the authors of code that xterm.js has adopted.
   const header = read("@xterm/xterm/lib/xterm.mjs").split(/^var /m)[0];
-  return `/*!\n${licences.join("\n")}*/\n${header}`;
+  return licences(["@xterm/xterm", "@xterm/addon-fit"]) + header;
 }
 
 /**

@@ -1,0 +1,32 @@
+// The gateway's methods for the account's container registry.
+
+import { GATEWAY } from "./gateway";
+import { getJson, postJson } from "./http";
+
+export interface Image {
+  repository: string;
+  digest: string;
+  tags: string[];
+  sizeBytes: number;
+  pushedAt: string;
+}
+
+export interface RegistryToken {
+  id: string;
+  name: string;
+  pullOnly: boolean;
+  createdAt: string;
+  expiresAt: string;
+  endsWithSession: boolean;
+}
+
+export const registry = {
+  /** `registry` is the host in the images' names. */
+  listImages: (signal: AbortSignal) => getJson<{ registry: string; images: Image[] }>(`${GATEWAY}.listImages`, signal),
+  deleteImage: ({ repository, digest }: Image) =>
+    postJson(`${GATEWAY}.deleteImage`, { name: `${repository}@${digest}` }),
+  listTokens: (signal: AbortSignal) => getJson<{ tokens: RegistryToken[] }>(`${GATEWAY}.listRegistryTokens`, signal),
+  createToken: (input: { name: string; pullOnly: boolean; ttlSeconds: number }) =>
+    postJson<RegistryToken & { token: string; registry: string }>(`${GATEWAY}.createRegistryToken`, input),
+  revokeToken: (id: string) => postJson(`${GATEWAY}.revokeRegistryToken`, { id }),
+};

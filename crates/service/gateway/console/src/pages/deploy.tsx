@@ -1,0 +1,181 @@
+// The form that deploys an image. It has a page of its own, and is the home page of an account without clusters.
+
+import type { Account } from "../api/account";
+import { deployImage } from "../api/deploy";
+import { registry } from "../api/registry";
+import { Action } from "../core/action";
+import { type View, h } from "../core/dom";
+import { explainLoadFailure } from "../core/lazy";
+import { Poller } from "../core/poller";
+import { currentRoute, rolloutLink, setTitle } from "../core/router";
+import { type JsonObject, isJsonObject } from "../editor/merge";
+import { Button, Field, Form, TextArea, bind } from "../ui/controls";
+import { Card, ErrorNotice } from "../ui/display";
+import { Snippet } from "../ui/export";
+import { type DeployForm, EMPTY_FORM, toDeployInput } from "./deploy-input";
+
+const IMAGES_INTERVAL_MS = 30_000;
+const MAX_SUGGESTED_IMAGES = 100;
+
+/** The route's query fills in the image, the name and the cluster. */
+export function createDeployPage(lifetime: AbortSignal, account: Account): View {
+  const { query } = currentRoute();
+  const initial = {
+    image: query.get("image") ?? "",
+    name: query.get("name") ?? "",
+    cluster: query.get("cluster") ?? "",
+  };
+  const form = createDeployForm(lifetime, account, initial);
+  return () => {
+    setTitle("Deploy");
+    return (
+      <div key="deploy" class="stack">
+        <h1>Deploy</h1>
+        {form()}
+      </div>
+    );
+  };
+}
+
+export function createDeployForm(lifetime: AbortSignal, account: Account, initial: Partial<DeployForm> = {}): View {
+  const form = { ...EMPTY_FORM, ...initial };
+  const isUpdate = Boolean(initial.name);
+  const images = new Poller(lifetime, registry.listImages, IMAGES_INTERVAL_MS);
+  const action = new Action();
+  let preview: { input: string; manifests: string } | undefined;
+
+  async function deploy() {
+    const input = toDeployInput(form);
+    const { cluster, name } = await deployImage(input);
+    location.hash = rolloutLink({ cluster, name, image: input.image });
+    await account.refresh();
+  }
+
+  async function showManifests() {
+    const input = JSON.stringify(form);
+    const [{ objects }, { toYaml }] = await Promise.all([
+      deployImage({ ...toDeployInput(form), dryRun: true }),
+      import("/assets/editor.js").catch(explainLoadFailure("preview")),
+    ]);
+    preview = { input, manifests: objects.map(hideSecretValues).map(toYaml).join("---\n") };
+  }
+
+  const control = (key: keyof DeployForm) => ({ id: `deploy-${key}`, ...bind(form, key) });
+  const imageNames = () => {
+    const { registry: host = "", images: pushed = [] } = images.value ?? {};
+    const names = pushed.flatMap(({ repository, tags }) => tags.map((tag) => `${host}/${repository}:${tag}`));
+    return names.slice(0, MAX_SUGGESTED_IMAGES);
+  };
+
+  return () => (
+    <Form onSubmit={() => action.run(deploy)}>
+      <Card
+        title={isUpdate ? `Update ${initial.name}` : "Deploy an image"}
+        description={
+          isUpdate
+            ? "Empty fields keep their present settings. Variables, volumes and domains are added to the present ones."
+            : "Runs a container image and serves its port at a URL. A new cluster sleeps while it has no requests."
+        }
+      >
+        <div class="card-body fields">
+          <Field
+            label="Image"
+            hint="A public image, or one in your registry."
+            placeholder="nginx:alpine"
+            list="deploy-images"
+            required
+            {...control("image")}
+          />
+          <Field
+            label="Port"
+            hint="The HTTP port on which the container listens."
+            type="number"
+            min="1"
+            max="65535"
+            {...control("port")}
+          />
+          <Field
+            label="App name"
+            hint="Defaults to the image's name. An existing app is updated."
+            {...control("name")}
+          />
+          <TextArea label="Variables" hint="NAME=value, one on each line." {...control("env")} />
+          <TextArea
+            label="Secret variables"
+            hint="NAME=value, one on each line. Stored in a Secret."
+            class="masked"
+            {...control("secrets")}
+          />
+          <Field
+            label="Cluster"
+            hint="Defaults to the app's name. Created if it is missing."
+            list="deploy-clusters"
+            {...control("cluster")}
+          />
+        </div>
+        <details class="card-body">
+          <summary>More settings</summary>
+          <div class="fields">
+            <Field
+              label="Replicas"
+              hint="The number of Pods. A new app has one."
+              type="number"
+              min="1"
+              {...control("replicas")}
+            />
+            <TextArea label="Volumes" hint="One on each line, such as /data or /data:2Gi." {...control("volumes")} />
+            <Field label="Domains" hint="Your own host names, separated by commas." {...control("domains")} />
+            <TextArea
+              label="Command"
+              hint="Replaces the entrypoint. One argument on each line."
+              {...control("command")}
+            />
+            <Field
+              label="Remove"
+              hint="Variables, volume paths and domains that an update removes."
+              {...control("unset")}
+            />
+          </div>
+        </details>
+        <Suggestions id="deploy-images" values={imageNames()} />
+        <Suggestions id="deploy-clusters" values={account.value?.clusters.map(({ metadata }) => metadata.name) ?? []} />
+        <ErrorNotice error={action.error} />
+        <footer class="end">
+          <Button aria-disabled={action.busy} onclick={() => action.run(showManifests)}>
+            Show manifests
+          </Button>
+          <Button type="submit" variant="primary" busy={action.busy}>
+            Deploy
+          </Button>
+        </footer>
+      </Card>
+      {preview?.input === JSON.stringify(form) && (
+        <Card title="Manifests" description="Nothing has been created or changed.">
+          <div class="card-body">
+            <Snippet label="the manifests" text={preview.manifests} />
+          </div>
+        </Card>
+      )}
+    </Form>
+  );
+}
+
+function Suggestions({ id, values }: { id: string; values: string[] }) {
+  return (
+    <datalist id={id}>
+      {values.map((value) => (
+        <option key={value}>{value}</option>
+      ))}
+    </datalist>
+  );
+}
+
+function hideSecretValues(object: JsonObject): JsonObject {
+  if (object.kind !== "Secret") return object;
+  const hidden = { ...object };
+  for (const field of ["data", "stringData"]) {
+    const values = object[field];
+    if (isJsonObject(values)) hidden[field] = Object.fromEntries(Object.keys(values).map((key) => [key, "(hidden)"]));
+  }
+  return hidden;
+}

@@ -1,0 +1,154 @@
+// Takes a new account from sign-in to a URL with the deploy form. Then edits a variable, scales, opens a shell, and
+// rolls back a broken release.
+
+import assert from "node:assert/strict";
+import { get } from "node:http";
+import { text } from "node:stream/consumers";
+import type { Page } from "playwright-core";
+import { runScenario, until } from "./harness.ts";
+import {
+  IMAGE,
+  MARKUP,
+  assertMarkupIsText,
+  button,
+  card,
+  checkPage,
+  editYaml,
+  field,
+  link,
+  openTab,
+  row,
+  signIn,
+  submitDialog,
+  waitForText,
+} from "./steps.ts";
+
+const TOKEN = "correct horse";
+const SERVER = 'mkdir /www; echo "$GREETING" > /www/index.html; trap exit TERM; httpd -f -p 8080 -h /www & wait';
+
+/** Connects to loopback, because the system may not resolve the subdomains of `localhost`. */
+function fetchPage({ host, port }: URL): Promise<string> {
+  return new Promise((resolve) => {
+    const request = get({ host: "127.0.0.1", port, headers: { host }, agent: false }, (body) => resolve(text(body)));
+    request.on("error", (error) => resolve(error.message));
+  });
+}
+
+async function submitCommand(page: Page, script: string) {
+  await page.getByText("More settings").click();
+  await field(page, "Command").fill(`sh\n-c\n${script}`);
+  await button(page, "Deploy").click();
+}
+
+async function deploy(page: Page): Promise<URL> {
+  await field(page, "Image").fill(IMAGE);
+  await field(page, "Port").fill("8080");
+  await field(page, "App name").fill("web");
+  await field(page, "Variables").fill("GREETING");
+  await field(page, "Secret variables").fill(`TOKEN=${TOKEN}`);
+  await button(page, "Deploy").click();
+  await waitForText(page.getByRole("alert"), "Line 1 of Variables must have the form NAME=value");
+  await field(page, "Variables").fill("GREETING=hello");
+  await button(page, "Show manifests").click();
+  const manifests = await card(page, "Manifests").innerText();
+  assert.match(manifests, /kind: Deployment/);
+  assert.match(manifests, /TOKEN: \(hidden\)/);
+  await checkPage(page, "form");
+
+  await submitCommand(page, SERVER);
+  const url = new URL(await card(page, "Rollout").getByRole("link").innerText());
+  assert.equal(await fetchPage(url), "hello\n");
+  await checkPage(page, "deployed");
+  return url;
+}
+
+async function editVariable(page: Page, url: URL) {
+  await link(page, "Open the Deployment").click();
+  await openTab(page, "YAML");
+  await editYaml(page, "value: hello", "value: bonjour");
+  await checkPage(page, "editor");
+  await button(page, "Review changes").click();
+  await waitForText(page.locator(".cm-deletedChunk"), "hello");
+  await waitForText(page.locator(".cm-changedLine"), "bonjour");
+  await checkPage(page, "diff");
+  await button(page, "Save changes").click();
+  await until("the new variable", async () => (await fetchPage(url)) === "bonjour\n");
+}
+
+async function waitForPods(page: Page, count: number) {
+  await until(`${count} running Pods`, async () => {
+    const rows = await card(page, "Pods").locator("tbody tr").allInnerTexts();
+    return rows.length === count && rows.every((pod) => /Running\s+1\/1/.test(pod));
+  });
+}
+
+async function scale(page: Page) {
+  await openTab(page, "Summary");
+  await button(page, "Scale").click();
+  await field(page, "Replicas").fill("2");
+  await submitDialog(page, "Scale");
+  await waitForPods(page, 2);
+  await checkPage(page, "deployment");
+}
+
+async function inspectPod(page: Page) {
+  await card(page, "Pods").getByRole("link").first().click();
+  await page
+    .getByRole("img", { name: /^CPU: [\d.,]+ mCPU now/ })
+    .locator("canvas")
+    .waitFor();
+  await page
+    .getByRole("img", { name: /^Memory: [\d.]*[1-9][\d.]* MiB now/ })
+    .locator("canvas")
+    .waitFor();
+  await checkPage(page, "pod");
+
+  await openTab(page, "Shell");
+  await waitForText(page, "Shift+Esc moves the focus");
+  await page.keyboard.type('echo "$GREETING, $TOKEN"; stty size\n');
+  const screen = page.locator(".xterm-rows");
+  await waitForText(screen, `bonjour, ${TOKEN}`);
+  // The default size has 80 columns.
+  await waitForText(screen, /^\d+ 1\d\d\s*$/);
+  await checkPage(page, "shell");
+  await page.keyboard.type("exit\n");
+  await waitForText(page, "The shell exited.");
+}
+
+async function rollBackBrokenRelease(page: Page, url: URL, deployment: string) {
+  await page.goto(deployment);
+  await link(page, "Deploy a new version").click();
+  await submitCommand(page, `echo '${MARKUP}'; exit 3`);
+  await card(page, "Rollout").getByRole("alert").waitFor();
+  await assertMarkupIsText(page.getByRole("log"));
+  await checkPage(page, "failed");
+
+  await link(page, "Clusters").click();
+  await row(page, "web", "CrashLoopBackOff").waitFor();
+  await checkPage(page, "unhealthy");
+  assert.equal(await fetchPage(url), "bonjour\n");
+
+  await page.goto(deployment);
+  await button(page, "Roll back to revision 2").click();
+  await submitDialog(page, "Roll back");
+  await row(page, /^4Current/).waitFor();
+  await waitForPods(page, 2);
+  assert.equal(await fetchPage(url), "bonjour\n");
+  await link(page, "Clusters").click();
+  await row(page, "web").getByText("Ready", { exact: true }).waitFor();
+}
+
+/** A controller can write a status just before the editor saves, which then tries again. */
+const EXPECTED_ERRORS = [/status of 409.*updateObject/];
+
+await runScenario(async (page) => {
+  await signIn(page);
+  const url = await deploy(page);
+  await editVariable(page, url);
+  await scale(page);
+  const deployment = page.url();
+  await inspectPod(page);
+  await rollBackBrokenRelease(page, url, deployment);
+  await button(page, "Stop web").click();
+  await submitDialog(page, "Stop cluster");
+}, EXPECTED_ERRORS);
