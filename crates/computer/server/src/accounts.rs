@@ -17,7 +17,8 @@ use http_body_util::{BodyExt, Full};
 use serde_json::{Value, json};
 use std::path::PathBuf;
 
-/// Reads an account's usage. The volume size comes from the state directory, and all other figures from the API server.
+/// Reads an account's usage. The size of volumes and images comes from the state directory, and all other
+/// figures from the API server.
 pub(super) struct UsageReader {
     pub(super) registry: Registry,
     pub(super) state_dir: PathBuf,
@@ -30,7 +31,7 @@ impl UsageReader {
         let mut report = self.registry.account_usage(account).await?;
         let clusters = self.registry.account_clusters(account).await?;
         report.usage.volume_bytes =
-            volumes::charged_bytes(&self.state_dir, &clusters).await.map_err(ApiError::internal)?;
+            volumes::account_bytes(&self.state_dir, account, &clusters).await.map_err(ApiError::internal)?;
         Ok(report)
     }
 

@@ -27,12 +27,13 @@ pub use public::PublicConfig;
 pub use trust::change_trust;
 
 use crate::addresses::address_from_guest;
-use crate::files::{self, private_directory};
+use crate::files::{self, private_directory, tolerate_full_disk};
 use crate::{SHUTDOWN_TIMEOUT, application, encryption, link, stores};
 use anyhow::{Context, Result};
 use applications::{ComponentHandle, Runtime, names};
 use bidder::{Bidder, Dependencies, ImageCacheOptions};
 use control_plane::ControlPlane;
+use durable_files::AtomicFile;
 use host::Host;
 use identity::Identity;
 use market_protocol::bidder::WriteLimits;
@@ -119,7 +120,10 @@ async fn start(
     let Host { provider, check_host, general_vms, has_vms } = Host::open(config, tasks).await?;
     let guest_listener = ports.bind_guest_port(has_vms)?;
     let api_listener = ports.bind_api_port()?;
+    let status_listener = ports.bind_status_port(options.status_port)?;
     ports.save(state_dir)?;
+    let status_url = format!("http://{}/\n", status_listener.local_addr()?);
+    tolerate_full_disk(AtomicFile::new(state_dir.join(files::STATUS_URL)).write_if_changed(status_url))?;
 
     let endpoint = link::bind(&*vault, config.link.clone()).await?;
     if let Some(client) = &relay_client {
@@ -174,6 +178,7 @@ async fn start(
     if let Some(public) = public {
         bidder.serve_public(public.listener, tasks);
     }
+    bidder.serve_status_page(status_listener, tasks);
     component::connect(&component, &bidder, tasks);
     application.finish_startup();
     control_plane.serve(api_listener, bidder, application, tasks);

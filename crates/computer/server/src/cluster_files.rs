@@ -1,5 +1,5 @@
 //! Deletes a cluster's vault and files together with its objects. The files are its volumes, its retained logs, and the
-//! records of which cached images it may use.
+//! records of which cached images it may use. The files of an account are those of its registry.
 //!
 //! The objects are stored in an isolated partition of the API server, called a *logical cluster*. During a deletion,
 //! the controller calls `purge` to erase that partition.

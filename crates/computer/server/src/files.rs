@@ -10,6 +10,8 @@ use std::path::Path;
 pub const ADDRESS: &str = "address";
 /// The file in the state directory with the URL of the gateway.
 pub const GATEWAY_URL: &str = "gateway-url";
+/// The file in a bidder's state directory with the URL of its status page.
+pub const STATUS_URL: &str = "status-url";
 /// The file in the state directory in which a server with an external store lists its replicas.
 pub const REPLICAS: &str = "replicas.json";
 /// The administrator's kubeconfig in the state directory.

@@ -19,7 +19,7 @@ use crate::wiring::Core;
 use anyhow::{Context, Result, ensure};
 use applications::names;
 use atproto::http::origin;
-use atproto::{HttpOptions, ResolverOptions, Url};
+use atproto::{AtIdentifier, HttpOptions, ResolverOptions, Url};
 use control_plane::LocalControlPlane;
 use durable_files::AtomicFile;
 use gateway::{Limits, SignInPolicy, TlsFiles};
@@ -46,6 +46,8 @@ pub struct GatewayConfig {
     pub audiences: Vec<String>,
     /// The accounts that may sign in.
     pub policy: SignInPolicy,
+    /// The accounts that may sign in and manage all accounts.
+    pub operators: Vec<AtIdentifier>,
     /// The client for AT Protocol servers.
     pub http: HttpOptions,
     /// The resolution of handles and DIDs.
@@ -69,6 +71,11 @@ impl GatewayConfig {
         Ok(host_of(&resolve_api_url(self, api_address)?))
     }
 
+    /// Returns the public URL, unless it depends on the port that the gateway will bind.
+    pub(crate) fn fixed_public_url(&self) -> Option<Url> {
+        resolve_public_url(self, self.listen).ok().filter(|url| url.port() != Some(0))
+    }
+
     /// Whether the gateway has a certificate, or can obtain one.
     pub(crate) fn can_terminate_tls(&self, config: &Config) -> bool {
         let is_https = self.public_url.as_ref().is_some_and(|url| url.scheme() == "https");
@@ -77,7 +84,12 @@ impl GatewayConfig {
 
     /// Whether the policy admits no account.
     pub fn admits_nobody(&self) -> bool {
-        !self.policy.anyone && self.policy.accounts.is_empty() && self.policy.vouchers.is_empty()
+        !self.has_sign_in_policy() && self.operators.is_empty()
+    }
+
+    /// Whether the policy admits accounts other than the operators.
+    pub fn has_sign_in_policy(&self) -> bool {
+        self.policy.anyone || !self.policy.accounts.is_empty() || !self.policy.vouchers.is_empty()
     }
 }
 
@@ -141,6 +153,7 @@ impl BoundGateway {
         let control_plane = Arc::new(LocalControlPlane {
             server: server.clone(),
             accounts: server.accounts(),
+            root: core.api.client.cluster(api::account::ROOT),
             usage: UsageReader { registry: server.registry(), state_dir: state_dir.clone() },
             api_origin: origin(&api_url),
             ca_pem: server.key_updates().ca_bundle(),
@@ -154,6 +167,7 @@ impl BoundGateway {
         options.certificates = core.certificates.clone().filter(|_| terminates_tls);
         options.transfers = Some(Arc::new(core.transfers.clone()));
         options.secrets = Some(Arc::new(core.api.secrets.clone()));
+        options.registries = Some(crate::registries::start(core, tasks));
         options.renting = market.map(|market| market.gateway_service);
         options.ssh = ssh.as_ref().map(|ssh| ssh.key_routes.clone());
         let url = origin(&options.public_url);
@@ -223,6 +237,7 @@ fn gateway_options(config: &GatewayConfig, public_url: Url) -> gateway::Options 
     options.trusted_proxies.clone_from(&config.trusted_proxies);
     options.audiences.clone_from(&config.audiences);
     options.policy.clone_from(&config.policy);
+    options.operators.clone_from(&config.operators);
     options.http.clone_from(&config.http);
     options.sweep_interval = config.sweep_interval;
     options.limits.clone_from(&config.limits);

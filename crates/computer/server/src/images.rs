@@ -99,6 +99,7 @@ pub(super) fn create_service(
     store: Store,
     disk_attacher: Arc<dyn DiskAttacher>,
     client: &Client,
+    registry_hosts: Vec<String>,
 ) -> Arc<dyn NodeService> {
     let mut options = config.images.options.clone();
     options.registries.proxy = config.images.proxy();
@@ -108,7 +109,7 @@ pub(super) fn create_service(
         .fold(images::SharedPulls::new(api::account::account_of), |shared, (host, credential)| {
             shared.credential(host, credential)
         });
-    let service = service.with_shared_pulls(shared_pulls);
+    let service = service.with_shared_pulls(shared_pulls).with_account_registries(registry_hosts);
     Arc::new(service.restricted_to(Arc::new(PodImageLister(client.clone()))))
 }
 

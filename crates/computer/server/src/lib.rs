@@ -47,6 +47,7 @@ mod monitoring;
 mod node_services;
 mod node_suspension;
 mod pod_images;
+pub mod registries;
 pub mod relay_exposure;
 mod relays;
 mod rentals;

@@ -149,7 +149,8 @@ impl LocalSuspender {
         let Some(account) = account_of(cluster) else { return Ok(0) };
         let limit = self.registry.account_usage(account).await?.limits.volume_bytes;
         let clusters = self.registry.account_clusters(account).await?;
-        Ok(volumes::charged_bytes(&self.state_dir, &clusters).await.map_err(ApiError::internal)?.saturating_sub(limit))
+        let used = volumes::account_bytes(&self.state_dir, account, &clusters).await.map_err(ApiError::internal)?;
+        Ok(used.saturating_sub(limit))
     }
 }
 

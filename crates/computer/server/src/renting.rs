@@ -288,6 +288,10 @@ impl gateway::Renting for GatewayRenting {
         self.contracts.forget_account(account).await.map_err(|error| error.message)
     }
 
+    async fn online_bidders(&self, account: &Did) -> market::Result<Vec<market::OnlineBidder>> {
+        self.contracts.list_online_bidders(account).await
+    }
+
     fn rentals(&self) -> Option<rental::Rentals> {
         Some(self.rentals.clone())
     }

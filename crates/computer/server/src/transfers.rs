@@ -275,7 +275,9 @@ impl Transfers {
         let mut account_bytes = None;
         if workspace != ROOT {
             let limit = self.registry.account_usage(workspace).await?.limits.volume_bytes;
-            let used = self.volume_bytes(&self.registry.account_clusters(workspace).await?).await?;
+            let clusters = self.registry.account_clusters(workspace).await?;
+            let used = volumes::account_bytes(&self.volume_options.state_dir, workspace, &clusters).await;
+            let used = used.map_err(ApiError::internal)?;
             account_bytes = Some(limit.saturating_sub(used));
         }
         let options = &self.volume_options;

@@ -132,7 +132,8 @@ impl Core {
         let provider = self.node_provider(market.as_ref()).await;
         monitoring::observe_clusters(&informers, &self.api.server.metrics());
         self.start_kubernetes_controllers(&informers, tasks);
-        self.start_node_services(&informers, provider.clone(), tasks);
+        let registry_hosts = crate::registries::hosts(&self.config, gateway.as_ref());
+        self.start_node_services(&informers, provider.clone(), registry_hosts, tasks);
         let ingress = crate::ingress::start(self, &informers, tasks)?;
         self.start_cluster_controllers(&informers, provider, ingress, tasks);
         informers.start(tasks);
@@ -197,12 +198,18 @@ impl Core {
     }
 
     /// Starts the services that attach volumes and images to nodes.
-    fn start_node_services(&self, informers: &Informers, attacher: Arc<dyn DiskAttacher>, tasks: &mut TaskSet) {
+    fn start_node_services(
+        &self,
+        informers: &Informers,
+        attacher: Arc<dyn DiskAttacher>,
+        registry_hosts: Vec<String>,
+        tasks: &mut TaskSet,
+    ) {
         let Self { config, api, nodes, .. } = self;
         let (copier, options) = (self.transfers.volume_copier(), config.volumes.clone());
         api.node_services.publish(NodeServices {
             volumes: volumes::start_with_copier(&api.client, informers, attacher.clone(), copier, options, tasks),
-            images: crate::images::create_service(config, nodes.images.clone(), attacher, &api.client),
+            images: crate::images::create_service(config, nodes.images.clone(), attacher, &api.client, registry_hosts),
             machine_index: MachineIndex::new(&informers.of()),
         });
     }

@@ -18,6 +18,9 @@ use std::sync::{Arc, OnceLock};
 const TARGET_FIELDS: [&str; 11] =
     ["backup", "change", "cluster", "id", "kind", "name", "namespace", "path", "serial", "source", "subject"];
 
+/// The parameters of an operator's change to an account. They are recorded as JSON.
+const ACCOUNT_CHANGE_FIELDS: [&str; 3] = ["limits", "resetLimits", "suspended"];
+
 /// A request of an account that can change state, opens a shell or exports a cluster.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
@@ -58,7 +61,7 @@ impl Reporter {
     pub(crate) fn start(control_plane: &Arc<dyn ControlPlane>, address: IpAddr, request: &mut Request) -> Option<Self> {
         let (method, path) = (request.method().clone(), request.uri().path());
         let is_audited_get = routes::find(path).is_some_and(|route| {
-            matches!(route.handler, Handler::Export | Handler::Terminal | Handler::SignInCallback)
+            matches!(route.handler, Handler::Export | Handler::Terminal | Handler::Exec | Handler::SignInCallback)
         });
         if method.is_safe() && !is_audited_get {
             return None;
@@ -101,9 +104,18 @@ pub(crate) fn set_target(parts: &Parts, input: &Input) {
     }
 }
 
+/// Records the token of a request to the registry, so that a leaked one can be identified.
+pub(crate) fn set_registry_token(parts: &Parts, id: &str) {
+    if let Some(entry) = parts.extensions.get::<Arc<Entry>>() {
+        entry.target.get_or_init(|| vec![("token", id.to_owned())]);
+    }
+}
+
 fn target(input: &Input) -> Vec<(&'static str, String)> {
     let fields: Map<String, Value> = input.parse().unwrap_or_default();
-    TARGET_FIELDS.into_iter().filter_map(|name| Some((name, fields.get(name)?.as_str()?.to_owned()))).collect()
+    let names = TARGET_FIELDS.into_iter().filter_map(|name| Some((name, fields.get(name)?.as_str()?.to_owned())));
+    let changes = ACCOUNT_CHANGE_FIELDS.into_iter().filter_map(|name| Some((name, fields.get(name)?.to_string())));
+    names.chain(changes).collect()
 }
 
 #[cfg(test)]
@@ -115,5 +127,7 @@ mod tests {
         let body = r#"{"cluster": "a", "path": "db", "name": 1, "data": {"password": "b"}, "userCode": "c"}"#;
         assert_eq!(target(&Input::Json(body.into())), [("cluster", "a".into()), ("path", "db".into())]);
         assert_eq!(target(&Input::Query("name=a&code=b".into())), [("name", "a".into())]);
+        let change = Input::Json(r#"{"subject": "a", "suspended": true}"#.into());
+        assert_eq!(target(&change), [("subject", "a".into()), ("suspended", "true".into())]);
     }
 }

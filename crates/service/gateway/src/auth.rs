@@ -32,6 +32,8 @@ pub(crate) enum Access {
     Cleanup,
     /// Open to every existing account, because the method only revokes credentials.
     Revoke,
+    /// Like `Full`, but the caller must be an operator, and have a session.
+    Operator,
 }
 
 /// An authenticated and authorized account.
@@ -52,6 +54,17 @@ impl Caller {
         access: Access,
     ) -> Result<Self> {
         let (did, session) = identify(gateway, parts, nsid).await?;
+        Self::admit(gateway, parts, did, session, access).await
+    }
+
+    /// Authorizes a user whose credential has been verified.
+    pub(crate) async fn admit(
+        gateway: &Arc<Gateway>,
+        parts: &Parts,
+        did: Did,
+        session: Option<Session>,
+        access: Access,
+    ) -> Result<Self> {
         // A stolen credential must not be able to block its own revocation by exhausting the rate limit.
         if access != Access::Revoke {
             gateway.account_rates.check(did.clone(), 1, Instant::now())?;
@@ -96,6 +109,17 @@ impl Caller {
                 ErrorKind::TokenExpired.with("the stream has reached its maximum duration; connect again")
             }
             () = self.gateway.shutdown.triggered() => ErrorKind::ClusterUnavailable.with("the server is stopping"),
+        }
+    }
+
+    /// Like [`Self::wait_for_access_end`], for a shell. It cannot be resumed like a subscription, so it lasts as long as
+    /// the caller's session. With a service token, which cannot be revoked, the usual limit applies.
+    pub(crate) async fn wait_for_shell_end(&self) -> Error {
+        loop {
+            let error = self.wait_for_access_end().await;
+            if error.kind != ErrorKind::TokenExpired || self.session.is_none() {
+                return error;
+            }
         }
     }
 }
@@ -149,7 +173,7 @@ async fn authorize(gateway: &Gateway, did: &Did, session: Option<&Session>, acce
         return Ok(account);
     }
     match gateway.control_plane.denial(did).await? {
-        Some(Denial::User) if access != Access::Full && session.is_none() => {}
+        Some(Denial::User) if matches!(access, Access::Cleanup | Access::Revoke) && session.is_none() => {}
         Some(reason) => return Err(denied(reason)),
         None => {}
     }
@@ -157,6 +181,11 @@ async fn authorize(gateway: &Gateway, did: &Did, session: Option<&Session>, acce
     // A session relies on the handle that was verified at sign-in, so that it works during a resolver outage.
     let handle = session.and(account.as_ref()).and_then(|account| account.handle.as_ref());
     gateway.policy.check(did, handle).await?;
+    // Any application that the user has authorized may be able to obtain service tokens.
+    if access == Access::Operator && (session.is_none() || !gateway.is_operator(did, handle).await) {
+        return Err(ErrorKind::Forbidden
+            .with("this method needs the session of an operator; the server names them with --operator-account"));
+    }
     Ok(account)
 }
 

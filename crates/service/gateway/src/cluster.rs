@@ -140,8 +140,13 @@ impl Caller {
 
     /// Returns a client that acts as the owner of a Ready cluster.
     pub(crate) async fn owner_client(&self, name: &str) -> Result<Client> {
-        let client = self.gateway.control_plane.owner_client(&self.account, &self.ready_cluster(name).await?);
-        Ok(client.with_limits(ClientOptions { max_response_bytes: MAX_RESPONSE_BYTES, ..*client.options() }))
+        Ok(self.client_of(&self.ready_cluster(name).await?))
+    }
+
+    /// Returns a client that acts as the owner of one of the caller's clusters.
+    pub(crate) fn client_of(&self, cluster: &Cluster) -> Client {
+        let client = self.gateway.control_plane.owner_client(&self.account, cluster);
+        client.with_limits(ClientOptions { max_response_bytes: MAX_RESPONSE_BYTES, ..*client.options() })
     }
 
     pub(crate) fn server_url(&self, cluster: &Cluster) -> String {

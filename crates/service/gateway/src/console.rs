@@ -14,6 +14,9 @@ pub(crate) fn asset(path: &str) -> Option<Asset> {
         "/assets/console.css" => ("text/css; charset=utf-8", include_bytes!("../console/dist/console.css")),
         "/assets/xterm.js" => ("text/javascript; charset=utf-8", include_bytes!("../console/dist/xterm.js")),
         "/assets/xterm.css" => ("text/css; charset=utf-8", include_bytes!("../console/dist/xterm.css")),
+        "/assets/editor.js" => ("text/javascript; charset=utf-8", include_bytes!("../console/dist/editor.js")),
+        "/assets/charts.js" => ("text/javascript; charset=utf-8", include_bytes!("../console/dist/charts.js")),
+        "/assets/charts.css" => ("text/css; charset=utf-8", include_bytes!("../console/dist/charts.css")),
         "/assets/icon.svg" | "/favicon.ico" => ("image/svg+xml", include_bytes!("../console/icon.svg")),
         _ => return None,
     };

@@ -9,7 +9,8 @@ use api::Cluster;
 use api::account::{AccountUsage, CertificateRecord, Denial, MemoryUsage, NodeHistory};
 use async_trait::async_trait;
 use atproto::{Did, Handle, Secret};
-use controller_runtime::{Client, ListOptions};
+use controller_runtime::{Client, ListOptions, Transport};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// Stores accounts and issues their credentials. Every change is durable when its method returns.
@@ -51,6 +52,17 @@ pub trait ControlPlane: Send + Sync + 'static {
 
     /// Returns a client that acts as the owner, and is confined to `cluster`.
     fn owner_client(&self, account: &Account, cluster: &Cluster) -> Client;
+
+    /// Returns the transport of [`Self::owner_client`], if it runs in this process and can upgrade a request's
+    /// connection. Without it, `execPod` fails.
+    fn owner_transport(&self, _account: &Account, _cluster: &Cluster) -> Option<Arc<dyn Transport>> {
+        None
+    }
+
+    /// Returns a privileged client for the root workspace. Without it, the methods for operators fail.
+    fn root_client(&self) -> Option<Client> {
+        None
+    }
 
     /// Returns the public URL of a cluster's Kubernetes API.
     fn server_url(&self, account: &Account, cluster_name: &str) -> String;

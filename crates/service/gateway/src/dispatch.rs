@@ -46,6 +46,9 @@ async fn route(gateway: Arc<Gateway>, address: IpAddr, request: Request) -> Resu
         gateway.address_rates.check(address_key(address), 1, Instant::now())?;
         return ssh::serve(&gateway, parts, body).await;
     }
+    if image_registry::api::is_route(parts.uri.path()) {
+        return Ok(crate::registry::serve(&gateway, address, parts, body).await);
+    }
     let route = routes::find(parts.uri.path()).ok_or_else(not_found)?;
     if !matches!(route.handler, Handler::Health) {
         gateway.address_rates.check(address_key(address), 1, Instant::now())?;
@@ -61,7 +64,7 @@ async fn route(gateway: Arc<Gateway>, address: IpAddr, request: Request) -> Resu
     if route.is_authenticated() || route.method == Method::POST {
         gateway.site.check_origin(&parts.headers)?;
     }
-    if matches!(route.handler, Handler::Terminal | Handler::Export | Handler::Import) {
+    if matches!(route.handler, Handler::Terminal | Handler::Exec | Handler::Export | Handler::Import) {
         audit::set_target(&parts, &Input::query(&parts));
     }
     let limits = &gateway.options.limits;
@@ -98,6 +101,7 @@ async fn route(gateway: Arc<Gateway>, address: IpAddr, request: Request) -> Resu
         Handler::Subscription => subscription::serve(&gateway, parts, route.nsid()).await,
         Handler::KubernetesProxy => proxy::serve(&gateway, parts).await,
         Handler::Terminal => crate::terminal::serve(&gateway, parts, route.nsid()).await,
+        Handler::Exec => crate::exec::serve(&gateway, parts, route.nsid()).await,
         Handler::Export => transfers::export(&gateway, &parts, route.nsid()).await,
         Handler::Import => transfers::import(&gateway, &parts, route.nsid(), body).await,
         Handler::ClientMetadata => Ok(Json(gateway.oauth.config().metadata()).into_response()),

@@ -5,10 +5,13 @@
 
 pub(crate) mod account;
 pub(crate) mod clusters;
+pub(crate) mod deploy;
 pub(crate) mod device_login;
+pub(crate) mod health;
 pub(crate) mod jobs;
 pub(crate) mod kubeconfigs;
 pub(crate) mod objects;
+pub(crate) mod operator;
 pub(crate) mod trust;
 pub(crate) mod vms;
 
@@ -113,7 +116,7 @@ fn elements(array: &Value) -> &[Value] {
 }
 
 /// Checks that a value is a single segment of a Kubernetes path, and percent-encodes it.
-fn path_segment(field: &str, value: &str) -> Result<String> {
+pub(crate) fn path_segment(field: &str, value: &str) -> Result<String> {
     if matches!(value, "" | "." | "..") || value.len() > 253 || value.contains(['/', '%']) {
         return Err(Error::invalid(format!("{field} is missing or is not a valid Kubernetes name")));
     }

@@ -5,7 +5,7 @@
 //! JWT that the user's atproto server signs. `/k8s` is the console's read-only proxy to a cluster.
 
 use crate::{Renting, Secrets, SignInPolicy, SshGateway, TlsFiles, Transfers};
-use atproto::{HttpOptions, ResolverOptions, Url};
+use atproto::{AtIdentifier, HttpOptions, ResolverOptions, Url};
 use std::net::IpAddr;
 use std::num::NonZeroU32;
 use std::sync::Arc;
@@ -28,6 +28,8 @@ pub struct Options {
     pub audiences: Vec<String>,
     /// The accounts that may use the gateway.
     pub policy: SignInPolicy,
+    /// The accounts that may manage all accounts. They may use the gateway regardless of `policy`.
+    pub operators: Vec<AtIdentifier>,
     /// Outgoing requests to atproto servers.
     pub http: HttpOptions,
     /// DID and handle resolution.
@@ -42,6 +44,8 @@ pub struct Options {
     pub transfers: Option<Arc<dyn Transfers>>,
     /// Keeps the vaults of clusters. Without it, the methods for secrets fail.
     pub secrets: Option<Arc<dyn Secrets>>,
+    /// Locates the container registry of each account. Without it, the registry's routes and methods fail.
+    pub registries: Option<Arc<dyn crate::Registries>>,
     /// Enables the routes for SSH keys. It needs `renting`, whose OAuth scopes permit writing them.
     pub ssh: Option<Arc<dyn SshGateway>>,
 }
@@ -56,6 +60,7 @@ impl Options {
             trusted_proxies: Vec::new(),
             audiences: Vec::new(),
             policy: SignInPolicy::default(),
+            operators: Vec::new(),
             http: HttpOptions::default(),
             resolver,
             sweep_interval: Duration::from_secs(3600),
@@ -63,6 +68,7 @@ impl Options {
             renting: None,
             transfers: None,
             secrets: None,
+            registries: None,
             ssh: None,
         }
     }
@@ -88,8 +94,12 @@ pub struct Limits {
     pub subscriptions_per_account: usize,
     /// An account's open `/k8s` requests.
     pub reads_per_account: usize,
-    /// An account's open terminals.
+    /// An account's open terminals, in VMs and in Pods.
     pub terminals_per_account: usize,
+    /// An account's open requests to its registry.
+    pub registry_requests_per_account: usize,
+    /// An account's registry tokens.
+    pub registry_tokens_per_account: usize,
     /// The duration of a subscription or a `/k8s` request.
     pub stream_lifetime: Duration,
     /// Pending OAuth sign-ins, and pending device logins.
@@ -124,6 +134,8 @@ impl Default for Limits {
             subscriptions_per_account: 8,
             reads_per_account: 32,
             terminals_per_account: 16,
+            registry_requests_per_account: 32,
+            registry_tokens_per_account: 64,
             stream_lifetime: Duration::from_secs(3600),
             pending_logins: 4096,
             pending_logins_per_address: 32,

@@ -1,8 +1,8 @@
 //! `GET /k8s/<cluster>/<path>`: read-only access to a cluster for the web console, which this server (the gateway)
 //! hosts.
 //!
-//! A tenant controls its cluster's responses. To keep them from running as pages of the gateway's origin, only listed
-//! resources are served, the content type is fixed, and no header is forwarded in either direction.
+//! A tenant controls its cluster's responses. To keep them from running as pages of the gateway's origin, no
+//! subresource but a Pod's log is served, the content type is fixed, and no header is forwarded in either direction.
 
 use crate::auth::{Access, Caller};
 use crate::cluster::ClusterName;
@@ -21,12 +21,6 @@ use std::sync::Arc;
 
 const JSON: &str = "application/json";
 const TEXT: &str = "text/plain; charset=utf-8";
-const RESOURCES: [(&str, &[&str]); 4] = [
-    ("api/v1/", &["events", "namespaces", "nodes", "persistentvolumeclaims", "pods", "services"]),
-    ("apis/apps/v1/", &["daemonsets", "deployments", "replicasets", "statefulsets"]),
-    ("apis/batch/v1/", &["cronjobs", "jobs"]),
-    ("apis/networking.k8s.io/v1/", &["ingresses"]),
-];
 
 pub(crate) async fn serve(gateway: &Arc<Gateway>, mut parts: Parts) -> Result<Response> {
     let opened = open(gateway, &parts).await;
@@ -62,20 +56,31 @@ async fn open(gateway: &Arc<Gateway>, parts: &Parts) -> Result<(&'static str, So
     Ok((content_type, Source { messages, failure }))
 }
 
-/// Returns `None` unless the path is a collection or object of a listed resource, or a Pod's log.
+/// Returns `None` unless the path is a discovery document, a collection, an object or a Pod's log. Other subresources
+/// could run a command, or return a page from a Pod.
 fn allowed_content_type(path: &str) -> Option<&'static str> {
-    let (rest, resources) =
-        RESOURCES.iter().find_map(|(prefix, resources)| Some((path.strip_prefix(prefix)?, resources)))?;
-    let segments: Vec<&str> = rest.split('/').collect();
-    if !segments.iter().all(|segment| apimachinery::validation::dns1123_subdomain(segment).is_empty()) {
+    let segments: Vec<&str> = path.split('/').collect();
+    if !segments.iter().all(|segment| is_name(segment)) {
         return None;
     }
-    let (resource, content_type) = match segments[..] {
-        ["namespaces", _, resource @ "pods", _, "log"] => (resource, TEXT),
-        [resource] | [resource, _] | ["namespaces", _, resource] | ["namespaces", _, resource, _] => (resource, JSON),
+    let resource_path = match &segments[..] {
+        ["api" | "apis"] | ["apis", _] => return Some(JSON),
+        ["api", "v1", "namespaces", _, "pods", _, "log"] => return Some(TEXT),
+        ["api", _, rest @ ..] | ["apis", _, _, rest @ ..] => rest,
         _ => return None,
     };
-    resources.contains(&resource).then_some(content_type)
+    match resource_path {
+        // In Kubernetes' older paths, these are verbs.
+        ["proxy" | "watch", ..] => None,
+        [] | [_] | [_, _] | ["namespaces", _, _] | ["namespaces", _, _, _] => Some(JSON),
+        _ => None,
+    }
+}
+
+/// Whether a percent-encoded segment is still one segment after it is decoded.
+fn is_name(segment: &str) -> bool {
+    let name = percent_encoding::percent_decode_str(segment).decode_utf8_lossy();
+    !matches!(&*name, "" | "." | "..") && !name.contains(['/', '%'])
 }
 
 #[cfg(test)]
@@ -83,20 +88,26 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_listed_resources_and_logs_are_allowed() {
+    fn only_discovery_objects_and_logs_are_allowed() {
         for (path, expected) in [
             ("api/v1/pods", Some(JSON)),
             ("api/v1/namespaces/default", Some(JSON)),
             ("apis/apps/v1/namespaces/a/deployments/b.c", Some(JSON)),
             ("api/v1/namespaces/a/pods/b/log", Some(TEXT)),
-            ("api/v1/secrets", None),
-            ("api/v1/namespaces/pods/secrets", None),
+            ("apis", Some(JSON)),
+            ("apis/apps/v1", Some(JSON)),
+            ("apis/rbac.authorization.k8s.io/v1/clusterroles/system%3Anode", Some(JSON)),
+            ("metrics", None),
+            ("clusters/root/api/v1/secrets", None),
+            ("api/v1/proxy/nodes", None),
+            ("apis/example.com/v1/namespaces/a/pods/b/log", None),
+            ("api/v1/namespaces/%2E%2E/pods", None),
             ("api/v1/nodes/a/proxy", None),
             ("api/v1/namespaces/a/pods/b/exec", None),
             ("api/v1/namespaces/a/services/b%2Fproxy", None),
             ("api/v1/namespaces/../pods", None),
             ("api/v1/namespaces//pods", None),
-            ("apis/metrics.k8s.io/v1beta1/pods", None),
+            ("apis/metrics.k8s.io/v1beta1/pods", Some(JSON)),
         ] {
             assert_eq!(allowed_content_type(path), expected, "{path}");
         }

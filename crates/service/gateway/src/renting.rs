@@ -53,6 +53,11 @@ pub trait Renting: Send + Sync + 'static {
     /// Deletes the account's market signing key. A later rental creates a new one.
     async fn forget_account(&self, account: &Did) -> Result<(), String>;
 
+    /// Lists the bidders that an auction of the account would find.
+    async fn online_bidders(&self, _account: &Did) -> market::Result<Vec<market::OnlineBidder>> {
+        Ok(Vec::new())
+    }
+
     /// The service that rents plain VMs, if there is one.
     fn rentals(&self) -> Option<rental::Rentals> {
         None

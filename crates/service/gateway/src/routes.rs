@@ -1,13 +1,14 @@
-//! The gateway's HTTP route table. The routes for renting nodes from other hosts are in the `renting` module, and
-//! those for SSH keys are in `ssh`.
+//! The gateway's HTTP route table. The routes for renting nodes from other hosts are in the `renting` module,
+//! those for SSH keys are in `ssh`, and the OCI distribution API is in `registry`.
 //!
 //! API methods follow XRPC, the AT Protocol's HTTP convention. Each has a reverse-DNS name (NSID) and a schema file
 //! (lexicon), and is a query (GET) or a procedure (POST). The table gives each an access level. `Full` needs an account
 //! in good standing, `Cleanup` also accepts a user who has revoked their own access, and `Revoke` accepts every
-//! existing account.
+//! existing account. `Operator` needs the session of an account that the configuration names as an operator.
 
 use crate::auth::Access;
 use crate::methods::{AnonymousCall, Call, account, clusters, device_login, jobs, kubeconfigs, objects, trust, vms};
+use crate::methods::{deploy, health, operator};
 use crate::{Result, backups, secrets};
 use futures_util::future::BoxFuture;
 use http::Method;
@@ -39,6 +40,7 @@ pub(crate) enum Handler {
     Subscription,
     KubernetesProxy,
     Terminal,
+    Exec,
     Export,
     Import,
     StartSignIn,
@@ -62,9 +64,15 @@ impl Route {
                 | Handler::Subscription
                 | Handler::KubernetesProxy
                 | Handler::Terminal
+                | Handler::Exec
                 | Handler::Export
                 | Handler::Import
         )
+    }
+
+    /// Whether only operators can use the route.
+    pub fn is_for_operators(&self) -> bool {
+        matches!(self.handler, Handler::Method { access: Access::Operator, .. })
     }
 
     /// Returns the NSID, if the route is an XRPC method.
@@ -121,6 +129,17 @@ pub static ROUTES: &[Route] = &[
     xrpc!(GET, "computer.socialweb.gateway.getNodeHistory", Cleanup, clusters::node_history),
     xrpc!(POST, "computer.socialweb.gateway.applyManifests", Full, objects::apply_all, MAX_MANIFEST_BODY_BYTES),
     xrpc!(POST, "computer.socialweb.gateway.deleteObject", Full, objects::delete),
+    xrpc!(POST, "computer.socialweb.gateway.updateObject", Full, objects::update, MAX_MANIFEST_BODY_BYTES),
+    xrpc!(POST, "computer.socialweb.gateway.patchObject", Full, objects::patch, MAX_MANIFEST_BODY_BYTES),
+    Route::new(Method::GET, "/xrpc/computer.socialweb.gateway.execPod", Handler::Exec),
+    xrpc!(POST, "computer.socialweb.gateway.deployImage", Full, deploy::deploy_image, MAX_MANIFEST_BODY_BYTES),
+    xrpc!(GET, "computer.socialweb.gateway.getRollout", Full, deploy::get_rollout),
+    xrpc!(GET, "computer.socialweb.gateway.listClusterHealth", Full, health::list),
+    xrpc!(GET, "computer.socialweb.gateway.listBidders", Full, trust::list_bidders),
+    xrpc!(GET, "computer.socialweb.gateway.listAccounts", Operator, operator::list_accounts),
+    xrpc!(GET, "computer.socialweb.gateway.getAccount", Operator, operator::get_account),
+    xrpc!(POST, "computer.socialweb.gateway.updateAccount", Operator, operator::update_account),
+    xrpc!(GET, "computer.socialweb.gateway.getDoctorReport", Operator, operator::doctor_report),
     xrpc!(GET, "computer.socialweb.gateway.listSecrets", Full, secrets::list),
     xrpc!(GET, "computer.socialweb.gateway.getSecret", Full, secrets::get),
     xrpc!(GET, "computer.socialweb.gateway.getSecretHistory", Full, secrets::history),
@@ -130,6 +149,11 @@ pub static ROUTES: &[Route] = &[
     xrpc!(POST, "computer.socialweb.gateway.undeleteSecret", Full, secrets::undelete),
     xrpc!(POST, "computer.socialweb.gateway.destroySecret", Full, secrets::destroy),
     xrpc!(POST, "computer.socialweb.gateway.purgeSecret", Full, secrets::purge),
+    xrpc!(GET, "computer.socialweb.gateway.listImages", Full, crate::registry::images::list),
+    xrpc!(POST, "computer.socialweb.gateway.deleteImage", Full, crate::registry::images::delete),
+    xrpc!(POST, "computer.socialweb.gateway.createRegistryToken", Full, crate::registry::tokens::create),
+    xrpc!(GET, "computer.socialweb.gateway.listRegistryTokens", Full, crate::registry::tokens::list),
+    xrpc!(POST, "computer.socialweb.gateway.revokeRegistryToken", Revoke, crate::registry::tokens::revoke),
     xrpc!(GET, "computer.socialweb.gateway.getTrust", Full, trust::get),
     xrpc!(POST, "computer.socialweb.gateway.resolveAccounts", Full, trust::resolve_accounts),
     xrpc!(POST, "computer.socialweb.gateway.updateTrust", Full, trust::update),

@@ -13,9 +13,10 @@ use crate::site::Site;
 use crate::{Account, ControlPlane, ErrorKind, Options, Result, StartError, TlsFiles, listener, sweep};
 use api::account::Denial;
 use atproto::service_auth::{Verifier, VerifierOptions};
-use atproto::{Did, Handle, HttpClient, Resolver, oauth};
+use atproto::{AtIdentifier, Did, Handle, HttpClient, Resolver, oauth};
 use runtime::{BackoffOptions, KeyedGuard, KeyedMutex, KeyedRefs, Shutdown, TaskPolicy, TaskSet};
 use std::net::IpAddr;
+use std::num::NonZeroU32;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::net::TcpListener;
@@ -43,12 +44,15 @@ pub(crate) struct Gateway {
     pub(crate) device_logins: PendingLogins<DeviceLogin>,
     pub(crate) address_rates: RateLimiter<IpAddr>,
     pub(crate) account_rates: RateLimiter<Did>,
+    /// Limits `listBidders`, which reads from many servers.
+    pub(crate) bidder_search_rates: RateLimiter<Did>,
     pub(crate) calls: Leases<Did>,
     /// Calls that revoke credentials. They are counted apart from `calls`, so that other calls cannot block them.
     pub(crate) revocations: Leases<Did>,
     pub(crate) subscriptions: Leases<Did>,
     pub(crate) proxy_reads: Leases<Did>,
     pub(crate) terminals: Leases<Did>,
+    pub(crate) registry_requests: Leases<Did>,
     /// Tells an account's open streams to check their credentials again.
     pub(crate) sign_outs: KeyedRefs<Did, Notify>,
     account_locks: KeyedMutex<Did>,
@@ -97,20 +101,24 @@ pub async fn start_on(
     let audiences = [site.audiences(), options.audiences.clone()].concat();
     let address = listener.local_addr().ok().map(tracing::field::display);
     tracing::info!(address, url = %site.origin, did = %site.did(), "serving the gateway");
+    let mut policy = options.policy.clone();
+    policy.accounts.extend(options.operators.iter().cloned());
     let gateway = Arc::new(Gateway {
         shutdown: tasks.shutdown().clone(),
         verifier: Verifier::new(resolver.clone(), VerifierOptions::new(audiences)),
         oauth,
-        policy: PolicyChecker::new(options.policy.clone(), resolver.clone()),
+        policy: PolicyChecker::new(policy, resolver.clone()),
         sign_ins: PendingLogins::new(&options.limits),
         device_logins: PendingLogins::new(&options.limits),
         address_rates: RateLimiter::new(options.limits.requests_per_second),
         account_rates: RateLimiter::new(options.limits.requests_per_second),
+        bidder_search_rates: RateLimiter::new(NonZeroU32::MIN),
         calls: Leases::new(),
         revocations: Leases::new(),
         subscriptions: Leases::new(),
         proxy_reads: Leases::new(),
         terminals: Leases::new(),
+        registry_requests: Leases::new(),
         sign_outs: KeyedRefs::default(),
         account_locks: KeyedMutex::default(),
         account_count: Mutex::default(),
@@ -151,6 +159,7 @@ async fn expire_periodically(gateway: Arc<Gateway>) {
         let now = Instant::now();
         gateway.address_rates.expire(now);
         gateway.account_rates.expire(now);
+        gateway.bidder_search_rates.expire(now);
         gateway.sign_ins.expire(now);
         gateway.device_logins.expire(now);
         gateway.policy.expire(now);
@@ -162,6 +171,19 @@ impl Gateway {
     /// Serializes the issuing and revoking of one account's sessions and certificates.
     pub(crate) async fn lock_account(&self, did: &Did) -> KeyedGuard<Did> {
         self.account_locks.lock(did.clone()).await
+    }
+
+    /// Whether the configuration names this account as an operator. `handle` is the one from its last sign-in. It counts
+    /// only while it still resolves to `did`, because a handle can change its owner.
+    pub(crate) async fn is_operator(&self, did: &Did, handle: Option<&Handle>) -> bool {
+        let operators = &self.options.operators;
+        if operators.contains(&AtIdentifier::Did(did.clone())) {
+            return true;
+        }
+        let Some(handle) = handle.cloned().map(AtIdentifier::Handle).filter(|handle| operators.contains(handle)) else {
+            return false;
+        };
+        self.resolver.resolve(&handle).await.is_ok_and(|identity| identity.did == *did)
     }
 
     /// Creates the account if it is missing and the account limit allows it, and records its handle.

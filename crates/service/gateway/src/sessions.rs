@@ -6,6 +6,7 @@
 //! ID), so an account's sessions share a path prefix.
 
 mod lease;
+pub(crate) mod registry_tokens;
 
 use crate::{Account, Error, Limits, Result};
 use async_trait::async_trait;
@@ -31,6 +32,8 @@ pub(crate) enum SessionKind {
     Browser,
     /// The token is a bearer token.
     Cli,
+    /// The token is a password for the account's registry, and for nothing else.
+    Registry,
 }
 
 #[derive(Clone, Serialize, Deserialize)]
@@ -42,8 +45,11 @@ pub(crate) struct Session {
     /// invalidates this session.
     session_epoch: String,
     pub(crate) kind: SessionKind,
-    created_at: Timestamp,
+    pub(crate) created_at: Timestamp,
     pub(crate) expires_at: Timestamp,
+    /// Set for [`SessionKind::Registry`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) registry: Option<registry_tokens::Scope>,
 }
 
 impl Session {
@@ -62,8 +68,8 @@ fn account_key(did: &Did) -> String {
     HEXLOWER.encode(&atproto::sha256(did.as_str())[..ACCOUNT_KEY_BYTES])
 }
 
-fn session_path(account_key: &str, token: &str) -> String {
-    format!("{SESSIONS_PREFIX}{account_key}/{}", HEXLOWER.encode(&atproto::sha256(token)))
+fn session_path(path_prefix: &str, account_key: &str, token: &str) -> String {
+    format!("{path_prefix}{account_key}/{}", HEXLOWER.encode(&atproto::sha256(token)))
 }
 
 fn oauth_path(did: &Did) -> String {
@@ -95,17 +101,18 @@ impl Sessions {
         }
         let lifetime = match kind {
             SessionKind::Browser => limits.browser_session_lifetime,
-            SessionKind::Cli => limits.cli_session_lifetime,
+            SessionKind::Cli | SessionKind::Registry => limits.cli_session_lifetime,
         };
         let (key, now) = (account_key(&account.did), Timestamp::now());
         let token = format!("{TOKEN_PREFIX}{key}_{}", atproto::random_token());
         let session = Session {
-            path: session_path(&key, &token),
+            path: session_path(SESSIONS_PREFIX, &key, &token),
             did: account.did.clone(),
             session_epoch: account.session_epoch.clone(),
             kind,
             created_at: now,
             expires_at: now + lifetime,
+            registry: None,
         };
         self.write(&session.path, &session, Expected::Absent).await?;
         Ok((Secret::new(token), session.expires_at))
@@ -113,8 +120,14 @@ impl Sessions {
 
     /// Returns the session of a token, even if it has expired.
     pub(crate) async fn find(&self, token: &str) -> Result<Option<Session>> {
-        match token.strip_prefix(TOKEN_PREFIX).and_then(|rest| rest.get(..2 * ACCOUNT_KEY_BYTES)) {
-            Some(key) if key.bytes().all(|byte| byte.is_ascii_hexdigit()) => self.get(&session_path(key, token)).await,
+        self.find_below(SESSIONS_PREFIX, TOKEN_PREFIX, token).await
+    }
+
+    async fn find_below(&self, path_prefix: &str, token_prefix: &str, token: &str) -> Result<Option<Session>> {
+        match token.strip_prefix(token_prefix).and_then(|rest| rest.get(..2 * ACCOUNT_KEY_BYTES)) {
+            Some(key) if key.bytes().all(|byte| byte.is_ascii_hexdigit()) => {
+                self.get(&session_path(path_prefix, key, token)).await
+            }
             _ => Ok(None),
         }
     }
@@ -123,13 +136,18 @@ impl Sessions {
         Ok(self.read(path).await?.map(|session| Session { path: path.to_owned(), ..session }))
     }
 
+    /// Deletes a session and the registry tokens that end with it, or a registry token.
     pub(crate) async fn delete(&self, session: &Session) -> Result<()> {
+        if session.kind != SessionKind::Registry {
+            self.delete_registry_tokens_of(session).await?;
+        }
         self.vault.delete(&session.path, Expected::Any).await?;
         Ok(())
     }
 
+    /// Deletes the account's sessions and registry tokens.
     pub(crate) async fn delete_all(&self, did: &Did) -> Result<()> {
-        for path in self.paths(did).await? {
+        for path in [self.paths(did).await?, self.registry_token_paths(did).await?].concat() {
             self.vault.delete(&path, Expected::Any).await?;
         }
         Ok(())
@@ -147,8 +165,9 @@ impl Sessions {
         Ok(self.vault.list(&format!("{SESSIONS_PREFIX}{}/", account_key(did))).await?)
     }
 
+    /// Lists the paths of all sessions and registry tokens.
     pub(crate) async fn all_paths(&self) -> Result<Vec<String>> {
-        Ok(self.vault.list(SESSIONS_PREFIX).await?)
+        Ok([self.vault.list(SESSIONS_PREFIX).await?, self.vault.list(registry_tokens::PATH_PREFIX).await?].concat())
     }
 
     pub(crate) async fn token_paths(&self) -> Result<Vec<String>> {
@@ -233,7 +252,7 @@ mod tests {
     use super::*;
     use std::time::Duration;
 
-    fn fixture() -> (Sessions, Account) {
+    pub(super) fn fixture() -> (Sessions, Account) {
         let vault = vault::Embedded::new(Arc::new(store::Memory::new(Default::default())));
         let did = "did:web:a.test".parse().unwrap();
         (Sessions::new(Arc::new(vault)), Account { did, handle: None, session_epoch: "a".into(), deleting: false })

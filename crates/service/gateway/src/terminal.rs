@@ -52,7 +52,7 @@ pub(crate) async fn serve(gateway: &Arc<Gateway>, mut parts: Parts, nsid: Option
                 let rental_ended = terminal.rental_ended();
                 let result = tokio::select! {
                     result = converse(&mut socket, &mut terminal) => result,
-                    error = wait_for_access_end(&caller) => Err(error),
+                    error = caller.wait_for_shell_end() => Err(error),
                     () = rental_ended => Err(ErrorKind::NotFound.with("the rental has ended")),
                 };
                 (result, Some(terminal))
@@ -80,17 +80,6 @@ async fn authorize(
     let permit = gateway.terminals.try_acquire(&caller.account.did, limit, "terminals")?;
     let terminal = Terminal::new(rentals, &rental.id).map_err(rental_error)?;
     Ok((caller, terminal, permit))
-}
-
-/// A shell cannot be resumed like a subscription, so it lasts as long as the caller's session. With a service token,
-/// which cannot be revoked, the usual limit applies.
-async fn wait_for_access_end(caller: &Caller) -> Error {
-    loop {
-        let error = caller.wait_for_access_end().await;
-        if error.kind != ErrorKind::TokenExpired || caller.session.is_none() {
-            return error;
-        }
-    }
 }
 
 /// Runs the protocol until the client disconnects.

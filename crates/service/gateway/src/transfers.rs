@@ -150,7 +150,7 @@ pub(crate) fn output(caller: &Caller, cluster: Cluster) -> Value {
 }
 
 /// Makes a stream fail when the caller signs out or is blocked, or the stream reaches its maximum duration.
-fn until_access_ends(mut archive: Archive, caller: Arc<Caller>) -> Archive {
+pub(crate) fn until_access_ends(mut archive: Archive, caller: Arc<Caller>) -> Archive {
     let mut ended = Some(async move { caller.wait_for_access_end().await }.boxed());
     let poll = move |context: &mut std::task::Context<'_>| match ended.as_mut().map(|ended| ended.poll_unpin(context)) {
         None => Poll::Ready(None),

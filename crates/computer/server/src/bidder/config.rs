@@ -62,6 +62,8 @@ pub struct Options {
     pub lifetimes: bidder::Lifetimes,
     /// The write limits of the PDS. The default is the reference's, and no limit for a local repository.
     pub write_limits: Option<WriteLimits>,
+    /// The loopback port of the status page. The default is the port of the last run, or else a free one.
+    pub status_port: Option<u16>,
 }
 
 impl Options {

@@ -27,6 +27,9 @@ pub(super) struct Ports {
     /// The optional HTTP server behind the bidder's public URL.
     #[serde(default)]
     pub(super) public: u16,
+    /// The status page.
+    #[serde(default)]
+    status: u16,
 }
 
 impl Ports {
@@ -65,6 +68,14 @@ impl Ports {
         socket_handover::bind((LOOPBACK, self.guest).into()).with_context(|| {
             format!("cannot listen on {LOOPBACK}:{}, to which this bidder's VMs connect; free the port", self.guest)
         })
+    }
+
+    pub(super) fn bind_status_port(&mut self, configured: Option<u16>) -> Result<TcpListener> {
+        let Some(port) = configured.filter(|port| *port != 0) else {
+            return bind_preferred(LOOPBACK, &mut self.status);
+        };
+        socket_handover::bind((LOOPBACK, port).into())
+            .with_context(|| format!("cannot listen on {LOOPBACK}:{port}; free the port, or change --status-port"))
     }
 
     pub(super) fn bind_api_port(&mut self) -> Result<TcpListener> {

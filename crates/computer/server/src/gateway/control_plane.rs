@@ -12,7 +12,7 @@ use api::account::{
 use api::{Cluster, Workspace};
 use async_trait::async_trait;
 use atproto::{Did, Handle, Secret};
-use controller_runtime::Client;
+use controller_runtime::{Client, Transport};
 use gateway::{Account, ControlPlane, ErrorKind, Result};
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,6 +20,7 @@ use std::time::Duration;
 pub(super) struct LocalControlPlane {
     pub(super) server: apiserver::Server,
     pub(super) accounts: apiserver::Accounts,
+    pub(super) root: Client,
     pub(super) usage: UsageReader,
     pub(super) api_origin: String,
     pub(super) ca_pem: tokio::sync::watch::Receiver<String>,
@@ -105,6 +106,14 @@ impl ControlPlane for LocalControlPlane {
     fn owner_client(&self, account: &Account, cluster: &Cluster) -> Client {
         let logical_name = logical_cluster(cluster);
         Client::new(Arc::new(self.accounts.owner_transport(logical_name, account.did.as_str())), logical_name)
+    }
+
+    fn owner_transport(&self, account: &Account, cluster: &Cluster) -> Option<Arc<dyn Transport>> {
+        Some(Arc::new(self.accounts.owner_transport(logical_cluster(cluster), account.did.as_str())))
+    }
+
+    fn root_client(&self) -> Option<Client> {
+        Some(self.root.clone())
     }
 
     fn server_url(&self, account: &Account, cluster_name: &str) -> String {

@@ -8,7 +8,7 @@ use crate::auth::Caller;
 use crate::cluster::{ClusterName, name_of};
 use crate::sessions::Session;
 use crate::{ErrorKind, Result};
-use api::account::{Denial, Resources};
+use api::account::{AccountUsage, Denial, MemoryUsage, Resources};
 use atproto::Did;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -16,10 +16,9 @@ use serde_json::{Value, json};
 /// `getSession`.
 pub(crate) async fn get_session(Call { caller, .. }: Call) -> Result<Value> {
     let quota = caller.gateway.control_plane.usage(&caller.account).await?;
-    let (mut limits, mut usage) = (resources(quota.limits), resources(quota.usage));
-    if let Some(memory) = caller.gateway.control_plane.memory(&caller.account).await? {
-        (limits["memoryBytes"], usage["memoryBytes"]) = (memory.limit.into(), memory.used.into());
-    }
+    let (limits, usage) = amounts(quota, caller.gateway.control_plane.memory(&caller.account).await?);
+    let is_operator = caller.session.is_some()
+        && caller.gateway.is_operator(&caller.account.did, caller.account.handle.as_ref()).await;
     let market = caller.gateway.describe_renting(&caller.account.did).await;
     let has_backups = caller.gateway.options.transfers.as_ref().is_some_and(|transfers| transfers.has_backups());
     Ok(omit_nulls(json!({
@@ -29,9 +28,19 @@ pub(crate) async fn get_session(Call { caller, .. }: Call) -> Result<Value> {
         "market": market,
         "ssh": caller.gateway.options.ssh.as_ref().map(|ssh| ssh.describe()),
         "backups": has_backups.then_some(true),
+        "operator": is_operator.then_some(true),
         "limits": limits,
         "usage": usage,
     })))
+}
+
+/// Returns an account's limits and its usage.
+pub(super) fn amounts(quota: AccountUsage, memory: Option<MemoryUsage>) -> (Value, Value) {
+    let (mut limits, mut usage) = (resources(quota.limits), resources(quota.usage));
+    if let Some(memory) = memory {
+        (limits["memoryBytes"], usage["memoryBytes"]) = (memory.limit.into(), memory.used.into());
+    }
+    (limits, usage)
 }
 
 fn resources(amounts: Resources) -> Value {

@@ -1,6 +1,7 @@
-//! The methods that apply and delete Kubernetes objects as the cluster's owner.
+//! The methods that apply, edit and delete Kubernetes objects as the cluster's owner.
 
 use super::{Call, elements, omit_nulls, path_segment};
+use crate::auth::Caller;
 use crate::cluster::ClusterName;
 use crate::kubernetes::{check_status, read_json};
 use crate::{Error, ErrorKind, Result, manifest};
@@ -11,6 +12,7 @@ use serde_json::{Value, json};
 use std::time::{Duration, Instant};
 
 const DEFAULT_FIELD_MANAGER: &str = "socialweb-computer";
+const EDIT_FIELD_MANAGER: &str = "socialweb-computer-edit";
 /// `applyManifests` starts no further object after this time.
 const APPLY_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long to wait for a kind to be served after its CRD was applied.
@@ -95,21 +97,80 @@ pub(crate) async fn apply_all(Call { caller, input }: Call) -> Result<Value> {
     Ok(json!({"results": results}))
 }
 
-/// `deleteObject`.
-pub(crate) async fn delete(Call { caller, input }: Call) -> Result<Value> {
+/// `updateObject`: replaces an object, unless it has changed since the manifest was read.
+pub(crate) async fn update(Call { caller, input }: Call) -> Result<Value> {
+    let mut request: ApplyRequest = input.parse()?;
+    let client = caller.owner_client(&request.cluster).await?;
+    let [mut object] = <[Value; 1]>::try_from(request.take_objects().await?)
+        .map_err(|_| Error::invalid("the manifest must contain one object; use applyManifests for several"))?;
+    if object["metadata"]["resourceVersion"].as_str().is_none_or(str::is_empty) {
+        return Err(Error::invalid(
+            "the manifest needs the metadata.resourceVersion that the object had when it was read",
+        ));
+    }
+    let path = object_path(&client, &mut object, non_empty(&request.namespace), Instant::now()).await?;
+    edit(&client, Method::PUT, &path, "application/json", &object, request.dry_run).await
+}
+
+/// `patchObject`.
+pub(crate) async fn patch(Call { caller, input }: Call) -> Result<Value> {
     #[derive(Deserialize)]
     #[serde(rename_all = "camelCase")]
-    struct Deletion {
-        cluster: ClusterName,
-        api_version: String,
-        kind: String,
-        namespace: Option<String>,
-        name: String,
+    struct Request {
+        patch_type: String,
+        patch: Value,
+        #[serde(default)]
+        dry_run: bool,
     }
-    let Deletion { cluster, api_version, kind, namespace, name } = input.parse()?;
-    let client = caller.owner_client(&cluster).await?;
-    let mut object = json!({"apiVersion": api_version, "kind": kind, "metadata": {"name": name}});
-    let path = object_path(&client, &mut object, non_empty(&namespace), Instant::now()).await?;
+    let (client, path) = input.parse::<Target>()?.locate(&caller).await?;
+    let Request { patch_type, patch, dry_run } = input.parse()?;
+    let content_type = match patch_type.as_str() {
+        "merge" => "application/merge-patch+json",
+        "json" => "application/json-patch+json",
+        "strategic" => "application/strategic-merge-patch+json",
+        _ => return Err(Error::invalid("patchType must be merge, json or strategic")),
+    };
+    edit(&client, Method::PATCH, &path, content_type, &patch, dry_run).await
+}
+
+async fn edit(
+    client: &Client,
+    method: Method,
+    path: &str,
+    content_type: &str,
+    body: &Value,
+    dry_run: bool,
+) -> Result<Value> {
+    let dry_run = if dry_run { "&dryRun=All" } else { "" };
+    let path = format!("{path}?fieldValidation=Strict&fieldManager={EDIT_FIELD_MANAGER}{dry_run}");
+    let response = client.raw(method, &path, content_type, body.to_string().into()).await?;
+    Ok(json!({"object": read_json(client, check_status(client, response).await?).await?}))
+}
+
+/// The fields that name an existing object.
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Target {
+    cluster: ClusterName,
+    api_version: String,
+    kind: String,
+    namespace: Option<String>,
+    name: String,
+}
+
+impl Target {
+    /// Returns a client for the object's cluster, and the object's path.
+    async fn locate(self, caller: &Caller) -> Result<(Client, String)> {
+        let client = caller.owner_client(&self.cluster).await?;
+        let mut object = json!({"apiVersion": self.api_version, "kind": self.kind, "metadata": {"name": self.name}});
+        let path = object_path(&client, &mut object, non_empty(&self.namespace), Instant::now()).await?;
+        Ok((client, path))
+    }
+}
+
+/// `deleteObject`.
+pub(crate) async fn delete(Call { caller, input }: Call) -> Result<Value> {
+    let (client, path) = input.parse::<Target>()?.locate(&caller).await?;
     let options = json!({"apiVersion": "v1", "kind": "DeleteOptions", "propagationPolicy": "Background"});
     let response = client.raw(Method::DELETE, &path, "application/json", options.to_string().into()).await?;
     check_status(&client, response).await?;

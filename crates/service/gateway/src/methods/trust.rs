@@ -10,7 +10,7 @@ use market::trust::{Change, Summary};
 use market::{Network, Repository, names};
 use serde::Deserialize;
 use serde_json::{Value, json};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -39,6 +39,15 @@ pub(crate) async fn update(Call { caller, input }: Call) -> Result<Value> {
     repository.check_access(&market::scopes::trust()).await.map_err(market_error)?;
     let network = Network::new(gateway.resolver.clone(), None);
     Ok(json!({"did": change.apply(&network, &repository, &subject).await.map_err(market_error)?}))
+}
+
+/// `listBidders`.
+pub(crate) async fn list_bidders(Call { caller, .. }: Call) -> Result<Value> {
+    let (gateway, did) = (&caller.gateway, &caller.account.did);
+    let renting = gateway.options.renting.as_ref();
+    let renting = renting.ok_or_else(|| ErrorKind::Forbidden.with("this gateway does not use the compute market"))?;
+    gateway.bidder_search_rates.check(did.clone(), 1, Instant::now())?;
+    Ok(json!({"bidders": renting.online_bidders(did).await.map_err(market_error)?}))
 }
 
 /// `resolveAccounts`: looks up the DID and the handle of each account.

@@ -1,0 +1,199 @@
+//! The methods with which an operator manages accounts and checks the server.
+//!
+//! Their routes have `Access::Operator`, so only the accounts in `Options::operators` reach these handlers. They act on
+//! the Workspace objects in the root workspace, as the `admin account` commands do.
+
+use super::account::amounts;
+use super::{Call, datetime, omit_nulls};
+use crate::cluster::name_of;
+use crate::service::Gateway;
+use crate::{Error, ErrorKind, Result};
+use api::account::{
+    self, AccountUsage, DENIED_ANNOTATION, Denial, MemoryUsage, SUSPENDED_AT_ANNOTATION, workspace_name, workspace_path,
+};
+use api::{Cluster, Workspace};
+use atproto::Did;
+use controller_runtime::{ApiKind, Client, ListOptions, Patch};
+use jiff::Timestamp;
+use serde::Deserialize;
+use serde_json::{Map, Value, json};
+use std::collections::BTreeMap;
+
+const DEFAULT_PAGE_SIZE: usize = 50;
+const MAX_PAGE_SIZE: usize = 200;
+/// The largest integer that JSON clients represent exactly.
+const MAX_LIMIT: u64 = (1 << 53) - 1;
+/// The names of an account's limits, and the annotations that override them.
+const LIMITS: [(&str, &str); 5] = [
+    ("clusters", account::MAX_CLUSTERS_ANNOTATION),
+    ("nodes", account::MAX_NODES_ANNOTATION),
+    ("volumeBytes", account::MAX_VOLUME_BYTES_ANNOTATION),
+    ("apiBytes", account::MAX_STORED_BYTES_ANNOTATION),
+    ("memoryBytes", account::MAX_MEMORY_BYTES_ANNOTATION),
+];
+
+/// Returns the state of an account as operators see it: `Active`, `Suspended`, `Revoked`, `Tombstoned` or `Deleting`.
+pub fn account_state(workspace: &Workspace) -> &'static str {
+    match workspace.denial() {
+        _ if workspace.metadata.deletion_timestamp.is_some() => "Deleting",
+        None => "Active",
+        Some(Denial::User) => "Revoked",
+        Some(Denial::Operator) => "Suspended",
+        Some(Denial::Tombstone) => "Tombstoned",
+    }
+}
+
+/// `listAccounts`.
+pub(crate) async fn list_accounts(Call { caller, input }: Call) -> Result<Value> {
+    #[derive(Deserialize)]
+    struct Query {
+        #[serde(default)]
+        search: String,
+        #[serde(default)]
+        cursor: String,
+        limit: Option<usize>,
+    }
+    let Query { search, cursor, limit } = input.parse()?;
+    let limit = limit.unwrap_or(DEFAULT_PAGE_SIZE);
+    if !(1..=MAX_PAGE_SIZE).contains(&limit) {
+        return Err(Error::invalid(format!("limit must be from 1 to {MAX_PAGE_SIZE}")));
+    }
+    let (root, search) = (root_client(&caller.gateway)?, search.trim().trim_start_matches('@').to_lowercase());
+    let workspaces: Vec<Workspace> = root.list("", &ListOptions::default()).await?;
+    // The key orders the accounts by handle, and serves as the cursor. A mount is not an account.
+    let with_key = |workspace: Workspace| {
+        workspace.spec.cluster.as_ref()?;
+        Some((format!("{} {}", workspace.handle().unwrap_or_default(), workspace.did()?), workspace))
+    };
+    let matching: BTreeMap<String, Workspace> =
+        workspaces.into_iter().filter_map(with_key).filter(|(key, _)| key.to_lowercase().contains(&search)).collect();
+    let mut remaining = matching.range(cursor..);
+    let mut accounts = Vec::new();
+    for (_, workspace) in remaining.by_ref().take(limit) {
+        match describe(&root, workspace).await {
+            // The account was deleted after it was listed.
+            Err(error) if error.kind == ErrorKind::NotFound => {}
+            account => accounts.push(account?),
+        }
+    }
+    let cursor = remaining.next().map(|(key, _)| key);
+    Ok(omit_nulls(json!({"accounts": accounts, "total": matching.len(), "cursor": cursor})))
+}
+
+/// `getAccount`.
+pub(crate) async fn get_account(Call { caller, input }: Call) -> Result<Value> {
+    #[derive(Deserialize)]
+    struct Query {
+        subject: Did,
+    }
+    let (Query { subject }, root) = (input.parse()?, root_client(&caller.gateway)?);
+    describe_with_clusters(&root, &find_workspace(&root, &subject).await?).await
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Update {
+    subject: Did,
+    suspended: Option<bool>,
+    #[serde(default)]
+    limits: BTreeMap<String, Value>,
+    #[serde(default)]
+    reset_limits: Vec<String>,
+}
+
+/// `updateAccount`.
+pub(crate) async fn update_account(Call { caller, input }: Call) -> Result<Value> {
+    let (update, root): (Update, _) = (input.parse()?, root_client(&caller.gateway)?);
+    let workspace = find_workspace(&root, &update.subject).await?;
+    let handle = workspace.handle().and_then(|handle| handle.parse().ok());
+    if update.suspended == Some(true) && caller.gateway.is_operator(&update.subject, handle.as_ref()).await {
+        return Err(Error::invalid("an operator cannot be suspended here; use `admin account suspend` on the server"));
+    }
+    let annotations = annotation_patch(&update, workspace.denial(), Timestamp::now())?;
+    let patch = Patch::Merge(json!({"metadata": {"annotations": annotations}}));
+    let workspace = root.patch("", &workspace_name(update.subject.as_str()), &patch).await?;
+    tracing::info!(operator = %caller.account.did, did = %update.subject, ?annotations, "updated an account");
+    describe_with_clusters(&root, &workspace).await
+}
+
+/// `getDoctorReport`.
+pub(crate) async fn doctor_report(Call { caller, .. }: Call) -> Result<Value> {
+    Ok(root_client(&caller.gateway)?.get_json("/doctor").await?)
+}
+
+fn annotation_patch(update: &Update, denial: Option<Denial>, now: Timestamp) -> Result<Map<String, Value>> {
+    let annotation_of = |limit: &str| {
+        let found = LIMITS.iter().find(|(name, _)| *name == limit).map(|(_, annotation)| (*annotation).to_owned());
+        found.ok_or_else(|| Error::invalid(format!("the limits are {}", LIMITS.map(|(name, _)| name).join(", "))))
+    };
+    let mut annotations = Map::new();
+    for (limit, value) in &update.limits {
+        let annotation = annotation_of(limit)?;
+        let value = value.as_u64().filter(|value| *value <= MAX_LIMIT);
+        let value = value
+            .ok_or_else(|| Error::invalid(format!("limits.{limit} must be a whole number from 0 to {MAX_LIMIT}")))?;
+        annotations.insert(annotation, value.to_string().into());
+    }
+    for limit in &update.reset_limits {
+        if update.limits.contains_key(limit) {
+            return Err(Error::invalid(format!("cannot both set and reset the limit {limit}")));
+        }
+        annotations.insert(annotation_of(limit)?, Value::Null);
+    }
+    match (update.suspended, denial) {
+        (Some(true), None | Some(Denial::User)) => {
+            annotations.insert(DENIED_ANNOTATION.to_owned(), Denial::Operator.as_str().into());
+            annotations.insert(SUSPENDED_AT_ANNOTATION.to_owned(), now.to_string().into());
+        }
+        // A denial for another reason is not a suspension, and stays.
+        (Some(false), Some(Denial::Operator)) => {
+            annotations.insert(DENIED_ANNOTATION.to_owned(), Value::Null);
+        }
+        _ => {}
+    }
+    Ok(annotations)
+}
+
+fn root_client(gateway: &Gateway) -> Result<Client> {
+    let client = gateway.control_plane.root_client();
+    client.ok_or_else(|| ErrorKind::MethodNotImplemented.with("this gateway has no methods for operators"))
+}
+
+async fn find_workspace(root: &Client, did: &Did) -> Result<Workspace> {
+    let workspace = root.get("", &workspace_name(did.as_str())).await?;
+    workspace.ok_or_else(|| ErrorKind::NotFound.with(format!("{did} has no account on this gateway")))
+}
+
+async fn describe(root: &Client, workspace: &Workspace) -> Result<Value> {
+    #[derive(Deserialize)]
+    struct Report {
+        #[serde(flatten)]
+        quota: AccountUsage,
+        memory: Option<MemoryUsage>,
+    }
+    let metadata = &workspace.metadata;
+    let name = metadata.name.as_deref().unwrap_or_default();
+    let report: Report =
+        root.get_json(&format!("{}/{name}/{}", ApiKind::of::<Workspace>().path(""), api::USAGE)).await?;
+    let (limits, usage) = amounts(report.quota, report.memory);
+    let is_set = |annotation: &str| metadata.annotations.as_ref().is_some_and(|all| all.contains_key(annotation));
+    let overridden: Vec<_> = LIMITS.iter().filter(|(_, annotation)| is_set(annotation)).map(|(name, _)| name).collect();
+    Ok(omit_nulls(json!({
+        "did": workspace.did(),
+        "handle": workspace.handle(),
+        "state": account_state(workspace),
+        "createdAt": metadata.creation_timestamp.as_ref().map(|time| datetime(time.0)),
+        "limits": limits,
+        "usage": usage,
+        "overridden": overridden,
+    })))
+}
+
+async fn describe_with_clusters(root: &Client, workspace: &Workspace) -> Result<Value> {
+    let mut account = describe(root, workspace).await?;
+    let path = workspace_path(workspace.metadata.name.as_deref().unwrap_or_default());
+    let clusters: Vec<Cluster> = root.cluster(path).list("", &ListOptions::default()).await?;
+    let summarize = |cluster: &Cluster| json!({"name": name_of(cluster), "phase": cluster.display_phase(), "nodes": cluster.status.nodes.unwrap_or(0)});
+    account["clusters"] = clusters.iter().map(summarize).collect();
+    Ok(account)
+}

@@ -1,0 +1,193 @@
+//! Serves each account's container registry below `/v2/`.
+//!
+//! An image name does not contain its account. The credential selects the registry, so a request has no way to name
+//! the image or the blob of another account.
+
+pub(crate) mod images;
+pub(crate) mod pinning;
+pub(crate) mod tokens;
+
+use crate::auth::{Access, Caller};
+use crate::limits::{Lease, address_key};
+use crate::service::Gateway;
+use crate::sessions::{Session, SessionKind};
+use crate::transfers::until_access_ends;
+use crate::{Account, Error, ErrorKind, Result};
+use async_trait::async_trait;
+use atproto::{Did, Url};
+use axum::body::Body;
+use axum::response::Response;
+use data_encoding::BASE64;
+use futures_util::{StreamExt, TryStreamExt};
+use http::request::Parts;
+use http::{HeaderMap, header};
+use image_registry::{Quota, Registry, Storage, api};
+use std::io;
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Instant;
+
+/// Locates the registries of accounts.
+#[async_trait]
+pub trait Registries: Send + Sync + 'static {
+    /// Returns the account's registry. [`ControlPlane::usage`](crate::ControlPlane::usage) must count it among the
+    /// account's volumes.
+    async fn open(&self, account: &Account) -> Result<Registry>;
+}
+
+impl std::fmt::Debug for dyn Registries {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Registries")
+    }
+}
+
+/// Returns each `HOST[:PORT]` with which an image name can refer to the gateway at `public_url`. The first is canonical.
+pub fn registry_hosts(public_url: &Url) -> Vec<String> {
+    let host = public_url.host_str().unwrap_or_default();
+    let port = public_url.port_or_known_default().unwrap_or_default();
+    let mut hosts = Vec::from_iter(public_url.port().is_none().then(|| host.to_owned()));
+    hosts.push(format!("{host}:{port}"));
+    // Plain HTTP is served only on loopback.
+    if public_url.scheme() == "http" {
+        hosts.push(format!("localhost:{port}"));
+    }
+    hosts
+}
+
+impl Gateway {
+    fn registry_host(&self) -> String {
+        registry_hosts(&self.options.public_url).swap_remove(0)
+    }
+}
+
+impl Caller {
+    async fn registry(&self) -> Result<Registry> {
+        let missing = || ErrorKind::MethodNotImplemented.with("this gateway has no registry");
+        self.gateway.options.registries.as_ref().ok_or_else(missing)?.open(&self.account).await
+    }
+}
+
+#[async_trait]
+impl Quota for Caller {
+    async fn storage(&self) -> image_registry::Result<Storage> {
+        let report = self.gateway.control_plane.usage(&self.account).await.map_err(to_registry_error)?;
+        Ok(Storage::new(report.limits.volume_bytes, report.usage.volume_bytes))
+    }
+}
+
+/// Serves a request of the OCI distribution API. A transfer ends when the caller's access does.
+pub(crate) async fn serve(gateway: &Arc<Gateway>, address: IpAddr, parts: Parts, body: Body) -> Response {
+    let body = body.into_data_stream().map_err(io::Error::other).boxed();
+    let (caller, registry, permit) = match admit(gateway, address, &parts).await {
+        Ok(admitted) => admitted,
+        Err(error) => return api::reject(&to_registry_error(error), body).map(Body::from_stream),
+    };
+    let is_download = parts.method.is_safe();
+    // Both bodies hold the permit, because a write outlasts a client that disconnects, and a download outlasts this call.
+    let permit = Arc::new(permit);
+    let body = holding(until_access_ends(body, caller.clone()), permit.clone());
+    let response = api::serve(registry, caller.clone(), parts, body).await;
+    response.map(|body| {
+        let body = if is_download { until_access_ends(body, caller) } else { body };
+        Body::from_stream(holding(body, permit))
+    })
+}
+
+fn holding(body: api::Body, permit: Arc<Lease<Did>>) -> api::Body {
+    body.inspect(move |_| {
+        let _held = &permit;
+    })
+    .boxed()
+}
+
+async fn admit(gateway: &Arc<Gateway>, address: IpAddr, parts: &Parts) -> Result<(Arc<Caller>, Registry, Lease<Did>)> {
+    gateway.address_rates.check(address_key(address), 1, Instant::now())?;
+    gateway.site.check_host(&parts.headers)?;
+    gateway.site.check_origin(&parts.headers)?;
+    let unauthorized = || {
+        ErrorKind::Unauthorized.with(
+            "the registry token is missing, expired or revoked; run `socialweb-computer login` and `registry install-helper`, or \
+             log in with a token from `socialweb-computer registry token create` as the password",
+        )
+    };
+    let session = find_session(gateway, &parts.headers).await?.ok_or_else(unauthorized)?;
+    if session.kind == SessionKind::Registry {
+        crate::audit::set_registry_token(parts, tokens::public_id(&session));
+    }
+    let is_pull_only = session.registry.as_ref().is_some_and(|scope| scope.pull_only);
+    let caller = match Caller::admit(gateway, parts, session.did.clone(), Some(session), Access::Full).await {
+        Err(error) if error.kind == ErrorKind::Unauthorized => return Err(unauthorized()),
+        caller => caller?,
+    };
+    if is_pull_only && !parts.method.is_safe() {
+        return Err(ErrorKind::Forbidden.with("this token can only pull; create one without --pull-only"));
+    }
+    let limit = gateway.options.limits.registry_requests_per_account;
+    let permit = gateway.registry_requests.try_acquire(&caller.account.did, limit, "registry requests")?;
+    let registry = caller.registry().await?;
+    Ok((Arc::new(caller), registry, permit))
+}
+
+/// Finds the registry token or the command-line session of a request.
+async fn find_session(gateway: &Gateway, headers: &HeaderMap) -> Result<Option<Session>> {
+    let Some(token) = presented_token(headers) else { return Ok(None) };
+    if let Some(registry_token) = gateway.sessions.find_registry_token(&token).await? {
+        return Ok(Some(registry_token));
+    }
+    Ok(gateway.sessions.find(&token).await?.filter(|session| session.kind == SessionKind::Cli))
+}
+
+/// Returns the bearer token, or the password of HTTP Basic authentication. The user name has no meaning.
+fn presented_token(headers: &HeaderMap) -> Option<String> {
+    let (scheme, value) = headers.get(header::AUTHORIZATION)?.to_str().ok()?.split_once(' ')?;
+    match scheme.to_ascii_lowercase().as_str() {
+        "bearer" => Some(value.trim().to_owned()),
+        "basic" => {
+            let credential = String::from_utf8(BASE64.decode(value.trim().as_bytes()).ok()?).ok()?;
+            // The user name may be a DID, which contains colons.
+            credential.rsplit_once(':').map(|(_, password)| password.to_owned())
+        }
+        _ => None,
+    }
+}
+
+fn to_registry_error(error: Error) -> image_registry::Error {
+    use image_registry::ErrorKind as RegistryKind;
+    let kind = match error.kind {
+        ErrorKind::Unauthorized => RegistryKind::Unauthorized,
+        ErrorKind::Forbidden | ErrorKind::IdentityRevoked | ErrorKind::InvalidHost => RegistryKind::Denied,
+        ErrorKind::RateLimitExceeded => RegistryKind::TooManyRequests,
+        ErrorKind::MethodNotImplemented => RegistryKind::PathUnknown,
+        _ => RegistryKind::Unavailable,
+    };
+    kind.with(error)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_gateway_has_several_names_as_a_registry() {
+        for (url, expected) in [
+            ("https://k8s.test", &["k8s.test", "k8s.test:443"][..]),
+            ("https://k8s.test:8443", &["k8s.test:8443"]),
+            ("http://127.0.0.1:8080", &["127.0.0.1:8080", "localhost:8080"]),
+        ] {
+            assert_eq!(registry_hosts(&url.parse().unwrap()), expected);
+        }
+    }
+
+    #[test]
+    fn the_token_is_the_password_or_the_bearer_token() {
+        for (value, expected) in [
+            (format!("Basic {}", BASE64.encode(b"did:plc:a:token")), Some("token")),
+            ("bearer token".to_owned(), Some("token")),
+            ("Basic token".to_owned(), None),
+            ("Digest token".to_owned(), None),
+        ] {
+            let headers = HeaderMap::from_iter([(header::AUTHORIZATION, value.parse().unwrap())]);
+            assert_eq!(presented_token(&headers).as_deref(), expected, "{value}");
+        }
+    }
+}

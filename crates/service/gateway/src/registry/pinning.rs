@@ -1,0 +1,64 @@
+//! Replaces the name of an image in the caller's registry with its digest. A cluster keeps the image that it first
+//! pulled for a tag, and would look for a name without a host on Docker Hub.
+
+use super::{images, registry_hosts};
+use crate::auth::Caller;
+use crate::{Error, Result};
+use image_registry::{Image, Registry, Selector, parse_name};
+
+/// Returns the reference with which a Deployment gets the image that `name` means now.
+pub(crate) async fn pin(caller: &Caller, name: &str) -> Result<String> {
+    if caller.gateway.options.registries.is_none() {
+        return Ok(name.to_owned());
+    }
+    let images = images::with_index(caller.registry().await?, Registry::images).await?;
+    let pinned = find(name, &registry_hosts(&caller.gateway.options.public_url), &images)?;
+    Ok(pinned.unwrap_or_else(|| name.to_owned()))
+}
+
+/// Returns `None` if the name needs no change.
+fn find(name: &str, hosts: &[String], images: &[Image]) -> Result<Option<String>> {
+    let without_host = hosts.iter().find_map(|host| name.strip_prefix(host)?.strip_prefix('/'));
+    let Ok((repository, selector)) = parse_name(without_host.unwrap_or(name)) else { return Ok(None) };
+    let candidates: Vec<&Image> = images.iter().filter(|image| image.repository == repository).collect();
+    if without_host.is_none() && candidates.is_empty() {
+        return Ok(None);
+    }
+    let host = &hosts[0];
+    let tag = match selector {
+        None => "latest".to_owned(),
+        Some(Selector::Tag(tag)) => tag,
+        Some(digest) => return Ok(Some(format!("{host}/{repository}@{}", digest.as_str()))),
+    };
+    let image = candidates.iter().find(|image| image.tags.contains(&tag)).ok_or_else(|| {
+        let alternative =
+            if without_host.is_none() { ", or write docker.io/ before a public image's name" } else { "" };
+        Error::invalid(format!("your registry has no image {repository}:{tag}; push it first{alternative}"))
+    })?;
+    Ok(Some(format!("{host}/{repository}:{tag}@{}", image.digest)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn only_the_images_of_the_account_are_pinned() {
+        let digest = format!("sha256:{}", "a".repeat(64));
+        let image = json!({"repository": "web", "digest": digest, "tags": ["1"], "sizeBytes": 1, "pushedAt": "2026-01-01T00:00:00Z"});
+        let (hosts, images) = (["k8s.test".to_owned()], [serde_json::from_value(image).unwrap()]);
+        let find = |name: &str| find(name, &hosts, &images);
+        let pinned = format!("k8s.test/web:1@{digest}");
+        for own in ["web:1", "k8s.test/web:1"] {
+            assert_eq!(find(own).unwrap().as_ref(), Some(&pinned), "{own}");
+        }
+        assert_eq!(find(&format!("web@{digest}")).unwrap(), Some(format!("k8s.test/web@{digest}")));
+        for unchanged in ["nginx:1", "docker.io/web:1", "k8s.test.example/web:1", &pinned] {
+            assert_eq!(find(unchanged).unwrap(), None, "{unchanged}");
+        }
+        for missing in ["web", "web:2", "k8s.test/api:1"] {
+            assert!(find(missing).unwrap_err().to_string().contains("your registry has no image"), "{missing}");
+        }
+    }
+}

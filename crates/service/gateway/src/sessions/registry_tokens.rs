@@ -1,0 +1,112 @@
+//! Stores registry tokens. A token is a [`Session`] that only the registry accepts, and that is not a sign-in: it has
+//! its own prefix in the vault, and outlasts a sign-out unless its scope names the session.
+
+use super::{Session, SessionKind, Sessions, account_key, session_path};
+use crate::{Account, ErrorKind, Result};
+use atproto::{Did, Secret};
+use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
+use vault::Expected;
+
+const TOKEN_PREFIX: &str = "swr_";
+pub(super) const PATH_PREFIX: &str = "gateway/registry-tokens/";
+
+/// The label and the permissions of a registry token.
+#[derive(Clone, Default, Serialize, Deserialize)]
+pub(crate) struct Scope {
+    pub(crate) name: String,
+    pub(crate) pull_only: bool,
+    /// The session whose end also ends the token.
+    pub(crate) session_id: Option<String>,
+}
+
+impl Sessions {
+    /// Creates a token unless the account has `limit` valid ones. The caller holds the account's lock.
+    pub(crate) async fn create_registry_token(
+        &self,
+        account: &Account,
+        scope: Scope,
+        expires_at: Timestamp,
+        limit: usize,
+    ) -> Result<(Secret, Session)> {
+        let existing = self.registry_tokens(&account.did).await?;
+        let (valid, stale): (Vec<_>, Vec<_>) = existing.iter().partition(|token| token.is_valid_for(account));
+        for token in stale {
+            self.delete(token).await?;
+        }
+        if valid.len() >= limit {
+            let message = format!("an account can have at most {limit} registry tokens; revoke one first");
+            return Err(ErrorKind::Forbidden.with(message));
+        }
+        // The credential helper gives the tokens of all sessions the same name.
+        let has_name = |token: &&Session| token.registry.as_ref().is_some_and(|other| other.name == scope.name);
+        if scope.session_id.is_none() && valid.iter().any(has_name) {
+            return Err(
+                ErrorKind::Conflict.with("a registry token has this name; choose another, or revoke that token")
+            );
+        }
+        let key = account_key(&account.did);
+        let secret = format!("{TOKEN_PREFIX}{key}_{}", atproto::random_token());
+        let token = Session {
+            path: session_path(PATH_PREFIX, &key, &secret),
+            did: account.did.clone(),
+            session_epoch: account.session_epoch.clone(),
+            kind: SessionKind::Registry,
+            created_at: Timestamp::now(),
+            expires_at,
+            registry: Some(scope),
+        };
+        self.write(&token.path, &token, Expected::Absent).await?;
+        Ok((Secret::new(secret), token))
+    }
+
+    /// Returns the token with this secret, even if it has expired.
+    pub(crate) async fn find_registry_token(&self, secret: &str) -> Result<Option<Session>> {
+        self.find_below(PATH_PREFIX, TOKEN_PREFIX, secret).await
+    }
+
+    /// Lists an account's tokens, including expired ones.
+    pub(crate) async fn registry_tokens(&self, did: &Did) -> Result<Vec<Session>> {
+        let mut tokens = Vec::new();
+        for path in self.registry_token_paths(did).await? {
+            tokens.extend(self.get(&path).await?);
+        }
+        Ok(tokens)
+    }
+
+    /// Deletes the tokens that end with `session`.
+    pub(super) async fn delete_registry_tokens_of(&self, session: &Session) -> Result<()> {
+        for token in self.registry_tokens(&session.did).await? {
+            if token.registry.is_some_and(|scope| scope.session_id.as_deref() == Some(session.id())) {
+                self.vault.delete(&token.path, Expected::Any).await?;
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) async fn registry_token_paths(&self, did: &Did) -> Result<Vec<String>> {
+        Ok(self.vault.list(&format!("{PATH_PREFIX}{}/", account_key(did))).await?)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::tests::fixture;
+    use super::*;
+    use jiff::SignedDuration;
+
+    #[tokio::test]
+    async fn only_valid_tokens_count_toward_the_limit() {
+        let (sessions, account) = fixture();
+        let create = |hours| {
+            let expires_at = Timestamp::now() + SignedDuration::from_hours(hours);
+            sessions.create_registry_token(&account, Scope::default(), expires_at, 1)
+        };
+        let (expired, _) = create(-1).await.unwrap();
+        let (valid, _) = create(1).await.unwrap();
+        assert_eq!(create(1).await.err().unwrap().kind, ErrorKind::Forbidden);
+        assert!(sessions.find_registry_token(expired.expose()).await.unwrap().is_none());
+        assert!(sessions.find_registry_token(valid.expose()).await.unwrap().is_some());
+        assert!(sessions.list(&account.did).await.unwrap().is_empty(), "a token counts as a sign-in");
+    }
+}
