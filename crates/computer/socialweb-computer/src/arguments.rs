@@ -10,6 +10,7 @@ pub(crate) mod backup;
 pub(crate) mod bidder;
 mod certificates;
 mod cluster;
+pub(crate) mod deploy;
 pub(crate) mod dev;
 pub(crate) mod doctor;
 mod domain;
@@ -24,6 +25,7 @@ pub(crate) mod link;
 pub(crate) mod pki;
 #[cfg(test)]
 mod reference;
+pub(crate) mod registry;
 pub(crate) mod relay;
 pub(crate) mod remote;
 pub(crate) mod renting;
@@ -95,10 +97,14 @@ pub(crate) fn parse(words: impl IntoIterator<Item = OsString>) -> Result<(Global
 // The help shows a command only if `help::COMMAND_GROUPS` lists it.
 #[derive(Subcommand, Debug)]
 pub(crate) enum Command {
+    /// Run an image in a cluster and print its URL, on this host or on a gateway
+    Deploy(Box<deploy::DeployOptions>),
     /// Manage clusters and their kubeconfigs, on this host or on a gateway
     Cluster(Box<ClusterOptions>),
     /// Manage the versioned secrets in a cluster's vault, on this host or on a gateway
     Secret(Box<secret::SecretOptions>),
+    /// Manage the images and tokens of your container registry on a gateway
+    Registry(registry::RegistryOptions),
     /// Get a kubeconfig for a workspace, on this host or on a gateway
     #[command(subcommand)]
     Workspace(workspace::WorkspaceCommand),

@@ -39,8 +39,10 @@ fn main() -> ExitCode {
 
 fn run(paths: &Paths, output: Format, command: Command) -> anyhow::Result<ExitCode> {
     match command {
+        Command::Deploy(options) => block_on(commands::deploy::run(paths, output, *options)),
         Command::Cluster(options) => block_on(commands::cluster::run(paths, output, *options)),
         Command::Secret(options) => block_on(commands::secret::run(paths, output, *options)),
+        Command::Registry(options) => block_on(commands::registry::run(output, options)),
         Command::Workspace(command) => block_on(commands::cluster::workspace::run(paths, output, command)),
         Command::Vm(options) => block_on(commands::request::run(paths, output, *options)),
         Command::Expose(options) => block_on(commands::ingress_relay::expose(output, *options)),

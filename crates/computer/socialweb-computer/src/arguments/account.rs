@@ -54,7 +54,7 @@ pub(crate) struct LimitOverrides {
     /// Maximum number of nodes in all clusters
     #[arg(long, value_name = "N")]
     pub(crate) nodes: Option<u32>,
-    /// Maximum total capacity of persistent volumes
+    /// Maximum total capacity of persistent volumes and pushed images
     #[arg(long, value_name = "SIZE", value_parser = units::mebibytes)]
     pub(crate) volume_size: Option<u32>,
     /// Maximum total size of stored API objects

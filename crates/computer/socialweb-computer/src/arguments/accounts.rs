@@ -13,7 +13,7 @@ pub(crate) struct AccountLimitFlags {
     /// Maximum number of nodes per account, across its clusters
     #[arg(long, value_name = "COUNT", default_value_t = Resources::DEFAULT_LIMITS.nodes)]
     account_max_nodes: u64,
-    /// Maximum total capacity of an account's persistent volumes
+    /// Maximum total capacity of an account's persistent volumes and pushed images
     #[arg(long, value_name = "SIZE", default_value = "100Gi", value_parser = units::mebibytes)]
     account_max_volume_size: u32,
     /// Maximum total size of an account's stored API objects

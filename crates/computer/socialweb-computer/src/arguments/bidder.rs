@@ -73,6 +73,9 @@ pub(crate) struct BidderOptions {
     /// Follow each relay's firehose even if it exceeds 64 MiB an hour. The public network's firehose is about 10 TB a month
     #[arg(long, conflicts_with = "jetstreams", help_heading = "Compute market")]
     pub(crate) market_full_firehose: bool,
+    /// The port of the status page on 127.0.0.1 [default: the port of the last run, else a free one]
+    #[arg(long, value_name = "PORT", help_heading = "Status page")]
+    pub(crate) status_port: Option<u16>,
     /// An IPv4 address of this host on which VMs get UDP ports, so that browsers can reach their terminals directly
     #[arg(long, value_name = "IP", value_parser = parse_host_address, help_heading = "VMs")]
     pub(crate) webrtc_address: Option<std::net::Ipv4Addr>,

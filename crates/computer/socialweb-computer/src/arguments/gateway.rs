@@ -48,6 +48,9 @@ pub(crate) struct GatewayFlags {
     /// Let every atproto account sign in
     #[arg(long, conflicts_with_all = ["allowed_accounts", "vouchers"])]
     pub(crate) allow_anyone: bool,
+    /// Let this handle or DID sign in, and manage all accounts in the web console
+    #[arg(long = "operator-account", value_name = "ACCOUNT", value_delimiter = ',', value_parser = AtIdentifier::from_input)]
+    pub(crate) operator_accounts: Vec<AtIdentifier>,
     /// Maximum number of accounts
     #[arg(long, value_name = "N", default_value_t = 100_000)]
     pub(crate) max_accounts: usize,

@@ -8,7 +8,7 @@ pub(super) const GLOBAL_HEADING: &str = "Global options";
 
 /// The top-level commands under their headings. clap itself has only one heading for all subcommands.
 pub(super) const COMMAND_GROUPS: [(&str, &[&str]); 5] = [
-    ("Use", &["cluster", "secret", "workspace", "vm", "expose"]),
+    ("Use", &["deploy", "cluster", "secret", "registry", "workspace", "vm", "expose"]),
     ("Sign in", &["login", "logout", "whoami", "ssh-key"]),
     ("Market", &["market", "bidder"]),
     ("Operate", &["serve", "relay", "service", "doctor", "host", "admin"]),

@@ -15,6 +15,7 @@ use api::account::{
 use api::{Cluster, Workspace};
 use atproto::AtIdentifier;
 use controller_runtime::{ApiKind, Client, DeleteOptions, ListOptions, Patch};
+use gateway::account_state;
 use serde_json::{Map, Value, json};
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
@@ -146,21 +147,11 @@ fn name_of(workspace: &Workspace) -> &str {
     workspace.metadata.name.as_deref().unwrap_or_default()
 }
 
-fn display_state(workspace: &Workspace) -> &'static str {
-    match workspace.denial() {
-        _ if workspace.metadata.deletion_timestamp.is_some() => "Deleting",
-        None => "Active",
-        Some(Denial::User) => "Revoked",
-        Some(Denial::Operator) => "Suspended",
-        Some(Denial::Tombstone) => "Tombstoned",
-    }
-}
-
 fn summary_json(workspace: &Workspace) -> Value {
     json!({
         "did": workspace.did(),
         "handle": workspace.handle(),
-        "state": display_state(workspace),
+        "state": account_state(workspace),
         "workspace": workspace_path(name_of(workspace)),
         "createdAt": workspace.metadata.creation_timestamp,
     })
@@ -203,7 +194,7 @@ async fn print_account(client: &Client, output: Format, workspace: &Workspace) -
         let mut lines = vec![
             format!("handle:        {}", workspace.handle().unwrap_or("-")),
             format!("did:           {}", workspace.did().unwrap_or("-")),
-            format!("state:         {}", display_state(workspace)),
+            format!("state:         {}", account_state(workspace)),
             format!("workspace:     {}", workspace_path(name)),
             format!("nodes:         {} of {}", usage.nodes, limits.nodes),
             format!("volume size:   {} of {}", format_size(usage.volume_bytes), format_size(limits.volume_bytes)),

@@ -65,7 +65,10 @@ pub(crate) async fn run(paths: &Paths, output: Format, command: ControlCommand) 
             return Ok(ExitCode::SUCCESS);
         }
     }
-    let report = Report::read(&client).await?;
+    let mut report = Report::read(&client).await?;
+    // An older bidder has no status page.
+    let status_url = std::fs::read_to_string(paths.state()?.join(server::files::STATUS_URL));
+    report.status_url = status_url.ok().map(|url| url.trim().to_owned());
     output.print(&report, || report.describe())?;
     Ok(ExitCode::SUCCESS)
 }
@@ -148,6 +151,8 @@ struct Report {
     status: Status,
     #[serde(skip_serializing_if = "Option::is_none")]
     sign_in_expires_at: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    status_url: Option<String>,
     reserved: Resources,
     open_bids: usize,
     vms: Vec<ReportedVm>,
@@ -182,7 +187,7 @@ impl Report {
             .filter_map(|mut vm| Some((vm.state.requester, vm.annotations.remove(bidder::REQUESTER_HANDLE)?)))
             .collect();
         let (status, sign_in_expires_at) = sign_in::read(client).await?;
-        Ok(Self { running: true, handles, status, sign_in_expires_at, reserved, open_bids, vms })
+        Ok(Self { running: true, handles, status, sign_in_expires_at, status_url: None, reserved, open_bids, vms })
     }
 
     fn describe(&self) -> String {
@@ -200,6 +205,9 @@ impl Report {
             format!("disk:       {} of {} MiB rented", reserved.disk_mib, status.capacity.disk_mib),
             format!("open bids:  {}\n", self.open_bids),
         ];
+        if let Some(url) = &self.status_url {
+            lines.insert(4, format!("page:       {url}"));
+        }
         if let Some(time) = &self.sign_in_expires_at {
             lines.insert(2, format!("sign-in:    until {time}"));
         }

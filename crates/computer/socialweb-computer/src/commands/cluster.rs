@@ -149,7 +149,7 @@ async fn start(backend: &Backend, output: Format, name: &str) -> Result<()> {
     output.print(&cluster, || format!("cluster {name} is Ready"))
 }
 
-async fn wait_until_ready(backend: &Backend, name: &str, mut cluster: Cluster) -> Result<Cluster> {
+pub(super) async fn wait_until_ready(backend: &Backend, name: &str, mut cluster: Cluster) -> Result<Cluster> {
     let (started, _status) = (Instant::now(), StatusLine::start(format!("waiting until {name} is Ready")));
     while condition(&cluster, "Ready").is_none_or(|ready| ready.status != "True") {
         ensure!(

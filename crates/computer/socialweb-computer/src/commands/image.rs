@@ -1,7 +1,7 @@
 //! The commands that import, list and remove container images. They work directly on the state directory, so the server
 //! does not have to be running.
 
-mod engine;
+pub(super) mod engine;
 
 use crate::arguments::images::{Engine, ImageCommand};
 use crate::output::{Format, StatusLine, table};
@@ -63,7 +63,7 @@ fn import_from_source(
 
 /// Fails unless the current user owns the state directory. Otherwise, the server could not read the files that this
 /// process writes.
-fn ensure_owner(state_dir: &Path) -> Result<()> {
+pub(super) fn ensure_owner(state_dir: &Path) -> Result<()> {
     if let [Ok(owner_uid), Ok(current_uid)] =
         [state_dir, Path::new("/proc/self")].map(|path| path.metadata().map(|file| file.uid()))
     {

@@ -57,11 +57,7 @@ impl TransferClient {
 
     /// Creates a client that acts as the account of a saved login.
     pub(crate) fn gateway(login: &Login) -> Result<Self> {
-        let is_https = login.gateway.as_url().scheme() == "https";
-        let mut trusted = if is_https { roots::public() } else { rustls::RootCertStore::empty() };
-        let ca_pem = login.certificate_authority.as_deref().unwrap_or_default();
-        trusted.add_parsable_certificates(tls::certificates(ca_pem.as_bytes())?);
-        let http = http_client(tls::client(trusted))?;
+        let http = gateway_http_client(login)?;
         Ok(Self { http, url: login.gateway.as_url().clone(), token: Some(login.token.clone()) })
     }
 
@@ -188,6 +184,15 @@ fn flag(value: bool) -> &'static str {
     if value { "true" } else { "false" }
 }
 
+/// Creates a client that trusts the CAs of a saved login.
+pub(super) fn gateway_http_client(login: &Login) -> Result<reqwest::Client> {
+    let is_https = login.gateway.as_url().scheme() == "https";
+    let mut trusted = if is_https { roots::public() } else { rustls::RootCertStore::empty() };
+    let ca_pem = login.certificate_authority.as_deref().unwrap_or_default();
+    trusted.add_parsable_certificates(tls::certificates(ca_pem.as_bytes())?);
+    http_client(tls::client(trusted))
+}
+
 fn http_client(tls: rustls::ClientConfig) -> Result<reqwest::Client> {
     Ok(transport::http_client::builder(tls)
         .connect_timeout(CONNECT_TIMEOUT)
@@ -208,7 +213,7 @@ async fn send(request: RequestBuilder) -> Result<Response> {
     }
 }
 
-async fn read_json(mut response: Response) -> Result<Value> {
+pub(super) async fn read_json(mut response: Response) -> Result<Value> {
     let mut body = Vec::new();
     while let Some(chunk) = response.chunk().await? {
         body.extend_from_slice(&chunk);

@@ -194,6 +194,7 @@ fn gateway(flags: GatewayFlags, clusters: &clusters::Options) -> Option<GatewayC
         trusted_proxies: flags.trusted_proxies,
         audiences: flags.audiences,
         policy: SignInPolicy { anyone: flags.allow_anyone, accounts: flags.allowed_accounts, vouchers: flags.vouchers },
+        operators: flags.operator_accounts,
         http: HttpOptions { allowed_networks: flags.atproto_networks, ..HttpOptions::default() },
         resolver: resolver(flags.plc_url, flags.handle_resolver),
         sweep_interval: seconds(flags.tombstone_sweep_interval),

@@ -12,16 +12,19 @@ use crate::remote::{Session, cluster_nsid, error_name, gateway_nsid};
 use anyhow::{Context, Result, bail, ensure};
 use api::{API_VERSION, Cluster};
 use atproto::xrpc::Call;
-use controller_runtime::{ApiKind, Client, DeleteOptions, ListOptions, Patch};
+use controller_runtime::{ApiKind, Client, DeleteOptions, HttpOptions, HttpTransport, ListOptions, Patch};
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use std::ops::RangeInclusive;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// How long to wait for a server that is still starting.
 const START_TIMEOUT: Duration = Duration::from_secs(5);
+/// The shortest lifetime of a certificate that the local server accepts.
+pub(super) const MIN_LOCAL_LIFETIME_SECS: u32 = 600;
 const GATEWAY_LIFETIME_SECS: RangeInclusive<u32> = 60..=86_400;
 
 pub(crate) enum Backend {
@@ -35,6 +38,16 @@ pub(super) struct Issued {
     pub(super) access: Access,
     /// Only a gateway records serial numbers.
     pub(super) serial: Option<String>,
+}
+
+/// Creates a client for the objects inside `cluster`, where neither the operator's credential nor a gateway's session is
+/// valid.
+pub(super) fn client_inside(cluster: &Cluster, access: Access) -> Result<Client> {
+    let url = cluster.status.url.as_deref().unwrap_or_default();
+    let (origin, cluster_path) = url.split_once("/clusters/").context("the cluster has no URL yet")?;
+    let mut options = HttpOptions::new(origin, access.ca_pem);
+    options.client_certificate = Some((access.credential.certificate, access.credential.key));
+    Ok(Client::new(Arc::new(HttpTransport::new(options)?), cluster_path))
 }
 
 /// An entry of `listKubeconfigs`.
@@ -182,6 +195,11 @@ impl Backend {
             access: access.context("the response contains no valid kubeconfig")?,
             serial: field(&output, "serial")?,
         })
+    }
+
+    /// Returns a client for the objects inside a cluster of the local server. It works for ten minutes.
+    pub(crate) async fn open_local(&self, name: &str, cluster: &Cluster) -> Result<Client> {
+        client_inside(cluster, self.issue(name, Some(MIN_LOCAL_LIFETIME_SECS)).await?.access)
     }
 
     pub(super) async fn list_kubeconfigs(&self, name: &str) -> Result<Vec<KubeconfigRecord>> {

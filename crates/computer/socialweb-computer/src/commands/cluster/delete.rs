@@ -1,23 +1,20 @@
 //! `cluster delete`: asks before it destroys volumes or snapshots, deletes the cluster, and removes its kubeconfig contexts.
 
-use super::backend::{Backend, Issued};
+use super::backend::{Backend, Issued, MIN_LOCAL_LIFETIME_SECS, client_inside};
 use super::{POLL_INTERVAL, RELEASE_TIMEOUT};
 use crate::kubeconfig::{self, ClusterIdentity};
 use crate::output::{Format, Progress};
 use crate::remote::printable;
 use anyhow::{Result, bail, ensure};
 use api::Cluster;
-use controller_runtime::{ApiKind, Client, HttpOptions, HttpTransport, ListOptions};
+use controller_runtime::{ApiKind, Client, ListOptions};
 use k8s_openapi::api::core::v1::PersistentVolume;
 use serde_json::{Value, json};
 use std::io::IsTerminal;
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 const MAX_LISTED_VOLUMES: usize = 10;
 const LIST_TIMEOUT: Duration = Duration::from_secs(5);
-/// The shortest lifetime that the local server accepts.
-const CERTIFICATE_LIFETIME_SECS: u32 = 600;
 
 pub(super) async fn run(backend: &Backend, output: Format, name: &str, no_wait: bool, yes: bool) -> Result<()> {
     let cluster = backend.get(name).await?;
@@ -55,13 +52,9 @@ async fn confirm(backend: &Backend, name: &str, cluster: &Cluster) -> Result<()>
 
 /// Describes each volume and snapshot. Returns `None` if they are unknown, for example because the cluster is stopped.
 async fn list_volumes(backend: &Backend, name: &str, cluster: &Cluster) -> Option<Vec<String>> {
-    let (origin, cluster_path) = cluster.status.url.as_deref()?.split_once("/clusters/")?;
-    // Neither the operator's credential nor a gateway's session is valid inside a cluster.
-    let Issued { access, serial } = backend.issue(name, Some(CERTIFICATE_LIFETIME_SECS)).await.ok()?;
-    let mut options = HttpOptions::new(origin, access.ca_pem);
-    options.client_certificate = Some((access.credential.certificate, access.credential.key));
+    let Issued { access, serial } = backend.issue(name, Some(MIN_LOCAL_LIFETIME_SECS)).await.ok()?;
     let list = async {
-        let client = Client::new(Arc::new(HttpTransport::new(options).ok()?), cluster_path);
+        let client = client_inside(cluster, access).ok()?;
         let volumes = client.list::<PersistentVolume>("", &ListOptions::default()).await.ok()?;
         let snapshots = list_snapshots(&client).await?;
         Some(volumes.iter().map(describe_volume).chain(snapshots.iter().map(describe_snapshot)).collect())

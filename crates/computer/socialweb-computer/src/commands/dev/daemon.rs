@@ -67,7 +67,7 @@ pub(super) async fn run(
     config.renting.ingress_relay.get_or_insert_with(|| ingress_relay.url().clone());
     // Unless the flags set a sign-in policy, allow the local network's accounts.
     if let Some(gateway) = &mut config.gateway
-        && gateway.admits_nobody()
+        && !gateway.has_sign_in_policy()
     {
         gateway.policy.accounts = record.accounts.iter().map(|account| account.did.clone().into()).collect();
     }

@@ -1,4 +1,4 @@
-//! Imports an image from the local Docker or Podman, by running its `save` command.
+//! Reads an image from the local Docker or Podman, by running its `save` command.
 
 use crate::arguments::images::Engine;
 use anyhow::{Context, Result, bail, ensure};
@@ -16,7 +16,7 @@ const ARCHIVE_SUFFIXES: [&str; 4] = [".tar", ".tgz", ".gz", ".zst"];
 const SHORT_ID_DIGITS: usize = 12;
 
 /// Whether the argument of `image import` has the form of an image name or ID, and not that of an archive's path.
-pub(super) fn is_image_name(argument: &str) -> bool {
+pub(crate) fn is_image_name(argument: &str) -> bool {
     let is_path = argument.starts_with(['-', '.', '/']);
     let is_archive = !argument.contains(':') && ARCHIVE_SUFFIXES.iter().any(|suffix| argument.ends_with(suffix));
     !is_path && !is_archive && Reference::parse(argument, DEFAULT_REGISTRY).is_ok()
@@ -31,12 +31,12 @@ pub(super) fn import(
     new_name: Option<&str>,
 ) -> Result<Vec<Listed>> {
     ensure!(is_image_name(image), "{image:?} is not an image name or ID");
-    let (source, default_name) = if is_id(image) { (image.to_owned(), None) } else { (with_tag(image), Some(image)) };
+    let default_name = Some(image).filter(|image| !is_id(image));
     let mut failures = Vec::new();
     for engine in engines {
         let archive = tempfile::tempfile_in(scratch_dir)
             .with_context(|| format!("cannot create a file in {}", scratch_dir.display()))?;
-        match save(*engine, &source, &archive) {
+        match save(*engine, image, &archive) {
             // Podman would prefix the name with `localhost/`, so the name that the user gave is imported instead.
             Ok(()) => {
                 let path = format!("/proc/self/fd/{}", archive.as_raw_fd());
@@ -49,16 +49,27 @@ pub(super) fn import(
     bail!("cannot import {image}: it is neither a file nor a local image{}", failures.concat())
 }
 
-fn save(engine: Engine, image: &str, archive: &File) -> Result<()> {
-    let mut command = Command::new(engine.program());
-    let output = match command.args(["save", image]).stdin(Stdio::null()).stdout(archive.try_clone()?).output() {
+/// Writes an image to `archive`.
+pub(crate) fn save(engine: Engine, image: &str, archive: &File) -> Result<()> {
+    let image = if is_id(image) { image.to_owned() } else { with_tag(image) };
+    run(Command::new(engine.program()).args(["save", &image]).stdout(archive.try_clone()?)).map(drop)
+}
+
+/// Returns the CPU architecture of an image. Fails if the engine does not have the image.
+pub(crate) fn architecture(engine: Engine, image: &str) -> Result<String> {
+    run(Command::new(engine.program()).args(["image", "inspect", "--format", "{{.Architecture}}", image]))
+}
+
+/// Runs a command of an engine, and returns its output.
+fn run(command: &mut Command) -> Result<String> {
+    let output = match command.stdin(Stdio::null()).output() {
         Err(error) if error.kind() == ErrorKind::NotFound => bail!("not installed"),
         output => output?,
     };
     let errors = String::from_utf8_lossy(&output.stderr);
     let message = errors.trim().lines().last().unwrap_or_default();
     ensure!(output.status.success(), "{message} ({})", output.status);
-    Ok(())
+    Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned())
 }
 
 fn is_id(image: &str) -> bool {

@@ -1,0 +1,82 @@
+//! The arguments of the `registry` commands, which manage the account's container registry on a gateway.
+
+use super::remote::RemoteFlags;
+use super::{existing_file, units};
+use clap::{Args, Subcommand, ValueEnum};
+use std::path::PathBuf;
+
+#[derive(Args, Debug)]
+pub(crate) struct RegistryOptions {
+    #[command(flatten)]
+    pub(crate) remote: RemoteFlags,
+    #[command(subcommand)]
+    pub(crate) command: RegistryCommand,
+}
+
+#[derive(Subcommand, Debug)]
+pub(crate) enum RegistryCommand {
+    /// Let Docker, Podman and skopeo use your login for the registry
+    InstallHelper {
+        /// A directory in PATH for the program docker-credential-socialweb [default: ~/.local/bin]
+        #[arg(long, value_name = "DIR", help_heading = "Helper")]
+        directory: Option<PathBuf>,
+    },
+    /// Push an image archive, without Docker or Podman
+    Push {
+        /// A tar file in the OCI layout or `docker save` format: plain, gzip or zstd
+        #[arg(value_parser = existing_file)]
+        file: PathBuf,
+        /// The name in the registry, as `REPOSITORY` or `REPOSITORY:TAG`
+        name: String,
+    },
+    /// List your images
+    List,
+    /// Delete an image or a whole repository. Running containers continue
+    Remove {
+        /// `REPOSITORY:TAG`, `REPOSITORY@DIGEST`, or `REPOSITORY` for all of its images
+        name: String,
+        /// Delete only the repository's images that have no tag
+        #[arg(long, help_heading = "Selection")]
+        untagged: bool,
+    },
+    /// Manage the tokens with which CI jobs and other machines use the registry
+    #[command(subcommand)]
+    Token(TokenCommand),
+    /// Answer a request of Docker's credential helper protocol
+    #[command(hide = true)]
+    CredentialHelper {
+        /// The request
+        operation: HelperOperation,
+    },
+}
+
+#[derive(Subcommand, Debug)]
+pub(crate) enum TokenCommand {
+    /// Create a token and print it. It is the password for `docker login`, with any user name
+    Create {
+        /// A label, such as the name of the CI system
+        name: String,
+        /// Permit no pushes or deletions
+        #[arg(long, help_heading = "Token")]
+        pull_only: bool,
+        /// How long the token is valid, from 1m to 366d
+        #[arg(long, value_name = "DURATION", default_value = "90d", value_parser = units::seconds)]
+        #[arg(help_heading = "Token")]
+        lifetime: u32,
+    },
+    /// List your tokens
+    List,
+    /// Revoke a token, and end its transfers
+    Revoke {
+        /// The token's ID or name, as `registry token list` shows them
+        token: String,
+    },
+}
+
+#[derive(Clone, Copy, Debug, ValueEnum)]
+pub(crate) enum HelperOperation {
+    Get,
+    List,
+    Store,
+    Erase,
+}

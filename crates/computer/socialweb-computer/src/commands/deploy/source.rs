@@ -1,0 +1,139 @@
+//! Finds the image that `deploy` names, and uploads it if it is on this host.
+
+use crate::arguments::deploy::ImageSource;
+use crate::arguments::images::Engine;
+use crate::commands::cluster::Backend;
+use crate::commands::image::{engine, ensure_owner};
+use crate::commands::registry::{self, DefaultTag};
+use crate::output::Progress;
+use crate::paths::Paths;
+use anyhow::{Context, Result, bail, ensure};
+use data_encoding::HEXLOWER;
+use images::CacheLimits;
+use ring::digest::{self, SHA256};
+use std::fs::File;
+use std::io::{BufRead, BufReader, Seek};
+use std::os::fd::AsRawFd;
+use std::path::{Path, PathBuf};
+
+const NODE_ARCHITECTURE: &str = "amd64";
+/// Stands for the digest or the tag that only an upload determines.
+const PLACEHOLDER_TAG: &str = "not-uploaded";
+const TAG_BYTES: usize = 6;
+const READ_BUFFER_BYTES: usize = 1 << 20;
+
+/// The origin of an image.
+pub(super) enum Source {
+    /// The server pulls this reference.
+    Registry(String),
+    Archive(PathBuf),
+    Engine(Engine, String),
+}
+
+impl Source {
+    pub(super) fn find(argument: &str, from: Option<ImageSource>) -> Result<Self> {
+        let path = Path::new(argument);
+        if from.is_none() && path.is_file() {
+            return Ok(Self::Archive(path.to_owned()));
+        }
+        // A project's directory often has the name of its image, so a directory is an error only if it is no name.
+        if !engine::is_image_name(argument) {
+            ensure!(!path.is_dir(), "{argument} is a directory; build an image from it first, and deploy that");
+            bail!("{argument:?} is neither a file nor an image reference such as nginx:1.27");
+        }
+        let engines: &[Engine] = match from {
+            None => &[Engine::Docker, Engine::Podman],
+            Some(ImageSource::Docker) => &[Engine::Docker],
+            Some(ImageSource::Podman) => &[Engine::Podman],
+            Some(ImageSource::Registry) => &[],
+        };
+        for engine in engines {
+            let program = engine.program();
+            let architecture = match engine::architecture(*engine, argument) {
+                Ok(architecture) => architecture,
+                Err(_) if from.is_none() => continue,
+                Err(error) => return Err(error.context(format!("cannot find {argument} in {program}"))),
+            };
+            ensure!(
+                architecture == NODE_ARCHITECTURE,
+                "{argument} in {program} is built for {architecture}, but nodes need {NODE_ARCHITECTURE}; build it with \
+                 --platform linux/{NODE_ARCHITECTURE}, or pass --from registry"
+            );
+            return Ok(Self::Engine(*engine, argument.to_owned()));
+        }
+        Ok(Self::Registry(argument.to_owned()))
+    }
+
+    pub(super) fn is_uploaded(&self) -> bool {
+        !matches!(self, Self::Registry(_))
+    }
+
+    pub(super) fn default_name(&self) -> Option<String> {
+        match self {
+            Self::Registry(image) | Self::Engine(_, image) => deploy::default_name(image),
+            Self::Archive(path) => deploy::default_name(path.file_name()?.to_str()?.split('.').next()?),
+        }
+    }
+
+    /// Returns the reference for the manifests before the upload.
+    pub(super) fn preview_reference(&self, backend: &Backend, name: &str) -> String {
+        match (self, backend) {
+            (Self::Registry(reference), _) => reference.clone(),
+            (_, Backend::Local(_)) => format!("localhost/{name}:{PLACEHOLDER_TAG}"),
+            (_, Backend::Gateway(session)) => {
+                format!("{}/{name}:{PLACEHOLDER_TAG}", registry::host(&session.login.gateway))
+            }
+        }
+    }
+
+    /// Makes the image available to the server as `name`. The returned reference keeps meaning this image after later
+    /// uploads, so that a rollback works.
+    pub(super) async fn upload(&self, paths: &Paths, backend: &Backend, name: &str) -> Result<String> {
+        let mut progress = Progress::new();
+        let archive = match self {
+            Self::Registry(reference) => return Ok(reference.clone()),
+            Self::Archive(path) => File::open(path).with_context(|| format!("cannot read {}", path.display()))?,
+            Self::Engine(engine, image) => {
+                progress.update(&format!("reading {image} from {}", engine.program()));
+                let archive = tempfile::tempfile().context("cannot create a temporary file; set TMPDIR")?;
+                engine::save(*engine, image, &archive).with_context(|| format!("cannot save {image}"))?;
+                archive
+            }
+        };
+        match backend {
+            Backend::Gateway(session) => {
+                registry::push_archive(&session.login, archive, name, DefaultTag::OfDeployment, &mut progress).await
+            }
+            Backend::Local(_) => {
+                progress.update("importing the image");
+                import(&paths.state()?, archive, name)
+            }
+        }
+    }
+}
+
+/// Imports an archive into the local server's store, with a tag that follows from its content.
+fn import(state_dir: &Path, mut archive: File, name: &str) -> Result<String> {
+    ensure_owner(state_dir)?;
+    let store = server::images::open_store(state_dir, CacheLimits::default())?;
+    let reference = format!("localhost/{name}:{}", content_tag(&mut archive).context("cannot read the archive")?);
+    if !store.list()?.iter().any(|image| image.name == reference) {
+        let path = format!("/proc/self/fd/{}", archive.as_raw_fd());
+        store.import(Path::new(&path), Some(&reference)).context("cannot import the image")?;
+    }
+    Ok(reference)
+}
+
+fn content_tag(archive: &mut File) -> std::io::Result<String> {
+    archive.rewind()?;
+    let (mut reader, mut hash) = (BufReader::with_capacity(READ_BUFFER_BYTES, archive), digest::Context::new(&SHA256));
+    loop {
+        let chunk = reader.fill_buf()?;
+        if chunk.is_empty() {
+            return Ok(HEXLOWER.encode(&hash.finish().as_ref()[..TAG_BYTES]));
+        }
+        hash.update(chunk);
+        let length = chunk.len();
+        reader.consume(length);
+    }
+}

@@ -1,0 +1,92 @@
+//! The `registry` commands, which manage the images in the logged-in account's container registry on a gateway.
+
+mod helper;
+mod install;
+mod push;
+mod tokens;
+
+pub(crate) use push::{DefaultTag, push_archive};
+
+use crate::arguments::registry::{RegistryCommand, RegistryOptions};
+use crate::output::{Format, Progress, table};
+use crate::remote::{GatewayUrl, Session, gateway_nsid, printable};
+use anyhow::{Context, Result};
+use atproto::xrpc::Call;
+use image_registry::Image;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+use std::fs::File;
+use std::process::ExitCode;
+
+/// Enough for the largest list that a registry's limits permit.
+const MAX_LIST_BYTES: usize = 8 << 20;
+
+/// The output of `listImages`.
+#[derive(Serialize, Deserialize)]
+struct ImageList {
+    registry: String,
+    images: Vec<Image>,
+}
+
+/// Runs `registry`.
+pub(crate) async fn run(output: Format, RegistryOptions { remote, command }: RegistryOptions) -> Result<ExitCode> {
+    let store = remote.config.login_store()?;
+    let login = || store.select(remote.selected_gateway()?.as_ref());
+    match command {
+        RegistryCommand::InstallHelper { directory } => install::run(output, &store, &login()?, directory)?,
+        RegistryCommand::Push { file, name } => {
+            let archive = File::open(&file).with_context(|| format!("cannot read {}", file.display()))?;
+            let image = push_archive(&login()?, archive, &name, DefaultTag::Latest, &mut Progress::new()).await;
+            let image = image.with_context(|| format!("cannot push {}", file.display()))?;
+            output.print(&json!({"image": image}), || image.clone())?;
+        }
+        RegistryCommand::List => {
+            let call = Call::query(&gateway_nsid("listImages")).max_response_bytes(MAX_LIST_BYTES);
+            let list: ImageList = Session::new(login()?)?.call(&call).await?;
+            output.print(&list, || printable(&render_images(&list)))?;
+        }
+        RegistryCommand::Remove { name, untagged } => {
+            let login = login()?;
+            let input = json!({"name": without_host(&name, &login.gateway), "untagged": untagged});
+            Session::new(login)?.call::<Value>(&Call::procedure(&gateway_nsid("deleteImage")).json(&input)).await?;
+            let removed = if untagged { format!("the untagged images of {name}") } else { name };
+            output.print(&input, || format!("removed {removed}"))?;
+        }
+        RegistryCommand::Token(command) => tokens::run(output, &Session::new(login()?)?, command).await?,
+        RegistryCommand::CredentialHelper { operation } => return helper::run(&store, operation).await,
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Returns the `HOST[:PORT]` with which the names of the images on a gateway start.
+pub(crate) fn host(gateway: &GatewayUrl) -> String {
+    gateway::registry_hosts(gateway.as_url()).swap_remove(0)
+}
+
+/// Removes the gateway's host from the start of an image name, if it is there.
+fn without_host<'a>(name: &'a str, gateway: &GatewayUrl) -> &'a str {
+    match name.split_once('/') {
+        Some((first, rest)) if is_host_of(gateway, first) => rest,
+        _ => name,
+    }
+}
+
+fn is_host_of(gateway: &GatewayUrl, host: &str) -> bool {
+    gateway::registry_hosts(gateway.as_url()).iter().any(|own| own.eq_ignore_ascii_case(host))
+}
+
+fn render_images(ImageList { registry, images }: &ImageList) -> String {
+    if images.is_empty() {
+        return format!("no images; run `socialweb-computer registry install-helper`, and push to {registry}/NAME");
+    }
+    let row = |image: &Image| {
+        vec![
+            format!("{registry}/{}", image.repository),
+            if image.tags.is_empty() { "<none>".to_owned() } else { image.tags.join(",") },
+            format!("{} MiB", image.size_bytes.div_ceil(1 << 20)),
+            format!("{:.0}", image.pushed_at),
+            image.digest.to_string(),
+        ]
+    };
+    table(&["REPOSITORY", "TAGS", "SIZE", "PUSHED", "DIGEST"], &images.iter().map(row).collect::<Vec<_>>())
+}
