@@ -77,3 +77,31 @@ fn sessions_reject_cross_site_requests_and_end_at_sign_out() -> Result<()> {
 fn pages_work_with_the_keyboard_in_dark_mode_and_at_phone_width() -> Result<()> {
     run_on_local_network("accessibility")
 }
+
+#[test]
+fn a_new_account_deploys_an_image_operates_it_and_rolls_back() -> Result<()> {
+    run_on_local_network("deploy-app")
+}
+
+#[test]
+fn objects_of_any_kind_open_and_edits_merge_or_conflict() -> Result<()> {
+    run_on_local_network("objects")
+}
+
+#[test]
+fn an_operator_manages_a_registry_token_and_another_account() -> Result<()> {
+    let network = local_network()?;
+    User::create(&network, HANDLE)?;
+    User::create(&network, "tenant.test")?;
+    let flags = ["--allow-anyone", "--no-prepare", "--operator-account", HANDLE];
+    run_scenario("operator", GatewayEnv::new(&network, &flags)?, "local", PASSWORD)
+}
+
+mod extended {
+    use super::*;
+
+    #[test]
+    fn the_console_stays_responsive_with_5000_pods() -> Result<()> {
+        run_on_local_network("many-pods")
+    }
+}

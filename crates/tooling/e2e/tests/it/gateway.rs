@@ -9,6 +9,8 @@ mod audit;
 mod credentials;
 mod isolation;
 mod methods;
+mod objects;
+mod operators;
 mod serving;
 mod sessions;
 

@@ -1,6 +1,7 @@
 //! The end-to-end tests, one module per scenario. Run them with `cargo xtask e2e [filter]`.
 #![allow(clippy::unwrap_used, reason = "clippy does not recognise the helpers of tests as test code")]
 
+mod account_registry;
 mod accounts;
 mod api_sharing;
 mod applications;
@@ -26,6 +27,7 @@ mod custom_resources;
 mod daily_use;
 mod database;
 mod debugging;
+mod deploy;
 mod dev;
 mod doctor;
 mod draining;

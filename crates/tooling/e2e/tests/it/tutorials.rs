@@ -11,6 +11,7 @@ use std::path::Path;
 use std::process::Command;
 
 const GETTING_STARTED: &str = include_str!("../../../../../docs/tutorials/getting-started.md");
+const README: &str = include_str!("../../../../../README.md");
 const RENTED_NODE: &str = include_str!("../../../../../docs/tutorials/rented-node.md");
 const IDUNN: &str = include_str!("../../../../../docs/idunn/README.md");
 const SCRIPT_TIMEOUT: &str = "600s";
@@ -77,6 +78,30 @@ fn getting_started_prints_the_documented_output() -> Result<()> {
     // Starting fails if the tutorial has left its server running.
     env.start()?;
     ensure!(env.run(&["cluster", "list"])? == "no clusters\n", "the tutorial did not delete its cluster");
+    env.teardown()
+}
+
+#[test]
+fn the_quick_start_of_the_readme_ends_at_a_url() -> Result<()> {
+    let artifacts = Artifacts::from_environment()?;
+    let env = TestEnv::without_server(artifacts.clone(), &["--no-prepare"])?;
+    let state_dir = env.directory().join("state");
+    create_checkout(env.directory(), &artifacts)?;
+    // The tests reach no registry, so a web server with the same name and page title takes the place of nginx.
+    let script = "echo '<title>Welcome to nginx!</title>' > /index.html; trap exit TERM; httpd -f -h / & wait";
+    let archive = e2e::archive_with_script(env.directory(), script)?;
+    env.run(&["admin", "image", "import", archive.to_str().context("invalid path")?, "--name", "nginx:1.27"])?;
+
+    let section = README.split("\n## ").find(|section| section.starts_with("Quick start")).context("no quick start")?;
+    // The server gets a free port, and more time to start than `deploy` allows on a busy host.
+    let wait = "until socialweb-computer admin status; do kill -0 $!; sleep 1; done";
+    let page = section.replace("127.0.0.1:8080 &", &format!("127.0.0.1:0 2> target/serve.log &\n{wait}"));
+    let path = format!("{}:{}", env.directory().join("target/bin").display(), std::env::var("PATH")?);
+    let variables = [("SOCIALWEB_STATE", &*state_dir), ("PATH", Path::new(&path)), ("no_proxy", Path::new("*"))];
+    follow(&page, env.directory(), &variables)?;
+
+    env.start()?;
+    ensure!(env.run(&["cluster", "list"])? == "no clusters\n", "the quick start did not delete its cluster");
     env.teardown()
 }
 

@@ -30,11 +30,18 @@ pub(super) struct Options {
     /// Measure only the sleep modes, with a PostgreSQL application
     #[arg(long)]
     only_sleep_modes: bool,
+    /// Measure only `deploy`
+    #[arg(long, conflicts_with = "only_sleep_modes")]
+    only_deploy: bool,
 }
 
 pub(super) fn run(options: &Options) -> Result<()> {
+    if options.only_deploy {
+        return crate::deploy::run(options.runs);
+    }
     if !options.only_sleep_modes {
         measure_nginx(options)?;
+        crate::deploy::run(options.runs)?;
     }
     crate::suspension::run(options.runs)
 }
@@ -90,7 +97,7 @@ pub(super) fn measure_medians<const CASES: usize>(
 }
 
 /// Measures from the creation of the Deployment at zero nodes until a watch shows its Pod as ready.
-fn apply_to_ready(env: &TestEnv, kubectl: &Kubectl, manifest: &str) -> Result<f64> {
+pub(super) fn apply_to_ready(env: &TestEnv, kubectl: &Kubectl, manifest: &str) -> Result<f64> {
     kubectl.run_ok(&["delete", "deployment/web", "--ignore-not-found"])?;
     e2e::until("zero nodes", WAIT_TIMEOUT, || Ok(kubectl.names(&["nodes,pods"])?.is_empty()))?;
     env.wait_for_no_machines()?;

@@ -1,5 +1,6 @@
 //! The benchmarks that run real VMs. `cargo xtask bench` builds the artifacts and runs this program.
 
+mod deploy;
 mod ingress;
 mod market;
 mod suspension;

@@ -54,6 +54,8 @@ fn two_accounts_with_a_cluster_named_ci_are_isolated_on_every_route() -> Result<
         private_values.push(string(&other_clusters["clusters"][index]["instance"])?);
         private_values.push(string(&other_clusters["clusters"][index]["server"])?);
     }
+    let other_token = gateway.call(&other_session, "createRegistryToken", &json!({"name": "private-token"}))?;
+    private_values.extend(["private-token".to_owned(), string(&other_token["id"])?]);
     let assert_no_leak = |text: &str| assert!(!private_values.iter().any(|value| text.contains(value)), "{text}");
 
     let (kubectl, _) = gateway.cluster(&tokens, "ci")?;
@@ -70,6 +72,8 @@ fn two_accounts_with_a_cluster_named_ci_are_isolated_on_every_route() -> Result<
             "name": cluster, "cluster": cluster, "source": cluster, "namespace": "default", "apiVersion": "batch/v1", "kind": "Job",
             "serial": other_serial, "userCode": other_login["userCode"], "spec": {"nodes": {"max": 1}},
             "path": "database", "data": {"key": "value"}, "version": 1, "versions": [1], "accounts": [HANDLE],
+            "image": e2e::IMAGE, "patchType": "merge", "patch": {}, "subject": other.did, "suspended": true,
+            "id": other_token["id"],
             "manifest": {"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": cluster}},
         })
     };
@@ -88,7 +92,7 @@ fn two_accounts_with_a_cluster_named_ci_are_isolated_on_every_route() -> Result<
                 assert_eq!(output(&gateway.get(&session, jobs)?)?["items"], json!([]));
                 assert_eq!(outcome(&gateway.get(&Credential::Anonymous, jobs)?), "401 Unauthorized");
                 assert_eq!(outcome(&gateway.get(&session, "/k8s/private/api/v1/pods")?), "404 ClusterNotFound");
-                assert_eq!(outcome(&gateway.get(&session, "/k8s/ci/api/v1/secrets")?), "403 Forbidden");
+                assert_eq!(outcome(&gateway.get(&session, "/k8s/ci/api/v1/nodes/a/proxy")?), "403 Forbidden");
             }
             method => {
                 assert_eq!(
@@ -98,17 +102,23 @@ fn two_accounts_with_a_cluster_named_ci_are_isolated_on_every_route() -> Result<
                 );
                 let expected = match method {
                     "revokeKubeconfig" => "404 KubeconfigNotFound",
+                    "deleteImage" | "revokeRegistryToken" => "404 NotFound",
                     "forkCluster" => "409 Conflict",
                     // The input is not an archive.
                     "importCluster" => "400 InvalidRequest",
                     "getJob" | "deleteObject" => "404 NotFound",
+                    "patchObject" | "getRollout" => "404 NotFound",
+                    // The input has neither a resourceVersion nor a port.
+                    "updateObject" | "deployImage" => "400 InvalidRequest",
+                    "execPod" => "426 UpgradeRequired",
+                    _ if route.is_for_operators() => "403 Forbidden",
                     // The backup has only the other account's clusters.
                     "restoreCluster" => "404 NotFound",
                     // These are called before the caller has put its own secret.
                     "getSecret" | "getSecretHistory" => "404 SecretNotFound",
                     "getDeviceLogin" | "approveDeviceLogin" => "404 LoginNotFound",
                     // This gateway does not use the compute market.
-                    "updateTrust" => "403 Forbidden",
+                    "updateTrust" | "listBidders" => "403 Forbidden",
                     _ if route.path.starts_with("/xrpc/computer.socialweb.vm.") => "403 Forbidden",
                     _ => "200",
                 };

@@ -79,3 +79,39 @@ fn policy_check_accepts_the_example_and_names_a_mistake() -> Result<()> {
     cli.run(command)?.expect_error("steps.size.outputs.allow is not defined")?;
     Ok(())
 }
+
+#[test]
+fn the_gateway_lists_online_bidders_with_both_vouches() -> Result<()> {
+    let market = Market::with_options(MarketOptions { vouch: false, ..MarketOptions::new(1) })?;
+    let (gateway, bidder) = (&market.gateway, &market.bidders[0]);
+    let wait_for = |field: &str, expected: bool| -> Result<Value> {
+        let mut listed = Value::Null;
+        e2e::until(&format!("{field} to be {expected}"), e2e::WAIT_TIMEOUT, || {
+            // A rate-limited call counts as no change.
+            let response = gateway.try_call(&market.session, "listBidders", &json!({}))?;
+            listed = response.json::<Value>().unwrap_or_default()["bidders"][0].clone();
+            Ok(listed[field] == expected)
+        })?;
+        Ok(listed)
+    };
+    let listed = wait_for("accepting", true)?;
+    assert_eq!(
+        [&listed["handle"], &listed["vouched"], &listed["vouchesBack"]],
+        [&json!("bidder1.test"), &json!(false), &json!(false)]
+    );
+    assert_eq!(listed["maxCpus"], bidder.status()?["capacity"]["cpus"]);
+
+    gateway.call(&market.session, "updateTrust", &json!({"change": "vouch", "subject": "bidder1.test"}))?;
+    assert_eq!(wait_for("vouched", true)?["vouchesBack"], false);
+    bidder.run("bidder vouch tenant1.test")?.ok()?;
+    wait_for("vouchesBack", true)?;
+    bidder.run("bidder suspend")?.ok()?;
+    wait_for("accepting", false)?;
+
+    let page_url: atproto::Url = e2e::gateway::string(&bidder.status()?["statusUrl"])?.parse()?;
+    let port = page_url.port().context("the status page has no port")?;
+    let page = |host: &str| e2e::ingress::Site { host: format!("{host}:{port}"), port };
+    page("127.0.0.1").expect("/", 200, "<title>Suspended: bidder bidder1.test</title>")?;
+    page("other.test").expect("/", 421, "open this page at 127.0.0.1")?;
+    market.teardown()
+}
