@@ -220,7 +220,7 @@ pub fn raise_loopback() -> io::Result<()> {
     #[allow(unsafe_code)]
     let mut request: libc::ifreq = unsafe { std::mem::zeroed() };
     for (name_byte, byte) in request.ifr_name.iter_mut().zip(b"lo") {
-        *name_byte = byte.cast_signed();
+        *name_byte = libc::c_char::from_ne_bytes([*byte]);
     }
     request.ifr_ifru.ifru_flags = (libc::IFF_UP | libc::IFF_RUNNING) as libc::c_short;
     // SAFETY: the request is complete and outlives the call, which reads it only.

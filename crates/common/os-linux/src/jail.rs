@@ -4,14 +4,17 @@
 //! [`Jail`] prepares every path and string beforehand.
 
 use crate::process::{self, DetachedOptions, Process};
+use crate::socket_filter::Instruction;
+use crate::tap::TapNamespace;
 use rustix::fs::{self as raw, CWD, FileType, Gid, Mode, OFlags, Uid};
 use rustix::io::{Errno, FdFlags};
 use rustix::mount::{self, MountFlags, MountPropagationFlags, UnmountFlags};
-use rustix::thread::{self, UnshareFlags};
+use rustix::process::Signal;
+use rustix::thread::{self, LinkNameSpaceType, UnshareFlags};
 use std::ffi::{CStr, CString};
 use std::fs::{self, File};
 use std::io;
-use std::os::fd::OwnedFd;
+use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
 use std::os::unix::process::CommandExt;
@@ -26,7 +29,8 @@ const NAMESPACE_UID: u32 = 1000;
 /// The user of a jailed process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum User {
-    /// The uid and gid are `base` plus the process ID, so no other running jail has them. Requires root.
+    /// The uid and gid are `base` plus the process ID, so no other running jail has them. Requires root, or
+    /// [`Jail::join_user_namespace`].
     Unique {
         /// The first ID of a range of 2^22 unused IDs.
         base: u32,
@@ -48,6 +52,7 @@ pub enum Network {
 #[derive(Debug)]
 enum Entry {
     Directory(CString),
+    SharedDirectory(CString),
     File(CString),
     Bind { source: CString, target: CString, is_writable: bool },
     Device { target: CString, device_number: u64 },
@@ -58,7 +63,10 @@ enum Entry {
 #[derive(Debug)]
 pub struct Jail {
     user: User,
+    user_namespace: Option<OwnedFd>,
+    dies_with_parent: bool,
     network: Network,
+    tap_namespace: Option<TapNamespace>,
     entries: Vec<Entry>,
     bound_paths: Vec<PathBuf>,
     copied_bytes: u64,
@@ -68,7 +76,27 @@ impl Jail {
     /// A jail that contains no files.
     #[must_use]
     pub fn new(user: User, network: Network) -> Self {
-        Self { user, network, entries: Vec::new(), bound_paths: Vec::new(), copied_bytes: 0 }
+        Self {
+            user,
+            user_namespace: None,
+            dies_with_parent: false,
+            network,
+            tap_namespace: None,
+            entries: Vec::new(),
+            bound_paths: Vec::new(),
+            copied_bytes: 0,
+        }
+    }
+
+    /// Builds the jail in a [user namespace](crate::user_namespace) that the caller owns and that maps the IDs of
+    /// [`User::Unique`]. The process keeps the caller's supplementary groups. Call it before adding devices.
+    pub fn join_user_namespace(&mut self, namespace: OwnedFd) {
+        self.user_namespace = Some(namespace);
+    }
+
+    /// Kills the process when the thread that has started it exits.
+    pub fn kill_with_parent(&mut self) {
+        self.dies_with_parent = true;
     }
 
     /// Mounts a file or directory read-only at its own absolute path.
@@ -110,11 +138,36 @@ impl Jail {
     pub fn device(&mut self, path: &Path) -> io::Result<()> {
         let metadata = fs::metadata(path)?;
         // A user namespace cannot create device nodes, and a device that all users can open needs no new node.
-        if self.user == User::Namespaced || metadata.mode() & 0o006 == 0o006 {
+        if self.user == User::Namespaced || self.user_namespace.is_some() || metadata.mode() & 0o006 == 0o006 {
             return self.bind(path);
         }
         let target = self.add_parents(path)?;
         self.entries.push(Entry::Device { target, device_number: metadata.rdev() });
+        Ok(())
+    }
+
+    /// Replaces the jail's network with one whose only interface is the TAP [`INTERFACE_NAME`](crate::tap::INTERFACE_NAME).
+    /// Returns the non-blocking descriptor of its peer. Each read or write transfers one Ethernet frame, and a read gets
+    /// only the frames for which `filter` does not return 0.
+    ///
+    /// # Errors
+    /// When `/dev/net/tun` cannot be opened, or the kernel lacks one of the modules `sch_ingress`, `cls_u32` and
+    /// `act_mirred`.
+    pub fn add_tap(&mut self, filter: &[Instruction]) -> io::Result<OwnedFd> {
+        let (namespace, peer) = TapNamespace::create(self.user_namespace.as_ref(), filter)?;
+        self.device(Path::new("/dev/net/tun"))?;
+        self.tap_namespace = Some(namespace);
+        Ok(peer)
+    }
+
+    /// Adds a directory in which the process can create sockets. The caller reaches them through `/proc/PID/root`,
+    /// whatever the process's user, because the process gets an empty umask.
+    ///
+    /// # Errors
+    /// When the path is relative or contains a NUL byte.
+    pub fn shared_dir(&mut self, path: &Path) -> io::Result<()> {
+        let target = self.add_parents(path)?;
+        self.entries.push(Entry::SharedDirectory(target));
         Ok(())
     }
 
@@ -153,9 +206,19 @@ impl Jail {
         let gid_map = format!("{NAMESPACE_UID} {} 1", rustix::process::getegid().as_raw());
         let root_options = CString::new(format!("mode=755,nr_inodes=256,size={}", self.copied_bytes + 4096))?;
         let mut flags = UnshareFlags::NEWNS | UnshareFlags::NEWIPC | UnshareFlags::NEWUTS;
-        flags.set(UnshareFlags::NEWNET, self.network == Network::Empty);
+        flags.set(UnshareFlags::NEWNET, self.network == Network::Empty && self.tap_namespace.is_none());
         flags.set(UnshareFlags::NEWUSER, self.user == User::Namespaced);
+        let has_shared_dir = self.entries.iter().any(|entry| matches!(entry, Entry::SharedDirectory(_)));
         Ok(move || {
+            if let Some(namespace) = &self.user_namespace {
+                thread::move_into_link_name_space(namespace.as_fd(), Some(LinkNameSpaceType::User))?;
+            }
+            if let Some(namespace) = &self.tap_namespace {
+                namespace.enter(match self.user {
+                    User::Unique { base } => base + std::process::id(),
+                    User::Namespaced => rustix::process::geteuid().as_raw(),
+                })?;
+            }
             // SAFETY: the forked child has one thread, and its descriptor table is not unshared.
             #[allow(unsafe_code)]
             unsafe { thread::unshare_unsafe(flags) }?;
@@ -169,16 +232,23 @@ impl Jail {
             rustix::process::chdir(STAGING_DIR)?;
             let umask = rustix::process::umask(Mode::empty());
             self.entries.iter().try_for_each(Entry::create)?;
-            rustix::process::umask(umask);
+            rustix::process::umask(if has_shared_dir { Mode::empty() } else { umask });
             rustix::process::pivot_root(c".", c".")?;
             mount::unmount(c".", UnmountFlags::DETACH)?;
             rustix::process::chdir(c"/")?;
             if let User::Unique { base } = self.user {
                 let id = base + std::process::id();
                 let (uid, gid) = (Uid::from_raw(id), Gid::from_raw(id));
-                thread::set_thread_groups(&[])?;
+                // In a user namespace, the groups give access to the devices.
+                if self.user_namespace.is_none() {
+                    thread::set_thread_groups(&[])?;
+                }
                 thread::set_thread_res_gid(gid, gid, gid)?;
                 thread::set_thread_res_uid(uid, uid, uid)?;
+            }
+            // A change of the user clears this setting.
+            if self.dies_with_parent {
+                rustix::process::set_parent_process_death_signal(Some(Signal::KILL))?;
             }
             Ok(thread::set_no_new_privs(true)?)
         })
@@ -193,6 +263,7 @@ impl Entry {
                 Ok(()) | Err(Errno::EXIST) => Ok(()),
                 Err(error) => Err(error.into()),
             },
+            Self::SharedDirectory(path) => Ok(raw::mkdir(path, Mode::from(0o777))?),
             Self::File(path) => Ok(raw::open(path, flags, mode).map(drop)?),
             Self::Bind { source, target, is_writable } => {
                 mount::mount_bind_recursive(source, target)?;

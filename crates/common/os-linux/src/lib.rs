@@ -8,14 +8,17 @@ pub mod jail;
 pub mod listen_fds;
 pub mod memory;
 pub mod namespace;
+pub mod netlink;
 pub mod process;
 pub mod randomness;
 pub mod sched;
 pub mod socket_filter;
 pub mod sparse;
+pub mod tap;
 pub mod termination;
 pub mod tree;
 pub mod tun;
+pub mod user_namespace;
 
 #[doc(hidden)]
 pub use deprecated::{passed, turns};

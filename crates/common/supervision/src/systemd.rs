@@ -136,6 +136,11 @@ impl Bus {
         check_start_job(unit, self.call_manager("StartTransientUnit", &(unit, "fail", properties, auxiliary_units)))
     }
 
+    /// Queues a job that starts a unit, unless it is running.
+    pub fn start(&self, unit: &str) -> Result<(), Error> {
+        check_start_job(unit, self.call_manager("StartUnit", &(unit, "replace")))
+    }
+
     /// Queues a job that stops a unit if it is running, and then starts it.
     pub fn restart(&self, unit: &str) -> Result<(), Error> {
         check_start_job(unit, self.call_manager("RestartUnit", &(unit, "replace")))

@@ -7,7 +7,9 @@
 //! A provider's tests implement [`Harness`] and call [`run`], which panics at the first contract violation. The suite
 //! starts real machines, at most two at a time.
 
-use crate::{Accepted, MachineId, MachineState, NodeProvider, NodeRequest, ProvisionError};
+use crate::{
+    Accepted, Architecture, MachineId, MachineState, NodeProvider, NodeRequest, ProvisionError, ProvisionOptions,
+};
 use async_trait::async_trait;
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -48,6 +50,7 @@ pub trait Harness: Sync {
 pub async fn run<H: Harness>(harness: &H) {
     unknown_ids_are_lost_and_released(harness).await;
     rejected_requests_leak_nothing(harness).await;
+    other_architectures_are_declined(harness).await;
     provision_is_idempotent_and_survives_restarts(harness).await;
     lost_machines_are_listed_until_released(harness).await;
     release_affects_only_one_machine(harness).await;
@@ -73,6 +76,18 @@ async fn rejected_requests_leak_nothing<H: Harness>(harness: &H) {
     assert_lost(&provider, &id, "a refused machine").await;
     assert_eq!(provider.list().await, Ok(vec![]), "a refused machine should not be listed");
     assert_no_resources_left(harness, &id, "a refusal").await;
+}
+
+async fn other_architectures_are_declined<H: Harness>(harness: &H) {
+    let (provider, id) = (harness.open().await, machine_id("foreign"));
+    let offered = provider.architectures();
+    assert!(!offered.is_empty(), "a provider should offer an architecture");
+    for architecture in Architecture::ALL.iter().filter(|architecture| !offered.contains(architecture)) {
+        let options = ProvisionOptions { architecture: Some(*architecture), ..ProvisionOptions::default() };
+        let result = provider.provision_with(&harness.request(&id), &options).await;
+        assert!(matches!(result, Err(ProvisionError::Declined(_))), "{architecture} should be declined: {result:?}");
+    }
+    assert_no_resources_left(harness, &id, "a request for another architecture").await;
 }
 
 async fn provision_is_idempotent_and_survives_restarts<H: Harness>(harness: &H) {

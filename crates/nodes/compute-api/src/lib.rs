@@ -4,6 +4,7 @@
 //! The control plane's node autoscaler (the scaler) creates a `NodeClaim` object for each node that a cluster needs,
 //! and a provider supplies the machine for that claim.
 
+mod bandwidth;
 pub mod conformance;
 mod disk;
 pub mod disk_conformance;
@@ -12,7 +13,9 @@ pub mod vm;
 pub mod vm_conformance;
 pub mod vm_image;
 
+pub use bandwidth::{BandwidthLimits, Throttle};
 pub use disk::{DiskAccess, DiskAttacher, DiskError};
+pub use node_api::Architecture;
 pub use node_service::{CallingNode, NodeService};
 pub use vm::{VmEndReason, VmProvider, VmRequest, VmState};
 
@@ -81,6 +84,27 @@ pub struct ProvisionOptions {
     pub disk_mib: Option<u32>,
     /// The name of the `Cluster` object, whose settings can select a provider.
     pub cluster_name: Option<String>,
+    /// The machine's architecture. `None` selects the first of [`NodeProvider::architectures`].
+    pub architecture: Option<Architecture>,
+}
+
+impl ProvisionOptions {
+    /// Returns the requested architecture, or the first of a provider's `offered` architectures.
+    ///
+    /// # Errors
+    /// [`ProvisionError::Declined`] if the requested architecture is not offered.
+    pub fn select_architecture(&self, offered: &[Architecture]) -> Result<Architecture, ProvisionError> {
+        let requested = self.architecture.or(offered.first().copied()).unwrap_or_default();
+        if offered.contains(&requested) {
+            return Ok(requested);
+        }
+        let offered: Vec<_> = offered.iter().map(|architecture| architecture.as_str()).collect();
+        Err(ProvisionError::Declined(format!(
+            "the node must be {requested}, but this provider has only {} machines; change the Pod's node selector, or \
+             the cluster's --node-provider",
+            offered.join(" and ")
+        )))
+    }
 }
 
 /// When the provider reclaims a machine.
@@ -139,13 +163,21 @@ pub trait NodeProvider: Send + Sync + 'static {
     /// Requests a machine and returns without waiting for it to start.
     async fn provision(&self, request: &NodeRequest) -> Result<Accepted, ProvisionError>;
 
-    /// Like [`provision`](Self::provision), with options. The default implementation ignores them.
+    /// Like [`provision`](Self::provision), with options. The default implementation checks the architecture,
+    /// and ignores the others.
     async fn provision_with(
         &self,
         request: &NodeRequest,
-        _options: &ProvisionOptions,
+        options: &ProvisionOptions,
     ) -> Result<Accepted, ProvisionError> {
+        options.select_architecture(&self.architectures())?;
         self.provision(request).await
+    }
+
+    /// Returns the architectures of this provider's machines, the default first. The list is not empty and does not
+    /// change. [`provision_with`](Self::provision_with) declines a request for another architecture.
+    fn architectures(&self) -> Vec<Architecture> {
+        vec![Architecture::NATIVE]
     }
 
     /// Returns the current state of a machine.

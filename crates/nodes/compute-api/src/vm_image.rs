@@ -15,7 +15,8 @@ pub const ROOTFS_FILE: &str = "rootfs.ext4";
 pub const MAX_MANIFEST_BYTES: usize = 64 << 10;
 
 const FORMAT_VERSION: u32 = 1;
-const ARCHITECTURE: &str = "x86_64";
+/// A plain VM runs the host's own program as its guest agent, so it has the host's architecture.
+const ARCHITECTURE: &str = node_api::Architecture::NATIVE.machine_name();
 const MAX_MARKER_BYTES: usize = 256;
 
 /// The content of `image.json`.

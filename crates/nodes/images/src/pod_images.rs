@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use api_values::status::ApiError;
 use async_trait::async_trait;
-use compute_api::CallingNode;
+use compute_api::{Architecture, CallingNode};
 
 use crate::grants::Grants;
 use crate::store::full_name;
@@ -17,6 +17,14 @@ pub trait PodImages: Send + Sync + 'static {
     /// # Errors
     /// Becomes the response to the node's request.
     async fn on_node(&self, node: &CallingNode) -> Result<Vec<String>, ApiError>;
+
+    /// The architecture for which `node` needs images. The default is the host's.
+    ///
+    /// # Errors
+    /// Becomes the response to the node's request.
+    async fn architecture(&self, _node: &CallingNode) -> Result<Architecture, ApiError> {
+        Ok(Architecture::NATIVE)
+    }
 }
 
 /// Whether the full name `name` is one of `pod_images`, or the `name@digest` that one of them resolved to when the

@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use oci::protocol::Image;
 use oci::registry::{BlobFile, Client, Contents, Layer, Remote, Warn};
-use oci::{Digest, Error, IoContext, Reference, RegistryAuth, blocking};
+use oci::{Architecture, Digest, Error, IoContext, Reference, RegistryAuth, blocking};
 use runtime::{KeyedGuard, KeyedMutex, KeyedSemaphore};
 use tokio::sync::Semaphore;
 
@@ -54,6 +54,7 @@ impl Puller {
         &self,
         cluster: &str,
         name: &Reference,
+        architecture: Architecture,
         credentials: &[RegistryAuth],
         warn: Warn<'_>,
     ) -> Result<String, Error> {
@@ -63,7 +64,7 @@ impl Puller {
         let mut remote = client.resolve(name, credentials).await?;
         let repo_digest = remote.repo_digest();
         let _write_lock = self.write_locks.lock(repo_digest.clone()).await;
-        if self.add_name_if_cached(name, &repo_digest).await? {
+        if self.add_name_if_cached(name, &repo_digest, architecture).await? {
             return Ok(repo_digest);
         }
         if remote.is_anonymous() {
@@ -83,7 +84,7 @@ impl Puller {
             }
             self.count_shared_pull(cluster, &remote)?;
         }
-        let Contents { id, document, layers } = remote.contents().await?;
+        let Contents { id, document, layers } = remote.contents_for(architecture).await?;
         let layer_key = |layer: &Layer| cache_key([&name.registry, layer.digest.as_str(), &layer.size.to_string()]);
         let layers: Vec<_> = layers.into_iter().map(|layer| (layer_key(&layer), layer)).collect();
         let rootfs_key = cache_key(layers.iter().flat_map(|(key, layer)| [key.as_str(), layer.diff_id.as_str()]));
@@ -92,17 +93,24 @@ impl Puller {
         let image =
             Image { id, repo_digest: Some(repo_digest.clone()), config: document.config, rootfs: rootfs_key, size };
         let tag = name.to_string();
-        self.with_cache(move |cache| cache.insert(tag, image, layers.into_iter().map(|(key, _)| key).collect()))
-            .await?;
+        self.with_cache(move |cache| {
+            cache.insert(tag, image, architecture, layers.into_iter().map(|(key, _)| key).collect())
+        })
+        .await?;
         Ok(repo_digest)
     }
 
     /// Returns whether the image is cached. If it is, records `name` for it.
-    async fn add_name_if_cached(&self, name: &Reference, repo_digest: &str) -> Result<bool, Error> {
+    async fn add_name_if_cached(
+        &self,
+        name: &Reference,
+        repo_digest: &str,
+        architecture: Architecture,
+    ) -> Result<bool, Error> {
         let (name, repo_digest) = (name.to_string(), repo_digest.to_owned());
         self.with_cache(move |cache| {
-            let Some(cached) = cache.find(&repo_digest).context(WRITE_CONTEXT)? else { return Ok(false) };
-            cache.insert(name, cached.image.clone(), Vec::new()).map(|()| true)
+            let Some(cached) = cache.find(&repo_digest, architecture).context(WRITE_CONTEXT)? else { return Ok(false) };
+            cache.insert(name, cached.image.clone(), architecture, Vec::new()).map(|()| true)
         })
         .await
     }

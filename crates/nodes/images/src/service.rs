@@ -14,7 +14,7 @@ use std::sync::Arc;
 use api_values::status::ApiError;
 use async_trait::async_trait;
 use bytes::Bytes;
-use compute_api::{CallingNode, DiskAccess, DiskAttacher, NodeService};
+use compute_api::{Architecture, CallingNode, DiskAccess, DiskAttacher, NodeService};
 use image_registry::Registry;
 use oci::protocol::{Attached, DirectPull, MAX_CREDENTIALS, Pull, PullStatus, Request};
 use oci::{DEFAULT_REGISTRY, Digest, Error, IoContext, Reference, blocking};
@@ -52,7 +52,14 @@ pub struct ImageService {
 }
 
 /// Running and recently finished pulls by cluster.
-type Jobs = HashMap<String, HashMap<Pull, Arc<PullJob>>>;
+type Jobs = HashMap<String, HashMap<NodePull, Arc<PullJob>>>;
+
+/// A node's request for a pull, and the node's architecture.
+#[derive(Clone, PartialEq, Eq, Hash)]
+struct NodePull {
+    request: Pull,
+    architecture: Architecture,
+}
 
 struct PullJob {
     status: watch::Sender<PullStatus>,
@@ -136,14 +143,24 @@ impl ImageService {
         Err(ApiError::forbidden("", "images", name, "no Pod on this node uses the image"))
     }
 
+    async fn architecture(&self, node: &CallingNode) -> Result<Architecture, ApiError> {
+        match &self.pod_images {
+            Some(pod_images) => pod_images.architecture(node).await,
+            None => Ok(Architecture::NATIVE),
+        }
+    }
+
     /// Attaches an image to the node's VM. Returns `None` unless the operator has imported the image, or it is cached
     /// and the cluster has a grant for it.
     async fn attach(&self, node: &CallingNode, reference: &str) -> Result<Option<Attached>, ApiError> {
         let Ok(name) = full_name(reference) else { return Ok(None) };
         self.authorize(node, &name).await?;
+        let architecture = self.architecture(node).await?;
         let (store, grants) = (self.store.clone(), self.grants(node));
-        let found = blocking(move || match (store.imported.find(&name)?, grants.get(&name)) {
-            (None, Some(repo_digest)) => store.cache.find(&repo_digest).context("read the host's image cache"),
+        let found = blocking(move || match (store.imported.find(&name, architecture)?, grants.get(&name)) {
+            (None, Some(repo_digest)) => {
+                store.cache.find(&repo_digest, architecture).context("read the host's image cache")
+            }
             (imported, _) => Ok(imported),
         });
         let Some(pinned) = found.await.map_err(|error| ApiError::internal(error_message(&error)))? else {
@@ -183,6 +200,7 @@ impl ImageService {
             let status = PullStatus::Direct(DirectPull { proxy, reason, ..direct_pull_settings(options, &name) });
             return Ok(self.mention_imported(&name, status).await);
         }
+        let pull = NodePull { request: pull, architecture: self.architecture(node).await? };
         let mut updates = self.subscribe(&node.cluster, pull, &name, can_reuse)?;
         if matches!(*updates.borrow(), PullStatus::Pending(_)) {
             let _ = timeout(options.poll_timeout, updates.changed()).await;
@@ -203,7 +221,8 @@ impl ImageService {
     /// Adds [`IMPORTED_HINT`] to a pull that has failed or may still fail on the node, if an image of that name is imported.
     async fn mention_imported(&self, name: &Reference, status: PullStatus) -> PullStatus {
         let (store, name) = (self.store.clone(), name.to_string());
-        let is_imported = async { matches!(blocking(move || store.imported.find(&name)).await, Ok(Some(_))) };
+        let is_imported =
+            async { matches!(blocking(move || store.imported.find(&name, Architecture::NATIVE)).await, Ok(Some(_))) };
         match status {
             PullStatus::Pending(_) | PullStatus::Pulled(_) => status,
             _ if !is_imported.await => status,
@@ -220,7 +239,7 @@ impl ImageService {
     fn subscribe(
         &self,
         cluster: &str,
-        pull: Pull,
+        pull: NodePull,
         name: &Reference,
         can_reuse: fn(&PullJob) -> bool,
     ) -> Result<watch::Receiver<PullStatus>, ApiError> {
@@ -273,7 +292,7 @@ async fn run_pull(
     puller: &Puller,
     cluster: &str,
     name: &Reference,
-    pull: Pull,
+    pull: NodePull,
     registry: Option<Registry>,
     job: &PullJob,
 ) -> PullStatus {
@@ -282,8 +301,8 @@ async fn run_pull(
     let abandoned = async { while timeout(options.abandon_timeout, job.polled.notified()).await.is_ok() {} };
     let pulled = async {
         match &registry {
-            Some(registry) => puller.pull_from_account(cluster, name, registry).await,
-            None => puller.pull(cluster, name, &pull.credentials, &warn).await,
+            Some(registry) => puller.pull_from_account(cluster, name, pull.architecture, registry).await,
+            None => puller.pull(cluster, name, pull.architecture, &pull.request.credentials, &warn).await,
         }
     };
     let result = tokio::select! {

@@ -13,7 +13,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use oci::protocol::Image;
-use oci::{DEFAULT_REGISTRY, Digest, Error, IoContext, Reference};
+use oci::{Architecture, DEFAULT_REGISTRY, Digest, Error, IoContext, Reference};
 use serde::Serialize;
 
 use crate::CacheLimits;
@@ -52,6 +52,8 @@ pub struct Listed {
     pub id: Digest,
     /// `name@digest`, if the image has a manifest.
     pub repo_digest: Option<String>,
+    /// The architecture that an imported image states, or for which an image was pulled.
+    pub architecture: Architecture,
     /// Length of the root file system.
     pub size_bytes: u64,
     /// Where it came from.
@@ -110,7 +112,10 @@ impl Store {
             let path = self.cache.rootfs_path(&record.image.rootfs);
             if path.exists() {
                 entries.extend(
-                    record.names.into_iter().map(|name| listing_entry(name, &record.image, Source::Pulled, &path)),
+                    record
+                        .names
+                        .into_iter()
+                        .map(|name| listing_entry(name, record.architecture, &record.image, Source::Pulled, &path)),
                 );
             }
         }
@@ -130,19 +135,24 @@ impl Store {
             .cache
             .remove(|record| record.names.contains(&name) || matches_id(&record.image))
             .context(cache::WRITE_CONTEXT)?;
-        let removed_imported = self.imported.remove(|image_name, image| image_name == name || matches_id(image))?;
+        let removed_imported =
+            self.imported.remove(|key, image| parse_platform_key(key).0 == name || matches_id(image))?;
         if removed_pulled || removed_imported { Ok(()) } else { Err(Error::NotFound { reference: name }) }
     }
 
     fn list_imported(&self, images: imported::Images) -> Vec<Listed> {
         let path = |image: &Image| self.imported.rootfs_path(&image.rootfs);
-        images.into_iter().map(|(name, image)| listing_entry(name, &image, Source::Imported, &path(&image))).collect()
+        let entry = |(key, image): (&String, &Image)| {
+            let (name, architecture) = parse_platform_key(key);
+            listing_entry(name.to_owned(), architecture, image, Source::Imported, &path(image))
+        };
+        images.iter().map(entry).collect()
     }
 }
 
-fn listing_entry(name: String, image: &Image, source: Source, rootfs: &Path) -> Listed {
+fn listing_entry(name: String, architecture: Architecture, image: &Image, source: Source, rootfs: &Path) -> Listed {
     let (id, repo_digest) = (image.id.clone(), image.repo_digest.clone());
-    Listed { name, id, repo_digest, size_bytes: image.size, source, in_use: files::is_pinned(rootfs) }
+    Listed { name, id, repo_digest, architecture, size_bytes: image.size, source, in_use: files::is_pinned(rootfs) }
 }
 
 fn has_id_or_digest(text: &str, image: &Image) -> bool {
@@ -155,6 +165,16 @@ pub(crate) fn full_name(reference: &str) -> Result<String, Error> {
         Ok(id) => Ok(id.into()),
         Err(_) => Ok(Reference::parse(reference, DEFAULT_REGISTRY)?.to_string()),
     }
+}
+
+/// Returns the key of an image's name for one architecture. For the default one it is the name, as in earlier releases.
+fn platform_key(name: &str, architecture: Architecture) -> String {
+    if architecture == Architecture::default() { name.to_owned() } else { format!("{name} {architecture}") }
+}
+
+fn parse_platform_key(key: &str) -> (&str, Architecture) {
+    let (name, architecture) = key.split_once(' ').unwrap_or((key, ""));
+    (name, architecture.parse().unwrap_or_default())
 }
 
 /// Derives the key of a file from parts that contain no spaces.

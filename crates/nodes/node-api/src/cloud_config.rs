@@ -4,12 +4,13 @@
 //! out the VM) either passes it to cloud-init, or calls [`recognise`] and starts its own VM image with the agent built
 //! in, which is faster. A `LinkBoot` holds the public settings with which the agent finds its cluster's server.
 //!
-//! The script and the unit are constant. All variable values are in data files, so no shell or unit parser sees them.
+//! The script and the unit are constant for each architecture. All variable values are in data files, so no shell or unit parser sees them.
 //! Bidders compare the whole text, so any change to it needs a new [`LinkBoot::VERSION`].
 
 #[cfg(test)]
 mod tests;
 
+use crate::Architecture;
 use crate::rented::{InvalidLinkBoot, LinkBoot};
 
 /// The file from which the agent reads its [`LinkBoot`] when it runs as a systemd service.
@@ -18,10 +19,11 @@ pub const LINK_BOOT_PATH: &str = "/etc/socialweb/node/link.json";
 /// The indentation of a file's content in the YAML document.
 const CONTENT_INDENT: &str = "      ";
 
+/// `MACHINE` stands for the name of the architecture.
 const INSTALL_SCRIPT: &str = r#"#!/bin/sh
 set -eu
 fail() { echo "socialweb-node: fatal: $1" >&2; exit 1; }
-[ "$(uname -m)" = x86_64 ] || fail "the node agent needs an x86_64 machine, but this one is $(uname -m)"
+[ "$(uname -m)" = MACHINE ] || fail "the node agent needs an MACHINE machine, but this one is $(uname -m)"
 agent=/usr/local/bin/socialweb-node
 read -r url < /etc/socialweb/node/agent.url
 read -r digest < /etc/socialweb/node/agent.sha256
@@ -65,18 +67,27 @@ const COMMANDS: &str = "runcmd:
   - [systemctl, enable, --now, --no-block, socialweb-node.service]
 ";
 
-/// Returns the cloud-config for a node.
+/// Like [`render_for`], for an amd64 node.
 ///
 /// # Errors
 /// When a field of `boot` is invalid.
 pub fn render(boot: &LinkBoot) -> Result<String, InvalidLinkBoot> {
+    render_for(boot, Architecture::Amd64)
+}
+
+/// Returns the cloud-config for a node. `boot` must name an agent of this architecture.
+///
+/// # Errors
+/// When a field of `boot` is invalid.
+pub fn render_for(boot: &LinkBoot, architecture: Architecture) -> Result<String, InvalidLinkBoot> {
     boot.validate()?;
+    let install_script = INSTALL_SCRIPT.replace("MACHINE", architecture.machine_name());
     let boot_json = serde_json::to_string(boot).expect("strings and integers always serialize");
     let files = [
         (LINK_BOOT_PATH, boot_json.as_str()),
         ("/etc/socialweb/node/agent.url", &boot.agent_url),
         ("/etc/socialweb/node/agent.sha256", &boot.agent_sha256),
-        ("/etc/socialweb/node/install.sh", INSTALL_SCRIPT),
+        ("/etc/socialweb/node/install.sh", &install_script),
         ("/etc/systemd/system/socialweb-node.service", UNIT),
     ];
     let mut text = "#cloud-config\nwrite_files:\n".to_owned();
@@ -90,11 +101,17 @@ pub fn render(boot: &LinkBoot) -> Result<String, InvalidLinkBoot> {
     Ok(text + COMMANDS)
 }
 
-/// Returns the settings in `user_data` if it is exactly the output of [`render`]. Any other text may ask for something
-/// that the bidder's own image would not do.
+/// Like [`recognise_for`], for an amd64 node.
 #[must_use]
 pub fn recognise(user_data: &str) -> Option<LinkBoot> {
+    recognise_for(user_data, Architecture::Amd64)
+}
+
+/// Returns the settings in `user_data` if it is exactly the output of [`render_for`]. Any other text may ask for
+/// something that the bidder's own image would not do.
+#[must_use]
+pub fn recognise_for(user_data: &str, architecture: Architecture) -> Option<LinkBoot> {
     let first_file = user_data.lines().find_map(|line| line.strip_prefix(CONTENT_INDENT))?;
     let boot = serde_json::from_str(first_file).ok()?;
-    (render(&boot).ok()? == user_data).then_some(boot)
+    (render_for(&boot, architecture).ok()? == user_data).then_some(boot)
 }

@@ -8,6 +8,10 @@ pub const NODE_DISK_SERIAL: &str = "state";
 /// Serial number of the read-only ext4 drive that a node mounts at `/lib/modules/<kernel release>`.
 pub const MODULES_DRIVE_SERIAL: &str = "modules";
 
+/// The kernel parameter that lists the serial numbers of `vda`, `vdb` and so on, separated by commas. A host passes it
+/// if its VMM cannot set the serial numbers of drives.
+pub const DRIVE_SERIALS_PARAMETER: &str = "socialweb.drives";
+
 /// Where a node finds a disk that was attached to it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]

@@ -6,6 +6,7 @@
 //! `system:node:<name>` and keeps one [`tunnel_path`] connection open, over which the API server
 //! speaks HTTP/2 *to the agent* ([`tunnel`]).
 
+pub mod architecture;
 pub mod cloud_config;
 pub mod disk;
 pub mod exhaustion;
@@ -20,6 +21,7 @@ pub mod suspension;
 pub mod tunnel;
 pub mod volume;
 
+pub use architecture::Architecture;
 pub use rented::{GuestBoot, LinkBoot};
 
 use serde::{Deserialize, Serialize};
@@ -62,13 +64,19 @@ pub struct BootConfig {
     pub registry_mirrors: BTreeMap<String, String>,
 }
 
-/// The labels that every node has when it joins, besides those of its [`BootConfig`].
+/// Like [`node_labels_for`], for an amd64 node.
 #[must_use]
 pub fn node_labels(node_name: &str) -> BTreeMap<String, String> {
+    node_labels_for(node_name, Architecture::Amd64)
+}
+
+/// The labels that every node has when it joins, besides those of its [`BootConfig`].
+#[must_use]
+pub fn node_labels_for(node_name: &str, architecture: Architecture) -> BTreeMap<String, String> {
     let labels = [
-        ("beta.kubernetes.io/arch", "amd64"),
+        ("beta.kubernetes.io/arch", architecture.as_str()),
         ("beta.kubernetes.io/os", "linux"),
-        ("kubernetes.io/arch", "amd64"),
+        (architecture::ARCHITECTURE_LABEL, architecture.as_str()),
         ("kubernetes.io/hostname", node_name),
         ("kubernetes.io/os", "linux"),
     ];

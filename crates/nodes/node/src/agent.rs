@@ -37,6 +37,8 @@ struct JoinedNode {
     ip: Ipv4Addr,
     pod_cidr: Cidr,
     cluster_cidr: Cidr,
+    /// The MTU between local nodes, if it is larger than the uplink's.
+    cluster_mtu: Option<u32>,
 }
 
 /// The agent's long-running tasks.
@@ -79,13 +81,13 @@ pub(crate) fn run(platform: Platform) -> BoxError {
 }
 
 async fn run_tasks(platform: Platform) -> Result<Infallible, BoxError> {
-    let Bootstrap { config, secret, images, runtime_options } = bootstrap::run(platform).await?;
+    let Bootstrap { config, secret, cluster_mtu, images, runtime_options } = bootstrap::run(platform).await?;
     rustix::system::sethostname(config.node_name.as_bytes())?;
     let pod_cidr: Cidr = config.pod_cidr.parse()?;
     // VMs behind QEMU's NAT all have the same `eth0` address, so the node advertises the gateway address of its Pods.
     let node_ip = pod_cidr.nth(1).ok_or("the Pod range has no gateway")?;
     let cluster_cidr: Cidr = config.cluster_cidr.parse()?;
-    network::join_cluster_network(cluster_cidr, node_ip)
+    network::join_cluster_network(cluster_cidr, node_ip, cluster_mtu)
         .map_err(|error| format!("cannot join the cluster's network: {error}"))?;
     let log_root = runtime_options.log_root.clone();
     let runtime = Runtime::open(runtime_options)?;
@@ -95,8 +97,16 @@ async fn run_tasks(platform: Platform) -> Result<Infallible, BoxError> {
     let client_options = ClientOptions { user_agent: "socialweb-node", ..ClientOptions::default() };
     let client = Client::with_options(transport.clone(), config.cluster.as_str(), client_options);
     let machine = MachineInfo::observe(node_ip.to_string(), init::STATE_DIR);
-    let node =
-        JoinedNode { config, transport: transport.clone(), client, machine, ip: node_ip, pod_cidr, cluster_cidr };
+    let node = JoinedNode {
+        config,
+        transport: transport.clone(),
+        client,
+        machine,
+        ip: node_ip,
+        pod_cidr,
+        cluster_cidr,
+        cluster_mtu,
+    };
     let node_options = NodeOptions::default();
     let allocatable_bytes = node_object::allocatable_memory_bytes(&node.config, &node.machine, &node_options);
     let (memory_pressure_sender, memory_pressure) = watch::channel(false);

@@ -11,7 +11,7 @@ use rustix::fs::Advice;
 use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::FileExt;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
@@ -142,7 +142,7 @@ struct ResumeDrive {
 
 impl ResumeDrive {
     fn open() -> Result<Self, BoxError> {
-        let drives = drives::list_by_serial(Path::new("/sys/block"), Path::new("/dev"))?;
+        let drives = drives::list()?;
         let file = File::open(drives.get("join").ok_or("the node has no join drive")?)?;
         Ok(Self { old_message: Self::read(&file)?, file })
     }

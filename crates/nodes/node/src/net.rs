@@ -8,7 +8,6 @@ mod dns;
 pub(crate) mod dns_server;
 pub(crate) mod host_ports;
 pub(crate) mod link;
-pub(crate) mod netlink;
 mod nft;
 pub(crate) mod pods;
 mod policy;
@@ -22,6 +21,8 @@ mod dns_tests;
 mod kernel_tests;
 #[cfg(test)]
 mod tests;
+
+pub(crate) use os_linux::netlink;
 
 use address::Cidr;
 use std::net::{Ipv4Addr, SocketAddrV4};

@@ -7,8 +7,8 @@ use conditions::Condition as _;
 use controller_runtime::{ApiKind, Client, ClientError, Patch};
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::Node;
-use node_api::BootConfig;
 use node_api::size::{MAX_PODS, NodeSize, SIZE_LABEL};
+use node_api::{Architecture, BootConfig};
 use serde_json::{Value, json};
 use std::fs;
 use std::time::Duration;
@@ -90,7 +90,7 @@ impl Default for NodeOptions {
 
 /// Builds the Node to register.
 pub(crate) fn build_node(config: &BootConfig, machine: &MachineInfo, options: &NodeOptions, now: &str) -> Value {
-    let mut labels = node_api::node_labels(&config.node_name);
+    let mut labels = node_api::node_labels_for(&config.node_name, Architecture::NATIVE);
     labels.extend(config.labels.clone());
     json!({
         "apiVersion": "v1", "kind": "Node",
@@ -141,7 +141,7 @@ pub(crate) fn build_status(config: &BootConfig, machine: &MachineInfo, options: 
             condition("Ready", "True", "KubeletReady", "kubelet is posting ready status"),
         ],
         "nodeInfo": {
-            "architecture": "amd64", "operatingSystem": "linux", "bootID": machine.boot_id,
+            "architecture": Architecture::NATIVE, "operatingSystem": "linux", "bootID": machine.boot_id,
             "machineID": machine.machine_id, "systemUUID": machine.machine_id, "kernelVersion": machine.kernel_version,
             "osImage": "socialweb-computer node",
             "containerRuntimeVersion": concat!("socialweb-node://", env!("CARGO_PKG_VERSION")),

@@ -6,6 +6,7 @@ use std::fs::File;
 use std::io::{self, BufReader, Read, Seek, SeekFrom};
 use std::path::{Component, Path, PathBuf};
 
+use node_api::Architecture;
 use serde::de::DeserializeOwned;
 
 use crate::compression::Compression;
@@ -92,12 +93,18 @@ impl Archive {
         Self::open(make_seekable().context("decompress the archive")?, options)
     }
 
-    /// Lists the images without reading or verifying their layers.
+    /// Like [`Self::images_for`], for this machine's architecture.
     pub fn images(&self, options: &ImageOptions) -> Result<Vec<ArchivedImage>, Error> {
+        self.images_for(Architecture::NATIVE, options)
+    }
+
+    /// Lists the images without reading or verifying their layers. `architecture` selects the manifest of a
+    /// multi-platform image.
+    pub fn images_for(&self, architecture: Architecture, options: &ImageOptions) -> Result<Vec<ArchivedImage>, Error> {
         let images = if self.entries.contains_key(Path::new("manifest.json")) {
             self.docker_save_images(options)?
         } else if self.entries.contains_key(Path::new("index.json")) {
-            self.oci_layout_images(options)?
+            self.oci_layout_images(architecture, options)?
         } else {
             return Err(Error::Malformed("the archive has neither index.json nor manifest.json".into()));
         };
@@ -133,6 +140,12 @@ impl Archive {
             }
         }
         Err(Error::Malformed(format!("the archive has no configuration {}", image.id)))
+    }
+
+    /// The architecture that an image's configuration states, if nodes can have it.
+    pub fn architecture(&self, image: &ArchivedImage) -> Result<Option<Architecture>, Error> {
+        let configuration: serde_json::Value = self.read_json(&self.configuration_path(image)?)?;
+        Ok(configuration["architecture"].as_str().and_then(|name| name.parse().ok()))
     }
 
     fn locate(&self, path: &Path) -> Result<(u64, u64), Error> {
@@ -189,7 +202,11 @@ impl Archive {
         saved.into_iter().map(image).collect()
     }
 
-    fn oci_layout_images(&self, options: &ImageOptions) -> Result<Vec<ArchivedImage>, Error> {
+    fn oci_layout_images(
+        &self,
+        architecture: Architecture,
+        options: &ImageOptions,
+    ) -> Result<Vec<ArchivedImage>, Error> {
         let index: ManifestOrIndex = self.read_json(Path::new("index.json"))?;
         let descriptors = index.manifests.unwrap_or_default();
         if descriptors.len() > options.max_images {
@@ -202,7 +219,7 @@ impl Archive {
             match images.get_mut(&descriptor.digest) {
                 Some(image) => image.names.extend(names),
                 None => {
-                    let image = self.layout_image(&descriptor, names)?;
+                    let image = self.layout_image(&descriptor, names, architecture)?;
                     images.insert(descriptor.digest, image);
                 }
             }
@@ -210,13 +227,18 @@ impl Archive {
         Ok(images.into_values().collect())
     }
 
-    fn layout_image(&self, descriptor: &Descriptor, names: Vec<String>) -> Result<ArchivedImage, Error> {
+    fn layout_image(
+        &self,
+        descriptor: &Descriptor,
+        names: Vec<String>,
+        architecture: Architecture,
+    ) -> Result<ArchivedImage, Error> {
         let mut digest = descriptor.digest.clone();
         let mut manifest: ManifestOrIndex =
             serde_json::from_slice(&self.read_verified_blob(&digest)?).map_err(Error::malformed)?;
         if let Some(manifests) = &manifest.manifests {
-            let chosen = select_platform_manifest(manifests)
-                .ok_or_else(|| Error::Malformed("no image for this machine".into()))?;
+            let chosen = select_platform_manifest(manifests, architecture)
+                .ok_or_else(|| Error::Malformed(format!("no image for linux/{architecture}")))?;
             digest = chosen.digest.clone();
             manifest = serde_json::from_slice(&self.read_verified_blob(&digest)?).map_err(Error::malformed)?;
         }

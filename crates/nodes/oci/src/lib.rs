@@ -14,6 +14,7 @@ pub mod registry;
 pub use digest::{Digest, DigestReader, InvalidDigest};
 pub use error::{Error, IoContext};
 pub use model::{ARCHITECTURE, Document, ImageConfig, RegistryAuth, RootFs};
+pub use node_api::Architecture;
 pub use options::{DEFAULT_REGISTRY, ImageOptions};
 pub use reference::Reference;
 

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use node_api::Architecture;
 use serde::{Deserialize, Deserializer, Serialize};
 
 use crate::digest::Digest;
@@ -126,9 +127,9 @@ pub(crate) struct SavedImage {
     pub(crate) layers: Vec<String>,
 }
 
-/// Selects the manifest for this platform from an index.
-pub(crate) fn select_platform_manifest(manifests: &[Descriptor]) -> Option<&Descriptor> {
-    let is_supported = |platform: &Platform| platform.os == "linux" && platform.architecture == ARCHITECTURE;
+/// Selects the manifest for an architecture from an index.
+pub(crate) fn select_platform_manifest(manifests: &[Descriptor], architecture: Architecture) -> Option<&Descriptor> {
+    let is_supported = |platform: &Platform| platform.os == "linux" && platform.architecture == architecture.as_str();
     manifests
         .iter()
         .find(|manifest| manifest.platform.as_ref().is_some_and(is_supported))
@@ -136,4 +137,4 @@ pub(crate) fn select_platform_manifest(manifests: &[Descriptor]) -> Option<&Desc
 }
 
 /// The name of this machine's architecture in image documents.
-pub const ARCHITECTURE: &str = if cfg!(target_arch = "aarch64") { "arm64" } else { "amd64" };
+pub const ARCHITECTURE: &str = Architecture::NATIVE.as_str();

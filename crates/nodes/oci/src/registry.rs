@@ -11,7 +11,7 @@ use std::time::Duration;
 use http::Method;
 
 use crate::model::{ManifestOrIndex, select_platform_manifest};
-use crate::{ARCHITECTURE, DEFAULT_REGISTRY, Digest, Document, Error, ImageOptions, Reference, RegistryAuth};
+use crate::{Architecture, DEFAULT_REGISTRY, Digest, Document, Error, ImageOptions, Reference, RegistryAuth};
 pub use download::BlobFile;
 use session::{Session, header_text};
 pub use transport::{Proxy, Response, Transport, common_authorities, parse_authorities, tls_config};
@@ -60,7 +60,7 @@ impl Allowance {
     }
 }
 
-/// The parts of an image for this platform.
+/// The parts of an image for one platform.
 pub struct Contents {
     /// Digest of the configuration.
     pub id: Digest,
@@ -163,18 +163,23 @@ impl<'a> Remote<'a> {
         format!("{}@{}", self.session.name.name(), self.digest)
     }
 
-    /// Fetches and verifies the manifest and the configuration.
+    /// Like [`Self::contents_for`], for this machine's architecture.
     pub async fn contents(&mut self) -> Result<Contents, Error> {
+        self.contents_for(Architecture::NATIVE).await
+    }
+
+    /// Fetches and verifies the manifest and the configuration. `architecture` selects the manifest from an index.
+    pub async fn contents_for(&mut self, architecture: Architecture) -> Result<Contents, Error> {
         let mut manifest: ManifestOrIndex = match self.manifest.take() {
             Some(bytes) => serde_json::from_slice(&bytes).map_err(Error::malformed)?,
             None => self.fetch_verified_json("manifests", &self.digest.clone()).await?,
         };
         if let Some(manifests) = manifest.manifests {
-            let reference = format!("{}: no image for linux/{ARCHITECTURE}", self.session.name);
+            let reference = format!("{}: no image for linux/{architecture}", self.session.name);
             manifest = self
                 .fetch_verified_json(
                     "manifests",
-                    &select_platform_manifest(&manifests).ok_or(Error::NotFound { reference })?.digest,
+                    &select_platform_manifest(&manifests, architecture).ok_or(Error::NotFound { reference })?.digest,
                 )
                 .await?;
         }

@@ -1,15 +1,17 @@
 //! Forwards the requests of the kernel's NBD driver to the server, and hides connection failures from the kernel.
 
-use crate::protocol::{
-    Command, ExportInfo, REPLY_HEADER_BYTES, Request, STATUS_READ_ONLY, STATUS_READ_WRITE, STATUS_UNKNOWN_EXPORT,
-};
-use bytes::{Buf, Bytes, BytesMut};
-use std::collections::VecDeque;
+mod queue;
+
+use crate::protocol::{Command, ExportInfo, Request, STATUS_READ_ONLY, STATUS_READ_WRITE, STATUS_UNKNOWN_EXPORT};
+use bytes::{Buf, BytesMut};
+use queue::{CacheMode, Queue};
 use std::io;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
 const RECONNECT_INTERVAL: Duration = Duration::from_millis(500);
+/// The longest time for which a cached write waits for a flush.
+const FLUSH_INTERVAL: Duration = Duration::from_secs(5);
 const READ_BUFFER_BYTES: usize = 64 << 10;
 
 /// Selects an export on a new stream, and closes the export's previous stream. Returns `None` if the server does not
@@ -31,36 +33,40 @@ pub async fn handshake(
     Ok(Some(ExportInfo { size_bytes: stream.read_u64().await?, read_only }))
 }
 
-/// Forwards requests from `kernel` to the export `token` until the kernel disconnects. `connect` opens a stream to the
-/// server, and is called again after each failure. The kernel's queue depth limits the number of buffered requests.
+/// Forwards requests from `kernel` to the export `token` until the kernel disconnects. Every write is durable when it
+/// completes. `connect` opens a stream to the server, and is called again after each failure. The kernel's queue depth
+/// limits the number of buffered requests.
 ///
 /// # Errors
 /// When the server has detached the disk, or the kernel's socket fails.
 pub async fn forward<S, F>(
     kernel: impl AsyncRead + AsyncWrite + Unpin,
     token: &str,
-    mut connect: impl FnMut() -> F,
+    connect: impl FnMut() -> F,
 ) -> io::Result<()>
 where
     S: AsyncRead + AsyncWrite + Unpin,
     F: Future<Output = io::Result<S>>,
 {
-    let mut forwarder = Forwarder { kernel, from_kernel: BytesMut::new(), unacknowledged: VecDeque::new() };
-    loop {
-        let session = async {
-            let mut stream = connect().await.map_err(Failure::Retryable)?;
-            match handshake(&mut stream, token).await.map_err(Failure::Retryable)? {
-                Some(_) => forwarder.run(stream).await,
-                None => Err(Failure::Fatal(io::Error::other("the control plane has detached the disk"))),
-            }
-        };
-        match session.await {
-            Ok(()) => return Ok(()),
-            Err(Failure::Fatal(error)) => return Err(error),
-            Err(Failure::Retryable(error)) => tracing::debug!(%error, "reconnecting to the disk server"),
-        }
-        tokio::time::sleep(RECONNECT_INTERVAL).await;
-    }
+    Forwarder::new(kernel, CacheMode::WriteThrough).run(token, connect).await
+}
+
+/// Like [`forward`], for a writable disk that has a write cache: a write completes without a round trip, and is durable
+/// after the next flush. The kernel must send flushes, including one before it disconnects.
+///
+/// # Errors
+/// Also when the server cannot store a cached write, or the kernel disconnects while the cache has writes. The kernel's
+/// socket is closed then, so that all further I/O fails.
+pub async fn forward_with_write_cache<S, F>(
+    kernel: impl AsyncRead + AsyncWrite + Unpin,
+    token: &str,
+    connect: impl FnMut() -> F,
+) -> io::Result<()>
+where
+    S: AsyncRead + AsyncWrite + Unpin,
+    F: Future<Output = io::Result<S>>,
+{
+    Forwarder::new(kernel, CacheMode::WriteBack).run(token, connect).await
 }
 
 enum Failure {
@@ -73,20 +79,50 @@ struct Forwarder<K> {
     kernel: K,
     /// An incomplete request.
     from_kernel: BytesMut,
-    /// The requests without a reply, oldest first.
-    unacknowledged: VecDeque<Request>,
+    queue: Queue,
 }
 
 impl<K: AsyncRead + AsyncWrite + Unpin> Forwarder<K> {
-    /// Resends the unacknowledged requests, and then forwards in both directions.
-    async fn run(&mut self, stream: impl AsyncRead + AsyncWrite) -> Result<(), Failure> {
+    fn new(kernel: K, mode: CacheMode) -> Self {
+        Self { kernel, from_kernel: BytesMut::new(), queue: Queue::new(mode) }
+    }
+
+    async fn run<S, F>(mut self, token: &str, mut connect: impl FnMut() -> F) -> io::Result<()>
+    where
+        S: AsyncRead + AsyncWrite + Unpin,
+        F: Future<Output = io::Result<S>>,
+    {
+        loop {
+            let session = async {
+                let mut stream = connect().await.map_err(Failure::Retryable)?;
+                match handshake(&mut stream, token).await.map_err(Failure::Retryable)? {
+                    Some(_) => self.run_session(stream).await,
+                    None => Err(Failure::Fatal(io::Error::other("the control plane has detached the disk"))),
+                }
+            };
+            match session.await {
+                Ok(()) if self.queue.has_cached_writes() => {
+                    return Err(io::Error::other("the disk was disconnected with unflushed writes"));
+                }
+                Ok(()) => return Ok(()),
+                Err(Failure::Fatal(error)) => return Err(error),
+                Err(Failure::Retryable(error)) => tracing::debug!(%error, "reconnecting to the disk server"),
+            }
+            tokio::time::sleep(RECONNECT_INTERVAL).await;
+        }
+    }
+
+    /// Resends the queued requests, and then forwards in both directions until the kernel disconnects.
+    async fn run_session(&mut self, stream: impl AsyncRead + AsyncWrite) -> Result<(), Failure> {
         let (mut server_reader, mut server_writer) = tokio::io::split(stream);
-        let mut unsent: VecDeque<Bytes> = self.unacknowledged.iter().map(|request| request.encoded.clone()).collect();
-        let (mut from_server, mut to_kernel) = (BytesMut::new(), BytesMut::new());
-        let error = loop {
+        let (mut from_server, queue) = (BytesMut::new(), &mut self.queue);
+        let mut flush_timer = std::pin::pin!(tokio::time::sleep(FLUSH_INTERVAL));
+        queue.resend_all();
+        loop {
             self.from_kernel.reserve(READ_BUFFER_BYTES);
             from_server.reserve(READ_BUFFER_BYTES);
-            let next_unsent = unsent.front().cloned().unwrap_or_default();
+            let next_unsent = queue.to_server.front().cloned().unwrap_or_default();
+            let needed_flush = queue.needs_flush();
             tokio::select! {
                 read = self.kernel.read_buf(&mut self.from_kernel) => {
                     if read.map_err(Failure::Fatal)? == 0 {
@@ -96,40 +132,27 @@ impl<K: AsyncRead + AsyncWrite + Unpin> Forwarder<K> {
                         if request.command == Command::Disconnect {
                             return Ok(());
                         }
-                        unsent.push_back(request.encoded.clone());
-                        self.unacknowledged.push_back(request);
+                        queue.push(request);
                     }
                 }
-                written = server_writer.write(&next_unsent), if !next_unsent.is_empty() => match written {
-                    Ok(count) if count == next_unsent.len() => drop(unsent.pop_front()),
-                    Ok(count) => unsent[0].advance(count),
-                    Err(error) => break error,
-                },
-                read = server_reader.read_buf(&mut from_server) => match read {
-                    Ok(0) => break io::ErrorKind::UnexpectedEof.into(),
-                    Ok(_) => {
-                        while let Some(reply) = self.take_reply(&mut from_server) {
-                            to_kernel.unsplit(reply);
-                        }
-                        self.kernel.write_all(&to_kernel.split()).await.map_err(Failure::Fatal)?;
+                written = server_writer.write(&next_unsent), if !next_unsent.is_empty() => {
+                    match written.map_err(Failure::Retryable)? {
+                        count if count == next_unsent.len() => drop(queue.to_server.pop_front()),
+                        count => queue.to_server[0].advance(count),
                     }
-                    Err(error) => break error,
-                },
+                }
+                read = server_reader.read_buf(&mut from_server) => {
+                    if read.map_err(Failure::Retryable)? == 0 {
+                        return Err(Failure::Retryable(io::ErrorKind::UnexpectedEof.into()));
+                    }
+                    queue.take_replies(&mut from_server).map_err(Failure::Fatal)?;
+                }
+                () = &mut flush_timer, if needed_flush => queue.flush(),
             }
-        };
-        Err(Failure::Retryable(error))
-    }
-
-    /// Removes the reply to the oldest request from `buffer`, if it is complete. The kernel must never receive part of a
-    /// reply, because the stream may fail before the rest arrives.
-    fn take_reply(&mut self, buffer: &mut BytesMut) -> Option<BytesMut> {
-        let request = self.unacknowledged.front()?;
-        let succeeded = buffer.starts_with(&request.reply_header(0));
-        let length = REPLY_HEADER_BYTES + if succeeded { request.reply_payload_length() } else { 0 };
-        if buffer.len() < length {
-            return None;
+            if queue.needs_flush() && !needed_flush {
+                flush_timer.as_mut().reset(tokio::time::Instant::now() + FLUSH_INTERVAL);
+            }
+            self.kernel.write_all(&queue.to_kernel.split()).await.map_err(Failure::Fatal)?;
         }
-        self.unacknowledged.pop_front();
-        Some(buffer.split_to(length))
     }
 }

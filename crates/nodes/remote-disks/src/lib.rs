@@ -1,11 +1,11 @@
 //! Network block devices for Kubernetes nodes that run on other hosts.
 //!
 //! Persistent volumes and container images are files on the control plane's host. The server, `RemoteDisks`, exports
-//! them over an encrypted connection. On the node, [`client::forward`] connects the kernel's NBD driver to an export.
+//! them over an encrypted connection. On the node, the [`client`] connects the kernel's NBD driver to an export.
 //!
-//! - The server acknowledges a write only after fsync. A node can therefore keep its file system mounted even if the
-//!   server's host loses power.
-//! - The client resends unacknowledged requests after it reconnects, so an outage delays I/O but does not fail it.
+//! - The client keeps each write until the server has fsynced it, and resends all that it keeps after it reconnects. An
+//!   outage therefore delays I/O but loses none, even if the server's host loses power.
+//! - A flush completes only after the server's fsync.
 //! - Detaching a file fences the node: the server rejects all further requests, including those in transit.
 
 pub mod client;

@@ -2,8 +2,12 @@
 //!
 //! The client sends the export's secret token, and the server responds with a status byte and the size. The rest is the
 //! transmission phase of the NBD protocol with simple replies. The server replies in request order.
+//!
+//! The reply to a flush or to a write means that the server has fsynced that request and all earlier ones. The
+//! exception is a write with the *deferred sync* flag, an extension to NBD. A server that does not know the flag ignores
+//! it, and a client that does not know it never needs to flush, so the flag needs no negotiation.
 
-use bytes::{Buf, Bytes, BytesMut};
+use bytes::{Buf, BufMut, Bytes, BytesMut};
 use std::io;
 
 /// The name under which the protocol is negotiated in the TLS handshake.
@@ -17,6 +21,11 @@ pub(crate) const STATUS_READ_WRITE: u8 = 2;
 
 const REQUEST_MAGIC: u32 = 0x2560_9513;
 const REQUEST_HEADER_BYTES: usize = 28;
+const FLAGS_RANGE: std::ops::Range<usize> = 4..6;
+/// NBD's "force unit access": the kernel needs this write to be durable when it completes.
+const FLAG_FUA: u16 = 1;
+const FLAG_DEFERRED_SYNC: u16 = 1 << 15;
+const COMMAND_FLUSH: u16 = 3;
 const REPLY_MAGIC: u32 = 0x6744_6698;
 pub(crate) const REPLY_HEADER_BYTES: usize = 16;
 
@@ -42,6 +51,7 @@ pub(crate) enum Command {
 #[derive(Clone, Debug)]
 pub(crate) struct Request {
     pub command: Command,
+    flags: u16,
     /// An ID that the reply repeats.
     cookie: u64,
     #[cfg_attr(not(feature = "server"), expect(dead_code))]
@@ -59,12 +69,12 @@ impl Request {
         if header.get_u32() != REQUEST_MAGIC {
             return invalid("not an NBD request");
         }
-        let _flags = header.get_u16();
+        let flags = header.get_u16();
         let command = match header.get_u16() {
             0 => Command::Read,
             1 => Command::Write,
             2 => Command::Disconnect,
-            3 => Command::Flush,
+            COMMAND_FLUSH => Command::Flush,
             4 => Command::Trim,
             _ => return invalid("unsupported NBD command"),
         };
@@ -76,13 +86,47 @@ impl Request {
         if buffer.len() < encoded_length {
             return Ok(None);
         }
-        Ok(Some(Self { command, cookie, offset, length, encoded: buffer.split_to(encoded_length).freeze() }))
+        Ok(Some(Self { command, flags, cookie, offset, length, encoded: buffer.split_to(encoded_length).freeze() }))
+    }
+
+    /// Creates a flush that the kernel has not sent.
+    pub(crate) fn flush() -> Self {
+        let mut encoded = BytesMut::new();
+        encoded.put_u32(REQUEST_MAGIC);
+        encoded.put_u16(0);
+        encoded.put_u16(COMMAND_FLUSH);
+        encoded.resize(REQUEST_HEADER_BYTES, 0);
+        Self { command: Command::Flush, flags: 0, cookie: 0, offset: 0, length: 0, encoded: encoded.freeze() }
+    }
+
+    /// Returns a copy with or without the deferred sync flag. It shares no memory with the buffer that it was read into.
+    pub(crate) fn with_deferred_sync(&self, is_deferred: bool) -> Self {
+        let flags = if is_deferred { self.flags | FLAG_DEFERRED_SYNC } else { self.flags & !FLAG_DEFERRED_SYNC };
+        let mut encoded = BytesMut::from(&self.encoded[..]);
+        encoded[FLAGS_RANGE].copy_from_slice(&flags.to_be_bytes());
+        Self { flags, encoded: encoded.freeze(), ..*self }
+    }
+
+    /// Whether the kernel lets this request complete before it is durable, if the disk has a write cache.
+    pub(crate) fn is_cacheable(&self) -> bool {
+        matches!(self.command, Command::Write | Command::Trim) && self.flags & FLAG_FUA == 0
+    }
+
+    /// Whether the server fsyncs the file between the execution of this request and its reply.
+    pub(crate) fn needs_sync(&self) -> bool {
+        self.command == Command::Flush || (self.command == Command::Write && self.flags & FLAG_DEFERRED_SYNC == 0)
     }
 
     /// The data of a write.
     #[cfg(feature = "server")]
     pub(crate) fn payload(&self) -> &[u8] {
         &self.encoded[REQUEST_HEADER_BYTES..]
+    }
+
+    /// The size of the request and of the data in its reply.
+    #[cfg(feature = "server")]
+    pub(crate) fn transfer_bytes(&self) -> usize {
+        self.encoded.len() + self.reply_payload_length()
     }
 
     /// The number of bytes that follow the header of a successful reply.

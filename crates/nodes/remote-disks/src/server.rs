@@ -6,7 +6,7 @@ mod registry;
 use crate::protocol::{Request, STATUS_READ_ONLY, STATUS_READ_WRITE, STATUS_UNKNOWN_EXPORT};
 use async_trait::async_trait;
 use bytes::BytesMut;
-use compute_api::{DiskAccess, DiskAttacher, DiskError, MachineId};
+use compute_api::{BandwidthLimits, DiskAccess, DiskAttacher, DiskError, MachineId};
 use export::Export;
 use futures_util::FutureExt;
 use node_api::disk::DiskAddress;
@@ -20,7 +20,7 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(30);
-/// A batch is complete when its requests and replies reach this size. Its writes share one fsync.
+/// A batch is complete when its requests and replies reach this size. It needs at most one fsync.
 const BATCH_BYTES: usize = 1 << 20;
 const READ_BUFFER_BYTES: usize = 32 << 10;
 
@@ -37,8 +37,16 @@ impl RemoteDisks {
     /// # Errors
     /// When an attachment cannot be read, or another process has locked its file.
     pub async fn open(state_dir: impl AsRef<Path>) -> io::Result<Self> {
+        Self::open_with(state_dir, BandwidthLimits::default()).await
+    }
+
+    /// Like [`Self::open`], and applies the disk limit to the sum of each machine's disks.
+    ///
+    /// # Errors
+    /// When an attachment cannot be read, or another process has locked its file.
+    pub async fn open_with(state_dir: impl AsRef<Path>, limits: BandwidthLimits) -> io::Result<Self> {
         let state_dir = state_dir.as_ref().to_owned();
-        let registry = blocking(move || Registry::open(&state_dir)).await?;
+        let registry = blocking(move || Registry::open(&state_dir, limits)).await?;
         Ok(Self { registry: Arc::new(Mutex::new(registry)) })
     }
 
@@ -173,6 +181,7 @@ async fn serve_session(
         if batch.is_empty() {
             return Ok(());
         }
+        export.throttle.wait(batch.iter().map(Request::transfer_bytes).sum()).await;
         let task_export = export.clone();
         let replies = blocking(move || task_export.execute(session, &batch)).await?;
         stream.write_all(&replies).await?;
@@ -184,7 +193,7 @@ async fn read_batch(stream: &mut (impl AsyncRead + Unpin), buffer: &mut BytesMut
     let (mut batch, mut batch_bytes) = (Vec::new(), 0);
     while batch_bytes < BATCH_BYTES {
         if let Some(request) = Request::decode(buffer)? {
-            batch_bytes += request.encoded.len() + request.reply_payload_length();
+            batch_bytes += request.transfer_bytes();
             batch.push(request);
             continue;
         }

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use image_registry::Registry;
 use oci::protocol::Image;
 use oci::registry::{Client, Contents};
-use oci::{ARCHITECTURE, Digest, Error, ImageOptions, IoContext, Reference, blocking};
+use oci::{Architecture, Digest, Error, ImageOptions, IoContext, Reference, blocking};
 use serde::Deserialize;
 
 use super::Puller;
@@ -23,6 +23,7 @@ impl Puller {
         &self,
         cluster: &str,
         name: &Reference,
+        architecture: Architecture,
         registry: &Registry,
     ) -> Result<String, Error> {
         let _pull_permit = self.cluster_pull_permits.acquire(cluster.to_owned()).await;
@@ -35,12 +36,12 @@ impl Puller {
             error => error,
         })?;
         let repo_digest = remote.repo_digest();
-        let Contents { id, document, layers } = remote.contents().await?;
+        let Contents { id, document, layers } = remote.contents_for(architecture).await?;
         let layer_digests = layers.iter().flat_map(|layer| [layer.digest.as_str(), layer.diff_id.as_str()]);
         let rootfs_key = cache_key(std::iter::once("account").chain(layer_digests));
         let (registry, configuration) = (registry.clone(), id.clone());
         let blobs = blocking(move || {
-            check_platform(open_blob(&registry, &configuration)?)?;
+            check_platform(open_blob(&registry, &configuration)?, architecture)?;
             let mut blobs = Vec::new();
             for layer in layers {
                 blobs.push((Arc::new(open_blob(&registry, &layer.digest)?), layer.diff_id));
@@ -50,7 +51,7 @@ impl Puller {
         .await?;
 
         let _write_lock = self.write_locks.lock(repo_digest.clone()).await;
-        if self.add_name_if_cached(name, &repo_digest).await? {
+        if self.add_name_if_cached(name, &repo_digest, architecture).await? {
             return Ok(repo_digest);
         }
         let rootfs_lock = self.write_locks.lock(rootfs_key.as_str().to_owned()).await;
@@ -63,7 +64,7 @@ impl Puller {
         let image =
             Image { id, repo_digest: Some(repo_digest.clone()), config: document.config, rootfs: rootfs_key, size };
         let tag = name.to_string();
-        self.with_cache(move |cache| cache.insert(tag, image, Vec::new())).await?;
+        self.with_cache(move |cache| cache.insert(tag, image, architecture, Vec::new())).await?;
         Ok(repo_digest)
     }
 }
@@ -73,18 +74,18 @@ fn open_blob(registry: &Registry, digest: &Digest) -> Result<File, Error> {
 }
 
 /// Rejects an image that was built for another CPU, which would otherwise fail with only `exec format error`.
-fn check_platform(configuration: File) -> Result<(), Error> {
+fn check_platform(configuration: File, expected: Architecture) -> Result<(), Error> {
     #[derive(Deserialize)]
     struct Platform {
         #[serde(default)]
         architecture: String,
     }
     let Platform { architecture } = serde_json::from_reader(BufReader::new(configuration)).map_err(Error::malformed)?;
-    if architecture.is_empty() || architecture == ARCHITECTURE {
+    if architecture.is_empty() || architecture == expected.as_str() {
         return Ok(());
     }
     Err(Error::Malformed(format!(
-        "it was built for {architecture:.32}, but the nodes are {ARCHITECTURE}; build it with `--platform \
-         linux/{ARCHITECTURE}`"
+        "it was built for {architecture:.32}, but the node is {expected}; build it with `--platform \
+         linux/{expected}`"
     )))
 }

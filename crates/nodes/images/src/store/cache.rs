@@ -6,7 +6,7 @@
 //! | --- | --- |
 //! | `<key>.layer` | A layer or a prefix of it. It is verified before every use. |
 //! | `<key>.erofs` | A complete root file system. |
-//! | `<key>.json` | The [`Record`] of a `name@digest`. |
+//! | `<key>.json` | The [`Record`] of a `name@digest` for one architecture. |
 
 use durable_files::ignore_not_found;
 use parking_lot::Mutex;
@@ -18,10 +18,10 @@ use std::path::{Path, PathBuf};
 
 use oci::protocol::Image;
 use oci::registry::BlobFile;
-use oci::{Digest, Error, IoContext};
+use oci::{Architecture, Digest, Error, IoContext};
 use serde::{Deserialize, Serialize};
 
-use super::{PinnedImage, files};
+use super::{PinnedImage, files, platform_key};
 use crate::CacheLimits;
 
 /// Maximum space that a writer reserves ahead. Writers reserve in batches, because each reservation scans the cache.
@@ -37,6 +37,8 @@ pub(crate) const WRITE_CONTEXT: &str = "write to the host's image cache";
 #[derive(Serialize, Deserialize)]
 pub(super) struct Record {
     pub(super) image: Image,
+    #[serde(default)]
+    pub(super) architecture: Architecture,
     /// The names by which it was pulled. Only listings use them, because each cluster keeps its own map from names to
     /// digests.
     pub(super) names: BTreeSet<String>,
@@ -55,8 +57,8 @@ impl Cache {
     }
 
     /// Returns a pulled image unless part of it was evicted.
-    pub(crate) fn find(&self, repo_digest: &str) -> io::Result<Option<PinnedImage>> {
-        let path = self.record_path(repo_digest);
+    pub(crate) fn find(&self, repo_digest: &str, architecture: Architecture) -> io::Result<Option<PinnedImage>> {
+        let path = self.record_path(repo_digest, architecture);
         let Some(Record { image, .. }) = read_record(&path) else { return Ok(None) };
         let rootfs = self.rootfs_path(&image.rootfs);
         let pinned = PinnedImage::open(image, rootfs)?;
@@ -66,9 +68,15 @@ impl Cache {
     }
 
     /// Records a pulled image, or adds a name to its record.
-    pub(crate) fn insert(&self, name: String, image: Image, layers: Vec<Digest>) -> Result<(), Error> {
-        let path = self.record_path(image.repo_digest.as_deref().unwrap_or_default());
-        let mut record = read_record(&path).unwrap_or(Record { image, names: BTreeSet::new(), layers });
+    pub(crate) fn insert(
+        &self,
+        name: String,
+        image: Image,
+        architecture: Architecture,
+        layers: Vec<Digest>,
+    ) -> Result<(), Error> {
+        let path = self.record_path(image.repo_digest.as_deref().unwrap_or_default(), architecture);
+        let mut record = read_record(&path).unwrap_or(Record { image, architecture, names: BTreeSet::new(), layers });
         if record.names.len() >= MAX_NAMES_PER_IMAGE || !record.names.insert(name) {
             return Ok(());
         }
@@ -138,7 +146,7 @@ impl Cache {
         let shared: BTreeSet<_> = remaining.iter().flat_map(|record| self.files_of(record)).collect();
         for record in &removed {
             ignore_not_found(fs::remove_file(
-                self.record_path(record.image.repo_digest.as_deref().unwrap_or_default()),
+                self.record_path(record.image.repo_digest.as_deref().unwrap_or_default(), record.architecture),
             ))?;
             self.files_of(record)
                 .filter(|path| !shared.contains(path))
@@ -166,8 +174,8 @@ impl Cache {
         record.layers.iter().map(|key| self.path(key, "layer")).chain([self.rootfs_path(&record.image.rootfs)])
     }
 
-    fn record_path(&self, repo_digest: &str) -> PathBuf {
-        self.path(&Digest::of(repo_digest.as_bytes()), "json")
+    fn record_path(&self, repo_digest: &str, architecture: Architecture) -> PathBuf {
+        self.path(&Digest::of(platform_key(repo_digest, architecture).as_bytes()), "json")
     }
 
     fn path(&self, key: &Digest, extension: &str) -> PathBuf {

@@ -12,10 +12,10 @@ use std::path::{Path, PathBuf};
 
 use oci::archive::{Archive, ArchivedImage};
 use oci::protocol::Image;
-use oci::{DEFAULT_REGISTRY, Digest, Error, ImageOptions, IoContext, Reference};
+use oci::{Architecture, DEFAULT_REGISTRY, Digest, Error, ImageOptions, IoContext, Reference};
 use serde::{Deserialize, Serialize};
 
-use super::{PinnedImage, files};
+use super::{PinnedImage, files, parse_platform_key, platform_key};
 use crate::rootfs::Builder;
 
 const INDEX_FILE: &str = "index.json";
@@ -25,7 +25,7 @@ const WRITE_CONTEXT: &str = "write to the image store";
 /// next import.
 const MAX_ARCHIVES: usize = 1024;
 
-/// Images by full name, or by ID if they have no name.
+/// Images by the [`platform_key`] of their full name, or of their ID if they have no name.
 pub(super) type Images = BTreeMap<String, Image>;
 
 #[derive(Default, Serialize, Deserialize)]
@@ -45,12 +45,14 @@ impl Imported {
         self.directory.join(key.hex()).with_extension("erofs")
     }
 
-    /// Finds an image by full name, ID or `name@digest`.
-    pub(crate) fn find(&self, name: &str) -> Result<Option<PinnedImage>, Error> {
+    /// Finds an image by full name, ID or `name@digest`. Like a registry, it returns the image of another architecture
+    /// if the name has no other.
+    pub(crate) fn find(&self, name: &str, architecture: Architecture) -> Result<Option<PinnedImage>, Error> {
         let found = self
             .images()?
             .into_iter()
-            .find(|(image_name, image)| image_name == name || super::has_id_or_digest(name, image));
+            .filter(|(key, image)| parse_platform_key(key).0 == name || super::has_id_or_digest(name, image))
+            .min_by_key(|(key, _)| parse_platform_key(key).1 != architecture);
         let Some((_, image)) = found else { return Ok(None) };
         let path = self.rootfs_path(&image.rootfs);
         PinnedImage::open(image, path).context("open an imported image")
@@ -117,18 +119,11 @@ impl Imported {
     fn convert_archive(&self, file: File, name: Option<&Reference>) -> Result<Images, Error> {
         let options = ImageOptions::default();
         let archive = Archive::open_any(file, &options, || tempfile::tempfile_in(&self.directory))?;
-        let mut archived_images = archive.images(&options)?;
-        match (archived_images.as_mut_slice(), name) {
-            ([], _) => return Err(Error::malformed("the archive contains no image")),
-            ([image], Some(name)) => image.names = vec![name.to_string()],
-            (_, Some(_)) => {
-                return Err(Error::malformed("the archive contains several images, so one name is ambiguous"));
-            }
-            (_, None) => {}
-        }
+        let archived_images = list_all_platforms(&archive, name, &options)?;
         let mut images = Images::new();
         for archived in archived_images {
             let (rootfs, size) = self.build_rootfs(&archive, &archived, &options)?;
+            let architecture = archive.architecture(&archived)?.unwrap_or_default();
             let ArchivedImage { mut names, manifest, id, document, .. } = archived;
             let first_name = names.first().and_then(|name| Reference::parse(name, DEFAULT_REGISTRY).ok());
             let repo_digest = first_name.zip(manifest).map(|(name, digest)| format!("{}@{digest}", name.name()));
@@ -136,7 +131,7 @@ impl Imported {
                 names.push(id.to_string());
             }
             let image = Image { id, repo_digest, config: document.config, rootfs, size };
-            images.extend(names.into_iter().map(|name| (name, image.clone())));
+            images.extend(names.into_iter().map(|name| (platform_key(&name, architecture), image.clone())));
         }
         Ok(images)
     }
@@ -192,6 +187,40 @@ impl Imported {
         let mut unreferenced = entries.iter().filter(|entry| !referenced.contains(&entry.path));
         unreferenced.try_for_each(|entry| files::remove_unless_pinned(&entry.path)).context(WRITE_CONTEXT)
     }
+}
+
+/// Lists the archive's images for each architecture that it has in full. An exported index can name further platforms.
+fn list_all_platforms(
+    archive: &Archive,
+    name: Option<&Reference>,
+    options: &ImageOptions,
+) -> Result<Vec<ArchivedImage>, Error> {
+    let mut found = list_platform(archive, Architecture::NATIVE, name, options);
+    for architecture in Architecture::ALL.iter().filter(|architecture| **architecture != Architecture::NATIVE) {
+        let Ok(mut images) = list_platform(archive, *architecture, name, options) else { continue };
+        let is_known = |image: &ArchivedImage| found.iter().flatten().any(|known| known.id == image.id);
+        images.retain(|image| !is_known(image) && image.layers.iter().all(|(layer, _)| archive.size(layer).is_ok()));
+        if !images.is_empty() {
+            found = Ok(found.into_iter().flatten().chain(images).collect());
+        }
+    }
+    found
+}
+
+fn list_platform(
+    archive: &Archive,
+    architecture: Architecture,
+    name: Option<&Reference>,
+    options: &ImageOptions,
+) -> Result<Vec<ArchivedImage>, Error> {
+    let mut images = archive.images_for(architecture, options)?;
+    match (images.as_mut_slice(), name) {
+        ([], _) => return Err(Error::malformed("the archive contains no image")),
+        ([image], Some(name)) => image.names = vec![name.to_string()],
+        (_, Some(_)) => return Err(Error::malformed("the archive contains several images, so one name is ambiguous")),
+        (_, None) => {}
+    }
+    Ok(images)
 }
 
 /// Identifies a version of a regular file without reading it.

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use api_values::status::ApiError;
 use async_trait::async_trait;
-use compute_api::{CallingNode, DiskAccess, DiskAttacher, DiskError, MachineId, NodeService};
+use compute_api::{Architecture, CallingNode, DiskAccess, DiskAttacher, DiskError, MachineId, NodeService};
 use images::{CacheLimits, ImageService, Listed, Options, PodImages, Store};
 use node_api::disk::DiskAddress;
 use oci::RegistryAuth;
@@ -46,6 +46,11 @@ struct FixedPodImages(Vec<String>);
 impl PodImages for FixedPodImages {
     async fn on_node(&self, _node: &CallingNode) -> Result<Vec<String>, ApiError> {
         Ok(self.0.clone())
+    }
+
+    /// The nodes of a cluster that is named after an architecture have that architecture.
+    async fn architecture(&self, node: &CallingNode) -> Result<Architecture, ApiError> {
+        Ok(node.cluster.parse().unwrap_or(Architecture::NATIVE))
     }
 }
 

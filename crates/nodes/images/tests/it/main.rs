@@ -4,6 +4,7 @@
 mod access;
 mod accounts;
 mod allowance;
+mod architectures;
 mod cache;
 mod fixtures;
 mod host;

@@ -68,7 +68,8 @@ fn values_survive_yaml_parsing_and_recognition() {
     let files = written_files(&boot);
     assert_eq!(serde_json::from_str::<LinkBoot>(&files[0].1).unwrap(), boot);
     assert_eq!(files[1].1.trim_end(), boot.agent_url);
-    assert_eq!((files[3].1.as_str(), files[4].1.as_str()), (INSTALL_SCRIPT, UNIT));
+    assert_eq!(files[3].1, INSTALL_SCRIPT.replace("MACHINE", "x86_64"));
+    assert_eq!(files[4].1, UNIT);
     assert_eq!(recognise(&render(&boot).unwrap()), Some(boot));
 }
 
@@ -131,4 +132,13 @@ fn script_rejects_a_wrong_digest_and_another_architecture() {
         assert!(String::from_utf8_lossy(&output.stderr).contains(message), "{output:?}");
         assert!(!dir.path().join("socialweb-node").exists());
     }
+}
+
+#[test]
+fn a_cloud_config_is_recognised_only_for_its_architecture() {
+    let boot = link_boot("https://gateway.test/agent");
+    let arm64 = render_for(&boot, Architecture::Arm64).unwrap();
+    assert_eq!(arm64, render(&boot).unwrap().replace("x86_64", "aarch64"));
+    assert_eq!(recognise_for(&arm64, Architecture::Arm64), Some(boot));
+    assert_eq!(recognise(&arm64), None);
 }

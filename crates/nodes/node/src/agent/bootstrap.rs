@@ -35,6 +35,8 @@ pub(crate) enum Platform {
 pub(super) struct Bootstrap {
     pub(super) config: BootConfig,
     pub(super) secret: JoinSecret,
+    /// The MTU between local nodes, if it is larger than the uplink's.
+    pub(super) cluster_mtu: Option<u32>,
     pub(super) images: LocalImages,
     pub(super) runtime_options: RuntimeOptions,
 }
@@ -116,7 +118,8 @@ async fn on_node_image() -> Result<Bootstrap, BoxError> {
         // Here the token from the join drive authenticates the VM to the *bidder*, the host that rents it out.
         UserData::Rented(guest) => link::bootstrap(&guest.link, Bidder::native(&guest, secret.token)?).await?,
     };
-    Ok(Bootstrap { config, secret, images, runtime_options: runtime_options(Path::new("/sys/fs/cgroup")) })
+    let cluster_mtu = if link::is_rented() { None } else { drives::read_cluster_mtu(drive_path("cidata")?)? };
+    Ok(Bootstrap { config, secret, cluster_mtu, images, runtime_options: runtime_options(Path::new("/sys/fs/cgroup")) })
 }
 
 async fn under_systemd() -> Result<Bootstrap, BoxError> {
@@ -126,7 +129,7 @@ async fn under_systemd() -> Result<Bootstrap, BoxError> {
     // A cloud image is always rented. `Foreign` gets the VM's identity token from a script that its host installs.
     let (config, secret) = link::bootstrap(&link_boot, Bidder::Foreign).await?;
     service::record_join_attempt()?;
-    Ok(Bootstrap { config, secret, images, runtime_options: runtime_options(&delegated_cgroup) })
+    Ok(Bootstrap { config, secret, cluster_mtu: None, images, runtime_options: runtime_options(&delegated_cgroup) })
 }
 
 /// Returns the options of a container runtime that changes no cgroup above `top_cgroup`.

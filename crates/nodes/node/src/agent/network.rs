@@ -13,9 +13,9 @@ use std::io;
 use std::net::{Ipv4Addr, SocketAddrV4};
 
 /// Assigns the node's address, and keeps traffic for other nodes' Pods off the uplink.
-pub(super) fn join_cluster_network(cluster_cidr: Cidr, node_ip: Ipv4Addr) -> io::Result<()> {
+pub(super) fn join_cluster_network(cluster_cidr: Cidr, node_ip: Ipv4Addr, mtu: Option<u32>) -> io::Result<()> {
     if !crate::link::is_rented() {
-        return cluster::join(cluster_cidr, node_ip);
+        return cluster::join(cluster_cidr, node_ip, mtu);
     }
     // A rented node runs on a third party's host, and shares no Ethernet segment with its cluster. The encrypted
     // overlay network (`crate::mesh`) later adds more specific routes.
@@ -40,6 +40,7 @@ pub(super) async fn start(node: &JoinedNode, tasks: &mut Tasks) -> Result<(Netwo
         api_server: host_endpoints.next(),
         host_registries: host_endpoints.collect(),
     };
+    let pod_networks = PodNetworks::new(&network_config, node.cluster_mtu, "/run/netns")?;
     let controller = NetworkController::new(client.clone());
     tasks.spawn("network", controller.clone().run(network_config, zone.clone()));
 
@@ -52,7 +53,7 @@ pub(super) async fn start(node: &JoinedNode, tasks: &mut Tasks) -> Result<(Netwo
             tracing::error!(%error, "the DNS server failed");
         }
     });
-    Ok((controller, PodNetworks::new(node.pod_cidr, "/run/netns")?))
+    Ok((controller, pod_networks))
 }
 
 /// Returns the API server's endpoint, followed by the registries on the same IP address. Empty if the server is not at

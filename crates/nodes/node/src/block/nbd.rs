@@ -7,22 +7,30 @@ use super::nbd_driver::Device;
 use parking_lot::{Mutex, MutexGuard};
 use remote_disks::{ALPN, ExportInfo, client};
 use std::collections::BTreeMap;
+use std::fs::File;
 use std::io;
 use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
 use std::time::Duration;
 use tokio::runtime::Handle;
+use tokio::task::AbortHandle;
 
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The kernel throttles writers at this much unwritten data, so that flushing a volume is quick even on a slow network.
 const MAX_DIRTY_BYTES: u64 = 16 << 20;
 
-static DEVICES_BY_TOKEN: Mutex<BTreeMap<String, Device>> = Mutex::new(BTreeMap::new());
+static DISKS_BY_TOKEN: Mutex<BTreeMap<String, Disk>> = Mutex::new(BTreeMap::new());
+
+struct Disk {
+    device: Device,
+    is_writable: bool,
+    forwarder: AbortHandle,
+}
 
 /// Connects a device to a disk, unless it has one, and returns the device file.
 pub(super) fn open(token: &str) -> io::Result<PathBuf> {
-    if let Some(device) = devices().get(token) {
-        return Ok(device.path());
+    if let Some(disk) = disks().get(token) {
+        return Ok(disk.device.path());
     }
     let (server, runtime) = server_connection()?;
     let info = fetch_info(token)?;
@@ -32,27 +40,40 @@ pub(super) fn open(token: &str) -> io::Result<PathBuf> {
     let (kernel_end, agent_end) = UnixStream::pair()?;
     agent_end.set_nonblocking(true)?;
     let task_token = token.to_owned();
-    runtime.spawn(async move {
+    let forwarder = runtime.spawn(async move {
         let connect = || async { Ok(server.open(ALPN).await?) };
-        let forward =
-            async { client::forward(tokio::net::UnixStream::from_std(agent_end)?, &task_token, connect).await };
+        let forward = async {
+            let kernel = tokio::net::UnixStream::from_std(agent_end)?;
+            if info.read_only {
+                client::forward(kernel, &task_token, connect).await
+            } else {
+                client::forward_with_write_cache(kernel, &task_token, connect).await
+            }
+        };
         if let Err(error) = forward.await {
             tracing::warn!(%error, "a network disk has failed");
         }
     });
-    let device = Device::connect(&kernel_end, info)?;
-    devices().insert(token.to_owned(), device);
+    let forwarder = forwarder.abort_handle();
+    let device = Device::connect(&kernel_end, info).inspect_err(|_| forwarder.abort())?;
+    disks().insert(token.to_owned(), Disk { device, is_writable: !info.read_only, forwarder });
     Ok(device.path())
 }
 
 pub(super) fn rescan(token: &str) -> io::Result<()> {
-    let device = devices().get(token).copied().ok_or_else(|| io::Error::other("the network disk is not connected"))?;
+    let device = disks().get(token).map(|disk| disk.device);
+    let device = device.ok_or_else(|| io::Error::other("the network disk is not connected"))?;
     device.resize(fetch_info(token)?.size_bytes)
 }
 
+/// Flushes a disk, and disconnects its device even if that fails.
 pub(super) fn close(token: &str) -> io::Result<()> {
-    let device = devices().remove(token);
-    device.map_or(Ok(()), Device::disconnect)
+    let Some(Disk { device, is_writable, forwarder }) = disks().remove(token) else { return Ok(()) };
+    let flushed = if is_writable { File::open(device.path()).and_then(|file| file.sync_all()) } else { Ok(()) };
+    let disconnected = device.disconnect();
+    // A task that is reconnecting must not resend old writes after the disk has been opened again.
+    forwarder.abort();
+    flushed.and(disconnected)
 }
 
 /// Asks the server for the size of a disk. A forwarding task of that disk has to reconnect afterwards.
@@ -69,6 +90,6 @@ fn server_connection() -> io::Result<(&'static links::Client, &'static Handle)> 
     connection.ok_or_else(|| io::Error::other("only rented nodes can use network disks"))
 }
 
-fn devices() -> MutexGuard<'static, BTreeMap<String, Device>> {
-    DEVICES_BY_TOKEN.lock()
+fn disks() -> MutexGuard<'static, BTreeMap<String, Disk>> {
+    DISKS_BY_TOKEN.lock()
 }

@@ -29,6 +29,8 @@ const NBD_SOCK_ITEM: u16 = 1;
 const NBD_SOCK_FD: u16 = 1;
 const NBD_FLAG_HAS_FLAGS: u64 = 1;
 const NBD_FLAG_READ_ONLY: u64 = 1 << 1;
+const NBD_FLAG_SEND_FLUSH: u64 = 1 << 2;
+const NBD_FLAG_SEND_FUA: u64 = 1 << 3;
 const NBD_FLAG_SEND_TRIM: u64 = 1 << 5;
 
 /// Requests wait for the end of an outage instead of failing.
@@ -43,9 +45,10 @@ pub(super) struct Device {
 }
 
 impl Device {
-    /// Allocates a device that sends its requests to `socket`. It sends no flushes, because the server fsyncs each write.
+    /// Allocates a device that sends its requests to `socket`. A writable one has a write cache, so it sends flushes.
     pub(super) fn connect(socket: &UnixStream, info: ExportInfo) -> io::Result<Self> {
-        let flags = NBD_FLAG_HAS_FLAGS | if info.read_only { NBD_FLAG_READ_ONLY } else { NBD_FLAG_SEND_TRIM };
+        let writable_flags = NBD_FLAG_SEND_FLUSH | NBD_FLAG_SEND_FUA | NBD_FLAG_SEND_TRIM;
+        let flags = NBD_FLAG_HAS_FLAGS | if info.read_only { NBD_FLAG_READ_ONLY } else { writable_flags };
         let mut request = new_request(nbd_family()?, NBD_CMD_CONNECT);
         request.attribute(NBD_ATTR_SIZE_BYTES, &info.size_bytes.to_ne_bytes());
         request.attribute(NBD_ATTR_TIMEOUT, &NO_TIMEOUT.to_ne_bytes());
@@ -57,6 +60,12 @@ impl Device {
         });
         let index = u32::from_ne_bytes(find_attribute(&send(request)?, NBD_ATTR_INDEX)?);
         fs::write(format!("/sys/block/nbd{index}/queue/max_sectors_kb"), (MAX_PAYLOAD_BYTES / 1024).to_string())?;
+        // Without flushes, `fsync` would return while the data is only in this node's memory.
+        if !info.read_only && fs::read_to_string(format!("/sys/block/nbd{index}/queue/write_cache"))? != "write back\n"
+        {
+            Self { index }.disconnect()?;
+            return Err(io::Error::other("this node's NBD driver sends no flushes; rent from another bidder"));
+        }
         Ok(Self { index })
     }
 

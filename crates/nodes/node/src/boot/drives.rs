@@ -4,6 +4,7 @@
 //! the single-use token for joining the cluster.
 
 use super::iso;
+use node_api::disk::DRIVE_SERIALS_PARAMETER;
 use node_api::rented::GUEST_USER_DATA_HEADER;
 use node_api::{BootConfig, GuestBoot, JoinSecret, USER_DATA_HEADER, join_drive};
 use std::collections::BTreeMap;
@@ -22,6 +23,23 @@ pub(crate) enum UserData {
     Local(BootConfig),
     /// The VM is rented from a third party, and fetches its cluster's configuration over the network.
     Rented(GuestBoot),
+}
+
+/// Returns the paths of this machine's drives, keyed by serial number.
+pub(crate) fn list() -> io::Result<BTreeMap<String, PathBuf>> {
+    let dev_dir = Path::new("/dev");
+    match list_from_command_line(&fs::read_to_string("/proc/cmdline")?, dev_dir) {
+        Some(drives) => Ok(drives),
+        None => list_by_serial(Path::new("/sys/block"), dev_dir),
+    }
+}
+
+/// Returns the existing drives that the kernel's command line names, or `None` if it lacks the parameter.
+pub(super) fn list_from_command_line(command_line: &str, dev_dir: &Path) -> Option<BTreeMap<String, PathBuf>> {
+    let mut parameters = command_line.split_whitespace().filter_map(|parameter| parameter.split_once('='));
+    let (_, serials) = parameters.find(|(name, _)| *name == DRIVE_SERIALS_PARAMETER)?;
+    let paths = ('a'..='z').map(|letter| dev_dir.join(format!("vd{letter}")));
+    Some(serials.split(',').map(str::to_owned).zip(paths).filter(|(_, path)| path.exists()).collect())
 }
 
 /// Returns the paths of the block devices, keyed by serial number.
@@ -43,7 +61,7 @@ pub(crate) fn list_by_serial(sys_block_dir: &Path, dev_dir: &Path) -> io::Result
 pub(crate) fn wait_for_seed(timeout: Duration) -> io::Result<BTreeMap<String, PathBuf>> {
     let deadline = Instant::now() + timeout;
     loop {
-        let drives = list_by_serial(Path::new("/sys/block"), Path::new("/dev"))?;
+        let drives = list()?;
         if drives.contains_key("cidata") || Instant::now() >= deadline {
             return Ok(drives);
         }
@@ -56,6 +74,13 @@ pub(crate) fn read_user_data(seed_drive: &Path) -> io::Result<UserData> {
     let mut image = File::open(seed_drive)?;
     let data = iso::read_root_file(&mut image, "user-data", MAX_CONFIG_BYTES)?;
     parse_user_data(&data)
+}
+
+/// Reads the MTU of the cluster network from the seed drive's `meta-data`. A host that states none carries only
+/// standard Ethernet frames.
+pub(crate) fn read_cluster_mtu(seed_drive: &Path) -> io::Result<Option<u32>> {
+    let data = iso::read_root_file(&mut File::open(seed_drive)?, "meta-data", MAX_CONFIG_BYTES)?;
+    Ok(String::from_utf8_lossy(&data).lines().find_map(|line| line.strip_prefix("cluster-mtu: ")?.parse().ok()))
 }
 
 /// Parses the seed drive's `user-data` file: a header line followed by the boot configuration as JSON.

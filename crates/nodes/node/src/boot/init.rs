@@ -67,7 +67,7 @@ fn prepare_system() -> io::Result<()> {
     fs::write("/etc/resolv.conf", "nameserver 10.0.2.3\n")?;
     fs::write("/etc/hosts", "127.0.0.1 localhost\n")?;
     Modules::system().load("base")?;
-    let drives = drives::list_by_serial(Path::new("/sys/block"), Path::new("/dev"))?;
+    let drives = drives::list()?;
     if let Some(drive) = drives.get(MODULES_DRIVE_SERIAL)
         && let Err(error) = modprobe::install(drive, Path::new(AGENT_PATH))
     {

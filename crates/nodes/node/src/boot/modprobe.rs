@@ -29,8 +29,9 @@ const LOOP_DEVICE_COUNT: u32 = 8;
 const DEFAULT_PARAMETERS: [(&str, &str); 3] =
     [("bonding", "max_bonds=0"), ("dummy", "numdummies=0"), ("ifb", "numifbs=0")];
 
-/// Modules that the kernel never requests, and that systemd or the setup of Kubernetes loads on other nodes.
-const PRELOADED_MODULES: [&str; 3] = ["ip_tables", "ip6_tables", "br_netfilter"];
+/// Modules that the kernel never requests, and that systemd or the setup of Kubernetes loads on other nodes. The
+/// balloon's driver returns free memory to the host.
+const PRELOADED_MODULES: [&str; 4] = ["ip_tables", "ip6_tables", "br_netfilter", "virtio_balloon"];
 
 fn modules_dir() -> PathBuf {
     Path::new("/lib/modules").join(&*rustix::system::uname().release().to_string_lossy())

@@ -1,6 +1,6 @@
 //! Tests of reading a VM's boot configuration from an ISO image, of drive discovery and of kernel module lists.
 
-use super::drives::{UserData, image_archives, parse_user_data};
+use super::drives::{UserData, image_archives, list_from_command_line, parse_user_data};
 use super::iso::read_root_file;
 use super::modules::Modules;
 use std::io::{Cursor, ErrorKind};
@@ -99,6 +99,19 @@ fn user_data_without_its_header_is_rejected() {
 fn images_are_ordered_by_number() {
     let drives = ["image10", "image2", "cidata", "imagex"].map(|s| (s.to_owned(), s.into())).into();
     assert_eq!(image_archives(&drives), [std::path::PathBuf::from("image2"), "image10".into()]);
+}
+
+#[test]
+fn the_command_line_names_the_drives_in_order() {
+    let dev = tempfile::tempdir().unwrap();
+    for name in ["vda", "vdb"] {
+        std::fs::write(dev.path().join(name), "").unwrap();
+    }
+    let expected =
+        [("join", "vda"), ("cidata", "vdb")].map(|(serial, name)| (serial.to_owned(), dev.path().join(name)));
+    let drives = list_from_command_line("quiet socialweb.drives=join,cidata,absent\n", dev.path());
+    assert_eq!(drives, Some(expected.into()));
+    assert_eq!(list_from_command_line("quiet panic=-1\n", dev.path()), None);
 }
 
 #[test]

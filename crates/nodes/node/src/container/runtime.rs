@@ -320,7 +320,7 @@ impl Runtime {
     }
 }
 
-/// The names of the signals 1 to 31 on x86-64.
+/// The names of the signals 1 to 31 on x86-64 and arm64.
 const SIGNAL_NAMES: &str = "HUP INT QUIT ILL TRAP ABRT BUS FPE KILL USR1 SEGV USR2 PIPE ALRM TERM STKFLT CHLD CONT STOP \
                             TSTP TTIN TTOU URG XCPU XFSZ VTALRM PROF WINCH IO PWR SYS";
 

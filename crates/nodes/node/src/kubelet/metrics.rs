@@ -18,7 +18,7 @@ pub(super) fn kubelet(snapshot: &Snapshot) -> Exposition {
         ("git_version", KUBERNETES_VERSION),
         ("major", version.next().unwrap_or_default()),
         ("minor", version.next().unwrap_or_default()),
-        ("platform", "linux/amd64"),
+        ("platform", &format!("linux/{}", node_api::Architecture::NATIVE)),
     ]);
     out.add("kubernetes_build_info", "The Kubernetes version that the node follows.", &build, 1.0);
     out.add("kubelet_node_name", "The node's name.", &Labels::new(&[("node", &node.name)]), 1.0);

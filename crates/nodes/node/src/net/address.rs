@@ -55,6 +55,9 @@ impl From<Ipv4Addr> for Cidr {
 }
 
 impl Cidr {
+    /// The range of all addresses.
+    pub(crate) const ALL: Self = Self { base: Ipv4Addr::UNSPECIFIED, prefix: 0 };
+
     pub(crate) fn contains(self, address: Ipv4Addr) -> bool {
         u32::from(address) & self.mask() == u32::from(self.base)
     }

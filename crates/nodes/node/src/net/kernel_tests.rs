@@ -19,6 +19,7 @@ use std::time::{Duration, Instant};
 
 /// A packet between namespaces arrives within microseconds, so after this time it has been dropped.
 const DROP_TIMEOUT: Duration = Duration::from_millis(400);
+const CLUSTER_MTU: Option<u32> = Some(15_000);
 
 /// The network namespace of a node or a Pod.
 struct Host(File);
@@ -74,7 +75,7 @@ impl TestCluster {
                 let mut links = Links::open()?;
                 links.bring_up("lo")?;
                 links.add_address(link::index("lo")?, config.cluster_dns, 32)?;
-                cluster::join(config.cluster_cidr, config.node_ip())?;
+                cluster::join(config.cluster_cidr, config.node_ip(), CLUSTER_MTU)?;
                 // Service addresses need a default route. Nothing answers on this uplink.
                 links.add_veth_pair("uplink", "unconnected", host.0.as_raw_fd())?;
                 links.add_address(link::index("uplink")?, Ipv4Addr::new(10, 0, 2, 15), 24)?;
@@ -82,7 +83,7 @@ impl TestCluster {
                 for (name, address) in [("node", "0.0.0.0:7000"), ("dns", "10.96.0.10:53"), ("api", "127.0.0.1:6443")] {
                     listeners.push((name.to_owned(), TcpListener::bind(address)?));
                 }
-                PodNetworks::new(config.pod_cidr, namespace_dir.path())
+                PodNetworks::new(&config, CLUSTER_MTU, namespace_dir.path())
             });
             let ((pods, state), firewall) = (Default::default(), Firewall::new(can_delete_flows));
             Node { host, config, networks: networks.unwrap(), pods, state, firewall }

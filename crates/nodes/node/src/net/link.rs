@@ -18,6 +18,7 @@ const GATEWAY_MAC: [u8; 6] = [2, 0, 0, 0, 0, 1];
 
 const IFLA_ADDRESS: u16 = 1;
 const IFLA_IFNAME: u16 = 3;
+const IFLA_MTU: u16 = 4;
 const IFLA_LINKINFO: u16 = 18;
 const IFLA_NET_NS_FD: u16 = 28;
 const IFLA_INFO_KIND: u16 = 1;
@@ -28,6 +29,8 @@ const IFA_LOCAL: u16 = 2;
 const RTA_DST: u16 = 1;
 const RTA_OIF: u16 = 4;
 const RTA_GATEWAY: u16 = 5;
+const RTA_METRICS: u16 = 8;
+const RTAX_MTU: u16 = 2;
 const RT_TABLE_MAIN: u8 = 254;
 const RT_SCOPE_LINK: u8 = 253;
 const RTPROT_BOOT: u8 = 3;
@@ -72,6 +75,13 @@ impl Links {
         self.0.request(message)
     }
 
+    /// Sets the MTU of a link.
+    pub(crate) fn set_mtu(&mut self, name: &str, mtu: u32) -> io::Result<()> {
+        let mut message = Message::new(RTM_NEWLINK, 0);
+        message.raw(&link_header(0)).string(IFLA_IFNAME, name).native_u32(IFLA_MTU, mtu);
+        self.0.request(message)
+    }
+
     /// Adds a veth pair: `name` is up, and `peer` is in `namespace_fd`.
     pub(crate) fn add_veth_pair(&mut self, name: &str, peer: &str, namespace_fd: i32) -> io::Result<()> {
         let mut message = Message::new(RTM_NEWLINK, flag::CREATE | flag::EXCLUSIVE);
@@ -106,11 +116,22 @@ impl Links {
 
     /// Adds the default route.
     pub(crate) fn add_default_route(&mut self, gateway: Ipv4Addr) -> io::Result<()> {
+        self.add_gateway_route(Cidr::ALL, gateway, None)
+    }
+
+    /// Routes a range through a gateway. Without an `mtu`, the link's applies.
+    pub(crate) fn add_gateway_route(&mut self, range: Cidr, gateway: Ipv4Addr, mtu: Option<u32>) -> io::Result<()> {
         let mut message = Message::new(RTM_NEWROUTE, flag::CREATE | flag::EXCLUSIVE);
         // `struct rtmsg`: family, two prefix lengths, TOS, table, protocol, scope, route type and flags.
         message
-            .raw(&[AF_INET, 0, 0, 0, RT_TABLE_MAIN, RTPROT_BOOT, 0, RTN_UNICAST, 0, 0, 0, 0])
+            .raw(&[AF_INET, range.prefix, 0, 0, RT_TABLE_MAIN, RTPROT_BOOT, 0, RTN_UNICAST, 0, 0, 0, 0])
+            .attribute(RTA_DST, &range.base.octets())
             .attribute(RTA_GATEWAY, &gateway.octets());
+        if let Some(mtu) = mtu {
+            message.nested(RTA_METRICS, |metrics| {
+                metrics.native_u32(RTAX_MTU, mtu);
+            });
+        }
         self.0.request(message)
     }
 

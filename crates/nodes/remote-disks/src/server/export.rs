@@ -4,6 +4,7 @@
 //! was delayed on an old stream could overwrite newer data.
 
 use crate::protocol::{Command, Request};
+use compute_api::Throttle;
 use parking_lot::{Mutex, MutexGuard};
 use rustix::fs::{FallocateFlags, fallocate};
 use rustix::io::Errno;
@@ -12,15 +13,25 @@ use std::fs::File;
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use tokio::sync::watch;
 
 /// The granularity of tracked writes.
 const TRACKED_BLOCK_BYTES: u64 = 256 << 10;
+/// Limits the host's dirty pages of one file, even if its client never flushes.
+const MAX_UNSYNCED_BYTES: usize = 16 << 20;
+/// A smaller write still dirties a whole page.
+const PAGE_BYTES: usize = 4096;
 
 pub(super) struct Export {
     pub read_only: bool,
+    /// Shared by all exports of a machine.
+    pub throttle: Arc<Throttle>,
     /// `None` after [`Self::close`]. The mutex is held during I/O.
     file: Mutex<Option<File>>,
+    /// The size of the writes since the last fsync. Changed only while `file` is locked.
+    unsynced_bytes: AtomicUsize,
     newest_session: watch::Sender<u64>,
     /// The blocks that were written since [`Self::track_writes`]. Locked only while `file` is.
     written_blocks: Mutex<Option<BTreeSet<u64>>>,
@@ -28,11 +39,18 @@ pub(super) struct Export {
 
 impl Export {
     /// Opens and locks a file. Fails with `WouldBlock` if another attachment conflicts.
-    pub(super) fn open(path: &Path, read_only: bool) -> io::Result<Self> {
+    pub(super) fn open(path: &Path, read_only: bool, throttle: Arc<Throttle>) -> io::Result<Self> {
         let file = File::options().read(true).write(!read_only).open(path)?;
         if read_only { file.try_lock_shared() } else { file.try_lock() }?;
         let (newest_session, written_blocks) = (watch::Sender::new(0), Mutex::default());
-        Ok(Self { read_only, file: Mutex::new(Some(file)), newest_session, written_blocks })
+        Ok(Self {
+            read_only,
+            throttle,
+            file: Mutex::new(Some(file)),
+            unsynced_bytes: AtomicUsize::new(0),
+            newest_session,
+            written_blocks,
+        })
     }
 
     /// Starts to record which blocks the node writes.
@@ -91,8 +109,10 @@ impl Export {
         Ok(self.lock_file().as_ref().ok_or(ErrorKind::NotConnected)?.metadata()?.len())
     }
 
-    /// Executes requests in order, fsyncs their writes, and returns the encoded replies. After an error, no request is
-    /// acknowledged, and the client resends all of them. A full disk therefore pauses the client's I/O.
+    /// Executes requests in order, fsyncs if one of them needs it, and returns the encoded replies.
+    ///
+    /// An error ends the session, and the client resends every write since the last fsync that succeeded. A full disk
+    /// therefore pauses the client's I/O, and the pages that Linux drops after a failed fsync are written again.
     pub(super) fn execute(&self, session: u64, batch: &[Request]) -> io::Result<Vec<u8>> {
         let file = self.lock_file();
         let file = file.as_ref().filter(|_| *self.newest_session.borrow() == session).ok_or(ErrorKind::NotConnected)?;
@@ -113,8 +133,12 @@ impl Export {
                 }
             }
         }
-        if !self.read_only && batch.iter().any(|request| request.command == Command::Write) {
+        let writes = batch.iter().filter(|request| request.command == Command::Write);
+        let written_bytes: usize = writes.map(|request| request.length.max(PAGE_BYTES)).sum();
+        let unsynced_bytes = self.unsynced_bytes.fetch_add(written_bytes, Ordering::Relaxed) + written_bytes;
+        if !self.read_only && (unsynced_bytes > MAX_UNSYNCED_BYTES || batch.iter().any(Request::needs_sync)) {
             file.sync_data()?;
+            self.unsynced_bytes.store(0, Ordering::Relaxed);
         }
         Ok(replies)
     }
@@ -139,7 +163,7 @@ impl Export {
             Command::Trim => {
                 _ = fallocate(file, FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE, offset, length)
             }
-            // Every acknowledged write is already durable.
+            // A flush takes effect at the end of its batch.
             Command::Flush | Command::Disconnect => {}
         }
         Ok(data)

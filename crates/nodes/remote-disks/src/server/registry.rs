@@ -4,7 +4,7 @@
 //! `remote-disks/<SHA-256 of the token>` in the state directory.
 
 use super::export::Export;
-use compute_api::MachineId;
+use compute_api::{BandwidthLimits, MachineId, Throttle};
 use data_encoding::HEXLOWER;
 use durable_files::{AtomicFile, Durability};
 use ring::rand::{SecureRandom, SystemRandom};
@@ -42,6 +42,7 @@ struct Attachment {
 pub(super) struct Registry {
     state_dir: PathBuf,
     records_dir: PathBuf,
+    limits: BandwidthLimits,
     /// Keyed by the token's hash, so that the duration of a lookup reveals nothing about a token.
     attachments: BTreeMap<String, Attachment>,
     /// An attach request can race with the release of its machine. If it succeeded, the file would stay locked forever.
@@ -49,12 +50,12 @@ pub(super) struct Registry {
 }
 
 impl Registry {
-    pub(super) fn open(state_dir: &Path) -> io::Result<Self> {
+    pub(super) fn open(state_dir: &Path, limits: BandwidthLimits) -> io::Result<Self> {
         let records_dir = state_dir.join("remote-disks");
         DirBuilder::new().recursive(true).mode(0o700).create(&records_dir)?;
         durable_files::sync(state_dir)?;
         let (state_dir, recently_revoked) = (state_dir.canonicalize()?, VecDeque::new());
-        let mut registry = Self { state_dir, records_dir, attachments: BTreeMap::new(), recently_revoked };
+        let mut registry = Self { state_dir, records_dir, limits, attachments: BTreeMap::new(), recently_revoked };
         for entry in fs::read_dir(&registry.records_dir)? {
             let path = entry?.path();
             if !path.ends_with(TEMPORARY_FILE) {
@@ -71,7 +72,7 @@ impl Registry {
             return Err(io::Error::other(format!("format version {} needs a newer release", json["version"])));
         }
         let record: Record = serde_json::from_value(json)?;
-        match Export::open(&self.state_dir.join(&record.path), record.read_only) {
+        match Export::open(&self.state_dir.join(&record.path), record.read_only, self.throttle_of(&record.machine)) {
             Ok(export) => self.insert(record, export),
             Err(error) if error.kind() == ErrorKind::NotFound => fs::remove_file(record_path)?,
             Err(error) if error.kind() == ErrorKind::WouldBlock => {
@@ -99,7 +100,7 @@ impl Registry {
         if self.records_of(&machine).count() >= MAX_DISKS_PER_MACHINE {
             return Err(io::Error::other(format!("the node has the maximum of {MAX_DISKS_PER_MACHINE} remote disks")));
         }
-        let export = Export::open(file, read_only)?;
+        let export = Export::open(file, read_only, self.throttle_of(&machine))?;
         let token = random_token()?;
         let record = Record { version: FORMAT_VERSION, machine, path, read_only, token: token.clone() };
         // The directory is fsynced after the insertion, so that the registry matches the files even if that fails.
@@ -153,6 +154,13 @@ impl Registry {
             }
         }
         Ok(())
+    }
+
+    fn throttle_of(&self, machine: &MachineId) -> Arc<Throttle> {
+        match self.attachments.values().find(|attachment| attachment.record.machine == *machine) {
+            Some(attachment) => attachment.export.throttle.clone(),
+            None => Arc::new(Throttle::new(self.limits.disk)),
+        }
     }
 
     fn records_of(&self, machine: &MachineId) -> impl Iterator<Item = &Record> {

@@ -30,6 +30,17 @@ fn cluster_ips_preserve_the_client_address() {
 }
 
 #[test]
+fn only_the_cluster_has_the_large_mtu() {
+    let Some(mut cluster) = TestCluster::new() else { return };
+    let pod = cluster.add_pod(0, "default", "web", json!([]));
+    for (destination, mtu) in [("10.244.1.2:9", 15_000), ("10.96.0.7:9", 15_000), ("192.0.2.7:9", 1500)] {
+        let socket = pod.enter(|| UdpSocket::bind("0.0.0.0:0")).unwrap();
+        socket.connect(destination).unwrap();
+        assert_eq!(rustix::net::sockopt::ip_mtu(&socket), Ok(mtu), "{destination}");
+    }
+}
+
+#[test]
 fn every_node_forwards_node_ports() {
     let Some(mut cluster) = TestCluster::new() else { return };
     let [_, near, far] =

@@ -25,7 +25,11 @@ pub(super) struct FileSystem {
 impl FileSystem {
     /// Mounts a disk with the `mountOptions` of its PersistentVolume. The kernel replays the journal after a crash.
     pub(super) fn mount(address: DiskAddress, mount_point: PathBuf, options: &[String]) -> io::Result<Self> {
-        let (flags, ext4_options) = parse_options(options);
+        let (flags, mut ext4_options) = parse_options(options);
+        if matches!(address, DiskAddress::Link { .. }) {
+            // The write cache of a network disk is in this node's memory. With `nobarrier`, `fsync` would not flush it.
+            ext4_options.push_str(",barrier");
+        }
         let mounted = block::open(&address).and_then(|device| {
             fs::create_dir_all(&mount_point)?;
             mount(&device, &mount_point, "ext4", flags, CString::new(ext4_options)?.as_c_str()).map_err(|error| {

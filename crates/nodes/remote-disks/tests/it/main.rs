@@ -1,8 +1,10 @@
 //! Tests the disk server and client on real files, over in-memory streams. The tests send the NBD requests that a
 //! kernel would send. The end-to-end tests of rented nodes use a real kernel.
 
+mod write_cache;
+
 use compute_api::DiskAccess::{ReadOnly, ReadWrite};
-use compute_api::{DiskAccess, DiskAttacher, DiskError, MachineId};
+use compute_api::{BandwidthLimits, DiskAccess, DiskAttacher, DiskError, MachineId};
 use node_api::disk::DiskAddress;
 use remote_disks::{ExportInfo, MAX_PAYLOAD_BYTES, RemoteDisks, client};
 use rustix::io::Errno;
@@ -205,6 +207,31 @@ async fn the_client_resends_requests_when_the_connection_breaks_within_a_message
     fixture.disks.revoke(&MachineId("a".into())).await.unwrap();
     assert_closed(read(&mut kernel, 0, 1).await.unwrap_err());
     assert_eq!(forwarder.await.unwrap().unwrap_err().to_string(), "the control plane has detached the disk");
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_disks_of_a_machine_share_its_bandwidth_limit() {
+    let Fixture { state_dir, volume, .. } = Fixture::new().await;
+    let mut limits = BandwidthLimits::default();
+    limits.disk = std::num::NonZero::new(DISK_BYTES);
+    let fixture = Fixture { disks: RemoteDisks::open_with(state_dir.path(), limits).await.unwrap(), state_dir, volume };
+    let other_volume = fixture.volume.with_extension("other");
+    fs::copy(&fixture.volume, &other_volume).unwrap();
+    for (other_machine, expected_seconds) in [("a", 1.9), ("b", 0.9)] {
+        let machine = MachineId(other_machine.into());
+        let Ok(DiskAddress::Link { export }) = fixture.disks.attach(&machine, &other_volume, ReadOnly).await else {
+            panic!("cannot attach the other volume")
+        };
+        let mut writer = fixture.start_session(&fixture.attach("a", ReadWrite).await.unwrap()).await.0;
+        let mut reader = fixture.start_session(&export).await.0;
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        let (started_at, data) = (tokio::time::Instant::now(), vec![1; MAX_PAYLOAD_BYTES]);
+        for offset in (0..DISK_BYTES).step_by(data.len()) {
+            tokio::try_join!(write(&mut writer, offset, &data), read(&mut reader, offset, data.len())).unwrap();
+        }
+        let seconds = started_at.elapsed().as_secs_f64();
+        assert!((seconds - expected_seconds).abs() < 0.05, "{other_machine}: {seconds}");
+    }
 }
 
 #[tokio::test]

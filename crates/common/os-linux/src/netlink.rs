@@ -2,19 +2,26 @@
 
 use netlink_sys::{Socket, SocketAddr};
 use std::io;
+use std::os::fd::{FromRawFd, IntoRawFd, OwnedFd};
 
 /// Flags of a message's header.
-pub(crate) mod flag {
-    pub(crate) const REQUEST: u16 = 1;
-    pub(crate) const ACK: u16 = 4;
-    pub(crate) const EXCLUSIVE: u16 = 0x200;
-    pub(crate) const DUMP: u16 = 0x300;
-    pub(crate) const CREATE: u16 = 0x400;
-    pub(crate) const APPEND: u16 = 0x800;
+pub mod flag {
+    /// The message is a request.
+    pub const REQUEST: u16 = 1;
+    /// The kernel acknowledges the request.
+    pub const ACK: u16 = 4;
+    /// The request fails if the object exists.
+    pub const EXCLUSIVE: u16 = 0x200;
+    /// The kernel returns all matching objects.
+    pub const DUMP: u16 = 0x300;
+    /// The object is created if it does not exist.
+    pub const CREATE: u16 = 0x400;
+    /// The object is added at the end of its list.
+    pub const APPEND: u16 = 0x800;
 }
 
 /// The netlink protocol of nftables and conntrack.
-pub(crate) const NETLINK_NETFILTER: isize = 12;
+pub const NETLINK_NETFILTER: isize = 12;
 
 const HEADER_BYTES: usize = 16;
 const NLA_F_NESTED: u16 = 0x8000;
@@ -23,11 +30,11 @@ const NLMSG_DONE: u16 = 3;
 
 /// A netlink message builder.
 #[derive(Clone, Debug)]
-pub(crate) struct Message(Vec<u8>);
+pub struct Message(Vec<u8>);
 
 impl Message {
     /// Starts a request with this message type and flags.
-    pub(crate) fn new(kind: u16, flags: u16) -> Self {
+    pub fn new(kind: u16, flags: u16) -> Self {
         let mut bytes = vec![0; HEADER_BYTES];
         bytes[4..6].copy_from_slice(&kind.to_ne_bytes());
         bytes[6..8].copy_from_slice(&(flags | flag::REQUEST).to_ne_bytes());
@@ -35,14 +42,14 @@ impl Message {
     }
 
     /// Appends a fixed structure.
-    pub(crate) fn raw(&mut self, bytes: &[u8]) -> &mut Self {
+    pub fn raw(&mut self, bytes: &[u8]) -> &mut Self {
         self.0.extend_from_slice(bytes);
         self.pad();
         self
     }
 
     /// Appends an attribute.
-    pub(crate) fn attribute(&mut self, kind: u16, value: &[u8]) -> &mut Self {
+    pub fn attribute(&mut self, kind: u16, value: &[u8]) -> &mut Self {
         let length = u16::try_from(4 + value.len()).expect("attribute values here are short");
         self.0.extend_from_slice(&length.to_ne_bytes());
         self.0.extend_from_slice(&kind.to_ne_bytes());
@@ -52,24 +59,24 @@ impl Message {
     }
 
     /// Appends a NUL-terminated string attribute.
-    pub(crate) fn string(&mut self, kind: u16, value: &str) -> &mut Self {
+    pub fn string(&mut self, kind: u16, value: &str) -> &mut Self {
         let mut bytes = value.as_bytes().to_vec();
         bytes.push(0);
         self.attribute(kind, &bytes)
     }
 
     /// Appends a number in the machine's byte order.
-    pub(crate) fn native_u32(&mut self, kind: u16, value: u32) -> &mut Self {
+    pub fn native_u32(&mut self, kind: u16, value: u32) -> &mut Self {
         self.attribute(kind, &value.to_ne_bytes())
     }
 
     /// Appends a number in network byte order.
-    pub(crate) fn be32(&mut self, kind: u16, value: u32) -> &mut Self {
+    pub fn be32(&mut self, kind: u16, value: u32) -> &mut Self {
         self.attribute(kind, &value.to_be_bytes())
     }
 
     /// Appends a nested attribute, whose content `write` adds.
-    pub(crate) fn nested(&mut self, kind: u16, write: impl FnOnce(&mut Self)) -> &mut Self {
+    pub fn nested(&mut self, kind: u16, write: impl FnOnce(&mut Self)) -> &mut Self {
         let start = self.0.len();
         self.0.extend_from_slice(&[0; 4]);
         write(self);
@@ -89,7 +96,7 @@ impl Message {
     }
 
     /// Sets the length and sequence number, and returns the encoded message.
-    pub(crate) fn finish(mut self, sequence: u32) -> Vec<u8> {
+    pub fn finish(mut self, sequence: u32) -> Vec<u8> {
         let length = u32::try_from(self.0.len()).expect("messages here are short");
         self.0[..4].copy_from_slice(&length.to_ne_bytes());
         self.0[8..12].copy_from_slice(&sequence.to_ne_bytes());
@@ -99,22 +106,30 @@ impl Message {
 
 /// A netlink socket, bound to the network namespace of the thread that opened it.
 #[derive(Debug)]
-pub(crate) struct Connection {
+pub struct Connection {
     socket: Socket,
     sequence: u32,
 }
 
 impl Connection {
     /// Connects to `protocol`: 0 is routing, 12 is netfilter.
-    pub(crate) fn open(protocol: isize) -> io::Result<Self> {
+    pub fn open(protocol: isize) -> io::Result<Self> {
         let mut socket = Socket::new(protocol)?;
         socket.bind_auto()?;
         socket.connect(&SocketAddr::new(0, 0))?;
         Ok(Self { socket, sequence: 0 })
     }
 
+    /// Uses a netlink socket that was opened elsewhere, such as in another network namespace.
+    pub(crate) fn from_socket(socket: OwnedFd) -> Self {
+        // SAFETY: the descriptor is open, and `Socket` becomes its only owner.
+        #[allow(unsafe_code)]
+        let socket = unsafe { Socket::from_raw_fd(socket.into_raw_fd()) };
+        Self { socket, sequence: 0 }
+    }
+
     /// Sends one request and waits for its acknowledgement.
-    pub(crate) fn request(&mut self, mut message: Message) -> io::Result<()> {
+    pub fn request(&mut self, mut message: Message) -> io::Result<()> {
         message.add_flags(flag::ACK);
         self.sequence += 1;
         let sequence = self.sequence;
@@ -124,7 +139,7 @@ impl Connection {
 
     /// Sends messages as one transaction between `begin` and `end`; none or all take effect. The
     /// connection must not be used again after an error.
-    pub(crate) fn transaction(&mut self, begin: Message, messages: Vec<Message>, end: Message) -> io::Result<()> {
+    pub fn transaction(&mut self, begin: Message, messages: Vec<Message>, end: Message) -> io::Result<()> {
         let mut bytes = Vec::new();
         let message_count = messages.len();
         for (index, mut message) in std::iter::once(begin).chain(messages).chain([end]).enumerate() {
@@ -142,7 +157,7 @@ impl Connection {
     }
 
     /// Sends a dump request, and collects the values that `select` returns for the payloads of the responses.
-    pub(crate) fn dump<T>(&mut self, request: Message, select: impl Fn(&[u8]) -> Option<T>) -> io::Result<Vec<T>> {
+    pub fn dump<T>(&mut self, request: Message, select: impl Fn(&[u8]) -> Option<T>) -> io::Result<Vec<T>> {
         self.sequence += 1;
         self.send(&request.finish(self.sequence))?;
         let mut selected = Vec::new();
@@ -176,7 +191,7 @@ impl Connection {
 }
 
 /// Returns the acknowledgement of `sequence` in a datagram, or the first error of any request.
-pub(crate) fn parse_ack(data: &[u8], sequence: u32) -> Option<io::Result<()>> {
+pub fn parse_ack(data: &[u8], sequence: u32) -> Option<io::Result<()>> {
     split_messages(data).filter(|(kind, ..)| *kind == NLMSG_ERROR).find_map(|(_, acknowledged, payload)| {
         match i32::from_ne_bytes(*payload.first_chunk()?) {
             0 => (acknowledged == sequence).then_some(Ok(())),
@@ -201,7 +216,7 @@ fn split_messages(mut data: &[u8]) -> impl Iterator<Item = (u16, u32, &[u8])> {
 }
 
 /// Returns the value of the first attribute of this type.
-pub(crate) fn find_attribute(mut attributes: &[u8], kind: u16) -> Option<&[u8]> {
+pub fn find_attribute(mut attributes: &[u8], kind: u16) -> Option<&[u8]> {
     loop {
         let length = usize::from(u16::from_ne_bytes(*attributes.first_chunk()?));
         let value = attributes.get(4..length)?;
