@@ -1,21 +1,30 @@
 //! Chooses between KVM and emulation with a test boot, because KVM can hang even if `/dev/kvm` opens.
+//!
+//! The result is cached until the host reboots. A timeout is no result, because the host may only have been busy. VMs are
+//! then emulated until a later test succeeds. The tests are repeated at growing intervals.
+
+mod test_boot;
 
 use crate::kernel::Kernel;
 use crate::options::AccelerationChoice;
-use crate::qemu::{self, Memory, VmConfig};
-use crate::{Error, HostOptions, files};
+use crate::{Architecture, Error, HostOptions, files, qemu};
+use rustix::time::{ClockId, clock_gettime};
 use serde::{Deserialize, Serialize};
 use std::fs::{self, OpenOptions};
-use std::path::Path;
-use std::time::{Duration, Instant};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+use test_boot::Outcome;
 
-const POLL_INTERVAL: Duration = Duration::from_millis(20);
 const KVM_DEVICE: &str = "/dev/kvm";
-const PROBE_MEMORY_MIB: u32 = 256;
+const CACHE_FILE: &str = "acceleration.json";
+const FIRST_RETRY_DELAY: Duration = Duration::from_secs(60);
+const RETRY_DELAY_FACTOR: u32 = 4;
+const MAX_RETRY_DELAY: Duration = Duration::from_secs(6 * 3600);
+/// No node waits for a repeated test, so it gets this multiple of the time.
+const RETRY_TIMEOUT_FACTOR: u32 = 2;
 /// The size of an emulated node's translation cache, which is allocated on demand. With a quarter of this, QEMU
 /// retranslates most code for each Pod, and Pods take six times as long to start.
 pub(crate) const TRANSLATION_CACHE_MIB: u32 = 128;
-const MAX_LOG_EXCERPT_BYTES: u64 = 600;
 
 /// The accelerator that runs guests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -43,16 +52,61 @@ impl Acceleration {
     }
 }
 
-/// A cached probe result and the conditions under which it is valid.
+/// The result of the test boots, and the conditions under which it is valid.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
-struct CachedProbe {
+pub(crate) struct ProbeResult {
     boot_id: String,
     kernel_sha256: String,
     kvm_opens: bool,
-    acceleration: Acceleration,
+    qemu: PathBuf,
+    pub acceleration: Acceleration,
+    /// Why KVM is not used.
+    pub kvm_failure: Option<String>,
+    retry: Option<Retry>,
 }
 
-/// Selects the accelerator, probing once per kernel and host boot. The caller holds the cache lock.
+/// The next test of KVM, after a timeout.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+struct Retry {
+    delay: Duration,
+    /// The host's uptime at which the test is due.
+    due: Duration,
+}
+
+impl ProbeResult {
+    /// Returns the cached result, if it is of this boot of the host, this QEMU and the present access to KVM.
+    pub(crate) fn read(options: &HostOptions) -> Option<Self> {
+        let result: Self = serde_json::from_slice(&fs::read(options.cache_dir.join(CACHE_FILE)).ok()?).ok()?;
+        let is_valid = options.architecture() == Architecture::NATIVE
+            && result.boot_id == os_linux::process::boot_id().ok()?
+            && result.kvm_opens == check_kvm_access().is_ok()
+            && result.qemu == qemu::resolve_program(&options.qemu);
+        is_valid.then_some(result)
+    }
+
+    fn write(&self, options: &HostOptions) -> Result<(), Error> {
+        let json = serde_json::to_vec(self).map_err(|error| Error::Kernel(error.to_string()))?;
+        files::write_atomically(&options.cache_dir.join(CACHE_FILE), &[&json])
+    }
+
+    /// The time until KVM is tested again, or `None` if the result is final.
+    pub(crate) fn retry_delay(&self) -> Option<Duration> {
+        self.retry.map(|retry| retry.due.saturating_sub(uptime()))
+    }
+
+    fn record_kvm_test(&mut self, outcome: Outcome, uptime: Duration) {
+        let previous_retry = self.retry.take();
+        self.acceleration = if outcome == Outcome::Booted { Acceleration::Kvm } else { Acceleration::Tcg };
+        if let Outcome::TimedOut(_) = outcome {
+            let delay = previous_retry.map_or(FIRST_RETRY_DELAY, |retry| retry.delay * RETRY_DELAY_FACTOR);
+            let delay = delay.min(MAX_RETRY_DELAY);
+            self.retry = Some(Retry { delay, due: uptime + delay });
+        }
+        self.kvm_failure = outcome.failure().map(|failure| format!("the test boot with KVM failed: {failure}"));
+    }
+}
+
+/// Selects the accelerator. The caller holds the cache lock.
 pub(crate) fn choose(
     options: &HostOptions,
     kernel: &Kernel,
@@ -61,23 +115,71 @@ pub(crate) fn choose(
     if let AccelerationChoice::Fixed(acceleration) = options.acceleration {
         return Ok(acceleration);
     }
-    let boot_id = os_linux::process::boot_id().map_err(Error::file("read the boot id of", Path::new("/proc")))?;
-    let kvm_opens = check_kvm_access().is_ok();
-    let path = options.cache_dir.join("acceleration.json");
-    let cached = fs::read(&path).ok().and_then(|json| serde_json::from_slice::<CachedProbe>(&json).ok());
-    if let Some(cached) = cached
-        && (cached.boot_id == boot_id, &cached.kernel_sha256, cached.kvm_opens)
-            == (true, &kernel.manifest.image_sha256, kvm_opens)
-    {
-        return Ok(cached.acceleration);
+    if options.architecture() != Architecture::NATIVE {
+        return Ok(Acceleration::Tcg);
     }
-    let acceleration = probe(options, kernel, kvm_opens, should_continue)?;
-    let kernel_sha256 = kernel.manifest.image_sha256.clone();
-    let result = CachedProbe { boot_id, kernel_sha256, kvm_opens, acceleration };
-    let json = serde_json::to_vec(&result).map_err(|error| Error::Kernel(error.to_string()))?;
-    files::write_atomically(&path, &[&json])?;
-    tracing::info!(acceleration = acceleration.name(), "probed how microVMs run on this host");
-    Ok(acceleration)
+    let cached = ProbeResult::read(options).filter(|cached| cached.kernel_sha256 == kernel.manifest.image_sha256);
+    let result = cached.map_or_else(|| probe(options, kernel, should_continue), Ok)?;
+    match &result.kvm_failure {
+        Some(cause) => tracing::warn!(cause, "VMs are emulated, which is several times slower; see `host check`"),
+        None => tracing::info!("VMs use KVM"),
+    }
+    Ok(result.acceleration)
+}
+
+fn probe(options: &HostOptions, kernel: &Kernel, should_continue: &dyn Fn() -> bool) -> Result<ProbeResult, Error> {
+    let kvm_access = check_kvm_access();
+    let mut result = ProbeResult {
+        boot_id: os_linux::process::boot_id().map_err(Error::file("read the boot id of", Path::new("/proc")))?,
+        kernel_sha256: kernel.manifest.image_sha256.clone(),
+        kvm_opens: kvm_access.is_ok(),
+        qemu: qemu::resolve_program(&options.qemu),
+        acceleration: Acceleration::Tcg,
+        kvm_failure: kvm_access.err().map(|error| format!("{KVM_DEVICE} cannot be opened: {error}")),
+        retry: None,
+    };
+    let boot = |acceleration, timeout| test_boot::run(options, &kernel.image, acceleration, timeout, should_continue);
+    if result.kvm_opens {
+        let outcome = boot(Acceleration::Kvm, options.kvm_probe_timeout)?;
+        result.record_kvm_test(outcome, uptime());
+    }
+    if result.acceleration == Acceleration::Tcg
+        && let Some(detail) = boot(Acceleration::Tcg, options.tcg_probe_timeout)?.failure()
+    {
+        return Err(Error::Boot { acceleration: Acceleration::Tcg.name(), detail });
+    }
+    result.write(options)?;
+    Ok(result)
+}
+
+/// Tests KVM again if that is due, and returns the cached result. It does not take the cache lock, for which nodes wait.
+pub(crate) fn retry_if_due(
+    options: &HostOptions,
+    kernel_image: &Path,
+    should_continue: &dyn Fn() -> bool,
+) -> Result<Option<ProbeResult>, Error> {
+    let is_due = |result: &ProbeResult| result.retry_delay().is_some_and(|delay| delay.is_zero());
+    let cached = ProbeResult::read(options);
+    if !cached.as_ref().is_some_and(is_due) {
+        return Ok(cached);
+    }
+    // Another server that shares the cache may be running the test.
+    let (path, limit) = (options.cache_dir.join("acceleration.lock"), options.fetch_timeout);
+    let _lock = files::lock(&path, limit, should_continue)?.ok_or(Error::Locked { path, limit })?;
+    let mut cached = ProbeResult::read(options);
+    if let Some(result) = cached.as_mut().filter(|result| is_due(result)) {
+        let timeout = options.kvm_probe_timeout * RETRY_TIMEOUT_FACTOR;
+        let outcome = test_boot::run(options, kernel_image, Acceleration::Kvm, timeout, should_continue)?;
+        result.record_kvm_test(outcome, uptime());
+        result.write(options)?;
+    }
+    Ok(cached)
+}
+
+/// Boots the kernel with KVM, for a VMM that cannot fall back to emulation. Returns the cause of a failure.
+pub(crate) fn test_kvm(options: &HostOptions, kernel_image: &Path) -> Result<Option<String>, Error> {
+    let timeout = options.kvm_probe_timeout * RETRY_TIMEOUT_FACTOR;
+    Ok(test_boot::run(options, kernel_image, Acceleration::Kvm, timeout, &|| true)?.failure())
 }
 
 /// Checks that `/dev/kvm` can be opened.
@@ -85,95 +187,35 @@ pub(crate) fn check_kvm_access() -> std::io::Result<()> {
     OpenOptions::new().read(true).write(true).open(KVM_DEVICE).map(drop)
 }
 
-fn probe(
-    options: &HostOptions,
-    kernel: &Kernel,
-    kvm_opens: bool,
-    should_continue: &dyn Fn() -> bool,
-) -> Result<Acceleration, Error> {
-    let test_boot =
-        |acceleration, marker, timeout| test_boot(options, kernel, acceleration, (marker, timeout), should_continue);
-    if kvm_opens {
-        match test_boot(Acceleration::Kvm, "Kernel panic", options.kvm_probe_timeout) {
-            Ok(()) => return Ok(Acceleration::Kvm),
-            Err(error @ (Error::Program { .. } | Error::ShuttingDown)) => return Err(error),
-            Err(error) => tracing::info!(%error, "KVM does not work here"),
-        }
-    }
-    test_boot(Acceleration::Tcg, "Linux version", options.tcg_probe_timeout)?;
-    Ok(Acceleration::Tcg)
+fn uptime() -> Duration {
+    clock_gettime(ClockId::Monotonic).try_into().unwrap_or_default()
 }
 
-/// Boots the kernel until it prints a marker or a timeout expires. There is no root file system, so a successful boot
-/// ends in a panic.
-fn test_boot(
-    options: &HostOptions,
-    kernel: &Kernel,
-    acceleration: Acceleration,
-    marker_and_timeout: (&str, Duration),
-    should_continue: &dyn Fn() -> bool,
-) -> Result<(), Error> {
-    let dir = files::temp_path(&options.cache_dir);
-    files::create_dir(&dir)?;
-    let result = test_boot_in(&dir, options, kernel, acceleration, marker_and_timeout, should_continue);
-    files::remove(&dir)?;
-    result
-}
+#[cfg(test)]
+mod tests {
+    use super::*;
 
-fn test_boot_in(
-    dir: &Path,
-    options: &HostOptions,
-    kernel: &Kernel,
-    acceleration: Acceleration,
-    (marker, timeout): (&str, Duration),
-    should_continue: &dyn Fn() -> bool,
-) -> Result<(), Error> {
-    let guest = VmConfig {
-        name: format!("socialweb-probe-{}", std::process::id()),
-        acceleration,
-        translation_cache_mib: TRANSLATION_CACHE_MIB,
-        cpus: 1,
-        cpu_features: crate::CpuFeatures::default(),
-        memory_mib: PROBE_MEMORY_MIB,
-        memory: Memory::Anonymous,
-        kernel: kernel.image.clone(),
-        initramfs: None,
-        kernel_command_line: "console=ttyS0 panic=-1 cryptomgr.notests",
-        has_node_devices: false,
-        has_balloon: false,
-        can_reboot: false,
-        descriptors: None,
-        drives: Vec::new(),
-        console_path: dir.join("console.log"),
-        log_path: dir.join("qemu.log"),
-        event_log_path: None,
-    };
-    let started_at = Instant::now();
-    let process = qemu::start_unconfined(&guest, options)?;
-    let boot_error = |detail: String| Error::Boot { acceleration: acceleration.name(), detail };
-    let result = loop {
-        // Check for exit before reading the console, so that the final output is included.
-        let exited = process.wait_ended(POLL_INTERVAL).map_err(|error| boot_error(error.to_string()))?;
-        let console = files::read_tail(&guest.console_path, options.max_log_bytes).unwrap_or_default();
-        if console.contains(marker) {
-            break Ok(());
+    #[test]
+    fn only_a_timeout_is_tested_again() {
+        let mut result = ProbeResult {
+            boot_id: String::new(),
+            kernel_sha256: String::new(),
+            kvm_opens: true,
+            qemu: PathBuf::new(),
+            acceleration: Acceleration::Tcg,
+            kvm_failure: None,
+            retry: None,
+        };
+        let mut record = |outcome| {
+            result.record_kvm_test(outcome, Duration::from_secs(1000));
+            (result.acceleration, result.kvm_failure.is_some(), result.retry.map(|retry| retry.due.as_secs() - 1000))
+        };
+        let timeout = || Outcome::TimedOut(Duration::from_secs(8));
+        for delay_seconds in [60, 240, 960, 3840, 15_360, 21_600, 21_600] {
+            assert_eq!(record(timeout()), (Acceleration::Tcg, true, Some(delay_seconds)));
         }
-        let log = files::read_tail(&guest.log_path, MAX_LOG_EXCERPT_BYTES).unwrap_or_default();
-        if exited {
-            break Err(boot_error(format!("QEMU exited: {}", log.trim().replace('\n', "; "))));
-        }
-        if !should_continue() {
-            break Err(Error::ShuttingDown);
-        }
-        if started_at.elapsed() >= timeout {
-            break Err(boot_error(format!("timed out after {timeout:?}; QEMU output: {:?}", log.trim())));
-        }
-    };
-    process.kill().map_err(|error| boot_error(error.to_string()))?;
-    if !process.wait_ended(options.release_timeout).map_err(|error| boot_error(error.to_string()))? {
-        tracing::warn!(pid = process.id().pid, "the probe's QEMU did not exit");
+        assert_eq!(record(Outcome::Booted), (Acceleration::Kvm, false, None));
+        assert_eq!(record(timeout()), (Acceleration::Tcg, true, Some(60)));
+        assert_eq!(record(Outcome::Exited("an early panic".into())), (Acceleration::Tcg, true, None));
     }
-    // Reap the zombie. Its status is irrelevant.
-    let _ = process.reap();
-    result
 }

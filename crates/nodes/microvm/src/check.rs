@@ -1,13 +1,14 @@
 //! Checks whether this host can run microVMs, and suggests fixes.
 
+mod vmm;
+
 use crate::sandbox::{Confinement, Restriction, cgroup};
-use crate::{HostOptions, acceleration, files, initramfs, kernel, network, program};
+use crate::{HostOptions, files, initramfs, kernel, network};
 use std::path::{Path, PathBuf};
-use std::process::Command;
-use std::time::Duration;
+pub(crate) use vmm::check_qemu;
 
 const RUN_AS_ROOT: &str = "run `serve` as root (or install the service with `--user root`)";
-const CHECK_TIMEOUT: Duration = Duration::from_secs(20);
+const INSTALL_SERVICE: &str = "install the server with `service install`";
 
 /// The severity of a finding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -47,8 +48,8 @@ pub struct Finding {
 #[must_use]
 pub fn check_host(options: &HostOptions) -> Vec<Finding> {
     vec![
-        check_kvm(),
-        check_qemu(options),
+        vmm::check_kvm(options),
+        vmm::check_qemu(options),
         check_agent(options),
         check_kernel_package(options),
         check_disk_space(options),
@@ -86,7 +87,7 @@ fn check_isolation() -> Finding {
             NAME,
             Severity::Warning,
             "each VMM has its own user, mount and network namespaces, but runs with this user's uid".to_owned(),
-            format!("{RUN_AS_ROOT} to give each VMM its own uid"),
+            format!("{INSTALL_SERVICE}, or run it as root, to give each VMM its own uid"),
         ),
         Ok(Confinement::Unconfined { cause, fix }) => problem(
             NAME,
@@ -106,9 +107,10 @@ fn check_isolation() -> Finding {
 /// Names a restriction even to root, because a service runs under another account.
 fn check_user_namespaces(confinement: Option<&Confinement>, restriction: Option<&Restriction>) -> Finding {
     const NAME: &str = "user namespaces";
+    let is_root = rustix::process::geteuid().is_root();
     match (restriction, confinement) {
         (None, _) => passed(NAME, "no sysctl restricts them".to_owned()),
-        (Some(restriction), Some(Confinement::UserNamespace)) => {
+        (Some(restriction), Some(Confinement::UserNamespace | Confinement::DedicatedUid)) if !is_root => {
             passed(NAME, format!("this executable is exempt from {restriction}"))
         }
         (Some(restriction), _) => problem(
@@ -122,12 +124,14 @@ fn check_user_namespaces(confinement: Option<&Confinement>, restriction: Option<
 
 fn check_cgroups() -> Finding {
     const NAME: &str = "cgroup limits";
-    let controllers = cgroup::available_controllers();
-    if controllers.is_empty() {
-        let fix = format!("{RUN_AS_ROOT}, or in a delegated cgroup (`systemd-run --user`)");
-        return problem(NAME, Severity::Warning, "this process cannot create cgroups for VMMs".to_owned(), fix);
-    }
-    passed(NAME, controllers.join(", "))
+    let missing = cgroup::missing_controllers();
+    let detail = match missing.len() {
+        0 => return passed(NAME, cgroup::CONTROLLERS.join(", ")),
+        count if count == cgroup::CONTROLLERS.len() => "this process cannot create cgroups for VMMs".to_owned(),
+        _ => format!("VMMs lack the limits of the controller {}", missing.join(" and ")),
+    };
+    let fix = format!("{INSTALL_SERVICE}, or run it with `systemd-run --user --scope -p Delegate=yes`");
+    problem(NAME, Severity::Warning, detail, fix)
 }
 
 fn check_egress_filter(options: &HostOptions) -> Finding {
@@ -144,47 +148,14 @@ fn check_egress_filter(options: &HostOptions) -> Finding {
     passed(NAME, format!("allow the API server and configured registries, {}, allow the rest", rules.join(", ")))
 }
 
-fn check_kvm() -> Finding {
-    match acceleration::check_kvm_access() {
-        Ok(()) => passed("kvm", "/dev/kvm opens; a test boot will verify that it works".to_owned()),
-        Err(error) => problem(
-            "kvm",
-            Severity::Warning,
-            format!("/dev/kvm cannot be opened ({error}); machines are emulated, several times slower"),
-            "enable virtualisation, load the module kvm_intel or kvm_amd, and add yourself to the group kvm",
-        ),
-    }
-}
-
-fn check_qemu(options: &HostOptions) -> Finding {
-    let mut command = Command::new(&options.qemu);
-    command.arg("--version");
-    match program::run(&mut command, &std::env::temp_dir(), CHECK_TIMEOUT) {
-        Ok(text) => passed("qemu", text.lines().next().unwrap_or_default().to_owned()),
-        Err(error) => problem("qemu", Severity::Error, runtime::error_chain(&error), qemu_install_hint(has_apt())),
-    }
-}
-
-fn has_apt() -> bool {
-    Path::new("/usr/bin/apt-get").exists()
-}
-
-fn qemu_install_hint(has_apt: bool) -> &'static str {
-    if has_apt {
-        "apt-get update && apt-get install -y --no-install-recommends qemu-system-x86"
-    } else {
-        "this host has no apt-get: install QEMU for x86-64 (qemu-system-x86_64) with its package manager"
-    }
-}
-
 fn check_agent(options: &HostOptions) -> Finding {
-    match initramfs::read_agent(&options.agent_binary) {
+    match initramfs::read_agent(options) {
         Ok(bytes) => passed("node agent", format!("{}, {} KiB", options.agent_binary.display(), bytes.len() >> 10)),
         Err(error) => problem(
             "node agent",
             Severity::Error,
             runtime::error_chain(&error),
-            "build the node agent as a static x86-64 executable, or name the right file",
+            format!("build the node agent as a static {} executable, or name the right file", options.architecture()),
         ),
     }
 }
@@ -209,8 +180,7 @@ fn check_kernel_package(options: &HostOptions) -> Finding {
         Ok(Some(source)) => return passed(NAME, source),
         Ok(None) => {}
         Err(error) => {
-            let fix = "install curl, gpgv, tar, xz and Debian's archive keyring, or pass --kernel";
-            return problem(NAME, Severity::Error, runtime::error_chain(&error), fix);
+            return problem(NAME, Severity::Error, runtime::error_chain(&error), kernel::install_hint());
         }
     }
     match kernel::find_package_name(options, &std::env::temp_dir()) {
@@ -300,7 +270,6 @@ mod tests {
             assert_eq!(finding.severity, Severity::Error, "{finding:?}");
             assert!(finding.fix.is_some(), "{finding:?}");
         }
-        assert!(qemu_install_hint(false).contains("no apt-get"));
         assert!(findings.iter().all(|finding| (finding.severity == Severity::Ok) == finding.fix.is_none()));
     }
 }

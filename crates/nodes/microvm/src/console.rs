@@ -122,7 +122,7 @@ pub(crate) fn sanitize(bytes: &[u8]) -> String {
 }
 
 /// Saves the last `keep_bytes` bytes as `<name>.old` and truncates the log. Its writer uses append mode.
-fn rotate(path: &Path, keep_bytes: u64) -> Result<(), Error> {
+pub(crate) fn rotate(path: &Path, keep_bytes: u64) -> Result<(), Error> {
     let tail = files::read_tail(path, keep_bytes).map_err(Error::file("read", path))?;
     OpenOptions::new()
         .write(true)

@@ -5,6 +5,7 @@
 //! the *join* drive.
 
 use crate::acceleration::TRANSLATION_CACHE_MIB;
+use crate::platform::Platform;
 use crate::prepared::BootFiles;
 use crate::qemu::{Drive, Memory, VmConfig};
 use crate::{CpuFeatures, Error, HostOptions, files};
@@ -22,7 +23,7 @@ pub(crate) const QEMU_LOG_FILE: &str = "qemu.log";
 /// Lists the machine's egress rules for the operator.
 pub(crate) const EGRESS_RULES_FILE: &str = "egress.rules";
 
-const KERNEL_COMMAND_LINE: &str = "console=ttyS0 quiet panic=-1 cryptomgr.notests";
+const KERNEL_COMMAND_LINE: &str = "quiet panic=-1 cryptomgr.notests";
 
 /// The CPUs and memory of a machine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -78,6 +79,7 @@ pub(crate) fn node_vm_config(
     drives.extend(boot_files.module_drive.clone().map(|path| Drive::read_only(MODULES_DRIVE_SERIAL, path)));
     VmConfig {
         name: process_name(dir),
+        platform: Platform::of(options.architecture()),
         acceleration: boot_files.acceleration,
         translation_cache_mib: TRANSLATION_CACHE_MIB,
         cpus: size.cpus,

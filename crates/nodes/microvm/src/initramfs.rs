@@ -5,9 +5,9 @@
 mod tests;
 
 use crate::kernel::Kernel;
-use crate::{Error, HostOptions, files};
+use crate::{Architecture, Error, HostOptions, files};
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 pub(crate) const DIRECTORY_MODE: u32 = 0o040_755;
 pub(crate) const EXECUTABLE_MODE: u32 = 0o100_755;
@@ -19,7 +19,7 @@ const MAX_AGENT_BYTES: u64 = 256 << 20;
 /// Returns the path of the initramfs for this agent and kernel, building it if necessary. The caller holds the cache
 /// lock.
 pub(crate) fn ensure(options: &HostOptions, kernel: &Kernel) -> Result<PathBuf, Error> {
-    let agent = read_agent(&options.agent_binary)?;
+    let agent = read_agent(options)?;
     let mut archive = CpioArchive::default();
     for directory in ["dev", "proc", "sys", "run", "tmp", "modules"] {
         archive.add(directory, DIRECTORY_MODE, b"");
@@ -49,14 +49,19 @@ pub(crate) fn ensure(options: &HostOptions, kernel: &Kernel) -> Result<PathBuf, 
     Ok(path)
 }
 
-/// Reads the agent and checks that it is a static x86-64 executable. Any other file would cause a kernel panic.
-pub(crate) fn read_agent(path: &Path) -> Result<Vec<u8>, Error> {
+/// Reads the agent and checks that it is a static executable for the guests. Any other file would cause a kernel panic.
+pub(crate) fn read_agent(options: &HostOptions) -> Result<Vec<u8>, Error> {
+    let path = &options.agent_binary;
     let invalid = |reason: String| Error::Agent { path: path.to_owned(), why: reason };
     let metadata = fs::metadata(path).map_err(|error| invalid(error.to_string()))?;
     if !metadata.is_file() || metadata.len() > MAX_AGENT_BYTES {
         return Err(invalid(format!("it is not a file of at most {} MiB", MAX_AGENT_BYTES >> 20)));
     }
     let bytes = fs::read(path).map_err(|error| invalid(error.to_string()))?;
+    let expected = options.architecture();
+    if let Some(actual) = Architecture::from_elf(&bytes).filter(|actual| *actual != expected) {
+        return Err(invalid(format!("it is built for {actual}, but the guests are {expected}")));
+    }
     match check_static_executable(&bytes) {
         Ok(()) => Ok(bytes),
         Err(reason) => Err(invalid(reason.to_owned())),
@@ -64,12 +69,11 @@ pub(crate) fn read_agent(path: &Path) -> Result<Vec<u8>, Error> {
 }
 
 fn check_static_executable(elf: &[u8]) -> Result<(), &'static str> {
-    const INVALID_ELF: &str = "it is not an x86-64 Linux executable";
+    const INVALID_ELF: &str = "it is not an x86-64 or arm64 Linux executable";
     let read_u16 =
         |offset: usize| elf.get(offset..offset + 2).map(|field| usize::from(field[0]) | usize::from(field[1]) << 8);
-    // A 64-bit little-endian file whose `e_machine` is x86-64 (62) and whose `e_type` is ET_EXEC (2) or ET_DYN (3).
-    if elf.get(..6) != Some(b"\x7fELF\x02\x01") || read_u16(0x12) != Some(62) || !matches!(read_u16(0x10), Some(2 | 3))
-    {
+    // `e_type` must be ET_EXEC (2) or ET_DYN (3).
+    if Architecture::from_elf(elf).is_none() || !matches!(read_u16(0x10), Some(2 | 3)) {
         return Err(INVALID_ELF);
     }
     // `e_phoff`, `e_phentsize` and `e_phnum` locate the program headers.

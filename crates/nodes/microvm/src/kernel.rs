@@ -4,24 +4,27 @@
 mod archive;
 mod bzimage;
 mod deb;
+mod image_file;
 mod kmod_index;
 mod mirror;
 mod module_drive;
 mod modules;
+mod signature;
 mod source;
 #[cfg(test)]
 mod tests;
 
-use crate::{Error, HostOptions, files};
+use crate::{Architecture, Error, HostOptions, files};
+use image_file::{ImageFile, find_kernel_image, image_architecture};
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 
 pub(crate) use archive::find_package_name;
-pub(crate) use bzimage::extract_kernel;
-pub(crate) use source::check_source;
+pub(crate) use bzimage::unpack_image;
 pub use source::{KernelMirror, KernelSource};
+pub(crate) use source::{check_source, install_hint};
 
 /// The format version of the cache directory.
 const CACHE_FORMAT_VERSION: u32 = 3;
@@ -136,12 +139,17 @@ fn install(options: &HostOptions, apt_fetch: AptFetch) -> Result<Kernel, Error> 
         .ok_or_else(|| Error::Kernel("the kernel that was just stored does not verify".to_owned()))
 }
 
-/// Removes the oldest kernels other than `keep`.
+/// Removes the oldest kernels other than `keep` and the current one of each architecture.
 fn evict(kernels_path: &Path, keep: &str) -> Result<(), Error> {
+    let pointer_files =
+        Architecture::ALL.iter().map(|architecture| kernels_path.join(pointer_file_name(*architecture)));
+    let mut kept: BTreeSet<_> = pointer_files.filter_map(|path| fs::read_to_string(path).ok()).collect();
+    kept.insert(keep.to_owned());
+    let is_kept = |entry: &fs::DirEntry| kept.contains(&*entry.file_name().to_string_lossy());
     let entries = fs::read_dir(kernels_path).map_err(Error::file("read", kernels_path))?.flatten();
-    let mut others: Vec<_> = entries.filter(|entry| entry.file_name() != keep && entry.path().is_dir()).collect();
+    let mut others: Vec<_> = entries.filter(|entry| !is_kept(entry) && entry.path().is_dir()).collect();
     others.sort_by_cached_key(|entry| entry.metadata().and_then(|dir| dir.modified()).ok());
-    others.iter().rev().skip(MAX_CACHED_KERNELS - 1).try_for_each(|entry| files::remove(&entry.path()))
+    others.iter().rev().skip(MAX_CACHED_KERNELS - kept.len()).try_for_each(|entry| files::remove(&entry.path()))
 }
 
 /// The verified kernel in the cache; `None` if it is missing, damaged or outdated.
@@ -157,9 +165,15 @@ pub(crate) fn cached(options: &HostOptions) -> Result<Option<Kernel>, Error> {
 /// Returns the path of the file that holds the name of the current kernel's directory. Each local kernel has a separate
 /// pointer file, keyed by its content, so that it neither replaces the downloaded kernel nor goes stale.
 fn pointer_file_path(options: &HostOptions) -> Result<PathBuf, Error> {
-    let KernelSource::Local(path) = &options.kernel_source else { return Ok(kernels_dir(options).join("current")) };
-    let file = if path.is_dir() { find_kernel_image(&path.join("boot"))? } else { path.clone() };
+    let KernelSource::Local(path) = &options.kernel_source else {
+        return Ok(kernels_dir(options).join(pointer_file_name(options.architecture())));
+    };
+    let file = if path.is_dir() { find_kernel_image(path)?.path } else { path.clone() };
     Ok(kernels_dir(options).join(format!("local-{}", files::sha256_file(&file)?)))
+}
+
+fn pointer_file_name(architecture: Architecture) -> String {
+    if architecture == Architecture::default() { "current".to_owned() } else { format!("current-{architecture}") }
 }
 
 fn load_verified(dir: &Path) -> Option<Kernel> {
@@ -196,17 +210,17 @@ fn fetch_and_unpack(
         }
         KernelSource::Mirror(mirror) => {
             let package = mirror::fetch(&mirror, options, work_dir)?;
-            deb::unpack(&package.file, &unpacked_dir, work_dir, options)?;
+            package.files.iter().try_for_each(|file| deb::unpack(file, &unpacked_dir, work_dir, options))?;
             package
         }
         KernelSource::Auto => {
             let package = apt_fetch(options, work_dir)?;
-            archive::unpack(&package.file, &unpacked_dir, work_dir, options)?;
+            package.files.iter().try_for_each(|file| archive::unpack(file, &unpacked_dir, work_dir, options))?;
             package
         }
     };
     tracing::info!(package = package.name, version = package.version, "downloaded the guest kernel");
-    files::remove(&package.file)?;
+    package.files.iter().try_for_each(|file| files::remove(file))?;
     Ok((unpacked_dir, Some(package)))
 }
 
@@ -214,12 +228,14 @@ fn fetch_and_unpack(
 fn build_cache_entry(options: &HostOptions, apt_fetch: AptFetch, work_dir: &Path) -> Result<String, Error> {
     files::create_dir(work_dir)?;
     let (unpacked_dir, package) = fetch_and_unpack(options, apt_fetch, work_dir)?;
-    let vmlinuz_path = find_kernel_image(&unpacked_dir.join("boot"))?;
-    let release = vmlinuz_path.file_name().unwrap_or_default().to_string_lossy().replacen("vmlinuz-", "", 1);
+    let ImageFile { path: vmlinuz_path, release } = find_kernel_image(&unpacked_dir)?;
     let (package, version) = package.map_or(("local".to_owned(), release), |package| (package.name, package.version));
     let bytes = fs::read(&vmlinuz_path).map_err(Error::file("read", &vmlinuz_path))?;
-    // A kernel with another compression format still boots, but more slowly.
-    let image = extract_kernel(&bytes).unwrap_or(bytes);
+    let expected = options.architecture();
+    if let Some(actual) = image_architecture(&bytes).filter(|actual| *actual != expected) {
+        return Err(Error::Kernel(format!("{package} {version} is for {actual}, but the guests are {expected}")));
+    }
+    let image = unpack_image(bytes);
 
     let staging_dir = work_dir.join("result");
     let modules_dir = staging_dir.join("modules");
@@ -272,13 +288,4 @@ fn directory_name(manifest: &Manifest) -> String {
         text.chars().map(|c| if c.is_ascii_alphanumeric() || ".+-".contains(c) { c } else { '_' }).collect()
     };
     format!("{}_{}", sanitize(&manifest.package), sanitize(&manifest.version))
-}
-
-fn find_kernel_image(boot_dir: &Path) -> Result<PathBuf, Error> {
-    let entries = fs::read_dir(boot_dir).map_err(Error::file("read the kernel directory", boot_dir))?.flatten();
-    let images: Vec<_> = entries.filter(|entry| entry.file_name().to_string_lossy().starts_with("vmlinuz-")).collect();
-    match &images[..] {
-        [image] => Ok(image.path()),
-        _ => Err(Error::Kernel(format!("expected one vmlinuz-* in {}, found {}", boot_dir.display(), images.len()))),
-    }
 }

@@ -2,11 +2,12 @@
 //!
 //! A machine is the VM of one node. It either boots or is restored from a *template*, a snapshot of a booted VM. Its
 //! seed image holds the boot configuration, and its join drive holds the token for joining the cluster. Its network
-//! cards are sockets to the *network process*, a helper that acts as the cluster's switch and NAT. The `Record` is the
-//! state file from which a restarted control plane finds both processes.
+//! cards are sockets to the *network process*, a helper that acts as the cluster's NAT, and to the cluster's switch.
+//! The `Record` is the state file from which a restarted control plane finds the processes.
 
 use crate::guest::{self, EGRESS_RULES_FILE, Hardware, RECORD_FILE};
 use crate::machine::now_ms;
+use crate::network::egress::Rule;
 use crate::network::{self, Links};
 use crate::prepared::BootFiles;
 use crate::qemu::Memory;
@@ -46,6 +47,9 @@ impl LaunchSpec {
         let mut record = Record::new(Timings { requested_ms: *requested_ms, ..Timings::default() })?;
         record.from_snapshot = template.is_some();
         let links = create_dir_and_links(dir, &record, &seed.required_endpoints, options)?;
+        if let Some(pod_cidr) = seed::pod_cidr(request)? {
+            network::store_pod_cidr(dir, pod_cidr)?;
+        }
         Setup::store(dir, *hardware, boot_files, &seed, options)?;
 
         let start_vmm = |links| {
@@ -113,9 +117,18 @@ pub(crate) fn create_links(
     required_endpoints: &[SocketAddrV4],
     options: &HostOptions,
 ) -> Result<(Links, Links), Error> {
+    let rules = list_egress_rules(dir, required_endpoints, options)?;
+    Links::pair(&rules).map_err(Error::file("create the network links of", dir))
+}
+
+/// Returns the egress rules of the machine in `dir`, and lists them there.
+pub(crate) fn list_egress_rules(
+    dir: &Path,
+    required_endpoints: &[SocketAddrV4],
+    options: &HostOptions,
+) -> Result<Vec<Rule>, Error> {
     let rules = network::egress_rules(options, required_endpoints)?;
-    let links = Links::pair(&rules).map_err(Error::file("create the network links of", dir))?;
     let rules_text: String = rules.iter().map(|rule| format!("{rule}\n")).collect();
     std::fs::write(dir.join(EGRESS_RULES_FILE), rules_text).map_err(Error::file("write the egress rules in", dir))?;
-    Ok(links)
+    Ok(rules)
 }

@@ -5,6 +5,7 @@
 //! reports a fatal error, or the helper process that carries its cluster's network exits. Its files remain until it is
 //! *released*, which stops QEMU and deletes them.
 
+mod firecracker;
 mod suspend;
 
 use crate::console::{ConsoleScanner, ConsoleStatus};
@@ -13,10 +14,10 @@ use crate::monitor::{self, Monitor};
 use crate::record::{Record, Recovery, Timings, plan_recovery};
 use crate::sandbox::cgroup;
 use crate::vmm::{self, LogWriters};
-use crate::{Error, HostOptions, console, files, hotplug, network, qemu, suspension, vm};
+use crate::{Error, HostOptions, console, disk_throttle, files, hotplug, network, qemu, suspension, vm};
 use compute_api::{DiskAccess, DiskError, MachineId, MachineState, VmEndReason};
 use node_api::disk::DiskAddress;
-use os_linux::process::{self, Ended, Process};
+use os_linux::process::{self, Ended, Process, ProcessId};
 use parking_lot::{Mutex, MutexGuard};
 use std::fs::{self, OpenOptions};
 use std::io::{ErrorKind, Write};
@@ -130,7 +131,12 @@ impl Machine {
     }
 
     pub(crate) fn attach(&self, file: &Path, access: DiskAccess) -> Result<DiskAddress, DiskError> {
-        let address = hotplug::attach(&mut self.connect_monitor().map_err(hotplug::disk_error)?, file, access)?;
+        let mut monitor = self.connect_monitor().map_err(hotplug::disk_error)?;
+        let address = hotplug::attach(&mut monitor, file, access)?;
+        // The disk is attached now, and `throttle_disks` tries again.
+        if let Err(error) = disk_throttle::apply(&mut monitor, &self.options) {
+            tracing::warn!(%error, "cannot limit the bandwidth of a new disk");
+        }
         // Only a suspension needs the entry, and fails without it.
         if let Err(error) = suspension::disks::remember(&self.dir, &hotplug::block_node_name(file), file, access) {
             tracing::warn!(error = %runtime::error_chain(&error), "cannot record a machine's disk");
@@ -160,6 +166,9 @@ impl Machine {
 
     /// Asks the guest to shut down.
     pub(crate) fn request_shutdown(&self) -> Result<(), DiskError> {
+        if self.uses_firecracker() {
+            return self.request_firecracker_shutdown();
+        }
         self.if_running(Monitor::request_shutdown)
     }
 
@@ -168,6 +177,15 @@ impl Machine {
         let state = self.lock();
         let recorded = state.record.as_ref().and_then(|record| record.end_reason);
         (!matches!(state.vmm, VmmState::Released)).then(|| recorded.unwrap_or(VmEndReason::VmmExited))
+    }
+
+    /// Applies the limit on disk bandwidth to the disks that lack it.
+    pub(crate) fn throttle_disks(&self) {
+        if self.options.egress.bandwidth.disk.is_some()
+            && let Err(error) = self.if_running(|monitor| disk_throttle::apply(monitor, &self.options))
+        {
+            tracing::warn!(%error, "cannot limit the disk bandwidth of a machine");
+        }
     }
 
     /// Resumes the machine if a full disk has paused it and there is free space again.
@@ -191,6 +209,7 @@ impl Machine {
             self.recover(&mut state);
         }
         let machine_state = self.determine_state(&mut state);
+        let machine_state = self.manage_firecracker_power(&mut state).unwrap_or(machine_state);
         if state.record_dirty
             && let Some(record) = &state.record
         {
@@ -320,6 +339,9 @@ impl Machine {
         }
         self.scan_console(state);
         state.scanner.finish();
+        if self.uses_firecracker() {
+            return self.firecracker_exit_reason(state, exit);
+        }
         let has_panicked = state.scanner.status.fatal_error.is_some();
         if let Some(record) = state.running_vm_record()
             && let Some((reason, message)) = vm::end::find_cause(&self.dir, has_panicked)
@@ -394,7 +416,8 @@ impl Machine {
     }
 
     fn find_processes(&self) -> std::io::Result<Vec<Process>> {
-        qemu::find_processes(&process_name(&self.dir))
+        let find = if self.uses_firecracker() { crate::firecracker::find_processes } else { qemu::find_processes };
+        find(&process_name(&self.dir))
     }
 
     /// Overwrites and removes the drive with the token for joining the cluster, so that the guest cannot read it again.
@@ -419,6 +442,16 @@ impl Machine {
         match &self.lock().vmm {
             VmmState::Open(process) => process.as_fd().try_clone_to_owned().ok(),
             _ => None,
+        }
+    }
+
+    /// The VMM of a machine that may be running.
+    pub(crate) fn process_id(&self) -> Option<ProcessId> {
+        let state = self.lock();
+        match &state.vmm {
+            VmmState::Open(process) => Some(process.id()),
+            VmmState::Unknown(_) => state.record.as_ref()?.process.map(Into::into),
+            VmmState::Suspended | VmmState::Lost(_) | VmmState::Released => None,
         }
     }
 

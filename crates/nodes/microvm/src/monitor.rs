@@ -43,6 +43,16 @@ fn socket_path(dir: &File) -> String {
     format!("/proc/self/fd/{}/{SOCKET_FILE}", dir.as_raw_fd())
 }
 
+/// Connects to a Unix socket, and sets its write timeout.
+pub(crate) fn connect_socket(path: &str, timeout: Duration) -> io::Result<UnixStream> {
+    use rustix::net::{AddressFamily, SocketAddrUnix, SocketFlags, SocketType, connect, socket_with};
+    let socket = UnixStream::from(socket_with(AddressFamily::UNIX, SocketType::STREAM, SocketFlags::CLOEXEC, None)?);
+    // The write timeout also limits how long `connect` blocks while the listener's backlog is full.
+    socket.set_write_timeout(Some(timeout))?;
+    connect(&socket, &SocketAddrUnix::new(path)?)?;
+    Ok(socket)
+}
+
 /// A QMP connection. Closing it does not affect the VM.
 #[derive(Debug)]
 pub(crate) struct Monitor {
@@ -62,13 +72,7 @@ impl Monitor {
 
     /// Connects to the socket that [`listen`] created in `dir`.
     pub(crate) fn connect(dir: &Path, timeout: Duration) -> io::Result<Self> {
-        use rustix::net::{AddressFamily, SocketAddrUnix, SocketFlags, SocketType, connect, socket_with};
-        let socket =
-            UnixStream::from(socket_with(AddressFamily::UNIX, SocketType::STREAM, SocketFlags::CLOEXEC, None)?);
-        // The write timeout also limits how long `connect` blocks while the listener's backlog is full.
-        socket.set_write_timeout(Some(timeout))?;
-        connect(&socket, &SocketAddrUnix::new(socket_path(&File::open(dir)?))?)?;
-        Self::new(socket, timeout)
+        Self::new(connect_socket(&socket_path(&File::open(dir)?), timeout)?, timeout)
     }
 
     /// Resumes the machine if QEMU has paused it because the host's disk was full.

@@ -1,62 +1,91 @@
 //! The network of a cluster's machines.
 //!
 //! A VMM has no network access of its own. Each of its two NICs is one end of a socket pair. The other ends belong to
-//! the cluster's *network process*: a QEMU without a guest, which runs while the cluster has machines on this host.
+//! two helper processes, which run while the cluster has machines on this host: the *network process*, a QEMU without
+//! a guest, and the [`switch`].
 //!
 //! ```text
 //! eth0 --- egress filter --- user-mode NAT (one per machine) --- the host's network
-//! eth1 --------------------- hub (one per cluster) ------------- eth1 of the other machines
+//! eth1 --- switch --- eth1 of the other machines
+//!            `------- hub --- eth1 of the machines that are not connected to the switch
 //! ```
+//!
+//! The NAT and the hub are in the network process. The hub serves the machines of earlier releases, and those of a
+//! program that cannot run the switch. With a bandwidth limit, `eth0` also passes through the switch.
 
 pub(crate) mod egress;
 mod legacy;
+mod nat;
 mod process;
+pub(crate) mod switch;
 
-use crate::monitor::Monitor;
 use crate::{Error, HostOptions, files};
 use egress::Rule;
+use ipnet::Ipv4Net;
 use node_api::BootConfig;
 use os_linux::process::ProcessId;
 use os_linux::socket_filter::{self, Instruction};
 use parking_lot::{Condvar, Mutex};
-use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::net::{SocketAddr, SocketAddrV4, ToSocketAddrs};
 use std::os::fd::OwnedFd;
-use std::os::unix::net::UnixDatagram;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 /// Subdirectory of a network with one empty file per connected machine.
 const MEMBERS_DIR: &str = "members";
-const CLUSTER_HUB_ID: u32 = 0;
+/// The file in a machine's directory with the addresses that the switch assigns to it.
+const POD_CIDR_FILE: &str = "pod-cidr";
+
+/// The MTU between a cluster's machines. The sockets offer no segmentation offload, so the cost per byte falls with the
+/// size of a frame. A guest needs contiguous memory for each frame, which Linux provides reliably only up to 16 KiB.
+pub(crate) const CLUSTER_MTU: usize = 15_000;
+/// Includes the Ethernet header and a VLAN tag.
+const MAX_FRAME_BYTES: usize = CLUSTER_MTU + 18;
 
 /// One end of each of a machine's two network links.
 #[derive(Debug)]
 pub(crate) struct Links {
     pub uplink: OwnedFd,
     pub cluster: OwnedFd,
+    /// The filter of the frames that this end of the uplink receives. Empty for the VMM's end.
+    uplink_filter: Vec<Instruction>,
 }
 
 impl Links {
-    /// Creates both links. Returns the VMM's ends and the network process's ends.
+    /// Creates both links. Returns the VMM's ends and the network's ends.
     pub(crate) fn pair(rules: &[Rule]) -> io::Result<(Self, Self)> {
-        let filtered_socket_pair = |filter: &[Instruction]| -> io::Result<(OwnedFd, OwnedFd)> {
-            let (vmm_end, network_end) = UnixDatagram::pair()?;
-            socket_filter::attach_locked(&network_end, filter)?;
-            Ok((vmm_end.into(), network_end.into()))
-        };
-        let create =
-            || Ok((filtered_socket_pair(&egress::compile(rules))?, filtered_socket_pair(&egress::ACCEPT_ALL)?));
-        // A datagram socket can address the abstract sockets of the namespace in which it was created.
-        let (uplink, cluster) = match crate::Confinement::probe()? {
-            crate::Confinement::DedicatedUid => {
-                os_linux::namespace::within_new(os_linux::namespace::Namespace::Network, create)?
-            }
-            _ => create()?,
-        };
-        Ok((Self { uplink: uplink.0, cluster: cluster.0 }, Self { uplink: uplink.1, cluster: cluster.1 }))
+        let uplink_filter = egress::compile(rules);
+        let uplink = filtered_socket_pair(&uplink_filter)?;
+        let cluster = filtered_socket_pair(&egress::CLUSTER_FILTER)?;
+        let vmm_ends = Self { uplink: uplink.0, cluster: cluster.0, uplink_filter: Vec::new() };
+        Ok((vmm_ends, Self { uplink: uplink.1, cluster: cluster.1, uplink_filter }))
     }
+
+    /// Returns the network's ends for a VMM whose only card is a TAP interface. `peer` has `uplink_filter`.
+    pub(crate) fn from_tap(peer: OwnedFd, uplink_filter: Vec<Instruction>) -> io::Result<Self> {
+        let (_, unused) = Self::pair(&[])?;
+        Ok(Self { uplink: peer, cluster: unused.cluster, uplink_filter })
+    }
+}
+
+/// Creates a datagram socket pair whose second end receives only the frames that pass `filter`.
+fn filtered_socket_pair(filter: &[Instruction]) -> io::Result<(OwnedFd, OwnedFd)> {
+    let (unfiltered_end, filtered_end) = crate::sandbox::datagram_pair()?;
+    socket_filter::attach_locked(&filtered_end, filter)?;
+    Ok((unfiltered_end.into(), filtered_end.into()))
+}
+
+/// Records the Pod range of the machine in `dir`, for [`connect`] at its start and at each resume.
+pub(crate) fn store_pod_cidr(dir: &Path, pod_cidr: Ipv4Net) -> Result<(), Error> {
+    files::write_atomically(&dir.join(POD_CIDR_FILE), &[pod_cidr.to_string().as_bytes()])
+}
+
+/// Returns `None` for a VM that is rented out, and for a node that an earlier release has suspended.
+fn read_pod_cidr(dir: &Path) -> Result<Option<Ipv4Net>, Error> {
+    let path = dir.join(POD_CIDR_FILE);
+    let read = || fs::read_to_string(&path)?.parse().map_err(io::Error::other);
+    durable_files::ignore_not_found(read()).map_err(Error::file("read", &path))
 }
 
 /// The egress rules of a machine that needs the TCP endpoints `required`.
@@ -102,8 +131,8 @@ pub(crate) fn required_endpoints(config: &BootConfig) -> Vec<SocketAddrV4> {
     endpoints.into_iter().collect()
 }
 
-/// Connects a machine to its cluster's network process, which is started if necessary. After an error the caller must
-/// still call [`disconnect`].
+/// Connects a machine to its cluster's network, and starts the helper processes if necessary. Returns a process that
+/// exits when the machine loses its network. After an error the caller must still call [`disconnect`].
 pub(crate) fn connect(
     options: &HostOptions,
     cluster: &str,
@@ -114,18 +143,23 @@ pub(crate) fn connect(
     let _lock = NetworkLock::acquire(&dir);
     files::create_dir(&dir.join(MEMBERS_DIR))?;
     files::create(&dir.join(MEMBERS_DIR).join(machine_id), 0o600)?;
-    let id = process::ensure_running(&dir, cluster, options)?;
-    let add_netdevs = || {
-        let mut monitor = Monitor::connect(&dir, options.monitor_timeout)?;
-        monitor.execute("getfd", &json!({"fdname": "uplink"}), Some(links.uplink))?;
-        monitor.execute("getfd", &json!({"fdname": "cluster"}), Some(links.cluster))?;
-        netdevs(machine_id).iter().try_for_each(|netdev| monitor.execute("netdev_add", netdev, None).map(drop))
-    };
-    add_netdevs().map_err(|error| process::error_with_log(&dir, &error))?;
-    Ok(id)
+    let network_process = nat::ensure_running(&dir, cluster, options)?;
+    let pod_cidr = read_pod_cidr(&options.machines_dir().join(machine_id))?.filter(|_| switch::is_available());
+    let bytes_per_second = options.egress.bandwidth.network;
+    if pod_cidr.is_none() && bytes_per_second.is_none() {
+        nat::add_machine(&dir, machine_id, links.uplink, Some(links.cluster), options)?;
+        return Ok(network_process);
+    }
+    // The switch exits with the network process.
+    let switch_process = switch::ensure_running(&dir, network_process, options)?;
+    let pod_cidr = pod_cidr.as_ref().map(Ipv4Net::to_string);
+    let machine = switch::MachineSpec { id: machine_id.to_owned(), pod_cidr, bytes_per_second };
+    let (uplink, hub_link) = switch::add_machine(&dir, machine, links, options)?;
+    nat::add_machine(&dir, machine_id, uplink, hub_link, options)?;
+    Ok(switch_process)
 }
 
-/// Removes a machine from its network, and stops the network process after the last one.
+/// Removes a machine from its network, and stops the helper processes after the last one.
 pub(crate) fn disconnect(options: &HostOptions, machine_id: &str) -> Result<(), Error> {
     let networks_dir = options.networks_dir();
     for entry in fs::read_dir(&networks_dir).map_err(Error::file("read", &networks_dir))? {
@@ -136,37 +170,15 @@ pub(crate) fn disconnect(options: &HostOptions, machine_id: &str) -> Result<(), 
         }
         let _lock = NetworkLock::acquire(&dir);
         if fs::read_dir(&members_dir).map_err(Error::file("read", &members_dir))?.count() == 1 {
-            process::stop(&dir, options)?;
+            switch::helper(&dir).stop(options)?;
+            nat::helper(&dir).stop(options)?;
             return files::remove(&dir);
         }
-        // The process may have exited, or may not have these devices. Any that remain are inert.
-        if let Ok(mut monitor) = Monitor::connect(&dir, options.monitor_timeout) {
-            for netdev in netdevs(machine_id) {
-                let _ = monitor.execute("netdev_del", &json!({"id": netdev["id"]}), None);
-            }
-        }
+        switch::remove_machine(&dir, machine_id, options);
+        nat::remove_machine(&dir, machine_id, options);
         return files::remove(&members_dir.join(machine_id));
     }
     Ok(())
-}
-
-/// Returns the QMP definitions of a machine's devices in the network process. Backends come before their hub ports.
-/// They must also be deleted in this order, because the frames that are queued in a backend refer to its port.
-fn netdevs(machine_id: &str) -> [Value; 7] {
-    let hash = files::sha256(machine_id.as_bytes());
-    let id = |role: &str| format!("{role}-{}", &hash[..16]);
-    let hub_id = 1 + u32::from_str_radix(&hash[..7], 16).expect("a hash is hexadecimal");
-    let hub_port = |role: &str, hub_id: u32| json!({"type": "hubport", "id": id(&format!("{role}-port")), "hubid": hub_id, "netdev": id(role)});
-    [
-        json!({"type": "user", "id": id("nat"), "ipv6": false}),
-        json!({"type": "socket", "id": id("uplink"), "fd": "uplink"}),
-        json!({"type": "socket", "id": id("cluster"), "fd": "cluster"}),
-        // An unconnected port is always ready. Without one, a hub stops reading when all other ports are busy.
-        json!({"type": "hubport", "id": id("sink"), "hubid": hub_id}),
-        hub_port("nat", hub_id),
-        hub_port("uplink", hub_id),
-        hub_port("cluster", CLUSTER_HUB_ID),
-    ]
 }
 
 /// Serializes the changes to one network without blocking other networks.

@@ -1,8 +1,11 @@
 //! Paths, limits and timeouts of the provider that runs each node as a QEMU VM (a *machine*) on this host.
 
-use crate::{Acceleration, EgressOptions, KernelSource};
-use std::path::PathBuf;
+use crate::{Acceleration, Architecture, EgressOptions, KernelSource, platform, qemu};
+use std::path::{Path, PathBuf};
 use std::time::Duration;
+
+/// The only QEMU of RHEL and its rebuilds. It runs guests of the host's architecture.
+const RHEL_QEMU: &str = "/usr/libexec/qemu-kvm";
 
 /// How to decide between hardware virtualisation and emulation.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -19,7 +22,7 @@ pub enum AccelerationChoice {
 #[non_exhaustive]
 pub struct CpuFeatures {
     /// Whether the guest can run VMs with hardware virtualisation. It can then reach the host kernel's code for nested
-    /// virtualisation, which the confinement of QEMU does not cover.
+    /// virtualisation, which the confinement of QEMU does not cover. arm64 guests never have this feature.
     pub nested_virtualization: bool,
 }
 
@@ -30,7 +33,7 @@ pub struct HostOptions {
     pub state_dir: PathBuf,
     /// The cache of kernels and initramfs images. It may be shared, and deleted while no machine is starting.
     pub cache_dir: PathBuf,
-    /// The node agent, a static x86-64 executable that becomes PID 1 of each machine.
+    /// The node agent, a static executable for the guests' architecture that becomes PID 1 of each machine.
     pub agent_binary: PathBuf,
     /// Image archives that each machine gets as read-only drives.
     pub image_archives: Vec<PathBuf>,
@@ -45,7 +48,8 @@ pub struct HostOptions {
     pub acceleration: AccelerationChoice,
     /// The QEMU program.
     pub qemu: PathBuf,
-    /// The Debian package, or meta package, that the kernel comes from.
+    /// The Debian package, or meta package, that the kernel comes from. Its name determines the guests'
+    /// [architecture](Self::architecture).
     pub kernel_package: String,
     /// The source of the kernel.
     pub kernel_source: KernelSource,
@@ -73,7 +77,7 @@ pub struct HostOptions {
     pub open_timeout: Duration,
     /// How long one step of fetching the kernel may take.
     pub fetch_timeout: Duration,
-    /// How long a boot with KVM may take before emulation is chosen.
+    /// How long a boot with KVM may take before VMs are emulated. KVM is tested again later.
     pub kvm_probe_timeout: Duration,
     /// How long an emulated boot may take before QEMU is considered broken.
     pub tcg_probe_timeout: Duration,
@@ -88,7 +92,7 @@ pub struct HostOptions {
 }
 
 impl HostOptions {
-    /// Creates options with the default limits.
+    /// Creates options with the default limits, for guests of the host's architecture.
     #[must_use]
     pub fn new(state_dir: impl Into<PathBuf>, cache_dir: impl Into<PathBuf>, agent_binary: impl Into<PathBuf>) -> Self {
         Self {
@@ -100,8 +104,8 @@ impl HostOptions {
             egress: EgressOptions::default(),
             default_disk_mib: 20 << 10,
             acceleration: AccelerationChoice::Probe,
-            qemu: "qemu-system-x86_64".into(),
-            kernel_package: "linux-image-cloud-amd64".into(),
+            qemu: default_qemu(Architecture::NATIVE),
+            kernel_package: platform::kernel_package(Architecture::NATIVE),
             kernel_source: KernelSource::Auto,
             max_machines: 64,
             max_cpus: 64,
@@ -124,6 +128,19 @@ impl HostOptions {
         }
     }
 
+    /// Selects the QEMU program and the kernel package for guests of this architecture. Guests of another architecture
+    /// than the host's are emulated.
+    #[must_use]
+    pub fn with_architecture(self, architecture: Architecture) -> Self {
+        Self { qemu: default_qemu(architecture), kernel_package: platform::kernel_package(architecture), ..self }
+    }
+
+    /// The guests' architecture: the one in the name of [`Self::kernel_package`], or else the host's.
+    #[must_use]
+    pub fn architecture(&self) -> Architecture {
+        self.kernel_package.split('-').find_map(|word| word.parse().ok()).unwrap_or(Architecture::NATIVE)
+    }
+
     pub(crate) fn networks_dir(&self) -> PathBuf {
         self.state_dir.join("networks")
     }
@@ -131,4 +148,12 @@ impl HostOptions {
     pub(crate) fn machines_dir(&self) -> PathBuf {
         self.state_dir.join("machines")
     }
+}
+
+fn default_qemu(architecture: Architecture) -> PathBuf {
+    let program = PathBuf::from(platform::qemu_program(architecture));
+    let has_only_rhel_qemu = architecture == Architecture::NATIVE
+        && Path::new(RHEL_QEMU).exists()
+        && !qemu::resolve_program(&program).is_absolute();
+    if has_only_rhel_qemu { RHEL_QEMU.into() } else { program }
 }

@@ -4,7 +4,8 @@
 
 use crate::guest::Hardware;
 use crate::{
-    Acceleration, Confinement, CpuFeatures, Error, HostOptions, Size, acceleration, files, initramfs, kernel, template,
+    Acceleration, Confinement, CpuFeatures, Error, HostOptions, Severity, Size, acceleration, check, files, initramfs,
+    kernel, template,
 };
 use std::fs::{self, File};
 use std::path::PathBuf;
@@ -24,7 +25,7 @@ pub(crate) struct BootFiles {
 /// Fills the cache while holding its lock. Stops early if `should_continue` returns false.
 pub(crate) fn prepare(options: &HostOptions, should_continue: &dyn Fn() -> bool) -> Result<BootFiles, Error> {
     // Run the cheap checks first.
-    initramfs::read_agent(&options.agent_binary)?;
+    initramfs::read_agent(options)?;
     for archive in &options.image_archives {
         fs::File::open(archive).map_err(Error::file("read the image archive", archive))?;
     }
@@ -51,6 +52,11 @@ pub fn prepare_host(options: &HostOptions, size: Size) -> Result<Option<Error>, 
 /// # Errors
 /// When this host cannot start machines.
 pub fn prepare_with(options: &HostOptions, size: Size, cpu_features: CpuFeatures) -> Result<Option<Error>, Error> {
+    // Without a test boot, a failed snapshot would be the only sign of a wrong QEMU.
+    let qemu = check::check_qemu(options);
+    if qemu.severity == Severity::Error {
+        return Err(Error::ProgramFailed { program: "QEMU".to_owned(), detail: qemu.detail });
+    }
     let boot_files = prepare(options, &|| true)?;
     let hardware = Hardware { size, disk_mib: options.default_disk_mib, cpu_features };
     Ok(template::ensure(options, &boot_files, hardware, &|| true).err())

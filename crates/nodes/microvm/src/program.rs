@@ -10,8 +10,26 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 const MAX_OUTPUT_BYTES: u64 = 1 << 20;
 const MAX_LOG_EXCERPT_BYTES: u64 = 2000;
 
+/// The result of a program that has exited.
+pub(crate) struct Output {
+    pub stdout: String,
+    /// The error output or the exit status, if the program failed.
+    pub failure: Option<String>,
+}
+
 /// Runs `command` and returns its standard output. Temporary files are created in `dir`.
 pub(crate) fn run(command: &mut Command, dir: &Path, timeout: Duration) -> Result<String, Error> {
+    let Output { stdout, failure } = run_to_end(command, dir, timeout)?;
+    match failure {
+        Some(detail) => {
+            Err(Error::ProgramFailed { program: command.get_program().to_string_lossy().into_owned(), detail })
+        }
+        None => Ok(stdout),
+    }
+}
+
+/// Like [`run`], but a nonzero exit status is not an error.
+pub(crate) fn run_to_end(command: &mut Command, dir: &Path, timeout: Duration) -> Result<Output, Error> {
     let name = command.get_program().to_string_lossy().into_owned();
     let (stdout_path, stderr_path) = (files::temp_path(dir), files::temp_path(dir));
     let result = run_with_output_files(command, &name, &stdout_path, &stderr_path, timeout);
@@ -26,7 +44,7 @@ fn run_with_output_files(
     stdout_path: &Path,
     stderr_path: &Path,
     timeout: Duration,
-) -> Result<String, Error> {
+) -> Result<Output, Error> {
     let started_at = Instant::now();
     let mut child = command
         .env("LC_ALL", "C")
@@ -48,14 +66,14 @@ fn run_with_output_files(
             None => std::thread::sleep(POLL_INTERVAL),
         }
     };
-    if !status.success() {
+    let failure = (!status.success()).then(|| {
         let stderr = files::read_tail(stderr_path, MAX_LOG_EXCERPT_BYTES).unwrap_or_default();
-        let detail = if stderr.trim().is_empty() { status.to_string() } else { stderr.trim().replace('\n', "; ") };
-        return Err(Error::ProgramFailed { program: name.to_owned(), detail });
-    }
+        if stderr.trim().is_empty() { status.to_string() } else { stderr.trim().replace('\n', "; ") }
+    });
     if fs::metadata(stdout_path).map_err(Error::file("read", stdout_path))?.len() > MAX_OUTPUT_BYTES {
         let detail = format!("it printed more than {MAX_OUTPUT_BYTES} bytes");
         return Err(Error::ProgramFailed { program: name.to_owned(), detail });
     }
-    fs::read_to_string(stdout_path).map_err(Error::file("read", stdout_path))
+    let stdout = fs::read_to_string(stdout_path).map_err(Error::file("read", stdout_path))?;
+    Ok(Output { stdout, failure })
 }

@@ -4,6 +4,9 @@
 //! booted VM. Machines outlive this process, and the next provider takes over (*adopts*) those in the state directory.
 //! A machine that has died is *lost*, and stays listed until `release` deletes it.
 
+mod capacity;
+mod firecracker;
+mod kvm_retry;
 mod suspend;
 mod vms;
 
@@ -14,12 +17,17 @@ use crate::prepared::{BootFiles, prepare};
 use crate::record::Timings;
 use crate::template::{self, Template};
 use crate::vm::SharedDrives;
-use crate::{CpuFeatures, Error, HostOptions, Size, changed_blocks, check, files};
+use crate::{
+    Acceleration, AccelerationChoice, Architecture, CpuFeatures, Error, Firecracker, HostOptions, Size, changed_blocks,
+    files, inventory,
+};
 use async_trait::async_trait;
+use capacity::Promise;
 use compute_api::{
     Accepted, DiskAccess, DiskAttacher, DiskError, MachineId, MachineState, NodeExpiry, NodeProvider, NodeRequest,
     ProvisionError, ProvisionOptions,
 };
+use kvm_retry::KvmRetry;
 use node_api::disk::DiskAddress;
 use parking_lot::{Mutex, MutexGuard};
 use std::collections::{BTreeMap, BTreeSet};
@@ -44,8 +52,13 @@ pub struct HostProvider {
 struct Inner {
     options: Arc<HostOptions>,
     cpu_features: CpuFeatures,
+    /// The VMM of new machines, if it is not QEMU.
+    firecracker: OnceLock<Firecracker>,
     slots: Mutex<BTreeMap<MachineId, Arc<MachineSlot>>>,
+    memory_overcommit: Mutex<f64>,
     boot_files: OnceCell<BootFiles>,
+    /// Set if the probe has selected emulation.
+    kvm_retry: OnceLock<KvmRetry>,
     /// Set after a snapshot has failed. Later machines boot normally.
     snapshots_disabled: AtomicBool,
     /// The image of plain VMs, if the host has one.
@@ -64,6 +77,7 @@ struct MachineSlot {
     watcher: Mutex<Option<AbortHandle>>,
     /// Whether the machine is suspended, and so does not count toward the host's capacity.
     is_suspended: AtomicBool,
+    promise: Mutex<Promise>,
 }
 
 impl Drop for MachineSlot {
@@ -86,6 +100,9 @@ impl MachineSlot {
     fn watch(&self, machine: Arc<Machine>, options: &Arc<HostOptions>) {
         let is_suspended = machine.is_suspended();
         self.is_suspended.store(is_suspended, Ordering::Relaxed);
+        let process = machine.process_id();
+        let mut promise = self.promise.lock();
+        *promise = promise.with_process(process);
         let watcher = (!is_suspended).then(|| runtime::spawn(watch_machine(machine, options.clone())).abort_handle());
         if let Some(previous) = std::mem::replace(&mut *self.watcher.lock(), watcher) {
             previous.abort();
@@ -119,8 +136,11 @@ impl HostProvider {
             inner: Arc::new(Inner {
                 options,
                 cpu_features,
+                firecracker: OnceLock::new(),
                 slots,
+                memory_overcommit: Mutex::new(1.0),
                 boot_files: OnceCell::new(),
+                kvm_retry: OnceLock::new(),
                 snapshots_disabled: AtomicBool::new(false),
                 vm_drives: Mutex::default(),
                 _lock: lock,
@@ -203,15 +223,29 @@ impl Inner {
 
     async fn ensure_boot_files(&self) -> Result<BootFiles, Error> {
         let initialize = || async {
+            self.check_firecracker().await?;
             let options = self.options.clone();
-            run_blocking_cancellable(move |should_continue| prepare(&options, should_continue)).await
+            let boot_files = run_blocking_cancellable(move |should_continue| {
+                let boot_files = prepare(&options, should_continue)?;
+                inventory::record_vmm(&options, Some(boot_files.acceleration));
+                Ok(boot_files)
+            });
+            let boot_files = boot_files.await?;
+            if self.options.acceleration == AccelerationChoice::Probe && boot_files.acceleration == Acceleration::Tcg {
+                self.kvm_retry.get_or_init(|| KvmRetry::start(self.options.clone(), boot_files.kernel.clone()));
+            }
+            Ok::<_, Error>(boot_files)
         };
-        self.boot_files.get_or_try_init(initialize).await.cloned()
+        let mut boot_files = self.boot_files.get_or_try_init(initialize).await?.clone();
+        if self.kvm_retry.get().is_some_and(KvmRetry::has_succeeded) {
+            boot_files.acceleration = Acceleration::Kvm;
+        }
+        Ok(boot_files)
     }
 
     /// Returns the snapshot for this hardware, or `None` if machines must boot.
     async fn ensure_template(&self, boot_files: &BootFiles, hardware: Hardware) -> Result<Option<Template>, Error> {
-        if self.snapshots_disabled.load(Ordering::Relaxed) {
+        if self.snapshots_disabled.load(Ordering::Relaxed) || self.firecracker.get().is_some() {
             return Ok(None);
         }
         let (options, boot_files) = (self.options.clone(), boot_files.clone());
@@ -277,10 +311,10 @@ impl Inner {
         if let Some(slot) = slots.get(id) {
             return Ok(slot.clone());
         }
-        let options = &self.options;
-        validate_request(id, size, options).map_err(|error| provision_failed(&error))?;
-        check_capacity(&slots, &[size.memory_mib], options).map_err(ProvisionError::Declined)?;
+        validate_request(id, size, &self.options).map_err(|error| provision_failed(&error))?;
+        self.check_capacity(&slots, &[size.memory_mib]).map_err(ProvisionError::Declined)?;
         let slot = Arc::new(MachineSlot::default());
+        *slot.promise.lock() = Promise::Starting { memory_mib: size.memory_mib };
         slots.insert(id.clone(), slot.clone());
         Ok(slot)
     }
@@ -292,10 +326,12 @@ impl Inner {
         let template = self.ensure_template(&boot_files, hardware).await.map_err(|error| provision_failed(&error))?;
         let start = |template: Option<Template>| {
             let (request, boot_files, options) = (request.clone(), boot_files.clone(), self.options.clone());
+            let firecracker = self.firecracker.get().cloned();
             run_blocking(move || {
                 let spec = LaunchSpec { request, hardware, boot_files, template, requested_ms };
-                Machine::start(&spec.request.id, options, |dir, log_writers, options| {
-                    spec.run(dir, log_writers, options)
+                Machine::start(&spec.request.id, options, |dir, log_writers, options| match firecracker {
+                    Some(firecracker) => firecracker.start_node(&spec, dir, log_writers, options),
+                    None => spec.run(dir, log_writers, options),
                 })
             })
         };
@@ -336,11 +372,16 @@ impl NodeProvider for HostProvider {
         request: &NodeRequest,
         options: &ProvisionOptions,
     ) -> Result<Accepted, ProvisionError> {
+        options.select_architecture(&self.architectures())?;
         let disk_mib = options.disk_mib.unwrap_or(self.inner.options.default_disk_mib);
         let (inner, request) = (self.inner.clone(), request.clone());
         // Use a separate task, so that cancellation cannot leave a partly created machine.
         let task = runtime::spawn(async move { inner.provision(request, disk_mib).await });
         task.await.map_err(|_| provision_failed(&Error::ShuttingDown))?
+    }
+
+    fn architectures(&self) -> Vec<Architecture> {
+        vec![self.inner.options.architecture()]
     }
 
     async fn observe(&self, id: &MachineId) -> MachineState {
@@ -406,7 +447,11 @@ async fn watch_machine(machine: Arc<Machine>, options: Arc<HostOptions>) {
         };
         if last_resume_check.elapsed() >= options.running_interval {
             let maybe_paused = machine.clone();
-            let _ = run_blocking(move || maybe_paused.resume_after_disk_full()).await;
+            let maintain = move || {
+                maybe_paused.throttle_disks();
+                maybe_paused.resume_after_disk_full();
+            };
+            let _ = run_blocking(maintain).await;
             last_resume_check = Instant::now();
         }
         if exit_fd.is_none() {
@@ -451,6 +496,7 @@ fn open_state_dir(mut options: HostOptions) -> Result<OpenedStateDir, Error> {
     let dir = options.machines_dir();
     files::create_dir(&dir)?;
     files::create_dir(&options.networks_dir())?;
+    inventory::record_vmm(&options, None);
     let shared_options = Arc::new(options.clone());
     let adopt = |id: MachineId| {
         let machine = Machine::adopt(&id, shared_options.clone());
@@ -470,26 +516,6 @@ fn machine_ids(dir: &Path) -> Result<BTreeSet<MachineId>, Error> {
         }
     }
     Ok(ids)
-}
-
-/// Explains why the host cannot run more machines with these amounts of memory.
-fn check_capacity(
-    slots: &BTreeMap<MachineId, Arc<MachineSlot>>,
-    memory_mib: &[u32],
-    options: &HostOptions,
-) -> Result<(), String> {
-    let running = slots.values().filter(|slot| !slot.is_suspended.load(Ordering::Relaxed)).count();
-    if running + memory_mib.len() > options.max_machines {
-        return Err(format!("this host runs {running} machines, its limit"));
-    }
-    let machines_mib: u64 = memory_mib.iter().map(|mib| u64::from(*mib) + options.memory_overhead_mib).sum();
-    let needed_mib = machines_mib + options.memory_reserve_mib;
-    match check::available_memory_mib().filter(|free_mib| *free_mib < needed_mib) {
-        Some(free_mib) => {
-            Err(format!("the host has {free_mib} MiB of memory available, and {needed_mib} MiB are needed"))
-        }
-        None => Ok(()),
-    }
 }
 
 fn validate_request(id: &MachineId, size: Size, options: &HostOptions) -> Result<(), Error> {

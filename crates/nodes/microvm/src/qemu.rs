@@ -1,10 +1,12 @@
-//! Builds QEMU's command line and starts the process. The command line contains no secrets.
+//! Builds QEMU's command line, which contains no secrets.
 
+mod devices;
 #[cfg(test)]
 mod tests;
 
-use crate::{Acceleration, CpuFeatures, Error, HostOptions, files};
-use os_linux::process::{DetachedOptions, Process, find_by_argument, spawn_detached};
+use crate::platform::Platform;
+use crate::{Acceleration, CpuFeatures, HostOptions};
+use os_linux::process::{DetachedOptions, Process, find_by_argument};
 use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
 use std::io;
@@ -27,7 +29,7 @@ pub(crate) const COMMON_ARGUMENTS: [&str; 6] = [
     "on,obsolete=deny,elevateprivileges=deny,spawn=deny,resourcecontrol=deny",
 ];
 
-/// The name of a guest's memory in a migration stream. QEMU gives this name to anonymous memory.
+/// The name of a guest's memory in a migration stream. QEMU gives this name to the anonymous memory of a PC.
 pub(crate) const MEMORY_ID: &str = "pc.ram";
 
 /// The file descriptors that a node's QEMU process inherits.
@@ -87,6 +89,7 @@ impl Memory {
 pub(crate) struct VmConfig {
     /// A name that is unique on this host. It identifies the process through [`name_argument`].
     pub name: String,
+    pub platform: Platform,
     pub acceleration: Acceleration,
     /// Size of the translation cache under emulation.
     pub translation_cache_mib: u32,
@@ -97,11 +100,11 @@ pub(crate) struct VmConfig {
     pub memory: Memory,
     pub kernel: PathBuf,
     pub initramfs: Option<PathBuf>,
-    /// Kernel command line.
+    /// Kernel command line, without the console.
     pub kernel_command_line: &'static str,
     /// Whether it has the two network cards and the SCSI controller of a node.
     pub has_node_devices: bool,
-    /// Whether it has a balloon device, through which the guest returns free memory before it is suspended.
+    /// Whether it has a balloon device, through which the guest returns its free memory to the host.
     pub has_balloon: bool,
     /// Whether a reset boots the guest again. Otherwise QEMU exits.
     pub can_reboot: bool,
@@ -122,11 +125,6 @@ pub(crate) fn name_argument(name: &str) -> String {
     format!("guest={name},process={name}")
 }
 
-/// Returns the `-cpu` argument. With KVM, `max` alone includes nested virtualisation and the performance counters.
-fn cpu_argument(features: CpuFeatures) -> &'static str {
-    if features.nested_virtualization { "max,pmu=off" } else { "max,svm=off,vmx=off,pmu=off" }
-}
-
 /// Builds QEMU's command line arguments.
 pub(crate) fn arguments(guest: &VmConfig) -> Vec<OsString> {
     let mut arguments: Vec<OsString> = Vec::new();
@@ -140,27 +138,32 @@ pub(crate) fn arguments(guest: &VmConfig) -> Vec<OsString> {
         Some(fd) => PathBuf::from(format!("/dev/fdset/{fd}")),
         None => path.to_owned(),
     };
+    let machine = guest.platform.machine_argument();
     let machine_type = match &guest.memory {
-        Memory::Anonymous => "q35".to_owned(),
+        Memory::Anonymous if guest.platform == Platform::Q35 => machine.to_owned(),
+        Memory::Anonymous => {
+            add("-object", format!("memory-backend-ram,id={MEMORY_ID},size={}M", guest.memory_mib).into());
+            format!("{machine},memory-backend={MEMORY_ID}")
+        }
         Memory::Template(path) | Memory::Snapshot(path) | Memory::SnapshotCopy(path) | Memory::Saved(path) => {
             let shared = if matches!(guest.memory, Memory::Snapshot(_) | Memory::Saved(_)) { "off" } else { "on" };
             let size_mib = guest.memory_mib;
             let prefix = format!("memory-backend-file,id={MEMORY_ID},size={size_mib}M,share={shared},mem-path=");
             add("-object", option_with_path(&prefix, path, ""));
-            format!("q35,memory-backend={MEMORY_ID}")
+            format!("{machine},memory-backend={MEMORY_ID}")
         }
     };
     match guest.memory {
         Memory::Anonymous => {}
         Memory::Template(_) => {
             add("-chardev", "socket,id=monitor,fd=0".into());
-            add("-mon", "chardev=monitor,mode=control".into());
+            add("-qmp", "chardev:monitor".into());
         }
         Memory::Snapshot(_) | Memory::SnapshotCopy(_) | Memory::Saved(_) => add("-incoming", "defer".into()),
     }
     add("-M", machine_type.into());
     add("-accel", guest.acceleration.accel_argument(guest.translation_cache_mib).into());
-    add("-cpu", cpu_argument(guest.cpu_features).into());
+    add("-cpu", guest.platform.cpu_argument(guest.acceleration, guest.cpu_features).into());
     add("-smp", guest.cpus.to_string().into());
     add("-m", guest.memory_mib.to_string().into());
     // Append mode avoids a hole when the file is truncated while QEMU runs.
@@ -170,40 +173,21 @@ pub(crate) fn arguments(guest: &VmConfig) -> Vec<OsString> {
     if let Some(initramfs) = &guest.initramfs {
         add("-initrd", initramfs.clone().into());
     }
-    add("-append", guest.kernel_command_line.into());
-    for (index, drive) in guest.drives.iter().enumerate() {
-        let access = if drive.writable { "cache.no-flush=on,discard=unmap" } else { "read-only=on" };
-        let file_node = |name: char, path: &Path, access: &str| {
-            let options = format!(",node-name={name}{index},locking=off,drop-cache=off,{access}");
-            option_with_path("driver=file,filename=", &path_for_qemu(path), &options)
-        };
-        if let Some(base) = &drive.base {
-            add("-blockdev", file_node('b', base, "read-only=on"));
-            add("-blockdev", file_node('o', &drive.path, access));
-            add("-blockdev", format!("driver=qcow2,node-name=d{index},file=o{index},backing=b{index},{access}").into());
-        } else {
-            add("-blockdev", file_node('d', &drive.path, access));
-        }
-        add("-device", format!("virtio-blk-pci,drive=d{index},werror=enospc,serial={}", drive.serial).into());
-    }
+    add("-append", format!("console={} {}", guest.platform.console(), guest.kernel_command_line).into());
+    devices::add_drives(guest, &path_for_qemu, &mut add);
     if guest.event_log_path.is_some() {
         add("-chardev", "stdio,id=events,signal=off".into());
-        add("-mon", "chardev=events,mode=control".into());
+        add("-qmp", "chardev:events".into());
     }
     if guest.has_node_devices {
-        for nic in 0..2 {
-            let backend = match &guest.descriptors {
-                Some(descriptors) => format!("socket,id=n{nic},fd={}", descriptors.links[nic]),
-                None => format!("hubport,id=n{nic},hubid=0"),
-            };
-            add("-netdev", backend.into());
-            add("-device", format!("virtio-net-pci,netdev=n{nic},romfile=").into());
-        }
-        // The agent scans for the disks that it has requested, so the guest needs no events.
-        add("-device", "virtio-scsi-pci,id=scsi,hotplug=off,param_change=off".into());
+        devices::add_node_devices(guest, &mut add);
+    }
+    // The host shuts such a guest down with Ctrl-Alt-Del, and only a PC has a built-in keyboard.
+    if guest.can_reboot && guest.platform != Platform::Q35 {
+        add("-device", "virtio-keyboard-pci".into());
     }
     if guest.has_balloon {
-        add("-device", "virtio-balloon-pci,deflate-on-oom=on".into());
+        add("-device", "virtio-balloon-pci,deflate-on-oom=on,free-page-reporting=on".into());
     }
     if let Some(descriptors) = &guest.descriptors {
         let first_client = if guest.memory.is_restored() { FirstClient::AtStartup } else { FirstClient::AfterBoot };
@@ -233,7 +217,7 @@ pub(crate) fn monitor_arguments(listener: RawFd, first_client: FirstClient) -> [
         FirstClient::AfterBoot => "off",
     };
     let socket = format!("socket,id=monitor,fd={listener},server=on,wait={wait}");
-    ["-chardev", &socket, "-mon", "chardev=monitor,mode=control"].map(OsString::from)
+    ["-chardev", &socket, "-qmp", "chardev:monitor"].map(OsString::from)
 }
 
 /// The lines of QEMU's log that can explain a failure.
@@ -292,15 +276,4 @@ pub(crate) fn base_command(options: &HostOptions) -> Command {
 /// The file size limit of a process that writes a log.
 pub(crate) fn log_limit(options: &HostOptions) -> DetachedOptions {
     DetachedOptions { max_file_bytes: options.max_log_bytes.saturating_mul(LOG_GROWTH_FACTOR) }
-}
-
-/// Starts a guest that runs no tenant's code and has no disk. It is not confined.
-pub(crate) fn start_unconfined(guest: &VmConfig, options: &HostOptions) -> Result<Process, Error> {
-    let log = files::create(&guest.log_path, 0o600)?;
-    let stderr_log = log.try_clone().map_err(Error::file("open", &guest.log_path))?;
-    drop(files::create(&guest.console_path, 0o600)?);
-    let mut command = command(guest, options);
-    command.stdout(log).stderr(stderr_log);
-    spawn_detached(&mut command, log_limit(options))
-        .map_err(|source| Error::Program { program: options.qemu.display().to_string(), source })
 }

@@ -7,6 +7,7 @@ mod tests;
 use crate::iso9660::{self, File};
 use crate::{Error, HostOptions, network};
 use compute_api::NodeRequest;
+use ipnet::Ipv4Net;
 use node_api::rented::GUEST_USER_DATA_HEADER;
 use node_api::{BootConfig, GuestBoot, JoinSecret, USER_DATA_HEADER, join_drive};
 use ring::rand::{SecureRandom, SystemRandom};
@@ -35,8 +36,7 @@ pub(crate) struct Seed {
 impl Seed {
     /// Builds the seed from a request that contains a [`BootConfig`] or, for a VM that is rented out, a [`GuestBoot`].
     pub(crate) fn build(request: &NodeRequest, options: &HostOptions) -> Result<Self, Error> {
-        // Only a `GuestBoot` has the field `link`, which tells the VM how to reach the renting tenant's server.
-        if parse_config::<serde_json::Value>(request)?.get("link").is_some() {
+        if is_rented(request)? {
             return Self::for_rented_vm(request, &parse_config(request)?);
         }
         let config = boot_config(request, options)?;
@@ -57,6 +57,20 @@ impl Seed {
             network_name: format!("rented/{}", request.id),
         })
     }
+}
+
+/// Returns the Pod range of a local node, and `None` for a VM that is rented out.
+pub(crate) fn pod_cidr(request: &NodeRequest) -> Result<Option<Ipv4Net>, Error> {
+    if is_rented(request)? {
+        return Ok(None);
+    }
+    let text = parse_config::<BootConfig>(request)?.pod_cidr;
+    text.parse().map(Some).map_err(|_| Error::Request(format!("the Pod range {text:?} is not an IPv4 network")))
+}
+
+/// Only a `GuestBoot` has the field `link`, which tells the VM how to reach the renting tenant's server.
+fn is_rented(request: &NodeRequest) -> Result<bool, Error> {
+    Ok(parse_config::<serde_json::Value>(request)?.get("link").is_some())
 }
 
 fn parse_config<T: DeserializeOwned>(request: &NodeRequest) -> Result<T, Error> {
@@ -93,7 +107,9 @@ fn build_image(request: &NodeRequest, header: &str, config: &impl Serialize) -> 
     if user_data.len() > MAX_CONFIG_BYTES {
         return Err(Error::Request(format!("the boot configuration is over {MAX_CONFIG_BYTES} bytes")));
     }
-    let meta_data = format!("instance-id: {}\nlocal-hostname: {}\n", request.id, request.node_name);
+    // The user data cannot state the MTU, because older agents reject its unknown fields.
+    let (id, name, mtu) = (&request.id, &request.node_name, network::CLUSTER_MTU);
+    let meta_data = format!("instance-id: {id}\nlocal-hostname: {name}\ncluster-mtu: {mtu}\n");
     let files = [
         File { name: "user-data", content: user_data.as_bytes() },
         File { name: "meta-data", content: meta_data.as_bytes() },

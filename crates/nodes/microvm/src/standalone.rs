@@ -1,6 +1,7 @@
 //! A VM that is not a node. It boots a custom initramfs on the node kernel, and dies with its parent.
 
 use crate::initramfs::CpioArchive;
+use crate::platform::Platform;
 use crate::qemu::{self, Memory, VmConfig};
 use crate::{Error, HostOptions, files, prepared};
 use os_linux::child::{ChildLimits, confine};
@@ -39,6 +40,15 @@ pub struct Extra<'a> {
 }
 
 impl Standalone<'_> {
+    /// Fetches the kernel into `cache_dir` if necessary, and returns the accelerator that [`Self::boot`] would use.
+    ///
+    /// # Errors
+    /// When no kernel is available, or QEMU does not start.
+    pub fn prepare(cache_dir: &Path) -> Result<crate::Acceleration, Error> {
+        let options = HostOptions::new(PathBuf::new(), cache_dir, PathBuf::new());
+        prepared::prepare_kernel(&options).map(|(_, acceleration)| acceleration)
+    }
+
     /// Boots the VM with the kernel in `cache_dir`, fetching it if necessary. The child's stdout is the console and its
     /// stderr is QEMU's. It is killed when the calling thread exits.
     ///
@@ -50,6 +60,7 @@ impl Standalone<'_> {
         let (kernel, acceleration) = prepared::prepare_kernel(&options)?;
         let guest = VmConfig {
             name: format!("socialweb-standalone-{}", std::process::id()),
+            platform: Platform::of(options.architecture()),
             acceleration,
             translation_cache_mib: LARGE_TRANSLATION_CACHE_MIB,
             cpus: self.cpus,
@@ -59,7 +70,7 @@ impl Standalone<'_> {
             memory: Memory::Anonymous,
             kernel,
             initramfs: Some("/proc/self/fd/0".into()),
-            kernel_command_line: "console=ttyS0 quiet loglevel=3 panic=-1 cryptomgr.notests",
+            kernel_command_line: "quiet loglevel=3 panic=-1 cryptomgr.notests",
             has_node_devices: false,
             has_balloon: false,
             can_reboot: false,

@@ -9,12 +9,13 @@ use crate::guest::{CONSOLE_FILE, QEMU_LOG_FILE, RECORD_FILE, SEED_FILE, process_
 use crate::guest_image::FileVersion;
 use crate::iso9660::{self, File};
 use crate::machine::now_ms;
+use crate::platform::Platform;
 use crate::qemu::{Drive, Memory, VmConfig};
 use crate::record::{Record, Timings};
 use crate::standalone::LARGE_TRANSLATION_CACHE_MIB;
 use crate::tools_drive::ToolsDrive;
 use crate::vmm::{self, LogWriters};
-use crate::{Acceleration, Error, GuestImage, HostOptions, files, launch, network};
+use crate::{Acceleration, Architecture, Error, GuestImage, HostOptions, files, launch, network};
 use compute_api::VmRequest;
 use compute_api::vm::MAX_USER_DATA_BYTES;
 use os_linux::process::Process;
@@ -25,7 +26,7 @@ const OVERLAY_FILE: &str = "disk.qcow2";
 const EVENT_LOG_FILE: &str = "events.log";
 
 /// The kernel halts after a panic, because the host could not tell a reset from a reboot.
-const KERNEL_COMMAND_LINE: &str = "console=ttyS0 quiet panic=0 cryptomgr.notests";
+const KERNEL_COMMAND_LINE: &str = "quiet panic=0 cryptomgr.notests";
 const MAX_HOSTNAME_BYTES: usize = 63;
 
 /// The drives that all VMs of a provider share.
@@ -77,6 +78,9 @@ impl VmSpec<'_> {
         options: &HostOptions,
     ) -> Result<(Record, Process), Error> {
         let request = self.request;
+        if options.architecture() != Architecture::NATIVE {
+            return Err(Error::Request("a plain VM must have the host's architecture".to_owned()));
+        }
         if request.image.is_none() {
             self.drives.image.check_unchanged()?;
         }
@@ -92,12 +96,12 @@ impl VmSpec<'_> {
         record.network_process = Some(network::connect(options, &network_name, &request.id.0, network_links)?.into());
         record.timings.started_ms = Some(now_ms());
         record.write(&dir.join(RECORD_FILE))?;
-        let process = vmm::start(dir, self.vm_config(dir), vmm_links, log_writers, options)?;
+        let process = vmm::start(dir, self.vm_config(dir, options), vmm_links, log_writers, options)?;
         record.process = Some(process.id().into());
         Ok((record, process))
     }
 
-    fn vm_config(&self, dir: &Path) -> VmConfig {
+    pub(crate) fn vm_config(&self, dir: &Path, options: &HostOptions) -> VmConfig {
         let SharedDrives { image, tools } = self.drives;
         let (kernel, initramfs, rootfs) = match &self.request.image {
             Some(requested) => (&requested.kernel, &requested.initramfs, &requested.rootfs),
@@ -106,6 +110,7 @@ impl VmSpec<'_> {
         let base = Some(rootfs.clone());
         VmConfig {
             name: process_name(dir),
+            platform: Platform::of(options.architecture()),
             acceleration: self.acceleration,
             translation_cache_mib: LARGE_TRANSLATION_CACHE_MIB,
             cpus: self.request.cpus,
@@ -116,7 +121,7 @@ impl VmSpec<'_> {
             initramfs: Some(initramfs.clone()),
             kernel_command_line: KERNEL_COMMAND_LINE,
             has_node_devices: true,
-            has_balloon: false,
+            has_balloon: true,
             can_reboot: true,
             descriptors: None,
             // The image's initramfs relies on this order.
@@ -133,7 +138,7 @@ impl VmSpec<'_> {
 }
 
 /// Builds the drive that cloud-init's NoCloud datasource reads.
-fn build_seed(request: &VmRequest) -> Result<Vec<u8>, Error> {
+pub(crate) fn build_seed(request: &VmRequest) -> Result<Vec<u8>, Error> {
     // Without quotes, YAML would read a hostname such as `123` or `no` as another type.
     let meta_data = format!("instance-id: \"{}\"\nlocal-hostname: \"{}\"\n", request.id, request.hostname);
     let files = [

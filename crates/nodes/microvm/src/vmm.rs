@@ -7,6 +7,7 @@ use crate::network::Links;
 use crate::qemu::{self, InheritedFds, Memory, VmConfig};
 use crate::sandbox::{self, cgroup};
 use crate::{Acceleration, Error, HostOptions, files, monitor};
+use os_linux::child::{self, ChildLimits};
 use os_linux::jail::{self, Confinement, Jail, Network};
 use os_linux::process::{DetachedOptions, Process, spawn_detached};
 use rustix::process::{Resource, getrlimit};
@@ -32,19 +33,25 @@ pub(crate) struct LogWriters(Vec<Process>);
 
 impl LogWriters {
     /// Starts a writer for the log at `path`, and returns the pipe that feeds it.
-    fn spawn_writer(&mut self, path: &Path, options: &HostOptions) -> Result<PipeWriter, Error> {
+    pub(crate) fn spawn_writer(&mut self, path: &Path, options: &HostOptions) -> Result<PipeWriter, Error> {
+        let (reader, writer) = io::pipe().map_err(Error::file("start the writer of", path))?;
+        self.copy_to_log(reader.into(), path, options)?;
+        Ok(writer)
+    }
+
+    /// Starts a writer that copies `input` to a new log at `path`.
+    pub(crate) fn copy_to_log(&mut self, input: OwnedFd, path: &Path, options: &HostOptions) -> Result<(), Error> {
         files::create(path, 0o600)?;
-        let mut spawn = || {
-            let (reader, writer) = io::pipe()?;
+        let spawn = || {
             let mut command = Command::new("cat");
             let log = File::options().append(true).open(path)?;
             // The writer inherits this lock, for which `wait_for_log` waits.
             log.lock()?;
-            command.stdin(reader).stdout(log).stderr(Stdio::null());
-            self.0.push(spawn_detached(command.current_dir("/"), qemu::log_limit(options))?);
-            Ok(writer)
+            command.stdin(input).stdout(log).stderr(Stdio::null());
+            spawn_detached(command.current_dir("/"), qemu::log_limit(options))
         };
-        spawn().map_err(Error::file("start the writer of", path))
+        self.0.push(spawn().map_err(Error::file("start the writer of", path))?);
+        Ok(())
     }
 
     /// Waits for the writers to copy the remaining output. Call it after QEMU has exited.
@@ -95,14 +102,7 @@ pub(crate) fn start(
     if let Some(jail) = &mut jail {
         add_boot_files(jail, &mut guest)?;
     }
-    let overhead_mib = options.memory_overhead_mib + u64::from(guest.translation_cache_mib) + PAGE_CACHE_MIB;
-    let limits = cgroup::Limits {
-        // Add 1/64 for the page tables, which grow with the guest's memory.
-        memory_mib: u64::from(guest.memory_mib) * 65 / 64 + overhead_mib,
-        // The extra CPU is for QEMU's own threads.
-        cpus: guest.cpus + 1,
-        tasks: guest.cpus + EXTRA_THREADS,
-    };
+    let limits = cgroup_limits(guest.cpus, guest.memory_mib, guest.translation_cache_mib, options);
     let cgroups = cgroup::create(&guest.name, limits)?;
     let mut command = qemu::command(&guest, options);
     command.stdout(Stdio::null()).stderr(log_writers.spawn_writer(&guest.log_path, options)?);
@@ -117,15 +117,66 @@ pub(crate) fn start(
     jail::spawn(command, unlimited, Confinement { jail, cgroups, inherited }).map_err(spawn_error)
 }
 
+/// Starts a guest that has no disk and no network. It has a node's jail, and is killed when the calling thread exits.
+pub(crate) fn start_test_boot(mut guest: VmConfig, options: &HostOptions) -> Result<Process, Error> {
+    let spawn_error = |source| Error::Program { program: options.qemu.display().to_string(), source };
+    let (log, console) = (files::create(&guest.log_path, 0o600)?, files::create(&guest.console_path, 0o600)?);
+    let mut jail = sandbox::qemu_jail(&options.qemu, Network::Empty).map_err(spawn_error)?;
+    if let Some(jail) = &mut jail {
+        jail.kill_with_parent();
+        add_boot_files(jail, &mut guest)?;
+        // The file is in a directory that only this process's user can enter.
+        let target = Path::new("/console");
+        console
+            .set_permissions(Permissions::from_mode(0o666))
+            .and_then(|()| jail.bind_writable_file_at(&guest.console_path, target))
+            .map_err(Error::file("share", &guest.console_path))?;
+        guest.console_path = target.into();
+    }
+    let mut command = qemu::command(&guest, options);
+    command.stdout(Stdio::null()).stderr(log);
+    child::confine(&mut command, ChildLimits::default());
+    jail::spawn(command, qemu::log_limit(options), Confinement { jail, ..Confinement::default() }).map_err(spawn_error)
+}
+
+/// The limits of a VMM whose guest has this size.
+pub(crate) fn cgroup_limits(
+    cpus: u32,
+    memory_mib: u32,
+    translation_cache_mib: u32,
+    options: &HostOptions,
+) -> cgroup::Limits {
+    let overhead_mib = options.memory_overhead_mib + u64::from(translation_cache_mib) + PAGE_CACHE_MIB;
+    cgroup::Limits {
+        // Add 1/64 for the page tables, which grow with the guest's memory.
+        memory_mib: u64::from(memory_mib) * 65 / 64 + overhead_mib,
+        // The extra CPU is for the VMM's own threads.
+        cpus: cpus + 1,
+        tasks: cpus + EXTRA_THREADS,
+    }
+}
+
+/// Mounts a file read-only at `target`. The VMM runs as another user, so the file becomes world-readable. It must
+/// contain no secrets, or be in a directory that only this process's user can enter.
+pub(crate) fn share_file(jail: &mut Jail, path: &Path, target: &str) -> Result<(), Error> {
+    if !fs::metadata(path).is_ok_and(|metadata| metadata.permissions().mode() & 0o004 != 0) {
+        fs::set_permissions(path, Permissions::from_mode(0o644)).map_err(Error::file("share", path))?;
+    }
+    jail.bind_file_at(path, Path::new(target)).map_err(Error::file("share", path))
+}
+
+/// Mounts a file writable at `target`. It must be in a directory that only this process's user can enter.
+pub(crate) fn share_writable_file(jail: &mut Jail, path: &Path, target: &str) -> Result<(), Error> {
+    fs::set_permissions(path, Permissions::from_mode(0o666))
+        .and_then(|()| jail.bind_writable_file_at(path, Path::new(target)))
+        .map_err(Error::file("share", path))
+}
+
 /// Adds the files that QEMU can open only by path, and points `guest` to them.
 fn add_boot_files(jail: &mut Jail, guest: &mut VmConfig) -> Result<(), Error> {
     for (path, target) in [(Some(&mut guest.kernel), "/kernel"), (guest.initramfs.as_mut(), "/initramfs")] {
         let Some(path) = path else { continue };
-        // QEMU runs as another user, so make the cached file world-readable. It contains no secrets.
-        if !fs::metadata(&*path).is_ok_and(|metadata| metadata.permissions().mode() & 0o004 != 0) {
-            fs::set_permissions(&*path, Permissions::from_mode(0o644)).map_err(Error::file("share", path))?;
-        }
-        jail.bind_file_at(path, Path::new(target)).map_err(Error::file("share", path))?;
+        share_file(jail, path, target)?;
         *path = target.into();
     }
     if let Memory::Snapshot(snapshot) = &guest.memory {
@@ -136,11 +187,8 @@ fn add_boot_files(jail: &mut Jail, guest: &mut VmConfig) -> Result<(), Error> {
         guest.memory = Memory::SnapshotCopy(target.into());
     }
     if let Memory::Saved(saved) = &guest.memory {
-        // The file is in a directory that only this process's user can enter.
-        let target = Path::new("/memory");
-        fs::set_permissions(saved, Permissions::from_mode(0o666))
-            .and_then(|()| jail.bind_writable_file_at(saved, target))
-            .map_err(Error::file("share", saved))?;
+        let target = "/memory";
+        share_writable_file(jail, saved, target)?;
         guest.memory = Memory::Saved(target.into());
     }
     if guest.acceleration == Acceleration::Kvm {

@@ -2,7 +2,7 @@
 
 use super::GuestImage;
 use super::build::{self, Parts, ROOTFS_FREE_MIB};
-use crate::{Error, file_system, files, kernel};
+use crate::{Architecture, Error, file_system, files, kernel, platform};
 use compute_api::vm_image::ROOTFS_FILE;
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -51,7 +51,7 @@ impl GuestImage {
             let vmlinuz = build::read(&work_dir.join("vmlinuz"))?;
             Ok(Parts {
                 marker: build::read_marker(&work_dir.join("swc-image"))?,
-                kernel: kernel::extract_kernel(&vmlinuz).unwrap_or(vmlinuz),
+                kernel: kernel::unpack_image(vmlinuz),
                 modules,
                 busybox: work_dir.join("busybox"),
                 rootfs: work_dir.join(ROOTFS_FILE),
@@ -63,11 +63,13 @@ impl GuestImage {
 fn run_mmdebstrap(work_dir: &Path, options: &DebianImageOptions) -> Result<(), Error> {
     let program = "mmdebstrap".to_owned();
     let status = Command::new(&program)
-        .args(["--variant=apt", "--format=null", "--architectures=amd64", "--include", PACKAGES])
+        .args(["--variant=apt", "--format=null", "--include", PACKAGES])
+        .arg(format!("--architectures={}", Architecture::NATIVE))
         .args(options.packages.iter().map(|name| format!("--include={name}")))
         .args(["--customize-hook", include_str!("debian.sh"), "--customize-hook=sync-out /parts ."])
         .args(["--", DebianImageOptions::SUITE, "/dev/null"])
         .args(&options.mirrors)
+        .env("KERNEL_PACKAGE", platform::kernel_package(Architecture::NATIVE))
         .env("MKE2FS_OPTIONS", file_system::MKE2FS_OPTIONS)
         .env("ROOTFS_FREE_MIB", ROOTFS_FREE_MIB.to_string())
         .env("SUITE", DebianImageOptions::SUITE)

@@ -1,5 +1,5 @@
 # An mmdebstrap hook. It configures the Debian system in $1, and leaves the parts of the guest image in $1/parts.
-# The caller sets SUITE, MKE2FS_OPTIONS and ROOTFS_FREE_MIB.
+# The caller sets SUITE, KERNEL_PACKAGE, MKE2FS_OPTIONS and ROOTFS_FREE_MIB.
 set -eu
 umask 022
 root=$1
@@ -9,7 +9,7 @@ write() { mkdir -p "$root$(dirname "$1")" && cat > "$root$1"; }
 
 # The host boots the kernel directly, so the guest needs only its modules.
 export APT_CONFIG="$MMDEBSTRAP_APT_CONFIG"
-package=$(apt-cache depends linux-image-cloud-amd64 | sed -n 's/^ *Depends: \(linux-image-.*\)/\1/p')
+package=$(apt-cache depends "$KERNEL_PACKAGE" | sed -n 's/^ *Depends: \(linux-image-.*\)/\1/p')
 release=${package#linux-image-}
 (cd "$parts" && apt-get -qq -o APT::Sandbox::User=root download "$package")
 unset APT_CONFIG
@@ -20,8 +20,12 @@ mv "$parts/kernel/boot/config-$release" "$root/boot"
 mv "$parts/kernel/boot/vmlinuz-$release" "$parts/vmlinuz"
 rm -r "$parts/kernel" "$parts"/*.deb
 chroot "$root" depmod "$release"
+drivers="virtio_pci virtio_blk virtio_net isofs"
+# The host shuts the guest down with Ctrl-Alt-Del, and only a PC has a built-in keyboard.
+case $release in *-arm64) drivers="$drivers virtio_input" ;; esac
 index=10
-for module in $(chroot "$root" modprobe -S "$release" --show-depends -a virtio_pci virtio_blk virtio_net isofs |
+# shellcheck disable=SC2086
+for module in $(chroot "$root" modprobe -S "$release" --show-depends -a $drivers |
     awk '$1 == "insmod" && !seen[$2]++ { print $2 }'); do
     cp "$root$module" "$parts/modules/$((index += 1)).ko"
 done

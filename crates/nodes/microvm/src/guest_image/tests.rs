@@ -66,7 +66,7 @@ fn invalid_manifests_are_refused() {
         ("{".to_owned(), "malformed"),
         (r#"{"hypervisor": "firecracker"}"#.to_owned(), "of another implementation"),
         (manifest.clone() + &" ".repeat(64 << 10), "larger than"),
-        (manifest.replace("x86_64", "aarch64"), "aarch64"),
+        (manifest.replace(std::env::consts::ARCH, "riscv64"), "riscv64"),
         (manifest.replace("a marker", "a\\nmarker"), "one line"),
         (manifest.replace("vmlinux", "../image/vmlinux"), "beside image.json"),
         (manifest.replace("vmlinux", "absent"), "absent is missing"),

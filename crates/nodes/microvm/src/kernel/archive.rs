@@ -1,15 +1,19 @@
 //! Downloads the kernel package with the host's apt, and verifies it against the signed package index.
 
-use crate::{Error, HostOptions, files, program};
+use crate::{Architecture, Error, HostOptions, files, program};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// A downloaded package.
+/// The prefixes of the packages into which Debian splits a kernel since Linux 7.
+const PART_PREFIXES: [&str; 3] = ["linux-base-", "linux-binary-", "linux-modules-"];
+
+/// A downloaded kernel package.
 #[derive(Debug)]
 pub(crate) struct Package {
     pub name: String,
     pub version: String,
-    pub file: PathBuf,
+    /// The package's own file, and those of its parts.
+    pub files: Vec<PathBuf>,
 }
 
 /// The apt options that select package lists: the host's, or a fresh private copy. The host's are never modified.
@@ -25,12 +29,18 @@ impl PackageLists {
         for dir in ["lists/partial", "cache/archives/partial"] {
             files::create_dir(&root.join(dir))?;
         }
-        let lists = Self(vec![
+        let mut lists = Self(vec![
             "-o".to_owned(),
             format!("Dir::State::lists={}", root.join("lists").display()),
             "-o".to_owned(),
             format!("Dir::Cache={}", root.join("cache").display()),
         ]);
+        let architecture = options.architecture();
+        if architecture != Architecture::NATIVE {
+            lists.0.extend(
+                ["APT::Architecture", "APT::Architectures"].map(|key| format!("--option={key}={architecture}")),
+            );
+        }
         tracing::info!("fetching package lists");
         program::run(lists.command("apt-get").arg("update"), work_dir, options.fetch_timeout)?;
         Ok(lists)
@@ -62,12 +72,20 @@ pub(super) fn fetch_latest(options: &HostOptions, work_dir: &Path) -> Result<Pac
 
 /// Returns the kernel package's name if the host's package lists have it. Downloads nothing.
 pub(crate) fn find_package_name(options: &HostOptions, work_dir: &Path) -> Result<String, Error> {
-    Ok(resolve(&PackageLists::host(), options, work_dir)?.name)
+    Ok(resolve_with(&PackageLists::host(), options, work_dir)?.image.name)
 }
 
 fn fetch_with(lists: &PackageLists, options: &HostOptions, work_dir: &Path) -> Result<Package, Error> {
-    let index_entry = resolve(lists, options, work_dir)?;
-    let dir = work_dir.join("download");
+    resolve_with(lists, options, work_dir)?.download(|entry| download(lists, entry, options, work_dir))
+}
+
+fn download(
+    lists: &PackageLists,
+    index_entry: &IndexEntry,
+    options: &HostOptions,
+    work_dir: &Path,
+) -> Result<PathBuf, Error> {
+    let dir = files::temp_path(work_dir);
     files::create_dir(&dir)?;
     let versioned_name = format!("{}={}", index_entry.name, index_entry.version);
     let mut download = lists.command("apt-get");
@@ -86,7 +104,7 @@ fn fetch_with(lists: &PackageLists, options: &HostOptions, work_dir: &Path) -> R
             index_entry.sha256
         )));
     }
-    Ok(Package { name: index_entry.name, version: index_entry.version, file })
+    Ok(file)
 }
 
 /// Unpacks a package's files below `target_dir`.
@@ -103,15 +121,38 @@ pub(super) struct IndexEntry {
     pub version: String,
     pub sha256: String,
     pub depends: Vec<String>,
+    /// The path of the package's file on a mirror.
+    pub filename: Option<String>,
 }
 
-/// Follows a meta package to the one that holds the kernel.
-fn resolve(lists: &PackageLists, options: &HostOptions, work_dir: &Path) -> Result<IndexEntry, Error> {
-    let entry = query_package(lists, &options.kernel_package, options, work_dir)?;
-    match entry.depends.iter().find(|name| name.starts_with("linux-image-")) {
-        Some(image_package) => query_package(lists, image_package, options, work_dir),
-        None => Ok(entry),
+/// The packages that hold a kernel.
+#[derive(Debug)]
+pub(super) struct KernelPackages {
+    image: IndexEntry,
+    parts: Vec<IndexEntry>,
+}
+
+impl KernelPackages {
+    /// Follows the package `name`, which may be a meta package, to the kernel's packages.
+    pub(super) fn resolve(name: &str, find: impl Fn(&str) -> Result<IndexEntry, Error>) -> Result<Self, Error> {
+        let mut image = find(name)?;
+        if let Some(versioned) = image.depends.iter().find(|name| name.starts_with("linux-image-")) {
+            image = find(versioned)?;
+        }
+        let parts = image.depends.iter().filter(|name| PART_PREFIXES.iter().any(|prefix| name.starts_with(prefix)));
+        let parts = parts.map(|name| find(name)).collect::<Result<_, _>>()?;
+        Ok(Self { image, parts })
     }
+
+    /// Downloads each package with `download`, which verifies it and returns its file.
+    pub(super) fn download(self, download: impl Fn(&IndexEntry) -> Result<PathBuf, Error>) -> Result<Package, Error> {
+        let files = std::iter::once(&self.image).chain(&self.parts).map(download).collect::<Result<_, _>>()?;
+        Ok(Package { name: self.image.name, version: self.image.version, files })
+    }
+}
+
+fn resolve_with(lists: &PackageLists, options: &HostOptions, work_dir: &Path) -> Result<KernelPackages, Error> {
+    KernelPackages::resolve(&options.kernel_package, |name| query_package(lists, name, options, work_dir))
 }
 
 fn query_package(
@@ -140,6 +181,7 @@ pub(super) fn parse_stanza(text: &str) -> Option<IndexEntry> {
         name: field("Package")?,
         version: field("Version")?,
         sha256: field("SHA256")?,
+        filename: field("Filename"),
         depends: depends
             .split(',')
             .filter_map(|dependency| dependency.split_whitespace().next())
@@ -161,5 +203,24 @@ mod tests {
         assert_eq!((entry.name.as_str(), entry.version.as_str(), entry.sha256.as_str()), ("meta", "1", "ab"));
         assert_eq!(parse_stanza("Package: x\nVersion: 1\n"), None, "without a hash there is nothing to check");
         assert_eq!(parse_stanza(""), None);
+    }
+
+    #[test]
+    fn a_split_kernel_is_resolved_to_its_parts() {
+        let find = |name: &str| {
+            let depends = match name {
+                "meta" => "linux-base-meta (= 1), linux-image-7 (= 1), linux-modules-meta (= 1)",
+                "linux-image-7" => "dracut | other, linux-base (>= 4), linux-base-7, linux-binary-7, linux-modules-7",
+                _ => "",
+            };
+            Ok(parse_stanza(&format!("Package: {name}\nVersion: 1\nDepends: {depends}\nSHA256: 0")).expect("a stanza"))
+        };
+        let package =
+            KernelPackages::resolve("meta", find).unwrap().download(|entry| Ok((&entry.name).into())).unwrap();
+        assert_eq!(package.name, "linux-image-7");
+        assert_eq!(
+            package.files,
+            ["linux-image-7", "linux-base-7", "linux-binary-7", "linux-modules-7"].map(Path::new)
+        );
     }
 }

@@ -4,14 +4,14 @@
 //! the SHA-256 of the package. No file is decompressed or parsed before it is verified.
 
 use super::KernelMirror;
-use super::archive::{self, Package, field};
+use super::archive::{self, KernelPackages, Package, field};
+use super::signature::Keyring;
 use crate::{Error, HostOptions, files, program};
 use jiff::Timestamp;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-const INDEX_PATH: &str = "main/binary-amd64/Packages.xz";
 const MAX_RELEASE_BYTES: u64 = 4 << 20;
 const MAX_INDEX_BYTES: u64 = 64 << 20;
 const MAX_PACKAGE_BYTES: u64 = 256 << 20;
@@ -20,22 +20,11 @@ const MAX_PACKAGE_BYTES: u64 = 256 << 20;
 pub(super) fn fetch(mirror: &KernelMirror, options: &HostOptions, work_dir: &Path) -> Result<Package, Error> {
     let client = MirrorClient { mirror, options, work_dir };
     let index = client.fetch_index(&client.fetch_release()?)?;
-    let (mut stanza, mut entry) = find_newest(&index, &options.kernel_package)?;
-    if let Some(image) = entry.depends.iter().find(|name| name.starts_with("linux-image-")) {
-        (stanza, entry) = find_newest(&index, image)?;
-    }
-    let path = field(stanza, "Filename")
-        .ok_or_else(|| Error::Kernel(format!("the mirror's index names no file for {}", entry.name)))?;
-    let file = client.download(path, "kernel.deb", MAX_PACKAGE_BYTES)?;
-    verify_sha256(&file, path, &entry.sha256)?;
-    Ok(Package { name: entry.name, version: entry.version, file })
-}
-
-/// The absolute path of the keyring; gpgv would look for a relative one in its home directory.
-pub(super) fn keyring_path(mirror: &KernelMirror) -> Result<PathBuf, Error> {
-    fs::canonicalize(&mirror.keyring).map_err(|error| {
-        let path = mirror.keyring.display();
-        Error::Kernel(format!("cannot read {path}: {error}; install debian-archive-keyring or set --kernel-keyring"))
+    KernelPackages::resolve(&options.kernel_package, |name| find_newest(&index, name))?.download(|entry| {
+        let path = entry.filename.as_deref();
+        let path = path.ok_or_else(|| Error::Kernel(format!("the mirror's index names no file for {}", entry.name)))?;
+        let file = client.download(path, MAX_PACKAGE_BYTES)?;
+        verify_sha256(&file, path, &entry.sha256).map(|()| file)
     })
 }
 
@@ -48,39 +37,33 @@ struct MirrorClient<'a> {
 impl MirrorClient<'_> {
     /// Returns the signed part of `InRelease`.
     fn fetch_release(&self) -> Result<String, Error> {
-        let keyring = keyring_path(self.mirror)?;
-        let signed =
-            self.download(&format!("dists/{}/InRelease", self.mirror.suite), "InRelease", MAX_RELEASE_BYTES)?;
-        let mut gpgv = Command::new("gpgv");
-        gpgv.arg("--keyring").arg(&keyring).args(["--output", "-"]).arg(signed);
-        let release = self.run(&mut gpgv).map_err(|error| match error {
-            Error::ProgramFailed { detail, .. } => Error::Kernel(format!(
-                "the mirror's signature does not verify with {}; update the keyring or use another mirror: {detail}",
-                keyring.display()
-            )),
-            other => other,
-        })?;
+        let keyring = Keyring::find(self.mirror)?;
+        let signed = self.download(&format!("dists/{}/InRelease", self.mirror.suite), MAX_RELEASE_BYTES)?;
+        let release = keyring.verify(&signed, self.work_dir, self.options.fetch_timeout)?;
         check_release(&release, &self.mirror.suite, Timestamp::now()).map_err(Error::Kernel)?;
         Ok(release)
     }
 
     fn fetch_index(&self, release: &str) -> Result<String, Error> {
+        let index_path = format!("main/binary-{}/Packages.xz", self.options.architecture());
         let hashes = release.lines().skip_while(|line| line.trim_end() != "SHA256:").skip(1);
         let sha256 = hashes
             .take_while(|line| line.starts_with(' '))
-            .find(|line| line.split_whitespace().nth(2) == Some(INDEX_PATH))
+            .find(|line| line.split_whitespace().nth(2) == Some(&index_path))
             .and_then(|line| line.split_whitespace().next())
-            .ok_or_else(|| Error::Kernel(format!("the mirror's InRelease has no SHA-256 for {INDEX_PATH}")))?;
-        let file =
-            self.download(&format!("dists/{}/{INDEX_PATH}", self.mirror.suite), "Packages.xz", MAX_INDEX_BYTES)?;
-        verify_sha256(&file, INDEX_PATH, sha256)?;
-        self.run(Command::new("xz").arg("-d").arg(&file))?;
-        let file = file.with_extension("");
+            .ok_or_else(|| Error::Kernel(format!("the mirror's InRelease has no SHA-256 for {index_path}")))?;
+        let file = self.download(&format!("dists/{}/{index_path}", self.mirror.suite), MAX_INDEX_BYTES)?;
+        verify_sha256(&file, &index_path, sha256)?;
+        let compressed = self.work_dir.join("Packages.xz");
+        fs::rename(&file, &compressed).map_err(Error::file("rename", &file))?;
+        self.run(Command::new("xz").arg("-d").arg(&compressed))?;
+        let file = compressed.with_extension("");
         fs::read_to_string(&file).map_err(Error::file("read", &file))
     }
 
-    fn download(&self, path: &str, name: &str, max_bytes: u64) -> Result<PathBuf, Error> {
-        let (url, file) = (format!("{}/{path}", self.mirror.url.trim_end_matches('/')), self.work_dir.join(name));
+    fn download(&self, path: &str, max_bytes: u64) -> Result<PathBuf, Error> {
+        let (url, file) =
+            (format!("{}/{path}", self.mirror.url.trim_end_matches('/')), files::temp_path(self.work_dir));
         let mut curl = Command::new("curl");
         curl.args(["--disable", "--fail", "--silent", "--show-error", "--location", "--globoff", "--retry", "2"]);
         curl.args(["--proto", "=http,https", "--max-filesize", &max_bytes.to_string(), "--url", &url]);
@@ -117,15 +100,15 @@ fn verify_sha256(file: &Path, name: &str, expected: &str) -> Result<(), Error> {
 }
 
 /// Finds the highest version of a package. The numbers alone order the kernel versions within one suite.
-fn find_newest<'a>(index: &'a str, name: &str) -> Result<(&'a str, archive::IndexEntry), Error> {
+fn find_newest(index: &str, name: &str) -> Result<archive::IndexEntry, Error> {
     let version_numbers = |version: &str| -> Vec<u64> {
         version.split(|c: char| !c.is_ascii_digit()).filter_map(|digits| digits.parse().ok()).collect()
     };
     index
         .split("\n\n")
         .filter(|stanza| field(stanza, "Package") == Some(name))
-        .filter_map(|stanza| Some((stanza, archive::parse_stanza(stanza)?)))
-        .max_by_key(|(_, entry)| version_numbers(&entry.version))
+        .filter_map(archive::parse_stanza)
+        .max_by_key(|entry| version_numbers(&entry.version))
         .ok_or_else(|| Error::Kernel(format!("the mirror has no package {name}")))
 }
 
@@ -145,7 +128,7 @@ mod tests {
     #[test]
     fn the_highest_version_is_selected() {
         let stanzas = ["6.1.99-1", "6.1.100-2", "6.1.100-1"].map(|v| format!("Package: k\nVersion: {v}\nSHA256: 0\n"));
-        assert_eq!(find_newest(&stanzas.join("\n"), "k").unwrap().1.version, "6.1.100-2");
+        assert_eq!(find_newest(&stanzas.join("\n"), "k").unwrap().version, "6.1.100-2");
         assert!(find_newest(&stanzas[0], "other").unwrap_err().to_string().contains("no package other"));
     }
 }

@@ -1,6 +1,7 @@
 //! Selects the source of the guest kernel.
 
 use super::archive;
+use super::signature::Keyring;
 use crate::{Error, HostOptions, program};
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -25,7 +26,8 @@ pub struct KernelMirror {
     pub url: String,
     /// The directory below `dists`.
     pub suite: String,
-    /// The binary OpenPGP keyring that verifies the suite's `InRelease` file.
+    /// The binary OpenPGP keyring that verifies the suite's `InRelease` file. If the default one is not installed,
+    /// built-in keys of Debian's security archive are used.
     pub keyring: PathBuf,
 }
 
@@ -55,15 +57,27 @@ pub(super) fn select(options: &HostOptions, work_dir: &Path) -> KernelSource {
 
 /// Checks the prerequisites of the source without downloading, and describes it. `None` means that apt is the source.
 pub(crate) fn check_source(options: &HostOptions, work_dir: &Path) -> Result<Option<String>, Error> {
+    let check_tool = |tool| program::run(Command::new(tool).arg("--version"), work_dir, options.fetch_timeout);
     match select(options, work_dir) {
-        KernelSource::Auto => Ok(None),
+        KernelSource::Auto => {
+            // Only Debian 12's kernel has uncompressed modules.
+            if archive::find_package_name(options, work_dir).is_ok_and(|name| !name.starts_with("linux-image-6.1.")) {
+                check_tool("xz")?;
+            }
+            Ok(None)
+        }
         KernelSource::Local(path) => Ok(Some(format!("it will be read from {}", path.display()))),
         KernelSource::Mirror(mirror) => {
             for tool in ["curl", "gpgv", "tar", "xz"] {
-                program::run(Command::new(tool).arg("--version"), work_dir, options.fetch_timeout)?;
+                check_tool(tool)?;
             }
-            super::mirror::keyring_path(&mirror)?;
+            Keyring::find(&mirror)?;
             Ok(Some(format!("it will be downloaded from {}", mirror.url)))
         }
     }
+}
+
+/// The fix for an error of [`check_source`].
+pub(crate) fn install_hint() -> &'static str {
+    "install curl, gpgv, tar and xz-utils (on Fedora: curl, gnupg2, tar and xz), or pass --kernel"
 }

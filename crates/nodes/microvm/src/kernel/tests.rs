@@ -67,3 +67,15 @@ fn an_unusable_local_kernel_is_rejected_with_a_reason() {
     options.kernel_source = KernelSource::Local(second_image);
     assert!(ensure(&options).unwrap_err().to_string().contains("neither a .deb nor a directory"));
 }
+
+#[test]
+fn a_kernel_is_found_beside_its_modules_and_must_match_the_guests() {
+    let root = tempfile::tempdir().unwrap();
+    let options = local_kernel_options(root.path());
+    fs::remove_dir_all(root.path().join("boot")).unwrap();
+    assert!(ensure(&options).unwrap_err().to_string().contains("found 0"));
+    fs::write(root.path().join("lib/modules/1/vmlinuz"), [&[0; 0x38], b"ARMd".as_slice()].concat()).unwrap();
+    let error = ensure(&options.clone().with_architecture(Architecture::Amd64)).unwrap_err().to_string();
+    assert!(error.contains("is for arm64, but the guests are amd64"), "{error}");
+    assert_eq!(ensure(&options.with_architecture(Architecture::Arm64)).unwrap().manifest.version, "1");
+}

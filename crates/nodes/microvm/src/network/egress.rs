@@ -1,12 +1,13 @@
 //! The egress policy of a node's VM (a *machine*): an ordered list of rules, compiled to a socket filter.
 //!
 //! The host kernel applies the filter to every Ethernet frame on its way from the VMM to the *network process*, the
-//! helper that acts as switch and NAT for a cluster's VMs. The filter needs no privileges, and neither the guest nor
+//! helper that acts as NAT for a cluster's VMs. The filter needs no privileges, and neither the guest nor
 //! the VMM can remove it.
 
 #[cfg(test)]
 mod tests;
 
+use compute_api::BandwidthLimits;
 use ipnet::Ipv4Net;
 use os_linux::socket_filter::Instruction;
 use std::net::{Ipv4Addr, SocketAddrV4};
@@ -33,7 +34,8 @@ const fn net([a, b, c, d]: [u8; 4], prefix: u8) -> Ipv4Net {
     Ipv4Net::new_assert(Ipv4Addr::new(a, b, c, d), prefix)
 }
 
-/// The destinations that machines may reach in addition to the internet, DNS, their API server and their registries.
+/// The destinations that machines may reach in addition to the internet, DNS, their API server and their registries,
+/// and the bandwidth that they may use.
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub struct EgressOptions {
@@ -48,6 +50,8 @@ pub struct EgressOptions {
     /// TCP endpoints on the host's own addresses that serve the public, such as those of an Ingress proxy. The
     /// unspecified address stands for all of the host's addresses. This never opens the loopback interface.
     pub public_endpoints: Vec<SocketAddrV4>,
+    /// The limits of each machine. The network limit is fixed when a machine starts or resumes.
+    pub bandwidth: BandwidthLimits,
 }
 
 /// One rule about the destination of an IPv4 packet. The first match applies; a packet without a match is allowed.
@@ -119,8 +123,8 @@ const RETURN: u16 = 0x06;
 const ACCEPT: u32 = 1518;
 const DROP: u32 = 0;
 
-/// The filter of the cluster network, which carries any frame.
-pub(crate) const ACCEPT_ALL: [Instruction; 1] = [(RETURN, 0, 0, ACCEPT)];
+/// The filter of the cluster network, which only limits the size of a frame.
+pub(crate) const CLUSTER_FILTER: [Instruction; 1] = [(RETURN, 0, 0, super::MAX_FRAME_BYTES as u32)];
 
 /// A field of an Ethernet frame: the opcode that loads it, and its offset.
 type Field = (u16, u32);
@@ -153,7 +157,7 @@ pub(crate) fn compile(rules: &[Rule]) -> Vec<Instruction> {
             Rule::Deny(network) => return_if(&[network_condition(network)], DROP),
         });
     }
-    program.extend(ACCEPT_ALL);
+    program.push((RETURN, 0, 0, ACCEPT));
     program
 }
 

@@ -1,7 +1,7 @@
 //! The loopback multicast group that connects machines started by release 0.1.0.
 //!
-//! Such VMs keep running across an upgrade. Newer VMs are connected through their cluster's *network process*, a QEMU
-//! without a guest that acts as a switch. If a cluster still has an old VM, that process joins the multicast group, so
+//! Such VMs keep running across an upgrade. Newer VMs reach the hub in their cluster's *network process*, a QEMU
+//! without a guest. If a cluster still has an old VM, that process joins the multicast group, so
 //! that old and new nodes reach each other.
 
 use crate::HostOptions;

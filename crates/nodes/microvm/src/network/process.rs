@@ -1,102 +1,129 @@
-//! Starts and stops a cluster's *network process*: a QEMU without a guest that acts as the switch and NAT for the
-//! cluster's VMs.
+//! Starts and stops the helper processes of a cluster's network.
 //!
-//! The process outlives the control plane. Its ID is saved in a `Record`, the same state file that VMs use, so that a
+//! A helper outlives the control plane. Its ID is saved in a `Record`, the same state file that VMs use, so that a
 //! restarted control plane can reuse (adopt) it.
 
-use super::{CLUSTER_HUB_ID, legacy};
-use crate::guest::{QEMU_LOG_FILE, process_name};
+use crate::guest::process_name;
+use crate::monitor::{self, Monitor};
 use crate::record::{Record, Recovery, Timings, plan_recovery};
-use crate::sandbox::{self, cgroup};
-use crate::{Error, HostOptions, files, monitor, qemu};
-use os_linux::jail::{self, Confinement, Network};
+use crate::sandbox::cgroup;
+use crate::{Error, HostOptions, files, qemu};
+use os_linux::jail::{self, Confinement, Jail};
 use os_linux::process::{self, DetachedOptions, Process, ProcessId};
-use std::os::fd::AsRawFd;
-use std::path::Path;
+use std::fs::File;
+use std::io;
+use std::os::fd::OwnedFd;
+use std::path::PathBuf;
+use std::process::Command;
 use std::time::Duration;
-use std::{fs, io};
 
 const RECORD_FILE: &str = "record.json";
-const LIMITS: cgroup::Limits = cgroup::Limits { memory_mib: 1024, cpus: 1, tasks: 32 };
 const MAX_LOG_EXCERPT_BYTES: u64 = 600;
 
-/// Returns the ID of the network process for `dir`, and starts the process if it is not running.
-pub(super) fn ensure_running(dir: &Path, cluster: &str, options: &HostOptions) -> Result<ProcessId, Error> {
-    if let Recovery::Adopt(id) = plan_recovery(&Record::read(&dir.join(RECORD_FILE)), &process::boot_id())
-        && Process::open(id).map_err(Error::file("examine the process of", dir))?.is_some()
-    {
-        return Ok(id);
-    }
-    // A log without a live recorded process remains from a crash or an interrupted start. Clean up first.
-    if dir.join(QEMU_LOG_FILE).exists() {
-        stop(dir, options)?;
-    }
-    let id = start(dir, cluster, options)?;
-    Record { process: Some(id.into()), ..Record::new(Timings::default())? }.write(&dir.join(RECORD_FILE))?;
-    Ok(id)
+/// A helper process, which may or may not be running.
+pub(super) struct Helper {
+    /// The directory of its record, log and monitor socket.
+    pub dir: PathBuf,
+    pub log_file: &'static str,
+    /// Its name in error messages.
+    pub description: &'static str,
+    pub limits: cgroup::Limits,
 }
 
-fn start(dir: &Path, cluster: &str, options: &HostOptions) -> Result<ProcessId, Error> {
-    let name = process_name(dir);
-    let log = files::create(&dir.join(QEMU_LOG_FILE), 0o600)?;
-    let listener = monitor::listen(dir).map_err(Error::file("create the monitor socket in", dir))?;
-    let mut command = qemu::base_command(options);
-    command.args(["-name", &qemu::name_argument(&name), "-M", "none", "-accel", "tcg,tb-size=1"]);
-    command.args(qemu::COMMON_ARGUMENTS);
-    command.args(qemu::monitor_arguments(listener.as_raw_fd(), qemu::FirstClient::AtStartup));
-    command.args(["-netdev", &format!("hubport,id=sink,hubid={CLUSTER_HUB_ID}")]);
-    // VMs started by release 0.1.0 communicate over a multicast group. Join it if the cluster still has any.
-    let legacy_netdev = legacy::MulticastGroup::new(&options.state_dir, cluster).netdev_argument();
-    if legacy::is_in_use(options, &legacy_netdev) {
-        command.args([
-            "-netdev",
-            &legacy_netdev,
-            "-netdev",
-            &format!("hubport,id=legacy,hubid={CLUSTER_HUB_ID},netdev=n1"),
-        ]);
-    }
-    let cgroups = cgroup::create(&name, LIMITS)?;
-    let spawn = || {
-        command.stdout(log.try_clone()?).stderr(log);
-        let mut jail = sandbox::qemu_jail(&options.qemu, Network::Host)?;
-        if let Some(jail) = &mut jail
-            && let Ok(resolv_conf) = fs::canonicalize("/etc/resolv.conf")
+impl Helper {
+    /// Returns the ID of the process, and calls `start` if it is not running.
+    pub(super) fn ensure_running(
+        &self,
+        options: &HostOptions,
+        start: impl FnOnce() -> Result<ProcessId, Error>,
+    ) -> Result<ProcessId, Error> {
+        let record_path = self.dir.join(RECORD_FILE);
+        if let Recovery::Adopt(id) = plan_recovery(&Record::read(&record_path), &process::boot_id())
+            && Process::open(id).map_err(Error::file("examine the process of", &self.dir))?.is_some()
         {
-            jail.bind_file_at(&resolv_conf, Path::new("/etc/resolv.conf"))?;
+            return Ok(id);
         }
-        let limits = DetachedOptions { max_file_bytes: options.max_log_bytes };
-        jail::spawn(command, limits, Confinement { jail, cgroups, inherited: vec![listener] })
-    };
-    let process = spawn().map_err(|source| Error::Program { program: options.qemu.display().to_string(), source })?;
-    let id = process.id();
-    // The process belongs to no single machine, so a thread reaps it.
-    std::thread::spawn(move || {
-        while let Ok(false) = process.wait_ended(Duration::from_secs(3600)) {}
-        let _ = process.reap();
-    });
-    Ok(id)
-}
+        // Files without a live recorded process remain from a crash or an interrupted start. Clean up first.
+        self.stop(options)?;
+        files::create_dir(&self.dir)?;
+        files::create(&self.dir.join(self.log_file), 0o600)?;
+        let id = start()?;
+        Record { process: Some(id.into()), ..Record::new(Timings::default())? }.write(&record_path)?;
+        Ok(id)
+    }
 
-/// Stops the process, even if it was never recorded.
-pub(super) fn stop(dir: &Path, options: &HostOptions) -> Result<(), Error> {
-    let name = process_name(dir);
-    let kill = || {
-        for process in qemu::find_processes(&name)? {
-            process.kill()?;
-            if !process.wait_ended(options.release_timeout)? {
-                return Err(io::ErrorKind::TimedOut.into());
+    /// The argument by which [`Self::stop`] finds the process. Its command must include it.
+    pub(super) fn name_argument(&self) -> String {
+        qemu::name_argument(&process_name(&self.dir))
+    }
+
+    /// Creates the socket on which the process accepts monitor connections.
+    pub(super) fn listen(&self) -> Result<OwnedFd, Error> {
+        monitor::listen(&self.dir).map_err(Error::file("create the monitor socket in", &self.dir))
+    }
+
+    /// Starts the process in its own cgroup, with its output in the log.
+    pub(super) fn spawn(
+        &self,
+        mut command: Command,
+        jail: io::Result<Option<Jail>>,
+        inherited: Vec<OwnedFd>,
+        options: &HostOptions,
+    ) -> Result<ProcessId, Error> {
+        let log_path = self.dir.join(self.log_file);
+        let log = File::options().append(true).open(&log_path).map_err(Error::file("open", &log_path))?;
+        let cgroups = cgroup::create(&process_name(&self.dir), self.limits)?;
+        let program = command.get_program().display().to_string();
+        let spawn = || {
+            command.stdout(log.try_clone()?).stderr(log);
+            let limits = DetachedOptions { max_file_bytes: options.max_log_bytes };
+            jail::spawn(command, limits, Confinement { jail: jail?, cgroups, inherited })
+        };
+        let process = spawn().map_err(|source| Error::Program { program, source })?;
+        let id = process.id();
+        // The process belongs to no single machine, so a thread reaps it.
+        std::thread::spawn(move || {
+            while let Ok(false) = process.wait_ended(Duration::from_secs(3600)) {}
+            let _ = process.reap();
+        });
+        Ok(id)
+    }
+
+    /// Stops the process, even if it was never recorded.
+    pub(super) fn stop(&self, options: &HostOptions) -> Result<(), Error> {
+        // The log is created first and removed last.
+        if !self.dir.join(self.log_file).exists() {
+            return Ok(());
+        }
+        let name = process_name(&self.dir);
+        let kill = || {
+            for process in qemu::find_processes(&name)? {
+                process.kill()?;
+                if !process.wait_ended(options.release_timeout)? {
+                    return Err(io::ErrorKind::TimedOut.into());
+                }
             }
-        }
-        Ok(())
-    };
-    kill().map_err(Error::file("stop the network process of", dir))?;
-    cgroup::remove(&name);
-    [RECORD_FILE, monitor::SOCKET_FILE, QEMU_LOG_FILE].iter().try_for_each(|file| files::remove(&dir.join(file)))
-}
+            Ok(())
+        };
+        kill().map_err(Error::file("stop the process of", &self.dir))?;
+        cgroup::remove(&name);
+        [RECORD_FILE, monitor::SOCKET_FILE, self.log_file]
+            .iter()
+            .try_for_each(|file| files::remove(&self.dir.join(file)))
+    }
 
-/// Converts a monitor error, and appends the last lines of the process's log.
-pub(super) fn error_with_log(dir: &Path, error: &io::Error) -> Error {
-    let log = files::read_tail(&dir.join(QEMU_LOG_FILE), MAX_LOG_EXCERPT_BYTES).unwrap_or_default();
-    let detail = format!("{error}; {}", qemu::diagnostic_lines(&log).collect::<Vec<_>>().join("; "));
-    Error::ProgramFailed { program: "the cluster's network process".to_owned(), detail }
+    /// Runs `commands` on the process's monitor. An error includes the last lines of the log.
+    pub(super) fn with_monitor<T>(
+        &self,
+        options: &HostOptions,
+        commands: impl FnOnce(&mut Monitor) -> io::Result<T>,
+    ) -> Result<T, Error> {
+        let result =
+            Monitor::connect(&self.dir, options.monitor_timeout).and_then(|mut monitor| commands(&mut monitor));
+        result.map_err(|error| {
+            let log = files::read_tail(&self.dir.join(self.log_file), MAX_LOG_EXCERPT_BYTES).unwrap_or_default();
+            let detail = format!("{error}; {}", qemu::diagnostic_lines(&log).collect::<Vec<_>>().join("; "));
+            Error::ProgramFailed { program: self.description.to_owned(), detail }
+        })
+    }
 }

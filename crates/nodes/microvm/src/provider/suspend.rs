@@ -1,6 +1,6 @@
 //! The provider's operations that suspend and resume the machines of nodes.
 
-use super::{HostProvider, Inner, MachineSlot, check_capacity, run_blocking};
+use super::{HostProvider, Inner, MachineSlot, Promise, run_blocking};
 use crate::machine::Machine;
 use crate::{Error, SavedSize, SuspensionError};
 use compute_api::MachineId;
@@ -56,7 +56,7 @@ impl HostProvider {
         if memory_mib.is_empty() {
             return Ok(());
         }
-        check_capacity(&self.inner.slots(), &memory_mib, &self.inner.options).map_err(|reason| no_capacity(&reason))
+        self.inner.check_capacity(&self.inner.slots(), &memory_mib).map_err(|reason| no_capacity(&reason))
     }
 
     /// Starts a suspended machine from its saved state, and deletes that state. Succeeds if the machine is running.
@@ -70,7 +70,8 @@ impl HostProvider {
                 && let Ok(setup) = machine.suspendable_setup()
             {
                 let slots = inner.slots();
-                check_capacity(&slots, &[setup.memory_mib], &inner.options).map_err(|reason| no_capacity(&reason))?;
+                inner.check_capacity(&slots, &[setup.memory_mib]).map_err(|reason| no_capacity(&reason))?;
+                *slot.promise.lock() = Promise::Starting { memory_mib: setup.memory_mib };
                 slot.is_suspended.store(false, Ordering::Relaxed);
             }
             machine.resume()

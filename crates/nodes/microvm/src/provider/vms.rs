@@ -23,7 +23,7 @@ impl HostProvider {
     /// cached. Without an image, the provider declines to start VMs, but still observes and stops existing ones.
     ///
     /// # Errors
-    /// When `program` is not an x86-64 executable, or the drive cannot be written.
+    /// When `program` is not an executable of the host's architecture, or the drive cannot be written.
     pub async fn set_guest_image(&self, image: GuestImage, program: &Path) -> Result<(), Error> {
         let (options, program) = (self.inner.options.clone(), program.to_owned());
         let tools = run_blocking(move || ToolsDrive::ensure(&options, &program)).await??;
@@ -42,11 +42,12 @@ impl Inner {
             let start = async {
                 vm::validate(&request, &drives.image)?;
                 let (acceleration, options) = (self.ensure_boot_files().await?.acceleration, self.options.clone());
-                let cpu_features = self.cpu_features;
+                let (cpu_features, firecracker) = (self.cpu_features, self.firecracker.get().cloned());
                 run_blocking(move || {
                     let spec = VmSpec { request: &request, drives: &drives, acceleration, cpu_features, requested_ms };
-                    Machine::start(&request.id, options, |dir, log_writers, options| {
-                        spec.run(dir, log_writers, options)
+                    Machine::start(&request.id, options, |dir, log_writers, options| match firecracker {
+                        Some(firecracker) => firecracker.start_vm(&spec, dir, log_writers, options),
+                        None => spec.run(dir, log_writers, options),
                     })
                 })
                 .await?

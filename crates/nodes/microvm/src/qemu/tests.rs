@@ -7,6 +7,7 @@ fn commas_in_paths_are_doubled_and_drives_keep_their_order() {
     let drive = |serial: &str, path: &str| Drive::read_only(serial, path.into());
     let guest = VmConfig {
         name: "sw-1".to_owned(),
+        platform: Platform::Q35,
         acceleration: Acceleration::Tcg,
         translation_cache_mib: 32,
         cpus: 2,
@@ -37,11 +38,17 @@ fn commas_in_paths_are_doubled_and_drives_keep_their_order() {
     assert!(position("max,svm=off,vmx=off,pmu=off").is_some());
     let nesting = VmConfig { cpu_features: CpuFeatures { nested_virtualization: true }, ..guest.clone() };
     assert!(arguments(&nesting).iter().any(|argument| argument == "max,pmu=off"));
+    assert!(position("console=ttyS0 quiet").is_some());
+    // A suspended arm64 guest is resumed from a file, so its anonymous memory must have the same name.
+    let arm64 = arguments(&VmConfig { platform: Platform::Virt, ..guest.clone() });
+    for expected in ["virt,gic-version=max,memory-backend=pc.ram", "max,pauth=off,pmu=off", "console=ttyAMA0 quiet"] {
+        assert!(arm64.iter().any(|argument| argument == expected), "{expected}");
+    }
     // The guest numbers its network interfaces in this order.
     let nic_positions = ["virtio-net-pci,netdev=n0,", "virtio-net-pci,netdev=n1,"]
         .map(|nic| argv.iter().position(|argument| argument.starts_with(nic)).expect("the card is there"));
     assert!(nic_positions.is_sorted());
-    assert!(position("q35").is_some() && position("-incoming").is_none() && position("-mon").is_none());
+    assert!(position("q35").is_some() && position("-incoming").is_none() && position("-qmp").is_none());
     // A VM that will be snapshotted (`Template`) writes to its memory file. A VM that is restored (`Snapshot`) maps the
     // file privately, and waits for its device state as an incoming migration.
     for (memory, shared, expects_incoming) in [

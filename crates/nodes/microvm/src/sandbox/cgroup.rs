@@ -1,15 +1,16 @@
 //! Limits the memory, CPU time and threads of a QEMU process, where this process may create cgroups.
 
+mod parent;
+
 use crate::Error;
-use rustix::fs::Access;
+use parent::{Membership, Version};
 use std::fs::{self, File};
 use std::os::fd::OwnedFd;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
 
-const CGROUP_MOUNT: &str = "/sys/fs/cgroup";
 const NAME_PREFIX: &str = "socialweb-";
-const CONTROLLERS: [&str; 3] = ["memory", "cpu", "pids"];
+pub(crate) const CONTROLLERS: [&str; 3] = ["memory", "cpu", "pids"];
 /// The kernel's default period of the CPU quota.
 const CPU_PERIOD_MICROSECONDS: u64 = 100_000;
 /// An empty cgroup that is older than this is a leftover. A newer one may belong to a process that is still starting.
@@ -23,29 +24,31 @@ pub(crate) struct Limits {
     pub tasks: u32,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Version {
-    V1,
-    V2,
+/// The controllers whose limits do not apply on this host.
+pub(crate) fn missing_controllers() -> Vec<&'static str> {
+    let available: Vec<_> = Membership::read().parents().into_iter().flat_map(|parent| parent.controllers).collect();
+    CONTROLLERS.into_iter().filter(|controller| !available.contains(controller)).collect()
 }
 
-/// A cgroup in which this process may create children.
-#[derive(Debug, PartialEq, Eq)]
-struct ParentCgroup {
-    dir: PathBuf,
-    version: Version,
-    controllers: Vec<&'static str>,
-}
-
-/// The controllers whose limits apply on this host.
-pub(crate) fn available_controllers() -> Vec<&'static str> {
-    writable_parents().into_iter().flat_map(|parent| parent.controllers).collect()
+/// The memory that the limits of the cgroups above the VMs' have left, or `None` if there is no such limit of version 2.
+pub(crate) fn available_memory_mib() -> Option<u64> {
+    let parent = Membership::read().parents().into_iter().find(|parent| parent.version == Version::V2)?;
+    let available_in = |dir: &Path| {
+        let limit_bytes: u64 = fs::read_to_string(dir.join("memory.max")).ok()?.trim().parse().ok()?;
+        let statistics = fs::read_to_string(dir.join("memory.stat")).ok()?;
+        let counters = statistics.lines().filter_map(|line| line.split_once(' '));
+        let unreclaimable = counters.filter(|(name, _)| ["anon", "shmem"].contains(name));
+        let used_bytes: u64 = unreclaimable.filter_map(|(_, bytes)| bytes.parse::<u64>().ok()).sum();
+        Some(limit_bytes.saturating_sub(used_bytes) >> 20)
+    };
+    parent.dir.ancestors().filter_map(available_in).min()
 }
 
 /// Creates the cgroups of a process and returns the files through which it joins them.
 pub(crate) fn create(name: &str, limits: Limits) -> Result<Vec<OwnedFd>, Error> {
     let mut join_files = Vec::new();
-    for parent in writable_parents() {
+    for parent in Membership::read().parents() {
+        parent.enable_controllers()?;
         let dir = parent.dir.join(format!("{NAME_PREFIX}{name}"));
         fs::create_dir_all(&dir).map_err(Error::file("create the cgroup", &dir))?;
         for controller in parent.controllers {
@@ -66,7 +69,7 @@ pub(crate) fn create(name: &str, limits: Limits) -> Result<Vec<OwnedFd>, Error> 
 
 /// Removes the cgroups of a process that has exited, and any that earlier processes left behind.
 pub(crate) fn remove(name: &str) {
-    for entry in writable_parents().iter().flat_map(|parent| fs::read_dir(&parent.dir)).flatten().flatten() {
+    for entry in Membership::read().search_dirs().iter().flat_map(fs::read_dir).flatten().flatten() {
         let file_name = entry.file_name();
         let Some(cgroup_name) = file_name.to_str().and_then(|name| name.strip_prefix(NAME_PREFIX)) else { continue };
         let age = entry.metadata().and_then(|metadata| metadata.modified()).ok().and_then(|time| time.elapsed().ok());
@@ -80,14 +83,12 @@ pub(crate) fn remove(name: &str) {
 
 /// Returns whether the kernel's OOM killer has killed a process in the cgroup of this name.
 pub(crate) fn had_oom_kill(name: &str) -> bool {
-    writable_parents().iter().any(|parent| {
-        let file = if parent.version == Version::V1 { "memory.oom_control" } else { "memory.events" };
-        let counters = fs::read_to_string(parent.dir.join(format!("{NAME_PREFIX}{name}")).join(file));
-        counters
-            .unwrap_or_default()
-            .lines()
-            .any(|line| line.strip_prefix("oom_kill ").is_some_and(|count| count != "0"))
-    })
+    let dirs = Membership::read().search_dirs().into_iter().map(|dir| dir.join(format!("{NAME_PREFIX}{name}")));
+    // The files of version 1 and 2.
+    let files = dirs.flat_map(|dir| ["memory.oom_control", "memory.events"].map(|file| dir.join(file)));
+    files
+        .filter_map(|file| fs::read_to_string(file).ok())
+        .any(|counters| counters.lines().any(|line| line.strip_prefix("oom_kill ").is_some_and(|count| count != "0")))
 }
 
 fn limit_file_and_value(version: Version, controller: &str, limits: Limits) -> (&'static str, u64) {
@@ -99,64 +100,5 @@ fn limit_file_and_value(version: Version, controller: &str, limits: Limits) -> (
         ("cpu", Version::V1) => ("cpu.cfs_quota_us", quota_microseconds),
         ("cpu", Version::V2) => ("cpu.max", quota_microseconds),
         _ => ("pids.max", limits.tasks.into()),
-    }
-}
-
-fn writable_parents() -> Vec<ParentCgroup> {
-    find_parents(Path::new(CGROUP_MOUNT), &fs::read_to_string("/proc/self/cgroup").unwrap_or_default())
-}
-
-/// In version 1 the parent is this process's own cgroup. In version 2 a cgroup with processes cannot enable controllers
-/// for its children, so the parent is the nearest ancestor that has enabled some.
-fn find_parents(root: &Path, memberships: &str) -> Vec<ParentCgroup> {
-    let parse_controllers = |list: &str| -> Vec<&'static str> {
-        CONTROLLERS
-            .into_iter()
-            .filter(|controller| list.split([',', ' ', '\n']).any(|name| name == *controller))
-            .collect()
-    };
-    let parse_parent = |line: &str| {
-        let (names, own_path) = line.split_once(':')?.1.split_once(":/")?;
-        if !names.is_empty() {
-            return Some(ParentCgroup {
-                dir: root.join(names).join(own_path),
-                version: Version::V1,
-                controllers: parse_controllers(names),
-            });
-        }
-        Path::new(own_path).ancestors().map(|ancestor| root.join(ancestor)).find_map(|dir| {
-            let controllers = parse_controllers(&fs::read_to_string(dir.join("cgroup.subtree_control")).ok()?);
-            (!controllers.is_empty()).then_some(ParentCgroup { dir, version: Version::V2, controllers })
-        })
-    };
-    let is_writable = |path: &Path| rustix::fs::access(path, Access::WRITE_OK).is_ok();
-    let is_usable = |parent: &ParentCgroup| {
-        !parent.controllers.is_empty() && is_writable(&parent.dir) && is_writable(&parent.dir.join("cgroup.procs"))
-    };
-    memberships.lines().filter_map(parse_parent).filter(is_usable).collect()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn version_2_uses_the_nearest_ancestor_with_controllers() {
-        let root = tempfile::tempdir().unwrap();
-        for (dir, enabled) in
-            [("", "cpu memory pids\n"), ("a.slice", "cpuset memory pids\n"), ("a.slice/b.service", "")]
-        {
-            let dir = root.path().join(dir);
-            fs::create_dir_all(&dir).unwrap();
-            fs::write(dir.join("cgroup.subtree_control"), enabled).unwrap();
-            fs::write(dir.join("cgroup.procs"), "").unwrap();
-        }
-        let expected = ParentCgroup {
-            dir: root.path().join("a.slice"),
-            version: Version::V2,
-            controllers: vec!["memory", "pids"],
-        };
-        assert_eq!(find_parents(root.path(), "0::/a.slice/b.service\n"), [expected]);
-        assert_eq!(find_parents(root.path(), "4:memory:/absent\n9:name=systemd:/\n"), []);
     }
 }

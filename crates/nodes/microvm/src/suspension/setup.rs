@@ -17,8 +17,9 @@ use std::sync::LazyLock;
 
 pub(super) const FILE: &str = "setup.json";
 
-/// The fields of `/proc/cpuinfo` that determine the CPU of a guest under KVM.
-const CPU_FIELDS: [&str; 4] = ["vendor_id", "cpu family", "model", "flags"];
+/// The fields of `/proc/cpuinfo` that determine the CPU of a guest under KVM, on x86-64 and on arm64.
+const CPU_FIELDS: [&str; 8] =
+    ["vendor_id", "cpu family", "model", "flags", "CPU implementer", "CPU variant", "CPU part", "Features"];
 
 static HOST_CPU: LazyLock<String> =
     LazyLock::new(|| cpu_digest(&fs::read_to_string("/proc/cpuinfo").unwrap_or_default()));

@@ -16,6 +16,7 @@ const HEADER: &[u8; 8] = b"QEVM\0\0\0\x03";
 const SECTION_START: u8 = 1;
 const SECTION_PART: u8 = 2;
 const SECTION_END: u8 = 3;
+const SUBSECTION: u8 = 5;
 const CONFIGURATION: u8 = 7;
 const COMMAND: u8 = 8;
 const SECTION_FOOTER: u8 = 0x7e;
@@ -104,6 +105,15 @@ impl<R: Read> Splitter<'_, '_, R> {
                 [CONFIGURATION] => {
                     let length = u32::from_be_bytes(self.copy_array()?);
                     self.copy(length.into())?;
+                }
+                // An arm64 machine states the size of its pages.
+                [SUBSECTION] => {
+                    let name = self.read_name()?;
+                    self.output.devices.extend(&name);
+                    let [_version @ .., page_bits] = self.copy_array::<8>()?;
+                    if name[1..] != *b"configuration/target-page-bits" || u32::from(page_bits) != PAGE_BYTES.ilog2() {
+                        return Err(invalid("an unknown subsection"));
+                    }
                 }
                 [COMMAND] => {
                     let [_, _, length @ ..] = self.copy_array::<4>()?;

@@ -1,8 +1,9 @@
-//! Copies an x86-64 ELF executable without its debug information, and points it to another loader and library path.
+//! Copies an ELF executable without its debug information, and points it to another loader and library path.
 //!
 //! A wrapper script that invokes the loader would also work, but then `/proc/self/exe` would be the loader, and the
 //! program could not start itself.
 
+use crate::Architecture;
 use std::ffi::OsStr;
 use std::fs::File;
 use std::io::{self, Read, Seek};
@@ -11,7 +12,6 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 // The offsets of fields in the file header.
-const E_MACHINE: usize = 0x12;
 const E_PHOFF: usize = 0x20;
 const E_SHOFF: u64 = 0x28;
 const E_PHNUM: usize = 0x38;
@@ -23,7 +23,6 @@ const DYNAMIC_ENTRY_BYTES: usize = 16;
 /// A sanity limit on the size of the tables that are read.
 const MAX_TABLE_BYTES: u64 = 1 << 20;
 
-const EM_X86_64: u8 = 62;
 const PT_DYNAMIC: u32 = 2;
 const PT_INTERP: u32 = 3;
 const DT_STRTAB: u64 = 5;
@@ -51,8 +50,8 @@ impl Executable {
     pub(super) fn open(path: &Path) -> io::Result<Self> {
         let file = File::open(path)?;
         let header = read(&file, 0, FILE_HEADER_BYTES).unwrap_or_default();
-        if !header.starts_with(b"\x7fELF\x02\x01") || header[E_MACHINE] != EM_X86_64 {
-            return Err(io::Error::other("it is not an x86-64 Linux executable"));
+        if Architecture::from_elf(&header) != Some(Architecture::NATIVE) {
+            return Err(io::Error::other(format!("it is not an {} Linux executable", Architecture::NATIVE)));
         }
         let count = u64::from(u16::from_le_bytes([header[E_PHNUM], header[E_PHNUM + 1]]));
         let table = read(&file, u64_at(&header, E_PHOFF), count * PROGRAM_HEADER_BYTES as u64)?;

@@ -45,6 +45,10 @@ async fn a_machine_survives_kill_9_of_its_provider() {
     assert_eq!(provider.list().await.unwrap(), std::slice::from_ref(&machine));
     host::wait_until_running(&provider, &machine).await;
     assert_eq!(host::vmm_pids(&state_dir), pids, "the process should be unchanged");
+    let admission = || provider.capacity_obstacle(u32::MAX).unwrap();
+    assert!(!admission().contains("may take 0 MiB"), "the unused memory should be reserved: {}", admission());
+    provider.set_memory_overcommit(100.0);
+    assert!(admission().contains("may take 0 MiB"), "{}", admission());
     let timings = provider.timings(&machine).unwrap();
     assert!(timings.started_ms.unwrap() >= timings.requested_ms);
     assert!(timings.ready_ms.unwrap() >= timings.started_ms.unwrap());
