@@ -7,7 +7,8 @@
 //! partition that holds the NodeClaim. The `tenant` client accesses the one that holds the Node.
 
 use crate::conditions;
-use crate::observe::{is_ready, node_size};
+use crate::machine_type::MachineType;
+use crate::observe::{is_ready, machine_type};
 use crate::options::{Options, POD_CIDR};
 use crate::sleep::NodeSuspender;
 use api::{Cluster, NODE_CLAIM_FINALIZER, NodeClaim, NodeClaimPhase};
@@ -79,7 +80,7 @@ impl NodeClaimReconciler {
         let spec = &claim.spec;
         let lifetime = self.options.join_token_lifetime;
         let token = self.logical_clusters.issue_join_token(&spec.logical_cluster, &spec.node_name, lifetime).await?;
-        let size = node_size(spec, &self.options);
+        let MachineType { size, architecture } = machine_type(claim, &self.options);
         let mut labels = claim.metadata.labels.clone().unwrap_or_default();
         labels.retain(|key, _| key == POD_LIMIT_LABEL || CEILING_LABELS.iter().any(|(_, label)| key == label));
         labels.insert(SIZE_LABEL.to_owned(), size.to_label());
@@ -108,6 +109,7 @@ impl NodeClaimReconciler {
         };
         let mut options = ProvisionOptions::default();
         options.disk_mib = Some(size.disk_mib);
+        options.architecture = Some(architecture);
         options.cluster_name = Some(spec.cluster_name.clone());
         match self.provider.provision_with(&request, &options).await {
             Ok(accepted) => {
@@ -162,9 +164,8 @@ impl NodeClaimReconciler {
             let hint = if reason.contains("failed calling webhook") { WEBHOOK_HINT } else { "" };
             return self.mark_failed(workspace, claim, false, &format!("the machine was lost: {reason}{hint}")).await;
         }
-        let created_at = claim.metadata.creation_timestamp.as_ref().map_or(0, |time| time.0.as_second());
         let join_timeout = self.options.join_timeout;
-        let age_seconds = jiff::Timestamp::now().as_second().saturating_sub(created_at);
+        let age_seconds = jiff::Timestamp::now().as_second().saturating_sub(started_at(claim));
         if u64::try_from(age_seconds).is_ok_and(|age_seconds| age_seconds > join_timeout.as_secs()) {
             return self
                 .mark_failed(workspace, claim, false, &format!("the node did not join within {join_timeout:?}"))
@@ -338,6 +339,14 @@ impl NodeClaimReconciler {
         let ObjectMeta { name, uid, .. } = &claim.metadata;
         crate::update::update_object(workspace, name.as_deref().unwrap_or_default(), uid.as_deref(), mutate).await
     }
+}
+
+/// The time from which a machine must join, in seconds since the Unix epoch. It excludes the provider's preparation,
+/// such as the download of the kernel or the creation of a snapshot.
+fn started_at(claim: &NodeClaim) -> i64 {
+    let accepted = ::conditions::find_with_status(&claim.status.conditions, "Accepted", "True");
+    let time = accepted.map(|accepted| &accepted.last_transition_time).or(claim.metadata.creation_timestamp.as_ref());
+    time.map_or(0, |time| time.0.as_second())
 }
 
 /// Whether the release of a deleted claim waits for another attempt after a flush has timed out.

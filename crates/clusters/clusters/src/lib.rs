@@ -19,6 +19,7 @@ mod hibernation;
 mod lifecycle;
 mod logs;
 mod machine_index;
+mod machine_type;
 mod observe;
 mod options;
 pub mod scale;

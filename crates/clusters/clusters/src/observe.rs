@@ -9,7 +9,7 @@ mod convert;
 mod tests;
 mod view;
 
-pub(crate) use convert::{exhaustion_of, node_size, summarize_claim};
+pub(crate) use convert::{exhaustion_of, machine_type, summarize_claim};
 pub(crate) use view::{Machine, View, is_ready};
 
 use crate::Options;
@@ -43,7 +43,7 @@ pub(crate) async fn observe(
     claims.sort_by_cached_key(|claim| (claim.metadata.creation_timestamp.clone(), summarize_claim(claim).pod_range));
     let machines = claims
         .iter()
-        .map(|claim| Machine { claim: summarize_claim(claim), size: node_size(&claim.spec, options) })
+        .map(|claim| Machine { claim: summarize_claim(claim), machine_type: machine_type(claim, options) })
         .collect();
     let (mut finished, pods): (Vec<_>, _) =
         list::<Pod>(tenant, "", at_revision).await?.0.into_iter().partition(|pod| is_finished(pod));

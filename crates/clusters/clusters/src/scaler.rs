@@ -29,6 +29,7 @@ use controller_runtime::{Action, BoxError, Client, EventRecorder, Informer, Obje
 use decide::{State, decide};
 use execute::Executor;
 use futures_util::future::join_all;
+use node_api::Architecture;
 use parking_lot::Mutex;
 use report::{Report, ReportedObstacles};
 use runtime::Shrink;
@@ -46,6 +47,8 @@ pub(crate) struct Scaler {
     clusters: Informer<Cluster>,
     accounts: Accounts,
     options: Arc<Options>,
+    /// The architectures of the provider's machines, the default first.
+    architectures: Vec<Architecture>,
     events: EventRecorder,
     /// For each cluster, the timers of the last decision, and the reasons for pending Pods that Events have reported.
     states: StateMap<(State, ReportedObstacles)>,
@@ -57,9 +60,10 @@ impl Scaler {
         clusters: Informer<Cluster>,
         accounts: Accounts,
         options: Arc<Options>,
+        architectures: Vec<Architecture>,
         events: EventRecorder,
     ) -> Self {
-        Self { client, clusters, accounts, options, events, states: StateMap::default() }
+        Self { client, clusters, accounts, options, architectures, events, states: StateMap::default() }
     }
 }
 
@@ -102,6 +106,7 @@ impl Reconciler for Scaler {
         let (tenant, workspace) = (&self.client.cluster(logical_cluster), &self.client.cluster(key.cluster.clone()));
         let view = observe(tenant, workspace, &key.name, &self.options).await?;
         let mut settings = Settings::new(&self.options, &cluster.spec);
+        settings.architectures.clone_from(&self.architectures);
         if let Some(budget) = self.accounts.node_budget(key) {
             settings.limit_to_account(&self.options, budget);
         }

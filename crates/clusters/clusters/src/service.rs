@@ -56,6 +56,7 @@ impl Clusters {
 
     fn spawn_controllers(self, suspender: Option<Arc<dyn NodeSuspender>>, tasks: &mut TaskSet) {
         let options = Arc::new(self.options);
+        let architectures = self.provider.architectures();
         let clusters = self.informers.of::<Cluster>();
         let claims = self.informers.of::<NodeClaim>();
         let nodes = self.informers.of::<Node>();
@@ -176,7 +177,7 @@ impl Clusters {
             .watch(&self.informers.of::<StorageClass>(), to_cluster_key(&cluster_index))
             .watch(&self.informers.of::<PodDisruptionBudget>(), to_cluster_key(&cluster_index))
             .watch(&self.informers.of::<Namespace>(), to_cluster_key(&cluster_index))
-            .spawn(tasks, Arc::new(Scaler::new(self.client, clusters, accounts, options, events)));
+            .spawn(tasks, Arc::new(Scaler::new(self.client, clusters, accounts, options, architectures, events)));
     }
 }
 

@@ -1,8 +1,10 @@
 //! A cluster's scaling settings, after the server's defaults and limits are applied.
 
 use crate::accounts::NodeBudget;
+use crate::machine_type::MachineType;
 use crate::options::Options;
 use api::ClusterSpec;
+use node_api::Architecture;
 use node_api::size::NodeSize;
 use scheduling::POD_LIMIT_LABEL;
 use scheduling::sizing::CEILING_LABELS;
@@ -27,6 +29,8 @@ pub(crate) struct Settings {
     pub(crate) backoff_cap: i64,
     /// The sizes that a new node can have, in ascending order. Never empty.
     pub(crate) sizes: Vec<NodeSize>,
+    /// The architectures that a new node can have, the default first. Never empty.
+    pub(crate) architectures: Vec<Architecture>,
     /// The node quota of the user account that owns the cluster, or `None` if the operator owns it.
     pub(crate) account_budget: Option<NodeBudget>,
 }
@@ -42,8 +46,14 @@ impl Settings {
             backoff_base: defaults.backoff_base,
             backoff_cap: defaults.backoff_cap,
             sizes: sizes(options, spec),
+            architectures: vec![Architecture::default()],
             account_budget: None,
         }
+    }
+
+    /// The types of a new node with this architecture, in ascending order.
+    pub(crate) fn machine_types(&self, architecture: Architecture) -> impl Iterator<Item = MachineType> {
+        self.sizes.iter().map(move |size| MachineType { size: *size, architecture })
     }
 
     /// The size with the most memory and the largest disk.

@@ -98,7 +98,7 @@ pub(crate) fn ignore_missing(result: Result<(), ClientError>) -> Result<(), Clie
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::observe::{Machine, node_size, summarize_claim};
+    use crate::observe::{Machine, machine_type, summarize_claim};
     use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 
     const CORDONED_AT: i64 = 100;
@@ -122,9 +122,9 @@ mod tests {
             "spec": {"unschedulable": is_cordoned},
             "status": {"conditions": [{"type": "Ready", "status": "True"}]},
         });
-        let size = node_size(&claim.spec, &crate::Options::default());
+        let machine_type = machine_type(&claim, &crate::Options::default());
         View {
-            machines: vec![Machine { claim: summarize_claim(&claim), size }],
+            machines: vec![Machine { claim: summarize_claim(&claim), machine_type }],
             nodes: vec![Arc::new(test_support::from_value(node).unwrap())],
             pods: pods.iter().copied().cloned().collect(),
             ..View::default()

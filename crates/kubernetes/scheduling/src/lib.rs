@@ -20,7 +20,7 @@ pub mod taints;
 pub mod volumes;
 
 pub use decide::{Unschedulable, decide, filter};
-pub use matching::{selects, tolerates};
+pub use matching::{satisfies_node_affinity, selects, tolerates};
 pub use resources::{Resources, requests, requests_with_defaults};
 pub use snapshot::Snapshot;
 pub use storage::{BindingState, DISK_DRIVER, Preparation, Storage};

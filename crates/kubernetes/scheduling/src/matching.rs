@@ -58,7 +58,7 @@ pub(crate) fn satisfies_term(node: &Node, term: &NodeSelectorTerm) -> bool {
 }
 
 /// Whether a node satisfies a Pod's node selector and the node affinity that it requires.
-pub(super) fn satisfies_node_affinity(node: &Node, spec: &PodSpec) -> bool {
+pub fn satisfies_node_affinity(node: &Node, spec: &PodSpec) -> bool {
     let labels = node.metadata.labels.as_ref();
     let selected = spec.node_selector.iter().flatten().all(|(key, value)| label(labels, key) == Some(value));
     let affinity = spec.affinity.as_ref().and_then(|affinity| affinity.node_affinity.as_ref());

@@ -88,6 +88,7 @@ impl Bidder {
         let public_url = options.public_url.as_ref().map_or_else(link_url, atproto::http::origin);
         let issuer_uri = WorkloadIdentity::new(repository.did(), &public_url).issuer_uri;
         let mut bid_options = bidder::Options::new(options.capacity, public_url);
+        bid_options.architecture = vms.provider.architectures()[0];
         bid_options.policy = options.policy.clone();
         options.lifetimes.apply(&mut bid_options);
         bid_options.suspended = status.suspended;

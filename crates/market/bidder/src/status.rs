@@ -4,7 +4,6 @@ use atproto::{Did, Handle, Url};
 use market_protocol::bidder::{self, Bid};
 use market_protocol::outbox::Action;
 use market_protocol::records::{Resources, Vm};
-use node_api::cloud_config;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 
@@ -68,7 +67,7 @@ pub enum VmKind {
 
 impl VmKind {
     pub(crate) fn of(vm: &Vm) -> Self {
-        if cloud_config::recognise(&vm.user_data).is_some() { Self::Node } else { Self::General }
+        if crate::vms::node_settings(vm).is_some() { Self::Node } else { Self::General }
     }
 }
 

@@ -20,7 +20,7 @@ use market_protocol::bidder::Bid;
 use market_protocol::bidder::guest::BidderConfig;
 use market_protocol::records::{TerminationReason, Vm};
 use market_protocol::{ErrorKind, Result};
-use node_api::{GuestBoot, JoinSecret, LinkBoot, cloud_config};
+use node_api::{Architecture, GuestBoot, JoinSecret, LinkBoot, cloud_config};
 use serde_json::json;
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
@@ -62,6 +62,10 @@ impl VmHost for Vms {
     fn check(&self, vm: &Vm) -> Result<(), String> {
         let check_host = match parse_request(vm, &self.link_relays)? {
             Workload::Node(_) => &self.check_host,
+            // The guest agent of a plain VM is this program.
+            Workload::Plain(_) if self.provider.architectures()[0] != Architecture::NATIVE => {
+                return Err("this bidder emulates its VMs' architecture, so it runs only nodes".into());
+            }
             Workload::Plain(user_data) => {
                 let check_host = &self.plain_vms()?.check_host;
                 user_data.check_issuer(&self.issuer)?;
@@ -270,12 +274,17 @@ fn termination_reason(reason: VmEndReason) -> TerminationReason {
     }
 }
 
+/// Returns the settings of the node that a request asks for, or `None` if it is for a plain VM.
+pub(crate) fn node_settings(vm: &Vm) -> Option<LinkBoot> {
+    cloud_config::recognise_for(&vm.user_data, vm.architecture()?)
+}
+
 /// Determines the workload of a request, or explains why this bidder cannot serve it.
 fn parse_request(vm: &Vm, allowed_relays: &[RelayUrl]) -> Result<Workload, String> {
     if vm.location.as_ref().is_some_and(|location| *location != json!({})) {
         return Err("this bidder does not guarantee a location".into());
     }
-    let Some(link) = cloud_config::recognise(&vm.user_data) else { return UserData::parse(vm).map(Workload::Plain) };
+    let Some(link) = node_settings(vm) else { return UserData::parse(vm).map(Workload::Plain) };
     if vm.image.is_some() {
         return Err("this bidder does not run nodes on custom images".into());
     }
@@ -320,6 +329,9 @@ mod tests {
         assert!(matches!(parse_request(&vm, &[]), Ok(Workload::Node(link)) if link.contract == "node"));
         let modified = Vm { user_data: format!("{}packages: [git]\n", vm.user_data), ..vm.clone() };
         assert!(matches!(parse_request(&modified, &[]), Ok(Workload::Plain(_))));
+        let user_data = vm.user_data.replace("x86_64", "aarch64");
+        let arm64 = Vm { kind: Vm::kind_for(Architecture::Arm64), user_data, ..vm.clone() };
+        assert!(matches!(parse_request(&arm64, &[]), Ok(Workload::Node(_))));
         for (request, expected) in [
             (Vm { image: Some(json!({"url": "https://image.test"})), ..vm.clone() }, "custom images"),
             (Vm { location: Some(json!({"country": "NZ"})), ..vm.clone() }, "location"),

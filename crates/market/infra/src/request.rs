@@ -4,6 +4,7 @@ use crate::declaration::{Tunnel, VmSettings};
 use crate::kinds::Kind;
 use crate::{is_dns_label, label_with_hash};
 use jiff::Timestamp;
+use market_protocol::records::{Architecture, Vm};
 use rental::{Rental, Request, WebRtcTunnel};
 use serde_json::{Map, Value};
 use std::collections::BTreeMap;
@@ -67,6 +68,8 @@ pub(crate) fn build(vm: &VmSettings, expires_at: Option<Timestamp>) -> Result<Re
     let mut request = Request::new("unnamed");
     // Other implementations write zero or an empty text for a default.
     request.vm_name = vm.vm_name.clone().filter(|name| !name.is_empty());
+    request.architecture =
+        Vm::architecture_of(vm.compute_kind.as_deref()).filter(|architecture| *architecture != Architecture::default());
     request.cpus = vm.cpus.filter(|cpus| *cpus > 0);
     request.memory = vm.mem.clone().filter(|size| !size.is_empty());
     request.disk.clone_from(&vm.disk);
@@ -111,7 +114,10 @@ pub(crate) fn substitution(vm: &VmSettings) -> Option<String> {
 fn unsupported(vm: &VmSettings, expires_at: Option<Timestamp>) -> Option<&'static str> {
     let association = vm.association.as_ref();
     let checks = [
-        (vm.compute_kind.as_deref().is_some_and(|kind| kind != "vm"), "computeKind must be vm on this gateway"),
+        (
+            Vm::architecture_of(vm.compute_kind.as_deref()).is_none(),
+            "computeKind must be vm or vm-arm64 on this gateway",
+        ),
         (
             vm.net.as_ref().is_some_and(|net| *net != false),
             "net is not supported; remove it, because every VM can reach the internet",

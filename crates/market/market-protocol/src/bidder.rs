@@ -262,10 +262,8 @@ impl Bid {
         };
         let admission = check_policies(context, &reference.uri.repo, &self.attached_policies, Some(terms))
             .and_then(|()| context.check_capacity(self.resources))
-            // Other contracts may have filled the image cache since the bid.
-            .and_then(|()| {
-                self.vm.image.as_ref().map_or(Ok(()), |_| context.check_host(&self.vm, ErrorKind::CapacityExceeded))
-            });
+            // Other contracts may have taken the host's memory or filled the image cache since the bid.
+            .and_then(|()| context.check_host(&self.vm, ErrorKind::CapacityExceeded));
         if let Err(error) = admission {
             // The requester will choose another bidder, so a duplicate of this accept must not succeed later.
             if !error.is_retryable() {

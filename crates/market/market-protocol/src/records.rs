@@ -10,4 +10,5 @@ pub use compute::{Resources, Vm, WorkloadIdentity};
 pub(crate) use events::is_tag;
 pub use events::{Delete, HostKey, HostKeys, OnNetwork, Terminated, TerminationReason};
 pub use market::{Accept, Bid, Endpoint, Event, FreeBid, Heartbeat, Offering, PaidBid, Receipt, Relays, Rfp};
+pub use node_api::Architecture;
 pub use trust::{Association, AssociationRequest, Endorsement, Grant, KeyBinding, Policy, PolicyArguments, Vouch};

@@ -2,6 +2,7 @@
 
 use atproto::Did;
 use jiff::Timestamp;
+use market_protocol::records::Architecture;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -15,6 +16,9 @@ pub struct Request {
     /// The public name of the VM, which is part of the subject of its workload tokens. Defaults to a random name.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub vm_name: Option<String>,
+    /// The CPU architecture. Defaults to amd64.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub architecture: Option<Architecture>,
     /// The number of CPUs. Defaults to 1.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cpus: Option<u32>,

@@ -129,6 +129,7 @@ impl Request {
             cpus: Some(self.cpus.unwrap_or(DEFAULT_CPUS)),
             mem: Some(self.memory.as_deref().unwrap_or(DEFAULT_MEMORY).to_owned()),
             disk: Some(self.disk.as_deref().unwrap_or(DEFAULT_DISK).to_owned()),
+            kind: self.architecture.and_then(Vm::kind_for),
             // The record names the image's directory.
             image: self
                 .image

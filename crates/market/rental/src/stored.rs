@@ -31,8 +31,15 @@ pub(crate) fn vault_path(id: &str, entry: &str) -> String {
 
 /// Returns the annotations of a new rental.
 pub(crate) fn annotations(request: &Request) -> BTreeMap<String, String> {
-    let settings =
-        Request { user_data: None, authorized_keys: Vec::new(), policy: None, expires_at: None, ..request.clone() };
+    // The contract has the architecture. Release d549371 cannot read settings with that field.
+    let settings = Request {
+        architecture: None,
+        user_data: None,
+        authorized_keys: Vec::new(),
+        policy: None,
+        expires_at: None,
+        ..request.clone()
+    };
     let annotations =
         [(NAME, request.name.clone()), (REQUEST, json!(settings).to_string()), (EXPIRES_AT, time(request.expires_at))];
     annotations.map(|(key, value)| (key.to_owned(), value)).into()
@@ -144,5 +151,18 @@ impl StoredRental {
             }),
             labels: self.request().labels,
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use market_protocol::records::Architecture;
+
+    #[test]
+    fn the_stored_settings_omit_the_architecture() {
+        let request = Request { architecture: Some(Architecture::Arm64), cpus: Some(2), ..Request::default() };
+        let settings = &annotations(&request)[REQUEST];
+        assert!(settings.contains("cpus") && !settings.contains("architecture"), "{settings}");
     }
 }

@@ -22,7 +22,7 @@ mod router;
 mod spec;
 mod volume_support;
 
-pub use options::{Options, Timeouts};
+pub use options::{Agent, Options, Timeouts};
 pub use provider::Requester;
 pub use router::{ProviderRouter, RevocableDisks};
 pub use spec::parse_policy;

@@ -1,5 +1,6 @@
 //! The configuration for renting nodes.
 
+use compute_api::Architecture;
 use std::time::Duration;
 
 /// The configuration of a [`Requester`](crate::Requester).
@@ -9,12 +10,31 @@ pub struct Options {
     pub ticket: String,
     /// The CA certificates of the link relays that `ticket` names, if they are not publicly trusted.
     pub relay_ca_pem: Option<String>,
-    /// The URL from which a VM with an ordinary cloud image downloads the node agent.
+    /// The URL from which a VM with an ordinary cloud image downloads the node agent for amd64.
     pub agent_url: String,
     /// The SHA-256 digest of the agent, in lower-case hexadecimal.
     pub agent_sha256: String,
     /// The timeouts.
     pub timeouts: Timeouts,
+}
+
+/// A node agent that VMs with an ordinary cloud image download.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct Agent {
+    /// The architecture of the executable.
+    pub architecture: Architecture,
+    /// The URL of the executable.
+    pub url: String,
+    /// Its SHA-256 digest, in lower-case hexadecimal.
+    pub sha256: String,
+}
+
+impl Agent {
+    /// Describes an agent.
+    pub fn new(architecture: Architecture, url: String, sha256: String) -> Self {
+        Self { architecture, url, sha256 }
+    }
 }
 
 /// The timeouts for rented nodes.

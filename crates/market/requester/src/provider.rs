@@ -5,13 +5,14 @@ use crate::node_contract::{
     CLUSTER, JOINED_AT, LACKS_VOLUMES, LOGICAL_CLUSTER, LOSS, NODE, NodeContract, OWNER, RELEASED_AT, SECRETS_PREFIX,
     secrets_path,
 };
-use crate::{Options, Timeouts, guest_api, rental, report, spec, volume_support};
+use crate::{Agent, Options, Timeouts, guest_api, rental, report, spec, volume_support};
 use api::account::{ROOT, workspace_of};
 use api::{Cluster, NodeClaim, Workspace};
 use async_trait::async_trait;
 use atproto::Did;
 use compute_api::{
-    Accepted, MachineId, MachineState, NodeExpiry, NodeProvider, NodeRequest, ProvisionError, ProvisionOptions,
+    Accepted, Architecture, MachineId, MachineState, NodeExpiry, NodeProvider, NodeRequest, ProvisionError,
+    ProvisionOptions,
 };
 use controller_runtime::{BoxError, Client, Informer, Informers, ListOptions};
 use jiff::{SignedDuration, Timestamp};
@@ -49,6 +50,8 @@ pub struct Requester {
     status: report::StatusWriter,
     vault: Arc<dyn Vault>,
     options: Options,
+    /// Replaces the agent in `options`. It is never empty.
+    agents: Vec<Agent>,
     /// Replaces `options.timeouts`.
     timeouts: Mutex<Timeouts>,
     is_suspended: AtomicBool,
@@ -81,7 +84,14 @@ impl Requester {
         let heartbeats = Heartbeats::new(informers);
         let timeouts = Mutex::new(options.timeouts);
         let is_suspended = AtomicBool::new(false);
-        Ok(Self { contracts, client, workspaces, heartbeats, status, vault, options, timeouts, is_suspended })
+        let agents = vec![Agent::new(Architecture::Amd64, options.agent_url.clone(), options.agent_sha256.clone())];
+        Ok(Self { contracts, client, workspaces, heartbeats, status, vault, options, agents, timeouts, is_suspended })
+    }
+
+    /// Rents nodes for these agents instead of the one in the [`Options`]. The first has the default architecture.
+    #[must_use]
+    pub fn with_agents(self, agents: Vec<Agent>) -> Self {
+        if agents.is_empty() { self } else { Self { agents, ..self } }
     }
 
     /// Stops or resumes the renting of further nodes. Existing contracts continue, and can be released.
@@ -293,6 +303,8 @@ impl NodeProvider for Requester {
         if self.is_suspended.load(Ordering::SeqCst) {
             return Err(ProvisionError::Declined(SUSPENDED.to_owned()));
         }
+        let architecture = options.select_architecture(&self.architectures())?;
+        let agent = self.agents.iter().find(|agent| agent.architecture == architecture).expect("it is offered");
         let owner = self.find_owner(api::account::account_of(&request.cluster).unwrap_or(ROOT)).await;
         let owner = owner.ok_or_else(|| ProvisionError::Declined(NO_OWNER.to_owned()))?;
         let released =
@@ -307,7 +319,7 @@ impl NodeProvider for Requester {
         let mut settings = cluster.spec.market.clone();
         settings.denied_bidders.extend(self.bidders_without_needed_volumes(&cluster, &request.cluster).await?);
         let mut spec =
-            spec::build(&self.options, &owner, &settings, request, options).map_err(ProvisionError::Declined)?;
+            spec::build(&self.options, agent, &owner, &settings, request, options).map_err(ProvisionError::Declined)?;
         spec.avoided_bidder_dids.extend(self.bidders_to_avoid(&cluster));
         let annotations = [
             (OWNER, owner.as_str()),
@@ -330,6 +342,10 @@ impl NodeProvider for Requester {
             ErrorKind::Unavailable => ProvisionError::Declined(error.message),
             _ => failed(error),
         })
+    }
+
+    fn architectures(&self) -> Vec<Architecture> {
+        self.agents.iter().map(|agent| agent.architecture).collect()
     }
 
     async fn observe(&self, id: &MachineId) -> MachineState {

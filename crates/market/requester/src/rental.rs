@@ -177,9 +177,10 @@ fn explain_no_bids(state: &Contract, cause: &str) -> String {
         0 => String::new(),
         count => format!(" ({count} excluded by --deny-bidder or because their nodes cannot attach volumes)"),
     };
+    let architecture = state.spec.vm.architecture().unwrap_or_default();
     format!(
         "no bids for {} CPU, {} MiB of memory and {} MiB of disk: {cause}{excluded}. Check that a bidder is online and \
-         has capacity, or request smaller nodes",
+         has {architecture} capacity, or request smaller nodes",
         size.cpus, size.memory_mib, size.disk_mib
     )
 }

@@ -8,8 +8,8 @@ use api::account::{ROOT, workspace_of};
 use api::market::NodeSource;
 use async_trait::async_trait;
 use compute_api::{
-    Accepted, DiskAccess, DiskAttacher, DiskError, MachineId, MachineState, NodeProvider, NodeRequest, ProvisionError,
-    ProvisionOptions,
+    Accepted, Architecture, DiskAccess, DiskAttacher, DiskError, MachineId, MachineState, NodeProvider, NodeRequest,
+    ProvisionError, ProvisionOptions,
 };
 use controller_runtime::{BoxError, Client};
 use node_api::disk::DiskAddress;
@@ -114,6 +114,13 @@ impl<Local: NodeProvider> NodeProvider for ProviderRouter<Local> {
             }
             result => result,
         }
+    }
+
+    fn architectures(&self) -> Vec<Architecture> {
+        let local = self.local.architectures();
+        let mut rented = self.market.as_ref().map(|market| market.architectures()).unwrap_or_default();
+        rented.retain(|architecture| !local.contains(architecture));
+        [local, rented].concat()
     }
 
     async fn observe(&self, id: &MachineId) -> MachineState {

@@ -3,7 +3,7 @@
 //! The VM's description and the policy become public records, so they contain no secrets and no names of clusters or
 //! nodes.
 
-use crate::Options;
+use crate::{Agent, Options};
 use api::market::MarketSettings;
 use atproto::Did;
 use compute_api::{NodeRequest, ProvisionOptions};
@@ -26,6 +26,7 @@ pub(crate) fn token_audience(owner: &str) -> String {
 
 pub(crate) fn build(
     options: &Options,
+    agent: &Agent,
     owner: &Did,
     settings: &MarketSettings,
     request: &NodeRequest,
@@ -37,16 +38,17 @@ pub(crate) fn build(
         relay_ca_pem: options.relay_ca_pem.clone(),
         contract: request.id.0.clone(),
         audience: token_audience(owner.as_str()),
-        agent_url: options.agent_url.clone(),
-        agent_sha256: options.agent_sha256.clone(),
+        agent_url: agent.url.clone(),
+        agent_sha256: agent.sha256.clone(),
     };
     let vm = Vm {
         // `role` becomes part of the subject of the VM's workload token, so it must be unique.
         role: format!("node-{}", request.id),
-        user_data: node_api::cloud_config::render(&boot).map_err(|error| error.to_string())?,
+        user_data: node_api::cloud_config::render_for(&boot, agent.architecture).map_err(|error| error.to_string())?,
         cpus: Some(request.cpus),
         mem: Some(format_size(request.memory_mib)),
         disk: provision_options.disk_mib.map(format_size),
+        kind: Vm::kind_for(agent.architecture),
         ..Vm::default()
     };
     let mut spec = Spec::new(boot.contract, vm);

@@ -116,3 +116,13 @@ fn only_a_rented_node_gets_ten_minutes_to_flush() {
     assert!(may_keep_flushing(&claim, at_minute(9)));
     assert!(!may_keep_flushing(&claim, at_minute(10)));
 }
+
+#[test]
+fn the_time_to_join_starts_when_the_machine_is_accepted() {
+    let mut claim = NodeClaim::default();
+    claim.metadata.creation_timestamp = Some(Time(jiff::Timestamp::from_second(100).unwrap()));
+    assert_eq!(started_at(&claim), 100);
+    let accepted_at = jiff::Timestamp::from_second(190).unwrap();
+    claim.status.conditions.push(::conditions::new("Accepted", "True", "Accepted", "", accepted_at));
+    assert_eq!(started_at(&claim), 190);
+}

@@ -5,21 +5,25 @@
 //! its node never joined, and the autoscaler then backs off. It is `Failed` if a working machine was lost, which is
 //! replaced without a delay.
 
+use crate::machine_type::MachineType;
 use crate::scale::{self, ClaimState};
-use api::{NodeClaim, NodeClaimPhase, NodeClaimSpec};
+use api::{NodeClaim, NodeClaimPhase};
 use compute_api::NodeExpiry;
 use k8s_openapi::api::core::v1::Pod;
+use node_api::Architecture;
 use node_api::exhaustion::{CONDITION_TYPE, Exhaustion};
 use node_api::size::NodeSize;
 use scheduling::meta::name;
 
-/// The size of a claim's machine. The server's default and maximum apply to the disk size.
-pub(crate) fn node_size(spec: &NodeClaimSpec, options: &crate::Options) -> NodeSize {
-    NodeSize {
+/// The type of a claim's machine. The server's default and maximum apply to the disk size.
+pub(crate) fn machine_type(claim: &NodeClaim, options: &crate::Options) -> MachineType {
+    let spec = &claim.spec;
+    let size = NodeSize {
         cpus: spec.cpus.unsigned_abs(),
         memory_mib: spec.memory_mi_b.unsigned_abs(),
         disk_mib: spec.disk_mi_b.map_or(options.node_disk_mib, i32::unsigned_abs).min(options.max_node_disk_mib),
-    }
+    };
+    MachineType { size, architecture: Architecture::from_labels(claim.metadata.labels.as_ref()) }
 }
 
 /// Reduces a NodeClaim to the fields that scaling decisions use.

@@ -3,11 +3,11 @@
 //! The node autoscaler decides from this snapshot. A *machine* is a VM that it has requested with a NodeClaim object.
 //! The claim is `Coming` while the VM starts, and `Joined` once its Node has become Ready.
 
+use crate::machine_type::MachineType;
 use crate::scale::{Claim, ClaimState};
 use k8s_openapi::api::apps::v1::DaemonSet;
 use k8s_openapi::api::core::v1::{LimitRange, Namespace, Node, Pod};
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
-use node_api::size::NodeSize;
 use scheduling::Storage;
 use scheduling::meta::name;
 use scheduling::pods::node_of;
@@ -37,11 +37,11 @@ pub(crate) struct View {
     pub(crate) nodes_with_unarchived_logs: BTreeSet<String>,
 }
 
-/// The state and the machine size of one `NodeClaim`.
+/// The state and the machine type of one `NodeClaim`.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Machine {
     pub(crate) claim: Claim,
-    pub(crate) size: NodeSize,
+    pub(crate) machine_type: MachineType,
 }
 
 impl View {

@@ -15,11 +15,11 @@ use super::scale_out::{self, ScaleOut};
 use super::simulation::{
     PRESSURE_WINDOW_SECONDS, TERMINATION_WINDOW_SECONDS, has_scheduler, memory_pressure_since, termination_deadline,
 };
+use crate::machine_type::MachineType;
 use crate::observe::{Machine, View};
 use crate::scale::{Backoff, Claim, ClaimState};
 use crate::settings::Settings;
 use k8s_openapi::api::core::v1::{Node, Pod};
-use node_api::size::NodeSize;
 use scheduling::SCALE_IN_ANNOTATION;
 use scheduling::meta::{annotation, labels, name, namespace};
 use scheduling::pods::{is_daemon, is_terminating};
@@ -43,7 +43,7 @@ const CUSTOM_SCHEDULER_WAIT_SECONDS: i64 = 60;
 /// Timers that carry over to the next decision. They are empty for an idle cluster, and a restart resets them.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct State {
-    pub(super) failures: BTreeMap<NodeSize, Failure>,
+    pub(super) failures: BTreeMap<MachineType, Failure>,
     /// The generation of the Cluster at the time of `failures`.
     pub(super) failed_generation: Option<i64>,
     /// The Cluster's request for a retry at that time.
@@ -54,7 +54,7 @@ pub(super) struct State {
     no_drain_until: Option<i64>,
 }
 
-/// The last failure to start a node of one size.
+/// The last failure to start a node of one type.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Failure {
     pub(super) backoff: Backoff,
@@ -63,10 +63,10 @@ pub(super) struct Failure {
 
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum Step {
-    /// Create one NodeClaim per size.
-    Launch(Vec<NodeSize>),
-    /// Create a NodeClaim of the given size for each of these expiring nodes.
-    Replace(Vec<(String, NodeSize)>),
+    /// Create one NodeClaim per machine type.
+    Launch(Vec<MachineType>),
+    /// Create a NodeClaim of the given type for each of these expiring nodes.
+    Replace(Vec<(String, MachineType)>),
     /// Evict a Pod from a node that expires.
     EvictFromExpiring(Arc<Pod>),
     /// Delete a Pod regardless of its budget, because its node is about to expire.
@@ -171,15 +171,18 @@ impl Planner<'_> {
 
     fn abandon_failed_machines(&mut self) {
         let (view, settings, now) = (self.view, self.settings, self.now);
-        for Machine { claim, size } in &view.machines {
+        for Machine { claim, machine_type } in &view.machines {
             let (reason, cause) = match (&claim.state, view.node(&claim.node)) {
                 (ClaimState::Declined, _) => {
-                    let backoff = match self.decision.state.failures.get(size).map(|failure| failure.backoff) {
+                    let backoff = match self.decision.state.failures.get(machine_type).map(|failure| failure.backoff) {
                         // Machines that were requested together count as one attempt.
                         Some(backoff) if now < backoff.until => backoff,
                         previous => Backoff::after_decline(previous, now, settings.backoff_base, settings.backoff_cap),
                     };
-                    self.decision.state.failures.insert(*size, Failure { backoff, message: claim.message.clone() });
+                    self.decision
+                        .state
+                        .failures
+                        .insert(*machine_type, Failure { backoff, message: claim.message.clone() });
                     ("Declined", claim.message.as_str())
                 }
                 (ClaimState::Failed, _) => ("MachineLost", claim.message.as_str()),
@@ -236,7 +239,7 @@ impl Planner<'_> {
         steps.append(&mut plan.steps);
         scale_out.receiving_nodes.append(&mut plan.new_nodes);
         // Concurrent steps would choose the same Pod ranges. Creating the other NodeClaims causes the next decision.
-        if !plan.launches.is_empty() && scale_out.sizes_to_launch.is_empty() {
+        if !plan.launches.is_empty() && scale_out.types_to_launch.is_empty() {
             steps.push(Step::Replace(std::mem::take(&mut plan.launches)));
         }
         let (message, wake_at) = (plan.message.take(), plan.wake_at);
@@ -269,9 +272,9 @@ impl Planner<'_> {
             let has_pods = pods_to_move(view, name).next().is_some();
             // The draining node may have room for the pending Pods, so try to uncordon it before launching a node. If
             // that fails, the next decision launches one.
-            let is_needed = has_pods && !self.decision.scale_out.sizes_to_launch.is_empty();
+            let is_needed = has_pods && !self.decision.scale_out.types_to_launch.is_empty();
             if is_needed && self.decision.state.no_drain_until.is_none() {
-                self.decision.scale_out.sizes_to_launch.clear();
+                self.decision.scale_out.types_to_launch.clear();
                 self.decision.scale_out.waiting_pods.clear();
             }
             let is_stuck = has_pods
@@ -295,8 +298,8 @@ impl Planner<'_> {
     fn scale_out(&mut self) {
         let Decision { steps, state, scale_out: plan, exhaustion, replacement, .. } = &mut self.decision;
         steps.extend(plan.nominations.iter().cloned().map(|(pod, node)| Step::Nominate(pod, node)));
-        if !plan.sizes_to_launch.is_empty() {
-            steps.push(Step::Launch(plan.sizes_to_launch.clone()));
+        if !plan.types_to_launch.is_empty() {
+            steps.push(Step::Launch(plan.types_to_launch.clone()));
         }
         let is_backing_off = exhaustion.is_backing_off
             || replacement.awaits_node
@@ -306,7 +309,7 @@ impl Planner<'_> {
         }
         let retry_times: Vec<i64> = state.failures.values().map(|failure| failure.backoff.until).collect();
         if !plan.waiting_pods.is_empty() {
-            let nodes = plan.sizes_to_launch.len() + self.view.starting_machines().count();
+            let nodes = plan.types_to_launch.len() + self.view.starting_machines().count();
             let mut message = format!("starting {nodes} node(s) for {} pending Pod(s)", plan.waiting_pods.len());
             if let Some(failure) = state.failures.values().next() {
                 message = format!("{message}; the last attempt failed: {}", failure.message);
@@ -324,11 +327,11 @@ impl Planner<'_> {
     }
 
     /// Releases the nodes that have been empty for `hold_seconds`. The wait is skipped for a drained node, and when a
-    /// limit on the node count prevents starting a node of another size. DaemonSet Pods with PVCs are stopped first.
+    /// limit on the node count prevents starting a node of another type. DaemonSet Pods with PVCs are stopped first.
     fn release_empty_nodes(&mut self) {
         let (view, now) = (self.view, self.now);
         let previous = std::mem::take(&mut self.decision.state.empty_since);
-        for Machine { claim, size } in view.active_machines() {
+        for Machine { claim, machine_type } in view.active_machines() {
             let node = view.node(&claim.node);
             if view.pods_on(&claim.node).any(|pod| keeps_node_in_use(pod, now))
                 || self.decision.scale_out.receiving_nodes.contains(&claim.node)
@@ -339,13 +342,12 @@ impl Planner<'_> {
             let since = previous.get(&claim.node).copied().unwrap_or(now);
             self.decision.state.empty_since.insert(claim.node.clone(), since);
             let is_drained = node.is_some_and(|node| draining_since(node).is_some());
-            let blocks_other_size = self
-                .decision
-                .scale_out
-                .blocked
-                .iter()
-                .any(|(_, obstacle)| matches!(obstacle, Obstacle::MaxNodes { size: needed, .. } | Obstacle::AccountNodes { size: needed, .. } if needed != size));
-            let release_at = since + if is_drained || blocks_other_size { 0 } else { self.settings.hold_seconds };
+            let blocks_other_type = self.decision.scale_out.blocked.iter().any(|(_, obstacle)| match obstacle {
+                Obstacle::MaxNodes { machine_type: needed, .. }
+                | Obstacle::AccountNodes { machine_type: needed, .. } => needed != machine_type,
+                _ => false,
+            });
+            let release_at = since + if is_drained || blocks_other_type { 0 } else { self.settings.hold_seconds };
             if !self.is_due_or_schedule(release_at) {
                 continue;
             }

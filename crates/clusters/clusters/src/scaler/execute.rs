@@ -6,6 +6,7 @@
 
 use super::decide::{Step, keeps_node_in_use};
 use super::plan;
+use crate::machine_type::MachineType;
 use crate::observe::View;
 use crate::scale::Claim;
 use crate::settings::Settings;
@@ -13,7 +14,6 @@ use api::market::REPLACES_ANNOTATION;
 use api::{Cluster, NodeClaim};
 use controller_runtime::{BoxError, Client, ClientError, DeleteOptions, EventRecorder, ListOptions, Patch};
 use k8s_openapi::api::core::v1::{Namespace, Node, Pod};
-use node_api::size::NodeSize;
 use scheduling::meta::{name, namespace, uid};
 use scheduling::pods::{is_daemon, is_finished, is_pending, node_of};
 use scheduling::sizing::USAGE_ANNOTATION;
@@ -35,10 +35,10 @@ impl Executor<'_> {
     pub(super) async fn execute(&self, step: &Step) -> Result<(), BoxError> {
         let cluster = name(&self.cluster.metadata);
         let result = match step {
-            Step::Launch(sizes) => return self.launch(sizes, &[]).await,
+            Step::Launch(types) => return self.launch(types, &[]).await,
             Step::Replace(nodes) => {
-                let (replaced, sizes): (Vec<_>, Vec<_>) = nodes.iter().cloned().unzip();
-                return self.launch(&sizes, &replaced).await;
+                let (replaced, types): (Vec<_>, Vec<_>) = nodes.iter().cloned().unzip();
+                return self.launch(&types, &replaced).await;
             }
             Step::EvictFromExpiring(pod) => {
                 self.evict(pod, "NodeExpiring", format!("evicted because node {} expires soon", node_of(pod))).await
@@ -81,16 +81,16 @@ impl Executor<'_> {
         }
     }
 
-    /// Creates one NodeClaim per size. `replaced` is empty, or names the node that each of them replaces.
-    async fn launch(&self, sizes: &[NodeSize], replaced: &[String]) -> Result<(), BoxError> {
+    /// Creates one NodeClaim per machine type. `replaced` is empty, or names the node that each of them replaces.
+    async fn launch(&self, types: &[MachineType], replaced: &[String]) -> Result<(), BoxError> {
         let cluster = name(&self.cluster.metadata);
-        let mut claims = plan::build_claims(self.cluster, self.view, sizes, &self.settings.node_labels())?;
+        let mut claims = plan::build_claims(self.cluster, self.view, types, &self.settings.node_labels())?;
         for (claim, node) in claims.iter_mut().zip(replaced) {
             claim.metadata.annotations = Some([(REPLACES_ANNOTATION.to_owned(), node.clone())].into());
         }
-        for (claim, size) in claims.iter().zip(sizes) {
+        for (claim, MachineType { size, architecture }) in claims.iter().zip(types) {
             self.workspace.create(claim).await?;
-            tracing::info!(cluster, node = claim.spec.node_name, size = size.to_label(), "claimed");
+            tracing::info!(cluster, node = claim.spec.node_name, size = size.to_label(), %architecture, "claimed");
         }
         Ok(())
     }

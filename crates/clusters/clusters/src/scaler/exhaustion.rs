@@ -113,7 +113,7 @@ pub(super) fn plan(view: &View, state: &State, settings: &Settings, now: i64, sc
         }
     }
     // Pending Pods get their nodes first. Creating those NodeClaims causes the next decision.
-    if to_move.is_empty() || !scale_out.sizes_to_launch.is_empty() {
+    if to_move.is_empty() || !scale_out.types_to_launch.is_empty() {
         return response;
     }
     let is_moved = |pod: &Pod| to_move.iter().any(|report| report.pod.metadata.uid == pod.metadata.uid);
@@ -141,7 +141,7 @@ pub(super) fn plan(view: &View, state: &State, settings: &Settings, now: i64, sc
             });
         }
     }
-    scale_out.sizes_to_launch = moves.sizes_to_launch;
+    scale_out.types_to_launch = moves.types_to_launch;
     scale_out.waiting_pods.extend(moves.waiting_pods.into_iter().filter(|pod| is_moved(pod)));
     scale_out.receiving_nodes.extend(moves.receiving_nodes);
     response
@@ -152,7 +152,7 @@ fn current_reports(view: &View, now: i64) -> Vec<Report> {
         let (exhaustion, time) = exhaustion_of(pod)?;
         let machine = view.active_machines().find(|machine| machine.claim.node == node_of(pod))?;
         let is_current = (now - time).abs() < REPORT_TTL_SECONDS;
-        is_current.then(|| Report { pod: pod.clone(), exhaustion, time, size: machine.size })
+        is_current.then(|| Report { pod: pod.clone(), exhaustion, time, size: machine.machine_type.size })
     };
     let mut reports: Vec<_> = view.pods.iter().chain(&view.finished_exhausted_pods).filter_map(report).collect();
     reports.sort_by_key(|report| std::cmp::Reverse(report.time));

@@ -1,9 +1,10 @@
 //! Explains why no node is started for a pending Pod, and what the user can change.
 
+use crate::machine_type::MachineType;
 use apimachinery::quantity::{Format, Quantity};
 use k8s_openapi::api::core::v1::{Node, Pod};
+use node_api::architecture::ARCHITECTURE_LABEL;
 use node_api::exhaustion::Resource;
-use node_api::size::NodeSize;
 use scheduling::meta::{labels, name};
 use scheduling::volumes::is_accessible_from;
 use scheduling::{Resources, Storage};
@@ -16,14 +17,14 @@ pub(super) enum Obstacle {
     #[error("{0}")]
     Constraints(String),
     #[error("the cluster has its maximum of {limit} node(s); raise it with `cluster update --max-nodes`")]
-    MaxNodes { limit: usize, size: NodeSize },
+    MaxNodes { limit: usize, machine_type: MachineType },
     #[error(
         "the account has its maximum of {limit} node(s) across all clusters; stop another cluster, or ask the operator to \
          raise the limit"
     )]
-    AccountNodes { limit: u64, size: NodeSize },
+    AccountNodes { limit: u64, machine_type: MachineType },
     #[error("a node failed to start and will be retried: {message}")]
-    BackingOff { message: String, size: NodeSize },
+    BackingOff { message: String, machine_type: MachineType },
 }
 
 impl Obstacle {
@@ -76,6 +77,11 @@ pub(super) fn no_larger_size(resource: Resource) -> String {
 pub(super) fn constraints(pod: &Pod, reasons: &[String], node: &Node, storage: &Storage) -> Obstacle {
     let mut parts = vec![format!("a new node would not run it: {}", reasons.join(", "))];
     parts.extend(missing_labels(pod, node).into_iter().map(|label| format!("new nodes do not have the label {label}")));
+    if missing_labels(pod, node).iter().any(|label| label.contains(ARCHITECTURE_LABEL)) {
+        let fix = "the architectures are amd64 and arm64; nodes of another architecture must be rented (`cluster update \
+                   --node-provider`), through a gateway that has their agent";
+        parts.push(fix.to_owned());
+    }
     parts.extend(storage.volumes_of(pod).filter(|volume| !is_accessible_from(volume, node)).map(|volume| {
         format!(
             "PersistentVolume {} is tied to particular nodes, and a node's data is deleted with the node; \

@@ -6,10 +6,11 @@
 //! `View` lists the existing machines. `logical_cluster` is the cluster's unique ID. `node_labels` are the labels that the
 //! Node takes from its claim.
 
+use crate::machine_type::MachineType;
 use crate::observe::{CLUSTER_LABEL, View};
 use api::{API_VERSION, Cluster, NODE_CLAIM_FINALIZER, NodeClaim, NodeClaimSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
-use node_api::size::NodeSize;
+use node_api::architecture::ARCHITECTURE_LABEL;
 use std::collections::BTreeMap;
 use std::fmt::Write;
 
@@ -24,11 +25,11 @@ pub(crate) enum Error {
     NoRange,
 }
 
-/// Builds one claim per size, each with a node name and a Pod range of its own.
+/// Builds one claim per machine type, each with a node name and a Pod range of its own.
 pub(super) fn build_claims(
     cluster: &Cluster,
     view: &View,
-    sizes: &[NodeSize],
+    types: &[MachineType],
     node_labels: &BTreeMap<String, String>,
 ) -> Result<Vec<NodeClaim>, Error> {
     let name = cluster.metadata.name.clone().ok_or(Error::NoIdentity)?;
@@ -38,7 +39,8 @@ pub(super) fn build_claims(
     let mut labels = node_labels.clone();
     labels.insert(CLUSTER_LABEL.to_owned(), name.clone());
     let mut claims = Vec::new();
-    for size in sizes {
+    for MachineType { size, architecture } in types {
+        labels.insert(ARCHITECTURE_LABEL.to_owned(), architecture.to_string());
         let range = (0..=u8::MAX).find(|range| !used_ranges.contains(range)).ok_or(Error::NoRange)?;
         used_ranges.push(range);
         let node_name = node_name(&name, rand::random());

@@ -9,6 +9,7 @@ use super::consolidation::{
     budget_allows_eviction, controller_uid, is_available, may_be_disrupted, pods_to_move, replicas_are_available,
 };
 use super::decide::{State, Step, keeps_node_in_use};
+use crate::machine_type::MachineType;
 use crate::observe::{Machine, View, is_ready};
 use crate::scale::{Claim, ClaimState};
 use crate::settings::Settings;
@@ -36,7 +37,7 @@ const MAX_WAIT_SECONDS: i64 = 24 * 3600;
 pub(super) struct Plan {
     pub(super) due_nodes: BTreeSet<String>,
     /// The due nodes that need a new node now, each with its size.
-    pub(super) launches: Vec<(String, NodeSize)>,
+    pub(super) launches: Vec<(String, MachineType)>,
     /// The new nodes, which must be kept although they may still be empty.
     pub(super) new_nodes: BTreeSet<String>,
     pub(super) steps: Vec<Step>,
@@ -160,11 +161,12 @@ impl<'a> Planner<'a> {
         } else if !self.has_room_for_new_node() {
             "the limit on the number of nodes allows no new one".to_owned()
         } else {
-            let size = replacement_size(old.size, self.settings);
-            match self.state.failures.get(&size).filter(|failure| self.now < failure.backoff.until) {
+            let size = replacement_size(old.machine_type.size, self.settings);
+            let machine_type = MachineType { size, ..old.machine_type };
+            match self.state.failures.get(&machine_type).filter(|failure| self.now < failure.backoff.until) {
                 Some(failure) => format!("a new node has failed to start: {}", failure.message),
                 None => {
-                    self.plan.launches.push((old.claim.node.clone(), size));
+                    self.plan.launches.push((old.claim.node.clone(), machine_type));
                     "starting a new node".to_owned()
                 }
             }

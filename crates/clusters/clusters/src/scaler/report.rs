@@ -55,7 +55,7 @@ impl Report<'_> {
         let (cluster, active_count, max_nodes) =
             (name(&self.cluster.metadata), self.view.active_machines().count(), self.settings.max_nodes);
         let (current_nodes, target_nodes) =
-            (active_count - self.view.starting_machines().count(), active_count + scale_out.sizes_to_launch.len());
+            (active_count - self.view.starting_machines().count(), active_count + scale_out.types_to_launch.len());
         for pod in scale_out.waiting_pods.iter().take(MAX_REPORTED_PODS) {
             if is_new(uid(&pod.metadata), None) {
                 let message = format!(

@@ -1,22 +1,23 @@
 //! Finds the nodes that pending Pods need, by adding one simulated node at a time.
 //!
 //! The node autoscaler calls `plan` with a snapshot of the cluster (`View`) and its recent launch failures (`State`).
-//! To choose a size for a Pod, it tests the Pod against a *trial node*, a hypothetical empty node of each size. Pods
-//! with the same scheduling constraints form a *class* and are tested once. The *Pod limit* is a soft maximum of Pods
-//! per node: it is exceeded only for Pods that cannot get a new node. The same holds for a Pod's *estimate*, the memory
-//! and disk that its limits and its workload's observed usage suggest.
+//! To choose a machine type for a Pod, it tests the Pod against a *trial node*, a hypothetical empty node of each type.
+//! Pods with the same scheduling constraints form a *class* and are tested once. The *Pod limit* is a soft maximum of
+//! Pods per node: it is exceeded only for Pods that cannot get a new node. The same holds for a Pod's *estimate*, the
+//! memory and disk that its limits and its workload's observed usage suggest.
 
 use super::consolidation::{is_protected, pods_to_move};
 use super::decide::State;
 use super::explain::{self, Obstacle};
 use super::simulation::{PendingPod, Simulation, has_scheduler, new_node};
+use crate::machine_type::MachineType;
 use crate::observe::View;
 use crate::scale::ClaimState;
 use crate::settings::Settings;
 use k8s_openapi::api::core::v1::Pod;
-use node_api::size::NodeSize;
+use node_api::Architecture;
 use scheduling::pods::{custom_scheduler, is_pending, nominated_node};
-use scheduling::{DISK_DRIVER, Resources, Snapshot, filter, requests};
+use scheduling::{DISK_DRIVER, Resources, Snapshot, filter, requests, satisfies_node_affinity};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -26,8 +27,8 @@ const TRIAL_NODE: &str = "~trial";
 
 #[derive(Debug, Default)]
 pub(super) struct ScaleOut {
-    pub(super) sizes_to_launch: Vec<NodeSize>,
-    /// Pods that will run on a node that is starting or is in `sizes_to_launch`.
+    pub(super) types_to_launch: Vec<MachineType>,
+    /// Pods that will run on a node that is starting or is in `types_to_launch`.
     pub(super) waiting_pods: Vec<Arc<Pod>>,
     /// Pods that cannot get a new node, each with an existing node that can run it if the Pod limit and the
     /// estimates are ignored.
@@ -86,14 +87,14 @@ struct Planner<'a> {
     now: i64,
     simulation: Simulation,
     plan: ScaleOut,
-    /// For each class of the Pods that are still pending, the size that it prefers, or why that cannot start.
-    size_by_class: BTreeMap<usize, Result<NodeSize, Obstacle>>,
+    /// For each class of the Pods that are still pending, the type that it prefers, or why that cannot start.
+    type_by_class: BTreeMap<usize, Result<MachineType, Obstacle>>,
 }
 
 impl<'a> Planner<'a> {
     fn new(view: &'a View, state: &'a State, settings: &'a Settings, now: i64) -> Self {
         let simulation = Simulation::new(view, now);
-        Self { view, state, settings, now, simulation, plan: ScaleOut::default(), size_by_class: BTreeMap::new() }
+        Self { view, state, settings, now, simulation, plan: ScaleOut::default(), type_by_class: BTreeMap::new() }
     }
 
     /// Adds the nodes that are starting, and then nodes with room for the estimates of the pending Pods.
@@ -101,54 +102,60 @@ impl<'a> Planner<'a> {
         let (view, settings) = (self.view, self.settings);
         let placed_on_existing = self.simulation.placed.len();
         for machine in view.starting_machines() {
-            self.simulation.add_node(&new_node(&machine.claim.node, machine.size, settings));
+            self.simulation.add_node(&new_node(&machine.claim.node, machine.machine_type, settings));
         }
         while !self.simulation.pending.is_empty() {
             let trials = Trials::new(&self.simulation, settings);
-            let mut size_by_class = BTreeMap::new();
+            let mut type_by_class = BTreeMap::new();
             for PendingPod { pod, class } in &self.simulation.pending {
-                size_by_class.entry(*class).or_insert_with(|| {
+                type_by_class.entry(*class).or_insert_with(|| {
                     let requested = pod.spec.as_ref().map(requests).unwrap_or_default();
-                    let smallest = trials.size_for(pod, &requested, view, settings)?;
-                    let size = colocated_requests(pod, &self.simulation.pending, view)
-                        .and_then(|combined_requests| trials.size_for(pod, &combined_requests, view, settings).ok())
-                        .filter(|size| !self.state.failures.contains_key(size))
+                    let smallest = trials.type_for(pod, &requested, view, settings)?;
+                    let machine_type = colocated_requests(pod, &self.simulation.pending, view)
+                        .and_then(|combined_requests| trials.type_for(pod, &combined_requests, view, settings).ok())
+                        .filter(|machine_type| !self.state.failures.contains_key(machine_type))
                         .unwrap_or(smallest);
-                    self.check_launch(size)
+                    self.check_launch(machine_type)
                 });
             }
-            self.size_by_class = size_by_class;
-            // Launch the largest needed size first, because smaller Pods can use its remaining capacity.
-            let Some(size) = self.size_by_class.values().flatten().max().copied() else { break };
-            self.launch(size);
+            self.type_by_class = type_by_class;
+            // Launch the largest needed size first, because smaller Pods can use its remaining capacity. The default
+            // architecture precedes the other, whose nodes would otherwise take the Pods that select none.
+            let priority = |candidate: &MachineType| (candidate.architecture == settings.architectures[0], *candidate);
+            let Some(machine_type) = self.type_by_class.values().flatten().copied().max_by_key(priority) else { break };
+            self.launch(machine_type);
         }
         self.plan.waiting_pods =
             self.simulation.placed[placed_on_existing..].iter().map(|(pod, _)| pod.clone()).collect();
     }
 
-    /// Returns the size if a node of it may start now.
-    fn check_launch(&self, size: NodeSize) -> Result<NodeSize, Obstacle> {
-        let (view, settings, launches) = (self.view, self.settings, self.plan.sizes_to_launch.len());
+    /// Returns the machine type if a node of it may start now.
+    fn check_launch(&self, machine_type: MachineType) -> Result<MachineType, Obstacle> {
+        let (view, settings, launches) = (self.view, self.settings, self.plan.types_to_launch.len());
         if view.active_machines().count() + launches >= settings.max_nodes {
-            return Err(Obstacle::MaxNodes { limit: settings.max_nodes, size });
+            return Err(Obstacle::MaxNodes { limit: settings.max_nodes, machine_type });
         }
         if let Some(budget) =
             settings.account_budget.filter(|budget| budget.is_exhausted_by(view.machines.len() + launches))
         {
-            return Err(Obstacle::AccountNodes { limit: budget.limit, size });
+            return Err(Obstacle::AccountNodes { limit: budget.limit, machine_type });
         }
-        match self.state.failures.get(&size).filter(|failure| self.now < failure.backoff.until) {
-            Some(failure) => Err(Obstacle::BackingOff { message: failure.message.clone(), size }),
-            None => Ok(size),
+        match self.state.failures.get(&machine_type).filter(|failure| self.now < failure.backoff.until) {
+            Some(failure) => Err(Obstacle::BackingOff { message: failure.message.clone(), machine_type }),
+            None => Ok(machine_type),
         }
     }
 
-    fn launch(&mut self, size: NodeSize) {
-        self.simulation.add_node(&new_node(&format!("~{:03}", self.plan.sizes_to_launch.len()), size, self.settings));
-        self.plan.sizes_to_launch.push(size);
+    fn launch(&mut self, machine_type: MachineType) {
+        self.simulation.add_node(&new_node(
+            &format!("~{:03}", self.plan.types_to_launch.len()),
+            machine_type,
+            self.settings,
+        ));
+        self.plan.types_to_launch.push(machine_type);
     }
 
-    /// Removes the pending Pods that get a node of their size as soon as an unused node is gone.
+    /// Removes the pending Pods that get a node of their type as soon as an unused node is gone.
     fn take_pods_waiting_for_release(&mut self) -> Vec<PendingPod> {
         let (view, placed) = (self.view, &self.simulation.placed);
         let is_unused = |node: &str| {
@@ -157,12 +164,15 @@ impl<'a> Planner<'a> {
                 && view.node(node).is_some_and(|node| !is_protected(node))
         };
         let joined = view.machines.iter().filter(|machine| machine.claim.state != ClaimState::Coming);
-        let unused_sizes: Vec<_> =
-            joined.filter(|machine| is_unused(&machine.claim.node)).map(|machine| machine.size).collect();
-        let is_waiting = |pending: &mut PendingPod| match self.size_by_class.get(&pending.class) {
-            Some(Err(Obstacle::MaxNodes { size, .. } | Obstacle::AccountNodes { size, .. })) => {
-                // A size that has just failed is not worth a working node.
-                unused_sizes.iter().any(|unused| unused < size) && !self.state.failures.contains_key(size)
+        let unused_types: Vec<_> =
+            joined.filter(|machine| is_unused(&machine.claim.node)).map(|machine| machine.machine_type).collect();
+        let is_waiting = |pending: &mut PendingPod| match self.type_by_class.get(&pending.class) {
+            Some(Err(Obstacle::MaxNodes { machine_type, .. } | Obstacle::AccountNodes { machine_type, .. })) => {
+                let is_unsuitable = |unused: &MachineType| {
+                    unused.size < machine_type.size || unused.architecture != machine_type.architecture
+                };
+                // A type that has just failed is not worth a working node.
+                unused_types.iter().any(is_unsuitable) && !self.state.failures.contains_key(machine_type)
             }
             _ => false,
         };
@@ -171,27 +181,29 @@ impl<'a> Planner<'a> {
 
     /// For the Pods whose preferred size has failed to start, adds the next smaller size that fits their requests.
     fn add_smaller_nodes(&mut self) {
-        let is_backing_off = |result: &Result<NodeSize, Obstacle>| matches!(result, Err(Obstacle::BackingOff { .. }));
-        while self.size_by_class.values().any(is_backing_off) {
+        let is_backing_off =
+            |result: &Result<MachineType, Obstacle>| matches!(result, Err(Obstacle::BackingOff { .. }));
+        while self.type_by_class.values().any(is_backing_off) {
             let mut trials = Trials::new(&self.simulation, self.settings);
             trials.0.iter_mut().for_each(|(_, snapshot)| snapshot.ignore_pod_limits());
             let mut tested_classes = BTreeSet::new();
             let smaller_size = |PendingPod { pod, class }: &PendingPod| {
-                let Some(Err(Obstacle::BackingOff { size: failed, .. })) = self.size_by_class.get(class) else {
+                let Some(Err(Obstacle::BackingOff { machine_type: failed, .. })) = self.type_by_class.get(class) else {
                     return None;
                 };
-                let is_candidate = |(size, snapshot): &&(NodeSize, Snapshot)| {
-                    size < failed
-                        && size.disk_mib <= failed.disk_mib
-                        && self.check_launch(*size).is_ok()
+                let is_candidate = |(candidate, snapshot): &&(MachineType, Snapshot)| {
+                    candidate.architecture == failed.architecture
+                        && candidate.size < failed.size
+                        && candidate.size.disk_mib <= failed.size.disk_mib
+                        && self.check_launch(*candidate).is_ok()
                         && filter(snapshot, pod, TRIAL_NODE).is_ok()
                 };
-                trials.0.iter().filter(is_candidate).map(|(size, _)| *size).max()
+                trials.0.iter().filter(is_candidate).map(|(candidate, _)| *candidate).max()
             };
             let classes = self.simulation.pending.iter().filter(|pending| tested_classes.insert(pending.class));
-            let Some(size) = classes.filter_map(smaller_size).max() else { return };
+            let Some(machine_type) = classes.filter_map(smaller_size).max() else { return };
             let placed_before = self.simulation.placed.len();
-            self.launch(size);
+            self.launch(machine_type);
             self.simulation.snapshot.ignore_pod_limits();
             self.simulation.schedule_pending();
             self.plan.waiting_pods.extend(self.simulation.placed[placed_before..].iter().map(|(pod, _)| pod.clone()));
@@ -199,10 +211,10 @@ impl<'a> Planner<'a> {
     }
 
     fn finish(self) -> ScaleOut {
-        let Self { simulation, mut plan, size_by_class, .. } = self;
+        let Self { simulation, mut plan, type_by_class, .. } = self;
         plan.receiving_nodes = simulation.placed.into_iter().map(|(_, node)| node).collect();
         for PendingPod { pod, class } in simulation.pending {
-            if let Some(Err(obstacle)) = size_by_class.get(&class) {
+            if let Some(Err(obstacle)) = type_by_class.get(&class) {
                 plan.blocked.push((pod, obstacle.clone()));
             }
         }
@@ -231,43 +243,62 @@ fn colocated_requests(pod: &Pod, pending: &[PendingPod], view: &View) -> Option<
     (!own_pvcs.is_empty()).then_some(combined_requests)
 }
 
-/// For each node size, a snapshot of the cluster with one additional node of that size. Sizes that can run the most
-/// DaemonSets come first, then smaller sizes.
-struct Trials(Vec<(NodeSize, Snapshot)>);
+/// The first architecture that the Pod's node selector and node affinity allow, or else the default.
+fn selected_architecture(pod: &Pod, settings: &Settings) -> Architecture {
+    let is_allowed = |architecture: &Architecture| {
+        let node =
+            new_node(TRIAL_NODE, MachineType { size: settings.largest_size(), architecture: *architecture }, settings);
+        pod.spec.as_ref().is_some_and(|spec| satisfies_node_affinity(&node, spec))
+    };
+    settings.architectures.iter().copied().find(is_allowed).unwrap_or(settings.architectures[0])
+}
+
+/// For each machine type, a snapshot of the cluster with one additional node of that type. The default architecture comes
+/// first. Within an architecture, sizes that can run the most DaemonSets come first, then smaller sizes.
+struct Trials(Vec<(MachineType, Snapshot)>);
 
 impl Trials {
     fn new(simulation: &Simulation, settings: &Settings) -> Self {
-        let trial = |size: &NodeSize| {
+        let trial = |machine_type: MachineType| {
             let mut snapshot = simulation.snapshot.clone();
-            snapshot.add_node(new_node(TRIAL_NODE, *size, settings));
-            (simulation.daemons.reserve(&mut snapshot, TRIAL_NODE), *size, snapshot)
+            snapshot.add_node(new_node(TRIAL_NODE, machine_type, settings));
+            (simulation.daemons.reserve(&mut snapshot, TRIAL_NODE), machine_type, snapshot)
         };
-        let mut trials: Vec<_> = settings.sizes.iter().map(trial).collect();
-        trials.sort_by_key(|(daemons, size, _)| (Reverse(*daemons), *size));
-        Self(trials.into_iter().map(|(_, size, snapshot)| (size, snapshot)).collect())
+        let mut all_trials = Vec::new();
+        for architecture in &settings.architectures {
+            let mut trials: Vec<_> = settings.machine_types(*architecture).map(trial).collect();
+            trials.sort_by_key(|(daemons, machine_type, _)| (Reverse(*daemons), *machine_type));
+            all_trials.extend(trials.into_iter().map(|(_, machine_type, snapshot)| (machine_type, snapshot)));
+        }
+        Self(all_trials)
     }
 
-    /// Returns the first size whose trial node has `requested` free and passes the scheduler's filters for the Pod.
-    fn size_for(
+    /// Returns the first type of the Pod's architecture whose trial node has `requested` free and passes the scheduler's filters for the Pod.
+    fn type_for(
         &self,
         pod: &Pod,
         requested: &Resources,
         view: &View,
         settings: &Settings,
-    ) -> Result<NodeSize, Obstacle> {
+    ) -> Result<MachineType, Obstacle> {
+        let selected = selected_architecture(pod, settings);
+        let trials = self.0.iter().filter(|(machine_type, _)| machine_type.architecture == selected);
         let mut reasons = None;
-        for (size, snapshot) in &self.0 {
+        for (machine_type, snapshot) in trials.clone() {
             let free = snapshot.free(TRIAL_NODE);
             if requested.0.iter().all(|(resource, amount)| *amount <= free.get(resource)) {
                 match filter(snapshot, pod, TRIAL_NODE) {
-                    Ok(()) => return Ok(*size),
+                    Ok(()) => return Ok(*machine_type),
                     Err(found) => reasons = reasons.or(Some(found)),
                 }
             }
         }
-        let (size, largest) = self.0.iter().max_by_key(|(size, _)| *size).expect("there is at least one size");
+        let (machine_type, largest) =
+            trials.max_by_key(|(machine_type, _)| *machine_type).expect("there is at least one size");
         Err(match reasons {
-            Some(reasons) => explain::constraints(pod, &reasons, &new_node(TRIAL_NODE, *size, settings), &view.storage),
+            Some(reasons) => {
+                explain::constraints(pod, &reasons, &new_node(TRIAL_NODE, *machine_type, settings), &view.storage)
+            }
             None => explain::too_large(requested, &largest.free(TRIAL_NODE)),
         })
     }

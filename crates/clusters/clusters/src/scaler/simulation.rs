@@ -4,12 +4,13 @@
 //! and its machines (the VMs that were requested for nodes). `Snapshot` is the scheduler's model of the nodes, and
 //! `Daemons` reserves room on them for DaemonSet Pods that do not exist yet.
 
+use crate::machine_type::MachineType;
 use crate::observe::{View, is_ready};
 use crate::scale::ClaimState;
 use crate::settings::Settings;
 use k8s_openapi::api::core::v1::{Node, NodeCondition, NodeStatus, Pod};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
-use node_api::size::{NodeSize, SIZE_LABEL};
+use node_api::size::SIZE_LABEL;
 use scheduling::Snapshot;
 use scheduling::daemons::Daemons;
 use scheduling::meta::name;
@@ -152,8 +153,9 @@ pub(super) fn termination_deadline(pod: &Pod) -> Option<i64> {
 }
 
 /// The Node that the agent of a new machine registers.
-pub(super) fn new_node(name: &str, size: NodeSize, settings: &Settings) -> Arc<Node> {
-    let mut labels = node_api::node_labels(name);
+pub(super) fn new_node(name: &str, machine_type: MachineType, settings: &Settings) -> Arc<Node> {
+    let MachineType { size, architecture } = machine_type;
+    let mut labels = node_api::node_labels_for(name, architecture);
     labels.insert(SIZE_LABEL.to_owned(), size.to_label());
     labels.extend(settings.node_labels());
     let allocatable =

@@ -4,11 +4,11 @@
 //! argument of `build_claims` holds the labels of the nodes.
 
 use super::{StateMap, plan};
+use crate::machine_type::MachineType;
 use crate::observe::{Machine, View};
 use crate::scale::{Claim, ClaimState, State};
 use api::Cluster;
 use controller_runtime::ObjectKey;
-use node_api::size::NodeSize;
 use std::collections::BTreeMap;
 
 fn cluster() -> Cluster {
@@ -29,12 +29,15 @@ fn claims_get_unique_names_and_the_lowest_free_ranges() {
         message: String::new(),
         expiry: None,
     };
-    let size = NodeSize::default();
-    let view =
-        View { machines: [releasing(0), releasing(2)].map(|claim| Machine { claim, size }).into(), ..View::default() };
-    let claims = plan::build_claims(&cluster(), &view, &[size; 2], &BTreeMap::new()).unwrap();
+    let machine_type = MachineType::default();
+    let view = View {
+        machines: [releasing(0), releasing(2)].map(|claim| Machine { claim, machine_type }).into(),
+        ..View::default()
+    };
+    let claims = plan::build_claims(&cluster(), &view, &[machine_type; 2], &BTreeMap::new()).unwrap();
     let ranges: Vec<&str> = claims.iter().map(|claim| claim.spec.pod_cidr.as_str()).collect();
     assert_eq!(ranges, ["10.244.1.0/24", "10.244.3.0/24"], "a releasing machine keeps its range");
+    assert_eq!(claims[0].metadata.labels.as_ref().unwrap()["kubernetes.io/arch"], "amd64");
     assert_ne!(claims[0].spec.node_name, claims[1].spec.node_name);
     assert!(claims.iter().all(|claim| claim.spec.node_name.len() == "dev-".len() + 5));
     assert!(claims.iter().all(|claim| claim.metadata.owner_references.as_ref().is_some_and(|o| o[0].uid == "u")));
@@ -42,14 +45,17 @@ fn claims_get_unique_names_and_the_lowest_free_ranges() {
 
 #[test]
 fn no_claim_without_a_free_range_or_an_identity() {
-    let size = NodeSize::default();
+    let machine_type = MachineType::default();
     assert!(matches!(
-        plan::build_claims(&cluster(), &View::default(), &[size; 257], &BTreeMap::new()),
+        plan::build_claims(&cluster(), &View::default(), &[machine_type; 257], &BTreeMap::new()),
         Err(plan::Error::NoRange)
     ));
-    assert_eq!(plan::build_claims(&cluster(), &View::default(), &[size; 256], &BTreeMap::new()).unwrap().len(), 256);
+    assert_eq!(
+        plan::build_claims(&cluster(), &View::default(), &[machine_type; 256], &BTreeMap::new()).unwrap().len(),
+        256
+    );
     assert!(matches!(
-        plan::build_claims(&Cluster::default(), &View::default(), &[size; 1], &BTreeMap::new()),
+        plan::build_claims(&Cluster::default(), &View::default(), &[machine_type; 1], &BTreeMap::new()),
         Err(plan::Error::NoIdentity)
     ));
 }

@@ -6,6 +6,7 @@ use crate::policy::Perspective;
 use crate::records::{Endpoint, Offering, Policy, Resources, Vm};
 use crate::{ErrorKind, Facts, RecordType, Result, Signer};
 use jiff::{SignedDuration, Timestamp};
+use node_api::Architecture;
 
 /// The bidder's configuration.
 #[derive(Clone, Debug)]
@@ -13,6 +14,8 @@ use jiff::{SignedDuration, Timestamp};
 pub struct Options {
     /// The total resources of all VMs.
     pub capacity: Resources,
+    /// The architecture of all VMs.
+    pub architecture: Architecture,
     /// The public URL of the guest control plane.
     pub guest_control_plane_url: String,
     /// The bidder's policy.
@@ -36,6 +39,7 @@ impl Options {
     pub fn new(capacity: Resources, guest_control_plane_url: String) -> Self {
         Self {
             capacity,
+            architecture: Architecture::default(),
             guest_control_plane_url,
             policy: Policy::default_for(Perspective::Bidder),
             suspended: false,
@@ -111,10 +115,12 @@ impl Context<'_> {
     /// Checks that the bidder can bid on `vm`, and returns its size.
     pub(super) fn admit(&self, vm: &Vm) -> Result<Resources> {
         let resources = vm.resources()?;
+        let architecture = self.options.architecture;
         ensure!(
-            matches!(vm.kind.as_deref(), None | Some("" | "vm")),
+            vm.architecture() == Some(architecture),
             Unservable,
-            "this bidder serves only the kind \"vm\""
+            "this bidder serves only the kind {:?}, which is an {architecture} VM",
+            Vm::kind_for(architecture).as_deref().unwrap_or("vm")
         );
         ensure!(resources.fits_in(self.options.capacity), Unservable, "the VM exceeds the bidder's total capacity");
         self.check_host(vm, ErrorKind::Unservable)?;

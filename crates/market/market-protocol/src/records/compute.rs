@@ -3,11 +3,13 @@
 use crate::error::{ensure, invalid};
 use crate::{RecordType, Result};
 use atproto::Did;
+use node_api::Architecture;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 const MAX_ROLE_BYTES: usize = 253;
 const MAX_USER_DATA_BYTES: usize = 128 << 10;
+const DEFAULT_KIND: &str = "vm";
 const DEFAULT_CPUS: u32 = 2;
 const DEFAULT_MEMORY: &str = "4G";
 const DEFAULT_DISK: &str = "10G";
@@ -26,7 +28,7 @@ pub struct Vm {
     pub mem: Option<String>,
     /// The disk size. Defaults to `10G`.
     pub disk: Option<String>,
-    /// The kind of workload. Defaults to `vm`.
+    /// The kind of workload. Defaults to `vm`, which is an amd64 VM. `vm-arm64` is an arm64 VM.
     pub kind: Option<String>,
     /// The requested `country` and `region`.
     pub location: Option<Value>,
@@ -55,6 +57,23 @@ impl RecordType for Vm {
 }
 
 impl Vm {
+    /// Returns the `kind` of a VM with this architecture. The architecture has no field of its own, because a bidder
+    /// would ignore an unknown field, whereas it declines an unknown kind.
+    pub fn kind_for(architecture: Architecture) -> Option<String> {
+        (architecture != Architecture::default()).then(|| format!("{DEFAULT_KIND}-{architecture}"))
+    }
+
+    /// Returns the architecture of a `kind`, or `None` if that is not a kind of VM.
+    pub fn architecture_of(kind: Option<&str>) -> Option<Architecture> {
+        let kind = kind.filter(|kind| !kind.is_empty() && *kind != DEFAULT_KIND);
+        Architecture::ALL.iter().copied().find(|architecture| Self::kind_for(*architecture).as_deref() == kind)
+    }
+
+    /// Returns the VM's architecture, or `None` if the workload is not a VM.
+    pub fn architecture(&self) -> Option<Architecture> {
+        Self::architecture_of(self.kind.as_deref())
+    }
+
     /// Returns the VM's size with defaults applied.
     pub fn resources(&self) -> Result<Resources> {
         Ok(Resources {

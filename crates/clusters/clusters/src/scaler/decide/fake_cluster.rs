@@ -48,7 +48,7 @@ pub(super) struct FakeCluster {
     pub(super) state: State,
     pub(super) settings: Settings,
     pub(super) now: i64,
-    pub(super) launched: Vec<NodeSize>,
+    pub(super) launched: Vec<MachineType>,
     pub(super) evictions: usize,
 }
 
@@ -136,7 +136,7 @@ impl FakeCluster {
         let Some(index) = choice.checked_rem(starting.len()) else { return false };
         starting[index].claim.state = ClaimState::Joined;
         let node = starting[index].claim.node.clone();
-        self.view.nodes.push(new_node(&node, starting[index].size, &self.settings));
+        self.view.nodes.push(new_node(&node, starting[index].machine_type, &self.settings));
         if let Some(set) = self.view.daemon_sets.first() {
             let mut spec = json!(set.spec.as_ref().unwrap().template.spec);
             spec["nodeSelector"] = json!({HOSTNAME: node});
@@ -148,8 +148,8 @@ impl FakeCluster {
     pub(super) fn execute(&mut self, step: &Step) {
         let (now, node_labels) = (self.now.to_string(), self.settings.node_labels());
         match step {
-            Step::Launch(sizes) => {
-                for size in sizes {
+            Step::Launch(types) => {
+                for machine_type in types {
                     let (node, state) = (format!("n{:02}", self.launched.len()), ClaimState::Coming);
                     let claim = Claim {
                         name: node.clone(),
@@ -159,14 +159,14 @@ impl FakeCluster {
                         message: String::new(),
                         expiry: None,
                     };
-                    self.view.machines.push(Machine { claim, size: *size });
-                    self.launched.push(*size);
+                    self.view.machines.push(Machine { claim, machine_type: *machine_type });
+                    self.launched.push(*machine_type);
                 }
             }
             Step::Replace(nodes) => {
-                for (old, size) in nodes {
+                for (old, machine_type) in nodes {
                     self.view.replaced_nodes.insert(format!("n{:02}", self.launched.len()), old.clone());
-                    self.execute(&Step::Launch(vec![*size]));
+                    self.execute(&Step::Launch(vec![*machine_type]));
                 }
             }
             Step::Abandon(claim) | Step::Release(claim) => {

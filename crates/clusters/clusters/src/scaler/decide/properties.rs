@@ -98,9 +98,9 @@ fn build_cluster(case: &Case) -> FakeCluster {
 /// Whether one more node of any allowed size would let the scheduler bind a Pod that is now pending.
 fn one_more_node_helps(cluster: &FakeCluster) -> bool {
     cluster.view.machines.len() < cluster.settings.max_nodes
-        && cluster.settings.sizes.iter().any(|size| {
+        && cluster.settings.machine_types(Default::default()).any(|machine_type| {
             let mut larger = cluster.clone();
-            larger.execute(&Step::Launch(vec![*size]));
+            larger.execute(&Step::Launch(vec![machine_type]));
             larger.join_node(0);
             larger.schedule();
             larger.pending_pod_count() < cluster.pending_pod_count()
@@ -111,7 +111,7 @@ proptest! {
     #[test]
     fn the_scheduler_uses_every_launched_node_and_needs_no_other(case in cases()) {
         let mut cluster = build_cluster(&case);
-        let planned = cluster.step().scale_out.sizes_to_launch;
+        let planned = cluster.step().scale_out.types_to_launch;
         cluster.step();
         while cluster.join_node(0) {
             cluster.step();

@@ -7,6 +7,7 @@ use super::fake_cluster::*;
 use super::*;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use node_api::exhaustion::{CONDITION_TYPE, Exhaustion, Resource};
+use node_api::size::NodeSize;
 use scheduling::pods::node_of;
 use serde_json::{Value, json};
 
@@ -40,19 +41,19 @@ fn exhaust(cluster: &mut FakeCluster, pod: &str, resource: Resource, used_mib: u
 }
 
 fn launched_memory(cluster: &FakeCluster) -> Vec<u32> {
-    cluster.launched.iter().map(|size| size.memory_mib).collect()
+    cluster.launched.iter().map(|launched| launched.size.memory_mib).collect()
 }
 
 fn size_of_node(cluster: &mut FakeCluster, pod: &str) -> NodeSize {
     let node = node_of(cluster.pod_mut(pod)).to_owned();
-    cluster.view.machines.iter().find(|machine| machine.claim.node == node).unwrap().size
+    cluster.view.machines.iter().find(|machine| machine.claim.node == node).unwrap().machine_type.size
 }
 
 /// Runs a few decisions, in which every machine with more than 512 MiB is declined.
 fn run_on_a_small_host(cluster: &mut FakeCluster) -> Decision {
     for _ in 0..20 {
         cluster.step();
-        let large = cluster.view.machines.iter_mut().filter(|machine| machine.size.memory_mib > 512);
+        let large = cluster.view.machines.iter_mut().filter(|machine| machine.machine_type.size.memory_mib > 512);
         large.for_each(|machine| machine.claim.state = ClaimState::Declined);
         cluster.join_node(0);
     }

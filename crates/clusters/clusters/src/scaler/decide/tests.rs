@@ -8,6 +8,8 @@
 use super::fake_cluster::*;
 use super::*;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use node_api::Architecture;
+use node_api::size::NodeSize;
 use serde_json::{Value, json};
 
 fn spec_requesting(cpu_milli: u32, memory_mib: u32) -> Value {
@@ -20,6 +22,10 @@ fn settled_cluster(nodes: Value, replicas: usize, spec: &Value) -> FakeCluster {
     cluster.deploy("web", replicas, spec);
     cluster.settle();
     cluster
+}
+
+fn amd64(size: &str) -> MachineType {
+    MachineType { size: NodeSize::from_label(size).unwrap(), architecture: Architecture::Amd64 }
 }
 
 fn time(seconds: i64) -> Option<Time> {
@@ -54,7 +60,7 @@ fn a_node_has_room_for_the_pods_that_share_a_pvc_and_for_a_rolling_update() {
     ] {
         let cluster = settled_cluster(nodes, replicas, &spec(0, 256, pvc_volume("disk")));
         assert_eq!(cluster.pods_per_node(), [replicas]);
-        assert_eq!(cluster.launched, [NodeSize::from_label(size).unwrap()]);
+        assert_eq!(cluster.launched, [amd64(size)]);
     }
 }
 
@@ -68,7 +74,7 @@ fn a_node_is_sized_for_its_pod() {
         (json!({}), scratch, "1cpu-512Mi-204800Mi"),
         (json!({"cpus": 1, "diskMiB": 999_999}), spec_requesting(0, 5000), "1cpu-8192Mi-204800Mi"),
     ] {
-        assert_eq!(settled_cluster(nodes, 1, &spec).launched, [NodeSize::from_label(size).unwrap()]);
+        assert_eq!(settled_cluster(nodes, 1, &spec).launched, [amd64(size)]);
     }
 }
 
@@ -83,7 +89,7 @@ fn daemon_sets_count_with_their_defaulted_requests() {
         cluster.add_daemon_set(&json!({"containers": [{"resources": resources}]}));
         assert!(cluster.step().steps.is_empty());
         cluster.deploy("web", 2, &spec_requesting(400, 0));
-        assert_eq!(cluster.step().scale_out.sizes_to_launch.len(), nodes, "{resources}");
+        assert_eq!(cluster.step().scale_out.types_to_launch.len(), nodes, "{resources}");
     }
 }
 
@@ -93,6 +99,7 @@ fn a_pod_that_no_node_helps_gets_an_explanation_and_no_node() {
         (spec_requesting(0, 422), "it requests memory 422Mi, but the largest node has 421Mi left"),
         (spec_requesting(4001, 0), "--max-node-cpus"),
         (spec(0, 0, json!({"nodeSelector": {"tier": "fast"}})), "new nodes do not have the label tier=fast"),
+        (on_architecture("arm64"), "nodes of another architecture must be rented"),
         (spec(0, 0, spread("rack", "web", 1)), "new nodes do not have the label rack"),
         (spec(0, 0, pvc_volume("local")), "PersistentVolume local is tied to particular nodes"),
         (spec(0, 0, pvc_volume("missing")), "persistentvolumeclaim \"missing\" not found"),
@@ -120,7 +127,7 @@ fn a_declined_size_backs_off_without_blocking_other_sizes() {
         assert!(waiting.status.message.ends_with("out of memory"));
     }
     cluster.deploy("small", 1, &spec_requesting(600, 0));
-    assert_eq!(cluster.step().scale_out.sizes_to_launch, cluster.launched[..1]);
+    assert_eq!(cluster.step().scale_out.types_to_launch, cluster.launched[..1]);
 }
 
 #[test]
@@ -245,7 +252,56 @@ fn an_account_limits_the_number_and_size_of_nodes() {
         let budget = crate::accounts::NodeBudget { limit: 3, used_elsewhere, replaced_elsewhere: 0 };
         cluster.settings.limit_to_account(&crate::Options::default(), budget);
         cluster.settle();
-        assert_eq!(cluster.launched, vec![NodeSize::from_label("4cpu-8192Mi-20480Mi").unwrap(); nodes]);
+        assert_eq!(cluster.launched, vec![amd64("4cpu-8192Mi-20480Mi"); nodes]);
         assert_eq!(cluster.step().status.reason, reason);
     }
+}
+
+fn on_architecture(name: &str) -> Value {
+    spec(600, 0, json!({"nodeSelector": {"kubernetes.io/arch": name}}))
+}
+
+#[test]
+fn a_pod_gets_the_default_architecture_unless_it_selects_another() {
+    use Architecture::{Amd64, Arm64};
+    for (offered, specs, expected) in [
+        ([Amd64, Arm64], vec![spec_requesting(600, 0)], vec![Amd64]),
+        ([Arm64, Amd64], vec![spec_requesting(600, 0)], vec![Arm64]),
+        ([Amd64, Arm64], vec![on_architecture("arm64")], vec![Arm64]),
+        ([Amd64, Arm64], vec![on_architecture("arm64"), on_architecture("amd64")], vec![Amd64, Arm64]),
+        ([Amd64, Arm64], vec![spec_requesting(600, 0), on_architecture("arm64")], vec![Amd64, Arm64]),
+    ] {
+        let mut cluster = FakeCluster::new(json!({}));
+        cluster.settings.architectures = offered.into();
+        for (index, spec) in specs.iter().enumerate() {
+            cluster.deploy(&format!("app{index}"), 1, spec);
+        }
+        cluster.settle();
+        let mut launched: Vec<_> = cluster.launched.iter().map(|launched| launched.architecture).collect();
+        launched.sort();
+        assert_eq!((launched, cluster.pending_pod_count()), (expected, 0), "{offered:?} {specs:?}");
+    }
+}
+
+#[test]
+fn a_declined_architecture_neither_delays_nor_is_replaced_by_the_other() {
+    let mut cluster = FakeCluster::new(json!({}));
+    cluster.settings.architectures = vec![Architecture::Arm64, Architecture::Amd64];
+    cluster.deploy("any", 1, &spec_requesting(100, 0));
+    cluster.step();
+    cluster.view.machines[0].claim.state = ClaimState::Declined;
+    cluster.step();
+    assert!(cluster.step().scale_out.types_to_launch.is_empty(), "the Pod's image may exist only for the default");
+    cluster.deploy("pinned", 1, &on_architecture("amd64"));
+    assert_eq!(cluster.step().scale_out.types_to_launch, [amd64("1cpu-512Mi-20480Mi")]);
+}
+
+#[test]
+fn a_daemon_set_of_the_default_architecture_does_not_move_a_pod_to_the_other() {
+    let mut cluster = FakeCluster::new(json!({"cpus": 1}));
+    cluster.settings.architectures = vec![Architecture::Amd64, Architecture::Arm64];
+    cluster.add_daemon_set(&on_architecture("amd64"));
+    cluster.deploy("any", 1, &spec_requesting(600, 0));
+    cluster.settle();
+    assert!(cluster.launched.iter().all(|launched| launched.architecture == Architecture::Amd64));
 }

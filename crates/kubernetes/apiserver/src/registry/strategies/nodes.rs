@@ -14,6 +14,7 @@ use apimachinery::builtin::admission;
 use apimachinery::definition::GroupResource;
 use apimachinery::status::ApiError;
 use async_trait::async_trait;
+use node_api::Architecture;
 use node_api::size::SIZE_LABEL;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
@@ -89,7 +90,8 @@ fn set_from_claim(node: &mut Value, claim: &NodeClaim) -> Result<(), ApiError> {
         .provider_labels()
         .ok_or_else(|| ApiError::unavailable("the node's NodeClaim does not show its provider yet; try again"))?;
     let is_rented = !claimed_labels.is_empty();
-    claimed_labels.extend(node_api::node_labels(&claim.spec.node_name));
+    let architecture = Architecture::from_labels(claim.metadata.labels.as_ref());
+    claimed_labels.extend(node_api::node_labels_for(&claim.spec.node_name, architecture));
     let scheduling_labels =
         SCHEDULING_LABELS.iter().filter_map(|key| claim.metadata.labels.as_ref()?.get_key_value(*key));
     claimed_labels.extend(scheduling_labels.map(|(key, value)| (key.clone(), value.clone())));

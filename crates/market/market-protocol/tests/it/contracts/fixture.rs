@@ -17,6 +17,7 @@ pub(crate) struct Environment {
     pub(crate) bidder: Signer,
     pub(crate) bidder_options: bidder::Options,
     pub(crate) usage: bidder::Usage,
+    pub(crate) is_host_full: bool,
     requester_options: requester::Options,
 }
 
@@ -37,7 +38,11 @@ impl Environment {
             signer: &self.bidder,
             options: &self.bidder_options,
             usage: self.usage,
-            check_vm: &|vm| if vm.image.is_some() { Err("no custom images".into()) } else { Ok(()) },
+            check_vm: if self.is_host_full {
+                &|_| Err("too little free memory".into())
+            } else {
+                &|vm| if vm.image.is_some() { Err("no custom images".into()) } else { Ok(()) }
+            },
             now: self.now,
         }
     }
@@ -72,6 +77,7 @@ impl Fixture {
             bidder,
             bidder_options: bidder_options(),
             usage: bidder::Usage::default(),
+            is_host_full: false,
             requester_options,
         };
         let mut spec = Spec::new("contract".into(), vm());

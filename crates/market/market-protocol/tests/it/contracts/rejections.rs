@@ -110,6 +110,13 @@ fn rejected_accept_stays_rejected_after_capacity_is_freed() {
 }
 
 #[test]
+fn accept_is_rejected_if_the_host_has_filled_since_the_bid() {
+    let mut fixture = Fixture::accepted();
+    fixture.env.is_host_full = true;
+    assert_error(fixture.deliver::<Accept>(), CapacityExceeded, "too little free memory");
+}
+
+#[test]
 fn expired_bid_cannot_be_accepted() {
     let mut fixture = Fixture::accepted();
     fixture.env.now += seconds(600);
@@ -121,6 +128,7 @@ fn bidder_declines_vms_that_it_cannot_serve() {
     let mut fixture = Fixture::requested();
     for (vm, message) in [
         (Vm { kind: Some("deno".into()), ..vm() }, "only the kind"),
+        (Vm { kind: Some("vm-arm64".into()), ..vm() }, "which is an amd64 VM"),
         (Vm { disk: Some("1T".into()), ..vm() }, "total capacity"),
         (Vm { image: Some(json!({})), ..vm() }, "no custom images"),
     ] {
