@@ -3,6 +3,8 @@
 //!
 //! `SOCIALWEB_EMBED_AGENT` is `build`, `off`, or the absolute path of a prebuilt agent. The default is `build` for the
 //! release profile and for `cargo install --git`, and `off` otherwise.
+//!
+//! `SOCIALWEB_EMBED_FOREIGN_AGENT` is the absolute path of a prebuilt agent for the other architecture.
 
 use std::collections::BTreeSet;
 use std::hash::{DefaultHasher, Hasher as _};
@@ -11,13 +13,13 @@ use std::process::{Command, ExitCode};
 use std::{env, fs, io};
 
 const EMBED_AGENT_VARIABLE: &str = "SOCIALWEB_EMBED_AGENT";
+const FOREIGN_AGENT_VARIABLE: &str = "SOCIALWEB_EMBED_FOREIGN_AGENT";
 const AGENT_PACKAGE: &str = "socialweb-node";
-const GUEST_TARGET: &str = "x86_64-unknown-linux-gnu";
 /// The workspace root, relative to this package's directory, in which cargo runs the script.
 const WORKSPACE_ROOT: &str = "../../..";
 
 fn main() -> ExitCode {
-    match embed_agent() {
+    match embed_agents() {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             eprintln!("cannot embed the node agent: {error}");
@@ -29,30 +31,44 @@ fn main() -> ExitCode {
     }
 }
 
-fn embed_agent() -> Result<(), String> {
-    println!("cargo::rerun-if-env-changed={EMBED_AGENT_VARIABLE}");
+fn embed_agents() -> Result<(), String> {
     let out_dir = PathBuf::from(env::var_os("OUT_DIR").ok_or("OUT_DIR is not set")?);
-    let read_file = |path: &Path| fs::read(path).map_err(|error| format!("cannot read {}: {error}", path.display()));
-    let setting = env::var_os(EMBED_AGENT_VARIABLE).unwrap_or_default();
-    let agent_binary = match setting.to_str().ok_or("the path is not UTF-8")? {
+    let agent = match read_setting(EMBED_AGENT_VARIABLE)?.as_str() {
         "off" => Vec::new(),
         "" if !embeds_by_default() => Vec::new(),
         "" | "build" => read_file(&build_agent(&out_dir.join("target"))?)?,
-        path if Path::new(path).is_absolute() => {
-            println!("cargo::rerun-if-changed={path}");
-            let agent_binary = read_file(Path::new(path))?;
-            agent_binary
-                .starts_with(b"\x7fELF")
-                .then_some(agent_binary)
-                .ok_or(format!("{path} is not an executable"))?
-        }
-        other => return Err(format!("{other:?} is not an absolute path")),
+        path => read_prebuilt(path)?,
     };
-    let mut hasher = DefaultHasher::new();
-    hasher.write(&agent_binary);
-    println!("cargo::rustc-env=EMBEDDED_AGENT_ID={:016x}", hasher.finish());
-    fs::write(out_dir.join(AGENT_PACKAGE), agent_binary)
-        .map_err(|error| format!("cannot write to {}: {error}", out_dir.display()))
+    let foreign_agent = match read_setting(FOREIGN_AGENT_VARIABLE)?.as_str() {
+        "" => Vec::new(),
+        path => read_prebuilt(path).map_err(|error| format!("{FOREIGN_AGENT_VARIABLE} is invalid: {error}"))?,
+    };
+    for (name, content) in [("AGENT", agent), ("FOREIGN_AGENT", foreign_agent)] {
+        let mut hasher = DefaultHasher::new();
+        hasher.write(&content);
+        println!("cargo::rustc-env=EMBEDDED_{name}_ID={:016x}", hasher.finish());
+        fs::write(out_dir.join(name), content)
+            .map_err(|error| format!("cannot write to {}: {error}", out_dir.display()))?;
+    }
+    Ok(())
+}
+
+fn read_setting(variable: &str) -> Result<String, String> {
+    println!("cargo::rerun-if-env-changed={variable}");
+    env::var_os(variable).unwrap_or_default().into_string().map_err(|_| format!("{variable} is not UTF-8"))
+}
+
+fn read_file(path: &Path) -> Result<Vec<u8>, String> {
+    fs::read(path).map_err(|error| format!("cannot read {}: {error}", path.display()))
+}
+
+fn read_prebuilt(path: &str) -> Result<Vec<u8>, String> {
+    if !Path::new(path).is_absolute() {
+        return Err(format!("{path:?} is not an absolute path"));
+    }
+    println!("cargo::rerun-if-changed={path}");
+    let agent = read_file(Path::new(path))?;
+    if agent.starts_with(b"\x7fELF") { Ok(agent) } else { Err(format!("{path} is not an executable")) }
 }
 
 fn embeds_by_default() -> bool {
@@ -64,9 +80,11 @@ fn embeds_by_default() -> bool {
 /// Builds the static agent with a nested cargo. It needs its own target directory, because the outer cargo has locked
 /// the main one.
 fn build_agent(target_dir: &Path) -> Result<PathBuf, String> {
+    let architecture = env::var("CARGO_CFG_TARGET_ARCH").map_err(|_| "CARGO_CFG_TARGET_ARCH is not set")?;
+    let guest_target = format!("{architecture}-unknown-linux-gnu");
     let mut cargo = Command::new(env::var_os("CARGO").ok_or("CARGO is not set")?);
     // An explicit target keeps `crt-static` away from build scripts and procedural macros.
-    cargo.args(["build", "--locked", "--profile", "node", "--target", GUEST_TARGET, "--package", AGENT_PACKAGE]);
+    cargo.args(["build", "--locked", "--profile", "node", "--target", &guest_target, "--package", AGENT_PACKAGE]);
     cargo.arg("--target-dir").arg(target_dir).env("CARGO_BUILD_BUILD_DIR", target_dir).current_dir(WORKSPACE_ROOT);
     // These variables describe this package, so the agent's build must not see them. Registry settings and the jobserver
     // are inherited.
@@ -82,11 +100,11 @@ fn build_agent(target_dir: &Path) -> Result<PathBuf, String> {
     let status = cargo.stdout(io::stderr()).status().map_err(|error| format!("cannot run cargo: {error}"))?;
     if !status.success() {
         return Err(format!(
-            "cargo failed ({status}). The agent needs the Rust target {GUEST_TARGET} and a static glibc (libc6-dev on \
+            "cargo failed ({status}). The agent needs the Rust target {guest_target} and a static glibc (libc6-dev on \
              Debian, glibc-static on Fedora)"
         ));
     }
-    let agent = target_dir.join(GUEST_TARGET).join("node").join(AGENT_PACKAGE);
+    let agent = target_dir.join(&guest_target).join("node").join(AGENT_PACKAGE);
     watch_inputs(&agent.with_extension("d"))?;
     Ok(agent)
 }

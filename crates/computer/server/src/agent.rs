@@ -1,24 +1,25 @@
 //! Locates the node agent, the executable that runs in each node's VM.
 //!
 //! The `--agent` flag takes precedence. Next is the copy embedded in this program. The fallback is the file
-//! `socialweb-node` in this program's directory.
+//! `socialweb-node` in this program's directory. The file's header states an agent's architecture.
 
 use crate::files::private_directory;
 use anyhow::{Context, Result};
+use compute_api::Architecture;
 use durable_files::AtomicFile;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 
 /// The maximum number of agents in the cache. Several are kept, because other releases may share the cache.
-const MAX_CACHED_AGENTS: usize = 4;
+const MAX_CACHED_AGENTS: usize = 8;
 
 /// The places in which to look for the node agent.
 #[derive(Clone)]
 pub struct AgentConfig {
     /// The executable that the operator has chosen.
     pub file: Option<PathBuf>,
-    /// The copy in this program, if the build has one.
-    pub embedded: Option<EmbeddedAgent>,
+    /// The copies in this program, at most one for each architecture.
+    pub embedded: Vec<EmbeddedAgent>,
 }
 
 /// An agent that is part of the program's executable.
@@ -31,27 +32,36 @@ pub struct EmbeddedAgent {
 }
 
 impl AgentConfig {
-    /// Returns the path of the agent. A missing agent is only a warning: the API must still be served, even on a full
-    /// disk.
-    pub(crate) fn locate(&self, cache_dir: &Path) -> Result<PathBuf> {
+    /// Returns the path of the agent for this host's guests. A missing agent is only a warning: the API must still be
+    /// served, even on a full disk.
+    pub(crate) fn locate(&self, cache_dir: &Path, architecture: Architecture) -> Result<PathBuf> {
         if let Some(path) = &self.file {
             return Ok(std::path::absolute(path)?);
         }
-        if let Some(EmbeddedAgent { content, id }) = self.embedded {
-            let path = cache_dir.join(format!("agents/socialweb-node-{id}"));
-            if let Err(error) = extract(content, &path) {
-                warn(&format!("cannot write the node agent to {}: {error:#}; fix this and restart", path.display()));
-            }
+        if let Some(path) = self.extract_embedded(cache_dir, architecture) {
             return Ok(path);
         }
         let path = std::env::current_exe().context("cannot locate this program")?.with_file_name("socialweb-node");
-        if !path.exists() {
+        if architecture != Architecture::NATIVE {
+            warn(&format!("nodes cannot start: this build embeds no node agent for {architecture}. Pass --agent"));
+        } else if !path.exists() {
             warn(
                 "nodes cannot start: this build embeds no node agent, as is the default for debug builds. Pass --agent, \
                  or rebuild with SOCIALWEB_EMBED_AGENT=build",
             );
         }
         Ok(path)
+    }
+
+    /// Writes the embedded agent of this architecture to the cache, and returns its path.
+    pub(crate) fn extract_embedded(&self, cache_dir: &Path, architecture: Architecture) -> Option<PathBuf> {
+        let EmbeddedAgent { content, id } =
+            self.embedded.iter().find(|agent| Architecture::from_elf(agent.content) == Some(architecture))?;
+        let path = cache_dir.join(format!("agents/socialweb-node-{id}"));
+        if let Err(error) = extract(content, &path) {
+            warn(&format!("cannot write the node agent to {}: {error:#}; fix this and restart", path.display()));
+        }
+        Some(path)
     }
 }
 

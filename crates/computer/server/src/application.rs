@@ -9,7 +9,9 @@ use apimachinery::status::ApiError;
 use apiserver::registry::{Strategy, WriteContext};
 use applications::{GatewayProfile, GatewaySpec, Kind, Link, MarketRequesterSpec, Root, names};
 use async_trait::async_trait;
-use compute_api::{Accepted, MachineId, MachineState, NodeProvider, NodeRequest, ProvisionError, ProvisionOptions};
+use compute_api::{
+    Accepted, Architecture, MachineId, MachineState, NodeProvider, NodeRequest, ProvisionError, ProvisionOptions,
+};
 use controller_runtime::Client;
 use market::Repository;
 use serde_json::Value;
@@ -101,6 +103,10 @@ impl NodeProvider for SuspendableNodes {
             return Err(ProvisionError::Declined(NODES_SUSPENDED.to_owned()));
         }
         self.inner.provision_with(request, options).await
+    }
+
+    fn architectures(&self) -> Vec<Architecture> {
+        self.inner.architectures()
     }
 
     async fn observe(&self, id: &MachineId) -> MachineState {

@@ -59,11 +59,15 @@ pub async fn run_with(config: &Config, options: &Options, parent: Option<Compone
     let shutdown = Shutdown::new();
     shutdown.trigger_on_signals().context("cannot handle signals")?;
     let mut tasks = TaskSet::new(shutdown.clone());
-    let Some(started) = shutdown.unless_triggered(Box::pin(start(config, options, parent, &mut tasks))).await else {
-        return Ok(());
+    let started = shutdown.unless_triggered(Box::pin(start(config, options, parent, &mut tasks))).await;
+    let Some(Ok(connections)) = started else {
+        // A task that still runs when the runtime shuts down can panic.
+        shutdown.trigger();
+        let _ = tasks.join(SHUTDOWN_TIMEOUT).await;
+        return started.transpose().map(drop);
     };
     let Connections { endpoint, local_repository, relay_client, public_relay_client, vault_guard: _vault_guard } =
-        started?;
+        connections;
     socket_handover::notify_ready();
     crate::tasks::spawn_heap_trimming(&mut tasks);
     let result = tasks.join(SHUTDOWN_TIMEOUT).await.context("the bidder stopped");
@@ -117,7 +121,7 @@ async fn start(
     let public_url = public.as_ref().map(|public| &public.url);
     let Identity { resolver, repository, handle, sign_in, local_repository, relay_client } =
         Identity::open(&config.identity, public_url, &client, store, &vault, &mut ports.repository).await?;
-    let Host { provider, check_host, general_vms, has_vms } = Host::open(config, tasks).await?;
+    let Host { provider, check_host, general_vms, has_vms } = Host::open(config, options, tasks).await?;
     let guest_listener = ports.bind_guest_port(has_vms)?;
     let api_listener = ports.bind_api_port()?;
     let status_listener = ports.bind_status_port(options.status_port)?;

@@ -82,6 +82,8 @@ impl Config {
         if let Some(ssh) = &self.ssh {
             ssh.validate()?;
         }
+        self.machines.validate()?;
+        self.renting.check_foreign_agent(self.machines.architecture)?;
         confinement::check_server(self)?;
         self.storage.validate(&self.state_dir)?;
         self.backups.as_ref().map_or(Ok(()), |backups| backups.validate(&self.state_dir))?;

@@ -3,8 +3,11 @@
 use crate::Config;
 use crate::agent::AgentConfig;
 use crate::tasks::spawn_until_shutdown;
-use anyhow::{Context, Result};
-use microvm::{CpuFeatures, EgressOptions, HostOptions, HostProvider, KernelSource, Size};
+use anyhow::{Context, Result, bail};
+use microvm::{
+    Acceleration, AccelerationChoice, Architecture, CpuFeatures, EgressOptions, HostOptions, HostProvider,
+    KernelSource, Size,
+};
 use runtime::TaskSet;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -14,12 +17,20 @@ use std::sync::Arc;
 pub struct MachineConfig {
     /// The executable that runs in each node.
     pub agent: AgentConfig,
+    /// The architecture of the guests.
+    pub architecture: Architecture,
     /// The guest kernel.
     pub kernel: KernelSource,
     /// The private destinations that guests may reach.
     pub egress: EgressOptions,
     /// The features of the guests' CPUs.
     pub cpu: CpuFeatures,
+    /// The QEMU program, if it is not the default one.
+    pub qemu: Option<PathBuf>,
+    /// Whether VMs use KVM or emulation.
+    pub acceleration: AccelerationChoice,
+    /// The ratio of the memory that VMs may be promised to the memory that the host has for them.
+    pub memory_overcommit: f64,
     /// Whether to run other people's VMs even if this host cannot confine QEMU.
     pub allow_unconfined: bool,
     /// Whether to prepare the kernel and the guest image before the first node needs them.
@@ -29,8 +40,34 @@ pub struct MachineConfig {
 impl MachineConfig {
     /// Returns the options of the VM provider. An embedded agent is written to `cache_dir`.
     pub fn host_options(&self, state_dir: &Path, cache_dir: &Path) -> Result<HostOptions> {
-        let defaults = HostOptions::new(state_dir, cache_dir, self.agent.locate(cache_dir)?);
-        Ok(HostOptions { kernel_source: self.kernel.clone(), egress: self.egress.clone(), ..defaults })
+        self.validate()?;
+        let agent = self.agent.locate(cache_dir, self.architecture)?;
+        let defaults = HostOptions::new(state_dir, cache_dir, agent).with_architecture(self.architecture);
+        let mut options = HostOptions { kernel_source: self.kernel.clone(), egress: self.egress.clone(), ..defaults };
+        options.acceleration = self.acceleration;
+        if let Some(qemu) = &self.qemu {
+            options.qemu.clone_from(qemu);
+        }
+        Ok(options)
+    }
+
+    pub(crate) fn validate(&self) -> Result<()> {
+        let architecture = self.architecture;
+        if self.acceleration == AccelerationChoice::Fixed(Acceleration::Kvm) && architecture != Architecture::NATIVE {
+            bail!("KVM cannot run {architecture} guests on this host; omit --acceleration kvm");
+        }
+        Ok(())
+    }
+
+    /// Opens the VM provider, which adopts the running VMs.
+    pub(crate) async fn open_provider(&self, options: HostOptions) -> Result<Arc<HostProvider>> {
+        if self.acceleration == AccelerationChoice::Fixed(Acceleration::Kvm) && options.max_machines > 0 {
+            let device = std::fs::File::options().read(true).write(true).open("/dev/kvm");
+            device.context("--acceleration kvm needs /dev/kvm; load the module, and join the group kvm")?;
+        }
+        let provider = HostProvider::open_with(options, self.cpu).await.context("cannot start the VM provider")?;
+        provider.set_memory_overcommit(self.memory_overcommit);
+        Ok(Arc::new(provider))
     }
 }
 
@@ -55,8 +92,7 @@ pub(crate) async fn start(config: &Config, tasks: &mut TaskSet) -> Result<LocalH
     options.insecure_registries.clone_from(&config.images.options.registries.insecure_registries);
     options.max_machines = config.max_local_nodes;
     let agent = options.agent_binary.clone();
-    let provider = HostProvider::open_with(options, config.machines.cpu).await;
-    let provider = Arc::new(provider.context("cannot start the VM provider")?);
+    let provider = config.machines.open_provider(options).await?;
     if config.machines.prepare && config.max_local_nodes > 0 {
         let provider = provider.clone();
         spawn_until_shutdown(tasks, "guest image", move || {

@@ -1,11 +1,11 @@
-//! Tells the image service which images the Pods of a node use.
+//! Tells the image service which images the Pods of a node use, and for which architecture.
 
 use apimachinery::status::ApiError;
 use async_trait::async_trait;
-use compute_api::CallingNode;
+use compute_api::{Architecture, CallingNode};
 use controller_runtime::{Client, ListOptions};
 use images::PodImages;
-use k8s_openapi::api::core::v1::{Pod, PodSpec};
+use k8s_openapi::api::core::v1::{Node, Pod, PodSpec};
 
 /// Reads Pods from the API server, because a node may learn of a Pod before an informer does.
 pub(super) struct PodImageLister(pub(super) Client);
@@ -16,6 +16,12 @@ impl PodImages for PodImageLister {
         let on_node = ListOptions::fields(format!("spec.nodeName={}", node.name));
         let pods = self.0.cluster(node.cluster.as_str()).list::<Pod>("", &on_node).await.map_err(ApiError::internal)?;
         Ok(pods.into_iter().filter_map(|pod| pod.spec).flat_map(image_names).collect())
+    }
+
+    async fn architecture(&self, node: &CallingNode) -> Result<Architecture, ApiError> {
+        let object =
+            self.0.cluster(node.cluster.as_str()).get::<Node>("", &node.name).await.map_err(ApiError::internal)?;
+        Ok(Architecture::from_labels(object.and_then(|object| object.metadata.labels).as_ref()))
     }
 }
 

@@ -10,7 +10,6 @@ mod agent_download;
 mod unknown_vms;
 
 use crate::wiring::Core;
-use agent_download::AgentDownload;
 use anyhow::{Context, Result, anyhow, ensure};
 use api::market::NodeSource;
 use applications::{ComponentSpec, Link, RequesterProfile, RequesterSettings, names};
@@ -27,7 +26,7 @@ use node_api::disk::DiskAddress;
 use remote_disks::RemoteDisks;
 use requester::{Requester, RevocableDisks, Timeouts};
 use runtime::TaskSet;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 use tower_service::Service;
@@ -57,6 +56,8 @@ pub struct RentingConfig {
     pub lifetime_seconds: u32,
     /// The gateway's URL for rented VMs that download the node agent. The default is its public URL.
     pub agent_url: Option<Url>,
+    /// The node agent for rented nodes of another architecture than the local ones. The default is the embedded one.
+    pub foreign_agent: Option<PathBuf>,
     /// The default relay for the ports of plain VMs.
     pub ingress_relay: Option<ingress_relay::RelayUrl>,
     /// The STUN server for WebRTC terminals.
@@ -83,6 +84,11 @@ impl RentingConfig {
             "--release-unknown-vms needs --market-relay or --market-bidder"
         );
         Ok(())
+    }
+
+    pub(crate) fn check_foreign_agent(&self, local_architecture: compute_api::Architecture) -> Result<()> {
+        let Some(path) = &self.foreign_agent else { return Ok(()) };
+        agent_download::open_foreign(path, local_architecture).map(drop)
     }
 
     /// Returns a lifetime for join tokens that covers every round of the auction, and the VM's boot.
@@ -144,8 +150,10 @@ pub(super) async fn start(
     let vault = component.vault(core.storage.vault.clone());
     // The users' OAuth sessions belong to the gateway.
     let session_vault = gateway_component.vault(core.storage.vault.clone());
-    let agent = core.nodes.agent.clone();
-    let agent = runtime::spawn_blocking(move || AgentDownload::open(&agent)).await??;
+    let (server_config, local_agent) = (core.config.clone(), core.nodes.agent.clone());
+    let downloads = runtime::spawn_blocking(move || agent_download::open_all(&server_config, &local_agent)).await??;
+    let agent_origin = origin(config.agent_url.as_ref().unwrap_or(&gateway.public_url));
+    let agents: Vec<_> = downloads.iter().map(|download| download.describe(&agent_origin)).collect();
     let resolver = Resolver::new(HttpClient::new(gateway.http.clone()), gateway.resolver.clone());
     let scopes = format!("{} {}", market::scopes::requester(), infra::scopes());
     let oauth = gateway::oauth_client(gateway, resolver.clone(), session_vault, &scopes).await?;
@@ -173,14 +181,15 @@ pub(super) async fn start(
     let options = requester::Options {
         ticket: endpoint.ticket().to_string(),
         relay_ca_pem: endpoint.options().relay_ca_pem.clone(),
-        agent_url: origin(config.agent_url.as_ref().unwrap_or(&gateway.public_url)) + &agent.url_path(),
-        agent_sha256: agent.sha256.clone(),
+        agent_url: agents[0].url.clone(),
+        agent_sha256: agents[0].sha256.clone(),
         timeouts: timeouts(&component.spec(), join_timeout),
     };
     let rentals =
         super::rentals::start(contracts.clone(), vault.clone(), accounts, endpoint, gateway, config, tasks).await?;
     let requester = Requester::start(contracts.clone(), client.clone(), informers, vault, options, tasks).await;
-    let requester = Arc::new(requester.map_err(|error| anyhow!(error)).context("cannot start renting nodes")?);
+    let requester = requester.map_err(|error| anyhow!(error)).context("cannot start renting nodes")?;
+    let requester = Arc::new(requester.with_agents(agents));
     requester.set_suspended(component.spec().suspend);
     rentals.set_suspended(component.spec().suspend);
     component.follow(tasks, {
@@ -197,7 +206,7 @@ pub(super) async fn start(
     endpoint.serve(remote_disks::ALPN, core.nodes.rented_disks.handler());
     let infra = super::infra::start(client, informers, rentals.clone(), config, gateway, tasks);
     let gateway_service = Arc::new(GatewayRenting {
-        routes: contracts.router().merge(agent.router()).merge(rentals.guest_api()),
+        routes: contracts.router().merge(agent_download::router(&downloads)).merge(rentals.guest_api()),
         default_source: config.default_node_source,
         requester: requester.clone(),
         rentals: rentals.clone(),

@@ -78,8 +78,9 @@ impl Core {
         tasks: &mut TaskSet,
     ) -> Result<Self> {
         // This locks the files that rented nodes have attached, so it must precede the cleanup of the image store.
-        let rented_disks =
-            RemoteDisks::open(&config.state_dir).await.context("cannot open the disks of rented nodes")?;
+        let rented_disks = RemoteDisks::open_with(&config.state_dir, config.machines.egress.bandwidth)
+            .await
+            .context("cannot open the disks of rented nodes")?;
         let images = crate::images::prepare_store(&config).await?;
         let checks = Checks::default();
         let api = Api::start(&config, &storage, listener, replication, tasks).await?;

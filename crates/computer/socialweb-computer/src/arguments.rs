@@ -42,6 +42,7 @@ mod tests;
 pub(crate) mod trust;
 mod units;
 pub(crate) mod vault;
+pub(crate) mod vmm;
 pub(crate) mod workspace;
 
 pub(crate) use cluster::{
@@ -238,6 +239,8 @@ pub(crate) struct MachineOptions {
     pub(crate) egress: egress::EgressFlags,
     #[command(flatten)]
     pub(crate) cpu: CpuFlags,
+    #[command(flatten)]
+    pub(crate) vmm: vmm::VmmFlags,
 }
 
 /// Flags for the CPUs of the VMs on this host.

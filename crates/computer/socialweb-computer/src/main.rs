@@ -22,7 +22,7 @@ use std::process::ExitCode;
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 fn main() -> ExitCode {
-    if let Some(code) = guest_agent::run_if_invoked() {
+    if let Some(code) = guest_agent::run_if_invoked().or_else(microvm::run_switch_if_invoked) {
         return code;
     }
     os_linux::memory::limit_heaps(std::thread::available_parallelism().map_or(1, NonZero::get));

@@ -1,6 +1,6 @@
 //! Finds the failures of Pods and of a cluster's scaler that waiting does not resolve.
 
-use crate::{elements, text};
+use crate::{NAMESPACE, elements, text};
 use api::Cluster;
 use serde_json::Value;
 
@@ -10,6 +10,8 @@ const STARTING: [&str; 3] = ["", "ContainerCreating", "PodInitializing"];
 /// The reasons of the Cluster's `Scaling` condition while no node can be started for a pending Pod.
 const OBSTACLES: [&str; 6] =
     ["AccountLimitReached", "BackingOff", "MaxNodesReached", "NodeTooSmall", "PodTooLarge", "Unschedulable"];
+/// The obstacles that concern only the Pod that the message names.
+const POD_OBSTACLES: [&str; 3] = ["NodeTooSmall", "PodTooLarge", "Unschedulable"];
 const MAX_MESSAGE_CHARS: usize = 1024;
 
 /// A failure and its cause.
@@ -27,6 +29,12 @@ impl Failure {
     fn new(reason: &str, message: &str) -> Self {
         let truncate = |text: &str| text.chars().take(MAX_MESSAGE_CHARS).collect();
         Self { reason: truncate(reason), message: truncate(message) }
+    }
+
+    /// Whether this failure of the scaler keeps the Pod with this name from getting a node.
+    pub(crate) fn blocks_pod(&self, name: &str) -> bool {
+        let named_pod = self.message.split([' ', ':']).nth(1);
+        !POD_OBSTACLES.contains(&self.reason.as_str()) || named_pod == Some(&format!("{NAMESPACE}/{name}"))
     }
 }
 

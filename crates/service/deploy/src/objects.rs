@@ -205,6 +205,9 @@ fn edit_deployment(deployment: &mut Value, settings: &Settings, now: Timestamp) 
     }
     spec["template"]["metadata"]["annotations"][DEPLOYED_AT_ANNOTATION] = now.to_string().into();
     let pod = &mut spec["template"]["spec"];
+    if let Some(architecture) = settings.architecture {
+        pod["nodeSelector"]["kubernetes.io/arch"] = json!(architecture);
+    }
     let index = elements(&pod["containers"]).iter().position(|container| container["name"] == CONTAINER);
     let index = index.ok_or_else(|| {
         Error::Conflict(format!("Deployment {:?} has no container named {CONTAINER:?}; rename it back", settings.name))

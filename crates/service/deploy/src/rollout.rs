@@ -249,7 +249,7 @@ impl Snapshot<'_> {
     }
 
     fn assess_unscheduled(&self, pod: &Value) -> Rollout {
-        match scaling_failure(self.cluster) {
+        match scaling_failure(self.cluster).filter(|failure| failure.blocks_pod(text(&pod["metadata"]["name"]))) {
             Some(failure) if self.is_older_than(&pod["metadata"]["creationTimestamp"], SCALER_DELAY) => {
                 Rollout::failed(Step::Node, failure.message)
             }

@@ -2,7 +2,7 @@
 
 use crate::Error;
 use apimachinery::validation::dns1035_label;
-use oci::{DEFAULT_REGISTRY, Reference};
+use oci::{Architecture, DEFAULT_REGISTRY, Reference};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -39,6 +39,9 @@ pub struct Settings {
     /// The number of Pods.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub replicas: Option<u32>,
+    /// The architecture of the nodes that run the Pods. At first, any node can run them.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub architecture: Option<Architecture>,
     /// Host names to serve besides the one in the cluster's subdomain.
     pub domains: Vec<String>,
     /// Replaces the image's entrypoint and arguments. An empty list restores them.

@@ -57,7 +57,8 @@ impl Settings {
         {
             arguments.extend([flag.to_owned(), path.display().to_string()]);
         }
-        ServiceSpec { program, arguments, user: self.user.clone(), home: self.state_dir.clone() }
+        let vm_resources = layout.is_system().then_some(layout.role);
+        ServiceSpec { program, arguments, user: self.user.clone(), home: self.state_dir.clone(), vm_resources }
     }
 
     /// Asks a release, under the server's account, whether it accepts a configuration file and can open the state

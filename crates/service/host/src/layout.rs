@@ -1,6 +1,6 @@
 //! The names and paths of an installation.
 
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::path::{Path, PathBuf};
 
@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 pub(crate) const PROGRAM: &str = "socialweb-computer";
 
 /// The server that an installation runs. A host can have one of each.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, clap::ValueEnum)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, clap::ValueEnum)]
 #[serde(rename_all = "lowercase")]
 pub enum Role {
     /// The control plane, `serve`
@@ -101,8 +101,8 @@ impl Layout {
         format!("{PROGRAM}-{}.service", self.role)
     }
 
-    pub(crate) fn unit_file(&self) -> PathBuf {
-        self.root.join("etc/systemd/system").join(self.unit_name())
+    pub(crate) fn unit_file(&self, unit: &str) -> PathBuf {
+        self.root.join("etc/systemd/system").join(unit)
     }
 
     /// The link that starts the unit at boot.

@@ -8,6 +8,7 @@
 //! | --- | --- |
 //! | [`install`], [`uninstall`] | Create and remove the account, the files and the service |
 //! | [`upgrade`] | Switch to another release, and switch back if it does not become ready |
+//! | [`vm_resources`] | Set aside the uids and the cgroup with which the server confines each VM |
 //! | [`config`] | Convert the TOML configuration file to the server's flags |
 //! | [`process`], [`mirror`] | Describe the long-lived processes as HostProcess objects, and publish them in the API |
 //! | [`audit`] | Compare the files and the running processes with what was installed |
@@ -28,6 +29,7 @@ mod releases;
 pub mod supervisor;
 pub mod uninstall;
 pub mod upgrade;
+pub mod vm_resources;
 
 pub use error::Error;
 pub use installation::Installation;

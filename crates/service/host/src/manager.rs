@@ -4,7 +4,7 @@ mod supervised;
 mod systemd;
 
 use crate::error::{Error, Result};
-use crate::layout::Layout;
+use crate::layout::{Layout, Role};
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::path::PathBuf;
@@ -59,6 +59,9 @@ pub(crate) struct ServiceSpec {
     pub(crate) arguments: Vec<String>,
     pub(crate) user: String,
     pub(crate) home: PathBuf,
+    /// The role whose [VM resources](crate::vm_resources) the server gets. An installation with `--root` has none.
+    #[serde(default)]
+    pub(crate) vm_resources: Option<Role>,
 }
 
 /// The state of a server, as its manager reports it.
@@ -81,6 +84,11 @@ pub(crate) trait ServiceManager {
 
     /// Defines the service, without starting it.
     fn register(&self, spec: &ServiceSpec) -> Result<()>;
+
+    /// Replaces a definition that another release has written. A disabled service stays disabled.
+    fn update(&self, _spec: &ServiceSpec) -> Result<()> {
+        Ok(())
+    }
 
     /// Removes the definition of a stopped service.
     fn unregister(&self) -> Result<()>;

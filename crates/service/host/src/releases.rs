@@ -5,11 +5,14 @@ use crate::files;
 use crate::layout::{Layout, PROGRAM};
 use data_encoding::{HEXLOWER, HEXLOWER_PERMISSIVE};
 use runtime::IoContext;
+use rustix::fs::{Mode, OFlags};
 use serde::{Deserialize, Serialize};
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
 use std::{fmt, io};
+
+const AGENT_PROGRAM: &str = "socialweb-node";
 
 /// A SHA-256 digest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -107,8 +110,22 @@ pub(crate) fn add(layout: &Layout, source: &Path, expected: Option<Sha256>) -> R
         )));
     }
     files::create_directory(&layout.releases_dir().join(digest.to_string()), 0o755)?;
+    add_agent(source, &executable(layout, digest))?;
     files::rename(&staged, &executable(layout, digest))?;
     Ok(digest)
+}
+
+/// Copies the node agent that is beside `source`, where a build without an embedded agent looks for it.
+fn add_agent(source: &Path, installed: &Path) -> Result<()> {
+    let agent = source.canonicalize().map(|source| source.with_file_name(AGENT_PROGRAM));
+    let Some(agent) = agent.ok().filter(|agent| agent.is_file()) else { return Ok(()) };
+    let target = installed.with_file_name(AGENT_PROGRAM);
+    let staged = files::staging_path(&target);
+    // No digest covers the file, and the caller is root. A link could name a file that only root may read.
+    let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+    let Ok(content) = rustix::fs::open(&agent, flags, Mode::empty()) else { return Ok(()) };
+    files::write_new(&staged, File::from(content), 0o755)?;
+    files::rename(&staged, &target)
 }
 
 /// Makes a release the one that the service manager starts.

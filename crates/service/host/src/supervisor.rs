@@ -9,6 +9,8 @@ mod service;
 
 use crate::error::{Error, Result};
 use crate::manager::ServiceSpec;
+use crate::{Role, vm_resources};
+use clap::ValueEnum;
 use os_linux::isolation::{Fork, fork};
 use runtime::IoContext;
 use rustix::process::{Resource, Rlimit};
@@ -30,6 +32,8 @@ use tokio::signal::unix::{SignalKind, signal};
 pub const SUBCOMMAND: &str = "supervise";
 /// The argument that starts a supervisor.
 pub(crate) const START: &str = "start";
+/// The argument with which systemd grants a role its [`vm_resources`]. The role and the account follow.
+pub(crate) const GRANT: &str = "grant-vm-resources";
 
 const MAX_LOG_BYTES: u64 = 64 << 20;
 const MAX_OPEN_FILES: u64 = 65_536;
@@ -65,6 +69,9 @@ pub fn run(arguments: &[String]) -> ExitCode {
     let result = match arguments {
         [mode] if mode == START => start(),
         [mode, spec] if mode == launcher::LAUNCH => launcher::run(spec),
+        [mode, role, user] if mode == GRANT => {
+            Role::from_str(role, false).map_err(Error::Refused).and_then(|role| vm_resources::grant(role, user))
+        }
         _ => Err(Error::Refused("this command is internal; use `service install` or `service restart`".to_owned())),
     };
     match result {

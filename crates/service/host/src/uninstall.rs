@@ -6,7 +6,7 @@ use crate::installation::{self, Installation};
 use crate::layout::{Layout, PROGRAM, Role};
 use crate::manager::STOP_TIMEOUT;
 use crate::process::{self, ListChildren, ProcessType};
-use crate::{apparmor, files};
+use crate::{apparmor, files, vm_resources};
 use os_linux::process::Process;
 use runtime::IoContext;
 use serde::Serialize;
@@ -56,7 +56,7 @@ pub fn uninstall(layout: &Layout, options: Options, list_children: ListChildren)
         if !options.kill_vms {
             ensure_no_vms(layout.role, &settings.state_dir, list_children)?;
         }
-        kill_children(&settings.state_dir, uid, list_children)?;
+        kill_children(layout.role, &settings.state_dir, uid, list_children)?;
         installation.manager.unregister()?;
         kept.extend(
             [&settings.state_dir, &settings.cache_dir]
@@ -72,6 +72,9 @@ pub fn uninstall(layout: &Layout, options: Options, list_children: ListChildren)
         if layout.is_system() && !has_custom_directory {
             account::delete(&layout.role.default_user())?;
         }
+    }
+    if layout.is_system() {
+        vm_resources::revoke(layout.role)?;
     }
     apparmor::uninstall(layout)?;
     files::remove(&layout.program_dir())?;
@@ -134,12 +137,13 @@ fn ensure_no_vms(role: Role, state_dir: &Path, list_children: ListChildren) -> R
     )))
 }
 
-fn kill_children(state_dir: &Path, uid: Option<u32>, list_children: ListChildren) -> Result<()> {
+fn kill_children(role: Role, state_dir: &Path, uid: Option<u32>, list_children: ListChildren) -> Result<()> {
     for child in list_children(state_dir).path_context("list the VMs in", state_dir)? {
         let kill = || -> std::io::Result<()> {
             let Some(handle) = Process::open(child.id)? else { return Ok(()) };
             // The account can write the records, so root must not kill other users' processes on its behalf.
-            if uid == Some(0) || process::status_field(child.id.pid, "Uid") == uid {
+            let owner = process::status_field(child.id.pid, "Uid");
+            if uid == Some(0) || owner == uid || owner.is_some_and(|owner| vm_resources::uids(role).contains(&owner)) {
                 handle.kill()?;
                 handle.wait_ended(STOP_TIMEOUT)?;
             }

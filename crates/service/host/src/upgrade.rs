@@ -132,6 +132,7 @@ fn check_and_switch(installation: &mut Installation, digest: Sha256, options: Op
             return Err(refuse(reason, "Take a backup, and repeat this command with --allow-format-change"));
         }
     }
+    installation.manager.update(&installation.spec())?;
     switch(installation, release, options.timeout)
 }
 

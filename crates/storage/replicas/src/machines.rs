@@ -8,8 +8,8 @@ use crate::{Error, Replica, Shard, keys};
 use async_trait::async_trait;
 use bytes::Bytes;
 use compute_api::{
-    Accepted, DiskAccess, DiskAttacher, DiskError, MachineId, MachineState, NodeExpiry, NodeProvider, NodeRequest,
-    ProvisionError, ProvisionOptions,
+    Accepted, Architecture, DiskAccess, DiskAttacher, DiskError, MachineId, MachineState, NodeExpiry, NodeProvider,
+    NodeRequest, ProvisionError, ProvisionOptions,
 };
 use node_api::disk::DiskAddress;
 use parking_lot::{Mutex, MutexGuard};
@@ -222,6 +222,10 @@ impl<P: NodeProvider> NodeProvider for Machines<P> {
             result
         });
         task.await.map_err(|error| ProvisionError::Failed(error.to_string()))?
+    }
+
+    fn architectures(&self) -> Vec<Architecture> {
+        self.local.architectures()
     }
 
     async fn observe(&self, id: &MachineId) -> MachineState {

@@ -12,7 +12,7 @@ use api::MIN_NODE_DISK_MIB;
 use atproto::Url;
 use market_protocol::bidder::WriteLimits;
 use market_protocol::records::{Policy, Resources};
-use microvm::HostOptions;
+use microvm::{Acceleration, AccelerationChoice, Architecture, Firecracker, HostOptions};
 use std::net::{Ipv4Addr, UdpSocket};
 use std::path::PathBuf;
 
@@ -64,6 +64,8 @@ pub struct Options {
     pub write_limits: Option<WriteLimits>,
     /// The loopback port of the status page. The default is the port of the last run, or else a free one.
     pub status_port: Option<u16>,
+    /// The Firecracker that runs new VMs. Without one, QEMU does.
+    pub firecracker: Option<Firecracker>,
 }
 
 impl Options {
@@ -71,6 +73,17 @@ impl Options {
     pub fn validate(&self, config: &Config) -> Result<()> {
         if let Some(public) = &self.public {
             public.validate(&config.identity.resolver.plc_url)?;
+        }
+        if let Some(firecracker) = &self.firecracker {
+            ensure!(
+                config.machines.acceleration != AccelerationChoice::Fixed(Acceleration::Tcg),
+                "Firecracker needs KVM; omit --acceleration emulation or --vmm firecracker"
+            );
+            ensure!(
+                config.machines.architecture == Architecture::Amd64,
+                "Firecracker runs only amd64 guests; omit --vmm firecracker"
+            );
+            firecracker.check_program().context("cannot use the Firecracker in PATH or in --firecracker")?;
         }
         Ok(())
     }
@@ -85,6 +98,7 @@ impl Config {
             UdpSocket::bind((address, 0)).context("--webrtc-address must be an address of this host")?;
         }
         self.validate_capacity()?;
+        self.machines.validate()?;
         confinement::check_bidder(&self.machines)?;
         Ports::check_owner(&self.state_dir)?;
         self.vault_selection().validate()?;

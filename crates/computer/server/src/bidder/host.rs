@@ -2,15 +2,15 @@
 //!
 //! A *bidder* rents out this host's VMs. A bid that the renter accepts becomes a *contract*.
 
-use super::Config;
 use super::guest_image::CurrentImage;
+use super::{Config, Options};
 use crate::default_node_size;
 use anyhow::{Context, Result};
 use api::MIN_NODE_DISK_MIB;
 use bidder::{GeneralVms, HostCheck};
 use compute_api::NodeProvider;
 use market_protocol::records::Resources;
-use microvm::{HostOptions, HostProvider};
+use microvm::{AccelerationChoice, Firecracker, HostOptions, HostProvider};
 use runtime::TaskSet;
 use std::path::Path;
 use std::sync::Arc;
@@ -25,22 +25,31 @@ pub(super) struct Host {
 
 impl Host {
     /// Adopts the existing VMs and prepares the images.
-    pub(super) async fn open(config: &Config, tasks: &mut TaskSet) -> Result<Self> {
+    pub(super) async fn open(config: &Config, options: &Options, tasks: &mut TaskSet) -> Result<Self> {
         let mut vm_options = config.machines.host_options(&config.state_dir, &config.cache_dir)?;
         // The capacity limits the VMs, and the operator can raise it while the bidder runs. Every VM has at least one CPU.
         vm_options.max_machines = applications::MAX_BIDDER_CPUS.try_into()?;
-        let provider = HostProvider::open_with(vm_options.clone(), config.machines.cpu).await;
-        let provider = Arc::new(provider.context("cannot start the VM provider")?);
+        if options.firecracker.is_some() {
+            Firecracker::restrict(&mut vm_options);
+        }
+        let provider = config.machines.open_provider(vm_options.clone()).await?;
+        if let Some(firecracker) = &options.firecracker {
+            provider.use_firecracker(firecracker.clone());
+        }
         let has_vms = !provider.list().await.map_err(anyhow::Error::msg)?.is_empty();
         if free_disk_mib(&vm_options.state_dir).is_some_and(|free| free < config.capacity.disk_mib.into()) {
             tracing::warn!("--disk exceeds the free space of the state directory, so tenants can fill its disk");
+        }
+        if !has_vms && provider.capacity_obstacle(config.capacity.memory_mib).is_some() {
+            tracing::warn!(
+                "--memory exceeds the memory that this host has for VMs; lower it, or set --memory-overcommit"
+            );
         }
         let image = CurrentImage::open(config.guest_image.as_ref(), &provider, has_vms, tasks).await?;
         let mut can_start_vms = true;
         if config.machines.prepare {
             tracing::info!("preparing the guest image");
-            let prepared = provider.prepare(default_node_size()).await;
-            match prepared.context("this host cannot start VMs; run `socialweb-computer host check`") {
+            match prepare(&provider, config, options).await {
                 // Keep running, so that the VMs that are already rented can still be released.
                 Err(error) if has_vms => {
                     tracing::error!(error = format!("{error:#}"), "declining all requests until the next start");
@@ -49,8 +58,10 @@ impl Host {
                 prepared => prepared?,
             }
         }
-        let check_host =
-            move |size| if can_start_vms { check(&vm_options, size) } else { Err("this host cannot start VMs".into()) };
+        let checked = provider.clone();
+        let check_host = move |size| {
+            if can_start_vms { check(&checked, &vm_options, size) } else { Err("this host cannot start VMs".into()) }
+        };
         let check_node = check_host.clone();
         let check_general = move |size| image.check(size).and_then(|()| check_host(size));
         let general_vms = GeneralVms { provider: provider.clone(), check_host: Box::new(check_general) };
@@ -58,15 +69,27 @@ impl Host {
     }
 }
 
+async fn prepare(provider: &HostProvider, config: &Config, options: &Options) -> Result<()> {
+    let prepared = provider.prepare(default_node_size()).await;
+    if options.firecracker.is_none() {
+        return prepared.context("this host cannot start VMs; run `socialweb-computer host check`");
+    }
+    let context = "this host cannot start VMs with --vmm firecracker";
+    prepared.context(context)?;
+    if config.machines.acceleration == AccelerationChoice::Probe {
+        provider.test_kvm_for_firecracker().await.context(context)?;
+    }
+    Ok(())
+}
+
 /// Applies the provider's own limits, which would otherwise fail a VM only after its contract is made.
-fn check(options: &HostOptions, size: Resources) -> Result<(), String> {
+fn check(provider: &HostProvider, options: &HostOptions, size: Resources) -> Result<(), String> {
     let HostOptions { max_cpus, min_memory_mib, .. } = *options;
-    let needed_memory_mib = u64::from(size.memory_mib) + options.memory_overhead_mib + options.memory_reserve_mib;
     if size.cpus > max_cpus {
         Err(format!("a VM can have at most {max_cpus} CPUs"))
     } else if size.memory_mib < min_memory_mib || size.disk_mib < MIN_NODE_DISK_MIB {
         Err(format!("a VM needs at least {min_memory_mib} MiB of memory and {MIN_NODE_DISK_MIB} MiB of disk"))
-    } else if microvm::available_memory_mib().is_some_and(|available| available < needed_memory_mib) {
+    } else if provider.capacity_obstacle(size.memory_mib).is_some() {
         Err("the host has too little free memory".into())
     } else if free_disk_mib(&options.state_dir).is_some_and(|free| free < MIN_NODE_DISK_MIB.into()) {
         Err("the host has too little free disk space".into())

@@ -1,9 +1,11 @@
-//! Serves the node agent to rented VMs that boot an ordinary cloud image. The URL contains the agent's digest.
+//! Serves the node agents to rented VMs that boot an ordinary cloud image. The URL contains the agent's digest.
 
-use anyhow::{Context, Result};
+use crate::Config;
+use anyhow::{Context, Result, ensure};
 use axum::Router;
 use axum::body::Body;
 use axum::routing::get;
+use compute_api::Architecture;
 use http::header;
 use std::fs::File;
 use std::io::{self, Read};
@@ -17,25 +19,80 @@ pub(super) struct AgentDownload {
     /// The file stays open, so that replacing it on disk does not change the download.
     file: Arc<File>,
     length: usize,
-    pub(super) sha256: String,
+    sha256: String,
+    architecture: Architecture,
+}
+
+/// Opens one agent for each architecture that has one, starting with `local_agent`. This function blocks.
+pub(super) fn open_all(config: &Config, local_agent: &Path) -> Result<Vec<AgentDownload>> {
+    let local = AgentDownload::open(local_agent, Some(config.machines.architecture)).context("invalid --agent")?;
+    let mut agents = vec![local];
+    let has_agent =
+        |agents: &[AgentDownload], architecture| agents.iter().any(|agent| agent.architecture == architecture);
+    if let Some(path) = &config.renting.foreign_agent {
+        agents.push(open_foreign(path, config.machines.architecture)?);
+    }
+    for architecture in Architecture::ALL.iter().copied() {
+        if !has_agent(&agents, architecture)
+            && let Some(path) = config.machines.agent.extract_embedded(&config.cache_dir, architecture)
+        {
+            // A full disk must not keep the server from starting.
+            match AgentDownload::open(&path, None) {
+                Ok(agent) => agents.push(agent),
+                Err(error) => tracing::warn!("cannot rent {architecture} nodes: {error:#}"),
+            }
+        }
+    }
+    Ok(agents)
+}
+
+/// Opens the agent that `--market-foreign-agent` names. This function blocks.
+pub(super) fn open_foreign(path: &Path, local_architecture: Architecture) -> Result<AgentDownload> {
+    let agent = AgentDownload::open(path, None).context("invalid --market-foreign-agent")?;
+    ensure!(
+        agent.architecture != local_architecture,
+        "--market-foreign-agent {} is a second agent for {local_architecture}; pass one for another architecture",
+        path.display()
+    );
+    Ok(agent)
+}
+
+pub(super) fn router(agents: &[AgentDownload]) -> Router {
+    agents.iter().map(AgentDownload::router).fold(Router::new(), Router::merge)
 }
 
 impl AgentDownload {
-    /// Opens and hashes the agent. This function blocks.
-    pub(super) fn open(path: &Path) -> Result<Self> {
+    /// Opens and hashes the agent. Without an `architecture`, the file's header must state one.
+    fn open(path: &Path, architecture: Option<Architecture>) -> Result<Self> {
         let mut content = Vec::new();
         let file = File::open(path)
             .and_then(|mut file| file.read_to_end(&mut content).map(|_| file))
-            .with_context(|| format!("cannot read the node agent {}; pass --agent", path.display()))?;
+            .with_context(|| format!("cannot read the node agent {}", path.display()))?;
         let sha256 = data_encoding::HEXLOWER.encode(&atproto::sha256(&content));
-        Ok(Self { file: Arc::new(file), length: content.len(), sha256 })
+        let actual = Architecture::from_elf(&content);
+        if let (Some(expected), Some(actual)) = (architecture, actual) {
+            ensure!(
+                actual == expected,
+                "the node agent {} is for {actual}, but the guests are {expected}",
+                path.display()
+            );
+        }
+        let architecture = architecture
+            .or(actual)
+            .with_context(|| format!("{} is not an amd64 or arm64 executable", path.display()))?;
+        Ok(Self { file: Arc::new(file), length: content.len(), sha256, architecture })
     }
 
-    pub(super) fn url_path(&self) -> String {
+    /// Describes the download from a gateway with this origin.
+    pub(super) fn describe(&self, origin: &str) -> requester::Agent {
+        requester::Agent::new(self.architecture, format!("{origin}{}", self.url_path()), self.sha256.clone())
+    }
+
+    fn url_path(&self) -> String {
         format!("{}{}/socialweb-node", gateway::AGENT_PATH, self.sha256)
     }
 
-    pub(super) fn router(&self) -> Router {
+    fn router(&self) -> Router {
         let file = self.file.clone();
         let headers = [
             (header::CONTENT_TYPE, "application/octet-stream".to_owned()),

@@ -12,9 +12,10 @@ use crate::commands::guest_image::GuestImageCommand;
 use crate::commands::refresh_kernel::KernelFlags;
 use crate::paths::Paths;
 use atproto::{AtIdentifier, Network, Url};
-use clap::{ArgGroup, Args, Subcommand};
+use clap::{ArgGroup, Args, Subcommand, ValueEnum};
 use market_protocol::bidder::WriteLimits;
 use market_protocol::records::Resources;
+use microvm::Firecracker;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
@@ -79,6 +80,12 @@ pub(crate) struct BidderOptions {
     /// An IPv4 address of this host on which VMs get UDP ports, so that browsers can reach their terminals directly
     #[arg(long, value_name = "IP", value_parser = parse_host_address, help_heading = "VMs")]
     pub(crate) webrtc_address: Option<std::net::Ipv4Addr>,
+    /// The virtual machine monitor of new VMs. Firecracker needs an x86-64 host with KVM
+    #[arg(long = "vmm", value_name = "VMM", value_enum, default_value = "qemu", help_heading = "VMs")]
+    vmm_kind: VmmKind,
+    /// The Firecracker program for `--vmm firecracker` [default: firecracker in PATH]
+    #[arg(long, value_name = "FILE", value_parser = existing_file, help_heading = "VMs")]
+    firecracker: Option<PathBuf>,
     #[command(flatten)]
     pub(crate) public: PublicFlags,
     #[command(flatten)]
@@ -94,6 +101,8 @@ pub(crate) struct BidderOptions {
     egress: egress::EgressFlags,
     #[command(flatten)]
     pub(crate) cpu: CpuFlags,
+    #[command(flatten)]
+    pub(crate) vmm: super::vmm::VmmFlags,
     /// Run VMs even if this host cannot confine QEMU. An exploit of QEMU can then read the bidder's keys
     #[arg(long, help_heading = "VMs")]
     pub(crate) allow_unconfined_vms: bool,
@@ -114,7 +123,19 @@ pub(crate) struct BidderOptions {
     pub(crate) identity: IdentityFlags,
 }
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+enum VmmKind {
+    Qemu,
+    Firecracker,
+}
+
 impl BidderOptions {
+    /// Returns the Firecracker program, if it runs the VMs.
+    pub(crate) fn firecracker(&self) -> Option<Firecracker> {
+        let program = self.firecracker.clone().unwrap_or_else(|| "firecracker".into());
+        (self.vmm_kind == VmmKind::Firecracker).then(|| Firecracker::new(program))
+    }
+
     pub(crate) fn capacity(&self) -> Resources {
         Resources { cpus: self.cpus, memory_mib: self.memory.mib, disk_mib: self.disk.mib }
     }
@@ -125,14 +146,17 @@ impl BidderOptions {
         if let Some(warning) = super::renting::lifetime_warning("--max-lifetime", self.max_lifetime) {
             eprintln!("warning: {warning}");
         }
+        if self.firecracker.is_some() && self.vmm_kind != VmmKind::Firecracker {
+            eprintln!("warning: --firecracker has no effect without --vmm firecracker");
+        }
         for (flag, capacity) in [("--memory", &self.memory), ("--disk", &self.disk)] {
             capacity.warning.iter().for_each(|warning| eprintln!("warning: {flag} {warning}"));
         }
     }
 
     pub(crate) fn machines(&self) -> MachineOptions {
-        let Self { agent, kernel, egress, cpu, .. } = self.clone();
-        MachineOptions { agent, kernel, egress, cpu, images: Vec::new() }
+        let Self { agent, kernel, egress, cpu, vmm, .. } = self.clone();
+        MachineOptions { agent, kernel, egress, cpu, vmm, images: Vec::new() }
     }
 }
 

@@ -36,6 +36,9 @@ pub(crate) struct DeployOptions {
     /// The number of Pods, at first 1
     #[arg(long, value_name = "N", help_heading = "Deployment")]
     pub(crate) replicas: Option<u32>,
+    /// Run the Pods only on nodes of this architecture, amd64 or arm64
+    #[arg(long, value_name = "ARCH", help_heading = "Deployment")]
+    pub(crate) architecture: Option<compute_api::Architecture>,
     /// Also serve this host name
     #[arg(long = "domain", value_name = "HOST", help_heading = "Deployment")]
     pub(crate) domains: Vec<String>,

@@ -54,6 +54,9 @@ pub(crate) struct RentingFlags {
     /// The gateway's URL for rented VMs that download the node agent [default: --public-url]
     #[arg(long, value_name = "URL", value_parser = super::gateway::parse_origin)]
     pub(crate) market_agent_url: Option<Url>,
+    /// A node agent for another architecture than --guest-architecture, to rent such nodes too [default: the embedded one]
+    #[arg(long, value_name = "FILE", value_parser = super::existing_file)]
+    pub(crate) market_foreign_agent: Option<std::path::PathBuf>,
     /// The ingress relay that gives URLs to the ports of plain VMs, unless a request names another
     #[arg(long, value_name = "URL")]
     pub(crate) ingress_relay: Option<ingress_relay::RelayUrl>,

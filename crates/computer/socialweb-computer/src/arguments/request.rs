@@ -64,6 +64,9 @@ pub(crate) struct VmFlags {
     /// The longest time that the VM is kept after this command is killed or loses its connection [default: 5m]
     #[arg(long, value_name = "DURATION", value_parser = parse_lease, conflicts_with_all = ["hold", "allow_renting"])]
     pub(crate) lease: Option<u32>,
+    /// CPU architecture, amd64 or arm64 [default: amd64]
+    #[arg(long, value_name = "ARCH")]
+    pub(crate) architecture: Option<compute_api::Architecture>,
     /// Number of virtual CPUs [default: 1]
     #[arg(long, value_name = "N")]
     pub(crate) cpus: Option<u32>,

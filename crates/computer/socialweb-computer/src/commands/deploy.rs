@@ -26,7 +26,7 @@ const MAX_POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Runs the command.
 pub(crate) async fn run(paths: &Paths, output: Format, options: DeployOptions) -> Result<ExitCode> {
-    let source = Source::find(&options.image, options.from)?;
+    let source = Source::find(&options.image, options.from, options.architecture)?;
     let mut settings = settings(&options, &source)?;
     let cluster = options.cluster.clone().unwrap_or_else(|| settings.name.clone());
     let backend = connect_to_target(paths, options.local, &options.remote, None).await?;
@@ -49,7 +49,7 @@ pub(crate) async fn run(paths: &Paths, output: Format, options: DeployOptions) -
     if source.is_uploaded() {
         // A mistake in the settings should not cost an upload.
         target.deploy(&settings, true).await?;
-        settings.image = source.upload(paths, &target.backend, &settings.name).await?;
+        settings.image = source.upload(paths, &target.backend, &settings.name, options.architecture).await?;
     }
     let deployed = target.deploy(&settings, false).await?;
     report_objects(&deployed);
@@ -75,6 +75,7 @@ fn settings(options: &DeployOptions, source: &Source) -> Result<Settings> {
     settings.env = variables("--env", &options.env)?;
     settings.secrets = variables("--secret", &options.secrets)?;
     settings.volumes.clone_from(&options.volumes);
+    settings.architecture = options.architecture;
     settings.replicas = options.replicas;
     settings.domains = options.domains.iter().map(|domain| domain.to_ascii_lowercase()).collect();
     settings.command = (options.reset_command || !options.command.is_empty()).then(|| options.command.clone());

@@ -73,7 +73,8 @@ pub(super) fn build_default(dir: &std::path::Path) -> Result<GuestImage> {
 fn host_sources() -> Vec<String> {
     let mut command = Command::new("apt-get");
     command.args(["indextargets", "--format", SOURCE_FORMAT, "Created-By: Packages", "Origin: Debian"]);
-    let listing = command.args(["Component: main", "Architecture: amd64"]).output().map(|output| output.stdout);
+    let architecture = format!("Architecture: {}", microvm::Architecture::NATIVE);
+    let listing = command.args(["Component: main", &architecture]).output().map(|output| output.stdout);
     let is_for_image = |line: &&str| line.split(' ').any(|word| word.starts_with(DebianImageOptions::SUITE));
     String::from_utf8_lossy(&listing.unwrap_or_default()).lines().filter(is_for_image).map(str::to_owned).collect()
 }

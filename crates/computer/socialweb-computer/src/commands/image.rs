@@ -84,9 +84,10 @@ fn print_images(output: Format, images: &[Listed]) -> Result<()> {
             format!("{} MiB", image.size_bytes.div_ceil(1 << 20)),
             if image.source == Source::Imported { "imported" } else { "pulled" }.to_owned(),
             if image.in_use { "yes" } else { "no" }.to_owned(),
+            image.architecture.to_string(),
         ]
     };
     output.print(&images, || {
-        table(&["NAME", "ID", "SIZE", "SOURCE", "IN USE"], &images.iter().map(to_row).collect::<Vec<_>>())
+        table(&["NAME", "ID", "SIZE", "SOURCE", "IN USE", "ARCH"], &images.iter().map(to_row).collect::<Vec<_>>())
     })
 }

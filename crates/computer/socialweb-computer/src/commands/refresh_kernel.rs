@@ -4,7 +4,7 @@ use crate::output::{Format, StatusLine};
 use crate::paths::Paths;
 use anyhow::Result;
 use clap::Args;
-use microvm::{HostOptions, KernelMirror, KernelSource};
+use microvm::{Architecture, HostOptions, KernelMirror, KernelSource};
 use serde_json::json;
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -12,6 +12,9 @@ use std::process::ExitCode;
 #[derive(Args, Clone, Debug)]
 #[command(next_help_heading = "Guest kernel")]
 pub(crate) struct KernelFlags {
+    /// The architecture of the VMs, amd64 or arm64. One that is not this host's is emulated [default: this host's]
+    #[arg(long, value_name = "ARCH")]
+    guest_architecture: Option<Architecture>,
     /// Your own guest kernel: a .deb, or a directory with boot/vmlinuz-* and lib/modules
     #[arg(long, value_name = "PATH", value_parser = |path: &str| std::fs::canonicalize(path))]
     #[arg(conflicts_with_all = ["kernel_mirror", "kernel_suite", "kernel_keyring"])]
@@ -28,6 +31,10 @@ pub(crate) struct KernelFlags {
 }
 
 impl KernelFlags {
+    pub(crate) fn architecture(&self) -> Architecture {
+        self.guest_architecture.unwrap_or(Architecture::NATIVE)
+    }
+
     pub(crate) fn source(&self) -> KernelSource {
         let default_mirror = KernelMirror::default();
         match self.clone() {
@@ -45,7 +52,8 @@ impl KernelFlags {
 /// Runs the command.
 pub(crate) fn run(paths: &Paths, output: Format, flags: &KernelFlags) -> Result<ExitCode> {
     // Refreshing needs only the cache directory, so the paths of the state directory and the agent are empty.
-    let mut options = HostOptions::new(PathBuf::new(), paths.cache()?, PathBuf::new());
+    let mut options =
+        HostOptions::new(PathBuf::new(), paths.cache()?, PathBuf::new()).with_architecture(flags.architecture());
     options.kernel_source = flags.source();
     let status = StatusLine::start("fetching the guest kernel");
     let microvm::RefreshedKernel { package, version, changed, .. } = microvm::refresh_kernel(&options)?;

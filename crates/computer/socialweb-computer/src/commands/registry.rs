@@ -36,7 +36,7 @@ pub(crate) async fn run(output: Format, RegistryOptions { remote, command }: Reg
         RegistryCommand::InstallHelper { directory } => install::run(output, &store, &login()?, directory)?,
         RegistryCommand::Push { file, name } => {
             let archive = File::open(&file).with_context(|| format!("cannot read {}", file.display()))?;
-            let image = push_archive(&login()?, archive, &name, DefaultTag::Latest, &mut Progress::new()).await;
+            let image = push_archive(&login()?, archive, &name, DefaultTag::Latest, None, &mut Progress::new()).await;
             let image = image.with_context(|| format!("cannot push {}", file.display()))?;
             output.print(&json!({"image": image}), || image.clone())?;
         }

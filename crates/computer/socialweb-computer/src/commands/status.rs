@@ -7,6 +7,7 @@ use anyhow::{Context, Result};
 use api::{Cluster, NodeClaim};
 use controller_runtime::ListOptions;
 use host::{Installation, Layout, Role};
+use microvm::Acceleration;
 use replicas::Shard;
 use serde_json::json;
 use server::ReplicaStatus;
@@ -74,19 +75,24 @@ pub(crate) async fn run(paths: &Paths, output: Format) -> Result<ExitCode> {
         let claims = workspace.list::<NodeClaim>("", &all).await.context("cannot list NodeClaims")?;
         machine_count += claims.iter().filter(|claim| !claim.is_suspended()).count();
     }
+    let acceleration = microvm::selected_acceleration(&state_dir).map(|acceleration| match acceleration {
+        Acceleration::Kvm => "kvm",
+        Acceleration::Tcg => "emulation",
+    });
     let mut status_json = json!({
         "running": true, "state": state_dir, "address": address,
-        "clusters": cluster_count, "machines": machine_count,
+        "clusters": cluster_count, "machines": machine_count, "acceleration": acceleration,
     });
     if !replicas.is_empty() {
         status_json["replicas"] = json!(replicas);
     }
     output.print(&status_json, || {
         format!(
-            "running at {address}\nstate:     {}\nclusters:  {}\nmachines:  {}{}",
+            "running at {address}\nstate:     {}\nclusters:  {}\nmachines:  {}{}{}",
             state_dir.display(),
             cluster_count,
             machine_count,
+            acceleration.map(|name| format!("\nVMs use:   {name}")).unwrap_or_default(),
             format_replicas(&replicas)
         )
     })?;

@@ -28,6 +28,7 @@ pub(crate) fn optional_settings(flags: &BidderOptions) -> Options {
     let duration = |seconds: u32| Some(std::time::Duration::from_secs(seconds.into()));
     options.lifetimes.max_lifetime = duration(flags.max_lifetime);
     options.lifetimes.inactive_renter_timeout = duration(flags.inactive_renter_timeout);
+    options.firecracker = flags.firecracker();
     options.status_port = flags.status_port;
     options.write_limits = flags.pds_write_limits;
     options.public = relay.or(flags.public.public_listen.map(listen));

@@ -19,8 +19,14 @@ use server::config::{
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// The agent's executable, as written by the build script. It is empty if this build embeds no agent.
-static EMBEDDED_AGENT: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/socialweb-node"));
+/// The agents that the build script has written. One that this build does not embed is empty.
+static EMBEDDED_AGENTS: [EmbeddedAgent; 2] = [
+    EmbeddedAgent { content: include_bytes!(concat!(env!("OUT_DIR"), "/AGENT")), id: env!("EMBEDDED_AGENT_ID") },
+    EmbeddedAgent {
+        content: include_bytes!(concat!(env!("OUT_DIR"), "/FOREIGN_AGENT")),
+        id: env!("EMBEDDED_FOREIGN_AGENT_ID"),
+    },
+];
 
 /// Returns the configuration that `flags` describe. It is not validated yet.
 pub(crate) fn server_config(paths: &Paths, mut flags: ServeOptions) -> Result<Config> {
@@ -121,12 +127,16 @@ pub(super) fn vault(flags: &VaultFlags, state_dir: &Path) -> Result<VaultConfig>
 
 /// The result requires confinement and prepares the guest image, unless the caller changes that.
 pub(super) fn machines(flags: &MachineOptions) -> MachineConfig {
-    let embedded = EmbeddedAgent { content: EMBEDDED_AGENT, id: env!("EMBEDDED_AGENT_ID") };
+    let embedded = EMBEDDED_AGENTS.into_iter().filter(|agent| !agent.content.is_empty()).collect();
     MachineConfig {
-        agent: AgentConfig { file: flags.agent.clone(), embedded: (!embedded.content.is_empty()).then_some(embedded) },
+        agent: AgentConfig { file: flags.agent.clone(), embedded },
+        architecture: flags.kernel.architecture(),
         kernel: flags.kernel.source(),
         egress: flags.egress.options(),
         cpu: flags.cpu.features(),
+        qemu: flags.vmm.qemu.clone(),
+        acceleration: flags.vmm.acceleration(),
+        memory_overcommit: flags.vmm.memory_overcommit,
         allow_unconfined: false,
         prepare: true,
     }
@@ -227,6 +237,7 @@ fn renting(flags: RentingFlags) -> RentingConfig {
         release_timeout_seconds: flags.market_release_timeout,
         lifetime_seconds: flags.market_lifetime,
         agent_url: flags.market_agent_url,
+        foreign_agent: flags.market_foreign_agent,
         ingress_relay: flags.ingress_relay,
         stun_server: flags.stun_server,
         max_vms_per_account: flags.account_max_vms,

@@ -10,7 +10,7 @@ use crate::{kubeconfig, output};
 use anyhow::{Context, Result};
 use clap::{Args, FromArgMatches};
 use host::process::{Child, ProcessType};
-use host::{BuildInfo, Role};
+use host::{BuildInfo, Role, vm_resources};
 use server::encryption;
 use std::path::Path;
 use std::process::ExitCode;
@@ -24,6 +24,10 @@ const STATE_FORMAT: u32 = 2;
 pub(crate) fn run(paths: &Paths, options: &RunServiceOptions) -> Result<ExitCode> {
     super::withhold_capabilities_from_children();
     let role = options.role;
+    let mut delegation = microvm::Delegation::default();
+    delegation.user_namespace = Some(vm_resources::user_namespace_file(role));
+    delegation.cgroup = Some(vm_resources::cgroup_dir(role));
+    delegation.apply();
     // The default state directory may belong to `serve`, which says nothing about a bidder's file.
     let uses_bidder_default = role == Role::Bidder && options.check && paths.explicit_state().is_none();
     let paths =
@@ -79,11 +83,20 @@ pub(crate) fn list_children(state_dir: &Path) -> std::io::Result<Vec<Child>> {
 }
 
 fn list_qemu_processes(state_dir: &Path) -> std::io::Result<Vec<Child>> {
-    let microvm::Inventory { machines, networks, qemu, .. } = microvm::Inventory::read(state_dir)?;
+    let microvm::Inventory { machines, networks, switches, qemu, firecrackers, .. } =
+        microvm::Inventory::read(state_dir)?;
     let machines = machines.into_iter().map(|process| (ProcessType::Vm, process));
     let networks = networks.into_iter().map(|process| (ProcessType::Network, process));
-    let to_child = |(kind, (name, id))| Child { kind, name, id, expected_executable: qemu.clone() };
-    Ok(machines.chain(networks).map(to_child).collect())
+    let to_child = |(kind, (name, id))| {
+        let expected_executable = firecrackers.get(&name).unwrap_or(&qemu).clone();
+        Child { kind, name, id, expected_executable }
+    };
+    // A switch keeps its release across an upgrade, so no other file is expected of it.
+    let switches = switches.into_iter().map(|(name, id)| {
+        let expected_executable = format!("/proc/{}/exe", id.pid).into();
+        Child { kind: ProcessType::Network, name, id, expected_executable }
+    });
+    Ok(machines.chain(networks).map(to_child).chain(switches).collect())
 }
 
 /// Checks the header of the store and its key without opening it, because the running server holds its lock.

@@ -127,6 +127,20 @@ fn the_check_rejects_what_the_bidder_would_reject() {
 }
 
 #[test]
+#[cfg(target_arch = "x86_64")]
+fn the_check_rejects_an_unusable_firecracker() {
+    let check = |keys: &str| {
+        let base = "cpus = 1\nmemory = '1Gi'\ndisk = '20Gi'\nlink-relay = 'https://link.test'\naccount = 'bidder.test'";
+        let directory = Directory::with_file(&format!("{base}\nfirecracker = '/bin/echo'\n{keys}"));
+        let matches = read(&directory.path("config.toml"), Role::Bidder)?.matches(&[])?;
+        super::bidder::optional_settings(&BidderOptions::from_arg_matches(&matches)?).validate(&directory.bidder()?)
+    };
+    check("vmm = 'qemu'").unwrap();
+    assert_error(check("vmm = 'firecracker'"), "/bin/echo is not Firecracker");
+    assert_error(check("vmm = 'firecracker'\nacceleration = 'emulation'"), "Firecracker needs KVM");
+}
+
+#[test]
 fn flags_replace_the_keys_of_the_file() {
     let directory = Directory::with_file(
         "gateway-listen = '127.0.0.1:1'\nhold = '5m'\nevent-ttl = 7\nname = ['a', 'b']\nauthentication-config = 'a'",

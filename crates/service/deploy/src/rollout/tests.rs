@@ -70,3 +70,17 @@ fn an_obstacle_of_the_scaler_fails_only_a_pod_that_it_has_seen() {
     assert_eq!(assess(NOW).phase, Phase::Progressing);
     assert_eq!((assess(LONG_AGO).phase, assess(LONG_AGO).message.as_str()), (Phase::Failed, "no bids"));
 }
+
+#[test]
+fn a_pod_that_no_node_can_run_fails_only_its_own_rollout() {
+    let mut cluster = cluster();
+    let condition = json!({
+        "type": "Scaling", "status": "False", "reason": "PodTooLarge", "lastTransitionTime": NOW,
+        "message": "Pod default/large-1 is pending: it requests cpu 64",
+    });
+    cluster.status.conditions.push(serde_json::from_value(condition).unwrap());
+    for (name, phase) in [("large-1", Phase::Failed), ("large", Phase::Progressing)] {
+        let pod = json!({"metadata": {"name": name, "creationTimestamp": LONG_AGO}});
+        assert_eq!(snapshot(&cluster, status(2, 2), vec![pod]).assess().phase, phase, "{name}");
+    }
+}

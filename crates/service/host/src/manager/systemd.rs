@@ -1,52 +1,132 @@
 //! Runs a server as a system unit of systemd.
 
-use super::{
-    MAX_STORED_SOCKETS, POLL_INTERVAL, Phase, RESTART_DELAY, STOP_TIMEOUT, ServiceManager, ServiceSpec, Status,
-};
+mod units;
+
+use super::{POLL_INTERVAL, Phase, STOP_TIMEOUT, ServiceManager, ServiceSpec, Status};
 use crate::error::{Error, Result};
-use crate::files;
-use crate::layout::{Layout, Role};
-use std::path::Path;
+use crate::layout::Layout;
+use crate::{files, vm_resources};
+use runtime::IoContext;
+use std::fs;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
-use supervision::systemd::Bus;
+use supervision::systemd::{Bus, State};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(120);
+const CGROUP_MOUNT: &str = "/sys/fs/cgroup";
+/// The cgroup of the VMs that were started without one of their own.
+const EARLIER_VMS_CGROUP: &str = "earlier";
 
 pub(super) struct Systemd {
     layout: Layout,
     unit: String,
+    vm_unit: String,
     bus: Bus,
 }
 
 impl Systemd {
     pub(super) fn new(layout: Layout) -> Self {
-        Self { unit: layout.unit_name(), layout, bus: Bus::new(REQUEST_TIMEOUT) }
+        let (unit, vm_unit) = (layout.unit_name(), vm_resources::unit_name(layout.role));
+        Self { unit, vm_unit, layout, bus: Bus::new(REQUEST_TIMEOUT) }
+    }
+
+    /// The path and the content of each unit file.
+    fn unit_files(&self, spec: &ServiceSpec) -> [(PathBuf, String); 2] {
+        let role = self.layout.role;
+        [
+            (self.layout.unit_file(&self.vm_unit), units::vm_unit(role, spec)),
+            (self.layout.unit_file(&self.unit), units::server_unit(role, spec)),
+        ]
+    }
+
+    fn has_current_files(&self, spec: &ServiceSpec) -> Result<bool> {
+        for (file, text) in self.unit_files(spec) {
+            if files::read(&file)? != Some(text.into_bytes()) {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    fn write_files(&self, spec: &ServiceSpec) -> Result<()> {
+        self.unit_files(spec).iter().try_for_each(|(file, text)| files::replace(file, text.as_bytes(), 0o644))
+    }
+
+    fn state(&self, unit: &str) -> Result<State> {
+        Ok(self.bus.state(unit)?.unwrap_or_default())
+    }
+
+    /// Moves the VMs out of the cgroup in which an earlier definition has started the server. systemd keeps a unit in
+    /// its old slice until its cgroup is empty, and the server cannot limit new VMs from there.
+    fn empty_earlier_cgroup(&self) -> Result<()> {
+        let (server, role) = (self.state(&self.unit)?, self.layout.role);
+        let server_dir = PathBuf::from(format!("{CGROUP_MOUNT}{}", server.control_group));
+        let is_earlier = server_dir == Path::new(CGROUP_MOUNT).join("system.slice").join(&self.unit);
+        if !is_earlier || !server_dir.exists() || !self.layout.unit_file(&self.vm_unit).exists() {
+            return Ok(());
+        }
+        self.bus.start(&self.vm_unit)?;
+        let started = Instant::now();
+        while self.state(&self.vm_unit)?.has_job && started.elapsed() < REQUEST_TIMEOUT {
+            std::thread::sleep(POLL_INTERVAL);
+        }
+        let target = vm_resources::cgroup_dir(role).join(EARLIER_VMS_CGROUP);
+        if !target.exists() {
+            fs::create_dir(&target).path_context("create the cgroup", &target)?;
+        }
+        for pid in processes_in(&server_dir)?.into_iter().filter(|pid| *pid != server.main_pid) {
+            // The process may have exited. If it stays, the next restart tries again.
+            let _ = fs::write(target.join("cgroup.procs"), pid.to_string());
+        }
+        Ok(())
     }
 }
 
 impl ServiceManager for Systemd {
     fn is_registered(&self, spec: &ServiceSpec) -> Result<bool> {
-        let is_current = files::read(&self.layout.unit_file())? == Some(unit_text(self.layout.role, spec).into_bytes());
-        Ok(is_current && self.layout.unit_link().exists())
+        Ok(self.has_current_files(spec)? && self.layout.unit_link().exists())
     }
 
     fn register(&self, spec: &ServiceSpec) -> Result<()> {
-        let (file, link) = (self.layout.unit_file(), self.layout.unit_link());
+        let link = self.layout.unit_link();
         files::create_directory(link.parent().expect("the link is in a directory"), 0o755)?;
-        files::replace(&file, unit_text(self.layout.role, spec).as_bytes(), 0o644)?;
-        files::replace_link(&link, &file)?;
+        self.write_files(spec)?;
+        files::replace_link(&link, &self.layout.unit_file(&self.unit))?;
+        Ok(self.bus.reload()?)
+    }
+
+    fn update(&self, spec: &ServiceSpec) -> Result<()> {
+        if self.has_current_files(spec)? {
+            return Ok(());
+        }
+        self.write_files(spec)?;
         Ok(self.bus.reload()?)
     }
 
     fn unregister(&self) -> Result<()> {
+        // The unit refuses to be stopped.
+        if self.state(&self.vm_unit)?.main_pid != 0 {
+            self.bus.kill(&self.vm_unit)?;
+        }
+        let started = Instant::now();
+        while self.state(&self.vm_unit)?.main_pid != 0 && started.elapsed() < STOP_TIMEOUT {
+            std::thread::sleep(POLL_INTERVAL);
+        }
         files::remove(&self.layout.unit_link())?;
-        files::remove(&self.layout.unit_file())?;
-        self.bus.reset_failed(&self.unit)?;
+        for unit in [&self.unit, &self.vm_unit] {
+            files::remove(&self.layout.unit_file(unit))?;
+            self.bus.reset_failed(unit)?;
+        }
+        self.bus.stop(&vm_resources::slice_name(self.layout.role))?;
         Ok(self.bus.reload()?)
     }
 
     fn restart(&self, _spec: &ServiceSpec) -> Result<()> {
+        if let Err(error) = self.empty_earlier_cgroup() {
+            // The restart matters more, and `doctor` reports the missing limits.
+            tracing::warn!(error = runtime::error_chain(&error), "cannot move the running VMs to their unit");
+        }
         Ok(self.bus.restart(&self.unit)?)
     }
 
@@ -76,17 +156,16 @@ impl ServiceManager for Systemd {
     }
 
     fn members(&self) -> Result<Vec<u32>> {
-        let cgroup = self.bus.state(&self.unit)?.map(|state| state.control_group).unwrap_or_default();
-        if cgroup.is_empty() {
-            return Ok(Vec::new());
-        }
-        // The second path is that of cgroup v1.
-        for hierarchy in ["/sys/fs/cgroup", "/sys/fs/cgroup/systemd"] {
-            if let Some(pids) = files::read(Path::new(&format!("{hierarchy}{cgroup}/cgroup.procs")))? {
-                return Ok(String::from_utf8_lossy(&pids).lines().filter_map(|pid| pid.parse().ok()).collect());
+        let (server, vms) = (self.state(&self.unit)?, self.state(&self.vm_unit)?);
+        let mut pids = Vec::new();
+        for cgroup in [server.control_group, vms.control_group].iter().filter(|cgroup| !cgroup.is_empty()) {
+            // The second path is that of cgroup v1.
+            for hierarchy in [CGROUP_MOUNT, "/sys/fs/cgroup/systemd"] {
+                pids.extend(processes_in(Path::new(&format!("{hierarchy}{cgroup}")))?);
             }
         }
-        Ok(Vec::new())
+        pids.retain(|pid| *pid != vms.main_pid);
+        Ok(pids)
     }
 
     fn log_tail(&self) -> String {
@@ -97,61 +176,12 @@ impl ServiceManager for Systemd {
     }
 }
 
-fn unit_text(role: Role, spec: &ServiceSpec) -> String {
-    let program = spec.program.to_string_lossy();
-    let words = std::iter::once(&*program).chain(spec.arguments.iter().map(String::as_str));
-    let command = words.map(quote).collect::<Vec<_>>().join(" ");
-    let (user, restart_delay, stop_timeout) = (&spec.user, RESTART_DELAY.as_secs(), STOP_TIMEOUT.as_secs());
-    format!(
-        "# Written by `socialweb-computer install {role}`. To change it, use `systemctl edit`.
-[Unit]
-Description=socialweb-computer {role}
-Wants=network-online.target
-After=network-online.target
-# Never stop restarting: systemd closes the stored sockets of a failed unit.
-StartLimitIntervalSec=0
-
-[Service]
-Type=notify
-ExecStart={command}
-User={user}
-AmbientCapabilities=CAP_NET_BIND_SERVICE
-NoNewPrivileges=yes
-Restart=always
-RestartSec={restart_delay}
-TimeoutStartSec=30min
-TimeoutStopSec={stop_timeout}
-# Listening sockets stay open while the server restarts.
-FileDescriptorStoreMax={MAX_STORED_SOCKETS}
-# VMs outlive the server, and the loss of one does not stop it.
-KillMode=process
-OOMPolicy=continue
-TasksMax=infinity
-LimitNOFILE=65536
-
-[Install]
-WantedBy=multi-user.target
-"
-    )
-}
-
-/// Quotes a word of `ExecStart`, so that systemd neither splits nor expands it.
-fn quote(word: &str) -> String {
-    if !word.is_empty() && word.chars().all(|c| c.is_ascii_alphanumeric() || "/-_.=".contains(c)) {
-        return word.to_owned();
+/// The PIDs in a cgroup and in its descendants.
+fn processes_in(cgroup_dir: &Path) -> Result<Vec<u32>> {
+    let pids = files::read(&cgroup_dir.join("cgroup.procs"))?.unwrap_or_default();
+    let mut pids: Vec<u32> = String::from_utf8_lossy(&pids).lines().filter_map(|pid| pid.parse().ok()).collect();
+    for child in fs::read_dir(cgroup_dir).into_iter().flatten().flatten().filter(|entry| entry.path().is_dir()) {
+        pids.extend(processes_in(&child.path())?);
     }
-    format!("\"{}\"", word.replace('\\', "\\\\").replace('"', "\\\"").replace('%', "%%").replace('$', "$$"))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn special_characters_in_arguments_are_quoted() {
-        let arguments = ["--state", r#"/srv/50% of "$HOME"\x"#].map(String::from).into();
-        let spec = ServiceSpec { program: "/opt/server".into(), arguments, user: "server".into(), home: "/".into() };
-        let expected = r#"ExecStart=/opt/server --state "/srv/50%% of \"$$HOME\"\\x""#;
-        assert!(unit_text(Role::Gateway, &spec).lines().any(|line| line == expected));
-    }
+    Ok(pids)
 }

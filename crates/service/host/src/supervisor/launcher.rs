@@ -8,6 +8,7 @@ use super::SUBCOMMAND;
 use crate::account::Account;
 use crate::error::{Error, Result};
 use crate::manager::ServiceSpec;
+use crate::vm_resources;
 use runtime::IoContext;
 use rustix::io::FdFlags;
 use rustix::net::{AddressFamily, SocketFlags, SocketType};
@@ -56,6 +57,10 @@ pub(crate) fn spawn(
 pub(super) fn run(spec: &str) -> Result<()> {
     let spec: ServiceSpec = serde_json::from_str(spec).context("parse the service definition")?;
     let (names, sockets) = receive_sockets().context("receive the stored sockets")?;
+    if let Some(role) = spec.vm_resources {
+        // This fails in most containers. The server then reports the weaker confinement that it has.
+        let _ = vm_resources::grant(role, &spec.user);
+    }
     switch_account(&spec.user)?;
     // This follows the switch, which clears the setting.
     rustix::process::set_parent_process_death_signal(Some(Signal::TERM)).context("set the parent-death signal")?;

@@ -8,6 +8,7 @@ use crate::commands::registry::{self, DefaultTag};
 use crate::output::Progress;
 use crate::paths::Paths;
 use anyhow::{Context, Result, bail, ensure};
+use compute_api::Architecture;
 use data_encoding::HEXLOWER;
 use images::CacheLimits;
 use ring::digest::{self, SHA256};
@@ -16,7 +17,6 @@ use std::io::{BufRead, BufReader, Seek};
 use std::os::fd::AsRawFd;
 use std::path::{Path, PathBuf};
 
-const NODE_ARCHITECTURE: &str = "amd64";
 /// Stands for the digest or the tag that only an upload determines.
 const PLACEHOLDER_TAG: &str = "not-uploaded";
 const TAG_BYTES: usize = 6;
@@ -31,7 +31,8 @@ pub(super) enum Source {
 }
 
 impl Source {
-    pub(super) fn find(argument: &str, from: Option<ImageSource>) -> Result<Self> {
+    /// `selected` is the architecture of the nodes, if the user has chosen one.
+    pub(super) fn find(argument: &str, from: Option<ImageSource>, selected: Option<Architecture>) -> Result<Self> {
         let path = Path::new(argument);
         if from.is_none() && path.is_file() {
             return Ok(Self::Archive(path.to_owned()));
@@ -54,10 +55,11 @@ impl Source {
                 Err(_) if from.is_none() => continue,
                 Err(error) => return Err(error.context(format!("cannot find {argument} in {program}"))),
             };
+            let expected = selected.unwrap_or_default();
             ensure!(
-                architecture == NODE_ARCHITECTURE,
-                "{argument} in {program} is built for {architecture}, but nodes need {NODE_ARCHITECTURE}; build it with \
-                 --platform linux/{NODE_ARCHITECTURE}, or pass --from registry"
+                architecture == expected.as_str(),
+                "{argument} in {program} is built for {architecture}, but nodes need {expected}; build it with \
+                 --platform linux/{expected}, or pass --architecture or --from registry"
             );
             return Ok(Self::Engine(*engine, argument.to_owned()));
         }
@@ -88,7 +90,13 @@ impl Source {
 
     /// Makes the image available to the server as `name`. The returned reference keeps meaning this image after later
     /// uploads, so that a rollback works.
-    pub(super) async fn upload(&self, paths: &Paths, backend: &Backend, name: &str) -> Result<String> {
+    pub(super) async fn upload(
+        &self,
+        paths: &Paths,
+        backend: &Backend,
+        name: &str,
+        selected: Option<Architecture>,
+    ) -> Result<String> {
         let mut progress = Progress::new();
         let archive = match self {
             Self::Registry(reference) => return Ok(reference.clone()),
@@ -102,24 +110,29 @@ impl Source {
         };
         match backend {
             Backend::Gateway(session) => {
-                registry::push_archive(&session.login, archive, name, DefaultTag::OfDeployment, &mut progress).await
+                let tag = DefaultTag::OfDeployment;
+                registry::push_archive(&session.login, archive, name, tag, selected, &mut progress).await
             }
             Backend::Local(_) => {
                 progress.update("importing the image");
-                import(&paths.state()?, archive, name)
+                import(&paths.state()?, archive, name, selected)
             }
         }
     }
 }
 
 /// Imports an archive into the local server's store, with a tag that follows from its content.
-fn import(state_dir: &Path, mut archive: File, name: &str) -> Result<String> {
+fn import(state_dir: &Path, mut archive: File, name: &str, selected: Option<Architecture>) -> Result<String> {
     ensure_owner(state_dir)?;
     let store = server::images::open_store(state_dir, CacheLimits::default())?;
     let reference = format!("localhost/{name}:{}", content_tag(&mut archive).context("cannot read the archive")?);
     if !store.list()?.iter().any(|image| image.name == reference) {
         let path = format!("/proc/self/fd/{}", archive.as_raw_fd());
         store.import(Path::new(&path), Some(&reference)).context("cannot import the image")?;
+    }
+    if let Some(expected) = selected {
+        let has_image = store.list()?.iter().any(|image| image.name == reference && image.architecture == expected);
+        ensure!(has_image, "the archive has no image for {expected}; build it with --platform linux/{expected}");
     }
     Ok(reference)
 }

@@ -7,6 +7,7 @@ use crate::output::Progress;
 use crate::remote::{Login, printable};
 use anyhow::{Context, Result, bail, ensure};
 use atproto::http::append_path;
+use compute_api::Architecture;
 use futures_util::TryStreamExt;
 use http::{Method, StatusCode, header};
 use image_registry::{Repository, Selector, parse_name};
@@ -63,12 +64,13 @@ impl DefaultTag {
 }
 
 /// Pushes the only image of an OCI layout or `docker save` archive as `REPOSITORY[:TAG]`. Returns its full name with
-/// the digest.
+/// the digest. With an `architecture`, an image that was built for another one is refused.
 pub(crate) async fn push_archive(
     login: &Login,
     archive: File,
     name: &str,
     default_tag: DefaultTag,
+    architecture: Option<Architecture>,
     progress: &mut Progress,
 ) -> Result<String> {
     let (repository, selector) = parse_name(without_host(name, &login.gateway))?;
@@ -78,7 +80,7 @@ pub(crate) async fn push_archive(
         Some(_) => bail!("an image is pushed to a tag, not to a digest; pass REPOSITORY:TAG"),
     };
     progress.update("reading the archive");
-    let image = runtime::spawn_blocking(move || read_image(archive)).await??;
+    let image = runtime::spawn_blocking(move || read_image(archive, architecture)).await??;
     let client = RegistryClient { http: gateway_http_client(login)?, login, repository: &repository };
     for (index, layer) in image.layers.iter().enumerate() {
         let step = format!("pushing layer {} of {}", index + 1, image.layers.len());
@@ -100,14 +102,17 @@ pub(crate) async fn push_archive(
 }
 
 /// Describes the blobs of an archive. Blocks.
-fn read_image(mut file: File) -> Result<LocalImage> {
+fn read_image(mut file: File, architecture: Option<Architecture>) -> Result<LocalImage> {
     if file.metadata()?.is_file() {
         file.rewind()?;
     }
     let options = ImageOptions::default();
     let archive = Archive::open_any(file, &options, tempfile::tempfile)?;
-    let images = archive.images(&options)?;
+    let images = archive.images_for(architecture.unwrap_or(Architecture::NATIVE), &options)?;
     let [image] = &images[..] else { bail!("the archive contains {} images; save exactly one", images.len()) };
+    if let (Some(expected), Some(actual)) = (architecture, archive.architecture(image)?) {
+        ensure!(actual == expected, "the archive's image is built for {actual}, but --architecture is {expected}");
+    }
     let mut layers = Vec::new();
     for ((path, known_digest), diff_id) in image.layers.iter().zip(&image.document.rootfs.diff_ids) {
         let mut content = BufReader::new(archive.content(path)?);

@@ -48,6 +48,7 @@ impl Plan {
         );
         let random_name = || format!("vm-{}", data_encoding::HEXLOWER.encode(&atproto::random_bytes::<4>()));
         let mut request = Request::new(flags.name.clone().unwrap_or_else(random_name));
+        request.architecture = flags.architecture;
         request.cpus = flags.cpus;
         request.memory.clone_from(&flags.mem);
         request.disk.clone_from(&flags.disk);
