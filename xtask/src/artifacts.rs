@@ -4,6 +4,7 @@
 //! *The program* is `socialweb-computer`, the cluster server and CLI. The *node agent* is the static executable that
 //! runs in each node's VM. Idunn is the workspace's separate deployment tool.
 
+use crate::cross::cargo_for;
 use crate::step::{cache_directory, cargo, run_step, target_directory, workspace_root};
 use anyhow::{Context, Result, anyhow, ensure};
 use os_linux::child::{ChildLimits, confine};
@@ -11,9 +12,8 @@ use std::fs;
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use test_artifacts::{Artifacts, BIN_DIR, IMAGE};
+use test_artifacts::{Artifacts, BIN_DIR, IMAGE, Target};
 
-const GUEST_TARGET: &str = "x86_64-unknown-linux-gnu";
 /// The environment variable that tells the build script of `socialweb-computer` whether to embed the node agent.
 pub(crate) const EMBED_AGENT_VARIABLE: &str = "SOCIALWEB_EMBED_AGENT";
 /// The programs of the package `idunn`.
@@ -45,9 +45,13 @@ pub(crate) fn build_program(build_mode: BuildMode) -> Result<()> {
 /// Builds the node agent at low CPU priority. Tests also use the optimised profile, because an unoptimised agent is three
 /// times slower in an emulated VM.
 pub(crate) fn build_agent() -> Result<PathBuf> {
+    build_agent_for(Target::NATIVE)
+}
+
+/// Like [`build_agent`], for nodes of the architecture `target`.
+pub(crate) fn build_agent_for(target: Target) -> Result<PathBuf> {
     // An explicit target keeps `crt-static` away from build scripts and procedural macros.
-    let cargo_build =
-        cargo(&["build", "--quiet", "--profile", "node", "--target", GUEST_TARGET, "--package", "socialweb-node"]);
+    let cargo_build = cargo_for(target, &["build", "--quiet", "--profile", "node", "--package", "socialweb-node"]);
     let mut nice = Command::new("nice");
     nice.arg(cargo_build.get_program()).args(cargo_build.get_args()).current_dir(workspace_root());
     for (name, value) in cargo_build.get_envs() {
@@ -59,8 +63,8 @@ pub(crate) fn build_agent() -> Result<PathBuf> {
     nice.env("RUSTFLAGS", "-C target-feature=+crt-static");
     // Kills the build if xtask exits early.
     confine(&mut nice, ChildLimits::default());
-    run_step("building the node agent", &mut nice, "Fix the compiler errors.")?;
-    Ok(target_directory().join(GUEST_TARGET).join("node/socialweb-node"))
+    run_step(&format!("building the node agent for {}", target.architecture), &mut nice, "Fix the compiler errors.")?;
+    Ok(target_directory().join(target.triple()).join("node/socialweb-node"))
 }
 
 /// Builds the programs of the `idunn` package, and returns their directory.
@@ -157,7 +161,7 @@ fn build_busybox_image() -> Result<PathBuf> {
     create_tar(&layer_dir, &work_dir.join("layer.tar"), &["."])?;
     let digest = sha256(&work_dir.join("layer.tar"))?;
     let config = serde_json::json!({
-        "architecture": "amd64", "os": "linux",
+        "architecture": Target::NATIVE.architecture, "os": "linux",
         "config": {"Env": ["PATH=/bin"], "Cmd": ["/bin/sh"]},
         "rootfs": {"type": "layers", "diff_ids": [format!("sha256:{digest}")]},
     });

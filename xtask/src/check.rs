@@ -1,7 +1,7 @@
 //! `cargo xtask check`: static checks of the workspace.
 
 use crate::step::{cache_directory, cargo, run_step, workspace_root};
-use crate::{conda, host, layers, links};
+use crate::{conda, cross, host, layers, links};
 use anyhow::{Context, Result};
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -9,7 +9,8 @@ use std::process::Command;
 /// Features that dev-dependencies enable. Passing them to rustdoc lets it reuse the dependencies that clippy checked.
 const TEST_FEATURES: &str = "controller-runtime/test-util,failpoints,tokio/test-util";
 /// The scripts that ShellCheck checks. Add each new one.
-const SHELL_SCRIPTS: [&str; 4] = [
+const SHELL_SCRIPTS: [&str; 5] = [
+    "xtask/src/kvm/build-host.sh",
     "crates/market/rental/src/user_data/iroh-ssh.sh",
     "crates/tooling/test-artifacts/src/package/postinst",
     "crates/tooling/test-artifacts/src/package/postrm",
@@ -32,6 +33,7 @@ pub(crate) fn run() -> Result<()> {
         let mut clippy = cargo(&["clippy", "--workspace", targets, "--quiet", "--", "-D", "warnings"]);
         run_step(step, &mut clippy, "Fix clippy's findings.")?;
     }
+    cross::check_agent()?;
     check_documentation()
 }
 

@@ -4,6 +4,7 @@ use crate::step::run_step;
 use anyhow::{Context, Result, bail};
 use std::path::Path;
 use std::process::Command;
+use test_artifacts::Target;
 
 /// A Debian package. It counts as installed if any of `files` exists.
 struct Package {
@@ -11,8 +12,21 @@ struct Package {
     files: &'static [&'static str],
 }
 
+const QEMU_X86: Package = Package { name: Target::AMD64.qemu_package, files: &["/usr/bin/qemu-system-x86_64"] };
+const QEMU_ARM: Package = Package { name: Target::ARM64.qemu_package, files: &["/usr/bin/qemu-system-aarch64"] };
+const NATIVE_QEMU: Package = if cfg!(target_arch = "aarch64") { QEMU_ARM } else { QEMU_X86 };
+
+const AMD64_TOOLCHAIN: [Package; 2] = [
+    Package { name: "gcc-x86-64-linux-gnu", files: &["/usr/bin/x86_64-linux-gnu-gcc"] },
+    Package { name: "libc6-dev-amd64-cross", files: &["/usr/x86_64-linux-gnu/lib/libc.a"] },
+];
+const ARM64_TOOLCHAIN: [Package; 2] = [
+    Package { name: "gcc-aarch64-linux-gnu", files: &["/usr/bin/aarch64-linux-gnu-gcc"] },
+    Package { name: "libc6-dev-arm64-cross", files: &["/usr/aarch64-linux-gnu/lib/libc.a"] },
+];
+
 const PACKAGES: &[Package] = &[
-    Package { name: "qemu-system-x86", files: &["/usr/bin/qemu-system-x86_64"] },
+    NATIVE_QEMU,
     Package { name: "e2fsprogs", files: &["/usr/sbin/mke2fs", "/sbin/mke2fs"] },
     Package { name: "protobuf-compiler", files: &["/usr/bin/protoc", "/usr/local/bin/protoc"] },
     Package { name: "libprotobuf-dev", files: &["/usr/include/google/protobuf/descriptor.proto"] },
@@ -68,7 +82,7 @@ const PACKAGES: &[Package] = &[
 
 /// The packages that the cluster demo needs.
 const CLUSTER_DEMO_PACKAGES: [&str; 6] =
-    ["qemu-system-x86", "e2fsprogs", "make", "python3-pip", "busybox-static", "xz-utils"];
+    [NATIVE_QEMU.name, "e2fsprogs", "make", "python3-pip", "busybox-static", "xz-utils"];
 
 /// The packages that build the etcd driver, which is part of every build of the whole workspace.
 const PROTOBUF_PACKAGES: [&str; 2] = ["protobuf-compiler", "libprotobuf-dev"];
@@ -158,14 +172,33 @@ pub(crate) fn install_idunn_demo_packages() -> Result<()> {
 pub(crate) fn install_debian_vm_packages() -> Result<()> {
     install_missing(|package| match package.name {
         "uidmap" => !is_root(),
-        name => name == "qemu-system-x86" || DEBIAN_VM_PACKAGES.contains(&name) || PROTOBUF_PACKAGES.contains(&name),
+        name => name == NATIVE_QEMU.name || DEBIAN_VM_PACKAGES.contains(&name) || PROTOBUF_PACKAGES.contains(&name),
     })
 }
 
+/// Installs the C toolchain that builds for `target` on a host of the other architecture.
+///
+/// # Errors
+/// See [`install_test_packages`].
+pub(crate) fn install_cross_packages(target: Target) -> Result<()> {
+    install(if target == Target::ARM64 { &ARM64_TOOLCHAIN } else { &AMD64_TOOLCHAIN })
+}
+
+/// Installs QEMU for the guests of `target`.
+///
+/// # Errors
+/// See [`install_test_packages`].
+pub(crate) fn install_qemu(target: Target) -> Result<()> {
+    install([if target == Target::ARM64 { &QEMU_ARM } else { &QEMU_X86 }])
+}
+
 fn install_missing(is_needed: fn(&Package) -> bool) -> Result<()> {
-    let missing: Vec<&str> = PACKAGES
-        .iter()
-        .filter(|package| is_needed(package))
+    install(PACKAGES.iter().filter(|package| is_needed(package)))
+}
+
+fn install<'a>(packages: impl IntoIterator<Item = &'a Package>) -> Result<()> {
+    let missing: Vec<&str> = packages
+        .into_iter()
         .filter(|package| !package.files.iter().any(|path| Path::new(path).exists()))
         .map(|package| package.name)
         .collect();
@@ -214,7 +247,7 @@ fn run_apt_get(arguments: &[&str]) -> Result<()> {
     Ok(())
 }
 
-fn is_root() -> bool {
+pub(crate) fn is_root() -> bool {
     use std::os::unix::fs::MetadataExt;
     std::fs::metadata("/proc/self").is_ok_and(|process| process.uid() == 0)
 }

@@ -5,12 +5,14 @@ mod bench;
 mod check;
 mod clients;
 mod conda;
+mod cross;
 mod debian;
 mod demo;
 mod dist;
 mod fuzz;
 mod host;
 mod interop;
+mod kvm;
 mod layers;
 mod links;
 mod step;
@@ -42,8 +44,8 @@ enum Command {
     Fuzz(fuzz::Options),
     /// Build the programs, a busybox image and kubectl into target/bin, and print their paths
     Artifacts,
-    /// Build the release tarball and Debian package into target/dist
-    Dist,
+    /// Build the release tarballs and Debian packages for amd64 and arm64 into target/dist
+    Dist(dist::Options),
 }
 
 fn main() -> ExitCode {
@@ -55,7 +57,7 @@ fn main() -> ExitCode {
         Command::Bench(options) => bench::run(&options),
         Command::Fuzz(options) => fuzz::run(&options),
         Command::Artifacts => artifacts::build_and_print(),
-        Command::Dist => dist::run(),
+        Command::Dist(options) => dist::run(&options),
     };
     match result {
         Ok(()) => ExitCode::SUCCESS,

@@ -2,7 +2,7 @@
 
 use crate::artifacts::BuildMode;
 use crate::step::{cache_directory, cargo, run_step, target_directory, use_single_build_profile};
-use crate::{artifacts, check, clients, debian, dist, host, interop};
+use crate::{artifacts, check, clients, cross, debian, dist, host, interop, kvm};
 use anyhow::{Context, Result, ensure};
 use clap::Args;
 use std::fs::{self, File};
@@ -33,6 +33,13 @@ pub(crate) struct EndToEndOptions {
     /// Only the tests whose path contains this, such as `crashes` [default: all but the suites below]
     ///
     /// `systemd` tests Idunn and the installed services in Debian VMs. It takes several minutes without KVM.
+    ///
+    /// `kvm` tests the installed services and their nodes on a Debian host with KVM, which is itself a VM. It needs
+    /// root, and either nested KVM or an emulator in E2E_KVM_QEMU.
+    ///
+    /// `firecracker` tests a bidder on that host, with the Firecracker in E2E_FIRECRACKER.
+    ///
+    /// `arm64` builds the node agent for arm64, and runs emulated nodes with it. It needs that Rust target.
     ///
     /// `cloud-init` rents a node that boots a Debian cloud image. It also takes several minutes.
     ///
@@ -130,6 +137,10 @@ pub(crate) fn run_end_to_end(options: &EndToEndOptions) -> Result<()> {
     host::install_test_packages()?;
     match options.filter.as_deref() {
         Some("idunn-extended") => run_extended_idunn_tests(),
+        Some("firecracker") => kvm::run(kvm::FIRECRACKER_TESTS),
+        Some("kvm") => kvm::run("kvm::"),
+        Some(filter) if filter.starts_with("kvm::") => kvm::run(filter),
+        Some("arm64") => cross::run_arm64_suite(),
         Some("install") => dist::test_installations(),
         Some("cloud-init" | "cloud_init") => run_cloud_init_test(),
         Some("real-dumbpipe" | "real_dumbpipe") => run_real_dumbpipe_test(),
@@ -202,10 +213,11 @@ fn run_e2e_suite(filter: Option<&str>) -> Result<()> {
 pub(crate) fn prepare_e2e_command(filter: Option<&str>) -> Result<Command> {
     let mut command = prepare_e2e_command_with(filter, E2E_THREADS)?;
     command.args(["--skip", EXTENDED_SUITE]);
+    command.args(["--skip", cross::ARM64_SUITE]);
     Ok(command)
 }
 
-fn prepare_e2e_command_with(filter: Option<&str>, thread_count: u32) -> Result<Command> {
+pub(crate) fn prepare_e2e_command_with(filter: Option<&str>, thread_count: u32) -> Result<Command> {
     let artifacts = artifacts::build_all(BuildMode::Tests)?;
     let clients_dir = clients::fetch(&artifacts.kubectl)?;
     let (artifacts_variable, artifacts_json) = artifacts.to_variable()?;
@@ -213,7 +225,7 @@ fn prepare_e2e_command_with(filter: Option<&str>, thread_count: u32) -> Result<C
     let mut command = cargo(&["test", "--workspace", "--test", "e2e", "--quiet", "--"]);
     command
         .arg(format!("--test-threads={thread_count}"))
-        .args(["--skip", "systemd::", "--skip", "cloud_init::", "--skip", "real_dumbpipe::"])
+        .args(["--skip", "systemd::", "--skip", "cloud_init::", "--skip", "real_dumbpipe::", "--skip", "kvm::"])
         .args(filter)
         .env("PATH", interop::search_path())
         .env(artifacts_variable, artifacts_json)

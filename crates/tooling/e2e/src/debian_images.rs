@@ -67,6 +67,15 @@ impl DebianImage {
         ..Self::new("network-tools:1", "iptables,ipset,iproute2,kmod,busybox-static", "0")
     };
 
+    /// iperf3, fio and nginx, with busybox.
+    pub const LOAD_TOOLS: Self = Self {
+        setup_script: Some(
+            r#"set -e; cd "$1"; rm -rf usr/share/doc usr/share/locale usr/share/man; mkdir -p run tmp
+            echo nobody:x:65534:65534::/:/bin/false > etc/passwd; echo nogroup:x:65534: > etc/group"#,
+        ),
+        ..Self::new("load-tools:1", "iperf3,fio,nginx,busybox-static", "0")
+    };
+
     const fn new(name: &'static str, packages: &'static str, user: &'static str) -> Self {
         Self { name, packages, user, volumes: &[], setup_script: None }
     }

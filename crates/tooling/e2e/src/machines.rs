@@ -108,7 +108,8 @@ pub fn list(state_dir: &Path) -> Result<Vec<Machine>> {
 /// Kills all VMs and network processes of a state directory. The server must be stopped first.
 /// This includes an OpenBao server that runs in the directory.
 pub(crate) fn kill_all(state_dir: &Path) -> Result<()> {
-    let is_child = |name: &str| name.starts_with("sw-") || name.starts_with("qemu") || name == "bao";
+    let is_child =
+        |name: &str| name.starts_with("sw-") || name.starts_with("qemu") || ["firecracker", "bao"].contains(&name);
     for (_, process) in processes_using(state_dir, is_child)? {
         process.kill()?;
         process.wait_ended(EXIT_TIMEOUT)?;

@@ -82,6 +82,16 @@ impl Market {
     /// Starts a market on `network`, and waits until the gateway can discover all bidders.
     pub fn start_on(artifacts: Artifacts, network: Network, options: MarketOptions) -> Result<Self> {
         let relay = LinkRelay::start(&artifacts, options.relay_ip, &options.relay)?;
+        Self::start_with_relay(artifacts, network, relay, options)
+    }
+
+    /// Like [`Self::start_on`], with a link relay that is running already.
+    pub fn start_with_relay(
+        artifacts: Artifacts,
+        network: Network,
+        relay: LinkRelay,
+        options: MarketOptions,
+    ) -> Result<Self> {
         let tenant = network.account(TENANT_HANDLE)?;
         let mut shared_flags = network.flags();
         shared_flags.push(format!("--link-relay={}", relay.url));

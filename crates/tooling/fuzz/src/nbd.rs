@@ -36,7 +36,9 @@ pub(crate) fn run(input: &[u8]) {
         assert_eq!(writable.len(), DISK_BYTES, "the size of a disk has changed");
         let read_only = serve(&disks, &directory.path().join("image"), DiskAccess::ReadOnly, requests).await;
         assert!(read_only == [FILLER; DISK_BYTES], "a read-only disk has changed");
-        forward(requests, replies).await;
+        for has_write_cache in [false, true] {
+            forward(requests, replies, has_write_cache).await;
+        }
     });
 }
 
@@ -52,10 +54,14 @@ async fn serve(disks: &RemoteDisks, path: &Path, access: DiskAccess, requests: &
 }
 
 /// Runs the client until the replies end. When it reconnects, the server reports that the disk is detached.
-async fn forward(requests: &[u8], replies: &[u8]) {
+async fn forward(requests: &[u8], replies: &[u8], has_write_cache: bool) {
     let (mut kernel, from_kernel) = tokio::io::duplex(requests.len() + 1);
     kernel.write_all(requests).await.expect("the requests fit into the buffer");
     let mut first_stream = Some(replies);
     let connect = || std::future::ready(Ok(join(first_stream.take().unwrap_or(&[0]), sink())));
-    let _ = client::forward(join(from_kernel, sink()), "token", connect).await;
+    let socket = join(from_kernel, sink());
+    let _ = match has_write_cache {
+        true => client::forward_with_write_cache(socket, "token", connect).await,
+        false => client::forward(socket, "token", connect).await,
+    };
 }

@@ -2,8 +2,10 @@
 //! tests, the demo and the benchmarks.
 
 mod package;
+mod target;
 
 pub use package::PackageFormat;
+pub use target::Target;
 
 use anyhow::{Context, Result};
 use serde::{Deserialize, Serialize};
@@ -16,16 +18,22 @@ pub const IMAGE: &str = "localhost/busybox:1";
 /// The directory in the workspace into which xtask links the artifacts, independent of cargo's target directory.
 pub const BIN_DIR: &str = "target/bin";
 
+/// The environment variable with the path of the node agent for arm64.
+pub const ARM64_AGENT_VARIABLE: &str = "E2E_ARM64_AGENT";
 /// The environment variable that names the directory of the Kubernetes clients.
 pub const CLIENTS_VARIABLE: &str = "E2E_CLIENTS";
 /// The environment variable with the path of the original `dumbpipe`.
 pub const DUMBPIPE_VARIABLE: &str = "E2E_DUMBPIPE";
+/// The environment variable with the absolute path of Firecracker, of which no registry has a build.
+pub const FIRECRACKER_VARIABLE: &str = "E2E_FIRECRACKER";
 /// The environment variable that names the directory of a Debian image, to use instead of the minimal one.
 pub const GUEST_IMAGE_VARIABLE: &str = "E2E_GUEST_IMAGE";
 /// The environment variable that names the directory of Idunn's programs.
 pub const IDUNN_VARIABLE: &str = "E2E_IDUNN";
 /// The environment variable with the absolute path of the program that the installation test runs.
 pub const INSTALLED_PROGRAM_VARIABLE: &str = "E2E_INSTALLED_PROGRAM";
+/// The environment variable that names the directory with the disk image and the kernel of the `kvm` suite's host.
+pub const KVM_HOST_VARIABLE: &str = "E2E_KVM_HOST";
 const ARTIFACTS_VARIABLE: &str = "E2E_ARTIFACTS";
 
 /// The template with which `apt-get indextargets` prints a `sources.list` line.

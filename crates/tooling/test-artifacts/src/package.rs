@@ -1,5 +1,6 @@
 //! Builds the release tarball and Debian package. `cargo xtask dist` and the installation tests share this code.
 
+use crate::Target;
 use anyhow::{Context, Result, ensure};
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt as _;
@@ -8,7 +9,6 @@ use std::process::Command;
 
 const NAME: &str = "socialweb-computer";
 const VERSION: &str = env!("CARGO_PKG_VERSION");
-const NODE_DEPENDENCIES: &str = "qemu-system-x86, e2fsprogs";
 const KERNEL_FETCH_DEPENDENCIES: &str = "ca-certificates, curl, debian-archive-keyring, gpgv, xz-utils";
 const DOCUMENTS: [(&str, &str); 2] = [
     ("copyright", include_str!("../../../../LICENSE")),
@@ -28,12 +28,18 @@ pub enum PackageFormat {
 }
 
 impl PackageFormat {
-    /// The file name of this release's package.
+    /// The file name of this release's package for this host.
     #[must_use]
     pub fn file_name(self) -> String {
+        self.file_name_for(Target::NATIVE)
+    }
+
+    /// The file name of this release's package for `target`.
+    #[must_use]
+    pub fn file_name_for(self, target: Target) -> String {
         match self {
-            Self::Tarball => format!("{NAME}-{VERSION}-x86_64-linux.tar.gz"),
-            Self::Deb => format!("{NAME}_{VERSION}_amd64.deb"),
+            Self::Tarball => format!("{NAME}-{VERSION}-{}-linux.tar.gz", target.machine),
+            Self::Deb => format!("{NAME}_{VERSION}_{}.deb", target.architecture),
         }
     }
 
@@ -42,12 +48,20 @@ impl PackageFormat {
     /// # Errors
     /// When a file cannot be read or written, or a tool fails.
     pub fn pack(self, programs: &[PathBuf], gzip_level: u8, directory: &Path) -> Result<PathBuf> {
+        self.pack_for(Target::NATIVE, programs, gzip_level, directory)
+    }
+
+    /// Like [`Self::pack`], for programs that were built for `target`.
+    ///
+    /// # Errors
+    /// When a file cannot be read or written, or a tool fails.
+    pub fn pack_for(self, target: Target, programs: &[PathBuf], gzip_level: u8, directory: &Path) -> Result<PathBuf> {
         let work_dir = tempfile::tempdir_in(directory)?;
         let (root, temp_package) = (work_dir.path().join("root"), work_dir.path().join("package"));
-        let installed_bytes = copy_contents(&root.join(self.prefix()), programs)?;
+        let installed_bytes = copy_contents(&root.join(self.prefix()), programs, target)?;
         if self == Self::Deb {
             fs::create_dir(root.join("DEBIAN"))?;
-            fs::write(root.join("DEBIAN/control"), debian_control_file(installed_bytes)?)?;
+            fs::write(root.join("DEBIAN/control"), debian_control_file(installed_bytes, target)?)?;
             for (name, text) in MAINTAINER_SCRIPTS {
                 let script = root.join("DEBIAN").join(name);
                 fs::write(&script, text)?;
@@ -69,7 +83,7 @@ impl PackageFormat {
                     .args([&root, &temp_package]),
             )?,
         };
-        let package = directory.join(self.file_name());
+        let package = directory.join(self.file_name_for(target));
         fs::rename(temp_package, &package)?;
         Ok(package)
     }
@@ -96,7 +110,7 @@ impl PackageFormat {
 }
 
 /// Copies the programs and documents below `prefix`, and returns the size of the programs.
-fn copy_contents(prefix: &Path, programs: &[PathBuf]) -> Result<u64> {
+fn copy_contents(prefix: &Path, programs: &[PathBuf], target: Target) -> Result<u64> {
     let (bin_dir, doc_dir) = (prefix.join("bin"), prefix.join("share/doc").join(NAME));
     fs::create_dir_all(&bin_dir)?;
     fs::create_dir_all(&doc_dir)?;
@@ -110,7 +124,7 @@ fn copy_contents(prefix: &Path, programs: &[PathBuf]) -> Result<u64> {
             // The agent is already stripped. It must stay identical, because guest images are cached by its hash.
             fs::copy(program, &destination)?;
         } else {
-            run_tool(Command::new("strip").args(["--strip-debug", "-o"]).args([&destination, program]))?;
+            run_tool(Command::new(target.tool("strip")).args(["--strip-debug", "-o"]).args([&destination, program]))?;
         }
         fs::set_permissions(&destination, Permissions::from_mode(0o755))?;
         total_bytes += fs::metadata(&destination)?.len();
@@ -118,20 +132,21 @@ fn copy_contents(prefix: &Path, programs: &[PathBuf]) -> Result<u64> {
     Ok(total_bytes)
 }
 
-fn debian_control_file(installed_bytes: u64) -> Result<String> {
-    // The programs link against the glibc of the build host.
+fn debian_control_file(installed_bytes: u64, target: Target) -> Result<String> {
+    let Target { architecture, qemu_package, .. } = target;
+    // The programs link against the glibc of the build host. Its cross toolchain has the same version.
     let glibc = run_tool(Command::new("getconf").arg("GNU_LIBC_VERSION"))?;
     let glibc = glibc.split_whitespace().nth(1).context("getconf printed no glibc version")?;
     let installed_kib = installed_bytes.div_ceil(1024);
     Ok(format!(
         "Package: {NAME}
 Version: {VERSION}
-Architecture: amd64
+Architecture: {architecture}
 Maintainer: The {NAME} project
 Section: admin
 Priority: optional
 Installed-Size: {installed_kib}
-Depends: libc6 (>= {glibc}), libgcc-s1, {NODE_DEPENDENCIES}, {KERNEL_FETCH_DEPENDENCIES}
+Depends: libc6 (>= {glibc}), libgcc-s1, {qemu_package}, e2fsprogs, {KERNEL_FETCH_DEPENDENCIES}
 Suggests: bubblewrap, git, nginx
 Description: virtual Kubernetes clusters whose nodes scale to zero
  Serves many Kubernetes clusters from one process and runs their Pods in

@@ -104,10 +104,8 @@ fn check_egress(artifacts: Artifacts) -> Result<()> {
         "check-host reports incomplete isolation"
     );
     let has_cgroup = fs::read_to_string(vmm_proc_dir.join("cgroup"))?.contains("/socialweb-sw-");
-    ensure!(
-        has_cgroup == (check_host_finding(&env, &artifacts.agent, "cgroup limits")?["severity"] == "ok"),
-        "check-host and the VMM's cgroup disagree"
-    );
+    let limits = check_host_finding(&env, &artifacts.agent, "cgroup limits")?;
+    ensure!(has_cgroup != limits.to_string().contains("cannot create"), "the VMM's cgroup contradicts {limits}");
     env.run(&["cluster", "delete", "egress"])?;
     env.teardown()
 }
@@ -164,6 +162,10 @@ fn check_vmm_sandbox(env: &TestEnv) -> Result<PathBuf> {
         fs::read_to_string(vmm_proc_dir.join("status"))?.contains("CapEff:\t0000000000000000"),
         "the VMM has capabilities"
     );
+    let switches = microvm::Inventory::read(&env.directory().join("state"))?.switches;
+    let (_, switch) = switches.first().context("the cluster has no switch")?;
+    let switch_status = fs::read_to_string(format!("/proc/{}/status", switch.pid))?;
+    ensure!(switch_status.contains("Seccomp:\t2"), "the switch has no seccomp filter");
     Ok(vmm_proc_dir)
 }
 
@@ -261,6 +263,33 @@ fn a_gateway_or_bidder_that_cannot_confine_vms_needs_a_flag() -> Result<()> {
     for flags in [&[][..], &[gateway, &plc, "--max-local-nodes=0"], &[gateway, &plc, "--allow-unconfined-vms"]] {
         let flags = [flags, &["--no-prepare"]].concat();
         TestEnv::launched_by(artifacts.clone(), &WITHOUT_NAMESPACES, &flags)?.teardown()?;
+    }
+    Ok(())
+}
+
+#[test]
+fn flags_select_qemu_and_the_accelerator() -> Result<()> {
+    let (artifacts, directory) = (Artifacts::from_environment()?, tempfile::tempdir()?);
+    let run = |line: &str| -> Result<String> {
+        let mut command = Command::new(&artifacts.program);
+        command.args(line.split(' ')).arg("--agent").arg(&artifacts.agent).current_dir(directory.path());
+        let output = command.output()?;
+        Ok(String::from_utf8([output.stdout, output.stderr].concat())?)
+    };
+    let reduced_qemu = directory.path().join("reduced");
+    run_on_host(&format!(
+        r#"printf '#!/bin/sh\nqemu-system-%s "$@" | grep -v scsi-hd\n' "$(uname -m)" > {0}; chmod +x {0}"#,
+        reduced_qemu.display()
+    ))?;
+    for (line, expected) in [
+        ("host check --qemu reduced", "reduced lacks the device scsi-hd\n"),
+        ("host check --qemu absent", "No such file"),
+        ("host check --acceleration emulation", "kvm: not used, as configured"),
+        ("host check --acceleration fast", "[possible values: auto, kvm, emulation]"),
+        ("host check --memory-overcommit NaN", "expected a number from 1 to 100"),
+    ] {
+        let output = run(line)?;
+        ensure!(output.contains(expected), "{line}: {output}");
     }
     Ok(())
 }

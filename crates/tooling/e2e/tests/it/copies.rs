@@ -3,7 +3,7 @@
 mod accounts;
 pub(crate) mod backups;
 mod bad_archives;
-mod database;
+mod extended;
 mod repository;
 pub(crate) mod restores;
 mod schedule;

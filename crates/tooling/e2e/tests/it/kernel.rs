@@ -46,7 +46,8 @@ fn cached_kernel(root: &Path) -> Result<(PathBuf, Value)> {
     Ok((directory, manifest))
 }
 
-/// Repackages the cached kernel as version 99 in `tree`, and publishes it in `mirror`, signed by `keyring.gpg`.
+/// Repackages the cached kernel as version 99 in `tree`, and publishes it in `mirror`. Like Debian's newer kernels, it
+/// consists of several packages. `keyring.gpg` has only one of the two keys that sign the mirror.
 fn publish_to_mirror(root: &Path) -> Result<()> {
     let (_, manifest) = cached_kernel(root)?;
     // A required module that has no file of its own is built into the kernel.
@@ -58,24 +59,32 @@ fn publish_to_mirror(root: &Path) -> Result<()> {
     let script = r#"
         kernel=cache/kernels/$(cat cache/kernels/current) index=main/binary-amd64/Packages.xz
         umask 022
-        mkdir -p tree/DEBIAN tree/boot tree/lib/modules/99 mirror/dists/test/main/binary-amd64 gnupg tools
-        cp $kernel/vmlinux tree/boot/vmlinuz-99
-        cp $kernel/modules/* modules.builtin tree/lib/modules/99
-        xz -0 tree/lib/modules/99/overlay.ko
-        printf 'Package: linux-image-99\nVersion: 99\nArchitecture: amd64\n' > tree/DEBIAN/control
-        dpkg-deb -Znone --build tree mirror/kernel.deb
+        release=usr/lib/modules/99
+        mkdir -p image binary/$release modules/$release tree mirror/dists/test/main/binary-amd64 gnupg tools
+        cp $kernel/vmlinux binary/$release/vmlinuz
+        cp $kernel/modules/* modules.builtin modules/$release
+        xz -0 modules/$release/overlay.ko
+        cp -r binary/usr modules/usr tree
         sum() { sha256sum $1 | cut -d' ' -f1; }
         {
-            printf 'Package: linux-image-cloud-amd64\nVersion: 99\nDepends: linux-image-99 (= 99)\nSHA256: 0\n\n'
-            cat tree/DEBIAN/control
-            printf 'Filename: kernel.deb\nSHA256: %s\n' $(sum mirror/kernel.deb)
+            printf 'Package: linux-image-cloud-amd64\nVersion: 99\nDepends: linux-image-99 (= 99)\nSHA256: 0\n'
+            for part in image binary modules; do
+                mkdir $part/DEBIAN
+                printf 'Package: linux-%s-99\nVersion: 99\nArchitecture: amd64\n' $part > $part/DEBIAN/control
+                dpkg-deb -Znone --build $part mirror/$part.deb >&2
+                printf '\nFilename: %s.deb\nSHA256: %s\n' $part $(sum mirror/$part.deb)
+                cat $part/DEBIAN/control
+                [ $part != image ] || echo 'Depends: linux-binary-99 (= 99), linux-modules-99 (= 99)'
+            done
         } | xz > mirror/dists/test/$index
         for tool in curl gpgv tar xz; do ln -s $(command -v $tool) tools; done
         trap 'gpgconf --kill gpg-agent' EXIT
         gpg --batch --passphrase '' --quick-generate-key mirror ed25519 sign never
         gpg --export > keyring.gpg
+        gpg --batch --passphrase '' --quick-generate-key successor ed25519 sign never
         cd mirror/dists/test
-        printf 'Suite: test\nSHA256:\n %s %s %s\n' $(sum $index) $(wc -c < $index) $index | gpg --clearsign > InRelease
+        printf 'Suite: test\nSHA256:\n %s %s %s\n' $(sum $index) $(wc -c < $index) $index |
+            gpg --local-user mirror --local-user successor --clearsign > InRelease
     "#;
     run_script(root, script).map(drop)
 }
@@ -104,7 +113,7 @@ fn the_kernel_is_refreshed_verified_and_replaceable() -> Result<()> {
         ("keyring.gpg", "truncate -s0", "signature does not verify"),
         ("mirror/dists/test/InRelease", "sed -i s/amd64/arm64/", "signature does not verify"),
         ("mirror/dists/test/main/binary-amd64/Packages.xz", "truncate -s+4", "Packages.xz has SHA-256"),
-        ("mirror/kernel.deb", "truncate -s-1", "kernel.deb has SHA-256"),
+        ("mirror/modules.deb", "truncate -s-1", "modules.deb has SHA-256"),
     ] {
         run_script(root, &format!("cp {file} intact; {corrupt_command} {file}"))?;
         let error = run_ok(&mut refresh_from_mirror).err().with_context(|| format!("a corrupt {file} was accepted"))?;

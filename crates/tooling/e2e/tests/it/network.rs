@@ -1,5 +1,7 @@
 //! Pod-to-Pod and Service traffic across nodes.
 
+mod extended;
+
 use crate::{FAST_SCALE_DOWN, test_env};
 use anyhow::{Result, ensure};
 use e2e::{WAIT_TIMEOUT, until};
@@ -73,6 +75,11 @@ fn pods_on_two_nodes_reach_each_other() -> Result<()> {
     until("the client's IP address in the log of both requests", WAIT_TIMEOUT, || {
         Ok(kubectl.output(&["logs", "server"])?.matches(&pod_ip(&client)).count() >= 2)
     })?;
+
+    // The switch connects the nodes, and carries a packet of the large MTU whole.
+    ensure!(env.helper_processes()?.iter().any(|name| name == "sw-switch"), "the cluster has no switch");
+    let ping = format!("ping -c 1 -W 30 -s 14972 {} && cat /sys/class/net/eth0/mtu", pod_ip(&server));
+    assert_eq!(run_in_client(&ping)?.ok()?.lines().last(), Some("15000"));
 
     // Connections to a Service without endpoints and to an unallocated ClusterIP are refused.
     for host in ["no-endpoints", "10.96.255.254"] {

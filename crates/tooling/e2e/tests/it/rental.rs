@@ -7,7 +7,7 @@ mod bidder_image;
 mod browser_terminal;
 mod extended;
 mod gateway_methods;
-mod host_vms;
+pub(crate) mod host_vms;
 mod infra_records;
 mod infra_sync;
 mod nested;

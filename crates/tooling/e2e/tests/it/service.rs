@@ -106,7 +106,7 @@ fn upgrade_and_rollback_refuse_no_connection_and_restart_no_container() -> Resul
         pids
     };
     let listed: Vec<Value> = serde_json::from_value(host.json("units list")?["processes"].take())?;
-    ensure!(listed.len() == 4, "expected the supervisor, the server, a VM and its network: {listed:?}");
+    ensure!(listed.len() == 5, "expected the supervisor, the server, a VM, its network and its switch: {listed:?}");
     until("the HostProcess objects", WAIT_TIMEOUT, || {
         Ok(pids(&root_kubectl.list(&["hostprocesses"])?) == pids(&listed))
     })?;

@@ -1,6 +1,7 @@
 //! A cluster with `--sleep-after` stops its Pods and releases its VMs when it is idle, and wakes on demand.
 
 mod exemptions;
+mod extended;
 mod suspend;
 mod webhooks;
 
@@ -8,55 +9,14 @@ use crate::ingress::{SITE_MANIFEST, expose_load_balancer};
 use anyhow::{Context, Result, ensure};
 use e2e::ingress::{LISTEN_FLAG, Site, single_port_flag, wait_until_asleep};
 use e2e::market::{Launch, Market, MarketOptions};
-use e2e::{Artifacts, DebianImage, IMAGE, Kubectl, Registry, TestEnv, WAIT_TIMEOUT, until};
+use e2e::{Artifacts, IMAGE, Kubectl, TestEnv, WAIT_TIMEOUT, until};
 use serde_json::json;
-use std::path::Path;
 use std::thread;
 use std::time::Duration;
 
 const CLUSTER: &str = "app";
 /// Three times the idle time that [`enable_sleep`] sets.
 const OBSERVATION_PERIOD: Duration = Duration::from_secs(6);
-
-#[test]
-fn a_hundred_concurrent_requests_wake_a_postgresql_application_once() -> Result<()> {
-    let registry = Registry::start()?;
-    for image in [DebianImage::POSTGRES, DebianImage::WEB] {
-        image.push(&registry, Path::new(env!("CARGO_TARGET_TMPDIR")))?;
-    }
-    let (env, kubectl, site) = start_cluster(&registry.serve_flag())?;
-    registry.create_secret(&kubectl, "registry")?;
-    kubectl.apply(&include_str!("manifests/guestbook.yaml").replace("REGISTRY", registry.address()))?;
-    kubectl.apply(include_str!("manifests/guestbook-ingress.yaml"))?;
-    until("the database", 3 * WAIT_TIMEOUT, || Ok(kubectl.wait(&["pod/db-0"], "--for=condition=Ready").is_ok()))?;
-    kubectl.wait(&["deployment/web"], "--for=condition=Available")?;
-    let insert = "insert into visits select from generate_series(1, 1000)";
-    kubectl.run_ok(&["exec", "db-0", "--", "psql", "--host=/tmp", "--command", insert])?;
-    let generations = || kubectl.output(&["get", "deployment,statefulset", "-o=jsonpath={..metadata.generation}"]);
-    let original_generations = generations()?;
-
-    enable_sleep(&env)?;
-    wait_until_asleep(&env, CLUSTER)?;
-    // None of these wakes the cluster: a server crash, new settings, API reads, and a request that matches no rule.
-    env.crash();
-    env.start()?;
-    env.run(&["cluster", "update", CLUSTER, "--sleep-after=1h"])?;
-    kubectl.run_ok(&["get", "all"])?;
-    site.expect("/robots.txt", 404, "no Ingress matches")?;
-    thread::sleep(OBSERVATION_PERIOD);
-    ensure!(env.machines()?.is_empty() && env.run(&["cluster", "list"])?.contains("Asleep"), "the cluster woke");
-
-    thread::scope(|scope| {
-        let clients = [(); 100].map(|()| scope.spawn(|| site.expect("/cgi-bin/visits", 200, "1000 visits")));
-        clients.into_iter().try_for_each(|client| client.join().expect("the client does not panic"))
-    })?;
-    let wake_count = std::fs::read_to_string(env.directory().join("serve.log"))?.matches("Waking").count();
-    ensure!(wake_count == 1 && env.machines()?.len() == 1, "expected one wake with one VM, got {wake_count} wakes");
-    ensure!(generations()? == original_generations, "a workload's spec was edited");
-    let log = kubectl.output(&["logs", "db-0"])?;
-    ensure!(log.contains("database system was shut down at"), "PostgreSQL did not shut down cleanly: {log}");
-    delete_cluster(env)
-}
 
 #[test]
 fn a_wake_that_cannot_succeed_answers_503_with_the_reason() -> Result<()> {
@@ -126,7 +86,12 @@ fn pods_get_sigterm_on_stop_and_on_sleep_and_a_tcp_connection_wakes_them() -> Re
 
     enable_sleep(&env)?;
     wait_until_asleep(&env, CLUSTER)?;
-    Site::of_service(&kubectl, "public")?.expect("/signals", 200, "SIGTERM;SIGTERM;")?;
+    // Concurrent connections all wait for the wake.
+    let public = Site::of_service(&kubectl, "public")?;
+    thread::scope(|scope| {
+        let clients = [(); 4].map(|()| scope.spawn(|| public.expect("/signals", 200, "SIGTERM;SIGTERM;")));
+        clients.into_iter().try_for_each(|client| client.join().expect("the client does not panic"))
+    })?;
 
     // This wake usually interrupts the shutdown.
     env.root_kubectl().wait(&["cluster", CLUSTER], "--for=condition=Asleep")?;

@@ -4,7 +4,7 @@
 //! same test then runs inside the VM. One tests Idunn, the deployment daemon, whose systemd *workload driver* runs
 //! services as units. The other installs, upgrades and uninstalls `socialweb-computer`.
 
-mod service;
+pub(crate) mod service;
 
 use anyhow::{Context, Result, ensure};
 use e2e::idunn::run_systemd_scenario;
@@ -16,14 +16,14 @@ use os_linux::process::{Process, ProcessId, start_ticks};
 use std::fs;
 use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::process::{Child, Command};
 use std::time::{Duration, Instant};
 
 /// Variables that xtask sets: the Debian root file system, and the directory of the executables.
 const ROOT_ARCHIVE_VARIABLE: &str = "E2E_DEBIAN";
 const PROGRAMS_VARIABLE: &str = "E2E_PROGRAMS";
 /// The variable with the cache directory that contains the kernel.
-const CACHE_VARIABLE: &str = "E2E_CACHE";
+pub(crate) const CACHE_VARIABLE: &str = "E2E_CACHE";
 
 /// Set when systemd in the VM re-executes this test.
 const INSIDE_VM_VARIABLE: &str = "E2E_INSIDE_DEBIAN";
@@ -53,7 +53,7 @@ const SERVER_BINARY: &str = "usr/local/bin/socialweb-computer";
 const LEDGER_BINARY: &str = "usr/local/lib/ledger";
 const TEST_BINARY: &str = "usr/local/lib/e2e";
 
-const SUCCESS_MARKER: &str = "all tests in the VM passed";
+pub(crate) const SUCCESS_MARKER: &str = "all tests in the VM passed";
 
 #[test]
 fn idunn_passes_the_conformance_suite_and_deploys_a_service() -> Result<()> {
@@ -90,7 +90,6 @@ fn path_from_env(variable: &str) -> Result<PathBuf> {
 
 /// Boots a VM with the files `extras`, and runs one test in it after `units` have started.
 fn run_in_vm(test_name: &str, units: &str, mut extras: Vec<Extra<'static>>, free_bytes: u64) -> Result<()> {
-    let started_at = Instant::now();
     extras.extend([
         text_file("init", 0o755, INIT_SCRIPT),
         text_file("etc/systemd/system/e2e.service", 0o644, &test_unit(test_name, units)),
@@ -101,14 +100,17 @@ fn run_in_vm(test_name: &str, units: &str, mut extras: Vec<Extra<'static>>, free
     // The file system may use half of the memory that the packed archive leaves.
     let memory_mib = u32::try_from((used_bytes + 2 * (used_bytes + free_bytes)) >> 20)?;
     let machine = Standalone { root: &root, extras: &extras, cpus: 2, memory_mib };
-    let mut machine = machine.boot(&path_from_env(CACHE_VARIABLE)?)?;
-    println!("{:7.1} s  the machine starts", started_at.elapsed().as_secs_f32());
+    watch_console(machine.boot(&path_from_env(CACHE_VARIABLE)?)?, VM_TIMEOUT)
+}
 
+/// Prints a VM's console until it exits or is killed after `timeout`. Fails unless it has printed [`SUCCESS_MARKER`].
+pub(crate) fn watch_console(mut machine: Child, timeout: Duration) -> Result<()> {
+    let started_at = Instant::now();
     let id =
         ProcessId { pid: machine.id(), start_ticks: start_ticks(machine.id())?.context("QEMU exited immediately")? };
     let process = Process::open(id)?.context("QEMU exited immediately")?;
     let watchdog = std::thread::spawn(move || {
-        if !process.wait_ended(VM_TIMEOUT)? {
+        if !process.wait_ended(timeout)? {
             process.kill()?;
         }
         std::io::Result::Ok(())

@@ -66,11 +66,8 @@ fn measure_nginx(options: &Options) -> Result<()> {
     let nginx = HostNginx::start(env.directory(), &load_balancer)?;
     let names = ["Ingress", "nginx", "LoadBalancer alone"];
     let [ingress_rate, nginx_rate, tcp_rate] = measure_medians(options.runs, "requests per second", names, || {
-        Ok([
-            request_rate(&ingress, options)?,
-            request_rate(&nginx.site, options)?,
-            request_rate(&load_balancer, options)?,
-        ])
+        let rate = |site| request_rate(site, options.requests, options.connections);
+        Ok([rate(&ingress)?, rate(&nginx.site)?, rate(&load_balancer)?])
     })?;
     println!("Ingress / nginx: {:.2} (target: at least 0.5)", ingress_rate / nginx_rate);
     println!("Ingress / LoadBalancer alone: {:.2}\n", ingress_rate / tcp_rate);
@@ -119,9 +116,9 @@ fn first_byte_from_sleep(env: &TestEnv, ingress: &Site) -> Result<f64> {
 }
 
 /// Runs ApacheBench, and requires that every request succeeds.
-fn request_rate(site: &Site, options: &Options) -> Result<f64> {
+pub(super) fn request_rate(site: &Site, requests: u32, connections: u32) -> Result<f64> {
     let output = Command::new("ab")
-        .args(["-k", "-n", &options.requests.to_string(), "-c", &options.connections.to_string()])
+        .args(["-k", "-n", &requests.to_string(), "-c", &connections.to_string()])
         .args(["-H", &format!("Host: {}", site.host), &format!("http://127.0.0.1:{}/", site.port)])
         .output()
         .context("cannot run ab")?;
@@ -145,7 +142,7 @@ fn deployment(image: &str) -> Value {
 }
 
 /// The configuration of a single nginx process that writes only below its prefix directory.
-fn nginx_config(servers: &str) -> String {
+pub(super) fn nginx_config(servers: &str) -> String {
     let temp_paths =
         ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"].map(|name| format!("{name}_temp_path {name};"));
     format!(
@@ -156,13 +153,13 @@ fn nginx_config(servers: &str) -> String {
 }
 
 /// An nginx reverse proxy on the host, with keep-alive connections to its upstream. It is killed on drop.
-struct HostNginx {
+pub(super) struct HostNginx {
     process: Child,
-    site: Site,
+    pub site: Site,
 }
 
 impl HostNginx {
-    fn start(directory: &Path, upstream: &Site) -> Result<Self> {
+    pub(super) fn start(directory: &Path, upstream: &Site) -> Result<Self> {
         let site = Site { host: upstream.host.clone(), port: free_port()? };
         let servers = format!(
             r#"upstream pod {{ server 127.0.0.1:{}; keepalive 256; keepalive_requests 1000000; }}

@@ -1,5 +1,6 @@
 //! The benchmarks that run real VMs. `cargo xtask bench` builds the artifacts and runs this program.
 
+mod data;
 mod deploy;
 mod ingress;
 mod market;
@@ -19,6 +20,8 @@ const BUILD_FLAGS: &str = "Build options:
 #[command(bin_name = "cargo xtask bench")]
 enum Benchmark {
     #[command(after_help = BUILD_FLAGS)]
+    Data(data::Options),
+    #[command(after_help = BUILD_FLAGS)]
     Ingress(ingress::Options),
     #[command(after_help = BUILD_FLAGS)]
     Market(market::Options),
@@ -28,6 +31,7 @@ enum Benchmark {
 
 fn main() -> Result<()> {
     match Benchmark::parse() {
+        Benchmark::Data(options) => data::run(&options),
         Benchmark::Ingress(options) => ingress::run(&options),
         Benchmark::Market(options) => market::run(&options),
         Benchmark::Wake(options) => wake::run(&options),

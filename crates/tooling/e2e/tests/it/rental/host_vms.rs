@@ -8,9 +8,9 @@ use compute_api::vm_conformance::{self, Harness};
 use compute_api::{MachineId, NodeProvider, Secret, VmEndReason, VmProvider, VmRequest, VmState};
 use e2e::gateway::block_on;
 use e2e::rental::{cache_dir, guest_image, is_debian, timeout};
-use e2e::{Artifacts, list_machines, until};
+use e2e::{Artifacts, Machine, list_machines, until};
 use market_protocol::cloud_config::CloudConfig;
-use microvm::{GuestImage, HostOptions, HostProvider};
+use microvm::{Firecracker, GuestImage, HostOptions, HostProvider};
 use parking_lot::Mutex;
 use serde_json::Value;
 use std::collections::BTreeMap;
@@ -18,44 +18,55 @@ use std::fs;
 use std::io::{BufRead, BufReader, ErrorKind, Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 const END_OF_OUTPUT: &str = "end of output, status ";
 
 /// A host with an empty state directory. Dropping it destroys its VMs.
-pub(super) struct Host {
+pub(crate) struct Host {
     artifacts: Artifacts,
     image: GuestImage,
+    firecracker: Option<Firecracker>,
     guests: Mutex<BTreeMap<MachineId, Arc<Guest>>>,
     dir: tempfile::TempDir,
 }
 
 /// A guest's connections to the test: a shell once it has booted, and a report when it shuts down.
-pub(super) struct Guest {
+pub(crate) struct Guest {
     listener: TcpListener,
     shell: Mutex<Option<BufReader<TcpStream>>>,
+    old_shells: Mutex<Vec<TcpStream>>,
 }
 
 impl Host {
-    pub(super) fn new() -> Result<Self> {
+    pub(crate) fn new() -> Result<Self> {
+        Self::with_firecracker(None)
+    }
+
+    pub(crate) fn with_firecracker(firecracker: Option<Firecracker>) -> Result<Self> {
         let (artifacts, image) = (Artifacts::from_environment()?, GuestImage::load(&guest_image()?, None)?);
-        Ok(Self { artifacts, image, guests: Mutex::default(), dir: tempfile::tempdir()? })
+        Ok(Self { artifacts, image, firecracker, guests: Mutex::default(), dir: tempfile::tempdir()? })
     }
 
     async fn open_without_image(&self) -> Result<HostProvider> {
-        Ok(HostProvider::open(HostOptions::new(self.dir.path(), cache_dir()?, &self.artifacts.agent)).await?)
+        let mut options = HostOptions::new(self.dir.path(), cache_dir()?, &self.artifacts.agent);
+        let Some(firecracker) = self.firecracker.clone() else { return Ok(HostProvider::open(options).await?) };
+        Firecracker::restrict(&mut options);
+        let provider = HostProvider::open(options).await?;
+        provider.use_firecracker(firecracker);
+        Ok(provider)
     }
 
-    pub(super) async fn open_provider(&self) -> Result<HostProvider> {
+    pub(crate) async fn open_provider(&self) -> Result<HostProvider> {
         let provider = self.open_without_image().await?;
         provider.set_guest_image(self.image.clone(), &self.artifacts.program).await?;
         Ok(provider)
     }
 
     /// Returns a request whose guest applies `user_data` and then connects to the returned [`Guest`].
-    pub(super) fn prepare(&self, name: &str, user_data: &str) -> Result<(VmRequest, Arc<Guest>)> {
+    pub(crate) fn prepare(&self, name: &str, user_data: &str) -> Result<(VmRequest, Arc<Guest>)> {
         let listener = TcpListener::bind("127.0.0.1:0")?;
         listener.set_nonblocking(true)?;
         let port = listener.local_addr()?.port();
@@ -68,7 +79,7 @@ impl Host {
         config.append_command(&["systemctl", "start", "test-shell.service"]);
         let mut request = VmRequest::new(MachineId(name.into()), name, Secret::new(config.render()));
         request.allowed_urls = vec![format!("http://127.0.0.1:{port}")];
-        let guest = Arc::new(Guest { listener, shell: Mutex::default() });
+        let guest = Arc::new(Guest { listener, shell: Mutex::default(), old_shells: Mutex::default() });
         self.guests.lock().insert(request.id.clone(), guest.clone());
         Ok((request, guest))
     }
@@ -81,8 +92,17 @@ impl Host {
         self.dir.path().join("machines").join(&id.0)
     }
 
+    fn machine(&self, id: &MachineId) -> Result<Machine> {
+        list_machines(self.dir.path())?.into_iter().find(|machine| machine.id() == id.0).context("no such VM")
+    }
+
+    /// The directory of a VM's process in `/proc`.
+    pub(crate) fn process_dir(&self, id: &MachineId) -> Result<PathBuf> {
+        Ok(format!("/proc/{}", self.machine(id)?.process()?.context("the VM has no process")?.pid).into())
+    }
+
     fn kill_vm(&self, id: &MachineId) -> Result<()> {
-        list_machines(self.dir.path())?.iter().find(|machine| machine.id() == id.0).context("no such VM")?.kill()
+        self.machine(id)?.kill()
     }
 }
 
@@ -91,8 +111,8 @@ impl Drop for Host {
         let destroy_all = async {
             let provider = self.open_without_image().await?;
             for id in provider.list().await.map_err(anyhow::Error::msg)? {
-                for file in ["qemu.log", "console.log"] {
-                    let text = fs::read(self.vm_dir(&id).join(file)).unwrap_or_default();
+                for file in ["qemu.log", "firecracker.log", "console.log"] {
+                    let Ok(text) = fs::read(self.vm_dir(&id).join(file)) else { continue };
                     eprintln!("--- {file} of {id}:\n{}", String::from_utf8_lossy(&text));
                 }
                 provider.release(&id).await.map_err(anyhow::Error::msg)?;
@@ -106,12 +126,12 @@ impl Drop for Host {
 }
 
 impl Guest {
-    pub(super) fn port(&self) -> Result<u16> {
+    pub(crate) fn port(&self) -> Result<u16> {
         Ok(self.listener.local_addr()?.port())
     }
 
     /// Waits for the guest's next connection.
-    pub(super) fn accept(&self) -> Result<TcpStream> {
+    pub(crate) fn accept(&self) -> Result<TcpStream> {
         let mut stream = None;
         until("a connection from the guest", timeout(), || {
             match self.listener.accept() {
@@ -126,7 +146,7 @@ impl Guest {
     }
 
     /// Waits until the guest has booted, runs a shell script in it, and returns the output. The script must succeed.
-    pub(super) fn run(&self, script: &str) -> Result<String> {
+    pub(crate) fn run(&self, script: &str) -> Result<String> {
         let mut shell = self.shell.lock();
         let shell = match &mut *shell {
             Some(shell) => shell,
@@ -145,14 +165,18 @@ impl Guest {
         anyhow::bail!("the guest closed the connection during `{script}`: {output}")
     }
 
-    /// Sends a command that ends the guest.
-    fn end_with(&self, command: &str) -> Result<()> {
+    /// Sends a command that ends the guest's shell. A later [`Self::run`] waits for a new one.
+    pub(crate) fn end_with(&self, command: &str) -> Result<()> {
         self.run("true")?;
-        Ok(writeln!(self.shell.lock().as_mut().context("no shell")?.get_mut(), "{command}")?)
+        let mut shell = self.shell.lock().take().context("no shell")?.into_inner();
+        writeln!(shell, "{command}")?;
+        // Closing the connection could end the shell's unit before the guest stops it.
+        self.old_shells.lock().push(shell);
+        Ok(())
     }
 
     /// Returns whether the guest reports that its init system is stopping the shell's unit.
-    pub(super) fn has_shut_down(&self) -> Result<bool> {
+    pub(crate) fn has_shut_down(&self) -> Result<bool> {
         let mut report = [0; 8];
         self.accept()?.read_exact(&mut report)?;
         Ok(&report == b"stopping")
@@ -188,15 +212,8 @@ impl Harness for Host {
     }
 
     async fn resources(&self, id: &MachineId) -> Vec<String> {
-        let dir = self.vm_dir(id);
-        let mentions_dir = |process: &PathBuf| {
-            let command_line = fs::read(process.join("cmdline")).unwrap_or_default();
-            String::from_utf8_lossy(&command_line).contains(dir.to_str().unwrap())
-        };
-        let entries = |dir: PathBuf| fs::read_dir(dir).unwrap().flatten().map(|entry| entry.path());
-        let processes = entries("/proc".into()).filter(mentions_dir);
-        let files = entries(self.dir.path().join("networks")).chain(dir.exists().then(|| dir.clone()));
-        processes.chain(files).map(|path| path.display().to_string()).collect()
+        let networks = fs::read_dir(self.dir.path().join("networks")).unwrap().flatten();
+        networks.map(|entry| entry.path().display().to_string()).chain(resources(&self.vm_dir(id))).collect()
     }
 
     fn timeout(&self) -> Duration {
@@ -204,7 +221,18 @@ impl Harness for Host {
     }
 }
 
-fn wait_for_end(provider: &HostProvider, id: &MachineId) -> Result<(VmEndReason, String)> {
+/// Lists a machine's directory if it exists, and the processes that name it or write their errors to it.
+pub(crate) fn resources(dir: &Path) -> Vec<String> {
+    let uses_dir = |process: &PathBuf| {
+        let command_line = fs::read(process.join("cmdline")).unwrap_or_default();
+        String::from_utf8_lossy(&command_line).contains(dir.to_str().unwrap())
+            || fs::read_link(process.join("fd/2")).is_ok_and(|file| file.starts_with(dir))
+    };
+    let processes = fs::read_dir("/proc").unwrap().flatten().map(|entry| entry.path()).filter(uses_dir);
+    processes.chain(dir.exists().then(|| dir.to_owned())).map(|path| path.display().to_string()).collect()
+}
+
+pub(crate) fn wait_for_end(provider: &HostProvider, id: &MachineId) -> Result<(VmEndReason, String)> {
     until("the end of the VM", timeout(), || Ok(block_on(provider.observe_vm(id)) != VmState::Running))?;
     match block_on(provider.observe_vm(id)) {
         VmState::Ended { reason, message } => Ok((reason, message)),

@@ -1,5 +1,7 @@
 //! A node that is rented from another host writes its persistent volumes over the network.
 
+mod extended;
+
 use super::{CLUSTER, start_market};
 use anyhow::Result;
 use backup::archive::{Reader, Record};

@@ -9,12 +9,12 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-const UNIT: &str = "socialweb-computer-gateway.service";
+pub(crate) const UNIT: &str = "socialweb-computer-gateway.service";
 /// A port below 1024 shows that the account has the capability to bind it.
 const CONFIG: &str = "no-prepare = true\nlisten = '127.0.0.1:443'\ngateway-listen = '127.0.0.1:8788'\n";
 
 /// Runs a command, requires success, and returns its stdout and stderr.
-fn shell(line: &str) -> Result<String> {
+pub(crate) fn shell(line: &str) -> Result<String> {
     let output = Command::new("sh").args(["-c", line]).output()?;
     let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).trim().to_owned();
     ensure!(output.status.success(), "`{line}` failed: {text}");
@@ -35,6 +35,11 @@ pub(super) fn run(program: &Path) -> Result<()> {
         println!("{}", shell("journalctl --no-pager --lines=80 --unit='socialweb-computer-*'")?);
     }
     result
+}
+
+pub(crate) fn move_to_server_cgroup(pid: u32) -> Result<()> {
+    let cgroup = shell(&format!("systemctl show --value --property=ControlGroup {UNIT}"))?;
+    Ok(fs::write(format!("/sys/fs/cgroup{cgroup}/cgroup.procs"), pid.to_string())?)
 }
 
 fn expect_account(host: &ServiceHost, role: &str) -> Result<()> {
@@ -61,7 +66,7 @@ fn install_and_upgrade(host: &ServiceHost) -> Result<()> {
 
     // This process stands for a VM, which is in the unit's cgroup and must outlive the server.
     let mut bystander = Command::new("sleep").arg("3600").spawn()?;
-    fs::write(format!("/sys/fs/cgroup/system.slice/{UNIT}/cgroup.procs"), bystander.id().to_string())?;
+    move_to_server_cgroup(bystander.id())?;
     let (next, load) = (host.next_release()?, start_load(host)?);
     let expect_serving = |release: &str| host.expect_release(release).and_then(|()| load.check());
     println!("{}", host.run(&next.upgrade())?.ok()?);

@@ -1,0 +1,59 @@
+//! Measures the CPU time of the processes that the benchmark has started, directly or not.
+
+use anyhow::Result;
+use std::collections::BTreeMap;
+use std::fs;
+
+/// `/proc` reports times in units of `USER_HZ`, which is 100 on every supported architecture.
+const MILLISECONDS_PER_TICK: f64 = 10.0;
+
+/// CPU time, in milliseconds.
+#[derive(Clone, Copy, Default)]
+pub(super) struct CpuTime {
+    pub total: f64,
+    /// The time of all processes but the VMMs. It does not depend on whether the guests are emulated.
+    pub outside_vms: f64,
+}
+
+struct ProcessTime {
+    parent: u32,
+    ticks: u64,
+}
+
+/// Runs `work`, and returns the CPU time that it caused. Processes that start or end meanwhile, such as kubectl and the
+/// load generators on the host, do not count.
+pub(super) fn measure<T>(work: impl FnOnce() -> Result<T>) -> Result<(T, CpuTime)> {
+    let before = read_processes()?;
+    let output = work()?;
+    let (after, mut time) = (read_processes()?, CpuTime::default());
+    for (pid, process) in &after {
+        let mut ancestors = std::iter::successors(Some(process.parent), |pid| Some(after.get(pid)?.parent));
+        let Some(earlier) = before.get(pid).filter(|_| ancestors.any(|pid| pid == std::process::id())) else {
+            continue;
+        };
+        let milliseconds = process.ticks.saturating_sub(earlier.ticks) as f64 * MILLISECONDS_PER_TICK;
+        time.total += milliseconds;
+        if !is_vmm(*pid) {
+            time.outside_vms += milliseconds;
+        }
+    }
+    Ok((output, time))
+}
+
+fn is_vmm(pid: u32) -> bool {
+    let arguments = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
+    arguments.split(|byte| *byte == 0).any(|argument| argument == b"-smp")
+}
+
+fn read_processes() -> Result<BTreeMap<u32, ProcessTime>> {
+    let read = |entry: fs::DirEntry| {
+        let pid = entry.file_name().to_str()?.parse().ok()?;
+        let stat = fs::read_to_string(entry.path().join("stat")).ok()?;
+        // These are the fields from the third on. See proc_pid_stat(5).
+        let fields: Vec<_> = stat.rsplit_once(')')?.1.split_whitespace().collect();
+        let field = |number: usize| fields.get(number - 3)?.parse::<u64>().ok();
+        let (parent, user_ticks, system_ticks) = (field(4)?, field(14)?, field(15)?);
+        Some((pid, ProcessTime { parent: parent.try_into().ok()?, ticks: user_ticks + system_ticks }))
+    };
+    Ok(fs::read_dir("/proc")?.flatten().filter_map(read).collect())
+}
