@@ -25,11 +25,11 @@ pub(crate) fn start(context: &Context, tasks: &mut TaskSet) {
         sets: sets.store().clone(),
         nodes: nodes.store().clone(),
         history: History { revisions: revisions.store().clone(), pods: pods.store().clone() },
-        pod_control: PodControl {
-            client: context.client.clone(),
-            pods: pods.store().clone(),
-            recorder: context.recorder("daemonset-controller", tasks),
-        },
+        pod_control: PodControl::new(
+            context.client.clone(),
+            pods.store().clone(),
+            context.recorder("daemonset-controller", tasks),
+        ),
         max_pods_per_step: context.options.max_pods_per_step,
     };
     let set_store = sets.store().clone();
@@ -71,9 +71,9 @@ impl Reconciler for DaemonSetReconciler {
         let Some(set) = self.sets.get(key).map(unpacked) else { return Ok(Action::Done) };
         let Some(spec) = &set.spec else { return Ok(Action::Done) };
         let client = self.client.cluster(key.cluster.clone());
-        let in_namespace = self.pod_control.pods.in_namespace(&key.cluster, &key.namespace);
+        let candidates = self.pod_control.claimable(key, &set.metadata);
         let ownership =
-            classify_ownership(&set.metadata, &selector(&spec.selector), in_namespace, |pod: &Arc<Pod>| &pod.metadata);
+            classify_ownership(&set.metadata, &selector(&spec.selector), candidates, |pod: &Arc<Pod>| &pod.metadata);
         for pod in ownership.to_adopt.iter().filter(|pod| crate::pods::is_active(pod)) {
             adopt(&client, &self.pod_control.pods, &*set, &**pod).await?;
         }

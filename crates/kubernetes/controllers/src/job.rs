@@ -31,11 +31,11 @@ pub(crate) fn start(context: &Context, tasks: &mut TaskSet) {
     let reconciler = JobReconciler {
         client: context.client.clone(),
         jobs: jobs.store().clone(),
-        pod_control: PodControl {
-            client: context.client.clone(),
-            pods: pods.store().clone(),
-            recorder: context.recorder("job-controller", tasks),
-        },
+        pod_control: PodControl::new(
+            context.client.clone(),
+            pods.store().clone(),
+            context.recorder("job-controller", tasks),
+        ),
         max_pods_per_step: context.options.max_pods_per_step,
     };
     Controller::new("jobs", context.options.controller)
@@ -67,7 +67,7 @@ impl Reconciler for JobReconciler {
         }
         let client = self.client.cluster(key.cluster.clone());
         if !job.status.as_ref().is_some_and(decide::is_job_finished) {
-            ownership::claim_pods(&client, &self.pod_control.pods, key, &job).await?;
+            ownership::claim_pods(&client, &self.pod_control, key, &job).await?;
         }
         let now = jiff::Timestamp::now();
         let owned_pods = self.pod_control.owned(&key.cluster, &*job);

@@ -6,14 +6,18 @@ use controller_runtime::{
 };
 use futures_util::StreamExt;
 use k8s_openapi::api::core::v1::Pod;
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
 use serde_json::{Value, json};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// Maximum concurrent requests per workload.
 pub(crate) const MAX_CONCURRENT_REQUESTS: usize = 16;
 /// Limits the JSON of the Pods in one batch of creations, unless the batch is a single Pod.
 const MAX_BATCH_BYTES: usize = 256 << 10;
+
+/// The index of the Pods without a controller, by namespace.
+const ORPHAN_INDEX: &str = "orphans";
 
 /// Pod operations that workload controllers share. Each write also updates the cache.
 #[derive(Clone, Debug)]
@@ -24,6 +28,23 @@ pub(crate) struct PodControl {
 }
 
 impl PodControl {
+    pub(crate) fn new(client: Client, pods: Store<Pod>, recorder: EventRecorder) -> Self {
+        pods.add_index(ORPHAN_INDEX, |pod| match crate::meta::controller_of(&pod.metadata) {
+            Some(_) => Vec::new(),
+            None => vec![pod.metadata.namespace.clone().unwrap_or_default()],
+        });
+        Self { client, pods, recorder }
+    }
+
+    /// The Pods in the owner's namespace that it owns or could adopt, in the order of their names.
+    pub(crate) fn claimable(&self, key: &ObjectKey, owner: &ObjectMeta) -> Vec<Arc<Pod>> {
+        // In this order, a Pod that is adopted between the two reads is found twice instead of never.
+        let mut pods = BTreeMap::from_iter(self.pods.indexed(ORPHAN_INDEX, &key.cluster, &key.namespace));
+        let owned = self.pods.owned_by(&key.cluster, uid(owner)).into_iter();
+        pods.extend(owned.filter(|(pod_key, _)| pod_key.namespace == key.namespace));
+        pods.into_values().collect()
+    }
+
     /// The Pods that `owner` controls, in the order of their names.
     pub(crate) fn owned<K: ApiResource>(&self, cluster: &Arc<str>, owner: &K) -> Vec<Arc<Pod>> {
         let owner = uid(owner.metadata());

@@ -28,11 +28,11 @@ fn start_kind<K: Replicated>(context: &Context, tasks: &mut TaskSet) {
     let reconciler = ReplicaReconciler {
         client: context.client.clone(),
         sets: sets.store().clone(),
-        pod_control: PodControl {
-            client: context.client.clone(),
-            pods: pods.store().clone(),
-            recorder: context.recorder(K::COMPONENT, tasks),
-        },
+        pod_control: PodControl::new(
+            context.client.clone(),
+            pods.store().clone(),
+            context.recorder(K::COMPONENT, tasks),
+        ),
         max_pods_per_step: context.options.max_pods_per_step,
     };
     let set_store = sets.store().clone();
@@ -72,9 +72,9 @@ impl<K: Replicated> Reconciler for ReplicaReconciler<K> {
         let set = owner.as_set();
         let Some(spec) = &set.spec else { return Ok(Action::Done) };
         let client = self.client.cluster(key.cluster.clone());
-        let in_namespace = self.pod_control.pods.in_namespace(&key.cluster, &key.namespace);
+        let candidates = self.pod_control.claimable(key, &set.metadata);
         let mut ownership =
-            classify_ownership(&set.metadata, &selector(&spec.selector), in_namespace, |pod: &Arc<Pod>| &pod.metadata);
+            classify_ownership(&set.metadata, &selector(&spec.selector), candidates, |pod: &Arc<Pod>| &pod.metadata);
         for pod in ownership.to_adopt.extract_if(.., |pod| crate::pods::is_active(pod)) {
             adopt(&client, &self.pod_control.pods, &*owner, &*pod).await?;
             ownership.owned.push(pod);

@@ -29,11 +29,7 @@ pub(crate) fn start(context: &Context, tasks: &mut TaskSet) {
         client: context.client.clone(),
         sets: sets.store().clone(),
         history: History { revisions: revisions.store().clone(), pods: pods.store().clone() },
-        pod_control: PodControl {
-            client: context.client.clone(),
-            pods: pods.store().clone(),
-            recorder: recorder.clone(),
-        },
+        pod_control: PodControl::new(context.client.clone(), pods.store().clone(), recorder.clone()),
         claim_control: ClaimControl { claims: claims.store().clone(), recorder },
         max_pods_per_step: context.options.max_pods_per_step,
     };
@@ -70,9 +66,9 @@ impl Reconciler for StatefulSetReconciler {
         let Some(set) = self.sets.get(key).map(unpacked) else { return Ok(Action::Done) };
         let Some(spec) = &set.spec else { return Ok(Action::Done) };
         let client = self.client.cluster(key.cluster.clone());
-        let in_namespace = self.pod_control.pods.in_namespace(&key.cluster, &key.namespace);
+        let candidates = self.pod_control.claimable(key, &set.metadata);
         let ownership =
-            classify_ownership(&set.metadata, &selector(&spec.selector), in_namespace, |pod: &Arc<Pod>| &pod.metadata);
+            classify_ownership(&set.metadata, &selector(&spec.selector), candidates, |pod: &Arc<Pod>| &pod.metadata);
         for pod in ownership.to_adopt.iter().filter(|pod| ordinal(&set, pod).is_some()) {
             adopt(&client, &self.pod_control.pods, &*set, &**pod).await?;
         }

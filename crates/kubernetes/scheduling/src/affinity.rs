@@ -58,6 +58,11 @@ fn affinity_of(pod: &Pod) -> Option<&Affinity> {
     pod.spec.as_ref()?.affinity.as_ref()
 }
 
+/// Whether the Pod has inter-Pod affinity or anti-affinity.
+pub(super) fn has_pod_affinity(pod: &Pod) -> bool {
+    affinity_of(pod).is_some_and(|affinity| affinity.pod_affinity.is_some() || affinity.pod_anti_affinity.is_some())
+}
+
 /// Whether a term of `owner` selects `other`.
 fn term_matches(snapshot: &Snapshot, owner: &Pod, term: &PodAffinityTerm, other: &Pod) -> bool {
     let namespace = other.metadata.namespace.as_deref().unwrap_or_default();
@@ -97,8 +102,11 @@ impl PodAffinity {
             ..Self::default()
         };
         let mut any_match = false;
+        let has_terms = has_pod_affinity(pod);
         for node in &snapshot.nodes {
-            for other in &node.pods {
+            // Without terms of its own, the Pod is affected only by those of other Pods.
+            let others = if has_terms { &node.pods } else { &node.pods_with_affinity };
+            for other in others {
                 let other_affinity = affinity_of(other);
                 let existing_terms = required_anti_affinity(other_affinity)
                     .iter()

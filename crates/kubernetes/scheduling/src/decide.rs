@@ -7,7 +7,7 @@ use super::score;
 use super::snapshot::{HostPort, NodeState, Snapshot, host_ports};
 use super::spread::Spread;
 use super::storage::Claims;
-use crate::pods::{is_daemon, is_terminating, nominated_node};
+use crate::pods::{is_daemon, nominated_node};
 use crate::sizing::Estimate;
 use crate::taints::UNSCHEDULABLE;
 use k8s_openapi::api::core::v1::{Pod, PodSpec, Taint};
@@ -151,8 +151,7 @@ impl<'a> Filters<'a> {
         if is_daemon(self.pod) || nominated_node(self.pod) == Some(node.name()) {
             return None;
         }
-        let counted = node.pods.iter().filter(|pod| !is_daemon(pod) && !is_terminating(pod));
-        if node.pod_limit.is_some_and(|limit| counted.count() >= limit) {
+        if node.pod_limit.is_some_and(|limit| node.limited_pod_count >= limit) {
             return Some("Too many pods".to_owned());
         }
         let resource = node.load.as_ref()?.shortage(&node.allocatable, self.estimate)?;
@@ -193,9 +192,9 @@ fn collides_with_any(used: &HostPort, sorted: &[HostPort]) -> bool {
 }
 
 fn is_blocked_by_cordon(node: &NodeState, spec: &PodSpec) -> bool {
-    let taint = Taint { key: UNSCHEDULABLE.to_owned(), effect: "NoSchedule".to_owned(), ..Taint::default() };
+    let taint = || Taint { key: UNSCHEDULABLE.to_owned(), effect: "NoSchedule".to_owned(), ..Taint::default() };
     node.node.spec.as_ref().is_some_and(|spec| spec.unschedulable == Some(true))
-        && !spec.tolerations.iter().flatten().any(|toleration| tolerates(toleration, &taint))
+        && !spec.tolerations.iter().flatten().any(|toleration| tolerates(toleration, &taint()))
 }
 
 /// Returns one reason for each resource that the node has too little of.

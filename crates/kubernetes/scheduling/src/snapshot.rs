@@ -3,11 +3,12 @@
 //! Callers fill a `Snapshot` and then schedule pending Pods against it one at a time. Each placement updates only the
 //! snapshot, so that later decisions account for it.
 
+use super::affinity::has_pod_affinity;
 use super::matching::{Labels, label};
 use super::resources::{Resources, requests, requests_with_defaults};
 use super::storage::{Claims, Preparation, Storage};
 use crate::meta::{labels, name, namespace};
-use crate::pods::{is_finished, node_of};
+use crate::pods::{is_daemon, is_finished, is_terminating, node_of};
 use crate::sizing::{Estimate, Load, UsageRecords};
 use crate::taints::taints_by_state;
 use crate::{POD_LIMIT_LABEL, Unschedulable, decide};
@@ -46,6 +47,10 @@ pub(super) struct NodeState {
     pub(super) requests_with_defaults: Resources,
     pub(super) ports: Vec<HostPort>,
     pub(super) pods: Vec<Arc<Pod>>,
+    /// The `pods` that have inter-Pod affinity or anti-affinity.
+    pub(super) pods_with_affinity: Vec<Arc<Pod>>,
+    /// The number of `pods` that count toward `pod_limit`.
+    pub(super) limited_pod_count: usize,
     /// The maximum number of Pods from the node's `POD_LIMIT_LABEL`, which applies in addition to `allocatable`.
     pub(super) pod_limit: Option<usize>,
     /// The estimated usage of the Pods, or `None` if only their requests count on this node.
@@ -61,6 +66,8 @@ impl NodeState {
             requests_with_defaults: Resources::default(),
             ports: Vec::new(),
             pods: Vec::new(),
+            pods_with_affinity: Vec::new(),
+            limited_pod_count: 0,
             pod_limit: label(node.metadata.labels.as_ref(), POD_LIMIT_LABEL).and_then(|limit| limit.parse().ok()),
             load: Load::of(&node),
             node,
@@ -92,6 +99,12 @@ impl NodeState {
             self.requested.add(&requests(spec));
             self.requests_with_defaults.add(&requests_with_defaults(spec));
             self.ports.extend(host_ports(spec));
+        }
+        if has_pod_affinity(&pod) {
+            self.pods_with_affinity.push(pod.clone());
+        }
+        if !is_daemon(&pod) && !is_terminating(&pod) {
+            self.limited_pod_count += 1;
         }
         self.pods.push(pod);
     }

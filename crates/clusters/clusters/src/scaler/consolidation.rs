@@ -12,6 +12,7 @@ use scheduling::pods::{custom_scheduler, is_daemon, is_terminating, node_of};
 use scheduling::selects;
 use scheduling::taints::is_cordoned;
 use scheduling::volumes::claims_of;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
 const SAFE_TO_EVICT: &str = "cluster-autoscaler.kubernetes.io/safe-to-evict";
@@ -34,19 +35,37 @@ pub(super) fn drain_candidate(view: &View, now: i64) -> Option<&str> {
     let nodes = view.active_machines().filter_map(|machine| view.node(&machine.claim.node));
     let usable = nodes.filter(|node| is_ready(node) && !is_cordoned(node) && !is_protected(node));
     let mut names: Vec<&str> = usable.map(|node| name(&node.metadata)).collect();
-    names.retain(|node| {
-        pods_to_move(view, node).next().is_some()
-            && pods_to_move(view, node).all(|pod| is_safe_to_move(view, pod) && availability_allows_eviction(view, pod))
-    });
+    // One pass over the Pods, because a pass per node or per Pod takes seconds in a large cluster.
+    let mut moved_pods: HashMap<&str, Vec<&Pod>> = HashMap::new();
+    let mut degraded_controllers = HashSet::new();
+    for pod in &view.pods {
+        if needs_replacement(pod) {
+            moved_pods.entry(node_of(pod)).or_default().push(pod);
+        }
+        if !is_available(pod) {
+            degraded_controllers.insert(controller_uid(pod));
+        }
+    }
+    let may_move = |pod: &&Pod| {
+        !degraded_controllers.contains(&controller_uid(pod))
+            && is_safe_to_move(view, pod)
+            && budget_allows_eviction(view, pod)
+    };
+    names.retain(|node| moved_pods.get(node).is_some_and(|pods| pods.iter().all(may_move)));
     names.sort_by_cached_key(|node| {
-        (pods_to_move(view, node).flat_map(|pod| claims_of(pod)).count(), pods_to_move(view, node).count())
+        let pods = &moved_pods[node];
+        (pods.iter().flat_map(|pod| claims_of(pod)).count(), pods.len())
     });
     names.into_iter().take(MAX_DRAIN_SIMULATIONS).find(|node| can_drain(view, node, now))
 }
 
 /// The Pods that need a replacement elsewhere if the node is removed.
 pub(super) fn pods_to_move<'a>(view: &'a View, node: &'a str) -> impl Iterator<Item = &'a Arc<Pod>> {
-    view.pods_on(node).filter(|pod| !is_daemon(pod) && !is_terminating(pod))
+    view.pods_on(node).filter(|pod| needs_replacement(pod))
+}
+
+fn needs_replacement(pod: &Pod) -> bool {
+    !is_daemon(pod) && !is_terminating(pod)
 }
 
 /// Whether each Pod of the node may be evicted, and the scheduler would place its replacement.

@@ -22,11 +22,11 @@ use crate::settings::Settings;
 use k8s_openapi::api::core::v1::{Node, Pod};
 use scheduling::SCALE_IN_ANNOTATION;
 use scheduling::meta::{annotation, labels, name, namespace};
-use scheduling::pods::{is_daemon, is_terminating};
+use scheduling::pods::{is_daemon, is_terminating, node_of};
 use scheduling::sizing::UsageRecords;
 use scheduling::taints::{condition, draining_since, is_cordoned};
 use scheduling::volumes::claims_of;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 
 /// A drain that still has Pods to evict after this time is cancelled.
@@ -331,9 +331,11 @@ impl Planner<'_> {
     fn release_empty_nodes(&mut self) {
         let (view, now) = (self.view, self.now);
         let previous = std::mem::take(&mut self.decision.state.empty_since);
+        let used_nodes: HashSet<&str> =
+            view.pods.iter().filter(|pod| keeps_node_in_use(pod, now)).map(|pod| node_of(pod)).collect();
         for Machine { claim, machine_type } in view.active_machines() {
             let node = view.node(&claim.node);
-            if view.pods_on(&claim.node).any(|pod| keeps_node_in_use(pod, now))
+            if used_nodes.contains(claim.node.as_str())
                 || self.decision.scale_out.receiving_nodes.contains(&claim.node)
                 || node.is_some_and(|node| is_protected(node))
             {
