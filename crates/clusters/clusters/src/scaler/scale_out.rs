@@ -135,13 +135,13 @@ impl<'a> Planner<'a> {
         if view.active_machines().count() + launches >= settings.max_nodes {
             return Err(Obstacle::MaxNodes { limit: settings.max_nodes, machine_type });
         }
-        if let Some(budget) =
-            settings.account_budget.filter(|budget| budget.is_exhausted_by(view.machines.len() + launches))
+        // A declined machine counts toward the account's limit until it is gone. That obstacle would reset the backoff.
+        if let Some(failure) = self.state.failures.get(&machine_type).filter(|failure| self.now < failure.backoff.until)
         {
-            return Err(Obstacle::AccountNodes { limit: budget.limit, machine_type });
+            return Err(Obstacle::BackingOff { message: failure.message.clone(), machine_type });
         }
-        match self.state.failures.get(&machine_type).filter(|failure| self.now < failure.backoff.until) {
-            Some(failure) => Err(Obstacle::BackingOff { message: failure.message.clone(), machine_type }),
+        match settings.account_budget.filter(|budget| budget.is_exhausted_by(view.machines.len() + launches)) {
+            Some(budget) => Err(Obstacle::AccountNodes { limit: budget.limit, machine_type }),
             None => Ok(machine_type),
         }
     }

@@ -131,6 +131,23 @@ fn a_declined_size_backs_off_without_blocking_other_sizes() {
 }
 
 #[test]
+fn a_backoff_outlasts_the_declined_machine_that_fills_the_accounts_limit() {
+    let mut cluster = FakeCluster::new(json!({}));
+    let budget = crate::accounts::NodeBudget { limit: 1, used_elsewhere: 0, replaced_elsewhere: 0 };
+    cluster.settings.limit_to_account(&crate::Options::default(), budget);
+    cluster.deploy("web", 1, &spec_requesting(600, 0));
+    cluster.step();
+    let mut leaving = cluster.view.machines[0].clone();
+    leaving.claim.state = ClaimState::Releasing;
+    cluster.view.machines[0].claim.state = ClaimState::Declined;
+    assert_eq!(cluster.step().status.reason, "Declined");
+    for machines in [vec![leaving], Vec::new()] {
+        cluster.view.machines = machines;
+        assert_eq!(cluster.step().status.reason, "BackingOff");
+    }
+}
+
+#[test]
 fn a_terminating_pod_keeps_its_node_and_its_replacement_waits() {
     let mut cluster = settled_cluster(json!({"holdSeconds": 0, "cpus": 1}), 1, &spec(600, 0, pvc_volume("disk")));
     let deadline = cluster.now + 30;
