@@ -61,6 +61,7 @@ struct Inner {
     admission: AdmissionController,
     strategies: Vec<Arc<dyn Strategy>>,
     events: events::EventCache,
+    node_feeds: watch::NodeFeeds,
     /// See [`Transaction::lock_key`].
     key_locks: KeyedMutex<Vec<u8>>,
     /// The server's cache of RBAC rules. A registry without a server reads the rules on each use.
@@ -78,8 +79,8 @@ pub(crate) struct WriteResult {
 }
 
 impl WriteResult {
-    fn updated(object: Value, warnings: Vec<String>) -> Self {
-        Self { object, created: false, stored: None, warnings }
+    fn updated(object: Value) -> Self {
+        Self { object, created: false, stored: None, warnings: Vec::new() }
     }
 }
 
@@ -115,7 +116,7 @@ impl Registry {
             max_custom_kinds: options.max_custom_kinds,
             custom_kind_idle: options.custom_kind_idle,
             max_records: options.max_records,
-            account_limits: options.account_limits,
+            account_limits: options.account_limits.into(),
         };
         let conversion_webhooks = conversion::factory(Arc::clone(&dialer));
         let storage = Storage::open(store, definitions, base, executor.clone(), conversion_webhooks, limits)?;
@@ -136,6 +137,7 @@ impl Registry {
             admission,
             strategies,
             events,
+            node_feeds: watch::NodeFeeds::default(),
             key_locks: KeyedMutex::default(),
             authorizer: std::sync::OnceLock::new(),
             options,

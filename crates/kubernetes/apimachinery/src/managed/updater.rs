@@ -177,14 +177,14 @@ fn prune(
     managed: &ManagedFields,
     previously_applied: &FieldSet,
 ) -> Result<Value, String> {
-    if previously_applied.is_empty() {
+    let owned = managed.entries().iter().fold(FieldSet::default(), |all, entry| all.union(entry.fields.clone()));
+    if previously_applied.clone().difference(&owned).is_empty() {
         return Ok(merged);
     }
     let with_parents = |set: &FieldSet| with_parent_fields(Some(schema), set);
     let without = |fields: &FieldSet| remove_fields(Some(schema), &merged, fields).unwrap_or_else(|| json!({}));
     let all_fields = with_parents(&fields_of(schema, &merged)?);
     let previously_applied = with_parents(previously_applied);
-    let owned = managed.entries().iter().fold(FieldSet::default(), |all, entry| all.union(entry.fields.clone()));
     let pruned = with_parents(&fields_of(schema, &without(&previously_applied))?);
     // Keep owned fields and their descendants.
     let pruned = without(&all_fields.clone().difference(&pruned.union(with_parents(&owned))));

@@ -9,8 +9,9 @@ pub(crate) mod signers;
 
 pub(crate) use attributes::Attributes;
 
+use crate::cache::IdleCache;
 use crate::options::Options;
-use crate::storage::Reader;
+use crate::storage::{Reader, meta};
 use apimachinery::auth::{GROUP_MASTERS, UserInfo};
 use apimachinery::definition::GroupResource;
 use apimachinery::status::ApiError;
@@ -18,12 +19,15 @@ use cache::Cache;
 use rbac::{Compiler, MAX_RULES_BYTES, Rules};
 use runtime::KeyedMutex;
 use std::sync::Arc;
+use std::time::Duration;
 
 /// API group of the RBAC kinds.
 pub(crate) const RBAC_GROUP: &str = "rbac.authorization.k8s.io";
 
 /// RBAC objects up to this total size are compiled without queueing. The default ones are smaller.
 const MAX_INLINE_RBAC_BYTES: usize = 256 << 10;
+const MAX_REFERRING_PODS: usize = 4096;
+const REFERRING_POD_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Makes authorization decisions for all clusters that the server hosts.
 pub(crate) struct Authorizer {
@@ -31,12 +35,15 @@ pub(crate) struct Authorizer {
     cache: Cache,
     /// Lets one request at a time compile the rules of a cluster.
     compile_locks: KeyedMutex<String>,
+    /// For a node and an object, the name of the Pod that last justified the node's access. It spares a scan of the
+    /// namespace's Pods. That Pod is read again for each request, so a stale entry allows nothing.
+    referring_pods: IdleCache<String>,
 }
 
 impl Authorizer {
     pub(crate) fn new(reader: Reader, options: &Options) -> Self {
         let cache = Cache::new(reader.compiled().clone(), options.rbac_cache_clusters, options.rbac_cache_idle);
-        Self { reader, cache, compile_locks: KeyedMutex::default() }
+        Self { reader, cache, compile_locks: KeyedMutex::default(), referring_pods: IdleCache::new(MAX_REFERRING_PODS) }
     }
 
     /// Returns `None` if the request is denied, and otherwise the reason for allowing it, which may be empty.
@@ -126,6 +133,7 @@ impl Authorizer {
     /// Evicts idle cache entries.
     pub(crate) async fn sweep(&self) {
         self.cache.sweep().await;
+        self.referring_pods.sweep(REFERRING_POD_IDLE_TIMEOUT);
     }
 
     /// Whether the requested Pod is bound to `node`.
@@ -142,8 +150,21 @@ impl Authorizer {
         node: &str,
         attributes: &Attributes,
     ) -> Result<bool, ApiError> {
-        let pods = self.reader.pods_on_node(cluster, &attributes.namespace, node).await?;
-        Ok(node::is_referenced(&pods, attributes))
+        let Attributes { namespace, resource, name, .. } = attributes;
+        let key = format!("{cluster}/{node}/{namespace}/{resource}/{name}");
+        let is_referring =
+            |pod: &serde_json::Value| pod["spec"]["nodeName"] == node && node::is_referenced(pod, attributes);
+        if let Some(pod_name) = self.referring_pods.get(&key) {
+            let pods = GroupResource { group: String::new(), resource: "pods".into() };
+            if self.reader.get(cluster, &pods, Some(namespace), &pod_name).await?.is_some_and(|pod| is_referring(&pod))
+            {
+                return Ok(true);
+            }
+        }
+        let pods = self.reader.pods_on_node(cluster, namespace, node).await?;
+        let Some(pod) = pods.iter().find(|pod| is_referring(pod)) else { return Ok(false) };
+        self.referring_pods.insert(&key, meta::field(pod, "name").to_owned());
+        Ok(true)
     }
 
     /// Whether a Pod on `node` uses the PersistentVolumeClaim that is bound to `volume`.

@@ -43,7 +43,7 @@ impl Registry {
     ) -> Result<WriteResult, ApiError> {
         let ApplyRequest { part, manager, .. } = *configuration;
         for _ in 0..self.options().attempts.max(1) {
-            let exists = self.storage().read_state(target).await?.value.is_some();
+            let exists = self.storage().read_raw_state(target).await?.object.is_some();
             let result = if exists {
                 let options = UpdateOptions { part, on_conflict: OnConflict::Retry, dry_run, manager };
                 self.replace(scope, target, options, |old| configuration.merge_into(target, old, duplicates)).await
@@ -78,7 +78,7 @@ impl Registry {
             let tracking = FieldTracking::Applied(input.managed_fields.unwrap_or_default());
             let new = self.prepare_update(target, old, input.object, &tracking).await?;
             if let Some(updated) = self.store_update(target, &current, new, Writer::Client, dry_run).await? {
-                return Ok(updated);
+                return Ok(updated.object);
             }
         }
         Err(target.stale_version_error())

@@ -232,7 +232,7 @@ impl Registry {
             let terminating = mark_terminating(self, target.kind, old, options, meta::now());
             if !self.is_removable(target.kind, &terminating) {
                 match self.store_update(target, &current, terminating, Writer::Server, options.dry_run).await? {
-                    Some(object) => return Ok(Deleted { object, removed: false, warnings }),
+                    Some(updated) => return Ok(Deleted { object: updated.object, removed: false, warnings }),
                     None => continue,
                 }
             }

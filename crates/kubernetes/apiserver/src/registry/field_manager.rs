@@ -58,12 +58,12 @@ fn initial_fields(manager: &Manager, live: Option<&Value>, from_client: Option<&
 /// Whether the objects differ only in the timestamps of their managed fields, which makes the write a no-op. This
 /// happens when an apply omits a field that defaulting then restores.
 pub(crate) fn differs_only_in_manager_times(new: &Value, old: &Value) -> bool {
-    let entries = |object: &Value| object["metadata"]["managedFields"].as_array().cloned().unwrap_or_default();
-    let (new_entries, old_entries) = (entries(new), entries(old));
+    let [new_entries, old_entries] =
+        [new, old].map(|object| object["metadata"]["managedFields"].as_array().map_or(&[][..], Vec::as_slice));
     equal_except(new, old, "metadata")
         && equal_except(&new["metadata"], &old["metadata"], "managedFields")
         && new_entries.len() == old_entries.len()
-        && new_entries.iter().zip(&old_entries).all(|(new, old)| equal_except(new, old, "time"))
+        && new_entries.iter().zip(old_entries).all(|(new, old)| equal_except(new, old, "time"))
 }
 
 /// Whether two objects differ at most in the value of one field.

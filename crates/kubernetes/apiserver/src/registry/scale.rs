@@ -40,7 +40,7 @@ impl Registry {
             admit_scale(reviewer.as_ref(), target, scale, old, &mut new).await?;
             let new = self.prepare_update(target, old, new, &FieldTracking::Update(manager)).await?;
             if let Some(updated) = self.store_update(target, &current, new, Writer::Server, dry_run).await? {
-                return Ok(to_scale(&updated, scale));
+                return Ok(to_scale(&updated.object, scale));
             }
         }
         Err(target.stale_version_error())

@@ -151,7 +151,7 @@ impl Registry {
                 warnings.extend(reviewer.validate(Some(old), Some(&new)).await?);
             }
             if let Some(updated) = self.store_update(target, &current, new, writer, options.dry_run).await? {
-                return Ok(WriteResult::updated(updated, warnings));
+                return Ok(WriteResult { warnings, ..updated });
             }
         }
         Err(target.stale_version_error())
@@ -258,17 +258,21 @@ impl Registry {
         mut new: Value,
         writer: Writer,
         dry_run: bool,
-    ) -> Result<Option<Value>, ApiError> {
+    ) -> Result<Option<WriteResult>, ApiError> {
         let Some(old) = &current.value else { return Err(target.not_found()) };
         let removed = self.is_removable(target.kind, &new);
         if !removed && (new == *old || differs_only_in_manager_times(&new, old)) {
-            return Ok(Some(old.clone()));
+            return Ok(Some(WriteResult::updated(old.clone())));
         }
         let mut transaction = Transaction::new(self, *target, dry_run);
         transaction.writer = writer;
         Ok(match transaction.commit(current, (!removed).then_some(&mut new)).await? {
-            Outcome::DryRun => Some(new),
-            Outcome::Committed { revision, .. } => Some(with_resource_version(new, revision)),
+            Outcome::DryRun => Some(WriteResult::updated(new)),
+            Outcome::Committed { revision, stored } => {
+                let stored = stored.filter(|stored| target.kind.is_served_as_stored(stored));
+                let updated = WriteResult::updated(with_resource_version(new, revision));
+                Some(WriteResult { stored: stored.map(|stored| (stored, revision)), ..updated })
+            }
             Outcome::Conflict(_) => None,
         })
     }
@@ -288,7 +292,7 @@ impl Registry {
             mutate(&mut new, &current)?;
             let new = self.prepare_update(target, old, new, tracking).await?;
             if let Some(updated) = self.store_update(target, &current, new, Writer::Server, dry_run).await? {
-                return Ok(updated);
+                return Ok(updated.object);
             }
         }
         Err(target.stale_version_error())

@@ -4,7 +4,10 @@
 //! Namespaces, that a cluster serves without storing them. The store has no previous value for the first change to one.
 
 mod consumers;
+mod node_feeds;
 mod queue;
+
+pub(super) use node_feeds::NodeFeeds;
 
 use super::Registry;
 use super::events::{self, EventFormat};
@@ -12,6 +15,7 @@ use crate::codec::{Encoding, Representation};
 use crate::concurrency::budget::{Charge, Purpose};
 use crate::storage::encoding::{Object, Stored};
 use crate::storage::keys::{self, KeyParts};
+use crate::storage::kinds::is_core;
 use crate::storage::list::{Item, Page, range};
 use crate::storage::paging::{FIRST_PAGE_WAIT, NEXT_PAGE_WAIT, Pager};
 use crate::storage::selection::{ContinueToken, ListOptions, Selection};
@@ -182,7 +186,7 @@ impl Watcher {
         self.last_revision = revision;
         // The store's queue is not charged, so it must not grow while an account's client reads the initial events.
         let is_deferred = initial.is_some() && self.pager.budget.is_some();
-        let changes = if is_deferred { None } else { Some(self.registry.store().watch(&range, revision).await?) };
+        let changes = if is_deferred { None } else { Some(self.watch_store(&range, revision).await?) };
         let (initial, changes) = match (initial, changes) {
             (None, Some(changes)) => return Ok(self.follow(changes)),
             unfinished => unfinished,
@@ -197,7 +201,7 @@ impl Watcher {
             }
             let changes = match changes {
                 Some(changes) => Ok(changes),
-                None => watcher.registry.store().watch(&range, revision).await,
+                None => watcher.watch_store(&range, revision).await,
             };
             match changes {
                 Ok(changes) => Some((watcher.follow(changes), None)),
@@ -205,6 +209,18 @@ impl Watcher {
             }
         });
         Ok(parts.flatten().boxed())
+    }
+
+    async fn watch_store(&self, range: &KeyRange, after: Revision) -> Result<WatchStream, store::Error> {
+        let (selection, store) = (&self.pager.selection, self.registry.store());
+        let has_all_pods = is_core(self.kind.resource(), "pods")
+            && self.pager.cluster_record.is_some()
+            && selection.namespace.is_none()
+            && selection.exact_name().is_none();
+        match selection.fields.exact(node_feeds::NODE_NAME_FIELD).filter(|node| has_all_pods && !node.is_empty()) {
+            Some(node) => self.registry.0.node_feeds.watch(store, range, node, after).await,
+            None => store.watch(range, after).await,
+        }
     }
 
     /// The next initial event, or `None` after the last.

@@ -75,9 +75,9 @@ pub(crate) fn decide(node: &str, attributes: &Attributes, node_selector: Option<
     }
 }
 
-/// Whether any of `pods` references the requested object. They must be in the request's namespace.
-pub(crate) fn is_referenced(pods: &[Value], attributes: &Attributes) -> bool {
-    pods.iter().any(|pod| references::references(pod, &attributes.resource, &attributes.name))
+/// Whether `pod` references the requested object. It must be in the request's namespace.
+pub(crate) fn is_referenced(pod: &Value, attributes: &Attributes) -> bool {
+    references::references(pod, &attributes.resource, &attributes.name)
 }
 
 /// The attributes of a request to get the claim that is bound to `volume`.

@@ -90,7 +90,7 @@ pub(crate) async fn finalize(
             Ok(())
         })
         .await?;
-    Ok(WriteResult::updated(updated, warnings))
+    Ok(WriteResult { warnings, ..WriteResult::updated(updated) })
 }
 
 /// Rejects invalid Pod Security labels, unless the Namespace already had the same errors.
