@@ -114,7 +114,11 @@ impl Process {
         self.signal(Signal::KILL)
     }
 
-    fn signal(&self, signal: Signal) -> io::Result<()> {
+    /// Sends a signal. Succeeds if the process has already exited.
+    ///
+    /// # Errors
+    /// When the signal is not allowed.
+    pub fn signal(&self, signal: Signal) -> io::Result<()> {
         match rustix::process::pidfd_send_signal(&self.pidfd, signal) {
             Ok(()) | Err(Errno::SRCH) => Ok(()),
             Err(error) => Err(error.into()),

@@ -4,11 +4,13 @@
 //! | --- | --- | --- |
 //! | `blocking` | none | Deadlines and an HTTP client for programs without an async runtime |
 //! | `tcp` | `tcp` | The accept loop, and copying between connections |
+//! | `drain` | `tcp`, and `http1` for HTTP connections | Stopping the servers of a process without failing a request |
 //! | `roots` | `tls` | The policy for trust roots |
 //! | `tls` | `tls` | Client and server configurations, and handshakes |
 //! | `certificates` | `tls` | Certificates that a server obtains while it runs |
 //! | `http1` | `http1` | HTTP/1.1 requests over a connection that the caller has opened |
 //! | `proxy` | `http1` | Hop-by-hop headers, forwarding headers and protocol upgrades |
+//! | `owners` | `owners` | Forwarding of requests and connections to the replica that owns a cluster |
 //! | `http_client` | `reqwest` | Pooled HTTP clients |
 //!
 //! The caller sets the limits and timeouts, and decides which addresses it may connect to.
@@ -34,10 +36,14 @@
 pub mod blocking;
 #[cfg(feature = "tls")]
 pub mod certificates;
+#[cfg(feature = "tcp")]
+pub mod drain;
 #[cfg(feature = "http1")]
 pub mod http1;
 #[cfg(feature = "reqwest")]
 pub mod http_client;
+#[cfg(feature = "owners")]
+pub mod owners;
 #[cfg(feature = "http1")]
 pub mod proxy;
 #[cfg(feature = "tls")]

@@ -1,5 +1,6 @@
 //! Accepts TCP connections, and copies data between connections.
 
+use crate::drain::Drain;
 use std::convert::Infallible;
 use std::io::{self, IoSlice};
 use std::net::SocketAddr;
@@ -26,7 +27,10 @@ pub type Connection = (TcpStream, SocketAddr);
 /// The source of a server's connections: a socket of its own, or its part of a shared socket. Clones accept from the
 /// same source.
 #[derive(Clone, Debug)]
-pub struct Listener(Source);
+pub struct Listener {
+    source: Source,
+    drain: Drain,
+}
 
 #[derive(Clone, Debug)]
 enum Source {
@@ -41,12 +45,25 @@ impl Listener {
     /// connections wait to be accepted.
     pub fn shared(address: SocketAddr, backlog: usize) -> (mpsc::Sender<Connection>, Self) {
         let (sender, receiver) = mpsc::channel(backlog);
-        (sender, Self(Source::Queue(address, Arc::new(Queue::new(receiver)))))
+        (sender, Self { source: Source::Queue(address, Arc::new(Queue::new(receiver))), drain: Drain::default() })
+    }
+
+    /// Makes the listener stop accepting from its socket when `drain` closes. The connections that the owner of a
+    /// shared socket has accepted are still delivered.
+    #[must_use]
+    pub fn with_drain(self, drain: Drain) -> Self {
+        Self { drain, ..self }
+    }
+
+    /// The drain in which the server registers the work of these connections.
+    #[must_use]
+    pub fn drain(&self) -> &Drain {
+        &self.drain
     }
 
     /// Returns the address of the socket.
     pub fn local_addr(&self) -> io::Result<SocketAddr> {
-        match &self.0 {
+        match &self.source {
             Source::Socket(socket) => socket.local_addr(),
             Source::Queue(address, _) => Ok(*address),
         }
@@ -54,10 +71,10 @@ impl Listener {
 
     /// Returns an acceptor. `name` identifies the server in the log, as in "the gateway".
     pub fn acceptor(&self, name: &'static str) -> Acceptor<'_> {
-        match &self.0 {
-            Source::Socket(socket) => Acceptor::new(socket, name),
+        match &self.source {
+            Source::Socket(socket) => Acceptor::new(socket, name).with_drain(&self.drain),
             Source::Queue(_, queue) => {
-                Acceptor { source: SourceRef::Queue(queue), name, retry_delay: ACCEPT_RETRY_DELAY }
+                Acceptor { source: SourceRef::Queue(queue), name, retry_delay: ACCEPT_RETRY_DELAY, drain: None }
             }
         }
     }
@@ -65,7 +82,7 @@ impl Listener {
 
 impl From<TcpListener> for Listener {
     fn from(socket: TcpListener) -> Self {
-        Self(Source::Socket(Arc::new(socket)))
+        Self { source: Source::Socket(Arc::new(socket)), drain: Drain::default() }
     }
 }
 
@@ -82,12 +99,13 @@ pub struct Acceptor<'a> {
     source: SourceRef<'a>,
     name: &'static str,
     retry_delay: Duration,
+    drain: Option<&'a Drain>,
 }
 
 impl<'a> Acceptor<'a> {
     /// Creates an acceptor. `name` identifies the server in the log, as in "the gateway".
     pub fn new(listener: &'a TcpListener, name: &'static str) -> Self {
-        Self { source: SourceRef::Socket(listener), name, retry_delay: ACCEPT_RETRY_DELAY }
+        Self { source: SourceRef::Socket(listener), name, retry_delay: ACCEPT_RETRY_DELAY, drain: None }
     }
 
     /// Sets the delay after an error. The default is 100 ms.
@@ -96,15 +114,30 @@ impl<'a> Acceptor<'a> {
         Self { retry_delay, ..self }
     }
 
+    /// Accepts nothing from the socket once `drain` has closed, so that connections wait for the next process.
+    #[must_use]
+    pub fn with_drain(self, drain: &'a Drain) -> Self {
+        Self { drain: Some(drain), ..self }
+    }
+
     /// Waits for the next connection.
     pub async fn accept(self) -> Connection {
         match self.source {
-            SourceRef::Socket(socket) => self.accept_from_socket(socket).await,
+            SourceRef::Socket(socket) => self.accept_until_closed(socket).await,
             SourceRef::Queue(queue) => match queue.lock().await.recv().await {
                 Some(connection) => connection,
                 // The shared socket closes only at shutdown.
                 None => std::future::pending().await,
             },
+        }
+    }
+
+    async fn accept_until_closed(self, socket: &TcpListener) -> Connection {
+        let Some(drain) = self.drain else { return self.accept_from_socket(socket).await };
+        tokio::select! {
+            biased;
+            () = drain.closed() => std::future::pending().await,
+            connection = self.accept_from_socket(socket) => connection,
         }
     }
 
