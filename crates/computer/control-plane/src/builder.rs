@@ -2,7 +2,6 @@
 
 use crate::controller::UntypedController;
 use crate::registration::{self, Registration};
-use crate::storage::ClosableStore;
 use crate::{ControlPlane, Controller, Error, Spec};
 use apimachinery::builtin::{self, base};
 use apiserver::{Server, ServerBuilder};
@@ -82,7 +81,7 @@ impl Builder {
     /// and the directory is unlocked.
     pub async fn start(self) -> Result<ControlPlane, Error> {
         let registrations = self.registrations.into_iter().collect::<Result<Vec<_>, _>>()?;
-        let store = Arc::new(ClosableStore::open(self.directory).await?);
+        let store = Arc::new(crate::storage::open(self.directory).await?);
         let (listener, address) = match self.address {
             Some(address) => Some(bind(address).await.map_err(|source| Error::Listen { address, source })?),
             None => None,
@@ -127,7 +126,7 @@ async fn bind(address: SocketAddr) -> std::io::Result<(TcpListener, SocketAddr)>
 }
 
 async fn open_server(
-    store: Arc<ClosableStore>,
+    store: Arc<store::Closable>,
     address: Option<SocketAddr>,
     names: &[String],
 ) -> Result<Server, Error> {

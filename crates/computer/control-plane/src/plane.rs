@@ -1,6 +1,5 @@
 //! A running control plane: its tasks, clients and shutdown.
 
-use crate::storage::ClosableStore;
 use crate::{Builder, Error, kubeconfig};
 use apimachinery::auth::{GROUP_AUTHENTICATED, GROUP_MASTERS, UserInfo};
 use apiserver::request::ROOT_CLUSTER;
@@ -23,6 +22,8 @@ use tokio::net::TcpListener;
 pub(crate) const CREDENTIAL_LIFETIME: Duration = Duration::from_secs(365 * 86_400);
 /// How long tasks may take to stop before they are aborted.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long closing the store waits for operations in progress.
+const STORE_CLOSE_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long the standard controllers may take to see a stored CRD.
 const SYNC_TIMEOUT: Duration = Duration::from_secs(120);
 const SYNC_POLL_INTERVAL: Duration = Duration::from_millis(2);
@@ -35,7 +36,7 @@ const SYNC_POLL_INTERVAL: Duration = Duration::from_millis(2);
 #[must_use = "dropping the control plane stops it"]
 pub struct ControlPlane {
     server: Server,
-    store: Arc<ClosableStore>,
+    store: Arc<store::Closable>,
     tasks: TaskSet,
     /// The cache from which the standard controllers learn about custom kinds.
     crds: Store<CustomResourceDefinition>,
@@ -52,7 +53,7 @@ impl ControlPlane {
     /// Starts the standard controllers and the expiry of Events.
     pub(crate) fn new(
         server: Server,
-        store: Arc<ClosableStore>,
+        store: Arc<store::Closable>,
         address: Option<SocketAddr>,
         url: Option<String>,
     ) -> Self {
@@ -150,7 +151,7 @@ impl ControlPlane {
     async fn join(mut self) -> Result<(), Error> {
         let no_tasks = TaskSet::new(self.tasks.shutdown().clone());
         let stopped = std::mem::replace(&mut self.tasks, no_tasks).join(SHUTDOWN_TIMEOUT).await;
-        let closed = self.store.close().await;
+        let closed = self.store.close(STORE_CLOSE_TIMEOUT).await.map_err(Error::internal);
         stopped.map_err(Error::internal).and(closed)
     }
 }
@@ -176,7 +177,7 @@ fn administrator(name: &str, other_group: &str) -> UserInfo {
 /// Fails after shutdown. The server itself would still answer some requests from its caches.
 struct ProgramTransport {
     server: LocalTransport,
-    store: Arc<ClosableStore>,
+    store: Arc<store::Closable>,
 }
 
 #[async_trait]

@@ -85,6 +85,7 @@ pub(crate) struct Endpoints {
     pub(crate) rbac_write_locks: KeyedMutex<String>,
     /// Makes `/readyz` fail once the server is shutting down.
     pub(crate) stopping: Shutdown,
+    pub(crate) drain: transport::drain::Drain,
 }
 
 impl Endpoints {
@@ -115,7 +116,7 @@ impl Endpoints {
         let cluster_record = self.registry.logical_cluster(cluster).await;
         if attributes.path.is_some() {
             let store = cluster_record.as_ref().map(|_| ()).map_err(Clone::clone);
-            let health = Health { store, stopping: self.stopping.is_triggered() };
+            let health = Health { store, stopping: self.stopping.is_triggered() || self.drain.is_withdrawn() };
             if let Some(response) = health.serve(&context.info) {
                 return Ok(response);
             }

@@ -33,12 +33,14 @@ use apimachinery::status::ApiError;
 use audit::{AuditDetails, AuditRecord, AuditRequest, Auditor};
 use controller_runtime::Body;
 use flow_control::is_long_running;
+use forwarding::Endpoint;
 use http::{HeaderMap, HeaderValue, Request, Response, header};
 use metrics::{ClusterRequestTimer, RequestTimer};
 use request_labels::RequestLabels;
 use runtime::Shutdown;
 use std::pin::pin;
 use std::sync::Arc;
+use transport::drain::Drain;
 use workspaces::WorkspaceRoute;
 
 /// The origin of a request.
@@ -77,6 +79,7 @@ pub(crate) struct FilterChain {
     pub(crate) blocked_limiter: ConcurrencyLimiter,
     /// Ends watches and streams when the server shuts down.
     pub(crate) stopping: Shutdown,
+    pub(crate) drain: Drain,
 }
 
 impl FilterChain {
@@ -163,7 +166,8 @@ impl FilterChain {
                         // This keeps the connection from being evicted as unauthenticated.
                         Box::pin(self.authenticator.authenticate_certificate(peer)).await?;
                         let info = parsed.clone().resolve(ROOT_CLUSTER);
-                        if let Some(response) = Box::pin(forwarder.forward(caller, id, &info, &mut request)).await? {
+                        let forwarding = Box::pin(forwarder.forward(caller, id, &info, Endpoint::Node, &mut request));
+                        if let Some(response) = forwarding.await? {
                             return Ok(response);
                         }
                     }
@@ -175,7 +179,8 @@ impl FilterChain {
         if let (Some(forwarder), Ok(_)) = (&self.forwarder, &user) {
             let destination = route.as_ref().and_then(|route| route.destination(&info)).map(Box::new);
             let destination = destination.as_deref().unwrap_or(&info);
-            if let Some(response) = Box::pin(forwarder.forward(caller, id, destination, &mut request)).await? {
+            let forwarding = Box::pin(forwarder.forward(caller, id, destination, Endpoint::Api, &mut request));
+            if let Some(response) = forwarding.await? {
                 return Ok(response);
             }
         }

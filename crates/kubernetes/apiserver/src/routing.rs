@@ -3,6 +3,10 @@
 //! The server hosts many *logical clusters*, which are isolated Kubernetes APIs. With replicas, each of them has one
 //! owner, which holds its node tunnels and in-memory counters. The other replicas forward its requests to that owner.
 
+mod stream;
+
+pub use stream::{ReplicaStream, StreamHandler};
+
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use controller_runtime::Body;
@@ -18,8 +22,12 @@ use std::sync::Arc;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 
 /// The ALPN name of connections between replicas. After the TLS handshake, the client sends a [`Hello`], the server
-/// responds with one byte, and HTTP follows.
+/// responds with one byte, and HTTP follows unless the `Hello` names a service.
 pub(crate) const ALPN: &[u8] = b"socialweb-replica/1";
+/// The responses to a [`Hello`]. An earlier release responds to every one with `HTTP_ACCEPTED`.
+const SERVICE_REFUSED: u8 = 0;
+const HTTP_ACCEPTED: u8 = 1;
+const SERVICE_ACCEPTED: u8 = 2;
 /// Enough for a client certificate of the maximum size that TLS accepts here, in base64.
 const MAX_HELLO_BYTES: u32 = 128 << 10;
 
@@ -31,6 +39,12 @@ pub trait Router: Send + Sync + 'static {
 
     /// The secret with which replicas authenticate to each other.
     fn secret(&self) -> &str;
+
+    /// Returns the handler for a stream from [`Server::open_replica_stream`](crate::Server::open_replica_stream), or
+    /// `None` to refuse it. Such streams do not count toward the server's connection limits.
+    fn stream_handler(&self, _service: &str) -> Option<StreamHandler> {
+        None
+    }
 }
 
 /// Where the requests for a logical cluster go.
@@ -55,6 +69,9 @@ pub(crate) struct Hello {
     pub(crate) certificate: Option<String>,
     /// Set for an in-process client that acts for the user who owns a cluster.
     pub(crate) owner: Option<ClusterOwner>,
+    /// Set if the connection is a [`ReplicaStream`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) service: Option<String>,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -80,10 +97,29 @@ impl Hello {
         let length = u32::try_from(json.len()).map_err(io::Error::other)?;
         stream.write_all(&[&length.to_be_bytes()[..], &json].concat()).await?;
         stream.flush().await?;
-        stream.read_u8().await.map(drop)
+        match (stream.read_u8().await?, &self.service) {
+            (SERVICE_ACCEPTED, _) | (_, None) => Ok(()),
+            (_, Some(service)) => Err(io::Error::other(format!("the replica does not offer {service} now"))),
+        }
     }
 
-    /// Reads a message, and accepts it if it has this `secret`.
+    /// Passes an accepted connection to the handler of the service that the message names.
+    pub(crate) async fn hand_over(
+        &self,
+        mut stream: impl transport::tcp::Stream,
+        router: &dyn Router,
+    ) -> io::Result<()> {
+        let handler = self.service.as_deref().and_then(|service| router.stream_handler(service));
+        stream.write_u8(if handler.is_some() { SERVICE_ACCEPTED } else { SERVICE_REFUSED }).await?;
+        stream.flush().await?;
+        if let Some(handler) = handler {
+            handler(ReplicaStream::new(stream, self.address));
+        }
+        Ok(())
+    }
+
+    /// Reads a message, and accepts it if it has this `secret`. One that names a service gets its response from
+    /// [`Self::hand_over`].
     pub(crate) async fn accept(stream: &mut (impl AsyncRead + AsyncWrite + Unpin), secret: &str) -> io::Result<Self> {
         let length = stream.read_u32().await?;
         if length > MAX_HELLO_BYTES {
@@ -97,8 +133,10 @@ impl Hello {
         if digest(&hello.secret).as_ref() != digest(secret).as_ref() {
             return Err(io::Error::other("the replica secret is wrong"));
         }
-        stream.write_u8(1).await?;
-        stream.flush().await?;
+        if hello.service.is_none() {
+            stream.write_u8(HTTP_ACCEPTED).await?;
+            stream.flush().await?;
+        }
         Ok(hello)
     }
 }
@@ -122,8 +160,37 @@ mod tests {
 
     async fn exchange(secret: String) -> (io::Result<()>, io::Result<Hello>) {
         let (mut client, mut server) = tokio::io::duplex(1024);
-        let hello = Hello { secret, hops: 1, address: None, certificate: None, owner: None };
+        let hello = Hello { secret, hops: 1, address: None, certificate: None, owner: None, service: None };
         tokio::join!(hello.send(&mut client), async move { Hello::accept(&mut server, "right").await })
+    }
+
+    struct OneService;
+
+    impl Router for OneService {
+        fn route(&self, _: &str) -> Option<Route> {
+            None
+        }
+
+        fn secret(&self) -> &str {
+            "right"
+        }
+
+        fn stream_handler(&self, service: &str) -> Option<StreamHandler> {
+            (service == "offered").then(|| Box::new(drop::<ReplicaStream>) as StreamHandler)
+        }
+    }
+
+    #[tokio::test]
+    async fn a_stream_is_accepted_only_for_a_service_that_is_offered() {
+        for (service, is_accepted) in [("offered", true), ("other", false)] {
+            let (mut client, mut server) = tokio::io::duplex(1024);
+            let (secret, service) = ("right".to_owned(), Some(service.to_owned()));
+            let hello = Hello { secret, hops: 1, address: None, certificate: None, owner: None, service };
+            let serve = async move { Hello::accept(&mut server, "right").await?.hand_over(server, &OneService).await };
+            let (sent, served) = tokio::join!(hello.send(&mut client), serve);
+            served.unwrap();
+            assert_eq!(sent.is_ok(), is_accepted);
+        }
     }
 
     #[tokio::test]

@@ -9,6 +9,8 @@ mod hibernation;
 mod key_updates;
 mod linger;
 mod local;
+mod replica_streams;
+mod requests;
 mod revocations;
 mod tasks;
 mod tls;
@@ -22,7 +24,7 @@ pub use local::{LocalTransport, OwnerTransport};
 use crate::auth::authentication::Peer;
 use crate::concurrency::connections::{ConnectionSlot, Connections};
 use crate::concurrency::socket::ClosableStream;
-use crate::filters::{Caller, FilterChain};
+use crate::filters::FilterChain;
 use crate::options::Options;
 use crate::pki::ServerKeys;
 use crate::registry::Registry;
@@ -33,19 +35,21 @@ use apimachinery::builtin::admission::signers;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
 use runtime::{Shutdown, SystemClock, error_chain};
-use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::pin::pin;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 use tokio_rustls::TlsAcceptor;
+use transport::drain;
 use transport::tcp::{CountedStream, Listener};
 
 /// Maximum time between cache sweeps and checks of the serving certificate's expiry.
 const HOUSEKEEPING_INTERVAL: Duration = Duration::from_secs(60);
 const UPGRADE_RETRY_DELAY: Duration = Duration::from_secs(5);
+/// Replaces [`Options::shutdown_grace`] after a drain, which has already waited for the requests.
+const DRAINED_SHUTDOWN_GRACE: Duration = Duration::from_millis(100);
 
 /// A server that hosts many isolated Kubernetes APIs, called logical clusters. Clones share the same state.
 #[derive(Clone)]
@@ -167,14 +171,20 @@ impl Server {
                 acceptor: acceptor.clone(),
                 address,
                 slot: Arc::new(slots.register(address.ip())),
+                tracked: self.filters.drain.connection(),
                 shutdown: shutdown.clone(),
             };
             connections.spawn(connection.run(stream));
         }
-        self.filters.stopping.trigger();
         drop(listener);
+        if self.filters.drain.is_handed_over() {
+            connections.detach_all();
+        } else {
+            self.filters.stopping.trigger();
+        }
+        let grace = if self.filters.drain.is_closed() { DRAINED_SHUTDOWN_GRACE } else { options.shutdown_grace };
         let drained = async { while connections.join_next().await.is_some() {} };
-        if tokio::time::timeout(options.shutdown_grace, drained).await.is_err() {
+        if tokio::time::timeout(grace, drained).await.is_err() {
             tracing::debug!(connections = connections.len(), "connections did not end in time");
             connections.shutdown().await;
         }
@@ -235,24 +245,28 @@ struct Connection {
     address: SocketAddr,
     /// The connection's entry in the connection limits. It can be evicted until the client has authenticated.
     slot: Arc<ConnectionSlot>,
+    tracked: drain::Connection,
     shutdown: Shutdown,
 }
 
 impl Connection {
     async fn run(self, stream: TcpStream) {
-        let slot = Arc::clone(&self.slot);
+        let (slot, tracked) = (Arc::clone(&self.slot), self.tracked.clone());
+        // Pinned, because a function that takes the future by value would hold two copies of it.
+        let serving = pin!(self.serve(stream));
         tokio::select! {
-            () = self.serve(stream) => {}
+            () = tracked.run(serving) => {}
             () = slot.evicted() => {}
         }
     }
 
     async fn serve(self, stream: TcpStream) {
-        let Self { filters, acceptor, address, slot, shutdown } = self;
+        let Self { filters, acceptor, address, slot, tracked, shutdown } = self;
         let (stream, close_handle) = ClosableStream::new(stream);
         slot.sessions.socket.get_or_init(|| close_handle);
         // Tie the slot to the stream, so that it stays held after a protocol upgrade.
-        let stream = CountedStream::new(stream, Arc::clone(&slot));
+        let upgrade = Arc::new(OnceLock::new());
+        let stream = CountedStream::new(stream, (Arc::clone(&slot), Arc::clone(&upgrade)));
         let options: &Options = &filters.options;
         let handshake = tokio::time::timeout(options.handshake_timeout, acceptor.accept(stream));
         let mut tls = match shutdown.unless_triggered(handshake).await {
@@ -266,31 +280,34 @@ impl Connection {
         let certificate =
             tls.get_ref().1.peer_certificates().and_then(|chain| chain.first()).map(|c| c.clone().into_owned());
         let peer = match filters.forwarder.as_ref().filter(|_| tls.get_ref().1.alpn_protocol() == Some(routing::ALPN)) {
-            None => Arc::new(Peer::new(address.ip(), certificate, slot)),
+            None => Peer::new(address.ip(), certificate, slot),
             Some(forwarder) => {
                 let hello = Hello::accept(&mut tls, forwarder.router.secret());
                 let hello = tokio::time::timeout(options.handshake_timeout, hello).await;
-                match hello.map_err(std::io::Error::from).flatten().and_then(|hello| Peer::forwarded(hello, slot)) {
-                    Ok(peer) => Arc::new(peer),
+                let hello = hello.map_err(std::io::Error::from).flatten();
+                if let Some(hello) = hello.as_ref().ok().filter(|hello| hello.service.is_some()) {
+                    slot.exempt();
+                    if let Err(error) = hello.hand_over(tls, &*forwarder.router).await {
+                        tracing::debug!(%address, %error, "cannot accept a stream from a replica");
+                    }
+                    return;
+                }
+                match hello.and_then(|hello| Peer::forwarded(hello, slot)) {
+                    Ok(peer) => peer,
                     Err(error) => return tracing::debug!(%address, %error, "rejected a connection from a replica"),
                 }
             }
         };
         let builder = http_builder(options);
-        let drain_limits =
-            linger::DrainLimits { max_bytes: options.max_unwanted_bytes, timeout: options.request_timeout };
-        let handler = hyper::service::service_fn(|request: http::Request<hyper::body::Incoming>| {
-            let (filters, peer) = (Arc::clone(&filters), Arc::clone(&peer));
-            // Boxed, because hyper moves this large future several times before polling it.
-            Box::pin(async move {
-                let request = linger::drain_on_drop(request, drain_limits);
-                Ok::<_, Infallible>(filters.serve(Caller::Network(&peer), request).await)
-            })
-        });
+        let requests = requests::Requests { filters: Arc::clone(&filters), peer, connection: tracked.clone(), upgrade };
+        let requests = Arc::new(requests);
+        let handler = hyper::service::service_fn(|request| Arc::clone(&requests).serve(request));
         let mut connection = pin!(builder.serve_connection_with_upgrades(TokioIo::new(tls), handler));
         let result = tokio::select! {
+            // A request that has arrived is read before the connection counts as idle.
+            biased;
             result = connection.as_mut() => result,
-            () = shutdown.triggered() => {
+            _ = shutdown.unless_triggered(tracked.closing()) => {
                 connection.as_mut().graceful_shutdown();
                 connection.await
             }

@@ -87,7 +87,7 @@ pub(crate) struct Limits {
     pub(crate) max_custom_kinds: usize,
     pub(crate) custom_kind_idle: Duration,
     pub(crate) max_records: usize,
-    pub(crate) account_limits: api::account::Resources,
+    pub(crate) account_limits: parking_lot::RwLock<api::account::Resources>,
 }
 
 /// Read and write access to the objects of all logical clusters. Clones share the same state.
@@ -176,6 +176,15 @@ impl Storage {
     /// The memory budgets of the accounts.
     pub(crate) fn budgets(&self) -> &Budgets {
         &self.0.budgets
+    }
+
+    /// The limits of the accounts whose Workspaces do not override them.
+    pub(crate) fn default_account_limits(&self) -> api::account::Resources {
+        *self.0.limits.account_limits.read()
+    }
+
+    pub(crate) fn set_default_account_limits(&self, limits: api::account::Resources) {
+        *self.0.limits.account_limits.write() = limits;
     }
 
     pub(crate) fn sessions(&self) -> &Sessions {

@@ -7,6 +7,7 @@
 mod parking;
 mod resync;
 
+use crate::partition::{Admission, Gate};
 use crate::stats::Recorder;
 use crate::{
     ApiResource, BoxError, Change, ClientError, Informer, Key, ObjectKey, Outcome, Queue, QueueOptions, Store,
@@ -35,6 +36,8 @@ const MAX_DETACHED_PER_WORKER: usize = 128;
 const YIELD_INTERVAL: Duration = Duration::from_millis(1);
 /// The delay of a key whose reconcile needs a Pod that a waking cluster is still starting.
 const WAKE_RETRY_DELAY: Duration = Duration::from_secs(1);
+/// The delay of a key whose cluster is joining the partition.
+const PARTITION_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// Whether to requeue a key after a successful reconcile.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -52,6 +55,10 @@ pub trait Reconciler<K = ObjectKey>: Send + Sync + 'static {
     /// Reconciles one key. Calls for the same key never overlap, and errors are retried with backoff. The future is
     /// dropped after [`ControllerOptions::timeout`], or after [`ControllerOptions::grace`] during shutdown.
     async fn reconcile(&self, key: &K) -> Result<Action, BoxError>;
+
+    /// Is called instead of [`reconcile`](Self::reconcile) for a key outside of the informers'
+    /// [`Partition`](crate::Partition). It frees what this process holds for the key, and must not change the cluster.
+    fn forget(&self, _key: &K) {}
 }
 
 /// Limits of a controller.
@@ -95,6 +102,8 @@ pub struct Controller<K = ObjectKey> {
     expand: Option<Expand<K>>,
     sync_waiters: Vec<WaitForSync>,
     parking: Parking<K>,
+    gate: Gate,
+    handles_divided_clusters: bool,
 }
 
 impl<K> fmt::Debug for Controller<K> {
@@ -115,6 +124,8 @@ impl<K: Key + fmt::Debug + Send + Sync + 'static> Controller<K> {
             expand: None,
             sync_waiters: Vec::new(),
             parking: Parking::default(),
+            gate: Gate::default(),
+            handles_divided_clusters: false,
         }
     }
 
@@ -157,11 +168,20 @@ impl<K: Key + fmt::Debug + Send + Sync + 'static> Controller<K> {
     #[must_use]
     pub fn require<O: ApiResource>(mut self, informer: &Informer<O>) -> Self {
         self.parking.hibernation = informer.hibernation().clone();
+        self.gate = informer.gate.clone();
         let informer = informer.clone();
         self.sync_waiters.push(Box::new(move || {
             let informer = informer.clone();
             Box::pin(async move { informer.synced().await })
         }));
+        self
+    }
+
+    /// Reconciles the keys of [divided](crate::Partition::is_divided) clusters in every process. The reconciler must do
+    /// nothing for an object that is not cached.
+    #[must_use]
+    pub fn in_divided_clusters(mut self) -> Self {
+        self.handles_divided_clusters = true;
         self
     }
 
@@ -178,6 +198,8 @@ impl<K: Key + fmt::Debug + Send + Sync + 'static> Controller<K> {
             expand: self.expand,
             sync_waiters: self.sync_waiters,
             parking: self.parking,
+            gate: self.gate,
+            handles_divided_clusters: self.handles_divided_clusters,
             resync: Mutex::new(Resyncs::new()),
             reconciler,
             grace: self.options.grace,
@@ -215,6 +237,8 @@ struct Runner<K> {
     expand: Option<Expand<K>>,
     sync_waiters: Vec<WaitForSync>,
     parking: Parking<K>,
+    gate: Gate,
+    handles_divided_clusters: bool,
     resync: Mutex<Resyncs<K>>,
     reconciler: Arc<dyn Reconciler<K>>,
     grace: Duration,
@@ -259,8 +283,22 @@ impl<K: Key + fmt::Debug + Send + Sync + 'static> Runner<K> {
     }
 
     async fn process_until_shutdown(self: Arc<Self>, key: K) {
+        let permit = match self.gate.admit(key.cluster(), self.handles_divided_clusters) {
+            Admission::Run(permit) => permit,
+            Admission::Wait => return self.queue.done(key, Outcome::After(PARTITION_RETRY_DELAY)),
+            Admission::Drop => {
+                self.reconciler.forget(&key);
+                self.queue.done(key, Outcome::Done);
+                return self.resync_after_overflow();
+            }
+        };
         tokio::select! {
-            () = self.process(key) => {}
+            biased;
+            () = self.process(key.clone()) => {}
+            () = permit.revoked() => {
+                self.stats.reconcile_finished(Duration::ZERO, false);
+                self.queue.done(key, Outcome::After(Duration::ZERO));
+            }
             () = async { self.shutdown.triggered().await; tokio::time::sleep(self.grace).await } => {}
         }
     }

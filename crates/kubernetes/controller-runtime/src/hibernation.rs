@@ -20,6 +20,7 @@ pub use store::{ClusterSpan, HibernationStore, ListScope, Marker, MarkerChange, 
 pub(crate) use sweep::PendingWork;
 
 use crate::informer::Reflector;
+use crate::partition::Gate;
 use crate::{BoxError, Queue, QueueOptions};
 use jiff::Timestamp;
 use parking_lot::{Mutex, MutexGuard};
@@ -58,6 +59,7 @@ type Subscriber = Box<dyn Fn(&Arc<str>) + Send + Sync>;
 
 struct Shared {
     store: Arc<dyn HibernationStore>,
+    gate: Gate,
     state: Mutex<State>,
     /// Set once `state` contains the markers.
     initialized: watch::Sender<bool>,
@@ -80,9 +82,10 @@ impl std::fmt::Debug for Hibernation {
 }
 
 impl Hibernation {
-    pub(crate) fn new(store: Arc<dyn HibernationStore>) -> Self {
+    pub(crate) fn new(store: Arc<dyn HibernationStore>, gate: Gate) -> Self {
         Self(Some(Arc::new(Shared {
             store,
+            gate,
             state: Mutex::default(),
             initialized: watch::Sender::new(false),
             initial_snapshot: Mutex::default(),

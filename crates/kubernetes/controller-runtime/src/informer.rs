@@ -14,12 +14,13 @@ pub(crate) use reflector::Reflector;
 pub use store::{Change, Indexer, OWNER_INDEX, Store};
 
 use crate::client::decode;
-use crate::{ApiKind, ApiResource, Client, Hibernation, HibernationStore};
+use crate::partition::Gate;
+use crate::{ApiKind, ApiResource, Client, Hibernation, HibernationStore, Partition};
 use parking_lot::Mutex;
 use runtime::{BackoffOptions, TaskPolicy, TaskSet};
 use std::any::{Any, TypeId};
 use std::collections::HashMap;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::sync::watch;
 
@@ -53,11 +54,17 @@ pub struct Informer<K> {
     store: Store<K>,
     synced: watch::Receiver<bool>,
     hibernation: Hibernation,
+    pub(crate) gate: Gate,
 }
 
 impl<K> Clone for Informer<K> {
     fn clone(&self) -> Self {
-        Self { store: self.store.clone(), synced: self.synced.clone(), hibernation: self.hibernation.clone() }
+        Self {
+            store: self.store.clone(),
+            synced: self.synced.clone(),
+            hibernation: self.hibernation.clone(),
+            gate: self.gate.clone(),
+        }
     }
 }
 
@@ -103,12 +110,14 @@ pub struct Informers {
     hibernation: Hibernation,
     registry: Mutex<Registry>,
     filter: Option<Filter>,
+    gate: Gate,
 }
 
 #[derive(Default)]
 struct Registry {
     informers: HashMap<TypeId, Box<dyn Any + Send>>,
     unstarted: Vec<Reflector>,
+    started: Vec<Weak<Reflector>>,
     is_started: bool,
 }
 
@@ -128,6 +137,7 @@ impl Informers {
             hibernation: Hibernation::default(),
             registry: Mutex::default(),
             filter: None,
+            gate: Gate::default(),
         }
     }
 
@@ -141,7 +151,7 @@ impl Informers {
     /// Makes the informers omit the clusters that `store` marks as hibernated. Call this before [`of`](Self::of).
     #[must_use]
     pub fn with_hibernation(mut self, store: Arc<dyn HibernationStore>) -> Self {
-        self.hibernation = Hibernation::new(store);
+        self.hibernation = Hibernation::new(store, self.gate.clone());
         self
     }
 
@@ -164,6 +174,51 @@ impl Informers {
         Self { filter: Some(Arc::new(filter)), ..self }
     }
 
+    /// Limits the informers and their controllers to a partition, which can [grow](Self::grow) and
+    /// [shrink](Self::shrink) while they run. Only the first call has an effect, and it must precede
+    /// [`start`](Self::start).
+    #[must_use]
+    pub fn with_partition(self, partition: Arc<dyn Partition>) -> Self {
+        self.gate.enable(partition);
+        self
+    }
+
+    /// Changes the partition to one that contains the current one. The informers list again, and report the new objects
+    /// as added. The keys of the new clusters wait until the result of `prepare` is available and all informers have
+    /// listed. Calls of this method and of [`shrink`](Self::shrink) must not overlap.
+    ///
+    /// # Errors
+    /// If `prepare` fails. The new keys then keep waiting, as they do if the call is cancelled.
+    pub async fn grow<E>(
+        &self,
+        partition: Arc<dyn Partition>,
+        prepare: impl Future<Output = Result<(), E>>,
+    ) -> Result<(), E> {
+        self.gate.begin_change(partition);
+        let lists: Vec<_> = self.reflectors().iter().map(|reflector| reflector.list_again()).collect();
+        prepare.await?;
+        for list in lists {
+            list.await;
+        }
+        self.gate.finish_change();
+        Ok(())
+    }
+
+    /// Changes the partition to a part of the current one. Reconciles of the other clusters are cancelled after `grace`,
+    /// and none is running when this returns. Their objects are reported as deleted, and their keys are dropped.
+    pub async fn shrink(&self, partition: Arc<dyn Partition>, grace: Duration) {
+        self.gate.begin_change(partition);
+        self.gate.stop_excluded(grace).await;
+        for reflector in self.reflectors() {
+            reflector.evict_outside_partition().await;
+        }
+        self.gate.finish_change();
+    }
+
+    fn reflectors(&self) -> Vec<Arc<Reflector>> {
+        self.registry.lock().started.iter().filter_map(Weak::upgrade).collect()
+    }
+
     /// The informer of a kind. It is started by the next [`start`](Self::start).
     pub fn of<K: ApiResource>(&self) -> Informer<K> {
         let mut registry = self.registry.lock();
@@ -173,7 +228,8 @@ impl Informers {
             return existing.clone();
         }
         let (sender, synced) = watch::channel(false);
-        let informer = Informer { store: Store::new(), synced, hibernation: self.hibernation.clone() };
+        let informer =
+            Informer { store: Store::new(), synced, hibernation: self.hibernation.clone(), gate: self.gate.clone() };
         registry.informers.insert(TypeId::of::<K>(), Box::new(informer.clone()));
         registry.unstarted.push(Reflector {
             client: self.client.clone(),
@@ -185,6 +241,9 @@ impl Informers {
             hibernation: self.hibernation.clone(),
             update_lock: tokio::sync::RwLock::default(),
             filter: self.filter.clone(),
+            gate: self.gate.clone(),
+            requested_lists: watch::Sender::new(0),
+            finished_lists: watch::Sender::new(0),
         });
         informer
     }
@@ -195,6 +254,7 @@ impl Informers {
         for reflector in unstarted {
             let (reflector, shutdown) = (Arc::new(reflector), tasks.shutdown().clone());
             self.hibernation.add_reflector(&reflector);
+            self.registry.lock().started.push(Arc::downgrade(&reflector));
             let name = format!("informer {}", reflector.kind.qualified());
             tasks.spawn(name, TaskPolicy::Restart(self.options.backoff), move || {
                 let (reflector, shutdown) = (reflector.clone(), shutdown.clone());

@@ -23,6 +23,7 @@ mod isolation;
 mod key;
 mod kind;
 mod logical_clusters;
+mod partition;
 mod queue;
 #[cfg(all(debug_assertions, not(test)))]
 #[doc(hidden)]
@@ -48,5 +49,6 @@ pub use isolation::compute;
 pub use key::{CLUSTER_ANNOTATION, Key, ObjectKey, owning_account};
 pub use kind::{ApiKind, ApiResource, ScopeOf, encode};
 pub use logical_clusters::{ClientCredential, LogicalClusterError, LogicalClusters};
+pub use partition::Partition;
 pub use queue::{Outcome, Queue, QueueOptions};
 pub use stats::{ControllerStats, controller_stats};

@@ -164,6 +164,10 @@ struct AutoscalerReconciler {
 
 #[async_trait]
 impl Reconciler for AutoscalerReconciler {
+    fn forget(&self, key: &ObjectKey) {
+        self.states().remove(key);
+    }
+
     async fn reconcile(&self, key: &ObjectKey) -> Result<Action, BoxError> {
         let Some(autoscaler) = self.autoscalers.get(key) else {
             let mut states = self.states();

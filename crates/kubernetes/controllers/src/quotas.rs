@@ -40,6 +40,10 @@ impl QuotaReconciler {
 
 #[async_trait]
 impl Reconciler for QuotaReconciler {
+    fn forget(&self, key: &ObjectKey) {
+        self.reset_times().remove(key);
+    }
+
     async fn reconcile(&self, key: &ObjectKey) -> Result<Action, BoxError> {
         if let Some(reset_quota) = self.quotas.get(key).and_then(|quota| with_limits_from_spec(&quota)) {
             let now = Instant::now();

@@ -70,12 +70,12 @@ impl Snapshot {
 }
 
 impl Coordinator {
-    pub(crate) fn new(store: Arc<dyn Store>, options: Options, state: watch::Sender<State>) -> Self {
+    pub(crate) fn new(store: Arc<dyn Store>, options: Options, process: String, state: watch::Sender<State>) -> Self {
         Self {
             store,
             options,
             state,
-            process: uuid::Uuid::new_v4().to_string(),
+            process,
             term: 0,
             has_joined: false,
             observations: BTreeMap::new(),
@@ -131,9 +131,9 @@ impl Coordinator {
         self.remove_expired(&snapshot, &mut table, &mut txn);
         let name = self.options.name.clone();
         let is_member = table.members.get(&name).is_some_and(|member| member.process == self.process);
-        let (phase, pinned) = {
+        let (phase, pinned, is_exiting) = {
             let state = self.state.borrow();
-            (state.phase, state.pinned)
+            (state.phase, state.pinned, state.phase == Phase::Leaving && !state.is_draining)
         };
         if !is_member && let Some(next) = self.join(&mut table, phase)? {
             return Ok(next);
@@ -144,7 +144,7 @@ impl Coordinator {
         let mut pins = snapshot.pins()?;
         pins.insert(name.clone(), pinned);
         table.rebalance(&name, &pins, self.options.placement);
-        if phase == Phase::Leaving && pinned.is_empty() {
+        if is_exiting && pinned.is_empty() {
             table.members.remove(&name);
         }
         let kept = table.shards_of(&name);
@@ -197,10 +197,10 @@ impl Coordinator {
             }
             state.renew_lease(&name, table, deadline);
         });
-        Ok(match (must_wait, phase) {
+        Ok(match (must_wait, is_exiting) {
             (true, _) => Next::Soon,
-            (false, Phase::Leaving) => Next::Never,
-            (false, _) => Next::AfterInterval,
+            (false, true) => Next::Never,
+            (false, false) => Next::AfterInterval,
         })
     }
 
@@ -254,7 +254,7 @@ impl Coordinator {
             self.term += 1;
             self.stop(None);
         }
-        if phase == Phase::Leaving {
+        if phase == Phase::Leaving && !self.state.borrow().is_draining {
             return Ok(Some(Next::Never));
         }
         if !self.state.borrow().running.is_empty() {
@@ -268,9 +268,13 @@ impl Coordinator {
             // A restarted replica keeps its shards. The new fence key excludes its previous process.
             shards: table.shards_of(&options.name),
             shared_settings: options.shared_settings.clone(),
+            shared_flags: options.shared_flags.clone(),
             exclusive: options.exclusive.clone(),
         };
         for (name, other) in table.members.iter().filter(|(name, _)| **name != options.name) {
+            for (flag, value) in member.differing_flags(other) {
+                tracing::warn!("the replica {name} has {flag} {value}; pass the same value to all replicas");
+            }
             let Some(reason) = member.conflict_with(other) else { continue };
             if self.observations.get(name).is_some_and(|seen| seen.is_alive) {
                 return Err(Error::Incompatible { replica: name.clone(), reason: reason.to_owned() });

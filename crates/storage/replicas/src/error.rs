@@ -26,6 +26,9 @@ pub enum Error {
         /// The conflict and its fix.
         reason: String,
     },
+    /// The lease has expired, so other replicas may own the shards.
+    #[error("this replica has lost its lease")]
+    Deposed,
     /// Another process has joined under the same name.
     #[error("another process has joined as the replica {0}; give each replica its own state directory, not a copy")]
     Replaced(String),

@@ -8,7 +8,7 @@
 //!   monotonic clock, so the hosts' clocks need not agree.
 //! - Each replica has a *fence key*. The store from [`Replica::store`] makes every transaction conditional on that key,
 //!   and a transaction that takes a shard from the replica changes the key. A former owner therefore commits nothing.
-//! - A [`Supervisor`] restarts the controllers whenever the replica's shards change.
+//! - A [`Supervisor`] runs the controllers while the replica has a lease, and tells them when its shards change.
 //! - [`Machines`] records the replica that runs each VM, so that no VM is started twice.
 
 mod coordinator;

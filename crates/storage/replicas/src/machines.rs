@@ -96,6 +96,19 @@ impl<P: NodeProvider> Machines<P> {
         Ok(())
     }
 
+    /// Returns the name of the replica that runs a VM. It is `None` for a rented machine, and if there are no replicas.
+    ///
+    /// # Errors
+    /// If the store fails.
+    pub async fn replica_of(&self, id: &MachineId) -> Result<Option<String>, Error> {
+        let Some(records) = &self.records else { return Ok(None) };
+        if records.is_own(id) {
+            return Ok(Some(records.name().to_owned()));
+        }
+        let entry = records.replica.store().get(&keys::machine(&id.0), None).await?;
+        Ok(entry.as_ref().map(keys::decode::<Record>).transpose()?.map(|record| record.replica))
+    }
+
     fn is_remote(&self, id: &MachineId) -> bool {
         self.records.as_ref().is_some_and(|records| !records.is_own(id))
     }

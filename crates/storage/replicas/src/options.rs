@@ -23,6 +23,8 @@ pub struct Options {
     pub placement: Placement,
     /// Values that must be equal on all replicas. Each key is the message that explains a mismatch.
     pub shared_settings: BTreeMap<String, String>,
+    /// The values of flags that should be equal on all replicas, except during a rolling restart. A mismatch is logged.
+    pub shared_flags: BTreeMap<String, String>,
     /// If set, the replica must be the only one, and this message explains why.
     pub exclusive: Option<String>,
     /// How long [`Replica::join`](crate::Replica::join) retries while the store fails.
@@ -40,6 +42,7 @@ impl Options {
             lease_duration: Duration::from_secs(5),
             placement: Placement::Spread,
             shared_settings: BTreeMap::new(),
+            shared_flags: BTreeMap::new(),
             exclusive: None,
             join_timeout: Duration::from_secs(60),
             stop_timeout: Duration::from_millis(500),

@@ -6,8 +6,9 @@ use crate::state::State;
 use crate::{Error, Options, Phase, Route, Shard, Table, keys};
 use std::sync::Arc;
 use store::Store;
-use tokio::sync::{Notify, watch};
+use tokio::sync::{Mutex, Notify, watch};
 use tokio::task::AbortHandle;
+use tokio::time::Instant;
 
 /// A member of the table of replicas. Clones share the same state. Dropping the last one stops the heartbeats.
 #[derive(Clone)]
@@ -15,9 +16,13 @@ pub struct Replica(Arc<Inner>);
 
 struct Inner {
     options: Options,
+    /// The value of [`Member::process`](crate::Member::process).
+    process: String,
     state: watch::Sender<State>,
     store: Arc<dyn Store>,
     wake: Arc<Notify>,
+    /// The start of the last read that has confirmed the lease.
+    last_confirmation: Mutex<Option<Instant>>,
     coordinator: AbortHandle,
 }
 
@@ -47,9 +52,18 @@ impl Replica {
             state: state.subscribe(),
             retry_timeout: options.lease_duration,
         };
-        let coordinator = Coordinator::new(store, options.clone(), state.clone());
+        let process = uuid::Uuid::new_v4().to_string();
+        let coordinator = Coordinator::new(store, options.clone(), process.clone(), state.clone());
         let coordinator = runtime::spawn(coordinator.run(wake.clone())).abort_handle();
-        let replica = Self(Arc::new(Inner { options, state, store: Arc::new(fenced), wake, coordinator }));
+        let replica = Self(Arc::new(Inner {
+            options,
+            process,
+            state,
+            store: Arc::new(fenced),
+            wake,
+            last_confirmation: Mutex::default(),
+            coordinator,
+        }));
         let joined = replica.wait_until(|state| state.fence.is_some());
         tokio::time::timeout(replica.options().join_timeout, joined).await.map_err(|_| Error::Timeout)??;
         Ok(replica)
@@ -75,6 +89,59 @@ impl Replica {
         self.0.state.borrow().route(shard)
     }
 
+    /// Where the work of a shard goes. Returns `None` if the shard has no owner, or this replica has no lease.
+    #[must_use]
+    pub fn shard_route(&self, shard: Shard) -> Option<Route> {
+        self.0.state.borrow().route(Some(shard))
+    }
+
+    /// Waits, without a timeout, until a shard has a route.
+    pub async fn wait_for_route(&self, shard: Shard) -> Route {
+        let mut changes = self.0.state.subscribe();
+        loop {
+            let route = changes.borrow_and_update().route(Some(shard));
+            if let Some(route) = route {
+                return route;
+            }
+            changes.changed().await.expect("`self` holds the sender");
+        }
+    }
+
+    /// Whether the lease is valid by this host's clock.
+    #[must_use]
+    pub fn has_lease(&self) -> bool {
+        self.0.state.borrow().has_lease()
+    }
+
+    /// Checks in the store that no other replica had taken this process's shards when the call began. It fences the
+    /// effects that a transaction cannot: an effect that precedes a successful call also precedes a new owner.
+    ///
+    /// # Errors
+    /// [`Error::Deposed`] if the lease has expired, or else if the store fails.
+    pub async fn confirm_lease(&self) -> Result<(), Error> {
+        let called_at = Instant::now();
+        // Concurrent calls share one read, so that they cannot crowd out the heartbeats.
+        let confirm = async {
+            let mut last_read_at = self.0.last_confirmation.lock().await;
+            if last_read_at.is_none_or(|read_at| read_at <= called_at) {
+                let read_at = Instant::now();
+                self.read_fence().await?;
+                *last_read_at = Some(read_at);
+            }
+            Ok(())
+        };
+        tokio::time::timeout(self.options().lease_duration, confirm).await.unwrap_or(Err(Error::Timeout))
+    }
+
+    async fn read_fence(&self) -> Result<(), Error> {
+        if !self.has_lease() {
+            return Err(Error::Deposed);
+        }
+        let entry = self.0.store.get(&keys::fence(&self.options().name), None).await?;
+        let process: Option<String> = entry.as_ref().map(keys::decode).transpose()?;
+        if process.as_ref() == Some(&self.0.process) { Ok(()) } else { Err(Error::Deposed) }
+    }
+
     /// The table at the last heartbeat.
     #[must_use]
     pub fn table(&self) -> Arc<Table> {
@@ -89,9 +156,35 @@ impl Replica {
         self.wait_until(|state| *state.table != *known).await
     }
 
+    /// Hands over the shards that have no VMs on this host, and takes no others. The replica stays in the table, and
+    /// keeps forwarding requests. Returns when that is done, or when no other replica is ready to take a shard.
+    ///
+    /// # Errors
+    /// If the replica cannot continue.
+    pub async fn drain(&self) -> Result<(), Error> {
+        self.0.state.send_modify(|state| state.is_draining = true);
+        self.set_phase(Phase::Leaving);
+        let name = &self.options().name;
+        self.wait_until(|state| {
+            let members = &state.table.members;
+            let is_announced = members.get(name).is_some_and(|member| member.phase == Phase::Leaving);
+            let has_successor = members.values().any(|member| member.phase == Phase::Ready);
+            is_announced && (!has_successor || state.table.shards_of(name).is_subset(state.pinned))
+        })
+        .await
+    }
+
+    /// Ends a [drain](Self::drain), so that the replica receives shards again.
+    pub fn resume(&self) {
+        // The phase changes first, because a leaving replica that is not draining exits.
+        self.set_phase(Phase::Ready);
+        self.0.state.send_modify(|state| state.is_draining = false);
+    }
+
     /// Hands over the shards, so that the other replicas need not wait for the lease to expire. Shards with VMs on this
     /// host are kept until it does expire, which leaves time for a restart. Call this after the supervisor has stopped.
     pub async fn leave(&self) {
+        self.0.state.send_modify(|state| state.is_draining = false);
         self.set_phase(Phase::Leaving);
         let left = self.wait_until(|state| state.fence.is_none());
         if tokio::time::timeout(self.options().lease_duration, left).await.is_err() {

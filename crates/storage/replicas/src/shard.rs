@@ -8,7 +8,7 @@ use api::account::{ROOT, account_of};
 use api::{Cluster, NodeClaim, Workspace};
 use serde::{Deserialize, Serialize};
 use std::any::Any;
-use std::ops::{BitOr, Sub};
+use std::ops::{BitAnd, BitOr, Sub};
 
 /// A group of clusters that moves between replicas as a unit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -51,6 +51,12 @@ impl Shard {
     #[must_use]
     pub fn index(self) -> usize {
         self.0.into()
+    }
+}
+
+impl From<Shard> for u8 {
+    fn from(shard: Shard) -> Self {
+        shard.0
     }
 }
 
@@ -110,6 +116,14 @@ impl BitOr for Shards {
 
     fn bitor(self, other: Self) -> Self {
         Self(self.0 | other.0)
+    }
+}
+
+impl BitAnd for Shards {
+    type Output = Self;
+
+    fn bitand(self, other: Self) -> Self {
+        Self(self.0 & other.0)
     }
 }
 

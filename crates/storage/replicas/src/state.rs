@@ -27,10 +27,20 @@ pub(crate) struct Fence {
     pub(crate) revision: Revision,
 }
 
+impl Route {
+    /// The route of every shard on a server without replicas. It never ends.
+    #[must_use]
+    pub fn unshared() -> Self {
+        Self { id: 0, remote: None, ended: Shutdown::new() }
+    }
+}
+
 #[derive(Debug)]
 pub(crate) struct State {
     /// The stage that the replica announces in its next heartbeat.
     pub(crate) phase: Phase,
+    /// Whether the replica stays in the table in the phase `Leaving`.
+    pub(crate) is_draining: bool,
     /// The shards that have VMs on this host.
     pub(crate) pinned: Shards,
     /// The shards whose controllers should run.
@@ -57,6 +67,7 @@ impl State {
     pub(crate) fn new() -> Self {
         Self {
             phase: Phase::Starting,
+            is_draining: false,
             pinned: Shards::NONE,
             assigned: Shards::NONE,
             running: Shards::NONE,
@@ -79,6 +90,11 @@ impl State {
     pub(crate) fn route(&self, shard: Option<Shard>) -> Option<Route> {
         let route = shard.map_or(&self.own_route, |shard| &self.routes[shard.index()]);
         route.clone().filter(|_| self.has_lease())
+    }
+
+    /// The signal that the current lease has expired, or `None` if there is no lease.
+    pub(crate) fn lease_ended(&self) -> Option<Shutdown> {
+        self.own_route.as_ref().map(|route| route.ended.clone())
     }
 
     /// Records a successful heartbeat of the replica `name`.

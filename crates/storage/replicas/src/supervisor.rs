@@ -1,8 +1,9 @@
 //! Runs the controllers for the shards that a replica owns.
 //!
-//! When the shards change, all controllers stop and start again with empty caches. As after a restart of the process,
-//! they adopt what is running.
+//! The controllers run for as long as the replica's lease lasts, and follow its shards. After the lease has expired,
+//! they start again with empty caches. As after a restart of the process, they adopt what is running.
 
+use crate::state::State;
 use crate::{Phase, Replica, Shards};
 use async_trait::async_trait;
 use runtime::{BoxError, Shutdown, TaskError, TaskSet, error_chain};
@@ -15,11 +16,39 @@ const START_RETRY_DELAY: Duration = Duration::from_secs(1);
 /// The tasks that only the owner of a shard may run.
 #[async_trait]
 pub trait Workload: Send + 'static {
-    /// Starts the tasks for `shards`, which is not empty. Those of the previous call have stopped.
+    /// Starts the tasks for `shards`, which is empty only if the workload [follows shards](Self::follows_shards). Those
+    /// of the previous call have stopped.
     ///
     /// # Errors
     /// The supervisor stops the tasks that were spawned, and retries.
     async fn start(&mut self, shards: Shards, tasks: &mut TaskSet) -> Result<(), BoxError>;
+
+    /// Whether the workload implements [`shrink`](Self::shrink) and [`grow`](Self::grow). Otherwise, the supervisor
+    /// restarts it whenever the shards change.
+    fn follows_shards(&self) -> bool {
+        false
+    }
+
+    /// Stops all work outside of `shards`, a subset of the current ones. The other shards are handed over when it
+    /// returns.
+    ///
+    /// # Errors
+    /// The supervisor restarts the workload.
+    async fn shrink(&mut self, _shards: Shards) -> Result<(), BoxError> {
+        Err("the workload cannot give up shards while it runs".into())
+    }
+
+    /// Extends the work to `shards`, a superset of the current ones. The future is dropped if the lease expires.
+    ///
+    /// # Errors
+    /// The supervisor restarts the workload.
+    async fn grow(&mut self, _shards: Shards) -> Result<(), BoxError> {
+        Err("the workload cannot take over shards while it runs".into())
+    }
+
+    /// Frees the resources of all shards. The supervisor calls it after the tasks have stopped, even if
+    /// [`start`](Self::start) has not finished.
+    async fn stop(&mut self) {}
 }
 
 /// Starts and stops a [`Workload`].
@@ -27,8 +56,10 @@ pub struct Supervisor {
     replica: Replica,
     workload: Box<dyn Workload>,
     shutdown: Shutdown,
-    /// The tasks of the current shards.
+    /// The tasks of the running workload.
     tasks: TaskSet,
+    /// Triggered when the lease under which the workload has started expires. `None` if it has not started.
+    lease_ended: Option<Shutdown>,
 }
 
 impl std::fmt::Debug for Supervisor {
@@ -48,19 +79,20 @@ impl Supervisor {
         let is_ready = |table: &crate::Table| table.members.get(&options.name).is_some_and(|m| m.phase == Phase::Ready);
         let ready = replica.wait_until(|state| is_ready(&state.table));
         tokio::time::timeout(options.join_timeout, ready).await.map_err(|_| crate::Error::Timeout)??;
-        let mut supervisor = Self { replica, workload, tasks: TaskSet::new(shutdown.child()), shutdown };
+        let mut supervisor =
+            Self { replica, workload, tasks: TaskSet::new(shutdown.child()), shutdown, lease_ended: None };
         supervisor.start_workload().await?;
         Ok(supervisor)
     }
 
-    /// Restarts the workload whenever the shards change, until shutdown.
+    /// Keeps the workload in line with the replica's lease and shards, until shutdown.
     ///
     /// # Errors
     /// If the replica fails, a task fails, or the workload repeatedly fails to start.
     pub async fn run(mut self) -> Result<(), BoxError> {
         let mut failures = 0;
         loop {
-            self.run_until_shards_change().await?;
+            self.run_until_restart().await?;
             if self.shutdown.is_triggered() {
                 return Ok(());
             }
@@ -79,39 +111,94 @@ impl Supervisor {
     }
 
     async fn start_workload(&mut self) -> Result<(), BoxError> {
-        let mut shards = Shards::NONE;
+        let (mut shards, mut lease_ended) = (Shards::NONE, None);
         self.replica.state().send_modify(|state| {
             shards = state.assigned;
+            lease_ended = state.lease_ended();
             state.running = shards;
         });
-        tracing::info!(replica = self.replica.options().name, shards = shards.len(), "this replica's shards");
-        if shards.is_empty() {
+        log_shards(&self.replica, shards);
+        if shards.is_empty() && !self.workload.follows_shards() {
             return Ok(());
         }
-        tokio::select! {
-            result = self.workload.start(shards, &mut self.tasks) => result,
-            // The start may be blocked on a store that this replica can no longer reach.
-            result = self.replica.wait_until(|state| !shards.is_subset(state.assigned)) => {
-                self.tasks.shutdown().trigger();
-                Ok(result?)
-            }
-        }
+        let Some(lease_ended) = lease_ended else { return Ok(()) };
+        self.lease_ended = Some(lease_ended.clone());
+        // The start may be blocked on a store that this replica can no longer reach.
+        lease_ended.unless_triggered(self.workload.start(shards, &mut self.tasks)).await.unwrap_or(Ok(()))
     }
 
-    /// Returns after the tasks have stopped.
-    async fn run_until_shards_change(&mut self) -> Result<(), BoxError> {
+    /// Returns after the workload has stopped.
+    async fn run_until_restart(&mut self) -> Result<(), BoxError> {
         let tasks = std::mem::replace(&mut self.tasks, TaskSet::new(self.shutdown.child()));
-        let (stop, replica) = (tasks.shutdown().clone(), &self.replica);
-        let changed = async {
-            let result = stop.unless_triggered(replica.wait_until(|state| state.assigned != state.running)).await;
+        let (stop, replica, workload) = (tasks.shutdown().clone(), &self.replica, &mut *self.workload);
+        let lease_ended = self.lease_ended.take();
+        let follow = async {
+            let result = stop.unless_triggered(follow(replica, workload, lease_ended)).await;
             stop.trigger();
             result.unwrap_or(Ok(()))
         };
-        let (changed, stopped) = tokio::join!(changed, tasks.join(replica.options().stop_timeout));
-        replica.state().send_modify(|state| state.running = Shards::NONE);
+        let (followed, stopped) = tokio::join!(follow, tasks.join(replica.options().stop_timeout));
+        self.workload.stop().await;
+        self.replica.state().send_modify(|state| state.running = Shards::NONE);
         match stopped {
-            Ok(()) | Err(TaskError::Stuck(..)) => Ok(changed?),
+            Ok(()) | Err(TaskError::Stuck(..)) => Ok(followed?),
             Err(error) => Err(error.into()),
         }
     }
+}
+
+/// Returns when the workload must be started or restarted.
+async fn follow(
+    replica: &Replica,
+    workload: &mut dyn Workload,
+    lease_ended: Option<Shutdown>,
+) -> Result<(), crate::Error> {
+    let follows_shards = workload.follows_shards();
+    let Some(lease_ended) = lease_ended else {
+        let can_start = |state: &State| state.lease_ended().is_some() && (follows_shards || !state.assigned.is_empty());
+        return replica.wait_until(can_start).await;
+    };
+    let follow_shards = async {
+        loop {
+            replica.wait_until(|state| state.assigned != state.running).await?;
+            if !follows_shards {
+                return Ok(());
+            }
+            if let Err(error) = move_shards(replica, workload).await {
+                tracing::warn!(error = error_chain(&*error), "cannot move shards; restarting the controllers");
+                return Ok(());
+            }
+        }
+    };
+    tokio::select! {
+        biased;
+        // A failure of the replica also ends its lease.
+        () = lease_ended.triggered() => replica.state().borrow().failure.clone().map_or(Ok(()), Err),
+        result = follow_shards => result,
+    }
+}
+
+/// Takes one step toward the assigned shards. Departing shards come first, because their new owner is waiting.
+async fn move_shards(replica: &Replica, workload: &mut dyn Workload) -> Result<(), BoxError> {
+    let (mut before, mut assigned) = (Shards::NONE, Shards::NONE);
+    replica.state().send_modify(|state| {
+        (before, assigned) = (state.running, state.assigned);
+        if before.is_subset(assigned) {
+            state.running = assigned;
+        }
+    });
+    if before.is_subset(assigned) {
+        workload.grow(assigned).await?;
+        log_shards(replica, assigned);
+    } else {
+        let kept = before & assigned;
+        workload.shrink(kept).await?;
+        replica.state().send_modify(|state| state.running = kept);
+        log_shards(replica, kept);
+    }
+    Ok(())
+}
+
+fn log_shards(replica: &Replica, shards: Shards) {
+    tracing::info!(replica = replica.options().name, shards = shards.len(), "this replica's shards");
 }

@@ -1,7 +1,7 @@
 //! The table of replicas and their shards, and the pure functions that decide how it changes.
 //!
 //! Any replica may assign a shard that has no owner. Only the owner may hand over a shard that has one. A replica
-//! *pins* the shards that have VMs on its host, because only it can attach disks to those VMs.
+//! *pins* the shards that have VMs on its host, because only it can observe and suspend those VMs.
 
 #[cfg(test)]
 mod tests;
@@ -50,11 +50,19 @@ pub struct Member {
     pub shards: Shards,
     /// See [`Options::shared_settings`](crate::Options::shared_settings).
     pub shared_settings: BTreeMap<String, String>,
+    /// See [`Options::shared_flags`](crate::Options::shared_flags).
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub shared_flags: BTreeMap<String, String>,
     /// See [`Options::exclusive`](crate::Options::exclusive).
     pub exclusive: Option<String>,
 }
 
 impl Member {
+    /// Returns each flag that the other replica has with another value, and that value.
+    pub(crate) fn differing_flags<'a>(&'a self, other: &'a Self) -> impl Iterator<Item = (&'a String, &'a String)> {
+        other.shared_flags.iter().filter(|(flag, value)| self.shared_flags.get(*flag).is_some_and(|own| own != *value))
+    }
+
     /// Explains why two replicas cannot run together, or returns `None` if they can.
     pub(crate) fn conflict_with<'a>(&'a self, other: &'a Self) -> Option<&'a str> {
         let mut names = self.shared_settings.keys().chain(other.shared_settings.keys());

@@ -73,30 +73,54 @@ type Writes = Arc<Mutex<Vec<(Revision, String, Shards)>>>;
 struct Writer {
     replica: Replica,
     writes: Writes,
+    follows_shards: bool,
+    /// Locked during each write.
+    shards: Arc<tokio::sync::Mutex<Shards>>,
+    starts: Arc<Mutex<usize>>,
 }
 
 #[async_trait]
 impl Workload for Writer {
     async fn start(&mut self, shards: Shards, tasks: &mut TaskSet) -> Result<(), BoxError> {
-        let (replica, writes) = (self.replica.clone(), self.writes.clone());
+        *self.starts.lock() += 1;
+        *self.shards.lock().await = shards;
+        let (replica, writes, shards) = (self.replica.clone(), self.writes.clone(), self.shards.clone());
         // It ignores the shutdown signal, so the supervisor must abort it.
         tasks.spawn("writer", TaskPolicy::Fail, move || {
-            let (replica, writes) = (replica.clone(), writes.clone());
+            let (replica, writes, shards) = (replica.clone(), writes.clone(), shards.clone());
             async move {
                 loop {
+                    let shards = shards.lock().await;
                     if let Ok(Commit::Done { revision }) = replica.store().commit(put("data")).await {
-                        writes.lock().push((revision, replica.options().name.clone(), shards));
+                        writes.lock().push((revision, replica.options().name.clone(), *shards));
                     }
+                    drop(shards);
                     sleep(Duration::from_millis(200)).await;
                 }
             }
         });
         Ok(())
     }
+
+    fn follows_shards(&self) -> bool {
+        self.follows_shards
+    }
+
+    async fn shrink(&mut self, shards: Shards) -> Result<(), BoxError> {
+        *self.shards.lock().await = shards;
+        Ok(())
+    }
+
+    async fn grow(&mut self, shards: Shards) -> Result<(), BoxError> {
+        *self.shards.lock().await = shards;
+        Ok(())
+    }
 }
 
 #[derive(Default)]
 struct Network {
+    /// Whether the workloads are restarted when their shards change.
+    restarts_workloads: bool,
     store: Arc<store::Memory>,
     writes: Writes,
 }
@@ -105,6 +129,8 @@ struct Process {
     replica: Replica,
     link: Arc<Link>,
     shutdown: Shutdown,
+    /// How often the workload has been started.
+    starts: Arc<Mutex<usize>>,
     supervisor: JoinHandle<Result<(), BoxError>>,
 }
 
@@ -116,9 +142,16 @@ impl Network {
     async fn start_with(&self, options: Options) -> Result<Process, crate::Error> {
         let link = Arc::new(Link { store: self.store.clone(), is_up: watch::Sender::new(true) });
         let (replica, shutdown) = (Replica::join(link.clone(), options).await?, Shutdown::new());
-        let writer = Box::new(Writer { replica: replica.clone(), writes: self.writes.clone() });
+        let starts = Arc::<Mutex<usize>>::default();
+        let writer = Box::new(Writer {
+            replica: replica.clone(),
+            writes: self.writes.clone(),
+            follows_shards: !self.restarts_workloads,
+            shards: Arc::default(),
+            starts: starts.clone(),
+        });
         let supervisor = Supervisor::start(replica.clone(), writer, shutdown.clone()).await.unwrap();
-        Ok(Process { replica, link, shutdown, supervisor: runtime::spawn(supervisor.run()) })
+        Ok(Process { replica, link, shutdown, starts, supervisor: runtime::spawn(supervisor.run()) })
     }
 }
 

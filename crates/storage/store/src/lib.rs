@@ -3,6 +3,7 @@
 //! The control plane stores all of its state here. [`Store`] defines the contract, and every driver passes the
 //! [`conformance`] suite. The default driver, [`embedded`], uses local files and needs no server.
 
+mod closable;
 pub mod conformance;
 pub mod driver;
 pub mod embedded;
@@ -11,6 +12,7 @@ mod model;
 mod validate;
 mod watch;
 
+pub use closable::Closable;
 pub use embedded::Embedded;
 pub use memory::Memory;
 pub use model::*;

@@ -48,20 +48,31 @@ pub(crate) async fn multiplex(connection: Connection) -> Result<SendRequest<Body
     Ok(sender)
 }
 
-/// Sends a request over HTTP/2.
+/// Sends a request over HTTP/2. Returns `None` and leaves the request in place if the connection was closing, so that
+/// nothing was sent.
 pub(crate) async fn send(
     mut sender: SendRequest<Body>,
-    mut request: Request<Body>,
-) -> Result<Response<Body>, BoxError> {
+    original: &mut Request<Body>,
+) -> Result<Option<Response<Body>>, BoxError> {
+    let mut request = std::mem::take(original);
     let version = std::mem::replace(request.version_mut(), Version::HTTP_2);
     let host = headers::host(&request);
     *request.uri_mut() = Uri::builder().scheme("https").authority(host).path_and_query(path(&request)).build()?;
     headers::remove_hop_by_hop(request.headers_mut());
     request.headers_mut().remove(header::HOST);
     request.headers_mut().remove(header::EXPECT);
-    let mut response = sender.send_request(request).await?;
-    *response.version_mut() = version;
-    Ok(response.map(|body| Body::new(body.map_err(BoxError::from))))
+    match sender.try_send_request(request).await {
+        Ok(mut response) => {
+            *response.version_mut() = version;
+            Ok(Some(response.map(|body| Body::new(body.map_err(BoxError::from)))))
+        }
+        Err(mut failure) => {
+            let Some(unsent) = failure.take_message() else { return Err(failure.into_error().into()) };
+            *original = unsent;
+            *original.version_mut() = version;
+            Ok(None)
+        }
+    }
 }
 
 /// Sends a request over HTTP/1.1, which supports protocol upgrades.

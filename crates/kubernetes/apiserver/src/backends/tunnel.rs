@@ -3,9 +3,11 @@
 //! Nodes have no inbound port. A tunnel is a connection that a node keeps open, on which the server sends HTTP/2
 //! requests.
 
+mod handover;
 mod options;
 mod suspension;
 
+pub(crate) use handover::TunnelSocket;
 pub use options::StreamOptions;
 pub use suspension::SuspendedClusters;
 
@@ -51,6 +53,7 @@ struct Tunnel {
     /// Distinguishes this tunnel from a newer one of the same node, which must stay registered when this one closes.
     id: u64,
     sender: http2::SendRequest<Body>,
+    handover: handover::Method,
 }
 
 /// The tunnels of all nodes, by cluster name and node name.
@@ -196,7 +199,12 @@ impl TunnelHub {
         Ok(TokioIo::new(hyper::upgrade::on(response).await.map_err(ApiError::internal)?))
     }
 
-    async fn serve(self: Arc<Self>, key: ClusterAndNode, upgrade: hyper::upgrade::OnUpgrade) -> Result<(), BoxError> {
+    async fn serve(
+        self: Arc<Self>,
+        key: ClusterAndNode,
+        upgrade: hyper::upgrade::OnUpgrade,
+        handover: handover::Method,
+    ) -> Result<(), BoxError> {
         let connection = upgrade.await?;
         let (sender, connection) = http2::Builder::new(TokioExecutor::new())
             .timer(TokioTimer::new())
@@ -210,7 +218,7 @@ impl TunnelHub {
             .handshake::<_, Body>(connection)
             .await?;
         let id = self.next_id.fetch_add(1, Ordering::Relaxed);
-        self.tunnels().insert(key.clone(), Tunnel { id, sender });
+        self.tunnels().insert(key.clone(), Tunnel { id, sender, handover });
         self.connected.notify_waiters();
         tracing::debug!(cluster = key.0, node = key.1, "tunnel opened");
         let result = connection.await;
@@ -253,10 +261,10 @@ impl ConnectHandler for Arc<TunnelHub> {
             }
         }
         let upgrade = hyper::upgrade::on(&mut request);
-        let hub = self.clone();
+        let (hub, handover) = (self.clone(), handover::Method::of(&request));
         runtime::spawn(async move {
             let (cluster, node) = key.clone();
-            if let Err(error) = hub.serve(key, upgrade).await {
+            if let Err(error) = hub.serve(key, upgrade, handover).await {
                 tracing::debug!(cluster, node, error = runtime::error_chain(&*error), "tunnel ended");
             }
         });

@@ -107,6 +107,11 @@ impl ConnectionSlot {
         Ok(())
     }
 
+    /// Removes a connection from the limits.
+    pub(crate) fn exempt(&self) {
+        self.connections.unauthenticated().by_id.remove(&self.id);
+    }
+
     /// Completes when the connection is evicted. Never completes for an authenticated connection.
     pub(crate) async fn evicted(&self) {
         self.eviction.notified().await;

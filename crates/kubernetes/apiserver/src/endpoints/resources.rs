@@ -136,15 +136,16 @@ async fn dispatch(
     if let Some(target) = target.as_ref().filter(|_| info.verb != "get") {
         call.reserve_stored(target).await?;
     }
+    // The largest futures are boxed, because every request would otherwise allocate room for them.
     match (info.verb.as_str(), request.subresource.as_deref(), target) {
-        ("create", None, None) if subresource::is_binding(kind) => subresource::serve_binding(&call).await,
+        ("create", None, None) if subresource::is_binding(kind) => Box::pin(subresource::serve_binding(&call)).await,
         ("create", None, None) => write::create(&call).await,
-        ("deletecollection", None, None) => write::delete_collection(&call, request).await,
+        ("deletecollection", None, None) => Box::pin(write::delete_collection(&call, request)).await,
         ("get", None | Some("status"), Some(target)) => get::serve(&call, &target).await,
         ("update", None, Some(target)) => write::update(&call, &target, Part::Main).await,
-        ("patch", None, Some(target)) => patch::serve(&call, &target, Part::Main).await,
-        ("delete", None, Some(target)) => write::delete(&call, &target).await,
-        (_, Some(subresource), Some(target)) => subresource::serve(&call, &target, subresource).await,
+        ("patch", None, Some(target)) => Box::pin(patch::serve(&call, &target, Part::Main)).await,
+        ("delete", None, Some(target)) => Box::pin(write::delete(&call, &target)).await,
+        (_, Some(subresource), Some(target)) => Box::pin(subresource::serve(&call, &target, subresource)).await,
         _ => Err(method_error()),
     }
 }

@@ -4,10 +4,12 @@
 //! cluster and user). Watches and streams hold a permit from a separate limiter for as long as they are open.
 
 use super::audit::AuditDetails;
+use super::forwarding::RouteEnded;
 use super::{FilterChain, deadline};
 use crate::concurrency::limiter::{self, FlowKey};
 use crate::concurrency::offload::{self, Task};
 use crate::endpoints::paths;
+use crate::http_util::long_running::LongRunning;
 use crate::http_util::respond::GuardedBody;
 use crate::http_util::streaming::StreamingBodyGuard;
 use crate::request::{ClusterScope, ROOT_CLUSTER, RequestContext, RequestInfo};
@@ -34,6 +36,8 @@ impl FilterChain {
         let flow = FlowKey::from_request(&context.info, &context.user);
         let exempt = is_exempt(&context.info, &context.user);
         let long_running = is_long_running(&context.info);
+        let route_ended = request.extensions().get::<RouteEnded>().map(|route| route.0.clone());
+        let response_kind = long_running.then(|| LongRunning::of_verb(&context.info.verb, route_ended));
         // A watch needs a seat while it starts; other streams need none.
         let needs_seat = !exempt && (!long_running || context.info.verb == "watch");
         let timeout = deadline::from_request(&context.info, self.options.request_timeout);
@@ -50,11 +54,9 @@ impl FilterChain {
             }
             Ok(response)
         });
-        if !long_running {
-            return deadline::with_timeout(timeout?, work).await;
-        }
+        let Some(response_kind) = response_kind else { return deadline::with_timeout(timeout?, work).await };
         let stream_permit = self.stream_limiter.acquire(flow.clone()).await?;
-        let response = work.await?;
+        let response = response_kind.mark(work.await?);
         Ok(response.map(|body| GuardedBody::wrap(body, stream_permit, &self.stopping)))
     }
 

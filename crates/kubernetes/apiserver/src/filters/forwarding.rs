@@ -5,6 +5,9 @@
 //!
 //! While the owner is unknown or unreachable, the request waits. A request that has been sent is never sent again,
 //! because it may have taken effect.
+//!
+//! When a cluster moves, its requests in flight finish and its watches end. The connections of its nodes and its upgraded
+//! connections are closed, so that they reach the new owner.
 
 use super::Caller;
 use super::flow_control::is_long_running;
@@ -12,13 +15,14 @@ use crate::backends::replica;
 use crate::concurrency::socket::CloseHandle;
 use crate::endpoints::paths::is_health;
 use crate::http_util::headers;
+use crate::http_util::long_running::LongRunning;
 use crate::http_util::respond::GuardedBody;
 use crate::pki::ServerKeys;
 use crate::request::{ClusterScope, ExportPath, ParsedRequest, ROOT_CLUSTER, RequestInfo};
 use crate::routing::{ClusterOwner, Hello, Route, Router};
 use apimachinery::status::ApiError;
 use controller_runtime::{Body, BoxError};
-use http::{HeaderValue, Request, Response};
+use http::{HeaderValue, Method, Request, Response};
 use hyper::client::conn::http2::SendRequest;
 use parking_lot::Mutex;
 use runtime::{Shutdown, error_chain};
@@ -27,21 +31,40 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
+use transport::drain::Drain;
 
 /// How long a request waits for an owner. It covers a failover with the default lease duration.
 const OWNER_TIMEOUT: Duration = Duration::from_secs(15);
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
-/// A replica that has just handed over a cluster passes on the requests that still reach it.
-const MAX_HOPS: u8 = 2;
+/// After a handover, two replicas name each other as the owner until the new one has read the table, which it does every
+/// second. Each then waits briefly and returns the request to the other.
+const MAX_HOPS: u8 = 16;
 /// More than the number of routes that exist at one time.
 const MAX_ROUTES_PER_CONNECTION: usize = 256;
+/// How long the previous owner of a cluster may take to respond to the requests that it has received.
+const PREVIOUS_OWNER_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The sockets to close when a route ends, by the route's ID and the delay.
+type SocketsByRoute = HashMap<(u64, Duration), Vec<CloseHandle>>;
+
+/// The part of the server that a request addresses.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Endpoint {
+    Api,
+    /// The endpoints for node agents.
+    Node,
+}
+
+/// An extension of a long-running request that this replica serves. It is triggered when the cluster moves.
+#[derive(Clone)]
+pub(super) struct RouteEnded(pub(super) Shutdown);
 
 pub(crate) struct Forwarder {
     pub(crate) router: Arc<dyn Router>,
     keys: Arc<ServerKeys>,
     stopping: Shutdown,
-    /// The sockets to close when a route ends, by route ID.
-    sockets: Arc<Mutex<HashMap<u64, Vec<CloseHandle>>>>,
+    drain: Drain,
+    sockets: Arc<Mutex<SocketsByRoute>>,
 }
 
 enum Upstream {
@@ -50,8 +73,8 @@ enum Upstream {
 }
 
 impl Forwarder {
-    pub(crate) fn new(router: Arc<dyn Router>, keys: Arc<ServerKeys>, stopping: Shutdown) -> Self {
-        Self { router, keys, stopping, sockets: Arc::default() }
+    pub(crate) fn new(router: Arc<dyn Router>, keys: Arc<ServerKeys>, stopping: Shutdown, drain: Drain) -> Self {
+        Self { router, keys, stopping, drain, sockets: Arc::default() }
     }
 
     /// Refuses requests while this replica has no lease, so that clients and load balancers try another one.
@@ -71,6 +94,7 @@ impl Forwarder {
         caller: Caller<'_>,
         audit_id: &str,
         info: &RequestInfo,
+        endpoint: Endpoint,
         request: &mut Request<Body>,
     ) -> Result<Option<Response<Body>>, ApiError> {
         let ClusterScope::One(cluster) = &info.cluster else { return Ok(None) };
@@ -80,25 +104,51 @@ impl Forwarder {
             return Ok(None);
         }
         let is_upgrade = headers::upgrade_protocol(request.headers()).is_some();
-        let Some(upstream) = self.find_owner(caller, cluster, is_upgrade).await? else { return Ok(None) };
-        let mut request = std::mem::take(request);
-        if let (false, Ok(audit_id)) = (audit_id.is_empty(), HeaderValue::try_from(audit_id)) {
-            request.headers_mut().insert("audit-id", audit_id);
-        }
-        let result = match upstream {
-            Upstream::Shared(sender) => replica::send(sender, request).await,
-            Upstream::Dedicated(connection) => replica::send_once(*connection, request).await,
+        let is_node_stream = endpoint == Endpoint::Node && request.method() == Method::GET;
+        let deadline = Instant::now() + OWNER_TIMEOUT;
+        let (response, route) = loop {
+            let (route, upstream) = self.find_owner(caller, cluster, is_upgrade, deadline).await?;
+            let Some(upstream) = upstream else {
+                if is_upgrade || endpoint == Endpoint::Node {
+                    self.bind_client(caller, &route);
+                } else if let Some(lease_route) = self.router.route(ROOT_CLUSTER) {
+                    self.bind_client(caller, &lease_route);
+                }
+                if is_long_running(info) {
+                    request.extensions_mut().insert(RouteEnded(route.ended));
+                }
+                return Ok(None);
+            };
+            if let (false, Ok(audit_id)) = (audit_id.is_empty(), HeaderValue::try_from(audit_id)) {
+                request.headers_mut().insert("audit-id", audit_id);
+            }
+            let result = match upstream {
+                Upstream::Shared(sender) => replica::send(sender, request).await,
+                Upstream::Dedicated(connection) => {
+                    replica::send_once(*connection, std::mem::take(request)).await.map(Some)
+                }
+            };
+            let response = result.map_err(|error| {
+                tracing::debug!(cluster, error = error_chain(&*error), "a forwarded request failed");
+                ApiError::unavailable(
+                    "the replica that owns the cluster did not respond; the request may have been applied",
+                )
+            })?;
+            match response {
+                Some(response) => break (response, route),
+                None if Instant::now() >= deadline => return Err(unreachable(cluster)),
+                // The owner is restarting, and has closed the connection in order.
+                None => {}
+            }
         };
-        let response = result.map_err(|error| {
-            tracing::debug!(cluster, error = error_chain(&*error), "a forwarded request failed");
-            ApiError::unavailable(
-                "the replica that owns the cluster did not respond; the request may have been applied",
-            )
-        })?;
-        if is_long_running(info) {
-            return Ok(Some(response.map(|body| GuardedBody::wrap(body, (), &self.stopping))));
-        }
-        Ok(Some(response))
+        let response = if is_node_stream {
+            LongRunning::Watch { route_ended: Some(route.ended) }.mark(response)
+        } else if is_long_running(info) {
+            LongRunning::of_verb(&info.verb, Some(route.ended)).mark(response)
+        } else {
+            return Ok(Some(response));
+        };
+        Ok(Some(response.map(|body| GuardedBody::wrap(body, (), &self.stopping))))
     }
 
     /// Waits until the cluster is local, or there is a connection to its owner.
@@ -107,19 +157,19 @@ impl Forwarder {
         caller: Caller<'_>,
         cluster: &str,
         is_upgrade: bool,
-    ) -> Result<Option<Upstream>, ApiError> {
-        let deadline = Instant::now() + OWNER_TIMEOUT;
+        deadline: Instant,
+    ) -> Result<(Route, Option<Upstream>), ApiError> {
         let hops = caller.peer().map_or(0, |peer| peer.routes.hops);
+        if hops > 0 && self.router.route(cluster).is_some_and(|route| route.remote.is_some()) {
+            tokio::time::sleep(RETRY_INTERVAL).await;
+        }
         loop {
             if let Some(route) = self.router.route(cluster) {
-                let Some(address) = &route.remote else {
-                    self.bind_client(caller, &route);
-                    return Ok(None);
-                };
+                let Some(address) = &route.remote else { return Ok((route, None)) };
                 if hops < MAX_HOPS {
                     let connect = tokio::time::timeout_at(deadline, self.connect(caller, &route, address, is_upgrade));
                     match route.ended.unless_triggered(connect).await {
-                        Some(Ok(Ok(upstream))) => return Ok(Some(upstream)),
+                        Some(Ok(Ok(upstream))) => return Ok((route.clone(), Some(upstream))),
                         Some(Ok(Err(error))) => {
                             tracing::debug!(%address, error = error_chain(&*error), "cannot connect to a replica");
                         }
@@ -128,7 +178,7 @@ impl Forwarder {
                 }
             }
             if Instant::now() >= deadline || self.stopping.is_triggered() {
-                return Err(retry_later(format!("the replica that owns the cluster {cluster:?} cannot be reached")));
+                return Err(unreachable(cluster));
             }
             tokio::time::sleep(RETRY_INTERVAL).await;
         }
@@ -144,7 +194,7 @@ impl Forwarder {
         let open = || async {
             let (hello, ca_pem) = (self.hello(caller), self.keys.certificate_authority());
             let (connection, socket) = replica::connect(address, &ca_pem, &hello).await?;
-            self.close_when_ended(route, socket);
+            self.close_when_ended(route, socket, if is_upgrade { Duration::ZERO } else { PREVIOUS_OWNER_TIMEOUT });
             Ok::<_, BoxError>(connection)
         };
         let Some(peer) = caller.peer().filter(|_| !is_upgrade) else {
@@ -176,11 +226,11 @@ impl Forwarder {
             address: peer.and_then(|peer| peer.address()),
             certificate: peer.and_then(|peer| peer.certificate()).map(Hello::encode_certificate),
             owner,
+            service: None,
         }
     }
 
-    /// Closes the client's connection when a local route ends. Its watches and its node tunnel then reconnect, and
-    /// reach the new owner.
+    /// Closes the client's connection when a local route ends.
     fn bind_client(&self, caller: Caller<'_>, route: &Route) {
         let Some(peer) = caller.peer() else { return };
         let mut used = peer.routes.local.lock();
@@ -190,17 +240,19 @@ impl Forwarder {
             if used.len() < MAX_ROUTES_PER_CONNECTION {
                 used.push(route.id);
             }
-            self.close_when_ended(route, socket.clone());
+            self.close_when_ended(route, socket.clone(), Duration::ZERO);
         }
     }
 
-    fn close_when_ended(&self, route: &Route, socket: CloseHandle) {
+    fn close_when_ended(&self, route: &Route, socket: CloseHandle, delay: Duration) {
         let mut all_sockets = self.sockets.lock();
-        let sockets = all_sockets.entry(route.id).or_insert_with(|| {
-            let (all_sockets, route) = (Arc::clone(&self.sockets), route.clone());
+        let sockets = all_sockets.entry((route.id, delay)).or_insert_with(|| {
+            let (all_sockets, route, drain) = (Arc::clone(&self.sockets), route.clone(), self.drain.clone());
             runtime::spawn(async move {
-                route.ended.triggered().await;
-                let sockets = all_sockets.lock().remove(&route.id);
+                // All routes end when the next process takes this one's lease, and its streams must continue.
+                drain.stopped(&route.ended).await;
+                tokio::time::sleep(delay).await;
+                let sockets = all_sockets.lock().remove(&(route.id, delay));
                 sockets.iter().flatten().for_each(CloseHandle::close);
             });
             Vec::new()
@@ -210,6 +262,10 @@ impl Forwarder {
         }
         sockets.push(socket);
     }
+}
+
+fn unreachable(cluster: &str) -> ApiError {
+    retry_later(format!("the replica that owns the cluster {cluster:?} cannot be reached"))
 }
 
 /// The error for a request that has had no effect. Kubernetes clients retry it.

@@ -9,9 +9,11 @@ use super::audit::AuditAnnotations;
 use super::{FilterChain, access, deadline};
 use crate::auth::authentication::Peer;
 use crate::auth::authorization::node;
+use crate::backends::tunnel::TunnelSocket;
 use crate::concurrency::limiter::{self, FlowKey};
 use crate::endpoints::nodes::JoiningNode;
 use crate::endpoints::pod_peers;
+use crate::http_util::long_running::LongRunning;
 use crate::http_util::respond::{self, GuardedBody};
 use crate::request::{NodePath, ParsedRequest, ROOT_CLUSTER, RequestContext, RequestInfo};
 use apimachinery::auth::UserInfo;
@@ -67,6 +69,7 @@ impl FilterChain {
                 let session = self.node_session(peer.sessions(), cluster, &user).await?;
                 let events = pod_peers::stream(&self.endpoints.registry, cluster).await?;
                 let response = Response::new(GuardedBody::wrap(events, permit, &self.stopping));
+                let response = LongRunning::Watch { route_ended: None }.mark(response);
                 Ok(access::end_with_session(peer.sessions(), &session, response))
             }
             service if request.method() == http::Method::POST => {
@@ -102,7 +105,7 @@ impl FilterChain {
         cluster: &str,
         node: &str,
         info: RequestInfo,
-        request: Request<Body>,
+        mut request: Request<Body>,
     ) -> Result<Response<Body>, ApiError> {
         let handler = self.endpoints.tunnel.as_ref().ok_or_else(ApiError::no_such_path)?;
         let user = self.authenticate_node(peer, cluster, node).await?;
@@ -115,6 +118,9 @@ impl FilterChain {
         let session = self.node_session(peer.sessions(), cluster, &user).await?;
         let audit_annotations = AuditAnnotations::default();
         let context = RequestContext { info, user, create_refusal: None, signer: None, notes: audit_annotations };
+        if let Some(socket) = peer.sessions().and_then(|sessions| sessions.socket.get()) {
+            request.extensions_mut().insert(TunnelSocket { socket: socket.clone(), is_direct: peer.routes.hops == 0 });
+        }
         let response = handler.connect(&context, Value::Null, request).await?;
         let response = response.map(|body| GuardedBody::wrap(body, stream_permit, &self.stopping));
         Ok(access::end_with_session(peer.sessions(), &session, response))

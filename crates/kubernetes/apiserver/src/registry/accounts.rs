@@ -61,7 +61,13 @@ impl Registry {
         Ok(MemoryUsage::new(budget.limit(), shares.into()))
     }
 
-    /// Sets the memory budget of the accounts whose Workspaces do not override it. Call it before serving requests.
+    /// Replaces the limits of the accounts whose Workspaces do not override them. Lowering one removes nothing.
+    pub fn set_account_limits(&self, limits: Resources) {
+        self.storage().set_default_account_limits(limits);
+    }
+
+    /// Sets the memory budget of the accounts whose Workspaces do not override it. It applies to an active account
+    /// when its limit is next read, as at each of its writes.
     pub fn set_account_memory_limit(&self, bytes: u64) {
         self.storage().budgets().set_default_limit(bytes);
     }
@@ -145,7 +151,7 @@ pub(super) async fn admit_one_more(transaction: &mut Transaction<'_>, counted: C
     {
         return Err(ApiError::already_exists(&kind.resource().group, &kind.resource().resource, name));
     }
-    let limits = registry.options().account_limits.with_overrides(&annotations);
+    let limits = registry.storage().default_account_limits().with_overrides(&annotations);
     let (limit, noun) = match counted {
         Counted::Clusters => (limits.clusters, "cluster"),
         Counted::Nodes | Counted::ReplacementNodes | Counted::ResumedNodes => (limits.nodes, "node"),

@@ -34,6 +34,7 @@ use serde_json::Value;
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use store::Store;
+use transport::drain::Drain;
 
 /// An error from [`ServerBuilder::open`].
 #[derive(Debug, thiserror::Error)]
@@ -64,6 +65,7 @@ pub struct ServerBuilder {
     issuers: Issuers,
     auditor: Option<Auditor>,
     router: Option<Arc<dyn Router>>,
+    drain: Drain,
     handlers: HashMap<(GroupResource, String), Arc<dyn ConnectHandler>>,
     tunnel: Option<Arc<dyn ConnectHandler>>,
     node_requests: Option<Arc<dyn NodeRequestHandler>>,
@@ -131,6 +133,7 @@ impl ServerBuilder {
             issuers,
             auditor,
             router: None,
+            drain: Drain::default(),
             handlers: HashMap::new(),
             tunnel: None,
             node_requests: None,
@@ -237,6 +240,13 @@ impl ServerBuilder {
         self
     }
 
+    /// Registers the server's connections and requests in `drain`, and makes `/readyz` fail when it is withdrawn.
+    #[must_use]
+    pub fn drain(mut self, drain: Drain) -> Self {
+        self.drain = drain;
+        self
+    }
+
     /// Builds the server.
     #[must_use]
     pub fn build(self) -> Server {
@@ -252,6 +262,7 @@ impl ServerBuilder {
             tunnel,
             node_requests,
             router,
+            drain,
             ..
         } = self;
         let mut handled_subresources: HashSet<_> = handlers.keys().cloned().collect();
@@ -292,6 +303,7 @@ impl ServerBuilder {
             cluster_metrics: Default::default(),
             rbac_write_locks: KeyedMutex::default(),
             stopping: stopping.clone(),
+            drain: drain.clone(),
             registry,
         };
         let filters = FilterChain {
@@ -300,7 +312,7 @@ impl ServerBuilder {
             authenticator,
             authorizer,
             auditor,
-            forwarder: router.map(|router| Forwarder::new(router, Arc::clone(&keys), stopping.clone())),
+            forwarder: router.map(|router| Forwarder::new(router, Arc::clone(&keys), stopping.clone(), drain.clone())),
             request_labels: RequestLabels::new(&definitions),
             request_limiter: ConcurrencyLimiter::with_throttling(
                 options.max_requests_in_flight,
@@ -311,6 +323,7 @@ impl ServerBuilder {
             stream_limiter: ConcurrencyLimiter::without_queue(options.max_long_running),
             blocked_limiter: ConcurrencyLimiter::without_queue(options.max_requests_blocked),
             stopping,
+            drain,
             options,
         };
         Server::new(Arc::new(filters), keys, administration)

@@ -175,7 +175,7 @@ impl Storage {
     /// Returns `None` if there is no such account.
     pub(crate) async fn account_limits(&self, account: &str) -> Result<Option<Resources>, ApiError> {
         let record = self.tenancy_record::<Account>(Key::Account { account }).await?;
-        Ok(record.map(|record| self.limits().account_limits.with_overrides(&record.annotations)))
+        Ok(record.map(|record| self.default_account_limits().with_overrides(&record.annotations)))
     }
 
     /// The logical clusters of an account's Clusters, including those in nested workspaces.

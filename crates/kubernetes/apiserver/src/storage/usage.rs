@@ -221,7 +221,7 @@ impl Storage {
     async fn meter_limits(&self, account: &str) -> Result<Limits, ApiError> {
         Ok(match self.read_account(account).await? {
             Some((Account { annotations, .. }, budget)) => Limits {
-                stored_bytes: self.limits().account_limits.with_overrides(&annotations).stored_bytes,
+                stored_bytes: self.default_account_limits().with_overrides(&annotations).stored_bytes,
                 memory_bytes: budget.limit(),
                 workspaces: max_workspaces(&annotations),
             },

@@ -158,6 +158,10 @@ async fn node_accesses_only_its_own_objects() {
         let response = get(&node, &format!("{namespace_path}/{path}")).await;
         assert_eq!(response.status, status, "{path}: {}", response.text());
     }
+    // The access ends with the Pod, although the authorizer remembers it.
+    let reader = format!("{namespace_path}/pods/reader");
+    assert_eq!(send(&admin, "DELETE", &reader, json!({"gracePeriodSeconds": 0})).await.status, 200);
+    assert_eq!(get(&node, &format!("{namespace_path}/secrets/ours")).await.status, 403);
     assert_eq!(get(&node, "/api/v1/namespaces/kube-system/configmaps/kube-root-ca.crt").await.status, 403);
     assert_eq!(get(&node, "/apis/apps/v1/deployments").await.status, 403);
     let unbound = json!({"spec": {}});

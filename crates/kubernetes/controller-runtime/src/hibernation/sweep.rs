@@ -57,6 +57,8 @@ impl Hibernation {
         is_eligible: &(dyn Fn(&str) -> bool + Sync),
     ) -> Result<usize, BoxError> {
         let Some(shared) = &self.0 else { return Ok(0) };
+        // The keys of a cluster that is joining or leaving the partition do not show its pending work.
+        let is_eligible = &|cluster: &str| shared.gate.is_settled(cluster) && is_eligible(cluster);
         let reflectors = shared.reflectors();
         if !reflectors.iter().all(|reflector| reflector.has_synced()) {
             return Ok(0);

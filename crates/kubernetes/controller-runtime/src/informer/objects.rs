@@ -260,6 +260,16 @@ impl Objects {
         keys.iter().for_each(|key| self.evict(&[], key));
     }
 
+    /// Removes the objects that `is_kept` rejects, and reports them as deleted.
+    pub(super) fn retain(&self, is_kept: &dyn Fn(&ObjectKey, &dyn AnyObject) -> bool) {
+        let handlers = self.handlers();
+        for (key, object) in self.after(None, usize::MAX) {
+            if !is_kept(&key, &*object) {
+                self.evict(&handlers, &key);
+            }
+        }
+    }
+
     /// Like [`Self::remove`], but notifies the handlers even if the object is not cached. That is the case when the
     /// deletion is the write that wakes a hibernated cluster.
     pub(super) fn report_deletion(&self, cluster: &Arc<str>, object: &Object) {

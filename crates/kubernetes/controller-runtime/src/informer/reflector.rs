@@ -6,10 +6,12 @@
 
 mod clusters;
 mod decode;
+mod partition;
 
 use super::InformerOptions;
 use super::objects::{Object, Objects};
 use crate::client::{ApiRequest, api_error};
+use crate::partition::Gate;
 use crate::{ApiKind, BoxError, Client, ClientError, Hibernation, ListOptions};
 use api_values::status::ApiError;
 use bytes::{Bytes, BytesMut};
@@ -40,6 +42,11 @@ pub(crate) struct Reflector {
     /// load could restore an object whose deletion the watch has just delivered.
     pub(super) update_lock: RwLock<()>,
     pub(super) filter: Option<super::Filter>,
+    pub(super) gate: Gate,
+    /// The number of calls of [`Self::list_again`].
+    pub(super) requested_lists: watch::Sender<u64>,
+    /// The value of `requested_lists` at the start of the last list that succeeded.
+    pub(super) finished_lists: watch::Sender<u64>,
 }
 
 impl Reflector {
@@ -48,8 +55,12 @@ impl Reflector {
         let resource = self.kind.qualified();
         let mut backoff = Backoff::new(self.options.backoff);
         let mut is_first_attempt = !self.has_synced();
+        let mut list_requests = self.requested_lists.subscribe();
         loop {
-            let mut resource_version = match self.list(std::mem::take(&mut is_first_attempt)).await {
+            let request = *list_requests.borrow_and_update();
+            // A requested list must be newer than its request, which the snapshot of the first attempt is not.
+            let may_use_initial_snapshot = std::mem::take(&mut is_first_attempt) && request == 0;
+            let mut resource_version = match self.list(may_use_initial_snapshot).await {
                 Ok(resource_version) => resource_version,
                 Err(error) => {
                     // Keep the cache: a failed list does not mean that the objects are gone.
@@ -60,9 +71,14 @@ impl Reflector {
                 }
             };
             self.synced.send_replace(true);
+            self.finished_lists.send_replace(request);
             loop {
                 let start_version = resource_version.clone();
-                match self.watch(&mut resource_version).await {
+                let result = tokio::select! {
+                    result = self.watch(&mut resource_version) => result,
+                    _ = list_requests.changed() => break,
+                };
+                match result {
                     Ok(()) => backoff.reset(),
                     Err(error) if error.is_expired() => {
                         tracing::debug!(resource, version = resource_version, "the watch's version is too old");

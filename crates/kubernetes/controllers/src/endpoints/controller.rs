@@ -246,6 +246,10 @@ impl EndpointsReconciler {
 
 #[async_trait]
 impl Reconciler for EndpointsReconciler {
+    fn forget(&self, key: &ObjectKey) {
+        self.pending_cleanup().remove(key);
+    }
+
     async fn reconcile(&self, key: &ObjectKey) -> Result<Action, BoxError> {
         let service = self.services.get(key).filter(|service| service.metadata.deletion_timestamp.is_none());
         let Some(service) = service else {

@@ -336,6 +336,10 @@ fn is_ready(pod: &Pod) -> bool {
 
 #[async_trait]
 impl Reconciler for NodeReconciler {
+    fn forget(&self, key: &ObjectKey) {
+        self.remove_heartbeat(key);
+    }
+
     async fn reconcile(&self, key: &ObjectKey) -> Result<Action, BoxError> {
         let Some(node) = self.nodes.get(key) else {
             // A node that has been deleted is not about to join.

@@ -349,6 +349,10 @@ impl Scheduler {
 
 #[async_trait]
 impl Reconciler<Arc<str>> for Scheduler {
+    fn forget(&self, cluster: &Arc<str>) {
+        self.assumed().remove(cluster);
+    }
+
     async fn reconcile(&self, cluster: &Arc<str>) -> Result<Action, BoxError> {
         let mut pending = self.pods.indexed(PENDING_INDEX, cluster, "");
         let storage = self.storage(cluster, &pending);

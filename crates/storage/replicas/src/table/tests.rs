@@ -8,7 +8,17 @@ fn member(phase: Phase) -> Member {
         phase,
         shards: Shards::NONE,
         shared_settings: BTreeMap::new(),
+        shared_flags: BTreeMap::new(),
         exclusive: None,
+    }
+}
+
+#[test]
+fn a_flag_differs_only_if_both_replicas_report_it() {
+    let with = |url: &str| Member { shared_flags: [("--url".into(), url.into())].into(), ..member(Phase::Ready) };
+    for (other, expected) in [(with("a"), 0), (with("b"), 1), (member(Phase::Ready), 0)] {
+        assert_eq!(with("a").differing_flags(&other).count(), expected);
+        assert_eq!(with("a").conflict_with(&other), None);
     }
 }
 

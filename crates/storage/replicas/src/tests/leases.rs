@@ -29,8 +29,8 @@ async fn a_partitioned_replica_loses_its_shards_and_its_delayed_write_is_rejecte
 
 #[tokio::test(start_paused = true)]
 async fn no_controller_commits_outside_its_shards_under_random_partitions() {
-    for seed in 0..5 {
-        let network = Network::default();
+    for seed in 0..8 {
+        let network = Network { restarts_workloads: seed % 2 == 1, ..Network::default() };
         let processes = [network.start("a").await, network.start("b").await, network.start("c").await];
         for step in 0..30 {
             let random = crc32fast::hash(format!("{seed}/{step}").as_bytes());
@@ -134,4 +134,41 @@ async fn a_newer_table_is_refused_untouched() {
     let revision = network.store.revision();
     assert!(matches!(network.start_with(Options::new("a", "a")).await, Err(crate::Error::Format { .. })));
     assert_eq!(network.store.revision(), revision);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_workload_restarts_only_when_its_own_lease_expires() {
+    let network = Network::default();
+    let (a, b) = (network.start("a").await, network.start("b").await);
+    until_balanced(&[&a, &b]).await;
+    b.set_connected(false);
+    until_balanced(&[&a]).await;
+    b.set_connected(true);
+    until_balanced(&[&a, &b]).await;
+    assert_eq!((*a.starts.lock(), *b.starts.lock()), (1, 2));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_lease_is_confirmed_by_the_store_and_not_by_the_clock() {
+    let network = Network::default();
+    let a = network.start("a").await;
+    a.replica.confirm_lease().await.unwrap();
+    let removal = Txn { conditions: Vec::new(), ops: vec![Op::Delete { key: keys::fence("a") }] };
+    network.store.commit(removal).await.unwrap();
+    assert!(a.replica.has_lease());
+    assert!(matches!(a.replica.confirm_lease().await, Err(crate::Error::Deposed)));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_drained_replica_has_no_shard_and_still_routes() {
+    let network = Network::default();
+    let (a, b) = (network.start("a").await, network.start("b").await);
+    until_balanced(&[&a, &b]).await;
+    a.replica.drain().await.unwrap();
+    until_balanced(&[&b]).await;
+    sleep(Duration::from_secs(20)).await;
+    assert!(a.running().is_empty());
+    assert_eq!(a.replica.wait_for_route(Shard::ROOT).await.remote.as_deref(), Some("b"));
+    b.replica.drain().await.unwrap();
+    assert_eq!(b.running(), Shards::ALL, "the last replica keeps its shards");
 }

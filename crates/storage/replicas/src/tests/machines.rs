@@ -68,6 +68,7 @@ async fn a_vm_is_started_once_and_destroyed_by_its_own_host() {
     on_b.provision(&second).await.unwrap();
     assert_eq!(on_b.list().await.unwrap(), std::slice::from_ref(&second.id));
     assert!(matches!(on_b.observe(&first.id).await, MachineState::Unknown { .. }));
+    assert_eq!(on_b.replica_of(&first.id).await.unwrap().as_deref(), Some("a"));
     on_b.release(&first.id).await.unwrap();
 
     a.set_connected(true);

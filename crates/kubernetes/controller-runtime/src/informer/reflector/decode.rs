@@ -71,7 +71,8 @@ impl Reflector {
             tracing::error!(resource = self.kind.qualified(), "skipping an object without a cluster annotation");
             return None;
         };
-        let is_accepted = self.filter.as_ref().is_none_or(|filter| filter(&cluster, &*object));
+        let is_accepted = self.filter.as_ref().is_none_or(|filter| filter(&cluster, &*object))
+            && self.gate.contains_object(&cluster, &*object);
         is_accepted.then(|| Decoded { cluster, object: self.objects.compact(object), json_bytes: raw_json.get().len() })
     }
 

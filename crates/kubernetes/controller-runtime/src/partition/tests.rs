@@ -1,0 +1,101 @@
+//! Changes the partition of a running controller. The clusters `a` and `b` have one ConfigMap each.
+
+use super::Partition;
+use crate::{
+    Action, Body, BoxError, Client, Controller, ControllerOptions, InformerOptions, Informers, ObjectKey, Reconciler,
+    Store, Transport,
+};
+use async_trait::async_trait;
+use bytes::Bytes;
+use http_body_util::{BodyExt, Full};
+use k8s_openapi::api::core::v1::ConfigMap;
+use parking_lot::Mutex;
+use runtime::{Shutdown, TaskSet};
+use serde_json::json;
+use std::any::Any;
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
+
+struct TwoClusters;
+
+#[async_trait]
+impl Transport for TwoClusters {
+    async fn send(&self, request: http::Request<Bytes>) -> Result<http::Response<Body>, BoxError> {
+        if request.uri().query().is_some_and(|query| query.contains("watch=true")) {
+            return std::future::pending().await;
+        }
+        let item = |cluster: &str| json!({"metadata": {"name": "map", "resourceVersion": "1", "annotations": {"kcp.io/cluster": cluster}}});
+        let list = json!({"metadata": {"resourceVersion": "1"}, "items": [item("a"), item("b")]});
+        let body = Full::new(Bytes::from(list.to_string())).map_err(|never| match never {});
+        Ok(http::Response::new(Body::new(body)))
+    }
+}
+
+struct Only(&'static [&'static str]);
+
+impl Partition for Only {
+    fn contains_cluster(&self, cluster: &str) -> bool {
+        self.0.contains(&cluster)
+    }
+
+    fn contains_object(&self, cluster: &str, _: &dyn Any) -> bool {
+        self.contains_cluster(cluster)
+    }
+
+    fn is_divided(&self, _: &str) -> bool {
+        false
+    }
+}
+
+/// Logs its calls. A reconcile takes a minute.
+struct Slow {
+    maps: Store<ConfigMap>,
+    log: Mutex<Vec<String>>,
+}
+
+#[async_trait]
+impl Reconciler for Slow {
+    async fn reconcile(&self, key: &ObjectKey) -> Result<Action, BoxError> {
+        self.log.lock().push(format!("begin {} cached={}", key.cluster, self.maps.get(key).is_some()));
+        sleep(Duration::from_secs(60)).await;
+        self.log.lock().push(format!("end {}", key.cluster));
+        Ok(Action::Done)
+    }
+
+    fn forget(&self, key: &ObjectKey) {
+        self.log.lock().push(format!("forget {}", key.cluster));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_cluster_joins_and_leaves_without_disturbing_another() {
+    let informers = Informers::new(&Client::new(Arc::new(TwoClusters), "root"), InformerOptions::default())
+        .with_partition(Arc::new(Only(&["a"])));
+    let maps = informers.of::<ConfigMap>();
+    let reconciler = Arc::new(Slow { maps: maps.store().clone(), log: Mutex::default() });
+    let mut tasks = TaskSet::new(Shutdown::new());
+    Controller::new("partition", ControllerOptions::default()).primary(&maps).spawn(&mut tasks, reconciler.clone());
+    informers.start(&mut tasks);
+    let log_after = async |seconds| {
+        sleep(Duration::from_secs(seconds)).await;
+        let mut log = std::mem::take(&mut *reconciler.log.lock());
+        log.dedup();
+        log
+    };
+    assert_eq!(log_after(1).await, ["begin a cached=true"]);
+
+    let prepare = async {
+        assert_eq!(log_after(5).await, [""; 0], "a key ran before the preparation had finished");
+        Ok::<_, Infallible>(())
+    };
+    informers.grow(Arc::new(Only(&["a", "b"])), prepare).await.unwrap();
+    assert_eq!(log_after(1).await, ["begin b cached=true"]);
+
+    let (started, grace) = (Instant::now(), Duration::from_secs(2));
+    informers.shrink(Arc::new(Only(&["a"])), grace).await;
+    assert_eq!(started.elapsed().as_secs(), grace.as_secs());
+    assert_eq!(maps.store().len(), 1);
+    assert_eq!(log_after(120).await, ["forget b", "end a"]);
+}
