@@ -4,8 +4,8 @@
 
 use crate::network::{Reads, Search};
 use crate::{
-    Driver, ErrorKind, Inputs, Kind, Object, ReleaseRequest, Repository, Result, Role, name_hash, scopes, secrets,
-    unavailable,
+    Driver, ErrorKind, Inputs, Kind, Object, ReleaseRequest, Repository, Result, Role, Sources, name_hash, scopes,
+    secrets, unavailable,
 };
 use async_trait::async_trait;
 use atproto::{Did, Url, oauth};
@@ -87,10 +87,11 @@ enum IdentityPhase {
 
 impl Contracts {
     /// Stores a new contract, unless one of that name exists. Fails with `Forbidden` if the account must sign in again.
-    pub async fn request(&self, account: &Did, spec: Spec, annotations: BTreeMap<String, String>) -> Result<()> {
+    pub async fn request(&self, account: &Did, spec: Spec, mut annotations: BTreeMap<String, String>) -> Result<()> {
         if self.get(&spec.name).is_some() {
             return Ok(());
         }
+        annotations.extend(self.shard_annotation(account).await?);
         let mut reads = Reads::new(self.network());
         let (signer, bidders) = tokio::try_join!(
             Box::pin(self.check_account(account)),
@@ -165,6 +166,16 @@ impl Contracts {
         self.table::<Value>(Kind::MarketIdentity).delete(&identity_name(account)).await
     }
 
+    /// Returns whether another process runs a contract of the account that has yet to finish. It reads all contracts.
+    pub async fn has_unfinished_elsewhere(&self, account: &Did) -> Result<bool> {
+        if !self.is_sharded() {
+            return Ok(false);
+        }
+        let stored = self.table::<Contract>(Requester::KIND).list().await?;
+        let mut of_account = stored.iter().filter(|object| account_of(&object.state) == Some(account));
+        Ok(of_account.any(|object| !self.holds(object) && !object.state.is_finished()))
+    }
+
     /// Checks the account's session, records the result in its MarketIdentity, and returns its signing key.
     async fn check_account(&self, account: &Did) -> Result<Signer> {
         let access = self.repository(account).await?.check_access(&scopes::renting()).await;
@@ -194,9 +205,16 @@ impl Contracts {
         self.role().signer(account).await
     }
 
+    /// Returns the relays and bidders of the role, unless [`Network::set_sources`](crate::Network::set_sources) has
+    /// replaced them.
+    pub(crate) fn sources(&self) -> Sources {
+        let configured = || Sources::new(self.role().relays.clone(), Vec::new(), self.role().bidders.clone());
+        self.network().sources().unwrap_or_else(configured)
+    }
+
     /// Lets the bidders that only follow an AT Protocol relay see the account's RFPs.
     async fn register_with_relays(self, account: Did) {
-        for relay in &self.role().relays {
+        for relay in &self.sources().relays {
             if let Err(error) = self.network().request_crawl(relay, &account).await {
                 tracing::info!(%relay, %account, %error, "an AT Protocol relay did not agree to crawl a PDS");
             }
@@ -205,7 +223,8 @@ impl Contracts {
 
     async fn discover(&self, requester: &Did, spec: &Spec, reads: &mut Reads) -> Result<Vec<Did>> {
         if spec.bidder_dids.is_empty() {
-            let search = Search { relays: &self.role().relays, configured: &self.role().bidders, requester };
+            let sources = self.sources();
+            let search = Search { relays: &sources.relays, configured: &sources.bidders, requester };
             self.network().online_bidders(search, reads).await
         } else {
             Ok(spec.bidder_dids.clone())
@@ -319,7 +338,15 @@ impl Role for Requester {
             }
             Ok(())
         };
-        contracts.table::<Contract>(Self::KIND).follow_release_requests(release).await;
+        let table = contracts.table::<Contract>(Self::KIND);
+        loop {
+            // The watch begins again, because it has ignored the requests for the contracts of other shards.
+            let shards_changed = contracts.shards_changed();
+            tokio::select! {
+                () = table.follow_release_requests(release) => {}
+                () = shards_changed => {}
+            }
+        }
     }
 
     fn is_finished(object: &Object<Contract>) -> bool {

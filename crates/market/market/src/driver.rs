@@ -7,16 +7,18 @@
 mod admission;
 mod inbox;
 mod role;
+mod sharding;
 mod streams;
 mod worker;
 mod xrpc;
 
 pub use role::{Inputs, Role};
+pub use sharding::{Location, Sharding};
 pub use streams::{RecordChanges, Source};
 
 use crate::network::Reads;
 use crate::pauses::Pauses;
-use crate::{Kind, Network, Object, Result, Table, restart_on_panic, unavailable};
+use crate::{ErrorKind, Kind, Network, Object, Result, Table, restart_on_panic, unavailable};
 use atproto::Url;
 use controller_runtime::Client;
 use futures_util::FutureExt;
@@ -60,6 +62,8 @@ struct Shared<R: Role> {
     network: Network,
     client: Client,
     options: DriverOptions,
+    /// `None` if this process runs all states.
+    shards: Option<sharding::Shards>,
     states: Mutex<BTreeMap<String, watch::Sender<Stored<R>>>>,
     /// A transition holds one of these, chosen by the state's name, from its decision to its write.
     transition_locks: Vec<Arc<tokio::sync::Mutex<()>>>,
@@ -84,12 +88,44 @@ enum StateSync {
 impl<R: Role> Driver<R> {
     /// Loads the stored states through `client`. Nothing runs until [`Self::start`].
     pub async fn open(role: R, network: Network, client: Client, options: DriverOptions) -> Result<Self> {
+        let driver = Self::new(role, network, client, options, None);
+        for object in driver.table(R::KIND).list().await? {
+            driver.update_memory(object.name.clone(), Some(object));
+        }
+        for object in driver.state_syncs().list().await? {
+            if let StateSync::Message(delivery) = object.state {
+                driver.resume_delivery(delivery);
+            }
+        }
+        Ok(driver)
+    }
+
+    /// Creates a driver that shares the stored states with other processes. It has none until [`Self::grow`].
+    pub fn open_sharded(
+        role: R,
+        network: Network,
+        client: Client,
+        options: DriverOptions,
+        sharding: Arc<dyn Sharding>,
+    ) -> Self {
+        let shards = sharding::Shards { sharding, held: watch::Sender::default() };
+        Self::new(role, network, client, options, Some(shards))
+    }
+
+    fn new(
+        role: R,
+        network: Network,
+        client: Client,
+        options: DriverOptions,
+        shards: Option<sharding::Shards>,
+    ) -> Self {
         let (task_sender, task_receiver) = mpsc::unbounded_channel();
         let driver = Self(Arc::new(Shared {
             role,
             network,
             client,
             options,
+            shards,
             states: Mutex::default(),
             transition_locks: (0..R::CONCURRENT_TRANSITIONS).map(|_| Arc::default()).collect(),
             changes: broadcast::Sender::new(CHANGE_BUFFER),
@@ -100,23 +136,10 @@ impl<R: Role> Driver<R> {
             task_sender,
             task_receiver: Mutex::new(Some(task_receiver)),
         }));
-        for object in driver.table(R::KIND).list().await? {
-            driver.update_memory(object.name.clone(), Some(object));
-        }
-        for object in driver.state_syncs().list().await? {
-            if let StateSync::Message(delivery) = object.state {
-                driver.resume_delivery(delivery);
-            }
-        }
-        for source in &driver.0.options.sources {
-            let (follower, source) = (driver.clone(), source.clone());
-            driver.spawn(async move {
-                restart_on_panic(&source.to_string(), || follower.clone().follow(source.clone())).await;
-            });
-        }
+        driver.spawn(driver.clone().follow_streams());
         let role_driver = driver.clone();
         driver.spawn(async move { restart_on_panic("role", || R::run(role_driver.clone())).await });
-        Ok(driver)
+        driver
     }
 
     /// Runs the driver until `tasks` shuts down. Stopping it ends no contract.
@@ -180,6 +203,9 @@ impl<R: Role> Driver<R> {
             let mut next = current.as_deref().cloned();
             let missing = match reads.snapshot.run(|facts| change(facts, &mut next)) {
                 Ok(output) if next.as_ref() == current.as_deref() => return Ok(output),
+                Ok(_) if next.as_ref().is_some_and(|object| !self.holds(object)) => {
+                    return Err(ErrorKind::Unavailable.error("the account is moving to another replica; retry"));
+                }
                 Ok(output) => {
                     // A separate task keeps the memory consistent with the store even if the caller is cancelled.
                     let commit = self.clone().commit(name.to_owned(), next).inspect(|_| drop(guard));

@@ -8,12 +8,14 @@ mod discovery;
 mod invitations;
 mod reads;
 mod relays;
+mod sources;
 pub(crate) mod traffic;
 
 pub use account_status::AccountStatus;
 pub(crate) use discovery::Search;
 pub(crate) use reads::Reads;
 pub use relays::RelayRegistration;
+pub use sources::Sources;
 
 use crate::{ErrorKind, Result, unavailable};
 use atproto::xrpc::{self, Call};
@@ -23,6 +25,7 @@ use market_protocol::{Facts, Record, RecordUri};
 use serde::Deserialize;
 use std::ops::ControlFlow;
 use std::sync::Arc;
+use tokio::sync::watch;
 
 /// Exceeds the largest valid record, with room for a less compact JSON encoding.
 const MAX_RECORD_RESPONSE_BYTES: usize = 256 << 10;
@@ -37,12 +40,20 @@ pub struct Network {
     directory: Arc<discovery::Directory>,
     invitations: Arc<invitations::InvitationCache>,
     pub(crate) traffic: Arc<traffic::Traffic>,
+    sources: watch::Sender<Option<Sources>>,
 }
 
 impl Network {
     /// Creates a client. Without a link `endpoint`, it can call only the peers that have an HTTPS address.
     pub fn new(resolver: Resolver, endpoint: Option<links::Endpoint>) -> Self {
-        Self { resolver, endpoint, directory: Arc::default(), invitations: Arc::default(), traffic: Arc::default() }
+        Self {
+            resolver,
+            endpoint,
+            directory: Arc::default(),
+            invitations: Arc::default(),
+            traffic: Arc::default(),
+            sources: watch::Sender::default(),
+        }
     }
 
     /// Returns the resolver.

@@ -44,8 +44,8 @@ pub struct OnlineBidder {
 impl Contracts {
     /// Lists the bidders that an auction of `requester` would find.
     pub async fn list_online_bidders(&self, requester: &Did) -> Result<Vec<OnlineBidder>> {
-        let (network, role) = (self.network(), self.role());
-        let search = Search { relays: &role.relays, configured: &role.bidders, requester };
+        let (network, sources) = (self.network(), self.sources());
+        let search = Search { relays: &sources.relays, configured: &sources.bidders, requester };
         let mut reads = Reads::new(network);
         let (online, vouches) =
             tokio::try_join!(network.online_bidders(search, &mut reads), trust::vouches(network, requester))?;

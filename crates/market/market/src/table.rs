@@ -95,6 +95,21 @@ impl<T: Serialize + DeserializeOwned> Table<T> {
         result.map(drop).map_err(unavailable)
     }
 
+    /// Sets an annotation unless the object has it. Unlike other writes, this is safe for any number of writers.
+    pub(crate) async fn annotate_if_absent(&self, name: &str, key: &str, value: &str) -> Result<()> {
+        let Some(object) = self.api().get(NO_NAMESPACE, name).await.map_err(unavailable)? else { return Ok(()) };
+        let metadata = &object["metadata"];
+        if metadata["annotations"].get(key).is_some() {
+            return Ok(());
+        }
+        let patch = json!({"metadata": {"resourceVersion": metadata["resourceVersion"], "annotations": {key: value}}});
+        match self.api().patch(NO_NAMESPACE, name, &Patch::Merge(patch)).await {
+            // The caller of a failed write retries, and then finds the annotation of the other writer.
+            Err(error) if !error.is_not_found() => Err(unavailable(error)),
+            _ => Ok(()),
+        }
+    }
+
     /// Deletes an object, if it exists.
     pub async fn delete(&self, name: &str) -> Result<()> {
         let mut result = self.api().delete(NO_NAMESPACE, name, &DeleteOptions::default()).await;

@@ -3,11 +3,13 @@
 //! The accept is the only trace of such a VM. It names the requester's callback. A bidder of this project destroys the
 //! VM when the accept has been absent for a grace period.
 
-use crate::{Contracts, Result};
+use crate::{Contracts, Kind, Result};
 use atproto::Did;
 use market_protocol::records::{Accept, Grant};
+use market_protocol::requester::Contract;
 use market_protocol::{Record, RecordType, RecordUri, rkey};
 use std::ops::ControlFlow;
+use std::sync::Arc;
 
 impl Contracts {
     /// Deletes the account's accepts that name this requester's callback and belong to no stored contract. Returns
@@ -25,9 +27,17 @@ impl Contracts {
             ControlFlow::Continue(())
         };
         self.network().scan(account, Accept::NSID, collect).await?;
+        if accepts.is_empty() {
+            return Ok(accepts);
+        }
         // A contract stores its winner before it publishes the accept, so reading the contracts last cannot mistake a
         // new VM for an unknown one.
-        let contracts = self.list();
+        let contracts = if self.is_sharded() {
+            // The account's shard may move during this call.
+            self.table::<Contract>(Kind::ComputeContract).list().await?.into_iter().map(Arc::new).collect()
+        } else {
+            self.list()
+        };
         let known: Vec<_> = contracts.iter().filter_map(|object| object.state.winner.as_ref()).collect();
         accepts.retain(|uri| known.iter().all(|winner| winner.accept.uri != *uri));
         for accept in &accepts {

@@ -76,11 +76,22 @@ impl GuestAccountConfig {
     pub const PATH: &'static str = "/etc/socialweb-computer/guest-account.json";
 }
 
-/// Adds the service that hosts the guest's account.
-pub(crate) fn configure(config: &mut CloudConfig, owner: &Did, options: &Options) -> Result<()> {
-    let (Some(ingress_relay), Some(servers)) = (options.ingress_relay.clone(), options.market_servers.clone()) else {
+/// Adds the service that hosts the guest's account. `sources` replace those in the options.
+pub(crate) fn configure(
+    config: &mut CloudConfig,
+    owner: &Did,
+    options: &Options,
+    sources: Option<market::Sources>,
+) -> Result<()> {
+    let (Some(ingress_relay), Some(mut servers)) = (options.ingress_relay.clone(), options.market_servers.clone())
+    else {
         return Err(invalid("a VM can rent further VMs only if it is rented through a gateway with --ingress-relay"));
     };
+    if let Some(sources) = sources {
+        servers.relays = sources.relays;
+        servers.jetstreams = sources.jetstreams;
+        servers.bidders = sources.bidders;
+    }
     let file = GuestAccountConfig { principal: owner.clone(), ingress_relay, servers };
     config.add_file(GuestAccountConfig::PATH, 0o644, json!(file).to_string());
     config.add_file(PROGRAM_REQUEST_PATH, 0o644, "");

@@ -17,7 +17,7 @@ use russh::keys::ssh_key::private::Ed25519Keypair;
 use serde_json::json;
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use tokio::sync::broadcast;
 use vault::{Expected, Vault};
 
@@ -39,6 +39,8 @@ struct Shared {
     vault: Arc<dyn Vault>,
     options: Options,
     is_suspended: AtomicBool,
+    /// Replaces `options.max_per_account`.
+    max_per_account: AtomicUsize,
     /// The owners and names of the requests that are not stored yet.
     reserved: Mutex<BTreeSet<(Did, String)>>,
 }
@@ -65,16 +67,17 @@ impl Rentals {
         options: Options,
         tasks: &mut TaskSet,
     ) -> Result<Self> {
-        let shared =
-            Shared { contracts, vault, options, is_suspended: AtomicBool::new(false), reserved: Mutex::default() };
+        let max_per_account = AtomicUsize::new(options.max_per_account);
+        let shared = Shared {
+            contracts,
+            vault,
+            options,
+            is_suspended: AtomicBool::new(false),
+            max_per_account,
+            reserved: Mutex::default(),
+        };
         let rentals = Self(Arc::new(shared));
-        // A crash can come between storing a rental's key and storing its contract.
-        for path in rentals.vault().list(stored::VAULT_PREFIX).await.map_err(unavailable)? {
-            let id = path.trim_start_matches(stored::VAULT_PREFIX).split('/').next().unwrap_or_default();
-            if rentals.stored(id).is_none() {
-                rentals.vault().delete(&path, Expected::Any).await.map_err(unavailable)?;
-            }
-        }
+        rentals.contracts().delete_orphaned_secrets(rentals.0.vault.clone(), stored::VAULT_PREFIX).await?;
         supervisor::spawn(rentals.clone(), tasks);
         secrets::sealed::spawn(rentals.clone(), tasks);
         Ok(rentals)
@@ -115,7 +118,7 @@ impl Rentals {
         if names.contains(name) {
             return Err(invalid(format!("a VM named {name} already exists; release it or choose another name")));
         }
-        let limit = self.options().max_per_account;
+        let limit = self.max_per_account();
         if names.len() >= limit {
             let message = format!("this account has reached its limit of {limit} VMs; release one first");
             return Err(ErrorKind::CapacityExceeded.error(message));
@@ -136,7 +139,7 @@ impl Rentals {
     /// Returns whether the owner is below its limit of VMs, but must wait for the clean-up of ended rentals.
     pub fn has_too_many_unfinished(&self, owner: &Did) -> bool {
         let active = self.stored_of(owner).iter().filter(|stored| stored.is_active()).count();
-        active < self.options().max_per_account && self.is_at_unfinished_limit(owner, active)
+        active < self.max_per_account() && self.is_at_unfinished_limit(owner, active)
     }
 
     fn is_at_unfinished_limit(&self, owner: &Did, active: usize) -> bool {
@@ -145,7 +148,7 @@ impl Rentals {
     }
 
     fn max_unfinished(&self) -> usize {
-        self.options().max_per_account.saturating_add(MAX_CLEANUP_BACKLOG)
+        self.max_per_account().saturating_add(MAX_CLEANUP_BACKLOG)
     }
 
     async fn create(&self, id: &str, owner: &Did, request: &Request, secrets: &[SecretFile]) -> Result<Rental> {
@@ -153,7 +156,7 @@ impl Rentals {
         let mut config = user_data::render(request, &key.public_key().to_openssh().map_err(unavailable)?)?;
         crate::tunnels::configure(&mut config, request, self.options().ingress_relay.as_ref())?;
         if request.allow_renting {
-            crate::nested::configure(&mut config, owner, self.options())?;
+            crate::nested::configure(&mut config, owner, self.options(), self.0.contracts.network().sources())?;
         }
         let delivery = secrets::Delivery::plan(self, owner, id, request, secrets).await?;
         if let Some(delivery) = &delivery {
@@ -257,6 +260,16 @@ impl Rentals {
     /// Stops or resumes the renting of further VMs. Existing rentals continue.
     pub fn set_suspended(&self, suspended: bool) {
         self.0.is_suspended.store(suspended, Ordering::SeqCst);
+    }
+
+    /// Replaces [`Options::max_per_account`]. Lowering it releases no VM.
+    pub fn set_max_per_account(&self, limit: usize) {
+        self.0.max_per_account.store(limit, Ordering::SeqCst);
+    }
+
+    /// Returns the number of VMs that one account may rent at a time.
+    pub fn max_per_account(&self) -> usize {
+        self.0.max_per_account.load(Ordering::SeqCst)
     }
 
     /// Returns whether a rental still needs to write to the owner's repository.

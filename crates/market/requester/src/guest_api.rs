@@ -12,7 +12,7 @@ use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use axum::{Json, Router};
-use market::Contracts;
+use market::{Contracts, Location};
 use node_api::BootConfig;
 use node_api::rented::{BOOT_CONFIG_PATH, SecretFile};
 use serde_json::json;
@@ -41,7 +41,13 @@ pub(crate) fn router(contracts: Contracts, vault: Arc<dyn Vault>) -> Router {
 
 /// The agent powers its VM off on `410 Gone`. That frees the VM even if the bidder cannot be told to destroy it.
 async fn check_contract(State(api): State<GuestApi>, Path(name): Path<String>) -> StatusCode {
-    if api.active_contract(&name).is_some() { StatusCode::NO_CONTENT } else { StatusCode::GONE }
+    match api.contracts.get(&name).map(NodeContract::new) {
+        Some(Some(contract)) if contract.is_active() => StatusCode::NO_CONTENT,
+        Some(_) => StatusCode::GONE,
+        None if api.contracts.locate(&name).await == Ok(Location::Nowhere) => StatusCode::GONE,
+        // The contract is moving between replicas.
+        None => StatusCode::SERVICE_UNAVAILABLE,
+    }
 }
 
 async fn get_secrets(

@@ -9,7 +9,7 @@ use jiff::Timestamp;
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::Node;
 use parking_lot::Mutex;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 const LEASE_NAMESPACE: &str = "kube-node-lease";
@@ -64,6 +64,10 @@ impl Heartbeats {
 
     pub(crate) fn node(&self, cluster: &str, node: &str) -> Option<std::sync::Arc<Node>> {
         self.nodes.get(&ObjectKey::new(cluster, "", node))
+    }
+
+    pub(crate) fn retain_clusters(&self, clusters: &BTreeSet<String>) {
+        self.silences.lock().retain(|key, _| clusters.contains(&*key.cluster));
     }
 
     pub(crate) fn remove(&self, cluster: &str, node: &str) {

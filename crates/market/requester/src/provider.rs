@@ -14,7 +14,7 @@ use compute_api::{
     Accepted, Architecture, MachineId, MachineState, NodeExpiry, NodeProvider, NodeRequest, ProvisionError,
     ProvisionOptions,
 };
-use controller_runtime::{BoxError, Client, Informer, Informers, ListOptions};
+use controller_runtime::{BoxError, Client, Informer, Informers, ListOptions, ObjectKey, Store};
 use jiff::{SignedDuration, Timestamp};
 use market::Contracts;
 use market_protocol::{ErrorKind, RecordUri};
@@ -46,6 +46,7 @@ pub struct Requester {
     contracts: Contracts,
     client: Client,
     workspaces: Informer<Workspace>,
+    claims: Store<NodeClaim>,
     heartbeats: Heartbeats,
     status: report::StatusWriter,
     vault: Arc<dyn Vault>,
@@ -55,6 +56,7 @@ pub struct Requester {
     /// Replaces `options.timeouts`.
     timeouts: Mutex<Timeouts>,
     is_suspended: AtomicBool,
+    default_source: Mutex<Option<api::market::NodeSource>>,
 }
 
 impl Requester {
@@ -73,19 +75,27 @@ impl Requester {
     ) -> Result<Self, BoxError> {
         let workspaces = informers.of::<Workspace>();
         workspaces.store().add_index(ACCOUNT_INDEX, |workspace| workspace.spec.cluster.iter().cloned().collect());
-        // A crash can come between storing a credential and storing its contract.
-        for path in vault.list(SECRETS_PREFIX).await? {
-            if contracts.get(path.trim_start_matches(SECRETS_PREFIX)).is_none() {
-                vault.delete(&path, Expected::Any).await?;
-            }
-        }
+        contracts.delete_orphaned_secrets(vault.clone(), SECRETS_PREFIX).await?;
         contracts.start(tasks);
         let status = report::spawn(contracts.clone(), client.clone(), tasks);
         let heartbeats = Heartbeats::new(informers);
         let timeouts = Mutex::new(options.timeouts);
         let is_suspended = AtomicBool::new(false);
         let agents = vec![Agent::new(Architecture::Amd64, options.agent_url.clone(), options.agent_sha256.clone())];
-        Ok(Self { contracts, client, workspaces, heartbeats, status, vault, options, agents, timeouts, is_suspended })
+        Ok(Self {
+            contracts,
+            client,
+            workspaces,
+            claims: informers.of().store().clone(),
+            heartbeats,
+            status,
+            vault,
+            options,
+            agents,
+            timeouts,
+            is_suspended,
+            default_source: Mutex::default(),
+        })
     }
 
     /// Rents nodes for these agents instead of the one in the [`Options`]. The first has the default architecture.
@@ -102,6 +112,16 @@ impl Requester {
     /// Replaces the timeouts, also for the nodes that are already rented.
     pub fn set_timeouts(&self, timeouts: Timeouts) {
         *self.timeouts.lock() = timeouts;
+    }
+
+    /// Replaces the [default source](crate::ProviderRouter::default_source) of each router that uses this requester.
+    pub fn set_default_source(&self, source: api::market::NodeSource) {
+        *self.default_source.lock() = Some(source);
+    }
+
+    /// Returns the last value that was passed to [`set_default_source`](Self::set_default_source).
+    pub fn default_source(&self) -> Option<api::market::NodeSource> {
+        *self.default_source.lock()
     }
 
     fn timeouts(&self) -> Timeouts {
@@ -131,14 +151,29 @@ impl Requester {
         self.contracts.list().into_iter().filter_map(NodeContract::new)
     }
 
-    pub(crate) fn is_active(&self, id: &MachineId) -> bool {
-        self.node_contract(id).is_some_and(|contract| contract.is_active())
+    /// Returns the logical cluster of a machine, unless its contract has ended.
+    pub(crate) fn active_cluster_of(&self, id: &MachineId) -> Option<String> {
+        let contract = self.node_contract(id).filter(NodeContract::is_active)?;
+        Some(contract.logical_cluster().to_owned())
+    }
+
+    /// Forgets the heartbeats of the nodes whose contracts have moved to another process. Their silence starts again if
+    /// they return.
+    pub fn forget_moved_nodes(&self) {
+        let clusters: BTreeSet<String> =
+            self.node_contracts().map(|contract| contract.logical_cluster().to_owned()).collect();
+        self.heartbeats.retain_clusters(&clusters);
     }
 
     /// Lists the machines whose NodeClaim no longer exists.
     pub(crate) async fn unclaimed(&self) -> Result<Vec<MachineId>, BoxError> {
         let mut ids = Vec::new();
         for contract in self.node_contracts() {
+            // This saves a request per node whenever a replica takes over a shard.
+            let claim = self.claims.get(&ObjectKey::new(contract.workspace(), "", contract.node_name()));
+            if claim.is_some_and(|claim| claim.metadata.uid.as_deref() == Some(contract.name())) {
+                continue;
+            }
             let claims =
                 match self.client.cluster(contract.workspace()).list::<NodeClaim>("", &ListOptions::default()).await {
                     Err(error) if error.is_not_found() => Vec::new(),

@@ -95,6 +95,11 @@ impl Reporter {
     async fn report(&mut self, name: &str) -> Result<(), runtime::BoxError> {
         let Some(contract) = self.last_seen.get(name) else { return Ok(()) };
         let is_deleted = self.contracts.get(name).is_none();
+        if !self.contracts.holds(&contract.0) {
+            // The contract has moved to another process, which reports it.
+            self.last_seen.remove(name);
+            return Ok(());
+        }
         let now = Timestamp::now();
         let mut rental = rental::summarize(contract);
         if is_deleted {

@@ -22,6 +22,17 @@ const MARKET_DISABLED: &str = "this server does not rent nodes. Use `--node-prov
 /// Attaches disks to machines on other hosts, which may keep running after they are released.
 #[async_trait]
 pub trait RevocableDisks: DiskAttacher {
+    /// Like [`attach`](DiskAttacher::attach), for a machine of the logical cluster `cluster`.
+    async fn attach_in_cluster(
+        &self,
+        _cluster: &str,
+        machine: &MachineId,
+        file: &Path,
+        access: DiskAccess,
+    ) -> Result<DiskAddress, DiskError> {
+        self.attach(machine, file, access).await
+    }
+
     /// Detaches all of the machine's disks and refuses new attachments, so that it can no longer write.
     async fn revoke(&self, machine: &MachineId) -> std::io::Result<()>;
 }
@@ -73,7 +84,8 @@ impl<Local: NodeProvider> ProviderRouter<Local> {
             Some(name) => self.client.cluster(workspace).get::<Cluster>("", name).await?,
             None => None,
         };
-        let default = if workspace == ROOT { NodeSource::Local } else { self.default_source };
+        let replaced = self.market.as_ref().and_then(|market| market.default_source());
+        let default = if workspace == ROOT { NodeSource::Local } else { replaced.unwrap_or(self.default_source) };
         match cluster.and_then(|cluster| cluster.spec.nodes.provider).unwrap_or(default) {
             NodeSource::Market if self.local.list().await?.contains(&request.id) => Ok(NodeSource::Local),
             source => Ok(source),
@@ -153,10 +165,10 @@ impl<Local: NodeProvider> NodeProvider for ProviderRouter<Local> {
 #[async_trait]
 impl<Local: NodeProvider + DiskAttacher> DiskAttacher for ProviderRouter<Local> {
     async fn attach(&self, machine: &MachineId, file: &Path, access: DiskAccess) -> Result<DiskAddress, DiskError> {
-        match self.market_of(machine) {
-            None => self.local.attach(machine, file, access).await,
-            Some(market) if market.is_active(machine) => self.remote_disks.attach(machine, file, access).await,
-            Some(_) => Err(DiskError::Failed("the machine's contract has ended".to_owned())),
+        let Some(market) = self.market_of(machine) else { return self.local.attach(machine, file, access).await };
+        match market.active_cluster_of(machine) {
+            Some(cluster) => self.remote_disks.attach_in_cluster(&cluster, machine, file, access).await,
+            None => Err(DiskError::Failed("the machine's contract has ended".to_owned())),
         }
     }
 

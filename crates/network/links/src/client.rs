@@ -12,6 +12,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures_util::future::Shared;
+use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 use iroh::EndpointAddr;
 use iroh::address_lookup::{AddressLookup, PkarrResolver};
@@ -35,6 +36,8 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 pub(crate) const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(2);
 /// The interval between checks of a pooled connection. A healthy connection receives a packet in each interval.
 const CHECK_INTERVAL: Duration = Duration::from_millis(2500);
+/// The interval between the dials that check whether the peer of a silent connection has restarted.
+const PROBE_INTERVAL: Duration = Duration::from_secs(2);
 /// The time that an unresponsive connection gets to recover once its peer is known to be reachable.
 const RECOVERY_PERIOD: Duration = Duration::from_secs(1);
 
@@ -171,13 +174,32 @@ impl Pool {
         while !connection.is_idle_for(IDLE_TIMEOUT) {
             let before = received_frames();
             sleep(CHECK_INTERVAL).await;
-            if detects_restarts && received_frames() == before && self.dial(key).await.is_ok() {
+            let is_silent = || received_frames() == before;
+            if detects_restarts && self.accepts_connection_while(key, is_silent).await {
                 sleep(RECOVERY_PERIOD).await;
-                if received_frames() == before {
+                if is_silent() {
                     return connection.quic.close(0_u32.into(), b"unresponsive");
                 }
             }
         }
+    }
+
+    /// Dials until a connection succeeds or `is_wanted` is false, and for at most [`DIAL_TIMEOUT`].
+    ///
+    /// The dials overlap. QUIC doubles the pause between the packets of each, so a single one would find a peer that
+    /// takes over after seven seconds up to four seconds late.
+    async fn accepts_connection_while(&self, key: &PoolKey, is_wanted: impl Fn() -> bool) -> bool {
+        let (mut dials, mut ticks) = (FuturesUnordered::new(), tokio::time::interval(PROBE_INTERVAL));
+        let probe = async {
+            while is_wanted() {
+                tokio::select! {
+                    _ = ticks.tick() => dials.push(self.dial(key)),
+                    Some(Ok(_)) = dials.next() => return true,
+                }
+            }
+            false
+        };
+        timeout(DIAL_TIMEOUT, probe).await.unwrap_or(false)
     }
 
     async fn dial(&self, (ticket, alpn): &PoolKey) -> Result<Connection, Error> {

@@ -98,6 +98,12 @@ impl Store {
         self.cache.clean().context(cache::WRITE_CONTEXT)
     }
 
+    /// Keeps the imported images in `directory`, which other hosts may use too. It takes the images that this store has
+    /// imported so far, except under a name that it already has. The change is permanent, and repeating it has no effect.
+    pub fn share_imported(&self, directory: &Path) -> Result<(), Error> {
+        self.imported.share(directory)
+    }
+
     /// Imports an OCI layout or `docker save` tar archive, which may be compressed with gzip or zstd. `name` replaces
     /// the names of an archive's only image. An archive that is unchanged since its last import is not read.
     pub fn import(&self, archive: &Path, name: Option<&str>) -> Result<Vec<Listed>, Error> {

@@ -63,7 +63,7 @@ struct Inner {
     snapshots_disabled: AtomicBool,
     /// The image of plain VMs, if the host has one.
     vm_drives: Mutex<Option<Arc<SharedDrives>>>,
-    _lock: File,
+    lock: File,
 }
 
 /// The entry of one machine, from its request until its release.
@@ -143,7 +143,7 @@ impl HostProvider {
                 kvm_retry: OnceLock::new(),
                 snapshots_disabled: AtomicBool::new(false),
                 vm_drives: Mutex::default(),
-                _lock: lock,
+                lock,
             }),
         })
     }
@@ -181,6 +181,19 @@ impl HostProvider {
     ) -> Result<Vec<PathBuf>, DiskError> {
         let copy = move |machine: &Machine| machine.if_running(|monitor| changed_blocks::copy(monitor, &copies));
         self.inner.with_monitor(id, copy).await.unwrap_or(Ok(Vec::new()))
+    }
+
+    /// Stops managing the machines and unlocks the state directory, so that another process can adopt them. Returns
+    /// `false` and changes nothing while an operation is in progress. After `true`, the provider must not be used.
+    #[must_use]
+    pub fn try_close(&self) -> bool {
+        let mut slots = self.inner.slots();
+        let is_busy = |slot: &Arc<MachineSlot>| slot.monitor_lock.try_lock().is_err();
+        if Arc::strong_count(&self.inner) > 1 || slots.values().any(is_busy) {
+            return false;
+        }
+        slots.clear();
+        self.inner.lock.unlock().is_ok()
     }
 
     /// Returns when a machine was requested, started and ready.

@@ -13,6 +13,7 @@ pub mod exhaustion;
 pub mod frame;
 pub mod join_drive;
 pub mod kernel;
+pub mod mesh;
 pub mod peers;
 pub mod rented;
 pub mod size;

@@ -12,6 +12,7 @@
 //! | `POST /flush` | `ok`, after the cached data of all persistent volumes is on their disks |
 //! | `POST /freeze` | [`Frozen`](crate::suspension::Frozen), once the node is ready to be [suspended](crate::suspension) |
 //! | `POST /thaw` | `ok`, once the containers run again |
+//! | `POST /handover` | `ok`. The agent opens another tunnel, and serves this one until the server closes it. See [`HANDOVER_HEADER`] |
 //! | `GET /stats` | a [`Summary`](crate::stats::Summary) of CPU and memory usage |
 //! | `GET /healthz` | `ok` |
 //! | `GET /kubelet/...` | the endpoints of `nodes/proxy`: `healthz`, the kubelet's metrics and stats, and `usage`, which equals `/stats` |
@@ -23,6 +24,11 @@ use serde::{Deserialize, Serialize};
 
 /// Upgrade token of the tunnel.
 pub const PROTOCOL: &str = "socialweb-node-tunnel/1";
+/// The header of the upgrade request with which an agent offers [`HANDOVER_PATH`]. A rented node does not, because its
+/// link ends with the server process's endpoint.
+pub const HANDOVER_HEADER: &str = "socialweb-tunnel-handover";
+/// The request with which a server process that is being replaced sends the agent to its successor.
+pub const HANDOVER_PATH: &str = "/handover";
 
 /// Options of a log request, the fields of Kubernetes' `PodLogOptions`. Encoded in the query as one
 /// parameter `options` holding percent-encoded JSON.

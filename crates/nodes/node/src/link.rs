@@ -3,7 +3,7 @@
 //!
 //! A node that is rented from a third party reaches its control plane (the *gateway*), its disks and the other nodes
 //! only over links. A local node, which runs on the control plane's host, binds an endpoint only if its cluster also
-//! has rented nodes.
+//! has nodes on other hosts.
 
 mod bidder;
 mod bootstrap;

@@ -16,10 +16,11 @@ use http::header;
 use http_body_util::Empty;
 use hyper_util::rt::{TokioExecutor, TokioTimer};
 use node_api::{BootConfig, tunnel, tunnel_path};
-use runtime::{Backoff, BackoffOptions, BoxError};
+use runtime::{Backoff, BackoffOptions, BoxError, Shutdown};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::TcpStream;
+use tokio::task::JoinSet;
 use transport::{http1, roots, tls};
 
 /// The HTTP/2 receive window of one stream, which limits the data that is buffered for a slow Pod.
@@ -76,12 +77,23 @@ async fn serve_and_reconnect(
     options: TunnelOptions,
 ) {
     let mut backoff = Backoff::new(options.backoff);
+    // The current tunnel, and those on which earlier server processes are finishing their streams.
+    let mut tunnels = JoinSet::new();
     loop {
+        while tunnels.try_join_next().is_some() {}
         match tokio::time::timeout(options.open_timeout, open(config, transport)).await {
             Ok(Ok(upgraded)) => {
                 backoff.reset();
-                if let Err(error) = serve(upgraded, handler.clone(), &options).await {
-                    tracing::info!(error = runtime::error_chain(&error), "the tunnel ended");
+                let (handed_over, (closed_sender, closed)) = (Shutdown::new(), tokio::sync::oneshot::channel::<()>());
+                let serving = serve(upgraded, handler.clone(), options, handed_over.clone());
+                tunnels.spawn(async move {
+                    if let Err(error) = serving.await {
+                        tracing::info!(error = runtime::error_chain(&error), "the tunnel ended");
+                    }
+                    drop(closed_sender);
+                });
+                if handed_over.unless_triggered(closed).await.is_none() {
+                    continue;
                 }
             }
             Ok(Err(error)) => {
@@ -104,11 +116,14 @@ async fn open(config: &BootConfig, transport: &NodeTransport) -> Result<hyper::u
     let stream = TcpStream::connect((host.as_str(), port)).await?;
     stream.set_nodelay(true)?;
     let stream = tls::connect(tls, &host, stream).await?;
-    let request = http::Request::get(tunnel_path(&config.cluster, &config.node_name))
+    let mut request = http::Request::get(tunnel_path(&config.cluster, &config.node_name))
         .header(header::HOST, uri.authority().map_or("", |authority| authority.as_str()))
         .header(header::CONNECTION, "Upgrade")
         .header(header::UPGRADE, tunnel::PROTOCOL)
         .body(Empty::<bytes::Bytes>::new())?;
+    if !crate::link::is_rented() {
+        request.headers_mut().insert(tunnel::HANDOVER_HEADER, http::HeaderValue::from_static("1"));
+    }
     let response = http1::send(stream, request).await?;
     if response.status() != http::StatusCode::SWITCHING_PROTOCOLS {
         return Err(format!("the API server answered {}", response.status()).into());
@@ -116,11 +131,14 @@ async fn open(config: &BootConfig, transport: &NodeTransport) -> Result<hyper::u
     Ok(hyper::upgrade::on(response).await?)
 }
 
-/// Serves the API server's requests until the connection closes.
-pub(crate) async fn serve<I>(io: I, handler: TunnelHandler, options: &TunnelOptions) -> hyper::Result<()>
-where
-    I: hyper::rt::Read + hyper::rt::Write + Unpin + 'static,
-{
+/// Serves the API server's requests until the connection closes. Triggers `handed_over` when the server asks for
+/// another tunnel.
+async fn serve(
+    io: hyper::upgrade::Upgraded,
+    handler: TunnelHandler,
+    options: TunnelOptions,
+    handed_over: Shutdown,
+) -> hyper::Result<()> {
     hyper::server::conn::http2::Builder::new(TokioExecutor::new())
         .timer(TokioTimer::new())
         .keep_alive_interval(options.ping_interval)
@@ -133,7 +151,10 @@ where
         .max_local_error_reset_streams(None)
         .serve_connection(
             io,
-            hyper::service::service_fn(move |request| {
+            hyper::service::service_fn(move |request: http::Request<hyper::body::Incoming>| {
+                if request.uri().path() == tunnel::HANDOVER_PATH {
+                    handed_over.trigger();
+                }
                 let handler = handler.clone();
                 async move { Ok::<_, std::convert::Infallible>(handler.handle(request).await) }
             }),

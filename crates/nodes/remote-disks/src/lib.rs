@@ -7,6 +7,7 @@
 //!   outage therefore delays I/O but loses none, even if the server's host loses power.
 //! - A flush completes only after the server's fsync.
 //! - Detaching a file fences the node: the server rejects all further requests, including those in transit.
+//! - Replicas of the server can share the disks. A replica that has lost a cluster can no longer change its files.
 
 pub mod client;
 mod protocol;
@@ -15,4 +16,4 @@ mod server;
 
 pub use protocol::{ALPN, ExportInfo, MAX_PAYLOAD_BYTES};
 #[cfg(feature = "server")]
-pub use server::RemoteDisks;
+pub use server::{OwnedClusters, RemoteDisks, Replicas, Stream};

@@ -1,7 +1,13 @@
 //! Exports files to remote nodes and serves their NBD requests.
 
+mod copies;
 mod export;
+mod record;
 mod registry;
+mod replicas;
+mod takeover;
+
+pub use replicas::{OwnedClusters, Replicas, Stream};
 
 use crate::protocol::{Request, STATUS_READ_ONLY, STATUS_READ_WRITE, STATUS_UNKNOWN_EXPORT};
 use async_trait::async_trait;
@@ -11,11 +17,14 @@ use export::Export;
 use futures_util::FutureExt;
 use node_api::disk::DiskAddress;
 use parking_lot::Mutex;
-use registry::{Registry, TOKEN_LENGTH};
+use record::TOKEN_LENGTH;
+use registry::Registry;
+use replicas::SharedRecords;
+use runtime::{KeyedRefs, RefCounts};
 use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
@@ -23,11 +32,17 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(30);
 /// A batch is complete when its requests and replies reach this size. It needs at most one fsync.
 const BATCH_BYTES: usize = 1 << 20;
 const READ_BUFFER_BYTES: usize = 32 << 10;
+/// The requests of one cluster that may wait for the copy of an image.
+const MAX_PENDING_IMAGES_PER_CLUSTER: usize = 64;
 
 /// The [`DiskAttacher`] for machines on other hosts. Attachments survive a restart.
 #[derive(Clone)]
 pub struct RemoteDisks {
     registry: Arc<Mutex<Registry>>,
+    /// Set on a replica.
+    shared: Arc<OnceLock<SharedRecords>>,
+    /// By logical cluster.
+    image_copies: KeyedRefs<String, tokio::sync::Mutex<()>>,
 }
 
 impl RemoteDisks {
@@ -47,7 +62,11 @@ impl RemoteDisks {
     pub async fn open_with(state_dir: impl AsRef<Path>, limits: BandwidthLimits) -> io::Result<Self> {
         let state_dir = state_dir.as_ref().to_owned();
         let registry = blocking(move || Registry::open(&state_dir, limits)).await?;
-        Ok(Self { registry: Arc::new(Mutex::new(registry)) })
+        Ok(Self {
+            registry: Arc::new(Mutex::new(registry)),
+            shared: Arc::default(),
+            image_copies: KeyedRefs::default(),
+        })
     }
 
     /// Detaches all disks of a machine, and rejects its further attach requests. After this returns, the machine cannot
@@ -58,6 +77,18 @@ impl RemoteDisks {
     pub async fn revoke(&self, machine: &MachineId) -> io::Result<()> {
         let machine = machine.clone();
         self.with_registry(move |registry| registry.revoke(&machine)).await
+    }
+
+    /// Ends all sessions and unlocks the files, so that another process can open the attachments.
+    ///
+    /// # Errors
+    /// When the runtime is shutting down.
+    pub async fn close(&self) -> io::Result<()> {
+        let close = |registry: &mut Registry| {
+            registry.close();
+            Ok(())
+        };
+        self.with_registry(close).await
     }
 
     /// Starts to track the writes to those of `files` that a machine has attached.
@@ -123,23 +154,103 @@ impl RemoteDisks {
         self.serve_with(stream, |_| {}).await
     }
 
+    /// Like [`Self::serve`], for a stream from [`Replicas::connect_to_owner`]. It is never forwarded again.
+    ///
+    /// # Errors
+    /// Also when this replica does not serve the disk.
+    pub async fn serve_forwarded(&self, mut stream: impl AsyncRead + AsyncWrite + Unpin) -> io::Result<()> {
+        let token = read_token(&mut stream).await?;
+        let export = self.find(token).await?.ok_or_else(|| io::Error::other("this replica does not serve the disk"))?;
+        self.serve_export(stream, &export).await
+    }
+
     async fn serve_with<S: AsyncRead + AsyncWrite + Unpin>(
         &self,
         mut stream: S,
         on_authenticated: fn(&S),
     ) -> io::Result<()> {
-        let mut token = [0; TOKEN_LENGTH];
-        tokio::time::timeout(HANDSHAKE_TIMEOUT, stream.read_exact(&mut token)).await??;
-        let Some(export) = self.with_registry(move |registry| Ok(registry.find_by_token(&token))).await? else {
-            stream.write_u8(STATUS_UNKNOWN_EXPORT).await?;
-            return stream.shutdown().await;
-        };
-        on_authenticated(&stream);
-        let session = export.start_session();
-        tokio::select! {
-            result = serve_session(stream, &export, session) => result,
-            () = export.session_ended(session) => Ok(()),
+        let token = read_token(&mut stream).await?;
+        if let Some(export) = self.find(token).await? {
+            on_authenticated(&stream);
+            return self.serve_export(stream, &export).await;
         }
+        // Only the store can tell that a disk is detached, which is fatal to the client.
+        if let Some(shared) = self.shared.get()
+            && let Some(cluster) = shared.cluster_of(&record::id_of(&token)).await?
+        {
+            on_authenticated(&stream);
+            return match shared.replicas.connect_to_owner(&cluster).await? {
+                Some((owner, moved)) => replicas::forward(stream, &token, owner, moved).await,
+                None => self.serve_export(stream, &self.find(token).await?.ok_or(io::ErrorKind::NotConnected)?).await,
+            };
+        }
+        stream.write_u8(STATUS_UNKNOWN_EXPORT).await?;
+        stream.shutdown().await
+    }
+
+    async fn find(&self, token: [u8; TOKEN_LENGTH]) -> io::Result<Option<Arc<Export>>> {
+        self.with_registry(move |registry| Ok(registry.find_by_token(&token))).await
+    }
+
+    async fn serve_export(&self, stream: impl AsyncRead + AsyncWrite + Unpin, export: &Arc<Export>) -> io::Result<()> {
+        let session = export.start_session();
+        let replicas = self.shared.get().map(|shared| &*shared.replicas);
+        tokio::select! {
+            biased;
+            () = export.session_ended(session) => Ok(()),
+            result = serve_session(stream, export, session, replicas) => result,
+        }
+    }
+
+    /// Like [`DiskAttacher::attach`], for a machine of the logical cluster `cluster`. A replica needs this form.
+    ///
+    /// # Errors
+    /// Also when this replica does not own the cluster, or an image cannot be copied to the shared file system.
+    pub async fn attach_in_cluster(
+        &self,
+        cluster: &str,
+        machine: &MachineId,
+        file: &Path,
+        access: DiskAccess,
+    ) -> Result<DiskAddress, DiskError> {
+        let (disks, cluster, machine, file) = (self.clone(), cluster.to_owned(), machine.clone(), file.to_owned());
+        let read_only = access == DiskAccess::ReadOnly;
+        // A separate task, so that the copy of a large image outlasts the node's request, and is then attached.
+        let task = runtime::spawn(async move { disks.copy_and_attach(cluster, machine, file, read_only).await });
+        let token = task.await.map_err(io::Error::other).flatten();
+        token.map(|export| DiskAddress::Link { export }).map_err(disk_error)
+    }
+
+    async fn copy_and_attach(
+        &self,
+        cluster: String,
+        machine: MachineId,
+        file: PathBuf,
+        read_only: bool,
+    ) -> io::Result<String> {
+        let (name, source) = (cluster.clone(), file.clone());
+        let Some(copy) = self.with_registry(move |registry| Ok(registry.image_copy_of(&name, &source))).await? else {
+            return self.with_registry(move |registry| registry.attach(Some(cluster), machine, &file, read_only)).await;
+        };
+        if !read_only {
+            return Err(io::Error::other("a replica serves writable disks only from the shared file system"));
+        }
+        let is_allowed = |counts: RefCounts| counts.of_key < MAX_PENDING_IMAGES_PER_CLUSTER;
+        let copies = self.image_copies.try_acquire(cluster.clone(), is_allowed);
+        let copies =
+            copies.ok_or_else(|| io::Error::other("too many images of the cluster are being copied; retry"))?;
+        let _one_at_a_time = copies.value().lock().await;
+        let (source, target) = (file.clone(), copy.clone());
+        let budget_bytes = match self.shared.get() {
+            Some(shared) => shared.replicas.image_budget_bytes(&cluster).await?,
+            None => u64::MAX,
+        };
+        blocking(move || copies::copy_image(&source, &target, budget_bytes)).await?;
+        self.with_registry(move |registry| {
+            let token = registry.attach(Some(cluster.clone()), machine, &file, read_only);
+            registry.remove_unused_copy(&cluster, &copy).and(token)
+        })
+        .await
     }
 
     async fn with_registry<T: Send + 'static>(
@@ -156,7 +267,7 @@ impl DiskAttacher for RemoteDisks {
     async fn attach(&self, machine: &MachineId, file: &Path, access: DiskAccess) -> Result<DiskAddress, DiskError> {
         let (machine, file) = (machine.clone(), file.to_owned());
         let read_only = access == DiskAccess::ReadOnly;
-        let token = self.with_registry(move |registry| registry.attach(machine, &file, read_only)).await;
+        let token = self.with_registry(move |registry| registry.attach(None, machine, &file, read_only)).await;
         token.map(|export| DiskAddress::Link { export }).map_err(disk_error)
     }
 
@@ -166,15 +277,23 @@ impl DiskAttacher for RemoteDisks {
     }
 }
 
+async fn read_token(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<[u8; TOKEN_LENGTH]> {
+    let mut token = [0; TOKEN_LENGTH];
+    tokio::time::timeout(HANDSHAKE_TIMEOUT, stream.read_exact(&mut token)).await??;
+    Ok(token)
+}
+
 async fn serve_session(
     mut stream: impl AsyncRead + AsyncWrite + Unpin,
     export: &Arc<Export>,
     session: u64,
+    replicas: Option<&dyn Replicas>,
 ) -> io::Result<()> {
     let task_export = export.clone();
     let size_bytes = blocking(move || task_export.size_bytes()).await?;
     let status = if export.read_only { STATUS_READ_ONLY } else { STATUS_READ_WRITE };
     stream.write_all(&[&[status][..], &size_bytes.to_be_bytes()].concat()).await?;
+    stream.flush().await?;
     let mut buffer = BytesMut::new();
     loop {
         let batch = read_batch(&mut stream, &mut buffer).await?;
@@ -182,9 +301,18 @@ async fn serve_session(
             return Ok(());
         }
         export.throttle.wait(batch.iter().map(Request::transfer_bytes).sum()).await;
+        if replicas.is_some_and(|replicas| !replicas.has_lease()) {
+            return Err(io::Error::other("this replica has lost its lease"));
+        }
+        let promises_durability = !export.read_only && batch.iter().any(Request::needs_sync);
         let task_export = export.clone();
         let replies = blocking(move || task_export.execute(session, &batch)).await?;
+        // The client forgets durable writes, so they must precede any copy that a new owner makes of the file.
+        if let Some(replicas) = replicas.filter(|_| promises_durability) {
+            replicas.confirm_lease().await?;
+        }
         stream.write_all(&replies).await?;
+        stream.flush().await?;
     }
 }
 

@@ -13,6 +13,7 @@ use controller_runtime::{Informers, ObjectKey, Store};
 use image_registry::Registry;
 use std::io;
 use std::path::Path;
+use tokio::sync::watch;
 
 const ACCOUNT_INDEX: &str = "account";
 
@@ -30,11 +31,11 @@ pub(crate) struct Accounts {
     clusters: Store<Cluster>,
     /// The partitions in which each account has Clusters.
     index: WorkspaceIndex,
-    default_limits: Resources,
+    default_limits: watch::Receiver<Resources>,
 }
 
 impl Accounts {
-    pub(crate) fn new(informers: &Informers, default_limits: Resources) -> Self {
+    pub(crate) fn new(informers: &Informers, default_limits: watch::Receiver<Resources>) -> Self {
         let workspaces = informers.of::<Workspace>().store().clone();
         // Despite its name, `spec.cluster` is the account ID.
         workspaces.add_index(ACCOUNT_INDEX, |workspace| workspace.spec.cluster.iter().cloned().collect());
@@ -49,7 +50,7 @@ impl Accounts {
     /// Returns the account's limit in bytes, or `None` if its Workspace is not cached yet.
     pub(crate) fn limit(&self, account: &str) -> Option<u64> {
         let (_, workspace) = self.workspaces.indexed(ACCOUNT_INDEX, &ROOT.into(), account).pop()?;
-        Some(workspace.limits(self.default_limits).volume_bytes)
+        Some(workspace.limits(*self.default_limits.borrow()).volume_bytes)
     }
 
     /// Returns the IDs of the account's clusters.
@@ -83,16 +84,28 @@ pub async fn used_bytes(state_dir: &Path, clusters: &[String]) -> io::Result<u64
     Ok(total_bytes)
 }
 
-/// Returns the storage that these clusters count toward their account's limit: [`used_bytes`], and the files of their
-/// suspended nodes.
+/// Returns the storage that these clusters count toward their account's limit: [`used_bytes`], the files of their
+/// suspended nodes, and the copies of their rented nodes' images.
 ///
 /// # Errors
 /// If a directory cannot be read.
 pub async fn charged_bytes(state_dir: &Path, clusters: &[String]) -> io::Result<u64> {
     let (dir, names) = (state_dir.to_owned(), clusters.to_vec());
-    let sum_nodes = move || names.iter().map(|cluster| suspended_nodes::total_bytes(&dir, cluster)).sum();
+    let of_nodes = move |cluster: &String| -> io::Result<u64> {
+        Ok(suspended_nodes::total_bytes(&dir, cluster)? + rented_image_bytes(&dir, cluster)?)
+    };
+    let sum_nodes = move || names.iter().map(of_nodes).sum();
     let node_bytes: io::Result<u64> = runtime::spawn_blocking(sum_nodes).await.map_err(io::Error::other)?;
     Ok(node_bytes? + used_bytes(state_dir, clusters).await?)
+}
+
+fn rented_image_bytes(state_dir: &Path, cluster: &str) -> io::Result<u64> {
+    let directory = state_dir.join("clusters").join(cluster).join(compute_api::RENTED_IMAGES_DIRECTORY);
+    let mut total_bytes = 0;
+    for entry in durable_files::ignore_not_found(std::fs::read_dir(directory))?.into_iter().flatten() {
+        total_bytes += durable_files::ignore_not_found(entry?.metadata())?.map_or(0, |metadata| metadata.len());
+    }
+    Ok(total_bytes)
 }
 
 /// Returns all storage that counts toward an account's limit: the [`charged_bytes`] of its clusters, and its registry.

@@ -20,4 +20,4 @@ pub mod suspended_nodes;
 
 pub use accounts::{account_bytes, charged_bytes, used_bytes};
 pub use copies::VolumeCopier;
-pub use service::{Options, start, start_with_copier};
+pub use service::{Options, start, start_with_copier, start_with_limits};

@@ -22,6 +22,7 @@ use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use runtime::TaskSet;
 use std::path::PathBuf;
 use std::sync::Arc;
+use tokio::sync::watch;
 
 /// The location and limits of volumes.
 #[derive(Clone, Debug)]
@@ -62,7 +63,8 @@ pub fn start(
     options: Options,
     tasks: &mut TaskSet,
 ) -> Arc<dyn NodeService> {
-    start_controllers(client, informers, attacher, None, options, tasks)
+    let (_, account_limits) = watch::channel(options.account_limits);
+    start_with_limits(client, informers, attacher, None, options, account_limits, tasks)
 }
 
 /// Like [`start`], with clones and snapshots. The API server must serve the [snapshot API](crate::snapshots).
@@ -74,22 +76,25 @@ pub fn start_with_copier(
     options: Options,
     tasks: &mut TaskSet,
 ) -> Arc<dyn NodeService> {
-    start_controllers(client, informers, attacher, Some(copier), options, tasks)
+    let (_, account_limits) = watch::channel(options.account_limits);
+    start_with_limits(client, informers, attacher, Some(copier), options, account_limits, tasks)
 }
 
-fn start_controllers(
+/// Like [`start_with_copier`], with default limits of accounts that replace those in `options`, and can change.
+pub fn start_with_limits(
     client: &Client,
     informers: &Informers,
     attacher: Arc<dyn DiskAttacher>,
     copier: Option<Arc<dyn VolumeCopier>>,
     options: Options,
+    account_limits: watch::Receiver<Resources>,
     tasks: &mut TaskSet,
 ) -> Arc<dyn NodeService> {
     let (claims, volumes) = (informers.of::<PersistentVolumeClaim>(), informers.of::<PersistentVolume>());
     let events = EventRecorder::start(client, node_api::volume::DRIVER, EventOptions::default(), tasks);
     disk_pressure::start(options.state_dir.clone(), informers, events.clone(), tasks);
     let (limits, suspended_clusters) = (StorageLimits::default(), SuspendedClusters::default());
-    let accounts = Accounts::new(informers, options.account_limits);
+    let accounts = Accounts::new(informers, account_limits.clone());
     let mut provisioner = Provisioner {
         client: client.clone(),
         claims: claims.store().clone(),
@@ -115,6 +120,7 @@ fn start_controllers(
         controller = controller.watch(&snapshots, cluster_key).watch(&contents, cluster_key);
         binder::start(client, informers, events.clone(), tasks);
     }
+    requeue_on_change(account_limits, claims.store().clone(), controller.queue().clone(), tasks);
     // The provisioner skips a cluster until it is loaded, so reconcile it again afterwards.
     let (queue, cached_claims, cached_volumes) =
         (controller.queue().clone(), claims.store().clone(), volumes.store().clone());
@@ -146,6 +152,28 @@ fn start_controllers(
         .spawn(tasks, Arc::new(provisioner));
     let (claims, volumes) = (claims.store().clone(), volumes.store().clone());
     Arc::new(Attachments { client: client.clone(), claims, volumes, attacher, events, options })
+}
+
+/// Enqueues every account that has a PVC when the default limits change, because a PVC may be waiting for capacity.
+fn requeue_on_change(
+    account_limits: watch::Receiver<Resources>,
+    claims: Store<PersistentVolumeClaim>,
+    queue: controller_runtime::Queue<ObjectKey>,
+    tasks: &mut TaskSet,
+) {
+    let shutdown = tasks.shutdown().clone();
+    tasks.spawn("volume limits", runtime::TaskPolicy::Restart(runtime::BackoffOptions::default()), move || {
+        let (mut account_limits, claims, queue) = (account_limits.clone(), claims.clone(), queue.clone());
+        let shutdown = shutdown.clone();
+        async move {
+            while let Some(Ok(())) = shutdown.unless_triggered(account_limits.changed()).await {
+                for (key, _) in claims.all() {
+                    queue.add(queue_key(&key.cluster));
+                }
+            }
+            Ok(())
+        }
+    });
 }
 
 fn cluster_key<K>(change: &Change<K>) -> Vec<ObjectKey> {

@@ -77,8 +77,10 @@ pub(super) async fn reconcile_collection(state: &State, account: &Arc<str>) -> R
 
 /// Asks the AT Protocol relays to include the account's PDS in their event streams.
 async fn request_crawl(state: &State, Repository { did, .. }: &Repository<'_>) {
-    for relay in &state.options.relays {
-        if let Err(error) = state.contracts().network().request_crawl(relay, did).await {
+    let network = state.contracts().network();
+    let relays = network.sources().map_or_else(|| state.options.relays.clone(), |sources| sources.relays);
+    for relay in &relays {
+        if let Err(error) = network.request_crawl(relay, did).await {
             tracing::info!(%relay, %did, %error, "an AT Protocol relay did not agree to crawl a PDS");
         }
     }

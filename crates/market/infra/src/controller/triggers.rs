@@ -35,12 +35,10 @@ pub(super) fn spawn(state: &Arc<State>, tasks: &mut TaskSet) {
     state.caches.on_change(move || sender.send_replace(()));
 
     spawn_until_shutdown(tasks, "infra rentals".into(), state, follow_rentals);
-    for source in state.options.sources.clone() {
-        let (polling, object_changes) = (polling.clone(), object_changes.clone());
-        spawn_until_shutdown(tasks, format!("infra stream {source}"), state, move |state| {
-            follow_records(state, source.clone(), object_changes.clone(), polling.clone())
-        });
-    }
+    let stream_polling = polling.clone();
+    spawn_until_shutdown(tasks, "infra streams".into(), state, move |state| {
+        follow_streams(state, object_changes.clone(), stream_polling.clone())
+    });
     spawn_until_shutdown(tasks, "infra poll".into(), state, move |state| poll(state, polling.clone()));
 }
 
@@ -104,6 +102,14 @@ async fn poll(state: Arc<State>, polling: Arc<Polling>) {
             }
         }
     }
+}
+
+async fn follow_streams(state: Arc<State>, object_changes: watch::Receiver<()>, polling: Arc<Polling>) {
+    let network = state.contracts().network();
+    let streams = network.follow_each_stream(&state.options.sources, |source| {
+        Box::pin(follow_records(state.clone(), source, object_changes.clone(), polling.clone()))
+    });
+    streams.await;
 }
 
 /// Follows an event stream while any account has objects, and the stream is within its allowance.

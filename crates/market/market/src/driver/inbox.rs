@@ -15,6 +15,7 @@ use parking_lot::Mutex;
 use runtime::BackoffOptions;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Notify, watch};
@@ -35,11 +36,18 @@ pub(super) struct Delivery {
     /// The account that the caller's token was addressed to, if any.
     recipient: Option<Did>,
     received_at: Timestamp,
+    /// Such a message is not forwarded, because the process of its state reads the stream too.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    is_from_stream: bool,
 }
 
 impl Delivery {
     pub(super) fn new(message: Message, recipient: Option<Did>) -> Self {
-        Self { message, recipient, received_at: Timestamp::now() }
+        Self { message, recipient, received_at: Timestamp::now(), is_from_stream: false }
+    }
+
+    pub(super) fn from_stream(message: Message) -> Self {
+        Self { is_from_stream: true, ..Self::new(message, None) }
     }
 
     fn name(&self) -> String {
@@ -98,12 +106,15 @@ impl<R: Role> Driver<R> {
         })
     }
 
-    /// Continues with a message that was stored before a restart.
+    /// Continues with a message that was stored before a restart or by another process, unless it is in progress.
     pub(super) fn resume_delivery(&self, delivery: Delivery) {
         let (sender, acknowledgement) = watch::channel(Some(Ok(None)));
         let evicted = Arc::<Notify>::default();
         let entry = InboxEntry { message: self.pending(&delivery), acknowledgement, evicted: evicted.clone() };
-        self.0.inbox.lock().insert(delivery.name(), entry);
+        match self.0.inbox.lock().entry(delivery.name()) {
+            Entry::Vacant(vacant) => _ = vacant.insert(entry),
+            Entry::Occupied(_) => return,
+        }
         let driver = self.clone();
         self.spawn(async move {
             let result = driver.handle(&delivery, &evicted).await;
@@ -196,7 +207,8 @@ impl<R: Role> Driver<R> {
         .await
     }
 
-    async fn dispatch(&self, Delivery { message, recipient, .. }: &Delivery) -> Acknowledgement {
+    async fn dispatch(&self, delivery: &Delivery) -> Acknowledgement {
+        let Delivery { message, recipient, is_from_stream, .. } = delivery;
         let mut reads = Reads::new(self.network());
         let rfp = reads.evaluate(|facts| message.rfp(facts)).await?;
         let account = self.account_for(&rfp);
@@ -204,7 +216,14 @@ impl<R: Role> Driver<R> {
         if recipient.as_ref().is_some_and(|recipient| *recipient != account) {
             return Err(ErrorKind::Forbidden.error(format!("the token's aud must be {account}")));
         }
-        let name = match R::state_name(self, &rfp) {
+        let name = R::state_name(self, &rfp);
+        if name.is_none()
+            && let Some(shard) = self.foreign_shard_of(&account).await?
+        {
+            return if *is_from_stream { Ok(None) } else { self.forward(shard, delivery).await };
+        }
+        // The shard may have been loaded meanwhile.
+        let name = match name.or_else(|| R::state_name(self, &rfp)) {
             Some(name) => name,
             None if message.kind == MessageKind::Bid => return Err(ErrorKind::RfpClosed.error("the RFP is not open")),
             // The last event of a contract usually arrives after its state was deleted.

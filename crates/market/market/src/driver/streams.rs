@@ -14,9 +14,9 @@ pub use source::Source;
 use super::inbox::{Delivery, inbox_full};
 use super::{Driver, Role, StateSync, Stored};
 use crate::network::traffic::{BIDDER_BYTES_PER_HOUR, REQUESTER_BYTES_PER_HOUR};
-use crate::{Object, Result, name_hash};
+use crate::{Object, Result, name_hash, restart_on_panic};
 use futures_util::stream::FuturesOrdered;
-use futures_util::{StreamExt, future};
+use futures_util::{FutureExt, StreamExt, future};
 use jiff::{SignedDuration, Timestamp};
 use lag::Lag;
 use market_protocol::{Message, MessageKind, StrongRef};
@@ -86,7 +86,8 @@ impl<R: Role> Driver<R> {
             is_useful |= R::expects_messages(&object.state);
             is_required |= R::requires_streams(&object.state);
         }
-        for meter in self.0.options.sources.iter().map(|source| self.network().traffic.meter(source)) {
+        for source in self.network().streams(&self.0.options.sources) {
+            let meter = self.network().traffic.meter(&source);
             if previous.is_required && !is_required {
                 meter.reset();
             } else {
@@ -96,9 +97,20 @@ impl<R: Role> Driver<R> {
         self.0.stream_demand.send_modify(|demand| *demand = Demand { is_useful, is_required, ..*demand });
     }
 
+    /// Follows each of the current streams.
+    pub(super) async fn follow_streams(self) {
+        let follow = |source: Source| {
+            let driver = self.clone();
+            async move { restart_on_panic(&source.to_string(), || driver.clone().follow(source.clone())).await }.boxed()
+        };
+        self.network().follow_each_stream(&self.0.options.sources, follow).await;
+    }
+
     /// Follows a stream while it is needed and within its allowance. A requester needs it only while it has contracts.
-    pub(super) async fn follow(self, source: Source) {
-        let cursor_name = format!("cursor-{}", name_hash(&source.to_string()));
+    async fn follow(self, source: Source) {
+        // Each process has its own position, because it reads the stream for its own states.
+        let reader = self.0.shards.as_ref().map(|shards| format!(" {}", shards.sharding.name())).unwrap_or_default();
+        let cursor_name = format!("cursor-{}", name_hash(&format!("{source}{reader}")));
         let meter = self.network().traffic.meter(&source);
         let allowance = Self::stream_allowance();
         let is_useful = |demand: &Demand| demand.is_useful || Self::is_bidder();
@@ -254,7 +266,7 @@ impl<R: Role> Driver<R> {
             if R::MESSAGES.contains(&message.kind)
                 && (R::accepts_from_stranger(self, &message) || self.is_known_peer(&author))
             {
-                match self.enqueue(Delivery::new(message, None)) {
+                match self.enqueue(Delivery::from_stream(message)) {
                     Ok(acknowledgement) => acknowledgements.push(acknowledgement),
                     // Waiting for space would let one author stall the stream for all others.
                     Err(error) => tracing::warn!(%author, %error, "dropped a record from an event stream"),

@@ -102,18 +102,23 @@ pub(crate) fn replace_atomically(path: &Path, content: &[u8]) -> io::Result<()> 
 }
 
 pub(crate) fn is_pinned(path: &Path) -> bool {
-    File::open(path).is_ok_and(|file| LockedFile(file).try_lock().is_err())
+    open_for_exclusive_lock(path).is_ok_and(|file| LockedFile(file).try_lock().is_err())
 }
 
 /// Removes a file unless it is pinned.
 pub(crate) fn remove_unless_pinned(path: &Path) -> io::Result<()> {
-    if let Some(file) = ignore_not_found(File::open(path))?.map(LockedFile)
+    if let Some(file) = ignore_not_found(open_for_exclusive_lock(path))?.map(LockedFile)
         && file.try_lock().is_ok()
         && file.metadata()?.nlink() > 0
     {
         ignore_not_found(fs::remove_file(path))?;
     }
     Ok(())
+}
+
+/// NFS grants an exclusive lock only on a file that is open for writing. A local file system does not need that.
+fn open_for_exclusive_lock(path: &Path) -> io::Result<File> {
+    File::options().write(true).open(path).or_else(|_| File::open(path))
 }
 
 /// Takes the shared lock. Returns false if the file was removed first.

@@ -4,6 +4,8 @@
 //!
 //! A file that a node's VM uses as a disk is *pinned* by a shared file lock, which prevents its removal.
 
+mod sharing;
+
 use durable_files::ignore_not_found;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
@@ -103,7 +105,10 @@ impl Imported {
     pub(crate) fn clean(&self) -> Result<(), Error> {
         let lock =
             File::open(&self.directory).map(files::LockedFile).ok().filter(|directory| directory.try_lock().is_ok());
-        if lock.is_some() { self.remove_unreferenced() } else { Ok(()) }
+        let shared_lock = self.directory.is_symlink().then(|| sharing::open_lock_file(&self.directory));
+        let has_shared_lock =
+            shared_lock.as_ref().is_none_or(|file| file.as_ref().is_ok_and(|file| file.try_lock().is_ok()));
+        if lock.is_some() && has_shared_lock { self.remove_unreferenced() } else { Ok(()) }
     }
 
     /// Returns the images of an earlier import of the same archive, if none has since been replaced or removed.
@@ -158,11 +163,14 @@ impl Imported {
         Ok((key, fs::metadata(path).context(WRITE_CONTEXT)?.len()))
     }
 
-    fn lock(&self) -> Result<files::LockedFile, Error> {
+    /// Locks the directory and, if other hosts share it, its lock file.
+    fn lock(&self) -> Result<(files::LockedFile, Option<files::LockedFile>), Error> {
         files::create_directory(&self.directory).context(WRITE_CONTEXT)?;
         let directory = File::open(&self.directory).context(WRITE_CONTEXT)?;
         directory.lock().context(WRITE_CONTEXT)?;
-        Ok(files::LockedFile(directory))
+        let directory = files::LockedFile(directory);
+        let shared_lock = self.directory.is_symlink().then(|| sharing::lock_across_hosts(&self.directory));
+        Ok((directory, shared_lock.transpose().context(WRITE_CONTEXT)?))
     }
 
     fn read_index(&self) -> Result<Index, Error> {

@@ -33,6 +33,25 @@ fn compressed_archives_are_imported_and_unchanged_ones_are_skipped() {
 }
 
 #[test]
+fn hosts_that_share_a_directory_have_the_same_imported_images() {
+    let (first, second) = (TestHost::new(&[]), TestHost::new(&[]));
+    let import = |host: &TestHost, name, file| host.import(&docker_archive(&[name], &[&layer(file, 1)])).unwrap();
+    let kept = import(&first, "both", "a");
+    import(&second, "both", "b");
+    import(&second, "second", "c");
+    for host in [&first, &second, &second] {
+        host.store.share_imported(&first.path("shared/.images")).unwrap();
+    }
+    import(&first, "later", "d");
+    first.store.remove("second").unwrap();
+    for host in [&first, &second] {
+        assert_eq!(host.image_names(), ["docker.io/library/both:latest", "docker.io/library/later:latest"]);
+        assert_eq!(host.store.list().unwrap()[0].id, kept[0].id);
+        assert_eq!(host.files("imported", "erofs").len(), 2);
+    }
+}
+
+#[test]
 fn invalid_archives_are_refused_and_leave_nothing() {
     let host = TestHost::new(&[]);
     let valid = docker_archive(&["app"], &[&layer("a", 10_000)]);

@@ -14,6 +14,8 @@ pub(super) const TICKET_ANNOTATION: &str = "socialweb.computer/mesh-ticket";
 /// The Node annotation that holds the private CA of these relays, if any. A relay sees only encrypted packets, so a
 /// wrong CA discloses nothing.
 pub(super) const RELAY_CA_ANNOTATION: &str = "socialweb.computer/mesh-relay-ca";
+/// The Node annotation that identifies the host of a local node, if the control plane runs on several.
+pub(super) const HOST_ANNOTATION: &str = "socialweb.computer/mesh-host";
 const PROVIDER_LABEL: &str = "socialweb.computer/provider";
 /// The value of [`PROVIDER_LABEL`] on rented nodes.
 const MARKET_PROVIDER: &str = "market";
@@ -24,6 +26,8 @@ pub(super) struct OwnNode {
     pub(super) pod_cidr: Ipv4Net,
     pub(super) cluster_cidr: Ipv4Net,
     pub(super) is_rented: bool,
+    /// The ID of its host, once it is known.
+    pub(super) host: Option<String>,
 }
 
 /// The fields of a Node that the mesh uses.
@@ -33,6 +37,14 @@ struct Member {
     ticket: Option<Ticket>,
     relay_ca_pem: Option<String>,
     is_rented: bool,
+    host: Option<String>,
+}
+
+impl Member {
+    /// Whether this is a local node on another host than the local node `own`.
+    fn is_on_other_host(&self, own: &OwnNode) -> bool {
+        self.host.as_ref().zip(own.host.as_ref()).is_some_and(|(host, own_host)| host != own_host)
+    }
 }
 
 /// The cluster's Nodes, by name.
@@ -53,6 +65,22 @@ impl Members {
         self.0.get(name).is_some_and(|member| member.ticket.as_ref() != Some(ticket))
     }
 
+    /// Whether the Node of `own` exists without the ID of its host.
+    pub(super) fn needs_host(&self, own: &OwnNode) -> bool {
+        own.host.is_some() && self.0.get(&own.name).is_some_and(|member| member.host != own.host)
+    }
+
+    /// The names of the local nodes other than `own`.
+    pub(super) fn other_local_nodes(&self, own: &OwnNode) -> BTreeSet<String> {
+        let local = self.0.iter().filter(|(name, member)| !member.is_rented && **name != own.name);
+        local.map(|(name, _)| name.clone()).collect()
+    }
+
+    /// Whether a local node runs on another host than `own`, even if it has no ticket yet.
+    pub(super) fn spans_hosts(&self, own: &OwnNode) -> bool {
+        self.0.values().any(|member| member.is_on_other_host(own))
+    }
+
     /// Returns the relay CA of the Node that published `ticket`.
     pub(super) fn relay_ca_of(&self, ticket: &Ticket) -> Option<String> {
         self.0.values().find(|member| member.ticket.as_ref() == Some(ticket))?.relay_ca_pem.clone()
@@ -69,7 +97,7 @@ impl Members {
                 && cidr.prefix_len() == own.pod_cidr.prefix_len()
                 && own.cluster_cidr.contains(&cidr)
                 && claimed.insert(cidr)
-                && (own.is_rented || member.is_rented)
+                && (own.is_rented || member.is_rented || member.is_on_other_host(own))
                 && let Some(ticket) = &member.ticket
             {
                 peers.insert(cidr, ticket.clone());
@@ -86,6 +114,7 @@ fn to_entry(Node { metadata, spec, .. }: Node) -> (String, Member) {
         pod_cidr: spec.and_then(|spec| Some(spec.pod_cidr?.parse::<Ipv4Net>().ok()?.trunc())),
         ticket: annotations.get(TICKET_ANNOTATION).and_then(|text| text.parse().ok()),
         relay_ca_pem: annotations.remove(RELAY_CA_ANNOTATION),
+        host: annotations.remove(HOST_ANNOTATION),
         is_rented: metadata.labels.unwrap_or_default().get(PROVIDER_LABEL).is_some_and(|name| name == MARKET_PROVIDER),
     };
     (metadata.name.unwrap_or_default(), member)
@@ -112,7 +141,8 @@ mod tests {
     /// Returns the peers of the node with the CIDR `10.244.0.0/24`.
     fn peers(members: &Members, own_provider: &str) -> Vec<Ticket> {
         let [pod_cidr, cluster_cidr] = ["10.244.0.0/24", "10.244.0.0/16"].map(|cidr| cidr.parse().unwrap());
-        let own = OwnNode { name: "own".into(), pod_cidr, cluster_cidr, is_rented: own_provider == "market" };
+        let (is_rented, host) = (own_provider == "market", Some("first".to_owned()));
+        let own = OwnNode { name: "own".into(), pod_cidr, cluster_cidr, is_rented, host };
         members.peers_of(&own).into_values().collect()
     }
 
@@ -124,6 +154,19 @@ mod tests {
         assert_eq!(peers(&members, "local"), [ticket(2)]);
         members.apply(Change::Deleted(rented));
         assert_eq!(peers(&members, "local"), []);
+    }
+
+    #[test]
+    fn local_nodes_are_peers_if_their_hosts_differ() {
+        let on_host = |number, host: &str| {
+            let mut node = node(number, "local", &format!("10.244.{number}.0/24"));
+            node.metadata.annotations.get_or_insert_default().insert(HOST_ANNOTATION.to_owned(), host.to_owned());
+            node
+        };
+        let mut members = Members::default();
+        let of_older_agent = node(3, "local", "10.244.3.0/24");
+        members.apply(Change::Listed(vec![on_host(1, "first"), on_host(2, "second"), of_older_agent]));
+        assert_eq!(peers(&members, "local"), [ticket(2)]);
     }
 
     #[test]

@@ -24,6 +24,8 @@ pub(super) enum Route {
     Freeze,
     /// Lets frozen containers run again.
     Thaw,
+    /// Makes the node open another tunnel.
+    Handover,
     Stats,
     /// The kubelet's metrics and stats, for `nodes/proxy`.
     Kubelet(Endpoint),
@@ -51,6 +53,7 @@ pub(super) fn parse_route(path: &str) -> Option<Route> {
         ["flush"] => Some(Route::Flush),
         ["freeze"] => Some(Route::Freeze),
         ["thaw"] => Some(Route::Thaw),
+        ["handover"] => Some(Route::Handover),
         ["logs", namespace, pod, uid, container] => Some(Route::Logs(target(namespace, pod, uid, container))),
         ["exec", namespace, pod, uid, container] => Some(Route::Exec(target(namespace, pod, uid, container))),
         ["attach", namespace, pod, uid, container] => Some(Route::Attach(target(namespace, pod, uid, container))),

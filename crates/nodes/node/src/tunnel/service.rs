@@ -54,7 +54,7 @@ impl TunnelHandler {
         let (parts, body) = request.into_parts();
         let query = parts.uri.query();
         let result = match parse_route(parts.uri.path()) {
-            Some(Route::Health) => Ok(full_response(StatusCode::OK, "text/plain", "ok")),
+            Some(Route::Health | Route::Handover) => Ok(full_response(StatusCode::OK, "text/plain", "ok")),
             Some(Route::Flush) => ok_response(crate::pod::persistent::flush_all().await),
             Some(Route::Freeze) => json_response(self.freezer.freeze().await),
             Some(Route::Thaw) => ok_response(self.freezer.thaw().await),

@@ -30,6 +30,8 @@ fn paths_are_parsed_into_routes() {
         ("/kubelet/metrics/cadvisor", Some(Route::Kubelet(Endpoint::Cadvisor))),
         ("/kubelet/stats/summary/", Some(Route::Kubelet(Endpoint::Summary))),
         ("/kubelet/logs/d/p/u/c", None),
+        (node_api::tunnel::HANDOVER_PATH, Some(Route::Handover)),
+        ("/kubelet/handover", None),
         ("/logs/d/p/u/c%20d", Some(Route::Logs(target("c d")))),
         ("/exec/d/p/u/c", Some(Route::Exec(target("c")))),
         ("/attach/d/p/u/c", Some(Route::Attach(target("c")))),

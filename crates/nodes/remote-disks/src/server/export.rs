@@ -6,6 +6,7 @@
 use crate::protocol::{Command, Request};
 use compute_api::Throttle;
 use parking_lot::{Mutex, MutexGuard};
+use runtime::Shutdown;
 use rustix::fs::{FallocateFlags, fallocate};
 use rustix::io::Errno;
 use std::collections::BTreeSet;
@@ -28,7 +29,9 @@ pub(super) struct Export {
     pub read_only: bool,
     /// Shared by all exports of a machine.
     pub throttle: Arc<Throttle>,
-    /// `None` after [`Self::close`]. The mutex is held during I/O.
+    /// Triggered by [`Self::close`].
+    pub closed: Shutdown,
+    /// `None` before [`Self::install`] and after [`Self::close`]. The mutex is held during I/O.
     file: Mutex<Option<File>>,
     /// The size of the writes since the last fsync. Changed only while `file` is locked.
     unsynced_bytes: AtomicUsize,
@@ -37,20 +40,37 @@ pub(super) struct Export {
     written_blocks: Mutex<Option<BTreeSet<u64>>>,
 }
 
+/// Opens and locks a file. Fails with `WouldBlock` if another attachment conflicts.
+pub(super) fn open_locked(path: &Path, read_only: bool) -> io::Result<File> {
+    let file = File::options().read(true).write(!read_only).open(path)?;
+    if read_only { file.try_lock_shared() } else { file.try_lock() }?;
+    Ok(file)
+}
+
 impl Export {
-    /// Opens and locks a file. Fails with `WouldBlock` if another attachment conflicts.
-    pub(super) fn open(path: &Path, read_only: bool, throttle: Arc<Throttle>) -> io::Result<Self> {
-        let file = File::options().read(true).write(!read_only).open(path)?;
-        if read_only { file.try_lock_shared() } else { file.try_lock() }?;
-        let (newest_session, written_blocks) = (watch::Sender::new(0), Mutex::default());
-        Ok(Self {
+    /// Creates an export whose sessions fail until [`Self::install`].
+    pub(super) fn new(read_only: bool, throttle: Arc<Throttle>) -> Self {
+        Self {
             read_only,
             throttle,
-            file: Mutex::new(Some(file)),
+            closed: Shutdown::new(),
+            file: Mutex::default(),
             unsynced_bytes: AtomicUsize::new(0),
-            newest_session,
-            written_blocks,
-        })
+            newest_session: watch::Sender::new(0),
+            written_blocks: Mutex::default(),
+        }
+    }
+
+    /// Sets the locked file, unless the export has been closed.
+    pub(super) fn install(&self, file: File) {
+        let mut slot = self.lock_file();
+        if !self.closed.is_triggered() {
+            *slot = Some(file);
+        }
+    }
+
+    pub(super) fn has_file(&self) -> bool {
+        self.lock_file().is_some()
     }
 
     /// Starts to record which blocks the node writes.
@@ -84,6 +104,7 @@ impl Export {
 
     /// Ends the current session, waits for its I/O, and unlocks the file.
     pub(super) fn close(&self) {
+        self.closed.trigger();
         self.start_session();
         if let Some(file) = self.lock_file().take() {
             // A child process between `fork` and `exec` holds a copy of the descriptor, so closing may not unlock it.

@@ -1,6 +1,7 @@
 //! Tests the disk server and client on real files, over in-memory streams. The tests send the NBD requests that a
 //! kernel would send. The end-to-end tests of rented nodes use a real kernel.
 
+mod replicas;
 mod write_cache;
 
 use compute_api::DiskAccess::{ReadOnly, ReadWrite};

@@ -1,0 +1,110 @@
+//! Loads and unloads a replica's attachments as their clusters move. Every function blocks.
+
+use super::Registry;
+use crate::server::copies;
+use crate::server::record::Record;
+use crate::server::replicas::{OwnedClusters, SharedRecords};
+use crate::server::takeover::{self, MAX_CONCURRENT_COPIES, Takeover};
+use compute_api::MachineId;
+use std::collections::BTreeMap;
+use std::io::{self, ErrorKind};
+use std::sync::Arc;
+use tokio::sync::Semaphore;
+
+pub(super) struct Sharing {
+    pub records: SharedRecords,
+    /// The clusters whose attachments are loaded.
+    owned: OwnedClusters,
+    /// The number of calls of [`Registry::shrink`].
+    epoch: u64,
+    copy_permits: Arc<Semaphore>,
+}
+
+impl Sharing {
+    pub(super) fn owns(&self, cluster: &str) -> bool {
+        (self.owned)(cluster)
+    }
+
+    pub(super) fn require_owned(&self, cluster: Option<String>) -> io::Result<String> {
+        let owned = cluster.filter(|cluster| self.owns(cluster));
+        owned.ok_or_else(|| io::Error::other("the cluster is moving to another replica; retry"))
+    }
+}
+
+impl Registry {
+    /// Moves the records from the state directory to the store, and unlocks their files.
+    pub(in crate::server) fn share(
+        &mut self,
+        records: SharedRecords,
+        clusters: &BTreeMap<MachineId, String>,
+    ) -> io::Result<()> {
+        for (id, attachment) in std::mem::take(&mut self.attachments) {
+            if let Some(cluster) = clusters.get(&attachment.record.machine) {
+                let mut record = attachment.record;
+                // The imported images may have moved to the shared file system since the record was loaded.
+                record.path = self.relative_path(&self.state_dir.join(&record.path));
+                if let Some(copy) = copies::image_copy_of(&record.path, Some(cluster)) {
+                    copies::copy_image(&self.state_dir.join(&record.path), &self.state_dir.join(copy), u64::MAX)?;
+                }
+                record.cluster = Some(cluster.clone());
+                records.blocking_put(&record)?;
+            }
+            self.delete(&id)?;
+            attachment.export.close();
+        }
+        let copy_permits = Arc::new(Semaphore::new(MAX_CONCURRENT_COPIES));
+        self.sharing = Some(Sharing { records, owned: Arc::new(|_| false), epoch: 0, copy_permits });
+        Ok(())
+    }
+
+    pub(in crate::server) fn epoch(&self) -> u64 {
+        self.sharing.as_ref().map_or(0, |sharing| sharing.epoch)
+    }
+
+    /// Loads the records of the clusters that `owned` adds. `records` has all stored ones, newest first.
+    pub(in crate::server) fn grow(&mut self, epoch: u64, owned: OwnedClusters, records: Vec<Record>) -> io::Result<()> {
+        let Some(sharing) = self.sharing.as_ref().filter(|sharing| sharing.epoch == epoch) else { return Ok(()) };
+        let (was_owned, replicas) = (sharing.owned.clone(), sharing.records.replicas.clone());
+        let copy_permits = sharing.copy_permits.clone();
+        for record in records {
+            let is_new = record.cluster.as_deref().is_some_and(|cluster| owned(cluster) && !was_owned(cluster));
+            if !is_new || self.attachments.contains_key(&record.id()) {
+                continue;
+            }
+            // A write of the record has timed out, and has taken effect after its deletion.
+            if self.has_conflict(&record) {
+                self.delete(&record.id())?;
+                continue;
+            }
+            let path = self.served_file(&record);
+            match takeover::open(&path, record.read_only) {
+                Ok(file) => self.insert(record).export.install(file),
+                Err(error) if error.kind() == ErrorKind::NotFound => self.delete(&record.id())?,
+                Err(error) if error.kind() == ErrorKind::WouldBlock => {
+                    let export = self.insert(record).export.clone();
+                    let (replicas, copy_permits) = (replicas.clone(), copy_permits.clone());
+                    runtime::spawn(Takeover { path, export, replicas, copy_permits }.run());
+                }
+                Err(error) => return Err(io::Error::other(format!("cannot open {}: {error}", path.display()))),
+            }
+        }
+        if let Some(sharing) = &mut self.sharing {
+            sharing.owned = owned;
+        }
+        Ok(())
+    }
+
+    pub(in crate::server) fn shrink(&mut self, owned: OwnedClusters) {
+        self.attachments.retain(|_, attachment| {
+            let is_kept = attachment.record.cluster.as_deref().is_some_and(|cluster| owned(cluster));
+            if !is_kept {
+                attachment.export.close();
+            }
+            is_kept
+        });
+        if let Some(sharing) = &mut self.sharing {
+            sharing.owned = owned;
+            sharing.epoch += 1;
+        }
+    }
+}
