@@ -9,12 +9,14 @@
 //! | --- | --- |
 //! | `source` | Answers handshakes from the cache or the vault, and queues orders |
 //! | `orders` | Runs the queued orders |
+//! | `delegation` | Passes the queued orders to the replica that runs them |
 //! | `maintenance` | Renews the operator's certificates, removes expired ones, and reports the status |
 //! | `allowance`, `record`, `subjects` | Pure decisions: the CA's limits, back-off, and the subject of a name |
 //! | `cache`, `storage` | The certificates in memory, and the layout in the vault |
 
 mod allowance;
 mod cache;
+mod delegation;
 mod maintenance;
 mod orders;
 mod record;

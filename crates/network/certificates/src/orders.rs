@@ -16,13 +16,13 @@ use tokio::sync::{Semaphore, mpsc, watch};
 use transport::certificates::Unavailable;
 
 /// The seconds to wait after the vault has failed, when no back-off can be stored.
-const VAULT_RETRY_DELAY: u64 = 10;
+pub(crate) const VAULT_RETRY_DELAY: u64 = 10;
 
 /// An order that waits or runs. Dropping it notifies the callers that wait for it.
-struct Job {
-    subject: String,
+pub(crate) struct Job {
+    pub(crate) subject: String,
     /// The tenant, or `None` for the operator.
-    tenant: Option<String>,
+    pub(crate) tenant: Option<String>,
     _running: watch::Sender<()>,
 }
 
@@ -69,6 +69,18 @@ impl Queue {
             holder_slots: KeyedSemaphore::new(options.max_concurrent_orders_per_holder),
             tenant_slots: Semaphore::new(options.max_concurrent_orders),
             dns_lock: tokio::sync::Mutex::default(),
+        }
+    }
+
+    /// Runs `run` for each queued order, concurrently. A second call waits until the first has been cancelled.
+    pub(crate) async fn process<F: Future<Output = ()>>(&self, run: impl Fn(Job) -> F) -> Infallible {
+        let mut receiver = self.receiver.lock().await;
+        let mut running = FuturesUnordered::new();
+        loop {
+            tokio::select! {
+                Some(job) = receiver.recv() => running.push(run(job)),
+                Some(()) = running.next() => {}
+            }
         }
     }
 
@@ -128,14 +140,7 @@ impl Certificates {
         if let Some(email) = &self.options.email {
             client = client.with_contact(email);
         }
-        let mut receiver = self.queue.receiver.lock().await;
-        let mut running = FuturesUnordered::new();
-        loop {
-            tokio::select! {
-                Some(job) = receiver.recv() => running.push(self.run_job(&client, job)),
-                Some(()) = running.next() => {}
-            }
-        }
+        match self.queue.process(|job| self.run_job(&client, job)).await {}
     }
 
     async fn run_job(&self, client: &Client, job: Job) {

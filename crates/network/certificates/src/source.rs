@@ -14,7 +14,7 @@ use std::sync::Arc;
 use transport::certificates::{CertificateSource, Holder, PendingCertificate, Unavailable};
 use vault::Vault;
 
-/// A server's certificates from one CA. Orders are placed only while [`Self::run`] runs.
+/// A server's certificates from one CA. Orders are placed only while [`Self::run`] or [`Self::delegate`] runs.
 pub struct Certificates {
     pub(crate) options: Options,
     pub(crate) subjects: Subjects,
@@ -47,7 +47,7 @@ impl Certificates {
     }
 
     /// Places the orders, renews the operator's certificates and removes expired ones. Only one process per vault may
-    /// run this: the one that serves the HTTP-01 challenges. Dropping the future cancels the orders in progress.
+    /// run this, and it must get the HTTP-01 challenges. Dropping the future cancels the orders in progress.
     ///
     /// # Errors
     /// Fails if the account's key cannot be read or stored, or if the CA's roots are invalid. The caller should retry.

@@ -131,6 +131,26 @@ fn with_wildcard(provider: DnsProvider) -> impl FnOnce(&mut Options) {
 }
 
 #[tokio::test]
+async fn a_replica_obtains_certificates_and_failures_through_the_one_that_orders() {
+    let mut fixture = Fixture::new();
+    let leader = fixture.start(|options| options.limits.per_tenant = 1).await;
+    let (options, metrics) = (Options::new(fixture.pebble.directory_url()), metrics::Metrics::default().certificates);
+    let follower = Certificates::new(options, fixture.vault.clone(), metrics);
+    let order = |subject: String, tenant: Option<String>| {
+        let leader = leader.clone();
+        async move { Ok(leader.order_for_replica(&subject, tenant.as_deref()).await) }
+    };
+    let requests = async { (get(&follower, "dev.a.test", "alice").await, get(&follower, "b.a.test", "alice").await) };
+    let (key, refusal) = tokio::select! {
+        never = follower.delegate(order) => match never {},
+        results = requests => results,
+    };
+    assert_eq!(key.unwrap().cert, get(&leader, "dev.a.test", "alice").await.unwrap().cert);
+    assert!(refusal.unwrap_err().contains("The next order is possible at"));
+    assert_eq!(fixture.orders(), 1);
+}
+
+#[tokio::test]
 async fn orders_once_for_all_callers_and_all_replicas() {
     let mut fixture = Fixture::new();
     let configure = |options: &mut Options| {

@@ -123,6 +123,8 @@ impl<'a> Balancer<'a> {
 
     /// Waits until the cluster is awake and the Service has an endpoint.
     pub(crate) async fn next_endpoint(&mut self) -> Result<Endpoint, Error> {
+        // The caches and the controllers must keep running meanwhile.
+        let _hold = self.context.drain.request();
         loop {
             let Some(endpoint) = self.try_next_endpoint()? else {
                 tokio::time::sleep((self.started_at.elapsed() / 50).clamp(MIN_POLL_INTERVAL, MAX_POLL_INTERVAL)).await;

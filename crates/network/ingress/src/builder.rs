@@ -1,14 +1,17 @@
 //! Starts the proxy and its controllers, with the optional features that [`Options`] does not cover.
 
-use crate::context::Context;
+use crate::context::{Context, Replicas};
 use crate::gateway_api::Gateways;
 use crate::hosts::{Hosts, ServerHost, ServerNames};
 use crate::routes::Routes;
-use crate::{Clusters, Options, TenantDomains, certificates, domains, gateway_api, listener, load_balancer, status};
+use crate::{Clusters, Options, PortReservations, TenantDomains};
+use crate::{certificates, directory, domains, gateway_api, listener, load_balancer, status};
 use controller_runtime::{Client, EventOptions, EventRecorder, Informers};
 use runtime::{BackoffOptions, TaskPolicy, TaskSet};
 use std::sync::Arc;
 use transport::certificates::CertificateSource;
+use transport::drain::Drain;
+use transport::owners::Owners;
 use transport::tcp::Listener;
 
 /// A proxy that has not started yet.
@@ -21,6 +24,8 @@ pub struct Builder {
     public_port: Option<u16>,
     server_names: ServerNames,
     serves_gateways: bool,
+    drain: Drain,
+    replicas: Option<Replicas>,
 }
 
 impl Builder {
@@ -33,6 +38,8 @@ impl Builder {
             public_port: None,
             server_names: ServerNames::default(),
             serves_gateways: false,
+            drain: Drain::default(),
+            replicas: None,
         }
     }
 
@@ -49,6 +56,16 @@ impl Builder {
     /// Serves Gateways and HTTPRoutes. The API server must serve the [`watched_crds`](crate::watched_crds).
     pub fn gateway_api(self) -> Self {
         Self { serves_gateways: true, ..self }
+    }
+
+    /// Registers connections and requests in `drain`, and stops accepting connections when it closes.
+    pub fn drain(self, drain: Drain) -> Self {
+        Self { drain, ..self }
+    }
+
+    /// Also accepts the clients of the clusters that other replicas own. The informers hold only this replica's clusters.
+    pub fn replicas(self, owners: Arc<dyn Owners>, ports: Arc<dyn PortReservations>) -> Self {
+        Self { replicas: Some(Replicas { owners, ports }), ..self }
     }
 
     /// Sets the HTTPS port of the [trusted proxies](Options::trusted_proxies), for redirects. The default is 443.
@@ -78,16 +95,29 @@ impl Builder {
         informers: &Informers,
         tasks: &mut TaskSet,
     ) {
-        let Self { options, certificate_source, tenant_domains, public_port, mut server_names, serves_gateways } = self;
+        let Self {
+            options,
+            certificate_source,
+            tenant_domains,
+            public_port,
+            mut server_names,
+            serves_gateways,
+            drain,
+            replicas,
+        } = self;
         server_names.domains.push(options.domain.clone());
         let allows_claims = tenant_domains.is_some();
-        let hosts = Hosts::new(&options, server_names, allows_claims, clusters.clone(), informers);
+        let all_clusters = replicas.as_ref().map(|_| directory::start(client, &informers.of(), tasks));
+        let hosts =
+            Hosts::new(&options, server_names, allows_claims, clusters.clone(), informers, all_clusters.as_ref());
+        let directory = all_clusters.unwrap_or_else(|| informers.of());
         let events = EventRecorder::start(client, "ingress-controller", EventOptions::default(), tasks);
         let shutdown = tasks.shutdown().clone();
         let context = Context::new(clusters, client.clone(), informers, options, hosts, shutdown);
         let gateways = serves_gateways.then(|| Gateways::new(informers));
         let routes = Routes { gateways: gateways.clone(), ..context.routes.clone() };
-        let context = Arc::new(Context { routes, certificate_source, public_port, ..context });
+        let context =
+            Arc::new(Context { routes, certificate_source, public_port, drain, directory, replicas, ..context });
         status::spawn(context.clone(), events.clone(), tasks);
         if context.certificate_source.is_some() {
             certificates::spawn(context.clone(), events.clone(), tasks);
@@ -99,6 +129,7 @@ impl Builder {
             gateway_api::spawn(&context, gateways, informers, events.clone(), tasks);
         }
         load_balancer::spawn(context.clone(), events, tasks);
+        listener::serve_replicas(&context, tasks);
         let restart = || TaskPolicy::Restart(BackoffOptions::default());
         for listener in listeners {
             let context = context.clone();

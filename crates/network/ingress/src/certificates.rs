@@ -31,8 +31,16 @@ pub(crate) async fn request<'a>(
     cluster: &'a Arc<str>,
     host: &'a str,
 ) -> Option<PendingCertificate<'a>> {
-    let source = context.certificate_source.as_ref()?;
-    is_automatic(context, cluster, host).await.then(|| source.certificate(host, Holder::Tenant(tenant_of(cluster))))
+    if is_automatic(context, cluster, host).await { request_unchecked(context, cluster, host) } else { None }
+}
+
+/// Requests the certificate of a host name for which the cluster's owner has checked [`is_automatic`].
+pub(crate) fn request_unchecked<'a>(
+    context: &'a Context,
+    cluster: &'a str,
+    host: &'a str,
+) -> Option<PendingCertificate<'a>> {
+    Some(context.certificate_source.as_ref()?.certificate(host, Holder::Tenant(tenant_of(cluster))))
 }
 
 /// Whether a host name that `cluster` owns has a certificate, or can get one.
@@ -42,7 +50,8 @@ pub(crate) async fn has_tls(context: &Context, cluster: &Arc<str>, host: &str) -
         || context.routes.tls_secret(cluster, host).await.is_some()
 }
 
-async fn is_automatic(context: &Context, cluster: &Arc<str>, host: &str) -> bool {
+/// Whether a host name that `cluster` owns gets an automatic certificate, unless it has a TLS Secret.
+pub(crate) async fn is_automatic(context: &Context, cluster: &Arc<str>, host: &str) -> bool {
     context.certificate_source.is_some() && !default_covers(context, host) && may_order(context, cluster, host).await
 }
 
@@ -111,7 +120,7 @@ pub(crate) async fn order(
 ) -> Result<(Action, Vec<(String, String)>), BoxError> {
     let (deadline, mut failures) = (Instant::now() + ORDER_WAIT, Vec::new());
     for host in &hosts {
-        if crate::tls::secret_config(context, cluster, host).await?.is_some() {
+        if crate::tls::valid_secret(context, cluster, host).await?.is_some() {
             continue;
         }
         let Some(certificate) = request(context, cluster, host).await else { continue };

@@ -9,7 +9,7 @@ use crate::proxy::Pool;
 use crate::routes::Routes;
 use crate::slow_start::SlowStart;
 use crate::tls::SecretCertificates;
-use crate::{Clusters, Options, backend};
+use crate::{Clusters, Options, PortReservations, backend};
 use api::Cluster;
 use controller_runtime::{Client, Informer, Informers};
 use k8s_openapi::api::core::v1::{Pod, Secret, Service};
@@ -17,16 +17,29 @@ use k8s_openapi::api::discovery::v1::EndpointSlice;
 use runtime::Shutdown;
 use std::sync::{Arc, OnceLock};
 use transport::certificates::CertificateSource;
+use transport::drain::Drain;
+use transport::owners::Owners;
+
+/// The connection to the other replicas of the server.
+#[derive(Clone, Debug)]
+pub(crate) struct Replicas {
+    pub(crate) owners: Arc<dyn Owners>,
+    pub(crate) ports: Arc<dyn PortReservations>,
+}
 
 pub(crate) struct Context {
     pub(crate) options: Options,
     pub(crate) shutdown: Shutdown,
+    pub(crate) drain: Drain,
     /// May act in every cluster.
     pub(crate) client: Client,
     /// Looks up and wakes clusters, and connects to their Pods.
     pub(crate) clusters: Arc<dyn Clusters>,
     /// Reports changes to the Cluster objects.
     pub(crate) cluster_objects: Informer<Cluster>,
+    /// The host names and ports of all clusters, including those of other replicas.
+    pub(crate) directory: Informer<Cluster>,
+    pub(crate) replicas: Option<Replicas>,
     pub(crate) services: Informer<Service>,
     pub(crate) endpoint_slices: Informer<EndpointSlice>,
     pub(crate) pods: Informer<Pod>,
@@ -57,6 +70,8 @@ impl Context {
         backend::index_by_service(informers.of().store());
         Self {
             cluster_objects: informers.of(),
+            directory: informers.of(),
+            replicas: None,
             services: informers.of(),
             endpoint_slices: informers.of(),
             pods: informers.of(),
@@ -66,6 +81,7 @@ impl Context {
             certificates: SecretCertificates::new(client.clone(), informers.of().store().clone()),
             certificate_source: None,
             public_port: None,
+            drain: Drain::default(),
             domain_trigger: OnceLock::new(),
             pool: Arc::default(),
             slow_start: SlowStart::default(),
@@ -87,6 +103,11 @@ impl Context {
         owner
     }
 
+    /// Whether this replica owns a cluster.
+    pub(crate) fn is_local(&self, cluster: &str) -> bool {
+        self.replicas.as_ref().is_none_or(|replicas| replicas.owners.is_local(cluster))
+    }
+
     /// Waits until the caches hold the cluster's objects, which they do not while it is hibernated.
     pub(crate) async fn load(&self, cluster: &str) -> Result<(), Error> {
         self.services.hibernation().wake(cluster).await.map_err(|error| {
@@ -98,6 +119,7 @@ impl Context {
     /// Waits until all caches are filled. Before that, valid requests would get 404.
     pub(crate) async fn synced(&self) {
         self.cluster_objects.synced().await;
+        self.directory.synced().await;
         self.services.synced().await;
         self.endpoint_slices.synced().await;
         self.pods.synced().await;

@@ -26,10 +26,13 @@ use parking_lot::Mutex;
 use runtime::{Rate, RateLimiter, TaskSet};
 use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
+use transport::owners::{self, Owners};
 
+/// The name under which a replica reports a request for a pending name to the cluster's owner.
+const TRIGGER_SERVICE: &str = "ingress-domains";
 /// A cluster polls after half of the time that its newest pending name has waited, within these bounds.
 const MIN_POLL_INTERVAL: Duration = Duration::from_secs(2);
 const MAX_POLL_INTERVAL: Duration = Duration::from_secs(900);
@@ -80,14 +83,42 @@ pub(crate) fn observe_unowned(context: &Context, host: &str) {
         && limiter.try_take(name, 1, Instant::now())
     {
         for cluster in clusters {
-            queue.add(cluster);
+            match context.replicas.as_ref().filter(|_| !context.is_local(&cluster)) {
+                Some(replicas) => drop(runtime::spawn(trigger_owner(replicas.owners.clone(), cluster))),
+                None => drop(queue.add(cluster)),
+            }
         }
     }
 }
 
+async fn trigger_owner(owners: Arc<dyn Owners>, cluster: Arc<str>) {
+    if let Err(error) = owners::open(&*owners, TRIGGER_SERVICE, &cluster, "", Ipv4Addr::UNSPECIFIED.into()).await {
+        tracing::debug!(cluster = &*cluster, %error, "cannot report a request for a pending domain");
+    }
+}
+
+/// Reconciles each cluster that another replica's [`trigger_owner`] names.
+fn serve_triggers(owners: &Arc<dyn Owners>, queue: Queue<Arc<str>>, tasks: &TaskSet) {
+    let handler_owners = owners.clone();
+    let handler: owners::Handler = Box::new(move |mut stream, _| {
+        let (owners, queue) = (handler_owners.clone(), queue.clone());
+        Box::pin(async move {
+            if let Ok((cluster, _)) = owners::accept(&*owners, &mut stream).await {
+                queue.add(cluster.into());
+            }
+        })
+    });
+    owners.serve(TRIGGER_SERVICE, tasks, handler);
+}
+
 pub(crate) fn spawn(context: Arc<Context>, options: TenantDomains, events: EventRecorder, tasks: &mut TaskSet) {
     let controller = Controller::<Arc<str>>::new("ingress-domains", ControllerOptions::default());
+    // An incomplete directory would release domains.
+    let controller = controller.require(&context.directory);
     let queue = controller.queue().clone();
+    if let Some(replicas) = &context.replicas {
+        serve_triggers(&replicas.owners, queue.clone(), tasks);
+    }
     let limiter = RateLimiter::new(Rate::new(REQUEST_TRIGGER_INTERVAL, 1), usize::MAX);
     context.domain_trigger.get_or_init(|| Trigger { queue: queue.clone(), limiter });
     // The reconciler ignores a cluster's Ingresses until it is loaded, so reconcile it again afterwards.
@@ -197,6 +228,10 @@ impl Reconciler<Arc<str>> for DomainReconciler {
         };
         Ok(self.report(name, &value, &users, &outcomes))
     }
+
+    fn forget(&self, name: &Arc<str>) {
+        self.progress.lock().remove(name);
+    }
 }
 
 impl DomainReconciler {
@@ -244,7 +279,7 @@ impl DomainReconciler {
         let Context { hosts, clusters, .. } = &*self.context;
         let _lock = self.write_lock.lock().await;
         let others = hosts.verifiers(host).into_iter().filter(|verifier| verifier != name);
-        let others: Vec<_> = others.filter_map(|other| Some((clusters.get(&other)?, other))).collect();
+        let others: Vec<_> = others.filter_map(|other| Some((hosts.cluster(&other)?, other))).collect();
         let other_values: Vec<_> = others.iter().filter_map(|(cluster, _)| cluster.challenge_value()).collect();
         if let Err(obstacle) = claims::check_record(record, value, &other_values) {
             return Ok(Err(obstacle));
@@ -273,10 +308,16 @@ impl DomainReconciler {
             return Ok(());
         }
         let workspace = self.context.client.cluster(api::account::workspace_of(name));
-        let patch = json!({"metadata": {"uid": cluster.metadata.uid, "annotations": claims.annotations()}});
+        let mut patch = json!({"metadata": {"uid": cluster.metadata.uid, "annotations": claims.annotations()}});
+        // The lock does not exclude the writes of another replica to its own clusters.
+        let is_local = self.context.clusters.get(name).is_some();
+        if !is_local {
+            patch["metadata"]["resourceVersion"] = json!(cluster.metadata.resource_version);
+        }
         let object_name = cluster.metadata.name.as_deref().unwrap_or_default();
         let updated: Cluster = workspace.patch("", object_name, &Patch::Merge(patch)).await?;
-        self.context.cluster_objects.store().observe(workspace.cluster_name(), &updated);
+        let informer = if is_local { &self.context.cluster_objects } else { &self.context.directory };
+        informer.store().observe(workspace.cluster_name(), &updated);
         Ok(())
     }
 

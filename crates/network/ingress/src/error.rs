@@ -28,6 +28,12 @@ pub(crate) enum Error {
     BadGateway(String),
 }
 
+impl From<transport::owners::Error> for Error {
+    fn from(error: transport::owners::Error) -> Self {
+        Self::Unavailable(error.to_string())
+    }
+}
+
 impl Error {
     pub(crate) fn into_response(self) -> Response<Full<Bytes>> {
         let status = match self {

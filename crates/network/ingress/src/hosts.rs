@@ -8,11 +8,11 @@ use crate::limits::tenant_of;
 use crate::{Clusters, Options};
 use api::Cluster;
 use api::ingress::{challenge_name, is_host_pattern};
-use controller_runtime::{ApiResource, EventRecorder, EventType, Informers, NewEvent};
+use controller_runtime::{ApiResource, EventRecorder, EventType, Informer, Informers, NewEvent};
 use k8s_openapi::api::core::v1::ObjectReference;
 use k8s_openapi::jiff::Timestamp;
 use parking_lot::RwLock;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
 const MAX_DNS_NAME_LENGTH: usize = 253;
@@ -89,16 +89,21 @@ struct Grants {
     by_operator: Index,
     verified: Index,
     pending: Index,
+    /// The clusters of all replicas, by name. It is set only if there are replicas.
+    all_clusters: Option<HashMap<Box<str>, Arc<Cluster>>>,
 }
 
 impl Grants {
-    fn update(&mut self, before: Option<&Cluster>, after: Option<&Cluster>) {
+    fn update(&mut self, before: Option<&Arc<Cluster>>, after: Option<&Arc<Cluster>>) {
         if let Some(cluster) = before
             && let Some(name) = &cluster.status.logical_cluster
         {
             self.by_operator.remove(name, cluster.granted_hosts());
             self.verified.remove(name, cluster.verified_hosts());
             self.pending.remove(name, cluster.pending_hosts());
+            if let Some(all_clusters) = &mut self.all_clusters {
+                all_clusters.remove(name.as_str());
+            }
         }
         if let Some(cluster) = after
             && let Some(name) = &cluster.status.logical_cluster
@@ -106,6 +111,9 @@ impl Grants {
             self.by_operator.insert(name, cluster.granted_hosts());
             self.verified.insert(name, cluster.verified_hosts());
             self.pending.insert(name, cluster.pending_hosts());
+            if let Some(all_clusters) = &mut self.all_clusters {
+                all_clusters.insert(name.as_str().into(), cluster.clone());
+            }
         }
     }
 }
@@ -121,20 +129,28 @@ pub(crate) struct Hosts {
 }
 
 impl Hosts {
+    /// `directory` is set if `informers` holds only the clusters of one replica.
     pub(crate) fn new(
         options: &Options,
         server_names: ServerNames,
         allows_claims: bool,
         clusters: Arc<dyn Clusters>,
         informers: &Informers,
+        directory: Option<&Informer<Cluster>>,
     ) -> Self {
-        let grants = Arc::<RwLock<Grants>>::default();
+        let all_clusters = directory.map(|_| HashMap::new());
+        let grants = Arc::new(RwLock::new(Grants { all_clusters, ..Grants::default() }));
         let watched_grants = grants.clone();
-        informers.of::<Cluster>().store().on_change(move |change| {
-            watched_grants.write().update(change.before.as_deref(), change.after.as_deref());
+        directory.cloned().unwrap_or_else(|| informers.of()).store().on_change(move |change| {
+            watched_grants.write().update(change.before.as_ref(), change.after.as_ref());
         });
         let (suffix, reserved) = (format!(".{}", options.domain), options.reserved_hosts.clone());
         Self { suffix, reserved, server_names, allows_claims, clusters, grants }
+    }
+
+    /// Returns a Cluster of any replica. That of another one has only its identity, host names and ports.
+    pub(crate) fn cluster(&self, name: &str) -> Option<Arc<Cluster>> {
+        self.clusters.get(name).or_else(|| self.grants.read().all_clusters.as_ref()?.get(name).cloned())
     }
 
     pub(crate) fn subdomain_of(&self, cluster: &str) -> String {
@@ -152,7 +168,7 @@ impl Hosts {
             return None;
         }
         if let Some(cluster) = host.strip_suffix(&self.suffix).and_then(|labels| labels.rsplit('.').next())
-            && self.clusters.get(cluster).is_some()
+            && self.cluster(cluster).is_some()
         {
             return Some(cluster.into());
         }

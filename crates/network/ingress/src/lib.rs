@@ -8,6 +8,9 @@
 //! Requests are routed directly from the shared informer caches, so a cluster without traffic has no state here. This
 //! crate opens outgoing sockets only for DNS lookups: a Pod's own node makes each connection to it.
 //!
+//! If several [replicas](Builder::replicas) divide the clusters, each accepts the clients of all of them, and forwards
+//! to a cluster's owner.
+//!
 //! A cluster is identified by `status.logicalCluster`, its unique name on the server. A *tenant* is the account that
 //! owns a cluster, or the cluster itself if the operator owns it.
 
@@ -17,6 +20,7 @@ mod builder;
 mod certificates;
 mod context;
 mod copies;
+mod directory;
 mod domains;
 mod error;
 mod gateway_api;
@@ -37,6 +41,7 @@ mod warnings;
 pub use builder::Builder;
 pub use domains::TenantDomains;
 pub use gateway_api::watched_crds;
+pub use load_balancer::PortReservations;
 pub use options::Options;
 pub use routes::default_class;
 pub use tls::{CertificateError, DefaultCertificate};

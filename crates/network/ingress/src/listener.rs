@@ -9,18 +9,23 @@ use crate::error::Error;
 use crate::limits::Permit;
 use crate::socket::ClientSocket;
 use crate::{Stream, proxy, tls};
+use hyper::body::Incoming;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use hyper_util::server::conn::auto;
 use parking_lot::Mutex;
-use runtime::BoxError;
+use runtime::{BoxError, TaskSet};
 use std::collections::VecDeque;
 use std::convert::Infallible;
 use std::net::IpAddr;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 use tokio::sync::{Notify, watch};
+use transport::drain::{self, HeldBody};
+use transport::owners::{Forwarded, Handler, Upstreams};
 use transport::tcp::Listener;
 
+/// The name under which the proxies of the replicas reach each other.
+const SERVICE: &str = "ingress";
 const MAX_HEADER_BYTES: u32 = 64 << 10;
 const MAX_HTTP2_STREAMS: u32 = 128;
 /// The time that a connection without requests gets to send its buffered data before it is dropped.
@@ -32,11 +37,27 @@ pub(crate) struct Connection {
     /// The cluster that the TLS handshake named. It is unset on a plain connection.
     pub(crate) tls_cluster: OnceLock<Arc<str>>,
     pub(crate) open_requests: watch::Sender<usize>,
+    /// Set if the server has replicas.
+    pub(crate) upstreams: Option<Upstreams<Incoming>>,
+    /// Whether another replica has accepted the client's connection, and forwards its requests.
+    is_forwarded: bool,
     permit: Mutex<Option<Permit>>,
     evicted: Notify,
 }
 
 impl Connection {
+    fn new(context: &Context, peer: IpAddr) -> Self {
+        Self {
+            peer,
+            tls_cluster: OnceLock::new(),
+            open_requests: watch::Sender::new(0),
+            upstreams: context.replicas.as_ref().map(|replicas| Upstreams::new(replicas.owners.clone(), SERVICE, peer)),
+            is_forwarded: false,
+            permit: Mutex::default(),
+            evicted: Notify::new(),
+        }
+    }
+
     /// Counts the connection against the limits of a cluster's tenant instead of the previous request's tenant. A
     /// reverse proxy sends the requests of all tenants over the same connections.
     pub(crate) fn assign(&self, context: &Context, cluster: &str) -> Result<(), Error> {
@@ -76,30 +97,42 @@ impl Connection {
 pub(crate) async fn serve(context: Arc<Context>, listener: Listener) -> Result<(), BoxError> {
     let (options, shutdown) = (&context.options, &context.shutdown);
     shutdown.unless_triggered(context.synced()).await;
-    let acceptor = listener.acceptor("the ingress");
+    let acceptor = listener.acceptor("the ingress").with_drain(&context.drain);
     let mut unassigned = VecDeque::new();
     while let Some(socket) = shutdown.unless_triggered(ClientSocket::accept(acceptor, options.idle_timeout)).await {
-        let connection = Arc::new(Connection {
-            peer: socket.peer,
-            tls_cluster: OnceLock::new(),
-            open_requests: watch::Sender::new(0),
-            permit: Mutex::default(),
-            evicted: Notify::new(),
-        });
+        let connection = Arc::new(Connection::new(&context, socket.peer));
         evict_oldest_if_full(&mut unassigned, options.max_unassigned_connections);
         unassigned.push_back(Arc::downgrade(&connection));
-        let context = context.clone();
+        let (context, tracked) = (context.clone(), context.drain.connection());
         runtime::spawn(async move {
+            let serving = std::pin::pin!(serve_connection(context.clone(), connection.clone(), &tracked, socket));
             tokio::select! {
-                result = serve_connection(context.clone(), connection.clone(), socket) => if let Err(error) = result {
+                result = tracked.run(serving) => if let Err(error) = result {
                     tracing::debug!(peer = %connection.peer, %error, "an ingress connection failed");
                 },
                 () = connection.expired_unassigned(context.options.first_request_timeout) => {}
-                () = context.shutdown.triggered() => {}
+                () = context.drain.stopped(&context.shutdown) => {}
             }
         });
     }
     Ok(())
+}
+
+/// Serves the connections of the other replicas, if there are any. Those have applied the limits on unassigned ones.
+pub(crate) fn serve_replicas(context: &Arc<Context>, tasks: &TaskSet) {
+    let Some(replicas) = &context.replicas else { return };
+    let context = context.clone();
+    let handler: Handler = Box::new(move |stream, peer| {
+        let (context, tracked) = (context.clone(), context.drain.connection());
+        let connection = Arc::new(Connection { is_forwarded: true, ..Connection::new(&context, peer) });
+        Box::pin(async move {
+            let serving = serve_http(context.clone(), connection, &tracked, stream);
+            if let Some(Err(error)) = context.drain.unless_stopped(&context.shutdown, tracked.run(serving)).await {
+                tracing::debug!(%peer, %error, "a forwarded ingress connection failed");
+            }
+        })
+    });
+    replicas.owners.serve(SERVICE, tasks, handler);
 }
 
 fn evict_oldest_if_full(unassigned: &mut VecDeque<Weak<Connection>>, capacity: usize) {
@@ -116,6 +149,7 @@ fn evict_oldest_if_full(unassigned: &mut VecDeque<Weak<Connection>>, capacity: u
 async fn serve_connection(
     context: Arc<Context>,
     connection: Arc<Connection>,
+    tracked: &drain::Connection,
     socket: ClientSocket,
 ) -> Result<(), BoxError> {
     let stream: Box<dyn Stream> = if socket.starts_with_tls().await? {
@@ -125,19 +159,42 @@ async fn serve_connection(
     } else {
         Box::new(socket)
     };
+    serve_http(context, connection, tracked, stream).await
+}
+
+async fn serve_http(
+    context: Arc<Context>,
+    connection: Arc<Connection>,
+    tracked: &drain::Connection,
+    stream: Box<dyn Stream>,
+) -> Result<(), BoxError> {
     let (keep_alive_timeout, service_connection) = (context.options.keep_alive_timeout, connection.clone());
-    let service = hyper::service::service_fn(move |request| {
-        let (context, connection) = (context.clone(), service_connection.clone());
-        async move { Ok::<_, Infallible>(proxy::handle(&context, connection, request).await) }
+    let service = hyper::service::service_fn(move |mut request: http::Request<Incoming>| {
+        let (context, connection, tracked) = (context.clone(), service_connection.clone(), tracked.clone());
+        let hold = context.drain.exchange();
+        tracked.begin_request(request.version());
+        async move {
+            if connection.is_forwarded {
+                Forwarded::receive(&mut request);
+                context.synced().await;
+            }
+            let mut response = proxy::handle(&context, connection, request).await;
+            tracked.finish_response(&mut response);
+            Ok::<_, Infallible>(response.map(|body| HeldBody::new(body, Some(hold))))
+        }
     });
     let mut builder = auto::Builder::new(TokioExecutor::new());
     builder.http1().max_buf_size(MAX_HEADER_BYTES as usize);
     builder.http2().max_header_list_size(MAX_HEADER_BYTES).max_concurrent_streams(MAX_HTTP2_STREAMS);
     let mut serving = std::pin::pin!(builder.serve_connection_with_upgrades(TokioIo::new(stream), service));
     tokio::select! {
+        // A request that has arrived is read before the connection counts as idle.
+        biased;
         result = serving.as_mut() => return result,
-        () = connection.unused_for(keep_alive_timeout) => serving.as_mut().graceful_shutdown(),
+        () = connection.unused_for(keep_alive_timeout) => {}
+        () = tracked.closing() => {}
     }
+    serving.as_mut().graceful_shutdown();
     tokio::select! {
         result = serving => result,
         () = connection.unused_for(CLOSE_TIMEOUT) => Ok(()),

@@ -1,27 +1,31 @@
 //! The LoadBalancer controller: assigns a TCP port of the server to each port of a LoadBalancer Service.
 //!
 //! One reconcile handles a whole cluster. The assignments are stored in the status of the `Cluster` object. The status
-//! of a Service is only a copy and is never trusted, because the tenant can write it.
+//! of a Service is only a copy and is never trusted, because the tenant can write it. The `listeners` of each replica
+//! follow the Cluster objects.
 
+mod assignment;
 mod forwarder;
+mod listeners;
 mod ports;
+
+pub use assignment::PortReservations;
 
 use crate::backend::{is_tcp, service_ports};
 use crate::context::Context;
 use api::Cluster;
 use api::ingress::LoadBalancerPort;
+use assignment::AssignError;
 use async_trait::async_trait;
 use controller_runtime::{
     Action, BoxError, Controller, ControllerOptions, EventRecorder, ObjectKey, Patch, Reconciler,
 };
 use k8s_openapi::api::core::v1::{LoadBalancerIngress, PortStatus, Service};
-use parking_lot::{Mutex, MutexGuard};
-use ports::{AssignError, PortTable, Target};
+use listeners::Listeners;
+use ports::{Assignments, PortIndex, Target};
 use runtime::TaskSet;
 use serde_json::json;
-use std::collections::BTreeSet;
-use std::ops::RangeInclusive;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// How often a Service that has no port tries again.
@@ -31,10 +35,13 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 pub(crate) fn spawn(context: Arc<Context>, events: EventRecorder, tasks: &mut TaskSet) {
     let Some(range) = context.options.load_balancer_ports.clone() else { return };
     let controller = Controller::<Arc<str>>::new("load-balancers", ControllerOptions::default());
+    let listeners = Listeners::start(context.clone(), PortIndex::new(range), controller.queue().clone(), tasks);
+    forwarder::serve_replicas(&context, listeners.clone(), tasks);
     // The reconciler ignores a cluster's Services until it is loaded, so reconcile it again afterwards.
     let queue = controller.queue().clone();
     context.services.hibernation().subscribe(move |cluster| _ = queue.add(cluster.clone()));
     controller
+        .require(&context.directory)
         .reconcile_hibernated()
         .watch(&context.services, |change| {
             let is_relevant = change.before.iter().chain(&change.after).any(|service| is_served(service));
@@ -45,7 +52,7 @@ pub(crate) fn spawn(context: Arc<Context>, events: EventRecorder, tasks: &mut Ta
             let with_ports = statuses.filter(|status| !status.load_balancers.is_empty());
             with_ports.filter_map(|status| status.logical_cluster.as_deref().map(Arc::from)).collect()
         })
-        .spawn(tasks, Arc::new(LoadBalancerReconciler { context, events, range, table: OnceLock::new() }));
+        .spawn(tasks, Arc::new(LoadBalancerReconciler { context, events, listeners, assigning: Default::default() }));
 }
 
 /// A Service with a `loadBalancerClass` belongs to another controller.
@@ -57,31 +64,42 @@ fn is_served(service: &Service) -> bool {
 struct LoadBalancerReconciler {
     context: Arc<Context>,
     events: EventRecorder,
-    range: RangeInclusive<u16>,
-    table: OnceLock<Mutex<PortTable>>,
+    listeners: Arc<Listeners>,
+    /// Held from choosing ports until they are recorded, so that no port is chosen twice and a tenant's limit holds.
+    assigning: tokio::sync::Mutex<()>,
 }
 
 #[async_trait]
 impl Reconciler<Arc<str>> for LoadBalancerReconciler {
     async fn reconcile(&self, cluster_name: &Arc<str>) -> Result<Action, BoxError> {
-        let Some(cluster) = self.context.clusters.get(cluster_name) else {
-            self.table().release_others(cluster_name, &BTreeSet::new());
-            return Ok(Action::Done);
-        };
+        let Some(cluster) = self.context.clusters.get(cluster_name) else { return Ok(Action::Done) };
         if !self.context.services.hibernation().is_loaded(cluster_name) {
-            let is_listening = self.table().listen_on_reserved_ports(cluster_name);
-            return Ok(if is_listening { Action::Done } else { Action::After(RETRY_INTERVAL) });
+            return Ok(Action::Done);
         }
         let services = self.context.services.store().in_cluster(cluster_name);
         let wanted = wanted_targets(cluster_name, &services);
-        // A port is freed only after its record is gone, so that a crash cannot leave it recorded for two clusters.
-        let records = self.table().records(&wanted);
-        let cluster = self.store_records(cluster_name, cluster, records).await?;
-        self.table().release_others(cluster_name, &wanted);
+        let mut assigned = self.ports_to_keep(&cluster, &wanted);
+        let cluster = self.store_records(cluster_name, cluster, &assigned).await?;
+        let mut failure = AssignError::Exhausted;
+        if assigned.len() < wanted.len() {
+            let _lock = self.assigning.lock().await;
+            for target in &wanted {
+                if assigned.contains_key(target) {
+                    continue;
+                }
+                match assignment::choose_port(&self.context, &self.listeners, cluster_name, &assigned).await? {
+                    Ok(public_port) => drop(assigned.insert(target.clone(), public_port)),
+                    Err(error) => {
+                        failure = error;
+                        break;
+                    }
+                }
+            }
+            self.store_records(cluster_name, cluster, &assigned).await?;
+        }
 
-        let statuses: Vec<_> = services.iter().map(|service| self.assign_ports(cluster_name, service)).collect();
-        let records = self.table().records(&wanted);
-        self.store_records(cluster_name, cluster, records).await?;
+        let status_of = |service: &Arc<Service>| self.port_statuses(cluster_name, service, &assigned, &failure);
+        let statuses: Vec<_> = services.iter().map(status_of).collect();
         let listening_count = statuses.iter().flatten().filter(|port| port.error.is_none()).count();
         for (service, ports) in services.iter().zip(statuses) {
             self.publish(cluster_name, service, ports).await?;
@@ -91,20 +109,37 @@ impl Reconciler<Arc<str>> for LoadBalancerReconciler {
 }
 
 impl LoadBalancerReconciler {
-    /// Locks the table. The first reconcile restores it, because the informers have synced by then.
-    fn table(&self) -> MutexGuard<'_, PortTable> {
-        let table = self.table.get_or_init(|| Mutex::new(PortTable::restore(self.context.clone(), self.range.clone())));
-        table.lock()
+    /// Returns the recorded ports that are still wanted, and that no other cluster records.
+    fn ports_to_keep(&self, cluster: &Cluster, wanted: &[Target]) -> Assignments {
+        let index = self.listeners.index.lock();
+        let mut recorded = index.recorded(cluster);
+        recorded.retain(|target, port| wanted.contains(target) && index.rivals(*port).next().is_none());
+        recorded
     }
 
     /// Returns one status per port in the Service's spec, or none if this controller does not serve the Service.
-    fn assign_ports(&self, cluster: &Arc<str>, service: &Service) -> Vec<PortStatus> {
+    /// `failure` is the reason that a TCP port is not in `assigned`.
+    fn port_statuses(
+        &self,
+        cluster: &Arc<str>,
+        service: &Service,
+        assigned: &Assignments,
+        failure: &AssignError,
+    ) -> Vec<PortStatus> {
+        let listen = |public_port: u16| match self.listeners.apply(public_port) {
+            Ok(()) => Ok(public_port),
+            Err(error) => Err(AssignError::Bind(public_port, error.to_string())),
+        };
         let ports = service_ports(service).iter().filter(|_| is_served(service));
         let statuses = ports.map(|port| {
             let target = Target { service: ObjectKey::of(cluster.clone(), &service.metadata), port: port.port };
-            let assigned = if is_tcp(port) { self.table().assign(target) } else { Err(AssignError::NotTcp) };
+            let listening = match assigned.get(&target) {
+                _ if !is_tcp(port) => Err(AssignError::NotTcp),
+                Some(public_port) => listen(*public_port),
+                None => Err(failure.clone()),
+            };
             let protocol = port.protocol.clone().unwrap_or_else(|| "TCP".to_owned());
-            match assigned {
+            match listening {
                 Ok(public_port) => PortStatus { port: public_port.into(), protocol, error: None },
                 Err(error) => {
                     let message = format!("port {}/{protocol} has no public port: {error}", port.port);
@@ -121,8 +156,15 @@ impl LoadBalancerReconciler {
         &self,
         cluster_name: &str,
         cluster: Arc<Cluster>,
-        records: Vec<LoadBalancerPort>,
+        assigned: &Assignments,
     ) -> Result<Arc<Cluster>, BoxError> {
+        let to_record = |(target, public_port): (&Target, &u16)| LoadBalancerPort {
+            port: (*public_port).into(),
+            namespace: target.service.namespace.to_string(),
+            service: target.service.name.to_string(),
+            service_port: target.port,
+        };
+        let records: Vec<_> = assigned.iter().map(to_record).collect();
         if cluster.status.load_balancers == records {
             return Ok(cluster);
         }
@@ -165,11 +207,11 @@ impl LoadBalancerReconciler {
 }
 
 /// The Service ports that need a public port.
-fn wanted_targets(cluster: &Arc<str>, services: &[Arc<Service>]) -> BTreeSet<Target> {
-    let mut targets = BTreeSet::new();
+fn wanted_targets(cluster: &Arc<str>, services: &[Arc<Service>]) -> Vec<Target> {
+    let mut targets = Vec::new();
     for service in services.iter().filter(|service| is_served(service)) {
         for port in service_ports(service).iter().filter(|port| is_tcp(port)) {
-            targets.insert(Target { service: ObjectKey::of(cluster.clone(), &service.metadata), port: port.port });
+            targets.push(Target { service: ObjectKey::of(cluster.clone(), &service.metadata), port: port.port });
         }
     }
     targets

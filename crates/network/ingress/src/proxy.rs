@@ -4,9 +4,11 @@ mod headers;
 mod http_route;
 mod https;
 mod pool;
+mod replicas;
 
 pub(crate) use https::SUPPORTED_ANNOTATIONS;
 pub(crate) use pool::Pool;
+pub(crate) use replicas::request_choice;
 
 use crate::annotations;
 use crate::backend::{Backend, Balancer};
@@ -24,6 +26,7 @@ use http_route::Changes;
 use hyper::body::{Body, Frame, Incoming, SizeHint};
 use hyper::upgrade::OnUpgrade;
 use pool::Sender;
+use std::ops::ControlFlow;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::Poll;
@@ -49,6 +52,15 @@ async fn route(
     connection: Arc<Connection>,
     request: Request<Incoming>,
 ) -> Result<ProxyResponse, Error> {
+    let request = match &connection.upstreams {
+        Some(upstreams) => match Box::pin(replicas::route(context, &connection, upstreams, request)).await? {
+            ControlFlow::Continue(request) => request,
+            ControlFlow::Break(response) => return Ok(response),
+        },
+        None => request,
+    };
+    // Routing needs the caches and may wake a cluster, so a draining server keeps its state until it is done.
+    let routing = context.drain.request();
     let (head, body) = request.into_parts();
     let target = Target::parse(&head)?;
     let is_trusted = context.options.trusted_proxies.contains(&connection.peer);
@@ -72,7 +84,9 @@ async fn route(
     let cluster = owner.ok_or(Error::NotFound)?;
     context.load(&cluster).await?;
     let describe = |host| http_route::describe(host, &head, &target, &connection, is_trusted);
-    let (ingress, backend) = match context.routes.find(&cluster, &target.host, &target.path, describe).await {
+    let route = context.routes.find(&cluster, &target.host, &target.path, describe).await;
+    drop(routing);
+    let (ingress, backend) = match route {
         Some(Route::Ingress(ingress, backend)) => (ingress, backend),
         Some(Route::Http(rule)) => {
             return http_route::serve(context, connection, &cluster, &rule, target, Request::from_parts(head, body))
@@ -177,12 +191,13 @@ async fn send(
 /// Relays an upgraded connection, such as a WebSocket, in a new task.
 fn spawn_relay(context: &Context, client: OnUpgrade, backend: OnUpgrade, guard: RequestGuard) {
     let (shutdown, idle_timeout) = (context.shutdown.clone(), context.options.idle_timeout);
+    let (drain, hold) = (context.drain.clone(), context.drain.stream());
     let relaying = async move {
-        let _guard = guard;
+        let _guards = (guard, hold);
         transport::proxy::copy_upgraded(client, backend, idle_timeout).await
     };
     runtime::spawn(async move {
-        if let Some(Err(error)) = shutdown.unless_triggered(relaying).await {
+        if let Some(Err(error)) = drain.unless_stopped(&shutdown, relaying).await {
             tracing::debug!(%error, "an upgraded ingress connection failed");
         }
     });
@@ -197,11 +212,17 @@ struct RequestGuard {
 
 impl RequestGuard {
     fn acquire(context: &Context, connection: &Arc<Connection>, cluster: &str, head: &Parts) -> Result<Self, Error> {
+        let mut guard = Self::count(context, connection, cluster)?;
+        guard._keep_awake = crate::sleep::keep_awake(context, cluster, head)?;
+        Ok(guard)
+    }
+
+    /// Like [`Self::acquire`], for a cluster that another replica keeps awake.
+    fn count(context: &Context, connection: &Arc<Connection>, cluster: &str) -> Result<Self, Error> {
         connection.assign(context, cluster)?;
         let _permit = context.request_limiter.try_acquire(cluster, connection.peer)?;
-        let _keep_awake = crate::sleep::keep_awake(context, cluster, head)?;
         connection.open_requests.send_modify(|count| *count += 1);
-        Ok(Self { connection: connection.clone(), _permit, _keep_awake })
+        Ok(Self { connection: connection.clone(), _permit, _keep_awake: None })
     }
 }
 

@@ -4,7 +4,7 @@
 use crate::context::Context;
 use crate::listener::Connection;
 use crate::socket::ClientSocket;
-use crate::{Stream, certificates};
+use crate::{Stream, certificates, proxy};
 use controller_runtime::{Client, ClientError, ObjectKey, Store};
 use futures_util::FutureExt as _;
 use k8s_openapi::api::core::v1::Secret;
@@ -15,6 +15,7 @@ use rustls::ServerConfig;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::server::ParsedCertificate as ParsedLeaf;
+use serde::{Deserialize, Serialize};
 use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -35,6 +36,20 @@ pub struct CertificateError(String);
 
 type ParsedCertificate = Result<Arc<ServerConfig>, CertificateError>;
 
+/// The source of a host name's certificate. The cluster's owner chooses it, and any replica can then load it.
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", rename_all_fields = "camelCase")]
+pub(crate) enum CertificateChoice {
+    /// A valid TLS Secret of the cluster.
+    Secret {
+        namespace: String,
+        name: String,
+        resource_version: Option<String>,
+    },
+    Automatic,
+    Default,
+}
+
 /// Performs the handshake. Returns the decrypted stream, and the cluster that owns the requested server name.
 pub(crate) async fn accept(
     context: &Context,
@@ -44,10 +59,21 @@ pub(crate) async fn accept(
     let handshake = LazyConfigAcceptor::new(rustls::server::Acceptor::default(), socket).await?;
     let host = handshake.client_hello().server_name().unwrap_or_default().to_ascii_lowercase();
     let cluster = context.resolve(&host).ok_or("no cluster owns the TLS server name")?;
-    context.load(&cluster).await?;
-    let config = match secret_config(context, &cluster, &host).await? {
-        Some(config) => Some(config),
-        None => automatic_config(context, connection, &cluster, &host).await?,
+    let owners_choice = match &connection.upstreams {
+        Some(upstreams) => Box::pin(proxy::request_choice(upstreams, &cluster, &host)).await?,
+        None => None,
+    };
+    let choice = match owners_choice {
+        Some(choice) => choice,
+        None => choose(context, &cluster, &host).await?,
+    };
+    let config = match choice {
+        CertificateChoice::Secret { namespace, name, resource_version } => {
+            let secret = ObjectKey::new(cluster.clone(), namespace, name);
+            context.certificates.get_version(&secret, resource_version.as_deref()).await?.ok()
+        }
+        CertificateChoice::Automatic => automatic_config(context, connection, &cluster, &host).await?,
+        CertificateChoice::Default => None,
     };
     let config = config
         .or_else(|| context.options.default_certificate.as_ref().map(|default| default.config.current()))
@@ -57,14 +83,28 @@ pub(crate) async fn accept(
     Ok((Box::new(stream), cluster))
 }
 
-/// Returns the configuration from the host's TLS Secret, if it has a valid one.
-pub(crate) async fn secret_config(
+/// Chooses the certificate for a host name of one of this replica's clusters.
+pub(crate) async fn choose(context: &Context, cluster: &Arc<str>, host: &str) -> Result<CertificateChoice, BoxError> {
+    context.load(cluster).await?;
+    if let Some(secret) = valid_secret(context, cluster, host).await? {
+        let resource_version =
+            context.secrets.store().get(&secret).and_then(|secret| secret.metadata.resource_version.clone());
+        let (namespace, name) = (secret.namespace.to_string(), secret.name.to_string());
+        return Ok(CertificateChoice::Secret { namespace, name, resource_version });
+    }
+    let is_automatic = certificates::is_automatic(context, cluster, host).await;
+    Ok(if is_automatic { CertificateChoice::Automatic } else { CertificateChoice::Default })
+}
+
+/// Returns the key of the host's TLS Secret, if it has a valid one.
+pub(crate) async fn valid_secret(
     context: &Context,
     cluster: &Arc<str>,
     host: &str,
-) -> Result<Option<Arc<ServerConfig>>, ClientError> {
+) -> Result<Option<ObjectKey>, ClientError> {
     let Some(secret) = context.routes.tls_secret(cluster, host).await else { return Ok(None) };
-    Ok(context.certificates.get(&secret).await?.ok())
+    let is_valid = context.certificates.get(&secret).await?.is_ok();
+    Ok(is_valid.then_some(secret))
 }
 
 /// Returns the configuration with the host's automatic certificate. A connection that has to wait for it counts against
@@ -75,7 +115,7 @@ async fn automatic_config(
     cluster: &Arc<str>,
     host: &str,
 ) -> Result<Option<Arc<ServerConfig>>, BoxError> {
-    let Some(mut pending) = certificates::request(context, cluster, host).await else { return Ok(None) };
+    let Some(mut pending) = certificates::request_unchecked(context, cluster, host) else { return Ok(None) };
     let result = match (&mut pending).now_or_never() {
         Some(result) => result,
         None => {
@@ -114,8 +154,14 @@ impl SecretCertificates {
         let Some(current) = self.secrets.get(key) else {
             return Ok(Err(CertificateError("it does not exist".to_owned())));
         };
+        self.get_version(key, current.metadata.resource_version.as_deref()).await
+    }
+
+    /// Like [`Self::get`], for a Secret that need not be in this replica's informer. It reads the Secret unless it has
+    /// cached this version.
+    async fn get_version(&self, key: &ObjectKey, version: Option<&str>) -> Result<ParsedCertificate, ClientError> {
         if let Some(entry) = self.cache.lock().get(key)
-            && entry.resource_version == current.metadata.resource_version
+            && entry.resource_version.as_deref() == version
         {
             return Ok(entry.certificate.clone());
         }

@@ -10,19 +10,43 @@ use crate::limits::{Leases, address_key};
 use crate::methods::{AnonymousCall, Call, Input};
 use crate::routes::{self, Handler, MAX_BODY_BYTES};
 use crate::service::Gateway;
-use crate::{Error, ErrorKind, Result, audit, console, proxy, renting, sign_in, ssh, subscription, transfers};
+use crate::{
+    Error, ErrorKind, Result, audit, console, forwarding, proxy, renting, sign_in, ssh, subscription, transfers,
+};
 use atproto::Did;
 use axum::Json;
+use axum::body::Body;
 use axum::extract::Request;
 use axum::response::{IntoResponse, Redirect, Response};
 use http::request::Parts;
 use http::{HeaderMap, Method, StatusCode, header};
 use std::net::IpAddr;
+use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Instant;
+use transport::owners::Upstreams;
 
-pub(crate) async fn handle(gateway: Arc<Gateway>, peer: IpAddr, mut request: Request) -> Response {
+/// Serves a request, or forwards it. `upstreams` is set if the server has replicas.
+pub(crate) async fn handle(
+    gateway: Arc<Gateway>,
+    peer: IpAddr,
+    upstreams: Option<Arc<Upstreams<Body>>>,
+    request: Request,
+) -> Response {
     let address = client_address(peer, request.headers(), &gateway.options.trusted_proxies);
+    let Some(upstreams) = upstreams else { return serve(gateway, address, request).await };
+    match Box::pin(forwarding::route(&gateway, &upstreams, address, request)).await {
+        Ok(ControlFlow::Continue(request)) => serve(gateway, address, request).await,
+        Ok(ControlFlow::Break(response)) => response,
+        Err(error) => {
+            let mut response = error.into_response();
+            gateway.site.add_security_headers(response.headers_mut());
+            response
+        }
+    }
+}
+
+async fn serve(gateway: Arc<Gateway>, address: IpAddr, mut request: Request) -> Response {
     let (method, uri) = (request.method().clone(), request.uri().clone());
     let reporter = audit::Reporter::start(&gateway.control_plane, address, &mut request);
     let mut response = route(gateway.clone(), address, request).await.into_response();

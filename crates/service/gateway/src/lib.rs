@@ -1,9 +1,10 @@
 //! The gateway: the public API and web console through which users manage their Kubernetes clusters. Users sign in with
 //! an AT Protocol account, and the API follows XRPC, that protocol's convention for JSON over HTTP.
 //!
-//! A request passes through `listener` (connections and TLS), `dispatch` (rate limit, Host and Origin checks), `auth`
-//! (credentials and sign-in policy) and a handler from the table in `routes`. The gateway stores sessions in a
-//! [`vault::Vault`], and everything else through a [`ControlPlane`]. The schemas of its methods are in `lexicons/`.
+//! A request passes through `listener` (connections and TLS), `forwarding` (to the account's replica), `dispatch` (rate
+//! limit, Host and Origin checks), `auth` (credentials and sign-in policy) and a handler from the table in `routes`. The
+//! gateway stores sessions in a [`vault::Vault`], and everything else through a [`ControlPlane`]. The schemas of its
+//! methods are in `lexicons/`.
 
 mod audit;
 mod auth;
@@ -15,6 +16,7 @@ mod dispatch;
 mod error;
 mod exec;
 mod foreign_cookies;
+mod forwarding;
 mod kubernetes;
 mod limits;
 mod listener;
@@ -47,7 +49,7 @@ pub use control_plane::{Account, ControlPlane};
 pub use error::{Error, ErrorKind, Result, StartError};
 pub use methods::operator::account_state;
 pub use options::{Limits, Options};
-pub use policy::SignInPolicy;
+pub use policy::{AccessRules, SignInPolicy};
 pub use registry::{Registries, registry_hosts};
 pub use renting::{AGENT_PATH, Renting, oauth_client};
 pub use routes::{ROUTES, Route};

@@ -4,13 +4,15 @@
 //! identity, which has a permanent ID (DID) and a user name (handle). Programs can instead send a *service token*, a
 //! JWT that the user's atproto server signs. `/k8s` is the console's read-only proxy to a cluster.
 
-use crate::{Renting, Secrets, SignInPolicy, SshGateway, TlsFiles, Transfers};
+use crate::{AccessRules, Renting, Secrets, SignInPolicy, SshGateway, TlsFiles, Transfers};
 use atproto::{AtIdentifier, HttpOptions, ResolverOptions, Url};
 use std::net::IpAddr;
 use std::num::NonZeroU32;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::watch;
 use transport::certificates::CertificateSource;
+use transport::owners::Owners;
 
 /// The configuration of a gateway.
 #[derive(Clone, Debug)]
@@ -22,6 +24,9 @@ pub struct Options {
     pub tls: Option<TlsFiles>,
     /// Provides the certificate for the host of `public_url`, if `tls` is not set.
     pub certificates: Option<Arc<dyn CertificateSource>>,
+    /// Set if several replicas divide the accounts among them. The control plane must then have a
+    /// [`root_client`](crate::ControlPlane::root_client).
+    pub owners: Option<Arc<dyn Owners>>,
     /// Reverse proxies whose `X-Forwarded-For` header is trusted.
     pub trusted_proxies: Vec<IpAddr>,
     /// Accepted audiences of service tokens, besides the gateway's DID.
@@ -30,6 +35,8 @@ pub struct Options {
     pub policy: SignInPolicy,
     /// The accounts that may manage all accounts. They may use the gateway regardless of `policy`.
     pub operators: Vec<AtIdentifier>,
+    /// Replaces `policy`, `operators` and the corresponding limits, and can change while the gateway runs.
+    pub access_updates: Option<watch::Receiver<Arc<AccessRules>>>,
     /// Outgoing requests to atproto servers.
     pub http: HttpOptions,
     /// DID and handle resolution.
@@ -57,10 +64,12 @@ impl Options {
             public_url,
             tls: None,
             certificates: None,
+            owners: None,
             trusted_proxies: Vec::new(),
             audiences: Vec::new(),
             policy: SignInPolicy::default(),
             operators: Vec::new(),
+            access_updates: None,
             http: HttpOptions::default(),
             resolver,
             sweep_interval: Duration::from_secs(3600),

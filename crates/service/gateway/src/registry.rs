@@ -138,7 +138,7 @@ async fn find_session(gateway: &Gateway, headers: &HeaderMap) -> Result<Option<S
 }
 
 /// Returns the bearer token, or the password of HTTP Basic authentication. The user name has no meaning.
-fn presented_token(headers: &HeaderMap) -> Option<String> {
+pub(crate) fn presented_token(headers: &HeaderMap) -> Option<String> {
     let (scheme, value) = headers.get(header::AUTHORIZATION)?.to_str().ok()?.split_once(' ')?;
     match scheme.to_ascii_lowercase().as_str() {
         "bearer" => Some(value.trim().to_owned()),

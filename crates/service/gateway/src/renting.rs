@@ -45,6 +45,12 @@ pub trait Renting: Send + Sync + 'static {
     /// Returns whether the account has a rented VM, or one whose release is not complete.
     fn has_contracts(&self, account: &Did) -> bool;
 
+    /// Like [`has_contracts`](Self::has_contracts), for the contracts that other replicas run. An account has those
+    /// only after it has been deleted.
+    async fn has_contracts_elsewhere(&self, _account: &Did) -> market::Result<bool> {
+        Ok(false)
+    }
+
     /// Returns whether the gateway syncs the account's Infra records, which needs its tokens at any time.
     fn syncs_records(&self, _account: &Did) -> bool {
         false
@@ -151,7 +157,9 @@ impl Gateway {
         if renting.has_contracts(did) {
             return Ok(true);
         }
-        let Some(account) = self.active_account(did).await? else { return Ok(false) };
+        let Some(account) = self.active_account(did).await? else {
+            return renting.has_contracts_elsewhere(did).await.map_err(Error::internal);
+        };
         if renting.syncs_records(did) || self.has_ssh_keys(did).await {
             return Ok(true);
         }

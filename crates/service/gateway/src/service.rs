@@ -24,6 +24,8 @@ use tokio::sync::{Mutex, Notify};
 use transport::tcp::Listener;
 use vault::Vault;
 
+const SIGN_INS_PREFIX: &str = "gateway/sign-ins/";
+const DEVICE_LOGINS_PREFIX: &str = "gateway/device-logins/";
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(10);
 /// At the account limit, the accounts are counted again at most this often.
 const RECOUNT_INTERVAL: Duration = Duration::from_secs(10);
@@ -43,6 +45,8 @@ pub(crate) struct Gateway {
     /// Unfinished command-line logins.
     pub(crate) device_logins: PendingLogins<DeviceLogin>,
     pub(crate) address_rates: RateLimiter<IpAddr>,
+    /// Limits the lookups of the replica that owns a request's account.
+    pub(crate) routing_rates: RateLimiter<IpAddr>,
     pub(crate) account_rates: RateLimiter<Did>,
     /// Limits `listBidders`, which reads from many servers.
     pub(crate) bidder_search_rates: RateLimiter<Did>,
@@ -97,20 +101,19 @@ pub async fn start_on(
         Some(renting) => renting.oauth_client(),
         None => crate::oauth_client(&options, resolver.clone(), vault.clone(), "").await?,
     };
-    let sessions = Sessions::new(vault);
+    let sessions = Sessions::new(vault.clone());
     let audiences = [site.audiences(), options.audiences.clone()].concat();
     let address = listener.local_addr().ok().map(tracing::field::display);
     tracing::info!(address, url = %site.origin, did = %site.did(), "serving the gateway");
-    let mut policy = options.policy.clone();
-    policy.accounts.extend(options.operators.iter().cloned());
     let gateway = Arc::new(Gateway {
         shutdown: tasks.shutdown().clone(),
         verifier: Verifier::new(resolver.clone(), VerifierOptions::new(audiences)),
         oauth,
-        policy: PolicyChecker::new(policy, resolver.clone()),
-        sign_ins: PendingLogins::new(&options.limits),
-        device_logins: PendingLogins::new(&options.limits),
+        policy: PolicyChecker::new(&options, resolver.clone()),
+        sign_ins: PendingLogins::new(vault.clone(), SIGN_INS_PREFIX, &options.limits),
+        device_logins: PendingLogins::new(vault, DEVICE_LOGINS_PREFIX, &options.limits),
         address_rates: RateLimiter::new(options.limits.requests_per_second),
+        routing_rates: RateLimiter::new(options.limits.requests_per_second),
         account_rates: RateLimiter::new(options.limits.requests_per_second),
         bidder_search_rates: RateLimiter::new(NonZeroU32::MIN),
         calls: Leases::new(),
@@ -128,6 +131,7 @@ pub async fn start_on(
         resolver,
         sessions,
     });
+    listener::serve_replicas(&gateway, listener.drain().clone(), tasks);
     spawn(tasks, "gateway", gateway.clone(), move |gateway| listener::serve(gateway, listener.clone(), tls.clone()));
     spawn(tasks, "gateway expiry", gateway.clone(), expire_periodically);
     spawn(tasks, "gateway sweep", gateway.clone(), sweep::run);
@@ -152,18 +156,24 @@ where
     });
 }
 
-/// Frees the memory of clients that have become idle.
+/// Frees the memory of clients that have become idle, and deletes expired logins.
 async fn expire_periodically(gateway: Arc<Gateway>) {
     loop {
         tokio::time::sleep(EXPIRY_INTERVAL).await;
         let now = Instant::now();
         gateway.address_rates.expire(now);
+        gateway.routing_rates.expire(now);
         gateway.account_rates.expire(now);
         gateway.bidder_search_rates.expire(now);
-        gateway.sign_ins.expire(now);
-        gateway.device_logins.expire(now);
         gateway.policy.expire(now);
         gateway.resolver.remove_expired();
+        if let Err(error) = tokio::try_join!(gateway.sign_ins.expire(now), gateway.device_logins.expire(now)) {
+            tracing::debug!(%error, "cannot delete expired logins; the next sweep does");
+        }
+        // The leader creates the accounts, so any other replica's count becomes too low.
+        if !gateway.is_leader() {
+            *gateway.account_count.lock().await = None;
+        }
     }
 }
 
@@ -176,7 +186,7 @@ impl Gateway {
     /// Whether the configuration names this account as an operator. `handle` is the one from its last sign-in. It counts
     /// only while it still resolves to `did`, because a handle can change its owner.
     pub(crate) async fn is_operator(&self, did: &Did, handle: Option<&Handle>) -> bool {
-        let operators = &self.options.operators;
+        let operators = &self.policy.rules().operators;
         if operators.contains(&AtIdentifier::Did(did.clone())) {
             return true;
         }
@@ -197,7 +207,7 @@ impl Gateway {
 
     /// Counts one new account against the limit. Deletions are not tracked, so the accounts are recounted at the limit.
     async fn reserve_account(&self) -> Result<()> {
-        let limit = self.options.limits.accounts;
+        let limit = self.policy.rules().max_accounts;
         let mut cached = self.account_count.lock().await;
         let current = match *cached {
             Some((count, counted_at)) if count < limit || counted_at.elapsed() < RECOUNT_INTERVAL => {

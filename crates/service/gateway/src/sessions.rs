@@ -64,8 +64,19 @@ impl Session {
     }
 }
 
+/// The key is also the name of the account's Workspace, by which `forwarding` finds the replica for a token.
 fn account_key(did: &Did) -> String {
     HEXLOWER.encode(&atproto::sha256(did.as_str())[..ACCOUNT_KEY_BYTES])
+}
+
+/// Returns the account key in a session token or a registry token, which need not be valid.
+pub(crate) fn account_key_in(token: &str) -> Option<&str> {
+    [TOKEN_PREFIX, registry_tokens::TOKEN_PREFIX].into_iter().find_map(|prefix| account_key_after(prefix, token))
+}
+
+fn account_key_after<'a>(token_prefix: &str, token: &'a str) -> Option<&'a str> {
+    let key = token.strip_prefix(token_prefix)?.get(..2 * ACCOUNT_KEY_BYTES)?;
+    key.bytes().all(|byte| byte.is_ascii_hexdigit()).then_some(key)
 }
 
 fn session_path(path_prefix: &str, account_key: &str, token: &str) -> String {
@@ -124,12 +135,8 @@ impl Sessions {
     }
 
     async fn find_below(&self, path_prefix: &str, token_prefix: &str, token: &str) -> Result<Option<Session>> {
-        match token.strip_prefix(token_prefix).and_then(|rest| rest.get(..2 * ACCOUNT_KEY_BYTES)) {
-            Some(key) if key.bytes().all(|byte| byte.is_ascii_hexdigit()) => {
-                self.get(&session_path(path_prefix, key, token)).await
-            }
-            _ => Ok(None),
-        }
+        let Some(key) = account_key_after(token_prefix, token) else { return Ok(None) };
+        self.get(&session_path(path_prefix, key, token)).await
     }
 
     pub(crate) async fn get(&self, path: &str) -> Result<Option<Session>> {
@@ -209,8 +216,11 @@ impl Sessions {
             return Ok(key);
         }
         let key = SigningKey::generate(Curve::P256);
-        self.write(CLIENT_KEY_PATH, &key, Expected::Absent).await?;
-        Ok(key)
+        match self.write(CLIENT_KEY_PATH, &key, Expected::Absent).await {
+            Ok(()) => Ok(key),
+            // Another replica may have been faster.
+            Err(error) => self.read(CLIENT_KEY_PATH).await?.ok_or(error),
+        }
     }
 
     async fn read<T: DeserializeOwned>(&self, path: &str) -> Result<Option<T>> {
@@ -256,6 +266,14 @@ mod tests {
         let vault = vault::Embedded::new(Arc::new(store::Memory::new(Default::default())));
         let did = "did:web:a.test".parse().unwrap();
         (Sessions::new(Arc::new(vault)), Account { did, handle: None, session_epoch: "a".into(), deleting: false })
+    }
+
+    #[tokio::test]
+    async fn a_token_names_the_workspace_of_its_account() {
+        let (sessions, account) = fixture();
+        let (token, _) = sessions.create(&account, SessionKind::Cli, &Limits::default()).await.unwrap();
+        assert_eq!(account_key_in(token.expose()), Some(&*api::account::workspace_name(account.did.as_str())));
+        assert_eq!(account_key_in(&format!("{TOKEN_PREFIX}{}", "../".repeat(20))), None);
     }
 
     #[tokio::test]

@@ -20,7 +20,7 @@ use axum::Json;
 use axum::response::{IntoResponse, Redirect, Response};
 use http::request::Parts;
 use http::{HeaderMap, header};
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 use serde_json::json;
 use std::net::IpAddr;
 use std::time::Instant;
@@ -30,10 +30,19 @@ const SCOPE: &str = "atproto";
 /// The additional rate limit tokens that a login costs, because it causes outgoing requests.
 const LOGIN_COST: u32 = 9;
 
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
 pub(crate) struct PendingSignIn {
     authorization: PendingAuthorization,
     cookie_hash: [u8; 32],
     return_url: Url,
+}
+
+impl PendingSignIn {
+    /// The account that is signing in.
+    pub(crate) fn did(&self) -> &Did {
+        &self.authorization.did
+    }
 }
 
 pub(crate) async fn client_config(
@@ -95,8 +104,9 @@ pub(crate) async fn start(
     let (url, authorization) = gateway.oauth.authorize(&identifier).await.map_err(start_error)?;
     // Reusing the cookie keeps the sign-ins of the browser's other tabs valid.
     let cookie = gateway.site.cookie(headers, CookieKind::SignIn).unwrap_or_else(atproto::random_token);
+    let state = authorization.state.clone();
     let pending = PendingSignIn { authorization, cookie_hash: atproto::sha256(&cookie), return_url };
-    gateway.sign_ins.insert(pending.authorization.state.clone(), address, pending)?;
+    gateway.sign_ins.insert(&state, address, pending).await?;
     let set_cookie = gateway.site.set_cookie(CookieKind::SignIn, &cookie, LOGIN_TIMEOUT);
     Ok(([(header::SET_COOKIE, set_cookie)], Json(json!({"url": url}))).into_response())
 }
@@ -129,7 +139,7 @@ pub(crate) async fn callback(gateway: &Gateway, parts: &Parts) -> Response {
 async fn complete(gateway: &Gateway, parts: &Parts) -> Result<(Secret, Url)> {
     let unknown = || ErrorKind::LoginNotFound.with("this browser has no such pending sign-in");
     let params = CallbackParams::from_query(parts.uri.query().unwrap_or_default()).map_err(|_| unknown())?;
-    let pending = gateway.sign_ins.remove(&params.state).ok_or_else(unknown)?;
+    let pending = gateway.sign_ins.remove(&params.state).await?.ok_or_else(unknown)?;
     if gateway.site.cookie(&parts.headers, CookieKind::SignIn).map(atproto::sha256) != Some(pending.cookie_hash) {
         return Err(unknown());
     }

@@ -4,6 +4,8 @@
 //! PLC directory, which reports a deleted one as *tombstoned*. The gateway is not notified of that, so it polls the
 //! directory for each account, and asks the account's server (PDS) whether it has deleted or banned the account.
 //!
+//! Each replica handles the accounts that it owns.
+//!
 //! A tombstone is final. A PDS can restore an account, so its report has the effect of a sign-out everywhere
 //! (`Denial::User`): the owner's next sign-in lifts it, and it never replaces the operator's suspension.
 
@@ -35,6 +37,12 @@ pub(crate) async fn run(gateway: Arc<Gateway>) {
         if let Err(error) = revoke_unneeded_tokens(&gateway, &mut signed_out).await {
             tracing::warn!(%error, "cannot revoke unneeded OAuth tokens");
         }
+        if gateway.is_leader()
+            && let Err(error) =
+                tokio::try_join!(gateway.sign_ins.delete_abandoned(), gateway.device_logins.delete_abandoned())
+        {
+            tracing::warn!(%error, "cannot delete expired logins");
+        }
         tokio::time::sleep(gateway.options.sweep_interval).await;
     }
 }
@@ -52,6 +60,9 @@ async fn revoke_removed(gateway: &Gateway, removed: &mut BTreeSet<Did>) -> Resul
     dids.sort_by_cached_key(|_: &Did| atproto::random_bytes::<4>());
     let (mut unresolved, mut last_error) = (0, None);
     for did in dids {
+        if !gateway.owns(&did).await? {
+            continue;
+        }
         let denial = gateway.control_plane.denial(&did).await?;
         if denial == Some(Denial::Tombstone) {
             continue;
@@ -90,7 +101,7 @@ async fn revoke_unneeded_tokens(gateway: &Gateway, signed_out: &mut BTreeSet<Did
     for did in previous.intersection(signed_out) {
         let sign_out = async {
             let _lock = gateway.lock_account(did).await;
-            gateway.finish_sign_out(did).await
+            if gateway.owns(did).await? { gateway.finish_sign_out(did).await } else { Ok(()) }
         };
         isolate(did.as_str(), sign_out).await;
     }
@@ -108,7 +119,7 @@ async fn delete_stale_sessions(gateway: &Gateway) -> Result<()> {
 async fn delete_if_stale(gateway: &Gateway, path: &str) -> Result<()> {
     let Some(session) = gateway.sessions.get(path).await? else { return Ok(()) };
     let account = gateway.control_plane.account(&session.did).await?;
-    if !account.is_some_and(|account| session.is_valid_for(&account)) {
+    if !account.is_some_and(|account| session.is_valid_for(&account)) && gateway.owns(&session.did).await? {
         let _lock = gateway.lock_account(&session.did).await;
         gateway.sessions.delete(&session).await?;
         gateway.finish_sign_out(&session.did).await?;

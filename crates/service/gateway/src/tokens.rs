@@ -45,6 +45,9 @@ async fn refresh_if_due(gateway: Arc<Gateway>, path: String) {
         Err(error) => return tracing::warn!(path, %error, "cannot read an OAuth session"),
     };
     let did = &tokens.did;
+    if !gateway.owns(did).await.unwrap_or(false) {
+        return;
+    }
     match gateway.oauth.refresh(&tokens).await {
         Ok(_) => tracing::debug!(%did, "refreshed an idle OAuth session"),
         Err(oauth::Error::SignInRequired(_)) => tracing::info!(%did, "an account must sign in again to rent"),

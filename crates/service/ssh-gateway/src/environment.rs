@@ -50,7 +50,7 @@ impl Environment {
         !self.is_over_limit
     }
 
-    pub(crate) fn into_settings(mut self) -> Result<Settings, String> {
+    pub(crate) fn into_variables(self) -> Result<BTreeMap<String, String>, String> {
         if self.is_over_limit {
             return Err(format!(
                 "the environment exceeds {MAX_VARIABLES} variables or {} KiB; check SendEnv and SetEnv in your SSH \
@@ -58,7 +58,12 @@ impl Environment {
                 MAX_BYTES >> 10
             ));
         }
-        let mut take = |name: &str| self.variables.remove(name).filter(|value| !value.is_empty());
+        Ok(self.variables)
+    }
+
+    pub(crate) fn into_settings(self) -> Result<Settings, String> {
+        let mut variables = self.into_variables()?;
+        let mut take = |name: &str| variables.remove(name).filter(|value| !value.is_empty());
         Ok(Settings {
             session: take("LC_SESSION").map(check_session_name).transpose()?,
             keep: take("LC_KEEP_VM").map_or(Ok(false), |value| parse_keep(&value))?,
@@ -66,7 +71,7 @@ impl Environment {
             policy: take("LC_POLICY").map(check_policy).transpose()?,
             policy_args: take("LC_POLICY_ARGS").map(|text| parse_arguments(&text)).transpose()?.unwrap_or_default(),
             wants_chat: take("LC_ATIRC").is_some(),
-            forwarded: self.variables,
+            forwarded: variables,
         })
     }
 }

@@ -8,6 +8,7 @@ use crate::GuestConnection;
 use crate::input::Input;
 use crate::lease::NAME_PREFIX;
 use crate::relay::forward_input;
+use crate::replicas::{self, OwnerConnection};
 use crate::server::{ConnectionState, Gateway};
 use crate::session::{wait_for_end, wait_for_revocation};
 use atproto::Did;
@@ -66,6 +67,8 @@ pub(crate) struct Forwarder {
     gateway: Arc<Gateway>,
     connection: Arc<ConnectionState>,
     owner: Did,
+    /// Set if another replica has the account's VMs.
+    replica: Option<Arc<OwnerConnection>>,
     /// By the name of the VM.
     targets: Mutex<HashMap<String, Arc<Target>>>,
 }
@@ -80,8 +83,13 @@ struct Target {
 }
 
 impl Forwarder {
-    pub(crate) fn new(gateway: Arc<Gateway>, connection: Arc<ConnectionState>, owner: Did) -> Self {
-        Self { gateway, connection, owner, targets: Mutex::default() }
+    pub(crate) fn new(
+        gateway: Arc<Gateway>,
+        connection: Arc<ConnectionState>,
+        owner: Did,
+        replica: Option<Arc<OwnerConnection>>,
+    ) -> Self {
+        Self { gateway, connection, owner, replica, targets: Mutex::default() }
     }
 
     /// Accepts or rejects a connection, and relays it until either side closes it.
@@ -92,13 +100,18 @@ impl Forwarder {
                 let limit = self.gateway.options.forwards_per_account;
                 shortage(format!("too many forwarded connections; an account can have {limit}"))
             })?;
+            if let Some(replica) = &self.replica {
+                let host = destination.vm.as_deref().unwrap_or(&destination.host);
+                let channel = replicas::open_tcp(replica, &self.connection, host, destination.port).await?;
+                return Ok((permit, self.connection.owner_closed.clone(), channel));
+            }
             let target = self.target(self.select_vm(&destination, session).await?).await?;
             let channel = target.ended.unless_triggered(self.open_channel(&target, &destination)).await;
             let channel = channel.ok_or_else(|| failed(format!("VM {} has ended", target.rental.name)))??;
-            Ok::<_, ChannelOpenFailure>((permit, target, channel))
+            Ok::<_, ChannelOpenFailure>((permit, target.ended.clone(), channel))
         };
         match closed.unless_triggered(Box::pin(open)).await {
-            Some(Ok((_permit, target, channel))) => {
+            Some(Ok((_permit, ended, channel))) => {
                 reply.accept().await;
                 let (mut reader, guest) = channel.split();
                 let to_guest = async {
@@ -120,7 +133,7 @@ impl Forwarder {
                 tokio::select! {
                     () = to_guest => {}
                     () = to_client => {}
-                    () = target.ended.triggered() => {}
+                    () = ended.triggered() => {}
                 }
                 drop(reader);
                 let _ = tokio::join!(guest.close(), closed.unless_triggered(output.close()));
@@ -175,9 +188,10 @@ impl Forwarder {
                 never = lease.keep_alive() => match never {},
                 _ = wait_for_revocation(&gateway, &owner) => true,
                 _ = wait_for_end(&*gateway.vms, lease.rental.clone()) => false,
-                () = tokio::time::sleep(gateway.options.session_lifetime) => false,
+                () = tokio::time::sleep(gateway.options.sessions().session_lifetime) => false,
                 () = ended.triggered() => false,
                 () = gateway.shutdown.triggered() => false,
+                () = replicas::wait_for_move(&gateway, &owner) => false,
             };
             ended.trigger();
             if is_revoked {
@@ -242,6 +256,6 @@ fn failed(reason: impl AsRef<str>) -> ChannelOpenFailure {
 }
 
 /// OpenSSH prints the reason. It can quote other servers, which must not control the user's terminal.
-fn failure(kind: ChannelOpenFailure, reason: &str) -> ChannelOpenFailure {
+pub(crate) fn failure(kind: ChannelOpenFailure, reason: &str) -> ChannelOpenFailure {
     ChannelOpenFailure::Other { code: kind.code(), reason: reason.replace(char::is_control, " ") }
 }

@@ -10,8 +10,10 @@ use crate::forwarding::{self, Destination, Forwarder, SessionVm};
 use crate::input::Input;
 use crate::login::{Identity, Login};
 use crate::relay::{Client, Program, Terminal, TerminalSize};
+use crate::replicas::{self, OwnerConnection};
 use crate::server::{ConnectionState, Gateway};
 use crate::session;
+use atproto::Did;
 use runtime::Shutdown;
 use russh::server::{Auth, ChannelOpenHandle, Msg, PublicKeyOffer, Session, VerifiedPublicKey};
 use russh::{Channel, ChannelId, ChannelOpenFailure, ChannelWriteHalf, Pty, Sig};
@@ -43,7 +45,12 @@ type Result<T, E = russh::Error> = std::result::Result<T, E>;
 pub(crate) struct Handler {
     gateway: Arc<Gateway>,
     state: Arc<ConnectionState>,
+    address: IpAddr,
     login: Login,
+    /// The account as which another replica has authenticated the client, until the login.
+    forwarded_account: Option<Did>,
+    /// Set if another replica owns the account.
+    replica: Option<Arc<OwnerConnection>>,
     identity: Identity,
     connected_at: Instant,
     channels: HashMap<ChannelId, OpenChannel>,
@@ -82,8 +89,16 @@ struct Setup {
 }
 
 impl Handler {
-    pub(crate) fn new(gateway: Arc<Gateway>, address: IpAddr, state: Arc<ConnectionState>) -> Self {
+    pub(crate) fn new(
+        gateway: Arc<Gateway>,
+        address: IpAddr,
+        forwarded_account: Option<Did>,
+        state: Arc<ConnectionState>,
+    ) -> Self {
         Self {
+            address,
+            forwarded_account,
+            replica: None,
             login: Login::new(gateway.clone(), address),
             identity: Err("the connection has not authenticated".into()),
             connected_at: Instant::now(),
@@ -94,6 +109,22 @@ impl Handler {
             gateway,
             state,
         }
+    }
+
+    /// Admits an account whose key the client has proved to hold, and connects to the replica that owns it.
+    async fn admit(&mut self, account: Did) -> Identity {
+        let account = self.login.complete(account).await?;
+        self.replica = Box::pin(replicas::connect(&self.gateway, &account, self.address, &self.state)).await?;
+        Ok(account)
+    }
+
+    /// Ends the authentication. Without an account, the client's session only prints the explanation.
+    fn accept(&mut self, identity: Identity) -> Auth {
+        if identity.is_ok() {
+            self.state.authenticated.trigger();
+        }
+        self.identity = identity;
+        Auth::Accept
     }
 
     fn remove_closed_channels(&mut self) {
@@ -111,11 +142,11 @@ impl Handler {
     /// Checks a request to forward a connection, as far as that needs no waiting.
     fn admit_forwarding(&mut self, host: &str, port: u32) -> Result<(Arc<Forwarder>, Destination), ChannelOpenFailure> {
         let owner = self.identity.clone().map_err(forwarding::prohibited)?;
-        if self.connected_at.elapsed() > MAX_CONNECTION_AGE.max(self.gateway.options.session_lifetime) {
+        if self.connected_at.elapsed() > MAX_CONNECTION_AGE.max(self.gateway.options.sessions().session_lifetime) {
             return Err(forwarding::shortage("this connection is too old to forward ports; connect again"));
         }
         let destination = Destination::parse(host, port)?;
-        let create = || Arc::new(Forwarder::new(self.gateway.clone(), self.state.clone(), owner));
+        let create = || Arc::new(Forwarder::new(self.gateway.clone(), self.state.clone(), owner, self.replica.clone()));
         Ok((self.forwarder.get_or_insert_with(create).clone(), destination))
     }
 
@@ -132,8 +163,14 @@ impl Handler {
         let client = Client { output, connection, input, signals, terminal, size, has_sent_eof: false.into(), vm_name };
         let (gateway, identity, closed) = (self.gateway.clone(), self.identity.clone(), closed.clone());
         let running = (gateway.running_tasks.subscribe(), self.state.running_sessions.subscribe());
+        let replica = self.replica.clone();
         runtime::spawn(async move {
-            Box::pin(session::run(&gateway, identity, environment, &program, &client, &closed)).await;
+            match replica {
+                Some(replica) => {
+                    Box::pin(replicas::run_session(&replica, environment, &program, &client, &closed)).await
+                }
+                None => Box::pin(session::run(&gateway, identity, environment, &program, &client, &closed)).await,
+            }
             drop(running);
         });
         session.channel_success(id)
@@ -148,9 +185,14 @@ impl russh::server::Handler for Handler {
     type Error = russh::Error;
 
     async fn auth_none(&mut self, user: &str) -> Result<Auth> {
-        let Some(explanation) = self.login.obstacle(user).await else { return Ok(Auth::reject()) };
-        self.identity = Err(explanation);
-        Ok(Auth::Accept)
+        let identity = match self.forwarded_account.take() {
+            Some(account) => self.login.complete(account).await,
+            None => match self.login.obstacle(user).await {
+                Some(explanation) => Err(explanation),
+                None => return Ok(Auth::reject()),
+            },
+        };
+        Ok(self.accept(identity))
     }
 
     async fn auth_publickey_offered(&mut self, user: &str, offer: PublicKeyOffer<'_>) -> Result<Auth> {
@@ -160,17 +202,14 @@ impl russh::server::Handler for Handler {
     }
 
     async fn auth_publickey(&mut self, user: &str, key: VerifiedPublicKey<'_>) -> Result<Auth> {
-        self.identity = match self.login.obstacle(user).await {
+        let identity = match self.login.obstacle(user).await {
             Some(explanation) => Err(explanation),
             None => match self.login.owner_of(user, key.public_key, key.algorithm) {
-                Some(did) => self.login.complete(did).await,
+                Some(did) => self.admit(did).await,
                 None => return Ok(Auth::reject()),
             },
         };
-        if self.identity.is_ok() {
-            self.state.authenticated.trigger();
-        }
-        Ok(Auth::Accept)
+        Ok(self.accept(identity))
     }
 
     async fn channel_open_session(

@@ -53,9 +53,10 @@ impl Leases {
     pub(crate) async fn acquire(&self, owner: &Did, settings: &Settings, options: &Options) -> Result<Lease> {
         let suffix = || data_encoding::HEXLOWER.encode(&atproto::random_bytes::<5>());
         let name = format!("{NAME_PREFIX}{}", settings.session.clone().unwrap_or_else(suffix));
+        let sessions = options.sessions();
         let (label, duration) = match (settings.keep, &settings.session) {
-            (true, _) => (REUSABLE, options.keep_duration.max(options.idle_timeout)),
-            (false, Some(_)) => (REUSABLE, options.idle_timeout),
+            (true, _) => (REUSABLE, sessions.keep_duration.max(sessions.idle_timeout)),
+            (false, Some(_)) => (REUSABLE, sessions.idle_timeout),
             (false, None) => (SINGLE_USE, options.lease_duration),
         };
         let name_lock = Arc::new(self.locks.acquire((owner.clone(), name.clone())));
@@ -75,10 +76,13 @@ impl Leases {
                 return extended.map(|()| lease(current, true));
             }
         }
+        if sessions.is_suspended {
+            return Err(ErrorKind::Suspended.error("the operator has suspended renting over SSH; try again later"));
+        }
         let mut request = Request::new(&name);
         request.vm_name.clone_from(&settings.vm_name);
-        request.cpus = options.vm_cpus;
-        request.memory = options.vm_memory_mib.map(|mib| format!("{mib}M"));
+        request.cpus = sessions.vm_cpus;
+        request.memory = sessions.vm_memory_mib.map(|mib| format!("{mib}M"));
         request.policy.clone_from(&settings.policy);
         request.policy_args.clone_from(&settings.policy_args);
         request.expires_at = Some(Timestamp::now() + duration);
@@ -89,8 +93,11 @@ impl Leases {
     /// Takes a further lease on a VM that a session has rented. Returns `None` if there is none of this name.
     pub(crate) async fn join(&self, owner: &Did, name: &str, options: &Options) -> Option<Lease> {
         let rental = self.vms.get(owner, name).filter(Rental::is_active)?;
-        let duration =
-            if rental.labels.get(LABEL)? == REUSABLE { options.idle_timeout } else { options.lease_duration };
+        let duration = if rental.labels.get(LABEL)? == REUSABLE {
+            options.sessions().idle_timeout
+        } else {
+            options.lease_duration
+        };
         let lock = Arc::new(self.locks.acquire((owner.clone(), name.into())));
         let lease = Lease { vms: self.vms.clone(), lock, rental, is_reused: true, duration };
         lease.renew().await;

@@ -5,7 +5,8 @@
 //!
 //! `server` accepts connections, and `handler` serves the protocol messages of each. `login` authenticates the client.
 //! For each shell or command, `session` obtains a VM through `lease`, and `relay` connects the client to that VM's own
-//! SSH server. `forwarding` connects it to the VM's ports. The caller supplies the [`Accounts`] and the [`Vms`].
+//! SSH server. `forwarding` connects it to the VM's ports. `replicas` passes both to the replica that owns the
+//! account. The caller supplies the [`Accounts`] and the [`Vms`].
 
 mod environment;
 mod forwarding;
@@ -18,6 +19,7 @@ mod limits;
 mod login;
 mod options;
 mod relay;
+mod replicas;
 mod server;
 mod session;
 mod signals;
@@ -27,6 +29,6 @@ mod vms;
 
 pub use host_key::HostKey;
 pub use login::Accounts;
-pub use options::Options;
+pub use options::{Options, SessionSettings};
 pub use server::start;
 pub use vms::{GuestConnection, MarketVms, Vms};

@@ -26,6 +26,12 @@ pub trait Accounts: Send + Sync + 'static {
     /// Fails unless the account may rent VMs. Running sessions call this periodically. They end at any error that is
     /// not retryable.
     async fn admit(&self, account: &Did) -> Result<()>;
+
+    /// Returns the logical cluster whose [owner](crate::Options::owners) serves the account. With `None`, this replica
+    /// does.
+    async fn logical_cluster(&self, _account: &Did) -> Result<Option<String>> {
+        Ok(None)
+    }
 }
 
 /// The account of a connection, or the explanation of why it has none.

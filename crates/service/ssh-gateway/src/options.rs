@@ -1,6 +1,10 @@
 //! The configuration of the SSH gateway.
 
+use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::watch;
+use transport::drain::Drain;
+use transport::owners::Owners;
 
 /// The settings and limits of the SSH gateway. An IPv6 /64 counts as one address.
 #[derive(Clone, Debug)]
@@ -8,10 +12,16 @@ use std::time::Duration;
 pub struct Options {
     /// The URL of the web console, where users sign in and add keys. It appears in error messages.
     pub console_url: String,
+    /// Each connection is a stream of this drain, and none is accepted after it has closed.
+    pub drain: Drain,
+    /// Set if several replicas divide the accounts among them.
+    pub owners: Option<Arc<dyn Owners>>,
     /// The number of CPUs of a VM. `None` selects the default of [`rental::Request`].
     pub vm_cpus: Option<u32>,
     /// The memory size of a VM in MiB. `None` selects the default of [`rental::Request`].
     pub vm_memory_mib: Option<u32>,
+    /// Replaces the fields of the same names, and can change while the gateway runs.
+    pub session_updates: Option<watch::Receiver<SessionSettings>>,
 
     /// The maximum duration of a session.
     pub session_lifetime: Duration,
@@ -58,8 +68,11 @@ impl Options {
         const MINUTE: Duration = Duration::from_secs(60);
         Self {
             console_url: console_url.into(),
+            drain: Drain::default(),
+            owners: None,
             vm_cpus: None,
             vm_memory_mib: None,
+            session_updates: None,
             session_lifetime: 60 * MINUTE,
             lease_duration: 2 * MINUTE,
             idle_timeout: 5 * MINUTE,
@@ -79,5 +92,44 @@ impl Options {
             forwards: 1024,
             forwards_per_account: 64,
         }
+    }
+
+    /// Returns the settings of a session that starts now.
+    pub(crate) fn sessions(&self) -> SessionSettings {
+        match &self.session_updates {
+            Some(updates) => *updates.borrow(),
+            None => SessionSettings {
+                is_suspended: false,
+                vm_cpus: self.vm_cpus,
+                vm_memory_mib: self.vm_memory_mib,
+                session_lifetime: self.session_lifetime,
+                idle_timeout: self.idle_timeout,
+                keep_duration: self.keep_duration,
+            },
+        }
+    }
+}
+
+/// The settings that can change while the gateway runs. They apply to new sessions.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct SessionSettings {
+    /// Whether the sessions that need a new VM are rejected.
+    pub is_suspended: bool,
+    /// See [`Options::vm_cpus`].
+    pub vm_cpus: Option<u32>,
+    /// See [`Options::vm_memory_mib`].
+    pub vm_memory_mib: Option<u32>,
+    /// See [`Options::session_lifetime`].
+    pub session_lifetime: Duration,
+    /// See [`Options::idle_timeout`].
+    pub idle_timeout: Duration,
+    /// See [`Options::keep_duration`].
+    pub keep_duration: Duration,
+}
+
+impl Default for SessionSettings {
+    fn default() -> Self {
+        Options::new("").sessions()
     }
 }

@@ -68,6 +68,15 @@ pub(crate) enum RelayError {
     Disconnected,
 }
 
+/// The way in which the client's signals reach the program.
+#[derive(Clone, Copy)]
+pub(crate) enum SignalPath<'a> {
+    /// A command in a second session on this connection to a VM.
+    Command(&'a dyn GuestConnection),
+    /// A request on the session's channel, which the gateway of another replica supports.
+    Channel,
+}
+
 impl From<russh::Error> for RelayError {
     fn from(_: russh::Error) -> Self {
         Self::Disconnected
@@ -118,6 +127,18 @@ pub(crate) async fn run(
     environment: &BTreeMap<String, String>,
 ) -> Result<Exit, RelayError> {
     let (reader, guest) = connection.open_session().await?.split();
+    run_channel(client, reader, &guest, program, environment, SignalPath::Command(connection)).await
+}
+
+/// Like [`run`], on a session channel that the caller has opened.
+pub(crate) async fn run_channel(
+    client: &Client,
+    reader: ChannelReadHalf,
+    guest: &GuestWriter,
+    program: &Program,
+    environment: &BTreeMap<String, String>,
+    signal_path: SignalPath<'_>,
+) -> Result<Exit, RelayError> {
     let mut size = client.size.clone();
     if let Some(Terminal { name, modes }) = &client.terminal {
         let TerminalSize { columns, rows, width_pixels, height_pixels } = *size.borrow_and_update();
@@ -134,9 +155,9 @@ pub(crate) async fn run(
     // A failure in this direction leaves output to be delivered, and then shows as the end of `reader`.
     let to_guest = async {
         let _ = tokio::join!(
-            forward_input(&client.input, &guest),
-            forward_sizes(size, &guest),
-            forward_signals(client, connection)
+            forward_input(&client.input, guest),
+            forward_sizes(size, guest),
+            forward_signals(client, guest, signal_path)
         );
         std::future::pending().await
     };
@@ -161,9 +182,13 @@ async fn forward_sizes(mut size: watch::Receiver<TerminalSize>, guest: &GuestWri
     Ok(())
 }
 
-async fn forward_signals(client: &Client, connection: &dyn GuestConnection) {
+async fn forward_signals(client: &Client, guest: &GuestWriter, path: SignalPath<'_>) {
     while let Some(signal) = client.signals.lock().await.recv().await {
-        if let Err(error) = signals::deliver(connection, &signal).await {
+        let delivered = match path {
+            SignalPath::Command(connection) => signals::deliver(connection, &signal).await,
+            SignalPath::Channel => guest.signal(signal).await,
+        };
+        if let Err(error) = delivered {
             tracing::debug!(%error, "cannot deliver a signal to a VM");
         }
     }

@@ -5,7 +5,7 @@ use crate::lease::Lease;
 use crate::login::Identity;
 use crate::relay::{self, Client, Exit, Program, RelayError};
 use crate::server::Gateway;
-use crate::{GuestConnection, Vms};
+use crate::{GuestConnection, Vms, replicas};
 use atproto::Did;
 use jiff::SignedDuration;
 use market::ErrorKind;
@@ -48,6 +48,9 @@ pub(crate) async fn run(
     let prepared = async {
         let (owner, settings) = (identity?, environment.into_settings()?);
         gateway.accounts.admit(&owner).await.map_err(|error| error.message)?;
+        if replicas::has_moved(gateway, &owner).await {
+            return Err(replicas::MOVED.to_owned());
+        }
         let limit = gateway.options.sessions_per_account;
         let full = || format!("too many sessions; an account can run {limit} at once. End one, or try again later");
         let permit = gateway.sessions.try_acquire(&owner).ok_or_else(full)?;
@@ -97,7 +100,7 @@ pub(crate) async fn run(
             abort = wait_for_end(&*gateway.vms, rental) => Err(abort),
         }
     };
-    let lifetime = gateway.options.session_lifetime;
+    let lifetime = gateway.options.sessions().session_lifetime;
     let result = tokio::select! {
         result = work => result,
         never = lease.keep_alive() => match never {},
@@ -105,6 +108,14 @@ pub(crate) async fn run(
         explanation = wait_for_revocation(gateway, owner) => Err(Abort::Revoked(explanation)),
         () = sleep(lifetime) => Err(Abort::Failed(format!("the session has reached its limit of {}", describe(lifetime)))),
         () = gateway.shutdown.triggered() => Err(Abort::Failed("the gateway is stopping; connect again later".into())),
+        () = replicas::wait_for_move(gateway, owner) => Err(Abort::Failed(replicas::MOVED.into())),
+    };
+    // A replica that loses an account also forgets its rentals, which looks like their end.
+    let result = match result {
+        Err(Abort::Failed(_)) if replicas::has_moved(gateway, owner).await => {
+            Err(Abort::Failed(replicas::MOVED.into()))
+        }
+        result => result,
     };
     tracing::info!(%owner, rental = id, "an SSH session ended");
 
@@ -189,7 +200,7 @@ pub(crate) async fn wait_for_revocation(gateway: &Gateway, owner: &Did) -> Strin
 }
 
 /// Reports the result to the client, and closes the channel.
-async fn finish(client: &Client, result: Result<Exit, Abort>, closed: &Shutdown) {
+pub(crate) async fn finish(client: &Client, result: Result<Exit, Abort>, closed: &Shutdown) {
     let report = async {
         let exit = match result {
             Ok(exit) => exit,

@@ -4,4 +4,5 @@ mod fixture;
 mod forwarding;
 mod leases;
 mod logins;
+mod replicas;
 mod streams;

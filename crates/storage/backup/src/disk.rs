@@ -116,6 +116,11 @@ impl Extraction {
             ErrorKind::AlreadyExists => Error::Damaged("it contains a file twice"),
             _ => error.into(),
         })?;
+        Self::into_file(file, size)
+    }
+
+    /// Extracts into a file that is empty.
+    pub(crate) fn into_file(file: File, size: u64) -> Result<Self> {
         file.set_len(size)?;
         Ok(Self { file, size, position: 0 })
     }

@@ -35,8 +35,8 @@ pub enum Error {
     Limit(String),
     /// No consistent copy of this volume could be made.
     #[error(
-        "volume {0} is moving between nodes, or a VM on another replica's host has it. Try again, run the command on \
-         that host, or stop the cluster first"
+        "volume {0} is moving between nodes, or a VM of a replica that is down has it. Try again, start that replica, \
+         or stop the cluster first"
     )]
     VolumeBusy(String),
     /// The store discarded the revision that was being read.

@@ -8,17 +8,20 @@
 //! 3. The `Attachments` copy the tracked blocks as they are at one instant.
 //!
 //! The result is what the disk would hold after a power failure at that instant. Volumes that are attached to the same
-//! node share the instant.
+//! node share the instant. If the node belongs to another replica, that replica takes these steps: see [`Holders`].
 
+mod holders;
 #[cfg(test)]
 pub(crate) mod tests;
+
+pub use holders::Holders;
 
 use crate::archive::{RecordSink, Writer};
 use crate::disk::{self, Extraction};
 use crate::error::blocking;
 use crate::{Disk, Error, Result};
 use async_trait::async_trait;
-use runtime::KeyedMutex;
+use runtime::{KeyedGuard, KeyedMutex};
 use std::fs::{File, TryLockError};
 use std::io::{self, ErrorKind, Write};
 use std::path::{Path, PathBuf};
@@ -127,6 +130,8 @@ impl Copies {
 pub struct Volumes {
     disk: Disk,
     attachments: Arc<dyn Attachments>,
+    /// Set if the server has replicas.
+    holders: Option<Arc<dyn Holders>>,
     /// Serializes the snapshots of each cluster, because a node tracks writes for one snapshot at a time.
     snapshot_locks: KeyedMutex<String>,
 }
@@ -135,7 +140,7 @@ impl Volumes {
     /// Creates the handle for a state directory.
     #[must_use]
     pub fn new(disk: Disk, attachments: Arc<dyn Attachments>) -> Self {
-        Self { disk, attachments, snapshot_locks: KeyedMutex::default() }
+        Self { disk, attachments, holders: None, snapshot_locks: KeyedMutex::default() }
     }
 
     pub(crate) fn disk(&self) -> &Disk {
@@ -171,8 +176,6 @@ impl Volumes {
     /// # Errors
     /// Like [`Self::snapshot`], or if the cluster has no volume with this handle.
     pub async fn copy_volume(&self, cluster: &str, handle: &str, target: Arc<File>) -> Result<()> {
-        let _lock = self.snapshot_locks.lock(cluster.to_owned()).await;
-        let _directory_lock = self.lock_directory(cluster).await?;
         for _ in 1..MAX_ATTEMPTS {
             match self.try_copy_volume(cluster, handle, target.clone()).await {
                 Err(Error::VolumeBusy(_)) => tokio::time::sleep(RETRY_DELAY).await,
@@ -187,8 +190,12 @@ impl Volumes {
         if !is_image_name(&name) {
             return Err(io::Error::new(ErrorKind::InvalidInput, "the volume's handle is invalid").into());
         }
-        let source = directory(&self.disk, cluster);
-        let Image { path, file, size, is_attached, .. } = blocking(move || open_image(&source, name)).await?;
+        let received = self.receive_copies(cluster, Some(&name)).await?.pop();
+        let (_locks, source) = (self.lock_cluster(cluster).await?, directory(&self.disk, cluster));
+        let Image { path, file, size, is_attached, .. } = match received {
+            Some(copy) => copy,
+            None => blocking(move || open_image(&source, name)).await?,
+        };
         if is_attached {
             self.attachments.track_writes(cluster, std::slice::from_ref(&path)).await?;
         }
@@ -220,6 +227,12 @@ impl Volumes {
         blocking(move || remove_directory(&directory)).await
     }
 
+    /// Excludes the other copies of a cluster's volumes.
+    async fn lock_cluster(&self, cluster: &str) -> Result<(Option<File>, KeyedGuard<String>)> {
+        let in_process = self.snapshot_locks.lock(cluster.to_owned()).await;
+        Ok((self.lock_directory(cluster).await?, in_process))
+    }
+
     /// Excludes the copies of other replicas on this host, which would reset the writes that a node tracks for this one.
     /// Returns the locked directory, or `None` if the cluster has never had a volume.
     async fn lock_directory(&self, cluster: &str) -> Result<Option<File>> {
@@ -242,8 +255,6 @@ impl Volumes {
     }
 
     async fn copy_all(&self, cluster: &str, target: Option<(PathBuf, Limits)>) -> Result<Copies> {
-        let _lock = self.snapshot_locks.lock(cluster.to_owned()).await;
-        let _directory_lock = self.lock_directory(cluster).await?;
         let mut attempts = 1;
         loop {
             let copies = self.try_copy_all(cluster, target.clone()).await?;
@@ -258,8 +269,26 @@ impl Volumes {
     }
 
     async fn try_copy_all(&self, cluster: &str, target: Option<(PathBuf, Limits)>) -> Result<Copies> {
-        let source = directory(&self.disk, cluster);
-        let (images, mut failures) = blocking(move || open_images(&source)).await?;
+        let received = self.receive_copies(cluster, None).await?;
+        let (_locks, source) = (self.lock_cluster(cluster).await?, directory(&self.disk, cluster));
+        let (mut images, failures) = blocking(move || open_images(&source)).await?;
+        for copy in received {
+            if let Some(image) = images.iter_mut().find(|image| image.name == copy.name) {
+                *image = copy;
+            }
+        }
+        let mut copies = self.copy_opened(cluster, images, target).await?;
+        copies.failures.splice(..0, failures);
+        Ok(copies)
+    }
+
+    /// The caller has locked the cluster.
+    async fn copy_opened(
+        &self,
+        cluster: &str,
+        images: Vec<Image>,
+        target: Option<(PathBuf, Limits)>,
+    ) -> Result<Copies> {
         let attached: Vec<PathBuf> =
             images.iter().filter(|image| image.is_attached).map(|image| image.path.clone()).collect();
         if let Some((_, limits)) = &target {
@@ -275,7 +304,7 @@ impl Volumes {
         let incomplete: Vec<_> = incomplete.map(|(path, snapshot)| (path.clone(), snapshot.file.clone())).collect();
         let completed =
             if incomplete.is_empty() { Vec::new() } else { self.attachments.copy_writes(cluster, &incomplete).await? };
-        let mut snapshots = Vec::new();
+        let (mut snapshots, mut failures) = (Vec::new(), Vec::new());
         for (path, snapshot) in copied {
             if attached.contains(&path) && !completed.contains(&path) {
                 let handle = path.file_stem().unwrap_or_default().to_string_lossy().into_owned();
@@ -315,6 +344,8 @@ struct Image {
     file: File,
     size: u64,
     is_attached: bool,
+    /// Whether `file` is a temporary copy from another replica.
+    is_copy: bool,
 }
 
 fn open_image(directory: &Path, name: String) -> Result<Image> {
@@ -329,7 +360,7 @@ fn open_image(directory: &Path, name: String) -> Result<Image> {
         Err(TryLockError::WouldBlock) => true,
         Err(TryLockError::Error(error)) => return Err(error.into()),
     };
-    Ok(Image { name, path, size: file.metadata()?.len(), file, is_attached })
+    Ok(Image { name, path, size: file.metadata()?.len(), file, is_attached, is_copy: false })
 }
 
 fn open_images(directory: &Path) -> Result<(Vec<Image>, Vec<Failure>)> {
@@ -348,7 +379,10 @@ fn copy_images(disk: &Disk, mut images: Vec<Image>, target: Option<&Path>) -> Re
     // An earlier attempt may have left files.
     target.map_or(Ok(()), remove_directory)?;
     images.sort_by_key(|image| image.is_attached);
-    let copy = |Image { name, path, file, size, .. }| {
+    let copy = |Image { name, path, file, size, is_copy, .. }| {
+        if is_copy && target.is_none() {
+            return Ok((path, Snapshot { name, file: Arc::new(file) }));
+        }
         let copy = target.map_or_else(|| disk.scratch_file(), |target| disk.create(&target.join(&name)))?;
         disk.copy(&file, &copy, size)?;
         Ok((path, Snapshot { name, file: Arc::new(copy) }))

@@ -1,5 +1,7 @@
-//! Listens on one public TCP port, and forwards its connections to the Pods of a LoadBalancer Service.
+//! Listens on one public TCP port, and forwards its connections to the Pods of a LoadBalancer Service, or to the
+//! replica that owns its cluster.
 
+use super::listeners::Listeners;
 use super::ports::Target;
 use crate::backend::{Backend, Balancer};
 use crate::context::Context;
@@ -7,16 +9,20 @@ use crate::socket::ClientSocket;
 use ipnet::IpNet;
 use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::api::networking::v1::ServiceBackendPort;
-use runtime::{BoxError, Shutdown};
+use runtime::{BoxError, Shutdown, TaskSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 use tokio::net::TcpListener;
-use transport::tcp::{Acceptor, copy_until_idle};
+use transport::owners;
+use transport::tcp::{Acceptor, Stream, copy_until_idle};
 
+/// The name under which the load balancers of the replicas reach each other.
+const SERVICE: &str = "load-balancer";
 const SOURCE_RANGES_ANNOTATION: &str = "service.beta.kubernetes.io/load-balancer-source-ranges";
 
 /// A listening port. Dropping it closes the port and its connections.
 pub(super) struct Forwarder {
+    target: Target,
     closed: Shutdown,
 }
 
@@ -24,8 +30,12 @@ impl Forwarder {
     pub(super) fn start(context: Arc<Context>, public_port: u16, target: Target) -> std::io::Result<Self> {
         let listener = socket_handover::bind((context.options.load_balancer_address, public_port).into())?;
         let closed = context.shutdown.child();
-        runtime::spawn(accept_connections(context, listener, target, closed.clone()));
-        Ok(Self { closed })
+        runtime::spawn(accept_connections(context, listener, public_port, target.clone(), closed.clone()));
+        Ok(Self { target, closed })
+    }
+
+    pub(super) fn target(&self) -> &Target {
+        &self.target
     }
 }
 
@@ -35,13 +45,22 @@ impl Drop for Forwarder {
     }
 }
 
-async fn accept_connections(context: Arc<Context>, listener: TcpListener, target: Target, closed: Shutdown) {
+async fn accept_connections(
+    context: Arc<Context>,
+    listener: TcpListener,
+    public_port: u16,
+    target: Target,
+    closed: Shutdown,
+) {
     let idle_timeout = context.options.idle_timeout;
-    let acceptor = Acceptor::new(&listener, "the ingress");
+    let acceptor = Acceptor::new(&listener, "the ingress").with_drain(&context.drain);
     while let Some(socket) = closed.unless_triggered(ClientSocket::accept(acceptor, idle_timeout)).await {
         let (context, target, closed) = (context.clone(), target.clone(), closed.clone());
+        let hold = context.drain.exchange();
         runtime::spawn(async move {
-            if let Some(Err(error)) = closed.unless_triggered(forward(&context, &target, socket)).await {
+            let _hold = hold;
+            let serving = forward(&context, public_port, &target, socket);
+            if let Some(Err(error)) = context.drain.unless_stopped(&closed, serving).await {
                 tracing::debug!(service = %target.service, %error, "a load balancer connection failed");
             }
         });
@@ -52,15 +71,52 @@ async fn accept_connections(context: Arc<Context>, listener: TcpListener, target
     }
 }
 
-async fn forward(context: &Context, target: &Target, socket: ClientSocket) -> Result<(), BoxError> {
-    let _permit = context.connection_limiter.try_acquire(&target.service.cluster, socket.peer)?;
+async fn forward(context: &Context, public_port: u16, target: &Target, socket: ClientSocket) -> Result<(), BoxError> {
+    let (cluster, peer, note) = (&target.service.cluster, socket.peer, public_port.to_string());
+    let _permit = context.connection_limiter.try_acquire(cluster, peer)?;
+    if let Some(replicas) = &context.replicas
+        && let Some(owner) = owners::open(&*replicas.owners, SERVICE, cluster, &note, peer).await?
+    {
+        return Ok(copy_until_idle(socket, owner, context.options.idle_timeout).await?);
+    }
+    forward_to_pod(context, target, socket, peer).await
+}
+
+/// Serves the connections that the other replicas have accepted for this one's clusters.
+pub(super) fn serve_replicas(context: &Arc<Context>, listeners: Arc<Listeners>, tasks: &TaskSet) {
+    let Some(replicas) = &context.replicas else { return };
+    let (context, owners) = (context.clone(), replicas.owners.clone());
+    let handler: owners::Handler = Box::new(move |mut stream, peer| {
+        let (context, owners, listeners) = (context.clone(), owners.clone(), listeners.clone());
+        Box::pin(async move {
+            let serving = async {
+                context.synced().await;
+                if context.drain.is_closed() {
+                    return Err("this replica is stopping".into());
+                }
+                let _hold = context.drain.exchange();
+                let (cluster, public_port) = owners::accept(&*owners, &mut stream).await?;
+                let target = listeners.index.lock().target(public_port.parse()?).cloned();
+                let target = target.filter(|target| *target.service.cluster == *cluster).ok_or("the port is closed")?;
+                let _permit = context.connection_limiter.try_acquire(&cluster, peer)?;
+                forward_to_pod(&context, &target, stream, peer).await
+            };
+            if let Some(Err(error)) = context.drain.unless_stopped(&context.shutdown, serving).await {
+                tracing::debug!(%peer, %error, "a forwarded load balancer connection failed");
+            }
+        })
+    });
+    replicas.owners.serve(SERVICE, tasks, handler);
+}
+
+async fn forward_to_pod(context: &Context, target: &Target, socket: impl Stream, peer: IpAddr) -> Result<(), BoxError> {
     context.load(&target.service.cluster).await?;
-    if !context.services.store().get(&target.service).is_some_and(|service| allows_source(&service, socket.peer)) {
+    if !context.services.store().get(&target.service).is_some_and(|service| allows_source(&service, peer)) {
         return Err("the client is outside loadBalancerSourceRanges".into());
     }
     let _keep_awake = context.clusters.keep_awake(&target.service.cluster);
     let port = ServiceBackendPort { number: Some(target.port), name: None };
-    let mut balancer = Balancer::new(context, Backend::resolve(context, target.service.clone(), &port)?, socket.peer);
+    let mut balancer = Balancer::new(context, Backend::resolve(context, target.service.clone(), &port)?, peer);
     loop {
         let endpoint = balancer.next_endpoint().await?;
         if let Some(stream) = balancer.connect(&endpoint).await {

@@ -1,124 +1,136 @@
-//! The table of public TCP ports that are assigned to LoadBalancer Services, across all clusters.
+//! The index of the public TCP ports that the Cluster objects record, across all clusters and replicas.
 //!
 //! Ports are limited per *tenant*: the account that owns a cluster, or the cluster itself if the operator owns it.
 
-use super::forwarder::Forwarder;
-use crate::context::Context;
 use crate::limits::tenant_of;
-use api::ingress::LoadBalancerPort;
+use api::Cluster;
 use controller_runtime::ObjectKey;
 use std::collections::{BTreeMap, BTreeSet};
+use std::hash::{BuildHasher as _, RandomState};
 use std::ops::RangeInclusive;
-use std::sync::Arc;
-
-/// Limits the unassigned ports that one assignment tries, in case other programs use them.
-const MAX_BIND_ATTEMPTS: usize = 32;
 
 /// One port of a Service.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Target {
     pub(super) service: ObjectKey,
     pub(super) port: i32,
 }
 
-#[derive(Debug, thiserror::Error)]
-pub(super) enum AssignError {
-    #[error("only TCP is supported")]
-    NotTcp,
-    #[error("the limit of {0} LoadBalancer port(s) is reached; delete a Service, or use an Ingress")]
-    LimitReached(usize),
-    #[error("the server has no free port; ask the operator to extend --load-balancer-ports")]
-    Exhausted,
-    #[error("the server cannot listen on port {0}: {1}")]
-    Bind(u16, std::io::Error),
-}
+/// The public port of each target of one cluster.
+pub(super) type Assignments = BTreeMap<Target, u16>;
 
-struct Assignment {
-    public_port: u16,
-    /// `None` after a server restart, until the port is bound again.
-    forwarder: Option<Forwarder>,
-}
-
-pub(super) struct PortTable {
-    context: Arc<Context>,
+pub(super) struct PortIndex {
     range: RangeInclusive<u16>,
-    assignments: BTreeMap<Target, Assignment>,
+    /// No set is empty.
+    targets: BTreeMap<u16, BTreeSet<Target>>,
+    tenant_hasher: RandomState,
 }
 
-impl PortTable {
-    /// Reserves the ports that the Cluster objects record, unless they are now outside `range`.
-    pub(super) fn restore(context: Arc<Context>, range: RangeInclusive<u16>) -> Self {
-        let mut assignments = BTreeMap::new();
-        for (_, cluster) in context.cluster_objects.store().all() {
-            let cluster_name = cluster.status.logical_cluster.as_deref().unwrap_or_default();
-            for record in &cluster.status.load_balancers {
-                if let Some(public_port) = u16::try_from(record.port).ok().filter(|port| range.contains(port)) {
-                    let service = ObjectKey::new(cluster_name, &*record.namespace, &*record.service);
-                    let target = Target { service, port: record.service_port };
-                    assignments.insert(target, Assignment { public_port, forwarder: None });
-                }
+impl PortIndex {
+    pub(super) fn new(range: RangeInclusive<u16>) -> Self {
+        Self { range, targets: BTreeMap::new(), tenant_hasher: RandomState::new() }
+    }
+
+    /// Applies a change of a Cluster, and returns the ports that it affects.
+    pub(super) fn update(&mut self, before: Option<&Cluster>, after: Option<&Cluster>) -> Vec<u16> {
+        let [before, after] =
+            [before, after].map(|cluster| cluster.map(|cluster| self.recorded(cluster)).unwrap_or_default());
+        if before == after {
+            return Vec::new();
+        }
+        let affected = before.values().chain(after.values()).copied().collect();
+        for (target, port) in before {
+            if self.targets.get_mut(&port).is_some_and(|targets| targets.remove(&target) && targets.is_empty()) {
+                self.targets.remove(&port);
             }
         }
-        Self { context, range, assignments }
+        for (target, port) in after {
+            self.targets.entry(port).or_default().insert(target);
+        }
+        affected
     }
 
-    /// Returns the target's public port, after assigning one and starting to listen if necessary.
-    pub(super) fn assign(&mut self, target: Target) -> Result<u16, AssignError> {
-        let listen = |port| {
-            Forwarder::start(self.context.clone(), port, target.clone()).map_err(|error| AssignError::Bind(port, error))
-        };
-        if let Some(assignment) = self.assignments.get_mut(&target) {
-            if assignment.forwarder.is_none() {
-                assignment.forwarder = Some(listen(assignment.public_port)?);
-            }
-            return Ok(assignment.public_port);
-        }
-        let (tenant, limit) = (tenant_of(&target.service.cluster), self.context.options.max_ports_per_tenant);
-        if self.assignments.keys().filter(|other| tenant_of(&other.service.cluster) == tenant).count() >= limit {
-            return Err(AssignError::LimitReached(limit));
-        }
-        // The search starts at a random port, so that a tenant cannot choose one that another tenant has just released.
-        let (first, start, last) = (*self.range.start(), rand::random_range(self.range.clone()), *self.range.end());
-        let used: BTreeSet<u16> = self.assignments.values().map(|assignment| assignment.public_port).collect();
-        let free_ports = (start..=last).chain(first..start).filter(|port| !used.contains(port));
-        let mut last_error = AssignError::Exhausted;
-        for public_port in free_ports.take(MAX_BIND_ATTEMPTS) {
-            match listen(public_port) {
-                Ok(forwarder) => {
-                    self.assignments.insert(target, Assignment { public_port, forwarder: Some(forwarder) });
-                    return Ok(public_port);
-                }
-                Err(error) => last_error = error,
-            }
-        }
-        Err(last_error)
+    /// Returns the ports in a Cluster's status, except those that are now outside the range.
+    pub(super) fn recorded(&self, cluster: &Cluster) -> Assignments {
+        let cluster_name = cluster.status.logical_cluster.as_deref().unwrap_or_default();
+        let assignments = cluster.status.load_balancers.iter().filter_map(|record| {
+            let public_port = u16::try_from(record.port).ok().filter(|port| self.range.contains(port))?;
+            let service = ObjectKey::new(cluster_name, &*record.namespace, &*record.service);
+            Some((Target { service, port: record.service_port }, public_port))
+        });
+        assignments.collect()
     }
 
-    /// Listens on the ports that a hibernated cluster had before a server restart. Returns whether all are open.
-    pub(super) fn listen_on_reserved_ports(&mut self, cluster: &str) -> bool {
-        let targets = self.assignments.keys().filter(|target| &*target.service.cluster == cluster);
-        let mut is_listening = true;
-        for target in targets.cloned().collect::<Vec<_>>() {
-            is_listening &= self.assign(target).is_ok();
-        }
-        is_listening
+    /// Returns the target of a port. A port that is recorded twice has none, so that no tenant gets another's traffic.
+    pub(super) fn target(&self, port: u16) -> Option<&Target> {
+        self.targets.get(&port).filter(|targets| targets.len() == 1)?.first()
     }
 
-    /// Closes and frees the ports of a cluster, except those of `targets_to_keep`.
-    pub(super) fn release_others(&mut self, cluster: &str, targets_to_keep: &BTreeSet<Target>) {
-        self.assignments.retain(|target, _| &*target.service.cluster != cluster || targets_to_keep.contains(target));
+    /// Returns the targets of a port if there are several.
+    pub(super) fn rivals(&self, port: u16) -> impl Iterator<Item = &Target> {
+        self.targets.get(&port).filter(|targets| targets.len() > 1).into_iter().flatten()
     }
 
-    /// Describes the assignments of `targets` for the Cluster's status.
-    pub(super) fn records(&self, targets: &BTreeSet<Target>) -> Vec<LoadBalancerPort> {
-        let to_record = |target: &Target| {
-            Some(LoadBalancerPort {
-                port: self.assignments.get(target)?.public_port.into(),
-                namespace: target.service.namespace.to_string(),
-                service: target.service.name.to_string(),
-                service_port: target.port,
-            })
-        };
-        targets.iter().filter_map(to_record).collect()
+    /// Counts the ports of the other clusters of a cluster's tenant.
+    pub(super) fn count_of_siblings(&self, cluster: &str) -> usize {
+        let clusters = self.targets.values().flatten().map(|target| &*target.service.cluster);
+        clusters.filter(|other| *other != cluster && tenant_of(other) == tenant_of(cluster)).count()
+    }
+
+    /// Returns the unrecorded ports. They start at a random one, so that a tenant cannot choose a port that another
+    /// tenant has just released.
+    pub(super) fn free_ports(&self) -> impl Iterator<Item = u16> {
+        self.free_ports_from(rand::random())
+    }
+
+    /// Like [`Self::free_ports`], in an order that stays the same for a tenant while this process runs.
+    pub(super) fn free_ports_for(&self, tenant: &str) -> impl Iterator<Item = u16> {
+        self.free_ports_from(self.tenant_hasher.hash_one(tenant))
+    }
+
+    fn free_ports_from(&self, seed: u64) -> impl Iterator<Item = u16> {
+        let (first, last) = (*self.range.start(), *self.range.end());
+        let start = first + (seed % (u64::from(last - first) + 1)) as u16;
+        (start..=last).chain(first..start).filter(|port| !self.targets.contains_key(port))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use api::ingress::LoadBalancerPort;
+
+    fn cluster(name: &str, ports: &[i32]) -> Cluster {
+        let mut cluster = Cluster::default();
+        cluster.status.logical_cluster = Some(name.to_owned());
+        let record = |&port: &i32| LoadBalancerPort { port, service_port: port, ..LoadBalancerPort::default() };
+        cluster.status.load_balancers = ports.iter().map(record).collect();
+        cluster
+    }
+
+    #[test]
+    fn a_port_that_two_clusters_record_serves_neither() {
+        let mut index = PortIndex::new(10..=12);
+        let (first, second) = (cluster("a-0123456789abcdef", &[10, 11, 99]), cluster("b-0123456789abcdef", &[11]));
+        assert_eq!(index.update(None, Some(&first)), [10, 11]);
+        index.update(None, Some(&second));
+        assert_eq!([10, 11, 99].map(|port| index.target(port).is_some()), [true, false, false]);
+        assert_eq!((index.rivals(11).count(), index.count_of_siblings("b-0123456789abcdef")), (2, 2));
+        assert_eq!(index.free_ports().collect::<Vec<_>>(), [12]);
+
+        index.update(Some(&first), None);
+        assert_eq!(&*index.target(11).unwrap().service.cluster, "b-0123456789abcdef");
+        assert_eq!(index.free_ports().collect::<BTreeSet<_>>(), BTreeSet::from([10, 12]));
+    }
+
+    #[test]
+    fn a_tenant_gets_its_released_port_again() {
+        let mut index = PortIndex::new(1..=u16::MAX);
+        let port = index.free_ports_for("a").next().unwrap();
+        let holder = cluster("a", &[port.into()]);
+        index.update(None, Some(&holder));
+        assert_ne!(index.free_ports_for("a").next(), Some(port));
+        index.update(Some(&holder), None);
+        assert_eq!(index.free_ports_for("a").next(), Some(port));
     }
 }

@@ -45,6 +45,10 @@ fn forwarded_protocol(headers: &HeaderMap) -> Option<&str> {
     headers.get("x-forwarded-proto")?.to_str().ok()?.split(',').next().map(str::trim)
 }
 
+pub(super) fn is_challenge(target: &Target) -> bool {
+    target.path.starts_with(CHALLENGE_PREFIX)
+}
+
 /// Responds to the HTTP-01 challenge of an order in progress.
 pub(super) fn challenge(context: &Context, target: &Target) -> Option<Response<Full<Bytes>>> {
     let token = target.path.strip_prefix(CHALLENGE_PREFIX)?;
@@ -57,11 +61,16 @@ pub(super) fn is_host_check(headers: &HeaderMap, target: &Target) -> bool {
     target.path == HOST_CHECK_PATH && !headers.contains_key("x-forwarded-for")
 }
 
-/// Responds with 200 if the name in the query parameter `domain` may cause the order of a certificate.
-pub(super) async fn check_host(context: &Context, target: &Target) -> Result<Response<Full<Bytes>>, Error> {
+/// Returns the name that a host check asks about.
+pub(super) fn checked_host(target: &Target) -> Result<String, Error> {
     let uri = target.relative_uri();
     let host = uri.query().unwrap_or_default().split('&').find_map(|parameter| parameter.strip_prefix("domain="));
-    let host = host.ok_or(Error::BadRequest("the query needs the parameter `domain`"))?.to_ascii_lowercase();
+    Ok(host.ok_or(Error::BadRequest("the query needs the parameter `domain`"))?.to_ascii_lowercase())
+}
+
+/// Responds with 200 if the name in the query parameter `domain` may cause the order of a certificate.
+pub(super) async fn check_host(context: &Context, target: &Target) -> Result<Response<Full<Bytes>>, Error> {
+    let host = checked_host(target)?;
     let cluster = context.resolve(&host).filter(|_| !host.contains('*')).ok_or(Error::NotFound)?;
     context.load(&cluster).await?;
     if !certificates::may_order(context, &cluster, &host).await {
@@ -88,7 +97,7 @@ pub(super) async fn redirect_ingress(
     let is_wanted = is_set(FORCE_REDIRECT_ANNOTATION)
         || (is_set(REDIRECT_ANNOTATION) && certificates::has_tls(context, &ingress.cluster, &target.host).await);
     // A tenant's own ACME client needs plain HTTP until it has a certificate.
-    if !is_wanted || target.path.starts_with(CHALLENGE_PREFIX) {
+    if !is_wanted || is_challenge(target) {
         return None;
     }
     // Each of this proxy's ports also accepts HTTPS, which need not hold for a reverse proxy.

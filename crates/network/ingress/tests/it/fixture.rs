@@ -41,6 +41,20 @@ impl Proxy {
     pub(crate) async fn start_with(options: Options, configure: impl FnOnce(Builder) -> Builder) -> Self {
         let client = Client::wildcard(Arc::new(FakeApi::default()));
         let informers = Informers::new(&client, InformerOptions::default());
+        let proxy = Self::start_on(client, informers, options, configure).await;
+        for name in ["first", "second"] {
+            proxy.create_cluster(name).await;
+        }
+        proxy
+    }
+
+    /// Starts a proxy without creating clusters.
+    pub(crate) async fn start_on(
+        client: Client,
+        informers: Informers,
+        options: Options,
+        configure: impl FnOnce(Builder) -> Builder,
+    ) -> Self {
         let clusters = Arc::new(FakeClusters { objects: informers.of().store().clone(), ..FakeClusters::default() });
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port is free");
         let address = listener.local_addr().expect("the listener is bound");
@@ -53,11 +67,7 @@ impl Proxy {
             &mut tasks,
         );
         informers.start(&mut tasks);
-        let proxy = Self { address, clusters, client, informers, _tasks: tasks };
-        for name in ["first", "second"] {
-            proxy.create_cluster(name).await;
-        }
-        proxy
+        Self { address, clusters, client, informers, _tasks: tasks }
     }
 
     /// Returns a client of the API server for one cluster.

@@ -5,6 +5,7 @@ mod fixture;
 mod http_routes;
 mod https;
 mod protocols;
+mod replicas;
 mod restrictions;
 mod routing;
 mod tenants;

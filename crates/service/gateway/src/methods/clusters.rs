@@ -8,7 +8,7 @@ use super::{Call, datetime, kubeconfigs};
 use crate::auth::Caller;
 use crate::cluster::{ClusterName, Phase, check_not_draining, name_of, not_found};
 use crate::service::Gateway;
-use crate::{Error, Limits, Result};
+use crate::{AccessRules, Error, Result};
 use api::Cluster;
 use controller_runtime::{DeleteOptions, Patch};
 use jiff::Timestamp;
@@ -121,11 +121,11 @@ pub(crate) async fn update(Call { caller, input }: Call) -> Result<Value> {
 
 /// Checks that an account may choose these settings.
 pub(crate) fn check_spec(gateway: &Gateway, spec: &Map<String, Value>) -> Result<()> {
-    check_settings(&gateway.check_renting_settings(spec.clone())?, &gateway.options.limits)
+    check_settings(&gateway.check_renting_settings(spec.clone())?, &gateway.policy.rules())
 }
 
 /// Allows only known settings, because a privileged client writes the patch. The API server checks the minimums.
-fn check_settings(spec: &Map<String, Value>, limits: &Limits) -> Result<()> {
+fn check_settings(spec: &Map<String, Value>, rules: &AccessRules) -> Result<()> {
     for (section, fields) in spec {
         let Some(fields) = fields.as_object().filter(|_| matches!(section.as_str(), "nodes" | "sleep" | "storage"))
         else {
@@ -133,8 +133,8 @@ fn check_settings(spec: &Map<String, Value>, limits: &Limits) -> Result<()> {
         };
         for (field, value) in fields {
             let maximum = match (section.as_str(), field.as_str()) {
-                ("nodes", "cpus") => limits.node_cpus,
-                ("nodes", "memoryMiB") => limits.node_memory_mib,
+                ("nodes", "cpus") => rules.max_node_cpus,
+                ("nodes", "memoryMiB") => rules.max_node_memory_mib,
                 ("nodes", "max" | "podsPerNode" | "holdSeconds" | "diskMiB")
                 | ("sleep", "afterSeconds")
                 | ("storage", "limitMiB") => i32::MAX.cast_unsigned(),

@@ -11,7 +11,7 @@ use crate::sessions::SessionKind;
 use crate::{Error, ErrorKind, Result, sign_in};
 use atproto::{Did, Handle, Secret};
 use jiff::Timestamp;
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use std::net::IpAddr;
 
@@ -20,15 +20,22 @@ const CODE_ALPHABET: &[u8] = b"BCDFGHJKLMNPQRSTVWXZ";
 const CODE_LENGTH: usize = 8;
 const POLL_INTERVAL_SECS: u32 = 1;
 
-#[derive(Clone)]
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
 pub(crate) struct DeviceLogin {
     device_code: Secret,
     did: Did,
     handle: Option<Handle>,
     address: IpAddr,
     created_at: Timestamp,
-    /// After the user's decision, the session's token and expiry, or `LoginDeclined`.
-    outcome: Option<Result<(Secret, Timestamp)>>,
+    decision: Option<Decision>,
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", rename_all_fields = "camelCase")]
+enum Decision {
+    Approved { token: Secret, expires_at: Timestamp },
+    Declined,
 }
 
 #[derive(Deserialize)]
@@ -74,9 +81,9 @@ pub(crate) async fn start(AnonymousCall { gateway, address, input }: AnonymousCa
         handle: identity.handle,
         address,
         created_at: Timestamp::now(),
-        outcome: None,
+        decision: None,
     };
-    gateway.device_logins.insert(user_code.clone(), address, login)?;
+    gateway.device_logins.insert(&user_code, address, login).await?;
     Ok(json!({
         "deviceCode": device_code,
         "userCode": user_code,
@@ -86,15 +93,15 @@ pub(crate) async fn start(AnonymousCall { gateway, address, input }: AnonymousCa
     }))
 }
 
-fn undecided_login(caller: &Caller, user_code: &str) -> Result<DeviceLogin> {
-    let login = caller.gateway.device_logins.with(user_code, |login| login.clone());
-    login.filter(|login| login.did == caller.account.did && login.outcome.is_none()).ok_or_else(not_found)
+async fn undecided_login(caller: &Caller, user_code: &str) -> Result<DeviceLogin> {
+    let login = caller.gateway.device_logins.get(user_code).await?;
+    login.filter(|login| login.did == caller.account.did && login.decision.is_none()).ok_or_else(not_found)
 }
 
 /// `getDeviceLogin`.
 pub(crate) async fn get(Call { caller, input }: Call) -> Result<Value> {
     let user_code = normalize(&input.parse::<Approval>()?.user_code);
-    let login = undecided_login(&caller, &user_code)?;
+    let login = undecided_login(&caller, &user_code).await?;
     Ok(omit_nulls(json!({
         "userCode": user_code,
         "did": login.did,
@@ -115,15 +122,17 @@ pub(crate) async fn approve(Call { caller, input }: Call) -> Result<Value> {
     if caller.session.as_ref().is_some_and(|session| session.kind == SessionKind::Cli) {
         return Err(ErrorKind::Forbidden.with("a command-line session cannot approve a login; use the web console"));
     }
-    let address = undecided_login(&caller, &user_code)?.address;
-    let outcome = if approval.approve == Some(false) {
-        Err(ErrorKind::LoginDeclined.with("the login was declined"))
+    let address = undecided_login(&caller, &user_code).await?.address;
+    let decision = if approval.approve == Some(false) {
+        Decision::Declined
     } else {
         tracing::info!(did = %caller.account.did, %address, "approved a command-line login");
-        Ok(gateway.sessions.create(&caller.account, SessionKind::Cli, &gateway.options.limits).await?)
+        let (token, expires_at) =
+            gateway.sessions.create(&caller.account, SessionKind::Cli, &gateway.options.limits).await?;
+        Decision::Approved { token, expires_at }
     };
-    gateway.device_logins.with(&user_code, |login| login.outcome = Some(outcome)).ok_or_else(not_found)?;
-    Ok(json!({}))
+    let is_recorded = gateway.device_logins.update(&user_code, |login| login.decision = Some(decision)).await?;
+    if is_recorded { Ok(json!({})) } else { Err(not_found()) }
 }
 
 /// `pollDeviceLogin`.
@@ -135,11 +144,13 @@ pub(crate) async fn poll(AnonymousCall { gateway, input, .. }: AnonymousCall) ->
     }
     let Poll { device_code } = input.parse()?;
     let user_code = derive_user_code(&device_code);
-    let login = gateway.device_logins.with(&user_code, |login| login.clone());
+    let login = gateway.device_logins.get(&user_code).await?;
     let login = login.filter(|login| login.device_code == device_code).ok_or_else(not_found)?;
-    let Some(outcome) = login.outcome else { return Ok(json!({"status": "pending"})) };
-    gateway.device_logins.remove(&user_code).ok_or_else(not_found)?;
-    let (token, expires_at) = outcome?;
+    let Some(decision) = login.decision else { return Ok(json!({"status": "pending"})) };
+    gateway.device_logins.remove(&user_code).await?.ok_or_else(not_found)?;
+    let Decision::Approved { token, expires_at } = decision else {
+        return Err(ErrorKind::LoginDeclined.with("the login was declined"));
+    };
     Ok(omit_nulls(json!({
         "status": "approved",
         "token": token,

@@ -1,6 +1,6 @@
 //! A lock in the vault, which keeps two replicas from spending the same refresh token.
 //!
-//! Only the leader runs the gateway, but a former leader can still be in the middle of a refresh. Taking the lease also
+//! Only the account's owner refreshes, but a former owner can still be in the middle of a refresh. Taking the lease also
 //! shows that the vault can store the token's replacement.
 
 use atproto::jwt;

@@ -26,6 +26,7 @@ use tokio::sync::watch;
 /// The only account.
 pub(super) const USER: &str = "alice.test";
 pub(super) const DID: &str = "did:web:alice.test";
+pub(super) const ACCOUNT_ID: &str = "0123456789abcdef";
 
 pub(super) struct Fixture {
     pub(super) directory: tempfile::TempDir,
@@ -183,6 +184,10 @@ impl Accounts for TestAccounts {
     async fn admit(&self, _: &Did) -> Result<()> {
         self.admission_checks.fetch_add(1, Ordering::SeqCst);
         self.refusal.lock().clone().map_or(Ok(()), Err)
+    }
+
+    async fn logical_cluster(&self, _: &Did) -> Result<Option<String>> {
+        Ok(Some(ACCOUNT_ID.to_owned()))
     }
 }
 

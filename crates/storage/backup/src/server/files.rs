@@ -32,6 +32,11 @@ impl<W: RecordSink> FileWriter<'_, W> {
             // `admin image import` and `admin image remove` lock this directory, so its index matches its files.
             let Ok(directory) = File::open(state_dir.join(&imported)) else { continue };
             directory.lock_shared()?;
+            // The replicas of a server share the directory, and its writers on all hosts also lock this file.
+            let mut lock_path = state_dir.join(&imported).canonicalize()?.into_os_string();
+            lock_path.push(".lock");
+            let shared_lock = durable_files::ignore_not_found(File::open(lock_path))?;
+            shared_lock.as_ref().map_or(Ok(()), File::lock_shared)?;
             self.write_tree(&imported)?;
         }
         Ok(())

@@ -91,6 +91,63 @@ async fn two_replicas_never_track_the_writes_of_one_cluster_at_once() {
     assert_eq!(*node.0.lock().await, ["track", "copy", "track", "copy"]);
 }
 
+#[tokio::test]
+async fn a_volume_that_another_replica_has_attached_is_copied_by_that_replica() {
+    /// A node that overwrites the start of its volume during each copy.
+    struct Node;
+
+    #[async_trait]
+    impl Attachments for Node {
+        async fn track_writes(&self, _: &str, _: &[PathBuf]) -> io::Result<()> {
+            Ok(())
+        }
+
+        async fn copy_writes(&self, _: &str, copies: &[(PathBuf, Arc<File>)]) -> io::Result<Vec<PathBuf>> {
+            copies.iter().map(|(path, copy)| copy.write_all_at(b"new", 0).map(|()| path.clone())).collect()
+        }
+    }
+
+    struct OtherHost(Volumes);
+
+    #[async_trait]
+    impl Holders for OtherHost {
+        async fn find(&self, _: &str) -> Vec<Arc<str>> {
+            vec!["other".into()]
+        }
+
+        async fn request_copies(
+            &self,
+            _: &str,
+            cluster: &str,
+            names: &[String],
+        ) -> io::Result<crate::stream::ByteStream> {
+            Ok(self.0.send_copies(cluster, names).await)
+        }
+    }
+
+    let state = tempfile::tempdir().unwrap();
+    let with_holder = |holder_min_free_bytes| {
+        let holder = Volumes::new(volumes(state.path(), holder_min_free_bytes).disk, Arc::new(Node));
+        volumes(state.path(), 0).with_holders(Arc::new(OtherHost(holder)))
+    };
+    let volumes = with_holder(0);
+    let path = |cluster: &str, name: &str| directory(&volumes.disk, cluster).join(name);
+    let [attached, _] = ["attached.img", "idle.img"].map(|name| {
+        let image = volumes.disk.create(&path("a", name)).unwrap();
+        image.write_all_at(b"old row", 0).unwrap();
+        image
+    });
+    attached.lock().unwrap();
+
+    volumes.fork("a", "b", LIMITS).await.unwrap();
+    volumes.copy_volume("a", "attached", Arc::new(volumes.disk.create(&path("c", "clone")).unwrap())).await.unwrap();
+    let copies = [path("b", "attached.img"), path("b", "idle.img"), path("c", "clone")];
+    assert_eq!(copies.map(|copy| fs::read_to_string(copy).unwrap()), ["new row", "old row", "new row"]);
+    assert_eq!(volumes.snapshot("a").await.unwrap().len(), 2);
+    let failure = with_holder(u64::MAX).snapshot("a").await.unwrap_err().to_string();
+    assert!(failure.contains("too little free space"), "{failure}");
+}
+
 #[test]
 fn an_import_stays_within_its_directory_its_limits_and_the_free_space() {
     let state = tempfile::tempdir().unwrap();

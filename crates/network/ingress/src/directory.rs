@@ -1,0 +1,37 @@
+//! Caches the host names and ports of all clusters on a replica, whose other caches hold only its own clusters.
+
+use api::Cluster;
+use api::ingress::{HOSTS_ANNOTATION, PENDING_HOSTS_ANNOTATION, VERIFIED_HOSTS_ANNOTATION};
+use controller_runtime::{Client, Informer, InformerOptions, Informers};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use runtime::TaskSet;
+use std::mem::take;
+
+/// Starts an informer of all Cluster objects. It is never older than `own`, the informer of this replica's clusters.
+pub(crate) fn start(client: &Client, own: &Informer<Cluster>, tasks: &mut TaskSet) -> Informer<Cluster> {
+    let informers = Informers::new(client, InformerOptions::default());
+    let directory = informers.of::<Cluster>();
+    directory.store().trim(keep_addresses);
+    let store = directory.store().clone();
+    own.store().on_change(move |change| {
+        if let Some(cluster) = &change.after {
+            store.observe(&change.key.cluster, cluster);
+        }
+    });
+    informers.start(tasks);
+    directory
+}
+
+/// Removes everything but the identity, the host names and the ports.
+fn keep_addresses(cluster: &mut Cluster) {
+    let ObjectMeta { name, uid, resource_version, annotations, .. } = take(&mut cluster.metadata);
+    let mut annotations = annotations.unwrap_or_default();
+    annotations
+        .retain(|key, _| [HOSTS_ANNOTATION, VERIFIED_HOSTS_ANNOTATION, PENDING_HOSTS_ANNOTATION].contains(&&**key));
+    let annotations = (!annotations.is_empty()).then_some(annotations);
+    cluster.metadata = ObjectMeta { name, uid, resource_version, annotations, ..ObjectMeta::default() };
+    cluster.spec = Default::default();
+    let status = take(&mut cluster.status);
+    cluster.status.logical_cluster = status.logical_cluster;
+    cluster.status.load_balancers = status.load_balancers;
+}

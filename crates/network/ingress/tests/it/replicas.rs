@@ -1,0 +1,161 @@
+//! Two replicas on one API server. Clients connect to `front`, and `owner` owns the clusters `first` and `second`.
+
+use crate::fixture::{Proxy, backend, read_until};
+use api::Cluster;
+use api::ingress::HOSTS_ANNOTATION;
+use async_trait::async_trait;
+use controller_runtime::{Client, FakeApi, InformerOptions, Informers, Patch};
+use futures_util::{SinkExt as _, StreamExt as _};
+use ingress::{Options, PortReservations};
+use k8s_openapi::api::core::v1::{Secret, Service};
+use k8s_openapi::api::networking::v1::Ingress;
+use runtime::BoxError;
+use serde_json::{Value, json};
+use std::net::{Ipv4Addr, TcpListener};
+use std::sync::Arc;
+use test_support::eventually;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::TcpStream;
+use transport::owners::testing::Replicas;
+use transport::{roots, tls};
+
+const FRONT_IP: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 2);
+
+#[derive(Debug)]
+struct NoRivals;
+
+#[async_trait]
+impl PortReservations for NoRivals {
+    async fn reserve(&self, _port: u16, _tenant: &str) -> Result<bool, BoxError> {
+        Ok(true)
+    }
+}
+
+/// The objects in the informers of `front`.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum FrontCaches {
+    Nothing,
+    /// It can take over a cluster.
+    Everything,
+}
+
+struct Pair {
+    front: Proxy,
+    owner: Proxy,
+    replicas: Replicas,
+    /// The only port for LoadBalancers.
+    port: u16,
+}
+
+impl Pair {
+    async fn start(caches: FrontCaches) -> Self {
+        let (client, replicas) = (Client::wildcard(Arc::new(FakeApi::default())), Replicas::default());
+        for name in ["first", "second"] {
+            create_cluster(&client, name).await;
+            replicas.assign(name, "owner");
+        }
+        let port =
+            TcpListener::bind("127.0.0.1:0").and_then(|socket| socket.local_addr()).expect("a port is free").port();
+        let start = |name: &str, address: Ipv4Addr, is_cached: bool| {
+            let informers = Informers::new(&client, InformerOptions::default()).with_filter(move |_, _| is_cached);
+            let options = Options {
+                load_balancer_address: address.into(),
+                load_balancer_ports: Some(port..=port),
+                ..Options::default()
+            };
+            let owners = replicas.replica(name);
+            Proxy::start_on(client.clone(), informers, options, |builder| builder.replicas(owners, Arc::new(NoRivals)))
+        };
+        let front = start("front", FRONT_IP, caches == FrontCaches::Everything).await;
+        let owner = start("owner", Ipv4Addr::LOCALHOST, true).await;
+        owner.expose("first", &["node"]).await;
+        Self { front, owner, replicas, port }
+    }
+}
+
+async fn create_cluster(client: &Client, name: &str) {
+    let metadata = json!({"name": name, "annotations": {HOSTS_ANNOTATION: format!("{name}.example")}});
+    let cluster = json!({"apiVersion": api::API_VERSION, "kind": "Cluster", "metadata": metadata});
+    let (root, status) = (client.cluster("root"), Patch::Merge(json!({"status": {"logicalCluster": name}})));
+    root.create::<Cluster>(&test_support::from_value(cluster).expect("the object is valid")).await.expect("it is new");
+    root.patch_status::<Cluster>("", name, &status).await.expect("the Cluster exists");
+}
+
+#[tokio::test]
+async fn requests_bodies_and_websockets_reach_the_owner_with_the_clients_address() {
+    let Pair { front, owner, .. } = Pair::start(FrontCaches::Nothing).await;
+    front.expect("first.example", "/", "served by first/node").await;
+    front.expect("third.test", "/", "404 Not Found").await;
+    let forged =
+        "GET / HTTP/1.1\r\nHost: first.test\r\nX-Forwarded-For: 192.0.2.1\r\nSocialweb-Forwarded: 0 tls first\r\n\r\n";
+    let response = read_until(&mut front.send(forged).await, "served by").await;
+    assert!(response.contains(r#""x-forwarded-for": "127.0.0.1""#), "{response}");
+    assert!(response.contains(r#""x-forwarded-proto": "http""#) && !response.contains("socialweb"), "{response}");
+
+    let mut socket = front.send("POST /echo HTTP/1.1\r\nHost: first.test\r\nTransfer-Encoding: chunked\r\n\r\n").await;
+    for chunk in ["4\r\nping\r\n", "0\r\n\r\n"] {
+        socket.write_all(chunk.as_bytes()).await.unwrap();
+        read_until(&mut socket, chunk).await;
+    }
+    let (mut websocket, _) =
+        tokio_tungstenite::client_async("ws://first.test/websocket", front.send("").await).await.unwrap();
+    websocket.send("message".into()).await.unwrap();
+    assert_eq!(websocket.next().await.unwrap().unwrap().to_text().unwrap(), "message");
+    owner.wait_for_open_requests(1).await;
+    drop(websocket);
+    owner.wait_for_open_requests(0).await;
+    assert_eq!(front.backend_connection_count(), 0);
+}
+
+#[tokio::test]
+async fn a_replica_terminates_tls_with_the_secret_that_the_owner_chooses() {
+    let Pair { front, owner, .. } = Pair::start(FrontCaches::Nothing).await;
+    let issued = rcgen::generate_simple_self_signed(["first.test".into()]).unwrap();
+    let bytes = |pem: String| json!(k8s_openapi::ByteString(pem.into_bytes()));
+    let data = json!({"tls.crt": bytes(issued.cert.pem()), "tls.key": bytes(issued.signing_key.serialize_pem())});
+    owner.create::<Secret>("first", "site", json!({"data": data})).await;
+    let spec = json!({"tls": [{"hosts": ["first.test"], "secretName": "site"}], "defaultBackend": backend("web", 80)});
+    owner.create::<Ingress>("first", "site", json!({"spec": spec})).await;
+
+    for (host, expected) in [("first.test", r#""x-forwarded-proto": "https""#), ("second.test", "421 Misdirected")] {
+        let config = tls::client(roots::from_pem_lossy(issued.cert.pem().as_bytes()));
+        let mut stream = tls::connect(config, "first.test", front.send("").await).await.unwrap();
+        let request = format!("GET / HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\r\n");
+        stream.write_all(request.as_bytes()).await.unwrap();
+        let mut response = String::new();
+        stream.read_to_string(&mut response).await.unwrap();
+        assert!(response.contains(expected), "{response}");
+    }
+}
+
+#[tokio::test]
+async fn a_connection_follows_its_cluster_to_the_next_owner() {
+    let Pair { front, owner, replicas, .. } = Pair::start(FrontCaches::Everything).await;
+    // The caches of `front` have these objects once they have the later ones.
+    front.create_service("first", "later", &[]).await;
+    front.create::<Ingress>("first", "later", json!({})).await;
+    let mut socket = front.expect("first.test", "/", "served by first/node.").await;
+    assert_eq!((front.backend_connection_count(), owner.backend_connection_count()), (0, 1));
+    replicas.assign("first", "front");
+    socket.write_all(b"GET / HTTP/1.1\r\nHost: first.test\r\n\r\n").await.unwrap();
+    read_until(&mut socket, "served by first/node.").await;
+    assert_eq!(front.backend_connection_count(), 1);
+}
+
+#[tokio::test]
+async fn every_replica_opens_and_closes_the_port_of_a_load_balancer() {
+    let Pair { front: _front, owner, port, .. } = Pair::start(FrontCaches::Nothing).await;
+    let set_type = async |kind: Value| {
+        let patch = Patch::Merge(json!({"spec": {"type": kind, "ports": [{"name": "a", "port": 80}]}}));
+        owner.client("first").patch::<Service>("", "web", &patch).await.unwrap();
+    };
+    set_type("LoadBalancer".into()).await;
+    for address in [Ipv4Addr::LOCALHOST, FRONT_IP] {
+        let mut socket = eventually("the port", || TcpStream::connect((address, port))).await;
+        socket.write_all(b"GET / HTTP/1.1\r\nHost: any\r\n\r\n").await.unwrap();
+        read_until(&mut socket, "served by first/node").await;
+    }
+    set_type(Value::Null).await;
+    eventually("the port to close", || async { TcpStream::connect((FRONT_IP, port)).await.err().ok_or("it is open") })
+        .await;
+}

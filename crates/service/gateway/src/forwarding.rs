@@ -1,0 +1,171 @@
+//! Sends an account's requests to the replica that owns the account.
+//!
+//! That replica holds the account's locks, limits, contracts and OAuth refreshes. A request is routed by the account
+//! that its credential claims, and the owner authenticates it. The leader creates new accounts, so that their limit is
+//! exact.
+
+use crate::auth::{Access, Caller};
+use crate::limits::address_key;
+use crate::listener::ConnectionPermit;
+use crate::routes::{self, Handler};
+use crate::service::Gateway;
+use crate::site::CookieKind;
+use crate::{ErrorKind, Result, registry, renting, sessions, ssh};
+use api::Workspace;
+use api::account::{ROOT, workspace_name};
+use atproto::Did;
+use atproto::jwt::Unverified;
+use atproto::oauth::CallbackParams;
+use atproto::service_auth::Claims;
+use axum::body::Body;
+use axum::extract::Request;
+use axum::response::Response;
+use http::StatusCode;
+use http::request::Parts;
+use hyper::upgrade::OnUpgrade;
+use std::net::IpAddr;
+use std::ops::ControlFlow;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use transport::owners::{Outcome, Upstreams};
+
+/// The name under which the gateways of the replicas reach each other.
+pub(crate) const SERVICE: &str = "gateway";
+/// This is only a fallback. The owner pings its WebSockets, and applies the limits to them.
+const UPGRADE_IDLE_TIMEOUT: Duration = Duration::from_secs(3600);
+
+/// The owner's response, or the request if this replica must serve it.
+pub(crate) type Routed = ControlFlow<Response, Request>;
+
+/// The account that a request claims to be for.
+struct Subject {
+    /// The name of the account's Workspace.
+    workspace: String,
+    credential: Credential,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Credential {
+    /// A session or a registry token, which only an existing account has.
+    Session,
+    ServiceToken,
+    /// The callback of a browser's sign-in.
+    SignIn,
+}
+
+/// Forwards a request unless this replica is responsible for it. `address` is that of the client.
+pub(crate) async fn route(
+    gateway: &Arc<Gateway>,
+    upstreams: &Upstreams<Body>,
+    address: IpAddr,
+    request: Request,
+) -> Result<Routed> {
+    let (parts, body) = request.into_parts();
+    let subject = find_subject(gateway, address, &parts).await?;
+    let request = Request::from_parts(parts, body);
+    let Some(Subject { workspace, credential }) = subject else { return Ok(ControlFlow::Continue(request)) };
+    if let Some(account) = gateway.account_id(&workspace).await? {
+        return forward(gateway, upstreams, &account, request).await;
+    }
+    if credential == Credential::Session {
+        return Ok(ControlFlow::Continue(request));
+    }
+    let request = match forward(gateway, upstreams, ROOT, request).await? {
+        ControlFlow::Continue(request) if credential == Credential::ServiceToken => request,
+        routed => return Ok(routed),
+    };
+    // The first call creates the account, which may then belong to another replica.
+    let (parts, body) = request.into_parts();
+    create_account(gateway, &parts).await?;
+    let account = gateway.account_id(&workspace).await?;
+    forward(gateway, upstreams, account.as_deref().unwrap_or(ROOT), Request::from_parts(parts, body)).await
+}
+
+/// Returns `None` if every replica can serve the request, or reject it.
+async fn find_subject(gateway: &Gateway, address: IpAddr, parts: &Parts) -> Result<Option<Subject>> {
+    let path = parts.uri.path();
+    let route = routes::find(path).filter(|_| !renting::is_route(path));
+    let is_callback = route.is_some_and(|route| matches!(route.handler, Handler::SignInCallback));
+    let needs_credential = route.is_some_and(|route| route.is_authenticated())
+        || ssh::is_route(path)
+        || image_registry::api::is_route(path);
+    if !is_callback && !needs_credential {
+        return Ok(None);
+    }
+    gateway.routing_rates.check(address_key(address), 1, Instant::now())?;
+    if is_callback {
+        let Ok(params) = CallbackParams::from_query(parts.uri.query().unwrap_or_default()) else { return Ok(None) };
+        let pending = gateway.sign_ins.get(&params.state).await?;
+        return Ok(pending.map(|pending| Subject::of(pending.did(), Credential::SignIn)));
+    }
+    let token = registry::presented_token(&parts.headers);
+    let token = token.or_else(|| gateway.site.cookie(&parts.headers, CookieKind::Session));
+    Ok(token.as_deref().and_then(Subject::of_token))
+}
+
+impl Subject {
+    fn of(did: &Did, credential: Credential) -> Self {
+        Self { workspace: workspace_name(did.as_str()), credential }
+    }
+
+    fn of_token(token: &str) -> Option<Self> {
+        match sessions::account_key_in(token) {
+            Some(key) => Some(Self { workspace: key.to_owned(), credential: Credential::Session }),
+            None => Some(Self::of(&Unverified::<Claims>::parse(token)?.claims.iss, Credential::ServiceToken)),
+        }
+    }
+}
+
+async fn create_account(gateway: &Arc<Gateway>, parts: &Parts) -> Result<()> {
+    gateway.site.check_host(&parts.headers)?;
+    gateway.site.check_origin(&parts.headers)?;
+    let route = routes::find(parts.uri.path());
+    let access = match route.map(|route| &route.handler) {
+        Some(Handler::Method { access, .. }) => *access,
+        _ => Access::Full,
+    };
+    Caller::authenticate(gateway, parts, route.and_then(|route| route.nsid()), access).await.map(drop)
+}
+
+async fn forward(gateway: &Gateway, upstreams: &Upstreams<Body>, cluster: &str, request: Request) -> Result<Routed> {
+    let client_upgrade = request.extensions().get::<OnUpgrade>().cloned();
+    let permit = request.extensions().get::<Arc<ConnectionPermit>>().cloned();
+    let outcome = upstreams.forward(cluster, "", request).await;
+    let mut response = match outcome.map_err(|error| ErrorKind::ClusterUnavailable.with(error))? {
+        Outcome::Local(request) => return Ok(ControlFlow::Continue(request)),
+        Outcome::Response(response) => response,
+    };
+    if response.status() == StatusCode::SWITCHING_PROTOCOLS
+        && let Some(client) = client_upgrade
+    {
+        let (owner, shutdown) = (hyper::upgrade::on(&mut response), gateway.shutdown.clone());
+        runtime::spawn(async move {
+            let _permit = permit;
+            let copy = transport::proxy::copy_upgraded(client, owner, UPGRADE_IDLE_TIMEOUT);
+            if let Some(Err(error)) = shutdown.unless_triggered(copy).await {
+                tracing::debug!(%error, "a forwarded WebSocket failed");
+            }
+        });
+    }
+    Ok(ControlFlow::Break(response.map(Body::new)))
+}
+
+impl Gateway {
+    /// Whether this replica is responsible for the account of a DID. The leader is, if there is no such account.
+    pub(crate) async fn owns(&self, did: &Did) -> Result<bool> {
+        let Some(owners) = &self.options.owners else { return Ok(true) };
+        let account = self.account_id(&workspace_name(did.as_str())).await?;
+        Ok(owners.is_local(account.as_deref().unwrap_or(ROOT)))
+    }
+
+    pub(crate) fn is_leader(&self) -> bool {
+        self.options.owners.as_ref().is_none_or(|owners| owners.is_local(ROOT))
+    }
+
+    /// Returns the logical cluster of an account's Workspace.
+    async fn account_id(&self, workspace: &str) -> Result<Option<String>> {
+        let Some(root) = self.control_plane.root_client() else { return Ok(None) };
+        let workspace: Option<Workspace> = root.get("", workspace).await?;
+        Ok(workspace.and_then(|workspace| workspace.spec.cluster))
+    }
+}
