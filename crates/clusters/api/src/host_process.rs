@@ -108,7 +108,7 @@ pub fn definition() -> ResourceDefinition {
     ];
     let schema = Schema {
         properties: properties.map(|(name, schema)| (name.into(), schema)).into(),
-        ..of_type("object", "A long-lived process of an installed server. Changing the object does not affect it.")
+        ..of_type("object", "A long-lived process of an installed server. Deleting the object restarts it.")
     };
     let column = |(name, type_, path): (&str, &str, &str)| PrinterColumn {
         name: name.into(),

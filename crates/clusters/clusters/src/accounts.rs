@@ -8,13 +8,15 @@
 //! Despite their names, `key.cluster` and `workspace.spec.cluster` hold the name of such a partition here. That of the
 //! topmost one is the account ID.
 
-use api::account::{ROOT, Resources, WorkspaceIndex, owning_account};
+use crate::Defaults;
+use api::account::{ROOT, WorkspaceIndex, owning_account};
 use api::market::REPLACES_ANNOTATION;
 use api::{Cluster, NodeClaim, Workspace};
 use controller_runtime::{Change, Informers, ObjectKey, Store};
 use scheduling::meta::annotation;
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use tokio::sync::watch;
 
 const ACCOUNT_INDEX: &str = "account";
 
@@ -46,11 +48,11 @@ pub(crate) struct Accounts {
     claims: Store<NodeClaim>,
     /// The workspaces in which each account has Clusters.
     index: WorkspaceIndex,
-    default_limits: Resources,
+    defaults: watch::Receiver<Defaults>,
 }
 
 impl Accounts {
-    pub(crate) fn new(informers: &Informers, default_limits: Resources) -> Self {
+    pub(crate) fn new(informers: &Informers, defaults: watch::Receiver<Defaults>) -> Self {
         let workspaces = informers.of::<Workspace>().store().clone();
         workspaces.add_index(ACCOUNT_INDEX, |workspace| workspace.spec.cluster.iter().cloned().collect());
         let (clusters, claims) = (informers.of::<Cluster>().store().clone(), informers.of().store().clone());
@@ -59,7 +61,7 @@ impl Accounts {
         clusters.on_change(move |change| {
             handler_index.record(&change.key.cluster, change.before.is_some(), change.after.is_some());
         });
-        Self { workspaces, clusters, claims, index, default_limits }
+        Self { workspaces, clusters, claims, index, defaults }
     }
 
     /// Whether the account that a workspace belongs to is denied.
@@ -69,7 +71,7 @@ impl Accounts {
 
     /// Returns the node budget of a Cluster, or `None` if the Cluster belongs to the operator and not to an account.
     pub(crate) fn node_budget(&self, cluster: &ObjectKey) -> Option<NodeBudget> {
-        let (account, defaults) = (owning_account(&cluster.cluster)?, self.default_limits);
+        let (account, defaults) = (owning_account(&cluster.cluster)?, self.defaults.borrow().account_limits);
         let limits = self.account(account).map_or(defaults, |account| account.limits(defaults));
         let mut budget = NodeBudget { limit: limits.nodes, used_elsewhere: 0, replaced_elsewhere: 0 };
         for workspace in self.index.workspaces(account).iter() {

@@ -7,6 +7,7 @@
 //! partition that holds the NodeClaim. The `tenant` client accesses the one that holds the Node.
 
 use crate::conditions;
+use crate::defaults::Defaults;
 use crate::machine_type::MachineType;
 use crate::observe::{is_ready, machine_type};
 use crate::options::{Options, POD_CIDR};
@@ -29,6 +30,7 @@ use scheduling::sizing::CEILING_LABELS;
 use scheduling::taints::{SUSPENDED_CONDITION, is_suspended};
 use serde_json::json;
 use std::sync::Arc;
+use tokio::sync::watch;
 
 /// How long a responsive rented node may take to flush its volumes, which it writes over the network.
 const MAX_RENTED_FLUSH_TIME: jiff::SignedDuration = jiff::SignedDuration::from_mins(10);
@@ -52,6 +54,7 @@ pub(crate) struct NodeClaimReconciler {
     pub(crate) provider: Arc<dyn NodeProvider>,
     pub(crate) events: EventRecorder,
     pub(crate) options: Arc<Options>,
+    pub(crate) defaults: watch::Receiver<Defaults>,
 }
 
 #[async_trait]
@@ -80,7 +83,8 @@ impl NodeClaimReconciler {
         let spec = &claim.spec;
         let lifetime = self.options.join_token_lifetime;
         let token = self.logical_clusters.issue_join_token(&spec.logical_cluster, &spec.node_name, lifetime).await?;
-        let MachineType { size, architecture } = machine_type(claim, &self.options);
+        let defaults = *self.defaults.borrow();
+        let MachineType { size, architecture } = machine_type(claim, &defaults.apply_to(&self.options));
         let mut labels = claim.metadata.labels.clone().unwrap_or_default();
         labels.retain(|key, _| key == POD_LIMIT_LABEL || CEILING_LABELS.iter().any(|(_, label)| key == label));
         labels.insert(SIZE_LABEL.to_owned(), size.to_label());

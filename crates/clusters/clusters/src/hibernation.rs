@@ -77,7 +77,7 @@ impl Hibernator {
         let (queue, index) = (controller.queue().clone(), self.index.clone());
         self.hibernation.subscribe(move |logical_cluster| _ = index.get(logical_cluster).map(|key| queue.add(key)));
         let (hibernator, shutdown) = (Arc::new(self), tasks.shutdown().clone());
-        controller.spawn(tasks, hibernator.clone());
+        controller.in_divided_clusters().spawn(tasks, hibernator.clone());
         tasks.spawn("hibernation sweep", TaskPolicy::Restart(BackoffOptions::default()), move || {
             let (hibernator, shutdown) = (hibernator.clone(), shutdown.clone());
             async move { shutdown.unless_triggered(hibernator.sweep_periodically()).await.unwrap_or(Ok(())) }

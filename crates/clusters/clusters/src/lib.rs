@@ -15,6 +15,7 @@ mod accounts;
 mod claims;
 mod cluster_index;
 mod conditions;
+mod defaults;
 mod hibernation;
 mod lifecycle;
 mod logs;
@@ -32,6 +33,7 @@ mod update;
 mod workspaces;
 
 pub use claims::VolumeFlusher;
+pub use defaults::Defaults;
 pub use hibernation::is_hibernated;
 pub use logs::{ArchivedLog, LogArchive};
 pub use machine_index::MachineIndex;

@@ -8,6 +8,7 @@
 
 use crate::accounts::Accounts;
 use crate::conditions;
+use crate::defaults::Defaults;
 use crate::observe::{CLUSTER_LABEL, observe};
 use crate::options::Options;
 use crate::scale::{check_teardown, earliest_expiry};
@@ -20,6 +21,7 @@ use controller_runtime::{
 };
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::watch;
 
 /// Maximum time that a stop waits for the cluster's Pods to exit.
 const POD_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(60);
@@ -30,6 +32,7 @@ pub(crate) struct LifecycleReconciler {
     pub(crate) accounts: Accounts,
     pub(crate) logical_clusters: Arc<dyn LogicalClusters>,
     pub(crate) options: Arc<Options>,
+    pub(crate) defaults: watch::Receiver<Defaults>,
 }
 
 #[async_trait]
@@ -71,7 +74,7 @@ impl LifecycleReconciler {
         self.accounts.is_denied(&key.cluster).then_some((api::SUSPENDED, "the cluster's account is denied"))
     }
 
-    /// Sets the status of an initialized cluster. It depends on the server's options, which a restart can change.
+    /// Sets the status of an initialized cluster. It depends on the server's settings, which can change.
     fn set_status(&self, cluster: &mut Cluster, logical_cluster: &str, stop_reason: Option<(&str, &str)>) {
         let status = &mut cluster.status;
         status.phase = ClusterPhase::Ready;
@@ -84,7 +87,7 @@ impl LifecycleReconciler {
         }
         status.url = Some(format!("{}/clusters/{logical_cluster}", self.options.url));
         status.ingress_url = self.options.ingress_url.as_ref().map(|url| url.replace('*', logical_cluster));
-        let max_disk_mib = self.options.max_node_disk_mib;
+        let max_disk_mib = self.defaults.borrow().max_node_disk_mib;
         if let Some(requested_mib) =
             cluster.spec.nodes.disk_mi_b.filter(|requested_mib| requested_mib.unsigned_abs() > max_disk_mib)
         {

@@ -20,6 +20,7 @@ mod simulation;
 mod tests;
 
 use crate::accounts::Accounts;
+use crate::defaults::Defaults;
 use crate::observe::observe;
 use crate::options::Options;
 use crate::settings::Settings;
@@ -36,22 +37,38 @@ use runtime::Shrink;
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::watch;
+use tokio::time::Instant;
 
 /// Maximum number of steps of one decision that are executed concurrently.
 const MAX_CONCURRENT_STEPS: usize = 16;
 /// Delay before the next decision if a step has failed.
 const RETRY_SECONDS: i64 = 5;
+/// A cluster with at least this many Pods has a pause between its decisions.
+const MIN_PACED_PODS: usize = 1000;
+/// The pause is this multiple of the time that the last decision took.
+const PAUSE_FACTOR: u32 = 4;
+const MAX_PAUSE: Duration = Duration::from_secs(5);
+
+/// Returns the pause after a decision. Each decision reads all Pods, and each change of a Pod causes one, so a large and
+/// busy cluster would otherwise occupy a CPU.
+fn pause_after(pod_count: usize, decision_time: Duration) -> Option<Duration> {
+    (pod_count >= MIN_PACED_PODS).then(|| decision_time.saturating_mul(PAUSE_FACTOR).min(MAX_PAUSE))
+}
 
 pub(crate) struct Scaler {
     client: Client,
     clusters: Informer<Cluster>,
     accounts: Accounts,
     options: Arc<Options>,
+    defaults: watch::Receiver<Defaults>,
     /// The architectures of the provider's machines, the default first.
     architectures: Vec<Architecture>,
     events: EventRecorder,
     /// For each cluster, the timers of the last decision, and the reasons for pending Pods that Events have reported.
     states: StateMap<(State, ReportedObstacles)>,
+    /// For each large cluster, the earliest time of its next decision.
+    paused_until: StateMap<Option<Instant>>,
 }
 
 impl Scaler {
@@ -60,10 +77,21 @@ impl Scaler {
         clusters: Informer<Cluster>,
         accounts: Accounts,
         options: Arc<Options>,
+        defaults: watch::Receiver<Defaults>,
         architectures: Vec<Architecture>,
         events: EventRecorder,
     ) -> Self {
-        Self { client, clusters, accounts, options, architectures, events, states: StateMap::default() }
+        Self {
+            client,
+            clusters,
+            accounts,
+            options,
+            defaults,
+            architectures,
+            events,
+            states: StateMap::default(),
+            paused_until: StateMap::default(),
+        }
     }
 }
 
@@ -89,6 +117,10 @@ impl<T: Clone + Default + PartialEq> StateMap<T> {
 
 #[async_trait]
 impl Reconciler for Scaler {
+    fn forget(&self, key: &ObjectKey) {
+        self.states.set(key, Default::default());
+    }
+
     async fn reconcile(&self, key: &ObjectKey) -> Result<Action, BoxError> {
         let is_active = |cluster: &Arc<Cluster>| {
             cluster.metadata.deletion_timestamp.is_none()
@@ -100,15 +132,21 @@ impl Reconciler for Scaler {
         };
         let Some(cluster) = self.clusters.store().get(key).filter(is_active) else {
             self.states.set(key, Default::default());
+            self.paused_until.set(key, None);
             return Ok(Action::Done);
         };
         let Some(logical_cluster) = cluster.status.logical_cluster.as_deref() else { return Ok(Action::Done) };
+        let started = Instant::now();
+        if let Some(until) = self.paused_until.get(key).filter(|until| *until > started) {
+            return Ok(Action::After(until - started));
+        }
         let (tenant, workspace) = (&self.client.cluster(logical_cluster), &self.client.cluster(key.cluster.clone()));
-        let view = observe(tenant, workspace, &key.name, &self.options).await?;
-        let mut settings = Settings::new(&self.options, &cluster.spec);
+        let options = self.defaults.borrow().apply_to(&self.options);
+        let view = observe(tenant, workspace, &key.name, &options).await?;
+        let mut settings = Settings::new(&options, &cluster.spec);
         settings.architectures.clone_from(&self.architectures);
         if let Some(budget) = self.accounts.node_budget(key) {
-            settings.limit_to_account(&self.options, budget);
+            settings.limit_to_account(&options, budget);
         }
         let ((mut state, reported), now) = (self.states.get(key), jiff::Timestamp::now().as_second());
         // New settings, such as another node provider, are tried without waiting for the backoff.
@@ -121,6 +159,7 @@ impl Reconciler for Scaler {
             controller_runtime::compute(&key.cluster, move || (decide(&view, &state, &settings, now), view, settings))
                 .await;
         let ((decision, view, settings), cluster) = (&decided, &*cluster);
+        self.paused_until.set(key, pause_after(view.pods.len(), started.elapsed()).map(|pause| Instant::now() + pause));
         tracing::debug!(cluster = %key, steps = decision.steps.len(), status = ?decision.status, "scale");
 
         let report = Report { cluster, view, decision, settings };

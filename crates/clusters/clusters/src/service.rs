@@ -9,6 +9,7 @@
 use crate::accounts::Accounts;
 use crate::claims::NodeClaimReconciler;
 use crate::cluster_index::ClusterIndex;
+use crate::defaults::{Defaults, Requeuer};
 use crate::hibernation::{Hibernator, logical_cluster_of};
 use crate::lifecycle::LifecycleReconciler;
 use crate::options::Options;
@@ -28,6 +29,7 @@ use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use k8s_openapi::api::storage::v1::StorageClass;
 use runtime::TaskSet;
 use std::sync::Arc;
+use tokio::sync::watch;
 
 /// The dependencies of the cluster controllers.
 pub struct Clusters {
@@ -46,15 +48,23 @@ pub struct Clusters {
 impl Clusters {
     /// Starts the controllers in `tasks`; the caller starts the informers afterwards.
     pub fn spawn(self, tasks: &mut TaskSet) {
-        self.spawn_controllers(None, tasks);
+        let defaults = Defaults::fixed(&self.options);
+        self.spawn_with_defaults(None, defaults, tasks);
     }
 
     /// Like [`Self::spawn`], with support for the sleep mode `suspend`.
     pub fn spawn_with_suspender(self, suspender: Arc<dyn NodeSuspender>, tasks: &mut TaskSet) {
-        self.spawn_controllers(Some(suspender), tasks);
+        let defaults = Defaults::fixed(&self.options);
+        self.spawn_with_defaults(Some(suspender), defaults, tasks);
     }
 
-    fn spawn_controllers(self, suspender: Option<Arc<dyn NodeSuspender>>, tasks: &mut TaskSet) {
+    /// Like [`Self::spawn_with_suspender`], with defaults that can change while the controllers run.
+    pub fn spawn_with_defaults(
+        self,
+        suspender: Option<Arc<dyn NodeSuspender>>,
+        defaults: watch::Receiver<Defaults>,
+        tasks: &mut TaskSet,
+    ) {
         let options = Arc::new(self.options);
         let architectures = self.provider.architectures();
         let clusters = self.informers.of::<Cluster>();
@@ -62,7 +72,7 @@ impl Clusters {
         let nodes = self.informers.of::<Node>();
         let cluster_index = ClusterIndex::new(&clusters);
         let workspaces = self.informers.of::<Workspace>();
-        let accounts = Accounts::new(&self.informers, options.account_limits);
+        let accounts = Accounts::new(&self.informers, defaults.clone());
         // By default, the queue limits concurrent reconciles per partition. Disable that limit, because an account's
         // Clusters share a partition and would block each other.
         let queue = QueueOptions { per_cluster: usize::MAX, ..QueueOptions::default() };
@@ -70,6 +80,7 @@ impl Clusters {
 
         let terminating = Terminating::new(&workspaces);
         Controller::new("workspaces", controller_options)
+            .in_divided_clusters()
             .primary(&workspaces)
             .watch(&workspaces, terminating.parent_of())
             .watch(&clusters, terminating.parent_of())
@@ -83,7 +94,17 @@ impl Clusters {
                 }),
             );
         let owning_cluster = |change: &Change<NodeClaim>| vec![change.key.sibling(&change.object().spec.cluster_name)];
-        Controller::new("clusters", controller_options)
+        let lifecycle = Controller::new("clusters", controller_options);
+        let scaler = Controller::new("scaler", controller_options);
+        let requeuer = Requeuer {
+            defaults: defaults.clone(),
+            clusters: clusters.store().clone(),
+            lifecycle: lifecycle.queue().clone(),
+            scaler: scaler.queue().clone(),
+        };
+        requeuer.spawn(tasks);
+        lifecycle
+            .in_divided_clusters()
             .primary(&clusters)
             .watch(&claims, owning_cluster)
             .watch(&workspaces, accounts.on_workspace_change())
@@ -95,6 +116,7 @@ impl Clusters {
                     accounts: accounts.clone(),
                     logical_clusters: self.logical_clusters.clone(),
                     options: options.clone(),
+                    defaults: defaults.clone(),
                 }),
             );
         claims
@@ -103,6 +125,7 @@ impl Clusters {
         let (claim_store, index) = (claims.store().clone(), cluster_index.clone());
         let events = EventRecorder::start(&self.client, "cluster-autoscaler", EventOptions::default(), tasks);
         Controller::new("node-claims", controller_options)
+            .in_divided_clusters()
             .primary(&claims)
             .watch(&nodes, move |change| {
                 let Some(cluster_key) = index.get(&change.key.cluster) else { return Vec::new() };
@@ -121,6 +144,7 @@ impl Clusters {
                     provider: self.provider,
                     events: events.clone(),
                     options: options.clone(),
+                    defaults: defaults.clone(),
                 }),
             );
         if let Some(archive) = options.logs.clone() {
@@ -148,7 +172,8 @@ impl Clusters {
             tasks,
         );
         // The scaler has no primary watch, so an empty cluster is never reconciled.
-        Controller::new("scaler", controller_options)
+        scaler
+            .in_divided_clusters()
             .reads_clusters(logical_cluster_of(clusters.store()))
             .watch(&clusters, |change| match (&change.before, &change.after) {
                 (Some(before), Some(after)) if before.spec != after.spec || before.is_asleep() != after.is_asleep() => {
@@ -177,7 +202,10 @@ impl Clusters {
             .watch(&self.informers.of::<StorageClass>(), to_cluster_key(&cluster_index))
             .watch(&self.informers.of::<PodDisruptionBudget>(), to_cluster_key(&cluster_index))
             .watch(&self.informers.of::<Namespace>(), to_cluster_key(&cluster_index))
-            .spawn(tasks, Arc::new(Scaler::new(self.client, clusters, accounts, options, architectures, events)));
+            .spawn(
+                tasks,
+                Arc::new(Scaler::new(self.client, clusters, accounts, options, defaults, architectures, events)),
+            );
     }
 }
 

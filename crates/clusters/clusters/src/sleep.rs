@@ -95,6 +95,7 @@ impl SleepReconciler {
     pub(crate) fn spawn(self, controller_options: ControllerOptions, tasks: &mut TaskSet) {
         let (traffic, woken) = (self.options.traffic.clone(), self.woken.clone());
         let mut controller = Controller::new("sleep", controller_options)
+            .in_divided_clusters()
             .reads_clusters(logical_cluster_of(&self.clusters))
             .watch(&self.informers.of::<Cluster>(), move |change| {
                 let cluster = change.object();
@@ -320,6 +321,12 @@ impl SleepReconciler {
 
 #[async_trait]
 impl Reconciler for SleepReconciler {
+    fn forget(&self, key: &ObjectKey) {
+        self.woken.lock().remove(key);
+        self.timers().remove(key);
+        self.suspension.forget(key);
+    }
+
     async fn reconcile(&self, key: &ObjectKey) -> Result<Action, BoxError> {
         let has_woken = self.woken.lock().remove(key);
         let Some(cached) = self.clusters.get(key).filter(|cluster| cluster.metadata.deletion_timestamp.is_none())

@@ -1,4 +1,4 @@
-//! The specs of the kinds that a root (Gateway, MarketRequester, MarketBidder or MarketNetwork) owns.
+//! The specs of the kinds that a root owns.
 
 use crate::roots::{BidderSettings, RequesterSettings};
 use schemars::JsonSchema;
@@ -60,6 +60,8 @@ pub enum ComponentType {
     Application,
     /// A relay that gives public URLs to servers without inbound ports.
     IngressRelay,
+    /// The SSH server that rents a VM for each session.
+    SshGateway,
 }
 
 /// An API that a component serves.

@@ -7,6 +7,7 @@ use crate::{Runtime, names};
 use runtime::{BackoffOptions, BoxError, TaskPolicy, TaskSet, error_chain};
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use vault::Vault;
 
 /// The state of a component, as it reports it.
@@ -71,32 +72,55 @@ impl ComponentHandle {
         Arc::new(LinkedVault { link: self.link_to(names::VAULT), inner })
     }
 
-    /// Calls `apply` with the spec now, and again after each change to the process's Components or ComponentLinks. A
+    /// Calls `apply` with the spec now, and again after each change to the process's roots or ComponentLinks. A
     /// failure appears in the Component's status, and is retried.
     pub fn follow<F>(&self, tasks: &mut TaskSet, apply: impl Fn(ComponentSpec) -> F + Send + Sync + 'static)
     where
         F: Future<Output = Result<(), BoxError>> + Send + 'static,
     {
-        self.report_applied(Applied::default());
+        let progress = Arc::new(Progress::register(self));
         let (component, apply, shutdown) = (self.clone(), Arc::new(apply), tasks.shutdown().clone());
         tasks.spawn(format!("component {}", self.name), TaskPolicy::Restart(BackoffOptions::default()), move || {
-            let (component, apply, shutdown) = (component.clone(), apply.clone(), shutdown.clone());
+            let (component, progress, apply) = (component.clone(), progress.clone(), apply.clone());
             let apply_changes = async move {
                 let mut state = component.runtime.0.state.subscribe();
                 loop {
                     let revision = state.borrow().revision;
                     let result = apply(component.spec()).await;
                     let error = result.as_ref().err().map(|error| error_chain(&**error));
-                    component.report_applied(Applied { revision, error });
+                    progress.report(Applied { revision, error });
                     result?;
                     state.wait_for(|state| state.revision != revision).await?;
                 }
             };
+            let shutdown = shutdown.clone();
             async move { shutdown.unless_triggered(apply_changes).await.unwrap_or(Ok(())) }
         });
     }
+}
 
-    fn report_applied(&self, applied: Applied) {
-        self.runtime.report(|state| state.applied.insert(self.name.to_string(), applied.clone()) != Some(applied));
+/// The entry of one task in `State::applied`. It is removed on drop, because the status waits for every entry.
+struct Progress {
+    runtime: Runtime,
+    key: (Arc<str>, u64),
+}
+
+impl Progress {
+    fn register(component: &ComponentHandle) -> Self {
+        static NEXT_NUMBER: AtomicU64 = AtomicU64::new(0);
+        let key = (component.name.clone(), NEXT_NUMBER.fetch_add(1, Ordering::Relaxed));
+        let progress = Self { runtime: component.runtime.clone(), key };
+        progress.report(Applied::default());
+        progress
+    }
+
+    fn report(&self, applied: Applied) {
+        self.runtime.report(|state| state.applied.insert(self.key.clone(), applied.clone()) != Some(applied));
+    }
+}
+
+impl Drop for Progress {
+    fn drop(&mut self) {
+        self.runtime.report(|state| state.applied.remove(&self.key).is_some());
     }
 }

@@ -5,9 +5,9 @@
 
 use crate::children::LinkSpec;
 use crate::links::LinkDenied;
-use crate::objects::{self, Key, Objects, ROOT_LABEL};
-use crate::render::{Application, Child, Parent, render_all};
-use crate::{Kind, Root, Runtime, flags, status};
+use crate::objects::{self, Key, Objects, ROOT_LABEL, root_key};
+use crate::render::{Application, Child};
+use crate::{Kind, RootSpec, Runtime, flags, status};
 use controller_runtime::{Client, ClientError, EventOptions, EventRecorder, EventType, NewEvent};
 use futures_util::future::join_all;
 use jiff::Timestamp;
@@ -28,26 +28,32 @@ pub(crate) struct Controller {
     runtime: Runtime,
     client: Client,
     events: EventRecorder,
-    /// The spec of each root and child when this controller last wrote or accepted it.
+    /// The spec of each child when this controller last wrote or accepted it.
     known_specs: BTreeMap<Key, Value>,
+    /// The annotation with the flags that each root has been stored with.
+    annotations: BTreeMap<Kind, String>,
     /// The denied calls that already have an Event.
     reported_denials: BTreeSet<LinkSpec>,
     /// The first write of the current pass that failed. The pass continues, so that the components get their settings.
     failure: Option<ClientError>,
 }
 
-fn root_key(kind: Kind) -> Key {
-    (kind, kind.root_name().unwrap_or_default().to_owned())
+impl Drop for Controller {
+    fn drop(&mut self) {
+        self.runtime.0.state.send_modify(|state| state.controllers -= 1);
+    }
 }
 
 impl Controller {
     /// Applies the objects once, and then spawns the tasks that keep them reconciled.
     pub(crate) async fn start(runtime: Runtime, client: Client, tasks: &mut TaskSet) {
+        runtime.0.state.send_modify(|state| state.controllers += 1);
         let mut controller = Self {
             events: EventRecorder::start(&client, "application-controller", EventOptions::default(), tasks),
             runtime: runtime.clone(),
             client: client.clone(),
             known_specs: BTreeMap::new(),
+            annotations: BTreeMap::new(),
             reported_denials: BTreeSet::new(),
             failure: None,
         };
@@ -99,47 +105,59 @@ impl Controller {
     async fn apply(&mut self) -> Result<Objects, BoxError> {
         self.failure = None;
         let runtime = self.runtime.clone();
-        let mut stored = objects::list(&self.client).await?;
+        let mut stored = objects::list(&self.client, &Kind::ALL).await?;
         let roots = self.apply_roots(&runtime.0.declared, &mut stored).await?;
-        let is_parent_suspended = runtime.0.parent.as_ref().is_some_and(|parent| parent.spec().suspend);
-        let parent = if is_parent_suspended { Parent::Suspended } else { Parent::Active };
-        let mut applications = render_all(&roots, parent);
-        crate::render::add_exposures(&mut applications, &runtime.0.state.borrow().relay_exposures);
+        let applications = runtime.render(&roots);
         let links = self.apply_children(&applications, &mut stored).await;
-        let generations = stored.iter().filter(|((kind, _), _)| kind.is_root());
-        let generations =
-            generations.filter_map(|((kind, _), root)| Some((*kind, root["metadata"]["generation"].as_i64()?)));
-        runtime.0.state.send_modify(|state| {
-            if state.revision == 0 || state.applications != applications || state.links != links {
-                state.revision += 1;
-            }
-            state.denied.retain(|link| !links.contains(link));
-            (state.applications, state.links, state.generations) = (applications, links, generations.collect());
-        });
+        runtime.0.state.send_modify(|state| state.publish(applications, links, &stored));
         Ok(stored)
     }
 
-    /// Returns the roots to run with. The flags are merged into each root until it has been stored once.
-    async fn apply_roots(&mut self, declared: &[Root], stored: &mut Objects) -> Result<Vec<Root>, BoxError> {
+    /// Returns the spec that a root must have, and its annotation. The flags are merged until it has been stored once.
+    fn desired_root(&self, declared: &RootSpec, current: &RootSpec, stored: Option<&Value>) -> (Value, String) {
+        let (kind, from_flags) = (declared.kind(), declared.to_json());
+        let own_annotation = || flags::annotation(&from_flags);
+        let applied_annotation = self.annotations.get(&kind).cloned();
+        let Some(object) = stored else {
+            // The process still runs the role, so a deleted root returns with its edits.
+            return (current.to_json(), applied_annotation.unwrap_or_else(own_annotation));
+        };
+        let known_flags = self.runtime.0.state.borrow().known_flags.get(&kind).cloned();
+        let newer_annotation = || flags::newer_annotation(&from_flags, known_flags?.as_deref(), object);
+        match applied_annotation.or_else(newer_annotation) {
+            Some(annotation) => (flags::complete(&from_flags, &object["spec"]), annotation),
+            None => {
+                let mut spec = flags::merge(&from_flags, object);
+                if let Some(initial) = self.runtime.0.state.borrow().initial_specs.get(&kind) {
+                    flags::keep_later_edits(&mut spec, initial, &object["spec"]);
+                }
+                for field in flags::overridden(&spec, &object["spec"]) {
+                    tracing::info!("changed flags replace the stored spec.{field} of the {kind}");
+                }
+                (spec, own_annotation())
+            }
+        }
+    }
+
+    /// Stores the roots, and returns them.
+    async fn apply_roots(&mut self, declared: &[RootSpec], stored: &mut Objects) -> Result<Vec<RootSpec>, BoxError> {
         let (mut roots, mut writes) = (Vec::new(), Vec::new());
-        for root in declared {
-            let (key, from_flags) = (root_key(root.kind()), root.to_json());
-            let mut spec = match (self.known_specs.get(&key), stored.get(&key)) {
-                (None, object) => flags::merge(&from_flags, object.unwrap_or(&Value::Null)),
-                (Some(_), Some(object)) => object["spec"].clone(),
-                // The process still runs the role, so a deleted root returns with its edits.
-                (Some(known), None) => known.clone(),
-            };
-            spec["profile"] = from_flags["profile"].clone();
-            roots.push(Root::from_json(root.kind(), &spec)?);
+        for (root, current) in declared.iter().zip(self.runtime.roots()) {
+            let key = root_key(root.kind());
+            let (spec, annotation) = self.desired_root(root, &current, stored.get(&key));
+            roots.push(RootSpec::from_json(root.kind(), &spec)?);
             let mut object = objects::with_spec(&key, stored.get(&key), spec);
-            object["metadata"]["annotations"][flags::ANNOTATION] = json!(flags::annotation(&from_flags));
+            object["metadata"]["annotations"][flags::ANNOTATION] = json!(annotation);
             writes.push((key, object));
         }
         for (root, (key, result)) in declared.iter().zip(self.write_all(writes, stored).await) {
             let Some(object) = result else { continue };
-            let is_first = self.known_specs.insert(key.clone(), object["spec"].clone()).is_none();
+            let annotation = flags::stored_annotation(&object).unwrap_or_default().to_owned();
+            let is_first = self.annotations.insert(key.0, annotation.clone()).is_none();
             if is_first {
+                if annotation == flags::annotation(&root.to_json()) {
+                    self.runtime.0.state.send_modify(|state| drop(state.known_flags.insert(key.0, Some(annotation))));
+                }
                 for field in flags::overridden(&root.to_json(), &object["spec"]) {
                     tracing::warn!("the edited spec.{field} of the {} overrides the flags", key.0);
                 }
@@ -202,7 +220,7 @@ impl Controller {
             !key.0.is_root() && has_root && !is_desired(key)
         };
         let obsolete: Vec<(Key, Value)> = stored.extract_if(.., |key, object| is_obsolete(key, object)).collect();
-        self.known_specs.retain(|key, _| key.0.is_root() || is_desired(key));
+        self.known_specs.retain(|key, _| is_desired(key));
         let deletions: Vec<_> = obsolete.iter().map(|(key, _)| objects::delete(&self.client, key)).collect();
         for result in join_all(deletions).await {
             self.check(result);

@@ -3,48 +3,118 @@
 //! This is a three-way merge, like that of `kubectl apply`: an edit lasts until the flag for the same field changes.
 //! Server-side apply cannot express this, because it either always or never overrides another manager's value.
 
-use serde_json::Value;
+use serde_json::{Map, Value, json};
+use std::collections::BTreeSet;
 
 /// The annotation that holds the spec that the flags gave at the last start.
 pub(crate) const ANNOTATION: &str = "apps.socialweb.computer/last-applied-flags";
 
 /// The fields that have no flag.
 const OPERATOR_FIELDS: [&str; 2] = ["suspend", "disabledLinks"];
+/// The objects in which each field has its own flag.
+const GROUPS: [&str; 6] = ["capacity", "signIn", "accountLimits", "scaling", "sources", "sessions"];
+/// The annotation holds the digest of a longer list, because the size of annotations is limited.
+const MAX_LITERAL_ITEMS: usize = 16;
 
 /// Returns the value of [`ANNOTATION`] for a spec that was built from flags.
 pub(crate) fn annotation(flags: &Value) -> String {
-    let mut flags = flags.clone();
-    if let Some(fields) = flags.as_object_mut() {
-        fields.retain(|field, _| field != "profile" && !OPERATOR_FIELDS.contains(&field.as_str()));
-    }
-    flags.to_string()
+    Value::Object(recorded_fields(flags)).to_string()
 }
 
-/// Returns the spec to run with, given the spec from the flags and the stored object.
+fn recorded_fields(flags: &Value) -> Map<String, Value> {
+    let mut fields = flags.as_object().cloned().unwrap_or_default();
+    fields.retain(|field, _| field != "profile" && !OPERATOR_FIELDS.contains(&field.as_str()));
+    for group in fields.values_mut().filter_map(Value::as_object_mut) {
+        group.values_mut().for_each(|value| *value = fingerprint(value));
+    }
+    fields
+}
+
+fn fingerprint(flag: &Value) -> Value {
+    if flag.as_array().is_none_or(|items| items.len() <= MAX_LITERAL_ITEMS) {
+        return flag.clone();
+    }
+    let digest: String = atproto::sha256(flag.to_string()).iter().map(|byte| format!("{byte:02x}")).collect();
+    json!(format!("sha256:{digest}"))
+}
+
+pub(crate) fn stored_annotation(stored: &Value) -> Option<&str> {
+    stored["metadata"]["annotations"][ANNOTATION].as_str()
+}
+
+/// Returns the annotation to keep if another replica has applied its flags since this process saw `known`. This process
+/// must then not apply its own, or a failover would undo a change of the flags, and the edits of the changed fields.
+pub(crate) fn newer_annotation(flags: &Value, known: Option<&str>, stored: &Value) -> Option<String> {
+    let newer = stored_annotation(stored).filter(|annotation| Some(*annotation) != known)?;
+    // A replica of an earlier release records fewer fields.
+    let mut fields = recorded_fields(flags);
+    fields.extend(serde_json::from_str::<Map<String, Value>>(newer).ok()?);
+    Some(Value::Object(fields).to_string())
+}
+
+/// Returns a stored spec with the profile of the flags, and with their value for each field that it lacks.
+pub(crate) fn complete(flags: &Value, spec: &Value) -> Value {
+    let mut completed = flags.clone();
+    for (field, value) in spec.as_object().into_iter().flatten() {
+        if field != "profile" && !value.is_null() {
+            completed[field] = value.clone();
+        }
+    }
+    completed
+}
+
+/// Returns the spec to start with, given the spec from the flags and the stored object.
 pub(crate) fn merge(flags: &Value, stored: &Value) -> Value {
-    let previous = stored["metadata"]["annotations"][ANNOTATION].as_str();
+    let previous = stored_annotation(stored);
     let previous: Value = previous.and_then(|text| serde_json::from_str(text).ok()).unwrap_or_default();
     let mut merged = flags.clone();
     for (field, value) in merged.as_object_mut().into_iter().flatten() {
         let (previous, stored) = (&previous[field], &stored["spec"][field]);
-        match field.as_str() {
-            "profile" => {}
-            // Each resource has its own flag.
-            "capacity" => {
-                for (resource, value) in value.as_object_mut().into_iter().flatten() {
-                    keep_edit(value, &previous[resource], &stored[resource]);
-                }
-            }
-            field if OPERATOR_FIELDS.contains(&field) && !stored.is_null() => value.clone_from(stored),
-            _ => keep_edit(value, previous, stored),
+        if field == "profile" || stored.is_null() {
+            continue;
+        }
+        if GROUPS.contains(&field.as_str()) {
+            *value = merge_group(value, previous, stored);
+        } else if OPERATOR_FIELDS.contains(&field.as_str()) || value == previous {
+            value.clone_from(stored);
         }
     }
     merged
 }
 
-fn keep_edit(flag: &mut Value, previous_flag: &Value, stored: &Value) {
-    if flag == previous_flag && !stored.is_null() {
-        flag.clone_from(stored);
+/// Within a group, the removal of an optional field is an edit too.
+fn merge_group(flags: &Value, previous: &Value, stored: &Value) -> Value {
+    let groups = [flags, stored].into_iter().filter_map(Value::as_object);
+    let fields: BTreeSet<&String> = groups.flat_map(Map::keys).collect();
+    let mut merged = Map::new();
+    for field in fields {
+        let is_flag_unchanged = previous.is_object() && fingerprint(&flags[field]) == previous[field];
+        let value = if is_flag_unchanged { &stored[field] } else { &flags[field] };
+        if !value.is_null() {
+            merged.insert(field.clone(), value.clone());
+        }
+    }
+    Value::Object(merged)
+}
+
+/// Copies to `spec` the fields that have changed from `initial` to `stored`. A replica applies its flags only when it
+/// becomes the leader, and must not undo the edits that were made since it started.
+pub(crate) fn keep_later_edits(spec: &mut Value, initial: &Value, stored: &Value) {
+    for (field, value) in spec.as_object_mut().into_iter().flatten() {
+        let (initial, stored) = (&initial[field], &stored[field]);
+        if field == "profile" || stored.is_null() || stored == initial {
+            continue;
+        }
+        match value.as_object_mut().filter(|_| GROUPS.contains(&field.as_str())) {
+            Some(group) => {
+                let names = [initial, stored].into_iter().filter_map(Value::as_object).flat_map(Map::keys);
+                for name in names.filter(|name| stored[*name] != initial[*name]) {
+                    group.insert(name.clone(), stored[name].clone());
+                }
+                group.retain(|_, value| !value.is_null());
+            }
+            None => value.clone_from(stored),
+        }
     }
 }
 
@@ -57,7 +127,6 @@ pub(crate) fn overridden<'a>(flags: &'a Value, spec: &Value) -> Vec<&'a str> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
 
     fn spec(suspend: bool, cpus: u32, memory: u32, policy: &str, identity: &str) -> Value {
         json!({
@@ -76,9 +145,65 @@ mod tests {
     }
 
     #[test]
+    fn a_new_leader_keeps_the_edits_that_are_newer_than_its_flags() {
+        let (initial, edited) = (spec(false, 4, 1024, "a", "OAuth"), spec(false, 8, 1024, "b", "OAuth"));
+        let mut merged = merge(&spec(false, 6, 512, "c", "Password"), &stored_with(&initial, &edited));
+        keep_later_edits(&mut merged, &initial, &edited);
+        assert_eq!(merged, spec(false, 8, 512, "b", "Password"));
+    }
+
+    #[test]
     fn without_the_annotation_only_the_suspension_is_kept() {
         let (flags, stored) = (spec(false, 4, 1024, "a", "OAuth"), json!({"spec": spec(true, 8, 1, "b", "Password")}));
         assert_eq!(merge(&flags, &stored), spec(true, 4, 1024, "a", "OAuth"));
         assert_eq!(merge(&flags, &Value::Null), flags);
+    }
+
+    fn stored_with(flags: &Value, spec: &Value) -> Value {
+        json!({"metadata": {"annotations": {ANNOTATION: annotation(flags)}}, "spec": spec})
+    }
+
+    #[test]
+    fn an_added_or_removed_field_of_a_group_is_an_edit() {
+        let flags = json!({"sessions": {"vmCpus": 2, "limitSeconds": 60}});
+        let edited = json!({"sessions": {"vmMemoryMiB": 512, "limitSeconds": 60}});
+        let stored = stored_with(&flags, &edited);
+        assert_eq!(merge(&flags, &stored), edited);
+        let changed = json!({"sessions": {"vmCpus": 4, "limitSeconds": 60}});
+        assert_eq!(
+            merge(&changed, &stored),
+            json!({"sessions": {"vmCpus": 4, "vmMemoryMiB": 512, "limitSeconds": 60}})
+        );
+    }
+
+    #[test]
+    fn a_group_that_is_not_stored_comes_from_the_flags() {
+        let flags = json!({"suspend": false, "signIn": {"anyone": true}, "profile": {"link": true}});
+        let released = json!({"suspend": true, "profile": {"link": false}});
+        let expected = json!({"suspend": true, "signIn": {"anyone": true}, "profile": {"link": true}});
+        assert_eq!(merge(&flags, &stored_with(&released, &released)), expected);
+        assert_eq!(complete(&flags, &released), expected);
+    }
+
+    #[test]
+    fn a_long_list_is_recorded_as_its_digest() {
+        let with_accounts = |count: usize| {
+            let accounts: Vec<_> = (0..count).map(|number| format!("user{number}.test")).collect();
+            json!({"signIn": {"accounts": accounts}})
+        };
+        let (flags, edited) = (with_accounts(20_000), with_accounts(1));
+        assert!(annotation(&flags).len() < 200);
+        let stored = stored_with(&flags, &edited);
+        assert_eq!(merge(&flags, &stored), edited);
+        assert_eq!(merge(&with_accounts(19_999), &stored), with_accounts(19_999));
+    }
+
+    #[test]
+    fn flags_that_another_replica_has_applied_meanwhile_are_kept() {
+        let (own, other) = (json!({"signIn": {"anyone": true}}), json!({"signIn": {"anyone": false}}));
+        let stored = stored_with(&other, &other);
+        assert_eq!(newer_annotation(&own, Some(&annotation(&own)), &stored), Some(annotation(&other)));
+        assert_eq!(newer_annotation(&own, Some(&annotation(&other)), &stored), None);
+        assert_eq!(newer_annotation(&own, None, &stored_with(&json!({}), &json!({}))), Some(annotation(&own)));
     }
 }

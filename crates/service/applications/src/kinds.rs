@@ -1,7 +1,8 @@
 //! The resource definitions of the API group: names, schemas and printer columns.
 
 use crate::children::{ComponentSpec, ExposureSpec, LinkSpec, ServiceSpec};
-use crate::roots::{GatewaySpec, MarketBidderSpec, MarketNetworkSpec, MarketRequesterSpec};
+use crate::root_spec::{GatewayRoot, RequesterRoot, SshGatewayRoot};
+use crate::roots::{MarketBidderSpec, MarketNetworkSpec};
 use crate::rules;
 use crate::status::{ComponentStatus, ExposureStatus, LinkStatus, RootStatus, ServiceStatus};
 use apimachinery::definition::{
@@ -37,6 +38,8 @@ pub enum Kind {
     Exposure,
     /// The permission for one component to call another.
     ComponentLink,
+    /// The root of the part of `serve` that rents a VM for each SSH session.
+    SshGateway,
 }
 
 /// Returns the definitions to register with the API server.
@@ -46,8 +49,9 @@ pub fn definitions() -> Vec<ResourceDefinition> {
     let build = || {
         let mut converter = Converter::default();
         converter.add::<MarketNetworkSpec>();
-        converter.add::<GatewaySpec>();
-        converter.add::<MarketRequesterSpec>();
+        converter.add::<GatewayRoot>();
+        converter.add::<RequesterRoot>();
+        converter.add::<SshGatewayRoot>();
         converter.add::<MarketBidderSpec>();
         converter.add::<RootStatus>();
         converter.add::<ComponentSpec>();
@@ -71,7 +75,7 @@ impl fmt::Display for Kind {
 }
 
 impl Kind {
-    pub(crate) const ALL: [Self; 8] = [
+    pub(crate) const ALL: [Self; 9] = [
         Self::MarketNetwork,
         Self::Gateway,
         Self::MarketRequester,
@@ -80,6 +84,7 @@ impl Kind {
         Self::Service,
         Self::Exposure,
         Self::ComponentLink,
+        Self::SshGateway,
     ];
 
     /// Returns the names by which a client addresses the kind.
@@ -108,6 +113,7 @@ impl Kind {
             Self::Gateway => Some("gateway"),
             Self::MarketRequester => Some("requester"),
             Self::MarketBidder => Some("bidder"),
+            Self::SshGateway => Some("ssh"),
             Self::Component | Self::Service | Self::Exposure | Self::ComponentLink => None,
         }
     }
@@ -122,6 +128,7 @@ impl Kind {
             Self::MarketNetwork => "`dev up`",
             Self::MarketRequester => "`serve` with --market-relay or --market-bidder",
             Self::MarketBidder => "`bidder run`",
+            Self::SshGateway => "`serve` with --ssh-listen",
             _ => "`serve`",
         }
     }
@@ -158,9 +165,10 @@ impl Kind {
     fn schema(self, schemas: &Components) -> Schema {
         let (spec, status, description) = match self {
             Self::MarketNetwork => ("MarketNetworkSpec", "RootStatus", "A local compute market for development."),
-            Self::Gateway => ("GatewaySpec", "RootStatus", "The server that hosts the clusters."),
-            Self::MarketRequester => ("MarketRequesterSpec", "RootStatus", "Rents nodes from the compute market."),
+            Self::Gateway => ("GatewayRoot", "RootStatus", "The server that hosts the clusters."),
+            Self::MarketRequester => ("RequesterRoot", "RootStatus", "Rents nodes from the compute market."),
             Self::MarketBidder => ("MarketBidderSpec", "RootStatus", "Rents out this host's VMs."),
+            Self::SshGateway => ("SshGatewayRoot", "RootStatus", "Rents a VM for each SSH session."),
             Self::Component => ("ComponentSpec", "ComponentStatus", "A part of the server. Its root reverts edits."),
             Self::Service => ("ServiceSpec", "ServiceStatus", "An API of a Component. Its root reverts edits."),
             Self::Exposure => ("ExposureSpec", "ExposureStatus", "A listener for a Service. Its root reverts edits."),
@@ -208,6 +216,7 @@ impl Kind {
                 column("Memory-MiB", "integer", ".spec.capacity.memoryMiB"),
                 text("Policy", ".spec.policy.name"),
             ]),
+            Self::SshGateway => root(vec![text("Address", ".status.addresses.ssh")]),
             Self::Component => vec![text("Type", ".spec.type"), text("Phase", ".status.phase"), message],
             Self::Service => vec![text("Component", ".spec.component"), text("Protocol", ".spec.protocol")],
             Self::Exposure => vec![

@@ -19,14 +19,19 @@ const WATCH_RETRY_DELAY: Duration = Duration::from_secs(1);
 pub(crate) type Key = (Kind, String);
 pub(crate) type Objects = BTreeMap<Key, Value>;
 
-/// Lists the objects of all kinds.
-pub(crate) async fn list(client: &Client) -> Result<Objects, ClientError> {
+pub(crate) fn root_key(kind: Kind) -> Key {
+    (kind, kind.root_name().unwrap_or_default().to_owned())
+}
+
+/// Lists the objects of these kinds.
+pub(crate) async fn list(client: &Client, kinds: &[Kind]) -> Result<Objects, ClientError> {
     let list_kind = |kind: Kind| async move {
         let objects = client.dynamic(kind.api_kind()).list("", &ListOptions::default()).await?;
         let name = |object: &Value| object["metadata"]["name"].as_str().unwrap_or_default().to_owned();
         Ok::<_, ClientError>(objects.into_iter().map(move |object| ((kind, name(&object)), object)))
     };
-    Ok(try_join_all(Kind::ALL.map(list_kind)).await?.into_iter().flatten().collect())
+    let lists: Vec<_> = kinds.iter().copied().map(list_kind).collect();
+    Ok(try_join_all(lists).await?.into_iter().flatten().collect())
 }
 
 /// Returns the stored object, or an empty one, with `spec` in place of its own.
@@ -77,7 +82,7 @@ pub(crate) async fn delete(client: &Client, (kind, name): &Key) -> Result<(), Cl
 
 /// Signals `changed` whenever an object of `kind` may have changed. It never returns.
 ///
-/// The controller lists the few objects on each pass, so it needs no informer and no cache.
+/// The caller lists the few objects on each pass, so it needs no informer and no cache.
 pub(crate) async fn watch(client: &Client, kind: Kind, changed: &Notify) {
     let path = format!("{}?watch=true", kind.api_kind().path(""));
     let watch_once = || async {

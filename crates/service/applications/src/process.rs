@@ -3,9 +3,11 @@
 use crate::children::{ComponentSpec, ExposureSpec, LinkSpec, Transport};
 use crate::component::{ComponentHandle, Health};
 use crate::controller::Controller;
-use crate::render::{Application, Parent, render_all};
-use crate::{Kind, Root};
-use controller_runtime::{Client, Patch};
+use crate::follower::Follower;
+use crate::objects::Objects;
+use crate::render::{Application, Parent, add_exposures, render_all};
+use crate::{Kind, Root, RootSpec};
+use controller_runtime::{Client, ClientError, Patch};
 use runtime::{BoxError, TaskSet};
 use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet};
@@ -19,13 +21,14 @@ const APPLY_TIMEOUT: Duration = Duration::from_secs(20);
 /// Connects the components of a process to its root objects. Clones share the same state.
 ///
 /// A command creates the runtime, calls [`attach`](Self::attach) once it has an API server, starts the components that
-/// [`component`](Self::component) returns, and then calls [`finish_startup`](Self::finish_startup).
+/// [`component`](Self::component) returns, and then calls [`finish_startup`](Self::finish_startup). A replica
+/// first calls [`observe`](Self::observe), and attaches only while it is the leader.
 #[derive(Clone)]
 pub struct Runtime(pub(crate) Arc<Shared>);
 
 pub(crate) struct Shared {
     /// The roots as the flags define them, sorted by kind.
-    pub(crate) declared: Vec<Root>,
+    pub(crate) declared: Vec<RootSpec>,
     /// The Component that represents this runtime's root in a MarketNetwork.
     pub(crate) parent: Option<ComponentHandle>,
     pub(crate) state: watch::Sender<State>,
@@ -35,7 +38,7 @@ pub(crate) struct Shared {
 
 #[derive(Clone, Default)]
 pub(crate) struct State {
-    // The controller writes these fields.
+    // The controller writes these fields, or else the follower.
     pub(crate) applications: Vec<Application>,
     /// The calls that a ComponentLink allows.
     pub(crate) links: BTreeSet<LinkSpec>,
@@ -43,6 +46,12 @@ pub(crate) struct State {
     pub(crate) revision: u64,
     /// The `metadata.generation` of each root in `applications`.
     pub(crate) generations: BTreeMap<Kind, i64>,
+    /// The annotation with the flags that each root had when the process first read it, or last wrote it.
+    pub(crate) known_flags: BTreeMap<Kind, Option<String>>,
+    /// The stored spec of each root when a replica started.
+    pub(crate) initial_specs: BTreeMap<Kind, serde_json::Value>,
+    /// The number of controllers in this process. One that is stopping can overlap with the next.
+    pub(crate) controllers: usize,
 
     // The components write these fields.
     pub(crate) is_started: bool,
@@ -52,8 +61,8 @@ pub(crate) struct State {
     pub(crate) addresses: BTreeMap<String, String>,
     /// The Exposures through an ingress relay, which the roots do not describe.
     pub(crate) relay_exposures: BTreeMap<String, ExposureSpec>,
-    /// The progress of the components that apply changes while they run.
-    pub(crate) applied: BTreeMap<String, Applied>,
+    /// The progress of the tasks that apply changes while the components run, by component and task number.
+    pub(crate) applied: BTreeMap<(Arc<str>, u64), Applied>,
     /// The missing links for which a call has been denied.
     pub(crate) denied: BTreeSet<LinkSpec>,
 }
@@ -70,6 +79,25 @@ impl State {
         self.applications.iter().find_map(|application| application.components.get(name))
     }
 
+    /// Returns the reason why a component has failed to apply its spec.
+    pub(crate) fn apply_error(&self, component: &str) -> Option<&String> {
+        let own = self.applied.iter().filter(|((name, _), _)| **name == *component);
+        own.map(|(_, applied)| applied).find_map(|applied| applied.error.as_ref())
+    }
+
+    /// Passes the rendered roots and the allowed calls to the components.
+    pub(crate) fn publish(&mut self, applications: Vec<Application>, links: BTreeSet<LinkSpec>, stored: &Objects) {
+        if self.revision == 0 || self.applications != applications || self.links != links {
+            self.revision += 1;
+        }
+        self.denied.retain(|link| !links.contains(link));
+        self.applications = applications;
+        self.links = links;
+        let roots = stored.iter().filter(|((kind, _), _)| kind.is_root());
+        self.generations =
+            roots.filter_map(|((kind, _), root)| Some((*kind, root["metadata"]["generation"].as_i64()?))).collect();
+    }
+
     /// Whether every component has attempted to apply the current revision.
     pub(crate) fn is_settled(&self) -> bool {
         self.applied.values().all(|applied| applied.revision == self.revision)
@@ -81,8 +109,14 @@ impl Runtime {
     ///
     /// With a `parent`, the roots inherit that Component's suspension, and report their health to it.
     #[must_use]
-    pub fn new(mut declared: Vec<Root>, parent: Option<ComponentHandle>) -> Self {
-        declared.sort_by_key(Root::kind);
+    pub fn new(declared: Vec<Root>, parent: Option<ComponentHandle>) -> Self {
+        Self::from_specs(declared.into_iter().map(RootSpec::from).collect(), parent)
+    }
+
+    /// Like [`new`](Self::new), for roots of all kinds and with all fields.
+    #[must_use]
+    pub fn from_specs(mut declared: Vec<RootSpec>, parent: Option<ComponentHandle>) -> Self {
+        declared.sort_by_key(RootSpec::kind);
         // A stored root may be suspended, so the components take no work until it has been read.
         let applications = render_all(&declared, Parent::Suspended);
         let links = applications.iter().flat_map(|application| application.links.clone()).collect();
@@ -90,16 +124,36 @@ impl Runtime {
         Self(Arc::new(Shared { declared, parent, state, changed: Notify::new() }))
     }
 
+    /// Reads the stored roots through `client`, and passes each change to the components until `tasks` shuts down. Any
+    /// number of processes may do so for a store. The flags apply only to the fields that are not stored.
+    ///
+    /// # Errors
+    /// If the objects cannot be listed. The flags may admit more than the stored roots, so the server must not start.
+    pub async fn observe(&self, client: Client, tasks: &mut TaskSet) -> Result<(), ClientError> {
+        Follower { runtime: self.clone(), client }.start(tasks).await
+    }
+
+    /// Passes the settings that [`attach`](Self::attach) will apply to the components, without a write. It replaces
+    /// [`observe`](Self::observe) in a process that has no replicas, and needs its settings before it can attach.
+    ///
+    /// # Errors
+    /// If the objects cannot be listed.
+    pub async fn load(&self, client: Client) -> Result<(), ClientError> {
+        Follower { runtime: self.clone(), client }.load().await
+    }
+
+    /// Returns the roots with their current settings, sorted by kind.
+    #[must_use]
+    pub fn roots(&self) -> Vec<RootSpec> {
+        self.0.state.borrow().applications.iter().map(|application| application.root.clone()).collect()
+    }
+
     /// Applies the roots and their children through `client`, and keeps them reconciled until `tasks` shuts down. Only
     /// one process may do so for a store at a time.
     ///
     /// A failed write, as on a full disk, is retried in the background and does not keep the components from starting.
     pub async fn attach(&self, client: Client, tasks: &mut TaskSet) {
-        self.report(|state| {
-            state.is_started = false;
-            state.applied.clear();
-            true
-        });
+        self.report(|state| std::mem::replace(&mut state.is_started, false));
         if let Some(parent) = &self.0.parent {
             let _ = parent.runtime.0.state.subscribe().wait_for(|state| state.revision > 0).await;
         }
@@ -129,6 +183,11 @@ impl Runtime {
         self.report(|state| state.addresses.insert(exposure.to_owned(), address.clone()) != Some(address));
     }
 
+    /// Marks the components as starting again, which exempts their calls to the vault from the links.
+    pub fn begin_startup(&self) {
+        self.report(|state| std::mem::replace(&mut state.is_started, false));
+    }
+
     /// Marks the components as running, and begins to check the links to the vault.
     pub fn finish_startup(&self) {
         self.report(|state| !std::mem::replace(&mut state.is_started, true));
@@ -151,6 +210,15 @@ impl Runtime {
         let state =
             state.map_err(|_| format!("the change is stored but not in effect yet; see the {kind}'s status"))??;
         state.applied.values().find_map(|applied| applied.error.clone()).map_or(Ok(()), |error| Err(error.into()))
+    }
+
+    /// Computes the children of `roots` in this process.
+    pub(crate) fn render(&self, roots: &[RootSpec]) -> Vec<Application> {
+        let is_parent_suspended = self.0.parent.as_ref().is_some_and(|parent| parent.spec().suspend);
+        let parent = if is_parent_suspended { Parent::Suspended } else { Parent::Active };
+        let mut applications = render_all(roots, parent);
+        add_exposures(&mut applications, &self.0.state.borrow().relay_exposures);
+        applications
     }
 
     /// Changes the state on behalf of a component. `change` returns whether it has changed anything.

@@ -2,14 +2,14 @@
 
 use crate::children::{ComponentSpec, ComponentType, ExposureSpec, LinkSpec, ServiceSpec, Transport};
 use crate::roots::{BidderIdentity, GatewayProfile, MarketBidderSpec};
-use crate::{Kind, Root, names};
+use crate::{Kind, RootSpec, names};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 
 /// One root and its children.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Application {
-    pub(crate) root: Root,
+    pub(crate) root: RootSpec,
     /// Whether the root that this one belongs to is suspended.
     pub(crate) is_parent_suspended: bool,
     pub(crate) components: BTreeMap<String, ComponentSpec>,
@@ -43,8 +43,8 @@ struct Service<'a> {
 }
 
 /// Renders roots that are sorted by kind. Each one inherits the suspension of those before it: a MarketNetwork contains
-/// the Gateway, which contains the MarketRequester.
-pub(crate) fn render_all(roots: &[Root], mut parent: Parent) -> Vec<Application> {
+/// the Gateway, which contains the MarketRequester, which contains the SshGateway.
+pub(crate) fn render_all(roots: &[RootSpec], mut parent: Parent) -> Vec<Application> {
     let mut applications = Vec::new();
     for root in roots {
         let application = render(root, parent);
@@ -66,7 +66,7 @@ pub(crate) fn add_exposures(applications: &mut [Application], exposures: &BTreeM
 }
 
 /// Computes the children of one root.
-pub(crate) fn render(root: &Root, parent: Parent) -> Application {
+pub(crate) fn render(root: &RootSpec, parent: Parent) -> Application {
     let mut application = Application {
         root: root.clone(),
         is_parent_suspended: parent == Parent::Suspended,
@@ -76,13 +76,14 @@ pub(crate) fn render(root: &Root, parent: Parent) -> Application {
         links: Vec::new(),
     };
     match root {
-        Root::Network(spec) => application.add_network(&spec.profile.bidders),
-        Root::Gateway(spec) => application.add_gateway(&spec.profile),
-        Root::Requester(spec) => {
+        RootSpec::Network(spec) => application.add_network(&spec.profile.bidders),
+        RootSpec::Gateway(spec) => application.add_gateway(&spec.base.profile),
+        RootSpec::Requester(spec) => {
             let component = application.add_party(names::REQUESTER, ComponentType::Requester);
-            component.requester = Some(spec.settings);
+            component.requester = Some(spec.base.settings);
         }
-        Root::Bidder(spec) => application.add_bidder(spec),
+        RootSpec::Bidder(spec) => application.add_bidder(spec),
+        RootSpec::Ssh(spec) => application.add_ssh_gateway(&spec.profile.listen),
     }
     application
 }
@@ -98,9 +99,13 @@ impl Application {
         let components = self.components.iter().map(|(name, spec)| child(Kind::Component, name, json!(spec)));
         let services = self.services.iter().map(|(name, spec)| child(Kind::Service, name, json!(spec)));
         let exposures = self.exposures.iter().map(|(name, spec)| child(Kind::Exposure, name, json!(spec)));
-        let links = self.links.iter().filter(|link| !self.root.disabled_links().contains(&link.name()));
-        let links = links.map(|link| child(Kind::ComponentLink, &link.name(), json!(link)));
+        let links = self.enabled_links().map(|link| child(Kind::ComponentLink, &link.name(), json!(link)));
         components.chain(services).chain(exposures).chain(links).collect()
+    }
+
+    /// Returns the calls whose link the root does not disable.
+    pub(crate) fn enabled_links(&self) -> impl Iterator<Item = &LinkSpec> {
+        self.links.iter().filter(|link| !self.root.disabled_links().contains(&link.name()))
     }
 
     /// Returns the Exposures of a component's Services.
@@ -146,6 +151,13 @@ impl Application {
             }
             self.links.push(LinkSpec::new(names::INGRESS, names::NODES));
         }
+    }
+
+    fn add_ssh_gateway(&mut self, listen: &str) {
+        self.add_suspendable(names::SSH, ComponentType::SshGateway);
+        let service = Service { name: names::SSH, component: names::SSH, protocol: "SSH" };
+        self.add_tcp_service(service, Some(&listen.to_owned()));
+        self.links.push(LinkSpec::new(names::SSH, names::GATEWAY));
     }
 
     fn add_bidder(&mut self, spec: &MarketBidderSpec) {
@@ -214,6 +226,7 @@ fn iroh_exposure(service: &str) -> ExposureSpec {
 mod tests {
     use super::*;
     use crate::roots::{GatewaySpec, MarketNetworkSpec, MarketRequesterSpec, NetworkProfile};
+    use crate::{Root, SshGatewayRoot};
     use std::collections::BTreeSet;
 
     fn public_gateway() -> GatewaySpec {
@@ -227,21 +240,24 @@ mod tests {
         GatewaySpec { profile, ..GatewaySpec::default() }
     }
 
-    fn dev_roots(suspended: Kind) -> [Root; 3] {
+    fn dev_roots(suspended: Kind) -> [RootSpec; 4] {
         let profile = NetworkProfile { bidders: vec!["bidder1.test".into()] };
-        [
+        let [network, gateway, requester] = [
             Root::Network(MarketNetworkSpec { suspend: suspended == Kind::MarketNetwork, profile }),
             Root::Gateway(GatewaySpec { suspend: suspended == Kind::Gateway, ..public_gateway() }),
             Root::Requester(MarketRequesterSpec { suspend: suspended == Kind::MarketRequester, ..Default::default() }),
-        ]
+        ];
+        let ssh = RootSpec::Ssh(SshGatewayRoot { suspend: suspended == Kind::SshGateway, ..Default::default() });
+        [network.into(), gateway.into(), requester.into(), ssh]
     }
 
     #[test]
     fn a_suspension_reaches_only_the_roots_below() {
         for (kind, expected) in [
-            (Kind::MarketNetwork, &["bidder1.test", "nodes", "requester"][..]),
-            (Kind::Gateway, &["nodes", "requester"]),
-            (Kind::MarketRequester, &["requester"]),
+            (Kind::MarketNetwork, &["bidder1.test", "nodes", "requester", "ssh"][..]),
+            (Kind::Gateway, &["nodes", "requester", "ssh"]),
+            (Kind::MarketRequester, &["requester", "ssh"]),
+            (Kind::SshGateway, &["ssh"]),
         ] {
             let applications = render_all(&dev_roots(kind), Parent::Active);
             let components = applications.iter().flat_map(|application| &application.components);
@@ -272,8 +288,10 @@ mod tests {
     #[test]
     fn a_disabled_link_is_omitted() {
         let root = Root::Gateway(GatewaySpec { disabled_links: vec!["gateway-to-vault".into()], ..public_gateway() });
-        let links =
-            render(&root, Parent::Active).children().into_iter().filter(|child| child.kind == Kind::ComponentLink);
+        let links = render(&root.into(), Parent::Active)
+            .children()
+            .into_iter()
+            .filter(|child| child.kind == Kind::ComponentLink);
         assert_eq!(links.map(|link| link.name).collect::<Vec<_>>(), ["ingress-to-nodes"]);
     }
 }

@@ -7,12 +7,11 @@ use crate::Kind;
 use market_protocol::records::{Policy, Resources};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
 
 /// The maximum of a bidder's `capacity.cpus`.
 pub const MAX_BIDDER_CPUS: u32 = 4096;
 
-/// The spec of a root of any kind.
+/// The basic spec of a root. It converts to a [`RootSpec`](crate::RootSpec), which has further kinds and fields.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Root {
     /// The development environment of `dev up`.
@@ -34,43 +33,6 @@ impl Root {
             Self::Gateway(_) => Kind::Gateway,
             Self::Requester(_) => Kind::MarketRequester,
             Self::Bidder(_) => Kind::MarketBidder,
-        }
-    }
-
-    pub(crate) fn to_json(&self) -> Value {
-        match self {
-            Self::Network(spec) => json!(spec),
-            Self::Gateway(spec) => json!(spec),
-            Self::Requester(spec) => json!(spec),
-            Self::Bidder(spec) => json!(spec),
-        }
-    }
-
-    pub(crate) fn from_json(kind: Kind, spec: &Value) -> serde_json::Result<Self> {
-        match kind {
-            Kind::MarketNetwork => MarketNetworkSpec::deserialize(spec).map(Self::Network),
-            Kind::Gateway => GatewaySpec::deserialize(spec).map(Self::Gateway),
-            Kind::MarketRequester => MarketRequesterSpec::deserialize(spec).map(Self::Requester),
-            Kind::MarketBidder => MarketBidderSpec::deserialize(spec).map(Self::Bidder),
-            _ => Err(serde::de::Error::custom(format!("{kind} is not a root"))),
-        }
-    }
-
-    pub(crate) fn suspend(&self) -> bool {
-        match self {
-            Self::Network(spec) => spec.suspend,
-            Self::Gateway(spec) => spec.suspend,
-            Self::Requester(spec) => spec.suspend,
-            Self::Bidder(spec) => spec.suspend,
-        }
-    }
-
-    pub(crate) fn disabled_links(&self) -> &[String] {
-        match self {
-            Self::Network(_) => &[],
-            Self::Gateway(spec) => &spec.disabled_links,
-            Self::Requester(spec) => &spec.disabled_links,
-            Self::Bidder(spec) => &spec.disabled_links,
         }
     }
 }

@@ -135,7 +135,7 @@ fn component_problem(state: &State, application: &Application, name: &str) -> Op
     if let Some(link) = application.links.iter().find(|link| link.from == name && !state.links.contains(link)) {
         return degraded("LinkMissing", LinkDenied(link.clone()).to_string());
     }
-    if let Some(error) = state.applied.get(name).and_then(|applied| applied.error.as_ref()) {
+    if let Some(error) = state.apply_error(name) {
         return degraded("ApplyFailed", format!("{name} cannot apply its settings: {error}"));
     }
     match state.health.get(name) {
@@ -168,7 +168,7 @@ fn running_root(state: &State, application: &Application, object: &Value, now: T
     let (phase, message) = summarize(problem.as_ref(), application.is_suspended());
     let (reason, explanation) = match (application.root.suspend(), application.is_parent_suspended) {
         (true, _) => ("Suspended", "spec.suspend is true"),
-        (false, true) => ("ParentSuspended", "the Gateway or MarketNetwork that this root belongs to is suspended"),
+        (false, true) => ("ParentSuspended", "a root that this one belongs to is suspended"),
         (false, false) => ("NotSuspended", ""),
     };
     let suspended = condition("Suspended", application.is_suspended(), reason, explanation, object, now);

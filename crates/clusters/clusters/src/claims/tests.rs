@@ -83,6 +83,7 @@ async fn reconcile(client: &Client) -> Result<Action, BoxError> {
         provider: Arc::new(UnreachableHost),
         events: EventRecorder::channel(1).0,
         options: Arc::default(),
+        defaults: Defaults::fixed(&Options::default()),
     };
     informers.start(&mut tasks);
     reconciler.claims.synced().await;

@@ -84,3 +84,10 @@ fn the_controller_runtime_finds_the_same_accounts_as_the_api() {
         assert_eq!(controller_runtime::owning_account(name), owning_account(name), "{name}");
     }
 }
+
+#[test]
+fn only_a_large_cluster_pauses_between_decisions() {
+    let pause = |pod_count, millis| super::pause_after(pod_count, std::time::Duration::from_millis(millis));
+    let pauses = [pause(999, 300), pause(1000, 300), pause(1000, 60_000)];
+    assert_eq!(pauses.map(|pause| pause.map(|pause| pause.as_millis())), [None, Some(1200), Some(5000)]);
+}
