@@ -1,18 +1,17 @@
-//! Connects the server to the `applications` crate, which describes it as Gateway and MarketRequester objects.
+//! Connects the server to the `applications` crate, which describes it as a Gateway, a MarketRequester and an SshGateway.
 //!
 //! These *root* objects are built from the configuration and stored in the operator's workspace. Each owns Component objects,
 //! one per part of the server.
 
-use crate::Config;
+use crate::{Config, settings};
 use apimachinery::definition::GroupResource;
 use apimachinery::status::ApiError;
 use apiserver::registry::{Strategy, WriteContext};
-use applications::{GatewayProfile, GatewaySpec, Kind, Link, MarketRequesterSpec, Root, names};
+use applications::{ComponentHandle, GatewayProfile, GatewayRoot, Link, RequesterRoot, RootSpec};
 use async_trait::async_trait;
 use compute_api::{
     Accepted, Architecture, MachineId, MachineState, NodeProvider, NodeRequest, ProvisionError, ProvisionOptions,
 };
-use controller_runtime::Client;
 use market::Repository;
 use serde_json::Value;
 use std::sync::Arc;
@@ -21,20 +20,25 @@ const NODES_SUSPENDED: &str = "the operator has suspended the start of new nodes
 
 impl Config {
     /// Returns the root objects that describe this server.
-    pub fn roots(&self) -> Vec<Root> {
+    pub fn roots(&self) -> Vec<RootSpec> {
         let profile = GatewayProfile {
             listen: self.api.listen.map(|address| address.to_string()),
             gateway_listen: self.gateway.as_ref().map(|gateway| gateway.listen.to_string()),
             ingress_listen: self.ingress.iter().flat_map(|ingress| &ingress.listen).map(ToString::to_string).collect(),
             link: self.link.is_some(),
         };
-        let requester = MarketRequesterSpec {
-            settings: self.renting.settings,
-            profile: self.renting.profile.clone(),
-            ..MarketRequesterSpec::default()
-        };
-        let mut roots = vec![Root::Gateway(GatewaySpec { profile, ..GatewaySpec::default() })];
-        roots.extend(self.renting.is_enabled().then_some(Root::Requester(requester)));
+        let mut gateway = GatewayRoot::default();
+        gateway.base.profile = profile;
+        settings::declare(self, &mut gateway);
+        let mut roots = vec![RootSpec::Gateway(gateway)];
+        if self.renting.is_enabled() {
+            let mut requester = RequesterRoot::default();
+            requester.base.settings = self.renting.settings;
+            requester.base.profile = self.renting.profile.clone();
+            settings::renting::declare(&self.renting, &mut requester);
+            roots.push(RootSpec::Requester(requester));
+        }
+        roots.extend(self.ssh.as_ref().map(|ssh| RootSpec::Ssh(settings::ssh::declare(ssh))));
         roots
     }
 }
@@ -75,12 +79,9 @@ impl Strategy for OperatorRules {
 }
 
 /// A provider that declines new machines while the `nodes` Component is suspended.
-///
-/// It reads the object for each request, because every replica starts nodes but only the leader watches the objects.
 pub(super) struct SuspendableNodes {
     pub(super) inner: Arc<dyn NodeProvider>,
-    /// A client for the operator's workspace.
-    pub(super) root: Client,
+    pub(super) component: ComponentHandle,
 }
 
 #[async_trait]
@@ -94,10 +95,8 @@ impl NodeProvider for SuspendableNodes {
         request: &NodeRequest,
         options: &ProvisionOptions,
     ) -> Result<Accepted, ProvisionError> {
-        let component = self.root.dynamic(Kind::Component.api_kind()).get("", names::NODES).await;
-        let component = component.map_err(|error| ProvisionError::Failed(runtime::error_chain(&error)))?;
         // A repeated request for an existing machine must succeed, or its caller would release the machine.
-        if component.is_some_and(|component| component["spec"]["suspend"] == true)
+        if self.component.spec().suspend
             && !self.inner.list().await.map_err(ProvisionError::Failed)?.contains(&request.id)
         {
             return Err(ProvisionError::Declined(NODES_SUSPENDED.to_owned()));

@@ -1,9 +1,11 @@
 //! Configures and starts the component that obtains certificates over ACME.
 
 mod findings;
+mod replicas;
 
 use crate::Config;
 use crate::doctor::{Checks, Finding};
+use crate::peers::Peers;
 use crate::tasks::spawn_until_shutdown;
 use anyhow::{Context, Result, ensure};
 use atproto::Url;
@@ -177,9 +179,17 @@ impl AutomaticCertificates {
         self.0.clone().map(|certificates| certificates as Arc<dyn CertificateSource>)
     }
 
+    /// Passes the orders to the leader, while that is another replica.
+    pub(crate) fn start_delegation(&self, peers: &Peers, tasks: &mut TaskSet) {
+        if let Some(certificates) = self.0.clone() {
+            replicas::delegate(certificates, peers, tasks);
+        }
+    }
+
     /// Starts the orders. Only the leader may do so, once its ingress proxy answers the challenges.
-    pub(crate) fn start_orders(&self, tasks: &mut TaskSet) {
+    pub(crate) fn start_orders(&self, peers: &Peers, tasks: &mut TaskSet) {
         let Some(certificates) = self.0.clone() else { return };
+        replicas::serve(certificates.clone(), peers, tasks);
         spawn_until_shutdown(tasks, "certificates", move || {
             let certificates = certificates.clone();
             async move { certificates.run().await }

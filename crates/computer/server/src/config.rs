@@ -21,6 +21,7 @@ use crate::{confinement, files, listen};
 use anyhow::{Result, ensure};
 use runtime::logging;
 use std::path::PathBuf;
+use std::time::Duration;
 
 /// The configuration of the control plane. A component whose part is `None` does not run.
 ///
@@ -33,6 +34,8 @@ pub struct Config {
     pub cache_dir: PathBuf,
     /// The log.
     pub log: LogConfig,
+    /// How long open streams may continue after a handover to the next process.
+    pub drain_timeout: Duration,
     /// The store and the vault.
     pub storage: StorageConfig,
     /// Backups to a repository.
@@ -49,6 +52,8 @@ pub struct Config {
     pub machines: MachineConfig,
     /// The maximum number of nodes on this host.
     pub max_local_nodes: usize,
+    /// The directory through which a benchmark simulates all nodes. No node then gets a VM.
+    pub simulated_nodes: Option<PathBuf>,
     /// Container images.
     pub images: ImageConfig,
     /// Persistent volumes.

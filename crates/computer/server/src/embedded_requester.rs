@@ -60,7 +60,7 @@ impl EmbeddedRequester {
         let client = api_server::root_client(&Profile::requester().open(store).await?.build());
         let endpoint = link::bind(&*vault, links).await?;
 
-        let sources = crate::renting::sources(&relays, &jetstreams);
+        let sources = market::Sources::new(relays.clone(), jetstreams, Vec::new()).streams();
         let mut options = market_protocol::requester::Options::default();
         options.receipt_timeout = RECEIPT_TIMEOUT;
         options.poll_interval = POLL_INTERVAL;

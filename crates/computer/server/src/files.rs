@@ -14,6 +14,8 @@ pub const GATEWAY_URL: &str = "gateway-url";
 pub const STATUS_URL: &str = "status-url";
 /// The file in the state directory in which a server with an external store lists its replicas.
 pub const REPLICAS: &str = "replicas.json";
+/// The file in the state directory that asks a replica to drain. The replica removes it when it has done so.
+pub const DRAIN_REQUEST: &str = "drain-request";
 /// The administrator's kubeconfig in the state directory.
 pub const ADMIN_KUBECONFIG: &str = "admin.kubeconfig";
 

@@ -71,11 +71,6 @@ impl GatewayConfig {
         Ok(host_of(&resolve_api_url(self, api_address)?))
     }
 
-    /// Returns the public URL, unless it depends on the port that the gateway will bind.
-    pub(crate) fn fixed_public_url(&self) -> Option<Url> {
-        resolve_public_url(self, self.listen).ok().filter(|url| url.port() != Some(0))
-    }
-
     /// Whether the gateway has a certificate, or can obtain one.
     pub(crate) fn can_terminate_tls(&self, config: &Config) -> bool {
         let is_https = self.public_url.as_ref().is_some_and(|url| url.scheme() == "https");
@@ -116,7 +111,8 @@ impl BoundGateway {
         let terminates_tls = gateway.can_terminate_tls(config) && !is_behind_proxy;
         let listener = match shared {
             Some(shared) => shared,
-            None => bind_listener(gateway.listen, last_port.filter(|_| gateway.public_url.is_none()))?.into(),
+            None => Listener::from(bind_listener(gateway.listen, last_port.filter(|_| gateway.public_url.is_none()))?)
+                .with_drain(ports.drain.clone()),
         };
         let options = gateway_options(gateway, resolve_public_url(gateway, listener.local_addr()?)?);
         if options.public_url.scheme() == "https" && !terminates_tls && gateway.trusted_proxies.is_empty() {
@@ -165,6 +161,8 @@ impl BoundGateway {
         };
         // `gateway::Options` is non-exhaustive, so its services cannot be set in a struct expression.
         options.certificates = core.certificates.clone().filter(|_| terminates_tls);
+        options.owners = core.peers.owners();
+        options.access_updates = Some(core.api.settings.gateway_access());
         options.transfers = Some(Arc::new(core.transfers.clone()));
         options.secrets = Some(Arc::new(core.api.secrets.clone()));
         options.registries = Some(crate::registries::start(core, tasks));
@@ -175,7 +173,7 @@ impl BoundGateway {
             .await
             .context("cannot start the gateway")?;
         if let Some(ssh) = ssh {
-            ssh.start(admission, tasks);
+            ssh.start(core, admission, tasks)?;
         }
         tolerate_full_disk(AtomicFile::new(state_dir.join(files::GATEWAY_URL)).write_if_changed(format!("{url}\n")))
     }
@@ -230,14 +228,15 @@ fn resolve_api_url(config: &GatewayConfig, address: SocketAddr) -> Result<Url> {
 
 fn gateway_options(config: &GatewayConfig, public_url: Url) -> gateway::Options {
     if config.admits_nobody() {
-        tracing::warn!("no account can sign in; pass --allow-account, --allow-vouched-by or --allow-anyone");
+        tracing::warn!(
+            "no account can sign in unless spec.signIn of the Gateway admits it; pass --allow-account, \
+             --allow-vouched-by or --allow-anyone"
+        );
     }
     let mut options = gateway::Options::new(public_url, config.resolver.clone());
     options.tls.clone_from(&config.tls);
     options.trusted_proxies.clone_from(&config.trusted_proxies);
     options.audiences.clone_from(&config.audiences);
-    options.policy.clone_from(&config.policy);
-    options.operators.clone_from(&config.operators);
     options.http.clone_from(&config.http);
     options.sweep_interval = config.sweep_interval;
     options.limits.clone_from(&config.limits);

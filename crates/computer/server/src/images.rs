@@ -13,6 +13,9 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+/// The directory in which replicas keep the imported images. It is on their shared file system.
+const SHARED_IMPORTS_DIRECTORY: &str = "clusters/.images";
+
 /// The configuration of container images.
 pub struct ImageConfig {
     /// The registries, and whether nodes pull from them themselves.
@@ -81,7 +84,14 @@ pub fn import(store: &Store, archive: &Path, name: Option<&str>) -> Result<Vec<L
 /// Opens the store, and imports the configured archives.
 pub(super) async fn prepare_store(config: &Config) -> Result<Store> {
     let (store, archives) = (open_store(&config.state_dir, config.images.cache)?, config.images.archives.clone());
+    // Replicas without volumes need not have a shared file system.
+    let is_shared = config.storage.url.is_some() && config.volumes.max_cluster_bytes > 0;
+    let shared_directory = config.state_dir.join(SHARED_IMPORTS_DIRECTORY);
     runtime::spawn_blocking(move || {
+        if is_shared {
+            let context = || format!("cannot move the imported images to {}", shared_directory.display());
+            tolerate_full_disk(store.share_imported(&shared_directory).with_context(context))?;
+        }
         store.clean().context("cannot clean up the image store")?;
         let log =
             |images: Vec<Listed>| images.iter().for_each(|image| tracing::info!(name = image.name, "image imported"));

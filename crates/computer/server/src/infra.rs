@@ -1,6 +1,5 @@
 //! Connects the server to the `infra` crate, which rents the VMs that Infra objects and records declare.
 
-use crate::renting::RentingConfig;
 use apimachinery::definition::GroupResource;
 use apimachinery::status::ApiError;
 use apiserver::registry::{Strategy, WriteContext};
@@ -14,12 +13,10 @@ pub(super) fn start(
     client: &Client,
     informers: &Informers,
     rentals: rental::Rentals,
-    config: &RentingConfig,
     gateway: &gateway::Options,
     tasks: &mut TaskSet,
 ) -> infra::Handle {
-    let mut options = infra::Options::new(crate::renting::sources(&config.relays, &config.jetstreams));
-    options.relays.clone_from(&config.relays);
+    let options = infra::Options::new(rentals.contracts().network().sources().unwrap_or_default().streams());
     let public_url = atproto::http::origin(&gateway.public_url);
     infra::start(infra::Dependencies { client, informers, rentals, public_url }, options, tasks)
 }

@@ -2,6 +2,9 @@
 //!
 //! The proxy reaches Pods through the *tunnel* that each node keeps open to the API server.
 
+mod port_reservations;
+
+use self::port_reservations::StoredReservations;
 use crate::Config;
 use crate::doctor::Finding;
 use crate::listen::Service;
@@ -125,11 +128,15 @@ pub(super) fn start(core: &Core, informers: &Informers, tasks: &mut TaskSet) -> 
         let domain = options.domain.clone();
         core.checks.register(DOMAINS_CHECK, move || check_resolver(tenant_domains.clone(), domain.clone()));
     }
-    let builder = ingress::Builder::new(options)
+    let mut builder = ingress::Builder::new(options)
         .gateway_api()
+        .drain(core.ports.drain.clone())
         .certificates(core.certificates.clone())
         .tenant_domains(config.tenant_domains.clone())
         .public_port(config.public_port);
+    if let Some(owners) = core.peers.owners() {
+        builder = builder.replicas(owners, Arc::new(StoredReservations(core.storage.store.clone())));
+    }
     reserve_server_names(builder, &core.config).start(listeners, clusters, &core.api.client, informers, tasks);
     Ok(Ingress { url: Some(url), traffic })
 }

@@ -34,6 +34,7 @@ pub mod embedded_requester;
 pub mod encryption;
 pub mod file_limit;
 pub mod files;
+mod forwarding;
 mod gateway;
 pub mod images;
 mod infra;
@@ -44,8 +45,11 @@ mod link;
 mod listen;
 mod machines;
 mod monitoring;
+mod node_hosts;
 mod node_services;
 mod node_suspension;
+mod ownership;
+mod peers;
 mod pod_images;
 pub mod registries;
 pub mod relay_exposure;
@@ -56,6 +60,9 @@ mod replication;
 mod retained_logs;
 #[cfg(test)]
 mod schemas;
+mod settings;
+mod shutdown;
+mod simulated_nodes;
 mod ssh_gateway;
 pub mod stores;
 mod tasks;
@@ -75,18 +82,21 @@ use self::files::{private_directory, tolerate_full_disk};
 use self::gateway::BoundGateway;
 use self::listen::SharedPorts;
 use self::replication::Replication;
+use self::shutdown::{Lifecycle, Resources};
 use self::stores::Storage;
 use self::wiring::Core;
 use anyhow::{Context, Result};
 use durable_files::AtomicFile;
 use replicas::Shards;
-use runtime::{Shutdown, TaskSet};
+use runtime::TaskSet;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
+use store::Store;
 
 /// How long tasks may take to stop.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Runs the control plane until SIGINT or SIGTERM. VMs keep running, and the next start adopts them.
+/// Runs the control plane until SIGINT, SIGTERM or a handover. VMs keep running, and the next start adopts them.
 ///
 /// `application` must have at least the [roots](Config::roots) of `config`.
 pub async fn run(config: Config, application: applications::Runtime) -> Result<()> {
@@ -96,26 +106,34 @@ pub async fn run(config: Config, application: applications::Runtime) -> Result<(
     file_limit::raise();
     let state_dir = config.state_dir.clone();
     private_directory(&state_dir)?;
-    let shutdown = Shutdown::new();
-    shutdown.trigger_on_signals().context("cannot handle signals")?;
+    let lifecycle = Lifecycle::start(config.drain_timeout)?;
+    let shutdown = lifecycle.shutdown.clone();
 
     let Some(opened) = shutdown.unless_triggered(Box::pin(config.storage.open(&state_dir))).await else {
         return Ok(());
     };
-    let (store, vaults, _vault_guard) = opened?;
+    let (store, vaults, vault_guard) = opened?;
+    let embedded_store = config.storage.url.is_none().then(|| store.clone());
+    let store: Arc<dyn Store> = store;
     if let Some(certificates) = &config.certificates {
         certificates.check_drill(&*store).await?;
     }
     let address_file = state_dir.join(files::ADDRESS);
     let mut tasks = TaskSet::new(shutdown);
-    let (ports, listener) = SharedPorts::bind(&config, &mut tasks).await?;
+    let (ports, listener) = SharedPorts::bind(&config, lifecycle.drain.clone(), &mut tasks).await?;
     let address = listener.local_addr().context("the listener has no address")?;
+    let mut kubeconfig_address = address;
     if config.storage.url.is_some() {
-        // A replica opens its other ports only while it is the leader.
-        socket_handover::stop_storing();
+        kubeconfig_address = config.replicas.control_plane_endpoint.unwrap_or(address);
+        // A replica opens its other ports only while it has a lease.
+        socket_handover::track_later_binds();
     }
-    let gateway = BoundGateway::bind(&config, &ports, address)?;
+    let gateway = BoundGateway::bind(&config, &ports, kubeconfig_address)?;
     let replication = Replication::join(&config, &store, &vaults, address).await?;
+    if replication.is_some() {
+        // A load balancer checks `/readyz` for all ports, and the API is the first to open.
+        lifecycle.drain.withdraw();
+    }
     let store = replication.as_ref().map_or(store, |replication| replication.replica.store());
 
     let listener = api_server::Listener { socket: listener, public_host: gateway.as_ref().map(BoundGateway::api_host) };
@@ -125,23 +143,29 @@ pub async fn run(config: Config, application: applications::Runtime) -> Result<(
     let admin_issuer = AdminKubeconfigIssuer::new(&core.api.server, address);
     match &replication {
         Some(replication) => {
-            // Only the leader serves the gateway, which is how a load balancer finds it.
-            drop(gateway);
-            replication.supervise(core.clone(), &mut tasks).await?;
+            replication.supervise(core.clone(), gateway, &mut tasks).await?;
+            lifecycle.drain.restore();
         }
-        None => core.start_controllers(Shards::ALL, gateway, &mut tasks).await?,
+        None => {
+            let controllers = core.start_controllers(Shards::ALL, gateway, &mut tasks).await?;
+            core.start_leader_tasks(&controllers, &mut tasks).await?;
+        }
     }
 
     let kubeconfig = state_dir.join(files::ADMIN_KUBECONFIG);
     tolerate_full_disk(admin_issuer.refresh(&kubeconfig).await)?;
     tolerate_full_disk(AtomicFile::new(&address_file).write_if_changed(format!("https://{address}\n")))?;
     tracing::info!(address = %address, state = %state_dir.display(), ready_ms = started.elapsed().as_millis(), "serving");
+    lifecycle.set_serving(core.api.tunnels.clone(), replication.clone());
     socket_handover::notify_ready();
     credential::spawn_renewal(&mut tasks, admin_issuer, kubeconfig);
+    let resources = Resources::new(&core, embedded_store, vault_guard);
     // From here on, only the tasks keep the components alive.
     drop(core);
     let stopped = tasks.join(SHUTDOWN_TIMEOUT).await;
-    if let Some(replication) = replication {
+    if stopped.is_ok() && lifecycle.drain.is_handed_over() {
+        lifecycle.finish_handover(resources).await;
+    } else if let Some(replication) = replication {
         replication.replica.leave().await;
     }
     stopped.context("the control plane stopped")?;

@@ -2,38 +2,65 @@
 //! API.
 //!
 //! One endpoint serves all clusters. Its *ticket* (public key and relay servers) is published as a ClusterLink object.
+//! With several replicas, only the leader binds that key, and it forwards each stream to the owner of its cluster. A node
+//! therefore dials the same ticket before and after a failover.
 
+use crate::Config;
+use crate::renting::Market;
+use crate::tasks::spawn_until_shutdown;
 use crate::wiring::Core;
 use anyhow::{Context, Result};
 use api::cluster_link::{ClusterLink, ClusterLinkPhase, ClusterLinkStatus};
 use controller_runtime::{ApiKind, Client, ClientError, DeleteOptions, Patch};
-use links::{Endpoint, SecretKey, dumbpipe};
-use runtime::{BackoffOptions, TaskPolicy, TaskSet};
+use links::{Endpoint, SecretKey, Ticket, Udp, dumbpipe};
+use runtime::{TaskPolicy, TaskSet};
 use serde_json::json;
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use vault::{Expected, Vault};
 
 const KEY_PATH: &str = "links/endpoint-key";
 /// The name of the ClusterLink and of its service.
 const LINK_NAME: &str = "apiserver";
 
+/// The links of this process.
+pub(crate) struct Link {
+    /// Dials bidders and VMs. On a replica, it has a key of its own.
+    pub(crate) endpoint: Endpoint,
+    /// The ticket at which VMs reach the server.
+    pub(crate) ticket: Ticket,
+    server_key: SecretKey,
+}
+
 /// Binds an endpoint with the key in `vault`.
 pub(crate) async fn bind(vault: &dyn Vault, options: links::Options) -> Result<Endpoint> {
     Endpoint::bind(load_key(vault).await?, options).await.context("cannot start the link endpoint")
 }
 
-/// Binds the server's endpoint, which reaches the server's own relay without the public address.
-async fn bind_own(core: &Core, options: links::Options) -> Result<Endpoint> {
-    let (config, vault) = (&core.config, &*core.storage.vault);
-    let Some((gateway, relay)) = config.gateway.as_ref().zip(config.relays.link.as_ref()) else {
-        return bind(vault, options).await;
+/// Binds an endpoint until `tasks` shuts down. It reaches the server's own relay without the public address.
+async fn bind_own(core: &Core, key: SecretKey, options: links::Options, tasks: &mut TaskSet) -> Result<Endpoint> {
+    let endpoint = match own_relay(&core.config) {
+        Some((host, address)) => Endpoint::bind_with_local_relay(key, options, host, address).await,
+        None => Endpoint::bind(key, options).await,
     };
+    let endpoint = endpoint.context("cannot start the link endpoint")?;
+    let (task_endpoint, shutdown) = (endpoint.clone(), tasks.shutdown().clone());
+    tasks.spawn("link endpoint", TaskPolicy::Fail, move || {
+        let (endpoint, shutdown) = (task_endpoint.clone(), shutdown.clone());
+        async move {
+            shutdown.triggered().await;
+            endpoint.close().await;
+            Ok(())
+        }
+    });
+    Ok(endpoint)
+}
+
+/// Returns the host name and the local address of the link relay on the gateway's port.
+fn own_relay(config: &Config) -> Option<(&str, IpAddr)> {
+    let (gateway, relay) = config.gateway.as_ref().zip(config.relays.link.as_ref())?;
     // The URL has another port if a router forwards that one to the gateway.
-    let Some(host) = relay.host_str().filter(|_| relay.port_or_known_default() == Some(gateway.listen.port())) else {
-        return bind(vault, options).await;
-    };
-    let (key, address) = (load_key(vault).await?, local_address(gateway.listen).ip());
-    Endpoint::bind_with_local_relay(key, options, host, address).await.context("cannot start the link endpoint")
+    let host = relay.host_str().filter(|_| relay.port_or_known_default() == Some(gateway.listen.port()))?;
+    Some((host, local_address(gateway.listen).ip()))
 }
 
 /// Returns the address at which this host reaches a listener.
@@ -45,43 +72,71 @@ fn local_address(listen: SocketAddr) -> SocketAddr {
 ///
 /// A damaged key is never replaced. The key is part of this server's address, so running nodes could not reconnect.
 async fn load_key(vault: &dyn Vault) -> Result<SecretKey> {
-    let key = match vault.get(KEY_PATH).await.context("cannot read the link key")? {
-        Some(stored) => SecretKey::from_bytes(
-            stored.value.expose().try_into().context("the link key is damaged; restore the store from a backup")?,
-        ),
-        None => {
-            let key = SecretKey::generate();
-            vault.put(KEY_PATH, &key.to_bytes(), Expected::Absent).await.context("cannot store the link key")?;
-            key
+    loop {
+        if let Some(stored) = vault.get(KEY_PATH).await.context("cannot read the link key")? {
+            return Ok(SecretKey::from_bytes(
+                stored.value.expose().try_into().context("the link key is damaged; restore the store from a backup")?,
+            ));
         }
-    };
-    Ok(key)
+        match vault.put(KEY_PATH, &SecretKey::generate().to_bytes(), Expected::Absent).await {
+            // Another replica may have been faster.
+            Ok(_) | Err(vault::Error::Conflict) => {}
+            Err(error) => return Err(error).context("cannot store the link key"),
+        }
+    }
 }
 
-/// Forwards the endpoint to the API server until shutdown. Returns `None` if no relay is configured.
-pub(super) async fn start(core: &Core, tasks: &mut TaskSet) -> Result<Option<Endpoint>> {
+/// Binds the endpoint of this process, until `tasks` shuts down. Returns `None` if no relay is configured.
+pub(super) async fn open(core: &Core, tasks: &mut TaskSet) -> Result<Option<Link>> {
+    let Some(mut options) = core.config.link.clone() else { return Ok(None) };
+    // Each forwarded stream uses two file descriptors.
+    options.limits.streams = options.limits.streams.min(super::file_limit::soft_limit() / 8);
+    let server_key = load_key(&*core.storage.vault).await?;
+    if core.ownership.replica().is_none() {
+        let endpoint = bind_own(core, server_key.clone(), options, tasks).await?;
+        return Ok(Some(Link { ticket: endpoint.ticket(), endpoint, server_key }));
+    }
+    let ticket = Ticket::new(server_key.public(), options.relays.iter().cloned());
+    // The configured port is for the endpoint with the server's key, which the leader binds in addition.
+    if let Udp::Bind(address) = &mut options.udp {
+        address.set_port(0);
+    }
+    let endpoint = bind_own(core, SecretKey::generate(), options, tasks).await?;
+    Ok(Some(Link { endpoint, ticket, server_key }))
+}
+
+/// Accepts connections at the server's ticket until `tasks` shuts down, and returns the endpoint that does so.
+pub(super) async fn serve(
+    core: &Core,
+    link: Option<&Link>,
+    market: Option<&Market>,
+    tasks: &mut TaskSet,
+) -> Result<Option<Endpoint>> {
     let root = core.api.client.cluster(api::account::ROOT);
-    let Some(mut link_options) = core.config.link.clone() else {
+    let Some(link) = link else {
         // An earlier run may have left a ClusterLink. It is only informational, so a failure is harmless.
         let _ = root.delete::<ClusterLink>("", LINK_NAME, &DeleteOptions::default()).await;
         return Ok(None);
     };
-    // Each forwarded stream uses two file descriptors.
-    link_options.limits.streams = link_options.limits.streams.min(super::file_limit::soft_limit() / 8);
-    let endpoint = bind_own(core, link_options).await?;
+    let endpoint = match core.ownership.replica() {
+        Some(_) => {
+            let udp = core.config.link.as_ref().map_or(Udp::Off, |configured| configured.udp);
+            let options = links::Options { udp, ..link.endpoint.options().clone() };
+            bind_own(core, link.server_key.clone(), options, tasks).await?
+        }
+        None => link.endpoint.clone(),
+    };
     core.application.report_address(applications::names::API_LINK, endpoint.ticket());
     let api_address = local_address(core.api.address);
     // The dumbpipe protocol carries one TCP connection per stream.
     endpoint.serve(dumbpipe::ALPN, dumbpipe::forward_to(core.ports.api_only_address.unwrap_or(api_address)));
-
-    let (task_endpoint, shutdown) = (endpoint.clone(), tasks.shutdown().clone());
-    tasks.spawn("cluster link", TaskPolicy::Restart(BackoffOptions::default()), move || {
-        let (root, endpoint, shutdown) = (root.clone(), task_endpoint.clone(), shutdown.clone());
-        async move {
-            shutdown.unless_triggered(publish(&root, &endpoint, api_address.port())).await.transpose()?;
-            endpoint.close().await;
-            Ok(())
-        }
+    if let Some(market) = market {
+        market.serve_guests(core, &endpoint);
+    }
+    let task_endpoint = endpoint.clone();
+    spawn_until_shutdown(tasks, "cluster link", move || {
+        let (root, endpoint) = (root.clone(), task_endpoint.clone());
+        async move { Ok(publish(&root, &endpoint, api_address.port()).await?) }
     });
     Ok(Some(endpoint))
 }

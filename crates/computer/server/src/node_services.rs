@@ -4,12 +4,14 @@
 //! need to know which VM is calling. `MachineIndex` finds it from the node's NodeClaim, the object that requested the
 //! VM.
 
+use crate::ownership::Ownership;
 use apimachinery::status::ApiError;
 use apiserver::connect::NodeRequestHandler;
 use async_trait::async_trait;
 use bytes::Bytes;
 use clusters::MachineIndex;
 use compute_api::{CallingNode, NodeService};
+use replicas::Shard;
 use std::sync::Arc;
 use tokio::sync::watch;
 
@@ -17,7 +19,9 @@ use tokio::sync::watch;
 pub(crate) struct NodeServices {
     pub(crate) volumes: Arc<dyn NodeService>,
     pub(crate) images: Arc<dyn NodeService>,
+    pub(crate) mesh: Arc<dyn NodeService>,
     pub(crate) machine_index: MachineIndex,
+    pub(crate) ownership: Ownership,
 }
 
 /// Returns the handler for the API server, and the handle through which the controllers give it their services. The
@@ -34,6 +38,11 @@ impl NodeServicePublisher {
     pub(crate) fn publish(&self, services: NodeServices) {
         self.0.send_replace(Some(Arc::new(services)));
     }
+
+    /// Fails the nodes' requests until the next [`Self::publish`].
+    pub(crate) fn withdraw(&self) {
+        self.0.send_replace(None);
+    }
 }
 
 /// Finds the calling node's VM and passes the request to a service.
@@ -43,9 +52,14 @@ pub(crate) struct NodeServiceRouter(watch::Receiver<Option<Arc<NodeServices>>>);
 impl NodeRequestHandler for NodeServiceRouter {
     async fn handle(&self, cluster: &str, node: &str, service: &str, body: Bytes) -> Result<Bytes, ApiError> {
         let services = self.0.borrow().clone().ok_or_else(|| ApiError::unavailable("the server is starting"))?;
+        // Until its shard is loaded, the volumes of a cluster's rented nodes are unlocked, and its caches are incomplete.
+        if !services.ownership.owns(Shard::of(cluster)) {
+            return Err(ApiError::unavailable("the server is loading the cluster; retry"));
+        }
         let service = match service {
             node_api::volume::SERVICE => &services.volumes,
             oci::protocol::SERVICE => &services.images,
+            node_api::mesh::SERVICE => &services.mesh,
             _ => return Err(ApiError::no_such_path()),
         };
         let machine = services.machine_index.get(cluster, node);

@@ -1,11 +1,11 @@
 //! Gives the gateway the container registry of each account, and deletes the files of abandoned pushes.
 
-use crate::Config;
-use crate::gateway::{BoundGateway, GatewayConfig};
+use crate::gateway::BoundGateway;
 use crate::wiring::Core;
 use async_trait::async_trait;
 use gateway::{Account, ErrorKind, Registries};
 use image_registry::Registry;
+use replicas::Shard;
 use runtime::TaskSet;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -30,13 +30,18 @@ impl Registries for AccountRegistries {
 
 /// Starts the periodic cleanup, and returns the registries.
 pub(crate) fn start(core: &Core, tasks: &mut TaskSet) -> Arc<dyn Registries> {
-    let clusters_dir = core.config.state_dir.join("clusters");
+    let (clusters_dir, ownership) = (core.config.state_dir.join("clusters"), core.ownership.clone());
     let registries = AccountRegistries { accounts: core.api.server.accounts(), clusters_dir: clusters_dir.clone() };
+    // Replicas without volumes need not share the directory, so each of them cleans its own.
+    let is_shared = core.config.volumes.max_cluster_bytes > 0;
     crate::tasks::spawn_until_shutdown(tasks, "registry cleanup", move || {
-        let clusters_dir = clusters_dir.clone();
+        let (clusters_dir, ownership) = (clusters_dir.clone(), ownership.clone());
         async move {
             loop {
                 tokio::time::sleep(CLEANUP_INTERVAL).await;
+                if is_shared && !ownership.owns(Shard::ROOT) {
+                    continue;
+                }
                 let clusters_dir = clusters_dir.clone();
                 runtime::spawn_blocking(move || clean_all(&clusters_dir)).await??;
             }
@@ -55,11 +60,7 @@ fn clean_all(clusters_dir: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Returns the hosts with which image names refer to an account's registry. Only the leading replica binds the gateway.
-pub(crate) fn hosts(config: &Config, gateway: Option<&BoundGateway>) -> Vec<String> {
-    let public_url = match gateway {
-        Some(gateway) => Some(gateway.options().public_url.clone()),
-        None => config.gateway.as_ref().and_then(GatewayConfig::fixed_public_url),
-    };
-    public_url.as_ref().map(gateway::registry_hosts).unwrap_or_default()
+/// Returns the hosts with which image names refer to an account's registry.
+pub(crate) fn hosts(gateway: Option<&BoundGateway>) -> Vec<String> {
+    gateway.map(|gateway| gateway::registry_hosts(&gateway.options().public_url)).unwrap_or_default()
 }

@@ -1,9 +1,11 @@
 //! The link relay and the ingress relay that run in the server's process, on the gateway's port.
 
 mod certificates;
+mod replicas;
 mod vm_hosts;
 
 use self::certificates::RelayCertificates;
+use self::replicas::SharedRelay;
 use self::vm_hosts::VmHosts;
 use crate::Config;
 use crate::doctor::Finding;
@@ -51,7 +53,31 @@ impl RelayConfig {
     }
 }
 
-/// Starts the relays. `endpoint` is the server's own, and the ingress relay serves only the VMs of `rentals`.
+/// Lets the leader's relays serve the clients that reach this replica, and the VMs of its `rentals`.
+pub(super) fn start_forwarding(core: &Core, rentals: Option<Rentals>, tasks: &mut TaskSet) {
+    for relay in shared_relays(core) {
+        relay.forward_to_leader(tasks);
+    }
+    if core.config.relays.ingress.is_some()
+        && let Some(rentals) = rentals
+    {
+        vm_hosts::report_to_leader(rentals, &core.peers, tasks);
+    }
+}
+
+/// Returns no relay if the server has no replicas.
+fn shared_relays(core: &Core) -> Vec<SharedRelay> {
+    let (Some(owners), Some(gateway)) = (core.peers.owners(), &core.config.gateway) else { return Vec::new() };
+    let relays = &core.config.relays;
+    let link = relays.link.as_ref().map(|_| Service::LinkRelay);
+    let ingress = relays.ingress.as_ref().map(|_| Service::IngressRelay);
+    let relay =
+        |service| SharedRelay { owners: owners.clone(), ports: core.ports.clone(), service, address: gateway.listen };
+    link.into_iter().chain(ingress).map(relay).collect()
+}
+
+/// Starts the relays on the leader. `endpoint` is the server's own. The ingress relay serves only the VMs of `rentals`
+/// and those that the other replicas report.
 pub(super) fn start(
     core: &Core,
     endpoint: Option<&links::Endpoint>,
@@ -79,9 +105,12 @@ pub(super) fn start(
             share_of_address(MAX_INGRESS_RELAY_CONNECTIONS_PER_ADDRESS, limits.connections);
         // With a lower limit, a few strangers could register enough keys to exclude the VMs.
         limits.subscribers = limits.connections;
-        let (listener, owners) = (open(Service::IngressRelay)?, Arc::new(VmHosts::new(rentals)));
+        let (listener, owners) = (open(Service::IngressRelay)?, VmHosts::start(rentals, &core.peers, tasks));
         let relay = ingress_relay::Server::start_hosted(listener, url, limits, certificates.clone(), owners)?;
         stop_at_shutdown(relay, tasks);
+    }
+    for relay in shared_relays(core) {
+        relay.serve(tasks);
     }
     let hosts = relays.hosts();
     core.checks.register(CHECK, move || check_certificates(hosts.clone(), certificates.clone()));

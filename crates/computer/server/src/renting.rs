@@ -5,10 +5,18 @@
 //!
 //! Rented VMs connect to this server over iroh, a peer-to-peer transport that needs no open port. The code calls these
 //! connections *links*.
+//!
+//! With several replicas, the owner of an account's shard runs its contracts and serves its nodes' disks.
 
 mod agent_download;
+pub(crate) mod disks;
+mod guest_calls;
+mod sharding;
 mod unknown_vms;
 
+use self::guest_calls::GuestCalls;
+use self::sharding::ContractSharding;
+use crate::ownership::Ownership;
 use crate::wiring::Core;
 use anyhow::{Context, Result, anyhow, ensure};
 use api::market::NodeSource;
@@ -18,15 +26,13 @@ use atproto::http::origin;
 use atproto::{AtIdentifier, Did, HttpClient, Resolver, Url, oauth};
 use axum::extract::Request;
 use axum::response::Response;
-use compute_api::{DiskAccess, DiskAttacher, DiskError, MachineId};
 use controller_runtime::Informers;
 use jiff::SignedDuration;
-use market::{Contracts, DriverOptions, Network, Repository, Source};
-use node_api::disk::DiskAddress;
-use remote_disks::RemoteDisks;
-use requester::{Requester, RevocableDisks, Timeouts};
+use market::{Contracts, DriverOptions, ErrorKind, Network, Repository};
+use replicas::Shards;
+use requester::{Requester, Timeouts};
 use runtime::TaskSet;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 use tower_service::Service;
@@ -113,17 +119,8 @@ impl RentingConfig {
     }
 }
 
-/// Returns the AT Protocol event streams on which bidders' records arrive. A Jetstream filters them by type, so it has
-/// far less traffic than a relay's full stream (firehose).
-pub(crate) fn sources(relays: &[Url], jetstreams: &[Url]) -> Vec<Source> {
-    if jetstreams.is_empty() {
-        relays.iter().cloned().map(Source::Firehose).collect()
-    } else {
-        jetstreams.iter().cloned().map(Source::Jetstream).collect()
-    }
-}
-
 /// The services that rent from the market.
+#[derive(Clone)]
 pub(super) struct Market {
     /// Rents nodes.
     pub(super) requester: Arc<Requester>,
@@ -131,6 +128,26 @@ pub(super) struct Market {
     pub(super) rentals: rental::Rentals,
     /// The part that the gateway calls.
     pub(super) gateway_service: Arc<dyn gateway::Renting>,
+    guest_calls: GuestCalls,
+}
+
+impl Market {
+    /// Serves the calls and the disks of rented VMs at the server's ticket.
+    pub(super) fn serve_guests(&self, core: &Core, endpoint: &links::Endpoint) {
+        endpoint.serve(links::http::ALPN, links::http::server(self.guest_calls.link_routes()));
+        endpoint.serve(remote_disks::ALPN, core.nodes.rented_disks.handler());
+    }
+
+    /// On a replica, loads and continues the contracts of the shards that `shards` adds.
+    pub(super) async fn grow(&self, shards: Shards) -> Result<()> {
+        self.rentals.contracts().grow(sharding::numbers(shards)).await.context("cannot load the market contracts")
+    }
+
+    /// On a replica, stops the contracts outside of `shards`.
+    pub(super) async fn shrink(&self, shards: Shards) {
+        self.rentals.contracts().shrink(sharding::numbers(shards)).await;
+        self.requester.forget_moved_nodes();
+    }
 }
 
 /// Starts the requester. Returns `None` if renting is disabled.
@@ -138,7 +155,7 @@ pub(super) async fn start(
     core: &Core,
     informers: &Informers,
     gateway: &gateway::Options,
-    endpoint: &links::Endpoint,
+    link: &crate::link::Link,
     tasks: &mut TaskSet,
 ) -> Result<Option<Market>> {
     let (Some(component), Some(gateway_component)) =
@@ -157,21 +174,33 @@ pub(super) async fn start(
     let resolver = Resolver::new(HttpClient::new(gateway.http.clone()), gateway.resolver.clone());
     let scopes = format!("{} {}", market::scopes::requester(), infra::scopes());
     let oauth = gateway::oauth_client(gateway, resolver.clone(), session_vault, &scopes).await?;
-    let bidders = resolve_bidders(&resolver, &config.bidders).await;
     let role = market::Requester {
-        accounts: Arc::new(LinkedAccounts { oauth: oauth.clone(), link: component.link_to(names::REPOSITORY) }),
+        accounts: Arc::new(LinkedAccounts {
+            oauth: oauth.clone(),
+            link: component.link_to(names::REPOSITORY),
+            ownership: core.ownership.clone(),
+        }),
         vault: vault.clone(),
         options: config.auction_options(Some(&gateway.public_url)),
-        relays: config.relays.clone(),
-        bidders,
+        // The network has the current relays, streams and bidders.
+        relays: Vec::new(),
+        bidders: Vec::new(),
     };
-    let sources = sources(&config.relays, &config.jetstreams);
-    let driver_options = DriverOptions { sources, public_url: Some(gateway.public_url.clone()) };
-    let network = Network::new(resolver, Some(endpoint.clone()));
-    warn_about_relays(&network, &config.relays, tasks);
-    let contracts = Contracts::open(role, network, client.cluster(api::account::ROOT), driver_options)
-        .await
-        .context("cannot load the market contracts")?;
+    let driver_options = DriverOptions { sources: Vec::new(), public_url: Some(gateway.public_url.clone()) };
+    let network = Network::new(resolver, Some(link.endpoint.clone()));
+    crate::settings::renting::follow_sources(&core.application, &network, tasks).await;
+    warn_about_relays(&network, &network.sources().unwrap_or_default().relays, tasks);
+    let root = client.cluster(api::account::ROOT);
+    let contracts = match core.ownership.replica() {
+        Some(replica) => {
+            let sharding = ContractSharding { replica_name: replica.options().name.clone(), peers: core.peers.clone() };
+            Contracts::open_sharded(role, network, root, driver_options, Arc::new(sharding))
+        }
+        None => {
+            Contracts::open(role, network, root, driver_options).await.context("cannot load the market contracts")?
+        }
+    };
+    sharding::serve(contracts.clone(), &core.peers, tasks);
     super::monitoring::observe_contracts(&contracts, core.api.server.metrics());
     if config.release_unknown_vms {
         unknown_vms::spawn(contracts.clone(), accounts.clone(), tasks);
@@ -179,14 +208,14 @@ pub(super) async fn start(
 
     let join_timeout = config.join_timeout();
     let options = requester::Options {
-        ticket: endpoint.ticket().to_string(),
-        relay_ca_pem: endpoint.options().relay_ca_pem.clone(),
+        ticket: link.ticket.to_string(),
+        relay_ca_pem: link.endpoint.options().relay_ca_pem.clone(),
         agent_url: agents[0].url.clone(),
         agent_sha256: agents[0].sha256.clone(),
         timeouts: timeouts(&component.spec(), join_timeout),
     };
     let rentals =
-        super::rentals::start(contracts.clone(), vault.clone(), accounts, endpoint, gateway, config, tasks).await?;
+        super::rentals::start(contracts.clone(), vault.clone(), accounts, link, gateway, config, tasks).await?;
     let requester = Requester::start(contracts.clone(), client.clone(), informers, vault, options, tasks).await;
     let requester = requester.map_err(|error| anyhow!(error)).context("cannot start renting nodes")?;
     let requester = Arc::new(requester.with_agents(agents));
@@ -201,20 +230,20 @@ pub(super) async fn start(
             std::future::ready(Ok(()))
         }
     });
-    component.report_address(names::REQUESTER, endpoint.ticket());
-    endpoint.serve(links::http::ALPN, links::http::server(super::rentals::guest_api(&rentals, requester.guest_api())));
-    endpoint.serve(remote_disks::ALPN, core.nodes.rented_disks.handler());
-    let infra = super::infra::start(client, informers, rentals.clone(), config, gateway, tasks);
+    crate::settings::renting::follow_defaults(&core.application, requester.clone(), rentals.clone(), tasks);
+    component.report_address(names::REQUESTER, &link.ticket);
+    let infra = super::infra::start(client, informers, rentals.clone(), gateway, tasks);
+    let guest_calls =
+        GuestCalls::start(contracts.clone(), requester.guest_api(), rentals.guest_api(), core.peers.clone(), tasks);
     let gateway_service = Arc::new(GatewayRenting {
-        routes: contracts.router().merge(agent_download::router(&downloads)).merge(rentals.guest_api()),
-        default_source: config.default_node_source,
+        routes: contracts.router().merge(agent_download::router(&downloads)).merge(guest_calls.public_routes()),
         requester: requester.clone(),
         rentals: rentals.clone(),
         infra,
         contracts,
         oauth,
     });
-    Ok(Some(Market { requester, rentals, gateway_service }))
+    Ok(Some(Market { requester, rentals, gateway_service, guest_calls }))
 }
 
 /// Reports the relays that cannot list bidders, without delaying the start.
@@ -240,22 +269,29 @@ fn timeouts(spec: &ComponentSpec, join: Duration) -> Timeouts {
     }
 }
 
-/// The users' repositories. Each call to one needs a ComponentLink.
+/// The users' repositories. Each call to one needs a ComponentLink and, on a replica, the lease.
 struct LinkedAccounts {
     oauth: oauth::Client,
     link: Link,
+    ownership: Ownership,
 }
 
 #[async_trait]
 impl market::Accounts for LinkedAccounts {
     async fn repository(&self, did: &Did) -> market::Result<Repository> {
-        Ok(super::application::linked_repository(Repository::oauth(self.oauth.clone(), did.clone()), self.link.clone()))
+        self.ownership.confirm_lease().await.map_err(|error| ErrorKind::Unavailable.error(error))?;
+        let (link, ownership) = (self.link.clone(), self.ownership.clone());
+        Ok(Repository::oauth(self.oauth.clone(), did.clone()).with_guard(move || {
+            if !ownership.has_lease() {
+                return Err(replicas::Error::Deposed.to_string());
+            }
+            link.check().map_err(|denied| denied.to_string())
+        }))
     }
 }
 
 struct GatewayRenting {
     routes: axum::Router,
-    default_source: NodeSource,
     requester: Arc<Requester>,
     rentals: rental::Rentals,
     infra: infra::Handle,
@@ -270,7 +306,7 @@ impl gateway::Renting for GatewayRenting {
     }
 
     fn default_source(&self) -> NodeSource {
-        self.default_source
+        self.requester.default_source().unwrap_or_default()
     }
 
     fn check_policy(&self, policy: &str) -> Result<(), String> {
@@ -286,6 +322,10 @@ impl gateway::Renting for GatewayRenting {
 
     fn has_contracts(&self, account: &Did) -> bool {
         self.requester.has_contracts(account) || self.rentals.needs_repository(account)
+    }
+
+    async fn has_contracts_elsewhere(&self, account: &Did) -> market::Result<bool> {
+        self.contracts.has_unfinished_elsewhere(account).await
     }
 
     fn syncs_records(&self, account: &Did) -> bool {
@@ -309,45 +349,4 @@ impl gateway::Renting for GatewayRenting {
         let Ok(response) = self.routes.clone().call(request).await;
         response
     }
-}
-
-/// Adapts the server of network block devices to the requester's trait.
-pub(super) struct RentedDisks(pub(super) RemoteDisks);
-
-#[async_trait]
-impl DiskAttacher for RentedDisks {
-    async fn attach(&self, machine: &MachineId, file: &Path, access: DiskAccess) -> Result<DiskAddress, DiskError> {
-        self.0.attach(machine, file, access).await
-    }
-
-    async fn detach(&self, machine: &MachineId, file: &Path) -> Result<(), DiskError> {
-        self.0.detach(machine, file).await
-    }
-}
-
-#[async_trait]
-impl RevocableDisks for RentedDisks {
-    async fn revoke(&self, machine: &MachineId) -> std::io::Result<()> {
-        self.0.revoke(machine).await
-    }
-}
-
-/// Resolves the handles of `--market-bidder`.
-async fn resolve_bidders(resolver: &Resolver, accounts: &[AtIdentifier]) -> Vec<Did> {
-    let mut dids = Vec::new();
-    for account in accounts {
-        match account {
-            AtIdentifier::Did(did) => dids.push(did.clone()),
-            // Another account's handle must not keep the server from starting.
-            AtIdentifier::Handle(_) => match resolver.resolve(account).await {
-                Ok(identity) => dids.push(identity.did),
-                Err(error) => tracing::error!(
-                    %account,
-                    error = runtime::error_chain(&error),
-                    "cannot resolve a --market-bidder, so it is ignored until the next start; a DID needs no lookup"
-                ),
-            },
-        }
-    }
-    dids
 }

@@ -1,27 +1,33 @@
 //! Makes `serve` one of several *replicas* on an external store.
 //!
 //! Clusters are divided into *shards*. Each replica runs the controllers for its own shards, and forwards other
-//! requests to their owners. The owner of the first shard, the *leader*, also runs the gateway.
+//! requests to their owners. The owner of the first shard, the *leader*, also runs the tasks that exist once per store.
 
+mod drain;
 mod identity;
+mod workload;
 
+pub(crate) use self::identity::shared_secret;
+
+use self::workload::ShardWorkload;
 use crate::Config;
 use crate::files;
 use crate::gateway::BoundGateway;
+use crate::peers::Services;
 use crate::tasks::spawn_until_shutdown;
 use crate::vaults::Vaults;
 use crate::wiring::Core;
 use anyhow::{Context, Result, anyhow};
 use api::NodeClaim;
-use apiserver::routing::{Route, Router};
-use async_trait::async_trait;
+use apiserver::routing::{Route, Router, StreamHandler};
 use compute_api::MachineId;
 use controller_runtime::{Client, ListOptions};
 use durable_files::AtomicFile;
 use microvm::HostProvider;
-use replicas::{Machines, Phase, Placement, Replica, Shard, Shards, Supervisor, Table, Workload};
+use replicas::{Machines, Phase, Replica, Shard, Shards, Supervisor, Table};
 use runtime::{BoxError, TaskPolicy, TaskSet};
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -35,8 +41,9 @@ const SHARED_VOLUMES: &str = "the replicas do not share their volumes. Mount one
                               replica's state directory, or disable volumes on all of them with --max-cluster-storage 0";
 const SAME_INGRESS: &str = "pass --ingress-listen to all replicas or to none";
 const SAME_GATEWAY: &str = "pass --gateway-listen to all replicas or to none";
-const RENTING_IS_EXCLUSIVE: &str = "a server that rents nodes (--market-relay, --market-bidder) supports only one \
-                                    replica, because it serves their disks. Stop the other replica first";
+const SAME_RENTING: &str = "enable renting (--market-relay, --market-bidder) on all replicas or on none";
+const SHARED_DISKS: &str = "replicas that rent nodes must share their disks. Mount one file system at `clusters` in \
+                            every replica's state directory";
 
 /// The configuration of one replica.
 pub struct ReplicaConfig {
@@ -59,7 +66,7 @@ pub struct ReplicaStatus {
     pub phase: Phase,
     /// Whether it is the server of this state directory.
     pub local: bool,
-    /// Whether it runs the gateway and the other tasks that exist once per store.
+    /// Whether it runs the tasks that exist once per store.
     pub leader: bool,
     /// The groups of clusters that it owns.
     pub shards: Shards,
@@ -71,6 +78,7 @@ pub struct ReplicaStatus {
 #[derive(Clone)]
 pub(super) struct Replication {
     pub(super) replica: Replica,
+    pub(super) services: Services,
     secret: Arc<str>,
 }
 
@@ -88,6 +96,7 @@ impl Replication {
             let _ = std::fs::remove_file(state_dir.join(files::REPLICAS));
             return Ok(None);
         }
+        drain::discard_request(state_dir).context("cannot remove the drain request of an earlier run")?;
         let address = config.replicas.address.clone().unwrap_or_else(|| identity::default_address(address));
         let mut options = replicas::Options::new(identity::name(state_dir)?, address);
         options.lease_duration = config.replicas.lease_duration;
@@ -95,18 +104,24 @@ impl Replication {
             options.shared_settings.insert(SHARED_VOLUMES.to_owned(), identity::volume_directory_id(state_dir)?);
         }
         if config.ingress.is_some() {
-            // The ingress proxy routes from the controllers' caches, which must therefore hold all clusters.
-            options.placement = Placement::Together;
             options.shared_settings.insert(SAME_INGRESS.to_owned(), String::new());
         }
         if config.gateway.is_some() {
             options.shared_settings.insert(SAME_GATEWAY.to_owned(), String::new());
         }
-        options.exclusive = config.renting.is_enabled().then(|| RENTING_IS_EXCLUSIVE.to_owned());
+        if let Some(url) = config.gateway.as_ref().and_then(|gateway| gateway.public_url.as_ref()) {
+            options.shared_flags.insert("--public-url".to_owned(), url.to_string());
+        }
+        if config.renting.is_enabled() {
+            options.shared_settings.insert(SAME_RENTING.to_owned(), String::new());
+            if config.volumes.max_cluster_bytes == 0 {
+                options.shared_settings.insert(SHARED_DISKS.to_owned(), identity::volume_directory_id(state_dir)?);
+            }
+        }
 
         let secret = identity::shared_secret(&*vaults.vault(store)).await?.into();
         let replica = Replica::join(store.clone(), options).await.context("cannot join the replicas")?;
-        Ok(Some(Self { replica, secret }))
+        Ok(Some(Self { replica, services: Services::default(), secret }))
     }
 
     /// Wraps the VM provider so that it records this host's VMs, and destroys those that other replicas release.
@@ -116,12 +131,7 @@ impl Replication {
         client: &Client,
         tasks: &mut TaskSet,
     ) -> Result<Machines<HostProvider>> {
-        let claims: Vec<NodeClaim> =
-            client.list("", &ListOptions::default()).await.context("cannot list NodeClaims")?;
-        let clusters = claims
-            .into_iter()
-            .filter_map(|claim| Some((MachineId(claim.metadata.uid?), claim.spec.logical_cluster)))
-            .collect();
+        let clusters = clusters_of_machines(client).await?;
         let machines = Machines::open(host, self.replica.clone(), &clusters).await;
         let machines = machines.map_err(|error| anyhow!(error)).context("cannot record this host's VMs")?;
         let task_machines = machines.clone();
@@ -130,15 +140,19 @@ impl Replication {
     }
 
     /// Runs the controllers for whichever shards this replica owns.
-    pub(super) async fn supervise(&self, core: Core, tasks: &mut TaskSet) -> Result<()> {
+    pub(super) async fn supervise(&self, core: Core, gateway: Option<BoundGateway>, tasks: &mut TaskSet) -> Result<()> {
+        let (replication, state_dir, drain) = (self.clone(), core.config.state_dir.clone(), core.ports.drain.clone());
         let (replica, status_file) = (self.replica.clone(), core.config.state_dir.join(files::REPLICAS));
-        let supervisor = Supervisor::start(self.replica.clone(), Box::new(core), tasks.shutdown().clone()).await;
+        let workload = Box::new(ShardWorkload::new(core, gateway, replica.options().stop_timeout));
+        let supervisor = Supervisor::start(self.replica.clone(), workload, tasks.shutdown().clone()).await;
         let mut supervisor = Some(supervisor.map_err(|error| anyhow!(error))?);
         tasks.spawn("controllers", TaskPolicy::Fail, move || {
             let supervisor = supervisor.take();
             async move { supervisor.ok_or("the supervisor has already run")?.run().await }
         });
         spawn_until_shutdown(tasks, "replica status", move || write_status(replica.clone(), status_file.clone()));
+        let serve_drain_requests = move || replication.clone().serve_drain_requests(state_dir.clone(), drain.clone());
+        spawn_until_shutdown(tasks, "drain requests", serve_drain_requests);
         Ok(())
     }
 }
@@ -151,16 +165,19 @@ impl Router for Replication {
     fn secret(&self) -> &str {
         &self.secret
     }
+
+    fn stream_handler(&self, service: &str) -> Option<StreamHandler> {
+        self.services.handler(service)
+    }
 }
 
-#[async_trait]
-impl Workload for Core {
-    async fn start(&mut self, shards: Shards, tasks: &mut TaskSet) -> Result<(), BoxError> {
-        let is_leader = shards.contains(Shard::ROOT);
-        let gateway =
-            if is_leader { BoundGateway::bind(&self.config, &self.ports, self.api.advertised)? } else { None };
-        Ok(self.start_controllers(shards, gateway, tasks).await?)
-    }
+/// Returns the logical cluster of each machine that has a NodeClaim.
+pub(crate) async fn clusters_of_machines(client: &Client) -> Result<BTreeMap<MachineId, String>> {
+    let claims: Vec<NodeClaim> = client.list("", &ListOptions::default()).await.context("cannot list NodeClaims")?;
+    Ok(claims
+        .into_iter()
+        .filter_map(|claim| Some((MachineId(claim.metadata.uid?), claim.spec.logical_cluster)))
+        .collect())
 }
 
 async fn release_periodically(machines: Machines<HostProvider>) -> Result<(), BoxError> {

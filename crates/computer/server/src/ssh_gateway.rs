@@ -4,7 +4,10 @@
 //! decides which accounts are admitted, and serves the routes that manage SSH keys.
 
 use crate::files::tolerate_full_disk;
+use crate::settings;
+use crate::wiring::Core;
 use anyhow::{Context, Result};
+use applications::{Link, names};
 use async_trait::async_trait;
 use atproto::http::origin;
 use atproto::{AtIdentifier, Did, HttpClient, Resolver, ResolverOptions, Url};
@@ -87,10 +90,7 @@ pub struct SshConfig {
 
 impl SshConfig {
     pub(crate) fn validate(&self) -> Result<()> {
-        let mut request = rental::Request::new("ssh");
-        request.cpus = self.vm_cpus;
-        request.memory = self.vm_memory_mib.map(|mib| format!("{mib}M"));
-        request.validate().context("--ssh-vm-cpus or --ssh-vm-memory is invalid")
+        settings::ssh::sessions(self).check_vm_size().context("--ssh-vm-cpus or --ssh-vm-memory is invalid")
     }
 }
 
@@ -136,14 +136,7 @@ impl BoundSshGateway {
         let resolver_options = ResolverOptions { cache_capacity: MAX_CACHED_IDENTITIES, ..web.resolver.clone() };
         let resolver = Resolver::new(HttpClient::new(web.http.clone()), resolver_options);
         let key_routes = Arc::new(KeyRoutes { endpoint, resolver: resolver.clone() });
-        Ok(PreparedSshGateway {
-            key_routes,
-            listener,
-            host_key,
-            vms,
-            resolver,
-            options: options(&config, &web.public_url),
-        })
+        Ok(PreparedSshGateway { key_routes, listener, host_key, vms, resolver, options: options(&web.public_url) })
     }
 }
 
@@ -151,13 +144,8 @@ fn host_of(url: &Url) -> String {
     url.host_str().unwrap_or_default().trim_matches(['[', ']']).to_owned()
 }
 
-fn options(config: &SshConfig, console_url: &Url) -> ssh_gateway::Options {
+fn options(console_url: &Url) -> ssh_gateway::Options {
     let mut options = ssh_gateway::Options::new(origin(console_url));
-    options.vm_cpus = config.vm_cpus;
-    options.vm_memory_mib = config.vm_memory_mib;
-    options.session_lifetime = config.session_lifetime;
-    options.idle_timeout = config.idle_timeout;
-    options.keep_duration = config.keep_duration;
     // A connection has two file descriptors.
     let max_connections = super::file_limit::soft_limit() / 32;
     options.connections = options.connections.min(max_connections);
@@ -177,15 +165,30 @@ pub(super) struct PreparedSshGateway {
 }
 
 impl PreparedSshGateway {
-    pub(super) fn start(self, admission: gateway::Admission, tasks: &mut TaskSet) {
-        let accounts = Arc::new(GatewayAccounts { resolver: self.resolver, admission });
+    pub(super) fn start(mut self, core: &Core, admission: gateway::Admission, tasks: &mut TaskSet) -> Result<()> {
+        let application = &core.application;
+        self.options.owners = core.peers.owners();
+        self.options.drain = core.ports.drain.clone();
+        let component = application.component(names::SSH).context("the roots do not include an SshGateway")?;
+        component.report_address(names::SSH, self.listener.local_addr()?);
+        self.options.session_updates = Some(settings::ssh::follow(application, &component, tasks));
+        let link = component.link_to(names::GATEWAY);
+        let accounts = Arc::new(GatewayAccounts {
+            resolver: self.resolver,
+            admission,
+            link,
+            workspaces: core.api.server.accounts(),
+        });
         ssh_gateway::start(self.listener, self.host_key, accounts, Arc::new(self.vms), self.options, tasks);
+        Ok(())
     }
 }
 
 struct GatewayAccounts {
     resolver: Resolver,
     admission: gateway::Admission,
+    link: Link,
+    workspaces: apiserver::Accounts,
 }
 
 #[async_trait]
@@ -197,7 +200,13 @@ impl ssh_gateway::Accounts for GatewayAccounts {
     }
 
     async fn admit(&self, account: &Did) -> market::Result<()> {
+        self.link.check().map_err(|denied| market::ErrorKind::Unavailable.error(denied))?;
         self.admission.check(account).await
+    }
+
+    async fn logical_cluster(&self, account: &Did) -> market::Result<Option<String>> {
+        let workspace = self.workspaces.get(account.as_str()).await;
+        Ok(workspace.map_err(|error| market::ErrorKind::Unavailable.error(error))?.and_then(|found| found.spec.cluster))
     }
 }
 

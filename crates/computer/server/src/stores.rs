@@ -14,14 +14,14 @@ use std::fs::{self, File, TryLockError};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
-use store::{KeyRange, Store, WatchItem};
+use store::{Closable, KeyRange, Store, WatchItem};
 use store_drivers::{Options, redact};
 use vault::Vault;
 
 /// An external store that has no commit for this long is not in use. A running server renews its lease more often.
 const QUIET_PERIOD: Duration = Duration::from_secs(3);
 
-/// The lock of the state directory, which the process holds until it exits.
+/// The lock of the state directory, which the process holds until it exits or hands over.
 static STATE_LOCK: OnceLock<File> = OnceLock::new();
 
 /// The configuration of the control plane's store and vault.
@@ -44,14 +44,16 @@ impl StorageConfig {
     }
 
     /// Opens the store, with encryption at rest, and the vault.
-    pub(crate) async fn open(&self, state_dir: &Path) -> Result<(Arc<dyn Store>, Vaults, VaultGuard)> {
+    pub(crate) async fn open(&self, state_dir: &Path) -> Result<(Arc<Closable>, Vaults, VaultGuard)> {
         let key_file = self.key_file.as_deref();
         self.selection().wait_for_key(state_dir, key_file).await?;
         let store = match &self.url {
             Some(url) => open_external(state_dir, url, key_file).await?,
             None => encryption::open_store(state_dir, key_file).await?,
         };
-        let (vaults, guard) = self.selection().open(&store).await?;
+        let store = Arc::new(Closable::new(store));
+        let shared: Arc<dyn Store> = store.clone();
+        let (vaults, guard) = self.selection().open(&shared).await?;
         Ok((store, vaults, guard))
     }
 
@@ -154,6 +156,11 @@ pub async fn lock_state(state_dir: &Path) -> Result<()> {
     }
     STATE_LOCK.get_or_init(|| file);
     Ok(())
+}
+
+/// Releases the lock of [`lock_state`], if this process holds it.
+pub(crate) fn unlock_state() -> std::io::Result<()> {
+    STATE_LOCK.get().map_or(Ok(()), File::unlock)
 }
 
 /// Fails if a server, possibly on another host, is writing to an external store.

@@ -2,7 +2,7 @@
 //!
 //! The API server copies a cluster's objects, the `vault` crate its secrets, and the `backup` crate its volumes. A new
 //! cluster is *staged* (stored, but invisible) until all are complete, and is then *published* in one transaction. A
-//! staged cluster is discarded after a failure, or at the next start after a crash.
+//! staged cluster is discarded after a failure, and after a crash at the next start or by the leader of the replicas.
 //!
 //! A *workspace* holds Cluster objects: `root` for the operator, or an account's ID. `logical_cluster` is a cluster's
 //! unique name in the store and in the state directory.
@@ -11,8 +11,10 @@ mod accounts;
 mod attachments;
 mod omissions;
 mod operator;
+mod replicas;
 mod restore;
 mod secrets;
+mod staging;
 mod volume_copier;
 
 pub(super) use attachments::NodeDisks;
@@ -21,6 +23,7 @@ use crate::Config;
 use crate::api_server::Api;
 use crate::backups::{self, Backups};
 use crate::cluster_secrets::redacted_api_error;
+use crate::peers::Peers;
 use crate::stores::Storage;
 use api::Cluster;
 use api::account::{ROOT, account_of};
@@ -33,7 +36,7 @@ use backup::volumes::{Limits, Volumes};
 use backup::{Disk, Error};
 use gateway::SpecFilter;
 use parking_lot::Mutex;
-use runtime::Shutdown;
+use runtime::TaskSet;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use std::collections::BTreeSet;
@@ -81,6 +84,7 @@ pub(super) struct Transfers {
     repository: Option<Repository>,
     pub(super) backups: Option<Arc<Backups>>,
     restores: Arc<restore::Restores>,
+    staging: staging::Staging,
     busy_accounts: Arc<Mutex<BTreeSet<String>>>,
 }
 
@@ -91,12 +95,18 @@ pub(super) async fn start(
     api: &Api,
     node_disks: NodeDisks,
     backup_target: Option<backups::Target>,
-    shutdown: Shutdown,
+    peers: &Peers,
+    tasks: &mut TaskSet,
 ) -> Transfers {
-    let server = &api.server;
+    let (server, shutdown, node_disks) = (&api.server, tasks.shutdown().clone(), Arc::new(node_disks));
+    let has_replicas = peers.ownership.replica().is_some();
     let restores = restore::Restores::new(shutdown.clone());
     let disk = Disk { state_dir: config.state_dir.clone(), min_free_bytes: config.volumes.min_free_bytes, shutdown };
-    let volumes = Arc::new(Volumes::new(disk, Arc::new(node_disks)));
+    let mut volumes = Volumes::new(disk, node_disks.clone());
+    if has_replicas {
+        volumes = volumes.with_holders(Arc::new(replicas::OtherReplicas(peers.clone())));
+    }
+    let volumes = Arc::new(volumes);
     let source = Source::new(server.registry().store().clone(), storage.vaults.for_backup(), volumes.clone());
     let transfers = Transfers {
         registry: server.registry(),
@@ -110,16 +120,13 @@ pub(super) async fn start(
         repository: backup_target.as_ref().map(|target| target.repository.clone()),
         backups: backup_target.map(|target| Backups::new(target, source, storage.store.clone(), server.metrics())),
         restores,
+        staging: Default::default(),
         busy_accounts: Arc::default(),
     };
-    match transfers.registry.staged_clusters().await {
-        Ok(clusters) => {
-            for cluster in clusters {
-                tracing::info!(cluster, "discarding an unfinished fork or import");
-                transfers.discard(&cluster).await;
-            }
-        }
-        Err(error) => tracing::warn!(%error, "cannot list unfinished forks and imports"),
+    if has_replicas {
+        replicas::serve(&transfers, node_disks, peers, tasks);
+    } else {
+        transfers.discard_abandoned(peers).await;
     }
     server.serve_transfers(Arc::new(transfers.clone()));
     transfers
@@ -142,6 +149,7 @@ impl Transfers {
             let mut cluster = this.new_cluster(&destination, spec, content.base_uid()).await?;
             cluster.set_content(content);
             let target = cluster.logical_cluster().to_owned();
+            let _staging = this.staging.begin(&target);
             secrets::require_available(&this.vaults, &target).await?;
             let copy = async {
                 let cluster = cluster.stage().await?;
@@ -205,6 +213,7 @@ impl Transfers {
             let spec = filter(spec).map_err(ApiError::bad_request)?;
             let cluster = runtime.block_on(this.new_cluster(&destination, spec, &base_uid))?;
             let target = cluster.logical_cluster().to_owned();
+            let _staging = this.staging.begin(&target);
             let result = this.import_records(reader, cluster, &runtime);
             runtime.block_on(this.discard_on_error(&target, result))
         });

@@ -1,9 +1,11 @@
-//! Starts the components of the control plane, in two phases.
+//! Starts the components of the control plane, in three phases.
 //!
-//! [`Core::start`] runs once per process, and starts the API server and the components that own this host's files and
-//! VMs. [`Core::start_controllers`] starts the components that are clients of the API server. With an external store,
-//! several *replicas* divide the clusters into *shards*, and the second phase runs again whenever the replica's shards
-//! change.
+//! 1. [`Core::start`] runs once per process, and starts the API server and the components that own this host's files
+//!    and VMs.
+//! 2. [`Core::start_controllers`] starts the components that are clients of the API server. With an external store,
+//!    several *replicas* divide the clusters into *shards*. These components follow the replica's shards, and start
+//!    again only after its lease has expired.
+//! 3. [`Core::start_leader_tasks`] starts the tasks that run once per store. A replica runs them while it is the leader.
 //!
 //! A component receives the results of earlier components as arguments, so the compiler checks the order.
 
@@ -16,9 +18,13 @@ use crate::gateway::BoundGateway;
 use crate::ingress::Ingress;
 use crate::listen::SharedPorts;
 use crate::machines::{self, LocalHost};
+use crate::node_hosts::NodeHosts;
 use crate::node_services::NodeServices;
 use crate::node_suspension::{LocalSuspender, TrafficWaker};
-use crate::renting::{self, Market, RentedDisks};
+use crate::ownership::{self, Ownership};
+use crate::peers::Peers;
+use crate::renting::disks::{self, RentedDisks};
+use crate::renting::{self, Market};
 use crate::replication::Replication;
 use crate::stores::Storage;
 use crate::transfers::{self, NodeDisks, Transfers};
@@ -32,7 +38,7 @@ use compute_api::{DiskAttacher, NodeProvider};
 use controller_runtime::{InformerOptions, Informers};
 use microvm::HostProvider;
 use remote_disks::RemoteDisks;
-use replicas::{Machines, Shard, Shards};
+use replicas::{Machines, Shards};
 use requester::ProviderRouter;
 use runtime::TaskSet;
 use std::path::PathBuf;
@@ -47,6 +53,8 @@ pub(crate) struct Core {
     pub(crate) storage: Storage,
     pub(crate) ports: SharedPorts,
     pub(crate) api: Api,
+    pub(crate) ownership: Ownership,
+    pub(crate) peers: Peers,
     pub(crate) nodes: NodeResources,
     pub(crate) transfers: Transfers,
     pub(crate) checks: Checks,
@@ -55,10 +63,34 @@ pub(crate) struct Core {
     acme: AutomaticCertificates,
 }
 
+/// The components of the second phase that the third one needs, or that hold the state of shards.
+pub(crate) struct Controllers {
+    pub(crate) informers: Arc<Informers>,
+    link: Option<link::Link>,
+    market: Option<Market>,
+    provider: Arc<ProviderRouter<Machines<HostProvider>>>,
+}
+
+impl Controllers {
+    /// Stops the contracts outside of `shards`. When it returns, no write of one is in progress or can begin.
+    pub(crate) async fn shrink_contracts(&self, shards: Shards) {
+        if let Some(market) = &self.market {
+            market.shrink(shards).await;
+        }
+    }
+
+    /// Releases the rented VMs whose NodeClaims no longer exist.
+    pub(crate) async fn release_unclaimed(&self) {
+        if let Err(error) = self.provider.release_unclaimed().await {
+            tracing::warn!(error = runtime::error_chain(&*error), "cannot release unused rented VMs");
+        }
+    }
+}
+
 /// The VMs and files that this host provides to nodes.
 #[derive(Clone)]
 pub(crate) struct NodeResources {
-    host: Arc<HostProvider>,
+    pub(crate) host: Arc<HostProvider>,
     machines: Machines<HostProvider>,
     images: images::Store,
     pub(crate) rented_disks: RemoteDisks,
@@ -83,7 +115,12 @@ impl Core {
             .context("cannot open the disks of rented nodes")?;
         let images = crate::images::prepare_store(&config).await?;
         let checks = Checks::default();
-        let api = Api::start(&config, &storage, listener, replication, tasks).await?;
+        let api = Api::start(&config, &application, &storage, listener, replication, tasks).await?;
+        let ownership =
+            Ownership::new(replication.map(|replication| replication.replica.clone()), api.server.accounts());
+        let services = replication.map(|replication| replication.services.clone()).unwrap_or_default();
+        let peers = Peers { server: api.server.clone(), ownership: ownership.clone(), services };
+        disks::share(&rented_disks, &config.state_dir, &storage, &api.client, &peers, tasks).await?;
         crate::tasks::spawn_heap_trimming(tasks);
         let LocalHost { provider, agent } = machines::start(&config, tasks).await?;
         let node_disks = NodeDisks {
@@ -93,7 +130,7 @@ impl Core {
             tunnels: api.tunnels.clone(),
         };
         let backups = crate::backups::open(&config, &*storage.store, tasks.shutdown().clone()).await?;
-        let transfers = transfers::start(&config, &storage, &api, node_disks, backups, tasks.shutdown().clone()).await;
+        let transfers = transfers::start(&config, &storage, &api, node_disks, backups, &peers, tasks).await;
         transfers.backups.iter().for_each(|backups| backups.register_check(&checks));
         let machines = match replication {
             Some(replication) => replication.share_machines(provider.clone(), &api.client, tasks).await?,
@@ -107,6 +144,8 @@ impl Core {
             storage,
             ports,
             api,
+            ownership,
+            peers,
             nodes,
             transfers,
             checks,
@@ -115,75 +154,97 @@ impl Core {
         })
     }
 
-    /// The second phase, for the clusters in `shards`.
+    /// The second phase, which begins with the clusters in `shards`.
     pub(crate) async fn start_controllers(
         &self,
         shards: Shards,
         gateway: Option<BoundGateway>,
         tasks: &mut TaskSet,
-    ) -> Result<()> {
-        let endpoint = if shards.contains(Shard::ROOT) { self.start_leader_tasks(tasks).await? } else { None };
+    ) -> Result<Controllers> {
+        self.application.begin_startup();
+        let link = link::open(self, tasks).await?;
         let informers = self.informers(shards);
-        let market = match (&gateway, &endpoint) {
-            (Some(gateway), Some(endpoint)) => {
-                renting::start(self, &informers, gateway.options(), endpoint, tasks).await?
-            }
+        let market = match (&gateway, &link) {
+            (Some(gateway), Some(link)) => renting::start(self, &informers, gateway.options(), link, tasks).await?,
             _ => None,
         };
-        let provider = self.node_provider(market.as_ref()).await;
-        monitoring::observe_clusters(&informers, &self.api.server.metrics());
-        self.start_kubernetes_controllers(&informers, tasks);
-        let registry_hosts = crate::registries::hosts(&self.config, gateway.as_ref());
-        self.start_node_services(&informers, provider.clone(), registry_hosts, tasks);
-        let ingress = crate::ingress::start(self, &informers, tasks)?;
-        self.start_cluster_controllers(&informers, provider, ingress, tasks);
+        let provider = self.node_provider(market.as_ref());
+        let controllers = Controllers { informers, link, market, provider: provider.clone() };
+        let Controllers { informers, link, market, .. } = &controllers;
+        self.load_rentals(&controllers, shards).await?;
+        controllers.release_unclaimed().await;
+        monitoring::observe_clusters(informers, &self.api.server.metrics());
+        self.start_kubernetes_controllers(informers, tasks);
+        let registry_hosts = crate::registries::hosts(gateway.as_ref());
+        self.start_node_services(informers, provider.clone(), registry_hosts, tasks);
+        let ingress = crate::ingress::start(self, informers, tasks)?;
+        self.start_cluster_controllers(informers, provider, ingress, tasks);
         informers.start(tasks);
-        if shards.contains(Shard::ROOT) {
-            self.acme.start_orders(tasks);
-        }
+        self.ownership.set_loaded(shards);
+        self.acme.start_delegation(&self.peers, tasks);
+        crate::relays::start_forwarding(self, market.as_ref().map(|market| market.rentals.clone()), tasks);
         if let Some(gateway) = gateway {
-            crate::relays::start(self, endpoint.as_ref(), market.as_ref().map(|market| market.rentals.clone()), tasks)?;
-            gateway.start(self, market, endpoint, tasks).await?;
+            let endpoint = link.as_ref().map(|link| link.endpoint.clone());
+            gateway.start(self, market.clone(), endpoint, tasks).await?;
         }
         self.application.finish_startup();
-        Ok(())
+        Ok(controllers)
     }
 
-    /// Starts the tasks that run once per store. Returns the link endpoint, if there is one.
-    async fn start_leader_tasks(&self, tasks: &mut TaskSet) -> Result<Option<links::Endpoint>> {
+    /// Loads the disks and the contracts of the shards that `shards` adds. It must precede their reconciles, which would
+    /// take a rented node without a contract for a lost one.
+    pub(crate) async fn load_rentals(&self, controllers: &Controllers, shards: Shards) -> Result<()> {
+        // The disks come first, because a node's request to detach one is accepted as soon as it has a contract.
+        let disks = self.nodes.rented_disks.grow(disks::clusters_in(shards)).await;
+        disks.context("cannot load the disks of rented nodes")?;
+        match &controllers.market {
+            Some(market) => market.grow(shards).await,
+            None => Ok(()),
+        }
+    }
+
+    /// Unlocks the disks of the rented nodes outside of `shards`.
+    pub(crate) async fn shrink_disks(&self, shards: Shards) -> Result<()> {
+        let disks = self.nodes.rented_disks.shrink(disks::clusters_in(shards)).await;
+        disks.context("cannot close the disks of rented nodes")
+    }
+
+    /// The third phase: starts the tasks that run once per store.
+    pub(crate) async fn start_leader_tasks(&self, controllers: &Controllers, tasks: &mut TaskSet) -> Result<()> {
         let Self { application, storage, api, .. } = self;
+        let Controllers { link, market, .. } = controllers;
+        let endpoint = link::serve(self, link.as_ref(), market.as_ref(), tasks).await?;
+        crate::relays::start(self, endpoint.as_ref(), market.as_ref().map(|market| market.rentals.clone()), tasks)?;
         api.server.spawn_event_expiry(tasks);
         application.attach(api.client.cluster(ROOT), tasks).await;
         application.report_address(names::API, api.address);
         storage.vaults.report_health(application, tasks);
         storage.vaults.spawn_controller(&api.client, "gateway", tasks);
         self.transfers.backups.iter().for_each(|backups| backups.start_schedule(tasks));
-        link::start(self, tasks).await
+        self.transfers.start_cleanup(&self.peers, tasks);
+        self.acme.start_orders(&self.peers, tasks);
+        application.finish_startup();
+        Ok(())
     }
 
     fn informers(&self, shards: Shards) -> Arc<Informers> {
         let mut informers = Informers::new(&self.api.client, InformerOptions::default())
             .with_hibernation(self.api.server.hibernation_store());
-        if shards != Shards::ALL {
-            informers =
-                informers.with_filter(move |cluster, object| shards.contains(Shard::of_object(cluster, object)));
+        if self.ownership.replica().is_some() {
+            informers = informers.with_partition(ownership::partition(shards));
         }
         Arc::new(informers)
     }
 
     /// Returns the provider that runs each node on this host or rents it.
-    async fn node_provider(&self, market: Option<&Market>) -> Arc<ProviderRouter<Machines<HostProvider>>> {
-        let provider = Arc::new(ProviderRouter {
+    fn node_provider(&self, market: Option<&Market>) -> Arc<ProviderRouter<Machines<HostProvider>>> {
+        Arc::new(ProviderRouter {
             client: self.api.client.clone(),
             local: Arc::new(self.nodes.machines.clone()),
             market: market.map(|market| market.requester.clone()),
             remote_disks: Arc::new(RentedDisks(self.nodes.rented_disks.clone())),
             default_source: self.config.renting.default_node_source,
-        });
-        if let Err(error) = provider.release_unclaimed().await {
-            tracing::warn!(error = runtime::error_chain(&*error), "cannot release unused rented VMs");
-        }
-        provider
+        })
     }
 
     /// Starts the standard controllers, the scheduler, and the controllers of ExternalSecrets.
@@ -208,10 +269,27 @@ impl Core {
     ) {
         let Self { config, api, nodes, .. } = self;
         let (copier, options) = (self.transfers.volume_copier(), config.volumes.clone());
+        let hosts = NodeHosts {
+            machines: nodes.machines.clone(),
+            peers: self.peers.clone(),
+            state_dir: config.state_dir.clone(),
+        };
+        let volume_attacher = hosts.route_disks(attacher.clone(), tasks);
+        let images = crate::images::create_service(config, nodes.images.clone(), attacher, &api.client, registry_hosts);
         api.node_services.publish(NodeServices {
-            volumes: volumes::start_with_copier(&api.client, informers, attacher.clone(), copier, options, tasks),
-            images: crate::images::create_service(config, nodes.images.clone(), attacher, &api.client, registry_hosts),
+            volumes: volumes::start_with_limits(
+                &api.client,
+                informers,
+                volume_attacher,
+                Some(copier),
+                options,
+                api.settings.account_limits(),
+                tasks,
+            ),
+            images: hosts.route_images(images, tasks),
+            mesh: hosts.mesh_service(config.link.clone()),
             machine_index: MachineIndex::new(&informers.of()),
+            ownership: self.ownership.clone(),
         });
     }
 
@@ -244,13 +322,18 @@ impl Core {
             registry_mirrors: config.images.node_endpoints(),
             ..config.clusters.clone()
         };
+        let provider: Arc<dyn NodeProvider> = match &config.simulated_nodes {
+            Some(directory) => Arc::new(crate::simulated_nodes::SimulatedNodes::new(directory)),
+            None => provider,
+        };
+        let component = self.application.component(names::NODES).expect("a Gateway has this Component");
         Clusters {
             client: api.client.clone(),
             informers: informers.clone(),
             logical_clusters: api.logical_clusters.clone(),
-            provider: Arc::new(SuspendableNodes { inner: provider, root: api.client.cluster(ROOT) }),
+            provider: Arc::new(SuspendableNodes { inner: provider, component }),
             options,
         }
-        .spawn_with_suspender(Arc::new(suspender), tasks);
+        .spawn_with_defaults(Some(Arc::new(suspender)), api.settings.cluster_defaults(), tasks);
     }
 }

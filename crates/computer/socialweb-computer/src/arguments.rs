@@ -29,7 +29,7 @@ pub(crate) mod registry;
 pub(crate) mod relay;
 pub(crate) mod remote;
 pub(crate) mod renting;
-mod replicas;
+pub(crate) mod replicas;
 pub(crate) mod request;
 pub(crate) mod secret;
 pub(crate) mod serve;
@@ -220,6 +220,8 @@ pub(crate) enum AdminCommand {
     /// Rotate the token signing key and the certificate authorities of the running server
     #[command(subcommand)]
     Pki(pki::PkiCommand),
+    /// Move this replica's clusters and clients to the other replicas, until its next restart
+    Drain(replicas::DrainOptions),
     /// Show whether the server is running, and its numbers of clusters and VMs
     Status,
 }
@@ -286,6 +288,9 @@ pub(crate) struct ServeOptions {
     /// Additional host name or IP address for the server's TLS certificate
     #[arg(long = "name", value_name = "NAME", value_parser = certificate_name, help_heading = "Server")]
     pub(crate) names: Vec<String>,
+    /// How long proxied connections, WebSockets and exec sessions may continue in the old process after an upgrade
+    #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = serve::parse_drain_timeout, help_heading = "Server")]
+    pub(crate) drain_timeout: u32,
     #[command(flatten)]
     pub(crate) machines: MachineOptions,
     /// Run a gateway's local nodes even if this host cannot confine QEMU. An exploit of QEMU can then read the keys
@@ -323,6 +328,9 @@ pub(crate) struct ServeOptions {
     /// Shortens the lifetime of node certificates and ServiceAccount tokens, for tests
     #[arg(long, hide = true, value_name = "DURATION", value_parser = units::seconds, help_heading = "Access")]
     pub(crate) test_credential_lifetime: Option<u32>,
+    /// Starts no VM for a node, and writes the node's join token to this directory, for benchmarks
+    #[arg(long, hide = true, value_name = "DIR", help_heading = "Clusters")]
+    pub(crate) test_simulated_nodes: Option<PathBuf>,
     /// Private network that webhook URLs may point to, such as 10.0.0.0/8. Any cluster's administrator can then send
     /// requests into it
     #[arg(long = "webhook-allow-network", value_name = "CIDR", help_heading = "Access")]

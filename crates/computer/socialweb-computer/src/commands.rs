@@ -9,6 +9,7 @@ pub(crate) mod cluster;
 pub(crate) mod deploy;
 pub(crate) mod dev;
 pub(crate) mod doctor;
+pub(crate) mod drain;
 pub(crate) mod guest_image;
 pub(crate) mod image;
 pub(crate) mod ingress;

@@ -88,6 +88,7 @@ fn run(paths: &Paths, output: Format, command: Command) -> anyhow::Result<ExitCo
             AdminCommand::Store(command) => block_on(commands::store::run(paths, output, command)),
             AdminCommand::Key(command) => block_on(commands::key::run(paths, output, command)),
             AdminCommand::Pki(command) => block_on(commands::pki::run(paths, output, command)),
+            AdminCommand::Drain(options) => block_on(commands::drain::run(paths, output, options)),
             AdminCommand::Status => block_on(commands::status::run(paths, output)),
         },
         Command::Dev(command) => block_on(commands::dev::run(paths, output, command)),

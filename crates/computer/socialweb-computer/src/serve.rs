@@ -34,7 +34,7 @@ pub(crate) async fn run(paths: &Paths, command: ServeCommand) -> Result<ExitCode
         config.validate()?;
         crate::output::write_line(&setup.to_string())?;
     }
-    let application = applications::Runtime::new(config.roots(), None);
+    let application = applications::Runtime::from_specs(config.roots(), None);
     server::run(config, application).await?;
     Ok(ExitCode::SUCCESS)
 }

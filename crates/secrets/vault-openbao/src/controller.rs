@@ -46,8 +46,16 @@ pub async fn run(backend: OpenBao, vault: KvVault, client: Client, role: &'stati
         namespaced: false,
     };
     let kv_path = vault.root().to_string();
-    let mut controller =
-        Controller { backend, client, kind, role, kv_path, synchronizer: Synchronizer::default(), last_sync: None };
+    let mut controller = Controller {
+        backend,
+        client,
+        kind,
+        role,
+        kv_path,
+        synchronizer: Synchronizer::default(),
+        last_sync: None,
+        host_process_uid: None,
+    };
     let reconcile = async {
         loop {
             if let Err(error) = controller.reconcile().await {
@@ -88,6 +96,8 @@ struct Controller {
     synchronizer: Synchronizer,
     /// `None` if the next poll must synchronize.
     last_sync: Option<LastSync>,
+    /// The UID of the HostProcess at the last poll.
+    host_process_uid: Option<Value>,
 }
 
 /// The last synchronization of the spec with the server.
@@ -145,7 +155,12 @@ impl Controller {
 
     async fn reconcile_server(&mut self, health: Health) -> Result<(), BoxError> {
         if let Some(server) = self.backend.server() {
-            self.ensure(host_process_kind(), HOST_PROCESS_NAME, json!(describe_process(server, self.role))).await?;
+            let report = json!(describe_process(server, self.role));
+            let uid = self.ensure(host_process_kind(), HOST_PROCESS_NAME, report).await?["metadata"]["uid"].take();
+            if self.host_process_uid.replace(uid.clone()).is_some_and(|previous| previous != uid) {
+                tracing::info!("restarting OpenBao, because its HostProcess was deleted");
+                server.restart()?;
+            }
         }
         let object = self.ensure(self.kind.clone(), OBJECT_NAME, json!({})).await?;
         let stored = Stored::<OpenBaoServerStatus>::decode(object)?;

@@ -114,6 +114,11 @@ impl Server {
         }
     }
 
+    /// Asks the process to exit. [`Self::ensure_running`] then starts another.
+    pub(crate) fn restart(&self) -> Result<(), Error> {
+        self.state().process.as_ref().map_or(Ok(()), Process::terminate).map_err(Error::io("stop", &self.executable))
+    }
+
     pub(crate) fn record_response(&self) {
         let mut state = self.state();
         (state.responded, state.last_seen) = (true, Instant::now());

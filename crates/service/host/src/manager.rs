@@ -94,7 +94,8 @@ pub(crate) trait ServiceManager {
     fn unregister(&self) -> Result<()>;
 
     /// Begins to stop the server if it is running, and then to start it. The phase is `Starting` on return, unless the
-    /// new process is already ready or has failed. The sockets stay open.
+    /// new process is already ready or has failed. The sockets stay open. A server that can
+    /// [hand over](socket_handover::successor) may keep running beside the new one.
     fn restart(&self, spec: &ServiceSpec) -> Result<()>;
 
     /// Stops the server, closes its sockets and waits for both. VMs keep running.

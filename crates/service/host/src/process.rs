@@ -1,7 +1,7 @@
 //! HostProcess objects, which describe the long-lived processes of an installation.
 //!
-//! Like the mirror of a static Pod, an object reports a process and does not control it. The facts come from the
-//! service manager, the VMs' records and the kernel.
+//! The facts come from the service manager, the VMs' records and the kernel. [`mirror`](crate::mirror) stores the
+//! objects.
 
 use crate::error::Result;
 use crate::installation::Installation;
@@ -59,7 +59,12 @@ pub struct HostProcess {
 }
 
 impl HostProcess {
-    /// Returns the API object. Its name starts with the host's, because several hosts can share one store.
+    /// Returns the name of the object. It starts with the host's, because several hosts can share one store.
+    pub(crate) fn object_name(&self) -> String {
+        format!("{}.{}", host_name(), self.name)
+    }
+
+    /// Returns the API object.
     #[must_use]
     pub fn to_object(&self) -> Value {
         let mut report = Report::new(self.kind);
@@ -72,7 +77,7 @@ impl HostProcess {
         json!({
             "apiVersion": format!("{GROUP}/{VERSION}"),
             "kind": KIND,
-            "metadata": {"name": format!("{}.{}", report.spec.host, self.name)},
+            "metadata": {"name": self.object_name()},
             "spec": report.spec,
             "status": report.status,
         })

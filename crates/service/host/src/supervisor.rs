@@ -1,8 +1,9 @@
 //! The supervisor: a service manager for one server, on hosts without systemd.
 //!
 //! It restarts the server, writes its output to a bounded log, and implements the part of systemd's notification
-//! protocol that the server uses: `READY`, `FDSTORE` and `FDSTOREREMOVE`. It keeps running across upgrades, so its
-//! requests and responses may only gain optional fields.
+//! protocol that the server uses: `READY`, `FDSTORE` and `FDSTOREREMOVE`. It starts the next server as soon as the
+//! last one has [handed over](socket_handover::successor). It keeps running across upgrades, so its requests and
+//! responses may only gain optional fields.
 
 pub(crate) mod launcher;
 mod service;

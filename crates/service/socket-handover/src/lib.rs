@@ -5,6 +5,7 @@
 //! queues new connections instead of refusing them. Without a service manager, [`bind`] is an ordinary bind.
 
 pub mod message;
+pub mod successor;
 
 use parking_lot::{Mutex, MutexGuard};
 use rustix::net::{Shutdown, SocketAddrUnix};
@@ -13,7 +14,6 @@ use std::net::{SocketAddr, TcpListener};
 use std::os::fd::{AsFd, BorrowedFd};
 use std::os::unix::net::UnixDatagram;
 use std::sync::LazyLock;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 /// The number of connections that can wait for the next process. `net.core.somaxconn` may lower it.
@@ -25,8 +25,8 @@ const NOTIFY_TIMEOUT: Duration = Duration::from_secs(5);
 /// The inherited sockets that this process has not asked for yet.
 static UNCLAIMED: LazyLock<Mutex<Vec<(SocketAddr, TcpListener)>>> = LazyLock::new(|| Mutex::new(inherited_sockets()));
 
-/// Whether [`bind`] gives new sockets to the service manager.
-static IS_STORING: AtomicBool = AtomicBool::new(true);
+/// Duplicates of the sockets that [`release_tracked`] closes. `None` until [`track_later_binds`].
+static TRACKED: Mutex<Option<Vec<(SocketAddr, TcpListener)>>> = Mutex::new(None);
 
 /// Returns the inherited socket for `address`, or else binds a new one and gives it to the service manager.
 ///
@@ -44,6 +44,9 @@ pub fn bind(address: SocketAddr) -> io::Result<tokio::net::TcpListener> {
         None => bind_new(address, &mut unclaimed)?,
     };
     listener.set_nonblocking(true)?;
+    if let Some(tracked) = &mut *TRACKED.lock() {
+        tracked.push((listener.local_addr()?, listener.try_clone()?));
+    }
     tokio::net::TcpListener::from_std(listener)
 }
 
@@ -51,16 +54,26 @@ pub fn bind(address: SocketAddr) -> io::Result<tokio::net::TcpListener> {
 pub fn release(listener: &tokio::net::TcpListener) {
     if let Ok(address) = listener.local_addr() {
         close_port(address, listener.as_fd());
+        if let Some(tracked) = &mut *TRACKED.lock() {
+            tracked.retain(|(bound, _)| *bound != address);
+        }
     }
 }
 
-/// Makes each later [`bind`] an ordinary one, and closes the inherited ports that the server has not asked for.
-///
-/// A process calls this if it closes and reopens its remaining ports while it runs. The service manager's duplicate
-/// would keep such a port open, and binding it again would fail.
-pub fn stop_storing() {
-    IS_STORING.store(false, Ordering::Relaxed);
-    close_unclaimed();
+/// Makes [`release_tracked`] apply to the sockets of each later [`bind`]. Without a service manager, it has no effect,
+/// because dropping a socket then closes its port.
+pub fn track_later_binds() {
+    if std::env::var_os("NOTIFY_SOCKET").is_some() {
+        TRACKED.lock().get_or_insert_default();
+    }
+}
+
+/// Closes the ports that were bound since [`track_later_binds`], so that this process can bind them again.
+pub fn release_tracked() {
+    let tracked = TRACKED.lock().as_mut().map(std::mem::take).unwrap_or_default();
+    for (address, listener) in tracked {
+        close_port(address, listener.as_fd());
+    }
 }
 
 /// Tells the service manager that the server has started. A minute later, closes the inherited ports that the server
@@ -95,9 +108,7 @@ fn bind_new(address: SocketAddr, unclaimed: &mut Vec<(SocketAddr, TcpListener)>)
         result => result?,
     };
     rustix::net::listen(&listener, BACKLOG)?;
-    if IS_STORING.load(Ordering::Relaxed) {
-        notify(&format!("FDSTORE=1\nFDNAME={}", descriptor_name(listener.local_addr()?)), Some(listener.as_fd()));
-    }
+    notify(&format!("FDSTORE=1\nFDNAME={}", descriptor_name(listener.local_addr()?)), Some(listener.as_fd()));
     Ok(listener)
 }
 
@@ -131,18 +142,19 @@ fn inherited_sockets() -> Vec<(SocketAddr, TcpListener)> {
 
 /// Sends a message to the service manager, if there is one.
 fn notify(text: &str, descriptor: Option<BorrowedFd<'_>>) {
-    let Ok(path) = std::env::var("NOTIFY_SOCKET") else { return };
-    let send = || {
-        let address = match path.strip_prefix('@') {
-            Some(name) => SocketAddrUnix::new_abstract_name(name.as_bytes())?,
-            None => SocketAddrUnix::new(path.as_str())?,
-        };
-        let socket = UnixDatagram::unbound()?;
-        socket.set_write_timeout(Some(NOTIFY_TIMEOUT))?;
-        rustix::net::connect(&socket, &address)?;
-        message::send(socket.as_fd(), text, descriptor)
-    };
-    if let Err(error) = send() {
+    if let Err(error) = try_notify(text, descriptor) {
         tracing::warn!(%error, notification = text, "cannot notify the service manager");
     }
+}
+
+fn try_notify(text: &str, descriptor: Option<BorrowedFd<'_>>) -> io::Result<()> {
+    let Ok(path) = std::env::var("NOTIFY_SOCKET") else { return Ok(()) };
+    let address = match path.strip_prefix('@') {
+        Some(name) => SocketAddrUnix::new_abstract_name(name.as_bytes())?,
+        None => SocketAddrUnix::new(path.as_str())?,
+    };
+    let socket = UnixDatagram::unbound()?;
+    socket.set_write_timeout(Some(NOTIFY_TIMEOUT))?;
+    rustix::net::connect(&socket, &address)?;
+    message::send(socket.as_fd(), text, descriptor)
 }

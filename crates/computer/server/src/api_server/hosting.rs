@@ -17,6 +17,7 @@ use crate::ingress_warnings::IngressWarnings;
 use crate::node_services::{self, NodeServicePublisher};
 use crate::replication::Replication;
 use crate::retained_logs::ArchiveReader;
+use crate::settings::LiveSettings;
 use crate::stores::Storage;
 use anyhow::{Context, Result};
 use api::account::Resources;
@@ -107,12 +108,14 @@ pub(crate) struct Api {
     pub(crate) logs: LogArchive,
     pub(crate) secrets: ClusterSecrets,
     pub(crate) node_services: NodeServicePublisher,
+    pub(crate) settings: LiveSettings,
 }
 
 impl Api {
     /// Opens the server, and accepts connections until `tasks` shuts down.
     pub(crate) async fn start(
         config: &Config,
+        application: &applications::Runtime,
         storage: &Storage,
         listener: Listener,
         replication: Option<&Replication>,
@@ -138,7 +141,6 @@ impl Api {
             builder = builder.write_log(log);
         }
         let registry = builder.registry();
-        registry.set_account_memory_limit(config.api.account_memory_bytes);
 
         let url = local_url(advertised);
         let logs = LogArchive::new(state_dir);
@@ -160,10 +162,13 @@ impl Api {
             .connect(pods(), "attach", streams::attach(&tunnels))
             .connect(pods(), "portforward", streams::port_forward(&tunnels))
             .require_node_claims()
+            .drain(listener.socket.drain().clone())
             .node_tunnel(Arc::new(tunnels.clone()))
             .node_requests(Arc::new(node_requests))
             .router(replication.map(|replication| Arc::new(replication.clone()) as _))
             .build();
+        // The stored limits must apply to the first request.
+        let settings = LiveSettings::start(config, application, &server, tasks).await?;
         server.spawn_on(listener.socket, tasks);
 
         let client = Client::wildcard(Arc::new(server.local(controller_user())));
@@ -172,7 +177,18 @@ impl Api {
             state_dir: state_dir.clone(),
             vaults,
         });
-        Ok(Self { server, address, advertised, client, logical_clusters, tunnels, logs, secrets, node_services })
+        Ok(Self {
+            server,
+            address,
+            advertised,
+            client,
+            logical_clusters,
+            tunnels,
+            logs,
+            secrets,
+            node_services,
+            settings,
+        })
     }
 }
 

@@ -13,6 +13,7 @@ use std::time::Duration;
 use tokio::sync::{mpsc, watch};
 use tokio::task::AbortHandle;
 use tokio::time::timeout;
+use transport::drain::REGISTRATION_DELAY;
 use transport::tcp::{Connection, Listener};
 
 /// How long a client may take to send its ClientHello.
@@ -49,9 +50,13 @@ impl Router {
             evict_if_full(&mut unrouted, max_unrouted);
             // A dual-stack socket reports an IPv4 client as `::ffff:a.b.c.d`.
             let (router, peer) = (self.clone(), SocketAddr::new(peer.ip().to_canonical(), peer.port()));
+            let (drain, tracked) = (socket.drain().clone(), socket.drain().connection());
             let task = runtime::spawn(async move {
-                if let Err(error) = router.route((stream, peer)).await {
+                if let Err(error) = tracked.run(router.route((stream, peer))).await {
                     tracing::debug!(%peer, %error, "cannot route a connection of the shared port");
+                } else if drain.is_closed() {
+                    // The drain must not finish before the service has registered the connection.
+                    tokio::time::sleep(REGISTRATION_DELAY).await;
                 }
             });
             unrouted.push_back((address_key(peer.ip()), task.abort_handle()));
@@ -68,6 +73,11 @@ impl Router {
     async fn route(&self, connection: Connection) -> Result<(), BoxError> {
         let hello = timeout(HELLO_TIMEOUT, hello::peek(&connection.0)).await??;
         Ok(timeout(HANDOFF_TIMEOUT, self.hand_off(self.routes.service(&hello), connection)).await?)
+    }
+
+    /// Passes on a connection whose service is known.
+    pub(super) async fn deliver(&self, service: Service, connection: Connection) -> std::io::Result<()> {
+        Ok(timeout(HANDOFF_TIMEOUT, self.hand_off(service, connection)).await?)
     }
 
     /// Waits until the service runs and has room in its queue.

@@ -1,37 +1,91 @@
 //! Maps the host names that this gateway's plain VMs have reported to the accounts that rent them.
+//!
+//! A replica knows only the rentals of its own accounts, so each one sends its names to the leader, which runs the relay.
 
+use crate::forwarding::spawn_on_follower;
+use crate::peers::{PeerStream, Peers, messages};
 use atproto::Url;
+use jiff::Timestamp;
 use parking_lot::Mutex;
 use rental::{Rental, Rentals};
+use replicas::Shard;
+use runtime::{BoxError, TaskSet};
+use serde::{Deserialize, Serialize};
 use std::collections::HashMap;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
 use tokio::sync::broadcast;
+use tokio::time::{sleep, timeout};
+
+const SERVICE: &str = "vm-hosts";
+/// A replica sends its names when they change, but at most and at least this often.
+const MIN_REPORT_INTERVAL: Duration = Duration::from_millis(250);
+const MAX_REPORT_INTERVAL: Duration = Duration::from_secs(10);
+/// The leader forgets the names of a replica that has been silent for this long.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The oldest rental that reports a name wins it.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Claim {
+    created_at: Timestamp,
+    owner: String,
+}
+
+/// By host name.
+type Claims = HashMap<String, Claim>;
 
 /// The owners of the ingress relay's subscribers. Without renting, there are none.
-pub(super) struct VmHosts(Option<Mutex<Index>>);
+pub(super) struct VmHosts {
+    local: Option<Mutex<Index>>,
+    /// The names of each replica that is connected.
+    reported: Mutex<Vec<Weak<Mutex<Claims>>>>,
+}
 
 struct Index {
     rentals: Rentals,
     changes: broadcast::Receiver<String>,
-    owners: HashMap<String, String>,
+    claims: Claims,
 }
 
 impl VmHosts {
-    pub(super) fn new(rentals: Option<Rentals>) -> Self {
-        Self(rentals.map(|rentals| {
+    /// Creates the index, and accepts the reports of the other replicas.
+    pub(super) fn start(rentals: Option<Rentals>, peers: &Peers, tasks: &TaskSet) -> Arc<Self> {
+        let local = rentals.map(|rentals| {
             let changes = rentals.changes();
-            Mutex::new(Index { owners: owners_by_host(&rentals.list_all()), changes, rentals })
-        }))
+            Mutex::new(Index { claims: claims_by_host(&rentals.list_all()), changes, rentals })
+        });
+        let hosts = Arc::new(Self { local, reported: Mutex::default() });
+        let receiver = hosts.clone();
+        peers.serve(SERVICE, tasks, move |stream| receiver.clone().receive_reports(stream));
+        hosts
+    }
+
+    async fn receive_reports(self: Arc<Self>, mut stream: PeerStream) {
+        let claims = Arc::<Mutex<Claims>>::default();
+        self.reported.lock().retain(|claims| claims.strong_count() > 0);
+        self.reported.lock().push(Arc::downgrade(&claims));
+        while let Ok(Ok(report)) = timeout(REPORT_TIMEOUT, messages::receive::<Claims>(&mut stream)).await {
+            *claims.lock() = report;
+        }
+    }
+
+    fn local_claim(&self, host: &str) -> Option<Claim> {
+        let mut index = self.local.as_ref()?.lock();
+        if !index.changes.is_empty() {
+            index.changes = index.changes.resubscribe();
+            index.claims = claims_by_host(&index.rentals.list_all());
+        }
+        index.claims.get(host).cloned()
     }
 }
 
 impl ingress_relay::Owners for VmHosts {
     fn owner(&self, host: &str) -> Option<String> {
-        let mut index = self.0.as_ref()?.lock();
-        if !index.changes.is_empty() {
-            index.changes = index.changes.resubscribe();
-            index.owners = owners_by_host(&index.rentals.list_all());
-        }
-        index.owners.get(host).cloned()
+        let replicas: Vec<_> = self.reported.lock().iter().filter_map(Weak::upgrade).collect();
+        let reported = replicas.iter().filter_map(|claims| claims.lock().get(host).cloned());
+        let oldest = reported.chain(self.local_claim(host)).min()?;
+        Some(oldest.owner)
     }
 }
 
@@ -41,16 +95,35 @@ impl std::fmt::Debug for VmHosts {
     }
 }
 
-/// Returns the DID for each host name of the active rentals. The oldest rental wins a name that several report.
-fn owners_by_host(rentals: &[Rental]) -> HashMap<String, String> {
-    let mut owners = HashMap::new();
+/// Sends the names of `rentals` to the leader, while that is another replica.
+pub(super) fn report_to_leader(rentals: Rentals, peers: &Peers, tasks: &mut TaskSet) {
+    let Some(owners) = peers.owners() else { return };
+    let peers = peers.clone();
+    spawn_on_follower(owners, tasks, "VM host names", move || report(rentals.clone(), peers.clone()));
+}
+
+async fn report(rentals: Rentals, peers: Peers) -> Result<(), BoxError> {
+    let Some((mut stream, _)) = peers.open_to_owner(Shard::ROOT, SERVICE, None).await? else { return Ok(()) };
+    loop {
+        let mut changes = rentals.changes();
+        timeout(REPORT_TIMEOUT, messages::send(&mut stream, &claims_by_host(&rentals.list_all()))).await??;
+        sleep(MIN_REPORT_INTERVAL).await;
+        let _ = timeout(MAX_REPORT_INTERVAL, changes.recv()).await;
+    }
+}
+
+/// Returns the claim for each host name of the active rentals, which must be ordered by age.
+fn claims_by_host(rentals: &[Rental]) -> Claims {
+    let mut claims = HashMap::new();
     for rental in rentals.iter().filter(|rental| rental.is_active()) {
         let urls = rental.addresses.iter().filter_map(|report| Url::parse(&report.address).ok());
         for host in urls.filter(|url| url.scheme() == "https").filter_map(|url| url.domain().map(str::to_owned)) {
-            owners.entry(host).or_insert_with(|| rental.owner.to_string());
+            claims
+                .entry(host)
+                .or_insert_with(|| Claim { created_at: rental.created_at, owner: rental.owner.to_string() });
         }
     }
-    owners
+    claims
 }
 
 #[cfg(test)]
@@ -68,11 +141,12 @@ mod tests {
             });
             serde_json::from_value(rental).unwrap()
         };
-        let owners = owners_by_host(&[
+        let claims = claims_by_host(&[
             rental("ann", "Releasing", "https://a.vms.test"),
             rental("bob", "Starting", "https://b.vms.test:8443"),
             rental("eve", "Ready", "https://b.vms.test"),
         ]);
-        assert_eq!(owners, HashMap::from([("b.vms.test".to_owned(), "did:web:bob.test".to_owned())]));
+        let owners: Vec<_> = claims.iter().map(|(host, claim)| (host.as_str(), claim.owner.as_str())).collect();
+        assert_eq!(owners, [("b.vms.test", "did:web:bob.test")]);
     }
 }

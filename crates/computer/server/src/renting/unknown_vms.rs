@@ -44,6 +44,10 @@ async fn run(contracts: Contracts, accounts: apiserver::Accounts) -> Result<(), 
 
 /// Returns the account if it has no unknown VM left.
 async fn release(contracts: Contracts, account: Did) -> Option<Did> {
+    // Another replica's account stays pending, because its shard may move here.
+    if contracts.foreign_shard_of(&account).await != Ok(None) {
+        return None;
+    }
     let attempt = timeout(ACCOUNT_TIMEOUT, contracts.release_unknown_vms(&account));
     let error = match catch_panic(account.as_str(), Box::pin(attempt)).await? {
         Ok(Ok(_)) => return Some(account.clone()),

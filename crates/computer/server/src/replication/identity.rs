@@ -65,7 +65,7 @@ pub(super) fn volume_directory_id(state_dir: &Path) -> Result<String> {
 }
 
 /// Returns the secret with which replicas authenticate to each other. The first replica generates it.
-pub(super) async fn shared_secret(vault: &dyn Vault) -> Result<String> {
+pub(crate) async fn shared_secret(vault: &dyn Vault) -> Result<String> {
     match vault.put(SECRET_PATH, random_hex::<32>().as_bytes(), Expected::Absent).await {
         Ok(_) | Err(vault::Error::Conflict) => {}
         Err(error) => return Err(error).context("cannot store the replicas' secret"),

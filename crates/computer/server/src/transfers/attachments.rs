@@ -7,7 +7,7 @@ use apiserver::registry::Registry;
 use apiserver::streams::TunnelHub;
 use async_trait::async_trait;
 use backup::volumes::Attachments;
-use compute_api::MachineId;
+use compute_api::{MachineId, NodeProvider as _};
 use futures_util::future::join_all;
 use microvm::HostProvider;
 use remote_disks::RemoteDisks;
@@ -29,13 +29,27 @@ pub(crate) struct NodeDisks {
 }
 
 impl NodeDisks {
+    /// Whether a node of the cluster is a VM of this replica.
+    pub(super) async fn has_local_node(&self, cluster: &str) -> io::Result<bool> {
+        let machines = self.local.list().await.map_err(io::Error::other)?;
+        Ok(self.nodes(cluster).await?.iter().any(|(_, machine)| machines.contains(machine)))
+    }
+
+    pub(super) async fn has_rented_node(&self, cluster: &str) -> io::Result<bool> {
+        Ok(self.claims(cluster).await?.iter().any(|claim| claim.status.rental.is_some()))
+    }
+
     /// Lists the name and the machine of each node. Tenants cannot write NodeClaims, and a claim's UID is its machine.
     async fn nodes(&self, cluster: &str) -> io::Result<Vec<(String, MachineId)>> {
+        let node = |claim: NodeClaim| (claim.spec.node_name, MachineId(claim.metadata.uid.unwrap_or_default()));
+        Ok(self.claims(cluster).await?.into_iter().map(node).collect())
+    }
+
+    async fn claims(&self, cluster: &str) -> io::Result<Vec<NodeClaim>> {
         let resource = GroupResource { group: api::GROUP.to_owned(), resource: "nodeclaims".to_owned() };
         let claims = self.registry.list(workspace_of(cluster), &resource, None).await.map_err(io::Error::other)?;
         let claims = claims.into_iter().filter(|claim| claim["spec"]["logicalCluster"] == cluster);
-        let node = |claim: NodeClaim| (claim.spec.node_name, MachineId(claim.metadata.uid.unwrap_or_default()));
-        claims.map(|claim| Ok(node(serde_json::from_value(claim)?))).collect()
+        claims.map(|claim| Ok(serde_json::from_value(claim)?)).collect()
     }
 }
 

@@ -174,6 +174,7 @@ impl Transfers {
         let mut cluster = runtime.block_on(self.new_cluster(destination, spec, content.base_uid()))?;
         cluster.set_content(content);
         let target = cluster.logical_cluster().to_owned();
+        let _staging = self.staging.begin(&target);
         runtime.block_on(secrets::require_available(&self.vaults, &target))?;
 
         let copy = || {

@@ -22,6 +22,13 @@ pub(crate) struct ReplicaFlags {
     pub(crate) control_plane_endpoint: Option<SocketAddr>,
 }
 
+#[derive(Args, Clone, Debug)]
+pub(crate) struct DrainOptions {
+    /// How long to wait for the other replicas to take the clusters
+    #[arg(long, value_name = "DURATION", default_value = "1m", value_parser = units::seconds, help_heading = "Replicas")]
+    pub(crate) timeout: u32,
+}
+
 fn parse_address(text: &str) -> Result<String, String> {
     match text.parse::<http::uri::Authority>() {
         Ok(address) if address.port().is_some() && !address.host().is_empty() && !text.contains('@') => {

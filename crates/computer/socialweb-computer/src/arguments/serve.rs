@@ -6,6 +6,9 @@ use clap::{ArgMatches, Args, Command};
 use std::ffi::OsString;
 use std::path::PathBuf;
 
+/// The streams of an old process do not end when their access is revoked, so their time must be short.
+const MAX_DRAIN_SECONDS: u32 = 600;
+
 #[derive(Args, Debug)]
 pub(crate) struct ServeCommand {
     /// TOML file whose keys are the other flags. A flag replaces its key
@@ -24,6 +27,12 @@ impl From<ServeOptions> for ServeCommand {
     fn from(options: ServeOptions) -> Self {
         Self { config_file: None, options, command_line: None }
     }
+}
+
+pub(super) fn parse_drain_timeout(text: &str) -> Result<u32, String> {
+    Some(super::units::seconds(text)?)
+        .filter(|seconds| *seconds <= MAX_DRAIN_SECONDS)
+        .ok_or_else(|| format!("expected at most {MAX_DRAIN_SECONDS} seconds"))
 }
 
 /// Matches `words` against the command that `root` returns. Accepts a missing flag if a configuration file can supply it.

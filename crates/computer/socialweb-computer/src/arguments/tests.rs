@@ -54,7 +54,7 @@ fn the_short_help_of_serve_fits_in_60_lines_and_the_long_help_has_every_flag() {
     assert!(short.lines().count() <= 60, "{short}");
     let tree = command_tree();
     let flags = tree.find_subcommand("serve").unwrap().get_arguments().filter_map(Arg::get_long);
-    for flag in flags.filter(|flag| *flag != "test-credential-lifetime") {
+    for flag in flags.filter(|flag| !flag.starts_with("test-")) {
         assert!(long.lines().any(|line| line.split_whitespace().next() == Some(&format!("--{flag}"))), "{flag}");
     }
 }

@@ -17,7 +17,7 @@ use std::process::ExitCode;
 const EXIT_NOT_RUNNING: u8 = 3;
 
 /// Returns an empty list for a server with the embedded store.
-fn read_replicas(paths: &Paths) -> Result<Vec<ReplicaStatus>> {
+pub(super) fn read_replicas(paths: &Paths) -> Result<Vec<ReplicaStatus>> {
     let path = paths.replicas()?;
     match std::fs::read(&path) {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(Vec::new()),
@@ -55,7 +55,8 @@ pub(crate) async fn run(paths: &Paths, output: Format) -> Result<ExitCode> {
     };
     let address = address.trim().to_owned();
     let client = kubeconfig::client(&paths.admin_kubeconfig()?)?;
-    if let Err(error) = client.get_text("/readyz").await {
+    // A drained replica fails the check `shutdown`, and is still running.
+    if let Err(error) = client.get_text("/readyz?exclude=shutdown").await {
         output.print(&json!({"running": false, "state": state_dir, "address": address}), || {
             format!("not running: {address} is not responding ({error:#}). Start it with `socialweb-computer serve`")
         })?;

@@ -44,6 +44,7 @@ pub(crate) fn server_config(paths: &Paths, mut flags: ServeOptions) -> Result<Co
     let clusters = clusters(&flags);
     Ok(Config {
         log: log(&flags.log_format, flags.log.as_deref())?,
+        drain_timeout: seconds(flags.drain_timeout),
         certificates: flags.certificates.config(domain.as_ref()),
         domain,
         api: api(&flags),
@@ -64,6 +65,7 @@ pub(crate) fn server_config(paths: &Paths, mut flags: ServeOptions) -> Result<Co
             ..machines(&flags.machines)
         },
         max_local_nodes: flags.renting.max_local_nodes,
+        simulated_nodes: flags.test_simulated_nodes,
         images: images(flags.image_flags, flags.insecure_registries, flags.machines.images),
         link: flags.link.is_configured().then(|| flags.link.options(&flags.gateway.atproto_networks)).transpose()?,
         relays,

@@ -120,7 +120,13 @@ async fn with_mirror(paths: &Paths, role: Role, server: impl Future<Output = Res
     let admin_kubeconfig = paths.admin_kubeconfig()?;
     let connect = move || Ok(kubeconfig::client(&admin_kubeconfig)?);
     // The vault's controller publishes the OpenBao process, also for a server that is not installed.
-    let mirror = runtime::spawn(host::mirror::run(role, paths.state()?, list_qemu_processes, connect));
+    let mirror = host::mirror::run(role, paths.state()?, list_qemu_processes, connect);
+    let mirror = runtime::spawn(async move {
+        tokio::select! {
+            _ = mirror => {}
+            () = socket_handover::successor::released() => {}
+        }
+    });
     let result = Box::pin(server).await;
     mirror.abort();
     result

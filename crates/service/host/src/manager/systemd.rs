@@ -5,8 +5,9 @@ mod units;
 use super::{POLL_INTERVAL, Phase, STOP_TIMEOUT, ServiceManager, ServiceSpec, Status};
 use crate::error::{Error, Result};
 use crate::layout::Layout;
-use crate::{files, vm_resources};
+use crate::{files, process, vm_resources};
 use runtime::IoContext;
+use socket_handover::successor;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -14,6 +15,8 @@ use std::time::{Duration, Instant};
 use supervision::systemd::{Bus, State};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(120);
+/// Clients wait from the handover until this process has noticed it.
+const HANDOVER_POLL_INTERVAL: Duration = Duration::from_millis(10);
 const CGROUP_MOUNT: &str = "/sys/fs/cgroup";
 /// The cgroup of the VMs that were started without one of their own.
 const EARLIER_VMS_CGROUP: &str = "earlier";
@@ -55,6 +58,22 @@ impl Systemd {
 
     fn state(&self, unit: &str) -> Result<State> {
         Ok(self.bus.state(unit)?.unwrap_or_default())
+    }
+
+    /// Makes a server that supports it hand over, and waits until it is no longer the unit's main process. This must
+    /// precede the restart, because older versions of systemd ignore `MAINPID` from a unit that is stopping.
+    fn request_handover(&self) -> Result<()> {
+        let server = self.state(&self.unit)?;
+        if server.active_state != "active" || server.has_job || !successor::is_supported_by(server.main_pid) {
+            return Ok(());
+        }
+        let send = || process::open(server.main_pid)?.map_or(Ok(()), |process| process.signal(successor::SIGNAL));
+        send().context("signal the server")?;
+        let started = Instant::now();
+        while self.state(&self.unit)?.main_pid == server.main_pid && started.elapsed() < STOP_TIMEOUT {
+            std::thread::sleep(HANDOVER_POLL_INTERVAL);
+        }
+        Ok(())
     }
 
     /// Moves the VMs out of the cgroup in which an earlier definition has started the server. systemd keeps a unit in
@@ -126,6 +145,9 @@ impl ServiceManager for Systemd {
         if let Err(error) = self.empty_earlier_cgroup() {
             // The restart matters more, and `doctor` reports the missing limits.
             tracing::warn!(error = runtime::error_chain(&error), "cannot move the running VMs to their unit");
+        }
+        if let Err(error) = self.request_handover() {
+            tracing::warn!(error = runtime::error_chain(&error), "cannot request a handover; stopping the server");
         }
         Ok(self.bus.restart(&self.unit)?)
     }

@@ -5,6 +5,7 @@ use crate::manager::{MAX_STORED_SOCKETS, Phase, RESTART_DELAY, STOP_TIMEOUT, Ser
 use os_linux::process::Ended;
 use rustix::process::{Pid, Signal, WaitOptions};
 use socket_handover::message::Message;
+use socket_handover::successor;
 use std::collections::BTreeMap;
 use std::io::{PipeWriter, Write};
 use std::os::fd::OwnedFd;
@@ -19,7 +20,7 @@ enum State {
         pid: Pid,
         is_ready: bool,
     },
-    /// The process has received SIGTERM. It gets SIGKILL at `kill_at`.
+    /// The process has received SIGTERM or a request to hand over. It gets SIGKILL at `kill_at`.
     Terminating {
         pid: Pid,
         kill_at: Option<Instant>,
@@ -66,20 +67,22 @@ impl Service {
 
     pub(super) fn stop(&mut self) {
         self.is_stopping = true;
-        self.terminate();
+        self.terminate(Signal::TERM);
     }
 
     pub(super) fn restart(&mut self, spec: ServiceSpec) {
         self.spec = spec;
         self.failure = None;
-        self.terminate();
+        let is_ready = matches!(self.state, State::Running { is_ready: true, .. });
+        let can_hand_over = is_ready && self.pid().is_some_and(successor::is_supported_by);
+        self.terminate(if can_hand_over { successor::SIGNAL } else { Signal::TERM });
     }
 
-    fn terminate(&mut self) {
+    fn terminate(&mut self, signal: Signal) {
         match self.state {
             State::Waiting(_) => self.state = State::Waiting(Instant::now()),
             State::Running { pid, .. } => {
-                let _ = rustix::process::kill_process(pid, Signal::TERM);
+                let _ = rustix::process::kill_process(pid, signal);
                 self.state = State::Terminating { pid, kill_at: Some(Instant::now() + STOP_TIMEOUT) };
             }
             State::Terminating { .. } => {}
@@ -122,7 +125,7 @@ impl Service {
         self.state = State::Waiting(Instant::now() + RESTART_DELAY);
     }
 
-    /// Reaps the server, and the orphaned VMs of earlier servers.
+    /// Reaps the server, the servers that have handed over, and the orphaned VMs of earlier servers.
     pub(super) fn reap_children(&mut self) {
         while let Ok(Some((child, status))) = rustix::process::wait(WaitOptions::NOHANG) {
             match self.state {
@@ -144,6 +147,10 @@ impl Service {
         let is_set = |name| message.field(name) == Some("1");
         if let (true, State::Running { is_ready, .. }) = (is_set("READY"), &mut self.state) {
             *is_ready = true;
+        }
+        if is_set(successor::RELEASED_FIELD) {
+            self.log("the server has handed over, and is finishing its streams");
+            self.state = State::Waiting(Instant::now());
         }
         let Some(name) = message.field("FDNAME").filter(|name| !name.is_empty() && !name.contains(':')) else { return };
         let (name, stores, removes) = (name.to_owned(), is_set("FDSTORE"), is_set("FDSTOREREMOVE"));

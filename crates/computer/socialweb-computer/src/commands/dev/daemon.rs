@@ -10,7 +10,7 @@ use crate::arguments::ServeOptions;
 use crate::paths::private_directory;
 use crate::serve;
 use anyhow::{Context, Result};
-use applications::{MarketNetworkSpec, NetworkProfile, Root, Runtime, names};
+use applications::{MarketNetworkSpec, NetworkProfile, RootSpec, Runtime, names};
 use atproto::Url;
 use atproto_server::{Listener, Listeners, LocalNetwork};
 use clap::Parser;
@@ -88,8 +88,8 @@ pub(super) async fn run(
 fn declare_network(config: &server::Config, record: &Record) -> Runtime {
     let profile = NetworkProfile { bidders: market::BIDDER_HANDLES.map(String::from).into() };
     let mut roots = config.roots();
-    roots.push(Root::Network(MarketNetworkSpec { suspend: false, profile }));
-    let application = Runtime::new(roots, None);
+    roots.push(RootSpec::Network(MarketNetworkSpec { suspend: false, profile }));
+    let application = Runtime::from_specs(roots, None);
     for (exposure, url) in [
         (names::PLC, &record.network.plc),
         (names::PDS, &record.network.pds),

@@ -1,0 +1,135 @@
+//! Moves the shards of a running replica: its controllers, its contracts, and the leader's tasks.
+
+use crate::gateway::BoundGateway;
+use crate::ownership::partition;
+use crate::wiring::{Controllers, Core};
+use async_trait::async_trait;
+use replicas::{Shard, Shards, Workload};
+use runtime::{Attempts, BackoffOptions, BoxError, Shutdown, TaskError, TaskSet, error_chain};
+use std::time::Duration;
+use tokio::task::JoinHandle;
+
+/// How long the load of new shards is retried, before all controllers restart.
+const LOAD_TIMEOUT: Duration = Duration::from_secs(30);
+const LOAD_BACKOFF: BackoffOptions = BackoffOptions::constant(Duration::from_millis(500));
+
+/// The part of the server that runs while the replica has a lease.
+pub(super) struct ShardWorkload {
+    core: Core,
+    /// The sockets that the process has bound at startup, until the first start uses them.
+    first_gateway: Option<BoundGateway>,
+    /// How long the work for a departing shard may take to stop before it is cancelled.
+    stop_timeout: Duration,
+    /// The controllers, and the signal that stops them.
+    running: Option<(Controllers, Shutdown)>,
+    /// Set while the replica owns [`Shard::ROOT`].
+    leader: Option<LeaderTasks>,
+}
+
+struct LeaderTasks {
+    shutdown: Shutdown,
+    stopped: JoinHandle<()>,
+}
+
+impl ShardWorkload {
+    pub(super) fn new(core: Core, first_gateway: Option<BoundGateway>, stop_timeout: Duration) -> Self {
+        Self { core, first_gateway, stop_timeout, running: None, leader: None }
+    }
+
+    fn running(&self) -> Result<&(Controllers, Shutdown), BoxError> {
+        self.running.as_ref().ok_or_else(|| "the controllers have not started".into())
+    }
+
+    /// Starts the leader's tasks, if `shards` calls for them and they do not run yet.
+    async fn start_leader(&mut self, shards: Shards) -> Result<(), BoxError> {
+        if self.leader.is_some() || !shards.contains(Shard::ROOT) {
+            return Ok(());
+        }
+        let (controllers, stop_controllers) = self.running()?;
+        let mut tasks = TaskSet::new(stop_controllers.child());
+        self.core.start_leader_tasks(controllers, &mut tasks).await?;
+        let (shutdown, stop_controllers, stop_timeout) =
+            (tasks.shutdown().clone(), stop_controllers.clone(), self.stop_timeout);
+        let stopped = runtime::spawn(async move {
+            if let Err(error) = tasks.join(stop_timeout).await
+                && !matches!(error, TaskError::Stuck(..))
+            {
+                tracing::error!(error = error_chain(&error), "a task of the leader failed; restarting the controllers");
+                stop_controllers.trigger();
+            }
+        });
+        self.leader = Some(LeaderTasks { shutdown, stopped });
+        Ok(())
+    }
+
+    async fn stop_leader(&mut self) {
+        if let Some(leader) = &mut self.leader {
+            leader.shutdown.trigger();
+            // The task reports failures itself. It stays in `self` in case this call is cancelled.
+            let _ = (&mut leader.stopped).await;
+        }
+        self.leader = None;
+    }
+}
+
+#[async_trait]
+impl Workload for ShardWorkload {
+    async fn start(&mut self, shards: Shards, tasks: &mut TaskSet) -> Result<(), BoxError> {
+        let core = &self.core;
+        let gateway = match self.first_gateway.take() {
+            Some(bound) => Some(bound),
+            None => BoundGateway::bind(&core.config, &core.ports, core.api.advertised)?,
+        };
+        let controllers = core.start_controllers(shards, gateway, tasks).await?;
+        self.running = Some((controllers, tasks.shutdown().clone()));
+        self.start_leader(shards).await
+    }
+
+    fn follows_shards(&self) -> bool {
+        true
+    }
+
+    async fn shrink(&mut self, shards: Shards) -> Result<(), BoxError> {
+        self.core.ownership.set_loaded(shards);
+        if !shards.contains(Shard::ROOT) {
+            self.stop_leader().await;
+        }
+        let (controllers, _) = self.running()?;
+        controllers.informers.shrink(partition(shards), self.stop_timeout).await;
+        controllers.shrink_contracts(shards).await;
+        Ok(self.core.shrink_disks(shards).await?)
+    }
+
+    async fn grow(&mut self, shards: Shards) -> Result<(), BoxError> {
+        // Rented nodes reach every replica through the leader, so its tasks come first.
+        self.start_leader(shards).await?;
+        let (controllers, _) = self.running()?;
+        let should_retry = |error: &anyhow::Error, attempts: Attempts| {
+            tracing::warn!("{error:#}");
+            attempts.elapsed < LOAD_TIMEOUT
+        };
+        let load = runtime::retry(LOAD_BACKOFF, || self.core.load_rentals(controllers, shards), should_retry);
+        controllers.informers.grow(partition(shards), load).await?;
+        self.core.ownership.set_loaded(shards);
+        controllers.release_unclaimed().await;
+        Ok(())
+    }
+
+    async fn stop(&mut self) {
+        self.core.ownership.set_loaded(Shards::NONE);
+        self.core.api.node_services.withdraw();
+        self.stop_leader().await;
+        // The ports stay open for the next process. Without a lease they close, so that a load balancer avoids them.
+        if !self.core.ports.drain.is_closed() {
+            socket_handover::release_tracked();
+        }
+        if let Err(error) = self.core.shrink_disks(Shards::NONE).await {
+            tracing::warn!("{error:#}");
+        }
+        // Gateway calls and SSH sessions can outlast the tasks, and would write their stale contracts under the next
+        // lease. This may wait for the store, so it comes after the disks are unlocked.
+        if let Some((controllers, _)) = self.running.take() {
+            controllers.shrink_contracts(Shards::NONE).await;
+        }
+    }
+}

@@ -1,0 +1,100 @@
+//! Passes the sources and defaults of the MarketRequester to the components that rent.
+
+use crate::renting::RentingConfig;
+use applications::{MarketSources, RequesterRoot, RootSpec, Runtime, names};
+use atproto::{AtIdentifier, Did};
+use market::{Network, Sources};
+use rental::Rentals;
+use requester::Requester;
+use runtime::{BoxError, TaskSet, error_chain};
+use std::collections::HashMap;
+use std::sync::Arc;
+use tokio::sync::Mutex;
+
+/// Sets the live fields of a MarketRequester to the values of the flags.
+pub(crate) fn declare(config: &RentingConfig, root: &mut RequesterRoot) {
+    let sources = root.sources.insert(MarketSources::default());
+    sources.relays.clone_from(&config.relays);
+    sources.jetstreams.clone_from(&config.jetstreams);
+    sources.bidders.clone_from(&config.bidders);
+    root.default_node_provider = Some(config.default_node_source);
+    root.max_vms_per_account = Some(config.max_vms_per_account.try_into().unwrap_or(u32::MAX));
+}
+
+fn current_root(application: &Runtime) -> RequesterRoot {
+    let mut roots = application.roots().into_iter();
+    roots.find_map(|root| if let RootSpec::Requester(root) = root { Some(root) } else { None }).unwrap_or_default()
+}
+
+/// Passes `spec.sources` to `network` now, and after each change until `tasks` shuts down.
+pub(crate) async fn follow_sources(application: &Runtime, network: &Network, tasks: &mut TaskSet) {
+    let Some(component) = application.component(names::REQUESTER) else { return };
+    let updater =
+        Arc::new(SourceUpdater { application: application.clone(), network: network.clone(), dids: Mutex::default() });
+    // Another account's handle must not keep the server from starting. The task repeats a failure, and reports it.
+    let _ = updater.update().await;
+    component.follow(tasks, move |_| {
+        let updater = updater.clone();
+        async move { updater.update().await }
+    });
+}
+
+struct SourceUpdater {
+    application: Runtime,
+    network: Network,
+    /// The DID of each listed bidder. A handle is resolved once while it stays in the list.
+    dids: Mutex<HashMap<AtIdentifier, Did>>,
+}
+
+impl SourceUpdater {
+    /// Applies the sources. Fails afterwards if a bidder was left out, because its handle could not be resolved.
+    async fn update(&self) -> Result<(), BoxError> {
+        let mut dids = self.dids.lock().await;
+        let sources = current_root(&self.application).sources.unwrap_or_default();
+        dids.retain(|account, _| sources.bidders.contains(account));
+        let mut result = Ok(());
+        for account in &sources.bidders {
+            if dids.contains_key(account) {
+                continue;
+            }
+            match self.resolve(account).await {
+                Ok(did) => drop(dids.insert(account.clone(), did)),
+                Err(error) => result = Err(error),
+            }
+        }
+        let bidders = sources.bidders.iter().filter_map(|account| dids.get(account).cloned()).collect();
+        self.network.set_sources(Sources::new(sources.relays, sources.jetstreams, bidders));
+        result
+    }
+
+    async fn resolve(&self, account: &AtIdentifier) -> Result<Did, BoxError> {
+        if let AtIdentifier::Did(did) = account {
+            return Ok(did.clone());
+        }
+        let identity = self.network.resolver().resolve(account).await.map_err(|error| {
+            let cause = error_chain(&error);
+            format!("cannot resolve the bidder {account}, so it is not invited; correct it or use its DID: {cause}")
+        })?;
+        Ok(identity.did)
+    }
+}
+
+/// Applies the default provider and the limit on plain VMs now, and after each change until `tasks` shuts down.
+pub(crate) fn follow_defaults(application: &Runtime, requester: Arc<Requester>, rentals: Rentals, tasks: &mut TaskSet) {
+    let Some(component) = application.component(names::REQUESTER) else { return };
+    let application = application.clone();
+    let apply = move || {
+        let root = current_root(&application);
+        if let Some(source) = root.default_node_provider {
+            requester.set_default_source(source);
+        }
+        if let Some(limit) = root.max_vms_per_account {
+            rentals.set_max_per_account(limit as usize);
+        }
+    };
+    apply();
+    component.follow(tasks, move |_| {
+        apply();
+        std::future::ready(Ok(()))
+    });
+}
