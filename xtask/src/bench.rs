@@ -10,8 +10,8 @@ use std::process::Command;
 
 #[derive(Args)]
 pub(crate) struct Options {
-    /// The benchmark (`api`, `data`, `density`, `fairness`, `gateway`, `idunn`, `ingress`, `market`, `wake` or
-    /// `workspaces`) and its options
+    /// The benchmark (`api`, `data`, `density`, `fairness`, `gateway`, `idunn`, `ingress`, `market`, `scale`, `wake`
+    /// or `workspaces`) and its options
     #[arg(trailing_var_arg = true, allow_hyphen_values = true, default_values_t = ["density".to_owned()])]
     arguments: Vec<String>,
 }
@@ -48,7 +48,7 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     let release_dir = target_directory().join("release");
     let mut command = Command::new(release_dir.join("benchmarks"));
     command.arg("--program").arg(release_dir.join("socialweb-computer")).args(&options.arguments);
-    if benchmark == "api" {
+    if matches!(benchmark, "api" | "scale") {
         match find_or_download_etcd(&target_directory().join("etcd")) {
             Ok(program) => {
                 command.arg("--etcd").arg(program);
@@ -131,6 +131,7 @@ fn find_or_download_etcd(directory: &Path) -> Result<PathBuf> {
 }
 
 /// Returns kube-apiserver from conda-forge's `kubernetes-server`, which micromamba installs in `directory`.
+/// kube-controller-manager and kube-scheduler are beside it.
 fn find_or_install_kube_apiserver(directory: &Path) -> Result<PathBuf> {
     let program = directory.join("bin/kube-apiserver");
     if !program.exists() {

@@ -7,12 +7,13 @@
 
 mod api_server;
 mod backend;
-mod etcd;
+pub(crate) mod etcd;
 mod grpc;
-mod kube_apiserver;
-mod latencies;
+pub(crate) mod kube_apiserver;
+pub(crate) mod latencies;
+mod objects;
 mod throughput;
-mod tls;
+pub(crate) mod tls;
 
 use crate::server::{Server, peak_rss_kib};
 use anyhow::{Context, Result, ensure};
@@ -66,6 +67,9 @@ pub(crate) struct Options {
     /// Skip the comparison with raw etcd
     #[arg(long, requires = "kube_apiserver")]
     only_kube_apiserver: bool,
+    /// The kinds of objects in the comparison with kube-apiserver
+    #[arg(long, value_delimiter = ',', default_value = "config-maps,pods,custom-resources")]
+    kinds: Vec<objects::ObjectKind>,
     /// Seconds per operation and server in the comparison with kube-apiserver
     #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u64).range(1..=600))]
     seconds: u64,
@@ -90,11 +94,15 @@ impl Measurement {
 pub(crate) async fn run(program: &Path, options: &Options) -> Result<()> {
     let mut missed = Vec::new();
     if let (Some(kube_program), Some(etcd_program)) = (&options.kube_apiserver, &options.etcd) {
-        let data_dir = tempfile::tempdir_in(program.parent().context("the program has no directory")?)?;
-        let server = Server::start(program, &data_dir.path().join("server")).await?;
-        let kube = kube_apiserver::Process::start(kube_program, etcd_program, &data_dir.path().join("kube")).await?;
-        let servers = [server.admin_options()?, kube.admin.clone()];
-        missed = throughput::run(servers, Duration::from_secs(options.seconds)).await?;
+        // Each kind gets new servers, so that the objects of another kind do not affect it.
+        for kind in &options.kinds {
+            let data_dir = tempfile::tempdir_in(program.parent().context("the program has no directory")?)?;
+            let server = Server::start(program, &data_dir.path().join("server")).await?;
+            let kube =
+                kube_apiserver::Process::start(kube_program, etcd_program, &data_dir.path().join("kube"), &[]).await?;
+            let servers = [server.admin_options()?, kube.admin.clone()];
+            missed.extend(throughput::run(servers, *kind, Duration::from_secs(options.seconds)).await?);
+        }
     }
     if !options.only_kube_apiserver {
         compare_with_etcd(program, options).await?;

@@ -134,7 +134,7 @@ async fn delete_clusters(client: &Client, count: usize, concurrency: usize) -> R
     }
 }
 
-fn cluster_name(index: usize) -> String {
+pub(crate) fn cluster_name(index: usize) -> String {
     format!("density-{index}")
 }
 

@@ -5,6 +5,8 @@ mod costs;
 mod density;
 mod fairness;
 mod gateway;
+mod process;
+mod scale;
 mod server;
 mod stalls;
 mod workspaces;
@@ -46,6 +48,8 @@ enum Benchmark {
     Fairness(fairness::Options),
     /// Through the gateway: time to a usable cluster, revocation latency, memory per idle account
     Gateway(gateway::Options),
+    /// Simulated nodes in one large cluster and in many small ones: scheduling rate, start latency, CPU, memory
+    Scale(scale::Options),
     /// Workspaces with one default APIBinding: create rate and latency, memory, deletion
     Workspaces(workspaces::Options),
     #[command(hide = true)]
@@ -71,6 +75,7 @@ fn main() -> Result<()> {
         }
         Benchmark::Fairness(options) => runtime.block_on(fairness::run(&arguments.program, &options)),
         Benchmark::Gateway(options) => runtime.block_on(gateway::run(&arguments.program, &options)),
+        Benchmark::Scale(options) => runtime.block_on(scale::run(&arguments.program, &options)),
         Benchmark::Workspaces(options) => runtime.block_on(workspaces::run(&arguments.program, &options)),
         Benchmark::Flood(options) => runtime.block_on(fairness::flood(&options)),
     }

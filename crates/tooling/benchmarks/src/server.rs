@@ -117,9 +117,7 @@ impl Drop for Server {
 
 /// Returns the peak resident memory of a process, in KiB.
 pub(crate) fn peak_rss_kib(pid: u32) -> Option<u64> {
-    let status = std::fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
-    let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:"))?;
-    line.split_whitespace().next()?.parse().ok()
+    crate::process::memory_kib(pid, "VmHWM").ok()
 }
 
 /// Creates a client from the text of a kubeconfig.

@@ -25,7 +25,7 @@ const CREATE_WATCH_FIELD: u8 = 1;
 const EVENTS_FIELD: u64 = 11;
 
 /// An etcd process that is killed on drop.
-pub(super) struct Process {
+pub(crate) struct Process {
     child: Child,
     pub(super) address: SocketAddr,
     pub(super) credentials: Credentials,
@@ -72,7 +72,7 @@ impl Process {
         }
     }
 
-    pub(super) fn id(&self) -> u32 {
+    pub(crate) fn id(&self) -> u32 {
         self.child.id()
     }
 

@@ -2,33 +2,39 @@
 
 use super::etcd;
 use super::tls::Credentials;
+use crate::process::LoggedProcess;
 use anyhow::{Context, Result, bail};
 use controller_runtime::{HttpOptions, HttpTransport, Transport};
-use std::fs::{self, File};
+use std::fs;
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::process::Command;
 use std::time::{Duration, Instant};
 
 const START_TIMEOUT: Duration = Duration::from_secs(120);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-const LOG_TAIL_LINES: usize = 10;
 
 /// A kube-apiserver process and its etcd, which are killed on drop.
-pub(super) struct Process {
-    child: Child,
+pub(crate) struct Process {
+    child: LoggedProcess,
     /// The connection options of an administrator.
-    pub(super) admin: HttpOptions,
-    _etcd: etcd::Process,
+    pub(crate) admin: HttpOptions,
+    pub(crate) credentials: Credentials,
+    pub(crate) etcd: etcd::Process,
 }
 
 impl Process {
-    /// Starts both programs in `directory`. Apart from RBAC, kube-apiserver has its default features.
-    pub(super) async fn start(program: &Path, etcd_program: &Path, directory: &Path) -> Result<Self> {
+    /// Starts both programs in `directory`. Apart from RBAC and the authorization of `nodes`, kube-apiserver has its
+    /// default features.
+    pub(crate) async fn start(program: &Path, etcd_program: &Path, directory: &Path, nodes: &[String]) -> Result<Self> {
         let etcd = etcd::Process::start(etcd_program, &directory.join("etcd")).await?;
         let own = Credentials::create(&directory.join("credentials"))?;
         let admin_token = random_token()?;
         let (token_file, log_file) = (directory.join("tokens.csv"), directory.join("log"));
-        fs::write(&token_file, format!("{admin_token},admin,admin,system:masters\n"))?;
+        let mut tokens = format!("{admin_token},admin,admin,system:masters\n");
+        for node in nodes {
+            tokens += &format!("{},system:node:{node},{node},system:nodes\n", node_token(&admin_token, node));
+        }
+        fs::write(&token_file, tokens)?;
         let address = etcd::free_address()?;
         let files = [
             ("--etcd-cafile", &etcd.credentials.ca_file),
@@ -45,26 +51,34 @@ impl Process {
         for (flag, file) in files {
             command.arg(flag).arg(file);
         }
-        let child = command
+        command
             .arg(format!("--etcd-servers=https://{}", etcd.address))
             .args([format!("--bind-address={}", address.ip()), format!("--secure-port={}", address.port())])
             // The endpoint reconciler rejects a loopback address.
             .args([&format!("--advertise-address={}", address.ip()), "--endpoint-reconciler-type=none"])
-            .args(["--authorization-mode=RBAC", "--service-cluster-ip-range=10.96.0.0/16"])
-            .arg("--service-account-issuer=https://kubernetes.default.svc.cluster.local")
-            .stdout(Stdio::null())
-            .stderr(File::create(&log_file)?)
-            .spawn()
-            .with_context(|| format!("{} cannot be started", program.display()))?;
+            .arg("--service-cluster-ip-range=10.96.0.0/16")
+            .arg("--service-account-issuer=https://kubernetes.default.svc.cluster.local");
+        if nodes.is_empty() {
+            command.arg("--authorization-mode=RBAC");
+        } else {
+            command.args(["--authorization-mode=Node,RBAC", "--enable-admission-plugins=NodeRestriction"]);
+        }
+        let child = LoggedProcess::spawn(&mut command, &log_file)?;
         let mut admin = HttpOptions::new(format!("https://{address}"), fs::read_to_string(&own.ca_file)?);
         admin.token = Some(admin_token);
-        let mut process = Self { child, admin, _etcd: etcd };
-        process.wait_until_ready().await.with_context(|| {
-            let log = fs::read_to_string(&log_file).unwrap_or_default();
-            let lines: Vec<&str> = log.lines().collect();
-            format!("kube-apiserver did not start:\n{}", lines[lines.len().saturating_sub(LOG_TAIL_LINES)..].join("\n"))
-        })?;
+        let mut process = Self { child, admin, credentials: own, etcd };
+        process.wait_until_ready().await.context("kube-apiserver did not start")?;
         Ok(process)
+    }
+
+    pub(crate) fn id(&self) -> u32 {
+        self.child.id()
+    }
+
+    /// Returns the connection options of one of the nodes that were passed to [`Self::start`].
+    pub(crate) fn node_options(&self, node: &str) -> HttpOptions {
+        let token = self.admin.token.as_ref().map(|admin_token| node_token(admin_token, node));
+        HttpOptions { token, ..self.admin.clone() }
     }
 
     async fn wait_until_ready(&mut self) -> Result<()> {
@@ -74,22 +88,17 @@ impl Process {
             if response.is_ok_and(|response| response.status().is_success()) {
                 return Ok(());
             }
-            if let Some(status) = self.child.try_wait()? {
-                bail!("it exited: {status}");
-            }
+            self.child.check_running()?;
             if started.elapsed() > START_TIMEOUT {
-                bail!("it is not ready after {START_TIMEOUT:?}");
+                bail!("it is not ready after {START_TIMEOUT:?}:\n{}", self.child.log_tail());
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 }
 
-impl Drop for Process {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
-    }
+fn node_token(admin_token: &str, node: &str) -> String {
+    format!("{admin_token}-{node}")
 }
 
 fn random_token() -> Result<String> {

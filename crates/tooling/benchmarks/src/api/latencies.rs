@@ -5,7 +5,7 @@ use std::time::Duration;
 
 /// The latencies of a set of requests, and the wall-clock time of the whole set.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Latencies {
+pub(crate) struct Latencies {
     /// Sorted in ascending order.
     samples: Vec<Duration>,
     elapsed: Duration,
@@ -13,19 +13,19 @@ pub(super) struct Latencies {
 
 impl Latencies {
     /// Adds the latencies of one round, which took `elapsed` from its first request to its last response.
-    pub(super) fn add(&mut self, samples: impl IntoIterator<Item = Duration>, elapsed: Duration) {
+    pub(crate) fn add(&mut self, samples: impl IntoIterator<Item = Duration>, elapsed: Duration) {
         self.samples.extend(samples);
         self.samples.sort_unstable();
         self.elapsed += elapsed;
     }
 
     /// Returns the given percentile, or zero if there are no samples.
-    pub(super) fn percentile(&self, percent: usize) -> Duration {
+    pub(crate) fn percentile(&self, percent: usize) -> Duration {
         let index = (self.samples.len() * percent / 100).min(self.samples.len().saturating_sub(1));
         self.samples.get(index).copied().unwrap_or_default()
     }
 
-    pub(super) fn requests_per_second(&self) -> f64 {
+    pub(crate) fn requests_per_second(&self) -> f64 {
         self.samples.len() as f64 / self.elapsed.as_secs_f64()
     }
 }

@@ -5,6 +5,7 @@
 //! from its watch cache.
 
 use super::latencies::Latencies;
+use super::objects::{CUSTOM_GROUP, ObjectKind, custom_resource_definition};
 use super::{PAYLOAD_BYTES, ROUNDS};
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
@@ -21,9 +22,11 @@ const LISTED_OBJECTS: usize = 2_000;
 /// The number of values of the label `group`, so that each selects 20 of the listed objects.
 const GROUPS: usize = 100;
 /// The minimum ratio of the API server's rate to kube-apiserver's.
-const TARGET_RATIO: f64 = 5.0;
+const TARGET_RATIO: f64 = 10.0;
 /// How long a new RoleBinding or object may take to reach kube-apiserver's caches.
 const CACHE_TIMEOUT: Duration = Duration::from_secs(30);
+/// kube-apiserver delays the creates of a custom resource during the first five seconds of its CRD.
+const NEW_CRD_DELAY: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The namespace that is read. Its content does not change during the measurements.
@@ -63,8 +66,8 @@ impl Operation {
     }
 
     /// Builds the request with this sequence number. Every write changes the stored data.
-    fn request(self, number: usize) -> Result<Request<Bytes>> {
-        let (listed, index) = (collection(LISTED), number % LISTED_OBJECTS);
+    fn request(self, kind: ObjectKind, number: usize) -> Result<Request<Bytes>> {
+        let (listed, index) = (kind.collection(LISTED), number % LISTED_OBJECTS);
         match self {
             Self::Get => request(Method::GET, &format!("{listed}/object-{index}"), &Value::Null),
             Self::List => request(Method::GET, &format!("{listed}?resourceVersion=0"), &Value::Null),
@@ -72,10 +75,10 @@ impl Operation {
                 let path = format!("{listed}?resourceVersion=0&labelSelector=group%3D{}", number % GROUPS);
                 request(Method::GET, &path, &Value::Null)
             }
-            Self::Create => request(Method::POST, &collection(CREATED), &config_map(number, number)),
+            Self::Create => request(Method::POST, &kind.collection(CREATED), &object(kind, number, number)),
             Self::Apply => {
-                let path = format!("{}/object-{index}?fieldManager=benchmark&force=true", collection(APPLIED));
-                request(Method::PATCH, &path, &config_map(index, number))
+                let path = format!("{}/object-{index}?fieldManager=benchmark&force=true", kind.collection(APPLIED));
+                request(Method::PATCH, &path, &object(kind, index, number))
             }
         }
     }
@@ -83,12 +86,17 @@ impl Operation {
 
 /// Measures each operation for `duration` per server, and prints the table. `servers` holds the administrators of the
 /// API server and of kube-apiserver. Returns the operations that miss the target.
-pub(super) async fn run(servers: [HttpOptions; 2], duration: Duration) -> Result<Vec<&'static str>> {
+pub(super) async fn run(servers: [HttpOptions; 2], kind: ObjectKind, duration: Duration) -> Result<Vec<String>> {
     let mut clients = Vec::new();
     for admin in servers {
-        clients.push(Clients::prepare(admin).await?);
+        clients.push(Clients::prepare(admin, kind).await?);
     }
-    println!("{:<36} {:>26} {:>26}", format!("operation ({CONNECTIONS} connections)"), "API server", "kube-apiserver");
+    println!(
+        "{:<36} {:>26} {:>26}",
+        format!("{} ({CONNECTIONS} connections)", kind.plural()),
+        "API server",
+        "kube-apiserver"
+    );
     println!("{:<36} {1:>8} {2:>8} {3:>8} {1:>8} {2:>8} {3:>8}    ratio", "", "p50 ms", "p99 ms", "ops/s");
     let mut missed = Vec::new();
     for operation in Operation::ALL {
@@ -103,7 +111,7 @@ pub(super) async fn run(servers: [HttpOptions; 2], duration: Duration) -> Result
         let [ours, theirs] = results;
         let ratio = ours.requests_per_second() / theirs.requests_per_second();
         println!("{:<36} {ours} {theirs} {ratio:>8.2}", operation.name());
-        missed.extend((ratio < TARGET_RATIO).then_some(operation.name()));
+        missed.extend((ratio < TARGET_RATIO).then(|| format!("{} of {}", operation.name(), kind.plural())));
     }
     println!("target: at least {TARGET_RATIO} times the rate of kube-apiserver\n");
     Ok(missed)
@@ -112,22 +120,26 @@ pub(super) async fn run(servers: [HttpOptions; 2], duration: Duration) -> Result
 /// The connections of a ServiceAccount to one server.
 struct Clients {
     connections: Vec<HttpTransport>,
+    kind: ObjectKind,
     sequence: AtomicUsize,
 }
 
 impl Clients {
     /// Creates the ServiceAccount and the objects, and checks the results of the lists.
-    async fn prepare(admin: HttpOptions) -> Result<Self> {
-        let token = create_account(&HttpTransport::new(admin.clone())?).await?;
+    async fn prepare(admin: HttpOptions, kind: ObjectKind) -> Result<Self> {
+        let token = create_account(&HttpTransport::new(admin.clone())?, kind).await?;
         let options = HttpOptions { token: Some(token), client_certificate: None, ..admin };
         let connections = (0..CONNECTIONS).map(|_| HttpTransport::new(options.clone())).collect::<Result<_, _>>()?;
         // Starting above the initial objects makes the first apply to each of them a change.
-        let clients = Self { connections, sequence: AtomicUsize::new(LISTED_OBJECTS) };
+        let clients = Self { connections, kind, sequence: AtomicUsize::new(LISTED_OBJECTS) };
         clients.wait_for_items(Operation::List, 0).await?;
+        if kind == ObjectKind::CustomResources {
+            tokio::time::sleep(NEW_CRD_DELAY).await;
+        }
         try_join_all(clients.connections.iter().enumerate().map(|(first, connection)| async move {
             for index in (first..LISTED_OBJECTS).step_by(CONNECTIONS) {
-                send(connection, request(Method::POST, &collection(LISTED), &config_map(index, index))?).await?;
-                send(connection, Operation::Apply.request(index)?).await?;
+                send(connection, request(Method::POST, &kind.collection(LISTED), &object(kind, index, index))?).await?;
+                send(connection, Operation::Apply.request(kind, index)?).await?;
             }
             anyhow::Ok(())
         }))
@@ -142,9 +154,9 @@ impl Clients {
     async fn wait_for_items(&self, list: Operation, expected: usize) -> Result<()> {
         let started = Instant::now();
         loop {
-            let count = send_json(&self.connections[0], list.request(0)?).await.map(|list| {
+            let count = send_json(&self.connections[0], list.request(self.kind, 0)?).await.map(|list| {
                 let items = list["items"].as_array().into_iter().flatten();
-                items.filter(|item| item["data"]["payload"].is_string()).count()
+                items.filter(|item| item["metadata"]["labels"]["app"] == "benchmark").count()
             });
             if count.as_ref().is_ok_and(|count| *count == expected) {
                 return Ok(());
@@ -159,7 +171,7 @@ impl Clients {
         let samples = try_join_all(self.connections.iter().map(|connection| async move {
             let mut samples = Vec::new();
             while Instant::now() < deadline {
-                let request = operation.request(self.sequence.fetch_add(1, Ordering::Relaxed))?;
+                let request = operation.request(self.kind, self.sequence.fetch_add(1, Ordering::Relaxed))?;
                 let started = Instant::now();
                 let bytes: usize = send(connection, request).await?.iter().map(Bytes::len).sum();
                 samples.push(started.elapsed());
@@ -171,12 +183,13 @@ impl Clients {
     }
 }
 
-/// Creates the namespaces and a ServiceAccount that may use ConfigMaps. Returns its token.
-async fn create_account(admin: &HttpTransport) -> Result<String> {
+/// Creates the namespaces, what else the kind needs, and a ServiceAccount that may use it. Returns its token.
+async fn create_account(admin: &HttpTransport, kind: ObjectKind) -> Result<String> {
     const RBAC: &str = "/apis/rbac.authorization.k8s.io/v1";
     let metadata = json!({"name": "benchmark"});
     let accounts = format!("/api/v1/namespaces/{LISTED}/serviceaccounts");
-    let rule = json!({"apiGroups": [""], "resources": ["configmaps"], "verbs": ["get", "list", "create", "patch"]});
+    let verbs = ["get", "list", "create", "patch"];
+    let rule = json!({"apiGroups": ["", CUSTOM_GROUP], "resources": [kind.plural()], "verbs": verbs});
     let binding = json!({
         "metadata": metadata,
         "roleRef": {"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": "benchmark"},
@@ -192,24 +205,29 @@ async fn create_account(admin: &HttpTransport) -> Result<String> {
     for (path, object) in namespaces.into_iter().chain(others) {
         send(admin, request(Method::POST, &path, &object)?).await?;
     }
+    match kind {
+        ObjectKind::ConfigMaps => {}
+        // Admission needs the default ServiceAccount, which kube-apiserver alone does not create.
+        ObjectKind::Pods => {
+            for namespace in [LISTED, CREATED, APPLIED] {
+                let path = format!("/api/v1/namespaces/{namespace}/serviceaccounts/default?fieldManager=benchmark");
+                let account = json!({"apiVersion": "v1", "kind": "ServiceAccount", "metadata": {"name": "default"}});
+                send(admin, request(Method::PATCH, &path, &account)?).await?;
+            }
+        }
+        ObjectKind::CustomResources => {
+            let path = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
+            send(admin, request(Method::POST, path, &custom_resource_definition())?).await?;
+        }
+    }
     let token_request = request(Method::POST, &format!("{accounts}/benchmark/token"), &json!({"spec": {}}))?;
     let response = send_json(admin, token_request).await?;
     Ok(response["status"]["token"].as_str().context("the TokenRequest has no token")?.to_owned())
 }
 
-fn collection(namespace: &str) -> String {
-    format!("/api/v1/namespaces/{namespace}/configmaps")
-}
-
-fn config_map(index: usize, write_number: usize) -> Value {
-    json!({
-        "apiVersion": "v1", "kind": "ConfigMap",
-        "metadata": {
-            "name": format!("object-{index}"),
-            "labels": {"app": "benchmark", "group": (index % GROUPS).to_string()},
-        },
-        "data": {"payload": "x".repeat(PAYLOAD_BYTES), "write": write_number.to_string()},
-    })
+fn object(kind: ObjectKind, index: usize, write_number: usize) -> Value {
+    let labels = json!({"app": "benchmark", "group": (index % GROUPS).to_string()});
+    kind.object(json!({"name": format!("object-{index}"), "labels": labels}), write_number)
 }
 
 fn request(method: Method, path: &str, body: &Value) -> Result<Request<Bytes>> {

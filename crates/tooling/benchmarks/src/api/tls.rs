@@ -9,10 +9,10 @@ use tokio_rustls::TlsConnector;
 use transport::{roots, tls};
 
 /// The server's PEM files, and a TLS connector for its clients.
-pub(super) struct Credentials {
-    pub(super) ca_file: PathBuf,
+pub(crate) struct Credentials {
+    pub(crate) ca_file: PathBuf,
     pub(super) certificate_file: PathBuf,
-    pub(super) key_file: PathBuf,
+    pub(crate) key_file: PathBuf,
     pub(super) connector: TlsConnector,
 }
 

@@ -3,6 +3,7 @@
 //! Each cluster has five stopped applications: a Deployment at zero replicas, a Service, a ConfigMap and a Secret.
 
 use super::{POLL_INTERVAL, SETTLE_TIME, WAIT_TIMEOUT, cluster_name, create_clusters, millis, settled_usage};
+use crate::process::{cpu_time, memory_kib};
 use crate::server::Server;
 use anyhow::{Context, Result, ensure};
 use api::Cluster;
@@ -15,8 +16,6 @@ use std::time::{Duration, Instant};
 
 const APPLICATIONS: usize = 5;
 const PAYLOAD_BYTES: usize = 4000;
-/// The unit of the CPU times in `/proc` (`USER_HZ`).
-const CPU_TICK: Duration = Duration::from_millis(10);
 
 /// Fills clusters up to each of `cluster_counts`, and prints the server's resource usage after they have hibernated.
 /// Then measures a restart after a crash, and the time from a write until a controller has reacted to it.
@@ -55,7 +54,7 @@ pub(crate) async fn run(
     println!(
         "restart with {previous_count} used idle clusters: ready after {:.1} ms, {:.0} ms of CPU in {SETTLE_TIME:?}; {usage}",
         millis(server.ready_after),
-        millis(cpu_time(&server)?)
+        millis(cpu_time(server.id())?)
     );
     println!("after the restart: {} KiB anonymous", anonymous_kib(&server)?);
     println!("a write to a hibernated cluster is reconciled after {:.1} ms", millis(time_wake(&server.client).await?));
@@ -74,7 +73,8 @@ async fn fill_clusters(client: &Client, indexes: Range<usize>, concurrency: usiz
     stream::iter(indexes).map(fill).buffer_unordered(concurrency).try_collect().await
 }
 
-async fn tenant_client(client: &Client, index: usize) -> Result<Client> {
+/// Waits until a cluster is Ready, and returns its administrator's client.
+pub(crate) async fn tenant_client(client: &Client, index: usize) -> Result<Client> {
     let (name, clusters, started) = (cluster_name(index), client.dynamic(ApiKind::of::<Cluster>()), Instant::now());
     while clusters.get("", &name).await?.is_none_or(|cluster| cluster["status"]["phase"] != "Ready") {
         ensure!(started.elapsed() < WAIT_TIMEOUT, "cluster {name} is not Ready after {WAIT_TIMEOUT:?}");
@@ -129,15 +129,5 @@ async fn time_wake(client: &Client) -> Result<Duration> {
 
 /// The server's resident memory without the pages of its executable, which the kernel may drop at any time.
 fn anonymous_kib(server: &Server) -> Result<f64> {
-    let status = std::fs::read_to_string(format!("/proc/{}/status", server.id()))?;
-    let line = status.lines().find_map(|line| line.strip_prefix("RssAnon:"));
-    Ok(line.and_then(|line| line.split_whitespace().next()).context("/proc/PID/status has no RssAnon")?.parse()?)
-}
-
-/// The user and system time of the server's process.
-fn cpu_time(server: &Server) -> Result<Duration> {
-    let stat = std::fs::read_to_string(format!("/proc/{}/stat", server.id()))?;
-    // `utime` and `stime` are the 12th and 13th fields after the command name.
-    let fields = stat.rsplit_once(')').context("invalid /proc/PID/stat")?.1.split_whitespace();
-    Ok(CPU_TICK * fields.skip(11).take(2).map(str::parse::<u32>).sum::<Result<u32, _>>()?)
+    Ok(memory_kib(server.id(), "RssAnon")? as f64)
 }
