@@ -88,7 +88,8 @@ impl DebianImage {
         registry.push(self.name, &[&self.build_layer(cache_dir)?], &config)
     }
 
-    fn build_layer(self, cache_dir: &Path) -> Result<PathBuf> {
+    /// Builds the layer unless it is in `cache_dir`, and returns its path.
+    pub fn build_layer(self, cache_dir: &Path) -> Result<PathBuf> {
         let directory = cache_dir.join("debian-layers");
         fs::create_dir_all(&directory)?;
         // A changed script must not reuse the cached layer.

@@ -8,11 +8,13 @@
 
 use crate::{Artifacts, Named, WAIT_TIMEOUT, program, until};
 use anyhow::{Context, Result, ensure};
+use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 use std::net::Ipv4Addr;
+use std::os::fd::AsFd;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
-use std::{env, fs};
+use std::{env, fs, io};
 
 /// The address at which hosts reach servers in the hub.
 pub const HUB_IP: Ipv4Addr = Ipv4Addr::new(192, 168, 100, 1);
@@ -145,6 +147,11 @@ impl Host {
         vec!["nsenter".to_owned(), format!("--net=/proc/{}/ns/net", self.process.id())]
     }
 
+    /// Opens this host's network namespace.
+    pub fn namespace(&self) -> Result<Namespace> {
+        Ok(Namespace(fs::File::open(format!("/proc/{}/ns/net", self.process.id()))?))
+    }
+
     /// Silently drops all packets between this host and the hub.
     pub fn disconnect(&self) -> Result<()> {
         self.run_on_both_ends(&format!("echo \"table inet $LINK {{ {PARTITION_CHAIN}; }}\" | nft -f -"))
@@ -166,6 +173,22 @@ impl Host {
         let mut command = Command::new(&launcher[0]);
         command.args(&launcher[1..]).arg("sh");
         command
+    }
+}
+
+/// The network namespace of a [`Host`].
+pub struct Namespace(fs::File);
+
+impl Namespace {
+    /// Calls `create` on a thread in this namespace. The sockets that it creates stay there.
+    pub fn run<T: Send>(&self, create: impl FnOnce() -> io::Result<T> + Send) -> io::Result<T> {
+        std::thread::scope(|scope| {
+            let thread = scope.spawn(|| {
+                move_into_link_name_space(self.0.as_fd(), Some(LinkNameSpaceType::Network))?;
+                create()
+            });
+            thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+        })
     }
 }
 

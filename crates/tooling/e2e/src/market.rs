@@ -92,6 +92,21 @@ impl Market {
         relay: LinkRelay,
         options: MarketOptions,
     ) -> Result<Self> {
+        Self::start_with_gateway(artifacts.clone(), network, relay, options, |launch| {
+            let [launcher, flags] =
+                [&launch.launcher, &launch.flags].map(|words| words.iter().map(String::as_str).collect::<Vec<_>>());
+            GatewayEnv::connect(TestEnv::launched_by(artifacts, &launcher, &flags)?)
+        })
+    }
+
+    /// Like [`Self::start_with_relay`]. `start_gateway` gets the flags that connect `serve` to the market.
+    pub fn start_with_gateway(
+        artifacts: Artifacts,
+        network: Network,
+        relay: LinkRelay,
+        options: MarketOptions,
+        start_gateway: impl FnOnce(&Launch) -> Result<GatewayEnv>,
+    ) -> Result<Self> {
         let tenant = network.account(TENANT_HANDLE)?;
         let mut shared_flags = network.flags();
         shared_flags.push(format!("--link-relay={}", relay.url));
@@ -107,10 +122,7 @@ impl Market {
         }
 
         shared_flags.extend(["--gateway-listen=127.0.0.1:0", "--allow-anyone", "--no-prepare"].map(String::from));
-        let launch = options.gateway.with_defaults(&shared_flags);
-        let [launcher, flags] =
-            [&launch.launcher, &launch.flags].map(|words| words.iter().map(String::as_str).collect::<Vec<_>>());
-        let gateway = GatewayEnv::connect(TestEnv::launched_by(artifacts.clone(), &launcher, &flags)?)?;
+        let gateway = start_gateway(&options.gateway.with_defaults(&shared_flags))?;
         for bidder in &bidders {
             network.wait_for_offering(&bidder.account.did)?;
         }

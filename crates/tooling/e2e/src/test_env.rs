@@ -127,6 +127,11 @@ impl TestEnv {
         *self.server.borrow_mut() = None;
     }
 
+    /// Stops the server with SIGTERM, and waits for a successful exit. [`TestEnv::start`] restarts it.
+    pub fn stop(&self) -> Result<()> {
+        self.server.take().context("the server is not running")?.stop()
+    }
+
     /// Stops the server at the end of a successful test.
     ///
     /// # Errors

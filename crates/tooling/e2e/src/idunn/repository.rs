@@ -126,7 +126,8 @@ const RECIPE_PATH: &str = "deployment/idunn/recipe.toml";
 
 /// Removes optional dependencies and the features that enable them, because `cargo vendor` would copy them all.
 fn remove_optional_dependencies(manifest: &str) -> String {
-    let is_required = |line: &&str| !line.contains("optional = true") && !line.contains("\"dep:");
+    let is_feature = |line: &str| line.split_once(" = ").is_some_and(|(_, value)| value.starts_with("[\""));
+    let is_required = |line: &&str| !line.contains("optional = true") && !is_feature(line);
     manifest.split_inclusive('\n').filter(is_required).collect()
 }
 

@@ -16,23 +16,23 @@ struct Statistics {
     slowest: Duration,
 }
 
-/// A set of clients, each of which opens one connection after another. Dropping it stops them.
+/// A set of clients, each of which sends one request after another. Dropping it stops them.
 #[derive(Debug, Default)]
 pub struct Load {
-    clients: Vec<(&'static str, Arc<Mutex<Statistics>>)>,
+    clients: Vec<(String, Arc<Mutex<Statistics>>)>,
 }
 
 impl Load {
     /// Starts a client that calls `request` repeatedly.
-    pub fn add(&mut self, name: &'static str, request: impl FnMut() -> Result<()> + Send + 'static) {
+    pub fn add(&mut self, name: impl Into<String>, request: impl FnMut() -> Result<()> + Send + 'static) {
         let statistics = Arc::default();
         let weak = Arc::downgrade(&statistics);
         std::thread::spawn(move || repeat(&weak, request));
-        self.clients.push((name, statistics));
+        self.clients.push((name.into(), statistics));
     }
 
     /// Waits until each client has had another success, and checks that no connection has been refused so far. Other
-    /// errors are allowed, because a server that stops closes the connections that it has accepted.
+    /// errors are allowed, because a crash closes the connections that the server has accepted.
     pub fn check(&self) -> Result<()> {
         for (name, statistics) in &self.clients {
             let before = statistics.lock().successes;
@@ -41,6 +41,16 @@ impl Load {
             ensure!(recovered.is_ok(), "the requests to {name} keep failing: {:?}", errors.last());
             let refusal = errors.iter().find(|error| error.contains("Connection refused"));
             ensure!(refusal.is_none(), "{name} refused a connection: {refusal:?}");
+        }
+        Ok(())
+    }
+
+    /// Like [`Self::check`], but allows no error at all.
+    pub fn expect_no_errors(&self) -> Result<()> {
+        self.check()?;
+        for (name, statistics) in &self.clients {
+            let errors = &statistics.lock().errors;
+            ensure!(errors.is_empty(), "{} requests to {name} failed: {errors:?}", errors.len());
         }
         Ok(())
     }

@@ -1,7 +1,8 @@
-//! Tests the objects that describe the servers: the *roots* Gateway, MarketRequester, MarketBidder and MarketNetwork,
-//! and the Components, Services, Exposures and ComponentLinks that they own.
+//! Tests the objects that describe the servers: the *roots* Gateway, MarketRequester, SshGateway, MarketBidder and
+//! MarketNetwork, and the Components, Services, Exposures and ComponentLinks that they own.
 
 mod market;
+mod settings;
 
 use anyhow::{Context, Result, ensure};
 use e2e::gateway::{GatewayEnv, User, local_network, string};
@@ -34,7 +35,7 @@ fn wait_for(kubectl: &Kubectl, object: &str, predicate: impl Fn(&Value) -> bool)
 }
 
 /// Waits until a root has applied its current spec and is in `phase`.
-fn wait_for_phase(kubectl: &Kubectl, root: &str, phase: &str) -> Result<Value> {
+pub(crate) fn wait_for_phase(kubectl: &Kubectl, root: &str, phase: &str) -> Result<Value> {
     wait_for(kubectl, root, |root| {
         root["status"]["phase"] == phase && root["status"]["observedGeneration"] == root["metadata"]["generation"]
     })

@@ -35,7 +35,7 @@ fn open_gateway(flags: &[&str]) -> Result<(LocalNetwork, GatewayEnv, User)> {
 }
 
 /// Opens the WebSocket stream of changes to the caller's clusters.
-fn subscribe(gateway: &GatewayEnv, credential: &Credential) -> Result<Subscription> {
+pub(crate) fn subscribe(gateway: &GatewayEnv, credential: &Credential) -> Result<Subscription> {
     let client = xrpc::Client::new(http_client(), gateway.url.clone());
     let client = match credential {
         Credential::Anonymous => client,
@@ -49,7 +49,7 @@ fn subscribe(gateway: &GatewayEnv, credential: &Credential) -> Result<Subscripti
 }
 
 /// Reads messages up to and including the one whose `name` or `error` is `last`.
-fn read_until(subscription: &mut Subscription, last: &str) -> Result<Vec<Value>> {
+pub(crate) fn read_until(subscription: &mut Subscription, last: &str) -> Result<Vec<Value>> {
     let mut messages: Vec<Value> = Vec::new();
     while messages.last().is_none_or(|message| message["name"] != last) {
         match block_on(async { tokio::time::timeout(WAIT_TIMEOUT, subscription.next()).await })?? {

@@ -7,6 +7,10 @@ pub(crate) mod logs;
 mod nodes;
 mod openbao;
 mod proxy;
+mod renting;
+mod rolling;
+mod serving;
+mod settings;
 mod sharing;
 mod workspaces;
 

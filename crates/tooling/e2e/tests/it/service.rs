@@ -1,10 +1,17 @@
 //! Installation, upgrade and rollback under the built-in supervisor, in a temporary root directory.
 
+pub(crate) mod client;
+mod extended;
+pub(crate) mod traffic;
+
+use self::client::Target;
+use self::traffic::Traffic;
 use crate::ingress::expose_load_balancer;
 use anyhow::{Context, Result, ensure};
 use e2e::ingress::{Site, free_port};
 use e2e::service::{Load, ServiceHost};
-use e2e::{Artifacts, Kubectl, WAIT_TIMEOUT, until};
+use e2e::{Artifacts, Kubectl, Streaming, WAIT_TIMEOUT, until};
+use http::Version;
 use serde_json::Value;
 use std::fs::{self, File};
 use std::io::Read;
@@ -47,40 +54,88 @@ fn container_status(kubectl: &Kubectl) -> Result<Value> {
     Ok(pods[0]["status"]["containerStatuses"][0].clone())
 }
 
+/// An installed gateway whose cluster `shop` runs `site.yaml`.
+struct Shop {
+    host: ServiceHost,
+    kubectl: Kubectl,
+    ingress: Site,
+    /// The digest of the installed release.
+    release: String,
+}
+
+impl Shop {
+    /// `settings` are further lines of the configuration file.
+    fn install(artifacts: Artifacts, settings: &str) -> Result<Self> {
+        let (agent, image) = (artifacts.agent.display(), artifacts.image.display());
+        let config = format!(
+            "agent = '{agent}'\nimage = ['{image}']\ngateway-listen = '127.0.0.1:0'\n\
+             ingress-listen = '127.0.0.1:0'\n{settings}\n"
+        );
+        let host = ServiceHost::staged(artifacts.clone())?;
+        // A service does not inherit the proxy variables that the download of the kernel may need.
+        host.operate(&format!("prepare-host --agent {agent}"))?;
+        let (config, cache) = (host.write("gateway.toml", &config)?, shared_cache()?);
+        let installed = host.json(&format!("install gateway --config-file {config} --cache {}", cache.display()))?;
+        host.operate("cluster create shop")?;
+        let kubectl = host.kubectl("shop")?;
+        kubectl.apply(SITE)?;
+        kubectl.wait(&["deployment/site"], "--for=condition=Available")?;
+        let ingress = Site::of_cluster(&host.root_kubectl("gateway").get("cluster/shop")?)?;
+        Ok(Self { host, kubectl, ingress, release: digest(&installed["current"])? })
+    }
+
+    fn start_traffic(&self) -> Result<Traffic> {
+        let mut traffic = Traffic::start(Target::api(&self.kubectl)?)?;
+        traffic.add_ingress(&self.kubectl, &self.ingress)?;
+        let gateway = Target::plain(&self.host.site("gateway-url")?);
+        traffic.add_page("the gateway", &gateway, &[Version::HTTP_11], ("/", "html"));
+        traffic.expect_no_errors()?;
+        Ok(traffic)
+    }
+
+    /// Starts an `exec` session that echoes its input.
+    fn start_session(&self) -> Result<Streaming> {
+        let mut session = self.kubectl.stream(&["exec", "-i", "deployment/site", "--", "cat"])?;
+        expect_echo(&mut session, "the session has started")?;
+        Ok(session)
+    }
+}
+
+fn expect_echo(session: &mut Streaming, line: &str) -> Result<()> {
+    session.write_stdin(&format!("{line}\n"))?;
+    session.wait_for_output(line, WAIT_TIMEOUT).map(drop)
+}
+
 #[test]
-fn upgrade_and_rollback_refuse_no_connection_and_restart_no_container() -> Result<()> {
-    let artifacts = Artifacts::from_environment()?;
-    let (agent, image) = (artifacts.agent.display(), artifacts.image.display());
-    let config = format!(
-        "agent = '{agent}'\nimage = ['{image}']\ngateway-listen = '127.0.0.1:0'\ningress-listen = '127.0.0.1:0'\n\
-         load-balancer-ports = {}\n",
-        free_port()?
-    );
-    let host = ServiceHost::staged(artifacts.clone())?;
-    // A service does not inherit the proxy variables that the download of the kernel may need.
-    host.operate(&format!("prepare-host --agent {agent}"))?;
-    let (config, cache) = (host.write("gateway.toml", &config)?, shared_cache()?);
-    let installed = host.json(&format!("install gateway --config-file {config} --cache {}", cache.display()))?;
-    let first = digest(&installed["current"])?;
-    host.operate("cluster create shop")?;
-    let (kubectl, root_kubectl) = (host.kubectl("shop")?, host.root_kubectl("gateway"));
-    kubectl.apply(SITE)?;
-    expose_load_balancer(&kubectl, "public")?;
-    let next = host.next_release()?;
-    kubectl.wait(&["deployment/site"], "--for=condition=Available")?;
-    let (ingress, balancer) =
-        (Site::of_cluster(&root_kubectl.get("cluster/shop")?)?, Site::of_service(&kubectl, "public")?);
-    let (container, vm) = (container_status(&kubectl)?, host.process("gateway", "VM")?);
-    let mut load = start_load(&host)?;
-    for (name, site) in [("the Ingress", ingress), ("the LoadBalancer", balancer.clone())] {
-        site.wait_for("/", 200, "version 1")?;
+fn upgrade_and_rollback_fail_no_request_and_restart_no_container() -> Result<()> {
+    let settings = format!("load-balancer-ports = {}\ndrain-timeout = '10m'", free_port()?);
+    let shop = Shop::install(Artifacts::from_environment()?, &settings)?;
+    let Shop { host, kubectl, release: first, .. } = &shop;
+    let (root_kubectl, cache, next) = (host.root_kubectl("gateway"), shared_cache()?, host.next_release()?);
+    expose_load_balancer(kubectl, "public")?;
+    let balancer = Site::of_service(kubectl, "public")?;
+    balancer.wait_for("/", 200, "version 1")?;
+    let (container, vm) = (container_status(kubectl)?, host.process("gateway", "VM")?);
+    let (traffic, mut load) = (shop.start_traffic()?, start_load(host)?);
+    for (name, site) in [("the Ingress", shop.ingress.clone()), ("the LoadBalancer", balancer.clone())] {
         load.add(name, move || site.expect("/", 200, "version 1"));
     }
-    let expect_serving = |release: &str| host.expect_release(release).and_then(|()| load.check());
+    let expect_serving = |release: &str| {
+        host.expect_release(release)?;
+        traffic.expect_no_errors()?;
+        load.expect_no_errors()
+    };
 
+    let (old_server, mut session) = (host.process("gateway", "Server")?, shop.start_session()?);
     host.run(&next.upgrade())?.ok()?;
     expect_serving(&next.sha256)?;
     kubectl.run_ok(&["create", "configmap", "written-by-next"])?;
+    // The new process serves while the old one finishes its last stream.
+    expect_echo(&mut session, "the session has outlasted the upgrade")?;
+    session.close_stdin();
+    let (status, output) = session.wait(WAIT_TIMEOUT)?;
+    ensure!(status.success(), "the session failed: {output}");
+    ensure!(old_server.wait_ended(WAIT_TIMEOUT)?, "the old process has outlived its streams");
 
     let crashing = host.faulty_release("crashing", "echo 'a bug at startup'; exit 7")?;
     let message = host.run(&crashing.upgrade())?.expect_error("The switch was undone")?;
@@ -89,12 +144,13 @@ fn upgrade_and_rollback_refuse_no_connection_and_restart_no_container() -> Resul
 
     // The failed upgrade has not replaced the previous release.
     host.run("rollback")?.ok()?;
-    expect_serving(&first)?;
+    expect_serving(first)?;
+    traffic.finish()?;
     host.crash_server()?;
     load.finish()?;
 
     kubectl.get("configmap/written-by-next")?;
-    let after = container_status(&kubectl)?;
+    let after = container_status(kubectl)?;
     ensure!(after["containerID"] == container["containerID"] && after["restartCount"] == 0, "restarted: {after}");
     ensure!(after["state"] == container["state"], "the container's start time changed: {after}");
     ensure!(host.process("gateway", "VM")?.id() == vm.id(), "the VM was replaced");
@@ -110,6 +166,14 @@ fn upgrade_and_rollback_refuse_no_connection_and_restart_no_container() -> Resul
     until("the HostProcess objects", WAIT_TIMEOUT, || {
         Ok(pids(&root_kubectl.list(&["hostprocesses"])?) == pids(&listed))
     })?;
+
+    // Deleting the object of the VM replaces its node.
+    let vm_object = host.processes("gateway", "VM")?.remove(0);
+    let vm_name = vm_object["metadata"]["name"].as_str().context("the object has no name")?;
+    root_kubectl.run_ok(&["delete", "--wait=false", "hostprocess", vm_name])?;
+    ensure!(vm.wait_ended(WAIT_TIMEOUT)?, "the VM is still running");
+    until("the next VM", WAIT_TIMEOUT, || Ok(host.process("gateway", "VM").is_ok()))?;
+    let vm = host.process("gateway", "VM")?;
 
     // An inherited port closes with its Service, although the supervisor holds a duplicate.
     kubectl.run_ok(&["delete", "service/public"])?;
@@ -175,6 +239,24 @@ fn unusable_releases_are_refused_or_undone() -> Result<()> {
     fs::remove_file(&link)?;
     std::os::unix::fs::symlink(Path::new("releases").join(&newer.sha256), &link)?;
     ensure!(digest(&host.json(&newer.upgrade())?["previous"])? == first, "the interrupted upgrade was not completed");
+    host.run("uninstall gateway --purge")?.ok().map(drop)
+}
+
+#[test]
+fn deleting_its_host_process_restarts_the_server_but_not_the_supervisor() -> Result<()> {
+    let host = ServiceHost::staged(Artifacts::from_environment()?)?;
+    install_gateway(&host)?;
+    let (server, supervisor) = (host.process("gateway", "Server")?, host.process("gateway", "Supervisor")?);
+    let kubectl = host.root_kubectl("gateway");
+    until("the HostProcess objects", WAIT_TIMEOUT, || Ok(kubectl.names(&["hostprocesses"])?.len() == 2))?;
+    for object in kubectl.list(&["hostprocesses"])? {
+        let name = object["metadata"]["name"].as_str().context("the object has no name")?;
+        kubectl.run_ok(&["delete", "--wait=false", "hostprocess", name])?;
+    }
+    ensure!(server.wait_ended(WAIT_TIMEOUT)?, "the server is still running");
+    until("the next server", WAIT_TIMEOUT, || Ok(host.process("gateway", "Server").is_ok()))?;
+    crate::applications::wait_for_event(&kubectl, "Restarting", "gateway-server")?;
+    ensure!(host.process("gateway", "Supervisor")?.id() == supervisor.id(), "the supervisor was replaced");
     host.run("uninstall gateway --purge")?.ok().map(drop)
 }
 

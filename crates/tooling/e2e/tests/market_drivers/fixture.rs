@@ -78,6 +78,18 @@ impl Fixture {
         sources: &[Source],
         configure: impl FnOnce(&mut Requester),
     ) -> Result<Running<Requester>> {
+        let mut role = self.requester_role(sources);
+        configure(&mut role);
+        self.start(role, &self.requester, sources).await
+    }
+
+    /// Starts a requester that shares the stored contracts with others, and holds no shard yet.
+    pub(crate) fn start_replica(&self, sharding: Arc<dyn market::Sharding>) -> Running<Requester> {
+        let (role, client) = (self.requester_role(&[]), self.requester.client.clone());
+        Running::start(Driver::open_sharded(role, self.network.clone(), client, DriverOptions::default(), sharding))
+    }
+
+    fn requester_role(&self, sources: &[Source]) -> Requester {
         let mut options = requester::Options::default();
         (options.bid_window, options.held_poll_interval) = (NEVER, NEVER);
         options.callback.clone_from(&self.callback);
@@ -85,23 +97,18 @@ impl Fixture {
         if !sources.is_empty() {
             options.poll_interval = NEVER;
         }
-        let mut role = Requester {
+        Requester {
             accounts: Arc::new(self.requester.repository.clone()),
             vault: self.requester.vault.clone(),
             options,
             relays: vec![self.servers.relay_url().clone()],
             bidders: vec![self.bidder.repository.did().clone()],
-        };
-        configure(&mut role);
-        self.start(role, &self.requester, sources).await
+        }
     }
 
     async fn start<R: Role>(&self, role: R, party: &Party, sources: &[Source]) -> Result<Running<R>> {
         let options = DriverOptions { sources: sources.into(), public_url: None };
-        let driver = Driver::open(role, self.network.clone(), party.client.clone(), options).await?;
-        let mut tasks = TaskSet::new(Shutdown::new());
-        driver.start(&mut tasks);
-        Ok(Running { driver, tasks })
+        Ok(Running::start(Driver::open(role, self.network.clone(), party.client.clone(), options).await?))
     }
 
     /// Serves the bidder's methods on a peer-to-peer endpoint, and publishes the records that let requesters find it.
@@ -200,6 +207,12 @@ pub(crate) struct Running<R: Role> {
 }
 
 impl<R: Role> Running<R> {
+    fn start(driver: Driver<R>) -> Self {
+        let mut tasks = TaskSet::new(Shutdown::new());
+        driver.start(&mut tasks);
+        Self { driver, tasks }
+    }
+
     /// Cancels the party's tasks. As in a crash, they save nothing.
     pub(crate) async fn stop(self) -> Result<()> {
         self.tasks.shutdown().trigger();

@@ -14,6 +14,7 @@ mod jetstream;
 mod lifetime;
 mod public_network;
 mod restore;
+mod sharding;
 mod write_limits;
 
 use anyhow::{Context, Result};

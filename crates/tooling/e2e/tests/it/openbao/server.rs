@@ -140,12 +140,20 @@ fn the_server_is_restarted_unsealed_and_adopted() -> Result<()> {
     bao.run("operator seal")?;
     until("OpenBao to be unsealed", WAIT_TIMEOUT, || Ok(owner().is_ok()))?;
 
+    let restarted = host_process(&root)?;
+    assert_ne!(restarted.id(), first.id());
+
+    root.run_ok(&["delete", "--wait=false", "hostprocess/openbao"])?;
+    assert!(restarted.wait_ended(WAIT_TIMEOUT)?);
+    until("a restart for the deleted HostProcess", WAIT_TIMEOUT, || {
+        Ok(owner().is_ok() && host_process(&root).is_ok_and(|found| found.id() != restarted.id()))
+    })?;
+
     let second = host_process(&root)?;
-    assert_ne!(second.id(), first.id());
     env.crash();
     assert_eq!(owner()?, before);
     env.start()?;
-    root.run_ok(&["delete", "--wait=false", "hostprocess/openbao", "openbaoserver/default"])?;
+    root.run_ok(&["delete", "--wait=false", "openbaoserver/default"])?;
     wait_for_condition(&root, KIND, "Synced", "Synced")?;
     until("the HostProcess", WAIT_TIMEOUT, || Ok(host_process(&root).is_ok_and(|found| found.id() == second.id())))?;
 

@@ -6,6 +6,7 @@
 mod extended;
 mod transfers;
 
+use crate::applications::{patch, wait_for_phase};
 use anyhow::{Context, Result, ensure};
 use atproto::http::{Request, origin};
 use e2e::gateway::{Credential, PASSWORD, User, outcome, output, send, string};
@@ -120,6 +121,24 @@ fn openssh_runs_a_command_copies_files_and_forwards_ports() -> Result<()> {
     env.teardown()
 }
 
+/// The SshGateway reports its address, and its edits apply to the next session.
+fn check_root_object(market: &Market, ssh: &Ssh) -> Result<()> {
+    const OBJECT: &str = "sshgateway/ssh";
+    let (root, user) = (market.gateway.env.root_kubectl(), market.tenant.handle.as_str());
+    let address = wait_for_phase(&root, OBJECT, "Running")?["status"]["addresses"]["ssh"].take();
+    assert_eq!(address, format!("127.0.0.1:{}", ssh.port));
+    for (spec, phase, message) in [
+        (json!({"suspend": true}), "Suspended", "the operator has suspended renting over SSH"),
+        (json!({"disabledLinks": ["ssh-to-gateway"]}), "Degraded", "no ComponentLink allows ssh to call gateway"),
+    ] {
+        patch(&root, OBJECT, spec)?;
+        wait_for_phase(&root, OBJECT, phase)?;
+        ssh.run("-i key", user, "true")?.expect_error(message)?;
+    }
+    patch(&root, OBJECT, json!({"suspend": false, "disabledLinks": []}))?;
+    wait_for_phase(&root, OBJECT, "Running").map(drop)
+}
+
 #[test]
 fn keys_are_managed_in_the_console_and_work_until_a_sign_out_everywhere() -> Result<()> {
     let gateway = Launch::with_flags(&["--ssh-listen=127.0.0.1:0", "--market-bid-window=1s"]);
@@ -140,6 +159,8 @@ fn keys_are_managed_in_the_console_and_work_until_a_sign_out_everywhere() -> Res
     let fields = ["keyId", "challenge", "service", "name"].map(|field| &record["value"][field]);
     assert_eq!(json!(fields), json!([key_id, market.tenant.did, "requester_associate", "laptop"]));
     ssh.expect_failure("-i other-key", user, 255, "Permission denied (publickey)")?;
+
+    check_root_object(&market, &ssh)?;
 
     cli.run("ssh-key add other-key")?.expect_error("this is a private key")?;
     cli.output("ssh-key add other-key.pub --name desktop")?;

@@ -9,13 +9,15 @@ use replicas::{Shard, Shards};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use std::fs;
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 use tempfile::TempDir;
 
 /// A client gives up on a replica after this time, because the replica may be frozen.
 pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
+/// Stands in a flag for the replica's [`own_ip`], so that all replicas can listen on the same port.
+pub(super) const OWN_IP: &str = "OWN_IP";
 
 pub(crate) struct Fleet {
     pub(crate) replicas: Vec<Replica>,
@@ -75,7 +77,7 @@ impl Fleet {
                 format!("--control-plane-endpoint={}", balancer.address),
                 "--no-prepare".to_owned(),
             ];
-            flags.extend(extra_flags.iter().map(|flag| (*flag).to_owned()));
+            flags.extend(extra_flags.iter().map(|flag| flag.replace(OWN_IP, &own_ip(index).to_string())));
             let arguments: Vec<&str> = flags.iter().map(String::as_str).collect();
             let mut env = TestEnv::without_server(Artifacts::from_environment()?, &arguments)?;
             env.set_launcher(launcher);
@@ -101,7 +103,7 @@ impl Fleet {
     pub(crate) fn wait_until_balanced(&self) -> Result<()> {
         let share = usize::from(Shard::COUNT) / self.replicas.len();
         until("an even distribution of shards", WAIT_TIMEOUT, || {
-            let view = |replica: &Replica| replica.status().iter().map(shards_in).collect::<Vec<_>>();
+            let view = |replica: &Replica| status(&replica.env).iter().map(shards_in).collect::<Vec<_>>();
             let views: Vec<_> = self.replicas.iter().map(view).collect();
             let is_even = views[0].iter().all(|shards| (share..=share + 1).contains(&shards.len()));
             Ok(is_even && views.iter().all(|view| view.len() == views.len() && *view == views[0]))
@@ -121,19 +123,12 @@ impl Fleet {
     pub(crate) fn create_cluster(&self, name: &str, flags: &[&str]) -> Result<Tenant> {
         self.wait_until_balanced()?;
         let kubectl = self.replicas[0].env.cluster(name, flags)?;
-        let config: Value = serde_json::from_str(&kubectl.output(&["config", "view", "--raw", "-o", "json"])?)?;
-        let (cluster, user) = (&config["clusters"][0]["cluster"], &config["users"][0]["user"]);
-        let decode = |value| anyhow::Ok(String::from_utf8(data_encoding::BASE64.decode(string(value)?.as_bytes())?)?);
-        let logical_name = &*kubectl.logical_cluster()?;
-        let client = |replica: &Replica| {
-            let ca = decode(&cluster["certificate-authority-data"])?;
-            let mut options = HttpOptions::new(format!("https://{}", replica.address), ca);
-            options.client_certificate =
-                Some((decode(&user["client-certificate-data"])?, decode(&user["client-key-data"])?));
-            Ok(Client::new(Arc::new(HttpTransport::new(options)?), logical_name))
-        };
-        let clients = self.replicas.iter().map(client).collect::<Result<_>>()?;
-        Ok(Tenant { shard: Shard::of(logical_name), kubectl, clients })
+        let addresses: Vec<_> = self.replicas.iter().map(|replica| replica.address).collect();
+        Ok(Tenant {
+            shard: Shard::of(&kubectl.logical_cluster()?),
+            clients: clients_of(&kubectl, &addresses)?,
+            kubectl,
+        })
     }
 
     pub(crate) fn teardown(self) -> Result<()> {
@@ -142,16 +137,14 @@ impl Fleet {
 }
 
 impl Replica {
-    /// The replicas that the `status` command lists, or none if it fails.
-    fn status(&self) -> Vec<Value> {
-        let status = self.env.run(&["status", "-o", "json"]).unwrap_or_default();
-        let status: Value = serde_json::from_str(&status).unwrap_or_default();
-        status["replicas"].as_array().cloned().unwrap_or_default()
+    /// Returns the server, and the proxies through which it reaches the store.
+    pub(super) fn into_parts(self) -> (TestEnv, Vec<Proxy>) {
+        (self.env, self._store_proxies)
     }
 
     /// The shards that this replica reports as its own.
     pub(crate) fn shards(&self) -> Shards {
-        self.status().iter().find(|replica| replica["local"] == true).map(shards_in).unwrap_or_default()
+        own_shards(&self.env)
     }
 
     pub(super) fn owns(&self, tenant: &Tenant) -> bool {
@@ -164,8 +157,45 @@ impl Replica {
     }
 
     pub(super) fn signal(&self, signal: Signal) -> Result<()> {
-        Ok(kill_process(Pid::from_raw(self.env.pid()?.try_into()?).context("the PID is zero")?, signal)?)
+        self::signal(&self.env, signal)
     }
+}
+
+/// A loopback address for the replica that a fleet has started at `index`.
+pub(super) fn own_ip(index: usize) -> Ipv4Addr {
+    Ipv4Addr::new(127, 0, 0, 1 + u8::try_from(index).expect("a fleet is small"))
+}
+
+pub(super) fn signal(replica: &TestEnv, signal: Signal) -> Result<()> {
+    Ok(kill_process(Pid::from_raw(replica.pid()?.try_into()?).context("the PID is zero")?, signal)?)
+}
+
+/// Returns one client for each address, with the cluster and the certificate of `kubectl`.
+pub(super) fn clients_of(kubectl: &Kubectl, addresses: &[SocketAddr]) -> Result<Vec<Client>> {
+    let config: Value = serde_json::from_str(&kubectl.output(&["config", "view", "--raw", "-o", "json"])?)?;
+    let (cluster, user) = (&config["clusters"][0]["cluster"], &config["users"][0]["user"]);
+    let decode = |value| anyhow::Ok(String::from_utf8(data_encoding::BASE64.decode(string(value)?.as_bytes())?)?);
+    let logical_name = &*kubectl.logical_cluster()?;
+    let client = |address: &SocketAddr| {
+        let ca = decode(&cluster["certificate-authority-data"])?;
+        let mut options = HttpOptions::new(format!("https://{address}"), ca);
+        options.client_certificate =
+            Some((decode(&user["client-certificate-data"])?, decode(&user["client-key-data"])?));
+        Ok(Client::new(Arc::new(HttpTransport::new(options)?), logical_name))
+    };
+    addresses.iter().map(client).collect()
+}
+
+/// The replicas that the `status` command lists, or none if it fails.
+fn status(replica: &TestEnv) -> Vec<Value> {
+    let status = replica.run(&["status", "-o", "json"]).unwrap_or_default();
+    let status: Value = serde_json::from_str(&status).unwrap_or_default();
+    status["replicas"].as_array().cloned().unwrap_or_default()
+}
+
+/// The shards that a replica reports as its own.
+pub(super) fn own_shards(replica: &TestEnv) -> Shards {
+    status(replica).iter().find(|replica| replica["local"] == true).map(shards_in).unwrap_or_default()
 }
 
 fn shards_in(status: &Value) -> Shards {

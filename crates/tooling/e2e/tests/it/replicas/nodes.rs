@@ -117,6 +117,58 @@ fn create_pod_with_volume(tenant: &Tenant) -> Result<()> {
 
 mod extended {
     use super::*;
+    use e2e::Artifacts;
+    use e2e::gateway::string;
+    use e2e::market::{Launch, LinkRelay};
+    use serde_json::json;
+    use std::net::Ipv4Addr;
+
+    #[test]
+    fn nodes_on_two_hosts_share_a_pod_network_and_attach_disks() -> Result<()> {
+        let postgres = Postgres::start()?;
+        let relay = LinkRelay::start(&Artifacts::from_environment()?, Ipv4Addr::LOCALHOST.into(), &Launch::default())?;
+        let relay_flag = format!("--link-relay={}", relay.url);
+        let store_url = |proxies: &[_]| postgres.url_for(proxies, "replicas");
+        let fleet = Fleet::start(2, &[postgres.address()], store_url, &[&relay_flag])?;
+        let tenant = fleet.create_cluster("spread", &[FAST_SCALE_DOWN, &["--max-nodes=2"]].concat())?;
+        let (kubectl, owner) = (&tenant.kubectl, fleet.owner(&tenant)?);
+        let (home, other) = (&fleet.replicas[owner], &fleet.replicas[fleet.other(owner)]);
+        fleet.balancer.set_backends(vec![other.address]);
+        // Two such Pods do not fit on one node.
+        let start_large_pod = |name: &str| {
+            let mut pod = volumes::pod(name, name);
+            pod["spec"]["containers"][0]["resources"] = json!({"requests": {"cpu": "600m"}});
+            kubectl.apply(&volumes::claim(name, "32Mi").to_string())?;
+            volumes::start(kubectl, &pod)?;
+            until("the web server", WAIT_TIMEOUT, || Ok(volumes::shell(kubectl, name, START_WEB_SERVER).is_ok()))?;
+            kubectl.get(&format!("pod/{name}"))
+        };
+        let first = start_large_pod("first")?;
+        home.env.crash();
+        until("the failover", WAIT_TIMEOUT, || Ok(other.owns(&tenant)))?;
+        let second = start_large_pod("second")?;
+        home.env.start()?;
+        ensure!(home.env.machines()?.len() == 1 && other.env.machines()?.len() == 1, "expected one VM on each host");
+
+        for (client, server) in [("first", &second), ("second", &first)] {
+            let request = format!("timeout 10 wget -qO- http://{}:8080", string(&server["status"]["podIP"])?);
+            until("a page from the other host", WAIT_TIMEOUT, || {
+                Ok(volumes::shell(kubectl, client, &request).is_ok_and(|page| page == "a page"))
+            })?;
+        }
+
+        let mut third = volumes::pod("third", "third");
+        let first_node = &first["spec"]["nodeName"];
+        third["spec"]["nodeSelector"] = json!({"kubernetes.io/hostname": first_node});
+        kubectl.apply(&volumes::claim("third", "32Mi").to_string())?;
+        volumes::start(kubectl, &third)?;
+        ensure!(other.owns(&tenant), "the volume was attached by the cluster's owner");
+
+        kubectl.run_ok(&["delete", "pods", "--all"])?;
+        fleet.replicas.iter().try_for_each(|replica| replica.env.wait_for_no_machines())?;
+        fleet.teardown()?;
+        relay.teardown()
+    }
 
     #[test]
     fn a_suspended_cluster_starts_cold_after_a_failover() -> Result<()> {

@@ -68,15 +68,25 @@ pub(super) struct Proxy {
 
 impl Proxy {
     pub(super) fn start(backends: Vec<SocketAddr>, partition: Arc<Partition>) -> Result<Self> {
-        let listener = TcpListener::bind("127.0.0.1:0")?;
-        let (backends, is_stopped) = (Arc::new(Mutex::new(backends)), Arc::<AtomicBool>::default());
+        let proxy = Self::listen(TcpListener::bind("127.0.0.1:0")?, partition, |to| TcpStream::connect(to))?;
+        proxy.set_backends(backends);
+        Ok(proxy)
+    }
+
+    /// Starts a proxy without backends. `connect` opens a connection to one of them.
+    pub(super) fn listen(
+        listener: TcpListener,
+        partition: Arc<Partition>,
+        connect: impl Fn(&[SocketAddr]) -> std::io::Result<TcpStream> + Send + 'static,
+    ) -> Result<Self> {
+        let (backends, is_stopped) = (Arc::default(), Arc::<AtomicBool>::default());
         let proxy = Self { address: listener.local_addr()?, backends, partition, is_stopped };
         let (backends, partition, is_stopped) =
             (proxy.backends.clone(), proxy.partition.clone(), proxy.is_stopped.clone());
         thread::spawn(move || {
             for client in listener.incoming().flatten().take_while(|_| !is_stopped.load(Ordering::SeqCst)) {
                 let backends = backends.lock().clone();
-                let Ok(server) = TcpStream::connect(&backends[..]) else { continue };
+                let Ok(server) = connect(&backends) else { continue };
                 let (client, server) = (Arc::new(client), Arc::new(server));
                 for (from, to) in [(client.clone(), server.clone()), (server, client)] {
                     let partition = partition.clone();

@@ -71,6 +71,9 @@ fn install_and_upgrade(host: &ServiceHost) -> Result<()> {
     let expect_serving = |release: &str| host.expect_release(release).and_then(|()| load.check());
     println!("{}", host.run(&next.upgrade())?.ok()?);
     expect_serving(&next.sha256)?;
+    load.expect_no_errors()?;
+    let log = shell(&format!("journalctl --sync; journalctl --output=cat --unit {UNIT}"))?;
+    ensure!(log.contains("handed over"), "the old process has not handed over: {log}");
 
     let crashing = host.faulty_release("crashing", "echo 'a bug at startup'; sleep 1; exit 7")?;
     let message = host.run(&crashing.upgrade())?.expect_error("The switch was undone")?;
