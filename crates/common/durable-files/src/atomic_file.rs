@@ -99,7 +99,7 @@ impl AtomicFile {
     /// Creates or replaces the file. After an error the old file is in place, unless the fsync of the directory failed.
     pub fn write(self, content: impl AsRef<[u8]>) -> io::Result<()> {
         let staged = self.stage()?;
-        staged.file().write_all(content.as_ref())?;
+        staged.append(content.as_ref())?;
         staged.commit().map(drop)
     }
 
@@ -157,6 +157,12 @@ impl StagedFile {
     #[must_use]
     pub fn path(&self) -> &Path {
         self.temporary.path()
+    }
+
+    /// Appends `bytes`. A failure discards the whole content, so that a full disk gets its space back at once.
+    pub fn append(&self, bytes: &[u8]) -> io::Result<()> {
+        // Removing the file is not enough: a child process between `fork` and `exec` still has it open.
+        self.file().write_all(bytes).inspect_err(|_| drop(self.file().set_len(0)))
     }
 
     /// Sets the owner and the mode, and fsyncs the content, which must not change afterwards. A commit does this itself

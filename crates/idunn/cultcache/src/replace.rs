@@ -2,7 +2,7 @@
 
 use durable_files::{AtomicFile, ignore_not_found, remove_if_exists};
 use std::fs::{self, File};
-use std::io::{self, Write};
+use std::io;
 use std::path::{Path, PathBuf};
 
 /// Appends `suffix` to the file name of `path`.
@@ -29,7 +29,7 @@ pub(crate) fn replace(path: &Path, bytes: &[u8], mode: u32, group: Option<u32>) 
         (None, None) => new.mode(mode),
     };
     let mut staged = new.stage()?;
-    staged.file().write_all(bytes)?;
+    staged.append(bytes)?;
     // A failed write must leave the previous backup in place.
     staged.finish()?;
     link_as_previous(path)?;

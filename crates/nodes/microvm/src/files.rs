@@ -5,7 +5,7 @@ use durable_files::{AtomicFile, ignore_not_found};
 use ring::digest;
 use rustix::fs::FlockOperation;
 use std::fs::{self, File, OpenOptions, TryLockError};
-use std::io::{Read, Write};
+use std::io::Read;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -65,7 +65,7 @@ pub(crate) fn create_dir(path: &Path) -> Result<(), Error> {
 pub(crate) fn write_atomically(path: &Path, chunks: &[&[u8]]) -> Result<(), Error> {
     let write = || {
         let staged = AtomicFile::new(path).temporary_affixes(TEMP_PREFIX, "").stage()?;
-        chunks.iter().try_for_each(|chunk| staged.file().write_all(chunk))?;
+        chunks.iter().try_for_each(|chunk| staged.append(chunk))?;
         staged.commit().map(drop)
     };
     write().map_err(Error::file("write", path))

@@ -4,17 +4,14 @@
 
 use crate::records::{Counter, file_names, put, state_file};
 use cultcache::CommitError;
+use durable_files::AtomicFile;
 use std::fs;
+use std::path::Path;
 
 #[test]
 fn commit_on_a_full_disk_fails_cleanly() {
     let directory = tempfile::tempdir().unwrap();
-    let flags = rustix::mount::MountFlags::empty();
-    if rustix::mount::mount("cultcache-test", directory.path(), "tmpfs", flags, c"size=64k").is_err() {
-        println!("skipped: mounting a file system needs root");
-        return;
-    }
-    let _mounted = UnmountOnDrop(directory.path());
+    let Some(_mounted) = mount_small_disk(directory.path()) else { return };
     let file = state_file(&directory);
     let large_record = |number| Counter { number, padding: "x".repeat(24 << 10) };
     put(&file, "one", &large_record(1));
@@ -40,7 +37,27 @@ fn commit_on_a_full_disk_fails_cleanly() {
     );
 }
 
-struct UnmountOnDrop<'a>(&'a std::path::Path);
+#[test]
+fn a_failed_write_frees_its_space_while_the_file_is_still_open() {
+    let directory = tempfile::tempdir().unwrap();
+    let Some(_mounted) = mount_small_disk(directory.path()) else { return };
+    let staged = AtomicFile::new(directory.path().join("large")).stage().unwrap();
+    let _inherited_by_a_child = staged.file().try_clone().unwrap();
+    assert_eq!(staged.append(&vec![1; 128 << 10]).unwrap_err().kind(), std::io::ErrorKind::StorageFull);
+    drop(staged);
+    AtomicFile::new(directory.path().join("small")).write("content").unwrap();
+}
+
+fn mount_small_disk(directory: &Path) -> Option<UnmountOnDrop<'_>> {
+    let flags = rustix::mount::MountFlags::empty();
+    if rustix::mount::mount("cultcache-test", directory, "tmpfs", flags, c"size=64k").is_err() {
+        println!("skipped: mounting a file system needs root");
+        return None;
+    }
+    Some(UnmountOnDrop(directory))
+}
+
+struct UnmountOnDrop<'a>(&'a Path);
 
 impl Drop for UnmountOnDrop<'_> {
     fn drop(&mut self) {
