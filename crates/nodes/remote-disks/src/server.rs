@@ -240,15 +240,35 @@ impl RemoteDisks {
         let copies =
             copies.ok_or_else(|| io::Error::other("too many images of the cluster are being copied; retry"))?;
         let _one_at_a_time = copies.value().lock().await;
+        let mut budget_bytes = u64::MAX;
+        if let Some(shared) = self.shared.get() {
+            self.remove_abandoned_copies(&*shared.replicas, cluster.clone(), copy.clone()).await?;
+            budget_bytes = shared.replicas.image_budget_bytes(&cluster).await?;
+        }
         let (source, target) = (file.clone(), copy.clone());
-        let budget_bytes = match self.shared.get() {
-            Some(shared) => shared.replicas.image_budget_bytes(&cluster).await?,
-            None => u64::MAX,
-        };
         blocking(move || copies::copy_image(&source, &target, budget_bytes)).await?;
         self.with_registry(move |registry| {
             let token = registry.attach(Some(cluster.clone()), machine, &file, read_only);
             registry.remove_unused_copy(&cluster, &copy).and(token)
+        })
+        .await
+    }
+
+    /// Deletes the copies beside `wanted` that a crash has left. The caller holds the cluster's lock on copies.
+    async fn remove_abandoned_copies(
+        &self,
+        replicas: &dyn Replicas,
+        cluster: String,
+        wanted: PathBuf,
+    ) -> io::Result<()> {
+        let others = blocking(move || copies::other_copies(&wanted)).await?;
+        if others.is_empty() {
+            return Ok(());
+        }
+        // A deposed owner may have listed the copies of its successor.
+        replicas.confirm_lease().await?;
+        self.with_registry(move |registry| {
+            others.iter().try_for_each(|copy| registry.remove_unused_copy(&cluster, copy))
         })
         .await
     }

@@ -1,5 +1,7 @@
 //! Connects the server of rented nodes' disks to the requester, and to the other replicas.
 
+mod writes;
+
 use crate::ownership::{OWNER_TIMEOUT, Ownership};
 use crate::peers::Peers;
 use crate::stores::Storage;
@@ -19,7 +21,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
-use store::{KeyRange, Op, RangeOptions, Store, Txn};
+use store::{KeyRange, Op, RangeOptions, Store};
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
@@ -84,13 +86,12 @@ impl StoredDisks {
         &self.peers.ownership
     }
 
-    async fn write(&self, op: Op) -> io::Result<()> {
+    async fn write(&self, id: &str, op: Op) -> io::Result<()> {
         // The store would reject the write too, but may be unreachable.
         if !self.has_lease() {
             return Err(io::Error::other(replicas::Error::Deposed));
         }
-        let commit = self.store.commit(Txn { conditions: Vec::new(), ops: vec![op] });
-        timeout(WRITE_TIMEOUT, commit).await?.map(drop).map_err(io::Error::other)
+        timeout(WRITE_TIMEOUT, writes::commit(&*self.store, id, op)).await?.map_err(io::Error::other)
     }
 }
 
@@ -101,11 +102,11 @@ fn key(id: &str) -> Bytes {
 #[async_trait]
 impl Replicas for StoredDisks {
     async fn put(&self, id: &str, record: Vec<u8>) -> io::Result<()> {
-        self.write(Op::Put { key: key(id), value: record.into() }).await
+        self.write(id, Op::Put { key: key(id), value: record.into() }).await
     }
 
     async fn delete(&self, id: &str) -> io::Result<()> {
-        self.write(Op::Delete { key: key(id) }).await
+        self.write(id, Op::Delete { key: key(id) }).await
     }
 
     async fn get(&self, id: &str) -> io::Result<Option<Vec<u8>>> {

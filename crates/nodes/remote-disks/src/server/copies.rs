@@ -26,6 +26,15 @@ pub(super) fn image_copy_of(path: &Path, cluster: Option<&str>) -> Option<PathBu
     Some(Path::new(SHARED_DIRECTORY).join(cluster?).join(compute_api::RENTED_IMAGES_DIRECTORY).join(path.file_name()?))
 }
 
+/// Lists the other files in the directory of `copy`.
+pub(super) fn other_copies(copy: &Path) -> io::Result<Vec<PathBuf>> {
+    let entries = ignore_not_found(fs::read_dir(durable_files::parent_directory(copy)))?;
+    let mut paths: Vec<PathBuf> =
+        entries.into_iter().flatten().map(|entry| Ok(entry?.path())).collect::<io::Result<_>>()?;
+    paths.retain(|path| path != copy);
+    Ok(paths)
+}
+
 /// Copies an image, unless its copy exists. The name of an image determines its content.
 pub(super) fn copy_image(source: &Path, copy: &Path, budget_bytes: u64) -> io::Result<()> {
     if copy.try_exists()? {

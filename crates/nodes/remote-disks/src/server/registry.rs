@@ -25,7 +25,7 @@ const MAX_REMEMBERED_REVOCATIONS: usize = 1024;
 struct Attachment {
     record: Record,
     export: Arc<Export>,
-    /// False after a write of the record has failed, which may have taken effect nevertheless.
+    /// False after a write or a deletion of the record has failed, which may have taken effect nevertheless.
     is_stored: bool,
 }
 
@@ -166,7 +166,9 @@ impl Registry {
     /// Deletes an image's copy, unless it is attached or its cluster has moved.
     pub(super) fn remove_unused_copy(&self, cluster: &str, copy: &Path) -> io::Result<()> {
         let is_owned = self.sharing.as_ref().is_some_and(|sharing| sharing.owns(cluster));
-        let is_attached = self.attachments.values().any(|attachment| self.served_file(&attachment.record) == copy);
+        let mut records = self.attachments.values().map(|attachment| &attachment.record);
+        let is_attached =
+            records.any(|record| record.cluster.as_deref() == Some(cluster) && self.served_file(record) == copy);
         if is_owned && !is_attached { durable_files::remove_if_exists(copy) } else { Ok(()) }
     }
 
@@ -216,9 +218,11 @@ impl Registry {
         for record in matching {
             let id = record.id();
             // The former owner's lock would otherwise keep the volume from its next node.
-            if !record.read_only && !self.attachments[&id].export.has_file() {
+            let awaits_takeover = !record.read_only && !self.attachments[&id].export.has_file();
+            if awaits_takeover && self.served_file(&record).try_exists()? {
                 return Err(io::Error::other("the volume is being taken over from a replica that has failed"));
             }
+            self.attachments.entry(id.clone()).and_modify(|attachment| attachment.is_stored = false);
             // The deletion must be durable before another machine can lock the file. Otherwise a crash could restore
             // this machine's access.
             self.delete(&id)?;

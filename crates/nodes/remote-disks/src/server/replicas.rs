@@ -26,7 +26,8 @@ impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for S {}
 /// The replicas of a server, as one of them sees them. Every call has a time limit.
 #[async_trait]
 pub trait Replicas: Send + Sync + 'static {
-    /// Stores a record durably. It has no effect once another replica has taken this replica's clusters.
+    /// Stores a record durably. It has no effect once another replica has taken this replica's clusters. A call that
+    /// fails may still take effect, but not after a later write of the record has succeeded.
     async fn put(&self, id: &str, record: Vec<u8>) -> io::Result<()>;
 
     /// Deletes a record, with the guarantees of [`put`](Self::put). Succeeds if there is none.

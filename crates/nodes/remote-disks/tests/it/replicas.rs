@@ -19,6 +19,8 @@ const IMAGE_BUDGET_BYTES: usize = 4096;
 struct Store {
     records: Mutex<Vec<(String, Vec<u8>)>>,
     owner: Mutex<Option<(&'static str, RemoteDisks)>>,
+    /// Whether a deletion times out after it has taken effect.
+    loses_replies: Mutex<bool>,
 }
 
 /// A replica whose clock never shows that it has lost its lease, like that of a suspended VM.
@@ -38,7 +40,7 @@ impl Replicas for Member {
     async fn delete(&self, id: &str) -> io::Result<()> {
         self.confirm_lease().await?;
         self.store.records.lock().retain(|(other, _)| other != id);
-        Ok(())
+        if *self.store.loses_replies.lock() { Err(io::ErrorKind::TimedOut.into()) } else { Ok(()) }
     }
 
     async fn get(&self, id: &str) -> io::Result<Option<Vec<u8>>> {
@@ -237,4 +239,48 @@ async fn an_image_above_the_budget_of_its_account_is_not_copied() {
     let error = host.attach("a", IMAGE, ReadOnly).await.unwrap_err();
     assert!(error.to_string().contains("the account's limit"), "{error}");
     assert!(!site.root.path().join("clusters/web/rented-images").exists());
+}
+
+#[tokio::test]
+async fn a_volume_that_is_attached_again_after_a_failed_detach_survives_a_handover() {
+    let site = Site::new();
+    let (first, second) = (site.host("first").await, site.host("second").await);
+    first.take_cluster().await;
+    first.attach("a", VOLUME, ReadWrite).await.unwrap();
+    *site.store.loses_replies.lock() = true;
+    first.disks.detach(&machine("a"), &first.state_dir.join(VOLUME)).await.unwrap_err();
+    *site.store.loses_replies.lock() = false;
+    let token = first.attach("a", VOLUME, ReadWrite).await.unwrap();
+
+    first.give_up_cluster().await;
+    second.take_cluster().await;
+    write(&mut second.session(&token).await, 0, &[1; 512]).await.unwrap();
+}
+
+#[tokio::test]
+async fn a_machine_is_released_when_its_volume_is_deleted_during_a_takeover() {
+    let site = Site::new();
+    let (deposed, successor) = (site.host("deposed").await, site.host("successor").await);
+    deposed.take_cluster().await;
+    deposed.attach("a", VOLUME, ReadWrite).await.unwrap();
+    successor.take_cluster().await;
+    fs::remove_dir_all(site.root.path().join("clusters/web")).unwrap();
+    successor.disks.revoke(&machine("a")).await.unwrap();
+    assert!(site.store.records.lock().is_empty());
+}
+
+#[tokio::test]
+async fn attaching_an_image_deletes_the_copies_that_a_crash_has_left() {
+    let site = Site::new();
+    let host = site.host("first").await;
+    host.take_cluster().await;
+    let copies = site.root.path().join("clusters/web/rented-images");
+    fs::create_dir(&copies).unwrap();
+    for image in [IMAGE, "images/nginx.erofs"] {
+        fs::write(copies.join("abandoned.erofs"), [7; 512]).unwrap();
+        fs::write(host.state_dir.join(image), [7; 512]).unwrap();
+        host.attach("a", image, ReadOnly).await.unwrap();
+    }
+    let exists = ["busybox.erofs", "nginx.erofs", "abandoned.erofs"].map(|name| copies.join(name).exists());
+    assert_eq!(exists, [true, true, false]);
 }

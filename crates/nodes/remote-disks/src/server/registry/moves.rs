@@ -71,7 +71,7 @@ impl Registry {
             if !is_new || self.attachments.contains_key(&record.id()) {
                 continue;
             }
-            // A write of the record has timed out, and has taken effect after its deletion.
+            // A file has at most one writer, whatever the store contains.
             if self.has_conflict(&record) {
                 self.delete(&record.id())?;
                 continue;
