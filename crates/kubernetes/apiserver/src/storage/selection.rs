@@ -105,12 +105,21 @@ pub(crate) struct ContinueToken {
     /// When the token expires, even if its revision has not been compacted.
     #[serde(default)]
     expires: Option<Timestamp>,
+    /// The estimated number of objects from `start` on, if the list has counted them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) remaining: Option<usize>,
 }
 
 impl ContinueToken {
     pub(crate) fn new(revision: Revision, start: String) -> Self {
         let expires = Timestamp::now().checked_add(HISTORY_RETENTION).ok();
-        Self { v: "meta.k8s.io/v1".into(), rv: i64::try_from(revision.0).unwrap_or(-1), start, expires }
+        Self {
+            v: "meta.k8s.io/v1".into(),
+            rv: i64::try_from(revision.0).unwrap_or(-1),
+            start,
+            expires,
+            remaining: None,
+        }
     }
 
     /// The revision to read at, or `None` for the latest.
@@ -120,7 +129,7 @@ impl ContinueToken {
 
     /// A token that continues at the same key, and at the latest revision.
     pub(crate) fn at_latest(&self) -> Self {
-        Self { rv: -1, expires: None, ..self.clone() }
+        Self { rv: -1, expires: None, remaining: None, ..self.clone() }
     }
 
     /// The 410 error for a compacted revision. It includes a token that continues at the latest revision.

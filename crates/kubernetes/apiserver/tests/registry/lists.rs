@@ -253,3 +253,18 @@ async fn page_reports_the_remaining_item_count() {
         assert_eq!(list["metadata"]["remainingItemCount"].as_u64(), remaining, "{query}");
     }
 }
+
+#[tokio::test]
+async fn later_pages_report_the_remaining_item_count_at_the_revision_of_the_list() {
+    let harness = Harness::new().await;
+    for name in ["x", "y", "z"] {
+        harness.call("a", &format!("create {CONFIG_MAPS}"), config_map(name)).await.expect(201);
+    }
+    let mut query = "limit=1".to_owned();
+    for (index, remaining) in [Some(3), Some(2), Some(1), None].into_iter().enumerate() {
+        let list = harness.call("a", &format!("list {CONFIG_MAPS}?{query}"), Value::Null).await.expect(200);
+        assert_eq!(list["metadata"]["remainingItemCount"].as_u64(), remaining);
+        query = format!("limit=1&continue={}", list["metadata"]["continue"].as_str().unwrap_or_default());
+        harness.call("a", &format!("create {CONFIG_MAPS}"), config_map(&format!("z{index}"))).await.expect(201);
+    }
+}

@@ -48,19 +48,25 @@ pub(super) async fn serve(
     }
     let is_whole_protobuf = !is_paginated && accept.encoding == Encoding::Protobuf;
     let max_bytes = if is_whole_protobuf { MAX_PROTOBUF_BYTES } else { MAX_PAGE_BYTES };
+    let earlier_count = options.continue_token.as_ref().and_then(|token| token.remaining);
     let (page, charge) = pager.read(options, max_bytes, FIRST_PAGE_WAIT).await?;
     let all_clusters = cluster_record.is_none();
     let mut metadata = json!({"resourceVersion": page.revision.to_string()});
     let continue_token = match page.next_page {
         Some(token) if !is_paginated => token,
         next_page => {
-            if let Some(token) = next_page {
-                metadata["continue"] = token.encode().into();
+            if let Some(mut token) = next_page {
                 // Skip the count for all-cluster lists, because controllers do not use it.
                 if let Some(record) = cluster_record.filter(|_| pager.selection.is_everything()) {
-                    metadata["remainingItemCount"] =
-                        registry.storage().count_remaining(kind, record, &pager.selection, &token).await?.into();
+                    // A count reads all further keys, so one for each page would take quadratic time.
+                    let remaining = match earlier_count {
+                        Some(count) if count > page.items.len() => count - page.items.len(),
+                        _ => registry.storage().count_remaining(kind, record, &pager.selection, &token).await?,
+                    };
+                    metadata["remainingItemCount"] = remaining.into();
+                    token.remaining = Some(remaining);
                 }
+                metadata["continue"] = token.encode().into();
             }
             return whole_list(kind, accept, info, &metadata, &page.items, all_clusters).await;
         }
