@@ -36,10 +36,12 @@ pub(crate) async fn observe(
     cluster: &str,
     options: &Options,
 ) -> Result<View, BoxError> {
-    let (nodes, revision) = list::<Node>(tenant, "", None).await?;
+    // The claims come first. Only a list at the latest revision uses the list cache, and any other would read the claims
+    // of all clusters in the workspace.
+    let (mut claims, revision) =
+        list::<NodeClaim>(workspace, &format!("labelSelector={CLUSTER_LABEL}%3D{cluster}&"), None).await?;
     let at_revision = Some(revision.as_str());
-    let mut claims =
-        list::<NodeClaim>(workspace, &format!("labelSelector={CLUSTER_LABEL}%3D{cluster}&"), at_revision).await?.0;
+    let nodes = list::<Node>(tenant, "", at_revision).await?.0;
     claims.sort_by_cached_key(|claim| (claim.metadata.creation_timestamp.clone(), summarize_claim(claim).pod_range));
     let machines = claims
         .iter()
@@ -118,7 +120,11 @@ async fn list<K: ApiResource>(
     let mut url = format!("{path}?{selector_query}limit={page_size}{revision_query}");
     loop {
         let page: Page<K> = client.get_json(&url).await?;
-        objects.extend(page.items.into_iter().map(Arc::new));
+        for mut object in page.items {
+            // The managed fields and the spare capacity of lists, which a copy lacks, are most of a decoded Pod.
+            object.metadata_mut().managed_fields = None;
+            objects.push(Arc::new(object.clone()));
+        }
         if page.metadata.continue_token.is_empty() {
             return Ok((objects, page.metadata.resource_version));
         }

@@ -6,6 +6,7 @@
 mod affinity;
 pub mod daemons;
 mod decide;
+mod demand;
 mod matching;
 pub mod meta;
 pub mod pods;

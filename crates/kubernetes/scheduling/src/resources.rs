@@ -39,8 +39,11 @@ impl Resources {
     /// Adds, resource by resource.
     pub fn add(&mut self, other: &Self) {
         for (name, amount) in &other.0 {
-            let sum = self.0.entry(name.clone()).or_insert(0);
-            *sum = sum.saturating_add(*amount);
+            if let Some(sum) = self.0.get_mut(name) {
+                *sum = sum.saturating_add(*amount);
+            } else {
+                self.0.insert(name.clone(), *amount);
+            }
         }
     }
 

@@ -4,8 +4,9 @@
 //! node that has. This applies only to nodes with the [`CEILING_LABELS`], and not to a Pod that is nominated for the
 //! node. An estimate therefore never keeps a Pod from running.
 
+use crate::demand::Demand;
 use crate::meta::{annotation, controller_of, labels, name};
-use crate::resources::{Resources, limits, requests};
+use crate::resources::Resources;
 use k8s_openapi::api::core::v1::{Namespace, Node, Pod};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use serde::{Deserialize, Serialize};
@@ -136,19 +137,21 @@ pub struct Estimate {
 }
 
 impl Estimate {
-    pub(crate) fn of(pod: &Pod, records: Option<&UsageRecords>) -> Self {
-        let Some(spec) = &pod.spec else { return Self::default() };
-        let (mut requests, limits) = (requests(spec), limits(spec));
-        requests.0.entry("memory".to_owned()).or_insert(ASSUMED_MEMORY_BYTES);
+    pub(crate) fn of(pod: &Pod, demand: &Demand, records: Option<&UsageRecords>) -> Self {
+        if pod.spec.is_none() {
+            return Self::default();
+        }
         let record = records.and_then(|records| records.0.get(&workload(pod)));
         let to_bytes = |mib: Option<&u32>| mib.map_or(0, |mib| i64::from(*mib) << 20);
         Self {
             reserved: CEILING_LABELS.map(|(resource, _)| {
-                requests.get(resource).max(to_bytes(record.and_then(|record| record.used_mib.get(resource))))
+                let assumed = if resource == "memory" { ASSUMED_MEMORY_BYTES } else { 0 };
+                let requested = demand.requests.0.get(resource).copied().unwrap_or(assumed);
+                requested.max(to_bytes(record.and_then(|record| record.used_mib.get(resource))))
             }),
             min_allocatable: CEILING_LABELS.map(|(resource, _)| {
                 let exhausted = to_bytes(record.and_then(|record| record.exhausted_mib.get(resource)));
-                limits.get(resource).max(exhausted + 1)
+                demand.limits.get(resource).max(exhausted + 1)
             }),
         }
     }

@@ -5,8 +5,9 @@
 
 use super::affinity::has_pod_affinity;
 use super::matching::{Labels, label};
-use super::resources::{Resources, requests, requests_with_defaults};
+use super::resources::Resources;
 use super::storage::{Claims, Preparation, Storage};
+use crate::demand::{Demand, DemandCache};
 use crate::meta::{labels, name, namespace};
 use crate::pods::{is_daemon, is_finished, is_terminating, node_of};
 use crate::sizing::{Estimate, Load, UsageRecords};
@@ -91,13 +92,14 @@ impl NodeState {
         self.load = None;
     }
 
-    fn add_pod(&mut self, pod: Arc<Pod>, usage: &HashMap<String, UsageRecords>) {
+    fn add_pod(&mut self, pod: Arc<Pod>, demands: &mut DemandCache, usage: &HashMap<String, UsageRecords>) {
+        let demand = demands.get(&pod);
         if let Some(load) = &mut self.load {
-            load.add(&pod, Estimate::of(&pod, usage.get(namespace(&pod.metadata))));
+            load.add(&pod, Estimate::of(&pod, demand, usage.get(namespace(&pod.metadata))));
         }
+        self.requested.add(&demand.requests);
+        self.requests_with_defaults.add(&demand.requests_with_defaults);
         if let Some(spec) = &pod.spec {
-            self.requested.add(&requests(spec));
-            self.requests_with_defaults.add(&requests_with_defaults(spec));
             self.ports.extend(host_ports(spec));
         }
         if has_pod_affinity(&pod) {
@@ -121,6 +123,7 @@ pub struct Snapshot {
     usage: Arc<HashMap<String, UsageRecords>>,
     /// The claims, volumes and classes that pending Pods refer to.
     pub(super) storage: Storage,
+    demands: DemandCache,
 }
 
 impl Snapshot {
@@ -158,7 +161,7 @@ impl Snapshot {
     /// The memory and disk that a Pod is expected to use.
     #[must_use]
     pub fn estimate(&self, pod: &Pod) -> Estimate {
-        Estimate::of(pod, self.usage.get(namespace(&pod.metadata)))
+        Estimate::of(pod, &Demand::of(pod), self.usage.get(namespace(&pod.metadata)))
     }
 
     /// Whether a node has room for the [`Estimate`] of a Pod that is not on it.
@@ -219,7 +222,7 @@ impl Snapshot {
         if !is_finished(&pod)
             && let Some(node) = self.node_indexes.get(node).and_then(|index| self.nodes.get_mut(*index))
         {
-            node.add_pod(pod, &self.usage);
+            node.add_pod(pod, &mut self.demands, &self.usage);
         }
     }
 
@@ -235,7 +238,9 @@ impl Snapshot {
         if old_state.pod_limit.is_none() && old_state.load.is_none() {
             state.ignore_soft_limits();
         }
-        old_state.pods.into_iter().filter(|pod| is_kept(pod)).for_each(|pod| state.add_pod(pod, &self.usage));
+        for pod in old_state.pods.into_iter().filter(|pod| is_kept(pod)) {
+            state.add_pod(pod, &mut self.demands, &self.usage);
+        }
     }
 
     /// The labels of a namespace. A built-in namespace such as `default` is missing from the snapshot until a user
