@@ -268,7 +268,13 @@ impl RemoteDisks {
         // A deposed owner may have listed the copies of its successor.
         replicas.confirm_lease().await?;
         self.with_registry(move |registry| {
-            others.iter().try_for_each(|copy| registry.remove_unused_copy(&cluster, copy))
+            for copy in others {
+                // NFS keeps a removed file that is still open under another name, and refuses to remove that.
+                if let Err(error) = registry.remove_unused_copy(&cluster, &copy) {
+                    tracing::warn!(path = %copy.display(), %error, "cannot delete an unused copy of an image");
+                }
+            }
+            Ok(())
         })
         .await
     }

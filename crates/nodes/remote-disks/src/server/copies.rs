@@ -47,8 +47,8 @@ pub(super) fn copy_image(source: &Path, copy: &Path, budget_bytes: u64) -> io::R
     }
     let directory = durable_files::parent_directory(copy);
     DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
-    // A fixed name, so that a crash leaves at most one partial copy per cluster.
-    let staged = AtomicFile::new(copy).temporary_path(directory.join("copying")).stage()?;
+    // The temporary name is random, so that a deposed owner cannot rename its successor's partial copy.
+    let staged = AtomicFile::new(copy).stage()?;
     let source = File::open(source)?;
     let mut total_bytes = source.metadata()?.len();
     for entry in fs::read_dir(directory)? {

@@ -275,7 +275,7 @@ async fn attaching_an_image_deletes_the_copies_that_a_crash_has_left() {
     let host = site.host("first").await;
     host.take_cluster().await;
     let copies = site.root.path().join("clusters/web/rented-images");
-    fs::create_dir(&copies).unwrap();
+    fs::create_dir_all(copies.join("not-a-file")).unwrap();
     for image in [IMAGE, "images/nginx.erofs"] {
         fs::write(copies.join("abandoned.erofs"), [7; 512]).unwrap();
         fs::write(host.state_dir.join(image), [7; 512]).unwrap();
