@@ -24,6 +24,8 @@ use tokio::runtime::Runtime;
 /// The number of listed objects. It is small enough that the store reads them on the calling thread, where allocations
 /// are counted.
 const LIST_LENGTH: u64 = 200;
+/// The cheapest of this many requests counts. The first read after one of the store's checkpoints also opens a table.
+const SAMPLES: u64 = 5;
 const COLLECTION_PATH: &str = "/clusters/root/api/v1/namespaces/default/configmaps";
 
 /// The cost of one request, or of one item in a list.
@@ -63,10 +65,11 @@ pub(crate) fn measure() -> Result<Vec<Cost>> {
     let apply_path = format!("{object_path}?fieldManager=benchmark&force=true");
     let mut costs = Vec::new();
     let mut measure_operation = |operation, method, path: &str, build_body: &dyn Fn(u64) -> Value| {
-        // The two bodies use different numbers, so that the measured write is neither a duplicate nor a no-op.
+        // The bodies use different numbers, so that a measured write is neither a duplicate nor a no-op.
         server.send(method, path, &build_body(LIST_LENGTH))?;
-        let cost = server.measure_request(operation, method, path, &build_body(LIST_LENGTH + 1))?;
-        costs.push(cost);
+        let sample = |number| server.measure_request(operation, method, path, &build_body(LIST_LENGTH + number));
+        let samples: Vec<Cost> = (1..=SAMPLES).map(sample).collect::<Result<_>>()?;
+        costs.extend(samples.into_iter().min_by_key(|cost| cost.allocated_bytes));
         anyhow::Ok(())
     };
     measure_operation("create", "POST", COLLECTION_PATH, &config_map)?;
