@@ -24,7 +24,7 @@ pub(super) const SIZE: NodeSize = NodeSize { cpus: 4, memory_mib: 8192, disk_mib
 const LEASE_INTERVAL: Duration = Duration::from_secs(10);
 const LEASE_NAMESPACE: &str = "kube-node-lease";
 /// How long a node repeats a request that fails. Then the benchmark fails.
-const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
+const RETRY_TIMEOUT: Duration = Duration::from_secs(300);
 const REWATCH_DELAY: Duration = Duration::from_millis(200);
 /// The longest time between the starts of two Pods.
 const PROGRESS_TIMEOUT: Duration = Duration::from_secs(180);

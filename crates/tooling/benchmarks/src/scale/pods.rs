@@ -1,4 +1,4 @@
-//! The Pods of a simulated node. Each starts at once, with the requests that the agent makes for a plain Pod.
+//! The Pods of a simulated node. Each starts with only the requests that the agent makes for a plain Pod.
 
 use super::node::{SimulatedNode, now, retry, watch};
 use super::workload::{APP_LABEL, NAMESPACE};
@@ -16,6 +16,8 @@ use tokio::task::JoinSet;
 
 /// The addresses of a node's Pods have the numbers from this one to 254.
 const FIRST_POD_ADDRESS: u8 = 2;
+/// Without a limit, 250 nodes overflow kube-apiserver's queues, and their retries take its CPU time.
+const MAX_CONCURRENT_PODS: usize = 10;
 
 /// A Pod that a node has started.
 pub(super) struct PodStart {
@@ -65,7 +67,7 @@ pub(super) async fn run(node: &SimulatedNode) -> Result<Infallible> {
         let (mut workers, mut addresses) = (JoinSet::new(), (FIRST_POD_ADDRESS..u8::MAX).cycle());
         loop {
             tokio::select! {
-                Some((metadata, received_at)) = changes.recv() => {
+                Some((metadata, received_at)) = changes.recv(), if workers.len() < MAX_CONCURRENT_PODS => {
                     let ip = node.address(addresses.next().unwrap_or(FIRST_POD_ADDRESS));
                     workers.spawn(handle(node.clone(), metadata, ip, received_at));
                 }
