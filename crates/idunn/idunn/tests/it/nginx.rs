@@ -15,6 +15,7 @@ use test_support::{ProcessGuard, eventually_blocking};
 
 /// Debian ships the stream module as a shared library.
 const STREAM_MODULE: &str = "/usr/lib/nginx/modules/ngx_stream_module.so";
+const WORKER_COUNT: usize = 2;
 
 pub(crate) struct TestNginx {
     directory: TempDir,
@@ -52,8 +53,8 @@ impl TestNginx {
             ),
         };
         let text = format!(
-            "{module}pid {path}/pid;\nerror_log {path}/error.log notice;\nworker_processes 2;\ndaemon off;\nevents {{}}\n\
-             {name} {{ {extra} {} }}\n",
+            "{module}pid {path}/pid;\nerror_log {path}/error.log notice;\nworker_processes {WORKER_COUNT};\ndaemon off;\n\
+             events {{}}\n{name} {{ {extra} {} }}\n",
             block.replace("FRAGMENTS", &directory.path().join("fragments").display().to_string())
         );
         fs::write(directory.path().join("nginx.conf"), text).unwrap();
@@ -92,11 +93,12 @@ impl TestNginx {
         let mut command = Command::new("nginx");
         command.arg("-c").arg(self.path().join("nginx.conf"));
         let nginx = ProcessGuard::spawn(command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()));
-        eventually_blocking("nginx", || match fs::read_to_string(self.path().join("pid")) {
-            Ok(pid) if pid.trim() == nginx.pid().to_string() => Ok(()),
-            other => Err(other),
-        });
         self.nginx = Some(nginx);
+        // nginx writes its PID file, then sets the process title that the driver checks, and then starts the workers.
+        eventually_blocking("the workers of nginx", || match self.processes() {
+            processes if processes.len() == 1 + WORKER_COUNT => Ok(()),
+            processes => Err(processes),
+        });
     }
 
     /// Returns the PIDs of the master and its current workers.
