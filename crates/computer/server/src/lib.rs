@@ -158,6 +158,7 @@ pub async fn run(config: Config, application: applications::Runtime) -> Result<(
     tracing::info!(address = %address, state = %state_dir.display(), ready_ms = started.elapsed().as_millis(), "serving");
     lifecycle.set_serving(core.api.tunnels.clone(), replication.clone());
     socket_handover::notify_ready();
+    renting::disks::spawn_finish_sharing(core.nodes.rented_disks.clone(), &tasks);
     credential::spawn_renewal(&mut tasks, admin_issuer, kubeconfig);
     let resources = Resources::new(&core, embedded_store, vault_guard);
     // From here on, only the tasks keep the components alive.

@@ -23,7 +23,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use store::{KeyRange, Op, RangeOptions, Store};
 use tokio::sync::Semaphore;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 const SERVICE: &str = "disks";
 /// The prefix of the store keys of attachments. Like all keys of replicas, they are in no backup.
@@ -34,6 +34,8 @@ const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
 const MAX_CONCURRENT_LOOKUPS: usize = 2;
 /// By how much images may exceed an account's limit on volumes, so that an account at that limit can still start Pods.
 const IMAGE_ALLOWANCE_BYTES: u64 = 8 << 30;
+/// Longer than the time for which `service upgrade` watches a server that is ready.
+const ROLLBACK_PERIOD: Duration = Duration::from_secs(15);
 
 /// On a replica, moves the attachments to the store, and serves the streams that other replicas forward.
 pub(crate) async fn share(
@@ -68,6 +70,20 @@ pub(crate) async fn share(
         }
     });
     Ok(())
+}
+
+/// Gives up the records in the state directory, once the upgrade that started this process can no longer roll back. The
+/// server must be ready.
+pub(crate) fn spawn_finish_sharing(disks: RemoteDisks, tasks: &TaskSet) {
+    let shutdown = tasks.shutdown().clone();
+    runtime::spawn(async move {
+        while shutdown.unless_triggered(sleep(ROLLBACK_PERIOD)).await.is_some() {
+            match disks.finish_sharing().await {
+                Ok(()) => return,
+                Err(error) => tracing::warn!(%error, "cannot delete the old records of rented nodes' disks"),
+            }
+        }
+    });
 }
 
 pub(crate) fn clusters_in(shards: Shards) -> OwnedClusters {

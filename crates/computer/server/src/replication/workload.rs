@@ -97,6 +97,7 @@ impl Workload for ShardWorkload {
         let (controllers, _) = self.running()?;
         controllers.informers.shrink(partition(shards), self.stop_timeout).await;
         controllers.shrink_contracts(shards).await;
+        self.core.nodes.rented_disks.finish_sharing().await?;
         Ok(self.core.shrink_disks(shards).await?)
     }
 

@@ -3,6 +3,7 @@
 //! A single server stores each [`Record`] as the JSON file `remote-disks/<ID>` in the state directory. Replicas keep
 //! the records in their store.
 
+mod migration;
 mod moves;
 
 use super::copies::{self, SHARED_DIRECTORY};
@@ -132,7 +133,8 @@ impl Registry {
         Ok(record.token)
     }
 
-    fn store(&self, record: &Record) -> io::Result<()> {
+    fn store(&mut self, record: &Record) -> io::Result<()> {
+        self.finish_sharing()?;
         if let Some(sharing) = &self.sharing {
             return sharing.records.blocking_put(record);
         }
@@ -143,7 +145,8 @@ impl Registry {
             .write(serde_json::to_vec(record)?)
     }
 
-    fn delete(&self, id: &str) -> io::Result<()> {
+    fn delete(&mut self, id: &str) -> io::Result<()> {
+        self.finish_sharing()?;
         if let Some(sharing) = &self.sharing {
             return sharing.records.blocking_delete(id);
         }

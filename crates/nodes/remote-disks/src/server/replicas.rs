@@ -6,6 +6,7 @@
 
 use super::RemoteDisks;
 use super::record::Record;
+use super::registry::Registry;
 use async_trait::async_trait;
 use compute_api::MachineId;
 use ring::hmac;
@@ -88,7 +89,7 @@ impl SharedRecords {
 impl RemoteDisks {
     /// Moves the attachments to the store of `replicas`, where their tokens are encrypted with `secret`. `clusters` has
     /// the logical cluster of each machine; the attachments of other machines are deleted. No disk is served until
-    /// [`grow`](Self::grow). Call this at most once.
+    /// [`grow`](Self::grow). Call this at most once, and then [`finish_sharing`](Self::finish_sharing).
     ///
     /// # Errors
     /// When a record cannot be stored, or an image cannot be copied to the shared file system.
@@ -102,6 +103,15 @@ impl RemoteDisks {
         let shared = SharedRecords { replicas, key, runtime: Handle::current() };
         self.shared.set(shared.clone()).map_err(|_| io::Error::other("the disks are already shared"))?;
         self.with_registry(move |registry| registry.share(shared, &clusters)).await
+    }
+
+    /// Deletes the records that [`share`](Self::share) has left in the state directory for a rollback. An attach or a
+    /// detach does so too. It must precede the move of a cluster to another replica.
+    ///
+    /// # Errors
+    /// When a record cannot be deleted. The caller retries.
+    pub async fn finish_sharing(&self) -> io::Result<()> {
+        self.with_registry(Registry::finish_sharing).await
     }
 
     /// Loads the attachments of the clusters that `owned` adds. A file that a former owner still locks becomes available

@@ -111,9 +111,24 @@ impl Site {
 
 impl Host {
     async fn share(&self) {
+        self.try_share().await.expect("share the disks");
+    }
+
+    async fn try_share(&self) -> io::Result<()> {
         let member = Arc::new(Member { name: self.name, store: self.store.clone() });
         let clusters = BTreeMap::from([(machine("a"), CLUSTER.to_owned())]);
-        self.disks.share(member, b"secret", clusters).await.expect("share the disks");
+        self.disks.share(member, b"secret", clusters).await
+    }
+
+    /// Starts a process that has only the records in the state directory.
+    async fn restart(&mut self) {
+        *self.store.owner.lock() = None;
+        self.disks.close().await.expect("close the server");
+        self.disks = RemoteDisks::open(&self.state_dir).await.expect("open the server");
+    }
+
+    fn local_record_count(&self) -> usize {
+        fs::read_dir(self.state_dir.join("remote-disks")).expect("list the records").count()
     }
 
     async fn take_cluster(&self) {
@@ -228,6 +243,55 @@ async fn an_image_outlives_its_host_until_its_last_node_detaches_it() {
         second.disks.detach(&machine(name), &second.state_dir.join(IMAGE)).await.unwrap();
     }
     assert!(!copy.exists() && site.store.records.lock().is_empty());
+}
+
+#[tokio::test]
+async fn a_rollback_after_a_failed_upgrade_keeps_the_disks() {
+    let site = Site::new();
+    let mut host = site.unshared_host("first").await;
+    let (volume, image) = (host.state_dir.join(VOLUME), host.state_dir.join(IMAGE));
+    fs::write(&image, [7; 512]).unwrap();
+    let volume_token = token_of(host.disks.attach(&machine("a"), &volume, ReadWrite).await).unwrap();
+    let image_token = token_of(host.disks.attach(&machine("a"), &image, ReadOnly).await).unwrap();
+
+    let obstacle = site.root.path().join("clusters/web/rented-images");
+    fs::write(&obstacle, "").unwrap();
+    assert_eq!(host.try_share().await.unwrap_err().kind(), io::ErrorKind::NotADirectory);
+    fs::remove_file(obstacle).unwrap();
+    host.restart().await;
+    // This attempt fails later in its start.
+    host.share().await;
+    host.take_cluster().await;
+    host.restart().await;
+    write(&mut host.session(&volume_token).await, 0, &[1; 512]).await.unwrap();
+    assert_eq!(read(&mut host.session(&image_token).await, 0, 512).await.unwrap(), [7; 512]);
+
+    host.disks.detach(&machine("a"), &volume).await.unwrap();
+    host.restart().await;
+    host.share().await;
+    host.take_cluster().await;
+    assert_eq!(client::handshake(&mut connect(host.disks.clone()), &volume_token).await.unwrap(), None);
+    host.disks.finish_sharing().await.unwrap();
+    assert_eq!(host.local_record_count(), 0);
+
+    host.restart().await;
+    host.share().await;
+    host.take_cluster().await;
+    assert_eq!(read(&mut host.session(&image_token).await, 0, 512).await.unwrap(), [7; 512]);
+}
+
+#[tokio::test]
+async fn a_restart_does_not_restore_a_disk_that_was_detached_just_after_an_upgrade() {
+    let site = Site::new();
+    let mut host = site.unshared_host("first").await;
+    let volume = host.state_dir.join(VOLUME);
+    host.disks.attach(&machine("a"), &volume, ReadWrite).await.unwrap();
+    host.share().await;
+    host.take_cluster().await;
+    host.disks.detach(&machine("a"), &volume).await.unwrap();
+    host.restart().await;
+    host.share().await;
+    assert!(site.store.records.lock().is_empty());
 }
 
 #[tokio::test]

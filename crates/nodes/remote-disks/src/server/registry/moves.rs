@@ -1,18 +1,17 @@
 //! Loads and unloads a replica's attachments as their clusters move. Every function blocks.
 
 use super::Registry;
-use crate::server::copies;
 use crate::server::record::Record;
 use crate::server::replicas::{OwnedClusters, SharedRecords};
 use crate::server::takeover::{self, MAX_CONCURRENT_COPIES, Takeover};
-use compute_api::MachineId;
-use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
 use std::sync::Arc;
 use tokio::sync::Semaphore;
 
 pub(super) struct Sharing {
     pub records: SharedRecords,
+    /// The IDs of the records that are still in the state directory too.
+    pub local_ids: Vec<String>,
     /// The clusters whose attachments are loaded.
     owned: OwnedClusters,
     /// The number of calls of [`Registry::shrink`].
@@ -21,6 +20,11 @@ pub(super) struct Sharing {
 }
 
 impl Sharing {
+    pub(super) fn new(records: SharedRecords, local_ids: Vec<String>) -> Self {
+        let copy_permits = Arc::new(Semaphore::new(MAX_CONCURRENT_COPIES));
+        Self { records, local_ids, owned: Arc::new(|_| false), epoch: 0, copy_permits }
+    }
+
     pub(super) fn owns(&self, cluster: &str) -> bool {
         (self.owned)(cluster)
     }
@@ -32,31 +36,6 @@ impl Sharing {
 }
 
 impl Registry {
-    /// Moves the records from the state directory to the store, and unlocks their files.
-    pub(in crate::server) fn share(
-        &mut self,
-        records: SharedRecords,
-        clusters: &BTreeMap<MachineId, String>,
-    ) -> io::Result<()> {
-        for (id, attachment) in std::mem::take(&mut self.attachments) {
-            if let Some(cluster) = clusters.get(&attachment.record.machine) {
-                let mut record = attachment.record;
-                // The imported images may have moved to the shared file system since the record was loaded.
-                record.path = self.relative_path(&self.state_dir.join(&record.path));
-                if let Some(copy) = copies::image_copy_of(&record.path, Some(cluster)) {
-                    copies::copy_image(&self.state_dir.join(&record.path), &self.state_dir.join(copy), u64::MAX)?;
-                }
-                record.cluster = Some(cluster.clone());
-                records.blocking_put(&record)?;
-            }
-            self.delete(&id)?;
-            attachment.export.close();
-        }
-        let copy_permits = Arc::new(Semaphore::new(MAX_CONCURRENT_COPIES));
-        self.sharing = Some(Sharing { records, owned: Arc::new(|_| false), epoch: 0, copy_permits });
-        Ok(())
-    }
-
     pub(in crate::server) fn epoch(&self) -> u64 {
         self.sharing.as_ref().map_or(0, |sharing| sharing.epoch)
     }
