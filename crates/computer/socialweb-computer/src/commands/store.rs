@@ -74,10 +74,11 @@ pub(crate) async fn run(paths: &Paths, output: Format, command: StoreCommand) ->
         json!({"entries": summary.entries, "bytes": summary.bytes, "revision": revision.0, "oldStore": old_store});
     output.print(&report, || {
         let flag = if to == EMBEDDED { "without" } else { "with the new URL in" };
+        let order = if old_store.is_some() { " Add other replicas only when it is ready." } else { "" };
         let kept = old_store.as_ref().map(|path| format!("\nThe old store is kept in {path}."));
         format!(
             "Copied and verified {} entries ({} bytes) in {}.\n\
-             Start the server {flag} --store, and with the same key file.{}",
+             Start the server {flag} --store, and with the same key file.{order}{}",
             summary.entries,
             summary.bytes,
             describe(&to),
