@@ -5,6 +5,9 @@
 //! With several replicas, only the leader binds that key, and it forwards each stream to the owner of its cluster. A node
 //! therefore dials the same ticket before and after a failover.
 
+mod reachability;
+
+use self::reachability::Reachability;
 use crate::Config;
 use crate::renting::Market;
 use crate::tasks::spawn_until_shutdown;
@@ -12,7 +15,9 @@ use crate::wiring::Core;
 use anyhow::{Context, Result};
 use api::cluster_link::{ClusterLink, ClusterLinkPhase, ClusterLinkStatus};
 use controller_runtime::{ApiKind, Client, ClientError, DeleteOptions, Patch};
+use links::relay::OwnEndpoints;
 use links::{Endpoint, SecretKey, Ticket, Udp, dumbpipe};
+use ring::hmac;
 use runtime::{TaskPolicy, TaskSet};
 use serde_json::json;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -28,7 +33,27 @@ pub(crate) struct Link {
     pub(crate) endpoint: Endpoint,
     /// The ticket at which VMs reach the server.
     pub(crate) ticket: Ticket,
+    /// Set on a replica.
+    pub(crate) reachability: Option<Reachability>,
     server_key: SecretKey,
+}
+
+impl Link {
+    /// Recognizes the endpoint of the ticket, and those with which the current replicas dial.
+    pub(crate) fn own_endpoints(&self, core: &Core) -> OwnEndpoints {
+        let (server_key, replica) = (self.server_key.clone(), core.ownership.replica().cloned());
+        OwnEndpoints::new(move |id| {
+            let is_of_replica = |name: &String| dialing_key(&server_key, name).public() == id;
+            id == server_key.public() || replica.iter().any(|replica| replica.table().members.keys().any(is_of_replica))
+        })
+    }
+}
+
+/// Returns the key with which a replica dials. It is derived, so that the leader's relay can recognize the replica.
+fn dialing_key(server_key: &SecretKey, replica_name: &str) -> SecretKey {
+    let key = hmac::Key::new(hmac::HMAC_SHA256, &server_key.to_bytes());
+    let tag = hmac::sign(&key, format!("dialing key of {replica_name}").as_bytes());
+    SecretKey::from_bytes(tag.as_ref().try_into().expect("SHA-256 has the length of a key"))
 }
 
 /// Binds an endpoint with the key in `vault`.
@@ -92,31 +117,32 @@ pub(super) async fn open(core: &Core, tasks: &mut TaskSet) -> Result<Option<Link
     // Each forwarded stream uses two file descriptors.
     options.limits.streams = options.limits.streams.min(super::file_limit::soft_limit() / 8);
     let server_key = load_key(&*core.storage.vault).await?;
-    if core.ownership.replica().is_none() {
+    let Some(replica) = core.ownership.replica() else {
         let endpoint = bind_own(core, server_key.clone(), options, tasks).await?;
-        return Ok(Some(Link { ticket: endpoint.ticket(), endpoint, server_key }));
-    }
+        return Ok(Some(Link { ticket: endpoint.ticket(), endpoint, reachability: None, server_key }));
+    };
     let ticket = Ticket::new(server_key.public(), options.relays.iter().cloned());
     // The configured port is for the endpoint with the server's key, which the leader binds in addition.
     if let Udp::Bind(address) = &mut options.udp {
         address.set_port(0);
     }
-    let endpoint = bind_own(core, SecretKey::generate(), options, tasks).await?;
-    Ok(Some(Link { endpoint, ticket, server_key }))
+    let endpoint = bind_own(core, dialing_key(&server_key, &replica.options().name), options, tasks).await?;
+    let reachability = Some(Reachability::receive_reports(&core.peers, tasks));
+    Ok(Some(Link { endpoint, ticket, reachability, server_key }))
 }
 
-/// Accepts connections at the server's ticket until `tasks` shuts down, and returns the endpoint that does so.
+/// Accepts connections at the server's ticket until `tasks` shuts down.
 pub(super) async fn serve(
     core: &Core,
     link: Option<&Link>,
     market: Option<&Market>,
     tasks: &mut TaskSet,
-) -> Result<Option<Endpoint>> {
+) -> Result<()> {
     let root = core.api.client.cluster(api::account::ROOT);
     let Some(link) = link else {
         // An earlier run may have left a ClusterLink. It is only informational, so a failure is harmless.
         let _ = root.delete::<ClusterLink>("", LINK_NAME, &DeleteOptions::default()).await;
-        return Ok(None);
+        return Ok(());
     };
     let endpoint = match core.ownership.replica() {
         Some(_) => {
@@ -132,13 +158,15 @@ pub(super) async fn serve(
     endpoint.serve(dumbpipe::ALPN, dumbpipe::forward_to(core.ports.api_only_address.unwrap_or(api_address)));
     if let Some(market) = market {
         market.serve_guests(core, &endpoint);
+        if let Some(reachability) = &link.reachability {
+            reachability.send_reports(&endpoint, &core.peers, tasks);
+        }
     }
-    let task_endpoint = endpoint.clone();
     spawn_until_shutdown(tasks, "cluster link", move || {
-        let (root, endpoint) = (root.clone(), task_endpoint.clone());
+        let (root, endpoint) = (root.clone(), endpoint.clone());
         async move { Ok(publish(&root, &endpoint, api_address.port()).await?) }
     });
-    Ok(Some(endpoint))
+    Ok(())
 }
 
 /// Writes the ClusterLink and keeps its phase up to date. Returns only on failure.
@@ -168,5 +196,18 @@ async fn publish(root: &Client, endpoint: &Endpoint, api_port: u16) -> Result<()
         links.patch_subresource("", LINK_NAME, "status", &status_patch(ClusterLinkPhase::Listening)).await?;
         endpoint.offline().await;
         tracing::warn!("disconnected from the link relay; rented nodes may be unable to reach this server");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_dialing_key_depends_on_the_servers_key_and_the_replicas_name() {
+        let (key, other_key) = (SecretKey::generate(), SecretKey::generate());
+        let id = dialing_key(&key, "a").public();
+        assert_eq!(id, dialing_key(&key, "a").public());
+        assert!(![key.public(), dialing_key(&key, "b").public(), dialing_key(&other_key, "a").public()].contains(&id));
     }
 }

@@ -9,6 +9,7 @@ use self::replicas::SharedRelay;
 use self::vm_hosts::VmHosts;
 use crate::Config;
 use crate::doctor::Finding;
+use crate::link::Link;
 use crate::listen::Service;
 use crate::wiring::Core;
 use anyhow::{Context, Result, ensure};
@@ -76,14 +77,9 @@ fn shared_relays(core: &Core) -> Vec<SharedRelay> {
     link.into_iter().chain(ingress).map(relay).collect()
 }
 
-/// Starts the relays on the leader. `endpoint` is the server's own. The ingress relay serves only the VMs of `rentals`
+/// Starts the relays on the leader. The ingress relay serves only the VMs of `rentals`
 /// and those that the other replicas report.
-pub(super) fn start(
-    core: &Core,
-    endpoint: Option<&links::Endpoint>,
-    rentals: Option<Rentals>,
-    tasks: &mut TaskSet,
-) -> Result<()> {
+pub(super) fn start(core: &Core, link: Option<&Link>, rentals: Option<Rentals>, tasks: &mut TaskSet) -> Result<()> {
     let relays = &core.config.relays;
     let Some(gateway) = core.config.gateway.as_ref().filter(|_| !relays.hosts().is_empty()) else { return Ok(()) };
     let open = |service| core.ports.open(service, gateway.listen).context("the gateway's port is not shared");
@@ -91,7 +87,7 @@ pub(super) fn start(
     let open_files = crate::file_limit::soft_limit();
     if let Some(host) = relays.link_host() {
         let mut options = HostedOptions::new(host.to_owned(), certificates.clone());
-        options.own_endpoint = endpoint.map(links::Endpoint::id);
+        options.own_endpoints = link.map(|link| link.own_endpoints(core));
         options.max_clients = options.max_clients.min(open_files / 16);
         options.max_clients_per_address = share_of_address(options.max_clients_per_address, options.max_clients);
         // A handshake uses two file descriptors.

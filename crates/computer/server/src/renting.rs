@@ -217,7 +217,10 @@ pub(super) async fn start(
     let rentals =
         super::rentals::start(contracts.clone(), vault.clone(), accounts, link, gateway, config, tasks).await?;
     let requester = Requester::start(contracts.clone(), client.clone(), informers, vault, options, tasks).await;
-    let requester = requester.map_err(|error| anyhow!(error)).context("cannot start renting nodes")?;
+    let mut requester = requester.map_err(|error| anyhow!(error)).context("cannot start renting nodes")?;
+    if let Some(reachability) = link.reachability.clone() {
+        requester = requester.with_reachability_check(move || reachability.is_reachable());
+    }
     let requester = Arc::new(requester.with_agents(agents));
     requester.set_suspended(component.spec().suspend);
     rentals.set_suspended(component.spec().suspend);

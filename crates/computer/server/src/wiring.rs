@@ -213,8 +213,8 @@ impl Core {
     pub(crate) async fn start_leader_tasks(&self, controllers: &Controllers, tasks: &mut TaskSet) -> Result<()> {
         let Self { application, storage, api, .. } = self;
         let Controllers { link, market, .. } = controllers;
-        let endpoint = link::serve(self, link.as_ref(), market.as_ref(), tasks).await?;
-        crate::relays::start(self, endpoint.as_ref(), market.as_ref().map(|market| market.rentals.clone()), tasks)?;
+        link::serve(self, link.as_ref(), market.as_ref(), tasks).await?;
+        crate::relays::start(self, link.as_ref(), market.as_ref().map(|market| market.rentals.clone()), tasks)?;
         api.server.spawn_event_expiry(tasks);
         application.attach(api.client.cluster(ROOT), tasks).await;
         application.report_address(names::API, api.address);

@@ -57,6 +57,7 @@ pub struct Requester {
     timeouts: Mutex<Timeouts>,
     is_suspended: AtomicBool,
     default_source: Mutex<Option<api::market::NodeSource>>,
+    reachability_check: Box<dyn Fn() -> bool + Send + Sync>,
 }
 
 impl Requester {
@@ -95,6 +96,7 @@ impl Requester {
             timeouts,
             is_suspended,
             default_source: Mutex::default(),
+            reachability_check: Box::new(|| true),
         })
     }
 
@@ -102,6 +104,13 @@ impl Requester {
     #[must_use]
     pub fn with_agents(self, agents: Vec<Agent>) -> Self {
         if agents.is_empty() { self } else { Self { agents, ..self } }
+    }
+
+    /// Adds a check of whether nodes can reach this process, besides that of its own link relay. While it returns false,
+    /// time counts toward neither the grace period nor the join timeout. It must not block.
+    #[must_use]
+    pub fn with_reachability_check(self, check: impl Fn() -> bool + Send + Sync + 'static) -> Self {
+        Self { reachability_check: Box::new(check), ..self }
     }
 
     /// Stops or resumes the renting of further nodes. Existing contracts continue, and can be released.
@@ -259,7 +268,7 @@ impl Requester {
             Some(format!("the VM on bidder {bidder} {problem} {timeout:#}"))
         };
         let has_joined = contract.time(JOINED_AT).is_some();
-        let is_reachable = !self.contracts.network().is_link_relay_down();
+        let is_reachable = !self.contracts.network().is_link_relay_down() && (self.reachability_check)();
         let silence = self.heartbeats.observe(contract.logical_cluster(), contract.node_name(), is_reachable);
         if !is_reachable {
             None

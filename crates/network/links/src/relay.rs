@@ -24,6 +24,7 @@ use self::clients::ClientLimit;
 use crate::error::describe;
 use crate::{Error, RelayUrl};
 
+pub use self::clients::OwnEndpoints;
 pub use self::hosted::{HostedOptions, HostedRelay};
 
 /// The default of [`Options::max_clients`].

@@ -162,6 +162,17 @@ impl Host {
         self.run_on_both_ends("nft delete table inet $LINK")
     }
 
+    /// Silently drops all packets from `peer`, which can still reach the hub and the other hosts.
+    pub fn block(&self, peer: &Self) -> Result<()> {
+        let chain = format!("chain input {{ type filter hook input priority -1; ip saddr {} drop; }}", peer.ip);
+        run_script(self.shell(), &format!("echo 'table inet block_{} {{ {chain}; }}' | nft -f -", peer.link))
+    }
+
+    /// Reverts [`Self::block`].
+    pub fn unblock(&self, peer: &Self) -> Result<()> {
+        run_script(self.shell(), &format!("nft delete table inet block_{}", peer.link))
+    }
+
     /// Runs a script in the hub and on this host, with the name of the veth pair in `$LINK`.
     fn run_on_both_ends(&self, script: &str) -> Result<()> {
         let script = format!("LINK={}; {script}", self.link);

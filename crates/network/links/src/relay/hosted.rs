@@ -28,9 +28,8 @@ use tokio_rustls::TlsAcceptor;
 use transport::certificates::{self, CertificateSource, Holder};
 use transport::tcp::Listener;
 
-use super::clients::{ADDRESS_HEADER, ClientLimit};
+use super::clients::{ADDRESS_HEADER, ClientLimit, OwnEndpoints};
 use super::{DEFAULT_MAX_CLIENTS, KEY_CACHE_CAPACITY};
-use crate::EndpointId;
 
 const MAX_HEADER_BYTES: usize = 16 << 10;
 
@@ -42,8 +41,8 @@ pub struct HostedOptions {
     pub host: String,
     /// The source of the host name's certificate.
     pub certificates: Arc<dyn CertificateSource>,
-    /// The server's own endpoint, which the limits on the number of endpoints do not count.
-    pub own_endpoint: Option<EndpointId>,
+    /// The server's own endpoints, which the limits on the number of endpoints do not count.
+    pub own_endpoints: Option<OwnEndpoints>,
     /// The maximum number of connected endpoints.
     pub max_clients: usize,
     /// The maximum number of connected endpoints of one address.
@@ -64,7 +63,7 @@ impl HostedOptions {
         Self {
             host,
             certificates,
-            own_endpoint: None,
+            own_endpoints: None,
             max_clients: DEFAULT_MAX_CLIENTS as usize,
             max_clients_per_address: 256,
             max_handshakes: 1024,
@@ -88,7 +87,8 @@ impl HostedRelay {
         let mut handlers = Handlers::default();
         // Endpoints measure their latency to each relay before they connect to one.
         handlers.insert((Method::GET, RELAY_PROBE_PATH), Box::new(respond_to_probe));
-        let clients = ClientLimit::new(options.max_clients, options.max_clients_per_address, options.own_endpoint);
+        let clients =
+            ClientLimit::new(options.max_clients, options.max_clients_per_address, options.own_endpoints.clone());
         let service = RelayService::new(
             handlers,
             HeaderMap::new(),

@@ -4,7 +4,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use links::relay::{HostedOptions, HostedRelay};
+use links::relay::{HostedOptions, HostedRelay, OwnEndpoints};
 use links::{Endpoint, Options, SecretKey};
 use rustls::pki_types::PrivateKeyDer;
 use rustls::sign::CertifiedKey;
@@ -54,7 +54,8 @@ async fn bind_locally(key: SecretKey, options: &Options) -> Endpoint {
 async fn the_limit_of_an_address_does_not_apply_to_the_own_endpoint() {
     let own_key = SecretKey::generate();
     let (_, options) = start(|options| {
-        options.own_endpoint = Some(own_key.public());
+        let own_id = own_key.public();
+        options.own_endpoints = Some(OwnEndpoints::new(move |id| id == own_id));
         options.max_clients_per_address = 1;
     })
     .await;

@@ -147,6 +147,7 @@ mod extended {
     use crate::database::GUESTBOOK_MANIFEST;
     use e2e::{DebianImage, Registry};
     use std::path::Path;
+    use std::time::Duration;
 
     const IMAGES: [DebianImage; 2] = [DebianImage::POSTGRES, DebianImage::WEB];
     /// Two such containers do not fit on one node, so each bidder runs one.
@@ -191,5 +192,27 @@ mod extended {
     #[test]
     fn postgresql_on_rented_nodes_survives_the_failures_of_a_follower() -> Result<()> {
         database_survives_all_faults(Owner::Follower)
+    }
+
+    #[test]
+    fn an_owner_that_the_leader_cannot_reach_keeps_its_nodes() -> Result<()> {
+        /// Exceeds the grace period, and the 35 s that a node gets in addition to reconnect.
+        const PARTITION_TIME: Duration = Duration::from_secs(70);
+        with_hub(|hub| {
+            let deployment = Deployment::start(hub, 1, &["--market-grace-period=10s"])?;
+            let manifest = include_str!("../manifests/rows-in-file.yaml").replace("IMAGE", IMAGE);
+            let scenario = Scenario::start(&deployment, Owner::Follower, |kubectl| kubectl.apply(&manifest))?;
+            let owner_index = scenario.owner()?;
+            let (owner, leader) = (&deployment.hosts[owner_index], &deployment.hosts[1 - owner_index]);
+            deployment.direct_clients_to(owner_index);
+            owner.block(leader)?;
+            std::thread::sleep(PARTITION_TIME);
+            owner.unblock(leader)?;
+            scenario.rows.wait_for_new_row(WAIT_TIMEOUT)?;
+            scenario.load.wait_for_progress()?;
+            assert_eq!(scenario.inventory()?, scenario.inventory);
+            scenario.finish()?;
+            deployment.teardown()
+        })
     }
 }
