@@ -12,6 +12,8 @@ use std::process::Command;
 
 /// Set when the booted systemd re-executes this test.
 const REEXEC_VARIABLE: &str = "IDUNN_TEST_INSIDE_SYSTEMD";
+/// Units hide `/root`, so the helper needs a bind mount there.
+const HIDDEN_KEEPER: &str = "/root/bin/idunn-keeper";
 const TEST_NAME: &str = "systemd::systemd_driver_passes_the_conformance_suite";
 
 struct DriverHarness {
@@ -79,8 +81,13 @@ fn run_under_systemd(test: &str, temp_dir: &str) {
     let shared_dir = directory.path();
     let test_binary = std::env::current_exe().unwrap();
     fs::copy(test_binary, shared_dir.join("test")).unwrap();
-    let program =
-        format!("#!/bin/sh\nTMPDIR={temp_dir} {REEXEC_VARIABLE}=1 exec /run/shared/test --exact {test} --nocapture\n");
+    // The helper is installed, because the users of the units may be unable to enter the build directory.
+    fs::copy(Path::new(crate::test_env::IDUNN).with_file_name("idunn-keeper"), shared_dir.join("keeper")).unwrap();
+    let program = format!(
+        "#!/bin/sh -e\ninstall -D /run/shared/keeper {HIDDEN_KEEPER}\n\
+         export IDUNN_KEEPER={HIDDEN_KEEPER} TMPDIR={temp_dir} {REEXEC_VARIABLE}=1\n\
+         exec /run/shared/test --exact {test} --nocapture\n"
+    );
     fs::write(shared_dir.join("program"), program).unwrap();
     assert!(Command::new("chmod").arg("755").arg(shared_dir.join("program")).status().unwrap().success());
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/it/systemd-host.sh");

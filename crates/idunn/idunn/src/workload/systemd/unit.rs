@@ -91,8 +91,6 @@ pub(super) fn properties(
         ("PrivateIPC", true.into()),
         ("ReadOnlyPaths", path_strings(&read_only).into()),
         ("ReadWritePaths", path_strings(&read_write).into()),
-        ("BindReadOnlyPaths", bind_mounts(hidden_read_only).into()),
-        ("BindPaths", bind_mounts(hidden_read_write).into()),
         ("PrivateNetwork", (launch.network == Network::None).into()),
         // Resource limits.
         ("MemoryMax", limits.memory_bytes.into()),
@@ -100,6 +98,12 @@ pub(super) fn properties(
         ("TasksMax", u64::from(limits.tasks).into()),
         ("LimitCORE", 0u64.into()),
     ];
+    // An empty list in either property would remove the mounts of both.
+    for (name, paths) in [("BindReadOnlyPaths", hidden_read_only), ("BindPaths", hidden_read_write)] {
+        if !paths.is_empty() {
+            properties.push((name, bind_mounts(paths).into()));
+        }
+    }
     if !has_memory_controller {
         properties.push(("LimitDATA", limits.memory_bytes.into()));
     }
