@@ -41,11 +41,14 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 const MAX_HOPS: u8 = 16;
 /// More than the number of routes that exist at one time.
 const MAX_ROUTES_PER_CONNECTION: usize = 256;
-/// How long the previous owner of a cluster may take to respond to the requests that it has received.
+/// How long the previous owner of a cluster may take to respond, once the cluster has its next owner. Until then, it holds
+/// the requests that arrived after it released the cluster.
 const PREVIOUS_OWNER_TIMEOUT: Duration = Duration::from_secs(2);
+/// The minimum time between two warnings about an unreachable owner.
+const WARNING_INTERVAL: Duration = Duration::from_secs(30);
 
-/// The sockets to close when a route ends, by the route's ID and the delay.
-type SocketsByRoute = HashMap<(u64, Duration), Vec<CloseHandle>>;
+/// The sockets to close when a route ends, by the route's ID and whether they wait for the cluster's next owner.
+type SocketsByRoute = HashMap<(u64, bool), Vec<CloseHandle>>;
 
 /// The part of the server that a request addresses.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -65,6 +68,7 @@ pub(crate) struct Forwarder {
     stopping: Shutdown,
     drain: Drain,
     sockets: Arc<Mutex<SocketsByRoute>>,
+    last_warning: Mutex<Option<Instant>>,
 }
 
 enum Upstream {
@@ -74,7 +78,7 @@ enum Upstream {
 
 impl Forwarder {
     pub(crate) fn new(router: Arc<dyn Router>, keys: Arc<ServerKeys>, stopping: Shutdown, drain: Drain) -> Self {
-        Self { router, keys, stopping, drain, sockets: Arc::default() }
+        Self { router, keys, stopping, drain, sockets: Arc::default(), last_warning: Mutex::default() }
     }
 
     /// Refuses requests while this replica has no lease, so that clients and load balancers try another one.
@@ -164,11 +168,12 @@ impl Forwarder {
             tokio::time::sleep(RETRY_INTERVAL).await;
         }
         loop {
-            if let Some(route) = self.router.route(cluster) {
+            let route = self.router.route(cluster);
+            if let Some(route) = route.clone() {
                 let Some(address) = &route.remote else { return Ok((route, None)) };
                 if hops < MAX_HOPS {
-                    let connect = tokio::time::timeout_at(deadline, self.connect(caller, &route, address, is_upgrade));
-                    match route.ended.unless_triggered(connect).await {
+                    let connect = self.connect(caller, cluster, &route, address, is_upgrade);
+                    match route.ended.unless_triggered(tokio::time::timeout_at(deadline, connect)).await {
                         Some(Ok(Ok(upstream))) => return Ok((route.clone(), Some(upstream))),
                         Some(Ok(Err(error))) => {
                             tracing::debug!(%address, error = error_chain(&*error), "cannot connect to a replica");
@@ -177,16 +182,31 @@ impl Forwarder {
                     }
                 }
             }
-            if Instant::now() >= deadline || self.stopping.is_triggered() {
+            if self.stopping.is_triggered() {
+                return Err(unreachable(cluster));
+            }
+            if Instant::now() >= deadline {
+                if let Some(address) = route.and_then(|route| route.remote) {
+                    self.warn_unreachable(&address);
+                }
                 return Err(unreachable(cluster));
             }
             tokio::time::sleep(RETRY_INTERVAL).await;
         }
     }
 
+    fn warn_unreachable(&self, address: &str) {
+        let mut last_warning = self.last_warning.lock();
+        if last_warning.is_none_or(|warned_at| warned_at.elapsed() >= WARNING_INTERVAL) {
+            *last_warning = Some(Instant::now());
+            tracing::warn!("cannot reach the replica at {address}; check the network and its --replica-address");
+        }
+    }
+
     async fn connect(
         &self,
         caller: Caller<'_>,
+        cluster: &str,
         route: &Route,
         address: &str,
         is_upgrade: bool,
@@ -194,7 +214,7 @@ impl Forwarder {
         let open = || async {
             let (hello, ca_pem) = (self.hello(caller), self.keys.certificate_authority());
             let (connection, socket) = replica::connect(address, &ca_pem, &hello).await?;
-            self.close_when_ended(route, socket, if is_upgrade { Duration::ZERO } else { PREVIOUS_OWNER_TIMEOUT });
+            self.close_when_ended(route, socket, (!is_upgrade).then_some(cluster));
             Ok::<_, BoxError>(connection)
         };
         let Some(peer) = caller.peer().filter(|_| !is_upgrade) else {
@@ -240,19 +260,25 @@ impl Forwarder {
             if used.len() < MAX_ROUTES_PER_CONNECTION {
                 used.push(route.id);
             }
-            self.close_when_ended(route, socket.clone(), Duration::ZERO);
+            self.close_when_ended(route, socket.clone(), None);
         }
     }
 
-    fn close_when_ended(&self, route: &Route, socket: CloseHandle, delay: Duration) {
+    /// Closes a socket when its route ends. If it carries requests for `forwarded_cluster`, they get time to finish.
+    fn close_when_ended(&self, route: &Route, socket: CloseHandle, forwarded_cluster: Option<&str>) {
+        let key = (route.id, forwarded_cluster.is_some());
         let mut all_sockets = self.sockets.lock();
-        let sockets = all_sockets.entry((route.id, delay)).or_insert_with(|| {
+        let sockets = all_sockets.entry(key).or_insert_with(|| {
             let (all_sockets, route, drain) = (Arc::clone(&self.sockets), route.clone(), self.drain.clone());
+            let (router, forwarded_cluster) = (Arc::clone(&self.router), forwarded_cluster.map(str::to_owned));
             runtime::spawn(async move {
                 // All routes end when the next process takes this one's lease, and its streams must continue.
                 drain.stopped(&route.ended).await;
-                tokio::time::sleep(delay).await;
-                let sockets = all_sockets.lock().remove(&(route.id, delay));
+                if let Some(cluster) = forwarded_cluster {
+                    wait_for_owner(&*router, &cluster).await;
+                    tokio::time::sleep(PREVIOUS_OWNER_TIMEOUT).await;
+                }
+                let sockets = all_sockets.lock().remove(&key);
                 sockets.iter().flatten().for_each(CloseHandle::close);
             });
             Vec::new()
@@ -261,6 +287,14 @@ impl Forwarder {
             sockets.retain(CloseHandle::is_alive);
         }
         sockets.push(socket);
+    }
+}
+
+/// Waits until the cluster has a route, for at most [`OWNER_TIMEOUT`].
+async fn wait_for_owner(router: &dyn Router, cluster: &str) {
+    let deadline = Instant::now() + OWNER_TIMEOUT;
+    while router.route(cluster).is_none() && Instant::now() < deadline {
+        tokio::time::sleep(RETRY_INTERVAL).await;
     }
 }
 

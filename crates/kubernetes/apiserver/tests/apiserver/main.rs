@@ -11,6 +11,7 @@ mod certificates;
 mod connections;
 mod credentials;
 mod documents;
+mod forwarding;
 #[path = "../registry/hook.rs"]
 mod hook;
 mod issuers;
