@@ -131,8 +131,10 @@ impl Controller {
                 if let Some(initial) = self.runtime.0.state.borrow().initial_specs.get(&kind) {
                     flags::keep_later_edits(&mut spec, initial, &object["spec"]);
                 }
-                for field in flags::overridden(&spec, &object["spec"]) {
-                    tracing::info!("changed flags replace the stored spec.{field} of the {kind}");
+                // The profile has no edits, and its addresses differ between replicas.
+                for field in flags::overridden(&spec, &object["spec"]).into_iter().filter(|field| *field != "profile") {
+                    let replaced = &object["spec"][field];
+                    tracing::warn!("changed flags replace the stored spec.{field} of the {kind}, which was {replaced}");
                 }
                 (spec, own_annotation())
             }

@@ -30,11 +30,16 @@ fn recorded_fields(flags: &Value) -> Map<String, Value> {
     fields
 }
 
+/// Returns the recorded form of a flag's value. The order of a repeated flag does not affect it.
 fn fingerprint(flag: &Value) -> Value {
-    if flag.as_array().is_none_or(|items| items.len() <= MAX_LITERAL_ITEMS) {
-        return flag.clone();
+    let Some(mut items) = flag.as_array().cloned() else { return flag.clone() };
+    items.sort_by_cached_key(Value::to_string);
+    items.dedup();
+    if items.len() <= MAX_LITERAL_ITEMS {
+        return Value::Array(items);
     }
-    let digest: String = atproto::sha256(flag.to_string()).iter().map(|byte| format!("{byte:02x}")).collect();
+    let digest: String =
+        atproto::sha256(Value::Array(items).to_string()).iter().map(|byte| format!("{byte:02x}")).collect();
     json!(format!("sha256:{digest}"))
 }
 
@@ -183,6 +188,14 @@ mod tests {
         let expected = json!({"suspend": true, "signIn": {"anyone": true}, "profile": {"link": true}});
         assert_eq!(merge(&flags, &stored_with(&released, &released)), expected);
         assert_eq!(complete(&flags, &released), expected);
+    }
+
+    #[test]
+    fn another_order_of_a_repeated_flag_keeps_the_edit() {
+        let with_accounts = |accounts: &[&str]| json!({"signIn": {"accounts": accounts}});
+        let edited = with_accounts(&["a.test", "c.test"]);
+        let stored = stored_with(&with_accounts(&["a.test", "b.test"]), &edited);
+        assert_eq!(merge(&with_accounts(&["b.test", "a.test", "b.test"]), &stored), edited);
     }
 
     #[test]
