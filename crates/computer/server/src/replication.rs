@@ -109,8 +109,9 @@ impl Replication {
         if config.gateway.is_some() {
             options.shared_settings.insert(SAME_GATEWAY.to_owned(), String::new());
         }
-        if let Some(url) = config.gateway.as_ref().and_then(|gateway| gateway.public_url.as_ref()) {
-            options.shared_flags.insert("--public-url".to_owned(), url.to_string());
+        if let Some(gateway) = &config.gateway {
+            let url = gateway.public_url.as_ref().map_or_else(|| "unset".to_owned(), ToString::to_string);
+            options.shared_flags.insert("--public-url".to_owned(), url);
         }
         if config.renting.is_enabled() {
             options.shared_settings.insert(SAME_RENTING.to_owned(), String::new());

@@ -40,6 +40,10 @@ pub(crate) async fn run(paths: &Paths, output: Format, options: DrainOptions) ->
     }
     let local = read_replicas(paths)?.into_iter().find(|replica| replica.local);
     let local = local.context("the replica has lost its lease; see its log")?;
+    ensure!(
+        local.phase == Phase::Leaving,
+        "the drain was cancelled, because no other replica is left to take the clusters. Start one, and try again"
+    );
     output.print(&json!({"replica": local.name, "remainingShards": local.shards}), || match local.shards.len() {
         0 => format!("{} is drained until its next restart", local.name),
         count => format!(

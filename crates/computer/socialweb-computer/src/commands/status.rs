@@ -38,6 +38,14 @@ fn format_replicas(replicas: &[ReplicaStatus]) -> String {
     if rows.is_empty() { String::new() } else { format!("\n\n{}", output::table(&headings, &rows)) }
 }
 
+fn describe_list_failure(replicas: &[ReplicaStatus]) -> String {
+    let others = replicas.iter().filter(|replica| !replica.local).map(|replica| replica.address.as_str());
+    match others.collect::<Vec<_>>().join(", ").as_str() {
+        "" => "cannot list accounts".to_owned(),
+        addresses => format!("cannot list accounts (check that this host reaches the replicas at {addresses})"),
+    }
+}
+
 /// Runs the command.
 pub(crate) async fn run(paths: &Paths, output: Format) -> Result<ExitCode> {
     let state_dir = paths.state()?;
@@ -58,14 +66,18 @@ pub(crate) async fn run(paths: &Paths, output: Format) -> Result<ExitCode> {
     // A drained replica fails the check `shutdown`, and is still running.
     if let Err(error) = client.get_text("/readyz?exclude=shutdown").await {
         output.print(&json!({"running": false, "state": state_dir, "address": address}), || {
-            format!("not running: {address} is not responding ({error:#}). Start it with `socialweb-computer serve`")
+            format!(
+                "not running: {address} is not responding ({error:#}). Check its log, or start it with \
+                 `socialweb-computer serve`"
+            )
         })?;
         return Ok(ExitCode::from(EXIT_NOT_RUNNING));
     }
     let (mut cluster_count, mut machine_count, all) = (0, 0, ListOptions::default());
     let mut replicas = read_replicas(paths)?;
     // The operator and each account have a separate API (workspace) for their Clusters.
-    for workspace in super::account::workspace_clients(&client).await.context("cannot list accounts")? {
+    let workspaces = super::account::workspace_clients(&client).await;
+    for workspace in workspaces.with_context(|| describe_list_failure(&replicas))? {
         let clusters = workspace.list::<Cluster>("", &all).await.context("cannot list clusters")?;
         cluster_count += clusters.len();
         for replica in &mut replicas {
