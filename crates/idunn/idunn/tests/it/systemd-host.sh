@@ -45,6 +45,11 @@ mount --bind "$shared" "$root/run/shared"
 # The programs under test may be on another file system, which the overlay does not show.
 mkdir -p "$root${PROGRAMS:?}"
 mount --bind -o ro "$PROGRAMS" "$root$PROGRAMS"
+# The users of the units run them too. This changes only the overlay.
+directory=$PROGRAMS
+while directory=$(dirname "$directory") && [ "$directory" != / ]; do
+    chmod o+x "$root$directory"
+done
 
 # Start only D-Bus and the journal.
 rm -rf "$root"/etc/systemd/system/*.wants "$root"/usr/lib/systemd/system/*.wants "$root"/etc/fstab \

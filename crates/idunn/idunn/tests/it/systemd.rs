@@ -81,7 +81,6 @@ fn run_under_systemd(test: &str, temp_dir: &str) {
     let shared_dir = directory.path();
     let test_binary = std::env::current_exe().unwrap();
     fs::copy(test_binary, shared_dir.join("test")).unwrap();
-    // The helper is installed, because the users of the units may be unable to enter the build directory.
     fs::copy(Path::new(crate::test_env::IDUNN).with_file_name("idunn-keeper"), shared_dir.join("keeper")).unwrap();
     let program = format!(
         "#!/bin/sh -e\ninstall -D /run/shared/keeper {HIDDEN_KEEPER}\n\
