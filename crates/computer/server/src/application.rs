@@ -4,16 +4,11 @@
 //! one per part of the server.
 
 use crate::{Config, settings};
-use apimachinery::definition::GroupResource;
-use apimachinery::status::ApiError;
-use apiserver::registry::{Strategy, WriteContext};
-use applications::{ComponentHandle, GatewayProfile, GatewayRoot, Link, RequesterRoot, RootSpec};
+use applications::{ComponentHandle, GatewayProfile, GatewayRoot, RequesterRoot, RootSpec};
 use async_trait::async_trait;
 use compute_api::{
     Accepted, Architecture, MachineId, MachineState, NodeProvider, NodeRequest, ProvisionError, ProvisionOptions,
 };
-use market::Repository;
-use serde_json::Value;
 use std::sync::Arc;
 
 const NODES_SUSPENDED: &str = "the operator has suspended the start of new nodes (spec.suspend of the Gateway)";
@@ -40,41 +35,6 @@ impl Config {
         }
         roots.extend(self.ssh.as_ref().map(|ssh| RootSpec::Ssh(settings::ssh::declare(ssh))));
         roots
-    }
-}
-
-/// Makes each call to `repository` depend on `link`.
-pub(super) fn linked_repository(repository: Repository, link: Link) -> Repository {
-    repository.with_guard(move || link.check().map_err(|denied| denied.to_string()))
-}
-
-/// Rejects the writes to application objects that could have no effect.
-#[derive(Debug)]
-pub(super) struct OperatorRules;
-
-#[async_trait]
-impl Strategy for OperatorRules {
-    fn applies_to(&self, resource: &GroupResource) -> bool {
-        resource.group == applications::GROUP
-    }
-
-    fn validate_create(&self, context: &WriteContext<'_>, object: &Value) -> Result<(), ApiError> {
-        if *context.record.name != *api::account::ROOT {
-            return Err(context.forbidden(object, "this kind exists only in the operator's root workspace"));
-        }
-        if context.user.in_group(apiserver::GROUP_CONTROLLERS) {
-            return Ok(());
-        }
-        applications::check_create(object).map_err(|reason| context.forbidden(object, &reason))
-    }
-
-    async fn admit_update(&self, context: &mut WriteContext<'_>, old: &Value, new: &mut Value) -> Result<(), ApiError> {
-        let errors = applications::check_edit(old, new);
-        if errors.is_empty() || context.user.in_group(apiserver::GROUP_CONTROLLERS) {
-            return Ok(());
-        }
-        let (kind, name) = (new["kind"].as_str(), new["metadata"]["name"].as_str());
-        Err(ApiError::invalid(applications::GROUP, kind.unwrap_or_default(), name.unwrap_or_default(), &errors))
     }
 }
 

@@ -5,12 +5,12 @@ mod replicas;
 
 use crate::Config;
 use crate::doctor::{Checks, Finding};
-use crate::peers::Peers;
-use crate::tasks::spawn_until_shutdown;
 use anyhow::{Context, Result, ensure};
 use atproto::Url;
 use certificates::{Certificates, DnsProvider, Options};
 use runtime::TaskSet;
+use server_base::peers::Peers;
+use server_base::tasks::spawn_until_shutdown;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -85,7 +85,7 @@ impl CertificateConfig {
     /// Rejects a drill copy that could order certificates for the original's names, or change its DNS zone.
     pub(crate) async fn check_drill(&self, store: &dyn Store) -> Result<()> {
         ensure!(
-            self.allows_drill || !crate::backups::is_drill(store).await?,
+            self.allows_drill || !transfers::backups::is_drill(store).await?,
             "this server is a drill copy, which must not order certificates for the original's names. Start it \
              without --domain, or pass --acme if the copy has a domain of its own"
         );
@@ -216,7 +216,7 @@ mod tests {
         };
         let store = store::Memory::default();
         config(false).check_drill(&store).await.unwrap();
-        crate::backups::mark_as_drill(&store).await.unwrap();
+        transfers::backups::mark_as_drill(&store).await.unwrap();
         assert!(config(false).check_drill(&store).await.unwrap_err().to_string().contains("without --domain"));
         config(true).check_drill(&store).await.unwrap();
     }

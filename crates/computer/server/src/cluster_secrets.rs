@@ -20,8 +20,9 @@ use controller_runtime::Body;
 use http::header;
 use http_body_util::{BodyExt, Full};
 use serde_json::{Map, Value};
+use server_base::vault_errors::{api_error, redacted_api_error};
+use vault::clusters::ClusterVaults;
 use vault::clusters::methods::{MAX_REQUEST_BYTES, Request};
-use vault::clusters::{ClusterVaults, Error};
 
 /// Runs authorized requests on the vaults of clusters.
 #[derive(Clone)]
@@ -118,27 +119,4 @@ async fn read_request(method: &str, mut body: Body) -> Result<Request, ApiError>
         serde_json::from_slice(&bytes).map_err(|_| ApiError::bad_request("the request body must be a JSON object"))?;
     input.insert("method".to_owned(), method.into());
     serde_json::from_value(input.into()).map_err(|error| ApiError::bad_request(error.to_string()))
-}
-
-/// Like [`api_error`], for responses that an account can see. Only the log has the cause of an outage, which can name
-/// the operator's files and servers.
-pub(super) fn redacted_api_error(error: Error) -> ApiError {
-    if !matches!(error, Error::Vault(_)) {
-        return api_error(error);
-    }
-    tracing::warn!(%error, "cannot use a cluster's vault");
-    ApiError::unavailable("the vault is sealed, unreachable or full; the server's log has the cause")
-}
-
-/// Converts an error of a cluster's vault to a Kubernetes Status.
-fn api_error(error: Error) -> ApiError {
-    let message = error.to_string();
-    match error {
-        Error::Invalid(_) => ApiError::bad_request(message),
-        Error::NotFound(_) => ApiError::new(404, "NotFound", message),
-        Error::Conflict(_) => ApiError::new(409, "Conflict", message),
-        Error::TooManySecrets | Error::QuotaExceeded { .. } => ApiError::new(403, "Forbidden", message),
-        Error::Vault(_) => ApiError::unavailable(message),
-        _ => ApiError::internal(message),
-    }
 }

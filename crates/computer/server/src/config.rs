@@ -1,25 +1,27 @@
 //! The configuration of the control plane. Each component defines its own part, and the checks of that part.
 
-pub use crate::agent::{AgentConfig, EmbeddedAgent};
 pub use crate::api_server::ApiConfig;
 pub use crate::audit::AuditConfig;
-pub use crate::backups::BackupConfig;
 pub use crate::certificates::{CertificateConfig, DnsChallenge};
 pub use crate::domain::Domain;
 pub use crate::gateway::GatewayConfig;
 pub use crate::images::ImageConfig;
 pub use crate::ingress::IngressConfig;
-pub use crate::machines::MachineConfig;
 pub use crate::relays::RelayConfig;
 pub use crate::renting::RentingConfig;
 pub use crate::replication::ReplicaConfig;
 pub use crate::ssh_gateway::SshConfig;
-pub use crate::stores::StorageConfig;
-pub use crate::vaults::{PreviousVault, VaultConfig};
+pub use server_base::agent::{AgentConfig, EmbeddedAgent};
+pub use server_base::log::LogConfig;
+pub use server_base::machines::MachineConfig;
+pub use server_base::stores::StorageConfig;
+pub use server_base::vaults::{PreviousVault, VaultConfig};
+pub use transfers::backups::BackupConfig;
 
-use crate::{confinement, files, listen};
+use crate::{listen, local_host};
 use anyhow::{Result, ensure};
-use runtime::logging;
+use server_base::Providers;
+use server_base::files;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -52,7 +54,7 @@ pub struct Config {
     pub machines: MachineConfig,
     /// The maximum number of nodes on this host.
     pub max_local_nodes: usize,
-    /// The directory through which a benchmark simulates all nodes. No node then gets a VM.
+    /// The directory through which another program simulates the nodes of this host. They then get no VM.
     pub simulated_nodes: Option<PathBuf>,
     /// Container images.
     pub images: ImageConfig,
@@ -80,6 +82,15 @@ impl Config {
     /// Makes every check that needs neither the network nor a port. It reads the files that the configuration names,
     /// and writes none, so it can run beside a server that uses the same state directory.
     pub fn validate(&self) -> Result<()> {
+        self.validate_for(&self.complete(Providers::default()))
+    }
+
+    /// Adds the providers that the configuration selects to those of the caller.
+    pub(crate) fn complete(&self, providers: Providers) -> Providers {
+        providers.or_simulated(self.simulated_nodes.as_deref())
+    }
+
+    pub(crate) fn validate_for(&self, providers: &Providers) -> Result<()> {
         self.log.validate()?;
         self.domain.as_ref().map_or(Ok(()), Domain::validate)?;
         self.renting.validate()?;
@@ -89,7 +100,9 @@ impl Config {
         }
         self.machines.validate()?;
         self.renting.check_foreign_agent(self.machines.architecture)?;
-        confinement::check_server(self)?;
+        if providers.nodes().is_none() {
+            local_host::check_confinement(self)?;
+        }
         self.storage.validate(&self.state_dir)?;
         self.backups.as_ref().map_or(Ok(()), |backups| backups.validate(&self.state_dir))?;
         if let Some(gateway) = &self.gateway {
@@ -122,24 +135,5 @@ impl Config {
             "the SSH gateway rents its VMs from the compute market, so it needs --market-relay or --market-bidder"
         );
         Ok(())
-    }
-}
-
-/// The format and the filter of a server's log.
-pub struct LogConfig {
-    /// The format of each line.
-    pub format: logging::Format,
-    /// A filter such as `info,apiserver=debug`.
-    pub filter: String,
-}
-
-impl LogConfig {
-    /// Sets the logger of the process.
-    pub fn init(&self) -> Result<()> {
-        Ok(logging::init(self.format, &self.filter)?)
-    }
-
-    pub(crate) fn validate(&self) -> Result<()> {
-        Ok(logging::parse_filter(&self.filter).map(drop)?)
     }
 }

@@ -1,4 +1,4 @@
-//! The findings of `doctor`, and the checks that the running components contribute.
+//! The checks of `doctor`.
 
 mod certificate_files;
 mod checks;
@@ -12,127 +12,14 @@ mod relays;
 pub use checks::check_offline;
 pub(crate) use checks::start;
 
+pub(crate) use server_base::findings::Checks;
+pub use server_base::findings::{Finding, Report, Severity};
+
 use crate::Config;
-use futures_util::future::{BoxFuture, join_all};
-use parking_lot::Mutex;
-use serde::{Deserialize, Serialize};
-use std::fmt;
 use std::sync::Arc;
-use std::time::Duration;
 
 /// The path in the root workspace at which the server responds with a [`Report`].
 pub const PATH: &str = "/doctor";
-
-/// The time limit of each check. It is below the client's limit of a request.
-const CHECK_TIMEOUT: Duration = Duration::from_secs(20);
-
-/// The importance of a finding.
-#[derive(Clone, Copy, Debug, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]
-#[serde(rename_all = "camelCase")]
-#[non_exhaustive]
-pub enum Severity {
-    /// The check passed.
-    Ok,
-    /// Users are not affected yet.
-    Warning,
-    /// Users are affected.
-    Error,
-}
-
-impl fmt::Display for Severity {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.pad(match self {
-            Self::Ok => "ok",
-            Self::Warning => "warning",
-            Self::Error => "error",
-        })
-    }
-}
-
-/// The results of all checks.
-#[derive(Clone, Debug, Deserialize, Serialize)]
-#[non_exhaustive]
-pub struct Report {
-    /// Whether no finding is an error.
-    pub passed: bool,
-    /// The findings, with the most severe ones last.
-    pub findings: Vec<Finding>,
-}
-
-impl Report {
-    /// Summarizes `findings`.
-    pub fn new(mut findings: Vec<Finding>) -> Self {
-        findings.sort_by_key(|finding| finding.severity);
-        Self { passed: findings.iter().all(|finding| finding.severity != Severity::Error), findings }
-    }
-}
-
-/// The result of one check.
-#[derive(Clone, Debug, Deserialize, Serialize)]
-#[non_exhaustive]
-pub struct Finding {
-    /// The name of the check, such as `certificates`.
-    pub check: String,
-    /// The importance.
-    pub severity: Severity,
-    /// The observed state.
-    pub message: String,
-    /// The action that the operator should take. Every warning and error has one.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub fix: Option<String>,
-}
-
-impl Finding {
-    /// Reports a check that passed.
-    pub fn ok(check: &str, message: impl Into<String>) -> Self {
-        Self { check: check.to_owned(), severity: Severity::Ok, message: message.into(), fix: None }
-    }
-
-    /// Reports a problem that does not affect users yet.
-    pub fn warning(check: &str, message: impl Into<String>, fix: impl Into<String>) -> Self {
-        Self { severity: Severity::Warning, fix: Some(fix.into()), ..Self::ok(check, message) }
-    }
-
-    /// Reports a problem that affects users.
-    pub fn error(check: &str, message: impl Into<String>, fix: impl Into<String>) -> Self {
-        Self { severity: Severity::Error, ..Self::warning(check, message, fix) }
-    }
-}
-
-type Check = Box<dyn Fn() -> BoxFuture<'static, Vec<Finding>> + Send + Sync>;
-
-/// The checks of the running components.
-#[derive(Clone, Default)]
-pub(crate) struct Checks(Arc<Mutex<Vec<(&'static str, Check)>>>);
-
-impl Checks {
-    /// Adds a check. It replaces an earlier one with this name, because a component can start again.
-    pub(crate) fn register<F>(&self, name: &'static str, check: impl Fn() -> F + Send + Sync + 'static)
-    where
-        F: Future<Output = Vec<Finding>> + Send + 'static,
-    {
-        let mut checks = self.0.lock();
-        checks.retain(|(registered, _)| *registered != name);
-        checks.push((name, Box::new(move || Box::pin(check()))));
-    }
-
-    /// Runs all checks concurrently. A check that exceeds its time limit yields an error.
-    pub(crate) async fn run(&self) -> Vec<Finding> {
-        self.run_within(CHECK_TIMEOUT).await
-    }
-
-    async fn run_within(&self, limit: Duration) -> Vec<Finding> {
-        let running: Vec<_> = self.0.lock().iter().map(|(name, check)| with_timeout(name, limit, check())).collect();
-        join_all(running).await.concat()
-    }
-}
-
-async fn with_timeout(name: &'static str, limit: Duration, check: BoxFuture<'static, Vec<Finding>>) -> Vec<Finding> {
-    tokio::time::timeout(limit, check).await.unwrap_or_else(|_| {
-        let message = format!("the check did not finish in {} s", limit.as_secs());
-        vec![Finding::error(name, message, "look in the server's log for a slow disk or an unreachable server")]
-    })
-}
 
 /// Returns a client that trusts the public CAs, and that of `--link-relay-ca`.
 fn client_tls(config: &Config) -> Arc<rustls::ClientConfig> {
@@ -140,20 +27,4 @@ fn client_tls(config: &Config) -> Arc<rustls::ClientConfig> {
     let private_ca = config.link.as_ref().and_then(|link| link.relay_ca_pem.as_deref()).unwrap_or_default();
     roots.extend(transport::roots::from_pem_lossy(private_ca.as_bytes()).roots);
     Arc::new(transport::tls::client(roots))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[tokio::test]
-    async fn a_check_that_hangs_fails_alone() {
-        let checks = Checks::default();
-        checks.register("hanging", std::future::pending::<Vec<Finding>>);
-        checks.register("quick", || async { vec![Finding::warning("quick", "a problem", "a fix")] });
-        let report = Report::new(checks.run_within(Duration::from_millis(10)).await);
-        let found: Vec<_> = report.findings.iter().map(|finding| (finding.check.as_str(), finding.severity)).collect();
-        assert_eq!(found, [("quick", Severity::Warning), ("hanging", Severity::Error)]);
-        assert!(!report.passed && Report::new(report.findings[..1].to_vec()).passed);
-    }
 }

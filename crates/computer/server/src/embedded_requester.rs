@@ -4,15 +4,15 @@
 //! that has no listener, on its own encrypted store. It has no callback address, so it learns of bids and events from
 //! the event streams of AT Protocol relays, and by polling.
 
-use crate::api_server::{self, Profile};
-use crate::files::private_directory;
-use crate::{encryption, link, stores};
 use anyhow::{Context, Result};
 use atproto::{Did, Resolver, Url};
 use jiff::SignedDuration;
 use market::{Contracts, DriverOptions, Network, Repository};
 use rental::Rentals;
 use runtime::TaskSet;
+use server_base::api_profile::{self, Profile};
+use server_base::files::private_directory;
+use server_base::{encryption, link_key, stores};
 use std::path::Path;
 use std::sync::Arc;
 use vault::Vault;
@@ -57,8 +57,13 @@ impl EmbeddedRequester {
         private_directory(directory)?;
         let store = encryption::open_store_with(directory, None, stores::small_store_options()).await?;
         let vault: Arc<dyn Vault> = Arc::new(vault::Embedded::new(store.clone()));
-        let client = api_server::root_client(&Profile::requester().open(store).await?.build());
-        let endpoint = link::bind(&*vault, links).await?;
+        let client = api_profile::root_client(
+            &Profile::new([apimachinery::builtin::definitions(), market::definitions()].concat())
+                .open(store)
+                .await?
+                .build(),
+        );
+        let endpoint = link_key::bind(&*vault, links).await?;
 
         let sources = market::Sources::new(relays.clone(), jetstreams, Vec::new()).streams();
         let mut options = market_protocol::requester::Options::default();

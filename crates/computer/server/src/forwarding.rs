@@ -3,11 +3,11 @@
 //! The gateway, the SSH gateway and the ingress proxy forward by themselves, through [`Owners`]. The hosted relays and
 //! the orders of certificates exist only on the leader, to which the other replicas pass that work.
 
-use crate::peers::Peers;
-use crate::tasks::spawn_until_shutdown;
 use api::account::ROOT;
 use replicas::Shard;
 use runtime::{BoxError, TaskSet};
+use server_base::peers::Peers;
+use server_base::tasks::spawn_until_shutdown;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;

@@ -10,8 +10,6 @@ mod control_plane;
 
 use crate::Config;
 use crate::accounts::UsageReader;
-use crate::addresses::local_url;
-use crate::files::{self, tolerate_full_disk};
 use crate::listen::{Service, SharedPorts};
 use crate::renting::Market;
 use crate::ssh_gateway::BoundSshGateway;
@@ -24,6 +22,8 @@ use control_plane::LocalControlPlane;
 use durable_files::AtomicFile;
 use gateway::{Limits, SignInPolicy, TlsFiles};
 use runtime::TaskSet;
+use server_base::addresses::local_url;
+use server_base::files::{self, tolerate_full_disk};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
@@ -240,6 +240,6 @@ fn gateway_options(config: &GatewayConfig, public_url: Url) -> gateway::Options 
     options.http.clone_from(&config.http);
     options.sweep_interval = config.sweep_interval;
     options.limits.clone_from(&config.limits);
-    options.limits.connections = config.limits.connections.min(crate::file_limit::soft_limit() / 8);
+    options.limits.connections = config.limits.connections.min(server_base::file_limit::soft_limit() / 8);
     options
 }

@@ -2,13 +2,13 @@
 
 use super::pod_images::PodImageLister;
 use crate::Config;
-use crate::addresses::HOST_IP_FROM_GUEST;
-use crate::files::tolerate_full_disk;
 use anyhow::{Context, Result};
 use compute_api::{DiskAttacher, NodeService};
 use controller_runtime::Client;
 use images::{CacheLimits, ImageService, Listed, Store};
 use oci::registry::Proxy;
+use server_base::addresses::HOST_IP_FROM_GUEST;
+use server_base::files::tolerate_full_disk;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

@@ -89,7 +89,7 @@ pub(super) fn start(core: &Core, informers: &Informers, tasks: &mut TaskSet) -> 
 
     // Browsers send cookies to every port of a host, so no cluster may serve the web console's host.
     let console_host = core.config.gateway.as_ref().and_then(|gateway| gateway.public_url.as_ref()?.host_str());
-    let (defaults, open_files) = (ingress::Options::default(), crate::file_limit::soft_limit());
+    let (defaults, open_files) = (ingress::Options::default(), server_base::file_limit::soft_limit());
     let options = ingress::Options {
         domain: config.domain.clone().unwrap_or(defaults.domain),
         reserved_hosts: console_host.map(str::to_owned).into_iter().collect(),

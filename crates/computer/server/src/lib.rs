@@ -3,56 +3,45 @@
 //!
 //! | Role | Entry point |
 //! | --- | --- |
-//! | The control plane, with its optional gateway and SSH gateway | [`run`] |
-//! | The bidder, which rents out this host's VMs | [`bidder::run`] |
+//! | The control plane, with its optional gateway and SSH gateway | [`run`] as a process, [`start`] inside another program |
+//! | The bidder, which rents out this host's VMs | [`bidder::run`], [`bidder::start`] |
 //! | The requester of one account, without a gateway | [`embedded_requester`] |
 //!
 //! To add a component to the control plane, give it a module with its configuration and a `start` function, add the
 //! configuration to [`Config`] and its checks to [`Config::validate`], and call `start` in `wiring.rs`.
 //!
-//! The program is the only user of this crate, and its interface changes with the program's flags. To embed an API
+//! The program and its tests are the only users of this crate, and its interface changes with the program's flags. To embed an API
 //! server in another program, use the crate `control-plane`.
 
 mod accounts;
-mod addresses;
-mod agent;
 mod api_server;
 mod application;
 mod audit;
-pub mod backups;
-pub mod bidder;
 mod certificates;
 mod claim_warnings;
 mod cluster_files;
 mod cluster_secrets;
 pub mod config;
-mod confinement;
-mod credential;
 pub mod doctor;
 mod domain;
 pub mod embedded_requester;
-pub mod encryption;
-pub mod file_limit;
-pub mod files;
 mod forwarding;
 mod gateway;
+mod handle;
 pub mod images;
 mod infra;
 mod ingress;
 mod ingress_warnings;
-pub mod kubeconfig;
 mod link;
 mod listen;
-mod machines;
+mod local_host;
 mod monitoring;
 mod node_hosts;
 mod node_services;
 mod node_suspension;
-mod ownership;
-mod peers;
 mod pod_images;
+mod reexports;
 pub mod registries;
-pub mod relay_exposure;
 mod relays;
 mod rentals;
 mod renting;
@@ -62,114 +51,54 @@ mod retained_logs;
 mod schemas;
 mod settings;
 mod shutdown;
-mod simulated_nodes;
 mod ssh_gateway;
-pub mod stores;
-mod tasks;
-mod transfers;
-mod vaults;
+mod startup;
 mod volume_flush;
 mod wiring;
 
-pub use self::addresses::public_addresses;
 pub use self::config::Config;
-pub use self::machines::default_node_size;
+pub use self::handle::Handle;
+pub use self::reexports::{backups, bidder, encryption, file_limit, files, kubeconfig, relay_exposure, stores};
 pub use self::replication::ReplicaStatus;
 pub use self::ssh_gateway::Endpoint as SshEndpoint;
+pub use server_base::addresses::public_addresses;
+pub use server_base::machines::default_node_size;
+pub use server_base::providers::{NodeHost, Providers};
 
-use self::credential::AdminKubeconfigIssuer;
-use self::files::{private_directory, tolerate_full_disk};
-use self::gateway::BoundGateway;
-use self::listen::SharedPorts;
-use self::replication::Replication;
-use self::shutdown::{Lifecycle, Resources};
-use self::stores::Storage;
-use self::wiring::Core;
+use self::shutdown::Lifecycle;
 use anyhow::{Context, Result};
-use durable_files::AtomicFile;
-use replicas::Shards;
-use runtime::TaskSet;
-use std::sync::Arc;
-use std::time::{Duration, Instant};
-use store::Store;
-
-/// How long tasks may take to stop.
-const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Runs the control plane until SIGINT, SIGTERM or a handover. VMs keep running, and the next start adopts them.
 ///
 /// `application` must have at least the [roots](Config::roots) of `config`.
 pub async fn run(config: Config, application: applications::Runtime) -> Result<()> {
-    let started = Instant::now();
     config.log.init()?;
     config.validate()?;
     file_limit::raise();
-    let state_dir = config.state_dir.clone();
-    private_directory(&state_dir)?;
-    let lifecycle = Lifecycle::start(config.drain_timeout)?;
-    let shutdown = lifecycle.shutdown.clone();
-
-    let Some(opened) = shutdown.unless_triggered(Box::pin(config.storage.open(&state_dir))).await else {
+    let (lifecycle, requests) = Lifecycle::start(config.drain_timeout);
+    shutdown::forward_signals(requests).context("cannot handle signals")?;
+    let providers = config.complete(Providers::default());
+    let Some(mut started) = Box::pin(startup::start(config, application, providers, lifecycle)).await? else {
         return Ok(());
     };
-    let (store, vaults, vault_guard) = opened?;
-    let embedded_store = config.storage.url.is_none().then(|| store.clone());
-    let store: Arc<dyn Store> = store;
-    if let Some(certificates) = &config.certificates {
-        certificates.check_drill(&*store).await?;
-    }
-    let address_file = state_dir.join(files::ADDRESS);
-    let mut tasks = TaskSet::new(shutdown);
-    let (ports, listener) = SharedPorts::bind(&config, lifecycle.drain.clone(), &mut tasks).await?;
-    let address = listener.local_addr().context("the listener has no address")?;
-    let mut kubeconfig_address = address;
-    if config.storage.url.is_some() {
-        kubeconfig_address = config.replicas.control_plane_endpoint.unwrap_or(address);
-        // A replica opens its other ports only while it has a lease.
-        socket_handover::track_later_binds();
-    }
-    let gateway = BoundGateway::bind(&config, &ports, kubeconfig_address)?;
-    let replication = Replication::join(&config, &store, &vaults, address).await?;
-    if replication.is_some() {
-        // A load balancer checks `/readyz` for all ports, and the API is the first to open.
-        lifecycle.drain.withdraw();
-    }
-    let store = replication.as_ref().map_or(store, |replication| replication.replica.store());
-
-    let listener = api_server::Listener { socket: listener, public_host: gateway.as_ref().map(BoundGateway::api_host) };
-    let storage = Storage::new(store, vaults);
-    let core = Core::start(config, application, storage, ports, listener, replication.as_ref(), &mut tasks).await?;
-    doctor::start(&core, &mut tasks);
-    let admin_issuer = AdminKubeconfigIssuer::new(&core.api.server, address);
-    match &replication {
-        Some(replication) => {
-            replication.supervise(core.clone(), gateway, &mut tasks).await?;
-            lifecycle.drain.restore();
-        }
-        None => {
-            let controllers = core.start_controllers(Shards::ALL, gateway, &mut tasks).await?;
-            core.start_leader_tasks(&controllers, &mut tasks).await?;
-        }
-    }
-
-    let kubeconfig = state_dir.join(files::ADMIN_KUBECONFIG);
-    tolerate_full_disk(admin_issuer.refresh(&kubeconfig).await)?;
-    tolerate_full_disk(AtomicFile::new(&address_file).write_if_changed(format!("https://{address}\n")))?;
-    tracing::info!(address = %address, state = %state_dir.display(), ready_ms = started.elapsed().as_millis(), "serving");
-    lifecycle.set_serving(core.api.tunnels.clone(), replication.clone());
     socket_handover::notify_ready();
-    renting::disks::spawn_finish_sharing(core.nodes.rented_disks.clone(), &tasks);
-    credential::spawn_renewal(&mut tasks, admin_issuer, kubeconfig);
-    let resources = Resources::new(&core, embedded_store, vault_guard);
-    // From here on, only the tasks keep the components alive.
-    drop(core);
-    let stopped = tasks.join(SHUTDOWN_TIMEOUT).await;
-    if stopped.is_ok() && lifecycle.drain.is_handed_over() {
-        lifecycle.finish_handover(resources).await;
-    } else if let Some(replication) = replication {
-        replication.replica.leave().await;
-    }
-    stopped.context("the control plane stopped")?;
+    server_base::tasks::spawn_heap_trimming(&mut started.tasks);
+    // The exit of the process releases the locks.
+    let (stopped, _resources) = started.join().await;
+    stopped?;
     tracing::info!("stopped; nodes keep running, and the next start adopts them");
     Ok(())
+}
+
+/// Starts the control plane on the current runtime, and returns once it serves.
+///
+/// Unlike [`run`], this sets no logger, handles no signal and changes no limit of the process, so one process can hold
+/// several servers. Dropping the future stops the components that have started.
+pub async fn start(config: Config, providers: Providers) -> Result<Handle> {
+    let providers = config.complete(providers);
+    config.validate_for(&providers)?;
+    let application = applications::Runtime::from_specs(config.roots(), None);
+    let (lifecycle, requests) = Lifecycle::start(config.drain_timeout);
+    let started = Box::pin(startup::start(config, application, providers, lifecycle)).await?;
+    Ok(Handle::spawn(started.context("the control plane stopped while it was starting")?, requests))
 }

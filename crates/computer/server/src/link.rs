@@ -10,7 +10,6 @@ mod reachability;
 use self::reachability::Reachability;
 use crate::Config;
 use crate::renting::Market;
-use crate::tasks::spawn_until_shutdown;
 use crate::wiring::Core;
 use anyhow::{Context, Result};
 use api::cluster_link::{ClusterLink, ClusterLinkPhase, ClusterLinkStatus};
@@ -20,10 +19,9 @@ use links::{Endpoint, SecretKey, Ticket, Udp, dumbpipe};
 use ring::hmac;
 use runtime::{TaskPolicy, TaskSet};
 use serde_json::json;
+use server_base::tasks::spawn_until_shutdown;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
-use vault::{Expected, Vault};
 
-const KEY_PATH: &str = "links/endpoint-key";
 /// The name of the ClusterLink and of its service.
 const LINK_NAME: &str = "apiserver";
 
@@ -54,11 +52,6 @@ fn dialing_key(server_key: &SecretKey, replica_name: &str) -> SecretKey {
     let key = hmac::Key::new(hmac::HMAC_SHA256, &server_key.to_bytes());
     let tag = hmac::sign(&key, format!("dialing key of {replica_name}").as_bytes());
     SecretKey::from_bytes(tag.as_ref().try_into().expect("SHA-256 has the length of a key"))
-}
-
-/// Binds an endpoint with the key in `vault`.
-pub(crate) async fn bind(vault: &dyn Vault, options: links::Options) -> Result<Endpoint> {
-    Endpoint::bind(load_key(vault).await?, options).await.context("cannot start the link endpoint")
 }
 
 /// Binds an endpoint until `tasks` shuts down. It reaches the server's own relay without the public address.
@@ -93,30 +86,12 @@ fn local_address(listen: SocketAddr) -> SocketAddr {
     if listen.ip().is_unspecified() { (Ipv4Addr::LOCALHOST, listen.port()).into() } else { listen }
 }
 
-/// Returns the endpoint's key, which is generated on first use.
-///
-/// A damaged key is never replaced. The key is part of this server's address, so running nodes could not reconnect.
-async fn load_key(vault: &dyn Vault) -> Result<SecretKey> {
-    loop {
-        if let Some(stored) = vault.get(KEY_PATH).await.context("cannot read the link key")? {
-            return Ok(SecretKey::from_bytes(
-                stored.value.expose().try_into().context("the link key is damaged; restore the store from a backup")?,
-            ));
-        }
-        match vault.put(KEY_PATH, &SecretKey::generate().to_bytes(), Expected::Absent).await {
-            // Another replica may have been faster.
-            Ok(_) | Err(vault::Error::Conflict) => {}
-            Err(error) => return Err(error).context("cannot store the link key"),
-        }
-    }
-}
-
 /// Binds the endpoint of this process, until `tasks` shuts down. Returns `None` if no relay is configured.
 pub(super) async fn open(core: &Core, tasks: &mut TaskSet) -> Result<Option<Link>> {
     let Some(mut options) = core.config.link.clone() else { return Ok(None) };
     // Each forwarded stream uses two file descriptors.
-    options.limits.streams = options.limits.streams.min(super::file_limit::soft_limit() / 8);
-    let server_key = load_key(&*core.storage.vault).await?;
+    options.limits.streams = options.limits.streams.min(server_base::file_limit::soft_limit() / 8);
+    let server_key = server_base::link_key::load(&*core.storage.vault).await?;
     let Some(replica) = core.ownership.replica() else {
         let endpoint = bind_own(core, server_key.clone(), options, tasks).await?;
         return Ok(Some(Link { ticket: endpoint.ticket(), endpoint, reachability: None, server_key }));

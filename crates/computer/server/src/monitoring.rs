@@ -1,13 +1,11 @@
 //! Derives the metrics of scaling, sleep and the compute market from the changes to the objects that describe them.
 //!
-//! A `NodeClaim` is a request for one node. A *contract* is this server's rental of a VM from another host, and a *bid*
-//! is its offer of a VM to another server.
+//! A `NodeClaim` is a request for one node. A *contract* is this server's rental of a VM from another host.
 
 use api::sleep::SleepPhase;
 use api::{Cluster, NodeClaim, NodeClaimPhase};
 use controller_runtime::{Change, Informers};
-use market::{Bids, Contracts};
-use market_protocol::bidder::{Bid, Phase};
+use market::Contracts;
 use market_protocol::requester::{Contract, Outcome, Step};
 use metrics::{Metrics, PhaseTracker};
 use std::sync::Arc;
@@ -102,21 +100,4 @@ fn contract_step(contract: &Contract) -> Option<&'static str> {
         Step::Releasing => "releasing",
         Step::Released => "released",
     })
-}
-
-/// Records the metrics of the VMs that this server rents out.
-pub(super) fn observe_bids(bids: &Bids, metrics: &Metrics) {
-    let phases = metrics.bids.tracker(&["Open", "Closed", "Accepted", "Running", "Terminating", "Terminated"]);
-    bids.on_change(move |before, after| phases.record(before.map(bid_phase), after.map(bid_phase)));
-}
-
-fn bid_phase(bid: &Bid) -> &'static str {
-    match bid.phase {
-        Phase::Open => "Open",
-        Phase::Closed => "Closed",
-        Phase::Accepted => "Accepted",
-        Phase::Running => "Running",
-        Phase::Terminating => "Terminating",
-        Phase::Terminated => "Terminated",
-    }
 }

@@ -4,13 +4,11 @@
 //! replica to attach the file from the shared file system. It passes a request for an image on as a whole, because each
 //! host has its own cache.
 
-use crate::peers::Peers;
 use apimachinery::status::ApiError;
 use async_trait::async_trait;
 use bytes::Bytes;
 use compute_api::{CallingNode, DiskAccess, DiskAttacher, DiskError, MachineId, NodeService};
 use data_encoding::HEXLOWER;
-use microvm::HostProvider;
 use node_api::disk::DiskAddress;
 use node_api::mesh::MeshHost;
 use replicas::Machines;
@@ -18,6 +16,8 @@ use runtime::{BoxError, TaskSet, error_chain};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
+use server_base::peers::Peers;
+use server_base::providers::NodeHost;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -61,7 +61,7 @@ type ImageOutcome = Result<String, Value>;
 /// The hosts of all replicas. Clones share the same state.
 #[derive(Clone)]
 pub(crate) struct NodeHosts {
-    pub(crate) machines: Machines<HostProvider>,
+    pub(crate) machines: Machines<dyn NodeHost>,
     pub(crate) peers: Peers,
     pub(crate) state_dir: PathBuf,
 }
@@ -189,7 +189,7 @@ impl NodeService for Routed<dyn NodeService> {
 }
 
 struct MeshService {
-    machines: Machines<HostProvider>,
+    machines: Machines<dyn NodeHost>,
     link: Option<links::Options>,
 }
 

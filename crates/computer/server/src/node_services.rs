@@ -4,7 +4,6 @@
 //! need to know which VM is calling. `MachineIndex` finds it from the node's NodeClaim, the object that requested the
 //! VM.
 
-use crate::ownership::Ownership;
 use apimachinery::status::ApiError;
 use apiserver::connect::NodeRequestHandler;
 use async_trait::async_trait;
@@ -12,6 +11,7 @@ use bytes::Bytes;
 use clusters::MachineIndex;
 use compute_api::{CallingNode, NodeService};
 use replicas::Shard;
+use server_base::ownership::Ownership;
 use std::sync::Arc;
 use tokio::sync::watch;
 

@@ -10,8 +10,9 @@ use clusters::{ClaimedNode, DiscardedNode, NodeSuspender, SavedNodes, Traffic};
 use compute_api::{MachineId, MachineState, NodeProvider};
 use futures_util::future::{join_all, try_join_all};
 use http::StatusCode;
-use microvm::{HostProvider, SuspensionError};
+use microvm::SuspensionError;
 use runtime::BoxError;
+use server_base::providers::NodeHost;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -25,7 +26,7 @@ const THAW_TIMEOUT: Duration = Duration::from_secs(90);
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
 pub(crate) struct LocalSuspender {
-    pub(crate) host: Arc<HostProvider>,
+    pub(crate) host: Arc<dyn NodeHost>,
     pub(crate) tunnels: Arc<TunnelHub>,
     pub(crate) registry: Registry,
     pub(crate) state_dir: PathBuf,

@@ -34,7 +34,7 @@ pub(crate) fn start(core: &Core, tasks: &mut TaskSet) -> Arc<dyn Registries> {
     let registries = AccountRegistries { accounts: core.api.server.accounts(), clusters_dir: clusters_dir.clone() };
     // Replicas without volumes need not share the directory, so each of them cleans its own.
     let is_shared = core.config.volumes.max_cluster_bytes > 0;
-    crate::tasks::spawn_until_shutdown(tasks, "registry cleanup", move || {
+    server_base::tasks::spawn_until_shutdown(tasks, "registry cleanup", move || {
         let (clusters_dir, ownership) = (clusters_dir.clone(), ownership.clone());
         async move {
             loop {

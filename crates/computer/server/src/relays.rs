@@ -84,7 +84,7 @@ pub(super) fn start(core: &Core, link: Option<&Link>, rentals: Option<Rentals>, 
     let Some(gateway) = core.config.gateway.as_ref().filter(|_| !relays.hosts().is_empty()) else { return Ok(()) };
     let open = |service| core.ports.open(service, gateway.listen).context("the gateway's port is not shared");
     let certificates: Arc<dyn CertificateSource> = Arc::new(RelayCertificates::load(core)?);
-    let open_files = crate::file_limit::soft_limit();
+    let open_files = server_base::file_limit::soft_limit();
     if let Some(host) = relays.link_host() {
         let mut options = HostedOptions::new(host.to_owned(), certificates.clone());
         options.own_endpoints = link.map(|link| link.own_endpoints(core));

@@ -16,7 +16,6 @@ mod unknown_vms;
 
 use self::guest_calls::GuestCalls;
 use self::sharding::ContractSharding;
-use crate::ownership::Ownership;
 use crate::wiring::Core;
 use anyhow::{Context, Result, anyhow, ensure};
 use api::market::NodeSource;
@@ -32,6 +31,7 @@ use market::{Contracts, DriverOptions, ErrorKind, Network, Repository};
 use replicas::Shards;
 use requester::{Requester, Timeouts};
 use runtime::TaskSet;
+use server_base::ownership::Ownership;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;

@@ -11,11 +11,7 @@ pub(crate) use self::identity::shared_secret;
 
 use self::workload::ShardWorkload;
 use crate::Config;
-use crate::files;
 use crate::gateway::BoundGateway;
-use crate::peers::Services;
-use crate::tasks::spawn_until_shutdown;
-use crate::vaults::Vaults;
 use crate::wiring::Core;
 use anyhow::{Context, Result, anyhow};
 use api::NodeClaim;
@@ -23,10 +19,14 @@ use apiserver::routing::{Route, Router, StreamHandler};
 use compute_api::MachineId;
 use controller_runtime::{Client, ListOptions};
 use durable_files::AtomicFile;
-use microvm::HostProvider;
 use replicas::{Machines, Phase, Replica, Shard, Shards, Supervisor, Table};
 use runtime::{BoxError, TaskPolicy, TaskSet};
 use serde::{Deserialize, Serialize};
+use server_base::files;
+use server_base::peers::Services;
+use server_base::providers::NodeHost;
+use server_base::tasks::spawn_until_shutdown;
+use server_base::vaults::Vaults;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -128,10 +128,10 @@ impl Replication {
     /// Wraps the VM provider so that it records this host's VMs, and destroys those that other replicas release.
     pub(super) async fn share_machines(
         &self,
-        host: Arc<HostProvider>,
+        host: Arc<dyn NodeHost>,
         client: &Client,
         tasks: &mut TaskSet,
-    ) -> Result<Machines<HostProvider>> {
+    ) -> Result<Machines<dyn NodeHost>> {
         let clusters = clusters_of_machines(client).await?;
         let machines = Machines::open(host, self.replica.clone(), &clusters).await;
         let machines = machines.map_err(|error| anyhow!(error)).context("cannot record this host's VMs")?;
@@ -181,7 +181,7 @@ pub(crate) async fn clusters_of_machines(client: &Client) -> Result<BTreeMap<Mac
         .collect())
 }
 
-async fn release_periodically(machines: Machines<HostProvider>) -> Result<(), BoxError> {
+async fn release_periodically(machines: Machines<dyn NodeHost>) -> Result<(), BoxError> {
     loop {
         machines.release_requested().await?;
         tokio::time::sleep(RELEASE_INTERVAL).await;

@@ -10,14 +10,14 @@ mod resources;
 mod signals;
 
 pub(crate) use self::resources::Resources;
+pub(crate) use self::signals::{Request, Requests, forward_signals};
 
-use self::signals::{Request, Signals};
 use crate::replication::Replication;
-use anyhow::{Context, Result};
 use apiserver::streams::TunnelHub;
 use runtime::Shutdown;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
+use tokio::sync::mpsc::Receiver;
 use tokio::time::timeout;
 use transport::drain::Drain;
 
@@ -31,7 +31,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long the last responses may take to reach their sockets before the process exits.
 const FLUSH_TIMEOUT: Duration = Duration::from_millis(200);
 
-/// Responds to the process's signals.
+/// Responds to the requests to stop.
 pub(crate) struct Lifecycle {
     pub(crate) drain: Drain,
     /// Stops the server's tasks.
@@ -49,9 +49,9 @@ struct Serving {
 }
 
 impl Lifecycle {
-    /// Installs the signal handlers. `drain_timeout` is the time that streams get after a handover.
-    pub(crate) fn start(drain_timeout: Duration) -> Result<Arc<Self>> {
-        let signals = Signals::install().context("cannot handle signals")?;
+    /// `drain_timeout` is the time that streams get after a handover.
+    pub(crate) fn start(drain_timeout: Duration) -> (Arc<Self>, Requests) {
+        let (requests, receiver) = Requests::channel();
         let lifecycle = Arc::new(Self {
             drain: Drain::default(),
             shutdown: Shutdown::new(),
@@ -59,8 +59,8 @@ impl Lifecycle {
             serving: OnceLock::new(),
             interrupted: Shutdown::new(),
         });
-        runtime::spawn(lifecycle.clone().handle(signals));
-        Ok(lifecycle)
+        runtime::spawn(lifecycle.clone().handle(receiver));
+        (lifecycle, requests)
     }
 
     /// Makes later signals drain the server.
@@ -68,8 +68,8 @@ impl Lifecycle {
         self.serving.get_or_init(|| Serving { tunnels, replication });
     }
 
-    async fn handle(self: Arc<Self>, mut signals: Signals) {
-        let request = signals.next().await;
+    async fn handle(self: Arc<Self>, mut requests: Receiver<Request>) {
+        let request = requests.recv().await.unwrap_or(Request::Interrupt);
         tracing::info!(signal = request.signal_name(), "shutting down");
         let stop = async {
             if let (Some(serving), Request::Drain | Request::HandOver) = (self.serving.get(), request) {
@@ -79,7 +79,7 @@ impl Lifecycle {
             self.shutdown.trigger();
         };
         let interrupt = async {
-            while signals.next().await == Request::HandOver {}
+            while requests.recv().await == Some(Request::HandOver) {}
             self.interrupted.trigger();
         };
         tokio::join!(stop, interrupt);
@@ -117,8 +117,8 @@ impl Lifecycle {
     }
 
     /// Lets the successor start, and waits for the open streams. The server's tasks must have stopped.
-    pub(crate) async fn finish_handover(&self, resources: Resources) {
-        let time_left = match resources.release().await {
+    pub(crate) async fn finish_handover(&self, mut resources: Resources) {
+        let time_left = match resources.hand_over().await {
             Ok(()) => {
                 tracing::info!("handed over; open streams have {:?} to end", self.drain_timeout);
                 self.drain_timeout.max(FLUSH_TIMEOUT)

@@ -3,7 +3,6 @@
 //! The SSH gateway rents a VM for each session. It runs beside the web gateway, which holds the users' sign-ins,
 //! decides which accounts are admitted, and serves the routes that manage SSH keys.
 
-use crate::files::tolerate_full_disk;
 use crate::settings;
 use crate::wiring::Core;
 use anyhow::{Context, Result};
@@ -16,6 +15,7 @@ use market::Repository;
 use runtime::TaskSet;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
+use server_base::files::tolerate_full_disk;
 use ssh_gateway::{HostKey, MarketVms, keys};
 use std::net::SocketAddr;
 use std::num::NonZeroUsize;
@@ -147,7 +147,7 @@ fn host_of(url: &Url) -> String {
 fn options(console_url: &Url) -> ssh_gateway::Options {
     let mut options = ssh_gateway::Options::new(origin(console_url));
     // A connection has two file descriptors.
-    let max_connections = super::file_limit::soft_limit() / 32;
+    let max_connections = server_base::file_limit::soft_limit() / 32;
     options.connections = options.connections.min(max_connections);
     options.pending_logins = options.pending_logins.min(max_connections);
     options

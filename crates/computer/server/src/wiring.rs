@@ -9,7 +9,6 @@
 //!
 //! A component receives the results of earlier components as arguments, so the compiler checks the order.
 
-use crate::addresses::{address_from_guest, local_url};
 use crate::api_server::{self, Api, Listener};
 use crate::application::SuspendableNodes;
 use crate::certificates::AutomaticCertificates;
@@ -17,17 +16,13 @@ use crate::doctor::Checks;
 use crate::gateway::BoundGateway;
 use crate::ingress::Ingress;
 use crate::listen::SharedPorts;
-use crate::machines::{self, LocalHost};
+use crate::local_host::{self, LocalHost};
 use crate::node_hosts::NodeHosts;
 use crate::node_services::NodeServices;
 use crate::node_suspension::{LocalSuspender, TrafficWaker};
-use crate::ownership::{self, Ownership};
-use crate::peers::Peers;
 use crate::renting::disks::{self, RentedDisks};
 use crate::renting::{self, Market};
 use crate::replication::Replication;
-use crate::stores::Storage;
-use crate::transfers::{self, NodeDisks, Transfers};
 use crate::volume_flush::TunnelFlusher;
 use crate::{Config, link, monitoring};
 use anyhow::{Context, Result};
@@ -36,13 +31,19 @@ use applications::{Runtime, names};
 use clusters::{Clusters, MachineIndex};
 use compute_api::{DiskAttacher, NodeProvider};
 use controller_runtime::{InformerOptions, Informers};
-use microvm::HostProvider;
 use remote_disks::RemoteDisks;
 use replicas::{Machines, Shards};
 use requester::ProviderRouter;
 use runtime::TaskSet;
+use server_base::Providers;
+use server_base::addresses::{address_from_guest, local_url};
+use server_base::ownership::{self, Ownership};
+use server_base::peers::Peers;
+use server_base::providers::NodeHost;
+use server_base::stores::Storage;
 use std::path::PathBuf;
 use std::sync::Arc;
+use transfers::{NodeDisks, Transfers};
 use transport::certificates::CertificateSource;
 
 /// The components of the first phase, which outlast a restart of the controllers.
@@ -68,7 +69,7 @@ pub(crate) struct Controllers {
     pub(crate) informers: Arc<Informers>,
     link: Option<link::Link>,
     market: Option<Market>,
-    provider: Arc<ProviderRouter<Machines<HostProvider>>>,
+    provider: Arc<ProviderRouter<Machines<dyn NodeHost>>>,
 }
 
 impl Controllers {
@@ -90,8 +91,8 @@ impl Controllers {
 /// The VMs and files that this host provides to nodes.
 #[derive(Clone)]
 pub(crate) struct NodeResources {
-    pub(crate) host: Arc<HostProvider>,
-    machines: Machines<HostProvider>,
+    pub(crate) host: Arc<dyn NodeHost>,
+    machines: Machines<dyn NodeHost>,
     images: images::Store,
     pub(crate) rented_disks: RemoteDisks,
     /// The path of the node agent.
@@ -102,10 +103,10 @@ impl Core {
     /// The first phase.
     pub(crate) async fn start(
         config: Config,
+        providers: &Providers,
         application: Runtime,
         storage: Storage,
-        ports: SharedPorts,
-        listener: Listener,
+        (ports, listener): (SharedPorts, Listener),
         replication: Option<&Replication>,
         tasks: &mut TaskSet,
     ) -> Result<Self> {
@@ -121,17 +122,21 @@ impl Core {
         let services = replication.map(|replication| replication.services.clone()).unwrap_or_default();
         let peers = Peers { server: api.server.clone(), ownership: ownership.clone(), services };
         disks::share(&rented_disks, &config.state_dir, &storage, &api.client, &peers, tasks).await?;
-        crate::tasks::spawn_heap_trimming(tasks);
-        let LocalHost { provider, agent } = machines::start(&config, tasks).await?;
+        let LocalHost { provider, agent } = local_host::start(&config, providers, tasks).await?;
         let node_disks = NodeDisks {
             registry: api.server.registry(),
             local: provider.clone(),
             rented: rented_disks.clone(),
             tunnels: api.tunnels.clone(),
         };
-        let backups = crate::backups::open(&config, &*storage.store, tasks.shutdown().clone()).await?;
-        let transfers = transfers::start(&config, &storage, &api, node_disks, backups, &peers, tasks).await;
-        transfers.backups.iter().for_each(|backups| backups.register_check(&checks));
+        let sources = transfers::Sources {
+            storage: &storage,
+            vaults: api.secrets.vaults.clone(),
+            node_disks,
+            peers: &peers,
+            checks: &checks,
+        };
+        let transfers = transfers::start(&transfer_settings(&config), sources, tasks).await?;
         let machines = match replication {
             Some(replication) => replication.share_machines(provider.clone(), &api.client, tasks).await?,
             None => Machines::unshared(provider.clone()),
@@ -220,7 +225,7 @@ impl Core {
         application.report_address(names::API, api.address);
         storage.vaults.report_health(application, tasks);
         storage.vaults.spawn_controller(&api.client, "gateway", tasks);
-        self.transfers.backups.iter().for_each(|backups| backups.start_schedule(tasks));
+        self.transfers.start_backup_schedule(tasks);
         self.transfers.start_cleanup(&self.peers, tasks);
         self.acme.start_orders(&self.peers, tasks);
         application.finish_startup();
@@ -237,7 +242,7 @@ impl Core {
     }
 
     /// Returns the provider that runs each node on this host or rents it.
-    fn node_provider(&self, market: Option<&Market>) -> Arc<ProviderRouter<Machines<HostProvider>>> {
+    fn node_provider(&self, market: Option<&Market>) -> Arc<ProviderRouter<Machines<dyn NodeHost>>> {
         Arc::new(ProviderRouter {
             client: self.api.client.clone(),
             local: Arc::new(self.nodes.machines.clone()),
@@ -322,10 +327,6 @@ impl Core {
             registry_mirrors: config.images.node_endpoints(),
             ..config.clusters.clone()
         };
-        let provider: Arc<dyn NodeProvider> = match &config.simulated_nodes {
-            Some(directory) => Arc::new(crate::simulated_nodes::SimulatedNodes::new(directory)),
-            None => provider,
-        };
         let component = self.application.component(names::NODES).expect("a Gateway has this Component");
         Clusters {
             client: api.client.clone(),
@@ -335,5 +336,14 @@ impl Core {
             options,
         }
         .spawn_with_defaults(Some(Arc::new(suspender)), api.settings.cluster_defaults(), tasks);
+    }
+}
+
+fn transfer_settings(config: &Config) -> transfers::Settings<'_> {
+    transfers::Settings {
+        state_dir: &config.state_dir,
+        key_file: config.storage.key_file.as_deref(),
+        volumes: &config.volumes,
+        backups: config.backups.as_ref(),
     }
 }

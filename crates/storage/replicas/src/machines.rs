@@ -29,25 +29,25 @@ struct Record {
 }
 
 /// A [`NodeProvider`] that wraps the provider of this host's VMs. Clones share the same state.
-pub struct Machines<P> {
+pub struct Machines<P: ?Sized> {
     local: Arc<P>,
     /// `None` if the server has no replicas.
     records: Option<Arc<Records>>,
 }
 
-impl<P> Clone for Machines<P> {
+impl<P: ?Sized> Clone for Machines<P> {
     fn clone(&self) -> Self {
         Self { local: self.local.clone(), records: self.records.clone() }
     }
 }
 
-impl<P> std::fmt::Debug for Machines<P> {
+impl<P: ?Sized> std::fmt::Debug for Machines<P> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Machines").finish_non_exhaustive()
     }
 }
 
-impl<P: NodeProvider> Machines<P> {
+impl<P: NodeProvider + ?Sized> Machines<P> {
     /// Passes all calls to `local`, for a server that is the only user of its store.
     pub fn unshared(local: Arc<P>) -> Self {
         Self { local, records: None }
@@ -208,7 +208,7 @@ impl Records {
 }
 
 #[async_trait]
-impl<P: NodeProvider> NodeProvider for Machines<P> {
+impl<P: NodeProvider + ?Sized> NodeProvider for Machines<P> {
     async fn provision(&self, request: &NodeRequest) -> Result<Accepted, ProvisionError> {
         self.provision_with(request, &ProvisionOptions::default()).await
     }
@@ -270,7 +270,7 @@ impl<P: NodeProvider> NodeProvider for Machines<P> {
 }
 
 #[async_trait]
-impl<P: NodeProvider + DiskAttacher> DiskAttacher for Machines<P> {
+impl<P: NodeProvider + DiskAttacher + ?Sized> DiskAttacher for Machines<P> {
     async fn attach(&self, id: &MachineId, file: &Path, access: DiskAccess) -> Result<DiskAddress, DiskError> {
         if self.is_remote(id) {
             return Err(DiskError::Failed(format!("{ON_ANOTHER_HOST}; start that replica, or delete the node")));

@@ -2,23 +2,19 @@
 //!
 //! Each node keeps a *tunnel* open to this server, for logs, exec and port forwarding.
 
-use super::{Profile, controller_user, definitions};
+use super::definitions;
 use crate::Config;
 use crate::accounts::UsageReader;
-use crate::addresses::{HOST_IP_FROM_GUEST, address_from_guest, local_url};
-use crate::application::OperatorRules;
 use crate::audit::{self, AuditConfig};
 use crate::claim_warnings::ClaimWarnings;
 use crate::cluster_files::ClusterFileCleanup;
 use crate::cluster_secrets::{AccountQuota, Announcements, ClusterSecrets};
-use crate::credential::KubeconfigHandler;
 use crate::infra::InfraRules;
 use crate::ingress_warnings::IngressWarnings;
 use crate::node_services::{self, NodeServicePublisher};
 use crate::replication::Replication;
 use crate::retained_logs::ArchiveReader;
 use crate::settings::LiveSettings;
-use crate::stores::Storage;
 use anyhow::{Context, Result};
 use api::account::Resources;
 use apimachinery::builtin::base::{self, BaseParams};
@@ -28,6 +24,10 @@ use apiserver::{Network, Server, ServerBuilder, registry};
 use clusters::LogArchive;
 use controller_runtime::{Client, LogicalClusters};
 use runtime::TaskSet;
+use server_base::addresses::{HOST_IP_FROM_GUEST, address_from_guest, local_url};
+use server_base::api_profile::{BaseObjects, OperatorRules, Profile, controller_user};
+use server_base::credential::KubeconfigHandler;
+use server_base::stores::Storage;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::os::unix::fs::FileTypeExt as _;
 use std::path::PathBuf;
@@ -125,12 +125,10 @@ impl Api {
         let address = listener.socket.local_addr()?;
         let advertised = config.replicas.control_plane_endpoint.unwrap_or(address);
         let tunnels = TunnelHub::new(StreamOptions::default());
-        let profile = Profile {
-            definitions: definitions().into_iter().chain(storage.vaults.definition()).collect(),
-            base_objects: base_objects(config, advertised),
-            options: server_options(&config.api, address, advertised, listener.public_host),
-            registry: registry_options(config, tunnels.clone()),
-        };
+        let mut profile = Profile::new(definitions().into_iter().chain(storage.vaults.definition()).collect());
+        profile.base_objects = base_objects(config, advertised);
+        profile.options = server_options(&config.api, address, advertised, listener.public_host);
+        profile.registry = registry_options(config, tunnels.clone());
         let default_crds = [external_secrets::crds(), volumes::snapshots::crds()].concat();
         let mut builder = profile.open(storage.store.clone()).await?.default_crds(default_crds).await?;
         builder = builder.default_objects(vec![volumes::snapshots::default_class()])?;
@@ -198,7 +196,7 @@ fn server_options(
     advertised: SocketAddr,
     public_host: Option<String>,
 ) -> apiserver::Options {
-    let mut options = config.options(crate::file_limit::server_defaults());
+    let mut options = config.options(server_base::file_limit::server_defaults());
     options.serving_addresses.push(HOST_IP_FROM_GUEST.into());
     options.serving_addresses.push(KUBERNETES_SERVICE_IP.into());
     if !address.ip().is_unspecified() {
@@ -236,7 +234,7 @@ fn registry_options(config: &Config, tunnels: Arc<TunnelHub>) -> registry::Optio
 }
 
 /// The objects that every cluster starts with, such as the `kubernetes` Service.
-fn base_objects(config: &Config, advertised: SocketAddr) -> super::BaseObjects {
+fn base_objects(config: &Config, advertised: SocketAddr) -> BaseObjects {
     let ingress_class = config.ingress.is_some().then(ingress::default_class);
     Box::new(move |ca_pem| {
         let mut objects = base::objects(&BaseParams {

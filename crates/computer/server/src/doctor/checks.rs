@@ -3,7 +3,6 @@
 use super::relays::Scope;
 use super::{Checks, Finding, Report, Severity, certificate_files, dns, host, oauth, ports, relays};
 use crate::Config;
-use crate::tasks::spawn_until_shutdown;
 use crate::wiring::Core;
 use apimachinery::status::ApiError;
 use apiserver::connect::ConnectHandler;
@@ -14,6 +13,7 @@ use http::{Request, Response, header};
 use http_body_util::{BodyExt, Full};
 use runtime::TaskSet;
 use serde_json::Value;
+use server_base::tasks::spawn_until_shutdown;
 use std::os::unix::fs::MetadataExt as _;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, UNIX_EPOCH};
@@ -21,38 +21,35 @@ use std::time::{Duration, UNIX_EPOCH};
 /// The servers reload their certificate files as often.
 const METRIC_INTERVAL: Duration = Duration::from_secs(60);
 
-impl Checks {
-    /// Adds a check that needs only the configuration.
-    fn add<F>(&self, name: &'static str, config: &Arc<Config>, check: fn(Arc<Config>) -> F)
-    where
-        F: Future<Output = Vec<Finding>> + Send + 'static,
-    {
-        let config = config.clone();
-        self.register(name, move || check(config.clone()));
-    }
+/// Adds a check that needs only the configuration.
+fn add<F>(checks: &Checks, name: &'static str, config: &Arc<Config>, check: fn(Arc<Config>) -> F)
+where
+    F: Future<Output = Vec<Finding>> + Send + 'static,
+{
+    let config = config.clone();
+    checks.register(name, move || check(config.clone()));
+}
 
-    /// Like [`Self::add`], for a check that blocks.
-    fn add_blocking(&self, name: &'static str, config: &Arc<Config>, check: fn(&Config) -> Vec<Finding>) {
+/// Like [`add`], for a check that blocks.
+fn add_blocking(checks: &Checks, name: &'static str, config: &Arc<Config>, check: fn(&Config) -> Vec<Finding>) {
+    let config = config.clone();
+    checks.register(name, move || {
         let config = config.clone();
-        self.register(name, move || {
-            let config = config.clone();
-            async move {
-                let failed =
-                    |error| vec![Finding::error(name, format!("the check failed: {error}"), "report this bug")];
-                runtime::spawn_blocking(move || check(&config)).await.unwrap_or_else(failed)
-            }
-        });
-    }
+        async move {
+            let failed = |error| vec![Finding::error(name, format!("the check failed: {error}"), "report this bug")];
+            runtime::spawn_blocking(move || check(&config)).await.unwrap_or_else(failed)
+        }
+    });
+}
 
-    /// Adds the checks that also work while the server is down.
-    fn add_offline(&self, config: &Arc<Config>) {
-        self.add("dns", config, |config| async move { dns::check(&config).await });
-        self.add_blocking("certificate-files", config, certificate_files::check);
-        self.add_blocking("oauth-settings", config, oauth::check_settings);
-        self.add("market-relay", config, |config| async move { relays::check_market(&config).await });
-        self.add_blocking("disk", config, host::check_disk);
-        self.add_blocking("backup-schedule", config, check_backup_schedule);
-    }
+/// Adds the checks that also work while the server is down.
+fn add_offline(checks: &Checks, config: &Arc<Config>) {
+    add(checks, "dns", config, |config| async move { dns::check(&config).await });
+    add_blocking(checks, "certificate-files", config, certificate_files::check);
+    add_blocking(checks, "oauth-settings", config, oauth::check_settings);
+    add(checks, "market-relay", config, |config| async move { relays::check_market(&config).await });
+    add_blocking(checks, "disk", config, host::check_disk);
+    add_blocking(checks, "backup-schedule", config, check_backup_schedule);
 }
 
 fn check_backup_schedule(config: &Config) -> Vec<Finding> {
@@ -63,15 +60,15 @@ fn check_backup_schedule(config: &Config) -> Vec<Finding> {
 /// Makes the checks that need no running server.
 pub async fn check_offline(config: Config) -> Vec<Finding> {
     let (config, checks) = (Arc::new(config), Checks::default());
-    checks.add_blocking("configuration", &config, |config| match config.validate() {
+    add_blocking(&checks, "configuration", &config, |config| match config.validate() {
         Ok(()) => vec![Finding::ok("configuration", "it is valid")],
         Err(error) => vec![Finding::error("configuration", format!("{error:#}"), "correct the configuration file")],
     });
-    checks.add_offline(&config);
-    checks.add("relay-urls", &config, |config| async move { relays::check(&config, Scope::External).await });
+    add_offline(&checks, &config);
+    add(&checks, "relay-urls", &config, |config| async move { relays::check(&config, Scope::External).await });
     // Under another account, the results would be wrong, and the server could not use the files that the check creates.
     if config.state_dir.metadata().is_ok_and(|state| state.uid() == rustix::process::geteuid().as_raw()) {
-        checks.add_blocking("host", &config, host::check_machines);
+        add_blocking(&checks, "host", &config, host::check_machines);
     }
     checks.run().await
 }
@@ -89,15 +86,15 @@ fn warn_about_settings(config: &Config) {
 pub(crate) fn start(core: &Core, tasks: &mut TaskSet) {
     let Core { config, checks, api, .. } = core;
     warn_about_settings(config);
-    checks.add_offline(config);
+    add_offline(checks, config);
     let (ports_config, api_port, api_ca) = (config.clone(), api.address.port(), api.server.key_updates().ca_bundle());
     checks.register("ports", move || {
         let (config, ca_pem) = (ports_config.clone(), api_ca.borrow().clone());
         async move { ports::check(&config, api_port, &ca_pem).await }
     });
-    checks.add("oauth", config, |config| async move { oauth::check_metadata(&config).await });
-    checks.add("relay-urls", config, |config| async move { relays::check(&config, Scope::All).await });
-    checks.add_blocking("host", config, host::check_machines);
+    add(checks, "oauth", config, |config| async move { oauth::check_metadata(&config).await });
+    add(checks, "relay-urls", config, |config| async move { relays::check(&config, Scope::All).await });
+    add_blocking(checks, "host", config, host::check_machines);
 
     // A check may hold the API server, so the task owns the checks, and the API server does not.
     let (checks, config, metrics) = (Arc::new(checks.clone()), config.clone(), api.server.metrics());

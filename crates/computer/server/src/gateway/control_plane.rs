@@ -4,7 +4,6 @@
 //! DID (AT Protocol user ID). To *deny* an account is to block it.
 
 use crate::accounts::UsageReader;
-use crate::kubeconfig;
 use api::account::{
     AccountUsage, CertificateRecord, Denial, MemoryUsage, NodeHistory, SUSPENDED_AT_ANNOTATION, cluster_path,
     workspace_name, workspace_path,
@@ -14,6 +13,7 @@ use async_trait::async_trait;
 use atproto::{Did, Handle, Secret};
 use controller_runtime::{Client, Transport};
 use gateway::{Account, ControlPlane, ErrorKind, Result};
+use server_base::kubeconfig;
 use std::sync::Arc;
 use std::time::Duration;
 

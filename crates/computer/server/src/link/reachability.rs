@@ -3,12 +3,12 @@
 //! Their streams pass through the link relay and the leader. A replica that lacks either would otherwise take all its
 //! nodes for lost, and release them.
 
-use crate::peers::Peers;
-use crate::tasks::spawn_until_shutdown;
 use futures_util::future::join_all;
 use links::Endpoint;
 use parking_lot::Mutex;
 use runtime::TaskSet;
+use server_base::peers::Peers;
+use server_base::tasks::spawn_until_shutdown;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::time::{sleep, timeout};

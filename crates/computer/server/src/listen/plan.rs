@@ -1,9 +1,10 @@
 //! Finds the addresses that several services share, and rejects the combinations that cannot work.
 
 use super::routes::{Routes, Service, normalize};
-use crate::{Config, files};
+use crate::Config;
 use anyhow::{Result, bail, ensure};
 use atproto::Url;
+use server_base::files;
 use std::net::{IpAddr, SocketAddr};
 
 /// A service and the address that its flag names. The SSH gateway is `None`, because it shares no port.

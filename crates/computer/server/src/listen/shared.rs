@@ -2,10 +2,11 @@
 
 use super::router::Router;
 use super::routes::Service;
-use crate::tasks::spawn_until_shutdown;
-use crate::{Config, files};
+use crate::Config;
 use anyhow::{Context, Result};
 use runtime::TaskSet;
+use server_base::files;
+use server_base::tasks::spawn_until_shutdown;
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
@@ -34,7 +35,7 @@ impl SharedPorts {
             Listener::from(super::bind(&config.state_dir.join(files::ADDRESS), config.api.listen).await?)
                 .with_drain(drain.clone());
         let mut ports = Self { routers: Vec::new(), drain: drain.clone(), api_only_address: None };
-        let max_unrouted = MAX_UNROUTED_CONNECTIONS.min(crate::file_limit::soft_limit() / 16);
+        let max_unrouted = MAX_UNROUTED_CONNECTIONS.min(server_base::file_limit::soft_limit() / 16);
         for (address, routes) in super::plan::shared_ports(config)? {
             let has_api = routes.api.is_some();
             let router = Router::new(address, routes);

@@ -40,7 +40,7 @@ impl SharedRelay {
 
     async fn accept(self, shutdown: Shutdown) -> Result<(), BoxError> {
         let listener = self.ports.open(self.service, self.address).ok_or("the gateway's port is not shared")?;
-        let total = MAX_CONNECTIONS.min(crate::file_limit::soft_limit() / 32);
+        let total = MAX_CONNECTIONS.min(server_base::file_limit::soft_limit() / 32);
         let (per_address, connections) =
             (super::share_of_address(total, total), runtime::KeyedRefs::<IpAddr>::default());
         loop {

@@ -2,9 +2,6 @@
 
 mod writes;
 
-use crate::ownership::{OWNER_TIMEOUT, Ownership};
-use crate::peers::Peers;
-use crate::stores::Storage;
 use anyhow::{Context, Result};
 use api::account::account_of;
 use async_trait::async_trait;
@@ -16,6 +13,9 @@ use remote_disks::{OwnedClusters, RemoteDisks, Replicas, Stream};
 use replicas::{Shard, Shards};
 use requester::RevocableDisks;
 use runtime::{Shutdown, TaskSet};
+use server_base::ownership::{OWNER_TIMEOUT, Ownership};
+use server_base::peers::Peers;
+use server_base::stores::Storage;
 use std::cmp::Reverse;
 use std::io;
 use std::path::{Path, PathBuf};

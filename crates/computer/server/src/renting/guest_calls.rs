@@ -2,7 +2,6 @@
 //!
 //! Every call is a GET request whose path ends with the contract's name. Nodes and plain VMs use the same paths.
 
-use crate::peers::Peers;
 use axum::Router;
 use axum::body::Body;
 use axum::extract::Request;
@@ -12,6 +11,7 @@ use market::{Contracts, Location};
 use replicas::Shard;
 use runtime::{BoxError, TaskSet, error_chain};
 use serde::{Deserialize, Serialize};
+use server_base::peers::Peers;
 use std::sync::Arc;
 use tokio::sync::Semaphore;
 use tower_service::Service as _;

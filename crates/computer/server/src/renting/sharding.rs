@@ -1,11 +1,11 @@
 //! Divides the contracts among the replicas, and passes a bidder's message to the replica that runs its contract.
 
-use crate::peers::Peers;
 use async_trait::async_trait;
 use atproto::Did;
 use market::{Contracts, ErrorKind};
 use replicas::{Shard, Shards};
 use runtime::{TaskSet, error_chain};
+use server_base::peers::Peers;
 use std::collections::BTreeSet;
 
 const SERVICE: &str = "market messages";

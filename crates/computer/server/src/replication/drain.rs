@@ -1,9 +1,9 @@
 //! Moves a replica's shards and clients to the other replicas, before an upgrade or an exit.
 
 use super::Replication;
-use crate::files;
 use replicas::Phase;
 use runtime::BoxError;
+use server_base::files;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use transport::drain::Drain;

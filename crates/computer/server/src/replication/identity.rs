@@ -1,9 +1,9 @@
 //! The name and address of a replica, and the values by which replicas recognize each other.
 
-use crate::files::private_directory;
 use anyhow::{Context, Result, ensure};
 use data_encoding::HEXLOWER;
 use durable_files::AtomicFile;
+use server_base::files::private_directory;
 use std::fs;
 use std::io::{ErrorKind, Write as _};
 use std::net::SocketAddr;

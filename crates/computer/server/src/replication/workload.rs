@@ -1,11 +1,11 @@
 //! Moves the shards of a running replica: its controllers, its contracts, and the leader's tasks.
 
 use crate::gateway::BoundGateway;
-use crate::ownership::partition;
 use crate::wiring::{Controllers, Core};
 use async_trait::async_trait;
 use replicas::{Shard, Shards, Workload};
 use runtime::{Attempts, BackoffOptions, BoxError, Shutdown, TaskError, TaskSet, error_chain};
+use server_base::ownership::partition;
 use std::time::Duration;
 use tokio::task::JoinHandle;
 

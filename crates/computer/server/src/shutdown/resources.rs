@@ -3,16 +3,14 @@
 //! Open streams keep most components alive, so each lock is released explicitly. A component that locks a file for as
 //! long as it runs must be added here.
 
-use crate::stores;
-use crate::vaults::VaultGuard;
 use crate::wiring::Core;
 use anyhow::{Context, Result, ensure};
-use microvm::HostProvider;
 use remote_disks::RemoteDisks;
+use server_base::providers::NodeHost;
+use server_base::stores::OpenState;
 use std::net::{SocketAddr, UdpSocket};
 use std::sync::Arc;
 use std::time::Duration;
-use store::Closable;
 use tokio::time::Instant;
 
 /// How long a component may take to finish the operations that the stopped tasks have started.
@@ -20,35 +18,33 @@ const OPERATION_TIMEOUT: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 pub(crate) struct Resources {
-    /// The embedded store. An external one stays open, so that the replica keeps its lease until its successor joins.
-    store: Option<Arc<Closable>>,
-    vault: VaultGuard,
-    host: Arc<HostProvider>,
+    state: OpenState,
+    host: Arc<dyn NodeHost>,
     rented_disks: RemoteDisks,
     /// The UDP address of the link endpoint, which stays bound until its last clone is dropped.
     link_address: Option<SocketAddr>,
 }
 
 impl Resources {
-    pub(crate) fn new(core: &Core, store: Option<Arc<Closable>>, vault: VaultGuard) -> Self {
+    pub(crate) fn new(core: &Core, state: OpenState) -> Self {
         let link_address = match core.config.link.as_ref().map(|link| &link.udp) {
             Some(links::Udp::Bind(address)) => Some(*address),
             _ => None,
         };
-        Self {
-            store,
-            vault,
-            host: core.nodes.host.clone(),
-            rented_disks: core.nodes.rented_disks.clone(),
-            link_address,
-        }
+        Self { state, host: core.nodes.host.clone(), rented_disks: core.nodes.rented_disks.clone(), link_address }
     }
 
     /// Releases the locks, and tells the service manager. After an error, the process must exit.
-    pub(super) async fn release(self) -> Result<()> {
-        let Self { store, vault, host, rented_disks, link_address } = self;
+    pub(super) async fn hand_over(&mut self) -> Result<()> {
+        self.release().await?;
+        runtime::spawn_blocking(socket_handover::successor::release).await?.context("cannot notify the service manager")
+    }
+
+    /// Releases the locks. The server's tasks must have stopped.
+    pub(crate) async fn release(&mut self) -> Result<()> {
+        let Self { state, host, rented_disks, link_address } = self;
         let deadline = Instant::now() + OPERATION_TIMEOUT;
-        if let Some(address) = link_address {
+        if let Some(address) = *link_address {
             UdpSocket::bind(address).with_context(|| format!("the link endpoint still uses {address}"))?;
         }
         while !host.try_close() {
@@ -56,14 +52,6 @@ impl Resources {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
         rented_disks.close().await.context("cannot close the disks of rented nodes")?;
-        if let Some(store) = store {
-            store.close(OPERATION_TIMEOUT).await.context("cannot close the store")?;
-        }
-        let release = move || {
-            drop(vault);
-            stores::unlock_state().context("cannot unlock the state directory")?;
-            socket_handover::successor::release().context("cannot notify the service manager")
-        };
-        runtime::spawn_blocking(release).await?
+        state.unlock(OPERATION_TIMEOUT).await
     }
 }

@@ -1,11 +1,15 @@
-//! The signals that stop the control plane.
+//! The requests that stop the control plane, and the signals that make them.
 
 use std::io;
-use tokio::signal::unix::{Signal, SignalKind, signal};
+use tokio::signal::unix::{SignalKind, signal};
+use tokio::sync::mpsc;
+
+/// Only the first two requests have an effect, apart from repeated handovers.
+const MAX_QUEUED_REQUESTS: usize = 8;
 
 /// The way in which a signal asks the server to stop.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Request {
+pub(crate) enum Request {
     Interrupt,
     Drain,
     HandOver,
@@ -21,26 +25,35 @@ impl Request {
     }
 }
 
-pub(super) struct Signals {
-    interrupt: Signal,
-    terminate: Signal,
-    hand_over: Signal,
+/// Asks a server to stop. Dropping it is a [`Request::Interrupt`].
+#[derive(Debug)]
+pub(crate) struct Requests(mpsc::Sender<Request>);
+
+impl Requests {
+    pub(super) fn channel() -> (Self, mpsc::Receiver<Request>) {
+        let (sender, receiver) = mpsc::channel(MAX_QUEUED_REQUESTS);
+        (Self(sender), receiver)
+    }
+
+    pub(crate) fn send(&self, request: Request) {
+        // This fails only if the server is stopping already.
+        let _ = self.0.try_send(request);
+    }
 }
 
-impl Signals {
-    pub(super) fn install() -> io::Result<Self> {
-        Ok(Self {
-            interrupt: signal(SignalKind::interrupt())?,
-            terminate: signal(SignalKind::terminate())?,
-            hand_over: signal(SignalKind::from_raw(socket_handover::successor::SIGNAL.as_raw()))?,
-        })
-    }
-
-    pub(super) async fn next(&mut self) -> Request {
-        tokio::select! {
-            _ = self.interrupt.recv() => Request::Interrupt,
-            _ = self.terminate.recv() => Request::Drain,
-            _ = self.hand_over.recv() => Request::HandOver,
+/// Installs the signal handlers, which stay for the life of the process.
+pub(crate) fn forward_signals(requests: Requests) -> io::Result<()> {
+    let mut interrupt = signal(SignalKind::interrupt())?;
+    let mut terminate = signal(SignalKind::terminate())?;
+    let mut hand_over = signal(SignalKind::from_raw(socket_handover::successor::SIGNAL.as_raw()))?;
+    runtime::spawn(async move {
+        while !requests.0.is_closed() {
+            requests.send(tokio::select! {
+                _ = interrupt.recv() => Request::Interrupt,
+                _ = terminate.recv() => Request::Drain,
+                _ = hand_over.recv() => Request::HandOver,
+            });
         }
-    }
+    });
+    Ok(())
 }

@@ -109,6 +109,9 @@ pub(crate) struct BidderOptions {
     /// Bid without first preparing the image of nodes, which also checks that this host can run VMs
     #[arg(long, help_heading = "VMs")]
     pub(crate) no_prepare: bool,
+    /// Starts no VM, and leaves each machine to the simulator that serves this directory, for tests
+    #[arg(long, hide = true, value_name = "DIR", help_heading = "VMs")]
+    pub(crate) test_simulated_nodes: Option<PathBuf>,
     #[command(flatten)]
     pub(crate) encryption: EncryptionFlags,
     #[command(flatten)]

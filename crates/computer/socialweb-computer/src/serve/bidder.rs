@@ -29,6 +29,7 @@ pub(crate) fn optional_settings(flags: &BidderOptions) -> Options {
     options.lifetimes.max_lifetime = duration(flags.max_lifetime);
     options.lifetimes.inactive_renter_timeout = duration(flags.inactive_renter_timeout);
     options.firecracker = flags.firecracker();
+    options.simulated_nodes.clone_from(&flags.test_simulated_nodes);
     options.status_port = flags.status_port;
     options.write_limits = flags.pds_write_limits;
     options.public = relay.or(flags.public.public_listen.map(listen));

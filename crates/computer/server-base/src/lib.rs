@@ -1,0 +1,28 @@
+//! The parts that the control plane, the bidder and the embedded requester share: their state directory, store, vault
+//! and VMs.
+//!
+//! This crate is internal. The crate `server` re-exports the items that other programs may rely on.
+
+pub mod addresses;
+pub mod agent;
+pub mod api_profile;
+pub mod credential;
+pub mod encryption;
+pub mod file_limit;
+pub mod files;
+pub mod findings;
+pub mod kubeconfig;
+pub mod link_key;
+pub mod log;
+pub mod machines;
+pub mod ownership;
+pub mod peers;
+pub mod providers;
+pub mod relay_exposure;
+pub mod simulated_nodes;
+pub mod stores;
+pub mod tasks;
+pub mod vault_errors;
+pub mod vaults;
+
+pub use providers::Providers;

@@ -1,0 +1,50 @@
+//! The public modules whose code is in the crates `server-base`, `bidder-server` and `transfers`.
+
+/// Backups to a repository.
+pub mod backups {
+    pub use transfers::backups::{BackupConfig, mark_as_drill};
+}
+
+/// The server that rents out this host's VMs on the compute market.
+pub mod bidder {
+    pub use bidder_server::{
+        Account, Config, GuestImageConfig, Handle, IdentityConfig, LocalRepository, LocalRepositoryConfig,
+        OperatorAction, Options, PublicConfig, change_trust, manifest_version, run, run_with, start,
+    };
+}
+
+/// The encryption of the store.
+pub mod encryption {
+    pub use server_base::encryption::{
+        KEY_WRAPPER, open_store, read_keys, retry_while_locked, settings, shared_settings, with_hint, with_shared_hint,
+    };
+}
+
+/// The limit on open files.
+pub mod file_limit {
+    pub use server_base::file_limit::raise;
+}
+
+/// The files through which commands find a server.
+pub mod files {
+    pub use server_base::files::{
+        ADDRESS, ADMIN_KUBECONFIG, DRAIN_REQUEST, GATEWAY_URL, REPLICAS, STATUS_URL, private_directory,
+    };
+}
+
+/// Writes and reads kubeconfigs.
+pub mod kubeconfig {
+    pub use server_base::kubeconfig::{Access, check_permission, client, render, render_with_user, to_yaml};
+}
+
+/// Exposes a local port through an ingress relay.
+pub mod relay_exposure {
+    pub use server_base::relay_exposure::first_registration;
+}
+
+/// The store of a state directory.
+pub mod stores {
+    pub use server_base::stores::{
+        StorageConfig, lock_state, require_embedded, require_unused, store_path, write_store_file,
+    };
+}

@@ -1,0 +1,115 @@
+//! Opens the store and the ports, starts the components, and waits for their end.
+
+use crate::api_server::Listener;
+use crate::gateway::BoundGateway;
+use crate::listen::SharedPorts;
+use crate::replication::Replication;
+use crate::shutdown::{Lifecycle, Resources};
+use crate::wiring::Core;
+use crate::{Config, doctor, renting};
+use anyhow::{Context, Result};
+use durable_files::AtomicFile;
+use replicas::Shards;
+use runtime::TaskSet;
+use server_base::Providers;
+use server_base::credential::{self, AdminKubeconfigIssuer};
+use server_base::files::{self, tolerate_full_disk};
+use server_base::stores::Storage;
+use server_base::tasks::SHUTDOWN_TIMEOUT;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Instant;
+
+/// A control plane that serves. Dropping it aborts the tasks.
+pub(crate) struct Started {
+    pub(crate) address: SocketAddr,
+    pub(crate) tasks: TaskSet,
+    lifecycle: Arc<Lifecycle>,
+    replication: Option<Replication>,
+    resources: Resources,
+}
+
+/// Starts a control plane whose configuration is valid. Returns `None` if it is stopped before its store is open.
+pub(crate) async fn start(
+    config: Config,
+    application: applications::Runtime,
+    providers: Providers,
+    lifecycle: Arc<Lifecycle>,
+) -> Result<Option<Started>> {
+    let started = Instant::now();
+    let state_dir = config.state_dir.clone();
+    files::private_directory(&state_dir)?;
+    let shutdown = lifecycle.shutdown.clone();
+
+    let Some(opened) = shutdown.unless_triggered(Box::pin(config.storage.open(&state_dir))).await else {
+        return Ok(None);
+    };
+    let (vaults, state) = opened?;
+    let store = state.store();
+    if let Some(certificates) = &config.certificates {
+        certificates.check_drill(&*store).await?;
+    }
+    let mut tasks = TaskSet::new(shutdown);
+    let (ports, listener) = SharedPorts::bind(&config, lifecycle.drain.clone(), &mut tasks).await?;
+    let address = listener.local_addr().context("the listener has no address")?;
+    let mut kubeconfig_address = address;
+    if config.storage.url.is_some() {
+        kubeconfig_address = config.replicas.control_plane_endpoint.unwrap_or(address);
+        // A replica opens its other ports only while it has a lease.
+        socket_handover::track_later_binds();
+    }
+    let gateway = BoundGateway::bind(&config, &ports, kubeconfig_address)?;
+    let replication = Replication::join(&config, &store, &vaults, address).await?;
+    if replication.is_some() {
+        // A load balancer checks `/readyz` for all ports, and the API is the first to open.
+        lifecycle.drain.withdraw();
+    }
+    let store = replication.as_ref().map_or(store, |replication| replication.replica.store());
+
+    let listener = Listener { socket: listener, public_host: gateway.as_ref().map(BoundGateway::api_host) };
+    let storage = Storage::new(store, vaults);
+    let core =
+        Core::start(config, &providers, application, storage, (ports, listener), replication.as_ref(), &mut tasks)
+            .await?;
+    doctor::start(&core, &mut tasks);
+    let admin_issuer = AdminKubeconfigIssuer::new(&core.api.server, address);
+    match &replication {
+        Some(replication) => {
+            replication.supervise(core.clone(), gateway, &mut tasks).await?;
+            lifecycle.drain.restore();
+        }
+        None => {
+            let controllers = core.start_controllers(Shards::ALL, gateway, &mut tasks).await?;
+            core.start_leader_tasks(&controllers, &mut tasks).await?;
+        }
+    }
+
+    let kubeconfig = state_dir.join(files::ADMIN_KUBECONFIG);
+    tolerate_full_disk(admin_issuer.refresh(&kubeconfig).await)?;
+    let address_file = AtomicFile::new(state_dir.join(files::ADDRESS));
+    tolerate_full_disk(address_file.write_if_changed(format!("https://{address}\n")))?;
+    tracing::info!(address = %address, state = %state_dir.display(), ready_ms = started.elapsed().as_millis(), "serving");
+    lifecycle.set_serving(core.api.tunnels.clone(), replication.clone());
+    renting::disks::spawn_finish_sharing(core.nodes.rented_disks.clone(), &tasks);
+    credential::spawn_renewal(&mut tasks, admin_issuer, kubeconfig);
+    // Only the tasks keep the other components alive.
+    let resources = Resources::new(&core, state);
+    Ok(Some(Started { address, tasks, lifecycle, replication, resources }))
+}
+
+impl Started {
+    /// Waits until the tasks have stopped, and then leaves the replicas or hands over. Also returns the locks, unless a
+    /// successor has taken them.
+    pub(crate) async fn join(self) -> (Result<()>, Option<Resources>) {
+        let Self { tasks, lifecycle, replication, resources, .. } = self;
+        let stopped = tasks.join(SHUTDOWN_TIMEOUT).await.context("the control plane stopped");
+        if stopped.is_ok() && lifecycle.drain.is_handed_over() {
+            lifecycle.finish_handover(resources).await;
+            return (stopped, None);
+        }
+        if let Some(replication) = replication {
+            replication.replica.leave().await;
+        }
+        (stopped, Some(resources))
+    }
+}

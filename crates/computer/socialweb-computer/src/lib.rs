@@ -1,0 +1,118 @@
+//! The commands of `socialweb-computer`. This is a library so that tests can start a server from its flags.
+
+mod account_names;
+mod arguments;
+mod command_line;
+mod commands;
+mod kubeconfig;
+mod output;
+mod paths;
+mod remote;
+mod serve;
+
+pub use command_line::{bidder_config, server_config};
+
+use arguments::bidder::{BidderArguments, BidderCommand};
+use arguments::{AdminCommand, Command, GlobalFlags, HostCommand, MarketCommand, RelayCommand};
+use output::Format;
+use paths::Paths;
+use std::num::NonZero;
+use std::process::ExitCode;
+
+/// Runs the command that the arguments of this process name.
+#[must_use]
+pub fn main() -> ExitCode {
+    if let Some(code) = guest_agent::run_if_invoked().or_else(microvm::run_switch_if_invoked) {
+        return code;
+    }
+    os_linux::memory::limit_heaps(std::thread::available_parallelism().map_or(1, NonZero::get));
+    let (GlobalFlags { paths, output }, command) =
+        arguments::parse(std::env::args_os()).unwrap_or_else(|error| error.exit());
+    match run(&paths, output, command) {
+        Ok(code) => code,
+        Err(error) => {
+            eprintln!("error: {error:#}");
+            ExitCode::FAILURE
+        }
+    }
+}
+
+fn run(paths: &Paths, output: Format, command: Command) -> anyhow::Result<ExitCode> {
+    match command {
+        Command::Deploy(options) => block_on(commands::deploy::run(paths, output, *options)),
+        Command::Cluster(options) => block_on(commands::cluster::run(paths, output, *options)),
+        Command::Secret(options) => block_on(commands::secret::run(paths, output, *options)),
+        Command::Registry(options) => block_on(commands::registry::run(output, options)),
+        Command::Workspace(command) => block_on(commands::cluster::workspace::run(paths, output, command)),
+        Command::Vm(options) => block_on(commands::request::run(paths, output, *options)),
+        Command::Expose(options) => block_on(commands::ingress_relay::expose(output, *options)),
+        Command::Login(options) => block_on(commands::login::login(paths, output, options)),
+        Command::Logout(options) => block_on(commands::login::logout(output, options)),
+        Command::Whoami(flags) => block_on(commands::login::whoami(output, flags)),
+        Command::SshKey(options) => block_on(commands::ssh_key::run(output, options)),
+        Command::Market(MarketCommand::Vouch(options)) => block_on(commands::trust::vouch(paths, output, *options)),
+        Command::Market(MarketCommand::Identity(options)) => {
+            block_on(commands::trust::identity(paths, output, *options))
+        }
+        Command::Market(MarketCommand::SignIn(options)) => {
+            block_on(commands::sign_in::sign_in(paths, output, *options))
+        }
+        Command::Market(MarketCommand::SignOut(flags)) => block_on(commands::sign_in::sign_out(paths, output, *flags)),
+        Command::Market(MarketCommand::Policy(command)) => commands::trust::policy(output, command),
+        Command::Bidder(BidderArguments { state_dir, command }) => match command {
+            BidderCommand::Run(options) => block_on(serve::bidder::run(paths, *options)),
+            BidderCommand::Control(command) => {
+                block_on(commands::bidder::run(&state_dir.apply(paths)?, output, command))
+            }
+            BidderCommand::Image(command) => commands::guest_image::run(paths, output, command),
+        },
+        Command::Serve(command) => {
+            serve::withhold_capabilities_from_children();
+            // Best effort: `SCHED_BATCH` keeps woken controllers from preempting request handlers.
+            let _ = os_linux::sched::set_batch_policy();
+            block_on(serve::run(paths, *command))
+        }
+        Command::Relay(RelayCommand::Link(options)) => block_on(commands::relay::run(output, *options)),
+        Command::Relay(RelayCommand::Ingress(options)) => block_on(commands::ingress_relay::run(output, *options)),
+        Command::Service(command) => commands::service::run(paths, output, command),
+        Command::Doctor(options) => block_on(commands::doctor::run(paths, output, options)),
+        Command::Host(HostCommand::Check(options)) => block_on(commands::check_host::run(paths, output, options)),
+        Command::Host(HostCommand::Prepare(options)) => block_on(commands::prepare_host::run(paths, output, options)),
+        Command::Host(HostCommand::RefreshKernel(flags)) => commands::refresh_kernel::run(paths, output, &flags),
+        Command::Admin(command) => match command {
+            AdminCommand::Account(command) => block_on(commands::account::run(paths, output, command)),
+            AdminCommand::Image(command) => commands::image::run(paths, output, command),
+            AdminCommand::Ingress(command) => block_on(commands::ingress::run(paths, output, command)),
+            AdminCommand::Backup(options) => block_on(commands::backup::backup(paths, output, options)),
+            AdminCommand::Restore(options) => block_on(commands::backup::restore(paths, output, options)),
+            AdminCommand::Store(command) => block_on(commands::store::run(paths, output, command)),
+            AdminCommand::Key(command) => block_on(commands::key::run(paths, output, command)),
+            AdminCommand::Pki(command) => block_on(commands::pki::run(paths, output, command)),
+            AdminCommand::Drain(options) => block_on(commands::drain::run(paths, output, options)),
+            AdminCommand::Status => block_on(commands::status::run(paths, output)),
+        },
+        Command::Dev(command) => block_on(commands::dev::run(paths, output, command)),
+        Command::Version => commands::version(output),
+        Command::Completion { shell } => {
+            let mut script = Vec::new();
+            clap_complete::generate(shell, &mut arguments::command_tree(), "socialweb-computer", &mut script);
+            output::write_line(String::from_utf8_lossy(&script).trim_end())?;
+            Ok(ExitCode::SUCCESS)
+        }
+        Command::GuestAccount => block_on(serve::guest_account::run()),
+        Command::Supervise(arguments) => Ok(host::supervisor::run(&arguments)),
+    }
+}
+
+/// Number of task polls between two checks for I/O events and for tasks from other threads. With tokio's default of 61,
+/// a busy cluster delays the requests of other clusters by several milliseconds.
+const EVENT_INTERVAL: u32 = 4;
+
+fn block_on<T>(future: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
+    tokio::runtime::Builder::new_multi_thread()
+        .enable_all()
+        .event_interval(EVENT_INTERVAL)
+        .global_queue_interval(EVENT_INTERVAL)
+        .build()?
+        .block_on(future)
+}

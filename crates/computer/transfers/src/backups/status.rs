@@ -1,0 +1,132 @@
+//! The results of the last operations on the backups. They are in the store, but in no backup.
+
+use anyhow::{Context, Result};
+use backup::repository::{BackupInfo, Pruned, new_server_id};
+use backup::server::STATUS_PREFIX;
+use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+use store::{Commit, Condition, Op, Store, Txn};
+
+fn status_key() -> String {
+    format!("{STATUS_PREFIX}status")
+}
+
+fn drill_key() -> String {
+    format!("{STATUS_PREFIX}drill")
+}
+
+/// Records in a restored store that its server must never write to a backup repository.
+pub async fn mark_as_drill(store: &dyn Store) -> Result<()> {
+    let ops = vec![Op::Put { key: drill_key().into(), value: "true".into() }];
+    Ok(store.commit(Txn { conditions: Vec::new(), ops }).await.map(drop)?)
+}
+
+/// Whether the store was restored with `--drill`.
+pub async fn is_drill(store: &dyn Store) -> Result<bool> {
+    Ok(store.get(drill_key().as_bytes(), None).await?.is_some())
+}
+
+/// An operation on the repository.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(super) enum Operation {
+    Backup,
+    Prune,
+    Verify,
+}
+
+impl Operation {
+    pub(super) fn name(self) -> &'static str {
+        match self {
+            Self::Backup => "backup",
+            Self::Prune => "prune",
+            Self::Verify => "verify",
+        }
+    }
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct LastBackup {
+    pub(super) id: String,
+    pub(super) started_at: Timestamp,
+    pub(super) omitted_files: usize,
+    #[serde(default)]
+    pub(super) key_id: String,
+}
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub(super) struct Status {
+    /// The ID of this server in a repository. All replicas share it.
+    pub(super) server: String,
+    /// The location to which the other fields apply.
+    repository: String,
+    /// The ID of the key with which this process encrypts backups.
+    #[serde(skip)]
+    pub(super) active_key_id: String,
+    pub(super) last_backup: Option<LastBackup>,
+    /// The time of the last verification, or else of the first backup.
+    pub(super) verified_at: Option<Timestamp>,
+    /// The IDs of the backups in which the last verification found damage.
+    pub(super) damaged: BTreeSet<String>,
+    /// The next step after new damage: a backup, which uploads the lost chunks, and then a verification.
+    pub(super) repair: Option<Operation>,
+    /// The IDs of the damaged backups that keep packs from being deleted.
+    pub(super) blocking: Vec<String>,
+    /// The error of each operation whose last run failed.
+    pub(super) errors: BTreeMap<Operation, String>,
+}
+
+impl Status {
+    /// Reads the status. The first call gives the server its ID.
+    pub(super) async fn load(store: &dyn Store, repository: &str) -> Result<Self> {
+        let empty = |server| Self { server, repository: repository.to_owned(), ..Self::default() };
+        loop {
+            if let Some(entry) = store.get(status_key().as_bytes(), None).await? {
+                let status: Self = serde_json::from_slice(&entry.value).context("invalid status of the backups")?;
+                return Ok(if status.repository == repository { status } else { empty(status.server) });
+            }
+            // If another replica is first, the next read returns its ID.
+            empty(new_server_id()).write(store, Some(Condition::Absent)).await?;
+        }
+    }
+
+    pub(super) async fn save(&self, store: &dyn Store) -> Result<()> {
+        self.write(store, None).await.map(drop)
+    }
+
+    async fn write(&self, store: &dyn Store, condition: Option<Condition>) -> Result<Commit> {
+        let conditions = condition.into_iter().map(|condition| (status_key().into(), condition)).collect();
+        let ops = vec![Op::Put { key: status_key().into(), value: serde_json::to_vec(self)?.into() }];
+        store.commit(Txn { conditions, ops }).await.context("cannot store the status of the backups")
+    }
+
+    /// Whether the key was rotated after the last backup. Retiring the old key would then leave no readable backup.
+    pub(super) fn lacks_backup_with_active_key(&self) -> bool {
+        self.last_backup.as_ref().is_some_and(|last| last.key_id != self.active_key_id)
+    }
+
+    pub(super) fn record_backup(&mut self, info: &BackupInfo) {
+        let (id, started_at, key_id) = (info.id.clone(), info.created_at, info.key_id.clone());
+        self.last_backup = Some(LastBackup { id, started_at, omitted_files: info.omissions.len(), key_id });
+        self.verified_at.get_or_insert(started_at);
+        self.repair = self.repair.map(|_| Operation::Verify);
+    }
+
+    pub(super) fn record_verification(&mut self, damaged: impl Iterator<Item = String>, now: Timestamp) {
+        let damaged: BTreeSet<String> = damaged.collect();
+        // Damage that a backup has failed to repair starts no further one.
+        let needs_backup = !damaged.is_subset(&self.damaged) || self.repair == Some(Operation::Backup);
+        self.repair = (needs_backup && !damaged.is_empty()).then_some(Operation::Backup);
+        (self.damaged, self.verified_at) = (damaged, Some(now));
+    }
+
+    pub(super) fn record_pruning(&mut self, pruned: Pruned) {
+        self.damaged.retain(|id| !pruned.expired.contains(id) && !pruned.deleted.contains(id));
+        if !pruned.is_postponed {
+            self.blocking = pruned.blocked_by;
+        }
+    }
+}

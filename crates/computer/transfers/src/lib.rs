@@ -1,0 +1,428 @@
+//! Forks, exports, imports and restores clusters, and backs up the server, for the operator and the gateway's accounts.
+//!
+//! The API server copies a cluster's objects, the `vault` crate its secrets, and the `backup` crate its volumes. A new
+//! cluster is *staged* (stored, but invisible) until all are complete, and is then *published* in one transaction. A
+//! staged cluster is discarded after a failure, and after a crash at the next start or by the leader of the replicas.
+//!
+//! A *workspace* holds Cluster objects: `root` for the operator, or an account's ID. `logical_cluster` is a cluster's
+//! unique name in the store and in the state directory.
+//!
+//! This crate is internal. The crate `server` re-exports the items that other programs may rely on.
+
+mod accounts;
+mod attachments;
+pub mod backups;
+mod omissions;
+mod operator;
+mod replicas;
+mod restore;
+mod secrets;
+mod staging;
+mod volume_copier;
+
+pub use attachments::NodeDisks;
+
+use crate::backups::{BackupConfig, Backups};
+use api::Cluster;
+use api::account::{ROOT, account_of};
+use apimachinery::status::ApiError;
+use apiserver::registry::{NewCluster, Registry};
+use backup::archive::{Kind, Reader, Record, Writer};
+use backup::repository::{Repository, Source};
+use backup::stream::{self, ByteStream, StreamReader};
+use backup::volumes::{Limits, Volumes};
+use backup::{Disk, Error};
+use gateway::SpecFilter;
+use parking_lot::Mutex;
+use runtime::TaskSet;
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value};
+use server_base::findings::Checks;
+use server_base::peers::Peers;
+use server_base::stores::Storage;
+use server_base::vault_errors::redacted_api_error;
+use std::collections::BTreeSet;
+use std::io::{self, ErrorKind};
+use std::path::Path;
+use std::sync::Arc;
+use tokio::runtime::Handle;
+use vault::clusters::ClusterVaults;
+
+/// The number of accounts that may copy a cluster at the same time. Each copy holds its objects in memory.
+const MAX_BUSY_ACCOUNTS: usize = 8;
+/// The limit of an archive's manifest, whose largest part is the market policy.
+const MAX_MANIFEST_BYTES: usize = 1 << 20;
+
+/// The first record of a cluster's archive.
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Manifest {
+    /// See [`apiserver::registry::ClusterContent::base_uid`].
+    base_uid: String,
+    /// The Cluster's `spec`, without `running`.
+    spec: Map<String, Value>,
+}
+
+/// The cluster that a fork, an import or a restore creates.
+struct Destination {
+    workspace: String,
+    name: String,
+    stopped: bool,
+}
+
+/// Copies clusters. Clones share the same state.
+#[derive(Clone)]
+pub struct Transfers {
+    registry: Registry,
+    accounts: apiserver::Accounts,
+    vaults: ClusterVaults,
+    volumes: Arc<Volumes>,
+    volume_options: Arc<volumes::Options>,
+    /// The primary key at startup, which encrypts backups, or the reason why there is none.
+    backup_key: Result<vault::Key, String>,
+    external_vault: Option<backup::server::ExternalVault>,
+    backup_omissions: omissions::RecentOmissions,
+    /// The backup repository, if the server has one, and the operations that write to it.
+    repository: Option<Repository>,
+    backups: Option<Arc<Backups>>,
+    restores: Arc<restore::Restores>,
+    staging: staging::Staging,
+    busy_accounts: Arc<Mutex<BTreeSet<String>>>,
+}
+
+/// The part of the server's configuration that concerns copies.
+pub struct Settings<'a> {
+    /// The state directory.
+    pub state_dir: &'a Path,
+    /// The file with the keys that encrypt the store and the backups, if it is not the default one.
+    pub key_file: Option<&'a Path>,
+    /// The limits of volumes.
+    pub volumes: &'a volumes::Options,
+    /// The backup repository and its schedule.
+    pub backups: Option<&'a BackupConfig>,
+}
+
+/// The components that hold the data of clusters.
+pub struct Sources<'a> {
+    /// The store and the vault.
+    pub storage: &'a Storage,
+    /// The secrets of each cluster.
+    pub vaults: ClusterVaults,
+    /// The nodes that write to volumes.
+    pub node_disks: NodeDisks,
+    /// The API server and the other replicas.
+    pub peers: &'a Peers,
+    /// Gets the check of the backups.
+    pub checks: &'a Checks,
+}
+
+/// Discards the copies that a crash has interrupted, and starts to serve the operator's requests.
+pub async fn start(config: &Settings<'_>, sources: Sources<'_>, tasks: &mut TaskSet) -> anyhow::Result<Transfers> {
+    let Sources { storage, vaults, node_disks, peers, checks } = sources;
+    let server = &peers.server;
+    let shutdown = tasks.shutdown().clone();
+    let node_disks = Arc::new(node_disks);
+    let backup_target = backups::open(config, &*storage.store, shutdown.clone()).await?;
+    let has_replicas = peers.ownership.replica().is_some();
+    let restores = restore::Restores::new(shutdown.clone());
+    let disk = Disk { state_dir: config.state_dir.to_owned(), min_free_bytes: config.volumes.min_free_bytes, shutdown };
+    let mut volumes = Volumes::new(disk, node_disks.clone());
+    if has_replicas {
+        volumes = volumes.with_holders(Arc::new(replicas::OtherReplicas(peers.clone())));
+    }
+    let volumes = Arc::new(volumes);
+    let source = Source::new(server.registry().store().clone(), storage.vaults.for_backup(), volumes.clone());
+    let transfers = Transfers {
+        registry: server.registry(),
+        accounts: server.accounts(),
+        vaults,
+        volumes,
+        volume_options: Arc::new(config.volumes.clone()),
+        backup_key: primary_key(config.state_dir, config.key_file),
+        external_vault: storage.vaults.for_backup(),
+        backup_omissions: Default::default(),
+        repository: backup_target.as_ref().map(|target| target.repository.clone()),
+        backups: backup_target.map(|target| Backups::new(target, source, storage.store.clone(), server.metrics())),
+        restores,
+        staging: Default::default(),
+        busy_accounts: Arc::default(),
+    };
+    if has_replicas {
+        replicas::serve(&transfers, node_disks, peers, tasks);
+    } else {
+        transfers.discard_abandoned(peers).await;
+    }
+    server.serve_transfers(Arc::new(transfers.clone()));
+    if let Some(backups) = &transfers.backups {
+        backups.register_check(checks);
+    }
+    Ok(transfers)
+}
+
+fn primary_key(state_dir: &Path, key_file: Option<&Path>) -> Result<vault::Key, String> {
+    let keys = server_base::encryption::read_keys(&server_base::encryption::settings(state_dir, key_file).key_file);
+    keys.map_err(|error| error.to_string())?.pop().ok_or_else(|| "the key file is empty".to_owned())
+}
+
+impl Transfers {
+    /// Starts the schedule of the backups, if the server has a repository. Only the leader calls this.
+    pub fn start_backup_schedule(&self, tasks: &mut TaskSet) {
+        if let Some(backups) = &self.backups {
+            backups.start_schedule(tasks);
+        }
+    }
+
+    async fn fork(&self, source: &Cluster, name: &str, stopped: bool) -> Result<Cluster, ApiError> {
+        let (source, spec) = (logical_cluster(source)?.to_owned(), settings(source)?);
+        let destination = Destination { workspace: workspace_of(&source).to_owned(), name: name.to_owned(), stopped };
+        let (this, permit) = (self.clone(), self.admit(&destination.workspace)?);
+        // A separate task completes or discards the copy even if the client disconnects.
+        let task = runtime::spawn(async move {
+            let _permit = permit;
+            let content = this.registry.read_cluster(&source).await?;
+            let mut cluster = this.new_cluster(&destination, spec, content.base_uid()).await?;
+            cluster.set_content(content);
+            let target = cluster.logical_cluster().to_owned();
+            let _staging = this.staging.begin(&target);
+            secrets::require_available(&this.vaults, &target).await?;
+            let copy = async {
+                let cluster = cluster.stage().await?;
+                this.vaults.copy_all(&source, &target).await.map_err(redacted_api_error)?;
+                let limits = this.volume_limits(&destination.workspace).await?;
+                this.volumes.fork(&source, &target, limits).await.map_err(api_error)?;
+                // A deletion removes the record before the volumes and secrets, so none was missing if it still exists.
+                this.require_exists(&source).await?;
+                this.publish(cluster).await
+            };
+            this.discard_on_error(&target, copy.await).await
+        });
+        task.await.map_err(ApiError::internal)?
+    }
+
+    async fn export(&self, cluster: &Cluster) -> Result<ByteStream, ApiError> {
+        let (source, spec) = (logical_cluster(cluster)?.to_owned(), settings(cluster)?);
+        let (this, permit) = (self.clone(), self.admit(workspace_of(&source))?);
+        // A separate task holds the permit for as long as the volumes are being copied.
+        let task = runtime::spawn(async move {
+            let content = this.registry.read_cluster(&source).await?;
+            let vault = secrets::export(&this.vaults, &source).await?;
+            let snapshots = this.volumes.snapshot(&source).await.map_err(api_error)?;
+            this.require_exists(&source).await?;
+            Ok(stream::produce(move |output| {
+                let _permit = permit;
+                let manifest = Manifest { base_uid: content.base_uid().to_owned(), spec };
+                let mut writer = Writer::new(output, Kind::Cluster, None)?;
+                writer.write(&Record::Manifest(serde_json::to_vec(&manifest).map_err(io::Error::other)?.into()))?;
+                for object in content.export() {
+                    let (path, json) = object.map_err(io::Error::other)?;
+                    writer.write(&Record::Object { path: path.to_owned(), json })?;
+                }
+                drop(content);
+                vault.into_iter().try_for_each(|record| writer.write(&record))?;
+                snapshots.into_iter().try_for_each(|snapshot| snapshot.write(&mut writer, ""))?;
+                writer.finish().map(drop)
+            }))
+        });
+        task.await.map_err(ApiError::internal)?
+    }
+
+    async fn import(
+        &self,
+        destination: Destination,
+        filter: SpecFilter,
+        input: StreamReader,
+    ) -> Result<Cluster, ApiError> {
+        let (this, permit) = (self.clone(), self.admit(&destination.workspace)?);
+        // The thread completes or discards the copy even if the client disconnects.
+        let thread = runtime::spawn_blocking(move || {
+            let (_permit, runtime) = (permit, Handle::current());
+            let mut reader = Reader::open(input).map_err(api_error)?;
+            reader.header().require(Kind::Cluster).map_err(api_error)?;
+            let manifest = match reader.next_record().map_err(api_error)? {
+                Some(Record::Manifest(json)) if json.len() <= MAX_MANIFEST_BYTES => serde_json::from_slice(&json).ok(),
+                _ => None,
+            };
+            let Manifest { base_uid, spec } =
+                manifest.ok_or(Error::Damaged("it has no manifest")).map_err(api_error)?;
+            let spec = filter(spec).map_err(ApiError::bad_request)?;
+            let cluster = runtime.block_on(this.new_cluster(&destination, spec, &base_uid))?;
+            let target = cluster.logical_cluster().to_owned();
+            let _staging = this.staging.begin(&target);
+            let result = this.import_records(reader, cluster, &runtime);
+            runtime.block_on(this.discard_on_error(&target, result))
+        });
+        thread.await.map_err(ApiError::internal)?
+    }
+
+    /// Reads the objects, secrets and volumes, and publishes the cluster after the checksum. This function blocks.
+    fn import_records(
+        &self,
+        mut reader: Reader<StreamReader>,
+        mut cluster: NewCluster,
+        runtime: &Handle,
+    ) -> Result<Cluster, ApiError> {
+        let mut record = reader.next_record().map_err(api_error)?;
+        while let Some(Record::Object { path, json }) = &record {
+            runtime.block_on(cluster.import(path, json))?;
+            record = reader.next_record().map_err(api_error)?;
+        }
+        if matches!(record, Some(Record::Entry(_))) {
+            runtime.block_on(secrets::require_available(&self.vaults, cluster.logical_cluster()))?;
+        }
+        let cluster = runtime.block_on(cluster.stage())?;
+        record = secrets::import(&self.vaults, cluster.logical_cluster(), record, &mut reader, runtime)?;
+        let limits = runtime.block_on(self.volume_limits(workspace_of(cluster.logical_cluster())))?;
+        let mut importer = self.volumes.importer(cluster.logical_cluster(), limits);
+        while let Some(current) = record {
+            let written = match current {
+                Record::File { path, size } => importer.start_file(path, size),
+                Record::Data { offset, bytes } => importer.write(offset, &bytes),
+                _ => Err(Error::Damaged("a record is out of place")),
+            };
+            record = written.and_then(|()| reader.next_record()).map_err(api_error)?;
+        }
+        importer.finish().map_err(api_error)?;
+        runtime.block_on(self.publish(cluster))
+    }
+
+    /// A client that passes no `id` would not learn of omitted files, so its backup fails instead of omitting one.
+    async fn backup(&self, id: Option<&str>) -> Result<ByteStream, ApiError> {
+        let key = self.backup_key.clone().map_err(|reason| {
+            ApiError::unavailable(format!("the server could not read its key at startup ({reason}); restart it"))
+        })?;
+        let (store, vault) = (self.registry.store().clone(), self.external_vault.clone());
+        let volumes = self.volumes.clone();
+        let archive = match id.map(|id| self.backup_omissions.start(id)) {
+            Some(record) => backup::server::backup_with_omissions(store, vault, volumes, key, record).await,
+            None => backup::server::backup_with_vault(store, vault, volumes, key).await,
+        };
+        archive.map_err(api_error)
+    }
+
+    async fn new_cluster(
+        &self,
+        destination: &Destination,
+        mut spec: Map<String, Value>,
+        base_uid: &str,
+    ) -> Result<NewCluster, ApiError> {
+        spec.remove("running");
+        spec.extend(destination.stopped.then(|| ("running".to_owned(), false.into())));
+        self.registry.new_cluster(&destination.workspace, &destination.name, spec.into(), base_uid).await
+    }
+
+    async fn require_exists(&self, source: &str) -> Result<(), ApiError> {
+        if self.registry.has_logical_cluster(source).await? { Ok(()) } else { Err(being_deleted()) }
+    }
+
+    async fn volume_limits(&self, workspace: &str) -> Result<Limits, ApiError> {
+        let mut account_bytes = None;
+        if workspace != ROOT {
+            let limit = self.registry.account_usage(workspace).await?.limits.volume_bytes;
+            let clusters = self.registry.account_clusters(workspace).await?;
+            let used = volumes::account_bytes(&self.volume_options.state_dir, workspace, &clusters).await;
+            let used = used.map_err(ApiError::internal)?;
+            account_bytes = Some(limit.saturating_sub(used));
+        }
+        let options = &self.volume_options;
+        Ok(Limits { volumes: options.max_cluster_volumes, cluster_bytes: options.max_cluster_bytes, account_bytes })
+    }
+
+    async fn volume_bytes(&self, clusters: &[String]) -> Result<u64, ApiError> {
+        volumes::charged_bytes(&self.volume_options.state_dir, clusters).await.map_err(ApiError::internal)
+    }
+
+    async fn publish(&self, cluster: NewCluster) -> Result<Cluster, ApiError> {
+        // The account may have provisioned other volumes while these were copied.
+        let name = cluster.logical_cluster().to_owned();
+        let bytes = self.volume_bytes(std::slice::from_ref(&name)).await?;
+        self.volume_limits(workspace_of(&name)).await?.check(0, bytes).map_err(api_error)?;
+        let published = serde_json::from_value(cluster.publish().await?).map_err(ApiError::internal)?;
+        tracing::info!(cluster = name, "created a cluster from a copy");
+        Ok(published)
+    }
+
+    async fn discard_on_error(&self, cluster: &str, result: Result<Cluster, ApiError>) -> Result<Cluster, ApiError> {
+        if result.is_err() {
+            self.discard(cluster).await;
+        }
+        result
+    }
+
+    async fn discard(&self, cluster: &str) {
+        if let Err(error) = self.try_discard(cluster).await {
+            tracing::warn!(cluster, %error, "cannot discard an unfinished copy; the next start tries again");
+        }
+    }
+
+    async fn try_discard(&self, cluster: &str) -> Result<(), ApiError> {
+        let delete_secrets = || async { self.vaults.delete_all(cluster).await.map_err(redacted_api_error) };
+        let delete_data = async {
+            self.volumes.delete(cluster).await.map_err(api_error)?;
+            delete_secrets().await
+        };
+        self.registry.discard_staged(cluster, delete_data).await?;
+        // If another replica has discarded the copy, this one may have written secrets afterwards.
+        if self.registry.has_logical_cluster(cluster).await? { Ok(()) } else { delete_secrets().await }
+    }
+
+    /// Limits each account to one copy at a time, which also makes the check of its volume limit reliable.
+    fn admit(&self, workspace: &str) -> Result<Permit, ApiError> {
+        let mut busy = self.busy_accounts.lock();
+        let refusal = if workspace == ROOT {
+            None
+        } else if busy.len() >= MAX_BUSY_ACCOUNTS {
+            Some("the server is busy with the copies of other accounts; try again later")
+        } else {
+            (!busy.insert(workspace.to_owned()))
+                .then_some("the account has a fork, export, import or restore in progress; wait for it")
+        };
+        match refusal {
+            Some(message) => Err(ApiError::too_many_requests(message, 1)),
+            None => Ok(Permit { busy_accounts: self.busy_accounts.clone(), workspace: workspace.to_owned() }),
+        }
+    }
+}
+
+struct Permit {
+    busy_accounts: Arc<Mutex<BTreeSet<String>>>,
+    workspace: String,
+}
+
+impl Drop for Permit {
+    fn drop(&mut self) {
+        self.busy_accounts.lock().remove(&self.workspace);
+    }
+}
+
+fn workspace_of(logical_cluster: &str) -> &str {
+    account_of(logical_cluster).unwrap_or(ROOT)
+}
+
+fn logical_cluster(cluster: &Cluster) -> Result<&str, ApiError> {
+    let name = cluster.status.logical_cluster.as_deref();
+    name.filter(|_| cluster.metadata.deletion_timestamp.is_none()).ok_or_else(being_deleted)
+}
+
+fn being_deleted() -> ApiError {
+    ApiError::new(409, "Conflict", "the cluster to copy is being deleted")
+}
+
+/// The settings that a copy inherits.
+fn settings(cluster: &Cluster) -> Result<Map<String, Value>, ApiError> {
+    let mut spec: Map<String, Value> = serde_json::from_value(cluster.spec_json()).map_err(ApiError::internal)?;
+    spec.remove("running");
+    Ok(spec)
+}
+
+fn api_error(error: Error) -> ApiError {
+    let message = error.to_string();
+    match error {
+        Error::Limit(_) => ApiError::new(403, "Forbidden", message),
+        Error::Io(error) if error.kind() == ErrorKind::StorageFull => {
+            ApiError::new(507, "InsufficientStorage", message)
+        }
+        Error::Io(_) | Error::VolumeBusy(_) | Error::Compacted => ApiError::unavailable(message),
+        Error::Store(_) => ApiError::internal(message),
+        _ => ApiError::bad_request(message),
+    }
+}

@@ -1,0 +1,278 @@
+//! Restores one cluster from a scheduled backup into the running server, as a new cluster.
+//!
+//! The cluster's entries are loaded into a temporary store. From there on, a restore is a fork: the objects are staged
+//! and charged to the account, the secrets and volumes follow, and one transaction publishes the cluster.
+//!
+//! An owner finds a cluster by the ID of their account. An account that is deleted and created again has another ID,
+//! so only the operator can restore the clusters of its predecessor.
+
+mod catalog;
+mod saved_cluster;
+
+pub(super) use catalog::Selection;
+
+use super::{Destination, Transfers, api_error, secrets, settings, workspace_of};
+use api::Cluster;
+use apimachinery::status::ApiError;
+use apiserver::registry::NewCluster;
+use backup::archive::{Record, RecordSource};
+use backup::repository::{BackupReader, Repository};
+use catalog::{Catalog, Source};
+use gateway::{ClusterBackup, RestoreRequest, SpecFilter};
+use runtime::{KeyedRef, KeyedRefs, Rate, RateLimiter, Shutdown};
+use saved_cluster::SavedCluster;
+use serde_json::Map;
+use server_base::vault_errors::redacted_api_error;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use tokio::runtime::Handle;
+
+/// The number of restores that all accounts together may run. The operator may run as many.
+const MAX_CONCURRENT_RESTORES: usize = 2;
+/// An account may start this many restores at once, and then one per interval, because the operator pays for downloads.
+const RESTORE_BURST: u32 = 10;
+const RESTORE_INTERVAL: Duration = Duration::from_secs(30 * 60);
+/// The base UID of a dry run, which takes place before the backup is read.
+const NIL_UID: &str = "00000000-0000-0000-0000-000000000000";
+
+/// The origin of a request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(super) enum Requester {
+    Owner,
+    Operator,
+}
+
+impl Requester {
+    /// Converts an error of the repository. Its message can name the bucket, so an owner does not get it.
+    fn repository_error(self, error: &backup::Error) -> ApiError {
+        if matches!(error, backup::Error::NoSuchBackup(_)) {
+            return ApiError::new(404, "NotFound", "the backup has expired; choose another one");
+        }
+        tracing::warn!(%error, "cannot read the scheduled backups");
+        ApiError::unavailable(match self {
+            Self::Owner => "the server cannot read its backups; try again later, or contact the operator".to_owned(),
+            Self::Operator => format!("cannot read the backups: {error}"),
+        })
+    }
+}
+
+/// The restore of one cluster.
+pub(super) struct Restore {
+    pub(super) requester: Requester,
+    /// The workspace that had the cluster at the time of the backup.
+    pub(super) source_workspace: String,
+    /// The workspace that gets the new cluster.
+    pub(super) workspace: String,
+    pub(super) request: RestoreRequest,
+    pub(super) filter: SpecFilter,
+}
+
+/// The state that all restores share.
+pub(super) struct Restores {
+    catalog: Catalog,
+    running: KeyedRefs<Requester>,
+    /// By account ID.
+    rates: RateLimiter<String>,
+    shutdown: Shutdown,
+}
+
+impl Restores {
+    pub(super) fn new(shutdown: Shutdown) -> Arc<Self> {
+        let rates = RateLimiter::new(Rate::new(RESTORE_INTERVAL, RESTORE_BURST), usize::MAX);
+        Arc::new(Self { catalog: Catalog::default(), running: KeyedRefs::default(), rates, shutdown })
+    }
+
+    fn admit(&self, requester: Requester, workspace: &str) -> Result<KeyedRef<Requester>, ApiError> {
+        let slot = self.running.try_acquire(requester, |counts| counts.of_key < MAX_CONCURRENT_RESTORES);
+        let slot = slot
+            .ok_or_else(|| ApiError::too_many_requests("the server is busy with other restores; try again later", 1))?;
+        if requester == Requester::Owner && !self.rates.try_take(workspace.to_owned(), 1, Instant::now()) {
+            let minutes = RESTORE_INTERVAL.as_secs() / 60;
+            let message = format!(
+                "the account has started too many restores; try again in {minutes} minutes, or ask the operator"
+            );
+            return Err(ApiError::too_many_requests(message, 60));
+        }
+        Ok(slot)
+    }
+}
+
+impl Transfers {
+    fn require_repository(&self) -> Result<&Repository, ApiError> {
+        let message = "this server has no scheduled backups; its operator can enable them with `serve --backup-to`";
+        self.repository.as_ref().ok_or_else(|| ApiError::new(403, "Forbidden", message))
+    }
+
+    /// Lists the backups of the selected cluster, newest first. Without a name, lists the newest one of each cluster.
+    pub(super) async fn cluster_backups(
+        &self,
+        requester: Requester,
+        selection: Selection<'_>,
+    ) -> Result<Vec<ClusterBackup>, ApiError> {
+        let backups = self.restores.catalog.backups(self.require_repository()?).await;
+        Ok(catalog::list(&backups.map_err(|error| requester.repository_error(&error))?, selection))
+    }
+
+    pub(super) async fn restore(&self, restore: Restore) -> Result<Cluster, ApiError> {
+        let Restore { requester, source_workspace, workspace, request, .. } = &restore;
+        let repository = self.require_repository()?.clone();
+        let backups = self.restores.catalog.backups(&repository).await;
+        let backups = backups.map_err(|error| requester.repository_error(&error))?;
+        let source = catalog::find(&backups, source_workspace, request)?;
+        let name = request.name.clone().unwrap_or_else(|| request.source.clone());
+        let destination = Destination { workspace: workspace.clone(), name, stopped: request.stopped };
+        self.check_destination(&destination).await?;
+        let permits = (self.admit(workspace)?, self.restores.admit(*requester, workspace)?);
+        let this = self.clone();
+        // The thread completes or discards the copy even if the client disconnects.
+        let thread = runtime::spawn_blocking(move || {
+            let _permits = permits;
+            let cluster = this.copy_from(&repository, &source, &destination, restore)?;
+            let target = cluster.status.logical_cluster.as_deref();
+            tracing::info!(backup = source.backup, source = source.logical_cluster, target, "restored a cluster");
+            Ok(cluster)
+        });
+        thread.await.map_err(ApiError::internal)?
+    }
+
+    /// Rejects a name that is taken or invalid, and an account that is full, before anything is downloaded.
+    async fn check_destination(&self, destination: &Destination) -> Result<(), ApiError> {
+        match self.new_cluster(destination, Map::new(), NIL_UID).await {
+            Err(error) if error.code == 409 => {
+                let message = format!("{}, and a restore never replaces a cluster; choose a new name", error.message);
+                Err(ApiError::new(409, "AlreadyExists", message))
+            }
+            result => result.map(drop),
+        }
+    }
+
+    /// Downloads the cluster, and publishes it or discards it. This function blocks.
+    fn copy_from(
+        &self,
+        repository: &Repository,
+        source: &Source,
+        destination: &Destination,
+        restore: Restore,
+    ) -> Result<Cluster, ApiError> {
+        let (runtime, requester) = (Handle::current(), restore.requester);
+        let prefix = catalog::volumes_directory(&source.logical_cluster) + "/";
+        let reader = runtime.block_on(repository.read(&source.backup, move |path| path.starts_with(&prefix)));
+        let reader = reader.map_err(|error| requester.repository_error(&error))?;
+        let mut records = Records { reader, requester, shutdown: &self.restores.shutdown };
+
+        let mut saved = SavedCluster::new(&restore.source_workspace, &restore.request.source, &source.logical_cluster);
+        let mut record = records.next()?;
+        while let Some(Record::Entry(entry)) = &record {
+            runtime.block_on(saved.add(entry))?;
+            record = records.next()?;
+        }
+        let spec = (restore.filter)(settings(&runtime.block_on(saved.object())?)?).map_err(ApiError::bad_request)?;
+        let content = runtime.block_on(saved.content(&self.registry))?;
+        let required_volumes =
+            if restore.request.allow_missing_volumes { Vec::new() } else { saved_cluster::bound_volumes(&content)? };
+        let mut cluster = runtime.block_on(self.new_cluster(destination, spec, content.base_uid()))?;
+        cluster.set_content(content);
+        let target = cluster.logical_cluster().to_owned();
+        let _staging = self.staging.begin(&target);
+        runtime.block_on(secrets::require_available(&self.vaults, &target))?;
+
+        let copy = || {
+            let cluster = runtime.block_on(self.stage_saved(cluster, saved))?;
+            let handles = self.restore_volumes(&target, record, records)?;
+            if let Some(volume) = required_volumes.iter().find(|volume| !handles.contains(&volume.handle)) {
+                return Err(catalog::missing_volume(
+                    &source.backup,
+                    &format!("the volume of the claim {}", volume.claim),
+                ));
+            }
+            runtime.block_on(self.publish(cluster))
+        };
+        let result = copy();
+        runtime.block_on(self.discard_on_error(&target, result))
+    }
+
+    /// Writes the objects and the secrets, and frees their memory.
+    async fn stage_saved(&self, cluster: NewCluster, saved: SavedCluster) -> Result<NewCluster, ApiError> {
+        let cluster = cluster.stage().await?;
+        for (path, history) in saved.secrets().await? {
+            self.vaults.import(cluster.logical_cluster(), &path, history.expose()).await.map_err(redacted_api_error)?;
+        }
+        Ok(cluster)
+    }
+
+    /// Writes the volumes that start at `record`, and returns their handles. This function blocks.
+    fn restore_volumes(
+        &self,
+        target: &str,
+        mut record: Option<Record>,
+        mut records: Records<'_>,
+    ) -> Result<BTreeSet<String>, ApiError> {
+        let limits = Handle::current().block_on(self.volume_limits(workspace_of(target)))?;
+        let (mut importer, mut handles) = (self.volumes.importer(target, limits), BTreeSet::new());
+        while let Some(current) = record {
+            let written = match current {
+                Record::File { path, size } => {
+                    let name = path.rsplit('/').next().unwrap_or_default();
+                    handles.extend(name.split('.').next().map(str::to_owned));
+                    importer.start_file(name.to_owned(), size)
+                }
+                Record::Data { offset, bytes } => importer.write(offset, &bytes),
+                _ => Err(backup::Error::Damaged("a record is out of place")),
+            };
+            written.map_err(api_error)?;
+            record = records.next()?;
+        }
+        importer.finish().map_err(api_error)?;
+        Ok(handles)
+    }
+}
+
+/// The entries and files of a backup.
+struct Records<'a> {
+    reader: BackupReader,
+    requester: Requester,
+    shutdown: &'a Shutdown,
+}
+
+impl Records<'_> {
+    /// Returns the next record that is not an omission. This function blocks.
+    fn next(&mut self) -> Result<Option<Record>, ApiError> {
+        loop {
+            if self.shutdown.is_triggered() {
+                return Err(ApiError::unavailable("the server is stopping; restore the cluster again"));
+            }
+            match self.reader.next_record().map_err(|error| self.requester.repository_error(&error))? {
+                Some(Record::Manifest(_)) => {}
+                record => return Ok(record),
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn accounts_share_their_slots_and_cannot_block_the_operator() {
+        let restores = Restores::new(Shutdown::new());
+        let mut running = vec![restores.admit(Requester::Owner, "a"), restores.admit(Requester::Owner, "b")];
+        assert!(running.iter().all(Result::is_ok));
+        assert!(restores.admit(Requester::Owner, "c").unwrap_err().message.contains("busy with other restores"));
+        restores.admit(Requester::Operator, "c").unwrap();
+        running.pop();
+        restores.admit(Requester::Owner, "c").unwrap();
+    }
+
+    #[test]
+    fn only_the_owner_has_a_rate_limit() {
+        let restores = Restores::new(Shutdown::new());
+        for _ in 0..RESTORE_BURST {
+            restores.admit(Requester::Owner, "a").unwrap();
+        }
+        assert!(restores.admit(Requester::Owner, "a").unwrap_err().message.contains("too many restores"));
+        restores.admit(Requester::Owner, "b").unwrap();
+        restores.admit(Requester::Operator, "a").unwrap();
+    }
+}

@@ -1,0 +1,122 @@
+//! Finds the backups of a cluster in the repository's index.
+
+use api::account::workspace_of;
+use apimachinery::status::{ApiError, abbreviate};
+use backup::repository::{BackupInfo, ClusterInfo, Repository};
+use gateway::{ClusterBackup, RestoreRequest};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::Mutex;
+use tokio::time::Instant;
+
+/// The minimum time between two listings of the repository, which limits the requests that accounts can cause.
+const LISTING_INTERVAL: Duration = Duration::from_millis(500);
+
+/// All backups, oldest first.
+type Listing = Result<Arc<[BackupInfo]>, Arc<backup::Error>>;
+
+/// Lists the repository for concurrent requests.
+#[derive(Default)]
+pub(super) struct Catalog {
+    /// The last listing, and the time at which it started.
+    last: Mutex<Option<(Instant, Listing)>>,
+}
+
+impl Catalog {
+    /// Returns a listing that started after this call did. The callers that wait at the same time share one.
+    pub(super) async fn backups(&self, repository: &Repository) -> Listing {
+        let requested_at = Instant::now();
+        let mut last = self.last.lock().await;
+        if let Some((started_at, listing)) = &*last {
+            if *started_at > requested_at {
+                return listing.clone();
+            }
+            tokio::time::sleep_until(*started_at + LISTING_INTERVAL).await;
+        }
+        let started_at = Instant::now();
+        let listing = repository.list().await.map(|listing| listing.backups.into()).map_err(Arc::new);
+        last.insert((started_at, listing)).1.clone()
+    }
+}
+
+/// The clusters to list. `None` selects all.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Selection<'a> {
+    pub(crate) workspace: Option<&'a str>,
+    pub(crate) name: Option<&'a str>,
+}
+
+/// The copy of one cluster in one backup.
+#[derive(Debug)]
+pub(super) struct Source {
+    pub(super) backup: String,
+    pub(super) logical_cluster: String,
+}
+
+/// The directory of a cluster's volumes, in the state directory and in a backup.
+pub(super) fn volumes_directory(logical_cluster: &str) -> String {
+    format!("clusters/{logical_cluster}/volumes")
+}
+
+/// Iterates over the selected clusters of all backups, newest first.
+fn select<'a>(
+    backups: &'a [BackupInfo],
+    selection: Selection<'a>,
+) -> impl Iterator<Item = (&'a BackupInfo, &'a ClusterInfo)> {
+    let all = backups.iter().rev().flat_map(|backup| backup.clusters.iter().map(move |cluster| (backup, cluster)));
+    all.filter(move |(_, cluster)| {
+        selection.workspace.is_none_or(|workspace| workspace == cluster.workspace)
+            && selection.name.is_none_or(|name| name == cluster.name)
+            // The name of a logical cluster determines its owner, whatever the status of a Cluster claims.
+            && workspace_of(&cluster.logical_cluster) == cluster.workspace
+    })
+}
+
+fn lacks_volumes(backup: &BackupInfo, cluster: &ClusterInfo) -> bool {
+    let directory = volumes_directory(&cluster.logical_cluster);
+    backup.omissions.iter().any(|omission| omission.path.starts_with(&directory))
+}
+
+/// Lists the backups of the selected name, newest first. Without a name, lists the newest backup of each cluster.
+pub(super) fn list(backups: &[BackupInfo], selection: Selection<'_>) -> Vec<ClusterBackup> {
+    let describe = |(backup, cluster): (&BackupInfo, &ClusterInfo)| {
+        let mut described = ClusterBackup::default();
+        (described.id, described.created_at) = (backup.id.clone(), backup.created_at);
+        (described.cluster, described.incomplete) = (cluster.name.clone(), lacks_volumes(backup, cluster));
+        described.workspace = selection.workspace.is_none().then(|| cluster.workspace.clone());
+        described
+    };
+    if selection.name.is_some() {
+        return select(backups, selection).map(describe).collect();
+    }
+    let mut newest = BTreeMap::new();
+    for (backup, cluster) in select(backups, selection) {
+        newest.entry((&cluster.workspace, &cluster.name)).or_insert((backup, cluster));
+    }
+    newest.into_values().map(describe).collect()
+}
+
+/// Finds the copy that `request` names. The error does not depend on the clusters of other workspaces.
+pub(super) fn find(backups: &[BackupInfo], workspace: &str, request: &RestoreRequest) -> Result<Source, ApiError> {
+    let RestoreRequest { source: name, backup: id, allow_missing_volumes, .. } = request;
+    let mut copies = select(backups, Selection { workspace: Some(workspace), name: Some(name) });
+    let Some((backup, cluster)) = copies.find(|(backup, _)| id.as_ref().is_none_or(|id| *id == backup.id)) else {
+        let message = match id {
+            Some(id) => {
+                format!("cluster {name:?} has no backup {:?}; list its backups, and choose one of them", abbreviate(id))
+            }
+            None => format!("no backup has a cluster {name:?}"),
+        };
+        return Err(ApiError::new(404, "NotFound", message));
+    };
+    if lacks_volumes(backup, cluster) && !allow_missing_volumes {
+        return Err(missing_volume(&backup.id, "a volume of the cluster, which the server could not copy"));
+    }
+    Ok(Source { backup: backup.id.clone(), logical_cluster: cluster.logical_cluster.clone() })
+}
+
+pub(super) fn missing_volume(backup: &str, volume: &str) -> ApiError {
+    let message = format!("backup {backup} lacks {volume}; choose another backup, or allow missing volumes");
+    ApiError::new(409, "Conflict", message)
+}

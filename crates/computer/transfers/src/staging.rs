@@ -1,0 +1,82 @@
+//! Discards the staged clusters that no process is working on, such as those of a process that has crashed.
+
+use super::Transfers;
+use super::replicas::OtherReplicas;
+use parking_lot::Mutex;
+use runtime::{BoxError, TaskSet};
+use server_base::peers::Peers;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// How often the leader looks for the copies of replicas that have failed.
+const CHECK_INTERVAL: Duration = Duration::from_secs(60);
+
+/// The clusters that this process is staging. Clones share the same state.
+#[derive(Clone, Default)]
+pub(super) struct Staging(Arc<Mutex<BTreeSet<String>>>);
+
+/// Protects a staged cluster from being discarded until it is dropped.
+pub(super) struct StagingGuard {
+    staging: Staging,
+    cluster: String,
+}
+
+impl Staging {
+    /// Call this before the first write of the cluster.
+    pub(super) fn begin(&self, cluster: &str) -> StagingGuard {
+        self.0.lock().insert(cluster.to_owned());
+        StagingGuard { staging: self.clone(), cluster: cluster.to_owned() }
+    }
+
+    pub(super) fn names(&self) -> Vec<String> {
+        self.0.lock().iter().cloned().collect()
+    }
+}
+
+impl Drop for StagingGuard {
+    fn drop(&mut self) {
+        self.staging.0.lock().remove(&self.cluster);
+    }
+}
+
+impl Transfers {
+    /// Discards nothing while another replica does not respond.
+    pub(super) async fn discard_abandoned(&self, peers: &Peers) {
+        // The list is read first, so that a copy that starts meanwhile is not in it.
+        let find = async {
+            let mut staged = self.registry.staged_clusters().await?;
+            if !staged.is_empty() {
+                let in_progress = [OtherReplicas(peers.clone()).staging().await?, self.staging.names()].concat();
+                staged.retain(|cluster| !in_progress.contains(cluster));
+            }
+            Ok::<_, BoxError>(staged)
+        };
+        match find.await {
+            Ok(abandoned) => {
+                for cluster in abandoned {
+                    tracing::info!(cluster, "discarding an unfinished fork or import");
+                    self.discard(&cluster).await;
+                }
+            }
+            Err(error) => tracing::warn!(%error, "cannot list unfinished forks and imports"),
+        }
+    }
+
+    /// Starts the periodic check, if the server has replicas. Only the leader calls this.
+    pub fn start_cleanup(&self, peers: &Peers, tasks: &mut TaskSet) {
+        if peers.ownership.replica().is_none() {
+            return;
+        }
+        let (transfers, peers) = (self.clone(), peers.clone());
+        server_base::tasks::spawn_until_shutdown(tasks, "unfinished copies", move || {
+            let (transfers, peers) = (transfers.clone(), peers.clone());
+            async move {
+                loop {
+                    Box::pin(transfers.discard_abandoned(&peers)).await;
+                    tokio::time::sleep(CHECK_INTERVAL).await;
+                }
+            }
+        });
+    }
+}
