@@ -60,18 +60,23 @@ pub fn spawn_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'stat
     tokio::task::spawn_blocking(work)
 }
 
-/// Named tasks. Dropping the set aborts them.
+/// Named tasks.
+///
+/// Dropping the set before [`join`](Self::join) has returned aborts the tasks. It also triggers the signal that
+/// [`shutdown`](Self::shutdown) returns, so that their child tasks stop and the [cleanups](Self::on_shutdown) run. The
+/// signal that was passed to [`new`](Self::new) is not affected.
 #[derive(Debug)]
 pub struct TaskSet {
     shutdown: Shutdown,
     tasks: JoinSet<Result<(), TaskError>>,
+    is_joined: bool,
 }
 
 impl TaskSet {
     /// An empty set whose tasks are expected to stop on `shutdown`.
     #[must_use]
     pub fn new(shutdown: Shutdown) -> Self {
-        Self { shutdown, tasks: JoinSet::new() }
+        Self { shutdown: shutdown.scope(), tasks: JoinSet::new(), is_joined: false }
     }
 
     /// The signal that the set's tasks stop on.
@@ -87,6 +92,22 @@ impl TaskSet {
         F: Future<Output = Result<(), BoxError>> + Send + 'static,
     {
         self.spawn_boxed(name.into(), policy, Box::new(move || Box::pin(factory())));
+    }
+
+    /// Runs `cleanup` at shutdown. [`join`](Self::join) waits for it, as for a task.
+    ///
+    /// Unlike the code at the end of a task, it also runs if the set is dropped or its tasks are aborted. Use it to close
+    /// a server that dropping does not stop.
+    pub fn on_shutdown(&mut self, name: impl Into<String>, cleanup: impl Future<Output = ()> + Send + 'static) {
+        let shutdown = self.shutdown.clone();
+        let mut detached = Some(spawn(async move {
+            shutdown.triggered().await;
+            cleanup.await;
+        }));
+        self.spawn(name, TaskPolicy::Fail, move || {
+            let detached = detached.take();
+            async move { Ok(detached.ok_or("the cleanup has already run")?.await?) }
+        });
     }
 
     /// Not generic, so that the supervision loop is compiled once.
@@ -126,6 +147,12 @@ impl TaskSet {
     /// # Errors
     /// The first failure, or [`TaskError::Stuck`].
     pub async fn join(mut self, grace_period: Duration) -> Result<(), TaskError> {
+        let outcome = self.join_all(grace_period).await;
+        self.is_joined = true;
+        outcome
+    }
+
+    async fn join_all(&mut self, grace_period: Duration) -> Result<(), TaskError> {
         let mut outcome = Ok(());
         loop {
             let joined = tokio::select! {
@@ -148,6 +175,14 @@ impl TaskSet {
                     return outcome.and(Err(stuck));
                 }
             }
+        }
+    }
+}
+
+impl Drop for TaskSet {
+    fn drop(&mut self) {
+        if !self.is_joined {
+            self.shutdown.end_scope();
         }
     }
 }

@@ -121,9 +121,11 @@ impl Started {
     }
 
     async fn join(self) -> Result<()> {
-        let Connections { endpoint, local_repository, relay_client, public_relay_client, mut state } = self.connections;
+        let Connections { endpoint_owner, local_repository, relay_client, public_relay_client, mut state } =
+            self.connections;
         let result = self.tasks.join(SHUTDOWN_TIMEOUT).await.context("the bidder stopped");
-        endpoint.close().await;
+        endpoint_owner.shutdown().trigger();
+        let _ = endpoint_owner.join(SHUTDOWN_TIMEOUT).await;
         drop((public_relay_client, relay_client, local_repository));
         if let Err(error) = state.unlock(OPERATION_TIMEOUT).await {
             tracing::warn!(error = format!("{error:#}"), "the state directory is still in use");
@@ -135,7 +137,7 @@ impl Started {
 
 /// The servers that must outlive the bidder's tasks.
 struct Connections {
-    endpoint: links::Endpoint,
+    endpoint_owner: TaskSet,
     local_repository: Option<atproto_server::LocalNetwork>,
     relay_client: Option<ingress_relay::Client>,
     public_relay_client: Option<ingress_relay::Client>,
@@ -189,6 +191,10 @@ async fn start_components(
     tolerate_full_disk(AtomicFile::new(state_dir.join(files::STATUS_URL)).write_if_changed(status_url))?;
 
     let endpoint = link_key::bind(&*vault, config.link.clone()).await?;
+    // The endpoint outlives the tasks, so it closes with a signal of its own.
+    let mut endpoint_owner = TaskSet::new(Shutdown::new());
+    let closing = endpoint.clone();
+    endpoint_owner.on_shutdown("link endpoint", async move { closing.close().await });
     if let Some(client) = &relay_client {
         application.report_address(names::REPOSITORY_PUBLIC, atproto::http::origin(client.url()));
     }
@@ -196,8 +202,7 @@ async fn start_components(
     if let Some(client) = &public_relay_client {
         application.report_address(public::EXPOSURE, atproto::http::origin(client.url()));
     }
-    let connections =
-        Connections { endpoint: endpoint.clone(), local_repository, relay_client, public_relay_client, state };
+    let connections = Connections { endpoint_owner, local_repository, relay_client, public_relay_client, state };
     let guest_url = format!("http://{}", address_from_guest(guest_listener.local_addr()?));
     let mut bidder_options = component::options(&component.spec(), guest_url)?;
     bidder_options.handle = handle;

@@ -17,7 +17,7 @@ use controller_runtime::{ApiKind, Client, ClientError, DeleteOptions, Patch};
 use links::relay::OwnEndpoints;
 use links::{Endpoint, SecretKey, Ticket, Udp, dumbpipe};
 use ring::hmac;
-use runtime::{TaskPolicy, TaskSet};
+use runtime::TaskSet;
 use serde_json::json;
 use server_base::tasks::spawn_until_shutdown;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -61,15 +61,8 @@ async fn bind_own(core: &Core, key: SecretKey, options: links::Options, tasks: &
         None => Endpoint::bind(key, options).await,
     };
     let endpoint = endpoint.context("cannot start the link endpoint")?;
-    let (task_endpoint, shutdown) = (endpoint.clone(), tasks.shutdown().clone());
-    tasks.spawn("link endpoint", TaskPolicy::Fail, move || {
-        let (endpoint, shutdown) = (task_endpoint.clone(), shutdown.clone());
-        async move {
-            shutdown.triggered().await;
-            endpoint.close().await;
-            Ok(())
-        }
-    });
+    let closing = endpoint.clone();
+    tasks.on_shutdown("link endpoint", async move { closing.close().await });
     Ok(endpoint)
 }
 

@@ -103,7 +103,7 @@ pub(super) fn start(core: &Core, link: Option<&Link>, rentals: Option<Rentals>, 
         limits.subscribers = limits.connections;
         let (listener, owners) = (open(Service::IngressRelay)?, VmHosts::start(rentals, &core.peers, tasks));
         let relay = ingress_relay::Server::start_hosted(listener, url, limits, certificates.clone(), owners)?;
-        stop_at_shutdown(relay, tasks);
+        tasks.on_shutdown("ingress relay", async move { relay.shutdown().await });
     }
     for relay in shared_relays(core) {
         relay.serve(tasks);
@@ -124,18 +124,6 @@ fn spawn_link_relay(relay: HostedRelay, listener: Listener, tasks: &mut TaskSet)
         let (relay, listener, shutdown) = (relay.clone(), listener.clone(), shutdown.clone());
         async move {
             relay.serve(&listener, &shutdown).await;
-            Ok(())
-        }
-    });
-}
-
-fn stop_at_shutdown(relay: ingress_relay::Server, tasks: &mut TaskSet) {
-    let mut first_run = Some((relay, tasks.shutdown().clone()));
-    tasks.spawn("ingress relay", TaskPolicy::Fail, move || {
-        let (relay, shutdown) = first_run.take().expect("this task is never restarted");
-        async move {
-            shutdown.triggered().await;
-            relay.shutdown().await;
             Ok(())
         }
     });

@@ -69,3 +69,46 @@ async fn dropping_the_set_aborts_its_tasks() {
     let closed = tokio::time::timeout(Duration::from_secs(10), receiver).await.expect("the task is aborted");
     closed.expect_err("the sender is dropped with its task");
 }
+
+#[tokio::test]
+async fn dropping_a_set_stops_its_child_tasks_and_runs_its_cleanups() {
+    let outer = Shutdown::new();
+    let mut set = TaskSet::new(outer.clone());
+    let connection = set.shutdown().child();
+    let (cleaned, has_cleaned) = tokio::sync::oneshot::channel();
+    set.on_shutdown("relay", async move { cleaned.send(()).unwrap() });
+    drop(set);
+    assert!(connection.is_triggered());
+    assert!(!outer.is_triggered(), "other sets may share the outer signal");
+    tokio::time::timeout(GRACE_PERIOD, has_cleaned).await.expect("the cleanup runs").unwrap();
+}
+
+#[tokio::test]
+async fn a_cancelled_join_counts_as_a_drop_and_a_finished_one_does_not() {
+    let mut set = TaskSet::new(Shutdown::new());
+    let signal = set.shutdown().clone();
+    set.spawn("endless", TaskPolicy::Fail, std::future::pending);
+    tokio::time::timeout(Duration::from_millis(1), set.join(GRACE_PERIOD)).await.unwrap_err();
+    assert!(signal.is_triggered());
+
+    let empty = TaskSet::new(Shutdown::new());
+    let signal = empty.shutdown().clone();
+    empty.join(GRACE_PERIOD).await.unwrap();
+    assert!(!signal.is_triggered());
+}
+
+#[tokio::test]
+async fn a_cleanup_that_outlasts_the_grace_period_still_finishes() {
+    let mut set = TaskSet::new(Shutdown::new());
+    let proceed = Shutdown::new();
+    let proceeding = proceed.clone();
+    let (cleaned, has_cleaned) = tokio::sync::oneshot::channel();
+    set.on_shutdown("slow", async move {
+        proceeding.triggered().await;
+        cleaned.send(()).unwrap();
+    });
+    set.shutdown().trigger();
+    assert!(matches!(set.join(Duration::from_millis(1)).await, Err(TaskError::Stuck(1, _))));
+    proceed.trigger();
+    tokio::time::timeout(GRACE_PERIOD, has_cleaned).await.expect("the cleanup finishes").unwrap();
+}

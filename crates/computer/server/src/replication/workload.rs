@@ -12,6 +12,7 @@ use tokio::task::JoinHandle;
 /// How long the load of new shards is retried, before all controllers restart.
 const LOAD_TIMEOUT: Duration = Duration::from_secs(30);
 const LOAD_BACKOFF: BackoffOptions = BackoffOptions::constant(Duration::from_millis(500));
+const NOT_STARTED: &str = "the controllers have not started";
 
 /// The part of the server that runs while the replica has a lease.
 pub(super) struct ShardWorkload {
@@ -24,6 +25,9 @@ pub(super) struct ShardWorkload {
     running: Option<(Controllers, Shutdown)>,
     /// Set while the replica owns [`Shard::ROOT`].
     leader: Option<LeaderTasks>,
+    /// The leader's tasks while they start. If the start fails or is cancelled, [`Self::stop_leader`] waits for them, so
+    /// that the next start finds their ports and keys free.
+    starting_leader: Option<TaskSet>,
 }
 
 struct LeaderTasks {
@@ -33,11 +37,11 @@ struct LeaderTasks {
 
 impl ShardWorkload {
     pub(super) fn new(core: Core, first_gateway: Option<BoundGateway>, stop_timeout: Duration) -> Self {
-        Self { core, first_gateway, stop_timeout, running: None, leader: None }
+        Self { core, first_gateway, stop_timeout, running: None, leader: None, starting_leader: None }
     }
 
     fn running(&self) -> Result<&(Controllers, Shutdown), BoxError> {
-        self.running.as_ref().ok_or_else(|| "the controllers have not started".into())
+        self.running.as_ref().ok_or_else(|| NOT_STARTED.into())
     }
 
     /// Starts the leader's tasks, if `shards` calls for them and they do not run yet.
@@ -45,11 +49,13 @@ impl ShardWorkload {
         if self.leader.is_some() || !shards.contains(Shard::ROOT) {
             return Ok(());
         }
-        let (controllers, stop_controllers) = self.running()?;
-        let mut tasks = TaskSet::new(stop_controllers.child());
-        self.core.start_leader_tasks(controllers, &mut tasks).await?;
-        let (shutdown, stop_controllers, stop_timeout) =
-            (tasks.shutdown().clone(), stop_controllers.clone(), self.stop_timeout);
+        let (controllers, stop_controllers) = self.running.as_ref().ok_or(NOT_STARTED)?;
+        let stop_controllers = stop_controllers.clone();
+        let tasks = self.starting_leader.insert(TaskSet::new(stop_controllers.child()));
+        self.core.start_leader_tasks(controllers, tasks).await?;
+        let tasks = self.starting_leader.take().expect("it was just inserted");
+        let shutdown = tasks.shutdown().clone();
+        let stop_timeout = self.stop_timeout;
         let stopped = runtime::spawn(async move {
             if let Err(error) = tasks.join(stop_timeout).await
                 && !matches!(error, TaskError::Stuck(..))
@@ -63,6 +69,11 @@ impl ShardWorkload {
     }
 
     async fn stop_leader(&mut self) {
+        if let Some(tasks) = self.starting_leader.take() {
+            tasks.shutdown().trigger();
+            // The set logs failures itself.
+            let _ = tasks.join(self.stop_timeout).await;
+        }
         if let Some(leader) = &mut self.leader {
             leader.shutdown.trigger();
             // The task reports failures itself. It stays in `self` in case this call is cancelled.

@@ -100,8 +100,18 @@ impl HostedRelay {
         Self { options: Arc::new(options), service }
     }
 
-    /// Serves the connections of `listener` until `shutdown`, and then disconnects all endpoints.
+    /// Serves the connections of `listener` until `shutdown`, and then disconnects all endpoints. Dropping the future
+    /// disconnects them too.
     pub async fn serve(&self, listener: &Listener, shutdown: &runtime::Shutdown) {
+        // The tasks of iroh keep an endpoint connected until the service shuts down, so a separate task does that.
+        let shutdown = shutdown.child();
+        let _guard = shutdown.trigger_on_drop();
+        let service = self.service.clone();
+        let stopped = shutdown.clone();
+        let disconnected = runtime::spawn(async move {
+            stopped.triggered().await;
+            service.shutdown().await;
+        });
         let mut handshakes = VecDeque::new();
         while let Some((stream, peer)) = shutdown.unless_triggered(listener.acceptor("the link relay").accept()).await {
             let address = address_key(peer.ip().to_canonical());
@@ -115,7 +125,7 @@ impl HostedRelay {
                 ended.trigger();
             });
         }
-        self.service.shutdown().await;
+        let _ = disconnected.await;
     }
 
     /// Makes room for a handshake of `address`. Refusing it would let silent clients lock out the others, including the
