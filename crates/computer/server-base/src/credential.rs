@@ -113,6 +113,7 @@ pub fn spawn_renewal(tasks: &mut TaskSet, admin: AdminKubeconfigIssuer, file: Pa
 
 /// Handles the `kubeconfig` subresource of a `Cluster` or a `Workspace`, which issues an administrator's client certificate.
 pub struct KubeconfigHandler {
+    /// Issues the certificates.
     pub logical_clusters: Arc<Administration>,
     /// The server's current URL. A Cluster's `status.url` can be stale just after a restart.
     pub url: String,

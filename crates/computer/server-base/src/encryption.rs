@@ -21,8 +21,8 @@ const ENCRYPTED_PREFIXES: &[&str] = &[
 ];
 const DEFAULT_KEY_FILE: &str = "encryption.key";
 /// How long to retry while the store is locked.
-pub const STORE_LOCK_TIMEOUT: Duration = Duration::from_secs(2);
-pub const STORE_LOCK_BACKOFF: BackoffOptions = BackoffOptions::constant(Duration::from_millis(100));
+pub(crate) const STORE_LOCK_TIMEOUT: Duration = Duration::from_secs(2);
+pub(crate) const STORE_LOCK_BACKOFF: BackoffOptions = BackoffOptions::constant(Duration::from_millis(100));
 
 /// Reads and writes key files that OpenBao has wrapped.
 pub static KEY_WRAPPER: LazyLock<Arc<TransitWrapper>> = LazyLock::new(Arc::default);

@@ -11,6 +11,7 @@ pub mod encryption;
 pub mod file_limit;
 pub mod files;
 pub mod findings;
+pub mod forwarding;
 pub mod kubeconfig;
 pub mod link_key;
 pub mod log;

@@ -17,6 +17,7 @@ impl LogConfig {
         Ok(logging::init(self.format, &self.filter)?)
     }
 
+    /// Checks the filter.
     pub fn validate(&self) -> Result<()> {
         Ok(logging::parse_filter(&self.filter).map(drop)?)
     }

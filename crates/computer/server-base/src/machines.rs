@@ -48,6 +48,7 @@ impl MachineConfig {
         Ok(options)
     }
 
+    /// Rejects an acceleration that cannot run the architecture.
     pub fn validate(&self) -> Result<()> {
         let architecture = self.architecture;
         if self.acceleration == AccelerationChoice::Fixed(Acceleration::Kvm) && architecture != Architecture::NATIVE {

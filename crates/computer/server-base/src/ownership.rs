@@ -21,6 +21,7 @@ pub struct Ownership {
 }
 
 impl Ownership {
+    /// Creates a view in which no shard is loaded yet.
     pub fn new(replica: Option<Replica>, accounts: apiserver::Accounts) -> Self {
         Self { replica, accounts, loaded: watch::Sender::default() }
     }
@@ -67,6 +68,7 @@ impl Ownership {
         others.map(|(_, member)| member.address.as_str().into()).collect()
     }
 
+    /// Records the shards whose state this replica has loaded.
     pub fn set_loaded(&self, shards: Shards) {
         self.loaded.send_replace(shards);
     }

@@ -55,8 +55,11 @@ impl Services {
 /// Opens and accepts streams. Clones share the same state.
 #[derive(Clone)]
 pub struct Peers {
+    /// Carries the streams.
     pub server: apiserver::Server,
+    /// Finds the owner of a shard.
     pub ownership: Ownership,
+    /// The services of this replica.
     pub services: Services,
 }
 

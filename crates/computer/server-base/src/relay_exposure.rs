@@ -27,6 +27,7 @@ pub async fn first_registration(client: &Client) -> Result<()> {
     Ok(())
 }
 
+/// Returns the key at `path` of the vault, which is generated on first use.
 pub async fn load_or_create_key(vault: &dyn Vault, path: &str, curve: Curve) -> Result<SigningKey> {
     if let Some(stored) = vault.get(path).await? {
         return Ok(serde_json::from_slice(stored.value.expose())?);

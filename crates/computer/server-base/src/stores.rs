@@ -115,12 +115,14 @@ impl Drop for OpenState {
 pub struct Storage {
     /// On a replica, this store is fenced by the replica's lease.
     pub store: Arc<dyn Store>,
+    /// The vault.
     pub vault: Arc<dyn Vault>,
     /// The driver of `vault`.
     pub vaults: Vaults,
 }
 
 impl Storage {
+    /// Opens the vault of `vaults` on `store`.
     pub fn new(store: Arc<dyn Store>, vaults: Vaults) -> Self {
         Self { vault: vaults.vault(&store), store, vaults }
     }

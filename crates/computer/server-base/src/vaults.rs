@@ -117,6 +117,7 @@ pub enum PreviousVault {
 
 /// A vault's configuration for one kind of store.
 pub struct Selection<'a> {
+    /// The configuration.
     pub config: &'a VaultConfig,
     /// Whether the store is etcd or PostgreSQL, which other replicas may use.
     pub is_store_shared: bool,

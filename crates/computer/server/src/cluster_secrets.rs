@@ -21,8 +21,8 @@ use http::header;
 use http_body_util::{BodyExt, Full};
 use serde_json::{Map, Value};
 use server_base::vault_errors::{api_error, redacted_api_error};
-use vault::clusters::ClusterVaults;
 use vault::clusters::methods::{MAX_REQUEST_BYTES, Request};
+use vault::clusters::{ClusterVaults, Error};
 
 /// Runs authorized requests on the vaults of clusters.
 #[derive(Clone)]

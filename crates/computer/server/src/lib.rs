@@ -25,7 +25,6 @@ pub mod config;
 pub mod doctor;
 mod domain;
 pub mod embedded_requester;
-mod forwarding;
 mod gateway;
 mod handle;
 pub mod images;

@@ -7,7 +7,7 @@ use apiserver::registry::Registry;
 use apiserver::streams::{SuspendedClusters, TunnelHub};
 use async_trait::async_trait;
 use clusters::{ClaimedNode, DiscardedNode, NodeSuspender, SavedNodes, Traffic};
-use compute_api::{MachineId, MachineState, NodeProvider};
+use compute_api::{MachineId, MachineState};
 use futures_util::future::{join_all, try_join_all};
 use http::StatusCode;
 use microvm::SuspensionError;

@@ -33,7 +33,7 @@ impl LiveSettings {
         server: &Server,
         tasks: &mut TaskSet,
     ) -> Result<Self> {
-        let root = crate::api_server::root_client(server);
+        let root = server_base::api_profile::root_client(server);
         let is_replica = config.storage.url.is_some();
         let read = if is_replica { application.observe(root, tasks).await } else { application.load(root).await };
         read.context("cannot read the Gateway object")?;

@@ -7,7 +7,7 @@ use apiserver::registry::Registry;
 use apiserver::streams::TunnelHub;
 use async_trait::async_trait;
 use backup::volumes::Attachments;
-use compute_api::{MachineId, NodeProvider as _};
+use compute_api::MachineId;
 use futures_util::future::join_all;
 use remote_disks::RemoteDisks;
 use server_base::providers::NodeHost;

@@ -1,10 +1,10 @@
 //! Passes the orders of certificates from the other replicas to the leader.
 
-use crate::forwarding::spawn_on_follower;
 use certificates::{Certificates, Failure};
 use replicas::Shard;
 use runtime::{BoxError, TaskSet};
 use serde::{Deserialize, Serialize};
+use server_base::forwarding::spawn_on_follower;
 use server_base::peers::{PeerStream, Peers, messages};
 use std::io;
 use std::sync::Arc;

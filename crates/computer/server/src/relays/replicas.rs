@@ -1,10 +1,10 @@
 //! Forwards the connections of the hosted relays to the leader. A relay connects its clients to each other, so it cannot
 //! be divided among the replicas.
 
-use crate::forwarding::spawn_on_follower;
 use crate::listen::{Service, SharedPorts};
 use api::account::ROOT;
 use runtime::{BoxError, Shutdown, TaskSet};
+use server_base::forwarding::spawn_on_follower;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;

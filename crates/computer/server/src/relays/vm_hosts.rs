@@ -2,7 +2,6 @@
 //!
 //! A replica knows only the rentals of its own accounts, so each one sends its names to the leader, which runs the relay.
 
-use crate::forwarding::spawn_on_follower;
 use atproto::Url;
 use jiff::Timestamp;
 use parking_lot::Mutex;
@@ -10,6 +9,7 @@ use rental::{Rental, Rentals};
 use replicas::Shard;
 use runtime::{BoxError, TaskSet};
 use serde::{Deserialize, Serialize};
+use server_base::forwarding::spawn_on_follower;
 use server_base::peers::{PeerStream, Peers, messages};
 use std::collections::HashMap;
 use std::sync::{Arc, Weak};

@@ -3,11 +3,11 @@
 //! The gateway, the SSH gateway and the ingress proxy forward by themselves, through [`Owners`]. The hosted relays and
 //! the orders of certificates exist only on the leader, to which the other replicas pass that work.
 
+use crate::peers::Peers;
+use crate::tasks::spawn_until_shutdown;
 use api::account::ROOT;
 use replicas::Shard;
 use runtime::{BoxError, TaskSet};
-use server_base::peers::Peers;
-use server_base::tasks::spawn_until_shutdown;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
@@ -20,7 +20,7 @@ const FOLLOWER_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 impl Peers {
     /// Returns the handle for the components that forward, or `None` with the embedded store.
-    pub(crate) fn owners(&self) -> Option<Arc<dyn Owners>> {
+    pub fn owners(&self) -> Option<Arc<dyn Owners>> {
         self.ownership.replica()?;
         Some(Arc::new(ShardOwners(self.clone())))
     }
@@ -64,7 +64,7 @@ impl Owners for ShardOwners {
 }
 
 /// Runs `work` whenever another replica is the leader, and cancels it when that replica no longer is.
-pub(crate) fn spawn_on_follower<F>(
+pub fn spawn_on_follower<F>(
     owners: Arc<dyn Owners>,
     tasks: &mut TaskSet,
     name: &str,
