@@ -5,7 +5,7 @@
 //! runs in each node's VM. Idunn is the workspace's separate deployment tool.
 
 use crate::cross::cargo_for;
-use crate::step::{cache_directory, cargo, run_step, target_directory, workspace_root};
+use crate::step::{cache_directory, cargo, run_step, target_directory, workspace_root, wrap};
 use anyhow::{Context, Result, anyhow, ensure};
 use os_linux::child::{ChildLimits, confine};
 use std::fs;
@@ -16,6 +16,7 @@ use test_artifacts::{Artifacts, BIN_DIR, IMAGE, Target};
 
 /// The environment variable that tells the build script of `socialweb-computer` whether to embed the node agent.
 pub(crate) const EMBED_AGENT_VARIABLE: &str = "SOCIALWEB_EMBED_AGENT";
+const PROGRAM: &str = "socialweb-computer";
 /// The programs of the package `idunn`.
 pub(crate) const IDUNN_PROGRAMS: [&str; 3] = ["idunn", "idunn-keeper", "idunn-provision"];
 
@@ -25,7 +26,7 @@ pub(crate) fn build_all(build_mode: BuildMode) -> Result<Artifacts> {
     let agent_build = std::thread::spawn(build_agent);
     build_program(build_mode)?;
     let artifacts = Artifacts {
-        program: build_mode.directory().join("socialweb-computer"),
+        program: build_mode.directory().join(PROGRAM),
         agent: agent_build.join().map_err(|_| anyhow!("the thread that builds the node agent panicked"))??,
         image: build_busybox_image()?,
         kubectl: fetch_kubectl()?,
@@ -36,10 +37,14 @@ pub(crate) fn build_all(build_mode: BuildMode) -> Result<Artifacts> {
     Ok(artifacts)
 }
 
-/// Builds `socialweb-computer`. Only the tests get its etcd driver, which needs `protoc`.
-pub(crate) fn build_program(build_mode: BuildMode) -> Result<()> {
-    let selection = ["--package", "socialweb-computer", "--bin", "socialweb-computer", "--no-default-features"];
-    run_step("building the program", &mut build_mode.command(&selection), "Fix the compiler errors.")
+/// Builds `socialweb-computer`.
+fn build_program(build_mode: BuildMode) -> Result<()> {
+    let mut build = build_mode.command(PROGRAM, &[PROGRAM]);
+    if matches!(build_mode, BuildMode::Release(_)) {
+        // Neither the demo nor the benchmarks with VMs use the etcd driver.
+        build.arg("--no-default-features");
+    }
+    run_step("building the program", &mut build, "Fix the compiler errors.")
 }
 
 /// Builds the node agent at low CPU priority. Tests also use the optimised profile, because an unoptimised agent is three
@@ -52,14 +57,7 @@ pub(crate) fn build_agent() -> Result<PathBuf> {
 pub(crate) fn build_agent_for(target: Target) -> Result<PathBuf> {
     // An explicit target keeps `crt-static` away from build scripts and procedural macros.
     let cargo_build = cargo_for(target, &["build", "--quiet", "--profile", "node", "--package", "socialweb-node"]);
-    let mut nice = Command::new("nice");
-    nice.arg(cargo_build.get_program()).args(cargo_build.get_args()).current_dir(workspace_root());
-    for (name, value) in cargo_build.get_envs() {
-        match value {
-            Some(value) => nice.env(name, value),
-            None => nice.env_remove(name),
-        };
-    }
+    let mut nice = wrap(&["nice"], &cargo_build);
     nice.env("RUSTFLAGS", "-C target-feature=+crt-static");
     // Kills the build if xtask exits early.
     confine(&mut nice, ChildLimits::default());
@@ -69,9 +67,7 @@ pub(crate) fn build_agent_for(target: Target) -> Result<PathBuf> {
 
 /// Builds the programs of the `idunn` package, and returns their directory.
 pub(crate) fn build_idunn(build_mode: BuildMode) -> Result<PathBuf> {
-    let mut selection = vec!["--package", "idunn"];
-    selection.extend(IDUNN_PROGRAMS.into_iter().flat_map(|program| ["--bin", program]));
-    run_step("building Idunn", &mut build_mode.command(&selection), "Fix the compiler errors.")?;
+    run_step("building Idunn", &mut build_mode.command("idunn", &IDUNN_PROGRAMS), "Fix the compiler errors.")?;
     let directory = build_mode.directory();
     for program in IDUNN_PROGRAMS {
         link_into_bin(&directory.join(program))?;
@@ -79,15 +75,14 @@ pub(crate) fn build_idunn(build_mode: BuildMode) -> Result<PathBuf> {
     Ok(directory)
 }
 
-/// Selects the profile and the packages of a build. Each mode is one cargo command, because a second one with other
-/// packages would change the features of the dependencies and build them again.
+/// Selects the profile and the targets of a build. All debug builds have the features of `cargo test --workspace`.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum BuildMode {
-    /// A debug build of one product and the named program of `e2e`, which is fastest in a fresh clone.
+    /// A debug build of one product and the named program of `e2e`.
     Debug(&'static str),
-    /// A release build of the same.
+    /// A release build of the same, with only the features that they need.
     Release(&'static str),
-    /// A debug build of all programs and the end-to-end tests, with the features of `cargo test --workspace`.
+    /// A debug build of the end-to-end tests and the programs that they start.
     Tests,
 }
 
@@ -97,27 +92,25 @@ impl BuildMode {
         target_directory().join(if matches!(self, Self::Release(_)) { "release" } else { "debug" })
     }
 
-    /// Returns the build command. `selection` has the flags that select the product.
-    fn command(self, selection: &[&str]) -> Command {
+    /// Returns the command that builds these programs of `package`.
+    fn command(self, package: &str, programs: &[&str]) -> Command {
         let mut command = cargo(&["build"]);
+        let program_flags = programs.iter().flat_map(|program| ["--bin", program]);
         match self {
-            Self::Debug(harness) | Self::Release(harness) => {
-                command.args(selection).args(["--package", "e2e", "--bin", harness])
+            Self::Debug(harness) => {
+                // An example makes cargo resolve the features of all dev-dependencies. This one is empty.
+                command.args(["--workspace", "--example", "dev-features", "--bin", harness]).args(program_flags);
             }
-            Self::Tests => command.args([
-                "--workspace",
-                "--bins",
-                "--example",
-                "greetings",
-                "--example",
-                "rent_vm",
-                "--test",
-                "e2e",
-            ]),
-        };
-        if matches!(self, Self::Release(_)) {
-            // `build_all` builds the agent separately.
-            command.arg("--release").env(EMBED_AGENT_VARIABLE, "off");
+            Self::Release(harness) => {
+                command.args(["--release", "--package", package]).args(program_flags);
+                command.args(["--package", "e2e", "--bin", harness]);
+                // `build_all` builds the agent separately.
+                command.env(EMBED_AGENT_VARIABLE, "off");
+            }
+            Self::Tests => {
+                command.args(["--workspace", "--exclude", "benchmarks", "--exclude", "xtask", "--bins"]);
+                command.args(["--example", "greetings", "--example", "rent_vm", "--test", "e2e"]);
+            }
         }
         command
     }
@@ -236,7 +229,7 @@ fn find_kubectl(directory: &Path) -> Option<PathBuf> {
 
 /// Builds the artifacts and prints their paths as JSON, for the end-to-end tests.
 pub(crate) fn build_and_print() -> Result<()> {
-    crate::host::install_artifact_packages()?;
+    crate::host::install_cluster_demo_packages()?;
     let artifacts = build_all(BuildMode::Tests)?;
     println!("{}", serde_json::to_string(&artifacts)?);
     Ok(())

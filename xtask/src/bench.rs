@@ -83,7 +83,7 @@ fn run_vm_benchmark(benchmark: &str, arguments: &[String]) -> Result<()> {
     if needs_artifacts {
         command.envs([artifacts::build_all(build_mode)?.to_variable()?]);
     } else {
-        let mut build = cargo(&["build", "--package", "e2e", "--bin", VM_BENCHMARK_PROGRAM]);
+        let mut build = cargo(&["build", "--workspace", "--example", "dev-features", "--bin", VM_BENCHMARK_PROGRAM]);
         run_step("building the benchmark", &mut build, "Fix the compiler errors.")?;
     }
     command.args(arguments.iter().filter(|argument| !["--release", "--no-build"].contains(&argument.as_str())));

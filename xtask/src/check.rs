@@ -1,15 +1,26 @@
 //! `cargo xtask check`: static checks of the workspace.
 
-use crate::step::{cache_directory, cargo, run_step, workspace_root};
-use crate::{conda, cross, host, layers, links};
+use crate::step::{cache_directory, cargo, read_output, run_step, workspace_root};
+use crate::{conda, cross, features, host, layers, links};
 use anyhow::{Context, Result};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::Command;
 
-/// Features that dev-dependencies enable. Passing them to rustdoc lets it reuse the dependencies that clippy checked.
-const TEST_FEATURES: &str = "controller-runtime/test-util,failpoints,tokio/test-util";
+/// The crates that other programs embed, and those whose types they expose. Only their doc links are checked.
+const DOCUMENTED_CRATES: [&str; 8] = [
+    "api-values",
+    "apimachinery",
+    "apiserver",
+    "control-plane",
+    "controller-runtime",
+    "idunn-runtime",
+    "server",
+    "store",
+];
+const RUSTDOC_SCRIPT: &str = "xtask/src/check/rustdoc.sh";
 /// The scripts that ShellCheck checks. Add each new one.
-const SHELL_SCRIPTS: [&str; 5] = [
+const SHELL_SCRIPTS: [&str; 6] = [
+    RUSTDOC_SCRIPT,
     "xtask/src/kvm/build-host.sh",
     "crates/market/rental/src/user_data/iroh-ssh.sh",
     "crates/tooling/test-artifacts/src/package/postinst",
@@ -28,13 +39,19 @@ const CARGO_DENY: conda::Package = conda::Package {
 pub(crate) fn run() -> Result<()> {
     host::install_build_packages()?;
     check_sources()?;
+    lint()?;
+    cross::check_agent()?;
+    check_documentation()
+}
+
+/// Runs clippy on every target.
+pub(crate) fn lint() -> Result<()> {
     // `--all-targets` omits the end-to-end tests, which have `test = false`, and overrides a `--test` beside it.
     for (step, targets) in [("lint", "--all-targets"), ("lint of the end-to-end tests", "--test=e2e")] {
         let mut clippy = cargo(&["clippy", "--workspace", targets, "--quiet", "--", "-D", "warnings"]);
         run_step(step, &mut clippy, "Fix clippy's findings.")?;
     }
-    cross::check_agent()?;
-    check_documentation()
+    Ok(())
 }
 
 /// Runs ShellCheck, which `cargo xtask test` installs.
@@ -51,11 +68,13 @@ pub(crate) fn check_shell_scripts() -> Result<()> {
 }
 
 /// Runs the checks that need no compilation.
-fn check_sources() -> Result<()> {
+pub(crate) fn check_sources() -> Result<()> {
     run_step("format", &mut cargo(&["fmt", "--all", "--check"]), "Run `cargo fmt --all`.")?;
     let metadata = read_cargo_metadata()?;
     eprintln!("==> layers");
     layers::check(&metadata, &std::fs::read_to_string(workspace_root().join("layers.toml")).context("layers.toml")?)?;
+    eprintln!("==> shared features");
+    features::check()?;
     eprintln!("==> Markdown links");
     links::check(&workspace_root())?;
     check_dependencies()
@@ -75,22 +94,15 @@ fn check_dependencies() -> Result<()> {
 }
 
 /// Runs rustdoc with warnings denied.
-fn check_documentation() -> Result<()> {
-    let mut command = cargo(&["doc", "--workspace", "--no-deps", "--document-private-items", "--quiet"]);
-    command.args(["--features", TEST_FEATURES]);
-    command.env("RUSTDOCFLAGS", "-D warnings -A rustdoc::private-intra-doc-links");
-    // With the settings that `cargo clippy` passes to cargo, the workspace's crates are not checked a second time.
-    let clippy_driver = std::env::var_os("CARGO").map(|cargo| Path::new(&cargo).with_file_name("clippy-driver"));
-    if let Some(clippy_driver) = clippy_driver.filter(|path| path.exists()) {
-        command.env("RUSTC_WORKSPACE_WRAPPER", clippy_driver);
-        command.env("CLIPPY_ARGS", "-D__CLIPPY_HACKERY__warnings__CLIPPY_HACKERY__");
-    }
+pub(crate) fn check_documentation() -> Result<()> {
+    let mut command = cargo(&["test", "--doc", "--quiet", "--no-fail-fast"]);
+    command.args(DOCUMENTED_CRATES.map(|name| format!("--package={name}")));
+    command.env("RUSTDOC", workspace_root().join(RUSTDOC_SCRIPT));
     run_step("documentation", &mut command, "Fix the doc comments.")
 }
 
 /// Returns the output of `cargo metadata` for the workspace and all its dependencies.
 fn read_cargo_metadata() -> Result<serde_json::Value> {
-    let output = cargo(&["metadata", "--format-version=1", "--locked"]).output().context("cargo metadata")?;
-    anyhow::ensure!(output.status.success(), "cargo metadata failed: {}", String::from_utf8_lossy(&output.stderr));
-    serde_json::from_slice(&output.stdout).context("cargo metadata printed no JSON")
+    let json = read_output(&mut cargo(&["metadata", "--format-version=1", "--locked"]))?;
+    serde_json::from_str(&json).context("cargo metadata printed no JSON")
 }

@@ -2,7 +2,8 @@
 
 use crate::artifacts::{self, BuildMode};
 use crate::step::{cargo, run_step};
-use crate::{host, test};
+use crate::test::report::Report;
+use crate::{e2e, host};
 use anyhow::{Result, ensure};
 use std::ffi::OsString;
 use std::path::Path;
@@ -18,7 +19,7 @@ fn cross_rustc() -> OsString {
     std::env::var_os(RUSTC_VARIABLE).or_else(|| std::env::var_os("RUSTC")).unwrap_or_else(|| "rustc".into())
 }
 
-fn has_standard_library(target: Target) -> bool {
+pub(crate) fn has_standard_library(target: Target) -> bool {
     let output = Command::new(cross_rustc()).args(["--print", "target-libdir", "--target", &target.triple()]).output();
     output.is_ok_and(|output| Path::new(String::from_utf8_lossy(&output.stdout).trim()).is_dir())
 }
@@ -37,7 +38,8 @@ pub(crate) fn install_toolchain() -> Result<()> {
 /// Creates a cargo command that builds for `target`.
 pub(crate) fn cargo_for(target: Target, arguments: &[&str]) -> Command {
     let mut command = cargo(arguments);
-    command.args(["--target", &target.triple()]);
+    // Clippy's compiler turns optimisations off, and these builds are optimised or only checked.
+    command.args(["--target", &target.triple()]).env_remove("RUSTC_WORKSPACE_WRAPPER");
     if target != Target::NATIVE {
         let linker_variable = format!("CARGO_TARGET_{}_LINKER", target.triple().replace('-', "_").to_uppercase());
         command.env("RUSTC", cross_rustc()).env(linker_variable, target.tool("gcc"));
@@ -59,7 +61,7 @@ pub(crate) fn check_agent() -> Result<()> {
 }
 
 /// Runs the tests with emulated arm64 nodes.
-pub(crate) fn run_arm64_suite() -> Result<()> {
+pub(crate) fn run_arm64_suite() -> Result<Report> {
     ensure!(Target::NATIVE == Target::AMD64, "this suite needs an x86-64 host");
     install_toolchain()?;
     host::install_qemu(Target::ARM64)?;
@@ -68,6 +70,7 @@ pub(crate) fn run_arm64_suite() -> Result<()> {
     let mut prepare = Command::new(artifacts::build_all(BuildMode::Tests)?.program);
     prepare.args(["host", "prepare", "--guest-architecture=arm64", "--agent"]).arg(&agent);
     run_step("preparing arm64 guests", &mut prepare, "The error is above.")?;
-    let mut tests = test::prepare_e2e_command_with(Some(ARM64_SUITE), 1)?;
-    run_step("arm64 nodes", tests.env(ARM64_AGENT_VARIABLE, agent), "The nodes' console output is above.")
+    let mut tests = e2e::suite_tests(ARM64_SUITE)?;
+    e2e::prepare(&mut tests)?;
+    tests.env(ARM64_AGENT_VARIABLE, agent).run("arm64 nodes")
 }

@@ -2,8 +2,9 @@
 //! systemd.
 
 use crate::clients::create_if_missing;
-use crate::host;
 use crate::step::{cache_directory, cargo, run_step, target_directory};
+use crate::test::report::Report;
+use crate::{e2e, host};
 use anyhow::{Context, Result};
 use std::fs;
 use std::path::PathBuf;
@@ -34,35 +35,25 @@ pub(crate) enum Scenario {
 /// Builds the root file system, and runs all scenarios or `only` one.
 ///
 /// `release` is a Debian codename, and defaults to the host's.
-pub(crate) fn run(release: Option<&str>, only: Option<Scenario>) -> Result<()> {
+pub(crate) fn run(release: Option<&str>, only: Option<Scenario>) -> Result<Report> {
     host::install_debian_vm_packages()?;
     let root_archive = build_root_archive(release)?;
-    // `--workspace` selects the same features as the other test commands, so that they share their builds.
-    let package_flags = ["--workspace", "--test", "e2e"];
-    let mut build = cargo(&["build"]);
+    let mut build = cargo(&["build", "--workspace", "--test", e2e::TARGET]);
     if only != Some(Scenario::Services) {
         build.args(["--bin", "idunn", "--bin", "idunn-keeper", "--bin", "idunn-provision", "--example", "ledger"]);
     }
     if only != Some(Scenario::Idunn) {
         build.args(["--bin", "socialweb-computer"]);
     }
-    run_step("building the programs and the tests", build.args(package_flags), "Fix the compiler errors.")?;
+    run_step("building the programs and the tests", &mut build, "Fix the compiler errors.")?;
     let filter = match only {
         None => "systemd::",
         Some(Scenario::Idunn) => "systemd::idunn",
         Some(Scenario::Services) => "systemd::services",
     };
-    run_step(
-        "the tests on Debian",
-        cargo(&["test", "--quiet"])
-            .args(package_flags)
-            .args(["--", "--nocapture", "--test-threads=1", filter])
-            .env("E2E_DEBIAN", root_archive)
-            .env("E2E_PROGRAMS", target_directory().join("debug"))
-            .env("E2E_CACHE", cache_directory())
-            .env("RUST_LIB_BACKTRACE", "0"),
-        "The VM's last console output is above.",
-    )
+    let mut tests = e2e::suite_tests(filter)?;
+    tests.env("E2E_DEBIAN", root_archive).env("E2E_PROGRAMS", target_directory().join("debug"));
+    tests.run("the tests on Debian")
 }
 
 /// Returns the cached root file system as an initramfs archive. It is rebuilt when the mmdebstrap arguments change.

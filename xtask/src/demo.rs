@@ -2,7 +2,7 @@
 
 use crate::artifacts::{self, BuildMode};
 use crate::host;
-use crate::step::{run_step, use_single_build_profile, workspace_root};
+use crate::step::{run_step, workspace_root};
 use anyhow::{Context, Result, ensure};
 use clap::{Args, ValueEnum};
 use std::os::unix::process::CommandExt;
@@ -35,7 +35,6 @@ enum Scenario {
 
 /// Runs the selected demo.
 pub(crate) fn run(options: &Options) -> Result<()> {
-    use_single_build_profile();
     let build_mode = if options.release { BuildMode::Release(DEMO_PROGRAM) } else { BuildMode::Debug(DEMO_PROGRAM) };
     let mut demo = Command::new(build_mode.directory().join(DEMO_PROGRAM));
     match options.scenario {

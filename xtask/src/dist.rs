@@ -2,7 +2,8 @@
 
 use crate::artifacts::{self, EMBED_AGENT_VARIABLE};
 use crate::step::{cargo, run_step, target_directory, workspace_root};
-use crate::{cross, test};
+use crate::test::report::Report;
+use crate::{cross, e2e};
 use anyhow::{Context, Result};
 use clap::Args;
 use std::fs::{self, File};
@@ -70,7 +71,7 @@ fn build_programs(target: Target, options: &Options) -> Result<Vec<PathBuf>> {
 }
 
 /// Installs the committed `HEAD` with cargo, builds and unpacks both packages, and runs a Pod from each installation.
-pub(crate) fn test_installations() -> Result<()> {
+pub(crate) fn test_installations() -> Result<Report> {
     // The build of `HEAD` and the build of the working tree share a target directory. Cargo compares only modification
     // times, so it could reuse the artifacts of `HEAD` for files with uncommitted changes.
     let mut git_diff = Command::new("git");
@@ -86,10 +87,12 @@ pub(crate) fn test_installations() -> Result<()> {
     for format in FORMATS {
         programs.push(format.unpack(&output_directory().join(format.file_name()), install_dir.path())?);
     }
-    let mut test_command = test::prepare_e2e_command(Some("installed::the_installed_program"))?;
+    let mut tests = e2e::suite_tests("installed::the_installed_program")?;
+    e2e::prepare(&mut tests)?;
+    let mut report = Report::default();
     for program in programs {
         let name = format!("running a Pod with {}", program.display());
-        run_step(&name, test_command.env(INSTALLED_PROGRAM_VARIABLE, program), "The server's log is printed above.")?;
+        report.append(tests.env(INSTALLED_PROGRAM_VARIABLE, program).run(&name)?);
     }
-    Ok(())
+    Ok(report)
 }

@@ -1,12 +1,13 @@
 //! `cargo xtask fuzz`: runs the targets of `crates/tooling/fuzz` under libFuzzer.
 
 use crate::step::{cargo, run_step, target_directory, workspace_root};
+use crate::test::report::{Outcome, Report, TestResult};
 use anyhow::{Context, Result, ensure};
 use clap::Args;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::UNIX_EPOCH;
+use std::time::{Instant, UNIX_EPOCH};
 
 /// The time after which one input counts as a hang. Instrumented code is many times slower than a release build.
 const INPUT_TIMEOUT_SECONDS: u32 = 20;
@@ -50,6 +51,25 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     }
     ensure!(failed.is_empty(), "{} failed. Fix each cause, and add a regression test for it.", failed.join(", "));
     Ok(())
+}
+
+/// Runs every target for `seconds`, as one test each.
+pub(crate) fn run_suite(seconds: u32) -> Result<Report> {
+    let program = build()?;
+    let directory = target_directory().join("fuzz");
+    let mut report = Report::default();
+    for name in export_seeds(&program, &directory)? {
+        let start_time = Instant::now();
+        let has_passed = fuzz(&program, &name, &directory.join(&name), seconds)?;
+        report.results.push(TestResult {
+            binary: "fuzz".to_owned(),
+            name,
+            outcome: if has_passed { Outcome::Passed } else { Outcome::Failed },
+            duration: start_time.elapsed(),
+            skipped_checks: Vec::new(),
+        });
+    }
+    Ok(report)
 }
 
 /// Builds the instrumented program, and returns its path.

@@ -129,19 +129,11 @@ pub(crate) fn install_test_packages() -> Result<()> {
     install_missing(|package| package.name != "cpio" && (package.name != "uidmap" || !is_root()))
 }
 
-/// Installs only the packages that the cluster demo needs.
+/// Installs only the packages that the cluster demo and `cargo xtask artifacts` need.
 ///
 /// # Errors
 /// See [`install_test_packages`].
 pub(crate) fn install_cluster_demo_packages() -> Result<()> {
-    install_missing(|package| CLUSTER_DEMO_PACKAGES.contains(&package.name))
-}
-
-/// Installs only the packages that `cargo xtask artifacts` needs.
-///
-/// # Errors
-/// See [`install_test_packages`].
-pub(crate) fn install_artifact_packages() -> Result<()> {
     install_missing(|package| {
         CLUSTER_DEMO_PACKAGES.contains(&package.name) || PROTOBUF_PACKAGES.contains(&package.name)
     })

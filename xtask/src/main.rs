@@ -1,4 +1,4 @@
-//! Development tasks: `cargo xtask check | test | e2e | demo | bench | fuzz | dist`.
+//! Development tasks: `cargo xtask check | test | e2e | suites | soak | demo | bench | fuzz | features | dist`.
 
 mod artifacts;
 mod bench;
@@ -9,14 +9,19 @@ mod cross;
 mod debian;
 mod demo;
 mod dist;
+mod e2e;
+mod features;
 mod fuzz;
 mod host;
 mod interop;
 mod kvm;
 mod layers;
 mod links;
+mod soak;
 mod step;
+mod suites;
 mod test;
+mod workspace;
 
 use clap::{Parser, Subcommand};
 use std::process::ExitCode;
@@ -30,18 +35,24 @@ struct Arguments {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Check formatting, layers, Markdown links, dependencies, clippy and rustdoc; warnings are errors
+    /// Check formatting, layers, features, Markdown links, dependencies, clippy and rustdoc; warnings are errors
     Check,
-    /// Install prerequisites, then run all checks and tests
+    /// Install prerequisites, then run all checks and tests, or only the tests that match a filter
     Test(test::Options),
     /// Install prerequisites, then run the end-to-end tests with kubectl and real VMs
-    E2e(test::EndToEndOptions),
+    E2e(e2e::Options),
+    /// Run every named suite that this host can run, and print a table of the results
+    Suites(suites::Options),
+    /// Run the whole system under random operations and faults
+    Soak(soak::Options),
     /// Install prerequisites, then scale a cluster from zero nodes to a running Pod and back
     Demo(demo::Options),
     /// Run a benchmark of docs/reference/performance.md
     Bench(bench::Options),
     /// Fuzz the parsers of untrusted input, with coverage guidance
     Fuzz(fuzz::Options),
+    /// Update the manifests so that every debug build has the same features
+    Features,
     /// Build the programs, a busybox image and kubectl into target/bin, and print their paths
     Artifacts,
     /// Build the release tarballs and Debian packages for amd64 and arm64 into target/dist
@@ -52,15 +63,19 @@ fn main() -> ExitCode {
     let result = match Arguments::parse().command {
         Command::Check => check::run(),
         Command::Test(options) => test::run(&options),
-        Command::E2e(options) => test::run_end_to_end(&options),
+        Command::E2e(options) => e2e::run(&options),
+        Command::Suites(options) => suites::run(&options),
+        Command::Soak(options) => soak::run(&options),
         Command::Demo(options) => demo::run(&options),
         Command::Bench(options) => bench::run(&options),
         Command::Fuzz(options) => fuzz::run(&options),
+        Command::Features => features::update(),
         Command::Artifacts => artifacts::build_and_print(),
         Command::Dist(options) => dist::run(&options),
     };
     match result {
         Ok(()) => ExitCode::SUCCESS,
+        Err(error) if error.is::<step::Reported>() => ExitCode::FAILURE,
         Err(error) => {
             eprintln!("\nerror: {error:#}");
             ExitCode::FAILURE

@@ -1,16 +1,40 @@
 //! Runs cargo and other commands as named, timed steps.
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
+use std::fmt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::OnceLock;
 use std::time::Instant;
 
-static IS_SINGLE_BUILD: AtomicBool = AtomicBool::new(false);
+/// The path of clippy's compiler, after [`compile_with_clippy`].
+static CLIPPY_DRIVER: OnceLock<PathBuf> = OnceLock::new();
 
-/// Makes later cargo commands omit incremental state and debug information, which only repay their time in an edit loop.
-pub(crate) fn use_single_build_profile() {
-    IS_SINGLE_BUILD.store(true, Ordering::Relaxed);
+/// A failure that a summary has already described, so that nothing is printed after the summary.
+#[derive(Debug)]
+pub(crate) struct Reported;
+
+impl fmt::Display for Reported {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str("see the summary above")
+    }
+}
+
+impl std::error::Error for Reported {}
+
+/// Whether this is a run of continuous integration, which builds everything once and keeps nothing.
+pub(crate) fn is_ci() -> bool {
+    std::env::var_os("CI").is_some_and(|value| value == "true")
+}
+
+/// Makes later cargo commands compile the workspace with clippy, and deny warnings. This saves the type check of every
+/// crate and dependency that a separate `cargo clippy` needs, but shares no crate of the workspace with other builds.
+pub(crate) fn compile_with_clippy() -> Result<()> {
+    let sysroot = read_output(Command::new("rustc").args(["--print", "sysroot"]).current_dir(workspace_root()))?;
+    let driver = Path::new(sysroot.trim()).join("bin/clippy-driver");
+    ensure!(driver.exists(), "{} is missing; run `rustup component add clippy`", driver.display());
+    CLIPPY_DRIVER.get_or_init(|| driver);
+    Ok(())
 }
 
 /// The root of the workspace.
@@ -20,8 +44,16 @@ pub(crate) fn workspace_root() -> PathBuf {
 
 /// Creates a cargo command that runs in the workspace and builds into [`target_directory`].
 pub(crate) fn cargo(arguments: &[&str]) -> Command {
-    let mut command = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
-    command.current_dir(workspace_root()).args(arguments).env("CARGO_TARGET_DIR", target_directory());
+    let program = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
+    let mut command = cargo_subcommand(Path::new(&program));
+    command.args(arguments);
+    command
+}
+
+/// Like [`cargo`], for a program that runs cargo.
+pub(crate) fn cargo_subcommand(program: &Path) -> Command {
+    let mut command = Command::new(program);
+    command.current_dir(workspace_root()).env("CARGO_TARGET_DIR", target_directory());
     // `cargo run` sets these variables for xtask. Build scripts that track them would otherwise rerun, and their
     // dependents rebuild, on every switch between `cargo xtask` and `cargo test`.
     for (name, _) in std::env::vars_os() {
@@ -29,10 +61,35 @@ pub(crate) fn cargo(arguments: &[&str]) -> Command {
             command.env_remove(name);
         }
     }
-    if IS_SINGLE_BUILD.load(Ordering::Relaxed) {
-        command.env("CARGO_INCREMENTAL", "0").env("CARGO_PROFILE_DEV_DEBUG", "0");
+    if is_ci() {
+        command.env("CARGO_INCREMENTAL", "0");
+    }
+    if let Some(driver) = CLIPPY_DRIVER.get() {
+        // `cargo clippy -- -D warnings` sets the same variables.
+        command.env("RUSTC_WORKSPACE_WRAPPER", driver).env("CLIPPY_ARGS", "-Dwarnings__CLIPPY_HACKERY__");
     }
     command
+}
+
+/// Returns a command that runs `command` through `wrapper`, which is a program such as `nice` and its arguments.
+pub(crate) fn wrap(wrapper: &[&str], command: &Command) -> Command {
+    let mut wrapped = Command::new(wrapper[0]);
+    wrapped.args(&wrapper[1..]).arg(command.get_program()).args(command.get_args()).current_dir(workspace_root());
+    for (name, value) in command.get_envs() {
+        match value {
+            Some(value) => wrapped.env(name, value),
+            None => wrapped.env_remove(name),
+        };
+    }
+    wrapped
+}
+
+/// Runs a command, and returns its standard output.
+pub(crate) fn read_output(command: &mut Command) -> Result<String> {
+    let name = command.get_args().next().unwrap_or(command.get_program()).display().to_string();
+    let output = command.output().with_context(|| format!("cannot start {:?}", command.get_program()))?;
+    ensure!(output.status.success(), "`{name}` failed: {}", String::from_utf8_lossy(&output.stderr));
+    Ok(String::from_utf8(output.stdout)?)
 }
 
 /// Returns `CARGO_TARGET_DIR`, or `<cache>/socialweb-computer/target` if it exists, or else `target`. The cached

@@ -14,8 +14,7 @@ const ORACLE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../../shared/or
 fn read(name: &str) -> Option<String> {
     if !std::path::Path::new(ORACLE).exists() {
         assert!(std::env::var("CI").as_deref() != Ok("true"), "{ORACLE} is required in CI");
-        eprintln!("skipped: {ORACLE} is absent");
-        return None;
+        test_support::skip!("{ORACLE} is absent");
     }
     Some(std::fs::read_to_string(format!("{ORACLE}/{name}")).unwrap())
 }

@@ -32,12 +32,13 @@ fn main() -> ExitCode {
         return ExitCode::from(u8::try_from(shim_main(rest)).unwrap_or(1));
     }
     if arguments.iter().any(|argument| argument == "--list") {
-        println!("containers: test");
+        if !arguments.iter().any(|argument| argument == "--ignored") {
+            println!("containers: test");
+        }
         return ExitCode::SUCCESS;
     }
     if !rustix::process::geteuid().is_root() {
-        println!("containers: not root, so there are no containers to test");
-        return ExitCode::SUCCESS;
+        test_support::skip!("creating containers needs root");
     }
     if !Path::new(CGROUP_MOUNT).join("cgroup.controllers").exists() {
         assert!(std::env::var_os(REEXEC_ENV).is_none(), "no cgroup v2 after mounting it");
@@ -512,7 +513,7 @@ async fn unusable_commands_fail_to_start(node: &TestNode) {
 async fn exceeding_the_memory_limit_is_an_oom_kill(node: &TestNode) {
     let controllers = std::fs::read_to_string(Path::new(CGROUP_MOUNT).join("cgroup.controllers")).unwrap();
     if !controllers.split_whitespace().any(|controller| controller == "memory") {
-        println!("containers: this kernel has given memory to cgroup v1, so its limit is not tested");
+        test_support::skip_check("the memory limit needs the memory controller of cgroup v2");
         return;
     }
     let mut spec = node.spec("memory", "tail /dev/zero");

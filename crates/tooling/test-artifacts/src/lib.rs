@@ -36,6 +36,11 @@ pub const INSTALLED_PROGRAM_VARIABLE: &str = "E2E_INSTALLED_PROGRAM";
 pub const KVM_HOST_VARIABLE: &str = "E2E_KVM_HOST";
 const ARTIFACTS_VARIABLE: &str = "E2E_ARTIFACTS";
 
+/// The start of the line on standard error with which a test reports that it cannot run. The reason follows.
+pub const SKIPPED_TEST_PREFIX: &str = "skipped: ";
+/// Like [`SKIPPED_TEST_PREFIX`], for a test that has run without one of its checks.
+pub const SKIPPED_CHECK_PREFIX: &str = "skipped a check: ";
+
 /// The template with which `apt-get indextargets` prints a `sources.list` line.
 const SOURCE_FORMAT: &str =
     "deb [signed-by=/usr/share/keyrings/debian-archive-keyring.gpg] $(REPO_URI) $(RELEASE) $(COMPONENT)";

@@ -1,12 +1,14 @@
-//! Shared test helpers: polling with a timeout, child process guards, temporary directories, real database, DNS and
-//! ACME servers, and a fuzzer.
+//! Shared test helpers: polling with a timeout, skipping, child process guards, temporary directories, ports, real
+//! database, DNS and ACME servers, and a fuzzer.
 
 mod deprecated;
 mod fuzz;
 mod json;
 mod named;
 mod pebble;
+mod ports;
 mod process;
+mod skip;
 pub mod stores;
 #[cfg(test)]
 mod tests;
@@ -17,6 +19,8 @@ pub use fuzz::{fuzz, fuzz_bytes};
 pub use json::{from_value, to_value};
 pub use named::Named;
 pub use pebble::{Pebble, PebbleOptions};
+pub use ports::reserve_ports;
+pub use skip::{Skippable, skip_check};
 
 use std::future::Future;
 use std::process::{Child, Command};

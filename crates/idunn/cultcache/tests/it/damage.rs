@@ -121,8 +121,7 @@ fn configured_mode_applies_only_to_new_files() {
 fn file_and_lock_get_the_configured_group() {
     const GROUP: u32 = 4242;
     if !rustix::process::geteuid().is_root() {
-        println!("skipped: changing a file's group needs root");
-        return;
+        test_support::skip!("changing a file's group needs root");
     }
     let directory = tempfile::tempdir().unwrap();
     let options = Options { mode: 0o640, lock_mode: 0o640, group: Some(GROUP), ..Options::default() };

@@ -51,8 +51,7 @@ fn a_failed_write_frees_its_space_while_the_file_is_still_open() {
 fn mount_small_disk(directory: &Path) -> Option<UnmountOnDrop<'_>> {
     let flags = rustix::mount::MountFlags::empty();
     if rustix::mount::mount("cultcache-test", directory, "tmpfs", flags, c"size=64k").is_err() {
-        println!("skipped: mounting a file system needs root");
-        return None;
+        test_support::skip!("mounting a file system needs root");
     }
     Some(UnmountOnDrop(directory))
 }

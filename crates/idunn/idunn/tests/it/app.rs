@@ -3,13 +3,14 @@
 //! `idunn init` writes the recipe (build and run instructions) into the test repository `origin`, and the binding (the
 //! operator's configuration) into the test host's directory.
 
-use crate::test_env::{TestEnv, allocate_ports, combined_output, init_repository};
+use crate::test_env::{TestEnv, combined_output, init_repository};
 use std::fs;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
+use test_support::reserve_ports;
 
 pub(crate) const RECIPE: &str = "origin/deployment/idunn/recipe.toml";
 /// The line of a generated binding that requires snapshots.
@@ -62,7 +63,7 @@ require('http').createServer((request, response) => setTimeout(() => {
 impl TestEnv {
     /// A host with a repository of these files, and no binding.
     pub(crate) fn with_files(files: &[(&str, &str)]) -> Self {
-        let env = Self::new(allocate_ports(4));
+        let env = Self::new(reserve_ports(4));
         for (name, content) in files {
             let path = env.path("origin").join(name);
             fs::create_dir_all(path.parent().unwrap()).unwrap();

@@ -221,8 +221,7 @@ impl Drop for SmallDisk {
 fn a_full_or_read_only_disk_loses_no_data() {
     let env = TestEnv::with_ledger();
     let Some(disk) = SmallDisk::for_state_dir(&env) else {
-        println!("skipped: mounting a file system needs root");
-        return;
+        test_support::skip!("mounting a file system needs root");
     };
     env.start_daemon();
     let service = RunningService::deploy(env);

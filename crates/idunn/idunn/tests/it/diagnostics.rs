@@ -41,8 +41,7 @@ fn wait_for_doctor_success(env: &TestEnv) {
 fn reports_a_service_that_exits_while_the_disk_is_full() {
     let env = TestEnv::with_ledger();
     let Some(disk) = SmallDisk::for_state_dir(&env) else {
-        println!("skipped: mounting a file system needs root");
-        return;
+        test_support::skip!("mounting a file system needs root");
     };
     let metrics_address = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
     env.start_daemon_with(&[("IDUNN_LISTEN", metrics_address.to_string())]);
@@ -148,7 +147,7 @@ fn logs_are_in_chronological_order() {
 #[test]
 fn doctor_rejects_users_who_cannot_read_the_state() {
     if !rustix::process::geteuid().is_root() {
-        return; // Only root can switch users.
+        test_support::skip!("switching users needs root");
     }
     let env = TestEnv::with_ledger();
     env.start_daemon();

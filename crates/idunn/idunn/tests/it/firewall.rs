@@ -30,8 +30,7 @@ fn firewall_is_open_only_while_a_route_is_active() {
     let has_nft =
         Command::new("nft").arg("--version").stdout(Stdio::null()).status().is_ok_and(|status| status.success());
     if !has_nft || !rustix::process::geteuid().is_root() {
-        println!("skipped: needs root and nftables");
-        return;
+        test_support::skip!("needs root and nftables");
     }
     let test_binary = std::env::current_exe().unwrap();
     let output = Command::new("unshare")

@@ -2,12 +2,12 @@
 
 use crate::managed_odin::set_up_odin;
 use crate::odin::http_get;
-use crate::test_env::{IDUNN, TestEnv, allocate_ports, deployed_instance_id};
+use crate::test_env::{IDUNN, TestEnv, deployed_instance_id};
 use serde_json::{Value, json};
 use std::net::SocketAddr;
 use std::path::Path;
 use std::process::Command;
-use test_support::eventually_blocking;
+use test_support::{eventually_blocking, reserve_ports};
 
 /// Loads `/fleet.cc` into a typed cache, and requests the desired targets in a CultNet snapshot.
 const PYTHON_READER: &str = r#"
@@ -51,7 +51,7 @@ fn read_with_python(env: &TestEnv, address: SocketAddr) -> Value {
 
 #[test]
 fn another_hosts_odin_and_cultcache_py_follow_the_fleet() {
-    let (north, address) = (TestEnv::with_ledger(), SocketAddr::from(([127, 0, 0, 1], allocate_ports(1))));
+    let (north, address) = (TestEnv::with_ledger(), SocketAddr::from(([127, 0, 0, 1], reserve_ports(1))));
     north.start_daemon_with(&[("IDUNN_LISTEN", address.to_string())]);
     north.run_ok(&["up", "ledger"]);
     let read = read_with_python(&north, address);
@@ -63,7 +63,7 @@ fn another_hosts_odin_and_cultcache_py_follow_the_fleet() {
     assert!(read["refusal"].as_str().unwrap().starts_with("post a cultnet"));
 
     let published: Value = serde_json::from_str(&http_get(address, "/fleet.json")).unwrap();
-    let south = TestEnv::new(allocate_ports(1));
+    let south = TestEnv::new(reserve_ports(1));
     let odin = set_up_odin(&south);
     let hosts = format!("{address}={} {address}={}", published["identity"].as_str().unwrap(), "0".repeat(64));
     south.append("etc/idunn/bindings/odin.toml", &format!("workload.environment.ODIN_FOLLOW = '{hosts}'"));

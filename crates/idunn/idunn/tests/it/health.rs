@@ -2,8 +2,8 @@
 
 use crate::app::{BINDING, PYTHON_APP, RECIPE};
 use crate::nginx::TestNginx;
-use crate::test_env::{TestEnv, allocate_ports};
-use test_support::eventually_blocking;
+use crate::test_env::TestEnv;
+use test_support::{eventually_blocking, reserve_ports};
 
 const NOT_FOUND: &str = "else 404";
 
@@ -44,7 +44,7 @@ fn a_check_sends_the_public_host_name_unless_the_recipe_names_another() {
     let mut env = TestEnv::with_app(&[("app.py", &program)], &[]);
     env.use_nginx(&nginx);
     env.start_daemon();
-    let (port, fragment) = (allocate_ports(1), nginx.path().join("fragments/app.conf"));
+    let (port, fragment) = (reserve_ports(1), nginx.path().join("fragments/app.conf"));
     env.append(BINDING, &format!("route.driver = 'nginx-http'\nroute.config_path = {fragment:?}"));
     env.append(
         BINDING,

@@ -6,13 +6,13 @@
 //! means that the daemon has registered a process, and "present" that its identity is verified.
 
 use crate::odin::{dependency_toml, env_with_recipes, http_get, provides_toml, wait_until_blocked};
-use crate::test_env::{TestEnv, allocate_ports, deployed_instance_id, git, init_repository, send_signal};
+use crate::test_env::{TestEnv, deployed_instance_id, git, init_repository, send_signal};
 use rustix::process::Signal;
 use serde_json::Value;
 use std::fs;
 use std::net::{SocketAddr, TcpListener};
 use std::os::unix::net::UnixStream;
-use test_support::eventually_blocking;
+use test_support::{eventually_blocking, reserve_ports};
 
 const ODIN_CONFIG: &str = "etc/idunn/odin.toml";
 
@@ -22,7 +22,7 @@ pub(crate) fn set_up_odin(env: &TestEnv) -> SocketAddr {
 }
 
 fn set_up_odin_with(env: &TestEnv, driver: &str) -> SocketAddr {
-    let (origin, address) = (env.path("odin"), SocketAddr::from(([127, 0, 0, 1], allocate_ports(4))));
+    let (origin, address) = (env.path("odin"), SocketAddr::from(([127, 0, 0, 1], reserve_ports(4))));
     fs::create_dir(&origin).unwrap();
     init_repository(&origin);
     git(&origin, &["commit", "--allow-empty", "--message=start"]);

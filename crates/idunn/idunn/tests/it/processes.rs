@@ -63,8 +63,7 @@ fn cgroup_limits_apply_to_the_whole_service() {
     let driver = ProcessDriver::open(Options::new(directory.path(), KEEPER_PATH)).unwrap();
     let warnings = driver.check().unwrap();
     if warnings.iter().any(|warning| warning.contains("no cgroups")) {
-        println!("skipped: {warnings:?}");
-        return;
+        test_support::skip!("needs cgroups: {warnings:?}");
     }
     // Each process alone stays below the limits that they share: 64 MiB, 32 processes and 20% of a CPU.
     let allocate = "x=$(head -c 12000000 /dev/zero | tr '\\0' x); sleep 1000";

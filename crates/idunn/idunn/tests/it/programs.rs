@@ -6,13 +6,13 @@
 
 use crate::app::{BINDING, NODE_APP, PYTHON_APP, RECIPE, exchange};
 use crate::nginx;
-use crate::test_env::{TestEnv, allocate_ports};
+use crate::test_env::TestEnv;
 use std::fs;
 use std::io::{BufRead, BufReader, Write};
 use std::net::{TcpListener, TcpStream};
 use std::process::Command;
 use std::time::{Duration, Instant};
-use test_support::eventually_blocking;
+use test_support::{eventually_blocking, reserve_ports};
 
 /// The sample programs answer each write with a counter. Asserts that the values have no gaps or repeats.
 pub(crate) fn assert_consecutive(writes: &[(u64, Instant)]) {
@@ -129,7 +129,7 @@ fn nginx_serves_a_program_by_host_name_over_tls_and_passes_upgrades() {
         String::from_utf8(output.stdout).unwrap()
     };
     run("openssl req -x509 -newkey ed25519 -nodes -subj /CN=app.test -keyout key -out certificate");
-    let (port, fragment) = (allocate_ports(1), nginx.path().join("fragments/app.conf"));
+    let (port, fragment) = (reserve_ports(1), nginx.path().join("fragments/app.conf"));
     env.append(BINDING, &format!("route.driver = 'nginx-http'\nroute.config_path = {fragment:?}"));
     env.append(
         BINDING,

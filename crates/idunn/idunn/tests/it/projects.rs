@@ -1,10 +1,11 @@
 //! Deploys the kinds of project that `idunn init` recognizes, and changes their bindings.
 
 use crate::app::{BINDING, PYTHON_APP, RECIPE};
-use crate::test_env::{TestEnv, allocate_ports};
+use crate::test_env::TestEnv;
 use crate::web::run_in;
 use std::fs;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
+use test_support::reserve_ports;
 
 #[test]
 fn a_procfile_can_name_a_command_that_pip_installs() {
@@ -39,7 +40,7 @@ fn a_subdirectory_is_deployed_by_two_bindings() {
     let (origin, api) = (env.path("origin").display().to_string(), env.path("origin/api").display().to_string());
     env.assert_fails_with(&["init", &origin], "would also publish \"api/app.py\"");
     assert!(!env.path(RECIPE).exists());
-    let targets = [("kiosk", allocate_ports(4)), ("kiosk-staging", allocate_ports(4))];
+    let targets = [("kiosk", reserve_ports(4)), ("kiosk-staging", reserve_ports(4))];
     for (target, port) in targets {
         let (listen, private_ports) = (format!("--listen=127.0.0.1:{port}"), format!("--private-ports={port}"));
         env.run_ok(&["init", &api, "--target", target, "--state-group=nogroup", &listen, &private_ports]);

@@ -6,7 +6,7 @@
 //! still pass validation (`admit`).
 
 use crate::app::{BINDING, PYTHON_APP};
-use crate::test_env::{TestEnv, allocate_ports, git};
+use crate::test_env::{TestEnv, git};
 use idunn::config::admission::admit;
 use idunn::config::document::Document;
 use idunn::config::plan::Plan;
@@ -14,10 +14,11 @@ use idunn::release::instance;
 use idunn::store::{ReleaseStore, StateStore};
 use idunn_runtime::IdentityBundle;
 use std::process::Command;
+use test_support::reserve_ports;
 
 /// Checks the records in a fixture, and returns the plan of the deployed release.
 fn check_records(fixture: &str, target: &str, history_line: &str, enforces_lease: bool) -> Plan {
-    let env = TestEnv::new(allocate_ports(1));
+    let env = TestEnv::new(reserve_ports(1));
     let directory = env.path("var/lib/idunn");
     std::fs::create_dir_all(&directory).unwrap();
     let fixture = format!("{}/tests/golden/{fixture}/.", env!("CARGO_MANIFEST_DIR"));

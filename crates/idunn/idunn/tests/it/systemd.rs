@@ -74,8 +74,7 @@ fn units_fence_commands_jobs_and_workers() {
 /// Boots systemd, runs the named test again inside it with `TMPDIR` set to `temp_dir`, and asserts that it passes.
 fn run_under_systemd(test: &str, temp_dir: &str) {
     if !rustix::process::geteuid().is_root() {
-        println!("skipped: booting systemd needs root");
-        return;
+        test_support::skip!("booting systemd needs root");
     }
     let directory = test_support::tempdir();
     let shared_dir = directory.path();

@@ -10,16 +10,15 @@ use idunn::config::binding::Binding;
 use idunn::config::document::Document;
 use idunn_runtime::{Digest, Name, Role, SigningKey, TrustAnchor, unix_millis};
 use parking_lot::Mutex;
-use std::collections::BTreeSet;
 use std::fs::{self, File, Permissions};
 use std::io::{Read, Write};
-use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::net::{SocketAddr, TcpStream};
 use std::os::unix::fs::{PermissionsExt, chown};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 use std::time::Duration;
 use tempfile::TempDir;
-use test_support::{ProcessGuard, eventually_blocking};
+use test_support::{ProcessGuard, eventually_blocking, reserve_ports};
 
 pub(crate) const IDUNN: &str = env!("CARGO_BIN_EXE_idunn");
 
@@ -123,20 +122,6 @@ pub(crate) struct TestEnv {
     nginx: Vec<(&'static str, String)>,
 }
 
-/// The ports that this process has already allocated.
-static ALLOCATED_PORTS: Mutex<BTreeSet<u16>> = Mutex::new(BTreeSet::new());
-
-/// Allocates `count` consecutive free ports below the ephemeral range, and returns the first.
-pub(crate) fn allocate_ports(count: u16) -> u16 {
-    let mut allocated = ALLOCATED_PORTS.lock();
-    // Offset by the PID, so that concurrent test processes search different ranges.
-    let search_start = 10_000 + u16::try_from(std::process::id() % 1000).unwrap() * 20;
-    let is_free = |port: u16| !allocated.contains(&port) && TcpListener::bind(("127.0.0.1", port)).is_ok();
-    let first_port = (search_start..32_000).find(|first_port| (*first_port..first_port + count).all(is_free)).unwrap();
-    allocated.extend(first_port..first_port + count);
-    first_port
-}
-
 fn route_toml(scheme: &str, first_port: u16) -> String {
     format!(
         "[route]\ndriver = \"l4\"\nstable_endpoint = \"{scheme}://127.0.0.1:{first_port}\"\nprivate_port_start = {}\n\
@@ -154,7 +139,7 @@ impl TestEnv {
 
     /// A host with bindings for services from one repository. The first is at `service_address`.
     pub(crate) fn with_services(targets: &[String]) -> Self {
-        let first_ports: Vec<u16> = targets.iter().map(|_| allocate_ports(4)).collect();
+        let first_ports: Vec<u16> = targets.iter().map(|_| reserve_ports(4)).collect();
         let env = Self::new(first_ports[0]);
         let origin = env.path("origin");
         fs::create_dir(&origin).unwrap();
@@ -171,7 +156,7 @@ impl TestEnv {
 
     /// A host with a binding for `ticker`, a worker without a route that uses `stop-then-start`.
     pub(crate) fn with_ticker() -> Self {
-        let (env, commit) = Self::with_program("ticker", WORKER_RECIPE, allocate_ports(1));
+        let (env, commit) = Self::with_program("ticker", WORKER_RECIPE, reserve_ports(1));
         let workload = env.state_settings("ticker") + "network = \"none\"\n";
         env.bind_service("ticker", &commit, &workload, "strategy = \"stop-then-start\"\n");
         env
@@ -179,7 +164,7 @@ impl TestEnv {
 
     /// A host with a binding for the UDP service `clock`.
     pub(crate) fn with_clock() -> Self {
-        let first_port = allocate_ports(4);
+        let first_port = reserve_ports(4);
         let (env, commit) = Self::with_program("clock", UDP_RECIPE, first_port);
         env.bind_service(
             "clock",
@@ -270,7 +255,7 @@ retain_releases = 2
 
     /// A host with a binding and one commit for the static site `pages`.
     pub(crate) fn with_pages() -> Self {
-        let env = Self::new(allocate_ports(1));
+        let env = Self::new(reserve_ports(1));
         let (path, origin) = (env.path(""), env.path("origin"));
         fs::create_dir_all(origin.join("pages")).unwrap();
         init_repository(&origin);

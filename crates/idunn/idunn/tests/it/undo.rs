@@ -15,8 +15,7 @@ impl Volume {
     /// Returns `None` without root.
     fn mount(path: PathBuf) -> Option<Self> {
         if !rustix::process::geteuid().is_root() {
-            println!("skipped: mounting needs root");
-            return None;
+            test_support::skip!("mounting needs root");
         }
         fs::create_dir_all(&path).unwrap();
         let status =

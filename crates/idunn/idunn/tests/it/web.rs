@@ -2,14 +2,14 @@
 
 use crate::app::{BINDING, PYTHON_APP, RECIPE, exchange};
 use crate::nginx::TestNginx;
-use crate::test_env::{TestEnv, allocate_ports};
+use crate::test_env::TestEnv;
 use std::fs;
 use std::io::BufReader;
 use std::net::TcpStream;
 use std::path::Path;
 use std::process::Command;
-use test_support::stores::Certificates;
 use test_support::{Named, Pebble, PebbleOptions, eventually_blocking};
+use test_support::{reserve_ports, stores::Certificates};
 
 /// A certificate authority for which `app.test` resolves to loopback.
 pub(crate) struct TestCa {
@@ -21,7 +21,7 @@ pub(crate) struct TestCa {
 
 impl TestCa {
     pub(crate) fn start() -> Self {
-        let (dns, port) = (Named::start(&["test"]).unwrap(), allocate_ports(1));
+        let (dns, port) = (Named::start(&["test"]).unwrap(), reserve_ports(1));
         dns.set("app.test", "A", &["127.0.0.1"]).unwrap();
         let options = PebbleOptions { http_port: port, tls_port: port, ..PebbleOptions::default() };
         Self { pebble: Pebble::start(&dns, &options).unwrap(), challenge_port: port, _dns: dns }
@@ -61,7 +61,7 @@ impl TestEnv {
     /// Runs `init` for `https://app.test`, with certificates from `ca`. Returns the start of a `curl` command line,
     /// which ends with that URL.
     pub(crate) fn init_with_https(&self, ca: &TestCa) -> String {
-        let port = allocate_ports(1);
+        let port = reserve_ports(1);
         let url = format!("https://app.test:{port}");
         assert!(self.init(&["--public-url", &url, "--acme-directory", &ca.pebble.directory_url()]).contains(&url));
         self.append(BINDING, "route.public_addresses = ['127.0.0.1']");
@@ -128,7 +128,7 @@ fn doctor_quotes_a_failed_validation() {
     let (mut env, ca) = (TestEnv::with_files(&[("index.html", "")]), TestCa::start());
     let _nginx = env.start_nginx();
     env.init_with_https(&ca);
-    env.edit(BINDING, &format!("port = {}", ca.challenge_port), &format!("port = {}", allocate_ports(1)));
+    env.edit(BINDING, &format!("port = {}", ca.challenge_port), &format!("port = {}", reserve_ports(1)));
     assert!(env.first_deployment().contains("app.test has no trusted certificate yet"));
     env.wait_for_output(&["doctor"], "connection refused");
 }

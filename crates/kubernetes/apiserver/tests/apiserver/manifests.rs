@@ -20,8 +20,7 @@ const RECORDED_MANIFESTS_PATH: &str =
 async fn every_recorded_manifest_gets_the_recorded_status() {
     let Ok(file) = File::open(RECORDED_MANIFESTS_PATH) else {
         assert!(std::env::var("CI").as_deref() != Ok("true"), "{RECORDED_MANIFESTS_PATH} is required in CI");
-        eprintln!("skipped: {RECORDED_MANIFESTS_PATH} is absent");
-        return;
+        test_support::skip!("{RECORDED_MANIFESTS_PATH} is absent");
     };
     // The manifests must also fit in the default limits of an account.
     let env = accounts::start().await;

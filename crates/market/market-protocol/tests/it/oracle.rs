@@ -13,8 +13,7 @@ const ORACLE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../../shared/or
 fn load() -> Option<Network> {
     let Ok(text) = std::fs::read_to_string(ORACLE) else {
         assert!(std::env::var("CI").as_deref() != Ok("true"), "{ORACLE} is required in CI");
-        eprintln!("skipped: {ORACLE} is absent");
-        return None;
+        test_support::skip!("{ORACLE} is absent");
     };
     let mut network = Network::default();
     for record in serde_json::from_str::<Vec<Record>>(&text).unwrap() {

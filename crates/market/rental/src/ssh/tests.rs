@@ -53,7 +53,7 @@ async fn serve_sshd(directory: PathBuf, stream: Stream) {
 #[tokio::test]
 async fn logs_in_to_openssh_only_with_the_right_keys() {
     if std::fs::metadata("/proc/self").unwrap().uid() != 0 {
-        return eprintln!("skipped: only root can run an SSH server that accepts root");
+        test_support::skip!("only root can run an SSH server that accepts root");
     }
     let directory = tempfile::tempdir().unwrap();
     let (_, host_key) = generate_key(directory.path(), "host", "ed25519").await;

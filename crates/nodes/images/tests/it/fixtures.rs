@@ -70,13 +70,15 @@ pub(crate) fn run(command: &mut Command) -> Vec<u8> {
 pub(crate) struct Mount(PathBuf);
 
 impl Mount {
-    /// Returns `None`, with a note, unless the test runs as root on a kernel that has the file system.
+    /// Whether the test runs as root on a kernel that has the file system.
+    pub(crate) fn is_possible(kind: &str) -> bool {
+        rustix::process::geteuid().is_root() && std::fs::read_to_string("/proc/filesystems").unwrap().contains(kind)
+    }
+
+    /// Skips the test if the mount is not possible.
     pub(crate) fn new(kind: &str, options: &str, source: &Path, target: &Path) -> Option<Self> {
-        if !rustix::process::geteuid().is_root()
-            || !std::fs::read_to_string("/proc/filesystems").unwrap().contains(kind)
-        {
-            eprintln!("skipped: this check needs root and a kernel with {kind}");
-            return None;
+        if !Self::is_possible(kind) {
+            test_support::skip!("needs root and a kernel with {kind}");
         }
         std::fs::create_dir_all(target).unwrap();
         run(Command::new("mount").args(["-t", kind, "-o", options]).args([source, target]));

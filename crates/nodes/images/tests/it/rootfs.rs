@@ -24,9 +24,11 @@ fn check_tree<const N: usize>(layers: [TarBuilder; N], check: impl Fn(&Path)) {
     let (host, image) = build_erofs(layers);
     run(Command::new("fsck.erofs").arg(format!("--extract={}", host.path("extracted").display())).arg(&image));
     check(&host.path("extracted"));
-    if let Some(_mount) = Mount::new("erofs", "ro,loop", &image, &host.path("mounted")) {
-        check(&host.path("mounted"));
+    if !Mount::is_possible("erofs") {
+        return test_support::skip_check("mounting the image needs root and a kernel with erofs");
     }
+    let _mount = Mount::new("erofs", "ro,loop", &image, &host.path("mounted"));
+    check(&host.path("mounted"));
 }
 
 fn regular_files(root: &Path) -> String {

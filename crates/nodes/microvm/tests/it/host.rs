@@ -5,10 +5,10 @@ use compute_api::{MachineId, MachineState, NodeProvider, NodeRequest, Secret};
 use microvm::{Acceleration, AccelerationChoice, HostOptions, HostProvider, Size};
 use node_api::BootConfig;
 use std::collections::BTreeMap;
-use std::fs;
+use std::fs::{self, File};
+use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::sync::OnceLock;
 use test_support::eventually;
 
 pub(crate) const JOIN_TOKEN: &str = "a-token-that-must-stay-secret";
@@ -21,30 +21,32 @@ pub(crate) fn cache_dir() -> PathBuf {
     Path::new(env!("CARGO_TARGET_TMPDIR")).join("microvm-cache")
 }
 
-/// Compiles the test agent once per process and installs it atomically.
+/// Returns the test agent. The first process that needs it compiles it, and the others wait for that.
 pub(crate) fn agent_binary() -> PathBuf {
-    static AGENT: OnceLock<PathBuf> = OnceLock::new();
-    AGENT
-        .get_or_init(|| {
-            let target_tmp_dir = Path::new(env!("CARGO_TARGET_TMPDIR"));
-            let destination = target_tmp_dir.join("microvm-test-agent");
-            // The compiler's own temporary files are named after the crate, so it gets a directory.
-            let dir = tempfile::tempdir_in(target_tmp_dir).unwrap();
-            let output = dir.path().join("agent");
-            let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/it/agent.rs");
-            let status = Command::new(std::env::var_os("RUSTC").unwrap_or_else(|| "rustc".into()))
-                .args(["--edition=2024", "-O", "-Cpanic=abort", "-Cstrip=symbols", "-Ctarget-feature=+crt-static"])
-                .arg("--target=x86_64-unknown-linux-gnu")
-                .arg("-o")
-                .args([&output, &source])
-                .env_remove("RUSTFLAGS")
-                .status()
-                .unwrap();
-            assert!(status.success(), "the test agent does not compile");
-            fs::rename(&output, &destination).unwrap();
-            destination
-        })
-        .clone()
+    let target_tmp_dir = Path::new(env!("CARGO_TARGET_TMPDIR"));
+    let mut hasher = DefaultHasher::new();
+    include_str!("agent.rs").hash(&mut hasher);
+    let destination = target_tmp_dir.join(format!("microvm-test-agent-{:016x}", hasher.finish()));
+    let lock = File::create(target_tmp_dir.join("microvm-test-agent.lock")).unwrap();
+    lock.lock().unwrap();
+    if destination.exists() {
+        return destination;
+    }
+    // The compiler's own temporary files are named after the crate, so it gets a directory.
+    let dir = tempfile::tempdir_in(target_tmp_dir).unwrap();
+    let output = dir.path().join("agent");
+    let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/it/agent.rs");
+    let status = Command::new(std::env::var_os("RUSTC").unwrap_or_else(|| "rustc".into()))
+        .args(["--edition=2024", "-O", "-Cpanic=abort", "-Cstrip=symbols", "-Ctarget-feature=+crt-static"])
+        .arg("--target=x86_64-unknown-linux-gnu")
+        .arg("-o")
+        .args([&output, &source])
+        .env_remove("RUSTFLAGS")
+        .status()
+        .unwrap();
+    assert!(status.success(), "the test agent does not compile");
+    fs::rename(&output, &destination).unwrap();
+    destination
 }
 
 pub(crate) fn options(state_dir: &Path) -> HostOptions {

@@ -186,7 +186,7 @@ fn implied_directories_inherit_from_lower_layers() {
 #[test]
 fn oci_whiteouts_become_overlayfs_whiteouts() {
     if !is_root() {
-        return; // Creating whiteouts requires root.
+        test_support::skip!("creating whiteouts needs root");
     }
     let mut layers = Layers::new();
     layers.add(&TarBuilder::new().file("a", b"1").file("dir/old", b"1").file("gone/file", b"1").build()).unwrap();

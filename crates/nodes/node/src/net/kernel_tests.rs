@@ -62,8 +62,7 @@ impl TestCluster {
     fn with_flow_deletion(can_delete_flows: bool) -> Option<Self> {
         let new_host = || match within_new(Namespace::Network, || File::open("/proc/thread-self/ns/net")) {
             Err(error) if error.kind() == ErrorKind::PermissionDenied => {
-                eprintln!("skipped: creating a network namespace needs root");
-                None
+                test_support::skip!("creating a network namespace needs root");
             }
             result => Some(Host(result.unwrap())),
         };

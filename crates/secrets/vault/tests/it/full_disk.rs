@@ -38,7 +38,7 @@ impl Drop for Tmpfs {
 
 #[tokio::test]
 async fn the_store_opens_and_is_rewritten_when_space_is_available() {
-    let Some(disk) = Tmpfs::mount() else { return println!("skipped: mounting a file system needs root") };
+    let Some(disk) = Tmpfs::mount() else { test_support::skip!("mounting a file system needs root") };
     // The space runs out at the key file, at the header of the copy, and at its content.
     for free_bytes in [0, 4096, 512 << 10] {
         let fixture = Fixture::in_directory(tempfile::tempdir_in(&disk.0).unwrap()).await;

@@ -205,8 +205,7 @@ impl Tmpfs {
         match rustix::mount::mount("store-test", directory.path(), "tmpfs", flags, &*size) {
             Ok(()) => Some(Self(directory)),
             Err(cause) => {
-                println!("skipped: mounting a file system needs root: {cause}");
-                None
+                test_support::skip!("mounting a file system needs root: {cause}");
             }
         }
     }

@@ -14,7 +14,7 @@ use os_linux::termination::Termination;
 use parking_lot::Mutex;
 use serde_json::Value;
 use std::fs::{self, File, Permissions};
-use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::net::{SocketAddr, TcpStream};
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
@@ -84,7 +84,7 @@ impl Host {
         let host = Self {
             programs,
             daemon: Mutex::default(),
-            first_port: find_free_ports(2 + PRIVATE_PORT_COUNT)?,
+            first_port: test_support::reserve_ports(2 + PRIVATE_PORT_COUNT),
             directory,
         };
         host.start_nginx()?;
@@ -395,21 +395,6 @@ fn list_processes() -> Result<Vec<(u32, String)>> {
 fn open_process(pid: u32) -> Result<Option<Process>> {
     let Some(start_ticks) = start_ticks(pid)? else { return Ok(None) };
     Ok(Process::open(ProcessId { pid, start_ticks })?)
-}
-
-/// The end of the ports that this process has given to hosts, which bind them only later.
-static FIRST_UNUSED_PORT: Mutex<u16> = Mutex::new(0);
-
-/// Returns the first of `count` consecutive free ports below the ephemeral range.
-fn find_free_ports(count: u16) -> Result<u16> {
-    // Start at an offset that depends on the PID, so that concurrent tests rarely choose the same ports.
-    let search_start = 12_000 + u16::try_from(std::process::id() % 1000)? * 16;
-    let is_free = |port: u16| TcpListener::bind(("127.0.0.1", port)).is_ok();
-    let mut first_unused = FIRST_UNUSED_PORT.lock();
-    let found = (search_start.max(*first_unused)..32_000).find(|first| (*first..first + count).all(is_free));
-    let first_port = found.context("no range of free ports was found")?;
-    *first_unused = first_port + count;
-    Ok(first_port)
 }
 
 fn is_root() -> bool {

@@ -245,7 +245,7 @@ fn remove_dev_dependencies(manifest: &str) -> String {
     let mut keep = true;
     let lines = manifest.lines().filter(|line| {
         if line.starts_with('[') {
-            keep = *line != "[dev-dependencies]";
+            keep = !line.ends_with("dev-dependencies]");
         }
         keep
     });

@@ -12,13 +12,8 @@ use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// Whether the test runs as root. If not, prints why it is skipped.
-pub(crate) fn is_root(reason: &str) -> bool {
-    let root = fs::metadata("/proc/self").is_ok_and(|process| process.uid() == 0);
-    if !root {
-        eprintln!("skipped: this test needs root because it {reason}");
-    }
-    root
+pub(crate) fn is_root() -> bool {
+    fs::metadata("/proc/self").is_ok_and(|process| process.uid() == 0)
 }
 
 fn run_on_host(script: &str) -> Result<Vec<u8>> {
@@ -35,8 +30,8 @@ fn prepare_host(artifacts: &Artifacts) -> Result<()> {
 
 #[test]
 fn a_privileged_pod_without_guest_rules_reaches_only_allowed_destinations() -> Result<()> {
-    if !is_root("creates network namespaces") {
-        return Ok(());
+    if !is_root() {
+        test_support::skip!("needs root, because it creates network namespaces");
     }
     let artifacts = Artifacts::from_environment()?;
     // The kernel cannot be fetched from inside the namespace.
@@ -129,7 +124,7 @@ fn check_dns(kubectl: &Kubectl) -> Result<()> {
     let resolver =
         configuration.lines().find_map(|line| line.strip_prefix("nameserver")?.trim().parse::<Ipv4Addr>().ok());
     let Some(resolver) = resolver.filter(|resolver| !resolver.is_link_local()) else {
-        eprintln!("DNS is not checked: the host has no suitable IPv4 resolver");
+        test_support::skip_check("DNS needs a suitable IPv4 resolver on the host");
         return Ok(());
     };
     run_on_host(&format!("ip address replace {resolver} dev lo"))?;
@@ -178,8 +173,8 @@ fn check_host_finding(env: &TestEnv, agent: &Path, name: &str) -> Result<Value> 
 
 #[test]
 fn serve_runs_nodes_and_volumes_without_root() -> Result<()> {
-    if !is_root("switches to another user") {
-        return Ok(());
+    if !is_root() {
+        test_support::skip!("needs root, because it switches to another user");
     }
     let mut artifacts = Artifacts::from_environment()?;
     prepare_host(&artifacts)?;
@@ -235,8 +230,8 @@ const WITHOUT_NAMESPACES: [&str; 6] =
 
 #[test]
 fn a_gateway_or_bidder_that_cannot_confine_vms_needs_a_flag() -> Result<()> {
-    if !is_root("creates a user namespace") {
-        return Ok(());
+    if !is_root() {
+        test_support::skip!("needs root, because it creates a user namespace");
     }
     let (artifacts, directory) = (Artifacts::from_environment()?, tempfile::tempdir()?);
     let run = |line: &str| -> Result<String> {

@@ -54,8 +54,8 @@ fn certificate(names: &[String], last_year: i32) -> Result<(String, String)> {
 
 #[test]
 fn doctor_guides_an_unprivileged_installation_to_a_working_domain() -> Result<()> {
-    if !is_root("creates a network namespace") {
-        return Ok(());
+    if !is_root() {
+        test_support::skip!("needs root, because it creates a network namespace");
     }
     with_hub_without_vms(|hub| {
         ensure!(Command::new("ip").args(["address", "add", PUBLIC_IP, "dev", "lo"]).status()?.success());

@@ -213,7 +213,7 @@ fn pull_failures_are_reported_and_recover() -> Result<()> {
             expect_output(&kubectl, "full", "full")?;
         }
         Err(error) if std::env::var_os("CI").is_some() => return Err(error),
-        Err(error) => eprintln!("skipped the full disk, which needs root: {error}"),
+        Err(error) => test_support::skip_check(format!("the full disk needs root: {error}")),
     }
     clean_up(env, &["faults"])
 }

@@ -91,7 +91,7 @@ fn both_parties_report_a_rental_and_the_alerts_use_existing_metrics() -> Result<
 /// the tests do not install it.
 fn check_with_promtool(texts: &[String], directory: &Path) -> Result<()> {
     let Ok(rules) = Command::new("promtool").args(["check", "rules", ALERTS]).output() else {
-        eprintln!("skipped the promtool checks: it is not installed");
+        test_support::skip_check("linting the alerts and metrics needs promtool");
         return Ok(());
     };
     ensure!(rules.status.success(), "invalid alerts: {rules:?}");

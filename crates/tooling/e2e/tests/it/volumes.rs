@@ -210,8 +210,8 @@ impl Drop for SmallDisk {
 
 #[test]
 fn a_full_host_disk_pauses_writers_and_loses_nothing() -> Result<()> {
-    if !crate::confinement::is_root("mounts a small file system") {
-        return Ok(());
+    if !crate::confinement::is_root() {
+        test_support::skip!("needs root, because it mounts a small file system");
     }
     // Declared first, so that the environment stops its VMs before the disk is unmounted.
     let disk;

@@ -222,7 +222,7 @@ fn podman_passes_the_conformance_suite() {
         };
     }
     if !crate::system::command::is_root() {
-        return println!("skipped: the Podman runner needs root");
+        test_support::skip!("the Podman runner needs root");
     }
     let directory = test_support::tempdir();
     fs::set_permissions(directory.path(), Permissions::from_mode(0o711)).unwrap();

@@ -113,7 +113,7 @@ fn rejects_a_missing_or_world_writable_directory() {
 #[test]
 fn trusts_only_the_expected_owner() {
     if current_uid() != 0 {
-        return; // Only root can change a file's owner.
+        test_support::skip!("changing a file's owner needs root");
     }
     let fixture = Fixture::new();
     fixture.brake.clear("ada", "").unwrap();

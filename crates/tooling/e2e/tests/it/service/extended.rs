@@ -30,8 +30,7 @@ fn a_stream_ends_at_the_drain_timeout_and_sigterm_fails_no_request() -> Result<(
 #[test]
 fn only_the_upgrade_from_an_earlier_release_fails_requests() -> Result<()> {
     let Some(directory) = std::env::var_os(EARLIER_RELEASE).map(PathBuf::from) else {
-        eprintln!("skipped: {EARLIER_RELEASE} does not name the directory of an earlier release");
-        return Ok(());
+        test_support::skip!("{EARLIER_RELEASE} does not name the directory of an earlier release");
     };
     let current = Artifacts::from_environment()?;
     let (program, agent) = (directory.join("socialweb-computer"), directory.join("socialweb-node"));

@@ -187,8 +187,8 @@ fn the_export_imports_whole() -> Result<()> {
 #[test]
 fn the_gateway_and_the_bidder_resume_their_contract() -> Result<()> {
     // The market's records name the ports that its servers had, which are free only in a new network namespace.
-    if !is_root("creates a network namespace") {
-        return Ok(());
+    if !is_root() {
+        test_support::skip!("needs root, because it creates a network namespace");
     }
     within_new(Namespace::Network, || Ok(resume_contract()))?
 }

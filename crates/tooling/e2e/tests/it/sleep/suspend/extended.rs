@@ -197,8 +197,8 @@ fn no_row_is_lost_when_the_server_or_the_vmm_is_killed_at_any_step() -> Result<(
 
 #[test]
 fn a_full_disk_keeps_the_database_awake() -> Result<()> {
-    if !crate::confinement::is_root("mounts a small file system") {
-        return Ok(());
+    if !crate::confinement::is_root() {
+        test_support::skip!("needs root, because it mounts a small file system");
     }
     let registry = Registry::start_public()?;
     // Declared first, so that the environment stops its VMs before the disk is unmounted.

@@ -1,0 +1,210 @@
+//! The named suites, which are too slow for every run or need a special host, and `cargo xtask suites`.
+
+mod table;
+
+use crate::artifacts::{self, BuildMode};
+use crate::step::{Reported, cache_directory, cargo, run_step, target_directory};
+use crate::test::nextest::{Profile, TestRun};
+use crate::test::report::Report;
+use crate::{cross, debian, dist, e2e, fuzz, host, kvm};
+use anyhow::{Result, bail};
+use clap::{Args, ValueEnum};
+use std::env;
+use std::fs;
+use std::process::Command;
+use std::time::Instant;
+use table::Row;
+use test_artifacts::{DUMBPIPE_VARIABLE, FIRECRACKER_VARIABLE, GUEST_IMAGE_VARIABLE, Target};
+
+/// The part of a test's path that puts it into the `extended` suite.
+const EXTENDED_TESTS: &str = "::extended::";
+const CLOUD_INIT_TESTS: &str = "cloud_init::";
+const REAL_DUMBPIPE_TESTS: &str = "real_dumbpipe::";
+/// The end-to-end tests that run only in a suite, by a part of their path. The first match decides.
+const SUITE_TESTS: [(&str, Suite); 7] = [
+    (kvm::FIRECRACKER_TESTS, Suite::Firecracker),
+    (kvm::TESTS, Suite::Kvm),
+    (cross::ARM64_SUITE, Suite::Arm64),
+    ("systemd::", Suite::Systemd),
+    (CLOUD_INIT_TESTS, Suite::CloudInit),
+    (REAL_DUMBPIPE_TESTS, Suite::RealDumbpipe),
+    (EXTENDED_TESTS, Suite::Extended),
+];
+/// The release that other implementations of the market run in their guests.
+const DUMBPIPE_VERSION: &str = "0.39.0";
+/// The time for each fuzz target. `cargo xtask fuzz` searches for longer.
+const FUZZ_SECONDS: u32 = 10;
+
+#[derive(Args)]
+pub(crate) struct Options {
+    /// The suites to run [default: all]
+    suites: Vec<Suite>,
+}
+
+/// The suites, roughly the quickest first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(crate) enum Suite {
+    IdunnExtended,
+    RealDumbpipe,
+    CloudInit,
+    Systemd,
+    Fuzz,
+    Arm64,
+    Kvm,
+    Firecracker,
+    Extended,
+    Rental,
+    Install,
+}
+
+/// Runs the suites in turn, also after a failure, and prints a table.
+pub(crate) fn run(options: &Options) -> Result<()> {
+    let suites = if options.suites.is_empty() { Suite::value_variants() } else { &options.suites };
+    let mut rows = Vec::new();
+    for &suite in suites {
+        if let Some(reason) = suite.unmet_requirement() {
+            rows.push(Row::skipped(suite.name(), reason));
+            continue;
+        }
+        eprintln!("\n==> suite {}", suite.name());
+        let start_time = Instant::now();
+        let result = suite.run().and_then(|report| match report.finish(&|_| suite.command()) {
+            Err(error) if !error.is::<Reported>() => Err(error),
+            _ => Ok(report),
+        });
+        if let Err(error) = &result {
+            eprintln!("error: {error:#}");
+        }
+        rows.push(Row::finished(suite.name(), &result, start_time.elapsed()));
+    }
+    print!("\n{}", table::render(&rows));
+    if rows.iter().any(Row::has_failed) {
+        return Err(Reported.into());
+    }
+    Ok(())
+}
+
+/// Returns the filterset of all tests that belong to no suite.
+pub(crate) fn default_filterset() -> String {
+    let suite_tests = SUITE_TESTS.map(|(path, _)| format!("test({path})")).join(" | ");
+    format!("not (binary_id(e2e::e2e) & ({suite_tests}))")
+}
+
+/// Fails with the right command if `filter` names tests of a suite.
+pub(crate) fn reject_suite_filter(filter: &str) -> Result<()> {
+    let path = format!("::{filter}::");
+    if let Some((_, suite)) = SUITE_TESTS.iter().find(|(suite_path, _)| path.contains(suite_path)) {
+        bail!("the tests of `{filter}` belong to a named suite; run `{}`", suite.command());
+    }
+    Ok(())
+}
+
+impl Suite {
+    fn name(self) -> String {
+        self.to_possible_value().expect("no suite is hidden").get_name().to_owned()
+    }
+
+    /// The command that runs only this suite.
+    pub(crate) fn command(self) -> String {
+        format!("cargo xtask e2e {}", self.name())
+    }
+
+    /// Returns the reason why this host cannot run the suite, if there is one.
+    fn unmet_requirement(self) -> Option<String> {
+        let is_set = |variable| env::var_os(variable).is_some();
+        let reason = match self {
+            Self::Extended | Self::RealDumbpipe | Self::Kvm | Self::Firecracker if !host::is_root() => {
+                "needs root".to_owned()
+            }
+            Self::Extended if has_swap() => "needs a host without swap".to_owned(),
+            Self::Kvm | Self::Firecracker if !kvm::has_nested_kvm() && !is_set(kvm::EMULATOR_VARIABLE) => {
+                format!("needs nested KVM, or an emulator in {}", kvm::EMULATOR_VARIABLE)
+            }
+            Self::Firecracker if !is_set(FIRECRACKER_VARIABLE) => {
+                format!("needs Firecracker in {FIRECRACKER_VARIABLE}")
+            }
+            Self::Arm64 if Target::NATIVE != Target::AMD64 => "needs an x86-64 host".to_owned(),
+            Self::Arm64 if !cross::has_standard_library(Target::ARM64) => {
+                format!("needs `rustup target add {}`", Target::ARM64.triple())
+            }
+            _ => return None,
+        };
+        Some(reason)
+    }
+
+    pub(crate) fn run(self) -> Result<Report> {
+        if self != Self::Systemd {
+            host::install_test_packages()?;
+        }
+        match self {
+            Self::IdunnExtended => run_extended_idunn_tests(),
+            Self::RealDumbpipe => run_real_dumbpipe_test(),
+            Self::CloudInit => with_artifacts(CLOUD_INIT_TESTS)?.run("a rented node on Debian"),
+            Self::Systemd => debian::run(None, None),
+            Self::Fuzz => fuzz::run_suite(FUZZ_SECONDS),
+            Self::Arm64 => cross::run_arm64_suite(),
+            Self::Kvm => kvm::run(kvm::TESTS),
+            Self::Firecracker => kvm::run(kvm::FIRECRACKER_TESTS),
+            Self::Extended => run_on_debian_image(EXTENDED_TESTS),
+            Self::Rental => run_on_debian_image("rental::"),
+            Self::Install => dist::test_installations(),
+        }
+    }
+}
+
+/// `/proc/swaps` has a heading, and a line for each swap area.
+fn has_swap() -> bool {
+    fs::read_to_string("/proc/swaps").is_ok_and(|swaps| swaps.lines().count() > 1)
+}
+
+/// Returns a run of end-to-end tests that need the artifacts, but none of the clients.
+fn with_artifacts(filter: &str) -> Result<TestRun> {
+    let (artifacts_variable, artifacts_json) = artifacts::build_all(BuildMode::Tests)?.to_variable()?;
+    let mut tests = e2e::suite_tests(filter)?;
+    tests.env(artifacts_variable, artifacts_json);
+    Ok(tests)
+}
+
+/// Runs tests with plain VMs on a new Debian image, or on the one that the environment names.
+fn run_on_debian_image(filter: &str) -> Result<Report> {
+    let mut tests = e2e::suite_tests(filter)?;
+    e2e::prepare(&mut tests)?;
+    let other_suites = SUITE_TESTS.iter().filter(|(_, suite)| *suite != Suite::Extended);
+    tests.filterset(&other_suites.map(|(path, _)| format!("not test({path})")).collect::<Vec<_>>().join(" & "));
+    if env::var_os(GUEST_IMAGE_VARIABLE).is_none() {
+        let directory = target_directory().join("guest-image");
+        let mut build = Command::new(artifacts::build_all(BuildMode::Tests)?.program);
+        build.args(["bidder", "image", "build", "--replace"]).arg(&directory);
+        run_step("building the Debian guest image", &mut build, "See mmdebstrap's output above.")?;
+        tests.env(GUEST_IMAGE_VARIABLE, directory);
+    }
+    tests.run("tests on the Debian guest image")
+}
+
+fn run_extended_idunn_tests() -> Result<Report> {
+    let mut tests = TestRun::new(Profile::Suite, &["--package", "idunn"])?;
+    tests.filterset("test(crashes::) | test(django_migration::) | test(podman)").threads(2);
+    tests.env("IDUNN_CRASHES", "1").env("IDUNN_CONTAINERS", "1").run("Idunn's extended tests")
+}
+
+/// No distribution packages dumbpipe, so it is compiled once into the cache, with its own lock file.
+fn run_real_dumbpipe_test() -> Result<Report> {
+    let root = cache_directory().join(format!("dumbpipe-{DUMBPIPE_VERSION}"));
+    let mut install = cargo(&["install", "dumbpipe", "--version", DUMBPIPE_VERSION, "--locked", "--debug", "--root"]);
+    run_step("building dumbpipe", install.arg(&root).env_remove("CARGO_TARGET_DIR"), "This needs crates.io.")?;
+    with_artifacts(REAL_DUMBPIPE_TESTS)?.env(DUMBPIPE_VARIABLE, root.join("bin/dumbpipe")).run("the original dumbpipe")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_filter_for_the_tests_of_a_suite_names_its_command() {
+        for (filter, suite) in [("kvm::firecracker::boots", "firecracker"), ("sleep::extended", "extended")] {
+            let error = reject_suite_filter(filter).unwrap_err().to_string();
+            assert!(error.ends_with(&format!("run `cargo xtask e2e {suite}`")), "{error}");
+        }
+        assert!(reject_suite_filter("extended_resources").is_ok());
+    }
+}

@@ -1,0 +1,124 @@
+//! Runs tests with cargo-nextest, which gives each test its own process and a timeout. See `.config/nextest.toml`.
+
+use super::junit;
+use super::report::Report;
+use crate::conda;
+use crate::step::{cache_directory, cargo_subcommand, workspace_root};
+use anyhow::{Context, Result, ensure};
+use std::ffi::OsStr;
+use std::fs;
+use std::num::NonZero;
+use std::path::PathBuf;
+use std::process::Command;
+use std::time::Instant;
+
+const CARGO_NEXTEST: conda::Package = conda::Package {
+    name: "cargo-nextest-0.9.132-hb17b654_0",
+    sha256: "a77214b86490ccf69d3f3fe90cdd25fb537d9b55a717b9ba86cc1b7ade0e45a1",
+    program: "cargo-nextest",
+};
+const MIN_VERSION: [u32; 3] = [0, 9, 132];
+/// The number of tests that run concurrently on a host with few CPUs. Most tests spend most of their time waiting.
+const MIN_THREADS: usize = 6;
+
+/// A profile of `.config/nextest.toml`.
+#[derive(Clone, Copy)]
+pub(crate) enum Profile {
+    Default,
+    /// Long timeouts, and the output of every test.
+    Suite,
+}
+
+/// A `cargo nextest run` that has not started yet.
+pub(crate) struct TestRun {
+    command: Command,
+    report_path: PathBuf,
+    thread_count: usize,
+}
+
+impl TestRun {
+    /// `selection` has cargo's flags for the packages and targets.
+    pub(crate) fn new(profile: Profile, selection: &[impl AsRef<OsStr>]) -> Result<Self> {
+        let profile_name = match profile {
+            Profile::Default => "default",
+            Profile::Suite => "suite",
+        };
+        let mut command = cargo_subcommand(&find_or_fetch()?);
+        command.args(["nextest", "run", "--no-tests=pass", "--profile", profile_name]).args(selection);
+        // Errors of `anyhow` would otherwise capture a backtrace on every poll that fails.
+        command.env("RUST_LIB_BACKTRACE", "0");
+        let cpu_count = std::thread::available_parallelism().map_or(1, NonZero::get);
+        Ok(Self {
+            command,
+            report_path: workspace_root().join("target/nextest").join(profile_name).join("junit.xml"),
+            thread_count: cpu_count.max(MIN_THREADS),
+        })
+    }
+
+    /// Runs only the tests that match a [filterset](https://nexte.st/docs/filtersets/).
+    pub(crate) fn filterset(&mut self, filterset: &str) -> &mut Self {
+        self.command.args(["--filterset", filterset]);
+        self
+    }
+
+    /// Runs only the tests whose path contains `filter`.
+    pub(crate) fn name_filter(&mut self, filter: &str) -> &mut Self {
+        self.command.args(["--status-level=pass", filter]);
+        self
+    }
+
+    pub(crate) fn threads(&mut self, thread_count: usize) -> &mut Self {
+        self.thread_count = thread_count;
+        self
+    }
+
+    pub(crate) fn env(&mut self, name: &str, value: impl AsRef<OsStr>) -> &mut Self {
+        self.command.env(name, value);
+        self
+    }
+
+    /// Builds and runs the tests.
+    ///
+    /// # Errors
+    /// If they do not compile, or nextest is interrupted. A test that fails is in the report.
+    pub(crate) fn run(&mut self, name: &str) -> Result<Report> {
+        eprintln!("==> {name}");
+        let _ = fs::remove_file(&self.report_path);
+        let start_time = Instant::now();
+        self.command.env("NEXTEST_TEST_THREADS", self.thread_count.to_string());
+        let status = self.command.status().context("cannot start cargo-nextest")?;
+        let xml = fs::read_to_string(&self.report_path);
+        let xml = xml.with_context(|| format!("{name} did not start ({status}). Fix the errors above"))?;
+        let report = junit::parse(&xml).with_context(|| format!("cannot parse {}", self.report_path.display()))?;
+        ensure!(status.success() || report.has_failures(), "{name} did not finish ({status}). The cause is above.");
+        eprintln!("    {name}: {:.1} s", start_time.elapsed().as_secs_f32());
+        Ok(report)
+    }
+}
+
+/// Returns the installed cargo-nextest if it is new enough, and otherwise downloads one.
+pub(crate) fn find_or_fetch() -> Result<PathBuf> {
+    let output = Command::new(CARGO_NEXTEST.program).arg("--version").output();
+    if output.is_ok_and(|output| is_new_enough(&String::from_utf8_lossy(&output.stdout))) {
+        return Ok(CARGO_NEXTEST.program.into());
+    }
+    CARGO_NEXTEST.fetch(&cache_directory()).context("cannot download cargo-nextest; install it with `cargo install`")
+}
+
+/// `version_text` has the form `cargo-nextest 0.9.132 (COMMIT DATE)`.
+fn is_new_enough(version_text: &str) -> bool {
+    let version = version_text.split_whitespace().nth(1).unwrap_or_default();
+    version.split('.').map_while(|number| number.parse::<u32>().ok()).ge(MIN_VERSION)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn versions_are_compared_by_number() {
+        for (version, expected) in [("0.9.132", true), ("0.10.0", true), ("0.9.99", false), ("", false)] {
+            assert_eq!(is_new_enough(&format!("cargo-nextest {version} (60fa45f63)")), expected, "{version}");
+        }
+    }
+}
