@@ -2,7 +2,6 @@
 
 mod hosting;
 
-pub use hosting::ApiConfig;
 pub(crate) use hosting::{Api, Listener};
 
 use apimachinery::builtin;

@@ -1,6 +1,7 @@
 //! Chooses the audit log: the one that the operator's policy defines, or else a gateway's default log.
 
-use crate::Config;
+use crate::config::audit::{AuditConfig};
+use crate::config::Config;
 use anyhow::{Context, Result};
 use apiserver::audit::{self, WriteLog, WriteLogOptions};
 use std::path::PathBuf;
@@ -8,26 +9,7 @@ use std::path::PathBuf;
 /// The default log's directory in the state directory. Replicas do not share it.
 const DIRECTORY: &str = "audit";
 
-/// The configuration of the audit log.
-pub struct AuditConfig {
-    /// The operator's policy file, and the file that its events are appended to.
-    pub policy_and_log: Option<(PathBuf, PathBuf)>,
-    /// Whether a gateway without a policy logs writes in the state directory.
-    pub default_log: bool,
-    /// The size at which the log is rotated.
-    pub max_bytes: u64,
-    /// The number of rotated files to keep.
-    pub max_backups: usize,
-}
 
-impl AuditConfig {
-    /// Returns the options of the log with the operator's policy, if there is one.
-    pub(crate) fn policy_options(&self) -> Option<audit::Options> {
-        let (policy, log) = self.policy_and_log.clone()?;
-        let defaults = audit::Options::new(policy, log);
-        Some(audit::Options { max_bytes: self.max_bytes, max_backups: self.max_backups, ..defaults })
-    }
-}
 
 /// Opens the default log, if this server keeps one.
 pub(super) fn open_default(config: &Config) -> Result<Option<WriteLog>> {

@@ -1,27 +1,35 @@
-//! The configuration of the control plane. Each component defines its own part, and the checks of that part.
+//! The configuration of the control plane. Each component's part has a module, with the checks of that part.
 
-pub use crate::api_server::ApiConfig;
-pub use crate::audit::AuditConfig;
-pub use crate::certificates::{CertificateConfig, DnsChallenge};
-pub use crate::domain::Domain;
-pub use crate::gateway::GatewayConfig;
-pub use crate::images::ImageConfig;
-pub use crate::ingress::IngressConfig;
-pub use crate::relays::RelayConfig;
-pub use crate::renting::RentingConfig;
-pub use crate::replication::ReplicaConfig;
-pub use crate::ssh_gateway::SshConfig;
-pub use server_base::agent::{AgentConfig, EmbeddedAgent};
+pub(crate) mod api;
+pub(crate) mod audit;
+pub(crate) mod certificates;
+mod domain;
+pub(crate) mod gateway;
+mod images;
+pub(crate) mod ingress;
+pub(crate) mod relays;
+pub(crate) mod renting;
+pub(crate) mod replicas;
+pub(crate) mod ssh;
+
+pub use self::api::ApiConfig;
+pub use self::audit::AuditConfig;
+pub use self::certificates::{CertificateConfig,DnsChallenge};
+pub use self::domain::Domain;
+pub use self::gateway::GatewayConfig;
+pub use self::images::ImageConfig;
+pub use self::ingress::IngressConfig;
+pub use self::relays::RelayConfig;
+pub use self::renting::RentingConfig;
+pub use self::replicas::ReplicaConfig;
+pub use self::ssh::SshConfig;
+pub use server_base::agent::{AgentConfig,EmbeddedAgent};
 pub use server_base::log::LogConfig;
 pub use server_base::machines::MachineConfig;
 pub use server_base::stores::StorageConfig;
-pub use server_base::vaults::{PreviousVault, VaultConfig};
+pub use server_base::vaults::{PreviousVault,VaultConfig};
 pub use transfers::backups::BackupConfig;
 
-use crate::{listen, local_host};
-use anyhow::{Result, ensure};
-use server_base::Providers;
-use server_base::files;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -78,62 +86,3 @@ pub struct Config {
     pub ssh: Option<SshConfig>,
 }
 
-impl Config {
-    /// Makes every check that needs neither the network nor a port. It reads the files that the configuration names,
-    /// and writes none, so it can run beside a server that uses the same state directory.
-    pub fn validate(&self) -> Result<()> {
-        self.validate_for(&self.complete(Providers::default()))
-    }
-
-    /// Adds the providers that the configuration selects to those of the caller.
-    pub(crate) fn complete(&self, providers: Providers) -> Providers {
-        providers.or_simulated(self.simulated_nodes.as_deref())
-    }
-
-    pub(crate) fn validate_for(&self, providers: &Providers) -> Result<()> {
-        self.log.validate()?;
-        self.domain.as_ref().map_or(Ok(()), Domain::validate)?;
-        self.renting.validate()?;
-        self.validate_dependencies()?;
-        if let Some(ssh) = &self.ssh {
-            ssh.validate()?;
-        }
-        self.machines.validate()?;
-        self.renting.check_foreign_agent(self.machines.architecture)?;
-        if providers.nodes().is_none() {
-            local_host::check_confinement(self)?;
-        }
-        self.storage.validate(&self.state_dir)?;
-        self.backups.as_ref().map_or(Ok(()), |backups| backups.validate(&self.state_dir))?;
-        if let Some(gateway) = &self.gateway {
-            gateway.validate(listen::choose_address(&self.state_dir.join(files::ADDRESS), self.api.listen))?;
-        }
-        self.relays.validate(self)?;
-        listen::validate(self)?;
-        self.api.validate()?;
-        if let Some(certificates) = &self.certificates {
-            certificates.validate(self)?;
-        }
-        if let Some(ingress) = &self.ingress {
-            ingress.validate()?;
-        }
-        Ok(())
-    }
-
-    /// Rejects a component that needs another one, which is disabled.
-    fn validate_dependencies(&self) -> Result<()> {
-        if self.renting.is_enabled() {
-            ensure!(
-                self.link.is_some(),
-                "renting needs --link-relay, through which nodes reach this server. `socialweb-computer relay link` \
-                 starts one"
-            );
-            ensure!(self.gateway.is_some(), "renting needs --gateway-listen, at which the renting accounts sign in");
-        }
-        ensure!(
-            self.ssh.is_none() || self.renting.is_enabled(),
-            "the SSH gateway rents its VMs from the compute market, so it needs --market-relay or --market-bidder"
-        );
-        Ok(())
-    }
-}

@@ -15,7 +15,7 @@ pub(crate) use checks::start;
 pub(crate) use server_base::findings::Checks;
 pub use server_base::findings::{Finding, Report, Severity};
 
-use crate::Config;
+use crate::config::Config;
 use std::sync::Arc;
 
 /// The path in the root workspace at which the server responds with a [`Report`].

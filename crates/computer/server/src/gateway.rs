@@ -8,12 +8,13 @@
 
 mod control_plane;
 
-use crate::Config;
+use crate::config::gateway::{GatewayConfig, host_of, resolve_public_url, resolve_api_url};
+use crate::config::Config;
 use crate::accounts::UsageReader;
 use crate::listen::{Service, SharedPorts};
 use crate::renting::Market;
 use crate::ssh_gateway::BoundSshGateway;
-use crate::wiring::Core;
+use crate::components::Core;
 use anyhow::{Context, Result, ensure};
 use applications::names;
 use atproto::http::origin;
@@ -30,63 +31,7 @@ use std::time::Duration;
 use tokio::net::TcpListener;
 use transport::tcp::Listener;
 
-/// The configuration of the gateway.
-pub struct GatewayConfig {
-    /// The address to listen on. Port 0 is the port of the last run, or else a free one.
-    pub listen: SocketAddr,
-    /// The URL at which users reach the gateway. The default is plain HTTP at `listen`.
-    pub public_url: Option<Url>,
-    /// The URL of the Kubernetes API in kubeconfigs. The default has the host of `public_url`.
-    pub public_api_url: Option<Url>,
-    /// The certificate, unless it is automatic or a proxy terminates TLS.
-    pub tls: Option<TlsFiles>,
-    /// The reverse proxies whose `X-Forwarded-For` header names the client.
-    pub trusted_proxies: Vec<IpAddr>,
-    /// The audiences of service tokens to accept besides the gateway's own DID.
-    pub audiences: Vec<String>,
-    /// The accounts that may sign in.
-    pub policy: SignInPolicy,
-    /// The accounts that may sign in and manage all accounts.
-    pub operators: Vec<AtIdentifier>,
-    /// The client for AT Protocol servers.
-    pub http: HttpOptions,
-    /// The resolution of handles and DIDs.
-    pub resolver: ResolverOptions,
-    /// The pause between checks of all accounts for deletions and bans.
-    pub sweep_interval: Duration,
-    /// The limits on clients.
-    pub limits: Limits,
-}
 
-impl GatewayConfig {
-    /// `api_address` is the address on which the Kubernetes API will listen.
-    pub(crate) fn validate(&self, api_address: SocketAddr) -> Result<()> {
-        resolve_public_url(self, self.listen)?;
-        resolve_api_url(self, api_address)?;
-        self.tls.as_ref().map_or(Ok(()), TlsFiles::check).context("cannot start the gateway")
-    }
-
-    /// Returns the name or IP address at which users reach the Kubernetes API.
-    pub(crate) fn api_host(&self, api_address: SocketAddr) -> Result<String> {
-        Ok(host_of(&resolve_api_url(self, api_address)?))
-    }
-
-    /// Whether the gateway has a certificate, or can obtain one.
-    pub(crate) fn can_terminate_tls(&self, config: &Config) -> bool {
-        let is_https = self.public_url.as_ref().is_some_and(|url| url.scheme() == "https");
-        is_https && (self.tls.is_some() || config.certificates.is_some())
-    }
-
-    /// Whether the policy admits no account.
-    pub fn admits_nobody(&self) -> bool {
-        !self.has_sign_in_policy() && self.operators.is_empty()
-    }
-
-    /// Whether the policy admits accounts other than the operators.
-    pub fn has_sign_in_policy(&self) -> bool {
-        self.policy.anyone || !self.policy.accounts.is_empty() || !self.policy.vouchers.is_empty()
-    }
-}
 
 /// A gateway whose socket is bound.
 pub(super) struct BoundGateway {
@@ -100,6 +45,11 @@ pub(super) struct BoundGateway {
 }
 
 impl BoundGateway {
+    /// Returns the hosts with which image names refer to an account's registry.
+    pub(super) fn registry_hosts(&self) -> Vec<String> {
+        gateway::registry_hosts(&self.options().public_url)
+    }
+
     /// Binds the sockets of the gateway and the SSH gateway. Returns `None` if the gateway is disabled.
     pub(super) fn bind(config: &Config, ports: &SharedPorts, api_address: SocketAddr) -> Result<Option<Self>> {
         let Some(gateway) = &config.gateway else { return Ok(None) };
@@ -179,9 +129,6 @@ impl BoundGateway {
     }
 }
 
-fn host_of(url: &Url) -> String {
-    url.host_str().unwrap_or_default().trim_matches(['[', ']']).to_owned()
-}
 
 /// Binds to `address`. For port 0, tries `last_port` first, because cookies and saved logins are tied to the URL.
 fn bind_listener(address: SocketAddr, last_port: Option<u16>) -> Result<TcpListener> {
@@ -194,37 +141,7 @@ fn bind_listener(address: SocketAddr, last_port: Option<u16>) -> Result<TcpListe
         .with_context(|| format!("cannot listen on {address}; free the port, or change --gateway-listen"))
 }
 
-/// Returns `--public-url`, or the URL of `address`. Plain HTTP is allowed only on loopback.
-fn resolve_public_url(config: &GatewayConfig, address: SocketAddr) -> Result<Url> {
-    let url = config.public_url.clone().map_or_else(|| format!("http://{address}").parse(), Ok)?;
-    if url.scheme() == "https" {
-        ensure!(url.domain().is_some(), "--public-url needs a host name, because OAuth does not accept an IP address");
-        return Ok(url);
-    }
-    ensure!(config.tls.is_none(), "--gateway-tls-cert needs a --public-url that uses https");
-    ensure!(
-        address.ip().is_loopback() && matches!(url.host_str(), Some("127.0.0.1" | "[::1]")),
-        "the gateway serves plain HTTP only on 127.0.0.1 and [::1]. Pass --public-url https://HOST, and either \
-         --gateway-tls-cert and --gateway-tls-key or run a TLS proxy in front of it"
-    );
-    Ok(url)
-}
 
-/// Returns the URL at which the gateway's users reach the Kubernetes API.
-fn resolve_api_url(config: &GatewayConfig, address: SocketAddr) -> Result<Url> {
-    if let Some(url) = &config.public_api_url {
-        return Ok(url.clone());
-    }
-    let Some(host) = config.public_url.as_ref().and_then(Url::domain) else {
-        return Ok(local_url(address).parse()?);
-    };
-    ensure!(
-        !address.ip().is_loopback(),
-        "the gateway is public, but the Kubernetes API listens only on loopback, so kubeconfigs would not work. \
-         Pass --listen 0.0.0.0:6443, or the address of a TCP proxy as --public-api-url"
-    );
-    Ok(format!("https://{host}:{}", address.port()).parse()?)
-}
 
 fn gateway_options(config: &GatewayConfig, public_url: Url) -> gateway::Options {
     if config.admits_nobody() {

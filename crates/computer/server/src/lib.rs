@@ -7,7 +7,7 @@
 //! | The bidder, which rents out this host's VMs | [`bidder::run`], [`bidder::start`] |
 //! | The requester of one account, without a gateway | [`embedded_requester`] |
 //!
-//! To add a component to the control plane, give it a module with its configuration and a `start` function, add the
+//! To add a component to the control plane, give it a module with a `start` function, add its
 //! configuration to [`Config`] and its checks to [`Config::validate`], and call `start` in `wiring.rs`.
 //!
 //! The program and its tests are the only users of this crate, and its interface changes with the program's flags. To embed an API
@@ -23,7 +23,8 @@ mod cluster_files;
 mod cluster_secrets;
 pub mod config;
 pub mod doctor;
-mod domain;
+mod components;
+mod validation;
 pub mod embedded_requester;
 mod gateway;
 mod handle;

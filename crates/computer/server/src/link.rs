@@ -8,9 +8,8 @@
 mod reachability;
 
 use self::reachability::Reachability;
-use crate::Config;
-use crate::renting::Market;
-use crate::wiring::Core;
+use crate::config::Config;
+use crate::components::Core;
 use anyhow::{Context, Result};
 use api::cluster_link::{ClusterLink, ClusterLinkPhase, ClusterLinkStatus};
 use controller_runtime::{ApiKind, Client, ClientError, DeleteOptions, Patch};
@@ -99,11 +98,12 @@ pub(super) async fn open(core: &Core, tasks: &mut TaskSet) -> Result<Option<Link
     Ok(Some(Link { endpoint, ticket, reachability, server_key }))
 }
 
-/// Accepts connections at the server's ticket until `tasks` shuts down.
+/// Accepts connections at the server's ticket until `tasks` shuts down. `serve_guests` adds the protocols of rented VMs,
+/// if the server rents any.
 pub(super) async fn serve(
     core: &Core,
     link: Option<&Link>,
-    market: Option<&Market>,
+    serve_guests: Option<impl FnOnce(&Endpoint)>,
     tasks: &mut TaskSet,
 ) -> Result<()> {
     let root = core.api.client.cluster(api::account::ROOT);
@@ -124,8 +124,8 @@ pub(super) async fn serve(
     let api_address = local_address(core.api.address);
     // The dumbpipe protocol carries one TCP connection per stream.
     endpoint.serve(dumbpipe::ALPN, dumbpipe::forward_to(core.ports.api_only_address.unwrap_or(api_address)));
-    if let Some(market) = market {
-        market.serve_guests(core, &endpoint);
+    if let Some(serve_guests) = serve_guests {
+        serve_guests(&endpoint);
         if let Some(reachability) = &link.reachability {
             reachability.send_reports(&endpoint, &core.peers, tasks);
         }

@@ -12,7 +12,7 @@ mod shared;
 pub(crate) use self::routes::Service;
 pub(crate) use self::shared::SharedPorts;
 
-use crate::Config;
+use crate::config::Config;
 use anyhow::{Context, Result};
 use runtime::{Attempts, BackoffOptions};
 use std::io::{self, ErrorKind};

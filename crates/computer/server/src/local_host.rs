@@ -1,6 +1,6 @@
 //! Starts the provider of the control plane's own nodes.
 
-use crate::Config;
+use crate::config::Config;
 use anyhow::Result;
 use runtime::TaskSet;
 use server_base::Providers;

@@ -1,7 +1,6 @@
 //! Gives the gateway the container registry of each account, and deletes the files of abandoned pushes.
 
-use crate::gateway::BoundGateway;
-use crate::wiring::Core;
+use crate::components::Core;
 use async_trait::async_trait;
 use gateway::{Account, ErrorKind, Registries};
 use image_registry::Registry;
@@ -60,7 +59,3 @@ fn clean_all(clusters_dir: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Returns the hosts with which image names refer to an account's registry.
-pub(crate) fn hosts(gateway: Option<&BoundGateway>) -> Vec<String> {
-    gateway.map(|gateway| gateway::registry_hosts(&gateway.options().public_url)).unwrap_or_default()
-}

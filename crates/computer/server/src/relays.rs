@@ -4,14 +4,15 @@ mod certificates;
 mod replicas;
 mod vm_hosts;
 
+use crate::config::relays::{RelayConfig};
 use self::certificates::RelayCertificates;
 use self::replicas::SharedRelay;
 use self::vm_hosts::VmHosts;
-use crate::Config;
-use crate::doctor::Finding;
+use crate::config::Config;
+use server_base::findings::Finding;
 use crate::link::Link;
 use crate::listen::Service;
-use crate::wiring::Core;
+use crate::components::Core;
 use anyhow::{Context, Result, ensure};
 use links::relay::{HostedOptions, HostedRelay};
 use rental::Rentals;
@@ -26,33 +27,7 @@ const CHECK: &str = "relays";
 const CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 const MAX_INGRESS_RELAY_CONNECTIONS_PER_ADDRESS: usize = 256;
 
-/// The relays that the server runs itself. The default is none.
-#[derive(Clone, Debug, Default)]
-pub struct RelayConfig {
-    /// The HTTPS URL of the link relay.
-    pub link: Option<links::RelayUrl>,
-    /// The HTTPS URL of the ingress relay.
-    pub ingress: Option<ingress_relay::RelayUrl>,
-}
 
-impl RelayConfig {
-    pub(crate) fn validate(&self, config: &Config) -> Result<()> {
-        ensure!(
-            self.hosts().is_empty() || config.gateway.as_ref().is_some_and(|gateway| gateway.listen.port() != 0),
-            "the server's own relays need --gateway-listen with a port other than 0, because they share that port"
-        );
-        Ok(())
-    }
-
-    pub(crate) fn link_host(&self) -> Option<&str> {
-        self.link.as_ref()?.host_str()
-    }
-
-    fn hosts(&self) -> Vec<String> {
-        let ingress_host = self.ingress.as_ref().map(ingress_relay::RelayUrl::domain);
-        self.link_host().into_iter().chain(ingress_host).map(str::to_owned).collect()
-    }
-}
 
 /// Lets the leader's relays serve the clients that reach this replica, and the VMs of its `rentals`.
 pub(super) fn start_forwarding(core: &Core, rentals: Option<Rentals>, tasks: &mut TaskSet) {

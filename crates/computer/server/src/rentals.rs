@@ -2,7 +2,7 @@
 //! of nodes.
 
 use crate::link::Link;
-use crate::renting::RentingConfig;
+use crate::config::RentingConfig;
 use anyhow::{Context, Result};
 use api::account::Denial;
 use async_trait::async_trait;

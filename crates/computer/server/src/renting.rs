@@ -14,9 +14,11 @@ mod guest_calls;
 mod sharding;
 mod unknown_vms;
 
+use crate::config::renting::{RentingConfig};
+use crate::config::Config;
 use self::guest_calls::GuestCalls;
 use self::sharding::ContractSharding;
-use crate::wiring::Core;
+use crate::components::Core;
 use anyhow::{Context, Result, anyhow, ensure};
 use api::market::NodeSource;
 use applications::{ComponentSpec, Link, RequesterProfile, RequesterSettings, names};
@@ -40,84 +42,7 @@ use tower_service::Service;
 /// The console checks the sign-in on every poll, which must not wait for a slow account server.
 const SIGN_IN_CHECK_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// The configuration of renting. It is enabled if there is a relay or a bidder.
-pub struct RentingConfig {
-    /// The AT Protocol relays that list bidders and stream their records.
-    pub relays: Vec<Url>,
-    /// The Jetstream servers to stream records from, instead of the relays.
-    pub jetstreams: Vec<Url>,
-    /// The bidders to invite even if no relay lists them.
-    pub bidders: Vec<AtIdentifier>,
-    /// The source of nodes for accounts' clusters that choose none.
-    pub default_node_source: NodeSource,
-    /// The timeouts that the operator can change while the server runs.
-    pub settings: RequesterSettings,
-    /// The timeouts of the auction and of a node's boot.
-    pub profile: RequesterProfile,
-    /// The time for a winning bidder to confirm. The next bid is tried afterwards.
-    pub receipt_timeout_seconds: u32,
-    /// The time for a bidder to report the end of a released VM.
-    pub release_timeout_seconds: u32,
-    /// The lifetime of new contracts.
-    pub lifetime_seconds: u32,
-    /// The gateway's URL for rented VMs that download the node agent. The default is its public URL.
-    pub agent_url: Option<Url>,
-    /// The node agent for rented nodes of another architecture than the local ones. The default is the embedded one.
-    pub foreign_agent: Option<PathBuf>,
-    /// The default relay for the ports of plain VMs.
-    pub ingress_relay: Option<ingress_relay::RelayUrl>,
-    /// The STUN server for WebRTC terminals.
-    pub stun_server: Option<String>,
-    /// The maximum number of plain VMs that one account rents at a time.
-    pub max_vms_per_account: usize,
-    /// Whether to release the VMs that were rented through this gateway's URL but have no contract here.
-    pub release_unknown_vms: bool,
-}
 
-impl RentingConfig {
-    pub(crate) fn is_enabled(&self) -> bool {
-        !self.relays.is_empty() || !self.bidders.is_empty()
-    }
-
-    pub(crate) fn validate(&self) -> Result<()> {
-        ensure!(
-            self.is_enabled() || self.default_node_source == NodeSource::Local,
-            "--default-node-provider {} needs --market-relay or --market-bidder",
-            self.default_node_source.as_str()
-        );
-        ensure!(
-            self.is_enabled() || !self.release_unknown_vms,
-            "--release-unknown-vms needs --market-relay or --market-bidder"
-        );
-        Ok(())
-    }
-
-    pub(crate) fn check_foreign_agent(&self, local_architecture: compute_api::Architecture) -> Result<()> {
-        let Some(path) = &self.foreign_agent else { return Ok(()) };
-        agent_download::open_foreign(path, local_architecture).map(drop)
-    }
-
-    /// Returns a lifetime for join tokens that covers every round of the auction, and the VM's boot.
-    pub(crate) fn join_token_lifetime(&self) -> Option<Duration> {
-        let options = self.auction_options(None);
-        let round = (options.write_timeout + options.bid_window + options.receipt_timeout).unsigned_abs();
-        self.is_enabled().then_some(round * (options.max_replacements as u32 + 1) + self.join_timeout())
-    }
-
-    fn join_timeout(&self) -> Duration {
-        Duration::from_secs(self.profile.join_timeout_seconds.into())
-    }
-
-    fn auction_options(&self, callback: Option<&Url>) -> market_protocol::requester::Options {
-        let mut options = market_protocol::requester::Options::default();
-        options.callback = callback.map(origin);
-        options.bid_window = SignedDuration::from_secs(self.profile.bid_window_seconds.into());
-        options.receipt_timeout = SignedDuration::from_secs(self.receipt_timeout_seconds.into());
-        options.release_timeout = SignedDuration::from_secs(self.release_timeout_seconds.into());
-        options.lifetime = SignedDuration::from_secs(self.lifetime_seconds.into());
-        options
-    }
-}
 
 /// The services that rent from the market.
 #[derive(Clone)]
@@ -247,6 +172,11 @@ pub(super) async fn start(
         oauth,
     });
     Ok(Some(Market { requester, rentals, gateway_service, guest_calls }))
+}
+
+pub(crate) fn check_foreign_agent(config: &Config) -> Result<()> {
+    let Some(path) = &config.renting.foreign_agent else { return Ok(()) };
+    agent_download::open_foreign(path, config.machines.architecture).map(drop)
 }
 
 /// Reports the relays that cannot list bidders, without delaying the start.

@@ -5,21 +5,19 @@
 
 mod drain;
 mod identity;
-mod workload;
 
 pub(crate) use self::identity::shared_secret;
 
-use self::workload::ShardWorkload;
-use crate::Config;
-use crate::gateway::BoundGateway;
-use crate::wiring::Core;
+use transport::drain::Drain;
+use crate::config::replicas::{ReplicaConfig};
+use crate::config::Config;
 use anyhow::{Context, Result, anyhow};
 use api::NodeClaim;
 use apiserver::routing::{Route, Router, StreamHandler};
 use compute_api::MachineId;
 use controller_runtime::{Client, ListOptions};
 use durable_files::AtomicFile;
-use replicas::{Machines, Phase, Replica, Shard, Shards, Supervisor, Table};
+use replicas::{Machines, Phase, Replica, Shard, Shards, Supervisor, Table, Workload};
 use runtime::{BoxError, TaskPolicy, TaskSet};
 use serde::{Deserialize, Serialize};
 use server_base::files;
@@ -45,15 +43,6 @@ const SAME_RENTING: &str = "enable renting (--market-relay, --market-bidder) on 
 const SHARED_DISKS: &str = "replicas that rent nodes must share their disks. Mount one file system at `clusters` in \
                             every replica's state directory";
 
-/// The configuration of one replica.
-pub struct ReplicaConfig {
-    /// The host and port at which other replicas reach this one. The default is the listen address.
-    pub address: Option<String>,
-    /// How long a replica keeps its clusters after its last heartbeat.
-    pub lease_duration: Duration,
-    /// The address of a TCP load balancer in front of all replicas.
-    pub control_plane_endpoint: Option<SocketAddr>,
-}
 
 /// An entry of the file [`files::REPLICAS`].
 #[derive(Serialize, Deserialize)]
@@ -140,11 +129,17 @@ impl Replication {
         Ok(machines)
     }
 
-    /// Runs the controllers for whichever shards this replica owns.
-    pub(super) async fn supervise(&self, core: Core, gateway: Option<BoundGateway>, tasks: &mut TaskSet) -> Result<()> {
-        let (replication, state_dir, drain) = (self.clone(), core.config.state_dir.clone(), core.ports.drain.clone());
-        let (replica, status_file) = (self.replica.clone(), core.config.state_dir.join(files::REPLICAS));
-        let workload = Box::new(ShardWorkload::new(core, gateway, replica.options().stop_timeout));
+    /// Runs `workload` for whichever shards this replica owns.
+    pub(super) async fn supervise(
+        &self,
+        workload: Box<dyn Workload>,
+        state_dir: PathBuf,
+        drain: Drain,
+        tasks: &mut TaskSet,
+    ) -> Result<()> {
+        let replication = self.clone();
+        let replica = self.replica.clone();
+        let status_file = state_dir.join(files::REPLICAS);
         let supervisor = Supervisor::start(self.replica.clone(), workload, tasks.shutdown().clone()).await;
         let mut supervisor = Some(supervisor.map_err(|error| anyhow!(error))?);
         tasks.spawn("controllers", TaskPolicy::Fail, move || {

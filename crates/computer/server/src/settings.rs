@@ -6,7 +6,7 @@
 pub(crate) mod renting;
 pub(crate) mod ssh;
 
-use crate::Config;
+use crate::config::Config;
 use anyhow::{Context, Result};
 use api::account::Resources;
 use apiserver::Server;

@@ -3,8 +3,9 @@
 //! The SSH gateway rents a VM for each session. It runs beside the web gateway, which holds the users' sign-ins,
 //! decides which accounts are admitted, and serves the routes that manage SSH keys.
 
+use crate::config::ssh::{SshConfig};
 use crate::settings;
-use crate::wiring::Core;
+use crate::components::Core;
 use anyhow::{Context, Result};
 use applications::{Link, names};
 use async_trait::async_trait;
@@ -67,32 +68,7 @@ impl Endpoint {
     }
 }
 
-/// The configuration of the SSH gateway.
-#[derive(Clone)]
-pub struct SshConfig {
-    /// The address to listen on. Port 0 is the port of the last run, or else a free one.
-    pub listen: SocketAddr,
-    /// The host that the console shows. The default is that of the gateway.
-    pub public_host: Option<String>,
-    /// The port that the console shows. The default is that of `listen`.
-    pub public_port: Option<u16>,
-    /// The number of CPUs of each VM.
-    pub vm_cpus: Option<u32>,
-    /// The memory of each VM.
-    pub vm_memory_mib: Option<u32>,
-    /// The maximum duration of a session.
-    pub session_lifetime: Duration,
-    /// How long a named VM is kept without a session.
-    pub idle_timeout: Duration,
-    /// How long a VM is kept after a session that sets `LC_KEEP_VM`.
-    pub keep_duration: Duration,
-}
 
-impl SshConfig {
-    pub(crate) fn validate(&self) -> Result<()> {
-        settings::ssh::sessions(self).check_vm_size().context("--ssh-vm-cpus or --ssh-vm-memory is invalid")
-    }
-}
 
 /// An SSH gateway whose socket is bound.
 pub(super) struct BoundSshGateway {

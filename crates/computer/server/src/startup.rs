@@ -1,11 +1,12 @@
 //! Opens the store and the ports, starts the components, and waits for their end.
 
+use crate::wiring::ShardWorkload;
 use crate::api_server::Listener;
 use crate::gateway::BoundGateway;
 use crate::listen::SharedPorts;
 use crate::replication::Replication;
 use crate::shutdown::{Lifecycle, Resources};
-use crate::wiring::Core;
+use crate::components::Core;
 use crate::{Config, doctor, renting};
 use anyhow::{Context, Result};
 use durable_files::AtomicFile;
@@ -75,7 +76,8 @@ pub(crate) async fn start(
     let admin_issuer = AdminKubeconfigIssuer::new(&core.api.server, address);
     match &replication {
         Some(replication) => {
-            replication.supervise(core.clone(), gateway, &mut tasks).await?;
+            let workload = ShardWorkload::new(core.clone(), gateway, replication.replica.options().stop_timeout);
+            replication.supervise(Box::new(workload), state_dir.clone(), lifecycle.drain.clone(), &mut tasks).await?;
             lifecycle.drain.restore();
         }
         None => {

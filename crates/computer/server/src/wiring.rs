@@ -9,10 +9,15 @@
 //!
 //! A component receives the results of earlier components as arguments, so the compiler checks the order.
 
+mod workload;
+
+pub(crate) use self::workload::ShardWorkload;
+
+use crate::components::{Core, NodeResources};
 use crate::api_server::{self, Api, Listener};
 use crate::application::SuspendableNodes;
 use crate::certificates::AutomaticCertificates;
-use crate::doctor::Checks;
+use server_base::findings::Checks;
 use crate::gateway::BoundGateway;
 use crate::ingress::Ingress;
 use crate::listen::SharedPorts;
@@ -46,23 +51,6 @@ use std::sync::Arc;
 use transfers::{NodeDisks, Transfers};
 use transport::certificates::CertificateSource;
 
-/// The components of the first phase, which outlast a restart of the controllers.
-#[derive(Clone)]
-pub(crate) struct Core {
-    pub(crate) config: Arc<Config>,
-    pub(crate) application: Runtime,
-    pub(crate) storage: Storage,
-    pub(crate) ports: SharedPorts,
-    pub(crate) api: Api,
-    pub(crate) ownership: Ownership,
-    pub(crate) peers: Peers,
-    pub(crate) nodes: NodeResources,
-    pub(crate) transfers: Transfers,
-    pub(crate) checks: Checks,
-    /// The source of automatic certificates, if they are enabled.
-    pub(crate) certificates: Option<Arc<dyn CertificateSource>>,
-    acme: AutomaticCertificates,
-}
 
 /// The components of the second phase that the third one needs, or that hold the state of shards.
 pub(crate) struct Controllers {
@@ -88,16 +76,6 @@ impl Controllers {
     }
 }
 
-/// The VMs and files that this host provides to nodes.
-#[derive(Clone)]
-pub(crate) struct NodeResources {
-    pub(crate) host: Arc<dyn NodeHost>,
-    machines: Machines<dyn NodeHost>,
-    images: images::Store,
-    pub(crate) rented_disks: RemoteDisks,
-    /// The path of the node agent.
-    pub(crate) agent: PathBuf,
-}
 
 impl Core {
     /// The first phase.
@@ -180,7 +158,7 @@ impl Core {
         controllers.release_unclaimed().await;
         monitoring::observe_clusters(informers, &self.api.server.metrics());
         self.start_kubernetes_controllers(informers, tasks);
-        let registry_hosts = crate::registries::hosts(gateway.as_ref());
+        let registry_hosts = gateway.as_ref().map(BoundGateway::registry_hosts).unwrap_or_default();
         self.start_node_services(informers, provider.clone(), registry_hosts, tasks);
         let ingress = crate::ingress::start(self, informers, tasks)?;
         self.start_cluster_controllers(informers, provider, ingress, tasks);
@@ -218,7 +196,8 @@ impl Core {
     pub(crate) async fn start_leader_tasks(&self, controllers: &Controllers, tasks: &mut TaskSet) -> Result<()> {
         let Self { application, storage, api, .. } = self;
         let Controllers { link, market, .. } = controllers;
-        link::serve(self, link.as_ref(), market.as_ref(), tasks).await?;
+        let serve_guests = market.as_ref().map(|market| |endpoint: &links::Endpoint| market.serve_guests(self, endpoint));
+        link::serve(self, link.as_ref(), serve_guests, tasks).await?;
         crate::relays::start(self, link.as_ref(), market.as_ref().map(|market| market.rentals.clone()), tasks)?;
         api.server.spawn_event_expiry(tasks);
         application.attach(api.client.cluster(ROOT), tasks).await;

@@ -1,6 +1,6 @@
 //! Turns the state of the certificates into the findings of `doctor`.
 
-use crate::doctor::Finding;
+use server_base::findings::Finding;
 use certificates::{Cause, Failure, Limits, Status, SubjectStatus, format_time};
 
 pub(super) const CHECK: &str = "certificates";

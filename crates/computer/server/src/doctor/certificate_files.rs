@@ -2,7 +2,7 @@
 
 use super::Finding;
 use super::dns::wildcard_sample;
-use crate::Config;
+use crate::config::Config;
 use anyhow::{Context, Result};
 use gateway::TlsFiles;
 use jiff::Timestamp;

@@ -1,7 +1,7 @@
 //! Checks that the server's host names resolve to this host.
 
 use super::{Finding, probe};
-use crate::Config;
+use crate::config::Config;
 use atproto::Url;
 use futures_util::future::join_all;
 use std::net::IpAddr;
@@ -28,7 +28,7 @@ fn public_names(config: &Config) -> Vec<String> {
 }
 
 pub(super) async fn check(config: &Config) -> Vec<Finding> {
-    let own_addresses = &crate::public_addresses();
+    let own_addresses = &server_base::addresses::public_addresses();
     let check_name = |name: String| async move {
         let host = name.strip_prefix("*.").map_or_else(|| name.clone(), wildcard_sample);
         let resolved = probe::resolve(&host).await.map_err(|error| format!("{error:#}"));

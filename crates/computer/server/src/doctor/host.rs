@@ -1,7 +1,7 @@
 //! Checks this host: its free disk space, and its ability to run VMs under the server's account.
 
 use super::Finding;
-use crate::Config;
+use crate::config::Config;
 use std::path::Path;
 
 const DISK_CHECK: &str = "disk";

@@ -1,7 +1,7 @@
 //! Checks that users' servers can fetch the gateway's OAuth client metadata, as they do at each sign-in.
 
 use super::{Finding, probe};
-use crate::Config;
+use crate::config::Config;
 use atproto::Url;
 use http::StatusCode;
 use serde_json::Value;

@@ -2,7 +2,7 @@
 
 use super::dns::wildcard_sample;
 use super::{Finding, probe};
-use crate::Config;
+use crate::config::Config;
 use atproto::Url;
 use futures_util::future::{join_all, try_join_all};
 use std::sync::Arc;

@@ -1,7 +1,7 @@
 //! Checks that the link relays, the ingress relay and the market's servers respond at their URLs.
 
 use super::{Finding, probe};
-use crate::Config;
+use crate::config::Config;
 use atproto::http::{Request, append_path, origin};
 use atproto::{HttpClient, Resolver, Url};
 use futures_util::future::join_all;

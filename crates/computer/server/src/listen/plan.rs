@@ -1,7 +1,7 @@
 //! Finds the addresses that several services share, and rejects the combinations that cannot work.
 
 use super::routes::{Routes, Service, normalize};
-use crate::Config;
+use crate::config::Config;
 use anyhow::{Result, bail, ensure};
 use atproto::Url;
 use server_base::files;

@@ -2,7 +2,7 @@
 
 use super::router::Router;
 use super::routes::Service;
-use crate::Config;
+use crate::config::Config;
 use anyhow::{Context, Result};
 use runtime::TaskSet;
 use server_base::files;

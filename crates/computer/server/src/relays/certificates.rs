@@ -1,6 +1,6 @@
 //! Finds a relay's certificate in the operator's files, or else among the automatic certificates.
 
-use crate::wiring::Core;
+use crate::components::Core;
 use anyhow::{Context, Result};
 use gateway::TlsFiles;
 use rustls::pki_types::pem::PemObject as _;

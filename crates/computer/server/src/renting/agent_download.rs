@@ -1,6 +1,6 @@
 //! Serves the node agents to rented VMs that boot an ordinary cloud image. The URL contains the agent's digest.
 
-use crate::Config;
+use crate::config::Config;
 use anyhow::{Context, Result, ensure};
 use axum::Router;
 use axum::body::Body;

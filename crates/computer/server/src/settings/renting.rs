@@ -1,6 +1,6 @@
 //! Passes the sources and defaults of the MarketRequester to the components that rent.
 
-use crate::renting::RentingConfig;
+use crate::config::RentingConfig;
 use applications::{MarketSources, RequesterRoot, RootSpec, Runtime, names};
 use atproto::{AtIdentifier, Did};
 use market::{Network, Sources};

@@ -1,7 +1,7 @@
 //! Passes the settings of the SshGateway to the SSH server.
 
 use super::send_if_changed;
-use crate::ssh_gateway::SshConfig;
+use crate::config::SshConfig;
 use applications::{ComponentHandle, RootSpec, Runtime, SshGatewayRoot, SshSessions};
 use runtime::TaskSet;
 use ssh_gateway::SessionSettings;

@@ -3,7 +3,7 @@
 //! Open streams keep most components alive, so each lock is released explicitly. A component that locks a file for as
 //! long as it runs must be added here.
 
-use crate::wiring::Core;
+use crate::components::Core;
 use anyhow::{Context, Result, ensure};
 use remote_disks::RemoteDisks;
 use server_base::providers::NodeHost;

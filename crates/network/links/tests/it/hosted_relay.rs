@@ -10,6 +10,7 @@ use rustls::pki_types::PrivateKeyDer;
 use rustls::sign::CertifiedKey;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
+use tokio::task::JoinHandle;
 use transport::certificates::{CertificateSource, Holder, PendingCertificate};
 use transport::tls;
 
@@ -34,6 +35,12 @@ impl CertificateSource for OneCertificate {
 
 /// Starts a relay. Returns its address and the options of its endpoints.
 async fn start(configure: impl FnOnce(&mut HostedOptions)) -> (SocketAddr, Options) {
+    let (address, options, _) = start_task(configure).await;
+    (address, options)
+}
+
+/// Like [`start`], and also returns the task that serves the relay.
+async fn start_task(configure: impl FnOnce(&mut HostedOptions)) -> (SocketAddr, Options, JoinHandle<()>) {
     let issued = rcgen::generate_simple_self_signed([HOST.to_owned()]).unwrap();
     let key = PrivateKeyDer::Pkcs8(issued.signing_key.serialize_der().into());
     let certificate = CertifiedKey::from_der(vec![issued.cert.der().clone()], key, &tls::provider()).unwrap();
@@ -41,9 +48,9 @@ async fn start(configure: impl FnOnce(&mut HostedOptions)) -> (SocketAddr, Optio
     configure(&mut options);
     let listener = TcpListener::bind(ANY_LOOPBACK_PORT).await.unwrap();
     let address = listener.local_addr().unwrap();
-    tokio::spawn(async { HostedRelay::new(options).serve(&listener.into(), &runtime::Shutdown::new()).await });
+    let task = tokio::spawn(async { HostedRelay::new(options).serve(&listener.into(), &runtime::Shutdown::new()).await });
     let url = format!("https://{HOST}:{}", address.port()).parse().unwrap();
-    (address, Options { relay_ca_pem: Some(issued.cert.pem()), guard: Some(Vec::new()), ..relay_only(url) })
+    (address, Options { relay_ca_pem: Some(issued.cert.pem()), guard: Some(Vec::new()), ..relay_only(url) }, task)
 }
 
 async fn bind_locally(key: SecretKey, options: &Options) -> Endpoint {
@@ -100,4 +107,13 @@ async fn silent_connections_make_room_for_an_endpoint() {
         with_timeout(endpoint.online()).await;
         assert_eq!(with_timeout(oldest.read(&mut [0])).await.unwrap(), 0);
     }
+}
+
+#[tokio::test]
+async fn a_relay_whose_task_is_aborted_disconnects_its_endpoints() {
+    let (_, options, task) = start_task(|_| ()).await;
+    let endpoint = bind_locally(SecretKey::generate(), &options).await;
+    with_timeout(endpoint.online()).await;
+    task.abort();
+    with_timeout(endpoint.offline()).await;
 }

@@ -1,7 +1,8 @@
 //! Moves the shards of a running replica: its controllers, its contracts, and the leader's tasks.
 
 use crate::gateway::BoundGateway;
-use crate::wiring::{Controllers, Core};
+use super::Controllers;
+use crate::components::Core;
 use async_trait::async_trait;
 use replicas::{Shard, Shards, Workload};
 use runtime::{Attempts, BackoffOptions, BoxError, Shutdown, TaskError, TaskSet, error_chain};
@@ -15,7 +16,7 @@ const LOAD_BACKOFF: BackoffOptions = BackoffOptions::constant(Duration::from_mil
 const NOT_STARTED: &str = "the controllers have not started";
 
 /// The part of the server that runs while the replica has a lease.
-pub(super) struct ShardWorkload {
+pub(crate) struct ShardWorkload {
     core: Core,
     /// The sockets that the process has bound at startup, until the first start uses them.
     first_gateway: Option<BoundGateway>,
@@ -36,7 +37,7 @@ struct LeaderTasks {
 }
 
 impl ShardWorkload {
-    pub(super) fn new(core: Core, first_gateway: Option<BoundGateway>, stop_timeout: Duration) -> Self {
+    pub(crate) fn new(core: Core, first_gateway: Option<BoundGateway>, stop_timeout: Duration) -> Self {
         Self { core, first_gateway, stop_timeout, running: None, leader: None, starting_leader: None }
     }
 

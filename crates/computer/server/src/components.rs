@@ -1,0 +1,57 @@
+//! The components that run once per process. Those that start later get their dependencies from here.
+
+use crate::config::Config;
+use crate::api_server::Api;
+use crate::certificates::AutomaticCertificates;
+use crate::listen::SharedPorts;
+use anyhow::{Context, Result};
+use api::account::ROOT;
+use applications::{Runtime, names};
+use clusters::{Clusters, MachineIndex};
+use compute_api::{DiskAttacher, NodeProvider};
+use controller_runtime::{InformerOptions, Informers};
+use remote_disks::RemoteDisks;
+use replicas::{Machines, Shards};
+use requester::ProviderRouter;
+use runtime::TaskSet;
+use server_base::Providers;
+use server_base::addresses::{address_from_guest, local_url};
+use server_base::ownership::{self, Ownership};
+use server_base::peers::Peers;
+use server_base::providers::NodeHost;
+use server_base::stores::Storage;
+use std::path::PathBuf;
+use std::sync::Arc;
+use transfers::{NodeDisks, Transfers};
+use transport::certificates::CertificateSource;
+use server_base::findings::Checks;
+
+/// The components that outlast a restart of the controllers. The module `wiring` starts them.
+#[derive(Clone)]
+pub(crate) struct Core {
+    pub(crate) config: Arc<Config>,
+    pub(crate) application: Runtime,
+    pub(crate) storage: Storage,
+    pub(crate) ports: SharedPorts,
+    pub(crate) api: Api,
+    pub(crate) ownership: Ownership,
+    pub(crate) peers: Peers,
+    pub(crate) nodes: NodeResources,
+    pub(crate) transfers: Transfers,
+    pub(crate) checks: Checks,
+    /// The source of automatic certificates, if they are enabled.
+    pub(crate) certificates: Option<Arc<dyn CertificateSource>>,
+    pub(crate) acme: AutomaticCertificates,
+}
+
+/// The VMs and files that this host provides to nodes.
+#[derive(Clone)]
+pub(crate) struct NodeResources {
+    pub(crate) host: Arc<dyn NodeHost>,
+    pub(crate) machines: Machines<dyn NodeHost>,
+    pub(crate) images: images::Store,
+    pub(crate) rented_disks: RemoteDisks,
+    /// The path of the node agent.
+    pub(crate) agent: PathBuf,
+}
+

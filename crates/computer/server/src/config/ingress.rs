@@ -1,0 +1,56 @@
+//! The configuration of the proxy for Ingresses and LoadBalancer Services.
+
+use anyhow::{Context, Result, ensure};
+use api::Cluster;
+use apiserver::streams::TunnelHub;
+use applications::{Link, names};
+use async_trait::async_trait;
+use clusters::Traffic;
+use controller_runtime::Informers;
+use durable_files::AtomicFile;
+use gateway::TlsFiles;
+use ingress::{DefaultCertificate, TenantDomains};
+use runtime::{BoxError, TaskSet};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV4};
+use std::ops::RangeInclusive;
+use std::path::Path;
+use std::sync::Arc;
+use tokio::net::TcpListener;
+
+/// The configuration of the proxy.
+pub struct IngressConfig {
+    /// The addresses to listen on. LoadBalancer Services use the first.
+    pub listen: Vec<SocketAddr>,
+    /// The domain in which each cluster gets a subdomain. It is optional on loopback.
+    pub domain: Option<String>,
+    /// The certificate for hosts without a TLS Secret.
+    pub default_certificate: Option<TlsFiles>,
+    /// The reverse proxies whose `X-Forwarded` headers are passed on.
+    pub trusted_proxies: Vec<IpAddr>,
+    /// The HTTPS port of the reverse proxies, if visitors reach the Ingresses through them.
+    pub public_port: Option<u16>,
+    /// Lets tenants claim their own domains with a DNS record.
+    pub tenant_domains: Option<TenantDomains>,
+    /// The TCP ports for LoadBalancer Services.
+    pub load_balancer_ports: Option<RangeInclusive<u16>>,
+    /// The maximum number of LoadBalancer ports of one tenant.
+    pub max_ports_per_tenant: usize,
+    /// The maximum number of connections of one tenant.
+    pub max_connections_per_tenant: usize,
+}
+
+impl IngressConfig {
+    pub(crate) fn validate(&self) -> Result<()> {
+        ensure!(
+            self.domain.is_some() || self.listen.iter().all(|address| address.ip().is_loopback()),
+            "--ingress-listen on a public address needs --ingress-domain, a domain whose subdomains resolve to this host"
+        );
+        self.load_certificate().map(drop)
+    }
+
+    pub(crate) fn load_certificate(&self) -> Result<Option<DefaultCertificate>> {
+        let load = |files: TlsFiles| DefaultCertificate::load(files.certificate, files.key);
+        self.default_certificate.clone().map(load).transpose().context("cannot use --ingress-tls-cert")
+    }
+}
+

@@ -1,0 +1,40 @@
+//! The configuration of the relays that the server hosts.
+
+use super::Config;
+use anyhow::{Context, Result, ensure};
+use links::relay::{HostedOptions, HostedRelay};
+use rental::Rentals;
+use runtime::{BackoffOptions, TaskPolicy, TaskSet};
+use std::sync::Arc;
+use std::time::Duration;
+use transport::certificates::{CertificateSource, Holder};
+use transport::tcp::Listener;
+
+/// The relays that the server runs itself. The default is none.
+#[derive(Clone, Debug, Default)]
+pub struct RelayConfig {
+    /// The HTTPS URL of the link relay.
+    pub link: Option<links::RelayUrl>,
+    /// The HTTPS URL of the ingress relay.
+    pub ingress: Option<ingress_relay::RelayUrl>,
+}
+
+impl RelayConfig {
+    pub(crate) fn validate(&self, config: &Config) -> Result<()> {
+        ensure!(
+            self.hosts().is_empty() || config.gateway.as_ref().is_some_and(|gateway| gateway.listen.port() != 0),
+            "the server's own relays need --gateway-listen with a port other than 0, because they share that port"
+        );
+        Ok(())
+    }
+
+    pub(crate) fn link_host(&self) -> Option<&str> {
+        self.link.as_ref()?.host_str()
+    }
+
+    pub(crate) fn hosts(&self) -> Vec<String> {
+        let ingress_host = self.ingress.as_ref().map(ingress_relay::RelayUrl::domain);
+        self.link_host().into_iter().chain(ingress_host).map(str::to_owned).collect()
+    }
+}
+

@@ -1,0 +1,97 @@
+//! The configuration of renting from the compute market.
+
+use anyhow::{Context, Result, anyhow, ensure};
+use api::market::NodeSource;
+use applications::{ComponentSpec, Link, RequesterProfile, RequesterSettings, names};
+use async_trait::async_trait;
+use atproto::http::origin;
+use atproto::{AtIdentifier, Did, HttpClient, Resolver, Url, oauth};
+use axum::extract::Request;
+use axum::response::Response;
+use controller_runtime::Informers;
+use jiff::SignedDuration;
+use market::{Contracts, DriverOptions, ErrorKind, Network, Repository};
+use replicas::Shards;
+use requester::{Requester, Timeouts};
+use runtime::TaskSet;
+use server_base::ownership::Ownership;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+use tower_service::Service;
+
+/// The configuration of renting. It is enabled if there is a relay or a bidder.
+pub struct RentingConfig {
+    /// The AT Protocol relays that list bidders and stream their records.
+    pub relays: Vec<Url>,
+    /// The Jetstream servers to stream records from, instead of the relays.
+    pub jetstreams: Vec<Url>,
+    /// The bidders to invite even if no relay lists them.
+    pub bidders: Vec<AtIdentifier>,
+    /// The source of nodes for accounts' clusters that choose none.
+    pub default_node_source: NodeSource,
+    /// The timeouts that the operator can change while the server runs.
+    pub settings: RequesterSettings,
+    /// The timeouts of the auction and of a node's boot.
+    pub profile: RequesterProfile,
+    /// The time for a winning bidder to confirm. The next bid is tried afterwards.
+    pub receipt_timeout_seconds: u32,
+    /// The time for a bidder to report the end of a released VM.
+    pub release_timeout_seconds: u32,
+    /// The lifetime of new contracts.
+    pub lifetime_seconds: u32,
+    /// The gateway's URL for rented VMs that download the node agent. The default is its public URL.
+    pub agent_url: Option<Url>,
+    /// The node agent for rented nodes of another architecture than the local ones. The default is the embedded one.
+    pub foreign_agent: Option<PathBuf>,
+    /// The default relay for the ports of plain VMs.
+    pub ingress_relay: Option<ingress_relay::RelayUrl>,
+    /// The STUN server for WebRTC terminals.
+    pub stun_server: Option<String>,
+    /// The maximum number of plain VMs that one account rents at a time.
+    pub max_vms_per_account: usize,
+    /// Whether to release the VMs that were rented through this gateway's URL but have no contract here.
+    pub release_unknown_vms: bool,
+}
+
+impl RentingConfig {
+    pub(crate) fn is_enabled(&self) -> bool {
+        !self.relays.is_empty() || !self.bidders.is_empty()
+    }
+
+    pub(crate) fn validate(&self) -> Result<()> {
+        ensure!(
+            self.is_enabled() || self.default_node_source == NodeSource::Local,
+            "--default-node-provider {} needs --market-relay or --market-bidder",
+            self.default_node_source.as_str()
+        );
+        ensure!(
+            self.is_enabled() || !self.release_unknown_vms,
+            "--release-unknown-vms needs --market-relay or --market-bidder"
+        );
+        Ok(())
+    }
+
+
+    /// Returns a lifetime for join tokens that covers every round of the auction, and the VM's boot.
+    pub(crate) fn join_token_lifetime(&self) -> Option<Duration> {
+        let options = self.auction_options(None);
+        let round = (options.write_timeout + options.bid_window + options.receipt_timeout).unsigned_abs();
+        self.is_enabled().then_some(round * (options.max_replacements as u32 + 1) + self.join_timeout())
+    }
+
+    pub(crate) fn join_timeout(&self) -> Duration {
+        Duration::from_secs(self.profile.join_timeout_seconds.into())
+    }
+
+    pub(crate) fn auction_options(&self, callback: Option<&Url>) -> market_protocol::requester::Options {
+        let mut options = market_protocol::requester::Options::default();
+        options.callback = callback.map(origin);
+        options.bid_window = SignedDuration::from_secs(self.profile.bid_window_seconds.into());
+        options.receipt_timeout = SignedDuration::from_secs(self.receipt_timeout_seconds.into());
+        options.release_timeout = SignedDuration::from_secs(self.release_timeout_seconds.into());
+        options.lifetime = SignedDuration::from_secs(self.lifetime_seconds.into());
+        options
+    }
+}
+
