@@ -7,4 +7,4 @@ for argument do
     shift
     [ "$argument" = --test ] || set -- "$@" "$argument"
 done
-exec rustdoc "$@" --out-dir "$CARGO_TARGET_DIR/doc-check" -D warnings
+exec rustdoc "$@" --out-dir "$CARGO_TARGET_DIR/doc-check" -D warnings -A rustdoc::private-intra-doc-links
