@@ -3,9 +3,7 @@
 //! Each measurement runs at one tenth and at the full size, each time on a new server, so that a cost which grows faster
 //! than the work shows as a higher cost per Pod. The large cluster is also run on upstream's control plane.
 
-mod join;
-mod node;
-mod pods;
+mod fleet;
 mod report;
 mod upstream;
 mod workload;
@@ -16,8 +14,8 @@ use crate::server::Server;
 use anyhow::{Context, Result, ensure};
 use clap::Args;
 use controller_runtime::{ApiKind, Client};
+use fleet::{Fleet, NODE_SIZE};
 use futures_util::{StreamExt, TryStreamExt, stream};
-use node::Fleet;
 use report::{Measurement, Sampler};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use serde_json::json;
@@ -78,7 +76,7 @@ impl Options {
 
 /// Runs the benchmark and prints the results. Fails if a target is missed at the full size.
 pub(crate) async fn run(program: &Path, options: &Options) -> Result<()> {
-    // Each node has two connections.
+    // Each node has two connections, and the descriptors of its runtime.
     let limit = getrlimit(Resource::Nofile);
     setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit })?;
     let upstream = options.kube_apiserver.as_deref().zip(options.etcd.as_deref()).filter(|_| !options.no_upstream);
@@ -140,8 +138,7 @@ impl Plane {
         let machines = directory.path().join("machines");
         let flags = ["--max-local-nodes=0", &format!("--test-simulated-nodes={}", machines.display())];
         let server = Server::start_with_flags(program, &directory.path().join("server"), &flags).await?;
-        let mut fleet = Fleet::new();
-        fleet.spawn(join::serve_requests(machines.join("requests"), server.admin_options()?.server, fleet.reporter()));
+        let fleet = Fleet::serve(&machines)?;
         Ok(Self { server, fleet, _directory: directory })
     }
 
@@ -152,8 +149,8 @@ impl Plane {
     /// Creates a cluster that never releases a node, and returns its administrator's client.
     async fn create_cluster(&self, index: usize, max_nodes: usize) -> Result<Client> {
         let nodes = json!({
-            "max": max_nodes, "cpus": node::SIZE.cpus, "memoryMiB": node::SIZE.memory_mib,
-            "diskMiB": node::SIZE.disk_mib, "podsPerNode": node_api::size::MAX_PODS, "holdSeconds": 86_400,
+            "max": max_nodes, "cpus": NODE_SIZE.cpus, "memoryMiB": NODE_SIZE.memory_mib,
+            "diskMiB": NODE_SIZE.disk_mib, "podsPerNode": node_api::size::MAX_PODS, "holdSeconds": 86_400,
         });
         let cluster = json!({"metadata": {"name": cluster_name(index)}, "spec": {"nodes": nodes}});
         self.server.client.dynamic(ApiKind::of::<api::Cluster>()).create("", &cluster).await?;

@@ -5,7 +5,7 @@
 //! the *PDS* hosts accounts and their OAuth sign-in. A *service token* is a short-lived JWT that is signed with the
 //! user's key. Each API method has a full name (*NSID*) and a JSON schema (*lexicon*).
 
-use crate::{Artifacts, Kubectl, TestEnv, WAIT_TIMEOUT, server};
+use crate::{Kubectl, Mode, TestEnv, WAIT_TIMEOUT, server};
 use anyhow::{Context, Result, ensure};
 use atproto::http::{Request, Response, origin};
 use atproto::service_auth::Claims;
@@ -88,8 +88,23 @@ impl GatewayEnv {
         Self::with_resolvers(network.plc_url(), network.pds_url(), flags)
     }
 
+    /// Like [`Self::new`], in this process and with simulated nodes.
+    pub fn simulated(network: &LocalNetwork, flags: &[&str]) -> Result<Self> {
+        Self::with_mode(Mode::InProcess, network, flags)
+    }
+
+    /// Like [`Self::new`], in any mode.
+    pub fn with_mode(mode: Mode, network: &LocalNetwork, flags: &[&str]) -> Result<Self> {
+        Self::start(mode, network.plc_url(), network.pds_url(), flags)
+    }
+
     /// Starts a gateway that uses a PLC directory and a PDS on loopback.
     pub fn with_resolvers(plc_url: &Url, pds_url: &Url, flags: &[&str]) -> Result<Self> {
+        Self::start(Mode::Vms, plc_url, pds_url, flags)
+    }
+
+    /// Like [`Self::with_resolvers`], in any mode.
+    pub fn start(mode: Mode, plc_url: &Url, pds_url: &Url, flags: &[&str]) -> Result<Self> {
         // The gateway refuses to contact private addresses by default, but the test's atproto servers are on loopback.
         let default_flags = [
             "--gateway-listen=127.0.0.1:0",
@@ -98,7 +113,7 @@ impl GatewayEnv {
             &format!("--plc-url={plc_url}"),
             &format!("--handle-resolver={pds_url}"),
         ];
-        Self::connect(TestEnv::new(Artifacts::from_environment()?, &[&default_flags, flags].concat())?)
+        Self::connect(TestEnv::with_mode(mode, &[&default_flags, flags].concat())?)
     }
 
     /// Connects to a server that was started with `--gateway-listen`.

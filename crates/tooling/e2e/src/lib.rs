@@ -1,5 +1,5 @@
-//! The harness of the end-to-end tests (`cargo xtask e2e`) and the demo. It runs the real programs and kubectl as child
-//! processes.
+//! The harness of the end-to-end tests (`cargo xtask e2e`) and the demo. It runs kubectl and the CLI as child
+//! processes. A [`Mode`] selects whether a server is one too, and whether its nodes are VMs.
 //!
 //! A [`TestEnv`] runs a server in a temporary directory. Dropping it removes the server, its VMs and its files, even
 //! after a failure. All waits poll observable state and have a timeout.
@@ -11,6 +11,7 @@ mod deprecated;
 pub mod gateway;
 pub mod hosts;
 pub mod idunn;
+mod in_process;
 pub mod ingress;
 pub mod interop;
 mod kubectl;
@@ -25,6 +26,7 @@ mod s3;
 mod script_image;
 mod server;
 pub mod service;
+mod simulation;
 mod streaming;
 mod test_env;
 mod wait;
@@ -39,6 +41,7 @@ pub use program::CommandOutput;
 pub use registry::Registry;
 pub use s3::S3Server;
 pub use script_image::archive_with_script;
+pub use simulation::Mode;
 pub use streaming::Streaming;
 pub use test_artifacts::{Artifacts, IMAGE, INSTALLED_PROGRAM_VARIABLE, PackageFormat, debian_sources};
 pub use test_env::TestEnv;

@@ -1,20 +1,24 @@
 //! Inspects and kills a test server's VMs, through its state directory and `/proc`.
 
 use anyhow::{Context, Result};
+use compute_api::MachineId;
 use os_linux::process::{Process, ProcessId, start_ticks};
 use serde_json::Value;
+use simulated_node::Simulator;
 use std::fs;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant, SystemTime};
 
 const EXIT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A VM in the server's state directory.
+/// A VM in the server's state directory, or a simulated machine. The latter has no directory and no process.
 #[derive(Clone, Debug)]
 pub struct Machine {
     directory: PathBuf,
     created: SystemTime,
+    simulator: Option<Weak<Simulator>>,
 }
 
 impl Machine {
@@ -35,7 +39,7 @@ impl Machine {
     /// # Errors
     /// If the processes cannot be listed.
     pub fn kill_if_running(&self) -> Result<()> {
-        kill_all(&self.directory)
+        if self.simulator.is_some() { self.kill() } else { kill_all(&self.directory) }
     }
 
     /// The time at which the server created the VM's directory.
@@ -66,17 +70,23 @@ impl Machine {
         Ok(Some(ProcessId { pid: u32::try_from(pid)?, start_ticks }))
     }
 
-    /// Kills QEMU with SIGKILL.
+    /// Kills QEMU with SIGKILL, or cuts the power of a simulated machine.
     ///
     /// # Errors
     /// If the VM is not running.
     pub fn kill(&self) -> Result<()> {
+        if let Some(simulator) = &self.simulator {
+            return Ok(simulator.upgrade().context("the simulator has stopped")?.destroy(&MachineId(self.id()))?);
+        }
         let id = self.process()?.context("the machine has no process yet")?;
         Process::open(id)?.context("the VM is not running")?.kill().context("cannot kill the VM")
     }
 
-    /// The tail of the console log.
+    /// The tail of the console log, or the state of a simulated machine.
     pub(crate) fn console_tail(&self) -> String {
+        if let Some(simulator) = self.simulator.as_ref().and_then(Weak::upgrade) {
+            return format!("{:?}", simulator.machines().iter().find(|machine| machine.id.0 == self.id()));
+        }
         let bytes = fs::read(self.directory.join("console.log")).unwrap_or_default();
         String::from_utf8_lossy(&bytes[bytes.len().saturating_sub(2000)..]).into_owned()
     }
@@ -84,8 +94,17 @@ impl Machine {
 
 /// Lists the VMs in a state directory, oldest first.
 pub fn list(state_dir: &Path) -> Result<Vec<Machine>> {
-    let directory = state_dir.join("machines");
-    let entries = match fs::read_dir(&directory) {
+    list_entries(&state_dir.join("machines"), None)
+}
+
+/// Lists the machines in the directory of a simulator, oldest first.
+pub(crate) fn list_simulated(directory: &Path, simulator: &Arc<Simulator>) -> Result<Vec<Machine>> {
+    list_entries(&directory.join("machines"), Some(Arc::downgrade(simulator)))
+}
+
+/// A VM has a subdirectory, and a simulated machine has a file.
+fn list_entries(directory: &Path, simulator: Option<Weak<Simulator>>) -> Result<Vec<Machine>> {
+    let entries = match fs::read_dir(directory) {
         Ok(entries) => entries,
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
         Err(error) => return Err(error).with_context(|| format!("cannot read {}", directory.display())),
@@ -94,8 +113,10 @@ pub fn list(state_dir: &Path) -> Result<Vec<Machine>> {
     for entry in entries {
         let entry = entry?;
         match entry.metadata().and_then(|metadata| Ok((metadata.is_dir(), metadata.created()?))) {
-            Ok((true, created)) => machines.push(Machine { directory: entry.path(), created }),
-            Ok((false, _)) => {}
+            Ok((false, _)) if simulator.is_none() => {}
+            Ok((_, created)) => {
+                machines.push(Machine { directory: entry.path(), created, simulator: simulator.clone() })
+            }
             // The VM was released concurrently.
             Err(error) if error.kind() == ErrorKind::NotFound => {}
             Err(error) => return Err(error).context("cannot stat a VM's directory"),

@@ -14,7 +14,7 @@ pub use network::{Account, Network};
 pub use service::{Launch, LinkRelay};
 
 use crate::gateway::{Credential, GatewayEnv, block_on, cookie, output, string};
-use crate::{Artifacts, Cli, Kubectl, Machine, TestEnv, WAIT_TIMEOUT, until};
+use crate::{Artifacts, Cli, Kubectl, Machine, Mode, TestEnv, WAIT_TIMEOUT, until};
 use anyhow::{Context, Result, ensure};
 use serde_json::json;
 use std::net::{IpAddr, Ipv4Addr};
@@ -35,6 +35,10 @@ pub struct MarketOptions {
     pub bidders: Vec<Launch>,
     /// Whether the tenant and the bidders vouch for each other.
     pub vouch: bool,
+    /// How the gateway runs.
+    pub gateway_mode: Mode,
+    /// How the bidders run.
+    pub bidder_mode: Mode,
 }
 
 impl MarketOptions {
@@ -46,7 +50,14 @@ impl MarketOptions {
             gateway: Launch::default(),
             bidders: vec![Launch::default(); bidder_count],
             vouch: true,
+            gateway_mode: Mode::Vms,
+            bidder_mode: Mode::Vms,
         }
+    }
+
+    /// Like [`Self::new`], but the gateway and the bidders run in this process, with simulated nodes.
+    pub fn simulated(bidder_count: usize) -> Self {
+        Self { gateway_mode: Mode::InProcess, bidder_mode: Mode::InProcess, ..Self::new(bidder_count) }
     }
 }
 
@@ -74,6 +85,12 @@ impl Market {
         Self::with_options(MarketOptions::new(bidder_count))
     }
 
+    /// Starts a market with [`MarketOptions::simulated`].
+    pub fn simulated(bidder_count: usize, gateway_flags: &[&str]) -> Result<Self> {
+        let gateway = Launch::with_flags(gateway_flags);
+        Self::with_options(MarketOptions { gateway, ..MarketOptions::simulated(bidder_count) })
+    }
+
     /// Starts a market whose AT Protocol network is on loopback.
     pub fn with_options(options: MarketOptions) -> Result<Self> {
         Self::start_on(Artifacts::from_environment()?, Network::local()?, options)
@@ -92,10 +109,15 @@ impl Market {
         relay: LinkRelay,
         options: MarketOptions,
     ) -> Result<Self> {
+        let mode = options.gateway_mode;
         Self::start_with_gateway(artifacts.clone(), network, relay, options, |launch| {
             let [launcher, flags] =
                 [&launch.launcher, &launch.flags].map(|words| words.iter().map(String::as_str).collect::<Vec<_>>());
-            GatewayEnv::connect(TestEnv::launched_by(artifacts, &launcher, &flags)?)
+            let mut env = TestEnv::without_server(artifacts, &flags)?;
+            env.set_launcher(&launcher);
+            env.set_mode(mode)?;
+            env.start()?;
+            GatewayEnv::connect(env)
         })
     }
 
@@ -118,7 +140,8 @@ impl Market {
                 tenant.vouch_for(&account.did)?;
                 account.vouch_for(&tenant.did)?;
             }
-            bidders.push(Bidder::with_password(&artifacts, account, &launch.with_defaults(&shared_flags))?);
+            let launch = launch.with_defaults(&shared_flags);
+            bidders.push(Bidder::with_mode(options.bidder_mode, &artifacts, account, &launch)?);
         }
 
         shared_flags.extend(["--gateway-listen=127.0.0.1:0", "--allow-anyone", "--no-prepare"].map(String::from));

@@ -1,9 +1,11 @@
 //! Starts and stops `socialweb-computer serve`.
 
 use crate::Artifacts;
+use crate::in_process::InProcess;
 use crate::program;
+use crate::simulation::SimulatedHost;
 use crate::wait::until;
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use os_linux::process::{Process, ProcessId, start_ticks};
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
@@ -24,17 +26,64 @@ pub(crate) struct LaunchOptions {
     pub(crate) flags: Vec<String>,
     /// Whether the program is an installed build, which finds its node agent without `--agent`.
     pub(crate) installed: bool,
+    pub(crate) is_in_process: bool,
+    /// Replaces the VMs.
+    pub(crate) simulated_host: Option<SimulatedHost>,
 }
 
-/// A running `serve`. Dropping it kills the server but not its VMs.
+/// A running server. Dropping it kills the server but not its machines.
 #[derive(Debug)]
-pub(crate) struct Server {
-    child: Child,
+pub(crate) enum Server {
+    Child(ChildServer),
+    InProcess(InProcess),
 }
 
 impl Server {
     /// Starts the server and waits until it is ready.
     pub(crate) fn start(artifacts: &Artifacts, directory: &Path, launch: &LaunchOptions) -> Result<Self> {
+        if !launch.is_in_process {
+            return ChildServer::start(artifacts, directory, launch).map(Self::Child);
+        }
+        ensure!(launch.launcher.is_empty() && !launch.installed, "this server needs a process of its own");
+        InProcess::server(&serve_flags(artifacts, directory, launch), &log_file(directory)).map(Self::InProcess)
+    }
+
+    pub(crate) fn pid(&self) -> Result<u32> {
+        match self {
+            Self::Child(server) => Ok(server.child.id()),
+            Self::InProcess(_) => bail!("the server has no process of its own"),
+        }
+    }
+
+    /// Stops the server as SIGTERM does, and requires success.
+    pub(crate) fn stop(self) -> Result<()> {
+        match self {
+            Self::Child(server) => server.stop(),
+            Self::InProcess(server) => server.stop(),
+        }
+    }
+}
+
+fn serve_flags(artifacts: &Artifacts, directory: &Path, launch: &LaunchOptions) -> Vec<String> {
+    let mut flags = vec![format!("--state={}", state(directory).display())];
+    if !launch.installed {
+        flags.push(format!("--agent={}", artifacts.agent.display()));
+    }
+    match &launch.simulated_host {
+        Some(host) => flags.push(host.flag()),
+        None => flags.push(format!("--image={}", artifacts.image.display())),
+    }
+    flags.extend_from_slice(&launch.flags);
+    flags
+}
+
+#[derive(Debug)]
+pub(crate) struct ChildServer {
+    child: Child,
+}
+
+impl ChildServer {
+    fn start(artifacts: &Artifacts, directory: &Path, launch: &LaunchOptions) -> Result<Self> {
         let state = state(directory);
         // The server writes this file when it is ready, so remove the one from an earlier run.
         let admin_kubeconfig = state.join("admin.kubeconfig");
@@ -42,15 +91,11 @@ impl Server {
         let log = File::options().create(true).append(true).open(log_file(directory))?;
         let mut argv = launch.launcher.iter().map(Path::new).chain([artifacts.program.as_path()]);
         let mut command = Command::new(argv.next().context("the command is empty")?);
-        command.args(argv).args(["serve", "--state"]).arg(&state);
+        command.args(argv).arg("serve").args(serve_flags(artifacts, directory, launch));
         if launch.installed {
             command.current_dir(directory).env_remove("SOCIALWEB_AGENT");
-        } else {
-            command.arg("--agent").arg(&artifacts.agent);
         }
         let child = command
-            .args([Path::new("--image"), &artifacts.image])
-            .args(&launch.flags)
             .stdout(log.try_clone()?)
             .stderr(log)
             .spawn()
@@ -63,12 +108,8 @@ impl Server {
         Ok(server)
     }
 
-    pub(crate) fn pid(&self) -> u32 {
-        self.child.id()
-    }
-
     /// Sends SIGTERM and waits for a successful exit.
-    pub(crate) fn stop(mut self) -> Result<()> {
+    fn stop(mut self) -> Result<()> {
         let pid = self.child.id();
         let ticks = start_ticks(pid)?.context("the control plane exited unexpectedly")?;
         Process::open(ProcessId { pid, start_ticks: ticks })?.context("the control plane exited")?.terminate()?;
@@ -78,7 +119,7 @@ impl Server {
     }
 }
 
-impl Drop for Server {
+impl Drop for ChildServer {
     fn drop(&mut self) {
         // The process may have exited already.
         let _ = self.child.kill();
@@ -98,6 +139,6 @@ pub(crate) fn log_tail(directory: &Path) -> String {
     lines[lines.len().saturating_sub(LOG_TAIL_LINES)..].join("\n")
 }
 
-fn log_file(directory: &Path) -> PathBuf {
+pub(crate) fn log_file(directory: &Path) -> PathBuf {
     directory.join("serve.log")
 }

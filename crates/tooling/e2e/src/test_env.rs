@@ -8,8 +8,10 @@ use crate::kubectl::Kubectl;
 use crate::machines::{self, Machine};
 use crate::program;
 use crate::server::{self, LaunchOptions, Server};
+use crate::simulation::{Mode, SimulatedHost};
 use crate::wait::{WAIT_TIMEOUT, until};
 use anyhow::{Context, Result, ensure};
+use simulated_node::Simulator;
 use std::cell::RefCell;
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -40,6 +42,26 @@ impl TestEnv {
     /// When the server does not start.
     pub fn new(artifacts: Artifacts, flags: &[&str]) -> Result<Self> {
         Self::launched_by(artifacts, &[], flags)
+    }
+
+    /// Starts a server in this process, with simulated nodes. Prefer it unless the test's subject is the guest, the VMM
+    /// or the server's process.
+    ///
+    /// # Errors
+    /// When the server does not start.
+    pub fn simulated(flags: &[&str]) -> Result<Self> {
+        Self::with_mode(Mode::InProcess, flags)
+    }
+
+    /// Like [`TestEnv::new`], in any mode, with the artifacts that the environment names.
+    ///
+    /// # Errors
+    /// When the server does not start.
+    pub fn with_mode(mode: Mode, flags: &[&str]) -> Result<Self> {
+        let mut env = Self::without_server(Artifacts::from_environment()?, flags)?;
+        env.set_mode(mode)?;
+        env.start()?;
+        Ok(env)
     }
 
     /// Like [`TestEnv::new`], but starts `serve` through a command that executes its arguments, such as `prlimit`.
@@ -117,12 +139,35 @@ impl TestEnv {
         self.launch.launcher = launcher.iter().map(|argument| (*argument).to_owned()).collect();
     }
 
-    /// The server's process ID. Fails if it is not running.
+    /// Sets the mode in which [`TestEnv::start`] runs the server. Simulated machines keep running unless it is
+    /// [`Mode::Vms`].
+    ///
+    /// # Errors
+    /// When the simulator does not start.
+    pub fn set_mode(&mut self, mode: Mode) -> Result<()> {
+        self.launch.is_in_process = mode == Mode::InProcess;
+        if mode == Mode::Vms {
+            self.launch.simulated_host = None;
+        } else if self.launch.simulated_host.is_none() {
+            let host = SimulatedHost::start(self.directory(), &server::log_file(self.directory()))?;
+            self.launch.simulated_host = Some(host);
+        }
+        Ok(())
+    }
+
+    /// The simulator of the server's nodes. Fails if they are VMs.
+    pub fn simulator(&self) -> Result<&Simulator> {
+        Ok(&self.launch.simulated_host.as_ref().context("the nodes are not simulated")?.simulator)
+    }
+
+    /// The server's process ID. Fails if it is not running, or runs in this process.
     pub fn pid(&self) -> Result<u32> {
-        self.server.borrow().as_ref().map(Server::pid).context("the server is not running")
+        self.server.borrow().as_ref().context("the server is not running")?.pid()
     }
 
     /// Kills the server with SIGKILL. [`TestEnv::start`] restarts it.
+    ///
+    /// A server in this process is only cancelled, and its destructors run. Test crashes with [`Mode::ChildProcess`].
     pub fn crash(&self) {
         *self.server.borrow_mut() = None;
     }
@@ -135,8 +180,9 @@ impl TestEnv {
     /// Stops the server at the end of a successful test.
     ///
     /// # Errors
-    /// If a VM still exists, or the server does not shut down cleanly.
+    /// If a VM still exists, a Pod has needed more than a simulated node offers, or the server does not shut down cleanly.
     pub fn teardown(mut self) -> Result<()> {
+        self.launch.simulated_host.iter().try_for_each(SimulatedHost::check_supported)?;
         let remaining: Vec<String> = self.machines()?.iter().map(Machine::id).collect();
         ensure!(remaining.is_empty(), "VMs are still running: {remaining:?}");
         self.server.take().context("the control plane was not started again")?.stop()?;
@@ -186,7 +232,10 @@ impl TestEnv {
     /// # Errors
     /// When the state directory cannot be read.
     pub fn machines(&self) -> Result<Vec<Machine>> {
-        machines::list(&server::state(self.directory()))
+        match &self.launch.simulated_host {
+            Some(host) => host.machines(),
+            None => machines::list(&server::state(self.directory())),
+        }
     }
 
     /// The names of the processes, other than the server, that have a file of the state directory open.

@@ -2,14 +2,14 @@
 //!
 //! The client rate limits of the last two are lifted. All other settings of theirs are the defaults.
 
-use super::node::{Fleet, SimulatedNode};
+use super::fleet::{Fleet, NODE_SIZE};
 use super::report::Sampler;
 use crate::api::kube_apiserver;
 use crate::process::LoggedProcess;
 use anyhow::{Context, Result};
 use controller_runtime::{Client, HttpOptions, HttpTransport};
 use serde_json::{Value, json};
-use std::collections::BTreeMap;
+use simulated_node::NodeOptions;
 use std::fs;
 use std::path::Path;
 use std::process::Command;
@@ -71,14 +71,8 @@ impl Plane {
     pub(super) fn fleet(&self) -> Result<Fleet> {
         let mut fleet = Fleet::new();
         for (index, name) in self.node_names.iter().enumerate() {
-            let node = SimulatedNode {
-                client: connect(self.api_server.node_options(name))?,
-                name: name.clone(),
-                labels: BTreeMap::new(),
-                pod_cidr: format!("10.244.{index}.0/24"),
-                reporter: fleet.reporter(),
-            };
-            fleet.spawn(node.run());
+            let options = NodeOptions::new(name.clone(), format!("10.244.{index}.0/24"), NODE_SIZE);
+            fleet.add_node(connect(self.api_server.node_options(name))?, options);
         }
         Ok(fleet)
     }

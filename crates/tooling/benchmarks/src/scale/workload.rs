@@ -1,7 +1,7 @@
 //! Creates Deployments, and times their Pods.
 
 use super::CONCURRENT_REQUESTS;
-use super::node::Fleet;
+use super::fleet::Fleet;
 use anyhow::{Context, Result, ensure};
 use controller_runtime::{ApiKind, Client, DeleteOptions, Propagation};
 use futures_util::{StreamExt, TryStreamExt, stream};
@@ -10,9 +10,9 @@ use serde_json::{Value, json};
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
-pub(super) const NAMESPACE: &str = "default";
+const NAMESPACE: &str = "default";
 /// The label of a Pod that names its Deployment.
-pub(super) const APP_LABEL: &str = "app";
+const APP_LABEL: &str = "app";
 pub(super) const SMALL_CPU_REQUEST: &str = "10m";
 /// More than half of a node, so that each Pod needs its own.
 const WHOLE_NODE_CPU_REQUEST: &str = "3";
@@ -69,7 +69,8 @@ pub(super) async fn start(fleet: &mut Fleet, deployments: &[Deployment<'_>]) -> 
     let mut load = Load { scheduled_after: Duration::ZERO, running_after: Duration::ZERO, latencies: Vec::new() };
     for count in 0..expected {
         let pod = fleet.next_start().await.with_context(|| format!("{count} of {expected} Pods have started"))?;
-        let created = created_at.get(&pod.app).with_context(|| format!("{} has started a further Pod", pod.app))?;
+        let app = pod.labels.get(APP_LABEL).context("a Pod of no Deployment has started")?;
+        let created = created_at.get(app).with_context(|| format!("{app} has started a further Pod"))?;
         load.scheduled_after = load.scheduled_after.max(pod.received_at - started);
         load.running_after = load.running_after.max(pod.running_at - started);
         load.latencies.push(pod.running_at - *created);

@@ -38,7 +38,7 @@ impl Launch {
 pub(super) struct Service {
     program: PathBuf,
     role: &'static str,
-    launch: Launch,
+    pub(super) launch: Launch,
     child: RefCell<Option<Child>>,
     /// Suppresses the log that is otherwise printed on drop.
     torn_down: bool,
@@ -56,6 +56,10 @@ impl Service {
         self.directory.path()
     }
 
+    pub(super) fn log_file(&self) -> PathBuf {
+        self.directory().join("log")
+    }
+
     /// Returns a command that runs the program with this service's wrapper and state.
     pub(super) fn command(&self) -> Command {
         let mut words = self.launch.launcher.iter().map(Path::new).chain([self.program.as_path()]);
@@ -68,7 +72,7 @@ impl Service {
     pub(super) fn start(&self, extra_flags: &[&str], ready_pattern: &str) -> Result<String> {
         self.crash();
         let log_offset = self.log().len();
-        let log = File::options().create(true).append(true).open(self.directory().join("log"))?;
+        let log = File::options().create(true).append(true).open(self.log_file())?;
         let mut command = self.command();
         command.args(["run", self.role]).args(&self.launch.flags).args(extra_flags);
         let mut slot = self.child.borrow_mut();
@@ -84,7 +88,7 @@ impl Service {
 
     /// The stdout and stderr of all runs.
     pub(super) fn log(&self) -> String {
-        fs::read_to_string(self.directory().join("log")).unwrap_or_default()
+        fs::read_to_string(self.log_file()).unwrap_or_default()
     }
 
     pub(super) fn pid(&self) -> Option<u32> {

@@ -74,6 +74,7 @@ mod secrets;
 mod service;
 mod shared_port;
 mod sign_in;
+mod simulated_nodes;
 mod sizing;
 mod sleep;
 mod snapshots;

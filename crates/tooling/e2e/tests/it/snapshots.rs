@@ -12,13 +12,13 @@ use serde_json::{Value, json};
 
 const API_VERSION: &str = "snapshot.storage.k8s.io/v1";
 
-fn snapshot(name: &str, claim: &str) -> Value {
+pub(crate) fn snapshot(name: &str, claim: &str) -> Value {
     json!({"apiVersion": API_VERSION, "kind": "VolumeSnapshot", "metadata": {"name": name},
         "spec": {"source": {"persistentVolumeClaimName": claim}}})
 }
 
 /// Applies a VolumeSnapshot and waits until it is ready.
-fn take(kubectl: &Kubectl, snapshot: &Value) -> Result<()> {
+pub(crate) fn take(kubectl: &Kubectl, snapshot: &Value) -> Result<()> {
     kubectl.apply(&snapshot.to_string())?;
     wait_until_ready(kubectl, snapshot["metadata"]["name"].as_str().context("the snapshot has no name")?)
 }
@@ -36,7 +36,7 @@ fn block_claim(name: &str, size: &str) -> Value {
 }
 
 /// Makes a claim start with the data of a VolumeSnapshot or a PersistentVolumeClaim.
-fn with_source(mut claim: Value, kind: &str, name: &str) -> Value {
+pub(crate) fn with_source(mut claim: Value, kind: &str, name: &str) -> Value {
     let group = (kind == "VolumeSnapshot").then_some("snapshot.storage.k8s.io");
     claim["spec"]["dataSource"] = json!({"apiGroup": group, "kind": kind, "name": name});
     claim

@@ -1,0 +1,127 @@
+//! The simulated node itself: a Pod's port and its volume, on a local node and on a rented one.
+
+use crate::volumes::{claim, pod, start};
+use anyhow::{Context, Result, ensure};
+use e2e::market::Market;
+use e2e::{Kubectl, Mode, PortForward, TestEnv, WAIT_TIMEOUT, until};
+use serde_json::json;
+use simulated_node::Simulator;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::thread;
+
+/// Starts a Pod that stores values on `claim`, and connects to it.
+fn start_store(kubectl: &Kubectl, name: &str, claim: &str) -> Result<PortForward> {
+    let mut pod = pod(name, claim);
+    pod["spec"]["containers"][0]["command"] = json!(["simulated-kv", "80", "/data"]);
+    start(kubectl, &pod)?;
+    kubectl.port_forward(&format!("pod/{name}"), 80)
+}
+
+fn request(store: &PortForward, method: &str, body: &str) -> Result<String> {
+    let request = format!("{method} /key HTTP/1.0\r\nContent-Length: {}\r\n\r\n{body}", body.len());
+    let response = String::from_utf8(store.exchange(request.as_bytes())?)?;
+    let (head, body) = response.split_once("\r\n\r\n").context("the response is incomplete")?;
+    ensure!(head.starts_with("HTTP/1.0 200"), "{response}");
+    Ok(body.to_owned())
+}
+
+fn read_number(store: &PortForward) -> Result<u64> {
+    Ok(request(store, "GET", "")?.parse()?)
+}
+
+/// Stores increasing numbers during `operation`. Returns the last one that was acknowledged before it.
+fn write_during(store: &PortForward, operation: impl FnOnce() -> Result<()> + Send) -> Result<u64> {
+    let acknowledged = AtomicU64::new(0);
+    let is_finished = AtomicBool::new(false);
+    thread::scope(|scope| {
+        let operating = scope.spawn(|| {
+            let started = until("a write", WAIT_TIMEOUT, || Ok(acknowledged.load(Ordering::Relaxed) > 0));
+            let before = acknowledged.load(Ordering::Relaxed);
+            let result = started.and_then(|()| operation());
+            is_finished.store(true, Ordering::Relaxed);
+            result.map(|()| before)
+        });
+        while !is_finished.load(Ordering::Relaxed) {
+            request(store, "PUT", &(acknowledged.load(Ordering::Relaxed) + 1).to_string())?;
+            acknowledged.fetch_add(1, Ordering::Relaxed);
+        }
+        operating.join().unwrap()
+    })
+}
+
+/// Checks a snapshot of a volume that is being written, and the volume after a power failure of its node.
+fn check_snapshot_and_power_failure(kubectl: &Kubectl, simulator: &Simulator) -> Result<u64> {
+    kubectl.apply(&claim("data", "16Mi").to_string())?;
+    let store = start_store(kubectl, "store", "data")?;
+    ensure!(read_number(&store).unwrap_err().to_string().contains("404"), "a new volume has a value");
+    let proxied = kubectl.output(&["get", "--raw", "/api/v1/namespaces/default/pods/store:80/proxy/"])?;
+    assert_eq!(proxied, "");
+
+    let before =
+        write_during(&store, || crate::snapshots::take(kubectl, &crate::snapshots::snapshot("first", "data")))?;
+    let last = read_number(&store)?;
+    let machine = simulator.machines().pop().context("no machine")?;
+    assert_eq!(machine.volumes.iter().map(|volume| &*volume.claim).collect::<Vec<_>>(), ["data"]);
+    assert_eq!(machine.cluster, Some(kubectl.logical_cluster()?));
+
+    simulator.destroy(&machine.id)?;
+    ensure!(simulator.machines().iter().all(|machine| machine.volumes.is_empty()), "a dead machine has a volume");
+    kubectl.wait(&["pod/store"], "--for=delete")?;
+    assert_eq!(read_number(&start_store(kubectl, "replacement", "data")?)?, last);
+
+    kubectl.apply(&crate::snapshots::with_source(claim("copy", "32Mi"), "VolumeSnapshot", "first").to_string())?;
+    let copied = read_number(&start_store(kubectl, "reader", "copy")?)?;
+    ensure!((before..=last).contains(&copied), "the snapshot has {copied}, not a value from {before} to {last}");
+    kubectl.run_ok(&["delete", "pods", "--all"])?;
+    Ok(last)
+}
+
+#[test]
+fn a_local_volume_survives_a_snapshot_a_power_failure_a_fork_and_a_restore() -> Result<()> {
+    let env = TestEnv::simulated(&[])?;
+    let kubectl = env.cluster("source", &[])?;
+    let last = check_snapshot_and_power_failure(&kubectl, env.simulator()?)?;
+
+    let store = start_store(&kubectl, "store", "data")?;
+    let backup = env.directory().join("server.backup").display().to_string();
+    env.run(&["cluster", "fork", "source", "fork"])?;
+    env.run(&["backup", &backup])?;
+    request(&store, "PUT", "0")?;
+    assert_eq!(read_number(&start_store(&env.kubectl("fork")?, "in-fork", "data")?)?, last);
+
+    let mut restored = TestEnv::without_server(e2e::Artifacts::from_environment()?, &[])?;
+    restored.set_mode(Mode::InProcess)?;
+    let key = env.directory().join("state/encryption.key");
+    restored.run(&["restore", &backup, &format!("--encryption-key-file={}", key.display()), "--drill"])?;
+    std::fs::copy(key, restored.directory().join("state/encryption.key"))?;
+    restored.start()?;
+    restored.run(&["cluster", "start", "source"])?;
+    assert_eq!(read_number(&start_store(&restored.kubectl("source")?, "restored", "data")?)?, last);
+
+    for env in [env, restored] {
+        env.root_kubectl().run_ok(&["delete", "clusters", "--all"])?;
+        env.teardown()?;
+    }
+    Ok(())
+}
+
+#[test]
+fn a_rented_volume_survives_a_snapshot_and_a_power_failure() -> Result<()> {
+    let market = Market::simulated(1, &[])?;
+    let kubectl = market.cluster("rented", &[])?;
+    check_snapshot_and_power_failure(&kubectl, market.bidders[0].simulator()?)?;
+    market.cli.output("cluster delete rented")?;
+    market.teardown()
+}
+
+#[test]
+fn an_unknown_command_fails_its_pod_and_the_test() -> Result<()> {
+    let env = TestEnv::simulated(&[])?;
+    let kubectl = env.cluster("unknown", &[])?;
+    kubectl.run_ok(&["run", "pod", "--image", e2e::IMAGE, "--restart=Never", "--", "nslookup", "web"])?;
+    kubectl.until("pod/pod", |pod| pod["status"]["phase"] == "Failed")?;
+    ensure!(kubectl.output(&["logs", "pod"])?.contains("does not support the command"));
+    env.run(&["cluster", "delete", "unknown"])?;
+    ensure!(env.teardown().unwrap_err().to_string().contains("nslookup"));
+    Ok(())
+}

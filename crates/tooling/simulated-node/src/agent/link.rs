@@ -1,0 +1,96 @@
+//! Connects a rented node to its gateway over an iroh link. [`node_api::rented`] describes the protocol.
+
+use super::bidder::{BidderClient, parse_response};
+use super::loopback;
+use bytes::Bytes;
+use http::{Request, Response, StatusCode, header};
+use links::{Endpoint, SecretKey, Ticket, Udp};
+use node_api::rented::{SecretFile, parse_secret_files};
+use node_api::{BootConfig, GuestBoot, JoinSecret};
+use runtime::{BoxError, error_chain};
+use std::net::Ipv4Addr;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// How long the agent retries a step of its bootstrap.
+const BOOTSTRAP_TIMEOUT: Duration = Duration::from_secs(300);
+/// The agent's interval.
+const CONTRACT_POLL_INTERVAL: Duration = Duration::from_secs(15);
+const MAX_RESPONSE_BYTES: usize = 1 << 20;
+
+pub(super) struct Link {
+    boot: GuestBoot,
+    endpoint: Endpoint,
+    pub(super) gateway: links::Client,
+}
+
+impl Link {
+    pub(super) async fn bind(boot: GuestBoot) -> Result<Self, BoxError> {
+        boot.link.validate()?;
+        let ticket: Ticket = boot.link.ticket.parse().map_err(|error| format!("the ticket is invalid: {error}"))?;
+        ticket.relays().try_for_each(|relay| loopback::require_loopback(relay))?;
+        let options = links::Options {
+            relays: ticket.relays().cloned().collect(),
+            relay_ca_pem: boot.link.relay_ca_pem.clone(),
+            udp: Udp::Off,
+            ..links::Options::default()
+        };
+        let endpoint = Endpoint::bind(SecretKey::generate(), options).await?;
+        Ok(Self { boot, gateway: endpoint.client(ticket), endpoint })
+    }
+
+    /// Returns the node's configuration, with a local proxy to the gateway as its server, and its join secret.
+    pub(super) async fn bootstrap(&self, bind_secret: JoinSecret) -> Result<(BootConfig, JoinSecret), BoxError> {
+        let bidder = Arc::new(BidderClient::new(self.boot.clone(), bind_secret.token)?);
+        let address = format!("iroh://{}", self.endpoint.ticket());
+        runtime::spawn({
+            let bidder = bidder.clone();
+            async move {
+                if let Err(error) = retry("report the node's address", || bidder.report_address(&address)).await {
+                    tracing::warn!("{error}");
+                }
+            }
+        });
+        let files = retry("fetch the node's credentials", || self.fetch_secrets(&bidder)).await?;
+        let (mut config, secret) = parse_secret_files(&files)?;
+        let listener = tokio::net::TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?;
+        config.server = format!("https://{}", listener.local_addr()?);
+        runtime::spawn(links::dumbpipe::proxy(listener, self.gateway.clone()));
+        Ok((config, secret))
+    }
+
+    async fn fetch_secrets(&self, bidder: &BidderClient) -> Result<Vec<SecretFile>, BoxError> {
+        let token = bidder.workload_token(&self.boot.link.audience).await?;
+        let request = Request::get(self.boot.link.secrets_path());
+        let response = self.send(request.header(header::AUTHORIZATION, format!("Bearer {token}"))).await?;
+        Ok(serde_json::from_value(parse_response(&response)?)?)
+    }
+
+    /// Polls the gateway until it responds with 410 Gone. Any other result may be an outage.
+    pub(super) async fn contract_ended(&self) {
+        loop {
+            tokio::time::sleep(CONTRACT_POLL_INTERVAL).await;
+            let response = self.send(Request::get(format!("/contracts/{}", self.boot.link.contract))).await;
+            if response.is_ok_and(|response| response.status() == StatusCode::GONE) {
+                return;
+            }
+        }
+    }
+
+    async fn send(&self, request: http::request::Builder) -> Result<Response<Bytes>, BoxError> {
+        let request = request.body(Bytes::new())?;
+        Ok(links::http::send(&self.gateway, links::http::ALPN, request, MAX_RESPONSE_BYTES).await?)
+    }
+}
+
+/// Even a rejection may be temporary, because the machine can start before the gateway has read the receipt.
+async fn retry<T, F>(action: &str, attempt: impl FnMut() -> F) -> Result<T, BoxError>
+where
+    F: Future<Output = Result<T, BoxError>>,
+{
+    let result = runtime::retry(super::backoff(), attempt, |error, attempts| {
+        tracing::debug!(error = error_chain(&**error), "a simulated node cannot {action} yet");
+        attempts.elapsed < BOOTSTRAP_TIMEOUT
+    });
+    result.await.map_err(|error| format!("cannot {action}: {}", error_chain(&*error)).into())
+}

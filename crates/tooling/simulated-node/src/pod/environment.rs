@@ -1,0 +1,88 @@
+//! Resolves a container's environment, and reads the ConfigMaps and Secrets that a Pod refers to.
+
+use super::state::PodState;
+use super::{items, text};
+use crate::agent::Node;
+use runtime::BoxError;
+use serde_json::Value;
+use std::collections::BTreeMap;
+
+#[derive(Clone, Copy)]
+pub(super) enum DataKind {
+    ConfigMap,
+    Secret,
+}
+
+pub(super) async fn resolve(node: &Node, pod: &PodState, spec: &Value) -> Result<BTreeMap<String, String>, BoxError> {
+    let mut variables = BTreeMap::from([("HOSTNAME".to_owned(), pod.name.clone())]);
+    for source in items(&spec["envFrom"]) {
+        for (field, kind) in [("configMapRef", DataKind::ConfigMap), ("secretRef", DataKind::Secret)] {
+            let Some(reference) = source.get(field) else { continue };
+            for (key, value) in read_data(node, pod, kind, text(&reference["name"]), reference).await? {
+                variables.insert(format!("{}{key}", text(&source["prefix"])), String::from_utf8(value)?);
+            }
+        }
+    }
+    for variable in items(&spec["env"]) {
+        let value = match variable.get("valueFrom") {
+            Some(source) => resolve_source(node, pod, source).await?,
+            None => Some(text(&variable["value"]).to_owned()),
+        };
+        variables.extend(value.map(|value| (text(&variable["name"]).to_owned(), value)));
+    }
+    Ok(variables)
+}
+
+/// Returns `None` for an optional key that is absent.
+async fn resolve_source(node: &Node, pod: &PodState, source: &Value) -> Result<Option<String>, BoxError> {
+    for (field, kind) in [("configMapKeyRef", DataKind::ConfigMap), ("secretKeyRef", DataKind::Secret)] {
+        let Some(reference) = source.get(field) else { continue };
+        let key = text(&reference["key"]);
+        return match read_data(node, pod, kind, text(&reference["name"]), reference).await?.remove(key) {
+            Some(value) => Ok(Some(String::from_utf8(value)?)),
+            None if reference["optional"] == true => Ok(None),
+            None => Err(format!("couldn't find key {key} in {}", reference["name"]).into()),
+        };
+    }
+    downward_value(node, pod, source).map(Some)
+}
+
+/// Returns the value of a source with a `fieldRef`.
+pub(super) fn downward_value(node: &Node, pod: &PodState, source: &Value) -> Result<String, BoxError> {
+    match text(&source["fieldRef"]["fieldPath"]) {
+        "metadata.name" => Ok(pod.name.clone()),
+        "metadata.namespace" => Ok(pod.namespace.clone()),
+        "metadata.uid" => Ok(pod.uid.clone()),
+        "spec.nodeName" => Ok(node.options.name.clone()),
+        "status.hostIP" => Ok(node.ip().to_string()),
+        "status.podIP" => Ok(pod.ip.to_string()),
+        _ => Err(node.guest.host.report_unsupported(&format!("the downward API source {source}")).into()),
+    }
+}
+
+/// Returns the data of a ConfigMap or a Secret. It is empty if the object is absent and `reference` is optional.
+pub(super) async fn read_data(
+    node: &Node,
+    pod: &PodState,
+    kind: DataKind,
+    name: &str,
+    reference: &Value,
+) -> Result<BTreeMap<String, Vec<u8>>, BoxError> {
+    let (resource, base64_field) = match kind {
+        DataKind::ConfigMap => ("configmaps", "binaryData"),
+        DataKind::Secret => ("secrets", "data"),
+    };
+    let object = match node.client.get_json(&format!("/api/v1/namespaces/{}/{resource}/{name}", pod.namespace)).await {
+        Err(error) if error.is_not_found() && reference["optional"] == true => Value::Null,
+        result => result?,
+    };
+    let mut data = BTreeMap::new();
+    for field in ["data", "binaryData"] {
+        for (key, value) in object[field].as_object().into_iter().flatten() {
+            let value = text(value).as_bytes();
+            let value = if field == base64_field { data_encoding::BASE64.decode(value)? } else { value.to_vec() };
+            data.insert(key.clone(), value);
+        }
+    }
+    Ok(data)
+}

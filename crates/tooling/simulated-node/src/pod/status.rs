@@ -1,0 +1,94 @@
+//! Builds the status of a Pod.
+
+use super::state::{ContainerState, Phase, PodState, Termination};
+use super::{items, text};
+use crate::agent::{Node, now};
+use serde_json::{Value, json};
+
+/// Returns the current status. It equals `previous` unless something has changed.
+pub(super) fn build(node: &Node, pod: &PodState, previous: &Value) -> Value {
+    let object = pod.object();
+    let states = |field: &str| -> Vec<(&Value, ContainerState)> {
+        let specs = items(&object["spec"][field]).iter();
+        specs.map(|spec| (spec, pod.container(text(&spec["name"])).unwrap_or_default())).collect()
+    };
+    let init_containers = states("initContainers");
+    let containers = states("containers");
+    let is_initialized = init_containers.iter().all(|(_, state)| has_succeeded(state));
+    let is_ready = containers.iter().all(|(_, state)| state.is_ready);
+    let phase = if pod.has_stopped() {
+        if containers.iter().all(|(_, state)| has_succeeded(state)) { "Succeeded" } else { "Failed" }
+    } else if containers.iter().any(|(_, state)| matches!(state.phase, Phase::Creating)) {
+        "Pending"
+    } else {
+        "Running"
+    };
+    let has_sandbox = init_containers.iter().chain(&containers).any(|(_, state)| state.log.is_some());
+    let conditions = [
+        ("PodReadyToStartContainers", has_sandbox && !pod.has_stopped()),
+        ("Initialized", is_initialized),
+        ("ContainersReady", is_ready),
+        ("Ready", is_ready),
+    ];
+    let now = now();
+    let conditions = conditions.map(|(type_, is_true)| {
+        json!({"type": type_, "status": if is_true { "True" } else { "False" }, "lastTransitionTime": now})
+    });
+    let statuses = |states: &[(&Value, ContainerState)]| -> Vec<Value> {
+        states.iter().map(|(spec, state)| container_status(pod, spec, state)).collect()
+    };
+    let mut status = json!({
+        "phase": phase, "startTime": previous["startTime"].as_str().unwrap_or(&now),
+        "hostIP": node.ip(), "podIP": pod.ip, "podIPs": [{"ip": pod.ip}],
+        "conditions": conditions, "containerStatuses": statuses(&containers),
+    });
+    if !init_containers.is_empty() {
+        status["initContainerStatuses"] = statuses(&init_containers).into();
+    }
+    keep_transition_times(&mut status, previous);
+    status
+}
+
+pub(super) fn is_ready(status: &Value) -> bool {
+    items(&status["conditions"]).iter().any(|condition| condition["type"] == "Ready" && condition["status"] == "True")
+}
+
+/// Copies the `lastTransitionTime` of each condition that has the same status in `previous`.
+pub(crate) fn keep_transition_times(status: &mut Value, previous: &Value) {
+    for condition in status["conditions"].as_array_mut().into_iter().flatten() {
+        let is_same = |other: &&Value| other["type"] == condition["type"] && other["status"] == condition["status"];
+        if let Some(unchanged) = items(&previous["conditions"]).iter().find(is_same) {
+            condition["lastTransitionTime"] = unchanged["lastTransitionTime"].clone();
+        }
+    }
+}
+
+fn has_succeeded(state: &ContainerState) -> bool {
+    matches!(state.phase, Phase::Terminated(Termination { exit_code: 0, .. }))
+}
+
+fn container_status(pod: &PodState, spec: &Value, state: &ContainerState) -> Value {
+    let current = match &state.phase {
+        Phase::Creating => json!({"waiting": {"reason": "ContainerCreating"}}),
+        Phase::Running { started_at, .. } => json!({"running": {"startedAt": started_at}}),
+        Phase::BackOff => json!({"waiting": {"reason": "CrashLoopBackOff"}}),
+        Phase::Terminated(termination) => terminated(termination),
+    };
+    let mut status = json!({
+        "name": spec["name"], "image": spec["image"], "imageID": spec["image"], "state": current,
+        "ready": state.is_ready, "started": state.process().is_some(), "restartCount": state.restart_count,
+    });
+    if state.log.is_some() {
+        status["containerID"] =
+            format!("simulated://{}-{}-{}", pod.uid, text(&spec["name"]), state.restart_count).into();
+    }
+    if let Some(termination) = &state.last_termination {
+        status["lastState"] = terminated(termination);
+    }
+    status
+}
+
+fn terminated(Termination { exit_code, started_at, finished_at }: &Termination) -> Value {
+    let reason = if *exit_code == 0 { "Completed" } else { "Error" };
+    json!({"terminated": {"exitCode": exit_code, "reason": reason, "startedAt": started_at, "finishedAt": finished_at}})
+}

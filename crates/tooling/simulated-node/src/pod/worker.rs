@@ -1,0 +1,171 @@
+//! The life of one Pod: its volumes, its containers, its status and its deletion.
+//!
+//! A Pod without probes and claims costs the requests that the benchmark `scale` counts: a token, a ConfigMap, an Event
+//! for each container, one status, and the deletion.
+
+use super::state::{Event, PodState};
+use super::{PodStart, containers, environment, items, status, text, volumes};
+use crate::agent::{Node, backoff, now};
+use controller_runtime::{ApiKind, ClientError, DeleteOptions, Patch};
+use k8s_openapi::api::core::v1::Pod;
+use runtime::{Backoff, BoxError, error_chain};
+use serde_json::{Value, json};
+use std::convert::Infallible;
+use std::time::{Duration, Instant};
+
+/// A shorter failure is not reported. kube-apiserver authorizes a node from caches, which may not have its Pod yet.
+const SETUP_REPORT_DELAY: Duration = Duration::from_secs(2);
+/// The control plane marks the Pods of an unreachable node as not ready, until that node is ready again.
+const READINESS_REWRITE_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Returns when the object is gone and the Pod has stopped.
+pub(super) async fn run(node: &Node, pod: &PodState) {
+    let run_pod = async {
+        let has_finished = matches!(text(&pod.object()["status"]["phase"]), "Succeeded" | "Failed");
+        if !has_finished && let Some(setup) = pod.deleted.unless_triggered(set_up(node, pod)).await {
+            containers::run(node, pod, &setup).await;
+        }
+        pod.start_permit.lock().take();
+        node.volumes.release(&pod.uid).await;
+        pod.stopped.trigger();
+        pod.changed.notify_one();
+    };
+    tokio::join!(run_pod, pod.removed.unless_triggered(publish(node, pod)));
+}
+
+/// Mounts the volumes and resolves the environments, with retries.
+async fn set_up(node: &Node, pod: &PodState) -> containers::Setup {
+    let permit = node.pods.permits.clone().acquire_owned().await.ok();
+    *pod.start_permit.lock() = permit;
+    let started_at = Instant::now();
+    let mut backoff = Backoff::new(backoff());
+    let mut reported_message = String::new();
+    loop {
+        let message = match try_set_up(node, pod).await {
+            Ok(setup) => return setup,
+            Err(error) => error_chain(&*error).to_string(),
+        };
+        if started_at.elapsed() >= SETUP_REPORT_DELAY && message != reported_message {
+            tracing::info!(pod = pod.name, error = message, "a simulated node cannot set up a Pod");
+            pod.update_container(text(&pod.object()["spec"]["containers"][0]["name"]), |_| {});
+            pod.record_event("Warning", "FailedMount", message.clone());
+            reported_message = message;
+        }
+        tokio::time::sleep(backoff.next_delay()).await;
+    }
+}
+
+async fn try_set_up(node: &Node, pod: &PodState) -> Result<containers::Setup, BoxError> {
+    let object = pod.object();
+    let mut setup = containers::Setup::default();
+    for spec in items(&object["spec"]["initContainers"]).iter().chain(items(&object["spec"]["containers"])) {
+        if let Some(feature) = containers::unsupported_feature(spec) {
+            return Err(node.guest.host.report_unsupported(feature).into());
+        }
+        setup.environments.insert(text(&spec["name"]).to_owned(), environment::resolve(node, pod, spec).await?);
+    }
+    for volume in items(&object["spec"]["volumes"]) {
+        setup.volumes.insert(text(&volume["name"]).to_owned(), volumes::open(node, pod, volume).await?);
+    }
+    Ok(setup)
+}
+
+/// Writes the Events and the status, and deletes the object after the Pod has stopped.
+async fn publish(node: &Node, pod: &PodState) -> Infallible {
+    let mut publisher = Publisher { node, pod, written_status: Value::Null, written_at: Instant::now() };
+    let mut backoff = Backoff::new(backoff());
+    loop {
+        let result = publisher.sync().await;
+        match result {
+            Ok(()) => {
+                backoff.reset();
+                pod.changed.notified().await;
+            }
+            Err(error) => {
+                tracing::debug!(pod = pod.name, error = error_chain(&error), "a simulated node cannot update a Pod");
+                tokio::time::sleep(backoff.next_delay()).await;
+            }
+        }
+    }
+}
+
+struct Publisher<'a> {
+    node: &'a Node,
+    pod: &'a PodState,
+    written_status: Value,
+    written_at: Instant,
+}
+
+impl Publisher<'_> {
+    async fn sync(&mut self) -> Result<(), ClientError> {
+        let Self { node, pod, .. } = *self;
+        if !(pod.deleted.is_triggered() && pod.has_stopped()) {
+            if !pod.has_status() {
+                return Ok(());
+            }
+            let _permit = pod.start_permit.lock().take();
+            for event in pod.take_events() {
+                // As in the agent, an Event that cannot be written is dropped.
+                let _ = self.write_event(event).await;
+            }
+            return self.write_status().await;
+        }
+        let permit = node.pods.permits.acquire().await;
+        // Only the controller of a finalizer can read the final status.
+        let object = pod.object();
+        let has_finished = matches!(text(&object["status"]["phase"]), "Succeeded" | "Failed");
+        if !items(&object["metadata"]["finalizers"]).is_empty() && !has_finished {
+            self.write_status().await?;
+        }
+        let options = DeleteOptions::of_uid(&pod.uid).with_grace_period(0);
+        match node.client.delete::<Pod>(&pod.namespace, &pod.name, &options).await {
+            Err(error) if !error.is_not_found() => Err(error),
+            // The watch reports when the object is gone.
+            _ => {
+                drop(permit);
+                std::future::pending().await
+            }
+        }
+    }
+
+    async fn write_event(&self, event: Event) -> Result<(), ClientError> {
+        let Self { node, pod, .. } = self;
+        let now = now();
+        let reference =
+            json!({"apiVersion": "v1", "kind": "Pod", "namespace": pod.namespace, "name": pod.name, "uid": pod.uid});
+        let object = json!({
+            "metadata": {"generateName": format!("{}-", pod.name)}, "involvedObject": reference,
+            "type": event.type_, "reason": event.reason, "message": event.message,
+            "source": {"component": "kubelet", "host": node.options.name},
+            "firstTimestamp": now, "lastTimestamp": now, "count": 1,
+        });
+        let path = format!("/api/v1/namespaces/{}/events", pod.namespace);
+        node.client.post_json::<Value>(&path, &object).await.map(drop)
+    }
+
+    async fn write_status(&mut self) -> Result<(), ClientError> {
+        let Self { node, pod, .. } = *self;
+        let mut status = status::build(node, pod, &self.written_status);
+        if status == self.written_status {
+            let is_marked_not_ready = status::is_ready(&status) && !status::is_ready(&pod.object()["status"]);
+            if !is_marked_not_ready {
+                return Ok(());
+            }
+            tokio::time::sleep_until((self.written_at + READINESS_REWRITE_INTERVAL).into()).await;
+            status = status::build(node, pod, &self.written_status);
+        }
+        let patch = Patch::Strategic(json!({"metadata": {"uid": pod.uid}, "status": status}));
+        let pods = node.client.dynamic(ApiKind::of::<Pod>());
+        let stored = pods.patch_subresource(&pod.namespace, &pod.name, "status", &patch).await?;
+        self.written_at = Instant::now();
+        let has_started = status["phase"] == "Running" && self.written_status["phase"] != "Running";
+        if has_started && let Some(pod_starts) = &node.guest.host.pod_starts {
+            let labels = serde_json::from_value(stored["metadata"]["labels"].clone()).unwrap_or_default();
+            // The receiver is gone when the measurement has ended.
+            let _ = pod_starts.send(PodStart { labels, received_at: pod.received_at, running_at: self.written_at });
+        }
+        self.written_status = status;
+        pod.update(stored);
+        Ok(())
+    }
+}
