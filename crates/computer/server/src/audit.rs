@@ -1,15 +1,11 @@
 //! Chooses the audit log: the one that the operator's policy defines, or else a gateway's default log.
 
-use crate::config::audit::{AuditConfig};
 use crate::config::Config;
 use anyhow::{Context, Result};
 use apiserver::audit::{self, WriteLog, WriteLogOptions};
-use std::path::PathBuf;
 
 /// The default log's directory in the state directory. Replicas do not share it.
 const DIRECTORY: &str = "audit";
-
-
 
 /// Opens the default log, if this server keeps one.
 pub(super) fn open_default(config: &Config) -> Result<Option<WriteLog>> {

@@ -3,26 +3,16 @@
 mod findings;
 mod replicas;
 
-use crate::config::certificates::{CertificateConfig, operator_names};
 use crate::config::Config;
-use server_base::findings::{Checks, Finding};
-use anyhow::{Context, Result, ensure};
-use atproto::Url;
-use certificates::{Certificates, DnsProvider, Options};
+use anyhow::Result;
+use certificates::Certificates;
 use runtime::TaskSet;
+use server_base::findings::{Checks, Finding};
 use server_base::peers::Peers;
 use server_base::tasks::spawn_until_shutdown;
-use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::Duration;
-use store::Store;
 use transport::certificates::CertificateSource;
 use vault::Vault;
-
-
-
-
-
 
 /// The component, which does nothing if it is disabled.
 #[derive(Clone)]

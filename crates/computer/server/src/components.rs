@@ -1,30 +1,21 @@
 //! The components that run once per process. Those that start later get their dependencies from here.
 
-use crate::config::Config;
 use crate::api_server::Api;
 use crate::certificates::AutomaticCertificates;
+use crate::config::Config;
 use crate::listen::SharedPorts;
-use anyhow::{Context, Result};
-use api::account::ROOT;
-use applications::{Runtime, names};
-use clusters::{Clusters, MachineIndex};
-use compute_api::{DiskAttacher, NodeProvider};
-use controller_runtime::{InformerOptions, Informers};
+use applications::Runtime;
 use remote_disks::RemoteDisks;
-use replicas::{Machines, Shards};
-use requester::ProviderRouter;
-use runtime::TaskSet;
-use server_base::Providers;
-use server_base::addresses::{address_from_guest, local_url};
-use server_base::ownership::{self, Ownership};
+use replicas::Machines;
+use server_base::findings::Checks;
+use server_base::ownership::Ownership;
 use server_base::peers::Peers;
 use server_base::providers::NodeHost;
 use server_base::stores::Storage;
 use std::path::PathBuf;
 use std::sync::Arc;
-use transfers::{NodeDisks, Transfers};
+use transfers::Transfers;
 use transport::certificates::CertificateSource;
-use server_base::findings::Checks;
 
 /// The components that outlast a restart of the controllers. The module `wiring` starts them.
 #[derive(Clone)]
@@ -54,4 +45,3 @@ pub(crate) struct NodeResources {
     /// The path of the node agent.
     pub(crate) agent: PathBuf,
 }
-

@@ -14,7 +14,7 @@ pub(crate) mod ssh;
 
 pub use self::api::ApiConfig;
 pub use self::audit::AuditConfig;
-pub use self::certificates::{CertificateConfig,DnsChallenge};
+pub use self::certificates::{CertificateConfig, DnsChallenge};
 pub use self::domain::Domain;
 pub use self::gateway::GatewayConfig;
 pub use self::images::ImageConfig;
@@ -23,11 +23,11 @@ pub use self::relays::RelayConfig;
 pub use self::renting::RentingConfig;
 pub use self::replicas::ReplicaConfig;
 pub use self::ssh::SshConfig;
-pub use server_base::agent::{AgentConfig,EmbeddedAgent};
+pub use server_base::agent::{AgentConfig, EmbeddedAgent};
 pub use server_base::log::LogConfig;
 pub use server_base::machines::MachineConfig;
 pub use server_base::stores::StorageConfig;
-pub use server_base::vaults::{PreviousVault,VaultConfig};
+pub use server_base::vaults::{PreviousVault, VaultConfig};
 pub use transfers::backups::BackupConfig;
 
 use std::path::PathBuf;
@@ -85,4 +85,3 @@ pub struct Config {
     /// The SSH gateway.
     pub ssh: Option<SshConfig>,
 }
-

@@ -8,30 +8,25 @@
 
 mod control_plane;
 
-use crate::config::gateway::{GatewayConfig, host_of, resolve_public_url, resolve_api_url};
-use crate::config::Config;
 use crate::accounts::UsageReader;
+use crate::components::Core;
+use crate::config::Config;
+use crate::config::gateway::{GatewayConfig, host_of, resolve_api_url, resolve_public_url};
 use crate::listen::{Service, SharedPorts};
 use crate::renting::Market;
 use crate::ssh_gateway::BoundSshGateway;
-use crate::components::Core;
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result};
 use applications::names;
+use atproto::Url;
 use atproto::http::origin;
-use atproto::{AtIdentifier, HttpOptions, ResolverOptions, Url};
 use control_plane::LocalControlPlane;
 use durable_files::AtomicFile;
-use gateway::{Limits, SignInPolicy, TlsFiles};
 use runtime::TaskSet;
-use server_base::addresses::local_url;
 use server_base::files::{self, tolerate_full_disk};
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::Duration;
 use tokio::net::TcpListener;
 use transport::tcp::Listener;
-
-
 
 /// A gateway whose socket is bound.
 pub(super) struct BoundGateway {
@@ -129,7 +124,6 @@ impl BoundGateway {
     }
 }
 
-
 /// Binds to `address`. For port 0, tries `last_port` first, because cookies and saved logins are tied to the URL.
 fn bind_listener(address: SocketAddr, last_port: Option<u16>) -> Result<TcpListener> {
     if let Some(port) = last_port.filter(|_| address.port() == 0)
@@ -140,8 +134,6 @@ fn bind_listener(address: SocketAddr, last_port: Option<u16>) -> Result<TcpListe
     socket_handover::bind(address)
         .with_context(|| format!("cannot listen on {address}; free the port, or change --gateway-listen"))
 }
-
-
 
 fn gateway_options(config: &GatewayConfig, public_url: Url) -> gateway::Options {
     if config.admits_nobody() {

@@ -8,17 +8,12 @@ use anyhow::{Context, Result};
 use compute_api::{DiskAttacher, NodeService};
 use controller_runtime::Client;
 use images::{CacheLimits, ImageService, Listed, Store};
-use oci::registry::Proxy;
-use server_base::addresses::HOST_IP_FROM_GUEST;
 use server_base::files::tolerate_full_disk;
-use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 
 /// The directory in which replicas keep the imported images. It is on their shared file system.
 const SHARED_IMPORTS_DIRECTORY: &str = "clusters/.images";
-
-
 
 /// Opens the image store of a state directory.
 pub fn open_store(state_dir: &Path, limits: CacheLimits) -> Result<Store> {
@@ -79,4 +74,3 @@ pub(super) fn create_service(
     let service = service.with_shared_pulls(shared_pulls).with_account_registries(registry_hosts);
     Arc::new(service.restricted_to(Arc::new(PodImageLister(client.clone()))))
 }
-

@@ -4,13 +4,11 @@
 
 mod port_reservations;
 
-use crate::config::ingress::{IngressConfig};
 use self::port_reservations::StoredReservations;
-use crate::config::Config;
-use server_base::findings::Finding;
-use crate::listen::Service;
 use crate::components::Core;
-use anyhow::{Context, Result, ensure};
+use crate::config::Config;
+use crate::listen::Service;
+use anyhow::{Context, Result};
 use api::Cluster;
 use apiserver::streams::TunnelHub;
 use applications::{Link, names};
@@ -18,11 +16,10 @@ use async_trait::async_trait;
 use clusters::Traffic;
 use controller_runtime::Informers;
 use durable_files::AtomicFile;
-use gateway::TlsFiles;
-use ingress::{DefaultCertificate, TenantDomains};
+use ingress::TenantDomains;
 use runtime::{BoxError, TaskSet};
+use server_base::findings::Finding;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV4};
-use std::ops::RangeInclusive;
 use std::path::Path;
 use std::sync::Arc;
 use tokio::net::TcpListener;
@@ -31,8 +28,6 @@ use tokio::net::TcpListener;
 const PORT_FILE: &str = "ingress-port";
 const HTTPS_PORT: u16 = 443;
 const DOMAINS_CHECK: &str = "tenant-domains";
-
-
 
 /// The results that the cluster controllers need.
 pub(super) struct Ingress {

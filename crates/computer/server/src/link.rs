@@ -8,8 +8,8 @@
 mod reachability;
 
 use self::reachability::Reachability;
-use crate::config::Config;
 use crate::components::Core;
+use crate::config::Config;
 use anyhow::{Context, Result};
 use api::cluster_link::{ClusterLink, ClusterLinkPhase, ClusterLinkStatus};
 use controller_runtime::{ApiKind, Client, ClientError, DeleteOptions, Patch};

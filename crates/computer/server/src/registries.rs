@@ -58,4 +58,3 @@ fn clean_all(clusters_dir: &Path) -> io::Result<()> {
     }
     Ok(())
 }
-

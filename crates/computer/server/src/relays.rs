@@ -4,19 +4,17 @@ mod certificates;
 mod replicas;
 mod vm_hosts;
 
-use crate::config::relays::{RelayConfig};
 use self::certificates::RelayCertificates;
 use self::replicas::SharedRelay;
 use self::vm_hosts::VmHosts;
-use crate::config::Config;
-use server_base::findings::Finding;
+use crate::components::Core;
 use crate::link::Link;
 use crate::listen::Service;
-use crate::components::Core;
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result};
 use links::relay::{HostedOptions, HostedRelay};
 use rental::Rentals;
 use runtime::{BackoffOptions, TaskPolicy, TaskSet};
+use server_base::findings::Finding;
 use std::sync::Arc;
 use std::time::Duration;
 use transport::certificates::{CertificateSource, Holder};
@@ -26,8 +24,6 @@ const CHECK: &str = "relays";
 /// How long the check waits for a certificate that is being ordered.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 const MAX_INGRESS_RELAY_CONNECTIONS_PER_ADDRESS: usize = 256;
-
-
 
 /// Lets the leader's relays serve the clients that reach this replica, and the VMs of its `rentals`.
 pub(super) fn start_forwarding(core: &Core, rentals: Option<Rentals>, tasks: &mut TaskSet) {

@@ -1,8 +1,8 @@
 //! Sets up the renting of plain VMs. It shares the market contracts and the users' sign-ins with the renting
 //! of nodes.
 
-use crate::link::Link;
 use crate::config::RentingConfig;
+use crate::link::Link;
 use anyhow::{Context, Result};
 use api::account::Denial;
 use async_trait::async_trait;

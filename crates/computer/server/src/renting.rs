@@ -14,35 +14,30 @@ mod guest_calls;
 mod sharding;
 mod unknown_vms;
 
-use crate::config::renting::{RentingConfig};
-use crate::config::Config;
 use self::guest_calls::GuestCalls;
 use self::sharding::ContractSharding;
 use crate::components::Core;
-use anyhow::{Context, Result, anyhow, ensure};
+use crate::config::Config;
+use anyhow::{Context, Result, anyhow};
 use api::market::NodeSource;
-use applications::{ComponentSpec, Link, RequesterProfile, RequesterSettings, names};
+use applications::{ComponentSpec, Link, names};
 use async_trait::async_trait;
 use atproto::http::origin;
-use atproto::{AtIdentifier, Did, HttpClient, Resolver, Url, oauth};
+use atproto::{Did, HttpClient, Resolver, Url, oauth};
 use axum::extract::Request;
 use axum::response::Response;
 use controller_runtime::Informers;
-use jiff::SignedDuration;
 use market::{Contracts, DriverOptions, ErrorKind, Network, Repository};
 use replicas::Shards;
 use requester::{Requester, Timeouts};
 use runtime::TaskSet;
 use server_base::ownership::Ownership;
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 use tower_service::Service;
 
 /// The console checks the sign-in on every poll, which must not wait for a slow account server.
 const SIGN_IN_CHECK_TIMEOUT: Duration = Duration::from_millis(500);
-
-
 
 /// The services that rent from the market.
 #[derive(Clone)]

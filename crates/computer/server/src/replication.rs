@@ -8,8 +8,6 @@ mod identity;
 
 pub(crate) use self::identity::shared_secret;
 
-use transport::drain::Drain;
-use crate::config::replicas::{ReplicaConfig};
 use crate::config::Config;
 use anyhow::{Context, Result, anyhow};
 use api::NodeClaim;
@@ -31,6 +29,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 use store::Store;
+use transport::drain::Drain;
 
 /// How often this replica checks for VMs that other replicas have released.
 const RELEASE_INTERVAL: Duration = Duration::from_secs(2);
@@ -42,7 +41,6 @@ const SAME_GATEWAY: &str = "pass --gateway-listen to all replicas or to none";
 const SAME_RENTING: &str = "enable renting (--market-relay, --market-bidder) on all replicas or on none";
 const SHARED_DISKS: &str = "replicas that rent nodes must share their disks. Mount one file system at `clusters` in \
                             every replica's state directory";
-
 
 /// An entry of the file [`files::REPLICAS`].
 #[derive(Serialize, Deserialize)]

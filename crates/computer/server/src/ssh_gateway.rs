@@ -3,9 +3,9 @@
 //! The SSH gateway rents a VM for each session. It runs beside the web gateway, which holds the users' sign-ins,
 //! decides which accounts are admitted, and serves the routes that manage SSH keys.
 
-use crate::config::ssh::{SshConfig};
-use crate::settings;
 use crate::components::Core;
+use crate::config::ssh::SshConfig;
+use crate::settings;
 use anyhow::{Context, Result};
 use applications::{Link, names};
 use async_trait::async_trait;
@@ -22,7 +22,6 @@ use std::net::SocketAddr;
 use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
 use tokio::net::TcpListener;
 use vault::Vault;
 
@@ -67,8 +66,6 @@ impl Endpoint {
         Ok(AtomicFile::new(state_dir.join(ENDPOINT_FILE)).write_if_changed(serde_json::to_string_pretty(self)?)?)
     }
 }
-
-
 
 /// An SSH gateway whose socket is bound.
 pub(super) struct BoundSshGateway {

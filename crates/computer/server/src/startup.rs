@@ -1,12 +1,12 @@
 //! Opens the store and the ports, starts the components, and waits for their end.
 
-use crate::wiring::ShardWorkload;
 use crate::api_server::Listener;
+use crate::components::Core;
 use crate::gateway::BoundGateway;
 use crate::listen::SharedPorts;
 use crate::replication::Replication;
 use crate::shutdown::{Lifecycle, Resources};
-use crate::components::Core;
+use crate::wiring::ShardWorkload;
 use crate::{Config, doctor, renting};
 use anyhow::{Context, Result};
 use durable_files::AtomicFile;

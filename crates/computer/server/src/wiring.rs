@@ -13,11 +13,10 @@ mod workload;
 
 pub(crate) use self::workload::ShardWorkload;
 
-use crate::components::{Core, NodeResources};
 use crate::api_server::{self, Api, Listener};
 use crate::application::SuspendableNodes;
 use crate::certificates::AutomaticCertificates;
-use server_base::findings::Checks;
+use crate::components::{Core, NodeResources};
 use crate::gateway::BoundGateway;
 use crate::ingress::Ingress;
 use crate::listen::SharedPorts;
@@ -42,15 +41,13 @@ use requester::ProviderRouter;
 use runtime::TaskSet;
 use server_base::Providers;
 use server_base::addresses::{address_from_guest, local_url};
+use server_base::findings::Checks;
 use server_base::ownership::{self, Ownership};
 use server_base::peers::Peers;
 use server_base::providers::NodeHost;
 use server_base::stores::Storage;
-use std::path::PathBuf;
 use std::sync::Arc;
-use transfers::{NodeDisks, Transfers};
-use transport::certificates::CertificateSource;
-
+use transfers::NodeDisks;
 
 /// The components of the second phase that the third one needs, or that hold the state of shards.
 pub(crate) struct Controllers {
@@ -75,7 +72,6 @@ impl Controllers {
         }
     }
 }
-
 
 impl Core {
     /// The first phase.
@@ -196,7 +192,8 @@ impl Core {
     pub(crate) async fn start_leader_tasks(&self, controllers: &Controllers, tasks: &mut TaskSet) -> Result<()> {
         let Self { application, storage, api, .. } = self;
         let Controllers { link, market, .. } = controllers;
-        let serve_guests = market.as_ref().map(|market| |endpoint: &links::Endpoint| market.serve_guests(self, endpoint));
+        let serve_guests =
+            market.as_ref().map(|market| |endpoint: &links::Endpoint| market.serve_guests(self, endpoint));
         link::serve(self, link.as_ref(), serve_guests, tasks).await?;
         crate::relays::start(self, link.as_ref(), market.as_ref().map(|market| market.rentals.clone()), tasks)?;
         api.server.spawn_event_expiry(tasks);

@@ -144,15 +144,8 @@ impl GatewayEnv {
 
     /// Calls a method by its short name, such as `createCluster`. For a query, `input` holds the parameters.
     pub fn try_call(&self, credential: &Credential, method: &str, input: &Value) -> Result<Response> {
-        let (nsid, lexicon) = lexicon(method)?;
-        let call = if lexicon["defs"]["main"]["type"] == "procedure" {
-            Call::procedure(&nsid).json(input)
-        } else {
-            input.as_object().into_iter().flatten().fold(Call::query(&nsid), |call, (name, value)| {
-                call.param(name, value.as_str().map_or_else(|| value.to_string(), str::to_owned))
-            })
-        };
-        self.send(self.authenticate(call.to_request(&self.url), credential, &nsid))
+        let (nsid, request) = xrpc_request(&self.url, method, input)?;
+        self.send(self.authenticate(request, credential, &nsid))
     }
 
     /// Like [`Self::try_call`], but requires success and returns the output.
@@ -212,6 +205,20 @@ impl GatewayEnv {
         std::fs::write(&file, kubeconfig)?;
         Ok(self.env.root_kubectl().with_kubeconfig(file))
     }
+}
+
+/// Returns the NSID of a method, and a request for it without a credential. For a query, `input` holds the parameters.
+pub fn xrpc_request(gateway_url: &Url, method: &str, input: &Value) -> Result<(String, Request)> {
+    let (nsid, lexicon) = lexicon(method)?;
+    let call = if lexicon["defs"]["main"]["type"] == "procedure" {
+        Call::procedure(&nsid).json(input)
+    } else {
+        input.as_object().into_iter().flatten().fold(Call::query(&nsid), |call, (name, value)| {
+            call.param(name, value.as_str().map_or_else(|| value.to_string(), str::to_owned))
+        })
+    };
+    let request = call.to_request(gateway_url);
+    Ok((nsid, request))
 }
 
 /// Finds the NSID and the lexicon of a method by its short name.

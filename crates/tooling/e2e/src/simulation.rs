@@ -54,7 +54,7 @@ impl SimulatedHost {
 }
 
 /// Returns a subscriber that appends to a file. It uses the program's filter.
-pub(crate) fn file_log(path: &Path) -> Result<tracing::Dispatch> {
+pub fn file_log(path: &Path) -> Result<tracing::Dispatch> {
     use tracing_subscriber::layer::SubscriberExt;
     let file = File::options().create(true).append(true).open(path)?;
     let filter = runtime::logging::parse_filter(&runtime::logging::filter_from_env(None))?;

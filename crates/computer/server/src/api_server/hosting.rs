@@ -2,26 +2,25 @@
 //!
 //! Each node keeps a *tunnel* open to this server, for logs, exec and port forwarding.
 
-use crate::config::api::{ApiConfig};
 use super::definitions;
-use crate::config::Config;
 use crate::accounts::UsageReader;
 use crate::audit;
 use crate::claim_warnings::ClaimWarnings;
 use crate::cluster_files::ClusterFileCleanup;
 use crate::cluster_secrets::{AccountQuota, Announcements, ClusterSecrets};
+use crate::config::Config;
+use crate::config::api::ApiConfig;
 use crate::infra::InfraRules;
 use crate::ingress_warnings::IngressWarnings;
 use crate::node_services::{self, NodeServicePublisher};
 use crate::replication::Replication;
 use crate::retained_logs::ArchiveReader;
 use crate::settings::LiveSettings;
-use anyhow::{Context, Result};
-use api::account::Resources;
+use anyhow::Result;
 use apimachinery::builtin::base::{self, BaseParams};
 use apimachinery::definition::GroupResource;
 use apiserver::streams::{self, StreamOptions, TunnelHub};
-use apiserver::{Network, Server, ServerBuilder, registry};
+use apiserver::{Server, registry};
 use clusters::LogArchive;
 use controller_runtime::{Client, LogicalClusters};
 use runtime::TaskSet;
@@ -30,16 +29,11 @@ use server_base::api_profile::{BaseObjects, OperatorRules, Profile, controller_u
 use server_base::credential::KubeconfigHandler;
 use server_base::stores::Storage;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
-use std::os::unix::fs::FileTypeExt as _;
-use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::Duration;
 use vault::clusters::ClusterVaults;
 
 const KUBERNETES_SERVICE_IP: Ipv4Addr = Ipv4Addr::new(10, 96, 0, 1);
 const DNS_SERVICE_IP: Ipv4Addr = Ipv4Addr::new(10, 96, 0, 10);
-
-
 
 /// The bound socket of the API server.
 pub(crate) struct Listener {

@@ -1,7 +1,7 @@
 //! Turns the state of the certificates into the findings of `doctor`.
 
-use server_base::findings::Finding;
 use certificates::{Cause, Failure, Limits, Status, SubjectStatus, format_time};
+use server_base::findings::Finding;
 
 pub(super) const CHECK: &str = "certificates";
 

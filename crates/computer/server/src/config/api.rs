@@ -3,23 +3,11 @@
 use super::AuditConfig;
 use anyhow::{Context, Result};
 use api::account::Resources;
-use apimachinery::builtin::base::{self, BaseParams};
-use apimachinery::definition::GroupResource;
-use apiserver::streams::{self, StreamOptions, TunnelHub};
-use apiserver::{Network, Server, ServerBuilder, registry};
-use clusters::LogArchive;
-use controller_runtime::{Client, LogicalClusters};
-use runtime::TaskSet;
-use server_base::addresses::{HOST_IP_FROM_GUEST, address_from_guest, local_url};
-use server_base::api_profile::{BaseObjects, OperatorRules, Profile, controller_user};
-use server_base::credential::KubeconfigHandler;
-use server_base::stores::Storage;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use apiserver::{Network, ServerBuilder};
+use std::net::SocketAddr;
 use std::os::unix::fs::FileTypeExt as _;
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::time::Duration;
-use vault::clusters::ClusterVaults;
 
 /// How long open requests may take to finish at shutdown. It is short, because watches and tunnels never finish.
 const SHUTDOWN_GRACE: Duration = Duration::from_secs(2);
@@ -68,4 +56,3 @@ impl ApiConfig {
         }
     }
 }
-

@@ -1,7 +1,6 @@
 //! The configuration of the audit log.
 
-use anyhow::{Context, Result};
-use apiserver::audit::{self, WriteLog, WriteLogOptions};
+use apiserver::audit::{self};
 use std::path::PathBuf;
 
 /// The configuration of the audit log.
@@ -24,4 +23,3 @@ impl AuditConfig {
         Some(audit::Options { max_bytes: self.max_bytes, max_backups: self.max_backups, ..defaults })
     }
 }
-

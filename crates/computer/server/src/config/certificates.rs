@@ -3,16 +3,10 @@
 use super::Config;
 use anyhow::{Context, Result, ensure};
 use atproto::Url;
-use certificates::{Certificates, DnsProvider, Options};
-use runtime::TaskSet;
-use server_base::peers::Peers;
-use server_base::tasks::spawn_until_shutdown;
+use certificates::{DnsProvider, Options};
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::time::Duration;
 use store::Store;
-use transport::certificates::CertificateSource;
-use vault::Vault;
 
 /// The configuration of automatic certificates. The host names follow from the other parts of the configuration.
 pub struct CertificateConfig {
@@ -138,4 +132,3 @@ pub(crate) fn operator_names(config: &Config) -> Vec<String> {
     });
     public_url.and_then(Url::domain).map(str::to_owned).into_iter().chain(relays).collect()
 }
-

@@ -2,19 +2,11 @@
 
 use super::Config;
 use anyhow::{Context, Result, ensure};
-use applications::names;
-use atproto::http::origin;
 use atproto::{AtIdentifier, HttpOptions, ResolverOptions, Url};
-use durable_files::AtomicFile;
 use gateway::{Limits, SignInPolicy, TlsFiles};
-use runtime::TaskSet;
 use server_base::addresses::local_url;
-use server_base::files::{self, tolerate_full_disk};
 use std::net::{IpAddr, SocketAddr};
-use std::sync::Arc;
 use std::time::Duration;
-use tokio::net::TcpListener;
-use transport::tcp::Listener;
 
 /// The configuration of the gateway.
 pub struct GatewayConfig {
@@ -109,4 +101,3 @@ pub(crate) fn resolve_api_url(config: &GatewayConfig, address: SocketAddr) -> Re
     );
     Ok(format!("https://{host}:{}", address.port()).parse()?)
 }
-

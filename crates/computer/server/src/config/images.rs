@@ -1,15 +1,10 @@
 //! The configuration of container images.
 
-use anyhow::{Context, Result};
-use compute_api::{DiskAttacher, NodeService};
-use controller_runtime::Client;
-use images::{CacheLimits, ImageService, Listed, Store};
+use images::CacheLimits;
 use oci::registry::Proxy;
 use server_base::addresses::HOST_IP_FROM_GUEST;
-use server_base::files::tolerate_full_disk;
 use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::path::PathBuf;
 
 /// The configuration of container images.
 pub struct ImageConfig {
@@ -65,4 +60,3 @@ pub(crate) fn proxy_from_environment() -> Option<Proxy> {
     let bypass = format!("localhost,127.0.0.1,::1,{}", read_env("NO_PROXY").unwrap_or_default());
     Some(Proxy { bypass: bypass.split(',').map(str::to_owned).collect(), ..proxy })
 }
-

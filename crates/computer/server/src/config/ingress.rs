@@ -1,21 +1,10 @@
 //! The configuration of the proxy for Ingresses and LoadBalancer Services.
 
 use anyhow::{Context, Result, ensure};
-use api::Cluster;
-use apiserver::streams::TunnelHub;
-use applications::{Link, names};
-use async_trait::async_trait;
-use clusters::Traffic;
-use controller_runtime::Informers;
-use durable_files::AtomicFile;
 use gateway::TlsFiles;
 use ingress::{DefaultCertificate, TenantDomains};
-use runtime::{BoxError, TaskSet};
-use std::net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV4};
+use std::net::{IpAddr, SocketAddr};
 use std::ops::RangeInclusive;
-use std::path::Path;
-use std::sync::Arc;
-use tokio::net::TcpListener;
 
 /// The configuration of the proxy.
 pub struct IngressConfig {
@@ -53,4 +42,3 @@ impl IngressConfig {
         self.default_certificate.clone().map(load).transpose().context("cannot use --ingress-tls-cert")
     }
 }
-

@@ -1,14 +1,7 @@
 //! The configuration of the relays that the server hosts.
 
 use super::Config;
-use anyhow::{Context, Result, ensure};
-use links::relay::{HostedOptions, HostedRelay};
-use rental::Rentals;
-use runtime::{BackoffOptions, TaskPolicy, TaskSet};
-use std::sync::Arc;
-use std::time::Duration;
-use transport::certificates::{CertificateSource, Holder};
-use transport::tcp::Listener;
+use anyhow::{Result, ensure};
 
 /// The relays that the server runs itself. The default is none.
 #[derive(Clone, Debug, Default)]
@@ -37,4 +30,3 @@ impl RelayConfig {
         self.link_host().into_iter().chain(ingress_host).map(str::to_owned).collect()
     }
 }
-

@@ -1,24 +1,13 @@
 //! The configuration of renting from the compute market.
 
-use anyhow::{Context, Result, anyhow, ensure};
+use anyhow::{Result, ensure};
 use api::market::NodeSource;
-use applications::{ComponentSpec, Link, RequesterProfile, RequesterSettings, names};
-use async_trait::async_trait;
+use applications::{RequesterProfile, RequesterSettings};
 use atproto::http::origin;
-use atproto::{AtIdentifier, Did, HttpClient, Resolver, Url, oauth};
-use axum::extract::Request;
-use axum::response::Response;
-use controller_runtime::Informers;
+use atproto::{AtIdentifier, Url};
 use jiff::SignedDuration;
-use market::{Contracts, DriverOptions, ErrorKind, Network, Repository};
-use replicas::Shards;
-use requester::{Requester, Timeouts};
-use runtime::TaskSet;
-use server_base::ownership::Ownership;
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::time::Duration;
-use tower_service::Service;
 
 /// The configuration of renting. It is enabled if there is a relay or a bidder.
 pub struct RentingConfig {
@@ -72,7 +61,6 @@ impl RentingConfig {
         Ok(())
     }
 
-
     /// Returns a lifetime for join tokens that covers every round of the auction, and the VM's boot.
     pub(crate) fn join_token_lifetime(&self) -> Option<Duration> {
         let options = self.auction_options(None);
@@ -94,4 +82,3 @@ impl RentingConfig {
         options
     }
 }
-

@@ -1,24 +1,7 @@
 //! The configuration of the SSH gateway.
 
-use anyhow::{Context, Result};
-use applications::{Link, names};
-use async_trait::async_trait;
-use atproto::http::origin;
-use atproto::{AtIdentifier, Did, HttpClient, Resolver, ResolverOptions, Url};
-use durable_files::AtomicFile;
-use market::Repository;
-use runtime::TaskSet;
-use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
-use server_base::files::tolerate_full_disk;
-use ssh_gateway::{HostKey, MarketVms, keys};
 use std::net::SocketAddr;
-use std::num::NonZeroUsize;
-use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::time::Duration;
-use tokio::net::TcpListener;
-use vault::Vault;
 
 /// The configuration of the SSH gateway.
 #[derive(Clone)]
@@ -40,4 +23,3 @@ pub struct SshConfig {
     /// How long a VM is kept after a session that sets `LC_KEEP_VM`.
     pub keep_duration: Duration,
 }
-

@@ -2,8 +2,8 @@
 
 use super::relays::Scope;
 use super::{Checks, Finding, Report, Severity, certificate_files, dns, host, oauth, ports, relays};
-use crate::config::Config;
 use crate::components::Core;
+use crate::config::Config;
 use apimachinery::status::ApiError;
 use apiserver::connect::ConnectHandler;
 use apiserver::request::RequestContext;

@@ -1,8 +1,8 @@
 //! Moves the shards of a running replica: its controllers, its contracts, and the leader's tasks.
 
-use crate::gateway::BoundGateway;
 use super::Controllers;
 use crate::components::Core;
+use crate::gateway::BoundGateway;
 use async_trait::async_trait;
 use replicas::{Shard, Shards, Workload};
 use runtime::{Attempts, BackoffOptions, BoxError, Shutdown, TaskError, TaskSet, error_chain};

@@ -48,7 +48,8 @@ async fn start_task(configure: impl FnOnce(&mut HostedOptions)) -> (SocketAddr, 
     configure(&mut options);
     let listener = TcpListener::bind(ANY_LOOPBACK_PORT).await.unwrap();
     let address = listener.local_addr().unwrap();
-    let task = tokio::spawn(async { HostedRelay::new(options).serve(&listener.into(), &runtime::Shutdown::new()).await });
+    let task =
+        tokio::spawn(async { HostedRelay::new(options).serve(&listener.into(), &runtime::Shutdown::new()).await });
     let url = format!("https://{HOST}:{}", address.port()).parse().unwrap();
     (address, Options { relay_ca_pem: Some(issued.cert.pem()), guard: Some(Vec::new()), ..relay_only(url) }, task)
 }

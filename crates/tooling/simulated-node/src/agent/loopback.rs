@@ -21,7 +21,8 @@ pub(super) fn require_loopback(url: &Url) -> Result<(), BoxError> {
     let is_loopback = match url.host() {
         Some(Host::Ipv4(address)) => address.is_loopback(),
         Some(Host::Ipv6(address)) => address.is_loopback(),
-        host => host == Some(Host::Domain("localhost")),
+        Some(Host::Domain(name)) => name == "localhost" || name.ends_with(".localhost"),
+        None => false,
     };
     if is_loopback {
         Ok(())

@@ -2,7 +2,7 @@
 //!
 //! | Request | Response |
 //! | --- | --- |
-//! | `PUT /NAME` | 200 once the body is durable. After a 500, it may be durable or not |
+//! | `PUT /NAME`, `POST /NAME` | 200 once the body is durable. After a 500, it may be durable or not |
 //! | `GET /NAME` | 200 with the last durable value, or 404 |
 //! | `GET /` | 200 |
 
@@ -52,12 +52,12 @@ async fn handle(server: &Process, request: Request<Incoming>) -> io::Result<Vec<
     match request.method().clone() {
         Method::GET if name == "/" => Ok(Vec::new()),
         Method::GET => files.get(&path)?.content(),
-        Method::PUT => {
+        Method::PUT | Method::POST => {
             let value = Limited::new(request.into_body(), MAX_VALUE_BYTES).collect().await;
             let value = value.map_err(|error| io::Error::new(ErrorKind::InvalidInput, error))?;
             files.write(&path, Entry::file(value.to_bytes())).await?;
             Ok(Vec::new())
         }
-        _ => Err(io::Error::new(ErrorKind::InvalidInput, "the method must be GET or PUT")),
+        _ => Err(io::Error::new(ErrorKind::InvalidInput, "the method must be GET, PUT or POST")),
     }
 }

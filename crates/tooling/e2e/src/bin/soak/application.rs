@@ -1,0 +1,203 @@
+//! One cluster with an application that stores values on a volume, and the writes that it has acknowledged.
+//!
+//! Every key is written with only one value. A request that a frozen process delivers late therefore changes nothing.
+
+use crate::gateway::{REQUEST_TIMEOUT, Session, with_timeout};
+use crate::journal::{Journal, Violation};
+use anyhow::{Result, bail, ensure};
+use atproto::Url;
+use atproto::http::Request;
+use controller_runtime::Client;
+use e2e::gateway::string;
+use http::{Method, StatusCode};
+use serde_json::{Value, json};
+use std::path::Path;
+
+const CONFIG_MAPS: &str = "/api/v1/namespaces/default/configmaps";
+const CLAIMS: &str = "/api/v1/namespaces/default/persistentvolumeclaims";
+const SERVICES: &str = "/api/v1/namespaces/default/services";
+const DEPLOYMENTS: &str = "/apis/apps/v1/namespaces/default/deployments";
+const INGRESSES: &str = "/apis/networking.k8s.io/v1/namespaces/default/ingresses";
+const SNAPSHOTS: &str = "/apis/snapshot.storage.k8s.io/v1/namespaces/default/volumesnapshots";
+const PORT: u16 = 8080;
+
+/// The acknowledged state of a cluster, which its copies must have too.
+#[derive(Clone, Default)]
+pub(crate) struct Content {
+    /// Each is both a ConfigMap and a value on the volume.
+    pub(crate) keys: Vec<String>,
+    /// The number of the PersistentVolumeClaim, which grows with each restore from a snapshot.
+    claim_number: u32,
+}
+
+pub(crate) struct Application<'a> {
+    pub(crate) cluster: String,
+    pub(crate) content: Content,
+    journal: &'a Journal,
+    session: &'a Session,
+    client: Client,
+    url: Url,
+}
+
+impl<'a> Application<'a> {
+    /// Waits until a cluster exists, and gets a kubeconfig for it. `directory` gets that file.
+    pub(crate) fn connect(
+        journal: &'a Journal,
+        session: &'a Session,
+        directory: &Path,
+        cluster: &str,
+        content: Content,
+    ) -> Result<Self> {
+        let input = json!({"name": cluster});
+        let host = journal.retry(format_args!("get the URL of {cluster}"), || {
+            string(&session.call("getCluster", &input)?["cluster"]["status"]["ingressUrl"])
+        })?;
+        let issued =
+            journal.retry(format_args!("get a kubeconfig of {cluster}"), || session.call("getKubeconfig", &input))?;
+        let file = tempfile::NamedTempFile::new_in(directory)?;
+        std::fs::write(&file, string(&issued["kubeconfig"])?)?;
+        let client = server::kubeconfig::client(file.path())?;
+        Ok(Self { cluster: cluster.to_owned(), content, journal, session, client, url: host.parse()? })
+    }
+
+    pub(crate) fn deploy(&self) -> Result<()> {
+        let labels = json!({"app": "kv"});
+        let container = json!({
+            "name": "kv", "image": e2e::IMAGE, "command": ["simulated-kv", PORT.to_string(), "/data"],
+            "ports": [{"containerPort": PORT}], "volumeMounts": [{"name": "data", "mountPath": "/data"}],
+        });
+        let pod = json!({"containers": [container], "volumes": self.volumes(), "terminationGracePeriodSeconds": 1});
+        let deployment = json!({
+            "selector": {"matchLabels": labels}, "strategy": {"type": "Recreate"},
+            "template": {"metadata": {"labels": labels}, "spec": pod},
+        });
+        let backend = json!({"service": {"name": "kv", "port": {"number": PORT}}});
+        self.create_claim(&Value::Null)?;
+        self.create(DEPLOYMENTS, "kv", json!({"spec": deployment}))?;
+        self.create(SERVICES, "kv", json!({"spec": {"selector": labels, "ports": [{"port": PORT}]}}))?;
+        self.create(INGRESSES, "kv", json!({"spec": {"defaultBackend": backend}}))
+    }
+
+    /// Stores `key` as an object and on the volume. The request wakes a sleeping cluster.
+    pub(crate) fn write(&mut self, key: String) -> Result<()> {
+        self.create(CONFIG_MAPS, &key, json!({"data": {"value": value_of(&key)}}))?;
+        let post = Request::post(self.url.join(&key)?, "text/plain", value_of(&key));
+        self.journal.retry(format_args!("write {key} to the volume of {}", self.cluster), || {
+            let response = self.session.send(post.clone())?;
+            ensure!(
+                response.status == StatusCode::OK,
+                "{}: {}",
+                response.status,
+                String::from_utf8_lossy(&response.body)
+            );
+            Ok(())
+        })?;
+        self.content.keys.push(key);
+        Ok(())
+    }
+
+    /// Checks that the cluster has every acknowledged write.
+    pub(crate) fn verify(&self) -> Result<()> {
+        let cluster = &self.cluster;
+        let list: Value = self.journal.retry(format_args!("list the objects of {cluster}"), || {
+            with_timeout(REQUEST_TIMEOUT, self.client.get_json(CONFIG_MAPS))
+        })?;
+        for key in &self.content.keys {
+            let has_key = |item: &Value| item["metadata"]["name"] == **key && item["data"]["value"] == value_of(key);
+            let items = list["items"].as_array();
+            ensure!(items.is_some_and(|items| items.iter().any(has_key)), "{cluster} has lost the ConfigMap {key}");
+            self.journal.retry(format_args!("read {key} from the volume of {cluster}"), || self.read(key))?;
+        }
+        Ok(())
+    }
+
+    fn read(&self, key: &str) -> Result<()> {
+        let response = self.session.send(Request::get(self.url.join(key)?))?;
+        let body = String::from_utf8_lossy(&response.body);
+        match response.status {
+            StatusCode::OK if body == value_of(key) => Ok(()),
+            StatusCode::OK => Err(Violation(format!("the acknowledged value has changed to {body:?}")).into()),
+            // The proxy also responds with 404, but with another message.
+            StatusCode::NOT_FOUND if body == "No such file or directory" => {
+                Err(Violation("an acknowledged write is lost".into()).into())
+            }
+            status => bail!("{status}: {body}"),
+        }
+    }
+
+    /// Takes a snapshot of the volume, and moves the application to a new volume that is restored from it.
+    pub(crate) fn move_to_snapshot(&mut self) -> Result<()> {
+        let old_claim = self.claim();
+        self.create(SNAPSHOTS, &old_claim, json!({"spec": {"source": {"persistentVolumeClaimName": old_claim}}}))?;
+        self.wait_for(SNAPSHOTS, &old_claim, |snapshot| snapshot["status"]["readyToUse"] == true)?;
+        self.content.claim_number += 1;
+        self.create_claim(
+            &json!({"apiGroup": "snapshot.storage.k8s.io", "kind": "VolumeSnapshot", "name": old_claim}),
+        )?;
+        let patch = json!({"spec": {"template": {"spec": {"volumes": self.volumes()}}}});
+        self.request(&Method::PATCH, &format!("{DEPLOYMENTS}/kv"), &patch, StatusCode::OK)?;
+        // A claim stays until its Pod is gone, so later requests reach the new volume.
+        self.delete(CLAIMS, &old_claim)?;
+        self.verify()?;
+        self.delete(SNAPSHOTS, &old_claim)
+    }
+
+    fn claim(&self) -> String {
+        format!("data-{}", self.content.claim_number)
+    }
+
+    fn volumes(&self) -> Value {
+        json!([{"name": "data", "persistentVolumeClaim": {"claimName": self.claim()}}])
+    }
+
+    fn create_claim(&self, data_source: &Value) -> Result<()> {
+        let resources = json!({"requests": {"storage": "16Mi"}});
+        let spec = json!({"accessModes": ["ReadWriteOnce"], "resources": resources, "dataSource": data_source});
+        self.create(CLAIMS, &self.claim(), json!({"spec": spec}))
+    }
+
+    fn create(&self, collection: &str, name: &str, mut object: Value) -> Result<()> {
+        object["metadata"] = json!({"name": name});
+        if collection == SNAPSHOTS {
+            object["apiVersion"] = json!("snapshot.storage.k8s.io/v1");
+            object["kind"] = json!("VolumeSnapshot");
+        }
+        self.request(&Method::POST, collection, &object, StatusCode::CONFLICT)
+    }
+
+    fn delete(&self, collection: &str, name: &str) -> Result<()> {
+        let path = format!("{collection}/{name}");
+        self.request(&Method::DELETE, &path, &json!({}), StatusCode::NOT_FOUND)?;
+        self.journal.retry(format_args!("see the deletion of {path} in {}", self.cluster), || {
+            let list: Value = with_timeout(REQUEST_TIMEOUT, self.client.get_json(collection))?;
+            match list["items"].as_array().into_iter().flatten().find(|item| item["metadata"]["name"] == name) {
+                Some(object) => bail!("it still exists: {object}"),
+                None => Ok(()),
+            }
+        })
+    }
+
+    fn wait_for(&self, collection: &str, name: &str, is_done: fn(&Value) -> bool) -> Result<()> {
+        let path = format!("{collection}/{name}");
+        self.journal.retry(format_args!("complete {path} in {}", self.cluster), || {
+            let object: Value = with_timeout(REQUEST_TIMEOUT, self.client.get_json(&path))?;
+            ensure!(is_done(&object), "its status is {}", object["status"]);
+            Ok(())
+        })
+    }
+
+    /// Repeats a request until it succeeds. `already_done` is the status that follows an attempt whose response was lost.
+    fn request(&self, method: &Method, path: &str, body: &Value, already_done: StatusCode) -> Result<()> {
+        let content_type = if method == Method::PATCH { "application/merge-patch+json" } else { "application/json" };
+        self.journal.retry(format_args!("{method} {path} in {}", self.cluster), || {
+            let request = self.client.raw(method.clone(), path, content_type, body.to_string().into());
+            let status = with_timeout(REQUEST_TIMEOUT, request)?.status();
+            ensure!(status.is_success() || status == already_done, "the status is {status}");
+            Ok(())
+        })
+    }
+}
+
+fn value_of(key: &str) -> String {
+    format!("the value of {key}")
+}

@@ -1,0 +1,250 @@
+//! The hosts and the processes of one gateway and its market.
+//!
+//! The replicas listen on 127.0.0.2 and 127.0.0.3, behind a load balancer on 127.0.0.1. The network namespace is
+//! private, so all ports are fixed.
+
+use crate::balancer::Balancer;
+use crate::gateway::with_timeout;
+use crate::namespace::{self, Disk};
+use crate::process::Process;
+use crate::{StoreKind, atproto_network};
+use anyhow::{Context, Result, ensure};
+use controller_runtime::Client;
+use e2e::Artifacts;
+use e2e::gateway::{PASSWORD, block_on};
+use e2e::stores::Postgres;
+use parking_lot::Mutex;
+use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject as _;
+use server::{ReplicaStatus, files};
+use simulated_node::Simulator;
+use std::fs;
+use std::net::Ipv4Addr;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Clients resolve the subdomains of `localhost` to loopback without DNS.
+pub(crate) const DOMAIN: &str = "soak.localhost";
+pub(crate) const TENANT_HANDLES: [&str; 3] = ["tenant1.test", "tenant2.test", "tenant3.test"];
+pub(crate) const BIDDER_HANDLES: [&str; 2] = ["bidder1.test", "bidder2.test"];
+/// The account that checks each provider of nodes after a fault.
+pub(crate) const PROBE_HANDLE: &str = "probe.test";
+
+const HTTPS_PORT: u16 = 443;
+const API_PORT: u16 = 6443;
+const LINK_RELAY_ADDRESS: &str = "127.0.0.1:3340";
+const ROOTS_FILE: &str = "roots.pem";
+const HEALTH_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The market's timeouts are short, so that a lost node is replaced in well under a minute.
+const REPLICA_FLAGS: [&str; 15] = [
+    "--no-acme",
+    "--no-prepare",
+    "--allow-anyone",
+    "--allow-unconfined-vms",
+    "--gateway-rate-limit=10000",
+    "--hold=1s",
+    "--drain-timeout=2s",
+    "--wake-timeout=5s",
+    "--backup-interval=0",
+    "--backup-keep-last=6",
+    "--market-bid-window=5s",
+    "--market-receipt-timeout=10s",
+    "--market-release-timeout=15s",
+    "--market-join-timeout=30s",
+    "--market-grace-period=30s",
+];
+
+/// A replica or a bidder.
+pub(crate) struct Host {
+    pub(crate) process: Process,
+    /// The state directory.
+    pub(crate) disk: Disk,
+    /// Runs the host's machines.
+    pub(crate) simulator: Simulator,
+}
+
+impl Host {
+    /// Returns a client with the operator's credential, on a new connection.
+    pub(crate) fn operator(&self) -> Result<Client> {
+        server::kubeconfig::client(&self.disk.path.join(files::ADMIN_KUBECONFIG))
+    }
+}
+
+pub(crate) struct Deployment {
+    pub(crate) directory: PathBuf,
+    pub(crate) replicas: Vec<Host>,
+    pub(crate) bidders: Vec<Host>,
+    /// The directory `clusters` of all replicas.
+    pub(crate) volumes: Disk,
+    pub(crate) postgres: Option<Mutex<Postgres>>,
+    pub(crate) atproto: Process,
+    /// `None` if the leader hosts the link relay.
+    pub(crate) link_relay: Option<Process>,
+    balancer: Arc<Balancer>,
+}
+
+impl Deployment {
+    /// Prepares the files and the processes in `directory`, and starts only PostgreSQL and the load balancer.
+    pub(crate) fn new(directory: &Path, store: StoreKind, gateway_program: Option<&Path>) -> Result<Self> {
+        let artifacts = Artifacts::from_environment()?;
+        let program = &artifacts.program;
+        namespace::prepare(directory, &["", "api.", "link.", "vms."].map(|label| format!("{label}{DOMAIN}")))?;
+        write_certificates(directory)?;
+        let path = |name: &str| directory.join(name).display().to_string();
+        let volumes = Disk::mount(directory.join("volumes"))?;
+        let mut shared_flags = atproto_network::flags();
+        shared_flags.push(format!("--link-relay-ca={}", path("ingress.crt")));
+        shared_flags.push(format!("--agent={}", artifacts.agent.display()));
+        let mut replica_flags = vec![
+            format!("--domain={DOMAIN}"),
+            format!("--control-plane-endpoint=127.0.0.1:{API_PORT}"),
+            format!("--backup-to={}", path("backups")),
+            format!("--encryption-key-file={}", path("key")),
+        ];
+        replica_flags.extend(REPLICA_FLAGS.map(String::from));
+        for service in ["gateway", "ingress"] {
+            replica_flags.push(format!("--{service}-tls-cert={}.crt", path(service)));
+            replica_flags.push(format!("--{service}-tls-key={}.key", path(service)));
+        }
+        let generated = Command::new(program).args(["admin", "key", "generate", &path("key")]).output()?;
+        ensure!(generated.status.success(), "cannot generate a key: {}", String::from_utf8_lossy(&generated.stderr));
+
+        let mut postgres = None;
+        let mut link_relay = None;
+        let mut replica_count = 1;
+        if store == StoreKind::Postgres {
+            let server = Postgres::start()?;
+            replica_flags.push(format!("--store={}", server.url()));
+            postgres = Some(Mutex::new(server));
+            replica_count = 2;
+            shared_flags.push(format!("--link-relay=https://link.{DOMAIN}"));
+        } else {
+            let mut command = Command::new(program);
+            command.args(["relay", "link", "--listen", LINK_RELAY_ADDRESS]);
+            link_relay = Some(Process::new("link-relay", command, directory, LINK_RELAY_ADDRESS)?);
+            shared_flags.push(format!("--link-relay=http://{LINK_RELAY_ADDRESS}"));
+        }
+
+        let mut replicas = Vec::new();
+        for index in 0..replica_count {
+            let ip = replica_ip(index);
+            let mut command = Command::new(gateway_program.unwrap_or(program));
+            command.arg("serve").args(&shared_flags).args(&replica_flags).arg(format!("--listen={ip}:{API_PORT}"));
+            command.args(["gateway", "ingress"].map(|service| format!("--{service}-listen={ip}:{HTTPS_PORT}")));
+            let has_local_nodes = gateway_program.is_none();
+            let host = new_host(directory, &format!("replica{}", index + 1), command, ": serving ", has_local_nodes)?;
+            std::os::unix::fs::symlink(&volumes.path, host.disk.path.join("clusters"))?;
+            replicas.push(host);
+        }
+
+        fs::write(directory.join("password"), PASSWORD)?;
+        let mut bidders = Vec::new();
+        for handle in BIDDER_HANDLES {
+            let mut command = Command::new(program);
+            command.args(["bidder", "run", "--cpus=32", "--memory=64Gi", "--disk=1Ti", "--pds-write-limits=none"]);
+            command.args(&shared_flags).args(["--account", handle, "--password-file", &path("password")]);
+            let name = handle.trim_end_matches(".test");
+            command.args(["--state-dir", &path(name)]);
+            bidders.push(new_host(directory, name, command, "the bidder is ready", true)?);
+        }
+
+        let mut command = Command::new(std::env::current_exe()?);
+        command.arg("atproto-network").arg(directory);
+        let atproto = Process::new("atproto", command, directory, atproto_network::READY_MESSAGE)?;
+        let balancer =
+            block_on(Balancer::start(&[HTTPS_PORT, API_PORT], (0..replica_count).map(replica_ip).collect()))?;
+        Ok(Self {
+            directory: directory.to_owned(),
+            replicas,
+            bidders,
+            volumes,
+            postgres,
+            atproto,
+            link_relay,
+            balancer,
+        })
+    }
+
+    pub(crate) fn hosts(&self) -> impl Iterator<Item = &Host> {
+        self.replicas.iter().chain(&self.bidders)
+    }
+
+    /// All processes but PostgreSQL, in the order of their first start.
+    pub(crate) fn processes(&self) -> impl Iterator<Item = &Process> {
+        [&self.atproto].into_iter().chain(&self.link_relay).chain(self.hosts().map(|host| &host.process))
+    }
+
+    /// The index of the replica that has last reported itself as the leader.
+    pub(crate) fn leader(&self) -> usize {
+        let is_leader = |replica: &Host| {
+            let json = fs::read(replica.disk.path.join(files::REPLICAS)).unwrap_or_default();
+            let statuses: Vec<ReplicaStatus> = serde_json::from_slice(&json).unwrap_or_default();
+            statuses.iter().any(|status| status.local && status.leader)
+        };
+        self.replicas.iter().position(is_leader).unwrap_or(0)
+    }
+
+    /// Kills the processes and unmounts the disks. With `keeps_state`, their files are copied to the directory.
+    pub(crate) fn stop(self, keeps_state: bool) -> Result<()> {
+        self.processes().try_for_each(|process| process.signal_all(rustix::process::Signal::KILL))?;
+        for disk in self.hosts().map(|host| &host.disk).chain([&self.volumes]) {
+            if keeps_state {
+                Command::new("cp").arg("-a").arg(&disk.path).arg(disk.path.with_extension("state")).status()?;
+            }
+            disk.unmount()?;
+        }
+        namespace::restore_hosts()
+    }
+
+    /// Requests `/readyz` of a replica, and passes the result to the load balancer.
+    pub(crate) fn check_health(&self, index: usize) -> Result<()> {
+        let replica = &self.replicas[index];
+        let result = replica.operator().and_then(|client| with_timeout(HEALTH_TIMEOUT, client.get_text("/readyz")));
+        self.balancer.set_health(replica_ip(index), result.is_ok());
+        result.map(drop).with_context(|| format!("{} is not ready", replica.process.name))
+    }
+}
+
+fn replica_ip(index: usize) -> Ipv4Addr {
+    Ipv4Addr::new(127, 0, 0, 2 + u8::try_from(index).expect("there are few replicas"))
+}
+
+fn new_host(
+    directory: &Path,
+    name: &str,
+    mut command: Command,
+    ready_message: &'static str,
+    has_machines: bool,
+) -> Result<Host> {
+    let disk = Disk::mount(directory.join(name))?;
+    let machines = directory.join(format!("{name}-machines"));
+    let simulator = Simulator::start(&machines)?;
+    if has_machines {
+        command.arg("--test-simulated-nodes").arg(&machines);
+    }
+    command.env("SOCIALWEB_STATE", &disk.path).env("SOCIALWEB_CACHE", directory.join("cache"));
+    command.env("SSL_CERT_FILE", directory.join(ROOTS_FILE));
+    Ok(Host { process: Process::new(name, command, directory, ready_message)?, disk, simulator })
+}
+
+/// Writes a self-signed certificate for the gateway, and one for its other host names.
+fn write_certificates(directory: &Path) -> Result<()> {
+    let gateway_names = vec![DOMAIN.to_owned()];
+    let ingress_names = vec![format!("*.{DOMAIN}"), format!("*.vms.{DOMAIN}")];
+    let mut roots = String::new();
+    for (service, names) in [("gateway", gateway_names), ("ingress", ingress_names)] {
+        let issued = rcgen::generate_simple_self_signed(names)?;
+        fs::write(directory.join(format!("{service}.crt")), issued.cert.pem())?;
+        fs::write(directory.join(format!("{service}.key")), issued.signing_key.serialize_pem())?;
+        roots.push_str(&issued.cert.pem());
+    }
+    Ok(fs::write(directory.join(ROOTS_FILE), roots)?)
+}
+
+/// Returns the certificates of the deployment in `directory`.
+pub(crate) fn read_roots(directory: &Path) -> Result<Vec<CertificateDer<'static>>> {
+    Ok(CertificateDer::pem_file_iter(directory.join(ROOTS_FILE))?.collect::<Result<_, _>>()?)
+}

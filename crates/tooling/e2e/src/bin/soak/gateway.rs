@@ -1,0 +1,70 @@
+//! An account's browser session on the gateway. Each request uses a new connection through the load balancer.
+
+use crate::deployment::{DOMAIN, read_roots};
+use anyhow::{Context, Result};
+use atproto::http::{Request, Response, origin};
+use atproto::{HttpClient, HttpOptions, Url};
+use atproto_server::submit_sign_in_form;
+use e2e::gateway::{PASSWORD, block_on, output, string, xrpc_request};
+use http::header;
+use serde_json::{Value, json};
+use std::path::Path;
+use std::time::Duration;
+
+/// A request to a frozen process gets no response.
+pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// Runs a request until it completes or `timeout` expires.
+pub(crate) fn with_timeout<T, E>(timeout: Duration, request: impl Future<Output = Result<T, E>>) -> Result<T>
+where
+    E: std::error::Error + Send + Sync + 'static,
+{
+    let result = block_on(async { tokio::time::timeout(timeout, request).await });
+    Ok(result.with_context(|| format!("no response within {timeout:?}"))??)
+}
+
+pub(crate) struct Session {
+    url: Url,
+    http: HttpOptions,
+    cookie: String,
+}
+
+impl Session {
+    /// Signs in with OAuth, which also lets the gateway rent for the account. `directory` is that of the deployment.
+    pub(crate) fn sign_in(directory: &Path, handle: &str) -> Result<Self> {
+        let extra_roots = read_roots(directory)?;
+        let http = HttpOptions { extra_roots, timeout: REQUEST_TIMEOUT, ..HttpOptions::loopback() };
+        let mut session = Self { url: format!("https://{DOMAIN}").parse()?, http, cookie: String::new() };
+        let input = json!({"handle": handle}).to_string();
+        let response = session.send(Request::post(session.url.join("/oauth/login")?, "application/json", input))?;
+        let authorization_url = string(&output(&response)?["url"])?.parse()?;
+        let client = HttpClient::new(session.http.clone());
+        let callback_url = block_on(submit_sign_in_form(&client, &authorization_url, handle, PASSWORD))?;
+        let callback = Request::get(callback_url).header(header::COOKIE, cookie_of(&response)?);
+        session.cookie = cookie_of(&session.send(callback)?)?;
+        Ok(session)
+    }
+
+    /// Sends a request without the session's cookie.
+    pub(crate) fn send(&self, request: Request) -> Result<Response> {
+        Ok(block_on(HttpClient::new(self.http.clone()).send(request))?)
+    }
+
+    /// Calls a method by its short name, such as `createCluster`.
+    pub(crate) fn try_call(&self, method: &str, input: &Value) -> Result<Response> {
+        let (_, request) = xrpc_request(&self.url, method, input)?;
+        self.send(request.header(header::COOKIE, &self.cookie).header(header::ORIGIN, origin(&self.url)))
+    }
+
+    /// Like [`Self::try_call`], but requires success and returns the output.
+    pub(crate) fn call(&self, method: &str, input: &Value) -> Result<Value> {
+        output(&self.try_call(method, input)?).with_context(|| format!("{method} failed"))
+    }
+}
+
+fn cookie_of(response: &Response) -> Result<String> {
+    let cookie = response.header("set-cookie").and_then(|cookie| cookie.split(';').next());
+    Ok(cookie
+        .with_context(|| format!("no cookie is set; the location is {:?}", response.header("location")))?
+        .to_owned())
+}

@@ -1,0 +1,108 @@
+//! `cargo xtask soak`: accounts use a gateway at random, while its processes are killed and frozen and its disks fill up.
+//!
+//! The servers are processes of the real program, and the nodes are simulated. `docs/internals/soak.md` describes the
+//! steps, the faults and the checks.
+
+mod account;
+mod application;
+mod atproto_network;
+mod balancer;
+mod deployment;
+mod faults;
+mod gateway;
+mod growth;
+mod invariants;
+mod journal;
+mod namespace;
+mod process;
+mod run;
+mod samples;
+
+use anyhow::{Context, Result, ensure};
+use clap::{Args, Parser, Subcommand, ValueEnum};
+use std::path::PathBuf;
+use std::process::ExitCode;
+
+#[derive(Parser)]
+#[command(bin_name = "cargo xtask soak", about = "Run a gateway under random use and faults. Needs root")]
+struct Arguments {
+    #[command(flatten)]
+    options: Options,
+    #[command(subcommand)]
+    role: Option<Role>,
+}
+
+#[derive(Args, Clone)]
+struct Options {
+    /// How long new steps and faults begin. The last recovery and the checks take longer
+    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=1440))]
+    minutes: u32,
+    /// Selects the steps and the faults, but not their timing [default: a random one]
+    #[arg(long)]
+    seed: Option<u64>,
+    /// Run only this deployment [default: both, side by side]
+    #[arg(long)]
+    store: Option<StoreKind>,
+    /// Inject only this kind of fault
+    #[arg(long)]
+    faults: Option<faults::Focus>,
+    /// The program that runs the replicas, such as an earlier release. Their clusters then rent all nodes
+    #[arg(long, value_name = "FILE")]
+    gateway_program: Option<PathBuf>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+enum StoreKind {
+    /// Two replicas on PostgreSQL, which host the link relay
+    Postgres,
+    /// One server on the embedded store, and a separate link relay
+    Embedded,
+}
+
+impl StoreKind {
+    fn name(self) -> &'static str {
+        match self {
+            Self::Postgres => "postgres",
+            Self::Embedded => "embedded",
+        }
+    }
+}
+
+/// The child processes that this program runs as.
+#[derive(Subcommand)]
+enum Role {
+    #[command(hide = true)]
+    Deployment { store: StoreKind, seed: u64 },
+    #[command(hide = true)]
+    AtprotoNetwork { directory: PathBuf },
+}
+
+fn main() -> Result<ExitCode> {
+    let Arguments { options, role } = Arguments::parse();
+    match role {
+        None => run_deployments(&options),
+        Some(Role::Deployment { store, seed }) => run::run(&options, store, seed),
+        Some(Role::AtprotoNetwork { directory }) => atproto_network::serve(&directory).map(|never| match never {}),
+    }
+}
+
+/// Runs each deployment in a process and in namespaces of its own.
+fn run_deployments(options: &Options) -> Result<ExitCode> {
+    ensure!(rustix::process::geteuid().is_root(), "the soak creates namespaces and file systems; run it as root");
+    let seed = options.seed.unwrap_or_else(|| rand::random::<u32>().into());
+    println!("seed {seed}");
+    let stores = options.store.map_or(vec![StoreKind::Postgres, StoreKind::Embedded], |store| vec![store]);
+    let mut children = Vec::new();
+    for store in stores {
+        let mut command = namespace::command()?;
+        command.args(std::env::args_os().skip(1)).args(["deployment", store.name(), &seed.to_string()]);
+        children.push(command.spawn().context("cannot run unshare")?);
+    }
+    let mut code = ExitCode::SUCCESS;
+    for mut child in children {
+        if !child.wait()?.success() {
+            code = ExitCode::FAILURE;
+        }
+    }
+    Ok(code)
+}

@@ -1,0 +1,162 @@
+//! A server process, which is restarted as a service manager would.
+
+use crate::journal::Journal;
+use anyhow::{Context, Result, bail};
+use parking_lot::Mutex;
+use rustix::process::{Pid, Signal, kill_process};
+use std::fs::File;
+use std::io::{BufRead as _, BufReader, Seek as _, SeekFrom};
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
+use std::time::{Duration, Instant};
+
+const RESTART_DELAY: Duration = Duration::from_secs(1);
+
+pub(crate) struct Process {
+    pub(crate) name: String,
+    /// The output of all runs.
+    log: PathBuf,
+    /// The process logs this when it has started.
+    ready_message: &'static str,
+    state: Mutex<State>,
+}
+
+struct State {
+    command: Command,
+    child: Option<Child>,
+    /// The earlier runs that were asked to stop, and have not exited yet.
+    stopping: Vec<Child>,
+    /// When the next run starts, if none is active. `None` while a fault keeps the process down.
+    start_at: Option<Instant>,
+    run_number: u32,
+    is_ready: bool,
+    unread_log: LogReader,
+}
+
+impl Process {
+    /// The process starts at the first [`Self::supervise`] after [`Self::start`].
+    pub(crate) fn new(name: &str, mut command: Command, logs: &Path, ready_message: &'static str) -> Result<Self> {
+        let log = logs.join(format!("{name}.log"));
+        let output = File::options().create(true).append(true).open(&log)?;
+        command.stdin(Stdio::null()).stdout(output.try_clone()?).stderr(output);
+        let unread_log = LogReader::open(&log)?;
+        let state = State {
+            command,
+            child: None,
+            stopping: Vec::new(),
+            start_at: None,
+            run_number: 0,
+            is_ready: false,
+            unread_log,
+        };
+        Ok(Self { name: name.to_owned(), log, ready_message, state: Mutex::new(state) })
+    }
+
+    pub(crate) fn start(&self) {
+        self.state.lock().start_at = Some(Instant::now());
+    }
+
+    /// Starts the process if it should run. Fails if it has panicked, or has exited by itself after its start.
+    pub(crate) fn supervise(&self, journal: &Journal) -> Result<()> {
+        let state = &mut *self.state.lock();
+        let exit = state.child.as_mut().map(Child::try_wait).transpose()?.flatten();
+        while let Some(line) = state.unread_log.next_line()? {
+            if line.contains("panicked at") {
+                bail!("{} has panicked: {line}", self.name);
+            }
+            if line.contains(self.ready_message) && state.child.is_some() {
+                state.is_ready = true;
+            }
+        }
+        state.stopping.retain_mut(|child| matches!(child.try_wait(), Ok(None)));
+        if let Some(status) = exit {
+            if state.is_ready {
+                bail!("{} has exited while it was serving ({status}): {}", self.name, state.unread_log.last_line);
+            }
+            journal.record(&self.name, format!("did not start: {}", state.unread_log.last_line));
+            state.child = None;
+            state.start_at = Some(Instant::now() + RESTART_DELAY);
+        }
+        if state.child.is_none() && state.start_at.is_some_and(|time| time <= Instant::now()) {
+            state.child = Some(state.command.spawn().with_context(|| format!("cannot start {}", self.name))?);
+            state.run_number += 1;
+            state.is_ready = false;
+        }
+        Ok(())
+    }
+
+    /// Sends a signal that stops the process, and no longer supervises that run. [`Self::start`] begins the next one.
+    pub(crate) fn stop(&self, signal: Signal) -> Result<()> {
+        let mut state = self.state.lock();
+        state.start_at = None;
+        state.is_ready = false;
+        if let Some(child) = state.child.take() {
+            kill_process(Pid::from_child(&child), signal)?;
+            state.stopping.push(child);
+        }
+        Ok(())
+    }
+
+    /// Sends a signal to the current run, and to those that are stopping.
+    pub(crate) fn signal_all(&self, signal: Signal) -> Result<()> {
+        let state = self.state.lock();
+        state
+            .child
+            .iter()
+            .chain(&state.stopping)
+            .try_for_each(|child| Ok(kill_process(Pid::from_child(child), signal)?))
+    }
+
+    pub(crate) fn is_ready(&self) -> bool {
+        self.state.lock().is_ready
+    }
+
+    pub(crate) fn is_stopping(&self) -> bool {
+        !self.state.lock().stopping.is_empty()
+    }
+
+    /// The number of starts so far.
+    pub(crate) fn run_number(&self) -> u32 {
+        self.state.lock().run_number
+    }
+
+    /// Returns a reader of the lines that the process logs from now on.
+    pub(crate) fn follow_log(&self) -> Result<LogReader> {
+        LogReader::open(&self.log)
+    }
+}
+
+/// Reads the lines that are appended to a file.
+pub(crate) struct LogReader {
+    file: BufReader<File>,
+    partial_line: Vec<u8>,
+    last_line: String,
+}
+
+impl LogReader {
+    fn open(path: &Path) -> Result<Self> {
+        let mut file = File::open(path)?;
+        file.seek(SeekFrom::End(0))?;
+        Ok(Self { file: BufReader::new(file), partial_line: Vec::new(), last_line: String::new() })
+    }
+
+    fn next_line(&mut self) -> Result<Option<String>> {
+        self.file.read_until(b'\n', &mut self.partial_line)?;
+        if !self.partial_line.ends_with(b"\n") {
+            return Ok(None);
+        }
+        self.last_line = String::from_utf8_lossy(&self.partial_line).trim_end().to_owned();
+        self.partial_line.clear();
+        Ok(Some(self.last_line.clone()))
+    }
+
+    /// Reads the new lines up to the first one that contains `text`. Returns whether there is one.
+    pub(crate) fn find(&mut self, text: &str) -> Result<bool> {
+        while let Some(line) = self.next_line()? {
+            if line.contains(text) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+}

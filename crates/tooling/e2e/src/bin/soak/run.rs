@@ -1,0 +1,268 @@
+//! Runs one deployment.
+//!
+//! A run is divided into *epochs*. In each, the accounts take steps while rounds of faults alternate with recoveries. At
+//! its end they delete their clusters, and a sample shows what remains.
+
+use crate::account::{Account, Provider};
+use crate::deployment::{BIDDER_HANDLES, Deployment, PROBE_HANDLE, TENANT_HANDLES};
+use crate::faults::{self, Planner};
+use crate::gateway::Session;
+use crate::growth::{self, Sample};
+use crate::invariants::{self, Observer};
+use crate::journal::{Journal, Violation};
+use crate::{Options, StoreKind, atproto_network, samples};
+use anyhow::{Result, ensure};
+use parking_lot::Mutex;
+use rand::SeedableRng as _;
+use rand::rngs::StdRng;
+use std::path::Path;
+use std::process::ExitCode;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::thread::{self, sleep};
+use std::time::{Duration, Instant};
+
+const MAX_EPOCHS: u32 = 6;
+/// A shorter epoch would spend most of its time deleting clusters.
+const MIN_EPOCH_MINUTES: u32 = 3;
+const OBSERVATION_INTERVAL: Duration = Duration::from_millis(50);
+const HEALTH_INTERVAL: Duration = Duration::from_millis(500);
+const STEPS_FILE: &str = "steps.log";
+const PRINTED_STEPS: usize = 80;
+
+/// Runs the deployment with `store`, and prints the result. After a failure, its directory remains.
+pub(crate) fn run(options: &Options, store: StoreKind, seed: u64) -> Result<ExitCode> {
+    let directory = tempfile::Builder::new().prefix(&format!("soak-{}-", store.name())).tempdir()?.keep();
+    let journal = Journal::create(&directory.join(STEPS_FILE))?;
+    tracing::dispatcher::set_global_default(e2e::file_log(&directory.join("machines.log"))?)?;
+    let deployment = Deployment::new(&directory, store, options.gateway_program.as_deref())?;
+    let run = Run {
+        options,
+        store,
+        deployment: &deployment,
+        journal: &journal,
+        observer: Mutex::default(),
+        steps: TENANT_HANDLES.map(|_| AtomicU64::new(0)),
+        faults: AtomicU64::new(0),
+    };
+    let is_done = AtomicBool::new(false);
+    thread::scope(|scope| {
+        scope.spawn(|| run.observe(&is_done));
+        for index in 0..deployment.replicas.len() {
+            let deployment = &deployment;
+            let is_done = &is_done;
+            scope.spawn(move || {
+                while !is_done.load(Ordering::Relaxed) {
+                    // The load balancer gets the result.
+                    let _ = deployment.check_health(index);
+                    sleep(HEALTH_INTERVAL);
+                }
+            });
+        }
+        journal.report("run", run.run_epochs(seed));
+        is_done.store(true, Ordering::Relaxed);
+    });
+    let totals = run.totals();
+    let Some(failure) = journal.failure() else {
+        deployment.stop(false)?;
+        std::fs::remove_dir_all(&directory)?;
+        println!("{}: passed with {totals}", store.name());
+        return Ok(ExitCode::SUCCESS);
+    };
+    deployment.stop(true)?;
+    let steps = last_steps(&directory)?;
+    let name = store.name();
+    println!(
+        "{name}: the last steps:\n{steps}\n{name}: FAILED after {totals}\n  {failure}\n  All steps and logs are in {}\n  \
+         Repeat it with `cargo xtask soak --minutes {} --seed {seed} --store {name}`, and the same other flags",
+        directory.display(),
+        options.minutes
+    );
+    Ok(ExitCode::FAILURE)
+}
+
+fn last_steps(directory: &Path) -> Result<String> {
+    let steps = std::fs::read_to_string(directory.join(STEPS_FILE))?;
+    let lines = Vec::from_iter(steps.lines());
+    Ok(lines[lines.len().saturating_sub(PRINTED_STEPS)..].join("\n"))
+}
+
+struct Run<'a> {
+    options: &'a Options,
+    store: StoreKind,
+    deployment: &'a Deployment,
+    journal: &'a Journal,
+    observer: Mutex<Observer>,
+    /// The completed steps of each tenant.
+    steps: [AtomicU64; TENANT_HANDLES.len()],
+    faults: AtomicU64,
+}
+
+impl Run<'_> {
+    fn totals(&self) -> String {
+        let steps: u64 = self.steps.iter().map(|steps| steps.load(Ordering::Relaxed)).sum();
+        let contracts = self.observer.lock().contracts();
+        format!("{steps} steps, {contracts} contracts and {} faults", self.faults.load(Ordering::Relaxed))
+    }
+
+    /// Supervises the processes and checks the machines, until `is_done`.
+    fn observe(&self, is_done: &AtomicBool) {
+        while !is_done.load(Ordering::Relaxed) {
+            for process in self.deployment.processes() {
+                // The others must stay supervised, because a fault may be waiting for one.
+                self.journal.report("observer", process.supervise(self.journal));
+            }
+            self.journal.report("observer", self.observer.lock().observe(self.deployment));
+            sleep(OBSERVATION_INTERVAL);
+        }
+    }
+
+    /// Starts the processes, lets tenants and bidders vouch for each other, and signs the accounts in. The last session
+    /// is that of the probe.
+    fn start(&self) -> Result<Vec<Session>> {
+        for process in self.deployment.processes() {
+            process.start();
+            self.journal.retry(format_args!("start {}", process.name), || {
+                ensure!(process.run_number() <= 1, Violation("it has exited".to_owned()));
+                ensure!(process.is_ready(), "it has not logged that it is ready");
+                Ok(())
+            })?;
+        }
+        let bidders = BIDDER_HANDLES.into_iter().map(atproto_network::sign_in).collect::<Result<Vec<_>>>()?;
+        let mut sessions = Vec::new();
+        for handle in TENANT_HANDLES.into_iter().chain([PROBE_HANDLE]) {
+            let tenant = atproto_network::sign_in(handle)?;
+            for bidder in &bidders {
+                tenant.vouch_for(&bidder.did)?;
+                bidder.vouch_for(&tenant.did)?;
+            }
+            let sign_in = || Session::sign_in(&self.deployment.directory, handle);
+            sessions.push(self.journal.retry(format_args!("sign in as {handle}"), sign_in)?);
+        }
+        Ok(sessions)
+    }
+
+    fn run_epochs(&self, seed: u64) -> Result<()> {
+        let sessions = self.start()?;
+        let mut probed_providers = vec![Provider::Bidder(0), Provider::Bidder(1)];
+        let mut providers = vec![Provider::Market; 3];
+        if self.options.gateway_program.is_none() {
+            probed_providers.push(Provider::Local);
+            providers.push(Provider::Local);
+        }
+        // Each account has its own generator, so that its steps do not depend on the timing of the others.
+        let mut random = StdRng::seed_from_u64(seed);
+        let mut accounts = Vec::new();
+        for (handle, session) in TENANT_HANDLES.into_iter().chain([PROBE_HANDLE]).zip(&sessions) {
+            let name = handle.trim_end_matches(".test");
+            let random = StdRng::from_rng(&mut random);
+            accounts.push(Account::new(name, self.deployment, self.journal, session, &providers, random));
+        }
+        let (probe, tenants) = accounts.split_last_mut().expect("there is a probe");
+        let has_postgres = self.store == StoreKind::Postgres;
+        let mut planner = Planner { random, focus: self.options.faults, has_postgres, may_restart: true };
+        let mut recover = || self.recover(probe, &probed_providers);
+
+        recover()?;
+        let mut samples = Vec::new();
+        self.add_sample(&mut samples)?;
+        let epochs = (self.options.minutes / MIN_EPOCH_MINUTES).clamp(1, MAX_EPOCHS);
+        let started_at = Instant::now();
+        for epoch in 1..=epochs {
+            planner.may_restart = epoch <= epochs.div_ceil(2);
+            let deadline = started_at + Duration::from_secs(60) * self.options.minutes * epoch / epochs;
+            self.run_epoch(tenants, &mut planner, deadline, &mut recover);
+            self.add_sample(&mut samples)?;
+            println!("{}: epoch {epoch} of {epochs} ended after {}", self.store.name(), self.totals());
+        }
+        Ok(())
+    }
+
+    fn run_epoch(
+        &self,
+        tenants: &mut [Account<'_>],
+        planner: &mut Planner,
+        deadline: Instant,
+        recover: &mut dyn FnMut() -> Result<()>,
+    ) {
+        let is_ending = AtomicBool::new(false);
+        thread::scope(|scope| {
+            for (tenant, steps) in tenants.iter_mut().zip(&self.steps) {
+                let is_ending = &is_ending;
+                scope.spawn(move || {
+                    let result = take_steps(tenant, steps, is_ending);
+                    self.journal.report(tenant.name, result);
+                });
+            }
+            self.journal.report("recovery", self.inject_faults(planner, deadline, recover));
+            is_ending.store(true, Ordering::Relaxed);
+        });
+    }
+
+    /// No round begins before everything has recovered from the last one, because it could repair what that one broke.
+    fn inject_faults(
+        &self,
+        planner: &mut Planner,
+        deadline: Instant,
+        recover: &mut dyn FnMut() -> Result<()>,
+    ) -> Result<()> {
+        let mut steps_after_fault = self.steps.each_ref().map(|steps| steps.load(Ordering::Relaxed));
+        loop {
+            self.journal.retry("see a step of each tenant", || {
+                let mut counts = self.steps.iter().zip(steps_after_fault);
+                ensure!(counts.all(|(steps, before)| steps.load(Ordering::Relaxed) > before), "one is waiting");
+                Ok(())
+            })?;
+            if Instant::now() > deadline {
+                return Ok(());
+            }
+            if let Some(round) = planner.next_round() {
+                self.faults.fetch_add(faults::inject(&round, self.deployment, self.journal)?.into(), Ordering::Relaxed);
+            }
+            steps_after_fault = self.steps.each_ref().map(|steps| steps.load(Ordering::Relaxed));
+            recover()?;
+        }
+    }
+
+    /// Waits until all processes serve, each of `providers` has run a new cluster's Pod, and all machines have claims.
+    fn recover(&self, probe: &mut Account<'_>, providers: &[Provider]) -> Result<()> {
+        self.journal.retry("see that all processes are ready", || {
+            for process in self.deployment.processes() {
+                ensure!(process.is_ready(), "{} has not started", process.name);
+            }
+            (0..self.deployment.replicas.len()).try_for_each(|index| self.deployment.check_health(index))
+        })?;
+        providers.iter().try_for_each(|provider| probe.create(*provider))?;
+        probe.delete_all()?;
+        invariants::wait_for_claims(self.deployment, self.journal)?;
+        self.journal.record("recovery", "everything works");
+        Ok(())
+    }
+
+    /// Waits until nothing has grown, because some things are released only after a timeout.
+    fn add_sample(&self, earlier: &mut Vec<Sample>) -> Result<()> {
+        invariants::wait_for_no_machines(self.deployment, self.journal)?;
+        let sample = self.journal.retry("return to the earlier size", || {
+            let contracts = self.observer.lock().contracts();
+            let sample = samples::take(self.deployment, contracts)?;
+            let findings = growth::find(earlier, &sample);
+            if !findings.is_empty() {
+                sleep(Duration::from_secs(2));
+            }
+            ensure!(findings.is_empty(), "these have grown:\n    {}", findings.join("\n    "));
+            Ok(sample)
+        })?;
+        for (gauge, value) in &sample.values {
+            self.journal.record("sample", format!("{gauge}: {value}"));
+        }
+        earlier.push(sample);
+        Ok(())
+    }
+}
+
+fn take_steps(tenant: &mut Account<'_>, steps: &AtomicU64, is_ending: &AtomicBool) -> Result<()> {
+    while !is_ending.load(Ordering::Relaxed) {
+        tenant.step()?;
+        steps.fetch_add(1, Ordering::Relaxed);
+    }
+    tenant.delete_all()
+}
