@@ -28,6 +28,8 @@ pub(crate) fn command() -> Result<Command> {
 pub(crate) fn prepare(directory: &Path, hosts: &[String]) -> Result<()> {
     // The first process of a PID namespace has the ID 1, so this never changes the host's own mounts.
     ensure!(std::process::id() == 1, "a deployment runs only in the namespaces that the soak creates");
+    // The kernel sends SIGHUP to a process group with frozen members when its shell exits.
+    rustix::process::setsid().context("cannot start a session")?;
     let status = Command::new("ip").args(["link", "set", "lo", "up"]).status().context("cannot run ip")?;
     ensure!(status.success(), "cannot start the loopback interface");
     let file = directory.join("hosts");
