@@ -80,7 +80,8 @@ impl<'a> Account<'a> {
         let mut step = STEP_WEIGHTS.choose_weighted(&mut self.random, |(_, weight)| *weight)?.0;
         if self.applications.is_empty() || (step == Step::Create && self.applications.len() < MAX_CLUSTERS) {
             let provider = self.providers[self.random.random_range(..self.providers.len())];
-            return self.create(provider);
+            let index = self.create(provider)?;
+            return self.write(index);
         }
         let index = self.random.random_range(..self.applications.len());
         let adds_cluster = matches!(step, Step::Create | Step::Fork | Step::BackUp);
@@ -106,8 +107,15 @@ impl<'a> Account<'a> {
         }
     }
 
-    /// Creates a cluster, deploys the application, and writes to it.
-    pub(crate) fn create(&mut self, provider: Provider) -> Result<()> {
+    /// Runs the application in a new cluster on each of `providers`, and deletes the clusters.
+    pub(crate) fn probe(&mut self, providers: &[Provider]) -> Result<()> {
+        let indexes = providers.iter().map(|provider| self.create(*provider)).collect::<Result<Vec<_>>>()?;
+        indexes.into_iter().try_for_each(|index| self.write(index))?;
+        self.delete_all()
+    }
+
+    /// Creates a cluster and deploys the application. Returns its index.
+    fn create(&mut self, provider: Provider) -> Result<usize> {
         let cluster = self.new_name("c");
         self.journal.record(self.name, format!("Create {cluster} on {provider:?}"));
         self.call("createCluster", &json!({"name": cluster}))?;
@@ -122,7 +130,7 @@ impl<'a> Account<'a> {
         self.call("updateCluster", &json!({"name": cluster, "spec": spec}))?;
         let index = self.connect(&cluster, Content::default())?;
         self.applications[index].deploy()?;
-        self.write(index)
+        Ok(index)
     }
 
     /// Checks and deletes all clusters.

@@ -32,6 +32,9 @@ pub(crate) const BIDDER_HANDLES: [&str; 2] = ["bidder1.test", "bidder2.test"];
 /// The account that checks each provider of nodes after a fault.
 pub(crate) const PROBE_HANDLE: &str = "probe.test";
 
+/// A replica logs this at the end of its start.
+pub(crate) const READY_MESSAGE: &str = "serving address=";
+
 const HTTPS_PORT: u16 = 443;
 const API_PORT: u16 = 6443;
 const LINK_RELAY_ADDRESS: &str = "127.0.0.1:3340";
@@ -135,7 +138,7 @@ impl Deployment {
             command.arg("serve").args(&shared_flags).args(&replica_flags).arg(format!("--listen={ip}:{API_PORT}"));
             command.args(["gateway", "ingress"].map(|service| format!("--{service}-listen={ip}:{HTTPS_PORT}")));
             let has_local_nodes = gateway_program.is_none();
-            let host = new_host(directory, &format!("replica{}", index + 1), command, ": serving ", has_local_nodes)?;
+            let host = new_host(directory, &format!("replica{}", index + 1), command, READY_MESSAGE, has_local_nodes)?;
             std::os::unix::fs::symlink(&volumes.path, host.disk.path.join("clusters"))?;
             replicas.push(host);
         }

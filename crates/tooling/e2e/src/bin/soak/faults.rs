@@ -3,7 +3,7 @@
 //! A *round* has one or two faults. In an interrupted start, the second one begins when a replica logs a *milestone* of
 //! its start or its handover, because the window between two milestones is too short to be hit by chance.
 
-use crate::deployment::{Deployment, Host};
+use crate::deployment::{Deployment, Host, READY_MESSAGE};
 use crate::journal::Journal;
 use crate::process::{LogReader, Process};
 use anyhow::{Context, Result};
@@ -21,8 +21,13 @@ const LONG: Range<u64> = 7000..11000;
 /// The second fault of a round begins after this time even without its milestone.
 const MILESTONE_TIMEOUT: Duration = Duration::from_secs(12);
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
-const MILESTONES: [&str; 5] =
-    ["no longer accepting connections", "opened the store", "this replica's shards", "home is now relay", ": serving "];
+const MILESTONES: [&str; 5] = [
+    "no longer accepting connections",
+    "opened the store",
+    "this replica's shards",
+    "home is now relay",
+    READY_MESSAGE,
+];
 
 /// A subset of the faults.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]

@@ -231,8 +231,7 @@ impl Run<'_> {
             }
             (0..self.deployment.replicas.len()).try_for_each(|index| self.deployment.check_health(index))
         })?;
-        providers.iter().try_for_each(|provider| probe.create(*provider))?;
-        probe.delete_all()?;
+        probe.probe(providers)?;
         invariants::wait_for_claims(self.deployment, self.journal)?;
         self.journal.record("recovery", "everything works");
         Ok(())
