@@ -10,7 +10,7 @@ use crate::wiring::ShardWorkload;
 use crate::{Config, doctor, renting};
 use anyhow::{Context, Result};
 use durable_files::AtomicFile;
-use replicas::Shards;
+use replicas::{Replica, Shards};
 use runtime::TaskSet;
 use server_base::Providers;
 use server_base::credential::{self, AdminKubeconfigIssuer};
@@ -26,8 +26,17 @@ pub(crate) struct Started {
     pub(crate) address: SocketAddr,
     pub(crate) tasks: TaskSet,
     lifecycle: Arc<Lifecycle>,
-    replication: Option<Replication>,
+    membership: Option<Membership>,
     resources: Resources,
+}
+
+/// Ends a replica's heartbeats with the server. The API server's handlers can keep the replica itself in memory.
+struct Membership(Replica);
+
+impl Drop for Membership {
+    fn drop(&mut self) {
+        self.0.abandon();
+    }
 }
 
 /// Starts a control plane whose configuration is valid. Returns `None` if it is stopped before its store is open.
@@ -61,6 +70,7 @@ pub(crate) async fn start(
     }
     let gateway = BoundGateway::bind(&config, &ports, kubeconfig_address)?;
     let replication = Replication::join(&config, &store, &vaults, address).await?;
+    let membership = replication.as_ref().map(|replication| Membership(replication.replica.clone()));
     if replication.is_some() {
         // A load balancer checks `/readyz` for all ports, and the API is the first to open.
         lifecycle.drain.withdraw();
@@ -96,21 +106,21 @@ pub(crate) async fn start(
     credential::spawn_renewal(&mut tasks, admin_issuer, kubeconfig);
     // Only the tasks keep the other components alive.
     let resources = Resources::new(&core, state);
-    Ok(Some(Started { address, tasks, lifecycle, replication, resources }))
+    Ok(Some(Started { address, tasks, lifecycle, membership, resources }))
 }
 
 impl Started {
     /// Waits until the tasks have stopped, and then leaves the replicas or hands over. Also returns the locks, unless a
     /// successor has taken them.
     pub(crate) async fn join(self) -> (Result<()>, Option<Resources>) {
-        let Self { tasks, lifecycle, replication, resources, .. } = self;
+        let Self { tasks, lifecycle, membership, resources, .. } = self;
         let stopped = tasks.join(SHUTDOWN_TIMEOUT).await.context("the control plane stopped");
         if stopped.is_ok() && lifecycle.drain.is_handed_over() {
             lifecycle.finish_handover(resources).await;
             return (stopped, None);
         }
-        if let Some(replication) = replication {
-            replication.replica.leave().await;
+        if let Some(Membership(replica)) = &membership {
+            replica.leave().await;
         }
         (stopped, Some(resources))
     }

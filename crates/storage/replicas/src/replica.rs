@@ -192,6 +192,12 @@ impl Replica {
         }
     }
 
+    /// Stops the heartbeats, even if clones of the replica remain. Unless it has left, its shards move when the lease
+    /// expires.
+    pub fn abandon(&self) {
+        self.0.coordinator.abort();
+    }
+
     pub(crate) fn state(&self) -> &watch::Sender<State> {
         &self.0.state
     }

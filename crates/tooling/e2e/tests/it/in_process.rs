@@ -29,6 +29,7 @@ impl Fixture {
         let network = local_network()?;
         let mut flags = vec![
             format!("--state={}", directory.path().join("state").display()),
+            format!("--agent={}", e2e::Artifacts::from_environment()?.agent.display()),
             format!("--plc-url={}", network.plc_url()),
             format!("--handle-resolver={}", network.pds_url()),
             format!("--market-relay={}", network.relay_url()),

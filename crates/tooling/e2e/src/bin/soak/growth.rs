@@ -46,8 +46,9 @@ impl Gauge {
             Kind::Tasks => 40,
             Kind::Threads => 16,
             Kind::Descriptors => 24,
-            Kind::Files => 8,
-            Kind::StoreKeys | Kind::Records => 8,
+            // This many keys order the writes of all disks, and are never deleted.
+            Kind::StoreKeys if self.group == "replicas/disk-order" => 256,
+            Kind::Files | Kind::StoreKeys | Kind::Records => 8,
         }
     }
 

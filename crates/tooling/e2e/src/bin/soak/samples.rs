@@ -75,12 +75,16 @@ fn count_embedded_keys(sample: &mut Sample, host: &Host) -> Result<()> {
     count_keys(sample, &host.process.name, &store::Embedded::open(&copy, store::embedded::Options::default())?)
 }
 
-/// Groups the keys of objects by their resource, and the others by their first segment.
+/// Groups the keys of objects by their resource, and the others by their prefix.
 fn count_keys(sample: &mut Sample, owner: &str, store: &dyn Store) -> Result<()> {
     let range = block_on(store.range(&KeyRange::prefix(""), RangeOptions::default()))?;
     for entry in range.entries {
         let key = String::from_utf8_lossy(&entry.key);
-        let segment_count = if key.starts_with("r/") { 3 } else { 1 };
+        let segment_count = match key.split('/').next() {
+            Some("r") => 3,
+            Some("replicas") => 2,
+            _ => 1,
+        };
         let group = Vec::from_iter(key.split('/').take(segment_count)).join("/");
         sample.add(Gauge { kind: Kind::StoreKeys, owner: owner.to_owned(), group }, 1);
     }
