@@ -6,7 +6,7 @@
 
 use crate::host;
 use compute_api::{NodeProvider, NodeRequest, ProvisionError};
-use microvm::{Acceleration, AccelerationChoice, Error, HostOptions, HostProvider};
+use microvm::{Error, HostOptions, HostProvider};
 use std::fs;
 use std::path::Path;
 
@@ -134,9 +134,7 @@ async fn damaged_cache_is_rebuilt() {
     let dir = host::StateDir::new();
     let cache = dir.path().join("cache");
     copy_cache(&host::cache_dir(), &cache).await;
-    // This test boots no VM.
-    let acceleration = AccelerationChoice::Fixed(Acceleration::Kvm);
-    let options = || HostOptions { cache_dir: cache.clone(), acceleration, ..host::options(&dir.path().join("state")) };
+    let options = || HostOptions { cache_dir: cache.clone(), ..host::emulated_options(&dir.path().join("state")) };
     HostProvider::open(options()).await.unwrap().prepare(host::MACHINE_SIZE).await.unwrap();
     let initramfs = fs::read_dir(cache.join("initramfs")).unwrap().next().unwrap().unwrap().path();
     let length = fs::metadata(&initramfs).unwrap().len();
