@@ -87,8 +87,8 @@ impl TestRun {
         let start_time = Instant::now();
         self.command.env("NEXTEST_TEST_THREADS", self.thread_count.to_string());
         let status = self.command.status().context("cannot start cargo-nextest")?;
-        let xml = fs::read_to_string(&self.report_path);
-        let xml = xml.with_context(|| format!("{name} did not start ({status}). Fix the errors above"))?;
+        ensure!(self.report_path.exists(), "{name} did not start ({status}). Fix the errors above.");
+        let xml = fs::read_to_string(&self.report_path)?;
         let report = junit::parse(&xml).with_context(|| format!("cannot parse {}", self.report_path.display()))?;
         ensure!(status.success() || report.has_failures(), "{name} did not finish ({status}). The cause is above.");
         eprintln!("    {name}: {:.1} s", start_time.elapsed().as_secs_f32());
