@@ -4,6 +4,7 @@
 
 mod error;
 mod options;
+mod pages;
 mod resource;
 mod summary;
 mod typed;
@@ -18,6 +19,7 @@ use crate::kind::encode;
 use crate::{ApiKind, ApiResource, Body, Transport};
 use api_values::status::ApiError;
 use bytes::{Bytes, BytesMut};
+use futures_util::future::BoxFuture;
 use http::{Method, Request, Response, header};
 use http_body_util::BodyExt;
 use serde::de::DeserializeOwned;
@@ -192,7 +194,16 @@ impl Client {
     }
 
     /// Sends a request and returns the body of a successful response.
-    pub(crate) async fn request_bytes(&self, request: &ApiRequest<'_>) -> Result<Bytes, ClientError> {
+    ///
+    /// The future is boxed, because the code of an `async fn` is generated again in each crate that awaits it.
+    pub(crate) fn request_bytes<'a>(
+        &'a self,
+        request: &'a ApiRequest<'_>,
+    ) -> BoxFuture<'a, Result<Bytes, ClientError>> {
+        Box::pin(self.send_and_read(request))
+    }
+
+    async fn send_and_read(&self, request: &ApiRequest<'_>) -> Result<Bytes, ClientError> {
         let response = self.send(request).await?;
         let status = response.status();
         let read = read_body(response.into_body(), self.options.max_response_bytes);

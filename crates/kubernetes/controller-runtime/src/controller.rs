@@ -7,6 +7,7 @@
 mod parking;
 mod resync;
 
+use crate::informer::{InformerStatus, Object, Objects};
 use crate::partition::{Admission, Gate};
 use crate::stats::Recorder;
 use crate::{
@@ -15,7 +16,6 @@ use crate::{
 };
 use async_trait::async_trait;
 use futures_util::FutureExt;
-use futures_util::future::BoxFuture;
 use parking::Parking;
 use parking_lot::Mutex;
 use resync::Resyncs;
@@ -91,7 +91,8 @@ impl Default for ControllerOptions {
 
 /// Returns the keys that a wildcard key stands for, or `None` for another key.
 type Expand<K> = Box<dyn Fn(&K) -> Option<Vec<K>> + Send + Sync>;
-type WaitForSync = Box<dyn Fn() -> BoxFuture<'static, ()> + Send + Sync>;
+/// Returns the keys for a change, given the object's key, its old state and its new state.
+type KeyMapper<K> = Arc<dyn Fn(&ObjectKey, Option<&Object>, Option<&Object>) -> Vec<K> + Send + Sync>;
 
 /// A builder for a controller.
 pub struct Controller<K = ObjectKey> {
@@ -100,7 +101,7 @@ pub struct Controller<K = ObjectKey> {
     queue: Queue<K>,
     resync_sources: Vec<resync::Source<K>>,
     expand: Option<Expand<K>>,
-    sync_waiters: Vec<WaitForSync>,
+    required: Vec<InformerStatus>,
     parking: Parking<K>,
     gate: Gate,
     handles_divided_clusters: bool,
@@ -122,7 +123,7 @@ impl<K: Key + fmt::Debug + Send + Sync + 'static> Controller<K> {
             queue: Queue::new(options.queue),
             resync_sources: Vec::new(),
             expand: None,
-            sync_waiters: Vec::new(),
+            required: Vec::new(),
             parking: Parking::default(),
             gate: Gate::default(),
             handles_divided_clusters: false,
@@ -140,19 +141,24 @@ impl<K: Key + fmt::Debug + Send + Sync + 'static> Controller<K> {
     /// `map` delays the changes of all clusters, so it must be fast. To search a cache, use [`Store::select_keys`].
     #[must_use]
     pub fn watch<O: ApiResource>(
-        mut self,
+        self,
         informer: &Informer<O>,
         map: impl Fn(&Change<O>) -> Vec<K> + Send + Sync + 'static,
     ) -> Self {
-        let map = Arc::new(map);
-        let (queue, on_change) = (self.queue.clone(), map.clone());
-        informer.store().on_change(move |change| {
-            for key in on_change(change) {
+        let map: KeyMapper<K> = Arc::new(move |key, before, after| map(&Change::from_objects(key, before, after)));
+        self.watch_objects(informer.store().objects(), map).require(informer)
+    }
+
+    /// The part of [`watch`](Self::watch) that is compiled once for all kinds and callers.
+    fn watch_objects(mut self, objects: &Arc<Objects>, map: KeyMapper<K>) -> Self {
+        self.resync_sources.push(resync::source(objects.clone(), map.clone()));
+        let queue = self.queue.clone();
+        objects.on_change(Box::new(move |key, before, after| {
+            for key in map(key, before, after) {
                 queue.add(key);
             }
-        });
-        self.resync_sources.push(resync::source(informer.store().clone(), map));
-        self.require(informer)
+        }));
+        self
     }
 
     /// Like [`watch`](Self::watch), but enqueues the key of the changed object itself.
@@ -166,14 +172,14 @@ impl<K: Key + fmt::Debug + Send + Sync + 'static> Controller<K> {
 
     /// Makes the workers wait until the informer has synced.
     #[must_use]
-    pub fn require<O: ApiResource>(mut self, informer: &Informer<O>) -> Self {
-        self.parking.hibernation = informer.hibernation().clone();
-        self.gate = informer.gate.clone();
-        let informer = informer.clone();
-        self.sync_waiters.push(Box::new(move || {
-            let informer = informer.clone();
-            Box::pin(async move { informer.synced().await })
-        }));
+    pub fn require<O: ApiResource>(self, informer: &Informer<O>) -> Self {
+        self.require_status(&informer.status)
+    }
+
+    fn require_status(mut self, status: &InformerStatus) -> Self {
+        self.parking.hibernation = status.hibernation.clone();
+        self.gate = status.gate.clone();
+        self.required.push(status.clone());
         self
     }
 
@@ -196,7 +202,7 @@ impl<K: Key + fmt::Debug + Send + Sync + 'static> Controller<K> {
             queue: self.queue,
             resync_sources: self.resync_sources,
             expand: self.expand,
-            sync_waiters: self.sync_waiters,
+            required: self.required,
             parking: self.parking,
             gate: self.gate,
             handles_divided_clusters: self.handles_divided_clusters,
@@ -235,7 +241,7 @@ struct Runner<K> {
     queue: Queue<K>,
     resync_sources: Vec<resync::Source<K>>,
     expand: Option<Expand<K>>,
-    sync_waiters: Vec<WaitForSync>,
+    required: Vec<InformerStatus>,
     parking: Parking<K>,
     gate: Gate,
     handles_divided_clusters: bool,
@@ -248,8 +254,8 @@ struct Runner<K> {
 
 impl<K: Key + fmt::Debug + Send + Sync + 'static> Runner<K> {
     async fn wait_for_caches(&self) {
-        for wait_for_sync in &self.sync_waiters {
-            wait_for_sync().await;
+        for informer in &self.required {
+            informer.synced().await;
         }
     }
 

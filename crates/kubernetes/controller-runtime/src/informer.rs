@@ -8,16 +8,17 @@ mod reflector;
 mod sizes;
 mod store;
 
-#[cfg(all(debug_assertions, not(test)))]
-pub(crate) use objects::Object;
+pub(crate) use objects::{Object, Objects};
 pub(crate) use reflector::Reflector;
 pub use store::{Change, Indexer, OWNER_INDEX, Store};
 
 use crate::client::decode;
 use crate::partition::Gate;
 use crate::{ApiKind, ApiResource, Client, Hibernation, HibernationStore, Partition};
+use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use runtime::{BackoffOptions, TaskPolicy, TaskSet};
+use serde_json::value::RawValue;
 use std::any::{Any, TypeId};
 use std::collections::HashMap;
 use std::sync::{Arc, Weak};
@@ -52,19 +53,27 @@ impl Default for InformerOptions {
 #[derive(Debug)]
 pub struct Informer<K> {
     store: Store<K>,
-    synced: watch::Receiver<bool>,
-    hibernation: Hibernation,
-    pub(crate) gate: Gate,
+    pub(crate) status: InformerStatus,
 }
 
 impl<K> Clone for Informer<K> {
     fn clone(&self) -> Self {
-        Self {
-            store: self.store.clone(),
-            synced: self.synced.clone(),
-            hibernation: self.hibernation.clone(),
-            gate: self.gate.clone(),
-        }
+        Self { store: self.store.clone(), status: self.status.clone() }
+    }
+}
+
+/// The part of an informer that does not depend on its kind.
+#[derive(Clone, Debug)]
+pub(crate) struct InformerStatus {
+    synced: watch::Receiver<bool>,
+    pub(crate) hibernation: Hibernation,
+    pub(crate) gate: Gate,
+}
+
+impl InformerStatus {
+    /// Waits until the initial list has completed.
+    pub(crate) fn synced(&self) -> BoxFuture<'static, ()> {
+        Box::pin(wait_until_set(self.synced.clone()))
     }
 }
 
@@ -78,18 +87,18 @@ impl<K: ApiResource> Informer<K> {
     /// Reports which clusters the cache holds.
     #[must_use]
     pub fn hibernation(&self) -> &Hibernation {
-        &self.hibernation
+        &self.status.hibernation
     }
 
     /// Whether the initial list has completed.
     #[must_use]
     pub fn has_synced(&self) -> bool {
-        *self.synced.borrow()
+        *self.status.synced.borrow()
     }
 
     /// Waits, without a timeout, until the initial list has completed.
     pub async fn synced(&self) {
-        wait_until_set(self.synced.clone()).await;
+        self.status.synced().await;
     }
 }
 
@@ -115,7 +124,7 @@ pub struct Informers {
 
 #[derive(Default)]
 struct Registry {
-    informers: HashMap<TypeId, Box<dyn Any + Send>>,
+    informers: HashMap<TypeId, (Arc<Objects>, InformerStatus)>,
     unstarted: Vec<Reflector>,
     started: Vec<Weak<Reflector>>,
     is_started: bool,
@@ -221,22 +230,32 @@ impl Informers {
 
     /// The informer of a kind. It is started by the next [`start`](Self::start).
     pub fn of<K: ApiResource>(&self) -> Informer<K> {
+        let decode = |raw_json: &RawValue| Ok(Arc::new(decode::<K>(raw_json)?) as Object);
+        let (objects, status) = self.find_or_create(TypeId::of::<K>(), ApiKind::of::<K>, decode);
+        Informer { store: Store::from_objects(objects), status }
+    }
+
+    /// The part of [`of`](Self::of) that is compiled once for all kinds.
+    fn find_or_create(
+        &self,
+        type_id: TypeId,
+        kind: fn() -> ApiKind,
+        decode: fn(&RawValue) -> Result<Object, serde_json::Error>,
+    ) -> (Arc<Objects>, InformerStatus) {
         let mut registry = self.registry.lock();
-        if let Some(existing) =
-            registry.informers.get(&TypeId::of::<K>()).and_then(|existing| existing.downcast_ref::<Informer<K>>())
-        {
+        if let Some(existing) = registry.informers.get(&type_id) {
             return existing.clone();
         }
         let (sender, synced) = watch::channel(false);
-        let informer =
-            Informer { store: Store::new(), synced, hibernation: self.hibernation.clone(), gate: self.gate.clone() };
-        registry.informers.insert(TypeId::of::<K>(), Box::new(informer.clone()));
+        let objects = store::new_objects();
+        let status = InformerStatus { synced, hibernation: self.hibernation.clone(), gate: self.gate.clone() };
+        registry.informers.insert(type_id, (objects.clone(), status.clone()));
         registry.unstarted.push(Reflector {
             client: self.client.clone(),
             options: self.options,
-            kind: ApiKind::of::<K>(),
-            decode: |raw_json| Ok(Arc::new(decode::<K>(raw_json)?)),
-            objects: informer.store.objects().clone(),
+            kind: kind(),
+            decode,
+            objects: objects.clone(),
             synced: sender,
             hibernation: self.hibernation.clone(),
             update_lock: tokio::sync::RwLock::default(),
@@ -245,7 +264,7 @@ impl Informers {
             requested_lists: watch::Sender::new(0),
             finished_lists: watch::Sender::new(0),
         });
-        informer
+        (objects, status)
     }
 
     /// Starts the informers that were created since the last call.

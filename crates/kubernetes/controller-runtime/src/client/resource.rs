@@ -1,21 +1,16 @@
 //! API operations on one resource, for typed objects and JSON values.
 
 use super::summary::Summarized;
-use super::{ApiRequest, Client, ClientError, DeleteOptions, ListOptions, ObjectSummary, Patch, ResponseTooLong};
+use super::{ApiRequest, Client, ClientError, DeleteOptions, ListOptions, ObjectSummary, Patch, pages};
 use crate::ApiKind;
 use crate::kind::encode;
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use http::Method;
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::ListMeta;
+use serde::Serialize;
 use serde::de::DeserializeOwned;
-use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use serde_json::value::RawValue;
-
-/// A list lets other tasks run after it has decoded this many bytes.
-const YIELD_BYTES: usize = 256 << 10;
-/// A page that is too long is requested again with this fraction of its objects.
-const PAGE_SIZE_DIVISOR: u32 = 16;
 
 /// A client for one resource. Pass an empty `namespace` for cluster-scoped kinds, or to list across all namespaces.
 #[derive(Debug)]
@@ -24,15 +19,6 @@ pub struct ResourceClient<'a, T> {
     kind: ApiKind,
     /// Sets `apiVersion` and `kind`, which list items omit.
     set_type_meta: fn(&ApiKind, &mut T),
-}
-
-/// One page of a list. The items are decoded individually.
-#[derive(Deserialize)]
-struct Page<'a> {
-    #[serde(default)]
-    metadata: ListMeta,
-    #[serde(borrow)]
-    items: Option<Vec<&'a RawValue>>,
 }
 
 impl<'a, T: Serialize + DeserializeOwned + Send> ResourceClient<'a, T> {
@@ -116,52 +102,14 @@ impl<'a, T: Serialize + DeserializeOwned + Send> ResourceClient<'a, T> {
         Ok((objects, resource_version))
     }
 
-    /// Calls `visit` with the raw JSON of each listed object. Returns the list's resource version. The pages
-    /// get smaller where the objects are too large for the limit on a response.
-    pub(crate) async fn for_each(
-        &self,
+    /// Calls `visit` with the raw JSON of each listed object. Returns the list's resource version.
+    pub(crate) fn for_each<'b>(
+        &'b self,
         namespace: &str,
-        options: &ListOptions,
-        visit: &mut (dyn FnMut(&RawValue) -> Result<(), serde_json::Error> + Send),
-    ) -> Result<String, ClientError> {
-        let collection_path = self.kind.path(namespace);
-        let mut continue_token = String::new();
-        let limits = self.client.options();
-        let mut page_size = limits.page_size;
-        loop {
-            let mut parameters = options.parameters();
-            parameters.push(format!("limit={page_size}"));
-            if !continue_token.is_empty() {
-                parameters.push(format!("continue={}", encode(&continue_token)));
-            }
-            let request =
-                ApiRequest::new(Method::GET, format!("{collection_path}?{}", parameters.join("&")), Bytes::new());
-            let bytes = match self.client.request_bytes(&request).await {
-                Err(ClientError::Transport { source, .. }) if source.is::<ResponseTooLong>() && page_size > 1 => {
-                    page_size = page_size.div_ceil(PAGE_SIZE_DIVISOR);
-                    continue;
-                }
-                result => result?,
-            };
-            if bytes.len() < limits.max_response_bytes / 4 {
-                page_size = page_size.saturating_mul(2).min(limits.page_size);
-            }
-            let decode_error = |source| ClientError::Decode { method: Method::GET, path: request.path.clone(), source };
-            let page: Page<'_> = serde_json::from_slice(&bytes).map_err(decode_error)?;
-            let mut decoded_bytes = 0;
-            for item in page.items.unwrap_or_default() {
-                visit(item).map_err(decode_error)?;
-                decoded_bytes += item.get().len();
-                if decoded_bytes > YIELD_BYTES {
-                    decoded_bytes = 0;
-                    tokio::task::yield_now().await;
-                }
-            }
-            match page.metadata.continue_ {
-                Some(next) if !next.is_empty() => continue_token = next,
-                _ => return Ok(page.metadata.resource_version.unwrap_or_default()),
-            }
-        }
+        options: &'b ListOptions,
+        visit: &'b mut pages::Visitor<'_>,
+    ) -> BoxFuture<'b, Result<String, ClientError>> {
+        pages::for_each(self.client, self.kind.path(namespace), options, visit)
     }
 
     /// Creates an object and returns it as stored.

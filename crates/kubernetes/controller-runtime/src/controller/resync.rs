@@ -1,7 +1,9 @@
 //! Enqueues an account's keys again after the work queue has dropped some of them, by walking the informers' caches.
 
+use super::KeyMapper;
+use crate::informer::{Object, Objects};
 use crate::key::account_or_operator;
-use crate::{ApiResource, Change, Key, ObjectKey, Queue, Store};
+use crate::{Key, ObjectKey, Queue};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
@@ -9,22 +11,24 @@ use std::sync::Arc;
 /// at the end of the cache.
 pub(super) type Source<K> = Box<dyn Fn(&str, &mut Option<ObjectKey>) -> Option<Vec<K>> + Send + Sync>;
 
-pub(super) fn source<O: ApiResource, K: 'static>(
-    store: Store<O>,
-    map: Arc<impl Fn(&Change<O>) -> Vec<K> + Send + Sync + 'static>,
-) -> Source<K> {
+pub(super) fn source<K: 'static>(objects: Arc<Objects>, map: KeyMapper<K>) -> Source<K> {
     Box::new(move |account, cursor| {
-        loop {
-            let (key, object) = store.after(cursor.as_ref(), 1).pop()?;
-            let owner = account_or_operator(&key.cluster);
-            // An object of the operator, such as a Workspace, can map to the keys of any account.
-            if owner == account || owner.is_empty() || account.is_empty() {
-                *cursor = Some(key.clone());
-                return Some(map(&Change { key, before: None, after: Some(object) }));
-            }
-            *cursor = Some(ObjectKey::new(key.cluster, char::MAX.to_string(), ""));
-        }
+        let (key, object) = next_object(&objects, account, cursor)?;
+        Some(map(&key, None, Some(&object)))
     })
+}
+
+fn next_object(objects: &Objects, account: &str, cursor: &mut Option<ObjectKey>) -> Option<(ObjectKey, Object)> {
+    loop {
+        let (key, object) = objects.after(cursor.as_ref(), 1).pop()?;
+        let owner = account_or_operator(&key.cluster);
+        // An object of the operator, such as a Workspace, can map to the keys of any account.
+        if owner == account || owner.is_empty() || account.is_empty() {
+            *cursor = Some(key.clone());
+            return Some((key, object));
+        }
+        *cursor = Some(ObjectKey::new(key.cluster, char::MAX.to_string(), ""));
+    }
 }
 
 /// The resyncs in progress, by account.

@@ -56,7 +56,7 @@ struct State {
 
 /// The objects of one kind in every logical cluster, with indexes.
 #[derive(Default)]
-pub(super) struct Objects {
+pub(crate) struct Objects {
     state: RwLock<State>,
     /// Locked while a change is applied and dispatched, so that handlers see changes in order.
     handlers: Mutex<Vec<Handler>>,
@@ -130,7 +130,7 @@ impl Objects {
         entries.take(limit).map(|(key, object)| (key.clone(), object.clone())).collect()
     }
 
-    pub(super) fn on_change(&self, handler: Handler) {
+    pub(crate) fn on_change(&self, handler: Handler) {
         let mut handlers = self.handlers();
         for (key, object) in self.after(None, usize::MAX) {
             handler(&key, None, Some(&object));
@@ -154,7 +154,7 @@ impl Objects {
     }
 
     /// At most `limit` objects after `key`.
-    pub(super) fn after(&self, key: Option<&ObjectKey>, limit: usize) -> Vec<(ObjectKey, Object)> {
+    pub(crate) fn after(&self, key: Option<&ObjectKey>, limit: usize) -> Vec<(ObjectKey, Object)> {
         let from = key.map_or(Bound::Unbounded, Bound::Excluded);
         let state = self.read();
         state

@@ -42,6 +42,12 @@ impl<K> Change<K> {
     }
 }
 
+impl<K: ApiResource> Change<K> {
+    pub(crate) fn from_objects(key: &ObjectKey, before: Option<&Object>, after: Option<&Object>) -> Self {
+        Self { key: key.clone(), before: before.cloned().map(downcast), after: after.cloned().map(downcast) }
+    }
+}
+
 /// Computes the index values of an object.
 pub type Indexer<K> = fn(&K) -> Vec<String>;
 
@@ -69,6 +75,16 @@ impl<K> std::fmt::Debug for Store<K> {
     }
 }
 
+/// Creates an empty cache with the built-in index.
+pub(super) fn new_objects() -> Arc<Objects> {
+    let objects = Objects::default();
+    objects.add_index(
+        OWNER_INDEX,
+        Box::new(|object| object.meta().owner_references.iter().flatten().map(|owner| owner.uid.clone()).collect()),
+    );
+    Arc::new(objects)
+}
+
 fn downcast<K: ApiResource>(object: Object) -> Arc<K> {
     let object: Arc<dyn Any + Send + Sync> = object;
     object.downcast().expect("a store holds objects of its own kind")
@@ -82,16 +98,16 @@ impl<K: ApiResource> Store<K> {
     /// Creates an empty store.
     #[must_use]
     pub fn new() -> Self {
-        let objects = Objects::default();
-        objects.add_index(
-            OWNER_INDEX,
-            Box::new(|object| object.meta().owner_references.iter().flatten().map(|owner| owner.uid.clone()).collect()),
-        );
-        Self { objects: Arc::new(objects), kind: PhantomData }
+        Self::from_objects(new_objects())
     }
 
-    /// The type-erased cache, for the reflector.
-    pub(super) fn objects(&self) -> &Arc<Objects> {
+    /// `objects` must hold only objects of this kind.
+    pub(super) fn from_objects(objects: Arc<Objects>) -> Self {
+        Self { objects, kind: PhantomData }
+    }
+
+    /// The type-erased cache.
+    pub(crate) fn objects(&self) -> &Arc<Objects> {
         &self.objects
     }
 
@@ -115,13 +131,7 @@ impl<K: ApiResource> Store<K> {
     /// Calls `handler` for each cached object, as an addition, and for every later change. The handler must not block
     /// or write to this store.
     pub fn on_change(&self, handler: impl Fn(&Change<K>) + Send + Sync + 'static) {
-        self.objects.on_change(Box::new(move |key, before, after| {
-            handler(&Change {
-                key: key.clone(),
-                before: before.cloned().map(downcast),
-                after: after.cloned().map(downcast),
-            });
-        }));
+        self.objects.on_change(Box::new(move |key, before, after| handler(&Change::from_objects(key, before, after))));
     }
 
     /// Looks up an object.
