@@ -41,7 +41,7 @@ pub use program::CommandOutput;
 pub use registry::Registry;
 pub use s3::S3Server;
 pub use script_image::archive_with_script;
-pub use simulation::Mode;
+pub use simulation::{Mode, SimulatedHost};
 pub use streaming::Streaming;
 pub use test_artifacts::{Artifacts, IMAGE, INSTALLED_PROGRAM_VARIABLE, PackageFormat, debian_sources};
 pub use test_env::TestEnv;

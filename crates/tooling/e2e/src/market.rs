@@ -57,7 +57,12 @@ impl MarketOptions {
 
     /// Like [`Self::new`], but the gateway and the bidders run in this process, with simulated nodes.
     pub fn simulated(bidder_count: usize) -> Self {
-        Self { gateway_mode: Mode::InProcess, bidder_mode: Mode::InProcess, ..Self::new(bidder_count) }
+        Self::with_mode(Mode::InProcess, bidder_count)
+    }
+
+    /// Like [`Self::new`], with one mode for the gateway and the bidders.
+    pub fn with_mode(mode: Mode, bidder_count: usize) -> Self {
+        Self { gateway_mode: mode, bidder_mode: mode, ..Self::new(bidder_count) }
     }
 }
 
@@ -87,8 +92,13 @@ impl Market {
 
     /// Starts a market with [`MarketOptions::simulated`].
     pub fn simulated(bidder_count: usize, gateway_flags: &[&str]) -> Result<Self> {
+        Self::with_mode(Mode::InProcess, bidder_count, gateway_flags)
+    }
+
+    /// Starts a market with [`MarketOptions::with_mode`].
+    pub fn with_mode(mode: Mode, bidder_count: usize, gateway_flags: &[&str]) -> Result<Self> {
         let gateway = Launch::with_flags(gateway_flags);
-        Self::with_options(MarketOptions { gateway, ..MarketOptions::simulated(bidder_count) })
+        Self::with_options(MarketOptions { gateway, ..MarketOptions::with_mode(mode, bidder_count) })
     }
 
     /// Starts a market whose AT Protocol network is on loopback.

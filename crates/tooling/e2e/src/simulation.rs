@@ -20,9 +20,9 @@ pub enum Mode {
     InProcess,
 }
 
-/// The simulated machines of one host.
-#[derive(Debug)]
-pub(crate) struct SimulatedHost {
+/// The simulated machines of one host. They stop when the last clone is dropped.
+#[derive(Clone, Debug)]
+pub struct SimulatedHost {
     pub(crate) simulator: Arc<Simulator>,
     directory: PathBuf,
 }
@@ -41,7 +41,7 @@ impl SimulatedHost {
     }
 
     /// Lists the machines, oldest first.
-    pub(crate) fn machines(&self) -> Result<Vec<Machine>> {
+    pub fn machines(&self) -> Result<Vec<Machine>> {
         crate::machines::list_simulated(&self.directory, &self.simulator)
     }
 

@@ -77,7 +77,12 @@ impl Bidder {
 
     /// The simulator of the bidder's machines. Fails if they are VMs.
     pub fn simulator(&self) -> Result<&Simulator> {
-        Ok(&self.simulated_host.as_ref().context("the machines are not simulated")?.simulator)
+        Ok(&self.simulated_host()?.simulator)
+    }
+
+    /// The bidder's simulated machines, which other threads can list. Fails if they are VMs.
+    pub fn simulated_host(&self) -> Result<&SimulatedHost> {
+        self.simulated_host.as_ref().context("the machines are not simulated")
     }
 
     /// Starts the process, waits until its log matches a regular expression, and returns the match.

@@ -8,7 +8,7 @@ use anyhow::{Context, Result, ensure};
 use atproto::http::{Request, Response};
 use clients::{Clients, create_archive};
 use e2e::gateway::{Credential, GatewayEnv, send, string};
-use e2e::{Artifacts, TestEnv, WAIT_TIMEOUT, until};
+use e2e::{Artifacts, Mode, TestEnv, WAIT_TIMEOUT, until};
 use http::Method;
 use serde_json::{Value, json};
 use std::fs;
@@ -109,7 +109,7 @@ fn expect_private(gateway: &GatewayEnv, owner: &Credential, other: &Credential) 
 
 #[test]
 fn clients_push_and_pull_images_that_only_their_account_sees() -> Result<()> {
-    let fixture = Fixture::with_flags(&[])?;
+    let fixture = Fixture::with_mode(Mode::InProcess, &[])?;
     let Fixture { cli, gateway, .. } = &fixture;
     let (owner, other) = (fixture.user("first.test")?.tokens(), fixture.user("second.test")?.tokens());
     let (clients, host) = (Clients::new(cli, gateway), host(gateway));
@@ -150,7 +150,7 @@ fn clients_push_and_pull_images_that_only_their_account_sees() -> Result<()> {
 
 #[test]
 fn tokens_are_limited_to_the_registry_and_can_be_revoked() -> Result<()> {
-    let fixture = Fixture::with_flags(&[])?;
+    let fixture = Fixture::with_mode(Mode::InProcess, &[])?;
     let Fixture { cli, gateway, .. } = &fixture;
     let owner = fixture.user("first.test")?.tokens();
     let create = |arguments: &str| {
@@ -195,7 +195,7 @@ fn tokens_are_limited_to_the_registry_and_can_be_revoked() -> Result<()> {
 
 #[test]
 fn images_and_volumes_share_a_limit_and_a_refused_push_leaves_nothing() -> Result<()> {
-    let fixture = Fixture::with_flags(&["--account-max-volume-size=32Mi"])?;
+    let fixture = Fixture::with_mode(Mode::InProcess, &["--account-max-volume-size=32Mi"])?;
     let Fixture { cli, gateway, .. } = &fixture;
     let (owner, clients) = (fixture.user("first.test")?.tokens(), Clients::new(cli, gateway));
     clients.install_helper()?;
@@ -231,7 +231,7 @@ spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 16Mi}}}
 fn images_and_tokens_are_in_backups_and_end_with_the_account() -> Result<()> {
     let network = e2e::gateway::local_network()?;
     let owner = e2e::gateway::User::create(&network, "first.test")?.tokens();
-    let mut gateway = GatewayEnv::new(&network, &["--allow-anyone", "--no-prepare"])?;
+    let mut gateway = GatewayEnv::simulated(&network, &["--allow-anyone"])?;
     let (token, cli) = (create_token(&gateway, &owner)?, e2e::Cli::new(Artifacts::from_environment()?)?);
     create_archive(&gateway.env, "web", 1)?;
     let push = format!("copy --dest-creds=any:{token} docker-archive:web.docker docker://{}/web:1", host(&gateway));

@@ -2,9 +2,8 @@
 
 mod fleet;
 
-use crate::test_env;
 use anyhow::{Context, Result, ensure};
-use e2e::{Kubectl, TestEnv, WAIT_TIMEOUT, until};
+use e2e::{Kubectl, Mode, TestEnv, WAIT_TIMEOUT, until};
 use serde_json::{Value, json};
 
 pub(crate) const EXPORT: &str = include_str!("../../../../../examples/clients/rust/provider/export.yaml");
@@ -29,7 +28,7 @@ fn visible_shirts(env: &TestEnv) -> Result<usize> {
 
 #[test]
 fn bound_kinds_behave_like_custom_resources() -> Result<()> {
-    let env = test_env()?;
+    let env = TestEnv::with_mode(Mode::ChildProcess, &[])?;
     env.root_kubectl().apply(EXPORT)?;
     let kubectl = env.cluster("shop", &[])?;
     kubectl.apply(BINDING)?;
@@ -81,7 +80,7 @@ fn check_garbage_collection(kubectl: &Kubectl) -> Result<()> {
 
 #[test]
 fn a_copy_binds_again_and_needs_the_permission() -> Result<()> {
-    let env = test_env()?;
+    let env = TestEnv::simulated(&[])?;
     let root = env.root_kubectl();
     root.apply(EXPORT)?;
     let source = env.cluster("source", &[])?;
@@ -121,7 +120,7 @@ fn a_copy_binds_again_and_needs_the_permission() -> Result<()> {
 
 #[test]
 fn an_api_service_replaces_the_built_in_kinds() -> Result<()> {
-    let env = test_env()?;
+    let env = TestEnv::simulated(&[])?;
     let kubectl = env.cluster("own", &[])?;
     let list = ["get", "--raw", "/apis/apis.kcp.io/v1alpha1/apiexports"];
     let discover = |path| anyhow::Ok(serde_json::from_str::<Value>(&kubectl.output(&["get", "--raw", path])?)?);

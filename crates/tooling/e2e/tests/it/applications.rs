@@ -6,7 +6,7 @@ mod settings;
 
 use anyhow::{Context, Result, ensure};
 use e2e::gateway::{GatewayEnv, User, local_network, string};
-use e2e::{Artifacts, Cli, IMAGE, Kubectl, TestEnv, WAIT_TIMEOUT, until};
+use e2e::{Artifacts, Cli, IMAGE, Kubectl, Mode, TestEnv, WAIT_TIMEOUT, until};
 use serde_json::{Value, json};
 use std::net::TcpStream;
 
@@ -65,8 +65,8 @@ fn link(name: &str, from: &str, to: &str) -> String {
 
 #[test]
 fn a_gateway_reports_its_listeners_follows_its_flags_and_stays_suspended() -> Result<()> {
-    let flags = ["--no-prepare", "--ingress-listen=127.0.0.1:0"];
-    let mut env = TestEnv::new(Artifacts::from_environment()?, &flags)?;
+    let flags = ["--ingress-listen=127.0.0.1:0"];
+    let mut env = TestEnv::with_mode(Mode::ChildProcess, &flags)?;
     let root = env.root_kubectl();
     let gateway = wait_for_phase(&root, GATEWAY, "Running")?;
     for exposure in ["api", "ingress-0"] {
@@ -94,7 +94,7 @@ fn a_gateway_reports_its_listeners_follows_its_flags_and_stays_suspended() -> Re
     // The restart omits the Ingress proxy, and keeps the suspension.
     patch(&root, GATEWAY, json!({"suspend": true}))?;
     env.crash();
-    env.set_flags(&["--no-prepare"]);
+    env.set_flags(&[]);
     env.start()?;
     wait_for(&root, GATEWAY, |gateway| gateway["status"]["readyComponents"] == "3/3")?;
     wait_for_phase(&root, GATEWAY, "Suspended")?;
@@ -111,7 +111,7 @@ fn a_gateway_reports_its_listeners_follows_its_flags_and_stays_suspended() -> Re
 #[test]
 fn the_gateway_cannot_call_the_vault_without_a_link() -> Result<()> {
     let network = local_network()?;
-    let gateway = GatewayEnv::new(&network, &["--allow-anyone", "--no-prepare"])?;
+    let gateway = GatewayEnv::with_mode(Mode::ChildProcess, &network, &["--allow-anyone"])?;
     User::create(&network, "user.test")?;
     let (root, session) = (gateway.env.root_kubectl(), gateway.sign_in("user.test")?);
     let is_signed_in = || anyhow::Ok(gateway.try_call(&session, "listClusters", &json!({}))?.status.is_success());

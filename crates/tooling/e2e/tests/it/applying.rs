@@ -1,14 +1,14 @@
 //! Client-side apply, server-side apply, and migration between them. No node starts.
 
-use crate::test_env;
 use anyhow::{Result, ensure};
+use e2e::TestEnv;
 use serde_json::json;
 
 const CONFIG_MAP: &str = "{apiVersion: v1, kind: ConfigMap, metadata: {name: settings}, data: {key: ours}}";
 
 #[test]
 fn server_side_apply_tracks_field_ownership() -> Result<()> {
-    let env = test_env()?;
+    let env = TestEnv::simulated(&[])?;
     let kubectl = env.cluster("applying", &[])?;
     let apply_server_side = |object: &str, flags: &[&str]| {
         let arguments = [&["apply", "--server-side", "-f", "-"], flags].concat();

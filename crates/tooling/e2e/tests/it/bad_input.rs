@@ -1,8 +1,7 @@
 //! Invalid input gets the same errors as in Kubernetes, and leaves stored data unchanged. No node starts.
 
-use crate::test_env;
 use anyhow::{Result, ensure};
-use e2e::Kubectl;
+use e2e::{Kubectl, TestEnv};
 use serde_json::json;
 use std::fs;
 
@@ -10,7 +9,7 @@ const CONFIG_MAP: &str = "{apiVersion: v1, kind: ConfigMap, metadata: {name: set
 
 #[test]
 fn invalid_input_is_rejected_with_upstream_messages() -> Result<()> {
-    let env = test_env()?;
+    let env = TestEnv::simulated(&[])?;
     let kubectl = env.cluster("input", &[])?;
     kubectl.apply(CONFIG_MAP)?;
     check_malformed_bodies(&kubectl)?;

@@ -9,7 +9,7 @@ mod identity;
 use crate::{FAST_SCALE_DOWN, WEB, volumes};
 use anyhow::{Context, Result, ensure};
 use e2e::market::{Bidder, Launch, Market, MarketOptions};
-use e2e::{Kubectl, WAIT_TIMEOUT, until};
+use e2e::{Kubectl, Mode, WAIT_TIMEOUT, until};
 use serde_json::{Value, json};
 
 const BID: &str = "com.publicdomainrelay.temp.market.bid";
@@ -132,7 +132,7 @@ fn a_booting_vm_joins_after_both_servers_are_killed() -> Result<()> {
 #[test]
 fn a_vanished_bidder_is_replaced_and_cleans_up_when_it_returns() -> Result<()> {
     let gateway = Launch::with_flags(&["--market-grace-period=10s"]);
-    let market = Market::with_options(MarketOptions { gateway, ..MarketOptions::new(2) })?;
+    let market = Market::with_options(MarketOptions { gateway, ..MarketOptions::with_mode(Mode::ChildProcess, 2) })?;
     let kubectl = deploy(&market)?;
     let first_pod = wait_for_new_pod(&kubectl, &Value::Null)?;
     let (vanished, replacement) = winner_and_loser(&market)?;
@@ -150,7 +150,7 @@ fn a_vanished_bidder_is_replaced_and_cleans_up_when_it_returns() -> Result<()> {
 
 #[test]
 fn a_suspended_bidder_keeps_its_vm_and_a_drain_moves_the_pod() -> Result<()> {
-    let market = Market::start(2)?;
+    let market = Market::simulated(2, &[])?;
     let kubectl = deploy(&market)?;
     let first_pod = wait_for_new_pod(&kubectl, &Value::Null)?;
     let (first, second) = winner_and_loser(&market)?;

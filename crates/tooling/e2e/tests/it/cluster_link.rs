@@ -4,7 +4,7 @@
 use anyhow::{Result, ensure};
 use e2e::gateway::{block_on, string};
 use e2e::market::{Launch, LinkRelay};
-use e2e::{Artifacts, TestEnv, WAIT_TIMEOUT, until};
+use e2e::{Artifacts, Mode, TestEnv, WAIT_TIMEOUT, until};
 use links::{Endpoint, Ticket};
 use std::net::{Ipv4Addr, SocketAddr};
 
@@ -22,7 +22,7 @@ async fn start_proxy(ticket: Ticket) -> Result<SocketAddr> {
 fn ticket_reaches_the_api_across_restarts_of_server_and_relay() -> Result<()> {
     let artifacts = Artifacts::from_environment()?;
     let relay = LinkRelay::start(&artifacts, Ipv4Addr::LOCALHOST.into(), &Launch::default())?;
-    let env = TestEnv::new(artifacts, &["--no-prepare", "--link-relay", &relay.url])?;
+    let env = TestEnv::with_mode(Mode::ChildProcess, &["--link-relay", &relay.url])?;
     let root = env.root_kubectl();
     let wait_for_phase = |phase: &str| {
         until(phase, WAIT_TIMEOUT, || {

@@ -1,7 +1,7 @@
 //! The `cluster` commands: settings, kubeconfig files, and errors. No node starts.
 
 use anyhow::{Context, Result, ensure};
-use e2e::{Artifacts, TestEnv, WAIT_TIMEOUT, until};
+use e2e::{Artifacts, Mode, TestEnv, WAIT_TIMEOUT, until};
 use serde_json::{Value, json};
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
@@ -10,7 +10,7 @@ use std::process::Command;
 #[test]
 fn settings_take_units_and_can_be_updated_and_reset() -> Result<()> {
     // `--max-node-disk` is below the cluster's `--disk`, so the disk is capped. The other flags only test unit parsing.
-    let env = TestEnv::new(Artifacts::from_environment()?, &["--hold=5m", "--event-ttl=2h", "--max-node-disk=30Gi"])?;
+    let env = TestEnv::with_mode(Mode::ChildProcess, &["--hold=5m", "--event-ttl=2h", "--max-node-disk=30Gi"])?;
     let run = |command_line: &str| env.run(&command_line.split(' ').collect::<Vec<_>>());
     let run_and_get_spec =
         |command_line: &str| anyhow::Ok(serde_json::from_str::<Value>(&run(command_line)?)?["spec"].take());
@@ -40,7 +40,7 @@ fn settings_take_units_and_can_be_updated_and_reset() -> Result<()> {
 #[test]
 fn a_merged_kubeconfig_follows_the_server_to_another_address() -> Result<()> {
     // With port 0, the server picks a new port at every start.
-    let env = TestEnv::new(Artifacts::from_environment()?, &["--listen=127.0.0.1:0"])?;
+    let env = TestEnv::with_mode(Mode::ChildProcess, &["--listen=127.0.0.1:0"])?;
     // An existing context must survive the merge. kubectl would read its name, `on`, as a boolean if it lost its
     // quotes.
     fs::write(env.directory().join("dev.kubeconfig"), "contexts: [{name: 'on', context: {cluster: office}}]")?;

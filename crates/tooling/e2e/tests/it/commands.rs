@@ -1,11 +1,11 @@
 //! The commands of the tree behave like their aliases, which the other tests run. No node starts.
 
-use crate::test_env;
 use anyhow::{Context, Result, ensure};
+use e2e::{Mode, TestEnv};
 
 #[test]
 fn commands_print_the_same_as_their_aliases() -> Result<()> {
-    let env = test_env()?;
+    let env = TestEnv::with_mode(Mode::ChildProcess, &[])?;
     let run = |command_line: &str| env.run(&command_line.split(' ').collect::<Vec<_>>());
     run("cluster create dev")?;
     run("admin ingress grant shop.test --cluster dev")?;

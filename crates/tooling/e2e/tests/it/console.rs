@@ -5,6 +5,7 @@
 
 use crate::copies::restores::{BackupDirectory, backup_command};
 use anyhow::Result;
+use e2e::Mode;
 use e2e::gateway::{GatewayEnv, PASSWORD, User, local_network};
 use e2e::interop::{ReferenceNetwork, run_script};
 use serde_json::json;
@@ -29,30 +30,30 @@ fn run_scenario(scenario: &str, gateway: GatewayEnv, pds: &str, password: &str) 
     gateway.env.teardown()
 }
 
-fn run_on_local_network(scenario: &str) -> Result<()> {
+fn run_on_local_network(mode: Mode, scenario: &str) -> Result<()> {
     let network = local_network()?;
     User::create(&network, HANDLE)?;
-    run_scenario(scenario, GatewayEnv::new(&network, FLAGS)?, "local", PASSWORD)
+    run_scenario(scenario, GatewayEnv::with_mode(mode, &network, FLAGS)?, "local", PASSWORD)
 }
 
 #[test]
 fn a_user_of_the_reference_pds_runs_a_pod_and_revokes_the_kubeconfig() -> Result<()> {
     let network = ReferenceNetwork::start(&[HANDLE])?;
-    let gateway = GatewayEnv::with_resolvers(&network.plc_url, &network.pds_url, FLAGS)?;
+    let gateway = GatewayEnv::start(Mode::InProcess, &network.plc_url, &network.pds_url, FLAGS)?;
     run_scenario("run-pod", gateway, "reference", ReferenceNetwork::PASSWORD)
 }
 
 #[test]
 fn a_user_applies_manifests_and_manages_a_cluster() -> Result<()> {
-    run_on_local_network("manage-cluster")
+    run_on_local_network(Mode::InProcess, "manage-cluster")
 }
 
 #[test]
 fn a_user_forks_exports_imports_and_restores_a_cluster() -> Result<()> {
     let (network, backups) = (local_network()?, BackupDirectory::new()?);
     User::create(&network, HANDLE)?;
-    let flags = ["--allow-anyone", "--no-prepare", e2e::ingress::LISTEN_FLAG, &backups.flag()];
-    let gateway = GatewayEnv::new(&network, &flags)?;
+    let flags = ["--allow-anyone", e2e::ingress::LISTEN_FLAG, &backups.flag()];
+    let gateway = GatewayEnv::simulated(&network, &flags)?;
     run_scenario("copy-cluster", gateway, "local", PASSWORD)
 }
 
@@ -60,32 +61,32 @@ fn a_user_forks_exports_imports_and_restores_a_cluster() -> Result<()> {
 fn a_user_manages_the_versions_of_a_secret() -> Result<()> {
     let network = local_network()?;
     User::create(&network, HANDLE)?;
-    run_scenario("secrets", GatewayEnv::new(&network, &["--allow-anyone", "--no-prepare"])?, "local", PASSWORD)
+    run_scenario("secrets", GatewayEnv::simulated(&network, &["--allow-anyone"])?, "local", PASSWORD)
 }
 
 #[test]
 fn a_user_sees_the_address_of_an_ingress_and_wakes_the_cluster() -> Result<()> {
-    run_on_local_network("sleep")
+    run_on_local_network(Mode::InProcess, "sleep")
 }
 
 #[test]
 fn sessions_reject_cross_site_requests_and_end_at_sign_out() -> Result<()> {
-    run_on_local_network("sessions")
+    run_on_local_network(Mode::InProcess, "sessions")
 }
 
 #[test]
 fn pages_work_with_the_keyboard_in_dark_mode_and_at_phone_width() -> Result<()> {
-    run_on_local_network("accessibility")
+    run_on_local_network(Mode::InProcess, "accessibility")
 }
 
 #[test]
 fn a_new_account_deploys_an_image_operates_it_and_rolls_back() -> Result<()> {
-    run_on_local_network("deploy-app")
+    run_on_local_network(Mode::Vms, "deploy-app")
 }
 
 #[test]
 fn objects_of_any_kind_open_and_edits_merge_or_conflict() -> Result<()> {
-    run_on_local_network("objects")
+    run_on_local_network(Mode::InProcess, "objects")
 }
 
 #[test]
@@ -93,8 +94,8 @@ fn an_operator_manages_a_registry_token_and_another_account() -> Result<()> {
     let network = local_network()?;
     User::create(&network, HANDLE)?;
     User::create(&network, "tenant.test")?;
-    let flags = ["--allow-anyone", "--no-prepare", "--operator-account", HANDLE];
-    run_scenario("operator", GatewayEnv::new(&network, &flags)?, "local", PASSWORD)
+    let flags = ["--allow-anyone", "--operator-account", HANDLE];
+    run_scenario("operator", GatewayEnv::simulated(&network, &flags)?, "local", PASSWORD)
 }
 
 mod extended {
@@ -102,6 +103,6 @@ mod extended {
 
     #[test]
     fn the_console_stays_responsive_with_5000_pods() -> Result<()> {
-        run_on_local_network("many-pods")
+        run_on_local_network(Mode::Vms, "many-pods")
     }
 }

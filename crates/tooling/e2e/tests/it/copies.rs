@@ -9,7 +9,7 @@ pub(crate) mod restores;
 mod schedule;
 
 use anyhow::{Context, Result, ensure};
-use e2e::{Artifacts, Kubectl, S3Server, TestEnv, WAIT_TIMEOUT, until};
+use e2e::{Kubectl, Mode, S3Server, TestEnv, WAIT_TIMEOUT, until};
 use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
 use std::time::Instant;
@@ -17,8 +17,8 @@ use std::time::Instant;
 const CRD: &str = include_str!("manifests/shirts.yaml");
 const OBJECTS: &str = include_str!("manifests/copied.yaml");
 
-fn env_without_nodes() -> Result<TestEnv> {
-    TestEnv::new(Artifacts::from_environment()?, &["--no-prepare"])
+fn env_without_nodes(mode: Mode) -> Result<TestEnv> {
+    TestEnv::with_mode(mode, &[])
 }
 
 /// The path of a file in a test's directory.
@@ -111,7 +111,7 @@ fn check_copy(source: &Kubectl, copy: &Kubectl) -> Result<()> {
 
 #[test]
 fn a_fork_and_an_import_on_another_server_have_the_objects_and_new_credentials() -> Result<()> {
-    let (env, other) = (env_without_nodes()?, env_without_nodes()?);
+    let (env, other) = (env_without_nodes(Mode::InProcess)?, env_without_nodes(Mode::InProcess)?);
     let source = env.cluster("source", &["--max-nodes=3"])?;
     populate(&source)?;
 
@@ -140,7 +140,7 @@ fn a_fork_and_an_import_on_another_server_have_the_objects_and_new_credentials()
 
 #[test]
 fn a_copy_of_a_thousand_objects_is_complete_and_reconciled() -> Result<()> {
-    let env = env_without_nodes()?;
+    let env = env_without_nodes(Mode::InProcess)?;
     let objects = (0..1000).map(|index| bad_archives::config_map("default", &format!("c{index}"), &"x".repeat(1024)));
     bad_archives::write_archive(&file(&env, "large.cluster"), objects.chain([bad_archives::deployment()]))?;
     env.run(&["cluster", "import", &file(&env, "large.cluster"), "large"])?;

@@ -1,8 +1,7 @@
 //! The lifecycle of a CRD and its custom resources, through kubectl. No node starts.
 
-use crate::test_env;
 use anyhow::{Context, Result, ensure};
-use e2e::{Kubectl, WAIT_TIMEOUT, until};
+use e2e::{Kubectl, TestEnv, WAIT_TIMEOUT, until};
 use serde_json::json;
 
 /// Defines the example kind `Shirt`, with the short name `sh`. Its scale subresource sets `spec.size`.
@@ -10,7 +9,7 @@ const SHIRT_CRD: &str = include_str!("manifests/shirts.yaml");
 
 #[test]
 fn custom_resources_behave_like_built_in_kinds() -> Result<()> {
-    let env = test_env()?;
+    let env = TestEnv::simulated(&[])?;
     let kubectl = env.cluster("shirts", &[])?;
     kubectl.apply(SHIRT_CRD)?;
     kubectl.wait(&["crd/shirts.example.com"], "--for=condition=Established")?;

@@ -3,7 +3,7 @@
 
 use crate::remote_cli::Fixture;
 use anyhow::{Result, ensure};
-use e2e::{Artifacts, Cli, Kubectl, Streaming, TestEnv, WAIT_TIMEOUT};
+use e2e::{Artifacts, Cli, Kubectl, Mode, Streaming, TestEnv, WAIT_TIMEOUT};
 use std::fs;
 use std::os::unix::fs::symlink;
 use std::path::Path;
@@ -52,7 +52,7 @@ fn entries(kubectl: &Kubectl) -> Result<String> {
 
 #[test]
 fn a_local_deletion_asks_about_volumes_and_removes_the_context() -> Result<()> {
-    let env = TestEnv::new(Artifacts::from_environment()?, &["--no-prepare"])?;
+    let env = TestEnv::with_mode(Mode::ChildProcess, &[])?;
     let cli = Cli::new(Artifacts::from_environment()?)?;
     let (state, home) = (env.directory().join("state"), cli.home().to_string_lossy());
     let variables = [("SOCIALWEB_STATE", &*state.to_string_lossy()), ("HOME", &*home), ("KUBECONFIG", "")];

@@ -6,7 +6,7 @@ use crate::remote_cli::Fixture;
 use anyhow::{Context, Result};
 use e2e::gateway::string;
 use e2e::ingress::{LISTEN_FLAG, Site};
-use e2e::{Artifacts, IMAGE, TestEnv, WAIT_TIMEOUT, archive_with_script, until};
+use e2e::{Artifacts, IMAGE, Mode, TestEnv, WAIT_TIMEOUT, archive_with_script, until};
 use serde_json::{Value, json};
 use shell::Shell;
 use std::path::{Path, PathBuf};
@@ -46,7 +46,7 @@ fn an_archive_runs_locally_and_keeps_its_settings_and_data_in_an_update() -> Res
 
 #[test]
 fn a_broken_release_through_a_gateway_reports_its_log_and_leaves_the_old_one_serving() -> Result<()> {
-    let fixture = Fixture::with_flags(&[LISTEN_FLAG])?;
+    let fixture = Fixture::with_mode(Mode::Vms, &[LISTEN_FLAG])?;
     let (cli, gateway, session) = (&fixture.cli, &fixture.gateway, fixture.gateway.sign_in("first.test")?);
     web_archive(cli.home())?;
     let deployed = cli.json("deploy web.tar --port 8080 --env GREETING=first")?;
@@ -86,7 +86,7 @@ fn a_broken_release_through_a_gateway_reports_its_log_and_leaves_the_old_one_ser
 
 #[test]
 fn a_dry_run_and_invalid_settings_change_nothing() -> Result<()> {
-    let env = TestEnv::new(Artifacts::from_environment()?, &[LISTEN_FLAG, "--no-prepare"])?;
+    let env = TestEnv::with_mode(Mode::ChildProcess, &[LISTEN_FLAG])?;
     let deploy = |line: &str| env.run(&["deploy"].into_iter().chain(line.split(' ')).collect::<Vec<_>>());
     for (line, expected) in [
         (IMAGE, "needs the port"),

@@ -1,8 +1,8 @@
 //! `kubectl drain` respects PodDisruptionBudgets, and evicted Pods are replaced on another node.
 
-use crate::{FAST_SCALE_DOWN, test_env};
+use crate::FAST_SCALE_DOWN;
 use anyhow::{Result, ensure};
-use e2e::{WAIT_TIMEOUT, until};
+use e2e::{TestEnv, WAIT_TIMEOUT, until};
 use serde_json::Value;
 
 const DEPLOYMENT: &str = "
@@ -21,7 +21,7 @@ spec:
 
 #[test]
 fn a_disruption_budget_blocks_a_drain() -> Result<()> {
-    let env = test_env()?;
+    let env = TestEnv::simulated(&[])?;
     let kubectl = env.cluster("draining", FAST_SCALE_DOWN)?;
     kubectl.apply(DEPLOYMENT)?;
     kubectl.run_ok(&["rollout", "status", "deployment/web", "--timeout=120s"])?;

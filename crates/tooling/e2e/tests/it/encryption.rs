@@ -1,7 +1,7 @@
 //! Encryption at rest: migration of a 0.1.0 state directory, key rotation, and unusable key files.
 
 use anyhow::{Context, Result, bail, ensure};
-use e2e::{Artifacts, TestEnv};
+use e2e::{Artifacts, Mode, TestEnv};
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::fs::{self, Permissions};
@@ -79,7 +79,7 @@ fn expect_error(env: &TestEnv, arguments: &[&str], expected: &str) -> Result<()>
 #[test]
 fn an_old_store_is_encrypted_and_its_key_is_rotated() -> Result<()> {
     // The fixture's port may be in use, so pick a free one. Debug logging gives secrets more chances to leak.
-    let env = TestEnv::new(Artifacts::from_environment()?, &["--listen", "127.0.0.1:0", "--log", "debug"])?;
+    let env = TestEnv::with_mode(Mode::ChildProcess, &["--listen", "127.0.0.1:0", "--log", "debug"])?;
     let run_key_command = |arguments: &[&str]| -> Result<Value> {
         Ok(serde_json::from_str(&env.run(&[&["key", "-o", "json"], arguments].concat())?)?)
     };

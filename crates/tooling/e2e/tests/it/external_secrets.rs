@@ -6,14 +6,14 @@ mod vault_outage;
 
 use anyhow::{Context, Result, ensure};
 use data_encoding::BASE64;
-use e2e::{Artifacts, Kubectl, TestEnv, WAIT_TIMEOUT, until};
+use e2e::{Kubectl, Mode, TestEnv, WAIT_TIMEOUT, until};
 use serde_json::{Value, json};
 use store::{KeyRange, Store as _};
 
 const EXAMPLE: &str = include_str!("../../../../../examples/external-secret.yaml");
 
-fn start(flags: &[&str]) -> Result<TestEnv> {
-    TestEnv::new(Artifacts::from_environment()?, &[&["--no-prepare"], flags].concat())
+fn start(mode: Mode, flags: &[&str]) -> Result<TestEnv> {
+    TestEnv::with_mode(mode, flags)
 }
 
 /// Writes the secret that [`EXAMPLE`] reads.
@@ -77,7 +77,7 @@ fn with(mut spec: Value, field: &str, value: Value) -> Value {
 
 #[test]
 fn a_secret_follows_the_clusters_vault_and_no_other() -> Result<()> {
-    let env = start(&[])?;
+    let env = start(Mode::InProcess, &[])?;
     let (shop, other) = (env.cluster("shop", &[])?, env.cluster("other", &[])?);
     put_password(&env, "shop", "first")?;
     shop.apply(EXAMPLE)?;
@@ -116,7 +116,7 @@ fn a_secret_follows_the_clusters_vault_and_no_other() -> Result<()> {
 
 #[test]
 fn policies_decide_what_is_written_and_deleted() -> Result<()> {
-    let env = start(&[])?;
+    let env = start(Mode::InProcess, &[])?;
     let kubectl = env.cluster("shop", &[])?;
     put_password(&env, "shop", "first")?;
     apply(&kubectl, "ClusterSecretStore", "vault", json!({"provider": {"vault": {"server": "cluster"}}}))?;
@@ -163,7 +163,7 @@ fn policies_decide_what_is_written_and_deleted() -> Result<()> {
 
 #[test]
 fn a_namespace_reads_only_what_it_is_granted() -> Result<()> {
-    let env = start(&[])?;
+    let env = start(Mode::InProcess, &[])?;
     let kubectl = env.cluster("shop", &[])?;
     put_password(&env, "shop", "first")?;
     env.run(&["secret", "put", "shop", "default/mail", "--from-literal=token=own"])?;
@@ -209,7 +209,7 @@ fn a_namespace_reads_only_what_it_is_granted() -> Result<()> {
 
 #[test]
 fn a_rotation_reaches_a_hibernated_cluster_and_its_copies_keep_syncing() -> Result<()> {
-    let env = start(&["--hibernate-after=1s"])?;
+    let env = start(Mode::ChildProcess, &["--hibernate-after=1s"])?;
     let kubectl = env.cluster("shop", &[])?;
     let wait_until_hibernated = || {
         env.root_kubectl().until("cluster/shop", |cluster| {

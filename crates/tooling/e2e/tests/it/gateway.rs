@@ -20,17 +20,17 @@ use atproto::service_auth::Claims;
 use atproto::{Secret, xrpc};
 use atproto_server::LocalNetwork;
 use e2e::gateway::{Credential, GatewayEnv, User, block_on, http_client, local_network};
-use e2e::{Kubectl, WAIT_TIMEOUT};
+use e2e::{Kubectl, Mode, WAIT_TIMEOUT};
 use serde_json::Value;
 
 const SUBSCRIBE: &str = "com.publicdomainrelay.temp.cluster.subscribeClusters";
 const HANDLE: &str = "first.test";
 
 /// Starts a gateway that admits anyone, and a network with the account [`HANDLE`].
-fn open_gateway(flags: &[&str]) -> Result<(LocalNetwork, GatewayEnv, User)> {
+fn open_gateway(mode: Mode, flags: &[&str]) -> Result<(LocalNetwork, GatewayEnv, User)> {
     let network = local_network()?;
     let user = User::create(&network, HANDLE)?;
-    let gateway = GatewayEnv::new(&network, &[&["--allow-anyone"], flags].concat())?;
+    let gateway = GatewayEnv::with_mode(mode, &network, &[&["--allow-anyone"], flags].concat())?;
     Ok((network, gateway, user))
 }
 

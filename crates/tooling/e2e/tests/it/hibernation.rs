@@ -7,17 +7,17 @@ mod markers;
 use crate::ingress::{SITE_MANIFEST, expose_load_balancer};
 use anyhow::{Context, Result, ensure};
 use e2e::ingress::{LISTEN_FLAG, Site, single_port_flag, wait_until_asleep};
-use e2e::{Artifacts, IMAGE, Kubectl, TestEnv, WAIT_TIMEOUT, until};
+use e2e::{IMAGE, Kubectl, Mode, TestEnv, WAIT_TIMEOUT, until};
 use jiff::{SignedDuration, Timestamp};
 use serde_json::{Value, json};
 
-const FLAGS: [&str; 2] = ["--hibernate-after=1s", "--no-prepare"];
+const FLAGS: [&str; 1] = ["--hibernate-after=1s"];
 /// How late a CronJob may fire on a loaded machine. It is less than the intervals of the CronJobs.
 const MAX_LATENESS: SignedDuration = SignedDuration::from_secs(10);
 
 #[test]
 fn timers_fire_on_time_also_after_a_restart() -> Result<()> {
-    let env = TestEnv::new(Artifacts::from_environment()?, &FLAGS)?;
+    let env = TestEnv::with_mode(Mode::ChildProcess, &FLAGS)?;
     let (first, second, third) = (env.cluster("first", &[])?, env.cluster("second", &[])?, env.cluster("third", &[])?);
     let first_due = create_cron_job(&first, 12)?;
     let second_due = create_cron_job(&second, 24)?;
@@ -40,7 +40,7 @@ fn timers_fire_on_time_also_after_a_restart() -> Result<()> {
 
 #[test]
 fn reads_leave_a_cluster_hibernated_and_writes_wake_it() -> Result<()> {
-    let env = TestEnv::new(Artifacts::from_environment()?, &FLAGS)?;
+    let env = TestEnv::with_mode(Mode::ChildProcess, &FLAGS)?;
     let (kubectl, _) = (env.cluster("used", &[])?, env.cluster("empty", &[])?);
     kubectl.run_ok(&["create", "deployment", "web", "--image", IMAGE, "--replicas=0"])?;
     kubectl.run_ok(&["expose", "deployment/web", "--port=80"])?;
@@ -75,7 +75,7 @@ fn reads_leave_a_cluster_hibernated_and_writes_wake_it() -> Result<()> {
 fn a_request_wakes_a_cluster_that_is_asleep_and_hibernated() -> Result<()> {
     let ports = single_port_flag()?;
     let flags = [&FLAGS[..], &[LISTEN_FLAG, &ports, "--max-node-cpus=1"]].concat();
-    let env = TestEnv::new(Artifacts::from_environment()?, &flags)?;
+    let env = TestEnv::with_mode(Mode::ChildProcess, &flags)?;
     let kubectl = env.cluster("app", &[])?;
     kubectl.apply(&SITE_MANIFEST.replace("env:", "resources: {requests: {cpu: 2}}\n          env:"))?;
     expose_load_balancer(&kubectl, "public")?;

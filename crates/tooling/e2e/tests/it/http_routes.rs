@@ -6,7 +6,7 @@
 use crate::ingress::SITE_MANIFEST;
 use anyhow::{Result, ensure};
 use e2e::ingress::{LISTEN_FLAG, Site, wait_until_asleep};
-use e2e::{Artifacts, Kubectl, TestEnv, WAIT_TIMEOUT, until};
+use e2e::{Kubectl, Mode, TestEnv, WAIT_TIMEOUT, until};
 use serde_json::{Value, json};
 
 const GROUP: &str = "gateway.networking.k8s.io";
@@ -43,8 +43,8 @@ fn apply(kubectl: &Kubectl, kind: &str, namespace: &str, spec: &Value) -> Result
 
 #[test]
 fn an_http_route_wakes_its_cluster_after_a_restart_and_follows_a_fork() -> Result<()> {
-    let flags = [LISTEN_FLAG, "--hibernate-after=1s", "--no-prepare", "--max-node-cpus=1"];
-    let env = TestEnv::new(Artifacts::from_environment()?, &flags)?;
+    let flags = [LISTEN_FLAG, "--hibernate-after=1s", "--max-node-cpus=1"];
+    let env = TestEnv::with_mode(Mode::ChildProcess, &flags)?;
     let kubectl = env.cluster("app", &[])?;
     let site_of = |cluster: &str| {
         let site = Site::of_cluster(&env.root_kubectl().get(&format!("cluster/{cluster}"))?)?;

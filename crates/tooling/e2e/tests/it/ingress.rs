@@ -5,7 +5,7 @@
 use anyhow::{Context, Result, ensure};
 use e2e::gateway::{GatewayEnv, User, local_network};
 use e2e::ingress::{LISTEN_FLAG, Site, single_port_flag};
-use e2e::{Artifacts, Kubectl, TestEnv, WAIT_TIMEOUT, until};
+use e2e::{Artifacts, Kubectl, Mode, TestEnv, WAIT_TIMEOUT, until};
 use serde_json::json;
 use std::io::{ErrorKind, Read};
 use std::net::{TcpListener, TcpStream};
@@ -83,7 +83,7 @@ fn an_account_cannot_take_the_host_name_port_or_connections_of_another() -> Resu
     // One client address may use half of an account's connections, which is two.
     let flags =
         ["--allow-anyone", LISTEN_FLAG, &single_port_flag()?, "--account-max-connections=4", "--account-max-ports=1"];
-    let gateway = GatewayEnv::new(&network, &flags)?;
+    let gateway = GatewayEnv::with_mode(Mode::ChildProcess, &network, &flags)?;
     let (owner_login, rival_login) =
         (User::create(&network, "owner.test")?.tokens(), User::create(&network, "rival.test")?.tokens());
     let cluster_name = json!({"name": "shop"});

@@ -4,7 +4,7 @@
 use crate::ingress::wait_for_event;
 use anyhow::{Result, ensure};
 use e2e::ingress::{LISTEN_FLAG, Site, single_port_flag};
-use e2e::{Artifacts, Kubectl, TestEnv};
+use e2e::{Kubectl, TestEnv};
 use serde_json::{Value, json};
 
 const SERVED: &str = "Service default/web does not exist";
@@ -23,7 +23,7 @@ fn address(object: &Value) -> &Value {
 
 #[test]
 fn other_controllers_are_respected_and_a_fork_has_its_own_addresses() -> Result<()> {
-    let env = TestEnv::new(Artifacts::from_environment()?, &["--no-prepare", LISTEN_FLAG, &single_port_flag()?])?;
+    let env = TestEnv::simulated(&[LISTEN_FLAG, &single_port_flag()?])?;
     let kubectl = env.cluster("origin", &[])?;
     let site = Site::of_cluster(&env.root_kubectl().get("cluster/origin")?)?;
     check_other_classes(&kubectl, &site)?;

@@ -35,7 +35,7 @@ fn wait_for_record<T: RecordType>(account: &Account) -> Result<Record> {
 
 #[test]
 fn a_rental_on_the_reference_pds_is_verified_by_an_independent_library() -> Result<()> {
-    let market = Market::start_on(Artifacts::from_environment()?, Network::reference(1)?, MarketOptions::new(1))?;
+    let market = Market::start_on(Artifacts::from_environment()?, Network::reference(1)?, MarketOptions::simulated(1))?;
     let (tenant, bidder) = (&market.tenant, &market.bidders[0]);
     let kubectl = request_node(&market)?;
     kubectl.until("pod/app", |pod| pod["status"]["phase"] == "Running")?;

@@ -1,10 +1,10 @@
 //! `/metrics` of the server and of a bidder, and the example alerts.
 
-use crate::{FAST_SCALE_DOWN, WEB, test_env};
+use crate::{FAST_SCALE_DOWN, WEB};
 use anyhow::{Context, Result, ensure};
 use e2e::ingress::wait_until_asleep;
 use e2e::market::Market;
-use e2e::{IMAGE, Kubectl, WAIT_TIMEOUT, until};
+use e2e::{IMAGE, Kubectl, Mode, TestEnv, WAIT_TIMEOUT, until};
 use regex::Regex;
 use std::fs::{self, File};
 use std::path::Path;
@@ -29,7 +29,7 @@ pub(crate) fn wait_for(kubectl: &Kubectl, series: &str, is_expected: fn(f64) -> 
 
 #[test]
 fn scaling_and_wakes_are_reported_without_cluster_names() -> Result<()> {
-    let env = test_env()?;
+    let env = TestEnv::with_mode(Mode::ChildProcess, &[])?;
     let (root, kubectl) = (env.root_kubectl(), env.cluster("observed", FAST_SCALE_DOWN)?);
     kubectl.apply(WEB)?;
     kubectl.wait(&["deployment/web"], "--for=condition=Available")?;
@@ -58,7 +58,7 @@ fn scaling_and_wakes_are_reported_without_cluster_names() -> Result<()> {
 
 #[test]
 fn both_parties_report_a_rental_and_the_alerts_use_existing_metrics() -> Result<()> {
-    let market = Market::start(1)?;
+    let market = Market::with_mode(Mode::ChildProcess, 1, &[])?;
     let kubectl = market.cluster("rented", FAST_SCALE_DOWN)?;
     let overrides = r#"--overrides={"spec":{"terminationGracePeriodSeconds":1}}"#;
     kubectl.run_ok(&["run", "sleeper", "--image", IMAGE, overrides, "--command", "--", "sleep", "3600"])?;

@@ -1,7 +1,7 @@
 //! The scheduler preempts a low-priority Pod that holds a resource which a high-priority Pod needs.
 
-use crate::test_env;
 use anyhow::{Result, ensure};
+use e2e::TestEnv;
 use serde_json::json;
 
 /// A Pod that needs one unit of an extended resource. Its finalizer keeps it visible after preemption.
@@ -18,7 +18,7 @@ fn pod_manifest(name: &str, priority_class: &str) -> String {
 
 #[test]
 fn a_high_priority_pod_takes_an_extended_resource_from_a_low_priority_pod() -> Result<()> {
-    let env = test_env()?;
+    let env = TestEnv::simulated(&[])?;
     let kubectl = env.cluster("dev", &[])?;
     kubectl.run_ok(&["run", "unrelated", "--image=localhost/busybox:1", "--", "sleep", "1000"])?;
     kubectl.wait(&["pod/unrelated"], "--for=condition=Ready")?;

@@ -11,7 +11,7 @@ use atproto::xrpc::{self, Call};
 use atproto::{HttpClient, HttpOptions};
 use atproto_server::LocalNetwork;
 use e2e::gateway::{GatewayEnv, User, block_on, local_network, string};
-use e2e::{Artifacts, Cli, Kubectl, Streaming, TestEnv, WAIT_TIMEOUT};
+use e2e::{Artifacts, Cli, Kubectl, Mode, Streaming, TestEnv, WAIT_TIMEOUT};
 use serde_json::json;
 use std::fs;
 use std::net::TcpListener;
@@ -30,9 +30,13 @@ impl Fixture {
     }
 
     pub(crate) fn with_flags(flags: &[&str]) -> Result<Self> {
+        Self::with_mode(Mode::ChildProcess, flags)
+    }
+
+    pub(crate) fn with_mode(mode: Mode, flags: &[&str]) -> Result<Self> {
         let network = local_network()?;
         let flags = [&["--allow-account=first.test,second.test", "--no-prepare"], flags].concat();
-        let gateway = GatewayEnv::new(&network, &flags)?;
+        let gateway = GatewayEnv::with_mode(mode, &network, &flags)?;
         let fixture =
             Self { cli: Cli::new(Artifacts::from_environment()?)?, url: origin(&gateway.url), gateway, network };
         let output = fixture.login("first.test", true)?;

@@ -209,7 +209,7 @@ fn local_first_rents_above_the_local_limit_and_both_nodes_share_a_network() -> R
 
 #[test]
 fn the_console_shows_bids_and_changes_the_market_settings() -> Result<()> {
-    let market = start_market(1, &["--market-bid-window=8s"])?;
+    let market = Market::simulated(1, &["--market-bid-window=8s"])?;
     let input = json!({
         "origin": atproto::http::origin(&market.gateway.url),
         "pds": "local",

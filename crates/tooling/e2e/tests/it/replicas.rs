@@ -16,7 +16,7 @@ mod workspaces;
 
 use anyhow::{Result, ensure};
 use e2e::stores::{Etcd, Postgres};
-use e2e::{IMAGE, WAIT_TIMEOUT, until};
+use e2e::{IMAGE, Mode, WAIT_TIMEOUT, until};
 use fleet::{Fleet, Tenant};
 use load::Load;
 use rustix::process::Signal;
@@ -31,14 +31,21 @@ const MAX_FAILOVER_TIME: Duration = Duration::from_secs(60);
 #[test]
 fn three_replicas_on_etcd_survive_failures() -> Result<()> {
     let mut etcd = Etcd::start(3)?;
-    let fleet = Fleet::start(3, &etcd.addresses(), |proxies| etcd.url_for(proxies, "replicas"), &[])?;
+    let fleet =
+        Fleet::start(Mode::ChildProcess, 3, &etcd.addresses(), |proxies| etcd.url_for(proxies, "replicas"), &[])?;
     survive_failures(fleet, || etcd.restart_member(0))
 }
 
 #[test]
 fn two_replicas_on_postgresql_survive_failures() -> Result<()> {
     let mut postgres = Postgres::start()?;
-    let fleet = Fleet::start(2, &[postgres.address()], |proxies| postgres.url_for(proxies, "replicas"), &[])?;
+    let fleet = Fleet::start(
+        Mode::ChildProcess,
+        2,
+        &[postgres.address()],
+        |proxies| postgres.url_for(proxies, "replicas"),
+        &[],
+    )?;
     survive_failures(fleet, || postgres.restart())
 }
 

@@ -107,7 +107,7 @@ fn a_workload_runs_through_the_rotation_of_all_keys() -> Result<()> {
 
 #[test]
 fn the_operators_kubeconfig_follows_the_rotation_of_its_ca() -> Result<()> {
-    let env = test_env()?;
+    let env = TestEnv::simulated(&[])?;
     let (old, key) = (save(&env, &env.root_kubectl(), "old")?, ["client-ca", "--logical-cluster", "root"]);
     expect_refusal(&env, "rotate", &["client-ca"], "pass --cluster or --logical-cluster")?;
     expect_refusal(&env, "rotate", &["client-ca", "--cluster", "missing"], "there is no cluster")?;

@@ -58,7 +58,7 @@ fn clean_up(env: TestEnv) -> Result<()> {
 
 #[test]
 fn scale_up_accounts_for_daemon_sets_and_anti_affinity() -> Result<()> {
-    let env = test_env()?;
+    let env = TestEnv::simulated(&[])?;
     let kubectl = env.cluster("dev", &[])?;
     // A node has 421Mi of allocatable memory, so only one `cache` Pod fits next to the DaemonSet's Pod.
     apply_workload(&kubectl, "DaemonSet", "monitor", 0, json!({"memory": "100Mi"}), json!({}))?;
@@ -100,7 +100,7 @@ fn pending_pods_are_explained_and_a_node_is_sized_for_its_pod() -> Result<()> {
 
 #[test]
 fn nodes_are_consolidated_when_the_disruption_budget_allows_it() -> Result<()> {
-    let env = test_env()?;
+    let env = TestEnv::simulated(&[])?;
     // The flags spread three Pods over two nodes, and let the autoscaler remove an unneeded node after two seconds.
     let kubectl = env.cluster("dev", &["--hold=2s", "--pods-per-node=1", "--max-nodes=2"])?;
     kubectl.run_ok(&["create", "poddisruptionbudget", "api", "--selector=app=api", "--min-available=3"])?;
@@ -125,7 +125,7 @@ fn nodes_are_consolidated_when_the_disruption_budget_allows_it() -> Result<()> {
 
 #[test]
 fn a_stateful_pod_is_replaced_soon_after_its_machine_is_killed() -> Result<()> {
-    let env = test_env()?;
+    let env = TestEnv::simulated(&[])?;
     let kubectl = env.cluster("dev", &[])?;
     apply_workload(&kubectl, "StatefulSet", "db", 1, json!({}), json!({}))?;
     wait_for_pods_per_node(&kubectl, &[1])?;
@@ -140,7 +140,7 @@ fn a_stateful_pod_is_replaced_soon_after_its_machine_is_killed() -> Result<()> {
 
 #[test]
 fn an_event_names_the_webhook_that_blocks_the_first_node() -> Result<()> {
-    let env = test_env()?;
+    let env = TestEnv::simulated(&[])?;
     let kubectl = env.cluster("dev", &[])?;
     // The webhook must admit every Node, but its own Pod cannot run before a node exists.
     let webhook = json!({

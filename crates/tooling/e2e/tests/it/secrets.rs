@@ -111,7 +111,7 @@ fn the_commands_work_on_the_local_server_and_on_a_gateway() -> Result<()> {
 #[test]
 fn only_the_owner_and_the_operator_reach_a_vault() -> Result<()> {
     let network = local_network()?;
-    let gateway = GatewayEnv::new(&network, &["--allow-anyone", "--no-prepare"])?;
+    let gateway = GatewayEnv::simulated(&network, &["--allow-anyone"])?;
     let (env, first) = (&gateway.env, User::create(&network, "first.test")?);
     let (owner, other) = (first.tokens(), User::create(&network, "second.test")?.tokens());
     let (kubectl, _) = gateway.cluster(&owner, "ci")?;

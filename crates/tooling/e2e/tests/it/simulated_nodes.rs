@@ -1,6 +1,6 @@
-//! The simulated node itself: a Pod's port and its volume, on a local node and on a rented one.
+//! The simulated node itself: a Pod's port and its volume, on a local node and on a rented one, and suspension.
 
-use crate::volumes::{claim, pod, start};
+use crate::volumes::{claim, pod, shell, start};
 use anyhow::{Context, Result, ensure};
 use e2e::market::Market;
 use e2e::{Kubectl, Mode, PortForward, TestEnv, WAIT_TIMEOUT, until};
@@ -112,6 +112,31 @@ fn a_rented_volume_survives_a_snapshot_and_a_power_failure() -> Result<()> {
     check_snapshot_and_power_failure(&kubectl, market.bidders[0].simulator()?)?;
     market.cli.output("cluster delete rented")?;
     market.teardown()
+}
+
+#[test]
+fn a_suspended_node_keeps_its_pods_and_unlocks_its_volume() -> Result<()> {
+    let env = TestEnv::simulated(&[])?;
+    let kubectl = env.cluster("app", &["--sleep-mode=suspend"])?;
+    kubectl.apply(include_str!("manifests/counter.yaml"))?;
+    kubectl.wait(&["pod/counter"], "--for=condition=Ready")?;
+    shell(&kubectl, "counter", "echo in memory >/tmp/file; echo before >/data/file")?;
+    let volumes = env.directory().join("state/clusters").join(kubectl.logical_cluster()?).join("volumes");
+    let volume = std::fs::read_dir(volumes)?.next().context("no volume")??.path();
+    let is_locked = || anyhow::Ok(std::fs::File::open(&volume)?.try_lock_shared().is_err());
+    ensure!(is_locked()?, "the attached volume is not locked");
+
+    // The server may not have noticed yet that the last stream has ended.
+    until("the suspension", WAIT_TIMEOUT, || Ok(env.run(&["cluster", "sleep", "app"]).is_ok()))?;
+    ensure!(env.simulator()?.machines()[0].is_suspended && !is_locked()?);
+    env.stop()?;
+    env.start()?;
+
+    let script = "echo after >>/data/file; cat /tmp/file /data/file";
+    assert_eq!(shell(&kubectl, "counter", script)?, "in memory\nbefore\nafter");
+    ensure!(is_locked()?, "the resumed node has not locked its volume");
+    env.run(&["cluster", "delete", "app"])?;
+    env.teardown()
 }
 
 #[test]

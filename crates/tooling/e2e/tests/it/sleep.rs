@@ -9,7 +9,7 @@ use crate::ingress::{SITE_MANIFEST, expose_load_balancer};
 use anyhow::{Context, Result, ensure};
 use e2e::ingress::{LISTEN_FLAG, Site, single_port_flag, wait_until_asleep};
 use e2e::market::{Launch, Market, MarketOptions};
-use e2e::{Artifacts, IMAGE, Kubectl, TestEnv, WAIT_TIMEOUT, until};
+use e2e::{IMAGE, Kubectl, Mode, TestEnv, WAIT_TIMEOUT, until};
 use serde_json::json;
 use std::thread;
 use std::time::Duration;
@@ -20,7 +20,7 @@ const OBSERVATION_PERIOD: Duration = Duration::from_secs(6);
 
 #[test]
 fn a_wake_that_cannot_succeed_answers_503_with_the_reason() -> Result<()> {
-    let (env, kubectl, site) = start_cluster("--max-node-cpus=1")?;
+    let (env, kubectl, site) = start_cluster(Mode::InProcess, "--max-node-cpus=1")?;
     kubectl.apply(&SITE_MANIFEST.replace("env:", "resources: {requests: {cpu: 2}}\n          env:"))?;
     enable_sleep(&env)?;
     wait_until_asleep(&env, CLUSTER)?;
@@ -39,7 +39,7 @@ fn a_wake_that_cannot_succeed_answers_503_with_the_reason() -> Result<()> {
 
 #[test]
 fn bare_pods_and_streams_prevent_sleep_and_a_due_cron_job_ends_it() -> Result<()> {
-    let (env, kubectl, site) = start_cluster("--hold=1h")?;
+    let (env, kubectl, site) = start_cluster(Mode::InProcess, "--hold=1h")?;
     kubectl.apply(SITE_MANIFEST)?;
     kubectl.run_ok(&["run", "bare", "--image", IMAGE, "--command", "--", "sleep", "9999"])?;
     site.wait_for("/", 200, "version 1")?;
@@ -67,7 +67,7 @@ fn bare_pods_and_streams_prevent_sleep_and_a_due_cron_job_ends_it() -> Result<()
 
 #[test]
 fn pods_get_sigterm_on_stop_and_on_sleep_and_a_tcp_connection_wakes_them() -> Result<()> {
-    let (env, kubectl, site) = start_cluster(&single_port_flag()?)?;
+    let (env, kubectl, site) = start_cluster(Mode::Vms, &single_port_flag()?)?;
     // The server appends each signal to /www/signals, which this volume preserves.
     let claim = json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": "www"},
         "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "64Mi"}}}});
@@ -105,7 +105,7 @@ fn pods_get_sigterm_on_stop_and_on_sleep_and_a_tcp_connection_wakes_them() -> Re
 #[test]
 fn a_request_wakes_a_cluster_whose_node_is_rented_from_another_host() -> Result<()> {
     let gateway = Launch::with_flags(&[LISTEN_FLAG, "--wake-timeout=5m"]);
-    let market = Market::with_options(MarketOptions { gateway, ..MarketOptions::new(1) })?;
+    let market = Market::with_options(MarketOptions { gateway, ..MarketOptions::simulated(1) })?;
     market.cluster(CLUSTER, &["--sleep-after=2s", "--sleep-mode=suspend"])?.apply(SITE_MANIFEST)?;
     let get_cluster = || market.cli.json(&format!("cluster get {CLUSTER}"));
     market.wait_for_winner()?;
@@ -127,8 +127,8 @@ pub(crate) fn unschedulable_site() -> String {
         .replace("containers:", "volumes: [{name: tmp, emptyDir: {}}]\n      containers:")
 }
 
-fn start_cluster(serve_flag: &str) -> Result<(TestEnv, Kubectl, Site)> {
-    let env = TestEnv::new(Artifacts::from_environment()?, &[LISTEN_FLAG, "--wake-timeout=5m", serve_flag])?;
+fn start_cluster(mode: Mode, serve_flag: &str) -> Result<(TestEnv, Kubectl, Site)> {
+    let env = TestEnv::with_mode(mode, &[LISTEN_FLAG, "--wake-timeout=5m", serve_flag])?;
     let kubectl = env.cluster(CLUSTER, &[])?;
     let site = Site::of_cluster(&env.root_kubectl().get(&format!("cluster/{CLUSTER}"))?)?;
     Ok((env, kubectl, site))

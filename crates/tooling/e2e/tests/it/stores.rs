@@ -2,7 +2,7 @@
 
 use anyhow::{Context, Result, bail, ensure};
 use e2e::stores::{Etcd, Postgres};
-use e2e::{Artifacts, Kubectl, TestEnv, WAIT_TIMEOUT, until};
+use e2e::{Kubectl, Mode, TestEnv, WAIT_TIMEOUT, until};
 use serde_json::Value;
 use std::fs;
 
@@ -50,7 +50,7 @@ fn check_old_version(kubectl: &Kubectl, old: &Value) -> Result<()> {
 fn a_cluster_migrates_through_all_drivers() -> Result<()> {
     let (etcd, mut postgres) = (Etcd::start_with_tls(1)?, Postgres::start_with_tls()?);
     let (etcd_url, postgres_url) = (etcd.url(), postgres.url());
-    let mut env = TestEnv::new(Artifacts::from_environment()?, &["--no-prepare"])?;
+    let mut env = TestEnv::with_mode(Mode::ChildProcess, &[])?;
     // This kubeconfig stays valid throughout.
     let kubectl = env.cluster("shop", &[])?;
     kubectl.run_ok(&["create", "secret", "generic", "login", &format!("--from-literal=value={SECRET}")])?;
@@ -99,7 +99,7 @@ fn an_external_store_is_encrypted_and_its_key_rotates() -> Result<()> {
     fs::write(&password_file, format!("{}\n", Postgres::PASSWORD))?;
     let url = postgres.url().replace(&format!(":{}@", Postgres::PASSWORD), "@");
     let url = format!("{url}&password-file={}", password_file.display());
-    let mut env = TestEnv::new(Artifacts::from_environment()?, &["--no-prepare", "--store", &url])?;
+    let mut env = TestEnv::with_mode(Mode::ChildProcess, &["--store", &url])?;
     let kubectl = env.cluster("shop", &[])?;
     kubectl.run_ok(&["create", "secret", "generic", "login", &format!("--from-literal=value={SECRET}")])?;
     kubectl.run_ok(&["create", "configmap", "plain", "--from-literal=value=a-plain-value"])?;

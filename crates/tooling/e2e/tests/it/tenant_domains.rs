@@ -6,7 +6,7 @@ use crate::ingress::wait_for_event;
 use anyhow::{Context, Result, ensure};
 use e2e::gateway::{GatewayEnv, User, local_network};
 use e2e::ingress::{LISTEN_FLAG, Site, free_port};
-use e2e::{Artifacts, Kubectl, Named, Pebble, PebbleOptions, TestEnv, WAIT_TIMEOUT, until};
+use e2e::{Kubectl, Mode, Named, Pebble, PebbleOptions, TestEnv, WAIT_TIMEOUT, until};
 use serde_json::{Value, json};
 use std::process::Command;
 
@@ -52,7 +52,8 @@ fn a_domain_belongs_to_the_account_that_its_txt_record_names() -> Result<()> {
     let (dns, network) = (Named::start(&["test"])?, local_network()?);
     let dns_flag = format!("--tenant-domain-dns-server={}", dns.address());
     let flags = ["--allow-anyone", LISTEN_FLAG, "--ingress-domain=apps.test", "--allow-tenant-domains", &dns_flag];
-    let gateway = GatewayEnv::new(&network, &[&flags[..], &["--account-max-domains=2", "--no-prepare"]].concat())?;
+    let gateway =
+        GatewayEnv::with_mode(Mode::ChildProcess, &network, &[&flags[..], &["--account-max-domains=2"]].concat())?;
     let tenant = |name: &'static str| {
         let login = User::create(&network, &format!("{name}.test"))?.tokens();
         let (kubectl, _) = gateway.cluster(&login, "shop")?;
@@ -117,9 +118,9 @@ fn a_verified_domain_gets_a_certificate_and_a_fork_does_not_inherit_it() -> Resu
         format!("--acme-directory={}", pebble.directory_url()),
         format!("--acme-ca-file={}", pebble.ca_file().display()),
     ];
-    let fixed_flags = ["--ingress-domain=apps.test", "--allow-tenant-domains", "--hibernate-after=1s", "--no-prepare"];
+    let fixed_flags = ["--ingress-domain=apps.test", "--allow-tenant-domains", "--hibernate-after=1s"];
     let flags: Vec<&str> = flags.iter().map(String::as_str).chain(fixed_flags).collect();
-    let env = TestEnv::new(Artifacts::from_environment()?, &flags)?;
+    let env = TestEnv::simulated(&flags)?;
     let describe = |cluster: &str| env.run(&["cluster", "get", cluster]);
     let shop = Tenant::new("web", env.cluster("shop", &[])?, &env.root_kubectl().get("cluster/shop")?)?;
     ensure!(describe("shop")?.contains("ingress:          https://shop-"), "the URL does not use HTTPS");

@@ -58,7 +58,7 @@ fn jobs_init_containers_and_hooks_run() -> Result<()> {
 
 #[test]
 fn a_cron_job_runs_jobs_and_releases_its_node() -> Result<()> {
-    let env = test_env()?;
+    let env = TestEnv::simulated(&[])?;
     // An idle node is kept for five seconds, longer than the CronJob's four-second period.
     let kubectl = env.cluster("schedule", &["--hold", "5"])?;
     kubectl.apply(CRON_JOB)?;
@@ -118,7 +118,7 @@ fn container_failures_have_upstream_reasons() -> Result<()> {
 
 #[test]
 fn daemon_sets_and_oversized_pods_need_no_node() -> Result<()> {
-    let env = test_env()?;
+    let env = TestEnv::simulated(&[])?;
     let kubectl = env.cluster("sizes", FAST_SCALE_DOWN)?;
     kubectl.apply(DAEMON_SET)?;
     kubectl.run_ok(&["run", "sleeper", "--image=localhost/busybox:1", "--command", "--", "sleep", "1000"])?;

@@ -8,7 +8,7 @@ mod mounts;
 mod types;
 
 use anyhow::{Context, Result, ensure};
-use e2e::{Artifacts, Kubectl, TestEnv, WAIT_TIMEOUT, until};
+use e2e::{Kubectl, Mode, TestEnv, WAIT_TIMEOUT, until};
 use serde_json::{Value, json};
 use std::fs;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -16,8 +16,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 const WORKSPACES: &str = "/apis/tenancy.kcp.io/v1alpha1/workspaces";
 const NO_ACCESS: &str = "the workspace does not exist, or the credential may not access it";
 
-fn start(flags: &[&str]) -> Result<TestEnv> {
-    TestEnv::new(Artifacts::from_environment()?, &[&["--no-prepare"], flags].concat())
+fn start(mode: Mode, flags: &[&str]) -> Result<TestEnv> {
+    TestEnv::with_mode(mode, flags)
 }
 
 fn with_new_kubeconfig(kubectl: &Kubectl, text: &str) -> Result<Kubectl> {
@@ -126,7 +126,7 @@ fn get_raw(kubectl: &Kubectl, path: &str) -> Result<Value> {
 
 #[test]
 fn workspaces_nest_and_are_deleted_with_their_parent_across_a_crash() -> Result<()> {
-    let env = start(&[])?;
+    let env = start(Mode::ChildProcess, &[])?;
     let root = env.root_kubectl();
     let org = create_at(&root, "root:org")?;
     // This is the body that `kubectl ws create` sends.
@@ -179,7 +179,7 @@ fn workspaces_nest_and_are_deleted_with_their_parent_across_a_crash() -> Result<
 
 #[test]
 fn a_credential_is_valid_below_its_workspace_and_reveals_no_other_path() -> Result<()> {
-    let env = start(&[])?;
+    let env = start(Mode::InProcess, &[])?;
     let root = env.root_kubectl();
     for path in ["root:a", "root:a:b", "root:a:b:c", "root:a:bb", "root:other"] {
         create_at(&root, path)?;

@@ -32,13 +32,13 @@ fn wait_for_offering(bidder: &Bidder, field: &str, expected: Value) -> Result<()
 
 #[test]
 fn edits_suspend_both_parties_while_the_vm_runs_on() -> Result<()> {
-    let market = Market::start(1)?;
+    let market = Market::simulated(1, &[])?;
     let (bidder, root) = (&market.bidders[0], market.gateway.env.root_kubectl());
     let (api, tenant) = (bidder.kubectl(), market.cluster("app", FAST_SCALE_DOWN)?);
     create_pod(&tenant)?;
     tenant.wait(&["pod/sleeper"], "--for=condition=Ready")?;
-    let processes = || bidder.machines()?.iter().map(|vm| vm.process()).collect::<Result<Vec<_>>>();
-    let vm = processes()?;
+    let machine_ids = || anyhow::Ok(bidder.machines()?.iter().map(e2e::Machine::id).collect::<Vec<_>>());
+    let vm = machine_ids()?;
 
     edit(&api, BIDDER, "/^..suspend:/s/false/true/")?;
     api.wait(&[BIDDER], "--for=condition=Suspended")?;
@@ -82,7 +82,7 @@ fn edits_suspend_both_parties_while_the_vm_runs_on() -> Result<()> {
     ensure!(market.tenant.records(RFP)?.iter().all(|request| requests.contains(request)));
 
     tenant.run_ok(&["exec", "sleeper", "--", "true"])?;
-    assert_eq!(processes()?, vm);
+    assert_eq!(machine_ids()?, vm);
     // The suspended requester still releases the VM.
     tenant.run_ok(&["delete", "pod/sleeper"])?;
     market.teardown()
@@ -90,7 +90,7 @@ fn edits_suspend_both_parties_while_the_vm_runs_on() -> Result<()> {
 
 #[test]
 fn a_bidders_edits_apply_at_once_and_last_until_their_flag_changes() -> Result<()> {
-    let market = Market::start(1)?;
+    let market = Market::simulated(1, &[])?;
     let (bidder, api) = (&market.bidders[0], market.bidders[0].kubectl());
     let settings = || {
         let status = bidder.status()?;

@@ -4,6 +4,7 @@ use super::*;
 use crate::accounts::{create_account, create_cluster};
 use crate::volumes::claim;
 use e2e::market::Market;
+use e2e::{Mode, TestEnv};
 
 /// Edits a root, and waits until the server has applied the change.
 fn apply(root: &Kubectl, object: &str, spec: Value) -> Result<()> {
@@ -15,7 +16,7 @@ fn apply(root: &Kubectl, object: &str, spec: Value) -> Result<()> {
 fn the_sign_in_policy_changes_without_a_restart_and_survives_one() -> Result<()> {
     let network = local_network()?;
     let (first, second) = (User::create(&network, "first.test")?, User::create(&network, "second.test")?);
-    let gateway = GatewayEnv::new(&network, &["--allow-account=first.test", "--no-prepare"])?;
+    let gateway = GatewayEnv::with_mode(Mode::ChildProcess, &network, &["--allow-account=first.test"])?;
     let root = gateway.env.root_kubectl();
     let statuses = || {
         let status = |user: &User| gateway.try_call(&user.tokens(), "listClusters", &json!({}));
@@ -39,8 +40,8 @@ fn the_sign_in_policy_changes_without_a_restart_and_survives_one() -> Result<()>
 
 #[test]
 fn account_limits_and_scaling_defaults_apply_to_existing_objects() -> Result<()> {
-    let flags = ["--no-prepare", "--account-max-clusters=1", "--account-max-nodes=0", "--account-max-volume-size=1Mi"];
-    let env = TestEnv::new(Artifacts::from_environment()?, &flags)?;
+    let flags = ["--account-max-clusters=1", "--account-max-nodes=0", "--account-max-volume-size=1Mi"];
+    let env = TestEnv::simulated(&flags)?;
     let (root, account) = (env.root_kubectl(), create_account(&env, "tenant")?);
     let tenant = create_cluster(&account, "first")?;
     let refusal = create_cluster(&account, "second").err().context("the account has two clusters")?;
@@ -66,7 +67,7 @@ fn account_limits_and_scaling_defaults_apply_to_existing_objects() -> Result<()>
 
 #[test]
 fn the_sources_and_the_default_provider_of_a_requester_change_while_it_runs() -> Result<()> {
-    let market = Market::start(1)?;
+    let market = Market::simulated(1, &[])?;
     let (gateway, root) = (&market.gateway, market.gateway.env.root_kubectl());
     let bidder = market.bidders[0].account.did.as_str();
     let wait_for_listing = |expected: bool| {

@@ -10,9 +10,9 @@ use super::{clean_up, deploy, is_offering_withdrawn};
 use anyhow::{Context, Result, ensure};
 use atproto::Url;
 use atproto::http::Request;
-use e2e::Artifacts;
 use e2e::gateway::{PASSWORD, block_on, send, string};
 use e2e::market::{Bidder, Market, MarketOptions, Network, TENANT_HANDLE};
+use e2e::{Artifacts, Mode};
 use serde_json::json;
 use std::fs;
 
@@ -20,11 +20,12 @@ use std::fs;
 #[test]
 fn an_oauth_session_rents_out_a_vm_and_survives_a_restart() -> Result<()> {
     let artifacts = Artifacts::from_environment()?;
-    let mut market = Market::start_on(artifacts.clone(), Network::reference(1)?, MarketOptions::new(0))?;
+    let mut market = Market::start_on(artifacts.clone(), Network::reference(1)?, MarketOptions::simulated(0))?;
     let account = market.network.account("bidder1.test")?;
     account.vouch_for(&market.tenant.did)?;
     market.tenant.vouch_for(&account.did)?;
-    let bidder = Bidder::new(&artifacts, account, &market.bidder_launch(&["--account=@Bidder1.test"]))?;
+    let mut bidder = Bidder::new(&artifacts, account, &market.bidder_launch(&["--account=@Bidder1.test"]))?;
+    bidder.set_mode(Mode::ChildProcess)?;
     let page: Url = bidder.start_until(r"http://\S+/sign-in")?.parse()?;
     let status = bidder.status()?;
     ensure!(status["phase"] == "SignInRequired" && status["signInUrl"] == page.as_str(), "{status}");
@@ -45,9 +46,11 @@ fn an_oauth_session_rents_out_a_vm_and_survives_a_restart() -> Result<()> {
 
 #[test]
 fn a_bidder_with_a_local_repository_rents_to_its_operator() -> Result<()> {
-    let mut market = Market::start(0)?;
+    let mut market = Market::simulated(0, &[])?;
     let flags = ["--local-repository=127.0.0.1:0", "--operator", TENANT_HANDLE, "--policy=bidder-only-me"];
-    let bidder = Bidder::new(&Artifacts::from_environment()?, market.tenant.clone(), &market.bidder_launch(&flags))?;
+    let mut bidder =
+        Bidder::new(&Artifacts::from_environment()?, market.tenant.clone(), &market.bidder_launch(&flags))?;
+    bidder.set_mode(Mode::InProcess)?;
     bidder.start()?;
     let before = bidder.status()?;
     assert_eq!(before["operators"], json!([]), "the operator has not confirmed the bidder yet");
@@ -67,7 +70,7 @@ fn a_bidder_with_a_local_repository_rents_to_its_operator() -> Result<()> {
 
 #[test]
 fn mistakes_are_explained_at_startup_and_leave_the_state_usable() -> Result<()> {
-    let market = Market::start(1)?;
+    let market = Market::with_mode(Mode::ChildProcess, 1, &[])?;
     let bidder = &market.bidders[0];
     let (kubeconfig, password) = (bidder.state().join("copy.kubeconfig"), bidder.state().join("password"));
     fs::write(&kubeconfig, bidder.run("bidder kubeconfig")?.ok()?)?;
@@ -101,7 +104,7 @@ fn mistakes_are_explained_at_startup_and_leave_the_state_usable() -> Result<()> 
 
 #[test]
 fn the_status_reports_an_unreachable_link_relay() -> Result<()> {
-    let market = Market::start(1)?;
+    let market = Market::with_mode(Mode::ChildProcess, 1, &[])?;
     let bidder = &market.bidders[0];
     bidder.stop()?;
     market.relay.crash();

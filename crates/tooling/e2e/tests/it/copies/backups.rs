@@ -3,7 +3,7 @@
 use super::{expect_error, file};
 use crate::volumes::{claim, pod, shell, start};
 use anyhow::{Context, Result, ensure};
-use e2e::{Artifacts, Kubectl, TestEnv, WAIT_TIMEOUT, until};
+use e2e::{Artifacts, Kubectl, Mode, TestEnv, WAIT_TIMEOUT, until};
 use std::fs;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
@@ -105,7 +105,7 @@ fn a_backup_under_load_restores_elsewhere_and_a_damaged_one_is_refused() -> Resu
 
 #[test]
 fn a_backup_completes_beside_large_writes_and_a_busy_volume_and_names_the_volume() -> Result<()> {
-    let env = super::env_without_nodes()?;
+    let env = super::env_without_nodes(Mode::InProcess)?;
     let kubectl = env.cluster("app", &[])?;
     for name in ["busy", "idle"] {
         kubectl.apply(&claim(name, "64Mi").to_string())?;

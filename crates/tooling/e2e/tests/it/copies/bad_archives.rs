@@ -3,7 +3,7 @@
 use super::{env_without_nodes, expect_error, file};
 use anyhow::{Result, ensure};
 use backup::archive::{Kind, Reader, Record, Writer};
-use e2e::{TestEnv, WAIT_TIMEOUT, until};
+use e2e::{Mode, TestEnv, WAIT_TIMEOUT, until};
 use serde_json::{Value, json};
 use std::fs::{self, File};
 use std::io::Write;
@@ -83,7 +83,7 @@ fn traces(env: &TestEnv, text: &str) -> Result<Vec<String>> {
 
 #[test]
 fn an_invalid_archive_is_rejected_with_its_cause_and_leaves_nothing() -> Result<()> {
-    let env = env_without_nodes()?;
+    let env = env_without_nodes(Mode::InProcess)?;
     let path = file(&env, "bad.cluster");
     let crd = |group: &str, plural: &str| {
         let versions =
@@ -158,7 +158,7 @@ fn interrupt_import(env: &TestEnv, interrupt: impl FnOnce() -> Result<()>) -> Re
 
 #[test]
 fn an_import_stays_invisible_and_is_discarded_after_a_short_upload_or_a_crash() -> Result<()> {
-    let env = env_without_nodes()?;
+    let env = env_without_nodes(Mode::ChildProcess)?;
     expect_error(interrupt_import(&env, || Ok(()))?, "truncated")?;
     assert_eq!(traces(&env, "partial")?, [""; 0]);
 

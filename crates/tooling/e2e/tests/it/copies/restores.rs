@@ -59,8 +59,8 @@ fn image(env: &TestEnv, cluster: &Value) -> Result<PathBuf> {
 #[test]
 fn the_operator_restores_a_hibernated_and_a_deleted_cluster_with_its_volume_and_vault() -> Result<()> {
     let directory = BackupDirectory::new()?;
-    let flags = ["--no-prepare", "--hibernate-after=1s", &directory.flag()];
-    let env = TestEnv::new(Artifacts::from_environment()?, &flags)?;
+    let flags = ["--hibernate-after=1s", &directory.flag()];
+    let env = TestEnv::simulated(&flags)?;
     let get = |name| run_json(&env, &["cluster", "get", name]);
     let restore = |flags: &[&str]| env.run(&[&["cluster", "restore", "shop"], flags].concat());
     let source = env.cluster("shop", &["--max-nodes=3"])?;

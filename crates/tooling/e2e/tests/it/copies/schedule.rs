@@ -7,7 +7,7 @@ use crate::renting::open_vault;
 use crate::volumes::claim;
 use anyhow::{Context, Result, ensure};
 use e2e::gateway::block_on;
-use e2e::{Artifacts, TestEnv, WAIT_TIMEOUT, until};
+use e2e::{Artifacts, Mode, TestEnv, WAIT_TIMEOUT, until};
 use serde_json::Value;
 use std::fs;
 use std::os::unix::fs::FileExt;
@@ -50,7 +50,7 @@ fn only_file(directory: &Path, known: &[PathBuf]) -> Result<PathBuf> {
 fn a_rotation_starts_a_backup_and_a_failed_backup_still_prunes() -> Result<()> {
     let repository = tempfile::tempdir()?;
     let to = format!("--backup-to={}", repository.path().display());
-    let env = TestEnv::new(Artifacts::from_environment()?, &["--no-prepare", &to])?;
+    let env = TestEnv::with_mode(Mode::ChildProcess, &[&to])?;
     wait_for_metric(&env, "last_success_timestamp_seconds", |time| time > 0.0)?;
     // This request waits for the pruning, so that the crash leaves no lock.
     admin_backup(&env, &["verify"])?;
@@ -77,8 +77,9 @@ fn scheduled_backups_are_retried_verified_and_repaired_and_copies_do_not_prune_t
     let storage = tempfile::tempdir()?;
     let repository = storage.path().join("disk/backups");
     let (to, from) = (format!("--backup-to={}", repository.display()), format!("--from={}", repository.display()));
-    let flags = ["--no-prepare", "--backup-keep-last=1", "--backup-keep-daily=0", "--backup-keep-weekly=0", &to];
-    let mut env = TestEnv::new(Artifacts::from_environment()?, &[&flags[..], &["--backup-interval=1s"]].concat())?;
+    let flags = ["--backup-keep-last=1", "--backup-keep-daily=0", "--backup-keep-weekly=0", &to];
+    let image = format!("--image={}", Artifacts::from_environment()?.image.display());
+    let mut env = TestEnv::with_mode(Mode::ChildProcess, &[&flags[..], &["--backup-interval=1s", &image]].concat())?;
     wait_for_metric(&env, r#"failures_total{operation="backup"}"#, |failures| failures >= 2.0)?;
     expect_error(env.run(&["doctor"]), "the last backup failed: cannot create")?;
     fs::create_dir(storage.path().join("disk"))?;
@@ -90,7 +91,7 @@ fn scheduled_backups_are_retried_verified_and_repaired_and_copies_do_not_prune_t
     // The crash may have left the lock of a pruning, which would delay the next backup by its lifetime.
     files(&repository.join("locks"))?.iter().try_for_each(fs::remove_file)?;
     block_on(open_vault(&env.directory().join("state"))?.put(ACME_SECRET, b"key", Expected::Absent))?;
-    env.set_flags(&[&to, "--no-prepare"]);
+    env.set_flags(&[&to]);
     env.start()?;
     wait_for_metric(&env, "last_success_timestamp_seconds", |time| time > 0.0)?;
     let kubectl = env.cluster("app", &[])?;
@@ -109,12 +110,14 @@ fn scheduled_backups_are_retried_verified_and_repaired_and_copies_do_not_prune_t
     fs::write(&pack, "damaged")?;
     let key = format!("--encryption-key-file={}", file(&env, "state/encryption.key"));
     let copy_flags = [&flags[..], &[&key]].concat();
-    let copy = TestEnv::without_server(Artifacts::from_environment()?, &copy_flags)?;
+    let mut copy = TestEnv::without_server(Artifacts::from_environment()?, &copy_flags)?;
+    copy.set_mode(Mode::InProcess)?;
     expect_error(copy.run(&["admin", "backup", "list", &from]), "--encryption-key-file")?;
     expect_error(copy.run(&["admin", "restore", &from, &key]), "--skip-damaged")?;
     expect_error(copy.run(&["admin", "restore", &format!("{from}-typo"), &key]), "the repository has no backups")?;
     expect_error(copy.run(&["admin", "restore", "s3://bucket", &key]), "pass a repository with --from")?;
-    let partial = TestEnv::without_server(Artifacts::from_environment()?, &copy_flags)?;
+    let mut partial = TestEnv::without_server(Artifacts::from_environment()?, &copy_flags)?;
+    partial.set_mode(Mode::InProcess)?;
     let report = partial.run(&["admin", "restore", &from, &key, "--skip-damaged", "--drill", "-o=json"])?;
     ensure!(
         serde_json::from_str::<Value>(&report)?["skippedFiles"][0]

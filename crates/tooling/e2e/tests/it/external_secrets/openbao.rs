@@ -6,7 +6,7 @@ use super::{
 use anyhow::{Context, Result, ensure};
 use data_encoding::{BASE64, BASE64URL_NOPAD, HEXLOWER};
 use e2e::openbao::OpenBao;
-use e2e::{Kubectl, WAIT_TIMEOUT, until};
+use e2e::{Kubectl, Mode, WAIT_TIMEOUT, until};
 use serde_json::{Value, json};
 use std::io::ErrorKind;
 use std::net::TcpListener;
@@ -29,7 +29,7 @@ fn token_store(server: &str) -> Value {
 
 #[test]
 fn a_sealed_or_stopped_server_deletes_no_secret() -> Result<()> {
-    let (env, mut bao) = (start(&[ALLOW_LOOPBACK])?, OpenBao::start()?);
+    let (env, mut bao) = (start(Mode::InProcess, &[ALLOW_LOOPBACK])?, OpenBao::start()?);
     let kubectl = env.cluster("shop", &[])?;
     let rotate =
         |bao: &OpenBao, password: &str| bao.cli.write("secret/data/db", &json!({"data": {"password": password}}));
@@ -132,7 +132,7 @@ fn enable_auth_methods(bao: &OpenBao, kubectl: &Kubectl) -> Result<[(&'static st
 
 #[test]
 fn every_auth_method_and_engine_version_works_over_tls() -> Result<()> {
-    let (env, bao) = (start(&[ALLOW_LOOPBACK])?, OpenBao::start_with_tls()?);
+    let (env, bao) = (start(Mode::InProcess, &[ALLOW_LOOPBACK])?, OpenBao::start_with_tls()?);
     let kubectl = env.cluster("shop", &[])?;
     let ca = std::fs::read_to_string(bao.cli.ca_file.as_ref().context("no CA")?)?;
     kubectl.run_ok(&["create", "configmap", "bao-ca", &format!("--from-literal=ca.crt={ca}")])?;
@@ -179,7 +179,7 @@ fn every_auth_method_and_engine_version_works_over_tls() -> Result<()> {
 
 #[test]
 fn a_private_server_is_refused_unless_allowed_and_then_delays_only_its_cluster() -> Result<()> {
-    let mut env = start(&[])?;
+    let mut env = start(Mode::ChildProcess, &[])?;
     // This server accepts connections and never responds.
     let listener = TcpListener::bind("127.0.0.1:0")?;
     listener.set_nonblocking(true)?;
@@ -198,7 +198,7 @@ fn a_private_server_is_refused_unless_allowed_and_then_delays_only_its_cluster()
     ensure!(listener.accept().is_err_and(|error| error.kind() == ErrorKind::WouldBlock), "the server was contacted");
 
     env.crash();
-    env.set_flags(&["--no-prepare", ALLOW_LOOPBACK]);
+    env.set_flags(&[ALLOW_LOOPBACK]);
     env.start()?;
     // A controller that waited for each of these in turn would not reach the other cluster within the timeout.
     let items = (0..200).map(|index| {

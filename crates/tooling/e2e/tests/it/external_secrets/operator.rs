@@ -2,7 +2,7 @@
 
 use super::{EXAMPLE, apply, extract, put_password, secret_data, start, wait_for_data, wait_for_password};
 use anyhow::{Result, ensure};
-use e2e::{Shell, Tools};
+use e2e::{Mode, Shell, Tools};
 use serde_json::{Value, json};
 use std::fs;
 
@@ -26,7 +26,7 @@ fn crd(group: &str, kind: &str, scope: &str, version: &str, short_names: &[&str]
 
 #[test]
 fn the_tenants_crds_take_over_the_objects() -> Result<()> {
-    let env = start(&[])?;
+    let env = start(Mode::ChildProcess, &[])?;
     let (kubectl, control) = (env.cluster("shop", &[])?, env.cluster("control", &[])?);
     put_password(&env, "shop", "first")?;
     kubectl.apply(EXAMPLE)?;
@@ -69,7 +69,7 @@ fn the_tenants_crds_take_over_the_objects() -> Result<()> {
 
 #[test]
 fn the_tenants_crds_keep_their_versions_and_short_names() -> Result<()> {
-    let env = start(&[])?;
+    let env = start(Mode::InProcess, &[])?;
     let kubectl = env.cluster("shop", &[])?;
     kubectl.apply(&crd("search.example", "Engine", "Namespaced", "v1", &["es"]).to_string())?;
     kubectl.apply(r#"{"apiVersion": "search.example/v1", "kind": "Engine", "metadata": {"name": "main"}}"#)?;

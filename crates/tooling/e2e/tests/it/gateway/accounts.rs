@@ -9,7 +9,7 @@ use super::*;
 use atproto::Url;
 use atproto::http::Request;
 use e2e::gateway::{PASSWORD, outcome, string};
-use e2e::until;
+use e2e::{Mode, until};
 use http::{StatusCode, Uri};
 use serde_json::json;
 use std::sync::Arc;
@@ -46,7 +46,7 @@ fn put_vouch(network: &LocalNetwork, author: &User, subject: &User, kind: &str) 
 #[test]
 fn the_gateway_is_closed_by_default() -> Result<()> {
     let network = local_network()?;
-    let (gateway, user) = (GatewayEnv::new(&network, &[])?, User::create(&network, HANDLE)?);
+    let (gateway, user) = (GatewayEnv::simulated(&network, &[])?, User::create(&network, HANDLE)?);
     assert_eq!(try_each_sign_in(&gateway, &user)?, ["403 Forbidden"; 3]);
     assert_eq!(gateway.outcome(&user.tokens(), "revokeIdentity", &json!({}))?, "403 Forbidden");
     assert_eq!(run_account_command(&gateway, &["list"])?, json!([]));
@@ -63,7 +63,7 @@ fn listed_and_vouched_accounts_are_admitted() -> Result<()> {
     put_vouch(&network, &vouched, &indirect, "vouch")?;
     put_vouch(&network, &by_handle, &indirect, "vouch")?;
     let list = format!("--allow-account=@Listed.Test,{}", by_did.did);
-    let gateway = GatewayEnv::new(&network, &[&list, "--allow-vouched-by=voucher.test"])?;
+    let gateway = GatewayEnv::simulated(&network, &[&list, "--allow-vouched-by=voucher.test"])?;
     for user in [&by_handle, &by_did, &voucher, &vouched] {
         assert_eq!(try_each_sign_in(&gateway, user)?, ["200"; 3]);
     }
@@ -80,7 +80,7 @@ fn listed_and_vouched_accounts_are_admitted() -> Result<()> {
 
 #[test]
 fn the_operator_limits_suspends_resumes_and_deletes_an_account() -> Result<()> {
-    let (network, gateway, user) = open_gateway(&["--max-accounts=1"])?;
+    let (network, gateway, user) = open_gateway(Mode::InProcess, &["--max-accounts=1"])?;
     let session = gateway.sign_in(HANDLE)?;
     let (kubectl, _) = gateway.cluster(&session, "ci")?;
     let above_limit = User::create(&network, "second.test")?;
@@ -149,7 +149,8 @@ async fn unreliable_directory(directory: Url, failure: Arc<AtomicU16>) -> Result
 fn the_sweep_revokes_a_tombstoned_did_but_nothing_during_an_outage() -> Result<()> {
     let (network, failure) = (local_network()?, Arc::new(AtomicU16::new(0)));
     let directory = block_on(unreliable_directory(network.plc_url().clone(), failure.clone()))?;
-    let gateway = GatewayEnv::with_resolvers(
+    let gateway = GatewayEnv::start(
+        Mode::InProcess,
         &directory,
         network.pds_url(),
         &["--allow-anyone", "--tombstone-sweep-interval=1s"],

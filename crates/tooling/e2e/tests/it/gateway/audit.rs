@@ -1,6 +1,7 @@
 //! Tests the audit log that a gateway keeps by default.
 
 use super::*;
+use e2e::Mode;
 use serde_json::json;
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -29,7 +30,7 @@ fn wait_for_event(file: &Path, expected: &str) -> Result<String> {
 
 #[test]
 fn a_gateway_audits_writes_by_default() -> Result<()> {
-    let (network, mut gateway, user) = open_gateway(&["--no-prepare"])?;
+    let (network, mut gateway, user) = open_gateway(Mode::ChildProcess, &[])?;
     let session = gateway.sign_in(HANDLE)?;
     let (kubectl, _) = gateway.cluster(&session, "ci")?;
     kubectl.run_ok(&["create", "deployment", "web", "--image=none", "--replicas=0"])?;
@@ -65,10 +66,8 @@ fn a_gateway_audits_writes_by_default() -> Result<()> {
     let own_flags = format!("--audit-policy-file={} --audit-log-path={}", policy.display(), own_file.display());
     fs::remove_file(&file)?;
     for audit_flags in ["--no-audit-log", &own_flags] {
-        let flags = format!(
-            "--gateway-listen=127.0.0.1:0 --allow-anyone --no-prepare --plc-url={} {audit_flags}",
-            network.plc_url()
-        );
+        let flags =
+            format!("--gateway-listen=127.0.0.1:0 --allow-anyone --plc-url={} {audit_flags}", network.plc_url());
         gateway.env.crash();
         gateway.env.set_flags(&flags.split(' ').collect::<Vec<_>>());
         gateway.env.start()?;

@@ -7,13 +7,14 @@
 use super::*;
 use atproto::http::{Request, origin};
 use atproto::{Curve, SigningKey, jwt};
+use e2e::Mode;
 use e2e::gateway::{cookie, outcome, send};
 use http::header;
 use serde_json::json;
 
 #[test]
 fn a_service_token_must_be_current_and_name_the_gateway_and_method() -> Result<()> {
-    let (_network, gateway, user) = open_gateway(&["--gateway-audience=did:web:alias.test"])?;
+    let (_network, gateway, user) = open_gateway(Mode::InProcess, &["--gateway-audience=did:web:alias.test"])?;
     let valid =
         || Claims::new(user.did.clone(), &gateway.did, "com.publicdomainrelay.temp.cluster.listClusters", WAIT_TIMEOUT);
     let (key, now) = (&user.key, jwt::now());
@@ -43,7 +44,7 @@ fn a_service_token_must_be_current_and_name_the_gateway_and_method() -> Result<(
 
 #[test]
 fn an_oauth_state_works_once_and_only_in_its_browser() -> Result<()> {
-    let (_network, gateway, _) = open_gateway(&[])?;
+    let (_network, gateway, _) = open_gateway(Mode::InProcess, &[])?;
     let (browser, callback) = gateway.authorize(HANDLE)?;
     let response = gateway.get(&browser, callback.as_str())?;
     assert!(response.header("set-cookie").is_some_and(|cookie| cookie.contains("HttpOnly; SameSite=Strict")));
@@ -68,7 +69,7 @@ fn an_oauth_state_works_once_and_only_in_its_browser() -> Result<()> {
 
 #[test]
 fn every_route_checks_the_origin_and_host_and_sends_the_csp() -> Result<()> {
-    let (_network, gateway, _) = open_gateway(&[])?;
+    let (_network, gateway, _) = open_gateway(Mode::InProcess, &[])?;
     let session = gateway.sign_in(HANDLE)?;
     let Credential::Cookie(cookie) = &session else { bail!("a sign-in returns a cookie") };
     for route in ::gateway::ROUTES {

@@ -9,6 +9,7 @@
 use super::*;
 use crate::copies::restores::{BackupDirectory, back_up};
 use ::gateway::ROUTES;
+use e2e::Mode;
 use e2e::gateway::{lexicon, outcome, output, string};
 use serde_json::json;
 
@@ -30,7 +31,7 @@ const CALLED_LAST: [&str; 5] =
 #[test]
 fn two_accounts_with_a_cluster_named_ci_are_isolated_on_every_route() -> Result<()> {
     let backups = BackupDirectory::new()?;
-    let (network, gateway, user) = open_gateway(&[&backups.flag()])?;
+    let (network, gateway, user) = open_gateway(Mode::InProcess, &[&backups.flag()])?;
     let other = User::create(&network, "other.test")?;
     let (tokens, session, other_session) = (user.tokens(), gateway.sign_in(HANDLE)?, gateway.sign_in("other.test")?);
     let (other_kubectl, other_serial) = gateway.cluster(&other_session, "ci")?;

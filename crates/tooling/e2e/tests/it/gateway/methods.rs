@@ -6,6 +6,7 @@
 
 use super::*;
 use crate::copies::restores::{BackupDirectory, backup_command};
+use e2e::Mode;
 use e2e::gateway::{cookie, outcome, output, string};
 use e2e::interop::{ReferenceNetwork, run_script};
 use serde_json::json;
@@ -40,7 +41,7 @@ fn the_reference_client_calls_every_method_with_tokens_from_the_reference_pds() 
 
 #[test]
 fn invalid_input_is_rejected_with_its_cause() -> Result<()> {
-    let (_network, gateway, user) = open_gateway(&[])?;
+    let (_network, gateway, user) = open_gateway(Mode::InProcess, &[])?;
     let tokens = user.tokens();
     gateway.cluster(&tokens, "ci")?;
     expect_accepted(&gateway.cluster(&tokens, &"a".repeat(63))?.0)?;
@@ -82,7 +83,7 @@ fn invalid_input_is_rejected_with_its_cause() -> Result<()> {
 
 #[test]
 fn a_draining_cluster_cannot_be_used_and_its_successor_is_a_new_instance() -> Result<()> {
-    let (_network, gateway, user) = open_gateway(&[])?;
+    let (_network, gateway, user) = open_gateway(Mode::InProcess, &[])?;
     let (tokens, name) = (user.tokens(), json!({"name": "ci"}));
     let (kubectl, _) = gateway.cluster(&tokens, "ci")?;
     let listed = gateway.call(&tokens, "listClusters", &json!({}))?["clusters"][0].take();

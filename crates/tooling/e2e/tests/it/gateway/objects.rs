@@ -1,12 +1,13 @@
 //! The routes with which the console reads and edits any object.
 
 use super::*;
+use e2e::Mode;
 use e2e::gateway::output;
 use serde_json::json;
 
 #[test]
 fn any_object_can_be_read_and_edited_but_not_from_a_stale_copy() -> Result<()> {
-    let (_network, gateway, _) = open_gateway(&["--no-prepare"])?;
+    let (_network, gateway, _) = open_gateway(Mode::InProcess, &[])?;
     let session = gateway.sign_in(HANDLE)?;
     let (kubectl, _) = gateway.cluster(&session, "ci")?;
     let read = |path: &str| output(&gateway.get(&session, &format!("/k8s/ci/{path}"))?);

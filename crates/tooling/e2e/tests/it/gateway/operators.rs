@@ -2,13 +2,14 @@
 
 use super::*;
 use ::gateway::ROUTES;
+use e2e::Mode;
 use serde_json::json;
 
 const OPERATOR: &str = "operator.test";
 
 #[test]
 fn only_the_session_of_an_operator_can_use_an_operator_route() -> Result<()> {
-    let (network, gateway, user) = open_gateway(&["--operator-account", OPERATOR, "--no-prepare"])?;
+    let (network, gateway, user) = open_gateway(Mode::InProcess, &["--operator-account", OPERATOR])?;
     let operator = User::create(&network, OPERATOR)?;
     let (session, operator_session) = (gateway.sign_in(HANDLE)?, gateway.sign_in(OPERATOR)?);
     let cli_session = gateway.device_login(&session, HANDLE)?;
@@ -38,8 +39,8 @@ fn an_operator_lists_limits_and_suspends_accounts() -> Result<()> {
     let network = local_network()?;
     let (user, operator) = (User::create(&network, HANDLE)?, User::create(&network, OPERATOR)?);
     // The sign-in policy does not list the operator.
-    let flags = ["--allow-account", HANDLE, "--operator-account", operator.did.as_str(), "--no-prepare"];
-    let gateway = GatewayEnv::new(&network, &flags)?;
+    let flags = ["--allow-account", HANDLE, "--operator-account", operator.did.as_str()];
+    let gateway = GatewayEnv::simulated(&network, &flags)?;
     let (session, operator_session) = (gateway.sign_in(HANDLE)?, gateway.sign_in(OPERATOR)?);
     let call = |method: &str, input: Value| gateway.call(&operator_session, method, &input);
     let outcome = |method: &str, input: Value| gateway.outcome(&operator_session, method, &input);

@@ -10,7 +10,7 @@ use atproto::http::Request;
 use atproto::{HttpOptions, Url};
 use atproto_server::{Listeners, submit_sign_in_form};
 use e2e::gateway::{PASSWORD, cookie, outcome, output, string};
-use e2e::{Artifacts, TestEnv, until};
+use e2e::{Artifacts, Mode, TestEnv, until};
 use serde_json::json;
 use std::io::Read;
 use std::net::TcpStream;
@@ -33,7 +33,7 @@ fn an_https_gateway_signs_in_as_a_confidential_client_and_issues_public_kubeconf
         &format!("--gateway-tls-cert={}", pem.display()),
         &format!("--gateway-tls-key={}", pem.display()),
     ];
-    let env = TestEnv::new(Artifacts::from_environment()?, &flags)?;
+    let env = TestEnv::simulated(&flags)?;
     let log = server_log(&env)?;
     let address =
         regex::Regex::new(r"serving the gateway address=(\S+)")?.captures(&log).context("no address is logged")?;
@@ -68,7 +68,7 @@ fn an_https_gateway_signs_in_as_a_confidential_client_and_issues_public_kubeconf
 
 #[test]
 fn unsafe_or_incomplete_flags_are_rejected() -> Result<()> {
-    let env = crate::test_env()?;
+    let env = TestEnv::with_mode(Mode::ChildProcess, &[])?;
     env.crash();
     let agent = format!("--agent={}", Artifacts::from_environment()?.agent.display());
     let loopback = "--gateway-listen=127.0.0.1:0";
@@ -79,7 +79,7 @@ fn unsafe_or_incomplete_flags_are_rejected() -> Result<()> {
         (&[loopback, "--public-url=https://gateway.test"], "kubeconfigs would not work"),
         (&["--allow-anyone"], "--gateway-listen"),
     ] {
-        let error = env.run(&[&["serve", "--no-prepare", &agent], flags].concat()).unwrap_err().to_string();
+        let error = env.run(&[&["serve", &agent], flags].concat()).unwrap_err().to_string();
         assert!(error.contains(expected), "{error}");
     }
     env.start()?;
@@ -88,7 +88,8 @@ fn unsafe_or_incomplete_flags_are_rejected() -> Result<()> {
 
 #[test]
 fn request_rates_are_limited_per_client_behind_a_proxy() -> Result<()> {
-    let (_network, gateway, _) = open_gateway(&["--gateway-rate-limit=1", "--gateway-trusted-proxy=127.0.0.1"])?;
+    let (_network, gateway, _) =
+        open_gateway(Mode::InProcess, &["--gateway-rate-limit=1", "--gateway-trusted-proxy=127.0.0.1"])?;
     let get_for = |client: &str| {
         let request = Request::get(gateway.url.clone()).header("x-forwarded-for".parse()?, client);
         anyhow::Ok(outcome(&e2e::gateway::send(request)?))
@@ -101,7 +102,7 @@ fn request_rates_are_limited_per_client_behind_a_proxy() -> Result<()> {
 
 #[test]
 fn subscriptions_and_connections_are_limited() -> Result<()> {
-    let (_network, gateway, user) = open_gateway(&[])?;
+    let (_network, gateway, user) = open_gateway(Mode::InProcess, &[])?;
     let mut subscriptions = (0..8).map(|_| subscribe(&gateway, &user.tokens())).collect::<Result<Vec<_>>>()?;
     let refused = subscribe(&gateway, &user.tokens()).err().context("a ninth subscription was accepted")?;
     assert!(refused.to_string().contains("RateLimitExceeded, HTTP 429"), "{refused}");

@@ -7,6 +7,7 @@
 
 use super::*;
 use data_encoding::BASE64;
+use e2e::Mode;
 use e2e::gateway::string;
 use serde_json::json;
 use std::io::{Read, Write};
@@ -25,7 +26,7 @@ fn read_all(directory: &Path) -> Result<String> {
 
 #[test]
 fn sign_ins_and_revocations_survive_sigkill() -> Result<()> {
-    let (_network, gateway, user) = open_gateway(&[])?;
+    let (_network, gateway, user) = open_gateway(Mode::ChildProcess, &[])?;
     let (browser, signed_out) = (gateway.sign_in("@First.Test")?, gateway.sign_in("  first.test ")?);
     let cli = gateway.device_login(&browser, " @FIRST.test\n")?;
     let (kept, _) = gateway.cluster(&browser, "ci")?;
@@ -62,7 +63,7 @@ fn sign_ins_and_revocations_survive_sigkill() -> Result<()> {
 
 #[test]
 fn no_token_or_key_is_readable_in_the_store_or_the_log() -> Result<()> {
-    let (_network, gateway, user) = open_gateway(&["--log=trace"])?;
+    let (_network, gateway, user) = open_gateway(Mode::ChildProcess, &["--log=trace"])?;
     let (browser, callback) = gateway.authorize(HANDLE)?;
     let session = e2e::gateway::cookie(&gateway.get(&browser, callback.as_str())?)?;
     let cli = gateway.device_login(&session, HANDLE)?;
@@ -97,7 +98,7 @@ fn no_token_or_key_is_readable_in_the_store_or_the_log() -> Result<()> {
 
 #[test]
 fn a_device_login_needs_approval_and_yields_its_token_once() -> Result<()> {
-    let (_network, gateway, _) = open_gateway(&[])?;
+    let (_network, gateway, _) = open_gateway(Mode::InProcess, &[])?;
     let (browser, anonymous) = (gateway.sign_in(HANDLE)?, Credential::Anonymous);
     let login = gateway.call(&anonymous, "startDeviceLogin", &json!({"handle": HANDLE}))?;
     assert_eq!(gateway.get(&anonymous, &string(&login["verificationUrl"])?)?.status, 200);
@@ -126,7 +127,7 @@ fn a_device_login_needs_approval_and_yields_its_token_once() -> Result<()> {
 #[test]
 fn stalled_calls_neither_block_nor_outlive_a_sign_out() -> Result<()> {
     const CONTINUE: &[u8] = b"HTTP/1.1 100 Continue\r\n\r\n";
-    let (_network, gateway, user) = open_gateway(&[])?;
+    let (_network, gateway, user) = open_gateway(Mode::InProcess, &[])?;
     let session = gateway.device_login(&user.tokens(), HANDLE)?;
     let Credential::Bearer(token) = &session else { bail!("a device login returns a bearer token") };
     let (host, body) = (gateway.url.authority(), r#"{"name": "ci"}"#);

@@ -19,7 +19,7 @@ use serde_json::json;
 #[test]
 fn invalid_messages_are_refused_and_do_not_disturb_a_rental() -> Result<()> {
     let gateway = Launch::with_flags(&["--market-bid-window=9m"]);
-    let market = Market::with_options(MarketOptions { gateway, ..MarketOptions::new(1) })?;
+    let market = Market::with_options(MarketOptions { gateway, ..MarketOptions::simulated(1) })?;
     let (bidder, tenant) = (&market.bidders[0], Peer::new(&market, TENANT_HANDLE)?);
 
     // The RFP stays open while the only bidder is suspended.

@@ -21,7 +21,7 @@ fn run_as(cli: &Cli, network: &Network, handle: &str, command: &str) -> Result<C
 
 #[test]
 fn a_tenant_rents_from_the_agent_of_an_operator_that_it_vouches_for() -> Result<()> {
-    let market = Market::with_options(MarketOptions { vouch: false, ..MarketOptions::new(1) })?;
+    let market = Market::with_options(MarketOptions { vouch: false, ..MarketOptions::simulated(1) })?;
     let (cli, bidder, operator) = (&market.cli, &market.bidders[0], market.network.account("operator.test")?);
     let as_operator = |command| run_as(cli, &market.network, "operator.test", command)?.ok();
     let agents =
@@ -82,7 +82,7 @@ fn policy_check_accepts_the_example_and_names_a_mistake() -> Result<()> {
 
 #[test]
 fn the_gateway_lists_online_bidders_with_both_vouches() -> Result<()> {
-    let market = Market::with_options(MarketOptions { vouch: false, ..MarketOptions::new(1) })?;
+    let market = Market::with_options(MarketOptions { vouch: false, ..MarketOptions::simulated(1) })?;
     let (gateway, bidder) = (&market.gateway, &market.bidders[0]);
     let wait_for = |field: &str, expected: bool| -> Result<Value> {
         let mut listed = Value::Null;

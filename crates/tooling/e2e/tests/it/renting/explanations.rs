@@ -5,12 +5,13 @@
 //! tenant's policy rejected a bid, and `Declined` that the bidder refused.
 
 use super::*;
+use e2e::TestEnv;
 
 const SHORT_AUCTION: &[&str] = &["--market-bid-window=6s"];
 
 #[test]
 fn no_bids_and_a_missing_owner_are_explained() -> Result<()> {
-    let market = start_market(0, SHORT_AUCTION)?;
+    let market = Market::simulated(0, SHORT_AUCTION)?;
     let kubectl = market.cluster(CLUSTER, &[])?;
     create_pod(&kubectl)?;
     let ownerless = market.gateway.env.cluster("operator", &["--node-provider=market"])?;
@@ -27,7 +28,7 @@ fn no_bids_and_a_missing_owner_are_explained() -> Result<()> {
 #[test]
 fn a_missing_vouch_is_explained_in_each_direction() -> Result<()> {
     let gateway = Launch::with_flags(SHORT_AUCTION);
-    let market = Market::with_options(MarketOptions { vouch: false, gateway, ..MarketOptions::new(2) })?;
+    let market = Market::with_options(MarketOptions { vouch: false, gateway, ..MarketOptions::simulated(2) })?;
     let (tenant, trusted, trusting) = (&market.tenant, &market.bidders[0].account, &market.bidders[1].account);
     tenant.vouch_for(&trusted.did)?;
     trusting.vouch_for(&tenant.did)?;
@@ -69,7 +70,7 @@ fn a_missing_vouch_is_explained_in_each_direction() -> Result<()> {
 
 #[test]
 fn invalid_settings_are_rejected() -> Result<()> {
-    let market = start_market(0, &[])?;
+    let market = Market::simulated(0, &[])?;
     market.cluster(CLUSTER, &[])?;
     for (spec, message) in [
         (json!({"nodes": {"provider": "cloud"}}), "must be local, market or local-first"),
@@ -98,7 +99,7 @@ fn invalid_settings_are_rejected() -> Result<()> {
 
 #[test]
 fn a_server_without_a_market_names_the_missing_flags() -> Result<()> {
-    let env = crate::test_env()?;
+    let env = TestEnv::simulated(&[])?;
     let kubectl = env.cluster(CLUSTER, &["--node-provider=market"])?;
     create_pod(&kubectl)?;
     wait_for_event(&kubectl, "NotTriggerScaleUp", "--market-relay or --market-bidder")?;

@@ -1,4 +1,4 @@
-//! Tests `requester::Requester`, the `NodeProvider` that rents VMs, in this process against a real bidder (VM host).
+//! Tests `requester::Requester`, the `NodeProvider` that rents VMs, in this process against a bidder with simulated machines.
 //!
 //! The requester keeps its state, one *contract* per VM, in memory. It rents for the account `tenant`. The VMs boot but
 //! cannot reach it, so they never join a cluster.
@@ -25,8 +25,8 @@ const LOGICAL_CLUSTER: &str = "test-01234567-0123456789abcdef";
 struct Fixture<'a> {
     network: &'a atproto_server::LocalNetwork,
     tenant: &'a atproto::Did,
-    /// The API and the state directory of the first bidder.
-    bidder: Option<(Kubectl, std::path::PathBuf)>,
+    /// The API and the machines of the first bidder.
+    bidder: Option<(Kubectl, e2e::SimulatedHost)>,
     /// Holds the account and its Cluster.
     client: Client,
     /// Holds the contracts.
@@ -64,7 +64,7 @@ impl<'a> Fixture<'a> {
         Ok(Self {
             network: &market.network.local,
             tenant: &market.tenant.did,
-            bidder: market.bidders.first().map(|bidder| (bidder.kubectl(), bidder.state())),
+            bidder: market.bidders.first().map(|bidder| (bidder.kubectl(), bidder.simulated_host().unwrap().clone())),
             client,
             api_server: builder.build(),
             vault: Arc::new(vault::Embedded::new(store)),
@@ -80,10 +80,10 @@ impl<'a> Fixture<'a> {
 
     /// Returns the bidder's VM for a machine.
     fn vm(&self, id: &MachineId) -> Option<e2e::Machine> {
-        let (kubectl, state) = self.bidder.as_ref()?;
+        let (kubectl, host) = self.bidder.as_ref()?;
         let bids = kubectl.list(&["bids"]).unwrap();
         let bid = bids.iter().map(Value::to_string).find(|bid| bid.contains(&format!("node-{id}")))?;
-        e2e::list_machines(state).unwrap().into_iter().find(|vm| bid.contains(&vm.id()))
+        host.machines().unwrap().into_iter().find(|vm| bid.contains(&vm.id()))
     }
 }
 
@@ -198,14 +198,14 @@ fn rent(fixture: &Fixture<'_>, requester: &Requester, id: &MachineId) -> Result<
 
 #[test]
 fn the_requester_passes_the_conformance_suite() -> Result<()> {
-    let market = Market::start(1)?;
+    let market = Market::simulated(1, &[])?;
     block_on(conformance::run(&block_on(Fixture::new(&market))?));
     teardown(market)
 }
 
 #[test]
 fn a_bidder_whose_vm_does_not_join_is_avoided_even_after_the_cooldown() -> Result<()> {
-    let market = Market::start(2)?;
+    let market = Market::simulated(2, &[])?;
     let fixture = Fixture { join_timeout: Duration::ZERO, ..block_on(Fixture::new(&market))? };
     let requester = block_on(fixture.open());
     let mut remaining: Vec<_> = market.bidders.iter().map(|bidder| bidder.account.did.clone()).collect();
@@ -228,7 +228,7 @@ fn a_bidder_whose_vm_does_not_join_is_avoided_even_after_the_cooldown() -> Resul
 
 #[test]
 fn only_the_token_of_the_node_itself_obtains_its_secrets() -> Result<()> {
-    let market = Market::start(1)?;
+    let market = Market::simulated(1, &[])?;
     let (tenant, bidder) = (&market.tenant.did, &market.bidders[0]);
     // With the bidder's key, the test can sign the same tokens that the bidder issues to its VMs.
     bidder.stop()?;
@@ -296,7 +296,7 @@ fn only_the_token_of_the_node_itself_obtains_its_secrets() -> Result<()> {
 
 #[test]
 fn an_outage_of_the_link_relay_is_named_and_makes_the_scaler_back_off() -> Result<()> {
-    let market = Market::start(0)?;
+    let market = Market::simulated(0, &[])?;
     let fixture = block_on(Fixture::new(&market))?;
     let requester = block_on(fixture.open());
     // Bidders that share the relay stop their heartbeats, so the market looks empty.
@@ -311,7 +311,7 @@ fn an_outage_of_the_link_relay_is_named_and_makes_the_scaler_back_off() -> Resul
 
 #[test]
 fn an_account_with_many_unfinished_releases_rents_no_further_node() -> Result<()> {
-    let market = Market::start(0)?;
+    let market = Market::simulated(0, &[])?;
     let fixture = block_on(Fixture::new(&market))?;
     block_on(async {
         let requester = fixture.open().await;
@@ -340,7 +340,7 @@ mod extended {
     #[test]
     fn a_bidder_that_gave_a_node_a_short_lifetime_is_avoided() -> Result<()> {
         let bidders = vec![Launch::with_flags(&["--max-lifetime=1h"]); 2];
-        let market = Market::with_options(MarketOptions { bidders, ..MarketOptions::new(2) })?;
+        let market = Market::with_options(MarketOptions { bidders, ..MarketOptions::simulated(2) })?;
         let fixture = block_on(Fixture::new(&market))?;
         let requester = block_on(fixture.open());
         let ids = ["first", "second"].map(|name| MachineId(name.into()));

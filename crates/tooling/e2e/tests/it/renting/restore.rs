@@ -2,7 +2,7 @@
 
 use super::*;
 use e2e::gateway::GatewayEnv;
-use e2e::{Artifacts, TestEnv};
+use e2e::{Artifacts, Mode, TestEnv};
 use vault::Vault;
 
 /// Restores a backup of the market's gateway with `restore_flags`. The copy has a gateway, but does not rent.
@@ -12,8 +12,9 @@ fn restore(market: &Market, restore_flags: &[&str]) -> Result<TestEnv> {
     let mut flags = market.network.flags();
     flags.retain(|flag| !flag.starts_with("--market-"));
     let mut flags: Vec<_> = flags.iter().map(String::as_str).collect();
-    flags.extend(["--gateway-listen=127.0.0.1:0", "--allow-anyone", "--no-prepare", "--tombstone-sweep-interval=1s"]);
-    let copy = TestEnv::without_server(Artifacts::from_environment()?, &flags)?;
+    flags.extend(["--gateway-listen=127.0.0.1:0", "--allow-anyone", "--tombstone-sweep-interval=1s"]);
+    let mut copy = TestEnv::without_server(Artifacts::from_environment()?, &flags)?;
+    copy.set_mode(Mode::ChildProcess)?;
     let key = original.join("state/encryption.key");
     copy.run(&[&["restore", &backup, &format!("--encryption-key-file={}", key.display())], restore_flags].concat())?;
     std::fs::copy(key, copy.directory().join("state/encryption.key"))?;
@@ -30,7 +31,7 @@ fn secret_kinds(env: &TestEnv) -> Result<Vec<String>> {
 
 #[test]
 fn a_restored_copy_revokes_no_tokens_and_a_drill_has_no_outward_identity() -> Result<()> {
-    let market = start_market(0, &[])?;
+    let market = Market::simulated(0, &[])?;
     let kubectl = market.cluster(CLUSTER, &[])?;
     market.gateway.call(&market.session, "requestVm", &json!({"request": {"name": "vm"}}))?;
     wait_for_public_request(&market)?;

@@ -2,6 +2,7 @@
 //! These tests end the tenant's sign-in in different ways while a VM is rented.
 
 use super::*;
+use e2e::Mode;
 use vault::{Expected, Vault};
 
 const OAUTH_TOKENS_PREFIX: &str = "gateway/oauth/";
@@ -43,7 +44,8 @@ fn an_expired_sign_in_keeps_running_nodes_and_is_explained() -> Result<()> {
 #[test]
 fn tokens_outlive_a_sign_out_until_the_deleted_account_has_released_its_nodes() -> Result<()> {
     // The periodic sweep deletes the tokens of deleted accounts, so it runs every second here.
-    let market = start_market(1, &["--default-node-provider=market", "--tombstone-sweep-interval=1s"])?;
+    let market =
+        Market::with_mode(Mode::ChildProcess, 1, &["--default-node-provider=market", "--tombstone-sweep-interval=1s"])?;
     // A kubeconfig that was requested with a JWT signed by the user's own key belongs to no session, so a sign-out does
     // not revoke it.
     let user = e2e::gateway::User::create(&market.network.local, &market.tenant.handle)?;

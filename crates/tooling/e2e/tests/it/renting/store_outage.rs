@@ -7,7 +7,7 @@ use e2e::stores::Postgres;
 #[test]
 fn a_node_is_not_rented_again_after_an_outage_of_the_store() -> Result<()> {
     let mut postgres = Postgres::start()?;
-    let market = start_market(1, &[&format!("--store={}", postgres.url())])?;
+    let market = Market::simulated(1, &[&format!("--store={}", postgres.url())])?;
     let kubectl = market.cluster(CLUSTER, FAST_SCALE_DOWN)?;
     create_pod(&kubectl)?;
     wait_for_pod(&kubectl)?;

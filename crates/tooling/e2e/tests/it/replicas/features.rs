@@ -4,14 +4,15 @@ use super::fleet::Fleet;
 use anyhow::{Context, Result, ensure};
 use e2e::ingress::free_port;
 use e2e::stores::Etcd;
-use e2e::{Artifacts, TestEnv, WAIT_TIMEOUT, until};
+use e2e::{Artifacts, Mode, TestEnv, WAIT_TIMEOUT, until};
 use replicas::Shard;
 use serde_json::json;
 use std::os::unix::net::UnixDatagram;
 
 /// The lease is long, so that no shard moves if the test host is overloaded.
-pub(super) fn start_pair(etcd: &Etcd, flags: &[&str]) -> Result<Fleet> {
+pub(super) fn start_pair(mode: Mode, etcd: &Etcd, flags: &[&str]) -> Result<Fleet> {
     Fleet::start(
+        mode,
         2,
         &etcd.addresses(),
         |proxies| etcd.url_for(proxies, "replicas"),
@@ -22,7 +23,7 @@ pub(super) fn start_pair(etcd: &Etcd, flags: &[&str]) -> Result<Fleet> {
 #[test]
 fn a_forwarded_request_keeps_its_identity_and_a_stop_reaches_the_owner() -> Result<()> {
     let etcd = Etcd::start(1)?;
-    let fleet = start_pair(&etcd, &[])?;
+    let fleet = start_pair(Mode::InProcess, &etcd, &[])?;
     let tenant = fleet.create_cluster("forwarded", &[])?;
     let owner = fleet.owner(&tenant)?;
     let (home, other) = (&fleet.replicas[owner], &fleet.replicas[fleet.other(owner)]);
@@ -67,7 +68,7 @@ fn a_replica_opens_the_gateways_port_under_a_service_manager() -> Result<()> {
     let launcher = ["env", &format!("NOTIFY_SOCKET={}", socket_path.display())];
     let store_url = |proxies: &[_]| etcd.url_for(proxies, "replicas");
     let listen = format!("--gateway-listen=127.0.0.1:{port}");
-    let fleet = Fleet::launched_by(&launcher, 1, &etcd.addresses(), store_url, &[&listen])?;
+    let fleet = Fleet::launched_by(Mode::ChildProcess, &launcher, 1, &etcd.addresses(), store_url, &[&listen])?;
     let url_file = fleet.replicas[0].env.directory().join("state/gateway-url");
     until("the gateway", WAIT_TIMEOUT, || Ok(url_file.exists()))?;
     fleet.teardown()
@@ -76,7 +77,7 @@ fn a_replica_opens_the_gateways_port_under_a_service_manager() -> Result<()> {
 #[test]
 fn a_follower_obeys_the_suspension_of_the_gateway_object() -> Result<()> {
     let etcd = Etcd::start(1)?;
-    let fleet = start_pair(&etcd, &[])?;
+    let fleet = start_pair(Mode::InProcess, &etcd, &[])?;
     let mut names = (0..40).map(|number| format!("cluster{number}"));
     let (tenant, follower) = loop {
         let tenant = fleet.create_cluster(&names.next().context("the leader owns all clusters")?, &[])?;

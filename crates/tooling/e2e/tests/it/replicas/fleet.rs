@@ -4,7 +4,7 @@ use super::proxy::{Partition, Proxy};
 use anyhow::{Context, Result};
 use controller_runtime::{Client, HttpOptions, HttpTransport};
 use e2e::gateway::{block_on, string};
-use e2e::{Artifacts, Kubectl, TestEnv, WAIT_TIMEOUT, until};
+use e2e::{Artifacts, Kubectl, Mode, TestEnv, WAIT_TIMEOUT, until};
 use replicas::{Shard, Shards};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
@@ -47,16 +47,18 @@ pub(crate) struct Tenant {
 impl Fleet {
     /// `store_url` receives the addresses of one replica's proxies for the `store_members`.
     pub(super) fn start(
+        mode: Mode,
         count: usize,
         store_members: &[SocketAddr],
         store_url: impl Fn(&[SocketAddr]) -> String,
         extra_flags: &[&str],
     ) -> Result<Self> {
-        Self::launched_by(&[], count, store_members, store_url, extra_flags)
+        Self::launched_by(mode, &[], count, store_members, store_url, extra_flags)
     }
 
     /// Like [`Fleet::start`], but starts each replica through a command such as `prlimit`.
     pub(crate) fn launched_by(
+        mode: Mode,
         launcher: &[&str],
         count: usize,
         store_members: &[SocketAddr],
@@ -81,6 +83,7 @@ impl Fleet {
             let arguments: Vec<&str> = flags.iter().map(String::as_str).collect();
             let mut env = TestEnv::without_server(Artifacts::from_environment()?, &arguments)?;
             env.set_launcher(launcher);
+            env.set_mode(mode)?;
             if index == 0 {
                 env.run(&["key", "generate", &key_file])?;
             }

@@ -4,7 +4,7 @@ use super::fleet::{Fleet, Tenant};
 use crate::{FAST_SCALE_DOWN, volumes};
 use anyhow::{Result, ensure};
 use e2e::stores::{Etcd, Postgres};
-use e2e::{Machine, WAIT_TIMEOUT, until};
+use e2e::{Machine, Mode, WAIT_TIMEOUT, until};
 use rustix::process::Signal;
 
 /// Serves `/data` over HTTP, in the background. It is safe to repeat.
@@ -13,7 +13,8 @@ const START_WEB_SERVER: &str = "echo a page > /data/index.html; httpd -p 8080 -h
 #[test]
 fn a_node_is_started_once_and_follows_its_cluster() -> Result<()> {
     let etcd = Etcd::start(3)?;
-    let fleet = Fleet::start(3, &etcd.addresses(), |proxies| etcd.url_for(proxies, "replicas"), &[])?;
+    let fleet =
+        Fleet::start(Mode::ChildProcess, 3, &etcd.addresses(), |proxies| etcd.url_for(proxies, "replicas"), &[])?;
     let tenant = fleet.create_cluster("moving", FAST_SCALE_DOWN)?;
     let (kubectl, owner) = (&tenant.kubectl, fleet.owner(&tenant)?);
     let (home, front) = (&fleet.replicas[owner], &fleet.replicas[fleet.other(owner)]);
@@ -82,7 +83,13 @@ fn a_node_is_started_once_and_follows_its_cluster() -> Result<()> {
 #[test]
 fn a_volume_on_shared_storage_survives_the_loss_of_a_host() -> Result<()> {
     let postgres = Postgres::start()?;
-    let mut fleet = Fleet::start(2, &[postgres.address()], |proxies| postgres.url_for(proxies, "replicas"), &[])?;
+    let mut fleet = Fleet::start(
+        Mode::ChildProcess,
+        2,
+        &[postgres.address()],
+        |proxies| postgres.url_for(proxies, "replicas"),
+        &[],
+    )?;
     let tenant = fleet.create_cluster("stateful", FAST_SCALE_DOWN)?;
     let home = fleet.replicas.remove(fleet.owner(&tenant)?);
     let (kubectl, survivor) = (&tenant.kubectl, &fleet.replicas[0]);
@@ -129,7 +136,7 @@ mod extended {
         let relay = LinkRelay::start(&Artifacts::from_environment()?, Ipv4Addr::LOCALHOST.into(), &Launch::default())?;
         let relay_flag = format!("--link-relay={}", relay.url);
         let store_url = |proxies: &[_]| postgres.url_for(proxies, "replicas");
-        let fleet = Fleet::start(2, &[postgres.address()], store_url, &[&relay_flag])?;
+        let fleet = Fleet::start(Mode::Vms, 2, &[postgres.address()], store_url, &[&relay_flag])?;
         let tenant = fleet.create_cluster("spread", &[FAST_SCALE_DOWN, &["--max-nodes=2"]].concat())?;
         let (kubectl, owner) = (&tenant.kubectl, fleet.owner(&tenant)?);
         let (home, other) = (&fleet.replicas[owner], &fleet.replicas[fleet.other(owner)]);
@@ -173,7 +180,8 @@ mod extended {
     #[test]
     fn a_suspended_cluster_starts_cold_after_a_failover() -> Result<()> {
         let postgres = Postgres::start()?;
-        let mut fleet = Fleet::start(2, &[postgres.address()], |proxies| postgres.url_for(proxies, "replicas"), &[])?;
+        let mut fleet =
+            Fleet::start(Mode::Vms, 2, &[postgres.address()], |proxies| postgres.url_for(proxies, "replicas"), &[])?;
         let tenant = fleet.create_cluster("asleep", &["--sleep-mode=suspend", "--memory=256Mi"])?;
         let home = fleet.replicas.remove(fleet.owner(&tenant)?);
         let (kubectl, survivor) = (&tenant.kubectl, &fleet.replicas[0]);

@@ -4,13 +4,20 @@ use super::fleet::Fleet;
 use crate::service::client::Target;
 use crate::service::traffic::Traffic;
 use anyhow::{Result, ensure};
+use e2e::Mode;
 use e2e::stores::Postgres;
 use http::Version;
 
 #[test]
 fn draining_and_restarting_an_owner_fails_no_forwarded_request() -> Result<()> {
     let postgres = Postgres::start()?;
-    let fleet = Fleet::start(2, &[postgres.address()], |proxies| postgres.url_for(proxies, "replicas"), &[])?;
+    let fleet = Fleet::start(
+        Mode::ChildProcess,
+        2,
+        &[postgres.address()],
+        |proxies| postgres.url_for(proxies, "replicas"),
+        &[],
+    )?;
     let tenant = fleet.create_cluster("shop", &[])?;
     let owner_index = fleet.owner(&tenant)?;
     let (owner, other) = (&fleet.replicas[owner_index], &fleet.replicas[fleet.other(owner_index)]);

@@ -11,7 +11,7 @@ use atproto_server::LocalNetwork;
 use e2e::gateway::{Credential, GatewayEnv, User, cookie, local_network, outcome, output, string};
 use e2e::ingress::{Site, free_port, single_port_flag};
 use e2e::stores::Etcd;
-use e2e::{TestEnv, WAIT_TIMEOUT, until};
+use e2e::{Mode, TestEnv, WAIT_TIMEOUT, until};
 use replicas::Shard;
 use serde_json::json;
 use std::io::{Read as _, Write as _};
@@ -26,7 +26,7 @@ pub(super) struct GatewayBalancer {
 
 impl GatewayBalancer {
     /// Starts two replicas with a gateway. The balancer leads to the first.
-    pub(super) fn start_pair(etcd: &Etcd, network: &LocalNetwork, flags: &[&str]) -> Result<(Self, Fleet)> {
+    pub(super) fn start_pair(mode: Mode, etcd: &Etcd, network: &LocalNetwork, flags: &[&str]) -> Result<(Self, Fleet)> {
         let balancer = Self { proxy: Proxy::start(Vec::new(), Arc::default())?, port: free_port()? };
         balancer.select(0);
         let gateway_flags = [
@@ -37,7 +37,7 @@ impl GatewayBalancer {
             &format!("--plc-url={}", network.plc_url()),
             &format!("--handle-resolver={}", network.pds_url()),
         ];
-        let fleet = start_pair(etcd, &[&gateway_flags, flags].concat())?;
+        let fleet = start_pair(mode, etcd, &[&gateway_flags, flags].concat())?;
         fleet.wait_until_balanced()?;
         Ok((balancer, fleet))
     }
@@ -51,7 +51,7 @@ impl GatewayBalancer {
 #[test]
 fn each_gateway_serves_the_accounts_of_the_other_replica() -> Result<()> {
     let (etcd, network) = (Etcd::start(1)?, local_network()?);
-    let (balancer, mut fleet) = GatewayBalancer::start_pair(&etcd, &network, &["--allow-anyone"])?;
+    let (balancer, mut fleet) = GatewayBalancer::start_pair(Mode::InProcess, &etcd, &network, &["--allow-anyone"])?;
     let (second, _second_proxies) = fleet.replicas.remove(1).into_parts();
     let (first, _first_proxies) = fleet.replicas.remove(0).into_parts();
     let (second_shards, gateway) = (own_shards(&second), GatewayEnv::connect(first)?);
@@ -135,7 +135,7 @@ fn use_gateway(
 fn another_replica_serves_and_copies_a_running_cluster() -> Result<()> {
     let (etcd, ingress_port) = (Etcd::start(1)?, free_port()?);
     let flags = [format!("--ingress-listen={OWN_IP}:{ingress_port}"), single_port_flag()?];
-    let fleet = start_pair(&etcd, &flags.each_ref().map(String::as_str))?;
+    let fleet = start_pair(Mode::Vms, &etcd, &flags.each_ref().map(String::as_str))?;
     let tenant = fleet.create_cluster("shop", FAST_SCALE_DOWN)?;
     let (kubectl, owner) = (&tenant.kubectl, fleet.owner(&tenant)?);
     let other = &fleet.replicas[fleet.other(owner)].env;

@@ -5,7 +5,7 @@ use crate::applications::patch;
 use anyhow::{Result, ensure};
 use e2e::gateway::{GatewayEnv, User, local_network};
 use e2e::stores::Etcd;
-use e2e::{WAIT_TIMEOUT, until};
+use e2e::{Mode, WAIT_TIMEOUT, until};
 use serde_json::json;
 
 /// The accounts on each side of the policy. There are several, so that each replica is likely to own one.
@@ -34,7 +34,7 @@ fn a_changed_sign_in_policy_applies_on_both_replicas_and_survives_restarts() -> 
     let (former, current) = (create_users("former")?, create_users("current")?);
     let dids = |users: &[User]| users.iter().map(|user| user.did.to_string()).collect::<Vec<_>>();
     let allow_former = format!("--allow-account={}", dids(&former).join(","));
-    let (balancer, mut fleet) = GatewayBalancer::start_pair(&etcd, &network, &[&allow_former])?;
+    let (balancer, mut fleet) = GatewayBalancer::start_pair(Mode::ChildProcess, &etcd, &network, &[&allow_former])?;
     // The proxies must stay alive.
     let (mut gateways, mut proxies) = (Vec::new(), Vec::new());
     for replica in fleet.replicas.drain(..) {

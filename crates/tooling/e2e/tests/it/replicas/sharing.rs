@@ -4,12 +4,12 @@ use super::features::start_pair;
 use crate::api_sharing::{BINDING, EXPORT, REVISION_2, shirt};
 use anyhow::{Result, ensure};
 use e2e::stores::Etcd;
-use e2e::{WAIT_TIMEOUT, until};
+use e2e::{Mode, WAIT_TIMEOUT, until};
 
 #[test]
 fn a_provider_reaches_a_consumer_through_either_replica() -> Result<()> {
     let etcd = Etcd::start(1)?;
-    let fleet = start_pair(&etcd, &[])?;
+    let fleet = start_pair(Mode::InProcess, &etcd, &[])?;
     let root = fleet.replicas[0].env.root_kubectl();
     root.apply(EXPORT)?;
     let consumer = fleet.create_cluster("shop", &[])?.kubectl;

@@ -3,13 +3,13 @@
 use super::features::start_pair;
 use anyhow::{Result, ensure};
 use e2e::stores::Etcd;
-use e2e::{WAIT_TIMEOUT, until};
+use e2e::{Mode, WAIT_TIMEOUT, until};
 use serde_json::json;
 
 #[test]
 fn both_replicas_serve_a_nested_workspace_and_share_its_accounts_limit() -> Result<()> {
     let etcd = Etcd::start(1)?;
-    let fleet = start_pair(&etcd, &[])?;
+    let fleet = start_pair(Mode::InProcess, &etcd, &[])?;
     fleet.wait_until_balanced()?;
     let root = fleet.replicas[0].env.root_kubectl();
     let run = |replica: usize, arguments: &[&str], input: String| {

@@ -3,7 +3,7 @@
 use super::PASSWORD;
 use anyhow::{Context, Result, ensure};
 use backup::archive::{Kind, Reader, Record, Writer};
-use e2e::{Artifacts, TestEnv, WAIT_TIMEOUT, until};
+use e2e::{Artifacts, Mode, TestEnv, WAIT_TIMEOUT, until};
 use serde_json::Value;
 use std::fs::{self, File};
 
@@ -70,7 +70,7 @@ fn import_invalid_vaults(env: &TestEnv, export: &str) -> Result<()> {
 
 #[test]
 fn copies_have_the_vault_and_a_deletion_removes_it() -> Result<()> {
-    let env = TestEnv::new(Artifacts::from_environment()?, &["--no-prepare"])?;
+    let env = TestEnv::with_mode(Mode::ChildProcess, &[])?;
     run(&env, "cluster create source")?;
     run(&env, &format!("secret put source db --from-literal password={PASSWORD}"))?;
     run(&env, "cluster stop source")?;
@@ -93,7 +93,8 @@ fn copies_have_the_vault_and_a_deletion_removes_it() -> Result<()> {
     let (backup, key) = (file(&env, "server.backup"), file(&env, "state/encryption.key"));
     run(&env, &format!("backup {backup}"))?;
     let key_flag = format!("--encryption-key-file={key}");
-    let restored = TestEnv::without_server(Artifacts::from_environment()?, &["--no-prepare", &key_flag])?;
+    let mut restored = TestEnv::without_server(Artifacts::from_environment()?, &[&key_flag])?;
+    restored.set_mode(Mode::InProcess)?;
     restored.run(&["restore", &backup, &key_flag])?;
     restored.start()?;
     assert_eq!(content(&restored, "source")?, original);
@@ -113,7 +114,7 @@ fn copies_have_the_vault_and_a_deletion_removes_it() -> Result<()> {
 
 #[test]
 fn the_vault_of_a_hibernated_cluster_is_usable() -> Result<()> {
-    let env = TestEnv::new(Artifacts::from_environment()?, &["--no-prepare", "--hibernate-after=1"])?;
+    let env = TestEnv::simulated(&["--hibernate-after=1"])?;
     // An empty cluster never gets the condition.
     env.cluster("idle", &[])?.run_ok(&["create", "configmap", "settings"])?;
     let is_hibernated = || {

@@ -1,7 +1,8 @@
 //! The OAuth tokens with which a gateway rents for its users.
 
 use super::*;
-use crate::renting::{CLUSTER, create_pod, start_market, wait_for_event};
+use crate::renting::{CLUSTER, create_pod, wait_for_event};
+use e2e::Mode;
 use e2e::market::Market;
 use serde_json::json;
 
@@ -14,7 +15,7 @@ fn renting(market: &Market) -> Result<Value> {
 
 #[test]
 fn idle_tokens_are_refreshed_and_their_end_is_announced_shown_and_repaired() -> Result<()> {
-    let market = start_market(0, &["--token-refresh-interval=1s"])?;
+    let market = Market::with_mode(Mode::ChildProcess, 0, &["--token-refresh-interval=1s"])?;
     let (pds, idle_lifetime) = (&market.network.local, Duration::from_secs(5));
     let login_command = format!("login {TENANT_HANDLE} --gateway {}", market.gateway.url);
     let renewal_link = format!("{}?renew=1&handle={TENANT_HANDLE}", market.gateway.url);

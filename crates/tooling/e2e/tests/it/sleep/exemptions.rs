@@ -3,14 +3,14 @@
 use super::{CLUSTER, start_cluster, unschedulable_site};
 use anyhow::{Context, Result, ensure};
 use e2e::ingress::wait_until_asleep;
-use e2e::{WAIT_TIMEOUT, until};
+use e2e::{Mode, WAIT_TIMEOUT, until};
 use serde_json::json;
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, TcpStream};
 
 #[test]
 fn an_annotated_volume_allows_sleep_and_exempt_requests_do_not_end_it() -> Result<()> {
-    let (env, kubectl, site) = start_cluster("--no-prepare")?;
+    let (env, kubectl, site) = start_cluster(Mode::InProcess, "--no-prepare")?;
     kubectl.apply(&unschedulable_site().replace("selector: {matchLabels", "replicas: 2\n  selector: {matchLabels"))?;
     until("the Pods", WAIT_TIMEOUT, || Ok(kubectl.names(&["pods"])?.len() == 2))?;
     let exemptions = ["--sleep-exempt-path=/healthz", "--sleep-exempt-user-agent=monitor"];

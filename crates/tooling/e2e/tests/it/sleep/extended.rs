@@ -3,7 +3,7 @@
 use super::{CLUSTER, OBSERVATION_PERIOD, delete_cluster, enable_sleep, start_cluster};
 use anyhow::{Result, ensure};
 use e2e::ingress::wait_until_asleep;
-use e2e::{DebianImage, Registry, WAIT_TIMEOUT, until};
+use e2e::{DebianImage, Mode, Registry, WAIT_TIMEOUT, until};
 use std::path::Path;
 use std::thread;
 
@@ -13,7 +13,7 @@ fn a_hundred_concurrent_requests_wake_a_postgresql_application_once() -> Result<
     for image in [DebianImage::POSTGRES, DebianImage::WEB] {
         image.push(&registry, Path::new(env!("CARGO_TARGET_TMPDIR")))?;
     }
-    let (env, kubectl, site) = start_cluster(&registry.serve_flag())?;
+    let (env, kubectl, site) = start_cluster(Mode::Vms, &registry.serve_flag())?;
     registry.create_secret(&kubectl, "registry")?;
     kubectl.apply(&include_str!("../manifests/guestbook.yaml").replace("REGISTRY", registry.address()))?;
     kubectl.apply(include_str!("../manifests/guestbook-ingress.yaml"))?;

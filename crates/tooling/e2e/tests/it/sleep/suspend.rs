@@ -7,7 +7,7 @@ use crate::accounts::{create_account, create_cluster};
 use crate::ingress::SITE_MANIFEST;
 use crate::volumes::shell;
 use anyhow::{Context, Result, ensure};
-use e2e::{Artifacts, IMAGE, Kubectl, TestEnv, WAIT_TIMEOUT, until};
+use e2e::{Artifacts, IMAGE, Kubectl, Mode, TestEnv, WAIT_TIMEOUT, until};
 use serde_json::{Value, json};
 use std::fs::File;
 use std::time::UNIX_EPOCH;
@@ -62,7 +62,7 @@ fn wait_for_event(kubectl: &Kubectl, text: &str) -> Result<()> {
 
 #[test]
 fn a_bare_pod_keeps_its_memory_and_a_damaged_state_starts_cold() -> Result<()> {
-    let (env, kubectl, site) = start_cluster("--hibernate-after=1s")?;
+    let (env, kubectl, site) = start_cluster(Mode::Vms, "--hibernate-after=1s")?;
     enable_suspension(&env)?;
     start_counter(&kubectl)?;
     kubectl.apply(SITE_MANIFEST)?;

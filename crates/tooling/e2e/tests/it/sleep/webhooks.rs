@@ -2,7 +2,7 @@
 
 use super::{CLUSTER, unschedulable_site};
 use anyhow::{Result, ensure};
-use e2e::{Artifacts, IMAGE, Kubectl, TestEnv, WAIT_TIMEOUT, until};
+use e2e::{IMAGE, Kubectl, TestEnv, WAIT_TIMEOUT, until};
 use serde_json::{Value, json};
 
 /// The first server reads the request's UID from its body, and the second one responds with `PATCH`.
@@ -68,8 +68,8 @@ pub(super) fn apply_webhook(kubectl: &Kubectl, failure_policy: &str, selector: V
 /// No node fits the Pods, so the webhook never responds, and the test needs no VM.
 #[test]
 fn pods_wait_for_their_webhook_until_the_wake_gives_up_on_it() -> Result<()> {
-    let flags = ["--wake-timeout=4s", "--hibernate-after=1s", "--no-prepare"];
-    let env = TestEnv::new(Artifacts::from_environment()?, &flags)?;
+    let flags = ["--wake-timeout=4s", "--hibernate-after=1s"];
+    let env = TestEnv::simulated(&flags)?;
     let kubectl = env.cluster(CLUSTER, &["--sleep-discard-empty-dirs"])?;
     let count_pods = |app: &str| anyhow::Ok(kubectl.names(&["pods", &format!("--selector=app={app}")])?.len());
     let container = json!({"name": "main", "image": IMAGE, "resources": {"requests": {"cpu": 99}}});
@@ -99,7 +99,7 @@ fn pods_wait_for_their_webhook_until_the_wake_gives_up_on_it() -> Result<()> {
 /// The test marks the backend's Pod ready, which stands for a process that does not listen yet.
 #[test]
 fn a_job_waits_for_its_webhook_after_the_backend_is_ready() -> Result<()> {
-    let env = TestEnv::new(Artifacts::from_environment()?, &["--wake-timeout=5m", "--no-prepare"])?;
+    let env = TestEnv::simulated(&["--wake-timeout=5m"])?;
     let kubectl = env.cluster(CLUSTER, &[])?;
     let container = json!({"name": "main", "image": IMAGE, "resources": {"requests": {"cpu": 99}}});
     apply_backend(&kubectl, json!({"containers": [container]}))?;
@@ -138,7 +138,7 @@ mod extended {
     fn the_first_request_after_a_sleep_reaches_an_injected_pod_with_either_failure_policy() -> Result<()> {
         let registry = Registry::start_public()?;
         let image = DebianImage::NGINX.push(&registry, Path::new(env!("CARGO_TARGET_TMPDIR")))?;
-        let (env, kubectl, site) = start_cluster(&registry.serve_flag())?;
+        let (env, kubectl, site) = start_cluster(e2e::Mode::Vms, &registry.serve_flag())?;
         let ca_pem = apply_injector(&kubectl, &image)?;
         kubectl.apply(SITE_MANIFEST)?;
         kubectl.wait(&["deployment/injector", "deployment/site"], "--for=condition=Available")?;

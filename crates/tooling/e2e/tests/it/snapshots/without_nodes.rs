@@ -3,7 +3,7 @@
 use super::{API_VERSION, block_claim, snapshot, take, wait_until_ready, with_source};
 use crate::volumes::{claim, pod, wait_for_capacity, wait_for_warning};
 use anyhow::{Context, Result, ensure};
-use e2e::{Artifacts, Kubectl, TestEnv, WAIT_TIMEOUT, until};
+use e2e::{Kubectl, Mode, TestEnv, WAIT_TIMEOUT, until};
 use serde_json::{Value, json};
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
@@ -71,13 +71,13 @@ impl Cluster {
     }
 }
 
-fn start() -> Result<TestEnv> {
-    TestEnv::new(Artifacts::from_environment()?, &["--no-prepare"])
+fn start(mode: Mode) -> Result<TestEnv> {
+    TestEnv::with_mode(mode, &[])
 }
 
 #[test]
 fn a_mistyped_source_is_reported_at_apply() -> Result<()> {
-    let env = start()?;
+    let env = start(Mode::InProcess)?;
     let kubectl = env.cluster("shop", &[])?;
     let warnings = |object: &Value, flag: &str| {
         kubectl
@@ -99,7 +99,7 @@ fn a_mistyped_source_is_reported_at_apply() -> Result<()> {
 
 #[test]
 fn a_snapshot_is_limited_retained_and_copied_with_its_cluster() -> Result<()> {
-    let env = start()?;
+    let env = start(Mode::ChildProcess)?;
     let shop = Cluster::create(&env, "shop", &["--storage-limit=16Mi"])?;
     let kubectl = &shop.kubectl;
     kubectl.apply(&snapshot("daily", "data").to_string())?;
@@ -162,7 +162,7 @@ fn create_crd(kubectl: &Kubectl, kind: &str, plural: &str, scope: &str, version:
 
 #[test]
 fn snapshots_keep_working_with_the_tenants_crds() -> Result<()> {
-    let env = start()?;
+    let env = start(Mode::InProcess)?;
     let shop = Cluster::create(&env, "shop", &[])?;
     let kubectl = &shop.kubectl;
     take(kubectl, &snapshot("earlier", "data"))?;
@@ -199,7 +199,7 @@ fn snapshots_keep_working_with_the_tenants_crds() -> Result<()> {
 
 #[test]
 fn shared_claims_bind_and_a_writable_host_path_causes_a_warning() -> Result<()> {
-    let env = start()?;
+    let env = start(Mode::InProcess)?;
     let kubectl = env.cluster("shop", &[])?;
     for mode in ["ReadWriteMany", "ReadOnlyMany"] {
         let mut shared = claim(&mode.to_lowercase(), "16Mi");

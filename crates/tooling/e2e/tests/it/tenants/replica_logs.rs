@@ -6,14 +6,20 @@ use crate::replicas::fleet::Fleet;
 use crate::replicas::logs;
 use anyhow::Result;
 use e2e::stores::Postgres;
-use e2e::{WAIT_TIMEOUT, until};
+use e2e::{Mode, WAIT_TIMEOUT, until};
 use replicas::Shard;
 
 #[test]
 fn retained_logs_survive_the_joining_and_the_restart_of_a_replica() -> Result<()> {
     let postgres = Postgres::start()?;
-    let fleet =
-        Fleet::launched_by(LAUNCHER, 2, &[postgres.address()], |proxies| postgres.url_for(proxies, "logs"), &[])?;
+    let fleet = Fleet::launched_by(
+        Mode::ChildProcess,
+        LAUNCHER,
+        2,
+        &[postgres.address()],
+        |proxies| postgres.url_for(proxies, "logs"),
+        &[],
+    )?;
     let (first, second) = (&fleet.replicas[0], &fleet.replicas[1]);
     let tenants = [fleet.create_cluster("one", &[])?, fleet.create_cluster("two", &[])?];
     let quiet = QuietAccount::create(&first.env)?;

@@ -6,8 +6,8 @@ use e2e::gateway::{GatewayEnv, User, local_network, string};
 #[test]
 fn an_owner_nests_workspaces_within_the_limits_of_the_account() -> Result<()> {
     let network = local_network()?;
-    let flags = ["--allow-anyone", "--no-prepare", "--account-max-clusters=2", "--account-max-volume-size=100Mi"];
-    let gateway = GatewayEnv::new(&network, &flags)?;
+    let flags = ["--allow-anyone", "--account-max-clusters=2", "--account-max-volume-size=100Mi"];
+    let gateway = GatewayEnv::simulated(&network, &flags)?;
     User::create(&network, "owner.test")?;
     let sign_in = || -> Result<_> {
         let session = gateway.sign_in("owner.test")?;
@@ -97,7 +97,7 @@ fn an_owner_nests_workspaces_within_the_limits_of_the_account() -> Result<()> {
 fn the_schemas_of_exports_are_limited_for_the_whole_account() -> Result<()> {
     const EXCEEDED: &str = "the schemas of the account's APIExports";
     let network = local_network()?;
-    let gateway = GatewayEnv::new(&network, &["--allow-anyone", "--no-prepare", "--account-max-stored-size=1Mi"])?;
+    let gateway = GatewayEnv::simulated(&network, &["--allow-anyone", "--account-max-stored-size=1Mi"])?;
     User::create(&network, "owner.test")?;
     let session = gateway.sign_in("owner.test")?;
     let issued = gateway.call(&session, "getWorkspaceKubeconfig", &json!({}))?;

@@ -1,6 +1,7 @@
 //! Tests Workspaces that mount a Cluster of this server, or the API of a second server that the test starts.
 
 use super::*;
+use e2e::Mode;
 
 fn mount(name: &str, api_version: &str, kind: &str, target: &str) -> Value {
     workspace(name, json!({"mount": {"ref": {"apiVersion": api_version, "kind": kind, "name": target}}}))
@@ -8,7 +9,7 @@ fn mount(name: &str, api_version: &str, kind: &str, target: &str) -> Value {
 
 #[test]
 fn a_mounted_cluster_accepts_only_its_own_credentials() -> Result<()> {
-    let env = start(&[])?;
+    let env = start(Mode::InProcess, &[])?;
     let root = env.root_kubectl();
     let org = create_at(&root, "root:org")?;
     let mounting = |name: &str| mount(name, "socialweb.computer/v1alpha1", "Cluster", "ci");
@@ -27,7 +28,7 @@ fn a_mounted_cluster_accepts_only_its_own_credentials() -> Result<()> {
 
 #[test]
 fn a_mounted_url_is_proxied_through_the_guard_without_our_credentials() -> Result<()> {
-    let (mut env, outside_env) = (start(&[])?, start(&[])?);
+    let (mut env, outside_env) = (start(Mode::ChildProcess, &[])?, start(Mode::ChildProcess, &[])?);
     let (root, outside) = (env.root_kubectl(), outside_env.root_kubectl());
     let org = create_at(&root, "root:org")?;
     let schema = json!({"openAPIV3Schema": {"type": "object", "x-kubernetes-preserve-unknown-fields": true}});
@@ -57,7 +58,7 @@ fn a_mounted_url_is_proxied_through_the_guard_without_our_credentials() -> Resul
 
     // The restarted server has another port, which the stored URLs then follow.
     env.crash();
-    env.set_flags(&["--no-prepare", "--listen=127.0.0.1:0", "--webhook-allow-network=127.0.0.1/32"]);
+    env.set_flags(&["--listen=127.0.0.1:0", "--webhook-allow-network=127.0.0.1/32"]);
     env.start()?;
     let root = env.root_kubectl();
     let (org, url) = (at(&root, "root:org")?, format!("{}/clusters/root:org:far", origin(&root)?));

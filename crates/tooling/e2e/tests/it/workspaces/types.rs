@@ -1,6 +1,7 @@
 //! Tests WorkspaceTypes: their rules, initializers and default APIBindings.
 
 use super::*;
+use e2e::Mode;
 use e2e::gateway::string;
 
 fn workspace_type(name: &str, spec: Value) -> Value {
@@ -17,7 +18,7 @@ fn in_root(name: &str) -> Value {
 
 #[test]
 fn types_set_defaults_and_limit_where_and_by_whom_they_are_used() -> Result<()> {
-    let env = start(&[])?;
+    let env = start(Mode::InProcess, &[])?;
     let root = env.root_kubectl();
     let types = [
         (
@@ -59,7 +60,7 @@ fn types_set_defaults_and_limit_where_and_by_whom_they_are_used() -> Result<()> 
 
 #[test]
 fn a_workspace_is_ready_when_each_initializer_has_removed_itself() -> Result<()> {
-    let env = start(&[])?;
+    let env = start(Mode::InProcess, &[])?;
     let root = env.root_kubectl();
     let org = create_at(&root, "root:org")?;
     create(&root, &workspace_type("base", json!({"initializer": true})))?;
@@ -106,7 +107,7 @@ fn a_workspace_is_ready_when_each_initializer_has_removed_itself() -> Result<()>
 
 #[test]
 fn a_new_workspace_serves_its_default_bindings_at_once() -> Result<()> {
-    let env = start(&[])?;
+    let env = start(Mode::InProcess, &[])?;
     let root = env.root_kubectl();
     create_at(&root, "root:org")?;
     let provider = administrator(&env, "root:org")?;

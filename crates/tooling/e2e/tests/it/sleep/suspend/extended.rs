@@ -9,7 +9,7 @@ use crate::sleep::{CLUSTER, delete_cluster, start_cluster};
 use crate::volumes::{SmallDisk, shell};
 use anyhow::{Context, Result, ensure};
 use e2e::ingress::{LISTEN_FLAG, Site};
-use e2e::{Artifacts, DebianImage, IMAGE, Kubectl, Registry, TestEnv, WAIT_TIMEOUT, until};
+use e2e::{Artifacts, DebianImage, IMAGE, Kubectl, Mode, Registry, TestEnv, WAIT_TIMEOUT, until};
 use serde_json::{Value, json};
 use std::fs::{self, File};
 use std::io::Read;
@@ -142,7 +142,7 @@ fn a_hundred_requests_resume_two_nodes_also_after_a_restart_and_expired_credenti
 #[test]
 fn no_row_is_lost_when_the_server_or_the_vmm_is_killed_at_any_step() -> Result<()> {
     let registry = Registry::start_public()?;
-    let (env, kubectl, site) = start_cluster(&registry.serve_flag())?;
+    let (env, kubectl, site) = start_cluster(Mode::Vms, &registry.serve_flag())?;
     env.run(&["cluster", "update", CLUSTER, "--sleep-mode=suspend"])?;
     apply_database(&kubectl, &registry)?;
     kubectl.apply(SITE_MANIFEST)?;
@@ -242,7 +242,7 @@ fn a_full_disk_keeps_the_database_awake() -> Result<()> {
 
 #[test]
 fn copies_hold_the_volume_and_a_changed_volume_or_a_deleted_node_starts_cold() -> Result<()> {
-    let (env, kubectl, site) = start_cluster("--hibernate-after=1s")?;
+    let (env, kubectl, site) = start_cluster(Mode::Vms, "--hibernate-after=1s")?;
     enable_suspension(&env)?;
     start_counter(&kubectl)?;
     kubectl.apply(SITE_MANIFEST)?;
@@ -337,7 +337,7 @@ impl Footprint {
 
 #[test]
 fn fifty_cycles_leave_no_file_process_or_memory_behind() -> Result<()> {
-    let (env, kubectl, site) = start_cluster("--hibernate-after=0")?;
+    let (env, kubectl, site) = start_cluster(Mode::Vms, "--hibernate-after=0")?;
     enable_suspension(&env)?;
     start_counter(&kubectl)?;
     kubectl.apply(SITE_MANIFEST)?;
