@@ -149,7 +149,12 @@ impl Machines {
                 ids.insert(id.clone());
             }
         }
-        ids.iter().map(|id| self.reconcile(id)).fold(Ok(()), Result::and)
+        // One machine's failure must not delay the others.
+        let mut result = Ok(());
+        for id in &ids {
+            result = result.and(self.reconcile(id));
+        }
+        result
     }
 
     /// Starts or removes a machine according to its files, and records its end.

@@ -111,11 +111,12 @@ fn clusters_share_their_accounts_limits_and_keep_data_while_stopped() -> Result<
 #[test]
 fn revoking_a_kubeconfig_ends_all_of_its_streams() -> Result<()> {
     // Prints a line every second, both to the log and as an endless HTTP response.
-    const SERVER_SCRIPT: &str = r"ticks() { while echo tick; do sleep 1; done; }
-        mkfifo /request
-        { read line; printf 'HTTP/1.0 200 OK\r\n\r\n'; ticks; } < /request | nc -l -p 8080 > /request & ticks";
+    const SERVER_SCRIPT: &str = r#"mkdir -p /www/cgi-bin
+        echo 'printf "Content-Type: text/plain\r\n\r\n"; while echo tick; do sleep 1; done' > /www/cgi-bin/ticks
+        httpd -p 8080 -h /www
+        while echo tick; do sleep 1; done"#;
     let network = local_network()?;
-    let gateway = GatewayEnv::new(&network, &["--allow-anyone"])?;
+    let gateway = GatewayEnv::simulated(&network, &["--allow-anyone"])?;
     let owner = User::create(&network, "owner.test")?.tokens();
     let ((revoked, serial), (other, _)) = (gateway.cluster(&owner, "ci")?, gateway.cluster(&owner, "ci")?);
     revoked.run_ok(&["run", "web", "--image", IMAGE, "--command", "--", "sh", "-c", SERVER_SCRIPT])?;
@@ -131,7 +132,7 @@ fn revoking_a_kubeconfig_ends_all_of_its_streams() -> Result<()> {
         (&["logs", "-f", "web"], "tick"),
         (&["attach", "web"], "tick"),
         (&["port-forward", "web", ":8080"], "Forwarding from"),
-        (&["get", "--raw", "/api/v1/namespaces/default/pods/web:8080/proxy/"], "tick"),
+        (&["get", "--raw", "/api/v1/namespaces/default/pods/web:8080/proxy/cgi-bin/ticks"], "tick"),
     ] {
         let stream = revoked.stream(arguments)?;
         stream.wait_for_output(output, WAIT_TIMEOUT)?;

@@ -2,7 +2,7 @@
 
 use crate::FAST_SCALE_DOWN;
 use anyhow::Result;
-use e2e::{Artifacts, Session, Shell, TestEnv, Tools};
+use e2e::{Session, Shell, TestEnv, Tools};
 use std::path::Path;
 
 /// Replays a session in a new cluster.
@@ -22,8 +22,7 @@ macro_rules! session_tests {
     ($($name:ident: $session:literal,)*) => {
         $(#[test]
         fn $name() -> Result<()> {
-            // These sessions start no node, so they need no guest image.
-            let env = TestEnv::new(Artifacts::from_environment()?, &["--no-prepare"])?;
+            let env = TestEnv::simulated(&[])?;
             replay_session(&env, $session)?;
             env.teardown()
         })*

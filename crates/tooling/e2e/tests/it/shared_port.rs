@@ -185,10 +185,10 @@ fn listener_flags_share_a_port_only_if_the_server_name_tells_the_services_apart(
     }
 
     let flags = format!(
-        "--no-prepare {shared} {https} --public-api-url=https://api.test --ingress-domain=apps.localhost {}",
+        "{shared} {https} --public-api-url=https://api.test --ingress-domain=apps.localhost {}",
         pages.flags("ingress").join(" ")
     );
-    let env = TestEnv::new(Artifacts::from_environment()?, &flags.split(' ').collect::<Vec<_>>())?;
+    let env = TestEnv::simulated(&flags.split(' ').collect::<Vec<_>>())?;
     env.cluster("shop", &[])?;
     let site = Site::of_cluster(&env.root_kubectl().get("cluster/shop")?)?;
     assert_eq!(console.status(port, &format!("https://{DOMAIN}/"), &[])?, "200");

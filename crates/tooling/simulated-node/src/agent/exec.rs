@@ -1,14 +1,16 @@
-//! Runs the command of an exec request, and multiplexes its streams as [frames](node_api::frame).
+//! Serves exec and attach requests, whose streams are multiplexed as [frames](node_api::frame).
 
 use crate::container::Process;
 use crate::container::body::{self, Body};
+use crate::container::log::Log;
 use crate::container::stdio::{self, Input, Output};
 use bytes::{Bytes, BytesMut};
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use node_api::frame::{Channel, Frame};
-use node_api::tunnel::ExecOptions;
+use node_api::tunnel::{ExecOptions, LogOptions};
 use serde_json::{Value, json};
+use std::sync::Arc;
 use tokio::sync::mpsc;
 
 /// Starts the command with the environment of `main_process`, and returns the body of the response.
@@ -37,6 +39,27 @@ pub(super) fn start(main_process: &Process, options: ExecOptions, input: Incomin
             () = respond => {}
             () = receive => {}
         }
+    });
+    body
+}
+
+/// Returns the body of an attach response, which has the container's further output as stdout.
+pub(super) fn attach(log: Arc<Log>) -> Body {
+    let (sender, body) = body::channel();
+    let (output_sender, mut output) = mpsc::channel(1);
+    runtime::spawn(async move {
+        log.send(&LogOptions { follow: true, tail_lines: Some(0), ..LogOptions::default() }, &output_sender).await;
+    });
+    runtime::spawn(async move {
+        loop {
+            let chunk = tokio::select! {
+                chunk = output.recv() => chunk,
+                () = sender.closed() => return,
+            };
+            let Some(chunk) = chunk else { break };
+            send_frame(&sender, Channel::Stdout, chunk).await;
+        }
+        send_frame(&sender, Channel::Error, exit_status(0).to_string().into()).await;
     });
     body
 }

@@ -10,7 +10,7 @@ use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use hyper_util::rt::TokioIo;
 use node_api::suspension::Frozen;
-use node_api::tunnel::LogOptions;
+use node_api::tunnel::{ExecOptions, LogOptions};
 use serde::de::DeserializeOwned;
 use serde_json::json;
 use std::net::SocketAddrV4;
@@ -63,8 +63,18 @@ async fn route(node: &Node, request: Request<Incoming>) -> HandlerResult {
             })?;
             return Ok(stream_response(forward_port(connection, request.into_body())));
         }
-        ["attach", ..] => {
-            return Err(ApiError::new(501, "InternalError", node.guest.host.report_unsupported("attach")));
+        ["attach", _, name, uid, container] => {
+            let options: ExecOptions = parse_options(&uri)?;
+            if options.stdin {
+                return Err(ApiError::new(
+                    501,
+                    "InternalError",
+                    node.guest.host.report_unsupported("attach with stdin"),
+                ));
+            }
+            let log = find_container(node, name, uid, container)?.log;
+            let log = log.ok_or_else(|| bad_request(format!("container not found ({container:?})")))?;
+            return Ok(stream_response(exec::attach(log)));
         }
         _ => return Err(ApiError::new(404, "NotFound", "a simulated node has no such path")),
     }

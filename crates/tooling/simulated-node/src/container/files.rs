@@ -52,7 +52,7 @@ impl Source {
     fn read<T>(&self, read: impl FnOnce(&Tree) -> T) -> io::Result<T> {
         match self {
             Self::Memory(tree) => Ok(read(&tree.lock())),
-            Self::Volume(volume) => Ok(read(&*volume.tree()?)),
+            Self::Volume(volume) => Ok(read(volume.tree()?.as_ref())),
         }
     }
 }

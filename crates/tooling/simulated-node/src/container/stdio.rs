@@ -24,6 +24,7 @@ impl Input {
         }
     }
 
+    #[cfg(test)]
     pub(crate) async fn read_to_end(&self) -> Vec<u8> {
         let mut content = Vec::new();
         while let Some(chunk) = self.read().await {

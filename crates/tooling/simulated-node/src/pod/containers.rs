@@ -21,7 +21,7 @@ const MIN_GRACE_PERIOD: Duration = Duration::from_secs(1);
 /// The command of a container that specifies none. A simulated node has no image to take it from.
 const DEFAULT_COMMAND: [&str; 2] = ["sleep", "infinity"];
 
-/// What the containers of a Pod need from the API.
+/// The environments and the volumes of a Pod's containers.
 #[derive(Default)]
 pub(super) struct Setup {
     /// By the name of the container.

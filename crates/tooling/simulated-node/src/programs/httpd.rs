@@ -8,7 +8,7 @@ use crate::container::files::{self, Entry};
 use crate::container::network::Listener;
 use crate::container::{Process, stdio};
 use bytes::Bytes;
-use futures_util::{FutureExt, stream};
+use futures_util::{FutureExt, StreamExt, stream};
 use http::{Response, StatusCode, Uri, header};
 use std::io;
 
@@ -88,7 +88,7 @@ fn send_file(server: &Process, path: &str) -> io::Result<Response<Body>> {
     Ok(response)
 }
 
-/// Responds when the script has exited. Its headers are discarded.
+/// Streams the output of a script. Its headers are discarded.
 async fn run_script(server: &Process, path: &str, query: &str) -> io::Result<Response<Body>> {
     let script = String::from_utf8(server.container.files.get(path)?.content()?).map_err(io::Error::other)?;
     let mut child = server.fork();
@@ -96,8 +96,15 @@ async fn run_script(server: &Process, path: &str, query: &str) -> io::Result<Res
     let (writer, reader) = stdio::pipe();
     child.stdout = writer;
     drop(child.spawn(vec!["sh".to_owned(), "-c".to_owned(), script]));
-    let output = Bytes::from(reader.read_to_end().await);
-    let header_end = output.windows(4).position(|window| window == b"\r\n\r\n");
-    let header_end = header_end.ok_or_else(|| io::Error::other("the script has printed no header"))?;
-    Ok(body::response(StatusCode::OK, "text/plain", body::full(output.slice(header_end + 4..))))
+    let mut output = Vec::new();
+    let header_end = loop {
+        if let Some(position) = output.windows(4).position(|window| window == b"\r\n\r\n") {
+            break position + 4;
+        }
+        let chunk = reader.read().await.ok_or_else(|| io::Error::other("the script has printed no header"))?;
+        output.extend_from_slice(&chunk);
+    };
+    let rest = stream::unfold(reader, |reader| async move { Some((reader.read().await?, reader)) });
+    let content = stream::iter([Bytes::from(output.split_off(header_end))]).chain(rest);
+    Ok(body::response(StatusCode::OK, "text/plain", body::from_stream(content)))
 }

@@ -4,7 +4,7 @@ use super::{BINDING, EXPORT, REVISION_2, across_clusters};
 use anyhow::{Context, Result, ensure};
 use apimachinery::parse::yaml;
 use controller_runtime::{Client, HttpOptions, HttpTransport};
-use e2e::{Artifacts, TestEnv, until};
+use e2e::{Artifacts, Mode, TestEnv, until};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -34,7 +34,8 @@ fn one_controller_reconciles_all_bound_clusters_through_one_watch() -> Result<()
     std::fs::write(&policy, AUDIT_POLICY)?;
     let audit_flags =
         [format!("--audit-policy-file={}", policy.display()), format!("--audit-log-path={}", audit_log.display())];
-    env.set_flags(&["--no-prepare", "--hibernate-after=5s", &audit_flags[0], &audit_flags[1]]);
+    env.set_flags(&["--hibernate-after=5s", &audit_flags[0], &audit_flags[1]]);
+    env.set_mode(Mode::InProcess)?;
     env.start()?;
     let root = env.root_kubectl();
     root.apply(EXPORT)?;
