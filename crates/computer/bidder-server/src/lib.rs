@@ -108,40 +108,52 @@ impl Started {
         shutdown: Shutdown,
     ) -> Result<Option<Self>> {
         let mut tasks = TaskSet::new(shutdown.clone());
-        let starting = Box::pin(start_components(config, options, providers, parent, &mut tasks));
+        let mut connections = Connections::new();
+        let starting = Box::pin(start_components(config, options, providers, parent, &mut connections, &mut tasks));
         match shutdown.unless_triggered(starting).await.transpose() {
-            Ok(Some(connections)) => Ok(Some(Self { tasks, connections })),
+            Ok(Some(())) => Ok(Some(Self { tasks, connections })),
             result => {
                 // A task that still runs when the runtime shuts down can panic.
                 shutdown.trigger();
                 let _ = tasks.join(SHUTDOWN_TIMEOUT).await;
+                connections.close().await;
                 result.map(|_| None)
             }
         }
     }
 
     async fn join(self) -> Result<()> {
-        let Connections { endpoint_owner, local_repository, relay_client, public_relay_client, mut state } =
-            self.connections;
         let result = self.tasks.join(SHUTDOWN_TIMEOUT).await.context("the bidder stopped");
-        endpoint_owner.shutdown().trigger();
-        let _ = endpoint_owner.join(SHUTDOWN_TIMEOUT).await;
-        drop((public_relay_client, relay_client, local_repository));
-        if let Err(error) = state.unlock(OPERATION_TIMEOUT).await {
-            tracing::warn!(error = format!("{error:#}"), "the state directory is still in use");
-        }
+        self.connections.close().await;
         tracing::info!("the bidder has stopped; its VMs keep running, and the next start adopts them");
         result
     }
 }
 
-/// The servers that must outlive the bidder's tasks.
+/// The store and the servers, which must outlive the bidder's tasks. The start adds each one that it opens.
 struct Connections {
-    endpoint_owner: TaskSet,
+    /// Closes the link endpoint.
+    cleanups: TaskSet,
     local_repository: Option<atproto_server::LocalNetwork>,
-    relay_client: Option<ingress_relay::Client>,
-    public_relay_client: Option<ingress_relay::Client>,
-    state: OpenState,
+    relay_clients: Vec<ingress_relay::Client>,
+    state: Option<OpenState>,
+}
+
+impl Connections {
+    fn new() -> Self {
+        Self { cleanups: TaskSet::new(Shutdown::new()), local_repository: None, relay_clients: Vec::new(), state: None }
+    }
+
+    async fn close(self) {
+        self.cleanups.shutdown().trigger();
+        let _ = self.cleanups.join(SHUTDOWN_TIMEOUT).await;
+        drop((self.relay_clients, self.local_repository));
+        if let Some(mut state) = self.state
+            && let Err(error) = state.unlock(OPERATION_TIMEOUT).await
+        {
+            tracing::warn!(error = format!("{error:#}"), "the state directory is still in use");
+        }
+    }
 }
 
 async fn start_components(
@@ -149,14 +161,15 @@ async fn start_components(
     options: &Options,
     providers: &Providers,
     parent: Option<ComponentHandle>,
+    connections: &mut Connections,
     tasks: &mut TaskSet,
-) -> Result<Connections> {
+) -> Result<()> {
     let (state_dir, key_file, selection) = (&config.state_dir, config.key_file.as_deref(), config.vault_selection());
     private_directory(state_dir)?;
     let mut ports = Ports::load_or_create(state_dir)?;
     selection.wait_for_key(state_dir, key_file).await?;
     let store = encryption::open_store_with(state_dir, key_file, stores::small_store_options()).await?;
-    let mut state = OpenState::new(store);
+    let state = connections.state.insert(OpenState::new(store));
     let store = state.store();
     let vaults = state.open_vaults(&selection).await?;
     let vault: Arc<dyn Vault> = vaults.vault(&store);
@@ -191,10 +204,8 @@ async fn start_components(
     tolerate_full_disk(AtomicFile::new(state_dir.join(files::STATUS_URL)).write_if_changed(status_url))?;
 
     let endpoint = link_key::bind(&*vault, config.link.clone()).await?;
-    // The endpoint outlives the tasks, so it closes with a signal of its own.
-    let mut endpoint_owner = TaskSet::new(Shutdown::new());
     let closing = endpoint.clone();
-    endpoint_owner.on_shutdown("link endpoint", async move { closing.close().await });
+    connections.cleanups.on_shutdown("link endpoint", async move { closing.close().await });
     if let Some(client) = &relay_client {
         application.report_address(names::REPOSITORY_PUBLIC, atproto::http::origin(client.url()));
     }
@@ -202,14 +213,16 @@ async fn start_components(
     if let Some(client) = &public_relay_client {
         application.report_address(public::EXPOSURE, atproto::http::origin(client.url()));
     }
-    let connections = Connections { endpoint_owner, local_repository, relay_client, public_relay_client, state };
+    let public_relay_status = public_relay_client.as_ref().map(ingress_relay::Client::status);
+    connections.local_repository = local_repository;
+    connections.relay_clients.extend(relay_client.into_iter().chain(public_relay_client));
     let guest_url = format!("http://{}", address_from_guest(guest_listener.local_addr()?));
     let mut bidder_options = component::options(&component.spec(), guest_url)?;
     bidder_options.handle = handle;
     let image_cache_bytes = u64::from(options.image_cache_mib.unwrap_or(ImageCacheOptions::DEFAULT_MIB)) << 20;
     bidder_options.image_cache = Some(ImageCacheOptions::new(state_dir.join("requested-images"), image_cache_bytes));
     bidder_options.public_url = public.as_ref().map(|public| public.url.clone());
-    bidder_options.public_relay_status = connections.public_relay_client.as_ref().map(ingress_relay::Client::status);
+    bidder_options.public_relay_status = public_relay_status;
     let is_local = matches!(config.identity.account, Account::Local(_));
     let default_write_limits = if is_local { WriteLimits::UNLIMITED } else { WriteLimits::REFERENCE };
     bidder_options.write_limits = options.write_limits.unwrap_or(default_write_limits);
@@ -251,5 +264,5 @@ async fn start_components(
     component::connect(&component, &bidder, tasks);
     application.finish_startup();
     control_plane.serve(api_listener, bidder, application, tasks);
-    Ok(connections)
+    Ok(())
 }

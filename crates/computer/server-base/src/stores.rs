@@ -65,19 +65,26 @@ impl StorageConfig {
     }
 }
 
-/// Owns a server's store, and the locks of its state directory. Dropping it closes them in the background, even if
-/// handles to the store remain.
+/// Owns a server's store, and the locks of its state directory. Dropping it closes them, even if handles to the
+/// store remain.
 pub struct OpenState {
     store: Arc<Closable>,
     vault: Option<VaultGuard>,
     /// The lock of the state directory, if the store is external. The embedded store has its own.
     lock: Option<File>,
+    is_kept_until_exit: bool,
 }
 
 impl OpenState {
     /// Takes ownership of a store.
     pub fn new(store: Arc<dyn Store>) -> Self {
-        Self { store: Arc::new(Closable::new(store)), vault: None, lock: None }
+        Self { store: Arc::new(Closable::new(store)), vault: None, lock: None, is_kept_until_exit: false }
+    }
+
+    /// Makes the drop leave the store open and the directory locked. A process waits for its blocking threads before it
+    /// exits, and they can still write to the directory.
+    pub fn keep_until_exit(&mut self) {
+        self.is_kept_until_exit = true;
     }
 
     /// Returns a handle to the store.
@@ -106,7 +113,11 @@ impl OpenState {
 
 impl Drop for OpenState {
     fn drop(&mut self) {
-        self.store.detach();
+        if self.is_kept_until_exit {
+            std::mem::forget(self.lock.take());
+        } else {
+            self.store.detach();
+        }
     }
 }
 

@@ -22,9 +22,13 @@ impl Handle {
         let task = runtime::spawn(async move {
             let (stopped, resources) = started.join().await;
             let released = match resources {
-                Some(mut resources) => resources.release().await,
+                Some(resources) => resources.release().await,
                 None => Ok(()),
             };
+            // The handle may have been dropped.
+            if let Err(error) = &released {
+                tracing::warn!(error = format!("{error:#}"), "the state directory is still in use");
+            }
             stopped.and(released)
         });
         Self { address, requests, task }

@@ -66,6 +66,7 @@ pub use server_base::machines::default_node_size;
 pub use server_base::providers::{NodeHost, Providers};
 
 use self::shutdown::Lifecycle;
+use self::startup::Scope;
 use anyhow::{Context, Result};
 
 /// Runs the control plane until SIGINT, SIGTERM or a handover. VMs keep running, and the next start adopts them.
@@ -78,7 +79,8 @@ pub async fn run(config: Config, application: applications::Runtime) -> Result<(
     let (lifecycle, requests) = Lifecycle::start(config.drain_timeout);
     shutdown::forward_signals(requests).context("cannot handle signals")?;
     let providers = config.complete(Providers::default());
-    let Some(mut started) = Box::pin(startup::start(config, application, providers, lifecycle)).await? else {
+    let Some(mut started) = Box::pin(startup::start(config, application, providers, lifecycle, Scope::Process)).await?
+    else {
         return Ok(());
     };
     socket_handover::notify_ready();
@@ -99,6 +101,6 @@ pub async fn start(config: Config, providers: Providers) -> Result<Handle> {
     config.validate_for(&providers)?;
     let application = applications::Runtime::from_specs(config.roots(), None);
     let (lifecycle, requests) = Lifecycle::start(config.drain_timeout);
-    let started = Box::pin(startup::start(config, application, providers, lifecycle)).await?;
+    let started = Box::pin(startup::start(config, application, providers, lifecycle, Scope::Embedded)).await?;
     Ok(Handle::spawn(started.context("the control plane stopped while it was starting")?, requests))
 }

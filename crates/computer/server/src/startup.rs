@@ -21,6 +21,15 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Instant;
 
+/// The part of the process that a server may manage.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Scope {
+    /// The server is the process. Its locks end with the exit, and its ports belong to the service manager.
+    Process,
+    /// The server runs inside another program, possibly beside other servers.
+    Embedded,
+}
+
 /// A control plane that serves. Dropping it aborts the tasks.
 pub(crate) struct Started {
     pub(crate) address: SocketAddr,
@@ -45,6 +54,7 @@ pub(crate) async fn start(
     application: applications::Runtime,
     providers: Providers,
     lifecycle: Arc<Lifecycle>,
+    scope: Scope,
 ) -> Result<Option<Started>> {
     let started = Instant::now();
     let state_dir = config.state_dir.clone();
@@ -54,7 +64,10 @@ pub(crate) async fn start(
     let Some(opened) = shutdown.unless_triggered(Box::pin(config.storage.open(&state_dir))).await else {
         return Ok(None);
     };
-    let (vaults, state) = opened?;
+    let (vaults, mut state) = opened?;
+    if scope == Scope::Process {
+        state.keep_until_exit();
+    }
     let store = state.store();
     if let Some(certificates) = &config.certificates {
         certificates.check_drill(&*store).await?;
@@ -65,8 +78,10 @@ pub(crate) async fn start(
     let mut kubeconfig_address = address;
     if config.storage.url.is_some() {
         kubeconfig_address = config.replicas.control_plane_endpoint.unwrap_or(address);
-        // A replica opens its other ports only while it has a lease.
-        socket_handover::track_later_binds();
+        if scope == Scope::Process {
+            // A replica opens its other ports only while it has a lease.
+            socket_handover::track_later_binds();
+        }
     }
     let gateway = BoundGateway::bind(&config, &ports, kubeconfig_address)?;
     let replication = Replication::join(&config, &store, &vaults, address).await?;

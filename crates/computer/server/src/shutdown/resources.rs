@@ -36,22 +36,48 @@ impl Resources {
 
     /// Releases the locks, and tells the service manager. After an error, the process must exit.
     pub(super) async fn hand_over(&mut self) -> Result<()> {
-        self.release().await?;
+        self.wait_for_link_port().await?;
+        self.close_host().await?;
+        self.close_disks().await?;
+        self.state.unlock(OPERATION_TIMEOUT).await?;
         runtime::spawn_blocking(socket_handover::successor::release).await?.context("cannot notify the service manager")
     }
 
-    /// Releases the locks. The server's tasks must have stopped.
-    pub(crate) async fn release(&mut self) -> Result<()> {
-        let Self { state, host, rented_disks, link_address } = self;
-        let deadline = Instant::now() + OPERATION_TIMEOUT;
-        if let Some(address) = *link_address {
-            UdpSocket::bind(address).with_context(|| format!("the link endpoint still uses {address}"))?;
-        }
-        while !host.try_close() {
-            ensure!(Instant::now() < deadline, "an operation on a VM is still in progress");
-            tokio::time::sleep(POLL_INTERVAL).await;
-        }
-        rented_disks.close().await.context("cannot close the disks of rented nodes")?;
-        state.unlock(OPERATION_TIMEOUT).await
+    /// Releases all locks that it can, in a process that keeps running. Returns the first error.
+    pub(crate) async fn release(mut self) -> Result<()> {
+        let link_port = self.wait_for_link_port().await;
+        let host = self.close_host().await;
+        let disks = self.close_disks().await;
+        let state = self.state.unlock(OPERATION_TIMEOUT).await;
+        link_port.and(host).and(disks).and(state)
     }
+
+    async fn wait_for_link_port(&self) -> Result<()> {
+        let Some(address) = self.link_address else { return Ok(()) };
+        let is_free = wait_until(|| UdpSocket::bind(address).is_ok()).await;
+        ensure!(is_free, "the link endpoint still uses {address}");
+        Ok(())
+    }
+
+    async fn close_host(&self) -> Result<()> {
+        let is_closed = wait_until(|| self.host.try_close()).await;
+        ensure!(is_closed, "an operation on a VM is still in progress");
+        Ok(())
+    }
+
+    async fn close_disks(&self) -> Result<()> {
+        self.rented_disks.close().await.context("cannot close the disks of rented nodes")
+    }
+}
+
+/// Returns whether `condition` holds within [`OPERATION_TIMEOUT`].
+async fn wait_until(condition: impl Fn() -> bool) -> bool {
+    let deadline = Instant::now() + OPERATION_TIMEOUT;
+    while !condition() {
+        if Instant::now() >= deadline {
+            return false;
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+    true
 }
