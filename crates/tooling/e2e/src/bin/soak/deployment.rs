@@ -192,7 +192,7 @@ impl Deployment {
 
     /// Kills the processes and unmounts the disks. With `keeps_state`, their files are copied to the directory.
     pub(crate) fn stop(self, keeps_state: bool) -> Result<()> {
-        self.processes().try_for_each(|process| process.signal_all(rustix::process::Signal::KILL))?;
+        self.processes().try_for_each(Process::kill)?;
         for disk in self.hosts().map(|host| &host.disk).chain([&self.volumes]) {
             if keeps_state {
                 Command::new("cp").arg("-a").arg(&disk.path).arg(disk.path.with_extension("state")).status()?;

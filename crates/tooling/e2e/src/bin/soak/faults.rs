@@ -62,6 +62,8 @@ enum Fault {
     Terminate(Target, Duration),
     /// SIGUSR2, and a start while the old process finishes its streams.
     HandOver(Target),
+    /// Kills all replicas. The leader starts after this time, and the others when their leases have expired.
+    ColdStart(Duration),
     Freeze(Target, Duration),
     FillDisk(Target, Duration),
     /// Cuts the power of a machine. The number selects it.
@@ -111,9 +113,15 @@ impl Planner {
     fn interrupted_start(&mut self) -> Round {
         let target = self.choose(&[Target::Leader, Target::Leader, Target::Follower]);
         let downtime = self.duration(SHORT);
-        let restarts = [Fault::Kill(target, downtime), Fault::Terminate(target, downtime), Fault::HandOver(target)];
+        let restarts = [
+            Fault::Kill(target, downtime),
+            Fault::Terminate(target, downtime),
+            Fault::HandOver(target),
+            Fault::ColdStart(downtime),
+        ];
         let first = self.choose(&restarts);
-        let milestones = if matches!(first, Fault::Kill(..)) { &MILESTONES[1..] } else { &MILESTONES[..] };
+        let milestones =
+            if matches!(first, Fault::Kill(..) | Fault::ColdStart(_)) { &MILESTONES[1..] } else { &MILESTONES[..] };
         let trigger = Trigger::Milestone(self.choose(milestones));
         let dependency = if self.has_postgres { Target::Postgres } else { Target::LinkRelay };
         let outage = self.duration(LONG);
@@ -174,7 +182,7 @@ impl Fault {
         match self {
             Self::Kill(target, _) | Self::Terminate(target, _) | Self::HandOver(target) => Some(target),
             Self::Freeze(target, _) | Self::FillDisk(target, _) => Some(target),
-            Self::PowerOff(_) => None,
+            Self::ColdStart(_) | Self::PowerOff(_) => None,
         }
     }
 }
@@ -249,10 +257,17 @@ impl Injector<'_> {
             }
             Fault::Kill(target, downtime) => {
                 let process = self.process(target)?;
-                process.stop(Signal::KILL)?;
-                process.signal_all(Signal::KILL)?;
+                process.kill()?;
                 sleep(downtime);
                 process.start();
+            }
+            Fault::ColdStart(downtime) => {
+                let processes = || self.deployment.replicas.iter().map(|host| &host.process);
+                processes().try_for_each(Process::kill)?;
+                sleep(downtime);
+                self.process(Target::Leader)?.start();
+                sleep(Duration::from_millis(LONG.start));
+                processes().for_each(Process::start);
             }
             Fault::Terminate(target, downtime) => {
                 let process = self.process(target)?;

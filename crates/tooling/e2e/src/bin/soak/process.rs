@@ -97,6 +97,12 @@ impl Process {
         Ok(())
     }
 
+    /// Like [`Self::stop`] with SIGKILL, which also ends the runs that are stopping.
+    pub(crate) fn kill(&self) -> Result<()> {
+        self.stop(Signal::KILL)?;
+        self.signal_all(Signal::KILL)
+    }
+
     /// Sends a signal to the current run, and to those that are stopping.
     pub(crate) fn signal_all(&self, signal: Signal) -> Result<()> {
         let state = self.state.lock();
