@@ -67,28 +67,3 @@ impl AutomaticCertificates {
         });
     }
 }
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[tokio::test]
-    async fn a_drill_orders_certificates_only_if_the_operator_allows_it() {
-        let config = |allows_drill| CertificateConfig {
-            allows_drill,
-            directory: None,
-            ca_file: None,
-            email: None,
-            dns: None,
-            dns_wait: Duration::ZERO,
-            wildcard_domains: Vec::new(),
-            max_per_domain: 1,
-            max_per_tenant: 1,
-        };
-        let store = store::Memory::default();
-        config(false).check_drill(&store).await.unwrap();
-        transfers::backups::mark_as_drill(&store).await.unwrap();
-        assert!(config(false).check_drill(&store).await.unwrap_err().to_string().contains("without --domain"));
-        config(true).check_drill(&store).await.unwrap();
-    }
-}

@@ -61,7 +61,7 @@ async fn assert_accepted_as_crds(specs: &[Value]) {
     let builder =
         ServerBuilder::open(store, builtin::definitions(), |_| Vec::new(), Default::default(), Default::default());
     let server = builder.await.unwrap().build();
-    let client = api_server::root_client(&server);
+    let client = server_base::api_profile::root_client(&server);
     let mut rejections = Vec::new();
     for spec in specs {
         let text = |pointer: &str| spec.pointer(pointer).and_then(Value::as_str).unwrap();
