@@ -65,7 +65,8 @@ impl Server {
 }
 
 fn serve_flags(artifacts: &Artifacts, directory: &Path, launch: &LaunchOptions) -> Vec<String> {
-    let mut flags = vec![format!("--state={}", state(directory).display())];
+    // Launchers read the state directory from its position.
+    let mut flags = vec!["--state".to_owned(), state(directory).display().to_string()];
     if !launch.installed {
         flags.push(format!("--agent={}", artifacts.agent.display()));
     }
