@@ -36,8 +36,11 @@ impl FilterChain {
         let flow = FlowKey::from_request(&context.info, &context.user);
         let exempt = is_exempt(&context.info, &context.user);
         let long_running = is_long_running(&context.info);
-        let route_ended = request.extensions().get::<RouteEnded>().map(|route| route.0.clone());
-        let response_kind = long_running.then(|| LongRunning::of_verb(&context.info.verb, route_ended));
+        // Boxed, so that the futures of other requests stay small.
+        let response_kind = long_running.then(|| {
+            let route_ended = request.extensions().get::<RouteEnded>().map(|route| route.0.clone());
+            Box::new(LongRunning::of_verb(&context.info.verb, route_ended))
+        });
         // A watch needs a seat while it starts; other streams need none.
         let needs_seat = !exempt && (!long_running || context.info.verb == "watch");
         let timeout = deadline::from_request(&context.info, self.options.request_timeout);
