@@ -85,7 +85,9 @@ async fn history_is_bounded_by_count_and_bytes() {
     }
     let content = store.content_bytes().await.unwrap();
     assert!(content.history <= 50_000, "{content:?}");
-    assert!(store.compacted() > Revision(150) && store.compacted() < store.revision());
+    // The checkpointer publishes the revision just after the commit that has trimmed the history.
+    eventually("the compacted revision advances", || async { store.compacted() > Revision(150) }).await;
+    assert!(store.compacted() < store.revision());
     put_all(&store, 0..5000, 100).await;
     put_all(&store, 0..5000, 100).await;
     eventually("a large transaction's history is trimmed", || async {
