@@ -44,7 +44,8 @@ impl Gauge {
         match self.kind {
             Kind::MemoryBytes => 48 << 20,
             Kind::Tasks => 40,
-            Kind::Threads => 16,
+            // Periodic work can keep tokio's blocking threads from expiring, so their pool stays at its peak.
+            Kind::Threads => 64,
             Kind::Descriptors => 24,
             // This many keys order the writes of all disks, and are never deleted.
             Kind::StoreKeys if self.group == "replicas/disk-order" => 256,

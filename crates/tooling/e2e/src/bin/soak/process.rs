@@ -121,6 +121,14 @@ impl Process {
         !self.state.lock().stopping.is_empty()
     }
 
+    /// The resident memory without the program's code, of which each new step pages in more.
+    pub(crate) fn anonymous_bytes(&self) -> Result<u64> {
+        let pid = self.state.lock().child.as_ref().context("the process is not running")?.id();
+        let status = std::fs::read_to_string(format!("/proc/{pid}/status"))?;
+        let value = status.lines().find_map(|line| line.strip_prefix("RssAnon:")).context("no RssAnon")?;
+        Ok(value.trim_end_matches("kB").trim().parse::<u64>()? << 10)
+    }
+
     /// The number of starts so far.
     pub(crate) fn run_number(&self) -> u32 {
         self.state.lock().run_number

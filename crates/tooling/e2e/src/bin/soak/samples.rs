@@ -11,25 +11,22 @@ use std::path::Path;
 use std::process::Command;
 use store::{KeyRange, RangeOptions, Store};
 
-const PROCESS_METRICS: [(Kind, &str); 4] = [
-    (Kind::MemoryBytes, "process_resident_memory_bytes"),
-    (Kind::Tasks, "tokio_alive_tasks"),
-    (Kind::Threads, "process_threads"),
-    (Kind::Descriptors, "process_open_fds"),
-];
+const PROCESS_METRICS: [(Kind, &str); 3] =
+    [(Kind::Tasks, "tokio_alive_tasks"), (Kind::Threads, "process_threads"), (Kind::Descriptors, "process_open_fds")];
 
 /// `contracts` is the number of contracts so far.
 pub(crate) fn take(deployment: &Deployment, contracts: u64) -> Result<Sample> {
     let mut sample = Sample::new(contracts);
     for host in deployment.hosts() {
         let name = &host.process.name;
+        let owner = format!("{name}, run {}", host.process.run_number());
         let metrics = with_timeout(REQUEST_TIMEOUT, host.operator()?.get_text("/metrics"))?;
         for (kind, metric) in PROCESS_METRICS {
             let value = metrics.lines().find_map(|line| line.strip_prefix(metric)?.trim().parse().ok());
             let value = value.with_context(|| format!("{name} has no metric {metric}"))?;
-            let owner = format!("{name}, run {}", host.process.run_number());
-            sample.add(Gauge { kind, owner, group: String::new() }, value);
+            sample.add(Gauge { kind, owner: owner.clone(), group: String::new() }, value);
         }
+        sample.add(Gauge { kind: Kind::MemoryBytes, owner, group: String::new() }, host.process.anonymous_bytes()?);
         count_files(&mut sample, name, &host.disk.path)?;
         if server::stores::store_path(&host.disk.path).is_dir() {
             count_embedded_keys(&mut sample, host)?;
