@@ -81,6 +81,12 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: No backup has succeeded for twice the interval. `socialweb-computer doctor` shows the last error.
+      - alert: SocialwebContinuousBackupBehind
+        expr: time() - (socialweb_backup_continuous_timestamp_seconds > 0) > 300
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: The continuous backup is more than 5 minutes behind. `socialweb-computer doctor` shows the cause.
       - alert: SocialwebBackupsFailing
         expr: increase(socialweb_backup_failures_total[6h]) > 0
         labels: {severity: info}

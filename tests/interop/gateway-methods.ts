@@ -185,6 +185,7 @@ async function checkCopies(): Promise<void> {
   execFileSync(backupCommand[0], backupCommand.slice(1));
   const { backups } = await call<{ backups: Fields[] }>("listBackups", { cluster: "fork" });
   await call("restoreCluster", { source: "fork", backup: backups[0].id, name: "restored" });
+  await call("restoreCluster", { source: "fork", backup: backups[0].id, inPlace: true });
   await call("deleteObject", { cluster: "restored", apiVersion: "example.com/v1", kind: "Widget", name: "a" });
   for (const copy of ["fork", "restored"]) await call("deleteCluster", { name: copy });
   await until("the deletions", async () => (await call<{ clusters: Fields[] }>("listClusters")).clusters.length === 2);
@@ -205,6 +206,10 @@ async function checkJob(): Promise<void> {
   assert.deepEqual([log.length, log.slice(-4)], [64 * 1024, "end\n"]);
   await waitForEvent("#nodeClaim", { cluster: name, phase: "Joined" });
   assert.equal((await call<{ samples: Fields[] }>("getNodeHistory", { name })).samples.at(-1)?.nodes, 1);
+  assert.deepEqual((await call<{ log: Fields[] }>("getRequests", { name })).log, []);
+  assert.match((await call<{ did: string }>("describeGateway")).did, /^did:web:/);
+  assert.deepEqual((await call<{ nodes: Fields[] }>("getUsage", { month: "2020-01" })).nodes, []);
+  assert.match((await call<{ month: string }>("getUsage", {})).month, /^\d{4}-\d{2}$/);
   assert.match((await call<{ kubeconfig: string }>("getWorkspaceKubeconfig", {})).kubeconfig, /clusters\/root:/);
 }
 
@@ -224,11 +229,34 @@ async function checkDeploy(): Promise<void> {
   const { nsid, headers } = await prepare("execPod");
   const url = new URL(`/xrpc/${nsid}?cluster=${name}&namespace=default&name=web`, gatewayUrl);
   assert.equal((await fetch(url, { headers })).status, 426);
+  const { apps } = await call<{ apps: Fields[] }>("listApps", { cluster: name });
+  assert.deepEqual([apps.length, apps[0].readyReplicas], [1, 1]);
+  assert.equal((await call("getApp", target)).port, 80);
+  assert.deepEqual(await call("getAppLogs", { ...target, lines: 1 }), { lines: [], warnings: [] });
+  await assert.rejects(call("rollbackApp", target), /has no earlier release/);
+  assert.deepEqual((await call("deleteApp", target)).keptClaims, []);
+}
+
+async function checkTokens(): Promise<void> {
+  const oidc = { issuer: "https://ci.test", claims: { repository: "team/shop" } };
+  const { id } = await call("createToken", { name: "ci", actions: ["deploy"], clusters: ["pr-*"], oidc });
+  const { tokens } = await call<{ tokens: Fields[] }>("listTokens");
+  assert.deepEqual([tokens.length, tokens[0].oidc], [1, oidc]);
+  await assert.rejects(call("exchangeOidcToken", { token: "a.b.c" }), /is not a JWT/);
+  await call("revokeToken", { id });
+}
+
+async function checkMembers(): Promise<void> {
+  await assert.rejects(call("addMember", { member: pds.did, role: "view" }), /owns this account/);
+  await assert.rejects(call("removeMember", { member: pds.did }), /is not a member/);
+  assert.deepEqual(await call("listMembers"), { members: [] });
+  assert.deepEqual(await call("listMemberships"), { memberships: [] });
 }
 
 async function checkOperatorMethods(): Promise<void> {
   const needsOperator = /needs the session of an operator/;
   for (const method of ["listAccounts", "getDoctorReport"]) await assert.rejects(call(method), needsOperator);
+  await assert.rejects(call("getAccountRequests", { subject: pds.did, name }), needsOperator);
   for (const method of ["getAccount", "updateAccount"]) {
     await assert.rejects(call(method, { subject: pds.did }), needsOperator);
   }
@@ -247,7 +275,8 @@ async function checkRegistry(): Promise<void> {
   assert.equal((await push()).status, 201);
   const { images } = await call<{ images: Fields[] }>("listImages");
   assert.deepEqual([images.length, images[0].repository, images[0].tags], [1, "empty", ["1"]]);
-  await call("deleteImage", { name: "empty:1" });
+  assert.deepEqual((await call("setImageRetention", { keep: 1, dryRun: true })).removed, []);
+  await call("deleteImage", { name: "empty:1", unlessInUse: true });
   assert.deepEqual(await call("listImages"), { registry, images: [] });
   await call("revokeRegistryToken", { id });
   assert.equal((await push()).status, 401);
@@ -258,7 +287,7 @@ async function checkDeviceLogin(): Promise<void> {
   assert.equal((await call("getDeviceLogin", { userCode })).handle, handle);
   await call("approveDeviceLogin", { userCode });
   assert.equal((await call("pollDeviceLogin", { deviceCode })).did, pds.did);
-  assert.deepEqual(await call("deleteOtherSessions"), { revokedKubeconfigs: 0 });
+  assert.deepEqual(await call("deleteOtherSessions", {}), { revokedKubeconfigs: 0 });
   assert.deepEqual(await call("deleteSession"), { revokedKubeconfigs: 0 });
 }
 
@@ -275,7 +304,12 @@ await checkJob();
 await checkDeploy();
 await checkOperatorMethods();
 await assert.rejects(call("listBidders"), /does not use the compute market/);
+assert.deepEqual(await call("getWebhook"), {});
+await assert.rejects(call("putWebhook", { url: "not a URL" }), /the webhook's URL is not valid/);
+assert.deepEqual(await call("deleteWebhook"), { deleted: false });
 await checkRegistry();
+await checkTokens();
+await checkMembers();
 await checkDeviceLogin();
 assert.deepEqual(await call("getTrust"), { did: pds.did, handle, vouches: [], agents: [], operators: [] });
 assert.deepEqual(await call("resolveAccounts", { accounts: [handle, pds.did] }), {

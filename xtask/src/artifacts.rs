@@ -5,7 +5,7 @@
 //! runs in each node's VM. Idunn is the workspace's separate deployment tool.
 
 use crate::cross::cargo_for;
-use crate::step::{cache_directory, cargo, run_step, target_directory, workspace_root, wrap};
+use crate::step::{cache_directory, cargo, run_step, target_directory, workspace_root};
 use anyhow::{Context, Result, anyhow, ensure};
 use os_linux::child::{ChildLimits, confine};
 use std::fs;
@@ -22,7 +22,7 @@ pub(crate) const IDUNN_PROGRAMS: [&str; 3] = ["idunn", "idunn-keeper", "idunn-pr
 
 /// Brings all artifacts up to date and links them into [`BIN_DIR`].
 pub(crate) fn build_all(build_mode: BuildMode) -> Result<Artifacts> {
-    // The agent has its own compiler flags, so it shares no dependency with the program. Its build fills idle CPU time.
+    // The agent has its own compiler flags, so it shares no dependency with the program. The two builds run concurrently.
     let agent_build = std::thread::spawn(build_agent);
     build_program(build_mode)?;
     let artifacts = Artifacts {
@@ -47,7 +47,7 @@ fn build_program(build_mode: BuildMode) -> Result<()> {
     run_step("building the program", &mut build, "Fix the compiler errors.")
 }
 
-/// Builds the node agent at low CPU priority. Tests also use the optimised profile, because an unoptimised agent is three
+/// Builds the node agent. Tests also use the optimised profile, because an unoptimised agent is three
 /// times slower in an emulated VM.
 pub(crate) fn build_agent() -> Result<PathBuf> {
     build_agent_for(Target::NATIVE)
@@ -56,12 +56,11 @@ pub(crate) fn build_agent() -> Result<PathBuf> {
 /// Like [`build_agent`], for nodes of the architecture `target`.
 pub(crate) fn build_agent_for(target: Target) -> Result<PathBuf> {
     // An explicit target keeps `crt-static` away from build scripts and procedural macros.
-    let cargo_build = cargo_for(target, &["build", "--quiet", "--profile", "node", "--package", "socialweb-node"]);
-    let mut nice = wrap(&["nice"], &cargo_build);
-    nice.env("RUSTFLAGS", "-C target-feature=+crt-static");
+    let mut build = cargo_for(target, &["build", "--quiet", "--profile", "node", "--package", "socialweb-node"]);
+    build.env("RUSTFLAGS", "-C target-feature=+crt-static");
     // Kills the build if xtask exits early.
-    confine(&mut nice, ChildLimits::default());
-    run_step(&format!("building the node agent for {}", target.architecture), &mut nice, "Fix the compiler errors.")?;
+    confine(&mut build, ChildLimits::default());
+    run_step(&format!("building the node agent for {}", target.architecture), &mut build, "Fix the compiler errors.")?;
     Ok(target_directory().join(target.triple()).join("node/socialweb-node"))
 }
 

@@ -19,8 +19,9 @@ const DOCUMENTED_CRATES: [&str; 8] = [
 ];
 const RUSTDOC_SCRIPT: &str = "xtask/src/check/rustdoc.sh";
 /// The scripts that ShellCheck checks. Add each new one.
-const SHELL_SCRIPTS: [&str; 6] = [
+const SHELL_SCRIPTS: [&str; 7] = [
     RUSTDOC_SCRIPT,
+    "examples/cloud/ec2.sh",
     "xtask/src/kvm/build-host.sh",
     "crates/market/rental/src/user_data/iroh-ssh.sh",
     "crates/tooling/test-artifacts/src/package/postinst",
@@ -73,11 +74,22 @@ pub(crate) fn check_sources() -> Result<()> {
     let metadata = read_cargo_metadata()?;
     eprintln!("==> layers");
     layers::check(&metadata, &std::fs::read_to_string(workspace_root().join("layers.toml")).context("layers.toml")?)?;
+    check_entrance_lints()?;
     eprintln!("==> shared features");
     features::check()?;
     eprintln!("==> Markdown links");
     links::check(&workspace_root())?;
     check_dependencies()
+}
+
+/// Requires that the stricter clippy configuration, which cannot inherit, has each entry of the workspace's.
+fn check_entrance_lints() -> Result<()> {
+    let read = |name: &str| std::fs::read_to_string(workspace_root().join(name)).context(name.to_owned());
+    let entrances = read("clippy-entrances.toml")?;
+    for line in read("clippy.toml")?.lines().filter(|line| !line.starts_with('#')) {
+        anyhow::ensure!(entrances.contains(line), "add this line of clippy.toml to clippy-entrances.toml: {line}");
+    }
+    Ok(())
 }
 
 /// Checks the licences, versions and sources of the dependencies against `deny.toml`. An installed cargo-deny is preferred.

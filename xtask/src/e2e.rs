@@ -29,15 +29,24 @@ pub(crate) struct Options {
     ///
     /// `cloud-init` rents a node that boots a Debian cloud image. It also takes several minutes.
     ///
-    /// `extended` builds the Debian guest image, and runs the long variants of the other tests, those of VM rentals on
-    /// that image. It needs root, a memory cgroup and no swap.
+    /// `cloud` kills a server with cloud nodes at each step, boots a Debian cloud image in the simulated cloud, and runs
+    /// the vendors' clients and the example for EC2.
     ///
-    /// `rental` runs all tests of VM rentals on the Debian guest image. They otherwise use a minimal image.
+    /// `nfs` runs two replicas on an NFSv4 server in a VM, and on two mounts of SeaweedFS. It needs root.
+    ///
+    /// `extended` builds the Debian guest image, and runs the long variants of the other tests, those of VM rentals on
+    /// that image. It needs root, a memory cgroup and no swap. `MODULE::extended::` or a test's path selects some.
+    ///
+    /// `slow` runs the slowest tests of plain VMs, the console, replicas and Idunn, and the comparison with kube-apiserver.
+    ///
+    /// `rental` runs the other tests of VM rentals on the Debian guest image. They otherwise use a minimal image.
     ///
     /// `idunn-extended` kills Idunn's daemon at every step of a deployment and of a failing Django migration, and runs
     /// all tests of the Podman runner. It takes minutes.
     ///
     /// `real-dumbpipe` compiles dumbpipe from crates.io, and connects it to the guest's. It needs root.
+    ///
+    /// `fuzz` runs each fuzz target for ten seconds.
     ///
     /// `install` runs `cargo install --git` and `cargo xtask dist`, then a Pod from each result. It needs a release build.
     filter: Option<String>,
@@ -60,7 +69,10 @@ pub(crate) fn run(options: &Options) -> Result<()> {
         Some(Suite::Systemd) => {
             debian::run(options.debian.as_deref(), options.only)?.finish(&|_| Suite::Systemd.command())
         }
-        Some(suite) => suite.run()?.finish(&|_| suite.command()),
+        Some(suite) => suite.run()?.finish(&|result| suite.rerun_command(result)),
+        None if suites::is_extended_filter(filter) => {
+            suites::run_extended(filter)?.finish(&|result| Suite::Extended.rerun_command(result))
+        }
         None if filter.starts_with(kvm::TESTS) => {
             host::install_test_packages()?;
             kvm::run(filter)?.finish(&|result: &TestResult| format!("cargo xtask e2e {}", result.name))

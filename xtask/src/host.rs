@@ -66,6 +66,7 @@ const PACKAGES: &[Package] = &[
     Package { name: "pebble", files: &["/usr/bin/pebble"] },
     Package { name: "bind9", files: &["/usr/sbin/named"] },
     Package { name: "bind9-dnsutils", files: &["/usr/bin/nsupdate"] },
+    Package { name: "unbound", files: &["/usr/sbin/unbound"] },
     Package { name: "caddy", files: &["/usr/bin/caddy"] },
     Package { name: "gunicorn", files: &["/usr/bin/gunicorn"] },
     Package { name: "python3-django", files: &["/usr/lib/python3/dist-packages/django/__init__.py"] },
@@ -94,7 +95,7 @@ const IDUNN_DEMO_PACKAGES: [&str; 3] = ["bubblewrap", "git", "nginx"];
 const DEBIAN_VM_PACKAGES: [&str; 3] = ["mmdebstrap", "cpio", "uidmap"];
 
 /// The packages that enable a service, with its systemd unit. The tests start their own servers.
-const SERVICES: [(&str, &str); 8] = [
+const SERVICES: [(&str, &str); 9] = [
     ("bind9", "named"),
     ("caddy", "caddy"),
     ("docker-registry", "docker-registry"),
@@ -103,6 +104,7 @@ const SERVICES: [(&str, &str); 8] = [
     ("openssh-server", "ssh"),
     ("pgbouncer", "pgbouncer"),
     ("postgresql", "postgresql"),
+    ("unbound", "unbound"),
 ];
 
 /// The program that Debian's packages ask before they start a service.

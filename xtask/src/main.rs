@@ -39,7 +39,7 @@ enum Command {
     Check,
     /// Install prerequisites, then run all checks and tests, or only the tests that match a filter
     Test(test::Options),
-    /// Install prerequisites, then run the end-to-end tests with kubectl and real VMs
+    /// Install prerequisites, then run the end-to-end tests or one named suite
     E2e(e2e::Options),
     /// Run every named suite that this host can run, and print a table of the results
     Suites(suites::Options),

@@ -2,7 +2,6 @@
 
 use crate::artifacts::{self, BuildMode};
 use crate::host;
-use crate::step::workspace_root;
 use anyhow::{Context, Result};
 use clap::Args;
 use std::os::unix::process::CommandExt;
@@ -24,6 +23,6 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     let artifacts = artifacts::build_all(build_mode)?;
     let mut soak = Command::new(build_mode.directory().join(SOAK_PROGRAM));
     soak.args(&options.arguments).envs([artifacts.to_variable()?]).env("RUST_LIB_BACKTRACE", "0");
-    // The soak replaces this process, so that the shell waits for its cleanup after Ctrl-C.
-    Err(soak.current_dir(workspace_root()).exec()).context("cannot start the soak")
+    // The soak replaces this process, so that a signal ends it and its servers.
+    Err(soak.exec()).context("cannot start the soak")
 }

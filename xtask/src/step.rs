@@ -61,6 +61,10 @@ pub(crate) fn cargo_subcommand(program: &Path) -> Command {
             command.env_remove(name);
         }
     }
+    // rustc allocates with jemalloc, and is faster with transparent huge pages.
+    if std::env::var_os("MALLOC_CONF").is_none() {
+        command.env("MALLOC_CONF", "thp:always,metadata_thp:always");
+    }
     if is_ci() {
         command.env("CARGO_INCREMENTAL", "0");
     }

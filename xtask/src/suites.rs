@@ -3,14 +3,15 @@
 mod table;
 
 use crate::artifacts::{self, BuildMode};
-use crate::step::{Reported, cache_directory, cargo, run_step, target_directory};
+use crate::step::{Reported, cache_directory, cargo, run_step, target_directory, workspace_root};
 use crate::test::nextest::{Profile, TestRun};
-use crate::test::report::Report;
-use crate::{cross, debian, dist, e2e, fuzz, host, kvm};
+use crate::test::report::{Report, TestResult};
+use crate::{clients, cross, debian, dist, e2e, fuzz, host, kvm};
 use anyhow::{Result, bail};
 use clap::{Args, ValueEnum};
 use std::env;
 use std::fs;
+use std::path::Path;
 use std::process::Command;
 use std::time::Instant;
 use table::Row;
@@ -18,18 +19,40 @@ use test_artifacts::{DUMBPIPE_VARIABLE, FIRECRACKER_VARIABLE, GUEST_IMAGE_VARIAB
 
 /// The part of a test's path that puts it into the `extended` suite.
 const EXTENDED_TESTS: &str = "::extended::";
+const CLOUD_TESTS: &str = "cloud_suite::";
 const CLOUD_INIT_TESTS: &str = "cloud_init::";
+const NFS_TESTS: &str = "replicas::nfs::";
 const REAL_DUMBPIPE_TESTS: &str = "real_dumbpipe::";
 /// The end-to-end tests that run only in a suite, by a part of their path. The first match decides.
-const SUITE_TESTS: [(&str, Suite); 7] = [
+const SUITE_TESTS: [(&str, Suite); 9] = [
     (kvm::FIRECRACKER_TESTS, Suite::Firecracker),
     (kvm::TESTS, Suite::Kvm),
     (cross::ARM64_SUITE, Suite::Arm64),
     ("systemd::", Suite::Systemd),
+    (CLOUD_TESTS, Suite::Cloud),
     (CLOUD_INIT_TESTS, Suite::CloudInit),
+    (NFS_TESTS, Suite::Nfs),
     (REAL_DUMBPIPE_TESTS, Suite::RealDumbpipe),
     (EXTENDED_TESTS, Suite::Extended),
 ];
+/// The end-to-end tests of the suite `slow`, by a part of their path. They need nothing that the default tests do not.
+const SLOW_TESTS: [&str; 13] = [
+    "console::a_user_forks_exports_imports_and_restores_a_cluster",
+    "console::a_user_of_the_reference_pds_runs_a_pod",
+    "console::an_operator_manages_a_registry_token",
+    "console::objects_of_any_kind_open",
+    "console::pages_work_with_the_keyboard",
+    "idunn::no_write_is_lost_during_deployments_and_crashes",
+    "installed::the_debian_package_runs_a_pod",
+    "rental::browser_terminal::a_command_typed_in_the_browser",
+    "rental::public_urls::a_page_in_a_rented_vm",
+    "rental::request_command::a_gateway_rents_vms_for_commands",
+    "rental::ssh_gateway::openssh_runs_a_command",
+    "replicas::nodes::a_node_is_started_once",
+    "status_validation::verdicts_match_kube_apiserver",
+];
+/// The vendors' clients, an implementation of EC2's API, and the linter of the script that uses them.
+const CLOUD_PACKAGES: [&str; 5] = ["hcloud>=2.27", "pydo>=0.44", "awscli>=1.46", "moto[server]>=5.2", "ruff"];
 /// The release that other implementations of the market run in their guests.
 const DUMBPIPE_VERSION: &str = "0.39.0";
 /// The time for each fuzz target. `cargo xtask fuzz` searches for longer.
@@ -37,7 +60,7 @@ const FUZZ_SECONDS: u32 = 10;
 
 #[derive(Args)]
 pub(crate) struct Options {
-    /// The suites to run [default: all]
+    /// The suites to run. The command fails if the host cannot run one of them [default: all that it can run]
     suites: Vec<Suite>,
 }
 
@@ -45,8 +68,11 @@ pub(crate) struct Options {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Suite {
     IdunnExtended,
+    Slow,
     RealDumbpipe,
     CloudInit,
+    Cloud,
+    Nfs,
     Systemd,
     Fuzz,
     Arm64,
@@ -59,7 +85,8 @@ pub(crate) enum Suite {
 
 /// Runs the suites in turn, also after a failure, and prints a table.
 pub(crate) fn run(options: &Options) -> Result<()> {
-    let suites = if options.suites.is_empty() { Suite::value_variants() } else { &options.suites };
+    let are_named = !options.suites.is_empty();
+    let suites = if are_named { &options.suites } else { Suite::value_variants() };
     let mut rows = Vec::new();
     for &suite in suites {
         if let Some(reason) = suite.unmet_requirement() {
@@ -68,7 +95,7 @@ pub(crate) fn run(options: &Options) -> Result<()> {
         }
         eprintln!("\n==> suite {}", suite.name());
         let start_time = Instant::now();
-        let result = suite.run().and_then(|report| match report.finish(&|_| suite.command()) {
+        let result = suite.run().and_then(|report| match report.finish(&|result| suite.rerun_command(result)) {
             Err(error) if !error.is::<Reported>() => Err(error),
             _ => Ok(report),
         });
@@ -78,7 +105,7 @@ pub(crate) fn run(options: &Options) -> Result<()> {
         rows.push(Row::finished(suite.name(), &result, start_time.elapsed()));
     }
     print!("\n{}", table::render(&rows));
-    if rows.iter().any(Row::has_failed) {
+    if !rows.iter().all(|row| row.is_success(are_named)) {
         return Err(Reported.into());
     }
     Ok(())
@@ -87,7 +114,11 @@ pub(crate) fn run(options: &Options) -> Result<()> {
 /// Returns the filterset of all tests that belong to no suite.
 pub(crate) fn default_filterset() -> String {
     let suite_tests = SUITE_TESTS.map(|(path, _)| format!("test({path})")).join(" | ");
-    format!("not (binary_id(e2e::e2e) & ({suite_tests}))")
+    format!("not (binary_id(e2e::e2e) & ({suite_tests} | {}))", slow_filterset())
+}
+
+fn slow_filterset() -> String {
+    SLOW_TESTS.map(|path| format!("test({path})")).join(" | ")
 }
 
 /// Fails with the right command if `filter` names tests of a suite.
@@ -96,7 +127,21 @@ pub(crate) fn reject_suite_filter(filter: &str) -> Result<()> {
     if let Some((_, suite)) = SUITE_TESTS.iter().find(|(suite_path, _)| path.contains(suite_path)) {
         bail!("the tests of `{filter}` belong to a named suite; run `{}`", suite.command());
     }
+    if SLOW_TESTS.iter().any(|slow_path| slow_path.contains(filter) || filter.contains(slow_path)) {
+        bail!("the tests of `{filter}` belong to a named suite; run `{}`", Suite::Slow.command());
+    }
     Ok(())
+}
+
+/// Whether `filter` selects only tests of the suite `extended`.
+pub(crate) fn is_extended_filter(filter: &str) -> bool {
+    filter.contains(EXTENDED_TESTS)
+}
+
+/// Runs the tests of the suite `extended` whose path contains `filter`.
+pub(crate) fn run_extended(filter: &str) -> Result<Report> {
+    host::install_test_packages()?;
+    Suite::Extended.run_on_debian_image(filter)
 }
 
 impl Suite {
@@ -109,11 +154,16 @@ impl Suite {
         format!("cargo xtask e2e {}", self.name())
     }
 
+    /// The command that runs a failed test again, with as few others as possible.
+    pub(crate) fn rerun_command(self, result: &TestResult) -> String {
+        if self == Self::Extended { format!("cargo xtask e2e {}", result.name) } else { self.command() }
+    }
+
     /// Returns the reason why this host cannot run the suite, if there is one.
     fn unmet_requirement(self) -> Option<String> {
         let is_set = |variable| env::var_os(variable).is_some();
         let reason = match self {
-            Self::Extended | Self::RealDumbpipe | Self::Kvm | Self::Firecracker if !host::is_root() => {
+            Self::Extended | Self::RealDumbpipe | Self::Nfs | Self::Kvm | Self::Firecracker if !host::is_root() => {
                 "needs root".to_owned()
             }
             Self::Extended if has_swap() => "needs a host without swap".to_owned(),
@@ -123,7 +173,8 @@ impl Suite {
             Self::Firecracker if !is_set(FIRECRACKER_VARIABLE) => {
                 format!("needs Firecracker in {FIRECRACKER_VARIABLE}")
             }
-            Self::Arm64 if Target::NATIVE != Target::AMD64 => "needs an x86-64 host".to_owned(),
+            Self::Nfs if !Path::new("/dev/fuse").exists() => "needs /dev/fuse".to_owned(),
+            Self::Arm64 | Self::Nfs if Target::NATIVE != Target::AMD64 => "needs an x86-64 host".to_owned(),
             Self::Arm64 if !cross::has_standard_library(Target::ARM64) => {
                 format!("needs `rustup target add {}`", Target::ARM64.triple())
             }
@@ -138,17 +189,36 @@ impl Suite {
         }
         match self {
             Self::IdunnExtended => run_extended_idunn_tests(),
+            Self::Slow => run_slow_tests(),
             Self::RealDumbpipe => run_real_dumbpipe_test(),
             Self::CloudInit => with_artifacts(CLOUD_INIT_TESTS)?.run("a rented node on Debian"),
+            Self::Cloud => run_cloud_tests(),
+            Self::Nfs => run_nfs_tests(),
             Self::Systemd => debian::run(None, None),
             Self::Fuzz => fuzz::run_suite(FUZZ_SECONDS),
             Self::Arm64 => cross::run_arm64_suite(),
             Self::Kvm => kvm::run(kvm::TESTS),
             Self::Firecracker => kvm::run(kvm::FIRECRACKER_TESTS),
-            Self::Extended => run_on_debian_image(EXTENDED_TESTS),
-            Self::Rental => run_on_debian_image("rental::"),
+            Self::Extended => self.run_on_debian_image(EXTENDED_TESTS),
+            Self::Rental => self.run_on_debian_image("rental::"),
             Self::Install => dist::test_installations(),
         }
+    }
+
+    /// Runs tests with plain VMs on a new Debian image, or on the one that the environment names.
+    fn run_on_debian_image(self, filter: &str) -> Result<Report> {
+        let mut tests = e2e::suite_tests(filter)?;
+        e2e::prepare(&mut tests)?;
+        let other_suites = SUITE_TESTS.iter().filter(|(_, suite)| *suite != self);
+        tests.filterset(&other_suites.map(|(path, _)| format!("not test({path})")).collect::<Vec<_>>().join(" & "));
+        if env::var_os(GUEST_IMAGE_VARIABLE).is_none() {
+            let directory = target_directory().join("guest-image");
+            let mut build = Command::new(artifacts::build_all(BuildMode::Tests)?.program);
+            build.args(["bidder", "image", "build", "--replace"]).arg(&directory);
+            run_step("building the Debian guest image", &mut build, "See mmdebstrap's output above.")?;
+            tests.env(GUEST_IMAGE_VARIABLE, directory);
+        }
+        tests.run("tests on the Debian guest image")
     }
 }
 
@@ -165,20 +235,29 @@ fn with_artifacts(filter: &str) -> Result<TestRun> {
     Ok(tests)
 }
 
-/// Runs tests with plain VMs on a new Debian image, or on the one that the environment names.
-fn run_on_debian_image(filter: &str) -> Result<Report> {
-    let mut tests = e2e::suite_tests(filter)?;
+fn run_cloud_tests() -> Result<Report> {
+    let packages = target_directory().join("cloud-clients");
+    clients::create_if_missing(&packages, |directory| {
+        let (last, others) = CLOUD_PACKAGES.split_last().expect("there are packages");
+        clients::pip_install(last, &[others, &["--target"]].concat(), directory)
+    })?;
+    let mut ruff = Command::new(packages.join("bin/ruff"));
+    ruff.args(["check", "--no-cache", "tests/interop/cloud_clients.py"]).current_dir(workspace_root());
+    run_step("linting the script for the vendors' clients", &mut ruff, "Fix Ruff's findings.")?;
+    with_artifacts(CLOUD_TESTS)?.env("E2E_CLOUD_CLIENTS", packages).run("tests of cloud nodes")
+}
+
+fn run_slow_tests() -> Result<Report> {
+    let mut tests = e2e::suite_tests("::")?;
     e2e::prepare(&mut tests)?;
-    let other_suites = SUITE_TESTS.iter().filter(|(_, suite)| *suite != Suite::Extended);
-    tests.filterset(&other_suites.map(|(path, _)| format!("not test({path})")).collect::<Vec<_>>().join(" & "));
-    if env::var_os(GUEST_IMAGE_VARIABLE).is_none() {
-        let directory = target_directory().join("guest-image");
-        let mut build = Command::new(artifacts::build_all(BuildMode::Tests)?.program);
-        build.args(["bidder", "image", "build", "--replace"]).arg(&directory);
-        run_step("building the Debian guest image", &mut build, "See mmdebstrap's output above.")?;
-        tests.env(GUEST_IMAGE_VARIABLE, directory);
-    }
-    tests.run("tests on the Debian guest image")
+    tests.filterset(&slow_filterset()).run("slow end-to-end tests")
+}
+
+/// SeaweedFS is one of the clients.
+fn run_nfs_tests() -> Result<Report> {
+    let mut tests = e2e::suite_tests(NFS_TESTS)?;
+    e2e::prepare(&mut tests)?;
+    tests.run("replicas on network file systems")
 }
 
 fn run_extended_idunn_tests() -> Result<Report> {
@@ -201,7 +280,9 @@ mod tests {
 
     #[test]
     fn a_filter_for_the_tests_of_a_suite_names_its_command() {
-        for (filter, suite) in [("kvm::firecracker::boots", "firecracker"), ("sleep::extended", "extended")] {
+        for (filter, suite) in
+            [("kvm::firecracker::boots", "firecracker"), ("sleep::extended", "extended"), ("status_validation", "slow")]
+        {
             let error = reject_suite_filter(filter).unwrap_err().to_string();
             assert!(error.ends_with(&format!("run `cargo xtask e2e {suite}`")), "{error}");
         }

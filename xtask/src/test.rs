@@ -89,7 +89,8 @@ fn run_selected(options: &Options) -> Result<Report> {
     let filter = options.filter.as_deref().unwrap_or_default();
     let mut packages = workspace::packages()?;
     for name in &options.packages {
-        ensure!(packages.iter().any(|package| package.name == *name), "the workspace has no crate `{name}`");
+        let exists = packages.iter().any(|package| package.name == *name);
+        ensure!(exists, "the workspace has no crate `{name}`; use the name of its directory, such as `durable-files`");
     }
     if !options.packages.is_empty() {
         packages.retain(|package| options.packages.contains(&package.name));

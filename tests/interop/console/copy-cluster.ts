@@ -3,7 +3,7 @@
 import { execFileSync } from "node:child_process";
 import { join } from "node:path";
 import type { Page } from "playwright-core";
-import { input, runScenario, screenshot } from "./harness.ts";
+import { input, runScenario, screenshot, until } from "./harness.ts";
 import {
   assertFitsScreen,
   button,
@@ -20,6 +20,8 @@ import {
   tabTo,
   waitForText,
 } from "./steps.ts";
+
+const BACKUP_INTERVAL_MS = 5000;
 
 async function expectCopy(page: Page, name: string) {
   await heading(page, name).waitFor();
@@ -39,6 +41,32 @@ async function refuseToReplaceCluster(page: Page) {
   await button(page, "Restore cluster").click();
   await waitForText(page.getByRole("alert"), "You already have a cluster named imported");
   await button(page, "Cancel").click();
+}
+
+async function restoreInPlace(page: Page) {
+  await button(page, /^Restore in place: imported from/)
+    .first()
+    .click();
+  await field(page, "Type “imported” to confirm").fill("imported");
+  await screenshot(page, "restore-in-place");
+  await submitDialog(page, "Replace content");
+  await page.getByText(/Backup \S+ has the replaced content/).waitFor();
+  await button(page, "Dismiss").click();
+  await expectCopy(page, "imported");
+}
+
+async function restoreToTime(page: Page, forkedAt: number) {
+  // The dialog proposes the time of the last round, so an earlier round must have saved the fork.
+  await until("three rounds of the backup", () => Promise.resolve(Date.now() - forkedAt > 3 * BACKUP_INTERVAL_MS));
+  await link(page, "Clusters").click();
+  await link(page, "branch").click();
+  await openTab(page, "Backups");
+  await button(page, "Choose a time for branch").click();
+  await screenshot(page, "restore-time");
+  await button(page, "Continue").click();
+  await field(page, "Name").fill("earlier");
+  await submitDialog(page, "Restore cluster");
+  await expectCopy(page, "earlier");
 }
 
 async function restoreDeletedClusterWithKeyboardOnPhone(page: Page) {
@@ -76,6 +104,7 @@ await runScenario(
     await screenshot(page, "fork");
     await submitDialog(page, "Fork cluster");
     await expectCopy(page, "branch");
+    const forkedAt = Date.now();
     await openTab(page, "Overview");
     await row(page, /http:\/\/shop\.example\.test\.branch-.*\.localhost:\d+/, "Ingress default/shop").waitFor();
 
@@ -97,6 +126,8 @@ await runScenario(
     await expectCopy(page, "imported");
 
     await refuseToReplaceCluster(page);
+    await restoreInPlace(page);
+    await restoreToTime(page, forkedAt);
     await restoreDeletedClusterWithKeyboardOnPhone(page);
   },
   [/status of 400.*importCluster/],

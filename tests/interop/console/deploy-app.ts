@@ -2,8 +2,6 @@
 // rolls back a broken release.
 
 import assert from "node:assert/strict";
-import { get } from "node:http";
-import { text } from "node:stream/consumers";
 import type { Page } from "playwright-core";
 import { runScenario, until } from "./harness.ts";
 import {
@@ -14,6 +12,7 @@ import {
   card,
   checkPage,
   editYaml,
+  fetchPage,
   field,
   link,
   openTab,
@@ -25,14 +24,6 @@ import {
 
 const TOKEN = "correct horse";
 const SERVER = 'mkdir /www; echo "$GREETING" > /www/index.html; trap exit TERM; httpd -f -p 8080 -h /www & wait';
-
-/** Connects to loopback, because the system may not resolve the subdomains of `localhost`. */
-function fetchPage({ host, port }: URL): Promise<string> {
-  return new Promise((resolve) => {
-    const request = get({ host: "127.0.0.1", port, headers: { host }, agent: false }, (body) => resolve(text(body)));
-    request.on("error", (error) => resolve(error.message));
-  });
-}
 
 async function submitCommand(page: Page, script: string) {
   await page.getByText("More settings").click();
@@ -121,6 +112,7 @@ async function rollBackBrokenRelease(page: Page, url: URL, deployment: string) {
   await submitCommand(page, `echo '${MARKUP}'; exit 3`);
   await card(page, "Rollout").getByRole("alert").waitFor();
   await assertMarkupIsText(page.getByRole("log"));
+  await page.getByText("The previous release still serves.").waitFor();
   await checkPage(page, "failed");
 
   await link(page, "Clusters").click();

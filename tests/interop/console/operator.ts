@@ -58,8 +58,10 @@ async function changeLimit(page: Page, tenant: Page) {
 
 async function suspendAndResume(page: Page, tenant: Page) {
   await button(page, "Suspend").click();
+  await page.getByLabel("Reason").fill("unpaid bills");
   await submitDialog(page, "Suspend");
   await heading(tenant, "Sign in").waitFor();
+  await waitForText(tenant, "This account is suspended: unpaid bills");
   await button(page, "Resume").click();
   await submitDialog(page, "Resume");
   await waitForText(page, /^Active$/);

@@ -4,7 +4,9 @@ import assert from "node:assert/strict";
 import { execFile } from "node:child_process";
 import { randomUUID } from "node:crypto";
 import { writeFile } from "node:fs/promises";
+import { get } from "node:http";
 import { join } from "node:path";
+import { text } from "node:stream/consumers";
 import { promisify } from "node:util";
 import axe from "axe-core";
 import type { Locator, Page } from "playwright-core";
@@ -41,6 +43,14 @@ export async function openTab(page: Page, title: string): Promise<void> {
 export async function submitDialog(page: Page, label: string): Promise<void> {
   await button(page.getByRole("dialog"), label).click();
   await page.locator("dialog").waitFor({ state: "detached" });
+}
+
+/** Connects to loopback, because the system may not resolve the subdomains of `localhost`. */
+export function fetchPage({ host, port }: URL): Promise<string> {
+  return new Promise((resolve) => {
+    const request = get({ host: "127.0.0.1", port, headers: { host }, agent: false }, (body) => resolve(text(body)));
+    request.on("error", (error) => resolve(error.message));
+  });
 }
 
 export async function submitHandle(page: Page, handle: string): Promise<void> {

@@ -27,13 +27,12 @@ impl Row {
                 return Self { suite, outcome: Outcome::Failed, duration, details };
             }
         };
-        let mut outcomes = report.results.iter().map(|result| &result.outcome);
         let outcome = if report.has_failures() {
             Outcome::Failed
-        } else if outcomes.clone().any(|outcome| *outcome == Outcome::Passed) {
+        } else if report.is_success() {
             Outcome::Passed
         } else {
-            outcomes.next().cloned().unwrap_or(Outcome::Failed)
+            report.results.first().map_or(Outcome::Failed, |result| result.outcome.clone())
         };
         let details = match &outcome {
             Outcome::Skipped(reason) => reason.clone(),
@@ -42,8 +41,13 @@ impl Row {
         Self { suite, outcome, duration, details }
     }
 
-    pub(super) fn has_failed(&self) -> bool {
-        self.outcome == Outcome::Failed
+    /// A suite that the user has named must run.
+    pub(super) fn is_success(&self, is_named: bool) -> bool {
+        match self.outcome {
+            Outcome::Passed => true,
+            Outcome::Failed => false,
+            Outcome::Skipped(_) => !is_named,
+        }
     }
 }
 
@@ -93,6 +97,7 @@ d               failed      0m 03s  the build failed
 e               skipped     0m 00s  needs KVM
 ";
         assert_eq!(render(&rows), expected);
-        assert_eq!(rows.map(|row| row.has_failed()), [false, true, false, true, false]);
+        assert_eq!(rows.each_ref().map(|row| row.is_success(false)), [true, false, true, false, true]);
+        assert_eq!(rows.each_ref().map(|row| row.is_success(true)), [true, false, false, false, false]);
     }
 }

@@ -3,14 +3,15 @@
 use super::junit;
 use super::report::Report;
 use crate::conda;
-use crate::step::{cache_directory, cargo_subcommand, workspace_root};
+use crate::step::{cache_directory, cargo_subcommand};
 use anyhow::{Context, Result, ensure};
 use std::ffi::OsStr;
 use std::fs;
 use std::num::NonZero;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Instant;
+use tempfile::TempDir;
 
 const CARGO_NEXTEST: conda::Package = conda::Package {
     name: "cargo-nextest-0.9.132-hb17b654_0",
@@ -20,6 +21,9 @@ const CARGO_NEXTEST: conda::Package = conda::Package {
 const MIN_VERSION: [u32; 3] = [0, 9, 132];
 /// The number of tests that run concurrently on a host with few CPUs. Most tests spend most of their time waiting.
 const MIN_THREADS: usize = 6;
+/// The variable of nextest that sets the number of concurrent tests. The user's value overrides xtask's.
+const THREADS_VARIABLE: &str = "NEXTEST_TEST_THREADS";
+const REPORT_FILE: &str = "junit.xml";
 
 /// A profile of `.config/nextest.toml`.
 #[derive(Clone, Copy)]
@@ -32,7 +36,8 @@ pub(crate) enum Profile {
 /// A `cargo nextest run` that has not started yet.
 pub(crate) struct TestRun {
     command: Command,
-    report_path: PathBuf,
+    /// Has the report. Each run has its own, so that concurrent runs cannot read each other's results.
+    directory: TempDir,
     thread_count: usize,
 }
 
@@ -45,14 +50,14 @@ impl TestRun {
         };
         let mut command = cargo_subcommand(&find_or_fetch()?);
         command.args(["nextest", "run", "--no-tests=pass", "--profile", profile_name]).args(selection);
+        let directory = tempfile::tempdir()?;
+        let config_path = directory.path().join("nextest.toml");
+        fs::write(&config_path, report_config(profile_name, &directory.path().join(REPORT_FILE))?)?;
+        command.arg(format!("--tool-config-file=xtask:{}", config_path.display()));
         // Errors of `anyhow` would otherwise capture a backtrace on every poll that fails.
         command.env("RUST_LIB_BACKTRACE", "0");
         let cpu_count = std::thread::available_parallelism().map_or(1, NonZero::get);
-        Ok(Self {
-            command,
-            report_path: workspace_root().join("target/nextest").join(profile_name).join("junit.xml"),
-            thread_count: cpu_count.max(MIN_THREADS),
-        })
+        Ok(Self { command, directory, thread_count: cpu_count.max(MIN_THREADS) })
     }
 
     /// Runs only the tests that match a [filterset](https://nexte.st/docs/filtersets/).
@@ -83,17 +88,30 @@ impl TestRun {
     /// If they do not compile, or nextest is interrupted. A test that fails is in the report.
     pub(crate) fn run(&mut self, name: &str) -> Result<Report> {
         eprintln!("==> {name}");
-        let _ = fs::remove_file(&self.report_path);
+        let report_path = self.directory.path().join(REPORT_FILE);
+        let _ = fs::remove_file(&report_path);
         let start_time = Instant::now();
-        self.command.env("NEXTEST_TEST_THREADS", self.thread_count.to_string());
+        if std::env::var_os(THREADS_VARIABLE).is_none() {
+            self.command.env(THREADS_VARIABLE, self.thread_count.to_string());
+        }
         let status = self.command.status().context("cannot start cargo-nextest")?;
-        ensure!(self.report_path.exists(), "{name} did not start ({status}). Fix the errors above.");
-        let xml = fs::read_to_string(&self.report_path)?;
-        let report = junit::parse(&xml).with_context(|| format!("cannot parse {}", self.report_path.display()))?;
+        ensure!(report_path.exists(), "{name} did not start ({status}). Fix the errors above.");
+        let xml = fs::read_to_string(&report_path)?;
+        let report = junit::parse(&xml).with_context(|| format!("cannot parse {}", report_path.display()))?;
         ensure!(status.success() || report.has_failures(), "{name} did not finish ({status}). The cause is above.");
         eprintln!("    {name}: {:.1} s", start_time.elapsed().as_secs_f32());
         Ok(report)
     }
+}
+
+/// Returns the configuration that makes a profile write its JUnit report to `path`.
+fn report_config(profile_name: &str, path: &Path) -> Result<String> {
+    // A JSON string is also a TOML string.
+    let path = serde_json::to_string(path)?;
+    // The output of a test that passes has the reason why it was skipped.
+    Ok(format!(
+        "[profile.{profile_name}.junit]\npath = {path}\nstore-success-output = true\nstore-failure-output = false\n"
+    ))
 }
 
 /// Returns the installed cargo-nextest if it is new enough, and otherwise downloads one.

@@ -56,6 +56,11 @@ impl Report {
         self.results.iter().any(|result| result.outcome == Outcome::Failed)
     }
 
+    /// A run in which every test was skipped has checked nothing, so it is no success.
+    pub(crate) fn is_success(&self) -> bool {
+        !self.has_failures() && self.results.iter().any(|result| result.outcome == Outcome::Passed)
+    }
+
     /// Returns `N passed, N failed, N skipped`.
     pub(crate) fn totals(&self) -> String {
         let count = |label| self.results.iter().filter(|result| result.outcome.label() == label).count();
@@ -65,14 +70,17 @@ impl Report {
     /// Records the durations, and prints the summary. `rerun_command` returns the command that runs a failed test.
     ///
     /// # Errors
-    /// If a test has failed, or none has run.
+    /// If a test has failed, or none has passed.
     pub(crate) fn finish(&self, rerun_command: &dyn Fn(&TestResult) -> String) -> Result<()> {
-        ensure!(!self.results.is_empty(), "no test matches the filter, which is a part of `module::test_name`");
+        ensure!(
+            !self.results.is_empty(),
+            "no test was selected. A filter is a part of `module::test_name`, and selects no test of a named suite"
+        );
         let path = target_directory().join(DURATIONS_FILE);
         fs::write(&path, self.durations()).with_context(|| format!("cannot write {}", path.display()))?;
         println!("\nThe duration of each test is in {}.", path.display());
         print!("{}", self.summary(rerun_command));
-        if self.has_failures() {
+        if !self.is_success() {
             return Err(Reported.into());
         }
         Ok(())
@@ -178,6 +186,16 @@ Failed; the output is above. To run one again:
     #[test]
     fn a_run_without_tests_is_an_error() {
         let error = Report::default().finish(&|_| String::new()).unwrap_err();
-        assert!(error.to_string().contains("no test matches"), "{error}");
+        assert!(error.to_string().contains("no test was selected"), "{error}");
+    }
+
+    #[test]
+    fn a_run_succeeds_only_if_a_test_passes_and_none_fails() {
+        let mut report = report();
+        assert!(!report.is_success());
+        report.results.retain(|result| result.outcome != Outcome::Failed);
+        assert!(report.is_success());
+        report.results.retain(|result| result.outcome != Outcome::Passed);
+        assert!(!report.is_success());
     }
 }

@@ -7,20 +7,33 @@
 mod history;
 mod index;
 mod limits;
+mod members;
+mod monthly_limits;
 mod names;
+mod usage;
 
 pub use history::{NodeHistory, NodeSample};
 pub use index::WorkspaceIndex;
 pub use limits::{
-    AccountUsage, DEFAULT_MAX_MEMORY_BYTES, DEFAULT_MAX_WORKSPACES, MAX_CLUSTERS_ANNOTATION,
-    MAX_MEMORY_BYTES_ANNOTATION, MAX_NODES_ANNOTATION, MAX_STORED_BYTES_ANNOTATION, MAX_VOLUME_BYTES_ANNOTATION,
-    MAX_WORKSPACES_ANNOTATION, MemoryShare, MemoryUsage, Resources, max_memory_bytes, max_workspaces,
+    AccountUsage, DEFAULT_MAX_MEMORY_BYTES, DEFAULT_MAX_WORKSPACES, MAX_CERTIFICATES_ANNOTATION,
+    MAX_CLUSTERS_ANNOTATION, MAX_MEMORY_BYTES_ANNOTATION, MAX_NODES_ANNOTATION, MAX_STORED_BYTES_ANNOTATION,
+    MAX_VOLUME_BYTES_ANNOTATION, MAX_WORKSPACES_ANNOTATION, MemoryShare, MemoryUsage, Resources, max_certificates,
+    max_memory_bytes, max_workspaces,
 };
 pub(crate) use limits::{LIMIT_ANNOTATIONS, parse_limit};
+pub use members::{GRANTED_BY_ANNOTATION, MemberRole};
+pub use monthly_limits::{
+    LimitState, LimitStatus, MAX_NODE_HOURS_ANNOTATION, MAX_TRAFFIC_BYTES_ANNOTATION, MonthlyLimits, MonthlyResource,
+    parse_node_hours,
+};
 pub(crate) use names::hash;
 pub use names::{
     ROOT, account_of, cluster_path, is_account_id, is_logical_cluster_name, is_workspace, logical_cluster_name,
     nested_workspace_name, new_account_id, owning_account, parse_path, workspace_name, workspace_of, workspace_path,
+};
+pub use usage::{
+    ClusterUsage, Month, MonthlyUsage, NodeGroup, NodeUsage, OUTSIDE_CLUSTERS, StorageSize, Traffic, USAGE_PATH,
+    UsageReport,
 };
 
 use jiff::Timestamp;
@@ -34,6 +47,8 @@ pub const HANDLE_ANNOTATION: &str = "socialweb.computer/handle";
 pub const DENIED_ANNOTATION: &str = "socialweb.computer/denied";
 /// The Workspace annotation with the time of the last suspension. Changing it invalidates the account's sessions.
 pub const SUSPENDED_AT_ANNOTATION: &str = "socialweb.computer/suspended-at";
+/// The Workspace annotation with the operator's reason for the suspension, which the owner sees.
+pub const SUSPENSION_REASON_ANNOTATION: &str = "socialweb.computer/suspension-reason";
 /// The group in the certificates of a cluster's owner.
 pub const OWNERS_GROUP: &str = "socialweb.computer:cluster-owners";
 

@@ -50,6 +50,11 @@ fn build() -> Vec<ResourceDefinition> {
         kind: GroupVersionKind { group: GROUP.into(), version: VERSION.into(), kind: "VaultRequest".into() },
         verbs: vec!["create".into()],
     });
+    cluster.subresources.connect.push(ConnectSubresource {
+        name: crate::requests::SUBRESOURCE.into(),
+        kind: GroupVersionKind { group: GROUP.into(), version: VERSION.into(), kind: "RequestReport".into() },
+        verbs: vec!["get".into()],
+    });
     cluster.columns = vec![
         computed_column("Phase", "Lifecycle phase of the cluster.", |object, _| {
             Cluster::deserialize(object).ok().map(|cluster| cluster.display_phase()).into()

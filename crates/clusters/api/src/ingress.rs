@@ -7,6 +7,8 @@ use apimachinery::validation::dns1123_subdomain;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+/// The `Proxy-Status` header (RFC 9209) of an error with which the Ingress proxy responds instead of the application.
+pub const PROXY_STATUS: &str = "socialweb; error=proxy_internal_response";
 /// The `Cluster` annotation with the comma-separated host names that the operator has granted to the cluster.
 pub const HOSTS_ANNOTATION: &str = "socialweb.computer/ingress-hosts";
 /// The `Cluster` annotation with the comma-separated host names that the cluster has proved to own with a DNS record.
@@ -61,7 +63,7 @@ impl Cluster {
         Some(format!("{}:{}", self.status.logical_cluster.as_ref()?, self.metadata.uid.as_ref()?))
     }
 
-    fn hosts_in(&self, annotation: &'static str) -> impl Iterator<Item = &str> {
+    pub(crate) fn hosts_in(&self, annotation: &'static str) -> impl Iterator<Item = &str> {
         let list = self.metadata.annotations.as_ref().and_then(|annotations| annotations.get(annotation));
         split_hosts(list.map_or("", String::as_str))
     }

@@ -6,16 +6,22 @@
 //! blocked.
 
 pub mod account;
+pub mod cloud;
 pub mod cluster_link;
 mod definitions;
+pub mod expiry;
 pub mod host_process;
 pub mod ingress;
 pub mod kcp;
 pub mod market;
+pub mod requests;
 mod resource;
 mod rules;
+pub mod short_names;
+pub mod site;
 pub mod sleep;
 pub mod suspension;
+pub mod takedown;
 mod wire;
 mod workspace;
 
@@ -41,6 +47,8 @@ pub const NODE_CLAIM_FINALIZER: &str = "socialweb.computer/node-claim";
 pub const STOPPED: &str = "Stopped";
 /// The reason of the `Ready` condition of a `Cluster` whose account is denied.
 pub const SUSPENDED: &str = "Suspended";
+/// The reason of the `Ready` condition of a `Cluster` that the operator has taken offline.
+pub const OFFLINE: &str = "Offline";
 
 /// Maximum length of a `Cluster` name, which must be a DNS label.
 pub const MAX_CLUSTER_NAME: usize = 63;
@@ -75,14 +83,15 @@ impl Cluster {
         self.spec.running != Some(false)
     }
 
-    /// The phase to show to users: `Stopped`, `Suspended` while the account is denied, a sleep phase, or else
-    /// `status.phase`.
+    /// The phase to show to users: `Stopped`, `Suspended` while the account is denied or has no node-hours left,
+    /// `Offline`, a sleep phase, or else `status.phase`.
     #[must_use]
     pub fn display_phase(&self) -> &'static str {
         match self.status.phase {
             ClusterPhase::Draining => "Draining",
             _ if !self.is_running() => STOPPED,
             _ if self.status.conditions.iter().any(|condition| condition.reason == SUSPENDED) => SUSPENDED,
+            _ if self.is_offline() => OFFLINE,
             ClusterPhase::Initializing => "Initializing",
             ClusterPhase::Ready => match self.sleep_phase() {
                 None => "Ready",
@@ -104,6 +113,7 @@ pub struct ClusterSpec {
     pub running: Option<bool>,
     /// Node scaling settings.
     #[serde(default)]
+    #[schemars(with = "wire::WireNodes")]
     pub nodes: NodeScaling,
     /// Stops or suspends the Pods of the cluster while it has no traffic.
     #[serde(default, skip_serializing_if = "sleep::SleepSpec::is_unset")]
@@ -204,7 +214,7 @@ pub struct ClusterStatus {
     /// The current and the most recent attempts to rent a node from the compute market, oldest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub rentals: Vec<market::Rental>,
-    /// Conditions: `Ready`, `Scaling`, `Asleep`, `WaitingForWebhooks`, `DiskLimited`.
+    /// Conditions: `Ready`, `Scaling`, `Asleep`, `WaitingForWebhooks`, `DiskLimited`, `CloudCost`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub conditions: Vec<Condition>,
 }

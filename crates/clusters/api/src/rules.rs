@@ -4,10 +4,13 @@
 //! machine) or a Workspace (a user's account). `old` is `None` on create. `logicalCluster` is the unique name under
 //! which the server stores a cluster's objects.
 
-use crate::account::{DENIED_ANNOTATION, DID_ANNOTATION, Denial, LIMIT_ANNOTATIONS, parse_limit, workspace_name};
+use crate::account::{
+    DENIED_ANNOTATION, DID_ANNOTATION, Denial, LIMIT_ANNOTATIONS, MAX_NODE_HOURS_ANNOTATION,
+    SUSPENSION_REASON_ANNOTATION, parse_limit, parse_node_hours, workspace_name,
+};
 use crate::ingress::{HOSTS_ANNOTATION, is_host_pattern, split_hosts};
 use crate::market::{MAX_LISTED_BIDDERS, MAX_POLICY_BYTES, NodeSource};
-use crate::sleep::{MAX_EXEMPTIONS, SleepMode, check_exempt_path, check_exempt_user_agent};
+use crate::sleep::{MAX_EXEMPTIONS, SleepMode, WakeSchedule, check_exempt_path, check_exempt_user_agent};
 use apimachinery::definition::Rules;
 use apimachinery::status::{FieldError, FieldErrorKind};
 use apimachinery::validation::{dns1123_label, dns1123_subdomain};
@@ -52,6 +55,10 @@ fn validate_cluster(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     if let Some(Err(detail)) = sleep_mode.as_str().map(str::parse::<SleepMode>) {
         errors.push(invalid("spec.sleep.mode", sleep_mode, detail.into()));
     }
+    let wake_schedule = &new["spec"]["sleep"]["wakeSchedule"];
+    if let Some(Err(detail)) = wake_schedule.as_str().map(str::parse::<WakeSchedule>) {
+        errors.push(invalid("spec.sleep.wakeSchedule", wake_schedule, detail));
+    }
     check_exemptions(&mut errors, &new["spec"]["sleep"], "exemptPaths", check_exempt_path);
     check_exemptions(&mut errors, &new["spec"]["sleep"], "exemptUserAgents", check_exempt_user_agent);
     let hosts = &new["metadata"]["annotations"][HOSTS_ANNOTATION];
@@ -95,7 +102,13 @@ fn check_exemptions(
 /// Checks the settings for renting nodes. The policy's content is checked when it is used.
 fn check_market_settings(errors: &mut Vec<FieldError>, spec: &Value) {
     let (provider, market) = (&spec["nodes"]["provider"], &spec["market"]);
-    if let Some(Err(detail)) = provider.as_str().map(str::parse::<NodeSource>) {
+    if provider == crate::cloud::PROVIDER {
+        errors.push(invalid("spec.nodes.provider", provider, "set spec.nodes.cloud to true instead".into()));
+    } else if let Some(Err(detail)) = provider.as_str().map(str::parse::<NodeSource>) {
+        errors.push(invalid("spec.nodes.provider", provider, detail.into()));
+    }
+    if spec["nodes"]["cloud"] == true && provider.as_str().is_some_and(|provider| provider != "local") {
+        let detail = "must be absent or local while spec.nodes.cloud is true; remove one of the two";
         errors.push(invalid("spec.nodes.provider", provider, detail.into()));
     }
     if let Some(size) = market["policy"].as_str().map(str::len).filter(|size| *size > MAX_POLICY_BYTES) {
@@ -153,6 +166,14 @@ pub(crate) fn validate_workspace(new: &Value, _old: Option<&Value>) -> Vec<Field
                 format!("the Workspace of this DID must be named {}", workspace_name(text))
             }
             DENIED_ANNOTATION if Denial::parse(text).is_none() => "must be Operator, User or Tombstone".to_owned(),
+            MAX_NODE_HOURS_ANNOTATION => match parse_node_hours(text) {
+                Ok(_) => continue,
+                Err(detail) => detail.to_owned(),
+            },
+            SUSPENSION_REASON_ANNOTATION => match crate::takedown::check_reason(text) {
+                Ok(()) => continue,
+                Err(detail) => detail.to_owned(),
+            },
             key if LIMIT_ANNOTATIONS.contains(&key) && parse_limit(text).is_none() => {
                 "must be a non-negative quantity, such as 5 or 20Gi".to_owned()
             }

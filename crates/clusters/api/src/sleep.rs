@@ -3,6 +3,12 @@
 //! A cluster *sleeps* when it has had no traffic for a while: its nodes are released or [suspended](crate::suspension),
 //! but its API stays available.
 
+mod operator_work;
+mod schedule;
+
+pub use operator_work::{OperatorWork, RESPONSE_PERIOD};
+pub use schedule::WakeSchedule;
+
 use crate::Cluster;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -14,10 +20,14 @@ pub const WAKE_ANNOTATION: &str = "socialweb.computer/wake";
 /// The `Cluster` annotation that requests an immediate sleep. The server removes it when it has accepted or refused the
 /// request.
 pub const SLEEP_ANNOTATION: &str = "socialweb.computer/sleep";
+/// The annotation of a workload or a Namespace whose value `false` lets requests proceed before its Pods are ready.
+pub const WAIT_ANNOTATION: &str = "socialweb.computer/wait-on-wake";
 /// The type of the `Cluster` condition that explains why the cluster is asleep or awake.
 pub const CONDITION: &str = "Asleep";
 /// The reason of [`CONDITION`] while an object prevents sleep.
 pub const KEPT_AWAKE: &str = "KeptAwake";
+/// The reason of [`CONDITION`] while a wake waits only for workloads with the [`WAIT_ANNOTATION`].
+pub const PARTLY_AWAKE: &str = "PartlyAwake";
 /// The type of the `Cluster` condition that explains why a [`SLEEP_ANNOTATION`] was refused or a suspension has failed. It
 /// expires after a few minutes at most.
 pub const SLEEP_REFUSED: &str = "SleepRefused";
@@ -58,6 +68,13 @@ pub struct SleepOptions {
     /// awake. At most 32.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub exempt_user_agents: Vec<String>,
+    /// Whether a write to a custom resource from outside the cluster, or a deletion that waits for an operator's
+    /// finalizer, wakes the cluster and keeps it awake. Default true.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub wake_on_writes: Option<bool>,
+    /// A cron schedule on which the cluster wakes, in UTC or after a prefix such as `TZ=Europe/Berlin`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub wake_schedule: Option<String>,
 }
 
 /// How a cluster sleeps.
@@ -134,6 +151,12 @@ impl Cluster {
     #[must_use]
     pub fn is_asleep(&self) -> bool {
         self.sleep_phase() == Some(SleepPhase::Asleep)
+    }
+
+    /// Whether the cluster is waking, and has the workloads that all requests wait for.
+    #[must_use]
+    pub fn is_partly_awake(&self) -> bool {
+        self.status.conditions.iter().any(|condition| condition.type_ == CONDITION && condition.reason == PARTLY_AWAKE)
     }
 
     /// The message of the [`CONDITION`] condition, or an empty string.
@@ -234,6 +257,7 @@ mod tests {
         for text in ["", " ", "a\n", &long] {
             assert_eq!(validate(json!({"exemptUserAgents": [text]})), ["spec.sleep.exemptUserAgents[0]"], "{text}");
         }
+        assert_eq!(validate(json!({"wakeSchedule": "daily"})), ["spec.sleep.wakeSchedule"]);
         assert_eq!(validate(json!({"mode": "pause"})), ["spec.sleep.mode"]);
         assert_eq!(validate(json!({"exemptPaths": vec!["/a"; MAX_EXEMPTIONS + 1]})), ["spec.sleep.exemptPaths"]);
     }

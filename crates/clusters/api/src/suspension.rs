@@ -5,7 +5,7 @@ use serde_json::Value;
 
 /// The type of the `Cluster` condition whose reason is a [`Step`], or else explains why the nodes cannot be suspended.
 pub const CONDITION: &str = "NodesSuspended";
-/// The type of the `Cluster` condition that gives the duration of the last wake from a suspension.
+/// The type of the `Cluster` condition that describes the last wake.
 pub const LAST_WAKE_CONDITION: &str = "LastWake";
 /// The reason of [`LAST_WAKE_CONDITION`] if saved nodes were discarded.
 pub const COLD_START: &str = "ColdStart";

@@ -7,7 +7,10 @@
 //! These types have only the fields that accounts need. [`crate::kcp::tenancy::Workspace`] has all of them. The API
 //! server keeps the other fields when an update omits them.
 
-use crate::account::{DENIED_ANNOTATION, DID_ANNOTATION, Denial, HANDLE_ANNOTATION, Resources, workspace_name};
+use crate::account::{
+    DENIED_ANNOTATION, DID_ANNOTATION, Denial, HANDLE_ANNOTATION, Resources, SUSPENSION_REASON_ANNOTATION,
+    workspace_name,
+};
 use k8s_openapi::Resource as _;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use schemars::JsonSchema;
@@ -80,6 +83,12 @@ impl Workspace {
     #[must_use]
     pub fn denial(&self) -> Option<Denial> {
         Denial::parse(self.annotation(DENIED_ANNOTATION)?)
+    }
+
+    /// The operator's reason, if the account is suspended with one.
+    #[must_use]
+    pub fn suspension_reason(&self) -> Option<&str> {
+        if self.denial() == Some(Denial::Operator) { self.annotation(SUSPENSION_REASON_ANNOTATION) } else { None }
     }
 
     /// The account's limits, given the server's defaults.

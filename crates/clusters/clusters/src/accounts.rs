@@ -9,7 +9,7 @@
 //! topmost one is the account ID.
 
 use crate::Defaults;
-use api::account::{ROOT, WorkspaceIndex, owning_account};
+use api::account::{LimitState, MonthlyResource, ROOT, WorkspaceIndex, owning_account};
 use api::market::REPLACES_ANNOTATION;
 use api::{Cluster, NodeClaim, Workspace};
 use controller_runtime::{Change, Informers, ObjectKey, Store};
@@ -67,6 +67,12 @@ impl Accounts {
     /// Whether the account that a workspace belongs to is denied.
     pub(crate) fn is_denied(&self, workspace: &str) -> bool {
         owning_account(workspace).and_then(|id| self.account(id)).is_some_and(|account| account.denial().is_some())
+    }
+
+    /// Whether the account that a workspace belongs to has reached its monthly limit on node-hours.
+    pub(crate) fn is_out_of_node_hours(&self, workspace: &str) -> bool {
+        let account = owning_account(workspace).and_then(|id| self.account(id));
+        account.is_some_and(|account| account.limit_state(MonthlyResource::NodeSeconds) == LimitState::Exhausted)
     }
 
     /// Returns the node budget of a Cluster, or `None` if the Cluster belongs to the operator and not to an account.

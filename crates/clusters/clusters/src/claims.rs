@@ -12,6 +12,8 @@ use crate::machine_type::MachineType;
 use crate::observe::{is_ready, machine_type};
 use crate::options::{Options, POD_CIDR};
 use crate::sleep::NodeSuspender;
+use api::account::account_of;
+use api::cloud::BILL_ANNOTATION;
 use api::{Cluster, NODE_CLAIM_FINALIZER, NodeClaim, NodeClaimPhase};
 use async_trait::async_trait;
 use compute_api::{
@@ -23,7 +25,7 @@ use controller_runtime::{
 };
 use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
-use node_api::size::SIZE_LABEL;
+use node_api::size::{NodeSize, SIZE_LABEL};
 use node_api::{BootConfig, JoinSecret};
 use scheduling::POD_LIMIT_LABEL;
 use scheduling::sizing::CEILING_LABELS;
@@ -84,7 +86,8 @@ impl NodeClaimReconciler {
         let lifetime = self.options.join_token_lifetime;
         let token = self.logical_clusters.issue_join_token(&spec.logical_cluster, &spec.node_name, lifetime).await?;
         let defaults = *self.defaults.borrow();
-        let MachineType { size, architecture } = machine_type(claim, &defaults.apply_to(&self.options));
+        let limits = defaults.apply_to(&self.options);
+        let MachineType { size, architecture } = machine_type(claim, &limits);
         let mut labels = claim.metadata.labels.clone().unwrap_or_default();
         labels.retain(|key, _| key == POD_LIMIT_LABEL || CEILING_LABELS.iter().any(|(_, label)| key == label));
         labels.insert(SIZE_LABEL.to_owned(), size.to_label());
@@ -115,13 +118,31 @@ impl NodeClaimReconciler {
         options.disk_mib = Some(size.disk_mib);
         options.architecture = Some(architecture);
         options.cluster_name = Some(spec.cluster_name.clone());
+        options.is_for_cloud = claim.is_for_cloud();
+        if account_of(&spec.logical_cluster).is_some() {
+            let limit = NodeSize { cpus: limits.max_node_cpus, memory_mib: limits.max_node_memory_mib, ..size };
+            options.size_limit = Some(limit);
+        }
         match self.provider.provision_with(&request, &options).await {
             Ok(accepted) => {
                 let expiry = accepted.expiry.map(|expiry| match expiry {
                     NodeExpiry::Unlimited => 0,
                     NodeExpiry::At(at) => at,
                 });
-                let provider = if self.provider.is_rented(id) { api::market::PROVIDER } else { &self.options.provider };
+                let provider = if claim.is_for_cloud() {
+                    api::cloud::PROVIDER
+                } else if self.provider.is_rented(id) {
+                    api::market::PROVIDER
+                } else {
+                    &self.options.provider
+                };
+                if let Some(bill) = self.provider.bill(id) {
+                    self.update(workspace, claim, |claim| {
+                        let annotations = claim.metadata.annotations.get_or_insert_default();
+                        annotations.insert(BILL_ANNOTATION.to_owned(), json!(bill).to_string());
+                    })
+                    .await?;
+                }
                 self.update(workspace, claim, |claim| {
                     claim.status.phase = NodeClaimPhase::Provisioning;
                     claim.status.provider = Some(provider.to_owned());
@@ -356,7 +377,7 @@ fn started_at(claim: &NodeClaim) -> i64 {
 /// Whether the release of a deleted claim waits for another attempt after a flush has timed out.
 fn may_keep_flushing(claim: &NodeClaim, now: jiff::Timestamp) -> bool {
     let deleted_at = claim.metadata.deletion_timestamp.as_ref();
-    claim.status.rental.is_some() && deleted_at.is_some_and(|time| now.duration_since(time.0) < MAX_RENTED_FLUSH_TIME)
+    claim.is_remote() && deleted_at.is_some_and(|time| now.duration_since(time.0) < MAX_RENTED_FLUSH_TIME)
 }
 
 #[cfg(test)]

@@ -132,7 +132,7 @@ impl Reconciler for Hibernator {
 
 /// Unfinished Pods are waiting for a node, unless the cluster is in a state in which it gets none.
 fn may_hibernate(cluster: &Cluster, has_machines: bool, has_unfinished_pods: bool) -> bool {
-    let is_stopped = matches!(cluster.display_phase(), api::STOPPED | api::SUSPENDED);
+    let is_stopped = matches!(cluster.display_phase(), api::STOPPED | api::SUSPENDED | api::OFFLINE);
     let wants_nodes = !is_stopped && !cluster.is_asleep() && (has_unfinished_pods || cluster.sleep_phase().is_some());
     cluster.status.phase == ClusterPhase::Ready
         && cluster.metadata.deletion_timestamp.is_none()

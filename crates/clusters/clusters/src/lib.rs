@@ -12,10 +12,12 @@
 //! The [`scale`] module is a legacy API that is kept for compatibility.
 
 mod accounts;
+mod bills;
 mod claims;
 mod cluster_index;
 mod conditions;
 mod defaults;
+mod expiry;
 mod hibernation;
 mod lifecycle;
 mod logs;
@@ -29,6 +31,7 @@ mod service;
 mod settings;
 mod shutdown;
 mod sleep;
+mod takedowns;
 mod update;
 mod workspaces;
 
@@ -39,4 +42,5 @@ pub use logs::{ArchivedLog, LogArchive};
 pub use machine_index::MachineIndex;
 pub use options::Options;
 pub use service::Clusters;
-pub use sleep::{ClaimedNode, DiscardedNode, NodeSuspender, SavedNodes, Traffic, TrafficGuard};
+pub use sleep::{ClaimedNode, DiscardedNode, NodeSuspender, SavedNodes, Traffic, TrafficGuard, WorkLog};
+pub use takedowns::spawn_takedown_controller;

@@ -1,23 +1,25 @@
 //! The Cluster lifecycle controller: moves a cluster through Initializing, Ready and Draining, and stops it.
 //!
-//! A stopped cluster loses its nodes but keeps its data. The same happens if its owner's account is denied (blocked). A
-//! Draining cluster is being deleted, and loses both.
+//! A stopped cluster loses its nodes but keeps its data. The same happens if its owner's account is denied (blocked) or
+//! has no node-hours left, or if the operator takes it offline. A Draining cluster is being deleted, and loses both.
 //!
 //! The controller uses two partitions of the API server. `workspace` holds the Cluster object and its NodeClaims (one
 //! per machine). `logical_cluster` names the partition with the Pods, Nodes and other user data.
 
 use crate::accounts::Accounts;
-use crate::conditions;
 use crate::defaults::Defaults;
 use crate::observe::{CLUSTER_LABEL, observe};
 use crate::options::Options;
 use crate::scale::{check_teardown, earliest_expiry};
 use crate::shutdown::{self, Step};
 use crate::update::update_object;
+use crate::{bills, conditions};
+use api::account::MonthlyResource;
+use api::cloud::COST_CONDITION;
 use api::{CLUSTER_FINALIZER, Cluster, ClusterPhase, NodeClaim};
 use async_trait::async_trait;
 use controller_runtime::{
-    Action, BoxError, Client, DeleteOptions, Informer, ListOptions, LogicalClusters, ObjectKey, Reconciler,
+    Action, BoxError, Client, DeleteOptions, Informer, ListOptions, LogicalClusters, ObjectKey, Reconciler, Store,
 };
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,6 +31,7 @@ const POD_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(60);
 pub(crate) struct LifecycleReconciler {
     pub(crate) client: Client,
     pub(crate) clusters: Informer<Cluster>,
+    pub(crate) claims: Store<NodeClaim>,
     pub(crate) accounts: Accounts,
     pub(crate) logical_clusters: Arc<dyn LogicalClusters>,
     pub(crate) options: Arc<Options>,
@@ -54,14 +57,24 @@ impl Reconciler for LifecycleReconciler {
             return Ok(action);
         }
         let mut desired = Cluster::clone(&cached);
+        let cost = bills::describe(&bills::of_cluster(&self.claims, key));
         self.set_status(&mut desired, &logical_cluster, stop_reason);
+        set_cost(&mut desired, cost.as_deref());
         if desired.status != cached.status {
             update_object(&workspace, &key.name, uid, |cluster| {
-                self.set_status(cluster, &logical_cluster, stop_reason)
+                self.set_status(cluster, &logical_cluster, stop_reason);
+                set_cost(cluster, cost.as_deref());
             })
             .await?;
         }
         Ok(Action::Done)
+    }
+}
+
+fn set_cost(cluster: &mut Cluster, message: Option<&str>) {
+    match message {
+        Some(message) => conditions::set(&mut cluster.status.conditions, COST_CONDITION, true, "Billed", message),
+        None => cluster.status.conditions.retain(|condition| condition.type_ != COST_CONDITION),
     }
 }
 
@@ -71,7 +84,16 @@ impl LifecycleReconciler {
         if !cluster.is_running() {
             return Some((api::STOPPED, "the cluster is stopped; its objects and volumes are kept"));
         }
-        self.accounts.is_denied(&key.cluster).then_some((api::SUSPENDED, "the cluster's account is denied"))
+        if self.accounts.is_denied(&key.cluster) {
+            return Some((api::SUSPENDED, "the cluster's account is denied"));
+        }
+        if cluster.is_offline() {
+            return Some((api::OFFLINE, "the cluster gets no nodes; its objects and volumes are kept"));
+        }
+        if self.accounts.is_out_of_node_hours(&key.cluster) {
+            return Some((api::SUSPENDED, MonthlyResource::NodeSeconds.exhausted_message()));
+        }
+        None
     }
 
     /// Sets the status of an initialized cluster. It depends on the server's settings, which can change.
@@ -137,7 +159,8 @@ impl LifecycleReconciler {
         // The nodes of a denied account have lost their API access, so they cannot stop their Pods.
         // Waiting for the Pods must not use up the time for the flush.
         let has_time = check_teardown(expiry, ends_at(2)).is_ok();
-        if reason == api::STOPPED && has_time && !self.accounts.is_denied(&key.cluster) {
+        let stops_pods = matches!(reason, api::STOPPED | api::SUSPENDED | api::OFFLINE);
+        if stops_pods && has_time && !self.accounts.is_denied(&key.cluster) {
             match self.stop_pods(workspace, &key.name).await {
                 Ok(Step::Done) => {}
                 Ok(_) => return Ok(Some(Action::After(self.options.observe_interval))),
@@ -183,6 +206,13 @@ impl LifecycleReconciler {
         logical_cluster: &str,
     ) -> Result<Action, BoxError> {
         let uid = cached.metadata.uid.as_deref();
+        // The cache can lag behind the end of the deletion, after which a restore may use the same logical cluster.
+        let current = workspace.get::<Cluster>("", &key.name).await?;
+        let is_current =
+            |current: Cluster| current.metadata.deletion_timestamp.is_some() && current.metadata.uid.as_deref() == uid;
+        if !current.is_some_and(is_current) {
+            return Ok(Action::Done);
+        }
         if let Some(action) = self.release_nodes(workspace, key, uid, ClusterPhase::Draining, "Draining").await? {
             return Ok(action);
         }

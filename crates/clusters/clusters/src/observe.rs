@@ -21,7 +21,7 @@ use scheduling::Storage;
 use scheduling::meta::{annotation, name, uid};
 use scheduling::pods::{is_finished, node_of};
 use scheduling::volumes::claims_of;
-use serde::Deserialize;
+use serde::{Deserialize, Deserializer};
 use std::collections::HashSet;
 use std::sync::Arc;
 
@@ -49,13 +49,15 @@ pub(crate) async fn observe(
         .collect();
     let (mut finished, pods): (Vec<_>, _) =
         list::<Pod>(tenant, "", at_revision).await?.0.into_iter().partition(|pod| is_finished(pod));
-    let rented_claims = claims.iter().filter(|claim| claim.status.provider.as_deref() == Some(api::market::PROVIDER));
+    let rented_claims = claims.iter().filter(|claim| claim.is_remote());
     let rented_nodes = rented_claims.map(|claim| claim.spec.node_name.clone()).collect();
     let replaced_node = |claim: &Arc<NodeClaim>| {
         Some((claim.spec.node_name.clone(), annotation(&claim.metadata, REPLACES_ANNOTATION)?.to_owned()))
     };
     let replaced_nodes = claims.iter().filter_map(replaced_node).collect();
-    let mut view = View { machines, nodes, pods, rented_nodes, replaced_nodes, ..View::default() };
+    let bill_by_node = |claim: &Arc<NodeClaim>| Some((claim.spec.node_name.clone(), crate::bills::of_claim(claim)?));
+    let bills = claims.iter().filter_map(bill_by_node).collect();
+    let mut view = View { machines, nodes, pods, rented_nodes, bills, replaced_nodes, ..View::default() };
 
     // The other kinds are read only if they can affect the decision.
     if !view.pods.is_empty() {
@@ -92,9 +94,23 @@ pub(crate) async fn observe(
 }
 
 #[derive(Deserialize)]
+#[serde(bound = "K: ApiResource")]
 struct Page<K> {
     metadata: PageMetadata,
-    items: Vec<K>,
+    items: Vec<Trimmed<K>>,
+}
+
+/// An object without its managed fields and the spare capacity of its lists, which are most of a decoded Pod. They are
+/// dropped before the page's next object is decoded.
+struct Trimmed<K>(Arc<K>);
+
+impl<'de, K: ApiResource> Deserialize<'de> for Trimmed<K> {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let mut object = K::deserialize(deserializer)?;
+        object.metadata_mut().managed_fields = None;
+        // A copy has no spare capacity.
+        Ok(Self(Arc::new(object.clone())))
+    }
 }
 
 #[derive(Deserialize)]
@@ -120,11 +136,7 @@ async fn list<K: ApiResource>(
     let mut url = format!("{path}?{selector_query}limit={page_size}{revision_query}");
     loop {
         let page: Page<K> = client.get_json(&url).await?;
-        for mut object in page.items {
-            // The managed fields and the spare capacity of lists, which a copy lacks, are most of a decoded Pod.
-            object.metadata_mut().managed_fields = None;
-            objects.push(Arc::new(object.clone()));
-        }
+        objects.extend(page.items.into_iter().map(|Trimmed(object)| object));
         if page.metadata.continue_token.is_empty() {
             return Ok((objects, page.metadata.resource_version));
         }

@@ -1,7 +1,8 @@
 //! The scaler: observes a cluster, decides which nodes it needs, and creates or deletes NodeClaims accordingly.
 //!
 //! This is the node autoscaler for all clusters. As in Karpenter, a NodeClaim requests one machine. A cluster is
-//! skipped if it is stopped, asleep or being deleted, or if its owner's account is denied (blocked).
+//! skipped if it is stopped, asleep or being deleted, or if its owner's account is denied (blocked) or has no
+//! node-hours left.
 //!
 //! The scaler uses two partitions of the API server. The `workspace` client accesses the Cluster object and its
 //! NodeClaims. The `tenant` client accesses the Pods and Nodes, in the partition that `logical_cluster` names.
@@ -26,11 +27,11 @@ use crate::options::Options;
 use crate::settings::Settings;
 use api::{Cluster, ClusterPhase};
 use async_trait::async_trait;
+use compute_api::NodeProvider;
 use controller_runtime::{Action, BoxError, Client, EventRecorder, Informer, ObjectKey, Reconciler};
 use decide::{State, decide};
 use execute::Executor;
 use futures_util::future::join_all;
-use node_api::Architecture;
 use parking_lot::Mutex;
 use report::{Report, ReportedObstacles};
 use runtime::Shrink;
@@ -62,8 +63,7 @@ pub(crate) struct Scaler {
     accounts: Accounts,
     options: Arc<Options>,
     defaults: watch::Receiver<Defaults>,
-    /// The architectures of the provider's machines, the default first.
-    architectures: Vec<Architecture>,
+    provider: Arc<dyn NodeProvider>,
     events: EventRecorder,
     /// For each cluster, the timers of the last decision, and the reasons for pending Pods that Events have reported.
     states: StateMap<(State, ReportedObstacles)>,
@@ -78,7 +78,7 @@ impl Scaler {
         accounts: Accounts,
         options: Arc<Options>,
         defaults: watch::Receiver<Defaults>,
-        architectures: Vec<Architecture>,
+        provider: Arc<dyn NodeProvider>,
         events: EventRecorder,
     ) -> Self {
         Self {
@@ -87,7 +87,7 @@ impl Scaler {
             accounts,
             options,
             defaults,
-            architectures,
+            provider,
             events,
             states: StateMap::default(),
             paused_until: StateMap::default(),
@@ -126,9 +126,11 @@ impl Reconciler for Scaler {
             cluster.metadata.deletion_timestamp.is_none()
                 && cluster.status.phase != ClusterPhase::Draining
                 && cluster.is_running()
+                && !cluster.is_offline()
                 && !cluster.is_asleep()
                 && !cluster.has_frozen_pods()
                 && !self.accounts.is_denied(&key.cluster)
+                && !self.accounts.is_out_of_node_hours(&key.cluster)
         };
         let Some(cluster) = self.clusters.store().get(key).filter(is_active) else {
             self.states.set(key, Default::default());
@@ -142,11 +144,17 @@ impl Reconciler for Scaler {
         }
         let (tenant, workspace) = (&self.client.cluster(logical_cluster), &self.client.cluster(key.cluster.clone()));
         let options = self.defaults.borrow().apply_to(&self.options);
+        // This can wait for the cloud, so it precedes the snapshot.
+        let offerings = if cluster.uses_cloud() { self.provider.cloud_offerings().await } else { None };
         let view = observe(tenant, workspace, &key.name, &options).await?;
         let mut settings = Settings::new(&options, &cluster.spec);
-        settings.architectures.clone_from(&self.architectures);
+        settings.architectures = self.provider.architectures();
+        settings.uses_cloud = cluster.uses_cloud();
         if let Some(budget) = self.accounts.node_budget(key) {
             settings.limit_to_account(&options, budget);
+        }
+        if let Some(offerings) = &offerings {
+            settings.use_offerings(offerings, &options, &cluster.spec);
         }
         let ((mut state, reported), now) = (self.states.get(key), jiff::Timestamp::now().as_second());
         // New settings, such as another node provider, are tried without waiting for the backoff.

@@ -14,7 +14,7 @@ use crate::hibernation::{Hibernator, logical_cluster_of};
 use crate::lifecycle::LifecycleReconciler;
 use crate::options::Options;
 use crate::scaler::Scaler;
-use crate::sleep::{NodeSuspender, SleepReconciler};
+use crate::sleep::{NodeSuspender, SleepReconciler, WorkLog};
 use crate::workspaces::{Terminating, WorkspaceReconciler};
 use api::market::retry_request;
 use api::{Cluster, NodeClaim, Workspace};
@@ -65,10 +65,21 @@ impl Clusters {
         defaults: watch::Receiver<Defaults>,
         tasks: &mut TaskSet,
     ) {
+        self.spawn_with_work_log(suspender, None, defaults, tasks);
+    }
+
+    /// Like [`Self::spawn_with_defaults`]. With a `work_log`, the work of an operator wakes its cluster.
+    pub fn spawn_with_work_log(
+        self,
+        suspender: Option<Arc<dyn NodeSuspender>>,
+        work_log: Option<Arc<dyn WorkLog>>,
+        defaults: watch::Receiver<Defaults>,
+        tasks: &mut TaskSet,
+    ) {
         let options = Arc::new(self.options);
-        let architectures = self.provider.architectures();
         let clusters = self.informers.of::<Cluster>();
         let claims = self.informers.of::<NodeClaim>();
+        crate::bills::add_index(claims.store());
         let nodes = self.informers.of::<Node>();
         let cluster_index = ClusterIndex::new(&clusters);
         let workspaces = self.informers.of::<Workspace>();
@@ -93,6 +104,7 @@ impl Clusters {
                     logical_clusters: self.logical_clusters.clone(),
                 }),
             );
+        crate::expiry::spawn(self.client.clone(), &clusters, controller_options, tasks);
         let owning_cluster = |change: &Change<NodeClaim>| vec![change.key.sibling(&change.object().spec.cluster_name)];
         let lifecycle = Controller::new("clusters", controller_options);
         let scaler = Controller::new("scaler", controller_options);
@@ -113,6 +125,7 @@ impl Clusters {
                 Arc::new(LifecycleReconciler {
                     client: self.client.clone(),
                     clusters: clusters.clone(),
+                    claims: claims.store().clone(),
                     accounts: accounts.clone(),
                     logical_clusters: self.logical_clusters.clone(),
                     options: options.clone(),
@@ -141,7 +154,7 @@ impl Clusters {
                     clusters: clusters.store().clone(),
                     suspender: suspender.clone(),
                     logical_clusters: self.logical_clusters,
-                    provider: self.provider,
+                    provider: self.provider.clone(),
                     events: events.clone(),
                     options: options.clone(),
                     defaults: defaults.clone(),
@@ -164,6 +177,7 @@ impl Clusters {
             options.clone(),
             events.clone(),
             suspender,
+            work_log,
         )
         .spawn(controller_options, tasks);
         Hibernator::new(self.client.clone(), &self.informers, cluster_index.clone(), options.hibernate_after).spawn(
@@ -182,6 +196,8 @@ impl Clusters {
                 (Some(before), Some(after)) if before.has_frozen_pods() && !after.has_frozen_pods() => {
                     vec![change.key.clone()]
                 }
+                (Some(before), Some(after)) if before.uses_cloud() != after.uses_cloud() => vec![change.key.clone()],
+                (Some(before), Some(after)) if before.is_offline() != after.is_offline() => vec![change.key.clone()],
                 (Some(before), Some(after)) if retry_request(before) != retry_request(after) => {
                     vec![change.key.clone()]
                 }
@@ -204,7 +220,7 @@ impl Clusters {
             .watch(&self.informers.of::<Namespace>(), to_cluster_key(&cluster_index))
             .spawn(
                 tasks,
-                Arc::new(Scaler::new(self.client, clusters, accounts, options, defaults, architectures, events)),
+                Arc::new(Scaler::new(self.client, clusters, accounts, options, defaults, self.provider, events)),
             );
     }
 }

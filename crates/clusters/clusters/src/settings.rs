@@ -4,6 +4,7 @@ use crate::accounts::NodeBudget;
 use crate::machine_type::MachineType;
 use crate::options::Options;
 use api::ClusterSpec;
+use compute_api::pricing::Offering;
 use node_api::Architecture;
 use node_api::size::NodeSize;
 use scheduling::POD_LIMIT_LABEL;
@@ -31,6 +32,11 @@ pub(crate) struct Settings {
     pub(crate) sizes: Vec<NodeSize>,
     /// The architectures that a new node can have, the default first. Never empty.
     pub(crate) architectures: Vec<Architecture>,
+    /// Whether new nodes are cloud VMs.
+    pub(crate) uses_cloud: bool,
+    /// The cloud's types that a new node can have, the cheapest first. If there are any, they replace the combinations
+    /// of `sizes` and `architectures`.
+    cloud_types: Vec<MachineType>,
     /// The node quota of the user account that owns the cluster, or `None` if the operator owns it.
     pub(crate) account_budget: Option<NodeBudget>,
 }
@@ -47,13 +53,60 @@ impl Settings {
             backoff_cap: defaults.backoff_cap,
             sizes: sizes(options, spec),
             architectures: vec![Architecture::default()],
+            uses_cloud: false,
+            cloud_types: Vec::new(),
             account_budget: None,
         }
     }
 
-    /// The types of a new node with this architecture, in ascending order.
+    /// The types of a new node with this architecture, the smallest or cheapest first.
     pub(crate) fn machine_types(&self, architecture: Architecture) -> impl Iterator<Item = MachineType> {
-        self.sizes.iter().map(move |size| MachineType { size: *size, architecture })
+        let mut types = self.cloud_types.clone();
+        if types.is_empty() {
+            types.extend(self.sizes.iter().map(|size| MachineType { size: *size, architecture }));
+        }
+        types.into_iter().filter(move |machine_type| machine_type.architecture == architecture)
+    }
+
+    /// Plans with the cloud's `offerings`, of which the cheapest come first. The sizes in `spec` are minimums. If no
+    /// offering has them, the sizes stay, and the provider declines each claim with the reason.
+    pub(crate) fn use_offerings(&mut self, offerings: &[Offering], options: &Options, spec: &ClusterSpec) {
+        let min_cpus = positive(spec.nodes.cpus).unwrap_or(0);
+        let min_memory_mib = positive(spec.nodes.memory_mi_b).unwrap_or(0);
+        let min_disk_mib = positive(spec.nodes.disk_mi_b).unwrap_or(0).min(options.max_node_disk_mib);
+        let is_large_enough = |offering: &&Offering| {
+            let NodeSize { cpus, memory_mib, disk_mib } = offering.size;
+            cpus >= min_cpus && memory_mib >= min_memory_mib && disk_mib >= min_disk_mib
+        };
+        let is_within_limits = |offering: &&Offering| {
+            offering.size.cpus <= options.max_node_cpus && offering.size.memory_mib <= options.max_node_memory_mib
+        };
+        let mut allowed: Vec<_> = offerings.iter().filter(is_large_enough).filter(is_within_limits).collect();
+        // Only the operator may exceed the limits, and then gets the cheapest type of each architecture.
+        if allowed.is_empty() && self.account_budget.is_none() {
+            for architecture in Architecture::ALL {
+                let mut candidates = offerings.iter().filter(is_large_enough);
+                allowed.extend(candidates.find(|offering| offering.architecture == *architecture));
+            }
+        }
+        if allowed.is_empty() {
+            return;
+        }
+        for offering in allowed {
+            let mut size = offering.node_size();
+            size.disk_mib = size.disk_mib.min(options.max_node_disk_mib);
+            let machine_type = MachineType { size, architecture: offering.architecture };
+            if !self.cloud_types.contains(&machine_type) {
+                self.cloud_types.push(machine_type);
+            }
+        }
+        self.sizes = self.cloud_types.iter().map(|machine_type| machine_type.size).collect();
+        self.sizes.sort_unstable_by_key(|size| (size.memory_mib, size.cpus, size.disk_mib));
+        // A Pod without a node selector gets the server's default architecture, even if another one is cheaper.
+        let default_architecture = self.architectures[0];
+        self.architectures = self.cloud_types.iter().map(|machine_type| machine_type.architecture).collect();
+        self.architectures.sort_unstable_by_key(|architecture| (*architecture != default_architecture, *architecture));
+        self.architectures.dedup();
     }
 
     /// The size with the most memory and the largest disk.

@@ -11,6 +11,8 @@
 
 mod blockers;
 mod decide;
+mod empty_nodes;
+mod last_wake;
 mod operations;
 mod request;
 mod snapshot;
@@ -20,30 +22,34 @@ mod suspension;
 mod tests;
 mod traffic;
 mod webhooks;
+mod work_log;
 
 pub use suspender::{ClaimedNode, DiscardedNode, NodeSuspender, SavedNodes};
 pub use traffic::{Traffic, TrafficGuard};
+pub use work_log::WorkLog;
 
 use crate::cluster_index::ClusterIndex;
 use crate::hibernation::logical_cluster_of;
 use crate::observe::{View, observe};
 use crate::shutdown::{self, Step};
 use crate::{Options, conditions};
-use api::sleep::{CONDITION, SleepMode, SleepPhase};
+use api::sleep::{CONDITION, OperatorWork, SleepMode, SleepPhase, WakeSchedule};
 use api::suspension::Step as SuspensionStep;
 use api::{Cluster, NodeClaim};
 use async_trait::async_trait;
 use controller_runtime::{
-    Action, ApiResource, BoxError, Client, Controller, ControllerOptions, DeleteOptions, EventRecorder, Informers,
-    ListOptions, ObjectKey, Reconciler, Store,
+    Action, ApiResource, BoxError, Client, ClientError, Controller, ControllerOptions, DeleteOptions, EventRecorder,
+    Informers, ListOptions, ObjectKey, Queue, Reconciler, Store,
 };
-use decide::{Input, REQUESTED, Resumption, Timers, decide};
+use decide::{Input, REQUESTED, Resumption, Timers, WakeProgress, decide};
 use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::{DaemonSet, Deployment, ReplicaSet, StatefulSet};
 use k8s_openapi::api::batch::v1::Job;
-use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Pod, ReplicationController, Service};
+use k8s_openapi::api::core::v1::{
+    Namespace, Node, PersistentVolume, PersistentVolumeClaim, Pod, ReplicationController, Service,
+};
 use parking_lot::{Mutex, MutexGuard};
-use runtime::TaskSet;
+use runtime::{BackoffOptions, TaskPolicy, TaskSet};
 use scheduling::meta::{name, uid};
 use scheduling::taints::draining_since;
 use std::collections::{BTreeMap, BTreeSet};
@@ -62,6 +68,7 @@ pub(crate) struct SleepReconciler {
     options: Arc<Options>,
     events: EventRecorder,
     suspension: Suspension,
+    work_log: Option<Arc<dyn WorkLog>>,
     /// Has no entry for a cluster that is asleep or has no workloads.
     timers: Mutex<BTreeMap<ObjectKey, Timers>>,
     /// The clusters whose wake has begun or ended, until their next reconcile.
@@ -76,6 +83,7 @@ impl SleepReconciler {
         options: Arc<Options>,
         events: EventRecorder,
         suspender: Option<Arc<dyn NodeSuspender>>,
+        work_log: Option<Arc<dyn WorkLog>>,
     ) -> Self {
         let suspension = Suspension::new(suspender, &informers, events.clone());
         let clusters = informers.of::<Cluster>().store().clone();
@@ -87,6 +95,7 @@ impl SleepReconciler {
             options,
             events,
             suspension,
+            work_log,
             timers: Mutex::default(),
             woken: Arc::default(),
         }
@@ -128,6 +137,7 @@ impl SleepReconciler {
         for watch in [
             Self::watch::<Pod>,
             Self::watch::<Node>,
+            Self::watch::<Namespace>,
             Self::watch::<PersistentVolumeClaim>,
             Self::watch::<Job>,
             Self::watch::<Deployment>,
@@ -145,7 +155,45 @@ impl SleepReconciler {
             hibernation: self.informers.hibernation().clone(),
         });
         self.suspension.operations.attach(controller.queue().clone());
+        self.follow_work(controller.queue().clone(), tasks);
         controller.spawn(tasks, Arc::new(self));
+    }
+
+    /// Enqueues a cluster that uses sleep when its operators get work or answer it.
+    fn follow_work(&self, queue: Queue<ObjectKey>, tasks: &mut TaskSet) {
+        let Some(work_log) = self.work_log.clone() else { return };
+        let index = self.index.clone();
+        let clusters = self.clusters.clone();
+        let enqueue = Arc::new(move |logical_cluster: Option<&str>| {
+            let keys: Vec<ObjectKey> = match logical_cluster {
+                Some(logical_cluster) => index.get(logical_cluster).into_iter().collect(),
+                None => clusters.all().into_iter().map(|(key, _)| key).collect(),
+            };
+            for key in keys {
+                if clusters.get(&key).is_some_and(|cluster| uses_sleep(&cluster)) {
+                    queue.add(key);
+                }
+            }
+        });
+        let shutdown = tasks.shutdown().clone();
+        tasks.spawn("work of operators", TaskPolicy::Restart(BackoffOptions::default()), move || {
+            let work_log = work_log.clone();
+            let enqueue = enqueue.clone();
+            let shutdown = shutdown.clone();
+            async move {
+                shutdown.unless_triggered(work_log.follow(&*enqueue)).await;
+                Ok::<(), BoxError>(())
+            }
+        });
+    }
+
+    async fn latest_work(&self, cluster: &Cluster, logical_cluster: &str) -> Result<Option<OperatorWork>, BoxError> {
+        match &self.work_log {
+            Some(work_log) if uses_sleep(cluster) || request::is_pending(cluster) => {
+                work_log.latest(logical_cluster).await
+            }
+            _ => Ok(None),
+        }
     }
 
     /// Enqueues a cluster that uses sleep whenever one of its objects of kind `K` changes.
@@ -171,7 +219,8 @@ impl SleepReconciler {
         logical_cluster: &str,
         mode: SleepMode,
         resumption: &Resumption,
-    ) -> Option<Duration> {
+        work: Option<&OperatorWork>,
+    ) -> (Option<Duration>, WakeProgress) {
         let mut timers = self.timers().remove(key).unwrap_or_default();
         let (traffic, generation) = (&self.options.traffic, cluster.metadata.generation);
         let sleep_after =
@@ -188,7 +237,7 @@ impl SleepReconciler {
             traffic.forget(logical_cluster);
             cluster.status.sleep = None;
             cluster.status.conditions.retain(|condition| condition.type_ != CONDITION);
-            return None;
+            return Default::default();
         }
         let mut snapshot = snapshot::read(&self.informers, cluster, logical_cluster, mode);
         if let Some(failure) = request::recent_failure(cluster).filter(|_| mode == SleepMode::Suspend) {
@@ -201,6 +250,8 @@ impl SleepReconciler {
                 is_requested = true;
             }
         }
+        let settings = cluster.sleep_options();
+        let schedule = settings.wake_schedule.and_then(|text| text.parse::<WakeSchedule>().ok());
         let input = Input {
             status: cluster.status.sleep.as_ref(),
             snapshot: &snapshot,
@@ -208,14 +259,18 @@ impl SleepReconciler {
             traffic_age: traffic.idle_time(logical_cluster, sleep_after.unwrap_or(TRAFFIC_RETENTION)),
             sleep_after,
             is_requested,
-            wake_timeout: self.options.wake_timeout,
+            work,
+            wakes_on_work: settings.wake_on_writes != Some(false),
+            schedule: schedule.as_ref(),
+            wake_timeout: cluster.wake_timeout(self.options.wake_timeout),
+            bills: &crate::bills::of_cluster(self.informers.of::<NodeClaim>().store(), key),
             now: Timestamp::now(),
         };
         let (was_asleep, decision) = (cluster.is_asleep(), decide(&input, &mut timers));
         cluster.status.sleep = decision.status;
         if decision.reason.is_empty() {
             cluster.status.conditions.retain(|condition| condition.type_ != CONDITION);
-            return None;
+            return (None, decision.wake);
         }
         let is_asleep = cluster.is_asleep();
         conditions::set(&mut cluster.status.conditions, CONDITION, is_asleep, decision.reason, &decision.message);
@@ -236,7 +291,7 @@ impl SleepReconciler {
         if !stays_asleep && (!snapshot.workloads.is_empty() || cluster.status.sleep.is_some()) {
             self.timers().insert(key.clone(), timers);
         }
-        decision.recheck_after
+        (decision.recheck_after, decision.wake)
     }
 
     /// Sets the condition that makes the API server defer Pods during a wake. `was_asleep` is true at its beginning.
@@ -272,30 +327,56 @@ impl SleepReconciler {
             nodes: &self.informers.of::<Node>().store().in_cluster(logical_cluster),
             lacks_pods: job_lacks_pod
                 || workloads.iter().any(|workload| workload.ready_pods == 0 && workload.delay.is_none()),
-            timeout: self.options.wake_timeout,
+            timeout: cluster.wake_timeout(self.options.wake_timeout),
             now: Timestamp::now(),
         };
         Ok(wake.update_condition(cluster))
     }
 
-    /// Takes the next step toward zero nodes.
-    async fn shut_down(&self, cluster: &Cluster, workspace: &Client, tenant: &Client) -> Result<Action, BoxError> {
+    /// Takes the next step toward zero nodes. Returns whether the cluster still has any.
+    async fn shut_down(&self, cluster: &Cluster, workspace: &Client, tenant: &Client) -> Result<bool, BoxError> {
         let view = observe(tenant, workspace, name(&cluster.metadata), &self.options).await?;
         if view.machines.is_empty() {
-            return Ok(Action::Done);
+            return Ok(false);
         }
-        let poll = Action::After(self.options.observe_interval);
         // The caches may not show a new Pod yet. When they do, it wakes the cluster.
-        if blockers::find(&cluster.sleep_options(), &[], &view.pods, &view.nodes, &view.storage).is_some() {
-            return Ok(poll);
+        if blockers::find(&cluster.sleep_options(), &[], &view.pods, &view.nodes, &view.storage).is_none() {
+            self.release(&view, workspace, tenant).await?;
         }
+        Ok(true)
+    }
+
+    /// Like [`Self::shut_down`], for the nodes that a suspension does not save.
+    async fn release_empty_nodes(&self, cluster: &Cluster, target: &Target<'_>) -> Result<bool, BoxError> {
+        let mut names = self.suspension.empty_nodes(target);
+        if names.is_empty() {
+            return Ok(false);
+        }
+        let mut view = observe(target.tenant, target.workspace, name(&cluster.metadata), &self.options).await?;
+        // The caches may not show a new Pod yet.
+        let still_empty = empty_nodes::find(&view.nodes, &view.pods);
+        names.retain(|node| still_empty.contains(node));
+        view.machines.retain(|machine| names.contains(&machine.claim.node));
+        let Err(error) = self.release(&view, target.workspace, target.tenant).await else { return Ok(true) };
+        if error.downcast_ref::<ClientError>().is_none_or(ClientError::is_conflict) {
+            return Err(error);
+        }
+        // An admission policy can refuse the release for ever.
+        let mut failed = cluster.clone();
+        self.suspension.fail(target, &mut failed, &format!("an empty node cannot be released: {error}"));
+        self.clusters.observe(&target.key.cluster, &target.workspace.update_status(&failed).await?);
+        Ok(false)
+    }
+
+    /// Takes the next step toward the release of the machines in `view`.
+    async fn release(&self, view: &View, workspace: &Client, tenant: &Client) -> Result<(), BoxError> {
         let backends = webhooks::backends(tenant, &self.informers).await?;
         let now = Timestamp::now().as_second();
         // The backends of webhooks stop last, because they may also review the deletion of the other Pods.
         let mut other_pods = view.pods.clone();
         other_pods.retain(|pod| !backends.iter().any(|backend| webhooks::selects(backend, pod)));
         let step = match shutdown::next_step(&View { pods: other_pods, ..view.clone() }, now) {
-            Step::Done => shutdown::next_step(&view, now),
+            Step::Done => shutdown::next_step(view, now),
             step => step,
         };
         shutdown::execute(tenant, &step, now).await?;
@@ -315,7 +396,7 @@ impl SleepReconciler {
             }
             Step::Cordon(_) | Step::Wait => {}
         }
-        Ok(poll)
+        Ok(())
     }
 }
 
@@ -340,12 +421,15 @@ impl Reconciler for SleepReconciler {
         if has_woken {
             self.informers.reset_backoffs(logical_cluster);
         }
+        let work = self.latest_work(&cached, logical_cluster).await?;
         let mut desired = Cluster::clone(&cached);
         let target = Target { key, workspace: &workspace, tenant: &tenant };
         let resumption = self.suspension.continue_wake(&target, &mut desired).await?;
         let mode = self.suspension.choose_mode(&target, &mut desired).await;
-        let next_decision = self.apply_decision(key, &mut desired, logical_cluster, mode, &resumption);
+        let (next_decision, wake) =
+            self.apply_decision(key, &mut desired, logical_cluster, mode, &resumption, work.as_ref());
         self.suspension.follow_decision(&target, &mut desired, mode).await?;
+        self.suspension.wakes.observe(key, &cached, &mut desired, wake);
         let refusal_expiry = request::expire_refusal(&mut desired, Timestamp::now());
         let has_stopped_pods = cached.is_asleep() && cached.suspension_step().is_none();
         let starts_cold = has_stopped_pods || resumption == Resumption::Discarded;
@@ -353,6 +437,7 @@ impl Reconciler for SleepReconciler {
         if has_stopped_pods
             && !desired.is_asleep()
             && cached.is_running()
+            && !cached.is_offline()
             && let Err(error) = uncordon_nodes(&workspace, &tenant).await
         {
             tracing::info!(cluster = %key, %error, "cannot reuse the remaining nodes of a waking cluster");
@@ -374,10 +459,14 @@ impl Reconciler for SleepReconciler {
         }
         // Stop the Pods only if the status already said Asleep when this reconcile began. A request may have arrived
         // just before that status was written. By now it has been recorded, and has cancelled the sleep.
+        let mut is_releasing = false;
         if has_stopped_pods && desired.is_asleep() {
-            return self.shut_down(&cached, &workspace, &tenant).await;
+            is_releasing = self.shut_down(&cached, &workspace, &tenant).await?;
+        } else if cached.suspension_step() == Some(SuspensionStep::Preparing) && desired.is_asleep() {
+            is_releasing = self.release_empty_nodes(&desired, &target).await?;
         }
         let next_attempt = match resumption {
+            _ if is_releasing => Some(self.options.observe_interval),
             Resumption::Blocked { retry_after, .. } => Some(retry_after),
             _ if desired.suspension_step() == Some(SuspensionStep::Discarding) => Some(self.options.observe_interval),
             _ => None,
@@ -393,12 +482,12 @@ fn uses_sleep(cluster: &Cluster) -> bool {
 }
 
 fn is_stopped(cluster: &Cluster) -> bool {
-    matches!(cluster.display_phase(), api::STOPPED | api::SUSPENDED)
+    matches!(cluster.display_phase(), api::STOPPED | api::SUSPENDED | api::OFFLINE)
 }
 
 /// Returns to service the nodes that an interrupted shutdown has cordoned but not yet released.
 async fn uncordon_nodes(workspace: &Client, tenant: &Client) -> Result<(), BoxError> {
-    for node in tenant.list::<Node>("", &ListOptions::default()).await? {
+    for node in tenant.list_without_managed_fields::<Node>("", &ListOptions::default()).await? {
         // A NodeClaim has the name of its Node.
         let node_name = name(&node.metadata);
         if draining_since(&node).is_some()

@@ -111,7 +111,7 @@ async fn delete_children<K: ApiResource>(client: &Client, cache: &Store<K>, fina
         return Ok(true);
     }
     // The API server accepts no new children in a terminating Workspace, so an empty list is final.
-    let children = match client.list::<K>("", &ListOptions::default()).await {
+    let children = match client.list_without_managed_fields::<K>("", &ListOptions::default()).await {
         // An earlier attempt has purged the logical cluster.
         Err(error) if error.is_not_found() => Vec::new(),
         listed => listed?,

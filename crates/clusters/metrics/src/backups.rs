@@ -21,13 +21,15 @@ pub struct Backups {
     pub omitted_files: Gauge,
     /// The number of backups in which verification has found damage.
     pub damaged_backups: Gauge,
+    /// The Unix time up to which the continuous backup has all writes.
+    pub continuous_seconds: Gauge,
 }
 
 impl Backups {
     pub(crate) fn register(registry: &mut Registry) -> Self {
         let failures =
             LabelledCounter::register(registry, "backup_failures", "operation", "Failed operations on backups");
-        failures.declare(&["backup", "prune", "verify"]);
+        failures.declare(&["backup", "continuous", "prune", "verify"]);
         let uploaded_bytes = Counter::default();
         registry.register("backup_uploaded_bytes", "Bytes written to the backup repository", uploaded_bytes.clone());
         let mut gauge = |name: &str, help: &str| {
@@ -42,6 +44,10 @@ impl Backups {
             last_success_seconds: gauge("backup_last_success_timestamp_seconds", "Start of the last successful backup"),
             omitted_files: gauge("backup_omitted_files", "Files that the last backup lacks"),
             damaged_backups: gauge("backup_damaged_backups", "Backups in which verification has found damage"),
+            continuous_seconds: gauge(
+                "backup_continuous_timestamp_seconds",
+                "Time up to which the continuous backup has all writes",
+            ),
         }
     }
 }

@@ -18,6 +18,8 @@ const BUCKETS_SECONDS: [f64; 10] = [0.005, 0.025, 0.05, 0.1, 0.2, 0.4, 1.0, 5.0,
 /// The number of distinct request labels in a cluster. Further requests are counted under [`OTHER`].
 const MAX_LABEL_SETS: usize = 384;
 const MAX_LABEL_BYTES: usize = 63;
+/// The memory of one label set, with its histogram and the counters of a few status codes.
+const LABEL_SET_BYTES: u64 = 2 << 10;
 const OTHER: &str = "other";
 
 /// The labels that describe an API request.
@@ -104,6 +106,12 @@ impl ClusterRequests {
             code: crate::requests::CANCELLED,
             started: Instant::now(),
         }
+    }
+
+    /// An estimate of the memory that the series take.
+    #[must_use]
+    pub fn memory_bytes(&self) -> u64 {
+        self.label_sets.lock().len() as u64 * LABEL_SET_BYTES
     }
 
     /// Encodes the metrics in the Prometheus text format. `build` has the labels of `kubernetes_build_info`.

@@ -1,11 +1,14 @@
 //! Publishes the TXT records of DNS-01 challenges.
 
 mod hook;
+mod name_server;
 mod rfc2136;
 
 use crate::{BoxError, Error};
 use hook::Hook;
+use name_server::NameServer;
 use rfc2136::Rfc2136;
+use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -21,6 +24,7 @@ pub struct DnsProvider {
 enum Driver {
     Rfc2136(Rfc2136),
     Hook(Hook),
+    NameServer(NameServer),
 }
 
 #[derive(Clone, Copy)]
@@ -39,8 +43,12 @@ pub(crate) struct TxtRecord {
 impl TxtRecord {
     /// Returns the record that proves control of `name`. A wildcard has the record of its parent.
     pub(crate) fn new(name: &str, value: String) -> Self {
-        Self { name: format!("_acme-challenge.{}.", name.trim_start_matches("*.")), value }
+        Self { name: challenge_name(name), value }
     }
+}
+
+fn challenge_name(name: &str) -> String {
+    format!("_acme-challenge.{}.", name.trim_start_matches("*."))
 }
 
 impl DnsProvider {
@@ -61,10 +69,36 @@ impl DnsProvider {
         Self { driver: Driver::Hook(Hook { program, arguments }), propagation_delay: Duration::ZERO }
     }
 
+    /// Answers the authority's queries itself, over UDP and TCP on `addresses`, which it binds only during an order. An NS
+    /// record must delegate `_acme-challenge.NAME` to `host`. Orders with this provider must not overlap.
+    ///
+    /// # Errors
+    /// Fails if `host` is not a DNS name.
+    pub fn name_server(host: &str, addresses: Vec<SocketAddr>) -> Result<Self, Error> {
+        let driver = NameServer::new(host, addresses).map_err(Error::Dns)?;
+        Ok(Self { driver: Driver::NameServer(driver), propagation_delay: Duration::ZERO })
+    }
+
     /// Waits this long after adding a record, so that it reaches all name servers before the authority queries one.
     #[must_use]
     pub fn with_propagation_delay(self, propagation_delay: Duration) -> Self {
         Self { propagation_delay, ..self }
+    }
+
+    /// Runs the order of `name`, and answers queries meanwhile if this provider is a name server.
+    pub(crate) async fn while_serving<T>(
+        &self,
+        name: &str,
+        order: impl Future<Output = Result<T, Error>>,
+    ) -> Result<T, Error> {
+        let Driver::NameServer(server) = &self.driver else { return order.await };
+        let zone = challenge_name(name);
+        tokio::select! {
+            // A port that is in use must fail before the order is placed.
+            biased;
+            Err(error) = server.serve(&zone) => Err(Error::Dns(error)),
+            result = order => result,
+        }
     }
 
     pub(crate) async fn apply(&self, change: Change, record: &TxtRecord) -> Result<(), BoxError> {
@@ -72,6 +106,10 @@ impl DnsProvider {
             match &self.driver {
                 Driver::Rfc2136(server) => server.apply(change, record).await,
                 Driver::Hook(hook) => hook.apply(change, record).await,
+                Driver::NameServer(server) => {
+                    server.apply(change, record);
+                    Ok(())
+                }
             }
         };
         let result = tokio::time::timeout(CHANGE_TIMEOUT, applied).await;

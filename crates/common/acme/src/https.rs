@@ -1,42 +1,36 @@
-//! Sends the requests of `instant-acme`, each over a new TLS connection.
+//! Sends the requests of `instant-acme`. They honour `HTTPS_PROXY` and `NO_PROXY`.
 
 use crate::{BoxError, Error};
 use bytes::Bytes;
-use http::header::{HOST, RETRY_AFTER};
+use http::header::RETRY_AFTER;
 use http::{Request, Response, StatusCode};
-use http_body_util::{BodyExt, Full};
+use http_body_util::{BodyExt, Full, Limited};
 use instant_acme::{BodyWrapper, BytesResponse, HttpClient, Problem};
-use rustls::{ClientConfig, RootCertStore};
+use rustls::RootCertStore;
 use std::pin::Pin;
-use std::sync::Arc;
 use std::time::{Duration, SystemTime};
-use tokio::net::TcpStream;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
+/// The addresses of a host share this time, so one that drops packets does not use up a request's.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(20);
 const MAX_RESPONSE_BYTES: usize = 1 << 20;
 
 #[derive(Clone)]
-pub(crate) struct Https(Arc<ClientConfig>);
+pub(crate) struct Https(reqwest::Client);
 
 impl Https {
-    pub(crate) fn new(roots: RootCertStore) -> Self {
-        Self(Arc::new(transport::tls::client(roots)))
+    pub(crate) fn new(roots: RootCertStore) -> Result<Self, Error> {
+        let builder = transport::http_client::builder_with_redirects_and_proxy(transport::tls::client(roots));
+        // An order has long pauses, in which the authority may close an idle connection.
+        let builder = builder.https_only(true).connect_timeout(CONNECT_TIMEOUT).pool_max_idle_per_host(0);
+        builder.build().map(Self).map_err(|error| Error::Authority(error.into()))
     }
 
     async fn send(self, request: Request<BodyWrapper<Bytes>>) -> Result<Response<Bytes>, BoxError> {
-        let (mut head, body) = request.into_parts();
-        let url = head.uri.clone();
-        let authority = url.authority().filter(|_| url.scheme_str() == Some("https"));
-        let authority = authority.ok_or_else(|| format!("{url} is not an https:// URL"))?;
-        head.headers.insert(HOST, authority.as_str().parse()?);
-        head.uri = url.path_and_query().map_or("/", |path| path.as_str()).parse()?;
-        let request = Request::from_parts(head, Full::new(body.collect().await?.to_bytes()));
-        let host = authority.host().trim_matches(['[', ']']);
-        let stream = TcpStream::connect((host, authority.port_u16().unwrap_or(443)))
-            .await
-            .map_err(|error| format!("cannot connect to {authority}: {error}"))?;
-        let stream = transport::tls::connect(self.0, host, stream).await?;
-        let response = transport::http1::fetch(stream, request, MAX_RESPONSE_BYTES).await?;
+        let (head, body) = request.into_parts();
+        let request = Request::from_parts(head, body.collect().await?.to_bytes());
+        let (head, body) = Response::from(self.0.execute(request.try_into()?).await?).into_parts();
+        let response = Response::from_parts(head, Limited::new(body, MAX_RESPONSE_BYTES).collect().await?.to_bytes());
         // The errors of `instant-acme` lack the response's headers.
         match rate_limit(&response, SystemTime::now()) {
             Some(error) => Err(error.into()),

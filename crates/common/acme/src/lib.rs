@@ -1,7 +1,8 @@
 //! An ACME client (RFC 8555) that obtains certificates with the HTTP-01 or the DNS-01 challenge.
 //!
-//! The crate stores nothing and listens on no port. The caller keeps the [`AccountKey`] and the [`Certificate`], answers
-//! the challenge through a [`Responder`] or a [`DnsProvider`], and orders again at [`Validity::renewal_time`].
+//! The crate stores nothing. The caller keeps the [`AccountKey`] and the [`Certificate`], answers the challenge through
+//! a [`Responder`] or a [`DnsProvider`], and orders again at [`Validity::renewal_time`] or when
+//! [`Client::suggested_renewal_time`] has passed.
 
 mod certificate;
 mod dns;
@@ -12,11 +13,13 @@ pub use dns::DnsProvider;
 
 use dns::{Change, TxtRecord};
 use instant_acme::{
-    Account, AuthorizationStatus, ChallengeType, Identifier, Key, NewOrder, Order, OrderStatus, RetryPolicy,
+    Account, AuthorizationStatus, CertificateIdentifier, ChallengeType, Identifier, Key, NewOrder, Order, OrderStatus,
+    RetryPolicy,
 };
+use rustls::RootCertStore;
 use rustls::pki_types::PrivatePkcs8KeyDer;
 use std::io;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 use tokio::sync::Mutex;
 
 /// The directory of Let's Encrypt's production service.
@@ -123,7 +126,7 @@ impl AccountKey {
 pub struct Client {
     directory: String,
     key: AccountKey,
-    https: https::Https,
+    roots: RootCertStore,
     contact: Option<String>,
     /// The registered account. The lock keeps concurrent orders from registering the key twice.
     account: Mutex<Option<Account>>,
@@ -133,11 +136,11 @@ impl Client {
     /// Creates a client for the directory at this `https://` URL, which the host's or Mozilla's roots must certify.
     #[must_use]
     pub fn new(directory: impl Into<String>, key: AccountKey) -> Self {
-        let https = https::Https::new(transport::roots::public());
-        Self { directory: directory.into(), key, https, contact: None, account: Mutex::default() }
+        let roots = transport::roots::public();
+        Self { directory: directory.into(), key, roots, contact: None, account: Mutex::default() }
     }
 
-    /// Sets the email address at which the authority can contact the account's owner.
+    /// Sets the contact address of the account. An authority need not use it.
     #[must_use]
     pub fn with_contact(self, email: &str) -> Self {
         Self { contact: Some(format!("mailto:{email}")), ..self }
@@ -152,7 +155,7 @@ impl Client {
         if roots.is_empty() {
             return Err(Error::invalid("the CA bundle contains no PEM certificate"));
         }
-        Ok(Self { https: https::Https::new(roots), ..self })
+        Ok(Self { roots, ..self })
     }
 
     /// Obtains a certificate with a new key for one DNS name, within five minutes. Registers the account if the
@@ -180,11 +183,11 @@ impl Client {
     /// See [`Error`].
     pub async fn order_with_dns(&self, name: &str, provider: &DnsProvider) -> Result<Certificate, Error> {
         let mut records = Vec::new();
-        let order = async {
+        let order = provider.while_serving(name, async {
             let mut order = self.new_order(name).await?;
             start_dns_challenges(&mut order, name, provider, &mut records).await?;
             complete(order).await
-        };
+        });
         let result = self.limit_time(ORDER_TIMEOUT + provider.propagation_delay, order).await;
         for record in &records {
             if let Err(error) = provider.apply(Change::Remove, record).await {
@@ -192,6 +195,22 @@ impl Client {
             }
         }
         result
+    }
+
+    /// Asks the authority from when the first certificate in `pem` should be replaced (RFC 9773). That is how it announces
+    /// a revocation. Returns `None` if it offers no renewal information.
+    ///
+    /// # Errors
+    /// Fails if the certificate is invalid, or the request fails.
+    pub async fn suggested_renewal_time(&self, pem: &[u8]) -> Result<Option<SystemTime>, Error> {
+        let chain = transport::tls::certificates(pem).map_err(Error::invalid)?;
+        let leaf = chain.first().ok_or_else(|| Error::invalid("the text contains no PEM certificate"))?;
+        let identifier = CertificateIdentifier::try_from(leaf).map_err(Error::invalid)?;
+        match self.account().await?.renewal_info(&identifier).await {
+            Ok((information, _)) => Ok(Some(information.suggested_window.start.into())),
+            Err(instant_acme::Error::Unsupported(_)) => Ok(None),
+            Err(error) => Err(error.into()),
+        }
     }
 
     async fn limit_time(
@@ -220,7 +239,7 @@ impl Client {
             return Ok(account.clone());
         }
         let key = Key::from_pkcs8_der(self.key.0.clone_key()).map_err(Error::invalid)?;
-        let (account, _) = Account::builder_with_http(Box::new(self.https.clone()))
+        let (account, _) = Account::builder_with_http(Box::new(https::Https::new(self.roots.clone())?))
             .create_from_key((key, self.key.0.clone_key().into()), self.directory.clone())
             .await?;
         if let Some(contact) = &self.contact {

@@ -31,7 +31,9 @@ pub fn definitions() -> Vec<ResourceDefinition> {
     for (resource, subresource) in actions.into_iter().chain([trust::RESOURCE_AND_SUBRESOURCE]) {
         let definition = definitions.iter_mut().find(|definition| definition.names.plural == resource);
         let definition = definition.expect("the market defines this resource");
-        let (name, kind, verbs) = (subresource.into(), definition.gvk.clone(), vec!["create".into()]);
+        let name = subresource.into();
+        let kind = definition.gvk.clone();
+        let verbs = vec!["create".into()];
         definition.subresources.connect.push(ConnectSubresource { name, kind, verbs });
     }
     definitions.extend(applications::definitions());

@@ -65,6 +65,7 @@ impl ControlPlane {
         let mut options = controllers::Options::new(apimachinery::builtin::definitions(), ca_pem);
         options.root_ca_updates = Some(server.key_updates().ca_bundle());
         controllers::run(&client, &informers, options, &mut tasks);
+        server.observe_controllers(&informers, &mut tasks);
         let crds = informers.of().store().clone();
         informers.start(&mut tasks);
         server.spawn_event_expiry(&mut tasks);

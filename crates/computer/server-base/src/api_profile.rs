@@ -86,7 +86,8 @@ impl Strategy for OperatorRules {
         if errors.is_empty() || context.user.in_group(apiserver::GROUP_CONTROLLERS) {
             return Ok(());
         }
-        let (kind, name) = (new["kind"].as_str(), new["metadata"]["name"].as_str());
+        let kind = new["kind"].as_str();
+        let name = new["metadata"]["name"].as_str();
         Err(ApiError::invalid(applications::GROUP, kind.unwrap_or_default(), name.unwrap_or_default(), &errors))
     }
 }

@@ -102,12 +102,18 @@ impl Checks {
 
     /// Runs all checks concurrently. A check that exceeds its time limit yields an error.
     pub async fn run(&self) -> Vec<Finding> {
+        self.run_each().await.into_iter().flat_map(|(_, findings)| findings).collect()
+    }
+
+    /// Like [`Self::run`], and returns the findings by the name under which their check is registered.
+    pub async fn run_each(&self) -> Vec<(&'static str, Vec<Finding>)> {
         self.run_within(CHECK_TIMEOUT).await
     }
 
-    async fn run_within(&self, limit: Duration) -> Vec<Finding> {
-        let running: Vec<_> = self.0.lock().iter().map(|(name, check)| with_timeout(name, limit, check())).collect();
-        join_all(running).await.concat()
+    async fn run_within(&self, limit: Duration) -> Vec<(&'static str, Vec<Finding>)> {
+        let (names, running): (Vec<_>, Vec<_>) =
+            self.0.lock().iter().map(|(name, check)| (*name, with_timeout(name, limit, check()))).unzip();
+        names.into_iter().zip(join_all(running).await).collect()
     }
 }
 
@@ -127,7 +133,8 @@ mod tests {
         let checks = Checks::default();
         checks.register("hanging", std::future::pending::<Vec<Finding>>);
         checks.register("quick", || async { vec![Finding::warning("quick", "a problem", "a fix")] });
-        let report = Report::new(checks.run_within(Duration::from_millis(10)).await);
+        let results = checks.run_within(Duration::from_millis(10)).await;
+        let report = Report::new(results.into_iter().flat_map(|(_, findings)| findings).collect());
         let found: Vec<_> = report.findings.iter().map(|finding| (finding.check.as_str(), finding.severity)).collect();
         assert_eq!(found, [("quick", Severity::Warning), ("hanging", Severity::Error)]);
         assert!(!report.passed && Report::new(report.findings[..1].to_vec()).passed);

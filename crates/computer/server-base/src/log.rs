@@ -14,7 +14,9 @@ pub struct LogConfig {
 impl LogConfig {
     /// Sets the logger of the process.
     pub fn init(&self) -> Result<()> {
-        Ok(logging::init(self.format, &self.filter)?)
+        // The S3 client logs each retry, which makes several lines per second while a backup repository is unreachable.
+        let filter = if self.filter == "info" { "info,object_store=warn" } else { &self.filter };
+        Ok(logging::init(self.format, filter)?)
     }
 
     /// Checks the filter.

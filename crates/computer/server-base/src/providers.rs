@@ -2,6 +2,7 @@
 
 use crate::simulated_nodes::SimulatedNodes;
 use async_trait::async_trait;
+use compute_api::changes::{ChangeRequest, Changes};
 use compute_api::{DiskAttacher, DiskError, MachineId, NodeProvider, VmProvider};
 use microvm::{HostProvider, SavedSize, SuspensionError};
 use std::fs::File;
@@ -66,6 +67,14 @@ pub trait NodeHost: NodeProvider + DiskAttacher {
     /// Copies the recorded writes to each file into its copy, at one point in time. Returns the files that it has copied.
     async fn copy_writes(&self, id: &MachineId, copies: Vec<(PathBuf, Arc<File>)>) -> Result<Vec<PathBuf>, DiskError>;
 
+    /// Answers those `requests` whose file a machine has attached for writing, at one point in time.
+    async fn take_changes(
+        &self,
+        id: &MachineId,
+        requests: Vec<ChangeRequest>,
+        max_bytes: u64,
+    ) -> Result<Vec<(PathBuf, Changes)>, DiskError>;
+
     /// Returns the reason why a machine cannot be suspended.
     async fn suspension_obstacle(&self, id: &MachineId) -> Option<String>;
 
@@ -74,6 +83,11 @@ pub trait NodeHost: NodeProvider + DiskAttacher {
 
     /// Saves a machine and stops it. `free_bytes` of its memory need not be saved.
     async fn suspend(&self, id: &MachineId, free_bytes: u64) -> Result<SavedSize, SuspensionError>;
+
+    /// Returns the disk space that a suspended machine keeps after its resume, or `None` if that is unknown.
+    async fn retained_bytes(&self, _id: &MachineId) -> Option<u64> {
+        Some(0)
+    }
 
     /// Checks that all of these suspended machines can resume.
     async fn check_resume(&self, ids: &[MachineId]) -> Result<(), SuspensionError>;
@@ -96,6 +110,15 @@ impl NodeHost for HostProvider {
         HostProvider::copy_writes(self, id, copies).await
     }
 
+    async fn take_changes(
+        &self,
+        id: &MachineId,
+        requests: Vec<ChangeRequest>,
+        max_bytes: u64,
+    ) -> Result<Vec<(PathBuf, Changes)>, DiskError> {
+        HostProvider::take_changes(self, id, requests, max_bytes).await
+    }
+
     async fn suspension_obstacle(&self, id: &MachineId) -> Option<String> {
         HostProvider::suspension_obstacle(self, id).await
     }
@@ -106,6 +129,10 @@ impl NodeHost for HostProvider {
 
     async fn suspend(&self, id: &MachineId, free_bytes: u64) -> Result<SavedSize, SuspensionError> {
         HostProvider::suspend(self, id, free_bytes).await
+    }
+
+    async fn retained_bytes(&self, id: &MachineId) -> Option<u64> {
+        HostProvider::retained_bytes(self, id).await
     }
 
     async fn check_resume(&self, ids: &[MachineId]) -> Result<(), SuspensionError> {

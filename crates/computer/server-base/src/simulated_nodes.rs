@@ -13,6 +13,7 @@ pub mod protocol;
 
 use crate::providers::NodeHost;
 use async_trait::async_trait;
+use compute_api::changes::{ChangeRequest, Changes};
 use compute_api::{
     Accepted, DiskAccess, DiskAttacher, DiskError, MachineId, MachineState, NodeExpiry, NodeProvider, NodeRequest,
     ProvisionError,
@@ -166,6 +167,29 @@ impl NodeHost for SimulatedNodes {
             }
         }
         Ok(copied)
+    }
+
+    async fn take_changes(
+        &self,
+        id: &MachineId,
+        requests: Vec<ChangeRequest>,
+        max_bytes: u64,
+    ) -> Result<Vec<(PathBuf, Changes)>, DiskError> {
+        let marks = |request: &ChangeRequest| protocol::Marks {
+            file: absolute(&request.file),
+            since: request.since.clone(),
+            next: request.next.clone(),
+        };
+        let operation = Operation::TakeChanges { disks: requests.iter().map(marks).collect(), max_bytes };
+        let taken: Vec<(Writes, Changes)> = self.call_if_running(id, operation).await.map_err(disk_error)?;
+        let mut answers = Vec::new();
+        for request in requests {
+            if let Some((writes, changes)) = taken.iter().find(|(writes, _)| writes.file == absolute(&request.file)) {
+                apply_writes(writes, &request.copy).map_err(|error| DiskError::Failed(error.to_string()))?;
+                answers.push((request.file, changes.clone()));
+            }
+        }
+        Ok(answers)
     }
 
     async fn suspension_obstacle(&self, id: &MachineId) -> Option<String> {

@@ -15,7 +15,11 @@ use controller_runtime::Body;
 use http::{Request, Response, header};
 use http_body_util::{BodyExt, Full};
 use serde_json::{Value, json};
+use std::io;
 use std::path::PathBuf;
+
+/// By how much images may exceed an account's limit on volumes, so that an account at that limit can still start Pods.
+const IMAGE_ALLOWANCE_BYTES: u64 = 8 << 30;
 
 /// Reads an account's usage. The size of volumes and images comes from the state directory, and all other
 /// figures from the API server.
@@ -46,6 +50,8 @@ impl ConnectHandler for UsageReader {
         let workspace: Workspace = serde_json::from_value(object).map_err(ApiError::internal)?;
         let AccountUsage { limits, usage } = self.read(&workspace).await?;
         let memory = self.memory(&workspace).await?;
+        let monthly_limits =
+            self.registry.monthly_limits(workspace.spec.cluster.as_deref().unwrap_or_default()).await?;
         let report = json!({
             "apiVersion": api::API_VERSION,
             "kind": "AccountUsage",
@@ -53,8 +59,25 @@ impl ConnectHandler for UsageReader {
             "limits": limits,
             "usage": usage,
             "memory": memory,
+            "monthlyLimits": monthly_limits,
         });
         let body = Full::new(Bytes::from(report.to_string())).map_err(|never| match never {}).boxed_unsync();
         Response::builder().header(header::CONTENT_TYPE, "application/json").body(body).map_err(ApiError::internal)
+    }
+}
+
+/// The space that an account has left for the images that the server stores outside the shared cache.
+pub(crate) struct ImageQuota {
+    pub(crate) registry: Registry,
+    pub(crate) state_dir: PathBuf,
+}
+
+#[async_trait]
+impl images::StorageQuota for ImageQuota {
+    async fn available_bytes(&self, account: &str) -> io::Result<u64> {
+        let limit = self.registry.account_usage(account).await.map_err(io::Error::other)?.limits.volume_bytes;
+        let clusters = self.registry.account_clusters(account).await.map_err(io::Error::other)?;
+        let used = volumes::account_bytes(&self.state_dir, account, &clusters).await?;
+        Ok(limit.saturating_add(IMAGE_ALLOWANCE_BYTES).saturating_sub(used))
     }
 }

@@ -16,5 +16,6 @@ pub(crate) fn definitions() -> Vec<ResourceDefinition> {
     definitions.extend(applications::definitions());
     definitions.extend(infra::definitions());
     definitions.push(api::host_process::definition());
+    definitions.push(api::takedown::definition());
     definitions
 }

@@ -6,6 +6,7 @@
 use crate::{Config, settings};
 use applications::{ComponentHandle, GatewayProfile, GatewayRoot, RequesterRoot, RootSpec};
 use async_trait::async_trait;
+use compute_api::pricing::{Bill, Offering};
 use compute_api::{
     Accepted, Architecture, MachineId, MachineState, NodeProvider, NodeRequest, ProvisionError, ProvisionOptions,
 };
@@ -74,6 +75,14 @@ impl NodeProvider for SuspendableNodes {
 
     fn is_rented(&self, id: &MachineId) -> bool {
         self.inner.is_rented(id)
+    }
+
+    async fn cloud_offerings(&self) -> Option<Vec<Offering>> {
+        self.inner.cloud_offerings().await
+    }
+
+    fn bill(&self, id: &MachineId) -> Option<Bill> {
+        self.inner.bill(id)
     }
 
     async fn joined(&self, id: &MachineId) {

@@ -3,10 +3,12 @@
 mod findings;
 mod replicas;
 
-use crate::config::Config;
-use anyhow::Result;
-use certificates::Certificates;
-use runtime::TaskSet;
+use crate::config::{Config, Options};
+use anyhow::{Context, Result};
+use apiserver::registry::Registry;
+use certificates::{Certificates, DnsProvider, Shares};
+use futures_util::future::BoxFuture;
+use runtime::{BoxError, TaskSet};
 use server_base::findings::{Checks, Finding};
 use server_base::peers::Peers;
 use server_base::tasks::spawn_until_shutdown;
@@ -21,15 +23,23 @@ pub(crate) struct AutomaticCertificates(Option<Arc<Certificates>>);
 impl AutomaticCertificates {
     /// Creates the component, and registers its check. Every replica reads certificates from the vault.
     pub(crate) fn new(
-        config: &Config,
+        (config, server_options): (&Config, &Options),
         vault: Arc<dyn Vault>,
-        metrics: &metrics::Metrics,
+        server: &apiserver::Server,
         checks: &Checks,
     ) -> Result<Self> {
         let Some(settings) = &config.certificates else { return Ok(Self(None)) };
-        let options = settings.options(config)?;
+        let mut options = settings.options(config)?;
+        options.shares = Some(Arc::new(AccountShares(server.registry())));
+        if !server_options.acme_dns_listen.is_empty() {
+            let ingress_domain = options.wildcard_domains.last();
+            let host = config.domain.as_ref().map(|domain| &domain.name).or(ingress_domain);
+            let host =
+                host.context("--acme-dns-listen needs a domain for the wildcard: pass --domain or --ingress-domain")?;
+            options.dns = Some(DnsProvider::name_server(host, server_options.acme_dns_listen.clone())?);
+        }
         let (limits, directory) = (options.limits, options.directory.clone());
-        let certificates = Arc::new(Certificates::new(options, vault, metrics.certificates.clone()));
+        let certificates = Arc::new(Certificates::new(options, vault, server.metrics().certificates.clone()));
         let checked = certificates.clone();
         checks.register(findings::CHECK, move || {
             let (certificates, directory) = (checked.clone(), directory.clone());
@@ -65,5 +75,20 @@ impl AutomaticCertificates {
             let certificates = certificates.clone();
             async move { certificates.run().await }
         });
+    }
+}
+
+/// The shares that `admin account set-limits` has set.
+struct AccountShares(Registry);
+
+impl Shares for AccountShares {
+    fn share_of<'a>(&'a self, tenant: &'a str) -> BoxFuture<'a, Result<Option<usize>, BoxError>> {
+        Box::pin(async move {
+            if !api::account::is_account_id(tenant) {
+                return Ok(None);
+            }
+            let share = self.0.account_max_certificates(tenant).await?;
+            Ok(share.map(|share| usize::try_from(share).unwrap_or(usize::MAX)))
+        })
     }
 }

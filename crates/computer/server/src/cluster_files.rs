@@ -10,6 +10,7 @@ use std::io::{self, ErrorKind};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
+use stored_files::{ClustersDirectory, Inventory};
 use vault::clusters::ClusterVaults;
 
 /// A [`LogicalClusters`] wrapper whose `purge` also deletes `clusters/<logical cluster>` in the state directory, and
@@ -17,24 +18,28 @@ use vault::clusters::ClusterVaults;
 pub(super) struct ClusterFileCleanup {
     pub inner: Arc<dyn LogicalClusters>,
     pub state_dir: PathBuf,
+    pub inventory: Inventory,
     pub vaults: ClusterVaults,
 }
 
 #[async_trait]
 impl LogicalClusters for ClusterFileCleanup {
     async fn purge(&self, cluster: &str) -> Result<(), LogicalClusterError> {
+        let cannot_delete_files = |error: io::Error| LogicalClusterError::Failed {
+            cluster: cluster.to_owned(),
+            reason: format!("cannot delete its files: {error}"),
+        };
+        self.inventory.require_mounted().await.map_err(cannot_delete_files)?;
         self.inner.purge(cluster).await?;
         // Such a name could refer to a directory other than the cluster's own.
         if cluster.is_empty() || cluster.starts_with('.') || cluster.contains('/') {
             return Ok(());
         }
-        let cluster_dir = self.state_dir.join("clusters").join(cluster);
+        self.inventory.forget_owner(cluster).await.map_err(cannot_delete_files)?;
+        let cluster_dir = ClustersDirectory::new(&self.state_dir).path().join(cluster);
         let result = runtime::spawn_blocking(move || std::fs::remove_dir_all(cluster_dir)).await;
         match result.map_err(io::Error::other).flatten() {
-            Err(error) if error.kind() != ErrorKind::NotFound => {
-                let reason = format!("cannot delete its files: {error}");
-                Err(LogicalClusterError::Failed { cluster: cluster.to_owned(), reason })
-            }
+            Err(error) if error.kind() != ErrorKind::NotFound => Err(cannot_delete_files(error)),
             _ => self.vaults.delete_all(cluster).await.map_err(|error| LogicalClusterError::Failed {
                 cluster: cluster.to_owned(),
                 reason: format!("cannot delete its secrets: {error}"),

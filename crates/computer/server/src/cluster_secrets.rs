@@ -49,6 +49,7 @@ impl ClusterSecrets {
         let Some(logical_cluster) = cluster.status.logical_cluster.as_deref() else {
             return Err(Failure::Api(ApiError::unavailable(format!("cluster {name:?} is not Ready yet; try again"))));
         };
+        self.registry.require_no_restore(logical_cluster).await.map_err(Failure::Api)?;
         let output = request.run(&self.vaults, logical_cluster).await;
         // A deletion removes the logical cluster and then its vault, so it misses a write that arrives later.
         if request.is_write() && !self.registry.has_logical_cluster(logical_cluster).await.map_err(Failure::Api)? {

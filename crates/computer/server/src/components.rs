@@ -2,7 +2,8 @@
 
 use crate::api_server::Api;
 use crate::certificates::AutomaticCertificates;
-use crate::config::Config;
+use crate::cloud_account::CloudAccount;
+use crate::config::{Config, UsageConfig};
 use crate::listen::SharedPorts;
 use applications::Runtime;
 use remote_disks::RemoteDisks;
@@ -21,6 +22,8 @@ use transport::certificates::CertificateSource;
 #[derive(Clone)]
 pub(crate) struct Core {
     pub(crate) config: Arc<Config>,
+    pub(crate) operator_info: ::gateway::OperatorInfo,
+    pub(crate) no_short_names: bool,
     pub(crate) application: Runtime,
     pub(crate) storage: Storage,
     pub(crate) ports: SharedPorts,
@@ -28,8 +31,10 @@ pub(crate) struct Core {
     pub(crate) ownership: Ownership,
     pub(crate) peers: Peers,
     pub(crate) nodes: NodeResources,
+    pub(crate) cloud: Option<CloudAccount>,
     pub(crate) transfers: Transfers,
     pub(crate) checks: Checks,
+    pub(crate) usage: UsageConfig,
     /// The source of automatic certificates, if they are enabled.
     pub(crate) certificates: Option<Arc<dyn CertificateSource>>,
     pub(crate) acme: AutomaticCertificates,

@@ -3,26 +3,32 @@
 pub(crate) mod api;
 pub(crate) mod audit;
 pub(crate) mod certificates;
+mod cloud;
 mod domain;
 pub(crate) mod gateway;
 mod images;
 pub(crate) mod ingress;
+mod notifications;
 pub(crate) mod relays;
 pub(crate) mod renting;
 pub(crate) mod replicas;
 pub(crate) mod ssh;
+mod usage;
 
 pub use self::api::ApiConfig;
 pub use self::audit::AuditConfig;
 pub use self::certificates::{CertificateConfig, DnsChallenge};
+pub use self::cloud::CloudConfig;
 pub use self::domain::Domain;
 pub use self::gateway::GatewayConfig;
 pub use self::images::ImageConfig;
 pub use self::ingress::IngressConfig;
+pub use self::notifications::{NotificationConfig, NotificationTarget};
 pub use self::relays::RelayConfig;
 pub use self::renting::RentingConfig;
-pub use self::replicas::ReplicaConfig;
+pub use self::replicas::{ReplicaCheck, ReplicaConfig};
 pub use self::ssh::SshConfig;
+pub use self::usage::UsageConfig;
 pub use server_base::agent::{AgentConfig, EmbeddedAgent};
 pub use server_base::log::LogConfig;
 pub use server_base::machines::MachineConfig;
@@ -30,6 +36,7 @@ pub use server_base::stores::StorageConfig;
 pub use server_base::vaults::{PreviousVault, VaultConfig};
 pub use transfers::backups::BackupConfig;
 
+use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -84,4 +91,26 @@ pub struct Config {
     pub renting: RentingConfig,
     /// The SSH gateway.
     pub ssh: Option<SshConfig>,
+}
+
+/// The settings that [`Config`] lacks. Programs build that with a literal, so it cannot get another field.
+#[derive(Clone, Default)]
+#[non_exhaustive]
+pub struct Options {
+    /// The receiver of the errors that the checks of `doctor` find.
+    pub notifications: Option<NotificationConfig>,
+    /// The measurement of the accounts' usage, and their monthly limits.
+    pub usage: UsageConfig,
+    /// The operator's contact address and legal documents.
+    pub operator_info: ::gateway::OperatorInfo,
+    /// Whether the requests to clusters are only counted, and not logged.
+    pub no_access_log: bool,
+    /// The checks that do not refuse the start of this replica.
+    pub skipped_replica_checks: Vec<ReplicaCheck>,
+    /// The addresses on which the server answers its own DNS-01 challenges. They replace [`CertificateConfig::dns`].
+    pub acme_dns_listen: Vec<SocketAddr>,
+    /// Whether accounts can take no new short names.
+    pub no_short_names: bool,
+    /// The cloud account in which clusters can run their nodes.
+    pub cloud: Option<CloudConfig>,
 }

@@ -1,16 +1,21 @@
 //! The checks of `doctor`.
 
+mod bucket;
 mod certificate_files;
 mod checks;
 mod dns;
 mod host;
+mod nfs;
+mod notifications;
 mod oauth;
 mod ports;
 mod probe;
 mod relays;
+mod suspended_nodes;
 
 pub use checks::check_offline;
 pub(crate) use checks::start;
+pub(crate) use suspended_nodes::register as check_suspended_nodes;
 
 pub(crate) use server_base::findings::Checks;
 pub use server_base::findings::{Finding, Report, Severity};

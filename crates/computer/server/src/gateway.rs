@@ -10,9 +10,10 @@ mod control_plane;
 
 use crate::accounts::UsageReader;
 use crate::components::Core;
-use crate::config::Config;
 use crate::config::gateway::{GatewayConfig, host_of, resolve_api_url, resolve_public_url};
+use crate::config::{CloudConfig, Config};
 use crate::listen::{Service, SharedPorts};
+use crate::owner_webhooks::OwnerWebhooks;
 use crate::renting::Market;
 use crate::ssh_gateway::BoundSshGateway;
 use anyhow::{Context, Result};
@@ -73,6 +74,13 @@ impl BoundGateway {
         &self.options
     }
 
+    /// Serves the node agents to cloud VMs, and lets the accounts in `config` choose the cloud.
+    pub(super) fn enable_cloud(&mut self, config: &CloudConfig, agent_downloads: axum::Router) {
+        self.options.agent_downloads = Some(agent_downloads);
+        self.options.cloud_accounts.clone_from(&config.accounts);
+        self.options.offers_cloud_to_all = config.allows_all_accounts;
+    }
+
     /// The name or IP address that the API server's certificate must include.
     pub(super) fn api_host(&self) -> String {
         host_of(&self.api_url)
@@ -84,6 +92,7 @@ impl BoundGateway {
         core: &Core,
         market: Option<Market>,
         endpoint: Option<links::Endpoint>,
+        webhooks: Option<Arc<OwnerWebhooks>>,
         tasks: &mut TaskSet,
     ) -> Result<()> {
         let Self { listener, terminates_tls, ssh, mut options, api_url } = self;
@@ -106,11 +115,13 @@ impl BoundGateway {
         };
         // `gateway::Options` is non-exhaustive, so its services cannot be set in a struct expression.
         options.certificates = core.certificates.clone().filter(|_| terminates_tls);
+        options.operator_info = core.operator_info.clone();
         options.owners = core.peers.owners();
         options.access_updates = Some(core.api.settings.gateway_access());
         options.transfers = Some(Arc::new(core.transfers.clone()));
         options.secrets = Some(Arc::new(core.api.secrets.clone()));
-        options.registries = Some(crate::registries::start(core, tasks));
+        options.registries = Some(crate::registries::start(core, gateway::registry_hosts(&options.public_url), tasks));
+        options.webhooks = webhooks.map(|webhooks| webhooks as Arc<dyn gateway::Webhooks>);
         options.renting = market.map(|market| market.gateway_service);
         options.ssh = ssh.as_ref().map(|ssh| ssh.key_routes.clone());
         let url = origin(&options.public_url);

@@ -3,21 +3,30 @@
 pub use crate::config::ImageConfig;
 
 use super::pod_images::PodImageLister;
+use crate::accounts::ImageQuota;
 use crate::config::Config;
 use anyhow::{Context, Result};
+use apiserver::registry::Registry;
 use compute_api::{DiskAttacher, NodeService};
 use controller_runtime::Client;
-use images::{CacheLimits, ImageService, Listed, Store};
+use images::{CacheLimits, ImageService, Listed, Overflow, Store};
+use runtime::TaskSet;
 use server_base::files::tolerate_full_disk;
+use server_base::tasks::spawn_until_shutdown;
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
+use stored_files::{ClustersDirectory, Owner};
 
 /// The directory in which replicas keep the imported images. It is on their shared file system.
 const SHARED_IMPORTS_DIRECTORY: &str = "clusters/.images";
+/// How long an image stays in an account's overflow directory after a node has requested it, unless it is attached.
+const OVERFLOW_MIN_AGE: Duration = Duration::from_secs(300);
+const OVERFLOW_SWEEP_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Opens the image store of a state directory.
 pub fn open_store(state_dir: &Path, limits: CacheLimits) -> Result<Store> {
-    Store::open(&state_dir.join("images"), limits)
+    Store::open(&state_dir.join(Owner::ImageStore.parent()), limits)
         .with_context(|| format!("cannot open the images in {}", state_dir.display()))
 }
 
@@ -55,22 +64,45 @@ pub(super) async fn prepare_store(config: &Config) -> Result<Store> {
     .await?
 }
 
+/// Opens the directories for the accounts' images that do not fit in the cache, and starts to remove the unused ones.
+pub(super) fn start_overflow(config: &Config, registry: Registry, tasks: &mut TaskSet) -> Overflow {
+    let quota = Arc::new(ImageQuota { registry, state_dir: config.state_dir.clone() });
+    let directory = volumes::image_overflow_directory(&config.state_dir);
+    let overflow = Overflow::new(directory, config.images.cache.min_free_bytes, quota);
+    let swept = overflow.clone();
+    spawn_until_shutdown(tasks, "image overflow", move || {
+        let overflow = swept.clone();
+        async move {
+            loop {
+                tokio::time::sleep(OVERFLOW_SWEEP_INTERVAL).await;
+                let overflow = overflow.clone();
+                if let Err(error) = runtime::spawn_blocking(move || overflow.remove_unused(OVERFLOW_MIN_AGE)).await? {
+                    tracing::warn!(%error, "cannot remove the unused images of accounts");
+                }
+            }
+        }
+    });
+    overflow
+}
+
 /// Creates the service from which nodes request images.
 pub(super) fn create_service(
     config: &Config,
     store: Store,
+    overflow: Overflow,
     disk_attacher: Arc<dyn DiskAttacher>,
     client: &Client,
     registry_hosts: Vec<String>,
 ) -> Arc<dyn NodeService> {
     let mut options = config.images.options.clone();
     options.registries.proxy = config.images.proxy();
-    let service = ImageService::new(store, config.state_dir.join("clusters"), disk_attacher, options);
+    let service = ImageService::new(store, config.state_dir.join(ClustersDirectory::NAME), disk_attacher, options);
     let credentials = config.images.credentials.iter().cloned();
     let shared_pulls = credentials
         .fold(images::SharedPulls::new(api::account::account_of), |shared, (host, credential)| {
             shared.credential(host, credential)
         });
-    let service = service.with_shared_pulls(shared_pulls).with_account_registries(registry_hosts);
+    let service =
+        service.with_shared_pulls(shared_pulls).with_account_registries(registry_hosts).with_overflow(overflow);
     Arc::new(service.restricted_to(Arc::new(PodImageLister(client.clone()))))
 }

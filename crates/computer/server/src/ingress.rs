@@ -2,11 +2,14 @@
 //!
 //! The proxy reaches Pods through the *tunnel* that each node keeps open to the API server.
 
+mod name_reservations;
 mod port_reservations;
 
+use self::name_reservations::StoredNames;
 use self::port_reservations::StoredReservations;
 use crate::components::Core;
 use crate::config::Config;
+use crate::exhausted_accounts::ExhaustedAccounts;
 use crate::listen::Service;
 use anyhow::{Context, Result};
 use api::Cluster;
@@ -42,6 +45,7 @@ pub(super) fn start(core: &Core, informers: &Informers, tasks: &mut TaskSet) -> 
     let (tunnels, traffic) = (core.api.tunnels.clone(), Traffic::default());
     let tunnel_traffic = traffic.clone();
     tunnels.observe_streams(move |cluster| Box::new(tunnel_traffic.begin(cluster)));
+    let takedowns = crate::takedowns::start(core, informers, tasks);
     let (Some(config), Some(component)) = (&core.config.ingress, core.application.component(names::INGRESS)) else {
         return Ok(Ingress { url: None, traffic });
     };
@@ -50,7 +54,8 @@ pub(super) fn start(core: &Core, informers: &Informers, tasks: &mut TaskSet) -> 
 
     // Browsers send cookies to every port of a host, so no cluster may serve the web console's host.
     let console_host = core.config.gateway.as_ref().and_then(|gateway| gateway.public_url.as_ref()?.host_str());
-    let (defaults, open_files) = (ingress::Options::default(), server_base::file_limit::soft_limit());
+    let defaults = ingress::Options::default();
+    let open_files = server_base::file_limit::soft_limit();
     let options = ingress::Options {
         domain: config.domain.clone().unwrap_or(defaults.domain),
         reserved_hosts: console_host.map(str::to_owned).into_iter().collect(),
@@ -83,14 +88,23 @@ pub(super) fn start(core: &Core, informers: &Informers, tasks: &mut TaskSet) -> 
         None => url_pattern(&options.domain, "http", &ports),
     };
     tracing::info!(url, "serving Ingresses");
-    let clusters =
-        Arc::new(HostedClusters { link: component.link_to(names::NODES), tunnels, traffic: traffic.clone() });
+    let clusters = Arc::new(HostedClusters {
+        link: component.link_to(names::NODES),
+        tunnels,
+        traffic: traffic.clone(),
+        exhausted: ExhaustedAccounts::new(informers),
+    });
     if let Some(tenant_domains) = config.tenant_domains.clone() {
         let domain = options.domain.clone();
         core.checks.register(DOMAINS_CHECK, move || check_resolver(tenant_domains.clone(), domain.clone()));
     }
+    let mut short_names = ingress::ShortNames::new(Arc::new(StoredNames(core.storage.store.clone())));
+    short_names.allows_new = !core.no_short_names;
     let mut builder = ingress::Builder::new(options)
+        .short_names(short_names)
         .gateway_api()
+        .takedowns(takedowns, crate::takedowns::offline_page(&core.operator_info))
+        .request_log(core.api.request_logs.clone())
         .drain(core.ports.drain.clone())
         .certificates(core.certificates.clone())
         .tenant_domains(config.tenant_domains.clone())
@@ -183,6 +197,7 @@ struct HostedClusters {
     link: Link,
     tunnels: Arc<TunnelHub>,
     traffic: Traffic,
+    exhausted: ExhaustedAccounts,
 }
 
 #[async_trait]
@@ -195,6 +210,10 @@ impl ingress::Clusters for HostedClusters {
         Box::new(self.traffic.begin(cluster))
     }
 
+    fn limit_reached(&self, cluster: &str) -> Option<&'static str> {
+        self.exhausted.refusal(cluster)
+    }
+
     async fn connect(
         &self,
         cluster: &str,
@@ -202,6 +221,6 @@ impl ingress::Clusters for HostedClusters {
         address: SocketAddr,
     ) -> Result<Box<dyn ingress::Stream>, BoxError> {
         self.link.check()?;
-        Ok(Box::new(TunnelHub::connect(&self.tunnels, cluster, node, address).await?))
+        Ok(self.exhausted.end_at_limit(cluster, TunnelHub::connect(&self.tunnels, cluster, node, address).await?))
     }
 }

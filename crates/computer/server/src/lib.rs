@@ -8,7 +8,7 @@
 //! | The requester of one account, without a gateway | [`embedded_requester`] |
 //!
 //! To add a component to the control plane, give it a module with a `start` function, add its
-//! configuration to [`Config`] and its checks to [`Config::validate`], and call `start` in `wiring.rs`.
+//! configuration to [`Options`], and call `start` in `wiring.rs`.
 //!
 //! The program and its tests are the only users of this crate, and its interface changes with the program's flags. To embed an API
 //! server in another program, use the crate `control-plane`.
@@ -19,18 +19,22 @@ mod application;
 mod audit;
 mod certificates;
 mod claim_warnings;
+mod cloud_account;
+mod cloud_nodes;
 mod cluster_files;
 mod cluster_secrets;
 mod components;
 pub mod config;
 pub mod doctor;
 pub mod embedded_requester;
+mod exhausted_accounts;
 mod gateway;
 mod handle;
 pub mod images;
 mod infra;
 mod ingress;
 mod ingress_warnings;
+mod inventory;
 mod link;
 mod listen;
 mod local_host;
@@ -38,6 +42,7 @@ mod monitoring;
 mod node_hosts;
 mod node_services;
 mod node_suspension;
+mod owner_webhooks;
 mod pod_images;
 mod reexports;
 pub mod registries;
@@ -45,18 +50,23 @@ mod relays;
 mod rentals;
 mod renting;
 mod replication;
+mod request_log;
 mod retained_logs;
 #[cfg(test)]
 mod schemas;
 mod settings;
 mod shutdown;
+mod sleep_warnings;
 mod ssh_gateway;
 mod startup;
+mod takedowns;
+mod usage;
 mod validation;
 mod volume_flush;
+mod webhook;
 mod wiring;
 
-pub use self::config::Config;
+pub use self::config::{Config, Options};
 pub use self::handle::Handle;
 pub use self::reexports::{backups, bidder, encryption, file_limit, files, kubeconfig, relay_exposure, stores};
 pub use self::replication::ReplicaStatus;
@@ -73,13 +83,19 @@ use anyhow::{Context, Result};
 ///
 /// `application` must have at least the [roots](Config::roots) of `config`.
 pub async fn run(config: Config, application: applications::Runtime) -> Result<()> {
+    run_with(config, Options::default(), application).await
+}
+
+/// Like [`run`], with further settings.
+pub async fn run_with(config: Config, options: Options, application: applications::Runtime) -> Result<()> {
     config.log.init()?;
     config.validate()?;
     file_limit::raise();
     let (lifecycle, requests) = Lifecycle::start(config.drain_timeout);
     shutdown::forward_signals(requests).context("cannot handle signals")?;
     let providers = config.complete(Providers::default());
-    let Some(mut started) = Box::pin(startup::start(config, application, providers, lifecycle, Scope::Process)).await?
+    let Some(mut started) =
+        Box::pin(startup::start(config, options, application, providers, lifecycle, Scope::Process)).await?
     else {
         return Ok(());
     };
@@ -97,10 +113,15 @@ pub async fn run(config: Config, application: applications::Runtime) -> Result<(
 /// Unlike [`run`], this sets no logger, handles no signal and changes no limit of the process, so one process can hold
 /// several servers. Dropping the future stops the components that have started.
 pub async fn start(config: Config, providers: Providers) -> Result<Handle> {
+    start_with(config, Options::default(), providers).await
+}
+
+/// Like [`start`], with further settings.
+pub async fn start_with(config: Config, options: Options, providers: Providers) -> Result<Handle> {
     let providers = config.complete(providers);
     config.validate_for(&providers)?;
     let application = applications::Runtime::from_specs(config.roots(), None);
     let (lifecycle, requests) = Lifecycle::start(config.drain_timeout);
-    let started = Box::pin(startup::start(config, application, providers, lifecycle, Scope::Embedded)).await?;
+    let started = Box::pin(startup::start(config, options, application, providers, lifecycle, Scope::Embedded)).await?;
     Ok(Handle::spawn(started.context("the control plane stopped while it was starting")?, requests))
 }

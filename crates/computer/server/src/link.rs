@@ -98,12 +98,12 @@ pub(super) async fn open(core: &Core, tasks: &mut TaskSet) -> Result<Option<Link
     Ok(Some(Link { endpoint, ticket, reachability, server_key }))
 }
 
-/// Accepts connections at the server's ticket until `tasks` shuts down. `serve_guests` adds the protocols of rented VMs,
-/// if the server rents any.
+/// Accepts connections at the server's ticket until `tasks` shuts down. With `guest_routes`, it also serves the calls
+/// and the disks of remote VMs.
 pub(super) async fn serve(
     core: &Core,
     link: Option<&Link>,
-    serve_guests: Option<impl FnOnce(&Endpoint)>,
+    guest_routes: Option<axum::Router>,
     tasks: &mut TaskSet,
 ) -> Result<()> {
     let root = core.api.client.cluster(api::account::ROOT);
@@ -124,8 +124,9 @@ pub(super) async fn serve(
     let api_address = local_address(core.api.address);
     // The dumbpipe protocol carries one TCP connection per stream.
     endpoint.serve(dumbpipe::ALPN, dumbpipe::forward_to(core.ports.api_only_address.unwrap_or(api_address)));
-    if let Some(serve_guests) = serve_guests {
-        serve_guests(&endpoint);
+    if let Some(routes) = guest_routes {
+        endpoint.serve(links::http::ALPN, links::http::server(routes));
+        endpoint.serve(remote_disks::ALPN, core.nodes.rented_disks.handler());
         if let Some(reachability) = &link.reachability {
             reachability.send_reports(&endpoint, &core.peers, tasks);
         }

@@ -104,6 +104,12 @@ impl NodeHosts {
         Ok(serde_json::to_vec(&outcome)?)
     }
 
+    /// Returns the name of the replica on a VM's host, unless that is this one, or the machine is rented.
+    pub(crate) async fn other_host(&self, machine: &MachineId) -> Result<Option<String>, BoxError> {
+        let Some(replica) = self.peers.ownership.replica() else { return Ok(None) };
+        Ok(self.machines.replica_of(machine).await?.filter(|host| *host != replica.options().name))
+    }
+
     /// Calls the replica on a VM's host. Returns `None` if that is this one, or the machine is rented.
     async fn call_host<T: DeserializeOwned>(
         &self,
@@ -112,8 +118,7 @@ impl NodeHosts {
         call: &(impl Serialize + Sync),
     ) -> Result<Option<T>, BoxError> {
         let Some(replica) = self.peers.ownership.replica() else { return Ok(None) };
-        let host = self.machines.replica_of(machine).await?;
-        let Some(host) = host.filter(|host| *host != replica.options().name) else { return Ok(None) };
+        let Some(host) = self.other_host(machine).await? else { return Ok(None) };
         let address = replica.table().members.get(&host).map(|member| member.address.clone());
         let address = address.ok_or("the replica on the VM's host is not running; start it, or delete the node")?;
         let response = self.peers.call(&address, service, &serde_json::to_vec(call)?).await?;

@@ -64,6 +64,8 @@ impl NodeRequestHandler for NodeServiceRouter {
         };
         let machine = services.machine_index.get(cluster, node);
         let machine = machine.ok_or_else(|| ApiError::unavailable(format!("node {node} has no NodeClaim")))?;
-        service.call(&CallingNode { cluster: cluster.to_owned(), name: node.to_owned(), machine }, body).await
+        let node = CallingNode { cluster: cluster.to_owned(), name: node.to_owned(), machine };
+        let service = service.clone();
+        controller_runtime::run_isolated(cluster, Box::pin(async move { service.call(&node, body).await })).await
     }
 }

@@ -3,34 +3,82 @@
 use apimachinery::status::ApiError;
 use async_trait::async_trait;
 use compute_api::{Architecture, CallingNode};
-use controller_runtime::{Client, ListOptions};
+use controller_runtime::{Client, ListOptions, encode};
 use images::PodImages;
-use k8s_openapi::api::core::v1::{Node, Pod, PodSpec};
+use k8s_openapi::api::core::v1::Pod;
+use serde::Deserialize;
+use std::collections::{BTreeMap, BTreeSet};
 
-/// Reads Pods from the API server, because a node may learn of a Pod before an informer does.
+/// Reads Pods from the API server, because a node may learn of a Pod before an informer does. It decodes only the fields
+/// that it needs, because a whole Pod can take a hundred times the size of its JSON.
 pub(super) struct PodImageLister(pub(super) Client);
+
+#[derive(Deserialize)]
+struct PartialPod {
+    spec: Option<PartialSpec>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct PartialSpec {
+    init_containers: Option<Vec<Container>>,
+    containers: Option<Vec<Container>>,
+    ephemeral_containers: Option<Vec<Container>>,
+    volumes: Option<Vec<Volume>>,
+}
+
+#[derive(Deserialize)]
+struct Container {
+    image: Option<String>,
+}
+
+#[derive(Deserialize)]
+struct Volume {
+    image: Option<ImageSource>,
+}
+
+#[derive(Deserialize)]
+struct ImageSource {
+    reference: Option<String>,
+}
+
+#[derive(Deserialize)]
+struct PartialNode {
+    metadata: Labels,
+}
+
+#[derive(Deserialize)]
+struct Labels {
+    labels: Option<BTreeMap<String, String>>,
+}
 
 #[async_trait]
 impl PodImages for PodImageLister {
     async fn on_node(&self, node: &CallingNode) -> Result<Vec<String>, ApiError> {
         let on_node = ListOptions::fields(format!("spec.nodeName={}", node.name));
-        let pods = self.0.cluster(node.cluster.as_str()).list::<Pod>("", &on_node).await.map_err(ApiError::internal)?;
-        Ok(pods.into_iter().filter_map(|pod| pod.spec).flat_map(image_names).collect())
+        let client = self.0.cluster(node.cluster.as_str());
+        let mut names = BTreeSet::new();
+        let collect = |pod: PartialPod| names.extend(pod.spec.into_iter().flat_map(image_names));
+        client.resource::<Pod>().list_partial("", &on_node, collect).await.map_err(ApiError::internal)?;
+        Ok(Vec::from_iter(names))
     }
 
     async fn architecture(&self, node: &CallingNode) -> Result<Architecture, ApiError> {
-        let object =
-            self.0.cluster(node.cluster.as_str()).get::<Node>("", &node.name).await.map_err(ApiError::internal)?;
-        Ok(Architecture::from_labels(object.and_then(|object| object.metadata.labels).as_ref()))
+        let path = format!("/api/v1/nodes/{}", encode(&node.name));
+        let labels = match self.0.cluster(node.cluster.as_str()).get_json::<PartialNode>(&path).await {
+            Ok(object) => object.metadata.labels,
+            Err(error) if error.is_not_found() => None,
+            Err(error) => return Err(ApiError::internal(error)),
+        };
+        Ok(Architecture::from_labels(labels.as_ref()))
     }
 }
 
 /// The images of a Pod's containers and image volumes.
-fn image_names(spec: PodSpec) -> impl Iterator<Item = String> {
-    let containers = spec.init_containers.into_iter().flatten().chain(spec.containers).map(|container| container.image);
-    let ephemeral_containers = spec.ephemeral_containers.into_iter().flatten().map(|container| container.image);
+fn image_names(spec: PartialSpec) -> impl Iterator<Item = String> {
+    let containers = [spec.init_containers, spec.containers, spec.ephemeral_containers].into_iter().flatten().flatten();
     let volumes = spec.volumes.into_iter().flatten().map(|volume| volume.image?.reference);
-    containers.chain(ephemeral_containers).chain(volumes).flatten()
+    containers.map(|container| container.image).chain(volumes).flatten()
 }
 
 #[cfg(test)]

@@ -44,6 +44,7 @@ pub mod relay_exposure {
 
 /// The store of a state directory.
 pub mod stores {
+    pub use crate::replication::reserve_first_start;
     pub use server_base::stores::{
         StorageConfig, lock_state, require_embedded, require_unused, store_path, write_store_file,
     };

@@ -8,12 +8,14 @@
 //!
 //! With several replicas, the owner of an account's shard runs its contracts and serves its nodes' disks.
 
-mod agent_download;
+pub(crate) mod agent_download;
+mod bidder_check;
 pub(crate) mod disks;
 mod guest_calls;
 mod sharding;
 mod unknown_vms;
 
+use self::agent_download::Downloads;
 use self::guest_calls::GuestCalls;
 use self::sharding::ContractSharding;
 use crate::components::Core;
@@ -22,7 +24,6 @@ use anyhow::{Context, Result, anyhow};
 use api::market::NodeSource;
 use applications::{ComponentSpec, Link, names};
 use async_trait::async_trait;
-use atproto::http::origin;
 use atproto::{Did, HttpClient, Resolver, Url, oauth};
 use axum::extract::Request;
 use axum::response::Response;
@@ -52,10 +53,9 @@ pub(super) struct Market {
 }
 
 impl Market {
-    /// Serves the calls and the disks of rented VMs at the server's ticket.
-    pub(super) fn serve_guests(&self, core: &Core, endpoint: &links::Endpoint) {
-        endpoint.serve(links::http::ALPN, links::http::server(self.guest_calls.link_routes()));
-        endpoint.serve(remote_disks::ALPN, core.nodes.rented_disks.handler());
+    /// Returns the routes that rented VMs call at the server's ticket.
+    pub(super) fn link_routes(&self) -> axum::Router {
+        self.guest_calls.link_routes()
     }
 
     /// On a replica, loads and continues the contracts of the shards that `shards` adds.
@@ -75,6 +75,7 @@ pub(super) async fn start(
     core: &Core,
     informers: &Informers,
     gateway: &gateway::Options,
+    downloads: &Downloads,
     link: &crate::link::Link,
     tasks: &mut TaskSet,
 ) -> Result<Option<Market>> {
@@ -87,10 +88,7 @@ pub(super) async fn start(
     let vault = component.vault(core.storage.vault.clone());
     // The users' OAuth sessions belong to the gateway.
     let session_vault = gateway_component.vault(core.storage.vault.clone());
-    let (server_config, local_agent) = (core.config.clone(), core.nodes.agent.clone());
-    let downloads = runtime::spawn_blocking(move || agent_download::open_all(&server_config, &local_agent)).await??;
-    let agent_origin = origin(config.agent_url.as_ref().unwrap_or(&gateway.public_url));
-    let agents: Vec<_> = downloads.iter().map(|download| download.describe(&agent_origin)).collect();
+    let agents = downloads.agents();
     let resolver = Resolver::new(HttpClient::new(gateway.http.clone()), gateway.resolver.clone());
     let scopes = format!("{} {}", market::scopes::requester(), infra::scopes());
     let oauth = gateway::oauth_client(gateway, resolver.clone(), session_vault, &scopes).await?;
@@ -110,6 +108,7 @@ pub(super) async fn start(
     let network = Network::new(resolver, Some(link.endpoint.clone()));
     crate::settings::renting::follow_sources(&core.application, &network, tasks).await;
     warn_about_relays(&network, &network.sources().unwrap_or_default().relays, tasks);
+    bidder_check::register(&core.checks, &network);
     let root = client.cluster(api::account::ROOT);
     let contracts = match core.ownership.replica() {
         Some(replica) => {
@@ -159,7 +158,7 @@ pub(super) async fn start(
     let guest_calls =
         GuestCalls::start(contracts.clone(), requester.guest_api(), rentals.guest_api(), core.peers.clone(), tasks);
     let gateway_service = Arc::new(GatewayRenting {
-        routes: contracts.router().merge(agent_download::router(&downloads)).merge(guest_calls.public_routes()),
+        routes: contracts.router().merge(downloads.router()).merge(guest_calls.public_routes()),
         requester: requester.clone(),
         rentals: rentals.clone(),
         infra,

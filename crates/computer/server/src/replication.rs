@@ -3,12 +3,19 @@
 //! Clusters are divided into *shards*. Each replica runs the controllers for its own shards, and forwards other
 //! requests to their owners. The owner of the first shard, the *leader*, also runs the tasks that exist once per store.
 
+mod address;
 mod drain;
+mod flags;
 mod identity;
+mod locks;
+mod membership;
+mod migration;
 
 pub(crate) use self::identity::shared_secret;
+pub(crate) use self::membership::Membership;
+pub use self::migration::reserve_first_start;
 
-use crate::config::Config;
+use crate::config::{Config, Options};
 use anyhow::{Context, Result, anyhow};
 use api::NodeClaim;
 use apiserver::routing::{Route, Router, StreamHandler};
@@ -73,10 +80,11 @@ impl Replication {
     /// Joins the replicas. Returns `None` with the embedded store, which only one process can open.
     pub(super) async fn join(
         config: &Config,
+        server_options: &Options,
         store: &Arc<dyn Store>,
         vaults: &Vaults,
         address: SocketAddr,
-    ) -> Result<Option<Self>> {
+    ) -> Result<Option<(Self, Membership)>> {
         let state_dir = &config.state_dir;
         if config.storage.url.is_none() {
             // The file exists only if an earlier run used an external store.
@@ -87,6 +95,7 @@ impl Replication {
         let address = config.replicas.address.clone().unwrap_or_else(|| identity::default_address(address));
         let mut options = replicas::Options::new(identity::name(state_dir)?, address);
         options.lease_duration = config.replicas.lease_duration;
+        options.shared_flags = flags::shared(config, server_options);
         if config.volumes.max_cluster_bytes > 0 {
             options.shared_settings.insert(SHARED_VOLUMES.to_owned(), identity::volume_directory_id(state_dir)?);
         }
@@ -96,20 +105,17 @@ impl Replication {
         if config.gateway.is_some() {
             options.shared_settings.insert(SAME_GATEWAY.to_owned(), String::new());
         }
-        if let Some(gateway) = &config.gateway {
-            let url = gateway.public_url.as_ref().map_or_else(|| "unset".to_owned(), ToString::to_string);
-            options.shared_flags.insert("--public-url".to_owned(), url);
-        }
         if config.renting.is_enabled() {
             options.shared_settings.insert(SAME_RENTING.to_owned(), String::new());
-            if config.volumes.max_cluster_bytes == 0 {
-                options.shared_settings.insert(SHARED_DISKS.to_owned(), identity::volume_directory_id(state_dir)?);
-            }
+        }
+        let has_remote_nodes = config.renting.is_enabled() || server_options.cloud.is_some();
+        if has_remote_nodes && config.volumes.max_cluster_bytes == 0 {
+            options.shared_settings.insert(SHARED_DISKS.to_owned(), identity::volume_directory_id(state_dir)?);
         }
 
         let secret = identity::shared_secret(&*vaults.vault(store)).await?.into();
-        let replica = Replica::join(store.clone(), options).await.context("cannot join the replicas")?;
-        Ok(Some(Self { replica, services: Services::default(), secret }))
+        let membership = Membership::join(config, server_options, store, options).await?;
+        Ok(Some((Self { replica: membership.replica.clone(), services: Services::default(), secret }, membership)))
     }
 
     /// Wraps the VM provider so that it records this host's VMs, and destroys those that other replicas release.

@@ -4,13 +4,13 @@ use crate::api_server::Listener;
 use crate::components::Core;
 use crate::gateway::BoundGateway;
 use crate::listen::SharedPorts;
-use crate::replication::Replication;
+use crate::replication::{Membership, Replication};
 use crate::shutdown::{Lifecycle, Resources};
 use crate::wiring::ShardWorkload;
-use crate::{Config, doctor, renting};
+use crate::{Config, Options, doctor, renting};
 use anyhow::{Context, Result};
 use durable_files::AtomicFile;
-use replicas::{Replica, Shards};
+use replicas::Shards;
 use runtime::TaskSet;
 use server_base::Providers;
 use server_base::credential::{self, AdminKubeconfigIssuer};
@@ -39,24 +39,19 @@ pub(crate) struct Started {
     resources: Resources,
 }
 
-/// Ends a replica's heartbeats with the server. The API server's handlers can keep the replica itself in memory.
-struct Membership(Replica);
-
-impl Drop for Membership {
-    fn drop(&mut self) {
-        self.0.abandon();
-    }
-}
-
 /// Starts a control plane whose configuration is valid. Returns `None` if it is stopped before its store is open.
 pub(crate) async fn start(
     config: Config,
+    options: Options,
     application: applications::Runtime,
     providers: Providers,
     lifecycle: Arc<Lifecycle>,
     scope: Scope,
 ) -> Result<Option<Started>> {
     let started = Instant::now();
+    if let Some(cloud) = &options.cloud {
+        cloud.validate(&config)?;
+    }
     let state_dir = config.state_dir.clone();
     files::private_directory(&state_dir)?;
     let shutdown = lifecycle.shutdown.clone();
@@ -84,8 +79,7 @@ pub(crate) async fn start(
         }
     }
     let gateway = BoundGateway::bind(&config, &ports, kubeconfig_address)?;
-    let replication = Replication::join(&config, &store, &vaults, address).await?;
-    let membership = replication.as_ref().map(|replication| Membership(replication.replica.clone()));
+    let (replication, mut membership) = Replication::join(&config, &options, &store, &vaults, address).await?.unzip();
     if replication.is_some() {
         // A load balancer checks `/readyz` for all ports, and the API is the first to open.
         lifecycle.drain.withdraw();
@@ -94,10 +88,15 @@ pub(crate) async fn start(
 
     let listener = Listener { socket: listener, public_host: gateway.as_ref().map(BoundGateway::api_host) };
     let storage = Storage::new(store, vaults);
+    let settings = (config, &options);
     let core =
-        Core::start(config, &providers, application, storage, (ports, listener), replication.as_ref(), &mut tasks)
-            .await?;
-    doctor::start(&core, &mut tasks);
+        Core::start(settings, &providers, application, storage, (ports, listener), replication.as_ref(), &mut tasks)
+            .await?
+            .with_usage(options.usage);
+    if let Some(membership) = &mut membership {
+        membership.finish_start(&core.config, &core.peers, &tasks).await?;
+    }
+    doctor::start(&core, options.notifications, &mut tasks);
     let admin_issuer = AdminKubeconfigIssuer::new(&core.api.server, address);
     match &replication {
         Some(replication) => {
@@ -134,8 +133,8 @@ impl Started {
             lifecycle.finish_handover(resources).await;
             return (stopped, None);
         }
-        if let Some(Membership(replica)) = &membership {
-            replica.leave().await;
+        if let Some(membership) = &membership {
+            membership.replica.leave().await;
         }
         (stopped, Some(resources))
     }

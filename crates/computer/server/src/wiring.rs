@@ -16,22 +16,26 @@ pub(crate) use self::workload::ShardWorkload;
 use crate::api_server::{self, Api, Listener};
 use crate::application::SuspendableNodes;
 use crate::certificates::AutomaticCertificates;
+use crate::cloud_nodes::{self, CloudRouter};
 use crate::components::{Core, NodeResources};
+use crate::config::UsageConfig;
 use crate::gateway::BoundGateway;
 use crate::ingress::Ingress;
 use crate::listen::SharedPorts;
 use crate::local_host::{self, LocalHost};
 use crate::node_hosts::NodeHosts;
 use crate::node_services::NodeServices;
-use crate::node_suspension::{LocalSuspender, TrafficWaker};
+use crate::node_suspension::{LocalSuspender, RecordedWork, TrafficWaker};
+use crate::renting::agent_download::Downloads;
 use crate::renting::disks::{self, RentedDisks};
 use crate::renting::{self, Market};
 use crate::replication::Replication;
 use crate::volume_flush::TunnelFlusher;
-use crate::{Config, link, monitoring};
+use crate::{Config, Options, link, monitoring};
 use anyhow::{Context, Result};
 use api::account::ROOT;
 use applications::{Runtime, names};
+use cloud::CloudNodes;
 use clusters::{Clusters, MachineIndex};
 use compute_api::{DiskAttacher, NodeProvider};
 use controller_runtime::{InformerOptions, Informers};
@@ -54,6 +58,7 @@ pub(crate) struct Controllers {
     pub(crate) informers: Arc<Informers>,
     link: Option<link::Link>,
     market: Option<Market>,
+    cloud: Option<Arc<CloudNodes>>,
     provider: Arc<ProviderRouter<Machines<dyn NodeHost>>>,
 }
 
@@ -76,7 +81,7 @@ impl Controllers {
 impl Core {
     /// The first phase.
     pub(crate) async fn start(
-        config: Config,
+        (config, options): (Config, &Options),
         providers: &Providers,
         application: Runtime,
         storage: Storage,
@@ -90,7 +95,7 @@ impl Core {
             .context("cannot open the disks of rented nodes")?;
         let images = crate::images::prepare_store(&config).await?;
         let checks = Checks::default();
-        let api = Api::start(&config, &application, &storage, listener, replication, tasks).await?;
+        let api = Api::start(&config, options, &application, &storage, listener, replication, tasks).await?;
         let ownership =
             Ownership::new(replication.map(|replication| replication.replica.clone()), api.server.accounts());
         let services = replication.map(|replication| replication.services.clone()).unwrap_or_default();
@@ -108,6 +113,7 @@ impl Core {
             vaults: api.secrets.vaults.clone(),
             node_disks,
             peers: &peers,
+            inventory: api.inventory.clone(),
             checks: &checks,
         };
         let transfers = transfers::start(&transfer_settings(&config), sources, tasks).await?;
@@ -115,10 +121,13 @@ impl Core {
             Some(replication) => replication.share_machines(provider.clone(), &api.client, tasks).await?,
             None => Machines::unshared(provider.clone()),
         };
+        let cloud = crate::cloud_account::open(options.cloud.as_ref(), &storage, &api.server, &checks).await?;
         let nodes = NodeResources { host: provider, machines, images, rented_disks, agent };
-        let acme = AutomaticCertificates::new(&config, storage.vault.clone(), &api.server.metrics(), &checks)?;
+        let acme = AutomaticCertificates::new((&config, options), storage.vault.clone(), &api.server, &checks)?;
         Ok(Self {
             config: Arc::new(config),
+            operator_info: options.operator_info.clone(),
+            no_short_names: options.no_short_names,
             application,
             storage,
             ports,
@@ -126,29 +135,50 @@ impl Core {
             ownership,
             peers,
             nodes,
+            cloud,
             transfers,
             checks,
+            usage: UsageConfig::default(),
             certificates: acme.source(),
             acme,
         })
+    }
+
+    /// Applies the settings for usage. It must precede the second phase.
+    pub(crate) fn with_usage(self, usage: UsageConfig) -> Self {
+        self.api.server.registry().set_monthly_limits(usage.limits);
+        Self { usage, ..self }
     }
 
     /// The second phase, which begins with the clusters in `shards`.
     pub(crate) async fn start_controllers(
         &self,
         shards: Shards,
-        gateway: Option<BoundGateway>,
+        mut gateway: Option<BoundGateway>,
         tasks: &mut TaskSet,
     ) -> Result<Controllers> {
         self.application.begin_startup();
         let link = link::open(self, tasks).await?;
         let informers = self.informers(shards);
-        let market = match (&gateway, &link) {
-            (Some(gateway), Some(link)) => renting::start(self, &informers, gateway.options(), link, tasks).await?,
-            _ => None,
-        };
-        let provider = self.node_provider(market.as_ref());
-        let controllers = Controllers { informers, link, market, provider: provider.clone() };
+        let mut market = None;
+        let mut cloud = None;
+        let has_remote_nodes = self.config.renting.is_enabled() || self.cloud.is_some();
+        if has_remote_nodes
+            && let Some(gateway) = &mut gateway
+            && let Some(link) = &link
+        {
+            let downloads = Downloads::open(self, gateway.options()).await?;
+            market = renting::start(self, &informers, gateway.options(), &downloads, link, tasks).await?;
+            cloud = cloud_nodes::start(self, &informers, &downloads, link, tasks).await?;
+            if let Some(account) = &self.cloud {
+                gateway.enable_cloud(&account.config, downloads.router());
+            }
+        }
+        let others = self.node_provider(market.as_ref());
+        let remote_disks = self.nodes.rented_disks.clone();
+        let store = self.storage.store.clone();
+        let provider = Arc::new(CloudRouter { cloud: cloud.clone(), others: others.clone(), remote_disks, store });
+        let controllers = Controllers { informers, link, market, cloud, provider: others };
         let Controllers { informers, link, market, .. } = &controllers;
         self.load_rentals(&controllers, shards).await?;
         controllers.release_unclaimed().await;
@@ -158,13 +188,16 @@ impl Core {
         self.start_node_services(informers, provider.clone(), registry_hosts, tasks);
         let ingress = crate::ingress::start(self, informers, tasks)?;
         self.start_cluster_controllers(informers, provider, ingress, tasks);
+        let renting = market.as_ref().map(|market| market.gateway_service.clone());
+        let webhooks = crate::owner_webhooks::start(self, informers, renting, tasks);
+        crate::usage::start(self, informers, webhooks.clone(), tasks);
         informers.start(tasks);
         self.ownership.set_loaded(shards);
         self.acme.start_delegation(&self.peers, tasks);
         crate::relays::start_forwarding(self, market.as_ref().map(|market| market.rentals.clone()), tasks);
         if let Some(gateway) = gateway {
             let endpoint = link.as_ref().map(|link| link.endpoint.clone());
-            gateway.start(self, market.clone(), endpoint, tasks).await?;
+            gateway.start(self, market.clone(), endpoint, webhooks, tasks).await?;
         }
         self.application.finish_startup();
         Ok(controllers)
@@ -176,6 +209,9 @@ impl Core {
         // The disks come first, because a node's request to detach one is accepted as soon as it has a contract.
         let disks = self.nodes.rented_disks.grow(disks::clusters_in(shards)).await;
         disks.context("cannot load the disks of rented nodes")?;
+        if let Some(cloud) = &controllers.cloud {
+            cloud.reload().await?;
+        }
         match &controllers.market {
             Some(market) => market.grow(shards).await,
             None => Ok(()),
@@ -191,12 +227,15 @@ impl Core {
     /// The third phase: starts the tasks that run once per store.
     pub(crate) async fn start_leader_tasks(&self, controllers: &Controllers, tasks: &mut TaskSet) -> Result<()> {
         let Self { application, storage, api, .. } = self;
-        let Controllers { link, market, .. } = controllers;
-        let serve_guests =
-            market.as_ref().map(|market| |endpoint: &links::Endpoint| market.serve_guests(self, endpoint));
-        link::serve(self, link.as_ref(), serve_guests, tasks).await?;
+        let Controllers { link, market, cloud, .. } = controllers;
+        let mut guest_routes = market.as_ref().map(Market::link_routes);
+        if let Some(cloud) = cloud {
+            guest_routes = Some(cloud_nodes::link_routes(cloud, guest_routes.unwrap_or_default()));
+        }
+        link::serve(self, link.as_ref(), guest_routes, tasks).await?;
         crate::relays::start(self, link.as_ref(), market.as_ref().map(|market| market.rentals.clone()), tasks)?;
         api.server.spawn_event_expiry(tasks);
+        api.request_logs.spawn_sweep(tasks);
         application.attach(api.client.cluster(ROOT), tasks).await;
         application.report_address(names::API, api.address);
         storage.vaults.report_health(application, tasks);
@@ -236,8 +275,17 @@ impl Core {
         let mut options = controllers::Options::new(definitions, api.logical_clusters.certificate_authority());
         options.root_ca_updates = Some(api.server.key_updates().ca_bundle());
         controllers::run(&api.client, informers, options, tasks);
+        api.server.observe_controllers(informers, tasks);
         let vaults = api.secrets.vaults.clone();
         external_secrets::start(&api.client, informers, vaults, config.external_secrets.clone(), tasks);
+    }
+
+    fn node_hosts(&self) -> NodeHosts {
+        NodeHosts {
+            machines: self.nodes.machines.clone(),
+            peers: self.peers.clone(),
+            state_dir: self.config.state_dir.clone(),
+        }
     }
 
     /// Starts the services that attach volumes and images to nodes.
@@ -249,14 +297,19 @@ impl Core {
         tasks: &mut TaskSet,
     ) {
         let Self { config, api, nodes, .. } = self;
-        let (copier, options) = (self.transfers.volume_copier(), config.volumes.clone());
-        let hosts = NodeHosts {
-            machines: nodes.machines.clone(),
-            peers: self.peers.clone(),
-            state_dir: config.state_dir.clone(),
-        };
+        let copier = self.transfers.volume_copier();
+        let options = config.volumes.clone().with_inventory(api.inventory.clone());
+        let hosts = self.node_hosts();
         let volume_attacher = hosts.route_disks(attacher.clone(), tasks);
-        let images = crate::images::create_service(config, nodes.images.clone(), attacher, &api.client, registry_hosts);
+        let overflow = crate::images::start_overflow(config, api.server.registry(), tasks);
+        let images = crate::images::create_service(
+            config,
+            nodes.images.clone(),
+            overflow,
+            attacher,
+            &api.client,
+            registry_hosts,
+        );
         api.node_services.publish(NodeServices {
             volumes: volumes::start_with_limits(
                 &api.client,
@@ -285,18 +338,25 @@ impl Core {
         let Self { config, api, .. } = self;
         let waker = TrafficWaker { traffic: ingress.traffic.clone(), timeout: config.clusters.wake_timeout };
         api.tunnels.set_suspended_clusters(Arc::new(waker));
+        crate::doctor::check_suspended_nodes(&self.checks, informers, self.nodes.host.clone());
         let suspender = LocalSuspender {
             host: self.nodes.host.clone(),
+            hosts: self.node_hosts(),
             tunnels: api.tunnels.clone(),
             registry: api.server.registry(),
             state_dir: config.state_dir.clone(),
         };
+        let mut join_token_lifetime =
+            config.renting.join_token_lifetime().unwrap_or(config.clusters.join_token_lifetime);
+        if let Some(account) = &self.cloud {
+            join_token_lifetime = join_token_lifetime.max(account.config.nodes.join_timeout * 2);
+        }
         let options = clusters::Options {
             url: local_url(api.advertised),
             node_url: format!("https://{}", address_from_guest(api.advertised)),
             ingress_url: ingress.url,
             traffic: ingress.traffic,
-            join_token_lifetime: config.renting.join_token_lifetime().unwrap_or(config.clusters.join_token_lifetime),
+            join_token_lifetime,
             logs: Some(api.logs.clone()),
             volume_flusher: Some(Arc::new(TunnelFlusher::new(api.tunnels.clone()))),
             insecure_registries: config.images.options.registries.insecure_registries.clone(),
@@ -311,7 +371,12 @@ impl Core {
             provider: Arc::new(SuspendableNodes { inner: provider, component }),
             options,
         }
-        .spawn_with_defaults(Some(Arc::new(suspender)), api.settings.cluster_defaults(), tasks);
+        .spawn_with_work_log(
+            Some(Arc::new(suspender)),
+            Some(Arc::new(RecordedWork(api.server.registry()))),
+            api.settings.cluster_defaults(),
+            tasks,
+        );
     }
 }
 

@@ -3,12 +3,15 @@
 //! The *gateway* is a server's public API, to which users log in with AT Protocol (atproto) accounts. On the *compute
 //! market*, it rents nodes from other hosts (*bidders*).
 
+pub(crate) mod abuse;
 pub(crate) mod account;
 mod accounts;
 mod aliases;
+pub(crate) mod app;
 pub(crate) mod backup;
 pub(crate) mod bidder;
 mod certificates;
+pub(crate) mod cloud;
 mod cluster;
 pub(crate) mod deploy;
 pub(crate) mod dev;
@@ -22,6 +25,8 @@ pub(crate) mod images;
 pub(crate) mod ingress;
 pub(crate) mod ingress_relay;
 pub(crate) mod link;
+pub(crate) mod member;
+mod notifications;
 pub(crate) mod pki;
 #[cfg(test)]
 mod reference;
@@ -39,10 +44,12 @@ pub(crate) mod ssh_gateway;
 pub(crate) mod store;
 #[cfg(test)]
 mod tests;
+pub(crate) mod token;
 pub(crate) mod trust;
 mod units;
 pub(crate) mod vault;
 pub(crate) mod vmm;
+pub(crate) mod webhook;
 pub(crate) mod workspace;
 
 pub(crate) use cluster::{
@@ -100,6 +107,8 @@ pub(crate) fn parse(words: impl IntoIterator<Item = OsString>) -> Result<(Global
 pub(crate) enum Command {
     /// Run an image in a cluster and print its URL, on this host or on a gateway
     Deploy(Box<deploy::DeployOptions>),
+    /// List the apps from `deploy`, read their logs, roll them back and delete them
+    App(Box<app::AppOptions>),
     /// Manage clusters and their kubeconfigs, on this host or on a gateway
     Cluster(Box<ClusterOptions>),
     /// Manage the versioned secrets in a cluster's vault, on this host or on a gateway
@@ -119,8 +128,14 @@ pub(crate) enum Command {
     Logout(remote::LogoutOptions),
     /// Show the account that is logged in, with its usage and limits
     Whoami(remote::RemoteFlags),
+    /// Share an account or a cluster on a gateway, and switch to a shared account
+    Member(member::MemberOptions),
+    /// Manage the tokens with which pipelines deploy through a gateway
+    Token(token::TokenOptions),
     /// Manage the keys with which you log in to a gateway over SSH
     SshKey(ssh_gateway::SshKeyOptions),
+    /// Get notified of crashes, monthly limits and a lost sign-in on a gateway
+    Webhook(webhook::WebhookOptions),
     /// Choose whom to rent from or to: vouches, identities and policies
     #[command(subcommand)]
     Market(MarketCommand),
@@ -138,6 +153,9 @@ pub(crate) enum Command {
     Service(service::ServiceCommand),
     /// Check the DNS records, ports, certificates, relays, host and backups of a server, and suggest fixes
     Doctor(doctor::DoctorOptions),
+    /// Check the cloud account in which nodes run, and list or delete their VMs
+    #[command(subcommand)]
+    Cloud(cloud::CloudCommand),
     /// Check and prepare this host for running VMs
     #[command(subcommand)]
     Host(HostCommand),
@@ -201,6 +219,11 @@ pub(crate) enum AdminCommand {
     /// List, limit, suspend and delete the accounts of the gateway
     #[command(subcommand)]
     Account(account::AccountCommand),
+    /// Show or export the node-hours, storage and traffic of each account and cluster in a month
+    Usage(account::UsageOptions),
+    /// Find the owner of a reported address, read its access log, and take a site or a cluster offline
+    #[command(subcommand)]
+    Abuse(abuse::AbuseCommand),
     /// Import, list and remove container images
     #[command(subcommand)]
     Image(images::ImageCommand),
@@ -211,6 +234,8 @@ pub(crate) enum AdminCommand {
     Backup(backup::BackupOptions),
     /// Verify a backup, and restore it into an empty state directory
     Restore(backup::RestoreOptions),
+    /// List the files of volumes and images that must exist, but do not
+    MissingFiles(backup::MissingFilesOptions),
     /// Move the data between the embedded store, etcd and PostgreSQL
     #[command(subcommand)]
     Store(store::StoreCommand),
@@ -328,7 +353,7 @@ pub(crate) struct ServeOptions {
     /// Shortens the lifetime of node certificates and ServiceAccount tokens, for tests
     #[arg(long, hide = true, value_name = "DURATION", value_parser = units::seconds, help_heading = "Access")]
     pub(crate) test_credential_lifetime: Option<u32>,
-    /// Starts no VM for a node, and writes the node's join token to this directory, for benchmarks
+    /// Starts no VM, and leaves each node to the simulator that serves this directory, for tests
     #[arg(long, hide = true, value_name = "DIR", help_heading = "Clusters")]
     pub(crate) test_simulated_nodes: Option<PathBuf>,
     /// Private network that webhook URLs may point to, such as 10.0.0.0/8. Any cluster's administrator can then send
@@ -350,6 +375,8 @@ pub(crate) struct ServeOptions {
     #[command(flatten)]
     pub(crate) backups: backup::BackupFlags,
     #[command(flatten)]
+    pub(crate) notifications: notifications::NotificationFlags,
+    #[command(flatten)]
     pub(crate) link: link::LinkArguments,
     #[command(flatten)]
     pub(crate) replicas: replicas::ReplicaFlags,
@@ -364,9 +391,13 @@ pub(crate) struct ServeOptions {
     #[command(flatten)]
     pub(crate) gateway: gateway::GatewayFlags,
     #[command(flatten)]
+    pub(crate) abuse: abuse::AbuseFlags,
+    #[command(flatten)]
     pub(crate) certificates: certificates::CertificateFlags,
     #[command(flatten)]
     pub(crate) renting: renting::RentingFlags,
+    #[command(flatten)]
+    pub(crate) cloud_nodes: cloud::CloudFlags,
     #[command(flatten)]
     pub(crate) ssh: ssh_gateway::SshFlags,
 }

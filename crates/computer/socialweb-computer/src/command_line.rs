@@ -19,6 +19,17 @@ pub fn server_config(flags: &[impl AsRef<str>]) -> Result<server::Config> {
     serve::server_config(&paths.to_absolute()?, command.options)
 }
 
+/// Returns the settings of `serve` that [`server_config`] does not cover.
+///
+/// # Errors
+/// If a flag is invalid.
+pub fn server_options(flags: &[impl AsRef<str>]) -> Result<server::Options> {
+    let (_, Command::Serve(command)) = parse(&["serve"], flags)? else {
+        bail!("these are not the flags of `serve`");
+    };
+    serve::server_options(&command.options)
+}
+
 /// Returns the configuration of `bidder run` with these flags. It is not validated yet.
 ///
 /// # Errors

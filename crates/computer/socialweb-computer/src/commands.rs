@@ -1,10 +1,13 @@
 //! Implementations of the subcommands other than `serve`.
 
+pub(crate) mod abuse;
 pub(crate) mod account;
 mod answers;
+pub(crate) mod app;
 pub(crate) mod backup;
 pub(crate) mod bidder;
 pub(crate) mod check_host;
+pub(crate) mod cloud;
 pub(crate) mod cluster;
 pub(crate) mod deploy;
 pub(crate) mod dev;
@@ -16,20 +19,28 @@ pub(crate) mod ingress;
 pub(crate) mod ingress_relay;
 pub(crate) mod key;
 pub(crate) mod login;
+pub(crate) mod member;
+pub(crate) mod missing_files;
 pub(crate) mod pki;
 pub(crate) mod prepare_host;
 pub(crate) mod refresh_kernel;
 pub(crate) mod registry;
 pub(crate) mod relay;
 pub(crate) mod request;
+mod requests;
 pub(crate) mod secret;
 pub(crate) mod service;
 pub(crate) mod sign_in;
+mod signals;
 pub(crate) mod ssh_key;
 pub(crate) mod status;
+mod stdio;
 pub(crate) mod store;
+pub(crate) mod token;
 mod transfer;
 pub(crate) mod trust;
+pub(crate) mod usage;
+pub(crate) mod webhook;
 
 use crate::output::Format;
 use anyhow::Result;

@@ -10,7 +10,7 @@ mod paths;
 mod remote;
 mod serve;
 
-pub use command_line::{bidder_config, server_config};
+pub use command_line::{bidder_config, server_config, server_options};
 
 use arguments::bidder::{BidderArguments, BidderCommand};
 use arguments::{AdminCommand, Command, GlobalFlags, HostCommand, MarketCommand, RelayCommand};
@@ -40,6 +40,7 @@ pub fn main() -> ExitCode {
 fn run(paths: &Paths, output: Format, command: Command) -> anyhow::Result<ExitCode> {
     match command {
         Command::Deploy(options) => block_on(commands::deploy::run(paths, output, *options)),
+        Command::App(options) => block_on(commands::app::run(paths, output, *options)),
         Command::Cluster(options) => block_on(commands::cluster::run(paths, output, *options)),
         Command::Secret(options) => block_on(commands::secret::run(paths, output, *options)),
         Command::Registry(options) => block_on(commands::registry::run(output, options)),
@@ -49,7 +50,10 @@ fn run(paths: &Paths, output: Format, command: Command) -> anyhow::Result<ExitCo
         Command::Login(options) => block_on(commands::login::login(paths, output, options)),
         Command::Logout(options) => block_on(commands::login::logout(output, options)),
         Command::Whoami(flags) => block_on(commands::login::whoami(output, flags)),
+        Command::Member(options) => block_on(commands::member::run(output, options)),
+        Command::Token(options) => block_on(commands::token::run(output, options)),
         Command::SshKey(options) => block_on(commands::ssh_key::run(output, options)),
+        Command::Webhook(options) => block_on(commands::webhook::run(output, options)),
         Command::Market(MarketCommand::Vouch(options)) => block_on(commands::trust::vouch(paths, output, *options)),
         Command::Market(MarketCommand::Identity(options)) => {
             block_on(commands::trust::identity(paths, output, *options))
@@ -76,15 +80,19 @@ fn run(paths: &Paths, output: Format, command: Command) -> anyhow::Result<ExitCo
         Command::Relay(RelayCommand::Ingress(options)) => block_on(commands::ingress_relay::run(output, *options)),
         Command::Service(command) => commands::service::run(paths, output, command),
         Command::Doctor(options) => block_on(commands::doctor::run(paths, output, options)),
+        Command::Cloud(command) => block_on(commands::cloud::run(paths, output, command)),
         Command::Host(HostCommand::Check(options)) => block_on(commands::check_host::run(paths, output, options)),
         Command::Host(HostCommand::Prepare(options)) => block_on(commands::prepare_host::run(paths, output, options)),
         Command::Host(HostCommand::RefreshKernel(flags)) => commands::refresh_kernel::run(paths, output, &flags),
         Command::Admin(command) => match command {
             AdminCommand::Account(command) => block_on(commands::account::run(paths, output, command)),
+            AdminCommand::Usage(options) => block_on(commands::usage::run(paths, output, options)),
+            AdminCommand::Abuse(command) => block_on(commands::abuse::run(paths, output, command)),
             AdminCommand::Image(command) => commands::image::run(paths, output, command),
             AdminCommand::Ingress(command) => block_on(commands::ingress::run(paths, output, command)),
             AdminCommand::Backup(options) => block_on(commands::backup::backup(paths, output, options)),
             AdminCommand::Restore(options) => block_on(commands::backup::restore(paths, output, options)),
+            AdminCommand::MissingFiles(options) => block_on(commands::missing_files::run(paths, output, options)),
             AdminCommand::Store(command) => block_on(commands::store::run(paths, output, command)),
             AdminCommand::Key(command) => block_on(commands::key::run(paths, output, command)),
             AdminCommand::Pki(command) => block_on(commands::pki::run(paths, output, command)),

@@ -7,7 +7,7 @@ mod logins;
 mod url;
 
 pub(crate) use client::{Connection, Session, cluster_nsid, error_name, gateway_nsid};
-pub(crate) use logins::{Login, LoginStore};
+pub(crate) use logins::{Login, LoginStore, environment_token};
 pub(crate) use url::GatewayUrl;
 
 /// Removes control characters other than newlines, so that a gateway's text cannot control the terminal.

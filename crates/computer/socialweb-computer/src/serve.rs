@@ -10,7 +10,7 @@ mod setup;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use config::server_config;
+pub(crate) use config::{server_config, server_options};
 pub(crate) use server::default_node_size;
 pub(crate) use setup::Setup;
 
@@ -28,22 +28,36 @@ use std::process::ExitCode;
 pub(crate) async fn run(paths: &Paths, command: ServeCommand) -> Result<ExitCode> {
     // A configuration file changes the working directory.
     let paths = &paths.to_absolute()?;
-    let options = config_file::resolve(command)?;
-    let config = server_config(paths, options)?;
-    if let Some(setup) = Setup::new(&config, &server::public_addresses()) {
+    let flags = config_file::resolve(command)?;
+    let options = server_options(&flags)?;
+    let config = server_config(paths, flags)?;
+    if let Some(setup) = Setup::new(&config, &options, &server::public_addresses()) {
         config.validate()?;
         crate::output::write_line(&setup.to_string())?;
     }
     let application = applications::Runtime::from_specs(config.roots(), None);
-    server::run(config, application).await?;
+    server::run_with(config, options, application).await?;
     Ok(ExitCode::SUCCESS)
 }
 
 /// Returns the configuration in a gateway's file, and changes to the file's directory.
 pub(crate) fn read_config(paths: &Paths, file: &Path) -> Result<server::Config> {
+    let (paths, flags) = read_flags(paths, file)?;
+    server_config(&paths, flags)
+}
+
+/// Like [`read_config`], and returns the steps that remain for the operator.
+pub(crate) fn read_setup(paths: &Paths, file: &Path) -> Result<Option<Setup>> {
+    let (paths, flags) = read_flags(paths, file)?;
+    let mut options = server::Options::default();
+    options.acme_dns_listen.clone_from(&flags.certificates.acme_dns_listen);
+    Ok(Setup::new(&server_config(&paths, flags)?, &options, &server::public_addresses()))
+}
+
+fn read_flags(paths: &Paths, file: &Path) -> Result<(Paths, ServeOptions)> {
     let (paths, file) = (paths.to_absolute()?, std::path::absolute(file)?);
     let matches = config_file::load(&file, &config_file::read(&file, Role::Gateway)?, &[])?;
-    server_config(&paths, ServeOptions::from_arg_matches(&matches)?)
+    Ok((paths, ServeOptions::from_arg_matches(&matches)?))
 }
 
 /// Keeps the capability to bind ports below 1024, which a service manager grants, from passing to VMs and helpers.

@@ -6,12 +6,17 @@ use super::{Destination, Transfers};
 use api::Cluster;
 use async_trait::async_trait;
 use backup::stream::StreamReader;
-use gateway::{Account, Archive, ClusterBackup, ErrorKind, RestoreRequest, Result, SpecFilter};
+use gateway::{Account, Archive, ClusterBackup, ErrorKind, RestoreRequest, RestoredCluster, Result, SpecFilter};
+use jiff::Timestamp;
 
 #[async_trait]
 impl gateway::Transfers for Transfers {
     async fn fork(&self, source: &Cluster, name: &str, stopped: bool) -> Result<Cluster> {
-        Ok(Transfers::fork(self, source, name, stopped).await?)
+        Ok(Transfers::fork(self, source, name, stopped, None).await?)
+    }
+
+    async fn fork_with_expiry(&self, source: &Cluster, name: &str, expires_at: Timestamp) -> Result<Cluster> {
+        Ok(Transfers::fork(self, source, name, false, Some(expires_at)).await?)
     }
 
     async fn export(&self, cluster: &Cluster) -> Result<Archive> {
@@ -40,15 +45,31 @@ impl gateway::Transfers for Transfers {
         Ok(self.cluster_backups(Requester::Owner, Selection { workspace: Some(&workspace), name: cluster }).await?)
     }
 
+    async fn find_moment(&self, account: &Account, cluster: &str, time: Timestamp) -> Result<ClusterBackup> {
+        Ok(self.cluster_at(Requester::Owner, &self.account_id(account).await?, cluster, time).await?)
+    }
+
     async fn restore(&self, account: &Account, request: RestoreRequest, filter: SpecFilter) -> Result<Cluster> {
-        let workspace = self.account_id(account).await?;
-        let source_workspace = workspace.clone();
-        let restore = Restore { requester: Requester::Owner, source_workspace, workspace, request, filter };
-        Ok(Transfers::restore(self, restore).await?)
+        Ok(Transfers::restore(self, self.owner_restore(account, request, filter).await?).await?)
+    }
+
+    async fn restore_in_place(
+        &self,
+        account: &Account,
+        request: RestoreRequest,
+        filter: SpecFilter,
+    ) -> Result<RestoredCluster> {
+        Ok(Transfers::restore_in_place(self, self.owner_restore(account, request, filter).await?).await?)
     }
 }
 
 impl Transfers {
+    async fn owner_restore(&self, account: &Account, request: RestoreRequest, filter: SpecFilter) -> Result<Restore> {
+        let workspace = self.account_id(account).await?;
+        let source_workspace = workspace.clone();
+        Ok(Restore { requester: Requester::Owner, source_workspace, workspace, request, filter })
+    }
+
     async fn account_id(&self, account: &Account) -> Result<String> {
         let id = self.accounts.get(account.did.as_str()).await?.and_then(|workspace| workspace.spec.cluster);
         id.ok_or_else(|| ErrorKind::Forbidden.with("this account was deleted"))

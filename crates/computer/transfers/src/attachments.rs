@@ -1,13 +1,15 @@
-//! Finds the nodes that have a cluster's volumes attached, on this host or on rented ones, for a snapshot.
+//! Finds the nodes that have a cluster's volumes attached, on this host or on rented ones, for a snapshot or the
+//! continuous backup.
 
 use api::NodeClaim;
 use api::account::workspace_of;
 use apimachinery::definition::GroupResource;
-use apiserver::registry::Registry;
+use apiserver::registry::{Registry, decode_stored};
 use apiserver::streams::TunnelHub;
 use async_trait::async_trait;
 use backup::volumes::Attachments;
 use compute_api::MachineId;
+use compute_api::changes::{ChangeRequest, Changes};
 use futures_util::future::join_all;
 use remote_disks::RemoteDisks;
 use server_base::providers::NodeHost;
@@ -16,6 +18,7 @@ use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
+use store::{KeyRange, RangeOptions};
 
 /// How long nodes may take to write their cached data before a snapshot.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(20);
@@ -40,7 +43,7 @@ impl NodeDisks {
     }
 
     pub(super) async fn has_rented_node(&self, cluster: &str) -> io::Result<bool> {
-        Ok(self.claims(cluster).await?.iter().any(|claim| claim.status.rental.is_some()))
+        Ok(self.claims(cluster).await?.iter().any(NodeClaim::is_remote))
     }
 
     /// Lists the name and the machine of each node. Tenants cannot write NodeClaims, and a claim's UID is its machine.
@@ -76,5 +79,43 @@ impl Attachments for NodeDisks {
             completed.extend(self.local.copy_writes(&machine, copies.to_vec()).await.map_err(io::Error::other)?);
         }
         Ok(completed)
+    }
+
+    async fn clusters_with_nodes(&self) -> io::Result<Vec<String>> {
+        let claims = KeyRange::prefix(format!("r/{}/nodeclaims/", api::GROUP));
+        let claims = self.registry.store().range(&claims, RangeOptions::default()).await.map_err(io::Error::other)?;
+        let claims = claims.entries.iter().filter_map(|entry| decode_stored(&entry.value).ok()?);
+        Ok(claims.filter_map(|claim| Some(claim["spec"]["logicalCluster"].as_str()?.to_owned())).collect())
+    }
+
+    async fn take_changes(
+        &self,
+        cluster: &str,
+        requests: &[ChangeRequest],
+        max_bytes: u64,
+    ) -> io::Result<Vec<(PathBuf, Changes)>> {
+        let mut answers = self.rented.take_changes(requests.to_vec(), max_bytes).await?;
+        for (_, machine) in self.nodes(cluster).await? {
+            let mut open = requests.to_vec();
+            open.retain(|request| answers.iter().all(|(file, _)| *file != request.file));
+            if open.is_empty() {
+                break;
+            }
+            // The volumes of a node that fails have no answer. Those of the other nodes keep theirs.
+            let remaining_bytes =
+                max_bytes.saturating_sub(answers.iter().map(|(_, changes)| copied_bytes(changes)).sum());
+            match self.local.take_changes(&machine, open, remaining_bytes).await {
+                Ok(taken) => answers.extend(taken),
+                Err(error) => tracing::warn!(cluster, %machine, %error, "cannot read the changed blocks of a node"),
+            }
+        }
+        Ok(answers)
+    }
+}
+
+fn copied_bytes(changes: &Changes) -> u64 {
+    match changes {
+        Changes::Copied(ranges) => ranges.iter().map(|range| range.end - range.start).sum(),
+        _ => 0,
     }
 }

@@ -1,36 +1,44 @@
-//! Backs up the server to a repository, on a schedule and at the operator's request.
+//! Backs up the server to a repository, on a schedule, continuously and at the operator's request.
 //!
 //! Every replica can read the repository, and the leader runs the schedule. The results are in the store, so the
 //! schedule continues after a restart or a failover.
 
+mod continuous;
+mod current_state;
 mod findings;
 mod schedule;
 mod status;
 
+pub(crate) use continuous::Report;
 pub use status::{is_drill, mark_as_drill};
 
 use crate::Settings;
+use crate::replicas::OtherReplicas;
 use anyhow::{Context, Result, ensure};
 use apimachinery::status::ApiError;
 use apiserver::request::RequestInfo;
 use backup::Disk;
-use backup::repository::{BackupInfo, ClusterInfo, Location, Repository, Retention, Source, Verification};
+use backup::repository::{BackupInfo, ClusterInfo, Location, Repository, Retention, Source, Verification, server_of};
+use continuous::Continuous;
 use jiff::Timestamp;
 use metrics::Metrics;
 use runtime::{Shutdown, TaskSet};
 use serde_json::{Value, json};
 use server_base::encryption;
 use server_base::findings::Checks;
+use server_base::peers::Peers;
 use status::{Operation, Status};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
-use store::{Entry, Store};
+use store::{Entry, KeyRange, RangeOptions, Store};
 use tokio::sync::{Mutex, Notify};
 
 /// The limit of the damaged files and of the omissions that a response names for one backup.
 const MAX_LISTED_FILES: usize = 200;
+const ABSENCE_FIX: &str = "mount its disk, or move it back. If it is lost for good, run `socialweb-computer admin backup \
+                           create --new-repository`";
 
 /// The configuration of the backups to a repository.
 #[derive(Clone, Debug)]
@@ -61,6 +69,8 @@ impl BackupConfig {
 /// The repository of a server that has one.
 pub(crate) struct Target {
     pub(crate) repository: Repository,
+    /// A second handle, for the continuous backup.
+    continuous_repository: Repository,
     config: BackupConfig,
     /// Whether the store was restored with `--drill`. The repository is then read-only.
     is_drill: bool,
@@ -85,9 +95,20 @@ pub(crate) async fn open(config: &Settings<'_>, store: &dyn Store, shutdown: Shu
     let keys = encryption::read_keys(&key_file).context("cannot read the key that encrypts the backups")?;
     let active_key_id = keys.last().map(vault::Key::id).unwrap_or_default();
     let scratch = Disk { state_dir: state_dir.clone(), min_free_bytes: config.volumes.min_free_bytes, shutdown };
-    let (repository, is_drill) = (Repository::open(&backups.location, keys, scratch)?, status::is_drill(store).await?);
+    let continuous_repository = Repository::open(&backups.location, keys.clone(), scratch.clone())?;
+    let continuous_repository = continuous_repository.with_cluster_decoder(describe_cluster);
+    let repository = Repository::open(&backups.location, keys, scratch)?.with_cluster_decoder(describe_cluster);
+    let is_drill = status::is_drill(store).await?;
     let repository = if is_drill { repository.read_only() } else { repository };
-    Ok(Some(Target { repository, config: backups, is_drill, state_dir, key_file, active_key_id }))
+    Ok(Some(Target {
+        repository,
+        continuous_repository,
+        config: backups,
+        is_drill,
+        state_dir,
+        key_file,
+        active_key_id,
+    }))
 }
 
 /// Takes, verifies and prunes the backups of this server.
@@ -96,6 +117,10 @@ pub(crate) struct Backups {
     source: Source,
     store: Arc<dyn Store>,
     metrics: Arc<Metrics>,
+    /// Present if the server has replicas.
+    other_replicas: Option<OtherReplicas>,
+    /// Present with `--backup-continuous`, unless the server is a drill copy.
+    continuous: Option<Continuous>,
     /// Serializes the operations of this process, and their updates of the status.
     operation_lock: Mutex<()>,
     /// Wakes the schedule after a request has changed the status.
@@ -103,9 +128,18 @@ pub(crate) struct Backups {
 }
 
 impl Backups {
-    pub(crate) fn new(target: Target, source: Source, store: Arc<dyn Store>, metrics: Arc<Metrics>) -> Arc<Self> {
-        let source = source.with_cluster_decoder(describe_cluster);
-        Arc::new(Self { target, source, store, metrics, operation_lock: Mutex::new(()), status_changed: Notify::new() })
+    pub(crate) fn new(target: Target, source: Source, store: Arc<dyn Store>, peers: &Peers) -> Arc<Self> {
+        let window = if target.is_drill { None } else { target.config.retention.window };
+        Arc::new(Self {
+            continuous: window.map(|window| Continuous::new(window, target.continuous_repository.clone())),
+            target,
+            source: source.with_cluster_decoder(describe_cluster),
+            store,
+            metrics: peers.server.metrics(),
+            other_replicas: peers.ownership.replica().map(|_| OtherReplicas(peers.clone())),
+            operation_lock: Mutex::new(()),
+            status_changed: Notify::new(),
+        })
     }
 
     /// Adds the check `backups` to `doctor`.
@@ -113,7 +147,14 @@ impl Backups {
         let backups = self.clone();
         checks.register(findings::CHECK, move || {
             let backups = backups.clone();
-            async move { findings::of_target(&backups.target, backups.status().await) }
+            async move {
+                let scheduled = findings::of_target(&backups.target, backups.status().await);
+                let (mut findings, report) = tokio::join!(scheduled, backups.checked_report());
+                if backups.continuous.is_some() {
+                    findings.extend(findings::of_continuous(report.as_ref()));
+                }
+                findings
+            }
         });
     }
 
@@ -122,6 +163,12 @@ impl Backups {
         if self.target.is_drill {
             tracing::warn!("this server is a drill copy, so it takes no backups and only reads the repository");
             return;
+        }
+        if self.continuous.is_some() {
+            let backups = self.clone();
+            server_base::tasks::spawn_until_shutdown(tasks, "continuous backup", move || {
+                continuous::run(backups.clone())
+            });
         }
         let backups = self.clone();
         server_base::tasks::spawn_until_shutdown(tasks, "backups", move || schedule::run(backups.clone()));
@@ -133,7 +180,42 @@ impl Backups {
         Ok(status)
     }
 
-    /// Runs `work`, and records its error and its uploads. The caller holds the lock, and saves the status.
+    /// Fails if the server has taken a backup to the location, and the repository is no longer there. A write would
+    /// start a new one, for example in an empty mount point.
+    pub(crate) async fn require_used_repository(&self) -> backup::Result<()> {
+        let status = self.status().await.map_err(|error| backup::Error::Repository(format!("{error:#}")))?;
+        let repository = &self.target.repository;
+        match status.last_backup {
+            Some(last) if !repository.exists().await? => {
+                Err(backup::Error::Repository(format!("{}; {ABSENCE_FIX}", describe_absence(repository, &last.id))))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Lists the clusters of a workspace or of all, each with a time at which it existed, just after its creation.
+    pub(crate) async fn clusters(&self, workspace: Option<&str>) -> Result<Vec<(ClusterInfo, Timestamp)>> {
+        let workspace = workspace.map(|name| format!("{name}/")).unwrap_or_default();
+        let range = KeyRange::prefix(format!("r/{}/clusters/{workspace}", api::GROUP));
+        let describe = |entry: &Entry| {
+            let object = apiserver::registry::decode_stored(&entry.value).ok()??;
+            let created_at: Timestamp = object["metadata"]["creationTimestamp"].as_str()?.parse().ok()?;
+            // The timestamp has whole seconds.
+            Some((describe_cluster(entry)?, created_at.checked_add(Duration::from_secs(1)).ok()?))
+        };
+        Ok(self.store.range(&range, RangeOptions::default()).await?.entries.iter().filter_map(describe).collect())
+    }
+
+    /// Forgets the backups of a repository that no longer exists. The caller holds the lock.
+    async fn forget_absent_repository(&self) -> Result<()> {
+        if self.target.repository.exists().await? {
+            return Ok(());
+        }
+        self.status().await?.without_backups().save(&*self.store).await
+    }
+
+    /// Runs `work` unless the repository is absent, and records its error and its uploads. The caller holds the
+    /// lock, and saves the status.
     async fn observe<T>(
         &self,
         operation: Operation,
@@ -142,7 +224,7 @@ impl Backups {
     ) -> backup::Result<T> {
         let (repository, metrics) = (&self.target.repository, &self.metrics.backups);
         let uploaded_before = repository.uploaded_bytes();
-        let result = work.await;
+        let result = self.in_used_repository(work).await;
         metrics.uploaded_bytes.inc_by(repository.uploaded_bytes() - uploaded_before);
         match &result {
             Ok(_) => drop(status.errors.remove(&operation)),
@@ -153,6 +235,11 @@ impl Backups {
             }
         }
         result
+    }
+
+    async fn in_used_repository<T>(&self, work: impl Future<Output = backup::Result<T>>) -> backup::Result<T> {
+        self.require_used_repository().await?;
+        work.await
     }
 
     /// Takes a backup, and then prunes. Also returns the bytes that the backup uploaded. The caller holds the lock.
@@ -173,8 +260,11 @@ impl Backups {
         // A full repository fails every backup until it is pruned. After a failed backup, an error of the pruning is not
         // recorded, because it usually has the same cause.
         let prune = repository.prune(&server, config.retention, status.damaged.clone());
-        let pruned =
-            if result.is_ok() { self.observe(Operation::Prune, &mut status, prune).await } else { prune.await };
+        let pruned = if result.is_ok() {
+            self.observe(Operation::Prune, &mut status, prune).await
+        } else {
+            self.in_used_repository(prune).await
+        };
         // The backup's result does not depend on the pruning.
         if let Ok(pruned) = pruned {
             status.record_pruning(pruned);
@@ -200,23 +290,42 @@ impl Backups {
 
     /// The caller holds the lock.
     async fn delete(&self, id: &str) -> Result<()> {
-        self.target.repository.expire(id).await?;
+        let current = self.report(None).await.and_then(|report| report.moment);
         let mut status = self.status().await?;
-        status.damaged.remove(id);
+        let is_current = current.as_deref().is_some_and(|moment| server_of(moment) == server_of(id));
+        ensure!(!is_current, "the continuous backup is writing to this timeline; its moments expire on their own");
+        self.in_used_repository(self.target.repository.expire(id)).await?;
+        if let Some(continuous) = &self.continuous {
+            continuous.maintenance_requested.notify_one();
+        }
+        let is_timeline = server_of(id) != status.server;
+        status.damaged.retain(|damaged| damaged != id && !(is_timeline && id == server_of(damaged)));
         status.save(&*self.store).await
     }
 
     async fn respond(&self, request: Request) -> Result<Value> {
-        let _lock = if matches!(request, Request::List) { None } else { Some(self.operation_lock.lock().await) };
+        let _lock = if matches!(request, Request::List { .. }) { None } else { Some(self.operation_lock.lock().await) };
         let repository = self.target.repository.to_string();
         Ok(match request {
-            Request::List => {
-                let mut listing = self.target.repository.list().await?;
+            Request::List { lists_moments } => {
+                let mut listing = self.in_used_repository(self.target.repository.list()).await?;
                 listing.backups.iter_mut().for_each(abbreviate);
-                json!({"repository": repository, "server": self.status().await?.server, "listing": listing})
+                let timelines = self.target.repository.timelines().await?;
+                let moments = if lists_moments { Some(self.target.repository.moments().await?) } else { None };
+                let complete_until = self.checked_report().await.and_then(|report| report.complete_until());
+                json!({
+                    "repository": repository, "server": self.status().await?.server, "listing": listing,
+                    "timelines": timelines, "moments": moments, "completeUntil": complete_until,
+                })
             }
-            Request::Create => {
+            Request::Create { allows_new_repository } => {
+                if allows_new_repository {
+                    self.forget_absent_repository().await?;
+                }
                 let (mut info, uploaded_bytes) = self.back_up().await?;
+                if allows_new_repository && let Some(continuous) = &self.continuous {
+                    continuous.maintenance_requested.notify_one();
+                }
                 abbreviate(&mut info);
                 json!({"repository": repository, "backup": info, "uploadedBytes": uploaded_bytes})
             }
@@ -231,8 +340,8 @@ impl Backups {
 }
 
 enum Request {
-    List,
-    Create,
+    List { lists_moments: bool },
+    Create { allows_new_repository: bool },
     Verify,
     Delete(String),
 }
@@ -241,14 +350,16 @@ enum Request {
 ///
 /// | Request | Response |
 /// | --- | --- |
-/// | `GET backups` | `repository`, `server` and `listing` |
-/// | `POST backups` | `repository`, `backup` and `uploadedBytes` |
+/// | `GET backups[?moments=true]` | `repository`, `server`, `listing`, `timelines`, `moments` and `completeUntil` |
+/// | `POST backups[?newRepository=true]` | `repository`, `backup` and `uploadedBytes` |
 /// | `POST backups/verify` | `repository` and `verification` |
 /// | `POST backups/delete?id=ID` | `repository` |
 pub(crate) async fn serve(backups: Option<Arc<Backups>>, info: &RequestInfo) -> Result<Value, ApiError> {
     let request = match (info.verb.as_str(), info.path.as_str()) {
-        ("get", "/transfers/backups") => Request::List,
-        ("post", "/transfers/backups") => Request::Create,
+        ("get", "/transfers/backups") => Request::List { lists_moments: info.query("moments") == Some("true") },
+        ("post", "/transfers/backups") => {
+            Request::Create { allows_new_repository: info.query("newRepository") == Some("true") }
+        }
         ("post", "/transfers/backups/verify") => Request::Verify,
         ("post", "/transfers/backups/delete") => Request::Delete(info.query("id").unwrap_or_default().to_owned()),
         _ => return Err(ApiError::no_such_path()),
@@ -262,6 +373,10 @@ pub(crate) async fn serve(backups: Option<Arc<Backups>>, info: &RequestInfo) -> 
         response
     });
     task.await.map_err(ApiError::internal)?.map_err(|error| ApiError::unavailable(format!("{error:#}")))
+}
+
+fn describe_absence(repository: &Repository, last_backup: &str) -> String {
+    format!("there is no repository at {repository}, although this server took the backup {last_backup} into it")
 }
 
 /// Removes the lists whose length depends on the tenants.

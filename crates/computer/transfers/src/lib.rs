@@ -3,6 +3,7 @@
 //! The API server copies a cluster's objects, the `vault` crate its secrets, and the `backup` crate its volumes. A new
 //! cluster is *staged* (stored, but invisible) until all are complete, and is then *published* in one transaction. A
 //! staged cluster is discarded after a failure, and after a crash at the next start or by the leader of the replicas.
+//! A restore in place stages content in the same way, and then moves it into the existing cluster.
 //!
 //! A *workspace* holds Cluster objects: `root` for the operator, or an account's ID. `logical_cluster` is a cluster's
 //! unique name in the store and in the state directory.
@@ -10,8 +11,11 @@
 //! This crate is internal. The crate `server` re-exports the items that other programs may rely on.
 
 mod accounts;
+mod admission;
+mod archives;
 mod attachments;
 pub mod backups;
+mod missing_files;
 mod omissions;
 mod operator;
 mod replicas;
@@ -25,43 +29,25 @@ pub use attachments::NodeDisks;
 use crate::backups::{BackupConfig, Backups};
 use api::Cluster;
 use api::account::{ROOT, account_of};
+use apimachinery::definition::GroupResource;
 use apimachinery::status::ApiError;
 use apiserver::registry::{NewCluster, Registry};
-use backup::archive::{Kind, Reader, Record, Writer};
 use backup::repository::{Repository, Source};
-use backup::stream::{self, ByteStream, StreamReader};
+use backup::stream::ByteStream;
 use backup::volumes::{Limits, Volumes};
 use backup::{Disk, Error};
-use gateway::SpecFilter;
-use parking_lot::Mutex;
 use runtime::TaskSet;
-use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use server_base::findings::Checks;
 use server_base::peers::Peers;
 use server_base::stores::Storage;
 use server_base::vault_errors::redacted_api_error;
-use std::collections::BTreeSet;
-use std::io::{self, ErrorKind};
+use std::io::ErrorKind;
 use std::path::Path;
 use std::sync::Arc;
-use tokio::runtime::Handle;
+use store::Revision;
+use stored_files::Inventory;
 use vault::clusters::ClusterVaults;
-
-/// The number of accounts that may copy a cluster at the same time. Each copy holds its objects in memory.
-const MAX_BUSY_ACCOUNTS: usize = 8;
-/// The limit of an archive's manifest, whose largest part is the market policy.
-const MAX_MANIFEST_BYTES: usize = 1 << 20;
-
-/// The first record of a cluster's archive.
-#[derive(Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
-struct Manifest {
-    /// See [`apiserver::registry::ClusterContent::base_uid`].
-    base_uid: String,
-    /// The Cluster's `spec`, without `running`.
-    spec: Map<String, Value>,
-}
 
 /// The cluster that a fork, an import or a restore creates.
 struct Destination {
@@ -70,13 +56,26 @@ struct Destination {
     stopped: bool,
 }
 
+impl Destination {
+    /// The `spec` of the new Cluster.
+    fn spec(&self, mut settings: Map<String, Value>) -> Value {
+        settings.remove("running");
+        if self.stopped {
+            settings.insert("running".to_owned(), false.into());
+        }
+        settings.into()
+    }
+}
+
 /// Copies clusters. Clones share the same state.
 #[derive(Clone)]
 pub struct Transfers {
     registry: Registry,
     accounts: apiserver::Accounts,
     vaults: ClusterVaults,
+    disk: Disk,
     volumes: Arc<Volumes>,
+    inventory: Inventory,
     volume_options: Arc<volumes::Options>,
     /// The primary key at startup, which encrypts backups, or the reason why there is none.
     backup_key: Result<vault::Key, String>,
@@ -87,7 +86,7 @@ pub struct Transfers {
     backups: Option<Arc<Backups>>,
     restores: Arc<restore::Restores>,
     staging: staging::Staging,
-    busy_accounts: Arc<Mutex<BTreeSet<String>>>,
+    admission: admission::Admission,
 }
 
 /// The part of the server's configuration that concerns copies.
@@ -112,13 +111,15 @@ pub struct Sources<'a> {
     pub node_disks: NodeDisks,
     /// The API server and the other replicas.
     pub peers: &'a Peers,
-    /// Gets the check of the backups.
+    /// The records of the files that must exist.
+    pub inventory: Inventory,
+    /// Gets the checks of the files and the backups.
     pub checks: &'a Checks,
 }
 
 /// Discards the copies that a crash has interrupted, and starts to serve the operator's requests.
 pub async fn start(config: &Settings<'_>, sources: Sources<'_>, tasks: &mut TaskSet) -> anyhow::Result<Transfers> {
-    let Sources { storage, vaults, node_disks, peers, checks } = sources;
+    let Sources { storage, vaults, node_disks, peers, inventory, checks } = sources;
     let server = &peers.server;
     let shutdown = tasks.shutdown().clone();
     let node_disks = Arc::new(node_disks);
@@ -126,7 +127,7 @@ pub async fn start(config: &Settings<'_>, sources: Sources<'_>, tasks: &mut Task
     let has_replicas = peers.ownership.replica().is_some();
     let restores = restore::Restores::new(shutdown.clone());
     let disk = Disk { state_dir: config.state_dir.to_owned(), min_free_bytes: config.volumes.min_free_bytes, shutdown };
-    let mut volumes = Volumes::new(disk, node_disks.clone());
+    let mut volumes = Volumes::new(disk.clone(), node_disks.clone()).with_inventory(inventory.clone());
     if has_replicas {
         volumes = volumes.with_holders(Arc::new(replicas::OtherReplicas(peers.clone())));
     }
@@ -136,16 +137,18 @@ pub async fn start(config: &Settings<'_>, sources: Sources<'_>, tasks: &mut Task
         registry: server.registry(),
         accounts: server.accounts(),
         vaults,
+        disk,
         volumes,
+        inventory,
         volume_options: Arc::new(config.volumes.clone()),
         backup_key: primary_key(config.state_dir, config.key_file),
         external_vault: storage.vaults.for_backup(),
         backup_omissions: Default::default(),
         repository: backup_target.as_ref().map(|target| target.repository.clone()),
-        backups: backup_target.map(|target| Backups::new(target, source, storage.store.clone(), server.metrics())),
+        backups: backup_target.map(|target| Backups::new(target, source, storage.store.clone(), peers)),
         restores,
         staging: Default::default(),
-        busy_accounts: Arc::default(),
+        admission: Default::default(),
     };
     if has_replicas {
         replicas::serve(&transfers, node_disks, peers, tasks);
@@ -153,6 +156,7 @@ pub async fn start(config: &Settings<'_>, sources: Sources<'_>, tasks: &mut Task
         transfers.discard_abandoned(peers).await;
     }
     server.serve_transfers(Arc::new(transfers.clone()));
+    missing_files::register_check(&transfers.inventory, checks);
     if let Some(backups) = &transfers.backups {
         backups.register_check(checks);
     }
@@ -172,16 +176,27 @@ impl Transfers {
         }
     }
 
-    async fn fork(&self, source: &Cluster, name: &str, stopped: bool) -> Result<Cluster, ApiError> {
+    async fn fork(
+        &self,
+        source: &Cluster,
+        name: &str,
+        stopped: bool,
+        expires_at: Option<jiff::Timestamp>,
+    ) -> Result<Cluster, ApiError> {
         let (source, spec) = (logical_cluster(source)?.to_owned(), settings(source)?);
         let destination = Destination { workspace: workspace_of(&source).to_owned(), name: name.to_owned(), stopped };
-        let (this, permit) = (self.clone(), self.admit(&destination.workspace)?);
+        let permits = self.admission.admit_copy(&destination.workspace)?;
+        let this = self.clone();
         // A separate task completes or discards the copy even if the client disconnects.
         let task = runtime::spawn(async move {
-            let _permit = permit;
+            let _permits = permits;
+            let revision = this.content_revision(&source).await?;
             let content = this.registry.read_cluster(&source).await?;
             let mut cluster = this.new_cluster(&destination, spec, content.base_uid()).await?;
             cluster.set_content(content);
+            if let Some(time) = expires_at {
+                cluster.set_expiry(time);
+            }
             let target = cluster.logical_cluster().to_owned();
             let _staging = this.staging.begin(&target);
             secrets::require_available(&this.vaults, &target).await?;
@@ -191,98 +206,12 @@ impl Transfers {
                 let limits = this.volume_limits(&destination.workspace).await?;
                 this.volumes.fork(&source, &target, limits).await.map_err(api_error)?;
                 // A deletion removes the record before the volumes and secrets, so none was missing if it still exists.
-                this.require_exists(&source).await?;
+                this.require_unchanged(&source, revision).await?;
                 this.publish(cluster).await
             };
             this.discard_on_error(&target, copy.await).await
         });
         task.await.map_err(ApiError::internal)?
-    }
-
-    async fn export(&self, cluster: &Cluster) -> Result<ByteStream, ApiError> {
-        let (source, spec) = (logical_cluster(cluster)?.to_owned(), settings(cluster)?);
-        let (this, permit) = (self.clone(), self.admit(workspace_of(&source))?);
-        // A separate task holds the permit for as long as the volumes are being copied.
-        let task = runtime::spawn(async move {
-            let content = this.registry.read_cluster(&source).await?;
-            let vault = secrets::export(&this.vaults, &source).await?;
-            let snapshots = this.volumes.snapshot(&source).await.map_err(api_error)?;
-            this.require_exists(&source).await?;
-            Ok(stream::produce(move |output| {
-                let _permit = permit;
-                let manifest = Manifest { base_uid: content.base_uid().to_owned(), spec };
-                let mut writer = Writer::new(output, Kind::Cluster, None)?;
-                writer.write(&Record::Manifest(serde_json::to_vec(&manifest).map_err(io::Error::other)?.into()))?;
-                for object in content.export() {
-                    let (path, json) = object.map_err(io::Error::other)?;
-                    writer.write(&Record::Object { path: path.to_owned(), json })?;
-                }
-                drop(content);
-                vault.into_iter().try_for_each(|record| writer.write(&record))?;
-                snapshots.into_iter().try_for_each(|snapshot| snapshot.write(&mut writer, ""))?;
-                writer.finish().map(drop)
-            }))
-        });
-        task.await.map_err(ApiError::internal)?
-    }
-
-    async fn import(
-        &self,
-        destination: Destination,
-        filter: SpecFilter,
-        input: StreamReader,
-    ) -> Result<Cluster, ApiError> {
-        let (this, permit) = (self.clone(), self.admit(&destination.workspace)?);
-        // The thread completes or discards the copy even if the client disconnects.
-        let thread = runtime::spawn_blocking(move || {
-            let (_permit, runtime) = (permit, Handle::current());
-            let mut reader = Reader::open(input).map_err(api_error)?;
-            reader.header().require(Kind::Cluster).map_err(api_error)?;
-            let manifest = match reader.next_record().map_err(api_error)? {
-                Some(Record::Manifest(json)) if json.len() <= MAX_MANIFEST_BYTES => serde_json::from_slice(&json).ok(),
-                _ => None,
-            };
-            let Manifest { base_uid, spec } =
-                manifest.ok_or(Error::Damaged("it has no manifest")).map_err(api_error)?;
-            let spec = filter(spec).map_err(ApiError::bad_request)?;
-            let cluster = runtime.block_on(this.new_cluster(&destination, spec, &base_uid))?;
-            let target = cluster.logical_cluster().to_owned();
-            let _staging = this.staging.begin(&target);
-            let result = this.import_records(reader, cluster, &runtime);
-            runtime.block_on(this.discard_on_error(&target, result))
-        });
-        thread.await.map_err(ApiError::internal)?
-    }
-
-    /// Reads the objects, secrets and volumes, and publishes the cluster after the checksum. This function blocks.
-    fn import_records(
-        &self,
-        mut reader: Reader<StreamReader>,
-        mut cluster: NewCluster,
-        runtime: &Handle,
-    ) -> Result<Cluster, ApiError> {
-        let mut record = reader.next_record().map_err(api_error)?;
-        while let Some(Record::Object { path, json }) = &record {
-            runtime.block_on(cluster.import(path, json))?;
-            record = reader.next_record().map_err(api_error)?;
-        }
-        if matches!(record, Some(Record::Entry(_))) {
-            runtime.block_on(secrets::require_available(&self.vaults, cluster.logical_cluster()))?;
-        }
-        let cluster = runtime.block_on(cluster.stage())?;
-        record = secrets::import(&self.vaults, cluster.logical_cluster(), record, &mut reader, runtime)?;
-        let limits = runtime.block_on(self.volume_limits(workspace_of(cluster.logical_cluster())))?;
-        let mut importer = self.volumes.importer(cluster.logical_cluster(), limits);
-        while let Some(current) = record {
-            let written = match current {
-                Record::File { path, size } => importer.start_file(path, size),
-                Record::Data { offset, bytes } => importer.write(offset, &bytes),
-                _ => Err(Error::Damaged("a record is out of place")),
-            };
-            record = written.and_then(|()| reader.next_record()).map_err(api_error)?;
-        }
-        importer.finish().map_err(api_error)?;
-        runtime.block_on(self.publish(cluster))
     }
 
     /// A client that passes no `id` would not learn of omitted files, so its backup fails instead of omitting one.
@@ -302,23 +231,42 @@ impl Transfers {
     async fn new_cluster(
         &self,
         destination: &Destination,
-        mut spec: Map<String, Value>,
+        spec: Map<String, Value>,
         base_uid: &str,
     ) -> Result<NewCluster, ApiError> {
-        spec.remove("running");
-        spec.extend(destination.stopped.then(|| ("running".to_owned(), false.into())));
-        self.registry.new_cluster(&destination.workspace, &destination.name, spec.into(), base_uid).await
+        self.inventory.require_mounted().await.map_err(|error| api_error(error.into()))?;
+        self.registry.new_cluster(&destination.workspace, &destination.name, destination.spec(spec), base_uid).await
     }
 
-    async fn require_exists(&self, source: &str) -> Result<(), ApiError> {
-        if self.registry.has_logical_cluster(source).await? { Ok(()) } else { Err(being_deleted()) }
+    async fn find_cluster(&self, workspace: &str, name: &str) -> Result<Option<Cluster>, ApiError> {
+        let clusters = GroupResource { group: api::GROUP.to_owned(), resource: "clusters".to_owned() };
+        let cluster = self.registry.get(workspace, &clusters, None, name).await?;
+        cluster.map(serde_json::from_value).transpose().map_err(ApiError::internal)
+    }
+
+    async fn content_revision(&self, source: &str) -> Result<Revision, ApiError> {
+        self.registry.content_revision(source).await?.ok_or_else(being_deleted)
+    }
+
+    /// Fails if the source of a copy was deleted or restored in place since it had this [`Self::content_revision`].
+    async fn require_unchanged(&self, source: &str, revision: Revision) -> Result<(), ApiError> {
+        if self.content_revision(source).await? == revision {
+            return Ok(());
+        }
+        Err(ApiError::new(409, "Conflict", "the cluster was restored in place during the copy; try again"))
     }
 
     async fn volume_limits(&self, workspace: &str) -> Result<Limits, ApiError> {
+        self.volume_limits_without(workspace, None).await
+    }
+
+    /// The limits that apply once the files of the cluster `replaced` are gone.
+    async fn volume_limits_without(&self, workspace: &str, replaced: Option<&str>) -> Result<Limits, ApiError> {
         let mut account_bytes = None;
         if workspace != ROOT {
             let limit = self.registry.account_usage(workspace).await?.limits.volume_bytes;
-            let clusters = self.registry.account_clusters(workspace).await?;
+            let mut clusters = self.registry.account_clusters(workspace).await?;
+            clusters.retain(|cluster| Some(cluster.as_str()) != replaced);
             let used = volumes::account_bytes(&self.volume_options.state_dir, workspace, &clusters).await;
             let used = used.map_err(ApiError::internal)?;
             account_bytes = Some(limit.saturating_sub(used));
@@ -336,6 +284,7 @@ impl Transfers {
         let name = cluster.logical_cluster().to_owned();
         let bytes = self.volume_bytes(std::slice::from_ref(&name)).await?;
         self.volume_limits(workspace_of(&name)).await?.check(0, bytes).map_err(api_error)?;
+        self.inventory.record_staged(&name).await.map_err(|error| api_error(error.into()))?;
         let published = serde_json::from_value(cluster.publish().await?).map_err(ApiError::internal)?;
         tracing::info!(cluster = name, "created a cluster from a copy");
         Ok(published)
@@ -357,40 +306,17 @@ impl Transfers {
     async fn try_discard(&self, cluster: &str) -> Result<(), ApiError> {
         let delete_secrets = || async { self.vaults.delete_all(cluster).await.map_err(redacted_api_error) };
         let delete_data = async {
+            self.inventory.forget_owner(cluster).await.map_err(|error| api_error(error.into()))?;
             self.volumes.delete(cluster).await.map_err(api_error)?;
             delete_secrets().await
         };
         self.registry.discard_staged(cluster, delete_data).await?;
+        // A committed restore in place has no staging marker, and still needs its secrets.
+        if self.registry.in_place_restore(cluster).await?.is_some() {
+            return Ok(());
+        }
         // If another replica has discarded the copy, this one may have written secrets afterwards.
         if self.registry.has_logical_cluster(cluster).await? { Ok(()) } else { delete_secrets().await }
-    }
-
-    /// Limits each account to one copy at a time, which also makes the check of its volume limit reliable.
-    fn admit(&self, workspace: &str) -> Result<Permit, ApiError> {
-        let mut busy = self.busy_accounts.lock();
-        let refusal = if workspace == ROOT {
-            None
-        } else if busy.len() >= MAX_BUSY_ACCOUNTS {
-            Some("the server is busy with the copies of other accounts; try again later")
-        } else {
-            (!busy.insert(workspace.to_owned()))
-                .then_some("the account has a fork, export, import or restore in progress; wait for it")
-        };
-        match refusal {
-            Some(message) => Err(ApiError::too_many_requests(message, 1)),
-            None => Ok(Permit { busy_accounts: self.busy_accounts.clone(), workspace: workspace.to_owned() }),
-        }
-    }
-}
-
-struct Permit {
-    busy_accounts: Arc<Mutex<BTreeSet<String>>>,
-    workspace: String,
-}
-
-impl Drop for Permit {
-    fn drop(&mut self) {
-        self.busy_accounts.lock().remove(&self.workspace);
     }
 }
 
@@ -422,6 +348,7 @@ fn api_error(error: Error) -> ApiError {
             ApiError::new(507, "InsufficientStorage", message)
         }
         Error::Io(_) | Error::VolumeBusy(_) | Error::Compacted => ApiError::unavailable(message),
+        Error::MissingImage(_) => ApiError::new(409, "Conflict", message),
         Error::Store(_) => ApiError::internal(message),
         _ => ApiError::bad_request(message),
     }

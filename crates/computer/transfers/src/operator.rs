@@ -7,15 +7,15 @@
 //! | `POST import` | `name`, `stopped`, `defaultSettings` | The archive | `{"cluster": ...}` |
 //! | `GET backup` | `id` | | The archive |
 //! | `GET omissions` | `id` | | `{"omissions": [...]}`, the files that this backup lacks |
-//! | `GET cluster-backups` | `cluster`, and `workspace` or `all` | | `{"backups": [...]}` |
-//! | `POST restore` | `source`, `sourceWorkspace`, `backup`, `workspace`, `name`, `stopped`, `defaultSettings`, `allowMissingVolumes` | | `{"cluster": ...}` |
+//! | `GET cluster-backups` | `cluster`, `at`, and `workspace` or `all` | | `{"backups": [...]}` |
+//! | `POST restore` | `source`, `sourceWorkspace`, `backup`, `workspace`, `name`, `stopped`, `defaultSettings`, `allowMissingVolumes`, `inPlace` | | `{"cluster": ..., "undoBackup": ...}` |
+//! | `missing-files`, `missing-files/...` | | | See [`crate::missing_files::serve`] |
 //! | `backups`, `backups/...` | | | See [`crate::backups::serve`] |
 
 use super::restore::{Requester, Restore, Selection};
 use super::{Destination, Transfers};
 use api::Cluster;
 use api::account::{ROOT, is_account_id};
-use apimachinery::definition::GroupResource;
 use apimachinery::status::ApiError;
 use apiserver::connect::ConnectHandler;
 use apiserver::request::RequestContext;
@@ -43,7 +43,10 @@ impl ConnectHandler for Transfers {
         match (info.verb.as_str(), info.path.as_str()) {
             ("post", "/transfers/fork") => {
                 let source = self.operator_cluster(required("source")?).await?;
-                created(&self.fork(&source, required("name")?, is_set("stopped")).await?)
+                let expires_at = info.query("expiresAt").map(str::parse).transpose();
+                let expires_at =
+                    expires_at.map_err(|_| ApiError::bad_request("expiresAt must be a time in RFC 3339"))?;
+                created(&self.fork(&source, required("name")?, is_set("stopped"), expires_at).await?)
             }
             ("get", "/transfers/export") => {
                 download(self.export(&self.operator_cluster(required("name")?).await?).await?)
@@ -57,6 +60,12 @@ impl ConnectHandler for Transfers {
             }
             ("get", "/transfers/cluster-backups") => {
                 let workspace = (!is_set("all")).then(|| info.query("workspace").unwrap_or(ROOT));
+                if let Some(time) = info.query("at") {
+                    let time = time.parse().map_err(|_| ApiError::bad_request("at must be a time in RFC 3339"))?;
+                    let found =
+                        self.cluster_at(Requester::Operator, workspace.unwrap_or(ROOT), required("cluster")?, time);
+                    return json_response(&json!({"backups": [found.await?]}));
+                }
                 let selection = Selection { workspace, name: info.query("cluster") };
                 json_response(&json!({"backups": self.cluster_backups(Requester::Operator, selection).await?}))
             }
@@ -73,6 +82,9 @@ impl ConnectHandler for Transfers {
                 let source_workspace = optional("sourceWorkspace").unwrap_or_else(|| workspace.clone());
                 let filter = spec_filter(is_set("defaultSettings"));
                 let restore = Restore { requester: Requester::Operator, source_workspace, workspace, request, filter };
+                if is_set("inPlace") {
+                    return json_response(&json!(self.restore_in_place(restore).await?));
+                }
                 created(&self.restore(restore).await?)
             }
             ("get", "/transfers/backup") => download(self.backup(info.query("id")).await?),
@@ -83,6 +95,9 @@ impl ConnectHandler for Transfers {
             (_, path) if path.starts_with("/transfers/backups") => {
                 json_response(&crate::backups::serve(self.backups.clone(), info).await?)
             }
+            (_, path) if path.starts_with("/transfers/missing-files") => {
+                json_response(&crate::missing_files::serve(&self.inventory, info).await?)
+            }
             _ => Err(ApiError::no_such_path()),
         }
     }
@@ -90,10 +105,7 @@ impl ConnectHandler for Transfers {
 
 impl Transfers {
     async fn operator_cluster(&self, name: &str) -> Result<Cluster, ApiError> {
-        let clusters = GroupResource { group: api::GROUP.to_owned(), resource: "clusters".to_owned() };
-        let cluster = self.registry.get(ROOT, &clusters, None, name).await?;
-        let cluster = cluster.ok_or_else(|| ApiError::not_found(api::GROUP, "clusters", name))?;
-        serde_json::from_value(cluster).map_err(ApiError::internal)
+        self.find_cluster(ROOT, name).await?.ok_or_else(|| ApiError::not_found(api::GROUP, "clusters", name))
     }
 }
 

@@ -1,4 +1,4 @@
-//! Restores one cluster from a scheduled backup into the running server, as a new cluster.
+//! Restores one cluster from a backup or a moment into the running server, as a new cluster or [`in_place`].
 //!
 //! The cluster's entries are loaded into a temporary store. From there on, a restore is a fork: the objects are staged
 //! and charged to the account, the secrets and volumes follow, and one transaction publishes the cluster.
@@ -7,20 +7,24 @@
 //! so only the operator can restore the clusters of its predecessor.
 
 mod catalog;
+mod in_place;
+mod moments;
 mod saved_cluster;
+mod settle;
 
 pub(super) use catalog::Selection;
 
 use super::{Destination, Transfers, api_error, secrets, settings, workspace_of};
 use api::Cluster;
 use apimachinery::status::ApiError;
-use apiserver::registry::NewCluster;
+use apiserver::registry::{ClusterContent, NewCluster};
 use backup::archive::{Record, RecordSource};
-use backup::repository::{BackupReader, Repository};
+use backup::repository::{BackupInfo, BackupReader, Repository};
+use backup::volumes::Limits;
 use catalog::{Catalog, Source};
 use gateway::{ClusterBackup, RestoreRequest, SpecFilter};
 use runtime::{KeyedRef, KeyedRefs, Rate, RateLimiter, Shutdown};
-use saved_cluster::SavedCluster;
+use saved_cluster::{BoundVolume, SavedCluster};
 use serde_json::Map;
 use server_base::vault_errors::redacted_api_error;
 use std::collections::BTreeSet;
@@ -71,6 +75,7 @@ pub(super) struct Restore {
 /// The state that all restores share.
 pub(super) struct Restores {
     catalog: Catalog,
+    lookups: moments::Lookups,
     running: KeyedRefs<Requester>,
     /// By account ID.
     rates: RateLimiter<String>,
@@ -80,7 +85,13 @@ pub(super) struct Restores {
 impl Restores {
     pub(super) fn new(shutdown: Shutdown) -> Arc<Self> {
         let rates = RateLimiter::new(Rate::new(RESTORE_INTERVAL, RESTORE_BURST), usize::MAX);
-        Arc::new(Self { catalog: Catalog::default(), running: KeyedRefs::default(), rates, shutdown })
+        Arc::new(Self {
+            catalog: Catalog::default(),
+            lookups: moments::Lookups::default(),
+            running: KeyedRefs::default(),
+            rates,
+            shutdown,
+        })
     }
 
     fn admit(&self, requester: Requester, workspace: &str) -> Result<KeyedRef<Requester>, ApiError> {
@@ -88,14 +99,17 @@ impl Restores {
         let slot = slot
             .ok_or_else(|| ApiError::too_many_requests("the server is busy with other restores; try again later", 1))?;
         if requester == Requester::Owner && !self.rates.try_take(workspace.to_owned(), 1, Instant::now()) {
-            let minutes = RESTORE_INTERVAL.as_secs() / 60;
-            let message = format!(
-                "the account has started too many restores; try again in {minutes} minutes, or ask the operator"
-            );
-            return Err(ApiError::too_many_requests(message, 60));
+            return Err(too_many_restores(RESTORE_INTERVAL));
         }
         Ok(slot)
     }
+}
+
+fn too_many_restores(interval: Duration) -> ApiError {
+    let minutes = interval.as_secs() / 60;
+    let message =
+        format!("the account has started too many restores; try again in {minutes} minutes, or ask the operator");
+    ApiError::too_many_requests(message, 60)
 }
 
 impl Transfers {
@@ -110,20 +124,28 @@ impl Transfers {
         requester: Requester,
         selection: Selection<'_>,
     ) -> Result<Vec<ClusterBackup>, ApiError> {
-        let backups = self.restores.catalog.backups(self.require_repository()?).await;
-        Ok(catalog::list(&backups.map_err(|error| requester.repository_error(&error))?, selection))
+        Ok(catalog::list(&self.list_backups(requester).await?, self.last_moments(selection).await?, selection))
+    }
+
+    async fn list_backups(&self, requester: Requester) -> Result<Arc<[BackupInfo]>, ApiError> {
+        let listed = self.restores.catalog.backups(self.require_repository()?).await;
+        let listed = listed.map_err(|error| requester.repository_error(&error))?;
+        if listed.is_empty()
+            && let Some(backups) = &self.backups
+        {
+            backups.require_used_repository().await.map_err(|error| requester.repository_error(&error))?;
+        }
+        Ok(listed)
     }
 
     pub(super) async fn restore(&self, restore: Restore) -> Result<Cluster, ApiError> {
         let Restore { requester, source_workspace, workspace, request, .. } = &restore;
         let repository = self.require_repository()?.clone();
-        let backups = self.restores.catalog.backups(&repository).await;
-        let backups = backups.map_err(|error| requester.repository_error(&error))?;
-        let source = catalog::find(&backups, source_workspace, request)?;
+        let source = self.find_source(*requester, source_workspace, request).await?;
         let name = request.name.clone().unwrap_or_else(|| request.source.clone());
         let destination = Destination { workspace: workspace.clone(), name, stopped: request.stopped };
         self.check_destination(&destination).await?;
-        let permits = (self.admit(workspace)?, self.restores.admit(*requester, workspace)?);
+        let permits = (self.admission.admit_copy(workspace)?, self.restores.admit(*requester, workspace)?);
         let this = self.clone();
         // The thread completes or discards the copy even if the client disconnects.
         let thread = runtime::spawn_blocking(move || {
@@ -140,7 +162,7 @@ impl Transfers {
     async fn check_destination(&self, destination: &Destination) -> Result<(), ApiError> {
         match self.new_cluster(destination, Map::new(), NIL_UID).await {
             Err(error) if error.code == 409 => {
-                let message = format!("{}, and a restore never replaces a cluster; choose a new name", error.message);
+                let message = format!("{}; choose a new name, or restore in place", error.message);
                 Err(ApiError::new(409, "AlreadyExists", message))
             }
             result => result.map(drop),
@@ -155,7 +177,25 @@ impl Transfers {
         destination: &Destination,
         restore: Restore,
     ) -> Result<Cluster, ApiError> {
-        let (runtime, requester) = (Handle::current(), restore.requester);
+        let runtime = Handle::current();
+        let (object, content, data) = self.download(repository, source, &restore)?;
+        let spec = (restore.filter)(settings(&object)?).map_err(ApiError::bad_request)?;
+        let mut cluster = runtime.block_on(self.new_cluster(destination, spec, content.base_uid()))?;
+        cluster.set_content(content);
+        let _staging = self.staging.begin(cluster.logical_cluster());
+        runtime.block_on(secrets::require_available(&self.vaults, cluster.logical_cluster()))?;
+        self.fill_and_publish(cluster, data)
+    }
+
+    /// Reads the Cluster and its objects from a backup. This function blocks.
+    fn download(
+        &self,
+        repository: &Repository,
+        source: &Source,
+        restore: &Restore,
+    ) -> Result<(Cluster, ClusterContent, SavedData<'_>), ApiError> {
+        let runtime = Handle::current();
+        let requester = restore.requester;
         let prefix = catalog::volumes_directory(&source.logical_cluster) + "/";
         let reader = runtime.block_on(repository.read(&source.backup, move |path| path.starts_with(&prefix)));
         let reader = reader.map_err(|error| requester.repository_error(&error))?;
@@ -167,38 +207,39 @@ impl Transfers {
             runtime.block_on(saved.add(entry))?;
             record = records.next()?;
         }
-        let spec = (restore.filter)(settings(&runtime.block_on(saved.object())?)?).map_err(ApiError::bad_request)?;
+        let object = runtime.block_on(saved.object())?;
         let content = runtime.block_on(saved.content(&self.registry))?;
         let required_volumes =
             if restore.request.allow_missing_volumes { Vec::new() } else { saved_cluster::bound_volumes(&content)? };
-        let mut cluster = runtime.block_on(self.new_cluster(destination, spec, content.base_uid()))?;
-        cluster.set_content(content);
-        let target = cluster.logical_cluster().to_owned();
-        let _staging = self.staging.begin(&target);
-        runtime.block_on(secrets::require_available(&self.vaults, &target))?;
+        Ok((object, content, SavedData { backup: source.backup.clone(), saved, record, records, required_volumes }))
+    }
 
+    /// Stages the cluster, and publishes it or discards it. This function blocks.
+    fn fill_and_publish(&self, cluster: NewCluster, data: SavedData<'_>) -> Result<Cluster, ApiError> {
+        let runtime = Handle::current();
+        let target = cluster.logical_cluster().to_owned();
         let copy = || {
-            let cluster = runtime.block_on(self.stage_saved(cluster, saved))?;
-            let handles = self.restore_volumes(&target, record, records)?;
-            if let Some(volume) = required_volumes.iter().find(|volume| !handles.contains(&volume.handle)) {
-                return Err(catalog::missing_volume(
-                    &source.backup,
-                    &format!("the volume of the claim {}", volume.claim),
-                ));
-            }
+            let cluster = runtime.block_on(cluster.stage())?;
+            let limits = runtime.block_on(self.volume_limits(workspace_of(&target)))?;
+            self.write_data(&target, data, limits)?;
             runtime.block_on(self.publish(cluster))
         };
         let result = copy();
         runtime.block_on(self.discard_on_error(&target, result))
     }
 
-    /// Writes the objects and the secrets, and frees their memory.
-    async fn stage_saved(&self, cluster: NewCluster, saved: SavedCluster) -> Result<NewCluster, ApiError> {
-        let cluster = cluster.stage().await?;
-        for (path, history) in saved.secrets().await? {
-            self.vaults.import(cluster.logical_cluster(), &path, history.expose()).await.map_err(redacted_api_error)?;
+    /// Writes the secrets and the volumes of a staged cluster. This function blocks.
+    fn write_data(&self, target: &str, data: SavedData<'_>, limits: Limits) -> Result<(), ApiError> {
+        let SavedData { backup, saved, record, records, required_volumes } = data;
+        let runtime = Handle::current();
+        for (path, history) in runtime.block_on(saved.secrets())? {
+            runtime.block_on(self.vaults.import(target, &path, history.expose())).map_err(redacted_api_error)?;
         }
-        Ok(cluster)
+        let handles = self.restore_volumes(target, record, records, limits)?;
+        match required_volumes.iter().find(|volume| !handles.contains(&volume.handle)) {
+            Some(volume) => Err(catalog::missing_volume(&backup, &format!("the volume of the claim {}", volume.claim))),
+            None => Ok(()),
+        }
     }
 
     /// Writes the volumes that start at `record`, and returns their handles. This function blocks.
@@ -207,8 +248,8 @@ impl Transfers {
         target: &str,
         mut record: Option<Record>,
         mut records: Records<'_>,
+        limits: Limits,
     ) -> Result<BTreeSet<String>, ApiError> {
-        let limits = Handle::current().block_on(self.volume_limits(workspace_of(target)))?;
         let (mut importer, mut handles) = (self.volumes.importer(target, limits), BTreeSet::new());
         while let Some(current) = record {
             let written = match current {
@@ -226,6 +267,16 @@ impl Transfers {
         importer.finish().map_err(api_error)?;
         Ok(handles)
     }
+}
+
+/// The secrets of a cluster in a backup, and its volumes, which are not downloaded yet.
+struct SavedData<'a> {
+    backup: String,
+    saved: SavedCluster,
+    /// The first record of the volumes.
+    record: Option<Record>,
+    records: Records<'a>,
+    required_volumes: Vec<BoundVolume>,
 }
 
 /// The entries and files of a backup.

@@ -1,4 +1,5 @@
-//! Discards the staged clusters that no process is working on, such as those of a process that has crashed.
+//! Discards the staged clusters that no process is working on, such as those of a process that has crashed, and
+//! settles their restores in place.
 
 use super::Transfers;
 use super::replicas::OtherReplicas;
@@ -29,8 +30,20 @@ impl Staging {
         StagingGuard { staging: self.clone(), cluster: cluster.to_owned() }
     }
 
+    /// Like [`Self::begin`], for a name that another task may be using.
+    pub(super) fn try_begin(&self, cluster: &str) -> Option<StagingGuard> {
+        let is_new = self.0.lock().insert(cluster.to_owned());
+        is_new.then(|| StagingGuard { staging: self.clone(), cluster: cluster.to_owned() })
+    }
+
     pub(super) fn names(&self) -> Vec<String> {
         self.0.lock().iter().cloned().collect()
+    }
+}
+
+impl StagingGuard {
+    pub(super) fn cluster(&self) -> &str {
+        &self.cluster
     }
 }
 
@@ -46,17 +59,23 @@ impl Transfers {
         // The list is read first, so that a copy that starts meanwhile is not in it.
         let find = async {
             let mut staged = self.registry.staged_clusters().await?;
+            let restores = self.registry.in_place_restores().await?;
+            staged.extend(restores.iter().map(|restore| restore.staged_cluster().to_owned()));
             if !staged.is_empty() {
                 let in_progress = [OtherReplicas(peers.clone()).staging().await?, self.staging.names()].concat();
                 staged.retain(|cluster| !in_progress.contains(cluster));
             }
-            Ok::<_, BoxError>(staged)
+            Ok::<_, BoxError>(BTreeSet::from_iter(staged))
         };
         match find.await {
             Ok(abandoned) => {
-                for cluster in abandoned {
-                    tracing::info!(cluster, "discarding an unfinished fork or import");
-                    self.discard(&cluster).await;
+                for guard in abandoned.iter().filter_map(|cluster| self.staging.try_begin(cluster)) {
+                    tracing::info!(
+                        cluster = guard.cluster(),
+                        "discarding an unfinished fork or import, or ending a restore"
+                    );
+                    // The error is logged, and a task tries again.
+                    let _ = self.settle(guard).await;
                 }
             }
             Err(error) => tracing::warn!(%error, "cannot list unfinished forks and imports"),

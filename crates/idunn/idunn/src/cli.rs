@@ -6,14 +6,19 @@
 
 pub mod arguments;
 mod backup;
+mod delegate;
 mod diagnostics;
 mod doctor;
+mod env;
 mod follow;
 mod init;
 mod logs;
 mod profile;
+mod receive;
 mod requests;
+mod restore;
 mod run;
+mod snapshot_requests;
 mod status;
 pub mod validate;
 
@@ -77,14 +82,23 @@ enum AddedCommand {
     /// Run a command in the sandbox of a service's running release
     ///
     /// The command gets the program's variables, secrets, working directory and state, and a terminal if this command
-    /// has one. It is stopped with the program. Exits with the command's exit code.
+    /// has one. It is stopped with the program. While the program is down or crashing, the command holds the write
+    /// lease itself. Exits with the command's exit code.
     Run(run::Run),
     /// Back up a service's state, or list or delete its snapshots
     ///
-    /// A running service is restarted for the backup, with the same write pause as in a deployment.
+    /// A running service is restarted for the backup, with the same write pause as in a deployment. The command first
+    /// waits for running jobs, unless `--no-wait` is given.
     Backup(backup::Backup),
     /// Replace a service's state with a snapshot, and keep the replaced state as another
-    Restore(backup::Restore),
+    ///
+    /// The recipe's `before_release` runs on the restored state. On a new host, restore before the first `idunn up`.
+    Restore(restore::Restore),
+    /// Change the variables and secrets of a program; `idunn up` then applies them
+    #[command(subcommand)]
+    Env(env::Env),
+    /// Accept a `git push` over SSH and deploy it; this is the forced command of a key in `authorized_keys`
+    Receive(receive::Receive),
 }
 
 /// Runs `idunn` with the arguments of this process.
@@ -101,7 +115,9 @@ pub fn main() -> ExitCode {
     exit_code(match AddedCommand::from_arg_matches(&matches).unwrap_or_else(|error| error.exit()) {
         AddedCommand::Run(options) => run::run(&ctx, options),
         AddedCommand::Backup(options) => backup::backup(&ctx, &options, as_json),
-        AddedCommand::Restore(options) => backup::restore(&ctx, &options),
+        AddedCommand::Restore(options) => restore::restore(&ctx, &options),
+        AddedCommand::Env(command) => env::env(&ctx, command),
+        AddedCommand::Receive(options) => receive::receive(&ctx, root, &options),
     })
 }
 
@@ -127,6 +143,9 @@ fn exit_code(result: Result<u8>) -> ExitCode {
 fn dispatch(arguments: Arguments) -> Result<u8> {
     let as_json = arguments.output == Output::Json;
     let ctx = Context::new(arguments.paths(), arguments.node());
+    if let Some(request) = delegate::request_for(&ctx, &arguments.command, as_json)? {
+        return delegate::run(&ctx, &request);
+    }
     match arguments.command {
         Command::Serve(options) => {
             options.init_logging().map_err(|error| CommandError::Other(error.to_string()))?;
@@ -134,7 +153,7 @@ fn dispatch(arguments: Arguments) -> Result<u8> {
         }
         Command::Up(up) => requests::up(&ctx, &up),
         Command::Down(down) => requests::request_change(Operation::Down, &ctx, &down),
-        Command::Rollback(rollback) => requests::request_change(Operation::Rollback, &ctx, &rollback),
+        Command::Rollback(rollback) => restore::rollback(&ctx, &rollback),
         Command::Restart(restart) => requests::request_change(Operation::Restart, &ctx, &restart),
         Command::Init(options) => init::init(&ctx, &arguments.root, &options),
         // Odin is the service discovery server. It reports the readiness of the processes in the registry file.
@@ -180,10 +199,12 @@ struct Context {
 impl Context {
     fn new(paths: crate::system::paths::Paths, node: String) -> Self {
         let nginx = NginxOptions { configuration: "".into(), pid_file: "".into(), error_log: "".into() };
+        let beside_this_program = || std::env::current_exe().unwrap_or_default().with_file_name("idunn-keeper");
+        let keeper = std::env::var_os("IDUNN_KEEPER").map_or_else(beside_this_program, Into::into);
         Self {
             release_store: ReleaseStore::new(&paths.state),
-            // These drivers only inspect services, so the paths of the helper that starts them and of nginx are left empty.
-            drivers: Drivers::new(paths.clone(), "".into(), nginx),
+            // These drivers change no route, so the paths of nginx are left empty.
+            drivers: Drivers::new(paths.clone(), keeper, nginx),
             state_store: StateStore::new(&paths.state),
             history: History::new(&paths.state, usize::MAX),
             incidents: Incidents::new(&paths.state, usize::MAX),
@@ -220,6 +241,11 @@ impl Context {
 fn print(text: &str) -> Result<()> {
     let mut output = io::stdout().lock();
     output.write_all(text.as_bytes()).and_then(|()| output.flush()).map_err(CommandError::Output)
+}
+
+/// Converts an error without a variant of its own.
+fn other(error: impl std::error::Error + 'static) -> CommandError {
+    CommandError::Other(runtime::error_chain(&error))
 }
 
 fn parse_name(text: &str) -> Result<Name> {

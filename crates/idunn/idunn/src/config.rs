@@ -7,6 +7,7 @@ pub mod admission;
 pub mod binding;
 pub mod bindings;
 pub mod document;
+pub(crate) mod environment_file;
 pub mod plan;
 pub mod recipe;
 pub(crate) mod schedule;

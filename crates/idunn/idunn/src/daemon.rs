@@ -5,9 +5,11 @@
 //!
 //! A target is one service or static site, and `idunn-promotion` is the state machine that decides how to deploy and
 //! restart it. The CLI submits requests by updating the target's `TargetState` in the `StateStore`. Other threads serve
-//! metrics, send incident notifications, and relay the probes of Odin, the discovery service.
+//! metrics, monitor running services, send incident notifications, and relay the probes of Odin, the discovery service.
 
+mod backup_command;
 mod backups;
+mod delegation;
 mod drivers;
 mod effects;
 mod failpoints;
@@ -15,9 +17,11 @@ mod handover;
 mod live;
 mod metrics;
 mod migrate;
+mod monitor;
 mod notifier;
 mod observe;
 mod odin;
+mod outcomes;
 mod registry;
 mod reuse;
 mod schedule;
@@ -27,19 +31,19 @@ mod snapshots;
 mod supervision;
 mod target;
 mod web;
+mod webhook;
 
 pub use drivers::{Drivers, NginxOptions};
 pub use live::{LiveStatus, Waiting};
+pub(crate) use outcomes::may_have_changed_database;
 pub(crate) use shared::lease_file;
 pub use shared::now;
 
 use crate::store::{StateStore, StoreError};
 use crate::system::paths::Paths;
 use idunn_promotion::TargetState;
-use idunn_runtime::Name;
 use shared::Daemon;
 use signal::Signal;
-use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::fs;
 use std::io;
@@ -144,13 +148,21 @@ pub fn serve(options: Options) -> Result<Infallible, ServeError> {
     std::thread::spawn(move || relay_daemon.relay_for_odin());
     let notifier_daemon = daemon.clone();
     std::thread::spawn(move || notifier::run(&notifier_daemon));
+    match delegation::listen(&daemon) {
+        Ok(listener) => {
+            let daemon = daemon.clone();
+            std::thread::spawn(move || delegation::run(&daemon, &listener));
+        }
+        Err(error) => tracing::warn!("the users in `deploy.users` cannot reach the daemon: {error}"),
+    }
+    let monitor_daemon = daemon.clone();
+    std::thread::spawn(move || monitor::run(&monitor_daemon));
     tracing::info!(state = %state_dir.display(), "serving");
     watch_store(&daemon)
 }
 
 /// Polls the store, spawns a thread for each new target, and wakes a thread when its target's record changes.
 fn watch_store(daemon: &Arc<Daemon>) -> ! {
-    let mut signals = BTreeMap::new();
     let mut last_snapshot = None;
     let mut last_errors = Vec::new();
     loop {
@@ -170,9 +182,7 @@ fn watch_store(daemon: &Arc<Daemon>) -> ! {
                         .iter()
                         .map(|error| format!("{}; its target is not managed", runtime::error_chain(error))),
                 );
-                errors.extend(
-                    listing.records.values().filter_map(|state| wake_or_spawn(daemon, &mut signals, state).err()),
-                );
+                errors.extend(listing.records.values().filter_map(|state| wake_or_spawn(daemon, state).err()));
                 last_snapshot = Some(snapshot);
             }
             Err(error) => errors.push(runtime::error_chain(&error)),
@@ -186,11 +196,8 @@ fn watch_store(daemon: &Arc<Daemon>) -> ! {
     }
 }
 
-fn wake_or_spawn(
-    daemon: &Arc<Daemon>,
-    signals: &mut BTreeMap<Name, Arc<Signal>>,
-    state: &TargetState,
-) -> Result<(), String> {
+fn wake_or_spawn(daemon: &Arc<Daemon>, state: &TargetState) -> Result<(), String> {
+    let mut signals = daemon.target_signals.lock();
     if let Some(signal) = signals.get(&state.target) {
         signal.wake_if_outdated(state.revision);
         return Ok(());

@@ -26,6 +26,7 @@ pub mod build;
 pub mod cli;
 pub mod config;
 pub mod daemon;
+mod delegation;
 mod deprecated;
 mod fleet;
 pub mod odin;

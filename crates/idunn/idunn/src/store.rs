@@ -7,6 +7,7 @@
 
 pub mod brakes;
 pub(crate) mod exit_log;
+pub(crate) mod failures;
 #[cfg(test)]
 pub(crate) mod golden;
 mod history;
@@ -19,6 +20,7 @@ pub use crate::deprecated::store::*;
 
 pub(crate) use history::release_changes;
 pub use history::{History, HistoryEntry};
+pub(crate) use incidents::IncidentEntry;
 pub use incidents::{IncidentRecord, Incidents};
 pub use releases::{ReleaseStore, Summary};
 

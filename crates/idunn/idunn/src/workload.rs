@@ -7,6 +7,7 @@
 pub mod conformance;
 mod inspector;
 pub mod process;
+pub(crate) mod standalone;
 pub mod supervisor;
 #[cfg(feature = "systemd")]
 pub mod systemd;

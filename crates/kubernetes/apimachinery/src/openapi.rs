@@ -5,6 +5,7 @@
 //! extensions.
 
 mod components;
+mod custom;
 mod gnostic;
 mod meta;
 mod operations;
@@ -62,6 +63,8 @@ pub struct OpenApi {
     explicit_components: Arc<BTreeMap<String, Arc<Schema>>>,
     /// The document set that this one extends.
     base: Option<Arc<OpenApi>>,
+    /// See [`Self::with_default_kinds`].
+    default_kinds: BTreeSet<GroupVersionKind>,
     components: OnceLock<Components>,
     v2: OnceLock<Document>,
     v2_protobuf: OnceLock<Arc<[u8]>>,
@@ -95,6 +98,14 @@ impl OpenApi {
         Self::from_parts(definitions, Arc::clone(&base.explicit_components), Some(Arc::clone(base)))
     }
 
+    /// Marks the custom kinds that are served without a CRD. The JSON of v2 lists their fields even where they preserve
+    /// unknown ones, because OpenTofu reads the fields of a kind from its CRD or else from that document. The protobuf
+    /// does not, because kubectl validates with it and would reject the unknown fields.
+    #[must_use]
+    pub fn with_default_kinds(self, default_kinds: BTreeSet<GroupVersionKind>) -> Self {
+        Self { default_kinds, ..self }
+    }
+
     fn from_parts(
         definitions: Vec<Arc<ResourceDefinition>>,
         explicit_components: Arc<BTreeMap<String, Arc<Schema>>>,
@@ -111,6 +122,7 @@ impl OpenApi {
             group_versions,
             explicit_components,
             base,
+            default_kinds: BTreeSet::new(),
             components: OnceLock::new(),
             v2: OnceLock::new(),
             v2_protobuf: OnceLock::new(),
@@ -163,15 +175,15 @@ impl OpenApi {
     /// The document at `/openapi/v2`.
     #[must_use]
     pub fn v2(&self) -> Document {
-        let definitions = || self.definitions().into_iter();
-        self.v2.get_or_init(|| Document::new(&v2::document(self.components(), definitions()))).clone()
+        let generate = || Document::new(&v2::document(self.components(), &self.definitions(), &self.default_kinds));
+        self.v2.get_or_init(generate).clone()
     }
 
     /// The document at `/openapi/v2` in protobuf.
     #[must_use]
     pub fn v2_protobuf(&self) -> Arc<[u8]> {
         let generate =
-            || gnostic::encode_document(&v2::document(self.components(), self.definitions().into_iter())).into();
+            || gnostic::encode_document(&v2::document(self.components(), &self.definitions(), &BTreeSet::new())).into();
         Arc::clone(self.v2_protobuf.get_or_init(generate))
     }
 
@@ -183,6 +195,12 @@ impl OpenApi {
     fn components(&self) -> &Components {
         self.components.get_or_init(|| Components::collect(&self.explicit_components, self.definitions().into_iter()))
     }
+}
+
+/// Renders a schema without named types as the `openAPIV3Schema` of a CRD.
+#[must_use]
+pub fn crd_schema(schema: &Schema) -> Value {
+    Components::collect(&BTreeMap::new(), std::iter::empty()).render_inline(schema, true)
 }
 
 /// `api/v1` or `apis/<group>/<version>`.

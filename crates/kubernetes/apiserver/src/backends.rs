@@ -60,6 +60,15 @@ impl Dialer {
         self.tunnels.as_ref()?.wake_if_suspended(cluster).await
     }
 
+    pub(crate) fn is_asleep(&self, cluster: &str) -> bool {
+        self.tunnels.as_ref().is_some_and(|tunnels| tunnels.is_asleep(cluster))
+    }
+
+    /// Wakes a cluster whose Pods are stopped, if writes may do so. It stays awake until the result is dropped.
+    pub(crate) async fn wake_for_write(&self, cluster: &str) -> Option<tunnel::StreamGuard> {
+        self.tunnels.as_ref()?.wake_for_write(cluster).await
+    }
+
     /// Resolves a destination and connects to it, within the timeouts of [`tunnel::StreamOptions`].
     ///
     /// # Errors

@@ -14,9 +14,38 @@ pub(crate) enum Representation {
     /// The full object.
     Object,
     /// A `Table`.
-    Table,
+    Table(MetaVersion),
     /// `PartialObjectMetadata`.
-    PartialMetadata,
+    PartialMetadata(MetaVersion),
+}
+
+/// A version of `meta.k8s.io`. Its kinds have the same fields in both.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(crate) enum MetaVersion {
+    V1,
+    V1Beta1,
+}
+
+impl MetaVersion {
+    pub(crate) fn api_version(self) -> &'static str {
+        match self {
+            Self::V1 => "meta.k8s.io/v1",
+            Self::V1Beta1 => "meta.k8s.io/v1beta1",
+        }
+    }
+
+    /// Converts a `v1` Table, and the metadata in its rows, to this version.
+    pub(crate) fn convert_table(self, table: &mut Value) {
+        if self == Self::V1 {
+            return;
+        }
+        table["apiVersion"] = self.api_version().into();
+        for row in table["rows"].as_array_mut().into_iter().flatten() {
+            if row["object"]["apiVersion"] == Self::V1.api_version() {
+                row["object"]["apiVersion"] = self.api_version().into();
+            }
+        }
+    }
 }
 
 /// The serialization format of a response.
@@ -58,10 +87,10 @@ impl Encoding {
 }
 
 /// Converts an object to `PartialObjectMetadata`.
-pub(crate) fn to_partial_metadata(object: &Value) -> Value {
+pub(crate) fn to_partial_metadata(object: &Value, version: MetaVersion) -> Value {
     json!({
         "kind": "PartialObjectMetadata",
-        "apiVersion": "meta.k8s.io/v1",
+        "apiVersion": version.api_version(),
         "metadata": object.get("metadata").cloned().unwrap_or_default(),
     })
 }

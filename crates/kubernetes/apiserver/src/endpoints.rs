@@ -10,6 +10,7 @@
 pub(crate) mod aggregation;
 pub(crate) mod cluster_metrics;
 pub(crate) mod discovery;
+mod health;
 mod metrics;
 pub(crate) mod nodes;
 mod openid;
@@ -23,6 +24,7 @@ pub(crate) mod rotation;
 mod sleep;
 pub mod streams;
 pub(crate) mod token_request;
+mod usage;
 pub(crate) mod virtual_workspace;
 mod workspaces;
 
@@ -47,10 +49,10 @@ use cluster_metrics::ClusterMetrics;
 use controller_runtime::Body;
 use discovery::Catalog;
 use futures_util::FutureExt as _;
+use health::Health;
 use http::{HeaderMap, HeaderValue, Request, Response, StatusCode, header};
 use http_body_util::BodyExt as _;
 use nodes::NodeJoinHandler;
-use paths::Health;
 use reviews::ReviewContext;
 use rotation::Rotation;
 use runtime::KeyedMutex;
@@ -76,6 +78,8 @@ pub(crate) struct Endpoints {
     pub(crate) transfers: std::sync::OnceLock<Arc<dyn ConnectHandler>>,
     /// The handler of `GET /doctor` in the root workspace.
     pub(crate) doctor: std::sync::OnceLock<Arc<dyn ConnectHandler>>,
+    /// The handler of `GET /cloud` in the root workspace.
+    pub(crate) cloud: std::sync::OnceLock<Arc<dyn ConnectHandler>>,
     /// Serves the other requests that nodes send outside the Kubernetes API.
     pub(crate) node_requests: Option<Arc<dyn NodeRequestHandler>>,
     pub(crate) join_handler: NodeJoinHandler,
@@ -115,8 +119,10 @@ impl Endpoints {
     ) -> Result<Response<Body>, ApiError> {
         let cluster_record = self.registry.logical_cluster(cluster).await;
         if attributes.path.is_some() {
-            let store = cluster_record.as_ref().map(|_| ()).map_err(Clone::clone);
-            let health = Health { store, stopping: self.stopping.is_triggered() || self.drain.is_withdrawn() };
+            let health = Health {
+                is_store_readable: cluster_record.is_ok(),
+                stopping: self.stopping.is_triggered() || self.drain.is_withdrawn(),
+            };
             if let Some(response) = health.serve(&context.info) {
                 return Ok(response);
             }
@@ -127,7 +133,7 @@ impl Endpoints {
                 return Err(forbidden(&context.user, attributes));
             }
             if backend.is_built_in {
-                return resource_metrics::serve(&self.registry, &cluster_record, &context.info, request.headers())
+                return resource_metrics::serve(&self.registry, &cluster_record, &context, request.headers())
                     .boxed()
                     .await;
             }
@@ -146,9 +152,20 @@ impl Endpoints {
             if context.info.path.starts_with(rotation::PATH_PREFIX) && cluster == ROOT_CLUSTER {
                 return self.rotation.serve(&context.info).boxed().await;
             }
-            let is_doctor = context.info.path == "/doctor" && context.info.verb == "get" && cluster == ROOT_CLUSTER;
-            if let Some(handler) = self.doctor.get().filter(|_| is_doctor) {
-                return handler.connect(&context, Value::Null, request).await;
+            if context.info.path == api::account::USAGE_PATH && context.info.verb == "get" && cluster == ROOT_CLUSTER {
+                let query = request.uri().query().unwrap_or_default().to_owned();
+                return usage::serve(&self.registry, &query).boxed().await;
+            }
+            let is_root_read = context.info.verb == "get" && cluster == ROOT_CLUSTER;
+            if is_root_read {
+                let report_handler = match context.info.path.as_str() {
+                    "/doctor" => self.doctor.get(),
+                    "/cloud" => self.cloud.get(),
+                    _ => None,
+                };
+                if let Some(handler) = report_handler {
+                    return handler.connect(&context, Value::Null, request).await;
+                }
             }
             if context.info.is_transfer() {
                 let handler = self.transfers.get().ok_or_else(|| ApiError::unavailable("the server is starting"))?;

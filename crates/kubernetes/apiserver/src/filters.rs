@@ -186,7 +186,7 @@ impl FilterChain {
         }
         // An anonymous client can name any cluster, and must not keep its metrics in memory.
         if !matches!(caller, Caller::Local(_)) && user.as_ref().is_ok_and(|user| user.name != USER_ANONYMOUS) {
-            *cluster_timer = self.endpoints.cluster_metrics.start(&info);
+            *cluster_timer = self.endpoints.cluster_metrics.start(&info, self.storage().budgets());
         }
         if let Some(route) = route {
             request.extensions_mut().insert(route);
@@ -273,7 +273,8 @@ impl FilterChain {
                     Box::pin(self.check_entry(&context.user, cluster, request.extensions().get())).await?;
                 }
             }
-            let payer = self.payer(&context.info, respond::accepted_encoding(request.headers())).await?;
+            let encoding = respond::accepted_encoding(request.headers());
+            let payer = self.payer(&context.info, encoding, request.extensions().get().cloned()).await?;
             let work = pin!(self.with_flow_control(context, request, audit_details));
             let work = budget::run(payer, work);
             let response = session.ended.unless_triggered(work).await.ok_or_else(access::interrupted)??;

@@ -8,6 +8,7 @@
 
 mod accounts;
 pub(crate) mod apply;
+mod controller_health;
 pub(crate) mod conventions;
 mod copy;
 mod create;
@@ -16,6 +17,8 @@ pub(crate) mod delete;
 mod events;
 pub(crate) mod field_manager;
 pub(crate) mod input;
+mod monthly_usage;
+pub(crate) mod operator_work;
 mod options;
 pub(crate) mod scale;
 pub(crate) mod sharing;
@@ -29,7 +32,7 @@ pub(crate) mod watch;
 pub use crate::storage::{
     CLUSTER_ANNOTATION, Definitions, Kind, LogicalClusterKind, LogicalClusterRecord, OpenError, Part, Reader, Target,
 };
-pub use copy::{ClusterContent, NewCluster, decode_stored};
+pub use copy::{ClusterContent, DataReplacement, InPlaceRestore, NewCluster, Replacement, decode_stored};
 pub use options::Options;
 pub use strategy::{ExpressionCheck, Extensions, Strategy, WriteContext};
 pub use transaction::Transaction;
@@ -45,6 +48,7 @@ use crate::storage::encoding::Object;
 use crate::storage::{Limits, Storage, hibernation, keys};
 use apimachinery::definition::{GroupResource, ResourceDefinition};
 use apimachinery::status::ApiError;
+use controller_health::ControllerHealth;
 use runtime::KeyedMutex;
 use serde_json::Value;
 use std::sync::Arc;
@@ -62,6 +66,7 @@ struct Inner {
     strategies: Vec<Arc<dyn Strategy>>,
     events: events::EventCache,
     node_feeds: watch::NodeFeeds,
+    controller_health: ControllerHealth,
     /// See [`Transaction::lock_key`].
     key_locks: KeyedMutex<Vec<u8>>,
     /// The server's cache of RBAC rules. A registry without a server reads the rules on each use.
@@ -81,6 +86,12 @@ pub(crate) struct WriteResult {
 impl WriteResult {
     fn updated(object: Value) -> Self {
         Self { object, created: false, stored: None, warnings: Vec::new() }
+    }
+
+    /// Adds the warnings of the steps before the commit.
+    fn with_warnings(mut self, earlier: Vec<String>) -> Self {
+        self.warnings.splice(..0, earlier);
+        self
     }
 }
 
@@ -117,6 +128,7 @@ impl Registry {
             custom_kind_idle: options.custom_kind_idle,
             max_records: options.max_records,
             account_limits: options.account_limits.into(),
+            monthly_limits: Default::default(),
         };
         let conversion_webhooks = conversion::factory(Arc::clone(&dialer));
         let storage = Storage::open(store, definitions, base, executor.clone(), conversion_webhooks, limits)?;
@@ -131,6 +143,7 @@ impl Registry {
         let strategies = strategies::all(&options);
         let events = events::EventCache::new(options.shared_event_bytes);
         Ok(Self(ErasedArc::new(Inner {
+            controller_health: ControllerHealth::default(),
             storage,
             reader,
             dialer,
@@ -197,7 +210,11 @@ impl Registry {
         self.storage().logical_cluster(name).await
     }
 
-    /// Whether a logical cluster exists. The name of a purged cluster is never reused.
+    pub(crate) fn controller_health(&self) -> &ControllerHealth {
+        &self.0.controller_health
+    }
+
+    /// Whether a logical cluster exists. Only a restore of the same cluster reuses the name of a purged one.
     ///
     /// # Errors
     /// If the store fails.
@@ -230,8 +247,9 @@ impl Registry {
     /// Idempotent, and succeeds if the cluster never existed.
     ///
     /// # Errors
-    /// If the store fails. The caller should retry.
+    /// If the store fails, or the cluster is being restored in place. The caller should retry.
     pub async fn purge_logical_cluster(&self, name: &str) -> Result<(), ApiError> {
+        self.require_no_restore(name).await?;
         // The `join` keys record the single-use tokens with which nodes have joined the cluster.
         let mut other_keys = vec![keys::cluster_range("join", name)];
         other_keys.extend(self.0.strategies.iter().flat_map(|strategy| strategy.cluster_keys(name)));

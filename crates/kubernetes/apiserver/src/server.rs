@@ -95,6 +95,17 @@ impl Server {
         self.filters.endpoints.doctor.get_or_init(|| handler);
     }
 
+    /// Like [`Self::serve_doctor`], for `GET /cloud`.
+    pub fn serve_cloud_report(&self, handler: Arc<dyn crate::connect::ConnectHandler>) {
+        self.filters.endpoints.cloud.get_or_init(|| handler);
+    }
+
+    /// Reports the controllers and the scheduler that run in `tasks` as ComponentStatuses. Call it after they have
+    /// requested their informers. They are healthy from the initial lists of those until `tasks` shuts down.
+    pub fn observe_controllers(&self, informers: &controller_runtime::Informers, tasks: &mut runtime::TaskSet) {
+        self.filters.endpoints.registry.controller_health().observe(informers, tasks);
+    }
+
     /// A handle to manage logical clusters and issue credentials.
     #[must_use]
     pub fn administration(&self) -> Administration {

@@ -88,6 +88,7 @@ pub(crate) struct Limits {
     pub(crate) custom_kind_idle: Duration,
     pub(crate) max_records: usize,
     pub(crate) account_limits: parking_lot::RwLock<api::account::Resources>,
+    pub(crate) monthly_limits: parking_lot::RwLock<api::account::MonthlyLimits>,
 }
 
 /// Read and write access to the objects of all logical clusters. Clones share the same state.
@@ -181,6 +182,14 @@ impl Storage {
     /// The limits of the accounts whose Workspaces do not override them.
     pub(crate) fn default_account_limits(&self) -> api::account::Resources {
         *self.0.limits.account_limits.read()
+    }
+
+    pub(crate) fn default_monthly_limits(&self) -> api::account::MonthlyLimits {
+        *self.0.limits.monthly_limits.read()
+    }
+
+    pub(crate) fn set_default_monthly_limits(&self, limits: api::account::MonthlyLimits) {
+        *self.0.limits.monthly_limits.write() = limits;
     }
 
     pub(crate) fn set_default_account_limits(&self, limits: api::account::Resources) {

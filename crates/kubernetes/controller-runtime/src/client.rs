@@ -16,12 +16,13 @@ pub(crate) use resource::decode;
 pub use summary::ObjectSummary;
 
 use crate::kind::encode;
-use crate::{ApiKind, ApiResource, Body, Transport};
+use crate::{ApiKind, ApiResource, Body, CallBudget, Reservation, Transport};
 use api_values::status::ApiError;
 use bytes::{Bytes, BytesMut};
 use futures_util::future::BoxFuture;
 use http::{Method, Request, Response, header};
 use http_body_util::BodyExt;
+use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use std::sync::Arc;
@@ -32,6 +33,8 @@ pub struct Client {
     transport: Arc<dyn Transport>,
     cluster: Arc<str>,
     options: ClientOptions,
+    /// The charge for the decoded responses, if the client serves a call of an account.
+    decoded: Option<Arc<Mutex<Reservation>>>,
 }
 
 impl std::fmt::Debug for Client {
@@ -68,7 +71,7 @@ impl Client {
 
     /// Like [`Client::new`], with custom options.
     pub fn with_options(transport: Arc<dyn Transport>, cluster: impl Into<Arc<str>>, options: ClientOptions) -> Self {
-        Self { transport, cluster: cluster.into(), options }
+        Self { transport, cluster: cluster.into(), options, decoded: None }
     }
 
     /// Creates a wildcard client, which lists and watches across all logical clusters.
@@ -84,13 +87,25 @@ impl Client {
     /// Returns a client for another logical cluster with the same transport and options.
     #[must_use]
     pub fn cluster(&self, cluster: impl Into<Arc<str>>) -> Self {
-        Self { transport: self.transport.clone(), cluster: cluster.into(), options: self.options }
+        Self {
+            transport: self.transport.clone(),
+            cluster: cluster.into(),
+            options: self.options,
+            decoded: self.decoded.clone(),
+        }
     }
 
     /// Returns a copy of this client with different options.
     #[must_use]
     pub fn with_limits(&self, options: ClientOptions) -> Self {
         Self { options, ..self.clone() }
+    }
+
+    /// Returns a copy of this client that charges each response to `budget` before it is decoded. The charges add up
+    /// until the copy and its clones are dropped.
+    #[must_use]
+    pub fn charged_to(&self, budget: &CallBudget) -> Self {
+        Self { decoded: Some(Arc::new(Mutex::new(budget.reservation()))), ..self.clone() }
     }
 
     /// The name of the logical cluster, or `*` for a wildcard client.
@@ -175,7 +190,7 @@ impl Client {
         };
         let transport_error =
             |source| ClientError::Transport { method: request.method.clone(), path: uri.clone(), source };
-        let http_request = Request::builder()
+        let mut http_request = Request::builder()
             .method(&request.method)
             .uri(&uri)
             .header(header::ACCEPT, request.accept)
@@ -183,6 +198,10 @@ impl Client {
             .header(header::USER_AGENT, self.options.user_agent)
             .body(request.body.clone())
             .map_err(|error| transport_error(error.into()))?;
+        if let Some(budget) = self.budget() {
+            // An API server in this process then does not wait for memory that the call itself holds.
+            http_request.extensions_mut().insert(budget);
+        }
         match tokio::time::timeout(self.options.request_timeout, self.transport.send(http_request)).await {
             Ok(response) => response.map_err(transport_error),
             Err(_) => Err(ClientError::Timeout {
@@ -206,25 +225,63 @@ impl Client {
     async fn send_and_read(&self, request: &ApiRequest<'_>) -> Result<Bytes, ClientError> {
         let response = self.send(request).await?;
         let status = response.status();
-        let read = read_body(response.into_body(), self.options.max_response_bytes);
-        let bytes = match tokio::time::timeout(self.options.request_timeout, read).await {
-            Ok(Ok(body)) => body,
-            Ok(Err(source)) => {
-                return Err(ClientError::Transport {
-                    method: request.method.clone(),
-                    path: request.path.clone(),
-                    source,
-                });
-            }
-            Err(_) => {
-                return Err(ClientError::Timeout {
-                    method: request.method.clone(),
-                    path: request.path.clone(),
-                    limit: self.options.request_timeout,
-                });
-            }
-        };
+        let bytes = self.read_response(&request.method, &request.path, response.into_body()).await?;
         if status.is_success() { Ok(bytes) } else { Err(ClientError::Api(api_error(status, &bytes))) }
+    }
+
+    /// Reads the body of a [raw](Self::raw) response within the client's limits, and [charges](Self::charged_to) it.
+    /// `method` and `path` are those of the request.
+    ///
+    /// # Errors
+    /// If the body is too long, breaks off or does not fit in the budget.
+    pub async fn read_response(&self, method: &Method, path: &str, body: Body) -> Result<Bytes, ClientError> {
+        let budget = self.budget().unwrap_or_else(CallBudget::unlimited);
+        // A write has taken effect, so its response must not be refused.
+        let is_refusable = method.is_safe();
+        let mut buffered = budget.reservation();
+        let read = self.read_body(method, path, body, is_refusable.then_some(&mut buffered));
+        let limit = self.options.request_timeout;
+        let timed_out = |_| ClientError::Timeout { method: method.clone(), path: path.to_owned(), limit };
+        let bytes = tokio::time::timeout(limit, read).await.map_err(timed_out)??;
+        if let Some(decoded) = &self.decoded {
+            let mut reservation = budget.reservation();
+            if is_refusable {
+                reservation.add_json(&bytes).await?;
+            } else {
+                reservation.add_json_unchecked(&bytes);
+            }
+            decoded.lock().merge(reservation);
+        }
+        Ok(bytes)
+    }
+
+    /// This avoids `http_body_util::Limited`, because the compiler cannot prove that its future is `Send` for every
+    /// lifetime, which would affect every future that uses a client.
+    async fn read_body(
+        &self,
+        method: &Method,
+        path: &str,
+        mut body: Body,
+        mut reservation: Option<&mut Reservation>,
+    ) -> Result<Bytes, ClientError> {
+        let failed = |source| ClientError::Transport { method: method.clone(), path: path.to_owned(), source };
+        let max_bytes = self.options.max_response_bytes;
+        let mut buffer = BytesMut::new();
+        while let Some(frame) = body.frame().await {
+            let Ok(data) = frame.map_err(failed)?.into_data() else { continue };
+            if buffer.len() + data.len() > max_bytes {
+                return Err(failed(ResponseTooLong(max_bytes).into()));
+            }
+            if let Some(reservation) = &mut reservation {
+                reservation.add_bytes(data.len() as u64).await?;
+            }
+            buffer.extend_from_slice(&data);
+        }
+        Ok(buffer.freeze())
+    }
+
+    fn budget(&self) -> Option<CallBudget> {
+        self.decoded.as_ref().map(|decoded| decoded.lock().budget().clone())
     }
 
     /// Sends a request and decodes the body of a successful response.
@@ -242,20 +299,6 @@ impl Client {
 #[derive(Debug, thiserror::Error)]
 #[error("the response is longer than {0} bytes")]
 struct ResponseTooLong(usize);
-
-/// Reads a body of at most `max_bytes`. This avoids `http_body_util::Limited`, because the compiler cannot prove that
-/// its future is `Send` for every lifetime, which would affect every future that uses a client.
-async fn read_body(mut body: Body, max_bytes: usize) -> Result<Bytes, crate::BoxError> {
-    let mut buffer = BytesMut::new();
-    while let Some(frame) = body.frame().await {
-        let Ok(data) = frame?.into_data() else { continue };
-        if buffer.len() + data.len() > max_bytes {
-            return Err(ResponseTooLong(max_bytes).into());
-        }
-        buffer.extend_from_slice(&data);
-    }
-    Ok(buffer.freeze())
-}
 
 /// Parses an error response, which is either a `Status` or arbitrary text from a proxy.
 pub(crate) fn api_error(status: http::StatusCode, body: &[u8]) -> ApiError {

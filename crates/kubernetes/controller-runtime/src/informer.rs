@@ -3,6 +3,7 @@
 //! A logical cluster is one of the many isolated Kubernetes clusters that a single API server hosts. The cluster name
 //! `*` addresses all of them.
 
+mod index;
 mod objects;
 mod reflector;
 mod sizes;
@@ -265,6 +266,17 @@ impl Informers {
             finished_lists: watch::Sender::new(0),
         });
         (objects, status)
+    }
+
+    /// Returns a future that waits, without a timeout, for the initial lists of the informers that exist now.
+    #[must_use]
+    pub fn synced(&self) -> BoxFuture<'static, ()> {
+        let waits: Vec<_> = self.registry.lock().informers.values().map(|(_, status)| status.synced()).collect();
+        Box::pin(async move {
+            for wait in waits {
+                wait.await;
+            }
+        })
     }
 
     /// Starts the informers that were created since the last call.

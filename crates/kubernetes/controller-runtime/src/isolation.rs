@@ -3,7 +3,7 @@
 //! A reconcile normally runs on an async worker. An account is *isolated* while the caches hold much of its data, and
 //! for some time after one of its reconciles has computed for long. Each poll of its reconciles then runs on a blocking
 //! thread, and no reconcile starts while a few of these polls are running. A reconcile that waits holds no thread. The
-//! operator's clusters are never isolated.
+//! operator's clusters are never isolated. The calls of the gateway and of nodes are treated like reconciles.
 
 use crate::owning_account;
 use futures_util::future::BoxFuture;
@@ -121,8 +121,9 @@ pub(crate) fn is_isolated(account: &str) -> bool {
     POLLS.get(account).is_some()
 }
 
-/// Runs a reconcile of a logical cluster, on blocking threads from the moment at which its account is isolated.
-pub(crate) async fn run<T: Send + 'static>(cluster: &str, mut future: BoxFuture<'static, T>) -> T {
+/// Runs a reconcile or a call of a logical cluster. Once its account has computed for long on an async worker, or has
+/// much cached data, the future runs on blocking threads.
+pub async fn run<T: Send + 'static>(cluster: &str, mut future: BoxFuture<'static, T>) -> T {
     let Some(account) = owning_account(cluster) else { return future.await };
     let mut has_started = false;
     let until_isolated = std::future::poll_fn(|context| match POLLS.get(account) {
@@ -156,7 +157,7 @@ fn timed_poll<T>(account: &str, future: &mut BoxFuture<'static, T>, context: &mu
     let poll = future.as_mut().poll(context);
     if started.elapsed() > SLOW_POLL {
         if POLLS.get(account).is_none() {
-            tracing::info!(account, elapsed = ?started.elapsed(), "moving an account's reconciles to blocking threads");
+            tracing::info!(account, elapsed = ?started.elapsed(), "moving an account's work to blocking threads");
         }
         POLLS.get_or_insert(account, ISOLATION_PERIOD);
     }

@@ -10,6 +10,7 @@
 //! informers.start(&mut tasks);
 //! ```
 
+mod budget;
 mod client;
 mod controller;
 mod deprecated;
@@ -25,13 +26,14 @@ mod kind;
 mod logical_clusters;
 mod partition;
 mod queue;
-#[cfg(all(debug_assertions, not(test)))]
+#[cfg(all(unoptimized, not(test)))]
 #[doc(hidden)]
 pub mod shared_code;
 mod stats;
 mod transport;
 
 pub use self::transport::{Body, BoxError, Transport};
+pub use budget::{CallBudget, Meter, Reservation};
 pub use client::{
     Client, ClientError, ClientOptions, DeleteOptions, ListOptions, ObjectSummary, Patch, Preconditions, Propagation,
     ResourceClient,
@@ -45,7 +47,7 @@ pub use fake::FakeApi;
 pub use hibernation::{ClusterSpan, Hibernation, HibernationStore, ListScope, Marker, MarkerChange, MarkerSnapshot};
 pub use http_transport::{HttpOptions, HttpTransport, HttpTransportError};
 pub use informer::{Change, Indexer, Informer, InformerOptions, Informers, OWNER_INDEX, Store};
-pub use isolation::compute;
+pub use isolation::{compute, run as run_isolated};
 pub use key::{CLUSTER_ANNOTATION, Key, ObjectKey, owning_account};
 pub use kind::{ApiKind, ApiResource, ScopeOf, encode};
 pub use logical_clusters::{ClientCredential, LogicalClusterError, LogicalClusters};

@@ -152,6 +152,9 @@ impl<K: Key> Queue<K> {
             Some(entry) => {
                 if let State::Delayed(ready_at, sequence) = std::mem::replace(&mut entry.state, State::Ready) {
                     inner.delayed.remove(&(ready_at, sequence));
+                    // Only a backoff that has elapsed doubles the next one. Otherwise, a burst of changes during a
+                    // short fault would delay the key by the maximum.
+                    entry.failures = entry.failures.saturating_sub(1);
                 }
             }
             None => {

@@ -59,7 +59,7 @@ impl Reconciler for AggregationReconciler {
 
 async fn aggregate_all(client: &Client, recorder: &EventRecorder) -> Result<(), ClientError> {
     // List from the API: unmodified built-in roles are served without being stored, so informers do not see them.
-    let all_roles: Vec<ClusterRole> = client.list("", &ListOptions::default()).await?;
+    let all_roles: Vec<ClusterRole> = client.list_without_managed_fields("", &ListOptions::default()).await?;
     let mut aggregator = Aggregator::new(&all_roles);
     for (position, role) in all_roles.iter().enumerate() {
         if role.aggregation_rule.is_none() || role.metadata.deletion_timestamp.is_some() {

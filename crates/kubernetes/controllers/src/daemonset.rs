@@ -98,7 +98,7 @@ impl Reconciler for DaemonSetReconciler {
         let nodes = self.nodes.in_cluster(&key.cluster);
         let now = jiff::Timestamp::now();
         let Plan { nodes_needing_pod, pods_to_delete } =
-            plan(&set, spec, &hash, &nodes, &self.pod_control.owned(&key.cluster, &*set), now);
+            plan(spec, &hash, &nodes, &self.pod_control.owned(&key.cluster, &*set), now);
         let pods = nodes_needing_pod
             .into_iter()
             .take(self.max_pods_per_step)

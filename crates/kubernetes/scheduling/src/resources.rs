@@ -77,6 +77,18 @@ pub(crate) fn limits(spec: &PodSpec) -> Resources {
     limits
 }
 
+/// The most that a Pod can use of a resource, or `None` if neither the Pod nor all of its containers have a limit.
+pub(crate) fn enforced_limit(spec: &PodSpec, resource: &str) -> Option<i64> {
+    let has_limit = |resources: &Option<ResourceRequirements>| {
+        Resources::of(resources.as_ref().and_then(|resources| resources.limits.as_ref())).get(resource) > 0
+    };
+    let mut containers = spec.containers.iter().chain(spec.init_containers.iter().flatten());
+    if !has_limit(&spec.resources) && !containers.all(|container| has_limit(&container.resources)) {
+        return None;
+    }
+    Some(limits(spec).get(resource)).filter(|limit| *limit > 0)
+}
+
 /// Like [`requests`], with defaults for containers that request no CPU or memory. Used for scoring.
 #[must_use]
 pub fn requests_with_defaults(spec: &PodSpec) -> Resources {

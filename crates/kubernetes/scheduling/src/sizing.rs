@@ -6,7 +6,7 @@
 
 use crate::demand::Demand;
 use crate::meta::{annotation, controller_of, labels, name};
-use crate::resources::Resources;
+use crate::resources::{Resources, enforced_limit};
 use k8s_openapi::api::core::v1::{Namespace, Node, Pod};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use serde::{Deserialize, Serialize};
@@ -77,7 +77,8 @@ impl UsageRecords {
         self.0.get(&workload(pod)).map(|record| record.time)
     }
 
-    /// Records that the Pod has used `used_mib` of a resource, and has exhausted a node with `allocatable_mib`.
+    /// Records that the Pod has used `used_mib` of a resource, and has exhausted a node with `allocatable_mib`. The
+    /// node reports the usage, so it counts only up to that amount and the Pod's limit.
     ///
     /// If the namespace has its maximum of records, this replaces the oldest one, or does nothing if that is less than
     /// an hour old.
@@ -92,7 +93,9 @@ impl UsageRecords {
         }
         let record = self.0.entry(workload).or_default();
         let used = record.used_mib.entry(resource.to_owned()).or_default();
-        *used = used_mib.min(allocatable_mib).max(*used);
+        let limit_bytes = pod.spec.as_ref().and_then(|spec| enforced_limit(spec, resource));
+        let limit_mib = limit_bytes.and_then(|bytes| u32::try_from(bytes.unsigned_abs().div_ceil(1 << 20)).ok());
+        *used = used_mib.min(allocatable_mib).min(limit_mib.unwrap_or(u32::MAX)).max(*used);
         let exhausted = record.exhausted_mib.entry(resource.to_owned()).or_default();
         if allocatable_mib > *exhausted {
             *exhausted = allocatable_mib;
@@ -292,5 +295,22 @@ mod tests {
         };
         assert_eq!(read(&records.to_annotation()), records);
         assert!(read("{\"Pod/p\": 7}").is_empty());
+    }
+
+    #[test]
+    fn recorded_usage_stays_within_the_node_and_the_limit() {
+        let limited = json!({"name": "a", "resources": {"limits": {"memory": "100Mi"}}});
+        let requesting = json!({"name": "b", "resources": {"requests": {"memory": "10Mi"}}});
+        for (spec, expected_mib) in [
+            (json!({"containers": [requesting]}), 400),
+            (json!({"containers": [limited]}), 100),
+            (json!({"containers": [limited, limited]}), 200),
+            (json!({"containers": [limited, requesting]}), 400),
+            (json!({"containers": [requesting], "resources": {"limits": {"memory": "50Mi"}}}), 50),
+        ] {
+            let mut records = UsageRecords::default();
+            records.record(&pod("p", json!({"spec": spec})), "memory", u32::MAX, 400, 0);
+            assert_eq!(records.0["Pod/p"].used_mib["memory"], expected_mib, "{spec}");
+        }
     }
 }

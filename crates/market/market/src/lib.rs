@@ -37,7 +37,7 @@ pub use contracts::{Accounts, Contracts, Requester};
 pub use driver::{Driver, DriverOptions, Inputs, Location, RecordChanges, Role, Sharding, Source};
 pub use kinds::{GROUP, Kind, definitions};
 pub use market_protocol::{Error, ErrorKind, Result};
-pub use network::{AccountStatus, Network, RelayRegistration, Sources};
+pub use network::{AccountStatus, BidderProbe, Network, RelayRegistration, Sources};
 pub use online::OnlineBidder;
 pub use panics::{catch_panic, restart_on_panic};
 pub use password_session::PasswordSessionStore;

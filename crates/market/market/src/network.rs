@@ -6,6 +6,7 @@ mod account_status;
 mod calls;
 mod discovery;
 mod invitations;
+mod probes;
 mod reads;
 mod relays;
 mod sources;
@@ -13,6 +14,7 @@ pub(crate) mod traffic;
 
 pub use account_status::AccountStatus;
 pub(crate) use discovery::Search;
+pub use probes::BidderProbe;
 pub(crate) use reads::Reads;
 pub use relays::RelayRegistration;
 pub use sources::Sources;

@@ -5,14 +5,12 @@
 //!
 //! - `spec` builds the request from the cluster's settings.
 //! - `guest_api` gives the VM its join credential.
-//! - `heartbeats` detects a node that has become unreachable.
 //! - `rental` and `report` show bids, steps and failures to the user.
 //!
 //! [`ProviderRouter`] chooses between the market and the local host for each node. `docs/glossary.md` defines the
 //! terms.
 
 mod guest_api;
-mod heartbeats;
 mod node_contract;
 mod options;
 mod provider;

@@ -1,6 +1,5 @@
 //! The `NodeProvider` that rents each node under the account of the cluster's owner. A machine's ID names its contract.
 
-use crate::heartbeats::Heartbeats;
 use crate::node_contract::{
     CLUSTER, JOINED_AT, LACKS_VOLUMES, LOGICAL_CLUSTER, LOSS, NODE, NodeContract, OWNER, RELEASED_AT, SECRETS_PREFIX,
     secrets_path,
@@ -19,6 +18,7 @@ use jiff::{SignedDuration, Timestamp};
 use market::Contracts;
 use market_protocol::{ErrorKind, RecordUri};
 use parking_lot::Mutex;
+use remote_nodes::{Deadline, Heartbeats};
 use runtime::{TaskSet, error_chain};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -263,22 +263,14 @@ impl Requester {
     fn check_deadlines(&self, contract: &NodeContract) -> Option<String> {
         let bidder = contract.winner()?;
         let Timeouts { join, grace_period, .. } = self.timeouts();
-        let explain = |problem: &str, timeout: Duration| {
-            let timeout = SignedDuration::try_from(timeout).ok()?;
-            Some(format!("the VM on bidder {bidder} {problem} {timeout:#}"))
+        let deadline = match contract.time(JOINED_AT) {
+            Some(_) => Deadline::Heartbeat { grace_period },
+            None => Deadline::Join { started_at: contract.confirmed_at(), timeout: join },
         };
-        let has_joined = contract.time(JOINED_AT).is_some();
         let is_reachable = !self.contracts.network().is_link_relay_down() && (self.reachability_check)();
-        let silence = self.heartbeats.observe(contract.logical_cluster(), contract.node_name(), is_reachable);
-        if !is_reachable {
-            None
-        } else if has_joined && silence.exceeds(grace_period) {
-            explain("has been unreachable for more than", grace_period)
-        } else if !has_joined && contract.confirmed_at()? + join + silence.excused < Timestamp::now() {
-            explain("did not join the cluster within", join)
-        } else {
-            None
-        }
+        let problem =
+            self.heartbeats.check(contract.logical_cluster(), contract.node_name(), deadline, is_reachable)?;
+        Some(format!("the VM on bidder {bidder} {problem}"))
     }
 
     /// Returns whether this host can reach neither party's PDS. It is then more likely to be offline than the node.

@@ -4,6 +4,8 @@
 //! allow more. `record` has the limits that apply to one subject.
 
 use crate::{HOUR, UnixTime, WEEK, fingerprint};
+use futures_util::future::BoxFuture;
+use runtime::BoxError;
 use serde::{Deserialize, Serialize};
 
 const ORDER_WINDOW: u64 = 3 * HOUR;
@@ -42,6 +44,12 @@ impl Limits {
     }
 }
 
+/// Finds the tenants whose share differs from [`Limits::per_tenant`].
+pub trait Shares: Send + Sync + 'static {
+    /// Returns the tenant's own share, if it has one.
+    fn share_of<'a>(&'a self, tenant: &'a str) -> BoxFuture<'a, Result<Option<usize>, BoxError>>;
+}
+
 /// An order that is about to be placed.
 #[derive(Clone, Copy)]
 pub(crate) struct Request<'a> {
@@ -54,7 +62,7 @@ pub(crate) struct Request<'a> {
 /// The limit that defers an order.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Limit {
-    #[error("the account has used its share of {0} new certificates in 7 days (--account-max-certificates)")]
+    #[error("the account has used its share of {0} new certificates in 7 days; ask the operator to raise it")]
     TenantShare(usize),
     #[error("the account has placed too many orders for certificates in 3 hours")]
     TenantOrders,
@@ -121,7 +129,7 @@ impl Ledger {
         }
         if tenant.is_some() {
             let own = self.orders.iter().filter(|order| order.tenant == tenant).map(|order| order.at);
-            let max_own = MIN_ORDERS_PER_TENANT.max(2 * limits.per_tenant);
+            let max_own = MIN_ORDERS_PER_TENANT.max(limits.per_tenant.saturating_mul(2));
             check_window(own, max_own, ORDER_WINDOW, now, Limit::TenantOrders)?;
         }
         let max_orders = match (request.tenant, request.is_renewal) {

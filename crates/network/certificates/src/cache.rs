@@ -1,7 +1,7 @@
 //! The certificates and the recent failures that handshakes read without I/O.
 
 use crate::record::{Failure, StoredCertificate};
-use crate::{MINUTE, UnixTime};
+use crate::{DAY, MINUTE, UnixTime, now};
 use lru::LruCache;
 use runtime::BoxError;
 use rustls::pki_types::PrivateKeyDer;
@@ -17,7 +17,8 @@ const FAILURE_TTL: u64 = MINUTE;
 #[derive(Clone)]
 pub(crate) struct Loaded {
     pub(crate) key: Arc<CertifiedKey>,
-    pub(crate) renew_at: UnixTime,
+    /// The time of its renewal, or an earlier one at which to ask the CA whether it is due.
+    pub(crate) check_at: UnixTime,
     pub(crate) not_after: UnixTime,
 }
 
@@ -26,7 +27,7 @@ impl Loaded {
         let chain = transport::tls::certificates(stored.pem.as_bytes())?;
         let key = PrivateKeyDer::from_pem_slice(stored.pem.as_bytes())?;
         let key = Arc::new(CertifiedKey::from_der(chain, key, &transport::tls::provider())?);
-        Ok(Self { key, renew_at: stored.renew_at, not_after: stored.not_after })
+        Ok(Self { key, check_at: stored.renew_at.min(now() + DAY), not_after: stored.not_after })
     }
 }
 
@@ -62,6 +63,11 @@ impl Cache {
     /// Returns the failure of the last order of `subject`, even if its delay has ended.
     pub(crate) fn last_failure(&self, subject: &str) -> Option<Failure> {
         self.failures.peek(subject).map(|(failure, _)| failure.clone())
+    }
+
+    /// Returns the subjects whose last failure applied after `since`.
+    pub(crate) fn failed_subjects(&self, since: UnixTime) -> Vec<String> {
+        self.failures.iter().filter(|(_, (_, until))| *until > since).map(|(subject, _)| subject.clone()).collect()
     }
 
     pub(crate) fn set_failure(&mut self, subject: &str, failure: Option<Failure>, now: UnixTime) {

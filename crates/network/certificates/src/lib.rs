@@ -27,13 +27,14 @@ mod subjects;
 mod tests;
 
 pub use acme::{DnsProvider, LETS_ENCRYPT};
-pub use allowance::Limits;
+pub use allowance::{Limits, Shares};
 pub use maintenance::{Status, SubjectStatus};
 pub use record::{Cause, Failure};
 pub use source::Certificates;
 
 use jiff::Timestamp;
 use std::num::NonZeroUsize;
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 /// The settings of [`Certificates`].
@@ -53,6 +54,8 @@ pub struct Options {
     pub wildcard_domains: Vec<String>,
     /// The limits on orders.
     pub limits: Limits,
+    /// The shares of single tenants.
+    pub shares: Option<Arc<dyn Shares>>,
     /// The number of tenants' certificates in memory, and the number of remembered refusals.
     pub cache_capacity: NonZeroUsize,
     /// The number of tenants' orders that run at once. The operator's orders do not count.
@@ -79,6 +82,7 @@ impl Options {
             dns: None,
             wildcard_domains: Vec::new(),
             limits: Limits::default(),
+            shares: None,
             cache_capacity: NonZeroUsize::new(1024).expect("the capacity is not zero"),
             max_concurrent_orders: 8,
             max_concurrent_orders_per_holder: 2,

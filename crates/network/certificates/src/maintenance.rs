@@ -11,6 +11,8 @@ use std::time::Duration;
 /// The longest pause between checks of an operator's certificate. The wall clock can change during a longer one.
 const MAX_CHECK_INTERVAL: u64 = MINUTE;
 const SWEEP_INTERVAL: Duration = Duration::from_secs(HOUR);
+/// How long the status lists a name without a record after its last request. An Ingress repeats its requests sooner.
+const DEFERRAL_REPORT_SECONDS: u64 = HOUR;
 
 /// The state of all certificates.
 #[derive(Debug, Default)]
@@ -58,7 +60,10 @@ impl Certificates {
 
     async fn tenant_status(&self) -> Result<Vec<SubjectStatus>, vault::Error> {
         let mut tenants = Vec::new();
-        for subject in self.storage.subjects().await? {
+        let mut subjects = BTreeSet::from_iter(self.storage.subjects().await?);
+        // A name whose first order was deferred has no record.
+        subjects.extend(self.tenant_cache.lock().failed_subjects(now().saturating_sub(DEFERRAL_REPORT_SECONDS)));
+        for subject in subjects {
             if !self.subjects.operator().contains(&subject) {
                 tenants.push(self.subject_status(&subject, self.storage.record(&subject).await?));
             }
@@ -81,9 +86,9 @@ impl Certificates {
 
     async fn keep_renewed(&self, subject: &str) {
         loop {
-            let renew_at = self.cache(subject).certificate(subject, now()).map_or(0, |loaded| loaded.renew_at);
+            let check_at = self.cache(subject).certificate(subject, now()).map_or(0, |loaded| loaded.check_at);
             let retry_at = self.active_failure(subject).map_or(0, |failure| failure.retry_at);
-            let delay = renew_at.max(retry_at).saturating_sub(now());
+            let delay = check_at.max(retry_at).saturating_sub(now());
             if delay == 0
                 && let Ok(order) = self.queue.request(subject, None)
             {

@@ -164,8 +164,8 @@ impl Certificates {
         tenant: Option<&str>,
     ) -> Result<Option<Failure>, BoxError> {
         let mut record = self.load(subject).await?;
-        let is_recent = self.cache(subject).certificate(subject, now()).is_some_and(|loaded| loaded.renew_at > now());
-        if is_recent {
+        let is_recent = self.cache(subject).certificate(subject, now()).is_some_and(|loaded| loaded.check_at > now());
+        if is_recent && !self.advance_renewal(client, subject, &mut record).await? {
             return Ok(None);
         }
         if let Some(failure) = record.active_failure(now()) {
@@ -216,10 +216,31 @@ impl Certificates {
         Ok(record.failure)
     }
 
+    /// Moves the renewal of a certificate to the time that the CA suggests, if that is earlier. Returns whether it is due.
+    async fn advance_renewal(&self, client: &Client, subject: &str, record: &mut Record) -> Result<bool, BoxError> {
+        let Some(stored) = &mut record.certificate else { return Ok(false) };
+        let suggested = match client.suggested_renewal_time(stored.pem.as_bytes()).await {
+            Ok(time) => time.map(unix_time),
+            Err(error) => {
+                tracing::debug!(subject, error = error_chain(&error), "cannot ask when to renew a certificate");
+                None
+            }
+        };
+        let Some(renew_at) = suggested.filter(|time| *time < stored.renew_at) else { return Ok(false) };
+        stored.renew_at = renew_at;
+        self.storage.write_record(subject, record).await?;
+        self.load(subject).await?;
+        Ok(renew_at <= now())
+    }
+
     /// Stores the charge before the order, so that a crash cannot lose it.
     async fn charge(&self, record: &Record, request: Request<'_>) -> Result<Result<(), Deferral>, BoxError> {
+        let mut limits = self.options.limits;
+        if let (Some(shares), Some(tenant)) = (&self.options.shares, request.tenant) {
+            limits.per_tenant = shares.share_of(tenant).await?.unwrap_or(limits.per_tenant);
+        }
         match record.check_duplicates(now()) {
-            Ok(()) => self.storage.change_ledger(|ledger| ledger.charge(request, self.options.limits, now())).await,
+            Ok(()) => self.storage.change_ledger(|ledger| ledger.charge(request, limits, now())).await,
             Err(deferral) => Ok(Err(deferral)),
         }
     }

@@ -11,6 +11,9 @@ const MAX_DUPLICATES: usize = 5;
 /// The minutes to wait after the first, second and later failed validations. Any five delays in a row exceed an hour,
 /// so at most five validations fail in one hour.
 const VALIDATION_DELAY_MINUTES: [u64; 6] = [1, 4, 10, 15, 31, 60];
+/// After about three days of failed validations, one is tried each day. Let's Encrypt pauses a name that keeps failing
+/// more often.
+const MAX_HOURLY_VALIDATIONS: usize = 72;
 /// The delays after other failures.
 const BACKOFF: BackoffOptions =
     BackoffOptions { initial: Duration::from_secs(5), max: Duration::from_secs(HOUR), factor: 2.0, jitter: 0.0 };
@@ -109,7 +112,7 @@ impl Record {
         let delay = if matches!(cause, Cause::HttpValidation | Cause::DnsValidation) {
             let step = self.failed_validations.min(VALIDATION_DELAY_MINUTES.len() - 1);
             self.failed_validations += 1;
-            VALIDATION_DELAY_MINUTES[step] * MINUTE
+            if self.failed_validations > MAX_HOURLY_VALIDATIONS { DAY } else { VALIDATION_DELAY_MINUTES[step] * MINUTE }
         } else {
             self.other_failures = self.other_failures.saturating_add(1);
             BACKOFF.delay(self.other_failures - 1, 0.0).as_secs()
@@ -147,13 +150,13 @@ mod tests {
     }
 
     #[test]
-    fn at_most_five_validations_fail_in_an_hour() {
+    fn at_most_five_validations_fail_in_an_hour_and_later_one_a_day() {
         let (mut record, mut times) = (Record::default(), vec![0]);
-        for attempt in 0..30 {
+        for attempt in 0..80 {
             times.push(fail(&mut record, Cause::HttpValidation, None, times[attempt]));
         }
         assert!(times.windows(6).all(|six| six[5] - six[0] > HOUR), "{times:?}");
-        assert_eq!((times[1], times[30] - times[29]), (MINUTE, HOUR));
+        assert_eq!((times[1], times[30] - times[29], times[80] - times[79]), (MINUTE, HOUR, DAY));
     }
 
     #[test]

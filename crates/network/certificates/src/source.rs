@@ -90,7 +90,7 @@ impl Certificates {
     /// Returns the cached certificate of `subject`, and queues its renewal if that is due.
     fn serve_cached(&self, subject: &str, tenant: Option<&str>) -> Option<Arc<CertifiedKey>> {
         let loaded = self.cached(subject)?;
-        if loaded.renew_at <= now() && self.active_failure(subject).is_none() {
+        if loaded.check_at <= now() && self.active_failure(subject).is_none() {
             // If the queue is full, a later handshake tries again.
             drop(self.queue.request(subject, tenant));
         }

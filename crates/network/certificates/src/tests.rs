@@ -147,6 +147,9 @@ async fn a_replica_obtains_certificates_and_failures_through_the_one_that_orders
     };
     assert_eq!(key.unwrap().cert, get(&leader, "dev.a.test", "alice").await.unwrap().cert);
     assert!(refusal.unwrap_err().contains("The next order is possible at"));
+    let deferred = leader.status().await.unwrap().tenants.remove(0);
+    assert_eq!((deferred.subject.as_str(), deferred.is_valid), ("b.a.test", false));
+    assert_eq!(deferred.failure.unwrap().cause, Cause::Allowance);
     assert_eq!(fixture.orders(), 1);
 }
 
@@ -268,6 +271,16 @@ async fn follows_an_alias_of_the_challenge_record() {
     fixture.named.set("_acme-challenge.a.test", "CNAME", &["challenges.test."]).unwrap();
     let provider = fixture.rfc2136(Named::KEY_SECRET);
     get(&*fixture.start(with_wildcard(provider)).await, "dev.a.test", "alice").await.unwrap();
+}
+
+#[tokio::test]
+async fn a_wildcard_alias_is_not_taken_for_a_delegation() {
+    let mut fixture = Fixture::new();
+    fixture.named.set("*.a.test", "A", &[]).unwrap();
+    fixture.named.set("*.a.test", "CNAME", &["a.test."]).unwrap();
+    let provider = fixture.rfc2136(Named::KEY_SECRET);
+    get(&*fixture.start(with_wildcard(provider)).await, "dev.a.test", "alice").await.unwrap();
+    assert!(fixture.named.log().unwrap().contains("adding an RR at '_acme-challenge.a.test' TXT"));
 }
 
 #[tokio::test]

@@ -4,36 +4,26 @@
 
 use crate::Stream;
 use crate::context::Context;
+use crate::endpoints::{self, Table};
 use crate::error::Error;
 use crate::slow_start::Slot;
+use crate::timeouts::Timer;
 use api::sleep::SleepPhase;
-use controller_runtime::{ObjectKey, Store};
+use controller_runtime::ObjectKey;
 use k8s_openapi::api::core::v1::{Service, ServicePort};
-use k8s_openapi::api::discovery::v1::{self as discovery, EndpointSlice};
 use k8s_openapi::api::networking::v1::{IngressBackend, ServiceBackendPort};
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// Indexes EndpointSlices by `<namespace>/<Service name>`.
-const SERVICE_INDEX: &str = "ingress.service";
-/// A waiting request checks the caches after a fiftieth of the time that it has waited, within these bounds.
+/// A waiting request checks its cluster's phase after a fiftieth of the time that it has waited, within these bounds.
 const MIN_POLL_INTERVAL: Duration = Duration::from_millis(10);
 const MAX_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The pause before another attempt on an endpoint that has already failed.
 const RETRY_DELAY: Duration = Duration::from_millis(250);
 /// A request gets this many attempts even after the endpoint timeout, because one failed attempt can outlast it.
 const MIN_ATTEMPTS: usize = 3;
-/// A request chooses among this many endpoints of a Service, because it hashes each of them.
-const MAX_CANDIDATES: usize = 5000;
-
-pub(crate) fn index_by_service(slices: &Store<EndpointSlice>) {
-    slices.add_index(SERVICE_INDEX, |slice| {
-        let namespace = slice.metadata.namespace.as_deref().unwrap_or_default();
-        let service = slice.metadata.labels.as_ref().and_then(|labels| labels.get("kubernetes.io/service-name"));
-        service.map(|service| format!("{namespace}/{service}")).into_iter().collect()
-    });
-}
 
 pub(crate) fn service_ports(service: &Service) -> &[ServicePort] {
     service.spec.as_ref().and_then(|spec| spec.ports.as_deref()).unwrap_or_default()
@@ -92,32 +82,34 @@ pub(crate) struct Endpoint {
 pub(crate) struct Balancer<'a> {
     context: &'a Context,
     backend: Backend,
+    port: Arc<endpoints::ServicePort>,
     client: IpAddr,
     /// The address and error message of each failed attempt.
     failures: Vec<(SocketAddr, String)>,
     started_at: Instant,
-    wake_deadline: Instant,
     endpoint_deadline: Instant,
     /// Set while the request waits for a wake, after which it must also wait for a `Slot`. Slots let such requests
     /// through a few at a time, so that they do not overwhelm a Pod that has just started.
     needs_slot: bool,
     _slot: Option<Slot>,
+    pub(crate) timer: Timer,
 }
 
 impl<'a> Balancer<'a> {
     pub(crate) fn new(context: &'a Context, backend: Backend, client: IpAddr) -> Self {
-        let (now, options) = (Instant::now(), &context.options);
-        let (wake_deadline, endpoint_deadline) = (now + options.wake_timeout, now + options.endpoint_timeout);
+        let now = Instant::now();
+        let endpoint_deadline = now + context.options.endpoint_timeout;
         Self {
             context,
+            port: context.endpoints.port(&backend.service, &backend.port_name),
             backend,
             client,
             failures: Vec::new(),
             started_at: now,
-            wake_deadline,
             endpoint_deadline,
             needs_slot: false,
             _slot: None,
+            timer: Timer::default(),
         }
     }
 
@@ -125,9 +117,13 @@ impl<'a> Balancer<'a> {
     pub(crate) async fn next_endpoint(&mut self) -> Result<Endpoint, Error> {
         // The caches and the controllers must keep running meanwhile.
         let _hold = self.context.drain.request();
+        let port = self.port.clone();
         loop {
-            let Some(endpoint) = self.try_next_endpoint()? else {
-                tokio::time::sleep((self.started_at.elapsed() / 50).clamp(MIN_POLL_INTERVAL, MAX_POLL_INTERVAL)).await;
+            let changed = port.changed();
+            let table = self.context.endpoints.table(&port).await;
+            let Some(endpoint) = self.try_next_endpoint(&table)? else {
+                let interval = (self.started_at.elapsed() / 50).clamp(MIN_POLL_INTERVAL, MAX_POLL_INTERVAL);
+                let _ = tokio::time::timeout(interval, changed).await;
                 continue;
             };
             if std::mem::take(&mut self.needs_slot) {
@@ -160,26 +156,30 @@ impl<'a> Balancer<'a> {
     }
 
     /// Returns `None` if the caller should wait and try again.
-    fn try_next_endpoint(&mut self) -> Result<Option<Endpoint>, Error> {
+    fn try_next_endpoint(&mut self, table: &Table) -> Result<Option<Endpoint>, Error> {
         let (service, now) = (&self.backend.service, Instant::now());
         let cluster = self.context.clusters.get(&service.cluster).ok_or(Error::NotFound)?;
         if cluster.metadata.deletion_timestamp.is_some()
-            || matches!(cluster.display_phase(), api::STOPPED | api::SUSPENDED)
+            || matches!(cluster.display_phase(), api::STOPPED | api::SUSPENDED | api::OFFLINE)
         {
             return Err(Error::Unavailable("the cluster is stopped".to_owned()));
         }
         let wake_failed = || Error::Unavailable(format!("the cluster could not wake: {}", cluster.sleep_message()));
         let is_waking = matches!(cluster.sleep_phase(), Some(SleepPhase::Asleep | SleepPhase::Waking));
-        if is_waking && now < self.wake_deadline {
+        let may_proceed = cluster.is_partly_awake() && self.select(table).is_some();
+        let wake_deadline = self.started_at + cluster.wake_timeout(self.context.options.wake_timeout);
+        if is_waking && !may_proceed && now < wake_deadline {
             self.needs_slot = true;
+            self.timer.reset_for_wake();
             self.endpoint_deadline = now + self.context.options.endpoint_timeout;
             return Ok(None);
         }
         if cluster.has_frozen_pods() {
             return Err(wake_failed());
         }
+        self.timer.check()?;
         let has_time_left = now < self.endpoint_deadline;
-        match (self.select(), self.failures.last()) {
+        match (self.select(table), self.failures.last()) {
             (Some(endpoint), _) if has_time_left || self.failures.len() < MIN_ATTEMPTS => Ok(Some(endpoint)),
             (None, _) if cluster.sleep_phase().is_some() => Err(wake_failed()),
             (None, _) if has_time_left => Ok(None),
@@ -192,48 +192,17 @@ impl<'a> Balancer<'a> {
 
     /// Picks the endpoint with the fewest failures, and a ready one before one that is terminating but still serving.
     /// Ties are broken by rendezvous hashing of the client's address, or of a random number.
-    fn select(&self) -> Option<Endpoint> {
-        let Backend { service, port_name, has_client_affinity, uses_http2 } = &self.backend;
-        let index_key = format!("{}/{}", service.namespace, service.name);
-        let slices = self.context.endpoint_slices.store().indexed(SERVICE_INDEX, &service.cluster, &index_key);
-        let seed = if *has_client_affinity { 0 } else { rand::random::<u64>() };
-        let candidates = slices.iter().flat_map(|(_, slice)| serving_endpoints(slice, port_name)).take(MAX_CANDIDATES);
-        let (address, endpoint) = candidates.min_by_key(|(address, endpoint)| {
-            let hash = BuildHasherDefault::<DefaultHasher>::new().hash_one((seed, self.client, address));
-            (self.failure_count(*address), !is_ready(endpoint), hash)
+    fn select(&self, table: &Table) -> Option<Endpoint> {
+        let seed = if self.backend.has_client_affinity { 0 } else { rand::random::<u64>() };
+        let candidate = table.candidates.iter().min_by_key(|candidate| {
+            let hash = BuildHasherDefault::<DefaultHasher>::new().hash_one((seed, self.client, candidate.address));
+            (self.failure_count(candidate.address), !candidate.is_ready, hash)
         })?;
         Some(Endpoint {
-            address,
-            node: endpoint.node_name.clone().or_else(|| self.node_of_pod_with(address.ip()))?,
-            pod_uid: endpoint.target_ref.as_ref().and_then(|pod| pod.uid.clone()),
-            uses_http2: *uses_http2,
+            address: candidate.address,
+            node: table.node(candidate)?.clone(),
+            pod_uid: table.pod_uid(candidate).cloned(),
+            uses_http2: self.backend.uses_http2,
         })
     }
-
-    /// Finds the node for a manually written endpoint that names none.
-    fn node_of_pod_with(&self, address: IpAddr) -> Option<String> {
-        let (service, address) = (&self.backend.service, address.to_string());
-        self.context.pods.store().in_namespace(&service.cluster, &service.namespace).iter().find_map(|pod| {
-            let status = pod.status.as_ref()?;
-            let matches = status.pod_ip.as_ref() == Some(&address) && status.phase.as_deref() == Some("Running");
-            pod.spec.as_ref().filter(|_| matches)?.node_name.clone()
-        })
-    }
-}
-
-fn serving_endpoints<'a>(
-    slice: &'a EndpointSlice,
-    port_name: &str,
-) -> impl Iterator<Item = (SocketAddr, &'a discovery::Endpoint)> + use<'a> {
-    let port = slice.ports.iter().flatten().find(|port| port.name.as_deref().unwrap_or_default() == port_name);
-    let number = port.and_then(|port| u16::try_from(port.port?).ok());
-    slice.endpoints.iter().flatten().filter_map(move |endpoint| {
-        let is_serving = endpoint.conditions.as_ref().is_some_and(|conditions| conditions.serving == Some(true));
-        let address = SocketAddr::new(endpoint.addresses.first()?.parse().ok()?, number?);
-        (is_serving || is_ready(endpoint)).then_some((address, endpoint))
-    })
-}
-
-fn is_ready(endpoint: &discovery::Endpoint) -> bool {
-    endpoint.conditions.as_ref().is_none_or(|conditions| conditions.ready != Some(false))
 }

@@ -4,9 +4,12 @@ use crate::context::{Context, Replicas};
 use crate::gateway_api::Gateways;
 use crate::hosts::{Hosts, ServerHost, ServerNames};
 use crate::routes::Routes;
-use crate::{Clusters, Options, PortReservations, TenantDomains};
+use crate::short_names::ShortNames;
+use crate::takedowns::Takedowns;
+use crate::{Clusters, Options, PortReservations, RequestLog, TenantDomains};
 use crate::{certificates, directory, domains, gateway_api, listener, load_balancer, status};
-use controller_runtime::{Client, EventOptions, EventRecorder, Informers};
+use api::takedown::Takedown;
+use controller_runtime::{Client, EventOptions, EventRecorder, Informer, Informers};
 use runtime::{BackoffOptions, TaskPolicy, TaskSet};
 use std::sync::Arc;
 use transport::certificates::CertificateSource;
@@ -21,7 +24,10 @@ pub struct Builder {
     options: Options,
     certificate_source: Option<Arc<dyn CertificateSource>>,
     tenant_domains: Option<TenantDomains>,
+    short_names: Option<ShortNames>,
     public_port: Option<u16>,
+    takedowns: Takedowns,
+    request_log: Option<Arc<dyn RequestLog>>,
     server_names: ServerNames,
     serves_gateways: bool,
     drain: Drain,
@@ -35,7 +41,10 @@ impl Builder {
             options,
             certificate_source: None,
             tenant_domains: None,
+            short_names: None,
             public_port: None,
+            takedowns: Takedowns::default(),
+            request_log: None,
             server_names: ServerNames::default(),
             serves_gateways: false,
             drain: Drain::default(),
@@ -51,6 +60,21 @@ impl Builder {
     /// Lets tenants claim their own domains with a DNS record.
     pub fn tenant_domains(self, tenant_domains: Option<TenantDomains>) -> Self {
         Self { tenant_domains, ..self }
+    }
+
+    /// Lets tenants choose host names one label below [`Options::domain`].
+    pub fn short_names(self, short_names: ShortNames) -> Self {
+        Self { short_names: Some(short_names), ..self }
+    }
+
+    /// Responds with `page` for the host names and clusters that are offline. The caller starts the informer.
+    pub fn takedowns(self, informer: Informer<Takedown>, page: String) -> Self {
+        Self { takedowns: Takedowns::new(informer, page), ..self }
+    }
+
+    /// Reports the requests and connections of the clusters to `log`.
+    pub fn request_log(self, log: Arc<dyn RequestLog>) -> Self {
+        Self { request_log: Some(log), ..self }
     }
 
     /// Serves Gateways and HTTPRoutes. The API server must serve the [`watched_crds`](crate::watched_crds).
@@ -99,7 +123,10 @@ impl Builder {
             options,
             certificate_source,
             tenant_domains,
+            short_names,
             public_port,
+            takedowns,
+            request_log,
             mut server_names,
             serves_gateways,
             drain,
@@ -114,7 +141,8 @@ impl Builder {
         let events = EventRecorder::start(client, "ingress-controller", EventOptions::default(), tasks);
         let shutdown = tasks.shutdown().clone();
         let context = Context::new(clusters, client.clone(), informers, options, hosts, shutdown);
-        let gateways = serves_gateways.then(|| Gateways::new(informers));
+        let context = Context { takedowns, request_log, ..context };
+        let gateways = serves_gateways.then(|| Gateways::new(informers, &context.options.domain));
         let routes = Routes { gateways: gateways.clone(), ..context.routes.clone() };
         let context =
             Arc::new(Context { routes, certificate_source, public_port, drain, directory, replicas, ..context });
@@ -124,6 +152,9 @@ impl Builder {
         }
         if let Some(tenant_domains) = tenant_domains {
             domains::spawn(context.clone(), tenant_domains, events.clone(), tasks);
+        }
+        if let Some(short_names) = short_names {
+            crate::short_names::spawn(context.clone(), short_names, events.clone(), tasks);
         }
         if let Some(gateways) = &gateways {
             gateway_api::spawn(&context, gateways, informers, events.clone(), tasks);

@@ -2,14 +2,16 @@
 
 use crate::copies::Copies;
 use crate::domains::{self, Trigger};
+use crate::endpoints::Endpoints;
 use crate::error::Error;
 use crate::hosts::Hosts;
 use crate::limits::Limiter;
 use crate::proxy::Pool;
 use crate::routes::Routes;
 use crate::slow_start::SlowStart;
+use crate::takedowns::Takedowns;
 use crate::tls::SecretCertificates;
-use crate::{Clusters, Options, PortReservations, backend};
+use crate::{Clusters, Options, PortReservations, RequestLog};
 use api::Cluster;
 use controller_runtime::{Client, Informer, Informers};
 use k8s_openapi::api::core::v1::{Pod, Secret, Service};
@@ -44,7 +46,10 @@ pub(crate) struct Context {
     pub(crate) endpoint_slices: Informer<EndpointSlice>,
     pub(crate) pods: Informer<Pod>,
     pub(crate) secrets: Informer<Secret>,
+    pub(crate) endpoints: Endpoints,
     pub(crate) hosts: Hosts,
+    pub(crate) takedowns: Takedowns,
+    pub(crate) request_log: Option<Arc<dyn RequestLog>>,
     pub(crate) routes: Routes,
     pub(crate) certificates: SecretCertificates,
     pub(crate) certificate_source: Option<Arc<dyn CertificateSource>>,
@@ -67,7 +72,6 @@ impl Context {
         hosts: Hosts,
         shutdown: Shutdown,
     ) -> Self {
-        backend::index_by_service(informers.of().store());
         Self {
             cluster_objects: informers.of(),
             directory: informers.of(),
@@ -76,10 +80,13 @@ impl Context {
             endpoint_slices: informers.of(),
             pods: informers.of(),
             secrets: informers.of(),
+            endpoints: Endpoints::new(informers),
             hosts,
             routes: Routes::new(informers, Copies::new(&options.domain, clusters.clone())),
             certificates: SecretCertificates::new(client.clone(), informers.of().store().clone()),
             certificate_source: None,
+            takedowns: Takedowns::default(),
+            request_log: None,
             public_port: None,
             drain: Drain::default(),
             domain_trigger: OnceLock::new(),
@@ -108,6 +115,11 @@ impl Context {
         self.replicas.as_ref().is_none_or(|replicas| replicas.owners.is_local(cluster))
     }
 
+    /// Fails if the cluster's account has reached a monthly limit.
+    pub(crate) fn check_monthly_limits(&self, cluster: &str) -> Result<(), Error> {
+        self.clusters.limit_reached(cluster).map_or(Ok(()), |reason| Err(Error::Unavailable(reason.to_owned())))
+    }
+
     /// Waits until the caches hold the cluster's objects, which they do not while it is hibernated.
     pub(crate) async fn load(&self, cluster: &str) -> Result<(), Error> {
         self.services.hibernation().wake(cluster).await.map_err(|error| {
@@ -120,6 +132,7 @@ impl Context {
     pub(crate) async fn synced(&self) {
         self.cluster_objects.synced().await;
         self.directory.synced().await;
+        self.takedowns.synced().await;
         self.services.synced().await;
         self.endpoint_slices.synced().await;
         self.pods.synced().await;

@@ -2,6 +2,7 @@
 
 use api::Cluster;
 use api::ingress::{HOSTS_ANNOTATION, PENDING_HOSTS_ANNOTATION, VERIFIED_HOSTS_ANNOTATION};
+use api::short_names;
 use controller_runtime::{Client, Informer, InformerOptions, Informers};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use runtime::TaskSet;
@@ -26,8 +27,8 @@ pub(crate) fn start(client: &Client, own: &Informer<Cluster>, tasks: &mut TaskSe
 fn keep_addresses(cluster: &mut Cluster) {
     let ObjectMeta { name, uid, resource_version, annotations, .. } = take(&mut cluster.metadata);
     let mut annotations = annotations.unwrap_or_default();
-    annotations
-        .retain(|key, _| [HOSTS_ANNOTATION, VERIFIED_HOSTS_ANNOTATION, PENDING_HOSTS_ANNOTATION].contains(&&**key));
+    let kept = [HOSTS_ANNOTATION, VERIFIED_HOSTS_ANNOTATION, PENDING_HOSTS_ANNOTATION, short_names::HOSTS_ANNOTATION];
+    annotations.retain(|key, _| kept.contains(&&**key));
     let annotations = (!annotations.is_empty()).then_some(annotations);
     cluster.metadata = ObjectMeta { name, uid, resource_version, annotations, ..ObjectMeta::default() };
     cluster.spec = Default::default();

@@ -153,7 +153,7 @@ pub(crate) fn spawn(context: Arc<Context>, options: TenantDomains, events: Event
         .watch(&context.routes.classes, |change| vec![change.key.cluster.clone()])
         .watch(&context.cluster_objects, move |change| {
             let owned = |cluster: &Option<Arc<Cluster>>| -> Vec<String> {
-                let hosts = cluster.iter().flat_map(|cluster| cluster.granted_hosts().chain(cluster.verified_hosts()));
+                let hosts = cluster.iter().flat_map(|cluster| cluster.own_hosts());
                 hosts.map(str::to_owned).collect()
             };
             let Some(name) = change.object().status.logical_cluster.as_deref() else { return Vec::new() };

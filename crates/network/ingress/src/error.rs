@@ -18,6 +18,8 @@ pub(crate) enum Error {
     Timeout,
     #[error("this Ingress is not served, because one of its annotations restricts access; see its Events")]
     Restricted,
+    #[error("{0}")]
+    Offline(std::sync::Arc<str>),
     #[error("this TLS connection was opened for another site")]
     Misdirected,
     #[error("too many connections or requests {0}; try again later")]
@@ -41,12 +43,13 @@ impl Error {
             Self::NotFound | Self::NoRoute => StatusCode::NOT_FOUND,
             Self::InvalidRule(_) => StatusCode::INTERNAL_SERVER_ERROR,
             Self::Timeout => StatusCode::GATEWAY_TIMEOUT,
-            Self::Restricted => StatusCode::FORBIDDEN,
+            Self::Restricted | Self::Offline(_) => StatusCode::FORBIDDEN,
             Self::Misdirected => StatusCode::MISDIRECTED_REQUEST,
             Self::LimitReached(_) | Self::Unavailable(_) => StatusCode::SERVICE_UNAVAILABLE,
             Self::BadGateway(_) => StatusCode::BAD_GATEWAY,
         };
         let mut response = text_response(status, format!("{self}\n"));
+        response.headers_mut().insert("proxy-status", HeaderValue::from_static(api::ingress::PROXY_STATUS));
         if status == StatusCode::SERVICE_UNAVAILABLE {
             response.headers_mut().insert(header::RETRY_AFTER, HeaderValue::from_static("5"));
         }

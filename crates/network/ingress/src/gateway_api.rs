@@ -8,20 +8,24 @@
 //!                                                                         +-> status -> controller
 //! ```
 
+mod addresses;
 mod attachments;
 mod controller;
+mod cors;
 mod filters;
 mod gateway;
 mod matches;
 mod objects;
 mod route;
 mod status;
+mod warnings;
 
 pub(crate) use attachments::{Attachments, MatchedRule};
 pub(crate) use controller::spawn;
 pub(crate) use filters::{Filters, PathChange, Redirect};
 pub(crate) use matches::{HostKind, Query, Request, RequestedHost};
 pub use objects::watched_crds;
+pub use warnings::{GatewayReader, gateway_warnings};
 
 use crate::backend::Backend;
 use crate::context::Context;
@@ -50,11 +54,13 @@ pub(crate) struct Gateways {
     grants: Informer<ReferenceGrant>,
     namespaces: Informer<Namespace>,
     cache: Arc<Cache>,
+    /// The parent domain of the clusters' subdomains.
+    domain: Arc<str>,
 }
 
 impl Gateways {
     /// Call this before a controller watches the informers, so that its reconciles never read an outdated entry.
-    pub(crate) fn new(informers: &Informers) -> Self {
+    pub(crate) fn new(informers: &Informers, domain: &str) -> Self {
         let cache = Arc::<Cache>::default();
         let evicted_cache = cache.clone();
         informers.hibernation().subscribe(move |cluster| drop(evicted_cache.lock().remove(cluster)));
@@ -65,6 +71,7 @@ impl Gateways {
             grants: invalidating(informers, &cache),
             namespaces: invalidating(informers, &cache),
             cache,
+            domain: domain.into(),
         }
     }
 
@@ -104,7 +111,8 @@ impl Gateways {
                 routes: this.routes.store().in_cluster(&name),
                 grants: this.grants.store().in_cluster(&name),
             };
-            Arc::new(Attachments::new(name, snapshot, this.namespaces.store().clone()))
+            let subdomain = format!("{name}.{}", this.domain);
+            Arc::new(Attachments::new(name, subdomain, snapshot, this.namespaces.store().clone()))
         };
         controller_runtime::compute(cluster, compute).await
     }
@@ -116,7 +124,7 @@ impl Gateways {
         self.search(cluster, move || attachments.find(&request)).await
     }
 
-    /// Whether a listener or an attached route has exactly this host name.
+    /// Whether a Gateway, a listener or an attached route has exactly this host name.
     pub(crate) async fn names_exactly(&self, cluster: &Arc<str>, host: RequestedHost) -> bool {
         let Some(attachments) = self.attachments(cluster).await else { return false };
         self.search(cluster, move || attachments.names_exactly(&host)).await

@@ -1,8 +1,9 @@
 //! Decides which cluster owns a host name.
 //!
 //! No cluster owns one of the server's own names. A cluster owns `<cluster>.<domain>` and every name below it, where
-//! `<cluster>` is its unique name on the server. It owns another name if the operator has granted it, or else if the
-//! cluster has *verified* it with a DNS record. Ingress objects play no part, so a tenant gains nothing by writing one.
+//! `<cluster>` is its unique name on the server. It owns another name if the operator has granted it, or else if it is
+//! one of the cluster's *short names*, or else if the cluster has *verified* it with a DNS record. Only the Cluster
+//! objects decide, and a tenant cannot write their annotations.
 
 use crate::limits::tenant_of;
 use crate::{Clusters, Options};
@@ -87,6 +88,7 @@ impl Index {
 #[derive(Default)]
 struct Grants {
     by_operator: Index,
+    short: Index,
     verified: Index,
     pending: Index,
     /// The clusters of all replicas, by name. It is set only if there are replicas.
@@ -99,6 +101,7 @@ impl Grants {
             && let Some(name) = &cluster.status.logical_cluster
         {
             self.by_operator.remove(name, cluster.granted_hosts());
+            self.short.remove(name, cluster.short_hosts());
             self.verified.remove(name, cluster.verified_hosts());
             self.pending.remove(name, cluster.pending_hosts());
             if let Some(all_clusters) = &mut self.all_clusters {
@@ -109,6 +112,7 @@ impl Grants {
             && let Some(name) = &cluster.status.logical_cluster
         {
             self.by_operator.insert(name, cluster.granted_hosts());
+            self.short.insert(name, cluster.short_hosts());
             self.verified.insert(name, cluster.verified_hosts());
             self.pending.insert(name, cluster.pending_hosts());
             if let Some(all_clusters) = &mut self.all_clusters {
@@ -174,7 +178,7 @@ impl Hosts {
         }
         let grants = self.grants.read();
         let verified = || grants.verified.matching(host).filter(|_| self.is_open_to_claims(host));
-        let grantees = grants.by_operator.matching(host).or_else(verified)?;
+        let grantees = grants.by_operator.matching(host).or_else(|| grants.short.0.get(host)).or_else(verified)?;
         grantees.first().filter(|_| grantees.len() == 1).cloned()
     }
 
@@ -195,6 +199,17 @@ impl Hosts {
             && host.trim_start_matches("*.").contains('.')
             && challenge_name(host).len() <= MAX_DNS_NAME_LENGTH
             && self.grants.read().by_operator.matching(host).is_none()
+    }
+
+    /// Whether a host name is one of the server's own, or the operator has granted it to another cluster.
+    pub(crate) fn is_withheld_from(&self, cluster: &str, host: &str) -> bool {
+        let grants = self.grants.read();
+        self.is_reserved(host) || grants.by_operator.matching(host).is_some_and(|grantees| !grantees.contains(cluster))
+    }
+
+    /// Returns the clusters that have this host name as a short name.
+    pub(crate) fn short_name_holders(&self, host: &str) -> Vec<Arc<str>> {
+        self.grants.read().short.0.get(host).into_iter().flatten().cloned().collect()
     }
 
     /// Returns the clusters that have verified exactly this host name or wildcard.

@@ -22,6 +22,7 @@ mod context;
 mod copies;
 mod directory;
 mod domains;
+mod endpoints;
 mod error;
 mod gateway_api;
 mod hosts;
@@ -30,20 +31,26 @@ mod listener;
 mod load_balancer;
 mod options;
 mod proxy;
+mod request_log;
 mod routes;
+mod short_names;
 mod sleep;
 mod slow_start;
 mod socket;
 mod status;
+mod takedowns;
+mod timeouts;
 mod tls;
 mod warnings;
 
 pub use builder::Builder;
 pub use domains::TenantDomains;
-pub use gateway_api::watched_crds;
+pub use gateway_api::{GatewayReader, gateway_warnings, watched_crds};
 pub use load_balancer::PortReservations;
 pub use options::Options;
+pub use request_log::RequestLog;
 pub use routes::default_class;
+pub use short_names::{NameReservations, Reservation, ShortNames};
 pub use tls::{CertificateError, DefaultCertificate};
 pub use transport::tcp::Stream;
 pub use warnings::warnings;
@@ -64,6 +71,11 @@ pub trait Clusters: Send + Sync + 'static {
 
     /// Wakes the cluster if it is asleep, and keeps it awake until the returned guard is dropped.
     fn keep_awake(&self, cluster: &str) -> Box<dyn Send + Sync>;
+
+    /// Returns the text for clients if the cluster's account has reached a limit, and must get no traffic.
+    fn limit_reached(&self, _cluster: &str) -> Option<&'static str> {
+        None
+    }
 
     /// Opens a TCP connection from a node of the cluster, within a time limit. The tenant controls `node` and
     /// `address`, so an implementation must never connect to `address` from the host.

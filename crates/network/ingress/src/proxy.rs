@@ -16,7 +16,9 @@ use crate::context::Context;
 use crate::error::Error;
 use crate::limits::Permit;
 use crate::listener::Connection;
+use crate::request_log::RequestRecord;
 use crate::routes::Route;
+use crate::timeouts::{self, Timer};
 use bytes::Bytes;
 use headers::Target;
 use http::request::Parts;
@@ -26,11 +28,12 @@ use http_route::Changes;
 use hyper::body::{Body, Frame, Incoming, SizeHint};
 use hyper::upgrade::OnUpgrade;
 use pool::Sender;
+use runtime::BoxError;
 use std::ops::ControlFlow;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::Poll;
-use std::time::Duration;
+use tokio::time::{Instant, Sleep};
 
 /// How often an idempotent request is sent again after a Pod has closed the connection without a response.
 const MAX_REPLAYS: usize = 3;
@@ -44,13 +47,18 @@ pub(crate) async fn handle(
     connection: Arc<Connection>,
     request: Request<Incoming>,
 ) -> ProxyResponse {
-    route(context, connection, request).await.unwrap_or_else(|error| error.into_response().map(Either::Right))
+    let mut record = RequestRecord::new(context);
+    let result = route(context, connection, request, &mut record).await;
+    let response = result.unwrap_or_else(|error| error.into_response().map(Either::Right));
+    record.finish(response.status());
+    response
 }
 
 async fn route(
     context: &Context,
     connection: Arc<Connection>,
     request: Request<Incoming>,
+    record: &mut RequestRecord<'_>,
 ) -> Result<ProxyResponse, Error> {
     let request = match &connection.upstreams {
         Some(upstreams) => match Box::pin(replicas::route(context, &connection, upstreams, request)).await? {
@@ -81,7 +89,12 @@ async fn route(
             }
         }
     }
+    record.start(owner.as_ref(), connection.peer, &head, &target.host);
+    context.takedowns.check_site(&target.host, owner.as_deref())?;
     let cluster = owner.ok_or(Error::NotFound)?;
+    // Routing can wait for the caches and for the account's threads, and the request holds its headers meanwhile.
+    let guard = RequestGuard::acquire(context, &connection, &cluster)?;
+    context.check_monthly_limits(&cluster)?;
     context.load(&cluster).await?;
     let describe = |host| http_route::describe(host, &head, &target, &connection, is_trusted);
     let route = context.routes.find(&cluster, &target.host, &target.path, describe).await;
@@ -89,8 +102,7 @@ async fn route(
     let (ingress, backend) = match route {
         Some(Route::Ingress(ingress, backend)) => (ingress, backend),
         Some(Route::Http(rule)) => {
-            return http_route::serve(context, connection, &cluster, &rule, target, Request::from_parts(head, body))
-                .await;
+            return http_route::serve(context, guard, &cluster, &rule, target, Request::from_parts(head, body)).await;
         }
         None if context.routes.has_gateway(&cluster) => return Err(Error::NoRoute),
         None => return Err(Error::NotFound),
@@ -103,13 +115,13 @@ async fn route(
     }
     let backend = Backend::of_ingress(context, &ingress, &backend)?;
     let request = Request::from_parts(head, body);
-    let response = forward(context, connection, &cluster, backend, target, request, &Changes::default()).await?;
+    let response = forward(context, guard, &cluster, backend, target, request, &Changes::default()).await?;
     Ok(response.map(Either::Left))
 }
 
 async fn forward(
     context: &Context,
-    connection: Arc<Connection>,
+    mut guard: RequestGuard,
     cluster: &Arc<str>,
     backend: Backend,
     mut target: Target,
@@ -117,28 +129,32 @@ async fn forward(
     changes: &Changes<'_>,
 ) -> Result<Response<ResponseBody>, Error> {
     let (mut head, body) = request.into_parts();
-    let guard = RequestGuard::acquire(context, &connection, cluster, &head)?;
+    let connection = guard.connection.clone();
+    connection.assign(context, cluster)?;
+    guard.keep_awake(context, cluster, &head)?;
 
     let is_trusted = context.options.trusted_proxies.contains(&connection.peer);
     let is_upgrade = headers::remove_hop_by_hop(&mut head.headers);
     let client_upgrade = head.extensions.remove::<OnUpgrade>().filter(|_| is_upgrade);
     headers::set_forwarding_headers(&mut head.headers, &target, &connection, is_trusted)?;
     changes.apply_to_request(&mut head.headers, &mut target)?;
-    let balancer = Balancer::new(context, backend, connection.peer);
-    let mut response = send(&context.pool, cluster, balancer, &head, &target, body, changes.timeout).await?;
+    let mut balancer = Balancer::new(context, backend, connection.peer);
+    balancer.timer = Timer::start(changes.timeouts);
+    let (mut response, deadline) = send(&context.pool, cluster, balancer, &head, &target, body).await?;
 
     *response.version_mut() = Version::HTTP_11;
     headers::remove_hop_by_hop(response.headers_mut());
     if response.status() != StatusCode::SWITCHING_PROTOCOLS {
-        return Ok(response.map(|body| ResponseBody { body, _guard: Some(guard) }));
+        let timeout = deadline.map(|deadline| Box::pin(tokio::time::sleep_until(deadline)));
+        return Ok(response.map(|body| ResponseBody { body, timeout, _guard: Some(guard) }));
     }
     let unexpected = || Error::BadGateway("it switched protocols without an upgrade request".to_owned());
     spawn_relay(context, client_upgrade.ok_or_else(unexpected)?, hyper::upgrade::on(&mut response), guard);
-    Ok(response.map(|body| ResponseBody { body, _guard: None }))
+    Ok(response.map(|body| ResponseBody { body, timeout: None, _guard: None }))
 }
 
 /// Sends the request to an endpoint. Tries another one if nothing was sent, or if the request is safe to repeat.
-/// `timeout` limits the wait for the response headers of each attempt.
+/// Returns the response, and the deadline for its body.
 async fn send(
     pool: &Arc<Pool>,
     cluster: &Arc<str>,
@@ -146,8 +162,7 @@ async fn send(
     head: &Parts,
     target: &Target,
     body: Incoming,
-    timeout: Option<Duration>,
-) -> Result<Response<Incoming>, Error> {
+) -> Result<(Response<Incoming>, Option<Instant>), Error> {
     let mut replays_left = if head.method.is_idempotent() && body.is_end_stream() { MAX_REPLAYS } else { 0 };
     let mut body = Either::Left(body);
     loop {
@@ -155,7 +170,8 @@ async fn send(
         let mut sender = match pool.take(cluster, &endpoint) {
             Some(sender) => sender,
             None => {
-                let Some(stream) = balancer.connect(&endpoint).await else { continue };
+                let deadline = balancer.timer.deadline();
+                let Some(stream) = timeouts::until(deadline, balancer.connect(&endpoint)).await? else { continue };
                 Sender::handshake(stream, &endpoint).await.map_err(|error| Error::BadGateway(error.to_string()))?
             }
         };
@@ -163,14 +179,12 @@ async fn send(
         *request.method_mut() = head.method.clone();
         *request.uri_mut() = if endpoint.uses_http2 { target.absolute_uri()? } else { target.relative_uri() };
         *request.headers_mut() = head.headers.clone();
-        let result = match timeout {
-            Some(timeout) => tokio::time::timeout(timeout, sender.send(request)).await.map_err(|_| Error::Timeout)?,
-            None => sender.send(request).await,
-        };
-        let mut failure = match result {
+        balancer.timer.check()?;
+        let deadline = balancer.timer.start_attempt();
+        let mut failure = match timeouts::until(deadline, sender.send(request)).await? {
             Ok(response) => {
                 pool.put_when_ready(cluster.clone(), endpoint, sender);
-                return Ok(response);
+                return Ok((response, deadline));
             }
             Err(failure) => failure,
         };
@@ -203,7 +217,7 @@ fn spawn_relay(context: &Context, client: OnUpgrade, backend: OnUpgrade, guard: 
     });
 }
 
-/// Counts an open request against the limits, and keeps its connection open and its cluster awake.
+/// Counts an open request against the limits, and keeps its connection open. It can also keep its cluster awake.
 struct RequestGuard {
     connection: Arc<Connection>,
     _permit: Permit,
@@ -211,18 +225,15 @@ struct RequestGuard {
 }
 
 impl RequestGuard {
-    fn acquire(context: &Context, connection: &Arc<Connection>, cluster: &str, head: &Parts) -> Result<Self, Error> {
-        let mut guard = Self::count(context, connection, cluster)?;
-        guard._keep_awake = crate::sleep::keep_awake(context, cluster, head)?;
-        Ok(guard)
-    }
-
-    /// Like [`Self::acquire`], for a cluster that another replica keeps awake.
-    fn count(context: &Context, connection: &Arc<Connection>, cluster: &str) -> Result<Self, Error> {
-        connection.assign(context, cluster)?;
+    fn acquire(context: &Context, connection: &Arc<Connection>, cluster: &str) -> Result<Self, Error> {
         let _permit = context.request_limiter.try_acquire(cluster, connection.peer)?;
         connection.open_requests.send_modify(|count| *count += 1);
         Ok(Self { connection: connection.clone(), _permit, _keep_awake: None })
+    }
+
+    fn keep_awake(&mut self, context: &Context, cluster: &str, head: &Parts) -> Result<(), Error> {
+        self._keep_awake = crate::sleep::keep_awake(context, cluster, head)?;
+        Ok(())
     }
 }
 
@@ -235,18 +246,25 @@ impl Drop for RequestGuard {
 /// The application's response body. The request counts as open until it has been sent.
 pub(crate) struct ResponseBody {
     body: Incoming,
+    /// Expires at the deadline of an HTTPRoute.
+    timeout: Option<Pin<Box<Sleep>>>,
     _guard: Option<RequestGuard>,
 }
 
 impl Body for ResponseBody {
     type Data = Bytes;
-    type Error = hyper::Error;
+    type Error = BoxError;
 
     fn poll_frame(
         mut self: Pin<&mut Self>,
         cx: &mut std::task::Context<'_>,
-    ) -> Poll<Option<hyper::Result<Frame<Bytes>>>> {
-        Pin::new(&mut self.body).poll_frame(cx)
+    ) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
+        if let Some(timeout) = &mut self.timeout
+            && timeout.as_mut().poll(cx).is_ready()
+        {
+            return Poll::Ready(Some(Err(Error::Timeout.into())));
+        }
+        Pin::new(&mut self.body).poll_frame(cx).map_err(BoxError::from)
     }
 
     fn is_end_stream(&self) -> bool {

@@ -1,13 +1,14 @@
 //! The Ingress status controller: publishes each Ingress's address, and records an Event for each part of it that has
 //! no effect. It never touches an Ingress of another class. Routing does not depend on this controller.
 //!
-//! An Ingress may use its cluster's own subdomain, the host names that the operator has *granted* to the cluster, and
-//! those that the cluster has *verified*.
+//! An Ingress may use its cluster's own subdomain, its short names, the host names that the operator has *granted* to
+//! it, and those that the cluster has *verified*.
 
 use crate::annotations::{ignored_name, is_restricted, not_served_message, restricts_access};
 use crate::backend::Backend;
 use crate::context::Context;
 use crate::routes::{default_backend, host_of, paths, rules, tls_entries};
+use crate::short_names;
 use api::Cluster;
 use async_trait::async_trait;
 use controller_runtime::{
@@ -48,9 +49,7 @@ pub(crate) fn ingress_controller(name: &'static str, context: &Context) -> Contr
 /// Returns the cluster's name on the server if it is new, or its host names have changed.
 pub(crate) fn cluster_with_changed_grants(change: &Change<Cluster>) -> Option<&str> {
     let after = change.after.as_ref()?;
-    let is_changed = change.before.as_ref().is_none_or(|before| {
-        before.granted_hosts().ne(after.granted_hosts()) || before.verified_hosts().ne(after.verified_hosts())
-    });
+    let is_changed = change.before.as_ref().is_none_or(|before| before.own_hosts().ne(after.own_hosts()));
     after.status.logical_cluster.as_deref().filter(|_| is_changed)
 }
 
@@ -107,7 +106,11 @@ impl StatusReconciler {
         if let Some((annotation, _)) = annotations().find(|(annotation, value)| restricts_access(annotation, value)) {
             warnings.push(("NotServed", not_served_message(annotation)));
         }
-        for host in rules(ingress).map(host_of).filter(|host| !self.may_use(key, host)).take(MAX_CHECKS) {
+        // The controller of short names reports those that it refuses.
+        let cluster = context.clusters.get(&key.cluster).unwrap_or_default();
+        let requested: Vec<String> = short_names::requested_hosts(context, &cluster, ingress).collect();
+        let is_unowned = |host: &&str| !self.may_use(key, host) && !requested.iter().any(|short| short == host);
+        for host in rules(ingress).map(host_of).filter(is_unowned).take(MAX_CHECKS) {
             if let Some(alias) = context.routes.copies.alias(&key.cluster, host) {
                 let message =
                     format!("this cluster is a copy and does not own the host {host}; it serves it as {alias}");

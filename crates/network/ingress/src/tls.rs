@@ -85,6 +85,9 @@ pub(crate) async fn accept(
 
 /// Chooses the certificate for a host name of one of this replica's clusters.
 pub(crate) async fn choose(context: &Context, cluster: &Arc<str>, host: &str) -> Result<CertificateChoice, BoxError> {
+    if let Some(choice) = crate::takedowns::certificate_choice(context, cluster, host) {
+        return Ok(choice);
+    }
     context.load(cluster).await?;
     if let Some(secret) = valid_secret(context, cluster, host).await? {
         let resource_version =

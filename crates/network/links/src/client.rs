@@ -40,6 +40,8 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(2500);
 const PROBE_INTERVAL: Duration = Duration::from_secs(2);
 /// The time that an unresponsive connection gets to recover once its peer is known to be reachable.
 const RECOVERY_PERIOD: Duration = Duration::from_secs(1);
+/// That time passes in steps, so that a stall of this process does not use it up before the queued packets are read.
+const RECOVERY_STEPS: u32 = 10;
 
 /// Opens streams to one peer. It connects on first use and again after a failure, and works from any tokio runtime.
 #[derive(Clone, Debug)]
@@ -151,7 +153,7 @@ impl Pool {
         if let Ok(connection) = connection {
             connection.quic.set_receive_window(FULL_RECEIVE_WINDOW);
             tokio::select! {
-                _ = connection.quic.closed() => {}
+                error = connection.quic.closed() => connection.log_end(&describe(error)),
                 () = self.monitor(&key, &connection, detects_restarts) => {}
             }
         }
@@ -169,19 +171,24 @@ impl Pool {
     async fn monitor(&self, key: &PoolKey, connection: &Arc<SharedConnection>, detects_restarts: bool) {
         let received_frames = || {
             let frames = connection.quic.stats().frame_rx;
-            frames.acks + frames.path_acks + frames.stream
+            // Only the process that has the keys of this connection can send these.
+            frames.acks + frames.path_acks + frames.stream + frames.ping + frames.datagram
         };
         while !connection.is_idle_for(IDLE_TIMEOUT) {
             let before = received_frames();
             sleep(CHECK_INTERVAL).await;
             let is_silent = || received_frames() == before;
             if detects_restarts && self.accepts_connection_while(key, is_silent).await {
-                sleep(RECOVERY_PERIOD).await;
+                for _ in 0..RECOVERY_STEPS {
+                    sleep(RECOVERY_PERIOD / RECOVERY_STEPS).await;
+                }
                 if is_silent() {
+                    connection.log_end("the peer accepts a new connection but not this one, so it has restarted");
                     return connection.quic.close(0_u32.into(), b"unresponsive");
                 }
             }
         }
+        connection.log_end("it is idle");
     }
 
     /// Dials until a connection succeeds or `is_wanted` is false, and for at most [`DIAL_TIMEOUT`].

@@ -15,6 +15,7 @@ use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
+use crate::error::describe;
 use crate::stream::SharedConnection;
 use crate::{Limits, Stream, dumbpipe};
 
@@ -130,7 +131,8 @@ impl Server {
             let (mut send, receive) = match timeout(IDLE_TIMEOUT, connection.quic.accept_bi()).await {
                 Ok(Ok(halves)) => halves,
                 Err(_) if !connection.is_idle_for(IDLE_TIMEOUT) => continue,
-                _ => return,
+                Err(_) => return connection.log_end("it is idle"),
+                Ok(Err(error)) => return connection.log_end(&describe(error)),
             };
             let Ok(permit) = Arc::clone(&self.stream_permits).try_acquire_owned() else {
                 let _ = send.reset(REFUSED);

@@ -8,7 +8,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use iroh::EndpointId;
-use iroh::endpoint::{Connection, RecvStream, SendStream, VarInt};
+use iroh::endpoint::{Connection, ConnectionError, RecvStream, SendStream, VarInt};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::Instant;
 
@@ -36,6 +36,24 @@ impl SharedConnection {
     /// Whether the caller holds the only reference, and no stream has been open for `duration`.
     pub(crate) fn is_idle_for(self: &Arc<Self>, duration: Duration) -> bool {
         Arc::strong_count(self) == 1 && self.last_used.lock().elapsed() >= duration
+    }
+
+    /// Logs why the connection's owner gives it up. That is routine unless it interrupts streams.
+    pub(crate) fn log_end(self: &Arc<Self>, cause: &str) {
+        let peer = self.quic.remote_id().fmt_short();
+        let streams = Arc::strong_count(self) - 1;
+        let is_orderly = match self.quic.close_reason() {
+            Some(ConnectionError::ApplicationClosed(close)) => close.reason.is_empty(),
+            Some(ConnectionError::LocallyClosed) => true,
+            _ => false,
+        };
+        // The peer can choose a part of the text.
+        let cause = format!("{cause:.200}");
+        if streams == 0 || is_orderly {
+            tracing::debug!(%peer, streams, cause, "a link closed");
+        } else {
+            tracing::info!(%peer, streams, cause, "a link closed with open streams");
+        }
     }
 }
 

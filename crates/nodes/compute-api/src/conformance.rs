@@ -40,7 +40,16 @@ pub trait Harness: Sync {
     async fn traces(&self, id: &MachineId) -> Vec<String>;
 
     /// The timeout for a machine to start, or to be reported lost.
-    fn patience(&self) -> Duration;
+    fn state_timeout(&self) -> Duration {
+        #[expect(deprecated, reason = "an earlier harness implements only that method")]
+        self.patience()
+    }
+
+    /// The earlier name of [`state_timeout`](Self::state_timeout).
+    #[deprecated(note = "renamed to `state_timeout`")]
+    fn patience(&self) -> Duration {
+        Duration::from_secs(60)
+    }
 }
 
 /// Runs the whole suite.
@@ -194,7 +203,7 @@ async fn assert_lost<P: NodeProvider>(provider: &P, id: &MachineId, description:
 }
 
 async fn wait_until_running<H: Harness>(harness: &H, provider: &H::Provider, id: &MachineId) {
-    let (start, timeout) = (Instant::now(), harness.patience());
+    let (start, timeout) = (Instant::now(), harness.state_timeout());
     loop {
         let state = provider.observe(id).await;
         match state {
@@ -207,7 +216,7 @@ async fn wait_until_running<H: Harness>(harness: &H, provider: &H::Provider, id:
 }
 
 async fn wait_until_lost<H: Harness>(harness: &H, provider: &H::Provider, id: &MachineId) {
-    let (start, timeout) = (Instant::now(), harness.patience());
+    let (start, timeout) = (Instant::now(), harness.state_timeout());
     while !matches!(provider.observe(id).await, MachineState::Lost { .. }) {
         assert!(start.elapsed() < timeout, "{id} was not reported lost");
         tokio::time::sleep(POLL_INTERVAL).await;

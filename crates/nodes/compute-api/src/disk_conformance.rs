@@ -52,7 +52,7 @@ pub async fn run<H: Harness<Provider: DiskAttacher>>(harness: &H, directory: &Pa
 
     // Kill machine B without telling the provider. Machine A can then attach the volume.
     harness.destroy(&machine_b).await;
-    let timeout = harness.patience();
+    let timeout = harness.state_timeout();
     let deadline = Instant::now() + timeout;
     while let Err(error) = provider.attach(&machine_a, &volume, ReadWrite).await {
         assert!(Instant::now() < deadline, "the disk of a destroyed machine should become available: {error}");

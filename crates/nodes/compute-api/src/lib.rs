@@ -5,10 +5,12 @@
 //! and a provider supplies the machine for that claim.
 
 mod bandwidth;
+pub mod changes;
 pub mod conformance;
 mod disk;
 pub mod disk_conformance;
 mod node_service;
+pub mod pricing;
 pub mod vm;
 pub mod vm_conformance;
 pub mod vm_image;
@@ -86,6 +88,10 @@ pub struct ProvisionOptions {
     pub cluster_name: Option<String>,
     /// The machine's architecture. `None` selects the first of [`NodeProvider::architectures`].
     pub architecture: Option<Architecture>,
+    /// Whether the machine must be a VM in the operator's cloud account.
+    pub is_for_cloud: bool,
+    /// Limits the CPUs and the memory of a provider that may choose a larger machine than requested.
+    pub size_limit: Option<node_api::size::NodeSize>,
 }
 
 impl ProvisionOptions {
@@ -187,6 +193,17 @@ pub trait NodeProvider: Send + Sync + 'static {
     /// timeouts, and reports it as lost if its node does not join or becomes unreachable.
     fn is_rented(&self, _id: &MachineId) -> bool {
         false
+    }
+
+    /// Returns the types of cloud VMs that a request can get, the cheapest first. `None` if the provider has no cloud,
+    /// or cannot read its types; it then declines such a request with the reason.
+    async fn cloud_offerings(&self) -> Option<Vec<pricing::Offering>> {
+        None
+    }
+
+    /// Returns what a cloud VM is billed for.
+    fn bill(&self, _id: &MachineId) -> Option<pricing::Bill> {
+        None
     }
 
     /// Notifies the provider that the node has joined, so that it can discard the join data.

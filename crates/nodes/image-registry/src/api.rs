@@ -69,7 +69,7 @@ async fn write(registry: Registry, quota: &dyn Quota, request: &Parts, body: &mu
         (&Method::DELETE, Endpoint::Manifest(selector)) => {
             let removal = match selector {
                 Selector::Tag(tag) => Removal::Tag(tag),
-                digest => Removal::Image(digest),
+                Selector::Digest(digest) => Removal::Manifest(digest),
             };
             registry.with_index(move |registry| registry.remove(&repository, &removal)).await?;
             return Ok(empty_response(StatusCode::ACCEPTED, []));

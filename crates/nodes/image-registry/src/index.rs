@@ -7,7 +7,7 @@ use oci::Digest;
 use serde::{Deserialize, Serialize};
 
 use crate::manifest::Manifest;
-use crate::{ErrorKind, Repository, Result, Selector};
+use crate::{ErrorKind, ImageKind, Repository, Result, Retention, Selector};
 
 const MAX_MANIFESTS: usize = 2000;
 const MAX_TAGS: usize = 2000;
@@ -29,6 +29,26 @@ pub struct Image {
     pub size_bytes: u64,
     /// The time of its first push.
     pub pushed_at: Timestamp,
+    /// The time of its latest push, if it had several.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pushed_again_at: Option<Timestamp>,
+    /// What it contains. Only [`Registry::described_images`](crate::Registry::described_images) sets this and the platforms.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub kind: Option<ImageKind>,
+    /// The platforms of a container image, such as `linux/amd64`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub platforms: Vec<String>,
+    /// The image that an attachment belongs to.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub subject: Option<Digest>,
+}
+
+impl Image {
+    /// The time of its latest push.
+    #[must_use]
+    pub fn last_push(&self) -> Timestamp {
+        self.pushed_again_at.unwrap_or(self.pushed_at)
+    }
 }
 
 /// Selects the content to remove from a repository.
@@ -43,12 +63,16 @@ pub enum Removal {
     Image(Selector),
     /// Only a tag, as the distribution API specifies.
     Tag(String),
+    /// A manifest with its tags, as the distribution API specifies. The manifests of an index stay.
+    Manifest(Digest),
 }
 
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Index {
     version: Version,
     repositories: BTreeMap<Repository, Contents>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) retention: Option<Retention>,
 }
 
 /// The version of the index's format. Another one does not decode, so its blobs are never taken for unreferenced.
@@ -88,6 +112,9 @@ struct Entry {
     media_type: String,
     size_bytes: u64,
     pushed_at: Timestamp,
+    /// The time of its latest push, if it had several.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pushed_again_at: Option<Timestamp>,
     blobs: BTreeSet<Digest>,
     children: BTreeSet<Digest>,
 }
@@ -130,11 +157,15 @@ impl Index {
                         tags,
                         size_bytes: entry.size_bytes,
                         pushed_at: entry.pushed_at,
+                        pushed_again_at: entry.pushed_again_at,
+                        kind: None,
+                        platforms: Vec::new(),
+                        subject: None,
                     });
                 }
             }
         }
-        images.sort_by(|a, b| a.repository.cmp(&b.repository).then(b.pushed_at.cmp(&a.pushed_at)));
+        images.sort_by(|a, b| a.repository.cmp(&b.repository).then(b.last_push().cmp(&a.last_push())));
         images
     }
 
@@ -177,10 +208,12 @@ impl Index {
             size_bytes = size_bytes.saturating_add(blob.size);
             contents.pending.remove(&blob.digest);
         }
-        contents.manifests.entry(manifest.digest.clone()).or_insert_with(|| Entry {
+        let entry = contents.manifests.entry(manifest.digest.clone());
+        entry.and_modify(|entry| entry.pushed_again_at = Some(now)).or_insert_with(|| Entry {
             media_type: manifest.media_type.to_owned(),
             size_bytes,
             pushed_at: now,
+            pushed_again_at: None,
             blobs: manifest.blobs.iter().map(|blob| blob.digest.clone()).collect(),
             children: manifest.children.iter().map(|child| child.digest.clone()).collect(),
         });
@@ -203,19 +236,48 @@ impl Index {
                 let digest = contents.tags.remove(tag).ok_or_else(|| unknown_tag(tag))?;
                 contents.remove_unused([digest].into());
             }
-            Removal::Image(selector @ Selector::Digest(digest)) => {
-                contents.find(selector).ok_or_else(|| selector.unknown_in(repository))?;
+            Removal::Image(Selector::Digest(digest)) | Removal::Manifest(digest) => {
+                if !contents.manifests.contains_key(digest) {
+                    return Err(Selector::Digest(digest.clone()).unknown_in(repository));
+                }
                 if let Some((parent, _)) = contents.manifests.iter().find(|(_, entry)| entry.children.contains(digest))
                 {
                     let message = format!("the image is part of the index {repository}@{parent}; remove that instead");
                     return Err(ErrorKind::Denied.with(message));
                 }
                 contents.tags.retain(|_, tagged| tagged != digest);
-                contents.remove_unused([digest.clone()].into());
+                if matches!(removal, Removal::Manifest(_)) {
+                    contents.manifests.remove(digest);
+                } else {
+                    contents.remove_unused([digest.clone()].into());
+                }
             }
         }
         self.remove_empty_repositories();
         Ok(())
+    }
+
+    /// Returns a manifest and all manifests below it.
+    pub(crate) fn with_descendants(&self, repository: &Repository, digest: &Digest) -> BTreeSet<Digest> {
+        let (mut found, mut queue) = (BTreeSet::new(), vec![digest]);
+        while let Some(digest) = queue.pop() {
+            if found.insert(digest.clone()) {
+                let entry = self.repositories.get(repository).and_then(|contents| contents.manifests.get(digest));
+                queue.extend(entry.into_iter().flat_map(|entry| &entry.children));
+            }
+        }
+        found
+    }
+
+    /// Removes listed images with their tags. One that belongs to a remaining index only loses its tags.
+    pub(crate) fn remove_images(&mut self, images: &[Image]) {
+        for (repository, contents) in &mut self.repositories {
+            let of_repository = images.iter().filter(|image| image.repository == *repository);
+            let digests: BTreeSet<&Digest> = of_repository.map(|image| &image.digest).collect();
+            contents.tags.retain(|_, digest| !digests.contains(digest));
+            contents.remove_unused(digests.into_iter().cloned().collect());
+        }
+        self.remove_empty_repositories();
     }
 
     /// Releases the blobs of unfinished pushes that `is_abandoned` selects by repository and time of upload.
@@ -321,6 +383,7 @@ mod tests {
             (vec![Removal::Tag("1".into()), Removal::Tag("2".into())], &all),
             (vec![untag("1"), untag("2")], &["shared", "of-old", "old"]),
             (vec![Removal::Image(Selector::Digest(digest("new")))], &["shared", "of-old", "old"]),
+            (vec![Removal::Manifest(digest("new"))], &["shared", "of-old", "of-new", "old"]),
             (vec![Removal::Untagged], &["shared", "of-new", "new"]),
             (vec![Removal::Repository], &[]),
         ] {

@@ -17,6 +17,7 @@ use std::io;
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
+use stored_files::Kind;
 
 use durable_files::{AtomicFile, ignore_not_found, remove_if_exists};
 use jiff::Timestamp;
@@ -24,7 +25,7 @@ use oci::Digest;
 
 use crate::index::Index;
 use crate::manifest::Manifest;
-use crate::{ErrorKind, Image, Removal, Repository, Result, Selector};
+use crate::{ErrorKind, Image, Reference, Removal, Repository, Result, Retention, Selector};
 pub(crate) use uploads::Upload;
 
 const INDEX_FILE: &str = "index.json";
@@ -51,7 +52,7 @@ impl Registry {
     /// Returns the registry of an account ID. `clusters_dir` is `clusters` in the state directory. The first push
     /// creates the files.
     pub fn of_account(clusters_dir: &Path, account: &str) -> Self {
-        Self { directory: clusters_dir.join(account).join("registry") }
+        Self { directory: clusters_dir.join(account).join(Kind::Registry.declaration().name) }
     }
 
     /// Returns the registries of all accounts that have pushed.
@@ -80,6 +81,12 @@ impl Registry {
         Ok(self.read_index()?.images())
     }
 
+    /// Returns the files that the index of the registry in `directory` refers to, relative to that directory.
+    pub fn listed_files(directory: &Path) -> Result<Vec<String>> {
+        let index = Self { directory: directory.to_owned() }.read_index()?;
+        Ok(index.referenced().iter().map(|digest| format!("{BLOBS_DIRECTORY}/{}", digest.hex())).collect())
+    }
+
     /// Opens a layer, configuration or manifest. The file stays readable if its image is removed.
     pub fn open_blob(&self, digest: &Digest) -> Result<File> {
         let file = ignore_not_found(File::open(self.blob_path(digest)))?;
@@ -94,6 +101,60 @@ impl Registry {
             self.remove_uploads_to(repository)?;
         }
         self.shrink(|index| index.remove(repository, removal))
+    }
+
+    /// Returns the references that `removal` would break.
+    pub fn broken_by(
+        &self,
+        repository: &Repository,
+        removal: &Removal,
+        mut in_use: Vec<Reference>,
+    ) -> Result<Vec<Reference>> {
+        let before = self.read_index()?;
+        let mut after = before.clone();
+        after.remove(repository, removal)?;
+        in_use.retain(|reference| reference.resolve(&before) != reference.resolve(&after));
+        Ok(in_use)
+    }
+
+    /// The ID of the registry's account.
+    pub fn account(&self) -> &str {
+        self.directory.parent().and_then(Path::file_name).and_then(|name| name.to_str()).unwrap_or_default()
+    }
+
+    /// Returns the retention rule, if there is one.
+    pub fn retention(&self) -> Result<Option<Retention>> {
+        Ok(self.read_index()?.retention)
+    }
+
+    /// Stores or removes the retention rule. It removes no image.
+    pub fn set_retention(&self, rule: Option<Retention>) -> Result<()> {
+        if rule.is_some() {
+            self.create_directories()?;
+        }
+        self.shrink(|index| {
+            index.retention = rule;
+            Ok(())
+        })
+    }
+
+    /// Returns the images that `rule` would remove. `in_use` must be complete.
+    pub fn select_for_removal(&self, rule: Retention, in_use: &[Reference]) -> Result<Vec<Image>> {
+        let index = self.read_index()?;
+        Ok(rule.select(&index, self.describe(index.images()), in_use, Timestamp::now()))
+    }
+
+    /// Applies the stored rule, and returns the images that it has removed. `in_use` must be complete.
+    pub fn apply_retention(&self, in_use: &[Reference]) -> Result<Vec<Image>> {
+        let mut removed = Vec::new();
+        self.shrink(|index| {
+            if let Some(rule) = index.retention {
+                removed = rule.select(index, self.describe(index.images()), in_use, Timestamp::now());
+                index.remove_images(&removed);
+            }
+            Ok(())
+        })?;
+        Ok(removed)
     }
 
     /// Deletes expired uploads, the blobs of abandoned pushes, and the files that a crash or a backup left behind.
@@ -172,6 +233,7 @@ impl Registry {
         Ok(())
     }
 
+    #[expect(clippy::disallowed_methods, reason = "the server writes the index, and limits its entries")]
     pub(crate) fn read_index(&self) -> Result<Index> {
         let Some(content) = ignore_not_found(fs::read(self.path(INDEX_FILE)))? else { return Ok(Index::default()) };
         Ok(serde_json::from_slice(&content).map_err(io::Error::other)?)

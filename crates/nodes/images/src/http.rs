@@ -2,18 +2,18 @@
 //!
 //! Tenants choose the registry, so the transport guards against server-side request forgery. It resolves the host of
 //! every request, rejects private and local addresses unless the operator has configured that host, and connects to the
-//! addresses that it checked.
+//! addresses that it checked. A proxy gets a name that this host cannot check only in a pull from a trusted registry.
 
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::OnceLock;
 
 use async_trait::async_trait;
 use base64::Engine;
 use futures_util::{StreamExt, TryStreamExt};
 use http::{HeaderMap, Method};
-use oci::Error;
-use oci::registry::{Proxy, Response, Transport, Url, api_host, common_authorities, tls_config};
+use oci::registry::{Proxy, Response, Transport, Url, api_host, common_authorities, mirror_host, tls_config};
+use oci::{DEFAULT_REGISTRY, Error};
 use runtime::BoxError;
 use rustls::RootCertStore;
 use transport::http_client;
@@ -23,6 +23,9 @@ use crate::Options;
 /// The transport of one pull.
 pub(crate) struct GuardedHttp<'a> {
     options: &'a Options,
+    registry: &'a str,
+    /// Whether no tenant can choose the token services and the redirects of the registry.
+    is_trusted: bool,
     /// Hosts that may have a private address.
     exempt_hosts: Vec<&'a str>,
 }
@@ -30,18 +33,19 @@ pub(crate) struct GuardedHttp<'a> {
 impl<'a> GuardedHttp<'a> {
     /// Creates the transport for a pull from `registry`. Hosts that the operator has configured may have private
     /// addresses, but only if `registry` is configured too. Otherwise any registry could redirect requests to them.
-    pub(crate) fn new(options: &'a Options, registry: &str) -> Self {
+    pub(crate) fn new(options: &'a Options, registry: &'a str) -> Self {
         let registries = &options.registries;
         let configured_hosts = options.allowed_hosts.iter().chain(&registries.insecure_registries);
         let configured_hosts =
             configured_hosts.chain(registries.registry_authorities.keys()).chain(registries.mirrors.values().flatten());
-        let mut exempt_hosts: Vec<_> = configured_hosts.map(|host| api_host(host)).collect();
+        let mut exempt_hosts: Vec<_> = configured_hosts.map(|host| api_host(mirror_host(host))).collect();
         let origin = Url::parse(&format!("https://{}", api_host(registry)));
         let is_configured = origin.is_ok_and(|origin| exempt_hosts.iter().any(|host| origin.is_on(host)));
         if !is_configured && !registries.mirrors.contains_key(registry) {
             exempt_hosts.clear();
         }
-        Self { options, exempt_hosts }
+        let is_trusted = !exempt_hosts.is_empty() || registry == DEFAULT_REGISTRY;
+        Self { options, registry, is_trusted, exempt_hosts }
     }
 
     /// Resolves the host of a URL to the addresses that the request may use.
@@ -56,13 +60,23 @@ impl<'a> GuardedHttp<'a> {
         let addresses: Vec<_> = match tokio::net::lookup_host((host, url.port())).await {
             Ok(addresses) => addresses.collect(),
             Err(error) if proxy.is_none() => return Err(url.connection_error(error)),
-            // The proxy may resolve the name, but the result cannot be checked.
-            Err(_) if self.exempt_hosts.is_empty() => return Err(Error::Forbidden { host: url.host().to_owned() }),
             Err(_) => Vec::new(),
         };
-        let allowed = self.exempt_hosts.iter().any(|host| url.is_on(host))
-            || addresses.iter().all(|address| address_guard::is_allowed(address.ip(), &[]));
-        if allowed { Ok(addresses) } else { Err(Error::Forbidden { host: url.host().to_owned() }) }
+        self.check(url, target, &addresses, proxy.is_some())?;
+        Ok(addresses)
+    }
+
+    /// Decides whether a request may be sent. `addresses` is empty if the lookup has failed.
+    fn check(&self, url: &Url, target: &reqwest::Url, addresses: &[SocketAddr], has_proxy: bool) -> Result<(), Error> {
+        let only_proxy_resolves = has_proxy && target.domain().is_some() && addresses.iter().all(is_placeholder);
+        if only_proxy_resolves {
+            let unresolved = Error::Unresolved { host: url.host().to_owned(), registry: self.registry.to_owned() };
+            return if self.is_trusted { Ok(()) } else { Err(unresolved) };
+        }
+        let is_public = |address: &SocketAddr| address_guard::is_allowed(address.ip(), &[]);
+        let is_allowed = self.exempt_hosts.iter().any(|host| url.is_on(host))
+            || (!addresses.is_empty() && addresses.iter().all(is_public));
+        if is_allowed { Ok(()) } else { Err(Error::Forbidden { host: url.host().to_owned() }) }
     }
 
     fn client_builder(&self, url: &Url, proxy: Option<&Proxy>) -> Result<reqwest::ClientBuilder, BoxError> {
@@ -107,6 +121,11 @@ impl Transport for GuardedHttp<'_> {
     }
 }
 
+/// Whether an address is in 198.18.0.0/15, with which some VPN clients and proxies respond to every DNS query.
+fn is_placeholder(address: &SocketAddr) -> bool {
+    matches!(address.ip(), IpAddr::V4(ip) if matches!(ip.octets(), [198, 18 | 19, ..]))
+}
+
 fn system_root_certificates() -> &'static RootCertStore {
     static ROOTS: OnceLock<RootCertStore> = OnceLock::new();
     ROOTS.get_or_init(transport::roots::host)
@@ -147,6 +166,31 @@ mod tests {
             let transport = GuardedHttp::new(&options, registry);
             let addresses = transport.resolve_allowed(&Url::parse(url).unwrap(), &url.parse().unwrap(), None).await;
             assert_eq!(addresses.is_ok(), allowed, "{registry} to {url}");
+        }
+    }
+
+    #[test]
+    fn only_a_trusted_registry_leaves_names_to_the_proxy() {
+        let options = Options { allowed_hosts: vec!["named.test".into(), "inner.test".into()], ..Options::default() };
+        for (registry, host, addresses, has_proxy, expected) in [
+            ("docker.io", "blobs.test", "", true, "allowed"),
+            ("docker.io", "blobs.test", "198.18.0.7", true, "allowed"),
+            ("named.test", "blobs.test", "198.19.0.7", true, "allowed"),
+            ("docker.io", "blobs.test", "198.18.0.7", false, "not a public address"),
+            ("docker.io", "blobs.test", "198.18.0.7 10.0.0.1", true, "not a public address"),
+            ("docker.io", "198.18.0.7", "198.18.0.7", true, "not a public address"),
+            ("docker.io", "inner.test", "10.0.0.1", true, "not a public address"),
+            ("tenant.test", "blobs.test", "", true, "--allow-registry tenant.test"),
+            ("tenant.test", "blobs.test", "198.18.0.7", true, "--allow-registry tenant.test"),
+            ("docker.io:8443", "blobs.test", "", true, "cannot resolve blobs.test"),
+        ] {
+            let url = format!("https://{host}/");
+            let addresses: Vec<_> =
+                addresses.split_whitespace().map(|ip| format!("{ip}:443").parse().unwrap()).collect();
+            let transport = GuardedHttp::new(&options, registry);
+            let result = transport.check(&Url::parse(&url).unwrap(), &url.parse().unwrap(), &addresses, has_proxy);
+            let outcome = result.map_or_else(|error| error.to_string(), |()| "allowed".to_owned());
+            assert!(outcome.contains(expected), "{registry} to {host} at {addresses:?}: {outcome}");
         }
     }
 

@@ -7,6 +7,7 @@ mod allowance;
 mod grants;
 mod http;
 mod options;
+mod overflow;
 mod pod_images;
 mod pull;
 mod rootfs;
@@ -17,6 +18,7 @@ pub use allowance::{AccountOf, SharedPulls};
 pub use http::{InvalidProxy, parse_proxy};
 pub use oci::Error;
 pub use options::{CacheLimits, Options};
+pub use overflow::{Overflow, StorageQuota};
 pub use pod_images::PodImages;
 #[doc(hidden)]
 pub use rootfs::flatten_layers;

@@ -8,6 +8,8 @@
 
 mod account;
 
+pub(crate) use account::AccountImages;
+
 use std::sync::Arc;
 
 use oci::protocol::Image;
@@ -64,7 +66,7 @@ impl Puller {
         let mut remote = client.resolve(name, credentials).await?;
         let repo_digest = remote.repo_digest();
         let _write_lock = self.write_locks.lock(repo_digest.clone()).await;
-        if self.add_name_if_cached(name, &repo_digest, architecture).await? {
+        if add_name_if_cached(&self.cache, name, &repo_digest, architecture).await? {
             return Ok(repo_digest);
         }
         if remote.is_anonymous() {
@@ -93,26 +95,11 @@ impl Puller {
         let image =
             Image { id, repo_digest: Some(repo_digest.clone()), config: document.config, rootfs: rootfs_key, size };
         let tag = name.to_string();
-        self.with_cache(move |cache| {
+        with_cache(&self.cache, move |cache| {
             cache.insert(tag, image, architecture, layers.into_iter().map(|(key, _)| key).collect())
         })
         .await?;
         Ok(repo_digest)
-    }
-
-    /// Returns whether the image is cached. If it is, records `name` for it.
-    async fn add_name_if_cached(
-        &self,
-        name: &Reference,
-        repo_digest: &str,
-        architecture: Architecture,
-    ) -> Result<bool, Error> {
-        let (name, repo_digest) = (name.to_string(), repo_digest.to_owned());
-        self.with_cache(move |cache| {
-            let Some(cached) = cache.find(&repo_digest, architecture).context(WRITE_CONTEXT)? else { return Ok(false) };
-            cache.insert(name, cached.image.clone(), architecture, Vec::new()).map(|()| true)
-        })
-        .await
     }
 
     /// Counts the download of a public image toward its account's share of the registry's allowance.
@@ -145,16 +132,17 @@ impl Puller {
         let mut blobs = Vec::new();
         for (key, layer) in layers.iter().cloned() {
             let _write_lock = self.write_locks.lock(key.as_str().to_owned()).await;
-            let blob = Arc::new(self.with_cache(move |cache| cache.open_layer(&key)).await?);
+            let blob = Arc::new(with_cache(&self.cache, move |cache| cache.open_layer(&key)).await?);
             remote.download(&layer, blob.clone()).await?;
             blobs.push((blob, layer.diff_id));
         }
-        self.build_rootfs(cluster, rootfs_key, write_lock, blobs).await
+        self.build_rootfs(&self.cache, cluster, rootfs_key, write_lock, blobs).await
     }
 
     /// Builds a file system from layers with their diff IDs, and returns it pinned against eviction.
     async fn build_rootfs(
         &self,
+        cache: &Cache,
         cluster: &str,
         rootfs_key: &Digest,
         write_lock: KeyedGuard<String>,
@@ -165,8 +153,9 @@ impl Puller {
             self.cluster_build_permits.acquire(cluster.to_owned()).await,
             self.build_permits.clone().acquire_owned().await,
         );
-        let (path, options) = (self.cache.rootfs_path(rootfs_key), self.options.registries.clone());
-        self.with_cache(move |cache| {
+        let path = cache.rootfs_path(rootfs_key);
+        let options = self.options.registries.clone();
+        with_cache(cache, move |cache| {
             // The build continues if the pull is cancelled, so it owns the permits.
             let _permits = permits;
             let file = files::create_temporary(&path).context(WRITE_CONTEXT)?;
@@ -180,12 +169,28 @@ impl Puller {
         })
         .await
     }
+}
 
-    async fn with_cache<T: Send + 'static>(
-        &self,
-        work: impl FnOnce(&Cache) -> Result<T, Error> + Send + 'static,
-    ) -> Result<T, Error> {
-        let cache = self.cache.clone();
-        blocking(move || work(&cache)).await
-    }
+/// Returns whether the image is in `cache`. If it is, records `name` for it.
+async fn add_name_if_cached(
+    cache: &Cache,
+    name: &Reference,
+    repo_digest: &str,
+    architecture: Architecture,
+) -> Result<bool, Error> {
+    let name = name.to_string();
+    let repo_digest = repo_digest.to_owned();
+    with_cache(cache, move |cache| {
+        let Some(cached) = cache.find(&repo_digest, architecture).context(WRITE_CONTEXT)? else { return Ok(false) };
+        cache.insert(name, cached.image.clone(), architecture, Vec::new()).map(|()| true)
+    })
+    .await
+}
+
+async fn with_cache<T: Send + 'static>(
+    cache: &Cache,
+    work: impl FnOnce(&Cache) -> Result<T, Error> + Send + 'static,
+) -> Result<T, Error> {
+    let cache = cache.clone();
+    blocking(move || work(&cache)).await
 }

@@ -10,6 +10,7 @@ use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::path::PathBuf;
 use std::sync::Arc;
+use stored_files::Kind;
 
 use api_values::status::ApiError;
 use async_trait::async_trait;
@@ -18,18 +19,21 @@ use compute_api::{Architecture, CallingNode, DiskAccess, DiskAttacher, NodeServi
 use image_registry::Registry;
 use oci::protocol::{Attached, DirectPull, MAX_CREDENTIALS, Pull, PullStatus, Request};
 use oci::{DEFAULT_REGISTRY, Digest, Error, IoContext, Reference, blocking};
-use runtime::error_chain;
+use runtime::{KeyedGuard, KeyedSemaphore, error_chain};
 use tokio::sync::{Notify, watch};
 use tokio::time::timeout;
 
 use crate::allowance::SharedPulls;
 use crate::grants::Grants;
 use crate::pod_images::{self, PodImages};
-use crate::pull::Puller;
+use crate::pull::{AccountImages, Puller};
+use crate::store::cache::Cache;
 use crate::store::full_name;
-use crate::{Options, Store};
+use crate::{Options, Overflow, Store};
 
 const MAX_REQUEST_BYTES: usize = 128 << 10;
+/// The number of calls of one account that may read its Pods or Nodes at a time. The others wait.
+const MAX_LOOKUPS_PER_ACCOUNT: usize = 2;
 /// Error messages are truncated to this size, because they can quote a registry's documents.
 const MAX_MESSAGE_BYTES: usize = 1024;
 /// A node pulls the name of an imported image only for a container with the policy `Always`.
@@ -38,6 +42,8 @@ const IMPORTED_HINT: &str = "`imagePullPolicy: Always`, the default for :latest,
 /// Why a node that cannot mount the host's images may be denied an image of its own account.
 const PULL_SECRET_HINT: &str =
     "it cannot mount the host's images, so it needs an image pull secret with a registry token";
+const STORAGE_LIMIT_HINT: &str = "the account's storage limit has no room for it either; delete a volume or an image, \
+                                  or add an image pull secret with a registry token";
 
 /// The [`NodeService`] for [`oci::protocol::SERVICE`].
 pub struct ImageService {
@@ -47,8 +53,10 @@ pub struct ImageService {
     puller: Arc<Puller>,
     jobs: Arc<Mutex<Jobs>>,
     pod_images: Option<Arc<dyn PodImages>>,
+    lookups: KeyedSemaphore<String>,
     /// The names, as `HOST[:PORT]`, under which each cluster finds the registry of its own account.
     account_registry_hosts: Vec<String>,
+    overflow: Option<Overflow>,
 }
 
 /// Running and recently finished pulls by cluster.
@@ -99,7 +107,9 @@ impl ImageService {
             puller,
             jobs: Arc::default(),
             pod_images: None,
+            lookups: KeyedSemaphore::new(MAX_LOOKUPS_PER_ACCOUNT),
             account_registry_hosts: Vec::new(),
+            overflow: None,
         }
     }
 
@@ -125,18 +135,43 @@ impl ImageService {
         Self { account_registry_hosts: hosts, ..self }
     }
 
-    /// Returns the registry of the cluster's account, if `name` refers to it.
-    fn account_registry(&self, cluster: &str, name: &Reference) -> Option<Registry> {
+    /// Stores an image of an account's registry in `overflow` if the cache is full. Without this, the node pulls it.
+    #[must_use]
+    pub fn with_overflow(self, overflow: Overflow) -> Self {
+        Self { overflow: Some(overflow), ..self }
+    }
+
+    /// Returns the images of the cluster's account, if `name` refers to its registry.
+    fn account_images(&self, cluster: &str, name: &Reference) -> Option<AccountImages> {
         let account = (self.puller.shared.account_of)(cluster)?;
-        let is_named = self.account_registry_hosts.iter().any(|host| host.eq_ignore_ascii_case(&name.registry));
-        is_named.then(|| Registry::of_account(&self.clusters_dir, account))
+        if !self.account_registry_hosts.iter().any(|host| host.eq_ignore_ascii_case(&name.registry)) {
+            return None;
+        }
+        let registry = Registry::of_account(&self.clusters_dir, account);
+        Some(AccountImages { account: account.to_owned(), registry, overflow: self.overflow.clone() })
+    }
+
+    /// Returns the caches in which a cluster's pulled images can be, in the order of lookup.
+    fn caches(&self, cluster: &str) -> Vec<Cache> {
+        let mut caches = Vec::new();
+        if let Some(overflow) = &self.overflow
+            && let Some(account) = (self.puller.shared.account_of)(cluster)
+        {
+            caches.push(overflow.open(account));
+        }
+        caches.push(self.store.cache.clone());
+        caches
     }
 
     /// Checks that a Pod on the node uses the image with the full name `name`.
     async fn authorize(&self, node: &CallingNode, name: &str) -> Result<(), ApiError> {
         let Some(pod_images) = &self.pod_images else { return Ok(()) };
+        let permit = self.lookup_permit(node).await;
         let (used, grants, requested) = (pod_images.on_node(node).await?, self.grants(node), name.to_owned());
-        let is_used = runtime::spawn_blocking(move || pod_images::is_used(&requested, &used, &grants));
+        let is_used = runtime::spawn_blocking(move || {
+            let _permit = permit;
+            pod_images::is_used(&requested, &used, &grants)
+        });
         if is_used.await.map_err(ApiError::internal)? {
             return Ok(());
         }
@@ -144,10 +179,14 @@ impl ImageService {
     }
 
     async fn architecture(&self, node: &CallingNode) -> Result<Architecture, ApiError> {
-        match &self.pod_images {
-            Some(pod_images) => pod_images.architecture(node).await,
-            None => Ok(Architecture::NATIVE),
-        }
+        let Some(pod_images) = &self.pod_images else { return Ok(Architecture::NATIVE) };
+        let _permit = self.lookup_permit(node).await;
+        pod_images.architecture(node).await
+    }
+
+    async fn lookup_permit(&self, node: &CallingNode) -> KeyedGuard<String> {
+        let account = (self.puller.shared.account_of)(&node.cluster).unwrap_or(&node.cluster);
+        self.lookups.acquire(account.to_owned()).await
     }
 
     /// Attaches an image to the node's VM. Returns `None` unless the operator has imported the image, or it is cached
@@ -157,9 +196,11 @@ impl ImageService {
         self.authorize(node, &name).await?;
         let architecture = self.architecture(node).await?;
         let (store, grants) = (self.store.clone(), self.grants(node));
+        let caches = self.caches(&node.cluster);
         let found = blocking(move || match (store.imported.find(&name, architecture)?, grants.get(&name)) {
             (None, Some(repo_digest)) => {
-                store.cache.find(&repo_digest, architecture).context("read the host's image cache")
+                let found = caches.iter().find_map(|cache| cache.find(&repo_digest, architecture).transpose());
+                found.transpose().context("read the host's image cache")
             }
             (imported, _) => Ok(imported),
         });
@@ -172,7 +213,9 @@ impl ImageService {
     }
 
     async fn detach(&self, node: &CallingNode, rootfs: &Digest) -> Result<(), ApiError> {
-        for path in [self.store.imported.rootfs_path(rootfs), self.store.cache.rootfs_path(rootfs)] {
+        let mut paths = vec![self.store.imported.rootfs_path(rootfs)];
+        paths.extend(self.caches(&node.cluster).iter().map(|cache| cache.rootfs_path(rootfs)));
+        for path in paths {
             self.disks.detach(&node.machine, &path).await.map_err(ApiError::internal)?;
         }
         let store = self.store.clone();
@@ -193,7 +236,7 @@ impl ImageService {
             return Err(ApiError::bad_request(format!("a pull may have at most {MAX_CREDENTIALS} credentials")));
         }
         self.authorize(node, &name.to_string()).await?;
-        let is_own_image = self.account_registry(&node.cluster, &name).is_some();
+        let is_own_image = self.account_images(&node.cluster, &name).is_some();
         if (options.direct && !is_own_image) || pull.in_cluster {
             let reason = is_own_image.then(|| PULL_SECRET_HINT.to_owned());
             let proxy = options.registries.proxy.clone().filter(|_| !pull.in_cluster);
@@ -262,11 +305,11 @@ impl ImageService {
         let (status, updates) = watch::channel(PullStatus::Pending(None));
         let job = Arc::new(PullJob { status, polled: Notify::new() });
         jobs.insert(pull.clone(), job.clone());
-        let registry = self.account_registry(cluster, name);
+        let own_images = self.account_images(cluster, name);
         let (puller, jobs_by_cluster, cluster, name) =
             (self.puller.clone(), self.jobs.clone(), cluster.to_owned(), name.clone());
         runtime::spawn(async move {
-            job.status.send_replace(Box::pin(run_pull(&puller, &cluster, &name, pull, registry, &job)).await);
+            job.status.send_replace(Box::pin(run_pull(&puller, &cluster, &name, pull, own_images, &job)).await);
             // A node that is between two polls still needs the result.
             let finished = Arc::downgrade(&job);
             drop(job);
@@ -283,25 +326,25 @@ impl ImageService {
     }
 
     fn grants(&self, node: &CallingNode) -> Grants {
-        Grants { directory: self.clusters_dir.join(&node.cluster).join("images") }
+        Grants { directory: self.clusters_dir.join(&node.cluster).join(Kind::ImageGrants.declaration().name) }
     }
 }
 
-/// Runs a pull until it ends, times out or is abandoned. `registry` is the account's own, if the image is there.
+/// Runs a pull until it ends, times out or is abandoned. `own_images` is set for an image of the account's registry.
 async fn run_pull(
     puller: &Puller,
     cluster: &str,
     name: &Reference,
     pull: NodePull,
-    registry: Option<Registry>,
+    own_images: Option<AccountImages>,
     job: &PullJob,
 ) -> PullStatus {
     let options = &puller.options;
     let warn = |warning| drop(job.status.send_replace(PullStatus::Pending(Some(warning))));
     let abandoned = async { while timeout(options.abandon_timeout, job.polled.notified()).await.is_ok() {} };
     let pulled = async {
-        match &registry {
-            Some(registry) => puller.pull_from_account(cluster, name, pull.architecture, registry).await,
+        match &own_images {
+            Some(images) => puller.pull_from_account(cluster, name, pull.architecture, images).await,
             None => puller.pull(cluster, name, pull.architecture, &pull.request.credentials, &warn).await,
         }
     };
@@ -313,10 +356,11 @@ async fn run_pull(
         Ok(Ok(repo_digest)) => PullStatus::Pulled(repo_digest),
         Ok(Err(error @ (Error::Forbidden { .. } | Error::CacheFull { .. }))) => {
             tracing::info!(cluster, %name, %error, "the node pulls an image directly");
-            PullStatus::Direct(DirectPull {
-                reason: Some(error_message(&error)),
-                ..direct_pull_settings(options, name)
-            })
+            let mut reason = error_message(&error);
+            if own_images.as_ref().is_some_and(|images| images.overflow.is_some()) {
+                reason = format!("{reason}, and {STORAGE_LIMIT_HINT}");
+            }
+            PullStatus::Direct(DirectPull { reason: Some(reason), ..direct_pull_settings(options, name) })
         }
         Ok(Err(error)) => {
             let error = error_message(&error);

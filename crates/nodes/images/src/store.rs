@@ -11,6 +11,7 @@ mod imported;
 use durable_files::ignore_not_found;
 use std::io;
 use std::path::{Path, PathBuf};
+use stored_files::Kind;
 
 use oci::protocol::Image;
 use oci::{Architecture, DEFAULT_REGISTRY, Digest, Error, IoContext, Reference};
@@ -87,9 +88,16 @@ impl Store {
         }
         let root = directory.join(format!("v{FORMAT_VERSION}"));
         Ok(Self {
-            imported: Imported { directory: root.join("imported") },
+            imported: Imported { directory: root.join(Kind::ImportedImages.declaration().name) },
             cache: Cache { directory: root.join("cache"), limits },
         })
+    }
+
+    /// Returns the names of the files that the index in a directory of imported images refers to.
+    pub fn listed_files(imported_dir: &Path) -> Result<Vec<String>, Error> {
+        let imported = Imported { directory: imported_dir.to_owned() };
+        let paths = imported.images()?.into_values().map(|image| imported.rootfs_path(&image.rootfs));
+        Ok(paths.filter_map(|path| Some(path.file_name()?.to_str()?.to_owned())).collect())
     }
 
     /// Deletes the files that killed processes and removed images left, and shrinks the cache to its limits.

@@ -3,9 +3,10 @@
 //! This completes a copy of the disk's file that was made while the VM was writing. It uses a QEMU dirty bitmap and an
 //! incremental backup job, so the VM is never paused, and a crash of the control plane cannot leave it paused.
 
-use crate::hotplug::{add_block_node, block_node_name};
+pub(crate) mod marks;
+
+use crate::hotplug::{add_backup_target, block_node_name};
 use crate::monitor::Monitor;
-use compute_api::DiskAccess;
 use serde_json::{Value, json};
 use std::fs::File;
 use std::io;
@@ -45,27 +46,38 @@ pub(crate) fn copy(monitor: &mut Monitor, copies: &[(PathBuf, Arc<File>)]) -> io
         }
     }
     let names: Vec<String> = disks.iter().map(|(name, _)| name.clone()).collect();
-    let result = if disks.is_empty() { Ok(()) } else { run_jobs(monitor, disks) };
+    let result = if disks.is_empty() { Ok(()) } else { copy_to(monitor, disks) };
     let cleaned_up = names.iter().try_for_each(|name| clean_up(monitor, name));
     result.and(cleaned_up).map(|()| files)
 }
 
-/// Starts one backup job per disk in a single transaction, and waits for them.
-fn run_jobs(monitor: &mut Monitor, disks: Vec<(String, File)>) -> io::Result<()> {
-    let (mut actions, mut jobs) = (Vec::new(), Vec::new());
+fn copy_to(monitor: &mut Monitor, disks: Vec<(String, File)>) -> io::Result<()> {
+    let mut actions = Vec::new();
+    let mut names = Vec::new();
     for (name, copy) in disks {
-        let target = target_name(&name);
-        add_block_node(monitor, &target, copy, DiskAccess::ReadWrite)?;
-        let job = json!({
-            "job-id": job_name(&name), "device": name, "target": target, "sync": "incremental", "bitmap": BITMAP,
-            "auto-dismiss": false,
-        });
-        actions.push(json!({"type": "blockdev-backup", "data": job}));
-        jobs.push(job_name(&name));
+        // A continuous backup that was interrupted since `track` may have left its job.
+        end_job(monitor, &name)?;
+        add_backup_target(monitor, &target_name(&name), copy)?;
+        actions.push(backup_action(&name, &target_name(&name), BITMAP));
+        names.push(name);
     }
+    run_jobs(monitor, actions, names.iter().map(String::as_str))
+}
+
+/// Returns the action that starts the job of a block node. The job copies the blocks in `bitmap` to `target`.
+fn backup_action(node: &str, target: &str, bitmap: &str) -> Value {
+    let job = json!({
+        "job-id": job_name(node), "device": node, "target": target, "sync": "incremental", "bitmap": bitmap,
+        "auto-dismiss": false,
+    });
+    json!({"type": "blockdev-backup", "data": job})
+}
+
+/// Executes `actions` in a single transaction, and waits for the jobs of `nodes`.
+fn run_jobs<'a>(monitor: &mut Monitor, actions: Vec<Value>, nodes: impl Iterator<Item = &'a str>) -> io::Result<()> {
     monitor.execute("transaction", &json!({"actions": actions}), None)?;
-    for job in jobs {
-        if let Some(error) = wait_for_job(monitor, &job, JOB_TIMEOUT)? {
+    for node in nodes {
+        if let Some(error) = wait_for_job(monitor, &job_name(node), JOB_TIMEOUT)? {
             return Err(io::Error::other(format!("cannot copy the changed blocks of a volume: {error}")));
         }
     }
@@ -88,9 +100,19 @@ fn wait_for_job(monitor: &mut Monitor, id: &str, timeout: Duration) -> io::Resul
     }
 }
 
-/// Removes the job, the target and the bitmap of a block node, if they exist.
+/// Removes the job, the targets and the snapshot's bitmap of a block node, if they exist.
 fn clean_up(monitor: &mut Monitor, name: &str) -> io::Result<()> {
-    let (job, target) = (job_name(name), target_name(name));
+    end_job(monitor, name)?;
+    let nodes = query(monitor, "query-named-block-nodes", json!({"flat": true}))?;
+    if find(&nodes, "node-name", name).is_some_and(has_bitmap) {
+        monitor.execute("block-dirty-bitmap-remove", &json!({"node": name, "name": BITMAP}), None)?;
+    }
+    Ok(())
+}
+
+/// Removes the job and the targets of a block node, if they exist. A job prevents a resize and a detachment.
+pub(crate) fn end_job(monitor: &mut Monitor, name: &str) -> io::Result<()> {
+    let job = job_name(name);
     if find(&query(monitor, "query-jobs", json!({}))?, "id", &job).is_some() {
         // This fails if the job has concluded, which is the usual case.
         let _ = monitor.execute("job-cancel", &json!({"id": job}), None);
@@ -98,11 +120,10 @@ fn clean_up(monitor: &mut Monitor, name: &str) -> io::Result<()> {
         monitor.execute("job-dismiss", &json!({"id": job}), None)?;
     }
     let nodes = query(monitor, "query-named-block-nodes", json!({"flat": true}))?;
-    if find(&nodes, "node-name", &target).is_some() {
-        monitor.execute("blockdev-del", &json!({"node-name": target}), None)?;
-    }
-    if find(&nodes, "node-name", name).is_some_and(has_bitmap) {
-        monitor.execute("block-dirty-bitmap-remove", &json!({"node": name, "name": BITMAP}), None)?;
+    for target in [logged_name(name), log_name(name), target_name(name)] {
+        if find(&nodes, "node-name", &target).is_some() {
+            monitor.execute("blockdev-del", &json!({"node-name": target}), None)?;
+        }
     }
     Ok(())
 }
@@ -113,6 +134,15 @@ fn job_name(node: &str) -> String {
 
 fn target_name(node: &str) -> String {
     format!("copy-{node}")
+}
+
+fn log_name(node: &str) -> String {
+    format!("log-{node}")
+}
+
+/// The block node that writes to both the target and the log.
+fn logged_name(node: &str) -> String {
+    format!("logged-{node}")
 }
 
 fn has_bitmap(node: &Value) -> bool {

@@ -3,6 +3,7 @@
 //! QEMU holds the only state: its devices, and the descriptor that carries each file's lock. So attachments survive a
 //! restart of the control plane, and the kernel releases the locks exactly when QEMU can no longer write.
 
+use crate::changed_blocks::{end_job, marks};
 use crate::files;
 use crate::monitor::Monitor;
 use compute_api::{DiskAccess, DiskError};
@@ -36,6 +37,7 @@ pub(crate) fn attach(monitor: &mut Monitor, path: &Path, access: DiskAccess) -> 
         Some(DiskAccess::ReadOnly) => {}
         Some(DiskAccess::ReadWrite) => {
             let size = file.metadata().map_err(disk_error)?.len();
+            end_job(monitor, &name).map_err(disk_error)?;
             monitor.execute("block_resize", &json!({"node-name": name, "size": size}), None).map_err(disk_error)?;
         }
         None => {
@@ -62,6 +64,7 @@ pub(crate) fn add_device(monitor: &mut Monitor, name: &str, target: u8) -> io::R
 /// Detaches a file. QEMU flushes and closes it before this returns.
 pub(crate) fn detach(monitor: &mut Monitor, path: &Path) -> io::Result<()> {
     let name = block_node_name(path);
+    end_job(monitor, &name)?;
     if let Some(target) = scsi_targets(monitor)?.get(&name) {
         monitor.execute("device_del", &json!({"id": format!("{DEVICE_PREFIX}{target}")}), None)?;
     }
@@ -99,12 +102,30 @@ pub(crate) fn lock_file(file: &File, access: DiskAccess) -> Result<(), DiskError
     }
 }
 
+/// Adds a locked file. The writes to it are tracked from the start.
 pub(crate) fn add_block_node(monitor: &mut Monitor, name: &str, file: File, access: DiskAccess) -> io::Result<()> {
+    let options = json!({"read-only": access == DiskAccess::ReadOnly, "cache": {"no-flush": false}});
+    let mark = compute_api::changes::stamp(&file.metadata()?);
+    add_file_node(monitor, name, file, options)?;
+    if access == DiskAccess::ReadWrite {
+        marks::add_bitmap(monitor, name, &mark)?;
+    }
+    Ok(())
+}
+
+/// Adds the target of a backup job. QEMU never fsyncs it: the guest would wait until the whole copy is on the disk.
+/// A caller that keeps the copy fsyncs it.
+pub(crate) fn add_backup_target(monitor: &mut Monitor, name: &str, file: File) -> io::Result<()> {
+    add_file_node(monitor, name, file, json!({"read-only": false, "cache": {"no-flush": true}}))
+}
+
+fn add_file_node(monitor: &mut Monitor, name: &str, file: File, mut block_node: serde_json::Value) -> io::Result<()> {
     let fdset_id = monitor.execute("add-fd", &json!({}), Some(file.into()))?["fdset-id"].clone();
-    let block_node = json!({
-        "driver": "file", "node-name": name, "filename": format!("/dev/fdset/{fdset_id}"), "locking": "off",
-        "read-only": access == DiskAccess::ReadOnly, "discard": "unmap", "cache": {"no-flush": false},
-    });
+    block_node["driver"] = json!("file");
+    block_node["node-name"] = json!(name);
+    block_node["filename"] = json!(format!("/dev/fdset/{fdset_id}"));
+    block_node["locking"] = json!("off");
+    block_node["discard"] = json!("unmap");
     let added = monitor.execute("blockdev-add", &block_node, None);
     // The block node has its own duplicate of the descriptor.
     monitor.execute("remove-fd", &json!({"fdset-id": fdset_id}), None).and(added).map(drop)

@@ -130,6 +130,10 @@ impl Machine {
         Self { id: id.clone(), dir, options, state: Mutex::new(state) }
     }
 
+    pub(crate) fn dir(&self) -> &Path {
+        &self.dir
+    }
+
     pub(crate) fn attach(&self, file: &Path, access: DiskAccess) -> Result<DiskAddress, DiskError> {
         let mut monitor = self.connect_monitor().map_err(hotplug::disk_error)?;
         let address = hotplug::attach(&mut monitor, file, access)?;

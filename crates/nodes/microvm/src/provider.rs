@@ -23,6 +23,7 @@ use crate::{
 };
 use async_trait::async_trait;
 use capacity::Promise;
+use compute_api::changes::{ChangeRequest, Changes};
 use compute_api::{
     Accepted, DiskAccess, DiskAttacher, DiskError, MachineId, MachineState, NodeExpiry, NodeProvider, NodeRequest,
     ProvisionError, ProvisionOptions,
@@ -170,7 +171,7 @@ impl HostProvider {
     }
 
     /// Updates the copy of each file that [`Self::track_writes`] tracks with the blocks that have changed, as of one
-    /// instant. Returns those files.
+    /// instant. Returns those files. The caller fsyncs a copy that it keeps.
     ///
     /// # Errors
     /// When QEMU does not respond or the disk is full.
@@ -181,6 +182,23 @@ impl HostProvider {
     ) -> Result<Vec<PathBuf>, DiskError> {
         let copy = move |machine: &Machine| machine.if_running(|monitor| changed_blocks::copy(monitor, &copies));
         self.inner.with_monitor(id, copy).await.unwrap_or(Ok(Vec::new()))
+    }
+
+    /// Answers those `requests` whose file the machine has attached for writing. Their copies share one instant, and
+    /// have about `max_bytes` at most.
+    ///
+    /// # Errors
+    /// When QEMU does not respond or the disk is full. The marks of the files are then unknown.
+    pub async fn take_changes(
+        &self,
+        id: &MachineId,
+        requests: Vec<ChangeRequest>,
+        max_bytes: u64,
+    ) -> Result<Vec<(PathBuf, Changes)>, DiskError> {
+        let take = move |machine: &Machine| {
+            machine.if_running(|monitor| changed_blocks::marks::take(monitor, machine.dir(), &requests, max_bytes))
+        };
+        self.inner.with_monitor(id, take).await.unwrap_or(Ok(Vec::new()))
     }
 
     /// Stops managing the machines and unlocks the state directory, so that another process can adopt them. Returns

@@ -87,6 +87,13 @@ pub(crate) fn saved_size(dir: &Path) -> Result<SavedSize, SuspensionError> {
     Ok(Manifest::read(&dir.join(MANIFEST_FILE))?.size)
 }
 
+/// Returns the disk space that a suspended machine keeps after its resume, although the files then have no other name:
+/// the memory, which QEMU maps until it exits, and the images that their cache has evicted.
+pub(crate) fn retained_bytes(dir: &Path) -> Result<u64, SuspensionError> {
+    let image_bytes = disks::evicted_image_bytes(dir).map_err(Error::file("read the saved state in", dir))?;
+    Ok(saved_size(dir)?.memory_bytes + image_bytes)
+}
+
 /// The files of a paused VM. They count once they are [committed](Self::commit).
 pub(crate) struct PendingSave(Manifest);
 

@@ -11,6 +11,7 @@
 mod tests;
 
 use crate::Architecture;
+use crate::enrolment::{self, Enrolment};
 use crate::rented::{InvalidLinkBoot, LinkBoot};
 
 /// The file from which the agent reads its [`LinkBoot`] when it runs as a systemd service.
@@ -99,6 +100,31 @@ pub fn render_for(boot: &LinkBoot, architecture: Architecture) -> Result<String,
         }
     }
     Ok(text + COMMANDS)
+}
+
+/// Like [`render_for`], for a VM in the operator's cloud account. The result contains a secret.
+///
+/// # Errors
+/// When a field of `boot` is invalid.
+pub fn render_for_cloud(
+    boot: &LinkBoot,
+    architecture: Architecture,
+    enrolment: &Enrolment,
+) -> Result<String, InvalidLinkBoot> {
+    let public_text = render_for(boot, architecture)?;
+    let files = public_text.strip_suffix(COMMANDS).expect("the commands come last");
+    let json = serde_json::to_string(enrolment).expect("strings always serialize");
+    let path = enrolment::FILE_PATH;
+    Ok(format!("{files}  - path: {path}\n    permissions: '0600'\n    content: |\n{CONTENT_INDENT}{json}\n{COMMANDS}"))
+}
+
+/// Returns the settings in the output of [`render_for_cloud`].
+#[must_use]
+pub fn parse_for_cloud(user_data: &str) -> Option<(LinkBoot, Enrolment)> {
+    let mut content_lines = user_data.lines().filter_map(|line| line.strip_prefix(CONTENT_INDENT));
+    let boot = serde_json::from_str(content_lines.next()?).ok()?;
+    let enrolment = serde_json::from_str(content_lines.next_back()?).ok()?;
+    Some((boot, enrolment))
 }
 
 /// Like [`recognise_for`], for an amd64 node.

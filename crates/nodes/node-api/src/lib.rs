@@ -9,6 +9,7 @@
 pub mod architecture;
 pub mod cloud_config;
 pub mod disk;
+pub mod enrolment;
 pub mod exhaustion;
 pub mod frame;
 pub mod join_drive;

@@ -29,6 +29,13 @@ pub const PROTOCOL: &str = "socialweb-node-tunnel/1";
 pub const HANDOVER_HEADER: &str = "socialweb-tunnel-handover";
 /// The request with which a server process that is being replaced sends the agent to its successor.
 pub const HANDOVER_PATH: &str = "/handover";
+/// The header that replaces the query if the URI would be longer than [`MAX_URI_BYTES`].
+pub const QUERY_HEADER: &str = "socialweb-query";
+/// The longest URI of a request. Agents of earlier releases, which ignore [`QUERY_HEADER`], reject headers of this size.
+pub const MAX_URI_BYTES: usize = 16 << 10;
+/// The agent's limit on the headers of a request. The API server accepts 64 KiB, which the encoding of [`ExecOptions`]
+/// can make six times as long.
+pub const MAX_HEADER_BYTES: u32 = 512 << 10;
 
 /// Options of a log request, the fields of Kubernetes' `PodLogOptions`. Encoded in the query as one
 /// parameter `options` holding percent-encoded JSON.

@@ -13,6 +13,10 @@ pub const SERVICE: &str = "volumes";
 /// The provisioner of the default StorageClass, and `spec.csi.driver` of its volumes.
 pub const DRIVER: &str = "disk.socialweb.computer";
 
+/// If this Pod annotation is `true`, an unused persistent volume starts with the files and the owner that the container's
+/// image has at its mount path.
+pub const SEED_VOLUMES_ANNOTATION: &str = "socialweb.computer/seed-volumes";
+
 /// A request from a node to the control plane. `handle` is the `spec.csi.volumeHandle` of a PersistentVolume.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]

@@ -39,6 +39,8 @@ struct JoinedNode {
     cluster_cidr: Cidr,
     /// The MTU between local nodes, if it is larger than the uplink's.
     cluster_mtu: Option<u32>,
+    /// The ranges that Pods must not reach outside their cluster.
+    blocked_ranges: Vec<Cidr>,
 }
 
 /// The agent's long-running tasks.
@@ -81,7 +83,8 @@ pub(crate) fn run(platform: Platform) -> BoxError {
 }
 
 async fn run_tasks(platform: Platform) -> Result<Infallible, BoxError> {
-    let Bootstrap { config, secret, cluster_mtu, images, runtime_options } = bootstrap::run(platform).await?;
+    let Bootstrap { config, secret, cluster_mtu, blocked_ranges, images, runtime_options } =
+        bootstrap::run(platform).await?;
     rustix::system::sethostname(config.node_name.as_bytes())?;
     let pod_cidr: Cidr = config.pod_cidr.parse()?;
     // VMs behind QEMU's NAT all have the same `eth0` address, so the node advertises the gateway address of its Pods.
@@ -106,6 +109,7 @@ async fn run_tasks(platform: Platform) -> Result<Infallible, BoxError> {
         pod_cidr,
         cluster_cidr,
         cluster_mtu,
+        blocked_ranges,
     };
     let node_options = NodeOptions::default();
     let allocatable_bytes = node_object::allocatable_memory_bytes(&node.config, &node.machine, &node_options);

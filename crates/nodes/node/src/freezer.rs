@@ -1,9 +1,15 @@
 //! Freezes the containers before the host suspends the VM, and thaws them afterwards. [`node_api::suspension`] describes
 //! the protocol.
 
+mod cgroups;
+mod connections;
+
 use crate::boot::{clock, drives, init, modprobe};
 use crate::identity::NodeTransport;
+use crate::net::address::Cidr;
 use crate::suspension;
+use cgroups::Cgroups;
+use connections::ExternalConnections;
 use node_api::join_drive;
 use node_api::suspension::{Frozen, ResumeMessage};
 use runtime::BoxError;
@@ -17,6 +23,8 @@ use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
+/// The delay after a failed attempt to resume or to thaw.
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// The time for stopping the processes and flushing the disks. It is shorter than the server's timeout for a response.
 const FREEZE_TIMEOUT: Duration = Duration::from_secs(25);
 /// How long the containers stay frozen for the renewal of the certificate, and again for that of their tokens.
@@ -26,7 +34,7 @@ const RESERVED_BYTES: u64 = 8 << 20;
 
 enum Command {
     Freeze(oneshot::Sender<Result<Frozen, BoxError>>),
-    Thaw(oneshot::Sender<io::Result<()>>),
+    Thaw(oneshot::Sender<Result<(), BoxError>>),
 }
 
 /// Sends commands to the task that freezes and thaws. A cancelled request cannot interrupt that task.
@@ -34,10 +42,21 @@ enum Command {
 pub(crate) struct Freezer(mpsc::Sender<Command>);
 
 impl Freezer {
-    /// Returns the handle and the task. `pods_cgroup` is the parent cgroup of all Pods.
-    pub(crate) fn new(pods_cgroup: PathBuf, transport: Arc<NodeTransport>) -> (Self, impl Future<Output = ()>) {
+    /// Returns the handle and the task. `root_cgroup` is the mount point of the cgroup hierarchy.
+    pub(crate) fn new(
+        root_cgroup: PathBuf,
+        cluster_cidr: Cidr,
+        transport: Arc<NodeTransport>,
+    ) -> (Self, impl Future<Output = ()>) {
         let (sender, commands) = mpsc::channel(1);
-        (Self(sender), Task { pods_cgroup, transport, drive: None }.run(commands))
+        let task = Task {
+            cgroups: Cgroups::new(root_cgroup),
+            cluster_cidr,
+            transport,
+            drive: None,
+            connections: ExternalConnections::default(),
+        };
+        (Self(sender), task.run(commands))
     }
 
     pub(crate) async fn freeze(&self) -> Result<Frozen, BoxError> {
@@ -45,7 +64,7 @@ impl Freezer {
     }
 
     pub(crate) async fn thaw(&self) -> Result<(), BoxError> {
-        Ok(self.call(Command::Thaw).await??)
+        self.call(Command::Thaw).await?
     }
 
     async fn call<T>(&self, command: fn(oneshot::Sender<T>) -> Command) -> Result<T, BoxError> {
@@ -56,10 +75,13 @@ impl Freezer {
 }
 
 struct Task {
-    pods_cgroup: PathBuf,
+    cgroups: Cgroups,
+    cluster_cidr: Cidr,
     transport: Arc<NodeTransport>,
     /// Present while the containers are frozen.
     drive: Option<ResumeDrive>,
+    /// The connections to reset if the node is resumed.
+    connections: ExternalConnections,
 }
 
 impl Task {
@@ -72,65 +94,82 @@ impl Task {
                 },
                 () = tokio::time::sleep(POLL_INTERVAL), if self.drive.is_some() => None,
             };
-            if let Some(message) = self.drive.as_ref().and_then(ResumeDrive::new_message) {
-                self.resume(&message).await;
-                self.thaw_or_log();
-            }
             match command {
                 Some(Command::Freeze(reply)) => {
-                    let result = tokio::time::timeout(FREEZE_TIMEOUT, self.freeze()).await;
-                    let result = result.unwrap_or_else(|_| Err("a process or a disk does not stop in time".into()));
+                    let result = self.freeze().await;
                     let has_failed = result.is_err();
                     // The host does not suspend a node whose response it has not received.
-                    if reply.send(result).is_err() || has_failed {
-                        self.thaw_or_log();
+                    if (reply.send(result).is_err() || has_failed)
+                        && let Err(error) = self.thaw().await
+                    {
+                        tracing::error!(error = runtime::error_chain(&*error), "cannot thaw the containers");
                     }
                 }
-                Some(Command::Thaw(reply)) => drop(reply.send(self.thaw())),
-                None => {}
+                Some(Command::Thaw(reply)) => drop(reply.send(self.thaw().await)),
+                None => {
+                    if let Err(error) = self.thaw_if_resumed().await {
+                        tracing::error!(error = runtime::error_chain(&*error), "cannot resume the containers");
+                        tokio::time::sleep(RETRY_DELAY).await;
+                    }
+                }
             }
         }
     }
 
     async fn freeze(&mut self) -> Result<Frozen, BoxError> {
-        self.drive = Some(ResumeDrive::open()?);
-        suspension::announce_freeze();
-        self.set_frozen(true)?;
-        let events_path = self.pods_cgroup.join("cgroup.events");
-        while !fs::read_to_string(&events_path)?.lines().any(|line| line == "frozen 1") {
-            tokio::time::sleep(POLL_INTERVAL).await;
+        self.thaw_if_resumed().await?;
+        // A repeated request keeps the drive. Opening it again could take a new message for the old one.
+        if self.drive.is_none() {
+            self.drive = Some(ResumeDrive::open()?);
         }
+        suspension::announce_freeze();
+        let result = tokio::time::timeout(FREEZE_TIMEOUT, self.stop_and_flush()).await;
+        result.unwrap_or_else(|_| Err("a process or a disk does not stop in time".into()))
+    }
+
+    async fn stop_and_flush(&mut self) -> Result<Frozen, BoxError> {
+        self.cgroups.freeze().await?;
+        let cluster_cidr = self.cluster_cidr;
+        self.connections = runtime::spawn_blocking(move || ExternalConnections::find(cluster_cidr)).await??;
         crate::pod::persistent::flush_all().await?;
         runtime::spawn_blocking(release_memory).await?
     }
 
-    async fn resume(&self, message: &ResumeMessage) {
-        if let Err(error) = clock::set_after_resume(message.time).and(os_linux::randomness::reseed(&message.entropy)) {
-            tracing::error!(%error, "cannot set the clock or reseed the random number generator");
+    async fn thaw_if_resumed(&mut self) -> Result<(), BoxError> {
+        if self.resume_message()?.is_some() { self.thaw().await } else { Ok(()) }
+    }
+
+    fn resume_message(&self) -> Result<Option<ResumeMessage>, BoxError> {
+        let Some(drive) = &self.drive else { return Ok(None) };
+        Ok(drive.new_message().map_err(|error| format!("cannot read the join drive: {error}"))?)
+    }
+
+    /// Ends a suspension or cancels it. Only the join drive tells these apart, so the containers stay frozen if it is
+    /// unreadable.
+    async fn thaw(&mut self) -> Result<(), BoxError> {
+        if let Some(message) = self.resume_message()? {
+            self.resume(&message).await?;
         }
+        self.connections = ExternalConnections::default();
+        self.drive = None;
+        let result = self.cgroups.thaw();
+        suspension::announce_thaw();
+        result
+    }
+
+    /// Prepares the node for its containers, which must not run after an error.
+    async fn resume(&mut self, message: &ResumeMessage) -> Result<(), BoxError> {
+        clock::set_after_resume(message.time).map_err(|error| format!("cannot set the clock: {error}"))?;
+        os_linux::randomness::reseed(&message.entropy)
+            .map_err(|error| format!("cannot reseed the random number generator: {error}"))?;
+        std::mem::take(&mut self.connections).reset();
         match tokio::time::timeout(RENEWAL_TIMEOUT, self.transport.reconnect()).await {
             Ok(Ok(())) => {}
             Ok(Err(error)) => tracing::warn!(error = runtime::error_chain(&error), "cannot renew the certificate"),
             Err(_) => tracing::warn!("the certificate was not renewed in time"),
         }
         suspension::announce_resume(RENEWAL_TIMEOUT).await;
-    }
-
-    fn thaw(&mut self) -> io::Result<()> {
-        self.drive = None;
-        let result = self.set_frozen(false);
-        suspension::announce_thaw();
-        result
-    }
-
-    fn thaw_or_log(&mut self) {
-        if let Err(error) = self.thaw() {
-            tracing::error!(%error, "cannot thaw the containers");
-        }
-    }
-
-    fn set_frozen(&self, is_frozen: bool) -> io::Result<()> {
-        fs::write(self.pods_cgroup.join("cgroup.freeze"), if is_frozen { "1" } else { "0" })
+        Ok(())
     }
 }
 
@@ -147,8 +186,8 @@ impl ResumeDrive {
         Ok(Self { old_message: Self::read(&file)?, file })
     }
 
-    fn new_message(&self) -> Option<ResumeMessage> {
-        Self::read(&self.file).ok().filter(|message| *message != self.old_message).flatten()
+    fn new_message(&self) -> io::Result<Option<ResumeMessage>> {
+        Ok(Self::read(&self.file)?.filter(|message| Some(message) != self.old_message.as_ref()))
     }
 
     fn read(file: &File) -> io::Result<Option<ResumeMessage>> {

@@ -33,6 +33,7 @@ pub(crate) enum Endpoint {
     Cadvisor,
     Resource,
     Probes,
+    Slis,
     Summary,
 }
 
@@ -44,6 +45,7 @@ impl Endpoint {
             "/metrics/cadvisor" => Some(Self::Cadvisor),
             "/metrics/resource" => Some(Self::Resource),
             "/metrics/probes" => Some(Self::Probes),
+            "/metrics/slis" => Some(Self::Slis),
             "/stats/summary" => Some(Self::Summary),
             _ => None,
         }
@@ -67,7 +69,7 @@ impl Endpoint {
         match self {
             Self::Metrics => logs.collect(),
             Self::Cadvisor => layers.collect(),
-            Self::Resource | Self::Probes => Vec::new(),
+            Self::Resource | Self::Probes | Self::Slis => Vec::new(),
             Self::Summary => logs.chain(layers).chain(volumes).collect(),
         }
     }
@@ -118,6 +120,7 @@ impl Kubelet {
             Endpoint::Cadvisor => cadvisor::metrics(&snapshot).encode(),
             Endpoint::Resource => metrics::resource(&snapshot).encode(),
             Endpoint::Probes => metrics::probes(&snapshot).encode(),
+            Endpoint::Slis => metrics::slis().encode(),
             Endpoint::Summary => Ok(summary::build(&snapshot, &rates).to_string()),
         };
         Ok(runtime::spawn_blocking(encode).await??)

@@ -15,7 +15,7 @@ mod loopback_relay;
 mod tests;
 
 pub(crate) use bidder::Bidder;
-pub(crate) use bootstrap::bootstrap;
+pub(crate) use bootstrap::{bootstrap, enrol};
 
 use crate::boot::resolver;
 use links::{Endpoint, RelayUrl, SecretKey, Ticket};

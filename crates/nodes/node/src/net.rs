@@ -25,7 +25,7 @@ mod tests;
 pub(crate) use os_linux::netlink;
 
 use address::Cidr;
-use std::net::{Ipv4Addr, SocketAddrV4};
+use std::net::{IpAddr, Ipv4Addr, SocketAddrV4};
 
 /// The names and addresses that are fixed for the lifetime of a node.
 #[derive(Clone, Debug)]
@@ -43,6 +43,10 @@ pub(crate) struct NetworkConfig {
     pub(crate) api_server: Option<SocketAddrV4>,
     /// Image registries on the VM's host, which the node may reach and its Pods may not.
     pub(crate) host_registries: Vec<SocketAddrV4>,
+    /// The ranges that Pods must not reach outside their cluster, such as that of a cloud's metadata service.
+    pub(crate) blocked_ranges: Vec<Cidr>,
+    /// The node's DNS servers. Pods may query them even in a blocked range.
+    pub(crate) nameservers: Vec<IpAddr>,
 }
 
 impl NetworkConfig {

@@ -20,6 +20,7 @@ mod probe;
 mod resize;
 mod resources;
 mod sandbox;
+mod seed;
 mod shared;
 mod start;
 mod status;

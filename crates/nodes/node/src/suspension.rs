@@ -84,10 +84,11 @@ pub(crate) fn announce_freeze() {
 
 /// Makes the tasks reconnect, and waits up to `timeout` until they have dropped their guards.
 pub(crate) async fn announce_resume(timeout: Duration) {
-    STATE.send_modify(|state| *state = State { is_offline: false, resume_count: state.resume_count + 1, ..*state });
     let (sender, mut all_dropped) = mpsc::channel(1);
     // A node without Pods has no receivers.
     drop(RESUMES.send(ThawGuard { _sender: sender }));
+    // The guards go first, so that a proxied connection is reset before the end of its tunnel closes it.
+    STATE.send_modify(|state| *state = State { is_offline: false, resume_count: state.resume_count + 1, ..*state });
     if tokio::time::timeout(timeout, all_dropped.recv()).await.is_err() {
         tracing::warn!("thawing the containers before all of their tokens are renewed");
     }

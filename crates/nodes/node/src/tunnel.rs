@@ -144,6 +144,7 @@ async fn serve(
         .keep_alive_interval(options.ping_interval)
         .keep_alive_timeout(options.ping_interval)
         .max_concurrent_streams(options.max_streams)
+        .max_header_list_size(tunnel::MAX_HEADER_BYTES)
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
         // Cancelled requests reset their streams, which must never close the tunnel.

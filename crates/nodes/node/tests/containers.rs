@@ -69,6 +69,7 @@ async fn run_all() {
         exec_runs_inside_the_container(&node).await;
         terminals_carry_input_output_and_size(&node).await;
         attached_clients_share_the_output(&node).await;
+        the_end_of_the_input_detaches_a_client(&node).await;
         signals_reach_the_container(&node).await;
         containers_share_the_pause_pid_namespace(&node).await;
         read_only_mounts_reject_writes(&node).await;
@@ -357,6 +358,21 @@ async fn attached_clients_share_the_output(node: &TestNode) {
     session.stdout.take().unwrap().read_to_string(&mut rest).await.unwrap();
     assert_eq!(rest, "over\n");
     assert_eq!(node.wait(&id).await.code, 0);
+    node.runtime.remove(&id).await.unwrap();
+}
+
+async fn the_end_of_the_input_detaches_a_client(node: &TestNode) {
+    let mut spec = node.spec("detach", "while read line; do echo \"got $line\"; done");
+    spec.stdin = true;
+    let id = node.start(&spec).await;
+    for word in ["first", "second"] {
+        let mut session = node.runtime.attach(&id, true).unwrap();
+        session.stdin.as_mut().unwrap().write_all(format!("{word}\n").as_bytes()).await.unwrap();
+        read_until(session.stdout.as_mut().unwrap(), &format!("got {word}\n")).await;
+        session.stdin = None;
+        assert_eq!(session.stdout.unwrap().read(&mut [0]).await.unwrap(), 0);
+        assert!(node.runtime.is_running(&id));
+    }
     node.runtime.remove(&id).await.unwrap();
 }
 

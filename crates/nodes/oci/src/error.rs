@@ -68,6 +68,17 @@ pub enum Error {
         /// `host` or `host:port`.
         host: String,
     },
+    /// A proxy would resolve a name whose address the host cannot check.
+    #[error(
+        "the server cannot resolve {host} to check its address; if only its proxy can, the operator can trust the \
+         registry with `serve --allow-registry {registry}`"
+    )]
+    Unresolved {
+        /// The registry, token service or blob store.
+        host: String,
+        /// The registry of the image.
+        registry: String,
+    },
     /// The host's cache is too small for this image and those in use.
     #[error("the image does not fit in the host's cache of {limit_mib} MiB (`serve --image-cache-size`)")]
     CacheFull {

@@ -12,7 +12,7 @@ use crate::registry::Proxy;
 pub struct ImageOptions {
     /// Registries (`host` or `host:port`) that use plain HTTP.
     pub insecure_registries: Vec<String>,
-    /// Mirrors (`host` or `host:port`) to try first, in order, by registry.
+    /// Mirrors (`HOST[:PORT][/PATH]`) to try first, in order, by registry. A path is a prefix of the repositories.
     pub mirrors: BTreeMap<String, Vec<String>>,
     /// The registry for references without one.
     pub default_registry: String,

@@ -66,6 +66,12 @@ impl Reference {
         is_valid_host(text)
     }
 
+    /// Whether `text` has the form `HOST[:PORT][/PATH]`, with a path that can be the prefix of a repository.
+    pub fn is_mirror(text: &str) -> bool {
+        let mut parts = text.split('/');
+        parts.next().is_some_and(is_valid_host) && parts.all(is_valid_component)
+    }
+
     /// Returns `registry/repository`, without the tag or digest.
     pub fn name(&self) -> String {
         format!("{}/{}", self.registry, self.repository)

@@ -1,6 +1,7 @@
 //! A client for pulls over the OCI distribution API.
 
 mod auth;
+mod blobs;
 mod download;
 mod session;
 mod transport;
@@ -36,6 +37,8 @@ pub struct Remote<'a> {
     /// Digest of the manifest or index that the name refers to.
     pub digest: Digest,
     session: Session<'a>,
+    /// The later mirrors and the registry, for the blobs that a mirror does not serve.
+    fallbacks: Vec<Session<'a>>,
     /// The manifest or index, if resolving the name required fetching it.
     manifest: Option<Vec<u8>>,
     allowance: Option<Allowance>,
@@ -86,12 +89,23 @@ pub fn api_host(registry: &str) -> &str {
     if registry == DEFAULT_REGISTRY { "registry-1.docker.io" } else { registry }
 }
 
+/// The `HOST[:PORT]` of a mirror, which can also have a path.
+pub fn mirror_host(mirror: &str) -> &str {
+    mirror.split_once('/').map_or(mirror, |(host, _)| host)
+}
+
 impl<'a> Client<'a> {
     /// Resolves a name to a digest: on each mirror without credentials, then on the registry with each credential.
     pub async fn resolve(self, name: &'a Reference, credentials: &'a [RegistryAuth]) -> Result<Remote<'a>, Error> {
-        for mirror in self.options.mirrors.get(&name.registry).into_iter().flatten() {
+        let mirrors = self.options.mirrors.get(&name.registry).map(Vec::as_slice).unwrap_or_default();
+        for (index, mirror) in mirrors.iter().enumerate() {
             match Remote::resolve(Session::new(self, mirror, name, None)?).await {
-                Ok(remote) => return Ok(remote),
+                Ok(remote) => {
+                    // A cache gives the image to every caller that the mirror admits, so no blob may need a credential.
+                    let sources = mirrors[index + 1..].iter().chain([&name.registry]);
+                    let fallbacks = sources.map(|source| Session::new(self, source, name, None));
+                    return Ok(Remote { fallbacks: fallbacks.collect::<Result<_, _>>()?, ..remote });
+                }
                 Err(error) => tracing::info!(mirror, %name, error = runtime::error_chain(&error), "skipping a mirror"),
             }
         }
@@ -123,14 +137,14 @@ impl<'a> Remote<'a> {
         if let Some(digest) =
             header_digest.filter(|digest| name.digest.as_ref().is_none_or(|expected| expected == digest))
         {
-            return Ok(Self { digest, session, manifest: None, allowance });
+            return Ok(Self { digest, session, fallbacks: Vec::new(), manifest: None, allowance });
         }
         let manifest = session.fetch_document(&path).await?;
         let digest = Digest::of(&manifest);
         if let Some(expected) = &name.digest {
             expected.check(digest.clone())?;
         }
-        Ok(Self { digest, session, manifest: Some(manifest), allowance })
+        Ok(Self { digest, session, fallbacks: Vec::new(), manifest: Some(manifest), allowance })
     }
 
     /// Resolves the same name on the same registry or mirror again, with `credential`.
@@ -140,7 +154,7 @@ impl<'a> Remote<'a> {
     pub async fn log_in(self, credential: &'a RegistryAuth) -> Result<Self, Error> {
         let remote = Self::resolve(self.session.with_credential(credential)).await?;
         self.digest.check(remote.digest.clone())?;
-        Ok(remote)
+        Ok(Self { fallbacks: self.fallbacks, ..remote })
     }
 
     /// Whether the registry or mirror granted access without a credential.
@@ -172,11 +186,12 @@ impl<'a> Remote<'a> {
     pub async fn contents_for(&mut self, architecture: Architecture) -> Result<Contents, Error> {
         let mut manifest: ManifestOrIndex = match self.manifest.take() {
             Some(bytes) => serde_json::from_slice(&bytes).map_err(Error::malformed)?,
-            None => self.fetch_verified_json("manifests", &self.digest.clone()).await?,
+            None => self.session.fetch_verified_json("manifests", &self.digest).await?,
         };
         if let Some(manifests) = manifest.manifests {
             let reference = format!("{}: no image for linux/{architecture}", self.session.name);
             manifest = self
+                .session
                 .fetch_verified_json(
                     "manifests",
                     &select_platform_manifest(&manifests, architecture).ok_or(Error::NotFound { reference })?.digest,
@@ -191,36 +206,12 @@ impl<'a> Remote<'a> {
         if blobs.iter().any(|blob| blob.size > options.max_layer_bytes) {
             return Err(Error::TooLarge("a layer"));
         }
-        let document: Document = self.fetch_verified_json("blobs", &id).await?;
+        let document = self.fetch_configuration(&id).await?;
         if blobs.len() != document.rootfs.diff_ids.len() {
             return Err(Error::malformed("the manifest and the configuration list different numbers of layers"));
         }
         let layers = blobs.into_iter().zip(document.rootfs.diff_ids.clone());
         let layers = layers.map(|(blob, diff_id)| Layer { digest: blob.digest, size: blob.size, diff_id }).collect();
         Ok(Contents { id, document, layers })
-    }
-
-    /// Checks that the registry serves this layer from this repository. A manifest does not prove that, because it can
-    /// list any digest.
-    pub async fn check_access(&mut self, layer: &Layer) -> Result<(), Error> {
-        let path = format!("blobs/{}", layer.digest);
-        match self.session.request(Method::HEAD, &path, 0).await.map(drop) {
-            // A redirect to a blob store may be signed for GET only.
-            Err(Error::Denied { .. } | Error::Status { status: 400 | 405 | 501, .. }) => {
-                // Request only the last byte.
-                self.session.request(Method::GET, &path, layer.size.saturating_sub(1)).await.map(drop)
-            }
-            result => result,
-        }
-    }
-
-    async fn fetch_verified_json<T: serde::de::DeserializeOwned>(
-        &mut self,
-        kind: &str,
-        digest: &Digest,
-    ) -> Result<T, Error> {
-        let bytes = self.session.fetch_document(&format!("{kind}/{digest}")).await?;
-        digest.check(Digest::of(&bytes))?;
-        serde_json::from_slice(&bytes).map_err(Error::malformed)
     }
 }

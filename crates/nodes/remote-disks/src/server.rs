@@ -6,12 +6,14 @@ mod record;
 mod registry;
 mod replicas;
 mod takeover;
+mod written_blocks;
 
 pub use replicas::{OwnedClusters, Replicas, Stream};
 
 use crate::protocol::{Request, STATUS_READ_ONLY, STATUS_READ_WRITE, STATUS_UNKNOWN_EXPORT};
 use async_trait::async_trait;
 use bytes::BytesMut;
+use compute_api::changes::{ChangeRequest, Changes};
 use compute_api::{BandwidthLimits, DiskAccess, DiskAttacher, DiskError, MachineId};
 use export::Export;
 use futures_util::FutureExt;
@@ -128,6 +130,31 @@ impl RemoteDisks {
                 .filter(|(_, tracked)| *tracked)
                 .map(|((_, file, _), _)| file.clone())
                 .collect())
+        })
+        .await
+    }
+
+    /// Answers those `requests` whose file a machine has attached for writing. Their copies share one instant, and have
+    /// about `max_bytes` at most. Each file may be listed once.
+    ///
+    /// # Errors
+    /// When a file cannot be read or written. The marks of the files are then unknown.
+    pub async fn take_changes(
+        &self,
+        mut requests: Vec<ChangeRequest>,
+        max_bytes: u64,
+    ) -> io::Result<Vec<(PathBuf, Changes)>> {
+        // All callers lock the exports in this order.
+        requests.sort_by(|a, b| a.file.cmp(&b.file));
+        let find = move |registry: &mut Registry| {
+            let with_export = |request: ChangeRequest| Some((registry.find_writer(&request.file)?, request));
+            Ok(Vec::from_iter(requests.into_iter().filter_map(with_export)))
+        };
+        let attached = self.with_registry(find).await?;
+        blocking(move || {
+            let pairs: Vec<_> = attached.iter().map(|(export, request)| (&**export, request)).collect();
+            let answers = pairs.iter().zip(Export::take_changes(&pairs, max_bytes)?);
+            Ok(answers.filter_map(|((_, request), changes)| Some((request.file.clone(), changes?))).collect())
         })
         .await
     }
@@ -315,8 +342,7 @@ async fn serve_session(
     session: u64,
     replicas: Option<&dyn Replicas>,
 ) -> io::Result<()> {
-    let task_export = export.clone();
-    let size_bytes = blocking(move || task_export.size_bytes()).await?;
+    let size_bytes = export.run_io(Export::size_bytes).await?;
     let status = if export.read_only { STATUS_READ_ONLY } else { STATUS_READ_WRITE };
     stream.write_all(&[&[status][..], &size_bytes.to_be_bytes()].concat()).await?;
     stream.flush().await?;
@@ -331,8 +357,7 @@ async fn serve_session(
             return Err(io::Error::other("this replica has lost its lease"));
         }
         let promises_durability = !export.read_only && batch.iter().any(Request::needs_sync);
-        let task_export = export.clone();
-        let replies = blocking(move || task_export.execute(session, &batch)).await?;
+        let replies = export.run_io(move |export| export.execute(session, &batch)).await?;
         // The client forgets durable writes, so they must precede any copy that a new owner makes of the file.
         if let Some(replicas) = replicas.filter(|_| promises_durability) {
             replicas.confirm_lease().await?;

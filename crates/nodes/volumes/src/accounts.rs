@@ -6,13 +6,14 @@
 //! holds the Workspaces of all accounts. Each account has one or more partitions for its `Cluster` objects.
 
 use crate::files::ImageFiles;
-use crate::{Options, suspended_nodes};
+use crate::{Options, suspended_nodes, transfer_charge};
 use api::account::{ROOT, Resources, WorkspaceIndex, account_of};
 use api::{Cluster, Workspace};
 use controller_runtime::{Informers, ObjectKey, Store};
 use image_registry::Registry;
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
+use stored_files::{Charge, ClustersDirectory, Kind, Owner};
 use tokio::sync::watch;
 
 const ACCOUNT_INDEX: &str = "account";
@@ -90,17 +91,31 @@ pub async fn used_bytes(state_dir: &Path, clusters: &[String]) -> io::Result<u64
 /// # Errors
 /// If a directory cannot be read.
 pub async fn charged_bytes(state_dir: &Path, clusters: &[String]) -> io::Result<u64> {
-    let (dir, names) = (state_dir.to_owned(), clusters.to_vec());
-    let of_nodes = move |cluster: &String| -> io::Result<u64> {
-        Ok(suspended_nodes::total_bytes(&dir, cluster)? + rented_image_bytes(&dir, cluster)?)
-    };
-    let sum_nodes = move || names.iter().map(of_nodes).sum();
-    let node_bytes: io::Result<u64> = runtime::spawn_blocking(sum_nodes).await.map_err(io::Error::other)?;
-    Ok(node_bytes? + used_bytes(state_dir, clusters).await?)
+    let state_dir = state_dir.to_owned();
+    let clusters = clusters.to_vec();
+    let sum = move || clusters.iter().map(|cluster| owner_bytes(&state_dir, Owner::Cluster, cluster)).sum();
+    runtime::spawn_blocking(sum).await.map_err(io::Error::other)?
 }
 
-fn rented_image_bytes(state_dir: &Path, cluster: &str) -> io::Result<u64> {
-    let directory = state_dir.join("clusters").join(cluster).join(compute_api::RENTED_IMAGES_DIRECTORY);
+/// Sums the charges of all kinds of files that a cluster or an account owns. This function blocks.
+fn owner_bytes(state_dir: &Path, owner: Owner, name: &str) -> io::Result<u64> {
+    let mut total_bytes = 0;
+    for kind in Kind::ALL.iter().filter(|kind| kind.declaration().owner == owner) {
+        total_bytes += match kind.declaration().charge {
+            Charge::None => 0,
+            Charge::Capacity => {
+                let images = ImageFiles::new(&Options::new(state_dir.to_owned()), name).list()?;
+                images.values().map(|image| image.bytes).sum()
+            }
+            Charge::FileLengths => directory_bytes(&kind.path(state_dir, name))?,
+            Charge::StatedSizes => suspended_nodes::total_bytes(state_dir, name)?,
+            Charge::Blobs => Registry::of_account(ClustersDirectory::new(state_dir).path(), name).used_bytes()?,
+        };
+    }
+    Ok(total_bytes)
+}
+
+fn directory_bytes(directory: &Path) -> io::Result<u64> {
     let mut total_bytes = 0;
     for entry in durable_files::ignore_not_found(std::fs::read_dir(directory))?.into_iter().flatten() {
         total_bytes += durable_files::ignore_not_found(entry?.metadata())?.map_or(0, |metadata| metadata.len());
@@ -108,15 +123,31 @@ fn rented_image_bytes(state_dir: &Path, cluster: &str) -> io::Result<u64> {
     Ok(total_bytes)
 }
 
-/// Returns all storage that counts toward an account's limit: the [`charged_bytes`] of its clusters, and its registry.
+/// Returns the directory with a subdirectory for each account, for its images that do not fit in the host's cache.
+#[must_use]
+pub fn image_overflow_directory(state_dir: &Path) -> PathBuf {
+    state_dir.join("images/accounts")
+}
+
+/// Returns all storage that counts toward an account's limit: the [`charged_bytes`] of its clusters, its registry, its
+/// images outside the host's cache, and the temporary files of its export or import.
 ///
 /// # Errors
 /// If a directory cannot be read.
 pub async fn account_bytes(state_dir: &Path, account: &str, clusters: &[String]) -> io::Result<u64> {
-    Ok(registry_bytes(state_dir, account).await? + charged_bytes(state_dir, clusters).await?)
+    let directory = state_dir.to_owned();
+    let account = account.to_owned();
+    let own_bytes = runtime::spawn_blocking(move || bytes_outside_clusters(&directory, &account));
+    Ok(own_bytes.await.map_err(io::Error::other)?? + charged_bytes(state_dir, clusters).await?)
 }
 
-pub(crate) async fn registry_bytes(state_dir: &Path, account: &str) -> io::Result<u64> {
-    let registry = Registry::of_account(&state_dir.join("clusters"), account);
-    runtime::spawn_blocking(move || registry.used_bytes()).await.map_err(io::Error::other)?
+fn bytes_outside_clusters(state_dir: &Path, account: &str) -> io::Result<u64> {
+    let stored_bytes = owner_bytes(state_dir, Owner::Account, account)?;
+    let image_bytes = directory_bytes(&image_overflow_directory(state_dir).join(account))?;
+    Ok(stored_bytes + image_bytes + transfer_charge::charged_bytes(state_dir, account)?)
+}
+
+/// Whether anything but volumes counts toward an account's limit. No watch reports when that space becomes free.
+pub(crate) async fn has_other_charges(state_dir: &Path, account: &str, clusters: &[String]) -> io::Result<bool> {
+    Ok(account_bytes(state_dir, account, clusters).await? > used_bytes(state_dir, clusters).await?)
 }

@@ -12,12 +12,18 @@ use api_values::status::ApiError;
 use async_trait::async_trait;
 use bytes::Bytes;
 use compute_api::{CallingNode, DiskAccess, DiskAttacher, DiskError, NodeService};
-use controller_runtime::{Client, EventRecorder, ListOptions, ObjectKey, Store};
-use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod};
+use controller_runtime::{Client, EventRecorder, ListOptions, ObjectKey, Store, owning_account};
+use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, PersistentVolumeClaimVolumeSource, Pod};
 use node_api::volume::{Attachment, Request};
+use runtime::KeyedSemaphore;
+use serde::Deserialize;
+use serde::de::IgnoredAny;
 use serde_json::json;
 use std::io::{self, ErrorKind};
 use std::sync::Arc;
+
+/// The number of calls of one account that may list its Pods at a time. The others wait.
+pub(crate) const MAX_LOOKUPS_PER_ACCOUNT: usize = 2;
 
 pub(crate) struct Attachments {
     pub client: Client,
@@ -26,6 +32,8 @@ pub(crate) struct Attachments {
     pub attacher: Arc<dyn DiskAttacher>,
     pub events: EventRecorder,
     pub options: Options,
+    /// By account.
+    pub lookups: KeyedSemaphore<String>,
 }
 
 #[async_trait]
@@ -45,7 +53,11 @@ impl NodeService for Attachments {
                 self.authorize(node, handle).await?;
                 // A new image is marked as pending, which lets the provisioner discard it. Make it permanent before a
                 // node can write to it.
-                let bytes = files.run_blocking(handle, ImageFiles::commit).await.map_err(to_api_error)?;
+                let committed = files.run_blocking(handle, ImageFiles::commit).await;
+                if committed.as_ref().is_err_and(|error| error.kind() == ErrorKind::NotFound) {
+                    self.options.records.report_missing_image(&node.cluster);
+                }
+                let bytes = committed.map_err(to_api_error)?;
                 let address = self.attacher.attach(&node.machine, &path, DiskAccess::ReadWrite).await;
                 json!(Attachment { address: address.map_err(disk_error)?, bytes })
             }
@@ -82,10 +94,17 @@ impl Attachments {
     async fn authorize(&self, node: &CallingNode, handle: &str) -> Result<(), ApiError> {
         let client = self.client.cluster(node.cluster.as_str());
         let node_selector = ListOptions::fields(format!("spec.nodeName={}", node.name));
+        let _permit = self.lookups.acquire(owning_account(&node.cluster).unwrap_or(&node.cluster).to_owned()).await;
         for claim in self.claims_of(&node.cluster, handle) {
             let namespace = claim.metadata.namespace.as_deref().unwrap_or_default();
-            let pods: Vec<Pod> = client.list(namespace, &node_selector).await.map_err(ApiError::internal)?;
-            if pods.iter().any(|pod| uses_claim(pod, name(&claim.metadata))) {
+            let mut is_used = false;
+            let check = |pod: PartialPod| is_used |= pod.uses_claim(name(&claim.metadata));
+            client
+                .resource::<Pod>()
+                .list_partial(namespace, &node_selector, check)
+                .await
+                .map_err(ApiError::internal)?;
+            if is_used {
                 return Ok(());
             }
         }
@@ -110,11 +129,39 @@ impl Attachments {
     }
 }
 
-fn uses_claim(pod: &Pod, claim: &str) -> bool {
-    pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten()).any(|volume| match &volume.persistent_volume_claim {
-        Some(source) => source.claim_name == claim,
-        None => volume.ephemeral.is_some() && format!("{}-{}", name(&pod.metadata), volume.name) == claim,
-    })
+/// The fields of a Pod that name its claims. A whole Pod can take a hundred times the size of its JSON.
+#[derive(Deserialize)]
+struct PartialPod {
+    metadata: PodName,
+    spec: Option<PodVolumes>,
+}
+
+#[derive(Deserialize)]
+struct PodName {
+    name: String,
+}
+
+#[derive(Deserialize)]
+struct PodVolumes {
+    volumes: Option<Vec<PodVolume>>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct PodVolume {
+    name: String,
+    persistent_volume_claim: Option<PersistentVolumeClaimVolumeSource>,
+    ephemeral: Option<IgnoredAny>,
+}
+
+impl PartialPod {
+    fn uses_claim(&self, claim: &str) -> bool {
+        let mut volumes = self.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
+        volumes.any(|volume| match &volume.persistent_volume_claim {
+            Some(source) => source.claim_name == claim,
+            None => volume.ephemeral.is_some() && format!("{}-{}", self.metadata.name, volume.name) == claim,
+        })
+    }
 }
 
 fn file_error(handle: &str, error: &io::Error) -> ApiError {
@@ -122,7 +169,9 @@ fn file_error(handle: &str, error: &io::Error) -> ApiError {
         return ApiError::new(
             404,
             "NotFound",
-            format!("this cluster has no volume {handle:?}; check the volumeHandle"),
+            format!(
+                "this cluster has no volume {handle:?}; check the volumeHandle, or ask the operator to run `doctor`"
+            ),
         );
     }
     ApiError::unavailable(format!("the host cannot open volume {handle}: {error}"))

@@ -8,12 +8,14 @@
 //! is reconciled under its own ID.
 
 use crate::Options;
-use crate::accounts::{Accounts, Budget, account_bytes, queue_key, registry_bytes, used_bytes};
-use crate::files::{Format, ImageFiles};
-use crate::objects::{self, FINALIZER, PROVISIONED_BY, RESIZE_PENDING, name, quantity, volume_handle};
+use crate::accounts::{Accounts, Budget, account_bytes, has_other_charges, queue_key, used_bytes};
+use crate::files::{Format, ImageFiles, ImageState};
+use crate::objects::{self, FINALIZER, PROVISIONED_BY, RESIZE_PENDING, VOLUME_MISSING, name, quantity, volume_handle};
 use crate::patches::{self, ignore_conflict};
 use crate::plan::{Inventory, Owner, PROVISIONING_FAILED, RESIZE_FAILED, Step, plan};
-use crate::snapshots::objects::{Content, UPSTREAM_CONTENT_FINALIZER, VolumeSnapshot, error_status};
+use crate::snapshots::objects::{
+    Content, UPSTREAM_CONTENT_FINALIZER, VolumeSnapshot, error_status, is_snapshot_handle,
+};
 use crate::suspended_nodes::SuspendedClusters;
 use api::Cluster;
 use api::account::{account_of, is_account_id};
@@ -28,12 +30,16 @@ use node_api::volume::DRIVER;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
+use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
-/// How often a rejected claim is planned again while its account has images, because no watch reports their deletion.
-const REGISTRY_POLL_INTERVAL: Duration = Duration::from_secs(30);
+/// How often a cluster is planned again while it waits for a change that no watch reports: the end of its account's
+/// [other charges](has_other_charges), or the return of a missing image.
+const STORAGE_POLL_INTERVAL: Duration = Duration::from_secs(30);
+const MISSING_MESSAGE: &str = "The host has no image with the volumeHandle of this claim's volume. Ask the operator to run \
+                               `doctor`, or restore the cluster from a backup.";
 
 /// Maps a cluster's ID to its storage limit in bytes, if it sets one.
 #[derive(Clone, Default)]
@@ -131,11 +137,19 @@ impl Provisioner {
         };
         let steps = plan(&inventory);
         let mut action = Action::Done;
+        if steps.iter().any(|step| matches!(step, Step::ReportMissing(_))) {
+            action = Action::After(STORAGE_POLL_INTERVAL);
+        }
         if steps.iter().any(|step| matches!(step, Step::Reject { .. }))
             && let Some(account) = account_of(cluster)
-            && registry_bytes(&self.options.state_dir, account).await? > 0
+            && has_other_charges(&self.options.state_dir, account, &self.accounts.logical_clusters(account)).await?
         {
-            action = Action::After(REGISTRY_POLL_INTERVAL);
+            action = Action::After(STORAGE_POLL_INTERVAL);
+        }
+        // A failure must not prevent the steps, which may free space on a full disk.
+        if let Err(error) = self.record_images(cluster, &inventory).await {
+            tracing::warn!(%cluster, %error, "cannot record the images of volumes");
+            action = Action::After(RETRY_INTERVAL);
         }
         for step in steps {
             // The change would make the saved memory unusable. The request wakes the cluster.
@@ -158,21 +172,65 @@ impl Provisioner {
                     self.events.warning(cluster, content, "SnapshotDeleteError", message)
                 }
                 Step::Expand { claim, .. } => self.events.warning(cluster, claim, RESIZE_FAILED, message),
-                Step::Delete(volume) => self.events.warning(cluster, volume, "VolumeFailedDelete", message),
+                Step::Delete(volume) | Step::Retain(volume) => {
+                    self.events.warning(cluster, volume, "VolumeFailedDelete", message)
+                }
                 _ => tracing::warn!(%cluster, error = message, "cannot update a volume"),
             }
         }
         Ok(action)
     }
 
+    /// Records the committed images that lack a record, for example after a crash.
+    async fn record_images(&self, cluster: &str, inventory: &Inventory) -> io::Result<()> {
+        let committed = inventory.images.iter().filter(|(_, image)| image.state == ImageState::Committed);
+        let handles: Vec<&str> = committed.map(|(handle, _)| handle.as_str()).collect();
+        if handles.is_empty() {
+            return Ok(());
+        }
+        self.options.records.record_images(cluster, &handles).await
+    }
+
+    /// Makes an image permanent, records that it must exist, and returns its size.
+    async fn commit(&self, client: &Client, files: &ImageFiles, handle: &str) -> io::Result<u64> {
+        let bytes = files.run_blocking(handle, ImageFiles::commit).await?;
+        self.options.records.record_images(client.cluster_name(), &[handle]).await?;
+        Ok(bytes)
+    }
+
+    /// Removes the record first, so that a concurrent backup does not take the image for a missing one.
+    async fn delete(&self, client: &Client, files: &ImageFiles, handle: &str) -> io::Result<()> {
+        self.options.records.forget_image(client.cluster_name(), handle).await?;
+        files.run_blocking(handle, ImageFiles::delete).await
+    }
+
+    /// Removes the record of an image that is missing, because the user deletes its object.
+    async fn forget_if_missing(&self, client: &Client, files: &ImageFiles, handle: &str) -> io::Result<()> {
+        if !stored_files::is_valid_handle(handle)
+            || files.run_blocking(handle, |files, handle| files.path(handle)?.try_exists()).await?
+        {
+            return Ok(());
+        }
+        self.options.records.require_mounted().await?;
+        self.options.records.forget_image(client.cluster_name(), handle).await
+    }
+
     async fn execute(&self, client: &Client, files: &ImageFiles, step: &Step<'_>) -> Result<(), BoxError> {
+        if matches!(step, Step::Provision { .. } | Step::Reserve { .. }) {
+            self.options.records.require_mounted().await?;
+        }
         match *step {
             Step::Provision { claim, bytes } => self.provision(client, files, claim, bytes).await?,
             Step::Expand { claim, volume, bytes } => expand(client, files, claim, volume, bytes).await?,
             Step::Reject { claim, reason, ref message } => {
                 self.events.warning(client.cluster_name(), claim, reason, message)
             }
-            Step::Commit(handle) => files.run_blocking(handle, ImageFiles::commit).await.map(drop)?,
+            Step::ReportMissing(claim) => self.report_missing(client, claim).await?,
+            Step::ReportFound(claim) => {
+                let status = json!({"conditions": [{"type": VOLUME_MISSING, "$patch": "delete"}]});
+                patch_claim_status(client, claim, status).await?;
+            }
+            Step::Commit(handle) => self.commit(client, files, handle).await.map(drop)?,
             Step::Discard(handle) => files.run_blocking(handle, ImageFiles::discard_pending).await?,
             Step::Reserve { owner, ref source, bytes } => self.reserve(client, files, owner, source, bytes).await?,
             Step::Copy(handle) => self.start_copy(client, handle),
@@ -181,28 +239,54 @@ impl Provisioner {
                 patch["metadata"]["annotations"] = json!({PROVISIONED_BY: DRIVER});
                 patches::merge(client, volume, patch).await?;
             }
-            Step::Retain(volume) => remove_volume_object(client, volume).await?,
+            Step::Retain(volume) => {
+                let handle = volume_handle(volume).unwrap_or_default();
+                let volumes = self.volumes.in_cluster(client.cluster_name());
+                if volumes.iter().filter(|other| volume_handle(other) == Some(handle)).count() <= 1 {
+                    self.forget_if_missing(client, files, handle).await?;
+                }
+                remove_volume_object(client, volume).await?;
+            }
             Step::Delete(volume) => {
                 // The cache may lag behind a user who has just changed the policy or bound the volume again.
                 if patches::is_unchanged(client, volume).await? {
-                    files.run_blocking(volume_handle(volume).unwrap_or_default(), ImageFiles::delete).await?;
+                    self.delete(client, files, volume_handle(volume).unwrap_or_default()).await?;
                     remove_volume_object(client, volume).await?;
                 }
             }
             Step::AdoptContent(content) => {
                 patches::merge(client, content, patches::add_finalizer(content)).await.map(drop)?
             }
-            Step::CompleteContent(content) => complete_content(client, files, content).await?,
+            Step::CompleteContent(content) => {
+                let bytes = self.commit(client, files, &content.handle()).await?;
+                complete_content(client, content, bytes).await?;
+            }
             Step::FailContent { content, ref message } => report_content_error(client, content, message).await?,
             Step::ReleaseContent { content, deletes_image } => {
                 if patches::is_unchanged(client, content).await? {
                     if deletes_image {
-                        files.run_blocking(&content.handle(), ImageFiles::delete).await?;
+                        self.delete(client, files, &content.handle()).await?;
+                    } else if is_snapshot_handle(&content.handle()) {
+                        self.forget_if_missing(client, files, &content.handle()).await?;
                     }
                     let patch = patches::remove_finalizers(content, &[FINALIZER, UPSTREAM_CONTENT_FINALIZER]);
                     patches::merge(client, content, patch).await?;
                 }
             }
+        }
+        Ok(())
+    }
+
+    async fn report_missing(&self, client: &Client, claim: &PersistentVolumeClaim) -> Result<(), BoxError> {
+        if objects::has_condition(claim, VOLUME_MISSING) {
+            return Ok(());
+        }
+        let condition = json!({
+            "type": VOLUME_MISSING, "status": "True", "reason": "ImageNotFound", "message": MISSING_MESSAGE,
+            "lastTransitionTime": format!("{:.0}", jiff::Timestamp::now()),
+        });
+        if patch_claim_status(client, claim, json!({"conditions": [condition]})).await? {
+            self.events.warning(client.cluster_name(), claim, VOLUME_MISSING, MISSING_MESSAGE);
         }
         Ok(())
     }
@@ -259,7 +343,7 @@ impl Provisioner {
             Err(error) if error.is_already_exists() => return Ok(()),
             created => self.volumes.observe(client.cluster_name(), &created?),
         }
-        files.run_blocking(handle, ImageFiles::commit).await?;
+        self.commit(client, files, handle).await?;
         let message = format!("Successfully provisioned volume {handle}");
         self.events.normal(client.cluster_name(), claim, "ProvisioningSucceeded", message);
         Ok(())
@@ -309,9 +393,8 @@ async fn remove_volume_object(client: &Client, volume: &PersistentVolume) -> Res
     ignore_conflict(client.delete::<PersistentVolume>("", name(&volume.metadata), &options).await).map(drop)
 }
 
-async fn complete_content(client: &Client, files: &ImageFiles, content: &Content) -> Result<(), BoxError> {
+async fn complete_content(client: &Client, content: &Content, bytes: u64) -> Result<(), BoxError> {
     let handle = content.handle();
-    let bytes = files.run_blocking(&handle, ImageFiles::commit).await?;
     let now = i64::try_from(jiff::Timestamp::now().as_nanosecond()).ok();
     let status = json!({
         "readyToUse": true, "snapshotHandle": handle, "restoreSize": bytes, "error": null,

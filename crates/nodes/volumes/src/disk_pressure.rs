@@ -7,7 +7,6 @@
 //! Storing those Events needs disk space too. The monitor therefore keeps a reserve file, and deletes it when the disk
 //! fills up. The file is needed only while nodes exist. Each node has a `NodeClaim` object.
 
-use crate::files::free_bytes;
 use api::NodeClaim;
 use controller_runtime::{EventRecorder, Informers, Store};
 use k8s_openapi::api::core::v1::Pod;
@@ -17,6 +16,7 @@ use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
+use stored_files::{ClustersDirectory, content};
 
 const RESERVE_FILE: &str = "disk-reserve";
 const RESERVE_BYTES: u64 = 32 << 20;
@@ -58,7 +58,7 @@ impl Monitor {
                 continue;
             }
             let dir = self.state_dir.clone();
-            let free = runtime::spawn_blocking(move || update_reserve(&dir, has_nodes)).await??;
+            let free = runtime::spawn_blocking(move || least_free_bytes(&dir, has_nodes)).await??;
             if free >= RECOVERED_THRESHOLD_BYTES {
                 last_reported_at = None;
             } else if last_reported_at.map_or(free < FULL_THRESHOLD_BYTES, |at| at.elapsed() >= REPEAT_INTERVAL) {
@@ -69,7 +69,7 @@ impl Monitor {
     }
 
     fn report(&self) {
-        tracing::error!(directory = %self.state_dir.display(), "the disk is full; nodes that write are paused");
+        tracing::error!(directory = %self.state_dir.display(), "the disk of the state directory or of its `clusters` is full; nodes that write are paused");
         for (key, pod) in self.pods.all() {
             let phase = pod.status.as_ref().and_then(|status| status.phase.as_deref());
             if !matches!(phase, Some("Succeeded" | "Failed")) {
@@ -79,9 +79,15 @@ impl Monitor {
     }
 }
 
+/// Updates the reserve file, and returns the free space for the nodes' disks or for volumes, whichever is less.
+fn least_free_bytes(state_dir: &Path, has_nodes: bool) -> io::Result<u64> {
+    Ok(update_reserve(state_dir, has_nodes)?.min(ClustersDirectory::new(state_dir).free_bytes()?))
+}
+
 /// Creates or deletes the reserve file, and returns the free space before the change.
 fn update_reserve(dir: &Path, has_nodes: bool) -> io::Result<u64> {
-    let (free, reserve) = (free_bytes(dir)?, dir.join(RESERVE_FILE));
+    let free = content::free_bytes(&File::open(dir)?)?;
+    let reserve = dir.join(RESERVE_FILE);
     if reserve.exists() {
         if !has_nodes || free < FULL_THRESHOLD_BYTES {
             fs::remove_file(reserve)?;

@@ -13,10 +13,11 @@ use crate::Options;
 use durable_files::{AtomicFile, StagedFile, ignore_not_found};
 use os_linux::ext4::{self, Durability};
 use std::collections::BTreeMap;
-use std::fs::{self, DirBuilder, File, TryLockError};
+use std::fs::{self, DirBuilder, File};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::DirBuilderExt;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
+use stored_files::{ClustersDirectory, Kind, is_valid_handle};
 
 const COMMITTED_EXTENSION: &str = "img";
 const PENDING_EXTENSION: &str = "pending";
@@ -24,7 +25,6 @@ const RESERVATION_PREFIX: &str = "from-";
 const COPY_PREFIX: &str = "copy-";
 /// The temporary file name of an image that is being formatted. A cluster creates only one image at a time.
 const FORMATTING_FILE: &str = "formatting";
-const MAX_HANDLE_LENGTH: usize = 63;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Image {
@@ -50,24 +50,14 @@ pub(crate) enum Format {
 #[derive(Clone, Debug)]
 pub(crate) struct ImageFiles {
     dir: PathBuf,
+    clusters_dir: ClustersDirectory,
     min_free_bytes: u64,
-}
-
-/// Whether a handle can be a file name. Tenants can write any text into a PersistentVolume.
-pub(crate) fn is_valid_handle(handle: &str) -> bool {
-    (1..=MAX_HANDLE_LENGTH).contains(&handle.len()) && handle.bytes().all(|c| c.is_ascii_alphanumeric() || c == b'-')
-}
-
-/// The space that unprivileged users have on the disk of `path`.
-pub(crate) fn free_bytes(path: &Path) -> io::Result<u64> {
-    let stats = rustix::fs::statvfs(path)?;
-    Ok(stats.f_bavail.saturating_mul(stats.f_frsize))
 }
 
 impl ImageFiles {
     pub(crate) fn new(options: &Options, cluster: &str) -> Self {
-        let dir = options.state_dir.join("clusters").join(cluster).join("volumes");
-        Self { dir, min_free_bytes: options.min_free_bytes }
+        let dir = Kind::Volumes.path(&options.state_dir, cluster);
+        Self { dir, clusters_dir: ClustersDirectory::new(&options.state_dir), min_free_bytes: options.min_free_bytes }
     }
 
     /// Runs an operation on one volume, on a blocking thread.
@@ -83,7 +73,7 @@ impl ImageFiles {
     /// The path of a committed image.
     pub(crate) fn path(&self, handle: &str) -> io::Result<PathBuf> {
         if !is_valid_handle(handle) {
-            let message = format!("a volumeHandle has 1 to {MAX_HANDLE_LENGTH} letters, digits and dashes");
+            let message = "a volumeHandle has 1 to 63 letters, digits and dashes";
             return Err(io::Error::new(ErrorKind::InvalidInput, message));
         }
         Ok(self.dir.join(handle).with_extension(COMMITTED_EXTENSION))
@@ -218,17 +208,19 @@ impl ImageFiles {
     pub(crate) fn delete(&self, handle: &str) -> io::Result<()> {
         let path = self.path(handle)?;
         self.discard_pending(handle)?;
-        let Some(file) = ignore_not_found(File::open(&path))? else { return Ok(()) };
-        file.try_lock().map_err(|error| match error {
-            TryLockError::WouldBlock => io::Error::other("the volume is still attached to a node"),
-            TryLockError::Error(error) => error,
-        })?;
+        let _lock = match ClustersDirectory::try_lock(&path) {
+            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
+            Err(error) if error.kind() == ErrorKind::WouldBlock => {
+                return Err(io::Error::other("the volume is still attached to a node"));
+            }
+            lock => lock?,
+        };
         fs::remove_file(path)?;
         durable_files::sync(&self.dir)
     }
 
     fn require_free_space(&self) -> io::Result<()> {
-        let free = free_bytes(self.dir.ancestors().find(|dir| dir.exists()).unwrap_or(&self.dir))?;
+        let free = self.clusters_dir.free_bytes()?;
         if free >= self.min_free_bytes {
             return Ok(());
         }

@@ -17,7 +17,9 @@ mod plan;
 mod service;
 pub mod snapshots;
 pub mod suspended_nodes;
+mod transfer_charge;
 
-pub use accounts::{account_bytes, charged_bytes, used_bytes};
+pub use accounts::{account_bytes, charged_bytes, image_overflow_directory, used_bytes};
 pub use copies::VolumeCopier;
 pub use service::{Options, start, start_with_copier, start_with_limits};
+pub use transfer_charge::TransferCharge;

@@ -17,6 +17,8 @@ pub(crate) const FINALIZER: &str = "disk.socialweb.computer/reclaim";
 pub(crate) const PROVISIONED_BY: &str = "pv.kubernetes.io/provisioned-by";
 /// The condition of a claim whose image has grown, until a node has grown the file system.
 pub(crate) const RESIZE_PENDING: &str = "FileSystemResizePending";
+/// The condition of a bound claim whose volume has no image on the host.
+pub(crate) const VOLUME_MISSING: &str = "VolumeMissing";
 
 type Resources = BTreeMap<String, resource::Quantity>;
 
@@ -84,11 +86,15 @@ pub(crate) fn volume_capacity(volume: &PersistentVolume) -> u64 {
 }
 
 pub(crate) fn is_resize_pending(claim: &PersistentVolumeClaim) -> bool {
+    has_condition(claim, RESIZE_PENDING)
+}
+
+pub(crate) fn has_condition(claim: &PersistentVolumeClaim, condition_type: &str) -> bool {
     claim
         .status
         .iter()
         .flat_map(|status| status.conditions.iter().flatten())
-        .any(|condition| condition.type_ == RESIZE_PENDING)
+        .any(|condition| condition.type_ == condition_type)
 }
 
 fn storage_bytes(resources: Option<&Resources>) -> u64 {

@@ -14,7 +14,7 @@ mod tests;
 use crate::accounts::Budget;
 use crate::files::{Image, ImageState};
 use crate::objects::{
-    self, FINALIZER, annotation, are_bound, claim_ref, handle_for, quantity, volume_handle, volume_name,
+    self, FINALIZER, VOLUME_MISSING, annotation, are_bound, claim_ref, handle_for, quantity, volume_handle, volume_name,
 };
 use crate::snapshots::objects::{Content, VolumeSnapshot, is_snapshot_handle};
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
@@ -67,6 +67,10 @@ pub(crate) enum Step<'a> {
     Expand { claim: &'a PersistentVolumeClaim, volume: &'a PersistentVolume, bytes: u64 },
     /// Records a warning on a claim.
     Reject { claim: &'a PersistentVolumeClaim, reason: &'static str, message: String },
+    /// Sets the condition of a bound claim whose volume has no image, unless the claim has it.
+    ReportMissing(&'a PersistentVolumeClaim),
+    /// Removes that condition.
+    ReportFound(&'a PersistentVolumeClaim),
     /// Commits a pending image whose PersistentVolume exists.
     Commit(&'a str),
     /// Removes a pending or reserved image that no object needs.
@@ -129,7 +133,25 @@ pub(crate) fn plan(inventory: &Inventory) -> Vec<Step<'_>> {
         !matches!(step, Step::Delete(volume) if volume_handle(volume).is_some_and(|handle| copy_sources.contains(handle)))
     }));
     steps.extend(requests);
+    steps.extend(plan_conditions(inventory));
     steps
+}
+
+/// Returns the steps that keep the condition [`VOLUME_MISSING`] of each claim up to date.
+fn plan_conditions(inventory: &Inventory) -> impl Iterator<Item = Step<'_>> {
+    let without_image: BTreeMap<&str, &PersistentVolume> = inventory
+        .volumes
+        .iter()
+        .filter(|volume| volume_handle(volume).is_some_and(|handle| !inventory.images.contains_key(handle)))
+        .map(|volume| (objects::name(&volume.metadata), &**volume))
+        .collect();
+    inventory.claims.iter().filter_map(move |claim| {
+        if without_image.get(volume_name(claim)).is_some_and(|volume| are_bound(volume, claim)) {
+            Some(Step::ReportMissing(claim))
+        } else {
+            objects::has_condition(claim, VOLUME_MISSING).then_some(Step::ReportFound(claim))
+        }
+    })
 }
 
 impl Inventory {
@@ -164,6 +186,10 @@ fn plan_provision<'a>(
         let is_complete = !matches!(image.state, ImageState::Reserved { .. });
         return (is_complete && inventory.reference_count(&handle) == 0)
             .then_some(Step::Provision { claim, bytes: image.bytes });
+    }
+    // The claim's volume exists, and has lost its image. A new image would be empty.
+    if inventory.reference_count(&handle) > 0 {
+        return None;
     }
     let source = match unsupported_reason(claim) {
         Some(reason) => Err(reason.to_owned()),

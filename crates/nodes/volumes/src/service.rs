@@ -22,6 +22,8 @@ use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use runtime::TaskSet;
 use std::path::PathBuf;
 use std::sync::Arc;
+use stored_files::Inventory;
+use tokio::sync::broadcast::error::RecvError;
 use tokio::sync::watch;
 
 /// The location and limits of volumes.
@@ -38,6 +40,8 @@ pub struct Options {
     pub min_free_bytes: u64,
     /// The default limits of an account.
     pub account_limits: Resources,
+    /// The records of the images that must exist.
+    pub(crate) records: Inventory,
 }
 
 impl Options {
@@ -50,7 +54,14 @@ impl Options {
             max_cluster_volumes: 128,
             min_free_bytes: 128 << 20,
             account_limits: Resources::DEFAULT_LIMITS,
+            records: Inventory::default(),
         }
+    }
+
+    /// Makes the controller record each image in `records`, for as long as the image must exist.
+    #[must_use]
+    pub fn with_inventory(self, records: Inventory) -> Self {
+        Self { records, ..self }
     }
 }
 
@@ -121,6 +132,7 @@ pub fn start_with_limits(
         binder::start(client, informers, events.clone(), tasks);
     }
     requeue_on_change(account_limits, claims.store().clone(), controller.queue().clone(), tasks);
+    requeue_on_missing_image(options.records.clone(), controller.queue().clone(), tasks);
     // The provisioner skips a cluster until it is loaded, so reconcile it again afterwards.
     let (queue, cached_claims, cached_volumes) =
         (controller.queue().clone(), claims.store().clone(), volumes.store().clone());
@@ -151,7 +163,8 @@ pub fn start_with_limits(
         })
         .spawn(tasks, Arc::new(provisioner));
     let (claims, volumes) = (claims.store().clone(), volumes.store().clone());
-    Arc::new(Attachments { client: client.clone(), claims, volumes, attacher, events, options })
+    let lookups = runtime::KeyedSemaphore::new(crate::attachments::MAX_LOOKUPS_PER_ACCOUNT);
+    Arc::new(Attachments { client: client.clone(), claims, volumes, attacher, events, options, lookups })
 }
 
 /// Enqueues every account that has a PVC when the default limits change, because a PVC may be waiting for capacity.
@@ -172,6 +185,28 @@ fn requeue_on_change(
                 }
             }
             Ok(())
+        }
+    });
+}
+
+/// Enqueues each cluster in which a backup, `doctor` or a node finds an image missing, because no watch reports that.
+fn requeue_on_missing_image(records: Inventory, queue: controller_runtime::Queue<ObjectKey>, tasks: &mut TaskSet) {
+    let Some(reports) = records.subscribe() else { return };
+    let shutdown = tasks.shutdown().clone();
+    tasks.spawn("missing volumes", runtime::TaskPolicy::Restart(runtime::BackoffOptions::default()), move || {
+        let mut reports = reports.resubscribe();
+        let queue = queue.clone();
+        let shutdown = shutdown.clone();
+        async move {
+            loop {
+                match shutdown.unless_triggered(reports.recv()).await {
+                    Some(Ok(cluster)) => {
+                        queue.add(queue_key(&cluster));
+                    }
+                    Some(Err(RecvError::Lagged(_))) => {}
+                    Some(Err(RecvError::Closed)) | None => return Ok(()),
+                }
+            }
         }
     });
 }

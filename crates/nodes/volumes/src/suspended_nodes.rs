@@ -1,7 +1,7 @@
 //! Tracks suspended nodes: their volumes must not change, and their files count toward the account's limit on volumes.
 //!
 //! The files of a node are on its host. Each node has a record in `clusters/<cluster>/suspended` instead, which all
-//! replicas can read. The functions block.
+//! replicas can read. After a resume, the record has the size of the files that the VM still holds. The functions block.
 
 use crate::accounts::queue_key;
 use api::Cluster;
@@ -39,7 +39,7 @@ impl SuspendedClusters {
 }
 
 fn directory(state_dir: &Path, cluster: &str) -> PathBuf {
-    state_dir.join("clusters").join(cluster).join("suspended")
+    stored_files::Kind::SavedMemory.path(state_dir, cluster)
 }
 
 fn path(state_dir: &Path, cluster: &str, machine: &MachineId) -> PathBuf {
@@ -71,6 +71,21 @@ pub fn release_all(state_dir: &Path, cluster: &str) -> io::Result<()> {
     ignore_not_found(fs::remove_dir_all(directory(state_dir, cluster))).map(drop)
 }
 
+/// Ends the charges for all nodes of a cluster except `machines`.
+///
+/// # Errors
+/// If a record cannot be removed.
+pub fn release_except(state_dir: &Path, cluster: &str, machines: &[MachineId]) -> io::Result<()> {
+    let kept: Vec<PathBuf> = machines.iter().map(|machine| path(state_dir, cluster, machine)).collect();
+    for entry in ignore_not_found(fs::read_dir(directory(state_dir, cluster)))?.into_iter().flatten() {
+        let record = entry?.path();
+        if !kept.contains(&record) {
+            durable_files::remove_if_exists(&record)?;
+        }
+    }
+    Ok(())
+}
+
 pub(crate) fn total_bytes(state_dir: &Path, cluster: &str) -> io::Result<u64> {
     let mut total_bytes = 0;
     for entry in ignore_not_found(fs::read_dir(directory(state_dir, cluster)))?.into_iter().flatten() {
@@ -81,4 +96,21 @@ pub(crate) fn total_bytes(state_dir: &Path, cluster: &str) -> io::Result<u64> {
         }
     }
     Ok(total_bytes)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_resumed_nodes_keep_a_charge() -> io::Result<()> {
+        let state = tempfile::tempdir()?;
+        let [resumed, discarded] = ["a", "b"].map(|id| MachineId(id.to_owned()));
+        charge(state.path(), "c", &resumed, 100)?;
+        charge(state.path(), "c", &discarded, 200)?;
+        charge(state.path(), "c", &resumed, 30)?;
+        release_except(state.path(), "c", &[resumed])?;
+        assert_eq!(total_bytes(state.path(), "c")?, 30);
+        Ok(())
+    }
 }

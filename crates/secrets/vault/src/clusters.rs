@@ -179,6 +179,19 @@ impl ClusterVaults {
         Ok(())
     }
 
+    /// Replaces all secrets of `target` with copies of those of `source`, which have passed the [`Quota`] already. Call
+    /// it again after a failure.
+    pub async fn replace_all(&self, source: &str, target: &str) -> Result<(), Error> {
+        let secrets = self.export(source).await?;
+        self.delete_all(target).await?;
+        for (path, encoded) in secrets {
+            self.0.vault.put(&entry_path(target, &path)?, encoded.expose(), Expected::Any).await?;
+            self.forget_size(target);
+            self.notify(target, &path);
+        }
+        Ok(())
+    }
+
     /// Returns the path and the unencrypted history of each secret, for [`Self::import`].
     pub async fn export(&self, cluster: &str) -> Result<Vec<(String, Secret)>, Error> {
         let mut secrets = Vec::new();

@@ -116,7 +116,7 @@ impl Controller {
     /// Returns the spec that a root must have, and its annotation. The flags are merged until it has been stored once.
     fn desired_root(&self, declared: &RootSpec, current: &RootSpec, stored: Option<&Value>) -> (Value, String) {
         let (kind, from_flags) = (declared.kind(), declared.to_json());
-        let own_annotation = || flags::annotation(&from_flags);
+        let own_annotation = || flags::annotation(&from_flags, stored.unwrap_or(&Value::Null));
         let applied_annotation = self.annotations.get(&kind).cloned();
         let Some(object) = stored else {
             // The process still runs the role, so a deleted root returns with its edits.
@@ -157,7 +157,7 @@ impl Controller {
             let annotation = flags::stored_annotation(&object).unwrap_or_default().to_owned();
             let is_first = self.annotations.insert(key.0, annotation.clone()).is_none();
             if is_first {
-                if annotation == flags::annotation(&root.to_json()) {
+                if annotation == flags::annotation(&root.to_json(), &object) {
                     self.runtime.0.state.send_modify(|state| drop(state.known_flags.insert(key.0, Some(annotation))));
                 }
                 for field in flags::overridden(&root.to_json(), &object["spec"]) {

@@ -16,9 +16,22 @@ const GROUPS: [&str; 6] = ["capacity", "signIn", "accountLimits", "scaling", "so
 /// The annotation holds the digest of a longer list, because the size of annotations is limited.
 const MAX_LITERAL_ITEMS: usize = 16;
 
-/// Returns the value of [`ANNOTATION`] for a spec that was built from flags.
-pub(crate) fn annotation(flags: &Value) -> String {
-    Value::Object(recorded_fields(flags)).to_string()
+/// Returns the value of [`ANNOTATION`] for a spec that was built from flags. It keeps the record of each group that
+/// `stored` has and the flags lack, so that the group's edits still apply when its role runs again.
+pub(crate) fn annotation(flags: &Value, stored: &Value) -> String {
+    let mut fields = recorded_fields(flags);
+    fields.extend(groups_without_flags(flags, &previous_flags(stored)));
+    Value::Object(fields).to_string()
+}
+
+fn previous_flags(stored: &Value) -> Value {
+    stored_annotation(stored).and_then(|text| serde_json::from_str(text).ok()).unwrap_or_default()
+}
+
+/// Returns the groups of `spec` whose role does not run in this process.
+fn groups_without_flags(flags: &Value, spec: &Value) -> Vec<(String, Value)> {
+    let groups = GROUPS.into_iter().filter(|group| flags[*group].is_null() && !spec[*group].is_null());
+    groups.map(|group| (group.to_owned(), spec[group].clone())).collect()
 }
 
 fn recorded_fields(flags: &Value) -> Map<String, Value> {
@@ -70,8 +83,7 @@ pub(crate) fn complete(flags: &Value, spec: &Value) -> Value {
 
 /// Returns the spec to start with, given the spec from the flags and the stored object.
 pub(crate) fn merge(flags: &Value, stored: &Value) -> Value {
-    let previous = stored_annotation(stored);
-    let previous: Value = previous.and_then(|text| serde_json::from_str(text).ok()).unwrap_or_default();
+    let previous = previous_flags(stored);
     let mut merged = flags.clone();
     for (field, value) in merged.as_object_mut().into_iter().flatten() {
         let (previous, stored) = (&previous[field], &stored["spec"][field]);
@@ -83,6 +95,9 @@ pub(crate) fn merge(flags: &Value, stored: &Value) -> Value {
         } else if OPERATOR_FIELDS.contains(&field.as_str()) || value == previous {
             value.clone_from(stored);
         }
+    }
+    for (group, value) in groups_without_flags(flags, &stored["spec"]) {
+        merged[group] = value;
     }
     merged
 }
@@ -132,6 +147,10 @@ pub(crate) fn overridden<'a>(flags: &'a Value, spec: &Value) -> Vec<&'a str> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn annotation(flags: &Value) -> String {
+        super::annotation(flags, &Value::Null)
+    }
 
     fn spec(suspend: bool, cpus: u32, memory: u32, policy: &str, identity: &str) -> Value {
         json!({
@@ -188,6 +207,18 @@ mod tests {
         let expected = json!({"suspend": true, "signIn": {"anyone": true}, "profile": {"link": true}});
         assert_eq!(merge(&flags, &stored_with(&released, &released)), expected);
         assert_eq!(complete(&flags, &released), expected);
+    }
+
+    #[test]
+    fn an_edit_outlasts_a_start_without_its_role() {
+        let with_gateway = json!({"signIn": {"anyone": true, "operators": ["a.test"]}});
+        let edited = json!({"signIn": {"anyone": false}});
+        let mut stored = stored_with(&with_gateway, &edited);
+        for flags in [json!({}), json!({}), with_gateway] {
+            let metadata = json!({"annotations": {ANNOTATION: super::annotation(&flags, &stored)}});
+            stored = json!({"metadata": metadata, "spec": merge(&flags, &stored)});
+            assert_eq!(stored["spec"], edited);
+        }
     }
 
     #[test]

@@ -1,17 +1,17 @@
 //! Reads the current objects of a deployment, and writes the desired ones.
 
-use crate::hosts::Address;
 use crate::objects::{self, Kind, Objects};
-use crate::{Error, NAMESPACE, Settings, claims};
+use crate::{Error, NAMESPACE, Settings, claims, name_of};
 use api::Cluster;
 use controller_runtime::{Client, ClientError};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-const SLEEP_AFTER_SECONDS: i32 = 15 * 60;
-/// A write conflicts if a controller has updated the object's status since it was read.
-const MAX_ATTEMPTS: usize = 8;
+pub(crate) const SLEEP_AFTER_SECONDS: i32 = 15 * 60;
+/// The [`Deployed::settings_version`] of a server that applies the memory, the CPU, the health path, the short name and
+/// the [`ClusterSettings`](crate::ClusterSettings). Earlier ones ignore them.
+pub const SETTINGS_VERSION: u32 = 1;
 
 /// The result of a run.
 #[derive(Serialize, Deserialize)]
@@ -28,22 +28,40 @@ pub struct Deployed {
     pub namespace: String,
     /// The reference of the image.
     pub image: String,
-    /// The URL in the cluster's subdomain, if the server serves Ingresses.
+    /// The URL, if the server serves Ingresses.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub url: Option<String>,
     /// The manifests. The Secret has only the values of this run.
     pub objects: Vec<Value>,
+    /// The mistakes that the run has found, but that do not prevent it.
+    #[serde(default)]
+    pub warnings: Vec<String>,
+    /// The time at which the cluster is deleted.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub expires_at: Option<Timestamp>,
+    /// Tells a client which settings the server knows.
+    #[serde(default)]
+    pub settings_version: u32,
 }
 
 impl Deployed {
+    /// The [`Release::deployed_at`](crate::Release::deployed_at) of this run.
+    pub fn deployed_at(&self) -> &str {
+        self.objects.iter().find(|object| object["kind"] == "Deployment").map_or("", objects::deployed_at)
+    }
+
     fn new(cluster: &Cluster, settings: &Settings, desired: Objects) -> Self {
+        let ingress = desired.get(&(Kind::Ingress, settings.name.clone())).unwrap_or(&Value::Null);
         Self {
-            cluster: cluster.metadata.name.clone().unwrap_or_default(),
+            cluster: name_of(cluster).to_owned(),
+            warnings: objects::volume_warnings(settings, &desired),
+            expires_at: cluster.expires_at(),
+            settings_version: SETTINGS_VERSION,
             cluster_created: false,
             name: settings.name.clone(),
             namespace: NAMESPACE.to_owned(),
             image: settings.image.clone(),
-            url: Address::of(cluster, &settings.name).map(|address| address.url),
+            url: objects::address(cluster, &settings.name, ingress).map(|address| address.url),
             objects: desired.into_values().map(|object| objects::to_manifest(object, settings)).collect(),
         }
     }
@@ -60,33 +78,34 @@ pub fn new_cluster(name: &str) -> Cluster {
 /// Returns the result of a dry run in a cluster that does not exist yet. Its subdomain is unknown.
 pub fn preview_in_new_cluster(cluster_name: &str, settings: &Settings) -> Result<Deployed, Error> {
     settings.validate()?;
-    let desired = objects::build(settings, None, &Objects::new(), Timestamp::now())?;
-    Ok(Deployed { cluster_created: true, ..Deployed::new(&new_cluster(cluster_name), settings, desired) })
+    let cluster = new_cluster(cluster_name);
+    let desired = objects::build(settings, &cluster, &Objects::new(), Timestamp::now())?;
+    Ok(Deployed { cluster_created: true, ..Deployed::new(&cluster, settings, desired) })
+}
+
+/// Like [`preview_in_new_cluster`], for a fork of the cluster to which `source` is connected.
+pub async fn preview_in_fork(source: &Client, cluster_name: &str, settings: &Settings) -> Result<Deployed, Error> {
+    let deployed = deploy(source, &new_cluster(cluster_name), settings, true).await?;
+    Ok(Deployed { cluster_created: true, ..deployed })
 }
 
 /// Creates or updates the objects in `cluster`, to which `client` must be connected. It does not wait for the rollout,
 /// and can be repeated after a failure.
 pub async fn deploy(client: &Client, cluster: &Cluster, settings: &Settings, dry_run: bool) -> Result<Deployed, Error> {
     settings.validate()?;
-    let (address, now) = (Address::of(cluster, &settings.name), Timestamp::now());
-    let mut attempts = 1;
-    loop {
+    let now = Timestamp::now();
+    crate::retry_conflicts(|| async {
         let current = read(client, settings).await?;
-        let desired = objects::build(settings, address.as_ref(), &current, now)?;
-        let written = if dry_run { Ok(()) } else { write(client, &current, &desired).await };
-        match written {
-            Ok(()) => return Ok(Deployed::new(cluster, settings, desired)),
-            Err(Error::Client(error))
-                if (error.is_conflict() || error.is_already_exists()) && attempts < MAX_ATTEMPTS =>
-            {
-                attempts += 1
-            }
-            Err(error) => return Err(error),
+        let desired = objects::build(settings, cluster, &current, now)?;
+        if !dry_run {
+            write(client, &current, &desired).await?;
         }
-    }
+        Ok(Deployed::new(cluster, settings, desired))
+    })
+    .await
 }
 
-async fn read(client: &Client, settings: &Settings) -> Result<Objects, ClientError> {
+pub(crate) async fn read(client: &Client, settings: &Settings) -> Result<Objects, ClientError> {
     let mut current = Objects::new();
     for (kind, name) in objects::keys(settings) {
         if let Some(object) = client.dynamic(kind.api_kind()).get(NAMESPACE, &name).await? {

@@ -78,6 +78,10 @@ fn describe_exit(exit: &Value) -> String {
 
 /// Returns the reason that the cluster cannot start a node for a pending Pod.
 pub fn scaling_failure(cluster: &Cluster) -> Option<Failure> {
+    let ready = cluster.status.conditions.iter().find(|condition| condition.type_ == "Ready");
+    if let Some(ready) = ready.filter(|ready| [api::SUSPENDED, api::OFFLINE].contains(&ready.reason.as_str())) {
+        return Some(Failure::new(&ready.reason, &ready.message));
+    }
     let condition = cluster.status.conditions.iter().find(|condition| condition.type_ == "Scaling")?;
     OBSTACLES.contains(&condition.reason.as_str()).then(|| Failure::new(&condition.reason, &condition.message))
 }

@@ -1,9 +1,12 @@
 //! The host names at which a deployment is served.
 
+use crate::{elements, short_names};
 use api::Cluster;
 use api::ingress::challenge_name;
+use api::short_names::REQUEST_ANNOTATION;
+use serde_json::Value;
 
-/// The address of a deployment in its cluster's subdomain.
+/// The address of a deployment: its short name, or a name in its cluster's subdomain.
 pub(crate) struct Address {
     pub(crate) host: String,
     pub(crate) url: String,
@@ -13,11 +16,57 @@ impl Address {
     /// A deployment with the name of its cluster gets the subdomain itself, and any other one a name below it. Returns
     /// `None` if the server serves no Ingresses.
     pub(crate) fn of(cluster: &Cluster, name: &str) -> Option<Self> {
-        let (scheme, authority) = cluster.status.ingress_url.as_ref()?.trim_end_matches('/').split_once("://")?;
         let has_cluster_name = cluster.metadata.name.as_deref() == Some(name);
-        let authority = if has_cluster_name { authority.to_owned() } else { format!("{name}.{authority}") };
+        Self::derive(cluster, |subdomain| {
+            Some(if has_cluster_name { subdomain.to_owned() } else { format!("{name}.{subdomain}") })
+        })
+    }
+
+    /// The address of a short name, whether or not the cluster has it.
+    pub(crate) fn of_label(cluster: &Cluster, label: &str) -> Option<Self> {
+        Self::derive(cluster, |subdomain| Some(format!("{label}.{}", subdomain.split_once('.')?.1)))
+    }
+
+    /// The address of the short name that an Ingress asks for.
+    pub(crate) fn requested(cluster: &Cluster, ingress: &Value) -> Option<Self> {
+        Self::of_label(cluster, short_names::requested(cluster, ingress).next()?)
+    }
+
+    /// The address at which an app is served. It has none while its short name is not its cluster's, or has no rule.
+    pub(crate) fn of_app(cluster: &Cluster, name: &str, ingress: &Value) -> Option<Self> {
+        if let Some(address) = Self::requested(cluster, ingress) {
+            let is_held = cluster.short_hosts().any(|host| host == address.host);
+            return (is_held && address.has_rule(ingress)).then_some(address);
+        }
+        let own = Self::of(cluster, name)?;
+        let is_in_subdomain = |host: &str| host.split('.').any(api::account::is_logical_cluster_name);
+        if cluster.is_copy() && !hosts_of(ingress).any(is_in_subdomain) {
+            return Self::inherited(cluster, ingress).or(Some(own));
+        }
+        Some(own)
+    }
+
+    /// The address at which a copy serves the short name of its source.
+    fn inherited(cluster: &Cluster, ingress: &Value) -> Option<Self> {
+        let label = ingress["metadata"]["annotations"][REQUEST_ANNOTATION].as_str()?.split(',').next()?;
+        let host = hosts_of(ingress).find(|host| host.split('.').next() == Some(label))?;
+        Self::derive(cluster, |subdomain| Some(format!("{host}.{subdomain}")))
+    }
+
+    pub(crate) fn has_rule(&self, ingress: &Value) -> bool {
+        hosts_of(ingress).any(|host| host == self.host)
+    }
+
+    fn derive(cluster: &Cluster, authority_for: impl FnOnce(&str) -> Option<String>) -> Option<Self> {
+        let (scheme, subdomain) = cluster.status.ingress_url.as_ref()?.trim_end_matches('/').split_once("://")?;
+        let authority = authority_for(subdomain)?;
         Some(Self { host: authority.split(':').next()?.to_owned(), url: format!("{scheme}://{authority}") })
     }
+}
+
+/// Returns the hosts of an Ingress's rules.
+pub(crate) fn hosts_of(ingress: &Value) -> impl Iterator<Item = &str> {
+    elements(&ingress["spec"]["rules"]).iter().filter_map(|rule| rule["host"].as_str())
 }
 
 /// Explains how to get `host` served. Returns `None` if the cluster owns it.
@@ -26,7 +75,7 @@ pub(crate) fn explain_unserved(cluster: &Cluster, host: &str) -> Option<String> 
     let wildcard = host.split_once('.').map(|(_, parent)| format!("*.{parent}"));
     let matches = |owned: &str| owned == host || Some(owned) == wildcard.as_deref();
     let is_in_subdomain = host == subdomain || host.ends_with(&format!(".{subdomain}"));
-    if is_in_subdomain || cluster.granted_hosts().chain(cluster.verified_hosts()).any(matches) {
+    if is_in_subdomain || cluster.own_hosts().any(matches) {
         return None;
     }
     let logical_cluster = cluster.status.logical_cluster.as_deref().unwrap_or_default();

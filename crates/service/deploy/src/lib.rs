@@ -4,22 +4,39 @@
 //! `getRollout` otherwise. The objects are the only state: a later run reads them, and changes the given [`Settings`].
 
 mod apply;
+mod apps;
+mod certificates;
 mod claims;
+mod cluster_settings;
+mod domains;
 mod failures;
 mod hosts;
+mod image_defaults;
+mod logs;
 mod objects;
+mod releases;
 mod rollout;
 mod settings;
+mod short_names;
 
-pub use apply::{Deployed, deploy, new_cluster, preview_in_new_cluster};
+pub use apply::{Deployed, SETTINGS_VERSION, deploy, new_cluster, preview_in_fork, preview_in_new_cluster};
+pub use apps::{App, AppDetails, AppList, DeletedApp, delete_app};
+pub use cluster_settings::ClusterSettings;
 pub use failures::{Failure, container_failure, scaling_failure};
-pub use rollout::{NO_INGRESS, Phase, Rollout, Step};
+pub use image_defaults::{ImageDefaults, ImageDocument};
+pub use logs::{LogLine, LogQuery, Logs};
+pub use releases::{Release, Rollback};
+pub use rollout::{NO_INGRESS, Phase, PreviousRelease, Rollout, Step};
 pub use settings::{Settings, Volume, check_name, default_name};
+pub use short_names::claim_short_name;
 
 use serde_json::Value;
 
 /// The namespace of all objects.
 pub const NAMESPACE: &str = "default";
+const MAX_LISTED_OBJECTS: usize = 100;
+/// A write conflicts if a controller has updated the object's status since it was read.
+const MAX_ATTEMPTS: usize = 8;
 
 /// A deployment or the reading of its rollout has failed.
 #[derive(Debug, thiserror::Error)]
@@ -42,9 +59,33 @@ pub enum Error {
     /// The cluster has no Deployment with this name.
     #[error("the cluster has no Deployment {0:?}")]
     NotFound(String),
+    /// The cluster has no Deployment with this name that `deploy` has created.
+    #[error("the cluster has no app {0:?}; `app list` shows all apps and their clusters")]
+    NoApp(String),
     /// The cluster refused a request, or did not respond.
     #[error(transparent)]
     Client(#[from] controller_runtime::ClientError),
+}
+
+/// Repeats a read and a write while they conflict with another writer.
+async fn retry_conflicts<T, F: Future<Output = Result<T, Error>>>(attempt: impl Fn() -> F) -> Result<T, Error> {
+    for _ in 1..MAX_ATTEMPTS {
+        match attempt().await {
+            Err(Error::Client(error)) if error.is_conflict() || error.is_already_exists() => {}
+            result => return result,
+        }
+    }
+    attempt().await
+}
+
+/// Returns the path that lists the first objects with the labels of `selector`.
+fn list_path(api_prefix: &str, plural: &str, selector: &str) -> String {
+    let selector = controller_runtime::encode(selector);
+    format!("{api_prefix}/namespaces/{NAMESPACE}/{plural}?limit={MAX_LISTED_OBJECTS}&labelSelector={selector}")
+}
+
+fn name_of(cluster: &api::Cluster) -> &str {
+    cluster.metadata.name.as_deref().unwrap_or_default()
 }
 
 /// Returns the elements of an array, or none for any other value.

@@ -3,10 +3,12 @@
 //! An existing object is edited rather than generated again, so that changes from kubectl or the console are kept.
 
 use crate::hosts::Address;
-use crate::{Error, NAMESPACE, Settings, Volume, elements, text};
+use crate::{Error, NAMESPACE, Settings, Volume, elements, short_names, text};
+use api::Cluster;
 use apimachinery::quantity::Quantity;
 use data_encoding::{BASE64, HEXLOWER};
 use jiff::Timestamp;
+use node_api::volume::SEED_VOLUMES_ANNOTATION;
 use ring::digest::{SHA256, digest};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -16,6 +18,8 @@ const MANAGED_BY_LABEL: &str = "app.kubernetes.io/managed-by";
 const MANAGER: &str = "socialweb-computer";
 /// Changes the Pod template at each run, so that the Pods also get new secret values and a tag's new image.
 const DEPLOYED_AT_ANNOTATION: &str = "socialweb.computer/deployed-at";
+/// On a Deployment, identifies the last earlier release whose rollout has finished.
+const LAST_COMPLETE_ANNOTATION: &str = "socialweb.computer/last-complete-release";
 const REDIRECT_ANNOTATION: &str = "nginx.ingress.kubernetes.io/ssl-redirect";
 pub(crate) const CONTAINER: &str = "app";
 pub(crate) const PORT_NAME: &str = "http";
@@ -67,7 +71,7 @@ pub(crate) fn keys(settings: &Settings) -> Vec<(Kind, String)> {
 /// Returns the desired objects. `current` holds those of [`keys`] that exist.
 pub(crate) fn build(
     settings: &Settings,
-    address: Option<&Address>,
+    cluster: &Cluster,
     current: &Objects,
     now: Timestamp,
 ) -> Result<Objects, Error> {
@@ -79,6 +83,7 @@ pub(crate) fn build(
             continue;
         }
         let mut object = match existing {
+            Some(claim) if *kind == Kind::PersistentVolumeClaim => adopt_claim(name, claim, settings)?,
             Some(object) => check_editable(*kind, name, object)?.clone(),
             None => new_object(*kind, name, settings),
         };
@@ -87,7 +92,7 @@ pub(crate) fn build(
             Kind::PersistentVolumeClaim => edit_claim(&mut object, name, settings)?,
             Kind::Deployment => edit_deployment(&mut object, settings, now)?,
             Kind::Service => {}
-            Kind::Ingress => edit_ingress(&mut object, settings, address),
+            Kind::Ingress => edit_ingress(&mut object, settings, cluster),
         }
         desired.insert(key, object);
     }
@@ -108,13 +113,26 @@ pub(crate) fn to_manifest(mut object: Value, settings: &Settings) -> Value {
     object
 }
 
-fn is_managed(object: &Value) -> bool {
+pub(crate) fn managed_selector() -> String {
+    format!("{MANAGED_BY_LABEL}={MANAGER}")
+}
+
+pub(crate) fn is_managed(object: &Value) -> bool {
     object["metadata"]["labels"][MANAGED_BY_LABEL] == MANAGER
 }
 
-fn check_editable<'a>(kind: Kind, name: &str, object: &'a Value) -> Result<&'a Value, Error> {
+/// The name of a claim has a hash of the app and the path, so a claim with that name was restored for this app.
+fn adopt_claim(name: &str, claim: &Value, settings: &Settings) -> Result<Value, Error> {
+    let mut claim = claim.clone();
+    claim["metadata"]["labels"][NAME_LABEL] = settings.name.as_str().into();
+    claim["metadata"]["labels"][MANAGED_BY_LABEL] = MANAGER.into();
+    check_editable(Kind::PersistentVolumeClaim, name, &claim)?;
+    Ok(claim)
+}
+
+pub(crate) fn check_editable<'a>(kind: Kind, name: &str, object: &'a Value) -> Result<&'a Value, Error> {
     let problem = if !is_managed(object) {
-        "exists, and `deploy` did not create it; choose another name, or delete it"
+        "exists, and `deploy` did not create it; choose another name or another cluster"
     } else if !object["metadata"]["deletionTimestamp"].is_null() {
         "is being deleted; try again when it is gone"
     } else {
@@ -140,7 +158,7 @@ fn new_object(kind: Kind, name: &str, settings: &Settings) -> Value {
                 "enableServiceLinks": false,
                 "containers": [{
                     "name": CONTAINER,
-                    "readinessProbe": {"tcpSocket": {"port": PORT_NAME}, "periodSeconds": 1},
+                    "readinessProbe": readiness_probe(""),
                     "resources": {"requests": {"cpu": "100m", "memory": "64Mi"}},
                 }],
             }},
@@ -154,6 +172,13 @@ fn new_object(kind: Kind, name: &str, settings: &Settings) -> Value {
     object["kind"] = format!("{kind:?}").into();
     object["metadata"] = json!({"name": name, "namespace": NAMESPACE, "labels": labels});
     object
+}
+
+fn readiness_probe(health_path: &str) -> Value {
+    if health_path.is_empty() {
+        return json!({"tcpSocket": {"port": PORT_NAME}, "periodSeconds": 1});
+    }
+    json!({"httpGet": {"port": PORT_NAME, "path": health_path}, "periodSeconds": 1, "timeoutSeconds": 5})
 }
 
 fn rolling_update() -> Value {
@@ -199,11 +224,15 @@ fn edit_claim(claim: &mut Value, name: &str, settings: &Settings) -> Result<(), 
 }
 
 fn edit_deployment(deployment: &mut Value, settings: &Settings, now: Timestamp) -> Result<(), Error> {
+    record_complete_release(deployment);
     let spec = &mut deployment["spec"];
     if let Some(replicas) = settings.replicas {
         spec["replicas"] = replicas.into();
     }
     spec["template"]["metadata"]["annotations"][DEPLOYED_AT_ANNOTATION] = now.to_string().into();
+    if !settings.volumes.is_empty() {
+        spec["template"]["metadata"]["annotations"][SEED_VOLUMES_ANNOTATION] = "true".into();
+    }
     let pod = &mut spec["template"]["spec"];
     if let Some(architecture) = settings.architecture {
         pod["nodeSelector"]["kubernetes.io/arch"] = json!(architecture);
@@ -215,13 +244,68 @@ fn edit_deployment(deployment: &mut Value, settings: &Settings, now: Timestamp) 
     edit_container(&mut pod["containers"][index], settings)?;
     let had_claims = has_claims(pod);
     edit_volumes(pod, index, settings);
-    // Two releases must not write to a volume at the same time.
-    match (had_claims, has_claims(pod)) {
+    update_strategy(spec, had_claims);
+    Ok(())
+}
+
+pub(crate) fn replace_template(deployment: &mut Value, template: Value) {
+    record_complete_release(deployment);
+    let spec = &mut deployment["spec"];
+    let had_claims = has_claims(&spec["template"]["spec"]);
+    spec["template"] = template;
+    update_strategy(spec, had_claims);
+}
+
+/// Two releases must not write to a volume at the same time.
+fn update_strategy(spec: &mut Value, had_claims: bool) {
+    match (had_claims, has_claims(&spec["template"]["spec"])) {
         (false, true) => spec["strategy"] = json!({"type": "Recreate"}),
         (true, false) => spec["strategy"] = rolling_update(),
         _ => {}
     }
-    Ok(())
+}
+
+/// Call this before the release is replaced. The condition stays while the cluster sleeps.
+fn record_complete_release(deployment: &mut Value) {
+    let mut conditions = elements(&deployment["status"]["conditions"]).iter();
+    if is_observed(deployment) && conditions.any(|condition| condition["reason"] == "NewReplicaSetAvailable") {
+        deployment["metadata"]["annotations"][LAST_COMPLETE_ANNOTATION] = deployed_at(deployment).into();
+    }
+}
+
+pub(crate) fn last_complete_release(deployment: &Value) -> Option<&str> {
+    deployment["metadata"]["annotations"][LAST_COMPLETE_ANNOTATION].as_str()
+}
+
+pub(crate) fn is_observed(deployment: &Value) -> bool {
+    deployment["status"]["observedGeneration"].as_i64() >= deployment["metadata"]["generation"].as_i64()
+}
+
+/// Identifies the release of a Deployment or a ReplicaSet.
+pub(crate) fn deployed_at(workload: &Value) -> &str {
+    text(&workload["spec"]["template"]["metadata"]["annotations"][DEPLOYED_AT_ANNOTATION])
+}
+
+/// Returns the app's container, or its status, in a list of either. Returns null if it is missing.
+pub(crate) fn find_container(list: &Value) -> &Value {
+    elements(list).iter().find(|container| container["name"] == CONTAINER).unwrap_or(&Value::Null)
+}
+
+/// Returns the path and the claim of each persistent volume of the app's container.
+pub(crate) fn persistent_mounts(pod: &Value) -> impl Iterator<Item = (&str, &str)> {
+    let claims = elements(&pod["volumes"]).iter().filter(|volume| volume["persistentVolumeClaim"].is_object());
+    let claims: BTreeMap<&str, &str> =
+        claims.map(|volume| (text(&volume["name"]), text(&volume["persistentVolumeClaim"]["claimName"]))).collect();
+    let mounts = elements(&find_container(&pod["containers"])["volumeMounts"]).iter();
+    mounts.filter_map(move |mount| Some((text(&mount["mountPath"]), *claims.get(text(&mount["name"]))?)))
+}
+
+/// Compares the volumes that the image declares with the mounts of the `desired` Deployment.
+pub(crate) fn volume_warnings(settings: &Settings, desired: &Objects) -> Vec<String> {
+    let Some(defaults) = &settings.image_defaults else { return Vec::new() };
+    let Some(deployment) = desired.get(&(Kind::Deployment, settings.name.clone())) else { return Vec::new() };
+    let mounts: Vec<&str> = persistent_mounts(&deployment["spec"]["template"]["spec"]).map(|(path, _)| path).collect();
+    defaults.volume_warnings(&mounts)
 }
 
 fn edit_container(container: &mut Value, settings: &Settings) -> Result<(), Error> {
@@ -233,6 +317,17 @@ fn edit_container(container: &mut Value, settings: &Settings) -> Result<(), Erro
     if let Some(command) = &settings.command {
         remove(container, "args");
         edit_list(container, "command", |words| *words = command.iter().map(|word| escape(word).into()).collect());
+    }
+    if let Some(memory_mib) = settings.memory_mib {
+        for bound in ["requests", "limits"] {
+            container["resources"][bound]["memory"] = format!("{memory_mib}Mi").into();
+        }
+    }
+    if let Some(cpu_millis) = settings.cpu_millis {
+        container["resources"]["requests"]["cpu"] = format!("{cpu_millis}m").into();
+    }
+    if let Some(path) = &settings.health_path {
+        container["readinessProbe"] = readiness_probe(path);
     }
     edit_port(container, settings)?;
     edit_list(container, "env", |variables| {
@@ -252,9 +347,10 @@ fn edit_container(container: &mut Value, settings: &Settings) -> Result<(), Erro
 /// Sets the port. The variable `PORT` follows it, unless the user has changed or removed that variable.
 fn edit_port(container: &mut Value, settings: &Settings) -> Result<(), Error> {
     let old_port = http_port(container);
-    let Some(port) = settings.port else {
-        let message = "the first deployment needs the port on which the container serves HTTP, such as 8080";
-        return old_port.map(drop).ok_or_else(|| Error::Invalid(message.to_owned()));
+    let port = match (settings.port, old_port) {
+        (Some(port), _) => port,
+        (None, Some(_)) => return Ok(()),
+        (None, None) => settings.image_defaults.clone().unwrap_or_default().only_port()?,
     };
     edit_list(container, "ports", |ports| upsert(ports, "name", json!({"name": PORT_NAME, "containerPort": port})));
     edit_list(container, "env", |variables| {
@@ -270,7 +366,7 @@ pub(crate) fn http_port(container: &Value) -> Option<u64> {
     elements(&container["ports"]).iter().find(|port| port["name"] == PORT_NAME)?["containerPort"].as_u64()
 }
 
-fn has_claims(pod: &Value) -> bool {
+pub(crate) fn has_claims(pod: &Value) -> bool {
     elements(&pod["volumes"]).iter().any(|volume| volume["persistentVolumeClaim"].is_object())
 }
 
@@ -299,7 +395,18 @@ fn edit_volumes(pod: &mut Value, container_index: usize, settings: &Settings) {
     });
 }
 
-fn edit_ingress(ingress: &mut Value, settings: &Settings, address: Option<&Address>) {
+/// Returns the address for which an Ingress gets a rule.
+pub(crate) fn address(cluster: &Cluster, name: &str, ingress: &Value) -> Option<Address> {
+    Address::requested(cluster, ingress).or_else(|| Address::of(cluster, name))
+}
+
+/// With a short name, an app gets no new host in the cluster's subdomain, which might need a certificate of its own.
+fn edit_ingress(ingress: &mut Value, settings: &Settings, cluster: &Cluster) {
+    if let Some(label) = &settings.short_name {
+        short_names::edit_ingress(ingress, cluster, label);
+    }
+    let address = address(cluster, &settings.name, ingress);
+    let address = address.as_ref();
     let is_new = ingress["metadata"]["uid"].is_null();
     if is_new && address.is_some_and(|address| address.url.starts_with("https:")) {
         ingress["metadata"]["annotations"][REDIRECT_ANNOTATION] = "true".into();

@@ -1,23 +1,27 @@
 //! Reports the progress of a Deployment's newest revision, or the cause of its failure.
 
+use crate::certificates::State;
 use crate::hosts::{Address, explain_unserved};
-use crate::objects::{CONTAINER, Kind, NAME_LABEL, http_port};
-use crate::{Error, NAMESPACE, check_name, container_failure, elements, scaling_failure, text};
+use crate::objects::{
+    self, CONTAINER, Kind, NAME_LABEL, PORT_NAME, deployed_at, find_container, has_claims, http_port, is_observed,
+};
+use crate::releases::{self, HASH_LABEL};
+use crate::{
+    Error, NAMESPACE, certificates, check_name, container_failure, elements, list_path, scaling_failure, short_names,
+    text,
+};
 use api::Cluster;
 use controller_runtime::{Client, ClientError, encode};
 use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-const REVISION_ANNOTATION: &str = "deployment.kubernetes.io/revision";
-const HASH_LABEL: &str = "pod-template-hash";
 /// The Cluster's condition may describe an earlier Pod until the scaler has seen the new one.
 const SCALER_DELAY: SignedDuration = SignedDuration::from_secs(5);
 /// The time for a running container to open its port.
 const PORT_TIMEOUT: SignedDuration = SignedDuration::from_secs(120);
 /// The time for the Ingress controller to accept an Ingress.
 const ROUTE_TIMEOUT: SignedDuration = SignedDuration::from_secs(30);
-const MAX_LISTED_OBJECTS: usize = 100;
 const MAX_WARNINGS: usize = 16;
 const LOG_LINES: usize = 20;
 const MAX_LOG_BYTES: usize = 16 << 10;
@@ -52,8 +56,21 @@ pub enum Step {
     Done,
 }
 
+/// The release before one whose Pods are not ready.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum PreviousRelease {
+    /// It has ready Pods, which get the traffic.
+    Serving,
+    /// It was stopped first, because the app has a volume.
+    Stopped,
+    /// It has no ready Pod.
+    NotReady,
+}
+
 /// The state of a rollout.
 #[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
 #[non_exhaustive]
 pub struct Rollout {
     /// The outcome so far.
@@ -62,7 +79,7 @@ pub struct Rollout {
     pub step: Step,
     /// A description of the step, or the cause of the failure.
     pub message: String,
-    /// The URL in the cluster's subdomain, if the server serves Ingresses.
+    /// The URL, if the app has one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub url: Option<String>,
     /// The Pod that has failed.
@@ -73,6 +90,18 @@ pub struct Rollout {
     pub log: Option<String>,
     /// The reasons that a host name is not served.
     pub warnings: Vec<String>,
+    /// The [`Release::deployed_at`](crate::Release::deployed_at) of the release that this state describes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub deployed_at: Option<String>,
+    /// The state of the previous release, if there is one and the new Pods are not ready.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub previous_release: Option<PreviousRelease>,
+    /// The path that a ready Pod serves successfully.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub health_path: Option<String>,
+    /// Whether the only failure is the server's last attempt to obtain a certificate for the URL.
+    #[serde(default)]
+    pub lacks_certificate: bool,
 }
 
 /// The objects from which a [`Rollout`] follows.
@@ -83,6 +112,8 @@ struct Snapshot<'a> {
     pods: Vec<Value>,
     /// Null if there is none.
     ingress: Value,
+    certificate_events: Vec<Value>,
+    has_previous_release: bool,
     now: Timestamp,
 }
 
@@ -94,9 +125,21 @@ impl Rollout {
             (client.dynamic(Kind::Deployment.api_kind()), client.dynamic(Kind::Ingress.api_kind()));
         let (deployment, ingress) = tokio::try_join!(deployments.get(NAMESPACE, name), ingresses.get(NAMESPACE, name))?;
         let deployment = deployment.ok_or_else(|| Error::NotFound(name.to_owned()))?;
-        let pods = if has_new_pods(&deployment) { read_new_pods(client, name).await? } else { Vec::new() };
-        let snapshot =
-            Snapshot { cluster, deployment, pods, ingress: ingress.unwrap_or_default(), now: Timestamp::now() };
+        let ingress = ingress.unwrap_or_default();
+        let replica_sets = releases::list(client, &deployment).await?;
+        let pods = match replica_sets.first() {
+            Some(newest) if has_new_pods(&deployment) => read_pods(client, name, newest).await?,
+            _ => Vec::new(),
+        };
+        let snapshot = Snapshot {
+            certificate_events: certificates::read_events(client, &ingress).await?,
+            has_previous_release: releases::previous(&deployment, &replica_sets).is_some(),
+            now: Timestamp::now(),
+            cluster,
+            deployment,
+            pods,
+            ingress,
+        };
         let mut rollout = snapshot.assess();
         // Reading a log would wake a suspended cluster.
         if let Some(pod) = rollout.pod.as_ref().filter(|_| !cluster.is_asleep()) {
@@ -106,7 +149,19 @@ impl Rollout {
     }
 
     fn new(phase: Phase, step: Step, message: impl Into<String>) -> Self {
-        Self { phase, step, message: message.into(), url: None, pod: None, log: None, warnings: Vec::new() }
+        Self {
+            phase,
+            step,
+            message: message.into(),
+            url: None,
+            pod: None,
+            log: None,
+            warnings: Vec::new(),
+            deployed_at: None,
+            previous_release: None,
+            health_path: None,
+            lacks_certificate: false,
+        }
     }
 
     fn progressing(step: Step, message: impl Into<String>) -> Self {
@@ -118,29 +173,14 @@ impl Rollout {
     }
 }
 
-fn is_observed(deployment: &Value) -> bool {
-    deployment["status"]["observedGeneration"].as_i64() >= deployment["metadata"]["generation"].as_i64()
-}
-
 /// Until this is true, the newest ReplicaSet may be that of the previous revision.
 fn has_new_pods(deployment: &Value) -> bool {
     is_observed(deployment) && deployment["status"]["updatedReplicas"].as_u64() > Some(0)
 }
 
-async fn read_new_pods(client: &Client, name: &str) -> Result<Vec<Value>, ClientError> {
-    let list = |prefix: &str, plural: &str, selector: &str| {
-        format!(
-            "{prefix}/namespaces/{NAMESPACE}/{plural}?limit={MAX_LISTED_OBJECTS}&labelSelector={}",
-            encode(selector)
-        )
-    };
-    let selector = format!("{NAME_LABEL}={name}");
-    let sets: Value = client.get_json(&list("/apis/apps/v1", "replicasets", &selector)).await?;
-    let revision = |set: &&Value| text(&set["metadata"]["annotations"][REVISION_ANNOTATION]).parse::<u64>().ok();
-    let owned = elements(&sets["items"]).iter().filter(|set| set["metadata"]["ownerReferences"][0]["name"] == name);
-    let Some(newest) = owned.max_by_key(revision) else { return Ok(Vec::new()) };
-    let selector = format!("{selector},{HASH_LABEL}={}", text(&newest["metadata"]["labels"][HASH_LABEL]));
-    let pods: Value = client.get_json(&list("/api/v1", "pods", &selector)).await?;
+async fn read_pods(client: &Client, name: &str, replica_set: &Value) -> Result<Vec<Value>, ClientError> {
+    let selector = format!("{NAME_LABEL}={name},{HASH_LABEL}={}", text(&replica_set["metadata"]["labels"][HASH_LABEL]));
+    let pods: Value = client.get_json(&list_path("/api/v1", "pods", &selector)).await?;
     Ok(elements(&pods["items"]).to_vec())
 }
 
@@ -162,20 +202,53 @@ async fn read_log(client: &Client, pod: &str) -> Option<String> {
 
 impl Snapshot<'_> {
     fn assess(&self) -> Rollout {
-        let address = Address::of(self.cluster, text(&self.deployment["metadata"]["name"]));
+        let name = text(&self.deployment["metadata"]["name"]);
+        let address = Address::of_app(self.cluster, name, &self.ingress);
+        let address = address.or_else(|| objects::address(self.cluster, name, &self.ingress));
         let mut rollout = match &address {
             _ if self.deployment["spec"]["replicas"] == 0 => {
                 Rollout::failed(Step::Node, "the Deployment is scaled to 0; set its replicas to 1 or more")
             }
-            _ if !self.is_complete() => self.assess_pods(),
-            Some(_) => self.assess_route(),
+            _ if self.deployment["spec"]["paused"] == true && !self.is_complete() => {
+                Rollout::failed(Step::Node, "the Deployment is paused; run `kubectl rollout resume`")
+            }
+            _ if !self.is_complete() => Rollout { previous_release: self.previous_release(), ..self.assess_pods() },
+            Some(address) => self.assess_route(address),
             None => Rollout::new(Phase::Ready, Step::Done, "the Pods are ready"),
         };
-        let hosts = elements(&self.ingress["spec"]["rules"]).iter().filter_map(|rule| rule["host"].as_str());
-        rollout.warnings = hosts.filter_map(|host| explain_unserved(self.cluster, host)).take(MAX_WARNINGS).collect();
+        let domains = crate::hosts::hosts_of(&self.ingress)
+            .filter(|host| address.as_ref().is_none_or(|address| address.host != *host));
+        let explain = |host| explain_unserved(self.cluster, host).or_else(|| self.certificate_failure(host));
+        rollout.warnings = domains.filter_map(explain).take(MAX_WARNINGS).collect();
         rollout.warnings.extend(address.is_none().then(|| NO_INGRESS.to_owned()));
-        rollout.url = address.map(|address| address.url);
+        rollout.url = Address::of_app(self.cluster, name, &self.ingress).map(|address| address.url);
+        rollout.deployed_at = Some(deployed_at(&self.deployment).to_owned());
+        rollout.health_path = health_path(&self.deployment["spec"]["template"]).map(str::to_owned);
         rollout
+    }
+
+    fn certificate_failure(&self, host: &str) -> Option<String> {
+        match certificates::state(&self.certificate_events, host, self.now) {
+            State::Failed(message) => Some(message.to_owned()),
+            _ => None,
+        }
+    }
+
+    fn previous_release(&self) -> Option<PreviousRelease> {
+        if !self.has_previous_release {
+            return None;
+        }
+        let is_ready = |pod: &&Value| find_container(&pod["status"]["containerStatuses"])["ready"] == true;
+        let ready_new_pods = self.pods.iter().filter(is_ready).count() as u64;
+        let spec = &self.deployment["spec"];
+        // With this strategy, the status may still count a new Pod that has just crashed.
+        if spec["strategy"]["type"] == "Recreate" && has_claims(&spec["template"]["spec"]) {
+            Some(PreviousRelease::Stopped)
+        } else if self.deployment["status"]["readyReplicas"].as_u64().unwrap_or(0) > ready_new_pods {
+            Some(PreviousRelease::Serving)
+        } else {
+            Some(PreviousRelease::NotReady)
+        }
     }
 
     fn is_complete(&self) -> bool {
@@ -185,7 +258,24 @@ impl Snapshot<'_> {
             && ["replicas", "updatedReplicas", "availableReplicas"].into_iter().all(is_desired)
     }
 
-    fn assess_route(&self) -> Rollout {
+    fn assess_route(&self, address: &Address) -> Rollout {
+        let host = &address.host;
+        if Address::of_app(self.cluster, text(&self.deployment["metadata"]["name"]), &self.ingress).is_none() {
+            return match short_names::refusal(self.cluster, host) {
+                Some(cause) => Rollout::failed(Step::Route, cause),
+                None if self.cluster.short_hosts().any(|held| held == host) => {
+                    Rollout::failed(Step::Route, format!("the Ingress has no rule for {host}; deploy again"))
+                }
+                None => Rollout::progressing(Step::Route, format!("waiting until the cluster has {host}")),
+            };
+        }
+        match certificates::state(&self.certificate_events, host, self.now) {
+            State::Failed(message) => {
+                return Rollout { lacks_certificate: true, ..Rollout::failed(Step::Route, message) };
+            }
+            State::Ordered(message) => return Rollout::progressing(Step::Route, message),
+            State::Available => {}
+        }
         if !elements(&self.ingress["status"]["loadBalancer"]["ingress"]).is_empty() {
             return Rollout::new(Phase::Ready, Step::Done, "the Pods are ready, and the Ingress is served");
         }
@@ -200,9 +290,6 @@ impl Snapshot<'_> {
 
     /// Reports a failure if there is one, and otherwise the Pod that is furthest behind.
     fn assess_pods(&self) -> Rollout {
-        if self.deployment["spec"]["paused"] == true {
-            return Rollout::failed(Step::Node, "the Deployment is paused; run `kubectl rollout resume`");
-        }
         let conditions = elements(&self.deployment["status"]["conditions"]);
         if is_observed(&self.deployment)
             && let Some(failure) = conditions.iter().find(|condition| condition["type"] == "ReplicaFailure")
@@ -233,18 +320,23 @@ impl Snapshot<'_> {
         let container = find_container(&pod["status"]["containerStatuses"]);
         let running = &container["state"]["running"];
         let port = http_port(find_container(&pod["spec"]["containers"])).unwrap_or_default();
+        let health_check = health_path(pod).map(|path| format!(" and serves {path}")).unwrap_or_default();
         if container["ready"] == true {
             Rollout::progressing(Step::Route, "moving the traffic to the new Pods")
         } else if running.is_null() {
             Rollout::progressing(Step::Image, "pulling the image and starting the container")
         } else if self.is_older_than(&running["startedAt"], PORT_TIMEOUT) {
             let message = format!(
-                "the container is not ready after {} s; check that it listens on 0.0.0.0:{port}, or change the port",
+                "the container is not ready after {} s; check that it listens on 0.0.0.0:{port}{health_check}, or \
+                 change the port",
                 PORT_TIMEOUT.as_secs()
             );
             failed(Step::Port, message)
         } else {
-            Rollout::progressing(Step::Port, format!("waiting until the container listens on port {port}"))
+            Rollout::progressing(
+                Step::Port,
+                format!("waiting until the container listens on port {port}{health_check}"),
+            )
         }
     }
 
@@ -263,8 +355,10 @@ impl Snapshot<'_> {
     }
 }
 
-fn find_container(list: &Value) -> &Value {
-    elements(list).iter().find(|container| container["name"] == CONTAINER).unwrap_or(&Value::Null)
+/// Returns the path of the HTTP readiness probe of a Pod or a Pod template.
+fn health_path(pod: &Value) -> Option<&str> {
+    let probe = &find_container(&pod["spec"]["containers"])["readinessProbe"]["httpGet"];
+    if probe["port"] == PORT_NAME { probe["path"].as_str() } else { None }
 }
 
 #[cfg(test)]

@@ -1,10 +1,11 @@
 //! The input of a deployment, and its validation.
 
-use crate::Error;
+use crate::{Error, ImageDefaults, domains};
 use apimachinery::validation::dns1035_label;
 use oci::{Architecture, DEFAULT_REGISTRY, Reference};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
 
 /// Leaves room for the suffixes of Pods and claims.
 const MAX_NAME_BYTES: usize = 40;
@@ -15,6 +16,8 @@ const MAX_VARIABLE_NAME_BYTES: usize = 253;
 const MAX_VALUE_BYTES: usize = 64 << 10;
 const MAX_VOLUMES: usize = 8;
 const MAX_PATH_BYTES: usize = 1024;
+const MEMORY_MIB: RangeInclusive<u32> = 16..=1 << 20;
+const CPU_MILLIS: RangeInclusive<u32> = 1..=256_000;
 /// The server orders certificates for 16 hosts of an Ingress, one of which is in the cluster's subdomain.
 const MAX_DOMAINS: usize = 15;
 
@@ -27,7 +30,7 @@ pub struct Settings {
     pub name: String,
     /// The image reference.
     pub image: String,
-    /// The port on which the container serves HTTP. The first run needs it.
+    /// The port on which the container serves HTTP. The first run needs it, unless the image exposes exactly one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub port: Option<u32>,
     /// Environment variables.
@@ -44,11 +47,26 @@ pub struct Settings {
     pub architecture: Option<Architecture>,
     /// Host names to serve besides the one in the cluster's subdomain.
     pub domains: Vec<String>,
+    /// The label of the app's URL, directly below the server's domain. An empty one releases the present label.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub short_name: Option<String>,
     /// Replaces the image's entrypoint and arguments. An empty list restores them.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub command: Option<Vec<String>>,
     /// The variables, mount paths and domains to remove.
     pub unset: BTreeSet<String>,
+    /// The memory that each Pod reserves, which is also its limit.
+    #[serde(rename = "memoryMiB", skip_serializing_if = "Option::is_none")]
+    pub memory_mib: Option<u32>,
+    /// The CPU time that each Pod reserves, in thousandths of a CPU.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub cpu_millis: Option<u32>,
+    /// A Pod is ready while a GET request for this path succeeds. With an empty path, an open port suffices.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub health_path: Option<String>,
+    /// The declarations of the image, if the caller has read them.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub image_defaults: Option<ImageDefaults>,
 }
 
 /// A persistent volume and its mount point.
@@ -93,6 +111,18 @@ pub fn check_name(name: &str) -> Result<(), Error> {
 }
 
 impl Settings {
+    /// Converts pasted addresses among the domains to host names.
+    pub fn normalize_domains(&mut self) {
+        for domain in &mut self.domains {
+            *domain = domains::normalize(domain);
+        }
+        // The name of a variable can contain a dot too, so the original spelling stays.
+        let looks_like_domain = |item: &&String| item.contains("://") || !item.is_ascii();
+        let domains: Vec<String> =
+            self.unset.iter().filter(looks_like_domain).map(|item| domains::normalize(item)).collect();
+        self.unset.extend(domains);
+    }
+
     /// Makes the checks that need no cluster. No error contains the value of a variable.
     pub fn validate(&self) -> Result<(), Error> {
         // Each of the two can be derived from the other. An invalid image yields an empty name.
@@ -112,6 +142,10 @@ impl Settings {
         require(self.command.iter().flatten().all(|word| !word.contains('\0')), || {
             "the command must not contain a NUL character".to_owned()
         })?;
+        if let Some(label) = self.short_name.as_deref().filter(|label| !label.is_empty()) {
+            api::short_names::check_label(label).map_err(|rule| Error::Invalid(rule.to_owned()))?;
+        }
+        self.validate_container()?;
         self.validate_variables()?;
         self.validate_volumes()?;
         self.validate_domains()?;
@@ -127,6 +161,21 @@ impl Settings {
     /// Whether a variable, a mount path or a domain is to be removed.
     pub(crate) fn is_unset(&self, item: &str) -> bool {
         !item.is_empty() && self.unset.iter().any(|unset| unset.trim_end_matches('/') == item)
+    }
+
+    fn validate_container(&self) -> Result<(), Error> {
+        require(self.memory_mib.is_none_or(|memory| MEMORY_MIB.contains(&memory)), || {
+            "the memory must be from 16Mi to 1024Gi".to_owned()
+        })?;
+        require(self.cpu_millis.is_none_or(|cpu| CPU_MILLIS.contains(&cpu)), || {
+            "the CPU must be from 0.001 to 256".to_owned()
+        })?;
+        let is_path = |path: &str| {
+            path.starts_with('/') && path.len() <= MAX_PATH_BYTES && path.bytes().all(|byte| byte.is_ascii_graphic())
+        };
+        require(self.health_path.as_deref().is_none_or(|path| path.is_empty() || is_path(path)), || {
+            "the health path must start with a slash, such as /healthz, and have only ASCII without spaces".to_owned()
+        })
     }
 
     fn validate_variables(&self) -> Result<(), Error> {
@@ -167,7 +216,7 @@ impl Settings {
         require(self.domains.len() <= MAX_DOMAINS, || format!("one run can add at most {MAX_DOMAINS} domains"))?;
         let is_domain = |domain: &String| api::ingress::is_host_pattern(domain) && domain.contains('.');
         require(self.domains.iter().all(is_domain), || {
-            "a domain must be a lowercase host name such as shop.example.com, without a scheme or a port".to_owned()
+            "a domain must be a host name such as shop.example.com, without a port or a path".to_owned()
         })
     }
 }
@@ -214,6 +263,10 @@ mod tests {
             (json!({"name": "1st"}), "the name must have"),
             (json!({"name": "a".repeat(41)}), "the name must have"),
             (json!({"port": 65_536}), "the port must be"),
+            (json!({"memoryMiB": 1}), "the memory must be"),
+            (json!({"cpuMillis": 0}), "the CPU must be"),
+            (json!({"healthPath": "healthz"}), "the health path must"),
+            (json!({"shortName": "shop.example.com"}), "a short name must"),
             (json!({"replicas": 0}), "replicas must be"),
             (json!({"secrets": {"hunter 2": ""}}), "the name of a variable"),
             (json!({"secrets": {"A": "hunter\0"}}), "the value of A"),

@@ -15,13 +15,27 @@ use std::net::IpAddr;
 use std::sync::{Arc, OnceLock};
 
 /// The parameters that name what a method acts on. None of them holds a credential or a secret's value.
-const TARGET_FIELDS: [&str; 11] =
-    ["backup", "change", "cluster", "id", "kind", "name", "namespace", "path", "serial", "source", "subject"];
+const TARGET_FIELDS: [&str; 14] = [
+    "backup",
+    "change",
+    "cluster",
+    "forkOf",
+    "id",
+    "kind",
+    "member",
+    "name",
+    "namespace",
+    "path",
+    "role",
+    "serial",
+    "source",
+    "subject",
+];
 
-/// The parameters of an operator's change to an account. They are recorded as JSON.
-const ACCOUNT_CHANGE_FIELDS: [&str; 3] = ["limits", "resetLimits", "suspended"];
+/// The parameters of an operator's change to an account, and the mode of a restore. They are recorded as JSON.
+const CHANGE_FIELDS: [&str; 5] = ["inPlace", "limits", "reason", "resetLimits", "suspended"];
 
-/// A request of an account that can change state, opens a shell or exports a cluster.
+/// A request of an account that can change state, opens a shell, exports a cluster or reads Secrets.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Action {
@@ -44,6 +58,8 @@ pub struct Action {
 struct Entry {
     did: OnceLock<Did>,
     target: OnceLock<Vec<(&'static str, String)>>,
+    token_id: OnceLock<String>,
+    owner: OnceLock<Did>,
 }
 
 /// Reports a request when it is dropped.
@@ -63,7 +79,7 @@ impl Reporter {
         let is_audited_get = routes::find(path).is_some_and(|route| {
             matches!(route.handler, Handler::Export | Handler::Terminal | Handler::Exec | Handler::SignInCallback)
         });
-        if method.is_safe() && !is_audited_get {
+        if method.is_safe() && !is_audited_get && !is_secret_read(path) {
             return None;
         }
         let (path, entry) = (path.to_owned(), Arc::new(Entry::default()));
@@ -79,21 +95,41 @@ impl Reporter {
 impl Drop for Reporter {
     fn drop(&mut self) {
         let Some(did) = self.entry.did.get().cloned() else { return };
+        let mut target = self.entry.target.get().cloned().unwrap_or_default();
+        target.extend(self.entry.token_id.get().map(|id| ("token", id.clone())));
+        target.extend(self.entry.owner.get().map(|owner| ("account", owner.to_string())));
         self.control_plane.audit(Action {
             did,
             address: self.address,
             method: self.method.clone(),
             path: std::mem::take(&mut self.path),
             status: self.status,
-            target: self.entry.target.get().cloned().unwrap_or_default(),
+            target,
         });
     }
+}
+
+/// Whether a path reads Kubernetes Secrets through the console's proxy.
+fn is_secret_read(path: &str) -> bool {
+    let path = percent_encoding::percent_decode_str(path).decode_utf8_lossy();
+    let segments: Vec<&str> = path.split('/').collect();
+    matches!(
+        segments[..],
+        ["", "k8s", _, "api", _, "secrets", ..] | ["", "k8s", _, "api", _, "namespaces", _, "secrets", ..]
+    )
 }
 
 /// Attributes the request to an account.
 pub(crate) fn set_account(parts: &Parts, did: &Did) {
     if let Some(entry) = parts.extensions.get::<Arc<Entry>>() {
         entry.did.get_or_init(|| did.clone());
+    }
+}
+
+/// Records the account that a member's request selects.
+pub(crate) fn set_owner(parts: &Parts, owner: &Did) {
+    if let Some(entry) = parts.extensions.get::<Arc<Entry>>() {
+        entry.owner.get_or_init(|| owner.clone());
     }
 }
 
@@ -104,23 +140,33 @@ pub(crate) fn set_target(parts: &Parts, input: &Input) {
     }
 }
 
-/// Records the token of a request to the registry, so that a leaked one can be identified.
-pub(crate) fn set_registry_token(parts: &Parts, id: &str) {
+/// Records the token of a request, so that a leaked one can be identified.
+pub(crate) fn set_token(parts: &Parts, id: &str) {
     if let Some(entry) = parts.extensions.get::<Arc<Entry>>() {
-        entry.target.get_or_init(|| vec![("token", id.to_owned())]);
+        entry.token_id.get_or_init(|| id.to_owned());
     }
 }
 
 fn target(input: &Input) -> Vec<(&'static str, String)> {
     let fields: Map<String, Value> = input.parse().unwrap_or_default();
     let names = TARGET_FIELDS.into_iter().filter_map(|name| Some((name, fields.get(name)?.as_str()?.to_owned())));
-    let changes = ACCOUNT_CHANGE_FIELDS.into_iter().filter_map(|name| Some((name, fields.get(name)?.to_string())));
+    let changes = CHANGE_FIELDS.into_iter().filter_map(|name| Some((name, fields.get(name)?.to_string())));
     names.chain(changes).collect()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn reads_of_secrets_are_audited_in_any_spelling() {
+        for path in ["secrets", "namespaces/a/secrets", "namespaces/a/%73ecrets/b"] {
+            assert!(is_secret_read(&format!("/k8s/ci/api/v1/{path}")), "{path}");
+        }
+        for path in ["pods", "namespaces/secrets", "namespaces/a/configmaps/secrets"] {
+            assert!(!is_secret_read(&format!("/k8s/ci/api/v1/{path}")), "{path}");
+        }
+    }
 
     #[test]
     fn the_target_has_names_and_no_values() {

@@ -1,4 +1,4 @@
-//! Authenticates a request by its service token, session token or session cookie, and authorizes the account.
+//! Authenticates a request by its bearer token or session cookie, and authorizes the account.
 //!
 //! Users are AT Protocol accounts. Each has a permanent ID (DID) and a user name (handle).
 //!
@@ -8,12 +8,17 @@
 //! The operator's sign-in policy must allow the account, and the account must not be *denied* (blocked). Users can
 //! block their own account with the API method `revokeIdentity`. That is recorded as `Denial::User`.
 
+use crate::members::rights::{self, Reach};
+use crate::members::{Member, selection};
+use crate::permissions::Permissions;
 use crate::service::Gateway;
-use crate::sessions::{Session, SessionKind, TOKEN_PREFIX};
+use crate::sessions::{Session, SessionKind, TOKEN_PREFIX, api_tokens};
 use crate::site::CookieKind;
 use crate::{Account, Error, ErrorKind, Result};
-use api::account::Denial;
+use api::Workspace;
+use api::account::{Denial, workspace_name};
 use atproto::{Did, ResolveError, service_auth};
+use controller_runtime::CallBudget;
 use http::header;
 use http::request::Parts;
 use std::sync::Arc;
@@ -39,9 +44,16 @@ pub(crate) enum Access {
 /// An authenticated and authorized account.
 pub(crate) struct Caller {
     pub(crate) gateway: Arc<Gateway>,
+    /// The account on which the request acts, and whose limits apply.
     pub(crate) account: Account,
+    /// Set if that is not the user's own account.
+    pub(crate) member: Option<Member>,
+    /// The other account that the request names. Unlike `member`, it is also set for a personal route, unchecked.
+    pub(crate) selected: Option<Did>,
     /// `None` for a service token.
     pub(crate) session: Option<Session>,
+    /// Pays for everything that the call parses.
+    pub(crate) budget: CallBudget,
     access: Access,
 }
 
@@ -54,7 +66,21 @@ impl Caller {
         access: Access,
     ) -> Result<Self> {
         let (did, session) = identify(gateway, parts, nsid).await?;
-        Self::admit(gateway, parts, did, session, access).await
+        let caller = Self::admit(gateway, parts, did, session, access).await?;
+        if let Some(permissions) = caller.permissions() {
+            permissions.check_route(nsid)?;
+        }
+        Ok(caller)
+    }
+
+    /// The DID under which the user acts.
+    pub(crate) fn user(&self) -> &Did {
+        self.member.as_ref().map_or(&self.account.did, |member| &member.account.did)
+    }
+
+    /// The limits of a pipeline's token. Any other caller has all rights of the account.
+    pub(crate) fn permissions(&self) -> Option<&Permissions> {
+        Some(&self.session.as_ref()?.api.as_ref()?.permissions)
     }
 
     /// Authorizes a user whose credential has been verified.
@@ -69,22 +95,55 @@ impl Caller {
         if access != Access::Revoke {
             gateway.account_rates.check(did.clone(), 1, Instant::now())?;
         }
-        let account = match authorize(gateway, &did, session.as_ref(), access).await? {
+        let selected = selection::named_by(parts)?.filter(|owner| *owner != did);
+        let reach = rights::reach(parts.uri.path());
+        let owner = if reach == Reach::Personal { None } else { selected.as_ref() };
+        let own_access = if owner.is_some() { Access::Full } else { access };
+        let own_account = match authorize(gateway, &did, session.as_ref(), own_access).await? {
             Some(account) => account,
+            // Only the leader creates accounts, and this request has reached the replica of the owner.
+            None if owner.is_some() => {
+                return Err(ErrorKind::Forbidden.with("a member must sign in to this gateway once"));
+            }
             None => {
                 let identity = gateway.resolver.resolve(&did.clone().into()).await.map_err(resolve_error)?;
                 gateway.ensure_account(&did, identity.handle.as_ref()).await?
             }
         };
         crate::audit::set_account(parts, &did);
-        Ok(Self { gateway: gateway.clone(), account, session, access })
+        if let Some(token) = session.as_ref().filter(|session| !session.is_sign_in()) {
+            crate::audit::set_token(parts, crate::registry::tokens::public_id(token));
+        }
+        let (account, member) = match owner {
+            Some(owner) => {
+                crate::audit::set_owner(parts, owner);
+                let (account, member) = admit_member(gateway, own_account, session.as_ref(), owner, reach).await?;
+                if access != Access::Revoke {
+                    gateway.account_rates.check(owner.clone(), 1, Instant::now())?;
+                }
+                (account, Some(member))
+            }
+            None => (own_account, None),
+        };
+        // A full budget must not block a revocation, a deletion or the operator. The input of their methods is small.
+        let budget = match access {
+            Access::Full => gateway.control_plane.call_budget(&account).await?,
+            Access::Cleanup => gateway.control_plane.call_budget(&account).await?.without_memory_limit(),
+            Access::Revoke | Access::Operator => CallBudget::unlimited(),
+        };
+        Ok(Self { gateway: gateway.clone(), account, member, selected, session, budget, access })
     }
 
     /// Checks that the caller is still authorized.
     pub(crate) async fn revalidate(&self) -> Result<()> {
-        authorize(&self.gateway, &self.account.did, self.session.as_ref(), self.access)
-            .await?
-            .ok_or_else(session_ended)?;
+        let access = if self.member.is_some() { Access::Full } else { self.access };
+        authorize(&self.gateway, self.user(), self.session.as_ref(), access).await?.ok_or_else(session_ended)?;
+        if let Some(Member { membership: admitted, .. }) = &self.member {
+            let (_, current) = self.gateway.membership(&admitted.owner, &admitted.member).await?;
+            if !current.includes(admitted) {
+                return Err(ErrorKind::Forbidden.with("your role as a member has changed; try again"));
+            }
+        }
         if let Some(session) = &self.session {
             self.gateway.sessions.get(&session.path).await?.ok_or_else(session_ended)?;
         }
@@ -124,10 +183,34 @@ impl Caller {
     }
 }
 
+/// Checks that a user's role allows a route in the account of `owner`, and returns that account.
+async fn admit_member(
+    gateway: &Gateway,
+    own_account: Account,
+    session: Option<&Session>,
+    owner: &Did,
+    reach: Reach,
+) -> Result<(Account, Member)> {
+    let (account, membership) = gateway.membership(owner, &own_account.did).await?;
+    if let Some(token) = session.filter(|session| !session.is_sign_in()) {
+        let shared = token.registry.as_ref().and_then(|scope| scope.shared.as_ref());
+        if shared.is_none_or(|shared| shared.membership_id != membership.id) {
+            return Err(session_ended());
+        }
+    }
+    let needed = rights::check_route(&membership, reach)?;
+    Ok((account, Member { account: own_account, membership, needed, access: gateway.member_access()? }))
+}
+
 /// Verifies the request's credential. Returns the user's DID, and the session unless it is a service token.
 async fn identify(gateway: &Gateway, parts: &Parts, nsid: Option<&str>) -> Result<(Did, Option<Session>)> {
     let (token, kind) = match bearer_token(parts)? {
         Some(token) if token.starts_with(TOKEN_PREFIX) => (token.to_owned(), SessionKind::Cli),
+        Some(token) if token.starts_with(api_tokens::TOKEN_PREFIX) => {
+            let token = gateway.sessions.find_api_token(token).await?;
+            let token = token.ok_or_else(|| ErrorKind::Unauthorized.with("the token has expired or was revoked"))?;
+            return Ok((token.did.clone(), Some(token)));
+        }
         Some(token) => {
             let nsid = nsid.ok_or_else(|| ErrorKind::Unauthorized.with("this path needs a session; sign in"))?;
             return match gateway.verifier.verify(token, nsid).await {
@@ -166,7 +249,12 @@ fn session_cookie(gateway: &Gateway, parts: &Parts) -> Result<String> {
 /// one.
 async fn authorize(gateway: &Gateway, did: &Did, session: Option<&Session>, access: Access) -> Result<Option<Account>> {
     let account = gateway.control_plane.account(did).await?;
-    if session.is_some_and(|session| !account.as_ref().is_some_and(|account| session.is_valid_for(account))) {
+    if let Some(session) = session
+        && !account.as_ref().is_some_and(|account| session.is_valid_for(account))
+    {
+        if access != Access::Revoke && reports_suspension(gateway, session).await? {
+            return Err(suspended(gateway, did).await?);
+        }
         return Err(session_ended());
     }
     if access == Access::Revoke && account.is_some() {
@@ -174,6 +262,7 @@ async fn authorize(gateway: &Gateway, did: &Did, session: Option<&Session>, acce
     }
     match gateway.control_plane.denial(did).await? {
         Some(Denial::User) if matches!(access, Access::Cleanup | Access::Revoke) && session.is_none() => {}
+        Some(Denial::Operator) => return Err(suspended(gateway, did).await?),
         Some(reason) => return Err(denied(reason)),
         None => {}
     }
@@ -182,11 +271,39 @@ async fn authorize(gateway: &Gateway, did: &Did, session: Option<&Session>, acce
     let handle = session.and(account.as_ref()).and_then(|account| account.handle.as_ref());
     gateway.policy.check(did, handle).await?;
     // Any application that the user has authorized may be able to obtain service tokens.
-    if access == Access::Operator && (session.is_none() || !gateway.is_operator(did, handle).await) {
+    if access == Access::Operator
+        && (!session.is_some_and(Session::is_sign_in) || !gateway.is_operator(did, handle).await)
+    {
         return Err(ErrorKind::Forbidden
             .with("this method needs the session of an operator; the server names them with --operator-account"));
     }
     Ok(account)
+}
+
+/// Whether a session that is no longer valid tells its user that the account is suspended. A new sign-in would fail.
+pub(crate) async fn reports_suspension(gateway: &Gateway, session: &Session) -> Result<bool> {
+    if !session.is_sign_in() || session.expires_at <= jiff::Timestamp::now() {
+        return Ok(false);
+    }
+    Ok(gateway.control_plane.denial(&session.did).await? == Some(Denial::Operator))
+}
+
+/// Returns the error for a suspended account. It has the operator's reason, so the caller must be authenticated.
+#[expect(clippy::disallowed_methods, reason = "only the operator writes this Workspace")]
+async fn suspended(gateway: &Gateway, did: &Did) -> Result<Error> {
+    let workspace: Option<Workspace> = match gateway.control_plane.root_client() {
+        Some(root) => root.get("", &workspace_name(did.as_str())).await?,
+        None => None,
+    };
+    let mut message = "this account is suspended".to_owned();
+    if let Some(reason) = workspace.as_ref().and_then(Workspace::suspension_reason) {
+        message = format!("{message}: {reason}");
+    }
+    message.push_str("; contact the gateway's operator");
+    if let Some(contact) = &gateway.options.operator_info.contact {
+        message = format!("{message} at {contact}");
+    }
+    Ok(ErrorKind::IdentityRevoked.with(message))
 }
 
 pub(crate) fn check_not_deleting(account: &Account) -> Result<()> {
@@ -205,7 +322,7 @@ fn session_ended() -> Error {
     ErrorKind::Unauthorized.with("the session has ended; sign in again")
 }
 
-fn resolve_error(error: ResolveError) -> Error {
+pub(crate) fn resolve_error(error: ResolveError) -> Error {
     match error {
         ResolveError::Tombstoned(_) => denied(Denial::Tombstone),
         error => ErrorKind::ClusterUnavailable.with(error),

@@ -4,6 +4,7 @@ use crate::cluster::ClusterName;
 use crate::methods::Call;
 use crate::transfers::{output, spec_filter, transfers};
 use crate::{Error, ErrorKind, Result};
+use api::Cluster;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -24,6 +25,9 @@ pub struct ClusterBackup {
     pub workspace: Option<String>,
     /// Whether the server could not copy one of the cluster's volumes.
     pub incomplete: bool,
+    /// Present if this is the cluster's last moment in a continuous backup, which has its earlier ones since this time.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub continuous_since: Option<Timestamp>,
 }
 
 /// The parameters of the restore of one cluster.
@@ -42,6 +46,18 @@ pub struct RestoreRequest {
     pub allow_missing_volumes: bool,
 }
 
+/// The result of a restore in place.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+#[non_exhaustive]
+pub struct RestoredCluster {
+    /// The cluster.
+    pub cluster: Cluster,
+    /// The ID of the backup that has the replaced content. There is none if the cluster had been deleted.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub undo_backup: Option<String>,
+}
+
 pub(crate) fn not_enabled() -> Error {
     ErrorKind::Forbidden.with("this gateway has no scheduled backups")
 }
@@ -51,9 +67,16 @@ pub(crate) async fn list(Call { caller, input }: Call) -> Result<Value> {
     #[derive(Deserialize)]
     struct List {
         cluster: Option<ClusterName>,
+        at: Option<Timestamp>,
     }
-    let List { cluster } = input.parse()?;
-    Ok(json!({"backups": transfers(&caller.gateway)?.list_backups(&caller.account, cluster.as_deref()).await?}))
+    let List { cluster, at } = input.parse()?;
+    let transfers = transfers(&caller.gateway)?;
+    let backups = match (cluster.as_deref(), at) {
+        (cluster, None) => transfers.list_backups(&caller.account, cluster).await?,
+        (Some(cluster), Some(time)) => vec![transfers.find_moment(&caller.account, cluster, time).await?],
+        (None, Some(_)) => return Err(ErrorKind::InvalidRequest.with("`at` needs `cluster`")),
+    };
+    Ok(json!({"backups": backups}))
 }
 
 /// `restoreCluster`.
@@ -70,10 +93,21 @@ pub(crate) async fn restore(Call { caller, input }: Call) -> Result<Value> {
         default_settings: bool,
         #[serde(default)]
         allow_missing_volumes: bool,
+        #[serde(default)]
+        in_place: bool,
     }
-    let Restore { source, backup, name, stopped, default_settings, allow_missing_volumes } = input.parse()?;
+    let Restore { source, backup, name, stopped, default_settings, allow_missing_volumes, in_place } = input.parse()?;
     let (source, name) = (source.to_string(), name.as_deref().map(str::to_owned));
     let request = RestoreRequest { source, backup, name, stopped, allow_missing_volumes };
-    let filter = spec_filter(&caller.gateway, default_settings, "backup", "restore");
-    Ok(output(&caller, transfers(&caller.gateway)?.restore(&caller.account, request, filter).await?))
+    let filter = spec_filter(&caller, default_settings, "backup", "restore");
+    let transfers = transfers(&caller.gateway)?;
+    if !in_place {
+        return Ok(output(&caller, transfers.restore(&caller.account, request, filter).await?));
+    }
+    let restored = transfers.restore_in_place(&caller.account, request, filter).await?;
+    let mut response = output(&caller, restored.cluster);
+    if let Some(id) = restored.undo_backup {
+        response["undoBackup"] = id.into();
+    }
+    Ok(response)
 }

@@ -5,6 +5,7 @@
 
 use crate::auth::Caller;
 use crate::{Error, ErrorKind, Result};
+use api::account::MemberRole;
 use api::{API_VERSION, Cluster, ClusterPhase};
 use apimachinery::k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use controller_runtime::{Client, ClientOptions, ListOptions};
@@ -59,8 +60,9 @@ impl Phase {
         {
             Self::Unavailable
         } else if cluster.status.phase == ClusterPhase::Ready
-            && ready_condition(cluster).is_none_or(|ready| ready.status == "True")
+            && ready_condition(cluster).is_none_or(|ready| ready.status == "True" || ready.reason == api::OFFLINE)
         {
+            // The API of an offline cluster stays available, so that its owner can remove the content.
             Self::Ready
         } else {
             Self::Initializing
@@ -79,6 +81,8 @@ pub(crate) fn ready_condition(cluster: &Cluster) -> Option<&Condition> {
 pub(crate) fn check_ready(cluster: &Cluster) -> Result<()> {
     let (kind, state) = match Phase::of(cluster) {
         Phase::Ready => return Ok(()),
+        // A cluster whose account has no node-hours left still serves its API.
+        Phase::Unavailable if cluster.is_running() => return Ok(()),
         Phase::Unavailable => (ErrorKind::ClusterNotRunning, "stopped; start it first"),
         Phase::Initializing => (ErrorKind::ClusterInitializing, "starting; try again in a few seconds"),
         Phase::Draining => (ErrorKind::ClusterDraining, "being deleted"),
@@ -95,24 +99,57 @@ pub(crate) fn not_found(name: &str) -> Error {
 }
 
 impl Caller {
+    #[expect(clippy::disallowed_methods, reason = "this is the charged form")]
     pub(crate) fn workspace(&self) -> Client {
-        self.gateway.control_plane.workspace_client(&self.account)
+        self.gateway.control_plane.workspace_client(&self.account).charged_to(&self.budget)
     }
 
     pub(crate) async fn cluster(&self, name: &str) -> Result<Cluster> {
+        self.find_cluster(name).await?.ok_or_else(|| not_found(name))
+    }
+
+    pub(crate) async fn find_cluster(&self, name: &str) -> Result<Option<Cluster>> {
+        if let Some(permissions) = self.permissions() {
+            permissions.check_cluster(name)?;
+        }
+        let cluster = self.workspace().get("", name).await?;
+        if let Some(member) = &self.member {
+            member.check_cluster(name, cluster.as_ref(), member.needed)?;
+        }
+        Ok(cluster)
+    }
+
+    /// Returns a cluster that a deployment may copy.
+    pub(crate) async fn fork_source(&self, name: &str) -> Result<Cluster> {
+        if let Some(permissions) = self.permissions() {
+            permissions.check_fork_source(name)?;
+        }
+        if let Some(member) = &self.member {
+            member.check_account(MemberRole::Edit)?;
+        }
         self.workspace().get("", name).await?.ok_or_else(|| not_found(name))
     }
 
     pub(crate) async fn clusters(&self) -> Result<Vec<Cluster>> {
-        Ok(self.workspace().list("", &ListOptions::default()).await?)
+        let mut clusters: Vec<Cluster> = self.workspace().list("", &ListOptions::default()).await?;
+        if let Some(permissions) = self.permissions() {
+            clusters.retain(|cluster| permissions.covers(name_of(cluster)));
+        }
+        if let Some(member) = &self.member {
+            clusters.retain(|cluster| member.reaches(cluster.metadata.uid.as_deref()));
+        }
+        Ok(clusters)
     }
 
     /// Returns the cluster. If it is missing, creates it with the given `spec.running`.
     pub(crate) async fn ensure_cluster(&self, name: &str, running: bool) -> Result<Cluster> {
-        let workspace = self.workspace();
-        if let Some(cluster) = workspace.get("", name).await? {
+        if let Some(cluster) = self.find_cluster(name).await? {
             return Ok(cluster);
         }
+        if self.member.as_ref().is_some_and(|member| member.needed == MemberRole::View) {
+            return Err(not_found(name));
+        }
+        let workspace = self.workspace();
         let mut cluster = Cluster { api_version: API_VERSION.into(), kind: "Cluster".into(), ..Cluster::default() };
         cluster.metadata.name = Some(name.to_owned());
         cluster.spec.running = Some(running);
@@ -128,24 +165,29 @@ impl Caller {
         let started = Instant::now();
         loop {
             let cluster = self.cluster(name).await?;
-            if !cluster.is_running()
-                || matches!(Phase::of(&cluster), Phase::Ready | Phase::Draining)
-                || started.elapsed() > READY_TIMEOUT
-            {
+            if Phase::of(&cluster) != Phase::Initializing || started.elapsed() > READY_TIMEOUT {
                 return check_ready(&cluster).map(|()| cluster);
             }
             tokio::time::sleep(MIN_POLL_INTERVAL.max(started.elapsed() / 4)).await;
         }
     }
 
-    /// Returns a client that acts as the owner of a Ready cluster.
+    /// Returns a client that acts as the caller in a Ready cluster.
     pub(crate) async fn owner_client(&self, name: &str) -> Result<Client> {
         Ok(self.client_of(&self.ready_cluster(name).await?))
     }
 
-    /// Returns a client that acts as the owner of one of the caller's clusters.
+    /// Returns a client that acts as the caller in one of the account's clusters. Its responses are charged until it is
+    /// dropped, so a loop that discards them takes a new client for each round.
+    #[expect(clippy::disallowed_methods, reason = "this is the charged form")]
     pub(crate) fn client_of(&self, cluster: &Cluster) -> Client {
-        let client = self.gateway.control_plane.owner_client(&self.account, cluster);
+        let client = match &self.member {
+            Some(member) => {
+                Client::new(member.transport(cluster), cluster.status.logical_cluster.clone().unwrap_or_default())
+            }
+            None => self.gateway.control_plane.owner_client(&self.account, cluster),
+        };
+        let client = client.charged_to(&self.budget);
         client.with_limits(ClientOptions { max_response_bytes: MAX_RESPONSE_BYTES, ..*client.options() })
     }
 

@@ -6,10 +6,12 @@
 
 use crate::{ErrorKind, Result};
 use api::Cluster;
-use api::account::{AccountUsage, CertificateRecord, Denial, MemoryUsage, NodeHistory};
+use api::account::{
+    AccountUsage, CertificateRecord, Denial, LimitStatus, MemoryUsage, Month, MonthlyUsage, NodeHistory,
+};
 use async_trait::async_trait;
 use atproto::{Did, Handle, Secret};
-use controller_runtime::{Client, ListOptions, Transport};
+use controller_runtime::{CallBudget, Client, ListOptions, Transport};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -33,6 +35,21 @@ pub trait ControlPlane: Send + Sync + 'static {
         Ok(None)
     }
 
+    /// Returns an account's node time, storage and traffic in a month.
+    async fn monthly_usage(&self, _account: &Account, _month: Month) -> Result<MonthlyUsage> {
+        Err(ErrorKind::MethodNotImplemented.with("this gateway records no usage"))
+    }
+
+    /// Compares the current month of an account with each monthly limit that it has.
+    async fn monthly_limits(&self, _account: &Account) -> Result<Vec<LimitStatus>> {
+        Ok(Vec::new())
+    }
+
+    /// Returns the budget that pays for the memory of one call of an account. The default is unlimited.
+    async fn call_budget(&self, _account: &Account) -> Result<CallBudget> {
+        Ok(CallBudget::unlimited())
+    }
+
     /// Returns the reason that a DID is denied, if it is.
     async fn denial(&self, did: &Did) -> Result<Option<Denial>>;
 
@@ -46,6 +63,7 @@ pub trait ControlPlane: Send + Sync + 'static {
     fn workspace_client(&self, account: &Account) -> Client;
 
     /// Lists the Clusters in all of the account's workspaces. The default is for a control plane without nested ones.
+    #[expect(clippy::disallowed_methods, reason = "the default serves control planes without budgets")]
     async fn all_clusters(&self, account: &Account) -> Result<Vec<Cluster>> {
         Ok(self.workspace_client(account).list("", &ListOptions::default()).await?)
     }
@@ -56,6 +74,11 @@ pub trait ControlPlane: Send + Sync + 'static {
     /// Returns the transport of [`Self::owner_client`], if it runs in this process and can upgrade a request's
     /// connection. Without it, `execPod` fails.
     fn owner_transport(&self, _account: &Account, _cluster: &Cluster) -> Option<Arc<dyn Transport>> {
+        None
+    }
+
+    /// Returns the component that lets members use clusters. Without it, no account can be shared.
+    fn member_access(&self) -> Option<Arc<dyn crate::MemberAccess>> {
         None
     }
 

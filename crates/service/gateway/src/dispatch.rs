@@ -11,7 +11,7 @@ use crate::methods::{AnonymousCall, Call, Input};
 use crate::routes::{self, Handler, MAX_BODY_BYTES};
 use crate::service::Gateway;
 use crate::{
-    Error, ErrorKind, Result, audit, console, forwarding, proxy, renting, sign_in, ssh, subscription, transfers,
+    Error, ErrorKind, Result, audit, console, forwarding, output, proxy, renting, sign_in, ssh, subscription, transfers,
 };
 use atproto::Did;
 use axum::Json;
@@ -24,6 +24,7 @@ use std::net::IpAddr;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Instant;
+use tower_service::Service as _;
 use transport::owners::Upstreams;
 
 /// Serves a request, or forwards it. `upstreams` is set if the server has replicas.
@@ -66,6 +67,13 @@ async fn route(gateway: Arc<Gateway>, address: IpAddr, request: Request) -> Resu
         gateway.address_rates.check(address_key(address), 1, Instant::now())?;
         return renting::serve(&gateway, handler, parts, body).await;
     }
+    if let Some(downloads) = &gateway.options.agent_downloads
+        && parts.uri.path().starts_with(renting::AGENT_PATH)
+    {
+        gateway.address_rates.check(address_key(address), 1, Instant::now())?;
+        let Ok(response) = downloads.clone().call(Request::from_parts(parts, Body::empty())).await;
+        return Ok(response);
+    }
     if ssh::is_route(parts.uri.path()) {
         gateway.address_rates.check(address_key(address), 1, Instant::now())?;
         return ssh::serve(&gateway, parts, body).await;
@@ -95,23 +103,29 @@ async fn route(gateway: Arc<Gateway>, address: IpAddr, request: Request) -> Resu
     match route.handler {
         Handler::Method { access, max_body_bytes, run } => {
             let caller = Caller::authenticate(&gateway, &parts, route.nsid(), access).await?;
-            let acquire =
-                |calls: &Leases<Did>| calls.try_acquire(&caller.account.did, limits.calls_per_account, "calls");
+            let acquire = |calls: &Leases<Did>, did: &Did| calls.try_acquire(did, limits.calls_per_account, "calls");
             // Revocations are counted separately and after the body arrives, so that stalled calls cannot block them.
-            let permit = (access != Access::Revoke).then(|| acquire(&gateway.calls)).transpose()?;
-            let input = Input::read(&parts, body, max_body_bytes, limits.read_timeout).await?;
+            let permit =
+                (access != Access::Revoke).then(|| acquire(&gateway.calls, &caller.account.did)).transpose()?;
+            let (input, reservation) =
+                Input::read_charged(&parts, body, max_body_bytes, limits.read_timeout, &caller.budget).await?;
             audit::set_target(&parts, &input);
-            let permit = permit.map_or_else(|| acquire(&gateway.revocations), Ok)?;
+            // A member's own revocations cannot block the member's removal.
+            let permit = permit.map_or_else(|| acquire(&gateway.revocations, caller.user()), Ok)?;
             // The credential may have been revoked while the body arrived.
             if parts.method == Method::POST {
                 caller.revalidate().await?;
             }
             // A separate task finishes the call's writes even if the client disconnects.
-            let task = runtime::spawn(async move {
-                let _permit = permit;
-                run(Call { caller, input }).await
-            });
-            Ok(Json(task.await.map_err(Error::internal)??).into_response())
+            let budget = caller.budget.clone();
+            let call = async move {
+                let _reservation = reservation;
+                let budget = caller.budget.clone();
+                let output = run(Call { caller, input }).await?;
+                Ok(output::respond(&output, &budget, permit))
+            };
+            let task = runtime::spawn(async move { budget.run(Box::pin(call)).await });
+            task.await.map_err(Error::internal)?
         }
         Handler::AnonymousMethod(run) => {
             let input = Input::read(&parts, body, MAX_BODY_BYTES, limits.read_timeout).await?;
@@ -128,7 +142,7 @@ async fn route(gateway: Arc<Gateway>, address: IpAddr, request: Request) -> Resu
         Handler::Exec => crate::exec::serve(&gateway, parts, route.nsid()).await,
         Handler::Export => transfers::export(&gateway, &parts, route.nsid()).await,
         Handler::Import => transfers::import(&gateway, &parts, route.nsid(), body).await,
-        Handler::ClientMetadata => Ok(Json(gateway.oauth.config().metadata()).into_response()),
+        Handler::ClientMetadata => Ok(Json(sign_in::client_metadata(&gateway, route.path)).into_response()),
         Handler::DidDocument => Ok(Json(gateway.site.did_document()).into_response()),
         Handler::Health => Ok("ok".into_response()),
         Handler::Console => serve_asset(&gateway, &parts),

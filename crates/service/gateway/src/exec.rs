@@ -101,7 +101,10 @@ fn exec_path(target: &Target, parameters: &[(String, String)]) -> Result<String>
 
 impl Session {
     async fn run(&self, socket: &mut WebSocket) -> Result<()> {
-        let transport = self.caller.gateway.control_plane.owner_transport(&self.caller.account, &self.cluster);
+        let transport = match &self.caller.member {
+            Some(member) => Some(member.transport(&self.cluster)),
+            None => self.caller.gateway.control_plane.owner_transport(&self.caller.account, &self.cluster),
+        };
         let transport = transport
             .ok_or_else(|| ErrorKind::MethodNotImplemented.with("this gateway cannot run commands in Pods"))?;
         let mut request = format!("ws://localhost{}", self.path).into_client_request().map_err(Error::invalid)?;

@@ -1,12 +1,13 @@
 //! Sends an account's requests to the replica that owns the account.
 //!
 //! That replica holds the account's locks, limits, contracts and OAuth refreshes. A request is routed by the account
-//! that its credential claims, and the owner authenticates it. The leader creates new accounts, so that their limit is
-//! exact.
+//! that it selects, or else that its credential claims, and the owner authenticates it. The leader creates new
+//! accounts, so that their limit is exact.
 
 use crate::auth::{Access, Caller};
 use crate::limits::address_key;
 use crate::listener::ConnectionPermit;
+use crate::members::selection;
 use crate::routes::{self, Handler};
 use crate::service::Gateway;
 use crate::site::CookieKind;
@@ -46,7 +47,7 @@ struct Subject {
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Credential {
-    /// A session or a registry token, which only an existing account has.
+    /// A session, a registry token or a member's credential, with which a request cannot create the account.
     Session,
     ServiceToken,
     /// The callback of a browser's sign-in.
@@ -97,6 +98,9 @@ async fn find_subject(gateway: &Gateway, address: IpAddr, parts: &Parts) -> Resu
         let Ok(params) = CallbackParams::from_query(parts.uri.query().unwrap_or_default()) else { return Ok(None) };
         let pending = gateway.sign_ins.get(&params.state).await?;
         return Ok(pending.map(|pending| Subject::of(pending.did(), Credential::SignIn)));
+    }
+    if let Some(owner) = selection::of_request(parts)? {
+        return Ok(Some(Subject::of(&owner, Credential::Session)));
     }
     let token = registry::presented_token(&parts.headers);
     let token = token.or_else(|| gateway.site.cookie(&parts.headers, CookieKind::Session));
@@ -163,6 +167,7 @@ impl Gateway {
     }
 
     /// Returns the logical cluster of an account's Workspace.
+    #[expect(clippy::disallowed_methods, reason = "only the operator writes this Workspace")]
     async fn account_id(&self, workspace: &str) -> Result<Option<String>> {
         let Some(root) = self.control_plane.root_client() else { return Ok(None) };
         let workspace: Option<Workspace> = root.get("", workspace).await?;

@@ -21,11 +21,11 @@ pub(crate) async fn check_status(client: &Client, response: Response<Body>) -> R
     Err(Error::from_status(status.as_u16(), body["message"].as_str().unwrap_or(status.as_str())))
 }
 
-/// Reads a JSON body within the client's size and time limits.
+/// Reads the response to a write, or an error, within the client's size and time limits, and charges it.
+#[expect(clippy::disallowed_methods, reason = "`read_response` has charged the JSON")]
 pub(crate) async fn read_json(client: &Client, response: Response<Body>) -> Result<Value> {
-    let (status, options) = (response.status(), client.options());
-    let read = axum::body::to_bytes(axum::body::Body::new(response.into_body()), options.max_response_bytes);
-    let bytes = tokio::time::timeout(options.request_timeout, read).await.ok().and_then(Result::ok);
+    let status = response.status();
+    let bytes = client.read_response(&Method::POST, "", response.into_body()).await.ok();
     bytes
         .and_then(|bytes| serde_json::from_slice(&bytes).ok())
         .ok_or_else(|| ErrorKind::ClusterUnavailable.with(format!("the cluster's response ({status}) is unreadable")))
@@ -46,6 +46,7 @@ struct WatchEvent {
 }
 
 /// Calls `on_change` for each change after `version`, until an error occurs. Resumes when the server ends the watch.
+#[expect(clippy::disallowed_methods, reason = "an account's subscriptions are limited, and each decodes one event")]
 pub(crate) async fn watch<K: ApiResource>(
     client: &Client,
     mut version: String,

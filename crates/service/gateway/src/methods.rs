@@ -4,14 +4,18 @@
 //! JSON body, and a *lexicon* is a method's schema.
 
 pub(crate) mod account;
+pub(crate) mod apps;
 pub(crate) mod clusters;
 pub(crate) mod deploy;
 pub(crate) mod device_login;
 pub(crate) mod health;
 pub(crate) mod jobs;
 pub(crate) mod kubeconfigs;
+pub(crate) mod members;
 pub(crate) mod objects;
 pub(crate) mod operator;
+pub(crate) mod requests;
+pub(crate) mod tokens;
 pub(crate) mod trust;
 pub(crate) mod vms;
 
@@ -19,8 +23,9 @@ use crate::auth::Caller;
 use crate::cluster::ClusterName;
 use crate::service::Gateway;
 use crate::{Error, Result};
-use axum::body::Body;
+use axum::body::{Body, HttpBody as _};
 use bytes::Bytes;
+use controller_runtime::{CallBudget, Reservation};
 use http::request::Parts;
 use http::{Method, header};
 use jiff::Timestamp;
@@ -55,6 +60,29 @@ impl Input {
         Self::Query(parts.uri.query().unwrap_or_default().to_owned())
     }
 
+    /// Like [`Self::read`], and charges the body and its decoded form until the reservation is dropped.
+    pub(crate) async fn read_charged(
+        parts: &Parts,
+        body: Body,
+        max_bytes: usize,
+        timeout: Duration,
+        budget: &CallBudget,
+    ) -> Result<(Self, Reservation)> {
+        let mut reservation = budget.reservation();
+        if parts.method == Method::POST {
+            reservation.add_bytes(body.size_hint().upper().unwrap_or(u64::MAX).min(max_bytes as u64)).await?;
+        }
+        let input = Self::read(parts, body, max_bytes, timeout).await?;
+        if let Self::Json(json) = &input {
+            reservation.add_json(json).await?;
+        }
+        Ok((input, reservation))
+    }
+
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "`read_charged` has reserved the body, or the call is anonymous and small"
+    )]
     pub(crate) async fn read(parts: &Parts, body: Body, max_bytes: usize, timeout: Duration) -> Result<Self> {
         if parts.method != Method::POST {
             return Ok(Self::query(parts));
@@ -79,6 +107,10 @@ impl Input {
         Ok(Self::Json(bytes))
     }
 
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "`read_charged` has reserved the input, or the call is anonymous and small"
+    )]
     pub(crate) fn parse<T: DeserializeOwned>(&self) -> Result<T> {
         match self {
             Self::Query(query) => serde_urlencoded::from_str(query).map_err(Error::invalid),

@@ -5,7 +5,7 @@
 //! JWT that the user's atproto server signs. `/k8s` is the console's read-only proxy to a cluster.
 
 use crate::{AccessRules, Renting, Secrets, SignInPolicy, SshGateway, TlsFiles, Transfers};
-use atproto::{AtIdentifier, HttpOptions, ResolverOptions, Url};
+use atproto::{AtIdentifier, Did, HttpOptions, ResolverOptions, Url};
 use std::net::IpAddr;
 use std::num::NonZeroU32;
 use std::sync::Arc;
@@ -35,6 +35,8 @@ pub struct Options {
     pub policy: SignInPolicy,
     /// The accounts that may manage all accounts. They may use the gateway regardless of `policy`.
     pub operators: Vec<AtIdentifier>,
+    /// The operator's contact address and legal documents.
+    pub operator_info: crate::OperatorInfo,
     /// Replaces `policy`, `operators` and the corresponding limits, and can change while the gateway runs.
     pub access_updates: Option<watch::Receiver<Arc<AccessRules>>>,
     /// Outgoing requests to atproto servers.
@@ -47,12 +49,20 @@ pub struct Options {
     pub limits: Limits,
     /// Enables renting nodes from the compute market.
     pub renting: Option<Arc<dyn Renting>>,
+    /// Serves the downloads below [`AGENT_PATH`](crate::AGENT_PATH) to cloud VMs, if `renting` is not set.
+    pub agent_downloads: Option<axum::Router>,
+    /// The accounts that may run nodes in the operator's cloud account.
+    pub cloud_accounts: Vec<Did>,
+    /// Whether all accounts may.
+    pub offers_cloud_to_all: bool,
     /// Forks, exports and imports clusters. Without it, those methods fail.
     pub transfers: Option<Arc<dyn Transfers>>,
     /// Keeps the vaults of clusters. Without it, the methods for secrets fail.
     pub secrets: Option<Arc<dyn Secrets>>,
     /// Locates the container registry of each account. Without it, the registry's routes and methods fail.
     pub registries: Option<Arc<dyn crate::Registries>>,
+    /// The webhooks of accounts. Without them, their methods fail.
+    pub webhooks: Option<Arc<dyn crate::Webhooks>>,
     /// Enables the routes for SSH keys. It needs `renting`, whose OAuth scopes permit writing them.
     pub ssh: Option<Arc<dyn SshGateway>>,
 }
@@ -69,15 +79,20 @@ impl Options {
             audiences: Vec::new(),
             policy: SignInPolicy::default(),
             operators: Vec::new(),
+            operator_info: crate::OperatorInfo::default(),
             access_updates: None,
             http: HttpOptions::default(),
             resolver,
             sweep_interval: Duration::from_secs(3600),
             limits: Limits::default(),
             renting: None,
+            agent_downloads: None,
+            cloud_accounts: Vec::new(),
+            offers_cloud_to_all: false,
             transfers: None,
             secrets: None,
             registries: None,
+            webhooks: None,
             ssh: None,
         }
     }

@@ -152,6 +152,7 @@ impl<T: Serialize + DeserializeOwned> PendingLogins<T> {
     }
 
     /// Returns a login and its version, unless it has expired or has an unknown format.
+    #[expect(clippy::disallowed_methods, reason = "only the server writes this entry")]
     async fn read(&self, path: &str) -> Result<Option<(Stored<T>, u64)>> {
         let Some(entry) = self.vault.get(path).await? else { return Ok(None) };
         let stored = serde_json::from_slice::<Stored<T>>(entry.value.expose()).ok();

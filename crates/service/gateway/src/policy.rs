@@ -1,10 +1,14 @@
 //! Decides which accounts may use the gateway, the public API and web console.
 //!
-//! The operator lists AT Protocol accounts by permanent ID (DID) or by user name (handle).
+//! The operator lists AT Protocol accounts by permanent ID (DID) or by user name (handle). A listed handle stands for
+//! the account that first used it here, also after that account has changed its handle.
 //!
 //! Accounts that are listed as *vouchers* may also invite other users. An invitation (a *vouch*) is a public record on
 //! the inviter's data server (PDS). The gateway fetches that record and briefly caches the result.
 
+mod holders;
+
+use self::holders::Holders;
 use crate::{ErrorKind, Options, Result};
 use atproto::{AtIdentifier, Did, Handle, ResolveError, Resolver, xrpc};
 use parking_lot::Mutex;
@@ -13,6 +17,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::watch;
+use vault::Vault;
 
 /// A record in this collection vouches for the DID that is its key.
 const VOUCH_COLLECTION: &str = "sh.tangled.graph.vouch";
@@ -63,12 +68,20 @@ impl AccessRules {
         self.policy.accounts.iter().chain(&self.policy.vouchers).chain(&self.operators)
     }
 
-    fn lists(&self, did: &Did, handle: Option<&Handle>) -> bool {
-        self.listed().any(|listed| match listed {
-            AtIdentifier::Did(listed) => listed == did,
-            AtIdentifier::Handle(listed) => Some(listed) == handle,
-        })
+    fn lists_handle(&self, handle: &Handle) -> bool {
+        self.listed().any(|listed| matches!(listed, AtIdentifier::Handle(listed) if listed == handle))
     }
+}
+
+/// The relation of an account to the listed handles.
+enum HandleMatch {
+    /// It holds one of them.
+    Holder,
+    /// It has a listed handle now, but another account is the holder.
+    Successor(Handle),
+    /// Its current handle cannot be resolved at the moment.
+    Unresolved(ResolveError),
+    None,
 }
 
 /// The cached result of a search for a vouch.
@@ -82,13 +95,19 @@ struct Decision {
 pub(crate) struct PolicyChecker {
     rules: watch::Receiver<Arc<AccessRules>>,
     resolver: Resolver,
+    holders: Holders,
     vouched: Mutex<HashMap<Did, Decision>>,
 }
 
 impl PolicyChecker {
-    pub(crate) fn new(options: &Options, resolver: Resolver) -> Self {
+    pub(crate) fn new(options: &Options, resolver: Resolver, vault: Arc<dyn Vault>) -> Self {
         let fixed = || watch::channel(Arc::new(AccessRules::of(options))).1;
-        Self { rules: options.access_updates.clone().unwrap_or_else(fixed), resolver, vouched: Mutex::default() }
+        Self {
+            rules: options.access_updates.clone().unwrap_or_else(fixed),
+            resolver,
+            holders: Holders::new(vault),
+            vouched: Mutex::default(),
+        }
     }
 
     /// Returns the current rules.
@@ -96,33 +115,110 @@ impl PolicyChecker {
         self.rules.borrow().clone()
     }
 
-    /// Fails unless the account is admitted. A listed `verified_handle` is accepted without a lookup.
+    /// Fails unless the account is admitted. `verified_handle` is the one from its last sign-in.
     pub(crate) async fn check(&self, did: &Did, verified_handle: Option<&Handle>) -> Result<()> {
         let rules = self.rules();
-        if rules.policy.anyone || rules.lists(did, verified_handle) {
+        if rules.policy.anyone || rules.listed().any(|listed| is_did(listed, did)) {
             return Ok(());
         }
-        let listed = self.has_listed_handle(&rules, did).await;
-        if listed == Ok(true) || self.is_vouched(&rules, did).await? {
+        let handle_match = self.match_handles(&rules, did, verified_handle).await?;
+        if matches!(handle_match, HandleMatch::Holder) || self.is_vouched(&rules, did).await? {
             return Ok(());
         }
-        Err(match listed {
-            Err(error @ ResolveError::Unavailable { .. }) => ErrorKind::ClusterUnavailable.with(error),
-            _ => ErrorKind::Forbidden
+        Err(match handle_match {
+            HandleMatch::Unresolved(error) => ErrorKind::ClusterUnavailable.with(error),
+            HandleMatch::Successor(handle) => ErrorKind::Forbidden.with(format!(
+                "this gateway has admitted an earlier holder of the handle {handle}; ask its operator to admit {did}"
+            )),
+            HandleMatch::Holder | HandleMatch::None => ErrorKind::Forbidden
                 .with(format!("{did} is not allowed to use this gateway; ask its operator for access")),
         })
     }
 
-    /// Whether the DID claims a handle that the policy lists, and that handle resolves back to the DID.
-    async fn has_listed_handle(&self, rules: &AccessRules, did: &Did) -> Result<bool, ResolveError> {
-        if !rules.listed().any(|listed| matches!(listed, AtIdentifier::Handle(_))) {
-            return Ok(false);
-        }
-        match self.resolver.resolve_did(did).await?.claimed_handle() {
-            Some(handle) if rules.lists(did, Some(&handle)) => {
-                Ok(self.resolver.resolve(&handle.into()).await?.did == *did)
+    /// Whether the rules name the account as an operator. `verified_handle` is the one from its last sign-in.
+    pub(crate) async fn is_operator(&self, did: &Did, verified_handle: Option<&Handle>) -> Result<bool> {
+        for operator in &self.rules().operators {
+            let is_match = match operator {
+                AtIdentifier::Did(listed) => listed == did,
+                AtIdentifier::Handle(handle) => match self.holders.all().await?.get(handle) {
+                    Some(holder) => holder == did,
+                    None if verified_handle == Some(handle) => {
+                        self.claim_handle(handle, did).await?.as_ref() == Some(did)
+                    }
+                    None => false,
+                },
+            };
+            if is_match {
+                return Ok(true);
             }
-            _ => Ok(false),
+        }
+        Ok(false)
+    }
+
+    /// Lets a handle that is listed again stand for the account that has it then.
+    pub(crate) async fn release_unlisted_handles(&self) -> Result<()> {
+        self.holders.retain(|handle| self.rules().lists_handle(handle)).await
+    }
+
+    async fn match_handles(
+        &self,
+        rules: &AccessRules,
+        did: &Did,
+        verified_handle: Option<&Handle>,
+    ) -> Result<HandleMatch> {
+        if !rules.listed().any(|listed| matches!(listed, AtIdentifier::Handle(_))) {
+            return Ok(HandleMatch::None);
+        }
+        let holders = self.holders.all().await?;
+        if holders.iter().any(|(handle, holder)| holder == did && rules.lists_handle(handle)) {
+            return Ok(HandleMatch::Holder);
+        }
+        if let Some(handle) = verified_handle
+            && rules.lists_handle(handle)
+            && !holders.contains_key(handle)
+        {
+            // A session works during a resolver outage, and if the handle was given up before it got a holder.
+            if self.claim_handle(handle, did).await?.is_none_or(|holder| holder == *did) {
+                return Ok(HandleMatch::Holder);
+            }
+        }
+        let handle = match self.current_listed_handle(rules, did).await {
+            Ok(Some(handle)) => handle,
+            Err(error @ ResolveError::Unavailable { .. }) => return Ok(HandleMatch::Unresolved(error)),
+            Ok(None) | Err(_) => return Ok(HandleMatch::None),
+        };
+        let is_holder = self.holders.record(&handle, did).await? == *did;
+        Ok(if is_holder { HandleMatch::Holder } else { HandleMatch::Successor(handle) })
+    }
+
+    /// Makes `did` the holder of a handle that has none. Returns the holder, or `None` if the handle does not resolve
+    /// to `did` now.
+    async fn claim_handle(&self, handle: &Handle, did: &Did) -> Result<Option<Did>> {
+        match self.resolver.resolve(&handle.clone().into()).await {
+            Ok(identity) if identity.did == *did => self.holders.record(handle, did).await.map(Some),
+            _ => Ok(None),
+        }
+    }
+
+    /// Returns the handle that the DID claims, if the rules list it and it resolves back to the DID.
+    async fn current_listed_handle(&self, rules: &AccessRules, did: &Did) -> Result<Option<Handle>, ResolveError> {
+        let claimed = self.resolver.resolve_did(did).await?.claimed_handle();
+        let Some(handle) = claimed.filter(|handle| rules.lists_handle(handle)) else { return Ok(None) };
+        let identity = self.resolver.resolve(&handle.clone().into()).await?;
+        Ok((identity.did == *did).then_some(handle))
+    }
+
+    /// Returns the DID that an entry of the rules stands for.
+    async fn listed_did(&self, listed: &AtIdentifier) -> Result<Did, runtime::BoxError> {
+        match listed {
+            AtIdentifier::Did(did) => Ok(did.clone()),
+            AtIdentifier::Handle(handle) => match self.holders.all().await?.get(handle) {
+                Some(holder) => Ok(holder.clone()),
+                None => {
+                    let identity = self.resolver.resolve(listed).await?;
+                    Ok(self.holders.record(handle, &identity.did).await?)
+                }
+            },
         }
     }
 
@@ -158,7 +254,7 @@ impl PolicyChecker {
     }
 
     async fn fetch_vouch(&self, voucher: &AtIdentifier, subject: &Did) -> Result<bool, runtime::BoxError> {
-        let voucher = self.resolver.resolve(voucher).await?;
+        let voucher = self.resolver.resolve(&self.listed_did(voucher).await?.into()).await?;
         let Some(pds) = voucher.document.pds() else { return Ok(false) };
         let call = xrpc::Call::query("com.atproto.repo.getRecord")
             .param("repo", &voucher.did)
@@ -175,4 +271,8 @@ impl PolicyChecker {
     pub(crate) fn expire(&self, now: Instant) {
         self.vouched.lock().retain(|_, decision| decision.expiry > now);
     }
+}
+
+fn is_did(listed: &AtIdentifier, did: &Did) -> bool {
+    matches!(listed, AtIdentifier::Did(listed) if listed == did)
 }

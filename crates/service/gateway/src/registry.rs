@@ -3,12 +3,14 @@
 //! An image name does not contain its account. The credential selects the registry, so a request has no way to name
 //! the image or the blob of another account.
 
+pub(crate) mod defaults;
 pub(crate) mod images;
 pub(crate) mod pinning;
 pub(crate) mod tokens;
 
 use crate::auth::{Access, Caller};
 use crate::limits::{Lease, address_key};
+use crate::members::rights;
 use crate::service::Gateway;
 use crate::sessions::{Session, SessionKind};
 use crate::transfers::until_access_ends;
@@ -21,11 +23,20 @@ use data_encoding::BASE64;
 use futures_util::{StreamExt, TryStreamExt};
 use http::request::Parts;
 use http::{HeaderMap, header};
-use image_registry::{Quota, Registry, Storage, api};
+use image_registry::{Quota, Reference, Registry, Storage, api};
+use runtime::KeyedGuard;
 use std::io;
 use std::net::IpAddr;
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
+
+/// Docker sends all layers of an image at once, and does not wait after a 429. So an account's surplus requests wait,
+/// until it has this many times its limit.
+const QUEUE_FACTOR: usize = 4;
+const QUEUE_TIMEOUT: Duration = Duration::from_secs(600);
+
+/// A place in the account's queue, and its turn.
+type Permit = (Lease<Did>, KeyedGuard<Did>);
 
 /// Locates the registries of accounts.
 #[async_trait]
@@ -33,6 +44,11 @@ pub trait Registries: Send + Sync + 'static {
     /// Returns the account's registry. [`ControlPlane::usage`](crate::ControlPlane::usage) must count it among the
     /// account's volumes.
     async fn open(&self, account: &Account) -> Result<Registry>;
+
+    /// Lists the images of the account's registry that the workloads in any of its clusters name, also in stopped ones.
+    async fn images_in_use(&self, _account: &Account) -> Result<Vec<Reference>> {
+        Err(ErrorKind::MethodNotImplemented.with("this gateway cannot tell which images are in use"))
+    }
 }
 
 impl std::fmt::Debug for dyn Registries {
@@ -61,9 +77,13 @@ impl Gateway {
 }
 
 impl Caller {
-    async fn registry(&self) -> Result<Registry> {
+    fn registries(&self) -> Result<&dyn Registries> {
         let missing = || ErrorKind::MethodNotImplemented.with("this gateway has no registry");
-        self.gateway.options.registries.as_ref().ok_or_else(missing)?.open(&self.account).await
+        self.gateway.options.registries.as_deref().ok_or_else(missing)
+    }
+
+    async fn registry(&self) -> Result<Registry> {
+        self.registries()?.open(&self.account).await
     }
 }
 
@@ -93,14 +113,14 @@ pub(crate) async fn serve(gateway: &Arc<Gateway>, address: IpAddr, parts: Parts,
     })
 }
 
-fn holding(body: api::Body, permit: Arc<Lease<Did>>) -> api::Body {
+fn holding(body: api::Body, permit: Arc<Permit>) -> api::Body {
     body.inspect(move |_| {
         let _held = &permit;
     })
     .boxed()
 }
 
-async fn admit(gateway: &Arc<Gateway>, address: IpAddr, parts: &Parts) -> Result<(Arc<Caller>, Registry, Lease<Did>)> {
+async fn admit(gateway: &Arc<Gateway>, address: IpAddr, parts: &Parts) -> Result<(Arc<Caller>, Registry, Permit)> {
     gateway.address_rates.check(address_key(address), 1, Instant::now())?;
     gateway.site.check_host(&parts.headers)?;
     gateway.site.check_origin(&parts.headers)?;
@@ -111,9 +131,6 @@ async fn admit(gateway: &Arc<Gateway>, address: IpAddr, parts: &Parts) -> Result
         )
     };
     let session = find_session(gateway, &parts.headers).await?.ok_or_else(unauthorized)?;
-    if session.kind == SessionKind::Registry {
-        crate::audit::set_registry_token(parts, tokens::public_id(&session));
-    }
     let is_pull_only = session.registry.as_ref().is_some_and(|scope| scope.pull_only);
     let caller = match Caller::admit(gateway, parts, session.did.clone(), Some(session), Access::Full).await {
         Err(error) if error.kind == ErrorKind::Unauthorized => return Err(unauthorized()),
@@ -122,17 +139,33 @@ async fn admit(gateway: &Arc<Gateway>, address: IpAddr, parts: &Parts) -> Result
     if is_pull_only && !parts.method.is_safe() {
         return Err(ErrorKind::Forbidden.with("this token can only pull; create one without --pull-only"));
     }
+    if let Some(permissions) = caller.permissions() {
+        permissions.check_registry_request(&parts.method, parts.uri.path())?;
+    }
+    if let Some(member) = &caller.member {
+        rights::check_registry_request(&member.membership, &parts.method, parts.uri.path())?;
+    }
     let limit = gateway.options.limits.registry_requests_per_account;
-    let permit = gateway.registry_requests.try_acquire(&caller.account.did, limit, "registry requests")?;
+    let did = &caller.account.did;
+    let lease = gateway.registry_requests.try_acquire(did, limit.saturating_mul(QUEUE_FACTOR), "registry requests")?;
+    let turn =
+        tokio::time::timeout(QUEUE_TIMEOUT, gateway.registry_turns.acquire(did.clone())).await.map_err(|_| {
+            ErrorKind::RateLimitExceeded
+                .with(format!("the account's {limit} other registry requests are still running"))
+        })?;
+    let permit = (lease, turn);
     let registry = caller.registry().await?;
     Ok((Arc::new(caller), registry, permit))
 }
 
-/// Finds the registry token or the command-line session of a request.
+/// Finds the token or the command-line session of a request.
 async fn find_session(gateway: &Gateway, headers: &HeaderMap) -> Result<Option<Session>> {
     let Some(token) = presented_token(headers) else { return Ok(None) };
     if let Some(registry_token) = gateway.sessions.find_registry_token(&token).await? {
         return Ok(Some(registry_token));
+    }
+    if let Some(api_token) = gateway.sessions.find_api_token(&token).await? {
+        return Ok(Some(api_token));
     }
     Ok(gateway.sessions.find(&token).await?.filter(|session| session.kind == SessionKind::Cli))
 }

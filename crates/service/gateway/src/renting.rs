@@ -97,6 +97,7 @@ pub(crate) fn is_route(path: &str) -> bool {
 }
 
 /// Reads the body within the gateway's limits, and forwards the request.
+#[expect(clippy::disallowed_methods, reason = "the caller has no account, and the body has a limit")]
 pub(crate) async fn serve(gateway: &Gateway, renting: &dyn Renting, parts: Parts, body: Body) -> Result<Response> {
     let read = tokio::time::timeout(gateway.options.limits.read_timeout, axum::body::to_bytes(body, MAX_BODY_BYTES));
     let Ok(Ok(bytes)) = read.await else {
@@ -169,8 +170,21 @@ impl Gateway {
     }
 
     /// Validates the settings for renting in a merge patch of a Cluster's `spec`, and returns the remaining settings.
-    pub(crate) fn check_renting_settings(&self, mut spec: Map<String, Value>) -> Result<Map<String, Value>> {
+    pub(crate) fn check_renting_settings(
+        &self,
+        owner: &Did,
+        mut spec: Map<String, Value>,
+    ) -> Result<Map<String, Value>> {
         let renting = self.options.renting.as_ref();
+        let cloud = spec.get_mut("nodes").and_then(Value::as_object_mut).and_then(|nodes| nodes.remove("cloud"));
+        let cloud: Option<bool> = serde_json::from_value(cloud.unwrap_or_default())
+            .map_err(|_| Error::invalid("spec.nodes.cloud must be true or false"))?;
+        let may_use_cloud = self.options.offers_cloud_to_all || self.options.cloud_accounts.contains(owner);
+        if cloud == Some(true) && !may_use_cloud {
+            return Err(Error::invalid(
+                "this gateway offers this account no cloud nodes; choose another node provider, or ask its operator",
+            ));
+        }
         let provider = spec.get_mut("nodes").and_then(Value::as_object_mut).and_then(|nodes| nodes.remove("provider"));
         let provider: Option<NodeSource> = serde_json::from_value(provider.unwrap_or_default())
             .map_err(|_| Error::invalid("spec.nodes.provider must be local, market or local-first"))?;

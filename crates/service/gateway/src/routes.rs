@@ -8,7 +8,7 @@
 
 use crate::auth::Access;
 use crate::methods::{AnonymousCall, Call, account, clusters, device_login, jobs, kubeconfigs, objects, trust, vms};
-use crate::methods::{deploy, health, operator};
+use crate::methods::{apps, deploy, health, members, operator, requests, tokens};
 use crate::{Result, backups, secrets};
 use futures_util::future::BoxFuture;
 use http::Method;
@@ -19,7 +19,10 @@ const MAX_MANIFEST_BODY_BYTES: usize = 1 << 20;
 const MAX_SECRET_BODY_BYTES: usize = vault::clusters::methods::MAX_REQUEST_BYTES;
 
 pub(crate) const CALLBACK_PATH: &str = "/oauth/callback";
-pub(crate) const CLIENT_METADATA_PATH: &str = "/oauth/client-metadata.json";
+/// For a client ID with this path, the consent page of the reference PDS shows only the host.
+pub(crate) const CLIENT_METADATA_PATH: &str = "/oauth-client-metadata.json";
+/// The client ID of the sessions from earlier releases.
+pub(crate) const FORMER_CLIENT_METADATA_PATH: &str = "/oauth/client-metadata.json";
 
 /// An HTTP route.
 #[derive(Debug)]
@@ -113,6 +116,10 @@ pub static ROUTES: &[Route] = &[
     xrpc!(POST, "computer.socialweb.k8s.kubectlApplyServerSide", Full, objects::apply_one, MAX_MANIFEST_BODY_BYTES),
     xrpc!(GET, "computer.socialweb.k8s.getJob", Full, jobs::get),
     xrpc!(GET, "computer.socialweb.gateway.getSession", Full, account::get_session),
+    xrpc!(GET, "computer.socialweb.gateway.getUsage", Cleanup, account::get_usage),
+    xrpc!(GET, "computer.socialweb.gateway.getWebhook", Full, crate::webhooks::get),
+    xrpc!(POST, "computer.socialweb.gateway.putWebhook", Full, crate::webhooks::put),
+    xrpc!(POST, "computer.socialweb.gateway.deleteWebhook", Cleanup, crate::webhooks::delete),
     xrpc!(POST, "computer.socialweb.gateway.deleteSession", Revoke, account::delete_session),
     xrpc!(POST, "computer.socialweb.gateway.deleteOtherSessions", Revoke, account::delete_other_sessions),
     xrpc!(GET, "computer.socialweb.gateway.getCluster", Cleanup, clusters::get),
@@ -127,6 +134,7 @@ pub static ROUTES: &[Route] = &[
     xrpc!(POST, "computer.socialweb.gateway.restoreCluster", Full, backups::restore),
     xrpc!(POST, "computer.socialweb.gateway.getWorkspaceKubeconfig", Full, kubeconfigs::issue_for_workspace),
     xrpc!(GET, "computer.socialweb.gateway.getNodeHistory", Cleanup, clusters::node_history),
+    xrpc!(GET, "computer.socialweb.gateway.getRequests", Full, requests::get),
     xrpc!(POST, "computer.socialweb.gateway.applyManifests", Full, objects::apply_all, MAX_MANIFEST_BODY_BYTES),
     xrpc!(POST, "computer.socialweb.gateway.deleteObject", Full, objects::delete),
     xrpc!(POST, "computer.socialweb.gateway.updateObject", Full, objects::update, MAX_MANIFEST_BODY_BYTES),
@@ -134,12 +142,26 @@ pub static ROUTES: &[Route] = &[
     Route::new(Method::GET, "/xrpc/computer.socialweb.gateway.execPod", Handler::Exec),
     xrpc!(POST, "computer.socialweb.gateway.deployImage", Full, deploy::deploy_image, MAX_MANIFEST_BODY_BYTES),
     xrpc!(GET, "computer.socialweb.gateway.getRollout", Full, deploy::get_rollout),
+    xrpc!(GET, "computer.socialweb.gateway.listApps", Full, apps::list),
+    xrpc!(GET, "computer.socialweb.gateway.getApp", Full, apps::get),
+    xrpc!(GET, "computer.socialweb.gateway.getAppLogs", Full, apps::logs),
+    xrpc!(POST, "computer.socialweb.gateway.rollbackApp", Full, apps::rollback),
+    xrpc!(POST, "computer.socialweb.gateway.deleteApp", Full, apps::delete),
+    xrpc!(POST, "computer.socialweb.gateway.createToken", Full, tokens::create),
+    xrpc!(GET, "computer.socialweb.gateway.listTokens", Full, tokens::list),
+    xrpc!(POST, "computer.socialweb.gateway.revokeToken", Revoke, tokens::revoke),
+    xrpc!(POST, "computer.socialweb.gateway.exchangeOidcToken", Anonymous, tokens::exchange),
+    xrpc!(POST, "computer.socialweb.gateway.addMember", Full, members::add),
+    xrpc!(GET, "computer.socialweb.gateway.listMembers", Cleanup, members::list),
+    xrpc!(POST, "computer.socialweb.gateway.removeMember", Revoke, members::remove),
+    xrpc!(GET, "computer.socialweb.gateway.listMemberships", Full, members::list_own),
     xrpc!(GET, "computer.socialweb.gateway.listClusterHealth", Full, health::list),
     xrpc!(GET, "computer.socialweb.gateway.listBidders", Full, trust::list_bidders),
     xrpc!(GET, "computer.socialweb.gateway.listAccounts", Operator, operator::list_accounts),
     xrpc!(GET, "computer.socialweb.gateway.getAccount", Operator, operator::get_account),
     xrpc!(POST, "computer.socialweb.gateway.updateAccount", Operator, operator::update_account),
     xrpc!(GET, "computer.socialweb.gateway.getDoctorReport", Operator, operator::doctor_report),
+    xrpc!(GET, "computer.socialweb.gateway.getAccountRequests", Operator, requests::get_for_operator),
     xrpc!(GET, "computer.socialweb.gateway.listSecrets", Full, secrets::list),
     xrpc!(GET, "computer.socialweb.gateway.getSecret", Full, secrets::get),
     xrpc!(GET, "computer.socialweb.gateway.getSecretHistory", Full, secrets::history),
@@ -151,12 +173,14 @@ pub static ROUTES: &[Route] = &[
     xrpc!(POST, "computer.socialweb.gateway.purgeSecret", Full, secrets::purge),
     xrpc!(GET, "computer.socialweb.gateway.listImages", Full, crate::registry::images::list),
     xrpc!(POST, "computer.socialweb.gateway.deleteImage", Full, crate::registry::images::delete),
+    xrpc!(POST, "computer.socialweb.gateway.setImageRetention", Full, crate::registry::images::set_retention),
     xrpc!(POST, "computer.socialweb.gateway.createRegistryToken", Full, crate::registry::tokens::create),
     xrpc!(GET, "computer.socialweb.gateway.listRegistryTokens", Full, crate::registry::tokens::list),
     xrpc!(POST, "computer.socialweb.gateway.revokeRegistryToken", Revoke, crate::registry::tokens::revoke),
     xrpc!(GET, "computer.socialweb.gateway.getTrust", Full, trust::get),
     xrpc!(POST, "computer.socialweb.gateway.resolveAccounts", Full, trust::resolve_accounts),
     xrpc!(POST, "computer.socialweb.gateway.updateTrust", Full, trust::update),
+    xrpc!(GET, "computer.socialweb.gateway.describeGateway", Anonymous, crate::operator_info::describe_gateway),
     xrpc!(POST, "computer.socialweb.gateway.startDeviceLogin", Anonymous, device_login::start),
     xrpc!(GET, "computer.socialweb.gateway.getDeviceLogin", Full, device_login::get),
     xrpc!(POST, "computer.socialweb.gateway.approveDeviceLogin", Full, device_login::approve),
@@ -174,6 +198,7 @@ pub static ROUTES: &[Route] = &[
     Route::new(Method::POST, "/oauth/login", Handler::StartSignIn),
     Route::new(Method::GET, CALLBACK_PATH, Handler::SignInCallback),
     Route::new(Method::GET, CLIENT_METADATA_PATH, Handler::ClientMetadata),
+    Route::new(Method::GET, FORMER_CLIENT_METADATA_PATH, Handler::ClientMetadata),
     Route::new(Method::GET, "/.well-known/did.json", Handler::DidDocument),
     Route::new(Method::GET, "/healthz", Handler::Health),
     Route::new(Method::GET, "/", Handler::Console),
@@ -188,6 +213,7 @@ mod tests {
     use super::*;
 
     #[test]
+    #[expect(clippy::disallowed_methods, reason = "a test's file")]
     fn every_method_has_a_lexicon_of_its_type() {
         for route in ROUTES {
             let Some(nsid) = route.nsid() else { continue };

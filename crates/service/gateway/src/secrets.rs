@@ -1,6 +1,6 @@
 //! The methods that read and change the versioned secrets in a cluster's vault.
 //!
-//! Only the account that owns a cluster can call them, also while the cluster is stopped.
+//! A cluster's owner and its editors can call them, also while the cluster is stopped.
 
 use crate::cluster::{ClusterName, check_not_draining};
 use crate::methods::Call;
@@ -15,7 +15,7 @@ use vault::clusters::methods::Request;
 /// The component that keeps the vaults of clusters.
 #[async_trait]
 pub trait Secrets: Send + Sync + 'static {
-    /// Runs a method for `user`, who owns `cluster`, and returns its output.
+    /// Runs a method for `user`, who owns or edits `cluster`, and returns its output.
     async fn call(&self, user: &str, cluster: &Cluster, request: Request) -> Result<Value>;
 }
 
@@ -57,7 +57,7 @@ async fn run<T: DeserializeOwned>(Call { caller, input }: Call, method: fn(T) ->
     let request = method(input.parse()?);
     let cluster = caller.cluster(&name).await?;
     check_not_draining(&cluster)?;
-    secrets.call(caller.account.did.as_str(), &cluster, request).await
+    secrets.call(caller.user().as_str(), &cluster, request).await
 }
 
 impl From<vault::clusters::Error> for Error {

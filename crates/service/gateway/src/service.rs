@@ -13,7 +13,7 @@ use crate::site::Site;
 use crate::{Account, ControlPlane, ErrorKind, Options, Result, StartError, TlsFiles, listener, sweep};
 use api::account::Denial;
 use atproto::service_auth::{Verifier, VerifierOptions};
-use atproto::{AtIdentifier, Did, Handle, HttpClient, Resolver, oauth};
+use atproto::{Did, Handle, HttpClient, Resolver, oauth};
 use runtime::{BackoffOptions, KeyedGuard, KeyedMutex, KeyedRefs, Shutdown, TaskPolicy, TaskSet};
 use std::net::IpAddr;
 use std::num::NonZeroU32;
@@ -56,7 +56,9 @@ pub(crate) struct Gateway {
     pub(crate) subscriptions: Leases<Did>,
     pub(crate) proxy_reads: Leases<Did>,
     pub(crate) terminals: Leases<Did>,
+    /// The registry requests that run or wait.
     pub(crate) registry_requests: Leases<Did>,
+    pub(crate) registry_turns: runtime::KeyedSemaphore<Did>,
     /// Tells an account's open streams to check their credentials again.
     pub(crate) sign_outs: KeyedRefs<Did, Notify>,
     account_locks: KeyedMutex<Did>,
@@ -109,7 +111,7 @@ pub async fn start_on(
         shutdown: tasks.shutdown().clone(),
         verifier: Verifier::new(resolver.clone(), VerifierOptions::new(audiences)),
         oauth,
-        policy: PolicyChecker::new(&options, resolver.clone()),
+        policy: PolicyChecker::new(&options, resolver.clone(), vault.clone()),
         sign_ins: PendingLogins::new(vault.clone(), SIGN_INS_PREFIX, &options.limits),
         device_logins: PendingLogins::new(vault, DEVICE_LOGINS_PREFIX, &options.limits),
         address_rates: RateLimiter::new(options.limits.requests_per_second),
@@ -122,6 +124,7 @@ pub async fn start_on(
         proxy_reads: Leases::new(),
         terminals: Leases::new(),
         registry_requests: Leases::new(),
+        registry_turns: runtime::KeyedSemaphore::new(options.limits.registry_requests_per_account),
         sign_outs: KeyedRefs::default(),
         account_locks: KeyedMutex::default(),
         account_count: Mutex::default(),
@@ -183,17 +186,9 @@ impl Gateway {
         self.account_locks.lock(did.clone()).await
     }
 
-    /// Whether the configuration names this account as an operator. `handle` is the one from its last sign-in. It counts
-    /// only while it still resolves to `did`, because a handle can change its owner.
+    /// Whether the configuration names this account as an operator. `handle` is the one from its last sign-in.
     pub(crate) async fn is_operator(&self, did: &Did, handle: Option<&Handle>) -> bool {
-        let operators = &self.policy.rules().operators;
-        if operators.contains(&AtIdentifier::Did(did.clone())) {
-            return true;
-        }
-        let Some(handle) = handle.cloned().map(AtIdentifier::Handle).filter(|handle| operators.contains(handle)) else {
-            return false;
-        };
-        self.resolver.resolve(&handle).await.is_ok_and(|identity| identity.did == *did)
+        self.policy.is_operator(did, handle).await.unwrap_or(false)
     }
 
     /// Creates the account if it is missing and the account limit allows it, and records its handle.
@@ -229,6 +224,8 @@ impl Gateway {
         self.control_plane.deny(did, reason).await?;
         tracing::info!(%did, ?reason, "revoked an account's credentials");
         self.sessions.delete_all(did).await?;
+        self.sessions.delete_members(did).await?;
+        self.revoke_shared_kubeconfigs(did, None).await?;
         self.finish_sign_out(did).await
     }
 

@@ -5,9 +5,12 @@
 //! The vault is the server's encrypted key-value store. The account key is a hash of the user's DID (AT Protocol user
 //! ID), so an account's sessions share a path prefix.
 
+pub(crate) mod api_tokens;
 mod lease;
+mod memberships;
 pub(crate) mod registry_tokens;
 
+use crate::members::selection::without_selection;
 use crate::{Account, Error, Limits, Result};
 use async_trait::async_trait;
 use atproto::{Curve, Did, Secret, SigningKey, oauth};
@@ -34,6 +37,8 @@ pub(crate) enum SessionKind {
     Cli,
     /// The token is a password for the account's registry, and for nothing else.
     Registry,
+    /// The token is a bearer token with limited permissions.
+    Token,
 }
 
 #[derive(Clone, Serialize, Deserialize)]
@@ -50,6 +55,9 @@ pub(crate) struct Session {
     /// Set for [`SessionKind::Registry`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) registry: Option<registry_tokens::Scope>,
+    /// Set for [`SessionKind::Token`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) api: Option<api_tokens::Scope>,
 }
 
 impl Session {
@@ -57,6 +65,11 @@ impl Session {
     /// revoke those.
     pub(crate) fn id(&self) -> &str {
         self.path.rsplit('/').next().unwrap_or_default()
+    }
+
+    /// Whether a person has signed in, as opposed to a token for a machine.
+    pub(crate) fn is_sign_in(&self) -> bool {
+        matches!(self.kind, SessionKind::Browser | SessionKind::Cli)
     }
 
     pub(crate) fn is_valid_for(&self, account: &Account) -> bool {
@@ -69,9 +82,11 @@ fn account_key(did: &Did) -> String {
     HEXLOWER.encode(&atproto::sha256(did.as_str())[..ACCOUNT_KEY_BYTES])
 }
 
-/// Returns the account key in a session token or a registry token, which need not be valid.
+/// Returns the account key in a token of any kind, which need not be valid.
 pub(crate) fn account_key_in(token: &str) -> Option<&str> {
-    [TOKEN_PREFIX, registry_tokens::TOKEN_PREFIX].into_iter().find_map(|prefix| account_key_after(prefix, token))
+    [TOKEN_PREFIX, registry_tokens::TOKEN_PREFIX, api_tokens::TOKEN_PREFIX]
+        .into_iter()
+        .find_map(|prefix| account_key_after(prefix, token))
 }
 
 fn account_key_after<'a>(token_prefix: &str, token: &'a str) -> Option<&'a str> {
@@ -112,7 +127,7 @@ impl Sessions {
         }
         let lifetime = match kind {
             SessionKind::Browser => limits.browser_session_lifetime,
-            SessionKind::Cli | SessionKind::Registry => limits.cli_session_lifetime,
+            SessionKind::Cli | SessionKind::Registry | SessionKind::Token => limits.cli_session_lifetime,
         };
         let (key, now) = (account_key(&account.did), Timestamp::now());
         let token = format!("{TOKEN_PREFIX}{key}_{}", atproto::random_token());
@@ -124,6 +139,7 @@ impl Sessions {
             created_at: now,
             expires_at: now + lifetime,
             registry: None,
+            api: None,
         };
         self.write(&session.path, &session, Expected::Absent).await?;
         Ok((Secret::new(token), session.expires_at))
@@ -131,7 +147,7 @@ impl Sessions {
 
     /// Returns the session of a token, even if it has expired.
     pub(crate) async fn find(&self, token: &str) -> Result<Option<Session>> {
-        self.find_below(SESSIONS_PREFIX, TOKEN_PREFIX, token).await
+        self.find_below(SESSIONS_PREFIX, TOKEN_PREFIX, without_selection(token)).await
     }
 
     async fn find_below(&self, path_prefix: &str, token_prefix: &str, token: &str) -> Result<Option<Session>> {
@@ -143,18 +159,20 @@ impl Sessions {
         Ok(self.read(path).await?.map(|session| Session { path: path.to_owned(), ..session }))
     }
 
-    /// Deletes a session and the registry tokens that end with it, or a registry token.
+    /// Deletes a session and the registry tokens that end with it, or a token.
     pub(crate) async fn delete(&self, session: &Session) -> Result<()> {
-        if session.kind != SessionKind::Registry {
+        if session.is_sign_in() {
             self.delete_registry_tokens_of(session).await?;
         }
         self.vault.delete(&session.path, Expected::Any).await?;
         Ok(())
     }
 
-    /// Deletes the account's sessions and registry tokens.
+    /// Deletes the account's sessions and tokens.
     pub(crate) async fn delete_all(&self, did: &Did) -> Result<()> {
-        for path in [self.paths(did).await?, self.registry_token_paths(did).await?].concat() {
+        for path in
+            [self.paths(did).await?, self.registry_token_paths(did).await?, self.api_token_paths(did).await?].concat()
+        {
             self.vault.delete(&path, Expected::Any).await?;
         }
         Ok(())
@@ -172,9 +190,13 @@ impl Sessions {
         Ok(self.vault.list(&format!("{SESSIONS_PREFIX}{}/", account_key(did))).await?)
     }
 
-    /// Lists the paths of all sessions and registry tokens.
+    /// Lists the paths of all sessions and tokens.
     pub(crate) async fn all_paths(&self) -> Result<Vec<String>> {
-        Ok([self.vault.list(SESSIONS_PREFIX).await?, self.vault.list(registry_tokens::PATH_PREFIX).await?].concat())
+        let mut paths = Vec::new();
+        for prefix in [SESSIONS_PREFIX, registry_tokens::PATH_PREFIX, api_tokens::PATH_PREFIX] {
+            paths.extend(self.vault.list(prefix).await?);
+        }
+        Ok(paths)
     }
 
     pub(crate) async fn token_paths(&self) -> Result<Vec<String>> {
@@ -223,6 +245,7 @@ impl Sessions {
         }
     }
 
+    #[expect(clippy::disallowed_methods, reason = "only the server writes this entry")]
     async fn read<T: DeserializeOwned>(&self, path: &str) -> Result<Option<T>> {
         let Some(stored) = self.vault.get(path).await? else { return Ok(None) };
         // The parser's message could quote a secret.

@@ -8,7 +8,7 @@ use crate::auth::{check_not_deleting, denied};
 use crate::limits::address_key;
 use crate::methods::AnonymousCall;
 use crate::pending::LOGIN_TIMEOUT;
-use crate::routes::{CALLBACK_PATH, CLIENT_METADATA_PATH};
+use crate::routes::{CALLBACK_PATH, CLIENT_METADATA_PATH, FORMER_CLIENT_METADATA_PATH};
 use crate::service::Gateway;
 use crate::sessions::{SessionKind, Sessions};
 use crate::site::{CookieKind, Site};
@@ -56,7 +56,27 @@ pub(crate) async fn client_config(
         return Ok(ClientConfig::loopback(callback, scope.trim())?);
     }
     let key = sessions.client_key().await.map_err(StartError::ClientKey)?;
-    Ok(ClientConfig::hosted(site.url(CLIENT_METADATA_PATH), callback, scope.trim(), "socialweb.computer", key)?)
+    let config =
+        ClientConfig::hosted(site.url(CLIENT_METADATA_PATH), callback, scope.trim(), "socialweb.computer", key)?;
+    Ok(config.with_former_client_id(site.url(FORMER_CLIENT_METADATA_PATH)))
+}
+
+/// Returns the metadata document at `path`, with the links that a consent page shows.
+pub(crate) fn client_metadata(gateway: &Gateway, path: &str) -> serde_json::Value {
+    let mut metadata = gateway.oauth.config().metadata();
+    if !gateway.site.is_https() {
+        return metadata;
+    }
+    metadata["client_id"] = json!(gateway.site.url(path));
+    metadata["client_uri"] = json!(gateway.site.url("/"));
+    let operator = &gateway.options.operator_info;
+    for (field, url) in [("tos_uri", &operator.terms_url), ("policy_uri", &operator.privacy_url)] {
+        // A PDS refuses the whole client for a link without HTTPS.
+        if let Some(url) = url.as_ref().filter(|url| url.scheme() == "https") {
+            metadata[field] = json!(url);
+        }
+    }
+    metadata
 }
 
 /// Resolves the handle or DID that a user typed, and checks that the account may sign in.

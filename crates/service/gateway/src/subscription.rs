@@ -74,6 +74,8 @@ impl Subscriber {
         snapshot.extend(claims.iter().filter_map(|claim| self.claim_event(claim, Change::Listed)));
         snapshot.push(("#info", json!({"name": "SnapshotComplete"})));
 
+        // The charge for the lists ends with the first client, so the watches get their own.
+        let client = self.caller.workspace();
         let (queue, mut changes) = mpsc::channel(MAX_QUEUED_EVENTS);
         let messages = stream::iter(snapshot).chain(stream::poll_fn(move |context| changes.poll_recv(context)));
         // This future runs the watches that fill the queue. It completes only with the error that ends the stream.
@@ -89,8 +91,12 @@ impl Subscriber {
         Ok(Source { messages: messages.map(encode).boxed(), failure })
     }
 
+    fn may_read(&self, cluster_uid: Option<&str>) -> bool {
+        self.caller.member.as_ref().is_none_or(|member| member.reaches(cluster_uid))
+    }
+
     fn cluster_events(&self, cluster: &Cluster, change: Change) -> Vec<Event> {
-        if !self.filter.matches(name_of(cluster)) {
+        if !self.filter.matches(name_of(cluster)) || !self.may_read(cluster.metadata.uid.as_deref()) {
             return Vec::new();
         }
         let ready = ready_condition(cluster);
@@ -106,6 +112,10 @@ impl Subscriber {
     }
 
     fn claim_event(&self, claim: &NodeClaim, change: Change) -> Option<Event> {
+        let cluster = claim.metadata.owner_references.iter().flatten().find(|owner| owner.kind == "Cluster");
+        if !self.may_read(cluster.map(|cluster| cluster.uid.as_str())) {
+            return None;
+        }
         let rental = claim.status.rental.as_ref();
         let fields = json!({
             "cluster": claim.spec.cluster_name,

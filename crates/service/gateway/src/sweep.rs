@@ -34,6 +34,9 @@ pub(crate) async fn run(gateway: Arc<Gateway>) {
         if let Err(error) = delete_stale_sessions(&gateway).await {
             tracing::warn!(%error, "cannot delete expired sessions");
         }
+        if let Err(error) = delete_ended_memberships(&gateway).await {
+            tracing::warn!(%error, "cannot delete ended memberships");
+        }
         if let Err(error) = revoke_unneeded_tokens(&gateway, &mut signed_out).await {
             tracing::warn!(%error, "cannot revoke unneeded OAuth tokens");
         }
@@ -42,6 +45,11 @@ pub(crate) async fn run(gateway: Arc<Gateway>) {
                 tokio::try_join!(gateway.sign_ins.delete_abandoned(), gateway.device_logins.delete_abandoned())
         {
             tracing::warn!(%error, "cannot delete expired logins");
+        }
+        if gateway.is_leader()
+            && let Err(error) = gateway.policy.release_unlisted_handles().await
+        {
+            tracing::warn!(%error, "cannot release the handles that are no longer listed");
         }
         tokio::time::sleep(gateway.options.sweep_interval).await;
     }
@@ -121,8 +129,39 @@ async fn delete_if_stale(gateway: &Gateway, path: &str) -> Result<()> {
     let account = gateway.control_plane.account(&session.did).await?;
     if !account.is_some_and(|account| session.is_valid_for(&account)) && gateway.owns(&session.did).await? {
         let _lock = gateway.lock_account(&session.did).await;
+        // The session of a suspended account grants nothing. It is kept, because its user gets the reason through it.
+        if crate::auth::reports_suspension(gateway, &session).await? {
+            return gateway.revoke_tokens_unless_needed(&session.did).await;
+        }
         gateway.sessions.delete(&session).await?;
         gateway.finish_sign_out(&session.did).await?;
+    }
+    Ok(())
+}
+
+async fn delete_ended_memberships(gateway: &Gateway) -> Result<()> {
+    for path in gateway.sessions.membership_paths().await? {
+        isolate(&path, delete_if_ended(gateway, &path)).await;
+    }
+    Ok(())
+}
+
+/// Deletes a membership whose owner's account was deleted or blocked, or whose clusters were all deleted.
+async fn delete_if_ended(gateway: &Gateway, path: &str) -> Result<()> {
+    let Some(found) = gateway.sessions.membership_at(path).await? else { return Ok(()) };
+    if !gateway.owns(&found.owner).await? {
+        return Ok(());
+    }
+    let _lock = gateway.lock_account(&found.owner).await;
+    let Some(mut membership) = gateway.sessions.membership_at(path).await? else { return Ok(()) };
+    match gateway.control_plane.account(&membership.owner).await? {
+        Some(owner) if owner.session_epoch == membership.owner_epoch => {
+            membership.retain_clusters(&gateway.clusters_of(&owner).await?);
+        }
+        _ => membership.grants.clear(),
+    }
+    if membership.grants.is_empty() {
+        gateway.sessions.save_membership(&membership).await?;
     }
     Ok(())
 }

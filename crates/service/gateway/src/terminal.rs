@@ -147,6 +147,7 @@ impl Client<'_> {
     }
 }
 
+#[expect(clippy::disallowed_methods, reason = "a message's size and an account's terminals are limited")]
 fn parse(message: Message) -> Result<Request> {
     serde_json::from_slice(&message.into_data()).map_err(|_| out_of_order())
 }

@@ -70,6 +70,7 @@ impl Gateway {
     }
 
     /// Makes the account's clusters that rent nodes try again without waiting for their backoff.
+    #[expect(clippy::disallowed_methods, reason = "the server's own work after a sign-in")]
     pub(crate) async fn retry_renting(&self, did: &Did) -> Result<()> {
         let Some(renting) = &self.options.renting else { return Ok(()) };
         let Some(account) = self.control_plane.account(did).await? else { return Ok(()) };

@@ -8,7 +8,7 @@ use crate::cluster::{ClusterName, Phase, check_not_draining};
 use crate::methods::clusters::{check_spec, public_object};
 use crate::methods::{Call, Input};
 use crate::service::Gateway;
-use crate::{Account, ClusterBackup, Error, ErrorKind, RestoreRequest, Result, backups};
+use crate::{Account, ClusterBackup, Error, ErrorKind, RestoreRequest, RestoredCluster, Result, backups};
 use api::Cluster;
 use async_trait::async_trait;
 use axum::Json;
@@ -38,6 +38,11 @@ pub trait Transfers: Send + Sync + 'static {
     /// Creates the cluster `name` as a copy of one of the account's clusters.
     async fn fork(&self, source: &Cluster, name: &str, stopped: bool) -> Result<Cluster>;
 
+    /// Like [`Self::fork`], and the new cluster has an expiry from its first moment. The default leaves that to the caller.
+    async fn fork_with_expiry(&self, source: &Cluster, name: &str, _expires_at: jiff::Timestamp) -> Result<Cluster> {
+        self.fork(source, name, false).await
+    }
+
     /// Returns the archive of a cluster.
     async fn export(&self, cluster: &Cluster) -> Result<Archive>;
 
@@ -62,8 +67,24 @@ pub trait Transfers: Send + Sync + 'static {
         Err(backups::not_enabled())
     }
 
+    /// Returns the last moment of the continuous backup that has one of the account's clusters and no write after `time`.
+    async fn find_moment(&self, _account: &Account, _cluster: &str, _time: jiff::Timestamp) -> Result<ClusterBackup> {
+        Err(backups::not_enabled())
+    }
+
     /// Creates a cluster from a backup of one of the account's clusters.
     async fn restore(&self, _account: &Account, _request: RestoreRequest, _filter: SpecFilter) -> Result<Cluster> {
+        Err(backups::not_enabled())
+    }
+
+    /// Replaces the content of one of the account's clusters with a backup of it, or creates a deleted cluster again
+    /// with its former URLs. `filter` applies only to a deleted cluster, because any other keeps its settings.
+    async fn restore_in_place(
+        &self,
+        _account: &Account,
+        _request: RestoreRequest,
+        _filter: SpecFilter,
+    ) -> Result<RestoredCluster> {
         Err(backups::not_enabled())
     }
 }
@@ -120,7 +141,7 @@ pub(crate) async fn import(gateway: &Arc<Gateway>, parts: &Parts, nsid: Option<&
     }
     let caller = Arc::new(Caller::authenticate(gateway, parts, nsid, Access::Full).await?);
     let Import { name, stopped, default_settings } = Input::query(parts).parse()?;
-    let filter = spec_filter(gateway, default_settings, "archive", "import");
+    let filter = spec_filter(&caller, default_settings, "archive", "import");
     let archive = until_access_ends(body.into_data_stream().map_err(io::Error::other).boxed(), caller.clone());
     let cluster = transfers(gateway)?.import(&caller.account, &name, stopped, filter, archive).await?;
     Ok(Json(output(&caller, cluster)).into_response())
@@ -128,12 +149,13 @@ pub(crate) async fn import(gateway: &Arc<Gateway>, parts: &Parts, nsid: Option<&
 
 /// Returns the filter that drops the settings of a copy, or checks them. `origin` and `verb` are words of its error.
 pub(crate) fn spec_filter(
-    gateway: &Arc<Gateway>,
+    caller: &Caller,
     default_settings: bool,
     origin: &'static str,
     verb: &'static str,
 ) -> SpecFilter {
-    let gateway = gateway.clone();
+    let gateway = caller.gateway.clone();
+    let owner = caller.account.did.clone();
     Box::new(move |spec: Map<String, Value>| {
         if default_settings {
             return Ok(Map::new());
@@ -141,7 +163,7 @@ pub(crate) fn spec_filter(
         let explain = |error: Error| {
             format!("the {origin}'s settings are not allowed here: {error}; {verb} it with default settings")
         };
-        check_spec(&gateway, &spec).map(|()| spec).map_err(explain)
+        check_spec(&gateway, &owner, &spec).map(|()| spec).map_err(explain)
     })
 }
 

@@ -103,6 +103,7 @@ fn check_policy(name: String) -> Result<String, String> {
 }
 
 /// Parses a JSON object, or a list of the form `NAME=VALUE,NAME=VALUE`, which needs no quotes in `ssh -o SetEnv`.
+#[expect(clippy::disallowed_methods, reason = "the size of a session's variables is limited")]
 fn parse_arguments(text: &str) -> Result<BTreeMap<String, String>, String> {
     let arguments = if text.trim_start().starts_with('{') {
         let to_text = |value: Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);

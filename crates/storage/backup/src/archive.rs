@@ -104,6 +104,14 @@ impl<R: Read> RecordSource for Reader<R> {
 pub(crate) trait RecordSink {
     /// Appends a record. This function blocks.
     fn write(&mut self, record: &Record) -> Result<()>;
+
+    /// Appends a file of the state directory. This function blocks.
+    fn write_file(&mut self, path: String, file: &std::fs::File) -> Result<()>
+    where
+        Self: Sized,
+    {
+        crate::disk::write_file(self, path, file)
+    }
 }
 
 impl<W: Write> RecordSink for Writer<W> {

@@ -2,17 +2,12 @@
 
 use crate::archive::{Record, RecordSink};
 use crate::{Error, Result};
-use bytes::Bytes;
 use runtime::Shutdown;
-use rustix::fs::{SeekFrom, seek};
-use rustix::io::Errno;
 use std::fs::{DirBuilder, File};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
-
-const CHUNK_BYTES: usize = 1 << 20;
-static ZEROS: [u8; 4096] = [0; 4096];
+use stored_files::content;
 
 /// A state directory, and the conditions under which copying into it stops.
 #[derive(Clone, Debug)]
@@ -47,59 +42,33 @@ impl Disk {
         if self.shutdown.is_triggered() { Err(io::Error::other("the process is stopping")) } else { Ok(()) }
     }
 
-    /// Fails if writing `bytes` more would leave too little free space, or the server is stopping.
+    /// Like [`Self::reserve_for`], for a [scratch file](Self::scratch_file).
     pub(crate) fn reserve(&self, bytes: usize) -> io::Result<()> {
+        self.reserve_for(&File::open(&self.state_dir)?, bytes as u64)
+    }
+
+    /// Fails if writing `bytes` more to `target` would leave too little free space on its file system, or the server is
+    /// stopping.
+    pub(crate) fn reserve_for(&self, target: &File, bytes: u64) -> io::Result<()> {
         self.check_running()?;
-        let stats = rustix::fs::statvfs(&self.state_dir)?;
-        if stats.f_bavail.saturating_mul(stats.f_frsize) < self.min_free_bytes.saturating_add(bytes as u64) {
-            let message = "the host's disk has too little free space for the copy; its operator must free space";
-            return Err(io::Error::new(ErrorKind::StorageFull, message));
-        }
-        Ok(())
+        content::require_free_space(target, self.min_free_bytes.saturating_add(bytes))
     }
 
     /// Copies `size` bytes into an empty file. Shares their blocks if the file system supports reflinks.
     pub(crate) fn copy(&self, source: &File, target: &File, size: u64) -> Result<()> {
-        self.reserve(0)?;
-        if rustix::fs::ioctl_ficlone(target, source).is_ok() {
+        self.reserve_for(target, 0)?;
+        if content::reflink(source, target) {
             return Ok(());
         }
-        target.set_len(size)?;
-        for_each_chunk(source, size, |offset, bytes| {
-            self.reserve(bytes.len())?;
-            Ok(target.write_all_at(&bytes, offset)?)
-        })
+        Ok(content::copy(source, target, size, |bytes| self.reserve_for(target, bytes))?)
     }
-}
-
-/// Visits the parts of a file that are neither holes nor all zero, up to `size`.
-fn for_each_chunk(file: &File, size: u64, mut visit: impl FnMut(u64, Bytes) -> Result<()>) -> Result<()> {
-    let mut offset = 0;
-    while offset < size {
-        offset = match seek(file, SeekFrom::Data(offset)) {
-            Err(Errno::NXIO) => break,
-            start => start.map_err(io::Error::from)?,
-        };
-        // A concurrent writer may have punched a hole at `offset`. Reading one byte ensures progress.
-        let end = seek(file, SeekFrom::Hole(offset)).map_err(io::Error::from)?.max(offset + 1).min(size);
-        while offset < end {
-            let mut bytes = vec![0; (end - offset).min(CHUNK_BYTES as u64) as usize];
-            file.read_exact_at(&mut bytes, offset)?;
-            let length = bytes.len() as u64;
-            if bytes.chunks(ZEROS.len()).any(|page| page != &ZEROS[..page.len()]) {
-                visit(offset, bytes.into())?;
-            }
-            offset += length;
-        }
-    }
-    Ok(())
 }
 
 /// Appends a file to an archive.
 pub(crate) fn write_file(writer: &mut impl RecordSink, path: String, file: &File) -> Result<()> {
     let size = file.metadata()?.len();
     writer.write(&Record::File { path, size })?;
-    for_each_chunk(file, size, |offset, bytes| writer.write(&Record::Data { offset, bytes }))
+    content::for_each_chunk(file, size, |offset, bytes| writer.write(&Record::Data { offset, bytes: bytes.into() }))
 }
 
 /// A file that is being extracted from an archive. It never grows beyond its declared size.
@@ -125,13 +94,17 @@ impl Extraction {
         Ok(Self { file, size, position: 0 })
     }
 
+    pub(crate) fn file(&self) -> &File {
+        &self.file
+    }
+
     pub(crate) fn write(&mut self, disk: &Disk, offset: u64, bytes: &[u8]) -> Result<()> {
         let end = offset.saturating_add(bytes.len() as u64);
         if bytes.is_empty() || offset < self.position || end > self.size {
             return Err(Error::Damaged("a file's data is out of order or exceeds its size"));
         }
         self.position = end;
-        disk.reserve(bytes.len())?;
+        disk.reserve_for(&self.file, bytes.len() as u64)?;
         Ok(self.file.write_all_at(bytes, offset)?)
     }
 }

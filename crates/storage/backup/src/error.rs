@@ -39,6 +39,11 @@ pub enum Error {
          or stop the cluster first"
     )]
     VolumeBusy(String),
+    /// The image of this volume or snapshot must exist, but does not.
+    #[error(
+        "the image of {0} is missing on the host; ask the operator to bring it back, or delete its claim or snapshot"
+    )]
+    MissingImage(String),
     /// The store discarded the revision that was being read.
     #[error("the store changed too much while it was being read; try again when there are fewer writes")]
     Compacted,
@@ -48,6 +53,9 @@ pub enum Error {
     /// The repository has no backup with this ID, or it has expired.
     #[error("the repository has no backup `{0}`; `admin backup list` shows its backups")]
     NoSuchBackup(String),
+    /// The continuous backup has no state of this time, for this reason.
+    #[error("{0}; choose another time, or pass the ID of a moment or a backup")]
+    NoSuchMoment(String),
     /// An object that a backup in a repository needs is missing or fails authentication.
     #[error("the backup is damaged: {0}")]
     DamagedBackup(String),

@@ -8,6 +8,7 @@
 //! expired/ID                Hides a backup, whose objects are deleted after a grace period
 //! damaged/PACK              Makes the next backup upload the chunks of this pack again
 //! locks/OPERATION.RANDOM    Keeps the deletion of packs apart from running backups
+//! moments/, changes/        The objects of a continuous backup. The module `timeline` describes them
 //! ```
 //!
 //! An object with data has a unique name and is never replaced. Readers write nothing, not even a lock: the grace
@@ -16,9 +17,12 @@
 //! `KEY` is the ID of the server's key. After a rotation, new backups share no object with the earlier ones. `ID` ends
 //! with the ID of the server that took the backup, and a server expires only its own backups.
 
+mod bucket;
 mod catalog;
+mod checksums;
 mod chunk_table;
 mod failure;
+mod follower;
 mod index;
 mod location;
 mod lock;
@@ -28,14 +32,20 @@ mod pack;
 mod prune;
 mod read;
 mod retention;
+mod timeline;
 mod upload;
 mod verify;
 
+pub use bucket::BucketSettings;
+pub use follower::{Follower, Progress, RoundError, UploadError};
 pub use location::{Location, S3Options};
-pub use manifest::{BackupInfo, ClusterInfo, Listing, UnreadableBackup, new_server_id, server_of};
+pub use manifest::{
+    BackupInfo, ClusterInfo, Listing, Space, UnreadableBackup, exact_time_of, new_server_id, server_of,
+};
 pub use prune::Pruned;
 pub use read::BackupReader;
 pub use retention::Retention;
+pub use timeline::{Delay, MomentInfo, Timeline};
 pub use upload::Source;
 pub use verify::{DamagedBackup, Verification};
 
@@ -47,6 +57,7 @@ use runtime::Shutdown;
 use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::Arc;
+use store::Entry;
 use vault::Key;
 
 /// Stands for the ID of the newest backup that can be read.
@@ -62,6 +73,7 @@ pub struct Repository {
     scratch: Disk,
     manifests: Arc<ManifestCache>,
     is_read_only: bool,
+    describe_cluster: fn(&Entry) -> Option<ClusterInfo>,
 }
 
 impl Repository {
@@ -71,7 +83,20 @@ impl Repository {
     /// If no client can be built for `location`.
     pub fn open(location: &Location, keys: Vec<Key>, scratch: Disk) -> Result<Self> {
         let backend = Arc::new(location.connect()?);
-        Ok(Self { backend, keys: keys.into(), scratch, manifests: Arc::default(), is_read_only: false })
+        Ok(Self {
+            backend,
+            keys: keys.into(),
+            scratch,
+            manifests: Arc::default(),
+            is_read_only: false,
+            describe_cluster: |_| None,
+        })
+    }
+
+    /// Sets the function that decodes the entry of a Cluster object for the [`BackupInfo::clusters`] of a moment.
+    #[must_use]
+    pub fn with_cluster_decoder(self, describe_cluster: fn(&Entry) -> Option<ClusterInfo>) -> Self {
+        Self { describe_cluster, ..self }
     }
 
     /// Returns a handle through which every write and deletion fails.
@@ -86,6 +111,23 @@ impl Repository {
         self.backend.uploaded_bytes()
     }
 
+    /// Whether the location has a repository. The first write creates one.
+    ///
+    /// # Errors
+    /// If the storage fails or has a newer format.
+    pub async fn exists(&self) -> Result<bool> {
+        self.run(|session| session.objects.check_format()).await
+    }
+
+    /// Whether the repository has the manifest of a backup, which may have expired.
+    ///
+    /// # Errors
+    /// As for [`Self::exists`].
+    pub async fn contains(&self, id: &str) -> Result<bool> {
+        let id = id.to_owned();
+        self.run(move |session| Ok(session.backups()?.iter().any(|backup| backup.id == id))).await
+    }
+
     /// Lists the backups of all servers, except expired ones.
     ///
     /// # Errors
@@ -94,14 +136,68 @@ impl Repository {
         self.run(|session| session.list()).await
     }
 
-    /// Opens the backup `id`, or the [`LATEST`]. The reader skips each file whose path `files` rejects.
+    /// Lists the continuous backups of all servers whose key is known, by the time of their last moment.
+    ///
+    /// # Errors
+    /// If the storage fails or has a newer format.
+    pub async fn timelines(&self) -> Result<Vec<Timeline>> {
+        self.run(|session| session.timelines()).await
+    }
+
+    /// Lists the IDs of the moments that can be restored, oldest first.
+    ///
+    /// # Errors
+    /// As for [`Self::timelines`].
+    pub async fn moments(&self) -> Result<Vec<String>> {
+        let history = self.run(|session| session.history()).await?;
+        let readable = history.restorable().filter(|moment| self.keys.iter().any(|key| key.id() == moment.key_id));
+        Ok(readable.map(|moment| moment.id.clone()).collect())
+    }
+
+    /// Returns the ID of the last moment that has no write after `time`.
+    ///
+    /// # Errors
+    /// [`Error::NoSuchMoment`], or if the storage fails.
+    pub async fn moment_at(&self, time: jiff::Timestamp) -> Result<String> {
+        self.run(move |session| session.moment_at(time)).await
+    }
+
+    /// Returns the ID of the checkpoint from which a moment is replayed, and the number of the moments in between.
+    ///
+    /// # Errors
+    /// [`Error::NoSuchBackup`] if the moment cannot be restored, or if the storage fails.
+    pub async fn checkpoint_of(&self, moment: &str) -> Result<(String, u64)> {
+        let history = self.run(|session| session.history()).await?;
+        let (checkpoint, moments) = history.path_to(moment)?;
+        Ok((checkpoint.id.clone(), moments.len() as u64))
+    }
+
+    /// Makes a moment a checkpoint, so that pruning can delete the earlier ones. It reads only the repository.
+    ///
+    /// # Errors
+    /// If the moment is damaged, the storage fails, or another process is pruning.
+    pub async fn create_checkpoint(&self, moment: &str) -> Result<BackupInfo> {
+        let moment = moment.to_owned();
+        self.run(move |session| timeline::checkpoint::create(session, &moment)).await
+    }
+
+    /// Opens the backup or the moment `id`, or the [`LATEST`] backup. The reader skips each file whose path `files` rejects.
     ///
     /// # Errors
     /// [`Error::NoSuchBackup`], or if the manifest cannot be read.
     pub async fn read(&self, id: &str, files: impl Fn(&str) -> bool + Send + 'static) -> Result<BackupReader> {
         let id = id.to_owned();
-        let info = self.run(move |session| session.find(&id)).await?;
-        BackupReader::new(self.session(self.scratch.shutdown.clone()), info, Box::new(files))
+        let reading = self.session(self.scratch.shutdown.clone());
+        let open = move |session: &Session| {
+            let id = match session.find(&id) {
+                Ok(info) if info.moment.is_none() => return BackupReader::new(reading, info, Box::new(files)),
+                Ok(checkpoint) => checkpoint.id,
+                Err(Error::NoSuchBackup(_)) => id,
+                Err(error) => return Err(error),
+            };
+            BackupReader::of_moment(reading, session, session.replay(&session.history()?, &id)?, Box::new(files))
+        };
+        self.run(open).await
     }
 
     /// Takes a backup for the server with the ID `server`. It uploads only the chunks that the repository lacks, and
@@ -111,7 +207,7 @@ impl Repository {
     /// If the store, the disk or the storage fails, or another process is pruning.
     pub async fn create(&self, source: Source, server: &str) -> Result<BackupInfo> {
         let server = server.to_owned();
-        self.run(move |session| upload::create(session, &source, &server)).await
+        self.run(move |session| upload::create(session, &source, &server, None)).await
     }
 
     /// Downloads and authenticates everything. Unless the handle is read-only, it marks damaged packs, so that the next
@@ -133,7 +229,16 @@ impl Repository {
         self.run(move |session| prune::prune(session, &server, retention, &damaged)).await
     }
 
-    /// Expires a backup of any server.
+    /// Like [`Self::prune`], for only the moments and checkpoints of continuous backups. It deletes no checkpoint.
+    ///
+    /// # Errors
+    /// If the storage fails, or another process is pruning.
+    pub async fn prune_timelines(&self, server: &str, retention: Retention, damaged: BTreeSet<String>) -> Result<()> {
+        let server = server.to_owned();
+        self.run(move |session| prune::prune_timelines(session, &server, retention, &damaged)).await
+    }
+
+    /// Expires a backup or a whole timeline of any server.
     ///
     /// # Errors
     /// If it does not exist, or is the newest complete backup.
@@ -145,7 +250,13 @@ impl Repository {
     fn session(&self, cancel: Shutdown) -> Session {
         let mut objects = Objects::new(self.backend.clone(), cancel);
         objects.is_read_only = self.is_read_only;
-        Session { objects, keys: self.keys.clone(), scratch: self.scratch.clone(), manifests: self.manifests.clone() }
+        Session {
+            objects,
+            keys: self.keys.clone(),
+            scratch: self.scratch.clone(),
+            manifests: self.manifests.clone(),
+            describe_cluster: self.describe_cluster,
+        }
     }
 
     /// Checks the format version, and runs `operation` on a blocking thread.
@@ -172,9 +283,15 @@ struct Session {
     keys: Arc<[Key]>,
     scratch: Disk,
     manifests: Arc<ManifestCache>,
+    describe_cluster: fn(&Entry) -> Option<ClusterInfo>,
 }
 
 impl Session {
+    /// The key that encrypts new objects.
+    fn active_key(&self) -> Result<&Key> {
+        self.keys.last().ok_or_else(|| Error::Repository("the key file is empty".to_owned()))
+    }
+
     fn key(&self, id: &str) -> Result<&Key> {
         self.keys.iter().find(|key| key.id() == id).ok_or_else(|| Error::MissingKey(id.to_owned()))
     }

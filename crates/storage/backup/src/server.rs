@@ -1,7 +1,7 @@
 //! Backup and restore of a whole server.
 //!
 //! A backup is an encrypted archive with the store's entries at one revision, followed by the files that cannot be
-//! recreated: each cluster's volumes and retained logs, each account's registry, and the imported images.
+//! recreated. [`stored_files::Kind`] declares which those are.
 
 mod external_vault;
 mod files;
@@ -12,11 +12,14 @@ mod scan;
 mod tests;
 
 pub use external_vault::ExternalVault;
-pub(crate) use files::FileWriter;
+pub(crate) use files::{FileWriter, NOT_MOUNTED};
+pub(crate) use omission::MISSING;
 pub use omission::Omission;
+pub(crate) use restore::describes_a_node;
 pub use restore::{
     Report, Summary, inspect, inspect_from, restore, restore_except, restore_from, significant_revision, verify,
 };
+pub(crate) use scan::all_keys;
 
 use crate::archive::{Kind, Record, Writer};
 use crate::error::blocking;
@@ -28,7 +31,7 @@ use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{self, Seek};
 use std::sync::Arc;
-use store::Store;
+use store::{Revision, Store};
 use tokio::runtime::Handle;
 use vault::Key;
 
@@ -39,7 +42,7 @@ const RESERVATION_BYTES: usize = 1 << 20;
 /// The leases of the running server processes.
 const LEASE_PREFIX: &[u8] = b"replicas/";
 /// The prefix of the keys that show which clusters exist.
-const CLUSTER_PREFIX: &[u8] = b"lc/";
+pub(crate) const CLUSTER_PREFIX: &[u8] = b"lc/";
 /// The prefix of the keys of Cluster objects.
 pub(crate) const CLUSTER_OBJECT_PREFIX: &[u8] = b"r/socialweb.computer/clusters/";
 /// The prefix of the store keys that describe a server's own backups. No backup includes them, so a restored server
@@ -96,14 +99,18 @@ async fn start(
     on_omission: Option<OmissionHandler>,
 ) -> Result<ByteStream> {
     let (runtime, disk) = (Handle::current(), volumes.disk().clone());
-    let (writer, clusters) = blocking(move || write_store_with_retries(&store, vault.as_ref(), &disk, &key)).await?;
+    let scanned = store.clone();
+    let (writer, clusters, revision) =
+        blocking(move || write_store_with_retries(&scanned, vault.as_ref(), &disk, &key)).await?;
     Ok(stream::produce(move |mut output| {
         let (writer, mut start) = writer.replace_output(io::sink());
         start.rewind()?;
         io::copy(&mut start, &mut output)?;
         drop(start);
         let (mut writer, _) = writer.replace_output(output);
-        let written = FileWriter { writer: &mut writer, volumes: &volumes, on_omission }.write_all(&clusters, &runtime);
+        let written = FileWriter::new(&mut writer, &volumes, on_omission, &runtime)
+            .for_revision(&*store, revision)
+            .write_all(&clusters);
         match written {
             Ok(()) => writer.finish().map(drop),
             Err(error) => writer.abort(&error.to_string()),
@@ -111,13 +118,21 @@ async fn start(
     }))
 }
 
-/// Starts an archive with all entries of the current revision. Also returns the names of the clusters.
+/// Whether a backup has this key. The others describe this server, and not the one that a restore creates.
+pub(crate) fn is_backed_up(key: &[u8]) -> bool {
+    !key.starts_with(LEASE_PREFIX)
+        && !key.starts_with(STATUS_PREFIX.as_bytes())
+        && key != stored_files::DIRECTORY_ID_KEY.as_bytes()
+}
+
+/// Starts an archive with all entries of the current revision. Also returns the names of the clusters, and
+/// the revision.
 pub(crate) fn write_store_with_retries(
     store: &Arc<dyn Store>,
     vault: Option<&ExternalVault>,
     disk: &Disk,
     key: &Key,
-) -> Result<(Writer<File>, BTreeSet<String>)> {
+) -> Result<(Writer<File>, BTreeSet<String>, Revision)> {
     let mut attempts = 1;
     loop {
         match write_store(store, vault, disk, key) {
@@ -132,15 +147,14 @@ fn write_store(
     vault: Option<&ExternalVault>,
     disk: &Disk,
     key: &Key,
-) -> Result<(Writer<File>, BTreeSet<String>)> {
+) -> Result<(Writer<File>, BTreeSet<String>, Revision)> {
     let runtime = Handle::current();
     let mut scan = runtime.block_on(Scan::start(store.clone()))?;
     let revision = scan.revision();
     let mut writer = Writer::with_revision(disk.scratch_file()?, Kind::Server, Some(key.clone()), Some(revision))?;
     let (mut clusters, mut reserved_bytes) = (BTreeSet::new(), 0);
     while let Some(entry) = runtime.block_on(scan.next())? {
-        let is_of_this_server = entry.key.starts_with(LEASE_PREFIX) || entry.key.starts_with(STATUS_PREFIX.as_bytes());
-        if is_of_this_server || vault.is_some_and(|vault| vault.replaces(&entry.key)) {
+        if !is_backed_up(&entry.key) || vault.is_some_and(|vault| vault.replaces(&entry.key)) {
             continue;
         }
         let bytes = entry.key.len() + entry.value.len();
@@ -155,5 +169,5 @@ fn write_store(
     if let Some(vault) = vault {
         vault.write(&mut writer, revision, disk)?;
     }
-    Ok((writer, clusters))
+    Ok((writer, clusters, revision))
 }

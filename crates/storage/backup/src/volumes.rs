@@ -10,10 +10,12 @@
 //! The result is what the disk would hold after a power failure at that instant. Volumes that are attached to the same
 //! node share the instant. If the node belongs to another replica, that replica takes these steps: see [`Holders`].
 
+mod changes;
 mod holders;
 #[cfg(test)]
 pub(crate) mod tests;
 
+pub use changes::Marks;
 pub use holders::Holders;
 
 use crate::archive::{RecordSink, Writer};
@@ -21,12 +23,14 @@ use crate::disk::{self, Extraction};
 use crate::error::blocking;
 use crate::{Disk, Error, Result};
 use async_trait::async_trait;
+use compute_api::changes::{ChangeRequest, Changes};
 use runtime::{KeyedGuard, KeyedMutex};
 use std::fs::{File, TryLockError};
 use std::io::{self, ErrorKind, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
+use stored_files::{ClustersDirectory, Inventory, Kind, is_valid_handle};
 
 /// How often a snapshot is attempted while volumes are being attached or detached.
 const MAX_ATTEMPTS: usize = 4;
@@ -35,7 +39,6 @@ const RETRY_DELAY: Duration = Duration::from_millis(500);
 const REPLICA_TIMEOUT: Duration = Duration::from_secs(3600);
 /// This is short, so that a waiting replica gets its turn between two copies of another one.
 const REPLICA_POLL_INTERVAL: Duration = Duration::from_millis(20);
-const MAX_HANDLE_LENGTH: usize = 63;
 /// The length of an image is a multiple of this.
 const BLOCK_BYTES: u64 = 4096;
 
@@ -48,6 +51,21 @@ pub trait Attachments: Send + Sync + 'static {
     /// Updates the copy of each tracked image with the blocks that were written since [`Self::track_writes`], and stops
     /// tracking. Returns those images. An image that has been detached in between is not among them.
     async fn copy_writes(&self, cluster: &str, copies: &[(PathBuf, Arc<File>)]) -> io::Result<Vec<PathBuf>>;
+
+    /// Lists the clusters that have a node on any replica. A continuous backup checks their volumes in each round.
+    async fn clusters_with_nodes(&self) -> io::Result<Vec<String>> {
+        Ok(Vec::new())
+    }
+
+    /// Answers those `requests` whose image a node of `cluster` has. The copies have about `max_bytes` at most.
+    async fn take_changes(
+        &self,
+        _cluster: &str,
+        _requests: &[ChangeRequest],
+        _max_bytes: u64,
+    ) -> io::Result<Vec<(PathBuf, Changes)>> {
+        Ok(Vec::new())
+    }
 }
 
 /// Limits on the volumes of a new cluster.
@@ -106,6 +124,14 @@ impl Snapshot {
         self.write_records(writer, prefix)
     }
 
+    /// Returns the disk space of the copy, without its holes.
+    ///
+    /// # Errors
+    /// If the file's metadata cannot be read.
+    pub fn disk_bytes(&self) -> io::Result<u64> {
+        Ok(std::os::unix::fs::MetadataExt::blocks(&self.file.metadata()?) * 512)
+    }
+
     pub(crate) fn write_records(&self, writer: &mut impl RecordSink, prefix: &str) -> Result<()> {
         disk::write_file(writer, format!("{prefix}{}", self.name), &self.file)
     }
@@ -132,6 +158,7 @@ pub struct Volumes {
     attachments: Arc<dyn Attachments>,
     /// Set if the server has replicas.
     holders: Option<Arc<dyn Holders>>,
+    inventory: Inventory,
     /// Serializes the snapshots of each cluster, because a node tracks writes for one snapshot at a time.
     snapshot_locks: KeyedMutex<String>,
 }
@@ -140,7 +167,23 @@ impl Volumes {
     /// Creates the handle for a state directory.
     #[must_use]
     pub fn new(disk: Disk, attachments: Arc<dyn Attachments>) -> Self {
-        Self { disk, attachments, holders: None, snapshot_locks: KeyedMutex::default() }
+        Self {
+            disk,
+            attachments,
+            holders: None,
+            inventory: Inventory::default(),
+            snapshot_locks: KeyedMutex::default(),
+        }
+    }
+
+    /// Makes copies and backups report the files that `inventory` requires, but that do not exist.
+    #[must_use]
+    pub fn with_inventory(self, inventory: Inventory) -> Self {
+        Self { inventory, ..self }
+    }
+
+    pub(crate) fn inventory(&self) -> &Inventory {
+        &self.inventory
     }
 
     pub(crate) fn disk(&self) -> &Disk {
@@ -150,7 +193,7 @@ impl Volumes {
     /// Copies the volumes of a cluster to temporary files.
     ///
     /// # Errors
-    /// If the disk is full, or a volume cannot be copied consistently.
+    /// If the disk is full, or a volume is missing or cannot be copied consistently.
     pub async fn snapshot(&self, cluster: &str) -> Result<Vec<Snapshot>> {
         self.snapshot_available(cluster).await?.require_all()
     }
@@ -223,7 +266,7 @@ impl Volumes {
     /// # Errors
     /// If a file cannot be deleted.
     pub async fn delete(&self, cluster: &str) -> Result<()> {
-        let directory = self.disk.state_dir.join("clusters").join(cluster);
+        let directory = ClustersDirectory::new(&self.disk.state_dir).path().join(cluster);
         blocking(move || remove_directory(&directory)).await
     }
 
@@ -271,7 +314,15 @@ impl Volumes {
     async fn try_copy_all(&self, cluster: &str, target: Option<(PathBuf, Limits)>) -> Result<Copies> {
         let received = self.receive_copies(cluster, None).await?;
         let (_locks, source) = (self.lock_cluster(cluster).await?, directory(&self.disk, cluster));
-        let (mut images, failures) = blocking(move || open_images(&source)).await?;
+        let mut absent = self.inventory.required(Kind::Volumes, cluster).await?;
+        let (mut images, mut failures) = blocking(move || open_images(&source)).await?;
+        for name in images.iter().map(|image| &image.name).chain(failures.iter().map(|(name, _)| name)) {
+            absent.remove(name);
+        }
+        for name in self.inventory.confirm_missing(Kind::Volumes, cluster, absent).await? {
+            let handle = name.split('.').next().unwrap_or_default().to_owned();
+            failures.push((name, Error::MissingImage(handle)));
+        }
         for copy in received {
             if let Some(image) = images.iter_mut().find(|image| image.name == copy.name) {
                 *image = copy;
@@ -318,7 +369,7 @@ impl Volumes {
 }
 
 fn directory(disk: &Disk, cluster: &str) -> PathBuf {
-    disk.state_dir.join("clusters").join(cluster).join("volumes")
+    Kind::Volumes.path(&disk.state_dir, cluster)
 }
 
 fn remove_directory(path: &Path) -> Result<()> {
@@ -329,12 +380,9 @@ fn remove_directory(path: &Path) -> Result<()> {
 }
 
 /// Whether `name` is `<handle>.img`, or `<handle>.pending` for a volume that is being provisioned.
-fn is_image_name(name: &str) -> bool {
-    name.split_once('.').is_some_and(|(handle, extension)| {
-        matches!(extension, "img" | "pending")
-            && (1..=MAX_HANDLE_LENGTH).contains(&handle.len())
-            && handle.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-')
-    })
+pub(crate) fn is_image_name(name: &str) -> bool {
+    name.split_once('.')
+        .is_some_and(|(handle, extension)| matches!(extension, "img" | "pending") && is_valid_handle(handle))
 }
 
 /// An open image. Unless it is attached, `file` holds a shared lock, so no node can attach it.
@@ -415,8 +463,9 @@ impl Importer {
         }
         self.bytes = self.bytes.saturating_add(size);
         self.limits.check(self.names.len() + 1, self.bytes)?;
-        self.disk.reserve(0)?;
-        self.current = Some(Extraction::create(&self.disk, &self.directory.join(&name), size)?);
+        let extraction = Extraction::create(&self.disk, &self.directory.join(&name), size)?;
+        self.disk.reserve_for(extraction.file(), 0)?;
+        self.current = Some(extraction);
         self.names.push(name);
         Ok(())
     }

@@ -9,8 +9,10 @@
 //! - Each replica has a *fence key*. The store from [`Replica::store`] makes every transaction conditional on that key,
 //!   and a transaction that takes a shard from the replica changes the key. A former owner therefore commits nothing.
 //! - A [`Supervisor`] runs the controllers while the replica has a lease, and tells them when its shards change.
+//! - [`Admission`] tests a starting replica against those that are running.
 //! - [`Machines`] records the replica that runs each VM, so that no VM is started twice.
 
+mod admission;
 mod coordinator;
 mod error;
 mod fence;
@@ -25,6 +27,7 @@ mod table;
 #[cfg(test)]
 mod tests;
 
+pub use admission::{Admission, Requirement};
 pub use error::Error;
 pub use machines::Machines;
 pub use options::Options;

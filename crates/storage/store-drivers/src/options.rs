@@ -20,7 +20,7 @@ pub struct Options {
     pub max_txn_bytes: usize,
     /// Maximum number of entries in one response. A longer range is read in pages, at one revision.
     pub page_entries: usize,
-    /// Size of the PostgreSQL connection pool. One more connection listens for notifications.
+    /// Size of the PostgreSQL connection pool, unless the URL has `pool-size`. One more connection listens for notifications.
     pub pool_connections: usize,
     /// Limits for watches.
     pub watch: WatchOptions,

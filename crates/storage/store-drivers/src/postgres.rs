@@ -68,7 +68,11 @@ impl Postgres {
         let failover = Arc::new(Failover::new(connector, url.endpoints.clone(), options));
         let (schema, create) = (url.namespace.as_str(), options.create);
         let prepared = failover.call(Kind::Idempotent, |session| {
-            Box::pin(async move { prepare_schema(&session.connection.listener, schema, create).await })
+            Box::pin(async move {
+                // Without its `search_path`, a session would create the tables in another schema.
+                session.connection.require_sessions().await?;
+                prepare_schema(&session.connection.listener, schema, create).await
+            })
         });
         prepared.await?;
         Ok(Self { writer: Writer::start(failover.clone(), options), failover, committed, options: *options })

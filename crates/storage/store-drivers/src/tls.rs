@@ -1,9 +1,11 @@
 //! Loads the certificates that a store URL names, for both drivers' TLS clients.
 
 use crate::url::TlsFiles;
+use rustls::client::{WantsClientCert, verify_server_cert_signed_by_trust_anchor};
 use rustls::pki_types::pem::{self, PemObject as _};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
-use rustls::{ClientConfig, RootCertStore};
+use rustls::server::ParsedCertificate;
+use rustls::{ClientConfig, ConfigBuilder, RootCertStore};
 use std::fmt::Display;
 use std::path::Path;
 use store::Error;
@@ -12,6 +14,21 @@ use transport::{roots, tls};
 /// Returns the configuration for PostgreSQL.
 pub(crate) fn rustls_config(files: &TlsFiles) -> Result<ClientConfig, Error> {
     build_config(roots(files)?, files)
+}
+
+/// Returns the configuration for PostgreSQL's `sslmode=verify-ca`. With the host's CAs, it also checks the name, because
+/// those sign the certificates of any server.
+pub(crate) fn verify_ca_config(files: &TlsFiles) -> Result<ClientConfig, Error> {
+    if files.ca.is_none() {
+        return rustls_config(files);
+    }
+    let roots = roots(files)?;
+    let algorithms = tls::provider().signature_verification_algorithms.all;
+    let builder = tls::client_builder_with_check(move |certificate, intermediates, _, now| {
+        let certificate = ParsedCertificate::try_from(certificate)?;
+        verify_server_cert_signed_by_trust_anchor(&certificate, &roots, intermediates, now, algorithms)
+    });
+    with_client_certificate(builder, files)
 }
 
 /// Returns a configuration that trusts no server, for a client that requires one although TLS is disabled.
@@ -32,7 +49,13 @@ pub(crate) fn etcd_config(files: &TlsFiles) -> Result<etcd_client::TlsOptions, E
 }
 
 fn build_config(roots: RootCertStore, files: &TlsFiles) -> Result<ClientConfig, Error> {
-    let builder = tls::client_builder().with_root_certificates(roots);
+    with_client_certificate(tls::client_builder().with_root_certificates(roots), files)
+}
+
+fn with_client_certificate(
+    builder: ConfigBuilder<ClientConfig, WantsClientCert>,
+    files: &TlsFiles,
+) -> Result<ClientConfig, Error> {
     let (Some(certificate), Some(key_file)) = (&files.certificate, &files.key) else {
         return Ok(builder.with_no_client_auth());
     };

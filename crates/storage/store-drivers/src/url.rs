@@ -14,6 +14,7 @@ use tokio_postgres::config::ChannelBinding;
 const DEFAULT_NAMESPACE: &str = "socialweb";
 /// PostgreSQL truncates longer identifiers.
 const MAX_SCHEMA_BYTES: usize = 63;
+const MAX_POOL_SIZE: usize = 100;
 /// The parameters of libpq that have no effect, because the driver has its own timeouts, encoding and choice of server.
 const IGNORED_POSTGRES_PARAMETERS: [&str; 11] = [
     "client_encoding",
@@ -87,6 +88,10 @@ pub(crate) struct StoreUrl {
     pub(crate) application_name: Option<String>,
     /// Whether PostgreSQL's authentication must be bound to the TLS connection.
     pub(crate) channel_binding: ChannelBinding,
+    /// Whether `sslmode` is `verify-ca`, with which a certificate of a named CA may have any name.
+    pub(crate) verifies_only_ca: bool,
+    /// The size of the PostgreSQL connection pool, in place of that in the options.
+    pub(crate) pool_size: Option<usize>,
 }
 
 /// Describes the store at `url` without its credentials, for logs and messages.
@@ -124,6 +129,8 @@ impl StoreUrl {
             tls: None,
             application_name: None,
             channel_binding: ChannelBinding::Prefer,
+            verifies_only_ca: false,
+            pool_size: None,
         };
         let (files, ssl_mode) = url.apply_parameters(query)?;
         let path = decode(path.trim_matches('/'))?;
@@ -171,12 +178,17 @@ impl StoreUrl {
                 (Etcd, "cert-file") | (Postgres, "sslcert") => files.certificate = Some(value.into()),
                 (Etcd, "key-file") | (Postgres, "sslkey") => files.key = Some(value.into()),
                 (Postgres, "schema") => self.namespace = value,
+                (Postgres, "pool-size") => {
+                    let size = value.parse().ok().filter(|size| (1..=MAX_POOL_SIZE).contains(size));
+                    self.pool_size = Some(size.ok_or("pool-size must be a number from 1 to 100")?);
+                }
                 (Postgres, "sslmode") => {
+                    self.verifies_only_ca = value == "verify-ca";
                     ssl_mode = match value.as_str() {
                         "disable" => Some(false),
                         // These select the default. A fallback to plain text would let the network read the password.
                         "allow" | "prefer" => ssl_mode,
-                        // The server's certificate and name are always verified.
+                        // The server's certificate is always verified.
                         "require" | "verify-ca" | "verify-full" => Some(true),
                         _ => return Err("sslmode must be disable, allow, prefer, require, verify-ca or verify-full"),
                     };
@@ -196,8 +208,8 @@ impl StoreUrl {
                 }
                 (Postgres, _) => {
                     return Err("PostgreSQL's parameters are schema, sslmode, sslrootcert, sslcert, sslkey, \
-                                channel_binding, application_name, user, password, password-file, password-env, and \
-                                libpq's timeouts and keepalives");
+                                channel_binding, application_name, user, password, password-file, password-env, \
+                                pool-size, and libpq's timeouts and keepalives");
                 }
             }
         }
@@ -319,6 +331,7 @@ mod tests {
             ("postgres://u:p@a/d?password=secret", "more than one"),
             ("postgres://u@a/d?sslmode=on", "sslmode must be"),
             ("postgres://u@a/d?channel_binding=on", "channel_binding must be"),
+            ("postgres://u@a/d?pool-size=0", "pool-size must be"),
             ("postgres://u@a/d?schema=a;b", "schema must have"),
         ] {
             let error = StoreUrl::parse(url).err().unwrap();

@@ -44,6 +44,7 @@ impl Cli {
         // The cache directory is shared with the other tests.
         command.env("XDG_STATE_HOME", self.home().join("state")).env("XDG_CONFIG_HOME", self.home().join("config"));
         command.env_remove("SOCIALWEB_STATE").env_remove("SOCIALWEB_CONFIG").env_remove("SOCIALWEB_GATEWAY");
+        command.env_remove("SOCIALWEB_TOKEN");
         command
     }
 
@@ -60,6 +61,11 @@ impl Cli {
     /// Like [`Self::run`], with `input` on stdin.
     pub fn run_with_input(&self, line: &str, input: &[u8]) -> Result<CommandOutput> {
         program::run(&mut self.command(line), input, COMMAND_TIMEOUT)
+    }
+
+    /// Like [`Self::run`], for a command from [`Self::command`] or one that runs the program.
+    pub fn run_command(command: &mut Command) -> Result<CommandOutput> {
+        program::run(command, b"", COMMAND_TIMEOUT)
     }
 
     /// Runs a command, requires success and returns its stdout.

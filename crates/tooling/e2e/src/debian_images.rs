@@ -36,6 +36,28 @@ chmod +x usr/local/bin/dockerd
 [ -e var/run ] || ln -s ../run var/run
 "#;
 
+/// Adds kopf from PyPI to the unpacked Python in `$1`. An emulated node would take minutes to compile the modules.
+const KOPF_SETUP: &str = r#"set -e; cd "$1"
+rm -rf usr/share/doc usr/share/locale usr/share/man
+mkdir -p tmp
+version=$(basename usr/lib/python3.* | sed s/python//)
+python3 -m pip install --quiet --no-compile --only-binary=:all: --python-version "$version" --target opt/kopf 'kopf>=1.45'
+PATH=/usr/sbin:/sbin:$PATH chroot . /usr/bin/python3 -m compileall -q --invalidation-mode unchecked-hash \
+    /opt/kopf "/usr/lib/python$version"
+"#;
+
+const NFS_HOST_PACKAGES: &str = "linux-image-cloud-amd64,nfs-kernel-server,coreutils,dash,e2fsprogs,hostname,iproute2,kmod,mount,netbase,util-linux";
+/// Completes the unpacked packages in `$1`.
+const NFS_HOST_SETUP: &str = r#"set -e; cd "$1"
+version=$(ls boot | sed -n 's/^vmlinuz-//p')
+mv "boot/vmlinuz-$version" vmlinuz
+PATH=/usr/sbin:/sbin:$PATH chroot . depmod "$version"
+rm -rf boot usr/share/doc usr/share/locale usr/share/man usr/lib/python3* usr/share/perl*
+mkdir -p dev etc proc root run sys tmp var/lib/nfs
+echo root:x:0:0::/root:/bin/sh > etc/passwd
+echo 127.0.0.1 localhost > etc/hosts
+"#;
+
 /// A single-layer image with a minimal Debian system and additional packages.
 #[derive(Clone, Copy, Debug)]
 pub struct DebianImage {
@@ -75,6 +97,13 @@ impl DebianImage {
         ),
         ..Self::new("load-tools:1", "iperf3,fio,nginx,busybox-static", "0")
     };
+
+    /// Python, with the operator framework kopf in `/opt/kopf`.
+    pub const KOPF: Self = Self { setup_script: Some(KOPF_SETUP), ..Self::new("kopf:1", "python3,netbase", "0") };
+
+    /// The root file system of a VM with an NFS server and client. Its kernel is `/vmlinuz`.
+    pub const NFS_HOST: Self =
+        Self { setup_script: Some(NFS_HOST_SETUP), ..Self::new("nfs-host:1", NFS_HOST_PACKAGES, "0") };
 
     const fn new(name: &'static str, packages: &'static str, user: &'static str) -> Self {
         Self { name, packages, user, volumes: &[], setup_script: None }

@@ -32,7 +32,8 @@ impl InProcess {
     pub(crate) fn server(flags: &[String], log_file: &Path) -> Result<Self> {
         Self::start(log_file, async || {
             let config = socialweb_computer::server_config(flags)?;
-            Ok(server::start(config, Providers::default()).await?.stop().boxed())
+            let options = socialweb_computer::server_options(flags)?;
+            Ok(server::start_with(config, options, Providers::default()).await?.stop().boxed())
         })
     }
 

@@ -12,6 +12,8 @@ use std::time::Duration;
 
 /// The timeout of one command. It is longer than every `--timeout` that the tests pass to kubectl.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(180);
+/// With Go's default, a short command spends a quarter of its CPU time collecting garbage.
+pub(crate) const GO_GC_SETTING: (&str, &str) = ("GOGC", "800");
 const OPENID_DISCOVERY_PATH: &str = "/.well-known/openid-configuration";
 
 /// A kubectl binary and a kubeconfig. Every command fails if it cannot start or exceeds a timeout.
@@ -65,6 +67,7 @@ impl Kubectl {
     fn command(&self, arguments: &[&str]) -> Command {
         let mut command = Command::new(&self.program);
         command.args(arguments).env_clear().env("HOME", &self.home).env("KUBECONFIG", &self.kubeconfig);
+        command.envs([GO_GC_SETTING]);
         // kubectl runs external programs such as `diff`.
         command.env("PATH", std::env::var_os("PATH").unwrap_or_default()).current_dir(&self.home);
         command

@@ -6,6 +6,7 @@
 
 mod cli;
 mod clients;
+pub mod cloud;
 mod debian_images;
 mod deprecated;
 pub mod gateway;
@@ -39,13 +40,13 @@ pub use machines::{Machine, list as list_machines};
 pub use port_forward::PortForward;
 pub use program::CommandOutput;
 pub use registry::Registry;
-pub use s3::S3Server;
-pub use script_image::archive_with_script;
+pub use s3::{FuseMount, S3Server};
+pub use script_image::{archive_with_config, archive_with_layer, archive_with_script};
 pub use simulation::{Mode, SimulatedHost, file_log};
 pub use streaming::Streaming;
 pub use test_artifacts::{Artifacts, IMAGE, INSTALLED_PROGRAM_VARIABLE, PackageFormat, debian_sources};
 pub use test_env::TestEnv;
-pub use test_support::{Named, Pebble, PebbleOptions, stores};
+pub use test_support::{Named, Pebble, PebbleOptions, Unbound, stores};
 pub use wait::{WAIT_TIMEOUT, until};
 
 #[allow(deprecated)]

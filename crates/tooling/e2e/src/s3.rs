@@ -5,7 +5,8 @@ use anyhow::{Context, Result, ensure};
 use serde_json::json;
 use std::fs::{self, File};
 use std::net::{Ipv4Addr, TcpListener};
-use std::path::Path;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use tempfile::TempDir;
 use test_support::ProcessGuard;
@@ -83,10 +84,8 @@ impl S3Server {
     /// Starts the server on the same ports and data, and waits until it stores objects.
     pub fn restart(&mut self) -> Result<()> {
         self.stop();
-        let tools = std::env::var_os(Tools::variable()).context("run these tests with `cargo xtask e2e`")?;
-        let mut command = Command::new(Path::new(&tools).join("bin/weed"));
-        command.current_dir(self.directory.path()).env_clear().env("HOME", self.directory.path());
-        command.args(["-logtostderr", "server", "-dir=.", "-ip=127.0.0.1", "-ip.bind=127.0.0.1"]);
+        let mut command = weed(self.directory.path())?;
+        command.args(["server", "-dir=.", "-ip=127.0.0.1", "-ip.bind=127.0.0.1"]);
         command.args(["-master.telemetry=false", "-master.peers=none", "-master.volumeSizeLimitMB=1024"]);
         command.args(["-volume.max=100", "-volume.minFreeSpace=0", "-filer.localSocket=filer.sock"]);
         command.args(["-s3", "-s3.config=s3.json", "-s3.iam=false", "-s3.port.iceberg=0", "-s3.localSocket=s3.sock"]);
@@ -132,6 +131,34 @@ impl S3Server {
         self.request(&format!("/{key}"), &["--request", "DELETE"], b"")?.ok().map(drop)
     }
 
+    /// Sets a configuration of the bucket, such as `versioning`.
+    pub fn configure(&self, name: &str, xml: &str) -> Result<()> {
+        let arguments = ["--request", "PUT", "--header", "content-type: application/xml", "--data-binary", "@-"];
+        self.request(&format!("?{name}="), &arguments, xml.as_bytes())?.ok().map(drop)
+    }
+
+    /// Mounts the server's files with FUSE, which needs root. Each mount has its own file locks.
+    pub fn mount(&self) -> Result<FuseMount> {
+        let directory = test_support::tempdir();
+        let path = directory.path().join("mount");
+        fs::create_dir(&path)?;
+        let [http_port, grpc_port] = self.ports[3];
+        let mut command = weed(directory.path())?;
+        command.args(["mount", "-dir=mount", "-cacheDir=.", "-localSocket=mount.sock", "-filer.path=/mounted"]);
+        command.arg(format!("-filer=127.0.0.1:{http_port}.{grpc_port}"));
+        let log_path = directory.path().join("log");
+        let log = File::create(&log_path)?;
+        let process = ProcessGuard::spawn(command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log));
+        let parent_device = fs::metadata(directory.path())?.dev();
+        let mut mount = FuseMount { path, process, _directory: directory };
+        until("the FUSE mount", WAIT_TIMEOUT, || {
+            ensure!(mount.process.child().try_wait()?.is_none(), "`weed mount` has exited");
+            Ok(fs::metadata(&mount.path).is_ok_and(|root| root.dev() != parent_device))
+        })
+        .with_context(|| fs::read_to_string(&log_path).unwrap_or_default())?;
+        Ok(mount)
+    }
+
     /// Sends a signed request to the bucket's URL followed by `suffix`.
     fn request(&self, suffix: &str, arguments: &[&str], body: &[u8]) -> Result<CommandOutput> {
         let mut curl = Command::new("curl");
@@ -147,4 +174,35 @@ impl Drop for S3Server {
     fn drop(&mut self) {
         self.stop();
     }
+}
+
+/// A FUSE mount of SeaweedFS. Dropping it unmounts it.
+#[derive(Debug)]
+pub struct FuseMount {
+    path: PathBuf,
+    process: ProcessGuard,
+    _directory: TempDir,
+}
+
+impl FuseMount {
+    /// The mount point.
+    #[must_use]
+    pub fn path(&self) -> &Path {
+        &self.path
+    }
+}
+
+impl Drop for FuseMount {
+    fn drop(&mut self) {
+        // The mount may have failed.
+        let _ = Command::new("umount").arg("--lazy").arg(&self.path).output();
+    }
+}
+
+/// Returns a command of SeaweedFS that keeps its files in `directory`.
+fn weed(directory: &Path) -> Result<Command> {
+    let tools = std::env::var_os(Tools::variable()).context("run these tests with `cargo xtask e2e`")?;
+    let mut command = Command::new(Path::new(&tools).join("bin/weed"));
+    command.current_dir(directory).env_clear().env("HOME", directory).arg("-logtostderr");
+    Ok(command)
 }

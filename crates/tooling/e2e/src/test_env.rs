@@ -190,6 +190,16 @@ impl TestEnv {
         Ok(())
     }
 
+    /// Kills the server and its machines, without the checks of [`TestEnv::teardown`] and without printing their logs.
+    ///
+    /// # Errors
+    /// When a machine cannot be killed.
+    pub fn discard(mut self) -> Result<()> {
+        self.torn_down = true;
+        self.crash();
+        machines::kill_all(&server::state(self.directory()))
+    }
+
     /// The temporary directory. Tests may put their own files in it.
     #[must_use]
     pub fn directory(&self) -> &Path {

@@ -7,7 +7,10 @@ use std::time::{Duration, Instant};
 /// long.
 pub const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
 
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// The interval grows with the wait. Many predicates start kubectl, which would otherwise take a whole CPU from the VM
+/// that the test waits for.
+const MIN_POLL_INTERVAL: Duration = Duration::from_millis(100);
+const MAX_POLL_INTERVAL: Duration = Duration::from_millis(750);
 
 /// Polls `predicate` until it returns `true`.
 ///
@@ -19,7 +22,7 @@ pub fn until(description: &str, timeout: Duration, mut predicate: impl FnMut() -
         if started.elapsed() > timeout {
             bail!("timed out after {timeout:?} waiting for {description}");
         }
-        std::thread::sleep(POLL_INTERVAL);
+        std::thread::sleep((started.elapsed() / 5).clamp(MIN_POLL_INTERVAL, MAX_POLL_INTERVAL));
     }
     Ok(())
 }

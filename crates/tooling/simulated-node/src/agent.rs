@@ -15,10 +15,11 @@ use crate::machine::{Guest, Host};
 use crate::pod::{self, PodStart, Pods};
 use crate::volume::Volumes;
 use controller_runtime::Client;
-use futures_util::future::join_all;
+use futures_util::future::{BoxFuture, join_all};
 use identity::NodeTransport;
+use node_api::enrolment::Enrolment;
 use node_api::size::{NodeSize, SIZE_LABEL};
-use node_api::{BootConfig, GuestBoot, JoinSecret};
+use node_api::{BootConfig, GuestBoot, JoinSecret, LinkBoot};
 use runtime::{BackoffOptions, BoxError};
 use serde_json::Value;
 use std::collections::BTreeMap;
@@ -49,10 +50,16 @@ pub(crate) enum Boot {
     Local(BootConfig, JoinSecret),
     /// The token is the bind secret.
     Rented(GuestBoot, JoinSecret),
+    Cloud(LinkBoot, Enrolment),
 }
 
 impl Boot {
     pub(crate) fn parse(request: &[u8]) -> io::Result<Self> {
+        if request.starts_with(b"#cloud-config") {
+            let settings = node_api::cloud_config::parse_for_cloud(&String::from_utf8_lossy(request));
+            let (boot, enrolment) = settings.ok_or_else(|| io::Error::other("this is not a cloud node's user data"))?;
+            return Ok(Self::Cloud(boot, enrolment));
+        }
         let (config, secret): (Value, JoinSecret) = serde_json::from_slice(request)?;
         if config.get("link").is_some() {
             return Ok(Self::Rented(serde_json::from_value(config)?, secret));
@@ -62,7 +69,7 @@ impl Boot {
 
     pub(crate) fn contract(&self) -> Option<String> {
         match self {
-            Self::Local(..) => None,
+            Self::Local(..) | Self::Cloud(..) => None,
             Self::Rented(boot, _) => Some(boot.link.contract.clone()),
         }
     }
@@ -155,17 +162,29 @@ pub(crate) async fn run(boot: Boot, guest: Arc<Guest>) -> Result<Infallible, Box
             Box::pin(join_and_run(config, secret, guest, None)).await
         }
         Boot::Rented(boot, bind_secret) => {
-            let link = link::Link::bind(boot).await?;
-            let run_rented = async {
-                let (config, secret) = link.bootstrap(bind_secret).await?;
-                guest.membership.get_or_init(|| (config.cluster.clone(), config.node_name.clone()));
-                Box::pin(join_and_run(config, secret, guest, Some(link.gateway.clone()))).await
-            };
-            tokio::select! {
-                result = run_rented => result,
-                () = link.contract_ended() => Err("the cluster no longer rents this machine".into()),
-            }
+            let link = link::Link::bind(boot.link.clone()).await?;
+            run_remote(&link, Box::pin(link.bootstrap(boot, bind_secret)), guest).await
         }
+        Boot::Cloud(boot, enrolment) => {
+            let link = link::Link::bind(boot).await?;
+            run_remote(&link, Box::pin(link.enrol(&enrolment.secret)), guest).await
+        }
+    }
+}
+
+async fn run_remote(
+    link: &link::Link,
+    credentials: BoxFuture<'_, Result<(BootConfig, JoinSecret), BoxError>>,
+    guest: Arc<Guest>,
+) -> Result<Infallible, BoxError> {
+    let run = async {
+        let (config, secret) = credentials.await?;
+        guest.membership.get_or_init(|| (config.cluster.clone(), config.node_name.clone()));
+        Box::pin(join_and_run(config, secret, guest, Some(link.gateway.clone()))).await
+    };
+    tokio::select! {
+        result = run => result,
+        () = link.contract_ended() => Err("the cluster no longer rents this machine".into()),
     }
 }
 

@@ -58,6 +58,9 @@ fn execute(machines: &Machines, id: &MachineId, operation: Operation) -> Result<
         Operation::TrackWrites { .. } if power.state() == State::Suspended => {}
         Operation::TrackWrites { files } => disks.track_writes(&files),
         Operation::TakeWrites { files } => return Ok(json!(disks.take_writes(&files)?)),
+        Operation::TakeChanges { disks: requests, max_bytes } => {
+            return Ok(json!(disks.take_changes(&requests, max_bytes)?));
+        }
         Operation::Suspend => suspend(&machine.guest, &suspension_file)?,
         Operation::CheckResume => disks.check_unchanged()?,
         Operation::Resume if power.state() == State::Suspended => {

@@ -2,9 +2,10 @@
 //!
 //! As with QEMU, the machine holds the `flock(2)` lock of each file, so an attachment outlives the server's process.
 
+use compute_api::changes::{self, ALIGNMENT_BYTES, Changes};
 use node_api::disk::DiskAddress;
 use parking_lot::Mutex;
-use server_base::simulated_nodes::protocol::{Failure, Writes};
+use server_base::simulated_nodes::protocol::{Failure, Marks, Writes};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File, TryLockError};
 use std::io;
@@ -29,6 +30,9 @@ struct Disk {
     serial: String,
     /// The numbers of the blocks that were written since tracking began.
     written_blocks: Option<BTreeSet<u64>>,
+    /// The [mark](changes), and the offsets of the aligned blocks that were written since.
+    mark: String,
+    changed_offsets: BTreeSet<u64>,
     /// Present while the machine is suspended, and the file is not locked.
     saved_version: Option<FileVersion>,
 }
@@ -48,6 +52,13 @@ impl Disk {
                 Err(TryLockError::Error(error)) => return Err(error.into()),
             }
         }
+    }
+
+    /// Sets the first mark of an attachment.
+    fn start_tracking(&mut self) -> io::Result<()> {
+        self.mark = changes::stamp(&self.file.metadata()?);
+        self.changed_offsets.clear();
+        Ok(())
     }
 
     fn address(&self) -> DiskAddress {
@@ -73,8 +84,18 @@ impl Disks {
         let target = target.ok_or_else(|| Failure::Failed("the node has the maximum of 256 disks".into()))?;
         let file = File::options().read(true).write(is_writable).open(&path)?;
         let serial = format!("inode-{}", file.metadata()?.ino());
-        let disk = Disk { file, is_writable, target, serial, written_blocks: None, saved_version: None };
+        let mut disk = Disk {
+            file,
+            is_writable,
+            target,
+            serial,
+            written_blocks: None,
+            mark: String::new(),
+            changed_offsets: BTreeSet::new(),
+            saved_version: None,
+        };
         disk.lock()?;
+        disk.start_tracking()?;
         let address = disk.address();
         disks.insert(path, disk);
         Ok(address)
@@ -101,6 +122,8 @@ impl Disks {
             if let Some(blocks) = &mut disk.written_blocks {
                 blocks.extend(offset / BLOCK_BYTES..(offset + data.len() as u64).div_ceil(BLOCK_BYTES));
             }
+            let first_offset = offset - offset % ALIGNMENT_BYTES;
+            disk.changed_offsets.extend((first_offset..offset + data.len() as u64).step_by(ALIGNMENT_BYTES as usize));
             disk.file.write_all_at(data, offset)
         })
     }
@@ -145,6 +168,40 @@ impl Disks {
         Ok(all_writes)
     }
 
+    /// Answers the requests for the disks that are attached for writing, as of one instant.
+    pub(crate) fn take_changes(&self, requests: &[Marks], max_bytes: u64) -> io::Result<Vec<(Writes, Changes)>> {
+        let mut disks = self.0.lock();
+        let mut answers = Vec::new();
+        let mut remaining_bytes = max_bytes;
+        for Marks { file, since, next } in requests {
+            let disk = disks.get_mut(&canonical(file)).filter(|disk| disk.is_writable && disk.saved_version.is_none());
+            let Some(disk) = disk else { continue };
+            let mut writes = Writes { file: file.clone(), length: disk.file.metadata()?.len(), blocks: Vec::new() };
+            let changed_bytes = disk.changed_offsets.len() as u64 * ALIGNMENT_BYTES;
+            let is_known = since.as_ref() == Some(&disk.mark) && changed_bytes <= remaining_bytes;
+            if is_known && changed_bytes == 0 {
+                answers.push((writes, Changes::None));
+                continue;
+            }
+            disk.mark.clone_from(next);
+            let offsets = std::mem::take(&mut disk.changed_offsets);
+            if !is_known {
+                answers.push((writes, Changes::Unknown));
+                continue;
+            }
+            remaining_bytes -= changed_bytes;
+            let ranges: Vec<_> =
+                offsets.iter().map(|offset| *offset..writes.length.min(offset + ALIGNMENT_BYTES)).collect();
+            for range in &ranges {
+                let mut block = vec![0; (range.end - range.start) as usize];
+                disk.file.read_exact_at(&mut block, range.start)?;
+                writes.blocks.push((range.start, block));
+            }
+            answers.push((writes, Changes::Copied(changes::merge(ranges))));
+        }
+        Ok(answers)
+    }
+
     /// Unlocks the files for a suspension, and records their versions.
     pub(crate) fn suspend(&self) -> io::Result<()> {
         for (path, disk) in self.0.lock().iter_mut() {
@@ -171,7 +228,10 @@ impl Disks {
         let result = locked.and_then(|()| self.check_unchanged());
         for disk in self.0.lock().values_mut() {
             match result {
-                Ok(()) => disk.saved_version = None,
+                Ok(()) => {
+                    disk.saved_version = None;
+                    disk.start_tracking()?;
+                }
                 Err(_) => disk.file.unlock()?,
             }
         }

@@ -19,4 +19,4 @@ pub use agent::{NodeOptions, run_node};
 pub use machine::MachineInfo;
 pub use pod::PodStart;
 pub use simulator::{Options, Simulator};
-pub use volume::OpenVolume;
+pub use volume::{OpenVolume, files_in_image};

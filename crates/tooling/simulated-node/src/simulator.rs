@@ -78,6 +78,25 @@ impl Simulator {
         self.machines.by_id.lock().iter().map(|(id, machine)| machine.info(id)).collect()
     }
 
+    /// Starts a cloud node from its user data.
+    ///
+    /// # Errors
+    /// When the machine's files cannot be written.
+    pub fn boot_cloud_node(&self, id: &MachineId, user_data: &str) -> io::Result<()> {
+        fs::write(self.machines.directory.request_file(id), user_data)?;
+        fs::write(self.machines.directory.machine_file(id), "")?;
+        self.machines.reconcile(id)
+    }
+
+    /// Stops and forgets a machine of [`Self::boot_cloud_node`].
+    ///
+    /// # Errors
+    /// When the machine's file cannot be deleted.
+    pub fn release(&self, id: &MachineId) -> io::Result<()> {
+        remove_if_exists(&self.machines.directory.machine_file(id))?;
+        self.machines.reconcile(id)
+    }
+
     /// Cuts the power of a machine. Its provider then reports it as lost. Does nothing if the machine is unknown.
     ///
     /// # Errors

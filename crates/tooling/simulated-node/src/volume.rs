@@ -50,6 +50,16 @@ pub struct OpenVolume {
     pub last_write_started_at: Option<Instant>,
 }
 
+/// Returns the paths in a volume with this content.
+///
+/// # Errors
+/// If the volume is corrupt.
+pub async fn files_in_image(image: Vec<u8>) -> std::io::Result<Vec<String>> {
+    let bytes = image.len() as u64;
+    let (_, tree) = format::load(&mut Device::Image(image), bytes).await?;
+    Ok(tree.into_keys().collect())
+}
+
 /// The open volumes of a machine with the addresses of their disks, by handle.
 #[derive(Default)]
 pub(crate) struct OpenVolumes(Mutex<BTreeMap<String, (OpenVolume, DiskAddress)>>);

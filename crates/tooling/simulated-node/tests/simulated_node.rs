@@ -87,7 +87,7 @@ impl conformance::Harness for Harness {
         files.chain(machines.map(|machine| format!("{machine:?}"))).collect()
     }
 
-    fn patience(&self) -> Duration {
+    fn state_timeout(&self) -> Duration {
         TIMEOUT
     }
 }

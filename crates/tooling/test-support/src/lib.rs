@@ -12,6 +12,7 @@ mod skip;
 pub mod stores;
 #[cfg(test)]
 mod tests;
+mod unbound;
 
 #[allow(deprecated)]
 pub use deprecated::PATIENCE;
@@ -21,6 +22,7 @@ pub use named::Named;
 pub use pebble::{Pebble, PebbleOptions};
 pub use ports::reserve_ports;
 pub use skip::{Skippable, skip_check};
+pub use unbound::Unbound;
 
 use std::future::Future;
 use std::process::{Child, Command};

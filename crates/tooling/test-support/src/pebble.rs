@@ -48,6 +48,11 @@ pub struct Pebble {
 impl Pebble {
     /// Starts a certificate authority.
     pub fn start(dns: &Named, options: &PebbleOptions) -> Result<Self> {
+        Self::with_resolver(dns.address(), options)
+    }
+
+    /// Like [`Self::start`], for a CA that sends its queries to `dns_address`.
+    pub fn with_resolver(dns_address: SocketAddr, options: &PebbleOptions) -> Result<Self> {
         let directory = crate::tempdir();
         let ip = options.ip.unwrap_or(free_address()?.ip());
         let listeners = [TcpListener::bind((ip, 0))?, TcpListener::bind((ip, 0))?];
@@ -65,7 +70,7 @@ impl Pebble {
         let mut pebble = Self {
             address,
             management_address,
-            dns_address: dns.address(),
+            dns_address,
             server_certificates,
             earlier_logs: String::new(),
             process: None,

@@ -24,7 +24,12 @@ pub const MAX_WORKSPACES_ANNOTATION: &str = "socialweb.computer/max-workspaces";
 /// The number of Workspaces that an account may have below its own, at all depths together.
 pub const DEFAULT_MAX_WORKSPACES: u64 = 100;
 
-pub(crate) const LIMIT_ANNOTATIONS: [&str; 6] = [
+/// Overrides the number of new certificates that an account gets in 7 days.
+pub const MAX_CERTIFICATES_ANNOTATION: &str = "socialweb.computer/max-certificates";
+
+pub(crate) const LIMIT_ANNOTATIONS: [&str; 8] = [
+    MAX_CERTIFICATES_ANNOTATION,
+    super::MAX_TRAFFIC_BYTES_ANNOTATION,
     MAX_MEMORY_BYTES_ANNOTATION,
     MAX_WORKSPACES_ANNOTATION,
     MAX_CLUSTERS_ANNOTATION,
@@ -121,6 +126,12 @@ pub fn max_memory_bytes(annotations: &BTreeMap<String, String>) -> Option<u64> {
 #[must_use]
 pub fn max_workspaces(annotations: &BTreeMap<String, String>) -> u64 {
     annotations.get(MAX_WORKSPACES_ANNOTATION).and_then(|text| parse_limit(text)).unwrap_or(DEFAULT_MAX_WORKSPACES)
+}
+
+/// The share of new certificates of an account whose Workspace has these annotations, unless the server's default applies.
+#[must_use]
+pub fn max_certificates(annotations: &BTreeMap<String, String>) -> Option<u64> {
+    parse_limit(annotations.get(MAX_CERTIFICATES_ANNOTATION)?)
 }
 
 /// Parses a non-negative quantity. The suffix `m` (milli) is rejected, because it is a common typo for `Mi`.

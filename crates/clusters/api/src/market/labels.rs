@@ -20,10 +20,13 @@ fn label_value(did: &str) -> String {
 }
 
 impl NodeClaim {
-    /// The provider and bidder labels of the claim's Node, which are empty unless the machine is rented. Returns `None`
+    /// The provider and bidder labels of the claim's Node, which are empty unless the machine is remote. Returns `None`
     /// while the status does not yet show who runs the machine.
     #[must_use]
     pub fn provider_labels(&self) -> Option<BTreeMap<String, String>> {
+        if self.is_for_cloud() {
+            return Some([(PROVIDER_LABEL.to_owned(), crate::cloud::PROVIDER.to_owned())].into());
+        }
         if let Some(rental) = &self.status.rental {
             let is_confirmed = rental.steps.iter().any(|step| step.name == CONFIRMED_STEP);
             return rental.winner.as_deref().filter(|_| is_confirmed).map(rented_node_labels);

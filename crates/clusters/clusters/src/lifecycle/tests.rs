@@ -22,6 +22,7 @@ async fn a_teardown_is_refused_only_if_the_node_could_expire_during_its_flush() 
         let reconciler = LifecycleReconciler {
             client: workspace.clone(),
             clusters: informers.of(),
+            claims: informers.of().store().clone(),
             accounts: Accounts::new(&informers, Defaults::fixed(&options)),
             logical_clusters: Arc::new(UnreachableHost),
             defaults: Defaults::fixed(&options),

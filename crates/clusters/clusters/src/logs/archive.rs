@@ -11,7 +11,9 @@ use std::fs::{self, DirBuilder, DirEntry, File};
 use std::io::{self, ErrorKind, Write};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
+use stored_files::{ClustersDirectory, Kind};
 
+const LOGS_DIR: &str = Kind::PodLogs.declaration().name;
 /// The first line of a file, which gives the format's version.
 const HEADER_COMPLETE: &[u8] = b"pod-log/1 complete\n";
 const HEADER_TRUNCATED: &[u8] = b"pod-log/1 truncated\n";
@@ -43,7 +45,11 @@ impl LogArchive {
     /// The archive in a state directory, with the default limits. Creates no file.
     #[must_use]
     pub fn new(state_dir: &Path) -> Self {
-        Self { clusters_dir: state_dir.join("clusters"), max_container_bytes: 4 << 20, max_cluster_bytes: 128 << 20 }
+        Self {
+            clusters_dir: state_dir.join(ClustersDirectory::NAME),
+            max_container_bytes: 4 << 20,
+            max_cluster_bytes: 128 << 20,
+        }
     }
 
     /// Reads a container's log. Returns `None` if the archive does not have it.
@@ -77,7 +83,7 @@ impl LogArchive {
 
     /// The clusters that have archived logs.
     pub(super) fn clusters(&self) -> io::Result<Vec<String>> {
-        let with_logs = entries(&self.clusters_dir)?.into_iter().filter(|entry| entry.path().join("logs").exists());
+        let with_logs = entries(&self.clusters_dir)?.into_iter().filter(|entry| entry.path().join(LOGS_DIR).exists());
         Ok(with_logs.filter_map(|entry| entry.file_name().into_string().ok()).collect())
     }
 
@@ -117,7 +123,7 @@ impl LogArchive {
     }
 
     fn directory(&self, cluster: &str) -> io::Result<PathBuf> {
-        Ok(join_checked(&self.clusters_dir, cluster)?.join("logs"))
+        Ok(join_checked(&self.clusters_dir, cluster)?.join(LOGS_DIR))
     }
 }
 

@@ -118,7 +118,8 @@ impl Collector {
         if archived.is_subset(&used) {
             return Ok(archived);
         }
-        let stored: Vec<Pod> = self.client.cluster(cluster.clone()).list("", &ListOptions::default()).await?;
+        let stored: Vec<Pod> =
+            self.client.cluster(cluster.clone()).list_without_managed_fields("", &ListOptions::default()).await?;
         used.extend(stored.iter().filter(|pod| is_finished(pod)).map(pod_uid));
         let (archive, key) = (self.archive.clone(), cluster.clone());
         Ok(runtime::spawn_blocking(move || archive.retain(&key, &used)).await??)

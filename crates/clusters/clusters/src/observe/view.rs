@@ -5,6 +5,7 @@
 
 use crate::machine_type::MachineType;
 use crate::scale::{Claim, ClaimState};
+use compute_api::pricing::Bill;
 use k8s_openapi::api::apps::v1::DaemonSet;
 use k8s_openapi::api::core::v1::{LimitRange, Namespace, Node, Pod};
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
@@ -29,8 +30,10 @@ pub(crate) struct View {
     pub(crate) namespaces: Vec<Arc<Namespace>>,
     pub(crate) budgets: Vec<Arc<PodDisruptionBudget>>,
     pub(crate) storage: Storage,
-    /// Nodes that are rented from other hosts.
+    /// Nodes that are rented from the market or from a cloud.
     pub(crate) rented_nodes: BTreeSet<String>,
+    /// The bill of each cloud VM, by the name of its node.
+    pub(crate) bills: BTreeMap<String, Bill>,
     /// For each machine that was requested to replace an expiring node, the name of that node, by its own node's name.
     pub(crate) replaced_nodes: BTreeMap<String, String>,
     /// Nodes that have a finished Pod whose logs are not archived yet.

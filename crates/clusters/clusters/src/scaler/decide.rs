@@ -349,7 +349,7 @@ impl Planner<'_> {
                 | Obstacle::AccountNodes { machine_type: needed, .. } => needed != machine_type,
                 _ => false,
             });
-            let release_at = since + if is_drained || blocks_other_type { 0 } else { self.settings.hold_seconds };
+            let release_at = if is_drained || blocks_other_type { since } else { self.hold_end(&claim.node, since) };
             if !self.is_due_or_schedule(release_at) {
                 continue;
             }
@@ -372,6 +372,17 @@ impl Planner<'_> {
             } else if pods_with_volumes.len() == running.len() {
                 self.decision.steps.push(Step::Release(claim.clone()));
             }
+        }
+    }
+
+    /// The time at which a node that has been unneeded from `since` is released. A cloud VM stays until its paid time
+    /// ends, because an earlier release saves nothing, and the next Pod would need another VM.
+    fn hold_end(&self, node: &str, since: i64) -> i64 {
+        let hold_end = since + self.settings.hold_seconds;
+        let is_usable = self.view.node(node).is_none_or(|node| !is_cordoned(node));
+        match self.view.bills.get(node) {
+            Some(bill) if is_usable => hold_end.max(bill.release_time(hold_end.max(self.now))),
+            _ => hold_end,
         }
     }
 
@@ -398,7 +409,7 @@ impl Planner<'_> {
         let Some(node) = consolidation::drain_candidate(view, now) else { return };
         let since = previous.filter(|(other, _)| other == node).map_or(now, |(_, since)| since);
         self.decision.state.drain_candidate = Some((node.to_owned(), since));
-        if self.is_due_or_schedule(since + self.settings.hold_seconds) {
+        if self.is_due_or_schedule(self.hold_end(node, since)) {
             self.decision.steps.push(Step::Cordon(node.to_owned()));
             self.set_status(true, "Consolidating", format!("moving the Pods of node {node} to other nodes"));
         }
@@ -439,6 +450,9 @@ impl Planner<'_> {
         let (reason, message) = match self.decision.state.empty_since.len() {
             0 if self.view.nodes.is_empty() => ("Steady", "no Pod needs a node".to_owned()),
             0 => ("Steady", "no Pod needs another node".to_owned()),
+            empty_count if !self.view.bills.is_empty() => {
+                ("Holding", format!("keeping {empty_count} empty node(s) until their paid time ends"))
+            }
             empty_count => {
                 ("Holding", format!("keeping {empty_count} empty node(s) for {} s", self.settings.hold_seconds))
             }
@@ -447,6 +461,8 @@ impl Planner<'_> {
     }
 }
 
+#[cfg(test)]
+mod cloud_tests;
 #[cfg(test)]
 mod expiry_tests;
 #[cfg(test)]

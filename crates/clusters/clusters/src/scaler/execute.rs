@@ -10,7 +10,7 @@ use crate::machine_type::MachineType;
 use crate::observe::View;
 use crate::scale::Claim;
 use crate::settings::Settings;
-use api::market::REPLACES_ANNOTATION;
+use api::market::{PROVIDER_LABEL, REPLACES_ANNOTATION};
 use api::{Cluster, NodeClaim};
 use controller_runtime::{BoxError, Client, ClientError, DeleteOptions, EventRecorder, ListOptions, Patch};
 use k8s_openapi::api::core::v1::{Namespace, Node, Pod};
@@ -85,6 +85,12 @@ impl Executor<'_> {
     async fn launch(&self, types: &[MachineType], replaced: &[String]) -> Result<(), BoxError> {
         let cluster = name(&self.cluster.metadata);
         let mut claims = plan::build_claims(self.cluster, self.view, types, &self.settings.node_labels())?;
+        if self.settings.uses_cloud {
+            for claim in &mut claims {
+                let labels = claim.metadata.labels.get_or_insert_default();
+                labels.insert(PROVIDER_LABEL.to_owned(), api::cloud::PROVIDER.to_owned());
+            }
+        }
         for (claim, node) in claims.iter_mut().zip(replaced) {
             claim.metadata.annotations = Some([(REPLACES_ANNOTATION.to_owned(), node.clone())].into());
         }
@@ -121,7 +127,7 @@ impl Executor<'_> {
                 Err(error) => tracing::info!(cluster, node = claim.node, %error, "cannot cordon an empty node"),
             }
         }
-        let pods: Vec<Pod> = self.tenant.list("", &ListOptions::default()).await?;
+        let pods: Vec<Pod> = self.tenant.list_without_managed_fields("", &ListOptions::default()).await?;
         let is_new = |pod: &Pod| !self.view.pods.iter().any(|known| known.metadata.uid == pod.metadata.uid);
         let is_needed = pods.iter().filter(|pod| !is_finished(pod) && !is_daemon(pod)).any(|pod| {
             (node_of(pod) == claim.node && keeps_node_in_use(pod, self.now)) || (is_pending(pod) && is_new(pod))

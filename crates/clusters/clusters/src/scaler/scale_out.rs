@@ -254,7 +254,7 @@ fn selected_architecture(pod: &Pod, settings: &Settings) -> Architecture {
 }
 
 /// For each machine type, a snapshot of the cluster with one additional node of that type. The default architecture comes
-/// first. Within an architecture, sizes that can run the most DaemonSets come first, then smaller sizes.
+/// first. Within an architecture, sizes that can run the most DaemonSets come first, then smaller or cheaper ones.
 struct Trials(Vec<(MachineType, Snapshot)>);
 
 impl Trials {
@@ -267,7 +267,7 @@ impl Trials {
         let mut all_trials = Vec::new();
         for architecture in &settings.architectures {
             let mut trials: Vec<_> = settings.machine_types(*architecture).map(trial).collect();
-            trials.sort_by_key(|(daemons, machine_type, _)| (Reverse(*daemons), *machine_type));
+            trials.sort_by_key(|(daemons, ..)| Reverse(*daemons));
             all_trials.extend(trials.into_iter().map(|(_, machine_type, snapshot)| (machine_type, snapshot)));
         }
         Self(all_trials)

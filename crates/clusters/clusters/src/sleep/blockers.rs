@@ -63,17 +63,22 @@ pub(super) fn find(
             entries.push(format!("Pod {} {reason}", qualified_name(&pod.metadata)));
         }
     }
-    entries.extend(nodes.iter().filter_map(|node| {
-        let is_set = |key: &&str| annotation(&node.metadata, key) == Some("true");
-        let key = [SCALE_DOWN_DISABLED, DO_NOT_DISRUPT].into_iter().find(is_set)?;
-        Some(format!("Node {} is annotated {key}", name(&node.metadata)))
-    }));
+    entries.extend(
+        nodes
+            .iter()
+            .filter_map(|node| Some(format!("Node {} is annotated {}", name(&node.metadata), protection_of(node)?))),
+    );
     if entries.is_empty() {
         return None;
     }
     let sentences: Vec<String> =
         [join_bounded(entries)].into_iter().chain(fixes.into_iter().map(Fix::describe)).collect();
     Some(sentences.join(". "))
+}
+
+/// The annotation that protects a node from scale-in.
+pub(super) fn protection_of(node: &Node) -> Option<&'static str> {
+    [SCALE_DOWN_DISABLED, DO_NOT_DISRUPT].into_iter().find(|key| annotation(&node.metadata, key) == Some("true"))
 }
 
 /// Like [`find`], for a suspension. It loses no data, so only unfinished work and an explicit request count.

@@ -2,14 +2,15 @@
 //! (*sleep*) and starts them again (*wake*).
 
 use super::blockers::{self, qualified_name};
+use super::empty_nodes;
 use api::Cluster;
-use api::sleep::{SleepMode, SleepPhase, WAKE_ANNOTATION};
-use controller_runtime::{ApiResource, Informers};
+use api::sleep::{SleepMode, SleepPhase, WAIT_ANNOTATION, WAKE_ANNOTATION};
+use controller_runtime::{ApiResource, Informers, ObjectKey};
 use k8s_openapi::api::apps::v1::{DaemonSet, Deployment, ReplicaSet, StatefulSet};
-use k8s_openapi::api::core::v1::{Node, PersistentVolumeClaim, Pod, ReplicationController};
+use k8s_openapi::api::core::v1::{Namespace, Node, PersistentVolumeClaim, Pod, ReplicationController};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use scheduling::Storage;
-use scheduling::meta::{annotation, controller_of, uid};
+use scheduling::meta::{annotation, controller_of, namespace, uid};
 use scheduling::pods::{is_finished, is_terminating, node_of};
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -51,6 +52,8 @@ pub(super) struct Workload {
     pub(super) is_stateful: bool,
     /// Whether it is a Pod without a built-in controller.
     pub(super) is_single_pod: bool,
+    /// Whether requests proceed during a wake before its Pods are ready.
+    pub(super) is_exempt: bool,
     pub(super) desired_pods: i32,
     pub(super) ready_pods: i32,
     /// The reason why one of its Pods is not ready.
@@ -81,7 +84,11 @@ pub(super) fn read(informers: &Informers, cluster: &Cluster, logical_cluster: &s
     // DaemonSets never start a node, so they count only toward the fingerprint.
     reader.add_workloads(|_: &DaemonSet| Some(0));
 
-    let (pods, nodes) = (reader.list::<Pod>(), reader.list::<Node>());
+    let mut pods = reader.list::<Pod>();
+    let mut nodes = reader.list::<Node>();
+    if mode == SleepMode::Suspend {
+        empty_nodes::exclude(&mut nodes, &mut pods);
+    }
     let fingerprint = format!("{:08x}", reader.checksum.clone().finalize());
     for pod in pods.iter().filter(|pod| !is_terminating(pod) && !is_finished(pod)) {
         let owner = controller_of(&pod.metadata);
@@ -90,7 +97,14 @@ pub(super) fn read(informers: &Informers, cluster: &Cluster, logical_cluster: &s
             // A suspension also keeps bare Pods and those of operators. A wake does not wait for Jobs.
             None if mode == SleepMode::Suspend && owner.is_none_or(|owner| owner.kind != "Job") => {
                 let name = format!("Pod {}", qualified_name(&pod.metadata));
-                reader.workloads.push(Workload { name, is_single_pod: true, desired_pods: 1, ..Workload::default() });
+                let is_exempt = reader.is_exempt(&pod.metadata);
+                reader.workloads.push(Workload {
+                    name,
+                    is_single_pod: true,
+                    is_exempt,
+                    desired_pods: 1,
+                    ..Workload::default()
+                });
                 reader.workloads.len() - 1
             }
             None => continue,
@@ -149,6 +163,16 @@ impl Reader<'_> {
         self.informers.of::<K>().store().in_cluster(self.logical_cluster)
     }
 
+    /// The annotation of a workload overrides that of its Namespace.
+    fn is_exempt(&self, metadata: &ObjectMeta) -> bool {
+        if let Some(value) = annotation(metadata, WAIT_ANNOTATION) {
+            return value == "false";
+        }
+        let key = ObjectKey::new(self.logical_cluster, "", namespace(metadata));
+        let namespace = self.informers.of::<Namespace>().store().get(&key);
+        namespace.is_some_and(|namespace| annotation(&namespace.metadata, WAIT_ANNOTATION) == Some("false"))
+    }
+
     fn add_workloads<K: ApiResource>(&mut self, replicas: fn(&K) -> Option<i32>) {
         for object in self.list::<K>() {
             let metadata = object.metadata();
@@ -160,6 +184,7 @@ impl Reader<'_> {
                 self.workloads.push(Workload {
                     name: format!("{} {}", K::KIND, qualified_name(metadata)),
                     is_stateful: K::KIND == "StatefulSet",
+                    is_exempt: self.is_exempt(metadata),
                     desired_pods: replicas(&object).unwrap_or(1),
                     ..Workload::default()
                 });

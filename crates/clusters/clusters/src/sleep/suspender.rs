@@ -14,11 +14,14 @@ pub struct ClaimedNode {
     pub name: String,
     /// The machine that runs it.
     pub machine: MachineId,
+    /// Whether its NodeClaim says that the machine is saved on disk.
+    pub is_saved: bool,
 }
 
 impl ClaimedNode {
     pub(crate) fn of(claim: &NodeClaim) -> Self {
-        Self { name: claim.spec.node_name.clone(), machine: MachineId(uid(&claim.metadata).to_owned()) }
+        let machine = MachineId(uid(&claim.metadata).to_owned());
+        Self { name: claim.spec.node_name.clone(), machine, is_saved: claim.is_suspended() }
     }
 }
 

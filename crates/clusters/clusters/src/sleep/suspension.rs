@@ -12,13 +12,15 @@
 mod cold_start;
 mod resume;
 
+use super::empty_nodes;
+use super::last_wake::Wakes;
 use super::operations::{Operations, Outcome, State};
 use super::request;
 use super::suspender::{ClaimedNode, NodeSuspender, SavedNodes};
 use crate::hibernation::CLUSTER_INDEX;
 use crate::{conditions, shutdown};
 use api::sleep::SleepMode;
-use api::suspension::{CLAIM_CONDITION, COLD_START, CONDITION, LAST_WAKE_CONDITION, Step};
+use api::suspension::{CLAIM_CONDITION, CONDITION, Step};
 use api::{Cluster, NodeClaim, NodeClaimPhase};
 use controller_runtime::{
     BoxError, Client, ClientError, DeleteOptions, EventRecorder, Informers, ObjectKey, Patch, Store,
@@ -26,14 +28,11 @@ use controller_runtime::{
 use futures_util::future::try_join_all;
 use k8s_openapi::api::core::v1::{Node, Pod};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
-use parking_lot::Mutex;
 use scheduling::meta::name;
-use scheduling::pods::is_finished;
 use scheduling::taints::SUSPENDED_CONDITION;
 use serde_json::json;
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::Instant;
 
 /// The reason of [`CONDITION`] while a cluster in the mode `suspend` sleeps in the mode `stop`.
 const UNSUPPORTED: &str = "Unsupported";
@@ -59,15 +58,7 @@ pub(super) struct Suspension {
     pods: Store<Pod>,
     events: EventRecorder,
     pub(super) operations: Operations,
-    /// The wakes from a suspension whose duration has not been recorded yet.
-    wakes: Mutex<BTreeMap<ObjectKey, Wake>>,
-}
-
-#[derive(Clone)]
-struct Wake {
-    began_at: Instant,
-    /// The cause and the effect of a cold start.
-    loss: Option<String>,
+    pub(super) wakes: Wakes,
 }
 
 impl Suspension {
@@ -79,14 +70,14 @@ impl Suspension {
             pods: informers.of().store().clone(),
             events,
             operations: Operations::default(),
-            wakes: Mutex::default(),
+            wakes: Wakes::default(),
         }
     }
 
     /// Drops the state of a deleted cluster.
     pub(super) fn forget(&self, key: &ObjectKey) {
         self.operations.clear(key);
-        self.wakes.lock().remove(key);
+        self.wakes.forget(key);
     }
 
     /// Returns the mode of the current or the next sleep. If that is not the configured one, says so in the status.
@@ -95,10 +86,7 @@ impl Suspension {
             return SleepMode::Suspend;
         }
         if cluster.sleep_options().mode != Some(SleepMode::Suspend) {
-            cluster
-                .status
-                .conditions
-                .retain(|condition| ![CONDITION, LAST_WAKE_CONDITION].contains(&&*condition.type_));
+            remove_condition(cluster);
             return SleepMode::Stop;
         }
         let claims = self.joined_claims(target);
@@ -106,7 +94,7 @@ impl Suspension {
             return SleepMode::Stop;
         }
         // Empty nodes are not worth their storage.
-        if self.pods.in_cluster(target.logical_cluster()).iter().all(|pod| is_finished(pod)) {
+        if !self.pods.in_cluster(target.logical_cluster()).iter().any(|pod| empty_nodes::occupies_node(pod)) {
             return SleepMode::Stop;
         }
         for claim in &claims {
@@ -124,7 +112,7 @@ impl Suspension {
 
     async fn obstacle(&self, claim: &NodeClaim) -> Option<String> {
         match &self.suspender {
-            _ if claim.status.provider.as_deref() == Some(api::market::PROVIDER) => Some("it is rented".to_owned()),
+            _ if claim.is_remote() => Some("it is rented".to_owned()),
             Some(suspender) => suspender.obstacle(&ClaimedNode::of(claim).machine).await,
             None => Some("its provider does not support that".to_owned()),
         }
@@ -154,7 +142,9 @@ impl Suspension {
             }
             (Some(Step::Preparing), true) => {
                 self.delete_unjoined_claims(target).await?;
-                self.prepare(target, cluster).await;
+                if self.empty_nodes(target).is_empty() {
+                    self.prepare(target, cluster).await;
+                }
             }
             (Some(Step::Saving), true) => self.save(target, cluster).await?,
             (Some(Step::Saved), true) => self.operations.clear(target.key),
@@ -166,36 +156,28 @@ impl Suspension {
             (Some(Step::Discarding), true) => remove_condition(cluster),
             (Some(Step::Preparing | Step::Saving | Step::Saved), false) => {
                 self.operations.clear(target.key);
-                let wake = Wake { began_at: Instant::now(), loss: None };
-                self.wakes.lock().entry(target.key.clone()).or_insert(wake);
                 set_step(cluster, Step::Resuming, "the nodes are being resumed");
             }
             _ => {}
         }
-        self.record_wake(target.key, cluster);
         Ok(())
     }
 
     /// Drops the state that the stored status of `cluster` has made obsolete.
     pub(super) fn acknowledge(&self, key: &ObjectKey, cluster: &Cluster) {
-        match cluster.suspension_step() {
-            None if cluster.status.sleep.is_none() || cluster.is_asleep() => self.forget(key),
-            None | Some(Step::Saved | Step::Discarding) => self.operations.clear(key),
-            Some(_) => {}
+        self.wakes.acknowledge(key, cluster);
+        if matches!(cluster.suspension_step(), None | Some(Step::Saved | Step::Discarding)) {
+            self.operations.clear(key);
         }
     }
 
-    fn record_wake(&self, key: &ObjectKey, cluster: &mut Cluster) {
-        let is_over = cluster.status.sleep.is_none() && cluster.suspension_step().is_none();
-        let Some(wake) = self.wakes.lock().get(key).filter(|_| is_over).cloned() else { return };
-        let seconds = wake.began_at.elapsed().as_secs_f64();
-        let (reason, message) = match wake.loss {
-            None => ("Resumed", format!("the last wake took {seconds:.2} s")),
-            Some(loss) => (COLD_START, format!("the last wake took {seconds:.2} s. {loss}")),
-        };
-        // The transition time is that of the wake.
-        cluster.status.conditions.retain(|condition| condition.type_ != LAST_WAKE_CONDITION);
-        conditions::set(&mut cluster.status.conditions, LAST_WAKE_CONDITION, true, reason, &message);
+    /// The nodes that must be released before the others are saved.
+    pub(super) fn empty_nodes(&self, target: &Target<'_>) -> BTreeSet<String> {
+        let cluster = target.logical_cluster();
+        let mut names = empty_nodes::find(&self.nodes.in_cluster(cluster), &self.pods.in_cluster(cluster));
+        let claims = self.all_claims(target);
+        names.retain(|node| claims.iter().any(|claim| claim.spec.node_name == *node));
+        names
     }
 
     /// Gives each Node its condition, which stops the monitoring of its heartbeats.
@@ -254,7 +236,7 @@ impl Suspension {
     }
 
     /// Records a failure, which wakes the cluster and keeps it awake for a while.
-    fn fail(&self, target: &Target<'_>, cluster: &mut Cluster, reason: &str) {
+    pub(super) fn fail(&self, target: &Target<'_>, cluster: &mut Cluster, reason: &str) {
         let message = format!("The nodes could not be suspended, because {reason}");
         self.events.warning(&target.key.cluster, cluster, request::SUSPEND_FAILED, &message);
         request::record_failure(cluster, &message);
@@ -309,11 +291,10 @@ impl Suspension {
     }
 }
 
-/// Whether the sleep controller must reconcile the cluster for its suspension or for the conditions that describe it.
+/// Whether the sleep controller must reconcile the cluster for its suspension or for the condition that describes it.
 pub(super) fn is_relevant(cluster: &Cluster) -> bool {
-    let mut types = cluster.status.conditions.iter().map(|condition| condition.type_.as_str());
     cluster.sleep_options().mode == Some(SleepMode::Suspend)
-        || types.any(|type_| [CONDITION, LAST_WAKE_CONDITION].contains(&type_))
+        || cluster.status.conditions.iter().any(|condition| condition.type_ == CONDITION)
 }
 
 fn has_joined(claim: &NodeClaim) -> bool {

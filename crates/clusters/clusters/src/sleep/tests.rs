@@ -7,7 +7,8 @@ use super::decide::{Input, Resumption, Timers, decide};
 use super::snapshot::{Delay, Snapshot, Workload, scaling_delay};
 use api::Cluster;
 use api::market::Rental;
-use api::sleep::{SleepMode, SleepStatus};
+use api::sleep::{OperatorWork, SleepMode, SleepStatus, WakeSchedule};
+use compute_api::pricing::{Bill, Offering, Price};
 use jiff::Timestamp;
 use std::time::Duration;
 
@@ -21,6 +22,10 @@ struct TestCluster {
     traffic_age: Option<Duration>,
     is_requested: bool,
     is_sleep_disabled: bool,
+    work: Option<OperatorWork>,
+    ignores_work: bool,
+    schedule: Option<WakeSchedule>,
+    bills: Vec<Bill>,
     now: Timestamp,
 }
 
@@ -64,6 +69,12 @@ impl TestCluster {
         cluster
     }
 
+    fn write_custom_resource(&mut self) -> &mut OperatorWork {
+        let work = self.work.insert(OperatorWork::default());
+        work.written_at = self.now;
+        work
+    }
+
     fn set_ready_pods(&mut self, web: i32, database: i32) {
         self.snapshot.workloads[0].ready_pods = web;
         self.snapshot.workloads[1].ready_pods = database;
@@ -79,7 +90,11 @@ impl TestCluster {
             traffic_age: self.traffic_age,
             sleep_after: (!self.is_sleep_disabled).then_some(Duration::from_secs(60)),
             is_requested: self.is_requested,
+            work: self.work.as_ref(),
+            wakes_on_work: !self.ignores_work,
+            schedule: self.schedule.as_ref(),
             wake_timeout: Duration::from_secs(120),
+            bills: &self.bills,
             now: self.now,
         };
         let decision = decide(&input, &mut self.timers);
@@ -100,6 +115,14 @@ fn the_idle_timer_starts_when_a_job_ends_and_traffic_extends_it() {
     assert_eq!(cluster.reason_after(1), "Active");
     cluster.traffic_age = None;
     assert_eq!(cluster.reason_after(1), "Idle");
+}
+
+#[test]
+fn a_cluster_with_a_cloud_node_sleeps_when_its_paid_hour_ends() {
+    let mut cluster = TestCluster::awake();
+    let offering = Offering::new("small", Default::default(), Default::default(), Price::new(1, "EUR", 3600, 3600));
+    cluster.bills.push(Bill::new(&offering, cluster.now.as_second()));
+    assert_eq!([60, 3359, 1].map(|seconds| cluster.reason_after(seconds)), ["Active", "Active", "Idle"]);
 }
 
 #[test]
@@ -212,5 +235,66 @@ fn a_blocked_resume_fails_the_wake_early_until_it_succeeds() {
     cluster.resumption = Resumption::Blocked { reason: "no room".into(), retry_after: Duration::ZERO };
     assert_eq!([cluster.reason_after(0), cluster.reason_after(5)], ["Waking", "WakeFailed"]);
     cluster.resumption = Resumption::Finished;
+    assert_eq!(cluster.reason_after(0), "Active");
+}
+
+#[test]
+fn work_wakes_a_cluster_once_and_keeps_it_awake_until_the_wake_timeout_if_no_pod_answers() {
+    let mut cluster = TestCluster::asleep();
+    cluster.write_custom_resource();
+    assert_eq!(cluster.reason_after(0), "Waking");
+    cluster.set_ready_pods(2, 2);
+    let reasons = [30, 1, 119, 1, 1000].map(|seconds| cluster.reason_after(seconds));
+    assert_eq!(reasons, ["Waking", "Active", "Active", "Idle", "Idle"]);
+}
+
+#[test]
+fn an_answer_ends_the_wait_for_the_operator_and_each_response_restarts_the_idle_timer() {
+    let mut cluster = TestCluster::awake();
+    assert_eq!(cluster.reason_after(59), "Active");
+    cluster.write_custom_resource().is_answered = true;
+    assert_eq!(cluster.reason_after(59), "Active");
+    cluster.work.as_mut().unwrap().last_response = Some(cluster.now);
+    assert_eq!([59, 1].map(|seconds| cluster.reason_after(seconds)), ["Active", "Idle"]);
+}
+
+#[test]
+fn ignored_work_wakes_a_cluster_when_the_setting_changes_and_work_without_pods_never_does() {
+    let mut cluster = TestCluster::asleep();
+    cluster.ignores_work = true;
+    cluster.write_custom_resource();
+    assert_eq!(cluster.reason_after(0), "Idle");
+    cluster.ignores_work = false;
+    let workloads = std::mem::take(&mut cluster.snapshot.workloads);
+    assert_eq!(cluster.reason_after(0), "Idle");
+    cluster.snapshot.workloads = workloads;
+    assert_eq!(cluster.reason_after(0), "Waking");
+}
+
+#[test]
+fn a_scheduled_time_wakes_a_cluster_or_restarts_its_idle_timer() {
+    let mut cluster = TestCluster::asleep();
+    cluster.schedule = Some("10 * * * *".parse().unwrap());
+    assert_eq!([539, 1].map(|seconds| cluster.reason_after(seconds)), ["Idle", "Waking"]);
+
+    let mut cluster = TestCluster::awake();
+    cluster.schedule = Some("1 * * * *".parse().unwrap());
+    assert_eq!([60, 59, 1, 60].map(|seconds| cluster.reason_after(seconds)), ["Active", "Active", "Idle", "Idle"]);
+
+    // An interval counts from the sleep, so a short one does not prevent it.
+    let mut cluster = TestCluster::awake();
+    cluster.schedule = Some("@every 30s".parse().unwrap());
+    assert_eq!([60, 29, 1].map(|seconds| cluster.reason_after(seconds)), ["Idle", "Idle", "Waking"]);
+}
+
+#[test]
+fn requests_do_not_wait_for_an_exempt_workload_but_the_wake_does() {
+    let mut cluster = TestCluster::waking();
+    cluster.snapshot.workloads[1].is_exempt = true;
+    assert_eq!(cluster.reason_after(1), "Waking");
+    cluster.set_ready_pods(1, 0);
+    let reasons = [1, 1, 116, 1, 0].map(|seconds| cluster.reason_after(seconds));
+    assert_eq!(reasons, ["Waking", "PartlyAwake", "PartlyAwake", "WakeFailed", "WakeFailed"]);
+    cluster.set_ready_pods(2, 2);
     assert_eq!(cluster.reason_after(0), "Active");
 }

@@ -76,19 +76,38 @@ impl Traffic {
 
     /// Like [`Self::begin`], and waits up to `timeout` while the cluster's Pods are frozen and its wake has not failed.
     pub async fn resume(&self, logical_cluster: &str, timeout: Duration) -> TrafficGuard {
-        let (guard, started_at) = (self.begin(logical_cluster), Instant::now());
+        self.wait_for_wake(logical_cluster, timeout, Cluster::has_frozen_pods).await
+    }
+
+    /// Like [`Self::resume`], for a write that needs Pods which the sleep has stopped. Returns `None` at once if there are
+    /// no such Pods, or if `spec.sleep.wakeOnWrites` is false.
+    pub async fn wake_for_write(&self, logical_cluster: &str, timeout: Duration) -> Option<TrafficGuard> {
+        let cluster = self.cluster(logical_cluster)?;
+        let has_stopped_pods = is_wake_pending(&cluster) && cluster.suspension_step().is_none();
+        if !has_stopped_pods || cluster.sleep_options().wake_on_writes == Some(false) {
+            return None;
+        }
+        Some(self.wait_for_wake(logical_cluster, timeout, |_| true).await)
+    }
+
+    /// Begins traffic, and waits up to `timeout` while the wake is pending and `must_wait` holds.
+    async fn wait_for_wake(
+        &self,
+        logical_cluster: &str,
+        timeout: Duration,
+        must_wait: fn(&Cluster) -> bool,
+    ) -> TrafficGuard {
+        let guard = self.begin(logical_cluster);
+        let started_at = Instant::now();
         // The sleep controller does not see a hibernated cluster.
         if let Some(controller) = self.0.controller.get()
             && let Err(error) = controller.hibernation.wake(logical_cluster).await
         {
-            tracing::warn!(cluster = logical_cluster, %error, "cannot load a suspended cluster");
+            tracing::warn!(cluster = logical_cluster, %error, "cannot load a sleeping cluster");
         }
-        let must_wait = |cluster: Arc<Cluster>| {
-            let can_wake = cluster.metadata.deletion_timestamp.is_none() && !super::is_stopped(&cluster);
-            let is_waking = matches!(cluster.sleep_phase(), Some(SleepPhase::Asleep | SleepPhase::Waking));
-            cluster.has_frozen_pods() && can_wake && is_waking
-        };
-        while self.cluster(logical_cluster).is_some_and(must_wait) && started_at.elapsed() < timeout {
+        while self.cluster(logical_cluster).is_some_and(|cluster| is_wake_pending(&cluster) && must_wait(&cluster))
+            && started_at.elapsed() < timeout
+        {
             tokio::time::sleep(RESUME_POLL_INTERVAL).await;
         }
         guard
@@ -150,4 +169,10 @@ impl Drop for TrafficGuard {
             self.traffic.forget(&self.logical_cluster);
         }
     }
+}
+
+/// Whether the cluster is asleep or waking, and traffic can end that.
+fn is_wake_pending(cluster: &Cluster) -> bool {
+    let can_wake = cluster.metadata.deletion_timestamp.is_none() && !super::is_stopped(cluster);
+    can_wake && matches!(cluster.sleep_phase(), Some(SleepPhase::Asleep | SleepPhase::Waking))
 }

@@ -49,12 +49,12 @@ pub(super) struct Progress {
 pub(super) async fn backends(tenant: &Client, informers: &Informers) -> Result<Vec<Arc<Service>>, BoxError> {
     let options = ListOptions::default();
     let mut webhooks = Vec::new();
-    for configuration in tenant.list::<MutatingWebhookConfiguration>("", &options).await? {
+    for configuration in tenant.list_without_managed_fields::<MutatingWebhookConfiguration>("", &options).await? {
         for webhook in configuration.webhooks.into_iter().flatten() {
             webhooks.push((webhook.client_config.service, webhook.rules));
         }
     }
-    for configuration in tenant.list::<ValidatingWebhookConfiguration>("", &options).await? {
+    for configuration in tenant.list_without_managed_fields::<ValidatingWebhookConfiguration>("", &options).await? {
         for webhook in configuration.webhooks.into_iter().flatten() {
             webhooks.push((webhook.client_config.service, webhook.rules));
         }

@@ -13,6 +13,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 const DNS_PORT: u16 = 53;
+const UNUSED_LABEL: &str = "_acme-wildcard-check";
 const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(15);
 const RECORD_TTL_SECONDS: u32 = 30;
 /// The permitted difference between the clocks of this host and the server.
@@ -45,9 +46,15 @@ impl Rfc2136 {
     /// Returns the zone and the name to update. The name differs from `name` if that is an alias.
     async fn find_zone(&self, mut name: Name) -> Result<(Name, Name), BoxError> {
         let mut response = self.query_soa(&name).await?;
-        if let Some(alias) = response.answers().iter().rev().find_map(|record| record.data().as_cname()) {
-            name = alias.0.clone();
-            response = self.query_soa(&name).await?;
+        if let Some(target) = alias_target(&response) {
+            // A wildcard that is an alias answers for every name without records, and delegates nothing.
+            let unused_name = name.base_name().prepend_label(UNUSED_LABEL)?;
+            if alias_target(&self.query_soa(&unused_name).await?).as_ref() == Some(&target) {
+                response = self.query_soa(&name.base_name()).await?;
+            } else {
+                name = target;
+                response = self.query_soa(&name).await?;
+            }
         }
         let mut records = response.answers().iter().chain(response.name_servers());
         let soa = records.find(|record| record.record_type() == RecordType::SOA && record.name().zone_of(&name));
@@ -94,6 +101,10 @@ impl Rfc2136 {
         stream.read_exact(&mut response).await?;
         Ok(response)
     }
+}
+
+fn alias_target(response: &Message) -> Option<Name> {
+    response.answers().iter().rev().find_map(|record| record.data().as_cname()).map(|alias| alias.0.clone())
 }
 
 fn parse_server(text: &str) -> Option<(&str, u16)> {

@@ -1,6 +1,7 @@
 //! The program's controllers, together with the standard ones.
 
 use crate::{Widget, start_error, with_widgets};
+use control_plane::k8s_openapi::api::batch::v1::Job;
 use control_plane::k8s_openapi::api::core::v1::{ConfigMap, Namespace};
 use control_plane::k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use control_plane::{
@@ -100,4 +101,21 @@ async fn a_controller_needs_its_kinds() {
     let controller = Controller::new(create_config_map).owns::<Object<Widget>>();
     let error = start_error(ControlPlane::builder().kind::<Tenant>().controller(controller)).await;
     assert!(matches!(&error, Error::UnknownKind(kind) if kind.kind == "Widget"), "{error:?}");
+}
+
+#[tokio::test]
+async fn a_namespace_is_deleted_while_its_job_keeps_a_pod_for_the_replacement() {
+    let plane = ControlPlane::builder().start().await.unwrap();
+    let client = plane.client();
+    let metadata = ObjectMeta { name: Some("team".to_owned()), ..ObjectMeta::default() };
+    client.create(&Namespace { metadata, ..Namespace::default() }).await.unwrap();
+    let job = serde_json::json!({"metadata": {"name": "work", "namespace": "team"}, "spec": {
+        "completionMode": "Indexed", "completions": 1, "backoffLimitPerIndex": 3,
+        "template": {"spec": {"restartPolicy": "Never", "containers": [{"name": "c", "image": "i"}]}},
+    }});
+    client.create(&test_support::from_value::<Job>(job).unwrap()).await.unwrap();
+    wait_for::<Job>(&client, "team", "work", |job| job.and_then(|job| job.status?.active) == Some(1)).await;
+    client.delete::<Namespace>("", "team", &DeleteOptions::default()).await.unwrap();
+    wait_for::<Namespace>(&client, "", "team", |namespace| namespace.is_none()).await;
+    plane.shutdown().await.unwrap();
 }

@@ -114,12 +114,30 @@ pub enum Operation {
         /// The disk images. Those that are not tracked are ignored.
         files: Vec<PathBuf>,
     },
+    /// Answers the requests of [`compute_api::changes`]. The result is a list of pairs of [`Writes`] and `Changes`.
+    TakeChanges {
+        /// The requests. Those for disks that are not attached for writing are ignored.
+        disks: Vec<Marks>,
+        /// The limit of all changes.
+        max_bytes: u64,
+    },
     /// Closes the connections of a frozen node, and unlocks its disks.
     Suspend,
     /// Checks that no disk has changed since the suspension.
     CheckResume,
     /// Locks the disks again, and thaws the node.
     Resume,
+}
+
+/// A [`ChangeRequest`](compute_api::changes::ChangeRequest) without its copy.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Marks {
+    /// The disk image.
+    pub file: PathBuf,
+    /// The mark that the reader knows.
+    pub since: Option<String>,
+    /// The new mark.
+    pub next: String,
 }
 
 /// The blocks of a disk that were written while it was tracked.

@@ -8,14 +8,16 @@ use crate::audit;
 use crate::claim_warnings::ClaimWarnings;
 use crate::cluster_files::ClusterFileCleanup;
 use crate::cluster_secrets::{AccountQuota, Announcements, ClusterSecrets};
-use crate::config::Config;
 use crate::config::api::ApiConfig;
+use crate::config::{Config, Options};
 use crate::infra::InfraRules;
-use crate::ingress_warnings::IngressWarnings;
+use crate::ingress_warnings::{GatewayWarnings, IngressWarnings};
 use crate::node_services::{self, NodeServicePublisher};
 use crate::replication::Replication;
+use crate::request_log::RequestLogs;
 use crate::retained_logs::ArchiveReader;
 use crate::settings::LiveSettings;
+use crate::sleep_warnings::SleepWarnings;
 use anyhow::Result;
 use apimachinery::builtin::base::{self, BaseParams};
 use apimachinery::definition::GroupResource;
@@ -30,6 +32,7 @@ use server_base::credential::KubeconfigHandler;
 use server_base::stores::Storage;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
+use stored_files::Inventory;
 use vault::clusters::ClusterVaults;
 
 const KUBERNETES_SERVICE_IP: Ipv4Addr = Ipv4Addr::new(10, 96, 0, 1);
@@ -54,8 +57,11 @@ pub(crate) struct Api {
     pub(crate) client: Client,
     pub(crate) logical_clusters: Arc<dyn LogicalClusters>,
     pub(crate) tunnels: Arc<TunnelHub>,
+    /// The records of the files that must exist.
+    pub(crate) inventory: Inventory,
     /// The logs of finished Pods.
     pub(crate) logs: LogArchive,
+    pub(crate) request_logs: Arc<RequestLogs>,
     pub(crate) secrets: ClusterSecrets,
     pub(crate) node_services: NodeServicePublisher,
     pub(crate) settings: LiveSettings,
@@ -65,6 +71,7 @@ impl Api {
     /// Opens the server, and accepts connections until `tasks` shuts down.
     pub(crate) async fn start(
         config: &Config,
+        options: &Options,
         application: &applications::Runtime,
         storage: &Storage,
         listener: Listener,
@@ -92,6 +99,7 @@ impl Api {
 
         let url = local_url(advertised);
         let logs = LogArchive::new(state_dir);
+        let request_logs = RequestLogs::start(state_dir, registry.clone(), options, tasks);
         let usage = Arc::new(UsageReader { registry: registry.clone(), state_dir: state_dir.clone() });
         let kubeconfigs =
             Arc::new(KubeconfigHandler { logical_clusters: Arc::new(builder.administration()), url: url.clone() });
@@ -105,6 +113,7 @@ impl Api {
             .connect(workspaces(), api::KUBECONFIG, kubeconfigs.clone())
             .connect(cluster_objects(), api::KUBECONFIG, kubeconfigs)
             .connect(cluster_objects(), api::VAULT, Arc::new(secrets.clone()))
+            .connect(cluster_objects(), api::requests::SUBRESOURCE, request_logs.clone())
             .connect(pods(), "log", streams::log_with_retained(&tunnels, Arc::new(ArchiveReader(logs.clone()))))
             .connect(pods(), "exec", streams::exec(&tunnels))
             .connect(pods(), "attach", streams::attach(&tunnels))
@@ -120,9 +129,11 @@ impl Api {
         server.spawn_on(listener.socket, tasks);
 
         let client = Client::wildcard(Arc::new(server.local(controller_user())));
+        let inventory = crate::inventory::open(config, &storage.store).await;
         let logical_clusters = Arc::new(ClusterFileCleanup {
             inner: Arc::new(server.administration()),
             state_dir: state_dir.clone(),
+            inventory: inventory.clone(),
             vaults,
         });
         Ok(Self {
@@ -132,7 +143,9 @@ impl Api {
             client,
             logical_clusters,
             tunnels,
+            inventory,
             logs,
+            request_logs,
             secrets,
             node_services,
             settings,
@@ -167,9 +180,10 @@ fn server_options(
 fn registry_options(config: &Config, tunnels: Arc<TunnelHub>) -> registry::Options {
     let infra_rules = InfraRules { is_renting_enabled: config.renting.is_enabled() };
     let mut strategies: Vec<Arc<dyn registry::Strategy>> =
-        vec![Arc::new(OperatorRules), Arc::new(infra_rules), Arc::new(ClaimWarnings)];
+        vec![Arc::new(OperatorRules), Arc::new(infra_rules), Arc::new(ClaimWarnings), Arc::new(SleepWarnings)];
     if config.ingress.is_some() {
         strategies.push(Arc::new(IngressWarnings));
+        strategies.push(Arc::new(GatewayWarnings));
     }
     registry::Options {
         // Give each Cluster object its own partition of the API server.

@@ -1,7 +1,7 @@
 //! The configuration of container images.
 
 use images::CacheLimits;
-use oci::registry::Proxy;
+use oci::registry::{Proxy, mirror_host};
 use server_base::addresses::HOST_IP_FROM_GUEST;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -37,7 +37,8 @@ impl ImageConfig {
             .chain(registries.registry_authorities.keys())
             .chain(registries.mirrors.values().flatten())
             .chain(registries.proxy.iter().map(|proxy| &proxy.address))
-            .map(|endpoint| (endpoint.clone(), to_node_address(endpoint)))
+            .map(|endpoint| mirror_host(endpoint))
+            .map(|endpoint| (endpoint.to_owned(), to_node_address(endpoint)))
             .collect()
     }
 

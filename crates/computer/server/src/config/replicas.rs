@@ -12,3 +12,15 @@ pub struct ReplicaConfig {
     /// The address of a TCP load balancer in front of all replicas.
     pub control_plane_endpoint: Option<SocketAddr>,
 }
+
+/// A check at the start of a replica that the operator can skip.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum ReplicaCheck {
+    /// The replica has the same flags as the running ones. Skipping it also admits later replicas with other flags.
+    Flags,
+    /// The replica and a running one reach each other.
+    Address,
+    /// After a migration of the store, the server of the migrated state directory has started.
+    Migration,
+}

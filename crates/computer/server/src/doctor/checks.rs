@@ -1,9 +1,10 @@
 //! The checks that belong to no single component, and the route through which the operator runs all checks.
 
+use super::notifications::Notifier;
 use super::relays::Scope;
-use super::{Checks, Finding, Report, Severity, certificate_files, dns, host, oauth, ports, relays};
+use super::{Checks, Finding, Report, Severity, bucket, certificate_files, dns, host, nfs, oauth, ports, relays};
 use crate::components::Core;
-use crate::config::Config;
+use crate::config::{Config, NotificationConfig};
 use apimachinery::status::ApiError;
 use apiserver::connect::ConnectHandler;
 use apiserver::request::RequestContext;
@@ -50,6 +51,8 @@ fn add_offline(checks: &Checks, config: &Arc<Config>) {
     add(checks, "market-relay", config, |config| async move { relays::check_market(&config).await });
     add_blocking(checks, "disk", config, host::check_disk);
     add_blocking(checks, "backup-schedule", config, check_backup_schedule);
+    add(checks, "backup-bucket", config, |config| async move { bucket::check(&config).await });
+    add_blocking(checks, "nfs", config, nfs::check);
 }
 
 fn check_backup_schedule(config: &Config) -> Vec<Finding> {
@@ -82,8 +85,8 @@ fn warn_about_settings(config: &Config) {
     }
 }
 
-/// Adds the general checks, serves `/doctor`, and exports the expiry of the certificate files as a metric.
-pub(crate) fn start(core: &Core, tasks: &mut TaskSet) {
+/// Adds the general checks, serves `/doctor`, sends notifications, and exports the expiry of the certificate files as a metric.
+pub(crate) fn start(core: &Core, notifications: Option<NotificationConfig>, tasks: &mut TaskSet) {
     let Core { config, checks, api, .. } = core;
     warn_about_settings(config);
     add_offline(checks, config);
@@ -95,6 +98,18 @@ pub(crate) fn start(core: &Core, tasks: &mut TaskSet) {
     add(checks, "oauth", config, |config| async move { oauth::check_metadata(&config).await });
     add(checks, "relay-urls", config, |config| async move { relays::check(&config, Scope::All).await });
     add_blocking(checks, "host", config, host::check_machines);
+    if let Some(settings) = notifications {
+        let notifier = Notifier::new(settings, config, checks);
+        let checks = checks.clone();
+        spawn_until_shutdown(tasks, "notifications", move || {
+            let notifier = notifier.clone();
+            let checks = checks.clone();
+            async move {
+                notifier.run(&checks).await;
+                Ok(())
+            }
+        });
+    }
 
     // A check may hold the API server, so the task owns the checks, and the API server does not.
     let (checks, config, metrics) = (Arc::new(checks.clone()), config.clone(), api.server.metrics());

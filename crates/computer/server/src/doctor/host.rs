@@ -2,7 +2,9 @@
 
 use super::Finding;
 use crate::config::Config;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
+use stored_files::ClustersDirectory;
 
 const DISK_CHECK: &str = "disk";
 /// The free share of a file system below which the check warns.
@@ -30,10 +32,20 @@ pub(super) fn check_machines(config: &Config) -> Vec<Finding> {
     findings.filter(|finding| finding.check != DISK_CHECK || finding.fix.is_some()).collect()
 }
 
+/// Checks the file system of the state directory, and that of `clusters` if it is another one.
 pub(super) fn check_disk(config: &Config) -> Vec<Finding> {
-    let directory = &config.state_dir;
+    let device = |path: &Path| path.metadata().ok().map(|metadata| metadata.dev());
+    let mut findings = vec![check_file_system(&config.state_dir, config)];
+    let clusters_dir = ClustersDirectory::new(&config.state_dir);
+    if device(clusters_dir.path()).is_some_and(|own| Some(own) != device(&config.state_dir)) {
+        findings.push(check_file_system(clusters_dir.path(), config));
+    }
+    findings
+}
+
+fn check_file_system(directory: &Path, config: &Config) -> Finding {
     let existing = directory.ancestors().find(|ancestor| ancestor.is_dir()).unwrap_or(directory);
-    vec![match rustix::fs::statvfs(existing) {
+    match rustix::fs::statvfs(existing) {
         Ok(disk) => {
             let [free, total] = [disk.f_bavail, disk.f_blocks].map(|blocks| blocks.saturating_mul(disk.f_frsize));
             judge_disk(directory, free, total, config.volumes.min_free_bytes)
@@ -42,7 +54,7 @@ pub(super) fn check_disk(config: &Config) -> Vec<Finding> {
             let message = format!("cannot read the free space of {}: {error}", directory.display());
             Finding::error(DISK_CHECK, message, "make the directory accessible")
         }
-    }]
+    }
 }
 
 /// Below `reserved_bytes`, the server creates no volume.

@@ -7,7 +7,7 @@ use http::StatusCode;
 use serde_json::Value;
 
 const CHECK: &str = "oauth";
-const METADATA_PATH: &str = "/oauth/client-metadata.json";
+const METADATA_PATH: &str = "/oauth-client-metadata.json";
 
 fn https_url(config: &Config) -> Option<&Url> {
     config.gateway.as_ref()?.public_url.as_ref().filter(|url| url.scheme() == "https")

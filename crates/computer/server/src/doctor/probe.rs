@@ -71,7 +71,7 @@ pub(super) async fn get(tls: &Arc<ClientConfig>, url: &Url) -> Result<Response<B
     let (stream, _) = futures_util::future::select_ok(attempts).await?;
     let origin = atproto::http::origin(url);
     let authority = origin.split_once("://").map_or(host, |(_, authority)| authority);
-    let request = Request::get(url.path()).header(header::HOST, authority).body(Full::default())?;
+    let request = Request::get(url.path()).header(header::HOST, authority).body(Full::<Bytes>::default())?;
     within(EXCHANGE_TIMEOUT, async {
         let stream: Box<dyn Stream> = match url.scheme() {
             "https" | "wss" => handshake(tls, host, stream).await?,

@@ -5,14 +5,14 @@
 
 use crate::accounts::UsageReader;
 use api::account::{
-    AccountUsage, CertificateRecord, Denial, MemoryUsage, NodeHistory, SUSPENDED_AT_ANNOTATION, cluster_path,
-    workspace_name, workspace_path,
+    AccountUsage, CertificateRecord, Denial, LimitStatus, MemberRole, MemoryUsage, Month, MonthlyUsage, NodeHistory,
+    SUSPENDED_AT_ANNOTATION, cluster_path, workspace_name, workspace_path,
 };
 use api::{Cluster, Workspace};
 use async_trait::async_trait;
 use atproto::{Did, Handle, Secret};
-use controller_runtime::{Client, Transport};
-use gateway::{Account, ControlPlane, ErrorKind, Result};
+use controller_runtime::{CallBudget, Client, Transport};
+use gateway::{Account, ControlPlane, ErrorKind, MemberAccess, Result};
 use server_base::kubeconfig;
 use std::sync::Arc;
 use std::time::Duration;
@@ -76,6 +76,19 @@ impl ControlPlane for LocalControlPlane {
         Ok(Some(self.usage.memory(&workspace).await?))
     }
 
+    async fn monthly_usage(&self, account: &Account, month: Month) -> Result<MonthlyUsage> {
+        let mut report = self.usage.registry.usage_report(month, Some(&self.account_id(account).await?)).await?;
+        Ok(report.accounts.pop().unwrap_or_default())
+    }
+
+    async fn monthly_limits(&self, account: &Account) -> Result<Vec<LimitStatus>> {
+        Ok(self.usage.registry.monthly_limits(&self.account_id(account).await?).await?)
+    }
+
+    async fn call_budget(&self, account: &Account) -> Result<CallBudget> {
+        Ok(self.accounts.call_budget(account.did.as_str()).await?)
+    }
+
     async fn denial(&self, did: &Did) -> Result<Option<Denial>> {
         Ok(self.accounts.denial(did.as_str()).await?)
     }
@@ -110,6 +123,15 @@ impl ControlPlane for LocalControlPlane {
 
     fn owner_transport(&self, account: &Account, cluster: &Cluster) -> Option<Arc<dyn Transport>> {
         Some(Arc::new(self.accounts.owner_transport(logical_cluster(cluster), account.did.as_str())))
+    }
+
+    fn member_access(&self) -> Option<Arc<dyn MemberAccess>> {
+        let members = Members {
+            accounts: self.accounts.clone(),
+            api_origin: self.api_origin.clone(),
+            ca_pem: self.ca_pem.clone(),
+        };
+        Some(Arc::new(members))
     }
 
     fn root_client(&self) -> Option<Client> {
@@ -165,5 +187,34 @@ impl ControlPlane for LocalControlPlane {
 
     fn audit(&self, action: gateway::Action) {
         crate::audit::record(&self.server, action);
+    }
+}
+
+struct Members {
+    accounts: apiserver::Accounts,
+    api_origin: String,
+    ca_pem: tokio::sync::watch::Receiver<String>,
+}
+
+#[async_trait]
+impl MemberAccess for Members {
+    fn transport(&self, cluster: &Cluster, member: &Did, role: MemberRole) -> Arc<dyn Transport> {
+        Arc::new(self.accounts.member_transport(logical_cluster(cluster), member.as_str(), role))
+    }
+
+    async fn issue_kubeconfig(
+        &self,
+        cluster: &Cluster,
+        member: &Did,
+        role: MemberRole,
+        lifetime: Duration,
+        issued_by: &str,
+    ) -> Result<(Secret, CertificateRecord)> {
+        let did = member.as_str();
+        let (credential, record) =
+            self.accounts.issue_member_certificate(logical_cluster(cluster), did, role, lifetime, issued_by).await?;
+        let name = cluster.metadata.name.as_deref().unwrap_or_default();
+        let text = kubeconfig::render(name, &self.api_origin, &self.ca_pem.borrow(), did, &credential);
+        Ok((Secret::new(text), record))
     }
 }

@@ -1,7 +1,9 @@
-//! Serves the node agents to rented VMs that boot an ordinary cloud image. The URL contains the agent's digest.
+//! Serves the node agents to the remote VMs that boot an ordinary cloud image. The URL contains the agent's digest.
 
+use crate::components::Core;
 use crate::config::Config;
 use anyhow::{Context, Result, ensure};
+use atproto::http::origin;
 use axum::Router;
 use axum::body::Body;
 use axum::routing::get;
@@ -15,6 +17,31 @@ use std::sync::Arc;
 
 const CHUNK_BYTES: usize = 64 << 10;
 
+/// The agents that remote VMs can download.
+pub(crate) struct Downloads {
+    agents: Vec<AgentDownload>,
+    /// The origin at which they reach the gateway.
+    origin: String,
+}
+
+impl Downloads {
+    pub(crate) async fn open(core: &Core, gateway: &gateway::Options) -> Result<Self> {
+        let config = core.config.clone();
+        let local_agent = core.nodes.agent.clone();
+        let agents = runtime::spawn_blocking(move || open_all(&config, &local_agent)).await??;
+        Ok(Self { agents, origin: origin(core.config.renting.agent_url.as_ref().unwrap_or(&gateway.public_url)) })
+    }
+
+    /// The first has the architecture of the local nodes.
+    pub(crate) fn agents(&self) -> Vec<requester::Agent> {
+        self.agents.iter().map(|agent| agent.describe(&self.origin)).collect()
+    }
+
+    pub(crate) fn router(&self) -> Router {
+        self.agents.iter().map(AgentDownload::router).fold(Router::new(), Router::merge)
+    }
+}
+
 pub(super) struct AgentDownload {
     /// The file stays open, so that replacing it on disk does not change the download.
     file: Arc<File>,
@@ -24,7 +51,7 @@ pub(super) struct AgentDownload {
 }
 
 /// Opens one agent for each architecture that has one, starting with `local_agent`. This function blocks.
-pub(super) fn open_all(config: &Config, local_agent: &Path) -> Result<Vec<AgentDownload>> {
+fn open_all(config: &Config, local_agent: &Path) -> Result<Vec<AgentDownload>> {
     let local = AgentDownload::open(local_agent, Some(config.machines.architecture)).context("invalid --agent")?;
     let mut agents = vec![local];
     let has_agent =
@@ -57,10 +84,6 @@ pub(super) fn open_foreign(path: &Path, local_architecture: Architecture) -> Res
     Ok(agent)
 }
 
-pub(super) fn router(agents: &[AgentDownload]) -> Router {
-    agents.iter().map(AgentDownload::router).fold(Router::new(), Router::merge)
-}
-
 impl AgentDownload {
     /// Opens and hashes the agent. Without an `architecture`, the file's header must state one.
     fn open(path: &Path, architecture: Option<Architecture>) -> Result<Self> {
@@ -84,7 +107,7 @@ impl AgentDownload {
     }
 
     /// Describes the download from a gateway with this origin.
-    pub(super) fn describe(&self, origin: &str) -> requester::Agent {
+    fn describe(&self, origin: &str) -> requester::Agent {
         requester::Agent::new(self.architecture, format!("{origin}{}", self.url_path()), self.sha256.clone())
     }
 

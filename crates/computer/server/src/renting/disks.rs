@@ -2,12 +2,14 @@
 
 mod writes;
 
+use crate::accounts::ImageQuota;
 use anyhow::{Context, Result};
 use api::account::account_of;
 use async_trait::async_trait;
 use bytes::Bytes;
 use compute_api::{DiskAccess, DiskAttacher, DiskError, MachineId};
 use controller_runtime::Client;
+use images::StorageQuota as _;
 use node_api::disk::DiskAddress;
 use remote_disks::{OwnedClusters, RemoteDisks, Replicas, Stream};
 use replicas::{Shard, Shards};
@@ -32,8 +34,6 @@ const KEY_PREFIX: &str = "replicas/disks/";
 const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Anyone who knows the server's ticket can cause lookups, which must leave room in the store for the heartbeats.
 const MAX_CONCURRENT_LOOKUPS: usize = 2;
-/// By how much images may exceed an account's limit on volumes, so that an account at that limit can still start Pods.
-const IMAGE_ALLOWANCE_BYTES: u64 = 8 << 30;
 /// Longer than the time for which `service upgrade` watches a server that is ready.
 const ROLLBACK_PERIOD: Duration = Duration::from_secs(15);
 
@@ -152,11 +152,8 @@ impl Replicas for StoredDisks {
 
     async fn image_budget_bytes(&self, cluster: &str) -> io::Result<u64> {
         let Some(account) = account_of(cluster) else { return Ok(u64::MAX) };
-        let registry = self.peers.server.registry();
-        let limit = registry.account_usage(account).await.map_err(io::Error::other)?.limits.volume_bytes;
-        let clusters = registry.account_clusters(account).await.map_err(io::Error::other)?;
-        let used = volumes::account_bytes(&self.state_dir, account, &clusters).await?;
-        Ok(limit.saturating_add(IMAGE_ALLOWANCE_BYTES).saturating_sub(used))
+        let quota = ImageQuota { registry: self.peers.server.registry(), state_dir: self.state_dir.clone() };
+        quota.available_bytes(account).await
     }
 
     async fn connect_to_owner(&self, cluster: &str) -> io::Result<Option<(Box<dyn Stream>, Shutdown)>> {

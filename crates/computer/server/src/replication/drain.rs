@@ -11,12 +11,20 @@ use transport::drain::Drain;
 const REQUEST_POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// How long the handover of the shards may delay an exit.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long the other replicas may take to see a handover. They read the table every second.
+const HANDOVER_DELAY: Duration = Duration::from_secs(2);
 
 impl Replication {
     /// Hands over the shards while this replica still forwards their requests.
     pub(crate) async fn drain_before_exit(&self) {
+        let own_shards = || self.replica.table().members.get(&self.replica.options().name).map(|member| member.shards);
+        let shards_before = own_shards();
         if !matches!(tokio::time::timeout(EXIT_TIMEOUT, self.replica.drain()).await, Ok(Ok(()))) {
             tracing::warn!("cannot hand over this replica's shards before it closes its ports");
+        }
+        // Until then the others forward requests to this replica, and cannot repeat a write that races with the close.
+        if own_shards() != shards_before {
+            tokio::time::sleep(HANDOVER_DELAY).await;
         }
     }
 

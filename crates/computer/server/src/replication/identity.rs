@@ -3,16 +3,13 @@
 use anyhow::{Context, Result, ensure};
 use data_encoding::HEXLOWER;
 use durable_files::AtomicFile;
-use server_base::files::private_directory;
 use std::fs;
-use std::io::{ErrorKind, Write as _};
 use std::net::SocketAddr;
 use std::path::Path;
+use stored_files::ClustersDirectory;
 use vault::{Expected, Vault};
 
 const NAME_FILE: &str = "replica-name";
-/// In the directory of volumes. Replicas that read the same content have mounted the same file system.
-const VOLUME_DIRECTORY_ID_FILE: &str = ".directory-id";
 const SECRET_PATH: &str = "replicas/secret";
 
 /// Returns the replica's name, which is generated on first use. The caller must have locked the state directory.
@@ -47,21 +44,8 @@ fn host_name() -> String {
 
 /// Returns the ID of the directory that holds the volumes. It is generated on first use.
 pub(super) fn volume_directory_id(state_dir: &Path) -> Result<String> {
-    let directory = state_dir.join("clusters");
-    private_directory(&directory)?;
-    let path = directory.join(VOLUME_DIRECTORY_ID_FILE);
-    if !path.exists() {
-        let staged = AtomicFile::new(&path).mode_with_umask(0o666).stage();
-        let id = random_hex::<16>();
-        // The commit fails if another replica was faster.
-        match staged.and_then(|staged| staged.file().write_all(id.as_bytes()).and_then(|()| staged.commit_new())) {
-            Err(error) if error.kind() != ErrorKind::AlreadyExists => {
-                return Err(error).with_context(|| format!("cannot create {}", path.display()));
-            }
-            _ => {}
-        }
-    }
-    fs::read_to_string(&path).with_context(|| format!("cannot read {}", path.display()))
+    let directory = ClustersDirectory::new(state_dir);
+    directory.ensure_id().with_context(|| format!("cannot read or create the ID of {}", directory.path().display()))
 }
 
 /// Returns the secret with which replicas authenticate to each other. The first replica generates it.

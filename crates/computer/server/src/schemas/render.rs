@@ -1,7 +1,7 @@
 //! Converts a resource definition to the `spec` of an APIResourceSchema.
 
 use apimachinery::definition::{Cell, PrinterColumn, ResourceDefinition, Scope};
-use apimachinery::openapi::OpenApi;
+use apimachinery::openapi;
 use apimachinery::schema::{PatchStrategy, Schema};
 use serde_json::{Value, json};
 use std::sync::Arc;
@@ -62,13 +62,8 @@ fn without_empty_fields(mut object: Value) -> Value {
 fn root_schema(definition: &ResourceDefinition) -> Value {
     let mut schema = (*definition.schema).clone();
     make_self_contained(&mut schema);
-    let gvk = &definition.gvk;
-    let inlined = ResourceDefinition { schema: Arc::new(schema), ..definition.clone() };
-    let document = OpenApi::new(vec![Arc::new(inlined)]).v3(&format!("apis/{}", gvk.api_version())).unwrap();
-    let mut document: Value = serde_json::from_slice(&document.json).unwrap();
-    let reversed_group = gvk.group.rsplit('.').collect::<Vec<_>>().join(".");
-    let mut root = document["components"]["schemas"][format!("{reversed_group}.{}.{}", gvk.version, gvk.kind)].take();
-    root.as_object_mut().unwrap().remove("x-kubernetes-group-version-kind");
+    let mut root = openapi::crd_schema(&schema);
+    root.as_object_mut().unwrap().remove("default");
     // The server that serves the schema defines these fields.
     for (field, type_) in [("apiVersion", "string"), ("kind", "string"), ("metadata", "object")] {
         root["properties"][field] = json!({"type": type_});

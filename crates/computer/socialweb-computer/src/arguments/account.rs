@@ -1,4 +1,4 @@
-//! Arguments of the `admin account` commands.
+//! Arguments of the `admin account` commands, and of `admin usage`.
 //!
 //! An account belongs to an AT Protocol user, who has a permanent ID (DID) and a user name (handle).
 
@@ -21,7 +21,13 @@ pub(crate) enum AccountCommand {
         limits: LimitOverrides,
     },
     /// Block an account, revoke its sessions and kubeconfigs, release its nodes, and delete its rented VMs. Its clusters are kept
-    Suspend(AccountArgument),
+    Suspend {
+        #[command(flatten)]
+        target: AccountArgument,
+        /// The reason that the owner sees
+        #[arg(long, value_name = "TEXT", value_parser = super::abuse::parse_reason, help_heading = "Suspension")]
+        reason: Option<String>,
+    },
     /// Let a suspended account sign in again. Revoked credentials stay revoked
     Resume(AccountArgument),
     /// Delete an account with all its clusters and volumes. It can sign in again unless it is suspended
@@ -63,6 +69,15 @@ pub(crate) struct LimitOverrides {
     /// Maximum memory that the server holds for the account
     #[arg(long, value_name = "SIZE", value_parser = units::mebibytes)]
     pub(crate) memory: Option<u32>,
+    /// Maximum node-hours per calendar month
+    #[arg(long, value_name = "HOURS", value_parser = node_hours)]
+    pub(crate) node_hours: Option<String>,
+    /// Maximum traffic per calendar month
+    #[arg(long, value_name = "SIZE", value_parser = units::mebibytes)]
+    pub(crate) traffic: Option<u32>,
+    /// Maximum new certificates in 7 days
+    #[arg(long, value_name = "N")]
+    pub(crate) certificates: Option<u32>,
     /// Return these limits to the server's defaults
     #[arg(long, value_name = "LIMIT", value_delimiter = ',')]
     pub(crate) reset: Vec<Limit>,
@@ -76,4 +91,22 @@ pub(crate) enum Limit {
     VolumeSize,
     StoredSize,
     Memory,
+    NodeHours,
+    Traffic,
+    Certificates,
+}
+
+fn node_hours(text: &str) -> Result<String, &'static str> {
+    api::account::parse_node_hours(text).map(|_| text.to_owned())
+}
+
+#[derive(Args, Debug)]
+#[command(next_help_heading = "Usage report")]
+pub(crate) struct UsageOptions {
+    /// The calendar month in UTC [default: the current one]
+    #[arg(long, value_name = "YYYY-MM")]
+    pub(crate) month: Option<api::account::Month>,
+    /// Print CSV for a spreadsheet
+    #[arg(long)]
+    pub(crate) csv: bool,
 }

@@ -1,8 +1,10 @@
 //! The server's command-line flags for the default limits of user accounts.
 
 use super::units;
-use api::account::Resources;
+use api::account::{MonthlyLimits, Resources, parse_node_hours};
 use clap::Args;
+use server::config::UsageConfig;
+use std::time::Duration;
 
 #[derive(Args, Clone, Debug)]
 #[command(next_help_heading = "Account limits")]
@@ -22,11 +24,28 @@ pub(crate) struct AccountLimitFlags {
     /// Maximum memory that the server holds for an account's objects, requests and responses
     #[arg(long, value_name = "SIZE", default_value = "512Mi", value_parser = units::mebibytes)]
     account_max_memory: u32,
+    /// Maximum node-hours per account and calendar month [default: no limit]
+    #[arg(long, value_name = "HOURS", value_parser = parse_node_hours)]
+    account_max_node_hours: Option<u64>,
+    /// Maximum traffic to and from an account's nodes per calendar month [default: no limit]
+    #[arg(long, value_name = "SIZE", value_parser = units::mebibytes)]
+    account_max_traffic: Option<u32>,
+    /// Time between two measurements of an active account's storage and traffic, at most 1m
+    #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = units::seconds)]
+    usage_interval: u32,
 }
 
 impl AccountLimitFlags {
     pub(crate) fn memory_bytes(&self) -> u64 {
         u64::from(self.account_max_memory) << 20
+    }
+
+    pub(crate) fn usage_config(&self) -> anyhow::Result<UsageConfig> {
+        let mut limits = MonthlyLimits::default();
+        // The parser has converted the hours.
+        limits.node_seconds = self.account_max_node_hours;
+        limits.traffic_bytes = self.account_max_traffic.map(|mib| u64::from(mib) << 20);
+        UsageConfig::new(limits, Duration::from_secs(self.usage_interval.into()))
     }
 
     pub(crate) fn limits(&self) -> Resources {

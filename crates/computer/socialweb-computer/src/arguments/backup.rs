@@ -1,4 +1,4 @@
-//! Arguments of `admin backup` and `admin restore`, and the `--backup-*` flags of `serve`.
+//! Arguments of `admin backup`, `admin restore` and `admin missing-files`, and the `--backup-*` flags of `serve`.
 
 use super::units;
 use anyhow::{Context, Result};
@@ -7,6 +7,9 @@ use clap::{Args, Subcommand};
 use server::config::BackupConfig;
 use std::path::PathBuf;
 use std::time::Duration;
+
+const MIN_WINDOW_SECONDS: u32 = 10;
+const MAX_WINDOW_SECONDS: u32 = 35 * 86_400;
 
 /// The flags of `serve` for backups to a repository.
 #[derive(Args, Clone, Debug)]
@@ -21,6 +24,12 @@ pub(crate) struct BackupFlags {
     /// Time between verifications, which download the whole repository; 0 leaves them to `admin backup verify`
     #[arg(long, value_name = "DURATION", default_value = "7d", value_parser = parse_interval, requires = "backup_to")]
     backup_verify_interval: u32,
+    /// Also upload the changes of the store and the volumes every 5 seconds, so that any recent moment can be restored
+    #[arg(long, requires = "backup_to")]
+    backup_continuous: bool,
+    /// Time for which each moment of the continuous backup can be restored
+    #[arg(long, value_name = "DURATION", default_value = "24h", value_parser = parse_window, requires = "backup_continuous")]
+    backup_window: u32,
     /// Keep the N newest backups
     #[arg(long, value_name = "N", default_value_t = Retention::default().last, requires = "backup_to")]
     backup_keep_last: u32,
@@ -44,6 +53,7 @@ impl BackupFlags {
         let mut retention = Retention::default();
         (retention.last, retention.daily) = (self.backup_keep_last, self.backup_keep_daily);
         (retention.weekly, retention.monthly) = (self.backup_keep_weekly, self.backup_keep_monthly);
+        retention.window = self.backup_continuous.then(|| Duration::from_secs(self.backup_window.into()));
         Ok(Some(BackupConfig {
             location,
             interval: Duration::from_secs(self.backup_interval.into()),
@@ -116,14 +126,26 @@ pub(crate) struct BackupOptions {
 #[derive(Subcommand, Debug)]
 pub(crate) enum BackupCommand {
     /// Take a backup into the server's repository now
-    Create,
-    /// List the backups in the repository
-    List(RepositoryFlags),
+    Create {
+        /// Start a new repository if the one that the server has used is no longer there
+        #[arg(long, help_heading = "Backups")]
+        new_repository: bool,
+    },
+    /// List the backups in the repository, and the time that its continuous backups cover
+    List {
+        /// Also list each moment of the continuous backups
+        #[arg(long, help_heading = "Backups")]
+        moments: bool,
+        #[command(flatten)]
+        repository: RepositoryFlags,
+    },
     /// Download and authenticate the whole repository, and name the damaged backups and files
     Verify(RepositoryFlags),
+    /// Show how much of the repository each account uses
+    Usage,
     /// Delete a backup from the repository. Its space is freed by the first backup after a day
     Delete {
-        /// The ID that `admin backup list` shows
+        /// The ID of a backup or a timeline, as `admin backup list` shows it
         id: String,
     },
 }
@@ -133,10 +155,14 @@ pub(crate) struct RestoreOptions {
     /// The file that `admin backup` wrote
     #[arg(required_unless_present = "from", conflicts_with = "from")]
     pub(crate) file: Option<PathBuf>,
-    /// The backup in the repository to restore [default: the newest]
+    /// The backup or the moment in the repository to restore, or `latest` [default: the newest, unless its server had lost files]
     #[arg(long, value_name = "ID", conflicts_with = "file", help_heading = "Restore")]
     pub(crate) backup: Option<String>,
-    /// Verify the repository first, and restore without the files that are damaged
+    /// Restore the last moment of the continuous backup before this time: 2026-03-01T14:30:00Z, or '10m ago'
+    #[arg(long, value_name = "TIME", value_parser = units::past_time, conflicts_with_all = ["file", "backup"])]
+    #[arg(help_heading = "Restore")]
+    pub(crate) at: Option<jiff::Timestamp>,
+    /// Verify the backup first, and restore without the files that are damaged
     #[arg(long, conflicts_with_all = ["file", "verify_only"], help_heading = "Restore")]
     pub(crate) skip_damaged: bool,
     /// Check that the whole backup can be decrypted and read, and write nothing
@@ -148,6 +174,20 @@ pub(crate) struct RestoreOptions {
     pub(crate) drill: bool,
     #[command(flatten)]
     pub(crate) repository: RepositoryFlags,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct MissingFilesOptions {
+    /// Accept the loss of these files. Later backups count as complete without them, so those that have them expire
+    #[arg(long, help_heading = "Files")]
+    pub(crate) forget: bool,
+}
+
+fn parse_window(text: &str) -> Result<u32, String> {
+    match parse_interval(text)? {
+        seconds @ MIN_WINDOW_SECONDS..=MAX_WINDOW_SECONDS => Ok(seconds),
+        _ => Err("the window must be between 10s and 35d".to_owned()),
+    }
 }
 
 /// Requires a unit, because `24` would mean seconds.

@@ -1,17 +1,18 @@
 //! The server's flags for certificates from an ACME certificate authority.
 
-use super::ingress::parse_domain;
+use super::ingress::{parse_dns_server, parse_domain};
 use super::{existing_file, units};
 use atproto::Url;
 use clap::{ArgGroup, Args, value_parser};
 use server::config::{CertificateConfig, DnsChallenge};
+use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
 const DEFAULT_DNS_WAIT_SECONDS: u32 = 30;
 
 #[derive(Args, Clone, Debug)]
-#[command(next_help_heading = "Certificates", group(ArgGroup::new("acme_dns").args(["acme_dns_server", "acme_dns_hook"])))]
+#[command(next_help_heading = "Certificates", group(ArgGroup::new("acme_dns").args(["acme_dns_listen", "acme_dns_server", "acme_dns_hook"])))]
 pub(crate) struct CertificateFlags {
     /// Obtain and renew certificates over ACME, which accepts the CA's terms of service. --domain and the flags
     /// for a CA, a contact address or a DNS provider imply this
@@ -26,14 +27,19 @@ pub(crate) struct CertificateFlags {
     /// The roots (PEM) that certify the directory's HTTPS server [default: the public roots]
     #[arg(long, value_name = "FILE", value_parser = existing_file)]
     acme_ca_file: Option<PathBuf>,
-    /// The address at which the CA can contact the operator
+    /// The contact address of the ACME account. Let's Encrypt sends no mail to it
     #[arg(long, value_name = "ADDRESS", value_parser = parse_email)]
     acme_email: Option<String>,
+    /// Obtain a wildcard certificate by answering its DNS challenge on this address (repeatable). An NS record must
+    /// point _acme-challenge.DOMAIN at this host
+    #[arg(long, value_name = "IP[:PORT]", value_parser = parse_dns_server, requires = "has_ingress")]
+    pub(crate) acme_dns_listen: Vec<SocketAddr>,
     /// Obtain a wildcard certificate through dynamic updates (RFC 2136) of this primary DNS server
     #[arg(long, value_name = "HOST[:PORT]", requires = "acme_dns_key_file")]
     acme_dns_server: Option<String>,
     /// The TSIG key that signs the updates, as `tsig-keygen` prints it
     #[arg(long, value_name = "FILE", value_parser = existing_file, requires = "acme_dns_server")]
+    #[arg(conflicts_with_all = ["acme_dns_listen", "acme_dns_hook"])]
     acme_dns_key_file: Option<PathBuf>,
     /// Obtain a wildcard certificate through this program. It gets `present` or `cleanup`, and a TXT record's name and
     /// value
@@ -68,8 +74,9 @@ impl CertificateFlags {
             }
             _ => None,
         };
+        let has_dns = dns.is_some() || !self.acme_dns_listen.is_empty();
         let has_settings =
-            self.acme_directory.is_some() || self.acme_ca_file.is_some() || self.acme_email.is_some() || dns.is_some();
+            self.acme_directory.is_some() || self.acme_ca_file.is_some() || self.acme_email.is_some() || has_dns;
         let is_enabled = !self.no_acme && (self.acme || has_settings || domain.is_some());
         is_enabled.then(|| CertificateConfig {
             allows_drill: self.acme,

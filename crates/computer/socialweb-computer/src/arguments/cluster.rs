@@ -37,7 +37,7 @@ pub(crate) enum ClusterCommand {
     Import(ImportOptions),
     /// List the scheduled backups of a cluster, or the newest backup of each cluster, including deleted ones
     Backups(ClusterBackupsOptions),
-    /// Create a cluster from a scheduled backup, with its objects, vault and volumes but new credentials
+    /// Restore a cluster's objects, vault and volumes from a backup or a moment, as a new cluster or in place
     Restore(ClusterRestoreOptions),
     /// Change the settings of a cluster. A new node size applies to nodes that start afterwards
     Update {
@@ -56,6 +56,13 @@ pub(crate) enum ClusterCommand {
     Get {
         /// The cluster's name
         name: String,
+    },
+    /// Show the request counts, errors, latencies and access log of a cluster's sites and LoadBalancers
+    Requests {
+        /// The cluster's name
+        name: String,
+        #[command(flatten)]
+        log: super::abuse::LogFlags,
     },
     /// Release a cluster's nodes and stop serving its API. Its objects and volumes are kept
     Stop {
@@ -162,20 +169,28 @@ pub(crate) struct ClusterBackupsOptions {
     pub(crate) all: bool,
 }
 
-#[derive(Args, Debug)]
+#[derive(Args, Debug, Default)]
 pub(crate) struct ClusterRestoreOptions {
     /// The cluster's name in the backup
     pub(crate) name: String,
     /// The backup, as `cluster backups NAME` lists it [default: the newest]
     #[arg(long, value_name = "ID", help_heading = "Backup")]
     pub(crate) backup: Option<String>,
+    /// Restore the last moment of the continuous backup before this time: 2026-03-01T14:30:00Z, or '10m ago'
+    #[arg(long, value_name = "TIME", value_parser = units::past_time, conflicts_with = "backup")]
+    #[arg(help_heading = "Backup")]
+    pub(crate) at: Option<jiff::Timestamp>,
     /// Continue if the backup lacks a volume. Pods that use that volume do not start
     #[arg(long, help_heading = "Backup")]
     pub(crate) allow_missing_volumes: bool,
-    /// The new cluster's name. An existing cluster is never replaced [default: NAME]
+    /// Replace the cluster's objects, vault and volumes after a backup of them, and keep its URLs and kubeconfigs. A
+    /// deleted cluster gets its former URLs
+    #[arg(long, conflicts_with_all = ["new_name", "from"], help_heading = "Backup")]
+    pub(crate) in_place: bool,
+    /// The new cluster's name [default: NAME]
     #[arg(long = "as", value_name = "NEW_NAME", help_heading = "Settings")]
     pub(crate) new_name: Option<String>,
-    /// Create the cluster stopped, so that its workloads do not run until `cluster start`
+    /// Leave the cluster stopped, so that its workloads do not run until `cluster start`
     #[arg(long, help_heading = "Settings")]
     pub(crate) stopped: bool,
     /// Ignore the backup's cluster settings, such as the node size and the market policy
@@ -218,6 +233,9 @@ pub(crate) struct CredentialOptions {
     /// The account that must be logged in
     #[arg(long, help_heading = "Kubeconfig")]
     pub(crate) did: Option<atproto::Did>,
+    /// The account that shares the cluster, whichever one `member switch` has selected
+    #[arg(long, value_name = "DID", help_heading = "Kubeconfig")]
+    pub(crate) owner: Option<atproto::Did>,
 }
 
 /// The settings of a cluster.
@@ -248,6 +266,12 @@ pub(crate) struct NodeFlags {
     /// Requests whose User-Agent contains this text neither wake the cluster nor keep it awake. Repeatable; replaces the list
     #[arg(long, value_name = "TEXT", value_parser = parse_exempt_user_agent)]
     pub(crate) sleep_exempt_user_agent: Vec<String>,
+    /// Wake for a write to a custom resource, and for a deletion that waits for an operator [default: true]
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    pub(crate) sleep_wake_on_writes: Option<bool>,
+    /// Wake on this cron schedule, such as "0 * * * *". It is in UTC, or follows a prefix such as TZ=Europe/Berlin
+    #[arg(long, value_name = "SCHEDULE", value_parser = parse_wake_schedule)]
+    pub(crate) sleep_wake_schedule: Option<String>,
     /// Virtual CPUs of a node [default: 1, or more if a Pod needs it]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(i32).range(1..))]
     pub(crate) cpus: Option<i32>,
@@ -279,6 +303,8 @@ pub(crate) enum Setting {
     SleepDiscardEmptyDirs,
     SleepExemptPath,
     SleepExemptUserAgent,
+    SleepWakeOnWrites,
+    SleepWakeSchedule,
     Cpus,
     Memory,
     Disk,
@@ -301,6 +327,8 @@ impl Setting {
             Self::SleepDiscardEmptyDirs => ("sleep", "discardEmptyDirs"),
             Self::SleepExemptPath => ("sleep", "exemptPaths"),
             Self::SleepExemptUserAgent => ("sleep", "exemptUserAgents"),
+            Self::SleepWakeOnWrites => ("sleep", "wakeOnWrites"),
+            Self::SleepWakeSchedule => ("sleep", "wakeSchedule"),
             Self::Cpus => ("nodes", "cpus"),
             Self::Memory => ("nodes", "memoryMiB"),
             Self::Disk => ("nodes", "diskMiB"),
@@ -335,6 +363,10 @@ fn parse_exempt_path(text: &str) -> Result<String, &'static str> {
 
 fn parse_exempt_user_agent(text: &str) -> Result<String, &'static str> {
     api::sleep::check_exempt_user_agent(text).map(|()| text.to_owned())
+}
+
+fn parse_wake_schedule(text: &str) -> Result<String, String> {
+    text.parse::<api::sleep::WakeSchedule>().map(|_| text.to_owned())
 }
 
 fn parse_node_memory(text: &str) -> Result<u32, String> {

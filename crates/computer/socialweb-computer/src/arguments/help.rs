@@ -8,10 +8,10 @@ pub(super) const GLOBAL_HEADING: &str = "Global options";
 
 /// The top-level commands under their headings. clap itself has only one heading for all subcommands.
 pub(super) const COMMAND_GROUPS: [(&str, &[&str]); 5] = [
-    ("Use", &["deploy", "cluster", "secret", "registry", "workspace", "vm", "expose"]),
-    ("Sign in", &["login", "logout", "whoami", "ssh-key"]),
+    ("Use", &["deploy", "app", "cluster", "secret", "registry", "workspace", "vm", "expose"]),
+    ("Sign in", &["login", "logout", "whoami", "member", "token", "ssh-key", "webhook"]),
     ("Market", &["market", "bidder"]),
-    ("Operate", &["serve", "relay", "service", "doctor", "host", "admin"]),
+    ("Operate", &["serve", "relay", "service", "doctor", "cloud", "host", "admin"]),
     ("Other", &["dev", "version", "completion"]),
 ];
 
@@ -32,6 +32,7 @@ const COMMON_SERVE_FLAGS: &[&str] = &[
     "market-relay",
     "link-relay",
     "ssh-listen",
+    "cloud",
 ];
 
 /// Lists the subcommands of the root command in groups, and puts `--help` and `--version` among the global flags.

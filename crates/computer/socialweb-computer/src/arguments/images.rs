@@ -72,8 +72,8 @@ pub(crate) struct ImageFlags {
     /// PEM file with the CA of a registry, which may then have a private address
     #[arg(long, value_name = "HOST[:PORT]=FILE", value_parser = parse_registry_ca)]
     pub(crate) registry_ca: Vec<(String, String)>,
-    /// Mirror to try before a registry, such as docker.io=mirror.example:5000
-    #[arg(long, value_name = "REGISTRY=HOST[:PORT]", value_parser = parse_mirror)]
+    /// Mirror to try before a registry, such as docker.io=mirror.example:5000 or docker.io=harbor.example/hub
+    #[arg(long, value_name = "REGISTRY=HOST[:PORT][/PATH]", value_parser = parse_mirror)]
     pub(crate) registry_mirror: Vec<(String, String)>,
     /// File with USER:PASSWORD, with which the host pulls public images from a registry or mirror
     #[arg(long, value_name = "HOST[:PORT]=FILE", value_parser = parse_login)]
@@ -92,8 +92,16 @@ fn parse_host(text: &str) -> Result<String, String> {
 }
 
 fn parse_mirror(text: &str) -> Result<(String, String), String> {
-    let (registry, mirror) = text.split_once('=').ok_or("expected REGISTRY=HOST[:PORT]")?;
-    Ok((parse_host(registry)?, parse_host(mirror)?))
+    let (registry, mirror) = text.split_once('=').ok_or("expected REGISTRY=HOST[:PORT][/PATH]")?;
+    if !Reference::is_mirror(mirror) {
+        return Err(format!(
+            "{mirror:?} is not HOST[:PORT][/PATH] with a lowercase path; omit the scheme and a final slash"
+        ));
+    }
+    if mirror.split('/').nth(1) == Some("v2") {
+        return Err(format!("the path of {mirror:?} is a prefix of its repositories; omit /v2"));
+    }
+    Ok((parse_host(registry)?, mirror.to_owned()))
 }
 
 fn parse_login(text: &str) -> Result<(String, oci::RegistryAuth), String> {

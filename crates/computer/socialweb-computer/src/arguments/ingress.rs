@@ -34,6 +34,9 @@ pub(crate) struct IngressFlags {
     /// The HTTPS port of the reverse proxy through which visitors reach the Ingresses. Clusters' URLs then use it
     #[arg(long, value_name = "PORT", value_parser = value_parser!(u16).range(1..), requires = "ingress_trusted_proxy")]
     pub(crate) ingress_public_port: Option<u16>,
+    /// Give accounts no new short names, such as shop.DOMAIN
+    #[arg(long, requires = "has_ingress")]
+    pub(crate) no_short_names: bool,
     /// Let tenants serve their own domains, which they prove with a TXT record
     #[arg(long, requires = "has_ingress")]
     allow_tenant_domains: bool,
@@ -104,7 +107,7 @@ pub(super) fn parse_domain(text: &str) -> Result<String, String> {
     domain.ok_or_else(|| format!("the domain must have no wildcard, and at most {MAX_DOMAIN_LENGTH} characters"))
 }
 
-fn parse_dns_server(text: &str) -> Result<SocketAddr, &'static str> {
+pub(super) fn parse_dns_server(text: &str) -> Result<SocketAddr, &'static str> {
     let address = text.parse::<IpAddr>().map(|ip| SocketAddr::new(ip, DNS_PORT)).or_else(|_| units::address(text));
     let usable = address.ok().filter(|address| !address.ip().is_unspecified() && address.port() != 0);
     usable.ok_or("expected an IP address with an optional port, such as 192.0.2.53 or [2001:db8::53]:5353")

@@ -38,7 +38,12 @@ pub(crate) enum RegistryCommand {
         /// Delete only the repository's images that have no tag
         #[arg(long, help_heading = "Selection")]
         untagged: bool,
+        /// Delete it even if a workload or one of its earlier releases names it
+        #[arg(long, help_heading = "Selection")]
+        force: bool,
     },
+    /// Set the rule that deletes old images, or show it. Images in use are kept
+    Retention(RetentionOptions),
     /// Manage the tokens with which CI jobs and other machines use the registry
     #[command(subcommand)]
     Token(TokenCommand),
@@ -48,6 +53,23 @@ pub(crate) enum RegistryCommand {
         /// The request
         operation: HelperOperation,
     },
+}
+
+#[derive(Args, Debug)]
+#[command(next_help_heading = "Rule")]
+pub(crate) struct RetentionOptions {
+    /// Keep this many of the newest images in each repository
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
+    pub(crate) keep: Option<u32>,
+    /// Also keep the images that are younger than this [default: 1h]
+    #[arg(long, value_name = "DURATION", value_parser = units::seconds, requires = "keep")]
+    pub(crate) min_age: Option<u32>,
+    /// List the images that the rule would delete now, and change nothing
+    #[arg(long, requires = "keep")]
+    pub(crate) dry_run: bool,
+    /// Remove the rule
+    #[arg(long, conflicts_with_all = ["keep", "min_age", "dry_run"])]
+    pub(crate) off: bool,
 }
 
 #[derive(Subcommand, Debug)]

@@ -63,6 +63,12 @@ pub(crate) struct LoginOptions {
 pub(crate) struct LogoutOptions {
     #[command(flatten)]
     pub(crate) remote: RemoteFlags,
+    /// End the account's other sessions instead of this one, for example those of a lost device
+    #[arg(long, conflicts_with = "force", help_heading = "Sessions")]
+    pub(crate) others: bool,
+    /// With --others, also revoke all registry tokens except that of this session's credential helper
+    #[arg(long, requires = "others", help_heading = "Sessions")]
+    pub(crate) registry_tokens: bool,
     /// Remove the saved login even if the gateway cannot end the session
     #[arg(long, help_heading = "Connection")]
     pub(crate) force: bool,

@@ -75,9 +75,9 @@ pub(crate) struct RentingFlags {
 #[derive(Args, Clone, Debug, Default)]
 #[command(next_help_heading = "Compute market")]
 pub(crate) struct ClusterMarketFlags {
-    /// Where new nodes run: local, market or local-first [default: `serve --default-node-provider`]
+    /// Where new nodes run: local, market, local-first or cloud [default: `serve --default-node-provider`]
     #[arg(long, value_name = "PROVIDER")]
-    pub(crate) node_provider: Option<NodeSource>,
+    pub(crate) node_provider: Option<NodeProvider>,
     /// The policy that bids must satisfy: a built-in name or a workflow file [default: requester-tangled-vouch]
     #[arg(long, value_name = "NAME|FILE", value_parser = parse_policy)]
     market_policy: Option<String>,
@@ -87,6 +87,35 @@ pub(crate) struct ClusterMarketFlags {
     /// Never rent from these bidders
     #[arg(long = "deny-bidder", value_name = "ACCOUNT", value_delimiter = ',', value_parser = AtIdentifier::from_input)]
     pub(crate) denied_bidders: Vec<AtIdentifier>,
+}
+
+/// A value of `--node-provider`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum NodeProvider {
+    Source(NodeSource),
+    Cloud,
+}
+
+impl NodeProvider {
+    /// The value of `spec.nodes.provider`. That of a cloud cluster is `local`, so that its owner needs no sign-in for
+    /// renting.
+    pub(crate) fn source(self) -> NodeSource {
+        match self {
+            Self::Source(source) => source,
+            Self::Cloud => NodeSource::Local,
+        }
+    }
+}
+
+impl std::str::FromStr for NodeProvider {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        if text == api::cloud::PROVIDER {
+            return Ok(Self::Cloud);
+        }
+        text.parse().map(Self::Source).map_err(|_| "must be local, market, local-first or cloud")
+    }
 }
 
 impl ClusterMarketFlags {
@@ -122,7 +151,7 @@ fn parse_lifetime(text: &str) -> Result<u32, String> {
     Some(units::seconds(text)?).filter(|seconds| *seconds > 0).ok_or_else(|| "must be at least 1s".to_owned())
 }
 
-fn parse_timeout(text: &str) -> Result<u32, String> {
+pub(super) fn parse_timeout(text: &str) -> Result<u32, String> {
     let seconds = Some(units::seconds(text)?).filter(|seconds| (1..=86_400).contains(seconds));
     seconds.ok_or_else(|| "must be from 1s to 24h".to_owned())
 }

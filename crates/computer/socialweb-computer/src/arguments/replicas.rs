@@ -1,7 +1,8 @@
 //! Flags for running several *replicas* of `serve` on one external store.
 
 use super::units;
-use clap::Args;
+use clap::{Args, ValueEnum};
+use server::config::ReplicaCheck;
 use std::net::SocketAddr;
 
 /// A shorter lease would expire during a leader election of the store.
@@ -20,6 +21,27 @@ pub(crate) struct ReplicaFlags {
     /// Address of a TCP load balancer in front of all replicas, for nodes, Pods and new kubeconfigs
     #[arg(long, value_name = "ADDRESS:PORT", value_parser = units::address)]
     pub(crate) control_plane_endpoint: Option<SocketAddr>,
+    /// Start although this check of a replica fails. Use `flags` to change a flag on one replica after the other
+    #[arg(long = "skip-replica-check", value_name = "CHECK", value_delimiter = ',')]
+    skipped_checks: Vec<Check>,
+}
+
+#[derive(Clone, Copy, Debug, ValueEnum)]
+enum Check {
+    Flags,
+    Address,
+    Migration,
+}
+
+impl ReplicaFlags {
+    pub(crate) fn skipped_checks(&self) -> Vec<ReplicaCheck> {
+        let convert = |check: &Check| match check {
+            Check::Flags => ReplicaCheck::Flags,
+            Check::Address => ReplicaCheck::Address,
+            Check::Migration => ReplicaCheck::Migration,
+        };
+        self.skipped_checks.iter().map(convert).collect()
+    }
 }
 
 #[derive(Args, Clone, Debug)]

@@ -75,6 +75,22 @@ pub(crate) fn seconds(text: &str) -> Result<u32, String> {
     Err("expected a duration such as 90s, 5m, 1h30m or 7d; a number without a unit is in seconds".to_owned())
 }
 
+/// Parses a time in the past: RFC 3339, such as `2026-03-01T14:30:00Z`, or a duration followed by `ago`.
+pub(crate) fn past_time(text: &str) -> Result<jiff::Timestamp, String> {
+    let now = jiff::Timestamp::now();
+    let time = match text.trim().strip_suffix("ago") {
+        Some(duration) => now.checked_sub(Duration::from_secs(seconds(duration)?.into())),
+        None => text.trim().parse(),
+    };
+    match time {
+        Ok(time) if time <= now => Ok(time),
+        Ok(_) => Err(format!("this time is in the future; it is now {now:.0}")),
+        Err(_) => {
+            Err("expected a time with its zone, such as 2026-03-01T14:30:00Z, or one such as '10m ago'".to_owned())
+        }
+    }
+}
+
 fn parse_duration(text: &str) -> Option<Duration> {
     if let Ok(seconds) = text.parse() {
         return Some(Duration::from_secs(seconds));

@@ -10,7 +10,8 @@ use crate::output::{Format, Progress, table};
 use crate::paths::Paths;
 use anyhow::{Context, Result, ensure};
 use api::account::{
-    self, AccountUsage, DENIED_ANNOTATION, Denial, MemoryUsage, SUSPENDED_AT_ANNOTATION, workspace_name, workspace_path,
+    self, AccountUsage, DENIED_ANNOTATION, Denial, LimitStatus, MemoryUsage, MonthlyResource, SUSPENDED_AT_ANNOTATION,
+    SUSPENSION_REASON_ANNOTATION, workspace_name, workspace_path,
 };
 use api::{Cluster, Workspace};
 use atproto::AtIdentifier;
@@ -36,13 +37,17 @@ pub(crate) async fn run(paths: &Paths, output: Format, command: AccountCommand) 
         AccountCommand::SetLimits { target, limits } => {
             annotate(&client, output, &target.account, limit_annotations(&limits)?).await?;
         }
-        AccountCommand::Suspend(target) => {
-            let annotations =
-                json!({DENIED_ANNOTATION: Denial::Operator.as_str(), SUSPENDED_AT_ANNOTATION: jiff::Timestamp::now()});
+        AccountCommand::Suspend { target, reason } => {
+            let annotations = json!({
+                DENIED_ANNOTATION: Denial::Operator.as_str(),
+                SUSPENDED_AT_ANNOTATION: jiff::Timestamp::now(),
+                SUSPENSION_REASON_ANNOTATION: reason,
+            });
             annotate(&client, output, &target.account, annotations).await?;
         }
         AccountCommand::Resume(target) => {
-            annotate(&client, output, &target.account, json!({DENIED_ANNOTATION: null})).await?
+            let annotations = json!({DENIED_ANNOTATION: null, SUSPENSION_REASON_ANNOTATION: null});
+            annotate(&client, output, &target.account, annotations).await?;
         }
         AccountCommand::Delete { target, yes, no_wait } => {
             let workspace = find_workspace(&client, &target.account).await?;
@@ -100,17 +105,22 @@ async fn annotate(client: &Client, output: Format, account: &AtIdentifier, annot
 
 fn limit_annotations(flags: &LimitOverrides) -> Result<Value> {
     let mut annotations = Map::new();
-    for (limit, annotation, value, unit) in [
-        (Limit::Clusters, account::MAX_CLUSTERS_ANNOTATION, flags.clusters, ""),
-        (Limit::Nodes, account::MAX_NODES_ANNOTATION, flags.nodes, ""),
-        (Limit::VolumeSize, account::MAX_VOLUME_BYTES_ANNOTATION, flags.volume_size, "Mi"),
-        (Limit::StoredSize, account::MAX_STORED_BYTES_ANNOTATION, flags.stored_size, "Mi"),
-        (Limit::Memory, account::MAX_MEMORY_BYTES_ANNOTATION, flags.memory, "Mi"),
+    let count = |value: Option<u32>| value.map(|count| count.to_string());
+    let size = |value: Option<u32>| value.map(|mib| format!("{mib}Mi"));
+    for (limit, annotation, value) in [
+        (Limit::Clusters, account::MAX_CLUSTERS_ANNOTATION, count(flags.clusters)),
+        (Limit::Nodes, account::MAX_NODES_ANNOTATION, count(flags.nodes)),
+        (Limit::VolumeSize, account::MAX_VOLUME_BYTES_ANNOTATION, size(flags.volume_size)),
+        (Limit::StoredSize, account::MAX_STORED_BYTES_ANNOTATION, size(flags.stored_size)),
+        (Limit::Memory, account::MAX_MEMORY_BYTES_ANNOTATION, size(flags.memory)),
+        (Limit::NodeHours, account::MAX_NODE_HOURS_ANNOTATION, flags.node_hours.clone()),
+        (Limit::Traffic, account::MAX_TRAFFIC_BYTES_ANNOTATION, size(flags.traffic)),
+        (Limit::Certificates, account::MAX_CERTIFICATES_ANNOTATION, count(flags.certificates)),
     ] {
         let is_reset = flags.reset.contains(&limit);
         ensure!(!is_reset || value.is_none(), "cannot both set and reset the same limit");
         if is_reset || value.is_some() {
-            annotations.insert(annotation.to_owned(), value.map(|value| format!("{value}{unit}")).into());
+            annotations.insert(annotation.to_owned(), value.into());
         }
     }
     ensure!(!annotations.is_empty(), "nothing to update; give a limit such as `--nodes 20`, or `--reset nodes`");
@@ -177,14 +187,19 @@ async fn print_account(client: &Client, output: Format, workspace: &Workspace) -
     let report: Value = client.get_json(&format!("{}/{name}/usage", ApiKind::of::<Workspace>().path(""))).await?;
     // An older server has no memory budget.
     let memory: Option<MemoryUsage> = serde_json::from_value(report["memory"].clone())?;
+    let monthly_limits: Option<Vec<LimitStatus>> = serde_json::from_value(report["monthlyLimits"].clone())?;
     let AccountUsage { limits, usage } = serde_json::from_value(report)?;
     let clusters: Vec<Cluster> = client.cluster(workspace_path(name)).list("", &ListOptions::default()).await?;
     let phases =
         clusters.iter().map(|cluster| (cluster.metadata.name.as_deref().unwrap_or_default(), cluster.display_phase()));
     let mut details = summary_json(workspace);
+    details["suspensionReason"] = json!(workspace.suspension_reason());
     details["limits"] = json!(limits);
     details["usage"] = json!(usage);
     details["memory"] = json!(memory);
+    details["monthlyLimits"] = json!(monthly_limits);
+    let max_certificates = workspace.metadata.annotations.as_ref().and_then(account::max_certificates);
+    details["maxCertificates"] = json!(max_certificates);
     details["clusters"] = phases.clone().map(|(name, phase)| json!({"name": name, "phase": phase})).collect();
     output.print(&details, || {
         let format_size = |bytes: u64| match bytes.div_ceil(1 << 20) {
@@ -200,6 +215,9 @@ async fn print_account(client: &Client, output: Format, workspace: &Workspace) -
             format!("volume size:   {} of {}", format_size(usage.volume_bytes), format_size(limits.volume_bytes)),
             format!("stored size:   {} of {}", format_size(usage.stored_bytes), format_size(limits.stored_bytes)),
         ];
+        if let Some(reason) = workspace.suspension_reason() {
+            lines.insert(3, format!("reason:        {reason}"));
+        }
         if let Some(memory) = &memory {
             lines.push(format!("memory:        {} of {}", format_size(memory.used), format_size(memory.limit)));
             let in_use = memory.shares.iter().filter(|(_, share)| share.used > 0);
@@ -207,6 +225,13 @@ async fn print_account(client: &Client, output: Format, workspace: &Workspace) -
                 format!("  {purpose}: {} of {}", format_size(share.used), format_size(share.limit))
             }));
         }
+        for (label, resource) in
+            [("node-hours:", MonthlyResource::NodeSeconds), ("traffic:", MonthlyResource::TrafficBytes)]
+        {
+            let message = super::usage::limit_message(monthly_limits.as_deref().unwrap_or_default(), resource);
+            lines.extend(message.map(|message| format!("{label:15}{message}")));
+        }
+        lines.extend(max_certificates.map(|count| format!("certificates:  up to {count} new ones in 7 days")));
         lines.push(format!("clusters:      {} of {}", usage.clusters, limits.clusters));
         lines.extend(phases.map(|(name, phase)| format!("  {name} ({phase})")));
         lines.join("\n")

@@ -4,6 +4,7 @@
 //! directory in a temporary subdirectory, and moves the content into place after the whole backup has been verified.
 
 mod repository;
+mod usage;
 
 use super::transfer::TransferClient;
 use crate::arguments::backup::{BackupOptions, RestoreOptions};
@@ -12,7 +13,7 @@ use crate::paths::{Paths, private_directory};
 use anyhow::{Context, Result, bail, ensure};
 use backup::Disk;
 use backup::archive::{Kind, Reader, RecordSource};
-use backup::repository::{LATEST, Repository};
+use backup::repository::{BackupInfo, Delay, LATEST, MomentInfo, Repository};
 use backup::server::{Omission, Report, Summary};
 use serde_json::json;
 use server::encryption;
@@ -29,11 +30,14 @@ const INCOMPLETE_EXIT_CODE: u8 = 3;
 const DRILL_NOTE: &str = "\nthis is a drill copy, which cannot replace the original; it runs the tenants' Pods and calls \
                           their webhooks";
 /// The store keys that `--drill` skips. With them, a copy could act as the original toward other servers.
-const OUTWARD_IDENTITY: [&str; 8] = [
+const OUTWARD_IDENTITY: [&str; 11] = [
+    "cloud/ledger",
+    "vault/cloud/",
     "vault/certificates/",
     "vault/links/",
     "vault/gateway/oauth/",
     "vault/gateway/client-key",
+    "vault/gateway/webhooks/",
     "vault/ssh-gateway/host-key",
     "vault/market/",
     "vault/requester/",
@@ -86,6 +90,8 @@ struct OpenBackup {
     created_at: jiff::Timestamp,
     /// The ID, if the backup is in a repository.
     id: Option<String>,
+    /// Present if it is a moment of a continuous backup.
+    moment: Option<MomentInfo>,
     /// The files that `--skip-damaged` leaves out.
     skipped_files: Vec<String>,
 }
@@ -102,29 +108,67 @@ fn open_file(path: &Path, key_file: Option<&Path>) -> Result<OpenBackup> {
         return Err(backup::Error::MissingKey(crate::remote::printable(&header.key_id.unwrap_or_default())).into());
     };
     reader.decrypt_with(&encryption::read_keys(key_file)?).with_context(error_context)?;
-    Ok(OpenBackup { records: Box::new(reader), created_at: header.created_at, id: None, skipped_files: Vec::new() })
+    Ok(OpenBackup {
+        records: Box::new(reader),
+        created_at: header.created_at,
+        id: None,
+        moment: None,
+        skipped_files: Vec::new(),
+    })
 }
 
 async fn open_in_repository(repository: &Repository, options: &RestoreOptions) -> Result<OpenBackup> {
     let listing = repository.list().await?;
-    let is_empty = listing.backups.is_empty() && listing.unreadable.is_empty();
+    let timelines = repository.timelines().await?;
+    let is_empty = listing.backups.is_empty() && listing.unreadable.is_empty() && timelines.is_empty();
     ensure!(!is_empty, "the repository has no backups; check that --from is the same as the server's --backup-to");
-    let newest = listing.backups.last().map_or(LATEST, |newest| &newest.id);
-    let id = match options.backup.as_deref() {
-        None | Some(LATEST) => {
+    // IDs sort by time.
+    let newest_backup = listing.backups.last().map(|newest| newest.id.as_str());
+    let newest_moment = timelines.last().map(|timeline| timeline.last_moment.as_str());
+    let newest = newest_backup.max(newest_moment).unwrap_or(LATEST);
+    repository::warn_of_lost_moments(&timelines);
+    let id = match (options.at, options.backup.as_deref()) {
+        (Some(time), _) => &repository.moment_at(time).await?,
+        (None, None | Some(LATEST)) => {
             let newer: Vec<_> = listing.unreadable.into_iter().filter(|backup| backup.id.as_str() > newest).collect();
             repository::warn_of_unreadable(&newer);
             newest
         }
-        Some(id) => id,
+        (None, Some(id)) => id,
     };
-    let damaged = if options.skip_damaged { repository.verify().await?.damaged } else { Vec::new() };
-    let skipped_files: Vec<String> =
-        damaged.into_iter().filter(|backup| backup.id == id).flat_map(|backup| backup.files).collect();
+    let mut skipped_files = Vec::new();
+    if options.skip_damaged {
+        let reader = repository.read(id, |_| true).await?;
+        skipped_files = runtime::spawn_blocking(move || reader.damaged_files()).await??;
+    }
     let skipped = skipped_files.clone();
     let reader = repository.read(id, move |path| !skipped.iter().any(|file| file == path)).await?;
-    let (created_at, id) = (reader.info().created_at, Some(reader.info().id.clone()));
-    Ok(OpenBackup { records: Box::new(reader), created_at, id, skipped_files })
+    let BackupInfo { id, created_at, moment, .. } = reader.info().clone();
+    if options.backup.is_none() && options.at.is_none() && !options.verify_only {
+        require_no_lost_files(reader.info(), &listing.backups, newest_moment)?;
+    }
+    Ok(OpenBackup { records: Box::new(reader), created_at, id: Some(id), moment, skipped_files })
+}
+
+/// Leaves the choice between the newest data and all files to the operator. `backups` has the oldest first.
+fn require_no_lost_files(newest: &BackupInfo, backups: &[BackupInfo], newest_moment: Option<&str>) -> Result<()> {
+    let Some(first_omission) = newest.omissions.iter().find(|omission| omission.is_missing_on_host()) else {
+        return Ok(());
+    };
+    let mut alternative = match backups.iter().rfind(|backup| backup.omissions.is_empty()) {
+        Some(complete) => format!("Pass `--backup {}` for the newest complete one", complete.id),
+        None => "No backup is complete. Choose one from `admin backup list` with --backup".to_owned(),
+    };
+    if let Some(moment) = newest_moment.filter(|moment| *moment != newest.id) {
+        alternative = format!("{alternative}, or `--backup {moment}` for the last moment");
+    }
+    bail!(
+        "the newest backup, {}, lacks {} path(s), such as {}. {alternative}, or pass `--backup latest` to restore without \
+         these files",
+        newest.id,
+        newest.omissions.len(),
+        crate::remote::printable(&first_omission.path)
+    )
 }
 
 /// Appends the remedies to the error of a damaged backup in a repository.
@@ -132,7 +176,9 @@ fn with_damage_hint(error: anyhow::Error) -> anyhow::Error {
     if !matches!(error.downcast_ref(), Some(backup::Error::DamagedBackup(_))) {
         return error;
     }
-    anyhow::anyhow!("{error}. Choose another backup with --backup ID, or leave out damaged files with --skip-damaged")
+    anyhow::anyhow!(
+        "{error}. Choose another backup with --backup ID or --at TIME, or leave out damaged files with --skip-damaged"
+    )
 }
 
 /// Runs `admin restore`.
@@ -146,7 +192,7 @@ pub(crate) async fn restore(paths: &Paths, output: Format, options: RestoreOptio
         (None, Some(file)) => (open_file(file, key_file)?, format!("cannot restore {}", file.display())),
         (None, None) => bail!("pass a file, or a repository with --from"),
     };
-    let OpenBackup { mut records, created_at, id, skipped_files } = backup;
+    let OpenBackup { mut records, created_at, id, moment, skipped_files } = backup;
     let key_file = key_file.context("pass the key file with --encryption-key-file")?;
     let state_dir = if options.verify_only { None } else { Some(paths.state()?) };
     let purpose = if options.drill { Purpose::Drill } else { Purpose::Replacement };
@@ -158,6 +204,10 @@ pub(crate) async fn restore(paths: &Paths, output: Format, options: RestoreOptio
     drop(status);
     let Report { summary, omissions, .. } = report.map_err(with_damage_hint).context(error_context)?;
     warn_of(&omissions);
+    for Delay { path, since, reason, .. } in moment.iter().flat_map(|moment| &moment.delays) {
+        let reason = reason.as_deref().unwrap_or("its later changes were still being uploaded");
+        eprintln!("warning: {}", crate::remote::printable(&format!("{path} is as of {since:.0}: {reason}")));
+    }
     for file in &skipped_files {
         eprintln!("warning: left out the damaged file {}", crate::remote::printable(file));
     }
@@ -165,11 +215,16 @@ pub(crate) async fn restore(paths: &Paths, output: Format, options: RestoreOptio
     if let Some(id) = &id {
         (fields["id"], fields["skippedFiles"]) = (id.as_str().into(), skipped_files.into());
     }
+    if let Some(moment) = &moment {
+        fields["capturedAt"] = json!(moment.captured_at);
+        fields["delays"] = json!(moment.delays);
+    }
     output.print(&fields, || {
+        let noun = if moment.is_some() { "moment" } else { "backup" };
         let Summary { clusters, volumes, entries } = summary;
         let id = id.map(|id| format!("{id} ")).unwrap_or_default();
         let content = format!(
-            "the backup {id}of {created_at:.0}, with {clusters} cluster(s), {volumes} volume(s) and {entries} store entries"
+            "the {noun} {id}of {created_at:.0}, with {clusters} cluster(s), {volumes} volume(s) and {entries} store entries"
         );
         let drill_note = if options.drill { DRILL_NOTE } else { "" };
         match &state_dir {

@@ -16,9 +16,12 @@ mod wake;
 pub(crate) mod workspace;
 
 pub(super) use backend::{Backend, connect};
+pub(super) use backups::restore_from_backup;
 pub(super) use target::has_local_server;
+pub(super) use wake::wake_and_wait;
 
 use crate::arguments::remote::RemoteFlags;
+use crate::arguments::renting::NodeProvider;
 use crate::arguments::{ClusterCommand, ClusterOptions, NodeFlags, Setting};
 use crate::output::{Format, Progress, StatusLine, table};
 use crate::paths::Paths;
@@ -31,6 +34,8 @@ use std::time::{Duration, Instant};
 use target::Target;
 
 const READY_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long a cluster can remain `Suspended` after the cause has ended.
+const RESUME_TIMEOUT: Duration = Duration::from_secs(3);
 /// The time limit of a stop or a deletion, including the release of the cluster's VMs.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(120);
 const MIN_POLL_INTERVAL: Duration = Duration::from_millis(2);
@@ -55,7 +60,7 @@ pub(crate) async fn run(paths: &Paths, output: Format, mut options: ClusterOptio
     if let ClusterCommand::Create { nodes, .. } | ClusterCommand::Update { nodes, .. } = &options.command
         && matches!(backend, Backend::Local(_))
     {
-        rentals::warn_about_missing_owner(nodes.market.node_provider);
+        rentals::warn_about_missing_owner(nodes.market.node_provider.map(NodeProvider::source));
     }
     match options.command {
         ClusterCommand::Create { name, nodes } => create(backend, output, &name, &nodes, &target_flag).await?,
@@ -73,6 +78,7 @@ pub(crate) async fn run(paths: &Paths, output: Format, mut options: ClusterOptio
             })?;
             if let Backend::Gateway(session) = backend {
                 super::login::warn_about_sign_in(session, &clusters).await;
+                super::member::print_shared_notice(session).await;
             }
         }
         ClusterCommand::Get { name } => {
@@ -81,6 +87,7 @@ pub(crate) async fn run(paths: &Paths, output: Format, mut options: ClusterOptio
             let handles = backend.directory().handles_for(output, &text).await;
             output.print(&cluster, || printable(&handles.annotate(&text)))?;
         }
+        ClusterCommand::Requests { name, log } => super::requests::run(backend, output, &name, log.limit).await?,
         ClusterCommand::Stop { name, no_wait } => stop(backend, output, &name, no_wait).await?,
         ClusterCommand::Start { name } => start(backend, output, &name).await?,
         ClusterCommand::Sleep { name, no_wait } => sleep::run(backend, output, &name, no_wait).await?,
@@ -128,14 +135,15 @@ pub(super) async fn connect_to_target(
 
 async fn create(backend: &Backend, output: Format, name: &str, nodes: &NodeFlags, target_flag: &str) -> Result<()> {
     let started = Instant::now();
-    let cluster = wait_until_ready(backend, name, backend.create(name, requested_cluster(nodes)).await?).await?;
+    let cluster = wait_for_new_cluster(backend, name, backend.create(name, requested_cluster(nodes)).await?).await?;
     let elapsed = started.elapsed();
+    let phase = if suspension_message(name, &cluster).is_some() { "Suspended" } else { "Ready" };
     if let Some(limited) = condition(&cluster, "DiskLimited") {
         eprintln!("warning: {}", printable(&limited.message));
     }
     output.print(&cluster, || {
         format!(
-            "cluster {name} is Ready with no nodes, after {:.1} ms\n\
+            "cluster {name} is {phase} with no nodes, after {:.1} ms\n\
              next: socialweb-computer cluster kubeconfig {name}{target_flag}",
             elapsed.as_secs_f64() * 1000.0
         )
@@ -149,9 +157,36 @@ async fn start(backend: &Backend, output: Format, name: &str) -> Result<()> {
     output.print(&cluster, || format!("cluster {name} is Ready"))
 }
 
-pub(super) async fn wait_until_ready(backend: &Backend, name: &str, mut cluster: Cluster) -> Result<Cluster> {
+/// Waits until the cluster can start nodes.
+pub(super) async fn wait_until_ready(backend: &Backend, name: &str, cluster: Cluster) -> Result<Cluster> {
+    let cluster = wait_until_ready_or_suspended(backend, name, cluster).await?;
+    match suspension_message(name, &cluster) {
+        Some(message) => bail!(message),
+        None => Ok(cluster),
+    }
+}
+
+/// Waits for a cluster that the command has created. If it cannot start nodes, it still exists, so this only warns.
+async fn wait_for_new_cluster(backend: &Backend, name: &str, cluster: Cluster) -> Result<Cluster> {
+    let cluster = wait_until_ready_or_suspended(backend, name, cluster).await?;
+    if let Some(message) = suspension_message(name, &cluster) {
+        eprintln!("warning: {message}");
+    }
+    Ok(cluster)
+}
+
+fn suspension_message(name: &str, cluster: &Cluster) -> Option<String> {
+    let ready = condition(cluster, "Ready").filter(|ready| ready.reason == api::SUSPENDED)?;
+    Some(format!("cluster {name:?} cannot start nodes: {}", printable(&ready.message)))
+}
+
+async fn wait_until_ready_or_suspended(backend: &Backend, name: &str, mut cluster: Cluster) -> Result<Cluster> {
     let (started, _status) = (Instant::now(), StatusLine::start(format!("waiting until {name} is Ready")));
     while condition(&cluster, "Ready").is_none_or(|ready| ready.status != "True") {
+        ensure_online(&cluster)?;
+        if suspension_message(name, &cluster).is_some() && started.elapsed() > RESUME_TIMEOUT {
+            break;
+        }
         ensure!(
             started.elapsed() < READY_TIMEOUT,
             "cluster {name:?} is not Ready after {READY_TIMEOUT:?}; see `cluster get` and the server's log"
@@ -160,6 +195,14 @@ pub(super) async fn wait_until_ready(backend: &Backend, name: &str, mut cluster:
         cluster = backend.get(name).await?;
     }
     Ok(cluster)
+}
+
+/// Fails with the operator's reason if the cluster is offline.
+pub(super) fn ensure_online(cluster: &Cluster) -> Result<()> {
+    match cluster.offline_condition() {
+        Some(offline) if cluster.is_offline() => bail!(printable(&offline.message)),
+        _ => Ok(()),
+    }
 }
 
 async fn stop(backend: &Backend, output: Format, name: &str, no_wait: bool) -> Result<()> {
@@ -207,7 +250,7 @@ fn requested_cluster(flags: &NodeFlags) -> Cluster {
         running: None,
         market: flags.market.settings(),
         nodes: NodeScaling {
-            provider: flags.market.node_provider,
+            provider: flags.market.node_provider.map(NodeProvider::source),
             max: flags.max_nodes,
             pods_per_node: flags.pods_per_node,
             hold_seconds: signed(flags.hold),
@@ -220,6 +263,7 @@ fn requested_cluster(flags: &NodeFlags) -> Cluster {
     };
     let mut cluster = Cluster { spec, ..Cluster::default() };
     cluster.set_sleep_options(&sleep::options(flags));
+    cluster.set_uses_cloud(flags.market.node_provider == Some(NodeProvider::Cloud));
     cluster
 }
 
@@ -236,6 +280,11 @@ async fn update(backend: &Backend, output: Format, name: &str, flags: &NodeFlags
         patch[section][field] = serde_json::Value::Null;
     }
     let before = backend.get(name).await?;
+    // An earlier gateway refuses the field, so the patch has it only if the cluster does.
+    let changes_provider = patch["nodes"].get("provider").is_some();
+    if changes_provider && before.uses_cloud() && !requested.uses_cloud() {
+        patch["nodes"]["cloud"] = serde_json::Value::Null;
+    }
     // A new list must also agree with the stored list that the patch keeps.
     let (new, stored, directory) = (&requested.spec.market, &before.spec.market, backend.directory());
     if patch["market"].get("deniedBidders").is_none() {
@@ -276,7 +325,7 @@ fn settings(cluster: &Cluster) -> String {
     let mut set: Vec<_> =
         all.into_iter().filter_map(|(flag, value, unit)| Some(format!("--{flag} {}{unit}", value?))).collect();
     set.extend(sleep::flags(&cluster.sleep_options()));
-    set.extend(rentals::flags(spec));
+    set.extend(rentals::flags(cluster));
     if set.is_empty() { "defaults".to_owned() } else { set.join(" ") }
 }
 
@@ -291,9 +340,20 @@ fn rows(clusters: &[Cluster]) -> String {
             created.map_or_else(String::new, |time| {
                 apimachinery::table::human_duration(now.duration_since(time.0).unsigned_abs())
             }),
+            suspension_of(cluster).unwrap_or_default(),
         ]
     };
-    table(&["NAME", "PHASE", "NODES", "AGE"], &clusters.iter().map(row).collect::<Vec<_>>())
+    let mut headings = vec!["NAME", "PHASE", "NODES", "AGE"];
+    if clusters.iter().any(|cluster| suspension_of(cluster).is_some()) {
+        headings.push("SUSPENSION");
+    }
+    table(&headings, &clusters.iter().map(row).collect::<Vec<_>>())
+}
+
+/// Describes the saved nodes of a cluster, or the step that saves or resumes them.
+fn suspension_of(cluster: &Cluster) -> Option<String> {
+    cluster.suspension_step()?;
+    Some(printable(&condition(cluster, api::suspension::CONDITION)?.message))
 }
 
 fn describe(cluster: &Cluster) -> String {
@@ -306,11 +366,16 @@ fn describe(cluster: &Cluster) -> String {
         format!("nodes:            {}", status.nodes.unwrap_or(0)),
         format!("settings:         {}", settings(cluster)),
     ];
+    lines.extend(cluster.expires_at().map(|time| format!("expires:          {time}")));
     // Zero means that no node expires.
     let expiry = status.node_expiry.filter(|time| *time > 0).and_then(|time| jiff::Timestamp::from_second(time).ok());
     lines.extend(expiry.map(|time| format!("node expiry:      {time}")));
     lines.extend(status.ingress_url.iter().map(|url| format!("ingress:          {url}")));
     lines.extend(cluster.granted_hosts().map(|host| format!("granted host:     {host}")));
+    lines.extend(cluster.short_hosts().map(|host| format!("short name:       {host}")));
+    for (host, refusal) in cluster.refused_short_hosts() {
+        lines.push(format!("refused name:     {}", refusal.describe(host)));
+    }
     lines.extend(cluster.verified_hosts().map(|host| format!("verified host:    {host}")));
     for host in cluster.pending_hosts() {
         let (name, value) = (api::ingress::challenge_name(host), cluster.challenge_value().unwrap_or_default());

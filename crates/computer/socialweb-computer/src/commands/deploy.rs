@@ -1,28 +1,29 @@
-//! `deploy`: runs an image in a cluster, waits for its rollout, and prints its URL.
+//! `deploy`: runs an image in a cluster, waits until its URL answers, and prints that URL.
 //!
 //! The `deploy` crate builds the objects. For the local server it runs in this process, and otherwise in the gateway.
 
+mod probe;
 mod source;
 mod target;
+mod wait;
+
+pub(super) use target::{Target, list_local_apps};
+pub(super) use wait::Wait;
 
 use super::cluster::connect_to_target;
 use crate::arguments::deploy::DeployOptions;
-use crate::output::{Format, Progress};
+use crate::output::Format;
 use crate::paths::Paths;
 use crate::remote::printable;
-use anyhow::{Context, Result, anyhow, bail, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use apimachinery::parse::yaml;
 use apimachinery::validation::dns1123_label;
-use deploy::{Deployed, Phase, Rollout, Settings};
+use deploy::{ClusterSettings, Deployed, Settings};
 use serde_json::{Value, json};
 use source::Source;
 use std::collections::BTreeMap;
 use std::process::ExitCode;
-use std::time::{Duration, Instant};
-use target::Target;
-
-const MIN_POLL_INTERVAL: Duration = Duration::from_millis(100);
-const MAX_POLL_INTERVAL: Duration = Duration::from_millis(500);
+use target::Run;
 
 /// Runs the command.
 pub(crate) async fn run(paths: &Paths, output: Format, options: DeployOptions) -> Result<ExitCode> {
@@ -36,30 +37,35 @@ pub(crate) async fn run(paths: &Paths, output: Format, options: DeployOptions) -
         dns1123_label(&cluster).is_empty(),
         "--cluster must have 1 to 63 lowercase letters, digits or hyphens, and no hyphen at either end"
     );
+    settings.image_defaults = source.image_defaults(options.architecture)?;
+    let cluster_settings = cluster_settings(&options);
     let target = Target::new(backend, cluster);
+    let run = Run { settings: &settings, cluster_settings: &cluster_settings, dry_run: false };
     if options.dry_run {
         if source.is_uploaded() {
             eprintln!("note: a dry run uploads no image, so the manifests have a placeholder for its version");
         }
-        let deployed = target.deploy(&settings, true).await?;
+        let deployed = dry_run(&target, paths, run).await?;
+        report_warnings(&deployed);
         let manifests = to_yaml(&deployed.objects);
         output.print(&json!({"apiVersion": "v1", "kind": "List", "items": deployed.objects}), || manifests)?;
         return Ok(ExitCode::SUCCESS);
     }
-    if source.is_uploaded() {
-        // A mistake in the settings should not cost an upload.
-        target.deploy(&settings, true).await?;
-        settings.image = source.upload(paths, &target.backend, &settings.name, options.architecture).await?;
+    // A mistake in the settings should not cost an upload.
+    if source.is_uploaded() || has_newer_settings(run) {
+        dry_run(&target, paths, run).await?;
     }
-    let deployed = target.deploy(&settings, false).await?;
+    settings.image = source.upload(paths, &target.backend, &settings.name, options.architecture).await?;
+    let run = Run { settings: &settings, cluster_settings: &cluster_settings, dry_run: false };
+    let deployed = target.deploy(paths, run).await?;
     report_objects(&deployed);
+    report_warnings(&deployed);
+    let Deployed { cluster, name, namespace, image, url, .. } = &deployed;
     if !options.no_wait {
-        let rollout = wait(&target, &settings.name, Duration::from_secs(options.timeout.into())).await?;
-        rollout.warnings.iter().for_each(|warning| eprintln!("warning: {}", printable(warning)));
-    } else if deployed.url.is_none() {
+        Wait { target: &target, name, deployed_at: deployed.deployed_at(), flags: &options.wait }.run().await?;
+    } else if url.is_none() {
         eprintln!("warning: {}", deploy::NO_INGRESS);
     }
-    let Deployed { cluster, name, namespace, image, url, .. } = &deployed;
     let result = json!({"cluster": cluster, "namespace": namespace, "name": name, "image": image, "url": url});
     output
         .print(&result, || printable(&url.clone().unwrap_or_else(|| format!("deployment {name} is in {cluster}"))))?;
@@ -77,10 +83,42 @@ fn settings(options: &DeployOptions, source: &Source) -> Result<Settings> {
     settings.volumes.clone_from(&options.volumes);
     settings.architecture = options.architecture;
     settings.replicas = options.replicas;
-    settings.domains = options.domains.iter().map(|domain| domain.to_ascii_lowercase()).collect();
+    settings.memory_mib = options.memory;
+    settings.cpu_millis = options.cpu;
+    settings.health_path.clone_from(&options.health_path);
+    settings.domains.clone_from(&options.domains);
+    settings.short_name.clone_from(&options.short_name);
     settings.command = (options.reset_command || !options.command.is_empty()).then(|| options.command.clone());
     settings.unset = options.unset.iter().cloned().collect();
+    settings.normalize_domains();
     Ok(settings)
+}
+
+fn cluster_settings(options: &DeployOptions) -> ClusterSettings {
+    let mut settings = ClusterSettings::default();
+    settings.fork_of.clone_from(&options.fork_of);
+    settings.expires_after_seconds = options.expires_after;
+    settings.sleep_mode = options.sleep_mode;
+    settings
+}
+
+/// Makes a dry run. An older gateway ignores the settings that it does not know, which the result then shows.
+async fn dry_run(target: &Target, paths: &Paths, run: Run<'_>) -> Result<Deployed> {
+    let deployed = target.deploy(paths, Run { dry_run: true, ..run }).await?;
+    ensure!(
+        deployed.settings_version >= deploy::SETTINGS_VERSION || !has_newer_settings(run),
+        "the gateway is too old for --memory, --cpu, --health-path, --short-name, --fork-of, --expires-after and \
+         --sleep-mode; ask its operator to upgrade it"
+    );
+    Ok(deployed)
+}
+
+fn has_newer_settings(Run { settings, cluster_settings, .. }: Run<'_>) -> bool {
+    settings.memory_mib.is_some()
+        || settings.cpu_millis.is_some()
+        || settings.health_path.is_some()
+        || settings.short_name.is_some()
+        || *cluster_settings != ClusterSettings::default()
 }
 
 /// Parses `KEY=VALUE` and `KEY`. No error contains an argument, which may be a secret's value without its key.
@@ -117,33 +155,11 @@ fn report_objects(deployed: &Deployed) {
         format!("{}/{name}", kind.to_lowercase())
     };
     eprintln!("applied {}", printable(&deployed.objects.iter().map(describe).collect::<Vec<_>>().join(", ")));
-}
-
-/// Shows the steps of the rollout until it is ready. A failure becomes an error with the cause and the log.
-async fn wait(target: &Target, name: &str, timeout: Duration) -> Result<Rollout> {
-    let (started, mut progress) = (Instant::now(), Progress::new());
-    loop {
-        let rollout = target.rollout(name).await?;
-        let message = printable(&rollout.message);
-        match rollout.phase {
-            Phase::Ready => return Ok(rollout),
-            Phase::Failed => return Err(describe_failure(name, &rollout)),
-            _ => progress.update(&message),
-        }
-        ensure!(
-            started.elapsed() < timeout,
-            "{name} is not ready after {timeout:?}: {message}. The rollout continues; pass a longer --timeout to wait"
-        );
-        tokio::time::sleep((started.elapsed() / 40).clamp(MIN_POLL_INTERVAL, MAX_POLL_INTERVAL)).await;
+    if let Some(time) = deployed.expires_at {
+        eprintln!("the cluster {} expires at {time:.0}", printable(&deployed.cluster));
     }
 }
 
-fn describe_failure(name: &str, rollout: &Rollout) -> anyhow::Error {
-    let mut lines = vec![format!("the rollout of {name} has failed: {}", rollout.message)];
-    if let (Some(pod), Some(log)) = (&rollout.pod, &rollout.log) {
-        lines.push(format!("the log of Pod {pod} ends with:"));
-        lines.extend(log.lines().map(|line| format!("  {line}")));
-    }
-    lines.push("the cluster keeps trying; fix the cause and deploy again".to_owned());
-    anyhow!(printable(&lines.join("\n")))
+fn report_warnings(deployed: &Deployed) {
+    deployed.warnings.iter().for_each(|warning| eprintln!("warning: {}", printable(warning)));
 }

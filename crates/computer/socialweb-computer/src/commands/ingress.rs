@@ -56,6 +56,11 @@ async fn revoke(clusters: &[StoredCluster], output: Format, host: &str) -> Resul
         !holders.is_empty() || !is_verified,
         "a tenant has verified {host} with a DNS record; to override that, grant it to another cluster"
     );
+    let is_short_name = clusters.iter().any(|cluster| cluster.object.short_hosts().any(|short| short == host));
+    ensure!(
+        !holders.is_empty() || !is_short_name,
+        "a tenant has chosen {host} as a short name; to override that, grant it to another cluster"
+    );
     ensure!(!holders.is_empty(), "{host} is not granted; `admin ingress list` shows all grants");
     for holder in holders {
         holder.set_grants(holder.object.granted_hosts().filter(|granted| *granted != host).collect()).await?;
@@ -67,7 +72,8 @@ fn list(clusters: &[StoredCluster], output: Format) -> Result<()> {
     let (mut grants, mut rows) = (Vec::new(), Vec::new());
     for cluster in clusters {
         let granted = cluster.object.granted_hosts().map(|host| (host, "operator"));
-        for (host, source) in granted.chain(cluster.object.verified_hosts().map(|host| (host, "dns"))) {
+        let short = cluster.object.short_hosts().map(|host| (host, "short-name"));
+        for (host, source) in granted.chain(short).chain(cluster.object.verified_hosts().map(|host| (host, "dns"))) {
             grants.push(json!({"host": host, "cluster": cluster.logical_name(), "source": source}));
             rows.push([host, cluster.logical_name(), source].map(str::to_owned).to_vec());
         }

@@ -109,7 +109,7 @@ pub(super) async fn ensure_login(
     loop {
         match connection.call(&poll).await {
             Ok(PollOutput::Approved { token, did, handle }) => {
-                let login = Login { gateway, certificate_authority: ca_pem, did, handle, token };
+                let login = Login { gateway, certificate_authority: ca_pem, did, handle, token, owner_handle: None };
                 store.save(&login)?;
                 return Ok(login);
             }
@@ -135,8 +135,17 @@ pub(super) fn print_login(paths: &Paths, output: Format, store: &LoginStore, log
 
 /// Runs `logout`.
 pub(crate) async fn logout(output: Format, options: LogoutOptions) -> Result<ExitCode> {
+    anyhow::ensure!(
+        crate::remote::environment_token().is_none(),
+        "SOCIALWEB_TOKEN is set; unset it to log out, or end that token with `token revoke`"
+    );
     let store = options.remote.config.login_store()?;
-    let session = Session::new(store.select(options.remote.selected_gateway()?.as_ref())?)?;
+    let mut login = store.select(options.remote.selected_gateway()?.as_ref())?;
+    login.switch_to(None, None);
+    let session = Session::new(login)?;
+    if options.others {
+        return end_other_sessions(output, &session, options.registry_tokens).await;
+    }
     let revoked = match session.call::<Value>(&Call::procedure(&gateway_nsid("deleteSession"))).await {
         Ok(response) => response["revokedKubeconfigs"].as_u64().unwrap_or(0),
         Err(error) if error_name(&error) == Some("Unauthorized") => 0,
@@ -156,11 +165,49 @@ pub(crate) async fn logout(output: Format, options: LogoutOptions) -> Result<Exi
     Ok(ExitCode::SUCCESS)
 }
 
+async fn end_other_sessions(output: Format, session: &Session, revoke_registry_tokens: bool) -> Result<ExitCode> {
+    let input = json!({"revokeRegistryTokens": revoke_registry_tokens});
+    let response: Value = session.call(&Call::procedure(&gateway_nsid("deleteOtherSessions")).json(&input)).await?;
+    let kubeconfigs = response["revokedKubeconfigs"].as_u64().unwrap_or(0);
+    let tokens = response["revokedRegistryTokens"].as_u64();
+    anyhow::ensure!(
+        tokens.is_some() || !revoke_registry_tokens,
+        "the other sessions have ended, but this gateway is too old to revoke the registry tokens with them; revoke \
+         each with `registry token revoke`"
+    );
+    // An older gateway has no such tokens.
+    let listed = session.call::<Value>(&Call::query(&gateway_nsid("listTokens"))).await.unwrap_or_default();
+    if listed["tokens"][0].is_object() {
+        eprintln!("note: the tokens of pipelines stay valid; check them with `token list`");
+    }
+    let gateway = &session.login.gateway;
+    let fields = json!({"gateway": gateway, "revokedKubeconfigs": kubeconfigs, "revokedRegistryTokens": tokens});
+    output.print(&fields, || {
+        let ended = format!("ended the other sessions on {gateway}; kubeconfigs revoked: {kubeconfigs}");
+        match tokens {
+            Some(tokens) => format!("{ended}; registry tokens revoked: {tokens}"),
+            None => format!("{ended}\nregistry tokens stay valid; add --registry-tokens to revoke them"),
+        }
+    })?;
+    Ok(ExitCode::SUCCESS)
+}
+
 /// Runs `whoami`.
 pub(crate) async fn whoami(output: Format, flags: RemoteFlags) -> Result<ExitCode> {
     let session = Session::new(flags.config.login_store()?.select(flags.selected_gateway()?.as_ref())?)?;
     let mut account = get_session(&session).await?;
     account["gateway"] = json!(session.login.gateway);
+    if let Some(owner) = session.login.owner() {
+        account["selectedAccount"] = json!(owner);
+    }
+    let mut own_login = session.login.clone();
+    own_login.switch_to(None, None);
+    match Session::new(own_login)?.call::<Value>(&Call::query(&gateway_nsid("getUsage"))).await {
+        Ok(usage) => account["monthlyUsage"] = usage,
+        // An older gateway records no usage, and a pipeline's token cannot read it.
+        Err(error) if matches!(error_name(&error), Some("MethodNotImplemented" | "Forbidden")) => {}
+        Err(error) => eprintln!("warning: cannot read this month's usage: {error:#}"),
+    }
     let text = |field: &str| printable(account[field].as_str().unwrap_or("-"));
     let usage = |field: &str, unit: u64| {
         let [used, limit] = ["usage", "limits"].map(|part| account[part][field].as_u64().unwrap_or(0).div_ceil(unit));
@@ -181,7 +228,12 @@ pub(crate) async fn whoami(output: Format, flags: RemoteFlags) -> Result<ExitCod
         if account["limits"]["memoryBytes"].is_u64() {
             lines.push(format!("memory:       {} MiB", usage("memoryBytes", 1 << 20)));
         }
+        lines.extend(super::usage::summarize_for_owner(&account["monthlyUsage"]));
         lines.extend(Renting::of(&account).map(|renting| format!("renting:      {}", renting.describe(&session))));
+        if session.login.owner().is_some() {
+            let selected = session.login.selected_account();
+            lines.push(format!("commands use the account of {selected}; `member switch` returns to your own"));
+        }
         lines.join("\n")
     })?;
     Ok(ExitCode::SUCCESS)

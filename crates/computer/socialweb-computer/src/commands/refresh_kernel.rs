@@ -22,7 +22,7 @@ pub(crate) struct KernelFlags {
     /// Debian mirror from which to download the guest kernel without apt [default: Debian's security archive]
     #[arg(long, value_name = "URL")]
     kernel_mirror: Option<String>,
-    /// Suite of that mirror [default: bookworm-security]
+    /// Suite of that mirror [default: trixie-security]
     #[arg(long, value_name = "SUITE")]
     kernel_suite: Option<String>,
     /// OpenPGP keyring that verifies that mirror [default: /usr/share/keyrings/debian-archive-keyring.gpg]

@@ -3,6 +3,7 @@
 mod helper;
 mod install;
 mod push;
+mod retention;
 mod tokens;
 
 pub(crate) use push::{DefaultTag, push_archive};
@@ -10,9 +11,9 @@ pub(crate) use push::{DefaultTag, push_archive};
 use crate::arguments::registry::{RegistryCommand, RegistryOptions};
 use crate::output::{Format, Progress, table};
 use crate::remote::{GatewayUrl, Session, gateway_nsid, printable};
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, bail};
 use atproto::xrpc::Call;
-use image_registry::Image;
+use image_registry::{Image, ImageKind, Retention};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use std::fs::File;
@@ -26,6 +27,8 @@ const MAX_LIST_BYTES: usize = 8 << 20;
 struct ImageList {
     registry: String,
     images: Vec<Image>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    retention: Option<Retention>,
 }
 
 /// Runs `registry`.
@@ -41,17 +44,25 @@ pub(crate) async fn run(output: Format, RegistryOptions { remote, command }: Reg
             output.print(&json!({"image": image}), || image.clone())?;
         }
         RegistryCommand::List => {
-            let call = Call::query(&gateway_nsid("listImages")).max_response_bytes(MAX_LIST_BYTES);
-            let list: ImageList = Session::new(login()?)?.call(&call).await?;
+            let list = list_images(&Session::new(login()?)?).await?;
             output.print(&list, || printable(&render_images(&list)))?;
         }
-        RegistryCommand::Remove { name, untagged } => {
+        RegistryCommand::Remove { name, untagged, force } => {
             let login = login()?;
             let input = json!({"name": without_host(&name, &login.gateway), "untagged": untagged});
-            Session::new(login)?.call::<Value>(&Call::procedure(&gateway_nsid("deleteImage")).json(&input)).await?;
+            let mut request = input.clone();
+            request["unlessInUse"] = (!force).into();
+            let call = Call::procedure(&gateway_nsid("deleteImage")).json(&request);
+            match Session::new(login)?.call::<Value>(&call).await {
+                Err(error) if error.to_string().contains(" is in use by ") => {
+                    bail!("{error}; deploy another image first, or pass --force")
+                }
+                result => result?,
+            };
             let removed = if untagged { format!("the untagged images of {name}") } else { name };
             output.print(&input, || format!("removed {removed}"))?;
         }
+        RegistryCommand::Retention(options) => retention::run(output, &Session::new(login()?)?, &options).await?,
         RegistryCommand::Token(command) => tokens::run(output, &Session::new(login()?)?, command).await?,
         RegistryCommand::CredentialHelper { operation } => return helper::run(&store, operation).await,
     }
@@ -75,18 +86,34 @@ fn is_host_of(gateway: &GatewayUrl, host: &str) -> bool {
     gateway::registry_hosts(gateway.as_url()).iter().any(|own| own.eq_ignore_ascii_case(host))
 }
 
-fn render_images(ImageList { registry, images }: &ImageList) -> String {
+async fn list_images(session: &Session) -> Result<ImageList> {
+    session.call(&Call::query(&gateway_nsid("listImages")).max_response_bytes(MAX_LIST_BYTES)).await
+}
+
+fn render_images(ImageList { registry, images, .. }: &ImageList) -> String {
     if images.is_empty() {
         return format!("no images; run `socialweb-computer registry install-helper`, and push to {registry}/NAME");
     }
-    let row = |image: &Image| {
-        vec![
-            format!("{registry}/{}", image.repository),
-            if image.tags.is_empty() { "<none>".to_owned() } else { image.tags.join(",") },
-            format!("{} MiB", image.size_bytes.div_ceil(1 << 20)),
-            format!("{:.0}", image.pushed_at),
-            image.digest.to_string(),
-        ]
+    let belongs_to = |other: &Image, image: &Image| {
+        other.subject.as_ref() == Some(&image.digest) && other.repository == image.repository
     };
-    table(&["REPOSITORY", "TAGS", "SIZE", "PUSHED", "DIGEST"], &images.iter().map(row).collect::<Vec<_>>())
+    let row = |image: &Image| {
+        let mut kind = match image.kind {
+            Some(ImageKind::Image) if !image.platforms.is_empty() => image.platforms.join(","),
+            kind => json!(kind).as_str().unwrap_or("-").to_owned(),
+        };
+        if images.iter().any(|other| belongs_to(other, image)) {
+            kind.push_str("+attachments");
+        }
+        let size = match image.size_bytes {
+            bytes if bytes < 1 << 20 => format!("{} KiB", bytes.div_ceil(1 << 10)),
+            bytes => format!("{} MiB", bytes.div_ceil(1 << 20)),
+        };
+        let tags =
+            if image.tags.is_empty() || image.subject.is_some() { "<none>".to_owned() } else { image.tags.join(",") };
+        let repository = format!("{registry}/{}", image.repository);
+        vec![repository, tags, size, format!("{:.0}", image.last_push()), image.digest.to_string(), kind]
+    };
+    let listed = images.iter().filter(|other| !images.iter().any(|image| belongs_to(other, image)));
+    table(&["REPOSITORY", "TAGS", "SIZE", "PUSHED", "DIGEST", "TYPE"], &listed.map(row).collect::<Vec<_>>())
 }

@@ -10,7 +10,8 @@ use std::process::ExitCode;
 
 /// Prints the relay's URL, and serves until SIGINT or SIGTERM.
 pub(crate) async fn run(output: Format, options: RelayOptions) -> Result<ExitCode> {
-    runtime::logging::init(options.log_format.parse()?, &runtime::logging::filter_from_env(options.log.as_deref()))?;
+    let filter = runtime::logging::filter_from_env(options.log.as_deref());
+    runtime::logging::init(options.log_format.parse()?, &without_client_errors(&filter))?;
     server::file_limit::raise();
     let shutdown = Shutdown::new();
     shutdown.trigger_on_signals().context("cannot handle signals")?;
@@ -20,4 +21,13 @@ pub(crate) async fn run(output: Format, options: RelayOptions) -> Result<ExitCod
     shutdown.triggered().await;
     relay.shutdown().await;
     Ok(ExitCode::SUCCESS)
+}
+
+/// Silences the module of iroh that logs an error for each client that disconnects during its handshake, unless the
+/// operator has asked for details.
+fn without_client_errors(filter: &str) -> String {
+    match filter {
+        "info" | "warn" | "error" => format!("{filter},iroh_relay::server::http_server=off"),
+        _ => filter.to_owned(),
+    }
 }

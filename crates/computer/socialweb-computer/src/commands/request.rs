@@ -15,14 +15,13 @@ mod list;
 mod openssh;
 mod plan;
 mod session;
-mod signals;
 mod standalone;
-mod stdio;
 mod tracker;
 mod webrtc;
 
 pub(super) use standalone::Lock;
 
+use super::stdio;
 use crate::account_names::Directory;
 use crate::arguments::request::{
     BackendFlags, ExistingVmCommand, NewVmOptions, SessionFlags, VmCommand, VmFlags, VmOptions,

@@ -7,8 +7,8 @@ use crate::arguments::service::{
 };
 use crate::output::{Format, table};
 use crate::paths::Paths;
+use crate::serve;
 use crate::serve::service::{flags, list_children};
-use crate::serve::{self, Setup};
 use anyhow::{Context, Result, bail, ensure};
 use host::process::HostProcess;
 use host::{Installation, Layout, Role, upgrade};
@@ -97,9 +97,7 @@ fn install(paths: &Paths, output: Format, options: InstallOptions) -> Result<()>
     let confinement = installation.confinement()?;
     result["confinement"] = confinement.clone().into();
     // The installed release may know keys that this program does not.
-    let config =
-        (layout.role == Role::Gateway).then(|| serve::read_config(paths, &layout.config_file()).ok()).flatten();
-    let setup = config.and_then(|config| Setup::new(&config, &server::public_addresses()));
+    let setup = (layout.role == Role::Gateway).then(|| serve::read_setup(paths, &layout.config_file()).ok()?).flatten();
     if let Some(setup) = &setup {
         result["setup"] = serde_json::to_value(setup)?;
     }

@@ -73,7 +73,10 @@ pub(crate) async fn run(paths: &Paths, output: Format) -> Result<ExitCode> {
         })?;
         return Ok(ExitCode::from(EXIT_NOT_RUNNING));
     }
-    let (mut cluster_count, mut machine_count, all) = (0, 0, ListOptions::default());
+    let mut cluster_count = 0;
+    let mut machine_count = 0;
+    let mut suspended_count = 0;
+    let all = ListOptions::default();
     let mut replicas = read_replicas(paths)?;
     // The operator and each account have a separate API (workspace) for their Clusters.
     let workspaces = super::account::workspace_clients(&client).await;
@@ -87,6 +90,7 @@ pub(crate) async fn run(paths: &Paths, output: Format) -> Result<ExitCode> {
         // Each NodeClaim represents one VM. A suspended one does not run.
         let claims = workspace.list::<NodeClaim>("", &all).await.context("cannot list NodeClaims")?;
         machine_count += claims.iter().filter(|claim| !claim.is_suspended()).count();
+        suspended_count += claims.iter().filter(|claim| claim.is_suspended()).count();
     }
     let acceleration = microvm::selected_acceleration(&state_dir).map(|acceleration| match acceleration {
         Acceleration::Kvm => "kvm",
@@ -94,14 +98,16 @@ pub(crate) async fn run(paths: &Paths, output: Format) -> Result<ExitCode> {
     });
     let mut status_json = json!({
         "running": true, "state": state_dir, "address": address,
-        "clusters": cluster_count, "machines": machine_count, "acceleration": acceleration,
+        "clusters": cluster_count, "machines": machine_count, "suspendedMachines": suspended_count,
+        "acceleration": acceleration,
     });
     if !replicas.is_empty() {
         status_json["replicas"] = json!(replicas);
     }
+    let suspended = if suspended_count == 0 { String::new() } else { format!("\nsuspended: {suspended_count}") };
     output.print(&status_json, || {
         format!(
-            "running at {address}\nstate:     {}\nclusters:  {}\nmachines:  {}{}{}",
+            "running at {address}\nstate:     {}\nclusters:  {}\nmachines:  {}{suspended}{}{}",
             state_dir.display(),
             cluster_count,
             machine_count,

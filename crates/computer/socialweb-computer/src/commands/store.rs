@@ -9,7 +9,7 @@ use anyhow::{Context, Result, ensure};
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 use serde_json::json;
 use server::encryption::{retry_while_locked, with_hint, with_shared_hint};
-use server::stores::{lock_state, require_embedded, require_unused, store_path, write_store_file};
+use server::stores::{lock_state, require_embedded, require_unused, reserve_first_start, store_path, write_store_file};
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -51,8 +51,12 @@ pub(crate) async fn run(paths: &Paths, output: Format, command: StoreCommand) ->
     let source = source.with_context(|| format!("cannot read {}", describe(&from)))?;
     let source_revision = source.store.revision();
     let status = StatusLine::start(format!("copying to {}", describe(&to)));
-    let result =
-        if to == EMBEDDED { copy_to_embedded(&source, &path).await } else { copy_to_external(&source, &to).await };
+    let result = if to == EMBEDDED {
+        copy_to_embedded(&source, &path).await
+    } else {
+        let first_server = (from == EMBEDDED).then_some(state_dir.as_path());
+        copy_to_external(&source, &to, first_server).await
+    };
     drop(status);
     let (summary, revision) = result.with_context(|| format!("cannot migrate to {}", describe(&to)))?;
 
@@ -74,7 +78,7 @@ pub(crate) async fn run(paths: &Paths, output: Format, command: StoreCommand) ->
         json!({"entries": summary.entries, "bytes": summary.bytes, "revision": revision.0, "oldStore": old_store});
     output.print(&report, || {
         let flag = if to == EMBEDDED { "without" } else { "with the new URL in" };
-        let order = if old_store.is_some() { " Add other replicas only when it is ready." } else { "" };
+        let order = if old_store.is_some() { " Other replicas can join after that." } else { "" };
         let kept = old_store.as_ref().map(|path| format!("\nThe old store is kept in {path}."));
         format!(
             "Copied and verified {} entries ({} bytes) in {}.\n\
@@ -105,11 +109,15 @@ async fn open_external(url: &str) -> Result<Source> {
     Ok(Source { label: SharedEncryption::export_label(&*store).await.map_err(with_shared_hint)?, store })
 }
 
-/// Returns the amount of data, and the target's revision.
-async fn copy_to_external(source: &Source, url: &str) -> Result<(Summary, Revision)> {
+/// Returns the amount of data, and the target's revision. `first_server` is the state directory whose server must start
+/// before any other.
+async fn copy_to_external(source: &Source, url: &str, first_server: Option<&Path>) -> Result<(Summary, Revision)> {
     let target = migrate::open_target(url, Options::default(), source.store.revision()).await?;
     let summary = migrate::copy(&*source.store, &*target, backup::server::significant_revision).await?;
     SharedEncryption::import_label(&*target, &source.label).await?;
+    if let Some(state_dir) = first_server {
+        reserve_first_start(&*target, state_dir).await?;
+    }
     migrate::finish(&*target).await?;
     Ok((summary, target.revision()))
 }

@@ -14,7 +14,7 @@ use backup::server::Omission;
 use backup::stream::{self, StreamReader};
 use durable_files::AtomicFile;
 use futures_util::{StreamExt, TryStreamExt};
-use gateway::ClusterBackup;
+use gateway::{ClusterBackup, RestoredCluster};
 use http::{Method, header};
 use reqwest::{RequestBuilder, Response};
 use serde_json::{Value, json};
@@ -75,6 +75,20 @@ impl TransferClient {
         created_cluster(send(request).await?).await
     }
 
+    /// Like [`Self::fork`] on the local server, for a cluster that may have an expiry.
+    pub(crate) async fn fork_locally(
+        &self,
+        source: &str,
+        name: &str,
+        expires_at: Option<jiff::Timestamp>,
+    ) -> Result<Cluster> {
+        let _status = StatusLine::start(format!("copying {source} to {name}"));
+        let expires_at = expires_at.map(|time| time.to_string());
+        let mut parameters = vec![("source", source), ("name", name)];
+        parameters.extend(expires_at.as_deref().map(|time| ("expiresAt", time)));
+        created_cluster(send(self.request(Method::POST, "fork", &parameters)).await?).await
+    }
+
     pub(crate) async fn export(&self, name: &str, file: &Path) -> Result<Saved> {
         download(self.request(Method::GET, "export", &[("name", name)]), file).await
     }
@@ -115,7 +129,7 @@ impl TransferClient {
     }
 
     /// Restores one cluster. `parameters` is an object of strings and booleans, whose null fields are omitted.
-    pub(crate) async fn restore_cluster(&self, parameters: &Value) -> Result<Cluster> {
+    pub(crate) async fn restore_cluster(&self, parameters: &Value) -> Result<RestoredCluster> {
         let _status = StatusLine::start("restoring the cluster");
         let fields = parameters.as_object().into_iter().flatten().filter(|(_, value)| !value.is_null());
         let request = match self.token {
@@ -130,7 +144,7 @@ impl TransferClient {
                 request.header(header::CONTENT_TYPE, "application/json").body(body.to_string())
             }
         };
-        created_cluster(send(request).await?).await
+        serde_json::from_value(read_json(send(request).await?).await?).context("the response is not a restored cluster")
     }
 
     /// Also returns the files that the backup lacks.

@@ -144,11 +144,7 @@ impl Session {
 
     fn explain(&self, error: anyhow::Error) -> anyhow::Error {
         match error_name(&error) {
-            Some("Unauthorized") => error.context(format!(
-                "not logged in; run `socialweb-computer login {} --gateway {}`",
-                self.login.account(),
-                self.login.gateway
-            )),
+            Some("Unauthorized") => error.context(self.login.unauthorized_message()),
             _ => error,
         }
     }

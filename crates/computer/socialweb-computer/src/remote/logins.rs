@@ -10,10 +10,11 @@ use atproto::{Did, Handle, Secret, sha256_base64url};
 use durable_files::{AtomicFile, Durability};
 use serde::{Deserialize, Serialize};
 use std::fs;
-use std::io::ErrorKind;
+use std::io::{ErrorKind, IsTerminal};
 use std::path::{Path, PathBuf};
 
 const LOGIN_FILE: &str = "login.json";
+const TOKEN_VARIABLE: &str = "SOCIALWEB_TOKEN";
 
 /// A session token and the only gateway that it may be sent to.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -24,7 +25,11 @@ pub(crate) struct Login {
     pub(crate) certificate_authority: Option<String>,
     pub(crate) did: Did,
     pub(crate) handle: Option<Handle>,
+    /// After `member switch`, it also names the selected account.
     pub(crate) token: Secret,
+    /// The handle of the selected account's owner.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) owner_handle: Option<Handle>,
 }
 
 impl Login {
@@ -32,6 +37,42 @@ impl Login {
     pub(crate) fn account(&self) -> &str {
         self.handle.as_ref().map_or(self.did.as_str(), Handle::as_str)
     }
+
+    /// The owner of the selected account, unless that is the user's own.
+    pub(crate) fn owner(&self) -> Option<Did> {
+        gateway::selected_account(self.token.expose()).filter(|owner| *owner != self.did)
+    }
+
+    /// The handle or the DID of the account that commands use.
+    pub(crate) fn selected_account(&self) -> String {
+        match self.owner() {
+            Some(owner) => self.owner_handle.as_ref().map_or_else(|| owner.to_string(), Handle::to_string),
+            None => self.account().to_owned(),
+        }
+    }
+
+    /// Selects the account of `owner`, or the user's own.
+    pub(crate) fn switch_to(&mut self, owner: Option<&Did>, owner_handle: Option<Handle>) {
+        // A pipeline's token always names its own account.
+        if owner != self.owner().as_ref() {
+            self.token = Secret::new(gateway::select_account(self.token.expose(), owner));
+        }
+        self.owner_handle = owner_handle;
+    }
+
+    /// Tells the user what to do if the gateway does not accept the token.
+    pub(crate) fn unauthorized_message(&self) -> String {
+        if gateway::token_account(self.token.expose()).is_some() {
+            return format!("{} does not accept {TOKEN_VARIABLE}; create another with `token create`", self.gateway);
+        }
+        format!("not logged in; run `socialweb-computer login {} --gateway {}`", self.account(), self.gateway)
+    }
+}
+
+/// The token of a pipeline, which takes precedence over a saved login.
+pub(crate) fn environment_token() -> Option<Secret> {
+    let token = std::env::var_os(TOKEN_VARIABLE).filter(|token| !token.is_empty())?;
+    Some(Secret::new(token.to_string_lossy().trim()))
 }
 
 /// The saved logins. Each has a directory, which also holds its cached certificates.
@@ -68,6 +109,30 @@ impl LoginStore {
 
     /// Returns the login for `gateway`, or the only login if no gateway is given.
     pub(crate) fn select(&self, gateway: Option<&GatewayUrl>) -> Result<Login> {
+        let login = self.find_selected(gateway)?;
+        // kubectl shares its terminal with its plugin, which uses the account in the kubeconfig.
+        let is_interactive = std::io::stderr().is_terminal() && std::env::var_os("KUBERNETES_EXEC_INFO").is_none();
+        if is_interactive && login.owner().is_some() {
+            eprintln!("note: the account of {} is selected", login.selected_account());
+        }
+        Ok(login)
+    }
+
+    fn find_selected(&self, gateway: Option<&GatewayUrl>) -> Result<Login> {
+        if let Some(token) = environment_token() {
+            let gateway = gateway.with_context(|| format!("{TOKEN_VARIABLE} needs SOCIALWEB_GATEWAY or --gateway"))?;
+            let did = gateway::token_account(token.expose())
+                .with_context(|| format!("{TOKEN_VARIABLE} is not a token from `token create` or `token exchange`"))?;
+            let certificate_authority = self.get(gateway)?.and_then(|login| login.certificate_authority);
+            return Ok(Login {
+                gateway: gateway.clone(),
+                certificate_authority,
+                did,
+                handle: None,
+                token,
+                owner_handle: None,
+            });
+        }
         if let Some(gateway) = gateway {
             return self.get(gateway)?.with_context(|| {
                 format!("not logged in to {gateway}; run `socialweb-computer login HANDLE --gateway {gateway}`")

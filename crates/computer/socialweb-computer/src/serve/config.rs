@@ -28,6 +28,19 @@ static EMBEDDED_AGENTS: [EmbeddedAgent; 2] = [
     },
 ];
 
+/// Returns the settings that [`server_config`] does not cover.
+pub(crate) fn server_options(flags: &ServeOptions) -> Result<server::Options> {
+    let mut options = server::Options::default();
+    flags.abuse.apply(&mut options);
+    options.skipped_replica_checks = flags.replicas.skipped_checks();
+    options.notifications = flags.notifications.config()?;
+    options.acme_dns_listen.clone_from(&flags.certificates.acme_dns_listen);
+    options.no_short_names = flags.ingress.no_short_names;
+    options.cloud = flags.cloud_nodes.config()?;
+    options.usage = flags.account_limits.usage_config()?;
+    Ok(options)
+}
+
 /// Returns the configuration that `flags` describe. It is not validated yet.
 pub(crate) fn server_config(paths: &Paths, mut flags: ServeOptions) -> Result<Config> {
     let domain = flags.domain.get();

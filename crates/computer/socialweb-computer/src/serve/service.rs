@@ -38,8 +38,12 @@ pub(crate) fn run(paths: &Paths, options: &RunServiceOptions) -> Result<ExitCode
         Role::Gateway => {
             let flags = ServeOptions::from_arg_matches(&config_file::load(&file, &keys, &[])?)?;
             if options.check {
+                let server_options = super::server_options(&flags)?;
                 let config = server_config(&paths, flags)?;
                 config.validate()?;
+                if let Some(cloud) = &server_options.cloud {
+                    cloud.validate(&config)?;
+                }
                 // The server checks the format of an external store when it starts.
                 if config.storage.url.is_some() {
                     return print_build();

@@ -16,6 +16,9 @@ pub(crate) struct Setup {
     dns_records: Vec<DnsRecord>,
     /// Single TCP ports, and ranges such as `20000-20999`.
     tcp_ports: Vec<String>,
+    udp_ports: Vec<String>,
+    /// The records with which the server answers the challenges of its wildcard certificates.
+    name_server_records: Vec<NameServerRecord>,
     advice: Vec<String>,
 }
 
@@ -27,9 +30,15 @@ struct DnsRecord {
     address: Option<IpAddr>,
 }
 
+#[derive(Debug, Serialize)]
+struct NameServerRecord {
+    name: String,
+    value: String,
+}
+
 impl Setup {
     /// Returns `None` without `--domain`. `host_addresses` are the public addresses of this host.
-    pub(crate) fn new(config: &Config, host_addresses: &[IpAddr]) -> Option<Self> {
+    pub(crate) fn new(config: &Config, options: &server::Options, host_addresses: &[IpAddr]) -> Option<Self> {
         let (domain, gateway, ingress) = (config.domain.as_ref()?, config.gateway.as_ref()?, config.ingress.as_ref()?);
         let url = gateway.public_url.as_ref()?;
         let listening = gateway.listen.ip();
@@ -49,6 +58,9 @@ impl Setup {
 
         let other_listeners = [Some(gateway.listen), config.api.listen, config.ssh.as_ref().map(|ssh| ssh.listen)];
         let listeners = ingress.listen.iter().copied().chain(other_listeners.into_iter().flatten());
+        let dns_listeners = options.acme_dns_listen.iter().filter(|_| config.certificates.is_some());
+        let dns_ports: BTreeSet<u16> = dns_listeners.clone().map(|address| address.port()).collect();
+        let listeners = listeners.chain(dns_listeners.copied());
         let ports: BTreeSet<u16> = listeners.map(|address| address.port()).filter(|port| *port != 0).collect();
         let mut tcp_ports: Vec<String> = ports.iter().map(u16::to_string).collect();
         tcp_ports.extend(ingress.load_balancer_ports.iter().map(|range| format!("{}-{}", range.start(), range.end())));
@@ -64,7 +76,26 @@ impl Setup {
                 domain.name
             ));
         }
-        Some(Self { url: origin(url), dns_records, tcp_ports, advice })
+        let mut name_server_records = Vec::new();
+        if let Some(certificates) = config.certificates.as_ref().filter(|certificates| certificates.dns.is_none()) {
+            let record = |zone: &String| NameServerRecord {
+                name: format!("_acme-challenge.{zone}"),
+                value: format!("{}.", domain.name),
+            };
+            if !dns_ports.is_empty() {
+                name_server_records.extend(ingress.domain.iter().chain(&certificates.wildcard_domains).map(record));
+            } else if let Some(NameServerRecord { name, value }) = ingress.domain.as_ref().map(record) {
+                let address = ipv4.map_or("ADDRESS".to_owned(), |ip| ip.to_string());
+                advice.push(format!(
+                    "An account gets {} new certificates in 7 days. For one certificate that covers all clusters and \
+                     short names, create the record `{name} NS {value}`, open UDP and TCP port 53, and pass \
+                     --acme-dns-listen {address}.",
+                    certificates.max_per_tenant
+                ));
+            }
+        }
+        let udp_ports = dns_ports.iter().map(u16::to_string).collect();
+        Some(Self { url: origin(url), dns_records, tcp_ports, udp_ports, name_server_records, advice })
     }
 }
 
@@ -75,10 +106,17 @@ impl fmt::Display for Setup {
             vec![record.name.clone(), record.r#type.to_owned(), address]
         };
         writeln!(f, "Create these DNS records:\n")?;
-        for line in table(&["NAME", "TYPE", "VALUE"], &self.dns_records.iter().map(row).collect::<Vec<_>>()).lines() {
+        let mut rows: Vec<_> = self.dns_records.iter().map(row).collect();
+        for NameServerRecord { name, value } in &self.name_server_records {
+            rows.push(vec![name.clone(), "NS".to_owned(), value.clone()]);
+        }
+        for line in table(&["NAME", "TYPE", "VALUE"], &rows).lines() {
             writeln!(f, "  {line}")?;
         }
         writeln!(f, "\nOpen these TCP ports: {}", self.tcp_ports.join(", "))?;
+        if !self.udp_ports.is_empty() {
+            writeln!(f, "Open these UDP ports: {}", self.udp_ports.join(", "))?;
+        }
         write!(f, "Then sign in at {}, or run `socialweb-computer doctor` to check the setup.", self.url)?;
         self.advice.iter().try_for_each(|advice| write!(f, "\n\n{advice}"))
     }

@@ -1,20 +1,37 @@
 //! The findings of `doctor` about the backups.
 
-use super::Target;
 use super::status::{Operation, Status};
+use super::{ABSENCE_FIX, Report, Target, describe_absence};
+use backup::repository::{Delay, Repository};
 use jiff::{SignedDuration, Timestamp};
-use server_base::findings::Finding;
+use server_base::findings::{Finding, Severity};
 use std::time::Duration;
 
 pub(super) const CHECK: &str = "backups";
+/// This is below the time limit of a check, so that an unreachable repository does not hide the other findings.
+const REPOSITORY_TIMEOUT: Duration = Duration::from_secs(10);
+/// The lags of the continuous backup that are a warning and an error. Images and logs are checked every 20 s.
+const WARNING_LAG: SignedDuration = SignedDuration::from_secs(60);
+const ERROR_LAG: SignedDuration = SignedDuration::from_mins(10);
+const MAX_LISTED_DELAYS: usize = 5;
 
-pub(super) fn of_target(target: &Target, status: anyhow::Result<Status>) -> Vec<Finding> {
+pub(super) async fn of_target(target: &Target, status: anyhow::Result<Status>) -> Vec<Finding> {
     if target.is_drill {
         let fix = "do not use it in production; restore without --drill to replace the original";
         return vec![Finding::warning(CHECK, "this server is a drill copy, and takes no backups", fix)];
     }
     let mut findings = match status {
-        Ok(status) => of_status(&status, target.config.interval, Timestamp::now()),
+        Ok(status) => {
+            let mut findings = of_status(&status, target.config.interval, Timestamp::now());
+            if let Some(last) = &status.last_backup
+                && let Some(problem) = check_presence(&target.repository, &last.id).await
+            {
+                // The age of a backup is no good news if the backup cannot be found.
+                findings.retain(|finding| finding.severity != Severity::Ok);
+                findings.push(problem);
+            }
+            findings
+        }
         Err(error) => vec![Finding::error(CHECK, format!("{error:#}"), "check the store")],
     };
     if target.shares_file_system() {
@@ -31,6 +48,71 @@ pub(super) fn of_target(target: &Target, status: anyhow::Result<Status>) -> Vec<
     findings
 }
 
+/// `report` is that of the leader, if one has responded.
+pub(super) fn of_continuous(report: Option<&Report>) -> Vec<Finding> {
+    let Some(report) = report else {
+        let fix = "wait for a leader, and pass --backup-continuous to every replica";
+        return vec![Finding::error(CHECK, "no server process is running the continuous backup", fix)];
+    };
+    let complete_until = report.complete_until();
+    let lag = report.time.duration_since(complete_until.unwrap_or(report.started_at));
+    let lag = SignedDuration::from_secs(lag.as_secs().max(0));
+    let mut message = match complete_until {
+        Some(_) => format!("the continuous backup is {lag:#} behind"),
+        None => format!("the continuous backup has no current moment, {lag:#} after its start"),
+    };
+    let oldest_delay = report.delays.iter().find(|delay| Some(delay.since) == complete_until);
+    match (&report.error, oldest_delay) {
+        (Some(error), _) => message = format!("{message}: {error}"),
+        (None, Some(delay)) if lag >= WARNING_LAG => message = format!("{message}, in {}", delay.path),
+        _ => {}
+    }
+    let fix = match (&report.error, complete_until) {
+        (Some(_), _) => "correct the cause; the backup then catches up on its own",
+        (None, Some(_)) => "check the repository and the bandwidth to it",
+        (None, None) => "wait; its first checkpoint reads all volumes",
+    };
+    let mut findings = vec![if lag >= ERROR_LAG {
+        Finding::error(CHECK, message, fix)
+    } else if lag >= WARNING_LAG || report.error.is_some() || complete_until.is_none() {
+        Finding::warning(CHECK, message, fix)
+    } else {
+        Finding::ok(CHECK, message)
+    }];
+    let is_lasting = |delay: &&Delay| report.time.duration_since(delay.since) >= WARNING_LAG;
+    let failures = report.delays.iter().filter(is_lasting).filter_map(|delay| Some((delay, delay.reason.as_ref()?)));
+    for (Delay { path, since, .. }, reason) in failures.take(MAX_LISTED_DELAYS) {
+        let message = format!("the continuous backup has {path} as of {since:.0}: {reason}");
+        findings.push(Finding::warning(CHECK, message, "correct the cause; the backup then catches up on its own"));
+    }
+    if let Some(error) = &report.maintenance_error {
+        let message = format!("the continuous backup cannot add a checkpoint: {error}");
+        findings.push(Finding::warning(CHECK, message, "correct the cause; until then, no moment expires"));
+    }
+    findings
+}
+
+/// Returns a finding unless the repository has the last backup.
+async fn check_presence(repository: &Repository, last_backup: &str) -> Option<Finding> {
+    let check = async {
+        if repository.contains(last_backup).await? {
+            return Ok::<_, backup::Error>(None);
+        }
+        if !repository.exists().await? {
+            return Ok(Some(Finding::error(CHECK, describe_absence(repository, last_backup), ABSENCE_FIX)));
+        }
+        let message = format!("the last backup, {last_backup}, is no longer in {repository}");
+        let fix = "check that the right disk is mounted, and run `socialweb-computer admin backup create`";
+        Ok(Some(Finding::error(CHECK, message, fix)))
+    };
+    let message = match tokio::time::timeout(REPOSITORY_TIMEOUT, check).await {
+        Ok(Ok(finding)) => return finding,
+        Ok(Err(error)) => format!("cannot look for the last backup: {error}"),
+        Err(_) => format!("{repository} did not respond in {} s", REPOSITORY_TIMEOUT.as_secs()),
+    };
+    Some(Finding::warning(CHECK, message, "run `socialweb-computer admin backup list`, and correct its error"))
+}
+
 fn of_status(status: &Status, interval: Duration, now: Timestamp) -> Vec<Finding> {
     let mut findings = vec![age(status, interval, now)];
     for (operation, error) in &status.errors {
@@ -43,7 +125,7 @@ fn of_status(status: &Status, interval: Duration, now: Timestamp) -> Vec<Finding
         findings.push(Finding::warning(CHECK, format!("the last {subject} failed: {error}"), fix));
     }
     if let Some(last) = status.last_backup.as_ref().filter(|last| last.omitted_files > 0) {
-        let message = format!("the last backup lacks {} volume(s) or log(s)", last.omitted_files);
+        let message = format!("the last backup lacks {} file(s)", last.omitted_files);
         findings.push(Finding::warning(CHECK, message, "`socialweb-computer admin backup list` shows the causes"));
     }
     if status.lacks_backup_with_active_key() {
@@ -55,7 +137,7 @@ fn of_status(status: &Status, interval: Duration, now: Timestamp) -> Vec<Finding
         let finding = if is_last { Finding::error } else { Finding::warning };
         let ids = Vec::from_iter(status.damaged.iter().map(String::as_str)).join(", ");
         let fix = "run `socialweb-computer admin backup create` and then `admin backup verify`; remove a backup that \
-                   stays damaged with `admin backup delete ID`";
+                   stays damaged with `admin backup delete ID`. A damaged moment expires with the window";
         findings.push(finding(CHECK, format!("these backups are damaged: {ids}"), fix));
     }
     for id in &status.blocking {
@@ -89,6 +171,21 @@ mod tests {
     use server_base::findings::Severity::{Error, Ok, Warning};
 
     const HOUR: Duration = Duration::from_secs(3600);
+
+    #[test]
+    fn the_continuous_backup_is_fine_only_with_a_recent_round_and_no_error() {
+        let start: Timestamp = "2026-01-01T00:00:00Z".parse().unwrap();
+        let severity = |report: &Report, seconds| {
+            of_continuous(Some(&Report { time: start + Duration::from_secs(seconds), ..report.clone() }))[0].severity
+        };
+        assert_eq!(of_continuous(None)[0].severity, Error);
+        let mut report = Report::new(start);
+        assert_eq!([1, 600].map(|seconds| severity(&report, seconds)), [Warning, Error]);
+        report.captured_at = Some(start);
+        assert_eq!([5, 60, 600].map(|seconds| severity(&report, seconds)), [Ok, Warning, Error]);
+        report.error = Some("access denied".to_owned());
+        assert_eq!(severity(&report, 5), Warning);
+    }
 
     #[test]
     fn a_missing_old_or_damaged_last_backup_is_an_error() {

@@ -93,6 +93,11 @@ impl Status {
         }
     }
 
+    /// Returns the status of the same server in a new repository at the same location.
+    pub(super) fn without_backups(self) -> Self {
+        Self { server: self.server, repository: self.repository, ..Self::default() }
+    }
+
     pub(super) async fn save(&self, store: &dyn Store) -> Result<()> {
         self.write(store, None).await.map(drop)
     }

@@ -4,7 +4,8 @@ use api::account::workspace_of;
 use apimachinery::status::{ApiError, abbreviate};
 use backup::repository::{BackupInfo, ClusterInfo, Repository};
 use gateway::{ClusterBackup, RestoreRequest};
-use std::collections::BTreeMap;
+use jiff::Timestamp;
+use std::cmp::Reverse;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Mutex;
@@ -47,6 +48,15 @@ pub(crate) struct Selection<'a> {
     pub(crate) name: Option<&'a str>,
 }
 
+impl Selection<'_> {
+    pub(super) fn includes(self, cluster: &ClusterInfo) -> bool {
+        self.workspace.is_none_or(|workspace| workspace == cluster.workspace)
+            && self.name.is_none_or(|name| name == cluster.name)
+            // The name of a logical cluster determines its owner, whatever the status of a Cluster claims.
+            && workspace_of(&cluster.logical_cluster) == cluster.workspace
+    }
+}
+
 /// The copy of one cluster in one backup.
 #[derive(Debug)]
 pub(super) struct Source {
@@ -56,7 +66,7 @@ pub(super) struct Source {
 
 /// The directory of a cluster's volumes, in the state directory and in a backup.
 pub(super) fn volumes_directory(logical_cluster: &str) -> String {
-    format!("clusters/{logical_cluster}/volumes")
+    stored_files::Kind::Volumes.relative_path(logical_cluster)
 }
 
 /// Iterates over the selected clusters of all backups, newest first.
@@ -65,36 +75,41 @@ fn select<'a>(
     selection: Selection<'a>,
 ) -> impl Iterator<Item = (&'a BackupInfo, &'a ClusterInfo)> {
     let all = backups.iter().rev().flat_map(|backup| backup.clusters.iter().map(move |cluster| (backup, cluster)));
-    all.filter(move |(_, cluster)| {
-        selection.workspace.is_none_or(|workspace| workspace == cluster.workspace)
-            && selection.name.is_none_or(|name| name == cluster.name)
-            // The name of a logical cluster determines its owner, whatever the status of a Cluster claims.
-            && workspace_of(&cluster.logical_cluster) == cluster.workspace
-    })
+    all.filter(move |(_, cluster)| selection.includes(cluster))
 }
 
-fn lacks_volumes(backup: &BackupInfo, cluster: &ClusterInfo) -> bool {
+pub(super) fn lacks_volumes(backup: &BackupInfo, cluster: &ClusterInfo) -> bool {
     let directory = volumes_directory(&cluster.logical_cluster);
     backup.omissions.iter().any(|omission| omission.path.starts_with(&directory))
 }
 
-/// Lists the backups of the selected name, newest first. Without a name, lists the newest backup of each cluster.
-pub(super) fn list(backups: &[BackupInfo], selection: Selection<'_>) -> Vec<ClusterBackup> {
-    let describe = |(backup, cluster): (&BackupInfo, &ClusterInfo)| {
-        let mut described = ClusterBackup::default();
-        (described.id, described.created_at) = (backup.id.clone(), backup.created_at);
-        (described.cluster, described.incomplete) = (cluster.name.clone(), lacks_volumes(backup, cluster));
-        described.workspace = selection.workspace.is_none().then(|| cluster.workspace.clone());
-        described
-    };
-    if selection.name.is_some() {
-        return select(backups, selection).map(describe).collect();
-    }
-    let mut newest = BTreeMap::new();
+pub(super) fn describe(cluster: &ClusterInfo, id: &str, time: Timestamp, selection: Selection<'_>) -> ClusterBackup {
+    let mut described = ClusterBackup::default();
+    described.id = id.to_owned();
+    described.created_at = time;
+    described.cluster.clone_from(&cluster.name);
+    described.workspace = selection.workspace.is_none().then(|| cluster.workspace.clone());
+    described
+}
+
+/// Lists the backups and `moments` of the selected name, newest first. Without a name, lists the newest of each cluster.
+pub(super) fn list(
+    backups: &[BackupInfo],
+    moments: Vec<ClusterBackup>,
+    selection: Selection<'_>,
+) -> Vec<ClusterBackup> {
+    let mut listed = moments;
     for (backup, cluster) in select(backups, selection) {
-        newest.entry((&cluster.workspace, &cluster.name)).or_insert((backup, cluster));
+        let mut described = describe(cluster, &backup.id, backup.created_at, selection);
+        described.incomplete = lacks_volumes(backup, cluster);
+        listed.push(described);
     }
-    newest.into_values().map(describe).collect()
+    listed.sort_by_key(|backup| Reverse(backup.created_at));
+    if selection.name.is_none() {
+        listed.sort_by(|a, b| (&a.workspace, &a.cluster).cmp(&(&b.workspace, &b.cluster)));
+        listed.dedup_by(|a, b| a.workspace == b.workspace && a.cluster == b.cluster);
+    }
+    listed
 }
 
 /// Finds the copy that `request` names. The error does not depend on the clusters of other workspaces.

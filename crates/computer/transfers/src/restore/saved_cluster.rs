@@ -72,12 +72,15 @@ impl SavedCluster {
     }
 }
 
-/// Whether a key holds the record, a secret, or an object other than an Event of a logical cluster.
+/// Whether a key holds the record, a secret, or an object other than an Event of a logical cluster, or shows that a
+/// restore was replacing those.
 fn is_copied(key: &[u8], logical_cluster: &str) -> bool {
     let Ok(key) = str::from_utf8(key) else { return false };
     match key.splitn(5, '/').collect::<Vec<_>>()[..] {
         ["r", "core", "events", ..] => false,
-        ["r", _, _, cluster, _] | ["lc", cluster] | ["vault", "clusters", cluster, _, ..] => cluster == logical_cluster,
+        ["r", _, _, cluster, _] | ["lc" | "replacing", cluster] | ["vault", "clusters", cluster, _, ..] => {
+            cluster == logical_cluster
+        }
         _ => false,
     }
 }
@@ -113,7 +116,13 @@ mod tests {
 
     #[test]
     fn only_the_keys_of_the_cluster_are_loaded() {
-        for key in ["lc/app", "r/core/secrets/app/default/a", "vault/clusters/app/a", "vault/clusters/app/a/b/c"] {
+        for key in [
+            "lc/app",
+            "replacing/app",
+            "r/core/secrets/app/default/a",
+            "vault/clusters/app/a",
+            "vault/clusters/app/a/b/c",
+        ] {
             assert!(is_copied(key.as_bytes(), "app"), "{key}");
         }
         for key in [

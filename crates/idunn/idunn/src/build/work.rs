@@ -137,6 +137,7 @@ impl Build<'_> {
         let selection = self.select_commit(log)?;
         // Parse the recipe and check it against the binding.
         let plan = admit_commit(&selection.commit.revision, &selection.recipe, self.binding)?;
+        release::secrets::read_variables(&plan)?;
         // If the service's data must be converted to a new format, check the destination before building.
         if data_transition(self.current.map(|current| &current.plan), &plan)? == DataTransition::Migrates {
             migration::StagingDir::check(self.binding.state_root().as_path())?;
@@ -353,6 +354,10 @@ impl Build<'_> {
             // The `[program]` shorthand cannot list variables per step, so every step gets all of the runner's.
             if recipe.program.is_some() {
                 step.required_environment.extend(runner.environment.keys().chain(runner.secret_files.keys()).cloned());
+            }
+            // The variables of a site's runner are the only settings that the operator can give that site.
+            if recipe.static_release.is_some() {
+                step.required_environment.extend(runner.environment.keys().cloned());
             }
             let result =
                 runner::run(runner, &step, commit_variable, paths, self.options.cgroups.as_ref(), log, self.cancel);

@@ -94,7 +94,7 @@ pub enum Command {
     Doctor(DriverOptions),
     /// Replace the process of a service with a new one of the same release
     Restart(Change),
-    /// Write a recipe and a binding for a Python, Node, Rust or static repository
+    /// Write a recipe and a binding for a Python, Node, Rust, Go, PHP or static repository
     Init(Box<Init>),
     /// Run Odin as a managed service; the recipe from `idunn init --odin` starts this
     Odin,
@@ -196,7 +196,7 @@ pub struct DriverOptions {
 #[derive(Debug, Args)]
 pub struct Serve {
     /// Serve `/healthz`, `/metrics`, `/catalogue` and the fleet documents on this address. They are unauthenticated, so
-    /// use a loopback or private address
+    /// use a loopback or private address. Signed webhooks arrive at `/hooks/TARGET`
     #[arg(long, env = "IDUNN_LISTEN", value_name = "ADDRESS")]
     pub listen: Option<SocketAddr>,
     /// Host settings for the drivers.

@@ -1,28 +1,19 @@
-//! `idunn backup` and `idunn restore`.
-//!
-//! For a running service, both queue a restart together with a request that the daemon performs while no process holds
-//! the write lease. For a service that is down, they do the work themselves and hold the lease's lock meanwhile.
+//! `idunn backup`: takes, lists and deletes the snapshots of a service.
 
 use super::arguments::Change;
-use super::requests::request_change_with;
-use super::{CommandError, Context, Result, format_age, print};
+use super::snapshot_requests::{self, Progress, Service, check_idle};
+use super::{CommandError, Context, EXIT_FAILURE, Result, diagnostics, format_age, other, print};
 use crate::build::BuiltRelease;
-use crate::daemon::lease_file;
-use crate::release::instance::new_request_id;
-use crate::state::restore_point::{Records, Request, RestorePoint};
-use crate::state::snapshots::{Description, Kind, Snapshots, check_restorable, must_be_down};
-use crate::system::command::{CancelToken, Deadline, lock_file};
+use crate::state::restore_point::Request;
+use crate::state::snapshots::{Description, Snapshots};
+use crate::util::text::sanitize;
 use clap::Args;
-use idunn_promotion::{Operation, Phase, TargetState};
 use idunn_runtime::{Name, unix_millis};
-use runtime::IoContext;
 use serde::Serialize;
-use std::fs::File;
 use std::path::PathBuf;
-use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-const LOCK_TIMEOUT: Duration = Duration::from_secs(10);
+const JOB_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 #[derive(Args)]
 pub(super) struct Backup {
@@ -36,21 +27,6 @@ pub(super) struct Backup {
     delete: Option<String>,
 }
 
-#[derive(Args)]
-pub(super) struct Restore {
-    #[command(flatten)]
-    change: Change,
-    /// A snapshot from `idunn backup TARGET --list`
-    #[arg(required_unless_present = "from", conflicts_with = "from")]
-    snapshot: Option<String>,
-    /// Restore the files in this directory instead of a snapshot
-    #[arg(long, value_name = "DIRECTORY")]
-    from: Option<PathBuf>,
-    /// Also return to the previous release, in the same write pause
-    #[arg(long)]
-    rollback: bool,
-}
-
 /// One snapshot in the JSON output.
 #[derive(Serialize)]
 struct Listed {
@@ -60,148 +36,72 @@ struct Listed {
 }
 
 pub(super) fn backup(ctx: &Context, options: &Backup, as_json: bool) -> Result<u8> {
-    let (state, built) = stateful_service(ctx, &options.change.target)?;
-    let snapshots = Snapshots::of(built.plan.binding());
+    let service = Service::find(ctx, &options.change.target)?;
+    let target = &service.binding.target;
+    let snapshots = Snapshots::of(&service.binding);
     if options.list {
         return list(&snapshots, as_json);
     }
     if let Some(snapshot) = &options.delete {
-        let id = find(&snapshots, &state, snapshot)?;
-        check_idle(ctx, &state)?;
+        let id = service.find_snapshot(snapshot)?;
+        check_idle(ctx, target)?;
         crate::release::remove(&snapshots.unlist(&id)?)?;
         return print(&format!("{id} is deleted\n")).map(|()| 0);
     }
-    match perform(ctx, &state, &built, &options.change, Operation::Restart, &Request::Backup)? {
-        Progress::Done(id) => print(&format!("the backup {id} is in {}\n", snapshots.files(&id).display())).map(|()| 0),
-        Progress::Exit(exit_code) => Ok(exit_code),
+    let (_, built) = ctx.deployed_service(target.as_str())?;
+    if !options.change.no_wait {
+        wait_for_jobs(ctx, target, Duration::from_secs(options.change.timeout_seconds))?;
     }
-}
-
-pub(super) fn restore(ctx: &Context, options: &Restore) -> Result<u8> {
-    let (state, built) = stateful_service(ctx, &options.change.target)?;
-    let snapshots = Snapshots::of(built.plan.binding());
-    let source = match &options.from {
-        Some(directory) => directory.clone(),
-        None if options.snapshot.as_deref().is_some_and(|id| id.starts_with('/')) => {
-            return Err(CommandError::Other("expected a snapshot's name: pass a directory with `--from`".to_owned()));
+    match snapshot_requests::perform(ctx, &options.change, &Request::Backup, None)? {
+        Progress::Done(id) => print(&describe_backup(&built, &snapshots, &id)).map(|()| 0),
+        // The backup precedes the start of the program, so a program that crashes is still backed up.
+        Progress::Stopped { id, exit_code: EXIT_FAILURE } if snapshots.files(&id).is_dir() => {
+            print("the backup was taken, although the restart after it failed\n")?;
+            print(&describe_backup(&built, &snapshots, &id)).map(|()| 0)
         }
-        None => snapshots.files(&find(&snapshots, &state, options.snapshot.as_deref().unwrap_or_default())?),
-    };
-    let source = source.canonicalize().with_context(|| format!("open {}", source.display())).map_err(other)?;
-    check_restorable(&source, &built.plan)?;
-    let (target, is_program) = (&state.target, built.plan.recipe().program.is_some());
-    if !is_program && !state.is_down() {
-        return Err(CommandError::Other(must_be_down(target)));
+        Progress::Stopped { exit_code, .. } => Ok(exit_code),
     }
-    let kind = if options.rollback && is_program { Operation::Rollback } else { Operation::Restart };
-    match perform(ctx, &state, &built, &options.change, kind, &Request::Restore(source))? {
-        Progress::Done(id) => {
-            // The replaced state belongs to the release that the rollback leaves.
-            let flag = if options.rollback { " --rollback" } else { "" };
-            print(&format!("the state is restored; `idunn restore {target} {id}{flag}` undoes that\n"))?;
-            if options.rollback && !is_program {
-                // The previous release of a `[service]` may start only now.
-                return request_change_with(Operation::Rollback, ctx, &options.change, |_| Ok(()));
-            }
-            Ok(0)
+}
+
+fn describe_backup(built: &BuiltRelease, snapshots: &Snapshots, id: &Name) -> String {
+    let mut text = String::new();
+    let recipe = built.plan.recipe();
+    if recipe.database_commands().is_some() {
+        text += &format!(
+            "the backup includes a dump of the external database; copy all of {}\n",
+            snapshots.directory(id).display()
+        );
+    }
+    if let Some(gap) = diagnostics::uncovered_database(recipe) {
+        text += &format!("warning: the backup does not cover {gap}\n");
+    }
+    if !built.plan.binding().backup().command.is_empty() {
+        text += &format!("the daemon runs `backup.command`; `idunn status {}` shows the result\n", built.plan.target());
+    }
+    text + &format!("the backup {id} is in {}\n", snapshots.files(id).display())
+}
+
+/// Waits until the target's program is not known to run a job, which the backup would stop.
+fn wait_for_jobs(ctx: &Context, target: &Name, timeout: Duration) -> Result<()> {
+    let started = Instant::now();
+    let mut announced = None;
+    loop {
+        let (state, built) = ctx.deployed_service(target.as_str())?;
+        let report = state.serving().and_then(|current| ctx.drivers.report(&built, &current.backend().instance).ok());
+        let Some(job) = report.and_then(|report| report.running_jobs.first().map(|job| sanitize(job))) else {
+            return Ok(());
+        };
+        if started.elapsed() >= timeout {
+            return Err(CommandError::Other(format!(
+                "no backup was taken, because {job} is still running: `--timeout-seconds` waits longer, and `--no-wait` stops the job"
+            )));
         }
-        Progress::Exit(exit_code) => Ok(exit_code),
-    }
-}
-
-/// How far a request got before the command ends.
-enum Progress {
-    /// It succeeded and left the snapshot with this ID.
-    Done(Name),
-    /// It failed or is still running, which has been reported.
-    Exit(u8),
-}
-
-fn perform(
-    ctx: &Context,
-    state: &TargetState,
-    built: &BuiltRelease,
-    change: &Change,
-    kind: Operation,
-    request: &Request,
-) -> Result<Progress> {
-    if state.is_down() && kind == Operation::Restart {
-        return perform_while_down(ctx, &state.target, built, request).map(Progress::Done);
-    }
-    let mut submitted = None;
-    let exit_code = request_change_with(kind, ctx, change, |id| {
-        submitted = Some(id.clone());
-        Ok(Records::of(&ctx.paths, &state.target).set_request(id, request)?)
-    })?;
-    Ok(submitted.filter(|_| exit_code == 0 && !change.no_wait).map_or(Progress::Exit(exit_code), Progress::Done))
-}
-
-fn perform_while_down(ctx: &Context, target: &Name, built: &BuiltRelease, request: &Request) -> Result<Name> {
-    let binding = built.plan.binding();
-    // The daemon grants no lease and touches no state while this lock is held.
-    let lock_path = binding.write_lease_record().as_path().with_added_extension("lock");
-    let lock =
-        File::open(&lock_path).and_then(|file| lock_file(file, &Deadline::new(LOCK_TIMEOUT, CancelToken::default())));
-    let _lock = lock.with_context(|| format!("lock {}", lock_path.display())).map_err(other)?;
-    let (state, _) = ctx.deployed_service(target.as_str())?;
-    check_idle(ctx, &state)?;
-    if !state.is_down() || lease_file(built).current().map_err(other)?.is_some() {
-        return Err(CommandError::Other(format!("{target} is no longer down; try again")));
-    }
-    let (id, snapshots, records) = (new_request_id(target)?, Snapshots::of(binding), Records::of(&ctx.paths, target));
-    let kind = if matches!(request, Request::Backup) { Kind::Backup } else { Kind::Replaced };
-    let commit = Some(built.commit().revision.to_string());
-    snapshots.finish(snapshots.begin(&id)?, &id, kind, commit).inspect_err(|_| drop(snapshots.abandon(&id)))?;
-    if let Request::Restore(source) = request {
-        // If this command is interrupted, the daemon finds the restore point and undoes the partial restore.
-        records.set_restore_point(&RestorePoint {
-            deployment: id.clone(),
-            snapshot: snapshots.files(&id),
-            state_root: snapshots.state_root().to_owned(),
-            state_is_ready: false,
-        })?;
-        if let Err(error) = snapshots.replace_state(source) {
-            records.restore()?;
-            return Err(error.into());
+        if announced.as_ref() != Some(&job) {
+            print(&format!("waiting for {job} to finish\n"))?;
+            announced = Some(job);
         }
-        records.clear_restore_point()?;
+        std::thread::sleep(JOB_POLL_INTERVAL);
     }
-    // A deployment that was submitted meanwhile has temporary directories of its own.
-    if ctx.state_store.target(target)?.is_some_and(|current| is_idle(&current) && current.is_down()) {
-        snapshots.expire(binding)?.iter().try_for_each(|path| crate::release::remove(path))?;
-    }
-    Ok(id)
-}
-
-fn is_idle(state: &TargetState) -> bool {
-    state.queue.is_empty() && state.deployment.as_ref().is_none_or(|tx| tx.phase == Phase::Complete)
-}
-
-/// Rejects a change to the snapshots while a deployment may need them.
-fn check_idle(ctx: &Context, state: &TargetState) -> Result<()> {
-    let target = &state.target;
-    if is_idle(state) && Records::of(&ctx.paths, target).restore_point()?.is_none() {
-        return Ok(());
-    }
-    Err(CommandError::Other(format!(
-        "the daemon has an unfinished deployment or restore of {target}: see `idunn status {target}`, and try again later"
-    )))
-}
-
-fn stateful_service(ctx: &Context, target: &str) -> Result<(TargetState, Arc<BuiltRelease>)> {
-    let (state, built) = ctx.deployed_service(target)?;
-    if !built.plan.recipe().needs_write_lease() {
-        return Err(CommandError::Other(format!("{target} writes no state, so it has no snapshots")));
-    }
-    Ok((state, built))
-}
-
-fn find(snapshots: &Snapshots, state: &TargetState, id: &str) -> Result<Name> {
-    let found = snapshots.list()?.into_iter().map(|snapshot| snapshot.id).find(|known| known.as_str() == id);
-    let target = &state.target;
-    found.ok_or_else(|| {
-        CommandError::Other(format!("{target} has no snapshot {id:?}: see `idunn backup {target} --list`"))
-    })
 }
 
 fn list(snapshots: &Snapshots, as_json: bool) -> Result<u8> {
@@ -219,8 +119,4 @@ fn list(snapshots: &Snapshots, as_json: bool) -> Result<u8> {
         text += &format!("{id:width$}  {kind:10}  {age:4}  {commit:10.10}  {}\n", path.display());
     }
     print(&text).map(|()| 0)
-}
-
-fn other(error: impl std::error::Error + 'static) -> CommandError {
-    CommandError::Other(runtime::error_chain(&error))
 }

@@ -4,17 +4,25 @@
 //! A transaction is a deployment or restart, and its candidate is the new process. The write lease lets one process at
 //! a time write the service's data. Messages call the current release "admitted".
 
-use super::Context;
+use super::{Context, format_age};
+use crate::config::binding::SERVICE_KEY_ENV;
+use crate::config::binding::SnapshotPolicy;
 use crate::config::bindings::BindingError;
+use crate::config::plan::Plan;
+use crate::config::recipe::Recipe;
+use crate::daemon::may_have_changed_database;
 use crate::route::certificates::ManagedCertificate;
 use crate::state::access::find_foreign_entry;
-use crate::state::restore_point::Records;
+use crate::state::restore_point::{Records, Request};
+use crate::state::snapshots::Snapshots;
 use crate::util::text::sanitize;
 use crate::workload::supervisor::{self, StateCopy, control};
 use crate::workload::{DYNAMIC_USERS, Observed};
-use idunn_promotion::{Failure, Outcome, TargetState, Transaction};
-use idunn_runtime::{Digest, Name};
+use idunn_promotion::{Failure, Operation, Outcome, TargetState, Transaction};
+use idunn_runtime::{Digest, Name, unix_millis};
 use std::fs;
+use std::io::{Read, Seek, SeekFrom};
+use std::os::unix::fs::MetadataExt;
 
 /// Limits on the output of a failed candidate that `idunn up` prints.
 const MAX_OUTPUT_BYTES: usize = 16 << 10;
@@ -81,16 +89,34 @@ pub(super) fn unenforced_lease_warning(ctx: &Context, target: &Name, release: &D
     })
 }
 
-/// Formats the last output of a candidate that exited or reported itself failed.
+/// Formats the last output of a failed build step, or of a candidate that exited or reported itself failed.
 pub(super) fn last_output(ctx: &Context, target: &Name, deployment: &Transaction) -> Option<String> {
     // Fencing is the phase that revokes the old process's write access. Failures on either side of it count.
     let Some(Outcome::FailedBeforeFencing(failure) | Outcome::FailedAfterFencing(failure)) = &deployment.outcome else {
         return None;
     };
-    let release = deployment.release().filter(|_| matches!(failure, Failure::Exited(_) | Failure::Unhealthy))?;
-    let output = instance_output(ctx, target, &release.id(), &deployment.instance)?;
+    let output = match failure {
+        Failure::Exited(_) | Failure::Unhealthy => {
+            instance_output(ctx, target, &deployment.release()?.id(), &deployment.instance)?
+        }
+        Failure::Build(_) => last_step_output(ctx, &deployment.id)?,
+        _ => return None,
+    };
     let lines = output.lines().skip(output.lines().count().saturating_sub(MAX_OUTPUT_LINES));
     Some(lines.map(|line| format!("          | {}\n", sanitize(line))).collect())
+}
+
+/// Returns the end of the output that precedes the last status line of a build's log. Returns `None` unless a step
+/// failed.
+fn last_step_output(ctx: &Context, deployment: &Name) -> Option<String> {
+    let mut log = fs::File::open(ctx.paths.build_logs().join(format!("{deployment}.log"))).ok()?;
+    log.seek(SeekFrom::Start(log.metadata().ok()?.len().saturating_sub(MAX_OUTPUT_BYTES as u64))).ok()?;
+    let mut tail = Vec::new();
+    log.read_to_end(&mut tail).ok()?;
+    let tail = String::from_utf8_lossy(&tail);
+    let (before_failure, failure) = tail.rsplit_once("==> ")?;
+    let (_, output) = before_failure.rsplit("==> ").next()?.split_once('\n')?;
+    failure.contains(" step ").then(|| output.to_owned())
 }
 
 /// Returns the end of an instance's output. `release` selects the driver.
@@ -129,11 +155,45 @@ pub(super) fn service_warnings(ctx: &Context, state: &TargetState) -> Vec<String
             DYNAMIC_USERS.start()
         ));
     }
+    warnings.extend(secret_warnings(&built.plan));
     if let Ok(Some(StateCopy::Failed(reason))) = StateCopy::read(&ctx.paths.instance(target, &instance)) {
         warnings.push(format!(
             "{target} was deployed without a snapshot: {}; fix that, or set `backup.before_deployment = false`",
             sanitize(&reason)
         ));
+    }
+    warnings
+}
+
+/// Warns about secrets of a `[program]` that other users can read, or that it may mistake a path for.
+fn secret_warnings(plan: &Plan) -> Vec<String> {
+    let Some(program) = &plan.recipe().program else { return Vec::new() };
+    let target = plan.target();
+    let workload = &plan.binding().workload;
+    let mut warnings = Vec::new();
+    for name in workload.secret_files.keys().filter(|name| !program.secret_values.contains(name)) {
+        let expects_path = ["_FILE", "_PATH", "_CREDENTIALS"].iter().any(|suffix| name.as_str().ends_with(suffix));
+        if !expects_path && name.as_str() != SERVICE_KEY_ENV {
+            warnings.push(format!(
+                "{target} gets the path of a file in {name}, not the secret itself: if it expects the value, list {name} in \
+                 the recipe's `secret_values`, or use `idunn env set {target} {name}` instead"
+            ));
+        }
+    }
+    for (name, value) in &workload.environment {
+        let authority = value.as_str().split_once("://").and_then(|(_, rest)| rest.split('/').next());
+        let has_password =
+            authority.and_then(|authority| authority.rsplit_once('@')).is_some_and(|(user, _)| user.contains(':'));
+        if has_password || ["SECRET_KEY", "API_KEY"].iter().any(|suffix| name.as_str().ends_with(suffix)) {
+            warnings.push(format!(
+                "other users of this host can read {name} of {target}: remove it from the binding, and run `idunn env set {target} {name}`"
+            ));
+        }
+    }
+    if let Some(path) = plan.binding().environment_file()
+        && path.as_path().metadata().is_ok_and(|metadata| metadata.mode() & 0o077 != 0)
+    {
+        warnings.push(format!("other users can access the variables of {target}: run `chmod 0600 {path}`"));
     }
     warnings
 }
@@ -146,19 +206,113 @@ pub(super) fn missing_snapshot_warning(ctx: &Context, target: &Name, deployment:
     })
 }
 
-/// Describes an automatic certificate of the current release that is missing, or whose renewal has failed.
+/// Describes the automatic certificates of the current release that are missing, or whose renewal has failed.
 pub(super) fn certificate_warning(ctx: &Context, state: &TargetState) -> Option<String> {
     let release = state.serving().map(|current| current.release()).or(state.site.map(|site| site.current()))?;
     let built = ctx.release_store.get(&state.target, &release.id()).ok()?;
-    ManagedCertificate::of(&ctx.paths, built.plan.binding())?.problem(&state.target)
+    let certificates = ManagedCertificate::all_of(&ctx.paths, built.plan.binding());
+    let problems: Vec<String> =
+        certificates.iter().filter_map(|certificate| certificate.problem(&state.target)).collect();
+    (!problems.is_empty()).then(|| problems.join(". "))
 }
 
-/// Reports the requests that the replaced process of a deployment could not finish.
-pub(super) fn cut_requests_warning(ctx: &Context, target: &Name, deployment: &Transaction) -> Option<String> {
-    let output = instance_output(ctx, target, &deployment.release()?.id(), &deployment.replaced?.instance)?;
-    let count = supervisor::cut_requests(&output)?;
-    let requests = if count == 1 { "request was" } else { "requests were" };
+/// Reports the requests, jobs and workers that the process which a deployment or a shutdown stopped could not finish.
+pub(super) fn interruption_warnings(ctx: &Context, target: &Name, deployment: &Transaction) -> Vec<String> {
+    let read = || {
+        let stopped = match deployment.kind {
+            Operation::Down => ctx.state_store.target(target).ok()??.current()?.backend(),
+            _ => deployment.replaced?,
+        };
+        let release = deployment.release()?.id();
+        Some((
+            instance_output(ctx, target, &release, &stopped.instance)?,
+            ctx.release_store.get(target, &release).ok()?,
+        ))
+    };
+    let Some((output, built)) = read() else { return Vec::new() };
+    let cut_requests = supervisor::cut_requests(&output).map(|count| {
+        let requests = if count == 1 { "request was" } else { "requests were" };
+        format!(
+            "{count} {requests} cut off when the old program stopped: `deadlines.letting_go` gives requests more time"
+        )
+    });
+    let tasks = supervisor::interrupted_tasks(&output, built.plan.recipe()).into_iter().map(|(_, message)| message);
+    cut_requests.into_iter().chain(tasks).collect()
+}
+
+/// Names the data of a program that its snapshots do not cover, and the fix.
+pub(super) fn uncovered_database(recipe: &Recipe) -> Option<&'static str> {
+    let program = recipe.program.as_ref()?;
+    if recipe.database_commands().is_some() {
+        return None;
+    }
+    if recipe.has_external_database() {
+        return Some("the external database: `program.external_database.dump` and `load` in the recipe include it");
+    }
+    // Earlier versions of `idunn init` marked a project with an external database only by turning the trial run off.
+    (program.trial == Some(false)).then_some(
+        "an external database, if the program has one: `program.external_database` in the recipe declares it",
+    )
+}
+
+/// Warns that a failed deployment may have left an external database changed.
+pub(super) fn database_warning(ctx: &Context, target: &Name, deployment: &Transaction) -> Option<String> {
+    let built = ctx.release_store.get(target, &deployment.release()?.id()).ok()?;
+    let records = Records::of(&ctx.paths, target);
+    let is_backup = matches!(find_request(&records, &deployment.id), Some(Request::Backup));
+    if is_backup {
+        return None;
+    }
+    let gap = uncovered_database(built.plan.recipe())?;
+    may_have_changed_database(&built.plan, deployment, records.was_undone(&deployment.id))
+        .then(|| format!("`before_release` may have run, and no snapshot undoes its changes to {gap}"))
+}
+
+/// Returns the backup or restore for which a deployment was started.
+pub(super) fn find_request(records: &Records, id: &Name) -> Option<Request> {
+    let finished =
+        || records.finished_requests().ok()?.into_iter().find(|(known, _)| known == id).map(|(_, request)| request);
+    records.request(id).ok()?.or_else(finished)
+}
+
+/// Names the snapshots that a deployment deleted for their space.
+pub(super) fn reclaimed_snapshots_warning(ctx: &Context, target: &Name, deployment: &Transaction) -> Option<String> {
+    let deleted = Records::of(&ctx.paths, target).reclaimed_snapshots(&deployment.id)?;
+    let names: Vec<&str> = deleted.iter().map(Name::as_str).collect();
     Some(format!(
-        "{count} {requests} cut off when the old program stopped: `deadlines.letting_go` gives requests more time"
+        "the disk was too full for the copies of the state, so earlier snapshots were deleted: {}",
+        names.join(", ")
     ))
+}
+
+/// Warns if the copies of the state for the next deployment would not fit on the disk.
+pub(super) fn snapshot_space_warning(ctx: &Context, state: &TargetState) -> Option<String> {
+    let built = ctx.release_store.get(&state.target, &state.current()?.release().id()).ok()?;
+    let plan = &built.plan;
+    let snapshots = Snapshots::of(plan.binding());
+    let is_required =
+        plan.recipe().needs_write_lease() && plan.binding().snapshot_policy(plan.recipe()) == SnapshotPolicy::Required;
+    if !is_required || snapshots.uses_reflinks().ok()? {
+        return None;
+    }
+    let space = snapshots.space(1 + u64::from(supervisor::has_trial_run(plan)), &[]).ok()?;
+    (!space.is_enough()).then(|| format!("the next deployment of {} will fail: {space}", state.target))
+}
+
+/// Describes the newest backup of a service that has one or should have one.
+pub(super) fn describe_newest_backup(ctx: &Context, state: &TargetState) -> Option<String> {
+    let built = ctx.release_store.get(&state.target, &state.current()?.release().id()).ok()?;
+    let settings = built.plan.binding().backup();
+    let backup = match Snapshots::of(built.plan.binding()).newest_backup() {
+        Ok(Some(backup)) => backup,
+        Ok(None) => return settings.schedule.map(|_| "none".to_owned()),
+        Err(error) => return settings.schedule.map(|_| format!("unknown: {error}")),
+    };
+    let copied = Records::of(&ctx.paths, &state.target).copied_backup();
+    let copy = match copied {
+        _ if settings.command.is_empty() => "",
+        Ok(Some(id)) if id == backup.id => "; `backup.command` succeeded for it",
+        _ => "; `backup.command` has not succeeded for it yet",
+    };
+    Some(format!("{}, {} old{copy}", backup.id, format_age(unix_millis().saturating_sub(backup.unix_millis))))
 }

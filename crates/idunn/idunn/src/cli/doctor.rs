@@ -12,6 +12,7 @@ use crate::odin::{InstanceStatus, client};
 use crate::provision;
 use crate::store::IncidentRecord;
 use crate::store::brakes;
+use crate::store::failures::{Cause, FailureRecord};
 use crate::system::accounts;
 use idunn_promotion::TargetState;
 use serde::Serialize;
@@ -158,8 +159,26 @@ fn check_targets(ctx: &Context, findings: &mut Findings) {
         findings.add_error("records", runtime::error_chain(&error));
         Vec::new()
     });
+    let failures = ctx.incidents.open_failures().unwrap_or_else(|error| {
+        findings.add_error("records", runtime::error_chain(&error));
+        Vec::new()
+    });
     for state in listing.records.values().filter(|state| !state.is_removed()) {
+        check_failures(ctx, state, &failures, findings);
         check_target(ctx, state, &statuses, findings);
+    }
+}
+
+/// Reports a target's incidents among `failures`, and a disk that is too full for its snapshots.
+fn check_failures(ctx: &Context, state: &TargetState, failures: &[FailureRecord], findings: &mut Findings) {
+    for record in failures.iter().filter(|record| record.target == state.target) {
+        let concerns_backups = matches!(record.incident.cause, Cause::Backup | Cause::BackupCommand);
+        let newest = concerns_backups.then(|| diagnostics::describe_newest_backup(ctx, state)).flatten();
+        let suffix = newest.map(|newest| format!(". The newest backup is {newest}")).unwrap_or_default();
+        findings.add_target_error(state, format!("{}{suffix}", record.text));
+    }
+    if let Some(warning) = diagnostics::snapshot_space_warning(ctx, state) {
+        findings.add_warning(state.target.as_str(), warning);
     }
 }
 

@@ -7,7 +7,7 @@
 use super::{Context, EXIT_FAILURE, EXIT_IN_PROGRESS, Result, diagnostics, print};
 use crate::daemon::{LiveStatus, Waiting};
 use crate::release::instance::target_of;
-use crate::state::restore_point::Records;
+use crate::state::restore_point::{Records, Request};
 use idunn_promotion::{Failure, Operation, Outcome, Phase, TargetState, Transaction};
 use idunn_runtime::Name;
 use os_linux::termination::Termination;
@@ -176,8 +176,10 @@ impl DeploymentProgress {
         };
         let details =
             diagnostics::last_output(ctx, target, deployment).or_else(|| rollback_commit(ctx, target, deployment));
-        let mut warnings = Vec::from_iter(diagnostics::cut_requests_warning(ctx, target, deployment));
+        let mut warnings = diagnostics::interruption_warnings(ctx, target, deployment);
+        warnings.extend(diagnostics::reclaimed_snapshots_warning(ctx, target, deployment));
         if !succeeded {
+            warnings.extend(diagnostics::database_warning(ctx, target, deployment));
             warnings.extend(diagnostics::missing_snapshot_warning(ctx, target, deployment));
         } else if let Ok(Some(state)) = ctx.state_store.target(target) {
             warnings.extend(diagnostics::service_warnings(ctx, &state));
@@ -267,6 +269,25 @@ fn rollback_commit(ctx: &Context, target: &Name, deployment: &Transaction) -> Op
     ))
 }
 
+/// Names the operation that a transaction performs.
+pub(super) fn describe_operation(ctx: &Context, target: &Name, tx: &Transaction) -> &'static str {
+    let records = Records::of(&ctx.paths, target);
+    match (diagnostics::find_request(&records, &tx.id), tx.kind) {
+        // A candidate gets the lease only once the backup is complete.
+        (Some(Request::Backup), _) if tx.may_have_written() && tx.outcome != Some(Outcome::Succeeded) => {
+            "restart after backup"
+        }
+        (Some(Request::Backup), _) => "backup",
+        (Some(Request::Restore(_)), _) => "restore",
+        (None, Operation::Deploy) => "deployment",
+        (None, Operation::Redeploy) => "redeployment",
+        (None, Operation::Rollback) => "rollback",
+        (None, Operation::Restart) => "recovery",
+        (None, Operation::Down) => "shutdown",
+        (None, Operation::Remove) => "removal",
+    }
+}
+
 /// Describes a phase. The text follows the deployment's ID.
 pub(super) fn describe_phase(phase: Phase) -> &'static str {
     match phase {
@@ -289,12 +310,20 @@ pub(super) fn describe_phase(phase: Phase) -> &'static str {
 /// Describes the outcome of a deployment. The text follows its ID.
 pub(super) fn describe_outcome(ctx: &Context, deployment: &Transaction) -> String {
     let was_undone = |target| Records::of(&ctx.paths, &target).was_undone(&deployment.id);
+    let has_dump = |target: Name| {
+        let built = deployment.release().and_then(|release| ctx.release_store.get(&target, &release.id()).ok());
+        built.is_some_and(|built| built.plan.recipe().database_commands().is_some())
+    };
     let description = match (deployment.kind, deployment.took_over_at()) {
         (Operation::Down, _) => "`idunn status` shows whether the service is still running",
         (Operation::Remove, _) => "the removal may be partial",
         (_, None) => "the running release was not changed",
         _ if target_of(&deployment.id).is_some_and(was_undone) => {
-            "the candidate served no request, and the state was restored from its snapshot"
+            if target_of(&deployment.id).is_some_and(has_dump) {
+                "the candidate served no request, and the state and the database were restored from their snapshot"
+            } else {
+                "the candidate served no request, and the state was restored from its snapshot"
+            }
         }
         _ if deployment.may_have_written() => "the candidate held the write lease, and its writes were not undone",
         _ => "the previous state was restored",

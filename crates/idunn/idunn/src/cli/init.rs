@@ -6,7 +6,12 @@
 
 mod binding;
 mod django;
+mod go;
+mod node;
+mod notes;
+mod php;
 mod procfile;
+mod python;
 mod recipe;
 mod site;
 mod trial;
@@ -71,6 +76,9 @@ pub struct Init {
     /// Set up Odin as a managed service, and require its confirmation for every deployment on this host
     #[arg(long, conflicts_with_all = ["command", "state_group"])]
     odin: bool,
+    /// Write only the recipe, as on a computer that is not the host
+    #[arg(long, conflicts_with = "odin")]
+    recipe_only: bool,
     /// The command that starts the program [default: detected]
     #[arg(last = true)]
     command: Vec<String>,
@@ -131,6 +139,13 @@ pub(super) fn init(ctx: &Context, root: &Path, options: &Init) -> Result<u8> {
             recipe.name()
         )));
     }
+    if options.recipe_only {
+        let report = create_project_files(&project, &new_files)?;
+        return print(&format!(
+            "{report}Commit and push the recipe. `idunn init` in a clone on the host then writes the binding.\n"
+        ))
+        .map(|()| 0);
+    }
     let binding_path = ctx.paths.bindings().join(format!("{target}.toml"));
     let odin_path = options.odin.then(|| ctx.paths.odin());
     for path in odin_path.iter().chain([&binding_path]) {
@@ -142,15 +157,16 @@ pub(super) fn init(ctx: &Context, root: &Path, options: &Init) -> Result<u8> {
     let text = binding::generate(&project, &std::path::absolute(root)?, target, &recipe, &other_bindings, options)?;
     let binding: Document<Binding> = Document::read(&binding_path.display().to_string(), text.as_bytes())?;
     other_bindings.iter().try_for_each(|other| check_together(&[other, &binding]))?;
+    let existing_directory = binding_path.ancestors().find(|path| path.exists()).unwrap_or(Path::new("."));
+    if rustix::fs::access(existing_directory, rustix::fs::Access::WRITE_OK).is_err() {
+        return Err(CommandError::Other(format!(
+            "cannot write {}: on the host, run this command as root; elsewhere, pass `--recipe-only`",
+            binding_path.display()
+        )));
+    }
 
     // Printed last, so that a closed stdout cannot leave the files half written.
-    let mut report = String::new();
-    let owner = project.worktree.metadata()?;
-    for (path, text) in &new_files {
-        let new_paths: Vec<&Path> = path.ancestors().take_while(|path| !path.exists()).collect();
-        report += &create_file(path, text)?;
-        new_paths.into_iter().try_for_each(|path| set_owner(path, (owner.uid(), owner.gid())))?;
-    }
+    let mut report = create_project_files(&project, &new_files)?;
     report += &create_file(&binding_path, binding.text())?;
     if let Some(path) = odin_path {
         report += &create_file(&path, &format!("target = {}\n", toml_string(target)))?;
@@ -163,10 +179,23 @@ pub(super) fn init(ctx: &Context, root: &Path, options: &Init) -> Result<u8> {
     let local_origin = binding.repository.origin.is_local().then(|| Path::new(binding.repository.origin.as_str()));
     let toolchains = binding.runners.values().flat_map(|runner| &runner.root).map(|root| root.as_path());
     local_origin.into_iter().chain(toolchains).for_each(warn_if_private);
+    notes::for_project(&project, &recipe, &binding).iter().for_each(|note| eprintln!("note: {note}"));
     let new_files = new_files.iter().filter_map(|(path, _)| path.strip_prefix(&project.worktree).ok());
     let new_files: Vec<String> = new_files.map(|path| path.display().to_string()).collect();
     print(&next_steps(&recipe, &binding, &new_files))?;
     Ok(0)
+}
+
+/// Creates files that belong to the owner of the working tree, and returns the messages about them.
+fn create_project_files(project: &Project, files: &[(PathBuf, String)]) -> Result<String> {
+    let mut report = String::new();
+    let owner = project.worktree.metadata()?;
+    for (path, text) in files {
+        let new_paths: Vec<&Path> = path.ancestors().take_while(|path| !path.exists()).collect();
+        report += &create_file(path, text)?;
+        new_paths.into_iter().try_for_each(|path| set_owner(path, (owner.uid(), owner.gid())))?;
+    }
+    Ok(report)
 }
 
 fn next_steps(recipe: &Recipe, binding: &Binding, new_files: &[String]) -> String {

@@ -59,7 +59,7 @@ pub(super) fn print_logs(ctx: &Context, options: &Logs) -> Result<u8> {
 }
 
 /// Replaces control characters with visible symbols, so that a log cannot inject terminal escape sequences.
-fn escape_controls(text: &str) -> String {
+pub(super) fn escape_controls(text: &str) -> String {
     let escape = |character: char| match character {
         '\n' | '\t' => character,
         '\0'..='\x1f' => char::from_u32(CONTROL_PICTURES_START + u32::from(character)).unwrap_or(' '),

@@ -8,6 +8,7 @@ use super::arguments::{Change, DeploymentSelector, Expire, Up};
 use super::follow::{self, InterruptHandler};
 use super::{CommandError, Context, Result, parse_name, print, profile};
 use crate::daemon::now;
+use crate::delegation::DELEGATED_VARIABLE;
 use crate::release::instance::{new_request_id, target_of};
 use crate::system::accounts;
 use idunn_promotion::{CommandRejected, Operation, Phase, Request, TargetState, Writes};
@@ -30,7 +31,9 @@ pub(super) fn up(ctx: &Context, options: &Up) -> Result<u8> {
         return Err(CommandError::Other(reason.to_owned()));
     }
     let started = Instant::now();
-    if !options.no_wait
+    // A user who may deploy this target may not deploy others.
+    let deploys_prerequisites = !options.no_wait && std::env::var_os(DELEGATED_VARIABLE).is_none();
+    if deploys_prerequisites
         && let Some(odin) = profile::missing_odin(ctx)?.filter(|odin| odin.as_str() != options.selector)
     {
         print(&format!("deploying {odin} first, because it confirms this host's deployments\n"))?;
@@ -43,7 +46,7 @@ pub(super) fn up(ctx: &Context, options: &Up) -> Result<u8> {
     if is_profile {
         return profile::up(ctx, &interrupt, &targets, options);
     }
-    let providers = if options.no_wait { Vec::new() } else { profile::missing_providers(ctx, &targets[0])? };
+    let providers = if deploys_prerequisites { profile::missing_providers(ctx, &targets[0])? } else { Vec::new() };
     if !providers.is_empty() {
         let names: Vec<&str> = providers.iter().map(Name::as_str).collect();
         print(&format!("deploying the providers of {} first: {}\n", options.selector, names.join(", ")))?;
@@ -68,15 +71,17 @@ pub(super) fn up(ctx: &Context, options: &Up) -> Result<u8> {
 
 /// Requests a rollback, a restart or a shutdown.
 pub(super) fn request_change(kind: Operation, ctx: &Context, options: &Change) -> Result<u8> {
-    request_change_with(kind, ctx, options, |_| Ok(()))
+    let id = new_request_id(&parse_name(&options.target)?)?;
+    request_change_with(kind, ctx, options, &id, || Ok(()))
 }
 
-/// Like [`request_change`], but calls `prepare` with the request's ID before it is queued.
+/// Like [`request_change`], for a request with this ID. Calls `prepare` just before it is queued.
 pub(super) fn request_change_with(
     kind: Operation,
     ctx: &Context,
     options: &Change,
-    prepare: impl FnOnce(&Name) -> Result<()>,
+    id: &Name,
+    prepare: impl FnOnce() -> Result<()>,
 ) -> Result<u8> {
     let interrupt = InterruptHandler::install()?;
     let target = parse_name(&options.target)?;
@@ -87,9 +92,8 @@ pub(super) fn request_change_with(
         Some(state) if kind == Operation::Rollback && state.current().is_some() => check_idle(&state)?,
         Some(_) => {}
     }
-    let id = new_request_id(&target)?;
-    prepare(&id)?;
-    let id = submit_as(ctx, id, &target, kind, &requester(options.requested_by.as_deref()))?;
+    prepare()?;
+    let id = submit_as(ctx, id.clone(), &target, kind, &requester(options.requested_by.as_deref()))?;
     wait_for_results(ctx, &interrupt, &[id], options.no_wait, options.timeout_seconds)
 }
 
@@ -118,12 +122,10 @@ fn check_idle(state: &TargetState) -> Result<()> {
 /// Refuses a restart whose process could not start. It would block the target's queue until its deadline.
 fn check_secrets(ctx: &Context, state: &TargetState) -> Result<()> {
     let Some(current) = state.serving() else { return Ok(()) };
-    for (name, path) in ctx.release_store.get(&state.target, &current.release().id())?.plan.secret_files() {
-        std::fs::File::open(path.as_path()).map_err(|error| {
-            CommandError::Other(format!("cannot read the secret {name} in {path}: {error}; restore it, or edit the binding and run `idunn up {}`", state.target))
-        })?;
-    }
-    Ok(())
+    let built = ctx.release_store.get(&state.target, &current.release().id())?;
+    crate::release::secrets::read(&built.plan).map(drop).map_err(|error| {
+        CommandError::Other(format!("{error}; fix that, or edit the binding and run `idunn up {}`", state.target))
+    })
 }
 
 pub(super) fn cancel(ctx: &Context, options: &DeploymentSelector) -> Result<u8> {

@@ -1,20 +1,28 @@
-//! `idunn run`: runs a command under the supervisor of a service's admitted process.
+//! `idunn run`: runs a command under the supervisor of a service's admitted process. While the program is down or
+//! crashing, the command gets a standalone sandbox, which holds the lock of the write lease.
 //!
 //! The sandbox never gets this process's own standard streams, which it could keep and use later. It gets pipes or a new
 //! pseudoterminal, and this process copies the data.
 
-use super::{CommandError, Context, EXIT_FAILURE, Result};
+use super::snapshot_requests::{LOCK_POLL_INTERVAL, LOCK_TIMEOUT, try_lock_lease};
+use super::{CommandError, Context, EXIT_FAILURE, Result, other};
+use crate::state::access::Access;
 use crate::util::text::sanitize;
 use crate::workload::ProcessExit;
+use crate::workload::standalone::Standalone;
 use crate::workload::supervisor::control::{self, Completion, Invocation};
+use crate::workload::{Observed, Workload};
 use clap::Args;
+use idunn_runtime::{Digest, Name};
 use os_linux::termination::Termination;
 use rustix::fs::{Mode, fchmod};
 use rustix::pty::{OpenptFlags, ioctl_tiocgptpeer, openpt, unlockpt};
 use rustix::termios::{OptionalActions, Termios, tcgetattr, tcgetwinsize, tcsetattr, tcsetwinsize};
 use std::fs::File;
 use std::io::{self, IsTerminal, Read, Write};
+use std::os::fd::BorrowedFd;
 use std::os::fd::{AsFd, OwnedFd};
+use std::os::unix::net::UnixStream;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
@@ -42,23 +50,18 @@ pub(super) fn run(ctx: &Context, options: Run) -> Result<u8> {
     if built.plan.recipe().program.is_none() {
         return Err(refuse("only a `[program]` has a supervisor that runs commands"));
     }
-    let current = state.serving().ok_or_else(|| refuse(&format!("it is down; run `idunn up {target}`")))?;
-    if state.controlling_transaction().is_some() {
-        return Err(refuse(&format!("its process is being replaced; see `idunn status {target}`, and try again")));
-    }
-    let driver = ctx.drivers.workload(built.plan.binding()).map_err(|error| refuse(&runtime::error_chain(&error)))?;
+    let sandbox = Sandbox::find(ctx, target).map_err(|error| refuse(&runtime::error_chain(&error)))?;
     let has_terminal = io::stdin().is_terminal() && io::stdout().is_terminal();
     let streams = if has_terminal { Streams::terminal()? } else { Streams::pipes()? };
     let terminal = has_terminal.then(|| std::env::var("TERM").unwrap_or_else(|_| "dumb".to_owned()));
     let invocation = Invocation { arguments: options.command, terminal };
     let connection =
-        control::run(&*driver, &current.backend().instance, invocation, streams.remote.each_ref().map(AsFd::as_fd))
-            .map_err(|error| match error.kind() {
-                io::ErrorKind::NotFound => {
-                    refuse(&format!("its supervisor has no control socket; run `idunn restart {target}`"))
-                }
-                _ => refuse(&error.to_string()),
-            })?;
+        sandbox.run(invocation, streams.remote.each_ref().map(AsFd::as_fd)).map_err(|error| match error.kind() {
+            io::ErrorKind::NotFound => {
+                refuse(&format!("its supervisor has no control socket; run `idunn restart {target}`"))
+            }
+            _ => refuse(&error.to_string()),
+        })?;
 
     let raw_mode = has_terminal.then(|| RawMode::enter(&streams.input)).transpose()?;
     let relays = streams.relay();
@@ -79,6 +82,61 @@ pub(super) fn run(ctx: &Context, options: Run) -> Result<u8> {
         ProcessExit::Signal(signal) => u8::try_from(EXIT_SIGNAL_BASE.saturating_add(signal)).unwrap_or(EXIT_FAILURE),
         ProcessExit::Unseen => EXIT_FAILURE,
     })
+}
+
+/// The sandbox in which a command runs.
+enum Sandbox {
+    Supervisor(Arc<dyn Workload>, Digest),
+    /// A program without state has no lease.
+    Standalone {
+        sandbox: Standalone,
+        lease_lock: Option<File>,
+    },
+}
+
+impl Sandbox {
+    fn find(ctx: &Context, target: &Name) -> Result<Self> {
+        let started = Instant::now();
+        loop {
+            let (state, built) = ctx.deployed_service(target.as_str())?;
+            if state.deployment.as_ref().is_some_and(|tx| tx.has_taken_over() && tx.phase.is_advancing()) {
+                return Err(CommandError::Other(format!(
+                    "its process is being replaced; see `idunn status {target}`, and try again"
+                )));
+            }
+            let driver = ctx.drivers.workload(built.plan.binding()).map_err(other)?;
+            if let Some(instance) = state.serving().map(|current| current.backend().instance)
+                && state.controlling_transaction().is_none()
+                && matches!(driver.observe(&instance), Ok(Observed::Running(_)))
+            {
+                return Ok(Self::Supervisor(driver, instance));
+            }
+            let needs_lease = built.plan.recipe().needs_write_lease();
+            let lease_lock = if needs_lease { try_lock_lease(ctx, &built)? } else { None };
+            if lease_lock.is_some() || !needs_lease {
+                return Ok(Self::Standalone {
+                    sandbox: ctx.drivers.standalone(&built, Access::ReadWrite)?,
+                    lease_lock,
+                });
+            }
+            if started.elapsed() >= LOCK_TIMEOUT {
+                return Err(CommandError::Other(format!(
+                    "another command or a starting process holds the write lease; try again, or run `idunn down {target}` first"
+                )));
+            }
+            std::thread::sleep(LOCK_POLL_INTERVAL);
+        }
+    }
+
+    fn run(&self, invocation: Invocation, streams: [BorrowedFd<'_>; 3]) -> io::Result<UnixStream> {
+        match self {
+            Self::Supervisor(driver, instance) => control::run(&**driver, instance, invocation, &streams),
+            Self::Standalone { sandbox, lease_lock } => {
+                let descriptors: Vec<_> = streams.into_iter().chain(lease_lock.as_ref().map(AsFd::as_fd)).collect();
+                sandbox.run(&invocation, &descriptors)
+            }
+        }
+    }
 }
 
 /// Both ends of a command's standard streams.

@@ -7,7 +7,8 @@
 use super::{CommandError, Context, EXIT_FAILURE, Result, diagnostics, follow, format_age, parse_name, print};
 use crate::daemon::{LiveStatus, now};
 use crate::odin::{self, InstanceStatus, Prober, Registry};
-use crate::store::{IncidentRecord, StoreError};
+use crate::store::StoreError;
+use crate::store::failures::FailureRecord;
 use cultcache::File;
 use idunn_promotion::{ReleaseSpec, TargetState};
 use idunn_runtime::{Issuer, Name, unix_millis};
@@ -36,6 +37,8 @@ struct TargetStatus<'a> {
     /// A suggested fix, if the target's binding is missing.
     #[serde(rename = "unbound")]
     missing_binding: Option<String>,
+    /// The open incidents that `state` does not list.
+    failures: Vec<&'a str>,
     state: &'a TargetState,
 }
 
@@ -77,7 +80,12 @@ pub(super) fn print_status(ctx: &Context, target: Option<&str>, show_instances: 
     });
     // A working daemon reports missing processes itself, so the table normally skips this check.
     let should_probe = selected.is_some() || !daemon_running || disk_error.is_some();
-    let targets: Vec<TargetStatus<'_>> = states.iter().map(|state| target_status(ctx, state, should_probe)).collect();
+    let failures = ctx.incidents.open_failures().unwrap_or_else(|error| {
+        eprintln!("note: failures of backups, jobs and requests are unknown: {}", runtime::error_chain(&error));
+        Vec::new()
+    });
+    let targets: Vec<TargetStatus<'_>> =
+        states.iter().map(|state| target_status(ctx, state, &failures, should_probe)).collect();
     if as_json {
         let host_status = HostStatus { daemon_running, disk_error, targets, unreadable, instance_statuses };
         print(&(serde_json::to_string_pretty(&host_status).map_err(std::io::Error::from)? + "\n"))?;
@@ -138,13 +146,20 @@ fn probe_instances<'a>(
     Ok(registry.check_readiness(&Prober::default(), target))
 }
 
-fn target_status<'a>(ctx: &Context, state: &'a TargetState, should_probe: bool) -> TargetStatus<'a> {
+fn target_status<'a>(
+    ctx: &Context,
+    state: &'a TargetState,
+    failures: &'a [FailureRecord],
+    should_probe: bool,
+) -> TargetStatus<'a> {
     let live = LiveStatus::of(&ctx.paths.live(&state.target), state);
     let unavailable_reason = (should_probe || !live.observation_errors().is_empty())
         .then(|| diagnostics::unavailable_reason(ctx, state))
         .flatten();
     let (commit, missing_binding) = (deployed_commit(ctx, state), diagnostics::missing_binding_advice(ctx, state));
-    TargetStatus { target: state.target.as_str(), commit, live, unavailable_reason, missing_binding, state }
+    let failures =
+        failures.iter().filter(|record| record.target == state.target).map(|record| record.text.as_str()).collect();
+    TargetStatus { target: state.target.as_str(), commit, live, unavailable_reason, missing_binding, failures, state }
 }
 
 /// Returns the current release of a service or site, and the time at which it was deployed or taken down.
@@ -197,6 +212,7 @@ fn describe_activity(status: &TargetStatus<'_>) -> String {
     let mut notes = Vec::new();
     notes.extend(status.unavailable_reason.clone());
     notes.extend(status.missing_binding.clone());
+    notes.extend(status.failures.iter().map(ToString::to_string));
     notes.extend(diagnostics::crash_with_lease_advice(status.state));
 
     let mut activity = follow::summary(status.state);
@@ -217,7 +233,7 @@ fn describe_activity(status: &TargetStatus<'_>) -> String {
 /// Returns the value of the `STATE` column.
 fn state_label(status: &TargetStatus<'_>) -> &'static str {
     let state = status.state;
-    if !state.incidents.is_empty() {
+    if !state.incidents.is_empty() || !status.failures.is_empty() {
         "incident"
     } else if state.is_down() {
         if state.current().is_some() { "down" } else { "removed" }
@@ -245,6 +261,7 @@ fn write_details(ctx: &Context, status: TargetStatus<'_>, text: &mut String) -> 
         .unavailable_reason
         .into_iter()
         .chain(status.missing_binding)
+        .chain(status.failures.iter().map(ToString::to_string))
         .chain(diagnostics::crash_with_lease_advice(state))
         .for_each(|problem| write_field("problem", problem));
     if let Some((release, unix_ms)) = deployed_release(state) {
@@ -253,6 +270,9 @@ fn write_details(ctx: &Context, status: TargetStatus<'_>, text: &mut String) -> 
     }
     if let Some(current) = state.current() {
         write_field("process", current.backend().instance.to_string());
+    }
+    if let Some(backup) = diagnostics::describe_newest_backup(ctx, state) {
+        write_field("backup", backup);
     }
     // The one process that may write the service's data, and the sequence number of that permission.
     if let Some(grant) = state.lease.grant() {
@@ -289,14 +309,15 @@ fn write_details(ctx: &Context, status: TargetStatus<'_>, text: &mut String) -> 
         let ended = age_of(entry.ended.unix_millis);
         let outcome = follow::describe_outcome(ctx, &entry.transaction);
         let outcome = outcome.lines().next().unwrap_or_default();
-        write_field("history", format!("{} {outcome}, {ended} ago", entry.transaction.id));
+        let operation = follow::describe_operation(ctx, &state.target, &entry.transaction);
+        write_field("history", format!("{operation} {} {outcome}, {ended} ago", entry.transaction.id));
     }
     Ok(())
 }
 
 pub(super) fn print_incidents(ctx: &Context, include_closed: bool, as_json: bool) -> Result<u8> {
-    let mut records = ctx.incidents.list()?;
-    records.retain(|record| include_closed || record.closed_at.is_none());
+    let mut records = ctx.incidents.entries()?;
+    records.retain(|record| include_closed || record.closed_at().is_none());
     if as_json {
         print(&(serde_json::to_string_pretty(&records).map_err(std::io::Error::from)? + "\n"))?;
         return Ok(0);
@@ -306,9 +327,8 @@ pub(super) fn print_incidents(ctx: &Context, include_closed: bool, as_json: bool
     }
     let age_of = |unix_ms: u64| format_age(unix_millis().saturating_sub(unix_ms));
     for record in &records {
-        let IncidentRecord { incident, closed_at, .. } = record;
-        let closed = closed_at.map(|closed| format!(", closed {} ago", age_of(closed))).unwrap_or_default();
-        print(&format!("{} ago{closed}: {}\n", age_of(incident.opened.unix_millis), record.text()))?;
+        let closed = record.closed_at().map(|closed| format!(", closed {} ago", age_of(closed))).unwrap_or_default();
+        print(&format!("{} ago{closed}: {}\n", age_of(record.opened_at()), record.text()))?;
     }
     Ok(0)
 }

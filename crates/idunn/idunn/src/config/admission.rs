@@ -57,7 +57,7 @@ impl Binding {
 
 struct Comparison<'a> {
     recipe: &'a Recipe,
-    binding: &'a Binding,
+    binding: &'a Document<Binding>,
     /// Requests that the binding does not grant.
     recipe_problems: Findings,
     /// Grants that the recipe does not request.
@@ -74,7 +74,18 @@ impl Comparison<'_> {
             &gitlinks,
             &binding.repository.gitlinks.keys().collect(),
         );
-        let requested: BTreeSet<_> = recipe.steps.iter().map(|step| &step.runner).collect();
+        let runners = recipe.steps.iter().map(|step| &step.runner);
+        let (requested, missing): (BTreeSet<_>, BTreeSet<_>) =
+            runners.partition(|runner| binding.runners.contains_key(*runner));
+        for runner in missing {
+            let steps = recipe.steps.iter().filter(|step| step.runner == *runner);
+            let programs: BTreeSet<String> = steps.filter_map(|step| Some(step.program()?.to_string())).collect();
+            let message = format!(
+                "asks for `{runner}`, which the binding does not grant in `runners`: add `runners.{runner}.allowed_programs = {:?}`",
+                Vec::from_iter(programs)
+            );
+            self.recipe_problems.add(&["steps"], message);
+        }
         self.compare_sets("steps", &["runners"], &requested, &binding.runners.keys().collect());
         self.compare_runners();
         let is_static = binding.workload.driver == WorkloadDriver::StaticRelease;
@@ -297,7 +308,15 @@ impl Comparison<'_> {
         let accepts_any = self.recipe.program.is_some();
         let optional =
             granted.iter().copied().filter(|name| accepts_any || service.optional_environment.contains(name));
-        let requested = required.into_iter().chain(optional).collect();
+        let has_file = self.binding.environment_file().is_some();
+        self.binding_problems.add_if(
+            has_file && !accepts_any,
+            &["workload", "environment_file"],
+            "applies only to a `[program]`: a `[service]` gets its secrets through `secret_files`",
+        );
+        // The file is read only on the host, where a deployment checks it for the other required variables.
+        let required = required.into_iter().filter(|name| !has_file || granted.contains(name));
+        let requested = required.chain(optional).collect();
         self.compare_sets("service", &["workload", "environment"], &requested, &granted);
     }
 

@@ -11,6 +11,8 @@
 //! Build sandboxes are called *runners*. Files that end in `.cc` are Idunn's binary record files.
 
 mod backup;
+mod deploy;
+mod environment;
 mod paths;
 mod rules;
 mod runner;
@@ -27,8 +29,8 @@ use crate::config::document::text::{
 };
 pub(crate) use backup::SnapshotPolicy;
 use idunn_runtime::Name;
-pub(crate) use rules::SERVICE_KEY_ENV;
 pub use rules::check_together;
+pub(crate) use rules::{RESERVED_PREFIX, SERVICE_KEY_ENV};
 pub use runner::{Runner, RunnerDriver, StepPermission};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -44,7 +46,7 @@ pub enum BindingSchema {
 
 /// The host's configuration of one target. It contains no secrets; `secret_files` refers to them by path.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[schemars(deny_unknown_fields, transform = add_fields::<backup::BackupField>)]
+#[schemars(deny_unknown_fields, transform = add_fields::<backup::BackupField>, transform = add_fields::<deploy::DeployField>)]
 pub struct Binding {
     /// The format version of this file.
     pub schema: BindingSchema,
@@ -161,7 +163,7 @@ pub struct Gitlink {
 
 /// How and where a target runs.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
+#[schemars(deny_unknown_fields, transform = add_fields::<environment::EnvironmentFileField>)]
 pub struct Workload {
     /// The driver that runs the target.
     pub driver: WorkloadDriver,

@@ -17,6 +17,7 @@ use crate::config::document::text::{
     EnvironmentName, HttpsUrl, LeafName, NameText, Program, RelativePath, Sha256, Word,
 };
 use idunn_runtime::Name;
+pub(crate) use program::ExternalDatabase;
 pub use program::{HealthCheck, Job, ProgramMigration, SupervisedProgram, Worker};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -237,7 +238,7 @@ pub struct Health {
 
 /// Static files that a web server serves.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[schemars(deny_unknown_fields, transform = add_fields::<web::KeepPreviousField>)]
+#[schemars(deny_unknown_fields, transform = add_fields::<web::SiteFields>)]
 pub struct StaticRelease {
     /// The artifact to publish.
     #[schemars(with = "NameText")]

@@ -4,7 +4,7 @@ use super::shared::{BoxError, Daemon, now};
 use crate::config::document::text::ScheduleText;
 use crate::release::instance::new_request_id;
 use crate::state::restore_point::{self, Records};
-use crate::state::snapshots::{Kind, Snapshots};
+use crate::state::snapshots::Snapshots;
 use idunn_promotion::{Operation, Request, TargetState};
 use idunn_runtime::{Digest, unix_millis};
 use std::time::Duration;
@@ -14,6 +14,12 @@ const MAX_QUEUED_REQUESTS: usize = 1;
 
 /// A backup begins this long after its time, so that a job with the same time has started and is waited for.
 const START_DELAY_SECONDS: u64 = 2;
+
+/// How often a backup that is due checks whether the running jobs have ended.
+const JOB_POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The requester that scheduled backups record.
+pub(super) const SCHEDULE_REQUESTER: &str = "schedule";
 
 /// The backup schedule of one target.
 #[derive(Default)]
@@ -37,20 +43,25 @@ impl BackupSchedule {
             self.release = Some(release.id());
             self.next = schedule.map(|schedule| {
                 // Count from the last backup, to catch up on one that fell due while the daemon was stopped.
-                let snapshots = Snapshots::of(binding).list().unwrap_or_default();
-                let last = snapshots.iter().rfind(|snapshot| snapshot.kind == Kind::Backup);
+                let last = Snapshots::of(binding).newest_backup().unwrap_or_default();
                 let due = schedule.next_after(last.map_or(now, |last| now.min(last.unix_millis / 1000)));
                 (schedule, due)
             });
         }
         let (schedule, due) = self.next.as_mut()?;
         if *due <= now {
+            if waits_for_job(daemon, state, now - *due) {
+                return Some(JOB_POLL_INTERVAL);
+            }
             match request_backup(daemon, state) {
                 // An operator's concurrent request comes first, and wakes this loop.
                 Ok(false) => return None,
                 Ok(true) => {}
                 Err(error) => {
-                    tracing::warn!(target = %state.target, "cannot request a backup: {}", runtime::error_chain(&*error))
+                    let reason = runtime::error_chain(&*error);
+                    tracing::warn!(target = %state.target, "cannot request a backup: {reason}");
+                    // The incident log is on the same disk as the request, so it may have the same problem.
+                    let _ = daemon.record_failed_backup(&state.target, &reason);
                 }
             }
             *due = schedule.next_after(now);
@@ -59,11 +70,24 @@ impl BackupSchedule {
     }
 }
 
+/// Returns whether a backup should let a running job finish. It waits at most as long as one job may run, because
+/// overlapping jobs could postpone it forever.
+fn waits_for_job(daemon: &Daemon, state: &TargetState, waited_seconds: u64) -> bool {
+    let check = || {
+        let current = state.serving()?;
+        let built = daemon.release_store.get(&state.target, &current.release().id()).ok()?;
+        let longest_run = built.plan.recipe().program.as_ref()?.jobs.values().map(|job| job.timeout_seconds).max()?;
+        let report = daemon.drivers.report(&built, &current.backend().instance).ok()?;
+        Some(!report.running_jobs.is_empty() && waited_seconds <= longest_run.into())
+    };
+    check().unwrap_or(false)
+}
+
 /// Queues a backup. Returns false if the target's record has changed.
 fn request_backup(daemon: &Daemon, state: &TargetState) -> Result<bool, BoxError> {
     let (id, records) = (new_request_id(&state.target)?, Records::of(&daemon.options.paths, &state.target));
     records.set_request(&id, &restore_point::Request::Backup)?;
-    let request = Request { id: id.clone(), kind: Operation::Restart, by: "schedule".to_owned(), at: now()? };
+    let request = Request { id: id.clone(), kind: Operation::Restart, by: SCHEDULE_REQUESTER.to_owned(), at: now()? };
     let is_queued = daemon.state_store.replace(Some(state), &state.submit(request, MAX_QUEUED_REQUESTS)?)?;
     if !is_queued {
         records.remove_request(&id)?;

@@ -5,12 +5,17 @@
 //! through nginx or the built-in proxy. `helper_path` is the path of the helper executable `idunn-keeper`.
 
 use super::shared::BoxError;
+use crate::build::BuiltRelease;
 use crate::config::binding::{Binding, RouteDriver, WorkloadDriver};
 use crate::release::instance;
 use crate::route::l4::L4ProxyDriver;
 use crate::route::nginx::{Kind, Nginx};
 use crate::route::{self, Route, l4, nginx};
+use crate::state::access::Access;
 use crate::system::paths::Paths;
+use crate::workload::standalone::Standalone;
+use crate::workload::supervisor::control;
+use crate::workload::supervisor::report::Report;
 #[cfg(feature = "systemd")]
 use crate::workload::systemd::{self, SystemdDriver};
 use crate::workload::{self, Observed, Workload, process};
@@ -18,6 +23,7 @@ use idunn_runtime::{Digest, ProbeError};
 use os_linux::process::Process;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
+use std::io;
 use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -79,6 +85,17 @@ impl Drivers {
         };
         open_drivers.insert(key, driver.clone());
         Ok(driver)
+    }
+
+    /// Starts a temporary sandbox of a `[program]` for one command.
+    pub(crate) fn standalone(&self, built: &BuiltRelease, state_access: Access) -> io::Result<Standalone> {
+        let driver = self.workload(built.plan.binding()).map_err(io::Error::other)?;
+        Standalone::start(&self.paths, driver, &self.helper_path, built, state_access)
+    }
+
+    /// Returns the report of the supervisor of a `[program]`.
+    pub(crate) fn report(&self, built: &BuiltRelease, instance: &Digest) -> io::Result<Report> {
+        control::report(&*self.workload(built.plan.binding()).map_err(io::Error::other)?, instance)
     }
 
     /// Connects to the Unix socket on which a process without a route answers health probes.

@@ -67,13 +67,19 @@ impl Daemon {
             Effect::Start { member: backend, release } => self.start_instance(state, *backend, release)?,
             Effect::Stop(instance) => {
                 let built = self.release_of(state, instance)?;
-                self.drivers.workload(built.plan.binding())?.stop(instance, self.options.stop_grace)?;
+                let grace = self.options.stop_grace + built.plan.recipe().worker_stop_time();
+                self.drivers.workload(built.plan.binding())?.stop(instance, grace)?;
             }
             Effect::Remove(instance) => {
                 let built = self.release_of(state, instance)?;
                 let driver = self.drivers.workload(built.plan.binding())?;
                 self.clean_up_migration(&built, &*driver, instance)?;
                 self.save_exit_log(state, instance, &*driver);
+                if !built.plan.recipe().needs_write_lease()
+                    && let Err(error) = self.record_interrupted_tasks(state, instance)
+                {
+                    tracing::warn!(target = %state.target, "cannot update the incidents: {}", runtime::error_chain(&*error));
+                }
                 driver.remove(instance)?;
                 remove_directory(&self.options.paths.instance(&state.target, instance))?;
             }
@@ -139,7 +145,7 @@ impl Daemon {
     /// Starts the build of a deployment. Checks the host first, so that missing resources fail before a long build.
     fn start_build(&self, state: &TargetState, id: &Name) -> Result<(), BoxError> {
         if state.deployment.as_ref().is_some_and(|deployment| deployment.kind == Operation::Rollback) {
-            return Ok(match self.rollback_release(state) {
+            return Ok(match self.rollback_release(state, id) {
                 Ok(built) => self.builds.reuse(id, &built),
                 Err(error) => self.builds.mark_failed(id, runtime::error_chain(&*error)),
             }?);
@@ -292,6 +298,10 @@ impl Daemon {
         let bundle = IdentityBundle::read(&self.options.paths.instance(&state.target, &grant.instance))?;
         let built = self.release_store.get(&state.target, &bundle.spec().release)?;
         let file = lease_file(&built);
+        if file.current()?.is_none() && !file.is_free()? {
+            // A command may hold the lock, and must keep its access to the state.
+            return Err("another process holds the lock of the write lease".into());
+        }
         let (report, _) = self.verified_report(&built, &bundle, Via::Private)?;
         if let Some(declared) = &built.plan.recipe().state {
             // Mark the service's data as used, because the process can write from now on.

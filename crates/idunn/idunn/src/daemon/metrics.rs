@@ -6,9 +6,11 @@
 //! process.
 
 use super::shared::{BoxError, Daemon};
+use super::webhook;
 use crate::fleet::{DesiredTarget, Fleet, wire};
 use crate::odin::{self, Prober};
 use crate::store::StateStore;
+use crate::store::failures::FailureRecord;
 use crate::util::http::{self, Response};
 use idunn_runtime::{CONTENT_TYPE, PROBE_PATH};
 use std::fmt::Write as _;
@@ -27,10 +29,19 @@ pub(super) struct Counters {
 pub(super) fn run(daemon: &Daemon, listener: &TcpListener) {
     // Use a separate prober, so that HTTP clients cannot delay deployment decisions.
     let prober = Prober::default();
-    http::serve(listener, |path, body| {
+    let max_bytes = |path: &str| path.starts_with(webhook::PATH_PREFIX).then_some(webhook::MAX_REQUEST_BYTES);
+    http::serve_requests(listener, max_bytes, |request| {
+        let path = request.path.as_str();
+        if let Some(target) = path.strip_prefix(webhook::PATH_PREFIX) {
+            return webhook::respond(daemon, target, request);
+        }
         let as_json = path == "/catalogue.json";
         Ok(match path {
-            "/metrics" => Response::text(render_metrics(&daemon.state_store, &daemon.counters)),
+            "/metrics" => {
+                // The monitor logs an unreadable incident log, which must not hide all other metrics.
+                let failures = daemon.incidents.open_failures().unwrap_or_default();
+                Response::text(render_metrics(&daemon.state_store, &failures, &daemon.counters))
+            }
             "/healthz" => check_health(daemon).map(|()| Response::text("ok\n"))?,
             "/catalogue" | "/catalogue.json" => {
                 Response::ok(odin::catalogue(&daemon.registry()?.check_readiness(&prober, None), as_json), as_json)
@@ -40,7 +51,7 @@ pub(super) fn run(daemon: &Daemon, listener: &TcpListener) {
                 true,
             ),
             "/fleet.cc" => Response::bytes(fleet(daemon)?.into_file(&daemon.signing_key)?, CONTENT_TYPE),
-            PROBE_PATH => match wire::respond(fleet(daemon)?, body, &daemon.signing_key)? {
+            PROBE_PATH => match wire::respond(fleet(daemon)?, &request.body, &daemon.signing_key)? {
                 Some(response) => Response::bytes(response, CONTENT_TYPE),
                 None => Response::bad_request("post a cultnet.snapshot_request.v0 in MessagePack\n"),
             },
@@ -68,7 +79,7 @@ fn check_health(daemon: &Daemon) -> Result<(), BoxError> {
 }
 
 /// Renders the metrics in the Prometheus text format.
-fn render_metrics(state_store: &StateStore, counters: &Counters) -> String {
+fn render_metrics(state_store: &StateStore, failures: &[FailureRecord], counters: &Counters) -> String {
     let mut text = String::new();
     let mut write_family = |name: &str, kind: &str, help: &str, samples: &[(String, u64)]| {
         let _ = writeln!(text, "# HELP {name} {help}\n# TYPE {name} {kind}");
@@ -88,7 +99,10 @@ fn render_metrics(state_store: &StateStore, counters: &Counters) -> String {
     write_family("idunn_target_deploying", "gauge", "Whether a deployment is in progress.", &deploying);
     let restarting = per_target(&|state| u64::from(state.restart.as_ref().is_some_and(|tx| tx.phase.is_advancing())));
     write_family("idunn_target_restarting", "gauge", "Whether the admitted release is being restarted.", &restarting);
-    let incidents = per_target(&|state| state.incidents.len() as u64);
+    let incidents = per_target(&|state| {
+        let failure_count = failures.iter().filter(|record| record.target == state.target).count();
+        (state.incidents.len() + failure_count) as u64
+    });
     write_family("idunn_target_incidents", "gauge", "Open incidents.", &incidents);
     for (name, help, counter) in [
         ("idunn_looks_total", "Number of target observations.", &counters.observations),

@@ -6,7 +6,7 @@
 use super::shared::{BoxError, Daemon};
 use crate::config::binding;
 use crate::config::bindings::{BindingError, check_trusted};
-use crate::store::IncidentRecord;
+use crate::store::IncidentEntry;
 use crate::system::command::{CancelToken, Deadline};
 use idunn_runtime::unix_millis;
 use serde_json::json;
@@ -39,20 +39,20 @@ fn send_pending(daemon: &Daemon) -> Result<bool, BoxError> {
     let states = daemon.state_store.targets()?.records;
     daemon.incidents.update(states.values(), unix_millis())?;
     let mut needs_retry = false;
-    for record in daemon.incidents.list()?.into_iter().filter(|record| !record.is_notified()) {
-        tracing::warn!(target = %record.target, closed = record.closed_at.is_some(), "incident: {}", record.text());
+    for record in daemon.incidents.entries()?.into_iter().filter(|record| !record.is_notified()) {
+        tracing::warn!(target = %record.target(), closed = record.closed_at().is_some(), "incident: {}", record.text());
         // Use the current binding, so that an edit takes effect immediately.
-        let result = match daemon.bindings.of(&record.target) {
+        let result = match daemon.bindings.of(record.target()) {
             Ok(binding) => binding.incidents.as_ref().map_or(Ok(()), |incidents| notify(incidents, &record)),
             // Without a binding there is no destination.
             Err(BindingError::Unknown { .. }) => Ok(()),
             Err(error) => Err(error.into()),
         };
         match result {
-            Ok(()) => daemon.incidents.mark_notified(&record)?,
+            Ok(()) => daemon.incidents.mark_entry_notified(&record)?,
             Err(error) => {
                 needs_retry = true;
-                tracing::warn!(target = %record.target, "cannot send the incident notification: {}", runtime::error_chain(&*error));
+                tracing::warn!(target = %record.target(), "cannot send the incident notification: {}", runtime::error_chain(&*error));
             }
         }
     }
@@ -61,13 +61,13 @@ fn send_pending(daemon: &Daemon) -> Result<bool, BoxError> {
 
 /// Notifies every configured channel. One success is enough, so that a broken channel does not cause repeated
 /// notifications on the other.
-fn notify(channels: &binding::Incidents, record: &IncidentRecord) -> Result<(), BoxError> {
+fn notify(channels: &binding::Incidents, record: &IncidentEntry) -> Result<(), BoxError> {
     let message = json!({
-        "target": record.target,
-        "state": if record.closed_at.is_some() { "closed" } else { "open" },
+        "target": record.target(),
+        "state": if record.closed_at().is_some() { "closed" } else { "open" },
         "text": record.text(),
-        "opened_at_unix_millis": record.incident.opened.unix_millis,
-        "closed_at_unix_millis": record.closed_at,
+        "opened_at_unix_millis": record.opened_at(),
+        "closed_at_unix_millis": record.closed_at(),
     })
     .to_string();
     let program_result = channels.command.split_first().map(|(program, arguments)| {
@@ -85,7 +85,7 @@ fn notify(channels: &binding::Incidents, record: &IncidentRecord) -> Result<(), 
     }
     errors
         .iter()
-        .for_each(|reason| tracing::warn!(target = %record.target, "one notification channel failed: {reason}"));
+        .for_each(|reason| tracing::warn!(target = %record.target(), "one notification channel failed: {reason}"));
     Ok(())
 }
 
@@ -139,7 +139,7 @@ mod tests {
     fn one_working_channel_is_enough() {
         let opened = crate::daemon::now().unwrap();
         let incident = Incident { condition: Condition::Unresponsive, opened };
-        let record = IncidentRecord::new("lantern".parse().unwrap(), incident);
+        let record = IncidentEntry::State(crate::store::IncidentRecord::new("lantern".parse().unwrap(), incident));
         for (program, delivered) in [("/bin/true", true), ("/bin/false", false), ("/nonexistent", false)] {
             let text = format!("command = [{program:?}]\nwebhook_file = \"/nonexistent\"");
             let channels: binding::Incidents = toml::from_str(&text).unwrap();

@@ -82,7 +82,8 @@ impl Daemon {
         let drained = state.draining().filter(|drained| self.is_drained(state, *drained).unwrap_or_default());
         observed.set_drained_instance(drained.map(|drained| Versioned::new(revision, drained.instance)));
         if let Some(deployment) = &state.deployment {
-            let progress = if deployment.release().is_none() { self.build_progress(&deployment.id) } else { None };
+            let progress =
+                if deployment.release().is_none() { self.build_progress(state, &deployment.id) } else { None };
             let build = |progress| Build { transaction: deployment.id.clone(), progress };
             observed.build = progress.map(|progress| Versioned::new(revision, build(progress)));
             if let Some(built) =
@@ -242,19 +243,22 @@ impl Daemon {
     }
 
     /// Returns the status of a build. Stores a built release first, because the target's state will refer to it.
-    fn build_progress(&self, id: &Name) -> Option<BuildProgress> {
+    fn build_progress(&self, state: &TargetState, id: &Name) -> Option<BuildProgress> {
         Some(match self.builds.observe(id) {
             build::Progress::Unknown => return None,
             build::Progress::Waiting | build::Progress::Running(_) => BuildProgress::Running,
             build::Progress::Failed(reason) => BuildProgress::Failed(reason),
             // `Sealed` means that the build succeeded.
-            build::Progress::Sealed(built) => match instance::release_spec(&built) {
-                Err(reason) => BuildProgress::Failed(reason),
-                Ok(release) => match self.release_store.put(&built) {
-                    Ok(()) => BuildProgress::Sealed(release),
-                    Err(error) => BuildProgress::Failed(runtime::error_chain(&error)),
-                },
-            },
+            build::Progress::Sealed(built) => {
+                match (instance::release_spec(&built), self.check_initial_restore(state, &built)) {
+                    (Err(reason), _) => BuildProgress::Failed(reason),
+                    (_, Err(error)) => BuildProgress::Failed(runtime::error_chain(&*error)),
+                    (Ok(release), Ok(())) => match self.release_store.put(&built) {
+                        Ok(()) => BuildProgress::Sealed(release),
+                        Err(error) => BuildProgress::Failed(runtime::error_chain(&error)),
+                    },
+                }
+            }
         })
     }
 

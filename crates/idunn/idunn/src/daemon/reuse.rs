@@ -6,21 +6,19 @@
 use super::shared::{BoxError, Daemon};
 use crate::build::BuiltRelease;
 use crate::config::bindings::check_against_running;
-use crate::config::document::text::EnvironmentName;
 use crate::config::plan::Plan;
 use crate::release::InstalledReleases;
+use crate::release::secrets::{self, Secrets};
+use crate::state::restore_point::Records;
 use crate::util::atomic_file::replace_file;
 use idunn_promotion::{Operation, Outcome, TargetState};
-use idunn_runtime::Digest;
-use std::collections::BTreeMap;
+use idunn_runtime::{Digest, Name};
 use std::fs;
 use std::sync::Arc;
 
 /// A file in the directory of a process (instance), with the fingerprint of the secrets that the process was started
 /// with.
 const FINGERPRINT_FILE: &str = "secrets";
-
-type Secrets = BTreeMap<EnvironmentName, Vec<u8>>;
 
 impl Daemon {
     /// Returns the release that a rollback from `current` should restore: the last other one that was deployed.
@@ -50,15 +48,19 @@ impl Daemon {
             .find(|release| release != current && self.release_store.get(&state.target, release).is_ok_and(differs)))
     }
 
-    /// Returns the release that served before the current one, if it is intact and uses the same state.
-    pub(super) fn rollback_release(&self, state: &TargetState) -> Result<Arc<BuiltRelease>, BoxError> {
+    /// Returns the release for the rollback `id`, if it is intact and uses the same state. That is the release that
+    /// served before the current one, unless a restore has selected another.
+    pub(super) fn rollback_release(&self, state: &TargetState, id: &Name) -> Result<Arc<BuiltRelease>, BoxError> {
         let rollback_error =
             |cause: &str| format!("cannot roll back: {cause}; revert the commit and run `idunn up {}`", state.target);
         let current =
             self.release_store.get(&state.target, &state.current().ok_or("no service is admitted")?.release().id())?;
-        let previous = self
-            .previous_release(state, &current.release)?
-            .ok_or_else(|| rollback_error("the history has no earlier release"))?;
+        let previous = match Records::of(&self.options.paths, &state.target).selected_release(id)? {
+            Some(release) => release,
+            None => self
+                .previous_release(state, &current.release)?
+                .ok_or_else(|| rollback_error("the history has no earlier release"))?,
+        };
         let is_intact = |built: &Arc<BuiltRelease>| {
             InstalledReleases::open(built.plan.binding().release_root().as_path())
                 .is_ok_and(|root| root.verify(&built.release).is_ok())
@@ -88,14 +90,14 @@ impl Daemon {
             )
             .into());
         }
-        read_secrets(&previous.plan)?;
+        secrets::read(&previous.plan)?;
         check_against_running(previous.plan.binding(), &self.state_store, &self.release_store)?;
         Ok(previous)
     }
 
     /// Reads the secrets for a new instance and records their fingerprint.
     pub(super) fn load_secrets(&self, plan: &Plan, instance: &Digest) -> Result<Secrets, BoxError> {
-        let secrets = read_secrets(plan)?;
+        let secrets = secrets::read(plan)?;
         let file = self.options.paths.instance(plan.target(), instance).join(FINGERPRINT_FILE);
         replace_file(&file, 0o600, fingerprint(&secrets).as_bytes())?;
         Ok(secrets)
@@ -107,19 +109,10 @@ impl Daemon {
             let current = state.serving()?;
             let built = self.release_store.get(&state.target, &current.release().id()).ok()?;
             let file = self.options.paths.instance(&state.target, &current.backend().instance).join(FINGERPRINT_FILE);
-            Some(fs::read(file).ok()? != fingerprint(&read_secrets(&built.plan).ok()?).as_bytes())
+            Some(fs::read(file).ok()? != fingerprint(&secrets::read(&built.plan).ok()?).as_bytes())
         };
         compare().unwrap_or(false)
     }
-}
-
-fn read_secrets(plan: &Plan) -> Result<Secrets, String> {
-    let mut secrets = Secrets::new();
-    for (name, path) in plan.secret_files() {
-        let secret = fs::read(path.as_path()).map_err(|error| format!("the secret {name} in {path}: {error}"))?;
-        secrets.insert(name, secret);
-    }
-    Ok(secrets)
 }
 
 /// Hashes all secrets together. The service's random signing key is among them, so the fingerprint cannot be used to

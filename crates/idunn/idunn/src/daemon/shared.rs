@@ -19,6 +19,7 @@ use crate::release::InstalledReleases;
 use crate::release::instance;
 use crate::route::firewall::Firewall;
 use crate::source;
+use crate::store::failures::Cause;
 use crate::store::{self, History, Incidents, StateStore};
 use idunn_promotion::{TargetState, Time, UnmetDependency};
 use idunn_runtime::{Digest, IdentityBundle, Issuer, LeaseFile, Name, Role, SigningKey, Startup};
@@ -51,6 +52,10 @@ pub(super) struct Daemon {
     pub(super) incidents: Incidents,
     /// Wakes the incident notifier.
     pub(super) notifier_signal: Signal,
+    /// Wakes the monitor of running services.
+    pub(super) monitor_signal: Signal,
+    /// Wake the thread of each target.
+    pub(super) target_signals: parking_lot::Mutex<BTreeMap<Name, Arc<Signal>>>,
     pub(super) counters: Counters,
 }
 
@@ -87,6 +92,8 @@ impl Daemon {
         Ok(Self {
             incidents: Incidents::new(&paths.state, options.retain_history),
             notifier_signal: Signal::new()?,
+            monitor_signal: Signal::new()?,
+            target_signals: parking_lot::Mutex::default(),
             counters: Counters::default(),
             registry_file: super::registry::open(&registry_path, Issuer { public_key: signing_key.public_key() })?,
             prober: Prober::default(),
@@ -153,6 +160,22 @@ impl Daemon {
         }
         instances.sort_by_key(|(instance, _)| *instance);
         Ok(instances)
+    }
+
+    /// Opens an incident and notifies the operator, unless the target has an open one with this cause.
+    pub(super) fn open_incident(&self, target: &Name, cause: Cause, text: String) -> Result<(), BoxError> {
+        if self.incidents.open_failure(target, cause, text, now()?)? {
+            self.notifier_signal.wake();
+        }
+        Ok(())
+    }
+
+    /// Closes the target's incidents whose cause `is_resolved`, and notifies the operator.
+    pub(super) fn close_incidents(&self, target: &Name, is_resolved: impl Fn(&Cause) -> bool) -> Result<(), BoxError> {
+        if self.incidents.close_failures(target, is_resolved, now()?)? {
+            self.notifier_signal.wake();
+        }
+        Ok(())
     }
 
     /// Reads the service discovery registry.

@@ -8,14 +8,16 @@ use super::signal::Signal;
 use crate::build::BuiltRelease;
 use crate::config::binding::SnapshotPolicy;
 use crate::state::restore_point::{Records, Request, RestorePoint};
-use crate::state::snapshots::{Kind, Snapshots, check_restorable, must_be_down};
-use crate::state::{Mirror, access};
+use crate::state::snapshots::{Kind, Snapshots, Source, check_restorable, must_be_down};
+use crate::state::{Mirror, access, database};
 use crate::system::command::CancelToken;
 use crate::workload::Observed;
 use crate::workload::supervisor::StateCopy;
 use idunn_promotion::handover::{Action, Handover, Snapshot};
 use idunn_promotion::{Operation, Phase, TargetState, Transaction};
 use idunn_runtime::Digest;
+use std::io;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
@@ -66,6 +68,7 @@ impl Snapshotter {
                 None => Snapshot::Pending,
                 Some(_) if own_point.is_some_and(|point| point.state_is_ready) => Snapshot::Done,
                 Some(StateCopy::Failed(reason)) if records.request(&tx.id)?.is_some() => Snapshot::Failed(reason),
+                Some(StateCopy::Failed(reason)) if daemon.initial_dump(state)?.is_some() => Snapshot::Failed(reason),
                 Some(StateCopy::Failed(reason)) if daemon.requires_snapshot(state, tx)? => Snapshot::Failed(format!(
                     "no snapshot was taken: {reason}; fix that, set another `backup.directory`, or set \
                      `backup.before_deployment = false` to deploy without one"
@@ -92,7 +95,7 @@ impl Snapshotter {
             (Action::ClearRestorePoint, _) => records.clear_restore_point()?,
             (Action::Restore, _) => {
                 daemon.stop_readers(state, &records)?;
-                records.restore()?;
+                records.restore(&daemon.drivers, &daemon.release_store)?;
                 tracing::info!(target = %state.target, elapsed = ?started.elapsed(), "restored the snapshot");
             }
             (Action::CopyAhead, Some(tx)) => self.copy = Some(start_copy(daemon, signal, state, tx)?),
@@ -178,12 +181,41 @@ impl Daemon {
         let Some(release) = tx.release().filter(|release| release.policy().needs_lease() && tx.is_reversible()) else {
             return Ok(false);
         };
-        if Records::of(&self.options.paths, &state.target).request(&tx.id)?.is_some() {
+        if Records::of(&self.options.paths, &state.target).request(&tx.id)?.is_some()
+            || self.initial_dump(state)?.is_some()
+        {
             return Ok(true);
         }
         let built = self.release_store.get(&state.target, &release.id())?;
         let policy = built.plan.binding().snapshot_policy(built.plan.recipe());
         Ok(policy != SnapshotPolicy::Off && !self.migrates(state, tx)?)
+    }
+
+    /// Checks that a release can use the state that was restored before the target's first deployment.
+    pub(super) fn check_initial_restore(&self, state: &TargetState, built: &BuiltRelease) -> Result<(), BoxError> {
+        let target = &state.target;
+        if state.current().is_some() {
+            return Ok(());
+        }
+        let Some(restore) = Records::of(&self.options.paths, target).initial_restore()? else { return Ok(()) };
+        if !restore.is_complete {
+            return Err(format!("`idunn restore {target}` has not finished: wait for it, or run it again").into());
+        }
+        if restore.has_dump && built.plan.recipe().database_commands().is_none() {
+            return Err(
+                "the restored backup has a database dump: set `program.external_database.load` in the recipe".into()
+            );
+        }
+        Ok(())
+    }
+
+    /// Returns the database dump that the target's first deployment must load.
+    fn initial_dump(&self, state: &TargetState) -> io::Result<Option<PathBuf>> {
+        if state.current().is_some() {
+            return Ok(None);
+        }
+        let records = Records::of(&self.options.paths, &state.target);
+        Ok(records.initial_restore()?.filter(|restore| restore.has_dump).map(|_| records.initial_dump()))
     }
 
     /// Returns whether a deployment fails without its snapshot. A restart and a rollback never do: they run a release
@@ -250,7 +282,34 @@ impl Daemon {
             Ok((mirror, result))
         };
         // The copies may have filled the disk. If they cannot be deleted now, `tidy` tries again.
-        copy().inspect_err(|_| {
+        let is_full = |error: &BoxError| {
+            error.downcast_ref::<io::Error>().is_some_and(|error| error.kind() == io::ErrorKind::StorageFull)
+        };
+        let has_trial_copy = snapshots.trial(&tx.instance).is_dir();
+        let in_progress = [snapshots.partial_files(&tx.id), snapshots.trial(&tx.instance)];
+        let measure = || snapshots.space(1 + u64::from(has_trial_copy), &in_progress);
+        let mut result = copy();
+        // A restart or a rollback continues without a snapshot, and must not delete the one from before a migration.
+        if result.as_ref().is_err_and(is_full)
+            && self.requires_snapshot(state, tx)?
+            // Deleting a snapshot that shares its blocks frees little space.
+            && !matches!(snapshots.uses_reflinks(), Ok(true))
+            && let Ok(space) = measure()
+            && space.is_enough()
+        {
+            let deleted = snapshots.reclaim(&space)?;
+            if !deleted.is_empty() {
+                tracing::warn!(target = %state.target, "deleted the snapshots {deleted:?} for their space");
+                Records::of(&self.options.paths, &state.target).set_reclaimed_snapshots(&tx.id, &deleted)?;
+            }
+            result = copy();
+        }
+        if result.as_ref().is_err_and(is_full)
+            && let Ok(space) = measure()
+        {
+            result = Err(format!("the disk is too full: {space}").into());
+        }
+        result.inspect_err(|_| {
             let _ = snapshots.abandon(&tx.id);
             let _ = crate::release::remove(&snapshots.trial(&tx.instance));
         })
@@ -277,20 +336,30 @@ impl Daemon {
     fn take_snapshot(&self, state: &TargetState, tx: &Transaction, mirror: Option<Mirror>) -> Result<(), BoxError> {
         let (built, records) = (self.release_of(state, &tx.instance)?, Records::of(&self.options.paths, &state.target));
         let (snapshots, request) = (Snapshots::of(built.plan.binding()), records.request(&tx.id)?);
+        let current = state
+            .current()
+            .map(|current| self.release_store.get(&state.target, &current.release().id()))
+            .transpose()?;
+        // A restore may return to a release from before the recipe had commands for its database.
+        let restoring_from = if request.is_some() { current.as_ref() } else { None };
+        let database_release =
+            [&built].into_iter().chain(restoring_from).find(|built| built.plan.recipe().database_commands().is_some());
         if !snapshots.files(&tx.id).try_exists()? {
             let kind = match request {
                 None => Kind::Deployment,
                 Some(Request::Backup) => Kind::Backup,
                 Some(Request::Restore(_)) => Kind::Replaced,
             };
-            let current = state.current().map(|current| current.release().id());
-            let summary = current.and_then(|release| self.release_store.summary(&state.target, &release).ok());
             let mirror = mirror.map_or_else(|| snapshots.begin(&tx.id), Ok)?;
-            let changes_commit = summary.as_ref().is_some_and(|summary| summary.revision != built.commit().revision);
+            let changes_commit =
+                current.as_ref().is_some_and(|current| current.commit().revision != built.commit().revision);
             if changes_commit && tx.kind != Operation::Rollback {
                 snapshots.mark_upgrade(&tx.id)?;
             }
-            snapshots.finish(mirror, &tx.id, kind, summary.map(|summary| summary.revision.to_string()))?;
+            if let Some(built) = database_release {
+                database::dump(&self.drivers, built, &snapshots.partial_dump(&tx.id))?;
+            }
+            snapshots.finish(mirror, &tx.id, kind, current.as_deref())?;
             super::failpoints::crash_point("snapshot");
         }
         let point = |state_is_ready| RestorePoint {
@@ -298,11 +367,19 @@ impl Daemon {
             snapshot: snapshots.files(&tx.id),
             state_root: snapshots.state_root().to_owned(),
             state_is_ready,
+            database_release: database_release.map(|built| built.release),
         };
-        if let Some(Request::Restore(source)) = request {
+        let mut dump = self.initial_dump(state)?;
+        if let Some(Request::Restore(files)) = &request {
+            dump = Source::open(files)?.dump;
             records.set_restore_point(&point(false))?;
-            snapshots.replace_state(&source)?;
+            snapshots.replace_state(files)?;
             super::failpoints::crash_point("replaced");
+        }
+        if let Some((dump, built)) = dump.zip(database_release) {
+            records.set_restore_point(&point(false))?;
+            database::load(&self.drivers, built, &dump)?;
+            super::failpoints::crash_point("loaded");
         }
         Ok(records.set_restore_point(&point(true))?)
     }

@@ -28,7 +28,15 @@ impl Daemon {
         let deployment = state.deployment.as_ref().filter(|tx| tx.instance == *instance);
         let Some(tx) = deployment else { return Ok(Start::default()) };
         if let Some(request) = Records::of(&self.options.paths, &state.target).request(&tx.id)? {
-            return Ok(Start { sends_request: matches!(request, Request::Restore(_)), ..Start::default() });
+            // The restored files may be from before a migration, so a restore runs `before_release`.
+            let is_restore = matches!(request, Request::Restore(_));
+            let holds_program = self.holds_program(state, tx)?;
+            return Ok(Start {
+                is_deployment: is_restore,
+                sends_request: is_restore,
+                holds_program,
+                ..Start::default()
+            });
         }
         // After a crash with the lease there is no old process to protect, and a trial would only prolong the outage.
         let has_trial = has_trial_run(&built.plan) && tx.is_reversible();
@@ -52,7 +60,7 @@ impl Daemon {
         let Some(release) = tx.release().filter(|release| release.policy().needs_lease()) else { return Ok(false) };
         Ok(!release.policy().has_route()
             && self.release_store.get(&state.target, &release.id())?.plan.recipe().has_step_before_release()
-            && Records::of(&self.options.paths, &state.target).request(&tx.id)?.is_none())
+            && !matches!(Records::of(&self.options.paths, &state.target).request(&tx.id)?, Some(Request::Backup)))
     }
 
     /// Lets a held program start once there is no restore point. Returns whether `before_release` may still be running.

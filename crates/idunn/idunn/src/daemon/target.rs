@@ -18,8 +18,8 @@ use crate::state::restore_point::Records;
 use crate::store::HistoryEntry;
 use idunn_promotion::handover::{Decision, decide, report_failure};
 use idunn_promotion::{
-    Attempts, BuildProgress, Effect, Observed, Outcome, Preflight, ProbeResult, Step, TargetState, Time, Versioned,
-    WaitReason,
+    Attempts, BuildProgress, Effect, Observed, Outcome, Phase, Preflight, ProbeResult, Step, TargetState, Time,
+    Versioned, WaitReason,
 };
 use idunn_runtime::Name;
 use std::sync::mpsc::{Receiver, TryRecvError, channel};
@@ -193,7 +193,13 @@ impl Reconciler {
             finished = true;
             let entry = HistoryEntry { target: self.name.clone(), ended: now()?, transaction: tx.clone() };
             self.daemon.history.add(&entry)?;
-            Records::of(&self.daemon.options.paths, &self.name).remove_request(&tx.id)?;
+            Records::of(&self.daemon.options.paths, &self.name).finish_request(&tx.id)?;
+        }
+        let was_complete = |id: &Name| old_state.transactions().any(|tx| tx.id == *id && tx.phase == Phase::Complete);
+        for tx in new_state.transactions().filter(|tx| tx.phase == Phase::Complete && !was_complete(&tx.id)) {
+            if let Err(error) = self.daemon.record_outcome(old_state, tx) {
+                tracing::warn!(target = %self.name, "cannot update the incidents: {}", runtime::error_chain(&*error));
+            }
         }
         super::failpoints::crash_point("write");
         if !self.daemon.state_store.replace(Some(old_state), new_state)? {

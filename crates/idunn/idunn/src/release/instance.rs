@@ -55,6 +55,7 @@ fn rollout_policy(plan: &Plan) -> Result<RolloutPolicy, String> {
     let port_count = service_route.map(|route| route.private_port_end - route.private_port_start + 1);
     let seconds = |seconds: u32| Duration::from_secs(seconds.into());
     let deadlines = &binding.deadlines;
+    let worker_stop_time = plan.recipe().worker_stop_time();
     Ok(RolloutPolicy {
         // The kind of target.
         product: if is_static_site { TargetType::Site } else { TargetType::Service },
@@ -76,9 +77,9 @@ fn rollout_policy(plan: &Plan) -> Result<RolloutPolicy, String> {
             // For the new process to answer its first health probe.
             warming: seconds(deadlines.warming),
             // For the old process to release the write lease.
-            letting_go: seconds(deadlines.letting_go),
+            letting_go: seconds(deadlines.letting_go) + worker_stop_time,
             // For revoking write access from all processes.
-            fencing: seconds(deadlines.fencing),
+            fencing: seconds(deadlines.fencing) + worker_stop_time,
             ready: seconds(deadlines.ready),
             routing: seconds(deadlines.routing),
             aborting: seconds(deadlines.aborting),

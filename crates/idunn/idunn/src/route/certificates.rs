@@ -5,7 +5,7 @@
 //! it.
 
 use crate::config::binding::Binding;
-use crate::config::binding::web::Acme;
+use crate::config::binding::web::{Acme, PublicName};
 use crate::config::document::{Document, read_bounded};
 use crate::system::paths::Paths;
 use crate::util::atomic_file::replace_file;
@@ -57,16 +57,16 @@ impl Attempt {
 }
 
 impl ManagedCertificate {
-    /// Returns the certificate of a binding with `route.acme`.
-    pub(crate) fn of(paths: &Paths, binding: &Document<Binding>) -> Option<Self> {
-        let (_, name, _) = binding.route.as_ref()?.public_url.as_ref()?.parts();
-        let authority = binding.acme()?;
-        Some(Self {
-            name: name.trim_end_matches('.').to_ascii_lowercase(),
+    /// Returns the certificates of a binding with `route.acme`, in the order of its public names.
+    pub(crate) fn all_of(paths: &Paths, binding: &Document<Binding>) -> Vec<Self> {
+        let Some(authority) = binding.acme() else { return Vec::new() };
+        let certificate = |public: PublicName| Self {
+            name: public.name,
             directory: paths.state.join("certificates").join(&Digest::of(authority.directory.as_str()).hex()[..16]),
             challenges: paths.state.join("acme-challenges"),
-            authority,
-        })
+            authority: authority.clone(),
+        };
+        binding.public_names().into_iter().map(certificate).collect()
     }
 
     /// Returns the PEM file with the chain and its key.

@@ -3,10 +3,13 @@
 //! While a target has a restore point, no client has seen a write made since its snapshot. A request turns the
 //! deployment with the same ID into a backup or a restore.
 
-use super::Mirror;
+use super::snapshots::Source;
+use super::{Mirror, database};
+use crate::daemon::Drivers;
+use crate::store::ReleaseStore;
 use crate::system::paths::Paths;
 use crate::util::atomic_file::replace_file;
-use idunn_runtime::Name;
+use idunn_runtime::{Digest, Name};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::fs::{self, DirBuilder};
@@ -19,6 +22,15 @@ const RESTORE_POINT_FILE: &str = "restore-point.json";
 const RESTORED_FILE: &str = "restored.json";
 /// The last deployment whose snapshot failed, and the reason.
 const SNAPSHOT_FAILURE_FILE: &str = "snapshot-failure.json";
+/// The requests of the latest finished deployments, for the history.
+const FINISHED_REQUESTS_FILE: &str = "finished-requests.json";
+const MAX_FINISHED_REQUESTS: usize = 16;
+/// The last deployment that deleted snapshots for their space, and those snapshots.
+const RECLAIMED_FILE: &str = "reclaimed.json";
+/// The last backup for which `backup.command` succeeded.
+const COPIED_BACKUP_FILE: &str = "copied-backup.json";
+const INITIAL_RESTORE_FILE: &str = "initial-restore.json";
+const INITIAL_DUMP_FILE: &str = "initial-database";
 
 /// The snapshot to which the state returns unless a deployment gets as far as serving.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -29,6 +41,18 @@ pub(crate) struct RestorePoint {
     pub(crate) state_root: PathBuf,
     /// False while a requested restore is still replacing the state.
     pub(crate) state_is_ready: bool,
+    /// The release whose commands dumped an external database into the snapshot, and load it again.
+    #[serde(default)]
+    pub(crate) database_release: Option<Digest>,
+}
+
+/// A restore that preceded the target's first deployment. That deployment checks it and loads its database dump.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) struct InitialRestore {
+    /// False while the files are being copied.
+    pub(crate) is_complete: bool,
+    /// Whether there is a dump at [`Records::initial_dump`].
+    pub(crate) has_dump: bool,
 }
 
 /// The purpose of a deployment that an operator started for the sake of the state.
@@ -42,11 +66,14 @@ pub(crate) enum Request {
 }
 
 /// The records of one target.
-pub(crate) struct Records(PathBuf);
+pub(crate) struct Records {
+    directory: PathBuf,
+    target: Name,
+}
 
 impl Records {
     pub(crate) fn of(paths: &Paths, target: &Name) -> Self {
-        Self(paths.state.join("snapshots").join(target.as_str()))
+        Self { directory: paths.state.join("snapshots").join(target.as_str()), target: target.clone() }
     }
 
     pub(crate) fn restore_point(&self) -> io::Result<Option<RestorePoint>> {
@@ -59,29 +86,37 @@ impl Records {
 
     /// Durably gives up the option of returning to the snapshot.
     pub(crate) fn clear_restore_point(&self) -> io::Result<()> {
-        let path = self.0.join(RESTORE_POINT_FILE);
+        let path = self.directory.join(RESTORE_POINT_FILE);
         durable_files::remove_if_exists(&path)?;
         durable_files::sync_parent(&path)
     }
 
-    /// Returns the state to the restore point, if there is one, and clears it. No process may be able to write the state.
-    pub(crate) fn restore(&self) -> io::Result<()> {
+    /// Returns the state and a dumped database to the restore point, if there is one, and clears it. No process may be
+    /// able to write the state.
+    pub(crate) fn restore(&self, drivers: &Drivers, releases: &ReleaseStore) -> io::Result<()> {
         let Some(point) = self.restore_point()? else { return Ok(()) };
-        let path = self.0.join(RESTORE_POINT_FILE);
+        let path = self.directory.join(RESTORE_POINT_FILE);
         let mut mirror = Mirror::new(&point.snapshot, &point.state_root).using_disk_reserve();
         // The failed release may have filled the disk.
         if let Err(error) = super::snapshots::prepare_undo(&point.snapshot) {
             tracing::warn!("cannot delete the temporary copies of {}: {error}", point.deployment);
         }
         mirror.free_space();
-        mirror.update().and_then(|_| mirror.flush()).map_err(|error| {
+        let load_database = || {
+            let Some(release) = &point.database_release else { return Ok(()) };
+            let built = releases.get(&self.target, release).map_err(io::Error::other)?;
+            let dump =
+                Source::open(&point.snapshot)?.dump.ok_or_else(|| io::Error::other("its database dump is missing"))?;
+            database::load(drivers, &built, &dump)
+        };
+        mirror.update().and_then(|_| mirror.flush()).and_then(|()| load_database()).map_err(|error| {
             let (id, path) = (&point.deployment, path.display());
             let fix = format!(
                 "no process may write until that succeeds, or until you delete {path} to keep the state as it is"
             );
             io::Error::new(error.kind(), format!("cannot undo the writes of {id}: {error}; {fix}"))
         })?;
-        durable_files::rename(&path, &self.0.join(RESTORED_FILE))
+        durable_files::rename(&path, &self.directory.join(RESTORED_FILE))
     }
 
     /// Returns whether the writes of a failed deployment were undone.
@@ -108,12 +143,76 @@ impl Records {
         self.write(&request_file(id), request)
     }
 
+    /// Returns the release that a rollback must deploy instead of the previous one.
+    pub(crate) fn selected_release(&self, id: &Name) -> io::Result<Option<Digest>> {
+        self.read(&release_file(id))
+    }
+
+    /// Selects the release of a rollback. Must be called before it is queued.
+    pub(crate) fn select_release(&self, id: &Name, release: &Digest) -> io::Result<()> {
+        self.write(&release_file(id), release)
+    }
+
     pub(crate) fn remove_request(&self, id: &Name) -> io::Result<()> {
-        durable_files::remove_if_exists(&self.0.join(request_file(id)))
+        durable_files::remove_if_exists(&self.directory.join(release_file(id)))?;
+        durable_files::remove_if_exists(&self.directory.join(request_file(id)))
+    }
+
+    /// Moves the request of a deployment that has left the target's state to the finished ones.
+    pub(crate) fn finish_request(&self, id: &Name) -> io::Result<()> {
+        if let Some(request) = self.request(id)? {
+            // The list only labels the history, so an unreadable one must not block the target.
+            let mut finished = self.finished_requests().unwrap_or_default();
+            finished.insert(0, (id.clone(), request));
+            finished.truncate(MAX_FINISHED_REQUESTS);
+            self.write(FINISHED_REQUESTS_FILE, &finished)?;
+        }
+        self.remove_request(id)
+    }
+
+    /// Returns the latest finished requests, newest first.
+    pub(crate) fn finished_requests(&self) -> io::Result<Vec<(Name, Request)>> {
+        Ok(self.read(FINISHED_REQUESTS_FILE)?.unwrap_or_default())
+    }
+
+    /// Returns the snapshots that a deployment deleted for their space, if it was the last to do so.
+    pub(crate) fn reclaimed_snapshots(&self, id: &Name) -> Option<Vec<Name>> {
+        let (deployment, snapshots): (Name, Vec<Name>) = self.read(RECLAIMED_FILE).ok()??;
+        (deployment == *id).then_some(snapshots)
+    }
+
+    pub(crate) fn set_reclaimed_snapshots(&self, id: &Name, snapshots: &[Name]) -> io::Result<()> {
+        self.write(RECLAIMED_FILE, &(id, snapshots))
+    }
+
+    pub(crate) fn copied_backup(&self) -> io::Result<Option<Name>> {
+        self.read(COPIED_BACKUP_FILE)
+    }
+
+    pub(crate) fn set_copied_backup(&self, id: &Name) -> io::Result<()> {
+        self.write(COPIED_BACKUP_FILE, id)
+    }
+
+    pub(crate) fn initial_restore(&self) -> io::Result<Option<InitialRestore>> {
+        self.read(INITIAL_RESTORE_FILE)
+    }
+
+    pub(crate) fn set_initial_restore(&self, restore: InitialRestore) -> io::Result<()> {
+        self.write(INITIAL_RESTORE_FILE, &restore)
+    }
+
+    /// Returns the path of the dump that the first deployment loads.
+    pub(crate) fn initial_dump(&self) -> PathBuf {
+        self.directory.join(INITIAL_DUMP_FILE)
+    }
+
+    pub(crate) fn clear_initial_restore(&self) -> io::Result<()> {
+        durable_files::remove_if_exists(&self.directory.join(INITIAL_RESTORE_FILE))?;
+        durable_files::remove_if_exists(&self.initial_dump())
     }
 
     fn read<T: DeserializeOwned>(&self, name: &str) -> io::Result<Option<T>> {
-        let path = self.0.join(name);
+        let path = self.directory.join(name);
         let read = || {
             let text = durable_files::ignore_not_found(fs::read(&path))?;
             Ok(text.map(|text| serde_json::from_slice(&text)).transpose()?)
@@ -124,14 +223,18 @@ impl Records {
     }
 
     fn write(&self, name: &str, value: &impl Serialize) -> io::Result<()> {
-        if !self.0.exists() {
-            DirBuilder::new().recursive(true).mode(0o700).create(&self.0)?;
-            self.0.ancestors().take(2).try_for_each(durable_files::sync_parent)?;
+        if !self.directory.exists() {
+            DirBuilder::new().recursive(true).mode(0o700).create(&self.directory)?;
+            self.directory.ancestors().take(2).try_for_each(durable_files::sync_parent)?;
         }
-        replace_file(&self.0.join(name), 0o600, &serde_json::to_vec(value)?)
+        replace_file(&self.directory.join(name), 0o600, &serde_json::to_vec(value)?)
     }
 }
 
 fn request_file(id: &Name) -> String {
     format!("request-{id}.json")
+}
+
+fn release_file(id: &Name) -> String {
+    format!("release-{id}.json")
 }

@@ -1,11 +1,15 @@
 //! The stored snapshots of a service's state.
 //!
-//! Each is a directory, named after the deployment that took it, with a description and the files in `state`. It gets
-//! that name only once it is complete and durable. Directories whose names begin with a dot are temporary.
+//! Each is a directory, named after the deployment that took it, with a description, the files in `state`, and possibly
+//! the dump of an external database. It gets that name only once it is complete and durable. Directories whose names begin
+//! with a dot are temporary.
+
+mod space;
 
 use super::Mirror;
 use super::migration::GenerationMarker;
 use super::mirror::open_directory;
+use crate::build::BuiltRelease;
 use crate::config::binding::Binding;
 use crate::config::document::Document;
 use crate::config::plan::Plan;
@@ -20,6 +24,7 @@ use std::path::{Path, PathBuf};
 
 const DESCRIPTION_FILE: &str = "snapshot.json";
 const FILES_DIRECTORY: &str = "state";
+const DUMP_FILE: &str = "database";
 /// An empty file in the snapshot of a deployment that introduced a new commit and was not undone.
 const UPGRADE_FILE: &str = "upgrade";
 const PARTIAL_PREFIX: &str = ".partial-";
@@ -46,6 +51,48 @@ pub(crate) struct Description {
     pub(crate) unix_millis: u64,
     /// The commit of the release that last used this state.
     pub(crate) commit: Option<String>,
+    /// That release. Snapshots from earlier versions of Idunn have only its commit.
+    #[serde(default)]
+    pub(crate) release: Option<Digest>,
+}
+
+/// The data that a restore reads: a snapshot, a copy of one, or a plain directory.
+#[derive(Clone, Debug)]
+pub(crate) struct Source {
+    /// The directory with the files of the state.
+    pub(crate) files: PathBuf,
+    /// The dump of an external database.
+    pub(crate) dump: Option<PathBuf>,
+    /// `None` for a plain directory.
+    pub(crate) description: Option<Description>,
+}
+
+impl Source {
+    /// Opens the directory of a snapshot, its subdirectory `state`, or any other directory of files.
+    pub(crate) fn open(path: &Path) -> io::Result<Self> {
+        let with_path = |path: &Path, error: io::Error| {
+            io::Error::new(error.kind(), format!("cannot open {}: {error}", path.display()))
+        };
+        let path = path.canonicalize().map_err(|error| with_path(path, error))?;
+        let is_snapshot = |path: &&Path| path.join(DESCRIPTION_FILE).is_file() && path.join(FILES_DIRECTORY).is_dir();
+        // The parent comes first, because a service can create any file in its state.
+        let parent = if path.ends_with(FILES_DIRECTORY) { path.parent() } else { None };
+        let Some(snapshot) = parent.into_iter().chain([path.as_path()]).find(is_snapshot) else {
+            return Ok(Self { files: path, dump: None, description: None });
+        };
+        let description_file = snapshot.join(DESCRIPTION_FILE);
+        let description = crate::config::document::read_bounded(&description_file)
+            .and_then(|text| Ok(serde_json::from_slice(&text)?))
+            .map_err(|error| with_path(&description_file, error))?;
+        let dump = snapshot.join(DUMP_FILE);
+        let has_dump =
+            durable_files::ignore_not_found(dump.symlink_metadata())?.is_some_and(|metadata| metadata.is_file());
+        Ok(Self {
+            files: snapshot.join(FILES_DIRECTORY),
+            dump: has_dump.then_some(dump),
+            description: Some(description),
+        })
+    }
 }
 
 /// The snapshots of one state directory.
@@ -70,9 +117,19 @@ impl Snapshots {
         &self.state_root
     }
 
+    /// Returns the directory of a snapshot.
+    pub(crate) fn directory(&self, id: &Name) -> PathBuf {
+        self.root.join(id.as_str())
+    }
+
     /// Returns the directory with the files of a snapshot.
     pub(crate) fn files(&self, id: &Name) -> PathBuf {
-        self.root.join(id.as_str()).join(FILES_DIRECTORY)
+        self.directory(id).join(FILES_DIRECTORY)
+    }
+
+    /// Returns the file for the database dump of an incomplete snapshot.
+    pub(crate) fn partial_dump(&self, id: &Name) -> PathBuf {
+        self.partial(id).join(DUMP_FILE)
     }
 
     /// Returns the state directory of an instance's trial run.
@@ -137,11 +194,24 @@ impl Snapshots {
         fs::File::create(self.partial(id).join(UPGRADE_FILE)).map(drop)
     }
 
-    /// Copies the last changes and stores the snapshot. No process may be able to write the state.
-    pub(crate) fn finish(&self, mut mirror: Mirror, id: &Name, kind: Kind, commit: Option<String>) -> io::Result<()> {
+    /// Copies the last changes and stores the snapshot. No process may be able to write the state. `last_user` is
+    /// the release that last used it.
+    pub(crate) fn finish(
+        &self,
+        mut mirror: Mirror,
+        id: &Name,
+        kind: Kind,
+        last_user: Option<&BuiltRelease>,
+    ) -> io::Result<()> {
         mirror.update()?;
         mirror.flush()?;
-        let description = Description { id: id.clone(), kind, unix_millis: unix_millis(), commit };
+        let description = Description {
+            id: id.clone(),
+            kind,
+            unix_millis: unix_millis(),
+            commit: last_user.map(|built| built.commit().revision.to_string()),
+            release: last_user.map(|built| built.release),
+        };
         replace_file(&self.partial(id).join(DESCRIPTION_FILE), 0o600, &serde_json::to_vec(&description)?)?;
         durable_files::rename(&self.partial(id), &self.root.join(id.as_str()))
     }
@@ -162,6 +232,15 @@ impl Snapshots {
         Ok(snapshots)
     }
 
+    pub(crate) fn newest_backup(&self) -> io::Result<Option<Description>> {
+        Ok(self.list()?.into_iter().rfind(|snapshot| snapshot.kind == Kind::Backup))
+    }
+
+    /// Returns whether a snapshot precedes a new commit.
+    fn is_upgrade(&self, id: &Name) -> bool {
+        self.directory(id).join(UPGRADE_FILE).exists()
+    }
+
     /// Takes a snapshot off the list, and returns the directory that the caller then deletes.
     pub(crate) fn unlist(&self, id: &Name) -> io::Result<PathBuf> {
         let removed = self.root.join(format!("{REMOVED_PREFIX}{id}"));
@@ -179,12 +258,16 @@ impl Snapshots {
             let newest_first =
                 snapshots.iter().rev().filter(|snapshot| snapshot.kind == kind).map(|snapshot| &snapshot.id);
             // Restarts, rollbacks and failed deployments must not displace the state from before a migration.
-            let is_upgrade = |id: &&Name| self.root.join(id.as_str()).join(UPGRADE_FILE).exists();
-            let upgrades: Vec<&Name> = newest_first.clone().filter(is_upgrade).take(retained as usize).collect();
+            let upgrades: Vec<&Name> =
+                newest_first.clone().filter(|id| self.is_upgrade(id)).take(retained as usize).collect();
             for expired in newest_first.skip(retained as usize).filter(|id| !upgrades.contains(id)) {
                 self.unlist(expired)?;
             }
         }
+        self.temporary_directories()
+    }
+
+    fn temporary_directories(&self) -> io::Result<Vec<PathBuf>> {
         let is_temporary = |name: &String| {
             [PARTIAL_PREFIX, TRIAL_PREFIX, REMOVED_PREFIX].iter().any(|prefix| name.starts_with(prefix))
         };
@@ -230,22 +313,59 @@ pub(crate) fn must_be_down(target: &Name) -> String {
 
 /// Checks that the release of `plan` can use the files in `source` as its state.
 pub(crate) fn check_restorable(source: &Path, plan: &Plan) -> io::Result<()> {
-    let reject = |cause: String| Err(io::Error::other(format!("cannot restore {}: {cause}", source.display())));
-    let state_root = plan.binding().state_root().as_path().canonicalize()?;
+    check_location(source, plan.binding())?;
+    check_generation(source, plan).map_err(|error| cannot_restore(source, &error.to_string()))
+}
+
+/// Checks that `source` is a directory apart from the state.
+pub(crate) fn check_location(source: &Path, binding: &Binding) -> io::Result<()> {
+    let state_root = binding.state_root().as_path().canonicalize()?;
     if !source.is_dir() {
-        return reject("it is not a directory".to_owned());
+        return Err(cannot_restore(source, "it is not a directory"));
     }
     if source.starts_with(&state_root) || state_root.starts_with(source) {
-        return reject(format!("it overlaps the state in {}; move it elsewhere", state_root.display()));
+        return Err(cannot_restore(
+            source,
+            &format!("it overlaps the state in {}; move it elsewhere", state_root.display()),
+        ));
     }
-    if source.join(DESCRIPTION_FILE).is_file() && source.join(FILES_DIRECTORY).is_dir() {
-        return reject(format!("it is a whole snapshot; name its subdirectory `{FILES_DIRECTORY}`"));
-    }
+    Ok(())
+}
+
+/// Checks that the files in `directory` are not marked with another state generation than that of `plan`.
+fn check_generation(directory: &Path, plan: &Plan) -> io::Result<()> {
     let expected = plan.recipe().state.as_ref().map(|state| &state.schema_generation);
-    match GenerationMarker::read(source)?.zip(expected) {
-        Some((marker, expected)) if marker.generation != *expected => {
-            reject(format!("it has state generation {}, but the release expects {expected}", marker.generation))
+    match GenerationMarker::read(directory)?.zip(expected) {
+        Some((GenerationMarker { generation, .. }, expected)) if generation != *expected => {
+            Err(io::Error::other(format!("it has state generation {generation}, but the release expects {expected}")))
         }
         _ => Ok(()),
+    }
+}
+
+fn cannot_restore(source: &Path, cause: &str) -> io::Error {
+    io::Error::other(format!("cannot restore {}: {cause}", source.display()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_released_snapshot_opens_from_both_of_its_directories() {
+        let directory = test_support::tempdir();
+        let snapshot = directory.path().canonicalize().unwrap();
+        fs::create_dir_all(snapshot.join("state/state")).unwrap();
+        let description = r#"{"id":"app-1","kind":"backup","unix_millis":1,"commit":"abc"}"#;
+        fs::write(snapshot.join(DESCRIPTION_FILE), description).unwrap();
+        // These files belong to the service, and do not make its state a snapshot.
+        fs::write(snapshot.join("state").join(DESCRIPTION_FILE), "").unwrap();
+        fs::write(snapshot.join("state").join(DUMP_FILE), "").unwrap();
+        for path in [snapshot.clone(), snapshot.join("state")] {
+            let source = Source::open(&path).unwrap();
+            assert_eq!((source.files, source.dump), (snapshot.join("state"), None));
+            let description = source.description.unwrap();
+            assert_eq!((description.commit.as_deref(), description.release), (Some("abc"), None));
+        }
     }
 }

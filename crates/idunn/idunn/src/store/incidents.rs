@@ -1,9 +1,10 @@
 //! A log of incidents: problems of a service (target) that need an operator's attention, such as a crash loop.
 //!
-//! The daemon copies them here from each target's state, and tracks whether a notification was sent. `idunn incidents`
-//! prints the log.
+//! The daemon copies them here from each target's state, and tracks whether a notification was sent. The log also
+//! holds the incidents of the module `failures`. `idunn incidents` prints both kinds.
 
 use super::StoreError;
+use super::failures::FailureRecord;
 use cultcache::{CommitError, File, Record};
 use idunn_promotion::{Condition, Incident, TargetState};
 use idunn_runtime::Name;
@@ -34,16 +35,6 @@ impl IncidentRecord {
         Self { target, incident, closed_at: None, told: false }
     }
 
-    /// Returns the storage key, which sorts by start time. Its strings are part of the on-disk format.
-    fn key(&self) -> String {
-        let condition = match &self.incident.condition {
-            &Condition::CrashLoop => "continuity-exhausted",
-            Condition::OperatorRequired(operation_id) => operation_id.as_str(),
-            Condition::Unresponsive => "unresponsive",
-        };
-        format!("{:020}.{}.{condition}", self.incident.opened.unix_millis, self.target)
-    }
-
     /// Describes the incident for an operator.
     #[must_use]
     pub fn text(&self) -> String {
@@ -60,6 +51,76 @@ impl IncidentRecord {
             Condition::Unresponsive => {
                 format!("{target} was unresponsive or unhealthy, and was restarted; see `idunn logs {target}`")
             }
+        }
+    }
+}
+
+/// A record of the incident log.
+pub(super) trait Logged: Record {
+    /// Returns the storage key, which sorts by start time. Its strings are part of the on-disk format.
+    fn key(&self) -> String;
+
+    /// Returns whether the incident is closed and that was notified, so that the record may be evicted.
+    fn is_finished(&self) -> bool;
+}
+
+impl Logged for IncidentRecord {
+    fn key(&self) -> String {
+        let condition = match &self.incident.condition {
+            &Condition::CrashLoop => "continuity-exhausted",
+            Condition::OperatorRequired(operation_id) => operation_id.as_str(),
+            Condition::Unresponsive => "unresponsive",
+        };
+        format!("{:020}.{}.{condition}", self.incident.opened.unix_millis, self.target)
+    }
+
+    fn is_finished(&self) -> bool {
+        self.closed_at.is_some() && self.is_notified()
+    }
+}
+
+/// An incident of either kind.
+#[derive(Clone, Debug, Serialize)]
+#[serde(untagged)]
+pub(crate) enum IncidentEntry {
+    State(IncidentRecord),
+    Failure(FailureRecord),
+}
+
+impl IncidentEntry {
+    pub(crate) fn target(&self) -> &Name {
+        match self {
+            Self::State(record) => &record.target,
+            Self::Failure(record) => &record.target,
+        }
+    }
+
+    pub(crate) fn text(&self) -> String {
+        match self {
+            Self::State(record) => record.text(),
+            Self::Failure(record) => record.text.clone(),
+        }
+    }
+
+    /// Returns a Unix time in milliseconds.
+    pub(crate) fn opened_at(&self) -> u64 {
+        match self {
+            Self::State(record) => record.incident.opened.unix_millis,
+            Self::Failure(record) => record.incident.opened.unix_millis,
+        }
+    }
+
+    pub(crate) fn closed_at(&self) -> Option<u64> {
+        match self {
+            Self::State(record) => record.closed_at,
+            Self::Failure(record) => record.closed_at,
+        }
+    }
+
+    pub(crate) fn is_notified(&self) -> bool {
+        match self {
+            Self::State(record) => record.is_notified(),
+            Self::Failure(record) => record.is_notified,
         }
     }
 }
@@ -83,7 +144,19 @@ impl Incidents {
     /// # Errors
     /// Fails if the file cannot be read.
     pub fn list(&self) -> Result<Vec<IncidentRecord>, StoreError> {
-        Ok(self.file.read()?.list::<IncidentRecord>().records.into_values().collect())
+        self.records()
+    }
+
+    /// Lists the incidents of both kinds, oldest first.
+    pub(crate) fn entries(&self) -> Result<Vec<IncidentEntry>, StoreError> {
+        let mut entries: Vec<_> = self.records()?.into_iter().map(IncidentEntry::State).collect();
+        entries.extend(self.records()?.into_iter().map(IncidentEntry::Failure));
+        entries.sort_by_key(IncidentEntry::opened_at);
+        Ok(entries)
+    }
+
+    pub(super) fn records<R: Logged>(&self) -> Result<Vec<R>, StoreError> {
+        Ok(self.file.read()?.list::<R>().records.into_values().collect())
     }
 
     /// Synchronizes the log with the targets' states: adds new incidents and closes resolved ones.
@@ -128,24 +201,45 @@ impl Incidents {
         self.put(&[IncidentRecord { told: true, ..record.clone() }])
     }
 
-    fn put(&self, updates: &[IncidentRecord]) -> Result<(), StoreError> {
-        if updates.is_empty() {
-            return Ok(());
+    /// Like [`Self::mark_notified`], for an incident of either kind.
+    pub(crate) fn mark_entry_notified(&self, entry: &IncidentEntry) -> Result<(), StoreError> {
+        match entry {
+            IncidentEntry::State(record) => self.mark_notified(record),
+            // Another thread may have closed the incident meanwhile, which needs a notification of its own.
+            IncidentEntry::Failure(notified) => {
+                let mark = |existing: &[FailureRecord]| {
+                    let unchanged = existing.iter().filter(|record| *record == notified);
+                    unchanged.map(|record| FailureRecord { is_notified: true, ..record.clone() }).collect()
+                };
+                self.modify(mark).map(drop)
+            }
         }
+    }
+
+    fn put(&self, updates: &[IncidentRecord]) -> Result<(), StoreError> {
+        self.modify(|_| updates.to_vec()).map(drop)
+    }
+
+    /// Stores the records that `update` derives from the existing ones, by compare-and-swap. Returns whether there were any.
+    pub(super) fn modify<R: Logged>(&self, update: impl Fn(&[R]) -> Vec<R>) -> Result<bool, StoreError> {
         loop {
             let snapshot = self.file.read()?;
-            let existing = snapshot.list::<IncidentRecord>().records;
-            let mut change = snapshot.change();
-            let evictable = existing.iter().filter(|(_, record)| record.closed_at.is_some() && record.is_notified());
-            for (oldest, _) in evictable.take((existing.len() + updates.len()).saturating_sub(self.capacity)) {
-                change.remove::<IncidentRecord>(oldest)?;
+            let existing: Vec<R> = snapshot.list::<R>().records.into_values().collect();
+            let updates = update(&existing);
+            if updates.is_empty() {
+                return Ok(false);
             }
-            for record in updates {
+            let mut change = snapshot.change();
+            let evictable = existing.iter().filter(|record| record.is_finished());
+            for oldest in evictable.take((existing.len() + updates.len()).saturating_sub(self.capacity)) {
+                change.remove::<R>(&oldest.key())?;
+            }
+            for record in &updates {
                 change.put(&record.key(), record)?;
             }
             match self.file.commit(change) {
                 Err(CommitError::Conflict(_)) => {}
-                result => return Ok(result.map(drop)?),
+                result => return Ok(result.map(|_| true)?),
             }
         }
     }

@@ -31,9 +31,17 @@ pub(crate) fn check_reserve(file: &File) -> io::Result<()> {
 
 /// Checks the bytes available to unprivileged users, and the inodes. Some file systems report zero total inodes.
 fn is_below_reserve(disk: &StatVfs) -> bool {
-    let low_on_bytes =
-        disk.f_bavail * disk.f_frsize < (disk.f_blocks * disk.f_frsize / RESERVE_DIVISOR).min(MAX_RESERVE_BYTES);
-    low_on_bytes || disk.f_ffree < disk.f_files / RESERVE_DIVISOR
+    disk.f_bavail * disk.f_frsize < reserve_bytes(disk) || disk.f_ffree < disk.f_files / RESERVE_DIVISOR
+}
+
+fn reserve_bytes(disk: &StatVfs) -> u64 {
+    (disk.f_blocks * disk.f_frsize / RESERVE_DIVISOR).min(MAX_RESERVE_BYTES)
+}
+
+/// Returns the free space beyond the reserve on the file system of `path`.
+pub(crate) fn usable_bytes(path: &Path) -> io::Result<u64> {
+    let disk = statvfs(path)?;
+    Ok((disk.f_bavail * disk.f_frsize).saturating_sub(reserve_bytes(&disk)))
 }
 
 /// The number of bytes that a cancellable operation may still write.

@@ -35,6 +35,12 @@ impl Paths {
         }
     }
 
+    /// Returns the `root` for which [`Self::below`] gives these directories.
+    pub(crate) fn root(&self) -> Option<&Path> {
+        let root = self.configuration.parent()?.parent()?;
+        (Self::below(root) == *self).then_some(root)
+    }
+
     /// Creates the state and runtime directories. Other users can traverse them, but not list them.
     ///
     /// # Errors
@@ -129,6 +135,11 @@ impl Paths {
     #[must_use]
     pub fn exit_log(&self, target: &Name) -> PathBuf {
         self.state.join("last-words").join(format!("{target}.log"))
+    }
+
+    /// The socket on which the daemon runs the commands of other users.
+    pub(crate) fn delegation_socket(&self) -> PathBuf {
+        self.runtime.join("deploy.sock")
     }
 
     /// The file in which the daemon reports what a target is waiting for.

@@ -8,7 +8,7 @@ use std::time::Duration;
 use transport::blocking::DeadlineStream;
 
 const TEXT: &str = "text/plain; version=0.0.4";
-/// The limit on a request, including its body.
+/// The default limit on a request, including its body.
 const MAX_REQUEST_BYTES: u64 = 8 << 10;
 /// The time to send a request, and again to receive the response.
 const CLIENT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -18,6 +18,19 @@ pub(crate) const ACCEPT_BACKOFF: Duration = Duration::from_millis(50);
 const WORKER_THREADS: usize = 4;
 
 pub(crate) type Result<T> = std::result::Result<T, Box<dyn std::error::Error + Send + Sync>>;
+
+pub(crate) struct Request {
+    pub(crate) path: String,
+    /// The names are in lower case.
+    headers: Vec<(String, String)>,
+    pub(crate) body: Vec<u8>,
+}
+
+impl Request {
+    pub(crate) fn header(&self, name: &str) -> Option<&str> {
+        self.headers.iter().find(|(known, _)| known == name).map(|(_, value)| value.as_str())
+    }
+}
 
 pub(crate) struct Response {
     status: &'static str,
@@ -38,6 +51,10 @@ impl Response {
         Self { status: "400 Bad Request", ..Self::text(body) }
     }
 
+    pub(crate) fn forbidden(body: &str) -> Self {
+        Self { status: "403 Forbidden", ..Self::text(body) }
+    }
+
     pub(crate) fn text(body: impl Into<String>) -> Self {
         Self::ok(body, false)
     }
@@ -49,38 +66,61 @@ impl Response {
 
 /// Serves until the process exits. `handler` gets the request's path and body; its error becomes a 503.
 pub(crate) fn serve(listener: &TcpListener, handler: impl Fn(&str, &[u8]) -> Result<Response> + Sync) {
+    serve_requests(listener, |_| None, |request| handler(&request.path, &request.body));
+}
+
+/// Like [`serve`], with the request's headers. `max_bytes` may give a path another limit than the default.
+pub(crate) fn serve_requests(
+    listener: &TcpListener,
+    max_bytes: fn(&str) -> Option<u64>,
+    handler: impl Fn(&Request) -> Result<Response> + Sync,
+) {
     parallel_map(&[(); WORKER_THREADS], WORKER_THREADS, |()| {
         for client in listener.incoming() {
             if client.is_err() {
                 std::thread::sleep(ACCEPT_BACKOFF);
             }
-            if let Err(error) = client.and_then(|client| respond(&client, &handler)) {
+            if let Err(error) = client.and_then(|client| respond(&client, max_bytes, &handler)) {
                 tracing::debug!("an HTTP request failed: {error}");
             }
         }
     });
 }
 
-fn respond(client: &TcpStream, handler: impl Fn(&str, &[u8]) -> Result<Response>) -> io::Result<()> {
-    let mut head = BufReader::new(DeadlineStream::new(client, CLIENT_TIMEOUT).take(MAX_REQUEST_BYTES));
-    let mut request_line = String::new();
-    head.read_line(&mut request_line)?;
-    let (mut line, mut body_length) = (String::new(), 0);
+fn respond(
+    client: &TcpStream,
+    max_bytes: fn(&str) -> Option<u64>,
+    handler: impl Fn(&Request) -> Result<Response>,
+) -> io::Result<()> {
+    let mut head = BufReader::new(DeadlineStream::new(client, CLIENT_TIMEOUT)).take(MAX_REQUEST_BYTES);
+    let mut line = String::new();
+    head.read_line(&mut line)?;
+    let mut request =
+        Request { path: line.split(' ').nth(1).unwrap_or_default().to_owned(), headers: Vec::new(), body: Vec::new() };
+    line.clear();
     // The headers end with a line that contains only CRLF.
     while head.read_line(&mut line)? > 2 {
-        if let Some((_, value)) = line.split_once(':').filter(|(name, _)| name.eq_ignore_ascii_case("content-length")) {
-            body_length = value.trim().parse().unwrap_or_default();
-        }
+        request
+            .headers
+            .extend(line.split_once(':').map(|(name, value)| (name.to_ascii_lowercase(), value.trim().to_owned())));
         line.clear();
     }
-    let mut request_body = Vec::new();
-    head.take(body_length).read_to_end(&mut request_body)?;
+    let body_length = request.header("content-length").and_then(|value| value.parse().ok()).unwrap_or(0);
+    let max_body_length = max_bytes(&request.path).unwrap_or(head.limit());
+    head.set_limit(max_body_length.min(body_length));
+    head.read_to_end(&mut request.body)?;
     let unavailable = |error: Box<dyn std::error::Error + Send + Sync>| Response {
         status: "503 Service Unavailable",
         ..Response::text(runtime::error_chain(&*error) + "\n")
     };
-    let path = request_line.split(' ').nth(1).unwrap_or_default();
-    let Response { status, content_type, body } = handler(path, &request_body).unwrap_or_else(unavailable);
+    let Response { status, content_type, body } = if body_length > max_body_length {
+        Response {
+            status: "413 Content Too Large",
+            ..Response::text(format!("the body may have {max_body_length} bytes\n"))
+        }
+    } else {
+        handler(&request).unwrap_or_else(unavailable)
+    };
     let length = body.len();
     let head = format!(
         "HTTP/1.1 {status}\r\nContent-Type: {content_type}\r\nContent-Length: {length}\r\nConnection: close\r\n\r\n"

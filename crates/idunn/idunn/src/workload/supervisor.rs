@@ -9,25 +9,33 @@
 
 mod activity;
 mod child;
+mod commands;
 mod config;
 pub(crate) mod control;
 mod health;
 mod http;
 mod listeners;
 mod proxy;
+pub(crate) mod report;
+mod standalone;
 mod tasks;
 
+pub(crate) use child::TRIAL_VARIABLE;
 pub(crate) use config::{
-    ADMITTED_FILE, HELD_DETAIL, PROCEED_FILE, SUCCESSOR_FILE, Start, StateCopy, VARIABLES, has_trial_run, wrap,
+    ADMITTED_FILE, HELD_DETAIL, HOST_NAMES_VARIABLE, PROCEED_FILE, SUCCESSOR_FILE, Start, StateCopy, VARIABLES,
+    has_trial_run, wrap,
 };
+pub(crate) use standalone::STANDALONE_ARGUMENT;
 
+use crate::config::recipe::Recipe;
 use activity::Activity;
 use child::Child;
 use config::Config;
-use control::{Failures, PendingCommand};
+use control::PendingCommand;
 use health::DefaultCheck;
 use idunn_runtime::{Digest, Health, Service};
 use proxy::Proxy;
+use report::{INTERRUPTED_PREFIX, Recorder, describe_job, describe_worker};
 use std::fs;
 use std::path::Path;
 use std::process::ExitCode;
@@ -59,23 +67,46 @@ type Result<T> = std::result::Result<T, Box<dyn std::error::Error>>;
 #[must_use]
 pub fn main(arguments: &[String]) -> ExitCode {
     if let [first, program, arguments @ ..] = arguments
-        && first == tasks::TERMINAL_ARGUMENT
+        && first == commands::TERMINAL_ARGUMENT
     {
-        return tasks::exec_on_terminal(program, arguments);
+        return commands::exec_on_terminal(program, arguments);
     }
-    let Err(error) = Supervisor::new(&arguments.concat()).and_then(|supervisor| supervisor.run()) else {
-        return ExitCode::SUCCESS;
+    let result = match arguments {
+        [first, config] if first == STANDALONE_ARGUMENT => standalone::run(config),
+        _ => Supervisor::new(&arguments.concat()).and_then(|supervisor| supervisor.run()),
     };
+    let Err(error) = result else { return ExitCode::SUCCESS };
     eprintln!("idunn: {}", runtime::error_chain(&*error));
     ExitCode::FAILURE
 }
 
 /// Returns how many requests a supervisor cut off when it last stopped its program, according to its log.
 pub(crate) fn cut_requests(log: &str) -> Option<usize> {
-    log.lines().rev().take_while(|line| !line.starts_with(HEALTHY_PREFIX)).find_map(|line| {
-        let (_, count) = line.split_once(CUT_PREFIX)?;
-        count.parse().ok()
-    })
+    last_run_entries(log, CUT_PREFIX).find_map(|count| count.parse().ok())
+}
+
+/// Describes the jobs and workers of `recipe` that could not finish when a supervisor last stopped its program, according
+/// to its log. Returns the description of each task, and a message for the operator.
+pub(crate) fn interrupted_tasks(log: &str, recipe: &Recipe) -> Vec<(String, String)> {
+    let Some(program) = &recipe.program else { return Vec::new() };
+    let jobs = program.jobs.keys().map(|name| {
+        let job = describe_job(name);
+        let message = format!("{job} was killed before it finished, because the program stopped");
+        (job, message)
+    });
+    let workers = program.workers.keys().map(|name| {
+        let worker = describe_worker(name);
+        let message = format!("{worker} was killed after SIGTERM: `workers.{name}.stop_seconds` gives it more time");
+        (worker, message)
+    });
+    let interrupted: Vec<&str> = last_run_entries(log, INTERRUPTED_PREFIX).collect();
+    jobs.chain(workers).filter(|(task, _)| interrupted.contains(&task.as_str())).collect()
+}
+
+/// Returns the text after `prefix` in the log lines since the program last became healthy, newest first.
+fn last_run_entries<'a>(log: &'a str, prefix: &'a str) -> impl Iterator<Item = &'a str> {
+    let lines = log.lines().rev().take_while(|line| !line.starts_with(HEALTHY_PREFIX));
+    lines.filter_map(move |line| line.split_once(prefix)).map(|(_, text)| text)
 }
 
 struct Supervisor {
@@ -83,7 +114,7 @@ struct Supervisor {
     service: Service,
     proxy: Arc<Proxy>,
     activity: Activity,
-    failures: Failures,
+    recorder: Recorder,
     commands: Receiver<PendingCommand>,
 }
 
@@ -94,13 +125,14 @@ impl Supervisor {
         // Do not report `Warming` yet, because the daemon would then stop the old release.
         service.report(Health::Degraded, "the program is starting");
         rustix::process::set_child_subreaper(Some(rustix::process::getpid()))?;
-        let (activity, failures) = (Activity::default(), Failures::default());
-        let proxy = Proxy::start(service.clone(), &config, activity.clone())?;
+        let activity = Activity::default();
+        let recorder = Recorder::default();
+        let proxy = Proxy::start(service.clone(), &config, activity.clone(), recorder.clone())?;
         let server =
-            control::Server { activity: activity.clone(), failures: failures.clone(), has_network: config.has_network };
+            control::Server { activity: activity.clone(), recorder: recorder.clone(), has_network: config.has_network };
         let commands = server.start()?;
         service.serve_probe_socket()?;
-        Ok(Self { config, service, proxy, activity, failures, commands })
+        Ok(Self { config, service, proxy, activity, recorder, commands })
     }
 
     fn run(&self) -> Result<()> {
@@ -214,21 +246,23 @@ impl Supervisor {
             return Ok(());
         }
         let mut child = Child::spawn(&self.config, &self.config.program.command, state_dir)?;
-        let mut tasks = Tasks::new(&self.config, &self.activity, &self.failures, &self.commands);
+        let mut tasks = Tasks::new(&self.config, &self.activity, &self.recorder, &self.commands);
         let check = if start.sends_request { DefaultCheck::FirstRequest } else { DefaultCheck::Connect };
         if self.wait_until_healthy(&mut child, lease, check)? {
             eprintln!("{HEALTHY_PREFIX} in {} ms", started.elapsed().as_millis());
             self.proxy.forward_to(Some(child.address()));
             self.service.report(Health::Active, "");
-            self.monitor(&mut child, &mut tasks, lease)?;
+            if let Err(error) = self.monitor(&mut child, &mut tasks, lease) {
+                tasks.abort(&mut child);
+                return Err(error);
+            }
         }
         if self.proxy.is_stopping() {
             self.proxy.wait_for_clients(self.config.drain_timeout());
         }
         let stop_started = Instant::now();
         let unfinished = self.proxy.drain(self.config.drain_timeout());
-        child.stop(self.config.stop_timeout());
-        tasks.finish(&mut child);
+        tasks.stop(&mut child);
         if unfinished > 0 {
             eprintln!("{CUT_PREFIX}{unfinished}");
         }

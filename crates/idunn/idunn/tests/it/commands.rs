@@ -1,7 +1,7 @@
 //! Tests of `idunn run`, the step before release, jobs and workers, and that all of them are fenced with the lease.
 
 use crate::app::{BINDING, PYTHON_APP, RECIPE};
-use crate::test_env::{TestEnv, combined_output};
+use crate::test_env::{TestEnv, combined_output, send_signal};
 use rustix::pty::{OpenptFlags, ioctl_tiocgptpeer, openpt, unlockpt};
 use std::fs::{self, File};
 use std::io::{Read, Write};
@@ -86,7 +86,32 @@ fn a_command_gets_the_sandbox_its_streams_and_a_terminal() {
     drop(client);
     env.run_ok(&["run", "app", "--", "flock", "--timeout=60", "lock", "true"]);
     env.run_ok(&["down", "app"]);
-    env.assert_fails_with(&["run", "app", "--", "true"], "it is down");
+    env.assert_succeeds_with(&["run", "app", "--", "sh", "-c", "echo $GREETING >>data/db; tail -c 6 data/db"], "hello");
+}
+
+#[test]
+fn a_program_that_crashes_is_backed_up_and_repaired() {
+    let program = PYTHON_APP.replace("# startup", "assert not os.path.exists('poison')");
+    let env = TestEnv::with_app(&[("app.py", &program)], &[]);
+    env.deploy_app();
+    assert_eq!(env.write(), "1");
+    env.wait_idle("app");
+    env.run_ok(&["run", "app", "--", "touch", "poison"]);
+    let (_, supervisor) = env.processes()[0];
+    send_signal(supervisor, rustix::process::Signal::KILL);
+    test_support::eventually_blocking("the crash loop", || {
+        let (_, status) = env.run(&["status", "app"]);
+        if status.contains("restarting") || status.contains("incident") { Ok(()) } else { Err(status) }
+    });
+    env.assert_succeeds_with(&["backup", "app"], "the backup was taken");
+    assert_eq!(env.snapshots("backup").len(), 1);
+
+    // The sandbox holds the lease's lock, and no descendant of the command outlives it.
+    let lock = env.path("srv/app/runtime/write-lease.cc.lock");
+    let repair = format!("setsid sleep 1000 & ! flock --shared --nonblock {} true && rm poison", lock.display());
+    env.run_ok(&["run", "app", "--", "sh", "-c", &repair]);
+    env.run_ok(&["restart", "app"]);
+    assert_eq!(env.write(), "2");
 }
 
 #[test]
@@ -128,6 +153,7 @@ pub(crate) fn check_fencing(driver: &str) {
             assert!(code == 137 && output.contains("was stopped, and the command with it"), "{code}: {output}");
         });
         env.wait_for_state("log", &format!("{new} job"));
+        env.assert_succeeds_with(&["incidents"], "the job sweep was killed before it finished");
         let log = env.read("srv/app/state/log");
         let (_, since_release) = log.split_once(&format!("release {new}\n")).unwrap();
         let foreign_line = since_release.lines().find(|line| !line.starts_with(&new.to_string()));

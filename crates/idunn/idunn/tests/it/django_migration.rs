@@ -44,8 +44,8 @@ fn check_admin_site(env: &TestEnv, curl: &str, ca: &TestCa) {
     assert!(style.starts_with("HTTP/1.1 200") && style.contains("text/css") && style.contains("body {"), "{style}");
 
     let password = "plums-in-winter\r";
-    let dialogue =
-        [("Username: ", "keeper\r"), ("Email address: ", "\r"), ("Password: ", password), ("(again): ", password)];
+    // The first prompt offers the name of the program's user.
+    let dialogue = [("'): ", "keeper\r"), ("Email address: ", "\r"), ("Password: ", password), ("(again): ", password)];
     let (code, screen) = env.run_on_terminal(&["python3", MANAGE, "createsuperuser"], &dialogue);
     assert!(code == 0 && screen.contains("Superuser created") && !screen.contains("plums"), "{screen}");
     // Django accepts this form only if it knows the request's scheme and host.
@@ -138,7 +138,10 @@ fn a_django_project_goes_from_init_to_https_and_survives_a_failed_migration() {
     });
     assert_consecutive(&writes);
     assert_eq!(count_rows(&env), writes.len());
-    env.assert_succeeds_with(&["incidents", "--all"], "No open incidents");
+    // The second deployment may have interrupted the job, which ran every 3 s until then.
+    let incidents = env.run_ok(&["incidents", "--all"]);
+    let is_unrelated = |line: &str| line == "No open incidents." || line.contains("the job clearsessions was killed");
+    assert!(incidents.lines().all(is_unrelated), "{incidents}");
     let query = "from django.contrib.auth.models import User; print(User.objects.get().username)";
     assert_eq!(shell(&env, query), "keeper\n");
     assert_eq!(run_in(&env.path(""), &format!("{curl}/jars -X POST")), (writes.len() + 1).to_string());

@@ -51,7 +51,8 @@ fn read_with_python(env: &TestEnv, address: SocketAddr) -> Value {
 
 #[test]
 fn another_hosts_odin_and_cultcache_py_follow_the_fleet() {
-    let (north, address) = (TestEnv::with_ledger(), SocketAddr::from(([127, 0, 0, 1], reserve_ports(1))));
+    let north = TestEnv::with_ledger();
+    let address = SocketAddr::from(([127, 0, 0, 1], reserve_ports(1)));
     north.start_daemon_with(&[("IDUNN_LISTEN", address.to_string())]);
     north.run_ok(&["up", "ledger"]);
     let read = read_with_python(&north, address);

@@ -44,7 +44,8 @@ fn a_check_sends_the_public_host_name_unless_the_recipe_names_another() {
     let mut env = TestEnv::with_app(&[("app.py", &program)], &[]);
     env.use_nginx(&nginx);
     env.start_daemon();
-    let (port, fragment) = (reserve_ports(1), nginx.path().join("fragments/app.conf"));
+    let port = reserve_ports(1);
+    let fragment = nginx.path().join("fragments/app.conf");
     env.append(BINDING, &format!("route.driver = 'nginx-http'\nroute.config_path = {fragment:?}"));
     env.append(
         BINDING,

@@ -36,6 +36,87 @@ fn init_detects_the_kind_of_repository() {
 }
 
 #[test]
+fn init_starts_frameworks_and_names_what_it_leaves_out() {
+    let fastapi = ("app/main.py", "api: FastAPI = fastapi.FastAPI(title='a')");
+    let alembic = ("alembic.ini", "[alembic]\nsqlalchemy.url = sqlite:///./stock.db");
+    let procfile = ("Procfile", "release: alembic upgrade head\nweb: uvicorn app.main:api --port $PORT");
+    let pyproject = ("pyproject.toml", "[project]\ndependencies = ['flask']");
+    let flask = ("app.py", "def create_app():\n    app = Flask(__name__)");
+    let svelte = |adapter| {
+        format!(
+            r#"{{"scripts": {{"build": "vite build"}}, "devDependencies": {{"@sveltejs/kit": "2", "{adapter}": "3"}}}}"#
+        )
+    };
+    let [svelte_server, svelte_site] = ["@sveltejs/adapter-node", "@sveltejs/adapter-static"].map(svelte);
+    for (files, options, expected) in [
+        (&[fastapi, ("requirements.txt", "fastapi")][..], &[][..], r#""requirements.txt", "uvicorn"]]"#),
+        (
+            &[fastapi, ("requirements.txt", "hypercorn")],
+            &[],
+            r#""hypercorn", "--bind", "${HOST}:${PORT}", "app.main:api"]"#,
+        ),
+        (
+            &[fastapi, ("requirements.txt", "uvicorn"), alembic, procfile],
+            &[],
+            r#""-c", "${APP_DIRECTORY}/alembic.ini", "upgrade""#,
+        ),
+        (&[flask, pyproject], &[], r#""app:create_app()"]"#),
+        (&[flask, pyproject, ("uv.lock", "")], &[], r#""-r", "uv-requirements.txt", "gunicorn"]]"#),
+        (
+            &[("go.mod", "module a.test/gopher\n"), ("main.go", "package main")],
+            &[],
+            r#"[["go", "build", "-o", "gopher", "."]]"#,
+        ),
+        (&[("public/index.php", "")], &[], r#""-t", "${APP_DIRECTORY}/public"]"#),
+        (
+            &[("app/a", ""), ("www/a", "")],
+            &["--", "x", "app", "-t", "www"],
+            r#"["x", "app", "-t", "${APP_DIRECTORY}/www"]"#,
+        ),
+        (&[("package.json", r#"{"scripts": {"start": "next start"}}"#)], &[], r#""--", "--hostname", "${HOST}"]"#),
+        (&[("package.json", r#"{"scripts": {"build": "vite build"}}"#)], &[], r#"fallback = "index.html""#),
+        (&[("package.json", &svelte_server)], &[], r#"["node", "${APP_DIRECTORY}/build/index.js"]"#),
+        (&[("package.json", &svelte_site)], &[], r#"source = "build""#),
+        (&[("app.py", "")], &["--origin=git@git.test:app.git"], "repository.ssh_key_file"),
+    ] {
+        let env = TestEnv::with_files(files);
+        let output = env.init(options);
+        assert!(output.contains(expected) && !output.contains("Complete the binding"), "{output}");
+        assert!(!output.contains("\ndirectory =") && !output.contains("trial = false"), "{output}");
+    }
+
+    let env = TestEnv::with_files(&[("server.js", ""), ("public/site.css", ""), ("Gemfile", ""), (".env", "")]);
+    crate::test_env::git(&env.path("origin"), &["remote", "add", "origin", "git@git.test:team/notes.git"]);
+    let (_, output) = env.run(&["init", "--target=app", env.path("origin").to_str().unwrap()]);
+    for note in
+        ["relative path `public`", "dependencies in Gemfile", "idunn env import app .env", "no key for git@git.test"]
+    {
+        assert!(output.contains(note), "{output}");
+    }
+    env.append(RECIPE, "build = [['go', 'build']]");
+    let [recipe, binding] = [RECIPE, BINDING].map(|file| env.path(file).display().to_string());
+    env.assert_fails_with(&["validate", &recipe, &binding], r#"add `runners.build.allowed_programs = ["go"]`"#);
+}
+
+#[test]
+fn the_django_settings_follow_the_route_and_replace_mailers_in_a_trial_run() {
+    let manage = ("manage.py", "import django; setdefault('DJANGO_SETTINGS_MODULE', 'settings')");
+    let env = TestEnv::with_files(&[
+        manage,
+        ("settings.py", "INSTALLED_APPS = []\nMAILERS = {'default': {'BACKEND': 'smtp'}}"),
+    ]);
+    env.init(&[]);
+    let script = "import idunn_settings as s; print(s.MAILERS['default']['BACKEND'], hasattr(s, 'EMAIL_BACKEND'), s.ALLOWED_HOSTS[1])";
+    let mut python = std::process::Command::new("/usr/bin/python3");
+    python.args(["-B", "-c", script]).current_dir(env.path("origin"));
+    let output = python.env("IDUNN_TRIAL", "1").env("IDUNN_HOST_NAMES", "a.test,b.test").output().unwrap();
+    assert_eq!(
+        crate::test_env::combined_output(&output),
+        "django.core.mail.backends.dummy.EmailBackend False b.test\n"
+    );
+}
+
+#[test]
 fn init_turns_the_trial_run_off_for_an_external_database() {
     let manage = ("manage.py", "import django; setdefault('DJANGO_SETTINGS_MODULE', 'settings')");
     for (files, has_trial) in [
@@ -58,6 +139,9 @@ fn init_asks_for_an_unknown_command_and_overwrites_nothing() {
     let init = ["init", origin.to_str().unwrap()];
     env.assert_fails_with(&init, "give the command");
     assert!(!env.path(RECIPE).exists());
+    env.init(&["--recipe-only", "--", "true"]);
+    assert!(!env.path(BINDING).exists());
+    fs::remove_file(env.path(RECIPE)).unwrap();
     assert!(env.init(&["--", "ruby", "my \"tool\".rb"]).contains(r#"["ruby", "${APP_DIRECTORY}/my \"tool\".rb"]"#));
     env.assert_fails_with(&init, "app.toml exists");
 }

@@ -22,7 +22,8 @@ pub(crate) fn set_up_odin(env: &TestEnv) -> SocketAddr {
 }
 
 fn set_up_odin_with(env: &TestEnv, driver: &str) -> SocketAddr {
-    let (origin, address) = (env.path("odin"), SocketAddr::from(([127, 0, 0, 1], reserve_ports(4))));
+    let origin = env.path("odin");
+    let address = SocketAddr::from(([127, 0, 0, 1], reserve_ports(4)));
     fs::create_dir(&origin).unwrap();
     init_repository(&origin);
     git(&origin, &["commit", "--allow-empty", "--message=start"]);

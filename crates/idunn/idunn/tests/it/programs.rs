@@ -129,7 +129,8 @@ fn nginx_serves_a_program_by_host_name_over_tls_and_passes_upgrades() {
         String::from_utf8(output.stdout).unwrap()
     };
     run("openssl req -x509 -newkey ed25519 -nodes -subj /CN=app.test -keyout key -out certificate");
-    let (port, fragment) = (reserve_ports(1), nginx.path().join("fragments/app.conf"));
+    let port = reserve_ports(1);
+    let fragment = nginx.path().join("fragments/app.conf");
     env.append(BINDING, &format!("route.driver = 'nginx-http'\nroute.config_path = {fragment:?}"));
     env.append(
         BINDING,

@@ -19,7 +19,7 @@ impl TestEnv {
     }
 
     /// Returns the IDs of the snapshots of one kind, oldest first.
-    fn snapshots(&self, kind: &str) -> Vec<String> {
+    pub(crate) fn snapshots(&self, kind: &str) -> Vec<String> {
         let listed: Vec<Value> =
             serde_json::from_str(&self.run_ok(&["backup", "app", "--list", "-o", "json"])).unwrap();
         listed

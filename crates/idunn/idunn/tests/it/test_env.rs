@@ -377,6 +377,14 @@ lifecycle_store = "{path}/brakes/lifecycle.cc"
         self.run_daemon(&["serve", "--notice-millis", "20", "--stop-grace-seconds", "5", "--builds", "2"], environment);
     }
 
+    /// Starts a daemon that reads the reports of supervisors several times a second.
+    pub(crate) fn start_daemon_with_fast_monitor(&self) {
+        self.run_daemon(
+            &["serve", "--notice-millis", "20", "--stop-grace-seconds", "5", "--look-again-seconds", "2"],
+            &[],
+        );
+    }
+
     fn run_daemon(&self, arguments: &[&str], environment: &[(&str, String)]) {
         let mut daemon = self.daemon.lock();
         daemon.take();

@@ -11,7 +11,7 @@ use std::process::Command;
 use test_support::{Named, Pebble, PebbleOptions, eventually_blocking};
 use test_support::{reserve_ports, stores::Certificates};
 
-/// A certificate authority for which `app.test` resolves to loopback.
+/// A certificate authority for which `app.test`, `alias.test` and `old.test` resolve to loopback.
 pub(crate) struct TestCa {
     pebble: Pebble,
     /// The port on which it requests the responses to challenges.
@@ -21,8 +21,11 @@ pub(crate) struct TestCa {
 
 impl TestCa {
     pub(crate) fn start() -> Self {
-        let (dns, port) = (Named::start(&["test"]).unwrap(), reserve_ports(1));
-        dns.set("app.test", "A", &["127.0.0.1"]).unwrap();
+        let dns = Named::start(&["test"]).unwrap();
+        let port = reserve_ports(1);
+        for name in ["app.test", "alias.test", "old.test"] {
+            dns.set(name, "A", &["127.0.0.1"]).unwrap();
+        }
         let options = PebbleOptions { http_port: port, tls_port: port, ..PebbleOptions::default() };
         Self { pebble: Pebble::start(&dns, &options).unwrap(), challenge_port: port, _dns: dns }
     }
@@ -124,6 +127,70 @@ fn a_sites_certificate_is_renewed_and_kept_while_the_authority_is_down() {
 }
 
 #[test]
+fn a_service_has_several_names_and_a_maintenance_page_and_no_other_name_reaches_it() {
+    let cookie = "self.send_header('Set-Cookie', 'a' * 40000)\n        self.end_headers()";
+    let mut env = TestEnv::with_files(&[("app.py", &PYTHON_APP.replace("self.end_headers()", cookie))]);
+    let ca = TestCa::start();
+    let _nginx = env.start_nginx();
+    let main = env.init_with_https(&ca);
+    fs::write(env.path("closed.html"), "back soon").unwrap();
+    env.append(BINDING, "route.aliases = ['Alias.test']\nroute.redirect_from = ['old.test']");
+    env.append(BINDING, &format!("route.maintenance_page = {:?}", env.path("closed.html")));
+    env.first_deployment();
+    let [alias, old, unknown] = ["alias.test", "old.test", "other.test"].map(|name| main.replace("app.test", name));
+    let request =
+        |curl: &str, path: &str| env.wait_for_https(&format!("{curl}{path} -w |%{{http_code}}|%{{redirect_url}}"));
+    assert_eq!(request(&main, "/version"), "one|200|");
+    assert_eq!(request(&alias, "/IDUNN_HOST_NAMES"), "app.test,alias.test|200|");
+    let (_, url) = main.rsplit_once(' ').unwrap();
+    assert!(request(&old, "/a?b").ends_with(&format!("|308|{url}/a?b")));
+    assert!(request(&unknown, "/version --insecure").ends_with("|421|"));
+
+    let wait_for = |expected: &str| {
+        eventually_blocking(expected, || {
+            Some(request(&alias, "/version")).filter(|seen| seen == expected).ok_or(env.daemon_log())
+        })
+    };
+    env.run_ok(&["down", "app"]);
+    wait_for("back soon|503|");
+    assert_eq!(request(&main, "/a -d b"), "back soon|503|");
+    assert!(request(&unknown, "/ --insecure").ends_with("|421|"));
+    env.deploy_app();
+    assert_eq!(request(&alias, "/version"), "one|200|");
+    eventually_blocking("the maintenance route to be withdrawn", || {
+        let fragments = fs::read_dir(env.path("etc/nginx/idunn-routes/http")).unwrap().count();
+        if fragments == 1 { Ok(()) } else { Err(env.daemon_log()) }
+    });
+}
+
+#[test]
+fn a_site_has_its_own_error_page_or_a_fallback() {
+    let script = "// A script that is worth compressing.\n".repeat(10);
+    let files = [("index.html", "front"), ("404.html", "lost"), ("main.mjs", &script), ("help/index.html", "help")];
+    let mut env = TestEnv::with_files(&files);
+    let _nginx = env.start_nginx();
+    env.init(&["--nginx"]);
+    env.first_deployment();
+    let get = |path| env.http("GET", path, "").unwrap();
+    assert_eq!(get("/orders/7"), (404, "lost".to_owned()));
+    let head =
+        run_in(&env.path(""), &format!("curl -si --noproxy * --compressed http://{}/main.mjs", env.service_address));
+    assert!(head.contains("Content-Type: text/javascript") && head.contains("Content-Encoding: gzip"), "{head}");
+    env.edit(RECIPE, "static_release.artifact", "static_release.fallback = 'index.html'\nstatic_release.artifact");
+    env.commit();
+    env.deploy_app();
+    for (path, status, body) in [
+        ("/orders/7", 200, "front"),
+        ("/", 200, "front"),
+        ("/help/", 200, "help"),
+        ("/old.js", 404, "lost"),
+        ("/.git", 404, "lost"),
+    ] {
+        assert_eq!(get(path), (status, body.to_owned()), "{path}");
+    }
+}
+
+#[test]
 fn doctor_quotes_a_failed_validation() {
     let (mut env, ca) = (TestEnv::with_files(&[("index.html", "")]), TestCa::start());
     let _nginx = env.start_nginx();
@@ -196,6 +263,14 @@ fn validation_explains_wrong_web_settings() {
         (BINDING, "acme.directory", "acme.directroy", "directroy"),
         (BINDING, "route.driver", "route.tls_key_file = '/key'\nroute.driver", "cannot be combined with `acme`"),
         (BINDING, "route.driver", "route.redirect_port = 443\nroute.driver", "redirect_port: must differ"),
+        (
+            BINDING,
+            "\"https://app.test\"",
+            "['https://a.test', 'https://b.test']",
+            "list further host names in `aliases`",
+        ),
+        (BINDING, "route.driver", "route.aliases = ['a.test; return']\nroute.driver", "expected a host name"),
+        (BINDING, "route.driver", "route.redirect_from = ['APP.test']\nroute.driver", "names a host twice"),
         (BINDING, "route.private_port_start", "#", "private_port_start: is missing"),
         (RECIPE, "[program]", "[program]\nstatic_files = { '/a;b' = 'c' }", "as in `/static`"),
         (RECIPE, "[program]", "[program]\nstatic_files = { '/a' = '../c' }", "without `.` or `..`"),

@@ -65,6 +65,11 @@ pub fn warnings(kind: &GroupResource, new: &Value, old: Option<&Value>) -> Vec<S
         }
         ("", "pods") => old.map(|old| ephemeral_container_warnings(new, old)).unwrap_or_default(),
         ("", "services") => service_warnings(&new["spec"]),
+        ("networking.k8s.io", "servicecidrs") if new["metadata"]["name"] != "kubernetes" => vec![
+            "spec.cidrs: this range is not used and does not become Ready; Services get their addresses only from the \
+             range of the ServiceCIDR \"kubernetes\""
+                .to_owned(),
+        ],
         ("discovery.k8s.io", "endpointslices") if str_field(new, "addressType") == "FQDN" => {
             vec!["spec.addressType: FQDN endpoints are deprecated".to_owned()]
         }
@@ -350,6 +355,16 @@ mod tests {
         ] {
             assert_eq!(warnings_for(group, resource, &object, Some(&json!({}))), expected, "{object}");
         }
+    }
+
+    #[test]
+    fn warns_about_additional_service_cidrs() {
+        let warnings_for_name = |name: &str| {
+            let range = json!({"metadata": {"name": name}, "spec": {"cidrs": ["10.200.0.0/24"]}});
+            warnings_for("networking.k8s.io", "servicecidrs", &range, None)
+        };
+        assert!(warnings_for_name("extra")[0].starts_with("spec.cidrs: this range is not used"));
+        assert!(warnings_for_name("kubernetes").is_empty());
     }
 
     #[test]

@@ -1,5 +1,6 @@
 //! The named types of a document: collected from definitions, written in OpenAPI v3 form.
 
+use super::custom::SELECTABLE_FIELDS;
 use super::{gvk_json, meta};
 use crate::definition::{GroupVersionKind, ResourceDefinition};
 use crate::schema::{Constraints, ListType, QUANTITY, Rule, Schema};
@@ -9,6 +10,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 const INT_OR_STRING: &str = "io.k8s.apimachinery.pkg.util.intstr.IntOrString";
+/// The extension that names the kinds of a type.
+pub(super) const KINDS: &str = "x-kubernetes-group-version-kind";
 /// Prefix of `$ref` targets in v3 documents.
 pub(super) const REFERENCE_PREFIX: &str = "#/components/schemas/";
 
@@ -18,6 +21,8 @@ pub(super) struct Components {
     schemas: BTreeMap<String, Arc<Schema>>,
     /// The group-version-kinds of each component.
     kinds: BTreeMap<String, BTreeSet<GroupVersionKind>>,
+    /// The kinds whose schema is not a named type, which is true of all CRDs, by component name.
+    custom_kinds: BTreeMap<String, Arc<ResourceDefinition>>,
 }
 
 impl Components {
@@ -25,7 +30,7 @@ impl Components {
         explicit: &BTreeMap<String, Arc<Schema>>,
         definitions: impl Iterator<Item = &'a Arc<ResourceDefinition>>,
     ) -> Self {
-        let mut collected = Self { schemas: explicit.clone(), kinds: BTreeMap::new() };
+        let mut collected = Self { schemas: explicit.clone(), kinds: BTreeMap::new(), custom_kinds: BTreeMap::new() };
         for schema in explicit.values() {
             collected.add_children(schema);
         }
@@ -33,6 +38,9 @@ impl Components {
             let name = component_name(definition);
             collected.kinds.entry(name.clone()).or_default().insert(definition.gvk.clone());
             if let Entry::Vacant(vacant) = collected.schemas.entry(name) {
+                if definition.schema.component.is_none() {
+                    collected.custom_kinds.insert(vacant.key().clone(), Arc::clone(definition));
+                }
                 vacant.insert(definition.schema.clone());
                 collected.add_children(&definition.schema);
             }
@@ -58,6 +66,11 @@ impl Components {
 
     pub(super) fn contains(&self, name: &str) -> bool {
         self.schemas.contains_key(name) || meta::component(name).is_some()
+    }
+
+    /// Returns the custom kind whose schema is the component `name`.
+    pub(super) fn custom_kind(&self, name: &str) -> Option<&ResourceDefinition> {
+        self.custom_kinds.get(name).map(AsRef::as_ref)
     }
 
     /// Renders the components in `roots` and their transitive references in v3 form. `definitions` supplies the
@@ -89,10 +102,13 @@ impl Components {
 
     /// Renders a named component.
     fn render_component(&self, name: &str, schema: &Schema) -> Value {
+        let custom_kind = self.custom_kind(name);
+        // The group of a CRD may end in `k8s.io` too.
+        let is_custom_resource = custom_kind.is_some() || !name.starts_with("io.k8s.");
         let mut value = match name {
             QUANTITY => json!({"oneOf": [{"type": "string"}, {"type": "number"}]}),
             INT_OR_STRING => json!({"format": "int-or-string", "oneOf": [{"type": "integer"}, {"type": "string"}]}),
-            _ => self.render_inline(schema, !name.starts_with("io.k8s.")),
+            _ => self.render_inline(schema, is_custom_resource),
         };
         if let Value::Object(fields) = &mut value {
             // A default belongs to the referring field, not to the type.
@@ -101,9 +117,12 @@ impl Components {
                 fields.insert("description".into(), schema.description.clone().into());
             }
             if let Some(kinds) = self.kinds.get(name) {
-                self.add_standard_fields(fields, !name.starts_with("io.k8s."));
-                fields.insert("x-kubernetes-group-version-kind".into(), kinds.iter().map(gvk_json).collect());
+                self.add_standard_fields(fields, is_custom_resource);
+                fields.insert(KINDS.into(), kinds.iter().map(gvk_json).collect());
             }
+        }
+        if let Some(definition) = custom_kind {
+            insert_selectable_fields(&mut value, definition);
         }
         value
     }
@@ -160,7 +179,7 @@ impl Components {
         Value::Object(attributes)
     }
 
-    fn render_inline(&self, schema: &Schema, is_custom_resource: bool) -> Value {
+    pub(super) fn render_inline(&self, schema: &Schema, is_custom_resource: bool) -> Value {
         let mut out = Map::new();
         let mut insert_string = |key: &str, value: &str| {
             if !value.is_empty() {
@@ -215,7 +234,10 @@ impl Components {
 
 impl Components {
     fn insert_constraints(&self, out: &mut Map<String, Value>, constraints: &Constraints) {
-        let number_to_json = |value: f64| if value.fract() == 0.0 { json!(value as i64) } else { json!(value) };
+        let number_to_json = |value: f64| {
+            let is_integer = value.fract() == 0.0 && value.abs() <= i64::MAX as f64;
+            if is_integer { json!(value as i64) } else { json!(value) }
+        };
         let render_all =
             |schemas: &[Schema]| -> Value { schemas.iter().map(|s| self.render_inline(s, true)).collect() };
         let mut insert = |key: &str, value: Option<Value>| {
@@ -291,7 +313,7 @@ pub(super) fn reference(name: &str) -> Value {
 
 fn list_component(definition: &ResourceDefinition) -> Value {
     let kind = format!("{}List", definition.gvk.kind);
-    json!({
+    let mut list = json!({
         "description": format!("{kind} is a list of {}.", definition.gvk.kind),
         "type": "object",
         "required": ["items"],
@@ -302,7 +324,19 @@ fn list_component(definition: &ResourceDefinition) -> Value {
             "items": {"type": "array", "items": reference(&component_name(definition))},
         },
         "x-kubernetes-group-version-kind": [{"group": definition.gvk.group, "version": definition.gvk.version, "kind": kind}],
-    })
+    });
+    if definition.schema.component.is_none() {
+        list["properties"]["metadata"] = json!({"allOf": [reference(meta::LIST_META)]});
+        insert_selectable_fields(&mut list, definition);
+    }
+    list
+}
+
+fn insert_selectable_fields(schema: &mut Value, definition: &ResourceDefinition) {
+    if !definition.selectable_fields.is_empty() {
+        schema[SELECTABLE_FIELDS] =
+            definition.selectable_fields.iter().map(|path| json!({"fieldPath": path})).collect();
+    }
 }
 
 /// Types such as DeleteOptions are kinds of every group-version.

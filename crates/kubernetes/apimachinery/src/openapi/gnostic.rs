@@ -170,7 +170,7 @@ fn encode_message(out: &mut Vec<u8>, message: &Message, value: &Value) {
                 encode_field(out, 2, &Type::Any, value);
             });
         } else {
-            debug_assert!(false, "no field is known for {name:?}");
+            report_unencodable(format_args!("no field is known for {name:?}"));
         }
     }
 }
@@ -203,7 +203,7 @@ fn encode_field(out: &mut Vec<u8>, field: u32, type_: &Type, value: &Value) {
         }
         (Type::AdditionalProperties, value) => put_nested(out, field, |out| encode_field(out, 1, &SCHEMA, value)),
         (Type::Parameter, value) => put_nested(out, field, |out| encode_parameter(out, value)),
-        (_, value) => debug_assert!(false, "{value} is not of the type of its field {field}"),
+        (_, value) => report_unencodable(format_args!("{value} is not of the type of its field {field}")),
     }
 }
 
@@ -215,4 +215,11 @@ fn encode_parameter(out: &mut Vec<u8>, value: &Value) {
         Some("path") => put_nested(out, 2, |out| put_nested(out, 4, |out| encode_message(out, &PATH_PARAMETER, value))),
         _ => put_nested(out, 2, |out| put_nested(out, 3, |out| encode_message(out, &QUERY_PARAMETER, value))),
     });
+}
+
+/// Fails a unit test. A server omits the value instead.
+fn report_unencodable(reason: std::fmt::Arguments<'_>) {
+    if cfg!(test) {
+        panic!("{reason}");
+    }
 }

@@ -237,7 +237,8 @@ impl<'a> PathBuilder<'a> {
     fn patch_operation(&self, id: String, gvk: &GroupVersionKind, component: String) -> Operation {
         let mut operation = self.operation("patch", Action::Patch, id, Some(component));
         operation.gvk = gvk.clone();
-        let mut consumes = vec!["application/json-patch+json", "application/merge-patch+json"];
+        let mut consumes =
+            vec!["application/apply-patch+yaml", "application/json-patch+json", "application/merge-patch+json"];
         if self.definition.is_built_in() {
             consumes.push("application/strategic-merge-patch+json");
         }

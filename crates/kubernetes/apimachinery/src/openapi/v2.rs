@@ -1,20 +1,22 @@
 //! The OpenAPI v2 document, which covers all group-versions.
 
-use super::components::{Components, REFERENCE_PREFIX, collect_references, reference};
+use super::components::{Components, KINDS, REFERENCE_PREFIX, collect_references, reference};
+use super::custom::{self, OpenObjects};
 use super::operations::{Operation, Parameter, Path};
 use super::{API_VERSION, TITLE, gvk_json, meta, paths};
-use crate::definition::ResourceDefinition;
+use crate::definition::{GroupVersionKind, ResourceDefinition};
 use serde_json::{Map, Value, json};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-pub(super) fn document<'a>(
+/// The open objects of `typed_kinds` are published as [`OpenObjects::Typed`].
+pub(super) fn document(
     components: &Components,
-    definitions: impl Iterator<Item = &'a Arc<ResourceDefinition>>,
+    definitions: &[&Arc<ResourceDefinition>],
+    typed_kinds: &BTreeSet<GroupVersionKind>,
 ) -> Value {
-    let definitions: Vec<_> = definitions.collect();
     let mut path_items = Map::new();
-    for definition in &definitions {
+    for definition in definitions {
         for path in paths::build_paths(components, definition) {
             let item = path_item(&path);
             path_items.insert(path.path, item);
@@ -23,10 +25,14 @@ pub(super) fn document<'a>(
     let mut paths = Value::Object(path_items);
     let mut referenced_types = vec![meta::WATCH_EVENT.to_owned()];
     collect_references(&paths, &mut referenced_types);
-    let mut types = Value::Object(
-        components.render_with_references(referenced_types.into_iter().collect::<BTreeSet<_>>(), &definitions),
-    );
-    convert_to_v2(&mut types, true);
+    let mut types = components.render_with_references(referenced_types.into_iter().collect(), definitions);
+    for (name, schema) in &mut types {
+        match components.custom_kind(name) {
+            Some(kind) if typed_kinds.contains(&kind.gvk) => custom::convert_to_v2(schema, OpenObjects::Typed),
+            Some(_) => custom::convert_to_v2(schema, OpenObjects::Untyped),
+            None => convert_to_v2(schema, false),
+        }
+    }
     convert_to_v2(&mut paths, false);
     json!({
         "swagger": "2.0",
@@ -85,7 +91,6 @@ fn convert_to_v2(value: &mut Value, keys_are_names: bool) {
 /// Removes the structure of a schema that preserves unknown fields, because clients of v2 reject fields that are not
 /// listed. The schema of a whole kind becomes a bare object.
 fn remove_structure(schema: &mut Map<String, Value>) {
-    const KINDS: &str = "x-kubernetes-group-version-kind";
     if schema.contains_key(KINDS) {
         schema.retain(|keyword, _| keyword == KINDS);
         schema.insert("type".into(), "object".into());

@@ -2,7 +2,7 @@
 
 use super::components::{Components, collect_references, reference};
 use super::operations::{Operation, Parameter, Path};
-use super::{API_VERSION, TITLE, gvk_json, meta, paths};
+use super::{API_VERSION, TITLE, custom, gvk_json, meta, paths};
 use crate::definition::ResourceDefinition;
 use serde_json::{Map, Value, json};
 use std::collections::BTreeSet;
@@ -20,8 +20,13 @@ pub(super) fn document(components: &Components, definitions: &[Arc<ResourceDefin
     let mut referenced_types = vec![meta::WATCH_EVENT.to_owned()];
     collect_references(&paths, &mut referenced_types);
     let definitions: Vec<_> = definitions.iter().collect();
-    let schemas =
+    let mut schemas =
         components.render_with_references(referenced_types.into_iter().collect::<BTreeSet<_>>(), &definitions);
+    for (name, schema) in &mut schemas {
+        if components.custom_kind(name).is_some() {
+            custom::convert_to_v3(schema);
+        }
+    }
     json!({
         "openapi": "3.0.0",
         "info": {"title": TITLE, "version": API_VERSION},

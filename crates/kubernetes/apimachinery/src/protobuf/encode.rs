@@ -1,6 +1,6 @@
 //! Encodes JSON objects as protobuf. Unset fields are omitted, and clients decode them as zero.
 
-use super::table::{Cardinality, Field, Fields, Type, message_fields, message_for_kind};
+use super::table::{Cardinality, Field, Fields, ListLayout, Type, message_fields, message_for_kind};
 use super::wire::{put_bytes, put_double, put_nested, put_number};
 use super::{Error, MAGIC, malformed};
 use crate::schema::decode_bytes;
@@ -43,6 +43,8 @@ pub struct List<'a> {
     api_version: &'a str,
     kind: &'a str,
     item_fields: &'static Fields,
+    /// The number of the field `items`.
+    items_number: u32,
     raw: Vec<u8>,
 }
 
@@ -54,9 +56,10 @@ impl<'a> List<'a> {
     pub fn new(api_version: &'a str, kind: &'a str, metadata: &Value) -> Result<Self, Error> {
         let unknown_type_error = || Error::UnknownType(format!("{api_version} {kind}"));
         let item_fields = message_for_kind(api_version, kind.strip_suffix("List").ok_or_else(unknown_type_error)?)?.1;
+        let layout = ListLayout::of(message_for_kind(api_version, kind)?.0);
         let mut raw = Vec::new();
-        put_value(&mut raw, 1, Type::Message("meta.v1.ListMeta"), metadata)?;
-        Ok(Self { api_version, kind, item_fields, raw })
+        put_value(&mut raw, layout.metadata, Type::Message("meta.v1.ListMeta"), metadata)?;
+        Ok(Self { api_version, kind, item_fields, items_number: layout.items, raw })
     }
 
     /// Adds an object.
@@ -64,7 +67,7 @@ impl<'a> List<'a> {
     /// # Errors
     /// As [`encode`].
     pub fn push(&mut self, object: &Value) -> Result<(), Error> {
-        put_nested(&mut self.raw, 2, |out| put_message(out, self.item_fields, object))
+        put_nested(&mut self.raw, self.items_number, |out| put_message(out, self.item_fields, object))
     }
 
     /// Returns the encoded list, including the envelope.

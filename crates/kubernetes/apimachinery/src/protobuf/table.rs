@@ -41,6 +41,10 @@ pub(super) struct Field {
     pub(super) keeps_zero: bool,
 }
 
+/// `meta.k8s.io/v1beta1` uses this message too.
+const PARTIAL_METADATA: &str = "meta.v1.PartialObjectMetadata";
+const V1BETA1_PARTIAL_METADATA_LIST: &str = "meta.v1beta1.PartialObjectMetadataList";
+
 /// The fields of a message by number.
 pub(super) type Fields = BTreeMap<u32, Field>;
 
@@ -50,6 +54,7 @@ pub(super) fn message_for_kind(api_version: &str, kind: &str) -> Result<(&'stati
     let (group, version) = api_version.split_once('/').unwrap_or(("core", api_version));
     let name = match (api_version, kind) {
         (_, "DeleteOptions") | ("v1", "Status") => format!("meta.v1.{kind}"),
+        ("meta.k8s.io/v1beta1", "PartialObjectMetadata") => PARTIAL_METADATA.to_owned(),
         _ => format!("{}.{version}.{kind}", group.split('.').next().unwrap_or_default()),
     };
     let descriptor = descriptors().get_key_value(name.as_str()).map(|(name, fields)| (name.as_ref(), fields));
@@ -120,16 +125,38 @@ pub(super) fn descriptors() -> &'static HashMap<Cow<'static, str>, Fields> {
                 }
             }
         }
-        messages.extend(listable_kinds.into_iter().map(|item| (format!("{item}List").into(), list_descriptor(item))));
+        let lists = listable_kinds.into_iter().map(|item| (format!("{item}List"), item));
+        for (list, item) in lists.chain([(V1BETA1_PARTIAL_METADATA_LIST.to_owned(), PARTIAL_METADATA)]) {
+            let fields = list_descriptor(&list, item);
+            messages.insert(list.into(), fields);
+        }
         messages
     })
 }
 
-/// Builds the descriptor of a list kind; all have the same layout.
-fn list_descriptor(item: &'static str) -> Fields {
+/// The field numbers of a list message.
+pub(super) struct ListLayout {
+    pub(super) metadata: u32,
+    pub(super) items: u32,
+}
+
+impl ListLayout {
+    pub(super) fn of(list_message: &str) -> Self {
+        match list_message {
+            V1BETA1_PARTIAL_METADATA_LIST => Self { metadata: 2, items: 1 },
+            _ => Self { metadata: 1, items: 2 },
+        }
+    }
+}
+
+fn list_descriptor(list: &str, item: &'static str) -> Fields {
+    let layout = ListLayout::of(list);
     let field = |name, type_, cardinality| Field { name, type_: Type::Message(type_), cardinality, keeps_zero: false };
-    [(1, field("metadata", "meta.v1.ListMeta", Cardinality::Single)), (2, field("items", item, Cardinality::List))]
-        .into()
+    [
+        (layout.metadata, field("metadata", "meta.v1.ListMeta", Cardinality::Single)),
+        (layout.items, field("items", item, Cardinality::List)),
+    ]
+    .into()
 }
 
 fn parse_field(line: &'static str) -> Option<(u32, Field)> {

@@ -380,3 +380,12 @@ fn encode_rejects_unknown_kinds_and_wrong_types() {
         assert_eq!(matches!(encode(&object), Err(Error::UnknownType(_))), !has_wrong_type, "{object}");
     }
 }
+
+#[test]
+fn a_v1beta1_list_of_partial_metadata_has_its_items_in_the_first_field() {
+    let mut list = List::new("meta.k8s.io/v1beta1", "PartialObjectMetadataList", &json!({"continue": "c"})).unwrap();
+    list.push(&json!({"metadata": {"name": "a"}})).unwrap();
+    let fields = [bytes_field(2, bytes_field(3, "c")), bytes_field(1, bytes_field(1, bytes_field(1, "a")))].concat();
+    let encoded = list.finish();
+    assert!(encoded.windows(fields.len()).any(|window| window == fields), "{encoded:?}");
+}

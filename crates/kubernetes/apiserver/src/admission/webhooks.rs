@@ -130,6 +130,9 @@ impl WebhookCall<'_> {
         let Self { webhook, review, .. } = *self;
         let name = &webhook.name;
         offload::checkpoint().await?;
+        if self.is_needless_in_sleep(object) {
+            return Ok(None);
+        }
         let request = review.request(object, self.matched_kind);
         let (object, old) = (self.convert(object).await?, self.convert(review.old).await?);
         if !self.matches_conditions(&request, object.as_ref(), old.as_ref()).await? {
@@ -209,10 +212,19 @@ impl WebhookCall<'_> {
             webhook.review_version.ok_or("webhook does not accept known AdmissionReview versions (v1, v1beta1)")?;
         let uid = uuid::Uuid::new_v4().to_string();
         let review_request = exchange::review_request(version, &uid, request, object, old);
-        let body = webhook
-            .client
-            .call(&controller.dialer, &controller.reader, review.cluster_record, review_request, webhook.timeout)
-            .await;
+        let post = |document| {
+            webhook.client.call(
+                &controller.dialer,
+                &controller.reader,
+                review.cluster_record,
+                document,
+                webhook.timeout,
+            )
+        };
+        let body = match Box::pin(self.wake_backend()).await {
+            Some(_awake) => Box::pin(sleep::retry_after_wake(|| post(review_request.clone()))).await,
+            None => post(review_request).await,
+        };
         let body = body.map_err(|error| format!("failed to call webhook: {error}"))?;
         let response = exchange::parse_response(
             &webhook.name,

@@ -330,7 +330,7 @@ impl Authenticator {
             claims.aud.iter().filter(|aud| audiences.contains(&aud.as_str())).cloned().collect();
         let Some(bound) = &claims.kubernetes else { return Ok(None) };
         if matched_audiences.is_empty()
-            || !self.cluster_exists(&claims.cluster).await?
+            || !self.has_issuer(&claims).await?
             || !self.bound_objects_exist(&claims, bound, token).await?
         {
             return Ok(None);
@@ -372,6 +372,18 @@ impl Authenticator {
     /// Whether the cluster exists and was not purged.
     pub(crate) async fn cluster_exists(&self, cluster: &str) -> Result<bool, ApiError> {
         self.reader.has_logical_cluster(cluster).await
+    }
+
+    /// Whether the cluster that has issued a token still exists. The deletion of a cluster ends its tokens for good,
+    /// although a restore can create it again with the same name and ServiceAccounts.
+    async fn has_issuer(&self, claims: &Claims) -> Result<bool, ApiError> {
+        let Some(record) = self.reader.logical_cluster(&claims.cluster).await? else { return Ok(false) };
+        // A token without an expiry must be in its Secret, and that restore puts a new one there.
+        if claims.exp.is_none() || claims.iat >= record.created.as_second() {
+            return Ok(true);
+        }
+        // In any other cluster, the cause is a difference between two clocks.
+        Ok(!self.reader.was_restored(&claims.cluster).await?)
     }
 
     /// Whether all objects to which a token is bound still exist. A token without an expiry must also still be in its

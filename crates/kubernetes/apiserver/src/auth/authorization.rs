@@ -187,10 +187,14 @@ pub(crate) async fn read_rules(reader: &Reader, cluster: &str) -> Result<Rules, 
         objects.extend(reader.list_encoded(&cluster_record, &kind).await?);
     }
     let input_bytes: usize = objects.iter().map(|object| object.len()).sum();
+    let member_objects = super::members::rbac_objects(cluster);
     let mut compile = move || {
         // If not all objects fit, the small ones still let administrators delete the others.
         objects.sort_by_key(|object| object.len());
         let mut compiler = Compiler::default();
+        for object in &member_objects {
+            compiler.add(object);
+        }
         // An unreadable object grants nothing.
         for object in objects.iter().filter_map(|object| object.parse().ok()) {
             if !compiler.add(&object) {

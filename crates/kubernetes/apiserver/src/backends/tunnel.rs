@@ -6,6 +6,7 @@
 mod handover;
 mod options;
 mod suspension;
+mod traffic;
 
 pub(crate) use handover::TunnelSocket;
 pub use options::StreamOptions;
@@ -23,7 +24,7 @@ use http_body_util::{BodyExt, Empty, Limited, StreamBody};
 use hyper::body::{Frame, Incoming};
 use hyper::client::conn::http2;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
-use node_api::tunnel::PROTOCOL;
+use node_api::tunnel::{MAX_URI_BYTES, PROTOCOL, QUERY_HEADER};
 use parking_lot::{Mutex, RwLock};
 use runtime::Shrink;
 use serde_json::Value;
@@ -65,6 +66,7 @@ pub struct TunnelHub {
     next_id: AtomicU64,
     stream_observer: RwLock<Option<StreamObserver>>,
     suspended_clusters: RwLock<Option<Arc<dyn SuspendedClusters>>>,
+    traffic: traffic::Counters,
 }
 
 impl std::fmt::Debug for TunnelHub {
@@ -84,6 +86,7 @@ impl TunnelHub {
             next_id: AtomicU64::new(0),
             stream_observer: RwLock::default(),
             suspended_clusters: RwLock::default(),
+            traffic: traffic::Counters::default(),
         })
     }
 
@@ -172,7 +175,11 @@ impl TunnelHub {
         mut input: tokio::sync::mpsc::Receiver<Bytes>,
     ) -> Result<Incoming, ApiError> {
         let frames = stream::poll_fn(move |context| input.poll_recv(context)).map(|data| Ok(Frame::data(data)));
-        let request = Request::post(path).body(StreamBody::new(frames).boxed_unsync()).map_err(ApiError::internal)?;
+        let request = match path.split_once('?') {
+            Some((route, query)) if path.len() > MAX_URI_BYTES => Request::post(route).header(QUERY_HEADER, query),
+            _ => Request::post(path),
+        };
+        let request = request.body(StreamBody::new(frames).boxed_unsync()).map_err(ApiError::internal)?;
         Ok(self.send(cluster, node, request).await?.into_body())
     }
 
@@ -205,7 +212,7 @@ impl TunnelHub {
         upgrade: hyper::upgrade::OnUpgrade,
         handover: handover::Method,
     ) -> Result<(), BoxError> {
-        let connection = upgrade.await?;
+        let connection = TokioIo::new(self.traffic.count(&key.0, TokioIo::new(upgrade.await?)));
         let (sender, connection) = http2::Builder::new(TokioExecutor::new())
             .timer(TokioTimer::new())
             .keep_alive_interval(self.options.keep_alive_interval)
@@ -265,7 +272,7 @@ impl ConnectHandler for Arc<TunnelHub> {
         runtime::spawn(async move {
             let (cluster, node) = key.clone();
             if let Err(error) = hub.serve(key, upgrade, handover).await {
-                tracing::debug!(cluster, node, error = runtime::error_chain(&*error), "tunnel ended");
+                tracing::info!(cluster, node, error = runtime::error_chain(&*error), "the tunnel of a node ended");
             }
         });
         Ok(switching_protocols(PROTOCOL, &[]))

@@ -88,8 +88,12 @@ impl Client {
             authority,
             path: if path.starts_with('/') { path } else { format!("/{path}") },
             server_name: ServerName::try_from(host.clone()).map_err(|_| format!("{host:?} is not a valid server name")),
-            tls_config: bundle.and_then(|bundle| trust::config(&bundle)).map(Arc::new),
+            tls_config: bundle.and_then(|bundle| trust::config(&bundle)),
         }
+    }
+
+    pub(crate) fn is_service(&self) -> bool {
+        matches!(self.location, Location::Service { .. })
     }
 
     /// Posts a JSON document and returns the JSON response. Error messages follow those of kube-apiserver.
@@ -140,7 +144,7 @@ impl Client {
                         let is_missing = error.reason == "NotFound";
                         post_error(if is_missing { format!("service {name:?} not found") } else { error.message })
                     })?;
-                    self.post_to_pod(dialer, cluster_record, location, &path, document).await
+                    self.post_to_pod(dialer, reader, cluster_record, location, &path, document).await
                 }
             }
         };
@@ -154,6 +158,7 @@ impl Client {
     async fn post_to_pod(
         &self,
         dialer: &Dialer,
+        reader: &Reader,
         cluster_record: &LogicalClusterRecord,
         location: super::Location,
         path: &str,
@@ -183,7 +188,7 @@ impl Client {
             }
         };
         let review = read(response, dialer).await?;
-        dialer.webhook_connections.with(|pool| pool.put(cluster, peer, sender));
+        dialer.webhook_connections.with(|pool| pool.put(cluster, peer, sender, reader.budgets()));
         Ok(review)
     }
 

@@ -38,7 +38,8 @@ pub(crate) enum Purpose {
     Objects,
     /// Compiled schemas, patterns and policies.
     Compiled,
-    /// Writes other than deletions: their bodies, decoded objects and unsent responses.
+    /// Writes other than deletions: their bodies, decoded objects and unsent responses. Also the calls of the gateway
+    /// and of the nodes.
     Requests,
     /// Deletions in progress.
     Deletes,
@@ -46,7 +47,7 @@ pub(crate) enum Purpose {
     Responses,
     /// Unsent watch events.
     Watches,
-    /// Ranges in the list cache.
+    /// Ranges in the list cache. Also idle connections to webhooks, and the clusters' request metrics.
     ListCache,
 }
 
@@ -285,13 +286,19 @@ impl Charge {
 
     /// Changes the charge to `bytes`. Fails with 429, and changes nothing, if it grows and does not fit.
     pub(crate) fn resize(&mut self, bytes: u64) -> Result<(), ApiError> {
-        self.update(bytes, bytes > self.bytes)
+        self.resize_within_call(bytes, 0)
+    }
+
+    /// Like [`Self::resize`], for a request on behalf of a call that holds `call_bytes` of the same share. Those do not
+    /// count against the request, because they are not refunded before it ends.
+    fn resize_within_call(&mut self, bytes: u64, call_bytes: u64) -> Result<(), ApiError> {
+        self.update(bytes, bytes > self.bytes, call_bytes)
     }
 
     /// Changes the charge to `bytes` even if they do not fit, for memory that is already allocated.
     pub(crate) fn settle(&mut self, bytes: u64) {
         // An update that is not checked cannot fail.
-        let _ = self.update(bytes, false);
+        let _ = self.update(bytes, false, 0);
     }
 
     /// Settles the charge at the size of `buffer`, and refunds it when the last clone or slice of the result is dropped.
@@ -311,14 +318,16 @@ impl Charge {
         }
     }
 
-    fn update(&mut self, bytes: u64, is_checked: bool) -> Result<(), ApiError> {
+    fn update(&mut self, bytes: u64, is_checked: bool, call_bytes: u64) -> Result<(), ApiError> {
         let purpose = self.purpose;
         if let Some(budget) = &self.budget {
             let mut used = budget.0.used.lock();
             let mut lanes = used[purpose as usize];
             lanes[usize::from(purpose.is_small(self.bytes))] -= self.bytes;
             let lane = usize::from(purpose.is_small(bytes));
-            if is_checked && !fits(purpose, budget.limit(), lanes[lane], bytes) {
+            let shares_lane = purpose.is_small(call_bytes) == purpose.is_small(bytes);
+            let others = if shares_lane { lanes[lane].saturating_sub(call_bytes) } else { lanes[lane] };
+            if is_checked && !fits(purpose, budget.limit(), others, bytes) {
                 return Err(purpose.exceeded(bytes, lanes.iter().sum(), budget.limit()));
             }
             lanes[lane] += bytes;

@@ -35,6 +35,8 @@ pub(crate) struct Scope {
     pub(crate) cluster: String,
     /// The serial number of the owner certificate that the client presents, or from which its credential is derived.
     pub(crate) serial: Option<String>,
+    /// The own account of a member, whose suspension also ends the session.
+    pub(crate) member_account: Option<String>,
     /// The node that holds the credential.
     pub(crate) node: Option<String>,
     /// Whether the session continues when its cluster is stopped or its account is suspended.
@@ -45,6 +47,7 @@ impl Scope {
     fn matches(&self, revocation: &Revocation) -> bool {
         match revocation {
             Revocation::Account(_) | Revocation::Cluster(_) if self.outlasts_cluster => false,
+            Revocation::Account(account) if self.member_account.as_ref() == Some(account) => true,
             Revocation::Account(account) => api::account::owning_account(&self.cluster) == Some(account),
             Revocation::Cluster(cluster) => self.cluster == *cluster,
             Revocation::Certificate(serial) => self.serial.as_ref() == Some(serial),

@@ -1,9 +1,10 @@
 //! A cluster's `/metrics`: the API requests of that cluster's own clients.
 //!
 //! The metrics of a cluster exist only while it has clients. Afterwards its counters start again at zero, which
-//! Prometheus handles like a restart.
+//! Prometheus handles like a restart. Their memory is charged to the account, where it displaces cached lists.
 
 use super::paths::{GIT_VERSION, MINOR_VERSION};
+use crate::concurrency::budget::{Budgets, Charge, Purpose};
 use crate::concurrency::expiring::{Expire, Expiring};
 use crate::request::{ClusterScope, RequestInfo};
 use api::account::account_of;
@@ -24,6 +25,24 @@ struct Entry {
     requests: Arc<ClusterRequests>,
     last_request: Instant,
     last_scrape: Option<Instant>,
+    /// The charge for the series, and its size.
+    charge: Option<(Charge, u64)>,
+}
+
+impl Entry {
+    /// Charges the series even if they do not fit. Their number is limited, and a gap in the counts would mislead.
+    fn update_charge(&mut self, budgets: &Budgets, cluster: &str) {
+        let bytes = self.requests.memory_bytes();
+        if self.charge.is_none() {
+            self.charge = budgets.charge(cluster, Purpose::ListCache, 0).ok().map(|charge| (charge, 0));
+        }
+        if let Some((charge, charged_bytes)) = &mut self.charge
+            && *charged_bytes != bytes
+        {
+            charge.settle(bytes);
+            *charged_bytes = bytes;
+        }
+    }
 }
 
 #[derive(Debug, Default)]
@@ -37,7 +56,8 @@ impl Table {
     /// Marks a cluster as in use, and returns its entry. Returns `None` if it has none, and a limit is reached.
     fn touch(&mut self, cluster: &str) -> Option<&mut Entry> {
         if !self.by_cluster.contains_key(cluster) && self.has_room_for(cluster) {
-            let entry = Entry { requests: Arc::default(), last_request: Instant::now(), last_scrape: None };
+            let entry =
+                Entry { requests: Arc::default(), last_request: Instant::now(), last_scrape: None, charge: None };
             self.by_cluster.insert(cluster.to_owned(), entry);
             if let Some(account) = account_of(cluster) {
                 *self.account_counts.entry(account.to_owned()).or_default() += 1;
@@ -102,13 +122,18 @@ pub(crate) struct ClusterMetrics(Expiring<Table>);
 impl ClusterMetrics {
     /// Starts to time a request whose client has authenticated in the cluster that it addresses. Workspaces have no
     /// such metrics.
-    pub(crate) fn start(&self, info: &RequestInfo) -> Option<ClusterRequestTimer> {
+    pub(crate) fn start(&self, info: &RequestInfo, budgets: &Budgets) -> Option<ClusterRequestTimer> {
         let ClusterScope::One(cluster) = &info.cluster else { return None };
         if api::account::is_workspace(cluster) {
             return None;
         }
-        let requests = self.0.with(|table| Some(Arc::clone(&table.touch(cluster)?.requests)))?;
-        Some(requests.start(labels(info)))
+        let labels = labels(info);
+        self.0.with(|table| {
+            let entry = table.touch(cluster)?;
+            let timer = entry.requests.start(labels);
+            entry.update_charge(budgets, cluster);
+            Some(timer)
+        })
     }
 
     /// Renders the metrics of a cluster in the Prometheus text format.
@@ -154,11 +179,30 @@ mod tests {
         RequestInfo { cluster, verb: "get".into(), path: "/version".into(), resource: None, query: Vec::new() }
     }
 
+    fn start(metrics: &ClusterMetrics, cluster: &str) -> Option<ClusterRequestTimer> {
+        metrics.start(&request(cluster), &Budgets::default())
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_series_are_charged_until_they_expire() {
+        let metrics = ClusterMetrics::default();
+        let budgets = Budgets::default();
+        let mut info = request("a-00000000000000a1");
+        drop(metrics.start(&info, &budgets));
+        drop(metrics.start(&info, &budgets));
+        let one_series = budgets.total(Purpose::ListCache);
+        info.path = "/apis".into();
+        drop(metrics.start(&info, &budgets));
+        assert!(one_series > 0 && budgets.total(Purpose::ListCache) == 2 * one_series);
+        tokio::time::sleep(2 * IDLE_TIMEOUT).await;
+        assert_eq!(budgets.total(Purpose::ListCache), 0);
+    }
+
     #[tokio::test(start_paused = true)]
     async fn an_idle_cluster_has_no_entry() {
         let metrics = ClusterMetrics::default();
-        drop(metrics.start(&request("idle")));
-        let open_request = metrics.start(&request("busy"));
+        drop(start(&metrics, "idle"));
+        let open_request = start(&metrics, "busy");
         tokio::time::sleep(2 * IDLE_TIMEOUT).await;
         assert_eq!(metrics.0.with(|table| Vec::from_iter(table.by_cluster.keys().cloned())), ["busy"]);
         drop(open_request);
@@ -169,17 +213,17 @@ mod tests {
     #[tokio::test]
     async fn a_scrape_makes_room_in_a_full_table() {
         let metrics = ClusterMetrics::default();
-        (0..MAX_CLUSTERS).for_each(|index| drop(metrics.start(&request(&format!("c{index}")))));
-        assert!(metrics.start(&request("late")).is_none());
+        (0..MAX_CLUSTERS).for_each(|index| drop(start(&metrics, &format!("c{index}"))));
+        assert!(start(&metrics, "late").is_none());
         metrics.render("late");
-        assert!(metrics.start(&request("late")).is_some());
+        assert!(start(&metrics, "late").is_some());
         assert_eq!(metrics.0.with(|table| table.by_cluster.len()), MAX_CLUSTERS);
     }
 
     #[tokio::test(start_paused = true)]
     async fn one_account_cannot_fill_the_table() {
         let metrics = ClusterMetrics::default();
-        let is_recorded = |cluster: &str| metrics.start(&request(cluster)).is_some();
+        let is_recorded = |cluster: &str| start(&metrics, cluster).is_some();
         let (own, other) = (|index: usize| format!("c{index}-00000000000000a1"), "a-00000000000000a2");
         assert!(is_recorded(other));
         assert_eq!((0..MAX_CLUSTERS).filter(|index| is_recorded(&own(*index))).count(), MAX_CLUSTERS_PER_ACCOUNT);

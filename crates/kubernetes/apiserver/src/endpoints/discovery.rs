@@ -16,11 +16,11 @@ use crate::cache::compiled::{Compiled, Footprint};
 use crate::concurrency::offload;
 use crate::registry::Registry;
 use crate::storage::{Kind, LogicalClusterKind, LogicalClusterRecord};
-use apimachinery::definition::{Audience, ConnectSubresource, GroupResource, ResourceDefinition};
+use apimachinery::definition::{Audience, ConnectSubresource, GroupResource, GroupVersionKind, ResourceDefinition};
 use apimachinery::openapi::OpenApi;
 use apimachinery::status::ApiError;
 use documents::Documents;
-use std::collections::{BTreeMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -85,14 +85,22 @@ impl ApiDocuments {
     }
 
     fn new(definitions: Vec<Arc<ResourceDefinition>>) -> Self {
+        Self::with_default_kinds(definitions, BTreeSet::new())
+    }
+
+    fn with_default_kinds(
+        definitions: Vec<Arc<ResourceDefinition>>,
+        default_kinds: BTreeSet<GroupVersionKind>,
+    ) -> Self {
         let components = apimachinery::builtin::components();
         let components: BTreeMap<_, _> =
             components.iter().map(|(name, schema)| (name.clone(), Arc::clone(schema))).collect();
-        Self::from_parts(definitions.clone(), OpenApi::with_components(definitions, components))
+        let openapi = OpenApi::with_components(definitions.clone(), components).with_default_kinds(default_kinds);
+        Self::from_parts(definitions, openapi)
     }
 
-    /// Builds the documents for these kinds plus `custom`.
-    fn with_custom_kinds(&self, custom: &[Arc<ResourceDefinition>]) -> Self {
+    /// Builds the documents for these kinds plus `custom`, of which `default_kinds` have no stored CRD.
+    fn with_custom_kinds(&self, custom: &[Arc<ResourceDefinition>], default_kinds: BTreeSet<GroupVersionKind>) -> Self {
         // A cluster's own CRD replaces a kcp kind of the same name.
         let is_kept = |built_in: &&Arc<ResourceDefinition>| {
             !custom
@@ -101,9 +109,9 @@ impl ApiDocuments {
         };
         let definitions: Vec<_> = self.definitions.iter().filter(is_kept).chain(custom).cloned().collect();
         if definitions.len() < self.definitions.len() + custom.len() {
-            return Self::new(definitions);
+            return Self::with_default_kinds(definitions, default_kinds);
         }
-        Self::from_parts(definitions, OpenApi::over(&self.openapi, custom.to_vec()))
+        Self::from_parts(definitions, OpenApi::over(&self.openapi, custom.to_vec()).with_default_kinds(default_kinds))
     }
 
     /// Whether this set contains the group version of an API path or an OpenAPI v3 path.
@@ -154,6 +162,7 @@ impl Catalog {
     ) -> Result<Arc<ApiDocuments>, ApiError> {
         let is_workspace = cluster_record.kind == LogicalClusterKind::Workspace;
         let (mut kinds, digest) = registry.storage().custom_kinds(cluster_record).await?;
+        let stored_count = kinds.len();
         registry.storage().append_default_kinds(cluster_record, &mut kinds);
         if kinds.is_empty() {
             return Ok(Arc::clone(self.built_in(is_workspace)));
@@ -163,11 +172,12 @@ impl Catalog {
             return Ok(cached);
         }
         let custom: Vec<_> = kinds.iter().map(|kind| Arc::clone(kind.definition())).collect();
+        let default_kinds = kinds.iter().skip(stored_count).map(|kind| kind.gvk.clone()).collect();
         // All versions of a CRD report its whole size.
         let crd_sizes: BTreeMap<_, _> =
             kinds.iter().map(|kind| (kind.resource().to_string(), kind.crd_size_bytes())).collect();
         let (built_in, kind_count) = (Arc::clone(self.built_in(is_workspace)), kinds.len());
-        let build = move || ApiDocuments { _kinds: kinds, ..built_in.with_custom_kinds(&custom) };
+        let build = move || ApiDocuments { _kinds: kinds, ..built_in.with_custom_kinds(&custom, default_kinds) };
         build_and_cache(registry, &cluster_record.name, &key, kind_count, crd_sizes.values().sum(), build).await
     }
 

@@ -1,9 +1,9 @@
-//! Non-resource endpoints: health, version, discovery and OpenAPI.
+//! Non-resource endpoints: version, discovery and OpenAPI.
 
 use super::discovery::ApiDocuments;
 use super::openid;
 use crate::http_util::respond;
-use crate::request::{RequestInfo, is_truthy};
+use crate::request::RequestInfo;
 use apimachinery::openapi::OpenApi;
 use apimachinery::status::ApiError;
 use controller_runtime::Body;
@@ -34,57 +34,6 @@ pub(crate) fn is_health(path: &str) -> bool {
 /// The name of the individual check in a path such as `/livez/ping`.
 fn health_check(path: &str) -> Option<&str> {
     ["/healthz/", "/livez/", "/readyz/"].iter().find_map(|prefix| path.strip_prefix(prefix))
-}
-
-/// The inputs of the health checks.
-pub(crate) struct Health {
-    /// The result of a read from the store.
-    pub(crate) store: Result<(), ApiError>,
-    /// Whether the server is shutting down.
-    pub(crate) stopping: bool,
-}
-
-impl Health {
-    fn checks(&self, path: &str) -> Vec<(&'static str, bool)> {
-        let mut checks = vec![("ping", true), ("log", true), ("store", self.store.is_ok())];
-        if path.starts_with("/readyz") {
-            checks.push(("shutdown", !self.stopping));
-        }
-        checks
-    }
-
-    /// Serves a health endpoint. Returns `None` for any other path.
-    pub(crate) fn serve(&self, info: &RequestInfo) -> Option<Response<Body>> {
-        let endpoint = info.path.trim_start_matches('/').split('/').next()?;
-        if !matches!(endpoint, "healthz" | "livez" | "readyz") {
-            return None;
-        }
-        let is_excluded = |name: &str| info.query.iter().any(|(key, value)| key == "exclude" && value == name);
-        let mut checks = self.checks(&info.path);
-        match health_check(&info.path) {
-            Some(check_name) => checks.retain(|(name, _)| *name == check_name),
-            None => checks.retain(|(name, _)| !is_excluded(name)),
-        }
-        if checks.is_empty() {
-            return Some(respond::status_error(&ApiError::no_such_path()));
-        }
-        let failed = checks.iter().any(|(_, ok)| !ok);
-        let status = if failed { StatusCode::INTERNAL_SERVER_ERROR } else { StatusCode::OK };
-        let verbose = failed || info.query("verbose").is_some_and(is_truthy);
-        if !verbose {
-            return Some(respond::with_content_type(status, "text/plain; charset=utf-8", "ok"));
-        }
-        let mut text: String = checks
-            .iter()
-            .map(
-                |(name, ok)| {
-                    if *ok { format!("[+]{name} ok\n") } else { format!("[-]{name} failed: reason withheld\n") }
-                },
-            )
-            .collect();
-        text.push_str(&format!("{endpoint} check {}\n", if failed { "failed" } else { "passed" }));
-        Some(respond::with_content_type(status, "text/plain; charset=utf-8", text))
-    }
 }
 
 /// Serves `/version`, discovery and OpenAPI. `prefix` is the request's `/clusters/<name>`, or empty.

@@ -100,6 +100,10 @@ pub(crate) async fn serve(
         let response = tunnels.send(&cluster_record.name, target.name, request).await?;
         return Ok(response.map(|body| body.map_err(BoxError::from).boxed_unsync()));
     };
+    // An owner can open the proxy to anonymous clients, and so serve a site through it.
+    if registry.is_out_of_traffic(&cluster_record.name).await? {
+        return Err(unreachable("the account has reached its monthly limit on traffic"));
+    }
     let _awake = if counts_as_activity(user) { tunnels.wake_if_suspended(&cluster_record.name).await } else { None };
     let backend = locate(registry.reader(), cluster_record, &destination).await?;
     let is_read = matches!(*request.method(), Method::GET | Method::HEAD);

@@ -3,16 +3,20 @@
 //! Each request fetches the current usage from the nodes, over the connections (tunnels) that they keep open to this
 //! server. Nothing is scraped in the background. A cluster can replace this API by registering an APIService for it.
 
+mod ceiling;
+
+use self::ceiling::Ceiling;
 use crate::backends::resolve;
 use crate::backends::tunnel::{TunnelHub, empty};
 use crate::concurrency::limiter::release_seat_during;
 use crate::http_util::respond;
 use crate::registry::Registry;
-use crate::request::{RequestInfo, ResourceRequest};
+use crate::request::{GROUP_CONTROLLERS, RequestContext, RequestInfo, ResourceRequest};
 use crate::storage::LogicalClusterRecord;
+use crate::storage::tenancy::{ASLEEP_MESSAGE, Sleep};
 use apimachinery::selector::{FieldSelector, LabelSelector};
 use apimachinery::status::ApiError;
-use controller_runtime::{Body, BoxError};
+use controller_runtime::{Body, BoxError, ClientError};
 use futures_util::{StreamExt as _, stream};
 use http::{HeaderMap, Request, Response, StatusCode};
 use http_body_util::BodyExt as _;
@@ -41,15 +45,28 @@ pub(super) fn resource_list() -> Value {
 pub(super) async fn serve(
     registry: &Registry,
     cluster: &LogicalClusterRecord,
-    info: &RequestInfo,
+    context: &RequestContext,
     headers: &HeaderMap,
 ) -> Result<Response<Body>, ApiError> {
+    let info = &context.info;
+    // An autoscaler keeps its scale if it gets no metrics.
+    if info.resource.is_some() && !context.user.in_group(GROUP_CONTROLLERS) {
+        refuse_if_asleep(registry, &cluster.name).await?;
+    }
     let document = match &info.resource {
         Some(request) => get_or_list(registry, cluster, info, request).await?,
         None if info.verb == "get" && info.path.starts_with("/apis/") => resource_list(),
         None => return Err(ApiError::no_such_path()),
     };
     Ok(respond::object(StatusCode::OK, respond::accepted_encoding(headers), &document))
+}
+
+/// An empty list would make `kubectl top` say that the metrics are not available yet.
+async fn refuse_if_asleep(registry: &Registry, cluster: &str) -> Result<(), ApiError> {
+    if registry.reader().sleep(cluster).await? == Some(Sleep::Asleep) {
+        return Err(ApiError::new(503, ClientError::CLUSTER_ASLEEP, ASLEEP_MESSAGE));
+    }
+    registry.options().nodes.as_ref().map_or(Ok(()), |tunnels| tunnels.refuse_if_suspended(cluster))
 }
 
 async fn get_or_list(
@@ -69,7 +86,12 @@ async fn get_or_list(
     let objects = select_objects(registry, cluster, info, request).await?;
     let tunnels = registry.options().nodes.as_ref().ok_or_else(ApiError::no_such_path)?;
     let summaries = fetch_summaries(tunnels, &cluster.name, objects.iter().filter_map(node_name).collect()).await;
-    let mut items = objects.iter().filter_map(|object| to_metrics(kind, object, summaries.get(node_name(object)?)?));
+    let node_runs = registry.storage().joined_nodes(&cluster.name).await?.runs;
+    let mut items = objects.iter().filter_map(|object| {
+        let node = node_name(object)?;
+        let ceiling = Ceiling::of_node(node_runs.get(node).map(|run| &run.group));
+        to_metrics(kind, object, summaries.get(node)?, ceiling)
+    });
     match &request.name {
         Some(name) if info.verb == "get" => {
             items.next().ok_or_else(|| ApiError::not_found(GROUP, &request.resource, name))
@@ -129,7 +151,7 @@ async fn fetch_summary(tunnels: &TunnelHub, cluster: &str, node: &str) -> Option
 }
 
 /// Builds the metrics of a Node or Pod. Returns `None` for a Pod without running containers.
-fn to_metrics(kind: &str, object: &Value, summary: &Summary) -> Option<Value> {
+fn to_metrics(kind: &str, object: &Value, summary: &Summary, ceiling: Ceiling) -> Option<Value> {
     // The node is untrusted, and an invalid time would make clients reject the whole list.
     let timestamp: jiff::Timestamp = summary.timestamp.parse().ok()?;
     let timestamp = timestamp.strftime("%Y-%m-%dT%H:%M:%SZ").to_string();
@@ -138,13 +160,11 @@ fn to_metrics(kind: &str, object: &Value, summary: &Summary) -> Option<Value> {
     metadata.retain(|field, _| matches!(field.as_str(), "name" | "namespace" | "labels" | "creationTimestamp"));
     let mut metrics = json!({"kind": kind, "apiVersion": API_VERSION, "metadata": metadata, "timestamp": timestamp, "window": window});
     if kind == "NodeMetrics" {
-        metrics["usage"] = quantities(summary.node);
+        metrics["usage"] = quantities(ceiling.clamp(summary.node));
     } else {
         let containers = &summary.pods.iter().find(|pod| object["metadata"]["uid"] == *pod.uid)?.containers;
-        metrics["containers"] = containers
-            .iter()
-            .map(|container| json!({"name": container.name, "usage": quantities(container.usage)}))
-            .collect();
+        let usages = ceiling.clamp_containers(object, containers).into_iter();
+        metrics["containers"] = usages.map(|(name, usage)| json!({"name": name, "usage": quantities(usage)})).collect();
     }
     Some(metrics)
 }

@@ -4,6 +4,7 @@
 
 mod accept;
 mod call;
+mod component_statuses;
 mod consumers;
 mod get;
 mod list;
@@ -22,6 +23,7 @@ use crate::http_util::respond::with_warnings;
 use crate::registry::strategies::workspaces::check_tenant_write;
 use crate::registry::{Registry, custom_objects};
 use crate::request::{ClusterScope, RequestContext};
+use crate::storage::kinds::is_core;
 use crate::storage::{Kind, LogicalClusterRecord, Part, no_such_cluster};
 use apimachinery::status::ApiError;
 use bytes::Bytes;
@@ -116,6 +118,9 @@ async fn dispatch(
             _ => Err(method_error()),
         };
     };
+    if is_core(kind.resource(), component_statuses::RESOURCE) && request.subresource.is_none() {
+        return Box::pin(component_statuses::serve(registry, kind, &cluster_record, request, info, headers)).await;
+    }
     if !matches!(info.verb.as_str(), "get" | "list" | "watch") {
         check_tenant_write(&context.user, &cluster_record, kind, &info.verb, request.subresource.as_deref())?;
         // Check `Accept` first, so that a write does not succeed and then fail to encode its response.

@@ -22,6 +22,9 @@ const MAX_ERRORS: usize = 100;
 const TYPE_BYTES: usize = 192;
 const BUDGET_EXCEEDED: &str =
     "validation failed due to running out of cost budget, no further validation rules will be run";
+/// The start of the message for a rule that exceeds the cost limit of one evaluation.
+const CALL_LIMIT_EXCEEDED: &str = "'operation cancelled: actual cost limit exceeded': no further validation rules will \
+                                   be run due to call cost exceeds limit for rule: ";
 /// Maximum length of the result of a `messageExpression`.
 const MAX_MESSAGE_BYTES: usize = 5 << 10;
 
@@ -261,14 +264,15 @@ impl CompiledRule {
             variables.push(("oldSelf", old_value.clone()));
         }
         let (source, message) = (self.rule.rule.trim(), self.rule.message.trim());
+        let rule = if message.is_empty() { source } else { message };
         match self.program.evaluate(&variables, budget) {
             Ok(result) if result.as_bool() == Some(true) => return None,
             Ok(_) => {}
-            Err(Error::CostLimit) => {
+            Err(Error::CostLimit) if budget.left() == 0 => {
                 return Some(violation(path, type_name, BUDGET_EXCEEDED.into()));
             }
+            Err(Error::CostLimit) => return Some(violation(path, type_name, format!("{CALL_LIMIT_EXCEEDED}{rule}"))),
             Err(error) => {
-                let rule = if message.is_empty() { source } else { message };
                 return Some(violation(path, type_name, format!("{error} evaluating rule: {rule}")));
             }
         }
@@ -296,7 +300,9 @@ impl CompiledRule {
 }
 
 fn is_finished(errors: &[FieldError]) -> bool {
-    errors.len() >= MAX_ERRORS || errors.last().is_some_and(|last| last.detail == BUDGET_EXCEEDED)
+    let is_cost_error =
+        |error: &FieldError| error.detail == BUDGET_EXCEEDED || error.detail.starts_with(CALL_LIMIT_EXCEEDED);
+    errors.len() >= MAX_ERRORS || errors.last().is_some_and(is_cost_error)
 }
 
 /// Returns the memory of the CEL type of `schema`, and that of the rules in and below it. Each node with rules has its

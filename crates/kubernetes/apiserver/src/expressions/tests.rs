@@ -240,13 +240,19 @@ fn error_messages_match_kubernetes() {
 }
 
 #[test]
-fn an_exhausted_budget_is_reported_once() {
+fn an_exhausted_budget_or_call_limit_is_reported_once() {
     let rule = json!({"rule": "self.l.all(x, !self.s.contains('bb'))"});
     let fields = json!({"s": {"type": "string"}, "l": {"type": "array", "items": {"type": "integer"}}});
-    let schema = json!({"type": "object", "properties": fields, "x-kubernetes-validations": [rule, rule, rule]});
+    let schema = json!({"type": "object", "properties": fields, "x-kubernetes-validations": vec![rule; 30]});
     let rules = SchemaRules::new(&Arc::new(Schema::from_props(&schema)));
-    let reported = rules.check(&json!({"s": "a".repeat(1 << 20), "l": vec![0; 200]}), None);
-    assert!(reported.len() == 1 && reported[0].detail.contains("running out of cost budget"), "{reported:?}");
+    // Each item costs about a tenth of the limit of one call, and a hundredth of the budget.
+    for (item_count, expected) in [
+        (5, "running out of cost budget"),
+        (200, "due to call cost exceeds limit for rule: self.l.all(x, !self.s.contains('bb'))"),
+    ] {
+        let reported = rules.check(&json!({"s": "a".repeat(1 << 20), "l": vec![0; item_count]}), None);
+        assert!(reported.len() == 1 && reported[0].detail.contains(expected), "{reported:?}");
+    }
 }
 
 /// Each list has the largest `maxItems` with which kube-apiserver 1.34.3 accepts the rule on its items.

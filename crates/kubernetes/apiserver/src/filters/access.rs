@@ -6,9 +6,12 @@
 use super::FilterChain;
 use crate::auth::authentication::{certificate, derived, node_claims};
 use crate::auth::authorization::node::node_name;
+use crate::auth::members::is_member;
 use crate::concurrency::sessions::{ConnectionSessions, Scope, Session};
 use crate::http_util::respond::GuardedBody;
 use crate::request::{ClusterScope, ROOT_CLUSTER, RequestContext, origin};
+use crate::storage::tenancy::{Key, account_denied};
+use api::account::workspace_name;
 use apimachinery::auth::UserInfo;
 use apimachinery::status::ApiError;
 use controller_runtime::Body;
@@ -28,7 +31,13 @@ impl FilterChain {
         // A suspension does not keep the operator out of the account's workspaces.
         let cluster = if origin::is_operator(&context.user, cluster) { ROOT_CLUSTER } else { cluster };
         let serial = certificate::owner_serial(&context.user);
-        let scope = session_scope(cluster, &context.user);
+        let mut scope = session_scope(cluster, &context.user);
+        let mut member_workspace = None;
+        if serial.is_some() && is_member(&context.user) {
+            let workspace = member_workspace.insert(workspace_name(&context.user.name));
+            let account = Box::pin(self.storage().tenancy_record(Key::AccountId { workspace })).await?;
+            scope.member_account = Some(account.ok_or_else(ApiError::unauthorized)?);
+        }
         if let Some(session) = connection.and_then(|connection| connection.get(&scope)) {
             return Ok(session);
         }
@@ -40,6 +49,11 @@ impl FilterChain {
                 _ => self.storage().check_access(cluster, serial).await?,
             }
             Box::pin(self.confirm_credential(cluster, &context.user)).await?;
+        }
+        if let Some(workspace) = &member_workspace
+            && Box::pin(self.storage().denial(workspace)).await?.is_some()
+        {
+            return Err(account_denied());
         }
         if let Some(connection) = connection {
             connection.insert(&session);
@@ -79,6 +93,7 @@ fn session_scope(cluster: &str, user: &UserInfo) -> Scope {
     Scope {
         cluster: cluster.to_owned(),
         serial: certificate::owner_serial(user).or(derived::parent(user)).map(str::to_owned),
+        member_account: None,
         node: node_claims::holding_node(user).map(str::to_owned),
         outlasts_cluster: false,
     }

@@ -11,7 +11,7 @@ use crate::http_util::delivery::{self, Verb};
 use crate::http_util::respond;
 use crate::request::{ClusterScope, RequestInfo};
 use apimachinery::status::ApiError;
-use controller_runtime::Body;
+use controller_runtime::{Body, CallBudget};
 use http::Response;
 use std::pin::Pin;
 
@@ -25,14 +25,21 @@ pub(super) struct Payer {
 
 impl FilterChain {
     /// Returns `None` for a request to a cluster without an account or to a public path, and for a stream from a Pod.
-    pub(super) async fn payer(&self, info: &RequestInfo, encoding: Encoding) -> Result<Option<Payer>, ApiError> {
+    /// `call` is set if another component has sent the request for one of its own calls.
+    pub(super) async fn payer(
+        &self,
+        info: &RequestInfo,
+        encoding: Encoding,
+        call: Option<CallBudget>,
+    ) -> Result<Option<Payer>, ApiError> {
         let verb = Verb::of(&info.verb);
         let is_exempt = paths::is_public(&info.path) || is_long_running(info) && verb != Verb::Watch;
         let budget = match &info.cluster {
             ClusterScope::One(cluster) if !is_exempt => self.storage().budget(cluster).await?,
             _ => None,
         };
-        Ok(budget.map(|budget| Payer { budget: RequestBudget::new(budget, verb == Verb::Delete), verb, encoding }))
+        let budget = budget.map(|budget| RequestBudget::within_call(budget, verb == Verb::Delete, call));
+        Ok(budget.map(|budget| Payer { budget, verb, encoding }))
     }
 }
 

@@ -10,6 +10,7 @@ use super::{FilterChain, access, deadline};
 use crate::auth::authentication::Peer;
 use crate::auth::authorization::node;
 use crate::backends::tunnel::TunnelSocket;
+use crate::concurrency::budget::request::RequestBudget;
 use crate::concurrency::limiter::{self, FlowKey};
 use crate::endpoints::nodes::JoiningNode;
 use crate::endpoints::pod_peers;
@@ -80,8 +81,14 @@ impl FilterChain {
                 let _permit =
                     self.stream_limiter.acquire(FlowKey::from_request(&parsed.resolve(ROOT_CLUSTER), &user)).await?;
                 let work = async {
-                    let response =
-                        handler.handle(cluster, &path.node, service, self.endpoints.read_body(request).await?).await?;
+                    let budget = self.storage().budget(cluster).await?.map(|budget| RequestBudget::new(budget, false));
+                    let read = Box::pin(self.endpoints.read_body(request));
+                    // Only the read is in the scope, because a handler's own API requests must not add to the charge.
+                    let body = match &budget {
+                        Some(budget) => budget.clone().scope(read).await?,
+                        None => read.await?,
+                    };
+                    let response = handler.handle(cluster, &path.node, service, body).await?;
                     Ok(respond::with_content_type(http::StatusCode::OK, "application/json", response))
                 };
                 deadline::with_timeout(self.options.request_timeout, work).await

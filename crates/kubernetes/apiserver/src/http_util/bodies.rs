@@ -115,7 +115,7 @@ pub(crate) async fn parse_yaml<T: Send + 'static>(body: Bytes, parse: fn(&[u8]) 
 }
 
 /// An upper bound of the memory for parsing YAML. Each node follows an indicator.
-fn yaml_bytes(yaml: &[u8]) -> u64 {
+pub(crate) fn yaml_bytes(yaml: &[u8]) -> u64 {
     let indicators = yaml.iter().filter(|byte| matches!(byte, b',' | b':' | b'-' | b'?' | b'[' | b'{')).count();
     indicators as u64 * YAML_INDICATOR_BYTES + yaml.len() as u64 * YAML_COPIES
 }

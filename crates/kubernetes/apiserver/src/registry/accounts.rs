@@ -12,7 +12,10 @@ use crate::storage::tenancy::{Account, Key, account_denied, decode};
 use crate::storage::usage::Allowance;
 use crate::storage::workspaces::stored_object;
 use crate::storage::{Target, meta, no_such_cluster};
-use api::account::{AccountUsage, MemoryShare, MemoryUsage, Resources, is_account_id, owning_account, workspace_of};
+use api::account::{
+    AccountUsage, LimitState, MemoryShare, MemoryUsage, MonthlyResource, Resources, is_account_id, owning_account,
+    workspace_of,
+};
 use api::kcp::tenancy::{PHASE_LABEL, phase};
 use api::suspension::is_suspended_claim;
 use apimachinery::definition::GroupResource;
@@ -70,6 +73,15 @@ impl Registry {
     /// when its limit is next read, as at each of its writes.
     pub fn set_account_memory_limit(&self, bytes: u64) {
         self.storage().budgets().set_default_limit(bytes);
+    }
+
+    /// Returns the share of new certificates that the operator has set for an account ID.
+    ///
+    /// # Errors
+    /// If the store fails.
+    pub async fn account_max_certificates(&self, account: &str) -> Result<Option<u64>, ApiError> {
+        let record = self.storage().read_account(account).await?;
+        Ok(record.and_then(|(record, _)| api::account::max_certificates(&record.annotations)))
     }
 
     /// Lists the logical clusters of an account ID.
@@ -141,6 +153,9 @@ pub(super) async fn admit_one_more(transaction: &mut Transaction<'_>, counted: C
     else {
         return Ok(false);
     };
+    if counted != Counted::Clusters && MonthlyResource::NodeSeconds.state_in(&annotations) == LimitState::Exhausted {
+        return Err(forbidden(&transaction.target, MonthlyResource::NodeSeconds.exhausted_message()));
+    }
     // Every such create locks and rewrites this key, so no other object is added between the count and the commit.
     let ledger = Key::Ledger { account };
     transaction.lock_key(ledger.bytes()).await?;

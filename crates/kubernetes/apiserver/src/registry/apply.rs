@@ -8,6 +8,7 @@ use super::input::{self, Input};
 use super::update::{OnConflict, UpdateOptions, check_names};
 use super::{Registry, WriteResult, scale};
 use crate::admission::{Operation, RequestScope};
+use crate::auth::author::Author;
 use crate::request::query::FieldValidation;
 use crate::storage::{Part, Target, meta};
 use apimachinery::definition::Scale;
@@ -77,7 +78,8 @@ impl Registry {
             scale::admit_scale(reviewer.as_ref(), target, scale, old, &mut input.object).await?;
             let tracking = FieldTracking::Applied(input.managed_fields.unwrap_or_default());
             let new = self.prepare_update(target, old, input.object, &tracking).await?;
-            if let Some(updated) = self.store_update(target, &current, new, Writer::Client, dry_run).await? {
+            let author = Author::of(scope.user, &target.record.name);
+            if let Some(updated) = self.store_update(target, &current, new, Writer::Client, author, dry_run).await? {
                 return Ok(updated.object);
             }
         }

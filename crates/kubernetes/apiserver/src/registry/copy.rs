@@ -10,14 +10,21 @@
 //!
 //! After a failure or a crash, the marker identifies the objects to discard.
 //!
+//! A [`Replacement`] stages content in the same way for a cluster that exists.
+//!
 //! Objects keep their UIDs, so owner references and volume bindings stay valid.
 
 mod derive;
 mod import;
+mod in_place;
+mod replacement;
 mod sanitize;
 mod sharing;
 mod staging;
 
+pub(super) use in_place::RestoreWrite;
+pub use in_place::{DataReplacement, InPlaceRestore};
+pub use replacement::Replacement;
 pub(super) use staging::BaseUid;
 pub use staging::NewCluster;
 
@@ -71,7 +78,7 @@ impl<'a> ObjectPath<'a> {
 }
 
 /// The stored objects of a cluster, without those that belong to its nodes or its credentials.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct ClusterContent {
     base_uid: String,
     /// Values in the storage encoding, by [`ObjectPath`].
@@ -112,7 +119,7 @@ impl Registry {
     /// Reads the objects of a logical cluster at one revision.
     ///
     /// # Errors
-    /// If the cluster does not exist, its objects exceed 1 GiB, or the store fails.
+    /// If the cluster does not exist or is being replaced, its objects exceed 1 GiB, or the store fails.
     pub async fn read_cluster(&self, cluster: &str) -> Result<ClusterContent, ApiError> {
         self.read_cluster_from(&**self.store(), cluster).await
     }
@@ -128,6 +135,10 @@ impl Registry {
         let record = LogicalClusterRecord::decode(snapshot.entries.first().ok_or_else(|| no_such_cluster(cluster))?)?;
         if record.kind != LogicalClusterKind::Cluster {
             return Err(no_such_cluster(cluster));
+        }
+        if store.get(&keys::replacing(cluster), Some(snapshot.revision)).await.map_err(store_error)?.is_some() {
+            let message = "a restore in place was replacing the cluster's content; try again, or choose another backup";
+            return Err(ApiError::new(409, "Conflict", message));
         }
         let registered = self.definitions().served_in(LogicalClusterKind::Cluster).filter(|kind| kind.is_stored());
         let kinds = registered.filter_map(|kind| kind.key_prefix().strip_prefix(keys::OBJECTS_PREFIX));

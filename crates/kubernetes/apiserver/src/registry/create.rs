@@ -8,6 +8,7 @@ use super::input::Input;
 use super::transaction::Outcome;
 use super::{Registry, Transaction, WriteContext, WriteResult, validation};
 use crate::admission::{Operation, Reinvocation, RequestScope, Reviewer};
+use crate::auth::author::Author;
 use crate::concurrency::offload;
 use crate::storage::objects::{ActiveNamespace, with_resource_version};
 use crate::storage::{Kind, Part, Target, meta};
@@ -83,9 +84,10 @@ impl Registry {
             let target = Target { record: cluster_record, kind, namespace, name: &name };
             let mut transaction = Transaction::new(self, target, dry_run);
             transaction.extensions = extensions;
+            transaction.author = Author::of(scope.user, &cluster_record.name);
             if let Some(created) = self.try_create(transaction, object, active_namespace, name_prefix.is_some()).await?
             {
-                return Ok(WriteResult { warnings, ..created });
+                return Ok(created.with_warnings(warnings));
             }
         }
         let name = meta::field(&object, "name");
@@ -155,16 +157,18 @@ impl Registry {
             return name_conflict();
         }
         transaction.txn.conditions.extend(namespace.map(|namespace| namespace.condition));
+        let mut warnings = Vec::new();
         let (object, stored) = match transaction.commit(&current, Some(&mut object)).await? {
             Outcome::DryRun => (object, None),
-            Outcome::Committed { revision, stored } => {
+            Outcome::Committed { revision, stored, warning } => {
+                warnings.extend(warning);
                 let stored = stored.filter(|stored| target.kind.is_served_as_stored(stored));
                 (with_resource_version(object, revision), stored.map(|stored| (stored, revision)))
             }
             Outcome::Conflict(key) if key == target.key() => return name_conflict(),
             Outcome::Conflict(_) => return Ok(None),
         };
-        Ok(Some(WriteResult { object, created: true, stored, warnings: Vec::new() }))
+        Ok(Some(WriteResult { object, created: true, stored, warnings }))
     }
 }
 

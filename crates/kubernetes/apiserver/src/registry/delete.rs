@@ -4,9 +4,11 @@
 
 use super::accounts::Writer;
 use super::conventions::{has_generation, orphans_by_default};
+use super::operator_work::record_repeated_deletion;
 use super::transaction::Outcome;
 use super::{Registry, Transaction};
 use crate::admission::{Operation, RequestScope, Reviewer};
+use crate::auth::author::Author;
 use crate::request::{RequestInfo, query};
 use crate::storage::encoding::Object;
 use crate::storage::objects::with_resource_version;
@@ -185,7 +187,7 @@ impl Registry {
     ) -> Result<Deleted, ApiError> {
         let reviewer = self.reviewer(scope, Operation::Delete, target.name).await?;
         let reviewer = reviewer.map(|reviewer| reviewer.with_options(options.to_value(), options.dry_run));
-        self.delete_object(target, options, reviewer.as_ref()).await
+        self.delete_object(target, options, reviewer.as_ref(), Author::of(scope.user, &target.record.name)).await
     }
 
     /// Deletes the selected objects of one page, and passes each to `on_deleted` with its stored form. Returns the
@@ -201,9 +203,10 @@ impl Registry {
         let page = self.storage().list_page(scope.kind, Some(scope.cluster_record), selection, list_options).await?;
         let reviewer = self.reviewer(scope, Operation::Delete, "").await?;
         let reviewer = reviewer.map(|reviewer| reviewer.with_options(options.to_value(), options.dry_run));
+        let author = Author::of(scope.user, &scope.cluster_record.name);
         for item in &page.items {
             let Some(key_parts) = item.key_parts() else { continue };
-            match self.delete_object(&scope.target(key_parts.name), options, reviewer.as_ref()).await {
+            match self.delete_object(&scope.target(key_parts.name), options, reviewer.as_ref(), author).await {
                 Ok(deleted) => on_deleted(deleted.object, &item.object),
                 Err(error) if error.reason == "NotFound" => {}
                 Err(error) => return Err(error),
@@ -218,6 +221,7 @@ impl Registry {
         target: &Target<'_>,
         options: &DeleteOptions,
         reviewer: Option<&Reviewer<'_>>,
+        author: Author,
     ) -> Result<Deleted, ApiError> {
         for _ in 0..self.options().attempts.max(1) {
             let current = self.storage().read_state_for_deletion(target).await?;
@@ -225,23 +229,30 @@ impl Registry {
             target.check_uid(&options.expected_uid, old)?;
             target.check_revision(&options.expected_version, &current)?;
             self.strategies(target.kind).try_for_each(|strategy| strategy.validate_delete(target, old))?;
-            let warnings = match reviewer {
+            let mut warnings = match reviewer {
                 Some(reviewer) => reviewer.admit_delete(old).await?,
                 None => Vec::new(),
             };
             let terminating = mark_terminating(self, target.kind, old, options, meta::now());
             if !self.is_removable(target.kind, &terminating) {
-                match self.store_update(target, &current, terminating, Writer::Server, options.dry_run).await? {
-                    Some(updated) => return Ok(Deleted { object: updated.object, removed: false, warnings }),
+                match self.store_update(target, &current, terminating, Writer::Server, author, options.dry_run).await? {
+                    Some(updated) => {
+                        warnings.extend(updated.warnings);
+                        if !options.dry_run {
+                            warnings.extend(record_repeated_deletion(self.storage(), target, author, old).await?);
+                        }
+                        return Ok(Deleted { object: updated.object, removed: false, warnings });
+                    }
                     None => continue,
                 }
             }
             if options.dry_run {
                 return Ok(Deleted { object: old.clone(), removed: true, warnings });
             }
-            if let Outcome::Committed { revision, .. } =
-                Transaction::new(self, *target, false).commit(&current, None).await?
-            {
+            let mut transaction = Transaction::new(self, *target, false);
+            transaction.author = author;
+            if let Outcome::Committed { revision, warning, .. } = transaction.commit(&current, None).await? {
+                warnings.extend(warning);
                 return Ok(Deleted { object: with_resource_version(old.clone(), revision), removed: true, warnings });
             }
         }

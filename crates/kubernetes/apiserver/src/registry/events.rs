@@ -117,21 +117,25 @@ pub(super) fn encode_event(
 ) -> Result<Vec<u8>, ApiError> {
     if format.encoding == Encoding::Protobuf {
         let object = item.value(format.all_clusters)?;
-        let partial = (format.representation == Representation::PartialMetadata).then(|| to_partial_metadata(&object));
-        return protobuf::encode_event(event_type, partial.as_ref().unwrap_or(&object)).map_err(ApiError::internal);
+        let object = match format.representation {
+            Representation::PartialMetadata(version) => to_partial_metadata(&object, version),
+            _ => object,
+        };
+        return protobuf::encode_event(event_type, &object).map_err(ApiError::internal);
     }
     let mut out = Vec::with_capacity(item.object.len() + 256);
     // Writing to a Vec cannot fail.
     let _ = write!(out, "{{\"type\":\"{event_type}\",\"object\":");
     match format.representation {
         Representation::Object => item.write(&mut out, format.all_clusters),
-        Representation::PartialMetadata => {
-            let _ = write!(out, "{}", to_partial_metadata(&item.value(format.all_clusters)?));
+        Representation::PartialMetadata(version) => {
+            let _ = write!(out, "{}", to_partial_metadata(&item.value(format.all_clusters)?, version));
         }
-        Representation::Table => {
+        Representation::Table(version) => {
             let object = item.value(format.all_clusters)?;
             let mut table = apimachinery::table::render(kind, [&object], jiff::Timestamp::now(), format.include);
             table["metadata"]["resourceVersion"] = item.revision.to_string().into();
+            version.convert_table(&mut table);
             if !format.include_columns {
                 table["columnDefinitions"] = Value::Null;
             }
@@ -147,6 +151,7 @@ mod tests {
     #![allow(clippy::unwrap_used)]
 
     use super::*;
+    use crate::codec::MetaVersion;
     use crate::storage::kinds::StorageVersion;
 
     #[test]
@@ -171,7 +176,10 @@ mod tests {
         let first = get_or_encode(1, format);
         assert_eq!(serde_json::from_slice::<Value>(&first).unwrap()["object"]["metadata"]["resourceVersion"], "1");
         assert_eq!(get_or_encode(1, format).as_ptr(), first.as_ptr());
-        let partial = get_or_encode(1, EventFormat { representation: Representation::PartialMetadata, ..format });
+        let partial = get_or_encode(
+            1,
+            EventFormat { representation: Representation::PartialMetadata(MetaVersion::V1), ..format },
+        );
         assert_ne!(partial, first);
         // Older entries are evicted at the size limit.
         (2..10).for_each(|revision| drop(get_or_encode(revision, format)));

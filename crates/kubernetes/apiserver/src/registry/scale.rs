@@ -5,6 +5,7 @@ use super::accounts::Writer;
 use super::field_manager::FieldTracking;
 use super::update::check_names;
 use crate::admission::{Operation, RequestScope, Reviewer};
+use crate::auth::author::Author;
 use crate::storage::{Target, meta};
 use apimachinery::definition::Scale;
 use apimachinery::managed::Manager;
@@ -39,7 +40,8 @@ impl Registry {
             set_path(&mut new, &scale.spec_replicas, validate_replicas(target, &desired)?.into());
             admit_scale(reviewer.as_ref(), target, scale, old, &mut new).await?;
             let new = self.prepare_update(target, old, new, &FieldTracking::Update(manager)).await?;
-            if let Some(updated) = self.store_update(target, &current, new, Writer::Server, dry_run).await? {
+            let author = Author::of(scope.user, &target.record.name);
+            if let Some(updated) = self.store_update(target, &current, new, Writer::Server, author, dry_run).await? {
                 return Ok(to_scale(&updated.object, scale));
             }
         }

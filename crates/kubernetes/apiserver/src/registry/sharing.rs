@@ -83,15 +83,28 @@ impl Registry {
     /// Marks the exports of a cluster that is about to be purged as deleted. Returns the identities of the exports that
     /// the cluster binds, for [`Self::release_exports`].
     pub(super) async fn withdraw_exports(&self, cluster: &str) -> Result<Vec<String>, ApiError> {
+        for ops in self.export_withdrawals(cluster).await? {
+            self.store().commit(Txn { conditions: Vec::new(), ops }).await.map_err(store_error)?;
+        }
+        self.bound_exports(cluster).await
+    }
+
+    /// Returns the operations that mark each export of a cluster as deleted.
+    pub(super) async fn export_withdrawals(&self, cluster: &str) -> Result<Vec<Vec<Op>>, ApiError> {
+        let mut withdrawals = Vec::new();
         let prefix = crate::storage::keys::cluster_prefix(&sharing::internal(EXPORTS), cluster, Some("_"));
         let range = KeyRange::prefix(prefix.clone());
         for entry in self.store().range(&range, RangeOptions::default()).await.map_err(store_error)?.entries {
             let identity = sharing::identity(cluster, &String::from_utf8_lossy(&entry.key[prefix.len()..]));
             if let Some(export) = self.storage().export(&identity).await? {
-                let ops = exports::record_ops(&identity, &ExportRecord { deleted: true, ..export.record })?;
-                self.store().commit(Txn { conditions: Vec::new(), ops }).await.map_err(store_error)?;
+                withdrawals.push(exports::record_ops(&identity, &ExportRecord { deleted: true, ..export.record })?);
             }
         }
+        Ok(withdrawals)
+    }
+
+    /// Returns the identities of the exports that a cluster binds.
+    pub(super) async fn bound_exports(&self, cluster: &str) -> Result<Vec<String>, ApiError> {
         Ok(self.storage().bindings(cluster).await?.0.into_values().map(|binding| binding.identity).collect())
     }
 

@@ -8,6 +8,7 @@ mod certificate_requests;
 mod classes;
 mod clusters;
 mod crds;
+mod member_grants;
 pub(crate) mod namespaces;
 mod node_claims;
 mod nodes;
@@ -36,6 +37,7 @@ pub(super) fn all(options: &Options) -> Vec<Arc<dyn Strategy>> {
         // `hosts` names the resource whose objects represent clusters.
         Arc::new(clusters::Clusters { resource: options.hosts.clone() }),
         Arc::new(crds::Crds),
+        Arc::new(member_grants::MemberGrants),
         Arc::new(namespaces::Namespaces),
         Arc::new(node_claims::NodeClaims),
         Arc::new(nodes::Nodes),

@@ -4,7 +4,9 @@
 //! cluster IP, so that the Service and its allocation are committed atomically.
 
 use super::accounts::{Writer, allowance};
+use super::operator_work;
 use super::{Extensions, Registry};
+use crate::auth::author::Author;
 use crate::concurrency::sessions::Revocation;
 use crate::storage::encoding::{Object, Stored};
 use crate::storage::logical_clusters::{check_cluster_name, new_authority};
@@ -31,6 +33,7 @@ pub struct Transaction<'a> {
     pub(super) registry: &'a Registry,
     /// Whether a client, a controller or the server produced the new content.
     pub(super) writer: Writer,
+    pub(super) author: Author,
     /// Set if the write revokes access, for example by stopping a cluster. It selects the open requests to end after
     /// the commit.
     pub(super) revocation: Option<Revocation>,
@@ -44,6 +47,7 @@ pub(super) enum Outcome {
     Committed {
         revision: Revision,
         stored: Option<Object>,
+        warning: Option<String>,
     },
     /// The condition on this key failed.
     Conflict(Bytes),
@@ -58,6 +62,7 @@ impl<'a> Transaction<'a> {
             extensions: Extensions::default(),
             registry,
             writer: Writer::Client,
+            author: Author::Other,
             revocation: None,
             locks: Vec::new(),
             conflict_errors: Vec::new(),
@@ -85,6 +90,13 @@ impl<'a> Transaction<'a> {
     pub(super) async fn lock_key(&mut self, key: Bytes) -> Result<Option<Entry>, ApiError> {
         self.locks.push(self.registry.0.key_locks.lock(key.to_vec()).await);
         self.read_key(key).await
+    }
+
+    /// Adds the conditions and operations of `txn`, and holds `locks` until the commit has finished.
+    pub(super) fn include(&mut self, txn: Txn, locks: Vec<KeyedGuard<Vec<u8>>>) {
+        self.txn.conditions.extend(txn.conditions);
+        self.txn.ops.extend(txn.ops);
+        self.locks.extend(locks);
     }
 
     /// Fails the request with `error`, instead of retrying it, if the condition on `key` does not hold.
@@ -138,6 +150,7 @@ impl<'a> Transaction<'a> {
         if self.dry_run {
             return Ok(Outcome::DryRun);
         }
+        let warning = operator_work::record(&mut self, old, new.as_deref()).await?;
         // If a user account owns the cluster, the write counts toward its storage limit, and `allowance` says how far
         // it may exceed the limit. Counting and revocation run in a detached task, so that a cancelled request cannot
         // skip them.
@@ -149,7 +162,7 @@ impl<'a> Transaction<'a> {
             }
         };
         match result {
-            CommitResult::Done(revision) => Ok(Outcome::Committed { revision, stored }),
+            CommitResult::Done(revision) => Ok(Outcome::Committed { revision, stored, warning }),
             CommitResult::Conflict(conflict) => {
                 match self.conflict_errors.into_iter().find(|(key, _)| *key == conflict) {
                     Some((_, error)) => Err(error),

@@ -11,6 +11,7 @@ use super::input::Input;
 use super::transaction::Outcome;
 use super::{Registry, Transaction, WriteContext, WriteResult, validation};
 use crate::admission::{Operation, RequestScope};
+use crate::auth::author::Author;
 use crate::concurrency::offload;
 use crate::request::GROUP_CONTROLLERS;
 use crate::storage::objects::{ObjectState, with_resource_version};
@@ -118,6 +119,7 @@ impl Registry {
         // more room, unless the owner's webhooks or policies could have changed the object.
         let is_trusted = reviewer.is_none() && scope.user.in_group(GROUP_CONTROLLERS);
         let writer = if is_trusted { Writer::Controller } else { Writer::Client };
+        let author = Author::of(scope.user, &target.record.name);
         for _ in 0..attempts {
             let current = self.storage().read_state(target).await?;
             let old = current.value.as_ref().ok_or_else(|| target.not_found())?;
@@ -150,8 +152,8 @@ impl Registry {
             if let Some(reviewer) = &reviewer {
                 warnings.extend(reviewer.validate(Some(old), Some(&new)).await?);
             }
-            if let Some(updated) = self.store_update(target, &current, new, writer, options.dry_run).await? {
-                return Ok(WriteResult { warnings, ..updated });
+            if let Some(updated) = self.store_update(target, &current, new, writer, author, options.dry_run).await? {
+                return Ok(updated.with_warnings(warnings));
             }
         }
         Err(target.stale_version_error())
@@ -257,6 +259,7 @@ impl Registry {
         current: &ObjectState,
         mut new: Value,
         writer: Writer,
+        author: Author,
         dry_run: bool,
     ) -> Result<Option<WriteResult>, ApiError> {
         let Some(old) = &current.value else { return Err(target.not_found()) };
@@ -266,11 +269,13 @@ impl Registry {
         }
         let mut transaction = Transaction::new(self, *target, dry_run);
         transaction.writer = writer;
+        transaction.author = author;
         Ok(match transaction.commit(current, (!removed).then_some(&mut new)).await? {
             Outcome::DryRun => Some(WriteResult::updated(new)),
-            Outcome::Committed { revision, stored } => {
+            Outcome::Committed { revision, stored, warning } => {
                 let stored = stored.filter(|stored| target.kind.is_served_as_stored(stored));
-                let updated = WriteResult::updated(with_resource_version(new, revision));
+                let mut updated = WriteResult::updated(with_resource_version(new, revision));
+                updated.warnings.extend(warning);
                 Some(WriteResult { stored: stored.map(|stored| (stored, revision)), ..updated })
             }
             Outcome::Conflict(_) => None,
@@ -291,7 +296,9 @@ impl Registry {
             let mut new = old.clone();
             mutate(&mut new, &current)?;
             let new = self.prepare_update(target, old, new, tracking).await?;
-            if let Some(updated) = self.store_update(target, &current, new, Writer::Server, dry_run).await? {
+            if let Some(updated) =
+                self.store_update(target, &current, new, Writer::Server, Author::Other, dry_run).await?
+            {
                 return Ok(updated.object);
             }
         }

@@ -119,6 +119,12 @@ impl Registry {
         let watcher = Watcher::new(self, kind, cluster_record, options);
         let from_now = requested.is_none_or(|revision| revision.0 == 0);
         let send_existing = send_initial.unwrap_or(from_now);
+        if let (Some(record), Some(requested)) = (cluster_record, requested)
+            && !from_now
+            && !send_existing
+        {
+            self.check_not_restored_since(record, requested).await?;
+        }
         // A watch that starts before the cluster's creation gets ADDED events for the base objects.
         let created_at = cluster_record.map(|record| record.revision());
         let (start_revision, initial) = if let Some(created_at) =
@@ -141,6 +147,18 @@ impl Registry {
             (requested.unwrap_or_default(), None)
         };
         watcher.start(range, start_revision, initial).await
+    }
+
+    /// The store's changes do not describe a restore in place, which also resets base objects. The client must list.
+    async fn check_not_restored_since(
+        &self,
+        record: &LogicalClusterRecord,
+        requested: Revision,
+    ) -> Result<(), WatchError> {
+        match self.storage().restored_at(&record.name).await.map_err(WatchError::Failed)? {
+            Some(oldest) if requested < oldest => Err(store::Error::Compacted { requested, oldest }.into()),
+            _ => Ok(()),
+        }
     }
 }
 
@@ -329,7 +347,7 @@ impl Watcher {
     /// The format of the next event. Only the first Table includes column definitions.
     fn format(&mut self) -> EventFormat {
         let include_columns =
-            self.representation == Representation::Table && !std::mem::replace(&mut self.columns_sent, true);
+            matches!(self.representation, Representation::Table(_)) && !std::mem::replace(&mut self.columns_sent, true);
         let (representation, encoding, include) = (self.representation, self.encoding, self.include);
         EventFormat {
             representation,
@@ -397,14 +415,14 @@ impl Watcher {
             Representation::Object => json!({
                 "kind": self.kind.gvk.kind, "apiVersion": self.kind.gvk.api_version(), "metadata": metadata,
             }),
-            Representation::PartialMetadata => {
-                json!({"kind": "PartialObjectMetadata", "apiVersion": "meta.k8s.io/v1", "metadata": metadata})
+            Representation::PartialMetadata(version) => {
+                json!({"kind": "PartialObjectMetadata", "apiVersion": version.api_version(), "metadata": metadata})
             }
-            Representation::Table => {
+            Representation::Table(version) => {
                 let partial =
-                    json!({"kind": "PartialObjectMetadata", "apiVersion": "meta.k8s.io/v1", "metadata": metadata});
+                    json!({"kind": "PartialObjectMetadata", "apiVersion": version.api_version(), "metadata": metadata});
                 json!({
-                    "kind": "Table", "apiVersion": "meta.k8s.io/v1",
+                    "kind": "Table", "apiVersion": version.api_version(),
                     "metadata": {"resourceVersion": self.last_revision.to_string()},
                     "columnDefinitions": null, "rows": [{"cells": [], "object": partial}],
                 })

@@ -5,17 +5,22 @@
 //! account is to suspend it: an annotation on the Workspace records the reason, and the account's clusters refuse
 //! requests until the denial is lifted.
 
+mod call_meter;
 mod certificates;
 
 use super::local::{LocalTransport, OwnerTransport};
 use crate::filters::FilterChain;
 use crate::request::{GROUP_CONTROLLERS, ROOT_CLUSTER};
 use crate::storage::meta;
+use crate::storage::tenancy::Key;
 use api::Workspace;
-use api::account::{DENIED_ANNOTATION, Denial, HANDLE_ANNOTATION, NodeHistory, workspace_name, workspace_path};
+use api::account::{
+    DENIED_ANNOTATION, Denial, HANDLE_ANNOTATION, MemberRole, NodeHistory, workspace_name, workspace_path,
+};
 use apimachinery::auth::{GROUP_MASTERS, UserInfo};
 use apimachinery::status::ApiError;
-use controller_runtime::{Client, ClientError, ListOptions};
+use call_meter::CallMeter;
+use controller_runtime::{CallBudget, Client, ClientError, ListOptions};
 use runtime::KeyedMutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -114,10 +119,25 @@ impl Accounts {
         self.root.cluster(workspace_path(&workspace_name(did)))
     }
 
+    /// Returns the budget for one call of a DID to another component. It is unlimited if the account is missing.
+    pub async fn call_budget(&self, did: &str) -> Result<CallBudget, ApiError> {
+        let storage = self.filters.storage();
+        let account = storage.tenancy_record::<String>(Key::AccountId { workspace: &workspace_name(did) }).await?;
+        let account = account.unwrap_or_default();
+        let Some(budget) = storage.budget(&account).await? else { return Ok(CallBudget::unlimited()) };
+        Ok(CallBudget::new(&account, Arc::new(CallMeter::new(budget))))
+    }
+
     /// A transport that acts as the owner of a cluster.
     #[must_use]
     pub fn owner_transport(&self, cluster: &str, did: &str) -> OwnerTransport {
         OwnerTransport::new(Arc::clone(&self.filters), cluster, did)
+    }
+
+    /// A transport that acts as a member of the account that owns a cluster.
+    #[must_use]
+    pub fn member_transport(&self, cluster: &str, did: &str, role: MemberRole) -> OwnerTransport {
+        self.owner_transport(cluster, did).with_role(role)
     }
 
     /// Edits the annotations of a DID's Workspace, which is created if it is missing.

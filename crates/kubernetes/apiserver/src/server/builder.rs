@@ -292,6 +292,7 @@ impl ServerBuilder {
             tunnel,
             transfers: std::sync::OnceLock::new(),
             doctor: std::sync::OnceLock::new(),
+            cloud: std::sync::OnceLock::new(),
             node_requests,
             join_handler: NodeJoinHandler { registry: registry.clone(), lifetime: options.node_certificate_lifetime },
             rotation: Rotation {

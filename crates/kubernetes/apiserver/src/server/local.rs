@@ -61,6 +61,12 @@ impl OwnerTransport {
         let user = UserInfo { name: did.to_owned(), groups, ..UserInfo::default() };
         Self { filters, identity: Identity { user, cluster: cluster.to_owned() } }
     }
+
+    /// Replaces the owner's rights with those of a member's role.
+    pub(super) fn with_role(mut self, role: api::account::MemberRole) -> Self {
+        self.identity.user.groups = [role.group(), GROUP_AUTHENTICATED].map(str::to_owned).into();
+        self
+    }
 }
 
 #[async_trait]

@@ -228,6 +228,10 @@ impl<'a> Scanner<'a> {
             // A nested schema is boxed.
             bytes += self.slot_bytes(Layout::Typed(schema));
         }
+        // The proxy's index entries for a host name are about as large as the name.
+        if name == "hosts" {
+            bytes *= 2;
+        }
         if self.trimmed_fields.contains(&name) {
             self.size.trimmed += std::mem::take(&mut bytes);
         }

@@ -98,6 +98,13 @@ impl Storage {
         self.default_kind(group, version, resource).or_else(watched)
     }
 
+    /// Whether the server's controllers reconcile a custom kind. A tenant that replaces a default CRD brings its own
+    /// operator.
+    pub(crate) fn reconciles(&self, kind: &Kind) -> bool {
+        let is_default = self.default_crds().iter().any(|crd| Arc::ptr_eq(crd.kind.definition(), kind.definition()));
+        is_default || self.0.watched_crds.get().into_iter().flatten().any(|crd| crd.kind.resource() == kind.resource())
+    }
+
     /// Appends the default kinds that a cluster's custom `kinds` do not replace. They come last, so that kubectl
     /// resolves an ambiguous short name such as `es` to the tenant's own kind.
     pub(crate) fn append_default_kinds(&self, cluster_record: &LogicalClusterRecord, kinds: &mut Vec<Arc<Kind>>) {

@@ -177,8 +177,9 @@ impl Storage {
         Ok(self.put_marker(cluster, value.into(), condition).await?.is_some())
     }
 
+    /// Does nothing while a restore replaces the cluster's content, because that restore wakes it at its end.
     pub(crate) async fn wake(&self, cluster: &str) -> Result<(), ApiError> {
-        let txn = Txn { conditions: Vec::new(), ops: vec![wake_op(cluster)] };
+        let txn = Txn { conditions: vec![(keys::replacing(cluster), Condition::Absent)], ops: vec![wake_op(cluster)] };
         self.store().commit(txn).await.map(drop).map_err(store_error)
     }
 
@@ -188,7 +189,8 @@ impl Storage {
         value: Bytes,
         condition: (Bytes, Condition),
     ) -> Result<Option<Revision>, ApiError> {
-        let txn = Txn { conditions: vec![condition], ops: vec![Op::Put { key: marker_key(cluster), value }] };
+        let conditions = vec![condition, (keys::replacing(cluster), Condition::Absent)];
+        let txn = Txn { conditions, ops: vec![Op::Put { key: marker_key(cluster), value }] };
         Ok(match self.store().commit(txn).await.map_err(store_error)? {
             Commit::Done { revision } => Some(revision),
             Commit::Conflict { .. } => None,

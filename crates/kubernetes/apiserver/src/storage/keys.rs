@@ -95,7 +95,7 @@ pub(crate) fn logical_cluster(name: &str) -> Bytes {
 /// The prefix of all logical cluster records.
 pub(crate) const LOGICAL_CLUSTERS_PREFIX: &str = "lc/";
 
-/// The key that marks a logical cluster as permanently deleted, so that its name cannot be reused.
+/// The key that marks a logical cluster as permanently deleted, so that no other cluster gets its name.
 pub(crate) fn purged(name: &str) -> Bytes {
     join(["deny", name].map(Segment::new)).into()
 }
@@ -106,6 +106,24 @@ pub(crate) const STAGING_PREFIX: &str = "staging/";
 /// The key that marks a fork or import in progress.
 pub(crate) fn staging(cluster: &str) -> Bytes {
     [STAGING_PREFIX, &Segment::new(cluster).0].concat().into()
+}
+
+/// The prefix of the keys that [`restore`] returns.
+pub(crate) const RESTORES_PREFIX: &str = "restores/";
+
+/// The key that marks a restore in place. While it exists, the cluster cannot start, get a node or be purged.
+pub(crate) fn restore(cluster: &str) -> Bytes {
+    [RESTORES_PREFIX, &Segment::new(cluster).0].concat().into()
+}
+
+/// The key that exists while a restore replaces the cluster's content. It blocks all other writes to its objects.
+pub(crate) fn replacing(cluster: &str) -> Bytes {
+    join(["replacing", cluster].map(Segment::new)).into()
+}
+
+/// The entries `staged/<staged cluster>/<key>`, which a restore in place copies to `<key>`.
+pub(crate) fn staged_entries(staged_cluster: &str) -> KeyRange {
+    cluster_range("staged", staged_cluster)
 }
 
 /// Key of an allocated Service address.

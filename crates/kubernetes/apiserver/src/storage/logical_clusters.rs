@@ -179,7 +179,7 @@ impl Storage {
         // Subtract all of the cluster's bytes from its account's storage usage.
         self.refund(name, None, self.store().revision()).await;
         for range in self.object_ranges(name).await?.into_iter().chain(other_keys) {
-            self.remove_range(range).await?;
+            self.remove_range(range, &[]).await?;
         }
         if api::account::owning_account(name).is_some() {
             // The marker of a staged cluster also cancels its copy, and is removed together with the staging key.
@@ -214,7 +214,12 @@ impl Storage {
         Ok(ranges)
     }
 
-    async fn remove_range(&self, mut range: KeyRange) -> Result<(), ApiError> {
+    /// Deletes a range in small transactions, each of which has `conditions`.
+    pub(crate) async fn remove_range(
+        &self,
+        mut range: KeyRange,
+        conditions: &[(Bytes, Condition)],
+    ) -> Result<(), ApiError> {
         let options = RangeOptions { at: None, limit: NonZeroUsize::new(self.limits().purge_entries.max(1)) };
         loop {
             let found = self.store().range(&range, options).await.map_err(store_error)?;
@@ -223,8 +228,10 @@ impl Storage {
             end.push(0);
             let end = Bytes::from(end);
             let batch = KeyRange { start: range.start.clone(), end: Some(end.clone()) };
-            let txn = Txn { conditions: Vec::new(), ops: vec![Op::DeleteRange { range: batch }] };
-            self.store().commit(txn).await.map_err(store_error)?;
+            let txn = Txn { conditions: conditions.to_vec(), ops: vec![Op::DeleteRange { range: batch }] };
+            if let Commit::Conflict { .. } = self.store().commit(txn).await.map_err(store_error)? {
+                return Err(ApiError::unavailable("another server process has taken over the deletion"));
+            }
             if !found.more {
                 return Ok(());
             }

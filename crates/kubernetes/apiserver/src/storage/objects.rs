@@ -277,15 +277,27 @@ impl Storage {
         check_object_keys(cluster_record, &txn)?;
         let cluster_key = keys::logical_cluster(&cluster_record.name);
         txn.conditions.push((cluster_key.clone(), Condition::Present));
+        let replacing_key = keys::replacing(&cluster_record.name);
         if cluster_record.kind == LogicalClusterKind::Cluster {
+            if writes_objects(&txn) {
+                txn.conditions.push((replacing_key.clone(), Condition::Absent));
+            }
             txn.ops.push(hibernation::wake_op(&cluster_record.name));
         }
         match self.store_commit(txn).await.map_err(store_error)? {
             Commit::Done { revision } => Ok(CommitResult::Done(revision)),
             Commit::Conflict { key, .. } if key == cluster_key => Err(no_such_cluster(&cluster_record.name)),
+            Commit::Conflict { key, .. } if key == replacing_key => Err(super::tenancy::being_restored()),
             Commit::Conflict { key, .. } => Ok(CommitResult::Conflict(key)),
         }
     }
+}
+
+fn writes_objects(txn: &Txn) -> bool {
+    txn.ops.iter().any(|op| match op {
+        Op::Put { key, .. } | Op::Delete { key } => key.starts_with(keys::OBJECTS_PREFIX.as_bytes()),
+        Op::DeleteRange { .. } => false,
+    })
 }
 
 /// Refuses a transaction that would write an object outside its cluster. That is always a bug in the server.

@@ -54,6 +54,15 @@ impl Reader {
         self.0.has_logical_cluster(name).await
     }
 
+    /// Whether the cluster was ever restored in place.
+    pub(crate) async fn was_restored(&self, cluster: &str) -> Result<bool, ApiError> {
+        Ok(self.0.restored_at(cluster).await?.is_some())
+    }
+
+    pub(crate) fn budgets(&self) -> &crate::concurrency::budget::Budgets {
+        self.0.budgets()
+    }
+
     /// The record of an owner certificate.
     pub(crate) async fn certificate(&self, cluster: &str, serial: &str) -> Result<Option<CertificateRecord>, ApiError> {
         self.0.certificate(cluster, serial).await
@@ -127,6 +136,24 @@ impl Reader {
             return Ok(None);
         };
         Ok(self.0.read_state(&Target { record: cluster_record, kind, namespace, name }).await?.value)
+    }
+
+    /// Like [`Self::get_in`], but also finds a custom resource, if the cluster serves it in `version`.
+    ///
+    /// # Errors
+    /// If the store fails.
+    pub async fn get_served(
+        &self,
+        cluster_record: &LogicalClusterRecord,
+        resource: &GroupResource,
+        version: &str,
+        namespace: Option<&str>,
+        name: &str,
+    ) -> Result<Option<Value>, ApiError> {
+        match self.kind(cluster_record, &resource.group, version, &resource.resource).await? {
+            Some(kind) => self.object(cluster_record, &kind, namespace, name).await,
+            None => Ok(None),
+        }
     }
 
     /// Like [`Self::list`], for a cluster whose record is already loaded. An unregistered kind has no objects.

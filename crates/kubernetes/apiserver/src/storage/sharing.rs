@@ -54,7 +54,7 @@ pub(crate) fn parse_resource(name: &str) -> GroupResource {
     GroupResource { group: group.into(), resource: resource.into() }
 }
 
-/// The identity of an export. Names of logical clusters are never reused, so no other provider can obtain it.
+/// The identity of an export. No other cluster gets the name of its provider, so none can obtain it.
 pub(crate) fn identity(cluster: &str, export: &str) -> String {
     let digest = ring::digest::digest(&ring::digest::SHA256, format!("{cluster}/{export}").as_bytes());
     digest

@@ -9,7 +9,8 @@
 
 use super::{Storage, store_error};
 use api::account::{
-    CertificateRecord, Denial, NodeHistory, ROOT, Resources, is_account_id, is_workspace, owning_account,
+    CertificateRecord, Denial, Month, NodeGroup, NodeHistory, ROOT, Resources, StorageSize, is_account_id,
+    is_workspace, owning_account,
 };
 use apimachinery::status::ApiError;
 use bytes::Bytes;
@@ -17,7 +18,7 @@ use jiff::Timestamp;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
-use store::{Entry, KeyRange, Op, RangeOptions};
+use store::{Entry, KeyRange, Op, RangeOptions, Revision};
 
 /// The key of a record. Each variant documents the value stored under it. `account` is an account ID, and `cluster` is
 /// the name of a logical cluster. `workspace` is the name of a Workspace in `root` for the first two variants, and a
@@ -52,14 +53,29 @@ pub(crate) enum Key<'a> {
     Closed { cluster: &'a str },
     /// A [`Sleep`] value, present only while the cluster is asleep or its wake waits for webhooks.
     Sleep { cluster: &'a str },
+    /// `true`, present only while the cluster is asleep and the work of its operators does not wake it.
+    IgnoresWork { cluster: &'a str },
+    /// The latest write that needs one of the cluster's operators.
+    Work { cluster: &'a str },
+    /// The time of the latest [`Self::Work`] that a Pod has answered.
+    AnsweredWork { cluster: &'a str },
+    /// The time of the last write of a Pod that followed [`Self::Work`].
+    LastResponse { cluster: &'a str },
     /// A [`CertificateRecord`].
     Certificate { cluster: &'a str, serial: &'a str },
     /// The key prefix of a custom kind that an account's cluster has used. Objects can outlive their CRD.
     CustomKind { cluster: &'a str, prefix: &'a str },
+    /// No data. Present if the cluster was restored in place. Earlier revisions belong to the replaced content.
+    Restored { cluster: &'a str },
     /// [`JoinedNodes`].
     Nodes { cluster: &'a str },
     /// The name of the node whose NodeClaim ended last. Replicas watch this key to close the node's connections.
     LastReleased { cluster: &'a str },
+    /// The [`api::account::MonthlyUsage`] without the running nodes and the current [`StorageSizes`]. It is kept when
+    /// the account is deleted.
+    Usage { month: Month, account: &'a str },
+    /// [`StorageSizes`].
+    StorageSizes { account: &'a str },
 }
 
 const STOPPED_MESSAGE: &str = "the cluster is stopped; start it with `cluster start`";
@@ -97,10 +113,17 @@ impl<'a> Key<'a> {
             Self::Ledger { account } => format!("{PURGED_PREFIX}/{account}/ledger"),
             Self::Closed { cluster } => format!("{PURGED_PREFIX}/{cluster}/closed"),
             Self::Sleep { cluster } => format!("{PURGED_PREFIX}/{cluster}/sleep"),
+            Self::IgnoresWork { cluster } => format!("{PURGED_PREFIX}/{cluster}/ignores-work"),
+            Self::Work { cluster } => format!("{PURGED_PREFIX}/{cluster}/work"),
+            Self::AnsweredWork { cluster } => format!("{PURGED_PREFIX}/{cluster}/answered-work"),
+            Self::LastResponse { cluster } => format!("{PURGED_PREFIX}/{cluster}/last-response"),
             Self::Certificate { cluster, serial } => format!("{PURGED_PREFIX}/{cluster}/certificates/{serial}"),
             Self::CustomKind { cluster, prefix } => format!("{PURGED_PREFIX}/{cluster}/kinds/{prefix}"),
+            Self::Restored { cluster } => format!("{PURGED_PREFIX}/{cluster}/restored"),
             Self::Nodes { cluster } => format!("{PURGED_PREFIX}/{cluster}/nodes"),
             Self::LastReleased { cluster } => format!("{PURGED_PREFIX}/{cluster}/released"),
+            Self::Usage { month, account } => format!("tenancy/usage/{month}/{account}"),
+            Self::StorageSizes { account } => format!("tenancy/storage/{account}"),
         })
     }
 
@@ -141,6 +164,34 @@ pub(crate) enum Sleep {
 pub(crate) struct JoinedNodes {
     pub(crate) names: BTreeSet<String>,
     pub(crate) history: NodeHistory,
+    /// By node name. Only the clusters of accounts have entries.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) runs: BTreeMap<String, NodeRun>,
+}
+
+/// A node whose time is not in its account's usage yet.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct NodeRun {
+    /// When it joined or resumed.
+    pub(crate) since: Timestamp,
+    pub(crate) group: NodeGroup,
+}
+
+/// The last measurement of an account's storage, whose time is not in the account's usage yet.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(crate) struct StorageSizes {
+    /// When a size last changed.
+    pub(crate) since: Timestamp,
+    /// By logical cluster. The account ID stands for everything outside the clusters.
+    pub(crate) clusters: BTreeMap<String, ClusterSize>,
+}
+
+/// An entry of [`StorageSizes`].
+#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct ClusterSize {
+    /// The name in reports.
+    pub(crate) name: String,
+    pub(crate) size: StorageSize,
 }
 
 pub(crate) fn decode<T: DeserializeOwned>(entry: &Entry) -> Result<T, ApiError> {
@@ -152,6 +203,10 @@ pub(crate) fn decode<T: DeserializeOwned>(entry: &Entry) -> Result<T, ApiError> 
 
 pub(crate) fn account_denied() -> ApiError {
     ApiError::new(403, "Forbidden", "the account's access is revoked; sign in again, or contact the operator")
+}
+
+pub(crate) fn being_restored() -> ApiError {
+    ApiError::new(409, "Conflict", "the cluster is being restored in place; try again when the restore has finished")
 }
 
 impl Storage {
@@ -181,6 +236,21 @@ impl Storage {
     /// The logical clusters of an account's Clusters, including those in nested workspaces.
     pub(crate) async fn account_clusters(&self, account: &str) -> Result<Vec<String>, ApiError> {
         self.tenancy_entries(Key::Cluster { workspace: account, name: "" }).await?.iter().map(decode).collect()
+    }
+
+    /// The names of an account's Clusters, by logical cluster.
+    pub(crate) async fn account_cluster_names(&self, account: &str) -> Result<BTreeMap<String, String>, ApiError> {
+        let mut names = BTreeMap::new();
+        for entry in self.tenancy_entries(Key::Cluster { workspace: account, name: "" }).await? {
+            let key = String::from_utf8_lossy(&entry.key);
+            names.insert(decode(&entry)?, key.rsplit(['/', ':']).next().unwrap_or_default().to_owned());
+        }
+        Ok(names)
+    }
+
+    /// The revision at which the last restore in place had removed the cluster's earlier objects.
+    pub(crate) async fn restored_at(&self, cluster: &str) -> Result<Option<Revision>, ApiError> {
+        Ok(self.tenancy_entry(Key::Restored { cluster }).await?.map(|entry| entry.modified))
     }
 
     pub(crate) async fn joined_nodes(&self, cluster: &str) -> Result<JoinedNodes, ApiError> {

@@ -6,6 +6,7 @@
 //! An account is a user who can own several clusters, and its in-memory count is called a *meter*. The *reserve* is
 //! extra space above the limit. It is available to writes that keep existing workloads running, such as status updates.
 
+mod copies;
 mod counts;
 mod sizes;
 
@@ -19,7 +20,7 @@ use super::tenancy::{Account, Key};
 use super::{Kind, LogicalClusterRecord, Storage, keys, store_error};
 use crate::concurrency::budget::{Budget, Purpose};
 use crate::routing::Router;
-use api::account::{account_of, is_workspace, max_memory_bytes, max_workspaces, owning_account};
+use api::account::{is_workspace, max_memory_bytes, max_workspaces, owning_account};
 use apimachinery::quantity::{Format, Quantity};
 use apimachinery::status::ApiError;
 use bytes::Bytes;
@@ -99,10 +100,21 @@ enum Validity {
     Until(Instant),
 }
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Use {
+    Request,
+    /// A periodic measurement, which must not keep the meter of an idle account in memory.
+    Measurement,
+}
+
 impl Meters {
     /// Returns an account's meter, which is not evicted while the caller holds it. Otherwise, a second scan could start
     /// during the caller's write and miss that write.
     fn acquire(&self, account: &str) -> SharedMeter {
+        self.acquire_for(account, Use::Request)
+    }
+
+    fn acquire_for(&self, account: &str, purpose: Use) -> SharedMeter {
         let (mut meters, now) = (self.0.lock(), Instant::now());
         let current = match self.1.get().map(|router| router.route(account)) {
             None => Validity::Always,
@@ -118,7 +130,9 @@ impl Meters {
         if !is_valid {
             (*meter, *validity) = (Arc::default(), current);
         }
-        *last_used = now;
+        if purpose == Use::Request {
+            *last_used = now;
+        }
         Arc::clone(meter)
     }
 
@@ -185,6 +199,22 @@ impl Storage {
         let shared = self.0.meters.acquire(account);
         let meter = shared.get_or_try_init(|| self.scan_account(account)).await?;
         Ok(meter.usage.lock().total)
+    }
+
+    /// The accounts that have a meter. Each write to an account's objects keeps it for [`IDLE_TIMEOUT`].
+    pub(crate) fn metered_accounts(&self) -> Vec<String> {
+        self.0.meters.0.lock().keys().cloned().collect()
+    }
+
+    pub(crate) fn has_meter(&self, account: &str) -> bool {
+        self.0.meters.0.lock().contains_key(account)
+    }
+
+    /// The stored size of an account's objects, by logical cluster. This does not count as activity of the account.
+    pub(crate) async fn stored_bytes_by_cluster(&self, account: &str) -> Result<BTreeMap<String, u64>, ApiError> {
+        let shared = self.0.meters.acquire_for(account, Use::Measurement);
+        let meter = shared.get_or_try_init(|| self.scan_account(account)).await?;
+        Ok(meter.usage.lock().stored_by_cluster())
     }
 
     /// The decoded size of the objects of all accounts that have a meter.
@@ -271,42 +301,9 @@ impl Storage {
         result
     }
 
-    /// Charges the entries of a cluster that does not exist yet to its account, if it has one. Purging the cluster
-    /// refunds them.
-    pub(crate) async fn reserve(
-        &self,
-        cluster: &str,
-        entries: Vec<(Bytes, Bytes)>,
-    ) -> Result<Option<Reservation>, ApiError> {
-        let Some(account) = account_of(cluster) else { return Ok(None) };
-        let limits = self.meter_limits(account).await?;
-        let shared = self.0.meters.acquire(account);
-        let meter = shared.get_or_try_init(|| self.scan_account(account)).await?;
-        let storage = self.clone();
-        let measure = runtime::spawn_blocking(move || {
-            let mut total = Footprint::default();
-            for (key, value) in &entries {
-                let (footprint, decoded) = storage.measure(key, value);
-                decoded.check(DecodedSize::default()).map_err(|error| {
-                    let message = format!("{}: {error}", String::from_utf8_lossy(key));
-                    ApiError { message, ..error }
-                })?;
-                total = total + footprint;
-            }
-            Ok::<_, ApiError>((entries, total))
-        });
-        let (entries, total) = measure.await.map_err(ApiError::internal)??;
-        meter.charge(cluster, total, limits, Allowance::Limit)?;
-        let mut usage = meter.usage.lock();
-        for (key, value) in entries.iter().filter(|(key, _)| key.starts_with(keys::OBJECTS_PREFIX.as_bytes())) {
-            usage.resize_entry(cluster, key, 0, (key.len() + value.len()) as u64);
-        }
-        Ok(Some(Reservation { _meter: Arc::clone(&shared) }))
-    }
-
     /// Subtracts an entry, or with `None` the whole cluster, that was deleted at `revision` without
     /// [`Self::commit_metered`].
-    pub(super) async fn refund(&self, cluster: &str, entry: Option<&Entry>, revision: Revision) {
+    pub(crate) async fn refund(&self, cluster: &str, entry: Option<&Entry>, revision: Revision) {
         let Some(account) = owning_account(cluster).filter(|id| self.0.meters.0.lock().contains_key(*id)) else {
             return;
         };
@@ -461,6 +458,7 @@ mod tests {
         meters.acquire("idle");
         tokio::time::advance(IDLE_TIMEOUT).await;
         meters.acquire("recent");
+        meters.acquire_for("idle", Use::Measurement);
         meters.sweep();
         assert!(meters.0.lock().keys().eq(["held", "recent"]));
     }

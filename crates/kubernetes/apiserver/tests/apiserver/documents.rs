@@ -1,8 +1,13 @@
 //! Discovery, OpenAPI, version and health.
 
-use crate::support::{get, send_with, start};
+use crate::support::{TIMEOUT, builder_on, get, send_with, start, start_with};
 use bytes::Bytes;
+use controller_runtime::{Client, InformerOptions, Informers};
+use k8s_openapi::api::core::v1::Namespace;
+use runtime::{Shutdown, TaskSet};
 use serde_json::{Value, json};
+use std::sync::Arc;
+use std::time::Duration;
 
 const AGGREGATED: &str = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList,application/json";
 
@@ -118,4 +123,65 @@ async fn process_metrics_are_served_only_in_root() {
         assert!(value > 0, "{name}");
     }
     assert_eq!(get(&env.user("root", "bob", &[]).await, "/metrics").await.status, 403);
+}
+
+#[tokio::test]
+async fn the_etcd_checks_report_the_store() {
+    let store = Arc::new(store::Closable::new(Arc::new(store::Memory::default())));
+    let definitions = apimachinery::builtin::definitions();
+    let env = start_with(builder_on(store.clone(), definitions, Default::default(), Default::default()).await).await;
+    let anonymous = env.anonymous();
+    let paths = ["/healthz/etcd", "/livez/etcd", "/readyz/etcd", "/readyz/etcd-readiness", "/readyz/store"];
+    for path in paths {
+        assert_eq!(get(&anonymous, path).await.text(), "ok", "{path}");
+    }
+    assert!(get(&anonymous, "/healthz?verbose").await.text().contains("[+]etcd ok\n"));
+
+    store.close(TIMEOUT).await.unwrap();
+    for path in paths {
+        let response = get(&anonymous, path).await;
+        assert!(
+            response.status == 500 && response.text().contains(" failed: reason withheld\n"),
+            "{path}: {response:?}"
+        );
+    }
+    for path in ["/livez?exclude=etcd", "/readyz?exclude=store", "/livez/ping"] {
+        assert_eq!(get(&anonymous, path).await.text(), "ok", "{path}");
+    }
+    assert!(get(&anonymous, "/livez?exclude=etcd&verbose").await.text().contains("[+]etcd excluded: ok\n"));
+}
+
+#[tokio::test]
+async fn component_statuses_follow_the_controllers() {
+    const PATH: &str = "/api/v1/componentstatuses";
+    let env = start().await;
+    let admin = env.admin("root").await;
+    let scheduler = async || get(&admin, &format!("{PATH}/scheduler")).await.json()["conditions"][0].take();
+    assert_eq!(scheduler().await, json!({"type": "Healthy", "status": "False", "message": "not running"}));
+
+    let client = Client::new(Arc::new(env.admin("root").await), "root");
+    let informers = Informers::for_cluster(&client, InformerOptions::default());
+    let _ = informers.of::<Namespace>();
+    let mut tasks = TaskSet::new(Shutdown::new());
+    env.server.observe_controllers(&informers, &mut tasks);
+    assert_eq!(scheduler().await["message"], "waiting for its caches to sync");
+    informers.start(&mut tasks);
+    let becomes_healthy = async {
+        while scheduler().await["status"] != "True" {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    };
+    tokio::time::timeout(TIMEOUT, becomes_healthy).await.unwrap();
+    let accept_table = [("accept", "application/json;as=Table;v=v1;g=meta.k8s.io")];
+    let table = send_with(&admin, "GET", PATH, &accept_table, Bytes::new()).await.json();
+    let rows: Vec<&Value> = table["rows"].as_array().unwrap().iter().map(|row| &row["cells"]).collect();
+    let expected = ["controller-manager", "etcd-0", "scheduler"].map(|name| json!([name, "Healthy", "ok", ""]));
+    assert_eq!(json!(rows), json!(expected));
+    let selected = get(&admin, &format!("{PATH}?fieldSelector=metadata.name%3Detcd-0")).await.json();
+    assert_eq!(selected["items"].as_array().unwrap().len(), 1, "{selected}");
+    assert_eq!(get(&admin, &format!("{PATH}/none")).await.status, 404);
+
+    tasks.shutdown().trigger();
+    tasks.join(TIMEOUT).await.unwrap();
+    assert_eq!(scheduler().await["message"], "not running");
 }

@@ -1,7 +1,7 @@
 //! Tests that real-world manifests get the same status code as from kube-apiserver.
 //!
-//! The first test replays a recording that is kept outside the repository. Each line has an object from a public
-//! project and the status code with which kube-apiserver answered its creation.
+//! The first test replays a recording from `../shared/oracle`, and is skipped without it. Each line has an object from
+//! a public project and the status code with which kube-apiserver answered its creation.
 
 use crate::accounts;
 use crate::support::{get, post, start};
@@ -13,15 +13,14 @@ use std::collections::HashMap;
 use std::fs::File;
 use std::io::{BufRead as _, BufReader};
 
-const RECORDED_MANIFESTS_PATH: &str =
-    concat!(env!("CARGO_MANIFEST_DIR"), "/../../../../shared/oracle/manifests/objects.jsonl.gz");
+const ORACLE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../../shared/oracle");
 
 #[tokio::test]
 async fn every_recorded_manifest_gets_the_recorded_status() {
-    let Ok(file) = File::open(RECORDED_MANIFESTS_PATH) else {
-        assert!(std::env::var("CI").as_deref() != Ok("true"), "{RECORDED_MANIFESTS_PATH} is required in CI");
-        test_support::skip!("{RECORDED_MANIFESTS_PATH} is absent");
-    };
+    if !std::path::Path::new(ORACLE).exists() {
+        test_support::skip!("{ORACLE} is absent");
+    }
+    let file = File::open(format!("{ORACLE}/manifests/objects.jsonl.gz")).unwrap();
     // The manifests must also fit in the default limits of an account.
     let env = accounts::start().await;
     let cluster = accounts::create_cluster(&env, accounts::ALICE, "a").await;

@@ -30,6 +30,35 @@ async fn get_list_and_watch_return_tables() {
 }
 
 #[tokio::test]
+async fn tables_and_partial_metadata_are_served_in_v1beta1() {
+    const V1BETA1: &str = "meta.k8s.io/v1beta1";
+    let harness = Harness::new().await;
+    harness.call("a", &format!("create {PODS}"), pod("x")).await.expect(201);
+    let media_type = |encoding: &str, kind: &str| format!("{encoding};as={kind};v=v1beta1;g=meta.k8s.io");
+    let table_type = media_type("application/json", "Table");
+    let accept = [("accept", table_type.as_str())];
+    for table in [
+        harness.send("a", &format!("list {PODS}"), &accept, "").await.expect(200),
+        harness.send("a", &format!("get {PODS}/x"), &accept, "").await.expect(200),
+        harness.watch_as("a", PODS, &table_type).await.next().await.unwrap()["object"].take(),
+    ] {
+        assert_eq!([&table["apiVersion"], &table["rows"][0]["object"]["apiVersion"]], [V1BETA1; 2]);
+        assert_eq!(table["rows"][0]["cells"][0], "x");
+    }
+    let with_objects = harness.send("a", &format!("list {PODS}?includeObject=Object"), &accept, "").await.expect(200);
+    assert_eq!(with_objects["rows"][0]["object"]["apiVersion"], "v1");
+    for encoding in ["application/json", protobuf::MEDIA_TYPE] {
+        let list_type = media_type(encoding, "PartialObjectMetadataList");
+        let list = harness.send("a", &format!("list {PODS}"), &[("accept", &list_type)], "").await.expect(200);
+        assert_eq!([&list["apiVersion"], &list["items"][0]["metadata"]["name"]], [V1BETA1, "x"]);
+        let mut watch = harness.watch_as("a", PODS, &media_type(encoding, "PartialObjectMetadata")).await;
+        assert_eq!(watch.next().await.unwrap()["object"]["apiVersion"], V1BETA1);
+    }
+    let unknown_version = [("accept", "application/json;as=Table;v=v2;g=meta.k8s.io")];
+    harness.send("a", &format!("list {PODS}"), &unknown_version, "").await.expect_error(406, "NotAcceptable");
+}
+
+#[tokio::test]
 async fn scales_have_columns() {
     let harness = Harness::new().await;
     let pod = json!({"metadata": {"labels": {"a": "b"}}, "spec": {"containers": [{"name": "c", "image": "i"}]}});

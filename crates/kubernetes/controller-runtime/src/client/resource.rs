@@ -74,9 +74,20 @@ impl<'a, T: Serialize + DeserializeOwned + Send> ResourceClient<'a, T> {
         options: &ListOptions,
     ) -> Result<Vec<ObjectSummary>, ClientError> {
         let mut summaries = Vec::new();
-        let mut collect = |item: &RawValue| decode::<Summarized>(item).map(|object| summaries.push(object.into()));
-        self.for_each(namespace, options, &mut collect).await?;
+        self.list_partial(namespace, options, |object: Summarized| summaries.push(object.into())).await?;
         Ok(summaries)
+    }
+
+    /// Like [`list`](Self::list), but decodes each object as `P`, which has only the needed fields, and passes it to
+    /// `visit`. It holds one page at a time.
+    pub async fn list_partial<P: DeserializeOwned>(
+        &self,
+        namespace: &str,
+        options: &ListOptions,
+        mut visit: impl FnMut(P) + Send,
+    ) -> Result<(), ClientError> {
+        let mut decode_item = |item: &RawValue| decode(item).map(&mut visit);
+        self.for_each(namespace, options, &mut decode_item).await.map(drop)
     }
 
     /// Lists objects, following pagination. All pages are from the same resource version.
@@ -90,11 +101,22 @@ impl<'a, T: Serialize + DeserializeOwned + Send> ResourceClient<'a, T> {
         namespace: &str,
         options: &ListOptions,
     ) -> Result<(Vec<T>, String), ClientError> {
+        self.list_trimmed(namespace, options, |_| {}).await
+    }
+
+    /// Like [`list_versioned`](Self::list_versioned), but calls `trim` on each object before it decodes the next one.
+    pub(super) async fn list_trimmed(
+        &self,
+        namespace: &str,
+        options: &ListOptions,
+        trim: fn(&mut T),
+    ) -> Result<(Vec<T>, String), ClientError> {
         let mut objects = Vec::new();
         let resource_version = self
             .for_each(namespace, options, &mut |item| {
                 let mut object = decode(item)?;
                 (self.set_type_meta)(&self.kind, &mut object);
+                trim(&mut object);
                 objects.push(object);
                 Ok(())
             })

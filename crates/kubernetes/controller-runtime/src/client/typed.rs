@@ -17,6 +17,17 @@ impl Client {
         self.resource().list(namespace, options).await
     }
 
+    /// Like [`list`](Self::list), but drops `metadata.managedFields`, as informers do. Controllers use this for the
+    /// objects of accounts, which are not charged for those fields in decoded form.
+    pub async fn list_without_managed_fields<K: ApiResource>(
+        &self,
+        namespace: &str,
+        options: &ListOptions,
+    ) -> Result<Vec<K>, ClientError> {
+        let trim = |object: &mut K| object.metadata_mut().managed_fields = None;
+        Ok(self.resource().list_trimmed(namespace, options, trim).await?.0)
+    }
+
     /// Creates an object in its `metadata.namespace`.
     pub async fn create<K: ApiResource>(&self, object: &K) -> Result<K, ClientError> {
         self.resource().create(namespace_of(object), object).await

@@ -4,6 +4,7 @@
 //! Controllers also insert the results of their own writes, so the cache can be ahead of the watch. Resource versions
 //! are compared as numbers to keep an older watch event from overwriting such a write.
 
+use super::index::{Entry, Indexer, Indexers};
 use super::sizes::Sizes;
 use crate::{ApiResource, ObjectKey};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
@@ -13,6 +14,9 @@ use std::any::Any;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::ops::Bound;
 use std::sync::Arc;
+
+/// The number of index entries that are added or removed under one lock.
+const INDEX_BATCH_SIZE: usize = 1024;
 
 /// A type-erased API object.
 pub(crate) trait AnyObject: Any + Send + Sync {
@@ -36,7 +40,6 @@ impl<K: ApiResource> AnyObject for K {
 }
 
 pub(crate) type Object = Arc<dyn AnyObject>;
-type Indexer = Box<dyn Fn(&dyn AnyObject) -> Vec<String> + Send + Sync>;
 type Trim = Box<dyn Fn(&mut dyn AnyObject) + Send + Sync>;
 /// Called with the key, the old object and the new object.
 type Handler = Box<dyn Fn(&ObjectKey, Option<&Object>, Option<&Object>) + Send + Sync>;
@@ -44,8 +47,9 @@ type Handler = Box<dyn Fn(&ObjectKey, Option<&Object>, Option<&Object>) + Send +
 #[derive(Default)]
 struct State {
     objects: BTreeMap<ObjectKey, Object>,
-    indexers: Vec<(&'static str, Indexer)>,
-    index: HashMap<(&'static str, Arc<str>, String), BTreeSet<ObjectKey>>,
+    indexers: Arc<Indexers>,
+    /// While an object is replaced, it also has the entries of the other version.
+    index: BTreeSet<Entry>,
     trim: Option<Arc<Trim>>,
     sizes: Sizes,
     /// Uid and time of accepted deletions that the watch has not delivered yet.
@@ -75,18 +79,19 @@ impl Objects {
         self.handlers.lock()
     }
 
-    pub(super) fn add_index(&self, name: &'static str, indexer: Indexer) {
-        let mut guard = self.write();
-        let state = &mut *guard;
-        if state.indexers.iter().any(|(existing, _)| *existing == name) {
+    pub(super) fn add_index(&self, name: &'static str, indexer: Box<Indexer>) {
+        if self.read().indexers.contains(name) {
             return;
         }
-        for (key, object) in &state.objects {
-            for value in indexer(&**object) {
-                state.index.entry((name, key.cluster.clone(), value)).or_default().insert(key.clone());
+        let _handlers = self.handlers();
+        let mut guard = self.write();
+        let state = &mut *guard;
+        if !state.indexers.contains(name) {
+            Arc::make_mut(&mut state.indexers).add(name, indexer.into());
+            for (key, object) in &state.objects {
+                state.index.extend(state.indexers.entries(key, object));
             }
         }
-        state.indexers.push((name, indexer));
     }
 
     /// Sets the function that strips unneeded fields from objects before they are cached.
@@ -167,8 +172,11 @@ impl Objects {
 
     pub(super) fn indexed(&self, index: &'static str, cluster: &Arc<str>, value: &str) -> Vec<(ObjectKey, Object)> {
         let state = self.read();
-        let Some(keys) = state.index.get(&(index, cluster.clone(), value.to_owned())) else { return Vec::new() };
-        keys.iter().filter_map(|key| Some((key.clone(), state.objects.get(key)?.clone()))).collect()
+        let current = state.indexers.find(&state.index, index, cluster, value).filter_map(|version| {
+            let object = state.objects.get(&version.key).filter(|object| version.is(object))?;
+            Some((version.key.clone(), object.clone()))
+        });
+        current.collect()
     }
 
     pub(super) fn len(&self) -> usize {
@@ -179,7 +187,7 @@ impl Objects {
     #[cfg(test)]
     pub(super) fn len_and_capacity(&self) -> (usize, usize) {
         let state = self.read();
-        (state.objects.len(), state.index.capacity() + state.pending_deletions.capacity())
+        (state.objects.len(), state.index.len() + state.pending_deletions.capacity())
     }
 
     /// Caches the object that a controller's write returned, unless the watch has already reached its version.
@@ -325,9 +333,8 @@ impl Objects {
     /// Inserts a trimmed object and notifies the handlers. The `Arc` must not be shared yet.
     fn put(&self, handlers: &[Handler], cluster: &Arc<str>, mut object: Object) {
         let key = ObjectKey::of(cluster.clone(), object.meta());
-        let before = {
-            let mut guard = self.write();
-            let state = &mut *guard;
+        let indexers = {
+            let mut state = self.write();
             let mutable = Arc::get_mut(&mut object).expect("a new Arc is not shared");
             if let Some((uid, deleted_at)) = state.pending_deletions.get(&key) {
                 let metadata = mutable.meta_mut();
@@ -337,17 +344,15 @@ impl Objects {
                     state.pending_deletions.remove(&key);
                 }
             }
-            let before = state.objects.insert(key.clone(), object.clone());
-            if let Some(before) = &before {
-                state.unindex(&key, &**before);
-            }
-            for (name, indexer) in &state.indexers {
-                for value in indexer(&*object) {
-                    state.index.entry((name, key.cluster.clone(), value)).or_default().insert(key.clone());
-                }
-            }
-            before
+            state.indexers.clone()
         };
+        for batch in indexers.entries(&key, &object).chunks(INDEX_BATCH_SIZE) {
+            self.write().index.extend(batch.iter().cloned());
+        }
+        let before = self.write().objects.insert(key.clone(), object.clone());
+        if let Some(before) = &before {
+            self.unindex(&key, before);
+        }
         for handler in handlers {
             handler(&key, before.as_ref(), Some(&object));
         }
@@ -360,11 +365,21 @@ impl Objects {
             state.pending_deletions.shrink_if_sparse();
             state.sizes.set(key, 0);
             let Some(before) = state.objects.remove(key) else { return };
-            state.unindex(key, &*before);
             before
         };
+        self.unindex(key, &before);
         for handler in handlers {
             handler(key, Some(&before), None);
+        }
+    }
+
+    fn unindex(&self, key: &ObjectKey, object: &Object) {
+        let indexers = self.read().indexers.clone();
+        for batch in indexers.entries(key, object).chunks(INDEX_BATCH_SIZE) {
+            let mut state = self.write();
+            for entry in batch {
+                state.index.remove(entry);
+            }
         }
     }
 }
@@ -373,21 +388,6 @@ impl State {
     fn in_cluster<'a>(&'a self, cluster: &'a Arc<str>) -> impl Iterator<Item = (&'a ObjectKey, &'a Object)> {
         let first = ObjectKey { cluster: cluster.clone(), namespace: Arc::default(), name: Arc::default() };
         self.objects.range(first..).take_while(move |(key, _)| key.cluster == *cluster)
-    }
-
-    fn unindex(&mut self, key: &ObjectKey, object: &dyn AnyObject) {
-        for (name, indexer) in &self.indexers {
-            for value in indexer(object) {
-                let index_key = (*name, key.cluster.clone(), value);
-                if let Some(keys) = self.index.get_mut(&index_key) {
-                    keys.remove(key);
-                    if keys.is_empty() {
-                        self.index.remove(&index_key);
-                    }
-                }
-            }
-        }
-        self.index.shrink_if_sparse();
     }
 }
 

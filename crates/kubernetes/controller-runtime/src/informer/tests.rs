@@ -262,3 +262,18 @@ async fn an_account_is_isolated_while_it_has_a_large_object() {
     wait_until("it is deleted", || store.len() == 1).await;
     assert!(!crate::isolation::is_isolated(account));
 }
+
+#[test]
+fn an_index_with_many_values_follows_each_version() {
+    let store = Store::<ConfigMap>::new();
+    store.add_index("key", |map| map.data.iter().flatten().map(|(key, _)| key.clone()).collect());
+    let cluster: Arc<str> = "c".into();
+    for (version, keys) in [(1, 0..3000), (2, 2000..5000)] {
+        let mut object = config_map("map", version, "uid");
+        object.data = Some(keys.map(|key| (key.to_string(), String::new())).collect());
+        store.apply(&cluster, object);
+    }
+    assert_eq!(["0", "2500", "4999"].map(|key| store.indexed("key", &cluster, key).len()), [0, 1, 1]);
+    assert!(store.indexed("key", &"other".into(), "2500").is_empty() && store.owned_by(&cluster, "2500").is_empty());
+    assert_eq!(store.objects().len_and_capacity(), (1, 3000));
+}

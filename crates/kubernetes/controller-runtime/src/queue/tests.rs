@@ -87,6 +87,19 @@ async fn success_resets_backoff() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn retries_before_the_backoff_do_not_lengthen_it() {
+    let queue = Queue::new(OPTIONS);
+    for _ in 0..10 {
+        queue.add(1);
+        assert_eq!(next_within(&queue, Duration::ZERO).await, Some(1));
+        queue.done(1, Outcome::Failed);
+    }
+    let start = Instant::now();
+    assert_eq!(queue.next().await, Some(1));
+    assert_eq!(start.elapsed().as_secs(), 1);
+}
+
+#[tokio::test(start_paused = true)]
 async fn add_makes_a_delayed_key_ready() {
     let queue = Queue::new(OPTIONS);
     queue.add_after(1, Duration::from_secs(100));

@@ -142,15 +142,7 @@ fn rollout_limits(spec: &DaemonSetSpec, desired: i32) -> (usize, i32) {
 }
 
 /// Plans the creations and deletions of one reconcile.
-pub(super) fn plan(
-    set: &DaemonSet,
-    spec: &DaemonSetSpec,
-    hash: &str,
-    nodes: &[Arc<Node>],
-    owned: &[Arc<Pod>],
-    now: Timestamp,
-) -> Plan {
-    debug_assert_eq!(set.spec.as_ref(), Some(spec));
+pub(super) fn plan(spec: &DaemonSetSpec, hash: &str, nodes: &[Arc<Node>], owned: &[Arc<Pod>], now: Timestamp) -> Plan {
     let mut plan = Plan::default();
     let pods = group_by_node(owned);
     let node_names: BTreeSet<&str> = nodes.iter().map(|node| name(&node.metadata)).collect();

@@ -59,7 +59,7 @@ fn placement_respects_selectors_and_taints() {
             json!([{"key": "node.kubernetes.io/unschedulable", "effect": "NoSchedule"}]),
         ),
     ];
-    let first = plan(&daemon_set, spec(&daemon_set), "h", &nodes, &[], now);
+    let first = plan(spec(&daemon_set), "h", &nodes, &[], now);
     assert_eq!(first.nodes_needing_pod, ["fits", "tolerated", "cordoned"]);
     // A running Pod survives a new NoSchedule taint, but not a selector mismatch.
     let pods = [
@@ -67,7 +67,7 @@ fn placement_respects_selectors_and_taints() {
         pod(&daemon_set, "other-disk", "h", true),
         pod(&daemon_set, "gone", "h", true),
     ];
-    let second = plan(&daemon_set, spec(&daemon_set), "h", &nodes, &pods, now);
+    let second = plan(spec(&daemon_set), "h", &nodes, &pods, now);
     assert_eq!(names(&second.pods_to_delete), ["other-disk-h", "gone-h"]);
     let (status, _) = status(&daemon_set, spec(&daemon_set), "h", &nodes, &pods, now);
     assert_eq!((status.desired_number_scheduled, status.current_number_scheduled), (3, 0));
@@ -80,22 +80,19 @@ fn rolling_update_respects_max_unavailable() {
     let daemon_set = set(json!({"containers": []}), 1);
     let nodes = ["a", "b", "c"].map(|name| node(name, json!({}), json!([])));
     let all_outdated = ["a", "b", "c"].map(|name| pod(&daemon_set, name, "old", true));
-    assert_eq!(
-        names(&plan(&daemon_set, spec(&daemon_set), "new", &nodes, &all_outdated, now).pods_to_delete),
-        ["a-old"]
-    );
+    assert_eq!(names(&plan(spec(&daemon_set), "new", &nodes, &all_outdated, now).pods_to_delete), ["a-old"]);
     let mixed =
         [pod(&daemon_set, "a", "new", false), pod(&daemon_set, "b", "old", true), pod(&daemon_set, "c", "old", false)];
     assert_eq!(
-        names(&plan(&daemon_set, spec(&daemon_set), "new", &nodes, &mixed, now).pods_to_delete),
+        names(&plan(spec(&daemon_set), "new", &nodes, &mixed, now).pods_to_delete),
         ["c-old"],
         "an unavailable Pod is replaced immediately"
     );
     let ready =
         [pod(&daemon_set, "a", "new", true), pod(&daemon_set, "b", "old", true), pod(&daemon_set, "c", "new", true)];
-    assert_eq!(names(&plan(&daemon_set, spec(&daemon_set), "new", &nodes, &ready, now).pods_to_delete), ["b-old"]);
+    assert_eq!(names(&plan(spec(&daemon_set), "new", &nodes, &ready, now).pods_to_delete), ["b-old"]);
     let all_updated = ["a", "b", "c"].map(|name| pod(&daemon_set, name, "new", true));
-    let last = plan(&daemon_set, spec(&daemon_set), "new", &nodes, &all_updated, now);
+    let last = plan(spec(&daemon_set), "new", &nodes, &all_updated, now);
     assert!(last.pods_to_delete.is_empty() && last.nodes_needing_pod.is_empty());
     let (status, _) = status(&daemon_set, spec(&daemon_set), "new", &nodes, &all_updated, now);
     assert_eq!(
@@ -122,10 +119,10 @@ fn duplicate_and_finished_pods_are_deleted() {
     let mut second = Pod::clone(&pod(&daemon_set, "a", "h", true));
     second.metadata.name = Some("z".into());
     let duplicates = [pod(&daemon_set, "a", "h", true), Arc::new(second)];
-    assert_eq!(names(&plan(&daemon_set, spec(&daemon_set), "h", &nodes, &duplicates, now).pods_to_delete), ["z"]);
+    assert_eq!(names(&plan(spec(&daemon_set), "h", &nodes, &duplicates, now).pods_to_delete), ["z"]);
     let mut finished = Pod::clone(&duplicates[0]);
     finished.status.as_mut().unwrap().phase = Some("Failed".into());
-    let plan = plan(&daemon_set, spec(&daemon_set), "h", &nodes, &[Arc::new(finished)], now);
+    let plan = plan(spec(&daemon_set), "h", &nodes, &[Arc::new(finished)], now);
     assert_eq!(
         (names(&plan.pods_to_delete), plan.nodes_needing_pod.len()),
         (vec!["a-h"], 0),
@@ -141,7 +138,7 @@ fn surge_keeps_old_pod_until_new_pod_is_available() {
     daemon_set.spec.as_mut().unwrap().update_strategy = test_support::from_value(strategy).unwrap();
     let nodes = ["a", "b", "c"].map(|name| node(name, json!({}), json!([])));
     let plan_summary = |pods: &[Arc<Pod>]| {
-        let plan = plan(&daemon_set, spec(&daemon_set), "new", &nodes, pods, now);
+        let plan = plan(spec(&daemon_set), "new", &nodes, pods, now);
         let pods_to_delete: Vec<String> = names(&plan.pods_to_delete).into_iter().map(str::to_owned).collect();
         (plan.nodes_needing_pod.join(" "), pods_to_delete.join(" "))
     };

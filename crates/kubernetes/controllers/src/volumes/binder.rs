@@ -86,7 +86,7 @@ impl Binder {
         let mut observed = self.observe(key, &claim);
         if observed.class.is_none() && volume_of(&claim).is_empty() {
             // The built-in StorageClass is served without being stored, so informers do not see it. List from the API.
-            let classes: Vec<StorageClass> = client.list("", &ListOptions::default()).await?;
+            let classes: Vec<StorageClass> = client.list_without_managed_fields("", &ListOptions::default()).await?;
             let classes: Vec<_> = classes.into_iter().map(Arc::new).collect();
             observed.default_class = observed.default_class.or_else(|| default_class(&classes));
             observed.class = classes.into_iter().find(|class| name(&class.metadata) == class_of(&claim));
@@ -190,7 +190,7 @@ impl Binder {
             return Ok(());
         }
         // Confirm with a live list, because a Pod may just have been scheduled.
-        let live: Vec<Pod> = client.list(&key.namespace, &ListOptions::default()).await?;
+        let live: Vec<Pod> = client.list_without_managed_fields(&key.namespace, &ListOptions::default()).await?;
         if live.iter().any(|pod| uses_claim(pod, &key.name)) {
             return Ok(());
         }

@@ -92,7 +92,7 @@ impl Client {
         }
         // The key of another confidential client is not available. The session is kept for a return to that URL.
         if current.binding.client_kind() == ClientKind::Confidential
-            && current.binding.client_id != self.config().client_id
+            && !self.config().has_client_id(&current.binding.client_id)
         {
             return Err(Error::SignInRequired(current.did));
         }
@@ -178,7 +178,8 @@ impl Client {
         let build = || {
             // A session may date from before the client became confidential.
             let is_confidential = binding.client_kind() == ClientKind::Confidential;
-            let assertion = is_confidential.then(|| self.config().assertion(&binding.server.issuer)).flatten();
+            let assertion =
+                is_confidential.then(|| self.config().assertion(&binding.client_id, &binding.server.issuer)).flatten();
             let mut fields = fields.to_vec();
             fields.push(("client_id", &binding.client_id));
             if let Some(assertion) = &assertion {

@@ -15,6 +15,8 @@ const ASSERTION_LIFETIME_SECS: i64 = 60;
 #[derive(Clone, Debug)]
 pub struct ClientConfig {
     pub(super) client_id: String,
+    /// An ID that earlier sessions have.
+    former_client_id: Option<String>,
     pub(super) redirect_uri: Url,
     pub(super) scope: String,
     name: String,
@@ -35,6 +37,7 @@ impl ClientConfig {
             .finish();
         Ok(Self {
             client_id: format!("http://localhost?{query}"),
+            former_client_id: None,
             redirect_uri,
             scope: checked_scope(scope)?,
             name: "Loopback client".into(),
@@ -54,11 +57,24 @@ impl ClientConfig {
         }
         Ok(Self {
             client_id: client_id.into(),
+            former_client_id: None,
             redirect_uri,
             scope: checked_scope(scope)?,
             name: name.into(),
             key: Some(key),
         })
+    }
+
+    /// Keeps refreshing the sessions that were created with an earlier ID and the same key. The caller still serves the
+    /// metadata there, with that ID.
+    #[must_use]
+    pub fn with_former_client_id(self, client_id: Url) -> Self {
+        Self { former_client_id: Some(client_id.into()), ..self }
+    }
+
+    /// Whether `client_id` is this client's present or former ID.
+    pub fn has_client_id(&self, client_id: &str) -> bool {
+        client_id == self.client_id || Some(client_id) == self.former_client_id.as_deref()
     }
 
     /// Returns the client ID.
@@ -93,12 +109,12 @@ impl ClientConfig {
     }
 
     /// Signs a single-use client assertion (RFC 7523) if the client is confidential.
-    pub(super) fn assertion(&self, issuer: &str) -> Option<Secret> {
+    pub(super) fn assertion(&self, client_id: &str, issuer: &str) -> Option<Secret> {
         let key = self.key.as_ref()?;
         let now = jwt::now();
         let claims = json!({
-            "iss": self.client_id,
-            "sub": self.client_id,
+            "iss": client_id,
+            "sub": client_id,
             "aud": issuer,
             "jti": crate::random_token(),
             "iat": now,

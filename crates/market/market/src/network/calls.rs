@@ -116,6 +116,17 @@ impl Network {
         Err(ErrorKind::Unavailable.error(format!("cannot fetch the token keys of {bidder}: {}", failures.join("; "))))
     }
 
+    /// Sends a request without effects to the first link of an offering. Any response is a success. Returns `None` if the
+    /// offering has no link.
+    pub(super) async fn call_over_link(&self, offering: &Offering) -> Option<Result<()>> {
+        let link = self.offered_addresses(offering).into_iter().find(|address| matches!(address, Address::Iroh(_)))?;
+        Some(match self.send(&link, crate::TOKEN_KEYS_PATH, None).await {
+            Ok(_) => Ok(()),
+            Err(_) if self.is_link_relay_down() => Err(ErrorKind::Unavailable.error(self.describe_link_relay_outage())),
+            Err(error) => Err(error),
+        })
+    }
+
     async fn recipient_addresses(&self, call: &Call) -> Result<Vec<Address>> {
         let Some(callback) = &call.callback else {
             let fetch = Box::pin(self.offering(&call.peer));

@@ -105,6 +105,8 @@ impl Network {
 
         let queue = plan_checks(&candidates, &preferred, &accounts, started);
         self.run_checks(queue, &mut accounts, started, deadline).await;
+        let repeated = plan_repeated_checks(&candidates, &accounts);
+        self.run_checks(repeated, &mut accounts, started, Instant::now() + SEARCH_TIMEOUT).await;
 
         let mut online = Vec::new();
         for did in &candidates {
@@ -202,11 +204,19 @@ impl Network {
     }
 
     async fn read_status(&self, bidder: &Did) -> Result<Status> {
-        let Some(heartbeat) = self.read_valid::<Heartbeat>(bidder).await?.filter(is_recent) else {
-            return Ok(Status::Offline);
-        };
-        let offering = self.read_valid::<Offering>(bidder).await?;
-        Ok(offering.map_or(Status::Offline, |offering| Status::Online(Box::new([heartbeat, offering]))))
+        Ok(self.online_records(bidder).await?.map_or(Status::Offline, |records| Status::Online(Box::new(records))))
+    }
+
+    /// Returns the heartbeat and the offering of a bidder that is online.
+    pub(super) async fn online_records(&self, bidder: &Did) -> Result<Option<[Record; 2]>> {
+        let Some(heartbeat) = self.read_valid::<Heartbeat>(bidder).await?.filter(is_recent) else { return Ok(None) };
+        Ok(self.read_valid::<Offering>(bidder).await?.map(|offering| [heartbeat, offering]))
+    }
+
+    /// Returns the bidders that were online at the last search, or none while a search runs.
+    pub(super) fn last_online_bidders(&self) -> Vec<Did> {
+        let Ok(accounts) = self.directory.accounts.try_lock() else { return Vec::new() };
+        accounts.iter().filter(|(_, check)| check.is_online()).map(|(did, _)| did.clone()).collect()
     }
 
     async fn read_valid<T: RecordType>(&self, bidder: &Did) -> Result<Option<Record>> {
@@ -260,6 +270,19 @@ fn plan_checks(
     queue
 }
 
+/// Returns the accounts that get a second check: all of them if none has responded, because a pause of this host or its
+/// network is then the likely cause.
+fn plan_repeated_checks(candidates: &[Did], accounts: &HashMap<Did, Check>) -> Vec<(Did, Priority)> {
+    let is_silent = |did: &Did| match accounts.get(did).map(|check| &check.status) {
+        Some(Status::Unreadable(error)) => error.message == no_response(did).message,
+        _ => false,
+    };
+    if !candidates.iter().all(is_silent) {
+        return Vec::new();
+    }
+    candidates.iter().take(MAX_INVITATIONS).map(|did| (did.clone(), Priority::Preferred)).collect()
+}
+
 /// Returns an error if failed reads make the market look empty.
 fn explain_failed_checks(accounts: &HashMap<Did, Check>, started: Instant) -> Option<Error> {
     let mut cause = None;
@@ -283,4 +306,24 @@ fn no_response(account: &Did) -> Error {
 
 fn is_recent(heartbeat: &Record) -> bool {
     heartbeat.created_at().is_some_and(|time| Timestamp::now().duration_since(time).abs() <= Heartbeat::MAX_AGE)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn checks_are_repeated_only_if_no_account_has_responded() {
+        let first: Did = "did:web:first.example".parse().unwrap();
+        let second: Did = "did:web:second.example".parse().unwrap();
+        let repeated = |status: Status| {
+            let silent = Check { time: Instant::now(), status: Status::Unreadable(no_response(&first)) };
+            let accounts =
+                HashMap::from([(first.clone(), silent), (second.clone(), Check { time: Instant::now(), status })]);
+            plan_repeated_checks(&[first.clone(), second.clone()], &accounts).len()
+        };
+        assert_eq!(repeated(Status::Unreadable(no_response(&second))), 2);
+        assert_eq!(repeated(Status::Offline), 0);
+        assert_eq!(repeated(Status::Unreadable(ErrorKind::Unavailable.error("HTTP 500"))), 0);
+    }
 }

@@ -3,6 +3,7 @@
 //! The proxy and the status controller read the same result. It refers to the cached objects, and adds a few words for
 //! each of them.
 
+use super::addresses;
 use super::gateway::{AllowedNamespaces, Listener, Protocol};
 use super::matches::{HostKind, HostRank, Request, RequestedHost, covers, intersects};
 use super::objects::{GROUP, Gateway, GatewayClass, HttpRoute, Object, Problem, Reference, ReferenceGrant, Spec};
@@ -53,6 +54,7 @@ pub(crate) struct MatchedRule {
 
 pub(crate) struct Attachments {
     cluster: Arc<str>,
+    subdomain: String,
     namespaces: Store<Namespace>,
     /// The classes of this controller.
     pub(super) classes: Vec<Arc<GatewayClass>>,
@@ -68,11 +70,12 @@ pub(crate) struct Attachments {
 }
 
 impl Attachments {
-    pub(super) fn new(cluster: Arc<str>, snapshot: Snapshot, namespaces: Store<Namespace>) -> Self {
+    pub(super) fn new(cluster: Arc<str>, subdomain: String, snapshot: Snapshot, namespaces: Store<Namespace>) -> Self {
         let mut grants = oldest_first(snapshot.grants);
         grants.truncate(MAX_GRANTS);
         let mut attachments = Self {
             cluster,
+            subdomain,
             namespaces,
             classes: Vec::new(),
             gateways: Vec::new(),
@@ -142,9 +145,28 @@ impl Attachments {
 
     /// Returns the Gateway that a route in `namespace` names, if it belongs to this controller.
     pub(super) fn gateway(&self, namespace: &str, parent: &Reference) -> Option<&OwnGateway> {
-        let key = (parent.namespace_or(namespace), &*parent.name);
+        if !parent.is_kind(GROUP, "Gateway") {
+            return None;
+        }
+        self.gateway_with_key((parent.namespace_or(namespace), &*parent.name))
+    }
+
+    fn gateway_with_key(&self, key: (&str, &str)) -> Option<&OwnGateway> {
         let index = self.gateways.binary_search_by(|gateway| key_of(&gateway.object).cmp(&key)).ok()?;
-        self.gateways.get(index).filter(|_| parent.is_kind(GROUP, "Gateway"))
+        self.gateways.get(index)
+    }
+
+    /// Returns the Gateway whose own host name this is.
+    fn gateway_at(&self, host: &str) -> Option<&OwnGateway> {
+        self.gateway_with_key(addresses::gateway_of(host, &self.subdomain)?)
+    }
+
+    /// Returns the indexes of the listeners that a host name can reach: those of one Gateway, or all.
+    fn listeners_at(&self, host: &str) -> Range<usize> {
+        match self.gateway_at(host) {
+            Some(gateway) => gateway.listeners.clone().unwrap_or_default(),
+            None => 0..self.listeners.len(),
+        }
     }
 
     /// Returns the listeners to which one of its parents attaches a route, or `None` for another controller's parent.
@@ -227,7 +249,7 @@ impl Attachments {
 
     /// Returns the Secret of the most specific HTTPS listener that matches a host name and has one.
     pub(crate) fn tls_secret(&self, host: &str) -> Option<ObjectKey> {
-        let matching = self.valid_listeners().filter(|(_, listener)| covers(&listener.hostname, host));
+        let matching = self.valid_listeners_at(host).filter(|(_, listener)| covers(&listener.hostname, host));
         let secrets = matching.filter_map(|(gateway, listener)| {
             let rank = (HostKind::of(&listener.hostname), listener.hostname.len());
             Some((rank, self.resolve_secret(gateway, listener)?.ok()?))
@@ -235,8 +257,8 @@ impl Attachments {
         secrets.min_by_key(|(rank, _)| Reverse(*rank)).map(|(_, secret)| secret)
     }
 
-    fn valid_listeners(&self) -> impl Iterator<Item = &(Arc<Gateway>, Arc<Listener>)> {
-        self.listeners.iter().filter(|(_, listener)| listener.rejection().is_none())
+    fn valid_listeners_at(&self, host: &str) -> impl Iterator<Item = &(Arc<Gateway>, Arc<Listener>)> {
+        self.listeners[self.listeners_at(host)].iter().filter(|(_, listener)| listener.rejection().is_none())
     }
 
     /// Returns the host names of a route that one of the `attached` listeners serves.
@@ -254,9 +276,13 @@ impl Attachments {
         listeners.any(|listener| listener.rejection().is_none() && covers(&listener.hostname, hostname))
     }
 
-    /// Whether a listener or an attached route has exactly this host name.
+    /// Whether a Gateway, a listener or an attached route has exactly this host name.
     pub(super) fn names_exactly(&self, host: &RequestedHost) -> bool {
-        self.valid_listeners().any(|(_, listener)| host.is_exactly(&listener.hostname))
+        let mut listeners = self.valid_listeners_at(&host.name);
+        if self.gateway_at(&host.name).is_some() {
+            return listeners.any(|(_, listener)| host.rank(&listener.hostname).is_some());
+        }
+        listeners.any(|(_, listener)| host.is_exactly(&listener.hostname))
             || self.routes.iter().any(|(route, attached)| {
                 route.spec.hostnames().iter().any(|name| host.is_exactly(name) && self.serves(*attached, name))
             })
@@ -288,8 +314,9 @@ impl Attachments {
     /// listeners on the request's port have precedence, and then those with the most specific host name. A rejected
     /// listener takes part in this, so that its requests do not reach another one.
     fn select_listeners(&self, request: &Request) -> Vec<(usize, HostRank)> {
+        let reachable = self.listeners_at(&request.host.name);
         let matching = |protocol: Protocol| -> Vec<(usize, HostRank)> {
-            let listeners = self.listeners.iter().map(|(_, listener)| listener).enumerate();
+            let listeners = reachable.clone().map(|index| (index, &self.listeners[index].1));
             let listeners = listeners.filter(|(_, listener)| listener.protocol == Some(protocol));
             listeners.filter_map(|(index, listener)| Some((index, request.host.rank(&listener.hostname)?))).collect()
         };
@@ -327,8 +354,9 @@ impl Attachments {
             }
         }
         let (host_rank, route, rule, entry) = best?;
+        let is_own_host = self.gateway_at(&request.host.name).is_some();
         Some(MatchedRule {
-            host_kind: host_rank.kind,
+            host_kind: if is_own_host { HostKind::Exact } else { host_rank.kind },
             action: rule.action.clone(),
             matched_segments: entry.segment_count(),
             route: route.clone(),

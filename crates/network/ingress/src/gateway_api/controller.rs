@@ -249,6 +249,12 @@ impl Environment for ClusterState<'_> {
         &self.subdomain
     }
 
+    fn lacks_certificate(&self, host: &str) -> bool {
+        self.context.certificate_source.is_none()
+            && certificates::default_covers(self.context, &self.subdomain)
+            && !certificates::default_covers(self.context, host)
+    }
+
     fn host_warning(&self, host: &str) -> Option<String> {
         let hosts = &self.context.hosts;
         if hosts.owner(host).as_ref() == Some(self.cluster) {

@@ -1,5 +1,6 @@
 //! Decodes the filters of a rule or a backend, and applies them to headers and paths.
 
+use super::cors::Cors;
 use super::matches::parse_header_name;
 use super::objects::{Problem, check_fields, decode, parse_hostname, parse_list};
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
@@ -33,6 +34,7 @@ pub(crate) struct Filters {
     pub(crate) response_headers: Option<Box<HeaderChanges>>,
     pub(crate) redirect: Option<Box<Redirect>>,
     pub(crate) rewrite: Option<Box<UrlChange>>,
+    pub(crate) cors: Option<Box<Cors>>,
 }
 
 impl Filters {
@@ -59,6 +61,7 @@ impl Filters {
                 check_fields(&filter["urlRewrite"], &["hostname", "path"])?;
                 self.rewrite.replace(UrlChange::parse(&filter["urlRewrite"])?.into()).is_some()
             }
+            "CORS" => self.cors.replace(Cors::parse(&filter["cors"])?.into()).is_some(),
             other => return Err(Problem::unsupported(format!("the filter {other:?} is not supported; remove it"))),
         };
         if is_repeated { Err(Problem::new("IncompatibleFilters", "a filter may appear only once")) } else { Ok(()) }

@@ -78,7 +78,7 @@ pub(super) struct HostRank {
 
 /// The lowercase host name that a client has requested.
 pub(crate) struct RequestedHost {
-    name: String,
+    pub(super) name: String,
     /// Set if the cluster is a copy, and the name is in its subdomain.
     relative_name: Option<String>,
 }

@@ -15,7 +15,7 @@ use std::sync::Arc;
 
 pub(super) const GROUP: &str = "gateway.networking.k8s.io";
 /// The kind and resource of each route kind. The proxy serves only the first.
-const ROUTE_KINDS: [(&str, &str); 5] = [
+pub(super) const ROUTE_KINDS: [(&str, &str); 5] = [
     ("HTTPRoute", "httproutes"),
     ("GRPCRoute", "grpcroutes"),
     ("TLSRoute", "tlsroutes"),

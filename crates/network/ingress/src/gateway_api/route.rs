@@ -7,6 +7,7 @@
 use super::filters::Filters;
 use super::matches::Match;
 use super::objects::{Problem, Reference, check_fields, decode, parse_hostname, parse_list};
+use crate::timeouts::Timeouts;
 use serde_json::Value;
 use std::sync::Arc;
 use std::time::Duration;
@@ -101,23 +102,19 @@ impl Rule {
 pub(crate) struct Action {
     pub(crate) filters: Filters,
     pub(super) backends: Box<[WeightedBackend]>,
-    /// How long a Pod may take to send the headers of its response.
-    pub(crate) timeout: Option<Duration>,
+    pub(crate) timeouts: Timeouts,
 }
 
 impl Action {
     fn parse(rule: &Value) -> Result<Self, Problem> {
         check_fields(rule, &["name", "matches", "filters", "backendRefs", "timeouts"])?;
-        let mut timeouts = Vec::new();
-        for field in ["request", "backendRequest"] {
-            let Some(text) = decode::<Option<String>>(&rule["timeouts"][field])? else { continue };
-            let invalid = || Problem::unsupported(format!("timeouts.{field} must be a duration such as 1m30s"));
-            timeouts.push(parse_duration(&text).ok_or_else(invalid)?);
-        }
         Ok(Self {
             filters: Filters::parse(rule)?,
             backends: parse_list(rule, "backendRefs", MAX_BACKENDS, WeightedBackend::parse)?,
-            timeout: timeouts.into_iter().filter(|timeout| !timeout.is_zero()).min(),
+            timeouts: Timeouts {
+                request: parse_timeout(rule, "request")?,
+                backend_request: parse_timeout(rule, "backendRequest")?,
+            },
         })
     }
 
@@ -144,6 +141,14 @@ impl WeightedBackend {
         let weight = decode::<Option<u32>>(&backend["weight"])?.unwrap_or(1);
         Ok(Self { service: decode(backend)?, filters: Filters::parse(backend)?, weight })
     }
+}
+
+/// Decodes a field of a rule's `timeouts`. Zero disables the timeout.
+fn parse_timeout(rule: &Value, field: &str) -> Result<Option<Duration>, Problem> {
+    let Some(text) = decode::<Option<String>>(&rule["timeouts"][field])? else { return Ok(None) };
+    let invalid = || Problem::unsupported(format!("timeouts.{field} must be a duration such as 1m30s"));
+    let timeout = parse_duration(&text).ok_or_else(invalid)?;
+    Ok(if timeout.is_zero() { None } else { Some(timeout) })
 }
 
 /// Parses the API's subset of Go durations: up to four numbers, each with the unit `h`, `m`, `s` or `ms`.

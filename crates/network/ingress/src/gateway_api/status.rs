@@ -3,10 +3,10 @@
 //! Each function returns the fields of `status` that this controller owns. It keeps the conditions and `parents`
 //! entries of other controllers.
 
-use super::CONTROLLER_NAME;
 use super::attachments::{Attachments, ListenerSet, OwnGateway, indexes_of};
 use super::gateway::Listener;
-use super::objects::{GROUP, GatewayClass, HttpRoute, Object, Problem, Reference, Route};
+use super::objects::{GROUP, Gateway, GatewayClass, HttpRoute, Object, Problem, Reference, Route};
+use super::{CONTROLLER_NAME, addresses};
 use k8s_openapi::jiff::Timestamp;
 use serde_json::{Value, json};
 
@@ -18,6 +18,8 @@ pub(super) trait Environment {
     fn now(&self) -> Timestamp;
     /// The cluster's subdomain.
     fn address(&self) -> &str;
+    /// Whether the server has a certificate for the subdomain, but can have none for this name below it.
+    fn lacks_certificate(&self, host: &str) -> bool;
     /// Explains why requests for a host name or wildcard do not reach the cluster.
     fn host_warning(&self, host: &str) -> Option<String>;
     fn check_backend(&self, route: &HttpRoute, service: &Reference) -> Result<(), Problem>;
@@ -113,8 +115,20 @@ pub(super) fn of_gateway(
         })
     });
     let listeners: Vec<Value> = listeners.collect();
-    let addresses = (valid_count > 0).then(|| json!([{"type": "Hostname", "value": environment.address()}]));
+    let addresses = (valid_count > 0).then(|| addresses_of(attachments, object, environment));
     json!({"addresses": addresses, "conditions": conditions.with_foreign_types(), "listeners": listeners})
+}
+
+/// Clients use the first address. That is the subdomain, which a wildcard certificate covers, unless the Gateway needs
+/// its own host name to be distinct from another one.
+fn addresses_of(attachments: &Attachments, gateway: &Gateway, environment: &dyn Environment) -> Vec<Value> {
+    let subdomain = environment.address();
+    let mut hosts = vec![subdomain.to_owned()];
+    if let Some(own_host) = addresses::own_host(gateway.namespace(), gateway.name(), subdomain) {
+        let is_first = attachments.gateways.len() > 1 && !environment.lacks_certificate(&own_host);
+        hosts.insert(if is_first { 0 } else { 1 }, own_host);
+    }
+    hosts.into_iter().map(|host| json!({"type": "Hostname", "value": host})).collect()
 }
 
 fn set_listener_conditions(

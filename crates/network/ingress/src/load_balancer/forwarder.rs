@@ -5,6 +5,7 @@ use super::listeners::Listeners;
 use super::ports::Target;
 use crate::backend::{Backend, Balancer};
 use crate::context::Context;
+use crate::endpoints::compute_if;
 use crate::socket::ClientSocket;
 use ipnet::IpNet;
 use k8s_openapi::api::core::v1::Service;
@@ -110,8 +111,14 @@ pub(super) fn serve_replicas(context: &Arc<Context>, listeners: Arc<Listeners>, 
 }
 
 async fn forward_to_pod(context: &Context, target: &Target, socket: impl Stream, peer: IpAddr) -> Result<(), BoxError> {
+    crate::request_log::record_connection(context, &target.service, target.port, peer);
+    context.takedowns.check_cluster(&target.service.cluster)?;
+    context.check_monthly_limits(&target.service.cluster)?;
     context.load(&target.service.cluster).await?;
-    if !context.services.store().get(&target.service).is_some_and(|service| allows_source(&service, peer)) {
+    let (services, cluster) = (context.services.store(), &target.service.cluster);
+    let service = services.get(&target.service);
+    let is_allowed = move || service.is_some_and(|service| allows_source(&service, peer));
+    if !compute_if(services.is_large_for(cluster), cluster, is_allowed).await {
         return Err("the client is outside loadBalancerSourceRanges".into());
     }
     let _keep_awake = context.clusters.keep_awake(&target.service.cluster);

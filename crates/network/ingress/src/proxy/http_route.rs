@@ -1,19 +1,19 @@
-//! Applies the rule of an HTTPRoute to a request: picks a backend, redirects, rewrites, and changes headers.
+//! Applies the rule of an HTTPRoute to a request: picks a backend, redirects, rewrites, and sets headers.
 
 use super::headers::Target;
 use super::https::{self, HTTP_PORT, HTTPS_PORT};
-use super::{ProxyResponse, forward};
+use super::{ProxyResponse, RequestGuard, forward};
 use crate::context::Context;
 use crate::error::Error;
 use crate::gateway_api::{self, Filters, MatchedRule, PathChange, Query, Redirect, RequestedHost};
 use crate::listener::Connection;
-use http::header::HOST;
+use crate::timeouts::Timeouts;
+use http::header::{HOST, ORIGIN};
 use http::request::Parts;
-use http::{HeaderMap, HeaderValue, Request};
-use http_body_util::Either;
+use http::{HeaderMap, HeaderValue, Request, Response, StatusCode};
+use http_body_util::{Either, Full};
 use hyper::body::Incoming;
 use std::sync::Arc;
-use std::time::Duration;
 
 /// Returns the parts of a request that HTTPRoutes match.
 pub(super) fn describe(
@@ -44,7 +44,7 @@ pub(super) struct Changes<'a> {
     /// Those of the rule, and then those of the backend.
     filters: [Option<&'a Filters>; 2],
     matched_segments: usize,
-    pub(super) timeout: Option<Duration>,
+    pub(super) timeouts: Timeouts,
 }
 
 impl Changes<'_> {
@@ -70,6 +70,12 @@ impl Changes<'_> {
         Ok(())
     }
 
+    fn apply_to_response(&self, headers: &mut HeaderMap) {
+        self.filters()
+            .filter_map(|filters| filters.response_headers.as_ref())
+            .for_each(|changes| changes.apply(headers));
+    }
+
     fn path_and_query(&self, target: &Target, change: Option<&PathChange>) -> String {
         let Some(change) = change else { return target.path_and_query.to_string() };
         let path = change.apply(target.path_and_query.path(), self.matched_segments);
@@ -83,7 +89,7 @@ impl Changes<'_> {
 /// Responds to a request that matches `rule`.
 pub(super) async fn serve(
     context: &Context,
-    connection: Arc<Connection>,
+    guard: RequestGuard,
     cluster: &Arc<str>,
     rule: &MatchedRule,
     target: Target,
@@ -94,25 +100,44 @@ pub(super) async fn serve(
     let changes = Changes {
         filters: [Some(&action.filters), picked.map(|backend| &backend.filters)],
         matched_segments: rule.matched_segments,
-        timeout: action.timeout,
+        timeouts: action.timeouts,
     };
+    let cors = changes.filters().rev().find_map(|filters| filters.cors.as_deref());
+    if let Some(headers) = cors.and_then(|cors| cors.preflight(request.method(), request.headers())) {
+        // The connection stays open for the request that follows.
+        guard.connection.assign(context, cluster)?;
+        let mut response = Response::new(Either::Right(Full::default()));
+        *response.status_mut() = StatusCode::NO_CONTENT;
+        *response.headers_mut() = headers;
+        changes.apply_to_response(response.headers_mut());
+        return Ok(response);
+    }
+    let origin = request.headers().get(ORIGIN).cloned();
     let redirect = changes.filters().find_map(|filters| filters.redirect.as_ref());
-    let mut response = match (redirect, picked) {
+    let result = match (redirect, picked) {
         (Some(redirect), _) => {
-            let origin = redirect_origin(context, &connection, request.headers(), &target, redirect);
+            let origin = redirect_origin(context, &guard.connection, request.headers(), &target, redirect);
             let location = origin + changes.path_and_query(&target, redirect.url.path.as_ref()).as_str();
-            let invalid = || Error::InvalidRule("the URL of the redirect is invalid".to_owned());
-            https::redirect_to(redirect.status, &location).ok_or_else(invalid)?.map(Either::Right)
+            let response = https::redirect_to(redirect.status, &location).map(|response| response.map(Either::Right));
+            response.ok_or_else(|| Error::InvalidRule("the URL of the redirect is invalid".to_owned()))
         }
-        (None, Some(picked)) => {
-            let backend = rule.backend(context, &picked.service);
-            let backend = backend.map_err(|problem| Error::InvalidRule(problem.to_string()))?;
-            forward(context, connection, cluster, backend, target, request, &changes).await?.map(Either::Left)
-        }
-        (None, None) => return Err(Error::InvalidRule("it has no backend".to_owned())),
+        (None, Some(picked)) => match rule.backend(context, &picked.service) {
+            Ok(backend) => {
+                let response = forward(context, guard, cluster, backend, target, request, &changes).await;
+                response.map(|response| response.map(Either::Left))
+            }
+            Err(problem) => Err(Error::InvalidRule(problem.to_string())),
+        },
+        (None, None) => Err(Error::InvalidRule("it has no backend".to_owned())),
     };
-    for header_changes in changes.filters().filter_map(|filters| filters.response_headers.as_ref()) {
-        header_changes.apply(response.headers_mut());
+    let is_error = result.is_err();
+    let mut response = result.unwrap_or_else(|error| error.into_response().map(Either::Right));
+    // Without these headers, a script could not read the status of the proxy's own errors.
+    if let Some(cors) = cors {
+        cors.apply(origin.as_ref(), response.headers_mut());
+    }
+    if !is_error {
+        changes.apply_to_response(response.headers_mut());
     }
     Ok(response)
 }

@@ -72,6 +72,7 @@ pub(super) fn checked_host(target: &Target) -> Result<String, Error> {
 pub(super) async fn check_host(context: &Context, target: &Target) -> Result<Response<Full<Bytes>>, Error> {
     let host = checked_host(target)?;
     let cluster = context.resolve(&host).filter(|_| !host.contains('*')).ok_or(Error::NotFound)?;
+    context.takedowns.check_site(&host, Some(&cluster))?;
     context.load(&cluster).await?;
     if !certificates::may_order(context, &cluster, &host).await {
         return Err(Error::NotFound);

@@ -103,7 +103,8 @@ pub(super) async fn route(
     if !is_host_check && tls_cluster.is_some_and(|tls_cluster| *tls_cluster != cluster) {
         return Err(Error::Misdirected);
     }
-    let guard = RequestGuard::count(context, connection, &cluster)?;
+    connection.assign(context, &cluster)?;
+    let guard = RequestGuard::acquire(context, connection, &cluster)?;
     let client_upgrade = request.extensions().get::<OnUpgrade>().cloned();
     let note = tls_cluster.cloned().map_or(Note::Plain, Note::Tls).to_string();
     let mut response = match upstreams.forward(&cluster, &note, request).await? {
@@ -120,7 +121,7 @@ pub(super) async fn route(
 }
 
 fn pass_on(response: Response<Incoming>, guard: Option<RequestGuard>) -> ProxyResponse {
-    response.map(|body| Either::Left(ResponseBody { body, _guard: guard }))
+    response.map(|body| Either::Left(ResponseBody { body, timeout: None, _guard: guard }))
 }
 
 /// Returns the response to an HTTP-01 challenge of the leader, which runs the orders. Any other challenge may be one of
@@ -140,6 +141,7 @@ async fn leaders_challenge(
 }
 
 /// Asks the cluster's owner which certificate a host name has. Returns `None` if this replica is the owner.
+#[expect(clippy::disallowed_methods, reason = "the response is a replica's, and has a limit")]
 pub(crate) async fn request_choice(
     upstreams: &Upstreams<Incoming>,
     cluster: &Arc<str>,

@@ -3,6 +3,7 @@
 //! The fixture's Services have the empty namespace, and so do the objects here unless their name is `NAMESPACE/NAME`. A
 //! Service responds with `first/SERVICE.`.
 
+mod cors;
 mod filters;
 mod listeners;
 mod matches;

@@ -263,4 +263,9 @@ async fn the_hosts_of_gateways_and_routes_get_certificates_and_claim_domains() {
     stream.read_to_string(&mut response).await.unwrap();
     assert!(response.contains("first/node."), "{response}");
     assert_eq!(source.requests(), [in_advance]);
+
+    // The host name of a Gateway gets its certificate at the first handshake.
+    proxy.gateway("team/own", json!([{"name": "http", "protocol": "HTTP", "port": 80}])).await;
+    assert!(handshake(&proxy, "own.team.gateway.first.test").await);
+    assert!(!handshake(&proxy, "made-up.team.gateway.first.test").await);
 }

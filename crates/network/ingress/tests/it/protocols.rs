@@ -59,6 +59,7 @@ async fn a_websocket_keeps_the_cluster_awake_until_it_closes() {
 }
 
 #[tokio::test]
+#[expect(clippy::disallowed_methods, reason = "a test's client")]
 async fn an_http2_backend_exchanges_trailers_as_grpc_requires() {
     let proxy = Proxy::start(Options::default()).await;
     proxy.create_service("first", "grpc", &["node"]).await;
@@ -78,6 +79,7 @@ async fn an_http2_backend_exchanges_trailers_as_grpc_requires() {
 }
 
 #[tokio::test]
+#[expect(clippy::disallowed_methods, reason = "a test's client")]
 async fn a_tls_connection_serves_only_the_cluster_that_it_named() {
     let (directory, issued) =
         (test_support::tempdir(), rcgen::generate_simple_self_signed(["first.test".into()]).unwrap());

@@ -3,9 +3,11 @@
 //! The cluster `first` owns the subdomain `first.test`, and its Pod responds with `first/node.`. A *grant* is an
 //! annotation with which the operator gives a cluster further host names.
 
-use crate::fixture::{Proxy, read_until, wait_for_close};
+use crate::fixture::{Proxy, backend, read_until, wait_for_close};
 use api::ingress::HOSTS_ANNOTATION;
 use ingress::Options;
+use k8s_openapi::api::networking::v1::Ingress;
+use serde_json::json;
 use std::time::Duration;
 use tokio::io::AsyncWriteExt;
 
@@ -88,4 +90,17 @@ async fn a_stalled_request_times_out_and_lets_the_cluster_sleep() {
     proxy.expose("first", &["node"]).await;
     wait_for_close(proxy.send("PUT /echo HTTP/1.1\r\nHost: first.test\r\nContent-Length: 9\r\n\r\npart").await).await;
     proxy.wait_for_open_requests(0).await;
+}
+
+/// A request that no rule matches would get 404 after routing.
+#[tokio::test]
+async fn a_request_is_counted_before_it_is_routed() {
+    let trusted_proxies = vec![std::net::Ipv4Addr::LOCALHOST.into()];
+    let proxy = Proxy::start(Options { max_connections_per_tenant: 1, trusted_proxies, ..Options::default() }).await;
+    proxy.create_service("first", "web", &["silent"]).await;
+    let paths = json!([{"path": "/slow", "pathType": "Prefix", "backend": backend("web", 80)}]);
+    proxy.create::<Ingress>("first", "web", json!({"spec": {"rules": [{"http": {"paths": paths}}]}})).await;
+    let _open = proxy.send("GET /slow HTTP/1.1\r\nHost: first.test\r\n\r\n").await;
+    proxy.wait_for_open_requests(1).await;
+    proxy.expect("first.test", "/other", "for this site").await;
 }

@@ -1,10 +1,8 @@
 //! The requests that read manifests, blobs and lists.
 
-use std::fs::File;
 use std::io;
 use std::ops::Range;
 use std::os::unix::fs::FileExt;
-use std::sync::Arc;
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -80,8 +78,7 @@ fn page_response(path: &str, query: &Query, names: Vec<String>, render: impl FnO
 }
 
 fn blob_response(registry: &Registry, digest: &Digest, media_type: String, range: Option<&str>) -> Result<Response> {
-    let file = registry.open_blob(digest)?;
-    let size = file.metadata()?.len();
+    let size = registry.open_blob(digest)?.metadata()?.len();
     let mut headers = vec![
         (header::CONTENT_TYPE, media_type),
         (header::ACCEPT_RANGES, "bytes".to_owned()),
@@ -98,7 +95,7 @@ fn blob_response(registry: &Registry, digest: &Digest, media_type: String, range
         }
     };
     headers.push((header::CONTENT_LENGTH, (range.end - range.start).to_string()));
-    Ok(empty_response(status, headers).map(|_| read_range(file, range)))
+    Ok(empty_response(status, headers).map(|_| read_range(registry.clone(), digest.clone(), range)))
 }
 
 /// Returns the part of a blob that a `Range` header selects. Other forms than a single range select the whole blob.
@@ -110,11 +107,14 @@ fn parse_range(header: &str, size: u64) -> Option<Range<u64>> {
     }
 }
 
-fn read_range(file: File, range: Range<u64>) -> Body {
-    let (file, end) = (Arc::new(file), range.end);
+/// Opens the blob for each chunk. An open file would keep the space of a deleted blob, for which no account is charged.
+#[expect(clippy::disallowed_methods, reason = "an account's requests are limited, and each reads one chunk at a time")]
+fn read_range(registry: Registry, digest: Digest, range: Range<u64>) -> Body {
+    let end = range.end;
     let read_chunk = move |offset: u64| {
-        let file = file.clone();
+        let (registry, digest) = (registry.clone(), digest.clone());
         let read = move || {
+            let file = registry.open_blob(&digest).map_err(io::Error::other)?;
             let mut chunk = vec![0; READ_BUFFER_BYTES.min(end - offset) as usize];
             file.read_exact_at(&mut chunk, offset).map(|()| Bytes::from(chunk))
         };

@@ -50,6 +50,7 @@ impl Reply {
         self.0.body()
     }
 
+    #[expect(clippy::disallowed_methods, reason = "a test's client")]
     pub(crate) fn json(&self) -> Value {
         serde_json::from_slice(self.body()).unwrap_or_default()
     }

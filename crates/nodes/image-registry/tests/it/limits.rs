@@ -6,6 +6,7 @@ use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use image_registry::{ErrorKind, Removal};
 use jiff::{SignedDuration, Timestamp};
+use oci::registry::{Transport as _, Url};
 
 use crate::fixture::{Fixture, MIB};
 
@@ -84,4 +85,16 @@ async fn a_registry_with_a_newer_format_is_refused_untouched() {
     assert_eq!(fixture.call("GET /v2/web/manifests/1").await.outcome(), "503 UNAVAILABLE");
     assert_eq!(std::fs::read_to_string(fixture.path("index.json")).unwrap(), newer_index);
     assert_eq!(fixture.file_counts(), [2, 0]);
+}
+
+#[tokio::test]
+async fn the_download_of_a_deleted_blob_ends() {
+    let (fixture, layer) = (Fixture::new(8), vec![1; MIB]);
+    fixture.push_image("web", "1", &layer).await;
+    let url = Url::parse(&format!("http://registry.test/v2/web/blobs/{}", oci::Digest::of(&layer))).unwrap();
+    let response = fixture.registry.send(http::Method::GET, &url, http::HeaderMap::new()).await.unwrap();
+    let mut body = response.into_body();
+    body.next().await.unwrap().unwrap();
+    fixture.registry.remove(&"web".parse().unwrap(), &Removal::Repository).unwrap();
+    assert!(body.next().await.unwrap().unwrap_err().to_string().contains("has no blob"));
 }

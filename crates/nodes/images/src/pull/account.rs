@@ -1,10 +1,10 @@
 //! Pulls an image from the registry of the cluster's own account. The layers are read in place, and only the file
-//! system is cached.
+//! system is cached. If the shared cache is full, the file system goes to the account's [`Overflow`] directory.
 //!
 //! A cached file system is used only after all of its layers have been opened in this account's registry.
 
 use std::fs::File;
-use std::io::BufReader;
+use std::io::{BufReader, Seek};
 use std::sync::Arc;
 
 use image_registry::Registry;
@@ -13,9 +13,28 @@ use oci::registry::{Client, Contents};
 use oci::{Architecture, Digest, Error, ImageOptions, IoContext, Reference, blocking};
 use serde::Deserialize;
 
-use super::Puller;
-use crate::store::cache::WRITE_CONTEXT;
+use super::{Puller, add_name_if_cached, with_cache};
+use crate::Overflow;
+use crate::store::cache::{Cache, WRITE_CONTEXT};
 use crate::store::{cache_key, files};
+
+/// The images of one account.
+pub(crate) struct AccountImages {
+    pub(crate) account: String,
+    pub(crate) registry: Registry,
+    pub(crate) overflow: Option<Overflow>,
+}
+
+/// An image whose layers have been opened.
+struct OpenImage<'a> {
+    name: &'a Reference,
+    repo_digest: String,
+    architecture: Architecture,
+    /// Its size is not known yet.
+    image: Image,
+    /// The layers and their diff IDs.
+    blobs: Vec<(Arc<File>, Digest)>,
+}
 
 impl Puller {
     /// Returns the image's `name@digest`.
@@ -24,8 +43,9 @@ impl Puller {
         cluster: &str,
         name: &Reference,
         architecture: Architecture,
-        registry: &Registry,
+        images: &AccountImages,
     ) -> Result<String, Error> {
+        let AccountImages { account, registry, overflow } = images;
         let _pull_permit = self.cluster_pull_permits.acquire(cluster.to_owned()).await;
         let options = ImageOptions { mirrors: Default::default(), ..self.options.registries.clone() };
         let client = Client { transport: registry, options: &options, warn: &drop::<String> };
@@ -50,23 +70,59 @@ impl Puller {
         })
         .await?;
 
+        let image =
+            Image { id, repo_digest: Some(repo_digest.clone()), config: document.config, rootfs: rootfs_key, size: 0 };
+        let opened = OpenImage { name, repo_digest: repo_digest.clone(), architecture, image, blobs };
         let _write_lock = self.write_locks.lock(repo_digest.clone()).await;
-        if self.add_name_if_cached(name, &repo_digest, architecture).await? {
+        if let Some(overflow) = overflow
+            && is_cached(&overflow.open(account), &opened).await?
+        {
             return Ok(repo_digest);
         }
-        let rootfs_lock = self.write_locks.lock(rootfs_key.as_str().to_owned()).await;
-        let path = self.cache.rootfs_path(&rootfs_key);
-        let rootfs_file = match blocking(move || files::pin_existing(&path).context(WRITE_CONTEXT)).await? {
-            Some(file) => file,
-            None => self.build_rootfs(cluster, &rootfs_key, rootfs_lock, blobs).await?,
-        };
-        let size = rootfs_file.metadata().context(WRITE_CONTEXT)?.len();
-        let image =
-            Image { id, repo_digest: Some(repo_digest.clone()), config: document.config, rootfs: rootfs_key, size };
-        let tag = name.to_string();
-        self.with_cache(move |cache| cache.insert(tag, image, architecture, Vec::new())).await?;
+        match (self.store(&self.cache, cluster, &opened).await, overflow) {
+            (Err(full @ Error::CacheFull { .. }), Some(overflow)) => {
+                tracing::info!(cluster, %name, "the image cache is full; storing the image with its account");
+                match self.store(&overflow.open_for_writing(account).await?, cluster, &opened).await {
+                    // This error has the size of the shared cache.
+                    Err(Error::CacheFull { .. }) => return Err(full),
+                    result => result?,
+                }
+            }
+            (result, _) => result?,
+        }
         Ok(repo_digest)
     }
+
+    /// Adds an image to `cache`, unless it is there.
+    async fn store(&self, cache: &Cache, cluster: &str, opened: &OpenImage<'_>) -> Result<(), Error> {
+        let OpenImage { name, repo_digest, architecture, image, blobs } = opened;
+        let architecture = *architecture;
+        if add_name_if_cached(cache, name, repo_digest, architecture).await? {
+            return Ok(());
+        }
+        let rootfs_lock = self.write_locks.lock(image.rootfs.as_str().to_owned()).await;
+        let path = cache.rootfs_path(&image.rootfs);
+        let rootfs_file = match blocking(move || files::pin_existing(&path).context(WRITE_CONTEXT)).await? {
+            Some(file) => file,
+            None => {
+                // An attempt with another cache may have read the layers.
+                for (blob, _) in blobs {
+                    blob.as_ref().rewind().context("read the account's registry")?;
+                }
+                self.build_rootfs(cache, cluster, &image.rootfs, rootfs_lock, blobs.clone()).await?
+            }
+        };
+        let size = rootfs_file.metadata().context(WRITE_CONTEXT)?.len();
+        let image = Image { size, ..image.clone() };
+        let tag = name.to_string();
+        with_cache(cache, move |cache| cache.insert(tag, image, architecture, Vec::new())).await
+    }
+}
+
+async fn is_cached(cache: &Cache, opened: &OpenImage<'_>) -> Result<bool, Error> {
+    let repo_digest = opened.repo_digest.clone();
+    let architecture = opened.architecture;
+    with_cache(cache, move |cache| Ok(cache.find(&repo_digest, architecture).context(WRITE_CONTEXT)?.is_some())).await
 }
 
 fn open_blob(registry: &Registry, digest: &Digest) -> Result<File, Error> {

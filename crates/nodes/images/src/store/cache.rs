@@ -15,6 +15,7 @@ use std::fs::{self, File};
 use std::io;
 use std::ops::Deref;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use oci::protocol::Image;
 use oci::registry::BlobFile;
@@ -47,8 +48,8 @@ pub(super) struct Record {
 
 #[derive(Clone, Debug)]
 pub(crate) struct Cache {
-    pub(super) directory: PathBuf,
-    pub(super) limits: CacheLimits,
+    pub(crate) directory: PathBuf,
+    pub(crate) limits: CacheLimits,
 }
 
 impl Cache {
@@ -166,6 +167,17 @@ impl Cache {
             && let Err(error) = self.evict_to_fit(0)
         {
             tracing::warn!(error = runtime::error_chain(&error), "the image cache exceeds its limits");
+        }
+        Ok(())
+    }
+
+    /// Removes the files that are not in use, and were last used at least `min_age` ago.
+    pub(crate) fn remove_unused(&self, min_age: Duration) -> io::Result<()> {
+        for entry in files::list(&self.directory)? {
+            let age = entry.last_used.elapsed().unwrap_or_default();
+            if age >= min_age && !self.is_in_use(&entry) {
+                files::remove_unless_pinned(&entry.path)?;
+            }
         }
         Ok(())
     }

@@ -1,11 +1,13 @@
 //! Pulls from the registry of a cluster's own account. The account of the cluster `web-alice` is `alice`.
 
+use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 
 use async_trait::async_trait;
 use futures_util::{StreamExt, stream};
 use image_registry::{Quota, Registry, Storage, api};
-use images::SharedPulls;
+use images::{Overflow, SharedPulls, StorageQuota};
 use oci::protocol::{Pull, PullStatus, Request};
 use oci::{ARCHITECTURE, Digest};
 use serde_json::json;
@@ -91,4 +93,50 @@ async fn the_host_serves_own_images_unless_the_node_cannot_mount_them() {
     let request = Request::Pull(Pull { in_cluster: true, ..pull_parameters(IMAGE, &[]) });
     let Ok(PullStatus::Direct(settings)) = host.call("web-alice", &request).await else { panic!("the host pulled") };
     assert!(settings.reason.unwrap().contains("image pull secret"));
+}
+
+/// Allows each account 3 MiB in its directory below this one.
+struct SmallQuota(PathBuf);
+
+fn stored_bytes(directory: PathBuf) -> u64 {
+    directory.read_dir().into_iter().flatten().map(|file| file.unwrap().metadata().unwrap().len()).sum()
+}
+
+#[async_trait]
+impl StorageQuota for SmallQuota {
+    async fn available_bytes(&self, account: &str) -> std::io::Result<u64> {
+        Ok((3_u64 << 20).saturating_sub(stored_bytes(self.0.join(account))))
+    }
+}
+
+#[tokio::test]
+async fn an_account_starts_its_image_while_another_fills_the_cache() {
+    let host = with_accounts(TestHost::new(&[]).restart(|_, limits| limits.max_bytes = 3 << 20));
+    let directory = host.path("overflow");
+    let overflow = Overflow::new(directory.clone(), 0, Arc::new(SmallQuota(directory.clone())));
+    let host = host.with_overflow(overflow.clone());
+    let push_and_pull = async |account: &str, file_name: &str| {
+        let content = layer(file_name, 2 << 20);
+        push(&host, account, &content, Digest::of(&content), ARCHITECTURE).await;
+        host.pull(&format!("web-{account}"), IMAGE, &[]).await
+    };
+    push_and_pull("alice", "a").await.unwrap();
+    host.attach("web-alice", IMAGE).await.unwrap();
+
+    let pulled = push_and_pull("bob", "b").await.unwrap();
+    let image = host.attach("web-bob", IMAGE).await.unwrap();
+    assert!(image.size > 2 << 20 && stored_bytes(directory.join("bob")) > image.size);
+    assert_eq!(host.pull("api-bob", IMAGE, &[]).await.unwrap(), pulled);
+    assert_eq!((host.files("cache", ".erofs").len(), stored_bytes(directory.join("alice"))), (1, 0));
+    assert_eq!(host.attach("web-alice", &pulled).await, None);
+
+    assert_fails(push_and_pull("bob", "c").await, "cache of 3 MiB (`serve --image-cache-size`), and the account's");
+    overflow.remove_unused(Duration::ZERO).unwrap();
+    assert_eq!(host.attach("web-bob", &pulled).await.as_ref(), Some(&image));
+
+    host.call::<()>("web-bob", &Request::Detach(image.rootfs)).await.unwrap();
+    overflow.remove_unused(Duration::from_secs(3600)).unwrap();
+    assert!(stored_bytes(directory.join("bob")) > 0);
+    overflow.remove_unused(Duration::ZERO).unwrap();
+    assert!(!directory.join("bob").exists());
 }

@@ -92,6 +92,10 @@ impl TestHost {
         Self { service: self.service.with_account_registries(vec![host.to_owned()]), ..self }
     }
 
+    pub(crate) fn with_overflow(self, overflow: images::Overflow) -> Self {
+        Self { service: self.service.with_overflow(overflow), ..self }
+    }
+
     fn open(directory: tempfile::TempDir, options: Options, limits: CacheLimits) -> Self {
         let store = Store::open(&directory.path().join("images"), limits).unwrap();
         store.clean().unwrap();

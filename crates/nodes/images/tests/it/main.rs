@@ -11,4 +11,5 @@ mod host;
 mod imports;
 mod registry;
 mod rootfs;
+mod sources;
 mod transfers;

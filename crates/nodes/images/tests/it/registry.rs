@@ -33,6 +33,10 @@ struct State {
     requests: Vec<String>,
     /// The manifests that callers without `TOKEN` may still download.
     anonymous_pulls: Option<u32>,
+    /// A path prefix, and the URL that replaces it.
+    redirect: Option<(String, String)>,
+    /// The token that every repository requires, and the scope for which `/token` issues it.
+    required_token: Option<(String, String)>,
 }
 
 #[derive(Clone)]
@@ -90,6 +94,16 @@ impl Registry {
         self.state.lock().anonymous_pulls = Some(count);
     }
 
+    /// Redirects the authorized requests whose paths start with `prefix`.
+    pub(crate) fn redirect(&self, prefix: &str, url: &str) {
+        self.state.lock().redirect = Some((prefix.to_owned(), url.to_owned()));
+    }
+
+    /// Challenges each request without `token`, and issues it to any caller that asks for `scope`.
+    pub(crate) fn require_token(&self, token: &str, scope: &str) {
+        self.state.lock().required_token = Some((token.to_owned(), scope.to_owned()));
+    }
+
     /// Counts the requests that contain all of these substrings.
     pub(crate) fn request_count(&self, substrings: &[&str]) -> usize {
         self.state
@@ -107,6 +121,18 @@ impl Registry {
             Some(response) => stream.write_all(&response).await,
             None => stream.read_line(&mut request).await.map(drop),
         }
+    }
+
+    /// Returns the status and the body for a token request, or for a request that lacks the token.
+    fn check_token(&self, request: &str, (token, scope): &(String, String)) -> Option<(String, Vec<u8>)> {
+        if request.starts_with("GET /token") && request.contains(&format!("scope={scope}")) {
+            return Some(("200 OK".into(), json!({"token": token}).to_string().into_bytes()));
+        }
+        if request.contains(&format!("Bearer {token}")) {
+            return None;
+        }
+        let challenge = format!(r#"Bearer realm="http://{}/token",scope="{scope}""#, self.address);
+        Some((format!("401 Unauthorized\r\nwww-authenticate: {challenge}"), Vec::new()))
     }
 
     fn respond(&self, request: &str) -> Option<Vec<u8>> {
@@ -134,10 +160,14 @@ impl Registry {
         let offset = request
             .lines()
             .find_map(|line| line.strip_prefix("range: bytes=")?.strip_suffix('-')?.parse::<usize>().ok());
+        let token_response = state.required_token.as_ref().and_then(|required| self.check_token(request, required));
+        let location = state.redirect.as_ref().and_then(|(prefix, url)| Some(url.clone() + path.strip_prefix(prefix)?));
         let (status, mut body) = match (&fault, state.content.get(path), offset) {
             (Some(Fault::Hang), ..) => return None,
             (Some(Fault::Status(status)), ..) => (status.clone(), Vec::new()),
             _ if path.contains("private") && !request.contains(TOKEN) => ("401 Unauthorized".into(), Vec::new()),
+            _ if token_response.is_some() => token_response?,
+            _ if location.is_some() => (format!("307 Redirect\r\nlocation: {}", location?), Vec::new()),
             (_, None, _) => ("404 Not Found".into(), Vec::new()),
             (_, Some(content), Some(offset)) => ("206 Partial Content".into(), content[offset..].to_vec()),
             (_, Some(content), None) => {

@@ -18,16 +18,17 @@ const REJECTING_CODES: [&str; 5] = ["BADSIG", "BADARMOR", "ERROR", "NODATA", "UN
 pub(super) enum Keyring {
     /// The path is absolute, because gpgv would look for a relative one in its home directory.
     File(PathBuf),
-    /// For a host that does not have Debian's keyring.
-    BuiltIn,
+    /// The built-in keys, and the host's copy of Debian's keyring if it has one. Either can be the newer one.
+    Debian(Option<PathBuf>),
 }
 
 impl Keyring {
     pub(super) fn find(mirror: &KernelMirror) -> Result<Self, Error> {
         let is_default = mirror.keyring == KernelMirror::default().keyring;
         match fs::canonicalize(&mirror.keyring) {
+            Ok(path) if is_default => Ok(Self::Debian(Some(path))),
             Ok(path) => Ok(Self::File(path)),
-            Err(error) if is_default && error.kind() == ErrorKind::NotFound => Ok(Self::BuiltIn),
+            Err(error) if is_default && error.kind() == ErrorKind::NotFound => Ok(Self::Debian(None)),
             Err(error) => {
                 Err(Error::Kernel(format!("cannot read {}: {error}; check --kernel-keyring", mirror.keyring.display())))
             }
@@ -36,18 +37,25 @@ impl Keyring {
 
     /// Returns the signed text of the file `signed`.
     pub(super) fn verify(&self, signed: &Path, work_dir: &Path, timeout: Duration) -> Result<String, Error> {
-        let (keyring, name) = match self {
-            Self::File(path) => (path.clone(), path.display().to_string()),
-            Self::BuiltIn => {
+        let (keyrings, name) = match self {
+            Self::File(path) => (vec![path.clone()], path.display().to_string()),
+            Self::Debian(installed) => {
                 let path = work_dir.join("keyring.gpg");
                 files::write_atomically(&path, &[BUILT_IN_KEYS])?;
                 let path = std::path::absolute(&path).map_err(Error::file("resolve", &path))?;
-                (path, "the built-in keys of Debian's security archive".to_owned())
+                let name = "the built-in keys of Debian's security archive";
+                match installed {
+                    Some(installed) => (vec![installed.clone(), path], format!("{} or {name}", installed.display())),
+                    None => (vec![path], name.to_owned()),
+                }
             }
         };
         let text_file = files::temp_path(work_dir);
         let mut gpgv = Command::new("gpgv");
-        gpgv.args(["--status-fd", "1", "--keyring"]).arg(keyring).arg("--output").arg(&text_file).arg(signed);
+        for keyring in keyrings {
+            gpgv.arg("--keyring").arg(keyring);
+        }
+        gpgv.args(["--status-fd", "1", "--output"]).arg(&text_file).arg(signed);
         let output = program::run_to_end(&mut gpgv, work_dir, timeout)?;
         match output.failure {
             Some(detail) if !lacks_only_further_keys(&output.stdout) => Err(Error::Kernel(format!(

@@ -26,8 +26,8 @@ pub struct KernelMirror {
     pub url: String,
     /// The directory below `dists`.
     pub suite: String,
-    /// The binary OpenPGP keyring that verifies the suite's `InRelease` file. If the default one is not installed,
-    /// built-in keys of Debian's security archive are used.
+    /// The binary OpenPGP keyring that verifies the suite's `InRelease` file. With the default one, which may be
+    /// missing or outdated, built-in keys of Debian's security archive are accepted too.
     pub keyring: PathBuf,
 }
 
@@ -35,7 +35,7 @@ impl Default for KernelMirror {
     fn default() -> Self {
         Self {
             url: "https://deb.debian.org/debian-security".to_owned(),
-            suite: "bookworm-security".to_owned(),
+            suite: "trixie-security".to_owned(),
             keyring: "/usr/share/keyrings/debian-archive-keyring.gpg".into(),
         }
     }

@@ -57,6 +57,11 @@ impl Machine {
         })
     }
 
+    /// See [`suspension::retained_bytes`].
+    pub(crate) fn retained_bytes(&self) -> Result<u64, SuspensionError> {
+        suspension::retained_bytes(&self.dir)
+    }
+
     /// Checks that [`Self::resume`] could use the saved state. Returns the guest's memory in MiB, or `None` if it runs.
     pub(crate) fn verify_saved_state(&self) -> Result<Option<u32>, SuspensionError> {
         self.settle()?.then(|| Ok(suspension::verify(&self.dir, &self.options)?.setup.memory_mib)).transpose()

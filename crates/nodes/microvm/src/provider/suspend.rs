@@ -17,6 +17,13 @@ impl HostProvider {
         setup.unwrap_or_else(|error| Err(error.into())).err().map(|error| error.to_string())
     }
 
+    /// Returns the disk space that a suspended machine keeps after its resume, until it exits: its saved memory, and the
+    /// images that their cache has evicted. Returns `None` if it is not suspended, or its files cannot be read.
+    pub async fn retained_bytes(&self, id: &MachineId) -> Option<u64> {
+        let machine = self.inner.slot(id)?.machine.get()?.clone();
+        run_blocking(move || machine.retained_bytes()).await.ok()?.ok()
+    }
+
     /// Whether a machine is saved on disk and has no process.
     #[must_use]
     pub fn is_suspended(&self, id: &MachineId) -> bool {

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io;
-use std::os::unix::fs::symlink;
+use std::os::unix::fs::{MetadataExt, symlink};
 use std::path::{Path, PathBuf};
 
 pub(super) const DIR: &str = "disks";
@@ -46,6 +46,19 @@ pub(crate) fn forget(dir: &Path, name: &str) -> Result<(), Error> {
     [DiskAccess::ReadOnly, DiskAccess::ReadWrite]
         .iter()
         .try_for_each(|access| files::remove(&dir.join(entry(name, *access))))
+}
+
+/// Returns the size of the images that only the machine's entries keep on disk.
+pub(super) fn evicted_image_bytes(dir: &Path) -> io::Result<u64> {
+    let mut total_bytes = 0;
+    for entry in durable_files::ignore_not_found(fs::read_dir(dir.join(DIR)))?.into_iter().flatten() {
+        let file = entry?.metadata()?;
+        // The entry of a volume is a symbolic link. An image that several machines keep counts for the last one.
+        if file.is_file() && file.nlink() == 1 {
+            total_bytes += file.len();
+        }
+    }
+    Ok(total_bytes)
 }
 
 /// A SCSI disk of a suspended machine.
@@ -134,7 +147,9 @@ mod tests {
     fn an_evicted_image_is_kept() {
         let dir = tempfile::tempdir().unwrap();
         let (path, disk) = saved_disk(dir.path(), DiskAccess::ReadOnly);
+        assert_eq!(evicted_image_bytes(dir.path()).unwrap(), 0);
         fs::remove_file(path).unwrap();
+        assert_eq!(evicted_image_bytes(dir.path()).unwrap(), 3);
         assert_eq!(io::read_to_string(disk.open(dir.path()).unwrap().file).unwrap(), "old");
     }
 

@@ -58,7 +58,7 @@ impl Harness for HostHarness {
     }
 
     /// How long the suite waits for a state change.
-    fn patience(&self) -> Duration {
+    fn state_timeout(&self) -> Duration {
         WAIT_TIMEOUT
     }
 }

@@ -9,6 +9,7 @@ use crate::boot::{init, limits, machine_id, modprobe, service, template};
 use crate::container::{RuntimeOptions, logs};
 use crate::image::{ImageOptions, Images};
 use crate::link::{self, Bidder};
+use crate::net::address::Cidr;
 use crate::net::link::{UplinkConfig, set_up_uplink};
 use node_api::{BootConfig, JoinSecret};
 use runtime::BoxError;
@@ -37,6 +38,8 @@ pub(super) struct Bootstrap {
     pub(super) secret: JoinSecret,
     /// The MTU between local nodes, if it is larger than the uplink's.
     pub(super) cluster_mtu: Option<u32>,
+    /// The ranges that Pods must not reach outside their cluster.
+    pub(super) blocked_ranges: Vec<Cidr>,
     pub(super) images: LocalImages,
     pub(super) runtime_options: RuntimeOptions,
 }
@@ -119,17 +122,28 @@ async fn on_node_image() -> Result<Bootstrap, BoxError> {
         UserData::Rented(guest) => link::bootstrap(&guest.link, Bidder::native(&guest, secret.token)?).await?,
     };
     let cluster_mtu = if link::is_rented() { None } else { drives::read_cluster_mtu(drive_path("cidata")?)? };
-    Ok(Bootstrap { config, secret, cluster_mtu, images, runtime_options: runtime_options(Path::new("/sys/fs/cgroup")) })
+    let runtime_options = runtime_options(Path::new("/sys/fs/cgroup"));
+    // The VM's host filters its traffic.
+    Ok(Bootstrap { config, secret, cluster_mtu, blocked_ranges: Vec::new(), images, runtime_options })
 }
 
 async fn under_systemd() -> Result<Bootstrap, BoxError> {
     let link_boot = service::read_link_boot()?;
     let delegated_cgroup = service::prepare()?;
     let images = LocalImages::open(Vec::new())?;
-    // A cloud image is always rented. `Foreign` gets the VM's identity token from a script that its host installs.
-    let (config, secret) = link::bootstrap(&link_boot, Bidder::Foreign).await?;
+    let enrolment = service::read_enrolment()?;
+    let mut blocked_ranges = Vec::new();
+    for range in enrolment.iter().flat_map(|enrolment| &enrolment.blocked_ranges) {
+        blocked_ranges.push(range.parse()?);
+    }
+    let (config, secret) = match &enrolment {
+        Some(enrolment) => link::enrol(&link_boot, &enrolment.secret).await?,
+        // `Foreign` gets the VM's identity token from a script that its host installs.
+        None => link::bootstrap(&link_boot, Bidder::Foreign).await?,
+    };
     service::record_join_attempt()?;
-    Ok(Bootstrap { config, secret, cluster_mtu: None, images, runtime_options: runtime_options(&delegated_cgroup) })
+    let runtime_options = runtime_options(&delegated_cgroup);
+    Ok(Bootstrap { config, secret, cluster_mtu: None, blocked_ranges, images, runtime_options })
 }
 
 /// Returns the options of a container runtime that changes no cgroup above `top_cgroup`.

@@ -39,6 +39,8 @@ pub(super) async fn start(node: &JoinedNode, tasks: &mut Tasks) -> Result<(Netwo
         cluster_dns,
         api_server: host_endpoints.next(),
         host_registries: host_endpoints.collect(),
+        blocked_ranges: node.blocked_ranges.clone(),
+        nameservers: resolver::nameservers(),
     };
     let pod_networks = PodNetworks::new(&network_config, node.cluster_mtu, "/run/netns")?;
     let controller = NetworkController::new(client.clone());

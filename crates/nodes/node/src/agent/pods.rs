@@ -70,7 +70,8 @@ pub(super) fn start(node: &JoinedNode, tasks: &mut Tasks, dependencies: Dependen
     let context = Arc::new(context);
     let kubelet = Kubelet::new(context.clone(), runtime.clone(), machine.clone());
     tasks.spawn("kubelet-port", kubelet::server::run(kubelet.clone(), node.ip, node.cluster_cidr));
-    let (freezer, freezer_task) = Freezer::new(runtime.options().cgroup_root.clone(), node.transport.clone());
+    let (freezer, freezer_task) =
+        Freezer::new(runtime.options().cgroup_mount.clone(), node.cluster_cidr, node.transport.clone());
     tasks.spawn("freezer", freezer_task);
     // The tunnel is a connection that the node opens, over which the API server sends log and exec requests.
     let (pod_views, log_root) = (context.pod_views.clone(), context.log_root.clone());

@@ -50,7 +50,10 @@ fn needs_correction(system_before: i64, hardware: i64, system_after: i64, may_be
 /// clock corrects it.
 pub(crate) fn set_after_resume(since_epoch: Duration) -> io::Result<()> {
     clock_settime(ClockId::Realtime, Timespec::try_from(since_epoch).map_err(io::Error::other)?)?;
-    catch_up().map(drop)
+    if let Err(error) = catch_up() {
+        tracing::warn!(%error, "cannot compare the clock with the hardware clock");
+    }
+    Ok(())
 }
 
 /// Advances an approximate system clock to the API server's time. With a clock that is behind, clients that request logs

@@ -7,8 +7,10 @@
 //! which makes systemd power the machine off, and the cluster replaces the node.
 
 use super::init::STATE_DIR;
+use durable_files::ignore_not_found;
 use node_api::LinkBoot;
 use node_api::cloud_config::LINK_BOOT_PATH;
+use node_api::enrolment::{self, Enrolment};
 use runtime::BoxError;
 use std::fs::{self, DirBuilder};
 use std::os::unix::fs::DirBuilderExt;
@@ -32,6 +34,15 @@ pub(crate) fn read_link_boot() -> Result<LinkBoot, BoxError> {
     let read = || -> Result<LinkBoot, BoxError> { Ok(serde_json::from_slice(&fs::read(LINK_BOOT_PATH)?)?) };
     read()
         .map_err(|error| format!("cannot read {LINK_BOOT_PATH}, which the node's cloud-config writes: {error}").into())
+}
+
+/// Reads the secret of a cloud node. Returns `None` on a node that is rented from the market.
+pub(crate) fn read_enrolment() -> Result<Option<Enrolment>, BoxError> {
+    let path = enrolment::FILE_PATH;
+    let content = ignore_not_found(fs::read(path)).map_err(|error| format!("cannot read {path}: {error}"))?;
+    let Some(content) = content else { return Ok(None) };
+    // The parser's message could quote the secret.
+    serde_json::from_slice(&content).map_err(|_| format!("{path} is invalid").into())
 }
 
 /// Creates the state directory, and returns the cgroup that systemd has delegated to the unit.

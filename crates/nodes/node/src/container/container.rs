@@ -4,10 +4,12 @@ use parking_lot::Mutex;
 use std::os::fd::OwnedFd;
 use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::FutureExt;
 use jiff::Timestamp;
+use runtime::Shutdown;
 use rustix::process::Signal;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, broadcast, oneshot, watch};
@@ -29,6 +31,9 @@ const CHUNK_BYTES: usize = 16 << 10;
 
 /// The exit code that is reported if the shim exits without sending the real one.
 const UNKNOWN_EXIT_CODE: i32 = 255;
+
+/// How long an attached client still receives output after the end of its input, so that it sees a prompt reply.
+const DETACH_DELAY: Duration = Duration::from_secs(1);
 
 /// A running or exited container.
 pub(super) struct Container {
@@ -186,7 +191,7 @@ pub(super) fn exec_session(launched: LaunchedProcess, permit: OwnedSemaphorePerm
         stdin: launched.stdin,
         stdout: launched.stdout,
         stderr: launched.stderr,
-        control: Control { terminal: launched.terminal, pidfd: launched.pidfd, exit },
+        control: Control { terminal: launched.terminal, pidfd: launched.pidfd, exit, detached: Shutdown::new() },
     }
 }
 
@@ -206,14 +211,19 @@ pub(super) fn attach(
             (Some(Box::new(reader) as Reader), Some(writer))
         }
     };
-    runtime::spawn(copy_output_to_client(output, stdout_writer, stderr_writer, permit));
+    let detached = Shutdown::new();
+    runtime::spawn(copy_output_to_client(output, stdout_writer, stderr_writer, detached.clone(), permit));
     let stdin = attach_stdin.then(|| {
         let (writer, reader) = duplex(buffer_bytes);
-        runtime::spawn(copy_input_from_client(container.clone(), reader));
+        runtime::spawn(copy_input_from_client(container.clone(), reader, detached.clone()));
         Box::new(writer) as Writer
     });
-    let control =
-        Control { terminal: container.terminal.clone(), pidfd: container.pidfd.clone(), exit: container.exit.clone() };
+    let control = Control {
+        terminal: container.terminal.clone(),
+        pidfd: container.pidfd.clone(),
+        exit: container.exit.clone(),
+        detached,
+    };
     Some(Session { stdin, stdout: Some(Box::new(stdout)), stderr, control })
 }
 
@@ -221,6 +231,7 @@ async fn copy_output_to_client(
     mut output: broadcast::Receiver<Chunk>,
     mut stdout: DuplexStream,
     mut stderr: Option<DuplexStream>,
+    detached: Shutdown,
     _permit: OwnedSemaphorePermit,
 ) {
     // The client never writes to this stream, so a read completes only when it disconnects.
@@ -229,6 +240,7 @@ async fn copy_output_to_client(
         let chunk = tokio::select! {
             chunk = output.recv() => chunk,
             _ = stdout.read(&mut unused) => return,
+            () = detached.triggered() => return,
         };
         let written = match chunk {
             Ok((Stream::Stdout, bytes)) => stdout.write_all(&bytes).await,
@@ -248,7 +260,7 @@ async fn copy_output_to_client(
     }
 }
 
-async fn copy_input_from_client(container: Arc<Container>, mut input: DuplexStream) {
+async fn copy_input_from_client(container: Arc<Container>, mut input: DuplexStream, detached: Shutdown) {
     let mut chunk = vec![0; CHUNK_BYTES];
     let mut exit = container.exit.clone();
     loop {
@@ -272,5 +284,10 @@ async fn copy_input_from_client(container: Arc<Container>, mut input: DuplexStre
     }
     if container.stdin_once {
         container.stdin.lock().await.take();
+    }
+    // The process sees no EOF in these cases, so the session ends without it, as with containerd.
+    if !container.stdin_once || container.tty {
+        tokio::time::sleep(DETACH_DELAY).await;
+        detached.trigger();
     }
 }

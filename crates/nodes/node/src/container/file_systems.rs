@@ -95,8 +95,10 @@ const MASKED_PATHS: &[&str] = &[
 
 const READ_ONLY_PATHS: &[&str] = &["/proc/bus", "/proc/fs", "/proc/irq", "/proc/sys", "/proc/sysrq-trigger"];
 
+const PROC: &str = "/proc";
+const CGROUP: &str = "/sys/fs/cgroup";
 /// Mounts that reflect the PID or cgroup namespace of the mounting process, so the container must create them.
-const DEFERRED_MOUNTS: &[&str] = &["/proc", "/sys/fs/cgroup"];
+const DEFERRED_MOUNTS: &[&str] = &[PROC, CGROUP];
 
 /// A container's root, with the targets of the [`DEFERRED_MOUNTS`] that are still missing.
 pub(super) struct PendingMounts {
@@ -173,9 +175,20 @@ pub(super) fn set_up_and_pivot(root: &Path, plan: &Plan) -> Result<PendingMounts
 }
 
 impl PendingMounts {
-    /// Creates the remaining mounts. Must be called in the container's process.
-    pub(super) fn complete(self, plan: &Plan) -> Result<(), String> {
-        for (file_system, target) in self.deferred {
+    /// Must be called in the container's process.
+    pub(super) fn mount_proc(&mut self, plan: &Plan) -> Result<(), String> {
+        self.mount(PROC, plan)
+    }
+
+    /// Creates the last mount. Must be called in the container's cgroup namespace.
+    pub(super) fn complete(mut self, plan: &Plan) -> Result<(), String> {
+        self.mount(CGROUP, plan)
+    }
+
+    /// Creates one of the [`DEFERRED_MOUNTS`], if it is missing.
+    fn mount(&mut self, path: &str, plan: &Plan) -> Result<(), String> {
+        if let Some(index) = self.deferred.iter().position(|(file_system, _)| file_system.target == path) {
+            let (file_system, target) = self.deferred.remove(index);
             mount_kernel_fs(file_system, target, plan)
                 .map_err(|error| format!("mount {}: {error}", file_system.target))?;
             if plan.mask_kernel_paths {

@@ -20,10 +20,13 @@ use super::{pty, seccomp};
 
 /// Executes the program; returns only on error. The caller must already be in the container's root. If `console_socket`
 /// is set, allocates a pseudoterminal and sends its master over that socket.
+///
+/// `enter_cgroup` is called as late as possible, because a low CPU limit would stretch the setup to minutes.
 pub(super) fn exec_program(
     process: &Process,
     user: &ResolvedUser,
     console_socket: Option<&UnixStream>,
+    enter_cgroup: impl FnOnce() -> Result<(), BoxError>,
 ) -> Result<Infallible, BoxError> {
     rustix::process::setsid()?;
     match console_socket {
@@ -33,8 +36,6 @@ pub(super) fn exec_program(
         None => chown_stdio(user)?,
     }
     os_linux::process::close_others_on_exec()?;
-    enter_directory(&process.working_directory)
-        .map_err(|error| format!("chdir to {}: {error}", process.working_directory.display()))?;
     rustix::process::umask(Mode::from_raw_mode(0o022));
     let capabilities = CapabilitySet::from_bits_retain(process.capabilities);
     let filters = match process.seccomp {
@@ -44,12 +45,16 @@ pub(super) fn exec_program(
     if process.no_new_privileges {
         rustix::thread::set_no_new_privs(true)?;
     }
+    let (name, arguments) = process.arguments.split_first().ok_or("no command specified")?;
+    // This also closes the directories that the closure holds, so that none can become the working directory.
+    enter_cgroup()?;
+    enter_directory(&process.working_directory)
+        .map_err(|error| format!("chdir to {}: {error}", process.working_directory.display()))?;
     // Installing a filter needs CAP_SYS_ADMIN, which is dropped next. The filters allow the remaining calls.
     for filter in &filters {
         os_linux::isolation::filter_system_calls(filter.iter().map(|op| (op.code, op.jt, op.jf, op.k)))?;
     }
     os_linux::isolation::become_user(user.uid, user.gid, &user.groups, capabilities)?;
-    let (name, arguments) = process.arguments.split_first().ok_or("no command specified")?;
     let program = find_program(name, process.environment.get("PATH").map_or("", String::as_str))?;
     let error = Command::new(program).arg0(name).args(arguments).env_clear().envs(&process.environment).exec();
     Err(format!("exec: {name:?}: {error}").into())

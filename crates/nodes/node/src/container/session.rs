@@ -3,6 +3,7 @@
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
 
+use runtime::Shutdown;
 use rustix::process::Signal;
 use rustix::termios::Winsize;
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -32,6 +33,7 @@ pub struct Control {
     pub(super) terminal: Option<Arc<OwnedFd>>,
     pub(super) pidfd: Arc<OwnedFd>,
     pub(super) exit: watch::Receiver<Option<ExitStatus>>,
+    pub(super) detached: Shutdown,
 }
 
 impl Session {
@@ -56,6 +58,11 @@ impl Control {
     /// Signals the process. Succeeds if it has already exited.
     pub fn signal(&self, signal: Signal) -> Result<(), Error> {
         send_signal(&self.pidfd, signal)
+    }
+
+    /// Completes when an attach session has ended with its input, while the process continues.
+    pub(crate) async fn detached(&self) {
+        self.detached.triggered().await;
     }
 
     /// Waits for the process to exit. Returns `None` if the status is unavailable.

@@ -192,17 +192,19 @@ fn create_container(directory: &Path, files: &JobFiles, request: RunRequest) -> 
     unshare(new_namespaces)?;
     rustix::system::sethostname(plan.hostname.as_bytes())?;
     // Pivot before forking: other processes in the PID namespace must not reach the node's files through the child.
-    let pending_mounts = file_systems::set_up_and_pivot(&root, &plan)?;
+    let mut pending_mounts = file_systems::set_up_and_pivot(&root, &plan)?;
     fork_and_exec(|| {
-        // Writing 0 moves the calling process into the cgroup.
-        cgroup_procs.write_all(b"0")?;
-        // As with containerd, a privileged container sees the node's cgroups. A nested runtime needs the real root, because
-        // any other cgroup that has processes cannot enable controllers for its children.
-        if !plan.privileged {
-            unshare(UnshareFlags::NEWCGROUP)?;
-        }
-        pending_mounts.complete(&plan)?;
-        exec_program(&plan.process, &user, console_socket.as_ref())
+        pending_mounts.mount_proc(&plan)?;
+        exec_program(&plan.process, &user, console_socket.as_ref(), || {
+            // Writing 0 moves the calling process into the cgroup.
+            cgroup_procs.write_all(b"0")?;
+            // As with containerd, a privileged container sees the node's cgroups. A nested runtime needs the real root,
+            // because any other cgroup that has processes cannot enable controllers for its children.
+            if !plan.privileged {
+                unshare(UnshareFlags::NEWCGROUP)?;
+            }
+            Ok(pending_mounts.complete(&plan)?)
+        })
     })
 }
 
@@ -226,10 +228,7 @@ fn exec_in_container(directory: &Path, files: &JobFiles, request: ExecRequest) -
         | ThreadNameSpaceType::NETWORK
         | ThreadNameSpaceType::CONTROL_GROUP;
     rustix::thread::move_into_thread_name_spaces(init_process.as_fd(), all_namespaces)?;
-    fork_and_exec(|| {
-        cgroup_procs.write_all(b"0")?;
-        exec_program(&process, &user, console_socket.as_ref())
-    })
+    fork_and_exec(|| exec_program(&process, &user, console_socket.as_ref(), || Ok(cgroup_procs.write_all(b"0")?)))
 }
 
 /// Forks a child that calls `exec_program`, and waits until it has executed its program or reported an error.

@@ -6,6 +6,10 @@ use super::exposition::{Exposition, Labels, unix_seconds};
 use super::snapshot::{Interface, Snapshot};
 use crate::container::counters::Counters;
 
+/// The `image` of a Pod's network series. With containerd, they belong to the sandbox container, so many queries select
+/// them with `image!=""`.
+const SANDBOX_IMAGE: &str = "pause";
+
 pub(super) fn metrics(snapshot: &Snapshot) -> Exposition {
     let mut out = Exposition::default();
     add_node(&mut out, snapshot);
@@ -14,7 +18,9 @@ pub(super) fn metrics(snapshot: &Snapshot) -> Exposition {
         let of_pod = Labels::new(&[("namespace", &pod.namespace), ("pod", &pod.name)]);
         let labels = of_pod.with(&[("container", ""), ("id", &cgroup.path), ("image", ""), ("name", "")]);
         add_cgroup(&mut out, &labels, cgroup, snapshot.time, pod.started_at);
-        add_interfaces(&mut out, &labels, &pod.interfaces);
+        let sandbox_labels =
+            of_pod.with(&[("container", ""), ("id", &cgroup.path), ("image", SANDBOX_IMAGE), ("name", &pod.uid)]);
+        add_interfaces(&mut out, &sandbox_labels, &pod.interfaces);
         for container in &pod.containers {
             let labels = of_pod.with(&[
                 ("container", &container.name),

@@ -1,4 +1,5 @@
-//! Builds the series of `/metrics`, `/metrics/resource` and `/metrics/probes`, with the kubelet's names and labels.
+//! Builds the series of `/metrics`, `/metrics/resource`, `/metrics/probes` and `/metrics/slis`, with the kubelet's names
+//! and labels.
 
 use super::exposition::{Exposition, Labels, unix_seconds};
 use super::snapshot::{PodSnapshot, Snapshot};
@@ -98,5 +99,13 @@ pub(super) fn probes(snapshot: &Snapshot) -> Exposition {
             }
         }
     }
+    out
+}
+
+/// Returns the result of the agent's only health check, which passes whenever the agent answers.
+pub(super) fn slis() -> Exposition {
+    let mut out = Exposition::default();
+    let labels = Labels::new(&[("name", "ping"), ("type", "healthz")]);
+    out.add("kubernetes_healthcheck", "Whether a health check passes.", &labels, 1.0);
     out
 }

@@ -87,7 +87,7 @@ fn cadvisor_has_series_for_the_node_each_pod_and_each_container() {
         ("container_memory_working_set_bytes", r#"container="",id="/p",image="""#, &[200.0]),
         ("container_spec_memory_limit_bytes", r#"pod="web""#, &[0.0, 1000.0]),
         ("container_cpu_cfs_throttled_periods_total", "", &[4.0]),
-        ("container_network_receive_bytes_total", "", &[1000.0]),
+        ("container_network_receive_bytes_total", r#"image="pause",interface="eth0",name="web-uid""#, &[1000.0]),
         ("container_network_transmit_packets_dropped_total", r#"interface="eth0""#, &[4.0]),
         ("container_fs_usage_bytes", r#"container="main""#, &[70.0]),
         ("machine_cpu_cores", "", &[2.0]),

@@ -3,13 +3,14 @@
 //! The agent gets a *workload token*, a JWT that identifies the VM, from the *bidder*, the third party that runs the
 //! VM, and presents it to the gateway in exchange for the node's configuration and join secret. It then runs a local
 //! TCP proxy to the API server over iroh (peer-to-peer QUIC), so the rest of the agent works as on a local node. The
-//! agent never contacts the bidder again.
+//! agent never contacts the bidder again. A cloud node presents the secret from its user data instead of a token.
 
 use super::login::describe_rejection;
-use super::{Bidder, CONTRACT_ENDED, contract};
+use super::{Bidder, CONTRACT_ENDED, NodeLink, contract};
 use bytes::Bytes;
 use futures_util::FutureExt;
 use links::Ticket;
+use node_api::enrolment::ROUND_TRIP_HEADER;
 use node_api::rented::{SecretFile, parse_secret_files};
 use node_api::{BootConfig, JoinSecret, LinkBoot};
 use runtime::{BackoffOptions, BoxError};
@@ -24,6 +25,29 @@ const MAX_SECRETS_BYTES: usize = 1 << 20;
 
 /// Returns the node's configuration, with the local proxy as its server, and its join secret.
 pub(crate) async fn bootstrap(boot: &LinkBoot, bidder: Bidder) -> Result<(BootConfig, JoinSecret), BoxError> {
+    let (link, gateway) = connect(boot).await?;
+    let bidder = Arc::new(bidder);
+    runtime::spawn(report_address(bidder.clone(), format!("iroh://{}", link.endpoint.ticket())));
+    let fetch = || fetch_secrets(boot, &bidder, &gateway);
+    let files = retry("fetch the node's credentials", RETRY_TIMEOUT, fetch).await?;
+    use_api_proxy(&files, link, gateway).await
+}
+
+/// Like [`bootstrap`], for a cloud node.
+pub(crate) async fn enrol(boot: &LinkBoot, secret: &str) -> Result<(BootConfig, JoinSecret), BoxError> {
+    let (link, gateway) = connect(boot).await?;
+    let fetch = || async {
+        let round_trip = contract::measure_round_trip(&gateway, &boot.contract).await?;
+        let request =
+            http::Request::get(boot.secrets_path()).header(ROUND_TRIP_HEADER, round_trip.as_micros().to_string());
+        request_secrets(request, secret, &gateway).await
+    };
+    let files = retry("enrol the node", RETRY_TIMEOUT, fetch).await?;
+    use_api_proxy(&files, link, gateway).await
+}
+
+/// Binds the node's endpoint, and starts to poll the contract.
+async fn connect(boot: &LinkBoot) -> Result<(&'static NodeLink, links::Client), BoxError> {
     boot.validate()?;
     // A ticket is an iroh address, which includes a public key and relay servers.
     let ticket: Ticket = boot.ticket.parse().map_err(|error| format!("the gateway's ticket is invalid: {error}"))?;
@@ -33,12 +57,15 @@ pub(crate) async fn bootstrap(boot: &LinkBoot, bidder: Bidder) -> Result<(BootCo
     // The contract is the rental of this VM. The agent exits when it ends.
     let contract_ended = contract::wait_until_ended(gateway.clone(), boot.contract.clone(), contract::POLL_INTERVAL);
     link.runtime.spawn(contract_ended.map(|()| CONTRACT_ENDED.notify_one()));
+    Ok((link, gateway))
+}
 
-    let bidder = Arc::new(bidder);
-    runtime::spawn(report_address(bidder.clone(), format!("iroh://{}", link.endpoint.ticket())));
-    let fetch = || fetch_secrets(boot, &bidder, &gateway);
-    let files = retry("fetch the node's credentials", RETRY_TIMEOUT, fetch).await?;
-    let (mut config, secret) = parse_secret_files(&files)?;
+async fn use_api_proxy(
+    files: &[SecretFile],
+    link: &NodeLink,
+    gateway: links::Client,
+) -> Result<(BootConfig, JoinSecret), BoxError> {
+    let (mut config, secret) = parse_secret_files(files)?;
     // TLS runs through the proxy, and the API server's certificate is valid for 127.0.0.1.
     config.server = format!("https://{}", link.runtime.spawn(start_api_proxy(gateway)).await??);
     Ok((config, secret))
@@ -57,9 +84,15 @@ pub(super) async fn fetch_secrets(
     gateway: &links::Client,
 ) -> Result<Vec<SecretFile>, BoxError> {
     let token = bidder.workload_token(&boot.audience).await?;
-    let request = http::Request::get(boot.secrets_path())
-        .header(http::header::AUTHORIZATION, format!("Bearer {token}"))
-        .body(Bytes::new())?;
+    request_secrets(http::Request::get(boot.secrets_path()), &token, gateway).await
+}
+
+async fn request_secrets(
+    request: http::request::Builder,
+    token: &str,
+    gateway: &links::Client,
+) -> Result<Vec<SecretFile>, BoxError> {
+    let request = request.header(http::header::AUTHORIZATION, format!("Bearer {token}")).body(Bytes::new())?;
     let response = links::http::send(gateway, links::http::ALPN, request, MAX_SECRETS_BYTES).await;
     let response = response.map_err(|error| format!("cannot reach the gateway: {}", runtime::error_chain(&error)))?;
     if !response.status().is_success() {

@@ -5,7 +5,7 @@
 
 use bytes::Bytes;
 use http::StatusCode;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 pub(super) const POLL_INTERVAL: Duration = Duration::from_secs(15);
 const MAX_RESPONSE_BYTES: usize = 4096;
@@ -14,11 +14,22 @@ const MAX_RESPONSE_BYTES: usize = 4096;
 pub(super) async fn wait_until_ended(gateway: links::Client, contract: String, interval: Duration) {
     loop {
         tokio::time::sleep(interval).await;
-        let request = http::Request::get(format!("/contracts/{contract}")).body(Bytes::new());
-        let request = request.expect("a validated contract name is a valid path segment");
-        let response = links::http::send(&gateway, links::http::ALPN, request, MAX_RESPONSE_BYTES).await;
-        if response.is_ok_and(|response| response.status() == StatusCode::GONE) {
+        if poll(&gateway, &contract).await.is_ok_and(|status| status == StatusCode::GONE) {
             return;
         }
     }
+}
+
+/// Returns the time of a poll on an open connection.
+pub(super) async fn measure_round_trip(gateway: &links::Client, contract: &str) -> Result<Duration, links::Error> {
+    poll(gateway, contract).await?;
+    let started_at = Instant::now();
+    poll(gateway, contract).await?;
+    Ok(started_at.elapsed())
+}
+
+async fn poll(gateway: &links::Client, contract: &str) -> Result<StatusCode, links::Error> {
+    let request = http::Request::get(format!("/contracts/{contract}")).body(Bytes::new());
+    let request = request.expect("a validated contract name is a valid path segment");
+    Ok(links::http::send(gateway, links::http::ALPN, request, MAX_RESPONSE_BYTES).await?.status())
 }

@@ -17,8 +17,8 @@ pub(super) const RELAY_CA_ANNOTATION: &str = "socialweb.computer/mesh-relay-ca";
 /// The Node annotation that identifies the host of a local node, if the control plane runs on several.
 pub(super) const HOST_ANNOTATION: &str = "socialweb.computer/mesh-host";
 const PROVIDER_LABEL: &str = "socialweb.computer/provider";
-/// The value of [`PROVIDER_LABEL`] on rented nodes.
-const MARKET_PROVIDER: &str = "market";
+/// The values of [`PROVIDER_LABEL`] on rented nodes.
+const REMOTE_PROVIDERS: [&str; 2] = ["market", "cloud"];
 
 /// The node that this agent runs.
 pub(super) struct OwnNode {
@@ -109,13 +109,14 @@ impl Members {
 
 fn to_entry(Node { metadata, spec, .. }: Node) -> (String, Member) {
     let mut annotations = metadata.annotations.unwrap_or_default();
+    let provider = metadata.labels.unwrap_or_default().remove(PROVIDER_LABEL).unwrap_or_default();
     let member = Member {
         created: metadata.creation_timestamp,
         pod_cidr: spec.and_then(|spec| Some(spec.pod_cidr?.parse::<Ipv4Net>().ok()?.trunc())),
         ticket: annotations.get(TICKET_ANNOTATION).and_then(|text| text.parse().ok()),
         relay_ca_pem: annotations.remove(RELAY_CA_ANNOTATION),
         host: annotations.remove(HOST_ANNOTATION),
-        is_rented: metadata.labels.unwrap_or_default().get(PROVIDER_LABEL).is_some_and(|name| name == MARKET_PROVIDER),
+        is_rented: REMOTE_PROVIDERS.contains(&provider.as_str()),
     };
     (metadata.name.unwrap_or_default(), member)
 }
@@ -144,6 +145,13 @@ mod tests {
         let (is_rented, host) = (own_provider == "market", Some("first".to_owned()));
         let own = OwnNode { name: "own".into(), pod_cidr, cluster_cidr, is_rented, host };
         members.peers_of(&own).into_values().collect()
+    }
+
+    #[test]
+    fn a_cloud_node_is_a_peer_of_a_local_one() {
+        let mut members = Members::default();
+        members.apply(Change::Applied(node(2, "cloud", "10.244.2.0/24")));
+        assert_eq!(peers(&members, "host"), [ticket(2)]);
     }
 
     #[test]

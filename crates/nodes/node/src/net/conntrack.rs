@@ -1,6 +1,6 @@
-//! Deletes the conntrack entries of UDP flows whose endpoint has left its Service or host port.
+//! Lists conntrack entries, and deletes those of UDP flows whose endpoint has left its Service or host port.
 //!
-//! NAT rules apply only to a flow's first packet, and UDP has no reset. Without this, a client that keeps sending from
+//! NAT rules apply only to a flow's first packet, and UDP has no reset. Otherwise, a client that keeps sending from
 //! one socket would never reach the replacement of a deleted Pod.
 
 use super::address::Protocol;
@@ -29,6 +29,27 @@ const CTA_PROTO_DST_PORT: u16 = 3;
 /// A `struct nfgenmsg` that selects IPv4.
 const IPV4_HEADER: [u8; 4] = [2, 0, 0, 0];
 
+/// The addresses in the packets that the initiator of a connection sends.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(crate) struct Tuple {
+    pub(crate) source: SocketAddrV4,
+    pub(crate) destination: SocketAddrV4,
+}
+
+/// A connection before and after the NAT of one network namespace.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Flow {
+    pub(crate) original: Tuple,
+    pub(crate) translated: Tuple,
+}
+
+/// Lists the TCP connections that the calling thread's network namespace tracks. Blocks.
+pub(crate) fn tcp_flows() -> io::Result<Vec<Flow>> {
+    let mut request = Message::new(IPCTNL_MSG_CT_GET, flag::DUMP);
+    request.raw(&IPV4_HEADER);
+    Connection::open(NETLINK_NETFILTER)?.dump(request, |entry| parse_flow(entry, Protocol::Tcp))
+}
+
 /// Whether the kernel has conntrack's netlink interface. Blocks.
 pub(crate) fn has_netlink_interface() -> bool {
     let mut request = Message::new(IPCTNL_MSG_CT_GET, flag::DUMP);
@@ -54,10 +75,10 @@ pub(super) fn delete_stale_flows(old: &[Forward], new: &[Forward]) -> io::Result
     let mut request = Message::new(IPCTNL_MSG_CT_GET, flag::DUMP);
     request.raw(&IPV4_HEADER);
     let stale_tuples = connection.dump(request, |entry| {
-        let attributes = entry.get(IPV4_HEADER.len()..)?;
-        let original = find_attribute(attributes, CTA_TUPLE_ORIG)?;
-        let frontend = udp_address(original, CTA_IP_V4_DST, CTA_PROTO_DST_PORT)?;
-        let endpoint = udp_address(find_attribute(attributes, CTA_TUPLE_REPLY)?, CTA_IP_V4_SRC, CTA_PROTO_SRC_PORT)?;
+        let original = find_attribute(entry.get(IPV4_HEADER.len()..)?, CTA_TUPLE_ORIG)?;
+        let flow = parse_flow(entry, Protocol::Udp)?;
+        let frontend = flow.original.destination;
+        let endpoint = flow.translated.destination;
         let is_stale = new.get(&frontend).map_or(old.contains_key(&frontend), |current| !current.contains(&endpoint));
         is_stale.then(|| original.to_vec())
     })?;
@@ -84,11 +105,27 @@ pub(super) fn udp_endpoints(forwards: &[Forward]) -> BTreeMap<SocketAddrV4, BTre
     endpoints
 }
 
-/// Reads one end of a conntrack tuple. Returns `None` for other protocols than UDP.
-fn udp_address(tuple: &[u8], address_attribute: u16, port_attribute: u16) -> Option<SocketAddrV4> {
+/// Parses a conntrack entry. Returns `None` if it has another protocol.
+fn parse_flow(entry: &[u8], protocol: Protocol) -> Option<Flow> {
+    let attributes = entry.get(IPV4_HEADER.len()..)?;
+    let original = parse_tuple(find_attribute(attributes, CTA_TUPLE_ORIG)?, protocol)?;
+    let reply = parse_tuple(find_attribute(attributes, CTA_TUPLE_REPLY)?, protocol)?;
+    Some(Flow { original, translated: Tuple { source: reply.destination, destination: reply.source } })
+}
+
+fn parse_tuple(tuple: &[u8], protocol: Protocol) -> Option<Tuple> {
     let transport = find_attribute(tuple, CTA_TUPLE_PROTO)?;
-    let address: [u8; 4] = find_attribute(find_attribute(tuple, CTA_TUPLE_IP)?, address_attribute)?.try_into().ok()?;
-    let port = u16::from_be_bytes(find_attribute(transport, port_attribute)?.try_into().ok()?);
-    (find_attribute(transport, CTA_PROTO_NUM)? == [Protocol::Udp as u8])
-        .then(|| SocketAddrV4::new(address.into(), port))
+    if find_attribute(transport, CTA_PROTO_NUM)? != [protocol as u8] {
+        return None;
+    }
+    let parse_end = |address_attribute, port_attribute| {
+        let address: [u8; 4] =
+            find_attribute(find_attribute(tuple, CTA_TUPLE_IP)?, address_attribute)?.try_into().ok()?;
+        let port = u16::from_be_bytes(find_attribute(transport, port_attribute)?.try_into().ok()?);
+        Some(SocketAddrV4::new(address.into(), port))
+    };
+    Some(Tuple {
+        source: parse_end(CTA_IP_V4_SRC, CTA_PROTO_SRC_PORT)?,
+        destination: parse_end(CTA_IP_V4_DST, CTA_PROTO_DST_PORT)?,
+    })
 }

@@ -1,6 +1,7 @@
 //! Sends real packets through the node's routes and nftables rules. A test cluster has two nodes, each of which is a
 //! private network namespace. The tests are skipped if the process may not create namespaces.
 
+mod blocked_ranges;
 mod policies;
 mod services;
 

@@ -9,10 +9,11 @@ use super::nft::Statement::{self, In, InSet, Jump, NotIn, Ports};
 use super::nft::{Chain, ChainKind, Hook, Rule, Set};
 use super::policy::PolicyRules;
 use std::collections::BTreeSet;
-use std::net::{Ipv4Addr, SocketAddrV4};
+use std::net::{IpAddr, Ipv4Addr, SocketAddrV4};
 use std::time::Duration;
 
 const LOOPBACK: Cidr = Cidr { base: Ipv4Addr::new(127, 0, 0, 0), prefix: 8 };
+const DNS_PORT: u16 = 53;
 
 // The standard priorities of netfilter.
 const RAW: i32 = -300;
@@ -75,6 +76,9 @@ pub(super) fn build_chains(config: &NetworkConfig, forwards: &[Forward], policy:
     for registry in &config.host_registries {
         forward.push([match_destination(Protocol::Tcp, *registry), vec![Statement::Drop]].concat());
     }
+    if !config.blocked_ranges.is_empty() {
+        forward.push(vec![NotIn(Destination, config.cluster_cidr), Jump("blocked-ranges")]);
+    }
     forward.extend([vec![Jump("policy-egress")], vec![Jump("policy-ingress")]]);
     // NetworkPolicies never block traffic between a Pod and its own node's address.
     let allow_node = vec![In(Destination, config.node_ip().into()), Statement::NotDnat, Statement::Return];
@@ -95,7 +99,25 @@ pub(super) fn build_chains(config: &NetworkConfig, forwards: &[Forward], policy:
         ("policy-egress", ChainKind::Regular, policy.egress),
         ("policy-ingress", ChainKind::Regular, policy.ingress),
     ];
-    chains.map(|(name, kind, rules)| Chain { name, kind, rules }).into()
+    let mut chains = Vec::from(chains.map(|(name, kind, rules)| Chain { name, kind, rules }));
+    if !config.blocked_ranges.is_empty() {
+        chains.push(Chain { name: "blocked-ranges", kind: ChainKind::Regular, rules: blocking_rules(config) });
+    }
+    chains
+}
+
+/// The rules follow destination NAT, so they also cover a Service whose endpoint is in a blocked range.
+fn blocking_rules(config: &NetworkConfig) -> Vec<Rule> {
+    let mut rules = Vec::new();
+    for nameserver in &config.nameservers {
+        let IpAddr::V4(address) = nameserver else { continue };
+        for protocol in [Protocol::Udp, Protocol::Tcp] {
+            let is_query = match_destination(protocol, SocketAddrV4::new(*address, DNS_PORT));
+            rules.push([is_query, vec![Statement::Return]].concat());
+        }
+    }
+    rules.extend(config.blocked_ranges.iter().map(|range| vec![In(Destination, *range), Statement::Drop]));
+    rules
 }
 
 /// Builds the chains that end stale UDP flows on a kernel that cannot delete conntrack entries.

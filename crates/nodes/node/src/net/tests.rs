@@ -19,6 +19,8 @@ pub(super) fn node_config(index: usize) -> NetworkConfig {
         cluster_dns: Ipv4Addr::new(10, 96, 0, 10),
         api_server: Some("127.0.0.1:6443".parse().unwrap()),
         host_registries: Vec::new(),
+        blocked_ranges: Vec::new(),
+        nameservers: Vec::new(),
     }
 }
 

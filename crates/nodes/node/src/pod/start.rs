@@ -8,6 +8,7 @@ use super::model::find_container;
 use super::probe::{self, Target};
 use super::resources;
 use super::sandbox::PodSandbox;
+use super::seed;
 use super::shared::{SHM_PATH, shared_memory_dir, shared_namespaces};
 use super::volumes::validate_sub_path;
 use super::worker::Report;
@@ -82,6 +83,11 @@ async fn pull_and_start(
     let runtime_spec = result.map_err(|message| {
         context.recorder.warning(pod, container_name, "Failed", format!("Error: {message}"));
         StartFailure("CreateContainerConfigError", message)
+    })?;
+    seed::seed_volumes(context, pod, &spec, &runtime_spec).await.map_err(|error| {
+        let message = format!("cannot copy the image's files to a new volume: {error}");
+        context.recorder.warning(pod, container_name, "Failed", format!("Error: {message}"));
+        StartFailure("CreateContainerError", message)
     })?;
     match context.engine.start(&runtime_spec, &pod_settings(pod, &spec)).await {
         Ok(started) => {

@@ -1,7 +1,7 @@
 //! Multiplexes the streams of an exec or attach session as frames.
 
 use super::reply::{Body, streaming_response};
-use crate::container::{Control, Session};
+use crate::container::{self, Control, Session};
 use bytes::{Bytes, BytesMut};
 use http::Response;
 use http_body_util::BodyExt;
@@ -19,13 +19,29 @@ const CHUNK_BYTES: usize = 16 * 1024;
 type Sender = mpsc::Sender<Result<Bytes, BoxError>>;
 
 /// Connects a session to a request body and a response body. If `report_exit_code` is true, the final status has the
-/// exit code.
-pub(super) fn stream_session<B>(session: Session, input: B, report_exit_code: bool) -> Response<Body>
+/// exit code. If the session does not start, the final status has the cause.
+pub(super) fn stream_session<B>(
+    starting: impl Future<Output = Result<Session, container::Error>> + Send + 'static,
+    input: B,
+    report_exit_code: bool,
+) -> Response<Body>
 where
     B: hyper::body::Body<Data = Bytes, Error: Send> + Send + Unpin + 'static,
 {
     let (output, response) = streaming_response("application/octet-stream", MAX_BUFFERED_CHUNKS);
     runtime::spawn(async move {
+        let started = tokio::select! {
+            started = starting => started,
+            () = output.closed() => return,
+        };
+        let session = match started {
+            Ok(session) => session,
+            Err(error) => {
+                let status = failure_status("InternalError", &runtime::error_chain(&error), json!({}));
+                send_frame(&output, Channel::Error, status.to_string().into()).await;
+                return;
+            }
+        };
         let control = session.control();
         let input_task = runtime::spawn(handle_client_frames(input, session.stdin, control.clone()));
         let (stdout, stderr) = (session.stdout, session.stderr);
@@ -33,12 +49,13 @@ where
             forward_output(stdout, Channel::Stdout, &output),
             forward_output(stderr, Channel::Stderr, &output)
         );
-        let status = tokio::select! {
-            status = control.wait() => status,
+        let exit_code = tokio::select! {
+            status = control.wait() => status.map(|status| status.code),
+            () = control.detached() => Some(0),
             () = output.closed() => None,
         };
-        let status = match status {
-            Some(status) if report_exit_code => exit_status(status.code),
+        let status = match exit_code {
+            Some(code) if report_exit_code => exit_status(code),
             Some(_) => exit_status(0),
             None => failure_status("InternalError", "the command's exit status is unavailable", json!({})),
         };

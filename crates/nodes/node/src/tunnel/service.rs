@@ -19,11 +19,12 @@ use http::{Method, Request, Response, StatusCode};
 use http_body_util::BodyExt;
 use hyper_util::rt::TokioIo;
 use jiff::{SignedDuration, Timestamp};
-use node_api::tunnel::{ExecOptions, LogOptions};
+use node_api::tunnel::{ExecOptions, LogOptions, QUERY_HEADER};
 use runtime::BoxError;
 use serde::Serialize;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 /// Number of output chunks buffered for a slow client.
@@ -52,7 +53,8 @@ impl TunnelHandler {
             return handle_connect(request).await.unwrap_or_else(|error| error);
         }
         let (parts, body) = request.into_parts();
-        let query = parts.uri.query();
+        let long_query = parts.headers.get(QUERY_HEADER).and_then(|value| value.to_str().ok());
+        let query = long_query.or(parts.uri.query());
         let result = match parse_route(parts.uri.path()) {
             Some(Route::Health | Route::Handover) => Ok(full_response(StatusCode::OK, "text/plain", "ok")),
             Some(Route::Flush) => ok_response(crate::pod::persistent::flush_all().await),
@@ -64,7 +66,7 @@ impl TunnelHandler {
                 Err(cause) => Err(error_response(500, "InternalError", cause.to_string())),
             },
             Some(Route::Logs(target)) => self.logs(&target, query).await,
-            Some(Route::Exec(target)) => self.exec(&target, query, body).await,
+            Some(Route::Exec(target)) => self.exec(&target, query, body),
             Some(Route::Attach(target)) => self.attach(&target, query, body),
             Some(Route::PortForward(target)) => self.port_forward(&target, query, body).await,
             None => Err(error_response(404, "NotFound", "the node has no such path")),
@@ -162,7 +164,7 @@ impl TunnelHandler {
         Ok(response)
     }
 
-    async fn exec<B>(&self, target: &Target, query: Option<&str>, body: B) -> HandlerResult
+    fn exec<B>(&self, target: &Target, query: Option<&str>, body: B) -> HandlerResult
     where
         B: hyper::body::Body<Data = Bytes, Error: Send> + Send + Unpin + 'static,
     {
@@ -170,13 +172,14 @@ impl TunnelHandler {
             parse_options(query).map_err(|message| error_response(400, "BadRequest", message))?;
         let (id, _) = self.find_running_container(target)?;
         let spec = ExecSpec { command: requested.command, tty: requested.tty, stdin: requested.stdin };
-        let mut session = self
-            .runtime
-            .exec(&id, &spec)
-            .await
-            .map_err(|error| error_response(500, "InternalError", runtime::error_chain(&error).to_string()))?;
-        discard_unrequested(&mut session, requested.stdout, requested.stderr);
-        Ok(frames::stream_session(session, body, true))
+        let runtime = self.runtime.clone();
+        // A process with a low CPU limit can need longer to start than the API server waits for a response.
+        let starting = async move {
+            let mut session = runtime.exec(&id, &spec).await?;
+            discard_unrequested(&mut session, requested.stdout, requested.stderr);
+            Ok(session)
+        };
+        Ok(frames::stream_session(starting, body, true))
     }
 
     fn attach<B>(&self, target: &Target, query: Option<&str>, body: B) -> HandlerResult
@@ -191,7 +194,7 @@ impl TunnelHandler {
             .attach(&id, requested.stdin && view.stdin)
             .map_err(|error| error_response(500, "InternalError", runtime::error_chain(&error).to_string()))?;
         discard_unrequested(&mut session, requested.stdout, requested.stderr);
-        Ok(frames::stream_session(session, body, false))
+        Ok(frames::stream_session(std::future::ready(Ok(session)), body, false))
     }
 
     async fn port_forward<B>(&self, target: &Target, query: Option<&str>, mut body: B) -> HandlerResult
@@ -256,7 +259,7 @@ fn json_response(result: Result<impl Serialize, BoxError>) -> HandlerResult {
 }
 
 fn internal_error(cause: BoxError) -> Response<Body> {
-    error_response(500, "InternalError", cause.to_string())
+    error_response(500, "InternalError", runtime::error_chain(&*cause).to_string())
 }
 
 /// Handles `CONNECT` by proxying a TCP connection to the requested address.
@@ -270,9 +273,18 @@ pub(super) async fn handle_connect<B>(mut request: Request<B>) -> HandlerResult 
     })?;
     let upgrade = hyper::upgrade::on(&mut request);
     runtime::spawn(async move {
-        if let Ok(tunnel) = upgrade.await {
+        let Ok(tunnel) = upgrade.await else { return };
+        let mut tunnel = TokioIo::new(tunnel);
+        let mut resumes = crate::suspension::subscribe_to_resumes();
+        tokio::select! {
+            biased;
+            // The client is gone, and a FIN would make a truncated request look complete.
+            _thaw_guard = resumes.recv() => {
+                let _ = rustix::net::sockopt::set_socket_linger(&connection, Some(Duration::ZERO));
+                drop(connection);
+            }
             // Either peer may disconnect at any time.
-            let _ = tokio::io::copy_bidirectional(&mut TokioIo::new(tunnel), &mut connection).await;
+            _ = tokio::io::copy_bidirectional(&mut tunnel, &mut connection) => {}
         }
     });
     Ok(full_response(StatusCode::OK, "application/octet-stream", Bytes::new()))

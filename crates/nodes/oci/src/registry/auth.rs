@@ -5,11 +5,13 @@ use base64::engine::general_purpose::STANDARD;
 use http::{HeaderMap, HeaderValue, header};
 use serde::Deserialize;
 
+const MAX_SCOPES: usize = 8;
+
 /// An authentication challenge from a registry.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Challenge {
     Basic,
-    Bearer { realm: String, service: Option<String> },
+    Bearer { realm: String, service: Option<String>, scopes: Vec<String> },
 }
 
 /// Parses the `WWW-Authenticate` headers, and prefers a bearer challenge to a basic one.
@@ -27,6 +29,7 @@ fn parse_challenge(value: &str) -> Option<Challenge> {
         return None;
     }
     let (mut realm, mut service) = (None, None);
+    let mut scopes = Vec::new();
     let mut rest = rest;
     while let Some((name, after)) = rest.split_once('=') {
         let (value, after) = match after.strip_prefix('"') {
@@ -36,26 +39,32 @@ fn parse_challenge(value: &str) -> Option<Challenge> {
         match name.trim().trim_start_matches(',').trim() {
             "realm" => realm = Some(value.to_owned()),
             "service" => service = Some(value.to_owned()),
+            "scope" => scopes = value.split_whitespace().take(MAX_SCOPES).map(str::to_owned).collect(),
             _ => {}
         }
         rest = after.trim_start_matches([',', ' ']);
     }
-    Some(Challenge::Bearer { realm: realm?, service })
+    Some(Challenge::Bearer { realm: realm?, service, scopes })
 }
 
-/// Builds the URL that issues a pull token for a repository.
-pub(super) fn token_url(realm: &str, service: Option<&str>, repository: &str) -> String {
-    let mut url = format!("{realm}{}scope=repository:{repository}:pull", if realm.contains('?') { '&' } else { '?' });
-    if let Some(service) = service {
-        url.push_str("&service=");
-        for byte in service.bytes() {
-            match byte {
-                b'a'..=b'z' | b'A'..=b'Z' | b'0'..=b'9' | b'-' | b'.' | b'_' | b'~' => url.push(char::from(byte)),
-                _ => url.push_str(&format!("%{byte:02X}")),
-            }
+/// Builds the URL that issues a token for these scopes.
+pub(super) fn token_url(realm: &str, service: Option<&str>, scopes: &[String]) -> String {
+    let scopes = scopes.iter().map(|scope| format!("scope={}", escape(scope)));
+    let parameters: Vec<String> = scopes.chain(service.map(|service| format!("service={}", escape(service)))).collect();
+    format!("{realm}{}{}", if realm.contains('?') { '&' } else { '?' }, parameters.join("&"))
+}
+
+/// Percent-encodes a value in a query.
+fn escape(value: &str) -> String {
+    let mut escaped = String::new();
+    for byte in value.bytes() {
+        if byte.is_ascii_alphanumeric() || b"-._~:/".contains(&byte) {
+            escaped.push(char::from(byte));
+        } else {
+            escaped.push_str(&format!("%{byte:02X}"));
         }
     }
-    url
+    escaped
 }
 
 /// Extracts the bearer token from a token service's response.
@@ -95,18 +104,23 @@ mod tests {
             let values = values.iter().map(|value| (header::WWW_AUTHENTICATE, HeaderValue::from_static(value)));
             preferred_challenge(&values.collect::<HeaderMap>())
         };
-        let bearer = |realm: &str, service: Option<&str>| {
-            Some(Challenge::Bearer { realm: realm.into(), service: service.map(str::to_owned) })
+        let bearer = |realm: &str, service: Option<&str>, scopes: &[&str]| {
+            let scopes = scopes.iter().map(|scope| (*scope).to_owned()).collect();
+            Some(Challenge::Bearer { realm: realm.into(), service: service.map(str::to_owned), scopes })
         };
         assert_eq!(read(&["Basic realm=\"x\""]), Some(Challenge::Basic));
         assert_eq!(
-            read(&["bearer realm=\"https://a/b\", service=\"c, d\",scope=\"e\""]),
-            bearer("https://a/b", Some("c, d"))
+            read(&["bearer realm=\"https://a/b\", service=\"c, d\",scope=\"e:pull,push f\""]),
+            bearer("https://a/b", Some("c, d"), &["e:pull,push", "f"])
         );
-        assert_eq!(read(&["Basic realm=x", "Bearer realm=https://a"]), bearer("https://a", None));
+        assert_eq!(read(&["Basic realm=x", "Bearer realm=https://a"]), bearer("https://a", None, &[]));
         assert_eq!(read(&["Bearer service=\"x\""]), None);
         assert_eq!(read(&["Bearer realm=\"x"]), None);
         assert_eq!(read(&[]), None);
-        assert_eq!(token_url("https://a/t", Some("b c"), "d/e"), "https://a/t?scope=repository:d/e:pull&service=b%20c");
+        let scopes = ["repository:d/e:pull", "f&g=h"].map(str::to_owned);
+        assert_eq!(
+            token_url("https://a/t", Some("b c"), &scopes),
+            "https://a/t?scope=repository:d/e:pull&scope=f%26g%3Dh&service=b%20c"
+        );
     }
 }

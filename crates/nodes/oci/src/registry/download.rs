@@ -7,7 +7,8 @@ use std::sync::Arc;
 
 use http::{Method, StatusCode};
 
-use super::{Layer, Remote, Response};
+use super::session::Session;
+use super::{Layer, Response};
 use crate::{DigestReader, Error, IoContext, blocking};
 
 const WRITE_BUFFER_BYTES: usize = 1 << 20;
@@ -32,12 +33,20 @@ impl BlobFile for File {
     }
 }
 
-impl Remote<'_> {
-    /// Downloads the part of the layer that `target` does not have yet, then rewinds `target`.
-    ///
-    /// On success the content is verified and the registry has granted access to the layer, even if nothing had to be
-    /// transferred. Corrupt content is discarded; a complete and valid file is never modified.
-    pub async fn download(&mut self, layer: &Layer, target: Arc<dyn BlobFile>) -> Result<(), Error> {
+impl Session<'_> {
+    pub(super) async fn check_access(&mut self, layer: &Layer) -> Result<(), Error> {
+        let path = format!("blobs/{}", layer.digest);
+        match self.request(Method::HEAD, &path, 0).await.map(drop) {
+            // A redirect to a blob store may be signed for GET only.
+            Err(Error::Denied { .. } | Error::Status { status: 400 | 405 | 501, .. }) => {
+                // Request only the last byte.
+                self.request(Method::GET, &path, layer.size.saturating_sub(1)).await.map(drop)
+            }
+            result => result,
+        }
+    }
+
+    pub(super) async fn download(&mut self, layer: &Layer, target: Arc<dyn BlobFile>) -> Result<(), Error> {
         let downloaded_bytes = || target.file().metadata().map(|file| file.len()).context(STORE_CONTEXT);
         let mut attempt = 0;
         loop {
@@ -45,21 +54,21 @@ impl Remote<'_> {
                 return self.check_access(layer).await;
             }
             let (path, offset) = (format!("blobs/{}", layer.digest), downloaded_bytes()?);
-            let response = match self.session.request(Method::GET, &path, offset).await {
+            let response = match self.request(Method::GET, &path, offset).await {
                 // The registry cannot serve this range, so start over.
-                Err(Error::Status { status: 416, .. }) => self.session.request(Method::GET, &path, 0).await,
+                Err(Error::Status { status: 416, .. }) => self.request(Method::GET, &path, 0).await,
                 response => response,
             };
-            let remote = &*self;
+            let session = &*self;
             let transfer = async {
-                remote.receive(response?, offset, layer, &target).await?;
+                session.receive(response?, offset, layer, &target).await?;
                 verify_or_truncate(layer, &target).await
             };
             let error = match transfer.await {
                 Err(error @ (Error::Connection { .. } | Error::Digest { .. })) => error,
                 result => return result,
             };
-            self.session.back_off(error, attempt, None).await?;
+            self.back_off(error, attempt, None).await?;
             attempt += u32::from(downloaded_bytes()? < offset + MIN_PROGRESS_BYTES);
         }
     }
@@ -74,11 +83,11 @@ impl Remote<'_> {
     ) -> Result<(), Error> {
         let mut offset = if response.status() == StatusCode::PARTIAL_CONTENT { offset } else { 0 };
         target.file().set_len(offset).context(STORE_CONTEXT)?;
-        let max_bytes = if layer.size == 0 { self.session.client.options.max_layer_bytes } else { layer.size };
+        let max_bytes = if layer.size == 0 { self.client.options.max_layer_bytes } else { layer.size };
         let mut buffer = Vec::new();
         loop {
             // `None` continues the transfer. `Some` ends it with that result, after the buffer has been written.
-            let outcome = match self.session.next_chunk(&mut response).await {
+            let outcome = match self.next_chunk(&mut response).await {
                 Ok(Some(chunk)) => {
                     buffer.extend_from_slice(&chunk);
                     // Stop reading an oversized body. The caller's digest check then rejects it.

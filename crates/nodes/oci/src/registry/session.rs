@@ -8,8 +8,8 @@ use http::{HeaderMap, HeaderValue, Method, StatusCode, header};
 use jiff::Timestamp;
 
 use super::auth::{self, Challenge};
-use super::{Client, Response, Url, api_host};
-use crate::{Error, Reference, RegistryAuth};
+use super::{Client, Response, Url, api_host, mirror_host};
+use crate::{Digest, Error, Reference, RegistryAuth};
 
 const ACCEPTED_MEDIA_TYPES: &str = "application/vnd.oci.image.index.v1+json, application/vnd.oci.image.manifest.v1+json, \
      application/vnd.docker.distribution.manifest.list.v2+json, application/vnd.docker.distribution.manifest.v2+json";
@@ -21,20 +21,46 @@ pub(super) struct Session<'a> {
     pub(super) name: &'a Reference,
     pub(super) host: String,
     base_url: Url,
+    /// The repository of `name`, below the path of a mirror.
+    repository: String,
     credential: Option<&'a RegistryAuth>,
+    /// Is sent only to `host`.
     authorization: Option<HeaderValue>,
+    /// The tokens of the hosts to which `host` redirects, oldest first.
+    redirect_tokens: Vec<RedirectToken>,
+}
+
+/// An anonymous token, which is sent only to the origin that has demanded it.
+struct RedirectToken {
+    origin: Url,
+    authorization: HeaderValue,
 }
 
 impl<'a> Session<'a> {
+    /// `source` is a registry or a mirror.
     pub(super) fn new(
         client: Client<'a>,
-        host: &str,
+        source: &str,
         name: &'a Reference,
         credential: Option<&'a RegistryAuth>,
     ) -> Result<Self, Error> {
+        let host = mirror_host(source);
+        let repository = match source.split_once('/') {
+            Some((_, prefix)) => format!("{prefix}/{}", name.repository),
+            None => name.repository.clone(),
+        };
         let insecure = client.options.insecure_registries.iter().any(|insecure| insecure == host);
         let base_url = Url::new(if insecure { "http" } else { "https" }, api_host(host))?;
-        Ok(Self { client, name, host: host.to_owned(), base_url, credential, authorization: None })
+        Ok(Self {
+            client,
+            name,
+            host: host.to_owned(),
+            base_url,
+            repository,
+            credential,
+            authorization: None,
+            redirect_tokens: Vec::new(),
+        })
     }
 
     pub(super) fn with_credential(self, credential: &'a RegistryAuth) -> Self {
@@ -45,10 +71,10 @@ impl<'a> Session<'a> {
         self.credential.is_none()
     }
 
-    /// Requests a path of the repository from byte `offset` on, and logs in if the registry demands it.
+    /// Requests a path of the repository from byte `offset` on, and logs in once to each host that demands it.
     pub(super) async fn request(&mut self, method: Method, path: &str, offset: u64) -> Result<Response, Error> {
-        let url = self.base_url.join(&format!("/v2/{}/{path}", self.name.repository))?;
-        let mut logged_in = false;
+        let url = self.base_url.join(&format!("/v2/{}/{path}", self.repository))?;
+        let mut challengers: Vec<Url> = Vec::new();
         loop {
             let mut headers = HeaderMap::new();
             headers.insert(header::ACCEPT, HeaderValue::from_static(ACCEPTED_MEDIA_TYPES));
@@ -56,20 +82,19 @@ impl<'a> Session<'a> {
             if offset > 0 {
                 headers.insert(header::RANGE, format!("bytes={offset}-").parse().map_err(Error::malformed)?);
             }
-            let (final_url, response) = self.send(&method, &url, &headers).await?;
+            let (final_url, response) = self.send(&method, &url, &headers, &self.redirect_tokens).await?;
+            let may_log_in =
+                challengers.len() <= MAX_REDIRECTS && !challengers.iter().any(|url| url.has_origin_of(&final_url));
             match response.status() {
                 StatusCode::OK | StatusCode::PARTIAL_CONTENT => return Ok(response),
                 StatusCode::NOT_FOUND => {
                     let blob = path.strip_prefix("blobs/").map(|digest| format!(": blob {digest}"));
                     return Err(Error::NotFound { reference: format!("{}{}", self.name, blob.unwrap_or_default()) });
                 }
-                StatusCode::UNAUTHORIZED if !logged_in => {
-                    // After a redirect to another host, log in without the credential, because that host's challenge
-                    // would choose the token service that receives the password.
-                    let credential = self.credential.filter(|_| final_url.is_on(self.base_url.host()));
+                StatusCode::UNAUTHORIZED if may_log_in => {
                     let challenge = auth::preferred_challenge(response.headers());
-                    self.authorization = Some(self.log_in(challenge, credential).await?);
-                    logged_in = true;
+                    self.log_in(&final_url, challenge).await?;
+                    challengers.push(final_url);
                 }
                 status => return Err(self.status_error(&final_url, status)),
             }
@@ -80,6 +105,17 @@ impl<'a> Session<'a> {
     pub(super) async fn fetch_document(&mut self, path: &str) -> Result<Vec<u8>, Error> {
         let response = self.request(Method::GET, path, 0).await?;
         self.read_body(response).await
+    }
+
+    /// Fetches one of the `manifests` or `blobs`, and checks its digest.
+    pub(super) async fn fetch_verified_json<T: serde::de::DeserializeOwned>(
+        &mut self,
+        kind: &str,
+        digest: &Digest,
+    ) -> Result<T, Error> {
+        let bytes = self.fetch_document(&format!("{kind}/{digest}")).await?;
+        digest.check(Digest::of(&bytes))?;
+        serde_json::from_slice(&bytes).map_err(Error::malformed)
     }
 
     pub(super) async fn next_chunk(&self, response: &mut Response) -> Result<Option<Bytes>, Error> {
@@ -108,10 +144,16 @@ impl<'a> Session<'a> {
     }
 
     /// Sends a request and retries after 429 and 5xx responses. Returns the final URL with the response.
-    async fn send(&self, method: &Method, url: &Url, headers: &HeaderMap) -> Result<(Url, Response), Error> {
+    async fn send(
+        &self,
+        method: &Method,
+        url: &Url,
+        headers: &HeaderMap,
+        tokens: &[RedirectToken],
+    ) -> Result<(Url, Response), Error> {
         let mut attempt = 0;
         loop {
-            let (final_url, response) = self.follow_redirects(method, url.clone(), headers.clone()).await?;
+            let (final_url, response) = self.follow_redirects(method, url.clone(), headers.clone(), tokens).await?;
             let error = self.status_error(&final_url, response.status());
             if !error.is_retryable() {
                 return Ok((final_url, response));
@@ -124,11 +166,14 @@ impl<'a> Session<'a> {
         }
     }
 
+    /// The `Authorization` in `headers` is dropped at the first redirect to another host. It is not restored by a redirect
+    /// back, because the other host would choose the path.
     async fn follow_redirects(
         &self,
         method: &Method,
         mut url: Url,
         mut headers: HeaderMap,
+        tokens: &[RedirectToken],
     ) -> Result<(Url, Response), Error> {
         for _ in 0..=MAX_REDIRECTS {
             let sent = self.client.transport.send(method.clone(), &url, headers.clone());
@@ -145,13 +190,33 @@ impl<'a> Session<'a> {
             if !next.is_on(url.host()) {
                 headers.remove(header::AUTHORIZATION);
             }
+            if let Some(token) = tokens.iter().find(|token| token.origin.has_origin_of(&next)) {
+                headers.insert(header::AUTHORIZATION, token.authorization.clone());
+            }
             url = next;
         }
         Err(url.connection_error("too many redirects"))
     }
 
-    async fn log_in(
+    /// Responds to the challenge that `challenger` has sent, and keeps the result for later requests to that host.
+    async fn log_in(&mut self, challenger: &Url, challenge: Option<Challenge>) -> Result<(), Error> {
+        if challenger.is_on(self.base_url.host()) {
+            self.authorization = Some(self.authorize(challenger, challenge, self.credential).await?);
+            return Ok(());
+        }
+        // Another host gets no credential, because its challenge would choose the service that receives the password.
+        let authorization = self.authorize(challenger, challenge, None).await?;
+        self.redirect_tokens.retain(|token| !token.origin.has_origin_of(challenger));
+        if self.redirect_tokens.len() == MAX_REDIRECTS {
+            self.redirect_tokens.remove(0);
+        }
+        self.redirect_tokens.push(RedirectToken { origin: challenger.clone(), authorization });
+        Ok(())
+    }
+
+    async fn authorize(
         &self,
+        challenger: &Url,
         challenge: Option<Challenge>,
         credential: Option<&RegistryAuth>,
     ) -> Result<HeaderValue, Error> {
@@ -161,13 +226,18 @@ impl<'a> Session<'a> {
             Some(RegistryAuth::Basic { username, password }) => auth::basic_header(username, password),
             None => None,
         };
-        let Some(Challenge::Bearer { realm, service }) = challenge else { return basic.ok_or_else(denied) };
-        let url = Url::parse(&auth::token_url(&realm, service.as_deref(), &self.name.repository))?;
-        if !url.is_secure() && self.base_url.is_secure() {
+        let Some(Challenge::Bearer { realm, service, mut scopes }) = challenge else { return basic.ok_or_else(denied) };
+        // Another host can have the image under another name, and may refuse a scope that it does not know.
+        let own_scope = format!("repository:{}:pull", self.repository);
+        if scopes.is_empty() || (challenger.is_on(self.base_url.host()) && !scopes.contains(&own_scope)) {
+            scopes.push(own_scope);
+        }
+        let url = Url::parse(&auth::token_url(&realm, service.as_deref(), &scopes))?;
+        if !url.is_secure() && challenger.is_secure() {
             return Err(denied());
         }
         let headers = basic.map(|basic| (header::AUTHORIZATION, basic)).into_iter().collect();
-        let (final_url, response) = self.send(&Method::GET, &url, &headers).await?;
+        let (final_url, response) = self.send(&Method::GET, &url, &headers, &[]).await?;
         if response.status() != StatusCode::OK {
             return Err(self.status_error(&final_url, response.status()));
         }

@@ -60,6 +60,11 @@ impl Url {
         other.is_ok_and(|other| other.name().eq_ignore_ascii_case(self.name()) && other.port() == self.port())
     }
 
+    /// Whether both URLs have the same scheme, host and port.
+    pub(super) fn has_origin_of(&self, other: &Self) -> bool {
+        self.is_secure() == other.is_secure() && self.is_on(other.host())
+    }
+
     /// Whether the scheme is HTTPS.
     pub fn is_secure(&self) -> bool {
         self.0.scheme_str() == Some("https")

@@ -8,9 +8,10 @@ use std::fs::{self, DirBuilder, File};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
+use stored_files::{ClustersDirectory, Kind, content};
 
 /// The directory in the state directory that all replicas share.
-pub(super) const SHARED_DIRECTORY: &str = "clusters";
+pub(super) const SHARED_DIRECTORY: &str = ClustersDirectory::NAME;
 /// The maximum size of the images that the rented nodes of one cluster use at a time.
 const MAX_IMAGE_BYTES_PER_CLUSTER: u64 = 32 << 30;
 /// A copy must leave this much space free.
@@ -23,7 +24,7 @@ pub(super) fn image_copy_of(path: &Path, cluster: Option<&str>) -> Option<PathBu
     if path.starts_with(SHARED_DIRECTORY) {
         return None;
     }
-    Some(Path::new(SHARED_DIRECTORY).join(cluster?).join(compute_api::RENTED_IMAGES_DIRECTORY).join(path.file_name()?))
+    Some(Path::new(&Kind::RentedImages.relative_path(cluster?)).join(path.file_name()?))
 }
 
 /// Lists the other files in the directory of `copy`.
@@ -66,18 +67,27 @@ pub(super) fn copy_image(source: &Path, copy: &Path, budget_bytes: u64) -> io::R
 
 /// Copies `source` to the empty file `target`. They share their blocks if the file system supports reflinks.
 pub(super) fn copy_content(source: &File, target: &File) -> io::Result<()> {
-    if rustix::fs::ioctl_ficlone(target, source).is_ok() {
+    if content::reflink(source, target) {
         return Ok(());
     }
-    let file_system = rustix::fs::fstatvfs(target)?;
-    let free_bytes = file_system.f_bavail.saturating_mul(file_system.f_frsize);
-    let needed_bytes = source.metadata()?.blocks() * BLOCK_BYTES + MIN_FREE_BYTES;
+    let metadata = source.metadata()?;
+    // A file system that reports no holes may also count them as allocated.
+    if content::has_holes(source, metadata.len())? {
+        require_free_space(target, metadata.blocks() * BLOCK_BYTES)?;
+    }
+    content::copy(source, target, metadata.len(), |bytes| require_free_space(target, bytes))
+}
+
+fn require_free_space(target: &File, bytes: u64) -> io::Result<()> {
+    let free_bytes = content::free_bytes(target)?;
+    let needed_bytes = bytes + MIN_FREE_BYTES;
     if free_bytes < needed_bytes {
-        let (free, needed) = (free_bytes >> 20, needed_bytes >> 20);
         let message = format!(
-            "the shared file system is full ({free} MiB free, {needed} MiB needed); its operator must free space"
+            "the shared file system is full ({} MiB free, {} MiB needed); its operator must free space",
+            free_bytes >> 20,
+            needed_bytes >> 20
         );
         return Err(io::Error::new(ErrorKind::StorageFull, message));
     }
-    os_linux::sparse::copy(source, target)
+    Ok(())
 }

@@ -3,23 +3,23 @@
 //! Each client stream is a numbered session, and only the newest session may access the file. Otherwise, a write that
 //! was delayed on an old stream could overwrite newer data.
 
+mod tracking;
+
 use crate::protocol::{Command, Request};
 use compute_api::Throttle;
 use parking_lot::{Mutex, MutexGuard};
 use runtime::Shutdown;
 use rustix::fs::{FallocateFlags, fallocate};
 use rustix::io::Errno;
-use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use tokio::sync::watch;
+use tracking::Trackers;
 
-/// The granularity of tracked writes.
-const TRACKED_BLOCK_BYTES: u64 = 256 << 10;
 /// Limits the host's dirty pages of one file, even if its client never flushes.
 const MAX_UNSYNCED_BYTES: usize = 16 << 20;
 /// A smaller write still dirties a whole page.
@@ -33,11 +33,16 @@ pub(super) struct Export {
     pub closed: Shutdown,
     /// `None` before [`Self::install`] and after [`Self::close`]. The mutex is held during I/O.
     file: Mutex<Option<File>>,
+    /// Whether `file` is set. Reading it does not wait for I/O.
+    has_file: AtomicBool,
+    /// Held by the thread that runs a session's I/O, so that the sessions that it delays hold no thread.
+    session_io: Arc<tokio::sync::Mutex<()>>,
     /// The size of the writes since the last fsync. Changed only while `file` is locked.
     unsynced_bytes: AtomicUsize,
     newest_session: watch::Sender<u64>,
-    /// The blocks that were written since [`Self::track_writes`]. Locked only while `file` is.
-    written_blocks: Mutex<Option<BTreeSet<u64>>>,
+    trackers: Mutex<Trackers>,
+    /// The [mark](compute_api::changes) of the tracked changes. It is locked before `file`, and during a whole request.
+    mark: Mutex<Option<String>>,
 }
 
 /// Opens and locks a file. Fails with `WouldBlock` if another attachment conflicts.
@@ -55,51 +60,41 @@ impl Export {
             throttle,
             closed: Shutdown::new(),
             file: Mutex::default(),
+            has_file: AtomicBool::new(false),
+            session_io: Arc::default(),
             unsynced_bytes: AtomicUsize::new(0),
             newest_session: watch::Sender::new(0),
-            written_blocks: Mutex::default(),
+            trackers: Mutex::default(),
+            mark: Mutex::default(),
         }
     }
 
     /// Sets the locked file, unless the export has been closed.
     pub(super) fn install(&self, file: File) {
+        *self.mark.lock() = file.metadata().ok().map(|metadata| compute_api::changes::stamp(&metadata));
         let mut slot = self.lock_file();
         if !self.closed.is_triggered() {
             *slot = Some(file);
+            self.has_file.store(true, Ordering::Release);
         }
     }
 
     pub(super) fn has_file(&self) -> bool {
-        self.lock_file().is_some()
+        self.has_file.load(Ordering::Acquire)
     }
 
-    /// Starts to record which blocks the node writes.
-    pub(super) fn track_writes(&self) {
-        let _file = self.lock_file();
-        *self.lock_written_blocks() = Some(BTreeSet::new());
-    }
-
-    /// Writes the tracked blocks of each export to its copy, and stops tracking. The I/O of all exports waits meanwhile,
-    /// so the copies are of one instant. Returns whether each export was tracked.
-    pub(super) fn copy_writes(copies: &[(&Self, &File)]) -> io::Result<Vec<bool>> {
-        let files: Vec<_> = copies.iter().map(|(export, _)| export.lock_file()).collect();
-        let copy_blocks = |((export, copy), file): (&(&Self, &File), &MutexGuard<'_, Option<File>>)| {
-            let (Some(file), Some(blocks)) = (file.as_ref(), export.lock_written_blocks().take()) else {
-                return Ok(false);
-            };
-            let size_bytes = file.metadata()?.len();
-            copy.set_len(size_bytes)?;
-            for offset in blocks.iter().map(|block| block * TRACKED_BLOCK_BYTES) {
-                let mut data = vec![0; size_bytes.saturating_sub(offset).min(TRACKED_BLOCK_BYTES) as usize];
-                file.read_exact_at(&mut data, offset)?;
-                let hole = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
-                if data.iter().any(|byte| *byte != 0) || fallocate(copy, hole, offset, data.len() as u64).is_err() {
-                    copy.write_all_at(&data, offset)?;
-                }
-            }
-            Ok(true)
-        };
-        copies.iter().zip(&files).map(copy_blocks).collect()
+    /// Runs the I/O of a session on a blocking thread. Unlike the other methods, this does not block.
+    pub(super) async fn run_io<T: Send + 'static>(
+        self: &Arc<Self>,
+        io: impl FnOnce(&Self) -> io::Result<T> + Send + 'static,
+    ) -> io::Result<T> {
+        let guard = self.session_io.clone().lock_owned().await;
+        let export = self.clone();
+        super::blocking(move || {
+            let _guard = guard;
+            io(&export)
+        })
+        .await
     }
 
     /// Ends the current session, waits for its I/O, and unlocks the file.
@@ -107,6 +102,7 @@ impl Export {
         self.closed.trigger();
         self.start_session();
         if let Some(file) = self.lock_file().take() {
+            self.has_file.store(false, Ordering::Release);
             // A child process between `fork` and `exec` holds a copy of the descriptor, so closing may not unlock it.
             let _ = file.unlock();
         }
@@ -170,10 +166,8 @@ impl Export {
         if offset.saturating_add(length) > size_bytes {
             return Err(Errno::INVAL.into());
         }
-        if matches!(request.command, Command::Write | Command::Trim)
-            && let Some(blocks) = self.lock_written_blocks().as_mut()
-        {
-            blocks.extend(offset / TRACKED_BLOCK_BYTES..(offset + length).div_ceil(TRACKED_BLOCK_BYTES));
+        if !self.read_only && matches!(request.command, Command::Write | Command::Trim) {
+            self.trackers.lock().add(offset..offset + length);
         }
         let mut data = vec![0; request.reply_payload_length()];
         match request.command {
@@ -188,10 +182,6 @@ impl Export {
             Command::Flush | Command::Disconnect => {}
         }
         Ok(data)
-    }
-
-    fn lock_written_blocks(&self) -> MutexGuard<'_, Option<BTreeSet<u64>>> {
-        self.written_blocks.lock()
     }
 
     fn lock_file(&self) -> MutexGuard<'_, Option<File>> {

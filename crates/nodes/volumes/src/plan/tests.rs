@@ -101,6 +101,16 @@ fn interrupted_provisioning_is_completed_or_undone() {
 }
 
 #[test]
+fn a_missing_image_is_reported_and_never_created_again() {
+    let volumes = [volume("Delete", "Bound")];
+    assert!(steps(&[claim("a", "1Gi")], &volumes, None).is_empty());
+    assert_eq!(steps(&[bound_claim("2Gi")], &volumes, None), ["reportmissing"]);
+    let mut reported = bound_claim("1Gi");
+    reported["status"]["conditions"] = json!([{"type": VOLUME_MISSING, "status": "True"}]);
+    assert_eq!(steps(&[reported], &volumes, COMMITTED), ["reportfound"]);
+}
+
+#[test]
 fn expansion_stays_within_the_limit() {
     let expand = |size| steps(&[bound_claim(size)], &[volume("Delete", "Bound")], COMMITTED);
     assert!(expand("1Gi").is_empty());

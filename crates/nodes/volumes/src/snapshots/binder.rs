@@ -127,7 +127,7 @@ impl Binder {
 
     async fn create_content(&self, client: &Client, snapshot: &VolumeSnapshot, claim: &str) -> Result<(), BoxError> {
         // The informers lack the built-in class, and may lag behind the binding of the claim.
-        let classes = match client.list::<Class>("", &ListOptions::default()).await {
+        let classes = match client.list_without_managed_fields::<Class>("", &ListOptions::default()).await {
             Err(error) if error.is_not_found() => return self.fail(client, snapshot, VERSION_NOT_SERVED).await,
             classes => classes?,
         };

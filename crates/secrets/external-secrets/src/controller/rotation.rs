@@ -64,13 +64,19 @@ impl RotationReconciler {
         if self.0.has_own_operator(&client).await? {
             return Ok(());
         }
-        let externals = client.list::<ExternalSecret>("", &all).await?;
+        let externals = client.list_without_managed_fields::<ExternalSecret>("", &all).await?;
         if externals.is_empty() {
             return Ok(());
         }
-        let mut stores: Vec<Object> =
-            client.list::<SecretStore>("", &all).await?.into_iter().map(|store| store.0).collect();
-        stores.extend(client.list::<ClusterSecretStore>("", &all).await?.into_iter().map(|store| store.0));
+        let mut stores: Vec<Object> = client
+            .list_without_managed_fields::<SecretStore>("", &all)
+            .await?
+            .into_iter()
+            .map(|store| store.0)
+            .collect();
+        stores.extend(
+            client.list_without_managed_fields::<ClusterSecretStore>("", &all).await?.into_iter().map(|store| store.0),
+        );
         let mut directories = HashMap::new();
         for store in stores {
             if let Some(spec) = StoreSpec::parse(&store.spec).ok().filter(|spec| spec.vault.is_cluster_vault()) {

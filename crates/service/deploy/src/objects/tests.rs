@@ -8,7 +8,7 @@ fn settings(mut fields: Value) -> Settings {
 }
 
 fn run(fields: Value, current: &Objects) -> Result<Objects, Error> {
-    build(&settings(fields), Address::of(&cluster(), "shop").as_ref(), current, Timestamp::UNIX_EPOCH)
+    build(&settings(fields), &cluster(), current, Timestamp::UNIX_EPOCH)
 }
 
 fn first_run() -> Objects {

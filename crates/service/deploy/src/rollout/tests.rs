@@ -8,7 +8,8 @@ const NOW: &str = "2026-01-01T01:00:00Z";
 fn snapshot(cluster: &Cluster, status: Value, pods: Vec<Value>) -> Snapshot<'_> {
     let deployment = json!({"metadata": {"name": "shop", "generation": 2}, "spec": {"replicas": 1}, "status": status});
     let ingress = json!({"status": {"loadBalancer": {"ingress": [{"hostname": "shop-1.apps.test"}]}}});
-    Snapshot { cluster, deployment, pods, ingress, now: NOW.parse().unwrap() }
+    let now = NOW.parse().unwrap();
+    Snapshot { cluster, deployment, pods, ingress, certificate_events: Vec::new(), has_previous_release: true, now }
 }
 
 fn status(observed_generation: u32, replicas: u32) -> Value {
@@ -82,5 +83,66 @@ fn a_pod_that_no_node_can_run_fails_only_its_own_rollout() {
     for (name, phase) in [("large-1", Phase::Failed), ("large", Phase::Progressing)] {
         let pod = json!({"metadata": {"name": name, "creationTimestamp": LONG_AGO}});
         assert_eq!(snapshot(&cluster, status(2, 2), vec![pod]).assess().phase, phase, "{name}");
+    }
+}
+
+#[test]
+fn a_recent_certificate_failure_fails_the_url_and_warns_about_a_domain() {
+    let cluster = cluster();
+    let assess = |host: &str, time: &str| {
+        let mut snapshot = snapshot(&cluster, status(2, 1), Vec::new());
+        snapshot.ingress["spec"]["rules"] = json!([{"host": "shop-1.apps.test"}, {"host": "www.shop-1.apps.test"}]);
+        let message = format!("cannot obtain a certificate for {host}: the share is used up");
+        snapshot.certificate_events.push(json!({"message": message, "lastTimestamp": time}));
+        snapshot.assess()
+    };
+    let failed = assess("shop-1.apps.test", NOW);
+    assert!(failed.phase == Phase::Failed && failed.lacks_certificate && failed.message.ends_with("is used up"));
+    assert_eq!(assess("shop-1.apps.test", LONG_AGO).phase, Phase::Ready);
+    let warned = assess("www.shop-1.apps.test", NOW);
+    assert_eq!((warned.phase, warned.warnings.len()), (Phase::Ready, 1));
+}
+
+#[test]
+fn a_rollout_waits_for_its_certificate_and_its_short_name() {
+    let mut cluster = cluster();
+    let mut ordering = snapshot(&cluster, status(2, 1), Vec::new());
+    for (message, phase) in [
+        ("waiting for a certificate for shop-1.apps.test", Phase::Progressing),
+        ("cannot obtain a certificate for shop-1.apps.test: the CA is down", Phase::Failed),
+        ("shop-1.apps.test has a certificate", Phase::Ready),
+    ] {
+        ordering.certificate_events.insert(0, json!({"message": message, "lastTimestamp": NOW}));
+        assert_eq!(ordering.assess().phase, phase, "{message}");
+    }
+    for (annotation, value, phase) in [
+        ("none", "", Phase::Progressing),
+        (api::short_names::REFUSED_ANNOTATION, "short.apps.test=Taken", Phase::Failed),
+        (api::short_names::HOSTS_ANNOTATION, "short.apps.test", Phase::Ready),
+    ] {
+        cluster.metadata.annotations = Some([(annotation.to_owned(), value.to_owned())].into());
+        let mut snapshot = snapshot(&cluster, status(2, 1), Vec::new());
+        short_names::edit_ingress(&mut snapshot.ingress, &cluster, "short");
+        assert_ne!(snapshot.assess().phase, Phase::Ready, "the Ingress has no rule yet");
+        snapshot.ingress["spec"]["rules"] = json!([{"host": "short.apps.test"}]);
+        let rollout = snapshot.assess();
+        let url = (phase == Phase::Ready).then_some("https://short.apps.test:8443");
+        assert_eq!((rollout.phase, rollout.url.as_deref()), (phase, url), "{annotation}");
+    }
+}
+
+#[test]
+fn the_previous_release_serves_only_with_a_ready_pod_of_its_own() {
+    let cluster = cluster();
+    for (ready_replicas, is_new_pod_ready, expected) in [
+        (1, false, PreviousRelease::Serving),
+        (1, true, PreviousRelease::NotReady),
+        (0, false, PreviousRelease::NotReady),
+    ] {
+        let mut snapshot = snapshot(&cluster, status(2, 2), vec![pod(json!({"ready": is_new_pod_ready}))]);
+        snapshot.deployment["status"]["readyReplicas"] = ready_replicas.into();
+        assert_eq!(snapshot.assess().previous_release, Some(expected));
+        snapshot.has_previous_release = false;
+        assert_eq!(snapshot.assess().previous_release, None);
     }
 }

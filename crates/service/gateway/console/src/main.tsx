@@ -32,12 +32,11 @@ function showSignIn(options: Parameters<typeof createSignInPage>[0]): void {
   page = createSignInPage(options);
 }
 
-connection.onSessionEnded = () => {
+connection.onSessionEnded = (denial) => {
   if (session.signal.aborted) return;
-  showSignIn({
-    notice: account.value && "Your session has ended. Sign in again to continue.",
-    handle: account.value?.handle,
-  });
+  const handle = account.value?.handle;
+  if (denial) showSignIn({ error: new Error(denial), handle });
+  else showSignIn({ notice: account.value && "Your session has ended. Sign in again to continue.", handle });
 };
 
 if (callbackError) showSignIn({ error: callbackError });

@@ -6,9 +6,10 @@
 use super::{Call, datetime, kubeconfigs, omit_nulls};
 use crate::auth::Caller;
 use crate::cluster::{ClusterName, name_of};
+use crate::registry::tokens;
 use crate::sessions::Session;
 use crate::{ErrorKind, Result};
-use api::account::{AccountUsage, Denial, MemoryUsage, Resources};
+use api::account::{AccountUsage, Denial, MemoryUsage, Month, Resources};
 use atproto::Did;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -17,7 +18,7 @@ use serde_json::{Value, json};
 pub(crate) async fn get_session(Call { caller, .. }: Call) -> Result<Value> {
     let quota = caller.gateway.control_plane.usage(&caller.account).await?;
     let (limits, usage) = amounts(quota, caller.gateway.control_plane.memory(&caller.account).await?);
-    let is_operator = caller.session.is_some()
+    let is_operator = caller.session.as_ref().is_some_and(Session::is_sign_in)
         && caller.gateway.is_operator(&caller.account.did, caller.account.handle.as_ref()).await;
     let market = caller.gateway.describe_renting(&caller.account.did).await;
     let has_backups = caller.gateway.options.transfers.as_ref().is_some_and(|transfers| transfers.has_backups());
@@ -32,6 +33,23 @@ pub(crate) async fn get_session(Call { caller, .. }: Call) -> Result<Value> {
         "limits": limits,
         "usage": usage,
     })))
+}
+
+/// `getUsage`.
+pub(crate) async fn get_usage(Call { caller, input }: Call) -> Result<Value> {
+    #[derive(Deserialize)]
+    struct Query {
+        month: Option<Month>,
+    }
+    let current_month = Month::of(jiff::Timestamp::now());
+    let month = input.parse::<Query>()?.month.unwrap_or(current_month);
+    let control_plane = &caller.gateway.control_plane;
+    let usage = control_plane.monthly_usage(&caller.account, month).await?;
+    let mut output = json!({"month": month, "nodes": usage.nodes, "clusters": usage.clusters});
+    if month == current_month {
+        output["limits"] = json!(control_plane.monthly_limits(&caller.account).await?);
+    }
+    Ok(output)
 }
 
 /// Returns an account's limits and its usage.
@@ -54,11 +72,24 @@ pub(crate) async fn delete_session(Call { caller, .. }: Call) -> Result<Value> {
 }
 
 /// `deleteOtherSessions`: signs out the account's other browsers and CLIs, for example on a lost device.
-pub(crate) async fn delete_other_sessions(Call { caller, .. }: Call) -> Result<Value> {
+pub(crate) async fn delete_other_sessions(Call { caller, input }: Call) -> Result<Value> {
+    #[derive(Deserialize)]
+    #[serde(rename_all = "camelCase")]
+    struct Request {
+        #[serde(default)]
+        revoke_registry_tokens: bool,
+    }
+    let Request { revoke_registry_tokens } = input.parse()?;
     let _lock = caller.gateway.lock_account(&caller.account.did).await;
+    // The tokens are first, so that the count includes those that would end with their sessions.
+    let revoked_tokens = if revoke_registry_tokens { Some(tokens::revoke_others(&caller).await?) } else { None };
     let mut sessions = caller.gateway.sessions.list(&caller.account.did).await?;
     sessions.retain(|session| caller.session.as_ref().is_none_or(|own| own.id() != session.id()));
-    end_sessions(&caller, &sessions).await
+    let mut output = end_sessions(&caller, &sessions).await?;
+    if let Some(count) = revoked_tokens {
+        output["revokedRegistryTokens"] = count.into();
+    }
+    Ok(output)
 }
 
 /// Revokes the kubeconfigs that the sessions requested. Each session is deleted afterwards, so that the client can
@@ -71,6 +102,7 @@ async fn end_sessions(caller: &Caller, sessions: &[Session]) -> Result<Value> {
             revoked += kubeconfigs::revoke_all(caller, &cluster, Some(session)).await?;
         }
         revoked += gateway.control_plane.revoke_workspace_kubeconfigs(&caller.account, session.id()).await?;
+        revoked += gateway.revoke_shared_kubeconfigs(did, Some(session.id())).await?;
         gateway.sessions.delete(session).await?;
         gateway.finish_sign_out(did).await?;
     }

@@ -10,6 +10,7 @@ use crate::cluster::{ClusterName, Phase, check_not_draining, name_of, not_found}
 use crate::service::Gateway;
 use crate::{AccessRules, Error, Result};
 use api::Cluster;
+use atproto::Did;
 use controller_runtime::{DeleteOptions, Patch};
 use jiff::Timestamp;
 use serde::Deserialize;
@@ -113,15 +114,15 @@ pub(crate) async fn update(Call { caller, input }: Call) -> Result<Value> {
         spec: Map<String, Value>,
     }
     let Update { name, spec } = input.parse()?;
-    check_spec(&caller.gateway, &spec)?;
+    check_spec(&caller.gateway, &caller.account.did, &spec)?;
     check_not_draining(&caller.cluster(&name).await?)?;
     let cluster = patch_spec(&caller, &name, spec.into()).await?;
     Ok(json!({"phase": Phase::of(&cluster), "cluster": public_object(&caller, cluster)}))
 }
 
 /// Checks that an account may choose these settings.
-pub(crate) fn check_spec(gateway: &Gateway, spec: &Map<String, Value>) -> Result<()> {
-    check_settings(&gateway.check_renting_settings(spec.clone())?, &gateway.policy.rules())
+pub(crate) fn check_spec(gateway: &Gateway, owner: &Did, spec: &Map<String, Value>) -> Result<()> {
+    check_settings(&gateway.check_renting_settings(owner, spec.clone())?, &gateway.policy.rules())
 }
 
 /// Allows only known settings, because a privileged client writes the patch. The API server checks the minimums.
@@ -139,7 +140,8 @@ fn check_settings(spec: &Map<String, Value>, rules: &AccessRules) -> Result<()> 
                 | ("sleep", "afterSeconds")
                 | ("storage", "limitMiB") => i32::MAX.cast_unsigned(),
                 // These are not numbers. The API server checks their types and sizes.
-                ("sleep", "mode" | "discardEmptyDirs" | "exemptPaths" | "exemptUserAgents") => continue,
+                ("sleep", "mode" | "discardEmptyDirs" | "exemptPaths" | "exemptUserAgents")
+                | ("sleep", "wakeOnWrites" | "wakeSchedule") => continue,
                 _ => return Err(Error::invalid(format!("spec.{section}.{field} is not a setting"))),
             };
             if !value.is_null() && value.as_u64().is_none_or(|value| value > maximum.into()) {

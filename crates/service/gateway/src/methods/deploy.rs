@@ -1,12 +1,15 @@
 //! The methods that deploy an image, and report its rollout.
 
 use super::Call;
+use super::apps::Target;
 use crate::auth::Caller;
-use crate::cluster::ClusterName;
-use crate::registry::pinning;
+use crate::cluster::{ClusterName, check_ready};
+use crate::permissions::Action;
+use crate::registry::{defaults, pinning};
+use crate::transfers::transfers;
 use crate::{Error, ErrorKind, Result};
 use api::Cluster;
-use deploy::{Rollout, Settings};
+use deploy::{ClusterSettings, Deployed, Rollout, Settings};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -14,51 +17,147 @@ use serde_json::{Value, json};
 pub(crate) async fn deploy_image(Call { caller, input }: Call) -> Result<Value> {
     #[derive(Deserialize)]
     #[serde(rename_all = "camelCase")]
-    struct Target {
+    struct Request {
         cluster: Option<ClusterName>,
         #[serde(default)]
         dry_run: bool,
     }
-    let (Target { cluster, dry_run }, mut settings): (_, Settings) = (input.parse()?, input.parse()?);
+    let Request { cluster, dry_run } = input.parse()?;
+    let cluster_settings: ClusterSettings = input.parse()?;
+    let mut settings: Settings = input.parse()?;
     if settings.name.is_empty() {
         settings.name = deploy::default_name(&settings.image).unwrap_or_default();
     }
+    settings.normalize_domains();
     settings.validate()?;
-    match pinning::pin(&caller, &settings.image).await {
-        // A client makes a dry run before it pushes the image.
-        Err(error) if dry_run && error.kind == ErrorKind::InvalidRequest => {}
-        image => settings.image = image?,
+    let cluster_name = cluster.map_or_else(|| settings.name.clone(), |name| name.to_string());
+    let existing = caller.find_cluster(&cluster_name).await?;
+    cluster_settings.validate(&cluster_name, existing.as_ref())?;
+    if caller.permissions().is_some() {
+        check_short_name_of_token(&settings, &cluster_name, existing.as_ref())?;
     }
-    let cluster_name = cluster.as_deref().unwrap_or(&settings.name);
-    let is_missing = caller.workspace().get::<Cluster>("", cluster_name).await?.is_none();
-    if is_missing {
-        // Settings that a first run cannot use must not leave an empty cluster.
-        let preview = deploy::preview_in_new_cluster(cluster_name, &settings)?;
-        if dry_run {
-            return Ok(json!(preview));
-        }
-        create_cluster(&caller, cluster_name).await?;
-    }
-    let cluster = caller.ready_cluster(cluster_name).await?;
-    let mut deployed = deploy::deploy(&caller.client_of(&cluster), &cluster, &settings, dry_run).await?;
-    deployed.cluster_created = is_missing;
+    let warning = resolve_image(&caller, &mut settings, dry_run).await?;
+    let run = Run { caller: &caller, cluster_name: &cluster_name, cluster_settings, settings, dry_run };
+    let mut deployed = if existing.is_some() { run.update().await? } else { run.create().await? };
+    deployed.warnings.extend(warning);
     Ok(json!(deployed))
 }
 
-async fn create_cluster(caller: &Caller, name: &str) -> Result<()> {
-    match caller.workspace().create(&deploy::new_cluster(name)).await {
-        Err(error) if !error.is_already_exists() => Err(error.into()),
-        _ => Ok(()),
+/// A token must not take a name that the account's owner may want for another cluster.
+fn check_short_name_of_token(settings: &Settings, cluster_name: &str, existing: Option<&Cluster>) -> Result<()> {
+    let Some(label) = settings.short_name.as_deref().filter(|label| !label.is_empty()) else { return Ok(()) };
+    let mut held = existing.into_iter().flat_map(Cluster::short_hosts);
+    let is_derived = label == cluster_name || label.ends_with(&format!("-{cluster_name}"));
+    if is_derived || held.any(|host| host.split('.').next() == Some(label)) {
+        return Ok(());
+    }
+    Err(ErrorKind::Forbidden.with(format!(
+        "this token can take only the short name {cluster_name}, or one that ends in -{cluster_name}; set any other \
+         with a login"
+    )))
+}
+
+/// Pins an image of the caller's registry, and reads its declarations. Returns a warning about its name.
+async fn resolve_image(caller: &Caller, settings: &mut Settings, dry_run: bool) -> Result<Option<String>> {
+    let pinned = match pinning::pin(caller, &settings.image).await {
+        // A client makes a dry run before it pushes the image.
+        Err(error) if dry_run && error.kind == ErrorKind::InvalidRequest => return Ok(None),
+        pinned => pinned?,
+    };
+    settings.image = pinned.reference;
+    if let Some(digest) = pinned.digest
+        && let Some(defaults) = defaults::read(caller, digest, settings.architecture.unwrap_or_default()).await?
+    {
+        settings.image_defaults = Some(defaults);
+    }
+    Ok(pinned.warning)
+}
+
+/// A call of `deployImage` with valid settings.
+struct Run<'a> {
+    caller: &'a Caller,
+    cluster_name: &'a str,
+    cluster_settings: ClusterSettings,
+    settings: Settings,
+    dry_run: bool,
+}
+
+impl Run<'_> {
+    async fn update(&self) -> Result<Deployed> {
+        let Self { caller, cluster_settings, .. } = self;
+        let cluster = caller.ready_cluster(self.cluster_name).await?;
+        if let Some(permissions) = caller.permissions()
+            && cluster_settings.shortens_lifetime(&cluster)
+        {
+            permissions.check_action(Action::Delete)?;
+        }
+        if let Some(member) = &caller.member
+            && cluster_settings.shortens_lifetime(&cluster)
+        {
+            member.check_cluster(self.cluster_name, Some(&cluster), api::account::MemberRole::Admin)?;
+        }
+        let mut deployed = self.write(&cluster).await?;
+        if !self.dry_run {
+            deployed.expires_at = cluster_settings.apply(&caller.workspace(), cluster, false).await?.expires_at();
+        }
+        Ok(deployed)
+    }
+
+    async fn create(&self) -> Result<Deployed> {
+        let Self { caller, cluster_name, settings, .. } = self;
+        let source = self.fork_source().await?;
+        // Settings that a first run cannot use must not leave a cluster.
+        let preview = match &source {
+            Some(source) => deploy::preview_in_fork(&caller.client_of(source), cluster_name, settings).await?,
+            None => deploy::preview_in_new_cluster(cluster_name, settings)?,
+        };
+        if self.dry_run {
+            return Ok(preview);
+        }
+        let created = match &source {
+            Some(source) => match self.cluster_settings.expiry(jiff::Timestamp::now()) {
+                Some(time) => transfers(&caller.gateway)?.fork_with_expiry(source, cluster_name, time).await?,
+                None => transfers(&caller.gateway)?.fork(source, cluster_name, false).await?,
+            },
+            None => match caller.workspace().create(&self.cluster_settings.new_cluster(cluster_name)).await {
+                // A concurrent call has created it.
+                Err(error) if error.is_already_exists() => {
+                    self.cluster_settings.validate(cluster_name, Some(&caller.cluster(cluster_name).await?))?;
+                    return self.update().await;
+                }
+                created => created?,
+            },
+        };
+        self.cluster_settings.apply(&caller.workspace(), created, true).await?;
+        let cluster = caller.ready_cluster(cluster_name).await?;
+        let written = self.write(&cluster).await;
+        let mut deployed = written
+            .map_err(|error| error.kind.with(format!("{}. The new cluster {cluster_name} remains", error.message)))?;
+        deployed.cluster_created = true;
+        Ok(deployed)
+    }
+
+    async fn write(&self, cluster: &Cluster) -> Result<Deployed> {
+        let client = self.caller.client_of(cluster);
+        if !self.dry_run {
+            let is_limited =
+                |member: &crate::members::Member| member.check_account(api::account::MemberRole::Edit).is_err();
+            let may_move = self.caller.permissions().is_none() && !self.caller.member.as_ref().is_some_and(is_limited);
+            deploy::claim_short_name(&self.caller.workspace(), &client, cluster, &self.settings, may_move).await?;
+        }
+        Ok(deploy::deploy(&client, cluster, &self.settings, self.dry_run).await?)
+    }
+
+    async fn fork_source(&self) -> Result<Option<Cluster>> {
+        let Some(name) = self.cluster_settings.fork_of.clone() else { return Ok(None) };
+        let source = self.caller.fork_source(&ClusterName::try_from(name).map_err(Error::invalid)?).await?;
+        check_ready(&source)?;
+        Ok(Some(source))
     }
 }
 
 /// `getRollout`.
 pub(crate) async fn get_rollout(Call { caller, input }: Call) -> Result<Value> {
-    #[derive(Deserialize)]
-    struct Target {
-        cluster: ClusterName,
-        name: String,
-    }
     let Target { cluster, name } = input.parse()?;
     let cluster = caller.ready_cluster(&cluster).await?;
     Ok(json!(Rollout::read(&caller.client_of(&cluster), &cluster, &name).await?))
@@ -69,7 +168,7 @@ impl From<deploy::Error> for Error {
         match error {
             deploy::Error::Client(error) => error.into(),
             deploy::Error::Conflict(_) => ErrorKind::Conflict.with(error),
-            deploy::Error::NotFound(_) => ErrorKind::NotFound.with(error),
+            deploy::Error::NotFound(_) | deploy::Error::NoApp(_) => ErrorKind::NotFound.with(error),
             _ => Self::invalid(error),
         }
     }

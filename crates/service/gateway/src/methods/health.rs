@@ -3,8 +3,9 @@
 use super::{Call, elements};
 use crate::Result;
 use crate::auth::Caller;
-use crate::cluster::{Phase, name_of};
+use crate::cluster::{check_ready, name_of};
 use api::Cluster;
+use api::account::{LimitState, LimitStatus, MonthlyResource};
 use api::market::{NodeSource, Rental};
 use api::sleep::SleepPhase;
 use controller_runtime::ClientError;
@@ -76,22 +77,35 @@ pub(crate) async fn list(Call { caller, .. }: Call) -> Result<Value> {
     {
         default_source_without_sign_in = Some(renting.default_source());
     }
+    let limits = caller.gateway.control_plane.monthly_limits(&caller.account).await?;
+    let traffic = limits
+        .iter()
+        .find(|limit| limit.resource == MonthlyResource::TrafficBytes && limit.state == LimitState::Exhausted);
     let caller = &caller;
     let describe = |cluster: Cluster| async move {
         let needs_sign_in = default_source_without_sign_in
             .is_some_and(|default| cluster.spec.nodes.provider.unwrap_or(default) != NodeSource::Local);
-        json!({"name": name_of(&cluster), "problems": find_problems(caller, &cluster, needs_sign_in).await})
+        json!({"name": name_of(&cluster), "problems": find_problems(caller, &cluster, needs_sign_in, traffic).await})
     };
     let clusters: Vec<Value> =
         stream::iter(caller.clusters().await?).map(describe).buffered(CONCURRENT_CLUSTERS).collect().await;
     Ok(json!({"clusters": clusters}))
 }
 
-async fn find_problems(caller: &Caller, cluster: &Cluster, needs_sign_in: bool) -> Vec<Problem> {
-    if Phase::of(cluster) != Phase::Ready {
+/// `traffic` is the account's monthly limit on traffic, if it is exhausted.
+async fn find_problems(
+    caller: &Caller,
+    cluster: &Cluster,
+    needs_sign_in: bool,
+    traffic: Option<&LimitStatus>,
+) -> Vec<Problem> {
+    if check_ready(cluster).is_err() {
         return Vec::new();
     }
     let mut problems = cluster_problems(cluster, needs_sign_in, Timestamp::now());
+    if let Some(limit) = traffic {
+        problems.push(Problem::new("TrafficLimit", &limit.message));
+    }
     // Without nodes there are no containers, so an idle cluster costs no further read.
     if cluster.status.nodes > Some(0) {
         let unreadable = |cause: String| Problem::new("Unreadable", format!("cannot read the Pods: {cause}"));
@@ -106,10 +120,10 @@ async fn find_problems(caller: &Caller, cluster: &Cluster, needs_sign_in: bool) 
 }
 
 async fn read_pod_problems(caller: &Caller, cluster: &Cluster) -> Result<PodProblems, ClientError> {
-    let client = caller.client_of(cluster);
     let path = format!("/api/v1/pods?limit={PODS_PER_PAGE}&fieldSelector={}", controller_runtime::encode(POD_SELECTOR));
     let (mut problems, mut page_path) = (PodProblems::default(), path.clone());
     for _ in 0..MAX_PAGES {
+        let client = caller.client_of(cluster);
         let page: Value = client.get_json(&page_path).await?;
         elements(&page["items"]).iter().for_each(|pod| problems.add(pod));
         let Some(token) = page["metadata"]["continue"].as_str().filter(|token| !token.is_empty()) else { break };

@@ -6,10 +6,12 @@
 use super::{Call, datetime, omit_nulls};
 use crate::auth::Caller;
 use crate::cluster::{ClusterName, check_ready};
+use crate::members::{Member, holder_of, issuer_prefix};
 use crate::sessions::Session;
 use crate::{Error, ErrorKind, Result};
 use api::Cluster;
-use api::account::CertificateRecord;
+use api::account::{CertificateRecord, MemberRole};
+use atproto::Secret;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use std::time::Duration;
@@ -17,6 +19,10 @@ use std::time::Duration;
 const MIN_TTL_SECS: i64 = 60;
 const MAX_TTL_SECS: i64 = 86_400;
 const DEFAULT_TTL: Duration = Duration::from_secs(28_800);
+/// The valid kubeconfigs of one member for one cluster.
+const MAX_PER_MEMBER: usize = 32;
+/// Leaves some of a cluster's 500 records for its owner.
+const MAX_OF_ALL_MEMBERS: usize = 400;
 /// RFC 5280 limits a serial number to 20 bytes.
 const MAX_SERIAL_DIGITS: usize = 40;
 
@@ -57,12 +63,54 @@ pub(crate) async fn issue(Call { caller, input }: Call) -> Result<Value> {
     let cluster = caller.cluster(name).await?;
     check_ready(&cluster)?;
     let issued_by = caller.session.as_ref().map_or("", Session::id);
-    let (kubeconfig, CertificateRecord { serial, not_after, .. }) =
-        gateway.control_plane.issue_kubeconfig(&caller.account, &cluster, lifetime, issued_by).await?;
-    tracing::info!(did = %caller.account.did, cluster = name, %serial, "issued a kubeconfig");
+    let (kubeconfig, CertificateRecord { serial, not_after, .. }) = match &caller.member {
+        Some(member) => issue_for_member(&caller, member, &cluster, lifetime, issued_by).await?,
+        None => gateway.control_plane.issue_kubeconfig(&caller.account, &cluster, lifetime, issued_by).await?,
+    };
+    tracing::info!(did = %caller.user(), cluster = name, %serial, "issued a kubeconfig");
     Ok(
         json!({"kubeconfig": kubeconfig, "instance": cluster.metadata.uid, "serial": serial, "notAfter": datetime(not_after)}),
     )
+}
+
+async fn issue_for_member(
+    caller: &Caller,
+    member: &Member,
+    cluster: &Cluster,
+    lifetime: Option<Duration>,
+    session_id: &str,
+) -> Result<(Secret, CertificateRecord)> {
+    let lifetime = lifetime.ok_or_else(|| {
+        ErrorKind::Forbidden.with("a member's kubeconfig must expire; use `cluster kubeconfig --exec`, which renews it")
+    })?;
+    let did = caller.user();
+    let mut held = caller.gateway.control_plane.certificates(cluster).await?;
+    held.retain(|record| record.revoked_at.is_none() && holder_of(record).is_some());
+    if held.len() >= MAX_OF_ALL_MEMBERS {
+        let message =
+            format!("a cluster's members can have {MAX_OF_ALL_MEMBERS} kubeconfigs together; revoke one first");
+        return Err(ErrorKind::Forbidden.with(message));
+    }
+    held.retain(|record| holder_of(record) == Some(did.as_str()));
+    if held.len() >= MAX_PER_MEMBER {
+        let message = format!("a member can have {MAX_PER_MEMBER} kubeconfigs for a cluster; revoke one first");
+        return Err(ErrorKind::Forbidden.with(message));
+    }
+    let issued_by = issuer_prefix(did) + session_id;
+    member.access.issue_kubeconfig(cluster, did, member.role_in(cluster), lifetime, &issued_by).await
+}
+
+/// Lists the certificates that the caller may see and revoke. A member who is not an administrator has only their own.
+async fn visible_certificates(caller: &Caller, cluster: &Cluster) -> Result<Vec<CertificateRecord>> {
+    let mut records = caller.gateway.control_plane.certificates(cluster).await?;
+    if !is_administrator(caller, cluster) {
+        records.retain(|record| holder_of(record) == Some(caller.user().as_str()));
+    }
+    Ok(records)
+}
+
+fn is_administrator(caller: &Caller, cluster: &Cluster) -> bool {
+    caller.member.as_ref().is_none_or(|member| member.role_in(cluster) == MemberRole::Admin)
 }
 
 /// `getWorkspaceKubeconfig`: issues a kubeconfig for the caller's workspace and those below it. It always expires,
@@ -102,12 +150,13 @@ pub(super) async fn revoke_all(caller: &Caller, cluster: &Cluster, issuer: Optio
 /// `listKubeconfigs`.
 pub(crate) async fn list(Call { caller, input }: Call) -> Result<Value> {
     let cluster = caller.cluster(&input.cluster_name()?).await?;
-    let certificates = caller.gateway.control_plane.certificates(&cluster).await?;
+    let certificates = visible_certificates(&caller, &cluster).await?;
     let kubeconfigs = certificates.iter().map(|certificate| {
         omit_nulls(json!({
             "serial": certificate.serial,
             "notAfter": datetime(certificate.not_after),
             "createdAt": datetime(certificate.created_at),
+            "member": holder_of(certificate),
             "noExpiry": certificate.no_expiry,
             "revoked": certificate.revoked_at.is_some(),
             "revokedAt": certificate.revoked_at.map(datetime),
@@ -129,7 +178,10 @@ pub(crate) async fn revoke(Call { caller, input }: Call) -> Result<Value> {
     if !(1..=MAX_SERIAL_DIGITS).contains(&serial.len()) || !serial.bytes().all(|byte| byte.is_ascii_hexdigit()) {
         return Err(Error::invalid(format!("serial must have 1 to {MAX_SERIAL_DIGITS} hexadecimal digits")));
     }
-    if !caller.gateway.control_plane.revoke_certificate(&caller.cluster(&name).await?, &serial).await? {
+    let cluster = caller.cluster(&name).await?;
+    let may_revoke = is_administrator(&caller, &cluster)
+        || visible_certificates(&caller, &cluster).await?.iter().any(|record| record.serial == serial);
+    if !may_revoke || !caller.gateway.control_plane.revoke_certificate(&cluster, &serial).await? {
         return Err(ErrorKind::KubeconfigNotFound.with(format!("the cluster has no kubeconfig with serial {serial}")));
     }
     tracing::info!(did = %caller.account.did, cluster = &*name, %serial, "revoked a kubeconfig");

@@ -5,7 +5,7 @@ use crate::auth::Caller;
 use crate::cluster::ClusterName;
 use crate::kubernetes::{check_status, read_json};
 use crate::{Error, ErrorKind, Result, manifest};
-use controller_runtime::{Client, encode};
+use controller_runtime::{Client, Reservation, encode};
 use http::{Method, StatusCode};
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -35,19 +35,21 @@ struct ApplyRequest {
 }
 
 impl ApplyRequest {
-    async fn take_objects(&mut self) -> Result<Vec<Value>> {
+    /// The objects are charged until the reservation is dropped.
+    async fn take_objects(&mut self, caller: &Caller) -> Result<(Vec<Value>, Reservation)> {
         let text = match self.manifest.take() {
             Value::String(text) => text,
             object => object.to_string(),
         };
-        runtime::spawn_blocking(move || manifest::parse(&text)).await.map_err(Error::internal)?
+        manifest::parse(&text, &caller.budget).await
     }
 }
 
 /// `kubectlApplyServerSide`.
 pub(crate) async fn apply_one(Call { caller, input }: Call) -> Result<Value> {
     let mut request: ApplyRequest = input.parse()?;
-    let [mut object] = <[Value; 1]>::try_from(request.take_objects().await?)
+    let (objects, _reservation) = request.take_objects(&caller).await?;
+    let [mut object] = <[Value; 1]>::try_from(objects)
         .map_err(|_| Error::invalid("the manifest must contain one object; use applyManifests for several"))?;
     for (field, requested) in [("name", &request.name), ("namespace", &request.namespace)] {
         if let Some(requested) = non_empty(requested)
@@ -70,13 +72,13 @@ pub(crate) async fn apply_one(Call { caller, input }: Call) -> Result<Value> {
 /// `applyManifests`.
 pub(crate) async fn apply_all(Call { caller, input }: Call) -> Result<Value> {
     let mut request: ApplyRequest = input.parse()?;
-    let objects = request.take_objects().await?;
-    let client = caller.owner_client(&request.cluster).await?;
+    let (objects, _reservation) = request.take_objects(&caller).await?;
+    let cluster = caller.ready_cluster(&request.cluster).await?;
     let started = Instant::now();
     let (mut results, mut discovery_deadline) = (Vec::new(), started);
     for mut object in objects {
         let applied = if started.elapsed() < APPLY_TIMEOUT {
-            apply(&client, &request, &mut object, discovery_deadline).await
+            apply(&caller.client_of(&cluster), &request, &mut object, discovery_deadline).await
         } else {
             Err(ErrorKind::ClusterUnavailable.with("skipped because the earlier objects took too long"))
         };
@@ -101,7 +103,8 @@ pub(crate) async fn apply_all(Call { caller, input }: Call) -> Result<Value> {
 pub(crate) async fn update(Call { caller, input }: Call) -> Result<Value> {
     let mut request: ApplyRequest = input.parse()?;
     let client = caller.owner_client(&request.cluster).await?;
-    let [mut object] = <[Value; 1]>::try_from(request.take_objects().await?)
+    let (objects, _reservation) = request.take_objects(&caller).await?;
+    let [mut object] = <[Value; 1]>::try_from(objects)
         .map_err(|_| Error::invalid("the manifest must contain one object; use applyManifests for several"))?;
     if object["metadata"]["resourceVersion"].as_str().is_none_or(str::is_empty) {
         return Err(Error::invalid(

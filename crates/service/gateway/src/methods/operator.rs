@@ -9,8 +9,10 @@ use crate::cluster::name_of;
 use crate::service::Gateway;
 use crate::{Error, ErrorKind, Result};
 use api::account::{
-    self, AccountUsage, DENIED_ANNOTATION, Denial, MemoryUsage, SUSPENDED_AT_ANNOTATION, workspace_name, workspace_path,
+    self, AccountUsage, DENIED_ANNOTATION, Denial, MemoryUsage, SUSPENDED_AT_ANNOTATION, SUSPENSION_REASON_ANNOTATION,
+    workspace_name, workspace_path,
 };
+use api::site::Address;
 use api::{Cluster, Workspace};
 use atproto::Did;
 use controller_runtime::{ApiKind, Client, ListOptions, Patch};
@@ -65,8 +67,12 @@ pub(crate) async fn list_accounts(Call { caller, input }: Call) -> Result<Value>
         workspace.spec.cluster.as_ref()?;
         Some((format!("{} {}", workspace.handle().unwrap_or_default(), workspace.did()?), workspace))
     };
-    let matching: BTreeMap<String, Workspace> =
-        workspaces.into_iter().filter_map(with_key).filter(|(key, _)| key.to_lowercase().contains(&search)).collect();
+    let site_owners = site_owners(&root, &search).await?;
+    let is_match = |(key, workspace): &(String, Workspace)| {
+        key.to_lowercase().contains(&search)
+            || workspace.spec.cluster.as_ref().is_some_and(|id| site_owners.contains(id))
+    };
+    let matching: BTreeMap<String, Workspace> = workspaces.into_iter().filter_map(with_key).filter(is_match).collect();
     let mut remaining = matching.range(cursor..);
     let mut accounts = Vec::new();
     for (_, workspace) in remaining.by_ref().take(limit) {
@@ -78,6 +84,18 @@ pub(crate) async fn list_accounts(Call { caller, input }: Call) -> Result<Value>
     }
     let cursor = remaining.next().map(|(key, _)| key);
     Ok(omit_nulls(json!({"accounts": accounts, "total": matching.len(), "cursor": cursor})))
+}
+
+/// Returns the IDs of the accounts whose clusters serve `search`, if that is a URL, a host name or a port.
+async fn site_owners(root: &Client, search: &str) -> Result<Vec<String>> {
+    let Ok(address) = search.parse::<Address>() else { return Ok(Vec::new()) };
+    // A single word is the start of a handle, for which the clusters need not be listed.
+    if address.host() == Some(search) && !search.contains('.') {
+        return Ok(Vec::new());
+    }
+    let clusters: Vec<Cluster> = root.cluster("*").list("", &ListOptions::default()).await?;
+    let names = address.owners(&clusters).into_iter().filter_map(|cluster| cluster.status.logical_cluster.as_deref());
+    Ok(names.filter_map(account::account_of).map(str::to_owned).collect())
 }
 
 /// `getAccount`.
@@ -95,6 +113,7 @@ pub(crate) async fn get_account(Call { caller, input }: Call) -> Result<Value> {
 struct Update {
     subject: Did,
     suspended: Option<bool>,
+    reason: Option<String>,
     #[serde(default)]
     limits: BTreeMap<String, Value>,
     #[serde(default)]
@@ -140,26 +159,38 @@ fn annotation_patch(update: &Update, denial: Option<Denial>, now: Timestamp) -> 
         }
         annotations.insert(annotation_of(limit)?, Value::Null);
     }
+    if let Some(reason) = &update.reason {
+        if update.suspended != Some(true) {
+            return Err(Error::invalid("reason applies only if suspended is true"));
+        }
+        api::takedown::check_reason(reason).map_err(|detail| Error::invalid(format!("reason {detail}")))?;
+    }
     match (update.suspended, denial) {
         (Some(true), None | Some(Denial::User)) => {
             annotations.insert(DENIED_ANNOTATION.to_owned(), Denial::Operator.as_str().into());
             annotations.insert(SUSPENDED_AT_ANNOTATION.to_owned(), now.to_string().into());
+            annotations.insert(SUSPENSION_REASON_ANNOTATION.to_owned(), json!(update.reason));
+        }
+        (Some(true), Some(Denial::Operator)) if update.reason.is_some() => {
+            annotations.insert(SUSPENSION_REASON_ANNOTATION.to_owned(), json!(update.reason));
         }
         // A denial for another reason is not a suspension, and stays.
         (Some(false), Some(Denial::Operator)) => {
             annotations.insert(DENIED_ANNOTATION.to_owned(), Value::Null);
+            annotations.insert(SUSPENSION_REASON_ANNOTATION.to_owned(), Value::Null);
         }
         _ => {}
     }
     Ok(annotations)
 }
 
-fn root_client(gateway: &Gateway) -> Result<Client> {
+#[expect(clippy::disallowed_methods, reason = "the operator has no budget")]
+pub(super) fn root_client(gateway: &Gateway) -> Result<Client> {
     let client = gateway.control_plane.root_client();
     client.ok_or_else(|| ErrorKind::MethodNotImplemented.with("this gateway has no methods for operators"))
 }
 
-async fn find_workspace(root: &Client, did: &Did) -> Result<Workspace> {
+pub(super) async fn find_workspace(root: &Client, did: &Did) -> Result<Workspace> {
     let workspace = root.get("", &workspace_name(did.as_str())).await?;
     workspace.ok_or_else(|| ErrorKind::NotFound.with(format!("{did} has no account on this gateway")))
 }
@@ -182,6 +213,7 @@ async fn describe(root: &Client, workspace: &Workspace) -> Result<Value> {
         "did": workspace.did(),
         "handle": workspace.handle(),
         "state": account_state(workspace),
+        "suspensionReason": workspace.suspension_reason(),
         "createdAt": metadata.creation_timestamp.as_ref().map(|time| datetime(time.0)),
         "limits": limits,
         "usage": usage,
@@ -193,7 +225,15 @@ async fn describe_with_clusters(root: &Client, workspace: &Workspace) -> Result<
     let mut account = describe(root, workspace).await?;
     let path = workspace_path(workspace.metadata.name.as_deref().unwrap_or_default());
     let clusters: Vec<Cluster> = root.cluster(path).list("", &ListOptions::default()).await?;
-    let summarize = |cluster: &Cluster| json!({"name": name_of(cluster), "phase": cluster.display_phase(), "nodes": cluster.status.nodes.unwrap_or(0)});
+    let summarize = |cluster: &Cluster| {
+        let hosts = cluster.subdomain().into_iter().chain(cluster.own_hosts());
+        json!({
+            "name": name_of(cluster),
+            "phase": cluster.display_phase(),
+            "nodes": cluster.status.nodes.unwrap_or(0),
+            "hosts": hosts.collect::<Vec<_>>(),
+        })
+    };
     account["clusters"] = clusters.iter().map(summarize).collect();
     Ok(account)
 }

@@ -5,20 +5,45 @@ use super::{images, registry_hosts};
 use crate::auth::Caller;
 use crate::{Error, Result};
 use image_registry::{Image, Registry, Selector, parse_name};
+use oci::Digest;
 
-/// Returns the reference with which a Deployment gets the image that `name` means now.
-pub(crate) async fn pin(caller: &Caller, name: &str) -> Result<String> {
+/// An image as a Deployment refers to it.
+pub(crate) struct Pinned {
+    /// The reference with which a Deployment gets the image that the name means now.
+    pub(crate) reference: String,
+    /// Set if the image is in the caller's registry.
+    pub(crate) digest: Option<Digest>,
+    pub(crate) warning: Option<String>,
+}
+
+pub(crate) async fn pin(caller: &Caller, name: &str) -> Result<Pinned> {
     if caller.gateway.options.registries.is_none() {
-        return Ok(name.to_owned());
+        return Ok(Pinned { reference: name.to_owned(), digest: None, warning: None });
     }
     let images = images::with_index(caller.registry().await?, Registry::images).await?;
-    let pinned = find(name, &registry_hosts(&caller.gateway.options.public_url), &images)?;
-    Ok(pinned.unwrap_or_else(|| name.to_owned()))
+    let hosts = registry_hosts(&caller.gateway.options.public_url);
+    let reference = find(name, &hosts, &images)?.unwrap_or_else(|| name.to_owned());
+    let own = without_host(&reference, &hosts).and_then(|name| name.split_once('@'));
+    let digest = own.and_then(|(_, digest)| Digest::try_from(digest.to_owned()).ok());
+    let warning = own.and_then(|(tagged, digest)| warn_about_moved_tag(tagged, digest, &images));
+    Ok(Pinned { reference, digest, warning })
+}
+
+fn without_host<'a>(name: &'a str, hosts: &[String]) -> Option<&'a str> {
+    hosts.iter().find_map(|host| name.strip_prefix(host)?.strip_prefix('/'))
+}
+
+/// In `REPOSITORY:TAG@DIGEST`, the tag has no effect.
+fn warn_about_moved_tag(tagged: &str, digest: &str, images: &[Image]) -> Option<String> {
+    let (repository, Some(Selector::Tag(tag))) = parse_name(tagged).ok()? else { return None };
+    let image = images.iter().find(|image| image.repository == repository && image.tags.contains(&tag))?;
+    (image.digest.as_str() != digest)
+        .then(|| format!("the digest selects another image than {tagged}; remove `@{digest}` to deploy that tag"))
 }
 
 /// Returns `None` if the name needs no change.
 fn find(name: &str, hosts: &[String], images: &[Image]) -> Result<Option<String>> {
-    let without_host = hosts.iter().find_map(|host| name.strip_prefix(host)?.strip_prefix('/'));
+    let without_host = without_host(name, hosts);
     let Ok((repository, selector)) = parse_name(without_host.unwrap_or(name)) else { return Ok(None) };
     let candidates: Vec<&Image> = images.iter().filter(|image| image.repository == repository).collect();
     if without_host.is_none() && candidates.is_empty() {
@@ -57,6 +82,8 @@ mod tests {
         for unchanged in ["nginx:1", "docker.io/web:1", "k8s.test.example/web:1", &pinned] {
             assert_eq!(find(unchanged).unwrap(), None, "{unchanged}");
         }
+        assert_eq!(warn_about_moved_tag("web:1", &digest, &images), None);
+        assert!(warn_about_moved_tag("web:1", "sha256:b", &images).unwrap().contains("another image than web:1"));
         for missing in ["web", "web:2", "k8s.test/api:1"] {
             assert!(find(missing).unwrap_err().to_string().contains("your registry has no image"), "{missing}");
         }

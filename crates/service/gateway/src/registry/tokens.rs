@@ -1,8 +1,10 @@
 //! The methods that create, list and revoke registry tokens.
 
-use crate::methods::{Call, datetime};
+use crate::auth::Caller;
+use crate::members::rights::{self, Reach};
+use crate::methods::{Call, datetime, omit_nulls};
 use crate::sessions::Session;
-use crate::sessions::registry_tokens::Scope;
+use crate::sessions::registry_tokens::{Scope, SharedRegistry};
 use crate::{Error, ErrorKind, Result};
 use jiff::{SignedDuration, Timestamp};
 use serde::Deserialize;
@@ -30,21 +32,9 @@ pub(crate) async fn create(Call { caller, input }: Call) -> Result<Value> {
         ends_with_session: bool,
     }
     let Request { name, pull_only, ttl_seconds, ends_with_session } = input.parse()?;
-    if !(1..=MAX_NAME_BYTES).contains(&name.len()) || name.contains(char::is_control) {
-        return Err(Error::invalid(format!("name must have 1 to {MAX_NAME_BYTES} bytes and no control characters")));
-    }
-    let (max_ttl_seconds, explanation) = match caller.session {
-        Some(_) => (MAX_TTL_SECS, "366 days"),
-        None => (MAX_TTL_WITHOUT_SESSION_SECS, "a day; a longer lifetime needs a session, not a service token"),
-    };
-    let ttl_seconds = ttl_seconds.unwrap_or(DEFAULT_TTL_SECS.min(max_ttl_seconds));
-    if !(MIN_TTL_SECS..=max_ttl_seconds).contains(&ttl_seconds) {
-        return Err(Error::invalid(format!(
-            "ttlSeconds must be from {MIN_TTL_SECS} to {max_ttl_seconds} ({explanation})"
-        )));
-    }
-    let mut expires_at = Timestamp::now() + SignedDuration::from_secs(ttl_seconds);
-    let mut scope = Scope { name, pull_only, session_id: None };
+    check_name(&name)?;
+    let mut expires_at = expiry(&caller, ttl_seconds)?;
+    let mut scope = Scope { name, pull_only, session_id: None, shared: shared_registry(&caller).await? };
     if ends_with_session {
         let session = caller.session.as_ref();
         let session = session.ok_or_else(|| Error::invalid("endsWithSession needs a session, not a service token"))?;
@@ -64,10 +54,46 @@ pub(crate) async fn create(Call { caller, input }: Call) -> Result<Value> {
     Ok(output)
 }
 
+/// Returns the registry of another account, if the request has selected one.
+async fn shared_registry(caller: &Caller) -> Result<Option<SharedRegistry>> {
+    let Some(owner) = caller.selected.clone() else { return Ok(None) };
+    let (_, membership) = caller.gateway.membership(&owner, &caller.account.did).await?;
+    rights::check_route(&membership, Reach::Registry)?;
+    Ok(Some(SharedRegistry { owner, membership_id: membership.id }))
+}
+
+pub(crate) fn check_name(name: &str) -> Result<()> {
+    if !(1..=MAX_NAME_BYTES).contains(&name.len()) || name.contains(char::is_control) {
+        return Err(Error::invalid(format!("name must have 1 to {MAX_NAME_BYTES} bytes and no control characters")));
+    }
+    Ok(())
+}
+
+/// Returns the expiry of a new token.
+pub(crate) fn expiry(caller: &Caller, ttl_seconds: Option<i64>) -> Result<Timestamp> {
+    let (max_ttl_seconds, explanation) = match caller.session {
+        Some(_) => (MAX_TTL_SECS, "366 days"),
+        None => (MAX_TTL_WITHOUT_SESSION_SECS, "a day; a longer lifetime needs a session, not a service token"),
+    };
+    let ttl_seconds = ttl_seconds.unwrap_or(DEFAULT_TTL_SECS.min(max_ttl_seconds));
+    if !(MIN_TTL_SECS..=max_ttl_seconds).contains(&ttl_seconds) {
+        return Err(Error::invalid(format!(
+            "ttlSeconds must be from {MIN_TTL_SECS} to {max_ttl_seconds} ({explanation})"
+        )));
+    }
+    Ok(Timestamp::now() + SignedDuration::from_secs(ttl_seconds))
+}
+
 /// `listRegistryTokens`.
 pub(crate) async fn list(Call { caller, .. }: Call) -> Result<Value> {
-    let mut tokens = caller.gateway.sessions.registry_tokens(&caller.account.did).await?;
-    tokens.retain(|token| token.is_valid_for(&caller.account));
+    let sessions = &caller.gateway.sessions;
+    let memberships = sessions.memberships_of(&caller.account.did).await?;
+    let is_member = |shared: &SharedRegistry| memberships.iter().any(|current| current.id == shared.membership_id);
+    let mut tokens = sessions.registry_tokens(&caller.account.did).await?;
+    tokens.retain(|token| {
+        let shared = token.registry.as_ref().and_then(|scope| scope.shared.as_ref());
+        token.is_valid_for(&caller.account) && shared.is_none_or(is_member)
+    });
     tokens.sort_by_key(|token| token.created_at);
     Ok(json!({"tokens": tokens.iter().map(describe).collect::<Value>()}))
 }
@@ -89,18 +115,38 @@ pub(crate) async fn revoke(Call { caller, input }: Call) -> Result<Value> {
     Ok(json!({}))
 }
 
-pub(super) fn public_id(token: &Session) -> &str {
+/// Deletes the account's tokens, except those that end with the caller's session, and ends their transfers. Returns how
+/// many were valid. The account's lock must be held.
+pub(crate) async fn revoke_others(caller: &Caller) -> Result<usize> {
+    let Caller { gateway, account, session, .. } = caller;
+    let own_session = session.as_ref().map(Session::id);
+    let mut revoked = 0;
+    for token in gateway.sessions.registry_tokens(&account.did).await? {
+        let token_session = token.registry.as_ref().and_then(|scope| scope.session_id.as_deref());
+        if own_session.is_some() && token_session == own_session {
+            continue;
+        }
+        gateway.sessions.delete(&token).await?;
+        revoked += usize::from(token.is_valid_for(account));
+    }
+    gateway.sign_outs.acquire(account.did.clone()).value().notify_waiters();
+    tracing::info!(did = %account.did, revoked, "revoked the registry tokens");
+    Ok(revoked)
+}
+
+pub(crate) fn public_id(token: &Session) -> &str {
     token.id().get(..ID_DIGITS).unwrap_or_default()
 }
 
 fn describe(token: &Session) -> Value {
     let scope = token.registry.clone().unwrap_or_default();
-    json!({
+    omit_nulls(json!({
         "id": public_id(token),
         "name": scope.name,
         "pullOnly": scope.pull_only,
         "endsWithSession": scope.session_id.is_some(),
         "createdAt": datetime(token.created_at),
         "expiresAt": datetime(token.expires_at),
-    })
+        "account": scope.shared.map(|shared| shared.owner),
+    }))
 }

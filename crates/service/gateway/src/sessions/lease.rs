@@ -23,6 +23,7 @@ pub(super) struct Lease {
 }
 
 impl Lease {
+    #[expect(clippy::disallowed_methods, reason = "only the server writes this entry")]
     pub(super) async fn acquire(vault: Arc<dyn Vault>, path: String) -> Result<Self, BoxError> {
         let deadline = Instant::now() + ACQUIRE_TIMEOUT;
         while Instant::now() < deadline {

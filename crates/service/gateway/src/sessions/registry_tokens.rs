@@ -2,7 +2,7 @@
 //! its own prefix in the vault, and outlasts a sign-out unless its scope names the session.
 
 use super::{Session, SessionKind, Sessions, account_key, session_path};
-use crate::{Account, ErrorKind, Result};
+use crate::{Account, ErrorKind, Result, select_account};
 use atproto::{Did, Secret};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -18,6 +18,15 @@ pub(crate) struct Scope {
     pub(crate) pull_only: bool,
     /// The session whose end also ends the token.
     pub(crate) session_id: Option<String>,
+    /// Makes the token a member's password for the registry of another account.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) shared: Option<SharedRegistry>,
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) struct SharedRegistry {
+    pub(crate) owner: Did,
+    pub(crate) membership_id: String,
 }
 
 impl Sessions {
@@ -46,7 +55,8 @@ impl Sessions {
             );
         }
         let key = account_key(&account.did);
-        let secret = format!("{TOKEN_PREFIX}{key}_{}", atproto::random_token());
+        let owner = scope.shared.as_ref().map(|shared| &shared.owner);
+        let secret = select_account(&format!("{TOKEN_PREFIX}{key}_{}", atproto::random_token()), owner);
         let token = Session {
             path: session_path(PATH_PREFIX, &key, &secret),
             did: account.did.clone(),
@@ -55,6 +65,7 @@ impl Sessions {
             created_at: Timestamp::now(),
             expires_at,
             registry: Some(scope),
+            api: None,
         };
         self.write(&token.path, &token, Expected::Absent).await?;
         Ok((Secret::new(secret), token))

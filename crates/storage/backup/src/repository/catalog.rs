@@ -9,8 +9,9 @@ use super::pack::{ChunkId, ID_BYTES};
 use super::{seal, unseal};
 use crate::archive::{Reader, Record};
 use crate::{Error, Result};
+use bytes::Bytes;
 use std::fs::File;
-use std::io::{self, Cursor, Read, Seek};
+use std::io::{self, BufReader, Cursor, Read, Seek, SeekFrom};
 use vault::Key;
 
 pub(super) const CATALOGS: &str = "catalogs";
@@ -23,14 +24,31 @@ pub(super) enum Content {
     Entries,
     /// The files and omissions. A `Data` record has the IDs of consecutive chunks instead of their content.
     Files,
+    /// The stamps of a checkpoint's files, as the [changes](super::timeline::change) of a moment.
+    Stamps,
 }
 
-fn part_path(backup_id: &str, content: Content, part: usize) -> String {
-    let content = match content {
-        Content::Entries => "entries",
-        Content::Files => "files",
-    };
-    format!("{CATALOGS}/{backup_id}.{content}.{part}")
+/// The paths of the parts of an archive.
+pub(super) struct Paths {
+    pub(super) first: String,
+    /// Each other part has this path, followed by its number.
+    pub(super) stem: String,
+}
+
+impl Paths {
+    fn of_catalog(backup_id: &str, content: Content) -> Self {
+        let content = match content {
+            Content::Entries => "entries",
+            Content::Files => "files",
+            Content::Stamps => "stamps",
+        };
+        let stem = format!("{CATALOGS}/{backup_id}.{content}");
+        Self { first: format!("{stem}.0"), stem }
+    }
+
+    fn of_part(&self, part: u64) -> String {
+        if part == 0 { self.first.clone() } else { format!("{}.{part}", self.stem) }
+    }
 }
 
 /// Returns the ID of the backup to which a part with this name belongs.
@@ -39,15 +57,18 @@ pub(super) fn backup_of(part_name: &str) -> Option<&str> {
 }
 
 /// Uploads a complete archive.
-pub(super) fn upload(objects: &Objects, key: &Key, backup_id: &str, content: Content, mut file: File) -> Result<()> {
-    file.rewind()?;
-    for part in 0.. {
-        let (path, mut bytes) = (part_path(backup_id, content, part), Vec::new());
+pub(super) fn upload(objects: &Objects, key: &Key, backup_id: &str, content: Content, file: File) -> Result<()> {
+    upload_parts(objects, key, &Paths::of_catalog(backup_id, content), file)
+}
+
+/// Uploads a complete archive. Its first part is written last.
+pub(super) fn upload_parts(objects: &Objects, key: &Key, paths: &Paths, mut file: File) -> Result<()> {
+    for part in (0..=file.metadata()?.len() / PART_BYTES as u64).rev() {
+        let path = paths.of_part(part);
+        let mut bytes = Vec::new();
+        file.seek(SeekFrom::Start(part * PART_BYTES as u64))?;
         (&file).take(PART_BYTES as u64).read_to_end(&mut bytes)?;
         objects.wait(objects.put(&path, seal(key, path.as_bytes(), &bytes)?.into()))?;
-        if bytes.len() < PART_BYTES {
-            break;
-        }
     }
     Ok(())
 }
@@ -58,19 +79,34 @@ pub(super) fn chunk_ids(bytes: &[u8]) -> &[ChunkId] {
 }
 
 /// Reads a catalog. A missing or changed part is an [`Error::DamagedBackup`].
-pub(super) struct Catalog(Reader<Parts>);
+pub(super) struct Catalog(Reader<Box<dyn Read + Send>>);
 
 impl Catalog {
     pub(super) fn open(objects: &Objects, key: &Key, backup_id: &str, content: Content) -> Result<Self> {
+        Self::open_parts(objects, key, Paths::of_catalog(backup_id, content), None)
+    }
+
+    /// `first_part` is the first object, if the caller has downloaded it.
+    pub(super) fn open_parts(objects: &Objects, key: &Key, paths: Paths, first_part: Option<Bytes>) -> Result<Self> {
         let parts = Parts {
             objects: objects.clone(),
             key: key.clone(),
-            backup_id: backup_id.to_owned(),
-            content,
+            paths,
+            first_part,
             next: Some(0),
             current: Cursor::default(),
         };
-        let mut reader = Reader::open(parts).map_err(original_error)?;
+        Self::open_input(Box::new(parts), key)
+    }
+
+    /// Opens an archive in a temporary file.
+    pub(super) fn open_file(mut file: File, key: &Key) -> Result<Self> {
+        file.rewind()?;
+        Self::open_input(Box::new(BufReader::new(file)), key)
+    }
+
+    fn open_input(input: Box<dyn Read + Send>, key: &Key) -> Result<Self> {
+        let mut reader = Reader::open(input).map_err(original_error)?;
         reader.decrypt_with(std::slice::from_ref(key))?;
         Ok(Self(reader))
     }
@@ -91,17 +127,20 @@ fn original_error(error: Error) -> Error {
 struct Parts {
     objects: Objects,
     key: Key,
-    backup_id: String,
-    content: Content,
-    next: Option<usize>,
+    paths: Paths,
+    first_part: Option<Bytes>,
+    next: Option<u64>,
     current: Cursor<Vec<u8>>,
 }
 
 impl Parts {
-    fn download(&self, part: usize) -> Result<Vec<u8>> {
-        let path = part_path(&self.backup_id, self.content, part);
+    fn download(&mut self, part: u64) -> Result<Vec<u8>> {
+        let path = self.paths.of_part(part);
         let damaged = |problem| Error::DamagedBackup(format!("the object {path} {problem}"));
-        let sealed = self.objects.wait(self.objects.get(&path))?.ok_or_else(|| damaged("is missing"))?;
+        let sealed = match self.first_part.take() {
+            Some(sealed) => sealed,
+            None => self.objects.wait(self.objects.get(&path))?.ok_or_else(|| damaged("is missing"))?,
+        };
         unseal(&self.key, path.as_bytes(), &sealed).ok_or_else(|| damaged("fails authentication"))
     }
 }

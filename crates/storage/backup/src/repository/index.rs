@@ -3,6 +3,7 @@
 use super::Session;
 use super::chunk_table::{ChunkTable, Position, StoredChunk};
 use super::pack::{ChunkId, PACKS, Pack, TABLE_ENTRY_BYTES, Table};
+use super::timeline::change::ChangePack;
 use crate::Result;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use std::collections::HashSet;
@@ -26,8 +27,9 @@ impl Session {
         let objects = &self.objects;
         let marked: HashSet<_> = objects.wait(objects.list(DAMAGED))?.into_iter().map(|marker| marker.name).collect();
         let packs = objects.wait(objects.list(PACKS))?.into_iter().filter_map(Pack::new);
-        let packs = packs.filter(|pack| pack.key_id() == key_id);
-        Ok(packs.map(|pack| Pack { is_damaged: marked.contains(&pack.name), ..pack }).collect())
+        let mut packs: Vec<Pack> = packs.filter(|pack| pack.key_id() == key_id).collect();
+        packs.iter_mut().for_each(|pack| pack.is_damaged = marked.contains(&pack.name));
+        Ok(packs)
     }
 }
 
@@ -42,16 +44,49 @@ impl Index {
     pub(super) fn load(session: &Session, key: &Key) -> Result<Self> {
         let packs = session.packs(&key.id())?;
         let mut index = Self::with_capacity(session, &packs)?;
+        Self::for_each_table(session, key, packs, |pack, table| {
+            index.packs_without_table.extend(table.is_none().then_some(index.packs.len()));
+            index.add(pack, table.unwrap_or_default())
+        })?;
+        Ok(index)
+    }
+
+    /// Adds the packs of moments, without the chunks of which it has an intact copy. A tenant can make those packs repeat
+    /// one chunk without limit.
+    pub(super) fn add_changes<'a>(
+        &mut self,
+        session: &Session,
+        key: &Key,
+        packs: impl IntoIterator<Item = &'a ChangePack>,
+    ) -> Result<()> {
+        let packs = packs.into_iter().map(Pack::in_changes).collect::<Result<_>>()?;
+        Self::for_each_table(session, key, packs, |pack, table| {
+            let mut new_chunks = Table::new();
+            let mut seen = HashSet::new();
+            for (id, range) in table.unwrap_or_default() {
+                if seen.insert(id) && self.find(&id)?.first().is_none_or(|copy| self.is_damaged(copy)) {
+                    new_chunks.push((id, range));
+                }
+            }
+            self.add(pack, new_chunks)
+        })
+    }
+
+    fn for_each_table(
+        session: &Session,
+        key: &Key,
+        packs: Vec<Pack>,
+        mut visit: impl FnMut(Pack, Option<Table>) -> Result<()>,
+    ) -> Result<()> {
         let read = |mut pack: Pack| async move {
             let table = pack.read_table(&session.objects, key).await;
             table.map(|table| (pack, table))
         };
         let mut tables = stream::iter(packs).map(read).buffered(MAX_CONCURRENT_READS);
         while let Some((pack, table)) = session.objects.wait(tables.try_next())? {
-            index.packs_without_table.extend(table.is_none().then_some(index.packs.len()));
-            index.add(pack, table.unwrap_or_default())?;
+            visit(pack, table)?;
         }
-        Ok(index)
+        Ok(())
     }
 
     pub(super) fn add(&mut self, pack: Pack, table: Table) -> Result<()> {

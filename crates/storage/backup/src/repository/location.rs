@@ -1,8 +1,10 @@
 //! The location of a repository, and the credentials for it.
 
+use super::bucket::{Bucket, BucketSettings};
+use super::checksums::ChecksumOnDemand;
 use super::objects::Backend;
 use crate::{Error, Result};
-use object_store::aws::AmazonS3Builder;
+use object_store::aws::{AmazonS3Builder, AwsCredential};
 use object_store::client::{HttpClient, HttpConnector};
 use object_store::local::LocalFileSystem;
 use object_store::path::Path as ObjectPath;
@@ -90,6 +92,23 @@ impl Location {
         }
     }
 
+    /// Reads the settings of the bucket that keep deleted objects. Returns `None` for a directory.
+    ///
+    /// # Errors
+    /// If the storage does not respond, or the credentials may not read these settings.
+    pub async fn bucket_settings(&self) -> Result<Option<BucketSettings>> {
+        let Storage::S3 { bucket, prefix, endpoint, region, credentials } = &self.0 else { return Ok(None) };
+        let client = http_client(endpoint.as_ref()).map_err(|error| invalid(format!("cannot use {self}: {error}")))?;
+        let url = match endpoint {
+            Some(endpoint) => format!("{}/{bucket}", endpoint.as_str().trim_end_matches('/')),
+            None => format!("https://s3.{region}.amazonaws.com/{bucket}"),
+        };
+        let Credentials { key_id, secret, session_token } = Credentials::clone(credentials);
+        let credential = AwsCredential { key_id, secret_key: secret, token: session_token };
+        let bucket = Bucket { client: HttpClient::new(client), url, region, credential };
+        bucket.settings(prefix.as_ref()).await.map(Some)
+    }
+
     pub(super) fn connect(&self) -> Result<Backend> {
         let unusable = |error: &dyn fmt::Display| Error::Repository(format!("cannot use {self}: {error}"));
         match &self.0 {
@@ -115,7 +134,8 @@ impl Location {
                 if let Some(token) = &credentials.session_token {
                     builder = builder.with_token(token);
                 }
-                let store = PrefixStore::new(builder.build().map_err(|error| unusable(&error))?, prefix.clone());
+                let store = ChecksumOnDemand::build(builder).map_err(|error| unusable(&error))?;
+                let store = PrefixStore::new(store, prefix.clone());
                 let Credentials { key_id, secret, session_token } = Credentials::clone(credentials);
                 let secrets = [key_id, secret].into_iter().chain(session_token).collect();
                 Ok(Backend::new(Arc::new(store), self.to_string(), None, secrets))

@@ -1,13 +1,14 @@
 //! The IDs and manifests of backups. All methods block.
 
 use super::objects::Object;
+use super::timeline::MomentInfo;
 use super::{KEY_ID_LENGTH, LATEST, Session, is_hex, random_hex, seal, unseal};
 use crate::server::{Omission, Summary};
 use crate::{Error, Result};
 use jiff::Timestamp;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::io;
 
 pub(super) const MANIFESTS: &str = "backups";
@@ -33,6 +34,27 @@ pub struct BackupInfo {
     pub omissions: Vec<Omission>,
     /// Its clusters, so that a listing can offer them without reading the entries.
     pub clusters: Vec<ClusterInfo>,
+    /// The space of each directory in `clusters`, which is named after a logical cluster or an account. `None` in the
+    /// backups of earlier releases.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub space: Option<BTreeMap<String, Space>>,
+    /// Whether it was taken to undo a restore. It then expires after a day, and displaces no other backup.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_temporary: bool,
+    /// Present in a moment of a continuous backup, which has no write after `created_at`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub moment: Option<MomentInfo>,
+}
+
+/// The space that some files take in a backup.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+#[non_exhaustive]
+pub struct Space {
+    /// Their size without holes, before compression.
+    pub file_bytes: u64,
+    /// The stored size of their chunks that the repository did not have yet.
+    pub added_bytes: u64,
 }
 
 /// A cluster in a backup.
@@ -92,6 +114,13 @@ pub(super) fn time_of(id: &str) -> Option<Timestamp> {
     jiff::tz::Offset::UTC.to_timestamp(jiff::civil::DateTime::strptime(TIME_FORMAT, time).ok()?).ok()
 }
 
+/// Returns the time in the ID of a backup or a moment, or `None` if `id` is not such an ID.
+#[must_use]
+pub fn exact_time_of(id: &str) -> Option<Timestamp> {
+    let milliseconds = id.rsplit('-').nth(1)?.parse().ok()?;
+    time_of(id)?.checked_add(jiff::SignedDuration::from_millis(milliseconds)).ok()
+}
+
 /// The manifests that have been read. An object that is replaced has another key.
 pub(super) type ManifestCache = Mutex<HashMap<Object, BackupInfo>>;
 
@@ -129,6 +158,7 @@ impl Session {
         let mut listing = Listing::default();
         for backup in self.backups()?.into_iter().filter(|backup| backup.expired_at.is_none()) {
             match self.read_manifest(&backup) {
+                Ok(info) if info.moment.is_some() => {}
                 Ok(info) => listing.backups.push(info),
                 Err(error @ (Error::MissingKey(_) | Error::DamagedBackup(_))) => {
                     listing.unreadable.push(UnreadableBackup { id: backup.id, reason: error.to_string() });
@@ -139,7 +169,7 @@ impl Session {
         Ok(listing)
     }
 
-    /// Reads the manifest of a backup that has not expired.
+    /// Reads the manifest of a backup or a checkpoint that has not expired.
     pub(super) fn find(&self, id: &str) -> Result<BackupInfo> {
         if id == LATEST
             && let Some(newest) = self.list()?.backups.pop()

@@ -1,5 +1,6 @@
 //! Reads, writes, lists and deletes the objects of a repository.
 
+use super::UploadError;
 use crate::{Error, Result};
 use bytes::Bytes;
 use futures_util::TryStreamExt;
@@ -13,12 +14,14 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 use tokio::runtime::Handle;
 
 const FORMAT_VERSION: u32 = 1;
 const FORMAT: &str = "format";
 /// Two ranges are read with one request if the gap between them is at most this.
 const MAX_GAP_BYTES: u64 = 64 << 10;
+const REPEAT_DELAY: Duration = Duration::from_secs(2);
 
 /// The client of the storage.
 pub(super) struct Backend {
@@ -63,11 +66,30 @@ pub(super) struct Objects {
     pub(super) runtime: Handle,
     cancel: Shutdown,
     pub(super) is_read_only: bool,
+    /// Set by [`Self::repeat_failed_requests`].
+    upload_error: Option<UploadError>,
 }
 
 impl Objects {
     pub(super) fn new(backend: Arc<Backend>, cancel: Shutdown) -> Self {
-        Self { backend, runtime: Handle::current(), cancel, is_read_only: false }
+        Self { backend, runtime: Handle::current(), cancel, is_read_only: false, upload_error: None }
+    }
+
+    /// Makes [`Self::put`] and [`Self::exists`] wait until they succeed, and report their failures to `upload_error`.
+    pub(super) fn repeat_failed_requests(&mut self, upload_error: UploadError) {
+        self.upload_error = Some(upload_error);
+    }
+
+    async fn repeat<T, F: Future<Output = Result<T>>>(&self, request: impl Fn() -> F) -> Result<T> {
+        let Some(upload_error) = &self.upload_error else { return request().await };
+        loop {
+            let result = request().await;
+            *upload_error.0.lock() = result.as_ref().err().map(ToString::to_string);
+            if result.is_ok() {
+                return result;
+            }
+            tokio::time::sleep(REPEAT_DELAY).await;
+        }
     }
 
     /// Blocks until `requests` have finished, or the operation is cancelled.
@@ -139,8 +161,25 @@ impl Objects {
         self.unless_missing("read", path, object_store::coalesce_ranges(ranges, fetch, MAX_GAP_BYTES).await)
     }
 
+    pub(super) async fn exists(&self, path: &str) -> Result<bool> {
+        let request = || async { self.unless_missing("read", path, self.backend.store.head(&path.into()).await) };
+        Ok(self.repeat(request).await?.is_some())
+    }
+
     /// Writes an object with a new name, and reads it back.
     pub(super) async fn put(&self, path: &str, content: Bytes) -> Result<()> {
+        self.repeat(|| self.put_once(path, content.clone())).await
+    }
+
+    async fn put_once(&self, path: &str, content: Bytes) -> Result<()> {
+        // A write would create the directory again, in an empty mount point or in the way of the one that was moved.
+        if self.upload_error.is_some()
+            && let Some(directory) = &self.backend.directory
+            && !tokio::fs::try_exists(directory.join(FORMAT)).await?
+        {
+            let message = format!("there is no repository at {}; mount its disk, or move it back", self.backend.name);
+            return Err(Error::Repository(message));
+        }
         self.write(path, content.clone()).await?;
         if self.get(path).await? == Some(content) {
             return Ok(());

@@ -10,6 +10,7 @@
 //! and can therefore move to another pack unchanged.
 
 use super::objects::{Object, Objects};
+use super::timeline::change::ChangePack;
 use super::{KEY_ID_LENGTH, is_hex, random_hex, seal, unseal};
 use crate::{Error, Result};
 use flate2::{Compress, Compression, Decompress, FlushCompress, FlushDecompress, Status};
@@ -88,6 +89,8 @@ pub(super) type Table = Vec<(ChunkId, Range<u64>)>;
 /// A pack in the repository.
 #[derive(Clone, Debug)]
 pub(super) struct Pack {
+    /// The part of its path before `name`.
+    prefix: String,
     pub(super) name: String,
     pub(super) size: u64,
     pub(super) table_bytes: u64,
@@ -99,11 +102,29 @@ impl Pack {
     /// Returns `None` for an object that is not a pack.
     pub(super) fn new(object: Object) -> Option<Self> {
         let (_, table_bytes) = parse_name(&object.name)?;
-        Some(Self { name: object.name, size: object.size, table_bytes: table_bytes.into(), is_damaged: false })
+        let prefix = format!("{PACKS}/");
+        Some(Self { prefix, name: object.name, size: object.size, table_bytes: table_bytes.into(), is_damaged: false })
+    }
+
+    /// Returns the pack that a moment lists.
+    pub(super) fn in_changes(ChangePack { path, size }: &ChangePack) -> Result<Self> {
+        let parse = || {
+            let (moment, name) = path.split_once('.')?;
+            let (_, table_bytes) = parse_name(name)?;
+            let prefix = format!("{moment}.");
+            Some(Self {
+                prefix,
+                name: name.to_owned(),
+                size: *size,
+                table_bytes: table_bytes.into(),
+                is_damaged: false,
+            })
+        };
+        parse().ok_or_else(|| Error::DamagedBackup(format!("a moment lists the invalid pack {path}")))
     }
 
     pub(super) fn path(&self) -> String {
-        format!("{PACKS}/{}", self.name)
+        format!("{}{}", self.prefix, self.name)
     }
 
     pub(super) fn key_id(&self) -> &str {
@@ -176,13 +197,27 @@ pub(super) struct Packer {
     table: Vec<u8>,
     chunks: Vec<u8>,
     uploads: VecDeque<JoinHandle<Result<()>>>,
-    names: Vec<String>,
+    prefix: String,
+    packs: Vec<Pack>,
 }
 
 impl Packer {
     pub(super) fn new(objects: &Objects, key: &Key) -> Self {
-        let (objects, key) = (objects.clone(), key.clone());
-        Self { objects, key, table: Vec::new(), chunks: Vec::new(), uploads: VecDeque::new(), names: Vec::new() }
+        Self {
+            objects: objects.clone(),
+            key: key.clone(),
+            table: Vec::new(),
+            chunks: Vec::new(),
+            uploads: VecDeque::new(),
+            prefix: format!("{PACKS}/"),
+            packs: Vec::new(),
+        }
+    }
+
+    /// Starts the paths of the packs with `prefix`.
+    pub(super) fn with_prefix(mut self, prefix: String) -> Self {
+        self.prefix = prefix;
+        self
     }
 
     pub(super) fn add(&mut self, id: &ChunkId, sealed: &[u8]) -> Result<()> {
@@ -193,12 +228,17 @@ impl Packer {
     }
 
     /// Waits until all chunks are stored, and returns the names of the new packs.
-    pub(super) fn finish(mut self) -> Result<Vec<String>> {
+    pub(super) fn finish(self) -> Result<Vec<String>> {
+        Ok(self.finish_packs()?.into_iter().map(|pack| pack.name).collect())
+    }
+
+    /// Like [`Self::finish`], and returns the packs.
+    pub(super) fn finish_packs(mut self) -> Result<Vec<Pack>> {
         if !self.table.is_empty() {
             self.upload()?;
         }
         self.wait_for_uploads(0)?;
-        Ok(std::mem::take(&mut self.names))
+        Ok(std::mem::take(&mut self.packs))
     }
 
     fn upload(&mut self) -> Result<()> {
@@ -208,9 +248,12 @@ impl Packer {
         let (name, content) = (format!("{stem}.{}", table.len()), [&table[..], &self.chunks, &table].concat());
         self.table.clear();
         self.chunks.clear();
-        let (objects, path) = (self.objects.clone(), format!("{PACKS}/{name}"));
+        let size = content.len() as u64;
+        let pack = Pack { prefix: self.prefix.clone(), name, size, table_bytes: table.len() as u64, is_damaged: false };
+        let objects = self.objects.clone();
+        let path = pack.path();
         self.uploads.push_back(self.objects.runtime.spawn(async move { objects.put(&path, content.into()).await }));
-        self.names.push(name);
+        self.packs.push(pack);
         Ok(())
     }
 

@@ -7,16 +7,19 @@ use super::index::{DAMAGED, Index};
 use super::lock::{Lock, Mode};
 use super::manifest::{Backup, EXPIRED, server_of, time_of};
 use super::pack::{self, PACKS, Packer};
-use super::retention::{Candidate, Retention, last_whole_copies, newest_complete};
+use super::retention::{Candidate, Retention, TEMPORARY_SECONDS, lacks_disk, last_whole_copies, newest_complete};
+use super::timeline::expiry;
 use super::{KEY_ID_LENGTH, Session};
 use crate::archive::Record;
 use crate::{Error, Result};
+use futures_util::future::try_join_all;
 use jiff::Timestamp;
 use std::collections::BTreeSet;
 use vault::Key;
 
 /// A pack is rewritten if backups need less than this share of it.
 const MIN_NEEDED_PERCENT: u64 = 50;
+const MAX_CONCURRENT_DELETIONS: usize = 16;
 
 type NameFilter<'a> = &'a dyn Fn(&str) -> bool;
 
@@ -36,13 +39,21 @@ pub struct Pruned {
 
 pub(super) fn expire(session: &Session, id: &str) -> Result<()> {
     session.manifests.lock().clear();
+    let checkpoints = expiry::checkpoints_of(session, id)?;
+    if !checkpoints.is_empty() {
+        return mark_expired(session, &checkpoints);
+    }
     if !session.backups()?.iter().any(|backup| backup.id == id && backup.expired_at.is_none()) {
         return Err(Error::NoSuchBackup(id.escape_debug().to_string()));
     }
     if newest_complete(&session.list()?.backups, Timestamp::now()).is_some_and(|info| info.id == id) {
         return Err(Error::Repository(format!("{id} is the newest complete backup; take another one first")));
     }
-    session.objects.wait(session.objects.put_marker(&format!("{EXPIRED}/{id}")))
+    mark_expired(session, &[id.to_owned()])
+}
+
+fn mark_expired(session: &Session, ids: &[String]) -> Result<()> {
+    ids.iter().try_for_each(|id| session.objects.wait(session.objects.put_marker(&format!("{EXPIRED}/{id}"))))
 }
 
 pub(super) fn prune(
@@ -56,6 +67,7 @@ pub(super) fn prune(
         return Ok(Pruned { is_postponed: true, ..pruned });
     };
     let (objects, pruner) = (&session.objects, Pruner { session, lock });
+    pruned.expired.extend(pruner.prune_timelines(server, retention, damaged)?);
     let deadline = pruner.lock.taken_at.saturating_sub_unsigned(retention.grace_period.as_secs());
     let (due, mut remaining): (Vec<_>, Vec<_>) =
         session.backups()?.into_iter().partition(|backup| backup.expired_at.is_some_and(|time| time <= deadline));
@@ -90,6 +102,16 @@ pub(super) fn prune(
     Ok(pruned)
 }
 
+/// A crash leaves only a shared lock, which holds up no backup.
+pub(super) fn prune_timelines(
+    session: &Session,
+    server: &str,
+    retention: Retention,
+    damaged: &BTreeSet<String>,
+) -> Result<()> {
+    Pruner { session, lock: Lock::shared(&session.objects)? }.prune_timelines(server, retention, damaged).map(drop)
+}
+
 /// Marks the backups of `server` that `retention` does not keep, and returns their IDs.
 fn apply_retention(
     session: &Session,
@@ -101,26 +123,29 @@ fn apply_retention(
     let mut backups = session.backups()?;
     backups.retain(|backup| server_of(&backup.id) == server && backup.expired_at.is_none());
     let (readable, now) = (session.list()?.backups, Timestamp::now());
+    let is_temporary = |backup: &mut Backup| readable.iter().any(|info| info.id == backup.id && info.is_temporary);
+    let mut temporary = Vec::from_iter(backups.extract_if(.., is_temporary));
+    temporary.retain(|backup| now.as_second() - backup.time.as_second() > TEMPORARY_SECONDS);
     let describe = |backup: &Backup| {
         let info = readable.iter().find(|info| info.id == backup.id);
         Candidate {
             time: backup.time,
-            is_intact: info.is_some() && !damaged.contains(&backup.id),
+            is_intact: info.is_some_and(|info| !lacks_disk(info)) && !damaged.contains(&backup.id),
             has_omissions: info.is_some_and(|info| !info.omissions.is_empty()),
         }
     };
     let expired = retention.expired(&backups.iter().map(describe).collect::<Vec<_>>(), now);
     let intact = readable.iter().filter(|info| server_of(&info.id) == server && !damaged.contains(&info.id));
+    let intact = intact.filter(|info| !info.is_temporary);
     let last_copies = last_whole_copies(&Vec::from_iter(intact), now);
     let ids = expired.into_iter().map(|index| backups[index].id.clone());
+    let ids = ids.chain(temporary.into_iter().map(|backup| backup.id));
     let ids: Vec<String> = ids.filter(|id| !last_copies.contains(id.as_str())).collect();
-    for id in &ids {
-        session.objects.wait(session.objects.put_marker(&format!("{EXPIRED}/{id}")))?;
-    }
+    mark_expired(session, &ids)?;
     Ok(ids)
 }
 
-/// Deletes objects under the exclusive lock.
+/// Deletes objects. The lock is exclusive if packs are among them.
 struct Pruner<'a> {
     session: &'a Session,
     lock: Lock,
@@ -138,6 +163,20 @@ impl Pruner<'_> {
     fn delete(&self, path: &str) -> Result<()> {
         self.lock.check()?;
         self.session.objects.wait(self.session.objects.delete(path))
+    }
+
+    /// Deletes the moments that have left the window, and returns the checkpoints that have now expired.
+    fn prune_timelines(&self, server: &str, retention: Retention, damaged: &BTreeSet<String>) -> Result<Vec<String>> {
+        let objects = &self.session.objects;
+        let expired = expiry::unneeded_checkpoints(self.session, server, retention, damaged)?;
+        mark_expired(self.session, &expired)?;
+        for paths in
+            expiry::unneeded_objects(self.session, retention, self.lock.taken_at)?.chunks(MAX_CONCURRENT_DELETIONS)
+        {
+            self.lock.check()?;
+            objects.wait(try_join_all(paths.iter().map(|path| objects.delete(path))))?;
+        }
+        Ok(expired)
     }
 
     /// Deletes the unused packs, and rewrites those that are damaged or mostly unused. Deletes nothing, and returns the

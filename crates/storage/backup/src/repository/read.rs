@@ -5,6 +5,8 @@ use super::catalog::{Catalog, Content, chunk_ids};
 use super::index::Index;
 use super::manifest::BackupInfo;
 use super::pack::{ChunkId, open_chunk};
+use super::timeline::change::ChangePack;
+use super::timeline::replay::{Purpose, Replayed};
 use crate::archive::{Record, RecordSource};
 use crate::{Error, Result};
 use futures_util::{StreamExt, TryStreamExt, stream};
@@ -29,6 +31,10 @@ pub struct BackupReader {
     filter: FileFilter,
     /// The catalogs that have not been opened, in reverse order.
     remaining: Vec<Content>,
+    /// The catalog of a moment's files, which follows `catalog`.
+    replayed_files: Option<Catalog>,
+    /// The packs with the chunks of a moment that its checkpoint lacks.
+    change_packs: Vec<ChangePack>,
     catalog: Option<Catalog>,
     /// The path of the current file, unless the filter has rejected it.
     file: Option<String>,
@@ -38,7 +44,37 @@ pub struct BackupReader {
 impl BackupReader {
     pub(super) fn new(session: Session, info: BackupInfo, filter: FileFilter) -> Result<Self> {
         let (key, remaining) = (session.key(&info.key_id)?.clone(), vec![Content::Files, Content::Entries]);
-        Ok(Self { session, info, key, filter, remaining, catalog: None, file: None, index: None })
+        Ok(Self {
+            session,
+            info,
+            key,
+            filter,
+            remaining,
+            replayed_files: None,
+            change_packs: Vec::new(),
+            catalog: None,
+            file: None,
+            index: None,
+        })
+    }
+
+    /// Reads a moment of a continuous backup. `replaying` is the session of the current operation. This function blocks.
+    pub(super) fn of_moment(
+        session: Session,
+        replaying: &Session,
+        mut replayed: Replayed,
+        filter: FileFilter,
+    ) -> Result<Self> {
+        let catalogs = replayed.write_catalogs(replaying, Purpose::Restore)?;
+        let wanted = replayed.files.into_iter().filter(|(path, _)| filter(path));
+        let change_packs = wanted.flat_map(|(_, file)| file.packs).collect();
+        Ok(Self {
+            remaining: Vec::new(),
+            catalog: Some(Catalog::open_file(catalogs.entries, &replayed.key)?),
+            replayed_files: Some(Catalog::open_file(catalogs.files, &replayed.key)?),
+            change_packs,
+            ..Self::new(session, catalogs.info, filter)?
+        })
     }
 
     /// The backup's description.
@@ -47,12 +83,33 @@ impl BackupReader {
         &self.info
     }
 
+    /// Reads the rest, and returns the paths of the files that have a missing or damaged chunk. This function blocks.
+    ///
+    /// # Errors
+    /// If a catalog is damaged, or the storage fails.
+    pub fn damaged_files(mut self) -> Result<Vec<String>> {
+        let mut damaged = Vec::new();
+        while let Some(record) = self.next_in_catalogs()? {
+            match record {
+                Record::File { path, .. } => self.file = Some(path),
+                Record::Data { bytes, .. } if self.file.is_some() && self.download(chunk_ids(&bytes))?.is_none() => {
+                    damaged.extend(self.file.take());
+                }
+                _ => {}
+            }
+        }
+        Ok(damaged)
+    }
+
     fn next_in_catalogs(&mut self) -> Result<Option<Record>> {
         loop {
             if let Some(record) = self.catalog.as_mut().map(Catalog::next_record).transpose()?.flatten() {
                 return Ok(Some(record));
             }
-            self.catalog = None;
+            self.catalog = self.replayed_files.take();
+            if self.catalog.is_some() {
+                continue;
+            }
             let Some(content) = self.remaining.pop() else { return Ok(None) };
             self.catalog = Some(Catalog::open(&self.session.objects, &self.key, &self.info.id, content)?);
         }
@@ -61,17 +118,24 @@ impl BackupReader {
     /// Returns the concatenated chunks, or `None` if one is missing or damaged.
     fn download(&mut self, ids: &[ChunkId]) -> Result<Option<Vec<u8>>> {
         for _ in 0..MAX_INDEX_LOADS {
-            let index = self.index.take().map_or_else(|| Index::load(&self.session, &self.key), Ok)?;
+            let index = self.index.take().map_or_else(|| self.load_index(), Ok)?;
             if let Some(content) = self.download_with(&index, ids)? {
                 self.index = Some(index);
                 return Ok(Some(content));
             }
             let packs = self.session.packs(&self.info.key_id)?;
-            if packs.iter().map(|pack| &pack.name).eq(index.packs.iter().map(|pack| &pack.name)) {
+            let indexed = &index.packs[..index.packs.len() - self.change_packs.len()];
+            if packs.iter().map(|pack| &pack.name).eq(indexed.iter().map(|pack| &pack.name)) {
                 break;
             }
         }
         Ok(None)
+    }
+
+    fn load_index(&self) -> Result<Index> {
+        let mut index = Index::load(&self.session, &self.key)?;
+        index.add_changes(&self.session, &self.key, &self.change_packs)?;
+        Ok(index)
     }
 
     /// Tries the first copy of each chunk, then the second copy of those that failed, and so on.

@@ -4,11 +4,15 @@ use super::manifest::BackupInfo;
 use jiff::Timestamp;
 use std::collections::BTreeSet;
 use std::time::Duration;
+use stored_files::{ClustersDirectory, Kind};
 
 const DAY_SECONDS: i64 = 86_400;
+/// The time for which a [temporary](BackupInfo::is_temporary) backup is kept.
+pub(super) const TEMPORARY_SECONDS: i64 = DAY_SECONDS;
 
-/// The backups to keep. A backup stays if any rule keeps it. The newest complete one always stays, and so does the
-/// newest one with all volumes of each cluster. Days, weeks and months are in UTC, and count only if they have a backup.
+/// The backups to keep. A backup stays if any rule keeps it. An incomplete one displaces no complete one, and the
+/// newest one with all volumes of each cluster stays. Days, weeks and months are in UTC, and count only if they have a
+/// backup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Retention {
@@ -22,31 +26,44 @@ pub struct Retention {
     pub monthly: u32,
     /// How long the objects of an expired backup remain, so that a running restore can finish.
     pub grace_period: Duration,
+    /// Turns the continuous backup on. Each moment can be restored for this long.
+    pub window: Option<Duration>,
 }
 
 impl Default for Retention {
     fn default() -> Self {
-        Self { last: 3, daily: 7, weekly: 4, monthly: 0, grace_period: Duration::from_secs(DAY_SECONDS as u64) }
+        Self {
+            last: 3,
+            daily: 7,
+            weekly: 4,
+            monthly: 0,
+            grace_period: Duration::from_secs(DAY_SECONDS as u64),
+            window: None,
+        }
     }
 }
 
 /// The properties of a backup on which its retention depends.
 pub(super) struct Candidate {
     pub(super) time: Timestamp,
-    /// Whether it can be read, and has no known damage.
+    /// Whether it can be read, has no known damage, and was not taken [without its disk](lacks_disk).
     pub(super) is_intact: bool,
     pub(super) has_omissions: bool,
 }
 
 impl Retention {
+    /// The default of [`Self::window`] for a continuous backup. It also applies to the moments of a former one.
+    pub const DEFAULT_WINDOW: Duration = Duration::from_secs(DAY_SECONDS as u64);
+
     /// Returns the indices of the backups that expire. `backups` are ordered oldest first.
     pub(super) fn expired(&self, backups: &[Candidate], now: Timestamp) -> Vec<usize> {
         // A backup from the future, after the clock was set back, stays and displaces no other.
         let past: Vec<usize> = (0..backups.len()).rev().filter(|index| backups[*index].time <= now).collect();
         let intact: Vec<usize> = past.iter().copied().filter(|index| backups[*index].is_intact).collect();
-        // A damaged backup stays as long as an intact one would, but displaces none.
-        let mut kept = &self.select(backups, &past) | &self.select(backups, &intact);
-        kept.extend(intact.iter().find(|index| !backups[**index].has_omissions));
+        let complete: Vec<usize> = intact.iter().copied().filter(|index| !backups[*index].has_omissions).collect();
+        // A damaged or incomplete backup stays as long as a better one would, but displaces none.
+        let kept: BTreeSet<usize> =
+            [&past, &intact, &complete].into_iter().flat_map(|indices| self.select(backups, indices)).collect();
         past.into_iter().rev().filter(|index| !kept.contains(index)).collect()
     }
 
@@ -70,13 +87,13 @@ pub(super) fn last_whole_copies<'a>(intact: &[&'a BackupInfo], now: Timestamp) -
     let mut newest_first = intact.iter().rev().filter(|info| info.created_at <= now);
     let Some(newest) = newest_first.next() else { return BTreeSet::new() };
     let mut kept = BTreeSet::new();
-    for account in incomplete_clusters(newest, "registry") {
-        let whole = newest_first.clone().find(|info| !incomplete_clusters(info, "registry").contains(account));
+    for account in incomplete_clusters(newest, Kind::Registry) {
+        let whole = newest_first.clone().find(|info| !incomplete_clusters(info, Kind::Registry).contains(account));
         kept.extend(whole.map(|info| info.id.as_str()));
     }
-    let mut wanted = incomplete_clusters(newest, "volumes");
+    let mut wanted = incomplete_clusters(newest, Kind::Volumes);
     for info in newest_first {
-        let incomplete = incomplete_clusters(info, "volumes");
+        let incomplete = incomplete_clusters(info, Kind::Volumes);
         for cluster in info.clusters.iter().map(|cluster| cluster.logical_cluster.as_str()) {
             if !incomplete.contains(cluster) && wanted.remove(cluster) {
                 kept.insert(info.id.as_str());
@@ -86,10 +103,15 @@ pub(super) fn last_whole_copies<'a>(intact: &[&'a BackupInfo], now: Timestamp) -
     kept
 }
 
-/// Returns the logical clusters of which a backup lacks a file in `directory`. An account is a logical cluster too.
-fn incomplete_clusters<'a>(info: &'a BackupInfo, directory: &str) -> BTreeSet<&'a str> {
-    let paths = info.omissions.iter().filter_map(|omission| omission.path.strip_prefix("clusters/")?.split_once('/'));
-    paths.filter(|(_, path)| path.starts_with(directory)).map(|(cluster, _)| cluster).collect()
+/// Returns the logical clusters of which a backup lacks a file of this kind. An account is a logical cluster too.
+fn incomplete_clusters(info: &BackupInfo, kind: Kind) -> BTreeSet<&str> {
+    let paths = info.omissions.iter().filter_map(|omission| Kind::parse(&omission.path));
+    paths.filter(|(omitted, ..)| *omitted == kind).map(|(_, cluster, _)| cluster).collect()
+}
+
+/// Whether the directory `clusters` was not mounted during a backup.
+pub(super) fn lacks_disk(info: &BackupInfo) -> bool {
+    info.omissions.iter().any(|omission| omission.path == ClustersDirectory::NAME)
 }
 
 /// Returns the newest backup without omissions, apart from those that are dated in the future. `backups` are ordered
@@ -119,7 +141,8 @@ mod tests {
     use crate::repository::ClusterInfo;
     use crate::server::{Omission, Summary};
 
-    const LAST_ONLY: Retention = Retention { last: 0, daily: 0, weekly: 0, monthly: 0, grace_period: Duration::ZERO };
+    const LAST_ONLY: Retention =
+        Retention { last: 0, daily: 0, weekly: 0, monthly: 0, grace_period: Duration::ZERO, window: None };
 
     fn backup(time: &str) -> Candidate {
         Candidate { time: format!("{time}:00Z").parse().unwrap(), is_intact: true, has_omissions: false }
@@ -141,6 +164,9 @@ mod tests {
             file_bytes: 0,
             omissions: omitted.iter().map(omission).collect(),
             clusters: clusters.iter().map(cluster).collect(),
+            space: None,
+            is_temporary: false,
+            moment: None,
         }
     }
 
@@ -191,6 +217,21 @@ mod tests {
             "03-30 15", "03-31 03", "03-31 15",
         ];
         assert_eq!(kept, expected);
+    }
+
+    #[test]
+    fn incomplete_backups_expire_only_each_other() {
+        let first = backup("2026-01-01T03:00").time;
+        let backups: Vec<Candidate> = (0..60)
+            .map(|day| Candidate {
+                time: first + jiff::SignedDuration::from_hours(24 * day),
+                is_intact: true,
+                has_omissions: day >= 7,
+            })
+            .collect();
+        let expired = Retention::default().expired(&backups, backups[59].time);
+        assert_eq!(expired[0], 7);
+        assert!(backups.len() - expired.len() <= 7 + 7 + 4, "{expired:?}");
     }
 
     #[test]

@@ -5,14 +5,15 @@ use super::catalog::{self, Content};
 use super::chunk_table::Position;
 use super::index::Index;
 use super::lock::Lock;
-use super::manifest::{self, BackupInfo, ClusterInfo};
+use super::manifest::{self, BackupInfo, ClusterInfo, Space};
 use super::objects::Objects;
 use super::pack::{CHUNK_BYTES, Encoder, ID_BYTES, Packer};
+use super::timeline::MomentInfo;
 use crate::archive::{Kind, Reader, Record, RecordSink, Writer};
 use crate::server::{self, CLUSTER_OBJECT_PREFIX, ExternalVault, FileWriter, Report};
 use crate::volumes::Volumes;
 use crate::{Disk, Error, Result};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io::{BufReader, Seek};
 use std::sync::Arc;
@@ -28,17 +29,24 @@ static ZEROS: [u8; CHUNK_BYTES] = [0; CHUNK_BYTES];
 /// The data of a running server.
 #[derive(Clone)]
 pub struct Source {
-    store: Arc<dyn Store>,
-    vault: Option<ExternalVault>,
-    volumes: Arc<Volumes>,
-    describe_cluster: fn(&Entry) -> Option<ClusterInfo>,
+    pub(super) store: Arc<dyn Store>,
+    pub(super) vault: Option<ExternalVault>,
+    pub(super) volumes: Arc<Volumes>,
+    pub(super) describe_cluster: fn(&Entry) -> Option<ClusterInfo>,
+    is_temporary: bool,
 }
 
 impl Source {
     /// `vault` is the server's vault, if that is outside the store.
     #[must_use]
     pub fn new(store: Arc<dyn Store>, vault: Option<ExternalVault>, volumes: Arc<Volumes>) -> Self {
-        Self { store, vault, volumes, describe_cluster: |_| None }
+        Self { store, vault, volumes, describe_cluster: |_| None, is_temporary: false }
+    }
+
+    /// Makes the backup [temporary](BackupInfo::is_temporary).
+    #[must_use]
+    pub fn temporary(self) -> Self {
+        Self { is_temporary: true, ..self }
     }
 
     /// Sets the function that decodes the entry of a Cluster object for [`BackupInfo::clusters`].
@@ -48,15 +56,21 @@ impl Source {
     }
 }
 
-pub(super) fn create(session: &Session, source: &Source, server: &str) -> Result<BackupInfo> {
+/// The backup's ID ends with `suffix`. With `checkpoint_of`, it is the first checkpoint of a timeline of that server.
+pub(super) fn create(
+    session: &Session,
+    source: &Source,
+    suffix: &str,
+    checkpoint_of: Option<String>,
+) -> Result<BackupInfo> {
     let (objects, disk) = (&session.objects, source.volumes.disk());
-    let key = session.keys.last().ok_or_else(|| Error::Repository("the key file is empty".to_owned()))?;
+    let key = session.active_key()?;
     let lock = Lock::shared(objects)?;
     let index = Index::load(session, key)?;
 
     let created_at = jiff::Timestamp::now();
-    let id = manifest::new_id(created_at, server)?;
-    let (entries, logical_clusters) =
+    let id = manifest::new_id(created_at, suffix)?;
+    let (entries, logical_clusters, revision) =
         server::write_store_with_retries(&source.store, source.vault.as_ref(), disk, key)?;
     let mut chunker = Chunker {
         objects,
@@ -68,17 +82,20 @@ pub(super) fn create(session: &Session, source: &Source, server: &str) -> Result
         used_packs: BTreeSet::new(),
         report: Report::default(),
         file_bytes: 0,
+        space: BTreeMap::new(),
+        directory: None,
         file_size: 0,
         chunk_start: None,
         chunk: ZEROS.to_vec(),
         run_start: 0,
         run: Vec::new(),
     };
-    let mut files = FileWriter { writer: &mut chunker, volumes: &source.volumes, on_omission: Some(Box::new(drop)) };
-    files.write_all(&logical_clusters, &objects.runtime)?;
+    FileWriter::new(&mut chunker, &source.volumes, Some(Box::new(drop)), &objects.runtime)
+        .for_revision(&*source.store, revision)
+        .write_all(&logical_clusters)?;
     chunker.end_file()?;
 
-    let Chunker { index, packer, catalog, used_packs, mut report, file_bytes, .. } = chunker;
+    let Chunker { index, packer, catalog, used_packs, mut report, file_bytes, space, .. } = chunker;
     let new_packs = packer.finish()?;
     let entries = entries.finish()?;
     let clusters = count_entries(&entries, key, source, &mut report)?;
@@ -92,7 +109,25 @@ pub(super) fn create(session: &Session, source: &Source, server: &str) -> Result
     }
     lock.check()?;
     let Report { summary, omissions } = report;
-    let info = BackupInfo { id, created_at, key_id: key.id(), summary, file_bytes, omissions, clusters };
+    let moment = checkpoint_of.map(|server| MomentInfo {
+        server,
+        captured_at: created_at,
+        delays: Vec::new(),
+        packs_since: None,
+    });
+    let space = Some(space);
+    let info = BackupInfo {
+        id,
+        created_at,
+        key_id: key.id(),
+        summary,
+        file_bytes,
+        omissions,
+        clusters,
+        space,
+        is_temporary: source.is_temporary,
+        moment,
+    };
     session.write_manifest(&info)?;
     Ok(info)
 }
@@ -125,6 +160,9 @@ struct Chunker<'a> {
     used_packs: BTreeSet<u32>,
     report: Report,
     file_bytes: u64,
+    space: BTreeMap<String, Space>,
+    /// The directory in `clusters` that has the current file.
+    directory: Option<String>,
     /// The length of the current file.
     file_size: u64,
     /// The offset of the chunk that is being filled, and its content.
@@ -150,8 +188,9 @@ impl Chunker<'_> {
             return self.add_data(*offset, bytes);
         }
         self.end_file()?;
-        if let Record::File { size, .. } = record {
+        if let Record::File { path, size } = record {
             self.file_size = *size;
+            self.directory = path.strip_prefix("clusters/").and_then(|rest| rest.split('/').next()).map(str::to_owned);
         }
         self.report.add(record)?;
         self.catalog.write(record)
@@ -179,14 +218,22 @@ impl Chunker<'_> {
             return Ok(());
         }
         let id = self.encoder.id(content);
+        let mut added_bytes = 0;
         match self.index.find(&id)?.first().filter(|copy| !self.index.is_damaged(copy)) {
             Some(copy) => self.used_packs.extend([copy.position.pack]),
             None => {
-                self.packer.add(&id, &self.encoder.seal(&id, content)?)?;
+                let sealed = self.encoder.seal(&id, content)?;
+                added_bytes = sealed.len() as u64;
+                self.packer.add(&id, &sealed)?;
                 self.index.chunks.insert(&id, NEW_CHUNK)?;
             }
         }
         self.file_bytes += content.len() as u64;
+        if let Some(directory) = &self.directory {
+            let space = self.space.entry(directory.clone()).or_default();
+            space.file_bytes += content.len() as u64;
+            space.added_bytes += added_bytes;
+        }
         self.chunk.copy_from_slice(&ZEROS);
 
         let run_chunks = self.run.len() / ID_BYTES;

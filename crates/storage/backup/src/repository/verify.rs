@@ -21,7 +21,10 @@ const MAX_CONCURRENT_READS: usize = 3;
 pub struct Verification {
     /// The IDs of the backups that can be restored whole.
     pub intact: Vec<String>,
-    /// The backups that cannot.
+    /// Those of them that lack files which the server could not copy.
+    #[serde(default)]
+    pub incomplete: Vec<String>,
+    /// The backups that cannot be restored whole.
     pub damaged: Vec<DamagedBackup>,
     /// The backups that were not checked, because their key is unknown.
     pub skipped: Vec<UnreadableBackup>,
@@ -29,6 +32,9 @@ pub struct Verification {
     pub damaged_packs: Vec<String>,
     /// The size of the packs that were read.
     pub pack_bytes: u64,
+    /// The number of the moments of continuous backups that can be restored.
+    #[serde(default)]
+    pub intact_moments: u64,
 }
 
 /// A backup that cannot be restored whole.
@@ -47,8 +53,8 @@ pub(super) fn verify(session: &Session) -> Result<Verification> {
     let _lock = (!session.objects.is_read_only).then(|| Lock::shared(&session.objects)).transpose()?;
     session.manifests.lock().clear();
     // The backups are listed before the packs, so that all their packs are in the index.
-    let mut backups = session.backups()?;
-    backups.retain(|backup| backup.expired_at.is_none());
+    let history = session.history()?;
+    let backups: Vec<&Backup> = history.backups.iter().filter(|backup| backup.expired_at.is_none()).collect();
     let mut result = Verification::default();
     for backup in &backups {
         if let Err(error) = session.key(&backup.key_id) {
@@ -60,7 +66,16 @@ pub(super) fn verify(session: &Session) -> Result<Verification> {
         for backup in backups.iter().filter(|backup| backup.key_id == key.id()) {
             let id = backup.id.clone();
             match damaged_files(session, key, &index, backup) {
-                Ok(files) if files.is_empty() => result.intact.push(id),
+                Ok(files) if files.is_empty() => {
+                    let info = session.read_manifest(backup)?;
+                    if info.moment.is_some() {
+                        continue;
+                    }
+                    if !info.omissions.is_empty() {
+                        result.incomplete.push(id.clone());
+                    }
+                    result.intact.push(id);
+                }
                 Ok(files) => result.damaged.push(DamagedBackup { id, reason: None, files }),
                 Err(Error::DamagedBackup(reason)) => {
                     result.damaged.push(DamagedBackup { id, reason: Some(reason), files: Vec::new() });
@@ -68,6 +83,7 @@ pub(super) fn verify(session: &Session) -> Result<Verification> {
                 Err(error) => return Err(error),
             }
         }
+        super::timeline::verify::verify(session, key, &history, &mut result)?;
     }
     Ok(result)
 }
@@ -98,9 +114,9 @@ fn check_packs(session: &Session, key: &Key, result: &mut Verification) -> Resul
 }
 
 fn damaged_files(session: &Session, key: &Key, index: &Index, backup: &Backup) -> Result<Vec<String>> {
-    session.read_manifest(backup)?;
+    let has_stamps = session.read_manifest(backup)?.moment.is_some_and(|moment| moment.packs_since.is_some());
     let (mut damaged, mut file) = (Vec::new(), None);
-    for content in [Content::Entries, Content::Files] {
+    for content in [Content::Entries, Content::Files].into_iter().chain(has_stamps.then_some(Content::Stamps)) {
         let mut catalog = Catalog::open(&session.objects, key, &backup.id, content)?;
         while let Some(record) = catalog.next_record()? {
             match record {

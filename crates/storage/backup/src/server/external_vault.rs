@@ -32,14 +32,28 @@ impl ExternalVault {
     /// Appends the secrets. A vault has no snapshots, so they may be newer than `revision`. This function blocks.
     pub(super) fn write(&self, writer: &mut Writer<impl Write>, revision: Revision, disk: &Disk) -> Result<()> {
         let runtime = Handle::current();
-        let failed = |error: vault::Error| store::Error::Failed(format!("cannot back up the vault: {error}"));
-        for path in runtime.block_on(self.vault.list("")).map_err(failed)? {
+        for path in runtime.block_on(self.list())? {
             disk.check_running()?;
-            let Some(secret) = runtime.block_on(self.vault.get(&path)).map_err(failed)? else { continue };
-            let (key, value) = ([Embedded::KEY_PREFIX, &path].concat().into(), secret.value.expose().to_vec());
-            disk.reserve(value.len())?;
-            writer.write(&Record::Entry(Entry { key, value: value.into(), created: revision, modified: revision }))?;
+            let Some(entry) = runtime.block_on(self.entry(&path, revision))? else { continue };
+            disk.reserve(entry.value.len())?;
+            writer.write(&Record::Entry(entry))?;
         }
         Ok(())
     }
+
+    /// Lists the paths of all secrets.
+    pub(crate) async fn list(&self) -> Result<Vec<String>> {
+        Ok(self.vault.list("").await.map_err(failed)?)
+    }
+
+    /// Returns a secret as an entry of the embedded vault, unless it has been deleted.
+    pub(crate) async fn entry(&self, path: &str, revision: Revision) -> Result<Option<Entry>> {
+        let Some(secret) = self.vault.get(path).await.map_err(failed)? else { return Ok(None) };
+        let key = [Embedded::KEY_PREFIX, path].concat().into();
+        Ok(Some(Entry { key, value: secret.value.expose().to_vec().into(), created: revision, modified: revision }))
+    }
+}
+
+fn failed(error: vault::Error) -> store::Error {
+    store::Error::Failed(format!("cannot back up the vault: {error}"))
 }

@@ -1,73 +1,157 @@
 //! Appends the files of the state directory to a backup. All functions block.
 
+use super::omission::MISSING;
 use super::{Omission, OmissionHandler};
 use crate::archive::RecordSink;
-use crate::disk::{self, file_names};
+use crate::disk::file_names;
 use crate::volumes::Volumes;
 use crate::{Error, Result};
 use std::collections::BTreeSet;
 use std::fs::File;
-use std::io::ErrorKind;
+use std::io::{self, ErrorKind};
 use std::os::unix::fs::OpenOptionsExt;
+use store::{Revision, Store};
+use stored_files::{Backup, ClustersDirectory, INDEX_FILE, Kind, Owner};
 use tokio::runtime::Handle;
 
+pub(crate) const NOT_MOUNTED: &str =
+    "it is not the directory to which the server wrote its files; mount their disk there";
+
+const REPLACED: &str = "the cluster was restored in place during the backup; back up again";
+
 pub(crate) struct FileWriter<'a, W> {
-    pub(crate) writer: &'a mut W,
-    pub(crate) volumes: &'a Volumes,
+    writer: &'a mut W,
+    volumes: &'a Volumes,
     /// Without a handler, a file that cannot be copied fails the backup.
-    pub(crate) on_omission: Option<OmissionHandler>,
+    on_omission: Option<OmissionHandler>,
+    runtime: &'a Handle,
+    /// The paths of the current kind and owner that must exist, and that are neither written nor omitted yet.
+    awaited: BTreeSet<String>,
+    /// The store, and the revision of the entries that go with the files.
+    entries: Option<(&'a dyn Store, Revision)>,
 }
 
-impl<W: RecordSink> FileWriter<'_, W> {
-    /// Appends the volumes, logs and registries of `clusters`, and the imported images.
-    pub(crate) fn write_all(&mut self, clusters: &BTreeSet<String>, runtime: &Handle) -> Result<()> {
-        let state_dir = &self.volumes.disk().state_dir;
-        for cluster in file_names(&state_dir.join("clusters"))?.iter().filter(|name| clusters.contains(*name)) {
-            self.write_volumes(cluster, runtime)?;
-            self.write_tree(&format!("clusters/{cluster}/logs"))?;
-            self.write_registry(cluster)?;
+impl<'a, W: RecordSink> FileWriter<'a, W> {
+    pub(crate) fn new(
+        writer: &'a mut W,
+        volumes: &'a Volumes,
+        on_omission: Option<OmissionHandler>,
+        runtime: &'a Handle,
+    ) -> Self {
+        Self { writer, volumes, on_omission, runtime, awaited: BTreeSet::new(), entries: None }
+    }
+
+    /// Omits the volumes of each cluster that has been restored in place since `revision`.
+    pub(crate) fn for_revision(self, store: &'a dyn Store, revision: Revision) -> Self {
+        Self { entries: Some((store, revision)), ..self }
+    }
+
+    /// Appends the files of the logical clusters in `clusters`, and those of the server.
+    pub(crate) fn write_all(&mut self, clusters: &BTreeSet<String>) -> Result<()> {
+        let inventory = self.volumes.inventory();
+        if !self.runtime.block_on(inventory.is_mounted())? {
+            self.omit(ClustersDirectory::NAME.to_owned(), io::Error::other(NOT_MOUNTED).into())?;
         }
-        for version in file_names(&state_dir.join("images"))? {
-            let imported = format!("images/{version}/imported");
-            // `admin image import` and `admin image remove` lock this directory, so its index matches its files.
-            let Ok(directory) = File::open(state_dir.join(&imported)) else { continue };
-            directory.lock_shared()?;
-            // The replicas of a server share the directory, and its writers on all hosts also lock this file.
-            let mut lock_path = state_dir.join(&imported).canonicalize()?.into_os_string();
-            lock_path.push(".lock");
-            let shared_lock = durable_files::ignore_not_found(File::open(lock_path))?;
-            shared_lock.as_ref().map_or(Ok(()), File::lock_shared)?;
-            self.write_tree(&imported)?;
+        if let Err(error) = self.runtime.block_on(inventory.record_indexes()) {
+            tracing::warn!(%error, "cannot record the new indexes of images");
+        }
+        let recorded = self.runtime.block_on(inventory.owners())?;
+        for parent in [Owner::Cluster.parent(), Owner::ImageStore.parent()] {
+            let mut owners = BTreeSet::from_iter(file_names(&self.volumes.disk().state_dir.join(parent))?);
+            let recorded = recorded.iter().filter(|(kind, _)| kind.declaration().owner.parent() == parent);
+            owners.extend(recorded.map(|(_, owner)| owner.clone()));
+            if parent == ClustersDirectory::NAME {
+                owners.retain(|owner| clusters.contains(owner));
+            }
+            for owner in &owners {
+                Kind::below(parent).try_for_each(|kind| self.write_kind(kind, owner))?;
+            }
         }
         Ok(())
     }
 
-    fn write_volumes(&mut self, cluster: &str, runtime: &Handle) -> Result<()> {
-        let directory = format!("clusters/{cluster}/volumes");
-        let copies = match runtime.block_on(self.volumes.snapshot_available(cluster)) {
+    pub(crate) fn write_kind(&mut self, kind: Kind, owner: &str) -> Result<()> {
+        match kind.declaration().backup {
+            Backup::None => Ok(()),
+            Backup::DiskImages => self.write_volumes(&kind.relative_path(owner), owner),
+            Backup::Files => self.write_checked(kind, owner, Self::write_tree),
+            Backup::Registry => self.write_checked(kind, owner, Self::write_registry),
+            Backup::LockedFiles => self.write_checked(kind, owner, Self::write_locked),
+        }
+    }
+
+    /// Calls `write` with the path of an owner's files, and omits each required file that it has not found.
+    fn write_checked(&mut self, kind: Kind, owner: &str, write: fn(&mut Self, &str) -> Result<()>) -> Result<()> {
+        let inventory = self.volumes.inventory();
+        let directory = kind.relative_path(owner);
+        let prefix = format!("{directory}/");
+        match self.runtime.block_on(inventory.required(kind, owner)) {
+            Ok(names) => self.awaited = names.iter().map(|name| format!("{prefix}{name}")).collect(),
+            Err(error) => self.record_omission(directory.clone(), error.into())?,
+        }
+        write(self, &directory)?;
+        let absent = std::mem::take(&mut self.awaited).iter().map(|path| path[prefix.len()..].to_owned()).collect();
+        for name in self.runtime.block_on(inventory.confirm_missing(kind, owner, absent))? {
+            self.record_omission(format!("{prefix}{name}"), io::Error::new(ErrorKind::NotFound, MISSING).into())?;
+        }
+        Ok(())
+    }
+
+    fn write_volumes(&mut self, directory: &str, cluster: &str) -> Result<()> {
+        let copies = match self.runtime.block_on(self.volumes.snapshot_available(cluster)) {
             Ok(copies) => copies,
-            Err(error) => return self.omit(directory, error),
+            Err(error) => return self.omit(directory.to_owned(), error),
         };
+        // A restore writes this key before it replaces the volumes.
+        let restored_key = format!("tenancy/lc/{cluster}/restored");
+        if let Some((store, revision)) = self.entries
+            && self
+                .runtime
+                .block_on(store.get(restored_key.as_bytes(), None))?
+                .is_some_and(|entry| entry.modified > revision)
+        {
+            return self.omit(directory.to_owned(), io::Error::other(REPLACED).into());
+        }
         for (name, error) in copies.failures {
+            let error = match error {
+                Error::MissingImage(_) => io::Error::new(ErrorKind::NotFound, MISSING).into(),
+                error => error,
+            };
             self.omit(format!("{directory}/{name}"), error)?;
         }
         copies.snapshots.iter().try_for_each(|snapshot| snapshot.write_records(self.writer, &format!("{directory}/")))
     }
 
     /// Appends the registry of an account, without its unfinished uploads. Pushes continue meanwhile.
-    fn write_registry(&mut self, account: &str) -> Result<()> {
-        let registry = format!("clusters/{account}/registry");
+    fn write_registry(&mut self, registry: &str) -> Result<()> {
         // The registry deletes no blob while this file is locked. It adds a blob before the index refers to it, so a
         // listing that follows the copy of the index has all of that index's blobs.
-        let lock_path = self.volumes.disk().state_dir.join(&registry).join("blobs.lock");
+        let lock_path = self.volumes.disk().state_dir.join(registry).join("blobs.lock");
         let lock = File::options().read(true).write(true).create(true).truncate(false).mode(0o600).open(lock_path);
         let _lock = match lock.and_then(|file| file.lock_shared().map(|()| file)) {
             Ok(file) => file,
             Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => return Ok(()),
-            Err(error) => return self.omit(registry, error.into()),
+            Err(error) => return self.omit(registry.to_owned(), error.into()),
         };
-        self.write_tree(&format!("{registry}/index.json"))?;
+        self.write_tree(&format!("{registry}/{INDEX_FILE}"))?;
         self.write_tree(&format!("{registry}/blobs"))
+    }
+
+    /// Appends the imported images. `admin image import` and `admin image remove` lock their directory, so its index
+    /// matches its files.
+    fn write_locked(&mut self, relative: &str) -> Result<()> {
+        let path = self.volumes.disk().state_dir.join(relative);
+        let directory = match File::open(&path) {
+            Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => return Ok(()),
+            directory => directory?,
+        };
+        directory.lock_shared()?;
+        // The replicas of a server share the directory, and its writers on all hosts also lock this file.
+        let mut lock_path = path.canonicalize()?.into_os_string();
+        lock_path.push(".lock");
+        let shared_lock = durable_files::ignore_not_found(File::open(lock_path))?;
+        shared_lock.as_ref().map_or(Ok(()), File::lock_shared)?;
+        self.write_tree(relative)
     }
 
     /// Appends the regular files at or below a path in the state directory. Files that are deleted meanwhile are skipped.
@@ -86,18 +170,28 @@ impl<W: RecordSink> FileWriter<'_, W> {
     fn write_file_or_list(&mut self, relative: &str) -> Result<Vec<String>> {
         let path = self.volumes.disk().state_dir.join(relative);
         if path.symlink_metadata()?.is_file() {
-            disk::write_file(self.writer, relative.to_owned(), &File::open(&path)?)?;
+            self.writer.write_file(relative.to_owned(), &File::open(&path)?)?;
+            self.awaited.remove(relative);
         }
         Ok(if path.is_dir() { file_names(&path)? } else { Vec::new() })
     }
 
-    /// Records that a cluster's file is missing from the backup. Returns `error` if the backup cannot continue.
+    /// Continues without a file or directory in `clusters` that cannot be copied. Elsewhere, returns `error`.
     fn omit(&mut self, path: String, error: Error) -> Result<()> {
+        if !path.starts_with(ClustersDirectory::NAME) {
+            return Err(error);
+        }
+        let prefix = format!("{path}/");
+        self.awaited.retain(|awaited| *awaited != path && !awaited.starts_with(&prefix));
+        self.record_omission(path, error)
+    }
+
+    /// Records that the backup lacks a path. Returns `error` if the caller cannot report that.
+    fn record_omission(&mut self, path: String, error: Error) -> Result<()> {
         self.volumes.disk().check_running()?;
-        let is_of_cluster = path.starts_with("clusters/");
-        let Some(on_omission) = self.on_omission.as_mut().filter(|_| is_of_cluster) else { return Err(error) };
+        let Some(on_omission) = &mut self.on_omission else { return Err(error) };
         let omission = Omission { path, reason: error.to_string() };
-        tracing::warn!(path = omission.path, reason = omission.reason, "a backup omits a cluster's file");
+        tracing::warn!(path = omission.path, reason = omission.reason, "a backup omits a file");
         self.writer.write(&omission.to_record()?)?;
         on_omission(omission);
         Ok(())

@@ -11,6 +11,7 @@ use std::fs::File;
 use std::io::{self, Read};
 use std::path::{Component, Path};
 use store::{Entry, Op, Revision, Store, Txn};
+use stored_files::Kind;
 use tokio::runtime::Handle;
 
 /// The limits of one transaction, which every store driver accepts. A larger entry is written alone.
@@ -47,7 +48,9 @@ impl Report {
                 summary.entries += 1;
                 summary.clusters += u64::from(entry.key.starts_with(CLUSTER_OBJECT_PREFIX));
             }
-            Record::File { path, .. } => summary.volumes += u64::from(path.split('/').nth(2) == Some("volumes")),
+            Record::File { path, .. } => {
+                summary.volumes += u64::from(matches!(Kind::parse(path), Some((Kind::Volumes, ..))));
+            }
             Record::Manifest(manifest) => self.omissions.push(Omission::parse(manifest)?),
             _ => {}
         }
@@ -152,12 +155,12 @@ pub fn restore_from(
 }
 
 fn is_restorable(path: &Path) -> bool {
-    (path.starts_with("clusters") || path.starts_with("images"))
+    Kind::ALL.iter().any(|kind| path.starts_with(kind.declaration().owner.parent()))
         && path.components().all(|component| matches!(component, Component::Normal(_)))
 }
 
 /// Whether a key holds a NodeClaim, a Node, a node's Lease, or a cluster's set of nodes.
-fn describes_a_node(key: &[u8]) -> bool {
+pub(crate) fn describes_a_node(key: &[u8]) -> bool {
     let key = String::from_utf8_lossy(key);
     matches!(
         key.split('/').collect::<Vec<_>>()[..],

@@ -20,7 +20,7 @@ const MAX_QUEUED_BYTES: u32 = 256 << 20;
 const ENTRY_OVERHEAD_BYTES: usize = 256;
 
 /// Keys that start with a zero byte belong to the store's driver.
-pub(super) fn all_keys() -> KeyRange {
+pub(crate) fn all_keys() -> KeyRange {
     KeyRange { start: vec![1].into(), end: None }
 }
 

@@ -3,7 +3,7 @@
 //! The images are on a shared file system, but only the replica that runs a VM, or serves a rented node's disks, can
 //! track its writes. That replica, the *holder*, makes the copies and sends them as an archive.
 
-use super::{Image, Volumes, directory, open_images};
+use super::{Image, Marks, Volumes, directory, open_images};
 use crate::archive::{Kind, Reader, Record, Writer};
 use crate::disk::Extraction;
 use crate::error::blocking;
@@ -22,6 +22,17 @@ pub trait Holders: Send + Sync + 'static {
 
     /// Calls [`Volumes::send_copies`] on a replica. The stream must fail if that replica does.
     async fn request_copies(&self, replica: &str, cluster: &str, names: &[String]) -> io::Result<ByteStream>;
+
+    /// Calls [`Volumes::send_changes`] on a replica. The stream must fail if that replica does.
+    async fn request_changes(
+        &self,
+        _replica: &str,
+        _cluster: &str,
+        _marks: &[Marks],
+        _max_bytes: u64,
+    ) -> io::Result<ByteStream> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
 }
 
 impl Volumes {
@@ -96,7 +107,7 @@ fn extract(disk: &Disk, source: &Path, input: impl Read) -> Result<Vec<Image>> {
 }
 
 /// An incomplete archive from a holder is no fault of the caller's input.
-fn failure_of_holder(error: Error) -> Error {
+pub(super) fn failure_of_holder(error: Error) -> Error {
     match error {
         Error::Io(error) if error.kind() == io::ErrorKind::StorageFull => error.into(),
         error => {

@@ -5,17 +5,34 @@ use crate::failover::{Connector, Failure};
 use crate::url::{Endpoint, StoreUrl};
 use crate::{Options, tls};
 use async_trait::async_trait;
-use deadpool_postgres::{ClientWrapper, Hook, HookError, Manager, Pool, PoolError};
+use deadpool_postgres::{ClientWrapper, Hook, HookError, Manager, Object, Pool, PoolError};
 use runtime::error_chain;
 use std::future::poll_fn;
 use std::sync::Arc;
+use std::time::Duration;
 use store::Error;
 use tokio::sync::Notify;
 use tokio::task::JoinHandle;
 use tokio_postgres::config::{SslMode, TargetSessionAttrs};
 use tokio_postgres::error::{Severity, SqlState};
-use tokio_postgres::{AsyncMessage, Client, Config, Row};
+use tokio_postgres::{AsyncMessage, Client, Config, Row, SimpleQueryMessage};
 use tokio_postgres_rustls::MakeRustlsConnect;
+
+/// How often a request tries to get a connection while the server refuses further ones.
+const CONNECTION_RETRY_INTERVAL: Duration = Duration::from_millis(50);
+const TRANSACTION_POOLER: &str = "the URL leads to a pooler in transaction mode, which keeps neither session settings nor \
+                                  LISTEN; use the provider's direct URL, or a pooler in session mode";
+/// The text that identifies a rejected certificate in an error, and its fix.
+const CERTIFICATE_FIXES: [(&[&str], &str); 2] = [
+    (
+        &["UnknownIssuer", "BadSignature"],
+        "download the CA certificate of the database, and add sslrootcert=FILE to the URL",
+    ),
+    (
+        &["not valid for name", "NotValidForName"],
+        "use a host name that the certificate has, or add sslmode=verify-ca&sslrootcert=FILE with the database's own CA",
+    ),
+];
 
 pub(super) struct PostgresConnector {
     /// Everything but the host and the port.
@@ -72,8 +89,12 @@ impl PostgresConnector {
         if let Some(password) = url.password()? {
             config.password(password);
         }
-        let tls = MakeRustlsConnect::new(url.tls.as_ref().map_or_else(tls::unused_config, tls::rustls_config)?);
-        let pool_connections = options.pool_connections.max(1);
+        let tls = MakeRustlsConnect::new(match &url.tls {
+            None => tls::unused_config()?,
+            Some(files) if url.verifies_only_ca => tls::verify_ca_config(files)?,
+            Some(files) => tls::rustls_config(files)?,
+        });
+        let pool_connections = url.pool_size.unwrap_or(options.pool_connections).max(1);
         let set_statements = settings.map(|setting| format!("SET {setting};")).concat().into();
         Ok(Self { config, set_statements, tls, schema: url.namespace.clone(), pool_connections, committed })
     }
@@ -118,21 +139,78 @@ impl Connector for PostgresConnector {
 impl Connection {
     /// Runs one statement in its own transaction.
     pub(super) async fn query(&self, sql: &str, parameters: Parameters<'_>) -> Result<Vec<Row>, Failure> {
-        let before_sending = |error| match classify(error) {
-            Failure::Interrupted(cause) => Failure::NotApplied(cause),
-            failure => failure,
-        };
-        let client = self.pool.get().await.map_err(|error| match error {
-            PoolError::Backend(error) | PoolError::PostCreateHook(HookError::Backend(error)) => before_sending(error),
-            error => Failure::NotApplied(error.to_string()),
-        })?;
+        let client = self.pooled_client().await?;
         let statement = client.prepare_cached(sql).await.map_err(before_sending)?;
         client.query(&statement, parameters).await.map_err(classify)
+    }
+
+    /// Fails unless each of two connections has a server process of its own. A pooler in transaction mode either gives
+    /// both the process that was used last, or rotates through its processes.
+    pub(super) async fn require_sessions(&self) -> Result<(), Failure> {
+        let pooled = self.pooled_client().await?;
+        let listener_process = backend_process(&self.listener).await?;
+        for _ in 0..2 {
+            if backend_process(&self.listener).await? != listener_process
+                || backend_process(&pooled).await? == listener_process
+            {
+                return Err(Error::Failed(TRANSACTION_POOLER.to_owned()).into());
+            }
+        }
+        Ok(())
+    }
+
+    /// Takes a connection from the pool. At the server's limit of connections, it waits for one that the pool has.
+    async fn pooled_client(&self) -> Result<Object, Failure> {
+        loop {
+            match self.pool.get().await {
+                Ok(client) => return Ok(client),
+                Err(PoolError::Backend(error) | PoolError::PostCreateHook(HookError::Backend(error))) => {
+                    // Poolers report their limits with other codes than PostgreSQL does.
+                    let is_refused = error.as_db_error().is_some();
+                    match before_sending(error) {
+                        Failure::NotApplied(cause) if is_refused && self.pool.status().size > 0 => {
+                            tracing::debug!(
+                                cause,
+                                "PostgreSQL refuses another connection; waiting for one in the pool"
+                            );
+                        }
+                        failure => return Err(failure),
+                    }
+                }
+                Err(error) => return Err(Failure::NotApplied(error.to_string())),
+            }
+            tokio::time::sleep(CONNECTION_RETRY_INTERVAL).await;
+        }
+    }
+}
+
+/// Returns the ID of the server process that runs a statement. It prepares none, because some poolers cannot.
+async fn backend_process(client: &Client) -> Result<Option<String>, Failure> {
+    let messages = client.simple_query("SELECT pg_backend_pid()").await.map_err(classify)?;
+    Ok(messages.iter().find_map(|message| match message {
+        SimpleQueryMessage::Row(row) => row.get(0).map(str::to_owned),
+        _ => None,
+    }))
+}
+
+fn before_sending(error: tokio_postgres::Error) -> Failure {
+    match classify(error) {
+        Failure::Interrupted(cause) => Failure::NotApplied(cause),
+        failure => failure,
+    }
+}
+
+fn with_fix(cause: String) -> String {
+    match CERTIFICATE_FIXES.iter().find(|(signs, _)| signs.iter().any(|sign| cause.contains(sign))) {
+        Some((_, fix)) => format!("{cause}; {fix}"),
+        None => cause,
     }
 }
 
 pub(super) fn classify(error: tokio_postgres::Error) -> Failure {
-    let Some(cause) = error.as_db_error() else { return Failure::Interrupted(error_chain(&error).to_string()) };
+    let Some(cause) = error.as_db_error() else {
+        return Failure::Interrupted(with_fix(error_chain(&error).to_string()));
+    };
     let message = cause.message().to_owned();
     let rejected = || Error::Failed(format!("PostgreSQL rejected the request: {message}")).into();
     let class = cause.code().code().get(..2).unwrap_or_default();

@@ -75,6 +75,7 @@ impl Shell {
     pub fn run(&self, script: &str) -> Result<CommandOutput> {
         let mut command = Command::new("sh");
         command.arg("-c").arg(format!("exec 2>&1\n{script}")).current_dir(&self.home).env_clear();
+        command.envs([crate::kubectl::GO_GC_SETTING]);
         command.env("PATH", &self.search_path).env("HOME", &self.home).env("KUBECONFIG", &self.kubeconfig);
         command.env("EXAMPLES", &self.examples).env("PYTHONPATH", self.tools.join("python"));
         command.env("NODE_PATH", self.tools.join("node_modules"));

@@ -15,7 +15,8 @@ use std::time::Duration;
 use test_artifacts::GUEST_IMAGE_VARIABLE;
 
 const DEBIAN_TIMEOUT: Duration = Duration::from_secs(900);
-const MINIMAL_TIMEOUT: Duration = Duration::from_secs(240);
+/// The longest step runs the unoptimised program in an emulated VM to rent another, on cores that other tests share.
+const MINIMAL_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// The programs that are copied from this host, with their libraries.
 const PROGRAMS: [&str; 9] = [

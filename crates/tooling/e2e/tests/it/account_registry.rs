@@ -149,6 +149,27 @@ fn clients_push_and_pull_images_that_only_their_account_sees() -> Result<()> {
 }
 
 #[test]
+fn ending_the_other_sessions_can_revoke_the_registry_tokens() -> Result<()> {
+    let fixture = Fixture::with_mode(Mode::InProcess, &[])?;
+    let Fixture { cli, gateway, .. } = &fixture;
+    let is_accepted = |token: &str| Ok::<_, anyhow::Error>(status(gateway, token, Method::GET, "")? == 200);
+    let lost_device = gateway.sign_in("first.test")?;
+    let token = create_token(gateway, &lost_device)?;
+    let foreign_token = create_token(gateway, &fixture.user("second.test")?.tokens())?;
+    let helper = cli.run_with_input("registry credential-helper get", host(gateway).as_bytes())?.ok()?;
+    let helper_token = string(&serde_json::from_str::<Value>(&helper)?["Secret"])?;
+
+    cli.run("logout --registry-tokens")?.expect_error("--others")?;
+    ensure!(cli.output("logout --others")?.contains("add --registry-tokens"), "the command does not offer the flag");
+    assert_eq!(gateway.outcome(&lost_device, "getSession", &json!({}))?, "401 Unauthorized");
+    let upload = start_upload(gateway, &token, MIB)?;
+    assert_eq!(cli.json("logout --others --registry-tokens")?["revokedRegistryTokens"], 1);
+    ensure!(status_line(upload)?.contains(" 40") && !is_accepted(&token)?, "the revoked token still works");
+    ensure!(is_accepted(&helper_token)? && is_accepted(&foreign_token)?, "another token was revoked");
+    fixture.gateway.env.teardown()
+}
+
+#[test]
 fn tokens_are_limited_to_the_registry_and_can_be_revoked() -> Result<()> {
     let fixture = Fixture::with_mode(Mode::InProcess, &[])?;
     let Fixture { cli, gateway, .. } = &fixture;
@@ -265,6 +286,16 @@ fn images_and_tokens_are_in_backups_and_end_with_the_account() -> Result<()> {
     let image = format!("docker://{}/web", host(&gateway));
     clients.skopeo(&format!("copy --src-creds=any:{token} {image}:1 oci:restored")).ok()?;
     clients.skopeo(&format!("copy --dest-creds=any:{token} oci:restored {image}:2")).ok()?;
+
+    // The original has lost a blob.
+    let clusters = std::fs::read_dir(original.env.directory().join("state/clusters"))?;
+    let blobs = clusters.flatten().find_map(|entry| std::fs::read_dir(entry.path().join("registry/blobs")).ok());
+    let blob = blobs.into_iter().flatten().next().context("no blob")??;
+    std::fs::remove_file(blob.path())?;
+    let error =
+        original.env.run(&["admin", "backup", &format!("{backup}.2")]).err().context("the backup is complete")?;
+    let omission = format!("registry/blobs/{}: the file is missing", blob.file_name().display());
+    ensure!(format!("{error:#}").contains(&omission), "{error:#}");
 
     gateway.env.root_kubectl().run_ok(&["delete", "workspaces", "--all"])?;
     assert_eq!(file_sizes(&gateway.env, "blobs"), [0; 0]);

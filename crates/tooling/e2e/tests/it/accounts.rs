@@ -5,7 +5,7 @@
 //! annotation. The *gateway* is the HTTP API through which users get and revoke kubeconfigs; `revokeIdentity` revokes
 //! all of a user's credentials.
 
-use crate::volumes::{claim, pod, shell, start};
+use crate::volumes::{claim, count_cluster_directories, pod, shell, start};
 use anyhow::{Context, Result, ensure};
 use e2e::gateway::{GatewayEnv, User, local_network};
 use e2e::{Artifacts, IMAGE, Kubectl, TestEnv, WAIT_TIMEOUT, until};
@@ -35,6 +35,11 @@ fn cluster_manifest(name: &str, running: bool) -> String {
 /// Creates a cluster in an account, and returns a kubectl for the cluster.
 pub(crate) fn create_cluster(account: &Kubectl, name: &str) -> Result<Kubectl> {
     account.apply(&cluster_manifest(name, true))?;
+    connect(account, name)
+}
+
+/// Returns a kubectl with a new credential for a cluster of an account.
+pub(crate) fn connect(account: &Kubectl, name: &str) -> Result<Kubectl> {
     let url = format!("/apis/socialweb.computer/v1alpha1/clusters/{name}/kubeconfig");
     let response: Value = serde_json::from_str(&account.run_with(&["create", "--raw", &url, "-f", "-"], "{}")?.ok()?)?;
     let path = account.kubeconfig().with_extension(name);
@@ -104,7 +109,7 @@ fn clusters_share_their_accounts_limits_and_keep_data_while_stopped() -> Result<
 
     root.run_ok(&["delete", "workspace/first"])?;
     wait_for_output(&other_accounts_cluster, &["get", "pvc"], "Bound")?;
-    ensure!(fs::read_dir(env.directory().join("state/clusters"))?.count() == 1, "the deleted account left files");
+    ensure!(count_cluster_directories(&env) == 1, "the deleted account left files");
     env.teardown()
 }
 

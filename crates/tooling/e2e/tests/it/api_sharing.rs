@@ -22,7 +22,7 @@ fn across_clusters(env: &TestEnv, arguments: &[&str]) -> Result<String> {
     root.output(&[&["--server", &format!("{url}/clusters/*")], arguments].concat())
 }
 
-fn visible_shirts(env: &TestEnv) -> Result<usize> {
+pub(crate) fn visible_shirts(env: &TestEnv) -> Result<usize> {
     Ok(across_clusters(env, &["get", "shirts", "-A", "-o", "name"])?.lines().count())
 }
 

@@ -105,50 +105,6 @@ fn killing_the_bidder_or_the_gateway_restarts_no_container() -> Result<()> {
 }
 
 #[test]
-fn a_booting_vm_joins_after_both_servers_are_killed() -> Result<()> {
-    let market = Market::start(1)?;
-    let kubectl = market.cluster("app", FAST_SCALE_DOWN)?;
-    kubectl.apply(WEB)?;
-    let bidder = market.wait_for_winner()?;
-    market.gateway.env.crash();
-    let vm = bidder.machines()?.remove(0);
-    until("the VM's process", WAIT_TIMEOUT, || Ok(vm.process()?.is_some()))?;
-    bidder.crash();
-
-    // The VM was configured with this port, so the bidder must not fall back to another one.
-    let ports: Value = serde_json::from_slice(&std::fs::read(bidder.state().join("bidder.json"))?)?;
-    let occupied = std::net::TcpListener::bind(format!("127.0.0.1:{}", ports["guest"]))?;
-    let error = bidder.start().unwrap_err().to_string();
-    ensure!(error.contains("to which this bidder's VMs connect; free the port"), "{error}");
-    drop(occupied);
-
-    bidder.start()?;
-    market.gateway.env.start()?;
-    wait_for_new_pod(&kubectl, &Value::Null)?;
-    assert_eq!(bidder.machines()?.iter().map(|vm| vm.id()).collect::<Vec<_>>(), [vm.id()]);
-    clean_up(market)
-}
-
-#[test]
-fn a_vanished_bidder_is_replaced_and_cleans_up_when_it_returns() -> Result<()> {
-    let gateway = Launch::with_flags(&["--market-grace-period=10s"]);
-    let market = Market::with_options(MarketOptions { gateway, ..MarketOptions::with_mode(Mode::ChildProcess, 2) })?;
-    let kubectl = deploy(&market)?;
-    let first_pod = wait_for_new_pod(&kubectl, &Value::Null)?;
-    let (vanished, replacement) = winner_and_loser(&market)?;
-
-    vanished.power_off()?;
-    wait_for_new_pod(&kubectl, &first_pod)?;
-    assert_eq!(replacement.machines()?.len(), 1);
-    assert_eq!(kubectl.names(&["nodes"])?.len(), 1);
-
-    vanished.start()?;
-    termination_reason(vanished)?;
-    ensure!(vanished.machines()?.is_empty(), "the lost VM's disk remains");
-    clean_up(market)
-}
-
-#[test]
 fn a_suspended_bidder_keeps_its_vm_and_a_drain_moves_the_pod() -> Result<()> {
     let market = Market::simulated(2, &[])?;
     let kubectl = deploy(&market)?;
@@ -190,4 +146,53 @@ fn a_suspended_bidder_keeps_its_vm_and_a_drain_moves_the_pod() -> Result<()> {
         Ok(first.account.records(TERMINATED)?.iter().any(|record| record["value"]["reason"] == "deleted_on_request"))
     })?;
     clean_up(market)
+}
+
+mod extended {
+    use super::*;
+
+    #[test]
+    fn a_vanished_bidder_is_replaced_and_cleans_up_when_it_returns() -> Result<()> {
+        let gateway = Launch::with_flags(&["--market-grace-period=10s"]);
+        let market =
+            Market::with_options(MarketOptions { gateway, ..MarketOptions::with_mode(Mode::ChildProcess, 2) })?;
+        let kubectl = deploy(&market)?;
+        let first_pod = wait_for_new_pod(&kubectl, &Value::Null)?;
+        let (vanished, replacement) = winner_and_loser(&market)?;
+
+        vanished.power_off()?;
+        wait_for_new_pod(&kubectl, &first_pod)?;
+        assert_eq!(replacement.machines()?.len(), 1);
+        assert_eq!(kubectl.names(&["nodes"])?.len(), 1);
+
+        vanished.start()?;
+        termination_reason(vanished)?;
+        ensure!(vanished.machines()?.is_empty(), "the lost VM's disk remains");
+        clean_up(market)
+    }
+
+    #[test]
+    fn a_booting_vm_joins_after_both_servers_are_killed() -> Result<()> {
+        let market = Market::start(1)?;
+        let kubectl = market.cluster("app", FAST_SCALE_DOWN)?;
+        kubectl.apply(WEB)?;
+        let bidder = market.wait_for_winner()?;
+        market.gateway.env.crash();
+        let vm = bidder.machines()?.remove(0);
+        until("the VM's process", WAIT_TIMEOUT, || Ok(vm.process()?.is_some()))?;
+        bidder.crash();
+
+        // The VM was configured with this port, so the bidder must not fall back to another one.
+        let ports: Value = serde_json::from_slice(&std::fs::read(bidder.state().join("bidder.json"))?)?;
+        let occupied = std::net::TcpListener::bind(format!("127.0.0.1:{}", ports["guest"]))?;
+        let error = bidder.start().unwrap_err().to_string();
+        ensure!(error.contains("to which this bidder's VMs connect; free the port"), "{error}");
+        drop(occupied);
+
+        bidder.start()?;
+        market.gateway.env.start()?;
+        wait_for_new_pod(&kubectl, &Value::Null)?;
+        assert_eq!(bidder.machines()?.iter().map(|vm| vm.id()).collect::<Vec<_>>(), [vm.id()]);
+        clean_up(market)
+    }
 }

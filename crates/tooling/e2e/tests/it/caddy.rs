@@ -37,7 +37,7 @@ fn caddy_serves_the_console_and_orders_certificates_only_for_the_clusters_names(
         let caddy = Streaming::start(command.env("SSL_CERT_FILE", CA_BUNDLE))?;
         caddy.wait_for_output("certificate obtained successfully", WAIT_TIMEOUT)?;
 
-        let metadata_url = "https://k8s.example.com/oauth/client-metadata.json";
+        let metadata_url = "https://k8s.example.com/oauth-client-metadata.json";
         until("the console", WAIT_TIMEOUT, || Ok(get(metadata_url)?.contains(&format!("\"{metadata_url}\""))))?;
 
         host.operate("cluster create web")?;

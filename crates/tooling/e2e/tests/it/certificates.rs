@@ -1,8 +1,10 @@
 //! Automatic certificates of `serve --domain`, from Pebble: renewals, an outage of the CA, and unknown server names.
 
+use crate::remote_cli::Fixture;
 use anyhow::{Context, Result, ensure};
 use e2e::hosts::{Hub, with_hub_without_vms};
-use e2e::{Artifacts, Named, Pebble, PebbleOptions, TestEnv, WAIT_TIMEOUT, until};
+use e2e::{Artifacts, Cli, IMAGE, Mode, Named, Pebble, PebbleOptions, TestEnv, Unbound, WAIT_TIMEOUT, until};
+use serde_json::json;
 use std::process::Command;
 use std::thread;
 use std::time::Duration;
@@ -19,6 +21,10 @@ struct PublicServer {
 
 impl PublicServer {
     fn start(hub: &Hub, validity: Duration) -> Result<Self> {
+        Self::with_mode(Mode::Vms, hub, validity)
+    }
+
+    fn with_mode(mode: Mode, hub: &Hub, validity: Duration) -> Result<Self> {
         let dns = hub.start_dns(&["test"])?;
         dns.set(DOMAIN, "A", &["127.0.0.1"])?;
         dns.set(&format!("*.{DOMAIN}"), "A", &["127.0.0.1"])?;
@@ -32,7 +38,7 @@ impl PublicServer {
             ["--plc-url", "https://plc.test"],
             ["--allow-unconfined-vms", "--no-prepare"],
         ];
-        Ok(Self { env: TestEnv::new(Artifacts::from_environment()?, flags.as_flattened())?, pebble, _dns: dns })
+        Ok(Self { env: TestEnv::with_mode(mode, flags.as_flattened())?, pebble, _dns: dns })
     }
 
     /// Creates a cluster, and returns its subdomain.
@@ -141,5 +147,75 @@ fn unknown_names_cause_no_order_and_certificates_outlast_the_ca() -> Result<()> 
         let expiry = r#"socialweb_certificate_expiry_timestamp_seconds{holder="operator"} "#;
         ensure!(metrics.contains(expiry) && !metrics.contains(&format!("{expiry}0\n")), "{metrics}");
         server.env.teardown()
+    })
+}
+
+#[test]
+fn deploy_succeeds_only_with_a_trusted_certificate() -> Result<()> {
+    with_hub_without_vms(|hub| {
+        let mut server = PublicServer::with_mode(Mode::ChildProcess, hub, PebbleOptions::default().validity)?;
+        let cli = Cli::new(Artifacts::from_environment()?)?;
+        let state = server.env.directory().join("state").display().to_string();
+        let roots = server.pebble.roots_file().display().to_string();
+        let deploy = |name: &str, variables: &[(&str, &str)]| {
+            let line = format!("deploy {IMAGE} --state {state} --cluster shop --name {name} --port 80 -- httpd -f");
+            cli.run_with_env(&line, variables)
+        };
+        ensure!(deploy("first", &[("SSL_CERT_FILE", &roots)])?.ok()?.starts_with("https://first.shop-"));
+        deploy("first", &[])?.expect_error("UnknownIssuer")?;
+        server.pebble.stop();
+        deploy("second", &[("SSL_CERT_FILE", &roots)])?.expect_error("cannot obtain a certificate for second.shop-")?;
+        server.env.run(&["cluster", "delete", "shop"])?;
+        server.env.teardown()
+    })
+}
+
+#[test]
+fn twenty_short_names_need_one_order_and_a_missing_certificate_is_reported() -> Result<()> {
+    with_hub_without_vms(|hub| {
+        let dns = hub.start_dns(&["test"])?;
+        dns.set(DOMAIN, "A", &["127.0.0.1"])?;
+        dns.set(&format!("*.{DOMAIN}"), "A", &["127.0.0.1"])?;
+        dns.set(&format!("_acme-challenge.{DOMAIN}"), "NS", &[&format!("{DOMAIN}.")])?;
+        let resolver = Unbound::start(&dns, "test")?;
+        let pebble = Pebble::with_resolver(resolver.address(), &PebbleOptions::default())?;
+        let flags = [
+            format!("--ingress-domain={DOMAIN}"),
+            format!("--acme-directory={}", pebble.directory_url()),
+            format!("--acme-ca-file={}", pebble.ca_file().display()),
+        ];
+        let listeners =
+            ["--ingress-listen=127.0.0.1:443", "--ingress-listen=127.0.0.1:80", "--acme-dns-listen=127.0.0.1"];
+        let flags = [&flags.each_ref().map(String::as_str)[..], &listeners, &["--account-max-certificates=0"]].concat();
+        let fixture = Fixture::with_mode(Mode::InProcess, &flags)?;
+        let roots = pebble.roots_file().display().to_string();
+        let deploy = |flags: &str| {
+            let line =
+                format!("deploy {IMAGE} --cluster previews --port 80 --cpu 10m --memory 16Mi {flags} -- httpd -f");
+            fixture.cli.run_with_env(&line, &[("SSL_CERT_FILE", &roots)])
+        };
+        for number in 1..=20 {
+            let url = deploy(&format!("--name pr-{number} --short-name pr-{number}"))?.ok()?;
+            assert_eq!(url, format!("https://pr-{number}.{DOMAIN}\n"));
+        }
+        PublicServer::request(&pebble, &format!("pr-1.{DOMAIN}"), 404)?;
+        assert_eq!(pebble.order_count()?, 1);
+
+        // The wildcard does not cover a name below the cluster's subdomain.
+        let cause = "the account has used its share of 0 new certificates";
+        let failed = deploy("--name deep")?;
+        assert_eq!(failed.status.code(), Some(1));
+        failed.expect_error(cause)?;
+        let env = &fixture.gateway.env;
+        let doctor = env.run(&["doctor"]).unwrap_or_else(|error| error.to_string());
+        ensure!(doctor.contains("set-limits --certificates"), "{doctor}");
+        let input = json!({"handle": "first.test", "page": "/#/apps/previews/deep", "cause": cause});
+        crate::console::run_on("missing-certificate", &fixture.gateway, input)?;
+
+        env.run(&["admin", "account", "set-limits", "first.test", "--certificates", "1"])?;
+        deploy("--name raised")?.ok()?;
+        deploy("--name second")?.expect_error("its share of 1 new")?;
+        fixture.cli.output("cluster delete previews")?;
+        fixture.gateway.env.teardown()
     })
 }

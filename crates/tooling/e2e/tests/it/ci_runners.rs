@@ -16,15 +16,17 @@ const HOST_IP_FROM_GUEST: &str = "10.0.2.2";
 /// Emulated nodes share the host's CPUs, so the time grows with their number.
 const TIMEOUT_PER_POD: Duration = Duration::from_secs(480);
 
-#[test]
-fn a_job_builds_and_runs_an_image_beside_dockerd() -> Result<()> {
-    run_example(1)
-}
-
 mod extended {
+    use super::*;
+
     #[test]
-    fn five_jobs_build_on_five_nodes_and_the_cluster_returns_to_zero() -> anyhow::Result<()> {
-        super::run_example(5)
+    fn five_jobs_build_on_five_nodes_and_the_cluster_returns_to_zero() -> Result<()> {
+        run_example(5)
+    }
+
+    #[test]
+    fn a_job_builds_and_runs_an_image_beside_dockerd() -> Result<()> {
+        run_example(1)
     }
 }
 

@@ -4,30 +4,66 @@
 //! account server. The *local* PDS is this project's implementation, and the *reference* PDS is the official one.
 
 use crate::copies::restores::{BackupDirectory, backup_command};
+use crate::remote_cli::Fixture;
 use anyhow::Result;
 use e2e::Mode;
 use e2e::gateway::{GatewayEnv, PASSWORD, User, local_network};
 use e2e::interop::{ReferenceNetwork, run_script};
-use serde_json::json;
+use serde_json::{Value, json};
 
 const HANDLE: &str = "account1.test";
 const FLAGS: &[&str] = &["--allow-anyone", "--account-max-clusters=1", e2e::ingress::LISTEN_FLAG];
 
-/// Runs a scenario, which saves its screenshots in `target/tmp/console`.
-fn run_scenario(scenario: &str, gateway: GatewayEnv, pds: &str, password: &str) -> Result<()> {
-    let input = json!({
+/// Runs a scenario, which saves its screenshots in `target/tmp/console`. `fields` extend and override its input.
+pub(crate) fn run_on(scenario: &str, gateway: &GatewayEnv, fields: Value) -> Result<()> {
+    let pds = fields["pds"].as_str().unwrap_or("local");
+    let mut input = json!({
         "origin": atproto::http::origin(&gateway.url),
         "pds": pds,
         "handle": HANDLE,
-        "password": password,
+        "password": PASSWORD,
         "kubectl": gateway.env.root_kubectl().program(),
         "directory": gateway.env.directory(),
         "backupCommand": backup_command(&gateway.env)?,
         "screenshots": format!("{}/console/{pds}-{scenario}", env!("CARGO_TARGET_TMPDIR")),
     });
-    run_script(&format!("console/{scenario}.ts"), &input)?;
+    for (name, value) in fields.as_object().into_iter().flatten() {
+        input[name] = value.clone();
+    }
+    run_script(&format!("console/{scenario}.ts"), &input).map(drop)
+}
+
+fn run_scenario(scenario: &str, gateway: GatewayEnv, pds: &str, password: &str) -> Result<()> {
+    run_on(scenario, &gateway, json!({"pds": pds, "password": password}))?;
     gateway.env.wait_for_no_machines()?;
     gateway.env.teardown()
+}
+
+/// The owner deploys `shop:1`, and the scenario runs as a member. A simulated node runs only a Pod's own command, so its
+/// site cannot show the image's version.
+fn run_team_scenario(mode: Mode) -> Result<()> {
+    let fixture = Fixture::with_mode(mode, &[e2e::ingress::LISTEN_FLAG])?;
+    let cli = &fixture.cli;
+    let script = |version: &str| {
+        format!(
+            "mkdir -p /www; echo {version} $GREETING > /www/index.html; echo started $GREETING; httpd -f -p 80 -h /www"
+        )
+    };
+    for tag in [1, 2] {
+        let config = json!({"Cmd": ["sh", "-c", script(&format!("v{tag}"))], "StopSignal": "SIGKILL"});
+        e2e::archive_with_config(cli.home(), &config)?;
+        cli.output(&format!("registry push web.tar shop:{tag}"))?;
+    }
+    let mut deploy = cli.command("deploy shop:1 --from registry --port 80 --short-name shop --env GREETING=hello");
+    if mode != Mode::Vms {
+        deploy.args(["--", "sh", "-c", &script("")]);
+    }
+    e2e::Cli::run_command(&mut deploy)?.ok()?;
+    fixture.user("second.test")?;
+    let input = json!({"owner": "first.test", "handle": "second.test", "showsVersion": mode == Mode::Vms});
+    run_on("team", &fixture.gateway, input)?;
+    cli.output("cluster delete shop")?;
+    fixture.gateway.env.teardown()
 }
 
 fn run_on_local_network(mode: Mode, scenario: &str) -> Result<()> {
@@ -52,7 +88,7 @@ fn a_user_applies_manifests_and_manages_a_cluster() -> Result<()> {
 fn a_user_forks_exports_imports_and_restores_a_cluster() -> Result<()> {
     let (network, backups) = (local_network()?, BackupDirectory::new()?);
     User::create(&network, HANDLE)?;
-    let flags = ["--allow-anyone", e2e::ingress::LISTEN_FLAG, &backups.flag()];
+    let flags = ["--allow-anyone", e2e::ingress::LISTEN_FLAG, &backups.flag(), "--backup-continuous"];
     let gateway = GatewayEnv::simulated(&network, &flags)?;
     run_scenario("copy-cluster", gateway, "local", PASSWORD)
 }
@@ -98,8 +134,18 @@ fn an_operator_manages_a_registry_token_and_another_account() -> Result<()> {
     run_scenario("operator", GatewayEnv::simulated(&network, &flags)?, "local", PASSWORD)
 }
 
+#[test]
+fn a_member_changes_a_variable_and_a_tag_and_rolls_back() -> Result<()> {
+    run_team_scenario(Mode::InProcess)
+}
+
 mod extended {
     use super::*;
+
+    #[test]
+    fn a_member_sees_the_version_of_a_new_tag_served() -> Result<()> {
+        run_team_scenario(Mode::Vms)
+    }
 
     #[test]
     fn the_console_stays_responsive_with_5000_pods() -> Result<()> {

@@ -3,7 +3,13 @@
 mod accounts;
 pub(crate) mod backups;
 mod bad_archives;
+mod buckets;
+mod charges;
+pub(crate) mod continuous;
 mod extended;
+mod in_place;
+mod missing_files;
+mod notifications;
 mod repository;
 pub(crate) mod restores;
 mod schedule;
@@ -111,7 +117,8 @@ fn check_copy(source: &Kubectl, copy: &Kubectl) -> Result<()> {
 
 #[test]
 fn a_fork_and_an_import_on_another_server_have_the_objects_and_new_credentials() -> Result<()> {
-    let (env, other) = (env_without_nodes(Mode::InProcess)?, env_without_nodes(Mode::InProcess)?);
+    let env = env_without_nodes(Mode::InProcess)?;
+    let other = env_without_nodes(Mode::InProcess)?;
     let source = env.cluster("source", &["--max-nodes=3"])?;
     populate(&source)?;
 

@@ -87,9 +87,11 @@ fn a_restarted_server_adopts_a_booting_vm() -> Result<()> {
     kubectl.apply(WEB)?;
     let machine = env.wait_for_machine()?;
     until("the machine's process", WAIT_TIMEOUT, || Ok(machine.process()?.is_some()))?;
-    ensure!(kubectl.names(&["nodes"])?.is_empty(), "the node joined before the crash");
-
+    // The VM can boot in the time that kubectl needs on a busy host, so only the log is read, and after the crash.
     env.crash();
+    let log = std::fs::read_to_string(env.directory().join("serve.log"))?;
+    ensure!(log.contains("claimed") && !log.contains("a node joined"), "the node joined before the crash");
+
     env.start()?;
     let kubectl = env.kubectl("booting")?;
     kubectl.wait(&["deployment/web"], "--for=condition=Available")?;

@@ -1,8 +1,10 @@
 //! The lifecycle of a CRD and its custom resources, through kubectl. No node starts.
 
+mod extended;
+
 use anyhow::{Context, Result, ensure};
 use e2e::{Kubectl, TestEnv, WAIT_TIMEOUT, until};
-use serde_json::json;
+use serde_json::{Value, json};
 
 /// Defines the example kind `Shirt`, with the short name `sh`. Its scale subresource sets `spec.size`.
 const SHIRT_CRD: &str = include_str!("manifests/shirts.yaml");
@@ -15,6 +17,8 @@ fn custom_resources_behave_like_built_in_kinds() -> Result<()> {
     kubectl.wait(&["crd/shirts.example.com"], "--for=condition=Established")?;
     check_kubectl_commands(&kubectl)?;
     check_garbage_collection(&kubectl)?;
+    check_unknown_fields_in_lists(&kubectl)?;
+    check_default_kinds_are_typed(&kubectl)?;
 
     // A namespace that contains a custom resource can be deleted.
     kubectl.run_ok(&["create", "namespace", "temporary"])?;
@@ -33,6 +37,39 @@ fn custom_resources_behave_like_built_in_kinds() -> Result<()> {
 
 fn shirt_manifest(name: &str) -> String {
     format!("{{apiVersion: example.com/v1, kind: Shirt, metadata: {{name: {name}}}, spec: {{size: 2}}}}")
+}
+
+/// kubectl validates the items of a List itself, with OpenAPI v2.
+fn check_unknown_fields_in_lists(kubectl: &Kubectl) -> Result<()> {
+    let schema = json!({"openAPIV3Schema": {"type": "object", "x-kubernetes-preserve-unknown-fields": true}});
+    let crd = json!({
+        "apiVersion": "apiextensions.k8s.io/v1", "kind": "CustomResourceDefinition",
+        "metadata": {"name": "widgets.widgets.k8s.io", "annotations": {"api-approved.kubernetes.io": "unapproved"}},
+        "spec": {
+            "group": "widgets.k8s.io", "scope": "Namespaced", "names": {"plural": "widgets", "kind": "Widget"},
+            "versions": [{"name": "v1", "served": true, "storage": true, "schema": schema}],
+        },
+    });
+    kubectl.apply(&crd.to_string())?;
+    kubectl.wait(&["crd/widgets.widgets.k8s.io"], "--for=condition=Established")?;
+    let items = [("widgets.k8s.io/v1", "Widget"), ("external-secrets.io/v1", "ExternalSecret")].map(
+        |(api_version, kind)| json!({"apiVersion": api_version, "kind": kind, "metadata": {"name": "a"}, "spec": {"size": 1}}),
+    );
+    kubectl.apply(&json!({"apiVersion": "v1", "kind": "List", "items": items}).to_string())
+}
+
+/// OpenTofu reads the fields of a kind without a CRD from the JSON of OpenAPI v2.
+fn check_default_kinds_are_typed(kubectl: &Kubectl) -> Result<()> {
+    let document: Value = serde_json::from_str(&kubectl.output(&["get", "--raw", "/openapi/v2"])?)?;
+    for (kind, field) in [
+        ("io.external-secrets.v1.ExternalSecret", "target"),
+        ("io.external-secrets.v1.SecretStore", "provider"),
+        ("io.k8s.storage.snapshot.v1.VolumeSnapshot", "source"),
+    ] {
+        let spec = &document["definitions"][kind]["properties"]["spec"];
+        ensure!(spec["properties"][field]["properties"].is_object(), "{kind} lacks the fields of {field}: {spec}");
+    }
+    Ok(())
 }
 
 fn check_kubectl_commands(kubectl: &Kubectl) -> Result<()> {

@@ -6,55 +6,6 @@ use std::path::Path;
 
 pub(crate) const GUESTBOOK_MANIFEST: &str = include_str!("manifests/guestbook.yaml");
 
-#[test]
-fn postgresql_keeps_its_rows_across_zero_nodes_and_crashes() -> Result<()> {
-    let registry = Registry::start()?;
-    for image in [DebianImage::POSTGRES, DebianImage::WEB] {
-        image.push(&registry, Path::new(env!("CARGO_TARGET_TMPDIR")))?;
-    }
-    // `--hold=3` releases an idle node after three seconds, so that the cluster soon reaches zero nodes.
-    let env = TestEnv::installed(Artifacts::from_environment()?, &[&registry.serve_flag(), "--hold=3"])?;
-    let kubectl = env.cluster("guestbook", &[])?;
-    registry.create_secret(&kubectl, "registry")?;
-    kubectl.apply(&GUESTBOOK_MANIFEST.replace("REGISTRY", registry.address()))?;
-    kubectl.run_ok(&["rollout", "status", "deployment/web", "--timeout=170s"])?;
-    ensure!(count_rows(&kubectl)? == 0, "the new database is not empty");
-    ensure!(send_request(&kubectl, "POST")? == 1000, "the POST request did not insert 1000 rows");
-    let downloads = registry.blob_downloads()?;
-    ensure!(downloads == 4, "expected one layer and one configuration per image, got {downloads} blobs");
-
-    scale(&kubectl, 0)?;
-    env.wait_for_no_machines()?;
-    scale(&kubectl, 1)?;
-    ensure!(count_rows(&kubectl)? == 1000, "rows were lost at zero nodes");
-
-    let committed_rows = crash_during_commits(&kubectl, || env.wait_for_machine()?.kill())?;
-    let rows = count_rows(&kubectl)?;
-    ensure!(
-        rows >= committed_rows && committed_rows > 1000,
-        "only {rows} of {committed_rows} committed rows survived the VM crash"
-    );
-
-    let machine_id = env.wait_for_machine()?.id();
-    let committed_rows = crash_during_commits(&kubectl, || {
-        env.crash();
-        env.start()
-    })?;
-    ensure!(count_rows(&kubectl)? >= committed_rows && committed_rows > rows, "rows were lost in the server crash");
-    ensure!(env.wait_for_machine()?.id() == machine_id, "the VM was replaced after the server crash");
-
-    scale(&kubectl, 0)?;
-    env.wait_for_no_machines()?;
-    env.crash();
-    env.start()?;
-    scale(&kubectl, 1)?;
-    ensure!(count_rows(&kubectl)? >= committed_rows, "rows were lost in the server crash at zero nodes");
-    ensure!(registry.blob_downloads()? == downloads, "a layer was downloaded again");
-
-    env.run(&["cluster", "delete", "guestbook"])?;
-    env.teardown()
-}
-
 fn scale(kubectl: &Kubectl, replicas: u32) -> Result<()> {
     kubectl.run_ok(&["scale", "statefulset/db", "deployment/web", &format!("--replicas={replicas}")])
 }
@@ -97,4 +48,57 @@ fn crash_during_commits(kubectl: &Kubectl, crash: impl FnOnce() -> Result<()>) -
     crash()?;
     let (_, output) = client.wait(WAIT_TIMEOUT)?;
     output.lines().filter_map(|line| line.parse().ok()).max().context(output)
+}
+
+mod extended {
+    use super::*;
+
+    #[test]
+    fn postgresql_keeps_its_rows_across_zero_nodes_and_crashes() -> Result<()> {
+        let registry = Registry::start()?;
+        for image in [DebianImage::POSTGRES, DebianImage::WEB] {
+            image.push(&registry, Path::new(env!("CARGO_TARGET_TMPDIR")))?;
+        }
+        // `--hold=3` releases an idle node after three seconds, so that the cluster soon reaches zero nodes.
+        let env = TestEnv::installed(Artifacts::from_environment()?, &[&registry.serve_flag(), "--hold=3"])?;
+        let kubectl = env.cluster("guestbook", &[])?;
+        registry.create_secret(&kubectl, "registry")?;
+        kubectl.apply(&GUESTBOOK_MANIFEST.replace("REGISTRY", registry.address()))?;
+        kubectl.run_ok(&["rollout", "status", "deployment/web", "--timeout=170s"])?;
+        ensure!(count_rows(&kubectl)? == 0, "the new database is not empty");
+        ensure!(send_request(&kubectl, "POST")? == 1000, "the POST request did not insert 1000 rows");
+        let downloads = registry.blob_downloads()?;
+        ensure!(downloads == 4, "expected one layer and one configuration per image, got {downloads} blobs");
+
+        scale(&kubectl, 0)?;
+        env.wait_for_no_machines()?;
+        scale(&kubectl, 1)?;
+        ensure!(count_rows(&kubectl)? == 1000, "rows were lost at zero nodes");
+
+        let committed_rows = crash_during_commits(&kubectl, || env.wait_for_machine()?.kill())?;
+        let rows = count_rows(&kubectl)?;
+        ensure!(
+            rows >= committed_rows && committed_rows > 1000,
+            "only {rows} of {committed_rows} committed rows survived the VM crash"
+        );
+
+        let machine_id = env.wait_for_machine()?.id();
+        let committed_rows = crash_during_commits(&kubectl, || {
+            env.crash();
+            env.start()
+        })?;
+        ensure!(count_rows(&kubectl)? >= committed_rows && committed_rows > rows, "rows were lost in the server crash");
+        ensure!(env.wait_for_machine()?.id() == machine_id, "the VM was replaced after the server crash");
+
+        scale(&kubectl, 0)?;
+        env.wait_for_no_machines()?;
+        env.crash();
+        env.start()?;
+        scale(&kubectl, 1)?;
+        ensure!(count_rows(&kubectl)? >= committed_rows, "rows were lost in the server crash at zero nodes");
+        ensure!(registry.blob_downloads()? == downloads, "a layer was downloaded again");
+
+        env.run(&["cluster", "delete", "guestbook"])?;
+        env.teardown()
+    }
 }

@@ -6,10 +6,11 @@ use crate::remote_cli::Fixture;
 use anyhow::{Context, Result};
 use e2e::gateway::string;
 use e2e::ingress::{LISTEN_FLAG, Site};
-use e2e::{Artifacts, IMAGE, Mode, TestEnv, WAIT_TIMEOUT, archive_with_script, until};
+use e2e::{Artifacts, Cli, IMAGE, Mode, TestEnv, WAIT_TIMEOUT, archive_with_layer, archive_with_script, until};
 use serde_json::{Value, json};
 use shell::Shell;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
 /// Serves the variables `GREETING` and `TOKEN`, and the number of starts that `/data` has recorded.
 const SERVER_SCRIPT: &str = r#"mkdir -p /data /www; echo >> /data/starts; trap exit TERM
@@ -30,14 +31,24 @@ fn error_of<T>(result: Result<T>) -> Result<String> {
 #[test]
 fn an_archive_runs_locally_and_keeps_its_settings_and_data_in_an_update() -> Result<()> {
     let env = TestEnv::new(Artifacts::from_environment()?, &[LISTEN_FLAG])?;
-    let archive = web_archive(env.directory())?;
+    let mut layer = Command::new("sh");
+    let script = "mkdir -p top/data; cd top; echo seed > data/file; chmod 750 data; tar --owner=70 --group=70 -cf ../top.tar data";
+    Cli::run_command(layer.args(["-ec", script]).current_dir(env.directory()))?.ok()?;
+    let archive = archive_with_layer(env.directory(), SERVER_SCRIPT, &env.directory().join("top.tar"))?;
+    let cli = Cli::new(Artifacts::from_environment()?)?;
+    let exec = format!("--state {} app exec web", env.directory().join("state").display());
     let deploy = |flags: &str| {
         let image = ["deploy", archive.to_str().context("invalid path")?];
         env.run(&image.into_iter().chain(flags.split(' ')).collect::<Vec<_>>())
     };
     let url = deploy("--port 8080 --env GREETING=$(TOKEN) --secret TOKEN=s3cret --volume /data:64Mi")?;
     site(&url)?.expect("/", 200, "hello $(TOKEN) s3cret 1")?;
+    // The image's files are copied once. The shell reads its commands from the input.
+    let commands = b"stat -c '%u %a' /data; cat /data/file; rm /data/file; echo warning >&2; exit 7";
+    let shell = cli.run_with_input(&exec, commands)?;
+    assert_eq!((&*shell.output, &*shell.errors, shell.status.code()), ("70 750\nseed\n", "warning\n", Some(7)));
     assert_eq!(deploy("--env GREETING=again")?, url);
+    assert_eq!(cli.output(&format!("{exec} -- ls -A /data"))?, "starts\n");
     site(&url)?.expect("/", 200, "hello again s3cret 2")?;
     assert!(error_of(deploy("--volume /data:32Mi"))?.contains("has 64Mi and cannot shrink"));
     env.run(&["cluster", "delete", "web"])?;
@@ -98,7 +109,7 @@ fn a_dry_run_and_invalid_settings_change_nothing() -> Result<()> {
         ("web --port 80 --volume data", "the path of a volume"),
         ("web --port 80 --volume /a:/b", "cannot be mounted"),
         ("web --port 80 --secret NOT_EXPORTED", "names no exported variable"),
-        ("web --port 80 --domain https://a.test", "a domain must be"),
+        ("web --port 80 --domain a.test:8080", "a domain must be"),
     ] {
         let error = error_of(deploy(line))?;
         assert!(error.contains(expected), "{line}: {error}");

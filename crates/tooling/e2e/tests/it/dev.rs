@@ -79,16 +79,6 @@ fn up_is_idempotent_and_a_restart_keeps_addresses_accounts_and_logins() -> Resul
     cli.run("whoami")?.expect_error("not logged in").map(drop)
 }
 
-#[test]
-fn down_flushes_volumes_and_leaves_no_vm_even_after_a_crash() -> Result<()> {
-    check_down("local")
-}
-
-#[test]
-fn sample_accounts_rent_nodes_and_down_leaves_no_rented_vm() -> Result<()> {
-    check_down("market")
-}
-
 /// Runs `dev down` while a Pod has unflushed writes, first normally and then after killing the daemon.
 fn check_down(node_provider: &str) -> Result<()> {
     let artifacts = Artifacts::from_environment()?;
@@ -121,4 +111,18 @@ fn check_down(node_provider: &str) -> Result<()> {
     volumes::start(&kubectl, &volumes::pod("second-reader", "data"))?;
     ensure!(volumes::shell(&kubectl, "second-reader", "cat /data/second")? == "before-crash");
     cli.output("dev down").map(drop)
+}
+
+mod extended {
+    use super::*;
+
+    #[test]
+    fn down_flushes_volumes_and_leaves_no_vm_even_after_a_crash() -> Result<()> {
+        check_down("local")
+    }
+
+    #[test]
+    fn sample_accounts_rent_nodes_and_down_leaves_no_rented_vm() -> Result<()> {
+        check_down("market")
+    }
 }

@@ -4,15 +4,20 @@
 //! a name (*handle*) and a permanent ID (*DID*). A *service token* is a short-lived JWT that is signed with a user's
 //! key.
 
+mod abuse;
 mod accounts;
 mod audit;
+mod budgets;
 mod credentials;
+mod handles;
 mod isolation;
 mod methods;
 mod objects;
 mod operators;
 mod serving;
 mod sessions;
+mod usage;
+mod webhooks;
 
 use anyhow::{Result, bail};
 use atproto::event_stream::{Frame, Subscription};

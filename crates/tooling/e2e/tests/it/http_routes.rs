@@ -34,11 +34,27 @@ fn install_crds(kubectl: &Kubectl) -> Result<()> {
     kubectl.apply(&json!({"apiVersion": "v1", "kind": "List", "items": items}).to_string())
 }
 
-fn apply(kubectl: &Kubectl, kind: &str, namespace: &str, spec: &Value) -> Result<()> {
+fn manifest(kind: &str, namespace: &str, spec: &Value) -> String {
     let metadata = json!({"namespace": namespace, "name": "site"});
-    kubectl.apply(
-        &json!({"apiVersion": format!("{GROUP}/v1"), "kind": kind, "metadata": metadata, "spec": spec}).to_string(),
-    )
+    json!({"apiVersion": format!("{GROUP}/v1"), "kind": kind, "metadata": metadata, "spec": spec}).to_string()
+}
+
+fn apply(kubectl: &Kubectl, kind: &str, namespace: &str, spec: &Value) -> Result<()> {
+    kubectl.apply(&manifest(kind, namespace, spec))
+}
+
+/// The Gateway in `kube-system` has the built-in class.
+fn check_warnings(kubectl: &Kubectl) -> Result<()> {
+    apply(kubectl, "Gateway", "default", &json!({"gatewayClassName": "other"}))?;
+    for (namespace, is_warned) in [("kube-system", true), ("default", false)] {
+        let parents = json!([{"namespace": namespace, "name": "site"}]);
+        let route = json!({"parentRefs": parents, "rules": [{"filters": [{"type": "RequestMirror"}]}]});
+        let output = kubectl.run_with(&["apply", "--filename=-"], manifest("HTTPRoute", "default", &route))?;
+        let warning = "rules[0] responds with 500: filters[0]: the filter \"RequestMirror\" is not supported";
+        let is_expected = if is_warned { output.errors.contains(warning) } else { output.errors.is_empty() };
+        ensure!(is_expected, "with the Gateway in {namespace}: {}", output.errors);
+    }
+    Ok(())
 }
 
 #[test]
@@ -64,6 +80,7 @@ fn an_http_route_wakes_its_cluster_after_a_restart_and_follows_a_fork() -> Resul
     let allowed = json!({"namespaces": {"from": "Selector", "selector": selector}});
     let listener = json!({"name": "http", "protocol": "HTTP", "port": 80, "allowedRoutes": allowed});
     apply(&kubectl, "Gateway", "kube-system", &json!({"gatewayClassName": "socialweb", "listeners": [listener]}))?;
+    check_warnings(&kubectl)?;
     let route = json!({
         "parentRefs": [{"namespace": "kube-system", "name": "site"}], "hostnames": [site.host],
         "rules": [{"backendRefs": [{"name": "site", "port": 80}]}],

@@ -79,42 +79,6 @@ fn clean_up(env: TestEnv, clusters: &[&str]) -> Result<()> {
     env.teardown()
 }
 
-#[test]
-fn a_private_image_larger_than_node_memory_is_downloaded_once() -> Result<()> {
-    let registry = Registry::start()?;
-    let env = TestEnv::new(Artifacts::from_environment()?, &[&registry.serve_flag()])?;
-    // The layer is larger than a node's 512 MiB of memory.
-    let large_layer =
-        create_layer(&env, "large", &format!("{BUSYBOX_SCRIPT}; truncate -s 520M large; printf end >> large"))?;
-    let image = registry.push("large:1", &[&large_layer], &json!({"Cmd": ["busybox", "tail", "-c3", "/large"]}))?;
-    let owner = create_cluster_with_secrets(&env, &registry, "owner")?;
-    create_pod(&owner, "first", json!({"image": image}))?;
-    expect_output(&owner, "first", "end")?;
-
-    // Another cluster needs its own credentials, even though the image is cached.
-    let other = env.cluster("other", &[])?;
-    create_pod(&other, "denied", json!({"image": image}))?;
-    expect_event(&other, "denied", "Failed", "pull access denied")?;
-    registry.create_secret(&other, "valid")?;
-    create_pod(&other, "allowed", json!({"image": image}))?;
-    expect_output(&other, "allowed", "end")?;
-    let downloads = (registry.requests("GET", "/manifests/")?, registry.blob_downloads()?);
-    ensure!(downloads == (1, 2), "expected one manifest, a configuration and a layer: {downloads:?}");
-
-    // The cached image works without the registry, on a new node and after a restart. The short `--hold` releases the
-    // idle node, and the long one keeps the next node running.
-    env.run(&["cluster", "delete", "other"])?;
-    env.run(&["cluster", "update", "owner", "--hold", "1"])?;
-    env.wait_for_no_machines()?;
-    env.run(&["cluster", "update", "owner", "--hold", "120"])?;
-    env.crash();
-    env.start()?;
-    drop(registry);
-    create_pod(&owner, "second", json!({"image": image}))?;
-    expect_output(&owner, "second", "end")?;
-    clean_up(env, &["owner"])
-}
-
 /// Pulls images through a proxy from a registry with a private CA, and from a plain HTTP registry. The first image uses
 /// zstd, a whiteout, a volume and a privileged port. `user_agent` identifies the program that must pull it.
 fn check_pulls(pull_mode_flag: &str, user_agent: &str) -> Result<()> {
@@ -280,4 +244,44 @@ fn the_node_pulls_from_a_registry_inside_the_cluster() -> Result<()> {
     create_pod(&kubectl, "app", json!({"image": format!("{REGISTRY_ADDRESS}/app:1"), "command": ["echo", "inside"]}))?;
     expect_output(&kubectl, "app", "inside")?;
     clean_up(env, &["inside"])
+}
+
+mod extended {
+    use super::*;
+
+    #[test]
+    fn a_private_image_larger_than_node_memory_is_downloaded_once() -> Result<()> {
+        let registry = Registry::start()?;
+        let env = TestEnv::new(Artifacts::from_environment()?, &[&registry.serve_flag()])?;
+        // The layer is larger than a node's 512 MiB of memory.
+        let large_layer =
+            create_layer(&env, "large", &format!("{BUSYBOX_SCRIPT}; truncate -s 520M large; printf end >> large"))?;
+        let image = registry.push("large:1", &[&large_layer], &json!({"Cmd": ["busybox", "tail", "-c3", "/large"]}))?;
+        let owner = create_cluster_with_secrets(&env, &registry, "owner")?;
+        create_pod(&owner, "first", json!({"image": image}))?;
+        expect_output(&owner, "first", "end")?;
+
+        // Another cluster needs its own credentials, even though the image is cached.
+        let other = env.cluster("other", &[])?;
+        create_pod(&other, "denied", json!({"image": image}))?;
+        expect_event(&other, "denied", "Failed", "pull access denied")?;
+        registry.create_secret(&other, "valid")?;
+        create_pod(&other, "allowed", json!({"image": image}))?;
+        expect_output(&other, "allowed", "end")?;
+        let downloads = (registry.requests("GET", "/manifests/")?, registry.blob_downloads()?);
+        ensure!(downloads == (1, 2), "expected one manifest, a configuration and a layer: {downloads:?}");
+
+        // The cached image works without the registry, on a new node and after a restart. The short `--hold` releases the
+        // idle node, and the long one keeps the next node running.
+        env.run(&["cluster", "delete", "other"])?;
+        env.run(&["cluster", "update", "owner", "--hold", "1"])?;
+        env.wait_for_no_machines()?;
+        env.run(&["cluster", "update", "owner", "--hold", "120"])?;
+        env.crash();
+        env.start()?;
+        drop(registry);
+        create_pod(&owner, "second", json!({"image": image}))?;
+        expect_output(&owner, "second", "end")?;
+        clean_up(env, &["owner"])
+    }
 }

@@ -89,52 +89,57 @@ fn publish_to_mirror(root: &Path) -> Result<()> {
     run_script(root, script).map(drop)
 }
 
-#[test]
-fn the_kernel_is_refreshed_verified_and_replaceable() -> Result<()> {
-    let (artifacts, directory) = (Artifacts::from_environment()?, tempfile::tempdir()?);
-    let root = directory.path();
-    let refresh_command = || {
-        let mut command = Command::new(&artifacts.program);
-        command.args(["refresh-kernel", "--cache", "cache"]).current_dir(root);
-        command
-    };
-    run_ok(&mut refresh_command())?;
-    let apt_kernel = cached_kernel(root)?;
-    publish_to_mirror(root)?;
+mod extended {
+    use super::*;
 
-    // Neither apt nor dpkg is on this PATH, so the program must download and unpack the package itself.
-    let mut refresh_from_mirror = refresh_command();
-    refresh_from_mirror
-        .env_clear()
-        .env("PATH", root.join("tools"))
-        .args(["--kernel-mirror", &serve_directory(root.join("mirror"))?]);
-    refresh_from_mirror.args(["--kernel-suite", "test", "--kernel-keyring", "keyring.gpg"]);
-    for (file, corrupt_command, expected) in [
-        ("keyring.gpg", "truncate -s0", "signature does not verify"),
-        ("mirror/dists/test/InRelease", "sed -i s/amd64/arm64/", "signature does not verify"),
-        ("mirror/dists/test/main/binary-amd64/Packages.xz", "truncate -s+4", "Packages.xz has SHA-256"),
-        ("mirror/modules.deb", "truncate -s-1", "modules.deb has SHA-256"),
-    ] {
-        run_script(root, &format!("cp {file} intact; {corrupt_command} {file}"))?;
-        let error = run_ok(&mut refresh_from_mirror).err().with_context(|| format!("a corrupt {file} was accepted"))?;
-        ensure!(error.to_string().contains(expected), "wrong error for {file}: {error}");
-        ensure!(cached_kernel(root)? == apt_kernel, "a failed refresh changed the cache");
-        fs::rename(root.join("intact"), root.join(file))?;
+    #[test]
+    fn the_kernel_is_refreshed_verified_and_replaceable() -> Result<()> {
+        let (artifacts, directory) = (Artifacts::from_environment()?, tempfile::tempdir()?);
+        let root = directory.path();
+        let refresh_command = || {
+            let mut command = Command::new(&artifacts.program);
+            command.args(["refresh-kernel", "--cache", "cache"]).current_dir(root);
+            command
+        };
+        run_ok(&mut refresh_command())?;
+        let apt_kernel = cached_kernel(root)?;
+        publish_to_mirror(root)?;
+
+        // Neither apt nor dpkg is on this PATH, so the program must download and unpack the package itself.
+        let mut refresh_from_mirror = refresh_command();
+        refresh_from_mirror
+            .env_clear()
+            .env("PATH", root.join("tools"))
+            .args(["--kernel-mirror", &serve_directory(root.join("mirror"))?]);
+        refresh_from_mirror.args(["--kernel-suite", "test", "--kernel-keyring", "keyring.gpg"]);
+        for (file, corrupt_command, expected) in [
+            ("keyring.gpg", "truncate -s0", "signature does not verify"),
+            ("mirror/dists/test/InRelease", "sed -i s/amd64/arm64/", "signature does not verify"),
+            ("mirror/dists/test/main/binary-amd64/Packages.xz", "truncate -s+4", "Packages.xz has SHA-256"),
+            ("mirror/modules.deb", "truncate -s-1", "modules.deb has SHA-256"),
+        ] {
+            run_script(root, &format!("cp {file} intact; {corrupt_command} {file}"))?;
+            let error =
+                run_ok(&mut refresh_from_mirror).err().with_context(|| format!("a corrupt {file} was accepted"))?;
+            ensure!(error.to_string().contains(expected), "wrong error for {file}: {error}");
+            ensure!(cached_kernel(root)? == apt_kernel, "a failed refresh changed the cache");
+            fs::rename(root.join("intact"), root.join(file))?;
+        }
+        ensure!(
+            run_ok(&mut refresh_from_mirror)?.contains("linux-image-99 99 is now the guest kernel"),
+            "the mirror's kernel was not installed"
+        );
+        ensure!(run_ok(&mut refresh_from_mirror)?.contains("is up to date"), "the second refresh was not a no-op");
+        ensure!(
+            cached_kernel(root)?.1["image_sha256"] == apt_kernel.1["image_sha256"],
+            "the repackaged kernel image differs"
+        );
+        ensure!(apt_kernel.0.exists(), "the previous kernel was deleted, but a running server may need it");
+
+        // With `--kernel` and an empty cache, a node must start without a kernel download.
+        let [empty_cache, kernel_dir] = ["own-cache", "tree"].map(|name| root.join(name).display().to_string());
+        run_a_pod(TestEnv::new(artifacts, &["--cache", &empty_cache, "--kernel", &kernel_dir])?)?;
+        ensure!(!root.join("own-cache/kernels/current").exists(), "a kernel was downloaded despite --kernel");
+        Ok(())
     }
-    ensure!(
-        run_ok(&mut refresh_from_mirror)?.contains("linux-image-99 99 is now the guest kernel"),
-        "the mirror's kernel was not installed"
-    );
-    ensure!(run_ok(&mut refresh_from_mirror)?.contains("is up to date"), "the second refresh was not a no-op");
-    ensure!(
-        cached_kernel(root)?.1["image_sha256"] == apt_kernel.1["image_sha256"],
-        "the repackaged kernel image differs"
-    );
-    ensure!(apt_kernel.0.exists(), "the previous kernel was deleted, but a running server may need it");
-
-    // With `--kernel` and an empty cache, a node must start without a kernel download.
-    let [empty_cache, kernel_dir] = ["own-cache", "tree"].map(|name| root.join(name).display().to_string());
-    run_a_pod(TestEnv::new(artifacts, &["--cache", &empty_cache, "--kernel", &kernel_dir])?)?;
-    ensure!(!root.join("own-cache/kernels/current").exists(), "a kernel was downloaded despite --kernel");
-    Ok(())
 }

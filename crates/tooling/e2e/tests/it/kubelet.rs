@@ -58,9 +58,10 @@ fn check_log_files(kubectl: &Kubectl) -> Result<()> {
 fn check_node_proxy(kubectl: &Kubectl, node: &str) -> Result<()> {
     let get = |path: &str| kubectl.output(&["get", "--raw", &format!("/api/v1/nodes/{node}:10250/proxy/{path}")]);
     let main = r#"container="main""#;
-    let positive_series: [(&str, &[(&str, &str)]); 4] = [
+    let positive_series: [(&str, &[(&str, &str)]); 5] = [
         ("metrics", &[("kubelet_running_pods", ""), ("kubelet_volume_stats_used_bytes", r#"claim="data""#)]),
         ("metrics/resource", &[("node_cpu_usage_seconds_total", ""), ("container_memory_working_set_bytes", main)]),
+        ("metrics/slis", &[("kubernetes_healthcheck", r#"name="ping""#)]),
         ("metrics/probes", &[("prober_probe_total", "successful")]),
         (
             "metrics/cadvisor",
@@ -69,6 +70,7 @@ fn check_node_proxy(kubectl: &Kubectl, node: &str) -> Result<()> {
                 ("container_cpu_cfs_periods_total", main),
                 ("container_spec_memory_limit_bytes", main),
                 ("container_network_transmit_bytes_total", r#"pod="collector"#),
+                ("container_network_receive_bytes_total", r#"image="pause""#),
                 ("container_fs_reads_bytes_total", r#"device="/dev/vd"#),
                 ("machine_memory_bytes", ""),
             ],

@@ -30,7 +30,7 @@ fn a_cluster_scales_from_zero_and_back() -> Result<()> {
     check_scale_and_restart(&kubectl)?;
 
     kubectl.run_with(&["delete", "-f", "-"], WEB)?.ok()?;
-    kubectl.run_ok(&["delete", "pod", "echo"])?;
+    kubectl.run_ok(&["delete", "pod", "echo", "--grace-period=1"])?;
     until("zero nodes", WAIT_TIMEOUT, || Ok(kubectl.names(&["nodes"])?.is_empty()))?;
     env.wait_for_no_machines()?;
     ensure!(
@@ -95,6 +95,11 @@ fn check_exec(kubectl: &Kubectl) -> Result<()> {
     let line_count = kubectl.run_with(&["exec", "-i", "deployment/web", "--", "wc", "-l"], &input)?.ok()?;
     ensure!(line_count.trim() == "30000", "stdin was truncated: {line_count}");
 
+    // The request has 60,000 bytes, and its encoding for the node twice as many.
+    let quotes = "\"".repeat(20_000);
+    let echoed = kubectl.output(&["exec", "deployment/web", "--", "echo", &quotes])?;
+    ensure!(echoed.trim() == quotes, "a long argument was changed");
+
     let result = kubectl.run(&["exec", "deployment/web", "--", "sh", "-c", "echo out; echo err >&2; exit 7"])?;
     ensure!(result.status.code() == Some(7), "wrong exit code: {result:?}");
     ensure!(result.output == "out\n" && result.errors.starts_with("err\n"), "stdout and stderr are mixed: {result:?}");
@@ -121,7 +126,15 @@ fn check_cp(env: &TestEnv, kubectl: &Kubectl) -> Result<()> {
 fn check_attach(kubectl: &Kubectl) -> Result<()> {
     check_attach_with(kubectl, Kubectl::stream_over_spdy)?;
     kubectl.run_ok(&["delete", "pod/echo"])?;
-    check_attach_with(kubectl, Kubectl::stream)
+    check_attach_with(kubectl, Kubectl::stream)?;
+
+    // Without `stdinOnce`, the end of the input ends only the session.
+    kubectl.run_ok(&["delete", "pod/echo"])?;
+    kubectl.apply(&ECHO_POD.replace("stdinOnce: true", "stdinOnce: false"))?;
+    kubectl.wait(&["pod/echo"], "--for=condition=Ready")?;
+    kubectl.run_with(&["attach", "-i", "echo"], "last input\n")?.ok()?;
+    ensure!(kubectl.get("pod/echo")?["status"]["phase"] == "Running", "the container ended with the session");
+    Ok(())
 }
 
 fn check_attach_with(kubectl: &Kubectl, stream: fn(&Kubectl, &[&str]) -> Result<e2e::Streaming>) -> Result<()> {

@@ -3,7 +3,7 @@
 //! The *gateway* runs the control plane and rents nodes from *bidders*. Each bidder is on a host that accepts no inbound
 //! connection and has no route to the other bidders, so all traffic passes through a link relay on the gateway's host.
 
-use crate::volumes::{claim, pod, shell, start};
+use crate::volumes::{claim, count_cluster_directories, pod, shell, start};
 use anyhow::{Context, Result, ensure};
 use e2e::gateway::string;
 use e2e::hosts::{HUB_IP, Host, with_hub};
@@ -88,38 +88,8 @@ fn delete_and_check_cleanup(market: Market, cluster: &str) -> Result<()> {
     until("the removal of all contracts", WAIT_TIMEOUT, || {
         Ok(gateway.root_kubectl().list(&["computecontracts"])?.is_empty())
     })?;
-    until("the removal of all volumes", WAIT_TIMEOUT, || {
-        Ok(gateway.directory().join("state/clusters").read_dir().map_or(0, Iterator::count) == 0)
-    })?;
+    until("the removal of all volumes", WAIT_TIMEOUT, || Ok(count_cluster_directories(gateway) == 0))?;
     market.teardown()
-}
-
-#[test]
-fn replicas_communicate_and_a_volume_moves_across_bidders() -> Result<()> {
-    with_hub(|hub| {
-        let hosts = [hub.add_host(1)?, hub.add_host(2)?];
-        let market = start_market(&hosts, &[])?;
-        let kubectl = market.cluster("spread", &["--hold=0"])?;
-        let replicas = start_replicas(&kubectl)?;
-        ensure!(count_machines_per_bidder(&market)? == [1, 1], "the replicas share a bidder");
-        check_pod_network(&kubectl, &replicas)?;
-
-        // The bidder label holds the last segment of the bidder's account ID.
-        let first_bidder = market.bidders[0].account.did.as_str().rsplit(':').next();
-        let mut writer = pod("writer", "data");
-        writer["spec"]["nodeSelector"] = json!({"socialweb.computer/bidder": first_bidder});
-        kubectl.apply(&claim("data", "64Mi").to_string())?;
-        start(&kubectl, &writer)?;
-        let written = shell(&kubectl, "writer", "head -c 2000000 /dev/urandom | tee /data/file | md5sum")?;
-        kubectl.run_ok(&["delete", "deployment/web", "pod/writer"])?;
-        market.wait_for_no_machines()?;
-
-        market.bidders[0].run("bidder suspend")?.ok()?;
-        start(&kubectl, &pod("reader", "data"))?;
-        ensure!(count_machines_per_bidder(&market)? == [0, 1], "the reader is not on the second bidder");
-        ensure!(shell(&kubectl, "reader", "md5sum < /data/file")? == written, "the volume lost data");
-        delete_and_check_cleanup(market, "spread")
-    })
 }
 
 #[test]
@@ -134,57 +104,91 @@ fn local_and_rented_nodes_communicate_even_while_the_gateway_is_down() -> Result
         check_pod_network(&kubectl, &replicas)?;
 
         let [client, server] = &replicas;
-        shell(&kubectl, &client.name, &format!("ping -c 10 -W 30 {} > /tmp/ping 2>&1 &", server.ip))?;
+        // With a count, BusyBox's ping waits only a second for the last replies, and reports a late one as lost.
+        shell(&kubectl, &client.name, &format!("ping {} > /tmp/ping 2>&1 &", server.ip))?;
         gateway.crash();
         std::thread::sleep(Duration::from_secs(5));
         gateway.start()?;
-        let mut summary = String::new();
-        until("the summary of ping", WAIT_TIMEOUT, || {
-            summary = shell(&kubectl, &client.name, "grep loss /tmp/ping").unwrap_or_default();
-            Ok(!summary.is_empty())
-        })?;
-        ensure!(summary.contains(" 0% packet loss"), "{summary}");
+        let mut replies = String::new();
+        until("the replies to the first ten pings", WAIT_TIMEOUT, || {
+            replies = shell(&kubectl, &client.name, "cat /tmp/ping").unwrap_or_default();
+            Ok((0..10).all(|sequence| replies.contains(&format!(" seq={sequence} "))))
+        })
+        .with_context(|| replies.clone())?;
+        eprintln!("{replies}");
         delete_and_check_cleanup(market, "mixed")
     })
 }
 
-#[test]
-fn partition_shorter_than_the_grace_period_loses_no_node_or_write() -> Result<()> {
-    with_hub(|hub| {
-        let hosts = [hub.add_host(1)?, hub.add_host(2)?];
-        let market = start_market(&hosts, &[])?;
-        let kubectl = market.cluster("partition", &[])?;
-        let [first, second] = start_replicas(&kubectl)?;
-        wait_for_response(&kubectl, &first, &second)?;
-        // This Pod exits if a write fails.
-        let mut writer = pod("writer", "data");
-        let script = "while sleep 1; do date | dd of=/data/time conv=fsync; done";
-        writer["spec"]["containers"][0]["command"] = json!(["sh", "-ec", script]);
-        kubectl.apply(&claim("data", "64Mi").to_string())?;
-        start(&kubectl, &writer)?;
-        let list_nodes_and_containers = || {
-            let fields = "{.items[*].metadata.uid} {.items[*].status.containerStatuses[*].state}";
-            kubectl.output(&["get", "nodes,pods", &format!("--output=jsonpath={fields}")])
-        };
-        let before = list_nodes_and_containers()?;
+mod extended {
+    use super::*;
 
-        hosts.iter().try_for_each(Host::disconnect)?;
-        let list_leases = || kubectl.list(&["leases", "--namespace=kube-node-lease"]);
-        std::thread::sleep(PARTITION_DURATION / 2);
-        let leases = list_leases()?;
-        std::thread::sleep(PARTITION_DURATION / 2);
-        ensure!(list_leases()? == leases, "a node renewed its Lease during the partition");
-        hosts.iter().try_for_each(Host::reconnect)?;
+    #[test]
+    fn replicas_communicate_and_a_volume_moves_across_bidders() -> Result<()> {
+        with_hub(|hub| {
+            let hosts = [hub.add_host(1)?, hub.add_host(2)?];
+            let market = start_market(&hosts, &[])?;
+            let kubectl = market.cluster("spread", &["--hold=0"])?;
+            let replicas = start_replicas(&kubectl)?;
+            ensure!(count_machines_per_bidder(&market)? == [1, 1], "the replicas share a bidder");
+            check_pod_network(&kubectl, &replicas)?;
 
-        let reconnected = Instant::now();
-        kubectl.wait(&["nodes,pods", "--all"], "--for=condition=Ready")?;
-        wait_for_response(&kubectl, &first, &second)?;
-        until("a write to the volume", WAIT_TIMEOUT, || {
-            Ok(shell(&kubectl, "writer", "echo after | dd of=/data/after conv=fsync").is_ok())
-        })?;
-        eprintln!("recovered {:?} after the partition", reconnected.elapsed());
-        let after = list_nodes_and_containers()?;
-        ensure!(after == before, "a node or container was replaced: {before} became {after}");
-        delete_and_check_cleanup(market, "partition")
-    })
+            // The bidder label holds the last segment of the bidder's account ID.
+            let first_bidder = market.bidders[0].account.did.as_str().rsplit(':').next();
+            let mut writer = pod("writer", "data");
+            writer["spec"]["nodeSelector"] = json!({"socialweb.computer/bidder": first_bidder});
+            kubectl.apply(&claim("data", "64Mi").to_string())?;
+            start(&kubectl, &writer)?;
+            let written = shell(&kubectl, "writer", "head -c 2000000 /dev/urandom | tee /data/file | md5sum")?;
+            kubectl.run_ok(&["delete", "deployment/web", "pod/writer"])?;
+            market.wait_for_no_machines()?;
+
+            market.bidders[0].run("bidder suspend")?.ok()?;
+            start(&kubectl, &pod("reader", "data"))?;
+            ensure!(count_machines_per_bidder(&market)? == [0, 1], "the reader is not on the second bidder");
+            ensure!(shell(&kubectl, "reader", "md5sum < /data/file")? == written, "the volume lost data");
+            delete_and_check_cleanup(market, "spread")
+        })
+    }
+
+    #[test]
+    fn partition_shorter_than_the_grace_period_loses_no_node_or_write() -> Result<()> {
+        with_hub(|hub| {
+            let hosts = [hub.add_host(1)?, hub.add_host(2)?];
+            let market = start_market(&hosts, &[])?;
+            let kubectl = market.cluster("partition", &[])?;
+            let [first, second] = start_replicas(&kubectl)?;
+            wait_for_response(&kubectl, &first, &second)?;
+            // This Pod exits if a write fails.
+            let mut writer = pod("writer", "data");
+            let script = "while sleep 1; do date | dd of=/data/time conv=fsync; done";
+            writer["spec"]["containers"][0]["command"] = json!(["sh", "-ec", script]);
+            kubectl.apply(&claim("data", "64Mi").to_string())?;
+            start(&kubectl, &writer)?;
+            let list_nodes_and_containers = || {
+                let fields = "{.items[*].metadata.uid} {.items[*].status.containerStatuses[*].state}";
+                kubectl.output(&["get", "nodes,pods", &format!("--output=jsonpath={fields}")])
+            };
+            let before = list_nodes_and_containers()?;
+
+            hosts.iter().try_for_each(Host::disconnect)?;
+            let list_leases = || kubectl.list(&["leases", "--namespace=kube-node-lease"]);
+            std::thread::sleep(PARTITION_DURATION / 2);
+            let leases = list_leases()?;
+            std::thread::sleep(PARTITION_DURATION / 2);
+            ensure!(list_leases()? == leases, "a node renewed its Lease during the partition");
+            hosts.iter().try_for_each(Host::reconnect)?;
+
+            let reconnected = Instant::now();
+            kubectl.wait(&["nodes,pods", "--all"], "--for=condition=Ready")?;
+            wait_for_response(&kubectl, &first, &second)?;
+            until("a write to the volume", WAIT_TIMEOUT, || {
+                Ok(shell(&kubectl, "writer", "echo after | dd of=/data/after conv=fsync").is_ok())
+            })?;
+            eprintln!("recovered {:?} after the partition", reconnected.elapsed());
+            let after = list_nodes_and_containers()?;
+            ensure!(after == before, "a node or container was replaced: {before} became {after}");
+            delete_and_check_cleanup(market, "partition")
+        })
+    }
 }

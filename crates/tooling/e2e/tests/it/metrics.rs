@@ -103,3 +103,14 @@ fn check_with_promtool(texts: &[String], directory: &Path) -> Result<()> {
     }
     Ok(())
 }
+
+#[test]
+fn component_statuses_are_healthy() -> Result<()> {
+    let env = TestEnv::simulated(&[])?;
+    let kubectl = env.cluster("monitored", &[])?;
+    for name in ["controller-manager", "etcd-0", "scheduler"] {
+        kubectl
+            .until(&format!("componentstatus/{name}"), |component| component["conditions"][0]["status"] == "True")?;
+    }
+    env.teardown()
+}

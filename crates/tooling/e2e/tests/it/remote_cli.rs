@@ -21,7 +21,7 @@ pub(crate) struct Fixture {
     pub(crate) cli: Cli,
     pub(crate) gateway: GatewayEnv,
     url: String,
-    network: LocalNetwork,
+    pub(crate) network: LocalNetwork,
 }
 
 impl Fixture {
@@ -50,7 +50,7 @@ impl Fixture {
     }
 
     /// Runs `login`, answers it from a browser session, and returns its output.
-    fn login(&self, handle: &str, approve: bool) -> Result<String> {
+    pub(crate) fn login(&self, handle: &str, approve: bool) -> Result<String> {
         User::create(&self.network, handle)?;
         let login = self.cli.stream(&format!("login @{} --gateway {}/", handle.to_uppercase(), self.url))?;
         let input = json!({"userCode": user_code(&login)?, "approve": approve});

@@ -1,7 +1,7 @@
 //! Tests of renting plain VMs. They boot a minimal image, or Debian under `cargo xtask e2e rental`.
 //!
 //! The modules named `extended` are too slow for every run, or need more of the host. Only `cargo xtask e2e extended`
-//! and `cargo xtask e2e rental` run them.
+//! runs them.
 
 mod bidder_image;
 mod browser_terminal;

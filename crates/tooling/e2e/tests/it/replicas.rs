@@ -1,17 +1,25 @@
 //! Several replicas of `serve` on one etcd or PostgreSQL store, with failures of replicas and of the store.
 
+mod admission;
+mod cloud_suite;
 mod features;
 pub(crate) mod fleet;
+mod kinds;
 mod load;
 pub(crate) mod logs;
+mod nfs;
 mod nodes;
 mod openbao;
 mod proxy;
 mod renting;
+mod restores;
 mod rolling;
 mod serving;
 mod settings;
 mod sharing;
+mod suspension;
+mod takedowns;
+mod usage;
 mod workspaces;
 
 use anyhow::{Result, ensure};
@@ -27,14 +35,6 @@ use std::time::{Duration, Instant};
 const DELAYED_VALUE: &str = "delayed-by-the-partition";
 /// Far above the usual failover time, because the test may run on an overloaded host.
 const MAX_FAILOVER_TIME: Duration = Duration::from_secs(60);
-
-#[test]
-fn three_replicas_on_etcd_survive_failures() -> Result<()> {
-    let mut etcd = Etcd::start(3)?;
-    let fleet =
-        Fleet::start(Mode::ChildProcess, 3, &etcd.addresses(), |proxies| etcd.url_for(proxies, "replicas"), &[])?;
-    survive_failures(fleet, || etcd.restart_member(0))
-}
 
 #[test]
 fn two_replicas_on_postgresql_survive_failures() -> Result<()> {
@@ -112,4 +112,16 @@ fn check_failover(fleet: &Fleet, tenant: &Tenant, failed: usize, fault: &str) ->
     })?;
     println!("failover after the {fault}: {:.1?}", started.elapsed());
     Ok(())
+}
+
+mod extended {
+    use super::*;
+
+    #[test]
+    fn three_replicas_on_etcd_survive_failures() -> Result<()> {
+        let mut etcd = Etcd::start(3)?;
+        let fleet =
+            Fleet::start(Mode::ChildProcess, 3, &etcd.addresses(), |proxies| etcd.url_for(proxies, "replicas"), &[])?;
+        survive_failures(fleet, || etcd.restart_member(0))
+    }
 }

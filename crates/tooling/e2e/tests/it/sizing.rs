@@ -48,43 +48,6 @@ fn wait_for_event(kubectl: &Kubectl, reason: &str, text: &str) -> Result<()> {
     })
 }
 
-#[test]
-fn a_node_survives_its_pods_and_reports_that_it_is_too_small() -> Result<()> {
-    let env = test_env()?;
-    let kubectl = env.cluster("dev", &["--memory=512Mi", "--max-nodes=1"])?;
-    let limited = run_once(&kubectl, "limited", pod_spec(ALLOCATE_500_MIB, json!({"limits": {"memory": "48Mi"}})))?;
-    ensure!(limited["status"]["containerStatuses"][0]["state"]["terminated"]["reason"] == "OOMKilled", "{limited}");
-    ensure!(!has_condition(&limited, EXHAUSTED), "the node is blamed for the Pod's own limit: {limited}");
-
-    // The limit exceeds the largest size, and the Pod runs nevertheless.
-    let resources = json!({"requests": {"memory": "16Mi"}, "limits": {"memory": "2Gi"}});
-    let killed = run_once(&kubectl, "killed", pod_spec(ALLOCATE_500_MIB, resources))?;
-    ensure!(has_condition(&killed, EXHAUSTED), "{killed}");
-    wait_for_event(&kubectl, "NodeTooSmall", "cluster update --memory")?;
-    until("the Scaling condition", WAIT_TIMEOUT, || {
-        Ok(env.run(&["cluster", "get", "dev"])?.contains("node is too small"))
-    })?;
-
-    // This Pod grows slowly enough to be evicted before the kernel kills it.
-    let script =
-        "dd if=/dev/zero of=/cache/a bs=1M count=370; while sleep 1; do head -c 2000000 /dev/zero >>/cache/a; done";
-    let evicted = run_once(&kubectl, "evicted", pod_spec(script, json!({})))?;
-    ensure!(evicted["status"]["reason"] == "Evicted" && has_condition(&evicted, EXHAUSTED), "{evicted}");
-    let node = format!("node/{}", limited["spec"]["nodeName"].as_str().unwrap());
-    kubectl.until(&node, |node| has_condition(node, "MemoryPressure") && has_condition(node, "Ready"))?;
-
-    // A new Pod of the same name is now too large for this node, so the scaler asks for a larger one.
-    env.run(&["cluster", "update", "dev", "--reset=memory", "--max-nodes=2"])?;
-    kubectl.until(&node, |node| node["metadata"]["labels"]["socialweb.computer/max-memory"] == "7885Mi")?;
-    kubectl.run_ok(&["delete", "pod/evicted"])?;
-    kubectl.run_ok(&["run", "evicted", "--image=localhost/busybox:1", "--", "sleep", "1000"])?;
-    until("a larger NodeClaim", WAIT_TIMEOUT, || {
-        Ok(env.root_kubectl().list(&["nodeclaims"])?.iter().any(|claim| claim["spec"]["memoryMiB"] == 1024))
-    })?;
-    env.run(&["cluster", "delete", "dev"])?;
-    env.teardown()
-}
-
 mod extended {
     use super::*;
 
@@ -112,6 +75,43 @@ mod extended {
         let nodes = kubectl.list(&["nodes"])?;
         ensure!(nodes.iter().all(|node| node["status"]["allocatable"]["memory"] == "925Mi"), "{nodes:?}");
         wait_for_allocation(&kubectl)?;
+        env.run(&["cluster", "delete", "dev"])?;
+        env.teardown()
+    }
+
+    #[test]
+    fn a_node_survives_its_pods_and_reports_that_it_is_too_small() -> Result<()> {
+        let env = test_env()?;
+        let kubectl = env.cluster("dev", &["--memory=512Mi", "--max-nodes=1"])?;
+        let limited = run_once(&kubectl, "limited", pod_spec(ALLOCATE_500_MIB, json!({"limits": {"memory": "48Mi"}})))?;
+        ensure!(limited["status"]["containerStatuses"][0]["state"]["terminated"]["reason"] == "OOMKilled", "{limited}");
+        ensure!(!has_condition(&limited, EXHAUSTED), "the node is blamed for the Pod's own limit: {limited}");
+
+        // The limit exceeds the largest size, and the Pod runs nevertheless.
+        let resources = json!({"requests": {"memory": "16Mi"}, "limits": {"memory": "2Gi"}});
+        let killed = run_once(&kubectl, "killed", pod_spec(ALLOCATE_500_MIB, resources))?;
+        ensure!(has_condition(&killed, EXHAUSTED), "{killed}");
+        wait_for_event(&kubectl, "NodeTooSmall", "cluster update --memory")?;
+        until("the Scaling condition", WAIT_TIMEOUT, || {
+            Ok(env.run(&["cluster", "get", "dev"])?.contains("node is too small"))
+        })?;
+
+        // This Pod grows slowly enough to be evicted before the kernel kills it.
+        let script =
+            "dd if=/dev/zero of=/cache/a bs=1M count=370; while sleep 1; do head -c 2000000 /dev/zero >>/cache/a; done";
+        let evicted = run_once(&kubectl, "evicted", pod_spec(script, json!({})))?;
+        ensure!(evicted["status"]["reason"] == "Evicted" && has_condition(&evicted, EXHAUSTED), "{evicted}");
+        let node = format!("node/{}", limited["spec"]["nodeName"].as_str().unwrap());
+        kubectl.until(&node, |node| has_condition(node, "MemoryPressure") && has_condition(node, "Ready"))?;
+
+        // A new Pod of the same name is now too large for this node, so the scaler asks for a larger one.
+        env.run(&["cluster", "update", "dev", "--reset=memory", "--max-nodes=2"])?;
+        kubectl.until(&node, |node| node["metadata"]["labels"]["socialweb.computer/max-memory"] == "7885Mi")?;
+        kubectl.run_ok(&["delete", "pod/evicted"])?;
+        kubectl.run_ok(&["run", "evicted", "--image=localhost/busybox:1", "--", "sleep", "1000"])?;
+        until("a larger NodeClaim", WAIT_TIMEOUT, || {
+            Ok(env.root_kubectl().list(&["nodeclaims"])?.iter().any(|claim| claim["spec"]["memoryMiB"] == 1024))
+        })?;
         env.run(&["cluster", "delete", "dev"])?;
         env.teardown()
     }

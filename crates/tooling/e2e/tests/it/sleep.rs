@@ -2,6 +2,8 @@
 
 mod exemptions;
 mod extended;
+mod frozen;
+pub(crate) mod operators;
 mod suspend;
 mod webhooks;
 
@@ -128,7 +130,11 @@ pub(crate) fn unschedulable_site() -> String {
 }
 
 fn start_cluster(mode: Mode, serve_flag: &str) -> Result<(TestEnv, Kubectl, Site)> {
-    let env = TestEnv::with_mode(mode, &[LISTEN_FLAG, "--wake-timeout=5m", serve_flag])?;
+    start_cluster_with_flags(mode, &[serve_flag])
+}
+
+fn start_cluster_with_flags(mode: Mode, serve_flags: &[&str]) -> Result<(TestEnv, Kubectl, Site)> {
+    let env = TestEnv::with_mode(mode, &[&[LISTEN_FLAG, "--wake-timeout=5m"], serve_flags].concat())?;
     let kubectl = env.cluster(CLUSTER, &[])?;
     let site = Site::of_cluster(&env.root_kubectl().get(&format!("cluster/{CLUSTER}"))?)?;
     Ok((env, kubectl, site))

@@ -3,7 +3,7 @@
 
 mod cases;
 mod mutations;
-mod servers;
+pub(crate) mod servers;
 
 use anyhow::{Result, ensure};
 use apimachinery::builtin;

@@ -12,6 +12,7 @@ mod memory;
 mod own_address;
 mod quiet;
 mod replica_logs;
+mod search;
 mod work;
 
 use anyhow::{Context, Result};
@@ -56,35 +57,6 @@ const SHAPES: &[Shape] = &[
     ("cached objects", memory::cached_objects),
 ];
 
-#[test]
-fn a_heavy_account_cannot_reach_stall_or_exhaust_a_quiet_one() -> Result<()> {
-    let env = TestEnv::launched_by(Artifacts::from_environment()?, LAUNCHER, FLAGS)?;
-    let operator = Api::operator(&env)?;
-    let account = operator.create_workspace("heavy")?;
-    let quiet = operator.create_workspace("quiet")?.create_cluster("main")?;
-    let scene = Scene { env: &env, heavy: account.create_cluster("main")?, operator, account, quiet };
-
-    let quiet = QuietAccount::start(&scene.quiet)?;
-    for (name, shape) in SHAPES {
-        let started = Instant::now();
-        shape(&scene).with_context(|| format!("the shape {name:?}"))?;
-        let slowest = quiet.check().with_context(|| format!("the quiet account, after the shape {name:?}"))?;
-        let peak = peak_memory(&env)?;
-        eprintln!("{name}: {:.1?}; slowest quiet request: {slowest:.1?}; peak memory: {peak}", started.elapsed());
-    }
-
-    let quiet = quiet.check_around(|| restart(&env))?;
-    // The heavy account is at its limits, and can still delete what it has stored.
-    memory::delete_cached_objects(&scene.heavy.reconnect()?)?;
-    let operator = Api::operator(&env)?;
-    operator.delete("/apis/tenancy.kcp.io/v1alpha1/workspaces/heavy")?;
-    operator.wait_for_deletion("/apis/tenancy.kcp.io/v1alpha1/workspaces/heavy")?;
-    quiet.check().context("the quiet account, after the deletion of the heavy one")?;
-    eprintln!("after a restart: peak memory: {}", peak_memory(&env)?);
-    drop((quiet, scene));
-    env.teardown()
-}
-
 fn restart(env: &TestEnv) -> Result<()> {
     env.crash();
     env.start()
@@ -94,4 +66,37 @@ fn peak_memory(env: &TestEnv) -> Result<String> {
     let status = std::fs::read_to_string(format!("/proc/{}/status", env.pid()?))?;
     let peak = status.lines().find_map(|line| line.strip_prefix("VmHWM:"));
     Ok(peak.context("the server has exited")?.trim().to_owned())
+}
+
+mod extended {
+    use super::*;
+
+    #[test]
+    fn a_heavy_account_cannot_reach_stall_or_exhaust_a_quiet_one() -> Result<()> {
+        let env = TestEnv::launched_by(Artifacts::from_environment()?, LAUNCHER, FLAGS)?;
+        let operator = Api::operator(&env)?;
+        let account = operator.create_workspace("heavy")?;
+        let quiet = operator.create_workspace("quiet")?.create_cluster("main")?;
+        let scene = Scene { env: &env, heavy: account.create_cluster("main")?, operator, account, quiet };
+
+        let quiet = QuietAccount::start(&scene.quiet)?;
+        for (name, shape) in SHAPES {
+            let started = Instant::now();
+            shape(&scene).with_context(|| format!("the shape {name:?}"))?;
+            let slowest = quiet.check().with_context(|| format!("the quiet account, after the shape {name:?}"))?;
+            let peak = peak_memory(&env)?;
+            eprintln!("{name}: {:.1?}; slowest quiet request: {slowest:.1?}; peak memory: {peak}", started.elapsed());
+        }
+
+        let quiet = quiet.check_around(|| restart(&env))?;
+        // The heavy account is at its limits, and can still delete what it has stored.
+        memory::delete_cached_objects(&scene.heavy.reconnect()?)?;
+        let operator = Api::operator(&env)?;
+        operator.delete("/apis/tenancy.kcp.io/v1alpha1/workspaces/heavy")?;
+        operator.wait_for_deletion("/apis/tenancy.kcp.io/v1alpha1/workspaces/heavy")?;
+        quiet.check().context("the quiet account, after the deletion of the heavy one")?;
+        eprintln!("after a restart: peak memory: {}", peak_memory(&env)?);
+        drop((quiet, scene));
+        env.teardown()
+    }
 }

@@ -19,7 +19,7 @@ const SCRIPT_TIMEOUT: &str = "600s";
 const CLEANUP_TRAP: &str = "trap 'jobs -pr | xargs -r kill -KILL || true; wait' EXIT";
 
 /// Returns a page's fenced code blocks in one language.
-fn code_blocks<'a>(page: &'a str, language: &'a str) -> impl Iterator<Item = &'a str> {
+pub(crate) fn code_blocks<'a>(page: &'a str, language: &'a str) -> impl Iterator<Item = &'a str> {
     page.split("```").skip(1).step_by(2).filter_map(move |block| block.strip_prefix(language)?.strip_prefix('\n'))
 }
 

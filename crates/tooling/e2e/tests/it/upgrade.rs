@@ -1,6 +1,7 @@
 //! The server loads everything in a state directory that release 0.1.0 wrote. The fixture has the clusters `custom`,
 //! `empty` and `shop`; `fixtures/state-0.1.0/README.md` describes them. Later releases have a module each.
 
+mod backups_47379f5f;
 mod d549371;
 
 use anyhow::{Context, Result, ensure};

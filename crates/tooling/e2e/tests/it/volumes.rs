@@ -49,6 +49,12 @@ pub(crate) fn wait_for_capacity(kubectl: &Kubectl, claim: &str, size: &str) -> R
         .with_context(|| kubectl.output(&["events"]).unwrap_or_default())
 }
 
+/// Counts the clusters and accounts that have files on the host.
+pub(crate) fn count_cluster_directories(env: &TestEnv) -> usize {
+    let entries = fs::read_dir(env.directory().join("state/clusters")).into_iter().flatten().flatten();
+    entries.filter(|entry| entry.path().is_dir()).count()
+}
+
 /// Counts the volumes' disk image files on the host, across all clusters.
 fn count_volume_files(env: &TestEnv) -> Result<usize> {
     let clusters = fs::read_dir(env.directory().join("state/clusters"))?.flatten();
@@ -195,7 +201,12 @@ pub(crate) struct SmallDisk(pub(crate) PathBuf);
 impl SmallDisk {
     /// Replaces the state directory of a stopped server.
     pub(crate) fn mount(env: &TestEnv, size_mib: u32) -> Result<Self> {
-        let (disk, size) = (Self(env.directory().join("state")), format!("size={size_mib}m"));
+        Self::mount_at(env.directory().join("state"), size_mib)
+    }
+
+    pub(crate) fn mount_at(directory: PathBuf, size_mib: u32) -> Result<Self> {
+        let disk = Self(directory);
+        let size = format!("size={size_mib}m");
         let status = Command::new("mount").args(["-t", "tmpfs", "-o", &size, "small"]).arg(&disk.0).status()?;
         ensure!(status.success(), "cannot mount the tmpfs");
         Ok(disk)
@@ -208,58 +219,63 @@ impl Drop for SmallDisk {
     }
 }
 
-#[test]
-fn a_full_host_disk_pauses_writers_and_loses_nothing() -> Result<()> {
-    if !crate::confinement::is_root() {
-        test_support::skip!("needs root, because it mounts a small file system");
+mod extended {
+    use super::*;
+
+    #[test]
+    fn a_full_host_disk_pauses_writers_and_loses_nothing() -> Result<()> {
+        if !crate::confinement::is_root() {
+            test_support::skip!("needs root, because it mounts a small file system");
+        }
+        // Declared first, so that the environment stops its VMs before the disk is unmounted.
+        let disk;
+        let env = test_env()?;
+        env.crash();
+        disk = SmallDisk::mount(&env, 400)?;
+        env.start()?;
+        let kubectl = env.cluster("full", &[])?;
+        kubectl.apply(&claim("data", "1Gi").to_string())?;
+        start(&kubectl, &pod("writer", "data"))?;
+        shell(&kubectl, "writer", "echo before > /data/old; sync")?;
+        until("the server to reserve disk space", WAIT_TIMEOUT, || Ok(disk.0.join("disk-reserve").exists()))?;
+
+        let filler = disk.0.join("filler");
+        let error = std::io::copy(&mut std::io::repeat(1), &mut fs::File::create(&filler)?).unwrap_err();
+        ensure!(error.kind() == std::io::ErrorKind::StorageFull, "cannot fill the disk: {error}");
+        wait_for_warning(&kubectl, "pod/writer", "The host's disk is full")?;
+        kubectl.apply(&claim("more", "1Gi").to_string())?;
+        wait_for_warning(&kubectl, "pvc/more", "the host's disk is full")?;
+
+        let script = "for i in $(seq 24); do cat /bin/busybox; done > /data/new; sync /data/new";
+        let writer = kubectl.stream(&["exec", "writer", "--", "sh", "-ec", script])?;
+        until("the writer to use up the disk", WAIT_TIMEOUT, || {
+            Ok(Command::new("stat").args(["-fc", "%a"]).arg(&disk.0).output()?.stdout == b"0\n")
+        })?;
+        // The VM is now paused. Keep it paused long enough for its clock to fall behind.
+        let paused_at = Instant::now();
+        until("ten seconds to pass", WAIT_TIMEOUT, || Ok(paused_at.elapsed() > Duration::from_secs(10)))?;
+        fs::remove_file(filler)?;
+        until("the guest's clock to catch up", WAIT_TIMEOUT, || {
+            let host_time = UNIX_EPOCH.elapsed()?.as_secs();
+            Ok(shell(&kubectl, "writer", "date +%s")?.parse::<u64>()? + 2 >= host_time)
+        })?;
+        let (status, output) = writer.wait(WAIT_TIMEOUT)?;
+        ensure!(status.success(), "the writer failed: {output}");
+        wait_for_capacity(&kubectl, "pvc/more", "1Gi")?;
+
+        kubectl.run_ok(&["delete", "pod/writer"])?;
+        start(&kubectl, &pod("reader", "data"))?;
+        let checksum_script =
+            "for i in $(seq 24); do cat /bin/busybox; done | md5sum; md5sum < /data/new; cat /data/old";
+        let checksums = shell(&kubectl, "reader", checksum_script)?;
+        ensure!(
+            matches!(checksums.lines().collect::<Vec<_>>()[..], [expected, found, "before"] if expected == found),
+            "the volume's data is corrupt: {checksums}"
+        );
+        env.run(&["cluster", "delete", "full"])?;
+        env.crash();
+        drop(disk);
+        env.start()?;
+        env.teardown()
     }
-    // Declared first, so that the environment stops its VMs before the disk is unmounted.
-    let disk;
-    let env = test_env()?;
-    env.crash();
-    disk = SmallDisk::mount(&env, 400)?;
-    env.start()?;
-    let kubectl = env.cluster("full", &[])?;
-    kubectl.apply(&claim("data", "1Gi").to_string())?;
-    start(&kubectl, &pod("writer", "data"))?;
-    shell(&kubectl, "writer", "echo before > /data/old; sync")?;
-    until("the server to reserve disk space", WAIT_TIMEOUT, || Ok(disk.0.join("disk-reserve").exists()))?;
-
-    let filler = disk.0.join("filler");
-    let error = std::io::copy(&mut std::io::repeat(1), &mut fs::File::create(&filler)?).unwrap_err();
-    ensure!(error.kind() == std::io::ErrorKind::StorageFull, "cannot fill the disk: {error}");
-    wait_for_warning(&kubectl, "pod/writer", "The host's disk is full")?;
-    kubectl.apply(&claim("more", "1Gi").to_string())?;
-    wait_for_warning(&kubectl, "pvc/more", "the host's disk is full")?;
-
-    let script = "for i in $(seq 24); do cat /bin/busybox; done > /data/new; sync /data/new";
-    let writer = kubectl.stream(&["exec", "writer", "--", "sh", "-ec", script])?;
-    until("the writer to use up the disk", WAIT_TIMEOUT, || {
-        Ok(Command::new("stat").args(["-fc", "%a"]).arg(&disk.0).output()?.stdout == b"0\n")
-    })?;
-    // The VM is now paused. Keep it paused long enough for its clock to fall behind.
-    let paused_at = Instant::now();
-    until("ten seconds to pass", WAIT_TIMEOUT, || Ok(paused_at.elapsed() > Duration::from_secs(10)))?;
-    fs::remove_file(filler)?;
-    until("the guest's clock to catch up", WAIT_TIMEOUT, || {
-        let host_time = UNIX_EPOCH.elapsed()?.as_secs();
-        Ok(shell(&kubectl, "writer", "date +%s")?.parse::<u64>()? + 2 >= host_time)
-    })?;
-    let (status, output) = writer.wait(WAIT_TIMEOUT)?;
-    ensure!(status.success(), "the writer failed: {output}");
-    wait_for_capacity(&kubectl, "pvc/more", "1Gi")?;
-
-    kubectl.run_ok(&["delete", "pod/writer"])?;
-    start(&kubectl, &pod("reader", "data"))?;
-    let checksum_script = "for i in $(seq 24); do cat /bin/busybox; done | md5sum; md5sum < /data/new; cat /data/old";
-    let checksums = shell(&kubectl, "reader", checksum_script)?;
-    ensure!(
-        matches!(checksums.lines().collect::<Vec<_>>()[..], [expected, found, "before"] if expected == found),
-        "the volume's data is corrupt: {checksums}"
-    );
-    env.run(&["cluster", "delete", "full"])?;
-    env.crash();
-    drop(disk);
-    env.start()?;
-    env.teardown()
 }

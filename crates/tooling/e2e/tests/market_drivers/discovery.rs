@@ -64,17 +64,26 @@ async fn the_last_of_1200_accounts_wins_on_a_busy_relay_and_the_idle_requester_d
     requester.wait_for_step("first", Step::Held).await?;
     fixture.wait_for_vms(1).await?;
 
-    // On a slow machine, the first search ends at its time limit and the second reads the remaining accounts.
-    fixture.request(&requester, "second").await?;
-    requester.wait_for_step("second", Step::Held).await?;
-    let (started, reads_before) = (Instant::now(), public.requests("getRecord"));
-    fixture.request(&requester, "third").await?;
-    let reads = public.requests("getRecord") - reads_before;
-    println!("a later search took {:?} and {reads} reads", started.elapsed());
-    assert!(reads < 100, "{reads} reads");
-    let invited = requester.get("third").context("no contract")?.state.invited.clone();
+    // On a slow machine, a search ends at its time limit and the next one reads further accounts.
+    let mut searches_left = 5;
+    let cached_search = loop {
+        let name = format!("later-{searches_left}");
+        let reads_before = public.requests("getRecord");
+        let started = Instant::now();
+        fixture.request(&requester, &name).await?;
+        let reads = public.requests("getRecord") - reads_before;
+        println!("a later search took {:?} and {reads} reads", started.elapsed());
+        requester.wait_for_step(&name, Step::Held).await?;
+        if reads < 100 {
+            break name;
+        }
+        requester.release(&name).await?;
+        fixture.wait_for_vms(1).await?;
+        searches_left -= 1;
+        assert!(searches_left > 0, "{reads} reads");
+    };
+    let invited = requester.get(&cached_search).context("no contract")?.state.invited.clone();
     assert!(invited.len() == 4 && live.iter().all(|did| invited.contains(did)), "{invited:?}");
-    requester.wait_for_step("third", Step::Held).await?;
     until("the end of the stream", async || Ok(public.state.lock().open_streams == 0)).await?;
     assert!(public.state.lock().streamed_bytes > 0);
     requester.stop().await?;

@@ -5,12 +5,13 @@ use super::loopback;
 use bytes::Bytes;
 use http::{Request, Response, StatusCode, header};
 use links::{Endpoint, SecretKey, Ticket, Udp};
+use node_api::enrolment::ROUND_TRIP_HEADER;
 use node_api::rented::{SecretFile, parse_secret_files};
-use node_api::{BootConfig, GuestBoot, JoinSecret};
+use node_api::{BootConfig, GuestBoot, JoinSecret, LinkBoot};
 use runtime::{BoxError, error_chain};
 use std::net::Ipv4Addr;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// How long the agent retries a step of its bootstrap.
 const BOOTSTRAP_TIMEOUT: Duration = Duration::from_secs(300);
@@ -19,19 +20,19 @@ const CONTRACT_POLL_INTERVAL: Duration = Duration::from_secs(15);
 const MAX_RESPONSE_BYTES: usize = 1 << 20;
 
 pub(super) struct Link {
-    boot: GuestBoot,
+    boot: LinkBoot,
     endpoint: Endpoint,
     pub(super) gateway: links::Client,
 }
 
 impl Link {
-    pub(super) async fn bind(boot: GuestBoot) -> Result<Self, BoxError> {
-        boot.link.validate()?;
-        let ticket: Ticket = boot.link.ticket.parse().map_err(|error| format!("the ticket is invalid: {error}"))?;
+    pub(super) async fn bind(boot: LinkBoot) -> Result<Self, BoxError> {
+        boot.validate()?;
+        let ticket: Ticket = boot.ticket.parse().map_err(|error| format!("the ticket is invalid: {error}"))?;
         ticket.relays().try_for_each(|relay| loopback::require_loopback(relay))?;
         let options = links::Options {
             relays: ticket.relays().cloned().collect(),
-            relay_ca_pem: boot.link.relay_ca_pem.clone(),
+            relay_ca_pem: boot.relay_ca_pem.clone(),
             udp: Udp::Off,
             ..links::Options::default()
         };
@@ -40,8 +41,12 @@ impl Link {
     }
 
     /// Returns the node's configuration, with a local proxy to the gateway as its server, and its join secret.
-    pub(super) async fn bootstrap(&self, bind_secret: JoinSecret) -> Result<(BootConfig, JoinSecret), BoxError> {
-        let bidder = Arc::new(BidderClient::new(self.boot.clone(), bind_secret.token)?);
+    pub(super) async fn bootstrap(
+        &self,
+        guest: GuestBoot,
+        bind_secret: JoinSecret,
+    ) -> Result<(BootConfig, JoinSecret), BoxError> {
+        let bidder = Arc::new(BidderClient::new(guest, bind_secret.token)?);
         let address = format!("iroh://{}", self.endpoint.ticket());
         runtime::spawn({
             let bidder = bidder.clone();
@@ -51,17 +56,39 @@ impl Link {
                 }
             }
         });
-        let files = retry("fetch the node's credentials", || self.fetch_secrets(&bidder)).await?;
-        let (mut config, secret) = parse_secret_files(&files)?;
+        let fetch = || async {
+            let token = bidder.workload_token(&self.boot.audience).await?;
+            self.fetch_secrets(Request::builder(), &token).await
+        };
+        self.use_api_proxy(&retry("fetch the node's credentials", fetch).await?).await
+    }
+
+    /// Like [`Self::bootstrap`], for a cloud node.
+    pub(super) async fn enrol(&self, secret: &str) -> Result<(BootConfig, JoinSecret), BoxError> {
+        let fetch = || async {
+            self.poll_contract().await?;
+            let started_at = Instant::now();
+            self.poll_contract().await?;
+            let round_trip = started_at.elapsed().as_micros().to_string();
+            self.fetch_secrets(Request::builder().header(ROUND_TRIP_HEADER, round_trip), secret).await
+        };
+        self.use_api_proxy(&retry("enrol the node", fetch).await?).await
+    }
+
+    async fn use_api_proxy(&self, files: &[SecretFile]) -> Result<(BootConfig, JoinSecret), BoxError> {
+        let (mut config, secret) = parse_secret_files(files)?;
         let listener = tokio::net::TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?;
         config.server = format!("https://{}", listener.local_addr()?);
         runtime::spawn(links::dumbpipe::proxy(listener, self.gateway.clone()));
         Ok((config, secret))
     }
 
-    async fn fetch_secrets(&self, bidder: &BidderClient) -> Result<Vec<SecretFile>, BoxError> {
-        let token = bidder.workload_token(&self.boot.link.audience).await?;
-        let request = Request::get(self.boot.link.secrets_path());
+    async fn poll_contract(&self) -> Result<Response<Bytes>, BoxError> {
+        self.send(Request::get(format!("/contracts/{}", self.boot.contract))).await
+    }
+
+    async fn fetch_secrets(&self, request: http::request::Builder, token: &str) -> Result<Vec<SecretFile>, BoxError> {
+        let request = request.uri(self.boot.secrets_path());
         let response = self.send(request.header(header::AUTHORIZATION, format!("Bearer {token}"))).await?;
         Ok(serde_json::from_value(parse_response(&response)?)?)
     }
@@ -70,7 +97,7 @@ impl Link {
     pub(super) async fn contract_ended(&self) {
         loop {
             tokio::time::sleep(CONTRACT_POLL_INTERVAL).await;
-            let response = self.send(Request::get(format!("/contracts/{}", self.boot.link.contract))).await;
+            let response = self.poll_contract().await;
             if response.is_ok_and(|response| response.status() == StatusCode::GONE) {
                 return;
             }

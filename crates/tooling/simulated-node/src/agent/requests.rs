@@ -5,7 +5,7 @@ use crate::container::body::{self, Body};
 use crate::pod::{ContainerState, PodState};
 use crate::power::State;
 use api_values::status::ApiError;
-use http::{Method, Request, Response, StatusCode, Uri};
+use http::{Method, Request, Response, StatusCode};
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use hyper_util::rt::TokioIo;
@@ -33,6 +33,8 @@ async fn route(node: &Node, request: Request<Incoming>) -> HandlerResult {
         return connect(node, request);
     }
     let uri = request.uri().clone();
+    let long_query = request.headers().get(node_api::tunnel::QUERY_HEADER).and_then(|value| value.to_str().ok());
+    let query = long_query.or(uri.query()).unwrap_or_default().to_owned();
     let segments: Vec<&str> = uri.path().split('/').skip(1).collect();
     match segments[..] {
         ["healthz" | "handover"] | ["kubelet", "healthz"] => {}
@@ -46,15 +48,15 @@ async fn route(node: &Node, request: Request<Incoming>) -> HandlerResult {
         ["thaw"] => drop(node.guest.power.change(State::Frozen, State::Running)),
         ["logs", _, name, uid, container] => {
             let state = find_container(node, name, uid, container)?;
-            return logs(&state, name, container, parse_options(&uri)?);
+            return logs(&state, name, container, parse_options(&query)?);
         }
         ["exec", _, name, uid, container] => {
             let process = find_container(node, name, uid, container)?.process();
             let process = process.ok_or_else(|| bad_request(format!("container not found ({container:?})")))?;
-            return Ok(stream_response(exec::start(&process, parse_options(&uri)?, request.into_body())));
+            return Ok(stream_response(exec::start(&process, parse_options(&query)?, request.into_body())));
         }
         ["portforward", _, name, uid] => {
-            let port = query_parameter(&uri, "port").and_then(|port| port.parse().ok());
+            let port = query_parameter(&query, "port").and_then(|port| port.parse().ok());
             let port = port.ok_or_else(|| bad_request("the port is missing or not a number".into()))?;
             let address = SocketAddrV4::new(find_pod(node, name, uid)?.ip, port);
             let connection = node.network.connect(address).map_err(|error| {
@@ -64,7 +66,7 @@ async fn route(node: &Node, request: Request<Incoming>) -> HandlerResult {
             return Ok(stream_response(forward_port(connection, request.into_body())));
         }
         ["attach", _, name, uid, container] => {
-            let options: ExecOptions = parse_options(&uri)?;
+            let options: ExecOptions = parse_options(&query)?;
             if options.stdin {
                 return Err(ApiError::new(
                     501,
@@ -154,14 +156,14 @@ fn stream_response(body: Body) -> Response<Body> {
     body::response(StatusCode::OK, "application/octet-stream", body)
 }
 
-fn query_parameter(uri: &Uri, name: &str) -> Option<String> {
+fn query_parameter(query: &str, name: &str) -> Option<String> {
     // The values are percent-encoded, so a plus sign is not a space.
-    let query = uri.query()?.replace('+', "%2B");
+    let query = query.replace('+', "%2B");
     url::form_urlencoded::parse(query.as_bytes()).find(|(key, _)| key == name).map(|(_, value)| value.into_owned())
 }
 
-fn parse_options<T: DeserializeOwned>(uri: &Uri) -> Result<T, ApiError> {
-    let options = query_parameter(uri, "options").unwrap_or_else(|| "{}".to_owned());
+fn parse_options<T: DeserializeOwned>(query: &str) -> Result<T, ApiError> {
+    let options = query_parameter(query, "options").unwrap_or_else(|| "{}".to_owned());
     serde_json::from_str(&options).map_err(|error| bad_request(format!("bad options: {error}")))
 }
 

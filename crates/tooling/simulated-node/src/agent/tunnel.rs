@@ -22,6 +22,7 @@ const OPEN_TIMEOUT: Duration = Duration::from_secs(15);
 /// The interval and the timeout of HTTP/2 pings.
 const PING_INTERVAL: Duration = Duration::from_secs(15);
 const MAX_STREAMS: u32 = 4096;
+const HTTPS_PORT: u16 = 443;
 const STREAM_WINDOW_BYTES: u32 = 256 << 10;
 /// Much larger than one stream's window, so that a slow Pod does not stall the other streams.
 const CONNECTION_WINDOW_BYTES: u32 = 32 << 20;
@@ -66,9 +67,10 @@ async fn open(transport: &NodeTransport, is_rented: bool) -> Result<Upgraded, Bo
     let (certificate, key) = transport.credential();
     let roots = roots::from_pem(config.certificate_authority.as_bytes())?;
     let tls = tls::client_with_certificate(roots, certificate.as_bytes(), key.as_bytes())?;
-    let stream = TcpStream::connect(authority.as_str()).await?;
+    let host = authority.host().trim_matches(['[', ']']);
+    let stream = TcpStream::connect((host, authority.port_u16().unwrap_or(HTTPS_PORT))).await?;
     stream.set_nodelay(true)?;
-    let stream = tls::connect(tls, authority.host().trim_matches(['[', ']']), stream).await?;
+    let stream = tls::connect(tls, host, stream).await?;
     let mut request = Request::get(tunnel_path(&config.cluster, &config.node_name))
         .header(header::HOST, authority.as_str())
         .header(header::CONNECTION, "Upgrade")
@@ -97,6 +99,7 @@ async fn serve(connection: Upgraded, node: Arc<Node>, handed_over: Shutdown, clo
         .keep_alive_interval(PING_INTERVAL)
         .keep_alive_timeout(PING_INTERVAL)
         .max_concurrent_streams(MAX_STREAMS)
+        .max_header_list_size(node_api::tunnel::MAX_HEADER_BYTES)
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
         // Cancelled requests reset their streams, which must never close the tunnel.

@@ -3,7 +3,7 @@
 use super::nbd::NetworkDisk;
 use crate::machine::Guest;
 use node_api::disk::DiskAddress;
-use std::io::{self, ErrorKind};
+use std::io::{self, ErrorKind, Read as _};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,8 +12,13 @@ const FULL_DISK_RETRY_DELAY: Duration = Duration::from_millis(200);
 
 /// No operation is cancel safe.
 pub(super) enum Device {
-    Local { guest: Arc<Guest>, serial: String },
+    Local {
+        guest: Arc<Guest>,
+        serial: String,
+    },
     Network(NetworkDisk),
+    /// A copy in memory, which can only be read.
+    Image(Vec<u8>),
 }
 
 impl Device {
@@ -31,6 +36,7 @@ impl Device {
         match self {
             Self::Local { guest, serial } => guest.disks.read(serial, offset, buffer),
             Self::Network(disk) => disk.read(offset, buffer).await,
+            Self::Image(image) => image.get(offset as usize..).unwrap_or_default().read_exact(buffer),
         }
     }
 
@@ -46,6 +52,7 @@ impl Device {
                 }
             },
             Self::Network(disk) => disk.write(offset, data).await,
+            Self::Image(_) => Err(ErrorKind::ReadOnlyFilesystem.into()),
         }
     }
 
@@ -53,13 +60,14 @@ impl Device {
         match self {
             Self::Local { guest, serial } => guest.disks.flush(serial),
             Self::Network(disk) => disk.flush().await,
+            Self::Image(_) => Ok(()),
         }
     }
 
     /// Completes when the server has detached a network disk. Unlike the others, this method is cancel safe.
     pub(super) async fn disconnected(&mut self) {
         match self {
-            Self::Local { .. } => std::future::pending().await,
+            Self::Local { .. } | Self::Image(_) => std::future::pending().await,
             Self::Network(disk) => disk.disconnected().await,
         }
     }

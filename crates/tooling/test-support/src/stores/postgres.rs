@@ -107,10 +107,15 @@ impl Postgres {
 
     /// Starts PgBouncer in session mode with its default settings, in front of a server without TLS. Returns its address.
     pub fn start_pooler(&mut self) -> Result<SocketAddr> {
+        self.start_pooler_with("pool_mode = session")
+    }
+
+    /// Like [`Self::start_pooler`], with these lines of `pgbouncer.ini`. It replaces an earlier pooler.
+    pub fn start_pooler_with(&mut self, settings: &str) -> Result<SocketAddr> {
         let (path, address) = (self.directory.path(), free_address()?);
         let config = format!(
             "[databases]\n* = host={} port={}\n[pgbouncer]\nlisten_addr = {}\nlisten_port = {}\nunix_socket_dir =\n\
-             pool_mode = session\nauth_type = scram-sha-256\nauth_file = users\n",
+             {settings}\nauth_type = scram-sha-256\nauth_file = users\n",
             self.address.ip(),
             self.address.port(),
             address.ip(),

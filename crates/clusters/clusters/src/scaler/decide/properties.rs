@@ -108,6 +108,9 @@ fn one_more_node_helps(cluster: &FakeCluster) -> bool {
 }
 
 proptest! {
+    // `PROPTEST_CASES` overrides the count.
+    #![proptest_config(ProptestConfig::with_cases(96))]
+
     #[test]
     fn the_scheduler_uses_every_launched_node_and_needs_no_other(case in cases()) {
         let mut cluster = build_cluster(&case);

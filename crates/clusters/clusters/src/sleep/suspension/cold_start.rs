@@ -38,9 +38,7 @@ impl Suspension {
         if !claims.is_empty() || discarded.is_empty() {
             let message = describe_loss(reason, discarded.len(), &pods);
             tracing::warn!(cluster = %target.key, message);
-            if let Some(wake) = self.wakes.lock().get_mut(target.key) {
-                wake.loss = Some(message.clone());
-            }
+            self.wakes.record_loss(target.key, &message);
             self.events.warning(&target.key.cluster, cluster, EVENT_REASON, &message);
             // `kubectl events` shows the Events of a cluster-scoped object in this namespace.
             let mut namespace = Namespace::default();

@@ -8,8 +8,9 @@ use crate::paths::Paths;
 use crate::remote::printable;
 use anyhow::{Context, Result};
 use backup::Disk;
-use backup::repository::{BackupInfo, Listing, Repository, UnreadableBackup, Verification, server_of};
+use backup::repository::{BackupInfo, Listing, Repository, Timeline, UnreadableBackup, Verification, server_of};
 use http::Method;
+use jiff::Timestamp;
 use serde_json::{Value, from_value, json};
 use std::process::ExitCode;
 
@@ -28,9 +29,13 @@ pub(super) fn open(flags: &RepositoryFlags) -> Result<Option<Repository>> {
 /// Runs a subcommand of `admin backup`.
 pub(super) async fn run(paths: &Paths, output: Format, command: BackupCommand) -> Result<ExitCode> {
     match command {
-        BackupCommand::Create => create(paths, output).await,
-        BackupCommand::List(flags) => list(paths, output, &flags).await,
+        BackupCommand::Create { new_repository } => {
+            let parameters: &[_] = if new_repository { &[("newRepository", "true")] } else { &[] };
+            create(paths, output, parameters).await
+        }
+        BackupCommand::List { moments, repository } => list(paths, output, &repository, moments).await,
         BackupCommand::Verify(flags) => verify(paths, output, &flags).await,
+        BackupCommand::Usage => super::usage::run(paths, output).await,
         BackupCommand::Delete { id } => {
             call(paths, "deleting the backup", Method::POST, "backups/delete", &[("id", &id)]).await?;
             let text = || format!("deleted {id}; the first backup after a day frees its space");
@@ -40,7 +45,7 @@ pub(super) async fn run(paths: &Paths, output: Format, command: BackupCommand) -
 }
 
 /// Calls the server. The terminal shows `activity` meanwhile.
-async fn call(
+pub(super) async fn call(
     paths: &Paths,
     activity: &str,
     method: Method,
@@ -52,16 +57,17 @@ async fn call(
     TransferClient::local(paths)?.call(method, operation, parameters).await
 }
 
-async fn create(paths: &Paths, output: Format) -> Result<ExitCode> {
-    let mut response = call(paths, "taking a backup", Method::POST, "backups", &[]).await?;
+async fn create(paths: &Paths, output: Format, parameters: &[(&str, &str)]) -> Result<ExitCode> {
+    let mut response = call(paths, "taking a backup", Method::POST, "backups", parameters).await?;
     let info: BackupInfo = from_value(response["backup"].take())?;
     let uploaded_bytes = response["uploadedBytes"].as_u64().unwrap_or_default();
     let repository = response["repository"].as_str().unwrap_or_default();
     let mut fields = describe(&info);
     (fields["repository"], fields["uploadedBytes"]) = (repository.into(), uploaded_bytes.into());
     output.print(&fields, || {
+        let adjective = if info.omissions.is_empty() { "" } else { "incomplete " };
         format!(
-            "took the backup {} into {repository}, and uploaded {}\n\
+            "took the {adjective}backup {} into {repository}, and uploaded {}\n\
              It is encrypted with the server's key {}, which it does not contain.\n\
              Keep a copy of the key file somewhere else: `admin restore` needs it.",
             info.id,
@@ -73,21 +79,48 @@ async fn create(paths: &Paths, output: Format) -> Result<ExitCode> {
     Ok(if info.omissions.is_empty() { ExitCode::SUCCESS } else { INCOMPLETE_EXIT_CODE.into() })
 }
 
-async fn list(paths: &Paths, output: Format, flags: &RepositoryFlags) -> Result<ExitCode> {
+async fn list(paths: &Paths, output: Format, flags: &RepositoryFlags, lists_moments: bool) -> Result<ExitCode> {
     let mut response = match open(flags)? {
-        Some(repository) => json!({"repository": repository.to_string(), "listing": repository.list().await?}),
-        None => call(paths, "listing the backups", Method::GET, "backups", &[]).await?,
+        Some(repository) => {
+            let moments = if lists_moments { Some(repository.moments().await?) } else { None };
+            json!({
+                "repository": repository.to_string(), "listing": repository.list().await?,
+                "timelines": repository.timelines().await?, "moments": moments,
+            })
+        }
+        None => {
+            call(paths, "listing the backups", Method::GET, "backups", &[("moments", &lists_moments.to_string())])
+                .await?
+        }
     };
+    let timelines = take_timelines(&mut response)?;
+    let moments: Option<Vec<String>> = from_value(response["moments"].take())?;
+    let complete_until: Option<Timestamp> = from_value(response["completeUntil"].take())?;
     let Listing { backups, unreadable, .. } = from_value(response["listing"].take())?;
     let (repository, server) = (response["repository"].as_str().unwrap_or_default(), response["server"].as_str());
     let described: Vec<Value> = backups.iter().map(describe).collect();
-    let fields = json!({"repository": repository, "server": server, "backups": described, "unreadable": unreadable});
+    let fields = json!({
+        "repository": repository, "server": server, "backups": described, "unreadable": unreadable,
+        "timelines": timelines, "completeUntil": complete_until, "moments": moments,
+    });
     output.print(&fields, || {
-        if backups.is_empty() {
+        let mut sections = Vec::new();
+        if !backups.is_empty() {
+            let rows: Vec<_> = backups.iter().map(|info| row(info, server)).collect();
+            sections.push(table(&["ID", "STARTED", "CLUSTERS", "VOLUMES", "FILES", "KEY", "NOTES"], &rows));
+        }
+        if !timelines.is_empty() {
+            let rows: Vec<_> = timelines.iter().map(|timeline| timeline_row(timeline, server)).collect();
+            sections.push(table(&["TIMELINE", "FROM", "TO", "MOMENTS", "KEY", "NOTES"], &rows));
+        }
+        if sections.is_empty() {
             return format!("{repository} has no backup that can be read");
         }
-        let rows: Vec<_> = backups.iter().map(|info| row(info, server)).collect();
-        table(&["ID", "STARTED", "CLUSTERS", "VOLUMES", "FILES", "KEY", "NOTES"], &rows)
+        sections.extend(
+            complete_until.map(|time| format!("The continuous backup has all objects and volumes as of {time:.0}.")),
+        );
+        sections.extend(moments.as_ref().map(|ids| ids.join("\n")));
+        sections.join("\n\n")
     })?;
     for info in &backups {
         for omission in &info.omissions {
@@ -95,12 +128,34 @@ async fn list(paths: &Paths, output: Format, flags: &RepositoryFlags) -> Result<
         }
     }
     warn_of_unreadable(&unreadable);
+    warn_of_lost_moments(&timelines);
     Ok(ExitCode::SUCCESS)
+}
+
+/// A server of an earlier release lists no timelines.
+pub(super) fn take_timelines(response: &mut Value) -> Result<Vec<Timeline>> {
+    Ok(from_value::<Option<_>>(response["timelines"].take())?.unwrap_or_default())
+}
+
+fn timeline_row(timeline: &Timeline, server: Option<&str>) -> Vec<String> {
+    let is_foreign = server.is_some_and(|server| server != timeline.server);
+    vec![
+        timeline.id.clone(),
+        format!("{:.3}", timeline.from),
+        format!("{:.3}", timeline.to),
+        timeline.moments.to_string(),
+        timeline.key_id.clone(),
+        if is_foreign { "of another server" } else { "" }.to_owned(),
+    ]
 }
 
 fn row(info: &BackupInfo, server: Option<&str>) -> Vec<String> {
     let is_foreign = server.is_some_and(|server| server != server_of(&info.id));
-    let notes = [(!info.omissions.is_empty()).then_some("incomplete"), is_foreign.then_some("of another server")];
+    let notes = [
+        (!info.omissions.is_empty()).then_some("incomplete"),
+        info.is_temporary.then_some("undoes a restore"),
+        is_foreign.then_some("of another server"),
+    ];
     vec![
         info.id.clone(),
         format!("{:.0}", info.created_at),
@@ -121,10 +176,14 @@ async fn verify(paths: &Paths, output: Format, flags: &RepositoryFlags) -> Resul
         }
         None => from_value(call(paths, ACTIVITY, Method::POST, "backups/verify", &[]).await?["verification"].take())?,
     };
-    let Verification { intact, damaged, skipped, damaged_packs, pack_bytes, .. } = &verification;
+    let Verification { intact, incomplete, damaged, skipped, damaged_packs, pack_bytes, intact_moments, .. } =
+        &verification;
     output.print(&verification, || {
         let (intact, size) = (intact.len(), mebibytes(*pack_bytes));
         let mut lines = vec![format!("read {size} of packs: {intact} intact and {} damaged backup(s)", damaged.len())];
+        if *intact_moments > 0 {
+            lines.push(format!("{intact_moments} moment(s) of continuous backups are intact"));
+        }
         lines.extend(damaged_packs.iter().map(|path| format!("the object {path} is damaged")));
         for backup in damaged {
             lines.extend(backup.reason.iter().map(|reason| format!("{} cannot be restored: {reason}", backup.id)));
@@ -137,9 +196,21 @@ async fn verify(paths: &Paths, output: Format, flags: &RepositoryFlags) -> Resul
         }
         lines.join("\n")
     })?;
+    for id in incomplete {
+        eprintln!("warning: {id} is incomplete; `admin backup list` shows the files that it lacks");
+    }
     warn_of_unreadable(skipped);
-    anyhow::ensure!(!intact.is_empty() || !damaged.is_empty(), "the repository has no backup that can be verified");
+    let has_result = !intact.is_empty() || !damaged.is_empty() || *intact_moments > 0;
+    anyhow::ensure!(has_result, "the repository has no backup that can be verified");
     Ok(if damaged.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}
+
+pub(super) fn warn_of_lost_moments(timelines: &[Timeline]) {
+    for Timeline { id, to, lost_moments, .. } in timelines.iter().filter(|timeline| timeline.lost_moments > 0) {
+        eprintln!(
+            "warning: a moment of the timeline {id} is missing, so the {lost_moments} after {to:.0} cannot be restored"
+        );
+    }
 }
 
 pub(super) fn warn_of_unreadable(backups: &[UnreadableBackup]) {
@@ -155,6 +226,6 @@ fn describe(info: &BackupInfo) -> Value {
     })
 }
 
-fn mebibytes(bytes: u64) -> String {
+pub(super) fn mebibytes(bytes: u64) -> String {
     format!("{:.1} MiB", bytes as f64 / f64::from(1 << 20))
 }

@@ -34,10 +34,10 @@ pub(crate) enum Backend {
 }
 
 /// A newly issued client certificate.
-pub(super) struct Issued {
-    pub(super) access: Access,
+pub(crate) struct Issued {
+    pub(crate) access: Access,
     /// Only a gateway records serial numbers.
-    pub(super) serial: Option<String>,
+    pub(crate) serial: Option<String>,
 }
 
 /// Creates a client for the objects inside `cluster`, where neither the operator's credential nor a gateway's session is
@@ -71,7 +71,7 @@ impl Backend {
         }
     }
 
-    pub(super) async fn list(&self) -> Result<Vec<Cluster>> {
+    pub(crate) async fn list(&self) -> Result<Vec<Cluster>> {
         match self {
             Self::Local(client) => Ok(client.list("", &ListOptions::default()).await?),
             Self::Gateway(session) => {
@@ -80,7 +80,7 @@ impl Backend {
         }
     }
 
-    pub(super) async fn find(&self, name: &str) -> Result<Option<Cluster>> {
+    pub(crate) async fn find(&self, name: &str) -> Result<Option<Cluster>> {
         match self {
             Self::Local(client) => Ok(client.get("", name).await?),
             Self::Gateway(session) => {
@@ -89,6 +89,16 @@ impl Backend {
                     response => field(&response?, "cluster").map(Some),
                 }
             }
+        }
+    }
+
+    /// Like [`Self::find`], and also returns `None` if the user is a member who cannot see the cluster. The gateway does
+    /// not tell such a member whether it exists.
+    pub(super) async fn find_visible(&self, name: &str) -> Result<Option<Cluster>> {
+        let is_member = matches!(self, Self::Gateway(session) if session.login.owner().is_some());
+        match self.find(name).await {
+            Err(error) if is_member && error_name(&error) == Some("Forbidden") => Ok(None),
+            found => found,
         }
     }
 
@@ -162,12 +172,12 @@ impl Backend {
         match self {
             Self::Local(_) => name.to_owned(),
             // Cluster names are unique only within an account.
-            Self::Gateway(session) => format!("{name}.{}", session.login.account()),
+            Self::Gateway(session) => format!("{name}.{}", session.login.selected_account()),
         }
     }
 
     /// Issues a client certificate. Without a lifetime, it does not expire.
-    pub(super) async fn issue(&self, name: &str, lifetime_secs: Option<u32>) -> Result<Issued> {
+    pub(crate) async fn issue(&self, name: &str, lifetime_secs: Option<u32>) -> Result<Issued> {
         let output = match self {
             Self::Local(client) => {
                 let seconds = lifetime_secs.context("--no-expiry needs a gateway; use --exec instead")?;
@@ -207,7 +217,7 @@ impl Backend {
         field(&self.require_gateway()?.call(&call).await?, "kubeconfigs")
     }
 
-    pub(super) async fn revoke_kubeconfig(&self, name: &str, serial: &str) -> Result<()> {
+    pub(crate) async fn revoke_kubeconfig(&self, name: &str, serial: &str) -> Result<()> {
         procedure(self.require_gateway()?, "revokeKubeconfig", json!({"name": name, "serial": serial})).await.map(drop)
     }
 

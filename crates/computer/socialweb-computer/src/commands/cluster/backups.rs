@@ -2,18 +2,18 @@
 
 use super::backend::Backend;
 use super::copies::client;
-use super::wait_until_ready;
+use super::wait_for_new_cluster;
 use crate::arguments::{ClusterBackupsOptions, ClusterRestoreOptions};
 use crate::commands::account::find_workspace;
 use crate::output::{Format, table};
 use crate::paths::Paths;
 use crate::remote::printable;
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, anyhow, bail, ensure};
 use api::Workspace;
 use api::account::{owning_account, workspace_path};
 use atproto::AtIdentifier;
 use controller_runtime::{Client, ListOptions};
-use gateway::ClusterBackup;
+use gateway::{ClusterBackup, RestoredCluster};
 use serde_json::json;
 
 /// The account that `--account` names.
@@ -70,9 +70,12 @@ pub(super) async fn list(
 }
 
 fn row(backup: &ClusterBackup, workspaces: &[Workspace]) -> Vec<String> {
-    let state = if backup.incomplete { "Incomplete" } else { "Complete" };
-    let mut row =
-        vec![backup.cluster.clone(), backup.id.clone(), format!("{:.0}", backup.created_at), state.to_owned()];
+    let state = match backup.continuous_since {
+        Some(time) => format!("Continuous since {time:.0}"),
+        None if backup.incomplete => "Incomplete".to_owned(),
+        None => "Complete".to_owned(),
+    };
+    let mut row = vec![backup.cluster.clone(), backup.id.clone(), format!("{:.0}", backup.created_at), state];
     if let Some(workspace) = &backup.workspace {
         let owner = owning_account(workspace).map_or("-", |id| {
             let account = workspaces.iter().find(|account| account.spec.cluster.as_deref() == Some(id));
@@ -89,8 +92,33 @@ pub(super) async fn restore(
     output: Format,
     options: ClusterRestoreOptions,
 ) -> Result<()> {
+    let is_in_place = options.in_place;
+    let (restored, summary) = restore_from_backup(backend, paths, options).await?;
+    if is_in_place {
+        return output.print(&restored, || summary);
+    }
+    if let Some(url) = &restored.cluster.status.ingress_url {
+        eprintln!(
+            "note: the copy has the new subdomain {}; a restore with --in-place keeps the former one",
+            printable(url)
+        );
+    }
+    output.print(&restored.cluster, || summary)
+}
+
+/// Returns the restored cluster, and a text that names the backup and the way to undo the restore.
+pub(crate) async fn restore_from_backup(
+    backend: &Backend,
+    paths: &Paths,
+    options: ClusterRestoreOptions,
+) -> Result<(RestoredCluster, String)> {
     let account = find_account(backend, options.account.as_ref()).await?;
-    if let Some(Account { id, is_denied: true, .. }) = &account {
+    let target = account.as_ref().map_or(backend, |account| &account.backend);
+    let name = options.new_name.as_deref().unwrap_or(&options.name);
+    let replaces_cluster = options.in_place && target.find(name).await?.is_some();
+    if let Some(Account { id, is_denied: true, .. }) = &account
+        && !replaces_cluster
+    {
         bail!(
             "a suspended or revoked account cannot get a new cluster; run `admin account resume` first, or replace \
              --account with `--from {id}` to restore the cluster into root"
@@ -102,39 +130,55 @@ pub(super) async fn restore(
     let workspace = account.as_ref().map(|account| account.id.as_str());
     let (client, source) = (client(backend, paths)?, options.name.as_str());
     // The request names the backup, so that the audit log and the output can show it.
+    let mut as_of = String::new();
     let backup = match options.backup.filter(|id| id != "latest") {
         Some(id) => id,
         None => {
             let mut parameters = vec![("cluster", source)];
             parameters.extend(options.from.as_deref().or(workspace).map(|workspace| ("workspace", workspace)));
+            let at = options.at.map(|time| time.to_string());
+            parameters.extend(at.as_deref().map(|time| ("at", time)));
             let newest = client.cluster_backups(&parameters).await?.into_iter().next();
             let missing =
                 || format!("no backup has a cluster {source:?}; `socialweb-computer cluster backups` lists them");
-            newest.with_context(missing)?.id
+            let newest = newest.with_context(missing)?;
+            // A server of an earlier release ignores the parameter.
+            ensure!(options.at.is_none_or(|time| newest.created_at <= time), "the server has no continuous backup");
+            if options.at.is_some() || newest.continuous_since.is_some() {
+                as_of = format!(" of {:.0}", newest.created_at);
+            }
+            newest.id
         }
     };
-    let target = account.as_ref().map_or(backend, |account| &account.backend);
-    let name = options.new_name.as_deref().unwrap_or(source);
     // The server checks this too, but its message cannot name the flag.
     ensure!(
-        target.find(name).await?.is_none(),
-        "cluster {name:?} already exists, and a restore never replaces a cluster; choose a new name with --as"
+        options.in_place || target.find(name).await?.is_none(),
+        "cluster {name:?} already exists; choose a new name with --as, or replace its content with --in-place"
     );
     let parameters = json!({
         "source": source,
         "backup": backup,
         "name": name,
+        "inPlace": options.in_place.then_some(true),
         "stopped": options.stopped,
         "defaultSettings": options.default_settings,
         "allowMissingVolumes": options.allow_missing_volumes,
         "workspace": workspace,
         "sourceWorkspace": options.from,
     });
-    let mut cluster = client.restore_cluster(&parameters).await?;
-    if cluster.is_running() {
-        cluster = wait_until_ready(target, name, cluster).await?;
+    let mut restored = client.restore_cluster(&parameters).await?;
+    let mut undo_hint = String::new();
+    if let Some(id) = &restored.undo_backup {
+        let flag = options.account.as_ref().map(|account| format!(" --account {account}")).unwrap_or_default();
+        let command = format!("cluster restore {name}{flag} --in-place --backup {id}");
+        undo_hint = printable(&format!("\nbackup {id} has the replaced content; to undo, run `{command}`"));
     }
-    output.print(&cluster, || {
-        printable(&format!("cluster {name} is restored from backup {backup}, and is {}", cluster.display_phase()))
-    })
+    let is_denied = account.as_ref().is_some_and(|account| account.is_denied);
+    if restored.cluster.is_running() && !restored.cluster.is_offline() && !is_denied {
+        let ready = wait_for_new_cluster(target, name, restored.cluster.clone()).await;
+        restored.cluster = ready.map_err(|error| anyhow!("the cluster is restored, but {error:#}{undo_hint}"))?;
+    }
+    let phase = restored.cluster.display_phase();
+    let summary = printable(&format!("cluster {name} is restored from backup {backup}{as_of}, and is {phase}"));
+    Ok((restored, summary + &undo_hint))
 }

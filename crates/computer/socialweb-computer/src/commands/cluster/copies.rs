@@ -1,7 +1,7 @@
 //! The commands `cluster fork`, `cluster export` and `cluster import`.
 
 use super::backend::Backend;
-use super::wait_until_ready;
+use super::wait_for_new_cluster;
 use crate::arguments::{ExportOptions, ForkOptions, ImportOptions};
 use crate::commands::transfer::TransferClient;
 use crate::output::Format;
@@ -51,7 +51,7 @@ pub(super) async fn import(backend: &Backend, paths: &Paths, output: Format, opt
 
 async fn report(backend: &Backend, output: Format, name: &str, mut cluster: Cluster, started: Instant) -> Result<()> {
     if cluster.is_running() {
-        cluster = wait_until_ready(backend, name, cluster).await?;
+        cluster = wait_for_new_cluster(backend, name, cluster).await?;
     }
     let milliseconds = started.elapsed().as_secs_f64() * 1000.0;
     output.print(&cluster, || format!("cluster {name} is {}, after {milliseconds:.1} ms", cluster.display_phase()))

@@ -132,7 +132,9 @@ fn remove_contexts(context: &str, cluster: &Cluster) {
 
 async fn wait_until_deleted(backend: &Backend, name: &str, deleted: &Cluster) -> Result<()> {
     let (started, mut progress) = (Instant::now(), Progress::new());
-    while let Some(cluster) = backend.find(name).await?.filter(|cluster| cluster.metadata.uid == deleted.metadata.uid) {
+    while let Some(cluster) =
+        backend.find_visible(name).await?.filter(|cluster| cluster.metadata.uid == deleted.metadata.uid)
+    {
         let refused = cluster.status.conditions.iter().find(|condition| condition.reason == "TeardownRefused");
         if let Some(condition) = refused {
             bail!("cluster {name:?} cannot be deleted: {}", printable(&condition.message));

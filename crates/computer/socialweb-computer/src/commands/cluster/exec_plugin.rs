@@ -9,7 +9,7 @@ use crate::arguments::CredentialOptions;
 use crate::arguments::remote::ConfigFlag;
 use crate::output::write_line;
 use crate::paths::Paths;
-use crate::remote::{Login, LoginStore, error_name};
+use crate::remote::{Login, LoginStore, Session, error_name};
 use anyhow::{Context, Result, ensure};
 use durable_files::{AtomicFile, Durability};
 use jiff::Timestamp;
@@ -87,6 +87,7 @@ pub(super) fn configure(
             Credential::new(issued, lifetime_secs).save(&cache_file(&store, login, name));
             args.push(format!("--gateway={}", login.gateway));
             args.push(format!("--did={}", login.did));
+            args.extend(login.owner().map(|owner| format!("--owner={owner}")));
             args.push(format!("--config={}", utf8(store.config_directory())?));
         }
     }
@@ -100,15 +101,18 @@ pub(super) fn configure(
 
 /// Prints an `ExecCredential`.
 pub(super) async fn run(backend: &Backend, config: &ConfigFlag, options: CredentialOptions) -> Result<()> {
-    let CredentialOptions { name, lifetime, did } = options;
+    let CredentialOptions { name, lifetime, did, owner } = options;
     let Backend::Gateway(session) = backend else {
         return Credential::new(&backend.issue(&name, Some(lifetime)).await?, lifetime).print();
     };
-    let (store, login) = (config.login_store()?, &session.login);
+    let store = config.login_store()?;
+    let mut login = session.login.clone();
+    login.switch_to(owner.as_ref(), None);
+    let backend = &Backend::Gateway(Box::new(Session::new(login.clone())?));
     if let Some(did) = did {
         ensure!(did == login.did, "this kubeconfig belongs to {did}, but you are logged in as {}", login.account());
     }
-    let file = cache_file(&store, login, &name);
+    let file = cache_file(&store, &login, &name);
     let cached = Credential::load(&file);
     if let Some(cached) = &cached
         && !is_revoked(backend, &name, cached).await
@@ -133,13 +137,15 @@ async fn is_revoked(backend: &Backend, name: &str, cached: &Credential) -> bool 
         Ok(Ok(records)) => {
             !records.iter().any(|record| Some(&record.serial) == cached.serial.as_ref() && !record.revoked)
         }
-        Ok(Err(error)) => matches!(error_name(&error), Some("Unauthorized" | "IdentityRevoked" | "ClusterNotFound")),
+        Ok(Err(error)) => {
+            matches!(error_name(&error), Some("Unauthorized" | "IdentityRevoked" | "Forbidden" | "ClusterNotFound"))
+        }
         Err(_) => false,
     }
 }
 
 fn cache_file(store: &LoginStore, login: &Login, name: &str) -> PathBuf {
-    let key = atproto::sha256_base64url(format!("{} {name}", login.did));
+    let key = atproto::sha256_base64url(format!("{} {name}", login.owner().as_ref().unwrap_or(&login.did)));
     store.directory(&login.gateway).join(format!("certificate-{key}.json"))
 }
 

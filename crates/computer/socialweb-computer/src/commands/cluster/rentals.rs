@@ -2,7 +2,7 @@
 //!
 //! Other hosts (*bidders*) bid to run each node. They are identified by their AT Protocol account ID (DID).
 
-use api::ClusterSpec;
+use api::Cluster;
 use api::market::{NodeSource, Rental};
 
 /// Warns if a cluster of the server's operator is set to rent nodes. Renting needs a user account, and such a cluster
@@ -17,10 +17,14 @@ pub(super) fn warn_about_missing_owner(provider: Option<NodeSource>) {
 }
 
 /// Returns the market settings that the cluster specifies, as flags.
-pub(super) fn flags(spec: &ClusterSpec) -> Vec<String> {
-    let market = &spec.market;
+pub(super) fn flags(cluster: &Cluster) -> Vec<String> {
+    let market = &cluster.spec.market;
     let mut flags = Vec::new();
-    flags.extend(spec.nodes.provider.map(|provider| format!("--node-provider {}", provider.as_str())));
+    if cluster.uses_cloud() {
+        flags.push(format!("--node-provider {}", api::cloud::PROVIDER));
+    } else if let Some(provider) = cluster.spec.nodes.provider {
+        flags.push(format!("--node-provider {}", provider.as_str()));
+    }
     if let Some(policy) = &market.policy {
         let name = requester::parse_policy(policy).map_or_else(|_| "(invalid)".to_owned(), |policy| policy.name);
         flags.push(format!("--market-policy {name}"));

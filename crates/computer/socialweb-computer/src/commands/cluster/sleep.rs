@@ -106,6 +106,8 @@ pub(super) fn options(flags: &NodeFlags) -> SleepOptions {
     options.discard_empty_dirs = flags.sleep_discard_empty_dirs;
     options.exempt_paths.clone_from(&flags.sleep_exempt_path);
     options.exempt_user_agents.clone_from(&flags.sleep_exempt_user_agent);
+    options.wake_on_writes = flags.sleep_wake_on_writes;
+    options.wake_schedule.clone_from(&flags.sleep_wake_schedule);
     options
 }
 
@@ -115,5 +117,7 @@ pub(super) fn flags(settings: &SleepOptions) -> impl Iterator<Item = String> {
     let discard = settings.discard_empty_dirs.map(|discard| format!("--sleep-discard-empty-dirs={discard}"));
     let paths = settings.exempt_paths.iter().map(|path| format!("--sleep-exempt-path {path}"));
     let user_agents = settings.exempt_user_agents.iter().map(|text| format!("--sleep-exempt-user-agent {text:?}"));
-    mode.into_iter().chain(discard).chain(paths).chain(user_agents)
+    let writes = settings.wake_on_writes.map(|wakes| format!("--sleep-wake-on-writes={wakes}"));
+    let schedule = settings.wake_schedule.as_ref().map(|schedule| format!("--sleep-wake-schedule {schedule:?}"));
+    mode.into_iter().chain(discard).chain(paths).chain(user_agents).chain(writes).chain(schedule)
 }

@@ -6,7 +6,7 @@
 use super::backend::Backend;
 use crate::arguments::remote::RemoteFlags;
 use crate::paths::Paths;
-use crate::remote::{Login, Session};
+use crate::remote::{Login, Session, environment_token};
 use anyhow::{Result, bail, ensure};
 use std::io::IsTerminal;
 use std::time::Duration;
@@ -46,6 +46,8 @@ pub(super) async fn select(paths: &Paths, flags: &RemoteFlags) -> Result<Target>
         );
         return Ok(Target::Gateway(Box::new(flags.config.login_store()?.select(Some(&gateway))?)));
     }
+    // A pipeline that has lost its gateway variable must not act on the server of its host.
+    ensure!(environment_token().is_none(), "SOCIALWEB_TOKEN needs SOCIALWEB_GATEWAY or --gateway; or pass --local");
     if state.is_some() {
         return Ok(Target::Local);
     }
@@ -63,7 +65,7 @@ pub(super) async fn ensure_unambiguous(flags: &RemoteFlags, name: &str) -> Resul
     for login in saved_logins(flags) {
         let gateway = login.gateway.clone();
         let choice = format!("pass --local or --gateway {gateway}");
-        match Backend::Gateway(Box::new(Session::new(login)?)).find(name).await {
+        match Backend::Gateway(Box::new(Session::new(login)?)).find_visible(name).await {
             Ok(None) => {}
             Ok(Some(_)) => bail!("the local server is the default, but {gateway} has a cluster {name:?}; {choice}"),
             Err(_) if std::io::stdin().is_terminal() => {

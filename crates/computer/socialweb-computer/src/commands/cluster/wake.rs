@@ -17,9 +17,22 @@ use std::time::{Duration, Instant};
 const WAIT_TIMEOUT: Duration = Duration::from_secs(900);
 
 pub(super) async fn run(backend: &Backend, output: Format, name: &str, no_wait: bool) -> Result<()> {
+    let cluster = wake(backend, name, no_wait).await?;
+    let state = if cluster.status.sleep.is_some() { "waking" } else { "awake" };
+    output.print(&cluster, || format!("cluster {name} is {state}"))
+}
+
+pub(crate) async fn wake_and_wait(backend: &Backend, name: &str) -> Result<()> {
+    wake(backend, name, false).await.map(drop)
+}
+
+async fn wake(backend: &Backend, name: &str, no_wait: bool) -> Result<Cluster> {
     // The status may still show the failure of an earlier wake. Its fingerprint (a checksum) changes once the server
     // has seen the new request, so save the old value to tell them apart.
-    let before = get_running(backend, name).await?;
+    let mut before = get_running(backend, name).await?;
+    if super::suspension_message(name, &before).is_some() {
+        before = super::wait_until_ready(backend, name, before).await?;
+    }
     let was_suspended = before.suspension_step().is_some();
     let old_fingerprint = before.status.sleep.map(|sleep| sleep.fingerprint);
     match backend {
@@ -50,13 +63,13 @@ pub(super) async fn run(backend: &Backend, output: Format, name: &str, no_wait: 
     {
         eprintln!("warning: {}", printable(&wake.message));
     }
-    let state = if cluster.status.sleep.is_some() { "waking" } else { "awake" };
-    output.print(&cluster, || format!("cluster {name} is {state}"))
+    Ok(cluster)
 }
 
 pub(super) async fn get_running(backend: &Backend, name: &str) -> Result<Cluster> {
     let cluster = backend.get(name).await?;
     ensure!(cluster.metadata.deletion_timestamp.is_none(), "cluster {name:?} is being deleted");
     ensure!(cluster.is_running(), "cluster {name:?} is stopped; start it with `cluster start`");
+    super::ensure_online(&cluster)?;
     Ok(cluster)
 }

@@ -10,7 +10,10 @@ use crate::paths::Paths;
 use anyhow::{Context, Result, bail, ensure};
 use compute_api::Architecture;
 use data_encoding::HEXLOWER;
+use deploy::{ImageDefaults, ImageDocument};
 use images::CacheLimits;
+use oci::ImageOptions;
+use oci::archive::Archive;
 use ring::digest::{self, SHA256};
 use std::fs::File;
 use std::io::{BufRead, BufReader, Seek};
@@ -77,6 +80,21 @@ impl Source {
         }
     }
 
+    /// Reads the declarations of an image on this host. A gateway reads those of the images in its registry.
+    pub(super) fn image_defaults(&self, selected: Option<Architecture>) -> Result<Option<ImageDefaults>> {
+        let document: ImageDocument = match self {
+            Self::Registry(_) => return Ok(None),
+            Self::Archive(path) => {
+                read_document(path, selected).with_context(|| format!("cannot read {}", path.display()))?
+            }
+            Self::Engine(engine, image) => {
+                let document = engine::configuration(*engine, image).and_then(|json| Ok(serde_json::from_str(&json)?));
+                document.with_context(|| format!("cannot inspect {image} in {}", engine.program()))?
+            }
+        };
+        Ok(Some(document.into()))
+    }
+
     /// Returns the reference for the manifests before the upload.
     pub(super) fn preview_reference(&self, backend: &Backend, name: &str) -> String {
         match (self, backend) {
@@ -119,6 +137,15 @@ impl Source {
             }
         }
     }
+}
+
+/// Reads the configuration of the first image in an archive.
+fn read_document(path: &Path, selected: Option<Architecture>) -> Result<ImageDocument> {
+    let options = ImageOptions::default();
+    let archive = Archive::open_any(File::open(path)?, &options, tempfile::tempfile)?;
+    let images = archive.images_for(selected.unwrap_or(Architecture::NATIVE), &options)?;
+    let image = images.first().context("the archive contains no image")?;
+    Ok(serde_json::from_reader(BufReader::new(archive.content(&archive.configuration_path(image)?)?))?)
 }
 
 /// Imports an archive into the local server's store, with a tag that follows from its content.

@@ -63,6 +63,7 @@ pub(super) async fn run(
     environment.write_record(&record)?;
 
     let flags = parse_serve_flags(&[record.network_flags(), record.serve_flags.clone()].concat())?;
+    let options = serve::server_options(&flags)?;
     let mut config = serve::server_config(&environment.server_paths, flags)?;
     config.renting.ingress_relay.get_or_insert_with(|| ingress_relay.url().clone());
     // Unless the flags set a sign-in policy, allow the local network's accounts.
@@ -76,7 +77,7 @@ pub(super) async fn run(
     let [first_bidder, second_bidder] = market::BIDDER_HANDLES.map(|handle| {
         Box::pin(market::run_bidder(environment, &record, handle, config.machines.clone(), &application))
     });
-    let server = Box::pin(server::run(config, application.clone()));
+    let server = Box::pin(server::run_with(config, options, application.clone()));
     let result = tokio::try_join!(server, first_bidder, second_bidder);
     ingress_relay.shutdown().await;
     link_relay.shutdown().await;

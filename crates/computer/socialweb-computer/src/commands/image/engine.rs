@@ -60,6 +60,17 @@ pub(crate) fn architecture(engine: Engine, image: &str) -> Result<String> {
     run(Command::new(engine.program()).args(["image", "inspect", "--format", "{{.Architecture}}", image]))
 }
 
+/// Returns a configuration document with only the defaults that an image gives to containers.
+pub(crate) fn configuration(engine: Engine, image: &str) -> Result<String> {
+    run(Command::new(engine.program()).args([
+        "image",
+        "inspect",
+        "--format",
+        r#"{"config": {{json .Config}} }"#,
+        image,
+    ]))
+}
+
 /// Runs a command of an engine, and returns its output.
 fn run(command: &mut Command) -> Result<String> {
     let output = match command.stdin(Stdio::null()).output() {

@@ -95,7 +95,10 @@ async fn valid_token(store: &LoginStore, login: Login) -> Result<Secret> {
     // Clients run several helpers at once, which would each create a token.
     let lock = File::open(&directory).and_then(|file| file.lock().map(|()| file));
     let _lock = lock.with_context(|| format!("cannot lock {}", directory.display()))?;
-    let cached = read_cache(store, &login).filter(|cached| Timestamp::now() < cached.renew_at);
+    let is_for_selected_account =
+        |cached: &CachedToken| gateway::selected_account(cached.token.expose()) == login.owner();
+    let cached = read_cache(store, &login)
+        .filter(|cached| Timestamp::now() < cached.renew_at && is_for_selected_account(cached));
     let session = Session::new(login)?;
     if let Some(cached) = cached
         && tokens::list(&session).await?.iter().any(|token| token.id == cached.id)

@@ -187,11 +187,7 @@ impl RegistryClient<'_> {
         if status.is_success() {
             return Ok(response);
         }
-        let (account, gateway) = (self.login.account(), &self.login.gateway);
-        ensure!(
-            status != StatusCode::UNAUTHORIZED,
-            "not logged in; run `socialweb-computer login {account} --gateway {gateway}`"
-        );
+        ensure!(status != StatusCode::UNAUTHORIZED, self.login.unauthorized_message());
         let body = read_json(response).await.unwrap_or_default();
         match body["errors"][0]["message"].as_str() {
             Some(message) => bail!("{}", printable(message)),

@@ -1,8 +1,8 @@
 //! Runs a command or a shell over an SSH connection, with this process's standard input and output.
 
-use super::signals::SIGNAL_EXIT_BASE;
 use super::stdio::{self, Chunk, Output, RawMode};
 use crate::arguments::request::SessionFlags;
+use crate::commands::signals::SIGNAL_EXIT_BASE;
 use anyhow::{Context, Result, bail};
 use rental::ssh::Connection;
 use russh::client::Msg;

@@ -100,14 +100,16 @@ fn the_check_rejects_unusable_names_and_addresses() {
 fn the_instructions_name_the_records_the_ports_and_the_url() {
     let addresses = ["203.0.113.5", "203.0.113.6", "2001:db8::1"].map(|address| address.parse().unwrap());
     let print = |flags: &str, addresses| {
-        let text = Setup::new(&config(flags), addresses).unwrap().to_string();
+        let text = Setup::new(&config(flags), &server::Options::default(), addresses).unwrap().to_string();
         text.split_whitespace().collect::<Vec<_>>().join(" ")
     };
     assert_eq!(
         print("--gateway-listen :443 --allow-account a.test", &addresses[..]),
         "Create these DNS records: NAME TYPE VALUE k8s.example.test A 203.0.113.5 *.k8s.example.test A 203.0.113.5 \
          Open these TCP ports: 80, 443 Then sign in at https://k8s.example.test, or run `socialweb-computer doctor` \
-         to check the setup."
+         to check the setup. An account gets 5 new certificates in 7 days. For one certificate that covers all \
+         clusters and short names, create the record `_acme-challenge.k8s.example.test NS k8s.example.test.`, open \
+         UDP and TCP port 53, and pass --acme-dns-listen 203.0.113.5."
     );
     for (flags, expected) in [
         ("--gateway-listen [::]:443", "*.k8s.example.test AAAA 2001:db8::1"),
@@ -123,6 +125,13 @@ fn the_instructions_name_the_records_the_ports_and_the_url() {
         assert!(text.contains(expected), "{flags}: {text}");
     }
     assert!(!print("--allow-anyone --pages-domain pages.test", &addresses[..]).contains("Add --"));
+
+    let mut options = server::Options::default();
+    options.acme_dns_listen = vec!["203.0.113.5:53".parse().unwrap()];
+    let text = Setup::new(&config("--pages-domain pages.test"), &options, &addresses).unwrap().to_string();
+    let text = text.split_whitespace().collect::<Vec<_>>().join(" ");
+    let expected = "_acme-challenge.pages.test NS k8s.example.test. Open these TCP ports: 53, 80, 443 Open these UDP";
+    assert!(text.contains(expected) && !text.contains("--acme-dns-listen"), "{text}");
 }
 
 #[test]

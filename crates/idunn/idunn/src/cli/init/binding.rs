@@ -5,12 +5,15 @@
 //! need: build sandboxes (runners), a state directory and a route. Clients connect to the route's stable port, which is
 //! forwarded to the private port of the current process.
 
-use super::{CommandError, Init, Project, RECIPE_PATH, Result, django, git, toml_array, toml_key, toml_string};
+use super::{
+    CommandError, Init, Project, RECIPE_PATH, Result, django, git, read_text, toml_array, toml_key, toml_string,
+};
 use crate::config::binding::{Binding, SERVICE_KEY_ENV};
 use crate::config::document::Document;
 use crate::config::document::text::{Origin, Program};
 use crate::config::recipe::{Recipe, Transport};
 use crate::system::command::is_root;
+use crate::workload::supervisor::HOST_NAMES_VARIABLE;
 use idunn_runtime::Name;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddrV4, TcpListener};
@@ -19,6 +22,8 @@ use std::process::Command;
 
 const FIRST_STABLE_PORT: u16 = 8080;
 const PRIVATE_PORT_COUNT: u16 = 3;
+/// Where Go's own installation instructions put it.
+const GO_DIRECTORY: &str = "/usr/local/go/bin";
 
 #[derive(Default)]
 struct BindingWriter(String);
@@ -34,12 +39,13 @@ pub(super) fn generate(
     let mut writer = BindingWriter::default();
     writer.set_string("schema", "gamecult.idunn.operator_binding.v2");
     writer.set_string("target", target);
-    writer.write_repository(&project.worktree, options)?;
+    writer.write_repository(&project.worktree, root, target, options)?;
     if project.subdirectory.is_some() {
         writer.set_string("repository.recipe_path", project.in_repository(RECIPE_PATH));
     }
     writer.write_runners(recipe);
     writer.write_workload(target, recipe, options);
+    writer.write_django_host(project, options)?;
     if options.odin {
         writer.write_odin_settings(root)?;
     }
@@ -81,7 +87,7 @@ impl BindingWriter {
         self.set(key, toml_string(value));
     }
 
-    fn write_repository(&mut self, worktree: &Path, options: &Init) -> Result<()> {
+    fn write_repository(&mut self, worktree: &Path, root: &Path, target: &Name, options: &Init) -> Result<()> {
         let remote = git(worktree, &["config", "remote.origin.url"], "").ok().filter(|url| url.starts_with("https://"));
         let origin: Origin = options
             .origin
@@ -94,7 +100,12 @@ impl BindingWriter {
                     worktree.display()
                 ))
             })?;
-        self.set_string("repository.origin", origin);
+        self.set_string("repository.origin", &origin);
+        if origin.is_ssh() {
+            let key = root.join(format!("etc/idunn/{}.key", target.as_str().replace(':', "=")));
+            eprintln!("note: put a private key that can read {origin} into {}", key.display());
+            self.set_string("repository.ssh_key_file", key.display());
+        }
         self.set_string(
             "repository.minimum_revision",
             git(worktree, &["rev-parse", "--verify", "HEAD"], "create a commit first")?,
@@ -125,6 +136,8 @@ impl BindingWriter {
             {
                 self.set(&key("root"), toml_array(["/usr", &toolchain]));
                 self.set_string(&key("environment.PATH"), format!("{toolchain}/bin:/usr/bin:/bin"));
+            } else if programs.iter().any(|program| program.as_str() == "go") && Path::new(GO_DIRECTORY).is_dir() {
+                self.set_string(&key("environment.PATH"), format!("{GO_DIRECTORY}:/usr/bin:/bin"));
             }
         }
     }
@@ -143,14 +156,17 @@ impl BindingWriter {
             self.set("workload.enforce_lease", true);
             self.set("backup.before_deployment", true);
         }
-        let mut variables = recipe.program.iter().flat_map(|program| &program.environment);
+    }
+
+    /// Names the public host for Django settings that an earlier version generated, which do not follow the route.
+    fn write_django_host(&mut self, project: &Project, options: &Init) -> Result<()> {
+        let settings = read_text(&project.directory.join(format!("{}.py", django::SETTINGS_MODULE)))?;
         if let Some(url) = &options.public_url
-            && variables.any(|(name, value)| {
-                (name.as_str(), value.as_str()) == (django::SETTINGS_VARIABLE, django::SETTINGS_MODULE)
-            })
+            && settings.is_some_and(|text| !text.contains(HOST_NAMES_VARIABLE))
         {
             self.set_string(&format!("workload.environment.{}", django::HOSTS_VARIABLE), url.parts().1);
         }
+        Ok(())
     }
 
     /// Selects nginx as the route driver, with the virtual host and its automatic certificate.

@@ -1,14 +1,14 @@
 //! Recognizes a Django project, and generates the settings with which it runs from a read-only release.
 
 use super::recipe::{DetectedProject, app_path, split_words};
-use super::{CommandError, Init, Result, read_text};
+use super::{CommandError, Init, Result, python, read_text};
 use std::path::Path;
 
 /// The variable that selects the settings, and the module that `idunn init` generates.
 pub(super) const SETTINGS_VARIABLE: &str = "DJANGO_SETTINGS_MODULE";
 pub(super) const SETTINGS_MODULE: &str = "idunn_settings";
 
-/// The variable from which that module reads the public host names.
+/// The variable from which that module reads further host names.
 pub(super) const HOSTS_VARIABLE: &str = "DJANGO_ALLOWED_HOSTS";
 
 const SETTINGS: &str = r#""""The settings of deployments with Idunn. They extend those of the project."""
@@ -20,6 +20,7 @@ from PROJECT_SETTINGS import *
 DEBUG = False
 ALLOWED_HOSTS = [
     *globals().get("ALLOWED_HOSTS", []),
+    *os.environ.get("IDUNN_HOST_NAMES", "").replace(",", " ").split(),
     *os.environ.get("DJANGO_ALLOWED_HOSTS", "").replace(",", " ").split(),
     "127.0.0.1",
     "localhost",
@@ -67,18 +68,22 @@ if os.environ.get("IDUNN_TRIAL"):
     for _name, _database in globals().get("DATABASES", {}).items():
         if _database and not _database.get("ENGINE", "").endswith("sqlite3"):
             raise SystemExit(f"the database {_name!r} is not in the state directory: set `trial = false` in the recipe")
-    EMAIL_BACKEND = "django.core.mail.backends.dummy.EmailBackend"
+    # Django rejects settings that configure mail in both ways.
+    if "MAILERS" in globals():
+        MAILERS = {_name: {"BACKEND": "django.core.mail.backends.dummy.EmailBackend"} for _name in MAILERS}
+    else:
+        EMAIL_BACKEND = "django.core.mail.backends.dummy.EmailBackend"
     CACHES = {
         _name: {"BACKEND": "django.core.cache.backends.locmem.LocMemCache"}
         for _name in globals().get("CACHES", ["default"])
     }
 "#;
 
-/// Adds Django's commands and settings to a Python project, if its `manage.py` is Django's.
-pub(super) fn extend(project: &mut DetectedProject, directory: &Path, options: &Init) -> Result<()> {
+/// Adds Django's commands and settings to a Python project, if its `manage.py` is Django's. Returns whether it is.
+pub(super) fn extend(project: &mut DetectedProject, directory: &Path, options: &Init) -> Result<bool> {
     let manage = read_text(&directory.join("manage.py"))?.unwrap_or_default();
     if !manage.contains("django") {
-        return Ok(());
+        return Ok(false);
     }
     let module = settings_module(&manage).ok_or_else(|| {
         CommandError::Other(format!(
@@ -86,13 +91,7 @@ pub(super) fn extend(project: &mut DetectedProject, directory: &Path, options: &
             directory.display()
         ))
     })?;
-    let requirements = [read_text(&directory.join("requirements.txt"))?, read_text(&directory.join("pyproject.toml"))?];
-    let has_gunicorn = requirements.iter().flatten().any(|text| text.to_ascii_lowercase().contains("gunicorn"));
-    match project.build_commands.first_mut() {
-        Some(install) if !has_gunicorn => install.push("gunicorn".to_owned()),
-        Some(_) => {}
-        None => eprintln!("note: the project has no requirements.txt, so it needs the host's Django and gunicorn"),
-    }
+    python::install(project, directory, "gunicorn")?;
     if !options.uses_nginx() {
         eprintln!("note: only the route driver `nginx-http` serves the static files; `--nginx` selects it");
     }
@@ -114,7 +113,7 @@ pub(super) fn extend(project: &mut DetectedProject, directory: &Path, options: &
     project.extra_lines.push(r#"static_files."/static" = "staticfiles""#.to_owned());
     project.extra_lines.push(r#"keep_previous = ["staticfiles"]"#.to_owned());
     let settings = read_text(&directory.join(module.replace('.', "/") + ".py"))?.unwrap_or_default();
-    project.trial_risk = super::trial::find_database(module, &settings);
+    project.database = super::trial::find_database(module, &settings);
     if settings.contains("django.contrib.sessions") {
         let command = super::toml_array(manage_command("clearsessions"));
         project.extra_lines.push(format!(r#"jobs.clearsessions = {{ schedule = "@daily", command = {command} }}"#));
@@ -122,7 +121,7 @@ pub(super) fn extend(project: &mut DetectedProject, directory: &Path, options: &
     let state_settings = if options.stateless { "" } else { STATE_SETTINGS };
     let text = SETTINGS.replace("PROJECT_SETTINGS", module) + state_settings;
     project.files.push((directory.join(format!("{SETTINGS_MODULE}.py")), text));
-    Ok(())
+    Ok(true)
 }
 
 /// Extracts the module from a call such as `setdefault("DJANGO_SETTINGS_MODULE", "shop.settings")`.

@@ -1,28 +1,16 @@
 //! Detects the kind of a repository and generates its recipe.
 //!
-//! `idunn init` calls this for Rust, Python and Node projects and static sites. The recipe is the TOML file that says
+//! `idunn init` calls this for programs and static sites. The recipe is the TOML file that says
 //! how to build and start the project. `--odin` selects a fixed recipe for Odin, Idunn's discovery service.
 
 use super::procfile::Procfile;
 use super::site::Site;
-use super::{CommandError, Init, Project, Result, django, read_text, toml_array, toml_key, toml_string, trial};
+use super::{
+    CommandError, Init, Project, Result, go, node, php, python, read_text, toml_array, toml_key, toml_string, trial,
+};
 use idunn_runtime::Name;
 use serde_json::Value;
 use std::path::{Path, PathBuf};
-
-const PYTHON_ENTRY_POINTS: [&str; 3] = ["app.py", "main.py", "server.py"];
-const NODE_ENTRY_POINTS: [&str; 5] = ["server.js", "server.mjs", "index.js", "index.mjs", "app.js"];
-
-/// The release is read-only, so Python caches bytecode in `/tmp`. If the program gets a test run before its real start,
-/// that run fills the cache.
-const PYTHON_ENVIRONMENT: [(&str, &str); 3] = [
-    ("PYTHONPATH", "${APP_DIRECTORY}:${APP_DIRECTORY}/vendor"),
-    ("PYTHONUNBUFFERED", "1"),
-    ("PYTHONPYCACHEPREFIX", "/tmp/pyc"),
-];
-
-/// Makes the commands that pip installs available by name.
-const PIP_PATH: (&str, &str) = ("PATH", "${APP_DIRECTORY}/vendor/bin:/usr/local/bin:/usr/bin:/bin");
 
 const ODIN_RECIPE: &str = r#"[program]
 command = ["idunn", "odin"]
@@ -40,14 +28,18 @@ pub(super) struct DetectedProject {
     pub(super) command: Option<Vec<String>>,
     pub(super) before_release: Option<Vec<String>>,
     pub(super) environment: Vec<(&'static str, &'static str)>,
-    /// The reason that a trial run could change data outside the state directory.
+    /// The evidence that the project uses an external database.
+    pub(super) database: Option<String>,
+    /// Another reason that a trial run could change data outside the state directory.
     pub(super) trial_risk: Option<String>,
+    /// Whether Alembic migrates an SQLite file in the working directory.
+    pub(super) migrates_local_file: bool,
     /// Further lines of the `[program]` table.
     pub(super) extra_lines: Vec<String>,
     /// Files to add to the repository, with their text.
     pub(super) files: Vec<(PathBuf, String)>,
     /// The name of a Cargo binary, which is then the only artifact.
-    binary: Option<String>,
+    pub(super) binary: Option<String>,
 }
 
 /// Returns the text of the recipe, and the other files that it needs.
@@ -88,9 +80,17 @@ fn find_site(project: &Project, procfile: &Procfile, options: &Init) -> Result<O
 }
 
 fn apply_procfile(detected: &mut DetectedProject, procfile: Procfile, options: &Init) {
-    let Procfile { web, release, workers } = procfile;
+    let Procfile { web, mut release, workers } = procfile;
     let web = web.filter(|_| options.command.is_empty());
-    if web.is_some() || release.is_some() || !workers.is_empty() {
+    // These commands find their modules from any directory, and the SQLite file needs a writable one.
+    let runs_in_state = detected.migrates_local_file
+        && workers.is_empty()
+        && web.as_ref().is_none_or(|command| python::is_server(&command[0]))
+        && release.as_ref().is_none_or(|command| command == &["alembic", "upgrade", "head"]);
+    if runs_in_state {
+        // The detected step is the same command, with the path of its configuration.
+        release = None;
+    } else if web.is_some() || release.is_some() || !workers.is_empty() {
         // These commands name files relative to the project, and expect all of them.
         detected.extra_lines.push(r#"directory = "${APP_DIRECTORY}""#.to_owned());
         if let Some(binary) = detected.binary.take() {
@@ -143,8 +143,16 @@ fn program_table(project: &Project, detected: DetectedProject, options: &Init) -
         lines.push(format!("environment = {{ {} }}", variables.collect::<Vec<_>>().join(", ")));
     }
     lines.extend(detected.extra_lines);
+    let database = detected.database.or(trial::find_database_client(directory)?);
+    if let Some(evidence) = &database {
+        eprintln!(
+            "note: {evidence}, and snapshots cover that database only if you add `dump` and `load` commands to \
+             `external_database` in the recipe"
+        );
+        lines.push("external_database = {}".to_owned());
+    }
     if !options.stateless {
-        lines.extend(trial::recipe_lines(detected.trial_risk.or(trial::find_database_client(directory)?)));
+        lines.extend(trial::recipe_lines(database.or(detected.trial_risk)));
         lines.push(r#"state = "v1""#.to_owned());
     }
     if let Some(binary) = detected.binary {
@@ -159,6 +167,8 @@ enum Language {
     Rust,
     Python,
     Node,
+    Go,
+    Php,
 }
 
 impl Language {
@@ -167,11 +177,17 @@ impl Language {
         let has_requirements = has_any(&["requirements.txt", "pyproject.toml"]);
         if has_any(&["Cargo.toml"]) {
             Some(Self::Rust)
-        } else if has_any(&PYTHON_ENTRY_POINTS) || has_any(&["manage.py"]) || has_requirements && has_any(&["Procfile"])
+        } else if has_any(&python::ENTRY_POINTS)
+            || has_any(&["manage.py"])
+            || has_requirements && has_any(&["Procfile"])
         {
             Some(Self::Python)
+        } else if go::main_package(directory).is_some() {
+            Some(Self::Go)
+        } else if php::document_root(directory).is_some() {
+            Some(Self::Php)
         } else if has_any(&["package.json", "server.js", "server.mjs"])
-            || has_any(&NODE_ENTRY_POINTS) && !has_any(&["index.html"])
+            || has_any(&node::ENTRY_POINTS) && !has_any(&["index.html"])
         {
             Some(Self::Node)
         } else {
@@ -183,74 +199,12 @@ impl Language {
 fn detect(project: &Project, options: &Init) -> Result<DetectedProject> {
     match Language::of(&project.directory) {
         Some(Language::Rust) => detect_rust(project),
-        Some(Language::Python) => detect_python(&project.directory, options),
-        Some(Language::Node) => detect_node(&project.directory),
+        Some(Language::Python) => python::detect(&project.directory, options),
+        Some(Language::Node) => node::detect(&project.directory),
+        Some(Language::Go) => go::detect(&project.directory),
+        Some(Language::Php) => Ok(php::detect(&project.directory)),
         None => Ok(DetectedProject::default()),
     }
-}
-
-fn detect_python(directory: &Path, options: &Init) -> Result<DetectedProject> {
-    let install = first_existing(directory, &["requirements.txt", "pyproject.toml"]).map(|file| {
-        let packages = if file == "requirements.txt" { "-r requirements.txt" } else { "." };
-        split_words(&format!("python3 -m pip install --no-compile --target vendor {packages}"))
-    });
-    let mut project = DetectedProject {
-        command: first_existing(directory, &PYTHON_ENTRY_POINTS)
-            .map(|entry| qualify_paths(directory, &["python3", entry])),
-        environment: PYTHON_ENVIRONMENT.into_iter().chain(install.is_some().then_some(PIP_PATH)).collect(),
-        build_commands: install.into_iter().collect(),
-        ..DetectedProject::default()
-    };
-    django::extend(&mut project, directory, options)?;
-    Ok(project)
-}
-
-/// Parses `package.json`. A missing one is null.
-pub(super) fn read_package(directory: &Path) -> Result<Value> {
-    read_manifest(&directory.join("package.json"), |text| serde_json::from_str(text))
-}
-
-/// Returns the command lines that install a package's dependencies and build it.
-pub(super) fn npm_build_commands(directory: &Path, package: &Value) -> Vec<&'static str> {
-    let mut build_commands = Vec::new();
-    if ["dependencies", "devDependencies"]
-        .iter()
-        .any(|key| package[key].as_object().is_some_and(|packages| !packages.is_empty()))
-    {
-        build_commands.push(if directory.join("package-lock.json").exists() { "npm ci" } else { "npm install" });
-    }
-    if package["scripts"]["build"].is_string() {
-        build_commands.push("npm run build");
-    }
-    build_commands
-}
-
-fn detect_node(worktree: &Path) -> Result<DetectedProject> {
-    let package = read_package(worktree)?;
-    let build_commands = npm_build_commands(worktree, &package).into_iter().map(split_words).collect();
-    let run_with_node = |entry| vec!["node".to_owned(), app_path(entry)];
-    let command = match package["scripts"]["start"].as_str() {
-        Some(script) => node_command(script)
-            .or_else(|| Some(["npm", "start", "--prefix", "${APP_DIRECTORY}"].map(str::to_owned).to_vec())),
-        None => first_existing(worktree, &NODE_ENTRY_POINTS).or(package["main"].as_str()).map(run_with_node),
-    };
-    Ok(DetectedProject {
-        build_commands,
-        command,
-        environment: vec![("NODE_ENV", "production")],
-        ..DetectedProject::default()
-    })
-}
-
-/// Converts a script of the form `[NAME=value...] node FILE`, so that it can run in the state directory.
-fn node_command(script: &str) -> Option<Vec<String>> {
-    let arguments: Vec<&str> = script.split_whitespace().collect();
-    let [variables @ .., "node", entry] = &arguments[..] else { return None };
-    let needs_no_shell =
-        script.chars().all(|character| character.is_ascii_alphanumeric() || "-_./= ".contains(character));
-    let env = (!variables.is_empty()).then_some(&"env");
-    let command = env.into_iter().chain(variables).chain(&["node"]).map(ToString::to_string).chain([app_path(entry)]);
-    (needs_no_shell && variables.iter().all(|argument| argument.contains('='))).then(|| command.collect())
 }
 
 fn detect_rust(project: &Project) -> Result<DetectedProject> {
@@ -274,7 +228,7 @@ fn detect_rust(project: &Project) -> Result<DetectedProject> {
 }
 
 /// Parses a manifest. A missing one is null.
-fn read_manifest<E: std::fmt::Display>(
+pub(super) fn read_manifest<E: std::fmt::Display>(
     path: &Path,
     parse: impl Fn(&str) -> std::result::Result<Value, E>,
 ) -> Result<Value> {
@@ -287,19 +241,24 @@ pub(super) fn split_words(line: &str) -> Vec<String> {
     line.split(' ').map(str::to_owned).collect()
 }
 
-fn first_existing<'a>(worktree: &Path, names: &[&'a str]) -> Option<&'a str> {
+pub(super) fn first_existing<'a>(worktree: &Path, names: &[&'a str]) -> Option<&'a str> {
     names.iter().copied().find(|name| worktree.join(name).is_file())
 }
 
-/// Prefixes each argument that names a file in the repository with `${APP_DIRECTORY}`, so that the command works from
-/// any directory.
-fn qualify_paths(worktree: &Path, arguments: &[impl AsRef<str>]) -> Vec<String> {
-    let is_file = |argument: &str| !argument.starts_with('/') && worktree.join(argument).is_file();
-    arguments
-        .iter()
-        .map(AsRef::as_ref)
-        .map(|argument| if is_file(argument) { app_path(argument) } else { argument.to_owned() })
-        .collect()
+/// Prefixes each argument that names a file or directory of the project with `${APP_DIRECTORY}`, so that the command works
+/// from any directory. A bare word that equals a directory's name may be a module or a subcommand, unless it is the value
+/// of an option.
+pub(super) fn qualify_paths(worktree: &Path, arguments: &[impl AsRef<str>]) -> Vec<String> {
+    let mut previous = "";
+    let qualify = |argument: &'_ str, previous: &str| {
+        let is_option_value = previous.starts_with('-') && !matches!(previous, "-m" | "--app");
+        let may_be_directory = is_option_value || argument.contains('/') || argument == ".";
+        let path = worktree.join(argument);
+        let is_in_project = path.is_file() || may_be_directory && !argument.is_empty() && path.is_dir();
+        if is_in_project && !argument.starts_with('/') { app_path(argument) } else { argument.to_owned() }
+    };
+    let arguments = arguments.iter().map(AsRef::as_ref);
+    arguments.map(|argument| qualify(argument, std::mem::replace(&mut previous, argument))).collect()
 }
 
 pub(super) fn app_path(path: &str) -> String {

@@ -1,6 +1,6 @@
 //! Recognizes static sites, and refuses to publish a directory that looks like a program's source.
 
-use super::recipe::{npm_build_commands, read_package};
+use super::node::{depends_on, npm_build_commands, read_package};
 use super::{CommandError, Project, Result, git, toml_array, toml_string};
 use crate::config::document::text::RelativePath;
 use serde_json::Value;
@@ -24,6 +24,8 @@ pub(super) struct Site {
     build_commands: Vec<&'static str>,
     /// The published directory, relative to the project.
     directory: String,
+    /// Whether the site routes in the browser.
+    is_single_page: bool,
 }
 
 impl Site {
@@ -36,7 +38,7 @@ impl Site {
             return Err(CommandError::Other(format!("{project} has no directory {directory}, and no `build` script")));
         }
         let build_commands = if has_build { npm_build_commands(&project.directory, &package) } else { Vec::new() };
-        Ok(Self { build_commands, directory: directory.to_string() })
+        Ok(Self { build_commands, directory: directory.to_string(), is_single_page: is_single_page(&package) })
     }
 
     /// Recognizes a package whose `build` script produces a site, and that has no server of its own.
@@ -47,10 +49,15 @@ impl Site {
         // A generator's `start` script is a development server.
         let has_server =
             start.is_string() && generator_output(start).is_none() || exists("server.js") || exists("server.mjs");
-        let output = generator_output(build).or(exists("index.html").then_some("dist"));
+        let output = if depends_on(&package, "@sveltejs/kit") {
+            depends_on(&package, "@sveltejs/adapter-static").then_some("build")
+        } else {
+            generator_output(build).or(exists("index.html").then_some("dist"))
+        };
         Ok(output.filter(|_| build.is_string() && !has_server).map(|output| Self {
             build_commands: npm_build_commands(&project.directory, &package),
             directory: output.to_owned(),
+            is_single_page: is_single_page(&package),
         }))
     }
 
@@ -68,7 +75,7 @@ impl Site {
                 project.directory.display()
             )));
         }
-        Ok(Some(Self { build_commands: Vec::new(), directory: root.to_owned() }))
+        Ok(Some(Self { build_commands: Vec::new(), directory: root.to_owned(), is_single_page: false }))
     }
 
     /// Returns the lines of the recipe.
@@ -76,6 +83,9 @@ impl Site {
         let mut lines = vec!["static_release.artifact = \"www\"".to_owned()];
         if !self.build_commands.is_empty() {
             lines.push("static_release.keep_previous = [\"assets\"]".to_owned());
+        }
+        if self.is_single_page {
+            lines.push("static_release.fallback = \"index.html\"".to_owned());
         }
         for (index, command) in self.build_commands.iter().enumerate() {
             lines.push(format!("\n[[steps]]\nid = \"build-{}\"\nrunner = \"build\"", index + 1));
@@ -96,6 +106,12 @@ impl Site {
 fn generator_output(script: &Value) -> Option<&'static str> {
     let words = script.as_str()?.split_whitespace();
     words.into_iter().find_map(|word| GENERATORS.iter().find(|(name, _)| *name == word)).map(|(_, output)| *output)
+}
+
+/// Vite and `react-scripts` build applications that route in the browser. SvelteKit uses Vite, but writes every page.
+fn is_single_page(package: &Value) -> bool {
+    let mut words = package["scripts"]["build"].as_str().unwrap_or_default().split_whitespace();
+    words.any(|word| matches!(word, "vite" | "react-scripts")) && !depends_on(package, "@sveltejs/kit")
 }
 
 fn looks_private(path: &str) -> bool {

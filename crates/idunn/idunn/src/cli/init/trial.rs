@@ -6,10 +6,10 @@
 use super::{Result, read_text};
 use std::path::Path;
 
-const MANIFESTS: [&str; 4] = ["requirements.txt", "pyproject.toml", "package.json", "Cargo.toml"];
+const MANIFESTS: [&str; 5] = ["requirements.txt", "pyproject.toml", "package.json", "Cargo.toml", "go.mod"];
 
 /// Words in the names of packages and Django engines that reach a database server.
-const DATABASE_WORDS: [&str; 21] = [
+const DATABASE_WORDS: [&str; 23] = [
     "aiomysql",
     "asyncpg",
     "ioredis",
@@ -23,9 +23,11 @@ const DATABASE_WORDS: [&str; 21] = [
     "oracledb",
     "pg",
     "pg8000",
+    "pgx",
     "postgis",
     "postgres",
     "postgresql",
+    "pq",
     "psycopg",
     "psycopg2",
     "pymongo",

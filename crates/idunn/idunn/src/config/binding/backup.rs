@@ -1,8 +1,8 @@
 //! The `[backup]` table of a binding: where snapshots of a service's state are stored, when, and for how long.
 
 use super::Binding;
-use crate::config::document::Document;
-use crate::config::document::text::{AbsolutePath, ScheduleText};
+use crate::config::document::text::{AbsolutePath, ScheduleText, Word};
+use crate::config::document::{Document, Findings};
 use crate::config::recipe::Recipe;
 use schemars::JsonSchema;
 use serde::Deserialize;
@@ -20,7 +20,8 @@ pub(super) struct BackupField {
 #[serde(deny_unknown_fields, default)]
 pub(crate) struct Backup {
     /// Whether a deployment copies the state, for its trial run and to undo a failed start. If absent, it is true for a
-    /// recipe with `before_release`. Other recipes then get a snapshot if possible, and a trial run on empty state.
+    /// recipe with `before_release` or a database dump. Other recipes then get a snapshot if possible, and a trial run on
+    /// empty state.
     before_deployment: Option<bool>,
     /// The times of automatic backups. There are none if absent.
     pub(crate) schedule: Option<ScheduleText>,
@@ -33,11 +34,25 @@ pub(crate) struct Backup {
     /// The directory in which a subdirectory named after the target holds the snapshots. By default they are next to
     /// the state, in `<state_root>.snapshots`.
     pub(crate) directory: Option<AbsolutePath>,
+    /// A program and its arguments, which the daemon runs after each backup to copy it off the host. It gets the backup's
+    /// directory as its last argument.
+    pub(crate) command: Vec<Word>,
+    /// The time after which `command` is killed.
+    #[schemars(range(min = 1, max = 604_800))]
+    pub(crate) command_timeout_seconds: u32,
 }
 
 impl Default for Backup {
     fn default() -> Self {
-        Self { before_deployment: None, schedule: None, retain_backups: 7, retain_deployments: 2, directory: None }
+        Self {
+            before_deployment: None,
+            schedule: None,
+            retain_backups: 7,
+            retain_deployments: 2,
+            directory: None,
+            command: Vec::new(),
+            command_timeout_seconds: 3600,
+        }
     }
 }
 
@@ -58,7 +73,9 @@ impl Document<Binding> {
     pub(crate) fn snapshot_policy(&self, recipe: &Recipe) -> SnapshotPolicy {
         match self.backup().before_deployment {
             Some(false) => SnapshotPolicy::Off,
-            None if !recipe.has_step_before_release() => SnapshotPolicy::IfPossible,
+            None if !recipe.has_step_before_release() && recipe.database_commands().is_none() => {
+                SnapshotPolicy::IfPossible
+            }
             _ => SnapshotPolicy::Required,
         }
     }
@@ -66,6 +83,12 @@ impl Document<Binding> {
     /// Returns the `[backup]` table, or its defaults.
     pub(crate) fn backup(&self) -> Backup {
         self.extension::<BackupField>(&[]).backup.unwrap_or_default()
+    }
+
+    pub(super) fn check_backup(&self, findings: &mut Findings) {
+        let is_relative =
+            self.backup().command.first().is_some_and(|word| word.as_str().parse::<AbsolutePath>().is_err());
+        findings.add_if(is_relative, &["backup", "command"], "must begin with the absolute path of a program");
     }
 
     /// Returns the directory of the target's snapshots.

@@ -67,6 +67,8 @@ impl Strict for Binding {
 
     fn check_document(document: &Document<Self>, findings: &mut Findings) {
         document.check_web(findings);
+        document.check_backup(findings);
+        document.check_environment_file(findings);
     }
 }
 
@@ -323,7 +325,16 @@ fn check_environment<T>(
             add("environment", name, "is reserved for Idunn: remove it");
         }
         if SECRET_SUFFIXES.iter().any(|suffix| name.as_str().to_ascii_uppercase().ends_with(suffix)) {
-            add("environment", name, "looks like a secret: put the value in a file and list it in `secret_files`");
+            let fix = match table {
+                ["workload"] => format!(
+                    "remove it, and run `idunn env set TARGET {name}`. A `[service]` instead reads a file that \
+                     `secret_files` lists"
+                ),
+                _ => {
+                    "list a file with the value in `secret_files`. The variable then holds that file's path".to_owned()
+                }
+            };
+            add("environment", name, &format!("looks like a secret: {fix}"));
         }
     }
     for name in secrets.keys().filter(|name| name.as_str().starts_with(RESERVED_PREFIX)) {
@@ -399,6 +410,8 @@ fn check_conflicts(binding: &Document<Binding>, other: &Document<Binding>, findi
     report_if(same_endpoint, &["route", "stable_endpoint"], "equals");
     let conflict = route.public_url_conflicts(other_route) || other_route.public_url_conflicts(route);
     report_if(conflict, &["route", "public_url"], "its host name, port or scheme conflicts with");
+    let conflict = binding.alias_conflicts(other) || other.alias_conflicts(binding);
+    report_if(conflict, &["route"], "a name in `aliases` or `redirect_from` conflicts with");
     let conflict = binding.redirect_conflicts(other) || other.redirect_conflicts(binding);
     report_if(conflict, &["route"], "the port of a redirect from HTTP conflicts with");
     let ports = route.private_port_start..=route.private_port_end;

@@ -125,3 +125,12 @@ fn rejects_conflicts_between_bindings() {
         assert!(error.contains(expected) && error.is_empty() == expected.is_empty(), "{expected}: {error}");
     }
 }
+
+#[test]
+fn the_environment_file_is_added_to_a_binding_with_tables() {
+    let text = format!("{LEDGER}\n[deadlines]\nready = 9\n");
+    let binding = crate::config::document::Document::<super::Binding>::read("ledger", text.as_bytes()).unwrap();
+    let edited = binding.with_environment_file(&"/etc/ledger.env".parse().unwrap()).unwrap();
+    assert_eq!(*edited, *binding);
+    assert_eq!(edited.text().lines().count(), text.lines().count() + 1);
+}

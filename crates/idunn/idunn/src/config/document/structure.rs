@@ -75,6 +75,9 @@ impl Validator {
                 }
             }
             ("boolean", DeValue::Boolean(_)) => {}
+            (_, DeValue::Array(_)) if schema["format"] == "public-url" => {
+                self.add(offset, "expected one URL: list further host names in `aliases` or `redirect_from`".to_owned())
+            }
             (_, other) => {
                 self.add(offset, format!("expected {}, found {}", type_name(expected), type_name(other.type_str())))
             }

@@ -134,6 +134,8 @@ validated_strings! {
     Endpoint "endpoint", |text| parse_endpoint(text).is_some(), "`http://`, `tcp://` or `udp://`, an IPv4 address and a port (for a host name or TLS, add `route.public_url`)";
     /// The scheme, host name and optional port of a virtual host.
     PublicUrl "public-url", |text| parse_public_url(text).is_some(), "`http://` or `https://`, a host name and optionally a port, as in `https://notes.example.org`";
+    /// A further name of a virtual host.
+    HostName "host-name", is_host, "a host name without a scheme or port, as in `www.example.org`";
     /// An IPv4 or IPv6 address.
     IpAddress "ip-address", |text| text.parse::<std::net::IpAddr>().is_ok(), "an IPv4 or IPv6 address without a port";
     /// The value of a `Host` header.

@@ -18,9 +18,12 @@ use idunn_runtime::Name;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 /// The maximum number of workers, and of jobs, of one program.
 const MAX_TASKS: usize = 32;
+
+const DEFAULT_SERVER_ERROR_PERCENT: u32 = 5;
 
 /// A program that does not speak Idunn's protocol. `${PORT}`, `${HOST}`, `${APP_DIRECTORY}` and `${STATE_DIRECTORY}` are
 /// replaced in every command except those of `build`, in `directory` and in the values of variables.
@@ -58,7 +61,7 @@ pub struct SupervisedProgram {
     #[serde(default)]
     pub health: HealthCheck,
     /// Whether a new release with state must first become healthy on a temporary copy of the state while the old
-    /// release still serves. Defaults to true, except for workers.
+    /// release still serves. Defaults to true, except for workers and with `external_database`.
     pub trial: Option<bool>,
     /// A command that must exit with 0 before a deployment starts the program, such as a database migration.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -80,6 +83,21 @@ pub struct SupervisedProgram {
     /// Directories below `${APP_DIRECTORY}` in which the previous release's files stay available.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub keep_previous: Vec<RelativePath>,
+    /// Declares that the program keeps data outside its state directory. Snapshots cover it only with `dump` and `load`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) external_database: Option<ExternalDatabase>,
+}
+
+/// A database outside the state directory.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct ExternalDatabase {
+    /// A command that writes the database's content to standard output.
+    #[serde(default)]
+    pub(crate) dump: Vec<Word>,
+    /// A command that replaces the database's content with the dump on standard input.
+    #[serde(default)]
+    pub(crate) load: Vec<Word>,
 }
 
 impl SupervisedProgram {
@@ -96,6 +114,10 @@ impl SupervisedProgram {
 pub struct Worker {
     /// The program and its arguments. No shell is involved.
     pub command: Vec<Word>,
+    /// The time between SIGTERM and SIGKILL. Defaults to the program's. With state, requests are held meanwhile.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(range(min = 1, max = 3600))]
+    pub(crate) stop_seconds: Option<u32>,
 }
 
 /// A command that runs on a schedule beside a supervised program.
@@ -113,17 +135,26 @@ pub struct Job {
     pub timeout_seconds: u32,
 }
 
-/// The field of `[program.health]` that [`HealthCheck`] lacks.
+/// The fields of `[program.health]` that [`HealthCheck`] lacks.
 #[derive(Default, Deserialize, JsonSchema)]
-struct HealthHostField {
+struct HealthFields {
     /// The `Host` header of HTTP checks. Defaults to the host of the binding's `route.public_url`.
     host: Option<HostHeader>,
+    /// The share of responses with a 5xx status that opens an incident. Defaults to 5; with 0, none opens.
+    #[schemars(range(max = 100))]
+    server_error_percent: Option<u32>,
 }
 
 impl Document<Recipe> {
     /// Returns `program.health.host`.
     pub(crate) fn health_host(&self) -> Option<HostHeader> {
-        self.extension::<HealthHostField>(&["program", "health"]).host
+        self.extension::<HealthFields>(&["program", "health"]).host
+    }
+
+    /// Returns `program.health.server_error_percent` or its default.
+    pub(crate) fn server_error_percent(&self) -> u32 {
+        let fields = self.extension::<HealthFields>(&["program", "health"]);
+        fields.server_error_percent.unwrap_or(DEFAULT_SERVER_ERROR_PERCENT)
     }
 }
 
@@ -142,7 +173,7 @@ pub struct ProgramMigration {
 /// The health check of a supervised program.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
-#[schemars(deny_unknown_fields, transform = add_fields::<HealthHostField>)]
+#[schemars(deny_unknown_fields, transform = add_fields::<HealthFields>)]
 pub struct HealthCheck {
     /// A path for which `GET` must return a status from 200 to 399.
     pub http: Option<UrlPath>,
@@ -169,6 +200,22 @@ impl Recipe {
     /// Returns whether `program.before_release` is set.
     pub(crate) fn has_step_before_release(&self) -> bool {
         self.program.as_ref().is_some_and(|program| !program.before_release.is_empty())
+    }
+
+    /// Returns whether `program.external_database` is set.
+    pub(crate) fn has_external_database(&self) -> bool {
+        self.program.as_ref().is_some_and(|program| program.external_database.is_some())
+    }
+
+    /// Returns `program.external_database` if it has the commands that include the database in snapshots.
+    pub(crate) fn database_commands(&self) -> Option<&ExternalDatabase> {
+        self.program.as_ref()?.external_database.as_ref().filter(|database| !database.dump.is_empty())
+    }
+
+    /// Returns the longest `stop_seconds` of a worker, by which all deadlines for stopping the program are extended.
+    pub(crate) fn worker_stop_time(&self) -> Duration {
+        let workers = self.program.iter().flat_map(|program| program.workers.values());
+        Duration::from_secs(workers.filter_map(|worker| worker.stop_seconds).max().unwrap_or(0).into())
     }
 
     /// Fills in the fields that `[program]` stands for. Release records hold the recipe's text and are expanded again
@@ -275,6 +322,18 @@ impl Recipe {
                 !valid,
                 "migration",
                 "set `state` to the new generation and `migration.from` to the earlier ones",
+            );
+        }
+        if let Some(ExternalDatabase { dump, load }) = &program.external_database {
+            reject_if(
+                dump.is_empty() != load.is_empty(),
+                "external_database",
+                "set both `dump` and `load`, or neither",
+            );
+            reject_if(
+                !dump.is_empty() && program.state.is_none(),
+                "external_database",
+                "`dump` and `load` require `state`, because only a program with state has snapshots",
             );
         }
         let health = &program.health;

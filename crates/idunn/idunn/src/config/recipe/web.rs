@@ -2,17 +2,19 @@
 
 use super::Recipe;
 use crate::config::document::Document;
-use crate::config::document::text::RelativePath;
+use crate::config::document::text::{RelativePath, ServedDirectory};
 use schemars::JsonSchema;
 use serde::Deserialize;
 use std::path::{Path, PathBuf};
 
-/// The field of `[static_release]` that [`super::StaticRelease`] lacks.
+/// The fields of `[static_release]` that [`super::StaticRelease`] lacks.
 #[derive(Default, Deserialize, JsonSchema)]
-pub(super) struct KeepPreviousField {
+pub(super) struct SiteFields {
     /// Directories of the artifact in which the previous release's files stay available.
     #[serde(default)]
     keep_previous: Vec<RelativePath>,
+    /// The page for paths that match no file, such as `index.html` for a site that routes in the browser.
+    fallback: Option<ServedDirectory>,
 }
 
 impl Recipe {
@@ -29,11 +31,16 @@ impl Recipe {
 }
 
 impl Document<Recipe> {
+    /// Returns `static_release.fallback`.
+    pub(crate) fn site_fallback(&self) -> Option<ServedDirectory> {
+        self.extension::<SiteFields>(&["static_release"]).fallback
+    }
+
     /// Returns the directories of `keep_previous`, relative to the release.
     pub(crate) fn kept_directories(&self) -> Vec<PathBuf> {
         let directories = match &self.program {
             Some(program) => program.keep_previous.clone(),
-            None => self.extension::<KeepPreviousField>(&["static_release"]).keep_previous,
+            None => self.extension::<SiteFields>(&["static_release"]).keep_previous,
         };
         let below_content = |directory: &RelativePath| match directory.as_str() {
             "." => self.content_directory().to_owned(),

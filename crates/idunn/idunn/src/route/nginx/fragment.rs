@@ -56,7 +56,10 @@ impl Fragment {
                 format!("    proxy_connect_timeout 5s;\n    proxy_timeout 1d;\n    proxy_pass {upstream_name};\n")
             }
             Kind::Http => format!(
-                "    client_max_body_size 0;\n    location / {{\n        proxy_pass http://{upstream_name};\n        \
+                "    client_max_body_size 0;\n    large_client_header_buffers 4 32k;\n    \
+                 location / {{\n        proxy_pass http://{upstream_name};\n        \
+                 proxy_buffer_size 64k;\n        proxy_buffers 4 64k;\n        proxy_busy_buffers_size 128k;\n        \
+                 proxy_temp_file_write_size 128k;\n        \
                  proxy_request_buffering off;\n        proxy_buffering off;\n        \
                  proxy_read_timeout 1d;\n        proxy_send_timeout 1d;\n        \
                  proxy_http_version 1.1;\n        proxy_set_header Host $http_host;\n        \
@@ -77,15 +80,18 @@ impl Fragment {
                 proxy_directives + &static_files.unwrap_or_default(),
             ),
         };
-        let mut body = format!(
-            "{upstream}server {{\n    listen {stable};\n    \
-             error_log {log};\n    # Never written by nginx: idunn sees by it which workers use this.\n    \
-             error_log {marker} emerg;\n{directives}}}\n",
-            log = quoted(error_log),
-            marker = quoted(&marker),
+        let marker_log = format!(
+            "    # Never written by nginx: idunn sees by it which workers use this.\n    error_log {} emerg;\n",
+            quoted(&marker)
         );
-        body.extend(serving.host.as_ref().map(|host| web::virtual_host(host, error_log, &directives)));
-        body.extend(web::redirect(serving, error_log));
+        let body = match &serving.maintenance {
+            Some(maintenance) => web::virtual_hosts(serving, error_log, &(marker_log + &web::maintenance(maintenance))),
+            None => format!(
+                "{upstream}server {{\n    listen {stable};\n    error_log {};\n{marker_log}{directives}}}\n{}",
+                quoted(error_log),
+                web::virtual_hosts(serving, error_log, &directives)
+            ),
+        };
         let text = format!(
             "# {}\n# Route {route} to instance {instance}. Written by idunn: changes are lost.\n{body}",
             Digest::of(&body)

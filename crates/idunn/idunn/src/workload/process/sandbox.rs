@@ -8,7 +8,8 @@ use os_linux::isolation::{drop_privileges, raise_loopback, set_read_only, unshar
 use runtime::IoContext;
 use rustix::fs::{CWD, FileType, Gid, Mode, Uid, chown, fstat};
 use rustix::mount::{
-    MountFlags, MountPropagationFlags, MoveMountFlags, OpenTreeFlags, mount, mount_change, move_mount, open_tree,
+    MountFlags, MountPropagationFlags, MoveMountFlags, OpenTreeFlags, mount, mount_bind, mount_change, move_mount,
+    open_tree,
 };
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use rustix::thread::UnshareFlags;
@@ -138,6 +139,7 @@ fn set_up_mounts(request: &Request) -> Result<(), Error> {
         attach().with_context(|| format!("mount {} in the sandbox", path.display()))?;
     }
     write_credentials(request).context("hand over the credentials")?;
+    add_accounts(request).context("give the service's user a name")?;
     let flags = MountFlags::NOSUID | MountFlags::NODEV | MountFlags::NOEXEC;
     mount("proc", "/proc", "proc", flags, c"hidepid=2").context("mount the service's own /proc")?;
 
@@ -194,6 +196,32 @@ fn create_mount_point(path: &Path, is_dir: bool) -> io::Result<()> {
     }
     fs::create_dir_all(path.parent().unwrap_or(path))?;
     fs::File::create(path).map(drop)
+}
+
+/// Adds the dynamic user and group to the sandbox's `/etc/passwd` and `/etc/group`. Many programs fail without a name.
+fn add_accounts(request: &Request) -> io::Result<()> {
+    let Request { uid, gid, .. } = request;
+    let name = format!("idunn-{uid}");
+    for (file, id, entry) in
+        [("passwd", uid, format!("{name}:x:{uid}:{gid}::/tmp:/bin/sh")), ("group", gid, format!("{name}:x:{gid}:"))]
+    {
+        let path = Path::new("/etc").join(file);
+        let Some(mut text) = durable_files::ignore_not_found(fs::read(&path))? else { continue };
+        let id = id.to_string();
+        if String::from_utf8_lossy(&text).lines().any(|line| line.split(':').nth(2) == Some(id.as_str())) {
+            continue;
+        }
+        if !text.ends_with(b"\n") {
+            text.push(b'\n');
+        }
+        writeln!(text, "{entry}")?;
+        // The mount keeps the file after its name in the private tmpfs is removed.
+        let copy = Path::new("/dev/shm").join(file);
+        fs::write(&copy, text)?;
+        mount_bind(&copy, &path)?;
+        fs::remove_file(copy)?;
+    }
+    Ok(())
 }
 
 fn write_credentials(request: &Request) -> io::Result<()> {

@@ -1,8 +1,10 @@
 //! Starts and stops the user's program for the supervisor, the wrapper process that runs an ordinary program as an
 //! Idunn service. The program gets a free loopback port in `PORT`, and none of its descendants outlives it.
 
-use super::{Config, FAST_POLL_INTERVAL, Result, VARIABLES, poll_until};
+use super::{Config, FAST_POLL_INTERVAL, HOST_NAMES_VARIABLE, Result, VARIABLES, poll_until};
 use crate::config::document::text::Word;
+use crate::release::secrets::VARIABLES_SECRET;
+use crate::system::accounts;
 use crate::workload::ProcessExit;
 use rustix::io::Errno;
 use rustix::process::{Pid, Signal, WaitOptions, getpid, kill_process, kill_process_group, wait};
@@ -15,11 +17,12 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 /// Set in a trial run, so that the program can avoid effects outside its state directory.
-const TRIAL_VARIABLE: &str = "IDUNN_TRIAL";
+pub(crate) const TRIAL_VARIABLE: &str = "IDUNN_TRIAL";
 
 /// A running program. Dropping it kills every descendant of the supervisor and waits for them to exit.
 pub(super) struct Child {
-    pid: Pid,
+    /// `None` if only tasks run.
+    pid: Option<Pid>,
     address: SocketAddr,
     environment: Environment,
     started: Instant,
@@ -29,10 +32,16 @@ pub(super) struct Child {
 
 impl Child {
     pub(super) fn spawn(config: &Config, arguments: &[Word], state_dir: Option<&Path>) -> Result<Self> {
+        let mut child = Self::without_program(config, state_dir)?;
+        child.pid = Some(child.spawn_task(child.command(arguments).process_group(0))?);
+        Ok(child)
+    }
+
+    /// Prepares the program's environment for tasks, without starting the program.
+    pub(super) fn without_program(config: &Config, state_dir: Option<&Path>) -> Result<Self> {
         let address = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?.local_addr()?;
         let environment = Environment::new(config, state_dir, address)?;
-        let pid = environment.spawn(environment.command(arguments).process_group(0))?;
-        Ok(Self { pid, address, environment, started: Instant::now(), groups: HashMap::from([(pid, None)]) })
+        Ok(Self { pid: None, address, environment, started: Instant::now(), groups: HashMap::new() })
     }
 
     /// Starts a process beside the program, which is stopped with it. `command` must create a process group.
@@ -53,7 +62,7 @@ impl Child {
     /// Returns the exit status of the program, if it has exited.
     pub(super) fn exit_status(&mut self) -> Option<ProcessExit> {
         self.reap();
-        self.groups.get(&self.pid).copied().flatten()
+        self.groups.get(&self.pid?).copied().flatten()
     }
 
     pub(super) fn address(&self) -> SocketAddr {
@@ -85,12 +94,32 @@ impl Child {
 
     /// Sends SIGTERM to the process groups of the program and its tasks, and kills what remains after `timeout`.
     pub(super) fn stop(&mut self, timeout: Duration) {
+        self.stop_with_timeouts(timeout, &HashMap::new());
+    }
+
+    /// Like [`Self::stop`], but the process groups in `task_timeouts` have their own timeout.
+    pub(super) fn stop_with_timeouts(&mut self, timeout: Duration, task_timeouts: &HashMap<Pid, Duration>) {
         self.groups.keys().for_each(|group| signal_group(*group, Signal::TERM));
-        poll_until(timeout, || self.reap());
+        let started = Instant::now();
+        poll_until(task_timeouts.values().copied().fold(timeout, Duration::max), || {
+            if self.reap() {
+                return true;
+            }
+            let elapsed = started.elapsed();
+            let mut has_time_left = elapsed < timeout;
+            for (group, exit_status) in &self.groups {
+                if elapsed >= task_timeouts.get(group).copied().unwrap_or(timeout) {
+                    signal_group(*group, Signal::KILL);
+                } else if exit_status.is_none() {
+                    has_time_left = true;
+                }
+            }
+            !has_time_left
+        });
         self.kill_all();
     }
 
-    fn kill_all(&mut self) {
+    pub(super) fn kill_all(&mut self) {
         // The supervisor is a subreaper, so each round's orphans become its children, even those in other sessions.
         while !self.reap() {
             for child in children() {
@@ -101,7 +130,7 @@ impl Child {
     }
 
     /// Reaps exited children and returns whether none is left.
-    fn reap(&mut self) -> bool {
+    pub(super) fn reap(&mut self) -> bool {
         loop {
             match wait(WaitOptions::NOHANG) {
                 Ok(Some((pid, status))) if self.groups.contains_key(&pid) => {
@@ -154,10 +183,15 @@ impl Environment {
         let values =
             [address.port().to_string(), address.ip().to_string(), config.app.display().to_string(), home.clone()];
         let variables = VARIABLES.into_iter().zip(values).chain([("HOME", home)]);
+        let user = std::env::var("USER").unwrap_or_else(|_| accounts::login(rustix::process::geteuid().as_raw()));
+        let variables = variables.chain([("LANG", "C.UTF-8".to_owned()), ("USER", user.clone()), ("LOGNAME", user)]);
         let variables = variables.map(|(name, value)| (name.to_owned(), value)).collect();
         let mut environment = Self { variables, directory: state_dir.unwrap_or(&config.app).to_owned() };
         if let Some(directory) = &config.program.directory {
             environment.directory = config.app.join(environment.substitute(directory));
+        }
+        if !config.host_names.is_empty() {
+            environment.variables.insert(HOST_NAMES_VARIABLE.to_owned(), config.host_names.join(","));
         }
         for (name, value) in &config.program.environment {
             environment.variables.insert(name.to_string(), environment.substitute(value));
@@ -169,6 +203,9 @@ impl Environment {
             let secret = fs::read_to_string(std::env::var(name.as_str())?)
                 .map_err(|error| format!("cannot read the secret {name} as text: {error}"))?;
             environment.variables.insert(name.to_string(), secret.trim_end_matches(['\r', '\n']).to_owned());
+        }
+        if let Some(path) = std::env::var_os(VARIABLES_SECRET) {
+            environment.variables.extend(serde_json::from_slice::<BTreeMap<String, String>>(&fs::read(path)?)?);
         }
         Ok(environment)
     }

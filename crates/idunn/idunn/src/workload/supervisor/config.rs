@@ -75,8 +75,13 @@ pub(crate) struct Start {
 /// Returns whether deployments of a plan begin with a trial run.
 pub(crate) fn has_trial_run(plan: &Plan) -> bool {
     let program = plan.recipe().program.as_ref().filter(|_| plan.recipe().needs_write_lease());
-    program.is_some_and(|program| program.trial.unwrap_or(program.transport != Transport::Private))
+    program.is_some_and(|program| {
+        program.trial.unwrap_or(program.transport != Transport::Private && program.external_database.is_none())
+    })
 }
+
+/// The variable with the public host names that reach the program, separated by commas.
+pub(crate) const HOST_NAMES_VARIABLE: &str = "IDUNN_HOST_NAMES";
 
 /// The variables that the supervisor sets and substitutes.
 pub(crate) const VARIABLES: [&str; 4] = ["PORT", "HOST", "APP_DIRECTORY", "STATE_DIRECTORY"];
@@ -95,6 +100,9 @@ pub(super) struct Config {
     pub(super) start: Start,
     /// The `Host` header of HTTP checks, if it is not the program's address.
     pub(super) health_host: Option<String>,
+    /// The public host names that reach the program.
+    #[serde(default)]
+    pub(super) host_names: Vec<String>,
     /// Whether the program shares the host's network.
     pub(super) has_network: bool,
     /// The directory of the records that identify this instance.
@@ -102,6 +110,9 @@ pub(super) struct Config {
     /// The daemon stops a supervisor that keeps a revoked lease for this long, so draining and stopping must take less.
     #[serde(rename = "letting_go")]
     lease_release_timeout: Duration,
+    /// The time by which the daemon extends that timeout for workers with `stop_seconds`.
+    #[serde(default)]
+    worker_stop_time: Duration,
 }
 
 impl Config {
@@ -116,7 +127,8 @@ impl Config {
 
     /// The longest time that a request waits for a program.
     pub(super) fn hold_timeout(&self) -> Duration {
-        self.lease_release_timeout + Duration::from_secs(self.program.health.start_seconds.into())
+        let start_timeout = Duration::from_secs(self.program.health.start_seconds.into());
+        self.lease_release_timeout + self.worker_stop_time + start_timeout
     }
 
     pub(super) fn is_admitted(&self) -> bool {
@@ -155,6 +167,7 @@ pub(crate) fn wrap(
     launch.read_write.extend(start.trial_copy.clone());
     let public_url = binding.route.as_ref().and_then(|route| route.public_url.as_ref());
     let public_host = public_url.map(|url| url.parts().1.to_owned());
+    let served_names = binding.public_names().into_iter().filter(|public| !public.is_redirected);
     let config = Config {
         program,
         app: app_dir,
@@ -162,9 +175,11 @@ pub(crate) fn wrap(
         needs_lease: recipe.needs_write_lease(),
         start,
         health_host: recipe.health_host().map(|host| host.to_string()).or(public_host),
+        host_names: served_names.map(|public| public.name).collect(),
         has_network: binding.workload.network != Network::None,
         bundle: bundle.to_owned(),
         lease_release_timeout: Duration::from_secs(binding.deadlines.letting_go.into()),
+        worker_stop_time: recipe.worker_stop_time(),
     };
     launch.executable = helper_path.canonicalize()?;
     launch.executable_digest = crate::release::digest(&launch.executable)?;

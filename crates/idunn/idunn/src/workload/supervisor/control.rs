@@ -1,26 +1,25 @@
 //! The control socket of a supervisor, through which the daemon and the CLI query it and run commands.
 //!
 //! The socket is in the instance's private `/tmp`. A connection carries one request and one reply, each a line of JSON.
-//! The first byte of the connection carries the standard streams of a command as descriptors.
+//! The first byte of the connection carries the standard streams of a command as descriptors. A fourth descriptor is
+//! the lock of the write lease, which a standalone supervisor holds until the command's processes have exited.
 
 use super::activity::Activity;
 use super::listeners;
+use super::report::{Recorder, Report};
 use crate::workload::{Observed, ProcessExit, Workload};
 use idunn_runtime::Digest;
 use os_linux::process::Process;
-use parking_lot::Mutex;
 use rustix::net::{
     RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, SendAncillaryBuffer, SendAncillaryMessage, SendFlags,
     recvmsg, sendmsg,
 };
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
 use std::io::{self, BufRead, BufReader, IoSlice, IoSliceMut, Read, Write};
 use std::mem::MaybeUninit;
 use std::os::fd::{BorrowedFd, OwnedFd};
 use std::os::unix::net::{UnixListener, UnixStream};
-use std::sync::Arc;
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::time::Duration;
 use transport::blocking::DeadlineStream;
@@ -36,11 +35,12 @@ pub(super) const MAX_COMMANDS: usize = 16;
 enum Request {
     OldestWork,
     Problems,
+    Report,
     Run(Invocation),
 }
 
 /// A one-off command.
-#[derive(Serialize, Deserialize)]
+#[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct Invocation {
     pub(crate) arguments: Vec<String>,
     /// The value of `TERM`, if the streams are a terminal.
@@ -61,16 +61,14 @@ pub(crate) enum Completion {
 pub(super) struct PendingCommand {
     pub(super) invocation: Invocation,
     pub(super) streams: [OwnedFd; 3],
+    pub(super) lease_lock: Option<OwnedFd>,
     pub(super) client: UnixStream,
 }
-
-/// The latest failure of each worker and job, by its description.
-pub(super) type Failures = Arc<Mutex<BTreeMap<String, String>>>;
 
 /// The supervisor's side of the socket.
 pub(super) struct Server {
     pub(super) activity: Activity,
-    pub(super) failures: Failures,
+    pub(super) recorder: Recorder,
     pub(super) has_network: bool,
 }
 
@@ -92,19 +90,21 @@ impl Server {
     fn answer(&self, client: UnixStream, commands: &SyncSender<PendingCommand>) -> io::Result<()> {
         client.set_read_timeout(Some(QUERY_TIMEOUT))?;
         client.set_write_timeout(Some(QUERY_TIMEOUT))?;
-        let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(3))];
+        let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(4))];
         let mut ancillary = RecvAncillaryBuffer::new(&mut space);
         recvmsg(&client, &mut [IoSliceMut::new(&mut [0])], &mut ancillary, RecvFlags::CMSG_CLOEXEC)?;
-        let streams: Vec<OwnedFd> = match ancillary.drain().next() {
+        let mut streams: Vec<OwnedFd> = match ancillary.drain().next() {
             Some(RecvAncillaryMessage::ScmRights(descriptors)) => descriptors.collect(),
             _ => Vec::new(),
         };
         match receive(&client)? {
             Request::OldestWork => reply(&client, &self.activity.oldest()),
             Request::Problems => reply(&client, &self.problems()),
+            Request::Report => reply(&client, &self.recorder.report()),
             Request::Run(invocation) => {
+                let lease_lock = if streams.len() == 4 { streams.pop() } else { None };
                 let streams = streams.try_into().map_err(|_| io::ErrorKind::InvalidInput)?;
-                let command = PendingCommand { invocation, streams, client: client.try_clone()? };
+                let command = PendingCommand { invocation, streams, lease_lock, client: client.try_clone()? };
                 let refusal = Completion::Refused("too many commands are waiting; try again".to_owned());
                 commands.try_send(command).or_else(|_| reply(&client, &refusal))
             }
@@ -118,7 +118,8 @@ impl Server {
                  listen on $HOST, or block the port"
             )
         });
-        exposed.chain(self.failures.lock().iter().map(|(task, failure)| format!("{task} {failure}"))).collect()
+        let results = self.recorder.report().task_results.into_iter();
+        exposed.chain(results.filter_map(|(task, result)| Some(format!("{task} {}", result.err()?)))).collect()
     }
 }
 
@@ -132,14 +133,19 @@ pub(crate) fn problems(driver: &dyn Workload, instance: &Digest) -> io::Result<V
     receive(DeadlineStream::new(send(driver, instance, &Request::Problems, &[])?, QUERY_TIMEOUT))
 }
 
+/// Returns an instance's report. A supervisor that an earlier version of Idunn started has none.
+pub(crate) fn report(driver: &dyn Workload, instance: &Digest) -> io::Result<Report> {
+    receive(DeadlineStream::new(send(driver, instance, &Request::Report, &[])?, QUERY_TIMEOUT))
+}
+
 /// Starts a command. The [`Completion`] arrives on the returned connection, and closing that kills the command.
 pub(crate) fn run(
     driver: &dyn Workload,
     instance: &Digest,
     invocation: Invocation,
-    streams: [BorrowedFd<'_>; 3],
+    descriptors: &[BorrowedFd<'_>],
 ) -> io::Result<UnixStream> {
-    send(driver, instance, &Request::Run(invocation), &streams)
+    send(driver, instance, &Request::Run(invocation), descriptors)
 }
 
 fn send(
@@ -157,7 +163,7 @@ fn send(
     };
     let connection = Process::open(running.id)?.ok_or_else(not_running)?.connect(SOCKET.as_ref())?;
     connection.set_write_timeout(Some(QUERY_TIMEOUT))?;
-    let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(3))];
+    let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(4))];
     let mut ancillary = SendAncillaryBuffer::new(&mut space);
     if !streams.is_empty() {
         ancillary.push(SendAncillaryMessage::ScmRights(streams));
@@ -168,7 +174,7 @@ fn send(
 }
 
 /// Writes one message.
-pub(super) fn reply(mut connection: &UnixStream, message: &impl Serialize) -> io::Result<()> {
+pub(crate) fn reply(mut connection: &UnixStream, message: &impl Serialize) -> io::Result<()> {
     connection.write_all((serde_json::to_string(message)? + "\n").as_bytes())
 }
 

@@ -76,8 +76,16 @@ async fn forward(proxy: &Proxy, mut request: Request<Incoming>) -> hyper::Result
         request.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
     }
     let client = upgrade::on(&mut request);
-    let mut response = sender.send_request(request).await?;
-    proxy.is_failing.store(super::health::is_server_error(response.status().as_u16()), Ordering::Relaxed);
+    let method = request.method().clone();
+    let mut response = sender.send_request(request).await.inspect_err(|error| {
+        // A client that aborts its upload says nothing about the program.
+        if !error.is_user() {
+            proxy.recorder.record_response(&method, true);
+        }
+    })?;
+    let is_server_error = super::health::is_server_error(response.status().as_u16());
+    proxy.is_failing.store(is_server_error, Ordering::Relaxed);
+    proxy.recorder.record_response(&method, is_server_error);
     *response.version_mut() = Version::HTTP_11;
     if response.status() == StatusCode::SWITCHING_PROTOCOLS {
         runtime::spawn(tunnel(client, upgrade::on(&mut response)));

@@ -4,6 +4,7 @@
 //! proxy counts requests in flight so that they can be drained, and answers the daemon's health probes itself.
 
 use super::activity::{Activity, Work};
+use super::report::Recorder;
 use super::{Config, FAST_POLL_INTERVAL, http, poll_until};
 use crate::config::recipe::Transport;
 use idunn_runtime::{MAX_REQUEST_BYTES, Service, read_frame, write_frame};
@@ -45,11 +46,17 @@ pub(super) struct Proxy {
     activity: Option<Activity>,
     /// Whether the program's latest response was a server error.
     pub(super) is_failing: AtomicBool,
+    pub(super) recorder: Recorder,
 }
 
 impl Proxy {
     /// Starts the thread that serves clients and handles SIGTERM.
-    pub(super) fn start(service: Service, config: &Config, activity: Activity) -> io::Result<Arc<Self>> {
+    pub(super) fn start(
+        service: Service,
+        config: &Config,
+        activity: Activity,
+        recorder: Recorder,
+    ) -> io::Result<Arc<Self>> {
         let executor = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let _context = executor.enter();
         let proxy = Arc::new(Self {
@@ -60,6 +67,7 @@ impl Proxy {
             hold_timeout: config.hold_timeout(),
             activity: (config.program.transport == Transport::Http).then_some(activity),
             is_failing: AtomicBool::new(false),
+            recorder,
         });
         if let Some(address) = proxy.service.address() {
             let listener = executor

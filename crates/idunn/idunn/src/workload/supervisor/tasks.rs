@@ -3,26 +3,19 @@
 //! Each task is a process group of the program's [`Child`], so none outlives the program or the write lease. Tasks run
 //! only while the instance is admitted.
 
+use super::Config;
 use super::activity::{Activity, Work};
 use super::child::{Child, signal_group};
-use super::control::{Completion, Failures, MAX_COMMANDS, PendingCommand, reply};
-use super::{Config, Result, SUBCOMMAND};
+use super::commands::Commands;
+use super::control::{Completion, PendingCommand, reply};
+use super::report::{INTERRUPTED_PREFIX, Recorder, describe_job, describe_worker};
 use crate::config::document::text::Word;
 use crate::config::recipe::Job;
 use crate::workload::ProcessExit;
-use rustix::net::{RecvFlags, recv};
 use rustix::process::{Pid, Signal};
-use std::fs::File;
-use std::io::{self, Write};
-use std::os::unix::net::UnixStream;
 use std::os::unix::process::CommandExt;
-use std::process::{Command, ExitCode};
 use std::sync::mpsc::Receiver;
 use std::time::{Duration, Instant};
-use tokio::signal::unix::{SignalKind, signal};
-
-/// The first argument after [`SUBCOMMAND`] that runs [`exec_on_terminal`].
-pub(super) const TERMINAL_ARGUMENT: &str = "--terminal";
 
 const INITIAL_RESTART_DELAY: Duration = Duration::from_secs(1);
 /// The longest delay before a worker is restarted, and the uptime after which the delay is reset.
@@ -32,10 +25,10 @@ const MAX_RESTART_DELAY: Duration = Duration::from_secs(60);
 pub(super) struct Tasks<'a> {
     config: &'a Config,
     activity: &'a Activity,
-    failures: &'a Failures,
+    recorder: &'a Recorder,
     pending: &'a Receiver<PendingCommand>,
     recurring: Vec<Recurring<'a>>,
-    commands: Vec<OneOff>,
+    commands: Commands,
     /// When the instance stopped being the admitted one.
     replaced_at: Option<Instant>,
     was_admitted: bool,
@@ -46,6 +39,8 @@ struct Recurring<'a> {
     description: String,
     command: &'a [Word],
     trigger: Trigger<'a>,
+    /// The time between SIGTERM and SIGKILL.
+    stop_timeout: Duration,
     run: Option<Run>,
 }
 
@@ -67,26 +62,25 @@ struct Run {
     _work: Option<Work>,
 }
 
-struct OneOff {
-    run: Run,
-    client: UnixStream,
-}
-
 impl<'a> Tasks<'a> {
     pub(super) fn new(
         config: &'a Config,
         activity: &'a Activity,
-        failures: &'a Failures,
+        recorder: &'a Recorder,
         pending: &'a Receiver<PendingCommand>,
     ) -> Self {
         let workers = config.program.workers.iter().map(|(name, worker)| Recurring {
-            description: format!("the worker {name}"),
+            description: describe_worker(name),
+            stop_timeout: worker
+                .stop_seconds
+                .map_or(config.stop_timeout(), |seconds| Duration::from_secs(seconds.into())),
             command: &worker.command,
             trigger: Trigger::Worker { start_at: Instant::now(), restart_delay: INITIAL_RESTART_DELAY },
             run: None,
         });
         let jobs = config.program.jobs.iter().map(|(name, job)| Recurring {
-            description: format!("the job {name}"),
+            description: describe_job(name),
+            stop_timeout: config.stop_timeout(),
             command: &job.command,
             trigger: Trigger::Job { job, due: job.schedule.next_after(unix_seconds()) },
             run: None,
@@ -95,10 +89,10 @@ impl<'a> Tasks<'a> {
         Self {
             config,
             activity,
-            failures,
+            recorder,
             pending,
             recurring,
-            commands: Vec::new(),
+            commands: Commands::new(activity.clone()),
             replaced_at: None,
             was_admitted: false,
         }
@@ -106,14 +100,14 @@ impl<'a> Tasks<'a> {
 
     /// Collects the tasks that have exited, and starts those that are due. The child must have been reaped.
     pub(super) fn tick(&mut self, child: &mut Child) {
-        self.finish_commands(child, Completion::Exited);
+        self.commands.collect(child, Completion::Exited);
         if self.config.is_admitted() {
             self.was_admitted = true;
             for task in &mut self.recurring {
-                task.tick(child, self.activity, self.failures);
+                task.tick(child, self.activity, self.recorder);
             }
             while let Ok(command) = self.pending.try_recv() {
-                self.start_command(child, command);
+                self.commands.start(child, command);
             }
         } else if self.was_admitted {
             self.stop_replaced(child);
@@ -122,91 +116,52 @@ impl<'a> Tasks<'a> {
 
     /// Stops the workers and jobs of a program without a lease, which keeps serving for a while after it was replaced.
     fn stop_replaced(&mut self, child: &mut Child) {
-        let signal = match self.replaced_at {
-            None => Signal::TERM,
-            Some(replaced_at) if replaced_at.elapsed() >= self.config.stop_timeout() => Signal::KILL,
-            Some(_) => return,
-        };
-        self.replaced_at.get_or_insert_with(Instant::now);
+        let is_first_call = self.replaced_at.is_none();
+        let elapsed = self.replaced_at.get_or_insert_with(Instant::now).elapsed();
         for task in &mut self.recurring {
-            task.run.take_if(|run| child.take_task_exit(run.group).is_some());
-            task.run.iter().for_each(|run| signal_group(run.group, signal));
+            task.collect_stopped(child, self.recorder);
+            match &task.run {
+                Some(run) if is_first_call => signal_group(run.group, Signal::TERM),
+                Some(run) if elapsed >= task.stop_timeout => signal_group(run.group, Signal::KILL),
+                _ => {}
+            }
         }
     }
 
-    /// Tells the clients of commands that those were stopped. The child must have been stopped.
-    pub(super) fn finish(mut self, child: &mut Child) {
-        self.finish_commands(child, Completion::Stopped);
+    /// Stops the program and all tasks, and reports those that could not finish.
+    pub(super) fn stop(mut self, child: &mut Child) {
+        let running = self.recurring.iter().filter_map(|task| Some((task.run.as_ref()?.group, task.stop_timeout)));
+        child.stop_with_timeouts(self.config.stop_timeout(), &running.collect());
+        self.recurring.iter_mut().for_each(|task| task.collect_stopped(child, self.recorder));
+        self.commands.collect(child, Completion::Stopped);
         for command in self.pending.try_iter() {
             let _ = reply(&command.client, &Completion::Refused("the program is being replaced; try again".to_owned()));
         }
     }
 
-    fn start_command(&mut self, child: &mut Child, PendingCommand { invocation, streams, client }: PendingCommand) {
-        let [input, output, errors] = streams;
-        let mut errors = File::from(errors);
-        if let Some(advice) = child.relative_path_advice(&invocation.arguments) {
-            // The client may have exited.
-            let _ = writeln!(errors, "idunn: {advice}");
-        }
-        let mut command = match &invocation.terminal {
-            Some(terminal) => {
-                let helper = ["/proc/self/exe", SUBCOMMAND, TERMINAL_ARGUMENT].map(str::to_owned);
-                let mut command = child.command(&[&helper, &invocation.arguments[..]].concat());
-                command.env("TERM", terminal);
-                command
-            }
-            None => {
-                let mut command = child.command(&invocation.arguments);
-                command.process_group(0);
-                command
-            }
-        };
-        let started: Result<Pid> = match self.commands.len() {
-            _ if has_disconnected(&client) => return,
-            MAX_COMMANDS.. => Err(format!("{MAX_COMMANDS} commands are already running").into()),
-            _ => child.spawn_task(command.stdin(input).stdout(output).stderr(errors)),
-        };
-        match started {
-            Ok(group) => {
-                let run = Run { group, started: Instant::now(), _work: Some(self.activity.begin()) };
-                self.commands.push(OneOff { run, client });
-            }
-            Err(error) => drop(reply(&client, &Completion::Refused(error.to_string()))),
-        }
-    }
-
-    fn finish_commands(&mut self, child: &mut Child, completion: fn(ProcessExit) -> Completion) {
-        self.commands.retain(|OneOff { run, client }| {
-            let exit_status = child.take_task_exit(run.group);
-            match exit_status {
-                // The client may have exited.
-                Some(exit_status) => drop(reply(client, &completion(exit_status))),
-                None if has_disconnected(client) => signal_group(run.group, Signal::KILL),
-                None => {}
-            }
-            exit_status.is_none()
-        });
+    /// Kills all tasks after the program has exited, and reports the jobs that could not finish.
+    pub(super) fn abort(mut self, child: &mut Child) {
+        child.kill_all();
+        let jobs = self.recurring.iter_mut().filter(|task| matches!(task.trigger, Trigger::Job { .. }));
+        jobs.for_each(|job| job.collect_stopped(child, self.recorder));
     }
 }
 
 impl Recurring<'_> {
-    fn tick(&mut self, child: &mut Child, activity: &Activity, failures: &Failures) {
+    fn tick(&mut self, child: &mut Child, activity: &Activity, recorder: &Recorder) {
         if let Some(run) = &self.run {
             let (group, uptime) = (run.group, run.started.elapsed());
             let timed_out =
                 matches!(self.trigger, Trigger::Job { job, .. } if uptime.as_secs() >= job.timeout_seconds.into());
             match (child.take_task_exit(group), &self.trigger) {
                 (Some(ProcessExit::Code(0)), Trigger::Job { .. }) => {
-                    eprintln!("idunn: {} finished in {} ms", self.description, uptime.as_millis());
-                    self.run = None;
-                    failures.lock().remove(&self.description);
+                    self.succeed(uptime, recorder);
                 }
-                (Some(_), _) if timed_out => self.fail("exceeded its `timeout_seconds`".to_owned(), uptime, failures),
-                (Some(exit_status), _) => self.fail(exit_status.to_string(), uptime, failures),
+                (Some(_), _) if timed_out => self.fail("exceeded its `timeout_seconds`".to_owned(), uptime, recorder),
+                (Some(exit_status), _) => self.fail(exit_status.to_string(), uptime, recorder),
                 (None, _) if timed_out => signal_group(group, Signal::KILL),
                 (None, Trigger::Worker { .. }) if uptime >= MAX_RESTART_DELAY => {
-                    failures.lock().remove(&self.description);
+                    recorder.record_result(&self.description, Ok(()));
                 }
                 (None, _) => {}
             }
@@ -218,6 +173,7 @@ impl Recurring<'_> {
                 if self.run.is_some() {
                     return eprintln!("idunn: {} is still running, so this run is skipped", self.description);
                 }
+                recorder.record_job_start(&self.description);
                 Some(activity.begin())
             }
             _ => return,
@@ -228,44 +184,43 @@ impl Recurring<'_> {
         }
         match child.spawn_task(child.command(self.command).process_group(0)) {
             Ok(group) => self.run = Some(Run { group, started: Instant::now(), _work: work }),
-            Err(error) => self.fail(format!("did not start: {error}"), Duration::ZERO, failures),
+            Err(error) => self.fail(format!("did not start: {error}"), Duration::ZERO, recorder),
         }
     }
 
+    /// Records the result of a run that was told to stop, once it has exited. A job was interrupted unless it exited with
+    /// 0, and a worker only if it had to be killed.
+    fn collect_stopped(&mut self, child: &mut Child, recorder: &Recorder) {
+        let Some(run) = &self.run else { return };
+        let uptime = run.started.elapsed();
+        let Some(exit_status) = child.take_task_exit(run.group) else { return };
+        let was_killed = exit_status == ProcessExit::Signal(Signal::KILL.as_raw());
+        match self.trigger {
+            Trigger::Job { .. } if exit_status == ProcessExit::Code(0) => self.succeed(uptime, recorder),
+            Trigger::Worker { .. } if !was_killed => self.run = None,
+            _ => {
+                eprintln!("{INTERRUPTED_PREFIX}{}", self.description);
+                self.fail(format!("{exit_status} when the program stopped"), uptime, recorder);
+            }
+        }
+    }
+
+    fn succeed(&mut self, uptime: Duration, recorder: &Recorder) {
+        eprintln!("idunn: {} finished in {} ms", self.description, uptime.as_millis());
+        recorder.record_result(&self.description, Ok(()));
+        self.run = None;
+    }
+
     /// Records a failed run, and schedules a worker's restart.
-    fn fail(&mut self, failure: String, uptime: Duration, failures: &Failures) {
+    fn fail(&mut self, failure: String, uptime: Duration, recorder: &Recorder) {
         eprintln!("idunn: {} {failure}", self.description);
-        failures.lock().insert(self.description.clone(), failure);
+        recorder.record_result(&self.description, Err(failure));
         self.run = None;
         if let Trigger::Worker { start_at, restart_delay } = &mut self.trigger {
             let delay = if uptime >= MAX_RESTART_DELAY { INITIAL_RESTART_DELAY } else { *restart_delay };
             (*start_at, *restart_delay) = (Instant::now() + delay, (delay * 2).min(MAX_RESTART_DELAY));
         }
     }
-}
-
-/// Makes standard input the controlling terminal of a new session, and executes the command in it.
-pub(super) fn exec_on_terminal(program: &str, arguments: &[String]) -> ExitCode {
-    /// The exit code when a command cannot be run, as in shells.
-    const EXIT_NOT_FOUND: u8 = 127;
-    let attached = rustix::process::setsid().and_then(|_| rustix::process::ioctl_tiocsctty(io::stdin()));
-    let prepared = attached.map_err(io::Error::from).and_then(|()| stop_ignoring_terminal_signals());
-    let error = prepared.err().unwrap_or_else(|| Command::new(program).args(arguments).exec());
-    eprintln!("idunn: cannot run {program}: {error}");
-    ExitCode::from(EXIT_NOT_FOUND)
-}
-
-/// Gives the signals of a terminal their default action in the next program. A daemon that a script started with `&` or
-/// `nohup` ignores them, and its descendants inherit that. `exec` keeps an ignored signal, but resets a handled one.
-fn stop_ignoring_terminal_signals() -> io::Result<()> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build()?;
-    let _context = runtime.enter();
-    let kinds = [SignalKind::interrupt(), SignalKind::quit(), SignalKind::hangup()];
-    kinds.into_iter().try_for_each(|kind| signal(kind).map(drop))
-}
-
-fn has_disconnected(client: &UnixStream) -> bool {
-    !matches!(recv(client, &mut [0], RecvFlags::DONTWAIT), Err(rustix::io::Errno::AGAIN | rustix::io::Errno::INTR))
 }
 
 fn unix_seconds() -> u64 {

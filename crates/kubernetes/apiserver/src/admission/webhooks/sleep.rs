@@ -1,10 +1,14 @@
-//! Defers new Pods while the webhooks that must review them are stopped by the cluster's sleep.
+//! Handles the calls to webhooks that the cluster's sleep has stopped. A write from outside wakes the cluster and waits.
 //!
-//! Otherwise `failurePolicy: Ignore` would admit them unreviewed, and `Fail` would make their controllers back off. The
-//! Pods that serve such webhooks are not deferred, so they start first. The sleep controller limits the wait.
+//! New Pods are deferred instead. Otherwise `failurePolicy: Ignore` would admit them unreviewed, and `Fail` would make
+//! their controllers back off. The Pods that serve such webhooks are not deferred, so they start first. The sleep
+//! controller limits the wait.
 
 use super::WebhookCall;
 use crate::admission::Operation;
+use crate::auth::author::Author;
+use crate::backends::tunnel::StreamGuard;
+use crate::concurrency::limiter::release_seat_during;
 use crate::storage::kinds::{core, is_core};
 use crate::storage::tenancy::{ASLEEP_MESSAGE, Sleep};
 use apimachinery::selector::LabelSelector;
@@ -12,8 +16,39 @@ use apimachinery::status::ApiError;
 use controller_runtime::ClientError;
 use serde_json::Value;
 use std::collections::BTreeSet;
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// The time that a ready Pod gets to appear in its Service's endpoints and to listen.
+const SETTLE_TIME: Duration = Duration::from_secs(5);
+const RETRY_DELAY: Duration = Duration::from_millis(250);
 
 impl WebhookCall<'_> {
+    /// Whether a client outside the cluster needs a webhook inside it, for another object than a Pod.
+    fn is_from_outside(&self) -> bool {
+        let Self { review, webhook, .. } = *self;
+        webhook.client.is_service()
+            && Author::of(review.user, &review.cluster_record.name) == Author::Outside
+            && !is_core(review.kind.resource(), "pods")
+    }
+
+    /// Whether the write changes nothing in a sleeping cluster. A GitOps tool repeats such writes, which must not wake it.
+    pub(super) fn is_needless_in_sleep(&self, object: Option<&Value>) -> bool {
+        let Self { controller, review, .. } = *self;
+        let (Some(new), Some(old)) = (object, review.old) else { return false };
+        self.is_from_outside()
+            && controller.dialer.is_asleep(&review.cluster_record.name)
+            && without_managed_fields(new) == without_managed_fields(old)
+    }
+
+    /// Wakes a cluster whose Pods are stopped, and waits for them. It stays awake until the result is dropped.
+    pub(super) async fn wake_backend(&self) -> Option<StreamGuard> {
+        if !self.is_from_outside() {
+            return None;
+        }
+        release_seat_during(self.controller.dialer.wake_for_write(&self.review.cluster_record.name)).await
+    }
+
     /// The cluster's sleep state, if `object` is a new Pod that must wait until this webhook responds.
     pub(super) async fn deferring_sleep(&self, object: Option<&Value>) -> Result<Option<Sleep>, ApiError> {
         let Self { controller, review, webhooks, webhook, .. } = *self;
@@ -51,6 +86,28 @@ impl WebhookCall<'_> {
         let labels = service.as_ref().map(|service| &service["spec"]["selector"]);
         let has_items = |labels: &&Value| labels.as_object().is_some_and(|labels| !labels.is_empty());
         Ok(labels.filter(has_items).map(LabelSelector::from_labels))
+    }
+}
+
+fn without_managed_fields(object: &Value) -> Value {
+    let mut object = object.clone();
+    if let Some(metadata) = object.get_mut("metadata").and_then(Value::as_object_mut) {
+        metadata.remove("managedFields");
+    }
+    object
+}
+
+/// Repeats a failed call for the [`SETTLE_TIME`].
+pub(super) async fn retry_after_wake<F: Future<Output = Result<Value, String>>>(
+    call: impl Fn() -> F,
+) -> Result<Value, String> {
+    let deadline = Instant::now() + SETTLE_TIME;
+    loop {
+        let result = call().await;
+        if result.is_ok() || Instant::now() >= deadline {
+            return result;
+        }
+        release_seat_during(tokio::time::sleep(RETRY_DELAY)).await;
     }
 }
 

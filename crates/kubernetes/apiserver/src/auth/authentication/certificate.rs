@@ -5,6 +5,7 @@
 //! number.
 
 use super::{CREDENTIAL_ID_KEY, Issuance};
+use crate::auth::members;
 use crate::pki::{BACKDATE, Binding, CLIENT_AUTHORITY_ORGANISATION};
 use apimachinery::auth::{GROUP_AUTHENTICATED, GROUP_MASTERS, UserInfo};
 use jiff::Timestamp;
@@ -56,19 +57,22 @@ pub(crate) fn verify(der: &[u8], authority: &[u8], now: i64) -> Option<UserInfo>
     Some(UserInfo { name, groups, extra, ..UserInfo::default() })
 }
 
-/// If the certificate names the owners group, adds the user to `system:masters` and notes the serial number. A later
-/// filter rejects serial numbers that the server has not recorded as owner certificates, so naming the group in a
-/// CertificateSigningRequest grants nothing.
+/// If the certificate names the owners group, adds the user to `system:masters`. For that group and those of members,
+/// notes the serial number. A later filter rejects serial numbers that the server has not recorded, so naming such a
+/// group in a CertificateSigningRequest grants nothing.
 pub(super) fn promote_owner(user: &mut UserInfo, der: &[u8]) {
-    if user.in_group(api::account::OWNERS_GROUP)
+    let is_owner = user.in_group(api::account::OWNERS_GROUP);
+    if (is_owner || members::is_member(user))
         && let Some((serial, _)) = serial_and_expiry(der)
     {
-        user.groups.push(GROUP_MASTERS.to_owned());
+        if is_owner {
+            user.groups.push(GROUP_MASTERS.to_owned());
+        }
         user.extra.insert(OWNER_SERIAL.to_owned(), vec![serial]);
     }
 }
 
-/// The serial number of the user's certificate, if it is an owner certificate.
+/// The serial number of the user's certificate, if it is that of an owner or a member.
 pub(crate) fn owner_serial(user: &UserInfo) -> Option<&str> {
     user.extra.get(OWNER_SERIAL)?.first().map(String::as_str)
 }

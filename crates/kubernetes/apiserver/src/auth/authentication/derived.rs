@@ -4,11 +4,15 @@
 //! holder obtains names it as its *parent*, and passes that parent on to the credentials obtained with it in turn. All
 //! of them are valid only while the parent has an unrevoked record.
 //!
+//! A member's certificate is a parent too, and its credentials also end when it expires.
+//!
 //! Some credentials of a workspace cannot name a parent, such as bootstrap tokens. They end when the account's owner
 //! signs out everywhere.
 
 use super::{Authenticator, Identity, certificate};
+use crate::auth::members::is_member;
 use crate::pki::Binding;
+use crate::storage::meta;
 use api::account::{is_workspace, owning_account};
 use apimachinery::auth::UserInfo;
 use apimachinery::status::ApiError;
@@ -27,8 +31,8 @@ pub(crate) fn set_parent(user: &mut UserInfo, binding: &Binding) {
 
 /// The binding of a credential that `user` obtains with a request to `cluster`.
 pub(crate) fn binding_for(user: &UserInfo, cluster: &str) -> Binding {
-    let workspace_certificate = certificate::owner_serial(user).filter(|_| is_workspace(cluster));
-    Binding { parent: parent(user).or(workspace_certificate).map(str::to_owned), ..Binding::default() }
+    let own_serial = if is_workspace(cluster) || is_member(user) { certificate::owner_serial(user) } else { None };
+    Binding { parent: parent(user).or(own_serial).map(str::to_owned), ..Binding::default() }
 }
 
 impl Authenticator {
@@ -36,7 +40,12 @@ impl Authenticator {
     pub(crate) async fn is_parent_revoked(&self, cluster: &str, user: &UserInfo) -> Result<bool, ApiError> {
         let Some(serial) = parent(user) else { return Ok(false) };
         let Some(account) = owning_account(cluster) else { return Ok(true) };
-        Ok(self.reader.certificate(account, serial).await?.is_none_or(|record| record.revoked_at.is_some()))
+        if let Some(record) = self.reader.certificate(account, serial).await? {
+            return Ok(record.revoked_at.is_some());
+        }
+        // The removal of a member revokes only the certificates that have not expired.
+        let member_record = self.reader.certificate(cluster, serial).await?;
+        Ok(member_record.is_none_or(|record| record.revoked_at.is_some() || record.not_after < meta::now()))
     }
 
     /// Whether a workspace's credential that no record covers was issued before the end of the owner's last sign-out

@@ -1,7 +1,6 @@
 //! Authenticates tokens from the OpenID Connect issuers in the authentication configuration file.
 
 mod config;
-mod jws;
 mod keys;
 mod rules;
 

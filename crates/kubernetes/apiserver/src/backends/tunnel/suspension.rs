@@ -16,6 +16,17 @@ pub trait SuspendedClusters: Send + Sync + 'static {
     /// Wakes a cluster, and waits until its Pods run or the wake has failed. The cluster stays awake until the returned
     /// value is dropped.
     async fn wake(&self, cluster: &str) -> Box<dyn Send + Sync>;
+
+    /// Whether a logical cluster is asleep, in any mode.
+    fn is_asleep(&self, cluster: &str) -> bool {
+        self.is_suspended(cluster)
+    }
+
+    /// Like [`Self::wake`], for a cluster whose Pods the sleep has stopped. Returns `None` at once if the cluster is
+    /// awake, or if writes must not wake it.
+    async fn wake_for_write(&self, _cluster: &str) -> Option<Box<dyn Send + Sync>> {
+        None
+    }
 }
 
 impl TunnelHub {
@@ -31,7 +42,16 @@ impl TunnelHub {
         if clusters.is_suspended(cluster) { Some(clusters.wake(cluster).await) } else { None }
     }
 
-    pub(super) fn refuse_if_suspended(&self, cluster: &str) -> Result<(), ApiError> {
+    pub(crate) fn is_asleep(&self, cluster: &str) -> bool {
+        self.suspended_clusters.read().as_ref().is_some_and(|clusters| clusters.is_asleep(cluster))
+    }
+
+    pub(crate) async fn wake_for_write(&self, cluster: &str) -> Option<StreamGuard> {
+        let clusters = self.suspended_clusters.read().clone()?;
+        clusters.wake_for_write(cluster).await
+    }
+
+    pub(crate) fn refuse_if_suspended(&self, cluster: &str) -> Result<(), ApiError> {
         if self.suspended_clusters.read().as_ref().is_some_and(|clusters| clusters.is_suspended(cluster)) {
             let message =
                 "the cluster's nodes are suspended; `socialweb-computer cluster wake` resumes them, or says why not";

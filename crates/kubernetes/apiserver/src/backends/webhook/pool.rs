@@ -1,6 +1,7 @@
 //! The idle connections to webhooks that run in clusters.
 
 use crate::backends::Location;
+use crate::concurrency::budget::{Budgets, Charge, Purpose};
 use crate::concurrency::expiring::Expire;
 use api::account::owning_account;
 use bytes::Bytes;
@@ -16,6 +17,8 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 const MAX_IDLE_PER_CLUSTER: usize = 16;
 const MAX_IDLE_PER_ACCOUNT: usize = 64;
 const MAX_IDLE: usize = 1024;
+/// The memory of an idle connection: its read buffer, and the buffers of TLS.
+const CONNECTION_BYTES: u64 = super::MAX_BUFFER_BYTES as u64 + (32 << 10);
 
 /// The sending half of a connection, which closes when this is dropped.
 pub(super) type Sender = SendRequest<Full<Bytes>>;
@@ -25,7 +28,7 @@ pub(super) type Sender = SendRequest<Full<Bytes>>;
 pub(super) struct Peer {
     pub(super) location: Location,
     /// The configuration that verified the peer. It belongs to one webhook, with its server name and CA bundle, so it is
-    /// compared by identity.
+    /// compared by identity. Only the public CAs are shared, and they sign no name of a Service.
     pub(super) tls_config: Arc<ClientConfig>,
 }
 
@@ -34,6 +37,7 @@ struct IdleConnection {
     peer: Peer,
     sender: Sender,
     idle_since: Instant,
+    _charge: Charge,
 }
 
 /// The idle connections of each cluster, oldest first. All clusters use the same Pod addresses.
@@ -56,11 +60,13 @@ impl Pool {
         Some(connections.remove(index).sender)
     }
 
-    /// Keeps a connection. At a limit, it replaces the cluster's oldest, or is closed if the cluster has none.
-    pub(super) fn put(&mut self, cluster: &str, peer: Peer, sender: Sender) {
+    /// Keeps a connection. At a limit, it replaces the cluster's oldest, or is closed if the cluster has none. It is also
+    /// closed if the account's memory budget has no room for it.
+    pub(super) fn put(&mut self, cluster: &str, peer: Peer, sender: Sender, budgets: &Budgets) {
+        let Ok(charge) = budgets.charge(cluster, Purpose::ListCache, CONNECTION_BYTES) else { return };
         let is_full = self.count >= MAX_IDLE || self.count_in_account_of(cluster) >= MAX_IDLE_PER_ACCOUNT;
         let connections = self.by_cluster.entry(cluster.to_owned()).or_default();
-        connections.push(IdleConnection { peer, sender, idle_since: Instant::now() });
+        connections.push(IdleConnection { peer, sender, idle_since: Instant::now(), _charge: charge });
         if connections.len() > MAX_IDLE_PER_CLUSTER || is_full {
             connections.remove(0);
         } else {
@@ -100,7 +106,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn connections_are_limited_kept_apart_and_closed_when_idle() {
-        let new_config = || Arc::new(super::super::trust::config(&[]).unwrap());
+        let new_config = || Arc::new(ClientConfig::clone(&super::super::trust::config(&[]).unwrap()));
         let (pool, config) = (Expiring::<Pool>::default(), new_config());
         let peer = |tls_config: &Arc<ClientConfig>| Peer {
             location: Location { node: "n".into(), address: ([10, 1, 0, 7], 443).into() },
@@ -110,7 +116,7 @@ mod tests {
         for _ in 0..=MAX_IDLE_PER_CLUSTER {
             let (client_end, server_end) = tokio::io::duplex(64);
             let sender = transport::http1::handshake(client_end).await.unwrap();
-            pool.with(|pool| pool.put("a", peer(&config), sender));
+            pool.with(|pool| pool.put("a", peer(&config), sender, &Budgets::default()));
             server_ends.push(server_end);
         }
         pool.with(|pool| {
@@ -128,19 +134,26 @@ mod tests {
 
     #[tokio::test]
     async fn one_account_cannot_fill_the_pool() {
-        let (mut pool, config) = (Pool::default(), Arc::new(super::super::trust::config(&[]).unwrap()));
+        let mut pool = Pool::default();
+        let config = super::super::trust::config(&[]).unwrap();
         let peer = || Peer {
             location: Location { node: "n".into(), address: ([10, 1, 0, 7], 443).into() },
             tls_config: Arc::clone(&config),
         };
         let other = "a-00000000000000a2";
+        let small = "a-00000000000000a3";
+        let budgets = Budgets::default();
+        budgets.set_limit("00000000000000a3", CONNECTION_BYTES);
         let mut server_ends = Vec::new();
-        for cluster in (0..MAX_IDLE).map(|index| format!("c{index}-00000000000000a1")).chain([other.to_owned()]) {
+        for cluster in
+            (0..MAX_IDLE).map(|index| format!("c{index}-00000000000000a1")).chain([other, small].map(String::from))
+        {
             let (client_end, server_end) = tokio::io::duplex(64);
-            pool.put(&cluster, peer(), transport::http1::handshake(client_end).await.unwrap());
+            pool.put(&cluster, peer(), transport::http1::handshake(client_end).await.unwrap(), &budgets);
             server_ends.push(server_end);
         }
         assert_eq!(pool.count, MAX_IDLE_PER_ACCOUNT + 1);
-        assert!(pool.take(other, &peer()).is_some());
+        assert!(pool.take(other, &peer()).is_some() && pool.take(small, &peer()).is_none());
+        assert_eq!(budgets.total(Purpose::ListCache), MAX_IDLE_PER_ACCOUNT as u64 * CONNECTION_BYTES);
     }
 }

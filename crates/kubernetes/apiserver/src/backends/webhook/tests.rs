@@ -23,6 +23,12 @@ fn parses_service_and_url_client_configs() {
     }
 }
 
+#[test]
+fn webhooks_share_the_public_cas() {
+    let [first, second] = ["https://a.example", "https://b.example"].map(|url| Client::new(&json!({"url": url})));
+    assert!(Arc::ptr_eq(&first.tls_config.unwrap(), &second.tls_config.unwrap()));
+}
+
 /// If an invalid bundle were ignored, the client would trust the public CAs instead.
 #[test]
 fn a_bundle_that_cannot_be_used_is_an_error() {

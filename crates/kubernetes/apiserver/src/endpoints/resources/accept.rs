@@ -1,6 +1,6 @@
 //! Content negotiation for resource requests.
 
-use crate::codec::{Encoding, Representation};
+use crate::codec::{Encoding, MetaVersion, Representation};
 use crate::http_util::respond;
 use crate::storage::Kind;
 use apimachinery::protobuf;
@@ -49,29 +49,34 @@ impl Accept {
     fn parse_media_range(media_range: &str) -> Option<Self> {
         let mut parts = media_range.split(';').map(str::trim);
         let encoding = Encoding::from_media_type(parts.next()?)?;
-        let (mut representation, mut group, mut version) = (Representation::Object, None, None);
+        let (mut kind, mut group, mut version) = (None, "meta.k8s.io", "v1");
         for (key, value) in parts.filter_map(|part| part.split_once('=')) {
-            match (key, value) {
-                ("as", "Table") => representation = Representation::Table,
-                ("as", "PartialObjectMetadata" | "PartialObjectMetadataList") => {
-                    representation = Representation::PartialMetadata
-                }
-                ("as", _) => return None,
-                ("g", value) => group = Some(value),
-                ("v", value) => version = Some(value),
+            match key {
+                "as" => kind = Some(value),
+                "g" => group = value,
+                "v" => version = value,
                 _ => {}
             }
         }
-        let supported = representation == Representation::Object
-            || (group.is_none_or(|group| group == "meta.k8s.io") && version.is_none_or(|version| version == "v1"));
-        supported.then_some(Self { representation, encoding })
+        let version = match (group, version) {
+            ("meta.k8s.io", "v1") => Some(MetaVersion::V1),
+            ("meta.k8s.io", "v1beta1") => Some(MetaVersion::V1Beta1),
+            _ => None,
+        };
+        let representation = match kind {
+            None => Representation::Object,
+            Some("Table") => Representation::Table(version?),
+            Some("PartialObjectMetadata" | "PartialObjectMetadataList") => Representation::PartialMetadata(version?),
+            Some(_) => return None,
+        };
+        Some(Self { representation, encoding })
     }
 
     /// Protobuf cannot encode Tables, and can encode only the metadata of custom resources.
     fn is_supported(self, kind: &Kind) -> bool {
         match (self.encoding, self.representation) {
-            (Encoding::Json | Encoding::Yaml, _) | (_, Representation::PartialMetadata) => true,
-            (_, Representation::Table) => false,
+            (Encoding::Json | Encoding::Yaml, _) | (_, Representation::PartialMetadata(_)) => true,
+            (_, Representation::Table(_)) => false,
             _ => kind.is_built_in() && protobuf::is_known(&kind.gvk.api_version(), &kind.gvk.kind),
         }
     }

@@ -44,10 +44,11 @@ pub(super) fn object(
     let accept = Accept::negotiate(headers, kind)?;
     let rendered = match accept.representation {
         Representation::Object => None,
-        Representation::PartialMetadata => Some(to_partial_metadata(object)),
-        Representation::Table => {
+        Representation::PartialMetadata(version) => Some(to_partial_metadata(object, version)),
+        Representation::Table(version) => {
             let mut table = apimachinery::table::render(kind, [object], jiff::Timestamp::now(), include_object(info)?);
             table["metadata"]["resourceVersion"] = object["metadata"]["resourceVersion"].clone();
+            version.convert_table(&mut table);
             Some(table)
         }
     };

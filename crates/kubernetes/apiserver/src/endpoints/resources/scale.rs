@@ -76,8 +76,11 @@ pub(super) async fn serve(
     };
     let accept = Accept::negotiate(call.headers, call.kind)?;
     let rendered = match accept.representation {
-        Representation::Table => {
-            with_columns(&*COLUMNS, [&rendered], jiff::Timestamp::now(), query::include_object(call.info)?)
+        Representation::Table(version) => {
+            let include = query::include_object(call.info)?;
+            let mut table = with_columns(&*COLUMNS, [&rendered], jiff::Timestamp::now(), include);
+            version.convert_table(&mut table);
+            table
         }
         _ => rendered,
     };

@@ -77,7 +77,7 @@ impl NewCluster {
     pub(super) async fn derive_sharing(&mut self) -> Result<(Vec<(Bytes, Bytes)>, Txn), ApiError> {
         let (registry, cluster) = (self.registry.clone(), self.record.name.clone());
         let (mut staged, mut publishing, mut consumer) = (Vec::new(), Txn::default(), Consumer::default());
-        let own_exports = self.derive_exports(&mut staged)?;
+        let own_exports = self.derive_exports(&mut staged, &mut publishing).await?;
         let records: Vec<_> = own_exports.values().map(|export| &export.record).collect();
         publishing.ops.extend(budget::charge(registry.storage(), &cluster, &records).await?);
         let bindings = self.content.sharing_objects(BINDINGS)?;
@@ -138,7 +138,11 @@ impl NewCluster {
     }
 
     /// Appends the records and schemas of the cluster's exports to `staged`, and returns the exports by name.
-    fn derive_exports(&mut self, staged: &mut Vec<(Bytes, Bytes)>) -> Result<BTreeMap<String, StoredExport>, ApiError> {
+    async fn derive_exports(
+        &mut self,
+        staged: &mut Vec<(Bytes, Bytes)>,
+        publishing: &mut Txn,
+    ) -> Result<BTreeMap<String, StoredExport>, ApiError> {
         let (storage, cluster, mut derived) = (self.registry.storage(), &self.record.name, BTreeMap::new());
         let Some(kind) = storage.sharing_kind(EXPORTS) else { return Ok(derived) };
         let schemas = self.content.sharing_objects(SCHEMAS)?.into_iter();
@@ -148,8 +152,14 @@ impl NewCluster {
             if derived.len() >= MAX_EXPORTS_IN_ACCOUNT_CLUSTER && api::account::owning_account(cluster).is_some() {
                 return Err(exports::too_many_exports(&name));
             }
-            let (record, crds) = exports::build_record(storage, cluster, &name, spec(kind, &object)?, &schemas, None)?;
             let identity = sharing::identity(cluster, &name);
+            // After a restore in place, an export has its former identity, and its consumers need an update.
+            let previous = storage.export(&identity).await?.map(|export| export.record);
+            if previous.is_some() {
+                publishing.ops.push(sharing::pending_op(&identity));
+            }
+            let (record, crds) =
+                exports::build_record(storage, cluster, &name, spec(kind, &object)?, &schemas, previous)?;
             staged.push((sharing::export_key(&identity), sharing::encode(&record)?));
             staged.extend(crds);
             exports::set_status(storage, cluster, None, &mut object);

@@ -6,10 +6,11 @@
 
 use crate::concurrency::sessions::Revocation;
 use crate::registry::accounts::{Counted, admit_one_more};
+use crate::registry::copy::RestoreWrite;
 use crate::registry::strategies::workspaces::protect_cluster_metadata;
 use crate::registry::{Strategy, Transaction, WriteContext};
-use crate::storage::tenancy::{Closed, Key, Sleep};
-use crate::storage::{LogicalClusterKind, Part, Target, hibernation, meta};
+use crate::storage::tenancy::{Closed, Key, Sleep, being_restored};
+use crate::storage::{LogicalClusterKind, Part, Target, hibernation, keys, meta};
 use api::account::{account_of, logical_cluster_name};
 use api::sleep::WEBHOOKS_CONDITION;
 use api::suspension;
@@ -77,15 +78,25 @@ impl Strategy for Clusters {
             let Target { record, name, .. } = transaction.target;
             transaction.txn.ops.push(Key::Cluster { workspace: &record.name, name }.delete());
         }
-        if let (Some(old), Some(new)) = (old, new)
-            && controller_inputs(old) != controller_inputs(new)
-        {
-            transaction.txn.ops.push(hibernation::wake_op(cluster));
+        if let (Some(old), Some(new)) = (old, new) {
+            let is_restore = transaction.extensions.get::<RestoreWrite>().is_some();
+            let starts = old["spec"]["running"] == false && new["spec"]["running"] != false;
+            if starts && !is_restore && transaction.read_key(keys::restore(cluster)).await?.is_some() {
+                return Err(being_restored());
+            }
+            if is_restore || controller_inputs(old) != controller_inputs(new) {
+                transaction.txn.ops.push(hibernation::wake_op(cluster));
+            }
         }
         match new.and_then(sleep_state) {
             state if state == old.and_then(sleep_state) => {}
             None => transaction.txn.ops.push(Key::Sleep { cluster }.delete()),
             Some(state) => transaction.txn.ops.push(Key::Sleep { cluster }.put(&state)?),
+        }
+        match (old.is_some_and(ignores_work), new.is_some_and(ignores_work)) {
+            (false, true) => transaction.txn.ops.push(Key::IgnoresWork { cluster }.put(&true)?),
+            (true, false) => transaction.txn.ops.push(Key::IgnoresWork { cluster }.delete()),
+            _ => {}
         }
         match new.and_then(closed_reason) {
             state if state == old.and_then(closed_reason) => {}
@@ -124,6 +135,10 @@ fn sleep_state(object: &Value) -> Option<Sleep> {
     let is_waiting =
         conditions.any(|condition| condition["type"] == WEBHOOKS_CONDITION && condition["status"] == "True");
     is_waiting.then_some(Sleep::WaitingForWebhooks)
+}
+
+fn ignores_work(object: &Value) -> bool {
+    object["status"]["sleep"]["phase"] == "Asleep" && object["spec"]["sleep"]["wakeOnWrites"] == false
 }
 
 /// The reason that the cluster rejects requests, if any. Deleting an account's cluster revokes its credentials

@@ -2,14 +2,15 @@
 //!
 //! A NodeClaim requests one node for the cluster in `spec.logicalCluster`. Creating one counts toward the limit of the
 //! user account that owns it. When a claim enters or leaves the phase `Joined`, the same transaction updates the
-//! cluster's set of node names and appends the new node count to its history. A suspended claim counts toward neither.
+//! cluster's set of node names, its history and the account's node time. A suspended claim counts toward none of these.
 
 use crate::auth::authentication::node_claims::is_live;
 use crate::concurrency::sessions::Revocation;
 use crate::registry::accounts::{Counted, admit_one_more};
-use crate::registry::{Strategy, Transaction};
-use crate::storage::meta;
-use crate::storage::tenancy::{JoinedNodes, Key, decode};
+use crate::registry::{Strategy, Transaction, monthly_usage};
+use crate::storage::tenancy::{JoinedNodes, Key, NodeRun, being_restored, decode};
+use crate::storage::{keys, meta};
+use api::account::{NodeGroup, owning_account};
 use api::suspension::is_suspended_claim;
 use apimachinery::definition::GroupResource;
 use apimachinery::status::ApiError;
@@ -32,6 +33,11 @@ impl Strategy for NodeClaims {
         new: Option<&Value>,
     ) -> Result<(), ApiError> {
         let Some(old) = old else {
+            // The autoscaler's cache may not show yet that a restore has stopped the cluster.
+            let cluster = new.map_or("", |claim| meta::string_field(&claim["spec"], "logicalCluster"));
+            if transaction.read_key(keys::restore(cluster)).await?.is_some() {
+                return Err(being_restored());
+            }
             // Only the autoscaler and the operator can create a claim.
             let counted = if new.is_some_and(is_replacement) { Counted::ReplacementNodes } else { Counted::Nodes };
             return admit_one_more(transaction, counted).await.map(drop);
@@ -57,6 +63,14 @@ impl Strategy for NodeClaims {
         let key = Key::Nodes { cluster };
         let entry = transaction.lock_key(key.bytes()).await?;
         let mut nodes: JoinedNodes = entry.as_ref().map(decode).transpose()?.unwrap_or_default();
+        if let Some(account) = owning_account(cluster) {
+            if let Some(run) = nodes.runs.remove(node) {
+                monthly_usage::end_run(transaction, account, &run).await?;
+            }
+            if joined && let Some(claim) = new {
+                nodes.runs.insert(node.to_owned(), NodeRun { since: jiff::Timestamp::now(), group: group_of(claim) });
+            }
+        }
         if joined {
             nodes.names.insert(node.to_owned());
         } else {
@@ -66,6 +80,13 @@ impl Strategy for NodeClaims {
         transaction.txn.ops.push(key.put(&nodes)?);
         Ok(())
     }
+}
+
+fn group_of(claim: &Value) -> NodeGroup {
+    let spec = &claim["spec"];
+    let number = |field: &str| spec[field].as_u64().and_then(|value| u32::try_from(value).ok()).unwrap_or(0);
+    let provider = meta::string_field(&claim["status"], "provider");
+    NodeGroup::new(meta::string_field(spec, "clusterName"), provider, number("cpus"), number("memoryMiB"))
 }
 
 fn is_replacement(claim: &Value) -> bool {

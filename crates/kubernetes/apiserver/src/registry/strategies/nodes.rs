@@ -112,7 +112,7 @@ fn set_from_claim(node: &mut Value, claim: &NodeClaim) -> Result<(), ApiError> {
 /// Describes the changes that a node must not make, beyond those that Kubernetes forbids.
 fn changed_server_fields(new: &Value, old: &Value) -> Vec<String> {
     let (new_labels, old_labels) = (&new["metadata"]["labels"], &old["metadata"]["labels"]);
-    let is_rented = old_labels[PROVIDER_LABEL] == api::market::PROVIDER;
+    let is_rented = old_labels[PROVIDER_LABEL].as_str().is_some_and(api::cloud::is_remote_provider);
     let keys = [new_labels, old_labels].into_iter().filter_map(Value::as_object).flat_map(|labels| labels.keys());
     let protected: BTreeSet<_> = keys.filter(|key| is_rented || key.starts_with(SERVER_LABEL_PREFIX)).collect();
     let changed_labels = protected.into_iter().filter(|key| new_labels.get(key) != old_labels.get(key));

@@ -1,6 +1,7 @@
 //! The `binding` and `eviction` subresources of Pods. Both return the warnings of admission.
 
 use crate::admission::{Operation, RequestScope, Reviewer};
+use crate::auth::author::Author;
 use crate::registry::Registry;
 use crate::registry::delete::DeleteOptions;
 use crate::registry::field_manager::FieldTracking;
@@ -91,7 +92,7 @@ pub(crate) async fn evict(
             .await?;
     }
     // As in kube-apiserver, admission sees the eviction but not the resulting delete.
-    registry.delete_object(target, &options, None).await?;
+    registry.delete_object(target, &options, None, Author::of(scope.user, &target.record.name)).await?;
     Ok(warnings)
 }
 

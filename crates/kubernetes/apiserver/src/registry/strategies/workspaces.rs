@@ -114,7 +114,12 @@ impl Strategy for Workspaces {
             mounts::release(transaction, old);
         }
         match new.or(old).and_then(logical_cluster) {
-            Some(account) if parent == ROOT_CLUSTER => accounts::write_records(transaction, account, old, new),
+            Some(account) if parent == ROOT_CLUSTER => {
+                if new.is_none() {
+                    crate::registry::monthly_usage::end_storage(transaction, account).await?;
+                }
+                accounts::write_records(transaction, account, old, new)
+            }
             _ => Ok(()),
         }
     }

@@ -14,7 +14,7 @@ use crate::pki::{self, Leaf};
 use crate::storage::objects::CommitResult;
 use crate::storage::tenancy::{Account, Key, account_denied, decode};
 use crate::storage::{meta, no_such_cluster};
-use api::account::{CertificateRecord, OWNERS_GROUP, is_workspace, owning_account};
+use api::account::{CertificateRecord, MemberRole, OWNERS_GROUP, is_workspace, owning_account};
 use apimachinery::status::ApiError;
 use controller_runtime::ClientCredential;
 use jiff::Timestamp;
@@ -38,6 +38,29 @@ impl Accounts {
         lifetime: Option<Duration>,
         issued_by: &str,
     ) -> Result<(ClientCredential, CertificateRecord), ApiError> {
+        self.issue(cluster, did, OWNERS_GROUP, lifetime, issued_by).await
+    }
+
+    /// Like [`Self::issue_certificate`], for a member of the account that owns a cluster.
+    pub async fn issue_member_certificate(
+        &self,
+        cluster: &str,
+        did: &str,
+        role: MemberRole,
+        lifetime: Duration,
+        issued_by: &str,
+    ) -> Result<(ClientCredential, CertificateRecord), ApiError> {
+        self.issue(cluster, did, role.group(), Some(lifetime), issued_by).await
+    }
+
+    async fn issue(
+        &self,
+        cluster: &str,
+        did: &str,
+        group: &str,
+        lifetime: Option<Duration>,
+        issued_by: &str,
+    ) -> Result<(ClientCredential, CertificateRecord), ApiError> {
         let (storage, not_found) = (self.filters.storage(), || no_such_cluster(cluster));
         let account = owning_account(cluster).ok_or_else(not_found)?;
         let cluster_record = storage.logical_cluster(cluster).await?.ok_or_else(not_found)?;
@@ -46,7 +69,7 @@ impl Accounts {
         let max_lifetime = Duration::try_from(ca_expiry.duration_since(now)).unwrap_or_default();
         let leaf = Leaf {
             common_name: did,
-            organisations: &[OWNERS_GROUP.to_owned()],
+            organisations: &[group.to_owned()],
             names: &[],
             addresses: &[],
             lifetime: lifetime.unwrap_or(Duration::MAX).min(max_lifetime),

@@ -127,3 +127,10 @@ fn malformed_json_is_measured_to_its_end() {
     assert!(value_bytes("[".repeat(1_000_000).as_bytes()) < 100_000);
     assert!(value_bytes(format!("[{}", "0,".repeat(1000)).as_bytes()) > 32_000);
 }
+
+#[test]
+fn the_hosts_of_an_ingress_are_charged_with_their_index_entries() {
+    let ingress = json!({"spec": {"tls": [{"hosts": repeated(1024, json!("a.example"))}]}});
+    // A name takes 56 bytes, and so do its two entries in half-full nodes of the index.
+    assert!(measure("networking.k8s.io/ingresses", &ingress).cached >= 1024 * (56 + 56));
+}

@@ -56,6 +56,14 @@ impl Usage {
         usage.footprint = remaining;
     }
 
+    pub(super) fn footprint(&self, cluster: &str) -> Footprint {
+        self.clusters.get(cluster).map(|usage| usage.footprint).unwrap_or_default()
+    }
+
+    pub(super) fn stored_by_cluster(&self) -> BTreeMap<String, u64> {
+        self.clusters.iter().map(|(cluster, usage)| (cluster.clone(), usage.footprint.stored)).collect()
+    }
+
     pub(super) fn remove_cluster(&mut self, cluster: &str) {
         if let Some(usage) = self.clusters.remove(cluster) {
             self.total = self.total.saturating_sub(usage.footprint);

@@ -1,9 +1,11 @@
 //! Tests which routes attach to a listener, which listener receives a request, and references across namespaces.
 
 use super::{GROUP, listener, rule, start, summary};
-use crate::fixture::Proxy;
+use crate::fixture::{Proxy, backend};
+use ingress::{Builder, Options};
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::{Namespace, Secret};
+use k8s_openapi::api::networking::v1::Ingress;
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
@@ -129,4 +131,40 @@ async fn https_listeners_have_their_own_certificates_and_routes() {
         .await;
     let (certificate, response) = get_over_tls(&proxy, "shop.first.test").await.unwrap();
     assert!(certificate == wide && response.contains("404 Not Found"), "{response}");
+}
+
+#[tokio::test]
+async fn the_host_name_of_a_gateway_reaches_only_its_routes_and_certificate() {
+    let proxy = Proxy::start_with(Options::default(), Builder::gateway_api).await;
+    proxy.install_crds().await;
+    proxy.create_custom("ReferenceGrant", "secrets", grant("Gateway", "Secret", None)).await;
+    proxy.create_custom("ReferenceGrant", "services", grant("HTTPRoute", "Service", None)).await;
+    let addresses = |status: &Value| [0, 1].map(|index| status["addresses"][index]["value"].clone());
+    let mut certificates = Vec::new();
+    for (name, expected) in
+        [("one", ["first.test", "one.team.gateway.first.test"]), ("two", ["two.team.gateway.first.test", "first.test"])]
+    {
+        certificates.push(create_secret(&proxy, name).await);
+        proxy.create_service("first", name, &[name]).await;
+        let listeners = json!([listener("http", "HTTP", 80, ""), https_listener("https", "", name)]);
+        assert_eq!(addresses(&proxy.gateway(&format!("team/{name}"), listeners).await), expected);
+        let rules = json!([{"backendRefs": [{"namespace": "", "name": name, "port": 80}]}]);
+        proxy.route(&format!("team/{name}"), json!({"parentRefs": [{"name": name}], "rules": rules})).await;
+        proxy.wait_for_route(&format!("team/{name}"), "ResolvedRefs=True").await;
+    }
+    proxy.wait_for_status("Gateway", "team/one", |status| addresses(status)[1] == "first.test").await;
+    proxy.expect("first.test", "/", "first/one.").await;
+
+    // An Ingress without a host has precedence on all other names.
+    proxy.create_service("first", "web", &["ingress"]).await;
+    let paths = json!([{"path": "/", "pathType": "Prefix", "backend": backend("web", 80)}]);
+    proxy.create::<Ingress>("first", "web", json!({"spec": {"rules": [{"http": {"paths": paths}}]}})).await;
+    proxy.expect("three.team.gateway.first.test", "/", "first/ingress.").await;
+    for (name, expected) in ["one", "two"].into_iter().zip(certificates) {
+        let host = format!("{name}.team.gateway.first.test");
+        proxy.expect(&host, "/", &format!("first/{name}.")).await;
+        let (certificate, response) = get_over_tls(&proxy, &host).await.unwrap();
+        assert!(certificate == expected && response.contains(&format!("first/{name}.")), "{host}: {response}");
+    }
+    proxy.expect("one.team.gateway.second.test", "/", "404 Not Found").await;
 }

@@ -1,7 +1,7 @@
 //! Tests the choice of a rule and a backend.
 
 use super::{rule, service, start};
-use crate::fixture::backend;
+use crate::fixture::{backend, read_until, wait_for_close};
 use api::ingress::COPY_ANNOTATION;
 use api::sleep::SleepStatus;
 use k8s_openapi::api::networking::v1::Ingress;
@@ -103,6 +103,25 @@ async fn a_request_waits_for_the_wake_beyond_the_rules_timeout() {
         tokio::time::sleep(std::time::Duration::from_millis(1100)).await;
         proxy.edit_cluster("first", |cluster| cluster.status.sleep = None);
     });
+}
+
+#[tokio::test]
+async fn the_timeouts_cover_the_wait_for_a_pod_and_the_response_body() {
+    let proxy = start(&["web"]).await;
+    proxy.create_service("first", "empty", &[]).await;
+    proxy.create_service("first", "refusing", &["refusing"]).await;
+    let mut rules = json!([rule("/empty", "empty"), rule("/refusing", "refusing"), rule("/echo", "web")]);
+    rules[0]["timeouts"] = json!({"request": "50ms"});
+    rules[1]["timeouts"] = json!({"request": "50ms"});
+    rules[2]["timeouts"] = json!({"backendRequest": "2s"});
+    proxy.route("web", json!({"rules": rules})).await;
+    for path in ["/empty", "/refusing"] {
+        proxy.expect("first.test", path, "504 Gateway Timeout").await;
+    }
+    // The request's body never ends, so neither does its echo.
+    let mut socket = proxy.send("POST /echo HTTP/1.1\r\nHost: first.test\r\nContent-Length: 9\r\n\r\nstart").await;
+    read_until(&mut socket, "start").await;
+    wait_for_close(socket).await;
 }
 
 #[tokio::test]

@@ -2,9 +2,13 @@
 
 import { Poller } from "../core/poller";
 import { type Cluster, type Session, gateway } from "./gateway";
+import { type Membership, members } from "./members";
+import { selectOwner, selectedOwner } from "./selection";
 
 export interface AccountState extends Session {
+  /** The clusters of the selected account. The other fields describe the user's own. */
   clusters: Cluster[];
+  memberships: Membership[];
 }
 
 export type Account = Poller<AccountState>;
@@ -12,7 +16,9 @@ export type Account = Poller<AccountState>;
 export function pollAccount(lifetime: AbortSignal): Account {
   return new Poller(lifetime, async (signal) => {
     const session = await gateway.getSession(signal);
-    return { ...session, ...(await gateway.listClusterDetails(signal)) };
+    const { memberships } = await members.listOwn(signal);
+    if (selectedOwner && !memberships.some(({ owner }) => owner === selectedOwner)) selectOwner();
+    return { ...session, memberships, ...(await gateway.listClusterDetails(signal)) };
   });
 }
 

@@ -1,4 +1,4 @@
-// The gateway's methods that deploy an image and report its rollout.
+// The gateway's methods that deploy an image, and operate the resulting app.
 
 import type { JsonObject } from "../editor/merge";
 import { GATEWAY } from "./gateway";
@@ -11,6 +11,10 @@ export interface DeployInput {
   name?: string;
   port?: number;
   replicas?: number;
+  memoryMiB?: number;
+  cpuMillis?: number;
+  healthPath?: string;
+  shortName?: string;
   env?: Record<string, string>;
   secrets?: Record<string, string>;
   volumes?: { path: string; sizeMiB?: number }[];
@@ -28,15 +32,84 @@ export interface Rollout {
   pod?: string;
   log?: string;
   warnings: string[];
+  previousRelease?: "Serving" | "Stopped" | "NotReady";
+  /** Identifies the release. */
+  deployedAt?: string;
+}
+
+export interface AppId {
+  cluster: string;
+  name: string;
+}
+
+export interface App extends AppId {
+  image: string;
+  url?: string;
+  replicas: number;
+  readyReplicas: number;
+  asleep: boolean;
+}
+
+export interface Release {
+  revision: number;
+  image: string;
+  deployedAt: string;
+}
+
+export interface AppDetails extends App {
+  port?: number;
+  shortName?: string;
+  env: Record<string, string>;
+  secrets: string[];
+  /** The claim at each mount path. */
+  volumes: Record<string, string>;
+  domains: string[];
+  /** Newest first. */
+  releases: Release[];
+}
+
+export interface AppLogs {
+  lines: { time: string; pod: string; text: string }[];
+  warnings: string[];
+}
+
+export interface Requests {
+  /** The hours with traffic, oldest first. */
+  hours: { start: string; requests: number; serverErrors: number }[];
+  log: { time: string; method: string; host: string; path: string; status?: number }[];
+}
+
+export interface Deployed {
+  cluster: string;
+  name: string;
+  objects: JsonObject[];
+  warnings: string[];
 }
 
 /** The namespace of the objects that `deployImage` creates. */
 export const APP_NAMESPACE = "default";
 
 export function deployImage(input: DeployInput) {
-  return postJson<{ cluster: string; name: string; objects: JsonObject[] }>(`${GATEWAY}.deployImage`, input);
+  return postJson<Deployed>(`${GATEWAY}.deployImage`, input);
 }
 
 export function getRollout(cluster: string, name: string, signal: AbortSignal) {
   return getJson<Rollout>(withQuery(`${GATEWAY}.getRollout`, { cluster, name }), signal);
+}
+
+export const apps = {
+  list: (signal: AbortSignal) => getJson<{ apps: App[]; warnings: string[] }>(`${GATEWAY}.listApps`, signal),
+  get: (app: AppId, signal?: AbortSignal) => getJson<AppDetails>(withQuery(`${GATEWAY}.getApp`, { ...app }), signal),
+  logs: (app: AppId, signal: AbortSignal) => getJson<AppLogs>(withQuery(`${GATEWAY}.getAppLogs`, { ...app }), signal),
+  /** The counts and the log cover the whole cluster. */
+  requests: ({ cluster }: AppId, signal: AbortSignal) =>
+    getJson<Requests>(withQuery(`${GATEWAY}.getRequests`, { name: cluster, limit: 1000 }), signal),
+  rollBack: (app: AppId, selection: { revision?: number; ifDeployedAt?: string }) =>
+    postJson<Release>(`${GATEWAY}.rollbackApp`, { ...app, ...selection }),
+  delete: (app: AppId, deleteVolumes: boolean) => postJson(`${GATEWAY}.deleteApp`, { ...app, deleteVolumes }),
+};
+
+/** After a tag, the digest of the running release would override a new tag. */
+export function withoutDigest(image: string): string {
+  return image.replace(/(:[\w.-]+)@sha256:\w+$/, "$1");
 }

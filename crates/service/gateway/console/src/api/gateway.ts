@@ -3,6 +3,7 @@
 import type { Condition, KubeObject } from "../kubernetes/types";
 import { getJson, postJson, send, withQuery } from "./http";
 import type { MarketSettings, Rental } from "./market";
+import { inSelectedAccount } from "./selection";
 import type { SshEndpoint } from "./ssh";
 
 const CLUSTER = "/xrpc/com.publicdomainrelay.temp.cluster";
@@ -52,12 +53,15 @@ export interface Backup {
   cluster: string;
   /** Whether the server could not copy one of the cluster's volumes. */
   incomplete: boolean;
+  /** Present in the last moment of a continuous backup, which has the earlier ones since this time. */
+  continuousSince?: string;
 }
 
 export interface RestoreInput {
   source: string;
   backup: string;
   name: string;
+  inPlace?: boolean;
   stopped: boolean;
   defaultSettings: boolean;
   allowMissingVolumes: boolean;
@@ -97,11 +101,19 @@ export interface DeviceLogin {
   createdAt: string;
 }
 
+export interface GatewayDescription {
+  /** An email address or an HTTP URL. */
+  contact?: string;
+  termsOfService?: string;
+  privacyPolicy?: string;
+}
+
 export const gateway = {
   login: (handle: string, returnTo: string) => postJson<{ url: string }>("/oauth/login", { handle, returnTo }),
+  describe: () => getJson<GatewayDescription>(`${GATEWAY}.describeGateway`),
   getSession: (signal: AbortSignal) => getJson<Session>(`${GATEWAY}.getSession`, signal),
   deleteSession: () => postJson(`${GATEWAY}.deleteSession`, {}),
-  deleteOtherSessions: () => postJson(`${GATEWAY}.deleteOtherSessions`, {}),
+  deleteOtherSessions: (input: { revokeRegistryTokens: boolean }) => postJson(`${GATEWAY}.deleteOtherSessions`, input),
   revokeIdentity: () => postJson(`${CLUSTER}.revokeIdentity`, {}),
   getDeviceLogin: (userCode: string) => getJson<DeviceLogin>(withQuery(`${GATEWAY}.getDeviceLogin`, { userCode })),
   approveDeviceLogin: (input: { userCode: string; approve: boolean }) =>
@@ -116,7 +128,7 @@ export const gateway = {
   deleteCluster: (name: string) => postJson(`${CLUSTER}.deleteCluster`, { name }),
   updateCluster: (name: string, spec: Settings) => postJson(`${GATEWAY}.updateCluster`, { name, spec }),
   forkCluster: (source: string, name: string) => postJson(`${GATEWAY}.forkCluster`, { source, name }, COPY_TIMEOUT_MS),
-  exportClusterUrl: (name: string) => withQuery(`${GATEWAY}.exportCluster`, { name }),
+  exportClusterUrl: (name: string) => inSelectedAccount(withQuery(`${GATEWAY}.exportCluster`, { name })),
   importCluster: (name: string, archive: Blob) => {
     const request = { method: "POST", headers: { "content-type": "application/octet-stream" }, body: archive };
     return send(withQuery(`${GATEWAY}.importCluster`, { name }), request, COPY_TIMEOUT_MS);
@@ -124,7 +136,11 @@ export const gateway = {
   /** Without a cluster, lists the newest backup of each. */
   listBackups: (cluster: string | undefined, signal: AbortSignal) =>
     getJson<{ backups: Backup[] }>(withQuery(`${GATEWAY}.listBackups`, { cluster }), signal),
-  restoreCluster: (input: RestoreInput) => postJson(`${GATEWAY}.restoreCluster`, input, COPY_TIMEOUT_MS),
+  /** Lists the last moment of the continuous backup before a time. */
+  findMoment: (cluster: string, at: string) =>
+    getJson<{ backups: Backup[] }>(withQuery(`${GATEWAY}.listBackups`, { cluster, at })),
+  restoreCluster: (input: RestoreInput) =>
+    postJson<{ undoBackup?: string }>(`${GATEWAY}.restoreCluster`, input, COPY_TIMEOUT_MS),
   getNodeHistory: (name: string, signal: AbortSignal) =>
     getJson<NodeHistory>(withQuery(`${GATEWAY}.getNodeHistory`, { name }), signal),
 

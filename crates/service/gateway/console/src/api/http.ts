@@ -1,5 +1,7 @@
 // Sends requests to the gateway and tracks whether it is reachable.
 
+import { inSelectedAccount } from "./selection";
+
 const REQUEST_TIMEOUT_MS = 90_000;
 /** The start of a Kubernetes error. It names the object, which the page already shows. */
 const FORBIDDEN_PREFIX = /^\S+ "[^"]*" is forbidden: /;
@@ -20,7 +22,7 @@ export class ResponseError extends Error {
   }
 }
 
-export const connection: { offline: boolean; onSessionEnded?: () => void } = { offline: false };
+export const connection: { offline: boolean; onSessionEnded?: (denial?: string) => void } = { offline: false };
 
 export type Query = Record<string, string | number | boolean | undefined>;
 
@@ -36,7 +38,7 @@ export function withQuery(path: string, query: Query): string {
 export async function send(url: string, init: RequestInit, timeoutMs = REQUEST_TIMEOUT_MS): Promise<Response> {
   const timeout = AbortSignal.timeout(timeoutMs);
   const signal = init.signal ? AbortSignal.any([init.signal, timeout]) : timeout;
-  const response = await fetch(url, { ...init, signal, cache: "no-store" }).catch(() => {
+  const response = await fetch(inSelectedAccount(url), { ...init, signal, cache: "no-store" }).catch(() => {
     init.signal?.throwIfAborted();
     connection.offline = true;
     throw new NetworkError();
@@ -45,7 +47,8 @@ export async function send(url: string, init: RequestInit, timeoutMs = REQUEST_T
   if (response.ok) return response;
   // An error page from a reverse proxy is not JSON.
   const body = (await response.json().catch(() => ({}))) as { error?: string; message?: string };
-  if (response.status === 401 || body.error === "IdentityRevoked") connection.onSessionEnded?.();
+  if (response.status === 401) connection.onSessionEnded?.();
+  else if (body.error === "IdentityRevoked") connection.onSessionEnded?.(body.message);
   const message = body.message?.replace(FORBIDDEN_PREFIX, "");
   throw new ResponseError(message ?? `The server responded with status ${response.status}.`, body.error);
 }

@@ -13,7 +13,7 @@ export interface MarketSettings {
 
 /** A merge patch of a Cluster's spec. Null restores a default. */
 export interface MarketPatch {
-  nodes: { provider?: string };
+  nodes: { provider?: string; cloud?: null };
   market: { [Field in keyof MarketSettings]: MarketSettings[Field] | null };
 }
 

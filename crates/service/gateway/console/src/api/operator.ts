@@ -10,6 +10,7 @@ export interface ManagedAccount {
   handle?: string;
   state: "Active" | "Suspended" | "Revoked" | "Tombstoned" | "Deleting";
   createdAt: string;
+  suspensionReason?: string;
   limits: Amounts;
   usage: Amounts;
   /** The limits that differ from the server's defaults. */
@@ -17,11 +18,12 @@ export interface ManagedAccount {
 }
 
 export interface AccountDetails extends ManagedAccount {
-  clusters: { name: string; phase: string; nodes: number }[];
+  clusters: { name: string; phase: string; nodes: number; hosts: string[] }[];
 }
 
 export interface AccountUpdate {
   suspended?: boolean;
+  reason?: string;
   limits?: Partial<Amounts>;
   resetLimits?: (keyof Amounts)[];
 }

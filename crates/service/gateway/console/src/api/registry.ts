@@ -9,6 +9,17 @@ export interface Image {
   tags: string[];
   sizeBytes: number;
   pushedAt: string;
+  pushedAgainAt?: string;
+  /** Absent if the gateway could not read the manifest. */
+  kind?: "image" | "chart" | "attachment" | "artifact";
+  platforms?: string[];
+  /** The digest of the image that an attachment belongs to. */
+  subject?: string;
+}
+
+/** The console deploys only to the default architecture. */
+export function canRun({ kind, platforms }: Image): boolean {
+  return kind === undefined || (kind === "image" && (platforms?.includes("linux/amd64") ?? true));
 }
 
 export interface RegistryToken {
@@ -23,8 +34,8 @@ export interface RegistryToken {
 export const registry = {
   /** `registry` is the host in the images' names. */
   listImages: (signal: AbortSignal) => getJson<{ registry: string; images: Image[] }>(`${GATEWAY}.listImages`, signal),
-  deleteImage: ({ repository, digest }: Image) =>
-    postJson(`${GATEWAY}.deleteImage`, { name: `${repository}@${digest}` }),
+  deleteImage: ({ repository, digest }: Image, unlessInUse: boolean) =>
+    postJson(`${GATEWAY}.deleteImage`, { name: `${repository}@${digest}`, unlessInUse }),
   listTokens: (signal: AbortSignal) => getJson<{ tokens: RegistryToken[] }>(`${GATEWAY}.listRegistryTokens`, signal),
   createToken: (input: { name: string; pullOnly: boolean; ttlSeconds: number }) =>
     postJson<RegistryToken & { token: string; registry: string }>(`${GATEWAY}.createRegistryToken`, input),

@@ -1,6 +1,8 @@
 // Reads long-lived responses over WebSockets, which do not count against the browser's limit of six HTTP/1.1
 // connections per host.
 
+import { inSelectedAccount } from "./selection";
+
 /** The gateway allows an account 32 open reads. The rest stay available for ordinary requests. */
 const MAX_STREAMS = 24;
 
@@ -26,7 +28,7 @@ export async function streamLines(path: string, signal: AbortSignal, receive: (l
 
 function readSocket(path: string, signal: AbortSignal, receive: (lines: string[]) => void): Promise<void> {
   if (signal.aborted) return Promise.resolve();
-  const socket = new WebSocket(location.origin.replace(/^http/, "ws") + path);
+  const socket = new WebSocket(location.origin.replace(/^http/, "ws") + inSelectedAccount(path));
   const decoder = new TextDecoder();
   let partial = "";
   socket.binaryType = "arraybuffer";

@@ -4,7 +4,7 @@ import { APP_NAMESPACE } from "../api/deploy";
 import { objects } from "../api/objects";
 import { Fragment, h } from "../core/dom";
 import { plural } from "../core/format";
-import { deployLink, rolloutLink } from "../core/router";
+import { appLink, deployLink } from "../core/router";
 import { kindId } from "../kubernetes/resources";
 import type { Workload } from "../kubernetes/types";
 import { Button, Field, bind } from "../ui/controls";
@@ -30,8 +30,8 @@ export function WorkloadActions({ target }: { target: Target<Workload> }) {
     <>
       {isApp && (
         <>
-          <a class="button" href={rolloutLink(app)}>
-            Rollout and URL
+          <a class="button" href={appLink(app)}>
+            Open the app
           </a>
           <a class="button" href={deployLink(app)}>
             Deploy a new version

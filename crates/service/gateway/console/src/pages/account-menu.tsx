@@ -1,8 +1,10 @@
-// The account menu, with the theme and the ways to sign out.
+// The account menu, with the theme and the ways to sign out, and the choice of a shared account.
 
+import type { AccountState } from "../api/account";
 import { type Session, gateway } from "../api/gateway";
+import { selectOwner, selectedOwner } from "../api/selection";
 import { Fragment, h } from "../core/dom";
-import { Button } from "../ui/controls";
+import { Button, Checkbox, inputValue } from "../ui/controls";
 import { openDialog } from "../ui/dialog";
 import { Icon } from "../ui/icon";
 import { ThemePicker } from "../ui/theme";
@@ -22,19 +24,27 @@ export function AccountMenu({ session, onSignedOut }: { session: Session; onSign
       submitLabel: "Sign out",
       submit: () => gateway.deleteSession().then(onSignedOut),
     });
-  const endOtherSessions = () =>
+  const endOtherSessions = () => {
+    const form = { revokeRegistryTokens: false };
     confirm({
       title: "End other sessions?",
       description:
         "Your other browsers and command lines are signed out, and their kubeconfigs are revoked. " +
-        "Your clusters keep running. Registry tokens stay valid: if a device is lost, also review them under Images.",
+        "Your clusters keep running. If a device is lost, also revoke the registry tokens: " +
+        "CI jobs and image pull secrets then need new ones.",
+      fields: () => (
+        <Checkbox state={form} name="revokeRegistryTokens">
+          Also revoke all registry tokens
+        </Checkbox>
+      ),
       submitLabel: "End other sessions",
       destructive: true,
       submit: async () => {
-        await gateway.deleteOtherSessions();
-        toast("Other sessions ended.");
+        await gateway.deleteOtherSessions(form);
+        toast(form.revokeRegistryTokens ? "Other sessions ended, and registry tokens revoked." : "Other sessions ended.");
       },
     });
+  };
   const signOutEverywhere = () =>
     confirm({
       title: "Sign out everywhere?",
@@ -73,5 +83,25 @@ export function AccountMenu({ session, onSignedOut }: { session: Session; onSign
         </Button>
       </div>
     </>
+  );
+}
+
+/** Renders nothing unless another account is shared with the user. */
+export function AccountSwitcher({ state }: { state: AccountState }) {
+  const owners = new Map(state.memberships.map(({ owner, handle }) => [owner, handle ?? owner]));
+  return (
+    owners.size > 0 && (
+      <label class="inline-label">
+        Working in
+        <select aria-label="Working in" value={selectedOwner ?? ""} oninput={(event) => selectOwner(inputValue(event))}>
+          <option value="">Your own account</option>
+          {[...owners].map(([did, name]) => (
+            <option key={did} value={did}>
+              {name}
+            </option>
+          ))}
+        </select>
+      </label>
+    )
   );
 }

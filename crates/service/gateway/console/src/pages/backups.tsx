@@ -10,7 +10,7 @@ import { Button } from "../ui/controls";
 import { Age, Badge, Card, whenLoaded } from "../ui/display";
 import { Table } from "../ui/table";
 import { hasCluster } from "./cluster-actions";
-import { openRestoreDialog } from "./cluster-copies";
+import { openMomentDialog, openRestoreDialog, openRestoreInPlaceDialog } from "./cluster-copies";
 
 /** Each poll makes the server list its backup storage. */
 const POLL_INTERVAL_MS = 60_000;
@@ -28,26 +28,46 @@ export function createBackupList(lifetime: AbortSignal, account: Account, cluste
     ...(cluster ? {} : { Cluster: clusterCell }),
     Backup: ({ id, createdAt }: Backup) => [<strong>{formatDate(createdAt)}</strong>, <p class="hint">{id}</p>],
     Age: ({ createdAt }: Backup) => <Age time={createdAt} />,
-    Status: ({ incomplete }: Backup) =>
-      incomplete ? <Badge label="Lacks a volume" tone="warning" /> : <Badge label="Complete" tone="good" />,
+    Status: ({ incomplete, continuousSince }: Backup) => {
+      if (continuousSince) return <Badge label={`Continuous since ${formatDate(continuousSince)}`} tone="neutral" />;
+      return incomplete ? <Badge label="Lacks a volume" tone="warning" /> : <Badge label="Complete" tone="good" />;
+    },
   };
-  const restoreButton = (backup: Backup) => (
-    <Button
-      variant="quiet"
-      icon="clock"
-      aria-label={`Restore ${backup.cluster} from ${backup.id}`}
-      onclick={() => openRestoreDialog(account, backup)}
-    >
-      Restore
-    </Button>
+  const restoreButtons = (backup: Backup) => (
+    <div class="wide-actions">
+      <Button
+        variant="quiet"
+        icon="clock"
+        aria-label={`Restore ${backup.cluster} from ${backup.id} as a copy`}
+        onclick={() => openRestoreDialog(account, backup)}
+      >
+        Restore
+      </Button>
+      <Button
+        variant="quiet"
+        aria-label={`Restore in place: ${backup.cluster} from ${backup.id}`}
+        onclick={() => openRestoreInPlaceDialog(account, backup)}
+      >
+        Restore in place
+      </Button>
+      {backup.continuousSince && (
+        <Button
+          variant="quiet"
+          aria-label={`Choose a time for ${backup.cluster}`}
+          onclick={() => openMomentDialog(account, backup)}
+        >
+          Choose a time
+        </Button>
+      )}
+    </div>
   );
 
   return () => (
     <Card
-      title={cluster ? "Scheduled backups" : "Newest backup of each cluster"}
+      title={cluster ? "Backups" : "Newest backup of each cluster"}
       description={
         cluster
-          ? "The operator sets their schedule and retention. A restore creates a new cluster."
+          ? "The operator sets their schedule and retention. A restore creates a new cluster, unless it is in place."
           : "Select a cluster to see its earlier backups. A deleted cluster is listed until its backups expire."
       }
     >
@@ -56,7 +76,7 @@ export function createBackupList(lifetime: AbortSignal, account: Account, cluste
           rows={backups}
           rowKey={(backup) => `${backup.cluster}/${backup.id}`}
           columns={columns}
-          actions={restoreButton}
+          actions={restoreButtons}
           empty="No backups yet. A new cluster is included from the next scheduled backup."
         />
       ))}

@@ -5,6 +5,7 @@ import { type Cluster, gateway } from "../api/gateway";
 import { type Health, problemsOf } from "../api/health";
 import { h } from "../core/dom";
 import { clusterLink } from "../core/router";
+import { findCondition } from "../kubernetes/status";
 import { Button, Field, bind } from "../ui/controls";
 import { openDialog } from "../ui/dialog";
 import { Badge } from "../ui/display";
@@ -22,6 +23,9 @@ const SLEEP_BADGES = {
 export function ClusterBadge({ cluster, health }: { cluster: Cluster; health: Health }) {
   const state = clusterState(cluster);
   const problem = problemStatus(problemsOf(health, cluster.metadata.name));
+  const offline = findCondition(cluster, "Offline");
+  if (state === "Ready" && offline)
+    return <Badge label={offline.reason === "ClusterOffline" ? "Offline" : "Site offline"} tone="bad" />;
   if (state === "Ready" && problem) return <Badge {...problem} />;
   if (state === "Ready" && cluster.status?.sleep) return <Badge {...SLEEP_BADGES[cluster.status.sleep.phase]} />;
   // Without a report of its health, the cluster is not known to be well.

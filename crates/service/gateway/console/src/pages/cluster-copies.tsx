@@ -5,9 +5,10 @@ import { type Backup, gateway } from "../api/gateway";
 import { h } from "../core/dom";
 import { formatDate } from "../core/format";
 import { clusterLink } from "../core/router";
-import { Checkbox, Field } from "../ui/controls";
+import { Checkbox, Field, bind } from "../ui/controls";
 import { openDialog } from "../ui/dialog";
 import { saveUrl } from "../ui/export";
+import { toastUntilDismissed } from "../ui/toast";
 import { NameField, checkNewName, hasCluster } from "./cluster-actions";
 
 async function openCluster(account: Account, name: string): Promise<void> {
@@ -64,6 +65,37 @@ export function openImportDialog(account: Account): void {
   });
 }
 
+/** Returns the value of a `datetime-local` field, which is in the browser's time zone. */
+function localTime(time: Date): string {
+  return new Date(time.getTime() - time.getTimezoneOffset() * 60_000).toISOString().slice(0, 19);
+}
+
+/** Finds the moment of the continuous backup for a time, and continues with the dialog that restores it. */
+export function openMomentDialog(account: Account, last: Backup): void {
+  const form = { time: localTime(new Date(last.createdAt)) };
+  const mode = { inPlace: false };
+  openDialog({
+    title: `Restore ${last.cluster} to a time`,
+    description:
+      `Choose a time between ${formatDate(last.continuousSince ?? last.createdAt)} and ${formatDate(last.createdAt)}. ` +
+      "The next step shows the last state that was saved before it.",
+    fields: () => [
+      <Field id="time" label="Time" type="datetime-local" step="1" required {...bind(form, "time")} />,
+      <Checkbox state={mode} name="inPlace">
+        Restore in place
+      </Checkbox>,
+    ],
+    submitLabel: "Continue",
+    submit: async () => {
+      const { backups } = await gateway.findMoment(last.cluster, new Date(form.time).toISOString());
+      const moment = backups.at(0);
+      if (!moment) throw new Error("The server has no state of this time.");
+      if (mode.inPlace) openRestoreInPlaceDialog(account, moment);
+      else openRestoreDialog(account, moment);
+    },
+  });
+}
+
 export function openRestoreDialog(account: Account, backup: Backup): void {
   const source = backup.cluster;
   const form = {
@@ -101,6 +133,52 @@ export function openRestoreDialog(account: Account, backup: Backup): void {
         throw error;
       });
       await openCluster(account, name);
+    },
+  });
+}
+
+/** Replaces the content of an existing cluster, or brings back a deleted one at its former URLs. */
+export function openRestoreInPlaceDialog(account: Account, backup: Backup): void {
+  const name = backup.cluster;
+  const exists = hasCluster(account, name);
+  const time = formatDate(backup.createdAt);
+  const confirmation = { name: "" };
+  const form = { stopped: false, defaultSettings: false, allowMissingVolumes: false };
+  let mayLackVolumes = backup.incomplete;
+  openDialog({
+    title: `Restore ${name} in place?`,
+    description: exists
+      ? `The cluster is stopped and backed up. Its objects, Secrets, vault and volumes are then replaced with those ` +
+        `of ${time}, so all later changes are removed. It keeps its URLs, kubeconfigs and settings.`
+      : `The deleted cluster returns at its former URLs, with the objects, Secrets, vault and volumes of ${time}. ` +
+        "Its earlier kubeconfigs and tokens do not work.",
+    fields: () => [
+      exists && <Field id="name" label={`Type “${name}” to confirm`} {...bind(confirmation, "name")} />,
+      <Checkbox state={form} name="stopped">
+        Leave it stopped
+      </Checkbox>,
+      !exists && (
+        <Checkbox state={form} name="defaultSettings">
+          Use default settings
+        </Checkbox>
+      ),
+      mayLackVolumes && (
+        <Checkbox state={form} name="allowMissingVolumes">
+          Allow missing volumes
+        </Checkbox>
+      ),
+    ],
+    submitLabel: exists ? "Replace content" : "Restore cluster",
+    destructive: exists,
+    canSubmit: () => !exists || confirmation.name.trim() === name,
+    submit: async () => {
+      const input = { ...form, source: name, backup: backup.id, name, inPlace: true };
+      const { undoBackup } = await gateway.restoreCluster(input).catch((error: unknown) => {
+        mayLackVolumes ||= String(error).includes("allow missing volumes");
+        throw error;
+      });
+      await openCluster(account, name);
+      if (undoBackup) toastUntilDismissed(`Restored ${name}. Backup ${undoBackup} has the replaced content.`);
     },
   });
 }

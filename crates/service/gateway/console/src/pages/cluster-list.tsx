@@ -1,13 +1,15 @@
-// The home page: the account's usage and its clusters, or the deploy form while it has none.
+// The home page: the account's usage, apps and clusters, or the deploy form while it has none.
 
 import { type Account, type AccountState, clusterState } from "../api/account";
 import type { Cluster, Resources } from "../api/gateway";
 import { type Health, pollHealth, problemsOf } from "../api/health";
+import { selectedOwner } from "../api/selection";
+import { createAppList } from "../apps/list";
 import { type View, h } from "../core/dom";
 import { formatBytes, formatNumber } from "../core/format";
 import { backupsLink, clusterLink, deployLink, setTitle } from "../core/router";
 import { Button, IconButton } from "../ui/controls";
-import { Age, Stat } from "../ui/display";
+import { Age, Card, Stat } from "../ui/display";
 import { Icon } from "../ui/icon";
 import { Table } from "../ui/table";
 import { ClusterBadge, StartStopButton, openCreateDialog, openDeleteDialog } from "./cluster-actions";
@@ -23,6 +25,7 @@ const MAX_LISTED_PROBLEMS = 3;
 
 export function createHomePage(lifetime: AbortSignal, account: Account): View {
   const health = pollHealth(lifetime);
+  const appList = createAppList(lifetime);
   // Stays once it is shown, so that its input and errors survive the creation of a cluster.
   let form: View | undefined;
   return () => {
@@ -41,7 +44,8 @@ export function createHomePage(lifetime: AbortSignal, account: Account): View {
           </p>
         )}
         {form?.()}
-        <Usage state={state} />
+        {!selectedOwner && <Usage state={state} />}
+        {appList()}
         {!isNew && <ClusterTable account={account} clusters={state.clusters} health={health} />}
       </div>
     );
@@ -101,7 +105,7 @@ function Header({ account, state }: { account: Account; state: AccountState }) {
 
 function ClusterTable({ account, clusters, health }: { account: Account; clusters: Cluster[]; health: Health }) {
   return (
-    <div class="card">
+    <Card title="Clusters">
       <Table
         rows={clusters}
         rowKey={({ metadata }) => metadata.uid}
@@ -127,6 +131,6 @@ function ClusterTable({ account, clusters, health }: { account: Account; cluster
           ]
         }
       />
-    </div>
+    </Card>
   );
 }

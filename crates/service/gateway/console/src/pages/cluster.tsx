@@ -21,7 +21,7 @@ import { settingsTab } from "../tabs/settings";
 import type { Tab } from "../tabs/tab";
 import { workloadsTab } from "../tabs/workloads";
 import { Button } from "../ui/controls";
-import { Empty } from "../ui/display";
+import { Empty, Notice } from "../ui/display";
 import { ClusterBadge, StartStopButton } from "./cluster-actions";
 
 const TABS: Tab[] = [
@@ -77,6 +77,7 @@ export function createClusterPage(pageLifetime: AbortSignal, account: Account, i
     );
     const tab = tabs.find(({ id }) => id === currentRoute().segments[2]) ?? overviewTab;
     const state = clusterState(cluster());
+    const offline = findCondition(cluster(), "Offline");
     // The page of an object sets its own title.
     if (tab !== objectsTab || currentRoute().segments.length < OBJECT_ROUTE_SEGMENTS) setTitle(tab.title, name);
     return (
@@ -101,6 +102,7 @@ export function createClusterPage(pageLifetime: AbortSignal, account: Account, i
             )}
           </div>
         </header>
+        {offline && <Notice tone="bad">{sentence(offline.message ?? "")}</Notice>}
         <nav class="tabs" aria-label="Cluster">
           {tabs.map(({ id, title }) => (
             <a href={clusterLink(name, id)} aria-current={id === tab.id && "page"}>

@@ -8,6 +8,10 @@ export const EMPTY_FORM = {
   name: "",
   cluster: "",
   replicas: "",
+  memory: "",
+  cpu: "",
+  healthPath: "",
+  shortName: "",
   env: "",
   secrets: "",
   volumes: "",
@@ -41,7 +45,7 @@ function parseVariables(label: string, text: string): Record<string, string> {
   return Object.fromEntries(variables);
 }
 
-function parseVolume(line: string): { path: string; sizeMiB?: number } {
+export function parseVolume(line: string): { path: string; sizeMiB?: number } {
   const [, path, size, unit] = /^([/][^:]*)(?::(\d+)([MG])i)?$/.exec(line.trim()) ?? [];
   if (!path) throw new Error(`The volume "${line}" must be an absolute path with an optional size, such as /data:2Gi.`);
   return { path, sizeMiB: size ? Number(size) * (unit === "G" ? 1024 : 1) : undefined };
@@ -54,6 +58,10 @@ export function toDeployInput(form: DeployForm): DeployInput {
     name: optional(form.name, trim),
     cluster: optional(form.cluster, trim),
     replicas: optional(form.replicas, Number),
+    memoryMiB: optional(form.memory, Number),
+    cpuMillis: optional(form.cpu, (text) => Math.round(Number(text) * 1000)),
+    healthPath: optional(form.healthPath, trim),
+    shortName: optional(form.shortName, trim),
     env: optional(form.env, (text) => parseVariables("Variables", text)),
     secrets: optional(form.secrets, (text) => parseVariables("Secret variables", text)),
     volumes: optional(form.volumes, (text) => lines(text).map(parseVolume)),

@@ -1,8 +1,8 @@
 // The form that deploys an image. It has a page of its own, and is the home page of an account without clusters.
 
 import type { Account } from "../api/account";
-import { deployImage } from "../api/deploy";
-import { registry } from "../api/registry";
+import { deployImage, withoutDigest } from "../api/deploy";
+import { canRun, registry } from "../api/registry";
 import { Action } from "../core/action";
 import { type View, h } from "../core/dom";
 import { explainLoadFailure } from "../core/lazy";
@@ -13,19 +13,21 @@ import { Button, Field, Form, TextArea, bind } from "../ui/controls";
 import { Card, ErrorNotice } from "../ui/display";
 import { Snippet } from "../ui/export";
 import { type DeployForm, EMPTY_FORM, toDeployInput } from "./deploy-input";
+import { rememberRun } from "./rollout";
 
 const IMAGES_INTERVAL_MS = 30_000;
 const MAX_SUGGESTED_IMAGES = 100;
 
-/** The route's query fills in the image, the name and the cluster. */
+/** The route's query fills in the image, the name and the cluster. An image in `current` keeps its digest unless it is edited. */
 export function createDeployPage(lifetime: AbortSignal, account: Account): View {
   const { query } = currentRoute();
+  const currentImage = query.get("current") ?? undefined;
   const initial = {
-    image: query.get("image") ?? "",
+    image: withoutDigest(currentImage ?? query.get("image") ?? ""),
     name: query.get("name") ?? "",
     cluster: query.get("cluster") ?? "",
   };
-  const form = createDeployForm(lifetime, account, initial);
+  const form = createDeployForm(lifetime, account, initial, currentImage);
   return () => {
     setTitle("Deploy");
     return (
@@ -37,24 +39,35 @@ export function createDeployPage(lifetime: AbortSignal, account: Account): View 
   };
 }
 
-export function createDeployForm(lifetime: AbortSignal, account: Account, initial: Partial<DeployForm> = {}): View {
+export function createDeployForm(
+  lifetime: AbortSignal,
+  account: Account,
+  initial: Partial<DeployForm> = {},
+  currentImage?: string,
+): View {
   const form = { ...EMPTY_FORM, ...initial };
   const isUpdate = Boolean(initial.name);
   const images = new Poller(lifetime, registry.listImages, IMAGES_INTERVAL_MS);
   const action = new Action();
   let preview: { input: string; manifests: string } | undefined;
 
+  function readInput() {
+    const keepsImage = currentImage !== undefined && form.image === initial.image;
+    return toDeployInput(keepsImage ? { ...form, image: currentImage } : form);
+  }
+
   async function deploy() {
-    const input = toDeployInput(form);
-    const { cluster, name } = await deployImage(input);
-    location.hash = rolloutLink({ cluster, name, image: input.image });
+    const input = readInput();
+    const deployed = await deployImage(input);
+    rememberRun(deployed);
+    location.hash = rolloutLink({ ...deployed, image: input.image });
     await account.refresh();
   }
 
   async function showManifests() {
     const input = JSON.stringify(form);
     const [{ objects }, { toYaml }] = await Promise.all([
-      deployImage({ ...toDeployInput(form), dryRun: true }),
+      deployImage({ ...readInput(), dryRun: true }),
       import("/assets/editor.js").catch(explainLoadFailure("preview")),
     ]);
     preview = { input, manifests: objects.map(hideSecretValues).map(toYaml).join("---\n") };
@@ -63,7 +76,7 @@ export function createDeployForm(lifetime: AbortSignal, account: Account, initia
   const control = (key: keyof DeployForm) => ({ id: `deploy-${key}`, ...bind(form, key) });
   const imageNames = () => {
     const { registry: host = "", images: pushed = [] } = images.value ?? {};
-    const names = pushed.flatMap(({ repository, tags }) => tags.map((tag) => `${host}/${repository}:${tag}`));
+    const names = pushed.filter(canRun).flatMap(({ repository, tags }) => tags.map((tag) => `${host}/${repository}:${tag}`));
     return names.slice(0, MAX_SUGGESTED_IMAGES);
   };
 
@@ -88,7 +101,7 @@ export function createDeployForm(lifetime: AbortSignal, account: Account, initia
           />
           <Field
             label="Port"
-            hint="The HTTP port on which the container listens."
+            hint="The container's HTTP port. An image in your registry that exposes one needs none."
             type="number"
             min="1"
             max="65535"
@@ -122,6 +135,32 @@ export function createDeployForm(lifetime: AbortSignal, account: Account, initia
               type="number"
               min="1"
               {...control("replicas")}
+            />
+            <Field
+              label="Memory (MiB)"
+              hint="What each Pod reserves, and its limit."
+              type="number"
+              min="16"
+              {...control("memory")}
+            />
+            <Field
+              label="CPUs"
+              hint="What each Pod reserves, such as 0.5."
+              type="number"
+              min="0.001"
+              step="any"
+              {...control("cpu")}
+            />
+            <Field
+              label="Health path"
+              hint="A Pod gets traffic only while this path answers."
+              placeholder="/healthz"
+              {...control("healthPath")}
+            />
+            <Field
+              label="Short name"
+              hint="The first label of the URL, directly below this server's domain."
+              {...control("shortName")}
             />
             <TextArea label="Volumes" hint="One on each line, such as /data or /data:2Gi." {...control("volumes")} />
             <Field label="Domains" hint="Your own host names, separated by commas." {...control("domains")} />

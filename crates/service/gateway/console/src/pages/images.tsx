@@ -1,7 +1,7 @@
 // The Images page: the images in the account's registry, and the tokens that push and pull them.
 
 import type { Session } from "../api/gateway";
-import { type Image, type RegistryToken, registry } from "../api/registry";
+import { type Image, type RegistryToken, canRun, registry } from "../api/registry";
 import { Fragment, type View, h } from "../core/dom";
 import { formatBytes, formatDate } from "../core/format";
 import { Poller } from "../core/poller";
@@ -21,6 +21,17 @@ const SHORT_DIGEST_LENGTH = 19;
 
 const shortDigest = ({ digest }: Image) => digest.slice(0, SHORT_DIGEST_LENGTH);
 const imageName = (image: Image) => image.repository + (image.tags[0] ? `:${image.tags[0]}` : `@${shortDigest(image)}`);
+
+/** An attachment whose image is gone stays in the list, so that it can be deleted. */
+function withoutAttachments(images: Image[]): Image[] {
+  const names = new Set(images.map(({ repository, digest }) => `${repository}@${digest}`));
+  return images.filter(({ repository, subject }) => !names.has(`${repository}@${subject ?? ""}`));
+}
+
+function describeType({ repository, digest, kind, platforms }: Image, images: Image[]): string {
+  const hasAttachments = images.some((other) => other.subject === digest && other.repository === repository);
+  return (platforms?.join(", ") ?? kind ?? "–") + (hasAttachments ? ", with attachments" : "");
+}
 
 export function createImagesPage(lifetime: AbortSignal, session: Session): View {
   const images = new Poller(lifetime, registry.listImages, POLL_INTERVAL_MS);
@@ -73,39 +84,49 @@ export function createImagesPage(lifetime: AbortSignal, session: Session): View 
       },
     });
 
-  const confirmDelete = (image: Image) =>
+  function confirmDelete(image: Image) {
+    const form = { force: false };
     openDialog({
       title: `Delete ${imageName(image)}?`,
-      description: "All its tags are deleted. New Pods and rollbacks that use the image will fail.",
+      description: "All its tags are deleted.",
+      fields: () => (
+        <Checkbox state={form} name="force">
+          Delete it even if it is in use. New Pods and rollbacks then fail
+        </Checkbox>
+      ),
       submitLabel: "Delete image",
       destructive: true,
       submit: async () => {
-        await registry.deleteImage(image);
+        await registry.deleteImage(image, !form.force);
         await images.refresh();
         toast("Image deleted.");
       },
     });
+  }
 
   const imageTable = (host: string, rows: Image[]) => (
     <Table
-      rows={rows}
+      rows={withoutAttachments(rows)}
       rowKey={({ repository, digest }) => `${repository}@${digest}`}
       paging={paging}
       columns={{
         Repository: ({ repository }) => <strong>{repository}</strong>,
-        Tags: ({ tags }) => tags.join(", ") || "–",
+        Tags: ({ tags, subject }) => (!subject && tags.join(", ")) || "–",
+        Type: (image) => describeType(image, rows),
         Digest: (image) => <code title={image.digest}>{shortDigest(image)}</code>,
         Size: ({ sizeBytes }) => formatBytes(sizeBytes),
-        Pushed: ({ pushedAt }) => <Age time={pushedAt} />,
+        Pushed: ({ pushedAt, pushedAgainAt }) => <Age time={pushedAgainAt ?? pushedAt} />,
       }}
       actions={(image) => [
-        <a
-          class="button quiet"
-          href={deployLink({ image: `${host}/${image.repository}@${image.digest}` })}
-          aria-label={`Deploy ${imageName(image)}`}
-        >
-          Deploy
-        </a>,
+        canRun(image) && (
+          <a
+            class="button quiet"
+            href={deployLink({ image: `${host}/${image.repository}@${image.digest}` })}
+            aria-label={`Deploy ${imageName(image)}`}
+          >
+            Deploy
+          </a>
+        ),
         <IconButton icon="trash" label={`Delete ${imageName(image)}`} onclick={() => confirmDelete(image)} />,
       ]}
       empty={

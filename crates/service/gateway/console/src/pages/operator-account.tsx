@@ -5,9 +5,9 @@ import { Action } from "../core/action";
 import { Fragment, type View, h } from "../core/dom";
 import { formatBytes, formatNumber } from "../core/format";
 import { Poller } from "../core/poller";
-import { Button, Field, Form, inputValue } from "../ui/controls";
+import { Button, Field, Form, bind, inputValue } from "../ui/controls";
 import { openDialog } from "../ui/dialog";
-import { Badge, Card, ErrorNotice, whenLoaded } from "../ui/display";
+import { Badge, Card, ErrorNotice, Notice, whenLoaded } from "../ui/display";
 import { Table } from "../ui/table";
 import { toast } from "../ui/toast";
 
@@ -62,16 +62,19 @@ export function createAccountPage(lifetime: AbortSignal, did: string): View {
     }
   }
 
-  const confirmSuspend = (name: string) =>
+  function confirmSuspend(name: string) {
+    const form = { reason: "" };
     openDialog({
       title: `Suspend ${name}?`,
       description:
         "Its sessions and kubeconfigs are revoked, and its nodes are released. Objects and volumes are kept. " +
         "Its rented VMs are released and their disks are deleted, which cannot be undone.",
+      fields: () => <Field id="reason" label="Reason" hint="Optional. The owner sees it." {...bind(form, "reason")} />,
       submitLabel: "Suspend",
       destructive: true,
-      submit: () => update({ suspended: true }, "Account suspended."),
+      submit: () => update({ suspended: true, reason: form.reason.trim() || undefined }, "Account suspended."),
     });
+  }
 
   const confirmResume = (name: string) =>
     openDialog({
@@ -123,6 +126,7 @@ export function createAccountPage(lifetime: AbortSignal, did: string): View {
             </Button>
           )}
         </header>
+        {account.suspensionReason && <Notice tone="warning">Suspended: {account.suspensionReason}</Notice>}
         <Form onSubmit={() => action.run(saveLimits)}>
           <Card title="Limits" description="An empty field uses the server's default.">
             <div class="card-body fields">{LIMITS.map((limit) => limitField(account, limit))}</div>
@@ -147,6 +151,7 @@ export function createAccountPage(lifetime: AbortSignal, did: string): View {
               Name: (cluster) => <strong>{cluster.name}</strong>,
               Phase: ({ phase }) => phase,
               Nodes: ({ nodes }) => nodes,
+              Hosts: ({ hosts }) => hosts.join(", "),
             }}
             empty="No clusters."
           />

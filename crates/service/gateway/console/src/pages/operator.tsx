@@ -81,7 +81,7 @@ function createAccountList(lifetime: AbortSignal): View {
   return () => (
     <section class="card" aria-label="Accounts">
       <header>
-        <Search label="Filter by handle or DID" value={search} oninput={setSearch} />
+        <Search label="Filter by handle, DID, URL or port" value={search} oninput={setSearch} />
         {list.value && <p class="hint">{plural(list.value.total, "account")}</p>}
       </header>
       {whenLoaded(list, ({ accounts, cursor }) => [

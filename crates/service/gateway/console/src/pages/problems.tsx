@@ -12,6 +12,7 @@ const REASONS = new Map([
   ["SignInRequired", { label: "Sign-in required", tab: "market" }],
   ["RentalFailed", { label: "Rental failed", tab: "market" }],
   ["NoNode", { label: "No node", tab: "events" }],
+  ["TrafficLimit", { label: "Traffic limit", tab: "workloads" }],
   ["WakeFailed", { label: "Wake failed", tab: "workloads" }],
   ["Unreadable", { label: "Health unknown", tab: "workloads" }],
 ]);

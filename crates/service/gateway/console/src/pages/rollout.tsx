@@ -1,12 +1,14 @@
 // The progress of a deployment, which ends at the app's URL or at the cause of a failure.
 
-import { APP_NAMESPACE, type Rollout, getRollout } from "../api/deploy";
+import { APP_NAMESPACE, type AppId, type Deployed, type Rollout, apps, getRollout } from "../api/deploy";
+import { Action } from "../core/action";
 import { Fragment, type View, h } from "../core/dom";
 import { sentence } from "../core/format";
 import { Poller } from "../core/poller";
-import { clusterLink, currentRoute, deployLink, objectLink, setTitle } from "../core/router";
+import { appLink, clusterLink, currentRoute, deployLink, objectLink, setTitle } from "../core/router";
 import type { Status } from "../kubernetes/status";
-import { Badge, Card, Notice, WebAddress, whenLoaded } from "../ui/display";
+import { Button } from "../ui/controls";
+import { Badge, Card, ErrorNotice, Notice, WebAddress, whenLoaded } from "../ui/display";
 
 const POLL_INTERVAL_MS = 1000;
 
@@ -17,17 +19,53 @@ const STEPS: [Rollout["step"], string][] = [
   ["Route", "Publish the address"],
 ];
 
-const STATUSES: Record<Rollout["phase"], Status> = {
+export const STATUSES: Record<Rollout["phase"], Status> = {
   Progressing: { label: "Deploying", tone: "warning" },
   Ready: { label: "Ready", tone: "good" },
   Failed: { label: "Failed", tone: "bad" },
 };
 
-export function createRolloutPage(lifetime: AbortSignal, cluster: string, name: string): View {
-  const rollout = new Poller(lifetime, (signal) => getRollout(cluster, name, signal), POLL_INTERVAL_MS);
-  const image = currentRoute().query.get("image") ?? "";
+const DEPLOYED_AT = "socialweb.computer/deployed-at";
 
-  const progress = ({ phase, step, message, url, pod, log, warnings }: Rollout) => (
+interface Template {
+  spec?: { template?: { metadata?: { annotations?: Record<string, string> } } };
+}
+
+/** The last `deployImage` call of this browser tab. */
+let lastRun: (AppId & { warnings: string[]; deployedAt?: string; wasRolledBack?: boolean }) | undefined;
+
+export function rememberRun({ cluster, name, warnings, objects }: Deployed): void {
+  const deployment = objects.find(({ kind }) => kind === "Deployment") as Template | undefined;
+  lastRun = { cluster, name, warnings, deployedAt: deployment?.spec?.template?.metadata?.annotations?.[DEPLOYED_AT] };
+}
+
+/** Follows an app's rollout. If this tab's release fails after the previous one was stopped, returns to that one. */
+export function followRollout(lifetime: AbortSignal, app: AppId, intervalMs = POLL_INTERVAL_MS) {
+  const { cluster, name } = app;
+  const ownRun = () => (lastRun?.cluster === cluster && lastRun.name === name ? lastRun : undefined);
+  const rollback = new Action();
+
+  async function load(signal: AbortSignal): Promise<Rollout> {
+    const state = await getRollout(cluster, name, signal);
+    const run = ownRun();
+    // A container that keeps running may be migrating its volume.
+    const isDown = state.phase === "Failed" && state.previousRelease === "Stopped" && state.step !== "Port";
+    if (isDown && run && !run.wasRolledBack && run.deployedAt === state.deployedAt) {
+      await apps.rollBack(app, { ifDeployedAt: run.deployedAt });
+      run.wasRolledBack = true;
+      run.warnings = [
+        `Your release has failed: ${sentence(state.message)} ${state.log ?? ""}`,
+        "This is the return to the previous release. The data on its volumes was not rolled back.",
+      ];
+    }
+    return state;
+  }
+
+  const rollout: Poller<Rollout> = new Poller(lifetime, load, intervalMs);
+  const rollBack = (ifDeployedAt?: string) =>
+    rollback.run(() => apps.rollBack(app, { ifDeployedAt }).then(() => rollout.refresh()));
+
+  const progress = ({ phase, step, message, url, pod, log, warnings, previousRelease, deployedAt }: Rollout) => (
     <>
       <Card title="Rollout">
         <div class="card-body stack">
@@ -40,7 +78,21 @@ export function createRolloutPage(lifetime: AbortSignal, cluster: string, name: 
               </p>
             )}
           </Notice>
-          {warnings.map((warning) => (
+          {phase === "Failed" && previousRelease && (
+            <Notice tone="warning">
+              <div class="row spread">
+                <p>
+                  {previousRelease === "Serving" ? "The previous release still serves." : "The app is down."} A rollback
+                  does not change the data on volumes.
+                </p>
+                <Button busy={rollback.busy} onclick={() => rollBack(deployedAt)}>
+                  Roll back
+                </Button>
+              </div>
+            </Notice>
+          )}
+          <ErrorNotice error={rollback.error} />
+          {[...(ownRun()?.warnings ?? []), ...warnings].map((warning) => (
             <Notice tone="warning">{sentence(warning)}</Notice>
           ))}
         </div>
@@ -62,6 +114,12 @@ export function createRolloutPage(lifetime: AbortSignal, cluster: string, name: 
     </>
   );
 
+  return { rollout, progress };
+}
+
+export function createRolloutPage(lifetime: AbortSignal, cluster: string, name: string): View {
+  const { rollout, progress } = followRollout(lifetime, { cluster, name });
+  const image = currentRoute().query.get("image") ?? "";
   return () => {
     setTitle("Deploy", name);
     return (
@@ -75,8 +133,11 @@ export function createRolloutPage(lifetime: AbortSignal, cluster: string, name: 
             <a class="button" href={deployLink({ cluster, name, image })}>
               Deploy a new version
             </a>
-            <a class="button primary" href={objectLink(cluster, "Deployment.apps", { namespace: APP_NAMESPACE, name })}>
+            <a class="button" href={objectLink(cluster, "Deployment.apps", { namespace: APP_NAMESPACE, name })}>
               Open the Deployment
+            </a>
+            <a class="button primary" href={appLink({ cluster, name })}>
+              Open the app
             </a>
           </div>
         </header>

@@ -2,12 +2,13 @@
 
 import type { Account, AccountState } from "../api/account";
 import { connection } from "../api/http";
+import { createAppPage } from "../apps/page";
 import { Fragment, type View, h } from "../core/dom";
 import { Outlet } from "../core/outlet";
 import { currentRoute, setTitle } from "../core/router";
 import { Button } from "../ui/controls";
 import { Brand, Empty, Notice, whenLoaded } from "../ui/display";
-import { AccountMenu } from "./account-menu";
+import { AccountMenu, AccountSwitcher } from "./account-menu";
 import { createBackupsPage } from "./backups";
 import { createClusterPage } from "./cluster";
 import { createHomePage } from "./cluster-list";
@@ -15,6 +16,7 @@ import { createDeployPage } from "./deploy";
 import { createDevicePage } from "./device";
 import { createImagesPage } from "./images";
 import { createMarketPage } from "./market";
+import { createMembersPage } from "./members";
 import { createOperatorSection } from "./operator";
 import { createRolloutPage } from "./rollout";
 import { createVmSection } from "./vm-list";
@@ -41,6 +43,10 @@ export function createShell(lifetime: AbortSignal, account: Account, callbacks: 
         name && app ? createRolloutPage(signal, name, app) : createDeployPage(signal, account),
       );
     }
+    if (section === "apps" && name && app) {
+      return outlet.render(location.hash, (signal) => createAppPage(signal, { cluster: name, name: app }));
+    }
+    if (section === "members") return outlet.render("members", (signal) => createMembersPage(signal, account));
     if (section === "images") return outlet.render("images", (signal) => createImagesPage(signal, state));
     if (section === "market" && state.market)
       return outlet.render("market", (signal) => createMarketPage(signal, account));
@@ -85,6 +91,7 @@ export function createShell(lifetime: AbortSignal, account: Account, callbacks: 
         <nav aria-label="Main">
           <a href="/#/">Clusters</a>
           <a href="/#/images">Images</a>
+          <a href="/#/members">Members</a>
           {account.value?.market && <a href="/#/market">Market</a>}
           {account.value?.market && <a href="/#/vms">VMs</a>}
           {account.value?.ssh && <a href="/#/ssh">SSH</a>}
@@ -98,6 +105,7 @@ export function createShell(lifetime: AbortSignal, account: Account, callbacks: 
         </div>
       )}
       <main class="page stack" tabindex="-1">
+        {account.value && <AccountSwitcher state={account.value} />}
         {whenLoaded(account, page)}
       </main>
     </>

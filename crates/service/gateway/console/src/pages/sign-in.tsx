@@ -1,8 +1,8 @@
 // The sign-in page, which starts the OAuth flow at the user's PDS.
 
-import { gateway } from "../api/gateway";
+import { type GatewayDescription, gateway } from "../api/gateway";
 import { Action } from "../core/action";
-import { type View, h } from "../core/dom";
+import { type View, h, redraw } from "../core/dom";
 import { setTitle } from "../core/router";
 import { Button, Field, Form, bind, focusOnCreate } from "../ui/controls";
 import { Brand, ErrorNotice, Notice } from "../ui/display";
@@ -28,6 +28,15 @@ export function createSignInPage(options: { notice?: string; error?: Error; hand
   action.error = options.error;
   const purpose = location.pathname === "/device" ? "confirm a command-line login" : "manage your clusters";
   setTitle("Sign in");
+  let description: GatewayDescription = {};
+  gateway.describe().then(
+    (loaded) => {
+      description = loaded;
+      redraw();
+    },
+    // Signing in reports an unreachable server.
+    () => undefined,
+  );
 
   async function signIn() {
     const { url } = await gateway.login(form.handle, location.pathname + location.search + location.hash);
@@ -61,11 +70,23 @@ export function createSignInPage(options: { notice?: string; error?: Error; hand
           <p class="hint">
             Next, you approve the sign-in on your account's server. This site never sees your password.
           </p>
+          <OperatorLinks description={description} />
         </Form>
       </section>
       <Introduction />
     </main>
   );
+}
+
+function OperatorLinks({ description }: { description: GatewayDescription }) {
+  const { contact, termsOfService, privacyPolicy } = description;
+  const isContactPage = contact !== undefined && /^https?:/.test(contact);
+  const links = [
+    termsOfService && <a href={termsOfService}>Terms of service</a>,
+    privacyPolicy && <a href={privacyPolicy}>Privacy policy</a>,
+    contact && <a href={isContactPage ? contact : `mailto:${contact}`}>Contact the operator</a>,
+  ].filter(Boolean);
+  return links.length > 0 && <p class="hint row">{links}</p>;
 }
 
 function Introduction() {

@@ -48,7 +48,7 @@ export function SleepNotice({ account, cluster }: { account: Account; cluster: C
   );
 }
 
-/** The state of a cluster in the sleep mode `suspend`: its saved size, and the duration of its last wake. */
+/** The saved size of a suspended cluster, and the description of its last wake. */
 export function SuspensionNotice({ cluster }: { cluster: Cluster }) {
   if (cluster.spec?.sleep?.mode !== "suspend") return null;
   const messages = ["NodesSuspended", "LastWake"].flatMap((type) => findCondition(cluster, type)?.message ?? []);
@@ -101,7 +101,7 @@ export function Addresses({ cluster, ingresses, routes, gateways }: AddressesPro
 
 /** Returns the name at which a cluster serves a host. A copy serves its source's hosts below its own subdomain. */
 function servedName({ metadata: { annotations = {} } }: Cluster, host: string, subdomain: string): string {
-  const owned = ["ingress-hosts", "verified-hosts"].flatMap(
+  const owned = ["ingress-hosts", "short-hosts", "verified-hosts"].flatMap(
     (name) => annotations[`socialweb.computer/${name}`]?.split(",") ?? [],
   );
   const isOwned = owned.some((pattern) => [host, host.replace(/^[^.]*/, "*")].includes(pattern.trim()));

@@ -9,6 +9,9 @@ import { Card, ErrorNotice } from "../ui/display";
 import { toast } from "../ui/toast";
 import type { TabContext } from "./tab";
 
+/** The form offers this provider only to a cluster that has it. */
+const CLOUD = "cloud";
+
 type FieldName = "provider" | "policy" | "bidders" | "deniedBidders";
 
 export function createMarketSettings({ account, name, cluster }: TabContext): View {
@@ -21,8 +24,9 @@ export function createMarketSettings({ account, name, cluster }: TabContext): Vi
     if (submitted.length === 0) return;
     const patch: MarketPatch = { nodes: {}, market: {} };
     for (const [field, text] of submitted) {
-      if (field === "provider") patch.nodes.provider = text;
-      else if (field === "policy") patch.market.policy = text.trim() === "" ? null : text;
+      if (field === "provider") {
+        if (text !== CLOUD) patch.nodes = { provider: text, cloud: null };
+      } else if (field === "policy") patch.market.policy = text.trim() === "" ? null : text;
       else {
         const accounts = text.match(/[^\s,]+/g);
         patch.market[field] = accounts && (await toDids(accounts));
@@ -44,7 +48,9 @@ export function createMarketSettings({ account, name, cluster }: TabContext): Vi
 
   return () => {
     const { nodes, market } = cluster().spec ?? {};
-    const provider = edits.get("provider") ?? String(nodes?.provider ?? account.value?.market?.defaultProvider);
+    const usesCloud = nodes?.cloud === true;
+    const savedProvider = usesCloud ? CLOUD : String(nodes?.provider ?? account.value?.market?.defaultProvider);
+    const provider = edits.get("provider") ?? savedProvider;
     return (
       <Form onSubmit={() => action.run(save)}>
         <Card
@@ -53,7 +59,7 @@ export function createMarketSettings({ account, name, cluster }: TabContext): Vi
           actions={
             <Select
               label="Provider"
-              options={PROVIDERS}
+              options={usesCloud ? [...PROVIDERS, CLOUD] : PROVIDERS}
               value={provider}
               onChange={(value) => edits.set("provider", value)}
             />

@@ -1,14 +1,14 @@
 // The Overview tab: totals, public addresses, Pods that are not running, the node chart and the current nodes.
 
 import { clusterState } from "../api/account";
-import { gateway } from "../api/gateway";
+import { type Cluster, gateway } from "../api/gateway";
 import type { Problem } from "../api/health";
 import { Fragment, type View, h } from "../core/dom";
 import { formatNumber, formatQuantity, plural } from "../core/format";
 import { Poller } from "../core/poller";
 import { clusterLink, deployLink, objectLink } from "../core/router";
 import { HTTP_ROUTE, ROUTE_GATEWAY } from "../kubernetes/http-routes";
-import { explainPod, isFinished, nodeStatus, podStatus } from "../kubernetes/status";
+import { explainPod, findCondition, isFinished, nodeStatus, podStatus } from "../kubernetes/status";
 import type { Gateway, HttpRoute, KubeEvent, KubeNode, Pod } from "../kubernetes/types";
 import { objectKey, watch, watchIfServed } from "../kubernetes/watch";
 import { ObjectName } from "../objects/tables";
@@ -46,6 +46,7 @@ function create({ lifetime, account, name, cluster, problems }: TabContext): Vie
       <ProblemNotice cluster={name} problems={problems().filter(isShownNowhereElse)} />
       <SleepNotice account={account} cluster={cluster()} />
       <SuspensionNotice cluster={cluster()} />
+      <CostNotice cluster={cluster()} />
       {pods.value?.length === 0 && (
         <Card
           title="Run a workload"
@@ -85,6 +86,11 @@ function create({ lifetime, account, name, cluster, problems }: TabContext): Vie
       </Card>
     </>
   );
+}
+
+function CostNotice({ cluster }: { cluster: Cluster }) {
+  const cost = findCondition(cluster, "CloudCost");
+  return cost && <Notice tone="neutral">The cloud nodes cost {cost.message}.</Notice>;
 }
 
 /** Shows one entry for the Pods of a controller that have the same status. */

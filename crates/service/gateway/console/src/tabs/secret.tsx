@@ -94,7 +94,7 @@ export function createSecretPage(lifetime: AbortSignal, name: SecretName): View 
     );
     const cas = newest()?.version ?? version;
     return (
-      <div class="version-actions">
+      <div class="wide-actions">
         {state === "active" && button("Reveal", () => reveal(version))}
         {state === "active" && version < cas && button("Roll back", () => confirmRollback(version, cas), "Roll back to")}
         {state === "active" && button("Delete", () => setDeleted("delete", version))}

@@ -44,6 +44,9 @@ const toList = (text: string) => text.split("\n").flatMap((line) => line.trim() 
 const SLEEP_MODE: Editable = { path: ["sleep", "mode"], parse: String };
 const DISCARD_EMPTY_DIRS: Editable = { path: ["sleep", "discardEmptyDirs"], parse: (text) => text === "true" };
 
+const WAKE_ON_WRITES: Editable = { path: ["sleep", "wakeOnWrites"], parse: (text) => text === "true" };
+const WAKE_SCHEDULE: Editable = { path: ["sleep", "wakeSchedule"], parse: String };
+
 const EXEMPTIONS: (Editable & { label: string; hint: string })[] = [
   {
     path: ["sleep", "exemptPaths"],
@@ -156,6 +159,25 @@ function create({ account, name, cluster }: TabContext): View {
               Discard emptyDir volumes
             </label>
             <p class="hint">Otherwise, a Pod with such a volume on disk prevents sleep in the mode stop.</p>
+            <label class="inline-label">
+              <input
+                type="checkbox"
+                checked={textOf(WAKE_ON_WRITES) !== "false"}
+                onchange={() => edits.set(WAKE_ON_WRITES, String(textOf(WAKE_ON_WRITES) === "false"))}
+              />
+              Wake for operators
+            </label>
+            <p class="hint">A write to a custom resource wakes the cluster, and so does a deletion with a finalizer.</p>
+          </div>
+          <div class="card-body fields">
+            <Field
+              id="wakeSchedule"
+              label="Wake schedule"
+              placeholder="None"
+              hint="A cron schedule in UTC, such as 0 * * * *, for pollers and queue consumers."
+              value={textOf(WAKE_SCHEDULE)}
+              oninput={(event) => edits.set(WAKE_SCHEDULE, inputValue(event))}
+            />
           </div>
         </Card>
         <Card title="Node size" description="Applies to new nodes. By default, a node is sized to fit its Pods.">

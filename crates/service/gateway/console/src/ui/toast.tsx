@@ -22,6 +22,11 @@ export function toast(message: string): void {
   timer = setTimeout(() => show(), DISPLAY_MS);
 }
 
+/** Shows a message that the user may have to copy. */
+export function toastUntilDismissed(message: string): void {
+  show({ message, failed: false });
+}
+
 export function toastError(error: unknown): void {
   show({ message: sentence(toError(error).message), failed: true });
 }

@@ -2,25 +2,30 @@
 
 use crate::application::{Application, Content};
 use crate::atproto_network;
-use crate::deployment::{BIDDER_HANDLES, Deployment};
+use crate::deployment::{BIDDER_HANDLES, Deployment, Host};
 use crate::gateway::{REQUEST_TIMEOUT, Session, with_timeout};
 use crate::journal::Journal;
-use anyhow::{Result, ensure};
-use e2e::gateway::{outcome, output};
+use crate::moments::wait_for_continuous_backup;
+use anyhow::{Context, Result, bail, ensure};
+use atproto::http::Request;
+use e2e::gateway::{outcome, output, string};
 use rand::RngExt as _;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
 use serde_json::{Value, json};
+use simulated_cloud::{Fault, Operation};
 
 const MAX_CLUSTERS: usize = 3;
 /// A cluster with more keys is deleted, because each check reads all of them.
 const MAX_KEYS: usize = 12;
+const CLOUD_FAULT_PROBABILITY: f64 = 0.3;
 
 /// Where the nodes of a cluster run.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Provider {
     Local,
     Market,
+    Cloud,
     /// The bidder with this index.
     Bidder(usize),
 }
@@ -33,20 +38,31 @@ enum Step {
     Sleep,
     /// Sleeps, and then wakes through the gateway's method.
     SleepAndWake,
+    /// Sleeps, and then wakes through a deletion that needs an operator.
+    SleepAndWork,
     Fork,
+    /// Deploys an app with a short name to a fork that expires, and deletes the fork.
+    Preview,
     Snapshot,
     BackUp,
+    /// Restores the last moment of the continuous backup, as a copy.
+    RestoreMoment,
+    TakeOffline,
     Delete,
 }
 
-const STEP_WEIGHTS: [(Step, u32); 8] = [
+const STEP_WEIGHTS: [(Step, u32); 12] = [
     (Step::Create, 2),
     (Step::Write, 2),
-    (Step::Sleep, 6),
+    (Step::Sleep, 4),
+    (Step::SleepAndWork, 2),
     (Step::SleepAndWake, 2),
     (Step::Fork, 2),
+    (Step::Preview, 1),
     (Step::Snapshot, 2),
     (Step::BackUp, 1),
+    (Step::RestoreMoment, 1),
+    (Step::TakeOffline, 1),
     (Step::Delete, 1),
 ];
 
@@ -84,25 +100,40 @@ impl<'a> Account<'a> {
             return self.write(index);
         }
         let index = self.random.random_range(..self.applications.len());
-        let adds_cluster = matches!(step, Step::Create | Step::Fork | Step::BackUp);
+        let adds_cluster =
+            matches!(step, Step::Create | Step::Fork | Step::Preview | Step::BackUp | Step::RestoreMoment);
         let is_account_full = self.applications.len() >= MAX_CLUSTERS;
         if (adds_cluster && is_account_full) || self.applications[index].content.keys.len() >= MAX_KEYS {
             step = Step::Delete;
         }
+        if matches!(step, Step::TakeOffline | Step::RestoreMoment | Step::SleepAndWork | Step::Preview)
+            && self.deployment.has_other_gateway
+        {
+            step = Step::Write;
+        }
         self.journal.record(self.name, format!("{step:?} {}", self.applications[index].cluster));
+        self.applications[index].close_stream()?;
         match step {
             Step::Create | Step::Write => self.write(index),
-            Step::Sleep | Step::SleepAndWake => {
+            Step::Sleep | Step::SleepAndWake | Step::SleepAndWork => {
                 self.sleep(index)?;
                 if step == Step::SleepAndWake {
                     self.call("wakeCluster", &json!({"name": self.applications[index].cluster}))?;
+                } else if step == Step::SleepAndWork {
+                    let name = self.new_name("held");
+                    self.applications[index].wake_for_finalizer(&name)?;
                 }
                 self.write(index)?;
                 self.applications[index].verify()
             }
-            Step::Fork => self.copy(index, "forkCluster"),
+            Step::Fork | Step::BackUp | Step::RestoreMoment => self.copy(index, step),
+            Step::Preview => self.preview(index),
             Step::Snapshot => self.applications[index].move_to_snapshot(),
-            Step::BackUp => self.copy(index, "restoreCluster"),
+            Step::TakeOffline => {
+                let replicas = &self.deployment.replicas;
+                let replica = &replicas[self.random.random_range(..replicas.len())];
+                self.applications[index].take_offline_and_back(replica)
+            }
             Step::Delete => self.delete(index),
         }
     }
@@ -122,6 +153,14 @@ impl<'a> Account<'a> {
         let spec = match provider {
             Provider::Local => json!({"nodes": {"provider": "local"}}),
             Provider::Market => json!({"nodes": {"provider": "market"}}),
+            Provider::Cloud => {
+                // The next request for a VM may be that of another account.
+                if self.random.random_bool(CLOUD_FAULT_PROBABILITY) {
+                    self.deployment.cloud.api.inject(Operation::Create, Fault::LostReply);
+                    self.deployment.cloud.api.inject(Operation::Delete, Fault::LostRequest);
+                }
+                json!({"nodes": {"provider": "local", "cloud": true}})
+            }
             Provider::Bidder(index) => {
                 let bidder = self.journal.retry("find a bidder", || atproto_network::sign_in(BIDDER_HANDLES[index]))?;
                 json!({"nodes": {"provider": "market"}, "market": {"bidders": [bidder.did]}})
@@ -149,7 +188,9 @@ impl<'a> Account<'a> {
 
     fn write(&mut self, index: usize) -> Result<()> {
         let key = self.new_name("key");
-        self.applications[index].write(key)
+        self.applications[index].write(key)?;
+        self.applications[index].open_stream();
+        Ok(())
     }
 
     fn sleep(&self, index: usize) -> Result<()> {
@@ -164,32 +205,80 @@ impl<'a> Account<'a> {
         })
     }
 
-    /// Forks a cluster or restores it from a new backup, and checks the copy.
-    fn copy(&mut self, index: usize, method: &str) -> Result<()> {
+    /// Forks a cluster or restores it from a new backup or moment, and checks the copy.
+    fn copy(&mut self, index: usize, step: Step) -> Result<()> {
         let name = self.new_name("c");
         let source = &self.applications[index];
-        let input = json!({"source": source.cluster, "name": name});
         let mut attempts = 0;
-        self.journal.retry(format_args!("copy {} to {name} with {method}", source.cluster), || {
+        if step == Step::RestoreMoment {
+            wait_for_continuous_backup(self.deployment, self.journal)?;
+        }
+        self.journal.retry(format_args!("copy {} to {name} with {step:?}", source.cluster), || {
             attempts += 1;
             // The response to an earlier attempt may have been lost.
             if attempts > 1 && self.session.call("getCluster", &json!({"name": name})).is_ok() {
                 return Ok(());
             }
-            if method == "restoreCluster" {
+            if step != Step::Fork {
                 let replicas = &self.deployment.replicas;
-                let operator = replicas[attempts % replicas.len()].operator()?;
-                with_timeout(4 * REQUEST_TIMEOUT, operator.post_json::<Value>("/transfers/backups", &json!({})))?;
+                return self.restore(&replicas[attempts % replicas.len()], step, &source.cluster, &name);
             }
-            self.session.call(method, &input).map(drop)
+            self.session.call("forkCluster", &json!({"source": source.cluster, "name": name})).map(drop)
         })?;
         let index = self.connect(&name, source.content.clone())?;
         self.applications[index].verify()
     }
 
+    /// All previews of an account have one short name, which so passes from each deleted cluster to the next.
+    fn preview(&mut self, index: usize) -> Result<()> {
+        let name = self.new_name("c");
+        let source = &self.applications[index];
+        let script = format!("mkdir -p /www; echo {name} > /www/index.html; httpd -f -p 80 -h /www");
+        let input = json!({
+            "cluster": name, "forkOf": source.cluster, "expiresAfterSeconds": 86_400, "name": "web", "image": e2e::IMAGE,
+            "port": 80, "command": ["sh", "-c", script], "shortName": format!("preview-{}", self.name.replace('.', "-")),
+        });
+        let deployed = self.call("deployImage", &input)?;
+        ensure!(deployed["expiresAt"].is_string(), "the preview {name} has no expiry");
+        let request = Request::get(string(&deployed["url"])?.parse()?);
+        self.journal.retry(format_args!("open the short name of {name}"), || {
+            let body = self.session.send(request.clone())?.body;
+            ensure!(body.trim_ascii() == name.as_bytes(), "it serves {}", String::from_utf8_lossy(&body));
+            Ok(())
+        })?;
+        let index = self.connect(&name, source.content.clone())?;
+        self.delete(index)
+    }
+
+    /// An account may start only a few restores in an hour. After those, it asks the operator.
+    fn restore(&self, replica: &Host, step: Step, source: &str, name: &str) -> Result<()> {
+        let operator = replica.operator()?;
+        let post = |path: &str| with_timeout(4 * REQUEST_TIMEOUT, operator.post_json::<Value>(path, &json!({})));
+        let mut input = json!({"source": source, "name": name});
+        let mut query = format!("source={source}&name={name}");
+        // The default is the last moment. A backup that has just been taken may be newer, and has the same keys.
+        if step == Step::BackUp {
+            let id = string(&post("/transfers/backups")?["backup"]["id"])?;
+            query = format!("{query}&backup={id}");
+            input["backup"] = json!(id);
+        }
+        let response = self.session.try_call("restoreCluster", &input)?;
+        // A server that is busy with other restores responds with the same status.
+        if !String::from_utf8_lossy(&response.body).contains("the account has started too many restores") {
+            return output(&response).map(drop);
+        }
+        self.journal.record(self.name, format!("asks the operator to restore {source}"));
+        let cluster = self.session.call("getCluster", &json!({"name": source}))?;
+        let logical_cluster = string(&cluster["cluster"]["status"]["logicalCluster"])?;
+        let (_, workspace) = logical_cluster.rsplit_once('-').context("the logical cluster names no account")?;
+        post(&format!("/transfers/restore?workspace={workspace}&{query}")).map(drop)
+    }
+
     fn delete(&mut self, index: usize) -> Result<()> {
         let application = self.applications.remove(index);
+        let first_month = current_month();
         application.verify()?;
+        self.deployment.ledger.end(&application.logical_cluster);
         let input = json!({"name": application.cluster});
         self.journal.retry(format_args!("delete {}", application.cluster), || {
             let response = self.session.try_call("deleteCluster", &input)?;
@@ -197,13 +286,30 @@ impl<'a> Account<'a> {
                 output(&response)?;
             }
             Ok(())
-        })
+        })?;
+        // A node has served the keys that were just verified.
+        if !application.content.keys.is_empty() && !self.deployment.has_other_gateway {
+            self.check_node_time(&application.cluster, first_month)?;
+        }
+        Ok(())
+    }
+
+    /// Checks that the usage has the nodes of a deleted cluster, which ran in `first_month` or since.
+    fn check_node_time(&self, cluster: &str, first_month: String) -> Result<()> {
+        for month in [first_month, current_month()] {
+            let usage = self.call("getUsage", &json!({"month": month}))?;
+            let mut entries = usage["nodes"].as_array().into_iter().flatten();
+            // An account with many clusters has its later ones in one entry.
+            if entries.any(|entry| entry["cluster"] == cluster || entry["cluster"] == "(other)") {
+                return Ok(());
+            }
+        }
+        bail!("the account's usage has lost the nodes of {cluster}")
     }
 
     /// Returns the index of the new application.
     fn connect(&mut self, cluster: &str, content: Content) -> Result<usize> {
-        let directory = &self.deployment.directory;
-        self.applications.push(Application::connect(self.journal, self.session, directory, cluster, content)?);
+        self.applications.push(Application::connect(self.journal, self.session, self.deployment, cluster, content)?);
         Ok(self.applications.len() - 1)
     }
 
@@ -215,4 +321,8 @@ impl<'a> Account<'a> {
         self.names_used += 1;
         format!("{prefix}{}", self.names_used)
     }
+}
+
+fn current_month() -> String {
+    jiff::Timestamp::now().strftime("%Y-%m").to_string()
 }

@@ -2,18 +2,23 @@
 //!
 //! Every key is written with only one value. A request that a frozen process delivers late therefore changes nothing.
 
+use crate::deployment::{Deployment, Host};
 use crate::gateway::{REQUEST_TIMEOUT, Session, with_timeout};
 use crate::journal::{Journal, Violation};
-use anyhow::{Result, bail, ensure};
+use crate::moments::{Ledger, Write};
+use crate::stream::Stream;
+use anyhow::{Context, Result, bail, ensure};
+use api::takedown::Takedown;
 use atproto::Url;
 use atproto::http::Request;
-use controller_runtime::Client;
+use controller_runtime::{Client, DeleteOptions};
 use e2e::gateway::string;
 use http::{Method, StatusCode};
+use jiff::Timestamp;
 use serde_json::{Value, json};
-use std::path::Path;
 
 const CONFIG_MAPS: &str = "/api/v1/namespaces/default/configmaps";
+const SECRETS: &str = "/api/v1/namespaces/default/secrets";
 const CLAIMS: &str = "/api/v1/namespaces/default/persistentvolumeclaims";
 const SERVICES: &str = "/api/v1/namespaces/default/services";
 const DEPLOYMENTS: &str = "/apis/apps/v1/namespaces/default/deployments";
@@ -32,32 +37,52 @@ pub(crate) struct Content {
 
 pub(crate) struct Application<'a> {
     pub(crate) cluster: String,
+    pub(crate) logical_cluster: String,
     pub(crate) content: Content,
+    ledger: &'a Ledger,
     journal: &'a Journal,
     session: &'a Session,
     client: Client,
     url: Url,
+    stream: Option<Stream>,
 }
 
 impl<'a> Application<'a> {
-    /// Waits until a cluster exists, and gets a kubeconfig for it. `directory` gets that file.
+    /// Waits until a cluster exists, and gets a kubeconfig for it.
     pub(crate) fn connect(
         journal: &'a Journal,
         session: &'a Session,
-        directory: &Path,
+        deployment: &'a Deployment,
         cluster: &str,
         content: Content,
     ) -> Result<Self> {
         let input = json!({"name": cluster});
-        let host = journal.retry(format_args!("get the URL of {cluster}"), || {
-            string(&session.call("getCluster", &input)?["cluster"]["status"]["ingressUrl"])
+        let (host, logical_cluster) = journal.retry(format_args!("get the URL of {cluster}"), || {
+            let status = session.call("getCluster", &input)?["cluster"]["status"].take();
+            Ok((string(&status["ingressUrl"])?, string(&status["logicalCluster"])?))
         })?;
+        // A copy has had its keys since a time that is unknown.
+        let ledger = &deployment.ledger;
+        for key in &content.keys {
+            let write = Write { started_at: Timestamp::MIN, acknowledged_at: Timestamp::now() };
+            ledger.record(&logical_cluster, key, write);
+        }
         let issued =
             journal.retry(format_args!("get a kubeconfig of {cluster}"), || session.call("getKubeconfig", &input))?;
-        let file = tempfile::NamedTempFile::new_in(directory)?;
+        let file = tempfile::NamedTempFile::new_in(&deployment.directory)?;
         std::fs::write(&file, string(&issued["kubeconfig"])?)?;
         let client = server::kubeconfig::client(file.path())?;
-        Ok(Self { cluster: cluster.to_owned(), content, journal, session, client, url: host.parse()? })
+        Ok(Self {
+            cluster: cluster.to_owned(),
+            logical_cluster,
+            content,
+            ledger,
+            journal,
+            session,
+            client,
+            url: host.parse()?,
+            stream: None,
+        })
     }
 
     pub(crate) fn deploy(&self) -> Result<()> {
@@ -80,6 +105,7 @@ impl<'a> Application<'a> {
 
     /// Stores `key` as an object and on the volume. The request wakes a sleeping cluster.
     pub(crate) fn write(&mut self, key: String) -> Result<()> {
+        let started_at = Timestamp::now();
         self.create(CONFIG_MAPS, &key, json!({"data": {"value": value_of(&key)}}))?;
         let post = Request::post(self.url.join(&key)?, "text/plain", value_of(&key));
         self.journal.retry(format_args!("write {key} to the volume of {}", self.cluster), || {
@@ -92,8 +118,38 @@ impl<'a> Application<'a> {
             );
             Ok(())
         })?;
+        self.ledger.record(&self.logical_cluster, &key, Write { started_at, acknowledged_at: Timestamp::now() });
         self.content.keys.push(key);
         Ok(())
+    }
+
+    /// Opens a stream that lasts until [`Self::close_stream`]. During a fault, that may fail.
+    pub(crate) fn open_stream(&mut self) {
+        self.stream = Stream::open(&self.client).ok();
+    }
+
+    pub(crate) fn close_stream(&mut self) -> Result<()> {
+        self.stream.take().map_or(Ok(()), |stream| stream.close(self.journal))
+    }
+
+    /// Deletes an object that has an operator's finalizer, and waits until that has woken the sleeping cluster.
+    pub(crate) fn wake_for_finalizer(&self, name: &str) -> Result<()> {
+        let path = format!("{SECRETS}/{name}");
+        let secret = json!({"metadata": {"name": name, "finalizers": ["example.test/cleanup"]}});
+        self.request(&Method::POST, SECRETS, &secret, StatusCode::CONFLICT)?;
+        let get_sleep = || {
+            let mut response = self.session.call("getCluster", &json!({"name": self.cluster}))?;
+            Ok(response["cluster"]["status"]["sleep"].take())
+        };
+        let before = self.journal.retry(format_args!("get {}", self.cluster), get_sleep)?;
+        self.request(&Method::DELETE, &path, &json!({}), StatusCode::OK)?;
+        self.journal.retry(format_args!("see {} wake for a finalizer", self.cluster), || {
+            // A request to sleep that arrives late begins another sleep.
+            let sleep = get_sleep()?;
+            ensure!(sleep.is_null() || sleep != before, "it is still asleep: {sleep}");
+            Ok(())
+        })?;
+        self.request(&Method::PATCH, &path, &json!({"metadata": {"finalizers": null}}), StatusCode::NOT_FOUND)
     }
 
     /// Checks that the cluster has every acknowledged write.
@@ -140,6 +196,38 @@ impl<'a> Application<'a> {
         self.delete(CLAIMS, &old_claim)?;
         self.verify()?;
         self.delete(SNAPSHOTS, &old_claim)
+    }
+
+    /// Takes the site offline as the operator, and brings it back. All requests go to one replica, so that a frozen
+    /// one cannot create the Takedown after its deletion.
+    pub(crate) fn take_offline_and_back(&self, replica: &Host) -> Result<()> {
+        let host = self.url.host_str().context("the site's URL has no host")?;
+        let takedown = Takedown::of_site(host, "a step of the soak");
+        let name = takedown.metadata.name.as_deref().unwrap_or_default();
+        self.journal.retry(format_args!("take {host} offline"), || {
+            let operator = replica.operator()?;
+            with_timeout(REQUEST_TIMEOUT, async {
+                match operator.create(&takedown).await {
+                    Err(error) if error.is_already_exists() => Ok(()),
+                    created => created.map(drop),
+                }
+            })
+        })?;
+        self.journal.retry(format_args!("see that {host} is offline"), || {
+            let status = self.session.send(Request::get(self.url.clone()))?.status;
+            ensure!(status == StatusCode::FORBIDDEN, "the status is {status}");
+            Ok(())
+        })?;
+        self.journal.retry(format_args!("bring {host} online"), || {
+            let operator = replica.operator()?;
+            with_timeout(REQUEST_TIMEOUT, async {
+                match operator.delete::<Takedown>("", name, &DeleteOptions::default()).await {
+                    Err(error) if error.is_not_found() => Ok(()),
+                    deleted => deleted,
+                }
+            })
+        })?;
+        self.verify()
     }
 
     fn claim(&self) -> String {

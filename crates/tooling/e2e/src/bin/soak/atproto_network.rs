@@ -1,6 +1,6 @@
 //! The PLC directory, the PDS and the relay. They run in a process of their own, so that they can be killed.
 
-use crate::deployment::{BIDDER_HANDLES, PROBE_HANDLE, TENANT_HANDLES, read_roots};
+use crate::deployment::{BIDDER_HANDLES, PROBE_HANDLE, read_roots};
 use anyhow::Result;
 use atproto::xrpc::{self, Call};
 use atproto::{HttpClient, HttpOptions, Secret};
@@ -18,7 +18,7 @@ const PDS_PORT: u16 = 2583;
 const RELAY_PORT: u16 = 2584;
 
 /// Runs the servers, with an account for each tenant and each bidder. `directory` is that of the deployment.
-pub(crate) fn serve(directory: &Path) -> Result<Infallible> {
+pub(crate) fn serve(directory: &Path, tenant_handles: &[String]) -> Result<Infallible> {
     let store = store::Embedded::open(directory.join("atproto"), store::embedded::Options::default())?;
     let http = HttpOptions { extra_roots: read_roots(directory)?, ..HttpOptions::loopback() };
     block_on(async {
@@ -29,7 +29,7 @@ pub(crate) fn serve(directory: &Path) -> Result<Infallible> {
         };
         let options = atproto_server::Options { http, ..atproto_server::Options::for_tests() };
         let network = LocalNetwork::start(Arc::new(store), listeners, options).await?;
-        for handle in TENANT_HANDLES.iter().chain(&BIDDER_HANDLES).chain([&PROBE_HANDLE]) {
+        for handle in tenant_handles.iter().map(String::as_str).chain(BIDDER_HANDLES).chain([PROBE_HANDLE]) {
             network.ensure_account(handle, PASSWORD).await?;
         }
         println!("{READY_MESSAGE}");

@@ -5,12 +5,14 @@
 
 use crate::balancer::Balancer;
 use crate::gateway::with_timeout;
+use crate::moments::Ledger;
 use crate::namespace::{self, Disk};
 use crate::process::Process;
-use crate::{StoreKind, atproto_network};
+use crate::{Options, StoreKind, atproto_network};
 use anyhow::{Context, Result, ensure};
 use controller_runtime::Client;
 use e2e::Artifacts;
+use e2e::cloud::TestCloud;
 use e2e::gateway::{PASSWORD, block_on};
 use e2e::stores::Postgres;
 use parking_lot::Mutex;
@@ -27,7 +29,6 @@ use std::time::Duration;
 
 /// Clients resolve the subdomains of `localhost` to loopback without DNS.
 pub(crate) const DOMAIN: &str = "soak.localhost";
-pub(crate) const TENANT_HANDLES: [&str; 3] = ["tenant1.test", "tenant2.test", "tenant3.test"];
 pub(crate) const BIDDER_HANDLES: [&str; 2] = ["bidder1.test", "bidder2.test"];
 /// The account that checks each provider of nodes after a fault.
 pub(crate) const PROBE_HANDLE: &str = "probe.test";
@@ -38,6 +39,8 @@ pub(crate) const READY_MESSAGE: &str = "serving address=";
 const HTTPS_PORT: u16 = 443;
 const API_PORT: u16 = 6443;
 const LINK_RELAY_ADDRESS: &str = "127.0.0.1:3340";
+/// The accounts must not reach it, because each step waits for its node.
+const MAX_CLOUD_NODES: u32 = 200;
 const ROOTS_FILE: &str = "roots.pem";
 const HEALTH_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -78,10 +81,17 @@ impl Host {
 
 pub(crate) struct Deployment {
     pub(crate) directory: PathBuf,
+    tenant_handles: Vec<String>,
     pub(crate) replicas: Vec<Host>,
+    /// Whether the replicas run the program of `--gateway-program`, which may lack the newer features.
+    pub(crate) has_other_gateway: bool,
     pub(crate) bidders: Vec<Host>,
+    pub(crate) cloud: TestCloud,
     /// The directory `clusters` of all replicas.
     pub(crate) volumes: Disk,
+    /// The directory of the backups.
+    pub(crate) repository: Disk,
+    pub(crate) ledger: Ledger,
     pub(crate) postgres: Option<Mutex<Postgres>>,
     pub(crate) atproto: Process,
     /// `None` if the leader hosts the link relay.
@@ -91,13 +101,15 @@ pub(crate) struct Deployment {
 
 impl Deployment {
     /// Prepares the files and the processes in `directory`, and starts only PostgreSQL and the load balancer.
-    pub(crate) fn new(directory: &Path, store: StoreKind, gateway_program: Option<&Path>) -> Result<Self> {
+    pub(crate) fn new(directory: &Path, store: StoreKind, options: &Options) -> Result<Self> {
         let artifacts = Artifacts::from_environment()?;
-        let program = &artifacts.program;
+        let program = options.program.as_ref().unwrap_or(&artifacts.program);
+        let gateway_program = options.gateway_program.as_ref();
         namespace::prepare(directory, &["", "api.", "link.", "vms."].map(|label| format!("{label}{DOMAIN}")))?;
         write_certificates(directory)?;
         let path = |name: &str| directory.join(name).display().to_string();
         let volumes = Disk::mount(directory.join("volumes"))?;
+        let repository = Disk::mount(directory.join("backups"))?;
         let mut shared_flags = atproto_network::flags();
         shared_flags.push(format!("--link-relay-ca={}", path("ingress.crt")));
         shared_flags.push(format!("--agent={}", artifacts.agent.display()));
@@ -108,6 +120,13 @@ impl Deployment {
             format!("--encryption-key-file={}", path("key")),
         ];
         replica_flags.extend(REPLICA_FLAGS.map(String::from));
+        let cloud = TestCloud::simulated()?;
+        if gateway_program.is_none() {
+            replica_flags.extend(cloud.serve_flags("digitalocean", MAX_CLOUD_NODES));
+            replica_flags.extend(["--cloud-all-accounts", "--cloud-grace-period=30s"].map(String::from));
+            // The window is short, so that moments expire even in a run of one minute.
+            replica_flags.extend(["--backup-continuous", "--backup-window=30s"].map(String::from));
+        }
         for service in ["gateway", "ingress"] {
             replica_flags.push(format!("--{service}-tls-cert={}.crt", path(service)));
             replica_flags.push(format!("--{service}-tls-key={}.key", path(service)));
@@ -147,7 +166,7 @@ impl Deployment {
         let mut bidders = Vec::new();
         for handle in BIDDER_HANDLES {
             let mut command = Command::new(program);
-            command.args(["bidder", "run", "--cpus=32", "--memory=64Gi", "--disk=1Ti", "--pds-write-limits=none"]);
+            command.args(["bidder", "run", "--cpus=256", "--memory=512Gi", "--disk=1Ti", "--pds-write-limits=none"]);
             command.args(&shared_flags).args(["--account", handle, "--password-file", &path("password")]);
             let name = handle.trim_end_matches(".test");
             command.args(["--state-dir", &path(name)]);
@@ -155,15 +174,20 @@ impl Deployment {
         }
 
         let mut command = Command::new(std::env::current_exe()?);
-        command.arg("atproto-network").arg(directory);
+        command.arg(format!("--accounts={}", options.accounts)).arg("atproto-network").arg(directory);
         let atproto = Process::new("atproto", command, directory, atproto_network::READY_MESSAGE)?;
         let balancer =
             block_on(Balancer::start(&[HTTPS_PORT, API_PORT], (0..replica_count).map(replica_ip).collect()))?;
         Ok(Self {
             directory: directory.to_owned(),
+            tenant_handles: options.tenant_handles(),
             replicas,
+            has_other_gateway: gateway_program.is_some(),
             bidders,
+            cloud,
             volumes,
+            repository,
+            ledger: Ledger::default(),
             postgres,
             atproto,
             link_relay,
@@ -171,8 +195,18 @@ impl Deployment {
         })
     }
 
+    /// The handles of the accounts that use the gateway. The last one is that of the probe.
+    pub(crate) fn user_handles(&self) -> impl Iterator<Item = &str> {
+        self.tenant_handles.iter().map(String::as_str).chain([PROBE_HANDLE])
+    }
+
     pub(crate) fn hosts(&self) -> impl Iterator<Item = &Host> {
         self.replicas.iter().chain(&self.bidders)
+    }
+
+    /// The simulators of all hosts and of the cloud.
+    pub(crate) fn simulators(&self) -> impl Iterator<Item = &Simulator> {
+        self.hosts().map(|host| &host.simulator).chain(self.cloud.nodes.as_deref())
     }
 
     /// All processes but PostgreSQL, in the order of their first start.
@@ -193,7 +227,7 @@ impl Deployment {
     /// Kills the processes and unmounts the disks. With `keeps_state`, their files are copied to the directory.
     pub(crate) fn stop(self, keeps_state: bool) -> Result<()> {
         self.processes().try_for_each(Process::kill)?;
-        for disk in self.hosts().map(|host| &host.disk).chain([&self.volumes]) {
+        for disk in self.hosts().map(|host| &host.disk).chain([&self.volumes, &self.repository]) {
             if keeps_state {
                 Command::new("cp").arg("-a").arg(&disk.path).arg(disk.path.with_extension("state")).status()?;
             }

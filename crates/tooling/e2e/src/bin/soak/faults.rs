@@ -52,6 +52,8 @@ enum Target {
     Atproto,
     /// The file system with the volumes.
     Volumes,
+    /// The file system with the backups.
+    Repository,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -160,7 +162,7 @@ impl Planner {
     }
 
     fn full_disk(&mut self) -> Fault {
-        let targets = [self.server(), Target::Volumes];
+        let targets = [self.server(), Target::Volumes, Target::Repository];
         Fault::FillDisk(self.choose(&targets), self.duration(LONG))
     }
 
@@ -298,7 +300,11 @@ impl Injector<'_> {
                 process.signal_all(Signal::CONT)?;
             }
             Fault::FillDisk(target, duration) => {
-                let disk = if target == Target::Volumes { &self.deployment.volumes } else { &self.host(target)?.disk };
+                let disk = match target {
+                    Target::Volumes => &self.deployment.volumes,
+                    Target::Repository => &self.deployment.repository,
+                    _ => &self.host(target)?.disk,
+                };
                 // Deleted files make room, so the disk is shrunk again and again.
                 let started_at = Instant::now();
                 let mut result = disk.fill();
@@ -311,12 +317,12 @@ impl Injector<'_> {
             }
             Fault::PowerOff(number) => {
                 let mut machines = Vec::new();
-                for host in self.deployment.hosts() {
-                    machines.extend(host.simulator.machines().into_iter().map(|machine| (host, machine)));
+                for simulator in self.deployment.simulators() {
+                    machines.extend(simulator.machines().into_iter().map(|machine| (simulator, machine)));
                 }
-                if let Some((host, machine)) = machines.get(usize::try_from(number)? % machines.len().max(1)) {
-                    self.journal.record("faults", format!("cutting the power of {machine:?} on {}", host.process.name));
-                    host.simulator.destroy(&machine.id)?;
+                if let Some((simulator, machine)) = machines.get(usize::try_from(number)? % machines.len().max(1)) {
+                    self.journal.record("faults", format!("cutting the power of {machine:?}"));
+                    simulator.destroy(&machine.id)?;
                 }
             }
         }

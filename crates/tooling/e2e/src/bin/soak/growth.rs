@@ -5,6 +5,8 @@ use std::fmt::{self, Display};
 
 /// The owner of the records of all bidders.
 pub(crate) const BIDDERS: &str = "bidders";
+/// The memory that a new process fills once. A replica's buffer of recent transactions alone takes 20 MiB.
+const WARM_UP_BYTES: u64 = 64 << 20;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Kind {
@@ -42,14 +44,27 @@ impl Gauge {
     /// The growth that caches, pools and idle connections explain.
     fn tolerance(&self) -> u64 {
         match self.kind {
-            Kind::MemoryBytes => 48 << 20,
+            Kind::MemoryBytes => 24 << 20,
             Kind::Tasks => 40,
             // Periodic work can keep tokio's blocking threads from expiring, so their pool stays at its peak.
             Kind::Threads => 64,
             Kind::Descriptors => 24,
             // This many keys order the writes of all disks, and are never deleted.
             Kind::StoreKeys if self.group == "replicas/disk-order" => 256,
+            // Each account keeps one key for each month in which it has used anything.
+            Kind::StoreKeys if self.group == "tenancy/usage" || self.group == "cloud" => 64,
             Kind::Files | Kind::StoreKeys | Kind::Records => 8,
+        }
+    }
+
+    /// The additional usage of the components that only the leader runs. A running follower becomes the leader when the
+    /// soak stops the leader with SIGSTOP until its lease expires.
+    fn leader_allowance(&self) -> u64 {
+        match self.kind {
+            Kind::MemoryBytes => 24 << 20,
+            Kind::Tasks => 60,
+            Kind::Descriptors => 16,
+            _ => 0,
         }
     }
 
@@ -69,12 +84,14 @@ impl Gauge {
 pub(crate) struct Sample {
     /// The number of contracts before the sample.
     contracts: u64,
+    /// The owner of the gauges of the leading replica.
+    pub(crate) leader: String,
     pub(crate) values: BTreeMap<Gauge, u64>,
 }
 
 impl Sample {
     pub(crate) fn new(contracts: u64) -> Self {
-        Self { contracts, values: BTreeMap::new() }
+        Self { contracts, leader: String::new(), values: BTreeMap::new() }
     }
 
     pub(crate) fn add(&mut self, gauge: Gauge, amount: u64) {
@@ -82,20 +99,40 @@ impl Sample {
     }
 }
 
-/// Describes each gauge of `sample` that has grown too much since the first of the `earlier` samples that has it.
+/// Describes each gauge of `sample` that has grown too much since one of its [`baselines`].
 pub(crate) fn find(earlier: &[Sample], sample: &Sample) -> Vec<String> {
     let mut findings = Vec::new();
     for (gauge, &value) in &sample.values {
-        let is_comparable = |earlier: &&Sample| !gauge.is_of_process() || earlier.values.contains_key(gauge);
-        let Some(baseline) = earlier.iter().find(is_comparable) else { continue };
-        let before = baseline.values.get(gauge).copied().unwrap_or(0);
-        let contracts = sample.contracts - baseline.contracts;
-        let limit = before + gauge.tolerance() + gauge.retained_per_contract() * contracts;
-        if value > limit {
-            findings.push(format!("{gauge}: from {before} to {value} in {contracts} contracts; the limit is {limit}"));
+        for (baseline, tolerance) in baselines(earlier, gauge) {
+            let before = baseline.values.get(gauge).copied().unwrap_or(0);
+            let contracts = sample.contracts - baseline.contracts;
+            let mut limit = before + tolerance + gauge.retained_per_contract() * contracts;
+            let is_leader = |sample: &Sample| sample.leader == gauge.owner;
+            // The allocator can keep the memory of a former leader.
+            let keeps_memory = gauge.kind == Kind::MemoryBytes && earlier.iter().any(is_leader);
+            if !is_leader(baseline) && (is_leader(sample) || keeps_memory) {
+                limit += gauge.leader_allowance();
+            }
+            if value > limit {
+                findings
+                    .push(format!("{gauge}: from {before} to {value} in {contracts} contracts; the limit is {limit}"));
+            }
         }
     }
     findings
+}
+
+/// Returns the samples with which `gauge` is compared, and the growth that each allows.
+///
+/// That is the first sample that has the gauge. A process may have started just before its first sample, so its memory
+/// may grow by [`WARM_UP_BYTES`] more, and is also compared with the next sample.
+fn baselines<'a>(earlier: &'a [Sample], gauge: &Gauge) -> Vec<(&'a Sample, u64)> {
+    let is_comparable = |sample: &&Sample| !gauge.is_of_process() || sample.values.contains_key(gauge);
+    let tolerances = match gauge.kind {
+        Kind::MemoryBytes => vec![gauge.tolerance() + WARM_UP_BYTES, gauge.tolerance()],
+        _ => vec![gauge.tolerance()],
+    };
+    earlier.iter().filter(is_comparable).zip(tolerances).collect()
 }
 
 #[cfg(test)]
@@ -116,6 +153,25 @@ mod tests {
             ["Tasks of run 1 group: from 100 to 160 in 20 contracts; the limit is 140"]
         );
         assert!(find(&earlier, &sample(20, Kind::Tasks, "run 2", 160)).is_empty());
+    }
+
+    #[test]
+    fn memory_may_grow_more_until_the_process_has_run_for_an_epoch() {
+        let memory = |contracts, mib: u64| sample(contracts, Kind::MemoryBytes, "run 1", mib << 20);
+        assert!(find(&[memory(0, 28)], &memory(200, 86)).is_empty());
+        assert_eq!(find(&[memory(0, 28)], &memory(200, 120)).len(), 1);
+        let earlier = [memory(0, 28), memory(200, 86)];
+        assert!(find(&earlier, &memory(400, 100)).is_empty());
+        assert_eq!(find(&earlier, &memory(400, 112)).len(), 1);
+    }
+
+    #[test]
+    fn only_the_current_leader_may_have_more_tasks_than_it_had_as_a_follower() {
+        let follower = |tasks| sample(0, Kind::Tasks, "run 1", tasks);
+        let leader = |tasks| Sample { leader: "run 1".to_owned(), ..follower(tasks) };
+        assert!(find(&[follower(100)], &leader(180)).is_empty());
+        assert_eq!(find(&[follower(100)], &leader(220)).len(), 1);
+        assert_eq!(find(&[follower(100), leader(180)], &follower(180)).len(), 1);
     }
 
     #[test]

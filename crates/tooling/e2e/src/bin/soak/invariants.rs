@@ -7,7 +7,7 @@ use anyhow::{Result, bail, ensure};
 use controller_runtime::Client;
 use e2e::gateway::string;
 use serde_json::Value;
-use simulated_node::{MachineInfo, OpenVolume};
+use simulated_node::{MachineInfo, OpenVolume, Simulator};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Follows the machines of all hosts.
@@ -30,8 +30,8 @@ impl Observer {
         for bidder in &deployment.bidders {
             self.rented.extend(bidder.simulator.machines().into_iter().map(|machine| machine.id.0));
         }
-        for host in deployment.hosts() {
-            let unsupported = host.simulator.unsupported();
+        for simulator in deployment.simulators() {
+            let unsupported = simulator.unsupported();
             ensure!(unsupported.is_empty(), "the simulator does not support {unsupported:?}");
         }
         for machine in machines(deployment) {
@@ -53,7 +53,7 @@ impl Observer {
 }
 
 fn machines(deployment: &Deployment) -> Vec<MachineInfo> {
-    deployment.hosts().flat_map(|host| host.simulator.machines()).collect()
+    deployment.simulators().flat_map(Simulator::machines).collect()
 }
 
 /// Waits until each machine that exists now is released, or runs for a NodeClaim.
@@ -93,9 +93,12 @@ fn list_claims(deployment: &Deployment) -> Result<Vec<Value>> {
 
 /// Waits until all machines are released.
 pub(crate) fn wait_for_no_machines(deployment: &Deployment, journal: &Journal) -> Result<()> {
+    deployment.cloud.check_no_duplicates()?;
     journal.retry("see that all machines are released", || {
         let remaining = machines(deployment);
         ensure!(remaining.is_empty(), "these remain without a cluster: {remaining:?}");
+        let vm_count = deployment.cloud.api.vms().len();
+        ensure!(vm_count == 0, "{vm_count} cloud VM(s) remain without a cluster");
         Ok(())
     })
 }

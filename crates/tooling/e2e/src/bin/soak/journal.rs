@@ -76,6 +76,12 @@ impl Journal {
         result
     }
 
+    /// Whether the system had recovered from its last fault at `start`, and has had none since.
+    pub(crate) fn is_undisturbed_since(&self, start: Instant) -> bool {
+        let state = self.state.lock();
+        state.active_faults == 0 && state.last_fault_ended_at + RECOVERY_TIMEOUT < start
+    }
+
     /// Repeats `attempt` until it succeeds. Fails after a [`Violation`], or after [`RECOVERY_TIMEOUT`] without a fault.
     pub(crate) fn retry<T>(&self, goal: impl Display, mut attempt: impl FnMut() -> Result<T>) -> Result<T> {
         let started_at = Instant::now();

@@ -13,15 +13,17 @@ mod gateway;
 mod growth;
 mod invariants;
 mod journal;
+mod moments;
 mod namespace;
 mod process;
 mod run;
 mod samples;
+mod stream;
 
 use anyhow::{Context, Result, ensure};
 use clap::{Args, Parser, Subcommand, ValueEnum};
 use std::path::PathBuf;
-use std::process::ExitCode;
+use std::process::{Command, ExitCode};
 
 #[derive(Parser)]
 #[command(bin_name = "cargo xtask soak", about = "Run a gateway under random use and faults. Needs root")]
@@ -34,21 +36,34 @@ struct Arguments {
 
 #[derive(Args, Clone)]
 struct Options {
-    /// How long new steps and faults begin. The last recovery and the checks take longer
+    /// The duration of the steps and faults. The last recovery and the checks take longer
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=1440))]
     minutes: u32,
     /// Selects the steps and the faults, but not their timing [default: a random one]
     #[arg(long)]
     seed: Option<u64>,
+    /// The number of accounts that take steps in each deployment
+    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=32))]
+    accounts: u32,
     /// Run only this deployment [default: both, side by side]
     #[arg(long)]
     store: Option<StoreKind>,
     /// Inject only this kind of fault
     #[arg(long)]
     faults: Option<faults::Focus>,
+    /// The program that runs all servers, such as a release build [default: the debug build]
+    #[arg(long, value_name = "FILE")]
+    program: Option<PathBuf>,
     /// The program that runs the replicas, such as an earlier release. Their clusters then rent all nodes
     #[arg(long, value_name = "FILE")]
     gateway_program: Option<PathBuf>,
+}
+
+impl Options {
+    /// The handles of the accounts that take steps.
+    fn tenant_handles(&self) -> Vec<String> {
+        (1..=self.accounts).map(|number| format!("tenant{number}.test")).collect()
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -82,13 +97,23 @@ fn main() -> Result<ExitCode> {
     match role {
         None => run_deployments(&options),
         Some(Role::Deployment { store, seed }) => run::run(&options, store, seed),
-        Some(Role::AtprotoNetwork { directory }) => atproto_network::serve(&directory).map(|never| match never {}),
+        Some(Role::AtprotoNetwork { directory }) => {
+            atproto_network::serve(&directory, &options.tenant_handles()).map(|never| match never {})
+        }
     }
 }
 
 /// Runs each deployment in a process and in namespaces of its own.
 fn run_deployments(options: &Options) -> Result<ExitCode> {
     ensure!(rustix::process::geteuid().is_root(), "the soak creates namespaces and file systems; run it as root");
+    for (flag, program) in [("--program", &options.program), ("--gateway-program", &options.gateway_program)] {
+        if let Some(program) = program {
+            let output = Command::new(program).arg("--version").output();
+            let output = output.with_context(|| format!("cannot run {}, the value of {flag}", program.display()))?;
+            let is_the_program = output.stdout.starts_with(b"socialweb-computer ");
+            ensure!(is_the_program, "{flag} must be a build of socialweb-computer, but is {}", program.display());
+        }
+    }
     let seed = options.seed.unwrap_or_else(|| rand::random::<u32>().into());
     println!("seed {seed}");
     let stores = options.store.map_or(vec![StoreKind::Postgres, StoreKind::Embedded], |store| vec![store]);

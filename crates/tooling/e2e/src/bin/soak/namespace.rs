@@ -20,6 +20,8 @@ pub(crate) fn command() -> Result<Command> {
     for name in OUTSIDE_VARIABLES {
         command.env_remove(name).env_remove(name.to_lowercase());
     }
+    // No server has a public certificate, and each new client would parse the host's roots again.
+    command.env("SSL_CERT_FILE", "/dev/null");
     confine(&mut command, ChildLimits::default());
     Ok(command)
 }

@@ -73,7 +73,7 @@ impl Process {
             if state.is_ready {
                 bail!("{} has exited while it was serving ({status}): {}", self.name, state.unread_log.last_line);
             }
-            journal.record(&self.name, format!("did not start: {}", state.unread_log.last_line));
+            journal.record(&self.name, format!("did not start ({status}): {}", state.unread_log.last_line));
             state.child = None;
             state.start_at = Some(Instant::now() + RESTART_DELAY);
         }

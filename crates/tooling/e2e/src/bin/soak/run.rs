@@ -4,12 +4,13 @@
 //! its end they delete their clusters, and a sample shows what remains.
 
 use crate::account::{Account, Provider};
-use crate::deployment::{BIDDER_HANDLES, Deployment, PROBE_HANDLE, TENANT_HANDLES};
+use crate::deployment::{BIDDER_HANDLES, Deployment};
 use crate::faults::{self, Planner};
 use crate::gateway::Session;
 use crate::growth::{self, Sample};
 use crate::invariants::{self, Observer};
 use crate::journal::{Journal, Violation};
+use crate::moments::{Auditor, wait_for_continuous_backup};
 use crate::{Options, StoreKind, atproto_network, samples};
 use anyhow::{Result, ensure};
 use parking_lot::Mutex;
@@ -25,6 +26,7 @@ const MAX_EPOCHS: u32 = 6;
 /// A shorter epoch would spend most of its time deleting clusters.
 const MIN_EPOCH_MINUTES: u32 = 3;
 const OBSERVATION_INTERVAL: Duration = Duration::from_millis(50);
+const AUDIT_INTERVAL: Duration = Duration::from_secs(1);
 const HEALTH_INTERVAL: Duration = Duration::from_millis(500);
 const STEPS_FILE: &str = "steps.log";
 const PRINTED_STEPS: usize = 80;
@@ -32,21 +34,29 @@ const PRINTED_STEPS: usize = 80;
 /// Runs the deployment with `store`, and prints the result. After a failure, its directory remains.
 pub(crate) fn run(options: &Options, store: StoreKind, seed: u64) -> Result<ExitCode> {
     let directory = tempfile::Builder::new().prefix(&format!("soak-{}-", store.name())).tempdir()?.keep();
+    println!("{}: the steps and logs are in {}; they are deleted if the run passes", store.name(), directory.display());
     let journal = Journal::create(&directory.join(STEPS_FILE))?;
     tracing::dispatcher::set_global_default(e2e::file_log(&directory.join("machines.log"))?)?;
-    let deployment = Deployment::new(&directory, store, options.gateway_program.as_deref())?;
+    let deployment = Deployment::new(&directory, store, options)?;
     let run = Run {
         options,
         store,
         deployment: &deployment,
         journal: &journal,
         observer: Mutex::default(),
-        steps: TENANT_HANDLES.map(|_| AtomicU64::new(0)),
+        auditor: Auditor::new(&deployment)?,
+        steps: (0..options.accounts).map(|_| AtomicU64::new(0)).collect(),
         faults: AtomicU64::new(0),
     };
     let is_done = AtomicBool::new(false);
     thread::scope(|scope| {
         scope.spawn(|| run.observe(&is_done));
+        scope.spawn(|| {
+            while !is_done.load(Ordering::Relaxed) && journal.failure().is_none() {
+                journal.report("moments", run.auditor.check_new_moments(&journal));
+                sleep(AUDIT_INTERVAL);
+            }
+        });
         for index in 0..deployment.replicas.len() {
             let deployment = &deployment;
             let is_done = &is_done;
@@ -92,16 +102,25 @@ struct Run<'a> {
     deployment: &'a Deployment,
     journal: &'a Journal,
     observer: Mutex<Observer>,
+    auditor: Auditor<'a>,
     /// The completed steps of each tenant.
-    steps: [AtomicU64; TENANT_HANDLES.len()],
+    steps: Vec<AtomicU64>,
     faults: AtomicU64,
 }
 
 impl Run<'_> {
+    fn step_counts(&self) -> Vec<u64> {
+        self.steps.iter().map(|steps| steps.load(Ordering::Relaxed)).collect()
+    }
+
     fn totals(&self) -> String {
-        let steps: u64 = self.steps.iter().map(|steps| steps.load(Ordering::Relaxed)).sum();
+        let steps: u64 = self.step_counts().into_iter().sum();
         let contracts = self.observer.lock().contracts();
-        format!("{steps} steps, {contracts} contracts and {} faults", self.faults.load(Ordering::Relaxed))
+        let faults = self.faults.load(Ordering::Relaxed);
+        let (moments, values) = self.auditor.totals();
+        format!(
+            "{steps} steps, {contracts} contracts, {faults} faults and {moments} restored moments with {values} values"
+        )
     }
 
     /// Supervises the processes and checks the machines, until `is_done`.
@@ -129,7 +148,7 @@ impl Run<'_> {
         }
         let bidders = BIDDER_HANDLES.into_iter().map(atproto_network::sign_in).collect::<Result<Vec<_>>>()?;
         let mut sessions = Vec::new();
-        for handle in TENANT_HANDLES.into_iter().chain([PROBE_HANDLE]) {
+        for handle in self.deployment.user_handles() {
             let tenant = atproto_network::sign_in(handle)?;
             for bidder in &bidders {
                 tenant.vouch_for(&bidder.did)?;
@@ -146,13 +165,13 @@ impl Run<'_> {
         let mut probed_providers = vec![Provider::Bidder(0), Provider::Bidder(1)];
         let mut providers = vec![Provider::Market; 3];
         if self.options.gateway_program.is_none() {
-            probed_providers.push(Provider::Local);
-            providers.push(Provider::Local);
+            probed_providers.extend([Provider::Local, Provider::Cloud]);
+            providers.extend([Provider::Local, Provider::Cloud]);
         }
         // Each account has its own generator, so that its steps do not depend on the timing of the others.
         let mut random = StdRng::seed_from_u64(seed);
         let mut accounts = Vec::new();
-        for (handle, session) in TENANT_HANDLES.into_iter().chain([PROBE_HANDLE]).zip(&sessions) {
+        for (handle, session) in self.deployment.user_handles().zip(&sessions) {
             let name = handle.trim_end_matches(".test");
             let random = StdRng::from_rng(&mut random);
             accounts.push(Account::new(name, self.deployment, self.journal, session, &providers, random));
@@ -174,6 +193,8 @@ impl Run<'_> {
             self.add_sample(&mut samples)?;
             println!("{}: epoch {epoch} of {epochs} ended after {}", self.store.name(), self.totals());
         }
+        let (_, values) = self.auditor.totals();
+        ensure!(values > 0 || self.deployment.has_other_gateway, "no restored moment has had a value");
         Ok(())
     }
 
@@ -205,11 +226,11 @@ impl Run<'_> {
         deadline: Instant,
         recover: &mut dyn FnMut() -> Result<()>,
     ) -> Result<()> {
-        let mut steps_after_fault = self.steps.each_ref().map(|steps| steps.load(Ordering::Relaxed));
+        let mut steps_after_fault = self.step_counts();
         loop {
             self.journal.retry("see a step of each tenant", || {
-                let mut counts = self.steps.iter().zip(steps_after_fault);
-                ensure!(counts.all(|(steps, before)| steps.load(Ordering::Relaxed) > before), "one is waiting");
+                let mut counts = self.step_counts().into_iter().zip(&steps_after_fault);
+                ensure!(counts.all(|(steps, before)| steps > *before), "one is waiting");
                 Ok(())
             })?;
             if Instant::now() > deadline {
@@ -218,7 +239,7 @@ impl Run<'_> {
             if let Some(round) = planner.next_round() {
                 self.faults.fetch_add(faults::inject(&round, self.deployment, self.journal)?.into(), Ordering::Relaxed);
             }
-            steps_after_fault = self.steps.each_ref().map(|steps| steps.load(Ordering::Relaxed));
+            steps_after_fault = self.step_counts();
             recover()?;
         }
     }
@@ -233,6 +254,9 @@ impl Run<'_> {
         })?;
         probe.probe(providers)?;
         invariants::wait_for_claims(self.deployment, self.journal)?;
+        if !self.deployment.has_other_gateway {
+            wait_for_continuous_backup(self.deployment, self.journal)?;
+        }
         self.journal.record("recovery", "everything works");
         Ok(())
     }

@@ -1,7 +1,7 @@
 //! Measures what a deployment holds while it has no cluster.
 
 use crate::atproto_network;
-use crate::deployment::{BIDDER_HANDLES, Deployment, Host, PROBE_HANDLE, TENANT_HANDLES};
+use crate::deployment::{BIDDER_HANDLES, Deployment, Host};
 use crate::gateway::{REQUEST_TIMEOUT, with_timeout};
 use crate::growth::{BIDDERS, Gauge, Kind, Sample};
 use anyhow::{Context, Result, ensure};
@@ -17,9 +17,10 @@ const PROCESS_METRICS: [(Kind, &str); 3] =
 /// `contracts` is the number of contracts so far.
 pub(crate) fn take(deployment: &Deployment, contracts: u64) -> Result<Sample> {
     let mut sample = Sample::new(contracts);
+    sample.leader = owner_of(&deployment.replicas[deployment.leader()]);
     for host in deployment.hosts() {
         let name = &host.process.name;
-        let owner = format!("{name}, run {}", host.process.run_number());
+        let owner = owner_of(host);
         let metrics = with_timeout(REQUEST_TIMEOUT, host.operator()?.get_text("/metrics"))?;
         for (kind, metric) in PROCESS_METRICS {
             let value = metrics.lines().find_map(|line| line.strip_prefix(metric)?.trim().parse().ok());
@@ -38,13 +39,18 @@ pub(crate) fn take(deployment: &Deployment, contracts: u64) -> Result<Sample> {
         let store = block_on(store_drivers::open(&url, store_drivers::Options::default()))?;
         count_keys(&mut sample, "postgres", &*store)?;
     }
-    for handle in TENANT_HANDLES.into_iter().chain([PROBE_HANDLE]).chain(BIDDER_HANDLES) {
+    for handle in deployment.user_handles().chain(BIDDER_HANDLES) {
         let owner = if BIDDER_HANDLES.contains(&handle) { BIDDERS } else { "tenants" };
         for (collection, count) in atproto_network::count_records(handle)? {
             sample.add(Gauge { kind: Kind::Records, owner: owner.to_owned(), group: collection }, count);
         }
     }
     Ok(sample)
+}
+
+/// Names the current run of a host's process.
+fn owner_of(host: &Host) -> String {
+    format!("{}, run {}", host.process.name, host.process.run_number())
 }
 
 /// Counts the files and the directories below `path`.
@@ -80,6 +86,7 @@ fn count_keys(sample: &mut Sample, owner: &str, store: &dyn Store) -> Result<()>
         let segment_count = match key.split('/').next() {
             Some("r") => 3,
             Some("replicas") => 2,
+            Some("tenancy") if key.starts_with("tenancy/usage/") => 2,
             _ => 1,
         };
         let group = Vec::from_iter(key.split('/').take(segment_count)).join("/");

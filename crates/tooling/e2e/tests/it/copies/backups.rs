@@ -45,65 +45,6 @@ fn under_api_load(kubectl: &Kubectl, action: impl FnOnce() -> Result<()>) -> Res
 }
 
 #[test]
-fn a_backup_under_load_restores_elsewhere_and_a_damaged_one_is_refused() -> Result<()> {
-    let env = crate::test_env()?;
-    let kubectl = env.cluster("app", &[])?;
-    kubectl.run_ok(&["create", "secret", "generic", "password", "--from-literal=password=hunter2"])?;
-    kubectl.apply(&claim("data", "128Mi").to_string())?;
-    start(&kubectl, &pod("writer", "data"))?;
-    shell(&kubectl, "writer", COUNTER)?;
-    until("the counter", WAIT_TIMEOUT, || Ok(counter(&kubectl, "writer", "b")? > 0))?;
-    let counted = counter(&kubectl, "writer", "b")?;
-    let (backup, key) = (file(&env, "server.backup"), file(&env, "copy.key"));
-    let acknowledged = under_api_load(&kubectl, || env.run(&["backup", &backup]).map(drop))?;
-    let after_backup = counter(&kubectl, "writer", "b")?;
-    until("the original to keep writing", WAIT_TIMEOUT, || Ok(counter(&kubectl, "writer", "b")? > after_backup))?;
-    fs::copy(env.directory().join("state/encryption.key"), &key)?;
-    let key_flag = format!("--encryption-key-file={key}");
-    expect_error(env.run(&["restore", &backup, &key_flag]), "is not empty")?;
-    env.run(&["restore", &backup, &key_flag, "--verify-only"])?;
-    env.run(&["cluster", "delete", "app"])?;
-
-    let restored = TestEnv::new(Artifacts::from_environment()?, &[&key_flag])?;
-    let state = restored.directory().join("state");
-    restored.crash();
-    fs::remove_dir_all(&state)?;
-    let (bytes, damaged, other_key) = (fs::read(&backup)?, file(&env, "damaged.backup"), file(&env, "other.key"));
-    let mut altered = bytes.clone();
-    altered[bytes.len() / 2] ^= 1;
-    for (content, expected) in [(&bytes[..bytes.len() - 1], "is truncated"), (&altered[..], "is damaged")] {
-        fs::write(&damaged, content)?;
-        expect_error(restored.run(&["restore", &damaged, &key_flag]), expected)?;
-    }
-    env.run(&["key", "generate", &other_key])?;
-    expect_error(restored.run(&["restore", &backup, "--encryption-key-file", &other_key]), "encrypted with the key")?;
-    expect_error(restored.run(&["restore", &backup]), "--encryption-key-file")?;
-    ensure!(!state.exists(), "a refused restore left files");
-
-    restored.run(&["restore", &backup, &key_flag])?;
-    ensure!(restored.run(&["image", "list"])?.contains("busybox"), "the imported image is missing");
-    restored.start()?;
-    let address = |env: &TestEnv| fs::read_to_string(env.directory().join("state/address"));
-    assert_ne!(address(&restored)?, address(&env)?);
-    env.teardown()?;
-
-    let kubectl = restored.kubectl("app")?;
-    assert_eq!(kubectl.get("secret/password")?["data"]["password"], "aHVudGVyMg==");
-    let mut names = kubectl.names(&["configmaps"])?;
-    names.retain(|name| name != "configmap/kube-root-ca.crt");
-    ensure!(names.len() >= acknowledged, "only {} of {acknowledged} ConfigMaps were restored", names.len());
-    assert_eq!(names.last(), Some(&format!("configmap/c{:06}", names.len() - 1)), "the ConfigMaps have a gap");
-    start(&kubectl, &pod("reader", "data"))?;
-    let (a, b) = (counter(&kubectl, "reader", "a")?, counter(&kubectl, "reader", "b")?);
-    ensure!(
-        b >= counted && (b..=b + 1).contains(&a),
-        "the volume has {a} and {b}, but had {counted} before the backup"
-    );
-    restored.run(&["cluster", "delete", "app"])?;
-    restored.teardown()
-}
-
-#[test]
 fn a_backup_completes_beside_large_writes_and_a_busy_volume_and_names_the_volume() -> Result<()> {
     let env = super::env_without_nodes(Mode::InProcess)?;
     let kubectl = env.cluster("app", &[])?;
@@ -147,4 +88,70 @@ fn a_backup_completes_beside_large_writes_and_a_busy_volume_and_names_the_volume
     let report: serde_json::Value = serde_json::from_str(&report)?;
     assert_eq!((&report["content"]["volumes"], &report["omissions"][0]["path"]), (&1.into(), &path.into()));
     env.teardown()
+}
+
+mod extended {
+    use super::*;
+
+    #[test]
+    fn a_backup_under_load_restores_elsewhere_and_a_damaged_one_is_refused() -> Result<()> {
+        let env = crate::test_env()?;
+        let kubectl = env.cluster("app", &[])?;
+        kubectl.run_ok(&["create", "secret", "generic", "password", "--from-literal=password=hunter2"])?;
+        kubectl.apply(&claim("data", "128Mi").to_string())?;
+        start(&kubectl, &pod("writer", "data"))?;
+        shell(&kubectl, "writer", COUNTER)?;
+        until("the counter", WAIT_TIMEOUT, || Ok(counter(&kubectl, "writer", "b")? > 0))?;
+        let counted = counter(&kubectl, "writer", "b")?;
+        let (backup, key) = (file(&env, "server.backup"), file(&env, "copy.key"));
+        let acknowledged = under_api_load(&kubectl, || env.run(&["backup", &backup]).map(drop))?;
+        let after_backup = counter(&kubectl, "writer", "b")?;
+        until("the original to keep writing", WAIT_TIMEOUT, || Ok(counter(&kubectl, "writer", "b")? > after_backup))?;
+        fs::copy(env.directory().join("state/encryption.key"), &key)?;
+        let key_flag = format!("--encryption-key-file={key}");
+        expect_error(env.run(&["restore", &backup, &key_flag]), "is not empty")?;
+        env.run(&["restore", &backup, &key_flag, "--verify-only"])?;
+        env.run(&["cluster", "delete", "app"])?;
+
+        let restored = TestEnv::new(Artifacts::from_environment()?, &[&key_flag])?;
+        let state = restored.directory().join("state");
+        restored.crash();
+        fs::remove_dir_all(&state)?;
+        let (bytes, damaged, other_key) = (fs::read(&backup)?, file(&env, "damaged.backup"), file(&env, "other.key"));
+        let mut altered = bytes.clone();
+        altered[bytes.len() / 2] ^= 1;
+        for (content, expected) in [(&bytes[..bytes.len() - 1], "is truncated"), (&altered[..], "is damaged")] {
+            fs::write(&damaged, content)?;
+            expect_error(restored.run(&["restore", &damaged, &key_flag]), expected)?;
+        }
+        env.run(&["key", "generate", &other_key])?;
+        expect_error(
+            restored.run(&["restore", &backup, "--encryption-key-file", &other_key]),
+            "encrypted with the key",
+        )?;
+        expect_error(restored.run(&["restore", &backup]), "--encryption-key-file")?;
+        ensure!(!state.exists(), "a refused restore left files");
+
+        restored.run(&["restore", &backup, &key_flag])?;
+        ensure!(restored.run(&["image", "list"])?.contains("busybox"), "the imported image is missing");
+        restored.start()?;
+        let address = |env: &TestEnv| fs::read_to_string(env.directory().join("state/address"));
+        assert_ne!(address(&restored)?, address(&env)?);
+        env.teardown()?;
+
+        let kubectl = restored.kubectl("app")?;
+        assert_eq!(kubectl.get("secret/password")?["data"]["password"], "aHVudGVyMg==");
+        let mut names = kubectl.names(&["configmaps"])?;
+        names.retain(|name| name != "configmap/kube-root-ca.crt");
+        ensure!(names.len() >= acknowledged, "only {} of {acknowledged} ConfigMaps were restored", names.len());
+        assert_eq!(names.last(), Some(&format!("configmap/c{:06}", names.len() - 1)), "the ConfigMaps have a gap");
+        start(&kubectl, &pod("reader", "data"))?;
+        let (a, b) = (counter(&kubectl, "reader", "a")?, counter(&kubectl, "reader", "b")?);
+        ensure!(
+            b >= counted && (b..=b + 1).contains(&a),
+            "the volume has {a} and {b}, but had {counted} before the backup"
+        );
+        restored.run(&["cluster", "delete", "app"])?;
+        restored.teardown()
+    }
 }

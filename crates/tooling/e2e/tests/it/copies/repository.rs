@@ -1,5 +1,6 @@
 //! The conformance suite of a backup repository, for a directory and for a real S3 server.
 
+mod continuous;
 mod fixture;
 
 use anyhow::{Context, Result, ensure};
@@ -9,6 +10,7 @@ use fixture::{Fixture, SERVER, Storage, random_bytes};
 use std::collections::BTreeSet;
 use std::fs::File;
 use std::time::{Duration, SystemTime};
+use store::{Op, Store, Txn};
 use vault::Key;
 
 const MIB: usize = 1 << 20;
@@ -23,6 +25,33 @@ fn a_directory_conforms() -> Result<()> {
 #[test]
 fn an_s3_server_conforms() -> Result<()> {
     conforms(&Storage::S3(S3Server::start()?))
+}
+
+#[test]
+fn every_moment_restores_what_the_server_held() -> Result<()> {
+    continuous::every_moment_restores_what_the_server_held(Fixture::new(
+        &Storage::Directory(tempfile::tempdir()?),
+        "all",
+    )?)
+}
+
+#[test]
+fn a_backup_omits_the_volumes_of_a_cluster_that_is_restored_in_place_meanwhile() -> Result<()> {
+    let storage = Storage::Directory(tempfile::tempdir()?);
+    let fixture = Fixture::new(&storage, "restored")?;
+    [VOLUME, OTHER_VOLUME].iter().try_for_each(|path| fixture.write(path, 0, b"row"))?;
+    let backup = fixture.start_and_pause_at(VOLUME)?;
+    let ops = vec![Op::Put { key: "tenancy/lc/b/restored".into(), value: "null".into() }];
+    fixture.block_on(fixture.store.commit(Txn { conditions: Vec::new(), ops }))?;
+    let omissions = backup.finish()?.omissions;
+    ensure!(omissions.len() == 1 && OTHER_VOLUME.starts_with(&omissions[0].path), "{omissions:?}");
+
+    // The backup that undoes a restore makes no other expire.
+    let complete = fixture.back_up()?;
+    let temporary = fixture.block_on(fixture.repository.create(fixture.source.clone().temporary(), SERVER))?;
+    fixture.prune(keep_last(1))?;
+    assert_eq!(ids(&fixture.list()?.backups), ids([&complete, &temporary]));
+    Ok(())
 }
 
 #[test]
@@ -52,6 +81,8 @@ fn conforms(storage: &Storage) -> Result<()> {
     run("damaged-manifest", pruning_keeps_what_a_damaged_backup_may_need)?;
     run("pruning", pruning_spares_readers_and_other_servers)?;
     run("rotation", a_rotation_starts_afresh_and_a_retired_key_expires)?;
+    run("continuous-upload", continuous::the_upload_follows_the_change)?;
+    run("continuous-damage", continuous::damage_and_gaps_are_reported_and_not_continued)?;
     run("format", a_newer_format_is_refused_untouched)
 }
 

@@ -40,12 +40,12 @@ pub(crate) fn backup_command(env: &TestEnv) -> Result<Value> {
     Ok(json!([program, "admin", "backup", "create", "--state", env.directory().join("state")]))
 }
 
-fn run_json(env: &TestEnv, arguments: &[&str]) -> Result<Value> {
+pub(crate) fn run_json(env: &TestEnv, arguments: &[&str]) -> Result<Value> {
     Ok(serde_json::from_str(&env.run(&[&["--output=json"], arguments].concat())?)?)
 }
 
 /// The image of the only volume of a Cluster.
-fn image(env: &TestEnv, cluster: &Value) -> Result<PathBuf> {
+pub(super) fn image(env: &TestEnv, cluster: &Value) -> Result<PathBuf> {
     let directory = format!("state/clusters/{}/volumes", string(&cluster["status"]["logicalCluster"])?);
     let mut image = None;
     until("the volume's image", WAIT_TIMEOUT, || {
@@ -91,6 +91,7 @@ fn the_operator_restores_a_hibernated_and_a_deleted_cluster_with_its_volume_and_
 
     env.run(&["secret", "put", "shop", "apps/db", "--from-literal=password=later"])?;
     fs::remove_file(&source_image)?;
+    env.run(&["admin", "missing-files", "--forget"])?;
     let second = back_up(&env)?;
     env.run(&["cluster", "delete", "shop"])?;
     let listed = run_json(&env, &["cluster", "backups", "shop"])?;

@@ -29,7 +29,8 @@ fn token_store(server: &str) -> Value {
 
 #[test]
 fn a_sealed_or_stopped_server_deletes_no_secret() -> Result<()> {
-    let (env, mut bao) = (start(Mode::InProcess, &[ALLOW_LOOPBACK])?, OpenBao::start()?);
+    let env = start(Mode::InProcess, &[ALLOW_LOOPBACK])?;
+    let mut bao = OpenBao::start()?;
     let kubectl = env.cluster("shop", &[])?;
     let rotate =
         |bao: &OpenBao, password: &str| bao.cli.write("secret/data/db", &json!({"data": {"password": password}}));
@@ -132,7 +133,8 @@ fn enable_auth_methods(bao: &OpenBao, kubectl: &Kubectl) -> Result<[(&'static st
 
 #[test]
 fn every_auth_method_and_engine_version_works_over_tls() -> Result<()> {
-    let (env, bao) = (start(Mode::InProcess, &[ALLOW_LOOPBACK])?, OpenBao::start_with_tls()?);
+    let env = start(Mode::InProcess, &[ALLOW_LOOPBACK])?;
+    let bao = OpenBao::start_with_tls()?;
     let kubectl = env.cluster("shop", &[])?;
     let ca = std::fs::read_to_string(bao.cli.ca_file.as_ref().context("no CA")?)?;
     kubectl.run_ok(&["create", "configmap", "bao-ca", &format!("--from-literal=ca.crt={ca}")])?;

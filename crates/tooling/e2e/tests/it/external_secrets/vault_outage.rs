@@ -6,7 +6,8 @@ use e2e::openbao::OpenBao;
 
 #[test]
 fn a_sealed_or_stopped_server_vault_deletes_no_secret() -> Result<()> {
-    let (mut env, mut bao) = (start(Mode::ChildProcess, &[])?, OpenBao::start_with_tls()?);
+    let mut env = start(Mode::ChildProcess, &[])?;
+    let mut bao = OpenBao::start_with_tls()?;
     env.cluster("shop", &[])?;
     put_password(&env, "shop", "first")?;
     // The restart moves the cluster's secret from the embedded vault to OpenBao.

@@ -30,7 +30,7 @@ fn run_account_command(gateway: &GatewayEnv, arguments: &[&str]) -> Result<Value
 }
 
 /// Publishes `author`'s opinion of `subject`, replacing any earlier one. `kind` is `vouch` or `denounce`.
-fn put_vouch(network: &LocalNetwork, author: &User, subject: &User, kind: &str) -> Result<()> {
+pub(super) fn put_vouch(network: &LocalNetwork, author: &User, subject: &User, kind: &str) -> Result<()> {
     const COLLECTION: &str = "sh.tangled.graph.vouch";
     let pds = xrpc::Client::new(http_client(), network.pds_url().clone());
     let login = xrpc::Call::procedure("com.atproto.server.createSession")
@@ -46,7 +46,8 @@ fn put_vouch(network: &LocalNetwork, author: &User, subject: &User, kind: &str) 
 #[test]
 fn the_gateway_is_closed_by_default() -> Result<()> {
     let network = local_network()?;
-    let (gateway, user) = (GatewayEnv::simulated(&network, &[])?, User::create(&network, HANDLE)?);
+    let gateway = GatewayEnv::simulated(&network, &[])?;
+    let user = User::create(&network, HANDLE)?;
     assert_eq!(try_each_sign_in(&gateway, &user)?, ["403 Forbidden"; 3]);
     assert_eq!(gateway.outcome(&user.tokens(), "revokeIdentity", &json!({}))?, "403 Forbidden");
     assert_eq!(run_account_command(&gateway, &["list"])?, json!([]));

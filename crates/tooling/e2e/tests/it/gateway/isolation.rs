@@ -13,11 +13,14 @@ use e2e::Mode;
 use e2e::gateway::{lexicon, outcome, output, string};
 use serde_json::json;
 
-const PUBLIC_PATHS: [&str; 8] = [
+const PUBLIC_PATHS: [&str; 11] = [
+    "/xrpc/computer.socialweb.gateway.describeGateway",
     "/xrpc/computer.socialweb.gateway.startDeviceLogin",
     "/xrpc/computer.socialweb.gateway.pollDeviceLogin",
+    "/xrpc/computer.socialweb.gateway.exchangeOidcToken",
     "/oauth/login",
     "/oauth/callback",
+    "/oauth-client-metadata.json",
     "/oauth/client-metadata.json",
     "/.well-known/did.json",
     "/healthz",
@@ -33,6 +36,7 @@ fn two_accounts_with_a_cluster_named_ci_are_isolated_on_every_route() -> Result<
     let backups = BackupDirectory::new()?;
     let (network, gateway, user) = open_gateway(Mode::InProcess, &[&backups.flag()])?;
     let other = User::create(&network, "other.test")?;
+    User::create(&network, "third.test")?;
     let (tokens, session, other_session) = (user.tokens(), gateway.sign_in(HANDLE)?, gateway.sign_in("other.test")?);
     let (other_kubectl, other_serial) = gateway.cluster(&other_session, "ci")?;
     gateway.cluster(&other_session, "private")?;
@@ -57,6 +61,9 @@ fn two_accounts_with_a_cluster_named_ci_are_isolated_on_every_route() -> Result<
     }
     let other_token = gateway.call(&other_session, "createRegistryToken", &json!({"name": "private-token"}))?;
     private_values.extend(["private-token".to_owned(), string(&other_token["id"])?]);
+    let pipeline_token = json!({"name": "private-token", "clusters": ["private"]});
+    let other_pipeline_token = gateway.call(&other_session, "createToken", &pipeline_token)?;
+    private_values.push(string(&other_pipeline_token["id"])?);
     let assert_no_leak = |text: &str| assert!(!private_values.iter().any(|value| text.contains(value)), "{text}");
 
     let (kubectl, _) = gateway.cluster(&tokens, "ci")?;
@@ -74,10 +81,11 @@ fn two_accounts_with_a_cluster_named_ci_are_isolated_on_every_route() -> Result<
             "serial": other_serial, "userCode": other_login["userCode"], "spec": {"nodes": {"max": 1}},
             "path": "database", "data": {"key": "value"}, "version": 1, "versions": [1], "accounts": [HANDLE],
             "image": e2e::IMAGE, "patchType": "merge", "patch": {}, "subject": other.did, "suspended": true,
-            "id": other_token["id"],
+            "id": other_token["id"], "clusters": ["ci"], "member": "third.test", "role": "view",
             "manifest": {"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": cluster}},
         })
     };
+    assert_eq!(gateway.outcome(&session, "revokeToken", &json!({"id": other_pipeline_token["id"]}))?, "404 NotFound");
     let mut routes: Vec<_> = ROUTES.iter().collect();
     routes.sort_by_key(|route| CALLED_LAST.iter().position(|method| route.path.ends_with(method)));
     for route in routes {
@@ -109,8 +117,11 @@ fn two_accounts_with_a_cluster_named_ci_are_isolated_on_every_route() -> Result<
                     "importCluster" => "400 InvalidRequest",
                     "getJob" | "deleteObject" => "404 NotFound",
                     "patchObject" | "getRollout" => "404 NotFound",
+                    "getApp" | "getAppLogs" | "rollbackApp" | "deleteApp" | "revokeToken" => "404 NotFound",
                     // The input has neither a resourceVersion nor a port.
                     "updateObject" | "deployImage" => "400 InvalidRequest",
+                    // The input has no URL.
+                    "putWebhook" => "400 InvalidRequest",
                     "execPod" => "426 UpgradeRequired",
                     _ if route.is_for_operators() => "403 Forbidden",
                     // The backup has only the other account's clusters.
@@ -135,12 +146,14 @@ fn two_accounts_with_a_cluster_named_ci_are_isolated_on_every_route() -> Result<
                     assert_no_leak(&String::from_utf8_lossy(&response.body));
                 }
                 // getKubeconfig would create the caller's own cluster of that name.
-                if lexicon(method)?.1.to_string().contains("ClusterNotFound") && method != "getKubeconfig" {
+                let names_own_cluster = !route.is_for_operators() && method != "getKubeconfig";
+                if names_own_cluster && lexicon(method)?.1.to_string().contains("ClusterNotFound") {
                     assert_eq!(gateway.outcome(&tokens, method, &input("private"))?, "404 ClusterNotFound", "{method}");
                 }
             }
         }
     }
+    assert_eq!(gateway.call(&other_session, "listTokens", &json!({}))?["tokens"][0]["id"], other_pipeline_token["id"]);
     assert_no_leak(&json!(read_until(&mut subscription, "IdentityRevoked")?).to_string());
 
     assert_eq!(gateway.call(&other_session, "listClusters", &json!({}))?, other_clusters);

@@ -18,8 +18,9 @@ fn only_the_session_of_an_operator_can_use_an_operator_route() -> Result<()> {
 
     let routes = ROUTES.iter().filter(|route| route.is_for_operators());
     let methods: Vec<_> = routes.filter_map(|route| route.path.rsplit('.').next()).collect();
-    assert_eq!(methods, ["listAccounts", "getAccount", "updateAccount", "getDoctorReport"]);
-    let input = json!({"subject": user.did, "limits": {"nodes": 99}});
+    assert_eq!(methods, ["listAccounts", "getAccount", "updateAccount", "getDoctorReport", "getAccountRequests"]);
+    gateway.call(&session, "createCluster", &json!({"name": "ci"}))?;
+    let input = json!({"subject": user.did, "name": "ci", "limits": {"nodes": 99}});
     for method in &methods {
         assert_eq!(gateway.outcome(&Credential::Anonymous, method, &input)?, "401 Unauthorized", "{method}");
         for credential in [&session, &cli_session, &user.tokens(), &operator.tokens()] {
@@ -62,13 +63,16 @@ fn an_operator_lists_limits_and_suspends_accounts() -> Result<()> {
         json!({"subject": user.did, "limits": {"nodes": -1}}),
         json!({"subject": user.did, "limits": {"gpus": 1}}),
         json!({"subject": operator.did, "suspended": true}),
+        json!({"subject": user.did, "suspended": true, "reason": "two\nlines"}),
+        json!({"subject": user.did, "reason": "spam"}),
     ] {
         assert_eq!(outcome("updateAccount", invalid)?, "400 InvalidRequest");
     }
     assert_eq!(outcome("getAccount", json!({"subject": "did:web:missing.test"}))?, "404 NotFound");
 
-    assert_eq!(call("updateAccount", json!({"subject": user.did, "suspended": true}))?["state"], "Suspended");
-    assert_eq!(gateway.outcome(&session, "getSession", &json!({}))?, "401 Unauthorized");
+    let suspended = call("updateAccount", json!({"subject": user.did, "suspended": true, "reason": "spam"}))?;
+    assert_eq!((&suspended["state"], &suspended["suspensionReason"]), (&json!("Suspended"), &json!("spam")));
+    assert_eq!(gateway.outcome(&session, "getSession", &json!({}))?, "403 IdentityRevoked");
     expect_revoked(&kubectl)?;
     assert_eq!(call("updateAccount", json!({"subject": user.did, "suspended": false}))?["state"], "Active");
     gateway.call(&gateway.sign_in(HANDLE)?, "getSession", &json!({}))?;

@@ -51,7 +51,12 @@ fn an_https_gateway_signs_in_as_a_confidential_client_and_issues_public_kubeconf
         GatewayEnv { env, url: "https://gateway.test".parse()?, did: "did:web:gateway.test".into(), http: options };
     let started = gateway.request_sign_in(&json!({"handle": HANDLE, "returnTo": "/#/clusters"}))?;
     let page: Url = string(&output(&started)?["url"])?.parse()?;
-    assert!(page.as_str().contains("client-metadata.json"), "{page}");
+    assert!(page.as_str().contains("oauth-client-metadata.json"), "{page}");
+    for path in ["/oauth-client-metadata.json", "/oauth/client-metadata.json"] {
+        let metadata = output(&gateway.get(&e2e::gateway::Credential::Anonymous, path)?)?;
+        assert_eq!(metadata["client_id"], format!("https://gateway.test{path}"));
+        assert_eq!(metadata["client_uri"], "https://gateway.test/");
+    }
     let callback = block_on(submit_sign_in_form(&http_client(), &page, HANDLE, PASSWORD))?;
     let signed_in = gateway.get(&cookie(&started)?, callback.as_str())?;
     assert_eq!(signed_in.header("location"), Some("https://gateway.test/#/clusters"));

@@ -30,22 +30,26 @@ fn wait_for_no_association(env: &RentalEnv) -> Result<()> {
     })
 }
 
-#[test]
-fn releasing_a_vm_releases_the_vms_that_it_rented() -> Result<()> {
-    let env = RentalEnv::start(&[])?;
-    rent_nested(&env)?;
-    env.release("outer")?;
-    let replies = env.bidders.iter().map(|bidder| bidder.records(R2Released::NSID)).collect::<Result<Vec<_>>>()?;
-    let replies = Value::from(replies.concat()).to_string();
-    ensure!(replies.contains(r#""ok":true"#), "the VM did not report that it released its VMs: {replies}");
-    env.wait_for_no_machines()?;
-    wait_for_no_association(&env)?;
+mod extended {
+    use super::*;
 
-    // Waiting for the bidder's next poll is slow. The tests of market-protocol cover the same decision.
-    if is_debian() {
-        rent_nested(&env)?.kill()?;
+    #[test]
+    fn releasing_a_vm_releases_the_vms_that_it_rented() -> Result<()> {
+        let env = RentalEnv::start(&[])?;
+        rent_nested(&env)?;
+        env.release("outer")?;
+        let replies = env.bidders.iter().map(|bidder| bidder.records(R2Released::NSID)).collect::<Result<Vec<_>>>()?;
+        let replies = Value::from(replies.concat()).to_string();
+        ensure!(replies.contains(r#""ok":true"#), "the VM did not report that it released its VMs: {replies}");
         env.wait_for_no_machines()?;
         wait_for_no_association(&env)?;
+
+        // Waiting for the bidder's next poll is slow. The tests of market-protocol cover the same decision.
+        if is_debian() {
+            rent_nested(&env)?.kill()?;
+            env.wait_for_no_machines()?;
+            wait_for_no_association(&env)?;
+        }
+        env.teardown()
     }
-    env.teardown()
 }

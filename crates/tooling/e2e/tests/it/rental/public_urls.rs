@@ -53,7 +53,12 @@ fn bound_exposure(bidder: &Bidder, name: &str) -> Result<Value> {
 }
 
 #[test]
-fn a_page_in_a_rented_vm_is_served_at_its_tunnel_url_also_after_a_reboot() -> Result<()> {
+fn a_page_in_a_rented_vm_is_served_at_its_tunnel_url() -> Result<()> {
+    check_page(|_, _| Ok(()))
+}
+
+/// `further_checks` gets the URL of the page, before the release of the VM.
+fn check_page(further_checks: fn(&RentalEnv, &str) -> Result<()>) -> Result<()> {
     let env = RentalEnv::start(&[])?;
     let invalid = json!({"name": "site", "tunnels": [{"tag": "web", "port": 80, "server": "http://relay.test"}]});
     let error = env.call("requestVm", &json!({"request": invalid, "secrets": []})).unwrap_err();
@@ -82,19 +87,7 @@ fn a_page_in_a_rented_vm_is_served_at_its_tunnel_url_also_after_a_reboot() -> Re
     env.ssh("site", "systemctl start socialweb-guest-agent.service")?.ok()?;
     wait_for_status(&web, "/", 200)?;
 
-    // A reboot keeps the disk, the host key and the URL, and the secret in memory is fetched again.
-    let boot_id = "/proc/sys/kernel/random/boot_id";
-    env.ssh("site", &format!("cp {boot_id} /srv/first-boot"))?.ok()?;
-    // The connection may end before the command does.
-    drop(env.ssh("site", "systemctl reboot"));
-    let after_reboot = format!("! cmp -s {boot_id} /srv/first-boot && cat /run/token && systemctl start web.service");
-    until("the reboot", timeout(), || {
-        ensure!(env.vm("site")?["phase"] == "Ready", "the reboot has ended the rental");
-        Ok(env.ssh("site", &after_reboot).and_then(|result| result.ok()).is_ok_and(|output| output == "secret"))
-    })?;
-    wait_for_status(&web, "/first-boot", 200)?;
-    env.run(&["vm", "ssh", "--transport=webrtc", "site", "--", "test -e /srv/first-boot"], b"")?.ok()?;
-
+    further_checks(&env, &web)?;
     env.release("site")?;
     wait_for_status(&web, "/", 404)?;
     env.teardown()
@@ -158,4 +151,29 @@ fn a_bidders_repository_and_a_local_port_get_public_urls() -> Result<()> {
     std::fs::write(market.cli.home().join("expose.key"), "notes")?;
     market.cli.run(&expose)?.expect_error("is not a key")?;
     market.teardown()
+}
+
+mod extended {
+    use super::*;
+
+    #[test]
+    fn a_reboot_keeps_the_disk_the_host_key_and_the_url_and_fetches_the_secret_again() -> Result<()> {
+        check_page(check_reboot)
+    }
+
+    fn check_reboot(env: &RentalEnv, web: &str) -> Result<()> {
+        let boot_id = "/proc/sys/kernel/random/boot_id";
+        env.ssh("site", &format!("cp {boot_id} /srv/first-boot"))?.ok()?;
+        // The connection may end before the command does.
+        drop(env.ssh("site", "systemctl reboot"));
+        let after_reboot =
+            format!("! cmp -s {boot_id} /srv/first-boot && cat /run/token && systemctl start web.service");
+        until("the reboot", timeout(), || {
+            ensure!(env.vm("site")?["phase"] == "Ready", "the reboot has ended the rental");
+            Ok(env.ssh("site", &after_reboot).and_then(|result| result.ok()).is_ok_and(|output| output == "secret"))
+        })?;
+        wait_for_status(web, "/first-boot", 200)?;
+        env.run(&["vm", "ssh", "--transport=webrtc", "site", "--", "test -e /srv/first-boot"], b"")?.ok()?;
+        Ok(())
+    }
 }

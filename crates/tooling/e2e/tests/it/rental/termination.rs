@@ -47,42 +47,48 @@ fn wait_for_reason(env: &RentalEnv, name: &str) -> Result<String> {
     string(&vm["end"]["termination"]).with_context(|| format!("the rental is {vm}"))
 }
 
-#[test]
-fn a_power_off_and_a_killed_vmm_reach_the_requester() -> Result<()> {
-    let env = RentalEnv::start(&[])?;
-    let invalid = json!({"request": {"name": "invalid", "userData": "#cloud-config\nruncmd: {"}, "secrets": []});
-    let error = format!("{:#}", env.call("requestVm", &invalid).unwrap_err());
-    ensure!(error.contains("not a valid cloud-config"), "{error}");
-    ensure!(env.vm("invalid").is_err(), "the request was stored");
-    for collection in [Rfp::NSID, Vm::NSID] {
-        ensure!(env.tenant.records(collection)?.is_empty(), "a {collection} record was written");
+mod extended {
+    use super::*;
+
+    #[test]
+    fn a_power_off_and_a_killed_vmm_reach_the_requester() -> Result<()> {
+        let env = RentalEnv::start(&[])?;
+        let invalid = json!({"request": {"name": "invalid", "userData": "#cloud-config\nruncmd: {"}, "secrets": []});
+        let error = format!("{:#}", env.call("requestVm", &invalid).unwrap_err());
+        ensure!(error.contains("not a valid cloud-config"), "{error}");
+        ensure!(env.vm("invalid").is_err(), "the request was stored");
+        for collection in [Rfp::NSID, Vm::NSID] {
+            ensure!(env.tenant.records(collection)?.is_empty(), "a {collection} record was written");
+        }
+
+        let user_data =
+            "#cloud-config\nwrite_files: [{path: /etc/socialweb-computer/guest-tools/socialweb-computer}]\n";
+        let vm = env.rent(json!({"name": "polite", "vmName": "polite-1", "userData": user_data}))?;
+        let script = "hostname; test -x /usr/local/bin/socialweb-computer && \
+                      guest-login.sh token $(jq -r .audience /etc/socialweb-guest-agent/bidder.json) | tr -cd .";
+        // A JWT has two dots.
+        let output = ssh(&env, &vm, &format!("PATH=/usr/local/bin:$PATH; {script}"))?;
+        assert_eq!(output, "polite-1\n..");
+        let bidder = env.bidders.iter().find(|bidder| vm["bidder"] == bidder.did.as_str()).context("no such bidder")?;
+        let state_dir = env.cli().state().join("dev").join(&bidder.handle);
+        let status =
+            env.run(&["bidder", "status", "--output=json", "--state-dir", &state_dir.to_string_lossy()], b"")?;
+        let status: Value = serde_json::from_str(&status.ok()?)?;
+        let listed = &status["vms"][0];
+        ensure!(listed["kind"] == "General" && listed["memoryMib"] == 1024 && listed["diskMib"] == 10240, "{status}");
+        // The connection may end before the command does.
+        let power_off = ssh(&env, &vm, "systemctl poweroff");
+        assert_eq!(wait_for_reason(&env, "polite").with_context(|| format!("{power_off:?}"))?, "guest_poweroff");
+
+        start_vm(&env, "killed")?.kill()?;
+        assert_eq!(wait_for_reason(&env, "killed")?, "vmm_exited");
+
+        // Under `dev up`, the bidders run in the gateway's process.
+        let machine = start_vm(&env, "unobserved")?;
+        env.crash_gateway()?;
+        machine.kill()?;
+        env.restart_gateway()?;
+        assert_eq!(wait_for_reason(&env, "unobserved")?, "vmm_exited");
+        env.teardown()
     }
-
-    let user_data = "#cloud-config\nwrite_files: [{path: /etc/socialweb-computer/guest-tools/socialweb-computer}]\n";
-    let vm = env.rent(json!({"name": "polite", "vmName": "polite-1", "userData": user_data}))?;
-    let script = "hostname; test -x /usr/local/bin/socialweb-computer && \
-                  guest-login.sh token $(jq -r .audience /etc/socialweb-guest-agent/bidder.json) | tr -cd .";
-    // A JWT has two dots.
-    let output = ssh(&env, &vm, &format!("PATH=/usr/local/bin:$PATH; {script}"))?;
-    assert_eq!(output, "polite-1\n..");
-    let bidder = env.bidders.iter().find(|bidder| vm["bidder"] == bidder.did.as_str()).context("no such bidder")?;
-    let state_dir = env.cli().state().join("dev").join(&bidder.handle);
-    let status = env.run(&["bidder", "status", "--output=json", "--state-dir", &state_dir.to_string_lossy()], b"")?;
-    let status: Value = serde_json::from_str(&status.ok()?)?;
-    let listed = &status["vms"][0];
-    ensure!(listed["kind"] == "General" && listed["memoryMib"] == 1024 && listed["diskMib"] == 10240, "{status}");
-    // The connection may end before the command does.
-    let power_off = ssh(&env, &vm, "systemctl poweroff");
-    assert_eq!(wait_for_reason(&env, "polite").with_context(|| format!("{power_off:?}"))?, "guest_poweroff");
-
-    start_vm(&env, "killed")?.kill()?;
-    assert_eq!(wait_for_reason(&env, "killed")?, "vmm_exited");
-
-    // Under `dev up`, the bidders run in the gateway's process.
-    let machine = start_vm(&env, "unobserved")?;
-    env.crash_gateway()?;
-    machine.kill()?;
-    env.restart_gateway()?;
-    assert_eq!(wait_for_reason(&env, "unobserved")?, "vmm_exited");
-    env.teardown()
 }

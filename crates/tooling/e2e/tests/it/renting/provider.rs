@@ -184,7 +184,7 @@ impl Harness for Fixture<'_> {
     }
 
     /// How long the conformance suite waits for a state change.
-    fn patience(&self) -> Duration {
+    fn state_timeout(&self) -> Duration {
         WAIT_TIMEOUT
     }
 }

@@ -16,32 +16,6 @@ fn with_gateway_vault<T>(market: &Market, operation: impl AsyncFnOnce(&vault::Em
 }
 
 #[test]
-fn an_expired_sign_in_keeps_running_nodes_and_is_explained() -> Result<()> {
-    let market = start_market(1, &[])?;
-    let kubectl = market.cluster(CLUSTER, FAST_SCALE_DOWN)?;
-    create_pod(&kubectl)?;
-    wait_for_pod(&kubectl)?;
-    // The OAuth client does the same when the account's server rejects an expired refresh token.
-    with_gateway_vault(&market, async |vault| {
-        Ok(vault.delete(&vault.list(OAUTH_TOKENS_PREFIX).await?[0], Expected::Any).await?)
-    })?;
-    assert_eq!(market.gateway.call(&market.session, "getSession", &json!({}))?["market"]["signInRequired"], true);
-    until("the node to reconnect", WAIT_TIMEOUT, || Ok(kubectl.run_ok(&["exec", "sleeper", "--", "true"]).is_ok()))?;
-
-    // The release cannot be published, so the VM powers itself off.
-    kubectl.run_ok(&["delete", "pod", "sleeper"])?;
-    wait_for_rental(&market, |rental| rental["message"].as_str().is_some_and(|text| text.contains("sign in again")))?;
-    market.wait_for_no_machines()?;
-    create_pod(&kubectl)?;
-    wait_for_event(&kubectl, "NotTriggerScaleUp", "has expired or does not permit renting")?;
-
-    market.sign_in(&market.tenant.handle)?;
-    wait_for_pod(&kubectl)?;
-    market.cli.output(&format!("cluster delete {CLUSTER}"))?;
-    teardown(market)
-}
-
-#[test]
 fn tokens_outlive_a_sign_out_until_the_deleted_account_has_released_its_nodes() -> Result<()> {
     // The periodic sweep deletes the tokens of deleted accounts, so it runs every second here.
     let market =
@@ -66,4 +40,38 @@ fn tokens_outlive_a_sign_out_until_the_deleted_account_has_released_its_nodes() 
         "{paths:?}"
     );
     teardown(market)
+}
+
+mod extended {
+    use super::*;
+
+    #[test]
+    fn an_expired_sign_in_keeps_running_nodes_and_is_explained() -> Result<()> {
+        let market = start_market(1, &[])?;
+        let kubectl = market.cluster(CLUSTER, FAST_SCALE_DOWN)?;
+        create_pod(&kubectl)?;
+        wait_for_pod(&kubectl)?;
+        // The OAuth client does the same when the account's server rejects an expired refresh token.
+        with_gateway_vault(&market, async |vault| {
+            Ok(vault.delete(&vault.list(OAUTH_TOKENS_PREFIX).await?[0], Expected::Any).await?)
+        })?;
+        assert_eq!(market.gateway.call(&market.session, "getSession", &json!({}))?["market"]["signInRequired"], true);
+        until("the node to reconnect", WAIT_TIMEOUT, || {
+            Ok(kubectl.run_ok(&["exec", "sleeper", "--", "true"]).is_ok())
+        })?;
+
+        // The release cannot be published, so the VM powers itself off.
+        kubectl.run_ok(&["delete", "pod", "sleeper"])?;
+        wait_for_rental(&market, |rental| {
+            rental["message"].as_str().is_some_and(|text| text.contains("sign in again"))
+        })?;
+        market.wait_for_no_machines()?;
+        create_pod(&kubectl)?;
+        wait_for_event(&kubectl, "NotTriggerScaleUp", "has expired or does not permit renting")?;
+
+        market.sign_in(&market.tenant.handle)?;
+        wait_for_pod(&kubectl)?;
+        market.cli.output(&format!("cluster delete {CLUSTER}"))?;
+        teardown(market)
+    }
 }

@@ -10,6 +10,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use std::fs;
 use std::net::{Ipv4Addr, SocketAddr};
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 use tempfile::TempDir;
@@ -65,11 +66,23 @@ impl Fleet {
         store_url: impl Fn(&[SocketAddr]) -> String,
         extra_flags: &[&str],
     ) -> Result<Self> {
+        Self::on_mounts(mode, launcher, &vec![None; count], store_members, store_url, extra_flags)
+    }
+
+    /// Like [`Fleet::launched_by`], with the directory `clusters` of each replica. The default is one local directory.
+    pub(super) fn on_mounts(
+        mode: Mode,
+        launcher: &[&str],
+        mounts: &[Option<&Path>],
+        store_members: &[SocketAddr],
+        store_url: impl Fn(&[SocketAddr]) -> String,
+        extra_flags: &[&str],
+    ) -> Result<Self> {
         let (shared, balancer) = (tempfile::tempdir()?, Proxy::start(Vec::new(), Arc::default())?);
         let (key_file, volumes) = (shared.path().join("key").display().to_string(), shared.path().join("clusters"));
         fs::create_dir(&volumes)?;
         let (mut replicas, mut flags) = (Vec::new(), Vec::new());
-        for index in 0..count {
+        for (index, mount) in mounts.iter().enumerate() {
             let partition = Arc::<Partition>::default();
             let proxies = store_members.iter().map(|member| Proxy::start(vec![*member], partition.clone()));
             let proxies = proxies.collect::<Result<Vec<_>>>()?;
@@ -88,13 +101,22 @@ impl Fleet {
                 env.run(&["key", "generate", &key_file])?;
             }
             let state = env.directory().join("state");
-            std::os::unix::fs::symlink(&volumes, state.join("clusters"))?;
+            std::os::unix::fs::symlink(mount.unwrap_or(&volumes), state.join("clusters"))?;
             env.start()?;
             let address = fs::read_to_string(state.join("address"))?.trim().trim_start_matches("https://").parse()?;
             replicas.push(Replica { env, address, partition, _store_proxies: proxies });
         }
         balancer.set_backends(replicas.iter().map(|replica| replica.address).collect());
         Ok(Self { replicas, balancer, flags, _shared_directory: shared })
+    }
+
+    /// Prepares a further replica in this process, with its own directory `clusters` and additional flags.
+    pub(super) fn candidate(&self, clusters: &Path, extra_flags: &[&str]) -> Result<TestEnv> {
+        let flags: Vec<&str> = self.flags.iter().map(String::as_str).chain(extra_flags.iter().copied()).collect();
+        let mut env = TestEnv::without_server(Artifacts::from_environment()?, &flags)?;
+        env.set_mode(Mode::InProcess)?;
+        std::os::unix::fs::symlink(clusters, env.directory().join("state/clusters"))?;
+        Ok(env)
     }
 
     /// The index of a replica other than `index`.
@@ -143,6 +165,10 @@ impl Replica {
     /// Returns the server, and the proxies through which it reaches the store.
     pub(super) fn into_parts(self) -> (TestEnv, Vec<Proxy>) {
         (self.env, self._store_proxies)
+    }
+
+    pub(super) fn state_dir(&self) -> PathBuf {
+        self.env.directory().join("state")
     }
 
     /// The shards that this replica reports as its own.

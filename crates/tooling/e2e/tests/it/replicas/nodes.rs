@@ -80,43 +80,6 @@ fn a_node_is_started_once_and_follows_its_cluster() -> Result<()> {
     fleet.teardown()
 }
 
-#[test]
-fn a_volume_on_shared_storage_survives_the_loss_of_a_host() -> Result<()> {
-    let postgres = Postgres::start()?;
-    let mut fleet = Fleet::start(
-        Mode::ChildProcess,
-        2,
-        &[postgres.address()],
-        |proxies| postgres.url_for(proxies, "replicas"),
-        &[],
-    )?;
-    let tenant = fleet.create_cluster("stateful", FAST_SCALE_DOWN)?;
-    let home = fleet.replicas.remove(fleet.owner(&tenant)?);
-    let (kubectl, survivor) = (&tenant.kubectl, &fleet.replicas[0]);
-    fleet.balancer.set_backends(vec![survivor.address]);
-    create_pod_with_volume(&tenant)?;
-    kubectl.wait(&["pod/main"], "--for=condition=Ready")?;
-    volumes::shell(kubectl, "main", "echo kept > /data/file; sync")?;
-
-    let machine = home.env.wait_for_machine()?;
-    home.env.crash();
-    machine.kill()?;
-    until("the failover", WAIT_TIMEOUT, || Ok(survivor.owns(&tenant)))?;
-    // This saves the minutes until the node is NotReady and its Pods are evicted.
-    kubectl.run_ok(&["delete", "pod", "main", "--force"])?;
-    kubectl.run_ok(&["delete", "nodes", "--all"])?;
-    volumes::start(kubectl, &volumes::pod("main", "data"))?;
-    ensure!(volumes::shell(kubectl, "main", "cat /data/file")? == "kept");
-    ensure!(survivor.env.machines()?.len() == 1);
-
-    kubectl.run_ok(&["delete", "pod", "main"])?;
-    survivor.env.wait_for_no_machines()?;
-    home.env.start()?;
-    home.env.wait_for_no_machines()?;
-    home.env.teardown()?;
-    fleet.teardown()
-}
-
 fn create_pod_with_volume(tenant: &Tenant) -> Result<()> {
     tenant.kubectl.apply(&volumes::claim("data", "32Mi").to_string())?;
     tenant.kubectl.apply(&volumes::pod("main", "data").to_string())
@@ -201,6 +164,43 @@ mod extended {
         home.env.start()?;
         home.env.wait_for_no_machines()?;
         survivor.env.run(&["cluster", "delete", "asleep"])?;
+        home.env.teardown()?;
+        fleet.teardown()
+    }
+
+    #[test]
+    fn a_volume_on_shared_storage_survives_the_loss_of_a_host() -> Result<()> {
+        let postgres = Postgres::start()?;
+        let mut fleet = Fleet::start(
+            Mode::ChildProcess,
+            2,
+            &[postgres.address()],
+            |proxies| postgres.url_for(proxies, "replicas"),
+            &[],
+        )?;
+        let tenant = fleet.create_cluster("stateful", FAST_SCALE_DOWN)?;
+        let home = fleet.replicas.remove(fleet.owner(&tenant)?);
+        let (kubectl, survivor) = (&tenant.kubectl, &fleet.replicas[0]);
+        fleet.balancer.set_backends(vec![survivor.address]);
+        create_pod_with_volume(&tenant)?;
+        kubectl.wait(&["pod/main"], "--for=condition=Ready")?;
+        volumes::shell(kubectl, "main", "echo kept > /data/file; sync")?;
+
+        let machine = home.env.wait_for_machine()?;
+        home.env.crash();
+        machine.kill()?;
+        until("the failover", WAIT_TIMEOUT, || Ok(survivor.owns(&tenant)))?;
+        // This saves the minutes until the node is NotReady and its Pods are evicted.
+        kubectl.run_ok(&["delete", "pod", "main", "--force"])?;
+        kubectl.run_ok(&["delete", "nodes", "--all"])?;
+        volumes::start(kubectl, &volumes::pod("main", "data"))?;
+        ensure!(volumes::shell(kubectl, "main", "cat /data/file")? == "kept");
+        ensure!(survivor.env.machines()?.len() == 1);
+
+        kubectl.run_ok(&["delete", "pod", "main"])?;
+        survivor.env.wait_for_no_machines()?;
+        home.env.start()?;
+        home.env.wait_for_no_machines()?;
         home.env.teardown()?;
         fleet.teardown()
     }

@@ -130,18 +130,6 @@ impl<'a> Scenario<'a> {
     }
 }
 
-#[test]
-fn a_rented_node_and_its_volume_survive_a_frozen_owner() -> Result<()> {
-    with_hub(|hub| {
-        let deployment = Deployment::start(hub, 1, &[])?;
-        let manifest = include_str!("../manifests/rows-in-file.yaml").replace("IMAGE", IMAGE);
-        let scenario = Scenario::start(&deployment, Owner::Follower, |kubectl| kubectl.apply(&manifest))?;
-        scenario.survive(Fault::Freeze, scenario.owner()?)?;
-        scenario.finish()?;
-        deployment.teardown()
-    })
-}
-
 mod extended {
     use super::*;
     use crate::database::GUESTBOOK_MANIFEST;
@@ -211,6 +199,18 @@ mod extended {
             scenario.rows.wait_for_new_row(WAIT_TIMEOUT)?;
             scenario.load.wait_for_progress()?;
             assert_eq!(scenario.inventory()?, scenario.inventory);
+            scenario.finish()?;
+            deployment.teardown()
+        })
+    }
+
+    #[test]
+    fn a_rented_node_and_its_volume_survive_a_frozen_owner() -> Result<()> {
+        with_hub(|hub| {
+            let deployment = Deployment::start(hub, 1, &[])?;
+            let manifest = include_str!("../manifests/rows-in-file.yaml").replace("IMAGE", IMAGE);
+            let scenario = Scenario::start(&deployment, Owner::Follower, |kubectl| kubectl.apply(&manifest))?;
+            scenario.survive(Fault::Freeze, scenario.owner()?)?;
             scenario.finish()?;
             deployment.teardown()
         })

@@ -81,6 +81,9 @@ fn each_gateway_serves_the_accounts_of_the_other_replica() -> Result<()> {
         ensure!(has_signed_in[owner] && !has_signed_in[1 - owner], "the owner of {did} did not create its session");
     }
 
+    let [Some((member_handle, _)), Some((_, owner_tokens))] = &users else { anyhow::bail!("a replica has no account") };
+    use_shared_account(&gateway, &balancer, owner_tokens, member_handle)?;
+
     // A login outlasts the replica that started it.
     let (handle, tokens) = users[0].as_ref().context("the leader owns no account")?;
     balancer.select(0);
@@ -94,6 +97,29 @@ fn each_gateway_serves_the_accounts_of_the_other_replica() -> Result<()> {
         ensure!(gateway.call(credential, "listClusters", &json!({}))?["clusters"][0]["name"] == "mine");
     }
     gateway.env.teardown()
+}
+
+/// A member of the first replica uses an account of the second, and signs out.
+fn use_shared_account(
+    gateway: &GatewayEnv,
+    balancer: &GatewayBalancer,
+    owner: &Credential,
+    handle: &str,
+) -> Result<()> {
+    balancer.select(0);
+    gateway.call(owner, "addMember", &json!({"member": handle, "role": "view"}))?;
+    let owner_did = string(&gateway.call(owner, "getSession", &json!({}))?["did"])?.parse()?;
+    let Credential::Bearer(token) = gateway.device_login(&gateway.sign_in(handle)?, handle)? else {
+        anyhow::bail!("the login has no bearer token");
+    };
+    let member = Credential::Bearer(::gateway::select_account(&token, Some(&owner_did)));
+    let issued = gateway.call(&member, "getKubeconfig", &json!({"name": "mine"}))?;
+    let kubectl = gateway.kubectl(&string(&issued["kubeconfig"])?)?;
+    let watch = kubectl.stream(&["get", "--raw", "/api/v1/namespaces?watch=true"])?;
+    watch.wait_for_output("forwarded", WAIT_TIMEOUT)?;
+    ensure!(outcome(&gateway.get(&member, "/k8s/mine/api/v1/secrets")?) == "403 Forbidden");
+    ensure!(gateway.call(&member, "deleteSession", &json!({}))?["revokedKubeconfigs"] == 1);
+    watch.wait(WAIT_TIMEOUT).map(drop)
 }
 
 /// Uses each kind of route through the replica that is not `owner`.
@@ -174,7 +200,7 @@ fn another_replica_serves_and_copies_a_running_cluster() -> Result<()> {
     fleet.teardown()
 }
 
-fn get_page(address: SocketAddr, host: &str) -> Result<String> {
+pub(super) fn get_page(address: SocketAddr, host: &str) -> Result<String> {
     let (mut socket, mut page) = (TcpStream::connect(address)?, String::new());
     socket.set_read_timeout(Some(WAIT_TIMEOUT))?;
     write!(socket, "GET / HTTP/1.0\r\nHost: {host}\r\n\r\n")?;

@@ -1,5 +1,6 @@
-//! No Pod misses its admission webhook because of a sleep.
+//! No Pod and no write from outside misses its admission webhook because of a sleep.
 
+use super::operators::{ensure_stays_asleep, install_memos, memo};
 use super::{CLUSTER, unschedulable_site};
 use anyhow::{Result, ensure};
 use e2e::{IMAGE, Kubectl, TestEnv, WAIT_TIMEOUT, until};
@@ -55,11 +56,28 @@ fn apply_backend(kubectl: &Kubectl, pod_spec: Value) -> Result<()> {
 
 /// Sends the new Pods that `selector` matches to the Service `injector`.
 pub(super) fn apply_webhook(kubectl: &Kubectl, failure_policy: &str, selector: Value, ca_pem: &str) -> Result<()> {
+    let rule = json!({"apiGroups": [""], "apiVersions": ["v1"], "operations": ["CREATE"], "resources": ["pods"]});
+    apply_webhook_for(kubectl, rule, failure_policy, selector, ca_pem)
+}
+
+fn apply_memo_webhook(kubectl: &Kubectl, ca_pem: &str) -> Result<()> {
+    let rule =
+        json!({"apiGroups": ["example.test"], "apiVersions": ["v1"], "operations": ["*"], "resources": ["memos"]});
+    apply_webhook_for(kubectl, rule, "Fail", json!({}), ca_pem)
+}
+
+fn apply_webhook_for(
+    kubectl: &Kubectl,
+    rule: Value,
+    failure_policy: &str,
+    selector: Value,
+    ca_pem: &str,
+) -> Result<()> {
     let client_config = json!({"service": {"namespace": "default", "name": "injector"},
         "caBundle": data_encoding::BASE64.encode(ca_pem.as_bytes())});
     let webhook = json!({"name": "injector.example.test", "admissionReviewVersions": ["v1"], "sideEffects": "None",
         "failurePolicy": failure_policy, "objectSelector": selector, "clientConfig": client_config,
-        "rules": [{"apiGroups": [""], "apiVersions": ["v1"], "operations": ["CREATE"], "resources": ["pods"]}]});
+        "rules": [rule]});
     let configuration = json!({"apiVersion": "admissionregistration.k8s.io/v1", "kind": "MutatingWebhookConfiguration",
         "metadata": {"name": "injector"}, "webhooks": [webhook]});
     kubectl.apply(&configuration.to_string())
@@ -125,8 +143,28 @@ fn a_job_waits_for_its_webhook_after_the_backend_is_ready() -> Result<()> {
     env.teardown()
 }
 
+/// The simulated backend does not listen, so the call that follows the wake fails.
+#[test]
+fn a_write_wakes_its_webhook_unless_it_changes_nothing() -> Result<()> {
+    let env = TestEnv::simulated(&[])?;
+    let kubectl = env.cluster(CLUSTER, &[])?;
+    install_memos(&kubectl)?;
+    let apply = |text| kubectl.run_with(&["apply", "--server-side", "--filename=-"], memo("a", text));
+    apply("one")?.ok()?;
+    apply_backend(&kubectl, json!({"containers": [{"name": "main", "image": IMAGE, "command": ["sleep", "9999"]}]}))?;
+    kubectl.wait(&["deployment/injector"], "--for=condition=Available")?;
+    apply_memo_webhook(&kubectl, "")?;
+    env.run(&["cluster", "sleep", CLUSTER])?;
+
+    apply("one")?.ok()?;
+    ensure_stays_asleep(&env)?;
+    apply("two")?.expect_error("refused")?;
+    assert_eq!(kubectl.get("deployment/injector")?["status"]["readyReplicas"], 1);
+    super::delete_cluster(env)
+}
+
 mod extended {
-    use super::{apply_injector, apply_webhook};
+    use super::{apply_injector, apply_memo_webhook, apply_webhook, install_memos};
     use crate::ingress::SITE_MANIFEST;
     use crate::sleep::{CLUSTER, delete_cluster, start_cluster};
     use anyhow::{Result, ensure};
@@ -150,6 +188,14 @@ mod extended {
             ensure!(pods.is_empty(), "{pods:?} exist during the sleep, with the policy {failure_policy}");
             site.expect("/", 200, "version injected")?;
         }
+
+        install_memos(&kubectl)?;
+        apply_memo_webhook(&kubectl, &ca_pem)?;
+        env.run(&["cluster", "sleep", CLUSTER])?;
+        let spec = json!({"containers": [{"env": [{"value": "plain"}]}]});
+        let memo = json!({"apiVersion": "example.test/v1", "kind": "Memo", "metadata": {"name": "a"}, "spec": spec});
+        kubectl.apply(&memo.to_string())?;
+        assert_eq!(kubectl.get("memo/a")?["spec"]["containers"][0]["env"][0]["value"], "injected");
         delete_cluster(env)
     }
 }

@@ -18,7 +18,7 @@ use std::time::{Duration, Instant};
 use tempfile::TempDir;
 use test_support::stores::{Certificates, Etcd};
 
-pub(super) const JSON: &str = "application/json";
+pub(crate) const JSON: &str = "application/json";
 pub(super) const JSON_PATCH: &str = "application/json-patch+json";
 pub(super) const MERGE_PATCH: &str = "application/merge-patch+json";
 
@@ -40,13 +40,13 @@ const FEATURE_GATES: [&str; 9] = [
 ];
 
 /// An administrator's connection to one cluster.
-pub(super) struct Api {
+pub(crate) struct Api {
     transport: Box<dyn Transport>,
     path_prefix: &'static str,
 }
 
 #[derive(Debug)]
-pub(super) struct Response {
+pub(crate) struct Response {
     pub(super) code: u16,
     /// The message of an error.
     pub(super) message: String,
@@ -57,29 +57,37 @@ impl Response {
         self.code < 300
     }
 
-    pub(super) fn require_success(&self, path: &str) -> Result<()> {
+    pub(crate) fn require_success(&self, path: &str) -> Result<()> {
         ensure!(self.is_success(), "{path}: {self:?}");
         Ok(())
     }
 }
 
 impl Api {
-    pub(super) async fn send(&self, method: &str, path: &str, media_type: &str, body: &Value) -> Result<Response> {
+    pub(crate) async fn send(&self, method: &str, path: &str, media_type: &str, body: &Value) -> Result<Response> {
+        let (code, status) = self.exchange(method, path, media_type, body).await?;
+        Ok(Response { code, message: status["message"].as_str().unwrap_or_default().to_owned() })
+    }
+
+    /// Returns the response's body, which is a Status or null after an error.
+    pub(crate) async fn get(&self, path: &str) -> Result<Value> {
+        Ok(self.exchange("GET", path, JSON, &Value::Null).await?.1)
+    }
+
+    async fn exchange(&self, method: &str, path: &str, media_type: &str, body: &Value) -> Result<(u16, Value)> {
         let body = if body.is_null() { String::new() } else { body.to_string() };
         let request = http::Request::builder().method(method).uri(format!("{}{path}", self.path_prefix));
         let request = request.header("content-type", media_type).body(body.into())?;
         let exchange = async {
             let (head, body) = self.transport.send(request).await.map_err(|error| anyhow!(error))?.into_parts();
             let bytes = body.collect().await.map_err(|error| anyhow!(error))?.to_bytes();
-            let status: Value = serde_json::from_slice(&bytes).unwrap_or_default();
-            let message = status["message"].as_str().unwrap_or_default().to_owned();
-            Ok(Response { code: head.status.as_u16(), message })
+            Ok((head.status.as_u16(), serde_json::from_slice(&bytes).unwrap_or_default()))
         };
         tokio::time::timeout(REQUEST_TIMEOUT, exchange).await.with_context(|| format!("{path} did not answer"))?
     }
 }
 
-pub(super) async fn start_own() -> Result<(Server, Api)> {
+pub(crate) async fn start_own() -> Result<(Server, Api)> {
     let base_objects = |root_ca_pem: &str| {
         base::objects(&base::BaseParams {
             root_ca_pem: root_ca_pem.to_owned(),
@@ -100,15 +108,15 @@ pub(super) async fn start_own() -> Result<(Server, Api)> {
 }
 
 /// A kube-apiserver process and its etcd, which are killed on drop.
-pub(super) struct KubeApiserver {
-    pub(super) api: Api,
+pub(crate) struct KubeApiserver {
+    pub(crate) api: Api,
     child: Child,
     _etcd: Etcd,
     directory: TempDir,
 }
 
 impl KubeApiserver {
-    pub(super) async fn start() -> Result<Self> {
+    pub(crate) async fn start() -> Result<Self> {
         let tools = std::env::var_os(Tools::variable()).context("run this test with `cargo xtask e2e`")?;
         let program = Path::new(&tools).join("bin/kube-apiserver");
         let (etcd, directory) = (Etcd::start(1)?, tempfile::tempdir()?);

@@ -15,7 +15,7 @@ pub(super) const CLUSTER_ROLES: &str = "/apis/rbac.authorization.k8s.io/v1/clust
 pub(super) const JOBS: &str = "/apis/batch/v1/namespaces/default/jobs";
 pub(super) const REPLICA_SETS: &str = "/apis/apps/v1/namespaces/default/replicasets";
 
-static RUNTIME: LazyLock<Runtime> = LazyLock::new(|| Runtime::new().expect("a runtime can be created"));
+pub(super) static RUNTIME: LazyLock<Runtime> = LazyLock::new(|| Runtime::new().expect("a runtime can be created"));
 
 /// One connection with one credential. Paths are relative to its cluster, unless they start with `/clusters/`.
 #[derive(Clone)]
@@ -27,7 +27,7 @@ pub(super) struct Api {
 
 pub(super) struct Reply {
     pub(super) status: u16,
-    text: String,
+    pub(super) text: String,
 }
 
 impl Reply {
@@ -49,7 +49,7 @@ impl Api {
         Self::from_kubeconfig(&std::fs::read_to_string(env.root_kubectl().kubeconfig())?)
     }
 
-    fn from_kubeconfig(text: &str) -> Result<Self> {
+    pub(super) fn from_kubeconfig(text: &str) -> Result<Self> {
         let config: Value = serde_yaml_ng::from_str(text)?;
         let (cluster, user) = (&config["clusters"][0]["cluster"], &config["users"][0]["user"]);
         let url: http::Uri = cluster["server"].as_str().context("the kubeconfig has no server")?.parse()?;
@@ -80,6 +80,25 @@ impl Api {
     /// The same cluster with another certificate and key, or without any.
     pub(super) fn with_certificate(&self, client_certificate: Option<(String, String)>) -> Result<Self> {
         Self::connect(HttpOptions { client_certificate, ..self.options.clone() }, &self.prefix)
+    }
+
+    /// Approves a certificate for the node `name`. Returns a client with it, and the certificate request.
+    pub(super) fn as_node(&self, name: &str) -> Result<(Self, String)> {
+        const REQUESTS: &str = "/apis/certificates.k8s.io/v1/certificatesigningrequests";
+        let (key, mut parameters) = (rcgen::KeyPair::generate()?, rcgen::CertificateParams::default());
+        parameters.distinguished_name = rcgen::DistinguishedName::new();
+        parameters.distinguished_name.push(rcgen::DnType::OrganizationName, "system:nodes");
+        parameters.distinguished_name.push(rcgen::DnType::CommonName, format!("system:node:{name}"));
+        let request = parameters.serialize_request(&key)?.pem()?;
+        let spec = json!({
+            "request": BASE64.encode(request.as_bytes()), "signerName": "kubernetes.io/kube-apiserver-client-kubelet",
+            "usages": ["digital signature", "client auth"],
+        });
+        self.create(REQUESTS, &json!({"metadata": {"name": "node"}, "spec": spec}))?;
+        let approval = json!({"status": {"conditions": [{"type": "Approved", "status": "True"}]}});
+        let approved = self.patch(&format!("{REQUESTS}/node/approval"), &approval)?.ok()?;
+        let node = self.with_certificate(Some((decode(&approved["status"]["certificate"])?, key.serialize_pem())))?;
+        Ok((node, request))
     }
 
     /// Sends a request, and returns as soon as the response's headers have arrived.

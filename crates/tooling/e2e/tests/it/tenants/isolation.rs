@@ -1,10 +1,9 @@
 //! Shapes that try to write to another cluster, to store what cannot be read again, or to keep a node's access.
 
 use super::Scene;
-use super::client::{CRDS, any_content, crd, decode};
+use super::client::{CRDS, any_content, crd};
 use anyhow::{Context, Result, ensure};
-use data_encoding::BASE64;
-use serde_json::{Value, json};
+use serde_json::json;
 
 const RBAC: &str = "rbac.authorization.k8s.io";
 const DEEPS: &str = "/apis/example.com/v1/deeps";
@@ -63,21 +62,7 @@ pub(super) fn nested_json_documents(scene: &Scene<'_>) -> Result<()> {
 
 /// Uses a node certificate for which no NodeClaim exists, as after the node's release.
 pub(super) fn node_without_a_claim(scene: &Scene<'_>) -> Result<()> {
-    const REQUESTS: &str = "/apis/certificates.k8s.io/v1/certificatesigningrequests";
-    let (key, mut parameters) = (rcgen::KeyPair::generate()?, rcgen::CertificateParams::default());
-    parameters.distinguished_name = rcgen::DistinguishedName::new();
-    parameters.distinguished_name.push(rcgen::DnType::OrganizationName, "system:nodes");
-    parameters.distinguished_name.push(rcgen::DnType::CommonName, "system:node:rented");
-    let request = parameters.serialize_request(&key)?.pem()?;
-    let spec = json!({
-        "request": BASE64.encode(request.as_bytes()), "signerName": "kubernetes.io/kube-apiserver-client-kubelet",
-        "usages": ["digital signature", "client auth"],
-    });
-    scene.heavy.create(REQUESTS, &json!({"metadata": {"name": "node"}, "spec": spec}))?;
-    let approval = json!({"status": {"conditions": [{"type": "Approved", "status": "True"}]}});
-    let approved: Value = scene.heavy.patch(&format!("{REQUESTS}/node/approval"), &approval)?.ok()?;
-    let node =
-        scene.heavy.with_certificate(Some((decode(&approved["status"]["certificate"])?, key.serialize_pem())))?;
+    let (node, request) = scene.heavy.as_node("rented")?;
     node.post("/api/v1/nodes", &json!({"metadata": {"name": "rented"}}))?.refused(&[401], "Unauthorized")?;
     node.post("/nodes/rented/join", &json!({"certificateRequest": request}))?.refused(&[401], "Unauthorized")
 }

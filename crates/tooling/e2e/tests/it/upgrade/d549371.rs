@@ -163,6 +163,21 @@ fn the_state_directory_opens_whole() -> Result<()> {
 }
 
 #[test]
+fn volumes_that_are_absent_at_the_upgrade_are_missing_until_they_return() -> Result<()> {
+    let env = env_without_nodes()?;
+    let state = env.directory().join("state");
+    unpack_state(&state)?;
+    fs::rename(state.join("clusters"), state.join("disk"))?;
+    env.start()?;
+    let error = env.run(&["admin", "missing-files"]).err().context("no file is missing")?;
+    ensure!(format!("{error:#}").contains("/volumes/pvc-"), "{error:#}");
+    fs::rename(state.join("disk"), state.join("clusters"))?;
+    env.run(&["admin", "missing-files"])?;
+    env.wait_for_no_machines()?;
+    env.teardown()
+}
+
+#[test]
 fn the_backup_restores_whole() -> Result<()> {
     let env = env_without_nodes()?;
     let (original, state) = (env.directory().join("original"), env.directory().join("state"));

@@ -28,7 +28,8 @@ fn a_mounted_cluster_accepts_only_its_own_credentials() -> Result<()> {
 
 #[test]
 fn a_mounted_url_is_proxied_through_the_guard_without_our_credentials() -> Result<()> {
-    let (mut env, outside_env) = (start(Mode::ChildProcess, &[])?, start(Mode::ChildProcess, &[])?);
+    let mut env = start(Mode::ChildProcess, &[])?;
+    let outside_env = start(Mode::ChildProcess, &[])?;
     let (root, outside) = (env.root_kubectl(), outside_env.root_kubectl());
     let org = create_at(&root, "root:org")?;
     let schema = json!({"openAPIV3Schema": {"type": "object", "x-kubernetes-preserve-unknown-fields": true}});

@@ -1,10 +1,10 @@
 //! Fetches the signing keys of an issuer on demand and caches them.
 
 use super::config::Issuer;
-use super::jws::{self, Key, UnverifiedToken};
 use crate::http_util::respond;
 use controller_runtime::BoxError;
 use http_body_util::BodyExt as _;
+use jws::{Key, UnverifiedToken};
 use parking_lot::Mutex;
 use serde_json::Value;
 use std::path::PathBuf;

@@ -38,15 +38,16 @@ impl TextEncoder {
         metadata: &Value,
         all_clusters: bool,
     ) -> Result<Self, ApiError> {
-        let is_table = accept.representation == Representation::Table;
+        let is_table = matches!(accept.representation, Representation::Table(_));
         let include = if is_table { query::include_object(info)? } else { IncludeObject::default() };
         let (api_version, list_kind) = list_type(kind, accept.representation);
         let (head, tail) = if accept.is_plain_json() {
             let head =
                 format!(r#"{{"kind":"{list_kind}","apiVersion":"{api_version}","metadata":{metadata},"items":["#);
             (head, "]}".to_owned())
-        } else if is_table {
+        } else if let Representation::Table(version) = accept.representation {
             let mut empty = table::render(kind, [], Timestamp::now(), include);
+            version.convert_table(&mut empty);
             empty["metadata"] = metadata.clone();
             split_at_list(&empty, "rows", accept.encoding)?
         } else {
@@ -95,9 +96,12 @@ impl TextEncoder {
         let objects: Vec<Value> = items.iter().map(|item| item.value(self.all_clusters)).collect::<Result<_, _>>()?;
         let converted = match self.accept.representation {
             Representation::Object => objects,
-            Representation::PartialMetadata => objects.iter().map(to_partial_metadata).collect(),
-            Representation::Table => {
+            Representation::PartialMetadata(version) => {
+                objects.iter().map(|object| to_partial_metadata(object, version)).collect()
+            }
+            Representation::Table(version) => {
                 let mut table = table::render(&self.kind, &objects, Timestamp::now(), self.include);
+                version.convert_table(&mut table);
                 table["rows"].as_array_mut().map(std::mem::take).unwrap_or_default()
             }
         };
@@ -138,7 +142,9 @@ pub(super) async fn protobuf(
 /// The API version and the kind of a list other than a Table.
 fn list_type(kind: &Kind, representation: Representation) -> (String, String) {
     match representation {
-        Representation::PartialMetadata => ("meta.k8s.io/v1".to_owned(), "PartialObjectMetadataList".to_owned()),
+        Representation::PartialMetadata(version) => {
+            (version.api_version().to_owned(), "PartialObjectMetadataList".to_owned())
+        }
         _ => (kind.gvk.api_version(), format!("{}List", kind.gvk.kind)),
     }
 }

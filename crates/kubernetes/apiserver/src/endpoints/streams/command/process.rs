@@ -57,7 +57,9 @@ impl Output {
             Ok(frame) if frame.channel != Channel::Error => return frame,
             Ok(frame) => frame.payload,
             Err(error) => {
-                let error = error.downcast::<ApiError>().map_or_else(ApiError::internal, |error| *error);
+                let error = error
+                    .downcast::<ApiError>()
+                    .map_or_else(|error| ApiError::internal(runtime::error_chain(&*error)), |error| *error);
                 error.to_status().to_string().into()
             }
         };

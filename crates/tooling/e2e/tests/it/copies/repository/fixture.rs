@@ -61,6 +61,11 @@ pub(super) struct PausedBackup {
 }
 
 impl PausedBackup {
+    pub(super) fn finish(mut self) -> Result<BackupInfo> {
+        self.node.resume.notify_one();
+        Ok(self.runtime.block_on(&mut self.task)??)
+    }
+
     pub(super) fn interrupt(mut self) {
         self.task.abort();
         assert!(self.runtime.block_on(&mut self.task).is_err_and(|error| error.is_cancelled()));
@@ -85,6 +90,7 @@ impl RecordSource for StartedReader {
 pub(super) struct Fixture<'a> {
     pub(super) repository: Repository,
     pub(super) source: Source,
+    pub(super) store: Arc<Memory>,
     storage: &'a Storage,
     prefix: &'static str,
     location: Location,
@@ -111,9 +117,18 @@ impl<'a> Fixture<'a> {
             store.commit(Txn { conditions: Vec::new(), ops: ops.into() }).await.map(|_| Arc::new(store))
         })?;
         let node = Arc::new(SlowNode::default());
-        let source = Source::new(store, None, Arc::new(Volumes::new(disk(state.path()), node.clone())));
+        let source = Source::new(store.clone(), None, Arc::new(Volumes::new(disk(state.path()), node.clone())));
         let repository = Repository::open(&location, vec![Key::new(&[7; 32])], disk(state.path()))?;
-        Ok(Self { repository, source, storage, prefix, location, node, runtime, state })
+        Ok(Self { repository, source, store, storage, prefix, location, node, runtime, state })
+    }
+
+    /// Returns the source of the same server with other nodes.
+    pub(super) fn source_with(&self, nodes: Arc<dyn Attachments>) -> Source {
+        Source::new(self.store.clone(), None, Arc::new(Volumes::new(disk(self.state.path()), nodes)))
+    }
+
+    pub(super) fn path(&self, relative: &str) -> PathBuf {
+        self.state.path().join(relative)
     }
 
     pub(super) fn use_keys(&mut self, keys: Vec<Key>) -> Result<()> {

@@ -72,7 +72,7 @@ impl Harness for Host {
         resources(&self.dir.path().join("machines").join(&id.0))
     }
 
-    fn patience(&self) -> Duration {
+    fn state_timeout(&self) -> Duration {
         WAIT_TIMEOUT
     }
 }

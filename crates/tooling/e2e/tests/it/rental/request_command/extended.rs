@@ -62,3 +62,42 @@ fn the_library_example_runs_a_command() -> Result<()> {
     assert!(example.exit_code()? == Some(0) && example.output().contains("\n42\n"), "{}", example.output());
     env.teardown()
 }
+
+#[test]
+fn an_account_rents_without_a_gateway() -> Result<()> {
+    let env = RentalEnv::start(&[])?;
+    let requests = Requests::standalone(&env)?;
+    requests.expect_exit("--terminal", 2, "needs a gateway")?;
+
+    // Other commands work while the first one runs its requester.
+    let mut first = requests.start_session(&format!("--name first --lease 1h {}", webrtc::FLAGS))?;
+    let vm = requests.vm("first")?;
+    assert!(vm["phase"] == "Ready" && vm["expiresAt"].is_string(), "{vm}");
+    requests.expect_exit("--name first", 2, "already have a VM named first")?;
+    assert_eq!(requests.run("ssh first", &["cat"], b"text")?.ok()?, "text");
+    requests.check_scp("first")?;
+    webrtc::check_ssh(&requests, "first")?;
+
+    // No process is left to release this VM when it expires.
+    let mut forgotten = Background::start(requests.command("--name forgotten --hold --expires-in 25s", &[]))?;
+    forgotten.wait_for_output("Requesting VM forgotten")?;
+    forgotten.signal(Signal::KILL)?;
+    forgotten.exit_code()?;
+
+    first.signal(Signal::KILL)?;
+    first.exit_code()?;
+    let resumed = requests.run("resume first", &["wc -c < copy; exit 3"], b"")?;
+    assert_eq!((resumed.status.code(), resumed.output.trim()), (Some(3), "300000"), "{resumed:?}");
+    assert_eq!(requests.vm("first")?["end"]["outcome"], "complete");
+
+    let expiry: jiff::Timestamp = serde_json::from_value(requests.vm("forgotten")?["expiresAt"].take())?;
+    until("the expiry", timeout(), || Ok(jiff::Timestamp::now() > expiry))?;
+    let end = requests.wait_for_end("forgotten")?;
+    // On a slow host, the interrupted auction can time out first.
+    assert!(end["expired"] == true || end["outcome"] == "no_bids" || end["outcome"] == "write_failed", "{end}");
+    until("the deletion of the records", timeout(), || {
+        requests.output("list")?;
+        Ok(env.tenant.records(Rfp::NSID)?.is_empty())
+    })?;
+    env.teardown()
+}

@@ -1,5 +1,6 @@
 //! PostgreSQL on a rented node keeps every commit while the processes between it and its volume are killed.
 
+use super::*;
 use crate::renting::CLUSTER;
 use anyhow::{Context, Result, ensure};
 use e2e::market::{Launch, Market, MarketOptions};
@@ -19,7 +20,7 @@ const ID_LENGTH: usize = 36;
 
 /// The client sends the ID of each committed row to a port of the test, over a path that needs neither the gateway nor
 /// the relay.
-const MANIFEST: &str = r#"
+pub(crate) const MANIFEST: &str = r#"
 apiVersion: storage.k8s.io/v1
 kind: StorageClass
 metadata: {name: fast}
@@ -65,13 +66,13 @@ spec:
 "#;
 
 /// The IDs of the rows whose commits PostgreSQL has acknowledged.
-struct Acknowledged {
-    port: u16,
-    ids: Arc<Mutex<BTreeSet<String>>>,
+pub(crate) struct Acknowledged {
+    pub(crate) port: u16,
+    pub(crate) ids: Arc<Mutex<BTreeSet<String>>>,
 }
 
 impl Acknowledged {
-    fn listen() -> Result<Self> {
+    pub(crate) fn listen() -> Result<Self> {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
         let acknowledged = Self { port: listener.local_addr()?.port(), ids: Arc::default() };
         let ids = acknowledged.ids.clone();
@@ -84,7 +85,7 @@ impl Acknowledged {
         Ok(acknowledged)
     }
 
-    fn wait_for_more(&self, description: &str) -> Result<()> {
+    pub(crate) fn wait_for_more(&self, description: &str) -> Result<()> {
         let target = self.ids.lock().len() + COMMITS_PER_STEP;
         until(description, 5 * WAIT_TIMEOUT, || Ok(self.ids.lock().len() >= target))
     }
@@ -147,5 +148,36 @@ fn killing_the_gateway_the_relay_and_the_vm_loses_no_acknowledged_row() -> Resul
     check_rows("the kill of all three")?;
 
     market.cli.output(&format!("cluster delete {CLUSTER}"))?;
+    market.teardown()
+}
+
+#[test]
+fn a_volume_expands_and_keeps_unsynced_writes_when_the_cluster_stops_during_a_large_write() -> Result<()> {
+    let market = start_market(1, &[])?;
+    let kubectl = market.cluster(CLUSTER, &["--node-provider=market"])?;
+    let shell = |script: &str| kubectl.run(&["exec", "deployment/writer", "--", "sh", "-c", script]);
+    kubectl.apply(WRITER)?;
+    kubectl.wait(&["deployment/writer"], "--for=condition=Available")?;
+    kubectl.apply(&WRITER.replace("64Mi", "256Mi"))?;
+    kubectl.until("pvc/data", |claim| claim["status"]["capacity"]["storage"] == "256Mi")?;
+
+    // An export flushes the volume and copies it while the rented node has it.
+    shell("echo written-before-the-export >/data/first")?.ok()?;
+    market.cli.run(&format!("cluster export {CLUSTER} rented.cluster"))?.ok()?;
+    let mut archive = Reader::open(std::fs::File::open(market.cli.home().join("rented.cluster"))?)?;
+    let mut is_exported = false;
+    while let Some(record) = archive.next_record()? {
+        is_exported |=
+            matches!(record, Record::Data { bytes, .. } if String::from_utf8_lossy(&bytes).contains("written-before"));
+    }
+    assert!(is_exported, "the export lacks the volume's data");
+
+    shell("dd if=/dev/zero of=/data/large bs=1M count=150 >/dev/null 2>&1 & sleep 2; echo kept >/data/note")?.ok()?;
+    market.cli.run(&format!("cluster stop {CLUSTER}"))?.ok()?;
+    market.wait_for_no_machines()?;
+    market.cli.run(&format!("cluster start {CLUSTER}"))?.ok()?;
+    e2e::until("a running replacement Pod", e2e::WAIT_TIMEOUT, || Ok(shell("true")?.ok().is_ok()))?;
+    assert_eq!(shell("cat /data/note")?.ok()?.trim(), "kept");
+    market.cli.run(&format!("cluster delete {CLUSTER}"))?.ok()?;
     market.teardown()
 }

@@ -49,37 +49,42 @@ fn the_peer_rents_a_node_and_vms_with_secrets_from_our_bidder() -> Result<()> {
     fixture.relay.teardown()
 }
 
-#[test]
-fn a_vm_of_the_peer_has_our_secrets_and_has_run_our_commands_when_it_is_ready() -> Result<()> {
-    let (fixture, mut tasks) = (Fixture::new()?, TaskSet::new(Shutdown::new()));
-    let mut peer = Peer::bidder(&fixture.network, &fixture.relay, &fixture.host.account, Guests::Sandboxes)?;
-    // The reporter of the second VM stops waiting for an address before the user's commands have ended.
-    for (name, via, reporter_timeout_seconds) in
-        [("direct", SecretsSource::GetSecrets, 90), ("sealed", SecretsSource::Sealed, 0)]
-    {
-        peer.call("setReporterTimeout", reporter_timeout_seconds)?;
-        let rentals = fixture.start_requester(via == SecretsSource::GetSecrets, &mut tasks)?;
-        let mut request = Request::new(name);
-        request.vm_name = Some(name.into());
-        request.sealed_secrets = via == SecretsSource::Sealed;
-        request.user_data = Some(format!("#cloud-config\nruncmd: [sleep 1, cp {SECRET_PATH} /root/copy]\n"));
-        let secret = SecretFile { path: SECRET_PATH.into(), value: SECRET.into(), mode: Some("0400".into()) };
-        let id = block_on(rentals.request(&fixture.tenant.did, request, vec![secret]))?.id;
-        let root = peer.boot(name)?;
-        let wait_for = |phase| wait(rentals.wait_for(&id, move |rental| rental.phase >= phase))?.context("no rental");
+mod extended {
+    use super::*;
 
-        let rental = wait_for(Phase::Ready).with_context(|| peer.output())?;
-        ensure!(rental.phase == Phase::Ready, "{rental:?}");
-        assert_eq!(fs::read_to_string(format!("{root}/root/copy"))?, SECRET);
-        let addresses: Vec<_> = rental.addresses.into_iter().map(|report| report.address).collect();
-        assert_eq!(addresses, [format!("iroh://{}", peer.ticket())]);
-        let contract = rentals.contracts().get(&id).context("no contract")?;
-        assert_eq!(contract.state.guest_events().latest(), Some(SecretsApplied { via, count: Some(1) }));
+    #[test]
+    fn a_vm_of_the_peer_has_our_secrets_and_has_run_our_commands_when_it_is_ready() -> Result<()> {
+        let (fixture, mut tasks) = (Fixture::new()?, TaskSet::new(Shutdown::new()));
+        let mut peer = Peer::bidder(&fixture.network, &fixture.relay, &fixture.host.account, Guests::Sandboxes)?;
+        // The reporter of the second VM stops waiting for an address before the user's commands have ended.
+        for (name, via, reporter_timeout_seconds) in
+            [("direct", SecretsSource::GetSecrets, 90), ("sealed", SecretsSource::Sealed, 0)]
+        {
+            peer.call("setReporterTimeout", reporter_timeout_seconds)?;
+            let rentals = fixture.start_requester(via == SecretsSource::GetSecrets, &mut tasks)?;
+            let mut request = Request::new(name);
+            request.vm_name = Some(name.into());
+            request.sealed_secrets = via == SecretsSource::Sealed;
+            request.user_data = Some(format!("#cloud-config\nruncmd: [sleep 1, cp {SECRET_PATH} /root/copy]\n"));
+            let secret = SecretFile { path: SECRET_PATH.into(), value: SECRET.into(), mode: Some("0400".into()) };
+            let id = block_on(rentals.request(&fixture.tenant.did, request, vec![secret]))?.id;
+            let root = peer.boot(name)?;
+            let wait_for =
+                |phase| wait(rentals.wait_for(&id, move |rental| rental.phase >= phase))?.context("no rental");
 
-        block_on(rentals.release(&id))?;
-        let end = wait_for(Phase::Ended)?.end.context("no end")?;
-        assert_eq!(end.termination, Some(TerminationReason::DeletedOnRequest));
+            let rental = wait_for(Phase::Ready).with_context(|| peer.output())?;
+            ensure!(rental.phase == Phase::Ready, "{rental:?}");
+            assert_eq!(fs::read_to_string(format!("{root}/root/copy"))?, SECRET);
+            let addresses: Vec<_> = rental.addresses.into_iter().map(|report| report.address).collect();
+            assert_eq!(addresses, [format!("iroh://{}", peer.ticket())]);
+            let contract = rentals.contracts().get(&id).context("no contract")?;
+            assert_eq!(contract.state.guest_events().latest(), Some(SecretsApplied { via, count: Some(1) }));
+
+            block_on(rentals.release(&id))?;
+            let end = wait_for(Phase::Ended)?.end.context("no end")?;
+            assert_eq!(end.termination, Some(TerminationReason::DeletedOnRequest));
+        }
+        peer.teardown()?;
+        fixture.relay.teardown()
     }
-    peer.teardown()?;
-    fixture.relay.teardown()
 }

@@ -12,7 +12,7 @@ const MAX_KEYS: usize = 64;
 
 /// A token whose signature has not been checked.
 #[derive(Debug)]
-pub(super) struct UnverifiedToken<'a> {
+pub struct UnverifiedToken<'a> {
     header: Header,
     signing_input: &'a [u8],
     signature: Vec<u8>,
@@ -28,7 +28,7 @@ struct Header {
 
 /// The public key of an issuer.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Key {
+pub struct Key {
     id: String,
     /// Restricts the key to one algorithm. If `None`, any algorithm for its key type is accepted.
     algorithm: Option<String>,
@@ -49,7 +49,8 @@ enum Material {
 }
 
 impl<'a> UnverifiedToken<'a> {
-    pub(super) fn parse(token: &'a str) -> Option<Self> {
+    /// Returns `None` if the token is malformed or exceeds 16 KiB.
+    pub fn parse(token: &'a str) -> Option<Self> {
         if token.len() > MAX_TOKEN_BYTES {
             return None;
         }
@@ -66,17 +67,22 @@ impl<'a> UnverifiedToken<'a> {
     }
 
     /// The unverified `iss` claim. Use it only to select the keys.
-    pub(super) fn issuer(&self) -> &str {
+    pub fn issuer(&self) -> &str {
         self.claims["iss"].as_str().unwrap_or_default()
     }
 
+    /// The unverified claims. Use them only to select a rule, before [`Self::verify`].
+    pub fn claims(&self) -> &Value {
+        &self.claims
+    }
+
     /// Whether any of `keys` matches the token's key ID.
-    pub(super) fn has_key(&self, keys: &[Key]) -> bool {
+    pub fn has_key(&self, keys: &[Key]) -> bool {
         keys.iter().any(|key| self.header.kid.is_empty() || key.id == self.header.kid)
     }
 
     /// Returns the claims if one of `keys` signed the token.
-    pub(super) fn verify(self, keys: &[Key]) -> Option<Value> {
+    pub fn verify(self, keys: &[Key]) -> Option<Value> {
         let mut candidates = keys.iter().filter(|key| self.header.kid.is_empty() || key.id == self.header.kid);
         let is_valid = candidates.any(|key| key.verifies(&self.header.alg, self.signing_input, &self.signature));
         is_valid.then_some(self.claims)
@@ -118,7 +124,7 @@ impl Key {
 }
 
 /// Parses a JSON Web Key Set, skipping unsupported keys.
-pub(super) fn parse_key_set(set: &Value) -> Vec<Key> {
+pub fn parse_key_set(set: &Value) -> Vec<Key> {
     set["keys"].as_array().into_iter().flatten().filter_map(Key::parse).take(MAX_KEYS).collect()
 }
 

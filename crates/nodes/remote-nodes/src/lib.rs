@@ -1,11 +1,11 @@
-//! Detects rented nodes that have become unreachable.
+//! Detects the nodes from the market or a cloud that do not join, or have become unreachable.
 //!
 //! A node's heartbeat is the renewal of its Lease, or an update of its Ready condition. Silence is measured with the
 //! local monotonic clock and is not stored, so neither a node's clock nor the server's own downtime counts. Nor does
 //! the time during which the server has no link relay.
 
 use controller_runtime::{Informers, ObjectKey, Store};
-use jiff::Timestamp;
+use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::Node;
 use parking_lot::Mutex;
@@ -23,14 +23,34 @@ const MAX_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// The times in a node's Lease and Ready condition.
 type Heartbeat = [Option<Timestamp>; 2];
 
-pub(crate) struct Heartbeats {
+/// The timeout that applies to a node: the join timeout, or the grace period for its heartbeats.
+#[derive(Clone, Copy, Debug)]
+#[non_exhaustive]
+pub enum Deadline {
+    /// It has not joined yet.
+    Join {
+        /// The start of its VM, if that has been confirmed.
+        started_at: Option<Timestamp>,
+        /// The join timeout, counted from `started_at`.
+        timeout: Duration,
+    },
+    /// It has joined.
+    Heartbeat {
+        /// The time for which the node may be unreachable.
+        grace_period: Duration,
+    },
+}
+
+/// Follows the heartbeats of remote nodes.
+pub struct Heartbeats {
     nodes: Store<Node>,
     leases: Store<Lease>,
     silences: Mutex<BTreeMap<ObjectKey, Silence>>,
 }
 
 impl Heartbeats {
-    pub(crate) fn new(informers: &Informers) -> Self {
+    /// The caller starts the informers afterwards.
+    pub fn new(informers: &Informers) -> Self {
         Self {
             nodes: informers.of().store().clone(),
             leases: informers.of().store().clone(),
@@ -38,9 +58,29 @@ impl Heartbeats {
         }
     }
 
-    /// Updates and returns the node's silence. Must be called periodically. `is_reachable` is false while an outage on
-    /// this side keeps nodes from connecting.
-    pub(crate) fn observe(&self, cluster: &str, node: &str, is_reachable: bool) -> Silence {
+    /// Returns what the node has failed to do, as in "did not join the cluster within 10m". Must be called periodically.
+    /// `is_reachable` is false while an outage on this side keeps nodes from connecting.
+    pub fn check(&self, cluster: &str, node: &str, deadline: Deadline, is_reachable: bool) -> Option<String> {
+        let silence = self.observe(cluster, node, is_reachable);
+        if !is_reachable {
+            return None;
+        }
+        let (problem, timeout) = match deadline {
+            Deadline::Heartbeat { grace_period } if silence.exceeds(grace_period) => {
+                ("has been unreachable for more than", grace_period)
+            }
+            Deadline::Join { started_at: Some(time), timeout }
+                if time + timeout + silence.excused < Timestamp::now() =>
+            {
+                ("did not join the cluster within", timeout)
+            }
+            _ => return None,
+        };
+        Some(format!("{problem} {:#}", SignedDuration::try_from(timeout).ok()?))
+    }
+
+    /// Updates and returns the node's silence.
+    fn observe(&self, cluster: &str, node: &str, is_reachable: bool) -> Silence {
         let key = ObjectKey::new(cluster, "", node);
         let now = Instant::now();
         let lease = self.leases.get(&ObjectKey::new(cluster, LEASE_NAMESPACE, node));
@@ -55,22 +95,32 @@ impl Heartbeats {
     }
 
     /// Gives the node more time, after an outage on this side that lasted for an unknown time.
-    pub(crate) fn excuse(&self, cluster: &str, node: &str) {
+    pub fn excuse(&self, cluster: &str, node: &str) {
         if let Some(silence) = self.silences.lock().get_mut(&ObjectKey::new(cluster, "", node)) {
             silence.duration = Duration::ZERO;
             silence.excused += RECONNECT_ALLOWANCE + MAX_RELAY_BACKOFF;
         }
     }
 
-    pub(crate) fn node(&self, cluster: &str, node: &str) -> Option<std::sync::Arc<Node>> {
+    /// Returns the cached Node.
+    pub fn node(&self, cluster: &str, node: &str) -> Option<std::sync::Arc<Node>> {
         self.nodes.get(&ObjectKey::new(cluster, "", node))
     }
 
-    pub(crate) fn retain_clusters(&self, clusters: &BTreeSet<String>) {
+    /// Whether the cached Node is Ready.
+    pub fn is_ready(&self, cluster: &str, node: &str) -> bool {
+        let Some(node) = self.node(cluster, node) else { return false };
+        let mut conditions = node.status.iter().flat_map(|status| status.conditions.iter().flatten());
+        conditions.any(|condition| condition.type_ == "Ready" && condition.status == "True")
+    }
+
+    /// Forgets the nodes of all other logical clusters.
+    pub fn retain_clusters(&self, clusters: &BTreeSet<String>) {
         self.silences.lock().retain(|key, _| clusters.contains(&*key.cluster));
     }
 
-    pub(crate) fn remove(&self, cluster: &str, node: &str) {
+    /// Forgets a node that is released.
+    pub fn remove(&self, cluster: &str, node: &str) {
         self.silences.lock().remove(&ObjectKey::new(cluster, "", node));
     }
 }
@@ -82,12 +132,12 @@ fn status_heartbeat(node: &Node) -> Option<Timestamp> {
 
 /// The time for which a node's heartbeat has not changed.
 #[derive(Clone, Copy)]
-pub(crate) struct Silence {
+struct Silence {
     heartbeat: Heartbeat,
     checked_at: Instant,
     duration: Duration,
     /// The total length of the outages on this side.
-    pub(crate) excused: Duration,
+    excused: Duration,
 }
 
 impl Silence {
@@ -96,7 +146,7 @@ impl Silence {
     }
 
     /// Returns whether the node has been unreachable for longer than `grace_period`.
-    pub(crate) fn exceeds(&self, grace_period: Duration) -> bool {
+    fn exceeds(&self, grace_period: Duration) -> bool {
         let relay_backoff = (grace_period + self.excused).min(MAX_RELAY_BACKOFF);
         self.duration > grace_period + RECONNECT_ALLOWANCE + relay_backoff
     }

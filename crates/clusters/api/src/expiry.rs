@@ -1,0 +1,15 @@
+//! The time at which a temporary cluster, such as the preview of a pull request, is deleted.
+
+use crate::Cluster;
+use jiff::Timestamp;
+
+/// The annotation of a `Cluster` with its expiry, in RFC 3339 format. A copy of the cluster does not have it.
+pub const EXPIRES_AT_ANNOTATION: &str = "socialweb.computer/expires-at";
+
+impl Cluster {
+    /// The time at which the server deletes the cluster with its data. An invalid annotation deletes nothing.
+    #[must_use]
+    pub fn expires_at(&self) -> Option<Timestamp> {
+        self.metadata.annotations.as_ref()?.get(EXPIRES_AT_ANNOTATION)?.parse().ok()
+    }
+}

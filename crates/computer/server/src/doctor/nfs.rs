@@ -1,0 +1,60 @@
+//! Checks the mount options of a `clusters` directory that replicas share over NFS.
+
+use super::Finding;
+use crate::config::Config;
+use rustix::fs::{major, minor};
+use std::fs;
+use std::os::unix::fs::MetadataExt as _;
+use stored_files::ClustersDirectory;
+
+const CHECK: &str = "nfs";
+const NO_LOOKUP_CACHE: &str = "lookupcache=none";
+
+/// This function blocks. The check `files` reports a directory that cannot be read.
+pub(super) fn check(config: &Config) -> Vec<Finding> {
+    if config.storage.url.is_none() {
+        return Vec::new();
+    }
+    let Ok(directory) = fs::metadata(ClustersDirectory::new(&config.state_dir).path()) else { return Vec::new() };
+    let Ok(mounts) = fs::read("/proc/self/mountinfo") else { return Vec::new() };
+    let device = format!("{}:{}", major(directory.dev()), minor(directory.dev()));
+    nfs_options(&String::from_utf8_lossy(&mounts), &device).map(describe).into_iter().collect()
+}
+
+/// Returns the options of the file system on `device`, if it is NFS.
+fn nfs_options<'a>(mountinfo: &'a str, device: &str) -> Option<&'a str> {
+    let mount = mountinfo.lines().find(|line| line.split(' ').nth(2) == Some(device))?;
+    let (_, file_system) = mount.split_once(" - ")?;
+    match file_system.split(' ').collect::<Vec<_>>()[..] {
+        ["nfs" | "nfs4", _source, options] => Some(options),
+        _ => None,
+    }
+}
+
+fn describe(options: &str) -> Finding {
+    if options.split(',').any(|option| option == NO_LOOKUP_CACHE) {
+        return Finding::ok(CHECK, "this host sees the files of other replicas at once");
+    }
+    Finding::warning(
+        CHECK,
+        "this host caches the names in `clusters`, so for up to a minute it can miss a volume that another replica has \
+         created or replaced",
+        format!("mount `clusters` with the option {NO_LOOKUP_CACHE}"),
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::doctor::Severity;
+
+    #[test]
+    fn only_an_nfs_mount_with_a_lookup_cache_causes_a_warning() {
+        let mountinfo = "21 1 8:1 / / rw shared:1 - ext4 /dev/sda1 rw\n\
+                         30 21 0:41 / /a rw - nfs4 files:/ rw,vers=4.2,hard\n\
+                         31 21 0:42 / /b rw - nfs4 files:/ rw,vers=4.2,lookupcache=none,hard\n";
+        for (device, expected) in [("8:1", None), ("0:41", Some(Severity::Warning)), ("0:42", Some(Severity::Ok))] {
+            assert_eq!(nfs_options(mountinfo, device).map(|options| describe(options).severity), expected, "{device}");
+        }
+    }
+}

@@ -1,0 +1,187 @@
+//! Notifies the owners of accounts through their webhooks, whose URLs are in the vault.
+//!
+//! The replica that owns an account sends its notifications. An account has a task of its own while it has any to send,
+//! so a slow webhook delays no other account.
+
+mod crashes;
+mod outbox;
+mod sweep;
+
+pub(crate) use self::outbox::Notification;
+
+use self::outbox::{Kind, Outbox};
+use crate::components::Core;
+use crate::webhook::WebhookClient;
+use anyhow::{Context, Result, bail};
+use applications::names;
+use async_trait::async_trait;
+use atproto::{Did, Secret, Url};
+use controller_runtime::Informers;
+use gateway::{Account, Error, ErrorKind, Renting, WebhookStatus};
+use parking_lot::Mutex;
+use runtime::{Shutdown, TaskSet};
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use vault::{Expected, Vault};
+
+/// The account ID follows, so an account that is created again does not inherit the webhook.
+const VAULT_PREFIX: &str = "gateway/webhooks/";
+/// The pause before each attempt to deliver a notification.
+const ATTEMPT_DELAYS: [Duration; 4] =
+    [Duration::ZERO, Duration::from_secs(5), Duration::from_secs(60), Duration::from_secs(600)];
+
+/// A webhook in the vault.
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Record {
+    url: Secret,
+    did: Did,
+    /// Whether the owner was notified that the sign-in for renting is lost, and has not signed in since.
+    #[serde(default)]
+    is_sign_in_reported: bool,
+}
+
+/// The webhooks of all accounts.
+pub(crate) struct OwnerWebhooks {
+    vault: Arc<dyn Vault>,
+    accounts: apiserver::Accounts,
+    client: WebhookClient,
+    /// By account ID. An account has an entry for a day after its last notification.
+    outboxes: Mutex<BTreeMap<String, Outbox>>,
+    shutdown: Shutdown,
+}
+
+/// Starts to watch for crashes and lost sign-ins. Returns `None` if the server has no gateway.
+pub(crate) fn start(
+    core: &Core,
+    informers: &Informers,
+    renting: Option<Arc<dyn Renting>>,
+    tasks: &mut TaskSet,
+) -> Option<Arc<OwnerWebhooks>> {
+    let config = core.config.gateway.as_ref()?;
+    let webhooks = Arc::new(OwnerWebhooks {
+        vault: core.application.component(names::GATEWAY)?.vault(core.storage.vault.clone()),
+        accounts: core.api.server.accounts(),
+        client: WebhookClient::new(config.http.clone()),
+        outboxes: Mutex::default(),
+        shutdown: tasks.shutdown().clone(),
+    });
+    crashes::watch(&webhooks, informers);
+    let sweep = sweep::Sweep {
+        webhooks: webhooks.clone(),
+        renting,
+        registry: core.api.server.registry(),
+        ownership: core.ownership.clone(),
+        clusters: informers.of(),
+    };
+    sweep.spawn(config.sweep_interval, tasks);
+    Some(webhooks)
+}
+
+fn vault_path(account: &str) -> String {
+    format!("{VAULT_PREFIX}{account}")
+}
+
+impl OwnerWebhooks {
+    /// Queues a notification for an account ID, unless it is a duplicate or exceeds the rate limit. It does not block.
+    pub(crate) fn notify(self: &Arc<Self>, account: &str, notification: Notification) {
+        let needs_task = self.outboxes.lock().entry(account.to_owned()).or_default().push(notification, Instant::now());
+        if needs_task {
+            let webhooks = self.clone();
+            let account = account.to_owned();
+            runtime::spawn(async move { webhooks.shutdown.unless_triggered(webhooks.send_pending(&account)).await });
+        }
+    }
+
+    fn with_outbox<T>(&self, account: &str, action: impl FnOnce(&mut Outbox) -> T) -> Option<T> {
+        self.outboxes.lock().get_mut(account).map(action)
+    }
+
+    async fn send_pending(&self, account: &str) {
+        while let Some(notification) = self.with_outbox(account, Outbox::pop).flatten() {
+            for delay in ATTEMPT_DELAYS {
+                tokio::time::sleep(delay).await;
+                let error = self.deliver(account, &notification).await.err().map(|error| format!("{error:#}"));
+                let is_delivered = error.is_none();
+                self.with_outbox(account, |outbox| outbox.last_error = error);
+                if is_delivered {
+                    break;
+                }
+            }
+        }
+    }
+
+    /// Succeeds at once if the account has no webhook. The error is the text for the owner.
+    async fn deliver(&self, account: &str, notification: &Notification) -> Result<()> {
+        match self.read(account).await {
+            Ok(Some((record, _))) => self.post(&record, notification).await,
+            Ok(None) => Ok(()),
+            Err(error) => {
+                tracing::warn!(account, error = format!("{error:#}"), "cannot read the webhook of an account");
+                bail!("the server cannot read the webhook's URL; the cause is in its log")
+            }
+        }
+    }
+
+    async fn post(&self, record: &Record, notification: &Notification) -> Result<()> {
+        let mut body = notification.body.clone();
+        body["did"] = json!(record.did);
+        self.client.post(&record.url.expose().parse()?, &body).await
+    }
+
+    /// Also returns the version in the vault.
+    async fn read(&self, account: &str) -> Result<Option<(Record, u64)>> {
+        let Some(stored) = self.vault.get(&vault_path(account)).await? else { return Ok(None) };
+        // The parser's error could quote the URL.
+        let record =
+            serde_json::from_slice(stored.value.expose()).ok().context("the record of a webhook is corrupt")?;
+        Ok(Some((record, stored.version)))
+    }
+
+    async fn write(&self, account: &str, record: &Record, expected: Expected) -> Result<()> {
+        self.vault.put(&vault_path(account), &serde_json::to_vec(record)?, expected).await?;
+        Ok(())
+    }
+
+    async fn account_id(&self, account: &Account) -> gateway::Result<String> {
+        let id = self.accounts.get(account.did.as_str()).await?.and_then(|workspace| workspace.spec.cluster);
+        id.ok_or_else(|| ErrorKind::Forbidden.with("this account was deleted"))
+    }
+}
+
+#[async_trait]
+impl gateway::Webhooks for OwnerWebhooks {
+    async fn get(&self, account: &Account) -> gateway::Result<Option<WebhookStatus>> {
+        let id = self.account_id(account).await?;
+        let Some((record, _)) = self.read(&id).await.map_err(Error::internal)? else { return Ok(None) };
+        let url: Url = record.url.expose().parse().map_err(Error::internal)?;
+        Ok(Some(WebhookStatus::new(&url, self.with_outbox(&id, |outbox| outbox.last_error.clone()).flatten())))
+    }
+
+    async fn put(&self, account: &Account, url: &Url) -> gateway::Result<()> {
+        let id = self.account_id(account).await?;
+        let test = Notification::test();
+        if !self.outboxes.lock().entry(id.clone()).or_default().admit(&test, Instant::now()) {
+            let message = format!("a webhook can be set {} times an hour; try again later", outbox::MAX_PER_HOUR);
+            // A client would repeat a call that is refused with 429 after a second.
+            return Err(ErrorKind::Forbidden.with(message));
+        }
+        let record = Record { url: Secret::new(url.as_str()), did: account.did.clone(), is_sign_in_reported: false };
+        if let Err(error) = self.post(&record, &test).await {
+            let message = format!("the webhook is not set, because the test notification failed: {error:#}");
+            return Err(ErrorKind::InvalidRequest.with(message));
+        }
+        self.write(&id, &record, Expected::Any).await.map_err(Error::internal)?;
+        // The new webhook has received none of the earlier notifications.
+        self.with_outbox(&id, |outbox| outbox.forget_all_but(Kind::Test));
+        Ok(())
+    }
+
+    async fn delete(&self, account: &Account) -> gateway::Result<bool> {
+        let path = vault_path(&self.account_id(account).await?);
+        self.vault.delete(&path, Expected::Any).await.map_err(Error::internal)
+    }
+}

@@ -1,0 +1,53 @@
+//! `app restore`: restores an app's cluster in place, and waits until the app answers.
+
+use crate::arguments::ClusterRestoreOptions;
+use crate::arguments::app::AppRestoreOptions;
+use crate::commands::cluster::{restore_from_backup, wake_and_wait};
+use crate::commands::deploy::{Target, Wait};
+use crate::output::Format;
+use crate::paths::Paths;
+use crate::remote::printable;
+use anyhow::{Context, Result, ensure};
+use serde_json::json;
+
+pub(super) async fn run(target: &Target, paths: &Paths, output: Format, options: &AppRestoreOptions) -> Result<()> {
+    let (name, cluster, backend) = (&options.name, &target.cluster, &target.backend);
+    if !options.all_apps && backend.find(cluster).await?.is_some() {
+        let list = super::read_list(backend, Some(cluster)).await?;
+        ensure!(list.warnings.is_empty(), "{}", printable(&list.warnings.join("; ")));
+        let app = target.find_app(name).await?.with_context(|| {
+            format!(
+                "the cluster {cluster} has no app {name:?} now; pass --all-apps to restore the whole cluster anyway"
+            )
+        })?;
+        let mut others: Vec<String> = list.apps.into_iter().map(|app| app.name).filter(|other| other != name).collect();
+        if others.is_empty() && app.other_volumes > 0 {
+            others.push(format!("volumes that {name} does not mount"));
+        }
+        ensure!(
+            others.is_empty(),
+            "the cluster {cluster} also has {}, whose data a restore replaces too; pass --all-apps, or restore a copy \
+             with `cluster restore {cluster} --as NAME`",
+            printable(&others.join(", "))
+        );
+    }
+    let restore = ClusterRestoreOptions {
+        name: cluster.clone(),
+        backup: options.backup.clone(),
+        at: options.at,
+        in_place: true,
+        ..ClusterRestoreOptions::default()
+    };
+    let (restored, summary) = restore_from_backup(backend, paths, restore).await?;
+    eprintln!("{summary}");
+    let serve = async {
+        target.find_app(name).await?.with_context(|| format!("the backup has no app {name:?}"))?;
+        wake_and_wait(backend, cluster).await?;
+        let deployed_at = target.rollout(name).await?.deployed_at.unwrap_or_default();
+        Wait { target, name, deployed_at: &deployed_at, flags: &options.wait }.run_without_rollback().await?;
+        anyhow::Ok(target.rollout(name).await?.url)
+    };
+    let url = serve.await.with_context(|| format!("the cluster is restored, but {name} does not serve"))?;
+    let result = json!({"cluster": cluster, "name": name, "url": url, "undoBackup": restored.undo_backup});
+    output.print(&result, || printable(&url.clone().unwrap_or_else(|| format!("{name} is ready"))))
+}

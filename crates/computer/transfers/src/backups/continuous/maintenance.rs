@@ -1,0 +1,101 @@
+//! Adds checkpoints to the timeline, and prunes the moments that have left the window.
+
+use super::{Backups, Continuous, deleted};
+use anyhow::{Result, anyhow};
+use backup::repository::exact_time_of;
+use jiff::Timestamp;
+use std::collections::BTreeSet;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+/// A restore sends one request for each object since its checkpoint.
+pub(super) const MAX_OBJECTS_PER_CHECKPOINT: u64 = 10_000;
+const CHECKPOINTS_PER_WINDOW: u32 = 4;
+const RUNS_PER_WINDOW: u32 = 24;
+const MIN_INTERVAL: Duration = Duration::from_secs(5);
+const FULL_PRUNING_INTERVAL: Duration = Duration::from_secs(24 * 3600);
+const MAX_INTERVAL: Duration = Duration::from_secs(3600);
+
+/// Returns the error after which the timeline cannot be continued, and adds its last moment to `damaged`.
+pub(super) async fn run(backups: &Backups, continuous: &Continuous, damaged: &mut BTreeSet<String>) -> anyhow::Error {
+    let interval = (continuous.window / RUNS_PER_WINDOW).clamp(MIN_INTERVAL, MAX_INTERVAL);
+    // An idle server sends no request once this is its only moment.
+    let mut only_moment = None;
+    let mut pruned_at = Instant::now();
+    // The report may have a moment of the former timeline until the first round.
+    let started_at = Timestamp::now();
+    loop {
+        let is_requested = tokio::time::timeout(interval, continuous.maintenance_requested.notified()).await.is_ok();
+        let report = backups.own_report(None).filter(|report| report.captured_at >= Some(started_at));
+        let Some(moment) = report.and_then(|report| report.moment) else { continue };
+        if !is_requested && only_moment.as_ref() == Some(&moment) {
+            continue;
+        }
+        let result = Box::pin(maintain(backups, continuous, &moment, &mut pruned_at)).await;
+        match result.as_ref().map_err(anyhow::Error::downcast_ref) {
+            Ok(true) => only_moment = Some(moment),
+            Err(Some(backup::Error::NoSuchBackup(_))) => return anyhow!("its timeline is no longer in the repository"),
+            Err(Some(error @ backup::Error::DamagedBackup(_))) => {
+                damaged.insert(moment);
+                return anyhow!("{error}");
+            }
+            _ => {}
+        }
+        let error = result.err().map(|error| format!("{error:#}"));
+        if let Some(error) = &error {
+            tracing::warn!(error, "cannot add a checkpoint to the continuous backup, or prune it");
+            backups.metrics.backups.failures.increment("continuous");
+        }
+        continuous.update(|report| report.maintenance_error = error);
+        tokio::time::sleep(MIN_INTERVAL).await;
+    }
+}
+
+/// Returns whether `moment` is the only one of this server.
+async fn maintain(backups: &Backups, continuous: &Continuous, moment: &str, pruned_at: &mut Instant) -> Result<bool> {
+    let repository = &continuous.repository;
+    let now = Timestamp::now();
+    let new_objects = continuous.new_objects.load(Ordering::Relaxed);
+    let (checkpoint, later_moments) = repository.checkpoint_of(moment).await?;
+    if continuous.report.lock().as_ref().is_some_and(|report| report.first_moment_at.is_none()) {
+        count_moments(backups, continuous).await?;
+    }
+    let age = exact_time_of(&checkpoint).map_or(Duration::MAX, |time| now.duration_since(time).unsigned_abs());
+    let is_due = age >= continuous.window / CHECKPOINTS_PER_WINDOW || new_objects >= MAX_OBJECTS_PER_CHECKPOINT;
+
+    let lock = backups.operation_lock.lock().await;
+    if later_moments > 0 && is_due {
+        // After a failure, the next attempt waits for its interval.
+        continuous.new_objects.fetch_sub(new_objects, Ordering::Relaxed);
+        backups.in_used_repository(repository.create_checkpoint(moment)).await?;
+        tracing::info!(moment, "added a checkpoint to the continuous backup");
+    }
+    // A new timeline has nothing to prune.
+    if age >= continuous.window / RUNS_PER_WINDOW {
+        let status = backups.status().await?;
+        let retention = backups.target.config.retention;
+        backups.in_used_repository(repository.prune_timelines(&status.server, retention, status.damaged)).await?;
+    }
+    // Expired checkpoints are deleted by the pruning after a scheduled backup, which may be rare or turned off.
+    let interval = backups.target.config.interval;
+    let is_rare = interval.is_zero() || interval > FULL_PRUNING_INTERVAL;
+    if is_rare && pruned_at.elapsed() >= FULL_PRUNING_INTERVAL {
+        *pruned_at = Instant::now();
+        let status = backups.status().await?;
+        let prune = repository.prune(&status.server, backups.target.config.retention, status.damaged);
+        backups.in_used_repository(prune).await?;
+    }
+    drop(lock);
+    deleted::forget_before(&*backups.store, now.checked_sub(continuous.window)?).await?;
+    Ok(count_moments(backups, continuous).await? == 1 && later_moments == 0)
+}
+
+/// Counts the moments of this server, and reports the time of the first one.
+async fn count_moments(backups: &Backups, continuous: &Continuous) -> Result<u64> {
+    let server = backups.status().await?.server;
+    let mut timelines = continuous.repository.timelines().await?;
+    let first_moment_at = timelines.iter().map(|timeline| timeline.from).min();
+    continuous.update(|report| report.first_moment_at = first_moment_at);
+    timelines.retain(|timeline| timeline.server == server);
+    Ok(timelines.iter().map(|timeline| timeline.moments).sum())
+}

@@ -1,0 +1,61 @@
+//! Saves the content of a cluster that a restore in place is about to replace.
+
+use crate::Transfers;
+use crate::restore::Requester;
+use anyhow::{Context, Result, ensure};
+use apimachinery::status::ApiError;
+use std::time::Duration;
+use stored_files::Kind;
+use tokio::time::timeout;
+
+const PRUNING_TIMEOUT: Duration = Duration::from_secs(60);
+
+impl Transfers {
+    /// Returns the ID of a moment or a backup from which the present content of a cluster can be restored. The cluster is stopped,
+    /// and has no nodes.
+    pub(crate) async fn save_current_state(
+        &self,
+        requester: Requester,
+        logical_cluster: &str,
+    ) -> Result<String, ApiError> {
+        self.back_up_cluster(logical_cluster).await.map_err(|error| {
+            let cause = format!("{error:#}");
+            tracing::warn!(cluster = logical_cluster, cause, "cannot back up a cluster before its restore in place");
+            // The cause can name the bucket.
+            let detail = match requester {
+                Requester::Owner => "try again later, or contact the operator",
+                Requester::Operator => &cause,
+            };
+            ApiError::unavailable(format!("cannot back up the cluster's present content, so it was kept: {detail}"))
+        })
+    }
+
+    async fn back_up_cluster(&self, logical_cluster: &str) -> Result<String> {
+        let backups = self.backups.as_ref().context("the server has no backup repository")?;
+        if backups.window().is_some() {
+            return backups.save_moment(logical_cluster).await;
+        }
+        // A tenant can cause this backup, so it neither postpones a scheduled one nor makes one expire.
+        let server = backups.status().await?.server;
+        let create = || {
+            backups.in_used_repository(backups.target.repository.create(backups.source.clone().temporary(), &server))
+        };
+        // The cluster is stopped, so this waits only briefly for a pruning, which may be the cause of a failure.
+        let info = match create().await {
+            Ok(info) => info,
+            Err(error) => {
+                drop(timeout(PRUNING_TIMEOUT, backups.operation_lock.lock()).await.map_err(|_| error)?);
+                create().await?
+            }
+        };
+        let has_cluster = info.clusters.iter().any(|cluster| cluster.logical_cluster == logical_cluster);
+        ensure!(has_cluster, "the cluster is being deleted");
+        let directory = Kind::Volumes.relative_path(logical_cluster);
+        for omission in info.omissions.iter().filter(|omission| omission.path.starts_with(&directory)) {
+            // A volume that is lost already must not prevent its own restore.
+            let exists = tokio::fs::try_exists(self.disk.state_dir.join(&omission.path)).await?;
+            ensure!(!exists, "backup {} lacks {}", info.id, omission.path);
+        }
+        Ok(info.id)
+    }
+}

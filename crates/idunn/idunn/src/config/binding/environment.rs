@@ -1,0 +1,46 @@
+//! The field of a binding's `[workload]` that names a private file of variables.
+
+use super::Binding;
+use crate::config::document::text::AbsolutePath;
+use crate::config::document::{Document, Findings};
+use schemars::JsonSchema;
+use serde::Deserialize;
+
+/// The field of `[workload]` that [`super::Workload`] lacks.
+#[derive(Default, Deserialize, JsonSchema)]
+pub(super) struct EnvironmentFileField {
+    /// A private file of `NAME=value` lines, which a `[program]` gets as variables. `idunn env` edits it.
+    environment_file: Option<AbsolutePath>,
+}
+
+impl Document<Binding> {
+    /// Returns `workload.environment_file`.
+    pub(crate) fn environment_file(&self) -> Option<AbsolutePath> {
+        self.extension::<EnvironmentFileField>(&["workload"]).environment_file
+    }
+
+    pub(super) fn check_environment_file(&self, findings: &mut Findings) {
+        findings.add_if(
+            self.is_site() && self.environment_file().is_some(),
+            &["workload", "environment_file"],
+            "applies only to services: a site's build gets `runners.NAME.environment`",
+        );
+    }
+
+    /// Returns the binding with `workload.environment_file` added and all other text unchanged, if it finds a place.
+    pub(crate) fn with_environment_file(&self, path: &AbsolutePath) -> Option<Self> {
+        let line = format!("environment_file = \"{path}\"\n");
+        let text = self.text();
+        let mut candidates =
+            vec![format!("{}\nworkload.{line}", text.trim_end_matches('\n')), format!("workload.{line}{text}")];
+        let mut offset = 0;
+        for existing in text.split_inclusive('\n') {
+            offset += existing.len();
+            if existing.trim_start().starts_with("[workload]") {
+                candidates.push(format!("{}{line}{}", &text[..offset], &text[offset..]));
+            }
+        }
+        let mut parsed = candidates.iter().filter_map(|text| Self::read(self.name(), text.as_bytes()).ok());
+        parsed.find(|edited| edited.environment_file().as_ref() == Some(path))
+    }
+}

@@ -1,0 +1,59 @@
+//! Reads the secrets that a release's processes get.
+
+use crate::config::binding::{RESERVED_PREFIX, SERVICE_KEY_ENV};
+use crate::config::document::text::EnvironmentName;
+use crate::config::environment_file::EnvironmentFile;
+use crate::config::plan::Plan;
+use crate::workload::supervisor::{TRIAL_VARIABLE, VARIABLES};
+use std::collections::BTreeMap;
+use std::{fs, io};
+
+/// The secret that holds the variables of `workload.environment_file` as JSON. The supervisor passes them on as values.
+pub(crate) const VARIABLES_SECRET: &str = "GAMECULT_IDUNN_VARIABLES";
+
+/// The content of each secret, by the variable that holds its path.
+pub(crate) type Secrets = BTreeMap<EnvironmentName, Vec<u8>>;
+
+pub(crate) fn read(plan: &Plan) -> io::Result<Secrets> {
+    let mut secrets = Secrets::new();
+    for (name, path) in plan.secret_files() {
+        let secret = fs::read(path.as_path()).map_err(|error| {
+            io::Error::new(error.kind(), format!("cannot read the secret {name} in {path}: {error}"))
+        })?;
+        secrets.insert(name, secret);
+    }
+    if let Some(variables) = read_variables(plan)? {
+        secrets.insert(
+            VARIABLES_SECRET.parse().expect("the constant is a valid variable name"),
+            serde_json::to_vec(&variables)?,
+        );
+    }
+    Ok(secrets)
+}
+
+/// Reads the binding's `environment_file`, if it has one, and checks that the program gets its required variables.
+pub(crate) fn read_variables(plan: &Plan) -> io::Result<Option<BTreeMap<EnvironmentName, String>>> {
+    let Some(path) = plan.binding().environment_file() else { return Ok(None) };
+    let mut variables = EnvironmentFile::read(path.as_path())?.variables();
+    variables.retain(|name, _| !is_set_by_idunn(name));
+    let workload = &plan.binding().workload;
+    let is_missing = |name: &&EnvironmentName| {
+        !variables.contains_key(*name)
+            && !workload.environment.contains_key(*name)
+            && !workload.secret_files.contains_key(*name)
+    };
+    let mut required = plan.recipe().program.iter().flat_map(|program| &program.required_environment);
+    if let Some(name) = required.find(|name| is_missing(name) && !is_set_by_idunn(name)) {
+        return Err(io::Error::other(format!(
+            "the recipe requires {name}: run `idunn env set {} {name}`",
+            plan.target()
+        )));
+    }
+    Ok(Some(variables))
+}
+
+/// Returns whether Idunn sets a variable itself, so that a file of variables cannot.
+pub(crate) fn is_set_by_idunn(name: &EnvironmentName) -> bool {
+    let name = name.as_str();
+    VARIABLES.contains(&name) || [TRIAL_VARIABLE, SERVICE_KEY_ENV].contains(&name) || name.starts_with(RESERVED_PREFIX)
+}

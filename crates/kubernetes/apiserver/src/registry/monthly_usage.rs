@@ -1,0 +1,148 @@
+//! Records the node time, storage and traffic of accounts by month, in records that outlive clusters and accounts.
+//!
+//! A running node and the current size of storage are *open periods*: the store holds their start, and a report adds
+//! the time since then. The transaction that ends a period moves its time to the monthly records. An idle account
+//! therefore needs no writes, and no failover can lose or repeat a period.
+
+mod report;
+mod update;
+
+use self::update::Update;
+use super::{Registry, Transaction};
+use crate::storage::tenancy::{ClusterSize, Key, NodeRun, StorageSizes, decode};
+use api::account::{Month, MonthlyUsage, OUTSIDE_CLUSTERS, StorageSize, Traffic};
+use apimachinery::status::ApiError;
+use jiff::Timestamp;
+use std::collections::BTreeMap;
+
+/// Adds a run that ends now to the records of an account ID.
+pub(super) async fn end_run(transaction: &mut Transaction<'_>, account: &str, run: &NodeRun) -> Result<(), ApiError> {
+    let mut update = Update::new(transaction.registry, account).await?;
+    update.add_period(run.since, |usage, millis| usage.add_node_time(&run.group, millis)).await?;
+    update.add_to(transaction);
+    Ok(())
+}
+
+/// Ends the period of an account's storage in the transaction that removes the account.
+pub(super) async fn end_storage(transaction: &mut Transaction<'_>, account: &str) -> Result<(), ApiError> {
+    let mut update = Update::new(transaction.registry, account).await?;
+    end_sizes(&mut update, account).await?;
+    update.push(Key::StorageSizes { account }.delete());
+    update.add_to(transaction);
+    Ok(())
+}
+
+async fn end_sizes(update: &mut Update<'_>, account: &str) -> Result<(), ApiError> {
+    let entry = update.lock(Key::StorageSizes { account }).await?;
+    // A corrupt record must not keep the account from being deleted. The caller replaces it.
+    let Some(Ok(sizes)) = entry.as_ref().map(decode::<StorageSizes>) else { return Ok(()) };
+    update.add_period(sizes.since, |usage, millis| add_sizes(usage, &sizes, millis)).await
+}
+
+fn add_sizes(usage: &mut MonthlyUsage, sizes: &StorageSizes, millis: u64) {
+    for cluster in sizes.clusters.values() {
+        usage.add_storage(&cluster.name, cluster.size, millis);
+    }
+}
+
+impl Registry {
+    /// Lists the account IDs whose objects this process has read or written in the last two minutes.
+    #[must_use]
+    pub fn active_accounts(&self) -> Vec<String> {
+        self.storage().metered_accounts()
+    }
+
+    /// Counts the objects of an account ID unless it is active, so that [`Self::record_storage`] notices expired Events.
+    ///
+    /// # Errors
+    /// If the store fails.
+    pub async fn count_objects(&self, account: &str) -> Result<(), ApiError> {
+        self.storage().stored_bytes_by_cluster(account).await.map(drop)
+    }
+
+    /// Returns the names of the Clusters of an account ID, by logical cluster.
+    ///
+    /// # Errors
+    /// If the store fails.
+    pub async fn account_cluster_names(&self, account: &str) -> Result<BTreeMap<String, String>, ApiError> {
+        self.storage().account_cluster_names(account).await
+    }
+
+    /// Records the current storage of an account ID, if it has changed. `volume_bytes` has the size of the files of each
+    /// logical cluster, and under the account ID that of its registry. No cluster wakes from hibernation.
+    ///
+    /// # Errors
+    /// If the store fails, or another replica has changed the records meanwhile.
+    pub async fn record_storage(&self, account: &str, volume_bytes: &BTreeMap<String, u64>) -> Result<(), ApiError> {
+        let key = Key::StorageSizes { account };
+        let entry = self.storage().tenancy_entry(key).await?;
+        let recorded: StorageSizes = entry.and_then(|entry| decode(&entry).ok()).unwrap_or_default();
+        let clusters = self.measure(account, volume_bytes, &recorded).await?;
+        if clusters == recorded.clusters {
+            return Ok(());
+        }
+        let mut update = Update::new(self, account).await?;
+        if !update.require_account() {
+            return Ok(());
+        }
+        end_sizes(&mut update, account).await?;
+        update.push(key.put(&StorageSizes { since: update.now, clusters })?);
+        if update.commit().await? { Ok(()) } else { Err(concurrent_change()) }
+    }
+
+    async fn measure(
+        &self,
+        account: &str,
+        volume_bytes: &BTreeMap<String, u64>,
+        recorded: &StorageSizes,
+    ) -> Result<BTreeMap<String, ClusterSize>, ApiError> {
+        let mut names = self.storage().account_cluster_names(account).await?;
+        names.insert(account.to_owned(), OUTSIDE_CLUSTERS.to_owned());
+        let is_all_recorded = names.keys().all(|cluster| recorded.clusters.contains_key(cluster));
+        let mut object_bytes: BTreeMap<&str, u64> = BTreeMap::new();
+        if is_all_recorded && !self.storage().has_meter(account) {
+            // The objects of an idle account have not been written since their last measurement.
+            let sizes = recorded.clusters.iter();
+            object_bytes.extend(sizes.map(|(cluster, entry)| (cluster.as_str(), entry.size.object_kib << 10)));
+        } else {
+            for (cluster, bytes) in self.storage().stored_bytes_by_cluster(account).await? {
+                let owner = names.get_key_value(&cluster).map_or(account, |(cluster, _)| cluster.as_str());
+                *object_bytes.entry(owner).or_default() += bytes;
+            }
+        }
+        let mut clusters = BTreeMap::new();
+        for (cluster, name) in &names {
+            let size = StorageSize::from_bytes(
+                volume_bytes.get(cluster).copied().unwrap_or(0),
+                object_bytes.get(cluster.as_str()).copied().unwrap_or(0),
+            );
+            clusters.insert(cluster.clone(), ClusterSize { name: name.clone(), size });
+        }
+        Ok(clusters)
+    }
+
+    /// Moves `traffic`, which is by the name of a Cluster, to the current month of an account ID.
+    ///
+    /// # Errors
+    /// If the store fails. `traffic` is then unchanged, unless the write may have been applied: repeating that could
+    /// count it twice.
+    pub async fn record_traffic(&self, account: &str, traffic: &mut BTreeMap<String, Traffic>) -> Result<(), ApiError> {
+        let mut update = Update::new(self, account).await?;
+        let add = |usage: &mut MonthlyUsage| {
+            for (cluster, amount) in traffic.iter() {
+                usage.add_traffic(cluster, *amount);
+            }
+        };
+        update.change_month(Month::of(Timestamp::now()), add).await?;
+        let in_flight = std::mem::take(traffic);
+        if update.commit().await? {
+            return Ok(());
+        }
+        *traffic = in_flight;
+        Err(concurrent_change())
+    }
+}
+
+fn concurrent_change() -> ApiError {
+    ApiError::new(409, "Conflict", "another replica has changed the account's usage meanwhile")
+}

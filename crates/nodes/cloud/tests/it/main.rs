@@ -1,0 +1,6 @@
+//! Tests of the drivers and the provider against the simulated cloud.
+
+mod crashes;
+mod drivers;
+mod provider;
+mod support;

@@ -1,0 +1,203 @@
+//! Lists, describes and deletes apps. An *app* is a Deployment that `deploy` has created, with its other objects.
+
+use crate::hosts::Address;
+use crate::objects::{Kind, NAME_LABEL, find_container, http_port, is_managed, managed_selector, persistent_mounts};
+use crate::releases::{self, Release};
+use crate::{Error, NAMESPACE, check_name, elements, list_path, name_of, short_names, text};
+use api::Cluster;
+use controller_runtime::{Client, DeleteOptions, ListOptions, Propagation};
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use std::collections::BTreeMap;
+
+/// An entry of the list of apps.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+#[non_exhaustive]
+pub struct App {
+    /// The name of the cluster.
+    pub cluster: String,
+    /// The name of the objects.
+    pub name: String,
+    /// The image of the newest release.
+    pub image: String,
+    /// The URL, if the app has one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub url: Option<String>,
+    /// The desired number of Pods.
+    pub replicas: u64,
+    /// The ready Pods of all releases.
+    pub ready_replicas: u64,
+    /// Whether the cluster is asleep.
+    pub asleep: bool,
+}
+
+/// The apps of several clusters.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct AppList {
+    /// The apps of the clusters that could be read.
+    pub apps: Vec<App>,
+    /// The cause for each cluster that could not be read.
+    pub warnings: Vec<String>,
+}
+
+/// An app with its settings and releases.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct AppDetails {
+    /// The fields that the list has too.
+    #[serde(flatten)]
+    pub app: App,
+    /// The port on which the container serves HTTP.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub port: Option<u64>,
+    /// The variables whose values are in the Deployment.
+    pub env: BTreeMap<String, String>,
+    /// The names of the variables whose values come from elsewhere.
+    pub secrets: Vec<String>,
+    /// The name of the claim at each mount path.
+    pub volumes: BTreeMap<String, String>,
+    /// The host names of the Ingress.
+    pub domains: Vec<String>,
+    /// The releases that a rollback can select, newest first.
+    pub releases: Vec<Release>,
+    /// The label of its short name.
+    #[serde(rename = "shortName", default, skip_serializing_if = "Option::is_none")]
+    pub short_name: Option<String>,
+    /// The names of the Pods that get traffic, newest first.
+    #[serde(rename = "readyPods", default)]
+    pub ready_pods: Vec<String>,
+    /// The number of the cluster's claims that the app does not mount.
+    #[serde(rename = "otherVolumes", default)]
+    pub other_volumes: usize,
+}
+
+/// The result of [`delete_app`].
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+#[non_exhaustive]
+pub struct DeletedApp {
+    /// The objects whose deletion has begun, as `KIND/NAME`.
+    pub deleted: Vec<String>,
+    /// The claims that keep their data.
+    pub kept_claims: Vec<String>,
+}
+
+impl App {
+    /// Lists the apps of `cluster`, to which `client` must be connected.
+    pub async fn list(client: &Client, cluster: &Cluster) -> Result<Vec<Self>, Error> {
+        let options = ListOptions::labels(managed_selector());
+        let deployments = client.dynamic(Kind::Deployment.api_kind()).list(NAMESPACE, &options).await?;
+        let ingresses = client.dynamic(Kind::Ingress.api_kind()).list(NAMESPACE, &options).await?;
+        let describe = |deployment: &Value| {
+            let ingress =
+                ingresses.iter().find(|ingress| ingress["metadata"]["name"] == deployment["metadata"]["name"]);
+            Self::new(cluster, deployment, ingress.unwrap_or(&Value::Null))
+        };
+        Ok(deployments.iter().map(describe).collect())
+    }
+
+    fn new(cluster: &Cluster, deployment: &Value, ingress: &Value) -> Self {
+        let name = text(&deployment["metadata"]["name"]);
+        let container = find_container(&deployment["spec"]["template"]["spec"]["containers"]);
+        Self {
+            cluster: name_of(cluster).to_owned(),
+            name: name.to_owned(),
+            image: text(&container["image"]).to_owned(),
+            url: Address::of_app(cluster, name, ingress).map(|address| address.url),
+            replicas: deployment["spec"]["replicas"].as_u64().unwrap_or(1),
+            ready_replicas: deployment["status"]["readyReplicas"].as_u64().unwrap_or(0),
+            asleep: cluster.is_asleep(),
+        }
+    }
+}
+
+impl AppList {
+    /// Adds the apps of a cluster, or the reason that they are unknown.
+    pub fn add(&mut self, cluster: &Cluster, apps: Result<Vec<App>, impl std::fmt::Display>) {
+        match apps {
+            Ok(apps) => self.apps.extend(apps),
+            Err(error) => self.warnings.push(format!("cannot list the apps of {}: {error}", name_of(cluster))),
+        }
+    }
+}
+
+impl AppDetails {
+    /// Reads the app `name` in `cluster`, to which `client` must be connected.
+    pub async fn read(client: &Client, cluster: &Cluster, name: &str) -> Result<Self, Error> {
+        let deployment = read_deployment(client, name).await?;
+        let ingress = client.dynamic(Kind::Ingress.api_kind()).get(NAMESPACE, name).await?.unwrap_or_default();
+        let pod = &deployment["spec"]["template"]["spec"];
+        let container = find_container(&pod["containers"]);
+        let (references, literals): (Vec<&Value>, Vec<&Value>) =
+            elements(&container["env"]).iter().partition(|variable| variable["valueFrom"].is_object());
+        let name_of = |variable: &Value| text(&variable["name"]).to_owned();
+        let entry_of = |variable: &Value| (name_of(variable), text(&variable["value"]).replace("$$", "$"));
+        let volumes: BTreeMap<String, String> =
+            persistent_mounts(pod).map(|(path, claim)| (path.to_owned(), claim.to_owned())).collect();
+        let claims =
+            client.dynamic(Kind::PersistentVolumeClaim.api_kind()).list_summaries("", &ListOptions::default()).await?;
+        Ok(Self {
+            app: App::new(cluster, &deployment, &ingress),
+            short_name: short_names::requested(cluster, &ingress).next().map(str::to_owned),
+            ready_pods: ready_pods(client, name).await?,
+            port: http_port(container),
+            env: literals.into_iter().map(entry_of).collect(),
+            secrets: references.into_iter().map(name_of).collect(),
+            other_volumes: claims.len().saturating_sub(volumes.len()),
+            volumes,
+            domains: crate::hosts::hosts_of(&ingress).map(str::to_owned).collect(),
+            releases: releases::list(client, &deployment).await?.iter().map(Release::of).collect(),
+        })
+    }
+}
+
+async fn ready_pods(client: &Client, name: &str) -> Result<Vec<String>, Error> {
+    let selector = format!("{},{NAME_LABEL}={name}", managed_selector());
+    let list: Value = client.get_json(&list_path("/api/v1", "pods", &selector)).await?;
+    let is_ready = |pod: &&Value| {
+        pod["metadata"]["deletionTimestamp"].is_null()
+            && find_container(&pod["status"]["containerStatuses"])["ready"] == true
+    };
+    let mut pods: Vec<&Value> = elements(&list["items"]).iter().filter(is_ready).collect();
+    pods.sort_by_key(|pod| std::cmp::Reverse(text(&pod["metadata"]["creationTimestamp"])));
+    Ok(pods.iter().map(|pod| text(&pod["metadata"]["name"]).to_owned()).collect())
+}
+
+/// Reads the Deployment of an app.
+pub(crate) async fn read_deployment(client: &Client, name: &str) -> Result<Value, Error> {
+    check_name(name)?;
+    let deployment = client.dynamic(Kind::Deployment.api_kind()).get(NAMESPACE, name).await?;
+    deployment.filter(is_managed).ok_or_else(|| Error::NoApp(name.to_owned()))
+}
+
+/// Begins to delete the objects of an app. Its claims are kept, unless `delete_volumes` is set.
+pub async fn delete_app(client: &Client, name: &str, delete_volumes: bool) -> Result<DeletedApp, Error> {
+    check_name(name)?;
+    let selector = ListOptions::labels(format!("{},{NAME_LABEL}={name}", managed_selector()));
+    let mut result = DeletedApp::default();
+    for kind in [Kind::Ingress, Kind::Service, Kind::Deployment, Kind::Secret, Kind::PersistentVolumeClaim] {
+        let api = client.dynamic(kind.api_kind());
+        for object in api.list(NAMESPACE, &selector).await? {
+            let object_name = text(&object["metadata"]["name"]);
+            if kind == Kind::PersistentVolumeClaim && !delete_volumes {
+                result.kept_claims.push(object_name.to_owned());
+                continue;
+            }
+            let mut options = DeleteOptions::of_uid(text(&object["metadata"]["uid"]));
+            if kind == Kind::Deployment {
+                // It stays until its Pods are gone, so that a new release cannot write to a volume together with them.
+                options = options.with_propagation(Propagation::Foreground);
+            }
+            match api.delete(NAMESPACE, object_name, &options).await {
+                Err(error) if !error.is_not_found() => return Err(error.into()),
+                _ => result.deleted.push(format!("{}/{object_name}", format!("{kind:?}").to_lowercase())),
+            }
+        }
+    }
+    if result.deleted.is_empty() && result.kept_claims.is_empty() {
+        return Err(Error::NoApp(name.to_owned()));
+    }
+    Ok(result)
+}

@@ -1,0 +1,124 @@
+//! The settings of a run that concern its cluster: the source of a preview, the expiry and the sleep mode.
+
+use crate::apply::SLEEP_AFTER_SECONDS;
+use crate::{Error, name_of};
+use api::Cluster;
+use api::expiry::EXPIRES_AT_ANNOTATION;
+use api::sleep::SleepMode;
+use controller_runtime::{Client, Patch};
+use jiff::{SignedDuration, Timestamp};
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+const MAX_LIFETIME_SECONDS: u32 = 366 * 86_400;
+
+/// The settings of a deployment's cluster. Those that are omitted keep their current value.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+#[non_exhaustive]
+pub struct ClusterSettings {
+    /// If the cluster is missing, it is created as a fork of this one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub fork_of: Option<String>,
+    /// The cluster is deleted this long after the run.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub expires_after_seconds: Option<u32>,
+    /// How the cluster sleeps.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub sleep_mode: Option<SleepMode>,
+}
+
+impl ClusterSettings {
+    /// Checks the settings for the cluster `name`, which is `existing` unless this run creates it.
+    pub fn validate(&self, name: &str, existing: Option<&Cluster>) -> Result<(), Error> {
+        if self.fork_of.as_deref() == Some(name) {
+            return Err(Error::Invalid(format!("cluster {name:?} cannot be a fork of itself; name another cluster")));
+        }
+        // A mistyped name must not deploy a preview into a permanent cluster.
+        if self.fork_of.is_some() && existing.is_some_and(|cluster| !cluster.is_copy()) {
+            return Err(Error::Conflict(format!(
+                "cluster {name:?} exists, and is not a fork; name another cluster, or omit the source of the fork"
+            )));
+        }
+        let Some(seconds) = self.expires_after_seconds else { return Ok(()) };
+        if !(1..=MAX_LIFETIME_SECONDS).contains(&seconds) {
+            return Err(Error::Invalid("the expiry must be from 1 second to 366 days".to_owned()));
+        }
+        // A mistyped name must not schedule the deletion of a permanent cluster.
+        if existing.is_some_and(|cluster| cluster.expires_at().is_none()) {
+            return Err(Error::Conflict(format!(
+                "cluster {name:?} has no expiry, and only the run that creates a cluster can give it one; omit the \
+                 expiry, or name another cluster"
+            )));
+        }
+        Ok(())
+    }
+
+    /// Whether the cluster would be deleted sooner than it is now.
+    pub fn shortens_lifetime(&self, cluster: &Cluster) -> bool {
+        self.expiry(Timestamp::now()).is_some_and(|new| cluster.expires_at().is_none_or(|current| new < current))
+    }
+
+    /// Returns the Cluster to create if it is missing, and is not a fork.
+    pub fn new_cluster(&self, name: &str) -> Cluster {
+        let mut cluster = crate::new_cluster(name);
+        let annotation = |time| [(EXPIRES_AT_ANNOTATION.to_owned(), format!("{time:.0}"))].into();
+        cluster.metadata.annotations = self.expiry(Timestamp::now()).map(annotation);
+        cluster
+    }
+
+    /// The expiry that a run at `now` sets.
+    pub fn expiry(&self, now: Timestamp) -> Option<Timestamp> {
+        Some(now + SignedDuration::from_secs(self.expires_after_seconds?.into()))
+    }
+
+    /// Writes the settings, and returns the updated cluster. `workspace` must be connected to the Cluster's workspace.
+    pub async fn apply(&self, workspace: &Client, mut cluster: Cluster, is_new: bool) -> Result<Cluster, Error> {
+        if let Some(patch) = self.patch(&cluster, is_new, Timestamp::now()) {
+            cluster = workspace.patch("", name_of(&cluster), &Patch::Merge(patch)).await?;
+        }
+        Ok(cluster)
+    }
+
+    fn patch(&self, cluster: &Cluster, is_new: bool, now: Timestamp) -> Option<Value> {
+        let mut patch = Value::Null;
+        if let Some(expires_at) = self.expiry(now) {
+            patch["metadata"]["annotations"][EXPIRES_AT_ANNOTATION] = format!("{expires_at:.0}").into();
+        }
+        if let Some(mode) = self.sleep_mode {
+            patch["spec"]["sleep"]["mode"] = json!(mode);
+        }
+        // A fork has the settings of its source, which may never sleep.
+        if is_new && cluster.spec.sleep.after_seconds.is_none() {
+            patch["spec"]["sleep"]["afterSeconds"] = SLEEP_AFTER_SECONDS.into();
+        }
+        if patch.is_null() {
+            return None;
+        }
+        // Another cluster may have taken the name since it was checked.
+        patch["metadata"]["uid"] = json!(cluster.metadata.uid);
+        Some(patch)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_new_cluster_or_one_with_an_expiry_gets_an_expiry() {
+        let settings = ClusterSettings { expires_after_seconds: Some(60), ..ClusterSettings::default() };
+        let mut cluster = Cluster::default();
+        settings.validate("pr-1", None).unwrap();
+        assert!(settings.validate("prod", Some(&cluster)).unwrap_err().to_string().contains("has no expiry"));
+        let fork = ClusterSettings { fork_of: Some("staging".to_owned()), ..ClusterSettings::default() };
+        assert!(fork.validate("prod", Some(&cluster)).unwrap_err().to_string().contains("is not a fork"));
+
+        let patch = settings.patch(&cluster, true, Timestamp::UNIX_EPOCH).unwrap();
+        assert_eq!(patch["spec"]["sleep"]["afterSeconds"], SLEEP_AFTER_SECONDS);
+        cluster.metadata.annotations = serde_json::from_value(patch["metadata"]["annotations"].clone()).unwrap();
+        assert_eq!(cluster.expires_at(), Timestamp::from_second(60).ok());
+        settings.validate("pr-1", Some(&cluster)).unwrap();
+        assert_eq!(ClusterSettings::default().patch(&cluster, false, Timestamp::UNIX_EPOCH), None);
+    }
+}

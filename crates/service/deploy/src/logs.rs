@@ -1,0 +1,117 @@
+//! Merges the logs of all Pods of an app.
+
+use crate::apps::read_deployment;
+use crate::objects::{CONTAINER, NAME_LABEL, find_container, managed_selector};
+use crate::{Error, NAMESPACE, elements, list_path, name_of, text};
+use api::Cluster;
+use controller_runtime::{Client, encode};
+use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+const DEFAULT_LINES: u32 = 100;
+const MAX_LINES: u32 = 1000;
+const MAX_PODS: usize = 16;
+const MAX_BYTES_PER_POD: usize = 128 << 10;
+
+/// Selects the lines of each Pod.
+#[derive(Clone, Copy, Debug, Default)]
+#[non_exhaustive]
+pub struct LogQuery {
+    /// The number of last lines, from 1 to 1000. The default is 100, or 1000 with `since`.
+    pub lines: Option<u32>,
+    /// Omits the lines from before this second.
+    pub since: Option<Timestamp>,
+}
+
+/// A line that a container has written.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct LogLine {
+    /// The time on the Pod's node.
+    pub time: Timestamp,
+    /// The name of the Pod.
+    pub pod: String,
+    /// The line, without its end.
+    pub text: String,
+}
+
+/// The log of an app.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Logs {
+    /// The lines, oldest first.
+    pub lines: Vec<LogLine>,
+    /// The reasons that lines are missing.
+    pub warnings: Vec<String>,
+}
+
+impl LogQuery {
+    /// Reads the log of the app `name` in `cluster`, to which `client` must be connected. It wakes no cluster.
+    pub async fn read(self, client: &Client, cluster: &Cluster, name: &str) -> Result<Logs, Error> {
+        if self.lines.is_some_and(|lines| !(1..=MAX_LINES).contains(&lines)) {
+            return Err(Error::Invalid(format!("the number of lines must be from 1 to {MAX_LINES}")));
+        }
+        read_deployment(client, name).await?;
+        let mut logs = Logs::default();
+        if cluster.is_asleep() {
+            let cluster = name_of(cluster);
+            logs.warnings.push(format!("the cluster is asleep, so no Pod runs; `cluster wake {cluster}` wakes it"));
+            return Ok(logs);
+        }
+        let selector = format!("{},{NAME_LABEL}={name}", managed_selector());
+        let pods: Value = client.get_json(&list_path("/api/v1", "pods", &selector)).await?;
+        let started: Vec<&Value> = elements(&pods["items"]).iter().filter(|pod| has_started(pod)).collect();
+        if started.is_empty() {
+            logs.warnings.push("no container has started yet".to_owned());
+        } else if started.len() > MAX_PODS {
+            logs.warnings
+                .push(format!("only the logs of {MAX_PODS} Pods are shown; use `kubectl logs` for the others"));
+        }
+        for pod in started.into_iter().take(MAX_PODS) {
+            let pod = text(&pod["metadata"]["name"]);
+            match client.get_text(&self.path(pod)).await {
+                Ok(log) => logs.add(pod, &log),
+                Err(error) if error.is_not_found() => {}
+                Err(error) => logs.warnings.push(format!("cannot read the log of Pod {pod}: {error}")),
+            }
+        }
+        logs.lines.sort_by_key(|line| line.time);
+        Ok(logs)
+    }
+
+    fn path(self, pod: &str) -> String {
+        let mut path = format!(
+            "/api/v1/namespaces/{NAMESPACE}/pods/{}/log?container={CONTAINER}&timestamps=true&limitBytes={MAX_BYTES_PER_POD}",
+            encode(pod)
+        );
+        if let Some(since) = self.since {
+            path.push_str(&format!("&sinceTime={}", encode(&format!("{since:.0}"))));
+        }
+        let default_lines = if self.since.is_some() { MAX_LINES } else { DEFAULT_LINES };
+        format!("{path}&tailLines={}", self.lines.unwrap_or(default_lines))
+    }
+}
+
+impl Logs {
+    fn add(&mut self, pod: &str, log: &str) {
+        if log.len() >= MAX_BYTES_PER_POD || log.lines().count() >= MAX_LINES as usize {
+            let limit = MAX_BYTES_PER_POD >> 10;
+            self.warnings
+                .push(format!("the log of Pod {pod} is cut to {MAX_LINES} lines or {limit} KiB; use `kubectl logs`"));
+        }
+        for line in log.lines().take(MAX_LINES as usize) {
+            let (time, text) = line.split_once(' ').unwrap_or((line, ""));
+            if let Ok(time) = time.parse() {
+                self.lines.push(LogLine { time, pod: pod.to_owned(), text: text.to_owned() });
+            }
+        }
+    }
+}
+
+fn has_started(pod: &Value) -> bool {
+    let container = find_container(&pod["status"]["containerStatuses"]);
+    let states =
+        [&container["state"]["running"], &container["state"]["terminated"], &container["lastState"]["terminated"]];
+    states.into_iter().any(Value::is_object)
+}

@@ -1,0 +1,32 @@
+// The gateway's methods that share an account or a cluster.
+
+import { GATEWAY } from "./gateway";
+import { getJson, postJson } from "./http";
+
+export const ROLES = ["view", "edit", "admin"] as const;
+export type Role = (typeof ROLES)[number];
+
+interface Grant {
+  handle?: string;
+  role: Role;
+  /** Absent for the whole account. */
+  cluster?: string;
+}
+
+export type Member = Grant & { did: string; createdAt: string };
+export type Membership = Grant & { owner: string };
+
+/** What still grants access after a role was removed or lowered. */
+export interface RemainingAccess {
+  remainingAccess: { cluster?: string; kind: string; namespace?: string; name: string }[];
+  /** The clusters that could not be read. */
+  unchecked: string[];
+}
+
+export const members = {
+  list: (signal: AbortSignal) => getJson<{ members: Member[] }>(`${GATEWAY}.listMembers`, signal),
+  listOwn: (signal: AbortSignal) => getJson<{ memberships: Membership[] }>(`${GATEWAY}.listMemberships`, signal),
+  add: (input: { member: string; role: Role; cluster?: string }) =>
+    postJson<RemainingAccess>(`${GATEWAY}.addMember`, input),
+  remove: ({ did, cluster }: Member) => postJson<RemainingAccess>(`${GATEWAY}.removeMember`, { member: did, cluster }),
+};

@@ -1,0 +1,118 @@
+// The Members page: the other accounts that have a role in this account or in one of its clusters.
+
+import type { Account } from "../api/account";
+import { type Member, ROLES, type RemainingAccess, type Role, members } from "../api/members";
+import { Fragment, type View, h } from "../core/dom";
+import { Poller } from "../core/poller";
+import { setTitle } from "../core/router";
+import { Button, Field, Select, bind } from "../ui/controls";
+import { openDialog } from "../ui/dialog";
+import { Age, Card, Notice, whenLoaded } from "../ui/display";
+import { Table } from "../ui/table";
+
+const POLL_INTERVAL_MS = 10_000;
+/** Not a valid name of a cluster. */
+const WHOLE_ACCOUNT = "The whole account";
+
+const nameOf = ({ handle, did }: Member) => handle ?? did;
+
+export function createMembersPage(lifetime: AbortSignal, account: Account): View {
+  const list = new Poller(lifetime, members.list, POLL_INTERVAL_MS);
+  let remaining: RemainingAccess | undefined;
+
+  function openAddDialog() {
+    const form = { member: "", role: "view" as Role, scope: WHOLE_ACCOUNT };
+    const scopes = [WHOLE_ACCOUNT, ...(account.value?.clusters.map(({ metadata }) => metadata.name) ?? [])];
+    openDialog({
+      title: "Add a member",
+      description:
+        "With view, they read apps and logs. With edit, they also deploy and read secrets. " +
+        "With admin, they also delete clusters and manage members. Adding a member again changes the role.",
+      fields: () => (
+        <>
+          <Field id="member" label="Handle" placeholder="bob.example.com" required {...bind(form, "member")} />
+          <Select label="Role" options={ROLES} value={form.role} onChange={(role) => (form.role = role)} />
+          <Select label="In" options={scopes} value={form.scope} onChange={(scope) => (form.scope = scope)} />
+        </>
+      ),
+      submitLabel: "Add member",
+      submit: async () => {
+        const member = form.member.trim().replace(/^@/, "");
+        const cluster = form.scope === WHOLE_ACCOUNT ? undefined : form.scope;
+        remaining = await members.add({ member, role: form.role, cluster });
+        await list.refresh();
+      },
+    });
+  }
+
+  const confirmRemove = (member: Member) =>
+    openDialog({
+      title: `Remove ${nameOf(member)}?`,
+      description: `They lose ${member.cluster ? `their role in ${member.cluster}` : "all their roles"}. Their kubeconfigs and shells there end at once.`,
+      submitLabel: "Remove",
+      destructive: true,
+      submit: async () => {
+        remaining = await members.remove(member);
+        await list.refresh();
+      },
+    });
+
+  return () => {
+    setTitle("Members");
+    return (
+      <div key="members" class="stack">
+        <header class="row spread">
+          <h1>Members</h1>
+          <Button variant="primary" icon="plus" onclick={openAddDialog}>
+            Add a member
+          </Button>
+        </header>
+        {remaining && <Remaining report={remaining} />}
+        <Card title="Roles" description="Members sign in as themselves, and use this account within its limits.">
+          {whenLoaded(list, (loaded) => (
+            <Table
+              rows={loaded.members}
+              rowKey={({ did, cluster }) => `${did} ${cluster ?? ""}`}
+              columns={{
+                Member: (member) => <strong title={member.did}>{nameOf(member)}</strong>,
+                Role: ({ role }) => role,
+                In: ({ cluster }) => cluster ?? WHOLE_ACCOUNT,
+                Added: ({ createdAt }) => <Age time={createdAt} />,
+              }}
+              actions={(member) => (
+                <Button variant="quiet" aria-label={`Remove ${nameOf(member)}`} onclick={() => confirmRemove(member)}>
+                  Remove
+                </Button>
+              )}
+              empty="No members."
+            />
+          ))}
+        </Card>
+      </div>
+    );
+  };
+}
+
+function Remaining({ report: { remainingAccess, unchecked } }: { report: RemainingAccess }) {
+  return (
+    <>
+      {remainingAccess.length > 0 && (
+        <Card title="Remaining access" description="These still grant access. Delete those that you do not need.">
+          <Table
+            rows={remainingAccess}
+            columns={{
+              Cluster: ({ cluster }) => cluster ?? "–",
+              Kind: ({ kind }) => kind,
+              Name: ({ namespace, name }) => (namespace ? `${namespace}/${name}` : name),
+            }}
+          />
+        </Card>
+      )}
+      {unchecked.length > 0 && (
+        <Notice tone="warning">
+          These clusters could not be read. Check their bindings and token Secrets: {unchecked.join(", ")}.
+        </Notice>
+      )}
+    </>
+  );
+}

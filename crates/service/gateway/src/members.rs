@@ -1,0 +1,227 @@
+//! Lets an account's owner share the account, or single clusters, with other accounts.
+//!
+//! A *member* calls the gateway with their own credential, and selects the owner's account for the request. A *grant*
+//! gives them a role in the whole account or in one cluster.
+
+pub(crate) mod rights;
+pub(crate) mod selection;
+
+use crate::cluster::name_of;
+use crate::service::Gateway;
+use crate::{Account, Error, ErrorKind, Result};
+use api::Cluster;
+use api::account::{CertificateRecord, MemberRole};
+use async_trait::async_trait;
+use atproto::{Did, Handle, Secret};
+use controller_runtime::Transport;
+use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The component that lets members use a cluster under their own DID.
+#[async_trait]
+pub trait MemberAccess: Send + Sync + 'static {
+    /// Returns a transport that acts as a member, and is confined to `cluster`.
+    fn transport(&self, cluster: &Cluster, member: &Did, role: MemberRole) -> Arc<dyn Transport>;
+
+    /// Issues a recorded certificate for a member, and returns its kubeconfig.
+    async fn issue_kubeconfig(
+        &self,
+        cluster: &Cluster,
+        member: &Did,
+        role: MemberRole,
+        lifetime: Duration,
+        issued_by: &str,
+    ) -> Result<(Secret, CertificateRecord)>;
+}
+
+/// The grants of one member in one account.
+#[derive(Clone, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Membership {
+    /// A member who is removed and added again has another ID, so their earlier registry tokens stay invalid.
+    pub(crate) id: String,
+    pub(crate) owner: Did,
+    /// The owner's `session_epoch`. A membership ends with the owner's sessions and tokens.
+    pub(crate) owner_epoch: String,
+    pub(crate) member: Did,
+    /// The member's handle when the last grant was added.
+    pub(crate) handle: Option<Handle>,
+    pub(crate) grants: Vec<Grant>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Grant {
+    pub(crate) role: MemberRole,
+    /// `None` for the whole account.
+    pub(crate) cluster: Option<GrantedCluster>,
+    pub(crate) created_at: Timestamp,
+    /// The member who added the grant, unless the owner did.
+    pub(crate) created_by: Option<Did>,
+}
+
+/// A later cluster with the same name has another UID, and is not shared.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct GrantedCluster {
+    pub(crate) name: String,
+    pub(crate) uid: String,
+}
+
+impl GrantedCluster {
+    pub(crate) fn of(cluster: &Cluster) -> Self {
+        Self { name: name_of(cluster).to_owned(), uid: cluster.metadata.uid.clone().unwrap_or_default() }
+    }
+}
+
+impl Grant {
+    /// Whether the grant applies to the cluster with this UID or, for `None`, to the whole account.
+    pub(crate) fn covers(&self, uid: Option<&str>) -> bool {
+        self.cluster.as_ref().is_none_or(|cluster| Some(cluster.uid.as_str()) == uid)
+    }
+
+    pub(crate) fn cluster_name(&self) -> Option<&str> {
+        self.cluster.as_ref().map(|cluster| cluster.name.as_str())
+    }
+}
+
+impl Membership {
+    /// The role in the cluster with this UID or, for `None`, in the whole account.
+    pub(crate) fn role(&self, uid: Option<&str>) -> Option<MemberRole> {
+        self.grants.iter().filter(|grant| grant.covers(uid)).map(|grant| grant.role).max()
+    }
+
+    /// Whether this is a later state of `earlier` in which no role is lower, and no shared cluster is gone.
+    pub(crate) fn includes(&self, earlier: &Self) -> bool {
+        let is_kept =
+            |grant: &Grant| self.role(grant.cluster.as_ref().map(|cluster| cluster.uid.as_str())) >= Some(grant.role);
+        self.id == earlier.id && earlier.grants.iter().all(is_kept)
+    }
+
+    /// Forgets the grants for the clusters that are not among `clusters`, which must be all of the owner's.
+    pub(crate) fn retain_clusters(&mut self, clusters: &[Cluster]) {
+        let exists = |uid: &str| clusters.iter().any(|cluster| cluster.metadata.uid.as_deref() == Some(uid));
+        self.grants.retain(|grant| grant.cluster.as_ref().is_none_or(|cluster| exists(&cluster.uid)));
+    }
+}
+
+/// A caller who uses the account of another.
+pub(crate) struct Member {
+    /// The member's own account.
+    pub(crate) account: Account,
+    pub(crate) membership: Membership,
+    /// The role that the route needs in each cluster that it uses.
+    pub(crate) needed: MemberRole,
+    pub(crate) access: Arc<dyn MemberAccess>,
+}
+
+impl Member {
+    /// Whether the route may use the cluster with this UID.
+    pub(crate) fn reaches(&self, uid: Option<&str>) -> bool {
+        self.membership.role(uid) >= Some(self.needed)
+    }
+
+    /// The role with which the member acts in a cluster that the route has found.
+    pub(crate) fn role_in(&self, cluster: &Cluster) -> MemberRole {
+        self.membership.role(cluster.metadata.uid.as_deref()).unwrap_or(MemberRole::View)
+    }
+
+    pub(crate) fn transport(&self, cluster: &Cluster) -> Arc<dyn Transport> {
+        self.access.transport(cluster, &self.account.did, self.role_in(cluster))
+    }
+
+    /// Requires a role in the whole account.
+    pub(crate) fn check_account(&self, needed: MemberRole) -> Result<()> {
+        if self.membership.role(None) >= Some(needed) { Ok(()) } else { Err(lacks_role(needed, "the whole account")) }
+    }
+
+    /// Requires a role in the cluster `name`. The error does not tell whether the cluster exists.
+    pub(crate) fn check_cluster(&self, name: &str, cluster: Option<&Cluster>, needed: MemberRole) -> Result<()> {
+        let uid = cluster.and_then(|cluster| cluster.metadata.uid.as_deref());
+        if self.membership.role(uid) >= Some(needed) {
+            return Ok(());
+        }
+        Err(lacks_role(needed, &format!("the cluster {name:?}")))
+    }
+}
+
+fn lacks_role(role: MemberRole, scope: &str) -> Error {
+    let role = role.as_str();
+    ErrorKind::Forbidden.with(format!("a member needs the role {role} in {scope} for this; ask the account's owner"))
+}
+
+/// The prefix of `issued_by` in the records of a member's certificates. The session's ID follows it.
+pub(crate) fn issuer_prefix(member: &Did) -> String {
+    format!("member {member} ")
+}
+
+/// Returns the member to whom a certificate was issued.
+pub(crate) fn holder_of(certificate: &CertificateRecord) -> Option<&str> {
+    certificate.issued_by.strip_prefix("member ")?.split(' ').next()
+}
+
+impl Gateway {
+    pub(crate) fn member_access(&self) -> Result<Arc<dyn MemberAccess>> {
+        let missing = || ErrorKind::MethodNotImplemented.with("this gateway cannot share accounts");
+        self.control_plane.member_access().ok_or_else(missing)
+    }
+
+    /// Returns the owner's account and a membership in it. The error tells a stranger nothing about that account.
+    pub(crate) async fn membership(&self, owner: &Did, member: &Did) -> Result<(Account, Membership)> {
+        let not_a_member = || {
+            ErrorKind::Forbidden
+                .with(format!("you are not a member of {owner}; ask its owner, or switch back to your own account"))
+        };
+        let mut membership = self.sessions.membership(owner, member).await?.ok_or_else(not_a_member)?;
+        let account = self.control_plane.account(owner).await?;
+        let account = account.filter(|account| account.session_epoch == membership.owner_epoch);
+        let account = account.ok_or_else(not_a_member)?;
+        if account.deleting || self.control_plane.denial(owner).await?.is_some() {
+            return Err(not_a_member());
+        }
+        if membership.grants.iter().any(|grant| grant.cluster.is_some()) {
+            membership.retain_clusters(&self.clusters_of(&account).await?);
+        }
+        if membership.grants.is_empty() {
+            return Err(not_a_member());
+        }
+        self.policy.check(owner, account.handle.as_ref()).await?;
+        Ok((account, membership))
+    }
+
+    /// Lists all clusters that the gateway serves for an account, whatever the caller's role.
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "a full budget must not block a revocation; an account has few clusters"
+    )]
+    pub(crate) async fn clusters_of(&self, account: &Account) -> Result<Vec<Cluster>> {
+        Ok(self.control_plane.workspace_client(account).list("", &Default::default()).await?)
+    }
+
+    /// Revokes the valid certificates of a cluster whose `issued_by` starts with `prefix`. Returns their number.
+    pub(crate) async fn revoke_issued(&self, cluster: &Cluster, prefix: &str) -> Result<usize> {
+        let mut records = self.control_plane.certificates(cluster).await?;
+        records.retain(|record| record.revoked_at.is_none() && record.issued_by.starts_with(prefix));
+        for record in &records {
+            self.control_plane.revoke_certificate(cluster, &record.serial).await?;
+        }
+        Ok(records.len())
+    }
+
+    /// Revokes the kubeconfigs that `member` has for the clusters of other accounts, or only those of one session.
+    pub(crate) async fn revoke_shared_kubeconfigs(&self, member: &Did, session_id: Option<&str>) -> Result<usize> {
+        let prefix = issuer_prefix(member) + session_id.unwrap_or_default();
+        let mut revoked = 0;
+        for membership in self.sessions.memberships_of(member).await? {
+            let Some(owner) = self.control_plane.account(&membership.owner).await? else { continue };
+            for cluster in self.clusters_of(&owner).await? {
+                if membership.role(cluster.metadata.uid.as_deref()).is_some() {
+                    revoked += self.revoke_issued(&cluster, &prefix).await?;
+                }
+            }
+            self.sign_outs.acquire(owner.did).value().notify_waiters();
+        }
+        Ok(revoked)
+    }
+}

@@ -1,0 +1,83 @@
+//! The methods that list, read, roll back and delete the apps from `deployImage`.
+
+use super::Call;
+use crate::Result;
+use crate::auth::Caller;
+use crate::cluster::{ClusterName, Phase, check_ready};
+use api::Cluster;
+use deploy::{App, AppDetails, AppList, LogQuery, Rollback};
+use jiff::Timestamp;
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+/// The fields that select an app.
+#[derive(Deserialize)]
+pub(super) struct Target {
+    pub(super) cluster: ClusterName,
+    pub(super) name: String,
+}
+
+/// `listApps`.
+pub(crate) async fn list(Call { caller, input }: Call) -> Result<Value> {
+    #[derive(Deserialize)]
+    struct Filter {
+        cluster: Option<ClusterName>,
+    }
+    let clusters = match input.parse::<Filter>()?.cluster {
+        Some(name) => vec![caller.cluster(&name).await?],
+        None => caller.clusters().await?,
+    };
+    let mut list = AppList::default();
+    for cluster in clusters.iter().filter(|cluster| Phase::of(cluster) != Phase::Draining) {
+        list.add(cluster, apps_of(&caller, cluster).await);
+    }
+    Ok(json!(list))
+}
+
+async fn apps_of(caller: &Caller, cluster: &Cluster) -> Result<Vec<App>> {
+    check_ready(cluster)?;
+    Ok(App::list(&caller.client_of(cluster), cluster).await?)
+}
+
+/// `getApp`.
+pub(crate) async fn get(Call { caller, input }: Call) -> Result<Value> {
+    let Target { cluster, name } = input.parse()?;
+    let cluster = caller.ready_cluster(&cluster).await?;
+    Ok(json!(AppDetails::read(&caller.client_of(&cluster), &cluster, &name).await?))
+}
+
+/// `getAppLogs`.
+pub(crate) async fn logs(Call { caller, input }: Call) -> Result<Value> {
+    #[derive(Deserialize)]
+    struct Selection {
+        lines: Option<u32>,
+        since: Option<Timestamp>,
+    }
+    let Target { cluster, name } = input.parse()?;
+    let selection: Selection = input.parse()?;
+    let mut query = LogQuery::default();
+    query.lines = selection.lines;
+    query.since = selection.since;
+    let cluster = caller.ready_cluster(&cluster).await?;
+    Ok(json!(query.read(&caller.client_of(&cluster), &cluster, &name).await?))
+}
+
+/// `rollbackApp`.
+pub(crate) async fn rollback(Call { caller, input }: Call) -> Result<Value> {
+    let Target { cluster, name } = input.parse()?;
+    let rollback: Rollback = input.parse()?;
+    Ok(json!(rollback.run(&caller.owner_client(&cluster).await?, &name).await?))
+}
+
+/// `deleteApp`.
+pub(crate) async fn delete(Call { caller, input }: Call) -> Result<Value> {
+    #[derive(Deserialize)]
+    #[serde(rename_all = "camelCase")]
+    struct Deletion {
+        #[serde(default)]
+        delete_volumes: bool,
+    }
+    let Target { cluster, name } = input.parse()?;
+    let Deletion { delete_volumes } = input.parse()?;
+    Ok(json!(deploy::delete_app(&caller.owner_client(&cluster).await?, &name, delete_volumes).await?))
+}

@@ -1,0 +1,241 @@
+//! The methods that add, list and remove the members of an account.
+
+mod remaining_access;
+
+use super::{Call, datetime, elements, omit_nulls};
+use crate::auth::{Caller, resolve_error};
+use crate::cluster::{ClusterName, check_not_draining, name_of};
+use crate::members::{Grant, GrantedCluster, Membership, issuer_prefix};
+use crate::{Error, ErrorKind, Result};
+use api::Cluster;
+use api::account::MemberRole;
+use atproto::{AtIdentifier, Did, Handle};
+use jiff::Timestamp;
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+const MAX_MEMBERS: usize = 50;
+
+/// `addMember`: adds a grant, or replaces the member's grant for the same cluster.
+pub(crate) async fn add(Call { caller, input }: Call) -> Result<Value> {
+    #[derive(Deserialize)]
+    struct Request {
+        member: AtIdentifier,
+        role: MemberRole,
+        cluster: Option<ClusterName>,
+    }
+    let Request { member, role, cluster } = input.parse()?;
+    let gateway = &caller.gateway;
+    gateway.member_access()?;
+    let cluster = match cluster {
+        Some(name) => Some(caller.cluster(&name).await?),
+        None => None,
+    };
+    match (&cluster, &caller.member) {
+        (Some(cluster), _) => check_not_draining(cluster)?,
+        (None, Some(member)) => member.check_account(MemberRole::Admin)?,
+        (None, None) => {}
+    }
+    let identity = gateway.resolver.resolve(&member).await.map_err(|error| match error {
+        atproto::ResolveError::Tombstoned(_) => Error::invalid(format!("the account {member} has been deleted")),
+        error => Error::invalid(format!("cannot find the account {member}: {}", resolve_error(error))),
+    })?;
+    if identity.did == caller.account.did {
+        return Err(Error::invalid(format!("{member} owns this account, and needs no role")));
+    }
+    let created_by = caller.member.as_ref().map(|member| member.account.did.clone());
+    let cluster = cluster.as_ref().map(GrantedCluster::of);
+    let grant = Grant { role, cluster, created_at: Timestamp::now(), created_by };
+
+    let lock = gateway.lock_account(&caller.account.did).await;
+    // The caller may have been removed while this call waited.
+    caller.revalidate().await?;
+    let clusters = gateway.clusters_of(&caller.account).await?;
+    let existing = current_members(&caller, &clusters).await?;
+    let previous = existing.iter().find(|membership| membership.member == identity.did);
+    if previous.is_none() && existing.len() >= MAX_MEMBERS {
+        let message = format!("an account can have at most {MAX_MEMBERS} members; remove one first");
+        return Err(ErrorKind::Forbidden.with(message));
+    }
+    let mut membership = previous.cloned().unwrap_or_else(|| new_membership(&caller, identity.did.clone()));
+    membership.handle = identity.handle.clone();
+    let replaced = membership.grants.iter().position(|other| other.cluster == grant.cluster);
+    match replaced {
+        Some(index) if membership.grants[index].role == role => {}
+        Some(index) => membership.grants[index] = grant.clone(),
+        None => membership.grants.push(grant.clone()),
+    }
+    let reduced = replace(&caller, previous, &membership, &clusters).await?;
+    drop(lock);
+    tracing::info!(did = %caller.account.did, member = %membership.member, role = role.as_str(), "added a member");
+    let mut output = remaining_access::none();
+    let is_lowered = previous.is_some_and(|previous| !membership.includes(previous));
+    if is_lowered && membership.member != *caller.user() {
+        output = remaining_access::report(&caller, &membership, grant.cluster_name(), &reduced).await?;
+    }
+    if let Value::Object(fields) = describe(&membership.member, membership.handle.as_ref(), &grant) {
+        fields.into_iter().for_each(|(name, value)| output[name] = value);
+    }
+    Ok(output)
+}
+
+fn new_membership(caller: &Caller, member: Did) -> Membership {
+    Membership {
+        id: atproto::random_token(),
+        owner: caller.account.did.clone(),
+        owner_epoch: caller.account.session_epoch.clone(),
+        member,
+        handle: None,
+        grants: Vec::new(),
+    }
+}
+
+/// `removeMember`: removes the grant for one cluster, or all grants of a member.
+pub(crate) async fn remove(Call { caller, input }: Call) -> Result<Value> {
+    #[derive(Deserialize)]
+    struct Request {
+        member: AtIdentifier,
+        cluster: Option<ClusterName>,
+    }
+    let Request { member, cluster } = input.parse()?;
+    let gateway = &caller.gateway;
+    let lock = gateway.lock_account(&caller.account.did).await;
+    caller.revalidate().await?;
+    let clusters = gateway.clusters_of(&caller.account).await?;
+    let previous = find_member(&caller, current_members(&caller, &clusters).await?, &member).await?;
+    let is_leaving = previous.as_ref().is_some_and(|membership| membership.member == *caller.user());
+    if let Some(remover) = caller.member.as_ref().filter(|_| !is_leaving) {
+        match &cluster {
+            Some(name) => remover.check_cluster(name, caller.find_cluster(name).await?.as_ref(), MemberRole::Admin)?,
+            None => remover.check_account(MemberRole::Admin)?,
+        }
+    }
+    let Some(previous) = previous else {
+        drop(lock);
+        return report_former_member(&caller, &member, cluster.as_deref()).await;
+    };
+    let mut membership = previous.clone();
+    match cluster.as_deref() {
+        Some(name) => membership.grants.retain(|grant| grant.cluster_name() != Some(name)),
+        None => membership.grants.clear(),
+    }
+    if membership.grants.len() == previous.grants.len() {
+        let message = format!("{member} has no role of its own in this cluster; omit the cluster to remove every role");
+        return Err(ErrorKind::NotFound.with(message));
+    }
+    let reduced = replace(&caller, Some(&previous), &membership, &clusters).await?;
+    drop(lock);
+    tracing::info!(did = %caller.account.did, member = %membership.member, "removed a member");
+    if is_leaving {
+        return Ok(remaining_access::none());
+    }
+    remaining_access::report(&caller, &membership, cluster.as_deref(), &reduced).await
+}
+
+/// Repeats the report for an account that has left or was removed, and fails if the report is empty.
+async fn report_former_member(caller: &Caller, member: &AtIdentifier, scope: Option<&str>) -> Result<Value> {
+    let not_a_member = || ErrorKind::NotFound.with(format!("{member} is not a member; see `member list`"));
+    let did = caller.gateway.resolver.resolve(member).await.map_err(|_| not_a_member())?.did.clone();
+    if did == caller.account.did {
+        return Err(not_a_member());
+    }
+    let mut clusters = caller.clusters().await?;
+    clusters.retain(|cluster| scope.is_none_or(|name| name == name_of(cluster)));
+    let report = remaining_access::report(caller, &new_membership(caller, did), scope, &clusters).await?;
+    if elements(&report["remainingAccess"]).is_empty() { Err(not_a_member()) } else { Ok(report) }
+}
+
+/// Finds a member by DID or by the handle that `listMembers` shows. That needs no resolver, and a handle that has moved
+/// to another account still removes the member who had it.
+async fn find_member(caller: &Caller, members: Vec<Membership>, name: &AtIdentifier) -> Result<Option<Membership>> {
+    let name = name.to_string();
+    let mut matching = Vec::new();
+    for membership in members {
+        let handle = shown_handle(caller, &membership).await?;
+        if membership.member.as_str() == name || handle.is_some_and(|handle| handle.as_str() == name) {
+            matching.push(membership);
+        }
+    }
+    if matching.len() > 1 {
+        return Err(Error::invalid(format!("several members have had the handle {name}; name the member by DID")));
+    }
+    Ok(matching.pop())
+}
+
+async fn shown_handle(caller: &Caller, membership: &Membership) -> Result<Option<Handle>> {
+    let account = caller.gateway.control_plane.account(&membership.member).await?;
+    Ok(account.and_then(|account| account.handle).or_else(|| membership.handle.clone()))
+}
+
+/// Stores a membership and ends the member's credentials for the clusters in which their role falls. Returns those
+/// clusters. The account's lock must be held, so that no kubeconfig is issued meanwhile.
+async fn replace(
+    caller: &Caller,
+    previous: Option<&Membership>,
+    membership: &Membership,
+    clusters: &[Cluster],
+) -> Result<Vec<Cluster>> {
+    let gateway = &caller.gateway;
+    let mut reduced = Vec::new();
+    // The grant stays listed until its kubeconfigs are revoked, so that the client can repeat the call after a failure.
+    for cluster in clusters {
+        let uid = cluster.metadata.uid.as_deref();
+        if membership.role(uid) < previous.and_then(|previous| previous.role(uid)) {
+            gateway.revoke_issued(cluster, &issuer_prefix(&membership.member)).await?;
+            reduced.push(cluster.clone());
+        }
+    }
+    gateway.sessions.save_membership(membership).await?;
+    gateway.sign_outs.acquire(caller.account.did.clone()).value().notify_waiters();
+    Ok(reduced)
+}
+
+/// Lists the members who have a grant for the account or for one of `clusters`.
+async fn current_members(caller: &Caller, clusters: &[Cluster]) -> Result<Vec<Membership>> {
+    let mut members = caller.gateway.sessions.members(&caller.account).await?;
+    members.iter_mut().for_each(|membership| membership.retain_clusters(clusters));
+    members.retain(|membership| !membership.grants.is_empty());
+    Ok(members)
+}
+
+/// `listMembers`. A member sees the grants that apply to the clusters that they can read.
+pub(crate) async fn list(Call { caller, .. }: Call) -> Result<Value> {
+    let mut entries = Vec::new();
+    for membership in current_members(&caller, &caller.clusters().await?).await? {
+        let handle = shown_handle(&caller, &membership).await?;
+        entries.extend(membership.grants.iter().map(|grant| describe(&membership.member, handle.as_ref(), grant)));
+    }
+    entries.sort_by(|first, second| first["createdAt"].as_str().cmp(&second["createdAt"].as_str()));
+    Ok(json!({"members": entries}))
+}
+
+/// `listMemberships`: the caller's grants in other accounts.
+pub(crate) async fn list_own(Call { caller, .. }: Call) -> Result<Value> {
+    let gateway = &caller.gateway;
+    let mut entries = Vec::new();
+    for mut membership in gateway.sessions.memberships_of(&caller.account.did).await? {
+        let owner = gateway.control_plane.account(&membership.owner).await?;
+        let Some(owner) = owner.filter(|owner| owner.session_epoch == membership.owner_epoch && !owner.deleting) else {
+            continue;
+        };
+        if membership.grants.iter().any(|grant| grant.cluster.is_some()) {
+            membership.retain_clusters(&gateway.clusters_of(&owner).await?);
+        }
+        entries.extend(membership.grants.iter().map(|grant| {
+            omit_nulls(
+                json!({"owner": owner.did, "handle": owner.handle, "role": grant.role, "cluster": grant.cluster_name()}),
+            )
+        }));
+    }
+    Ok(json!({"memberships": entries}))
+}
+
+fn describe(member: &Did, handle: Option<&Handle>, grant: &Grant) -> Value {
+    omit_nulls(json!({
+        "did": member,
+        "handle": handle,
+        "role": grant.role,
+        "cluster": grant.cluster_name(),
+        "createdAt": datetime(grant.created_at),
+    }))
+}

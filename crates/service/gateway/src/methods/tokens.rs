@@ -1,0 +1,163 @@
+//! The methods that create, list and revoke the tokens of pipelines, and exchange OIDC tokens for them.
+
+use super::{AnonymousCall, Call, datetime, omit_nulls};
+use crate::permissions::Permissions;
+use crate::registry::tokens::{check_name, expiry, public_id};
+use crate::service::Gateway;
+use crate::sessions::Session;
+use crate::sessions::api_tokens::Scope;
+use crate::{Account, Error, ErrorKind, Result, oidc};
+use jiff::{SignedDuration, Timestamp};
+use jws::UnverifiedToken;
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+/// The tokens and rules of an account.
+const MAX_TOKENS: usize = 64;
+/// A further exchange ends the account's oldest exchanged token.
+const MAX_EXCHANGED_TOKENS: usize = 128;
+const EXCHANGED_LIFETIME: SignedDuration = SignedDuration::from_hours(1);
+
+/// `createToken`.
+pub(crate) async fn create(Call { caller, input }: Call) -> Result<Value> {
+    #[derive(Deserialize)]
+    #[serde(rename_all = "camelCase")]
+    struct Request {
+        name: String,
+        ttl_seconds: Option<i64>,
+        oidc: Option<oidc::Rule>,
+    }
+    let Request { name, ttl_seconds, oidc } = input.parse()?;
+    let permissions: Permissions = input.parse()?;
+    check_name(&name)?;
+    permissions.validate()?;
+    oidc.iter().try_for_each(oidc::Rule::validate)?;
+    let expires_at = expiry(&caller, ttl_seconds)?;
+
+    let gateway = &caller.gateway;
+    let _lock = gateway.lock_account(&caller.account.did).await;
+    // A sign-out may have finished while this call waited.
+    caller.revalidate().await?;
+    let existing = named_tokens(gateway, &caller.account).await?;
+    if existing.len() >= MAX_TOKENS {
+        return Err(
+            ErrorKind::Forbidden.with(format!("an account can have at most {MAX_TOKENS} tokens; revoke one first"))
+        );
+    }
+    if existing.iter().filter_map(|token| token.api.as_ref()).any(|scope| scope.name == name) {
+        return Err(ErrorKind::Conflict.with("a token has this name; choose another, or revoke that token"));
+    }
+    let is_rule = oidc.is_some();
+    let created_by = caller.member.as_ref().map(|member| member.account.did.clone());
+    let scope = Scope { name, permissions, oidc, rule_id: None, created_by };
+    let (secret, token) = gateway.sessions.create_api_token(&caller.account, scope, expires_at).await?;
+    tracing::info!(did = %token.did, id = public_id(&token), is_rule, "created a token");
+    let mut output = describe(gateway, &token);
+    if !is_rule {
+        output["token"] = secret.expose().into();
+    }
+    Ok(output)
+}
+
+/// `listTokens`.
+pub(crate) async fn list(Call { caller, .. }: Call) -> Result<Value> {
+    let tokens = named_tokens(&caller.gateway, &caller.account).await?;
+    Ok(json!({"tokens": tokens.iter().map(|token| describe(&caller.gateway, token)).collect::<Value>()}))
+}
+
+/// `revokeToken`: deletes a token, or a rule with the tokens from its exchanges, and ends their transfers.
+pub(crate) async fn revoke(Call { caller, input }: Call) -> Result<Value> {
+    #[derive(Deserialize)]
+    struct Revocation {
+        id: String,
+    }
+    let Revocation { id } = input.parse()?;
+    let gateway = &caller.gateway;
+    let tokens = named_tokens(gateway, &caller.account).await?;
+    let token = tokens.iter().find(|token| public_id(token) == id);
+    let token = token.ok_or_else(|| ErrorKind::NotFound.with("this account has no token with this ID"))?;
+    // The rule stays listed until its tokens are gone, so that the client can repeat the call after a failure.
+    delete_exchanged(gateway, &caller.account, token).await?;
+    gateway.sessions.delete(token).await?;
+    // An exchange may have finished in the meantime. Any later one finds that the rule is gone.
+    delete_exchanged(gateway, &caller.account, token).await?;
+    gateway.sign_outs.acquire(token.did.clone()).value().notify_waiters();
+    tracing::info!(did = %token.did, id, "revoked a token");
+    Ok(json!({}))
+}
+
+/// `exchangeOidcToken`. Any replica serves it, so it cannot use the account's lock.
+pub(crate) async fn exchange(AnonymousCall { gateway, input, .. }: AnonymousCall) -> Result<Value> {
+    #[derive(Deserialize)]
+    struct Request {
+        token: String,
+    }
+    let Request { token } = input.parse()?;
+    let token = UnverifiedToken::parse(token.trim()).ok_or_else(|| Error::invalid("the OIDC token is not a JWT"))?;
+    let did = gateway.oidc_account(token.claims()).ok_or_else(|| {
+        let origin = &gateway.site.origin;
+        ErrorKind::Unauthorized
+            .with(format!("the OIDC token's audience must be {origin}/DID, as `token list` shows it"))
+    })?;
+    oidc::check_lifetime(token.claims(), Timestamp::now().as_second())?;
+    let no_rule = || ErrorKind::Unauthorized.with("no rule of the account accepts this OIDC token; see `token list`");
+    let account = gateway.control_plane.account(&did).await?.ok_or_else(no_rule)?;
+    let existing = gateway.sessions.api_tokens(&account).await?;
+    let (entry, scope, rule) = newest_rule(&existing, token.claims()).ok_or_else(no_rule)?;
+    let keys = rule.fetch_keys(gateway.resolver.http()).await?;
+    let claims =
+        token.verify(&keys).ok_or_else(|| ErrorKind::Unauthorized.with("the issuer has not signed this token"))?;
+
+    let scope = Scope { oidc: None, rule_id: Some(entry.id().to_owned()), ..scope.clone() };
+    let expires_at = entry.expires_at.min(Timestamp::now() + EXCHANGED_LIFETIME);
+    let (secret, exchanged) = gateway.sessions.create_api_token(&account, scope, expires_at).await?;
+    if gateway.sessions.get(&entry.path).await?.is_none() {
+        gateway.sessions.delete(&exchanged).await?;
+        return Err(no_rule());
+    }
+    let newest_first = gateway.sessions.api_tokens(&account).await?.into_iter().rev();
+    for surplus in newest_first.filter(|token| token.rule_id().is_some()).skip(MAX_EXCHANGED_TOKENS) {
+        gateway.sessions.delete(&surplus).await?;
+    }
+    let subject = claims["sub"].as_str();
+    tracing::info!(%did, rule = public_id(entry), id = public_id(&exchanged), ?subject, "exchanged an OIDC token");
+    Ok(json!({"token": secret.expose(), "expiresAt": datetime(expires_at)}))
+}
+
+fn newest_rule<'a>(entries: &'a [Session], claims: &Value) -> Option<(&'a Session, &'a Scope, &'a oidc::Rule)> {
+    entries.iter().rev().find_map(|entry| {
+        let scope = entry.api.as_ref()?;
+        let rule = scope.oidc.as_ref().filter(|rule| rule.matches(claims))?;
+        Some((entry, scope, rule))
+    })
+}
+
+/// Lists the tokens and rules from `createToken`.
+async fn named_tokens(gateway: &Gateway, account: &Account) -> Result<Vec<Session>> {
+    let mut tokens = gateway.sessions.api_tokens(account).await?;
+    tokens.retain(|token| token.rule_id().is_none());
+    Ok(tokens)
+}
+
+async fn delete_exchanged(gateway: &Gateway, account: &Account, rule: &Session) -> Result<()> {
+    for token in gateway.sessions.api_tokens(account).await? {
+        if token.rule_id() == Some(rule.id()) {
+            gateway.sessions.delete(&token).await?;
+        }
+    }
+    Ok(())
+}
+
+fn describe(gateway: &Gateway, token: &Session) -> Value {
+    let Some(scope) = &token.api else { return Value::Null };
+    let mut output = json!(scope.permissions);
+    output["id"] = public_id(token).into();
+    output["name"] = scope.name.as_str().into();
+    output["createdAt"] = datetime(token.created_at).into();
+    output["expiresAt"] = datetime(token.expires_at).into();
+    output["oidc"] = json!(scope.oidc);
+    if scope.oidc.is_some() {
+        output["audience"] = gateway.oidc_audience(&token.did).into();
+    }
+    omit_nulls(output)
+}

@@ -1,0 +1,112 @@
+//! The methods with which an owner names the webhook for the notifications of the account.
+//!
+//! The path and the query of its URL are a secret: no output, error or audit event contains them.
+
+use crate::auth::Caller;
+use crate::methods::{Call, omit_nulls};
+use crate::{Account, Error, ErrorKind, Result};
+use async_trait::async_trait;
+use atproto::Url;
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+const MAX_URL_BYTES: usize = 2048;
+
+/// Stores the webhook of each account, and delivers notifications to it.
+#[async_trait]
+pub trait Webhooks: Send + Sync + 'static {
+    /// Describes the account's webhook, if it has one.
+    async fn get(&self, account: &Account) -> Result<Option<WebhookStatus>>;
+
+    /// Sends a test notification to `url`, and makes that the account's webhook if it accepts the notification.
+    async fn put(&self, account: &Account, url: &Url) -> Result<()>;
+
+    /// Removes the account's webhook, and returns whether it had one.
+    async fn delete(&self, account: &Account) -> Result<bool>;
+}
+
+impl std::fmt::Debug for dyn Webhooks {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Webhooks")
+    }
+}
+
+/// The state of an account's webhook.
+#[derive(Clone, Debug)]
+pub struct WebhookStatus {
+    origin: String,
+    last_error: Option<String>,
+}
+
+impl WebhookStatus {
+    /// Describes the webhook at `url`. `last_error` is the cause if the last delivery has failed.
+    #[must_use]
+    pub fn new(url: &Url, last_error: Option<String>) -> Self {
+        Self { origin: atproto::http::origin(url), last_error }
+    }
+
+    fn to_json(&self) -> Value {
+        omit_nulls(json!({"origin": self.origin, "lastError": self.last_error}))
+    }
+}
+
+fn webhooks(caller: &Caller) -> Result<&dyn Webhooks> {
+    let webhooks = caller.gateway.options.webhooks.as_deref();
+    webhooks.ok_or_else(|| ErrorKind::MethodNotImplemented.with("this gateway sends no notifications"))
+}
+
+/// `getWebhook`.
+pub(crate) async fn get(Call { caller, .. }: Call) -> Result<Value> {
+    let status = webhooks(&caller)?.get(&caller.account).await?;
+    Ok(status.map_or_else(|| json!({}), |status| status.to_json()))
+}
+
+/// `putWebhook`.
+pub(crate) async fn put(Call { caller, input }: Call) -> Result<Value> {
+    #[derive(Deserialize)]
+    struct Input {
+        url: String,
+    }
+    let url = parse_url(&input.parse::<Input>()?.url)?;
+    webhooks(&caller)?.put(&caller.account, &url).await?;
+    Ok(WebhookStatus::new(&url, None).to_json())
+}
+
+/// `deleteWebhook`.
+pub(crate) async fn delete(Call { caller, .. }: Call) -> Result<Value> {
+    Ok(json!({"deleted": webhooks(&caller)?.delete(&caller.account).await?}))
+}
+
+fn parse_url(text: &str) -> Result<Url> {
+    let url = Url::parse(text).map_err(|error| {
+        Error::invalid(format!("the webhook's URL is not valid ({error}); use one such as https://example.com/hook"))
+    })?;
+    if url.as_str().len() > MAX_URL_BYTES {
+        return Err(Error::invalid(format!("the webhook's URL is longer than {MAX_URL_BYTES} bytes")));
+    }
+    if !matches!(url.scheme(), "http" | "https") {
+        return Err(Error::invalid("the webhook's URL must start with https://"));
+    }
+    if !url.username().is_empty() || url.password().is_some() {
+        return Err(Error::invalid("the webhook's URL cannot have a user name or a password; put a token in its path"));
+    }
+    Ok(url)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_invalid_url_is_not_repeated_in_its_error() {
+        for (url, expected) in [
+            ("hooks/TOKEN", "is not valid"),
+            ("ftp://chat.example/TOKEN", "must start with https://"),
+            ("https://me:TOKEN@chat.example/", "cannot have a user name"),
+            (&format!("https://chat.example/{}", "TOKEN".repeat(500)), "longer than 2048 bytes"),
+        ] {
+            let message = parse_url(url).unwrap_err().message;
+            assert!(message.contains(expected) && !message.contains("TOKEN"), "{message}");
+        }
+    }
+}

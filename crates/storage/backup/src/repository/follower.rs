@@ -1,0 +1,156 @@
+//! Follows the changes of a running server, and adds them to a [timeline](super::timeline).
+//!
+//! Each round reads the changes of the store, and starts a task for each [`Directory`] that may have changed. The round's
+//! moment has the results of the tasks that finish in time. The others are listed as delays and join a later moment, so a
+//! large upload of one cluster does not hold up the moments of the others.
+
+mod directory;
+mod file;
+mod images;
+mod round;
+mod store_changes;
+mod trees;
+mod vault_changes;
+
+use super::manifest::{ClusterInfo, server_of};
+use super::timeline::{Delay, History};
+use super::upload::{self, Source};
+use super::{CancelOnDrop, Repository, Session, new_server_id};
+use crate::error::blocking;
+use crate::{Error, Result};
+use jiff::{SignedDuration, Timestamp};
+use parking_lot::Mutex;
+use round::State;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+/// A timeline whose last moment is further in the future than this is not continued.
+const MAX_CLOCK_ERROR: SignedDuration = SignedDuration::from_secs(10);
+
+/// Writes the moments of one timeline. Dropping it stops its work, and leaves the repository consistent.
+pub struct Follower {
+    state: Arc<Mutex<State>>,
+    upload_error: UploadError,
+    _cancel: CancelOnDrop,
+}
+
+/// The error of the request that a [`Follower`] is repeating. Clones share the same state.
+#[derive(Clone, Default)]
+pub struct UploadError(pub(super) Arc<Mutex<Option<String>>>);
+
+impl UploadError {
+    /// Returns `None` if the last request has succeeded.
+    #[must_use]
+    pub fn get(&self) -> Option<String> {
+        self.0.lock().clone()
+    }
+}
+
+/// The result of a round.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct Progress {
+    /// The ID of the last moment. A round without changes adds none.
+    pub moment: String,
+    /// That moment has the secrets that were written before this time. It is earlier with an external vault.
+    pub secrets_at: Timestamp,
+    /// The files of which that moment may lack writes that preceded the round.
+    pub delays: Vec<Delay>,
+    /// The number of objects that the round has added.
+    pub new_objects: u64,
+    /// The clusters whose deletion has started, each with the ID of the last moment that has it.
+    pub deleted_clusters: Vec<(ClusterInfo, String)>,
+}
+
+/// The failure of a round.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct RoundError {
+    /// The cause.
+    pub error: Error,
+    /// Whether the follower has lost changes, and must be replaced.
+    pub is_fatal: bool,
+}
+
+impl Repository {
+    /// Continues the newest timeline of `server`. Returns `None` if it has none with the active key and without a backup
+    /// or moment in `damaged`.
+    ///
+    /// # Errors
+    /// If the storage fails, or [`Error::DamagedBackup`] if the last moment cannot be read.
+    pub async fn continue_timeline(
+        &self,
+        source: Source,
+        server: &str,
+        damaged: BTreeSet<String>,
+    ) -> Result<Option<Follower>> {
+        let server = server.to_owned();
+        let find = move |session: &Session| {
+            let history = session.history()?;
+            let key_id = session.active_key()?.id();
+            let limit = Timestamp::now() + MAX_CLOCK_ERROR;
+            let last = history.restorable().rfind(|moment| moment.server == server && moment.time <= limit);
+            let is_damaged = |timeline: &str| damaged.iter().any(|id| server_of(id) == timeline);
+            let last = last.filter(|moment| moment.key_id == key_id && !is_damaged(moment.timeline()));
+            // A timeline with a gap, or with moments in the future, is left as it is.
+            let is_last =
+                |id: &String| history.moments.keys().rfind(|other| server_of(other) == server_of(id)) == Some(id);
+            let id = last.map(|moment| moment.id.clone()).filter(is_last);
+            Ok(id.map(|id| (history, id)))
+        };
+        match self.run(find).await? {
+            Some((history, id)) => self.follow(source, history, id).await.map(Some),
+            None => Ok(None),
+        }
+    }
+
+    /// Starts a timeline with a first checkpoint, which reads all files as a backup does.
+    ///
+    /// # Errors
+    /// As for [`Self::create`].
+    pub async fn start_timeline(&self, source: Source, server: &str) -> Result<Follower> {
+        let server = server.to_owned();
+        let checkpoint_source = source.clone();
+        let create = move |session: &Session| {
+            let checkpoint = upload::create(session, &checkpoint_source, &new_server_id(), Some(server))?;
+            Ok((session.history()?, checkpoint.id))
+        };
+        let (history, id) = self.run(create).await?;
+        self.follow(source, history, id).await
+    }
+
+    async fn follow(&self, source: Source, history: History, id: String) -> Result<Follower> {
+        let cancel = CancelOnDrop(self.scratch.shutdown.child());
+        let mut session = self.session(cancel.0.clone());
+        let upload_error = UploadError::default();
+        let shared_error = upload_error.clone();
+        let state = blocking(move || {
+            let replayed = session.replay(&history, &id)?;
+            session.objects.repeat_failed_requests(shared_error);
+            Ok(State::new(session, source, replayed))
+        });
+        Ok(Follower { state: Arc::new(Mutex::new(state.await?)), upload_error, _cancel: cancel })
+    }
+}
+
+impl Follower {
+    /// Returns the handle through which a failing upload can be observed while [`Self::advance`] waits for it.
+    #[must_use]
+    pub fn upload_error(&self) -> UploadError {
+        self.upload_error.clone()
+    }
+
+    /// Runs a round that `started_at`, and returns when its moment is in the repository. It waits for as long as the
+    /// repository is unreachable. `clusters` are checked for changes even if they have no node, and
+    /// then so is an external vault.
+    ///
+    /// # Errors
+    /// If the store or the host's disk fails, or the timeline is no longer in the repository.
+    pub async fn advance(&mut self, started_at: Timestamp, clusters: Vec<String>) -> Result<Progress, RoundError> {
+        let state = self.state.clone();
+        let round = runtime::spawn_blocking(move || state.lock().run_round(started_at, clusters));
+        round
+            .await
+            .unwrap_or_else(|error| Err(RoundError { error: std::io::Error::other(error).into(), is_fatal: true }))
+    }
+}

@@ -1,0 +1,188 @@
+//! The followed files of one kind and owner, such as the volumes of a cluster. At most one task works on them.
+
+use super::file::FollowedFile;
+use super::{images, trees};
+use crate::Result;
+use crate::error::blocking;
+use crate::repository::objects::Objects;
+use crate::repository::timeline::chunk_map::MapFile;
+use crate::server::{CLUSTER_PREFIX, NOT_MOUNTED};
+use crate::volumes::Volumes;
+use api::account::owning_account;
+use jiff::Timestamp;
+use parking_lot::Mutex;
+use runtime::KeyedSemaphore;
+use std::collections::BTreeMap;
+use std::io;
+use std::path::PathBuf;
+use std::sync::Arc;
+use store::Store;
+use stored_files::{Backup, Kind, Owner};
+use tokio::sync::Semaphore;
+use vault::Key;
+
+/// The steps that run at a time. Long ones have their own limit, so that they do not hold up the short ones.
+const MAX_SHORT_STEPS: usize = 8;
+const MAX_LONG_STEPS: usize = 2;
+
+/// The parts that all tasks share.
+pub(super) struct Context {
+    pub(super) objects: Objects,
+    pub(super) key: Key,
+    pub(super) maps: Arc<MapFile>,
+    pub(super) store: Arc<dyn Store>,
+    pub(super) volumes: Arc<Volumes>,
+    pub(super) last_moment: Mutex<String>,
+    pub(super) limits: Limits,
+}
+
+impl Context {
+    pub(super) fn last_moment(&self) -> String {
+        self.last_moment.lock().clone()
+    }
+}
+
+pub(super) struct Limits {
+    /// For the changed blocks of volumes, and for the comparison of small volumes.
+    pub(super) short_steps: Limit,
+    pub(super) large_volumes: Limit,
+    pub(super) trees: Limit,
+}
+
+impl Default for Limits {
+    fn default() -> Self {
+        Self {
+            short_steps: Limit::new(MAX_SHORT_STEPS),
+            large_volumes: Limit::new(MAX_LONG_STEPS),
+            trees: Limit::new(MAX_LONG_STEPS),
+        }
+    }
+}
+
+/// Limits the steps that run at a time. One account gets half of them.
+pub(super) struct Limit {
+    all: Semaphore,
+    by_account: KeyedSemaphore<String>,
+}
+
+impl Limit {
+    fn new(steps: usize) -> Self {
+        Self { all: Semaphore::new(steps), by_account: KeyedSemaphore::new(steps / 2) }
+    }
+}
+
+pub(super) struct Directory {
+    pub(super) kind: Kind,
+    pub(super) owner: String,
+    /// By their path below the state directory.
+    pub(super) files: BTreeMap<String, FollowedFile>,
+    /// The files that the last task has found deleted.
+    pub(super) removed: Vec<String>,
+    /// The paths that the last task could not read, and the causes.
+    pub(super) failures: BTreeMap<String, String>,
+    /// The maps have the writes before this time, except in `failures`.
+    pub(super) read_at: Timestamp,
+    /// Whether a task has compared the files with the store's records of those that must exist.
+    pub(super) is_verified: bool,
+    /// The stamp of the index or of the directory itself, when the files were last read. Volumes have none.
+    pub(super) stamp: Option<String>,
+}
+
+impl Directory {
+    pub(super) fn new(kind: Kind, owner: String, read_at: Timestamp) -> Self {
+        Self {
+            kind,
+            owner,
+            files: BTreeMap::new(),
+            removed: Vec::new(),
+            failures: BTreeMap::new(),
+            read_at,
+            is_verified: false,
+            stamp: None,
+        }
+    }
+
+    pub(super) fn relative_path(&self) -> String {
+        self.kind.relative_path(&self.owner)
+    }
+
+    pub(super) fn path(&self, context: &Context) -> PathBuf {
+        self.kind.path(&context.volumes.disk().state_dir, &self.owner)
+    }
+
+    fn has_images(&self) -> bool {
+        self.kind.declaration().backup == Backup::DiskImages
+    }
+
+    /// Whether a task would find nothing to do. It reads only metadata. This function blocks.
+    pub(super) fn is_unchanged(&self, context: &Context) -> bool {
+        let is_unchanged =
+            if self.has_images() { images::are_unchanged(self, context) } else { trees::is_unchanged(self, context) };
+        self.failures.is_empty() && is_unchanged.unwrap_or(false)
+    }
+
+    /// Moves the files that `is_removed` selects to `removed`.
+    pub(super) fn remove_files(&mut self, is_removed: impl Fn(&str) -> bool) {
+        self.removed.extend(self.files.extract_if(.., |path, _| is_removed(path)).map(|(path, _)| path));
+    }
+
+    pub(super) fn file(&mut self, context: &Context, path: &str) -> Result<&mut FollowedFile> {
+        Ok(match self.files.entry(path.to_owned()) {
+            std::collections::btree_map::Entry::Occupied(entry) => entry.into_mut(),
+            std::collections::btree_map::Entry::Vacant(entry) => entry.insert(FollowedFile::new(context)?),
+        })
+    }
+
+    /// Uploads the changes. A failure is recorded in `failures`. Fails only if a step has panicked.
+    pub(super) async fn follow(mut self, context: Arc<Context>) -> Result<Self> {
+        self.failures.clear();
+        self.is_verified = true;
+        let started_at = Timestamp::now();
+        match self.has_owner(&context).await {
+            Ok(true) if self.has_images() => return images::follow(self, &context).await,
+            Ok(true) => return Ok(self.step(&context, &context.limits.trees, trees::follow).await?.0),
+            Ok(false) => {
+                self.remove_files(|_| true);
+                self.stamp = None;
+                self.read_at = started_at;
+            }
+            Err(error) => drop(self.failures.insert(self.relative_path(), error.to_string())),
+        }
+        Ok(self)
+    }
+
+    /// Whether the files belong to a cluster or an account that exists. Those of a fork in progress do not.
+    async fn has_owner(&self, context: &Context) -> Result<bool> {
+        if self.kind.declaration().owner == Owner::ImageStore {
+            return Ok(true);
+        }
+        if context.store.get(&[CLUSTER_PREFIX, self.owner.as_bytes()].concat(), None).await?.is_none() {
+            return Ok(false);
+        }
+        if !context.volumes.inventory().is_mounted().await? {
+            return Err(io::Error::other(NOT_MOUNTED).into());
+        }
+        Ok(true)
+    }
+
+    /// Runs `work` on a blocking thread. Records its error for the whole directory, and then returns `None`.
+    pub(super) async fn step<T: Send + 'static>(
+        mut self,
+        context: &Arc<Context>,
+        limit: &Limit,
+        work: impl FnOnce(&mut Self, &Context) -> Result<T> + Send + 'static,
+    ) -> Result<(Self, Option<T>)> {
+        let account = owning_account(&self.owner).unwrap_or_default().to_owned();
+        let _account_permit = limit.by_account.acquire(account).await;
+        let _permit = limit.all.acquire().await.map_err(io::Error::other)?;
+        let context = context.clone();
+        blocking(move || {
+            let result = work(&mut self, &context);
+            if let Err(error) = &result {
+                self.failures.insert(self.relative_path(), error.to_string());
+            }
+            Ok((self, result.ok()))
+        })
+        .await
+    }
+}

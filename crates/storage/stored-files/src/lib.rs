@@ -1,0 +1,21 @@
+//! The files that a server stores for its clusters and accounts.
+//!
+//! | Item | Purpose |
+//! | --- | --- |
+//! | [`Kind`] | Declares each kind of file: its owner, charge and proof, and its behaviour in a backup, deletion, fork and failover |
+//! | [`ClustersDirectory`] | The directory `clusters`, which can be a mount point, and which replicas share |
+//! | [`Inventory`] | The records in the store of the files that must exist |
+//! | [`content`] | Copies of sparse files, and the check of free space that precedes a write |
+//!
+//! This crate is internal. Its enums are exhaustive, so that a new variant fails the build of the code that must handle it.
+
+pub mod content;
+mod directory;
+mod inventory;
+mod kinds;
+
+pub use directory::ClustersDirectory;
+pub use inventory::{DIRECTORY_ID_KEY, IndexReader, Inventory, Survey};
+pub use kinds::{
+    Backup, Charge, Declaration, Deletion, Failover, Fork, INDEX_FILE, Kind, Owner, Proof, image_name, is_valid_handle,
+};

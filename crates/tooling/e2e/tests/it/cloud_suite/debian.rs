@@ -1,0 +1,114 @@
+//! The simulated cloud boots a real Debian cloud image from the user data that the server has sent.
+
+use crate::cloud_init::image::{CloudImage, Vm, VmOptions};
+use crate::cloud_nodes::{ON_CLOUD, Services, WEB_INGRESS, as_strs, replay_secret, wait_for_vm_count};
+use crate::database::{GUESTBOOK_MANIFEST, send_request};
+use anyhow::{Context, Result, ensure};
+use atproto::Url;
+use e2e::cloud::TestCloud;
+use e2e::gateway::GatewayEnv;
+use e2e::ingress::{LISTEN_FLAG, Site};
+use e2e::{Artifacts, DebianImage, Kubectl, Registry, TestEnv, until};
+use parking_lot::Mutex;
+use simulated_cloud::Hypervisor;
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+use tempfile::NamedTempFile;
+
+const BOOT_TIMEOUT: Duration = Duration::from_secs(1200);
+/// The memory of the cloud's cheapest type.
+const MEMORY_MIB: u32 = 1024;
+/// The gateway's URL names the host's loopback interface.
+const VENDOR_SCRIPT: &str = "#!/bin/sh\necho 'connect-to = \"127.0.0.1::10.0.2.2:\"' > /root/.curlrc\n";
+const VISITS_PATH: &str = "/cgi-bin/visits";
+
+struct Qemu {
+    image: CloudImage,
+    /// The VMs reach only these ports of the host.
+    host_ports: OnceLock<Vec<u16>>,
+    console_log: NamedTempFile,
+    vms: Mutex<BTreeMap<u64, Vm>>,
+}
+
+impl Hypervisor for Qemu {
+    fn boot(&self, vm: &simulated_cloud::Vm) {
+        let host_ports = self.host_ports.get().expect("the server has started");
+        let options =
+            VmOptions { user_data: &vm.user_data, vendor_data: VENDOR_SCRIPT, memory_mib: MEMORY_MIB, host_ports };
+        self.vms.lock().insert(vm.id, self.image.boot(&options, self.console_log.path()).expect("QEMU starts"));
+    }
+
+    fn is_running(&self, id: u64) -> bool {
+        self.vms.lock().get_mut(&id).is_some_and(Vm::is_running)
+    }
+
+    fn destroy(&self, id: u64) {
+        self.vms.lock().remove(&id);
+    }
+}
+
+fn scale(kubectl: &Kubectl, replicas: u32) -> Result<()> {
+    kubectl.run_ok(&["scale", "statefulset/db", "deployment/web", &format!("--replicas={replicas}")])
+}
+
+#[test]
+fn postgresql_keeps_its_rows_across_cloud_nodes() -> Result<()> {
+    let cache_dir = std::env::var_os("E2E_CACHE").context("E2E_CACHE is not set: run `cargo xtask e2e cloud`")?;
+    let qemu = Arc::new(Qemu {
+        image: CloudImage::build(Path::new(&cache_dir))?,
+        host_ports: OnceLock::new(),
+        console_log: NamedTempFile::new()?,
+        vms: Mutex::default(),
+    });
+    let registry = Registry::start()?;
+    for image in [DebianImage::POSTGRES, DebianImage::WEB] {
+        image.push(&registry, Path::new(env!("CARGO_TARGET_TMPDIR")))?;
+    }
+    let services = Services::start()?;
+    let cloud = TestCloud::with_hypervisor(qemu.clone())?;
+    let join_timeout = format!("--cloud-join-timeout={}s", BOOT_TIMEOUT.as_secs());
+    let other_flags = [LISTEN_FLAG, &registry.serve_flag(), &join_timeout, "--cloud-type=small"];
+    let flags = services.flags(&cloud.serve_flags("digitalocean", 1), &other_flags);
+    let gateway = GatewayEnv::connect(TestEnv::new(Artifacts::from_environment()?, &as_strs(&flags))?)?;
+    let ports = [&gateway.url, &services.relay.url.parse::<Url>()?].map(|url| url.port().unwrap_or_default());
+    qemu.host_ports.get_or_init(|| ports.into());
+    let env = gateway.env;
+
+    let kubectl = env.cluster("guestbook", &[ON_CLOUD])?;
+    registry.create_secret(&kubectl, "registry")?;
+    kubectl.apply(&format!("{}---{WEB_INGRESS}", GUESTBOOK_MANIFEST.replace("REGISTRY", registry.address())))?;
+    let site = Site::of_cluster(&env.root_kubectl().get("cluster/guestbook")?)?;
+    let wait_for_rows = |vm_count: usize, rows: &str| {
+        let waited = until("the rows behind the Ingress", BOOT_TIMEOUT, || {
+            ensure!(cloud.api.history().len() <= vm_count, "a VM has failed; its console output is above");
+            let is_ready =
+                kubectl.run(&["wait", "pod/db-0", "--for=condition=Ready", "--timeout=10s"])?.status.success();
+            Ok(is_ready && site.expect(VISITS_PATH, 200, rows).is_ok())
+        });
+        println!("{}", kubectl.output(&["events"])?);
+        waited
+    };
+    wait_for_rows(1, "0")?;
+    assert_eq!(send_request(&kubectl, "GET")?, 0);
+    ensure!(send_request(&kubectl, "POST")? == 1000, "the POST request did not insert 1000 rows");
+    let first_vm = cloud.api.vms().remove(0);
+    assert!(first_vm.is_firewalled);
+    assert_eq!(replay_secret(&first_vm.user_data)?, 401);
+    let status = kubectl.list(&["nodes"])?[0]["status"].clone();
+    println!("capacity: {}, allocatable: {}", status["capacity"], status["allocatable"]);
+
+    scale(&kubectl, 0)?;
+    wait_for_vm_count(&cloud, 0)?;
+    scale(&kubectl, 1)?;
+    wait_for_rows(2, "1000")?;
+    assert_eq!(send_request(&kubectl, "GET")?, 1000);
+    let report = env.root_kubectl().output(&["get", "--raw", "/doctor"])?;
+    ensure!(report.contains("a round trip from the last node"), "the agent has not measured the distance: {report}");
+
+    env.run(&["cluster", "delete", "guestbook"])?;
+    assert_eq!((cloud.api.history().len(), cloud.api.vms().len()), (2, 0));
+    env.teardown()?;
+    services.relay.teardown()
+}

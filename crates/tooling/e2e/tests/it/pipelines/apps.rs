@@ -1,0 +1,106 @@
+//! `deploy` reports what it has observed, and the `app` commands operate its result.
+
+use super::{SHOP_SCRIPT, deploy_script, site};
+use crate::remote_cli::Fixture;
+use anyhow::{Result, ensure};
+use e2e::gateway::string;
+use e2e::ingress::LISTEN_FLAG;
+use e2e::{Artifacts, Cli, IMAGE, Mode, TestEnv, WAIT_TIMEOUT, archive_with_config};
+use serde_json::json;
+
+const CRASH: &str = "echo broken >> /data/index.html; echo boom; exit 3";
+
+#[test]
+fn a_failed_release_with_a_volume_returns_to_the_previous_one() -> Result<()> {
+    let fixture = Fixture::with_mode(Mode::InProcess, &[LISTEN_FLAG])?;
+    let cli = &fixture.cli;
+    let app = format!("{IMAGE} --name shop");
+    let first = format!("{app} --port 80 --volume /data:32Mi --secret KEY=hidden --env ROW=first");
+    deploy_script(cli, &first, "exit 3")?.expect_error("the cluster keeps trying")?;
+    let site = site(&deploy_script(cli, &first, &format!("echo started $ROW; {SHOP_SCRIPT}"))?.ok()?)?;
+
+    let error = deploy_script(cli, &app, CRASH)?.expect_error("the previous release serves again")?;
+    ensure!(error.contains("boom") && error.contains("was not rolled back"), "{error}");
+    site.expect("/", 200, "broken\nfirst\n")?;
+    ensure!(cli.output("app logs shop")?.ends_with(" started first\n"));
+    let details = cli.output("app get shop")?;
+    ensure!(details.contains("secret:    KEY") && !details.contains("hidden"), "{details}");
+
+    cli.run("app rollback shop --to 3")?.expect_error("the previous release serves again")?;
+
+    cli.output("app delete shop")?;
+    cli.run("app get shop")?.expect_error("has no app")?;
+    deploy_script(cli, &first.replace("=first", "=again"), SHOP_SCRIPT)?.ok()?;
+    site.expect("/", 200, "broken\nfirst\nagain\n")?;
+    assert_eq!(cli.json("app delete shop --delete-volumes")?["keptClaims"], json!([]));
+    cli.output("cluster delete shop")?;
+    fixture.gateway.env.teardown()
+}
+
+#[test]
+fn a_local_preview_is_rolled_back_and_a_url_that_fails_is_an_error() -> Result<()> {
+    let env = TestEnv::simulated(&[LISTEN_FLAG])?;
+    let cli = Cli::new(Artifacts::from_environment()?)?;
+    let local = format!("--state {}", env.directory().join("state").display());
+    let app = |line: &str| cli.run(&format!("{local} app {line}"));
+    let flags = format!("{IMAGE} {local} --name shop");
+    let script = "mkdir -p /www; echo $ROW > /www/index.html; echo serving $ROW; httpd -f -p $PORT -h /www";
+    let settings = "--port 80 --env ROW=one --memory 32Mi --cpu 0.05 --health-path /index.html";
+    deploy_script(&cli, &format!("{flags} {settings}"), script)?.ok()?;
+
+    let preview = format!("{flags} --cluster pr-1 --fork-of shop --expires-after 1h");
+    let site = site(&cli.output(&format!("deploy {preview} --env ROW=two"))?)?;
+    site.expect("/", 200, "two")?;
+    let follower = cli.stream(&format!("{local} app logs shop --cluster pr-1 --follow"))?;
+    follower.wait_for_output("serving two", WAIT_TIMEOUT)?;
+    deploy_script(&cli, &preview, "exit 3")?.expect_error("the previous release still serves")?;
+    deploy_script(&cli, &preview, "exit 4")?.expect_error("the previous release still serves")?;
+    ensure!(app("rollback shop --cluster pr-1")?.ok()?.contains("the former release 2"));
+    app("rollback shop --cluster pr-1 --to 9")?.expect_error("has no release 9")?;
+    app("rollback shop --cluster pr-1 --to 1")?.ok()?;
+    site.expect("/", 200, "one")?;
+    follower.wait_for_output("serving one", WAIT_TIMEOUT)?;
+    drop(follower);
+
+    // The Pods are ready, but the Ingress names a missing Service.
+    let kubectl = cli.kubectl("kubeconfig", &format!("pr-1 {local}"))?;
+    let ingress =
+        json!([{"op": "replace", "path": "/spec/rules/1/http/paths/0/backend/service/name", "value": "none"}]);
+    kubectl.run_ok(&["patch", "ingress/shop", "--type=json", "-p", &ingress.to_string()])?;
+    cli.run(&format!("deploy {preview}"))?.expect_error("are ready, but")?;
+    cli.output(&format!("deploy {preview} --skip-url-check"))?;
+
+    env.run(&["cluster", "stop", "shop"])?;
+    let list = app("list")?;
+    ensure!(list.output.contains("pr-1      1/1 ready") && list.errors.contains("\"shop\" is stopped"), "{list:?}");
+    env.run(&["cluster", "delete", "pr-1"])?;
+    env.teardown()
+}
+
+#[test]
+fn an_image_gives_its_port_and_warns_about_its_volume() -> Result<()> {
+    let fixture = Fixture::with_mode(Mode::InProcess, &[LISTEN_FLAG])?;
+    let cli = &fixture.cli;
+    archive_with_config(cli.home(), &json!({"ExposedPorts": {"3000/tcp": {}}, "Volumes": {"/srv/data": {}}}))?;
+    cli.output("registry push web.tar web:1")?;
+    for image in ["web.tar", "web:1 --from registry"] {
+        let run = cli.run(&format!("deploy {image} --dry-run --domain https://Bücher.example.org/"))?;
+        ensure!(run.errors.contains("pass --volume /srv/data to keep it"), "{run:?}");
+        ensure!(
+            run.output.contains("containerPort: 3000") && run.output.contains("xn--bcher-kva.example.org"),
+            "{run:?}"
+        );
+    }
+
+    // A claim that was restored under its old name lacks the labels.
+    let manifests = cli.json("deploy web.tar --volume /srv/data:32Mi --dry-run")?;
+    let mut claim = manifests["items"][0].clone();
+    claim["metadata"]["labels"] = json!({});
+    let (kubectl, _) = fixture.gateway.cluster(&fixture.gateway.sign_in("first.test")?, "web")?;
+    kubectl.run_ok(&["create", "quota", "none", "--hard=pods=0"])?;
+    kubectl.apply(&claim.to_string())?;
+    let run = cli.run("deploy web.tar --volume /srv/data --no-wait")?;
+    ensure!(run.status.success() && !run.errors.contains("warning"), "{run:?}");
+    assert_eq!(string(&cli.json("app get web")?["volumes"]["/srv/data"])?, claim["metadata"]["name"]);
+    fixture.gateway.env.teardown()
+}

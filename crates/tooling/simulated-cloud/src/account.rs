@@ -1,0 +1,236 @@
+//! The state of the account, which all APIs share.
+
+use crate::{REGION, Request};
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+
+/// A type of VM.
+#[derive(Clone, Copy, Debug)]
+#[non_exhaustive]
+pub struct MachineType {
+    /// Its name in all APIs.
+    pub name: &'static str,
+    /// Virtual CPUs.
+    pub cpus: u32,
+    /// Memory, in GiB.
+    pub memory_gib: u32,
+    /// The price of an hour, without an address.
+    pub hourly_price: f64,
+}
+
+/// The types that the region sells. The cheapest is not the first.
+pub const TYPES: [MachineType; 4] = [
+    MachineType { name: "large", cpus: 4, memory_gib: 8, hourly_price: 4.0 },
+    MachineType { name: "small", cpus: 1, memory_gib: 1, hourly_price: 1.0 },
+    MachineType { name: "medium", cpus: 2, memory_gib: 4, hourly_price: 2.0 },
+    MachineType { name: "huge", cpus: 16, memory_gib: 64, hourly_price: 32.0 },
+];
+pub(crate) const DISK_GB: u32 = 40;
+
+/// Runs the VMs.
+pub trait Hypervisor: Send + Sync {
+    /// Starts a VM from its user data.
+    fn boot(&self, vm: &Vm);
+    /// Whether the VM has not powered off.
+    fn is_running(&self, id: u64) -> bool;
+    /// Stops a VM. Does nothing if it is unknown.
+    fn destroy(&self, id: u64);
+}
+
+/// A kind of call.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Operation {
+    /// Creates a VM.
+    Create,
+    /// Reads a page of the VMs.
+    List,
+    /// Deletes a VM.
+    Delete,
+}
+
+/// A fault that the simulator injects into one API call.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Fault {
+    /// It takes effect, and a proxy responds with 504.
+    LostReply,
+    /// A proxy responds with 504, and it has no effect.
+    LostRequest,
+    /// It gets 429.
+    RateLimit,
+    /// It is accepted, but the VM never exists.
+    LateFailure,
+    /// The VM exists, but never runs its user data.
+    FailedBoot,
+    /// It has no effect, and never gets a response.
+    HangBefore,
+    /// It takes effect, and never gets a response.
+    HangAfter,
+}
+
+/// A VM.
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct Vm {
+    /// The ID in all APIs.
+    pub id: u64,
+    /// The name.
+    pub name: String,
+    /// The name of its type.
+    pub machine_type: String,
+    /// Its user data.
+    pub user_data: String,
+    /// Whether a firewall without inbound rules has applied to it from the start.
+    pub is_firewalled: bool,
+    /// Whether it is powered off.
+    pub is_off: bool,
+    pub(crate) labels: BTreeMap<String, String>,
+    pub(crate) tags: Vec<String>,
+    has_booted: bool,
+}
+
+pub(crate) const SERVER_LABEL: &str = "socialweb.computer/server";
+pub(crate) const MACHINE_LABEL: &str = "socialweb.computer/machine";
+
+impl Vm {
+    /// Returns a VM with the name, the labels and the tags that the drivers set.
+    pub(crate) fn labelled(server: &str, machine: &str) -> Self {
+        let labels = [(SERVER_LABEL, server), (MACHINE_LABEL, machine)];
+        Self {
+            name: format!("socialweb-{machine}"),
+            machine_type: TYPES[0].name.to_owned(),
+            labels: labels.map(|(key, value)| (key.to_owned(), value.to_owned())).into(),
+            tags: vec!["socialweb-computer-node".to_owned(), format!("socialweb-computer-server:{server}")],
+            ..Self::default()
+        }
+    }
+
+    pub(crate) fn new(name: &str, machine_type: &str, user_data: &str) -> Self {
+        Self { name: name.into(), machine_type: machine_type.into(), user_data: user_data.into(), ..Self::default() }
+    }
+}
+
+pub(crate) struct Firewall {
+    pub(crate) name: String,
+    pub(crate) tags: Vec<String>,
+    pub(crate) has_inbound_rule: bool,
+}
+
+/// The reason for which the simulator refuses to create a VM.
+pub(crate) enum Refusal {
+    Invalid(&'static str),
+    SoldOut,
+    Quota,
+}
+
+pub(crate) struct Account {
+    hypervisor: Option<Arc<dyn Hypervisor>>,
+    vms: BTreeMap<u64, Vm>,
+    next_id: u64,
+    pub(crate) firewalls: Vec<Firewall>,
+    pub(crate) tags: Vec<String>,
+    pub(crate) history: Vec<Vm>,
+    pub(crate) peak_count: usize,
+    pub(crate) requests: VecDeque<Request>,
+    pub(crate) faults: Vec<(Operation, Fault)>,
+    pub(crate) sold_out: Vec<&'static str>,
+    pub(crate) quota: usize,
+    pub(crate) stale_list: Option<Vec<Vm>>,
+}
+
+impl Account {
+    pub(crate) fn new(hypervisor: Option<Arc<dyn Hypervisor>>) -> Self {
+        Self {
+            hypervisor,
+            vms: BTreeMap::new(),
+            next_id: 1001,
+            firewalls: Vec::new(),
+            tags: Vec::new(),
+            history: Vec::new(),
+            peak_count: 0,
+            requests: VecDeque::new(),
+            faults: Vec::new(),
+            sold_out: Vec::new(),
+            quota: 1000,
+            stale_list: None,
+        }
+    }
+
+    pub(crate) fn take_fault(&mut self, operation: Operation) -> Option<Fault> {
+        let index = self.faults.iter().position(|(faulty, _)| *faulty == operation)?;
+        Some(self.faults.remove(index).1)
+    }
+
+    pub(crate) fn vms(&self) -> Vec<Vm> {
+        let mut vms = Vec::from_iter(self.vms.values().cloned());
+        if let Some(hypervisor) = &self.hypervisor {
+            for vm in vms.iter_mut().filter(|vm| vm.has_booted) {
+                vm.is_off |= !hypervisor.is_running(vm.id);
+            }
+        }
+        vms
+    }
+
+    /// The VMs that a list shows.
+    pub(crate) fn listed(&self) -> Vec<Vm> {
+        self.stale_list.clone().unwrap_or_else(|| self.vms())
+    }
+
+    pub(crate) fn create(&mut self, mut vm: Vm, region: &str, fault: Option<Fault>) -> Result<Vm, Refusal> {
+        if region != REGION {
+            return Err(Refusal::Invalid("the region does not exist"));
+        }
+        if TYPES.iter().all(|known| known.name != vm.machine_type) {
+            return Err(Refusal::Invalid("the type does not exist"));
+        }
+        if self.vms.len() >= self.quota {
+            return Err(Refusal::Quota);
+        }
+        if self.sold_out.contains(&vm.machine_type.as_str()) {
+            return Err(Refusal::SoldOut);
+        }
+        if fault == Some(Fault::LateFailure) {
+            vm.id = self.take_id();
+            return Ok(vm);
+        }
+        vm.has_booted = fault != Some(Fault::FailedBoot);
+        vm.id = self.insert(vm.clone());
+        if !vm.has_booted {
+            return Ok(vm);
+        }
+        if let Some(hypervisor) = &self.hypervisor {
+            hypervisor.boot(&vm);
+        }
+        Ok(vm)
+    }
+
+    fn take_id(&mut self) -> u64 {
+        self.next_id += 1;
+        self.next_id - 1
+    }
+
+    pub(crate) fn insert(&mut self, mut vm: Vm) -> u64 {
+        let id = self.take_id();
+        vm.id = id;
+        self.history.push(vm.clone());
+        self.vms.insert(id, vm);
+        self.peak_count = self.peak_count.max(self.vms.len());
+        id
+    }
+
+    pub(crate) fn power_off(&mut self, id: u64) {
+        if let Some(hypervisor) = &self.hypervisor {
+            hypervisor.destroy(id);
+        }
+        if let Some(vm) = self.vms.get_mut(&id) {
+            vm.is_off = true;
+        }
+    }
+
+    /// Returns whether the VM has existed.
+    pub(crate) fn delete(&mut self, id: u64) -> bool {
+        self.power_off(id);
+        self.vms.remove(&id).is_some()
+    }
+}
