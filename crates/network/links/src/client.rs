@@ -23,6 +23,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::error::describe;
 use crate::guard::Guard;
+use crate::liveness::{self, FrameCounts};
 use crate::stream::{FULL_RECEIVE_WINDOW, SharedConnection};
 use crate::{Endpoint, Error, Stream, Ticket, dumbpipe};
 
@@ -169,20 +170,17 @@ impl Pool {
     /// A restarted peer ignores the packets of its old connections, which looks the same as a network outage. If a
     /// second connection succeeds while the first stays unresponsive, the peer has restarted.
     async fn monitor(&self, key: &PoolKey, connection: &Arc<SharedConnection>, detects_restarts: bool) {
-        let received_frames = || {
-            let frames = connection.quic.stats().frame_rx;
-            // Only the process that has the keys of this connection can send these.
-            frames.acks + frames.path_acks + frames.stream + frames.ping + frames.datagram
-        };
+        let mut last = FrameCounts::of(&connection.quic);
         while !connection.is_idle_for(IDLE_TIMEOUT) {
-            let before = received_frames();
+            let before_last = last;
+            last = FrameCounts::of(&connection.quic);
             sleep(CHECK_INTERVAL).await;
-            let is_silent = || received_frames() == before;
-            if detects_restarts && self.accepts_connection_while(key, is_silent).await {
+            let is_unresponsive = || liveness::is_unresponsive(before_last, last, FrameCounts::of(&connection.quic));
+            if detects_restarts && self.accepts_connection_while(key, is_unresponsive).await {
                 for _ in 0..RECOVERY_STEPS {
                     sleep(RECOVERY_PERIOD / RECOVERY_STEPS).await;
                 }
-                if is_silent() {
+                if is_unresponsive() {
                     connection.log_end("the peer accepts a new connection but not this one, so it has restarted");
                     return connection.quic.close(0_u32.into(), b"unresponsive");
                 }

@@ -12,6 +12,7 @@ mod endpoint;
 mod error;
 mod guard;
 pub mod http;
+mod liveness;
 pub mod mesh;
 mod options;
 #[cfg(feature = "relay")]

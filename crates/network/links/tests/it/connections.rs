@@ -3,6 +3,8 @@
 //! Peers connect over QUIC, directly or through a relay server. A ticket holds a peer's public key and addresses.
 //! `bind` starts an endpoint with an echo service, and `ping` and `open_echo` check that a byte comes back.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use axum::routing::post;
@@ -50,6 +52,38 @@ async fn restarted_peer_is_noticed_before_the_quic_idle_timeout() {
     assert_eq!(ping(&mut old_stream).await.unwrap_err().kind(), std::io::ErrorKind::NotConnected);
     open_echo(&client).await.unwrap();
     assert!(started.elapsed() < Duration::from_secs(20), "took {:?}", started.elapsed());
+}
+
+#[tokio::test]
+async fn a_replaced_peer_is_noticed_while_it_still_sends() {
+    const TICKS: &[u8] = b"test/ticks";
+    let (relay, key) = (start_relay().await, SecretKey::generate());
+    let original = bind_with_key(key.clone(), relay_only(relay.url())).await;
+    let has_timed_out = Arc::new(AtomicBool::new(false));
+    original.serve(TICKS, {
+        let has_timed_out = Arc::clone(&has_timed_out);
+        move |mut stream: Stream| {
+            let has_timed_out = Arc::clone(&has_timed_out);
+            async move {
+                while stream.write_u8(1).await.is_ok() {
+                    tokio::time::sleep(Duration::from_millis(200)).await;
+                }
+                has_timed_out.store(true, Ordering::Relaxed);
+            }
+        }
+    });
+    let client = bind(relay_only(relay.url())).await.client(original.ticket());
+    let mut stream = client.open(TICKS).await.unwrap();
+    with_timeout(stream.read_u8()).await.unwrap();
+
+    // The relay still forwards the packets of the original, which receives none and so cannot learn of a close.
+    let replacement = bind_with_key(key, relay_only(relay.url())).await;
+    replacement.serve(TICKS, echo);
+    stream.write_u8(1).await.unwrap();
+    let error = with_timeout(stream.read_to_end(&mut Vec::new())).await.unwrap_err();
+    assert_eq!(error.kind(), std::io::ErrorKind::NotConnected);
+    assert!(!has_timed_out.load(Ordering::Relaxed), "the client has waited for the original's idle timeout");
+    ping(&mut client.open(TICKS).await.unwrap()).await.unwrap();
 }
 
 #[tokio::test]

@@ -1,0 +1,57 @@
+//! Decides from a connection's frame counters whether its peer still responds.
+
+use iroh::endpoint::Connection;
+
+/// The counters of a connection at one moment.
+#[derive(Clone, Copy)]
+pub(crate) struct FrameCounts {
+    /// The sent frames that the peer must acknowledge.
+    sent: u64,
+    /// The received acknowledgements.
+    acks: u64,
+    /// The received data and pings. Only the process that has the keys of the connection can send these.
+    received: u64,
+}
+
+impl FrameCounts {
+    pub(crate) fn of(connection: &Connection) -> Self {
+        let stats = connection.stats();
+        let (sent, received) = (stats.frame_tx, stats.frame_rx);
+        Self {
+            sent: sent.stream + sent.ping + sent.datagram + sent.immediate_ack,
+            acks: received.acks + received.path_acks,
+            received: received.stream + received.ping + received.datagram,
+        }
+    }
+}
+
+/// Whether the peer has been silent since `last`, or has acknowledged nothing of what was sent between `before_last`
+/// and `last`. At least one check interval has passed since `last`.
+///
+/// Data alone does not show that the peer responds. When another process takes over its key, the relay delivers
+/// nothing more to the old process, but still forwards its retransmissions.
+pub(crate) fn is_unresponsive(before_last: FrameCounts, last: FrameCounts, now: FrameCounts) -> bool {
+    let is_silent = now.acks == last.acks && now.received == last.received;
+    let is_ack_overdue = last.sent > before_last.sent && now.acks == before_last.acks;
+    is_silent || is_ack_overdue
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_peer_must_send_frames_and_acknowledge_ours() {
+        for (case, samples, expected) in [
+            ("silent", [(0, 0, 0), (1, 1, 1), (2, 1, 1)], true),
+            ("sends, but receives nothing", [(0, 0, 0), (1, 0, 1), (2, 0, 2)], true),
+            ("only acknowledges", [(0, 0, 0), (1, 1, 0), (2, 2, 0)], false),
+            ("has nothing to acknowledge", [(0, 0, 0), (0, 0, 1), (0, 0, 2)], false),
+            ("has had no time to acknowledge", [(0, 0, 0), (0, 0, 1), (1, 0, 2)], false),
+            ("has acknowledged earlier", [(0, 0, 0), (1, 1, 1), (1, 1, 2)], false),
+        ] {
+            let [before_last, last, now] = samples.map(|(sent, acks, received)| FrameCounts { sent, acks, received });
+            assert_eq!(is_unresponsive(before_last, last, now), expected, "{case}");
+        }
+    }
+}
