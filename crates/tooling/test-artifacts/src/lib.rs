@@ -34,6 +34,8 @@ pub const IDUNN_VARIABLE: &str = "E2E_IDUNN";
 pub const INSTALLED_PROGRAM_VARIABLE: &str = "E2E_INSTALLED_PROGRAM";
 /// The environment variable that names the directory with the disk image and the kernel of the `kvm` suite's host.
 pub const KVM_HOST_VARIABLE: &str = "E2E_KVM_HOST";
+/// The environment variable that is set in the short run, in which tests use few rounds and fixed seeds.
+pub const SHORT_RUN_VARIABLE: &str = "TEST_SHORT_RUN";
 const ARTIFACTS_VARIABLE: &str = "E2E_ARTIFACTS";
 
 /// The start of the line on standard error with which a test reports that it cannot run. The reason follows.

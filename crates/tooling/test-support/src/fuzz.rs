@@ -10,6 +10,8 @@ use std::time::{Duration, Instant};
 
 /// How long a fuzzer runs without `FUZZ_SECONDS`.
 const DEFAULT_DURATION: Duration = Duration::from_secs(2);
+/// The number of mutated inputs in the short run, whose inputs must not depend on the speed of the host.
+const SHORT_RUN_MUTATIONS: usize = 100;
 /// The time after which one input counts as a hang. It allows for a debug build on a slow machine.
 const INPUT_TIMEOUT: Duration = Duration::from_secs(10);
 /// The maximum size of a mutated input. It is large enough to expose quadratic behaviour.
@@ -17,7 +19,7 @@ const MAX_INPUT_BYTES: usize = 64 << 10;
 /// Separates the entries of a text corpus.
 const SEPARATOR: &str = "\n%%\n";
 
-/// Calls `target` with each corpus entry, then with mutated entries until the time is up.
+/// Calls `target` with each corpus entry, then with mutated entries.
 ///
 /// # Panics
 /// If `target` panics or times out. The message contains the input.
@@ -32,21 +34,42 @@ pub fn fuzz(corpus: &str, target: fn(&[u8])) {
 /// See [`fuzz`].
 pub fn fuzz_bytes(corpus: Vec<Vec<u8>>, target: fn(&[u8])) {
     let read_env = |name| std::env::var(name).ok()?.parse::<u64>().ok();
-    let duration = read_env("FUZZ_SECONDS").map_or(DEFAULT_DURATION, Duration::from_secs);
+    let limit = match read_env("FUZZ_SECONDS") {
+        Some(seconds) => Limit::Time(Duration::from_secs(seconds)),
+        None => crate::rounds(Limit::Inputs(corpus.len() + SHORT_RUN_MUTATIONS), Limit::Time(DEFAULT_DURATION)),
+    };
     let seed = read_env("FUZZ_SEED").unwrap_or(1);
-    run(corpus, seed, duration, INPUT_TIMEOUT, target);
+    run(corpus, seed, limit, INPUT_TIMEOUT, target);
 }
 
-fn run(corpus: Vec<Vec<u8>>, seed: u64, duration: Duration, input_timeout: Duration, target: fn(&[u8])) {
+/// When a fuzzer stops.
+#[derive(Clone, Copy)]
+enum Limit {
+    Inputs(usize),
+    Time(Duration),
+}
+
+impl Limit {
+    fn is_reached(self, input_count: usize, elapsed: Duration) -> bool {
+        match self {
+            Self::Inputs(max_count) => input_count >= max_count,
+            Self::Time(duration) => elapsed >= duration,
+        }
+    }
+}
+
+fn run(corpus: Vec<Vec<u8>>, seed: u64, limit: Limit, input_timeout: Duration, target: fn(&[u8])) {
     let current_input = Arc::new(Mutex::new(Vec::new()));
     let (progress_sender, progress_receiver) = mpsc::channel();
     // A separate thread lets this one detect a hang. It also has the same stack size as the server's threads.
     let worker = std::thread::spawn({
         let current_input = current_input.clone();
         move || {
-            let deadline = Instant::now() + duration;
-            let mut inputs = Inputs::new(corpus, seed);
-            while let Some(input) = inputs.next().filter(|_| Instant::now() < deadline) {
+            let start_time = Instant::now();
+            for (input_count, input) in Inputs::new(corpus, seed).enumerate() {
+                if limit.is_reached(input_count, start_time.elapsed()) {
+                    break;
+                }
                 current_input.lock().clone_from(&input);
                 target(&input);
                 let _ = progress_sender.send(());
@@ -161,7 +184,8 @@ mod tests {
     /// Fuzzes a target that must fail, and returns the fuzzer's panic message.
     fn failure_message(target: fn(&[u8]), input_timeout: Duration) -> String {
         let corpus = vec![b"key: [value, 1]".to_vec(), b"other".to_vec()];
-        let fuzzer = std::thread::spawn(move || run(corpus, 1, Duration::from_secs(60), input_timeout, target));
+        let fuzzer =
+            std::thread::spawn(move || run(corpus, 1, Limit::Time(Duration::from_secs(60)), input_timeout, target));
         *fuzzer
             .join()
             .expect_err("the fuzzer finds a failing input")

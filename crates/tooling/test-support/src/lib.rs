@@ -8,6 +8,7 @@ mod named;
 mod pebble;
 mod ports;
 mod process;
+mod rounds;
 mod skip;
 pub mod stores;
 #[cfg(test)]
@@ -21,6 +22,7 @@ pub use json::{from_value, to_value};
 pub use named::Named;
 pub use pebble::{Pebble, PebbleOptions};
 pub use ports::reserve_ports;
+pub use rounds::{rounds, seed};
 pub use skip::{Skippable, skip_check};
 pub use unbound::Unbound;
 

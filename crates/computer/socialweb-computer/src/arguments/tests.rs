@@ -108,7 +108,7 @@ fn released_command_lines_parse_to_the_same_command_as_their_current_spelling() 
     let mut command_line = "";
     // Like the files that it names, its path starts at this package.
     let fixture = fs::read_to_string("src/arguments/tests/released.txt").unwrap();
-    for line in fixture.lines().filter(|line| !line.starts_with('#')) {
+    for (index, line) in fixture.lines().filter(|line| !line.starts_with('#')).enumerate() {
         let mut words = "";
         match line.strip_prefix("  ").map(|case| case.split_once(" # ").unwrap_or((case, ""))) {
             None => command_line = line,
@@ -117,6 +117,10 @@ fn released_command_lines_parse_to_the_same_command_as_their_current_spelling() 
                 assert_properties(&root, command_line, case, properties);
                 words = case;
             }
+        }
+        // Each parse builds the whole command tree, so the short run takes a sample.
+        if index % test_support::rounds(10, 1) != 0 {
+            continue;
         }
         // A flag that the command requires is already in its line.
         if command_line.split(' ').any(|word| word == words) {

@@ -36,7 +36,7 @@ fn writer_process() {
 
 #[test]
 fn killed_writer_leaves_either_the_old_or_the_new_contents() {
-    let rounds = std::env::var(ROUNDS_VARIABLE).map_or(200, |rounds| rounds.parse().unwrap());
+    let rounds = std::env::var(ROUNDS_VARIABLE).map_or(test_support::rounds(40, 200), |rounds| rounds.parse().unwrap());
     let directory = tempfile::tempdir().unwrap();
     let file = state_file(&directory);
     let mut total_commits = 0;

@@ -321,7 +321,7 @@ fn every_scenario_survives_faults_at_any_step_without_a_second_writer() {
         for first_step in 0..steps {
             for event in EVENTS {
                 assert_passes(scenario, &[(first_step, event)]);
-                for second_step in first_step + 1..steps {
+                for second_step in (first_step + 1..steps).step_by(test_support::rounds(7, 1)) {
                     assert_passes(scenario, &[(first_step, event), (second_step, Event::Daemon(Fault::CrashAfter))]);
                     assert_passes(scenario, &[(first_step, event), (second_step, Event::Reboot)]);
                 }

@@ -28,8 +28,8 @@ fn a_deployment_survives_a_killed_daemon() {
     env.run_ok(&["up", "ledger"]);
     env.wait_idle("ledger");
     let crash_point_count = fs::read_to_string(&crash_log).unwrap().lines().count();
-    let stride =
-        if std::env::var_os("IDUNN_CRASHES").is_some() { 1 } else { crash_point_count.div_ceil(SAMPLED_POINTS) };
+    let sample_count = test_support::rounds(2, SAMPLED_POINTS);
+    let stride = if std::env::var_os("IDUNN_CRASHES").is_some() { 1 } else { crash_point_count.div_ceil(sample_count) };
 
     let stop = AtomicBool::new(false);
     let stats = std::thread::scope(|scope| {

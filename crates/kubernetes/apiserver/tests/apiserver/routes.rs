@@ -47,8 +47,10 @@ async fn discover_paths(admin: &impl Transport) -> BTreeSet<String> {
 /// Returns the requests for which `client` gets neither 401 nor 403.
 async fn allowed_requests(client: &impl Transport, cluster: &str, paths: &BTreeSet<String>) -> Vec<String> {
     let mut allowed = Vec::new();
-    for path in paths {
-        for method in METHODS {
+    for (index, path) in paths.iter().enumerate() {
+        // The short run tries one method for each path, and all of them for the self-reviews.
+        let sample = if path.contains("/selfsubject") { &METHODS[..] } else { &METHODS[index % METHODS.len()..][..1] };
+        for &method in test_support::rounds(sample, &METHODS[..]) {
             let body = if method == "GET" || method == "HEAD" { Value::Null } else { json!({}) };
             let status = send(client, method, &format!("/clusters/{cluster}{path}"), body).await.status;
             if !matches!(status, 401 | 403) {

@@ -26,7 +26,7 @@ fn crash_scenarios() -> impl Iterator<Item = Scenario> {
 
 #[test]
 fn contract_completes_after_a_crash_at_any_durable_step() {
-    for scenario in crash_scenarios() {
+    for scenario in crash_scenarios().step_by(test_support::rounds(7, 1)) {
         let world = World::run(scenario).unwrap_or_else(|violation| panic!("{violation:?} in {scenario:?}"));
         let result = (world.crashes, world.started_accepts.len(), world.contracts[0].outcome);
         assert_eq!(result, (1, 1, Some(Outcome::Complete)), "{scenario:?}");
@@ -44,7 +44,7 @@ fn third_contract_fails_after_trying_both_full_bidders() {
 
 #[test]
 fn invariants_hold_under_random_faults() {
-    let seeds = std::env::var("MARKET_SEEDS").unwrap_or_else(|_| "0..30".into());
+    let seeds = std::env::var("MARKET_SEEDS").unwrap_or_else(|_| test_support::rounds("0..9", "0..30").into());
     let (first, end) = seeds.split_once("..").expect("MARKET_SEEDS has the form FIRST..END");
     let (mut vms, mut crashes, mut outcomes) = (0, 0, std::collections::BTreeMap::<String, u32>::new());
     for scenario in (first.parse().unwrap()..end.parse().unwrap()).map(random_scenario) {

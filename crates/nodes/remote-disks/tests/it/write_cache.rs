@@ -137,7 +137,7 @@ async fn a_commit_takes_one_round_trip_and_one_with_a_journal_takes_two() {
 #[tokio::test(start_paused = true)]
 async fn power_failures_lose_no_write_and_a_flush_makes_all_durable() {
     const BLOCKS: u64 = 8;
-    for seed in 1..=20_u64 {
+    for seed in 1..=test_support::rounds(3, 20_u64) {
         let mut state = seed;
         let mut random = |bound: u64| {
             state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);

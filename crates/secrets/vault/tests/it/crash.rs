@@ -34,7 +34,7 @@ async fn sigkill_during_a_key_change_loses_nothing() {
     migrate_rotate_and_retire(fixture.directory.path());
     let duration = started.elapsed();
 
-    for round in 0..ROUNDS {
+    for round in (0..ROUNDS).step_by(test_support::rounds(4, 1)) {
         let fixture = Fixture::new().await;
         let mut child = Command::new(std::env::current_exe().unwrap())
             .args(["--exact", TEST_NAME, "--nocapture"])

@@ -29,7 +29,7 @@ async fn a_partitioned_replica_loses_its_shards_and_its_delayed_write_is_rejecte
 
 #[tokio::test(start_paused = true)]
 async fn no_controller_commits_outside_its_shards_under_random_partitions() {
-    for seed in 0..8 {
+    for seed in 0..test_support::rounds(2, 8) {
         let network = Network { restarts_workloads: seed % 2 == 1, ..Network::default() };
         let processes = [network.start("a").await, network.start("b").await, network.start("c").await];
         for step in 0..30 {

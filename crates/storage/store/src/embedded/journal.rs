@@ -484,7 +484,7 @@ mod tests {
         assert!(append(&mut journal, 1, &["x"], 0));
         let first = journal.write_offset;
         assert!(append(&mut journal, 2, &["y"], 0));
-        for offset in first..journal.write_offset {
+        for offset in (first..journal.write_offset).step_by(test_support::rounds(7, 1)) {
             let mut byte = [0];
             journal.file.read_exact_at(&mut byte, offset).unwrap();
             journal.file.write_all_at(&[byte[0] ^ 1], offset).unwrap();

@@ -210,7 +210,7 @@ async fn verify_history(store: &Embedded, revision: Revision) {
 }
 
 fn seed() -> u64 {
-    std::env::var(SEED_VAR).map_or_else(|_| rand::random(), |seed| seed.parse().unwrap())
+    std::env::var(SEED_VAR).map_or_else(|_| test_support::seed(), |seed| seed.parse().unwrap())
 }
 
 #[test]
@@ -231,7 +231,7 @@ fn store_opens_after_a_kill_during_creation() {
 
 #[test]
 fn acknowledged_writes_survive_kills() {
-    let rounds: u64 = std::env::var(ROUNDS_VAR).map_or(200, |rounds| rounds.parse().unwrap());
+    let rounds: u64 = std::env::var(ROUNDS_VAR).map_or(test_support::rounds(24, 200), |rounds| rounds.parse().unwrap());
     let seed = seed();
     println!("{SEED_VAR}={seed} {ROUNDS_VAR}={rounds}");
     let acknowledged: usize = std::thread::scope(|scope| {

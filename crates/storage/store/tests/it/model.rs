@@ -145,7 +145,11 @@ async fn assert_drivers_agree(steps: Vec<Step>) {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 60, failure_persistence: None, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig {
+        cases: test_support::rounds(6, 60),
+        failure_persistence: None,
+        ..ProptestConfig::default()
+    })]
     #[test]
     fn embedded_matches_memory(steps in proptest::collection::vec(step(), 1..40)) {
         // Cover both write paths: a commit can run on the caller's thread only on a multi-threaded runtime, and

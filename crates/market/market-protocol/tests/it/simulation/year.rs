@@ -236,7 +236,7 @@ fn the_market_works_for_a_year() {
 
 #[test]
 fn the_year_fails_without_any_one_rule() {
-    for (rule, violation) in [
+    let cases = [
         (Rule::WriteBudget, Violation::HeartbeatStopped),
         (Rule::Retention, Violation::RepositoryGrows),
         (Rule::Pauses, Violation::RetriesRejectedWrites),
@@ -245,7 +245,8 @@ fn the_year_fails_without_any_one_rule() {
         (Rule::Expiry, Violation::VmWithoutContract(Role::Lost)),
         (Rule::InactiveAccounts, Violation::VmWithoutContract(Role::Banned)),
         (Rule::InactiveGracePeriod, Violation::LostVm(Role::Steady)),
-    ] {
+    ];
+    for (rule, violation) in cases.into_iter().step_by(test_support::rounds(5, 1)) {
         assert_eq!(Year::run(seed(), Some(rule)).err(), Some(violation), "{rule:?}");
     }
 }

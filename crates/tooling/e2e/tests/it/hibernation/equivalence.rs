@@ -102,7 +102,8 @@ fn moment() -> impl Strategy<Value = Moment> {
 
 #[test]
 fn hibernating_at_random_moments_changes_no_final_state() -> Result<()> {
-    let cases = std::env::var("PROPTEST_CASES").map_or(Ok(DEFAULT_CASES), |cases| cases.parse())?;
+    let cases =
+        std::env::var("PROPTEST_CASES").map_or(Ok(test_support::rounds(3, DEFAULT_CASES)), |cases| cases.parse())?;
     let config = ProptestConfig { cases, failure_persistence: None, max_shrink_iters: 4, ..ProptestConfig::default() };
     let mut runner = TestRunner::new_with_rng(config, TestRng::deterministic_rng(RngAlgorithm::default()));
     let hibernations = Cell::new(0);

@@ -155,7 +155,7 @@ impl<'a> Server<'a> {
 
 pub(super) fn every_moment_restores_what_the_server_held(fixture: Fixture<'_>) -> Result<()> {
     const BLOCK: usize = 4096;
-    let seed = rand::random();
+    let seed = test_support::seed();
     eprintln!("the seed is {seed}");
     let mut random = StdRng::seed_from_u64(seed);
     fixture.write(VOLUME, 0, &random_bytes(17 * BLOCK)?)?;
