@@ -87,7 +87,7 @@ pub(crate) fn test_installations() -> Result<Report> {
     for format in FORMATS {
         programs.push(format.unpack(&output_directory().join(format.file_name()), install_dir.path())?);
     }
-    let mut tests = e2e::suite_tests("installed::the_installed_program")?;
+    let mut tests = e2e::suite_tests("installed::long::the_installed_program")?;
     e2e::prepare(&mut tests)?;
     let mut report = Report::default();
     for program in programs {

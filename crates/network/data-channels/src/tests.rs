@@ -64,29 +64,6 @@ async fn each_channel_is_a_stream_that_ends_after_its_last_byte() {
 }
 
 #[tokio::test]
-async fn a_stalled_reader_stops_the_writer_and_loses_nothing() {
-    let (client, server) = connect("web").await;
-    let (mut writer, mut reader) = (within(client.accept()).await.unwrap(), within(server.accept()).await.unwrap());
-    let chunk: Vec<u8> = (0..251).cycle().take(251 * 64).collect();
-    let mut sent = 0;
-    while sent < 4 << 20 {
-        within(writer.write_all(&chunk)).await.unwrap();
-        sent += chunk.len();
-    }
-    while let Ok(written) = timeout(Duration::from_millis(500), writer.write(&chunk[sent % 251..])).await {
-        sent += written.unwrap();
-        assert!(sent < 6 << 20, "the writer was not stopped");
-    }
-    // The other direction needs acknowledgements, and still works.
-    let mut reply = vec![0; 300_000];
-    let (written, read) =
-        within(async { tokio::join!(reader.write_all(&[7; 300_000]), writer.read_exact(&mut reply)) }).await;
-    assert_eq!((written.unwrap(), read.unwrap()), ((), 300_000));
-    drop(writer);
-    assert!(read_all(reader).await.into_iter().eq((0..251).cycle().take(sent)));
-}
-
-#[tokio::test]
 async fn a_channel_with_another_label_is_closed() {
     let (client, _server) = connect("ssh").await;
     assert_eq!(read_all(within(client.open()).await.unwrap()).await, b"");
@@ -130,5 +107,32 @@ async fn invalid_offers_are_refused_with_their_cause() {
     for (offer, cause) in [("v=1", "not a valid session description"), (&audio, "only a data channel")] {
         let result = Peer::answer(offer, generate_certificate().unwrap(), loopback_socket().await, None);
         assert!(result.err().unwrap().to_string().contains(cause));
+    }
+}
+
+mod long {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_stalled_reader_stops_the_writer_and_loses_nothing() {
+        let (client, server) = connect("web").await;
+        let (mut writer, mut reader) = (within(client.accept()).await.unwrap(), within(server.accept()).await.unwrap());
+        let chunk: Vec<u8> = (0..251).cycle().take(251 * 64).collect();
+        let mut sent = 0;
+        while sent < 4 << 20 {
+            within(writer.write_all(&chunk)).await.unwrap();
+            sent += chunk.len();
+        }
+        while let Ok(written) = timeout(Duration::from_millis(500), writer.write(&chunk[sent % 251..])).await {
+            sent += written.unwrap();
+            assert!(sent < 6 << 20, "the writer was not stopped");
+        }
+        // The other direction needs acknowledgements, and still works.
+        let mut reply = vec![0; 300_000];
+        let (written, read) =
+            within(async { tokio::join!(reader.write_all(&[7; 300_000]), writer.read_exact(&mut reply)) }).await;
+        assert_eq!((written.unwrap(), read.unwrap()), ((), 300_000));
+        drop(writer);
+        assert!(read_all(reader).await.into_iter().eq((0..251).cycle().take(sent)));
     }
 }

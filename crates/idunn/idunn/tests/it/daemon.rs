@@ -63,43 +63,6 @@ pub(crate) fn assert_no_lost_writes(env: &TestEnv, stats: &ClientStats) {
 }
 
 #[test]
-fn a_new_release_takes_over_without_a_lost_write_or_a_failed_read() {
-    let env = TestEnv::with_ledger();
-    env.start_daemon();
-    let output = env.run_ok(&["up", "ledger"]);
-    assert!(output.contains("is admitted"), "{output}");
-    let commit = env.commit_ledger("2");
-    let stop = AtomicBool::new(false);
-    let stats = std::thread::scope(|scope| {
-        let client = scope.spawn(|| run_client(&env, &stop, "entry"));
-        env.run_ok(&["up", "ledger"]);
-        let state = env.wait_idle("ledger");
-        stop.store(true, Ordering::Relaxed);
-        assert_eq!(state["commit"], commit);
-        client.join().unwrap()
-    });
-    println!("{} writes, {} refused, longest pause {:?}", stats.acknowledged.len(), stats.refused, stats.longest_pause);
-    assert_no_lost_writes(&env, &stats);
-    assert!(stats.longest_pause < Duration::from_secs(20), "{:?}", stats.longest_pause);
-    eventually_blocking("the old process to exit", || match env.processes().len() {
-        1 => Ok(()),
-        count => Err(format!("{count} run: {}", env.daemon_log())),
-    });
-
-    // A broken commit changes nothing.
-    let before = env.processes();
-    env.commit_broken();
-    let failed = env.run_idunn(&["up", "ledger"]);
-    let text = String::from_utf8(failed.stdout).unwrap();
-    assert_eq!(failed.status.code(), Some(1), "{text}");
-    assert!(text.contains("the candidate exited") && text.contains("not changed"), "{text}");
-    assert!(env.run_ok(&["logs", "ledger"]).contains("this cannot work"));
-    assert_eq!(env.wait_idle("ledger")["commit"], commit);
-    assert_eq!(env.processes(), before);
-    assert_eq!(env.http_status("GET", "/entries", ""), 200);
-}
-
-#[test]
 fn a_new_daemon_adopts_and_restarts_services() {
     let env = TestEnv::with_ledger();
     env.start_daemon();
@@ -318,4 +281,50 @@ fn invalid_requests_get_helpful_errors() {
     assert!(env.run_ok(&["status"]).contains("1 waiting"));
     env.run_ok(&["cancel", id.trim()]);
     assert_eq!(env.target_status("ledger")["state"]["queue"], serde_json::json!([]));
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn a_new_release_takes_over_without_a_lost_write_or_a_failed_read() {
+        let env = TestEnv::with_ledger();
+        env.start_daemon();
+        let output = env.run_ok(&["up", "ledger"]);
+        assert!(output.contains("is admitted"), "{output}");
+        let commit = env.commit_ledger("2");
+        let stop = AtomicBool::new(false);
+        let stats = std::thread::scope(|scope| {
+            let client = scope.spawn(|| run_client(&env, &stop, "entry"));
+            env.run_ok(&["up", "ledger"]);
+            let state = env.wait_idle("ledger");
+            stop.store(true, Ordering::Relaxed);
+            assert_eq!(state["commit"], commit);
+            client.join().unwrap()
+        });
+        println!(
+            "{} writes, {} refused, longest pause {:?}",
+            stats.acknowledged.len(),
+            stats.refused,
+            stats.longest_pause
+        );
+        assert_no_lost_writes(&env, &stats);
+        assert!(stats.longest_pause < Duration::from_secs(20), "{:?}", stats.longest_pause);
+        eventually_blocking("the old process to exit", || match env.processes().len() {
+            1 => Ok(()),
+            count => Err(format!("{count} run: {}", env.daemon_log())),
+        });
+
+        // A broken commit changes nothing.
+        let before = env.processes();
+        env.commit_broken();
+        let failed = env.run_idunn(&["up", "ledger"]);
+        let text = String::from_utf8(failed.stdout).unwrap();
+        assert_eq!(failed.status.code(), Some(1), "{text}");
+        assert!(text.contains("the candidate exited") && text.contains("not changed"), "{text}");
+        assert!(env.run_ok(&["logs", "ledger"]).contains("this cannot work"));
+        assert_eq!(env.wait_idle("ledger")["commit"], commit);
+        assert_eq!(env.processes(), before);
+        assert_eq!(env.http_status("GET", "/entries", ""), 200);
+    }
 }

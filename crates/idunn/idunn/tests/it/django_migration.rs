@@ -75,74 +75,81 @@ fn check_scheduled_job(env: &TestEnv) {
     env.wait_for_output(&["logs", "app"], "the job clearsessions finished");
 }
 
-#[test]
-fn a_django_project_goes_from_init_to_https_and_survives_a_failed_migration() {
-    let (mut env, ca) = (TestEnv::with_django_project(), TestCa::start());
-    let _nginx = env.start_nginx();
-    let curl = env.init_with_https(&ca);
-    env.edit(RECIPE, "@daily", "@every 3s");
-    env.first_deployment();
-    check_admin_site(&env, &curl, &ca);
-    check_scheduled_job(&env);
-    env.edit(RECIPE, "@every 3s", "@daily");
-    let working_commit = env.commit();
-    env.deploy_app();
+mod long {
+    use super::*;
 
-    // The trial run must not migrate a database outside the state directory. This engine connects to nothing.
-    let external = "DATABASES['other'] = {'ENGINE': 'django.db.backends.dummy'}";
-    env.append("origin/shop/settings.py", external);
-    env.commit();
-    env.assert_fails_with(&["up", "app"], "the database 'other' is not in the state directory");
-    env.edit("origin/shop/settings.py", external, "");
+    #[test]
+    fn a_django_project_goes_from_init_to_https_and_survives_a_failed_migration() {
+        let (mut env, ca) = (TestEnv::with_django_project(), TestCa::start());
+        let _nginx = env.start_nginx();
+        let curl = env.init_with_https(&ca);
+        env.edit(RECIPE, "@daily", "@every 3s");
+        env.first_deployment();
+        check_admin_site(&env, &curl, &ca);
+        check_scheduled_job(&env);
+        env.edit(RECIPE, "@every 3s", "@daily");
+        let working_commit = env.commit();
+        env.deploy_app();
 
-    for (name, previous, operation) in MIGRATIONS {
-        let class = format!("    dependencies = [('jars', '{previous}')]\n    operations = [migrations.{operation}]");
-        let file = format!("origin/jars/migrations/{name}.py");
-        env.append(
-            &file,
-            &format!("from django.db import migrations, models\nclass Migration(migrations.Migration):\n{class}"),
-        );
-    }
-    env.edit("origin/jars/models.py", "label = models.TextField()", "name = models.TextField(unique=True)");
-    env.edit("origin/shop/urls.py", "label=", "name=");
-    env.commit();
-    let writes = env.under_load("close", || {
-        eventually_blocking("two rows", || Some(count_rows(&env)).filter(|rows| *rows >= 2).ok_or("fewer"));
-        env.assert_fails_with(&["up", "app"], "UNIQUE constraint failed");
-        // Without the trial run, the migration always reaches the real state.
-        env.append(RECIPE, "trial = false");
+        // The trial run must not migrate a database outside the state directory. This engine connects to nothing.
+        let external = "DATABASES['other'] = {'ENGINE': 'django.db.backends.dummy'}";
+        env.append("origin/shop/settings.py", external);
         env.commit();
-        env.wait_idle("app");
-        let crash_log = env.path("points");
-        env.start_daemon_with(&[("IDUNN_CRASH_LOG", crash_log.display().to_string())]);
-        env.assert_fails_with(&["up", "app"], "the state was restored from its snapshot");
-        env.wait_idle("app");
-        env.assert_succeeds_with(&["logs", "app"], "Applying jars.0002_rename... OK");
+        env.assert_fails_with(&["up", "app"], "the database 'other' is not in the state directory");
+        env.edit("origin/shop/settings.py", external, "");
 
-        let count = fs::read_to_string(crash_log).unwrap().lines().count();
-        let stride = if std::env::var_os("IDUNN_CRASHES").is_some() { 1 } else { count.div_ceil(SAMPLED_POINTS + 1) };
-        println!("{count} crash points");
-        for point in (stride..count).step_by(stride).map(|point| point.to_string()).chain(["snapshot".to_owned()]) {
-            env.start_daemon_with(&[("IDUNN_CRASH_AT", point.clone())]);
-            env.run_ok(&["up", "app", "--no-wait"]);
-            eventually_blocking("the daemon to crash", || {
-                // The number of crash points depends on timing, so the deployment may end first.
-                let state = env.target_status("app")["state"].take();
-                let has_ended = state["deployment"].is_null() && state["queue"] == serde_json::json!([]);
-                if env.daemon_exited() || has_ended { Ok(()) } else { Err(state) }
-            });
-            env.start_daemon();
-            assert_eq!(env.wait_idle("app")["commit"], working_commit, "after a crash at {point}");
-            assert!(count_rows(&env) >= 2, "after a crash at {point}");
+        for (name, previous, operation) in MIGRATIONS {
+            let class =
+                format!("    dependencies = [('jars', '{previous}')]\n    operations = [migrations.{operation}]");
+            let file = format!("origin/jars/migrations/{name}.py");
+            env.append(
+                &file,
+                &format!("from django.db import migrations, models\nclass Migration(migrations.Migration):\n{class}"),
+            );
         }
-    });
-    assert_consecutive(&writes);
-    assert_eq!(count_rows(&env), writes.len());
-    // The second deployment may have interrupted the job, which ran every 3 s until then.
-    let incidents = env.run_ok(&["incidents", "--all"]);
-    let is_unrelated = |line: &str| line == "No open incidents." || line.contains("the job clearsessions was killed");
-    assert!(incidents.lines().all(is_unrelated), "{incidents}");
-    let query = "from django.contrib.auth.models import User; print(User.objects.get().username)";
-    assert_eq!(shell(&env, query), "keeper\n");
-    assert_eq!(run_in(&env.path(""), &format!("{curl}/jars -X POST")), (writes.len() + 1).to_string());
+        env.edit("origin/jars/models.py", "label = models.TextField()", "name = models.TextField(unique=True)");
+        env.edit("origin/shop/urls.py", "label=", "name=");
+        env.commit();
+        let writes = env.under_load("close", || {
+            eventually_blocking("two rows", || Some(count_rows(&env)).filter(|rows| *rows >= 2).ok_or("fewer"));
+            env.assert_fails_with(&["up", "app"], "UNIQUE constraint failed");
+            // Without the trial run, the migration always reaches the real state.
+            env.append(RECIPE, "trial = false");
+            env.commit();
+            env.wait_idle("app");
+            let crash_log = env.path("points");
+            env.start_daemon_with(&[("IDUNN_CRASH_LOG", crash_log.display().to_string())]);
+            env.assert_fails_with(&["up", "app"], "the state was restored from its snapshot");
+            env.wait_idle("app");
+            env.assert_succeeds_with(&["logs", "app"], "Applying jars.0002_rename... OK");
+
+            let count = fs::read_to_string(crash_log).unwrap().lines().count();
+            let stride =
+                if std::env::var_os("IDUNN_CRASHES").is_some() { 1 } else { count.div_ceil(SAMPLED_POINTS + 1) };
+            println!("{count} crash points");
+            for point in (stride..count).step_by(stride).map(|point| point.to_string()).chain(["snapshot".to_owned()]) {
+                env.start_daemon_with(&[("IDUNN_CRASH_AT", point.clone())]);
+                env.run_ok(&["up", "app", "--no-wait"]);
+                eventually_blocking("the daemon to crash", || {
+                    // The number of crash points depends on timing, so the deployment may end first.
+                    let state = env.target_status("app")["state"].take();
+                    let has_ended = state["deployment"].is_null() && state["queue"] == serde_json::json!([]);
+                    if env.daemon_exited() || has_ended { Ok(()) } else { Err(state) }
+                });
+                env.start_daemon();
+                assert_eq!(env.wait_idle("app")["commit"], working_commit, "after a crash at {point}");
+                assert!(count_rows(&env) >= 2, "after a crash at {point}");
+            }
+        });
+        assert_consecutive(&writes);
+        assert_eq!(count_rows(&env), writes.len());
+        // The second deployment may have interrupted the job, which ran every 3 s until then.
+        let incidents = env.run_ok(&["incidents", "--all"]);
+        let is_unrelated =
+            |line: &str| line == "No open incidents." || line.contains("the job clearsessions was killed");
+        assert!(incidents.lines().all(is_unrelated), "{incidents}");
+        let query = "from django.contrib.auth.models import User; print(User.objects.get().username)";
+        assert_eq!(shell(&env, query), "keeper\n");
+        assert_eq!(run_in(&env.path(""), &format!("{curl}/jars -X POST")), (writes.len() + 1).to_string());
+    }
 }

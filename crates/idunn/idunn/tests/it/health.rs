@@ -8,24 +8,6 @@ use test_support::{eventually_blocking, reserve_ports};
 const NOT_FOUND: &str = "else 404";
 
 #[test]
-fn a_server_error_fails_the_default_check() {
-    for options in [&[][..], &["--stateless"]] {
-        let env = TestEnv::with_app(
-            &[("app.py", &PYTHON_APP.replace("os.umask(0o077)", "os.chdir(os.environ['HOME'])"))],
-            options,
-        );
-        env.deploy_app();
-        // The error takes longer than `health.timeout_seconds`, as on the first request to a large application.
-        env.edit("origin/app.py", NOT_FOUND, "else time.sleep(2.2) or 500");
-        env.commit();
-        env.run_ok(&["up", "app", "--no-wait"]);
-        env.wait_for_output(&["status"], "the response was \"HTTP/1.0 500");
-        env.run_ok(&["cancel", "app"]);
-        assert_eq!(env.http_status("GET", "/", ""), 404);
-    }
-}
-
-#[test]
 fn a_running_program_that_starts_to_return_server_errors_is_reported() {
     let program = PYTHON_APP.replace(NOT_FOUND, "else 500 if os.path.exists('broken') else 404");
     let env = TestEnv::with_app(&[("app.py", &program)], &[]);
@@ -67,58 +49,6 @@ fn a_check_sends_the_public_host_name_unless_the_recipe_names_another() {
 }
 
 #[test]
-fn the_second_exit_of_a_new_release_opens_an_incident_that_names_rollback() {
-    let env = TestEnv::with_app(&[("app.py", PYTHON_APP)], &[]);
-    env.deploy_app();
-    env.edit("origin/app.py", "time.sleep(0.1)", "os._exit(7)");
-    env.commit();
-    env.deploy_app();
-    for _ in 0..2 {
-        let instance = env.settled_deployment("app")["member"].clone();
-        env.assert_succeeds_with(&["incidents"], "No open incidents");
-        assert!(!matches!(env.http("POST", "/", ""), Ok((201, _))));
-        eventually_blocking("the restart to begin", || {
-            let state = env.target_status("app")["state"].take();
-            if state["restart"].is_null() && state["admitted"]["member"] == instance { Err(state) } else { Ok(()) }
-        });
-    }
-    env.wait_for_output(&["incidents"], "`idunn rollback app`");
-    env.run_ok(&["rollback", "app"]);
-    assert_eq!(env.http_status("POST", "/", ""), 201);
-    env.wait_for_output(&["incidents"], "No open incidents");
-}
-
-#[test]
-fn a_slow_request_finishes_before_the_takeover_or_is_reported_as_cut() {
-    // A request lasts until the file `finish` exists.
-    let wait = "open('begun', 'w')\n        while not os.path.exists('finish'): time.sleep(0.05)";
-    let env = TestEnv::with_app(&[("app.py", &PYTHON_APP.replace("time.sleep(0.1)", wait))], &[]);
-    env.append(BINDING, "deadlines.letting_go = 3");
-    env.deploy_app();
-    let during_request = |work: &dyn Fn()| {
-        std::thread::scope(|scope| {
-            let client = scope.spawn(|| env.http_status("POST", "/", ""));
-            eventually_blocking("the request", || std::fs::remove_file(env.path("srv/app/state/begun")));
-            work();
-            client.join().unwrap()
-        })
-    };
-    let status = during_request(&|| {
-        env.append(BINDING, "deadlines.warming = 16");
-        env.run_ok(&["up", "app", "--no-wait"]);
-        env.wait_for_output(&["status"], "finishing slow requests");
-        assert_eq!(env.get("/version"), "one");
-        env.append("srv/app/state/finish", "");
-    });
-    assert_eq!(status, 201);
-    env.wait_idle("app");
-
-    std::fs::remove_file(env.path("srv/app/state/finish")).unwrap();
-    let warning = "1 request was cut off when the old program stopped: `deadlines.letting_go`";
-    assert_eq!(during_request(&|| env.assert_succeeds_with(&["restart", "app"], warning)), 502);
-}
-
-#[test]
 fn a_program_that_listens_on_all_addresses_is_reported() {
     let env = TestEnv::with_app(&[("app.py", PYTHON_APP)], &[]);
     assert!(!env.deploy_app().contains("around its route"));
@@ -129,4 +59,78 @@ fn a_program_that_listens_on_all_addresses_is_reported() {
     env.commit();
     assert!(env.deploy_app().contains("the program listens on 0.0.0.0:"));
     env.assert_succeeds_with(&["doctor"], "around its route");
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn a_server_error_fails_the_default_check() {
+        for options in [&[][..], &["--stateless"]] {
+            let env = TestEnv::with_app(
+                &[("app.py", &PYTHON_APP.replace("os.umask(0o077)", "os.chdir(os.environ['HOME'])"))],
+                options,
+            );
+            env.deploy_app();
+            // The error takes longer than `health.timeout_seconds`, as on the first request to a large application.
+            env.edit("origin/app.py", NOT_FOUND, "else time.sleep(2.2) or 500");
+            env.commit();
+            env.run_ok(&["up", "app", "--no-wait"]);
+            env.wait_for_output(&["status"], "the response was \"HTTP/1.0 500");
+            env.run_ok(&["cancel", "app"]);
+            assert_eq!(env.http_status("GET", "/", ""), 404);
+        }
+    }
+
+    #[test]
+    fn the_second_exit_of_a_new_release_opens_an_incident_that_names_rollback() {
+        let env = TestEnv::with_app(&[("app.py", PYTHON_APP)], &[]);
+        env.deploy_app();
+        env.edit("origin/app.py", "time.sleep(0.1)", "os._exit(7)");
+        env.commit();
+        env.deploy_app();
+        for _ in 0..2 {
+            let instance = env.settled_deployment("app")["member"].clone();
+            env.assert_succeeds_with(&["incidents"], "No open incidents");
+            assert!(!matches!(env.http("POST", "/", ""), Ok((201, _))));
+            eventually_blocking("the restart to begin", || {
+                let state = env.target_status("app")["state"].take();
+                if state["restart"].is_null() && state["admitted"]["member"] == instance { Err(state) } else { Ok(()) }
+            });
+        }
+        env.wait_for_output(&["incidents"], "`idunn rollback app`");
+        env.run_ok(&["rollback", "app"]);
+        assert_eq!(env.http_status("POST", "/", ""), 201);
+        env.wait_for_output(&["incidents"], "No open incidents");
+    }
+
+    #[test]
+    fn a_slow_request_finishes_before_the_takeover_or_is_reported_as_cut() {
+        // A request lasts until the file `finish` exists.
+        let wait = "open('begun', 'w')\n        while not os.path.exists('finish'): time.sleep(0.05)";
+        let env = TestEnv::with_app(&[("app.py", &PYTHON_APP.replace("time.sleep(0.1)", wait))], &[]);
+        env.append(BINDING, "deadlines.letting_go = 3");
+        env.deploy_app();
+        let during_request = |work: &dyn Fn()| {
+            std::thread::scope(|scope| {
+                let client = scope.spawn(|| env.http_status("POST", "/", ""));
+                eventually_blocking("the request", || std::fs::remove_file(env.path("srv/app/state/begun")));
+                work();
+                client.join().unwrap()
+            })
+        };
+        let status = during_request(&|| {
+            env.append(BINDING, "deadlines.warming = 16");
+            env.run_ok(&["up", "app", "--no-wait"]);
+            env.wait_for_output(&["status"], "finishing slow requests");
+            assert_eq!(env.get("/version"), "one");
+            env.append("srv/app/state/finish", "");
+        });
+        assert_eq!(status, 201);
+        env.wait_idle("app");
+
+        std::fs::remove_file(env.path("srv/app/state/finish")).unwrap();
+        let warning = "1 request was cut off when the old program stopped: `deadlines.letting_go`";
+        assert_eq!(during_request(&|| env.assert_succeeds_with(&["restart", "app"], warning)), 502);
+    }
 }

@@ -58,29 +58,33 @@ fn an_unenforced_lease_is_reported_when_the_first_deployment_fails() {
     env.assert_fails_with(&["up", "ledger"], "the state may have changed");
 }
 
-#[test]
-fn the_lease_moves_as_soon_as_the_last_write_ends() {
-    let env = TestEnv::with_ledger();
-    env.edit(BINDING, "[workload]", "[workload]\nenforce_lease = true");
-    env.start_daemon();
-    env.run_ok(&["up", "ledger"]);
-    // Simulate a write in flight by holding the lease's lock in shared mode.
-    let write_lock = File::open(env.path("srv/ledger/runtime/write-lease.cc.lock")).unwrap();
-    write_lock.lock_shared().unwrap();
-    env.run_ok(&["restart", "ledger", "--no-wait"]);
-    let wait_for_status = |status| {
-        let started = Instant::now();
-        while env.http_status("POST", "/entries", "x") != status {
-            assert!(started.elapsed() < test_support::WAIT_TIMEOUT, "{}", env.daemon_log());
-            std::thread::sleep(Duration::from_millis(5));
-        }
-        Instant::now()
-    };
-    let first_refused_at = wait_for_status(503);
-    std::thread::sleep(Duration::from_millis(100));
-    write_lock.unlock().unwrap();
-    let write_pause = wait_for_status(201) - first_refused_at;
-    println!("write pause: {write_pause:?}");
-    // Allows for a loaded machine, but not for the daemon's 5 s timer.
-    assert!(write_pause < Duration::from_secs(4), "{write_pause:?}");
+mod long {
+    use super::*;
+
+    #[test]
+    fn the_lease_moves_as_soon_as_the_last_write_ends() {
+        let env = TestEnv::with_ledger();
+        env.edit(BINDING, "[workload]", "[workload]\nenforce_lease = true");
+        env.start_daemon();
+        env.run_ok(&["up", "ledger"]);
+        // Simulate a write in flight by holding the lease's lock in shared mode.
+        let write_lock = File::open(env.path("srv/ledger/runtime/write-lease.cc.lock")).unwrap();
+        write_lock.lock_shared().unwrap();
+        env.run_ok(&["restart", "ledger", "--no-wait"]);
+        let wait_for_status = |status| {
+            let started = Instant::now();
+            while env.http_status("POST", "/entries", "x") != status {
+                assert!(started.elapsed() < test_support::WAIT_TIMEOUT, "{}", env.daemon_log());
+                std::thread::sleep(Duration::from_millis(5));
+            }
+            Instant::now()
+        };
+        let first_refused_at = wait_for_status(503);
+        std::thread::sleep(Duration::from_millis(100));
+        write_lock.unlock().unwrap();
+        let write_pause = wait_for_status(201) - first_refused_at;
+        println!("write pause: {write_pause:?}");
+        // Allows for a loaded machine, but not for the daemon's 5 s timer.
+        assert!(write_pause < Duration::from_secs(4), "{write_pause:?}");
+    }
 }

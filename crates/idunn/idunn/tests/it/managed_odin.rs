@@ -77,29 +77,6 @@ fn odin_is_deployed_first_and_agrees_with_idunn_status() {
 }
 
 #[test]
-fn a_hung_odin_blocks_deployments_but_not_routes_or_crash_recovery() {
-    let env = TestEnv::with_ledger();
-    set_up_odin(&env);
-    deploy(&env, "ledger");
-    signal_target(&env, "odin", Signal::STOP);
-    let commit = env.commit_ledger("2");
-    env.run_ok(&["up", "ledger", "--no-wait"]);
-    wait_until_blocked(&env, "ledger", "Odin is unavailable: no response");
-    assert_eq!(env.http_status("POST", "/entries", "kept"), 201);
-
-    let crashed = signal_target(&env, "ledger", Signal::KILL);
-    env.start_daemon();
-    eventually_blocking("recovery", || {
-        if current_instance(&env, "ledger") == crashed { Err(env.daemon_log()) } else { Ok(()) }
-    });
-    assert_ne!(env.target_status("ledger")["commit"], commit);
-
-    signal_target(&env, "odin", Signal::KILL);
-    assert_eq!(env.wait_idle("ledger")["commit"], commit);
-    assert_eq!(env.get("/entries/1"), "kept\n");
-}
-
-#[test]
 fn a_stopped_odin_blocks_deployments_until_it_is_unconfigured() {
     let env = TestEnv::with_ledger();
     set_up_odin(&env);
@@ -146,4 +123,31 @@ pub(crate) fn check_relay(driver: &str) {
         test_support::WAIT_TIMEOUT,
     );
     assert!(matches!(result, Err(idunn_runtime::ProbeError::Connection { .. })), "{result:?}");
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn a_hung_odin_blocks_deployments_but_not_routes_or_crash_recovery() {
+        let env = TestEnv::with_ledger();
+        set_up_odin(&env);
+        deploy(&env, "ledger");
+        signal_target(&env, "odin", Signal::STOP);
+        let commit = env.commit_ledger("2");
+        env.run_ok(&["up", "ledger", "--no-wait"]);
+        wait_until_blocked(&env, "ledger", "Odin is unavailable: no response");
+        assert_eq!(env.http_status("POST", "/entries", "kept"), 201);
+
+        let crashed = signal_target(&env, "ledger", Signal::KILL);
+        env.start_daemon();
+        eventually_blocking("recovery", || {
+            if current_instance(&env, "ledger") == crashed { Err(env.daemon_log()) } else { Ok(()) }
+        });
+        assert_ne!(env.target_status("ledger")["commit"], commit);
+
+        signal_target(&env, "odin", Signal::KILL);
+        assert_eq!(env.wait_idle("ledger")["commit"], commit);
+        assert_eq!(env.get("/entries/1"), "kept\n");
+    }
 }

@@ -60,75 +60,6 @@ fn assert_up_fails(env: &TestEnv, expected: &str) {
 }
 
 #[test]
-fn state_is_migrated_while_writes_are_paused() {
-    let env = TestEnv::with_ledger();
-    env.start_daemon();
-    env.run_ok(&["up", "ledger"]);
-    let old_root = env.path("srv/ledger/state");
-    assert_eq!(env.http_status("POST", "/entries", "the first"), 201);
-
-    // A release cannot use state of another generation.
-    commit_next_generation(&env, "echo this cannot work >&2; echo half > \"$2/journal\"; exit 3");
-    assert_up_fails(&env, "has ledger-v1: deploy a compatible release, or set a new `workload.state_root`");
-
-    // After a failed migration, the old release accepts writes again.
-    let new_root = env.create_state_dir("ledger", "state-2");
-    bind_new_state_root(&env, &old_root, &new_root);
-    assert_up_fails(&env, "could not be migrated: its program exited with code 3: this cannot work");
-    env.wait_idle("ledger");
-    eventually_blocking("a write", || match env.http("POST", "/entries", "the second") {
-        Ok((201, _)) => Ok(()),
-        other => Err(format!("{other:?}: {}", env.daemon_log())),
-    });
-
-    // A migration is stopped before it fills the disk.
-    if let Some(disk) = SmallDisk::mount_at(&new_root, 0o2770) {
-        commit_next_generation(&env, "cat /dev/zero > \"$2/big\" || sleep 1000");
-        assert_up_fails(&env, "could not be migrated: the disk is nearly full");
-        env.wait_idle("ledger");
-        assert_eq!(fs::read_dir(&new_root).unwrap().count(), 0);
-        drop(disk);
-    }
-
-    // The migration gets read-only old state and an empty output directory.
-    let script = "! touch \"$1/mark\" 2>/dev/null\ntest -z \"$(ls -A \"$2\")\"\nsleep 0.5\n\
-                   umask 077; cp -r \"$1/.\" \"$2\"";
-    let commit = commit_next_generation(&env, script);
-    let stop = AtomicBool::new(false);
-    let stats = std::thread::scope(|scope| {
-        let client = scope.spawn(|| run_client(&env, &stop, "entry"));
-        let output = env.run_idunn(&["up", "ledger"]);
-        stop.store(true, Ordering::Relaxed);
-        assert!(output.status.success(), "{}\n{}", combined_output(&output), env.daemon_log());
-        client.join().unwrap()
-    });
-    assert_eq!(env.wait_idle("ledger")["commit"], commit);
-    println!("{} writes, {} refused, longest pause {:?}", stats.acknowledged.len(), stats.refused, stats.longest_pause);
-    assert!(stats.refused > 0, "writes should have been paused");
-    assert_no_lost_writes(&env, &stats);
-    assert_eq!(env.http_body("GET", "/entries/1", ""), "the first\n");
-    let (old_journal, new_journal) =
-        (fs::read(old_root.join("journal")).unwrap(), fs::read(new_root.join("journal")).unwrap());
-    assert!(new_journal.starts_with(&old_journal));
-    assert_eq!(env.http_status("POST", "/entries", "the last"), 201);
-    assert_eq!(fs::read(old_root.join("journal")).unwrap(), old_journal, "the old state should be unchanged");
-
-    // The old directory's marker prevents the new release from using it.
-    let binding = fs::read_to_string(env.binding_path("ledger")).unwrap();
-    let original_settings = format!("state_root = {old_root:?}\n");
-    let migrating_settings = format!("state_root = {new_root:?}\nprevious_state_root = {old_root:?}\n");
-    fs::write(env.binding_path("ledger"), binding.replace(&migrating_settings, &original_settings)).unwrap();
-    assert_up_fails(&env, "expects state generation ledger-v2, but");
-    fs::write(env.binding_path("ledger"), binding).unwrap();
-
-    // Later releases of this generation keep using the migrated state.
-    let commit = env.commit_ledger("3");
-    env.run_ok(&["up", "ledger"]);
-    assert_eq!(env.wait_idle("ledger")["commit"], commit);
-    assert!(fs::read(new_root.join("journal")).unwrap().len() > new_journal.len());
-}
-
-#[test]
 fn a_migration_survives_a_daemon_restart_and_stops_on_expire() {
     let env = TestEnv::with_ledger();
     env.start_daemon();
@@ -173,11 +104,6 @@ shutil.copytree(old, new, dirs_exist_ok=True)
 sqlite3.connect(new + "/data/db").execute("alter table hits rename to visits")
 sys.exit("unfinished")
 "#;
-
-#[test]
-fn a_supervised_program_is_migrated_without_a_failed_request_or_a_lost_write() {
-    check_program_migration("process");
-}
 
 /// Renames a SQLite table by migration while clients write. Several attempts fail before one succeeds, and the
 /// acknowledged row numbers must have no gaps or repeats.
@@ -229,30 +155,113 @@ pub(crate) fn check_program_migration(driver: &str) {
     assert!(env.get("/STATE_DIRECTORY").ends_with("state-2"));
 }
 
-#[test]
-fn the_advice_of_a_refused_rollback_returns_to_the_old_directory() {
-    let env = TestEnv::with_app(&[("app.py", PYTHON_APP), ("convert", "#!/bin/sh\ncp -r \"$1/data\" \"$2\"")], &[]);
-    env.deploy_app();
-    assert_eq!(env.http_body("POST", "/", ""), "1");
-    let (recipe, binding, old_root) = (env.read(RECIPE), env.read(BINDING), env.path("srv/app/state"));
-    env.append(RECIPE, "migration = { from = ['v1'], script = 'convert' }");
-    env.edit(RECIPE, "\"v1\"", "\"v2\"");
-    env.commit();
-    env.edit(BINDING, "app/state", "app/state-2");
-    env.append(BINDING, &format!("workload.previous_state_root = {old_root:?}"));
-    env.provision_ok(&["target", "app", "--yes"]);
-    env.deploy_app();
-    assert_eq!(env.http_body("POST", "/", ""), "2");
+mod long {
+    use super::*;
 
-    let (code, advice) = env.run(&["rollback", "app"]);
-    for part in
-        [&format!("`workload.state_root = {old_root:?}`"), "remove `workload.previous_state_root`", "stay behind"]
-    {
-        assert!(code == 1 && advice.contains(part), "{advice}");
+    #[test]
+    fn state_is_migrated_while_writes_are_paused() {
+        let env = TestEnv::with_ledger();
+        env.start_daemon();
+        env.run_ok(&["up", "ledger"]);
+        let old_root = env.path("srv/ledger/state");
+        assert_eq!(env.http_status("POST", "/entries", "the first"), 201);
+
+        // A release cannot use state of another generation.
+        commit_next_generation(&env, "echo this cannot work >&2; echo half > \"$2/journal\"; exit 3");
+        assert_up_fails(&env, "has ledger-v1: deploy a compatible release, or set a new `workload.state_root`");
+
+        // After a failed migration, the old release accepts writes again.
+        let new_root = env.create_state_dir("ledger", "state-2");
+        bind_new_state_root(&env, &old_root, &new_root);
+        assert_up_fails(&env, "could not be migrated: its program exited with code 3: this cannot work");
+        env.wait_idle("ledger");
+        eventually_blocking("a write", || match env.http("POST", "/entries", "the second") {
+            Ok((201, _)) => Ok(()),
+            other => Err(format!("{other:?}: {}", env.daemon_log())),
+        });
+
+        // A migration is stopped before it fills the disk.
+        if let Some(disk) = SmallDisk::mount_at(&new_root, 0o2770) {
+            commit_next_generation(&env, "cat /dev/zero > \"$2/big\" || sleep 1000");
+            assert_up_fails(&env, "could not be migrated: the disk is nearly full");
+            env.wait_idle("ledger");
+            assert_eq!(fs::read_dir(&new_root).unwrap().count(), 0);
+            drop(disk);
+        }
+
+        // The migration gets read-only old state and an empty output directory.
+        let script = "! touch \"$1/mark\" 2>/dev/null\ntest -z \"$(ls -A \"$2\")\"\nsleep 0.5\n\
+                       umask 077; cp -r \"$1/.\" \"$2\"";
+        let commit = commit_next_generation(&env, script);
+        let stop = AtomicBool::new(false);
+        let stats = std::thread::scope(|scope| {
+            let client = scope.spawn(|| run_client(&env, &stop, "entry"));
+            let output = env.run_idunn(&["up", "ledger"]);
+            stop.store(true, Ordering::Relaxed);
+            assert!(output.status.success(), "{}\n{}", combined_output(&output), env.daemon_log());
+            client.join().unwrap()
+        });
+        assert_eq!(env.wait_idle("ledger")["commit"], commit);
+        println!(
+            "{} writes, {} refused, longest pause {:?}",
+            stats.acknowledged.len(),
+            stats.refused,
+            stats.longest_pause
+        );
+        assert!(stats.refused > 0, "writes should have been paused");
+        assert_no_lost_writes(&env, &stats);
+        assert_eq!(env.http_body("GET", "/entries/1", ""), "the first\n");
+        let (old_journal, new_journal) =
+            (fs::read(old_root.join("journal")).unwrap(), fs::read(new_root.join("journal")).unwrap());
+        assert!(new_journal.starts_with(&old_journal));
+        assert_eq!(env.http_status("POST", "/entries", "the last"), 201);
+        assert_eq!(fs::read(old_root.join("journal")).unwrap(), old_journal, "the old state should be unchanged");
+
+        // The old directory's marker prevents the new release from using it.
+        let binding = fs::read_to_string(env.binding_path("ledger")).unwrap();
+        let original_settings = format!("state_root = {old_root:?}\n");
+        let migrating_settings = format!("state_root = {new_root:?}\nprevious_state_root = {old_root:?}\n");
+        fs::write(env.binding_path("ledger"), binding.replace(&migrating_settings, &original_settings)).unwrap();
+        assert_up_fails(&env, "expects state generation ledger-v2, but");
+        fs::write(env.binding_path("ledger"), binding).unwrap();
+
+        // Later releases of this generation keep using the migrated state.
+        let commit = env.commit_ledger("3");
+        env.run_ok(&["up", "ledger"]);
+        assert_eq!(env.wait_idle("ledger")["commit"], commit);
+        assert!(fs::read(new_root.join("journal")).unwrap().len() > new_journal.len());
     }
-    fs::write(env.path(BINDING), binding).unwrap();
-    fs::write(env.path(RECIPE), recipe).unwrap();
-    env.commit();
-    env.deploy_app();
-    assert_eq!(env.http_body("POST", "/", ""), "2");
+
+    #[test]
+    fn a_supervised_program_is_migrated_without_a_failed_request_or_a_lost_write() {
+        check_program_migration("process");
+    }
+
+    #[test]
+    fn the_advice_of_a_refused_rollback_returns_to_the_old_directory() {
+        let env = TestEnv::with_app(&[("app.py", PYTHON_APP), ("convert", "#!/bin/sh\ncp -r \"$1/data\" \"$2\"")], &[]);
+        env.deploy_app();
+        assert_eq!(env.http_body("POST", "/", ""), "1");
+        let (recipe, binding, old_root) = (env.read(RECIPE), env.read(BINDING), env.path("srv/app/state"));
+        env.append(RECIPE, "migration = { from = ['v1'], script = 'convert' }");
+        env.edit(RECIPE, "\"v1\"", "\"v2\"");
+        env.commit();
+        env.edit(BINDING, "app/state", "app/state-2");
+        env.append(BINDING, &format!("workload.previous_state_root = {old_root:?}"));
+        env.provision_ok(&["target", "app", "--yes"]);
+        env.deploy_app();
+        assert_eq!(env.http_body("POST", "/", ""), "2");
+
+        let (code, advice) = env.run(&["rollback", "app"]);
+        for part in
+            [&format!("`workload.state_root = {old_root:?}`"), "remove `workload.previous_state_root`", "stay behind"]
+        {
+            assert!(code == 1 && advice.contains(part), "{advice}");
+        }
+        fs::write(env.path(BINDING), binding).unwrap();
+        fs::write(env.path(RECIPE), recipe).unwrap();
+        env.commit();
+        env.deploy_app();
+        assert_eq!(env.http_body("POST", "/", ""), "2");
+    }
 }

@@ -144,11 +144,6 @@ impl Harness for TestNginx {
 }
 
 #[test]
-fn stream_mode_passes_the_conformance_suite() {
-    conformance::run(&TestNginx::new(Kind::Stream, INCLUDES, InitialState::Running));
-}
-
-#[test]
 fn http_mode_passes_the_conformance_suite() {
     conformance::run(&TestNginx::new(Kind::Http, INCLUDES, InitialState::Running));
 }
@@ -182,5 +177,14 @@ fn preflight_rejects_invalid_configuration_and_a_missing_include() {
         let text = refusal_message(driver.preflight(&route_entry));
         assert!(text.contains(expected), "{text}");
         assert_eq!(fs::read_dir(host.path().join("fragments")).unwrap().count(), 0);
+    }
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn stream_mode_passes_the_conformance_suite() {
+        conformance::run(&TestNginx::new(Kind::Stream, INCLUDES, InitialState::Running));
     }
 }

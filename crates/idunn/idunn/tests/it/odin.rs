@@ -156,43 +156,6 @@ fn a_dependency_cycle_is_rejected_before_any_deployment() {
 }
 
 #[test]
-fn a_missing_dependency_blocks_promotion_and_shows_in_the_catalogue() {
-    let (app, books) = (dependency_toml("required", "books"), provides_toml("books"));
-    let rival = "[[conflicts]]\ncapability = \"books\"\nreason = \"both close the month\"\n";
-    let env = env_with_recipes(&[("app", &app), ("books", &books), ("rival", rival)]);
-    let address = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
-    env.start_daemon_with(&[("IDUNN_LISTEN", address.to_string())]);
-    env.run_ok(&["up", "app", "--no-wait"]);
-    wait_until_blocked(&env, "app", "it needs books as s 1: no admitted target provides it");
-    let http_get = |path: &str| http_get(address, path);
-    let catalogue = http_get("/catalogue");
-    assert!(catalogue.starts_with("app (candidate, commit "), "{catalogue}");
-    assert!(catalogue.contains("): expected and present, not ready\n"), "{catalogue}");
-    assert!(
-        catalogue.contains("mismatch in dependency-000-provider: expected books, found no admitted target"),
-        "{catalogue}"
-    );
-    let status: Value = serde_json::from_str(&http_get("/catalogue.json")).unwrap();
-    let codes = |entry: &Value| {
-        entry["disagreements"].as_array().unwrap().iter().map(|entry| entry["code"].clone()).collect::<Vec<_>>()
-    };
-    assert_eq!(codes(&status["incarnations"][0]), ["projected-write-lease", "health", "dependency-000-provider"]);
-
-    env.run_ok(&["up", "books"]);
-    env.wait_idle("app");
-    // Reading the status needs no private key.
-    fs::remove_file(env.path("var/lib/idunn/identity.cc")).unwrap();
-    let app = &wait_until_published(&env, "app")[0];
-    assert_eq!(
-        (&app["admitted"], &app["ready"], codes(app)),
-        (&Value::Bool(true), &Value::Bool(true), vec![]),
-        "{app:#}"
-    );
-    env.run_ok(&["up", "rival", "--no-wait"]);
-    wait_until_blocked(&env, "rival", "it conflicts with books over books: both close the month");
-}
-
-#[test]
 fn an_external_dependency_must_pass_its_health_check() {
     let env = env_with_recipes(&[("app", &dependency_toml("external-operator-binding", "mail"))]);
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
@@ -221,34 +184,6 @@ fn an_external_dependency_must_pass_its_health_check() {
 }
 
 #[test]
-fn a_corrupt_registry_blocks_deployments_but_not_restarts() {
-    let (books, app) = (provides_toml("books"), dependency_toml("required", "books"));
-    let env = env_with_recipes(&[("books", &books), ("app", &app)]);
-    env.start_daemon();
-    env.run_ok(&["up", "profile:all"]);
-    ["books", "app"].iter().for_each(|target| drop(env.wait_idle(target)));
-    // Corrupt the registry, so that dependencies cannot be resolved.
-    let registry = env.path("var/lib/idunn/projection/topology.cc");
-    fs::write(&registry, "lost").unwrap();
-    let old = deployed_instance_id(&env.target_status("books")).as_str().unwrap().to_owned();
-    let (_, pid) = env.processes().into_iter().find(|(instance, _)| instance.to_string() == old).unwrap();
-    send_signal(pid, Signal::KILL);
-    eventually_blocking("another process", || {
-        let status = env.wait_idle("books");
-        if deployed_instance_id(&status) == *old { Err(env.daemon_log()) } else { Ok(()) }
-    });
-    assert_eq!(env.http_status("POST", "/entries", "on"), 201);
-    let commit = env.commit_ledger("2");
-    env.run_ok(&["up", "app", "--no-wait"]);
-    wait_until_blocked(&env, "app", "the providers of required capabilities cannot be observed");
-    // The deployment must not have taken over from the old process.
-    assert!(env.target_status("app")["state"]["deployment"]["taken"].is_null());
-    // The next daemon republishes the registry.
-    env.start_daemon();
-    assert_eq!(env.wait_idle("app")["commit"], commit);
-}
-
-#[test]
 fn up_deploys_missing_providers_first_and_nothing_else() {
     let books = provides_toml("books") + &dependency_toml("bootstrap", "sql");
     let env = env_with_recipes(&[
@@ -262,4 +197,73 @@ fn up_deploys_missing_providers_first_and_nothing_else() {
     assert!(output.contains("providers of app first: books, db"), "{output}");
     assert_eq!(env.processes().len(), 3);
     assert!(!env.run_ok(&["status"]).contains("mail"));
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn a_missing_dependency_blocks_promotion_and_shows_in_the_catalogue() {
+        let (app, books) = (dependency_toml("required", "books"), provides_toml("books"));
+        let rival = "[[conflicts]]\ncapability = \"books\"\nreason = \"both close the month\"\n";
+        let env = env_with_recipes(&[("app", &app), ("books", &books), ("rival", rival)]);
+        let address = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+        env.start_daemon_with(&[("IDUNN_LISTEN", address.to_string())]);
+        env.run_ok(&["up", "app", "--no-wait"]);
+        wait_until_blocked(&env, "app", "it needs books as s 1: no admitted target provides it");
+        let http_get = |path: &str| http_get(address, path);
+        let catalogue = http_get("/catalogue");
+        assert!(catalogue.starts_with("app (candidate, commit "), "{catalogue}");
+        assert!(catalogue.contains("): expected and present, not ready\n"), "{catalogue}");
+        assert!(
+            catalogue.contains("mismatch in dependency-000-provider: expected books, found no admitted target"),
+            "{catalogue}"
+        );
+        let status: Value = serde_json::from_str(&http_get("/catalogue.json")).unwrap();
+        let codes = |entry: &Value| {
+            entry["disagreements"].as_array().unwrap().iter().map(|entry| entry["code"].clone()).collect::<Vec<_>>()
+        };
+        assert_eq!(codes(&status["incarnations"][0]), ["projected-write-lease", "health", "dependency-000-provider"]);
+
+        env.run_ok(&["up", "books"]);
+        env.wait_idle("app");
+        // Reading the status needs no private key.
+        fs::remove_file(env.path("var/lib/idunn/identity.cc")).unwrap();
+        let app = &wait_until_published(&env, "app")[0];
+        assert_eq!(
+            (&app["admitted"], &app["ready"], codes(app)),
+            (&Value::Bool(true), &Value::Bool(true), vec![]),
+            "{app:#}"
+        );
+        env.run_ok(&["up", "rival", "--no-wait"]);
+        wait_until_blocked(&env, "rival", "it conflicts with books over books: both close the month");
+    }
+
+    #[test]
+    fn a_corrupt_registry_blocks_deployments_but_not_restarts() {
+        let (books, app) = (provides_toml("books"), dependency_toml("required", "books"));
+        let env = env_with_recipes(&[("books", &books), ("app", &app)]);
+        env.start_daemon();
+        env.run_ok(&["up", "profile:all"]);
+        ["books", "app"].iter().for_each(|target| drop(env.wait_idle(target)));
+        // Corrupt the registry, so that dependencies cannot be resolved.
+        let registry = env.path("var/lib/idunn/projection/topology.cc");
+        fs::write(&registry, "lost").unwrap();
+        let old = deployed_instance_id(&env.target_status("books")).as_str().unwrap().to_owned();
+        let (_, pid) = env.processes().into_iter().find(|(instance, _)| instance.to_string() == old).unwrap();
+        send_signal(pid, Signal::KILL);
+        eventually_blocking("another process", || {
+            let status = env.wait_idle("books");
+            if deployed_instance_id(&status) == *old { Err(env.daemon_log()) } else { Ok(()) }
+        });
+        assert_eq!(env.http_status("POST", "/entries", "on"), 201);
+        let commit = env.commit_ledger("2");
+        env.run_ok(&["up", "app", "--no-wait"]);
+        wait_until_blocked(&env, "app", "the providers of required capabilities cannot be observed");
+        // The deployment must not have taken over from the old process.
+        assert!(env.target_status("app")["state"]["deployment"]["taken"].is_null());
+        // The next daemon republishes the registry.
+        env.start_daemon();
+        assert_eq!(env.wait_idle("app")["commit"], commit);
+    }
 }

@@ -34,33 +34,6 @@ fn a_service_rolls_back_within_its_state_generation() {
 }
 
 #[test]
-fn a_changed_secret_is_deployed_and_a_missing_one_is_refused() {
-    let env = TestEnv::with_app(&[("app.py", PYTHON_APP)], &[]);
-    env.append(RECIPE, "secret_values = ['TOKEN']");
-    env.commit();
-    env.append(BINDING, &format!("workload.secret_files.TOKEN = {:?}", env.path("token")));
-    for secret in ["old", "new"] {
-        fs::write(env.path("token"), format!("{secret}\n")).unwrap();
-        env.deploy_app();
-        assert_eq!(env.get("/TOKEN"), secret);
-    }
-    assert!(env.deploy_app().contains("is up to date"));
-
-    // A rollback skips releases that differ only in their secrets.
-    let commit = git(&env.path("origin"), &["rev-parse", "HEAD"]);
-    env.commit_notes("next");
-    for secret in ["second", "third", "fourth", "fifth"] {
-        fs::write(env.path("token"), secret).unwrap();
-        env.deploy_app();
-    }
-    env.assert_succeeds_with(&["rollback", "app"], &format!("rolled back to commit {commit}"));
-    fs::remove_file(env.path("token")).unwrap();
-    for command in ["restart", "rollback"] {
-        env.assert_fails_with(&[command, "app"], "the secret TOKEN in");
-    }
-}
-
-#[test]
 fn commands_report_unknown_targets_and_remaining_deployments() {
     let env = TestEnv::with_pages();
     assert_eq!(env.run(&["rollback", "page"]), env.run(&["up", "page"]));
@@ -118,25 +91,6 @@ fn git_uses_the_daemons_proxy() {
 }
 
 #[test]
-fn failed_deployments_show_their_cause_and_keep_the_rollback_release() {
-    let env = TestEnv::with_app(&[("app.py", PYTHON_APP)], &[]);
-    env.append(BINDING, "rollout.retain_releases = 2");
-    env.deploy_app();
-    env.edit("origin/app.py", "\"one\"", "\"two\"");
-    env.commit();
-    env.deploy_app();
-    env.edit("origin/app.py", "# startup", "raise ValueError('broken')");
-    env.commit();
-    for _ in 0..3 {
-        env.assert_fails_with(&["up", "app"], "| ValueError: broken");
-    }
-    env.run_ok(&["rollback", "app"]);
-    assert_eq!(env.get("/version"), "one");
-    env.wait_idle("app");
-    env.assert_succeeds_with(&["logs", "app"], "ValueError: broken");
-}
-
-#[test]
 fn a_rollback_is_not_queued_behind_a_crashing_deployment() {
     let env = TestEnv::with_app(&[("app.py", PYTHON_APP)], &[]);
     env.edit(BINDING, "before_deployment = true", "before_deployment = false");
@@ -164,4 +118,54 @@ fn a_target_cannot_use_or_remove_another_services_state_directory() {
     assert_rejected("overlaps that of the target `zoo`");
     fs::remove_file(env.binding_path("zoo")).unwrap();
     assert_rejected("conflicts with the running release of zoo");
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn a_changed_secret_is_deployed_and_a_missing_one_is_refused() {
+        let env = TestEnv::with_app(&[("app.py", PYTHON_APP)], &[]);
+        env.append(RECIPE, "secret_values = ['TOKEN']");
+        env.commit();
+        env.append(BINDING, &format!("workload.secret_files.TOKEN = {:?}", env.path("token")));
+        for secret in ["old", "new"] {
+            fs::write(env.path("token"), format!("{secret}\n")).unwrap();
+            env.deploy_app();
+            assert_eq!(env.get("/TOKEN"), secret);
+        }
+        assert!(env.deploy_app().contains("is up to date"));
+
+        // A rollback skips releases that differ only in their secrets.
+        let commit = git(&env.path("origin"), &["rev-parse", "HEAD"]);
+        env.commit_notes("next");
+        for secret in ["second", "third", "fourth", "fifth"] {
+            fs::write(env.path("token"), secret).unwrap();
+            env.deploy_app();
+        }
+        env.assert_succeeds_with(&["rollback", "app"], &format!("rolled back to commit {commit}"));
+        fs::remove_file(env.path("token")).unwrap();
+        for command in ["restart", "rollback"] {
+            env.assert_fails_with(&[command, "app"], "the secret TOKEN in");
+        }
+    }
+
+    #[test]
+    fn failed_deployments_show_their_cause_and_keep_the_rollback_release() {
+        let env = TestEnv::with_app(&[("app.py", PYTHON_APP)], &[]);
+        env.append(BINDING, "rollout.retain_releases = 2");
+        env.deploy_app();
+        env.edit("origin/app.py", "\"one\"", "\"two\"");
+        env.commit();
+        env.deploy_app();
+        env.edit("origin/app.py", "# startup", "raise ValueError('broken')");
+        env.commit();
+        for _ in 0..3 {
+            env.assert_fails_with(&["up", "app"], "| ValueError: broken");
+        }
+        env.run_ok(&["rollback", "app"]);
+        assert_eq!(env.get("/version"), "one");
+        env.wait_idle("app");
+        env.assert_succeeds_with(&["logs", "app"], "ValueError: broken");
+    }
 }

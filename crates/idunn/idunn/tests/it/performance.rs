@@ -44,87 +44,6 @@ fn median(sample_count: usize, measure: impl FnMut(usize) -> Duration) -> Durati
 }
 
 #[test]
-fn idle_cost_and_latency_are_within_limits() {
-    let bench_targets = std::env::var("IDUNN_TARGETS").ok().map(|target_count| target_count.parse::<usize>().unwrap());
-    let (target_count, limits, sample_count) =
-        bench_targets.map_or((3, LOOSE_LIMITS, 1), |target_count| (target_count, SPECIFIED_LIMITS, 9));
-    let targets: Vec<String> = (0..target_count).map(|number| format!("ledger-{number}")).collect();
-    let env = TestEnv::with_services(&targets);
-    env.start_daemon();
-    let started = Instant::now();
-    env.run_ok(&["up", "profile:all"]);
-    println!("{target_count} targets deployed in {:.1?}", started.elapsed());
-    targets.iter().for_each(|target| drop(env.wait_idle(target)));
-    // Restart the daemon, so that its memory excludes the deployments, and wait for its first pass.
-    env.start_daemon_with_defaults();
-    let wait_until_idle = || {
-        let (mut last_cpu_time, mut last_active) = (Duration::ZERO, Instant::now());
-        eventually_blocking("the daemon to become idle", || {
-            let (cpu_time, _) = env.resource_usage();
-            if cpu_time != last_cpu_time {
-                (last_cpu_time, last_active) = (cpu_time, Instant::now());
-            }
-            if cpu_time > Duration::ZERO && last_active.elapsed() > IDLE_THRESHOLD { Ok(()) } else { Err(cpu_time) }
-        });
-    };
-    wait_until_idle();
-    let (cpu_before, _) = env.resource_usage();
-    // Low CPU usage needs a long sample. The benchmark's sample includes the periodic recheck of all targets.
-    let sample_period = Duration::from_secs(if bench_targets.is_some() { 120 } else { 2 });
-    std::thread::sleep(sample_period);
-    let (cpu_after, resident_bytes) = env.resource_usage();
-    let cpu_utilization = (cpu_after - cpu_before).as_secs_f64() / sample_period.as_secs_f64();
-    println!("idle: {:.2} % of a core, {:.1} MiB", cpu_utilization * 100.0, resident_bytes as f64 / f64::from(1 << 20));
-    let status_latency = median(sample_count, |_| {
-        let started = Instant::now();
-        env.run_ok(&["status"]);
-        started.elapsed()
-    });
-    println!("`idunn status`: {:.1} ms", status_latency.as_secs_f64() * 1000.0);
-    let deploy_latency = median(sample_count, |number| {
-        env.commit_ledger(&number.to_string());
-        let started = Instant::now();
-        env.run_ok(&["up", "ledger-0"]);
-        let elapsed = started.elapsed();
-        // The next deployment would otherwise wait for the old process to drain.
-        env.wait_idle("ledger-0");
-        elapsed
-    });
-    println!("`idunn up` of a program that is built already: {:.2} s", deploy_latency.as_secs_f64());
-    assert!(cpu_utilization < limits.cpu_utilization, "{cpu_utilization}");
-    assert!(resident_bytes < MAX_MEMORY_BYTES, "{resident_bytes}");
-    assert!(status_latency < limits.status_latency, "{status_latency:?}");
-    assert!(deploy_latency < limits.deploy_latency, "{deploy_latency:?}");
-}
-
-#[test]
-fn a_large_release_and_a_changed_variable_deploy_within_limits() {
-    let (limits, file_count) =
-        if std::env::var_os("IDUNN_TARGETS").is_some() { (SPECIFIED_LIMITS, 4000) } else { (LOOSE_LIMITS, 40) };
-    let files: Vec<_> =
-        (0..file_count).map(|number| (format!("pages/{}/{number}", number % 40), format!("{number:4096}"))).collect();
-    let files: Vec<_> =
-        files.iter().map(|(name, text)| (name.as_str(), text.as_str())).chain([("app.py", PYTHON_APP)]).collect();
-    let measure = |env: &TestEnv| {
-        let started = Instant::now();
-        env.deploy_app();
-        started.elapsed()
-    };
-    let install_latency = measure(&TestEnv::with_app(&files, &["--site=pages"]));
-    println!("`idunn up` of a site with {file_count} files: {install_latency:.2?}");
-
-    let env = TestEnv::with_app(&files, &[]);
-    env.deploy_app();
-    env.wait_idle("app");
-    env.append(BINDING, "workload.environment.GREETING = 'hi'");
-    let change_latency = measure(&env);
-    println!("`idunn up` of a changed variable, with two starts of the program: {change_latency:.2?}");
-    assert_eq!(env.get("/GREETING"), "hi");
-    assert!(install_latency < limits.install_latency, "{install_latency:?}");
-    assert!(change_latency < limits.deploy_latency, "{change_latency:?}");
-}
-
-#[test]
 fn nginx_is_not_reloaded_without_a_change() {
     let nginx = nginx::TestNginx::http();
     let env = TestEnv::behind_nginx(&nginx);
@@ -142,4 +61,95 @@ fn nginx_is_not_reloaded_without_a_change() {
     let reloads = nginx.reloads() - before;
     println!("{rounds} new daemons and {rounds} deployments of the same: {reloads} reloads of nginx");
     assert_eq!(reloads, 0);
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn idle_cost_and_latency_are_within_limits() {
+        let bench_targets =
+            std::env::var("IDUNN_TARGETS").ok().map(|target_count| target_count.parse::<usize>().unwrap());
+        let (target_count, limits, sample_count) =
+            bench_targets.map_or((3, LOOSE_LIMITS, 1), |target_count| (target_count, SPECIFIED_LIMITS, 9));
+        let targets: Vec<String> = (0..target_count).map(|number| format!("ledger-{number}")).collect();
+        let env = TestEnv::with_services(&targets);
+        env.start_daemon();
+        let started = Instant::now();
+        env.run_ok(&["up", "profile:all"]);
+        println!("{target_count} targets deployed in {:.1?}", started.elapsed());
+        targets.iter().for_each(|target| drop(env.wait_idle(target)));
+        // Restart the daemon, so that its memory excludes the deployments, and wait for its first pass.
+        env.start_daemon_with_defaults();
+        let wait_until_idle = || {
+            let (mut last_cpu_time, mut last_active) = (Duration::ZERO, Instant::now());
+            eventually_blocking("the daemon to become idle", || {
+                let (cpu_time, _) = env.resource_usage();
+                if cpu_time != last_cpu_time {
+                    (last_cpu_time, last_active) = (cpu_time, Instant::now());
+                }
+                if cpu_time > Duration::ZERO && last_active.elapsed() > IDLE_THRESHOLD { Ok(()) } else { Err(cpu_time) }
+            });
+        };
+        wait_until_idle();
+        let (cpu_before, _) = env.resource_usage();
+        // Low CPU usage needs a long sample. The benchmark's sample includes the periodic recheck of all targets.
+        let sample_period = Duration::from_secs(if bench_targets.is_some() { 120 } else { 2 });
+        std::thread::sleep(sample_period);
+        let (cpu_after, resident_bytes) = env.resource_usage();
+        let cpu_utilization = (cpu_after - cpu_before).as_secs_f64() / sample_period.as_secs_f64();
+        println!(
+            "idle: {:.2} % of a core, {:.1} MiB",
+            cpu_utilization * 100.0,
+            resident_bytes as f64 / f64::from(1 << 20)
+        );
+        let status_latency = median(sample_count, |_| {
+            let started = Instant::now();
+            env.run_ok(&["status"]);
+            started.elapsed()
+        });
+        println!("`idunn status`: {:.1} ms", status_latency.as_secs_f64() * 1000.0);
+        let deploy_latency = median(sample_count, |number| {
+            env.commit_ledger(&number.to_string());
+            let started = Instant::now();
+            env.run_ok(&["up", "ledger-0"]);
+            let elapsed = started.elapsed();
+            // The next deployment would otherwise wait for the old process to drain.
+            env.wait_idle("ledger-0");
+            elapsed
+        });
+        println!("`idunn up` of a program that is built already: {:.2} s", deploy_latency.as_secs_f64());
+        assert!(cpu_utilization < limits.cpu_utilization, "{cpu_utilization}");
+        assert!(resident_bytes < MAX_MEMORY_BYTES, "{resident_bytes}");
+        assert!(status_latency < limits.status_latency, "{status_latency:?}");
+        assert!(deploy_latency < limits.deploy_latency, "{deploy_latency:?}");
+    }
+
+    #[test]
+    fn a_large_release_and_a_changed_variable_deploy_within_limits() {
+        let (limits, file_count) =
+            if std::env::var_os("IDUNN_TARGETS").is_some() { (SPECIFIED_LIMITS, 4000) } else { (LOOSE_LIMITS, 40) };
+        let files: Vec<_> = (0..file_count)
+            .map(|number| (format!("pages/{}/{number}", number % 40), format!("{number:4096}")))
+            .collect();
+        let files: Vec<_> =
+            files.iter().map(|(name, text)| (name.as_str(), text.as_str())).chain([("app.py", PYTHON_APP)]).collect();
+        let measure = |env: &TestEnv| {
+            let started = Instant::now();
+            env.deploy_app();
+            started.elapsed()
+        };
+        let install_latency = measure(&TestEnv::with_app(&files, &["--site=pages"]));
+        println!("`idunn up` of a site with {file_count} files: {install_latency:.2?}");
+
+        let env = TestEnv::with_app(&files, &[]);
+        env.deploy_app();
+        env.wait_idle("app");
+        env.append(BINDING, "workload.environment.GREETING = 'hi'");
+        let change_latency = measure(&env);
+        println!("`idunn up` of a changed variable, with two starts of the program: {change_latency:.2?}");
+        assert_eq!(env.get("/GREETING"), "hi");
+        assert!(install_latency < limits.install_latency, "{install_latency:?}");
+        assert!(change_latency < limits.deploy_latency, "{change_latency:?}");
+    }
 }

@@ -21,28 +21,6 @@ pub(crate) fn assert_consecutive(writes: &[(u64, Instant)]) {
     assert!(numbers.len() > 2 && numbers.iter().copied().eq(1..=numbers.len() as u64), "{numbers:?}");
 }
 
-#[test]
-fn ten_redeployments_with_daemon_kills_fail_no_request_and_lose_no_write() {
-    let env = TestEnv::with_app(&[("server.js", NODE_APP)], &[]);
-    env.deploy_app();
-    let writes = env.under_load("keep-alive", || {
-        // Kill the daemon as soon as it logs each deployment phase.
-        for phase in ["Warming", "Fencing", "Leasing", "AwaitingReady", "Routing"].repeat(2) {
-            env.append("origin/notes", phase);
-            let (commit, offset, started) = (env.commit(), env.daemon_log().len(), Instant::now());
-            env.run_ok(&["up", "app", "--no-wait"]);
-            while !env.daemon_log()[offset..].contains(phase) {
-                assert!(started.elapsed() < test_support::WAIT_TIMEOUT, "{}", env.daemon_log());
-                std::thread::sleep(Duration::from_millis(2));
-            }
-            env.start_daemon();
-            assert_eq!(env.wait_idle("app")["commit"], commit);
-        }
-    });
-    assert_consecutive(&writes);
-    assert_eq!(env.read("srv/app/state/count"), writes.len().to_string());
-}
-
 /// Checks that files that only their owner can access stay writable after a restart, which may change the service's
 /// user. Also checks that the configured file limit and variables reach the program.
 pub(crate) fn check_private_state(driver: &str) {
@@ -233,4 +211,30 @@ fn doctor_quotes_a_failing_check_until_it_passes_again() {
         (0, _) => Ok(()),
         other => Err(other),
     });
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn ten_redeployments_with_daemon_kills_fail_no_request_and_lose_no_write() {
+        let env = TestEnv::with_app(&[("server.js", NODE_APP)], &[]);
+        env.deploy_app();
+        let writes = env.under_load("keep-alive", || {
+            // Kill the daemon as soon as it logs each deployment phase.
+            for phase in ["Warming", "Fencing", "Leasing", "AwaitingReady", "Routing"].repeat(2) {
+                env.append("origin/notes", phase);
+                let (commit, offset, started) = (env.commit(), env.daemon_log().len(), Instant::now());
+                env.run_ok(&["up", "app", "--no-wait"]);
+                while !env.daemon_log()[offset..].contains(phase) {
+                    assert!(started.elapsed() < test_support::WAIT_TIMEOUT, "{}", env.daemon_log());
+                    std::thread::sleep(Duration::from_millis(2));
+                }
+                env.start_daemon();
+                assert_eq!(env.wait_idle("app")["commit"], commit);
+            }
+        });
+        assert_consecutive(&writes);
+        assert_eq!(env.read("srv/app/state/count"), writes.len().to_string());
+    }
 }

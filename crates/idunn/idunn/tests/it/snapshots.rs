@@ -55,56 +55,6 @@ fn a_migration_that_fails_halfway_is_caught_on_the_copy_or_undone() {
 }
 
 #[test]
-fn a_restore_keeps_the_state_that_it_replaces() {
-    let env = TestEnv::with_app(&[("app.py", PYTHON_APP)], &[]);
-    env.deploy_app();
-    let writes = env.under_load("keep-alive", || env.assert_succeeds_with(&["backup", "app"], "the backup app-"));
-    assert_consecutive(&writes);
-    env.run_ok(&["backup", "app"]);
-    let (backup, next) = (env.snapshots("backup").remove(1), |count: usize| (writes.len() + count).to_string());
-    assert_eq!([env.write(), env.write()], [next(1), next(2)]);
-
-    env.assert_fails_with(&["restore", "app", "../state"], "has no snapshot");
-    env.assert_fails_with(&["restore", "app", "/saved"], "pass a directory with `--from`");
-    // The first daemon is killed between replacing the state and recording that.
-    env.wait_idle("app");
-    env.start_daemon_with(&[("IDUNN_CRASH_AT", "replaced".to_owned())]);
-    env.run_ok(&["restore", "app", &backup, "--no-wait"]);
-    eventually_blocking("the crash", || if env.daemon_exited() { Ok(()) } else { Err(env.daemon_log()) });
-    env.start_daemon();
-    env.wait_idle("app");
-    assert_eq!(env.write(), next(1));
-    let replaced = env.snapshots("replaced").remove(0);
-    env.assert_succeeds_with(&["restore", "app", &replaced], "undoes that");
-    assert_eq!(env.write(), next(3));
-
-    // The program cannot start on these files, so the restore is undone.
-    let broken = env.path("broken");
-    fs::create_dir_all(broken.join("data/db")).unwrap();
-    env.assert_fails_with(&["restore", "app", "--from", broken.to_str().unwrap()], "restored from its snapshot");
-    assert_eq!(env.write(), next(4));
-    fs::write(broken.join(".idunn-generation"), "v7").unwrap();
-    env.assert_fails_with(&["restore", "app", "--from", broken.to_str().unwrap()], "has state generation v7");
-    env.wait_idle("app");
-    env.run_ok(&["backup", "app", "--delete", &replaced]);
-    assert!(!env.snapshots("replaced").contains(&replaced));
-}
-
-#[test]
-fn a_restore_with_a_rollback_undoes_a_release_that_has_served() {
-    let env = TestEnv::with_app(&[("app.py", PYTHON_APP)], &[]);
-    env.deploy_app();
-    assert_eq!(env.write(), "1");
-    env.edit("origin/app.py", "# startup", HALF_MIGRATION);
-    env.edit("origin/app.py", "values(null)", "values(null, random())");
-    env.commit();
-    env.deploy_app();
-    assert_eq!([env.write(), env.write()], ["2", "3"]);
-    env.run_ok(&["restore", "app", env.snapshots("deployment").last().unwrap(), "--rollback"]);
-    assert_eq!(env.write(), "2");
-}
-
-#[test]
 fn the_snapshot_from_before_a_new_commit_outlasts_restarts_rollbacks_and_failures() {
     let env = TestEnv::with_app(&[("app.py", PYTHON_APP)], &[]);
     env.append(BINDING, "backup.retain_deployments = 1");
@@ -205,24 +155,6 @@ fn a_deployment_continues_with_a_warning_if_its_snapshot_is_optional() {
 }
 
 #[test]
-fn a_migration_does_not_run_without_its_snapshot() {
-    let env = TestEnv::with_app(&[("app.py", PYTHON_APP)], &[]);
-    env.deploy_app();
-    fs::rename(env.path("srv/app/state.snapshots"), env.path("moved")).unwrap();
-    env.append("srv/app/state.snapshots", "in the way");
-    env.assert_succeeds_with(&["restart", "app"], "was deployed without a snapshot");
-    // `before_release` requires the snapshot even if the binding does not.
-    env.edit(BINDING, SNAPSHOT_SETTING, "");
-    env.append(RECIPE, "before_release = ['touch', 'migrated']");
-    env.commit();
-    env.assert_fails_with(&["up", "app"], "set `backup.before_deployment = false`");
-    assert_eq!((env.write(), env.path("srv/app/state/migrated").exists()), ("1".to_owned(), false));
-    env.append(BINDING, "backup.before_deployment = false");
-    env.deploy_app();
-    assert!(env.path("srv/app/state/migrated").exists());
-}
-
-#[test]
 fn a_native_service_is_backed_up_and_restored() {
     let env = TestEnv::with_ledger();
     env.start_daemon();
@@ -247,4 +179,76 @@ fn a_native_service_is_backed_up_and_restored() {
     assert!(code == 0 && output.contains("rolled back to commit") && output.contains("--rollback` undoes"), "{output}");
     assert_eq!([1, 2].map(|entry| env.http_status("GET", &format!("/entries/{entry}"), "")), [200, 404]);
     env.assert_fails_with(&["run", "ledger", "--", "true"], "only a `[program]`");
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn a_restore_keeps_the_state_that_it_replaces() {
+        let env = TestEnv::with_app(&[("app.py", PYTHON_APP)], &[]);
+        env.deploy_app();
+        let writes = env.under_load("keep-alive", || env.assert_succeeds_with(&["backup", "app"], "the backup app-"));
+        assert_consecutive(&writes);
+        env.run_ok(&["backup", "app"]);
+        let (backup, next) = (env.snapshots("backup").remove(1), |count: usize| (writes.len() + count).to_string());
+        assert_eq!([env.write(), env.write()], [next(1), next(2)]);
+
+        env.assert_fails_with(&["restore", "app", "../state"], "has no snapshot");
+        env.assert_fails_with(&["restore", "app", "/saved"], "pass a directory with `--from`");
+        // The first daemon is killed between replacing the state and recording that.
+        env.wait_idle("app");
+        env.start_daemon_with(&[("IDUNN_CRASH_AT", "replaced".to_owned())]);
+        env.run_ok(&["restore", "app", &backup, "--no-wait"]);
+        eventually_blocking("the crash", || if env.daemon_exited() { Ok(()) } else { Err(env.daemon_log()) });
+        env.start_daemon();
+        env.wait_idle("app");
+        assert_eq!(env.write(), next(1));
+        let replaced = env.snapshots("replaced").remove(0);
+        env.assert_succeeds_with(&["restore", "app", &replaced], "undoes that");
+        assert_eq!(env.write(), next(3));
+
+        // The program cannot start on these files, so the restore is undone.
+        let broken = env.path("broken");
+        fs::create_dir_all(broken.join("data/db")).unwrap();
+        env.assert_fails_with(&["restore", "app", "--from", broken.to_str().unwrap()], "restored from its snapshot");
+        assert_eq!(env.write(), next(4));
+        fs::write(broken.join(".idunn-generation"), "v7").unwrap();
+        env.assert_fails_with(&["restore", "app", "--from", broken.to_str().unwrap()], "has state generation v7");
+        env.wait_idle("app");
+        env.run_ok(&["backup", "app", "--delete", &replaced]);
+        assert!(!env.snapshots("replaced").contains(&replaced));
+    }
+
+    #[test]
+    fn a_restore_with_a_rollback_undoes_a_release_that_has_served() {
+        let env = TestEnv::with_app(&[("app.py", PYTHON_APP)], &[]);
+        env.deploy_app();
+        assert_eq!(env.write(), "1");
+        env.edit("origin/app.py", "# startup", HALF_MIGRATION);
+        env.edit("origin/app.py", "values(null)", "values(null, random())");
+        env.commit();
+        env.deploy_app();
+        assert_eq!([env.write(), env.write()], ["2", "3"]);
+        env.run_ok(&["restore", "app", env.snapshots("deployment").last().unwrap(), "--rollback"]);
+        assert_eq!(env.write(), "2");
+    }
+
+    #[test]
+    fn a_migration_does_not_run_without_its_snapshot() {
+        let env = TestEnv::with_app(&[("app.py", PYTHON_APP)], &[]);
+        env.deploy_app();
+        fs::rename(env.path("srv/app/state.snapshots"), env.path("moved")).unwrap();
+        env.append("srv/app/state.snapshots", "in the way");
+        env.assert_succeeds_with(&["restart", "app"], "was deployed without a snapshot");
+        // `before_release` requires the snapshot even if the binding does not.
+        env.edit(BINDING, SNAPSHOT_SETTING, "");
+        env.append(RECIPE, "before_release = ['touch', 'migrated']");
+        env.commit();
+        env.assert_fails_with(&["up", "app"], "set `backup.before_deployment = false`");
+        assert_eq!((env.write(), env.path("srv/app/state/migrated").exists()), ("1".to_owned(), false));
+        env.append(BINDING, "backup.before_deployment = false");
+        env.deploy_app();
+        assert!(env.path("srv/app/state/migrated").exists());
+    }
 }

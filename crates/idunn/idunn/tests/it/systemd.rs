@@ -14,7 +14,6 @@ use std::process::Command;
 const REEXEC_VARIABLE: &str = "IDUNN_TEST_INSIDE_SYSTEMD";
 /// Units hide `/root`, so the helper needs a bind mount there.
 const HIDDEN_KEEPER: &str = "/root/bin/idunn-keeper";
-const TEST_NAME: &str = "systemd::systemd_driver_passes_the_conformance_suite";
 
 struct DriverHarness {
     state: PathBuf,
@@ -41,41 +40,25 @@ fn systemd_driver_passes_the_conformance_suite() {
         eprintln!("driver warnings: {:?}", harness.open().check().unwrap());
         return conformance::run(&harness);
     }
-    run_under_systemd(TEST_NAME, "/tmp");
+    run_under_systemd("/tmp");
 }
 
 #[test]
 fn units_enforce_the_lease_and_run_unmodified_programs() {
     if std::env::var_os(REEXEC_VARIABLE).is_none() {
         // The driver mounts state below /tmp differently from state in its usual place.
-        return run_under_systemd("systemd::units_enforce_the_lease_and_run_unmodified_programs", "/srv");
+        return run_under_systemd("/srv");
     }
     crate::lease::check_enforcement("systemd-transient");
     crate::programs::check_private_state("systemd-transient");
 }
 
-#[test]
-fn units_run_odin_and_migrate_programs() {
-    if std::env::var_os(REEXEC_VARIABLE).is_none() {
-        return run_under_systemd("systemd::units_run_odin_and_migrate_programs", "/srv");
-    }
-    crate::managed_odin::check_relay("systemd-transient");
-    crate::migrations::check_program_migration("systemd-transient");
-}
-
-#[test]
-fn units_fence_commands_jobs_and_workers() {
-    if std::env::var_os(REEXEC_VARIABLE).is_none() {
-        return run_under_systemd("systemd::units_fence_commands_jobs_and_workers", "/srv");
-    }
-    crate::commands::check_fencing("systemd-transient");
-}
-
-/// Boots systemd, runs the named test again inside it with `TMPDIR` set to `temp_dir`, and asserts that it passes.
-fn run_under_systemd(test: &str, temp_dir: &str) {
+/// Boots systemd, runs the current test again inside it with `TMPDIR` set to `temp_dir`, and asserts that it passes.
+fn run_under_systemd(temp_dir: &str) {
     if !rustix::process::geteuid().is_root() {
         test_support::skip!("booting systemd needs root");
     }
+    let test = std::thread::current().name().unwrap().to_owned();
     let directory = test_support::tempdir();
     let shared_dir = directory.path();
     let test_binary = std::env::current_exe().unwrap();
@@ -95,4 +78,26 @@ fn run_under_systemd(test: &str, temp_dir: &str) {
     let (output, console) = (read("output"), read("console"));
     println!("{output}");
     assert_eq!(read("status").trim(), "0", "{boot_status}; systemd console:\n{console}\ntest output:\n{output}");
+    assert!(output.contains(" 1 passed"), "{test} did not run under systemd");
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn units_run_odin_and_migrate_programs() {
+        if std::env::var_os(REEXEC_VARIABLE).is_none() {
+            return run_under_systemd("/srv");
+        }
+        crate::managed_odin::check_relay("systemd-transient");
+        crate::migrations::check_program_migration("systemd-transient");
+    }
+
+    #[test]
+    fn units_fence_commands_jobs_and_workers() {
+        if std::env::var_os(REEXEC_VARIABLE).is_none() {
+            return run_under_systemd("/srv");
+        }
+        crate::commands::check_fencing("systemd-transient");
+    }
 }

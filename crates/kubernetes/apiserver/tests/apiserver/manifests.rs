@@ -16,50 +16,6 @@ use std::io::{BufRead as _, BufReader};
 const ORACLE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../../shared/oracle");
 
 #[tokio::test]
-async fn every_recorded_manifest_gets_the_recorded_status() {
-    if !std::path::Path::new(ORACLE).exists() {
-        test_support::skip!("{ORACLE} is absent");
-    }
-    let file = File::open(format!("{ORACLE}/manifests/objects.jsonl.gz")).unwrap();
-    // The manifests must also fit in the default limits of an account.
-    let env = accounts::start().await;
-    let cluster = accounts::create_cluster(&env, accounts::ALICE, "a").await;
-    let lifetime = std::time::Duration::from_secs(3600);
-    let groups = [GROUP_MASTERS.to_owned()];
-    let credential = env.server.administration().issue_credential(&cluster, "admin", &groups, lifetime).await.unwrap();
-    let client = env.with_certificate(&credential);
-    let (mut discovery, mut mismatches, mut count) = (HashMap::new(), Vec::new(), 0);
-    for line in BufReader::new(GzDecoder::new(file)).lines() {
-        count += 1;
-        let mut case: Value = serde_json::from_str(&line.unwrap()).unwrap();
-        let object = case["object"].take();
-        let prefix = match object["apiVersion"].as_str().unwrap() {
-            "v1" => "/api/v1".to_owned(),
-            version => format!("/apis/{version}"),
-        };
-        // All CRDs come first in the file, so a cached discovery document already lists every custom kind.
-        if !discovery.contains_key(&prefix) {
-            discovery.insert(prefix.clone(), get(&client, &prefix).await.json());
-        }
-        let mut resources = discovery[&prefix]["resources"].as_array().into_iter().flatten();
-        let Some(resource) = resources.find(|resource| resource["kind"] == object["kind"]) else {
-            mismatches.push(format!("{}: {} is not served", case["source"], object["kind"]));
-            continue;
-        };
-        let plural = resource["name"].as_str().unwrap();
-        let namespace = if resource["namespaced"] == true { "/namespaces/default" } else { "" };
-        let dry_run = if plural == "customresourcedefinitions" { "" } else { "&dryRun=All" };
-        let response =
-            post(&client, &format!("{prefix}{namespace}/{plural}?fieldValidation=Strict{dry_run}"), object).await;
-        if case["status"] != response.status {
-            mismatches.push(format!("{case}: got {} {}", response.status, response.json()["message"]));
-        }
-    }
-    assert!(mismatches.is_empty(), "{} of {count} differ:\n{}", mismatches.len(), mismatches.join("\n"));
-    assert!(count >= 981, "only {count} objects were read");
-}
-
-#[tokio::test]
 async fn the_name_of_a_disruption_budget_is_any_path_segment() {
     let env = start().await;
     let client = env.admin("root").await;
@@ -93,5 +49,54 @@ async fn rules_on_map_keys_are_accepted_and_limited_at_run_time() {
             json!({"apiVersion": "example.com/v1", "kind": "Pool", "metadata": {"name": "p"}, "zones": {key: 1}});
         let response = post(&client, "/apis/example.com/v1/pools?dryRun=All", pool).await;
         assert!(response.status == status && response.text().contains(text), "{:.500}", response.text());
+    }
+}
+
+mod long {
+    use super::*;
+
+    #[tokio::test]
+    async fn every_recorded_manifest_gets_the_recorded_status() {
+        if !std::path::Path::new(ORACLE).exists() {
+            test_support::skip!("{ORACLE} is absent");
+        }
+        let file = File::open(format!("{ORACLE}/manifests/objects.jsonl.gz")).unwrap();
+        // The manifests must also fit in the default limits of an account.
+        let env = accounts::start().await;
+        let cluster = accounts::create_cluster(&env, accounts::ALICE, "a").await;
+        let lifetime = std::time::Duration::from_secs(3600);
+        let groups = [GROUP_MASTERS.to_owned()];
+        let credential =
+            env.server.administration().issue_credential(&cluster, "admin", &groups, lifetime).await.unwrap();
+        let client = env.with_certificate(&credential);
+        let (mut discovery, mut mismatches, mut count) = (HashMap::new(), Vec::new(), 0);
+        for line in BufReader::new(GzDecoder::new(file)).lines() {
+            count += 1;
+            let mut case: Value = serde_json::from_str(&line.unwrap()).unwrap();
+            let object = case["object"].take();
+            let prefix = match object["apiVersion"].as_str().unwrap() {
+                "v1" => "/api/v1".to_owned(),
+                version => format!("/apis/{version}"),
+            };
+            // All CRDs come first in the file, so a cached discovery document already lists every custom kind.
+            if !discovery.contains_key(&prefix) {
+                discovery.insert(prefix.clone(), get(&client, &prefix).await.json());
+            }
+            let mut resources = discovery[&prefix]["resources"].as_array().into_iter().flatten();
+            let Some(resource) = resources.find(|resource| resource["kind"] == object["kind"]) else {
+                mismatches.push(format!("{}: {} is not served", case["source"], object["kind"]));
+                continue;
+            };
+            let plural = resource["name"].as_str().unwrap();
+            let namespace = if resource["namespaced"] == true { "/namespaces/default" } else { "" };
+            let dry_run = if plural == "customresourcedefinitions" { "" } else { "&dryRun=All" };
+            let response =
+                post(&client, &format!("{prefix}{namespace}/{plural}?fieldValidation=Strict{dry_run}"), object).await;
+            if case["status"] != response.status {
+                mismatches.push(format!("{case}: got {} {}", response.status, response.json()["message"]));
+            }
+        }
+        assert!(mismatches.is_empty(), "{} of {count} differ:\n{}", mismatches.len(), mismatches.join("\n"));
+        assert!(count >= 981, "only {count} objects were read");
     }
 }

@@ -39,22 +39,6 @@ async fn server_can_speak_first_and_drop_the_stream() {
 }
 
 #[tokio::test]
-async fn restarted_peer_is_noticed_before_the_quic_idle_timeout() {
-    let (relay, key) = (start_relay().await, SecretKey::generate());
-    let original = bind_with_key(key.clone(), relay_only(relay.url())).await;
-    let client = bind(relay_only(relay.url())).await.client(original.ticket());
-    let mut old_stream = open_echo(&client).await.unwrap();
-
-    // The relay delivers to the newest endpoint with a key, which knows nothing of the old connection.
-    let restarted = bind_with_key(key, relay_only(relay.url())).await;
-    assert_eq!(restarted.ticket(), original.ticket());
-    let started = Instant::now();
-    assert_eq!(ping(&mut old_stream).await.unwrap_err().kind(), std::io::ErrorKind::NotConnected);
-    open_echo(&client).await.unwrap();
-    assert!(started.elapsed() < Duration::from_secs(20), "took {:?}", started.elapsed());
-}
-
-#[tokio::test]
 async fn a_replaced_peer_is_noticed_while_it_still_sends() {
     const TICKS: &[u8] = b"test/ticks";
     let (relay, key) = (start_relay().await, SecretKey::generate());
@@ -113,4 +97,24 @@ async fn http_identifies_the_caller_and_limits_the_response() {
     }
     assert_eq!(send("/missing", 100).await.unwrap().status(), 404);
     assert_eq!(send("/greet", 10).await.unwrap_err(), Error::ResponseTooLarge(10));
+}
+
+mod long {
+    use super::*;
+
+    #[tokio::test]
+    async fn restarted_peer_is_noticed_before_the_quic_idle_timeout() {
+        let (relay, key) = (start_relay().await, SecretKey::generate());
+        let original = bind_with_key(key.clone(), relay_only(relay.url())).await;
+        let client = bind(relay_only(relay.url())).await.client(original.ticket());
+        let mut old_stream = open_echo(&client).await.unwrap();
+
+        // The relay delivers to the newest endpoint with a key, which knows nothing of the old connection.
+        let restarted = bind_with_key(key, relay_only(relay.url())).await;
+        assert_eq!(restarted.ticket(), original.ticket());
+        let started = Instant::now();
+        assert_eq!(ping(&mut old_stream).await.unwrap_err().kind(), std::io::ErrorKind::NotConnected);
+        open_echo(&client).await.unwrap();
+        assert!(started.elapsed() < Duration::from_secs(20), "took {:?}", started.elapsed());
+    }
 }

@@ -24,18 +24,6 @@ async fn run(url_for: impl Fn(&str) -> String) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn etcd_conforms() {
-    let etcd = Etcd::start_with_tls(1).unwrap();
-    run(|prefix| etcd.url_for(&etcd.addresses(), prefix)).await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn postgres_conforms() {
-    let postgres = Postgres::start_with_tls().unwrap();
-    run(|schema| postgres.url_for(&[postgres.address()], schema)).await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn postgres_works_through_pgbouncer_in_session_mode() {
     let mut postgres = Postgres::start().unwrap();
     let pooler = postgres.start_pooler().unwrap();
@@ -48,4 +36,20 @@ async fn postgres_works_through_pgbouncer_in_session_mode() {
     let schemas =
         "select distinct table_schema from information_schema.tables where table_schema in ('pooled', 'public')";
     assert_eq!(postgres.execute(schemas).unwrap().trim(), "pooled");
+}
+
+mod long {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn etcd_conforms() {
+        let etcd = Etcd::start_with_tls(1).unwrap();
+        run(|prefix| etcd.url_for(&etcd.addresses(), prefix)).await;
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn postgres_conforms() {
+        let postgres = Postgres::start_with_tls().unwrap();
+        run(|schema| postgres.url_for(&[postgres.address()], schema)).await;
+    }
 }

@@ -97,52 +97,8 @@ async fn values_that_fill_half_a_page_are_not_lost() {
     }
 }
 
-/// Free pages may be too fragmented for a large value. Such a write must be rejected before it is acknowledged.
-#[tokio::test(flavor = "multi_thread")]
-async fn fragmented_free_space_is_not_relied_on() {
-    let Some(disk) = Tmpfs::mount("size=12m") else { return };
-    let path = disk.path().join("store");
-    let options = embedded::Options { history_bytes: 0, ..options() };
-    let mut store = Embedded::open(&path, options).unwrap();
-    // Write one value per page, then delete four out of five.
-    for number in 0..1500 {
-        put(&store, &format!("k/{number:05}"), 3000).await.unwrap();
-    }
-    for number in (0..1500).filter(|number| number % 5 != 0) {
-        let op = Op::Delete { key: format!("k/{number:05}").into() };
-        store.commit(Txn { conditions: vec![], ops: vec![op] }).await.unwrap();
-    }
-    let mut large_count = 0;
-    while put(&store, &format!("large/{large_count}"), 300_000).await.is_ok() {
-        large_count += 1;
-        assert!(large_count < 30, "the disk never filled up");
-    }
-    for reopened in [false, true] {
-        if reopened {
-            drop(store);
-            store = Embedded::open(&path, options).unwrap();
-        }
-        assert_eq!(store.count(&KeyRange::prefix("large/"), None).await, Ok(large_count));
-        assert_eq!(store.count(&KeyRange::prefix("k/"), None).await, Ok(300));
-    }
-    put(&store, "k/00000", 100).await.unwrap();
-}
-
 /// The file grows in large increments, so these disk sizes leave different amounts of space unused.
 const SIZES: [&str; 3] = ["size=8m", "size=10m", "size=12m"];
-
-#[tokio::test]
-async fn history_is_discarded_before_a_write_is_rejected() {
-    for size in SIZES {
-        let Some(disk) = Tmpfs::mount(size) else { return };
-        let options = embedded::Options { history_bytes: 1 << 30, ..options() };
-        let store = Embedded::open(disk.path().join("store"), options).unwrap();
-        for _ in 0..1000 {
-            put(&store, "same", 20_000).await.unwrap();
-        }
-        assert!(store.compacted() > Revision(500), "20 MB of history do not fit");
-    }
-}
 
 #[tokio::test]
 async fn deletion_frees_space_on_a_full_disk() {
@@ -152,32 +108,6 @@ async fn deletion_frees_space_on_a_full_disk() {
         let count = fill_disk(&store).await;
         delete_half(&store, count).await;
     }
-}
-
-/// A store that has filled its disk can still be opened and read, and deletions free space.
-#[tokio::test]
-async fn store_opens_on_a_full_disk() {
-    let Some(disk) = Tmpfs::mount("size=48m") else { return };
-    let path = disk.path().join("store");
-    let mut store = Embedded::open(&path, options()).unwrap();
-    let mut value_sizes = Vec::new();
-    for value_bytes in [200_000, 20_000, 2_000, 200] {
-        while put(&store, &format!("k/{}", value_sizes.len()), value_bytes).await.is_ok() {
-            value_sizes.push(value_bytes);
-        }
-        let all = store.range(&KeyRange::prefix("k/"), RangeOptions::default()).await.unwrap();
-        assert_eq!(all.entries.len(), value_sizes.len(), "after {value_bytes} bytes did not fit");
-        drop(store);
-        store = Embedded::open(&path, options()).unwrap();
-        assert_eq!(store.revision(), Revision(value_sizes.len() as u64));
-    }
-    let written: usize = value_sizes.iter().sum();
-    assert!(written > 12 << 20, "only {written} bytes fit");
-    for key in 0..50 {
-        let op = Op::Delete { key: format!("k/{key}").into() };
-        store.commit(Txn { conditions: vec![], ops: vec![op] }).await.unwrap();
-    }
-    put(&store, "later", 1 << 20).await.unwrap();
 }
 
 /// Another file fills the disk and is then removed.
@@ -218,5 +148,79 @@ impl Tmpfs {
 impl Drop for Tmpfs {
     fn drop(&mut self) {
         let _ = rustix::mount::unmount(self.0.path(), rustix::mount::UnmountFlags::DETACH);
+    }
+}
+
+mod long {
+    use super::*;
+
+    /// Free pages may be too fragmented for a large value. Such a write must be rejected before it is acknowledged.
+    #[tokio::test(flavor = "multi_thread")]
+    async fn fragmented_free_space_is_not_relied_on() {
+        let Some(disk) = Tmpfs::mount("size=12m") else { return };
+        let path = disk.path().join("store");
+        let options = embedded::Options { history_bytes: 0, ..options() };
+        let mut store = Embedded::open(&path, options).unwrap();
+        // Write one value per page, then delete four out of five.
+        for number in 0..1500 {
+            put(&store, &format!("k/{number:05}"), 3000).await.unwrap();
+        }
+        for number in (0..1500).filter(|number| number % 5 != 0) {
+            let op = Op::Delete { key: format!("k/{number:05}").into() };
+            store.commit(Txn { conditions: vec![], ops: vec![op] }).await.unwrap();
+        }
+        let mut large_count = 0;
+        while put(&store, &format!("large/{large_count}"), 300_000).await.is_ok() {
+            large_count += 1;
+            assert!(large_count < 30, "the disk never filled up");
+        }
+        for reopened in [false, true] {
+            if reopened {
+                drop(store);
+                store = Embedded::open(&path, options).unwrap();
+            }
+            assert_eq!(store.count(&KeyRange::prefix("large/"), None).await, Ok(large_count));
+            assert_eq!(store.count(&KeyRange::prefix("k/"), None).await, Ok(300));
+        }
+        put(&store, "k/00000", 100).await.unwrap();
+    }
+
+    #[tokio::test]
+    async fn history_is_discarded_before_a_write_is_rejected() {
+        for size in SIZES {
+            let Some(disk) = Tmpfs::mount(size) else { return };
+            let options = embedded::Options { history_bytes: 1 << 30, ..options() };
+            let store = Embedded::open(disk.path().join("store"), options).unwrap();
+            for _ in 0..1000 {
+                put(&store, "same", 20_000).await.unwrap();
+            }
+            assert!(store.compacted() > Revision(500), "20 MB of history do not fit");
+        }
+    }
+
+    /// A store that has filled its disk can still be opened and read, and deletions free space.
+    #[tokio::test]
+    async fn store_opens_on_a_full_disk() {
+        let Some(disk) = Tmpfs::mount("size=48m") else { return };
+        let path = disk.path().join("store");
+        let mut store = Embedded::open(&path, options()).unwrap();
+        let mut value_sizes = Vec::new();
+        for value_bytes in [200_000, 20_000, 2_000, 200] {
+            while put(&store, &format!("k/{}", value_sizes.len()), value_bytes).await.is_ok() {
+                value_sizes.push(value_bytes);
+            }
+            let all = store.range(&KeyRange::prefix("k/"), RangeOptions::default()).await.unwrap();
+            assert_eq!(all.entries.len(), value_sizes.len(), "after {value_bytes} bytes did not fit");
+            drop(store);
+            store = Embedded::open(&path, options()).unwrap();
+            assert_eq!(store.revision(), Revision(value_sizes.len() as u64));
+        }
+        let written: usize = value_sizes.iter().sum();
+        assert!(written > 12 << 20, "only {written} bytes fit");
+        for key in 0..50 {
+            let op = Op::Delete { key: format!("k/{key}").into() };
+            store.commit(Txn { conditions: vec![], ops: vec![op] }).await.unwrap();
+        }
+        put(&store, "later", 1 << 20).await.unwrap();
     }
 }

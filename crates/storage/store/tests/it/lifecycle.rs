@@ -96,66 +96,70 @@ async fn history_is_bounded_by_count_and_bytes() {
     .await;
 }
 
-#[tokio::test]
-async fn large_store_opens_quickly_after_a_kill() {
-    // Simulate a kill by copying the files of an open store.
-    let (directory, copy) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-    let store = Embedded::open(directory.path(), embedded::Options::default()).unwrap();
-    for first in (0..100_000).step_by(10_000) {
-        put_all(&store, first..first + 10_000, 100).await;
-    }
-    for name in ["store.redb", "journal"] {
-        std::fs::copy(directory.path().join(name), copy.path().join(name)).unwrap();
-        // Fsync the copy now, so that its writeback is not counted in the time to open.
-        std::fs::File::open(copy.path().join(name)).unwrap().sync_all().unwrap();
-    }
-    let start = Instant::now();
-    let copied = Embedded::open(copy.path(), embedded::Options::default()).unwrap();
-    let elapsed = start.elapsed();
-    assert!(elapsed < Duration::from_millis(500), "opening 100,000 keys took {elapsed:?}");
-    assert_eq!(copied.revision(), store.revision());
-}
+mod long {
+    use super::*;
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn file_shrinks_with_concurrent_readers() {
-    let directory = tempfile::tempdir().unwrap();
-    let options = embedded::Options {
-        history_bytes: 1 << 20,
-        quiet: Duration::from_millis(50),
-        shrink_min_bytes: 1 << 20,
-        watch: WatchOptions { buffer_bytes: 64 << 20, ..WatchOptions::default() },
-        ..Default::default()
-    };
-    let store = Arc::new(Embedded::open(directory.path(), options).unwrap());
-    for first in (0..20_000).step_by(1000) {
-        put_all(&store, first..first + 1000, 1000).await;
+    #[tokio::test]
+    async fn large_store_opens_quickly_after_a_kill() {
+        // Simulate a kill by copying the files of an open store.
+        let (directory, copy) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let store = Embedded::open(directory.path(), embedded::Options::default()).unwrap();
+        for first in (0..100_000).step_by(10_000) {
+            put_all(&store, first..first + 10_000, 100).await;
+        }
+        for name in ["store.redb", "journal"] {
+            std::fs::copy(directory.path().join(name), copy.path().join(name)).unwrap();
+            // Fsync the copy now, so that its writeback is not counted in the time to open.
+            std::fs::File::open(copy.path().join(name)).unwrap().sync_all().unwrap();
+        }
+        let start = Instant::now();
+        let copied = Embedded::open(copy.path(), embedded::Options::default()).unwrap();
+        let elapsed = start.elapsed();
+        assert!(elapsed < Duration::from_millis(500), "opening 100,000 keys took {elapsed:?}");
+        assert_eq!(copied.revision(), store.revision());
     }
-    let initial_file_bytes = store.disk_bytes().unwrap();
-    let mut watch = store.watch(&KeyRange::prefix(""), store.revision()).await.unwrap();
-    let range = KeyRange { start: "k/0001000".into(), end: None };
-    store.commit(Txn { conditions: vec![], ops: vec![Op::DeleteRange { range }] }).await.unwrap();
-    let reader = tokio::spawn({
-        let (store, initial_file_bytes) = (store.clone(), initial_file_bytes);
-        async move {
-            while store.disk_bytes().unwrap() > initial_file_bytes / 4 {
-                let result = store.range(&KeyRange::prefix("k/"), RangeOptions::default()).await.unwrap();
-                assert_eq!(result.entries.len(), 1000);
-                tokio::task::yield_now().await;
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn file_shrinks_with_concurrent_readers() {
+        let directory = tempfile::tempdir().unwrap();
+        let options = embedded::Options {
+            history_bytes: 1 << 20,
+            quiet: Duration::from_millis(50),
+            shrink_min_bytes: 1 << 20,
+            watch: WatchOptions { buffer_bytes: 64 << 20, ..WatchOptions::default() },
+            ..Default::default()
+        };
+        let store = Arc::new(Embedded::open(directory.path(), options).unwrap());
+        for first in (0..20_000).step_by(1000) {
+            put_all(&store, first..first + 1000, 1000).await;
+        }
+        let initial_file_bytes = store.disk_bytes().unwrap();
+        let mut watch = store.watch(&KeyRange::prefix(""), store.revision()).await.unwrap();
+        let range = KeyRange { start: "k/0001000".into(), end: None };
+        store.commit(Txn { conditions: vec![], ops: vec![Op::DeleteRange { range }] }).await.unwrap();
+        let reader = tokio::spawn({
+            let (store, initial_file_bytes) = (store.clone(), initial_file_bytes);
+            async move {
+                while store.disk_bytes().unwrap() > initial_file_bytes / 4 {
+                    let result = store.range(&KeyRange::prefix("k/"), RangeOptions::default()).await.unwrap();
+                    assert_eq!(result.entries.len(), 1000);
+                    tokio::task::yield_now().await;
+                }
+            }
+        });
+        tokio::time::timeout(WAIT_TIMEOUT, reader).await.expect("the file shrinks").unwrap();
+        put_all(&store, 0..1, 10).await;
+        let last = store.revision();
+        loop {
+            match watch.next().await.unwrap().unwrap() {
+                WatchItem::Changes { revision, .. } if revision == last => break,
+                _ => {}
             }
         }
-    });
-    tokio::time::timeout(WAIT_TIMEOUT, reader).await.expect("the file shrinks").unwrap();
-    put_all(&store, 0..1, 10).await;
-    let last = store.revision();
-    loop {
-        match watch.next().await.unwrap().unwrap() {
-            WatchItem::Changes { revision, .. } if revision == last => break,
-            _ => {}
-        }
+        drop((watch, store));
+        let store = Embedded::open(directory.path(), options).unwrap();
+        assert_eq!(store.revision(), last);
+        let result = store.range(&KeyRange::prefix("k/"), RangeOptions::default()).await.unwrap();
+        assert_eq!(result.entries.len(), 1000);
     }
-    drop((watch, store));
-    let store = Embedded::open(directory.path(), options).unwrap();
-    assert_eq!(store.revision(), last);
-    let result = store.range(&KeyRange::prefix("k/"), RangeOptions::default()).await.unwrap();
-    assert_eq!(result.entries.len(), 1000);
 }

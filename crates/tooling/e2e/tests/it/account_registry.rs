@@ -214,32 +214,6 @@ fn tokens_are_limited_to_the_registry_and_can_be_revoked() -> Result<()> {
     fixture.gateway.env.teardown()
 }
 
-#[test]
-fn images_and_volumes_share_a_limit_and_a_refused_push_leaves_nothing() -> Result<()> {
-    let fixture = Fixture::with_mode(Mode::InProcess, &["--account-max-volume-size=32Mi"])?;
-    let Fixture { cli, gateway, .. } = &fixture;
-    let (owner, clients) = (fixture.user("first.test")?.tokens(), Clients::new(cli, gateway));
-    clients.install_helper()?;
-
-    let refusal = status_line(start_upload(gateway, &create_token(gateway, &owner)?, 450 * MIB)?)?;
-    ensure!(refusal.contains(" 413 "), "the server did not refuse the upload before its body: {refusal}");
-    let large = create_archive(&gateway.env, "large", 48)?;
-    let message = "exceeds the account's storage limit of 32 MiB";
-    clients
-        .skopeo(&format!("copy docker-archive:large.docker docker://{}/large", host(gateway)))
-        .expect_error(message)?;
-    cli.run(&format!("registry push {} large", large.display()))?.expect_error(message)?;
-    assert_eq!([file_sizes(&gateway.env, "blobs"), file_sizes(&gateway.env, "uploads")], [[0; 0]; 2]);
-
-    cli.output(&format!("registry push {} web", create_archive(&gateway.env, "web", 18)?.display()))?;
-    let (kubectl, _) = gateway.cluster(&owner, "app")?;
-    kubectl.apply(CLAIM)?;
-    crate::renting::wait_for_event(&kubectl, "ProvisioningFailed", "would exceed the account's volume limit")?;
-    cli.output("registry remove web")?;
-    kubectl.until("pvc/data", |claim| claim["status"]["phase"] == "Bound")?;
-    fixture.gateway.env.teardown()
-}
-
 /// A claim that is provisioned without a Pod.
 const CLAIM: &str = "
 apiVersion: v1
@@ -302,4 +276,34 @@ fn images_and_tokens_are_in_backups_and_end_with_the_account() -> Result<()> {
     assert_eq!(status(&gateway, &token, Method::GET, "")?, 401);
     gateway.env.teardown()?;
     original.env.teardown()
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn images_and_volumes_share_a_limit_and_a_refused_push_leaves_nothing() -> Result<()> {
+        let fixture = Fixture::with_mode(Mode::InProcess, &["--account-max-volume-size=32Mi"])?;
+        let Fixture { cli, gateway, .. } = &fixture;
+        let (owner, clients) = (fixture.user("first.test")?.tokens(), Clients::new(cli, gateway));
+        clients.install_helper()?;
+
+        let refusal = status_line(start_upload(gateway, &create_token(gateway, &owner)?, 450 * MIB)?)?;
+        ensure!(refusal.contains(" 413 "), "the server did not refuse the upload before its body: {refusal}");
+        let large = create_archive(&gateway.env, "large", 48)?;
+        let message = "exceeds the account's storage limit of 32 MiB";
+        clients
+            .skopeo(&format!("copy docker-archive:large.docker docker://{}/large", host(gateway)))
+            .expect_error(message)?;
+        cli.run(&format!("registry push {} large", large.display()))?.expect_error(message)?;
+        assert_eq!([file_sizes(&gateway.env, "blobs"), file_sizes(&gateway.env, "uploads")], [[0; 0]; 2]);
+
+        cli.output(&format!("registry push {} web", create_archive(&gateway.env, "web", 18)?.display()))?;
+        let (kubectl, _) = gateway.cluster(&owner, "app")?;
+        kubectl.apply(CLAIM)?;
+        crate::renting::wait_for_event(&kubectl, "ProvisioningFailed", "would exceed the account's volume limit")?;
+        cli.output("registry remove web")?;
+        kubectl.until("pvc/data", |claim| claim["status"]["phase"] == "Bound")?;
+        fixture.gateway.env.teardown()
+    }
 }

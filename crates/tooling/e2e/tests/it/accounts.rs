@@ -53,67 +53,6 @@ fn wait_for_output(kubectl: &Kubectl, arguments: &[&str], text: &str) -> Result<
 }
 
 #[test]
-fn clusters_share_their_accounts_limits_and_keep_data_while_stopped() -> Result<()> {
-    // The limits are low, so that a third cluster, a second node and a second 64Mi volume each exceed one of them.
-    let flags = ["--account-max-clusters=2", "--account-max-nodes=1", "--account-max-volume-size=100Mi"];
-    let env = TestEnv::new(Artifacts::from_environment()?, &flags)?;
-    let root = env.root_kubectl();
-    let annotate_account = |annotation: &str| root.run_ok(&["annotate", "workspace/first", annotation]);
-    let (account, long_name) = (create_account(&env, "first")?, "x".repeat(63));
-    // The second cluster is in a nested workspace, which shares the account's limits and suspension.
-    let nested = crate::workspaces::create_at(&root, "root:first:nested")?;
-    let (cluster, sibling_cluster) = (create_cluster(&account, "ci")?, create_cluster(&nested, &long_name)?);
-    let other_accounts_cluster = create_cluster(&create_account(&env, "second")?, "ci")?;
-    account.run_with(&["apply", "-f", "-"], cluster_manifest("third", true))?.expect_error("maximum of 2 cluster")?;
-
-    // The volume limit covers all clusters of one account, and the operator can raise it.
-    let pvc = claim("data", "64Mi").to_string();
-    for kubectl in [&cluster, &other_accounts_cluster] {
-        kubectl.apply(&pvc)?;
-        wait_for_output(kubectl, &["get", "pvc"], "Bound")?;
-    }
-    sibling_cluster.apply(&pvc)?;
-    wait_for_output(&sibling_cluster, &["events"], "account's volume limit of 100Mi (64Mi in use")?;
-    annotate_account("socialweb.computer/max-volume-bytes=128Mi")?;
-    wait_for_output(&sibling_cluster, &["get", "pvc"], "Bound")?;
-
-    // The first cluster takes the account's only node.
-    start(&cluster, &pod("writer", "data"))?;
-    sibling_cluster.apply(&pod("waiting", "data").to_string())?;
-    wait_for_output(&sibling_cluster, &["events"], "the account has its maximum of 1 node")?;
-    let report = root.output(&["get", "--raw", "/apis/tenancy.kcp.io/v1alpha1/workspaces/first/usage"])?;
-    let usage = &serde_json::from_str::<Value>(&report)?["usage"];
-    ensure!(
-        usage["clusters"] == 2 && usage["nodes"] == 1 && usage["volumeBytes"] == 128 << 20,
-        "wrong usage: {report}"
-    );
-
-    // The write is not synced, so it survives only if stopping flushes the volume.
-    shell(&cluster, "writer", "echo kept > /data/file")?;
-    account.apply(&cluster_manifest("ci", false))?;
-    wait_for_output(&account, &["get", "cluster/ci"], "Stopped")?;
-    cluster.run(&["get", "pods"])?.expect_error("the cluster is stopped")?;
-    sibling_cluster.wait(&["pod/waiting"], "--for=condition=Ready")?;
-
-    // Suspending the account revokes access and releases its nodes, also across a restart.
-    annotate_account("socialweb.computer/denied=Operator")?;
-    env.crash();
-    env.start()?;
-    sibling_cluster.run(&["get", "pods"])?.expect_error("access is revoked")?;
-    env.wait_for_no_machines()?;
-    wait_for_output(&nested, &["get", "cluster", &long_name], "Suspended")?;
-    annotate_account("socialweb.computer/denied-")?;
-    account.apply(&cluster_manifest("ci", true))?;
-    start(&cluster, &pod("reader", "data"))?;
-    ensure!(shell(&cluster, "reader", "cat /data/file")? == "kept", "the volume lost its data");
-
-    root.run_ok(&["delete", "workspace/first"])?;
-    wait_for_output(&other_accounts_cluster, &["get", "pvc"], "Bound")?;
-    ensure!(count_cluster_directories(&env) == 1, "the deleted account left files");
-    env.teardown()
-}
-
-#[test]
 fn revoking_a_kubeconfig_ends_all_of_its_streams() -> Result<()> {
     // Prints a line every second, both to the log and as an endless HTTP response.
     const SERVER_SCRIPT: &str = r#"mkdir -p /www/cgi-bin
@@ -156,4 +95,71 @@ fn revoking_a_kubeconfig_ends_all_of_its_streams() -> Result<()> {
     unaffected.wait(WAIT_TIMEOUT)?;
     gateway.env.wait_for_no_machines()?;
     gateway.env.teardown()
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn clusters_share_their_accounts_limits_and_keep_data_while_stopped() -> Result<()> {
+        // The limits are low, so that a third cluster, a second node and a second 64Mi volume each exceed one of them.
+        let flags = ["--account-max-clusters=2", "--account-max-nodes=1", "--account-max-volume-size=100Mi"];
+        let env = TestEnv::new(Artifacts::from_environment()?, &flags)?;
+        let root = env.root_kubectl();
+        let annotate_account = |annotation: &str| root.run_ok(&["annotate", "workspace/first", annotation]);
+        let (account, long_name) = (create_account(&env, "first")?, "x".repeat(63));
+        // The second cluster is in a nested workspace, which shares the account's limits and suspension.
+        let nested = crate::workspaces::create_at(&root, "root:first:nested")?;
+        let (cluster, sibling_cluster) = (create_cluster(&account, "ci")?, create_cluster(&nested, &long_name)?);
+        let other_accounts_cluster = create_cluster(&create_account(&env, "second")?, "ci")?;
+        account
+            .run_with(&["apply", "-f", "-"], cluster_manifest("third", true))?
+            .expect_error("maximum of 2 cluster")?;
+
+        // The volume limit covers all clusters of one account, and the operator can raise it.
+        let pvc = claim("data", "64Mi").to_string();
+        for kubectl in [&cluster, &other_accounts_cluster] {
+            kubectl.apply(&pvc)?;
+            wait_for_output(kubectl, &["get", "pvc"], "Bound")?;
+        }
+        sibling_cluster.apply(&pvc)?;
+        wait_for_output(&sibling_cluster, &["events"], "account's volume limit of 100Mi (64Mi in use")?;
+        annotate_account("socialweb.computer/max-volume-bytes=128Mi")?;
+        wait_for_output(&sibling_cluster, &["get", "pvc"], "Bound")?;
+
+        // The first cluster takes the account's only node.
+        start(&cluster, &pod("writer", "data"))?;
+        sibling_cluster.apply(&pod("waiting", "data").to_string())?;
+        wait_for_output(&sibling_cluster, &["events"], "the account has its maximum of 1 node")?;
+        let report = root.output(&["get", "--raw", "/apis/tenancy.kcp.io/v1alpha1/workspaces/first/usage"])?;
+        let usage = &serde_json::from_str::<Value>(&report)?["usage"];
+        ensure!(
+            usage["clusters"] == 2 && usage["nodes"] == 1 && usage["volumeBytes"] == 128 << 20,
+            "wrong usage: {report}"
+        );
+
+        // The write is not synced, so it survives only if stopping flushes the volume.
+        shell(&cluster, "writer", "echo kept > /data/file")?;
+        account.apply(&cluster_manifest("ci", false))?;
+        wait_for_output(&account, &["get", "cluster/ci"], "Stopped")?;
+        cluster.run(&["get", "pods"])?.expect_error("the cluster is stopped")?;
+        sibling_cluster.wait(&["pod/waiting"], "--for=condition=Ready")?;
+
+        // Suspending the account revokes access and releases its nodes, also across a restart.
+        annotate_account("socialweb.computer/denied=Operator")?;
+        env.crash();
+        env.start()?;
+        sibling_cluster.run(&["get", "pods"])?.expect_error("access is revoked")?;
+        env.wait_for_no_machines()?;
+        wait_for_output(&nested, &["get", "cluster", &long_name], "Suspended")?;
+        annotate_account("socialweb.computer/denied-")?;
+        account.apply(&cluster_manifest("ci", true))?;
+        start(&cluster, &pod("reader", "data"))?;
+        ensure!(shell(&cluster, "reader", "cat /data/file")? == "kept", "the volume lost its data");
+
+        root.run_ok(&["delete", "workspace/first"])?;
+        wait_for_output(&other_accounts_cluster, &["get", "pvc"], "Bound")?;
+        ensure!(count_cluster_directories(&env) == 1, "the deleted account left files");
+        env.teardown()
+    }
 }

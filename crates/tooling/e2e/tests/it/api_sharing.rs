@@ -79,46 +79,6 @@ fn check_garbage_collection(kubectl: &Kubectl) -> Result<()> {
 }
 
 #[test]
-fn a_copy_binds_again_and_needs_the_permission() -> Result<()> {
-    let env = TestEnv::simulated(&[])?;
-    let root = env.root_kubectl();
-    root.apply(EXPORT)?;
-    let source = env.cluster("source", &[])?;
-    source.apply(BINDING)?;
-    source.apply(&shirt("one"))?;
-    // The cluster also binds an export of its own.
-    let for_hats =
-        |manifest: &str| manifest.replace("shirt", "hat").replace("Shirt", "Hat").replace("path: root, ", "");
-    for manifest in [EXPORT, BINDING, &shirt("one")] {
-        source.apply(&for_hats(manifest))?;
-    }
-    let archive = env.directory().join("source.cluster").to_string_lossy().into_owned();
-    env.run(&["cluster", "export", "source", &archive])?;
-    env.run(&["cluster", "fork", "source", "fork"])?;
-    env.run(&["cluster", "import", &archive, "imported"])?;
-    let identity = |kubectl: &Kubectl| anyhow::Ok(kubectl.get("apiexport/hats")?["status"]["identityHash"].clone());
-    for name in ["fork", "imported"] {
-        let copy = env.kubectl(name)?;
-        for object in ["shirt/one", "hat/one"] {
-            let (original, copied) = (source.get(object)?, copy.get(object)?);
-            ensure!(original["metadata"]["uid"] == copied["metadata"]["uid"] && original["spec"] == copied["spec"]);
-        }
-        let bound = copy.get("apibinding/hats")?["status"]["boundResources"][0]["schema"]["identityHash"].clone();
-        ensure!(bound == identity(&copy)? && bound != identity(&source)?, "{name} uses the export of its source");
-    }
-    ensure!(visible_shirts(&env)? == 3, "the provider does not see the copies");
-
-    root.run_ok(&["delete", "clusterrolebinding", "bind-shirts"])?;
-    for command in [["cluster", "fork", "source", "refused"], ["cluster", "import", &archive, "refused"]] {
-        let error = env.run(&command).err().context("the copy has forged a binding")?.to_string();
-        ensure!(error.contains("cannot copy the APIBinding") && error.contains("verb bind"), "{error}");
-    }
-    env.run(&["cluster", "delete", "fork"])?;
-    until("the fork's Shirt to disappear", WAIT_TIMEOUT, || Ok(visible_shirts(&env)? == 2))?;
-    env.teardown()
-}
-
-#[test]
 fn an_api_service_replaces_the_built_in_kinds() -> Result<()> {
     let env = TestEnv::simulated(&[])?;
     let kubectl = env.cluster("own", &[])?;
@@ -146,4 +106,48 @@ fn an_api_service_replaces_the_built_in_kinds() -> Result<()> {
     kubectl.run_ok(&["delete", "apiservice", "v1alpha1.apis.kcp.io"])?;
     kubectl.run_ok(&list)?;
     env.teardown()
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn a_copy_binds_again_and_needs_the_permission() -> Result<()> {
+        let env = TestEnv::simulated(&[])?;
+        let root = env.root_kubectl();
+        root.apply(EXPORT)?;
+        let source = env.cluster("source", &[])?;
+        source.apply(BINDING)?;
+        source.apply(&shirt("one"))?;
+        // The cluster also binds an export of its own.
+        let for_hats =
+            |manifest: &str| manifest.replace("shirt", "hat").replace("Shirt", "Hat").replace("path: root, ", "");
+        for manifest in [EXPORT, BINDING, &shirt("one")] {
+            source.apply(&for_hats(manifest))?;
+        }
+        let archive = env.directory().join("source.cluster").to_string_lossy().into_owned();
+        env.run(&["cluster", "export", "source", &archive])?;
+        env.run(&["cluster", "fork", "source", "fork"])?;
+        env.run(&["cluster", "import", &archive, "imported"])?;
+        let identity = |kubectl: &Kubectl| anyhow::Ok(kubectl.get("apiexport/hats")?["status"]["identityHash"].clone());
+        for name in ["fork", "imported"] {
+            let copy = env.kubectl(name)?;
+            for object in ["shirt/one", "hat/one"] {
+                let (original, copied) = (source.get(object)?, copy.get(object)?);
+                ensure!(original["metadata"]["uid"] == copied["metadata"]["uid"] && original["spec"] == copied["spec"]);
+            }
+            let bound = copy.get("apibinding/hats")?["status"]["boundResources"][0]["schema"]["identityHash"].clone();
+            ensure!(bound == identity(&copy)? && bound != identity(&source)?, "{name} uses the export of its source");
+        }
+        ensure!(visible_shirts(&env)? == 3, "the provider does not see the copies");
+
+        root.run_ok(&["delete", "clusterrolebinding", "bind-shirts"])?;
+        for command in [["cluster", "fork", "source", "refused"], ["cluster", "import", &archive, "refused"]] {
+            let error = env.run(&command).err().context("the copy has forged a binding")?.to_string();
+            ensure!(error.contains("cannot copy the APIBinding") && error.contains("verb bind"), "{error}");
+        }
+        env.run(&["cluster", "delete", "fork"])?;
+        until("the fork's Shirt to disappear", WAIT_TIMEOUT, || Ok(visible_shirts(&env)? == 2))?;
+        env.teardown()
+    }
 }

@@ -86,29 +86,33 @@ async fn the_client_signs_in_on_the_reference_pds() -> Result<()> {
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn the_relay_verifies_the_commits_of_the_reference_pds() -> Result<()> {
-    let local = LocalNetwork::in_memory(Options::for_tests()).await?;
-    let reference = ReferenceNetwork::start_with_directory(&[HANDLE], local.plc_url())?;
-    let (did, pds) = (&reference.accounts[0].did, reference.client(&reference.accounts[0]));
-    let relay = xrpc::Client::new(reference.resolver().http().clone(), local.relay_url().clone());
-    let mut firehose = Subscription::open(&relay, &Call::query("com.atproto.sync.subscribeRepos")).await?;
-    let mut next_event_kind = async || match tokio::time::timeout(e2e::WAIT_TIMEOUT, firehose.next()).await?? {
-        Some(Frame::Message { kind, .. }) => Ok(kind),
-        other => bail!("unexpected frame: {other:?}"),
-    };
-    let crawl_request = json!({"hostname": reference.pds_url.authority()});
-    relay.call::<()>(&Call::procedure("com.atproto.sync.requestCrawl").json(&crawl_request)).await?;
-    for kind in ["#identity", "#account", "#commit", "#sync"] {
-        assert_eq!(next_event_kind().await?, kind);
-    }
-    let list_repos = Call::query("com.atproto.sync.listReposByCollection").param("collection", NOTE_COLLECTION);
-    for (method, expected_repos) in [("createRecord", json!([{"did": did}])), ("deleteRecord", json!([]))] {
-        for number in 0..20 {
-            pds.call::<Value>(&note_call(method, did, number)).await?;
-            assert_eq!(next_event_kind().await?, "#commit", "{method} {number}");
+mod long {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn the_relay_verifies_the_commits_of_the_reference_pds() -> Result<()> {
+        let local = LocalNetwork::in_memory(Options::for_tests()).await?;
+        let reference = ReferenceNetwork::start_with_directory(&[HANDLE], local.plc_url())?;
+        let (did, pds) = (&reference.accounts[0].did, reference.client(&reference.accounts[0]));
+        let relay = xrpc::Client::new(reference.resolver().http().clone(), local.relay_url().clone());
+        let mut firehose = Subscription::open(&relay, &Call::query("com.atproto.sync.subscribeRepos")).await?;
+        let mut next_event_kind = async || match tokio::time::timeout(e2e::WAIT_TIMEOUT, firehose.next()).await?? {
+            Some(Frame::Message { kind, .. }) => Ok(kind),
+            other => bail!("unexpected frame: {other:?}"),
+        };
+        let crawl_request = json!({"hostname": reference.pds_url.authority()});
+        relay.call::<()>(&Call::procedure("com.atproto.sync.requestCrawl").json(&crawl_request)).await?;
+        for kind in ["#identity", "#account", "#commit", "#sync"] {
+            assert_eq!(next_event_kind().await?, kind);
         }
-        assert_eq!(relay.call::<Value>(&list_repos).await?["repos"], expected_repos);
+        let list_repos = Call::query("com.atproto.sync.listReposByCollection").param("collection", NOTE_COLLECTION);
+        for (method, expected_repos) in [("createRecord", json!([{"did": did}])), ("deleteRecord", json!([]))] {
+            for number in 0..20 {
+                pds.call::<Value>(&note_call(method, did, number)).await?;
+                assert_eq!(next_event_kind().await?, "#commit", "{method} {number}");
+            }
+            assert_eq!(relay.call::<Value>(&list_repos).await?["repos"], expected_repos);
+        }
+        Ok(())
     }
-    Ok(())
 }

@@ -66,89 +66,7 @@ fn clean_up(market: Market) -> Result<()> {
     market.teardown()
 }
 
-#[test]
-fn killing_the_bidder_or_the_gateway_restarts_no_container() -> Result<()> {
-    let market = Market::start(1)?;
-    let (bidder, gateway) = (&market.bidders[0], &market.gateway.env);
-    let kubectl = market.cluster("app", FAST_SCALE_DOWN)?;
-    kubectl.apply(&volumes::claim("data", "64Mi").to_string())?;
-    volumes::start(&kubectl, &volumes::pod("writer", "data"))?;
-    // These values change if the container, the Pod, the node or QEMU is replaced.
-    let identities = || {
-        let pod = kubectl.get("pod/writer")?;
-        let container = &pod["status"]["containerStatuses"][0];
-        let processes = bidder.machines()?.iter().map(|vm| vm.process()).collect::<Result<Vec<_>>>()?;
-        let pod =
-            json!([pod["metadata"]["uid"], container["containerID"], container["restartCount"], container["state"]]);
-        anyhow::Ok((pod, kubectl.names(&["nodes"])?, processes))
-    };
-    let (before, vm_name) = (identities()?, bidder.machines()?[0].id());
-
-    bidder.crash();
-    volumes::shell(&kubectl, "writer", "echo without-bidder > /data/file")?;
-    bidder.start()?;
-    assert_eq!(identities()?, before);
-    let listing = bidder.kubectl().output(&["get", "bids,computevms"])?;
-    ensure!(listing.contains(&vm_name) && listing.matches("Running").count() == 2, "{listing}");
-    assert_eq!(bidder.status()?["reserved"]["cpus"], 1);
-
-    gateway.crash();
-    gateway.start()?;
-    until("the node's new connection", WAIT_TIMEOUT, || Ok(volumes::shell(&kubectl, "writer", "true").is_ok()))?;
-    assert_eq!(volumes::shell(&kubectl, "writer", "sync /data/file; cat /data/file")?, "without-bidder");
-    kubectl.wait(&["node", "--all"], "--for=condition=Ready")?;
-    assert_eq!(identities()?, before);
-
-    kubectl.run_ok(&["delete", "pod/writer"])?;
-    assert_eq!(termination_reason(bidder)?, "deleted_on_request");
-    clean_up(market)
-}
-
-#[test]
-fn a_suspended_bidder_keeps_its_vm_and_a_drain_moves_the_pod() -> Result<()> {
-    let market = Market::simulated(2, &[])?;
-    let kubectl = deploy(&market)?;
-    let first_pod = wait_for_new_pod(&kubectl, &Value::Null)?;
-    let (first, second) = winner_and_loser(&market)?;
-
-    ensure!(first.run("bidder suspend")?.ok()?.contains("Suspended"));
-    until("the offering's withdrawal", WAIT_TIMEOUT, || is_offering_withdrawn(first))?;
-    first.stop()?;
-    first.start()?;
-    let status = first.status()?;
-    ensure!(status["phase"] == "Suspended" && status["vms"][0]["phase"] == "Running", "{status}");
-    let expiry = status["vms"][0]["expiresAt"].as_str().and_then(|time| time.split(['.', 'Z']).next());
-    let table = first.run("bidder status")?.ok()?;
-    ensure!(expiry.is_some_and(|time| table.contains(time)), "{status}\n{table}");
-    kubectl.run_ok(&["exec", "deployment/web", "--", "true"])?;
-
-    first.run("bidder drain --terminate-after 1s")?.ok()?;
-    ensure!(first.machines()?.is_empty());
-    assert_eq!(termination_reason(first)?, "expired");
-    let second_pod = wait_for_new_pod(&kubectl, &first_pod)?;
-    assert_eq!(first.account.records(BID)?.len(), 1, "a suspended bidder must not bid");
-
-    // Ending one VM moves the Pod back to the resumed bidder.
-    first.run("bidder resume")?.ok()?;
-    until("a new offering", WAIT_TIMEOUT, || Ok(!is_offering_withdrawn(first)?))?;
-    second.run("bidder suspend")?.ok()?;
-    second.run("bidder terminate unknown")?.expect_error("no VM is called \"unknown\"")?;
-    second.run(&format!("bidder terminate {}", second.machines()?[0].id()))?.ok()?;
-    ensure!(second.machines()?.is_empty());
-    wait_for_new_pod(&kubectl, &second_pod)?;
-    assert_eq!(first.machines()?.len(), 1);
-
-    // Without a deadline, a drain waits for the tenant.
-    kubectl.run_ok(&["delete", "deployment/web"])?;
-    first.run("bidder drain")?.ok()?;
-    ensure!(first.machines()?.is_empty());
-    until("a voluntary release", WAIT_TIMEOUT, || {
-        Ok(first.account.records(TERMINATED)?.iter().any(|record| record["value"]["reason"] == "deleted_on_request"))
-    })?;
-    clean_up(market)
-}
-
-mod extended {
+mod long {
     use super::*;
 
     #[test]
@@ -193,6 +111,96 @@ mod extended {
         market.gateway.env.start()?;
         wait_for_new_pod(&kubectl, &Value::Null)?;
         assert_eq!(bidder.machines()?.iter().map(|vm| vm.id()).collect::<Vec<_>>(), [vm.id()]);
+        clean_up(market)
+    }
+
+    #[test]
+    fn killing_the_bidder_or_the_gateway_restarts_no_container() -> Result<()> {
+        let market = Market::start(1)?;
+        let (bidder, gateway) = (&market.bidders[0], &market.gateway.env);
+        let kubectl = market.cluster("app", FAST_SCALE_DOWN)?;
+        kubectl.apply(&volumes::claim("data", "64Mi").to_string())?;
+        volumes::start(&kubectl, &volumes::pod("writer", "data"))?;
+        // These values change if the container, the Pod, the node or QEMU is replaced.
+        let identities = || {
+            let pod = kubectl.get("pod/writer")?;
+            let container = &pod["status"]["containerStatuses"][0];
+            let processes = bidder.machines()?.iter().map(|vm| vm.process()).collect::<Result<Vec<_>>>()?;
+            let pod = json!([
+                pod["metadata"]["uid"],
+                container["containerID"],
+                container["restartCount"],
+                container["state"]
+            ]);
+            anyhow::Ok((pod, kubectl.names(&["nodes"])?, processes))
+        };
+        let (before, vm_name) = (identities()?, bidder.machines()?[0].id());
+
+        bidder.crash();
+        volumes::shell(&kubectl, "writer", "echo without-bidder > /data/file")?;
+        bidder.start()?;
+        assert_eq!(identities()?, before);
+        let listing = bidder.kubectl().output(&["get", "bids,computevms"])?;
+        ensure!(listing.contains(&vm_name) && listing.matches("Running").count() == 2, "{listing}");
+        assert_eq!(bidder.status()?["reserved"]["cpus"], 1);
+
+        gateway.crash();
+        gateway.start()?;
+        until("the node's new connection", WAIT_TIMEOUT, || Ok(volumes::shell(&kubectl, "writer", "true").is_ok()))?;
+        assert_eq!(volumes::shell(&kubectl, "writer", "sync /data/file; cat /data/file")?, "without-bidder");
+        kubectl.wait(&["node", "--all"], "--for=condition=Ready")?;
+        assert_eq!(identities()?, before);
+
+        kubectl.run_ok(&["delete", "pod/writer"])?;
+        assert_eq!(termination_reason(bidder)?, "deleted_on_request");
+        clean_up(market)
+    }
+
+    #[test]
+    fn a_suspended_bidder_keeps_its_vm_and_a_drain_moves_the_pod() -> Result<()> {
+        let market = Market::simulated(2, &[])?;
+        let kubectl = deploy(&market)?;
+        let first_pod = wait_for_new_pod(&kubectl, &Value::Null)?;
+        let (first, second) = winner_and_loser(&market)?;
+
+        ensure!(first.run("bidder suspend")?.ok()?.contains("Suspended"));
+        until("the offering's withdrawal", WAIT_TIMEOUT, || is_offering_withdrawn(first))?;
+        first.stop()?;
+        first.start()?;
+        let status = first.status()?;
+        ensure!(status["phase"] == "Suspended" && status["vms"][0]["phase"] == "Running", "{status}");
+        let expiry = status["vms"][0]["expiresAt"].as_str().and_then(|time| time.split(['.', 'Z']).next());
+        let table = first.run("bidder status")?.ok()?;
+        ensure!(expiry.is_some_and(|time| table.contains(time)), "{status}\n{table}");
+        kubectl.run_ok(&["exec", "deployment/web", "--", "true"])?;
+
+        first.run("bidder drain --terminate-after 1s")?.ok()?;
+        ensure!(first.machines()?.is_empty());
+        assert_eq!(termination_reason(first)?, "expired");
+        let second_pod = wait_for_new_pod(&kubectl, &first_pod)?;
+        assert_eq!(first.account.records(BID)?.len(), 1, "a suspended bidder must not bid");
+
+        // Ending one VM moves the Pod back to the resumed bidder.
+        first.run("bidder resume")?.ok()?;
+        until("a new offering", WAIT_TIMEOUT, || Ok(!is_offering_withdrawn(first)?))?;
+        second.run("bidder suspend")?.ok()?;
+        second.run("bidder terminate unknown")?.expect_error("no VM is called \"unknown\"")?;
+        second.run(&format!("bidder terminate {}", second.machines()?[0].id()))?.ok()?;
+        ensure!(second.machines()?.is_empty());
+        wait_for_new_pod(&kubectl, &second_pod)?;
+        assert_eq!(first.machines()?.len(), 1);
+
+        // Without a deadline, a drain waits for the tenant.
+        kubectl.run_ok(&["delete", "deployment/web"])?;
+        first.run("bidder drain")?.ok()?;
+        ensure!(first.machines()?.is_empty());
+        until("a voluntary release", WAIT_TIMEOUT, || {
+            Ok(first
+                .account
+                .records(TERMINATED)?
+                .iter()
+                .any(|record| record["value"]["reason"] == "deleted_on_request"))
+        })?;
         clean_up(market)
     }
 }

@@ -23,11 +23,6 @@ mod extended {
     fn five_jobs_build_on_five_nodes_and_the_cluster_returns_to_zero() -> Result<()> {
         run_example(5)
     }
-
-    #[test]
-    fn a_job_builds_and_runs_an_image_beside_dockerd() -> Result<()> {
-        run_example(1)
-    }
 }
 
 fn run_example(pod_count: u32) -> Result<()> {
@@ -96,4 +91,13 @@ fn diagnostics(kubectl: &Kubectl) -> String {
     let logs = |container| vec!["logs", "-l", "app=ci", "--prefix", "--tail=40", "-c", container];
     let outputs = [vec!["events"], logs("dockerd"), logs("build")].map(|arguments| kubectl.run(&arguments));
     outputs.into_iter().flatten().map(|printed| printed.output + &printed.errors).collect()
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn a_job_builds_and_runs_an_image_beside_dockerd() -> Result<()> {
+        run_example(1)
+    }
 }

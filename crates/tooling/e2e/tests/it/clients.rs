@@ -42,10 +42,6 @@ session_tests! {
     kubectl_discovering: "kubectl/discovering",
     kubectl_kinds: "kubectl/kinds",
     kubectl_nodes: "kubectl/nodes",
-    kubectl_projects: "kubectl/projects",
-    kubectl_reading: "kubectl/reading",
-    kubectl_rollouts: "kubectl/rollouts",
-    kubectl_waiting: "kubectl/waiting",
     python: "python/shop",
     rust: "rust/shop",
 }
@@ -55,4 +51,15 @@ fn kubectl_with_a_running_pod() -> Result<()> {
     let env = crate::test_env()?;
     replay_session(&env, "running")?;
     env.teardown()
+}
+
+mod long {
+    use super::*;
+
+    session_tests! {
+        kubectl_projects: "kubectl/projects",
+        kubectl_reading: "kubectl/reading",
+        kubectl_rollouts: "kubectl/rollouts",
+        kubectl_waiting: "kubectl/waiting",
+    }
 }

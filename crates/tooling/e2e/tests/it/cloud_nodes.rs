@@ -202,66 +202,6 @@ fn a_volume_outlives_its_cloud_nodes_and_only_allowed_accounts_get_one() -> Resu
     services.relay.teardown()
 }
 
-#[test]
-fn a_paid_hour_is_used_and_the_vms_of_a_dead_server_can_be_deleted() -> Result<()> {
-    let services = Services::start()?;
-    let cloud = TestCloud::simulated()?;
-    let foreign_vm = cloud.api.add_vm("0123456789abcdef", "of-another-server");
-    let mut flags = services.flags(&cloud.serve_flags("hetzner", 2), &[]);
-    let mut env = TestEnv::simulated(&as_strs(&flags))?;
-    let check = env.run(&["cloud", "check"])?;
-    assert!(check.contains("type small was Ready") && check.contains("this check has cost 1.25 EUR"), "{check}");
-    assert_eq!((cloud.api.history().len(), cloud.api.vms().len()), (2, 1));
-    let findings = cloud_findings(&env)?;
-    assert!(
-        findings.contains("type is small for 1.25 EUR per hour") && findings.contains("a round trip"),
-        "{findings}"
-    );
-
-    // The vault has the token now.
-    env.stop()?;
-    flags.retain(|flag| !flag.starts_with("--cloud-token-file"));
-    env.set_flags(&as_strs(&flags));
-    env.start()?;
-    let kubectl = env.cluster("shop", &[ON_CLOUD])?;
-    for _ in 0..2 {
-        run_pod(&kubectl)?;
-        kubectl.run_ok(&["delete", "pod/sleeper"])?;
-        wait_for_scaling_message(|| env.root_kubectl().get("cluster/shop"), "until their paid time ends")?;
-    }
-    assert_eq!(cloud.api.history().len(), 3);
-    env.run(&["cluster", "fork", "shop", "copy"])?;
-    assert_eq!(env.root_kubectl().get("cluster/copy")?["spec"]["nodes"]["cloud"], true);
-
-    let inventory: Value = serde_json::from_str(&env.run(&["cloud", "list", "--output=json"])?)?;
-    let server_flag = format!("--server={}", e2e::gateway::string(&inventory["serverId"])?);
-    let access = cloud.access_flags("hetzner");
-    let sweep = |env: &TestEnv, flags: &[&str]| {
-        env.run(&[&["cloud", "sweep", &server_flag], flags, &as_strs(&access)].concat())
-    };
-    assert!(format!("{:#}", sweep(&env, &["--yes"]).unwrap_err()).contains("is running"));
-    check_drill(&env, &flags)?;
-
-    env.stop()?;
-    env.set_flags(&as_strs(&services.flags(&[], &[])));
-    env.start()?;
-    assert!(cloud_findings(&env)?.starts_with(r#""error" "1 cloud VM(s) may still be billed"#));
-    let root = env.root_kubectl();
-    root.run_ok(&["delete", "cluster/shop", "--wait=false"])?;
-    until("the refusal to release the node", WAIT_TIMEOUT, || {
-        Ok(fs::read_to_string(env.directory().join("serve.log"))?.contains("cannot delete a cloud VM, because"))
-    })?;
-    assert_eq!(root.get("cluster/shop")?["status"]["nodes"], 1);
-    env.stop()?;
-    let listed = env.run(&[&["cloud", "list"], as_strs(&access).as_slice()].concat())?;
-    assert_eq!(listed.lines().count(), 3, "{listed}");
-    assert!(format!("{:#}", sweep(&env, &[]).unwrap_err()).contains("nothing was deleted"));
-    assert!(sweep(&env, &["--yes"])?.starts_with("deleted 1 VM(s)"));
-    assert_eq!(Vec::from_iter(cloud.api.vms().iter().map(|vm| vm.id)), [foreign_vm]);
-    env.discard()?;
-    services.relay.teardown()
-}
-
 /// A drill copy of the server has neither the token nor the ledger, and refuses the cloud's flags.
 fn check_drill(original: &TestEnv, flags: &[String]) -> Result<()> {
     let backup = original.directory().join("server.backup").display().to_string();
@@ -275,49 +215,6 @@ fn check_drill(original: &TestEnv, flags: &[String]) -> Result<()> {
     let vault = crate::renting::open_vault(&drill.directory().join("state"))?;
     assert_eq!(block_on(vault::Vault::list(&vault, "cloud/"))?, [""; 0]);
     drill.discard()
-}
-
-#[test]
-fn failed_joins_stop_further_vms_until_a_check_succeeds() -> Result<()> {
-    let services = Services::start()?;
-    let cloud = TestCloud::simulated()?;
-    let directory = tempfile::tempdir()?;
-    let notifications = directory.path().join("notifications");
-    let notifier = directory.path().join("notify");
-    fs::write(&notifier, format!("#!/bin/sh\ncat >> '{}'\n", notifications.display()))?;
-    fs::set_permissions(&notifier, fs::Permissions::from_mode(0o755))?;
-    let cloud_flags = cloud.serve_flags("digitalocean", 5);
-    let notify_flag = format!("--notify-command={}", notifier.display());
-    let flags = services.flags(&cloud_flags, &["--cloud-join-timeout=1s", &notify_flag, "--notify-interval=1s"]);
-    let mut env = TestEnv::simulated(&as_strs(&flags))?;
-    for _ in 0..3 {
-        cloud.api.inject(Operation::Create, Fault::FailedBoot);
-    }
-    for _ in 0..2 {
-        let error = format!("{:#}", env.run(&["cloud", "check"]).unwrap_err());
-        assert!(error.contains("the cloud VM of type small did not join the cluster within 1s"), "{error}");
-    }
-    let kubectl = env.cluster("shop", &[ON_CLOUD])?;
-    create_pod(&kubectl)?;
-    let stopped = "the last 3 did not join";
-    until("an Event of the Pod", WAIT_TIMEOUT, || Ok(kubectl.output(&["events"])?.contains(stopped)))?;
-    until("a notification", WAIT_TIMEOUT, || {
-        Ok(fs::read_to_string(&notifications).unwrap_or_default().contains("no further VM is created"))
-    })?;
-    assert_eq!((cloud.api.history().len(), cloud.api.vms().len()), (3, 0));
-
-    env.stop()?;
-    env.set_flags(&as_strs(&services.flags(&cloud_flags, &[])));
-    env.start()?;
-    let findings = cloud_findings(&env)?;
-    assert!(findings.contains("no further VM is created") && findings.contains("a quota of 1000"), "{findings}");
-    env.run(&["cloud", "check"])?;
-    kubectl.wait(&["pod/sleeper"], "--for=condition=Ready")?;
-    assert!(!cloud_findings(&env)?.contains(r#""error""#));
-    env.run(&["cluster", "delete", "shop"])?;
-    assert_eq!((cloud.api.history().len(), cloud.api.vms().len()), (5, 0));
-    env.teardown()?;
-    services.relay.teardown()
 }
 
 #[test]
@@ -346,4 +243,111 @@ fn flags_that_would_waste_money_are_refused() -> Result<()> {
         assert!(message.contains(expected), "{line}: {message}");
     }
     Ok(())
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn a_paid_hour_is_used_and_the_vms_of_a_dead_server_can_be_deleted() -> Result<()> {
+        let services = Services::start()?;
+        let cloud = TestCloud::simulated()?;
+        let foreign_vm = cloud.api.add_vm("0123456789abcdef", "of-another-server");
+        let mut flags = services.flags(&cloud.serve_flags("hetzner", 2), &[]);
+        let mut env = TestEnv::simulated(&as_strs(&flags))?;
+        let check = env.run(&["cloud", "check"])?;
+        assert!(check.contains("type small was Ready") && check.contains("this check has cost 1.25 EUR"), "{check}");
+        assert_eq!((cloud.api.history().len(), cloud.api.vms().len()), (2, 1));
+        let findings = cloud_findings(&env)?;
+        assert!(
+            findings.contains("type is small for 1.25 EUR per hour") && findings.contains("a round trip"),
+            "{findings}"
+        );
+
+        // The vault has the token now.
+        env.stop()?;
+        flags.retain(|flag| !flag.starts_with("--cloud-token-file"));
+        env.set_flags(&as_strs(&flags));
+        env.start()?;
+        let kubectl = env.cluster("shop", &[ON_CLOUD])?;
+        for _ in 0..2 {
+            run_pod(&kubectl)?;
+            kubectl.run_ok(&["delete", "pod/sleeper"])?;
+            wait_for_scaling_message(|| env.root_kubectl().get("cluster/shop"), "until their paid time ends")?;
+        }
+        assert_eq!(cloud.api.history().len(), 3);
+        env.run(&["cluster", "fork", "shop", "copy"])?;
+        assert_eq!(env.root_kubectl().get("cluster/copy")?["spec"]["nodes"]["cloud"], true);
+
+        let inventory: Value = serde_json::from_str(&env.run(&["cloud", "list", "--output=json"])?)?;
+        let server_flag = format!("--server={}", e2e::gateway::string(&inventory["serverId"])?);
+        let access = cloud.access_flags("hetzner");
+        let sweep = |env: &TestEnv, flags: &[&str]| {
+            env.run(&[&["cloud", "sweep", &server_flag], flags, &as_strs(&access)].concat())
+        };
+        assert!(format!("{:#}", sweep(&env, &["--yes"]).unwrap_err()).contains("is running"));
+        check_drill(&env, &flags)?;
+
+        env.stop()?;
+        env.set_flags(&as_strs(&services.flags(&[], &[])));
+        env.start()?;
+        assert!(cloud_findings(&env)?.starts_with(r#""error" "1 cloud VM(s) may still be billed"#));
+        let root = env.root_kubectl();
+        root.run_ok(&["delete", "cluster/shop", "--wait=false"])?;
+        until("the refusal to release the node", WAIT_TIMEOUT, || {
+            Ok(fs::read_to_string(env.directory().join("serve.log"))?.contains("cannot delete a cloud VM, because"))
+        })?;
+        assert_eq!(root.get("cluster/shop")?["status"]["nodes"], 1);
+        env.stop()?;
+        let listed = env.run(&[&["cloud", "list"], as_strs(&access).as_slice()].concat())?;
+        assert_eq!(listed.lines().count(), 3, "{listed}");
+        assert!(format!("{:#}", sweep(&env, &[]).unwrap_err()).contains("nothing was deleted"));
+        assert!(sweep(&env, &["--yes"])?.starts_with("deleted 1 VM(s)"));
+        assert_eq!(Vec::from_iter(cloud.api.vms().iter().map(|vm| vm.id)), [foreign_vm]);
+        env.discard()?;
+        services.relay.teardown()
+    }
+
+    #[test]
+    fn failed_joins_stop_further_vms_until_a_check_succeeds() -> Result<()> {
+        let services = Services::start()?;
+        let cloud = TestCloud::simulated()?;
+        let directory = tempfile::tempdir()?;
+        let notifications = directory.path().join("notifications");
+        let notifier = directory.path().join("notify");
+        fs::write(&notifier, format!("#!/bin/sh\ncat >> '{}'\n", notifications.display()))?;
+        fs::set_permissions(&notifier, fs::Permissions::from_mode(0o755))?;
+        let cloud_flags = cloud.serve_flags("digitalocean", 5);
+        let notify_flag = format!("--notify-command={}", notifier.display());
+        let flags = services.flags(&cloud_flags, &["--cloud-join-timeout=1s", &notify_flag, "--notify-interval=1s"]);
+        let mut env = TestEnv::simulated(&as_strs(&flags))?;
+        for _ in 0..3 {
+            cloud.api.inject(Operation::Create, Fault::FailedBoot);
+        }
+        for _ in 0..2 {
+            let error = format!("{:#}", env.run(&["cloud", "check"]).unwrap_err());
+            assert!(error.contains("the cloud VM of type small did not join the cluster within 1s"), "{error}");
+        }
+        let kubectl = env.cluster("shop", &[ON_CLOUD])?;
+        create_pod(&kubectl)?;
+        let stopped = "the last 3 did not join";
+        until("an Event of the Pod", WAIT_TIMEOUT, || Ok(kubectl.output(&["events"])?.contains(stopped)))?;
+        until("a notification", WAIT_TIMEOUT, || {
+            Ok(fs::read_to_string(&notifications).unwrap_or_default().contains("no further VM is created"))
+        })?;
+        assert_eq!((cloud.api.history().len(), cloud.api.vms().len()), (3, 0));
+
+        env.stop()?;
+        env.set_flags(&as_strs(&services.flags(&cloud_flags, &[])));
+        env.start()?;
+        let findings = cloud_findings(&env)?;
+        assert!(findings.contains("no further VM is created") && findings.contains("a quota of 1000"), "{findings}");
+        env.run(&["cloud", "check"])?;
+        kubectl.wait(&["pod/sleeper"], "--for=condition=Ready")?;
+        assert!(!cloud_findings(&env)?.contains(r#""error""#));
+        env.run(&["cluster", "delete", "shop"])?;
+        assert_eq!((cloud.api.history().len(), cloud.api.vms().len()), (5, 0));
+        env.teardown()?;
+        services.relay.teardown()
+    }
 }

@@ -171,59 +171,6 @@ fn check_host_finding(env: &TestEnv, agent: &Path, name: &str) -> Result<Value> 
     findings.into_iter().find(|finding| finding["name"] == name).context("no such finding")
 }
 
-#[test]
-fn serve_runs_nodes_and_volumes_without_root() -> Result<()> {
-    if !is_root() {
-        test_support::skip!("needs root, because it switches to another user");
-    }
-    let mut artifacts = Artifacts::from_environment()?;
-    prepare_host(&artifacts)?;
-    let home = tempfile::tempdir()?;
-    for path in [&mut artifacts.program, &mut artifacts.agent, &mut artifacts.image] {
-        let copy = home.path().join(path.file_name().context("no file name")?);
-        fs::copy(&*path, &copy)?;
-        *path = copy;
-    }
-    // The wrapper makes the unprivileged user 65534 the owner of the test's files, and runs the program as that user.
-    let wrapper = r#"#!/bin/sh
-        home=$(dirname "$0")
-        if [ "$1" = serve ]; then
-            mkdir "$home/cache"
-            cp -r "${XDG_CACHE_HOME:-$HOME/.cache}/socialweb-computer/kernels" "$home/cache"
-            chown -R 65534:65534 "$home" "$(dirname "$3")"
-        fi
-        export SOCIALWEB_CACHE="$home/cache" PATH=/usr/bin:/bin
-        exec setpriv --reuid=65534 --regid=65534 --clear-groups "$home/socialweb-computer" "$@""#;
-    artifacts.program = home.path().join("unprivileged");
-    fs::File::create(&artifacts.program)?.write_all(wrapper.as_bytes())?;
-    fs::set_permissions(&artifacts.program, fs::Permissions::from_mode(0o755))?;
-
-    let env = TestEnv::new(artifacts.clone(), &[])?;
-    let kubectl = env.cluster("rootless", &[])?;
-    kubectl.apply(&claim("data", "64Mi").to_string())?;
-    start(&kubectl, &pod("root", "data"))?;
-    ensure!(
-        shell(&kubectl, "root", "echo written > /data/file; sync; cat /data/file")? == "written",
-        "the volume did not return the written data"
-    );
-    ensure!(
-        !is_reachable(&kubectl, &TcpListener::bind("127.0.0.1:0")?)?,
-        "the Pod reached a loopback port of the host"
-    );
-    let isolation = check_host_finding(&env, &artifacts.agent, "isolation")?;
-    ensure!(isolation["severity"] == "warning", "expected a warning: {isolation}");
-    // The sandbox can be checked only if the host allows unprivileged user namespaces.
-    if run_on_host("setpriv --reuid=65534 --regid=65534 --clear-groups unshare -Urmn true").is_ok() {
-        ensure!(
-            isolation.to_string().contains("its own user, mount and network namespaces"),
-            "the namespaces are not reported: {isolation}"
-        );
-        ensure!(fs::metadata(check_vmm_sandbox(&env)?)?.uid() == 65534, "the VMM runs as another user");
-    }
-    env.run(&["cluster", "delete", "rootless"])?;
-    env.teardown()
-}
-
 /// Runs its arguments in a new user namespace, in which no further one can be created and there is no other uid.
 const WITHOUT_NAMESPACES: [&str; 6] =
     ["unshare", "-Ur", "sh", "-ec", r#"echo 0 >/proc/sys/user/max_user_namespaces; exec "$@""#, "sh"];
@@ -287,4 +234,62 @@ fn flags_select_qemu_and_the_accelerator() -> Result<()> {
         ensure!(output.contains(expected), "{line}: {output}");
     }
     Ok(())
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn serve_runs_nodes_and_volumes_without_root() -> Result<()> {
+        if !is_root() {
+            test_support::skip!("needs root, because it switches to another user");
+        }
+        let mut artifacts = Artifacts::from_environment()?;
+        prepare_host(&artifacts)?;
+        let home = tempfile::tempdir()?;
+        for path in [&mut artifacts.program, &mut artifacts.agent, &mut artifacts.image] {
+            let copy = home.path().join(path.file_name().context("no file name")?);
+            fs::copy(&*path, &copy)?;
+            *path = copy;
+        }
+        // The wrapper makes the unprivileged user 65534 the owner of the test's files, and runs the program as that
+        // user.
+        let wrapper = r#"#!/bin/sh
+        home=$(dirname "$0")
+        if [ "$1" = serve ]; then
+            mkdir "$home/cache"
+            cp -r "${XDG_CACHE_HOME:-$HOME/.cache}/socialweb-computer/kernels" "$home/cache"
+            chown -R 65534:65534 "$home" "$(dirname "$3")"
+        fi
+        export SOCIALWEB_CACHE="$home/cache" PATH=/usr/bin:/bin
+        exec setpriv --reuid=65534 --regid=65534 --clear-groups "$home/socialweb-computer" "$@""#;
+        artifacts.program = home.path().join("unprivileged");
+        fs::File::create(&artifacts.program)?.write_all(wrapper.as_bytes())?;
+        fs::set_permissions(&artifacts.program, fs::Permissions::from_mode(0o755))?;
+
+        let env = TestEnv::new(artifacts.clone(), &[])?;
+        let kubectl = env.cluster("rootless", &[])?;
+        kubectl.apply(&claim("data", "64Mi").to_string())?;
+        start(&kubectl, &pod("root", "data"))?;
+        ensure!(
+            shell(&kubectl, "root", "echo written > /data/file; sync; cat /data/file")? == "written",
+            "the volume did not return the written data"
+        );
+        ensure!(
+            !is_reachable(&kubectl, &TcpListener::bind("127.0.0.1:0")?)?,
+            "the Pod reached a loopback port of the host"
+        );
+        let isolation = check_host_finding(&env, &artifacts.agent, "isolation")?;
+        ensure!(isolation["severity"] == "warning", "expected a warning: {isolation}");
+        // The sandbox can be checked only if the host allows unprivileged user namespaces.
+        if run_on_host("setpriv --reuid=65534 --regid=65534 --clear-groups unshare -Urmn true").is_ok() {
+            ensure!(
+                isolation.to_string().contains("its own user, mount and network namespaces"),
+                "the namespaces are not reported: {isolation}"
+            );
+            ensure!(fs::metadata(check_vmm_sandbox(&env)?)?.uid() == 65534, "the VMM runs as another user");
+        }
+        env.run(&["cluster", "delete", "rootless"])?;
+        env.teardown()
+    }
 }

@@ -73,70 +73,10 @@ fn run_on_local_network(mode: Mode, scenario: &str) -> Result<()> {
 }
 
 #[test]
-fn a_user_of_the_reference_pds_runs_a_pod_and_revokes_the_kubeconfig() -> Result<()> {
-    let network = ReferenceNetwork::start(&[HANDLE])?;
-    let gateway = GatewayEnv::start(Mode::InProcess, &network.plc_url, &network.pds_url, FLAGS)?;
-    run_scenario("run-pod", gateway, "reference", ReferenceNetwork::PASSWORD)
-}
-
-#[test]
-fn a_user_applies_manifests_and_manages_a_cluster() -> Result<()> {
-    run_on_local_network(Mode::InProcess, "manage-cluster")
-}
-
-#[test]
-fn a_user_forks_exports_imports_and_restores_a_cluster() -> Result<()> {
-    let (network, backups) = (local_network()?, BackupDirectory::new()?);
-    User::create(&network, HANDLE)?;
-    let flags = ["--allow-anyone", e2e::ingress::LISTEN_FLAG, &backups.flag(), "--backup-continuous"];
-    let gateway = GatewayEnv::simulated(&network, &flags)?;
-    run_scenario("copy-cluster", gateway, "local", PASSWORD)
-}
-
-#[test]
 fn a_user_manages_the_versions_of_a_secret() -> Result<()> {
     let network = local_network()?;
     User::create(&network, HANDLE)?;
     run_scenario("secrets", GatewayEnv::simulated(&network, &["--allow-anyone"])?, "local", PASSWORD)
-}
-
-#[test]
-fn a_user_sees_the_address_of_an_ingress_and_wakes_the_cluster() -> Result<()> {
-    run_on_local_network(Mode::InProcess, "sleep")
-}
-
-#[test]
-fn sessions_reject_cross_site_requests_and_end_at_sign_out() -> Result<()> {
-    run_on_local_network(Mode::InProcess, "sessions")
-}
-
-#[test]
-fn pages_work_with_the_keyboard_in_dark_mode_and_at_phone_width() -> Result<()> {
-    run_on_local_network(Mode::InProcess, "accessibility")
-}
-
-#[test]
-fn a_new_account_deploys_an_image_operates_it_and_rolls_back() -> Result<()> {
-    run_on_local_network(Mode::Vms, "deploy-app")
-}
-
-#[test]
-fn objects_of_any_kind_open_and_edits_merge_or_conflict() -> Result<()> {
-    run_on_local_network(Mode::InProcess, "objects")
-}
-
-#[test]
-fn an_operator_manages_a_registry_token_and_another_account() -> Result<()> {
-    let network = local_network()?;
-    User::create(&network, HANDLE)?;
-    User::create(&network, "tenant.test")?;
-    let flags = ["--allow-anyone", "--operator-account", HANDLE];
-    run_scenario("operator", GatewayEnv::simulated(&network, &flags)?, "local", PASSWORD)
-}
-
-#[test]
-fn a_member_changes_a_variable_and_a_tag_and_rolls_back() -> Result<()> {
-    run_team_scenario(Mode::InProcess)
 }
 
 mod extended {
@@ -150,5 +90,69 @@ mod extended {
     #[test]
     fn the_console_stays_responsive_with_5000_pods() -> Result<()> {
         run_on_local_network(Mode::Vms, "many-pods")
+    }
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn a_user_of_the_reference_pds_runs_a_pod_and_revokes_the_kubeconfig() -> Result<()> {
+        let network = ReferenceNetwork::start(&[HANDLE])?;
+        let gateway = GatewayEnv::start(Mode::InProcess, &network.plc_url, &network.pds_url, FLAGS)?;
+        run_scenario("run-pod", gateway, "reference", ReferenceNetwork::PASSWORD)
+    }
+
+    #[test]
+    fn a_user_applies_manifests_and_manages_a_cluster() -> Result<()> {
+        run_on_local_network(Mode::InProcess, "manage-cluster")
+    }
+
+    #[test]
+    fn a_user_forks_exports_imports_and_restores_a_cluster() -> Result<()> {
+        let (network, backups) = (local_network()?, BackupDirectory::new()?);
+        User::create(&network, HANDLE)?;
+        let flags = ["--allow-anyone", e2e::ingress::LISTEN_FLAG, &backups.flag(), "--backup-continuous"];
+        let gateway = GatewayEnv::simulated(&network, &flags)?;
+        run_scenario("copy-cluster", gateway, "local", PASSWORD)
+    }
+
+    #[test]
+    fn a_user_sees_the_address_of_an_ingress_and_wakes_the_cluster() -> Result<()> {
+        run_on_local_network(Mode::InProcess, "sleep")
+    }
+
+    #[test]
+    fn sessions_reject_cross_site_requests_and_end_at_sign_out() -> Result<()> {
+        run_on_local_network(Mode::InProcess, "sessions")
+    }
+
+    #[test]
+    fn pages_work_with_the_keyboard_in_dark_mode_and_at_phone_width() -> Result<()> {
+        run_on_local_network(Mode::InProcess, "accessibility")
+    }
+
+    #[test]
+    fn a_new_account_deploys_an_image_operates_it_and_rolls_back() -> Result<()> {
+        run_on_local_network(Mode::Vms, "deploy-app")
+    }
+
+    #[test]
+    fn objects_of_any_kind_open_and_edits_merge_or_conflict() -> Result<()> {
+        run_on_local_network(Mode::InProcess, "objects")
+    }
+
+    #[test]
+    fn an_operator_manages_a_registry_token_and_another_account() -> Result<()> {
+        let network = local_network()?;
+        User::create(&network, HANDLE)?;
+        User::create(&network, "tenant.test")?;
+        let flags = ["--allow-anyone", "--operator-account", HANDLE];
+        run_scenario("operator", GatewayEnv::simulated(&network, &flags)?, "local", PASSWORD)
+    }
+
+    #[test]
+    fn a_member_changes_a_variable_and_a_tag_and_rolls_back() -> Result<()> {
+        run_team_scenario(Mode::InProcess)
     }
 }

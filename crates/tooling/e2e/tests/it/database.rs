@@ -50,7 +50,7 @@ fn crash_during_commits(kubectl: &Kubectl, crash: impl FnOnce() -> Result<()>) -
     output.lines().filter_map(|line| line.parse().ok()).max().context(output)
 }
 
-mod extended {
+mod long {
     use super::*;
 
     #[test]

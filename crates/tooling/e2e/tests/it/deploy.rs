@@ -56,46 +56,6 @@ fn an_archive_runs_locally_and_keeps_its_settings_and_data_in_an_update() -> Res
 }
 
 #[test]
-fn a_broken_release_through_a_gateway_reports_its_log_and_leaves_the_old_one_serving() -> Result<()> {
-    let fixture = Fixture::with_mode(Mode::Vms, &[LISTEN_FLAG])?;
-    let (cli, gateway, session) = (&fixture.cli, &fixture.gateway, fixture.gateway.sign_in("first.test")?);
-    web_archive(cli.home())?;
-    let deployed = cli.json("deploy web.tar --port 8080 --env GREETING=first")?;
-    let site = site(&string(&deployed["url"])?)?;
-    site.expect("/", 200, "hello first")?;
-    let problems = || -> Result<Value> {
-        Ok(gateway.call(&session, "listClusterHealth", &json!({}))?["clusters"][0]["problems"].take())
-    };
-    assert_eq!(problems()?, json!([]));
-
-    let (kubectl, _) = gateway.cluster(&session, "web")?;
-    let pod = string(&kubectl.list(&["pods"])?[0]["metadata"]["name"])?;
-    let cli_session = gateway.device_login(&session, "first.test")?;
-    let mut shell = Shell::open(gateway, &cli_session, "web", &pod)?;
-    shell.send(shell::RESIZE, r#"{"Width": 93, "Height": 31}"#)?;
-    shell.send(shell::STDIN, "echo $GREETING-$(stty size)\n")?;
-    shell.wait_for("first-31 93")?;
-    gateway.call(&cli_session, "deleteSession", &json!({}))?;
-    shell.wait_for("the session has ended")?;
-
-    let image = string(&deployed["image"])?;
-    let error = cli.run(&format!("deploy {image} -- cat /missing-file"))?.expect_error("exited with code 1")?;
-    assert!(error.contains("can't open '/missing-file'"), "{error}");
-    site.expect("/", 200, "hello first")?;
-    until("a crashing Pod", WAIT_TIMEOUT, || Ok(problems()?[0]["reason"] == "CrashLoopBackOff"))?;
-
-    cli.output("registry push web.tar web:1")?;
-    cli.output("deploy web:1 --from registry --reset-command --env GREETING=fixed")?;
-    site.wait_for("/", 200, "hello fixed")?;
-    archive_with_script(cli.home(), &SERVER_SCRIPT.replace("hello", "pushed again"))?;
-    cli.output("registry push web.tar web:1")?;
-    cli.output("deploy web:1 --from registry")?;
-    site.wait_for("/", 200, "pushed again fixed")?;
-    cli.output("cluster delete web")?;
-    fixture.gateway.env.teardown()
-}
-
-#[test]
 fn a_dry_run_and_invalid_settings_change_nothing() -> Result<()> {
     let env = TestEnv::with_mode(Mode::ChildProcess, &[LISTEN_FLAG])?;
     let deploy = |line: &str| env.run(&["deploy"].into_iter().chain(line.split(' ')).collect::<Vec<_>>());
@@ -171,4 +131,48 @@ fn a_pod_without_a_node_fails_the_rollout_and_the_health_of_its_cluster() -> Res
     let token = gateway.device_login(&session, "first.test")?;
     Shell::open(gateway, &token, "web", "missing")?.wait_for(r#"pods \"missing\" not found"#)?;
     fixture.gateway.env.teardown()
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn a_broken_release_through_a_gateway_reports_its_log_and_leaves_the_old_one_serving() -> Result<()> {
+        let fixture = Fixture::with_mode(Mode::Vms, &[LISTEN_FLAG])?;
+        let (cli, gateway, session) = (&fixture.cli, &fixture.gateway, fixture.gateway.sign_in("first.test")?);
+        web_archive(cli.home())?;
+        let deployed = cli.json("deploy web.tar --port 8080 --env GREETING=first")?;
+        let site = site(&string(&deployed["url"])?)?;
+        site.expect("/", 200, "hello first")?;
+        let problems = || -> Result<Value> {
+            Ok(gateway.call(&session, "listClusterHealth", &json!({}))?["clusters"][0]["problems"].take())
+        };
+        assert_eq!(problems()?, json!([]));
+
+        let (kubectl, _) = gateway.cluster(&session, "web")?;
+        let pod = string(&kubectl.list(&["pods"])?[0]["metadata"]["name"])?;
+        let cli_session = gateway.device_login(&session, "first.test")?;
+        let mut shell = Shell::open(gateway, &cli_session, "web", &pod)?;
+        shell.send(shell::RESIZE, r#"{"Width": 93, "Height": 31}"#)?;
+        shell.send(shell::STDIN, "echo $GREETING-$(stty size)\n")?;
+        shell.wait_for("first-31 93")?;
+        gateway.call(&cli_session, "deleteSession", &json!({}))?;
+        shell.wait_for("the session has ended")?;
+
+        let image = string(&deployed["image"])?;
+        let error = cli.run(&format!("deploy {image} -- cat /missing-file"))?.expect_error("exited with code 1")?;
+        assert!(error.contains("can't open '/missing-file'"), "{error}");
+        site.expect("/", 200, "hello first")?;
+        until("a crashing Pod", WAIT_TIMEOUT, || Ok(problems()?[0]["reason"] == "CrashLoopBackOff"))?;
+
+        cli.output("registry push web.tar web:1")?;
+        cli.output("deploy web:1 --from registry --reset-command --env GREETING=fixed")?;
+        site.wait_for("/", 200, "hello fixed")?;
+        archive_with_script(cli.home(), &SERVER_SCRIPT.replace("hello", "pushed again"))?;
+        cli.output("registry push web.tar web:1")?;
+        cli.output("deploy web:1 --from registry")?;
+        site.wait_for("/", 200, "pushed again fixed")?;
+        cli.output("cluster delete web")?;
+        fixture.gateway.env.teardown()
+    }
 }

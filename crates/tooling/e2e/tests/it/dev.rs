@@ -113,7 +113,7 @@ fn check_down(node_provider: &str) -> Result<()> {
     cli.output("dev down").map(drop)
 }
 
-mod extended {
+mod long {
     use super::*;
 
     #[test]

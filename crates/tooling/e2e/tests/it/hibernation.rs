@@ -16,29 +16,6 @@ const FLAGS: [&str; 1] = ["--hibernate-after=1s"];
 const MAX_LATENESS: SignedDuration = SignedDuration::from_secs(10);
 
 #[test]
-fn timers_fire_on_time_also_after_a_restart() -> Result<()> {
-    let env = TestEnv::with_mode(Mode::ChildProcess, &FLAGS)?;
-    let (first, second, third) = (env.cluster("first", &[])?, env.cluster("second", &[])?, env.cluster("third", &[])?);
-    let first_due = create_cron_job(&first, 12)?;
-    let second_due = create_cron_job(&second, 24)?;
-    // A Job with zero completions finishes without a node.
-    let spec = json!({"completions": 0, "ttlSecondsAfterFinished": 24, "template": pod_template()});
-    third.apply(
-        &json!({"apiVersion": "batch/v1", "kind": "Job", "metadata": {"name": "done"}, "spec": spec}).to_string(),
-    )?;
-    for cluster in ["first", "second", "third"] {
-        wait_until_hibernated(&env, cluster)?;
-    }
-    expect_job(&first, first_due)?;
-
-    env.crash();
-    env.start()?;
-    expect_job(&second, second_due.max(Timestamp::now()))?;
-    until("the Job to expire", WAIT_TIMEOUT, || Ok(third.names(&["jobs"])?.is_empty()))?;
-    env.teardown()
-}
-
-#[test]
 fn reads_leave_a_cluster_hibernated_and_writes_wake_it() -> Result<()> {
     let env = TestEnv::with_mode(Mode::ChildProcess, &FLAGS)?;
     let (kubectl, _) = (env.cluster("used", &[])?, env.cluster("empty", &[])?);
@@ -134,4 +111,32 @@ fn expect_job(kubectl: &Kubectl, due: Timestamp) -> Result<()> {
 
 fn creation_time(object: &Value) -> Result<Timestamp> {
     Ok(object["metadata"]["creationTimestamp"].as_str().context("no creationTimestamp")?.parse()?)
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn timers_fire_on_time_also_after_a_restart() -> Result<()> {
+        let env = TestEnv::with_mode(Mode::ChildProcess, &FLAGS)?;
+        let (first, second, third) =
+            (env.cluster("first", &[])?, env.cluster("second", &[])?, env.cluster("third", &[])?);
+        let first_due = create_cron_job(&first, 12)?;
+        let second_due = create_cron_job(&second, 24)?;
+        // A Job with zero completions finishes without a node.
+        let spec = json!({"completions": 0, "ttlSecondsAfterFinished": 24, "template": pod_template()});
+        third.apply(
+            &json!({"apiVersion": "batch/v1", "kind": "Job", "metadata": {"name": "done"}, "spec": spec}).to_string(),
+        )?;
+        for cluster in ["first", "second", "third"] {
+            wait_until_hibernated(&env, cluster)?;
+        }
+        expect_job(&first, first_due)?;
+
+        env.crash();
+        env.start()?;
+        expect_job(&second, second_due.max(Timestamp::now()))?;
+        until("the Job to expire", WAIT_TIMEOUT, || Ok(third.names(&["jobs"])?.is_empty()))?;
+        env.teardown()
+    }
 }

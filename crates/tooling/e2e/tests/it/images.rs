@@ -119,11 +119,6 @@ fn the_host_pulls_for_its_nodes() -> Result<()> {
     check_pulls("--image-pull=host", "socialweb-computer")
 }
 
-#[test]
-fn nodes_can_pull_directly() -> Result<()> {
-    check_pulls("--image-pull=node", "socialweb-node")
-}
-
 /// A tmpfs that is unmounted on drop.
 struct Tmpfs(PathBuf);
 
@@ -131,55 +126,6 @@ impl Drop for Tmpfs {
     fn drop(&mut self) {
         let _ = Command::new("umount").arg("-l").arg(&self.0).status();
     }
-}
-
-#[test]
-fn pull_failures_are_reported_and_recover() -> Result<()> {
-    let registry = Registry::start_insecure()?;
-    let proxy = RegistryProxy::start(registry.address())?;
-    let env =
-        TestEnv::new(Artifacts::from_environment()?, &[&registry.serve_flag(), "--insecure-registry", &proxy.address])?;
-    // The image cache gets its own file system, so that the test can fill it.
-    let cache_dir = env.directory().join("state/images/v1/cache");
-    fs::create_dir_all(&cache_dir)?;
-    let cache_mount =
-        run_on_host(&cache_dir, "mount -t tmpfs -o size=1g tmpfs \"$PWD\"").map(|()| Tmpfs(cache_dir.clone()));
-    let kubectl = create_cluster_with_secrets(&env, &registry, "faults")?;
-    create_secret(&kubectl, "extra", &proxy.address, Registry::PASSWORD)?;
-
-    let throttled_image = push_echo_image(&env, &registry, "throttled")?.replace(registry.address(), &proxy.address);
-    let corrupt_image = push_echo_image(&env, &registry, "corrupt")?;
-    let blob_file = registry.top_layer_file(&corrupt_image)?;
-    let original_blob = fs::read(&blob_file)?;
-    fs::write(&blob_file, [&original_blob[..1000], &vec![0; original_blob.len() - 1000]].concat())?;
-    proxy.is_throttling.store(true, Ordering::SeqCst);
-    create_pod(&kubectl, "throttled", json!({"image": throttled_image}))?;
-    create_pod(&kubectl, "corrupt", json!({"image": corrupt_image}))?;
-    expect_event(&kubectl, "throttled", "PullRetry", "429 Too Many Requests")?;
-    expect_event(&kubectl, "throttled", "Failed", "429 Too Many Requests")?;
-    expect_event(&kubectl, "corrupt", "Failed", "corrupt content")?;
-    proxy.is_throttling.store(false, Ordering::SeqCst);
-    fs::write(&blob_file, original_blob)?;
-    expect_output(&kubectl, "throttled", "throttled")?;
-    expect_output(&kubectl, "corrupt", "corrupt")?;
-
-    match cache_mount {
-        Ok(_mounted) => {
-            run_on_host(
-                &cache_dir,
-                "mount -o remount,size=16m \"$PWD\"; mkdir filler; ! cat /dev/zero > filler/zeros",
-            )?;
-            create_pod(&kubectl, "full", json!({"image": push_echo_image(&env, &registry, "full")?}))?;
-            create_pod(&kubectl, "cached", json!({"image": corrupt_image, "imagePullPolicy": "Always"}))?;
-            expect_event(&kubectl, "full", "Failed", "the host's disk is full")?;
-            expect_output(&kubectl, "cached", "corrupt")?;
-            run_on_host(&cache_dir, "mount -o remount,size=1g \"$PWD\"")?;
-            expect_output(&kubectl, "full", "full")?;
-        }
-        Err(error) if std::env::var_os("CI").is_some() => return Err(error),
-        Err(error) => test_support::skip_check(format!("the full disk needs root: {error}")),
-    }
-    clean_up(env, &["faults"])
 }
 
 #[test]
@@ -215,38 +161,7 @@ fn archives_are_imported_and_removed_while_the_server_runs() -> Result<()> {
     clean_up(env, &["imports"])
 }
 
-#[test]
-fn the_node_pulls_from_a_registry_inside_the_cluster() -> Result<()> {
-    const REGISTRY_ADDRESS: &str = "10.96.0.50:5000";
-    // A web server with the files of an image at the paths of the distribution API.
-    const REGISTRY_SCRIPT: &str = r#"mkdir -p /www/v2/app/blobs /www/v2/app/manifests; cd /www/v2/app
-        add() { digest=sha256:$(sha256sum new | cut -c-64); mv new blobs/$digest; }
-        tar -cf new -C / bin; add; layer=$digest
-        printf '{"rootfs":{"diff_ids":["%s"]}}' $layer > new; add
-        printf '{"config":{"digest":"%s"},"layers":[{"digest":"%s"}]}' $digest $layer > manifests/1
-        exec httpd -f -p 5000 -h /www"#;
-    let env = TestEnv::new(Artifacts::from_environment()?, &["--insecure-registry", REGISTRY_ADDRESS])?;
-    let kubectl = env.cluster("inside", &[])?;
-    kubectl.run_ok(&[
-        "run",
-        "registry",
-        "--image",
-        IMAGE,
-        "--labels=app=registry",
-        "--command",
-        "--",
-        "sh",
-        "-ec",
-        REGISTRY_SCRIPT,
-    ])?;
-    kubectl.run_ok(&["create", "service", "clusterip", "registry", "--clusterip=10.96.0.50", "--tcp=5000"])?;
-    kubectl.wait(&["pod/registry"], "--for=condition=Ready")?;
-    create_pod(&kubectl, "app", json!({"image": format!("{REGISTRY_ADDRESS}/app:1"), "command": ["echo", "inside"]}))?;
-    expect_output(&kubectl, "app", "inside")?;
-    clean_up(env, &["inside"])
-}
-
-mod extended {
+mod long {
     use super::*;
 
     #[test]
@@ -271,8 +186,8 @@ mod extended {
         let downloads = (registry.requests("GET", "/manifests/")?, registry.blob_downloads()?);
         ensure!(downloads == (1, 2), "expected one manifest, a configuration and a layer: {downloads:?}");
 
-        // The cached image works without the registry, on a new node and after a restart. The short `--hold` releases the
-        // idle node, and the long one keeps the next node running.
+        // The cached image works without the registry, on a new node and after a restart. The short `--hold` releases
+        // the idle node, and the long one keeps the next node running.
         env.run(&["cluster", "delete", "other"])?;
         env.run(&["cluster", "update", "owner", "--hold", "1"])?;
         env.wait_for_no_machines()?;
@@ -283,5 +198,97 @@ mod extended {
         create_pod(&owner, "second", json!({"image": image}))?;
         expect_output(&owner, "second", "end")?;
         clean_up(env, &["owner"])
+    }
+
+    #[test]
+    fn nodes_can_pull_directly() -> Result<()> {
+        check_pulls("--image-pull=node", "socialweb-node")
+    }
+
+    #[test]
+    fn pull_failures_are_reported_and_recover() -> Result<()> {
+        let registry = Registry::start_insecure()?;
+        let proxy = RegistryProxy::start(registry.address())?;
+        let env = TestEnv::new(
+            Artifacts::from_environment()?,
+            &[&registry.serve_flag(), "--insecure-registry", &proxy.address],
+        )?;
+        // The image cache gets its own file system, so that the test can fill it.
+        let cache_dir = env.directory().join("state/images/v1/cache");
+        fs::create_dir_all(&cache_dir)?;
+        let cache_mount =
+            run_on_host(&cache_dir, "mount -t tmpfs -o size=1g tmpfs \"$PWD\"").map(|()| Tmpfs(cache_dir.clone()));
+        let kubectl = create_cluster_with_secrets(&env, &registry, "faults")?;
+        create_secret(&kubectl, "extra", &proxy.address, Registry::PASSWORD)?;
+
+        let throttled_image =
+            push_echo_image(&env, &registry, "throttled")?.replace(registry.address(), &proxy.address);
+        let corrupt_image = push_echo_image(&env, &registry, "corrupt")?;
+        let blob_file = registry.top_layer_file(&corrupt_image)?;
+        let original_blob = fs::read(&blob_file)?;
+        fs::write(&blob_file, [&original_blob[..1000], &vec![0; original_blob.len() - 1000]].concat())?;
+        proxy.is_throttling.store(true, Ordering::SeqCst);
+        create_pod(&kubectl, "throttled", json!({"image": throttled_image}))?;
+        create_pod(&kubectl, "corrupt", json!({"image": corrupt_image}))?;
+        expect_event(&kubectl, "throttled", "PullRetry", "429 Too Many Requests")?;
+        expect_event(&kubectl, "throttled", "Failed", "429 Too Many Requests")?;
+        expect_event(&kubectl, "corrupt", "Failed", "corrupt content")?;
+        proxy.is_throttling.store(false, Ordering::SeqCst);
+        fs::write(&blob_file, original_blob)?;
+        expect_output(&kubectl, "throttled", "throttled")?;
+        expect_output(&kubectl, "corrupt", "corrupt")?;
+
+        match cache_mount {
+            Ok(_mounted) => {
+                run_on_host(
+                    &cache_dir,
+                    "mount -o remount,size=16m \"$PWD\"; mkdir filler; ! cat /dev/zero > filler/zeros",
+                )?;
+                create_pod(&kubectl, "full", json!({"image": push_echo_image(&env, &registry, "full")?}))?;
+                create_pod(&kubectl, "cached", json!({"image": corrupt_image, "imagePullPolicy": "Always"}))?;
+                expect_event(&kubectl, "full", "Failed", "the host's disk is full")?;
+                expect_output(&kubectl, "cached", "corrupt")?;
+                run_on_host(&cache_dir, "mount -o remount,size=1g \"$PWD\"")?;
+                expect_output(&kubectl, "full", "full")?;
+            }
+            Err(error) if std::env::var_os("CI").is_some() => return Err(error),
+            Err(error) => test_support::skip_check(format!("the full disk needs root: {error}")),
+        }
+        clean_up(env, &["faults"])
+    }
+
+    #[test]
+    fn the_node_pulls_from_a_registry_inside_the_cluster() -> Result<()> {
+        const REGISTRY_ADDRESS: &str = "10.96.0.50:5000";
+        // A web server with the files of an image at the paths of the distribution API.
+        const REGISTRY_SCRIPT: &str = r#"mkdir -p /www/v2/app/blobs /www/v2/app/manifests; cd /www/v2/app
+        add() { digest=sha256:$(sha256sum new | cut -c-64); mv new blobs/$digest; }
+        tar -cf new -C / bin; add; layer=$digest
+        printf '{"rootfs":{"diff_ids":["%s"]}}' $layer > new; add
+        printf '{"config":{"digest":"%s"},"layers":[{"digest":"%s"}]}' $digest $layer > manifests/1
+        exec httpd -f -p 5000 -h /www"#;
+        let env = TestEnv::new(Artifacts::from_environment()?, &["--insecure-registry", REGISTRY_ADDRESS])?;
+        let kubectl = env.cluster("inside", &[])?;
+        kubectl.run_ok(&[
+            "run",
+            "registry",
+            "--image",
+            IMAGE,
+            "--labels=app=registry",
+            "--command",
+            "--",
+            "sh",
+            "-ec",
+            REGISTRY_SCRIPT,
+        ])?;
+        kubectl.run_ok(&["create", "service", "clusterip", "registry", "--clusterip=10.96.0.50", "--tcp=5000"])?;
+        kubectl.wait(&["pod/registry"], "--for=condition=Ready")?;
+        create_pod(
+            &kubectl,
+            "app",
+            json!({"image": format!("{REGISTRY_ADDRESS}/app:1"), "command": ["echo", "inside"]}),
+        )?;
+        expect_output(&kubectl, "app", "inside")?;
+        clean_up(env, &["inside"])
     }
 }

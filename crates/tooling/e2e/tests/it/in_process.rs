@@ -99,17 +99,21 @@ fn a_server_leaves_nothing_after_a_stop_a_drop_or_a_cancelled_start() -> Result<
     Fixture::new(&[])?.stop_in_every_way()
 }
 
-#[test]
-fn a_replica_leaves_nothing_after_a_stop_a_drop_or_a_cancelled_start() -> Result<()> {
-    let postgres = Postgres::start()?;
-    let directory = tempfile::tempdir()?;
-    let key_file = directory.path().join("key");
-    let generate = ["admin", "key", "generate"];
-    let generated = std::process::Command::new(e2e::Artifacts::from_environment()?.program)
-        .args(generate)
-        .arg(&key_file)
-        .output()?;
-    assert!(generated.status.success(), "{generated:?}");
-    let flags = [format!("--store={}", postgres.url()), format!("--encryption-key-file={}", key_file.display())];
-    Fixture::new(&flags)?.stop_in_every_way()
+mod long {
+    use super::*;
+
+    #[test]
+    fn a_replica_leaves_nothing_after_a_stop_a_drop_or_a_cancelled_start() -> Result<()> {
+        let postgres = Postgres::start()?;
+        let directory = tempfile::tempdir()?;
+        let key_file = directory.path().join("key");
+        let generate = ["admin", "key", "generate"];
+        let generated = std::process::Command::new(e2e::Artifacts::from_environment()?.program)
+            .args(generate)
+            .arg(&key_file)
+            .output()?;
+        assert!(generated.status.success(), "{generated:?}");
+        let flags = [format!("--store={}", postgres.url()), format!("--encryption-key-file={}", key_file.display())];
+        Fixture::new(&flags)?.stop_in_every_way()
+    }
 }

@@ -21,21 +21,6 @@ fn address(object: &Value) -> &Value {
     &object["status"]["loadBalancer"]["ingress"][0]["hostname"]
 }
 
-#[test]
-fn other_controllers_are_respected_and_a_fork_has_its_own_addresses() -> Result<()> {
-    let env = TestEnv::simulated(&[LISTEN_FLAG, &single_port_flag()?])?;
-    let kubectl = env.cluster("origin", &[])?;
-    let site = Site::of_cluster(&env.root_kubectl().get("cluster/origin")?)?;
-    check_other_classes(&kubectl, &site)?;
-    check_restricting_annotation(&kubectl, &site)?;
-    check_fork(&env, &kubectl, &site)?;
-
-    let server = kubectl.output(&["config", "view", "-o=jsonpath={.clusters[0].cluster.server}"])?;
-    ensure!(!server.trim_start_matches("https://").contains('/'), "the kubeconfig's URL has a path: {server}");
-    kubectl.run_ok(&["--server", &kubectl.cluster_url()?, "get", "ingress/blog"])?;
-    env.teardown()
-}
-
 fn check_other_classes(kubectl: &Kubectl, site: &Site) -> Result<()> {
     let warning = create(kubectl, "classless", "/nginx", &["--class=nginx"])?;
     ensure!(warning.contains("nginx does not exist") && warning.contains("use the class socialweb"), "{warning}");
@@ -93,4 +78,23 @@ fn check_fork(env: &TestEnv, source: &Kubectl, site: &Site) -> Result<()> {
     }
     assert_eq!(*address(&fork.get("ingress/theirs")?), Value::Null);
     Ok(())
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn other_controllers_are_respected_and_a_fork_has_its_own_addresses() -> Result<()> {
+        let env = TestEnv::simulated(&[LISTEN_FLAG, &single_port_flag()?])?;
+        let kubectl = env.cluster("origin", &[])?;
+        let site = Site::of_cluster(&env.root_kubectl().get("cluster/origin")?)?;
+        check_other_classes(&kubectl, &site)?;
+        check_restricting_annotation(&kubectl, &site)?;
+        check_fork(&env, &kubectl, &site)?;
+
+        let server = kubectl.output(&["config", "view", "-o=jsonpath={.clusters[0].cluster.server}"])?;
+        ensure!(!server.trim_start_matches("https://").contains('/'), "the kubeconfig's URL has a path: {server}");
+        kubectl.run_ok(&["--server", &kubectl.cluster_url()?, "get", "ingress/blog"])?;
+        env.teardown()
+    }
 }

@@ -21,16 +21,6 @@ pub(crate) fn run_a_pod(env: TestEnv) -> Result<()> {
 }
 
 #[test]
-fn the_installed_program_runs_a_pod() -> Result<()> {
-    run_a_pod(TestEnv::installed(Artifacts::from_environment()?, &[])?)
-}
-
-#[test]
-fn the_debian_package_runs_a_pod() -> Result<()> {
-    run_a_pod(TestEnv::packaged(Artifacts::from_environment()?, PackageFormat::Deb, &[])?)
-}
-
-#[test]
 fn the_debian_package_has_an_apparmor_profile_for_hosts_that_restrict_user_namespaces() -> Result<()> {
     let directory = tempfile::tempdir()?;
     let (root, scripts) = (directory.path().join("root"), directory.path().join("scripts"));
@@ -73,4 +63,18 @@ fn idle_connections_cannot_exhaust_a_low_open_file_limit() -> Result<()> {
     );
     drop(idle_connections);
     env.teardown()
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn the_installed_program_runs_a_pod() -> Result<()> {
+        run_a_pod(TestEnv::installed(Artifacts::from_environment()?, &[])?)
+    }
+
+    #[test]
+    fn the_debian_package_runs_a_pod() -> Result<()> {
+        run_a_pod(TestEnv::packaged(Artifacts::from_environment()?, PackageFormat::Deb, &[])?)
+    }
 }

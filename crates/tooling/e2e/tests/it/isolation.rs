@@ -15,32 +15,6 @@ fn web_manifest(name: &str) -> String {
     WEB.replace("a page from a ConfigMap", &format!("a page of {name}"))
 }
 
-#[test]
-fn clusters_with_identically_named_objects_are_isolated() -> Result<()> {
-    let env = test_env()?;
-    let (alpha, beta) = (create_web_cluster(&env, "alpha")?, create_web_cluster(&env, "beta")?);
-    for kubectl in [&alpha, &beta] {
-        kubectl.wait(&["deployment/web"], "--for=condition=Available")?;
-    }
-    ensure!(env.machines()?.len() == 2, "expected one VM per cluster");
-    check_object_isolation(&alpha, &beta)?;
-    check_certificate_isolation(&alpha, &beta)?;
-    check_network_isolation(&alpha, &beta)?;
-    check_token_isolation(&alpha, &beta)?;
-
-    for (name, kubectl) in [("alpha", &alpha), ("beta", &beta)] {
-        kubectl.run_with(&["delete", "-f", "-"], web_manifest(name))?.ok()?;
-        if name == "alpha" {
-            beta.wait(&["deployment/web"], "--for=condition=Available")?;
-        }
-    }
-    env.wait_for_no_machines()?;
-    env.run(&["cluster", "delete", "alpha"])?;
-    ensure!(beta.names(&["configmaps", "kube-root-ca.crt"])?.len() == 1, "deleting alpha affected beta");
-    env.run(&["cluster", "delete", "beta"])?;
-    env.teardown()
-}
-
 fn check_object_isolation(alpha: &Kubectl, beta: &Kubectl) -> Result<()> {
     for kind in ["pods", "nodes", "replicasets", "services", "endpointslices", "secrets", "events"] {
         let uids = |kubectl: &Kubectl| -> Result<Vec<String>> {
@@ -111,4 +85,34 @@ fn check_token_isolation(alpha: &Kubectl, beta: &Kubectl) -> Result<()> {
     list_pods(&alpha.cluster_url()?, &token)?.ok()?;
     list_pods(&beta.cluster_url()?, &token)?.expect_error("must be logged in")?;
     Ok(())
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn clusters_with_identically_named_objects_are_isolated() -> Result<()> {
+        let env = test_env()?;
+        let (alpha, beta) = (create_web_cluster(&env, "alpha")?, create_web_cluster(&env, "beta")?);
+        for kubectl in [&alpha, &beta] {
+            kubectl.wait(&["deployment/web"], "--for=condition=Available")?;
+        }
+        ensure!(env.machines()?.len() == 2, "expected one VM per cluster");
+        check_object_isolation(&alpha, &beta)?;
+        check_certificate_isolation(&alpha, &beta)?;
+        check_network_isolation(&alpha, &beta)?;
+        check_token_isolation(&alpha, &beta)?;
+
+        for (name, kubectl) in [("alpha", &alpha), ("beta", &beta)] {
+            kubectl.run_with(&["delete", "-f", "-"], web_manifest(name))?.ok()?;
+            if name == "alpha" {
+                beta.wait(&["deployment/web"], "--for=condition=Available")?;
+            }
+        }
+        env.wait_for_no_machines()?;
+        env.run(&["cluster", "delete", "alpha"])?;
+        ensure!(beta.names(&["configmaps", "kube-root-ca.crt"])?.len() == 1, "deleting alpha affected beta");
+        env.run(&["cluster", "delete", "beta"])?;
+        env.teardown()
+    }
 }

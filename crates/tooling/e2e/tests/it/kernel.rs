@@ -89,7 +89,7 @@ fn publish_to_mirror(root: &Path) -> Result<()> {
     run_script(root, script).map(drop)
 }
 
-mod extended {
+mod long {
     use super::*;
 
     #[test]

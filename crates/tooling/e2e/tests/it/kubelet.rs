@@ -9,31 +9,6 @@ use std::process::Command;
 
 const OBSERVED: &str = include_str!("manifests/observed.yaml");
 
-#[test]
-fn collectors_read_logs_and_metrics_and_the_cluster_still_sleeps() -> Result<()> {
-    let env = test_env()?;
-    let kubectl = env.cluster("observed", FAST_SCALE_DOWN)?;
-    kubectl.apply(OBSERVED)?;
-    kubectl.wait(&["deployment/collector"], "--for=condition=Available")?;
-    kubectl.until("pod/failing", |pod| pod["status"]["phase"] == "Failed")?;
-    let node = kubectl.list(&["nodes"])?.pop().context("no node")?;
-    ensure!(node["status"]["daemonEndpoints"]["kubeletEndpoint"]["Port"] == 10250, "no kubelet port: {node}");
-    let node = node["metadata"]["name"].as_str().context("no node name")?;
-
-    check_log_files(&kubectl)?;
-    check_node_proxy(&kubectl, node)?;
-    check_kubelet_port(&kubectl)?;
-
-    env.run(&["cluster", "update", "observed", "--sleep-after=2s"])?;
-    until("zero nodes despite scrapes", WAIT_TIMEOUT, || {
-        // The scrape fails while the node shuts down.
-        kubectl.run(&["get", "--raw", &format!("/api/v1/nodes/{node}:10250/proxy/metrics"), "--request-timeout=2s"])?;
-        Ok(kubectl.names(&["nodes"])?.is_empty())
-    })?;
-    env.wait_for_no_machines()?;
-    env.teardown()
-}
-
 fn check_log_files(kubectl: &Kubectl) -> Result<()> {
     let in_collector = |script: &str| kubectl.output(&["exec", "deployment/collector", "--", "sh", "-c", script]);
     let pod = kubectl.get("pod/failing")?;
@@ -106,4 +81,38 @@ fn check_kubelet_port(kubectl: &Kubectl) -> Result<()> {
         ensure!(response.contains(expected), "expected {expected:?} from {path}: {response}");
     }
     Ok(())
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn collectors_read_logs_and_metrics_and_the_cluster_still_sleeps() -> Result<()> {
+        let env = test_env()?;
+        let kubectl = env.cluster("observed", FAST_SCALE_DOWN)?;
+        kubectl.apply(OBSERVED)?;
+        kubectl.wait(&["deployment/collector"], "--for=condition=Available")?;
+        kubectl.until("pod/failing", |pod| pod["status"]["phase"] == "Failed")?;
+        let node = kubectl.list(&["nodes"])?.pop().context("no node")?;
+        ensure!(node["status"]["daemonEndpoints"]["kubeletEndpoint"]["Port"] == 10250, "no kubelet port: {node}");
+        let node = node["metadata"]["name"].as_str().context("no node name")?;
+
+        check_log_files(&kubectl)?;
+        check_node_proxy(&kubectl, node)?;
+        check_kubelet_port(&kubectl)?;
+
+        env.run(&["cluster", "update", "observed", "--sleep-after=2s"])?;
+        until("zero nodes despite scrapes", WAIT_TIMEOUT, || {
+            // The scrape fails while the node shuts down.
+            kubectl.run(&[
+                "get",
+                "--raw",
+                &format!("/api/v1/nodes/{node}:10250/proxy/metrics"),
+                "--request-timeout=2s",
+            ])?;
+            Ok(kubectl.names(&["nodes"])?.is_empty())
+        })?;
+        env.wait_for_no_machines()?;
+        env.teardown()
+    }
 }

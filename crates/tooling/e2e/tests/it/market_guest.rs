@@ -17,7 +17,7 @@ const POD: &str = r#"{apiVersion: v1, kind: Pod, metadata: {name: client}, spec:
 pub(crate) const PROBE_API_SERVER: &str =
     "[ $( (echo plain text; sleep 2) | nc $KUBERNETES_SERVICE_HOST 443 | od -A n -t u1 -N 1) = 21 ]";
 
-mod extended {
+mod long {
     use super::*;
 
     #[test]

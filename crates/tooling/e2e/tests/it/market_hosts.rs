@@ -92,35 +92,7 @@ fn delete_and_check_cleanup(market: Market, cluster: &str) -> Result<()> {
     market.teardown()
 }
 
-#[test]
-fn local_and_rented_nodes_communicate_even_while_the_gateway_is_down() -> Result<()> {
-    with_hub(|hub| {
-        let hosts = [hub.add_host(1)?];
-        let market = start_market(&hosts, &["--max-local-nodes=1"])?;
-        let gateway = &market.gateway.env;
-        let kubectl = market.cluster("mixed", &["--node-provider=local-first"])?;
-        let replicas = start_replicas(&kubectl)?;
-        ensure!(gateway.machines()?.len() == 1 && market.machines()?.len() == 1, "expected one node on each host");
-        check_pod_network(&kubectl, &replicas)?;
-
-        let [client, server] = &replicas;
-        // With a count, BusyBox's ping waits only a second for the last replies, and reports a late one as lost.
-        shell(&kubectl, &client.name, &format!("ping {} > /tmp/ping 2>&1 &", server.ip))?;
-        gateway.crash();
-        std::thread::sleep(Duration::from_secs(5));
-        gateway.start()?;
-        let mut replies = String::new();
-        until("the replies to the first ten pings", WAIT_TIMEOUT, || {
-            replies = shell(&kubectl, &client.name, "cat /tmp/ping").unwrap_or_default();
-            Ok((0..10).all(|sequence| replies.contains(&format!(" seq={sequence} "))))
-        })
-        .with_context(|| replies.clone())?;
-        eprintln!("{replies}");
-        delete_and_check_cleanup(market, "mixed")
-    })
-}
-
-mod extended {
+mod long {
     use super::*;
 
     #[test]
@@ -189,6 +161,34 @@ mod extended {
             let after = list_nodes_and_containers()?;
             ensure!(after == before, "a node or container was replaced: {before} became {after}");
             delete_and_check_cleanup(market, "partition")
+        })
+    }
+
+    #[test]
+    fn local_and_rented_nodes_communicate_even_while_the_gateway_is_down() -> Result<()> {
+        with_hub(|hub| {
+            let hosts = [hub.add_host(1)?];
+            let market = start_market(&hosts, &["--max-local-nodes=1"])?;
+            let gateway = &market.gateway.env;
+            let kubectl = market.cluster("mixed", &["--node-provider=local-first"])?;
+            let replicas = start_replicas(&kubectl)?;
+            ensure!(gateway.machines()?.len() == 1 && market.machines()?.len() == 1, "expected one node on each host");
+            check_pod_network(&kubectl, &replicas)?;
+
+            let [client, server] = &replicas;
+            // With a count, BusyBox's ping waits only a second for the last replies, and reports a late one as lost.
+            shell(&kubectl, &client.name, &format!("ping {} > /tmp/ping 2>&1 &", server.ip))?;
+            gateway.crash();
+            std::thread::sleep(Duration::from_secs(5));
+            gateway.start()?;
+            let mut replies = String::new();
+            until("the replies to the first ten pings", WAIT_TIMEOUT, || {
+                replies = shell(&kubectl, &client.name, "cat /tmp/ping").unwrap_or_default();
+                Ok((0..10).all(|sequence| replies.contains(&format!(" seq={sequence} "))))
+            })
+            .with_context(|| replies.clone())?;
+            eprintln!("{replies}");
+            delete_and_check_cleanup(market, "mixed")
         })
     }
 }

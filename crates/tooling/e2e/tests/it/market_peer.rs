@@ -49,29 +49,33 @@ fn check_late_receipt(env: &RentalEnv, peer: &mut Peer, give_up: impl FnOnce(&st
     Ok(())
 }
 
-#[test]
-fn the_peer_keeps_no_vm_after_a_release_a_cancellation_or_its_expiry() -> Result<()> {
-    let (env, mut peer) = start()?;
+mod long {
+    use super::*;
 
-    // The peer acknowledges the delete event, and reads its payload a second later.
-    peer.call("delayEvents", 1000)?;
-    request(&env, "slow", SignedDuration::from_hours(1))?;
-    peer.boot("slow")?;
-    env.wait_for_phase("slow", "Ready")?;
-    let released = env.release("slow")?;
-    assert_eq!(peer.call("waitUntilTerminated", "slow")?, "deleted_on_request");
-    assert_eq!(released["end"]["termination"], "deleted_on_request");
+    #[test]
+    fn the_peer_keeps_no_vm_after_a_release_a_cancellation_or_its_expiry() -> Result<()> {
+        let (env, mut peer) = start()?;
 
-    check_late_receipt(&env, &mut peer, |name| env.release(name).map(drop))?;
+        // The peer acknowledges the delete event, and reads its payload a second later.
+        peer.call("delayEvents", 1000)?;
+        request(&env, "slow", SignedDuration::from_hours(1))?;
+        peer.boot("slow")?;
+        env.wait_for_phase("slow", "Ready")?;
+        let released = env.release("slow")?;
+        assert_eq!(peer.call("waitUntilTerminated", "slow")?, "deleted_on_request");
+        assert_eq!(released["end"]["termination"], "deleted_on_request");
 
-    // The peer ends a VM after a day unless its record has an expiry.
-    request(&env, "week", SignedDuration::from_hours(7 * 24))?;
-    env.wait_for_phase("week", "Starting")?;
-    ensure!(peer.call("expire", 7 * 24)? == json!([]), "the peer ended the VM before the end of its rental");
-    assert_eq!(peer.call("expire", 365 * 24)?, json!(["week"]));
-    assert_eq!(env.wait_for_phase("week", "Ended")?["end"]["termination"], "expired");
+        check_late_receipt(&env, &mut peer, |name| env.release(name).map(drop))?;
 
-    [ACCEPT, EVENT, DELETE].into_iter().try_for_each(|collection| wait_for_deletion(&env, collection))?;
-    peer.teardown()?;
-    env.teardown()
+        // The peer ends a VM after a day unless its record has an expiry.
+        request(&env, "week", SignedDuration::from_hours(7 * 24))?;
+        env.wait_for_phase("week", "Starting")?;
+        ensure!(peer.call("expire", 7 * 24)? == json!([]), "the peer ended the VM before the end of its rental");
+        assert_eq!(peer.call("expire", 365 * 24)?, json!(["week"]));
+        assert_eq!(env.wait_for_phase("week", "Ended")?["end"]["termination"], "expired");
+
+        [ACCEPT, EVENT, DELETE].into_iter().try_for_each(|collection| wait_for_deletion(&env, collection))?;
+        peer.teardown()?;
+        env.teardown()
+    }
 }

@@ -33,32 +33,37 @@ fn wait_for_record<T: RecordType>(account: &Account) -> Result<Record> {
     Ok(serde_json::from_value(record.context("no record")?)?)
 }
 
-#[test]
-fn a_rental_on_the_reference_pds_is_verified_by_an_independent_library() -> Result<()> {
-    let market = Market::start_on(Artifacts::from_environment()?, Network::reference(1)?, MarketOptions::simulated(1))?;
-    let (tenant, bidder) = (&market.tenant, &market.bidders[0]);
-    let kubectl = request_node(&market)?;
-    kubectl.until("pod/app", |pod| pod["status"]["phase"] == "Running")?;
-    let (accept, receipt) = (wait_for_record::<Accept>(tenant)?, wait_for_record::<Receipt>(&bidder.account)?);
-    let mut others = vec![
-        wait_for_record::<Rfp>(tenant)?,
-        wait_for_record::<Bid>(&bidder.account)?,
-        wait_for_record::<FreeBid>(&bidder.account)?,
-        wait_for_record::<HostKeys>(&bidder.account)?,
-        wait_for_record::<OnNetwork>(&bidder.account)?,
-        wait_for_record::<Event>(&bidder.account)?,
-    ];
+mod long {
+    use super::*;
 
-    // The tenant's release records exist only until the bidder acknowledges them.
-    bidder.stop()?;
-    kubectl.run_ok(&["delete", "pod", "app", "--now"])?;
-    others.extend([wait_for_record::<Delete>(tenant)?, wait_for_record::<Event>(tenant)?]);
-    bidder.start()?;
-    others.push(wait_for_record::<Terminated>(&bidder.account)?);
-    until("the deletion of the RFP", WAIT_TIMEOUT, || Ok(tenant.records(Rfp::NSID)?.is_empty()))?;
+    #[test]
+    fn a_rental_on_the_reference_pds_is_verified_by_an_independent_library() -> Result<()> {
+        let market =
+            Market::start_on(Artifacts::from_environment()?, Network::reference(1)?, MarketOptions::simulated(1))?;
+        let (tenant, bidder) = (&market.tenant, &market.bidders[0]);
+        let kubectl = request_node(&market)?;
+        kubectl.until("pod/app", |pod| pod["status"]["phase"] == "Running")?;
+        let (accept, receipt) = (wait_for_record::<Accept>(tenant)?, wait_for_record::<Receipt>(&bidder.account)?);
+        let mut others = vec![
+            wait_for_record::<Rfp>(tenant)?,
+            wait_for_record::<Bid>(&bidder.account)?,
+            wait_for_record::<FreeBid>(&bidder.account)?,
+            wait_for_record::<HostKeys>(&bidder.account)?,
+            wait_for_record::<OnNetwork>(&bidder.account)?,
+            wait_for_record::<Event>(&bidder.account)?,
+        ];
 
-    let output =
-        run_script("verify-attestations.ts", &json!({"accept": accept, "receipt": receipt, "others": others}))?;
-    assert_eq!(output.trim(), "verified 11 records");
-    market.teardown()
+        // The tenant's release records exist only until the bidder acknowledges them.
+        bidder.stop()?;
+        kubectl.run_ok(&["delete", "pod", "app", "--now"])?;
+        others.extend([wait_for_record::<Delete>(tenant)?, wait_for_record::<Event>(tenant)?]);
+        bidder.start()?;
+        others.push(wait_for_record::<Terminated>(&bidder.account)?);
+        until("the deletion of the RFP", WAIT_TIMEOUT, || Ok(tenant.records(Rfp::NSID)?.is_empty()))?;
+
+        let output =
+            run_script("verify-attestations.ts", &json!({"accept": accept, "receipt": receipt, "others": others}))?;
+        assert_eq!(output.trim(), "verified 11 records");
+        market.teardown()
+    }
 }

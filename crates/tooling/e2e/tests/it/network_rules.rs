@@ -29,17 +29,6 @@ struct Scenario {
     far: Value,
 }
 
-#[test]
-fn services_and_network_policies_work_across_nodes() -> Result<()> {
-    let env = test_env()?;
-    let scenario = Scenario::start(env.cluster("rules", &[])?)?;
-    scenario.check_services()?;
-    scenario.check_ingress_policies()?;
-    scenario.check_egress_policies()?;
-    env.run(&["cluster", "delete", "rules"])?;
-    env.teardown()
-}
-
 fn namespace_of(pod_name: &str) -> &'static str {
     if pod_name == "foreign" { "kube-public" } else { "default" }
 }
@@ -174,5 +163,20 @@ impl Scenario {
         self.expect(&[("client", lookup), ("client", &fetch_far), ("client", &fetch_admin)], "resolved far blocked")?;
         self.kubectl.run_ok(&["delete", "networkpolicy/test"])?;
         self.expect(&[("client", &fetch_admin)], "far")
+    }
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn services_and_network_policies_work_across_nodes() -> Result<()> {
+        let env = test_env()?;
+        let scenario = Scenario::start(env.cluster("rules", &[])?)?;
+        scenario.check_services()?;
+        scenario.check_ingress_policies()?;
+        scenario.check_egress_policies()?;
+        env.run(&["cluster", "delete", "rules"])?;
+        env.teardown()
     }
 }

@@ -6,23 +6,6 @@ use std::path::Path;
 
 const MANIFEST: &str = include_str!("manifests/node_system.yaml");
 
-#[test]
-fn a_node_loads_modules_has_ordinary_limits_and_propagates_mounts() -> Result<()> {
-    let registry = Registry::start_public()?;
-    let env = TestEnv::new(Artifacts::from_environment()?, &[&registry.serve_flag()])?;
-    let image = DebianImage::NETWORK_TOOLS.push(&registry, Path::new(env!("CARGO_TARGET_TMPDIR")))?;
-    let kubectl = env.cluster("system", &[])?;
-    let applied = kubectl.run_with(&["apply", "-f", "-"], MANIFEST.replace("TOOLS_IMAGE", &image))?;
-    ensure!(!applied.errors.contains("mountPropagation"), "{}", applied.errors);
-    applied.ok()?;
-    kubectl.wait(&["pod", "--all"], "--for=condition=Ready")?;
-    check_modules(&kubectl).context("kernel modules")?;
-    check_limits_and_machine_id(&kubectl)?;
-    check_propagation(&kubectl).context("mount propagation")?;
-    env.run(&["cluster", "delete", "system"])?;
-    env.teardown()
-}
-
 /// Runs a script in a container of the Pod `tools`. The shell prefers BusyBox's own programs to those on the `PATH`.
 fn shell(kubectl: &Kubectl, container: &str, script: &str) -> Result<String> {
     kubectl.output(&["exec", "tools", "-c", container, "--", "busybox", "sh", "-exc", script])
@@ -91,4 +74,25 @@ fn check_propagation(kubectl: &Kubectl) -> Result<()> {
     until("the removal of the mount", WAIT_TIMEOUT, || Ok(!node_has_leftover()?))?;
     ensure!(shell(kubectl, "privileged", "ls /kept")? == "file\n", "the mounted files were deleted with the volume");
     Ok(())
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn a_node_loads_modules_has_ordinary_limits_and_propagates_mounts() -> Result<()> {
+        let registry = Registry::start_public()?;
+        let env = TestEnv::new(Artifacts::from_environment()?, &[&registry.serve_flag()])?;
+        let image = DebianImage::NETWORK_TOOLS.push(&registry, Path::new(env!("CARGO_TARGET_TMPDIR")))?;
+        let kubectl = env.cluster("system", &[])?;
+        let applied = kubectl.run_with(&["apply", "-f", "-"], MANIFEST.replace("TOOLS_IMAGE", &image))?;
+        ensure!(!applied.errors.contains("mountPropagation"), "{}", applied.errors);
+        applied.ok()?;
+        kubectl.wait(&["pod", "--all"], "--for=condition=Ready")?;
+        check_modules(&kubectl).context("kernel modules")?;
+        check_limits_and_machine_id(&kubectl)?;
+        check_propagation(&kubectl).context("mount propagation")?;
+        env.run(&["cluster", "delete", "system"])?;
+        env.teardown()
+    }
 }

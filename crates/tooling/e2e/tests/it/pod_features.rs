@@ -7,24 +7,6 @@ use serde_json::{Value, json};
 
 const MANIFEST: &str = include_str!("manifests/pod_features.yaml");
 
-#[test]
-fn a_node_admits_configures_resizes_and_measures_pods() -> Result<()> {
-    let env = test_env()?;
-    let kubectl = env.cluster("features", &[])?;
-    let applied = kubectl.run_with(&["apply", "-f", "-"], MANIFEST)?;
-    ensure!(applied.errors.contains("\"Localhost\" is not supported"), "no warning: {}", applied.errors);
-    applied.ok()?;
-    kubectl.wait(&["pod/resized"], "--for=condition=Ready")?;
-    let node = kubectl.output(&["get", "pod/resized", "-o=jsonpath={.spec.nodeName}"])?;
-    check_optional_fields(&kubectl)?;
-    check_admission(&kubectl, &node)?;
-    check_resize(&kubectl)?;
-    check_usage(&kubectl, &node)?;
-    check_memory_decrease(&kubectl)?;
-    env.run(&["cluster", "delete", "features"])?;
-    env.teardown()
-}
-
 fn container_status(pod: &Value) -> &Value {
     &pod["status"]["containerStatuses"][0]
 }
@@ -130,4 +112,26 @@ fn check_memory_decrease(kubectl: &Kubectl) -> Result<()> {
     ensure!(container_status(&pod)["lastState"]["terminated"]["exitCode"] == 42, "{}", pod["status"]);
     ensure!(shell(kubectl, "cat /sys/fs/cgroup/memory.max")? == "20971520\n");
     Ok(())
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn a_node_admits_configures_resizes_and_measures_pods() -> Result<()> {
+        let env = test_env()?;
+        let kubectl = env.cluster("features", &[])?;
+        let applied = kubectl.run_with(&["apply", "-f", "-"], MANIFEST)?;
+        ensure!(applied.errors.contains("\"Localhost\" is not supported"), "no warning: {}", applied.errors);
+        applied.ok()?;
+        kubectl.wait(&["pod/resized"], "--for=condition=Ready")?;
+        let node = kubectl.output(&["get", "pod/resized", "-o=jsonpath={.spec.nodeName}"])?;
+        check_optional_fields(&kubectl)?;
+        check_admission(&kubectl, &node)?;
+        check_resize(&kubectl)?;
+        check_usage(&kubectl, &node)?;
+        check_memory_decrease(&kubectl)?;
+        env.run(&["cluster", "delete", "features"])?;
+        env.teardown()
+    }
 }

@@ -16,25 +16,32 @@ fn pod_manifest(name: &str, priority_class: &str) -> String {
     json!({"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": spec}).to_string()
 }
 
-#[test]
-fn a_high_priority_pod_takes_an_extended_resource_from_a_low_priority_pod() -> Result<()> {
-    let env = TestEnv::simulated(&[])?;
-    let kubectl = env.cluster("dev", &[])?;
-    kubectl.run_ok(&["run", "unrelated", "--image=localhost/busybox:1", "--", "sleep", "1000"])?;
-    kubectl.wait(&["pod/unrelated"], "--for=condition=Ready")?;
-    let node = kubectl.names(&["nodes"])?.remove(0);
-    let one_dongle = json!({"example.com/dongle": "1"});
-    let patch = json!({"status": {"capacity": one_dongle, "allocatable": one_dongle}}).to_string();
-    kubectl.run_ok(&["patch", &node, "--subresource=status", "--patch", &patch])?;
-    kubectl.apply(&pod_manifest("low", ""))?;
-    kubectl.wait(&["pod/low"], "--for=condition=Ready")?;
+mod long {
+    use super::*;
 
-    kubectl.run_ok(&["create", "priorityclass", "urgent", "--value=1000"])?;
-    kubectl.apply(&pod_manifest("high", "urgent"))?;
-    kubectl.wait(&["pod/high"], "--for=condition=Ready")?;
-    let reason_path = r#"--output=jsonpath={.status.conditions[?(@.type=="DisruptionTarget")].reason}"#;
-    assert_eq!(kubectl.output(&["get", "pod/low", reason_path])?, "PreemptionByScheduler");
-    ensure!(kubectl.get("pod/unrelated")?["metadata"]["deletionTimestamp"].is_null(), "too many Pods were preempted");
-    env.run(&["cluster", "delete", "dev"])?;
-    env.teardown()
+    #[test]
+    fn a_high_priority_pod_takes_an_extended_resource_from_a_low_priority_pod() -> Result<()> {
+        let env = TestEnv::simulated(&[])?;
+        let kubectl = env.cluster("dev", &[])?;
+        kubectl.run_ok(&["run", "unrelated", "--image=localhost/busybox:1", "--", "sleep", "1000"])?;
+        kubectl.wait(&["pod/unrelated"], "--for=condition=Ready")?;
+        let node = kubectl.names(&["nodes"])?.remove(0);
+        let one_dongle = json!({"example.com/dongle": "1"});
+        let patch = json!({"status": {"capacity": one_dongle, "allocatable": one_dongle}}).to_string();
+        kubectl.run_ok(&["patch", &node, "--subresource=status", "--patch", &patch])?;
+        kubectl.apply(&pod_manifest("low", ""))?;
+        kubectl.wait(&["pod/low"], "--for=condition=Ready")?;
+
+        kubectl.run_ok(&["create", "priorityclass", "urgent", "--value=1000"])?;
+        kubectl.apply(&pod_manifest("high", "urgent"))?;
+        kubectl.wait(&["pod/high"], "--for=condition=Ready")?;
+        let reason_path = r#"--output=jsonpath={.status.conditions[?(@.type=="DisruptionTarget")].reason}"#;
+        assert_eq!(kubectl.output(&["get", "pod/low", reason_path])?, "PreemptionByScheduler");
+        ensure!(
+            kubectl.get("pod/unrelated")?["metadata"]["deletionTimestamp"].is_null(),
+            "too many Pods were preempted"
+        );
+        env.run(&["cluster", "delete", "dev"])?;
+        env.teardown()
+    }
 }

@@ -176,18 +176,54 @@ fn a_pod_runs_on_a_rented_vm_and_the_cluster_returns_to_zero() -> Result<()> {
     teardown(market)
 }
 
-#[test]
-fn the_console_shows_bids_and_changes_the_market_settings() -> Result<()> {
-    let market = Market::simulated(1, &["--market-bid-window=8s"])?;
-    let input = json!({
-        "origin": atproto::http::origin(&market.gateway.url),
-        "pds": "local",
-        "handle": market.tenant.handle,
-        "password": e2e::gateway::PASSWORD,
-        "kubectl": market.gateway.env.root_kubectl().program(),
-        "directory": market.gateway.env.directory(),
-        "screenshots": format!("{}/console/rent-node", env!("CARGO_TARGET_TMPDIR")),
-    });
-    e2e::interop::run_script("console/rent-node.ts", &input)?;
-    teardown(market)
+mod long {
+    use super::*;
+
+    #[test]
+    fn the_console_shows_bids_and_changes_the_market_settings() -> Result<()> {
+        let market = Market::simulated(1, &["--market-bid-window=8s"])?;
+        let input = json!({
+            "origin": atproto::http::origin(&market.gateway.url),
+            "pds": "local",
+            "handle": market.tenant.handle,
+            "password": e2e::gateway::PASSWORD,
+            "kubectl": market.gateway.env.root_kubectl().program(),
+            "directory": market.gateway.env.directory(),
+            "screenshots": format!("{}/console/rent-node", env!("CARGO_TARGET_TMPDIR")),
+        });
+        e2e::interop::run_script("console/rent-node.ts", &input)?;
+        teardown(market)
+    }
+
+    #[test]
+    fn local_first_rents_above_the_local_limit_and_both_nodes_share_a_network() -> Result<()> {
+        let market = start_market(1, &["--max-local-nodes=1"])?;
+        let kubectl = market.cluster(CLUSTER, &["--node-provider=local-first", "--pods-per-node=1"])?;
+        let machine_counts = || anyhow::Ok((market.gateway.env.machines()?.len(), market.machines()?.len()));
+        kubectl.apply(WEB)?;
+        kubectl.wait(&["deployment/web"], "--for=condition=Available")?;
+        assert_eq!(machine_counts()?, (1, 0));
+        create_pod(&kubectl)?;
+        wait_for_pod(&kubectl)?;
+        assert_eq!(machine_counts()?, (1, 1));
+
+        let wait_for_page = |client: &str, url: &str, text: &str| {
+            until(url, WAIT_TIMEOUT, || {
+                let output = kubectl.run(&["exec", client, "--", "timeout", "5", "wget", "-qO-", url])?;
+                Ok(output.ok().is_ok_and(|page| page.contains(text)))
+            })
+        };
+        wait_for_page("sleeper", "http://web", "a page from a ConfigMap")?;
+        kubectl.run_ok(&["exec", "sleeper", "--", "httpd", "-p", "8080", "-h", "/etc"])?;
+        let rented_pod_ip = string(&kubectl.get("pod/sleeper")?["status"]["podIP"])?;
+        wait_for_page("deployment/web", &format!("http://{rented_pod_ip}:8080/hosts"), "sleeper")?;
+
+        // The deletion of the contract waits until the cluster has given up the node.
+        market.gateway.env.root_kubectl().run_ok(&["delete", "computecontracts", "--all"])?;
+        assert_eq!(market.machines()?.len(), 0);
+        wait_for_rental(&market, |rental| rental["outcome"] == "Complete")?;
+        until("the removal of the rented node", WAIT_TIMEOUT, || Ok(kubectl.names(&["nodes"])?.len() == 1))?;
+        market.cli.output(&format!("cluster delete {CLUSTER}"))?;
+        teardown(market)
+    }
 }

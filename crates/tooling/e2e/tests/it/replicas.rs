@@ -36,19 +36,6 @@ const DELAYED_VALUE: &str = "delayed-by-the-partition";
 /// Far above the usual failover time, because the test may run on an overloaded host.
 const MAX_FAILOVER_TIME: Duration = Duration::from_secs(60);
 
-#[test]
-fn two_replicas_on_postgresql_survive_failures() -> Result<()> {
-    let mut postgres = Postgres::start()?;
-    let fleet = Fleet::start(
-        Mode::ChildProcess,
-        2,
-        &[postgres.address()],
-        |proxies| postgres.url_for(proxies, "replicas"),
-        &[],
-    )?;
-    survive_failures(fleet, || postgres.restart())
-}
-
 fn survive_failures(fleet: Fleet, mut restart_store: impl FnMut() -> Result<()>) -> Result<()> {
     let tenants = [fleet.create_cluster("first", &[])?, fleet.create_cluster("second", &[])?];
     tenants.iter().try_for_each(|tenant| logs::create(&fleet, tenant))?;
@@ -114,7 +101,7 @@ fn check_failover(fleet: &Fleet, tenant: &Tenant, failed: usize, fault: &str) ->
     Ok(())
 }
 
-mod extended {
+mod long {
     use super::*;
 
     #[test]
@@ -123,5 +110,18 @@ mod extended {
         let fleet =
             Fleet::start(Mode::ChildProcess, 3, &etcd.addresses(), |proxies| etcd.url_for(proxies, "replicas"), &[])?;
         survive_failures(fleet, || etcd.restart_member(0))
+    }
+
+    #[test]
+    fn two_replicas_on_postgresql_survive_failures() -> Result<()> {
+        let mut postgres = Postgres::start()?;
+        let fleet = Fleet::start(
+            Mode::ChildProcess,
+            2,
+            &[postgres.address()],
+            |proxies| postgres.url_for(proxies, "replicas"),
+            &[],
+        )?;
+        survive_failures(fleet, || postgres.restart())
     }
 }

@@ -112,58 +112,6 @@ fn install_gateway(host: &ServiceHost) -> Result<Value> {
 }
 
 #[test]
-fn unusable_releases_are_refused_or_undone() -> Result<()> {
-    let host = ServiceHost::staged(Artifacts::from_environment()?)?;
-    let first = digest(&install_gateway(&host)?["current"])?;
-    let (server, load) = (host.process("gateway", "Server")?, start_load(&host)?);
-    host.run("rollback")?.expect_error("no previous release")?;
-    // Release 0.1.0 exits like this, because it does not know the command.
-    let old = host.script("old", "echo 'error: unrecognized subcommand' >&2; exit 2")?;
-    host.run(&format!("upgrade --binary {} --sha256 {first}", old.path.display()))?.expect_error("has the SHA-256")?;
-    host.run(&old.upgrade())?.expect_error("nor open an encrypted store")?;
-    let check = r#"case "$*" in *--check) echo '{"version": "9.0.0", "stateFormat": 99}'; exit;; esac"#;
-    let newer = host.script("newer", &format!("{check}\nexec \"$PROGRAM\" \"$@\""))?;
-    host.run(&newer.upgrade())?.expect_error("a rollback will need a backup")?;
-    ensure!(host.process("gateway", "Server")?.id() == server.id(), "a refused release restarted the server");
-    let releases = host.path("/opt/socialweb-computer/gateway/releases");
-    ensure!(fs::read_dir(releases)?.count() == 1, "a refused release was kept");
-
-    let hanging = host.faulty_release("hanging", "exec sleep 600")?;
-    host.run(&format!("{} --timeout 1", hanging.upgrade()))?.expect_error("did not become ready within 1 s")?;
-    host.expect_release(&first)?;
-
-    host.run(&format!("{} --allow-format-change", newer.upgrade()))?.ok()?;
-    // The script has executed another file than the release.
-    let audit = host.run("units audit")?;
-    ensure!(!audit.status.success() && audit.output.contains("which is not release 9.0.0"), "{audit:?}");
-    let server = host.process("gateway", "Server")?;
-    let message = host.run("rollback")?.expect_error("but the state has format 99")?;
-    ensure!(message.contains("service stop gateway") && message.contains("backup"), "no way out: {message}");
-    // The flag does not override the previous release's own check of the store's header.
-    let store = File::options().read(true).write(true).open(host.state("gateway").join("store/store.redb"))?;
-    let mut format = [0; 4];
-    store.read_exact_at(&mut format, STORE_FORMAT_OFFSET)?;
-    store.write_all_at(&99_u32.to_be_bytes(), STORE_FORMAT_OFFSET)?;
-    host.run("rollback --allow-format-change")?.expect_error("the data file has format 99")?;
-    ensure!(host.process("gateway", "Server")?.id() == server.id(), "a refused rollback restarted the server");
-    load.finish()?;
-
-    // The way out that the message describes. Restoring the header stands for restoring a backup.
-    host.run("units stop gateway")?.ok()?;
-    ensure!(is_closed(&host.site("address")?), "a stopped server's port is open");
-    store.write_all_at(&format, STORE_FORMAT_OFFSET)?;
-    host.run("rollback --allow-format-change")?.ok()?;
-    host.expect_release(&first)?;
-
-    // An upgrade that is killed after it has moved the link leaves this state.
-    let link = host.path("/opt/socialweb-computer/gateway/current");
-    fs::remove_file(&link)?;
-    std::os::unix::fs::symlink(Path::new("releases").join(&newer.sha256), &link)?;
-    ensure!(digest(&host.json(&newer.upgrade())?["previous"])? == first, "the interrupted upgrade was not completed");
-    host.run("uninstall gateway --purge")?.ok().map(drop)
-}
-
-#[test]
 fn deleting_its_host_process_restarts_the_server_but_not_the_supervisor() -> Result<()> {
     let host = ServiceHost::staged(Artifacts::from_environment()?)?;
     install_gateway(&host)?;
@@ -226,4 +174,143 @@ fn install_is_idempotent_and_uninstall_keeps_the_data() -> Result<()> {
     let outcome = host.json("uninstall gateway --purge")?;
     ensure!(outcome["kept"] == serde_json::json!([]) && !host.state("gateway").exists(), "files remain: {outcome}");
     Ok(())
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn unusable_releases_are_refused_or_undone() -> Result<()> {
+        let host = ServiceHost::staged(Artifacts::from_environment()?)?;
+        let first = digest(&install_gateway(&host)?["current"])?;
+        let (server, load) = (host.process("gateway", "Server")?, start_load(&host)?);
+        host.run("rollback")?.expect_error("no previous release")?;
+        // Release 0.1.0 exits like this, because it does not know the command.
+        let old = host.script("old", "echo 'error: unrecognized subcommand' >&2; exit 2")?;
+        host.run(&format!("upgrade --binary {} --sha256 {first}", old.path.display()))?
+            .expect_error("has the SHA-256")?;
+        host.run(&old.upgrade())?.expect_error("nor open an encrypted store")?;
+        let check = r#"case "$*" in *--check) echo '{"version": "9.0.0", "stateFormat": 99}'; exit;; esac"#;
+        let newer = host.script("newer", &format!("{check}\nexec \"$PROGRAM\" \"$@\""))?;
+        host.run(&newer.upgrade())?.expect_error("a rollback will need a backup")?;
+        ensure!(host.process("gateway", "Server")?.id() == server.id(), "a refused release restarted the server");
+        let releases = host.path("/opt/socialweb-computer/gateway/releases");
+        ensure!(fs::read_dir(releases)?.count() == 1, "a refused release was kept");
+
+        let hanging = host.faulty_release("hanging", "exec sleep 600")?;
+        host.run(&format!("{} --timeout 1", hanging.upgrade()))?.expect_error("did not become ready within 1 s")?;
+        host.expect_release(&first)?;
+
+        host.run(&format!("{} --allow-format-change", newer.upgrade()))?.ok()?;
+        // The script has executed another file than the release.
+        let audit = host.run("units audit")?;
+        ensure!(!audit.status.success() && audit.output.contains("which is not release 9.0.0"), "{audit:?}");
+        let server = host.process("gateway", "Server")?;
+        let message = host.run("rollback")?.expect_error("but the state has format 99")?;
+        ensure!(message.contains("service stop gateway") && message.contains("backup"), "no way out: {message}");
+        // The flag does not override the previous release's own check of the store's header.
+        let store = File::options().read(true).write(true).open(host.state("gateway").join("store/store.redb"))?;
+        let mut format = [0; 4];
+        store.read_exact_at(&mut format, STORE_FORMAT_OFFSET)?;
+        store.write_all_at(&99_u32.to_be_bytes(), STORE_FORMAT_OFFSET)?;
+        host.run("rollback --allow-format-change")?.expect_error("the data file has format 99")?;
+        ensure!(host.process("gateway", "Server")?.id() == server.id(), "a refused rollback restarted the server");
+        load.finish()?;
+
+        // The way out that the message describes. Restoring the header stands for restoring a backup.
+        host.run("units stop gateway")?.ok()?;
+        ensure!(is_closed(&host.site("address")?), "a stopped server's port is open");
+        store.write_all_at(&format, STORE_FORMAT_OFFSET)?;
+        host.run("rollback --allow-format-change")?.ok()?;
+        host.expect_release(&first)?;
+
+        // An upgrade that is killed after it has moved the link leaves this state.
+        let link = host.path("/opt/socialweb-computer/gateway/current");
+        fs::remove_file(&link)?;
+        std::os::unix::fs::symlink(Path::new("releases").join(&newer.sha256), &link)?;
+        ensure!(
+            digest(&host.json(&newer.upgrade())?["previous"])? == first,
+            "the interrupted upgrade was not completed"
+        );
+        host.run("uninstall gateway --purge")?.ok().map(drop)
+    }
+
+    #[test]
+    fn upgrade_and_rollback_fail_no_request_and_restart_no_container() -> Result<()> {
+        let settings = format!("load-balancer-ports = {}\ndrain-timeout = '10m'", free_port()?);
+        let shop = Shop::install(Artifacts::from_environment()?, &settings)?;
+        let Shop { host, kubectl, release: first, .. } = &shop;
+        let (root_kubectl, cache, next) = (host.root_kubectl("gateway"), shared_cache()?, host.next_release()?);
+        expose_load_balancer(kubectl, "public")?;
+        let balancer = Site::of_service(kubectl, "public")?;
+        balancer.wait_for("/", 200, "version 1")?;
+        let (container, vm) = (container_status(kubectl)?, host.process("gateway", "VM")?);
+        let (traffic, mut load) = (shop.start_traffic()?, start_load(host)?);
+        for (name, site) in [("the Ingress", shop.ingress.clone()), ("the LoadBalancer", balancer.clone())] {
+            load.add(name, move || site.expect("/", 200, "version 1"));
+        }
+        let expect_serving = |release: &str| {
+            host.expect_release(release)?;
+            traffic.expect_no_errors()?;
+            load.expect_no_errors()
+        };
+
+        let (old_server, mut session) = (host.process("gateway", "Server")?, shop.start_session()?);
+        host.run(&next.upgrade())?.ok()?;
+        expect_serving(&next.sha256)?;
+        kubectl.run_ok(&["create", "configmap", "written-by-next"])?;
+        // The new process serves while the old one finishes its last stream.
+        expect_echo(&mut session, "the session has outlasted the upgrade")?;
+        session.close_stdin();
+        let (status, output) = session.wait(WAIT_TIMEOUT)?;
+        ensure!(status.success(), "the session failed: {output}");
+        ensure!(old_server.wait_ended(WAIT_TIMEOUT)?, "the old process has outlived its streams");
+
+        let crashing = host.faulty_release("crashing", "echo 'a bug at startup'; exit 7")?;
+        let message = host.run(&crashing.upgrade())?.expect_error("The switch was undone")?;
+        ensure!(message.contains("exited with code 7") && message.contains("a bug at startup"), "{message}");
+        expect_serving(&next.sha256)?;
+
+        // The failed upgrade has not replaced the previous release.
+        host.run("rollback")?.ok()?;
+        expect_serving(first)?;
+        traffic.finish()?;
+        host.crash_server()?;
+        load.finish()?;
+
+        kubectl.get("configmap/written-by-next")?;
+        let after = container_status(kubectl)?;
+        ensure!(after["containerID"] == container["containerID"] && after["restartCount"] == 0, "restarted: {after}");
+        ensure!(after["state"] == container["state"], "the container's start time changed: {after}");
+        ensure!(host.process("gateway", "VM")?.id() == vm.id(), "the VM was replaced");
+        until("a clean audit", WAIT_TIMEOUT, || Ok(host.run("units audit")?.status.success()))
+            .or_else(|_| host.run("units audit")?.ok().map(drop))?;
+        let pids = |objects: &[Value]| {
+            let mut pids: Vec<_> = objects.iter().map(|object| object["status"]["pid"].as_u64()).collect();
+            pids.sort_unstable();
+            pids
+        };
+        let listed: Vec<Value> = serde_json::from_value(host.json("units list")?["processes"].take())?;
+        ensure!(listed.len() == 5, "expected the supervisor, the server, a VM, its network and its switch: {listed:?}");
+        until("the HostProcess objects", WAIT_TIMEOUT, || {
+            Ok(pids(&root_kubectl.list(&["hostprocesses"])?) == pids(&listed))
+        })?;
+
+        // Deleting the object of the VM replaces its node.
+        let vm_object = host.processes("gateway", "VM")?.remove(0);
+        let vm_name = vm_object["metadata"]["name"].as_str().context("the object has no name")?;
+        root_kubectl.run_ok(&["delete", "--wait=false", "hostprocess", vm_name])?;
+        ensure!(vm.wait_ended(WAIT_TIMEOUT)?, "the VM is still running");
+        until("the next VM", WAIT_TIMEOUT, || Ok(host.process("gateway", "VM").is_ok()))?;
+        let vm = host.process("gateway", "VM")?;
+
+        // An inherited port closes with its Service, although the supervisor holds a duplicate.
+        kubectl.run_ok(&["delete", "service/public"])?;
+        until("the LoadBalancer's port to close", WAIT_TIMEOUT, || Ok(is_closed(&balancer)))?;
+        host.run("uninstall gateway")?.expect_error("--kill-vms")?;
+        host.run("uninstall gateway --purge --kill-vms")?.ok()?;
+        ensure!(vm.wait_ended(Duration::ZERO)?, "the VM is still running");
+        ensure!(cache.exists() && !host.state("gateway").exists(), "--purge must delete only the default directories");
+        Ok(())
+    }
 }

@@ -77,35 +77,6 @@ fn check_snapshot_and_power_failure(kubectl: &Kubectl, simulator: &Simulator) ->
 }
 
 #[test]
-fn a_local_volume_survives_a_snapshot_a_power_failure_a_fork_and_a_restore() -> Result<()> {
-    let env = TestEnv::simulated(&[])?;
-    let kubectl = env.cluster("source", &[])?;
-    let last = check_snapshot_and_power_failure(&kubectl, env.simulator()?)?;
-
-    let store = start_store(&kubectl, "store", "data")?;
-    let backup = env.directory().join("server.backup").display().to_string();
-    env.run(&["cluster", "fork", "source", "fork"])?;
-    env.run(&["backup", &backup])?;
-    request(&store, "PUT", "0")?;
-    assert_eq!(read_number(&start_store(&env.kubectl("fork")?, "in-fork", "data")?)?, last);
-
-    let mut restored = TestEnv::without_server(e2e::Artifacts::from_environment()?, &[])?;
-    restored.set_mode(Mode::InProcess)?;
-    let key = env.directory().join("state/encryption.key");
-    restored.run(&["restore", &backup, &format!("--encryption-key-file={}", key.display()), "--drill"])?;
-    std::fs::copy(key, restored.directory().join("state/encryption.key"))?;
-    restored.start()?;
-    restored.run(&["cluster", "start", "source"])?;
-    assert_eq!(read_number(&start_store(&restored.kubectl("source")?, "restored", "data")?)?, last);
-
-    for env in [env, restored] {
-        env.root_kubectl().run_ok(&["delete", "clusters", "--all"])?;
-        env.teardown()?;
-    }
-    Ok(())
-}
-
-#[test]
 fn a_rented_volume_survives_a_snapshot_and_a_power_failure() -> Result<()> {
     let market = Market::simulated(1, &[])?;
     let kubectl = market.cluster("rented", &[])?;
@@ -149,4 +120,37 @@ fn an_unknown_command_fails_its_pod_and_the_test() -> Result<()> {
     env.run(&["cluster", "delete", "unknown"])?;
     ensure!(env.teardown().unwrap_err().to_string().contains("nslookup"));
     Ok(())
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn a_local_volume_survives_a_snapshot_a_power_failure_a_fork_and_a_restore() -> Result<()> {
+        let env = TestEnv::simulated(&[])?;
+        let kubectl = env.cluster("source", &[])?;
+        let last = check_snapshot_and_power_failure(&kubectl, env.simulator()?)?;
+
+        let store = start_store(&kubectl, "store", "data")?;
+        let backup = env.directory().join("server.backup").display().to_string();
+        env.run(&["cluster", "fork", "source", "fork"])?;
+        env.run(&["backup", &backup])?;
+        request(&store, "PUT", "0")?;
+        assert_eq!(read_number(&start_store(&env.kubectl("fork")?, "in-fork", "data")?)?, last);
+
+        let mut restored = TestEnv::without_server(e2e::Artifacts::from_environment()?, &[])?;
+        restored.set_mode(Mode::InProcess)?;
+        let key = env.directory().join("state/encryption.key");
+        restored.run(&["restore", &backup, &format!("--encryption-key-file={}", key.display()), "--drill"])?;
+        std::fs::copy(key, restored.directory().join("state/encryption.key"))?;
+        restored.start()?;
+        restored.run(&["cluster", "start", "source"])?;
+        assert_eq!(read_number(&start_store(&restored.kubectl("source")?, "restored", "data")?)?, last);
+
+        for env in [env, restored] {
+            env.root_kubectl().run_ok(&["delete", "clusters", "--all"])?;
+            env.teardown()?;
+        }
+        Ok(())
+    }
 }

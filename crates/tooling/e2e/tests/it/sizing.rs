@@ -78,6 +78,10 @@ mod extended {
         env.run(&["cluster", "delete", "dev"])?;
         env.teardown()
     }
+}
+
+mod long {
+    use super::*;
 
     #[test]
     fn a_node_survives_its_pods_and_reports_that_it_is_too_small() -> Result<()> {

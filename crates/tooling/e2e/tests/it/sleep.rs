@@ -40,71 +40,6 @@ fn a_wake_that_cannot_succeed_answers_503_with_the_reason() -> Result<()> {
 }
 
 #[test]
-fn bare_pods_and_streams_prevent_sleep_and_a_due_cron_job_ends_it() -> Result<()> {
-    let (env, kubectl, site) = start_cluster(Mode::InProcess, "--hold=1h")?;
-    kubectl.apply(SITE_MANIFEST)?;
-    kubectl.run_ok(&["run", "bare", "--image", IMAGE, "--command", "--", "sleep", "9999"])?;
-    site.wait_for("/", 200, "version 1")?;
-    enable_sleep(&env)?;
-    let ensure_stays_awake = |condition: &str| {
-        let describe = || env.run(&["cluster", "get", CLUSTER]);
-        until(condition, WAIT_TIMEOUT, || Ok(describe()?.contains(condition)))?;
-        thread::sleep(OBSERVATION_PERIOD);
-        ensure!(describe()?.contains(condition), "the cluster did not stay awake");
-        Ok(())
-    };
-    ensure_stays_awake("Asleep=False (KeptAwake) Pod default/bare has no built-in controller")?;
-    let shell = kubectl.stream(&["exec", "-i", "deployment/site", "--", "sh", "-c", "echo started; cat"])?;
-    shell.wait_for_output("started", WAIT_TIMEOUT)?;
-    kubectl.run_ok(&["delete", "pod/bare", "--now"])?;
-    ensure_stays_awake("Asleep=False (Active)")?;
-    drop(shell);
-    wait_until_asleep(&env, CLUSTER)?;
-
-    kubectl.run_ok(&["create", "cronjob", "report", "--image", IMAGE, "--schedule=* * * * *", "--", "true"])?;
-    env.wait_for_machine()?;
-    kubectl.until("cronjob/report", |cron_job| cron_job["status"]["lastSuccessfulTime"].is_string())?;
-    delete_cluster(env)
-}
-
-#[test]
-fn pods_get_sigterm_on_stop_and_on_sleep_and_a_tcp_connection_wakes_them() -> Result<()> {
-    let (env, kubectl, site) = start_cluster(Mode::Vms, &single_port_flag()?)?;
-    // The server appends each signal to /www/signals, which this volume preserves.
-    let claim = json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": "www"},
-        "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "64Mi"}}}});
-    kubectl.apply(&claim.to_string())?;
-    let manifest = SITE_MANIFEST
-        .replace("env:", "volumeMounts: [{name: www, mountPath: /www}]\n          env:")
-        .replace("containers:", "volumes: [{name: www, persistentVolumeClaim: {claimName: www}}]\n      containers:");
-    kubectl.apply(&manifest)?;
-    expose_load_balancer(&kubectl, "public")?;
-    site.wait_for("/", 200, "version 1")?;
-
-    env.run(&["cluster", "stop", CLUSTER])?;
-    site.expect("/", 503, "the cluster is stopped")?;
-    env.run(&["cluster", "start", CLUSTER])?;
-    site.wait_for("/signals", 200, "SIGTERM;")?;
-
-    enable_sleep(&env)?;
-    wait_until_asleep(&env, CLUSTER)?;
-    // Concurrent connections all wait for the wake.
-    let public = Site::of_service(&kubectl, "public")?;
-    thread::scope(|scope| {
-        let clients = [(); 4].map(|()| scope.spawn(|| public.expect("/signals", 200, "SIGTERM;SIGTERM;")));
-        clients.into_iter().try_for_each(|client| client.join().expect("the client does not panic"))
-    })?;
-
-    // This wake usually interrupts the shutdown.
-    env.root_kubectl().wait(&["cluster", CLUSTER], "--for=condition=Asleep")?;
-    env.run(&["cluster", "update", CLUSTER, "--sleep-after=1h"])?;
-    env.run(&["cluster", "wake", CLUSTER])?;
-    ensure!(kubectl.output(&["get", "pods"])?.contains("1/1"), "`cluster wake` returned before the Pod was ready");
-    site.expect("/", 200, "version 1")?;
-    delete_cluster(env)
-}
-
-#[test]
 fn a_request_wakes_a_cluster_whose_node_is_rented_from_another_host() -> Result<()> {
     let gateway = Launch::with_flags(&[LISTEN_FLAG, "--wake-timeout=5m"]);
     let market = Market::with_options(MarketOptions { gateway, ..MarketOptions::simulated(1) })?;
@@ -147,4 +82,73 @@ fn enable_sleep(env: &TestEnv) -> Result<String> {
 fn delete_cluster(env: TestEnv) -> Result<()> {
     env.run(&["cluster", "delete", CLUSTER])?;
     env.teardown()
+}
+
+#[test]
+fn pods_get_sigterm_on_stop_and_on_sleep_and_a_tcp_connection_wakes_them() -> Result<()> {
+    let (env, kubectl, site) = start_cluster(Mode::Vms, &single_port_flag()?)?;
+    // The server appends each signal to /www/signals, which this volume preserves.
+    let claim = json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": "www"},
+        "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "64Mi"}}}});
+    kubectl.apply(&claim.to_string())?;
+    let manifest = SITE_MANIFEST
+        .replace("env:", "volumeMounts: [{name: www, mountPath: /www}]\n          env:")
+        .replace("containers:", "volumes: [{name: www, persistentVolumeClaim: {claimName: www}}]\n      containers:");
+    kubectl.apply(&manifest)?;
+    expose_load_balancer(&kubectl, "public")?;
+    site.wait_for("/", 200, "version 1")?;
+
+    env.run(&["cluster", "stop", CLUSTER])?;
+    site.expect("/", 503, "the cluster is stopped")?;
+    env.run(&["cluster", "start", CLUSTER])?;
+    site.wait_for("/signals", 200, "SIGTERM;")?;
+
+    enable_sleep(&env)?;
+    wait_until_asleep(&env, CLUSTER)?;
+    // Concurrent connections all wait for the wake.
+    let public = Site::of_service(&kubectl, "public")?;
+    thread::scope(|scope| {
+        let clients = [(); 4].map(|()| scope.spawn(|| public.expect("/signals", 200, "SIGTERM;SIGTERM;")));
+        clients.into_iter().try_for_each(|client| client.join().expect("the client does not panic"))
+    })?;
+
+    // This wake usually interrupts the shutdown.
+    env.root_kubectl().wait(&["cluster", CLUSTER], "--for=condition=Asleep")?;
+    env.run(&["cluster", "update", CLUSTER, "--sleep-after=1h"])?;
+    env.run(&["cluster", "wake", CLUSTER])?;
+    ensure!(kubectl.output(&["get", "pods"])?.contains("1/1"), "`cluster wake` returned before the Pod was ready");
+    site.expect("/", 200, "version 1")?;
+    delete_cluster(env)
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn bare_pods_and_streams_prevent_sleep_and_a_due_cron_job_ends_it() -> Result<()> {
+        let (env, kubectl, site) = start_cluster(Mode::InProcess, "--hold=1h")?;
+        kubectl.apply(SITE_MANIFEST)?;
+        kubectl.run_ok(&["run", "bare", "--image", IMAGE, "--command", "--", "sleep", "9999"])?;
+        site.wait_for("/", 200, "version 1")?;
+        enable_sleep(&env)?;
+        let ensure_stays_awake = |condition: &str| {
+            let describe = || env.run(&["cluster", "get", CLUSTER]);
+            until(condition, WAIT_TIMEOUT, || Ok(describe()?.contains(condition)))?;
+            thread::sleep(OBSERVATION_PERIOD);
+            ensure!(describe()?.contains(condition), "the cluster did not stay awake");
+            Ok(())
+        };
+        ensure_stays_awake("Asleep=False (KeptAwake) Pod default/bare has no built-in controller")?;
+        let shell = kubectl.stream(&["exec", "-i", "deployment/site", "--", "sh", "-c", "echo started; cat"])?;
+        shell.wait_for_output("started", WAIT_TIMEOUT)?;
+        kubectl.run_ok(&["delete", "pod/bare", "--now"])?;
+        ensure_stays_awake("Asleep=False (Active)")?;
+        drop(shell);
+        wait_until_asleep(&env, CLUSTER)?;
+
+        kubectl.run_ok(&["create", "cronjob", "report", "--image", IMAGE, "--schedule=* * * * *", "--", "true"])?;
+        env.wait_for_machine()?;
+        kubectl.until("cronjob/report", |cron_job| cron_job["status"]["lastSuccessfulTime"].is_string())?;
+        delete_cluster(env)
+    }
 }

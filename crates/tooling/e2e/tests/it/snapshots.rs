@@ -89,10 +89,14 @@ fn copy_volumes_in_use(kubectl: &Kubectl) -> Result<()> {
     kubectl.wait(&["pv", &volume], "--for=delete")
 }
 
-#[test]
-fn volumes_in_use_are_shared_cloned_and_restored() -> Result<()> {
-    let env = test_env()?;
-    copy_volumes_in_use(&env.cluster("copies", &[])?)?;
-    env.run(&["cluster", "delete", "copies"])?;
-    env.teardown()
+mod long {
+    use super::*;
+
+    #[test]
+    fn volumes_in_use_are_shared_cloned_and_restored() -> Result<()> {
+        let env = test_env()?;
+        copy_volumes_in_use(&env.cluster("copies", &[])?)?;
+        env.run(&["cluster", "delete", "copies"])?;
+        env.teardown()
+    }
 }

@@ -43,39 +43,6 @@ impl Difference {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn verdicts_match_kube_apiserver() -> Result<()> {
-    let subjects = Subject::load_all()?;
-    for definition in builtin::all().iter().filter(|definition| definition.subresources.status) {
-        let is_walked = subjects.iter().any(|subject| subject.is_of(definition) && subject.sample.is_some());
-        ensure!(is_walked, "no entry has a sample status for {:?}", definition.gvk);
-    }
-    let (_server, here) = servers::start_own().await?;
-    let upstream = KubeApiserver::start().await?;
-    let mut mismatches = Vec::new();
-    for subject in &subjects {
-        mismatches.extend(compare(subject, &here, &upstream.api).await?);
-    }
-
-    // kube-apiserver publishes required fields, enums and list keys, but enforces them for few statuses. This server
-    // enforces all of them, so that a client that is generated from the schemas can decode every object.
-    mismatches.retain(|mismatch| mismatch.accepted_here || !mismatch.case.violates_schema);
-    let differences: Vec<Difference> = cases::load("differences.yaml")?;
-    let is_listed = |mismatch: &Mismatch| differences.iter().any(|difference| difference.covers(mismatch));
-    let mut failures = Vec::new();
-    for Mismatch { kind, case, accepted_here, refusal } in mismatches.iter().filter(|mismatch| !is_listed(mismatch)) {
-        let server = if *accepted_here { "kube-apiserver" } else { "this server" };
-        failures.push(format!("{kind}, {}: only {server} refuses it: {refusal:.200}", case.name));
-    }
-    for difference in &differences {
-        if !mismatches.iter().any(|mismatch| difference.covers(mismatch)) {
-            failures.push(format!("this difference no longer exists: {}", difference.reason));
-        }
-    }
-    ensure!(failures.is_empty(), "{} verdicts are unexpected:\n{}", failures.len(), failures.join("\n"));
-    Ok(())
-}
-
 /// Creates the subject's object on both servers, and runs its cases.
 async fn compare(subject: &Subject, here: &Api, upstream: &Api) -> Result<Vec<Mismatch>> {
     let (collection, path) = (subject.collection_path()?, subject.path()?);
@@ -104,4 +71,42 @@ async fn compare(subject: &Subject, here: &Api, upstream: &Api) -> Result<Vec<Mi
     };
     let results: Vec<_> = stream::iter(subject.cases()?).map(run).buffered(CONCURRENT_CASES).try_collect().await?;
     Ok(results.into_iter().flatten().collect())
+}
+
+mod long {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn verdicts_match_kube_apiserver() -> Result<()> {
+        let subjects = Subject::load_all()?;
+        for definition in builtin::all().iter().filter(|definition| definition.subresources.status) {
+            let is_walked = subjects.iter().any(|subject| subject.is_of(definition) && subject.sample.is_some());
+            ensure!(is_walked, "no entry has a sample status for {:?}", definition.gvk);
+        }
+        let (_server, here) = servers::start_own().await?;
+        let upstream = KubeApiserver::start().await?;
+        let mut mismatches = Vec::new();
+        for subject in &subjects {
+            mismatches.extend(compare(subject, &here, &upstream.api).await?);
+        }
+
+        // kube-apiserver publishes required fields, enums and list keys, but enforces them for few statuses. This
+        // server enforces all of them, so that a client that is generated from the schemas can decode every object.
+        mismatches.retain(|mismatch| mismatch.accepted_here || !mismatch.case.violates_schema);
+        let differences: Vec<Difference> = cases::load("differences.yaml")?;
+        let is_listed = |mismatch: &Mismatch| differences.iter().any(|difference| difference.covers(mismatch));
+        let mut failures = Vec::new();
+        for Mismatch { kind, case, accepted_here, refusal } in mismatches.iter().filter(|mismatch| !is_listed(mismatch))
+        {
+            let server = if *accepted_here { "kube-apiserver" } else { "this server" };
+            failures.push(format!("{kind}, {}: only {server} refuses it: {refusal:.200}", case.name));
+        }
+        for difference in &differences {
+            if !mismatches.iter().any(|mismatch| difference.covers(mismatch)) {
+                failures.push(format!("this difference no longer exists: {}", difference.reason));
+            }
+        }
+        ensure!(failures.is_empty(), "{} verdicts are unexpected:\n{}", failures.len(), failures.join("\n"));
+        Ok(())
+    }
 }

@@ -47,51 +47,6 @@ fn check_old_version(kubectl: &Kubectl, old: &Value) -> Result<()> {
 }
 
 #[test]
-fn a_cluster_migrates_through_all_drivers() -> Result<()> {
-    let (etcd, mut postgres) = (Etcd::start_with_tls(1)?, Postgres::start_with_tls()?);
-    let (etcd_url, postgres_url) = (etcd.url(), postgres.url());
-    let mut env = TestEnv::with_mode(Mode::ChildProcess, &[])?;
-    // This kubeconfig stays valid throughout.
-    let kubectl = env.cluster("shop", &[])?;
-    kubectl.run_ok(&["create", "secret", "generic", "login", &format!("--from-literal=value={SECRET}")])?;
-    check_cluster(&kubectl, "on-embedded")?;
-    let secret = kubectl.get("secret/login")?;
-    expect_error(&env, &["store", "migrate", "--to", &etcd_url], "Stop the running server")?;
-
-    env.crash();
-    expect_error(&env, &["serve", "--store", &etcd_url], "holds an embedded store")?;
-    env.run(&["store", "migrate", "--to", &etcd_url])?;
-    expect_error(&env, &["serve"], "pass that store's URL")?;
-    expect_error(&env, &["serve", "--store", &etcd.url_for(&etcd.addresses(), "typo")], "there is no store")?;
-    start(&mut env, &["--store", &etcd_url], &kubectl)?;
-    check_old_version(&kubectl, &secret)?;
-    check_cluster(&kubectl, "on-etcd")?;
-    let secret = kubectl.get("secret/login")?;
-    expect_error(&env, &["store", "migrate", "--from", &etcd_url, "--to", &postgres_url], "Stop the running server")?;
-
-    env.crash();
-    env.run(&["store", "migrate", "--from", &etcd_url, "--to", &postgres_url])?;
-    expect_error(&env, &["serve", "--store", &etcd_url], "was migrated to postgres://")?;
-    start(&mut env, &["--store", &postgres_url], &kubectl)?;
-    check_old_version(&kubectl, &secret)?;
-    check_cluster(&kubectl, "on-postgres")?;
-    let secret = kubectl.get("secret/login")?;
-    postgres.restart()?;
-    until("the server to reconnect", WAIT_TIMEOUT, || Ok(kubectl.run(&["get", "secret/login"])?.status.success()))?;
-
-    env.crash();
-    env.run(&["store", "migrate", "--from", &postgres_url, "--to", "embedded"])?;
-    expect_error(&env, &["store", "migrate", "--from", &etcd_url, "--to", "embedded"], "not empty")?;
-    expect_error(&env, &["store", "migrate", "--to", &postgres_url], "not empty")?;
-    start(&mut env, &[], &kubectl)?;
-    check_old_version(&kubectl, &secret)?;
-    check_cluster(&kubectl, "on-embedded-again")?;
-    ensure!(kubectl.names(&["deployments"])?.len() == 4);
-    ensure!(!fs::read_to_string(env.directory().join("serve.log"))?.contains(Postgres::PASSWORD));
-    env.teardown()
-}
-
-#[test]
 fn an_external_store_is_encrypted_and_its_key_rotates() -> Result<()> {
     let postgres = Postgres::start()?;
     let directory = tempfile::tempdir()?;
@@ -125,4 +80,57 @@ fn an_external_store_is_encrypted_and_its_key_rotates() -> Result<()> {
     start(&mut env, &["--store", &url], &kubectl)?;
     check_cluster(&kubectl, "web")?;
     env.teardown()
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn a_cluster_migrates_through_all_drivers() -> Result<()> {
+        let (etcd, mut postgres) = (Etcd::start_with_tls(1)?, Postgres::start_with_tls()?);
+        let (etcd_url, postgres_url) = (etcd.url(), postgres.url());
+        let mut env = TestEnv::with_mode(Mode::ChildProcess, &[])?;
+        // This kubeconfig stays valid throughout.
+        let kubectl = env.cluster("shop", &[])?;
+        kubectl.run_ok(&["create", "secret", "generic", "login", &format!("--from-literal=value={SECRET}")])?;
+        check_cluster(&kubectl, "on-embedded")?;
+        let secret = kubectl.get("secret/login")?;
+        expect_error(&env, &["store", "migrate", "--to", &etcd_url], "Stop the running server")?;
+
+        env.crash();
+        expect_error(&env, &["serve", "--store", &etcd_url], "holds an embedded store")?;
+        env.run(&["store", "migrate", "--to", &etcd_url])?;
+        expect_error(&env, &["serve"], "pass that store's URL")?;
+        expect_error(&env, &["serve", "--store", &etcd.url_for(&etcd.addresses(), "typo")], "there is no store")?;
+        start(&mut env, &["--store", &etcd_url], &kubectl)?;
+        check_old_version(&kubectl, &secret)?;
+        check_cluster(&kubectl, "on-etcd")?;
+        let secret = kubectl.get("secret/login")?;
+        expect_error(
+            &env,
+            &["store", "migrate", "--from", &etcd_url, "--to", &postgres_url],
+            "Stop the running server",
+        )?;
+
+        env.crash();
+        env.run(&["store", "migrate", "--from", &etcd_url, "--to", &postgres_url])?;
+        expect_error(&env, &["serve", "--store", &etcd_url], "was migrated to postgres://")?;
+        start(&mut env, &["--store", &postgres_url], &kubectl)?;
+        check_old_version(&kubectl, &secret)?;
+        check_cluster(&kubectl, "on-postgres")?;
+        let secret = kubectl.get("secret/login")?;
+        postgres.restart()?;
+        until("the server to reconnect", WAIT_TIMEOUT, || Ok(kubectl.run(&["get", "secret/login"])?.status.success()))?;
+
+        env.crash();
+        env.run(&["store", "migrate", "--from", &postgres_url, "--to", "embedded"])?;
+        expect_error(&env, &["store", "migrate", "--from", &etcd_url, "--to", "embedded"], "not empty")?;
+        expect_error(&env, &["store", "migrate", "--to", &postgres_url], "not empty")?;
+        start(&mut env, &[], &kubectl)?;
+        check_old_version(&kubectl, &secret)?;
+        check_cluster(&kubectl, "on-embedded-again")?;
+        ensure!(kubectl.names(&["deployments"])?.len() == 4);
+        ensure!(!fs::read_to_string(env.directory().join("serve.log"))?.contains(Postgres::PASSWORD));
+        env.teardown()
+    }
 }

@@ -68,7 +68,7 @@ fn peak_memory(env: &TestEnv) -> Result<String> {
     Ok(peak.context("the server has exited")?.trim().to_owned())
 }
 
-mod extended {
+mod long {
     use super::*;
 
     #[test]

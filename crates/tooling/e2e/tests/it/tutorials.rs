@@ -66,22 +66,6 @@ fn check_output(page: &str, stdout: &str) -> Result<()> {
 }
 
 #[test]
-fn getting_started_prints_the_documented_output() -> Result<()> {
-    // The tutorial starts its own server, which picks a free port in a new state directory. `TestEnv` only cleans up.
-    let artifacts = Artifacts::from_environment()?;
-    let env = TestEnv::without_server(artifacts.clone(), &["--no-prepare"])?;
-    let state_dir = env.directory().join("state");
-    fs::remove_dir_all(&state_dir)?;
-    create_checkout(env.directory(), &artifacts)?;
-    follow(GETTING_STARTED, env.directory(), &[("SOCIALWEB_STATE", &state_dir)])?;
-
-    // Starting fails if the tutorial has left its server running.
-    env.start()?;
-    ensure!(env.run(&["cluster", "list"])? == "no clusters\n", "the tutorial did not delete its cluster");
-    env.teardown()
-}
-
-#[test]
 fn the_quick_start_of_the_readme_ends_at_a_url() -> Result<()> {
     let artifacts = Artifacts::from_environment()?;
     let env = TestEnv::without_server(artifacts.clone(), &["--no-prepare"])?;
@@ -106,19 +90,6 @@ fn the_quick_start_of_the_readme_ends_at_a_url() -> Result<()> {
 }
 
 #[test]
-fn rented_node_prints_the_documented_output() -> Result<()> {
-    let artifacts = Artifacts::from_environment()?;
-    let cli = Cli::new(artifacts.clone())?;
-    create_checkout(cli.home(), &artifacts)?;
-    let (state_home, config_home) = (cli.home().join("state"), cli.home().join("config"));
-    follow(RENTED_NODE, cli.home(), &[("XDG_STATE_HOME", &state_home), ("XDG_CONFIG_HOME", &config_home)])?;
-
-    ensure!(cli.run("dev status")?.status.code() == Some(3), "the tutorial did not stop the environment");
-    ensure!(cli.dev_machines()?.is_empty(), "the tutorial left a VM");
-    cli.teardown()
-}
-
-#[test]
 fn idunn_prints_the_documented_output() -> Result<()> {
     let programs = Programs::from_environment()?;
     let path = format!("{}:{}", programs.to_variable().1.display(), std::env::var("PATH")?);
@@ -135,4 +106,38 @@ fn idunn_prints_the_documented_output() -> Result<()> {
     let variables = [("IDUNN_ROOT", host.path()), ("PATH", Path::new(&path)), ("GIT_CONFIG_GLOBAL", &git_config)];
     follow(&page, host.path(), &variables)?;
     host.teardown()
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn getting_started_prints_the_documented_output() -> Result<()> {
+        // The tutorial starts its own server, which picks a free port in a new state directory. `TestEnv` only cleans
+        // up.
+        let artifacts = Artifacts::from_environment()?;
+        let env = TestEnv::without_server(artifacts.clone(), &["--no-prepare"])?;
+        let state_dir = env.directory().join("state");
+        fs::remove_dir_all(&state_dir)?;
+        create_checkout(env.directory(), &artifacts)?;
+        follow(GETTING_STARTED, env.directory(), &[("SOCIALWEB_STATE", &state_dir)])?;
+
+        // Starting fails if the tutorial has left its server running.
+        env.start()?;
+        ensure!(env.run(&["cluster", "list"])? == "no clusters\n", "the tutorial did not delete its cluster");
+        env.teardown()
+    }
+
+    #[test]
+    fn rented_node_prints_the_documented_output() -> Result<()> {
+        let artifacts = Artifacts::from_environment()?;
+        let cli = Cli::new(artifacts.clone())?;
+        create_checkout(cli.home(), &artifacts)?;
+        let (state_home, config_home) = (cli.home().join("state"), cli.home().join("config"));
+        follow(RENTED_NODE, cli.home(), &[("XDG_STATE_HOME", &state_home), ("XDG_CONFIG_HOME", &config_home)])?;
+
+        ensure!(cli.run("dev status")?.status.code() == Some(3), "the tutorial did not stop the environment");
+        ensure!(cli.dev_machines()?.is_empty(), "the tutorial left a VM");
+        cli.teardown()
+    }
 }

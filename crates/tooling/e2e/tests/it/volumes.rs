@@ -129,50 +129,6 @@ fn a_volume_outlives_nodes_grows_and_follows_its_reclaim_policy() -> Result<()> 
 }
 
 #[test]
-fn a_volume_is_attached_to_one_node_at_a_time() -> Result<()> {
-    let env = test_env()?;
-    let kubectl = env.cluster("exclusive", &[])?;
-    // Each Pod requests more than half of a node's CPU, so they run on different nodes.
-    for name in ["first", "second"] {
-        kubectl.apply(&claim(name, "64Mi").to_string())?;
-        let mut large_pod = pod(name, name);
-        large_pod["spec"]["containers"][0]["resources"] = json!({"requests": {"cpu": "600m"}});
-        start(&kubectl, &large_pod)?;
-    }
-    // Pods on the same node can share a volume.
-    start(&kubectl, &pod("sharer", "first"))?;
-    shell(&kubectl, "sharer", "echo one > /data/file")?;
-    kubectl.run_ok(&["delete", "pod/sharer"])?;
-
-    // Even after a server restart, a Pod on the other node must wait until the volume is detached.
-    env.crash();
-    env.start()?;
-    let mut other_node_pod = pod("elsewhere", "first");
-    other_node_pod["spec"]["nodeName"] = kubectl.get("pod/second")?["spec"]["nodeName"].clone();
-    kubectl.apply(&other_node_pod.to_string())?;
-    wait_for_warning(&kubectl, "pod/elsewhere", "Multi-Attach error")?;
-    until("the node's tunnel", WAIT_TIMEOUT, || Ok(shell(&kubectl, "first", "true").is_ok()))?;
-    shell(&kubectl, "first", "echo two >> /data/file")?;
-    kubectl.run_ok(&["delete", "pod/first"])?;
-    start(&kubectl, &other_node_pod)?;
-    ensure!(shell(&kubectl, "elsewhere", "cat /data/file")? == "one\ntwo", "the volume lost data when it moved");
-
-    // As in a rolling update, this Pod does not fit on the node that has its volume.
-    let mut surge_pod = pod("surge", "first");
-    surge_pod["spec"]["containers"][0]["resources"] = json!({"requests": {"cpu": "600m"}});
-    kubectl.apply(&surge_pod.to_string())?;
-    until("an Event that suggests the Recreate strategy", WAIT_TIMEOUT, || {
-        Ok(kubectl.output(&["events", "--for=pod/surge"])?.contains("Recreate"))
-    })?;
-    shell(&kubectl, "elsewhere", "echo unsynced > /data/last")?;
-    kubectl.run_ok(&["delete", "node", other_node_pod["spec"]["nodeName"].as_str().context("no node name")?])?;
-    start(&kubectl, &surge_pod)?;
-    ensure!(shell(&kubectl, "surge", "cat /data/last")? == "unsynced", "the deleted node did not flush its volume");
-    env.run(&["cluster", "delete", "exclusive"])?;
-    env.teardown()
-}
-
-#[test]
 fn an_empty_dir_is_on_the_node_disk_unless_it_requests_memory() -> Result<()> {
     let env = test_env()?;
     let kubectl = env.cluster("scratch", &[])?;
@@ -219,7 +175,7 @@ impl Drop for SmallDisk {
     }
 }
 
-mod extended {
+mod long {
     use super::*;
 
     #[test]
@@ -276,6 +232,50 @@ mod extended {
         env.crash();
         drop(disk);
         env.start()?;
+        env.teardown()
+    }
+
+    #[test]
+    fn a_volume_is_attached_to_one_node_at_a_time() -> Result<()> {
+        let env = test_env()?;
+        let kubectl = env.cluster("exclusive", &[])?;
+        // Each Pod requests more than half of a node's CPU, so they run on different nodes.
+        for name in ["first", "second"] {
+            kubectl.apply(&claim(name, "64Mi").to_string())?;
+            let mut large_pod = pod(name, name);
+            large_pod["spec"]["containers"][0]["resources"] = json!({"requests": {"cpu": "600m"}});
+            start(&kubectl, &large_pod)?;
+        }
+        // Pods on the same node can share a volume.
+        start(&kubectl, &pod("sharer", "first"))?;
+        shell(&kubectl, "sharer", "echo one > /data/file")?;
+        kubectl.run_ok(&["delete", "pod/sharer"])?;
+
+        // Even after a server restart, a Pod on the other node must wait until the volume is detached.
+        env.crash();
+        env.start()?;
+        let mut other_node_pod = pod("elsewhere", "first");
+        other_node_pod["spec"]["nodeName"] = kubectl.get("pod/second")?["spec"]["nodeName"].clone();
+        kubectl.apply(&other_node_pod.to_string())?;
+        wait_for_warning(&kubectl, "pod/elsewhere", "Multi-Attach error")?;
+        until("the node's tunnel", WAIT_TIMEOUT, || Ok(shell(&kubectl, "first", "true").is_ok()))?;
+        shell(&kubectl, "first", "echo two >> /data/file")?;
+        kubectl.run_ok(&["delete", "pod/first"])?;
+        start(&kubectl, &other_node_pod)?;
+        ensure!(shell(&kubectl, "elsewhere", "cat /data/file")? == "one\ntwo", "the volume lost data when it moved");
+
+        // As in a rolling update, this Pod does not fit on the node that has its volume.
+        let mut surge_pod = pod("surge", "first");
+        surge_pod["spec"]["containers"][0]["resources"] = json!({"requests": {"cpu": "600m"}});
+        kubectl.apply(&surge_pod.to_string())?;
+        until("an Event that suggests the Recreate strategy", WAIT_TIMEOUT, || {
+            Ok(kubectl.output(&["events", "--for=pod/surge"])?.contains("Recreate"))
+        })?;
+        shell(&kubectl, "elsewhere", "echo unsynced > /data/last")?;
+        kubectl.run_ok(&["delete", "node", other_node_pod["spec"]["nodeName"].as_str().context("no node name")?])?;
+        start(&kubectl, &surge_pod)?;
+        ensure!(shell(&kubectl, "surge", "cat /data/last")? == "unsynced", "the deleted node did not flush its volume");
+        env.run(&["cluster", "delete", "exclusive"])?;
         env.teardown()
     }
 }

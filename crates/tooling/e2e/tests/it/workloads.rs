@@ -24,39 +24,6 @@ fn container_state<'a>(pod: &'a Value, index: usize, field: &str, state: &str) -
 }
 
 #[test]
-fn jobs_init_containers_and_hooks_run() -> Result<()> {
-    let env = test_env()?;
-    let kubectl = env.cluster("tasks", FAST_SCALE_DOWN)?;
-    kubectl.apply(JOB_AND_PODS)?;
-    kubectl.wait(&["job/count"], "--for=condition=Complete")?;
-    let job_log = kubectl.run(&["logs", "job/count"])?;
-    ensure!(job_log.output == "1\n2\n3\n", "unexpected Job log: {job_log:?}");
-    ensure!(kubectl.get("job/count")?["status"]["succeeded"] == 1, "expected one successful Pod");
-
-    kubectl.wait(&["pod/steps"], "--for=jsonpath={.status.phase}=Succeeded")?;
-    let log = kubectl.output(&["logs", "steps", "--all-containers"])?;
-    ensure!(log.contains("first then second"), "init containers must run in order and share the emptyDir: {log}");
-    let steps_pod = kubectl.get("pod/steps")?;
-    ensure!(
-        steps_pod["status"]["initContainerStatuses"][1]["state"]["terminated"]["exitCode"] == 0,
-        "the second init container failed: {steps_pod}"
-    );
-
-    kubectl.wait(&["pod/hooks"], "--for=condition=Ready")?;
-    ensure!(kubectl.output(&["exec", "hooks", "--", "cat", "/shared/begun"])? == "begun\n", "postStart did not run");
-    let logs = kubectl.stream(&["logs", "-f", "hooks"])?;
-    logs.wait_for_output("started", WAIT_TIMEOUT)?;
-    let deleted_at = Instant::now();
-    kubectl.run_ok(&["delete", "pod", "hooks"])?;
-    logs.wait_for_output("preStop ran first, then TERM", WAIT_TIMEOUT)?;
-    ensure!(deleted_at.elapsed().as_secs() < 25, "termination used the whole grace period");
-
-    kubectl.run_with(&["delete", "-f", "-", "--ignore-not-found"], JOB_AND_PODS)?.ok()?;
-    until("the deletion of the Job's Pod", WAIT_TIMEOUT, || Ok(kubectl.names(&["pods"])?.is_empty()))?;
-    clean_up(env, "tasks")
-}
-
-#[test]
 fn a_cron_job_runs_jobs_and_releases_its_node() -> Result<()> {
     let env = TestEnv::simulated(&[])?;
     // An idle node is kept for five seconds, longer than the CronJob's four-second period.
@@ -138,4 +105,44 @@ fn daemon_sets_and_oversized_pods_need_no_node() -> Result<()> {
     until("zero nodes", WAIT_TIMEOUT, || Ok(kubectl.names(&["nodes"])?.is_empty()))?;
     ensure!(kubectl.names(&["daemonsets"])? == ["daemonset.apps/agent"], "the DaemonSet was deleted");
     clean_up(env, "sizes")
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn jobs_init_containers_and_hooks_run() -> Result<()> {
+        let env = test_env()?;
+        let kubectl = env.cluster("tasks", FAST_SCALE_DOWN)?;
+        kubectl.apply(JOB_AND_PODS)?;
+        kubectl.wait(&["job/count"], "--for=condition=Complete")?;
+        let job_log = kubectl.run(&["logs", "job/count"])?;
+        ensure!(job_log.output == "1\n2\n3\n", "unexpected Job log: {job_log:?}");
+        ensure!(kubectl.get("job/count")?["status"]["succeeded"] == 1, "expected one successful Pod");
+
+        kubectl.wait(&["pod/steps"], "--for=jsonpath={.status.phase}=Succeeded")?;
+        let log = kubectl.output(&["logs", "steps", "--all-containers"])?;
+        ensure!(log.contains("first then second"), "init containers must run in order and share the emptyDir: {log}");
+        let steps_pod = kubectl.get("pod/steps")?;
+        ensure!(
+            steps_pod["status"]["initContainerStatuses"][1]["state"]["terminated"]["exitCode"] == 0,
+            "the second init container failed: {steps_pod}"
+        );
+
+        kubectl.wait(&["pod/hooks"], "--for=condition=Ready")?;
+        ensure!(
+            kubectl.output(&["exec", "hooks", "--", "cat", "/shared/begun"])? == "begun\n",
+            "postStart did not run"
+        );
+        let logs = kubectl.stream(&["logs", "-f", "hooks"])?;
+        logs.wait_for_output("started", WAIT_TIMEOUT)?;
+        let deleted_at = Instant::now();
+        kubectl.run_ok(&["delete", "pod", "hooks"])?;
+        logs.wait_for_output("preStop ran first, then TERM", WAIT_TIMEOUT)?;
+        ensure!(deleted_at.elapsed().as_secs() < 25, "termination used the whole grace period");
+
+        kubectl.run_with(&["delete", "-f", "-", "--ignore-not-found"], JOB_AND_PODS)?.ok()?;
+        until("the deletion of the Job's Pod", WAIT_TIMEOUT, || Ok(kubectl.names(&["pods"])?.is_empty()))?;
+        clean_up(env, "tasks")
+    }
 }

@@ -125,59 +125,6 @@ fn get_raw(kubectl: &Kubectl, path: &str) -> Result<Value> {
 }
 
 #[test]
-fn workspaces_nest_and_are_deleted_with_their_parent_across_a_crash() -> Result<()> {
-    let env = start(Mode::ChildProcess, &[])?;
-    let root = env.root_kubectl();
-    let org = create_at(&root, "root:org")?;
-    // This is the body that `kubectl ws create` sends.
-    let mut request = workspace("team", json!({"type": {"name": ""}}));
-    (request["metadata"]["creationTimestamp"], request["status"]) = (Value::Null, json!({}));
-    let created = create(&org, &request)?;
-    let url = format!("{}/clusters/root:org:team", origin(&root)?);
-    ensure!(created["status"]["phase"] == "Ready" && created["spec"]["URL"] == *url, "{created}");
-    ensure!(created["spec"]["type"] == json!({"name": "universal", "path": "root"}), "{created}");
-    org.wait(&["workspace/team"], "--for=condition=Ready")?;
-
-    let team = at_url(&root, &url)?;
-    team.run_ok(&["create", "configmap", "settings"])?;
-    let by_name = at(&root, created["spec"]["cluster"].as_str().context("no logical cluster")?)?;
-    by_name.get("configmap/settings")?;
-    org.run(&["get", "configmap/settings"])?.expect_error("NotFound")?;
-    let singleton = team.get("logicalcluster/cluster")?;
-    ensure!(singleton["metadata"]["annotations"]["kcp.io/path"] == "root:org:team", "{singleton}");
-    team.run(&["delete", "logicalcluster/cluster"])?.expect_error("MethodNotAllowed")?;
-    until("the LogicalCluster of root", WAIT_TIMEOUT, || Ok(root.names(&["logicalclusters"])?.len() == 1))?;
-    org.run(&["patch", "workspace/team", "--type=merge", r#"-p={"spec":{"type":{"name":"team"}}}"#])?
-        .expect_error("field is immutable")?;
-    refused(&org, &workspace("placed", json!({"location": {"selector": {}}})), "does not support the field")?;
-
-    let mut path = "root:org:team".to_owned();
-    for _ in 3..=8 {
-        path.push_str(":deep");
-        create_at(&root, &path)?;
-    }
-    refused(&at(&root, &path)?, &workspace("deep", json!({})), "at most 8 levels")?;
-    let inner = create_cluster(&root, &path, "ci")?;
-    at(&inner, &format!("{path}:ci:clusters"))?.run_ok(&["create", "configmap", "inner"])?;
-    at(&root, &path)?.wait(&["cluster/ci"], "--for=condition=Ready")?;
-    let status: Value = serde_json::from_str(&env.run(&["status", "-o", "json"])?)?;
-    ensure!(status["clusters"] == 1, "{status}");
-
-    // A user's finalizer on a descendant does not block the deletion.
-    org.run_ok(&["patch", "workspace/team", "--type=merge", r#"-p={"metadata":{"finalizers":["example.com/x"]}}"#])?;
-    root.run_ok(&["delete", "workspace/org", "--wait=false"])?;
-    env.crash();
-    env.start()?;
-    let root = env.root_kubectl();
-    until("the deletion", WAIT_TIMEOUT, || Ok(root.names(&["workspaces"])?.is_empty()))?;
-    let inner = at_url(&inner, &origin(&root)?)?;
-    inner.run(&["get", "--raw", "/api/v1/configmaps"])?.expect_error("You must be logged in")?;
-    create_at(&root, "root:org")?;
-    ensure!(create_at(&root, "root:org:team")?.names(&["configmap/settings", "--ignore-not-found"])?.is_empty());
-    env.teardown()
-}
-
-#[test]
 fn a_credential_is_valid_below_its_workspace_and_reveals_no_other_path() -> Result<()> {
     let env = start(Mode::InProcess, &[])?;
     let root = env.root_kubectl();
@@ -216,4 +163,66 @@ fn a_credential_is_valid_below_its_workspace_and_reveals_no_other_path() -> Resu
     at(&bob, "root:alice")?.run_ok(&["get", "secrets"])?;
     at(&bob, "root:alice")?.run(&["get", "configmaps"])?.expect_error(r#"User "bob" cannot list"#)?;
     env.teardown()
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn workspaces_nest_and_are_deleted_with_their_parent_across_a_crash() -> Result<()> {
+        let env = start(Mode::ChildProcess, &[])?;
+        let root = env.root_kubectl();
+        let org = create_at(&root, "root:org")?;
+        // This is the body that `kubectl ws create` sends.
+        let mut request = workspace("team", json!({"type": {"name": ""}}));
+        (request["metadata"]["creationTimestamp"], request["status"]) = (Value::Null, json!({}));
+        let created = create(&org, &request)?;
+        let url = format!("{}/clusters/root:org:team", origin(&root)?);
+        ensure!(created["status"]["phase"] == "Ready" && created["spec"]["URL"] == *url, "{created}");
+        ensure!(created["spec"]["type"] == json!({"name": "universal", "path": "root"}), "{created}");
+        org.wait(&["workspace/team"], "--for=condition=Ready")?;
+
+        let team = at_url(&root, &url)?;
+        team.run_ok(&["create", "configmap", "settings"])?;
+        let by_name = at(&root, created["spec"]["cluster"].as_str().context("no logical cluster")?)?;
+        by_name.get("configmap/settings")?;
+        org.run(&["get", "configmap/settings"])?.expect_error("NotFound")?;
+        let singleton = team.get("logicalcluster/cluster")?;
+        ensure!(singleton["metadata"]["annotations"]["kcp.io/path"] == "root:org:team", "{singleton}");
+        team.run(&["delete", "logicalcluster/cluster"])?.expect_error("MethodNotAllowed")?;
+        until("the LogicalCluster of root", WAIT_TIMEOUT, || Ok(root.names(&["logicalclusters"])?.len() == 1))?;
+        org.run(&["patch", "workspace/team", "--type=merge", r#"-p={"spec":{"type":{"name":"team"}}}"#])?
+            .expect_error("field is immutable")?;
+        refused(&org, &workspace("placed", json!({"location": {"selector": {}}})), "does not support the field")?;
+
+        let mut path = "root:org:team".to_owned();
+        for _ in 3..=8 {
+            path.push_str(":deep");
+            create_at(&root, &path)?;
+        }
+        refused(&at(&root, &path)?, &workspace("deep", json!({})), "at most 8 levels")?;
+        let inner = create_cluster(&root, &path, "ci")?;
+        at(&inner, &format!("{path}:ci:clusters"))?.run_ok(&["create", "configmap", "inner"])?;
+        at(&root, &path)?.wait(&["cluster/ci"], "--for=condition=Ready")?;
+        let status: Value = serde_json::from_str(&env.run(&["status", "-o", "json"])?)?;
+        ensure!(status["clusters"] == 1, "{status}");
+
+        // A user's finalizer on a descendant does not block the deletion.
+        org.run_ok(&[
+            "patch",
+            "workspace/team",
+            "--type=merge",
+            r#"-p={"metadata":{"finalizers":["example.com/x"]}}"#,
+        ])?;
+        root.run_ok(&["delete", "workspace/org", "--wait=false"])?;
+        env.crash();
+        env.start()?;
+        let root = env.root_kubectl();
+        until("the deletion", WAIT_TIMEOUT, || Ok(root.names(&["workspaces"])?.is_empty()))?;
+        let inner = at_url(&inner, &origin(&root)?)?;
+        inner.run(&["get", "--raw", "/api/v1/configmaps"])?.expect_error("You must be logged in")?;
+        create_at(&root, "root:org")?;
+        ensure!(create_at(&root, "root:org:team")?.names(&["configmap/settings", "--ignore-not-found"])?.is_empty());
+        env.teardown()
+    }
 }

@@ -67,22 +67,6 @@ async fn revoking_a_certificate_affects_only_its_connections_and_is_durable() {
 }
 
 #[tokio::test]
-async fn a_watch_ends_within_100_ms_of_the_revocation() {
-    let env = start().await;
-    let cluster = create_cluster(&env, ALICE, "ci").await;
-    let mut latencies = Vec::new();
-    for _ in 0..9 {
-        let (client, serial) = owner(&env, ALICE, &cluster).await;
-        let (body, start) = (watch(&client).await, Instant::now());
-        env.server.accounts().revoke_certificate(&cluster, &serial).await.unwrap();
-        wait_for_end(body).await;
-        latencies.push(start.elapsed());
-    }
-    latencies.sort();
-    assert!(latencies[latencies.len() / 2] < Duration::from_millis(100), "{latencies:?}");
-}
-
-#[tokio::test]
 async fn an_owner_certificate_without_a_record_is_refused() {
     let env = start().await;
     let cluster = create_cluster(&env, ALICE, "ci").await;
@@ -153,4 +137,24 @@ async fn deleting_a_cluster_revokes_its_certificates_immediately() {
     get(&client, CONFIG_MAPS).await.expect(200);
     delete(&controller(&env), &in_workspace(ALICE, "clusters/ci")).await;
     get(&client, CONFIG_MAPS).await.expect(401);
+}
+
+mod long {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_watch_ends_within_100_ms_of_the_revocation() {
+        let env = start().await;
+        let cluster = create_cluster(&env, ALICE, "ci").await;
+        let mut latencies = Vec::new();
+        for _ in 0..9 {
+            let (client, serial) = owner(&env, ALICE, &cluster).await;
+            let (body, start) = (watch(&client).await, Instant::now());
+            env.server.accounts().revoke_certificate(&cluster, &serial).await.unwrap();
+            wait_for_end(body).await;
+            latencies.push(start.elapsed());
+        }
+        latencies.sort();
+        assert!(latencies[latencies.len() / 2] < Duration::from_millis(100), "{latencies:?}");
+    }
 }

@@ -24,81 +24,6 @@ const CONFIG_MAPS: &str = "/api/v1/namespaces/default/configmaps";
 const AUDIT_POLICY: &str = "{apiVersion: audit.k8s.io/v1, kind: Policy, omitStages: [RequestReceived], rules: [\
     {level: Metadata, verbs: [watch], users: ['system:serviceaccount:default:shirts-provider']}]}";
 
-#[test]
-fn one_controller_reconciles_all_bound_clusters_through_one_watch() -> Result<()> {
-    let count = std::env::var(CLUSTERS_VARIABLE).map_or(Ok(DEFAULT_CLUSTERS), |count| count.parse())?;
-    let (artifacts, started) = (Artifacts::from_environment()?, Instant::now());
-    let program = artifacts.program.with_file_name("shirts-provider");
-    let mut env = TestEnv::without_server(artifacts, &[])?;
-    let (policy, audit_log) = (env.directory().join("policy.yaml"), env.directory().join("audit.log"));
-    std::fs::write(&policy, AUDIT_POLICY)?;
-    let audit_flags =
-        [format!("--audit-policy-file={}", policy.display()), format!("--audit-log-path={}", audit_log.display())];
-    env.set_flags(&["--hibernate-after=5s", &audit_flags[0], &audit_flags[1]]);
-    env.set_mode(Mode::InProcess)?;
-    env.start()?;
-    let root = env.root_kubectl();
-    root.apply(EXPORT)?;
-    let mut config = from_yaml(&std::fs::read_to_string(root.kubeconfig())?)?;
-    let (runtime, admin) = (tokio::runtime::Runtime::new()?, config.clone());
-    let create = |range: std::ops::Range<usize>| {
-        runtime.block_on(async {
-            let root = client(&admin)?;
-            let creations = stream::iter(range).map(|index| create_consumer(&root, index));
-            creations.buffer_unordered(CONCURRENT_CLIENTS).try_collect::<BTreeMap<_, _>>().await
-        })
-    };
-
-    // The controller finds half of the clusters in its first list, and the others through its watch.
-    let mut colours = create(0..count / 2)?;
-    config["users"][0]["user"] = json!({"token": root.output(&["create", "token", "shirts-provider"])?.trim()});
-    let kubeconfig = env.directory().join("provider.kubeconfig");
-    std::fs::write(&kubeconfig, config.to_string())?;
-    let controller = ProcessGuard::spawn(Command::new(program).env("KUBECONFIG", &kubeconfig));
-    colours.extend(create(count / 2..count)?);
-    let outsider = env.cluster("outsider", &[])?;
-    outsider
-        .apply("{apiVersion: v1, kind: ConfigMap, metadata: {name: one, labels: {shop.example/managed: 'true'}}}")?;
-    let shirts = || list(&env, "shirts", "/apis/shop.example/v1");
-    wait("all Shirts to be labelled", || Ok(by_cluster(&shirts()?, "/status/labelled")? == colours))?;
-    eprintln!("{count} clusters were created, bound and reconciled after {:?}", started.elapsed());
-
-    // Each cluster also has a Secret and an unlabelled ConfigMap.
-    ensure!(by_cluster(&list(&env, "configmaps", "/api/v1")?, "/data/colour")? == colours, "wrong ConfigMaps");
-    let error = list(&env, "secrets", "/api/v1").err().context("the provider can list Secrets")?;
-    ensure!(error.to_string().contains("NotFound"), "{error}");
-    let mut watches = 0;
-    wait("the watch in the audit log", || {
-        watches = std::fs::read_to_string(&audit_log)?.matches("\"ResponseStarted\"").count();
-        Ok(watches > 0)
-    })?;
-    // kube renews its watch every five minutes.
-    ensure!(watches as u64 <= 1 + started.elapsed().as_secs() / 280, "the controller has opened {watches} watches");
-
-    let first = format!("cluster/{}", cluster_name(0));
-    root.until(&first, |cluster| apimachinery::builtin::conditions::has_condition(cluster, "Hibernated"))?;
-    let before = shirts()?;
-    ensure!(before.len() == count, "the list omits hibernated clusters");
-    root.apply(REVISION_2)?;
-    let after = shirts()?;
-    for field in ["/metadata/uid", "/metadata/resourceVersion", "/spec/colour", "/status/labelled"] {
-        ensure!(by_cluster(&before, field)? == by_cluster(&after, field)?, "the revision has changed {field}");
-    }
-    ensure!(after.iter().all(|shirt| shirt["spec"]["size"] == "M"), "the new default is missing");
-    wait("all bindings to name the revision", || {
-        let bindings = list(&env, "apibindings", "/apis/apis.kcp.io/v1alpha2")?;
-        let schemas = by_cluster(&bindings, "/status/boundResources/0/schema/name")?;
-        Ok(schemas.len() == count && schemas.values().all(|name| name == "r2.shirts.shop.example"))
-    })?;
-    let consumer = env.kubectl(&cluster_name(0))?;
-    consumer.run_ok(&["patch", "shirt/one", "--type=merge", "-p", r#"{"spec":{"colour":"blue","size":"L"}}"#])?;
-    consumer.until("shirt/one", |shirt| shirt["status"]["labelled"] == "blue" && shirt["spec"]["size"] == "L")?;
-    ensure!(root.names(&["nodeclaims"])?.is_empty(), "a cluster has requested a node");
-    ensure!(across_clusters(&env, &["get", "shirts", "-A", "--no-headers"])?.lines().count() == count);
-    drop(controller);
-    env.teardown()
-}
-
 /// Like [`until`], with a pause that keeps large lists from slowing down the server.
 fn wait(description: &str, mut predicate: impl FnMut() -> Result<bool>) -> Result<()> {
     until(description, FLEET_TIMEOUT, || {
@@ -167,4 +92,84 @@ fn from_yaml(document: &str) -> Result<Value> {
 
 fn text(value: &Value) -> Result<&str> {
     value.as_str().with_context(|| format!("{value} is not a string"))
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn one_controller_reconciles_all_bound_clusters_through_one_watch() -> Result<()> {
+        let count = std::env::var(CLUSTERS_VARIABLE).map_or(Ok(DEFAULT_CLUSTERS), |count| count.parse())?;
+        let (artifacts, started) = (Artifacts::from_environment()?, Instant::now());
+        let program = artifacts.program.with_file_name("shirts-provider");
+        let mut env = TestEnv::without_server(artifacts, &[])?;
+        let (policy, audit_log) = (env.directory().join("policy.yaml"), env.directory().join("audit.log"));
+        std::fs::write(&policy, AUDIT_POLICY)?;
+        let audit_flags =
+            [format!("--audit-policy-file={}", policy.display()), format!("--audit-log-path={}", audit_log.display())];
+        env.set_flags(&["--hibernate-after=5s", &audit_flags[0], &audit_flags[1]]);
+        env.set_mode(Mode::InProcess)?;
+        env.start()?;
+        let root = env.root_kubectl();
+        root.apply(EXPORT)?;
+        let mut config = from_yaml(&std::fs::read_to_string(root.kubeconfig())?)?;
+        let (runtime, admin) = (tokio::runtime::Runtime::new()?, config.clone());
+        let create = |range: std::ops::Range<usize>| {
+            runtime.block_on(async {
+                let root = client(&admin)?;
+                let creations = stream::iter(range).map(|index| create_consumer(&root, index));
+                creations.buffer_unordered(CONCURRENT_CLIENTS).try_collect::<BTreeMap<_, _>>().await
+            })
+        };
+
+        // The controller finds half of the clusters in its first list, and the others through its watch.
+        let mut colours = create(0..count / 2)?;
+        config["users"][0]["user"] = json!({"token": root.output(&["create", "token", "shirts-provider"])?.trim()});
+        let kubeconfig = env.directory().join("provider.kubeconfig");
+        std::fs::write(&kubeconfig, config.to_string())?;
+        let controller = ProcessGuard::spawn(Command::new(program).env("KUBECONFIG", &kubeconfig));
+        colours.extend(create(count / 2..count)?);
+        let outsider = env.cluster("outsider", &[])?;
+        outsider.apply(
+            "{apiVersion: v1, kind: ConfigMap, metadata: {name: one, labels: {shop.example/managed: 'true'}}}",
+        )?;
+        let shirts = || list(&env, "shirts", "/apis/shop.example/v1");
+        wait("all Shirts to be labelled", || Ok(by_cluster(&shirts()?, "/status/labelled")? == colours))?;
+        eprintln!("{count} clusters were created, bound and reconciled after {:?}", started.elapsed());
+
+        // Each cluster also has a Secret and an unlabelled ConfigMap.
+        ensure!(by_cluster(&list(&env, "configmaps", "/api/v1")?, "/data/colour")? == colours, "wrong ConfigMaps");
+        let error = list(&env, "secrets", "/api/v1").err().context("the provider can list Secrets")?;
+        ensure!(error.to_string().contains("NotFound"), "{error}");
+        let mut watches = 0;
+        wait("the watch in the audit log", || {
+            watches = std::fs::read_to_string(&audit_log)?.matches("\"ResponseStarted\"").count();
+            Ok(watches > 0)
+        })?;
+        // kube renews its watch every five minutes.
+        ensure!(watches as u64 <= 1 + started.elapsed().as_secs() / 280, "the controller has opened {watches} watches");
+
+        let first = format!("cluster/{}", cluster_name(0));
+        root.until(&first, |cluster| apimachinery::builtin::conditions::has_condition(cluster, "Hibernated"))?;
+        let before = shirts()?;
+        ensure!(before.len() == count, "the list omits hibernated clusters");
+        root.apply(REVISION_2)?;
+        let after = shirts()?;
+        for field in ["/metadata/uid", "/metadata/resourceVersion", "/spec/colour", "/status/labelled"] {
+            ensure!(by_cluster(&before, field)? == by_cluster(&after, field)?, "the revision has changed {field}");
+        }
+        ensure!(after.iter().all(|shirt| shirt["spec"]["size"] == "M"), "the new default is missing");
+        wait("all bindings to name the revision", || {
+            let bindings = list(&env, "apibindings", "/apis/apis.kcp.io/v1alpha2")?;
+            let schemas = by_cluster(&bindings, "/status/boundResources/0/schema/name")?;
+            Ok(schemas.len() == count && schemas.values().all(|name| name == "r2.shirts.shop.example"))
+        })?;
+        let consumer = env.kubectl(&cluster_name(0))?;
+        consumer.run_ok(&["patch", "shirt/one", "--type=merge", "-p", r#"{"spec":{"colour":"blue","size":"L"}}"#])?;
+        consumer.until("shirt/one", |shirt| shirt["status"]["labelled"] == "blue" && shirt["spec"]["size"] == "L")?;
+        ensure!(root.names(&["nodeclaims"])?.is_empty(), "a cluster has requested a node");
+        ensure!(across_clusters(&env, &["get", "shirts", "-A", "--no-headers"])?.lines().count() == count);
+        drop(controller);
+        env.teardown()
+    }
 }

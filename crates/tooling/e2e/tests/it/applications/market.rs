@@ -31,64 +31,6 @@ fn wait_for_offering(bidder: &Bidder, field: &str, expected: Value) -> Result<()
 }
 
 #[test]
-fn edits_suspend_both_parties_while_the_vm_runs_on() -> Result<()> {
-    let market = Market::simulated(1, &[])?;
-    let (bidder, root) = (&market.bidders[0], market.gateway.env.root_kubectl());
-    let (api, tenant) = (bidder.kubectl(), market.cluster("app", FAST_SCALE_DOWN)?);
-    create_pod(&tenant)?;
-    tenant.wait(&["pod/sleeper"], "--for=condition=Ready")?;
-    let machine_ids = || anyhow::Ok(bidder.machines()?.iter().map(e2e::Machine::id).collect::<Vec<_>>());
-    let vm = machine_ids()?;
-
-    edit(&api, BIDDER, "/^..suspend:/s/false/true/")?;
-    api.wait(&[BIDDER], "--for=condition=Suspended")?;
-    assert_eq!(bidder.status()?["suspended"], true);
-    wait_for_offering(bidder, "appliesTo", json!([]))?;
-
-    // Deleted children and a deleted root return.
-    for (object, reason, text) in [
-        ("component/bidder", "ChildRestored", "Component bidder"),
-        ("componentlink/bidder-to-vault", "ChildRestored", "ComponentLink bidder-to-vault"),
-        (BIDDER, "RootRestored", "Recreated"),
-    ] {
-        let uid = api.get(object)?["metadata"]["uid"].clone();
-        api.run_ok(&["delete", object, "--wait=false"])?;
-        wait_for(&api, object, |restored| restored["metadata"]["uid"] != uid)?;
-        wait_for_event(&api, reason, text)?;
-    }
-    wait_for_phase(&api, BIDDER, "Suspended")?;
-
-    // Without its link, the bidder cannot publish that it has resumed.
-    patch(&api, BIDDER, json!({"disabledLinks": ["bidder-to-repository"], "suspend": false}))?;
-    let denial = "no ComponentLink allows bidder to call repository";
-    wait_for_event(&api, "LinkDenied", denial)?;
-    until(
-        "the denial in `bidder status`",
-        WAIT_TIMEOUT,
-        || Ok(string(&bidder.status()?["message"])?.contains(denial)),
-    )?;
-    assert_eq!(offering(bidder)?["appliesTo"], json!([]));
-    patch(&api, BIDDER, json!({"disabledLinks": []}))?;
-    wait_for_phase(&api, BIDDER, "Running")?;
-    until("a new offering", WAIT_TIMEOUT, || Ok(offering(bidder)?["appliesTo"] != json!([])))?;
-
-    patch(&root, REQUESTER, json!({"suspend": true, "gracePeriodSeconds": 600}))?;
-    wait_for_phase(&root, REQUESTER, "Suspended")?;
-    assert_eq!(root.get("component/requester")?["spec"]["requester"]["gracePeriodSeconds"], 600);
-    try_patch(&root, REQUESTER, json!({"profile": {"bidWindowSeconds": 1}}))?.expect_error("--market-bid-window")?;
-    let (requests, waiting) = (market.tenant.records(RFP)?, market.cluster("waiting", &[])?);
-    create_pod(&waiting)?;
-    wait_for_event(&waiting, "NotTriggerScaleUp", "spec.suspend of the MarketRequester")?;
-    ensure!(market.tenant.records(RFP)?.iter().all(|request| requests.contains(request)));
-
-    tenant.run_ok(&["exec", "sleeper", "--", "true"])?;
-    assert_eq!(machine_ids()?, vm);
-    // The suspended requester still releases the VM.
-    tenant.run_ok(&["delete", "pod/sleeper"])?;
-    market.teardown()
-}
-
-#[test]
 fn a_bidders_edits_apply_at_once_and_last_until_their_flag_changes() -> Result<()> {
     let market = Market::simulated(1, &[])?;
     let (bidder, api) = (&market.bidders[0], market.bidders[0].kubectl());
@@ -135,4 +77,65 @@ fn delete_application_objects(bidder: &Bidder) -> Result<()> {
         store.commit(Txn { conditions: Vec::new(), ops: vec![Op::DeleteRange { range }] }).await?;
         Ok(())
     })
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn edits_suspend_both_parties_while_the_vm_runs_on() -> Result<()> {
+        let market = Market::simulated(1, &[])?;
+        let (bidder, root) = (&market.bidders[0], market.gateway.env.root_kubectl());
+        let (api, tenant) = (bidder.kubectl(), market.cluster("app", FAST_SCALE_DOWN)?);
+        create_pod(&tenant)?;
+        tenant.wait(&["pod/sleeper"], "--for=condition=Ready")?;
+        let machine_ids = || anyhow::Ok(bidder.machines()?.iter().map(e2e::Machine::id).collect::<Vec<_>>());
+        let vm = machine_ids()?;
+
+        edit(&api, BIDDER, "/^..suspend:/s/false/true/")?;
+        api.wait(&[BIDDER], "--for=condition=Suspended")?;
+        assert_eq!(bidder.status()?["suspended"], true);
+        wait_for_offering(bidder, "appliesTo", json!([]))?;
+
+        // Deleted children and a deleted root return.
+        for (object, reason, text) in [
+            ("component/bidder", "ChildRestored", "Component bidder"),
+            ("componentlink/bidder-to-vault", "ChildRestored", "ComponentLink bidder-to-vault"),
+            (BIDDER, "RootRestored", "Recreated"),
+        ] {
+            let uid = api.get(object)?["metadata"]["uid"].clone();
+            api.run_ok(&["delete", object, "--wait=false"])?;
+            wait_for(&api, object, |restored| restored["metadata"]["uid"] != uid)?;
+            wait_for_event(&api, reason, text)?;
+        }
+        wait_for_phase(&api, BIDDER, "Suspended")?;
+
+        // Without its link, the bidder cannot publish that it has resumed.
+        patch(&api, BIDDER, json!({"disabledLinks": ["bidder-to-repository"], "suspend": false}))?;
+        let denial = "no ComponentLink allows bidder to call repository";
+        wait_for_event(&api, "LinkDenied", denial)?;
+        until("the denial in `bidder status`", WAIT_TIMEOUT, || {
+            Ok(string(&bidder.status()?["message"])?.contains(denial))
+        })?;
+        assert_eq!(offering(bidder)?["appliesTo"], json!([]));
+        patch(&api, BIDDER, json!({"disabledLinks": []}))?;
+        wait_for_phase(&api, BIDDER, "Running")?;
+        until("a new offering", WAIT_TIMEOUT, || Ok(offering(bidder)?["appliesTo"] != json!([])))?;
+
+        patch(&root, REQUESTER, json!({"suspend": true, "gracePeriodSeconds": 600}))?;
+        wait_for_phase(&root, REQUESTER, "Suspended")?;
+        assert_eq!(root.get("component/requester")?["spec"]["requester"]["gracePeriodSeconds"], 600);
+        try_patch(&root, REQUESTER, json!({"profile": {"bidWindowSeconds": 1}}))?
+            .expect_error("--market-bid-window")?;
+        let (requests, waiting) = (market.tenant.records(RFP)?, market.cluster("waiting", &[])?);
+        create_pod(&waiting)?;
+        wait_for_event(&waiting, "NotTriggerScaleUp", "spec.suspend of the MarketRequester")?;
+        ensure!(market.tenant.records(RFP)?.iter().all(|request| requests.contains(request)));
+
+        tenant.run_ok(&["exec", "sleeper", "--", "true"])?;
+        assert_eq!(machine_ids()?, vm);
+        // The suspended requester still releases the VM.
+        tenant.run_ok(&["delete", "pod/sleeper"])?;
+        market.teardown()
+    }
 }

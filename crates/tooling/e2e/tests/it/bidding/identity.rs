@@ -16,34 +16,6 @@ use e2e::{Artifacts, Mode};
 use serde_json::json;
 use std::fs;
 
-/// Uses the official account server, which enforces the permissions that the bidder requests.
-#[test]
-fn an_oauth_session_rents_out_a_vm_and_survives_a_restart() -> Result<()> {
-    let artifacts = Artifacts::from_environment()?;
-    let mut market = Market::start_on(artifacts.clone(), Network::reference(1)?, MarketOptions::simulated(0))?;
-    let account = market.network.account("bidder1.test")?;
-    account.vouch_for(&market.tenant.did)?;
-    market.tenant.vouch_for(&account.did)?;
-    let mut bidder = Bidder::new(&artifacts, account, &market.bidder_launch(&["--account=@Bidder1.test"]))?;
-    bidder.set_mode(Mode::ChildProcess)?;
-    let page: Url = bidder.start_until(r"http://\S+/sign-in")?.parse()?;
-    let status = bidder.status()?;
-    ensure!(status["phase"] == "SignInRequired" && status["signInUrl"] == page.as_str(), "{status}");
-
-    let authorization_url = send(Request::get(page))?.header("location").context("no redirect")?.parse()?;
-    let callback = block_on(market.network.approve("bidder1.test", &authorization_url))?;
-    assert_eq!(send(Request::get(callback.clone()))?.status, 200);
-    assert_eq!(send(Request::get(callback))?.status, 400, "a callback is single-use");
-    market.network.wait_for_offering(&bidder.account.did)?;
-    bidder.stop()?;
-    ensure!(is_offering_withdrawn(&bidder)?, "a stopped bidder must not be advertised");
-
-    bidder.start()?;
-    market.bidders.push(bidder);
-    deploy(&market)?;
-    clean_up(market)
-}
-
 #[test]
 fn a_bidder_with_a_local_repository_rents_to_its_operator() -> Result<()> {
     let mut market = Market::simulated(0, &[])?;
@@ -102,15 +74,47 @@ fn mistakes_are_explained_at_startup_and_leave_the_state_usable() -> Result<()> 
     market.teardown()
 }
 
-#[test]
-fn the_status_reports_an_unreachable_link_relay() -> Result<()> {
-    let market = Market::with_mode(Mode::ChildProcess, 1, &[])?;
-    let bidder = &market.bidders[0];
-    bidder.stop()?;
-    market.relay.crash();
-    bidder.start_until("no link relay is reachable")?;
-    ensure!(bidder.status()?["phase"] == "Unavailable" && is_offering_withdrawn(bidder)?);
-    market.relay.restart()?;
-    e2e::until("the bidder's recovery", e2e::WAIT_TIMEOUT, || Ok(bidder.status()?["phase"] == "Ready"))?;
-    market.teardown()
+mod long {
+    use super::*;
+
+    /// Uses the official account server, which enforces the permissions that the bidder requests.
+    #[test]
+    fn an_oauth_session_rents_out_a_vm_and_survives_a_restart() -> Result<()> {
+        let artifacts = Artifacts::from_environment()?;
+        let mut market = Market::start_on(artifacts.clone(), Network::reference(1)?, MarketOptions::simulated(0))?;
+        let account = market.network.account("bidder1.test")?;
+        account.vouch_for(&market.tenant.did)?;
+        market.tenant.vouch_for(&account.did)?;
+        let mut bidder = Bidder::new(&artifacts, account, &market.bidder_launch(&["--account=@Bidder1.test"]))?;
+        bidder.set_mode(Mode::ChildProcess)?;
+        let page: Url = bidder.start_until(r"http://\S+/sign-in")?.parse()?;
+        let status = bidder.status()?;
+        ensure!(status["phase"] == "SignInRequired" && status["signInUrl"] == page.as_str(), "{status}");
+
+        let authorization_url = send(Request::get(page))?.header("location").context("no redirect")?.parse()?;
+        let callback = block_on(market.network.approve("bidder1.test", &authorization_url))?;
+        assert_eq!(send(Request::get(callback.clone()))?.status, 200);
+        assert_eq!(send(Request::get(callback))?.status, 400, "a callback is single-use");
+        market.network.wait_for_offering(&bidder.account.did)?;
+        bidder.stop()?;
+        ensure!(is_offering_withdrawn(&bidder)?, "a stopped bidder must not be advertised");
+
+        bidder.start()?;
+        market.bidders.push(bidder);
+        deploy(&market)?;
+        clean_up(market)
+    }
+
+    #[test]
+    fn the_status_reports_an_unreachable_link_relay() -> Result<()> {
+        let market = Market::with_mode(Mode::ChildProcess, 1, &[])?;
+        let bidder = &market.bidders[0];
+        bidder.stop()?;
+        market.relay.crash();
+        bidder.start_until("no link relay is reachable")?;
+        ensure!(bidder.status()?["phase"] == "Unavailable" && is_offering_withdrawn(bidder)?);
+        market.relay.restart()?;
+        e2e::until("the bidder's recovery", e2e::WAIT_TIMEOUT, || Ok(bidder.status()?["phase"] == "Ready"))?;
+        market.teardown()
+    }
 }

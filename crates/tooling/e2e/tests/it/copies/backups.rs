@@ -90,7 +90,7 @@ fn a_backup_completes_beside_large_writes_and_a_busy_volume_and_names_the_volume
     env.teardown()
 }
 
-mod extended {
+mod long {
     use super::*;
 
     #[test]

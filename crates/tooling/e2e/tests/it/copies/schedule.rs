@@ -72,85 +72,90 @@ fn a_rotation_starts_a_backup_and_a_failed_backup_still_prunes() -> Result<()> {
     env.teardown()
 }
 
-#[test]
-fn scheduled_backups_are_retried_verified_and_repaired_and_copies_do_not_prune_them() -> Result<()> {
-    let storage = tempfile::tempdir()?;
-    let repository = storage.path().join("disk/backups");
-    let (to, from) = (format!("--backup-to={}", repository.display()), format!("--from={}", repository.display()));
-    let flags = ["--backup-keep-last=1", "--backup-keep-daily=0", "--backup-keep-weekly=0", &to];
-    let image = format!("--image={}", Artifacts::from_environment()?.image.display());
-    let mut env = TestEnv::with_mode(Mode::ChildProcess, &[&flags[..], &["--backup-interval=1s", &image]].concat())?;
-    wait_for_metric(&env, r#"failures_total{operation="backup"}"#, |failures| failures >= 2.0)?;
-    expect_error(env.run(&["doctor"]), "the last backup failed: cannot create")?;
-    fs::create_dir(storage.path().join("disk"))?;
-    wait_for_metric(&env, "last_success_timestamp_seconds", |time| time > 0.0)?;
-    let first = backup_ids(&env)?;
-    until("a backup to replace the first", WAIT_TIMEOUT, || Ok(!backup_ids(&env)?.contains(&first[0])))?;
+mod long {
+    use super::*;
 
-    env.crash();
-    // The crash may have left the lock of a pruning, which would delay the next backup by its lifetime.
-    files(&repository.join("locks"))?.iter().try_for_each(fs::remove_file)?;
-    block_on(open_vault(&env.directory().join("state"))?.put(ACME_SECRET, b"key", Expected::Absent))?;
-    env.set_flags(&[&to]);
-    env.start()?;
-    wait_for_metric(&env, "last_success_timestamp_seconds", |time| time > 0.0)?;
-    let kubectl = env.cluster("app", &[])?;
-    kubectl.apply(&claim("data", "16Mi").to_string())?;
-    kubectl.until("pvc/data", |claim| claim["status"]["phase"] == "Bound")?;
-    wait_for_metric(&env, "uploaded_bytes_total", |bytes| bytes == 0.0).context("the restart started a backup")?;
-    let cluster = env.root_kubectl().get("cluster/app")?;
-    let volumes = format!("clusters/{}/volumes", cluster["status"]["logicalCluster"].as_str().context("no name")?);
-    let volume = only_file(&env.directory().join("state").join(&volumes), &[])?;
-    fs::File::options().write(true).open(&volume)?.write_all_at(b"a row", 8 << 20)?;
-    let packs_of_images = files(&repository.join("packs"))?;
-    let id = admin_backup(&env, &["create"])?["id"].as_str().context("no ID")?.to_owned();
+    #[test]
+    fn scheduled_backups_are_retried_verified_and_repaired_and_copies_do_not_prune_them() -> Result<()> {
+        let storage = tempfile::tempdir()?;
+        let repository = storage.path().join("disk/backups");
+        let (to, from) = (format!("--backup-to={}", repository.display()), format!("--from={}", repository.display()));
+        let flags = ["--backup-keep-last=1", "--backup-keep-daily=0", "--backup-keep-weekly=0", &to];
+        let image = format!("--image={}", Artifacts::from_environment()?.image.display());
+        let mut env =
+            TestEnv::with_mode(Mode::ChildProcess, &[&flags[..], &["--backup-interval=1s", &image]].concat())?;
+        wait_for_metric(&env, r#"failures_total{operation="backup"}"#, |failures| failures >= 2.0)?;
+        expect_error(env.run(&["doctor"]), "the last backup failed: cannot create")?;
+        fs::create_dir(storage.path().join("disk"))?;
+        wait_for_metric(&env, "last_success_timestamp_seconds", |time| time > 0.0)?;
+        let first = backup_ids(&env)?;
+        until("a backup to replace the first", WAIT_TIMEOUT, || Ok(!backup_ids(&env)?.contains(&first[0])))?;
 
-    // Another host can still restore the rest of a damaged backup.
-    let pack = only_file(&repository.join("packs"), &packs_of_images)?;
-    fs::write(&pack, "damaged")?;
-    let key = format!("--encryption-key-file={}", file(&env, "state/encryption.key"));
-    let copy_flags = [&flags[..], &[&key]].concat();
-    let mut copy = TestEnv::without_server(Artifacts::from_environment()?, &copy_flags)?;
-    copy.set_mode(Mode::InProcess)?;
-    expect_error(copy.run(&["admin", "backup", "list", &from]), "--encryption-key-file")?;
-    expect_error(copy.run(&["admin", "restore", &from, &key]), "--skip-damaged")?;
-    expect_error(copy.run(&["admin", "restore", &format!("{from}-typo"), &key]), "the repository has no backups")?;
-    expect_error(copy.run(&["admin", "restore", "s3://bucket", &key]), "pass a repository with --from")?;
-    let mut partial = TestEnv::without_server(Artifacts::from_environment()?, &copy_flags)?;
-    partial.set_mode(Mode::InProcess)?;
-    let report = partial.run(&["admin", "restore", &from, &key, "--skip-damaged", "--drill", "-o=json"])?;
-    ensure!(
-        serde_json::from_str::<Value>(&report)?["skippedFiles"][0]
-            .as_str()
-            .is_some_and(|path| path.starts_with(&volumes))
-    );
+        env.crash();
+        // The crash may have left the lock of a pruning, which would delay the next backup by its lifetime.
+        files(&repository.join("locks"))?.iter().try_for_each(fs::remove_file)?;
+        block_on(open_vault(&env.directory().join("state"))?.put(ACME_SECRET, b"key", Expected::Absent))?;
+        env.set_flags(&[&to]);
+        env.start()?;
+        wait_for_metric(&env, "last_success_timestamp_seconds", |time| time > 0.0)?;
+        let kubectl = env.cluster("app", &[])?;
+        kubectl.apply(&claim("data", "16Mi").to_string())?;
+        kubectl.until("pvc/data", |claim| claim["status"]["phase"] == "Bound")?;
+        wait_for_metric(&env, "uploaded_bytes_total", |bytes| bytes == 0.0).context("the restart started a backup")?;
+        let cluster = env.root_kubectl().get("cluster/app")?;
+        let volumes = format!("clusters/{}/volumes", cluster["status"]["logicalCluster"].as_str().context("no name")?);
+        let volume = only_file(&env.directory().join("state").join(&volumes), &[])?;
+        fs::File::options().write(true).open(&volume)?.write_all_at(b"a row", 8 << 20)?;
+        let packs_of_images = files(&repository.join("packs"))?;
+        let id = admin_backup(&env, &["create"])?["id"].as_str().context("no ID")?.to_owned();
 
-    expect_error(env.run(&["admin", "backup", "verify"]), &format!("{id} has a damaged file: {volumes}/"))?;
-    until("the repair", WAIT_TIMEOUT, || Ok(!pack.exists()))?;
-    wait_for_metric(&env, "damaged_backups", |backups| backups == 0.0)?;
-    copy.run(&["admin", "restore", &from, &key, "--backup", &id, "--verify-only"])?;
-    let original = backup_ids(&env)?;
+        // Another host can still restore the rest of a damaged backup.
+        let pack = only_file(&repository.join("packs"), &packs_of_images)?;
+        fs::write(&pack, "damaged")?;
+        let key = format!("--encryption-key-file={}", file(&env, "state/encryption.key"));
+        let copy_flags = [&flags[..], &[&key]].concat();
+        let mut copy = TestEnv::without_server(Artifacts::from_environment()?, &copy_flags)?;
+        copy.set_mode(Mode::InProcess)?;
+        expect_error(copy.run(&["admin", "backup", "list", &from]), "--encryption-key-file")?;
+        expect_error(copy.run(&["admin", "restore", &from, &key]), "--skip-damaged")?;
+        expect_error(copy.run(&["admin", "restore", &format!("{from}-typo"), &key]), "the repository has no backups")?;
+        expect_error(copy.run(&["admin", "restore", "s3://bucket", &key]), "pass a repository with --from")?;
+        let mut partial = TestEnv::without_server(Artifacts::from_environment()?, &copy_flags)?;
+        partial.set_mode(Mode::InProcess)?;
+        let report = partial.run(&["admin", "restore", &from, &key, "--skip-damaged", "--drill", "-o=json"])?;
+        ensure!(
+            serde_json::from_str::<Value>(&report)?["skippedFiles"][0]
+                .as_str()
+                .is_some_and(|path| path.starts_with(&volumes))
+        );
 
-    let has_acme_secret = |restored: &TestEnv| {
-        let state = restored.directory().join("state");
-        fs::copy(env.directory().join("state/encryption.key"), state.join("encryption.key"))?;
-        anyhow::Ok(block_on(open_vault(&state)?.get(ACME_SECRET))?.is_some())
-    };
-    ensure!(!has_acme_secret(&partial)?, "the drill has the original's ACME account");
-    partial.start()?;
-    expect_error(partial.run(&["admin", "backup", "create"]), "drill copy")?;
-    expect_error(partial.run(&["admin", "backup", "delete", &id]), "only for reading")?;
-    assert_eq!(backup_ids(&partial)?, original);
-    partial.teardown()?;
+        expect_error(env.run(&["admin", "backup", "verify"]), &format!("{id} has a damaged file: {volumes}/"))?;
+        until("the repair", WAIT_TIMEOUT, || Ok(!pack.exists()))?;
+        wait_for_metric(&env, "damaged_backups", |backups| backups == 0.0)?;
+        copy.run(&["admin", "restore", &from, &key, "--backup", &id, "--verify-only"])?;
+        let original = backup_ids(&env)?;
 
-    copy.run(&["admin", "restore", &from, &key, "--backup", &id])?;
-    let restored = only_file(&copy.directory().join("state").join(&volumes), &[])?;
-    ensure!(fs::read(restored)? == fs::read(volume)?, "the repaired volume differs");
-    ensure!(has_acme_secret(&copy)?, "the replacement lacks the ACME account");
-    copy.start()?;
-    admin_backup(&copy, &["create"])?;
-    let newest = admin_backup(&copy, &["create"])?["id"].as_str().context("no ID")?.to_owned();
-    assert_eq!(backup_ids(&env)?, [original, vec![newest]].concat());
-    copy.teardown()?;
-    env.teardown()
+        let has_acme_secret = |restored: &TestEnv| {
+            let state = restored.directory().join("state");
+            fs::copy(env.directory().join("state/encryption.key"), state.join("encryption.key"))?;
+            anyhow::Ok(block_on(open_vault(&state)?.get(ACME_SECRET))?.is_some())
+        };
+        ensure!(!has_acme_secret(&partial)?, "the drill has the original's ACME account");
+        partial.start()?;
+        expect_error(partial.run(&["admin", "backup", "create"]), "drill copy")?;
+        expect_error(partial.run(&["admin", "backup", "delete", &id]), "only for reading")?;
+        assert_eq!(backup_ids(&partial)?, original);
+        partial.teardown()?;
+
+        copy.run(&["admin", "restore", &from, &key, "--backup", &id])?;
+        let restored = only_file(&copy.directory().join("state").join(&volumes), &[])?;
+        ensure!(fs::read(restored)? == fs::read(volume)?, "the repaired volume differs");
+        ensure!(has_acme_secret(&copy)?, "the replacement lacks the ACME account");
+        copy.start()?;
+        admin_backup(&copy, &["create"])?;
+        let newest = admin_backup(&copy, &["create"])?["id"].as_str().context("no ID")?.to_owned();
+        assert_eq!(backup_ids(&env)?, [original, vec![newest]].concat());
+        copy.teardown()?;
+        env.teardown()
+    }
 }

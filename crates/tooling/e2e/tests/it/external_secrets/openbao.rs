@@ -131,95 +131,104 @@ fn enable_auth_methods(bao: &OpenBao, kubectl: &Kubectl) -> Result<[(&'static st
     ])
 }
 
-#[test]
-fn every_auth_method_and_engine_version_works_over_tls() -> Result<()> {
-    let env = start(Mode::InProcess, &[ALLOW_LOOPBACK])?;
-    let bao = OpenBao::start_with_tls()?;
-    let kubectl = env.cluster("shop", &[])?;
-    let ca = std::fs::read_to_string(bao.cli.ca_file.as_ref().context("no CA")?)?;
-    kubectl.run_ok(&["create", "configmap", "bao-ca", &format!("--from-literal=ca.crt={ca}")])?;
-    for (path, value) in [("team/db", "old"), ("team/db", "new"), ("team/mail/smtp", "mail")] {
-        bao.cli.write(&format!("secret/data/{path}"), &json!({"data": {"value": value}}))?;
-    }
-    for (name, auth) in enable_auth_methods(&bao, &kubectl)? {
-        let ca_provider = json!({"type": "ConfigMap", "name": "bao-ca", "key": "ca.crt"});
-        let provider = json!({"server": bao.cli.url, "path": "secret", "caProvider": ca_provider, "auth": auth});
-        apply(&kubectl, "ClusterSecretStore", name, json!({"provider": {"openBao": provider}}))?;
-        apply(&kubectl, "ExternalSecret", name, extract(name, "team/db"))?;
-        wait_for_data(&kubectl, name, &json!({"value": "new"}))?;
-    }
-    wait_for_ready(&kubectl, "css/jwt", "True ValidationUnknown", "the namespace of each ExternalSecret")?;
-    until("the revocation of all tokens but the root token", WAIT_TIMEOUT, || {
-        Ok(bao.cli.run("list auth/token/accessors")?.as_array().map(Vec::len) == Some(1))
-    })?;
+mod long {
+    use super::*;
 
-    bao.cli.run("secrets enable -path=legacy -version=1 kv")?;
-    bao.cli.write("legacy/app", &json!({"legacy": "yes"}))?;
-    bao.cli.write("secret/metadata/team/mail/smtp", &json!({"custom_metadata": {"use": "mail"}}))?;
-    let mut store = token_store(&bao.cli.url);
-    store["provider"]["vault"]["path"] = json!("legacy");
-    store["provider"]["vault"]["version"] = json!("v1");
-    apply(&kubectl, "ClusterSecretStore", "legacy", store.clone())?;
-    wait_for_ready(&kubectl, "css/legacy", "False InvalidProviderConfig", "default/bao-token does not exist")?;
-    create_secret(&kubectl, "bao-token", &bao.cli.token)?;
-    wait_for_ready(&kubectl, "css/legacy", "False ValidationFailed", "certificate")?;
-    store["provider"]["vault"]["caBundle"] = json!(BASE64.encode(ca.as_bytes()));
-    apply(&kubectl, "ClusterSecretStore", "legacy", store)?;
-    let legacy = json!({"storeRef": {"kind": "ClusterSecretStore", "name": "legacy"}});
-    let entries = json!([
-        {"extract": {"key": "team/db", "version": "1"}},
-        {"find": {"path": "team", "tags": {"use": "mail"}}, "rewrite": [{"regexp": {"source": "^.*/", "target": ""}}]},
-        {"extract": {"key": "app"}, "sourceRef": legacy},
-        {"find": {"name": {"regexp": "^app$"}}, "sourceRef": legacy},
-    ]);
-    apply(&kubectl, "ExternalSecret", "mixed", with(extract("approle", ""), "dataFrom", entries))?;
-    let expected =
-        json!({"value": "old", "smtp": r#"{"value":"mail"}"#, "legacy": "yes", "app": r#"{"legacy":"yes"}"#});
-    wait_for_data(&kubectl, "mixed", &expected)?;
-    env.teardown()
-}
+    #[test]
+    fn every_auth_method_and_engine_version_works_over_tls() -> Result<()> {
+        let env = start(Mode::InProcess, &[ALLOW_LOOPBACK])?;
+        let bao = OpenBao::start_with_tls()?;
+        let kubectl = env.cluster("shop", &[])?;
+        let ca = std::fs::read_to_string(bao.cli.ca_file.as_ref().context("no CA")?)?;
+        kubectl.run_ok(&["create", "configmap", "bao-ca", &format!("--from-literal=ca.crt={ca}")])?;
+        for (path, value) in [("team/db", "old"), ("team/db", "new"), ("team/mail/smtp", "mail")] {
+            bao.cli.write(&format!("secret/data/{path}"), &json!({"data": {"value": value}}))?;
+        }
+        for (name, auth) in enable_auth_methods(&bao, &kubectl)? {
+            let ca_provider = json!({"type": "ConfigMap", "name": "bao-ca", "key": "ca.crt"});
+            let provider = json!({"server": bao.cli.url, "path": "secret", "caProvider": ca_provider, "auth": auth});
+            apply(&kubectl, "ClusterSecretStore", name, json!({"provider": {"openBao": provider}}))?;
+            apply(&kubectl, "ExternalSecret", name, extract(name, "team/db"))?;
+            wait_for_data(&kubectl, name, &json!({"value": "new"}))?;
+        }
+        wait_for_ready(&kubectl, "css/jwt", "True ValidationUnknown", "the namespace of each ExternalSecret")?;
+        until("the revocation of all tokens but the root token", WAIT_TIMEOUT, || {
+            Ok(bao.cli.run("list auth/token/accessors")?.as_array().map(Vec::len) == Some(1))
+        })?;
 
-#[test]
-fn a_private_server_is_refused_unless_allowed_and_then_delays_only_its_cluster() -> Result<()> {
-    let mut env = start(Mode::ChildProcess, &[])?;
-    // This server accepts connections and never responds.
-    let listener = TcpListener::bind("127.0.0.1:0")?;
-    listener.set_nonblocking(true)?;
-    let (slow, other) = (env.cluster("slow", &[])?, env.cluster("other", &[])?);
-    create_secret(&slow, "bao-token", "token")?;
-    for (name, host) in [("address", "127.0.0.1"), ("name", "localhost")] {
-        apply(
-            &slow,
-            "ClusterSecretStore",
-            name,
-            token_store(&format!("http://{host}:{}", listener.local_addr()?.port())),
-        )?;
-        apply(&slow, "ExternalSecret", name, extract(name, "db"))?;
-        wait_for_error(&slow, name, "is not a public address")?;
+        bao.cli.run("secrets enable -path=legacy -version=1 kv")?;
+        bao.cli.write("legacy/app", &json!({"legacy": "yes"}))?;
+        bao.cli.write("secret/metadata/team/mail/smtp", &json!({"custom_metadata": {"use": "mail"}}))?;
+        let mut store = token_store(&bao.cli.url);
+        store["provider"]["vault"]["path"] = json!("legacy");
+        store["provider"]["vault"]["version"] = json!("v1");
+        apply(&kubectl, "ClusterSecretStore", "legacy", store.clone())?;
+        wait_for_ready(&kubectl, "css/legacy", "False InvalidProviderConfig", "default/bao-token does not exist")?;
+        create_secret(&kubectl, "bao-token", &bao.cli.token)?;
+        wait_for_ready(&kubectl, "css/legacy", "False ValidationFailed", "certificate")?;
+        store["provider"]["vault"]["caBundle"] = json!(BASE64.encode(ca.as_bytes()));
+        apply(&kubectl, "ClusterSecretStore", "legacy", store)?;
+        let legacy = json!({"storeRef": {"kind": "ClusterSecretStore", "name": "legacy"}});
+        let entries = json!([
+            {"extract": {"key": "team/db", "version": "1"}},
+            {"find": {"path": "team", "tags": {"use": "mail"}},
+                "rewrite": [{"regexp": {"source": "^.*/", "target": ""}}]},
+            {"extract": {"key": "app"}, "sourceRef": legacy},
+            {"find": {"name": {"regexp": "^app$"}}, "sourceRef": legacy},
+        ]);
+        apply(&kubectl, "ExternalSecret", "mixed", with(extract("approle", ""), "dataFrom", entries))?;
+        let expected =
+            json!({"value": "old", "smtp": r#"{"value":"mail"}"#, "legacy": "yes", "app": r#"{"legacy":"yes"}"#});
+        wait_for_data(&kubectl, "mixed", &expected)?;
+        env.teardown()
     }
-    ensure!(listener.accept().is_err_and(|error| error.kind() == ErrorKind::WouldBlock), "the server was contacted");
 
-    env.crash();
-    env.set_flags(&[ALLOW_LOOPBACK]);
-    env.start()?;
-    // A controller that waited for each of these in turn would not reach the other cluster within the timeout.
-    let items = (0..200).map(|index| {
-        let (metadata, spec) = (json!({"name": format!("slow-{index}")}), extract("address", "db"));
-        json!({"apiVersion": "external-secrets.io/v1", "kind": "ExternalSecret", "metadata": metadata, "spec": spec})
-    });
-    let list = json!({"apiVersion": "v1", "kind": "List", "items": items.collect::<Vec<_>>()});
-    slow.run_with(&["create", "--validate=false", "-f", "-"], list.to_string())?.ok()?;
-    let mut connection = None;
-    until("a connection", WAIT_TIMEOUT, || {
-        connection = listener.accept().ok();
-        Ok(connection.is_some())
-    })?;
-    super::put_password(&env, "other", "first")?;
-    other.apply(super::EXAMPLE)?;
-    wait_for_password(&other, "first")?;
-    ensure!(secret_data(&slow, "address")?.is_null(), "a Secret was written without a response");
-    // Closing the sockets ends the pending requests, so that the server stops promptly.
-    slow.run_ok(&["delete", "css", "--all"])?;
-    drop((connection, listener));
-    env.teardown()
+    #[test]
+    fn a_private_server_is_refused_unless_allowed_and_then_delays_only_its_cluster() -> Result<()> {
+        let mut env = start(Mode::ChildProcess, &[])?;
+        // This server accepts connections and never responds.
+        let listener = TcpListener::bind("127.0.0.1:0")?;
+        listener.set_nonblocking(true)?;
+        let (slow, other) = (env.cluster("slow", &[])?, env.cluster("other", &[])?);
+        create_secret(&slow, "bao-token", "token")?;
+        for (name, host) in [("address", "127.0.0.1"), ("name", "localhost")] {
+            apply(
+                &slow,
+                "ClusterSecretStore",
+                name,
+                token_store(&format!("http://{host}:{}", listener.local_addr()?.port())),
+            )?;
+            apply(&slow, "ExternalSecret", name, extract(name, "db"))?;
+            wait_for_error(&slow, name, "is not a public address")?;
+        }
+        ensure!(
+            listener.accept().is_err_and(|error| error.kind() == ErrorKind::WouldBlock),
+            "the server was contacted"
+        );
+
+        env.crash();
+        env.set_flags(&[ALLOW_LOOPBACK]);
+        env.start()?;
+        // A controller that waited for each of these in turn would not reach the other cluster within the timeout.
+        let items = (0..200).map(|index| {
+            let (metadata, spec) = (json!({"name": format!("slow-{index}")}), extract("address", "db"));
+            json!({"apiVersion": "external-secrets.io/v1", "kind": "ExternalSecret",
+                "metadata": metadata, "spec": spec})
+        });
+        let list = json!({"apiVersion": "v1", "kind": "List", "items": items.collect::<Vec<_>>()});
+        slow.run_with(&["create", "--validate=false", "-f", "-"], list.to_string())?.ok()?;
+        let mut connection = None;
+        until("a connection", WAIT_TIMEOUT, || {
+            connection = listener.accept().ok();
+            Ok(connection.is_some())
+        })?;
+        crate::external_secrets::put_password(&env, "other", "first")?;
+        other.apply(crate::external_secrets::EXAMPLE)?;
+        wait_for_password(&other, "first")?;
+        ensure!(secret_data(&slow, "address")?.is_null(), "a Secret was written without a response");
+        // Closing the sockets ends the pending requests, so that the server stops promptly.
+        slow.run_ok(&["delete", "css", "--all"])?;
+        drop((connection, listener));
+        env.teardown()
+    }
 }

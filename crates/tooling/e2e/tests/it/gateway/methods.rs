@@ -12,34 +12,6 @@ use e2e::interop::{ReferenceNetwork, run_script};
 use serde_json::json;
 
 #[test]
-fn the_reference_client_calls_every_method_with_tokens_from_the_reference_pds() -> Result<()> {
-    let network = ReferenceNetwork::start(&["account1.test"])?;
-    let account = &network.accounts[0];
-    let backups = BackupDirectory::new()?;
-    let flags = ["--allow-account=account1.test", &backups.flag()];
-    let gateway = GatewayEnv::with_resolvers(&network.plc_url, &network.pds_url, &flags)?;
-    let input = json!({
-        "gatewayUrl": gateway.url, "gatewayDid": gateway.did, "pdsUrl": network.pds_url,
-        "handle": account.handle, "password": ReferenceNetwork::PASSWORD, "image": e2e::IMAGE,
-        "backupCommand": backup_command(&gateway.env)?,
-    });
-    let called: Vec<String> = serde_json::from_str(&run_script("gateway-methods.ts", &input)?)?;
-    let mut methods: Vec<_> = ::gateway::ROUTES.iter().filter_map(::gateway::Route::nsid).collect();
-    // These need a market and a browser sign-in. The `rental` tests call them.
-    methods.retain(|nsid| !nsid.starts_with("computer.socialweb.vm."));
-    methods.sort_unstable();
-    assert_eq!(called, methods);
-
-    // The script's last call, revokeIdentity, locks the account. A new OAuth sign-in must unlock it.
-    let started = gateway.request_sign_in(&json!({"handle": " @Account1.Test "}))?;
-    let callback = block_on(account.approve(&string(&output(&started)?["url"])?.parse()?))?;
-    let session = cookie(&gateway.get(&cookie(&started)?, callback.as_str())?)?;
-    assert_eq!(gateway.call(&session, "getSession", &json!({}))?["did"], account.did.as_str());
-    gateway.env.wait_for_no_machines()?;
-    gateway.env.teardown()
-}
-
-#[test]
 fn invalid_input_is_rejected_with_its_cause() -> Result<()> {
     let (_network, gateway, user) = open_gateway(Mode::InProcess, &[])?;
     let tokens = user.tokens();
@@ -114,4 +86,36 @@ fn a_draining_cluster_cannot_be_used_and_its_successor_is_a_new_instance() -> Re
     assert_ne!(gateway.call(&tokens, "getKubeconfig", &name)?["instance"], listed["instance"]);
     expect_revoked(&kubectl)?;
     gateway.env.teardown()
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn the_reference_client_calls_every_method_with_tokens_from_the_reference_pds() -> Result<()> {
+        let network = ReferenceNetwork::start(&["account1.test"])?;
+        let account = &network.accounts[0];
+        let backups = BackupDirectory::new()?;
+        let flags = ["--allow-account=account1.test", &backups.flag()];
+        let gateway = GatewayEnv::with_resolvers(&network.plc_url, &network.pds_url, &flags)?;
+        let input = json!({
+            "gatewayUrl": gateway.url, "gatewayDid": gateway.did, "pdsUrl": network.pds_url,
+            "handle": account.handle, "password": ReferenceNetwork::PASSWORD, "image": e2e::IMAGE,
+            "backupCommand": backup_command(&gateway.env)?,
+        });
+        let called: Vec<String> = serde_json::from_str(&run_script("gateway-methods.ts", &input)?)?;
+        let mut methods: Vec<_> = ::gateway::ROUTES.iter().filter_map(::gateway::Route::nsid).collect();
+        // These need a market and a browser sign-in. The `rental` tests call them.
+        methods.retain(|nsid| !nsid.starts_with("computer.socialweb.vm."));
+        methods.sort_unstable();
+        assert_eq!(called, methods);
+
+        // The script's last call, revokeIdentity, locks the account. A new OAuth sign-in must unlock it.
+        let started = gateway.request_sign_in(&json!({"handle": " @Account1.Test "}))?;
+        let callback = block_on(account.approve(&string(&output(&started)?["url"])?.parse()?))?;
+        let session = cookie(&gateway.get(&cookie(&started)?, callback.as_str())?)?;
+        assert_eq!(gateway.call(&session, "getSession", &json!({}))?["did"], account.did.as_str());
+        gateway.env.wait_for_no_machines()?;
+        gateway.env.teardown()
+    }
 }

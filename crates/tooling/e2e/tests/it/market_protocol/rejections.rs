@@ -16,40 +16,6 @@ use market_protocol::records::{Accept, Bid, Delete, Event, FreeBid, Receipt, Rfp
 use market_protocol::{MessageKind, Record, RecordType, Signer};
 use serde_json::json;
 
-#[test]
-fn invalid_messages_are_refused_and_do_not_disturb_a_rental() -> Result<()> {
-    let gateway = Launch::with_flags(&["--market-bid-window=9m"]);
-    let market = Market::with_options(MarketOptions { gateway, ..MarketOptions::simulated(1) })?;
-    let (bidder, tenant) = (&market.bidders[0], Peer::new(&market, TENANT_HANDLE)?);
-
-    // The RFP stays open while the only bidder is suspended.
-    bidder.run("bidder suspend")?.ok()?;
-    let kubectl = request_node(&market)?;
-    let rfp = wait_for_record::<Rfp>(&market.tenant)?;
-    expect_refusal(Suspended, "suspended", || tenant.submit_to_bidder(MessageKind::Rfp, &rfp))?;
-    check_invalid_bids(&market, &rfp)?;
-    check_invalid_requests(&market)?;
-    bidder.run("bidder resume")?.ok()?;
-    check_invalid_rfps(&market, &tenant, &rfp)?;
-
-    tenant.submit_to_bidder(MessageKind::Rfp, &rfp)?;
-    let receipt = wait_for_record::<Receipt>(&bidder.account)?;
-    expect_refusal(RfpClosed, "already been accepted", || tenant.submit_to_bidder(MessageKind::Rfp, &rfp))?;
-    check_other_authors(&market, &receipt)?;
-    kubectl.until("pod/app", |pod| pod["status"]["phase"] == "Running")?;
-    assert_eq!((bidder.account.records(Bid::NSID)?.len(), market.machines()?.len()), (1, 1));
-    check_only_operators_see_the_state(&market, &kubectl)?;
-
-    kubectl.run_ok(&["delete", "pod", "app", "--now"])?;
-    until("the end of the rental", WAIT_TIMEOUT, || {
-        Ok(bidder.kubectl().list(&["bids"])?.is_empty() && market.tenant.records(Rfp::NSID)?.is_empty())
-    })?;
-    let rfp = tenant.publish(rfp)?;
-    expect_refusal(RfpClosed, "already bid", || tenant.submit_to_bidder(MessageKind::Rfp, &rfp))?;
-    drop(tenant);
-    market.teardown()
-}
-
 /// Repeats a call until it is refused, because a busy server acknowledges a message before it has decided.
 fn expect_refusal(kind: ErrorKind, reason: &str, submit: impl Fn() -> market::Result<()>) -> Result<()> {
     until(&format!("a refusal with {reason:?}"), WAIT_TIMEOUT, || {
@@ -163,4 +129,42 @@ fn check_only_operators_see_the_state(market: &Market, tenant_kubectl: &Kubectl)
     let create = ["--server", operators_url.trim(), "create", "--raw", &path, "-f", "-"];
     tenant_kubectl.run_with(&create, &contract)?.expect_error("You must be logged in")?;
     Ok(())
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn invalid_messages_are_refused_and_do_not_disturb_a_rental() -> Result<()> {
+        let gateway = Launch::with_flags(&["--market-bid-window=9m"]);
+        let market = Market::with_options(MarketOptions { gateway, ..MarketOptions::simulated(1) })?;
+        let (bidder, tenant) = (&market.bidders[0], Peer::new(&market, TENANT_HANDLE)?);
+
+        // The RFP stays open while the only bidder is suspended.
+        bidder.run("bidder suspend")?.ok()?;
+        let kubectl = request_node(&market)?;
+        let rfp = wait_for_record::<Rfp>(&market.tenant)?;
+        expect_refusal(Suspended, "suspended", || tenant.submit_to_bidder(MessageKind::Rfp, &rfp))?;
+        check_invalid_bids(&market, &rfp)?;
+        check_invalid_requests(&market)?;
+        bidder.run("bidder resume")?.ok()?;
+        check_invalid_rfps(&market, &tenant, &rfp)?;
+
+        tenant.submit_to_bidder(MessageKind::Rfp, &rfp)?;
+        let receipt = wait_for_record::<Receipt>(&bidder.account)?;
+        expect_refusal(RfpClosed, "already been accepted", || tenant.submit_to_bidder(MessageKind::Rfp, &rfp))?;
+        check_other_authors(&market, &receipt)?;
+        kubectl.until("pod/app", |pod| pod["status"]["phase"] == "Running")?;
+        assert_eq!((bidder.account.records(Bid::NSID)?.len(), market.machines()?.len()), (1, 1));
+        check_only_operators_see_the_state(&market, &kubectl)?;
+
+        kubectl.run_ok(&["delete", "pod", "app", "--now"])?;
+        until("the end of the rental", WAIT_TIMEOUT, || {
+            Ok(bidder.kubectl().list(&["bids"])?.is_empty() && market.tenant.records(Rfp::NSID)?.is_empty())
+        })?;
+        let rfp = tenant.publish(rfp)?;
+        expect_refusal(RfpClosed, "already bid", || tenant.submit_to_bidder(MessageKind::Rfp, &rfp))?;
+        drop(tenant);
+        market.teardown()
+    }
 }

@@ -20,54 +20,6 @@ fn run_as(cli: &Cli, network: &Network, handle: &str, command: &str) -> Result<C
 }
 
 #[test]
-fn a_tenant_rents_from_the_agent_of_an_operator_that_it_vouches_for() -> Result<()> {
-    let market = Market::with_options(MarketOptions { vouch: false, ..MarketOptions::simulated(1) })?;
-    let (cli, bidder, operator) = (&market.cli, &market.bidders[0], market.network.account("operator.test")?);
-    let as_operator = |command| run_as(cli, &market.network, "operator.test", command)?.ok();
-    let agents =
-        || -> Result<_> { Ok(serde_json::from_str::<Value>(&as_operator("identity show -o json")?)?["agents"].take()) };
-
-    cli.run("vouch add missing.test")?.expect_error("check the spelling")?;
-    cli.run("vouch add tenant1.test")?.expect_error("your own account")?;
-    assert_eq!(cli.output("vouch add @Operator.test")?.trim(), "tenant1.test vouches for operator.test");
-    assert_eq!(cli.json("vouch list")?, json!([{"did": operator.did, "handle": "operator.test", "confirmed": false}]));
-    as_operator("vouch add tenant1.test")?;
-    assert_eq!(cli.json("vouch list")?[0]["confirmed"], true);
-
-    as_operator("identity associate bidder1.test")?;
-    assert_eq!(agents()?[0]["confirmed"], false);
-    // A running bidder would keep its old identity document in its cache for five minutes.
-    bidder.stop()?;
-    run_as(cli, &market.network, "bidder1.test", "identity agent-of add operator.test")?.ok()?;
-    bidder.start()?;
-    assert_eq!(agents()?, json!([{"did": bidder.account.did, "handle": "bidder1.test", "confirmed": true}]));
-
-    request_node(&market)?;
-    // The bidder publishes a receipt when it has agreed to the rental.
-    wait_for_record::<Receipt>(&bidder.account)?;
-    cli.output("cluster delete rented")?;
-
-    as_operator("identity dissociate bidder1.test")?;
-    assert_eq!(agents()?, json!([]));
-    cli.output("vouch remove operator.test")?;
-    assert!(cli.output("vouch list")?.starts_with("no vouches"));
-    market.teardown()
-}
-
-#[test]
-fn naming_an_operator_on_the_reference_pds_needs_an_emailed_code() -> Result<()> {
-    let (cli, network) = (Cli::new(Artifacts::from_environment()?)?, Network::reference(1)?);
-    let (agent, command) = (network.account("bidder1.test")?, "identity agent-of add tenant1.test");
-    run_as(&cli, &network, "tenant1.test", "identity associate bidder1.test")?.ok()?;
-    run_as(&cli, &network, &agent.handle, command)?.expect_error("--email-token CODE")?;
-    let code = network.reference.as_ref().context("no reference PDS")?.emailed_code()?;
-    run_as(&cli, &network, &agent.handle, &format!("{command} --email-token {code}"))?.ok()?;
-    let shown = run_as(&cli, &network, &agent.handle, "identity show")?.ok()?;
-    ensure!(shown.lines().any(|line| line.starts_with("tenant1.test") && line.ends_with("yes")), "{shown}");
-    Ok(())
-}
-
-#[test]
 fn policy_check_accepts_the_example_and_names_a_mistake() -> Result<()> {
     let cli = Cli::new(Artifacts::from_environment()?)?;
     let (example, file) =
@@ -114,4 +66,60 @@ fn the_gateway_lists_online_bidders_with_both_vouches() -> Result<()> {
     page("127.0.0.1").expect("/", 200, "<title>Suspended: bidder bidder1.test</title>")?;
     page("other.test").expect("/", 421, "open this page at 127.0.0.1")?;
     market.teardown()
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn a_tenant_rents_from_the_agent_of_an_operator_that_it_vouches_for() -> Result<()> {
+        let market = Market::with_options(MarketOptions { vouch: false, ..MarketOptions::simulated(1) })?;
+        let (cli, bidder, operator) = (&market.cli, &market.bidders[0], market.network.account("operator.test")?);
+        let as_operator = |command| run_as(cli, &market.network, "operator.test", command)?.ok();
+        let agents = || -> Result<_> {
+            Ok(serde_json::from_str::<Value>(&as_operator("identity show -o json")?)?["agents"].take())
+        };
+
+        cli.run("vouch add missing.test")?.expect_error("check the spelling")?;
+        cli.run("vouch add tenant1.test")?.expect_error("your own account")?;
+        assert_eq!(cli.output("vouch add @Operator.test")?.trim(), "tenant1.test vouches for operator.test");
+        assert_eq!(
+            cli.json("vouch list")?,
+            json!([{"did": operator.did, "handle": "operator.test", "confirmed": false}])
+        );
+        as_operator("vouch add tenant1.test")?;
+        assert_eq!(cli.json("vouch list")?[0]["confirmed"], true);
+
+        as_operator("identity associate bidder1.test")?;
+        assert_eq!(agents()?[0]["confirmed"], false);
+        // A running bidder would keep its old identity document in its cache for five minutes.
+        bidder.stop()?;
+        run_as(cli, &market.network, "bidder1.test", "identity agent-of add operator.test")?.ok()?;
+        bidder.start()?;
+        assert_eq!(agents()?, json!([{"did": bidder.account.did, "handle": "bidder1.test", "confirmed": true}]));
+
+        request_node(&market)?;
+        // The bidder publishes a receipt when it has agreed to the rental.
+        wait_for_record::<Receipt>(&bidder.account)?;
+        cli.output("cluster delete rented")?;
+
+        as_operator("identity dissociate bidder1.test")?;
+        assert_eq!(agents()?, json!([]));
+        cli.output("vouch remove operator.test")?;
+        assert!(cli.output("vouch list")?.starts_with("no vouches"));
+        market.teardown()
+    }
+
+    #[test]
+    fn naming_an_operator_on_the_reference_pds_needs_an_emailed_code() -> Result<()> {
+        let (cli, network) = (Cli::new(Artifacts::from_environment()?)?, Network::reference(1)?);
+        let (agent, command) = (network.account("bidder1.test")?, "identity agent-of add tenant1.test");
+        run_as(&cli, &network, "tenant1.test", "identity associate bidder1.test")?.ok()?;
+        run_as(&cli, &network, &agent.handle, command)?.expect_error("--email-token CODE")?;
+        let code = network.reference.as_ref().context("no reference PDS")?.emailed_code()?;
+        run_as(&cli, &network, &agent.handle, &format!("{command} --email-token {code}"))?.ok()?;
+        let shown = run_as(&cli, &network, &agent.handle, "identity show")?.ok()?;
+        ensure!(shown.lines().any(|line| line.starts_with("tenant1.test") && line.ends_with("yes")), "{shown}");
+        Ok(())
+    }
 }

@@ -31,56 +31,60 @@ fn find_leaks(value: &Value) -> Vec<String> {
     leak.find_iter(&configuration.replace_all(&text, "")).map(|found| found.as_str().to_owned()).collect()
 }
 
-#[test]
-fn a_command_typed_in_the_browser_runs_in_the_guest_over_webrtc_and_over_the_relay() -> Result<()> {
-    let env = RentalEnv::start(&[])?;
-    let repositories: Vec<_> = env.bidders.iter().chain([&env.tenant]).map(|account| &account.did).collect();
-    let input = json!({
-        "origin": atproto::http::origin(&env.gateway_url),
-        "pds": "local",
-        "handle": env.tenant.handle,
-        "password": env.password,
-        "screenshots": format!("{}/console/vm", env!("CARGO_TARGET_TMPDIR")),
-        "pdsUrl": env.cli().json("dev status")?["network"]["pds"],
-        "repositories": repositories,
-        "memory": if is_debian() { "1G" } else { "512M" },
-        "disk": "10G",
-        "readyTimeoutSeconds": timeout().as_secs(),
-        "secret": {"path": "/root/secret", "value": SECRET},
-    });
-    let Observed { descriptions, records } = serde_json::from_str(&run_script("console/vm-terminal.ts", &input)?)?;
+mod long {
+    use super::*;
 
-    let of_type = |name: &'static str| {
-        let values = records.iter().map(|record| &record["value"]);
-        values.filter(move |value| value["$type"].as_str().is_some_and(|nsid| nsid.ends_with(name)))
-    };
-    for kind in ["offer", "answer"] {
-        assert!(of_type(".signalWebRTC").filter(|signal| signal["kind"] == kind).count() >= 2, "{kind}");
-    }
-    assert_eq!(of_type(".compute.vm").count(), 1);
-    for record in &records {
-        assert_eq!(find_leaks(record), [""; 0], "{record}");
-    }
-    // A ticket can encode IP addresses, which the canonical form omits.
-    let address = of_type(".onNetwork").find(|report| report["tag"].is_null()).map(|report| &report["address"]);
-    let address = string(address.unwrap_or(&Value::Null))?;
-    let ticket: links::Ticket = address.parse()?;
-    assert!(address.ends_with(&links::Ticket::new(ticket.id(), ticket.relays().cloned()).to_string()));
+    #[test]
+    fn a_command_typed_in_the_browser_runs_in_the_guest_over_webrtc_and_over_the_relay() -> Result<()> {
+        let env = RentalEnv::start(&[])?;
+        let repositories: Vec<_> = env.bidders.iter().chain([&env.tenant]).map(|account| &account.did).collect();
+        let input = json!({
+            "origin": atproto::http::origin(&env.gateway_url),
+            "pds": "local",
+            "handle": env.tenant.handle,
+            "password": env.password,
+            "screenshots": format!("{}/console/vm", env!("CARGO_TARGET_TMPDIR")),
+            "pdsUrl": env.cli().json("dev status")?["network"]["pds"],
+            "repositories": repositories,
+            "memory": if is_debian() { "1G" } else { "512M" },
+            "disk": "10G",
+            "readyTimeoutSeconds": timeout().as_secs(),
+            "secret": {"path": "/root/secret", "value": SECRET},
+        });
+        let Observed { descriptions, records } = serde_json::from_str(&run_script("console/vm-terminal.ts", &input)?)?;
 
-    // The check finds what the two sessions really exchanged, and the addresses that they use.
-    assert_eq!(descriptions.len(), 4);
-    let samples = ["10.0.2.15", "127.0.0.1 50000", "http://10.0.2.15:80", "fe80::1", SECRET];
-    for text in descriptions.iter().map(String::as_str).chain(samples) {
-        assert!(!find_leaks(&json!({"note": text})).is_empty(), "{text}");
-    }
+        let of_type = |name: &'static str| {
+            let values = records.iter().map(|record| &record["value"]);
+            values.filter(move |value| value["$type"].as_str().is_some_and(|nsid| nsid.ends_with(name)))
+        };
+        for kind in ["offer", "answer"] {
+            assert!(of_type(".signalWebRTC").filter(|signal| signal["kind"] == kind).count() >= 2, "{kind}");
+        }
+        assert_eq!(of_type(".compute.vm").count(), 1);
+        for record in &records {
+            assert_eq!(find_leaks(record), [""; 0], "{record}");
+        }
+        // A ticket can encode IP addresses, which the canonical form omits.
+        let address = of_type(".onNetwork").find(|report| report["tag"].is_null()).map(|report| &report["address"]);
+        let address = string(address.unwrap_or(&Value::Null))?;
+        let ticket: links::Ticket = address.parse()?;
+        assert!(address.ends_with(&links::Ticket::new(ticket.id(), ticket.relays().cloned()).to_string()));
 
-    let open = |cookie: &str, name: &str| {
-        env.send_as(cookie, &Call::query("computer.socialweb.vm.openTerminal").param("name", name))
-    };
-    assert_eq!(outcome(&open(&env.sign_in("second.test")?, "box")?), "404 NotFound");
-    for (name, cause) in [("box", "has ended"), ("plain", "rented without a terminal")] {
-        let body = open(&env.cookie, name)?.body;
-        assert!(String::from_utf8_lossy(&body).contains(cause), "{body:?}");
+        // The check finds what the two sessions really exchanged, and the addresses that they use.
+        assert_eq!(descriptions.len(), 4);
+        let samples = ["10.0.2.15", "127.0.0.1 50000", "http://10.0.2.15:80", "fe80::1", SECRET];
+        for text in descriptions.iter().map(String::as_str).chain(samples) {
+            assert!(!find_leaks(&json!({"note": text})).is_empty(), "{text}");
+        }
+
+        let open = |cookie: &str, name: &str| {
+            env.send_as(cookie, &Call::query("computer.socialweb.vm.openTerminal").param("name", name))
+        };
+        assert_eq!(outcome(&open(&env.sign_in("second.test")?, "box")?), "404 NotFound");
+        for (name, cause) in [("box", "has ended"), ("plain", "rented without a terminal")] {
+            let body = open(&env.cookie, name)?.body;
+            assert!(String::from_utf8_lossy(&body).contains(cause), "{body:?}");
+        }
+        env.teardown()
     }
-    env.teardown()
 }

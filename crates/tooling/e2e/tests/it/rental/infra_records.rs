@@ -20,7 +20,7 @@ fn contracts(state: &str) -> Value {
     json!([{"name": "web", "state": state, "vmReadyTimeoutSec": seconds, "tunnels": tunnels, "note": "kept"}])
 }
 
-mod extended {
+mod long {
     use super::*;
 
     #[test]

@@ -30,7 +30,7 @@ fn wait_for_no_association(env: &RentalEnv) -> Result<()> {
     })
 }
 
-mod extended {
+mod long {
     use super::*;
 
     #[test]

@@ -52,11 +52,6 @@ fn bound_exposure(bidder: &Bidder, name: &str) -> Result<Value> {
     Ok(exposure)
 }
 
-#[test]
-fn a_page_in_a_rented_vm_is_served_at_its_tunnel_url() -> Result<()> {
-    check_page(|_, _| Ok(()))
-}
-
 /// `further_checks` gets the URL of the page, before the release of the VM.
 fn check_page(further_checks: fn(&RentalEnv, &str) -> Result<()>) -> Result<()> {
     let env = RentalEnv::start(&[])?;
@@ -153,7 +148,7 @@ fn a_bidders_repository_and_a_local_port_get_public_urls() -> Result<()> {
     market.teardown()
 }
 
-mod extended {
+mod long {
     use super::*;
 
     #[test]
@@ -175,5 +170,10 @@ mod extended {
         wait_for_status(web, "/first-boot", 200)?;
         env.run(&["vm", "ssh", "--transport=webrtc", "site", "--", "test -e /srv/first-boot"], b"")?.ok()?;
         Ok(())
+    }
+
+    #[test]
+    fn a_page_in_a_rented_vm_is_served_at_its_tunnel_url() -> Result<()> {
+        check_page(|_, _| Ok(()))
     }
 }

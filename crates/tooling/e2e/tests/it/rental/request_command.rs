@@ -111,60 +111,6 @@ impl<'a> Requests<'a> {
     }
 }
 
-#[test]
-fn a_gateway_rents_vms_for_commands_and_for_openssh() -> Result<()> {
-    let env = RentalEnv::start(&[])?;
-    let requests = Requests::on_gateway(&env);
-    let home = env.cli().home();
-
-    fs::write(home.join("bad.yaml"), "#cloud-config\nruncmd: 5\n")?;
-    requests.expect_exit("--user-data bad.yaml", 2, "runcmd must be a list")?;
-    fs::write(home.join("good.yaml"), "#cloud-config\nruncmd: [date]\n")?;
-    requests.expect_exit("--user-data good.yaml --dry-run", 0, "copies outlast the rental")?;
-    fs::write(home.join("bad.json"), r#"[{"path": "relative", "value": "x"}]"#)?;
-    requests.expect_exit("--secrets bad.json", 2, "must be absolute")?;
-    requests.expect_exit("--tunnel web:80:opentunnel", 2, "the transport \"opentunnel\" is not supported")?;
-    requests.expect_exit("ssh missing", 1, "you have no VM named missing")?;
-    assert_eq!((env.tenant.records(Rfp::NSID)?.len(), env.tenant.records(Vm::NSID)?.len()), (0, 0));
-
-    let script = r#"tr a-z A-Z; echo "$0" >&2; exit 7"#;
-    let once = requests.run("--name once", &["sh", "-c", script, "it's on stderr"], b"input\n")?;
-    assert_eq!((once.status.code(), once.output.as_str()), (Some(7), "INPUT\n"), "{once:?}");
-    let mut rest = once.errors.as_str();
-    for step in ["Requesting VM once", "bids", "Accepting", "receipt", "boot", "ready", "it's on stderr", "has ended"] {
-        rest = rest.split_once(step).with_context(|| format!("no {step:?} in order in: {}", once.errors))?.1;
-    }
-    env.wait_for_no_machines()?;
-
-    let mut interrupted = Background::start(requests.command("--name interrupted", &[LONG_COMMAND]))?;
-    interrupted.wait_for_output("Waiting for the VM to boot")?;
-    interrupted.signal(Signal::INT)?;
-    assert_eq!(interrupted.exit_code()?, Some(130), "{}", interrupted.output());
-    assert_eq!(env.vm("interrupted")?["end"]["outcome"], "complete");
-    env.wait_for_no_machines()?;
-
-    assert!(
-        requests
-            .output(&format!("--hold --name box {}", webrtc::FLAGS))?
-            .contains("VM box is held until you release it")
-    );
-    requests.expect_exit("--hold --name box", 2, "already exists")?;
-    let table = requests.output("list")?;
-    assert!(table.lines().count() == 2 && table.contains("box    Ready"), "{table}");
-    check_interactive_shell(&requests, "box")?;
-    requests.check_scp("box")?;
-    check_wrong_keys_are_refused(&requests, "box")?;
-    webrtc::check_ssh(&requests, "box")?;
-    webrtc::check_port_forward(&requests, "box")?;
-
-    let mut session = requests.start_session("ssh box")?;
-    assert_eq!(requests.output("release box")?, "Released VM box\n");
-    assert_eq!(session.exit_code()?, Some(1), "{}", session.output());
-    assert!(session.output().contains("error: VM box has ended"), "{}", session.output());
-    assert_eq!(fs::read_dir(home.join("config/socialweb-computer/ssh"))?.count(), 0, "the key files are deleted");
-    env.teardown()
-}
-
 fn check_interactive_shell(requests: &Requests, name: &str) -> Result<()> {
     let mut shell = Background::start_on_terminal(requests.command(&format!("ssh {name}"), &[]))?;
     shell.wait_for_output("# ")?;
@@ -193,4 +139,103 @@ fn check_wrong_keys_are_refused(requests: &Requests, name: &str) -> Result<()> {
         ensure!(code == Some(255) && output.contains(message), "{option}: {code:?} {output}");
     }
     Ok(())
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn a_gateway_rents_vms_for_commands_and_for_openssh() -> Result<()> {
+        let env = RentalEnv::start(&[])?;
+        let requests = Requests::on_gateway(&env);
+        let home = env.cli().home();
+
+        fs::write(home.join("bad.yaml"), "#cloud-config\nruncmd: 5\n")?;
+        requests.expect_exit("--user-data bad.yaml", 2, "runcmd must be a list")?;
+        fs::write(home.join("good.yaml"), "#cloud-config\nruncmd: [date]\n")?;
+        requests.expect_exit("--user-data good.yaml --dry-run", 0, "copies outlast the rental")?;
+        fs::write(home.join("bad.json"), r#"[{"path": "relative", "value": "x"}]"#)?;
+        requests.expect_exit("--secrets bad.json", 2, "must be absolute")?;
+        requests.expect_exit("--tunnel web:80:opentunnel", 2, "the transport \"opentunnel\" is not supported")?;
+        requests.expect_exit("ssh missing", 1, "you have no VM named missing")?;
+        assert_eq!((env.tenant.records(Rfp::NSID)?.len(), env.tenant.records(Vm::NSID)?.len()), (0, 0));
+
+        let script = r#"tr a-z A-Z; echo "$0" >&2; exit 7"#;
+        let once = requests.run("--name once", &["sh", "-c", script, "it's on stderr"], b"input\n")?;
+        assert_eq!((once.status.code(), once.output.as_str()), (Some(7), "INPUT\n"), "{once:?}");
+        let mut rest = once.errors.as_str();
+        for step in
+            ["Requesting VM once", "bids", "Accepting", "receipt", "boot", "ready", "it's on stderr", "has ended"]
+        {
+            rest = rest.split_once(step).with_context(|| format!("no {step:?} in order in: {}", once.errors))?.1;
+        }
+        env.wait_for_no_machines()?;
+
+        let mut interrupted = Background::start(requests.command("--name interrupted", &[LONG_COMMAND]))?;
+        interrupted.wait_for_output("Waiting for the VM to boot")?;
+        interrupted.signal(Signal::INT)?;
+        assert_eq!(interrupted.exit_code()?, Some(130), "{}", interrupted.output());
+        assert_eq!(env.vm("interrupted")?["end"]["outcome"], "complete");
+        env.wait_for_no_machines()?;
+
+        assert!(
+            requests
+                .output(&format!("--hold --name box {}", webrtc::FLAGS))?
+                .contains("VM box is held until you release it")
+        );
+        requests.expect_exit("--hold --name box", 2, "already exists")?;
+        let table = requests.output("list")?;
+        assert!(table.lines().count() == 2 && table.contains("box    Ready"), "{table}");
+        check_interactive_shell(&requests, "box")?;
+        requests.check_scp("box")?;
+        check_wrong_keys_are_refused(&requests, "box")?;
+        webrtc::check_ssh(&requests, "box")?;
+        webrtc::check_port_forward(&requests, "box")?;
+
+        let mut session = requests.start_session("ssh box")?;
+        assert_eq!(requests.output("release box")?, "Released VM box\n");
+        assert_eq!(session.exit_code()?, Some(1), "{}", session.output());
+        assert!(session.output().contains("error: VM box has ended"), "{}", session.output());
+        assert_eq!(fs::read_dir(home.join("config/socialweb-computer/ssh"))?.count(), 0, "the key files are deleted");
+        env.teardown()
+    }
+
+    #[test]
+    fn an_account_rents_without_a_gateway() -> Result<()> {
+        let env = RentalEnv::start(&[])?;
+        let requests = Requests::standalone(&env)?;
+        requests.expect_exit("--terminal", 2, "needs a gateway")?;
+
+        // Other commands work while the first one runs its requester.
+        let mut first = requests.start_session(&format!("--name first --lease 1h {}", webrtc::FLAGS))?;
+        let vm = requests.vm("first")?;
+        assert!(vm["phase"] == "Ready" && vm["expiresAt"].is_string(), "{vm}");
+        requests.expect_exit("--name first", 2, "already have a VM named first")?;
+        assert_eq!(requests.run("ssh first", &["cat"], b"text")?.ok()?, "text");
+        requests.check_scp("first")?;
+        webrtc::check_ssh(&requests, "first")?;
+
+        // No process is left to release this VM when it expires.
+        let mut forgotten = Background::start(requests.command("--name forgotten --hold --expires-in 25s", &[]))?;
+        forgotten.wait_for_output("Requesting VM forgotten")?;
+        forgotten.signal(Signal::KILL)?;
+        forgotten.exit_code()?;
+
+        first.signal(Signal::KILL)?;
+        first.exit_code()?;
+        let resumed = requests.run("resume first", &["wc -c < copy; exit 3"], b"")?;
+        assert_eq!((resumed.status.code(), resumed.output.trim()), (Some(3), "300000"), "{resumed:?}");
+        assert_eq!(requests.vm("first")?["end"]["outcome"], "complete");
+
+        let expiry: jiff::Timestamp = serde_json::from_value(requests.vm("forgotten")?["expiresAt"].take())?;
+        until("the expiry", timeout(), || Ok(jiff::Timestamp::now() > expiry))?;
+        let end = requests.wait_for_end("forgotten")?;
+        // On a slow host, the interrupted auction can time out first.
+        assert!(end["expired"] == true || end["outcome"] == "no_bids" || end["outcome"] == "write_failed", "{end}");
+        until("the deletion of the records", timeout(), || {
+            requests.output("list")?;
+            Ok(env.tenant.records(Rfp::NSID)?.is_empty())
+        })?;
+        env.teardown()
+    }
 }

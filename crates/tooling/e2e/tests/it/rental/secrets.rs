@@ -24,7 +24,7 @@ fn all_records(account: &Account) -> Result<Value> {
     Ok(records)
 }
 
-mod extended {
+mod long {
     use super::*;
 
     #[test]

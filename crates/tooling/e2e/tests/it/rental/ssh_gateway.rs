@@ -86,41 +86,6 @@ fn finish(ssh: Child) -> Result<CommandOutput> {
     Ok(CommandOutput { line: "ssh".into(), status: result.status, output, errors })
 }
 
-#[test]
-fn openssh_runs_a_command_copies_files_and_forwards_ports() -> Result<()> {
-    let env = RentalEnv::start(&["--ssh-vm-memory=512Mi"])?;
-    let (cli, user) = (env.cli(), DEV_TENANT_HANDLE);
-    let endpoint = cli.json("dev status")?["ssh"].take();
-    let ssh = Ssh::new(cli.home().into(), &endpoint, e2e::rental::timeout())?;
-    ensure!(cli.output("dev env")?.contains(&format!("SOCIALWEB_DEV_SSH='127.0.0.1:{}'", ssh.port)));
-    cli.output("ssh-key add key.pub")?;
-
-    ssh.expect_failure("-i other-key", user, 255, "Permission denied (publickey)")?;
-    ssh.trust(&ssh.public_key("other-key")?)?;
-    ssh.expect_failure("-i key", user, 255, "Host key verification failed")?;
-    ssh.trust(&string(&endpoint["hostKey"])?)?;
-    // The command that `dev up` prints trusts the host key. This user name fails only after that check.
-    let status = cli.output("dev status")?;
-    let printed = status.lines().find_map(|line| line.strip_prefix("ssh:")).context("`dev status` shows no command")?;
-    let printed = printed.replacen("ssh ", "ssh -F /dev/null -o BatchMode=yes -o PubkeyAuthentication=no -l root ", 1);
-    let errors = String::from_utf8(Command::new("sh").args(["-c", &printed]).stdin(Stdio::null()).output()?.stderr)?;
-    ensure!(errors.contains("the user name is not an account"), "{errors}");
-    ensure!(env.tenant.records("com.publicdomainrelay.temp.market.rfp")?.is_empty());
-
-    // The input is larger than the SSH windows, and all of it arrives while the VM boots.
-    let input: String = (0..500_000).map(|line| format!("{line:07}\n")).collect();
-    fs::write(cli.home().join("input"), &input)?;
-    let stdin = fs::File::open(cli.home().join("input"))?.into();
-    let result = finish(ssh.spawn(NAMED_SESSION, user, "cat; echo warning >&2; exit 7", stdin)?)?;
-    ensure!(result.status.code() == Some(7), "{}: {}", result.status, result.errors);
-    ensure!(result.output == input, "{} of {} bytes returned", result.output.len(), input.len());
-    ensure!(result.errors.contains("Waiting for bids") && result.errors.ends_with("warning\n"), "{}", result.errors);
-    transfers::check(&ssh)?;
-    ensure!(env.machines()?.len() == 1);
-    env.release("ssh-work")?;
-    env.teardown()
-}
-
 /// The SshGateway reports its address, and its edits apply to the next session.
 fn check_root_object(market: &Market, ssh: &Ssh) -> Result<()> {
     const OBJECT: &str = "sshgateway/ssh";
@@ -137,64 +102,6 @@ fn check_root_object(market: &Market, ssh: &Ssh) -> Result<()> {
     }
     patch(&root, OBJECT, json!({"suspend": false, "disabledLinks": []}))?;
     wait_for_phase(&root, OBJECT, "Running").map(drop)
-}
-
-#[test]
-fn keys_are_managed_in_the_console_and_work_until_a_sign_out_everywhere() -> Result<()> {
-    let gateway = Launch::with_flags(&["--ssh-listen=127.0.0.1:0", "--market-bid-window=1s"]);
-    let market = Market::with_options(MarketOptions { gateway, ..MarketOptions::new(0) })?;
-    let (gateway, cli, user) = (&market.gateway, &market.cli, market.tenant.handle.as_str());
-    let endpoint = gateway.call(&market.session, "getSession", &json!({}))?["ssh"].take();
-    let ssh = Ssh::new(cli.home().into(), &endpoint, WAIT_TIMEOUT)?;
-
-    // The scenario adds both keys, and deletes the second.
-    let input = json!({
-        "origin": origin(&gateway.url), "pds": "local", "handle": user, "password": PASSWORD,
-        "screenshots": format!("{}/console/ssh-keys", env!("CARGO_TARGET_TMPDIR")),
-        "publicKeys": [ssh.public_key("key")?, ssh.public_key("other-key")?], "fingerprint": endpoint["fingerprint"],
-    });
-    e2e::interop::run_script("console/ssh-keys.ts", &input)?;
-    let key_id = ssh.public_key("key")?.replace(" laptop", "");
-    let [record] = &market.tenant.records(KEY_COLLECTION)?[..] else { anyhow::bail!("expected one key record") };
-    let fields = ["keyId", "challenge", "service", "name"].map(|field| &record["value"][field]);
-    assert_eq!(json!(fields), json!([key_id, market.tenant.did, "requester_associate", "laptop"]));
-    ssh.expect_failure("-i other-key", user, 255, "Permission denied (publickey)")?;
-
-    check_root_object(&market, &ssh)?;
-
-    cli.run("ssh-key add other-key")?.expect_error("this is a private key")?;
-    cli.output("ssh-key add other-key.pub --name desktop")?;
-    cli.output("ssh-key remove desktop")?;
-    cli.run("ssh-key remove desktop")?.expect_error("there is no SSH key")?;
-    let keys = cli.json("ssh-key list")?;
-    assert_eq!((&keys[0]["keyId"], &keys[1]), (&json!(key_id), &Value::Null));
-    check_key_routes(&market, &string(&keys[0]["rkey"])?)?;
-
-    ssh.expect_failure("-i key", "unknown.test", 1, "unknown.test was not found")?;
-    market.network.account("new.test")?;
-    ssh.expect_failure("-i key", "new.test", 1, &format!("sign in at {}", origin(&gateway.url)))?;
-
-    // With its tokens, the account gets as far as the auction, which fails because this market has no bidder.
-    gateway.call(&market.session, "deleteOtherSessions", &json!({}))?;
-    gateway.call(&market.session, "deleteSession", &json!({}))?;
-    gateway.env.crash();
-    gateway.env.start()?;
-    ssh.expect_failure("-i key", user, 1, "Check that a bidder is online, or request a smaller VM")?;
-
-    let did = market.tenant.did.as_str();
-    gateway.env.run(&["account", "suspend", did])?;
-    ssh.expect_failure("-i key", user, 1, "this account is suspended")?;
-    gateway.env.run(&["account", "resume", did])?;
-    gateway.call(&market.sign_in(user)?, "revokeIdentity", &json!({}))?;
-    ssh.expect_failure("-i key", user, 1, "credentials were revoked")?;
-    // The gateway deletes the MarketIdentity when it revokes the tokens. It keeps them until the failed rental's records
-    // are deleted, and the repeated call saves waiting for its next sweep.
-    let (root, tokens) = (gateway.env.root_kubectl(), User::create(&market.network.local, user)?.tokens());
-    until("the revocation of the tokens", WAIT_TIMEOUT, || {
-        gateway.call(&tokens, "revokeIdentity", &json!({}))?;
-        Ok(root.names(&["marketidentities"])?.is_empty())
-    })?;
-    market.teardown()
 }
 
 /// Checks that only the owner's own session and origin can change the key `rkey`.
@@ -219,4 +126,109 @@ fn check_key_routes(market: &Market, rkey: &str) -> Result<()> {
     assert_eq!(outcome(&send(gateway.authenticate(delete, &other, ""))?), "404 NotFound");
     assert_eq!(output(&gateway.get(&market.session, "/keys")?)?["keys"][0]["rkey"], rkey);
     Ok(())
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn openssh_runs_a_command_copies_files_and_forwards_ports() -> Result<()> {
+        let env = RentalEnv::start(&["--ssh-vm-memory=512Mi"])?;
+        let (cli, user) = (env.cli(), DEV_TENANT_HANDLE);
+        let endpoint = cli.json("dev status")?["ssh"].take();
+        let ssh = Ssh::new(cli.home().into(), &endpoint, e2e::rental::timeout())?;
+        ensure!(cli.output("dev env")?.contains(&format!("SOCIALWEB_DEV_SSH='127.0.0.1:{}'", ssh.port)));
+        cli.output("ssh-key add key.pub")?;
+
+        ssh.expect_failure("-i other-key", user, 255, "Permission denied (publickey)")?;
+        ssh.trust(&ssh.public_key("other-key")?)?;
+        ssh.expect_failure("-i key", user, 255, "Host key verification failed")?;
+        ssh.trust(&string(&endpoint["hostKey"])?)?;
+        // The command that `dev up` prints trusts the host key. This user name fails only after that check.
+        let status = cli.output("dev status")?;
+        let printed =
+            status.lines().find_map(|line| line.strip_prefix("ssh:")).context("`dev status` shows no command")?;
+        let printed =
+            printed.replacen("ssh ", "ssh -F /dev/null -o BatchMode=yes -o PubkeyAuthentication=no -l root ", 1);
+        let errors =
+            String::from_utf8(Command::new("sh").args(["-c", &printed]).stdin(Stdio::null()).output()?.stderr)?;
+        ensure!(errors.contains("the user name is not an account"), "{errors}");
+        ensure!(env.tenant.records("com.publicdomainrelay.temp.market.rfp")?.is_empty());
+
+        // The input is larger than the SSH windows, and all of it arrives while the VM boots.
+        let input: String = (0..500_000).map(|line| format!("{line:07}\n")).collect();
+        fs::write(cli.home().join("input"), &input)?;
+        let stdin = fs::File::open(cli.home().join("input"))?.into();
+        let result = finish(ssh.spawn(NAMED_SESSION, user, "cat; echo warning >&2; exit 7", stdin)?)?;
+        ensure!(result.status.code() == Some(7), "{}: {}", result.status, result.errors);
+        ensure!(result.output == input, "{} of {} bytes returned", result.output.len(), input.len());
+        ensure!(
+            result.errors.contains("Waiting for bids") && result.errors.ends_with("warning\n"),
+            "{}",
+            result.errors
+        );
+        transfers::check(&ssh)?;
+        ensure!(env.machines()?.len() == 1);
+        env.release("ssh-work")?;
+        env.teardown()
+    }
+
+    #[test]
+    fn keys_are_managed_in_the_console_and_work_until_a_sign_out_everywhere() -> Result<()> {
+        let gateway = Launch::with_flags(&["--ssh-listen=127.0.0.1:0", "--market-bid-window=1s"]);
+        let market = Market::with_options(MarketOptions { gateway, ..MarketOptions::new(0) })?;
+        let (gateway, cli, user) = (&market.gateway, &market.cli, market.tenant.handle.as_str());
+        let endpoint = gateway.call(&market.session, "getSession", &json!({}))?["ssh"].take();
+        let ssh = Ssh::new(cli.home().into(), &endpoint, WAIT_TIMEOUT)?;
+
+        // The scenario adds both keys, and deletes the second.
+        let input = json!({
+            "origin": origin(&gateway.url), "pds": "local", "handle": user, "password": PASSWORD,
+            "screenshots": format!("{}/console/ssh-keys", env!("CARGO_TARGET_TMPDIR")),
+            "publicKeys": [ssh.public_key("key")?, ssh.public_key("other-key")?],
+            "fingerprint": endpoint["fingerprint"],
+        });
+        e2e::interop::run_script("console/ssh-keys.ts", &input)?;
+        let key_id = ssh.public_key("key")?.replace(" laptop", "");
+        let [record] = &market.tenant.records(KEY_COLLECTION)?[..] else { anyhow::bail!("expected one key record") };
+        let fields = ["keyId", "challenge", "service", "name"].map(|field| &record["value"][field]);
+        assert_eq!(json!(fields), json!([key_id, market.tenant.did, "requester_associate", "laptop"]));
+        ssh.expect_failure("-i other-key", user, 255, "Permission denied (publickey)")?;
+
+        check_root_object(&market, &ssh)?;
+
+        cli.run("ssh-key add other-key")?.expect_error("this is a private key")?;
+        cli.output("ssh-key add other-key.pub --name desktop")?;
+        cli.output("ssh-key remove desktop")?;
+        cli.run("ssh-key remove desktop")?.expect_error("there is no SSH key")?;
+        let keys = cli.json("ssh-key list")?;
+        assert_eq!((&keys[0]["keyId"], &keys[1]), (&json!(key_id), &Value::Null));
+        check_key_routes(&market, &string(&keys[0]["rkey"])?)?;
+
+        ssh.expect_failure("-i key", "unknown.test", 1, "unknown.test was not found")?;
+        market.network.account("new.test")?;
+        ssh.expect_failure("-i key", "new.test", 1, &format!("sign in at {}", origin(&gateway.url)))?;
+
+        // With its tokens, the account gets as far as the auction, which fails because this market has no bidder.
+        gateway.call(&market.session, "deleteOtherSessions", &json!({}))?;
+        gateway.call(&market.session, "deleteSession", &json!({}))?;
+        gateway.env.crash();
+        gateway.env.start()?;
+        ssh.expect_failure("-i key", user, 1, "Check that a bidder is online, or request a smaller VM")?;
+
+        let did = market.tenant.did.as_str();
+        gateway.env.run(&["account", "suspend", did])?;
+        ssh.expect_failure("-i key", user, 1, "this account is suspended")?;
+        gateway.env.run(&["account", "resume", did])?;
+        gateway.call(&market.sign_in(user)?, "revokeIdentity", &json!({}))?;
+        ssh.expect_failure("-i key", user, 1, "credentials were revoked")?;
+        // The gateway deletes the MarketIdentity when it revokes the tokens. It keeps them until the failed rental's
+        // records are deleted, and the repeated call saves waiting for its next sweep.
+        let (root, tokens) = (gateway.env.root_kubectl(), User::create(&market.network.local, user)?.tokens());
+        until("the revocation of the tokens", WAIT_TIMEOUT, || {
+            gateway.call(&tokens, "revokeIdentity", &json!({}))?;
+            Ok(root.names(&["marketidentities"])?.is_empty())
+        })?;
+        market.teardown()
+    }
 }

@@ -47,7 +47,7 @@ fn wait_for_reason(env: &RentalEnv, name: &str) -> Result<String> {
     string(&vm["end"]["termination"]).with_context(|| format!("the rental is {vm}"))
 }
 
-mod extended {
+mod long {
     use super::*;
 
     #[test]

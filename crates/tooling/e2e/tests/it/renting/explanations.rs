@@ -26,49 +26,6 @@ fn no_bids_and_a_missing_owner_are_explained() -> Result<()> {
 }
 
 #[test]
-fn a_missing_vouch_is_explained_in_each_direction() -> Result<()> {
-    let gateway = Launch::with_flags(SHORT_AUCTION);
-    let market = Market::with_options(MarketOptions { vouch: false, gateway, ..MarketOptions::simulated(2) })?;
-    let (tenant, trusted, trusting) = (&market.tenant, &market.bidders[0].account, &market.bidders[1].account);
-    tenant.vouch_for(&trusted.did)?;
-    trusting.vouch_for(&tenant.did)?;
-    let kubectl = market.cluster(CLUSTER, &[])?;
-    create_pod(&kubectl)?;
-
-    let rental = wait_for_rental(&market, |rental| {
-        rental["outcome"] == "PolicyDenied" && !rental.to_string().contains("Invited")
-    })?;
-    for (bid, (bidder, result, author, subject)) in rental["bids"]
-        .as_array()
-        .context("no bids")?
-        .iter()
-        .zip([(trusting, "Denied", tenant, trusting), (trusted, "Declined", trusted, tenant)])
-    {
-        assert_eq!((&bid["bidder"], &bid["result"]), (&json!(bidder.did), &json!(result)));
-        let reason = format!("{} has not vouched for {}", author.did, subject.did);
-        assert!(string(&bid["message"])?.contains(&reason), "{bid}");
-    }
-    wait_for_event(&kubectl, "NotTriggerScaleUp", "socialweb-computer market vouch add")?;
-
-    // The open policy would let `trusting` win, but the deny list excludes it.
-    market.cli.output(&format!("cluster update {CLUSTER} --market-policy open --deny-bidder {}", trusting.did))?;
-    wait_for_rental(&market, |rental| {
-        rental["outcome"].is_string() && !rental.to_string().contains(trusting.did.as_str())
-    })?;
-    let conflict = market.cli.run(&format!("cluster update {CLUSTER} --bidder bidder2.test"))?;
-    conflict.expect_error("(bidder2.test) is in both --bidder and --deny-bidder")?;
-    let updated = market.cli.output(&format!("cluster update {CLUSTER} --reset deny-bidder --bidder bidder2.test"))?;
-    assert!(updated.contains(&format!("--bidder {} (bidder2.test)", trusting.did)), "{updated}");
-    let description = market.cli.output(&format!("cluster get {CLUSTER}"))?;
-    assert!(description.contains(&format!("--bidder {} (bidder2.test)", trusting.did)), "{description}");
-    let rental = wait_for_rental(&market, |rental| rental["winner"].is_string())?;
-    assert_eq!(rental["bids"], json!([{"bidder": trusting.did, "result": "Won", "cost": 0}]));
-    wait_for_pod(&kubectl)?;
-    market.cli.output(&format!("cluster delete {CLUSTER}"))?;
-    teardown(market)
-}
-
-#[test]
 fn invalid_settings_are_rejected() -> Result<()> {
     let market = Market::simulated(0, &[])?;
     market.cluster(CLUSTER, &[])?;
@@ -104,4 +61,52 @@ fn a_server_without_a_market_names_the_missing_flags() -> Result<()> {
     create_pod(&kubectl)?;
     wait_for_event(&kubectl, "NotTriggerScaleUp", "--market-relay or --market-bidder")?;
     env.teardown()
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn a_missing_vouch_is_explained_in_each_direction() -> Result<()> {
+        let gateway = Launch::with_flags(SHORT_AUCTION);
+        let market = Market::with_options(MarketOptions { vouch: false, gateway, ..MarketOptions::simulated(2) })?;
+        let (tenant, trusted, trusting) = (&market.tenant, &market.bidders[0].account, &market.bidders[1].account);
+        tenant.vouch_for(&trusted.did)?;
+        trusting.vouch_for(&tenant.did)?;
+        let kubectl = market.cluster(CLUSTER, &[])?;
+        create_pod(&kubectl)?;
+
+        let rental = wait_for_rental(&market, |rental| {
+            rental["outcome"] == "PolicyDenied" && !rental.to_string().contains("Invited")
+        })?;
+        for (bid, (bidder, result, author, subject)) in rental["bids"]
+            .as_array()
+            .context("no bids")?
+            .iter()
+            .zip([(trusting, "Denied", tenant, trusting), (trusted, "Declined", trusted, tenant)])
+        {
+            assert_eq!((&bid["bidder"], &bid["result"]), (&json!(bidder.did), &json!(result)));
+            let reason = format!("{} has not vouched for {}", author.did, subject.did);
+            assert!(string(&bid["message"])?.contains(&reason), "{bid}");
+        }
+        wait_for_event(&kubectl, "NotTriggerScaleUp", "socialweb-computer market vouch add")?;
+
+        // The open policy would let `trusting` win, but the deny list excludes it.
+        market.cli.output(&format!("cluster update {CLUSTER} --market-policy open --deny-bidder {}", trusting.did))?;
+        wait_for_rental(&market, |rental| {
+            rental["outcome"].is_string() && !rental.to_string().contains(trusting.did.as_str())
+        })?;
+        let conflict = market.cli.run(&format!("cluster update {CLUSTER} --bidder bidder2.test"))?;
+        conflict.expect_error("(bidder2.test) is in both --bidder and --deny-bidder")?;
+        let updated =
+            market.cli.output(&format!("cluster update {CLUSTER} --reset deny-bidder --bidder bidder2.test"))?;
+        assert!(updated.contains(&format!("--bidder {} (bidder2.test)", trusting.did)), "{updated}");
+        let description = market.cli.output(&format!("cluster get {CLUSTER}"))?;
+        assert!(description.contains(&format!("--bidder {} (bidder2.test)", trusting.did)), "{description}");
+        let rental = wait_for_rental(&market, |rental| rental["winner"].is_string())?;
+        assert_eq!(rental["bids"], json!([{"bidder": trusting.did, "result": "Won", "cost": 0}]));
+        wait_for_pod(&kubectl)?;
+        market.cli.output(&format!("cluster delete {CLUSTER}"))?;
+        teardown(market)
+    }
 }

@@ -113,35 +113,3 @@ fn a_deletion_shortly_before_the_expiry_is_refused_and_continues_afterwards() ->
     assert!(jiff::Timestamp::now() >= expiry);
     teardown(market)
 }
-
-#[test]
-fn local_first_rents_above_the_local_limit_and_both_nodes_share_a_network() -> Result<()> {
-    let market = start_market(1, &["--max-local-nodes=1"])?;
-    let kubectl = market.cluster(CLUSTER, &["--node-provider=local-first", "--pods-per-node=1"])?;
-    let machine_counts = || anyhow::Ok((market.gateway.env.machines()?.len(), market.machines()?.len()));
-    kubectl.apply(WEB)?;
-    kubectl.wait(&["deployment/web"], "--for=condition=Available")?;
-    assert_eq!(machine_counts()?, (1, 0));
-    create_pod(&kubectl)?;
-    wait_for_pod(&kubectl)?;
-    assert_eq!(machine_counts()?, (1, 1));
-
-    let wait_for_page = |client: &str, url: &str, text: &str| {
-        until(url, WAIT_TIMEOUT, || {
-            let output = kubectl.run(&["exec", client, "--", "timeout", "5", "wget", "-qO-", url])?;
-            Ok(output.ok().is_ok_and(|page| page.contains(text)))
-        })
-    };
-    wait_for_page("sleeper", "http://web", "a page from a ConfigMap")?;
-    kubectl.run_ok(&["exec", "sleeper", "--", "httpd", "-p", "8080", "-h", "/etc"])?;
-    let rented_pod_ip = string(&kubectl.get("pod/sleeper")?["status"]["podIP"])?;
-    wait_for_page("deployment/web", &format!("http://{rented_pod_ip}:8080/hosts"), "sleeper")?;
-
-    // The deletion of the contract waits until the cluster has given up the node.
-    market.gateway.env.root_kubectl().run_ok(&["delete", "computecontracts", "--all"])?;
-    assert_eq!(market.machines()?.len(), 0);
-    wait_for_rental(&market, |rental| rental["outcome"] == "Complete")?;
-    until("the removal of the rented node", WAIT_TIMEOUT, || Ok(kubectl.names(&["nodes"])?.len() == 1))?;
-    market.cli.output(&format!("cluster delete {CLUSTER}"))?;
-    teardown(market)
-}

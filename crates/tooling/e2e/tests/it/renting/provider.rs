@@ -197,36 +197,6 @@ fn rent(fixture: &Fixture<'_>, requester: &Requester, id: &MachineId) -> Result<
 }
 
 #[test]
-fn the_requester_passes_the_conformance_suite() -> Result<()> {
-    let market = Market::simulated(1, &[])?;
-    block_on(conformance::run(&block_on(Fixture::new(&market))?));
-    teardown(market)
-}
-
-#[test]
-fn a_bidder_whose_vm_does_not_join_is_avoided_even_after_the_cooldown() -> Result<()> {
-    let market = Market::simulated(2, &[])?;
-    let fixture = Fixture { join_timeout: Duration::ZERO, ..block_on(Fixture::new(&market))? };
-    let requester = block_on(fixture.open());
-    let mut remaining: Vec<_> = market.bidders.iter().map(|bidder| bidder.account.did.clone()).collect();
-    for id in ["first", "second"].map(|name| MachineId(name.into())) {
-        let state = rent(&fixture, &requester, &id)?;
-        let contract = block_on(fixture.contract(&id)).context("no contract")?;
-        assert!(contract.invited.iter().all(|bidder| remaining.contains(bidder)), "{:?}", contract.invited);
-        let winner = contract.winner.context("no winner")?.bid.bidder().clone();
-        assert_eq!(
-            state,
-            MachineState::Lost { reason: format!("the VM on bidder {winner} did not join the cluster within 0s") }
-        );
-        remaining.retain(|bidder| *bidder != winner);
-        assert_eq!(block_on(requester.release(&id)), Ok(()));
-        until("the end of the contract", WAIT_TIMEOUT, || Ok(!requester.is_rented(&id)))?;
-    }
-    drop(fixture);
-    teardown(market)
-}
-
-#[test]
 fn only_the_token_of_the_node_itself_obtains_its_secrets() -> Result<()> {
     let market = Market::simulated(1, &[])?;
     let (tenant, bidder) = (&market.tenant.did, &market.bidders[0]);
@@ -354,6 +324,40 @@ mod extended {
         for id in &ids {
             assert_eq!(block_on(requester.release(id)), Ok(()));
             assert_eq!(block_on(fixture.traces(id)), [""; 0]);
+        }
+        drop(fixture);
+        teardown(market)
+    }
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn the_requester_passes_the_conformance_suite() -> Result<()> {
+        let market = Market::simulated(1, &[])?;
+        block_on(conformance::run(&block_on(Fixture::new(&market))?));
+        teardown(market)
+    }
+
+    #[test]
+    fn a_bidder_whose_vm_does_not_join_is_avoided_even_after_the_cooldown() -> Result<()> {
+        let market = Market::simulated(2, &[])?;
+        let fixture = Fixture { join_timeout: Duration::ZERO, ..block_on(Fixture::new(&market))? };
+        let requester = block_on(fixture.open());
+        let mut remaining: Vec<_> = market.bidders.iter().map(|bidder| bidder.account.did.clone()).collect();
+        for id in ["first", "second"].map(|name| MachineId(name.into())) {
+            let state = rent(&fixture, &requester, &id)?;
+            let contract = block_on(fixture.contract(&id)).context("no contract")?;
+            assert!(contract.invited.iter().all(|bidder| remaining.contains(bidder)), "{:?}", contract.invited);
+            let winner = contract.winner.context("no winner")?.bid.bidder().clone();
+            assert_eq!(
+                state,
+                MachineState::Lost { reason: format!("the VM on bidder {winner} did not join the cluster within 0s") }
+            );
+            remaining.retain(|bidder| *bidder != winner);
+            assert_eq!(block_on(requester.release(&id)), Ok(()));
+            until("the end of the contract", WAIT_TIMEOUT, || Ok(!requester.is_rented(&id)))?;
         }
         drop(fixture);
         teardown(market)

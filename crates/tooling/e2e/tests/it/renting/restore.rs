@@ -29,36 +29,40 @@ fn secret_kinds(env: &TestEnv) -> Result<Vec<String>> {
     Ok(kinds)
 }
 
-#[test]
-fn a_restored_copy_revokes_no_tokens_and_a_drill_has_no_outward_identity() -> Result<()> {
-    let market = Market::simulated(0, &[])?;
-    let kubectl = market.cluster(CLUSTER, &[])?;
-    market.gateway.call(&market.session, "requestVm", &json!({"request": {"name": "vm"}}))?;
-    wait_for_public_request(&market)?;
-    // Unlike a cookie, this token is not tied to the gateway's port.
-    let login = market.gateway.device_login(&market.session, &market.tenant.handle)?;
-    let backup = market.gateway.env.directory().join("server.backup");
-    market.gateway.env.run(&["backup", &backup.to_string_lossy()])?;
-    market.gateway.call(&market.session, "releaseVm", &json!({"name": "vm"}))?;
-    until("the deletion of the request", WAIT_TIMEOUT, || Ok(market.tenant.records(VM_COLLECTION)?.is_empty()))?;
+mod long {
+    use super::*;
 
-    let copy = restore(&market, &[])?;
-    copy.start()?;
-    let copy = GatewayEnv::connect(copy)?;
-    copy.call(&login, "deleteOtherSessions", &json!({}))?;
-    copy.call(&login, "deleteSession", &json!({}))?;
-    create_pod(&kubectl)?;
-    wait_for_public_request(&market)?;
-    assert_eq!(copy.env.root_kubectl().names(&["computecontracts"])?.len(), 1);
-    copy.env.crash();
-    let identity = ["gateway/oauth", "links/endpoint-key", "market/attestation-keys", "requester/rentals"];
-    assert_eq!(secret_kinds(&copy.env)?, identity);
+    #[test]
+    fn a_restored_copy_revokes_no_tokens_and_a_drill_has_no_outward_identity() -> Result<()> {
+        let market = Market::simulated(0, &[])?;
+        let kubectl = market.cluster(CLUSTER, &[])?;
+        market.gateway.call(&market.session, "requestVm", &json!({"request": {"name": "vm"}}))?;
+        wait_for_public_request(&market)?;
+        // Unlike a cookie, this token is not tied to the gateway's port.
+        let login = market.gateway.device_login(&market.session, &market.tenant.handle)?;
+        let backup = market.gateway.env.directory().join("server.backup");
+        market.gateway.env.run(&["backup", &backup.to_string_lossy()])?;
+        market.gateway.call(&market.session, "releaseVm", &json!({"name": "vm"}))?;
+        until("the deletion of the request", WAIT_TIMEOUT, || Ok(market.tenant.records(VM_COLLECTION)?.is_empty()))?;
 
-    let drill = restore(&market, &["--drill"])?;
-    assert_eq!(secret_kinds(&drill)?, ["gateway/sessions"]);
-    drill.start()?;
-    assert_eq!(drill.root_kubectl().names(&["computecontracts,marketidentities"])?, [""; 0]);
-    assert_eq!(drill.root_kubectl().names(&["workspaces"])?.len(), 1);
-    drill.teardown()?;
-    market.teardown()
+        let copy = restore(&market, &[])?;
+        copy.start()?;
+        let copy = GatewayEnv::connect(copy)?;
+        copy.call(&login, "deleteOtherSessions", &json!({}))?;
+        copy.call(&login, "deleteSession", &json!({}))?;
+        create_pod(&kubectl)?;
+        wait_for_public_request(&market)?;
+        assert_eq!(copy.env.root_kubectl().names(&["computecontracts"])?.len(), 1);
+        copy.env.crash();
+        let identity = ["gateway/oauth", "links/endpoint-key", "market/attestation-keys", "requester/rentals"];
+        assert_eq!(secret_kinds(&copy.env)?, identity);
+
+        let drill = restore(&market, &["--drill"])?;
+        assert_eq!(secret_kinds(&drill)?, ["gateway/sessions"]);
+        drill.start()?;
+        assert_eq!(drill.root_kubectl().names(&["computecontracts,marketidentities"])?, [""; 0]);
+        assert_eq!(drill.root_kubectl().names(&["workspaces"])?.len(), 1);
+        drill.teardown()?;
+        market.teardown()
+    }
 }

@@ -15,34 +15,7 @@ fn with_gateway_vault<T>(market: &Market, operation: impl AsyncFnOnce(&vault::Em
     env.start().and(result)
 }
 
-#[test]
-fn tokens_outlive_a_sign_out_until_the_deleted_account_has_released_its_nodes() -> Result<()> {
-    // The periodic sweep deletes the tokens of deleted accounts, so it runs every second here.
-    let market =
-        Market::with_mode(Mode::ChildProcess, 1, &["--default-node-provider=market", "--tombstone-sweep-interval=1s"])?;
-    // A kubeconfig that was requested with a JWT signed by the user's own key belongs to no session, so a sign-out does
-    // not revoke it.
-    let user = e2e::gateway::User::create(&market.network.local, &market.tenant.handle)?;
-    let (kubectl, _) = market.gateway.cluster(&user.tokens(), CLUSTER)?;
-    market.gateway.call(&market.session, "deleteOtherSessions", &json!({}))?;
-    market.gateway.call(&market.session, "deleteSession", &json!({}))?;
-    create_pod(&kubectl)?;
-    wait_for_pod(&kubectl)?;
-    let root = market.gateway.env.root_kubectl();
-    assert_eq!((market.machines()?.len(), root.names(&["marketidentities"])?.len()), (1, 1));
-
-    market.gateway.env.run(&["account", "delete", market.tenant.did.as_str(), "--yes"])?;
-    until("the deletion of the signing key", WAIT_TIMEOUT, || Ok(root.names(&["marketidentities"])?.is_empty()))?;
-    market.wait_for_no_machines()?;
-    let paths = with_gateway_vault(&market, async |vault| Ok(vault.list("").await?))?;
-    assert!(
-        !paths.iter().any(|path| path.starts_with(OAUTH_TOKENS_PREFIX) || path.starts_with("requester/")),
-        "{paths:?}"
-    );
-    teardown(market)
-}
-
-mod extended {
+mod long {
     use super::*;
 
     #[test]
@@ -72,6 +45,36 @@ mod extended {
         market.sign_in(&market.tenant.handle)?;
         wait_for_pod(&kubectl)?;
         market.cli.output(&format!("cluster delete {CLUSTER}"))?;
+        teardown(market)
+    }
+
+    #[test]
+    fn tokens_outlive_a_sign_out_until_the_deleted_account_has_released_its_nodes() -> Result<()> {
+        // The periodic sweep deletes the tokens of deleted accounts, so it runs every second here.
+        let market = Market::with_mode(
+            Mode::ChildProcess,
+            1,
+            &["--default-node-provider=market", "--tombstone-sweep-interval=1s"],
+        )?;
+        // A kubeconfig that was requested with a JWT signed by the user's own key belongs to no session, so a sign-out
+        // does not revoke it.
+        let user = e2e::gateway::User::create(&market.network.local, &market.tenant.handle)?;
+        let (kubectl, _) = market.gateway.cluster(&user.tokens(), CLUSTER)?;
+        market.gateway.call(&market.session, "deleteOtherSessions", &json!({}))?;
+        market.gateway.call(&market.session, "deleteSession", &json!({}))?;
+        create_pod(&kubectl)?;
+        wait_for_pod(&kubectl)?;
+        let root = market.gateway.env.root_kubectl();
+        assert_eq!((market.machines()?.len(), root.names(&["marketidentities"])?.len()), (1, 1));
+
+        market.gateway.env.run(&["account", "delete", market.tenant.did.as_str(), "--yes"])?;
+        until("the deletion of the signing key", WAIT_TIMEOUT, || Ok(root.names(&["marketidentities"])?.is_empty()))?;
+        market.wait_for_no_machines()?;
+        let paths = with_gateway_vault(&market, async |vault| Ok(vault.list("").await?))?;
+        assert!(
+            !paths.iter().any(|path| path.starts_with(OAUTH_TOKENS_PREFIX) || path.starts_with("requester/")),
+            "{paths:?}"
+        );
         teardown(market)
     }
 }

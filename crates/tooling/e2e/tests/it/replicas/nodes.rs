@@ -10,76 +10,6 @@ use rustix::process::Signal;
 /// Serves `/data` over HTTP, in the background. It is safe to repeat.
 const START_WEB_SERVER: &str = "echo a page > /data/index.html; httpd -p 8080 -h /data >/dev/null 2>&1 || true";
 
-#[test]
-fn a_node_is_started_once_and_follows_its_cluster() -> Result<()> {
-    let etcd = Etcd::start(3)?;
-    let fleet =
-        Fleet::start(Mode::ChildProcess, 3, &etcd.addresses(), |proxies| etcd.url_for(proxies, "replicas"), &[])?;
-    let tenant = fleet.create_cluster("moving", FAST_SCALE_DOWN)?;
-    let (kubectl, owner) = (&tenant.kubectl, fleet.owner(&tenant)?);
-    let (home, front) = (&fleet.replicas[owner], &fleet.replicas[fleet.other(owner)]);
-    // The node and kubectl reach the owner only through another replica.
-    fleet.balancer.set_backends(vec![front.address]);
-    create_pod_with_volume(&tenant)?;
-    let machine = home.env.wait_for_machine()?;
-    let check_machines = || {
-        let machines = fleet.replicas.iter().map(|replica| replica.env.machines()).collect::<Result<Vec<_>>>()?;
-        let ids: Vec<_> = machines.iter().flatten().map(Machine::id).collect();
-        ensure!(ids == [machine.id()], "expected only the first VM: {ids:?}");
-        Ok(())
-    };
-    let wait_for_failover = || {
-        let others = || fleet.replicas.iter().filter(|replica| replica.address != home.address);
-        until("the failover", WAIT_TIMEOUT, || Ok(others().any(|replica| replica.owns(&tenant))))
-    };
-    let wait_for_return = || {
-        fleet.wait_until_balanced()?;
-        until("the cluster's return", WAIT_TIMEOUT, || Ok(home.owns(&tenant)))
-    };
-    let wait_for_page = || {
-        let page = || kubectl.port_forward("pod/main", 8080)?.page();
-        until("the Pod's page", WAIT_TIMEOUT, || Ok(page().is_ok_and(|page| page.contains("a page"))))
-    };
-    let wait_for_exec = || {
-        until("the node's tunnel", WAIT_TIMEOUT, || {
-            check_machines()?;
-            Ok(kubectl.run(&["exec", "main", "--", "echo", "hello"])?.output == "hello\n")
-        })
-    };
-
-    // The owner loses the cluster while the VM starts, and gets it back because it has the VM.
-    home.partition.begin();
-    wait_for_failover()?;
-    until("the node to register", WAIT_TIMEOUT, || Ok(kubectl.names(&["nodes"]).is_ok_and(|nodes| nodes.len() == 1)))?;
-    check_machines()?;
-    home.partition.heal();
-    wait_for_return()?;
-    wait_for_exec()?;
-    until("the web server", WAIT_TIMEOUT, || Ok(volumes::shell(kubectl, "main", START_WEB_SERVER).is_ok()))?;
-    wait_for_page()?;
-
-    home.signal(Signal::STOP)?;
-    wait_for_failover()?;
-    wait_for_exec()?;
-    home.signal(Signal::CONT)?;
-    wait_for_return()?;
-
-    home.env.crash();
-    wait_for_failover()?;
-    wait_for_exec()?;
-    // A restart of the container would have ended the web server.
-    wait_for_page()?;
-
-    // The new owner releases the node, but only the replica on the VM's host can destroy it.
-    kubectl.run_ok(&["delete", "pod", "main", "--wait=false"])?;
-    until("the Pod to stop", WAIT_TIMEOUT, || Ok(kubectl.names(&["pods"])?.is_empty()))?;
-    until("the node's release", WAIT_TIMEOUT, || Ok(front.env.root_kubectl().names(&["nodeclaims"])?.is_empty()))?;
-    check_machines()?;
-    home.env.start()?;
-    home.env.wait_for_no_machines()?;
-    fleet.teardown()
-}
-
 fn create_pod_with_volume(tenant: &Tenant) -> Result<()> {
     tenant.kubectl.apply(&volumes::claim("data", "32Mi").to_string())?;
     tenant.kubectl.apply(&volumes::pod("main", "data").to_string())
@@ -165,6 +95,82 @@ mod extended {
         home.env.wait_for_no_machines()?;
         survivor.env.run(&["cluster", "delete", "asleep"])?;
         home.env.teardown()?;
+        fleet.teardown()
+    }
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn a_node_is_started_once_and_follows_its_cluster() -> Result<()> {
+        let etcd = Etcd::start(3)?;
+        let fleet =
+            Fleet::start(Mode::ChildProcess, 3, &etcd.addresses(), |proxies| etcd.url_for(proxies, "replicas"), &[])?;
+        let tenant = fleet.create_cluster("moving", FAST_SCALE_DOWN)?;
+        let (kubectl, owner) = (&tenant.kubectl, fleet.owner(&tenant)?);
+        let (home, front) = (&fleet.replicas[owner], &fleet.replicas[fleet.other(owner)]);
+        // The node and kubectl reach the owner only through another replica.
+        fleet.balancer.set_backends(vec![front.address]);
+        create_pod_with_volume(&tenant)?;
+        let machine = home.env.wait_for_machine()?;
+        let check_machines = || {
+            let machines = fleet.replicas.iter().map(|replica| replica.env.machines()).collect::<Result<Vec<_>>>()?;
+            let ids: Vec<_> = machines.iter().flatten().map(Machine::id).collect();
+            ensure!(ids == [machine.id()], "expected only the first VM: {ids:?}");
+            Ok(())
+        };
+        let wait_for_failover = || {
+            let others = || fleet.replicas.iter().filter(|replica| replica.address != home.address);
+            until("the failover", WAIT_TIMEOUT, || Ok(others().any(|replica| replica.owns(&tenant))))
+        };
+        let wait_for_return = || {
+            fleet.wait_until_balanced()?;
+            until("the cluster's return", WAIT_TIMEOUT, || Ok(home.owns(&tenant)))
+        };
+        let wait_for_page = || {
+            let page = || kubectl.port_forward("pod/main", 8080)?.page();
+            until("the Pod's page", WAIT_TIMEOUT, || Ok(page().is_ok_and(|page| page.contains("a page"))))
+        };
+        let wait_for_exec = || {
+            until("the node's tunnel", WAIT_TIMEOUT, || {
+                check_machines()?;
+                Ok(kubectl.run(&["exec", "main", "--", "echo", "hello"])?.output == "hello\n")
+            })
+        };
+
+        // The owner loses the cluster while the VM starts, and gets it back because it has the VM.
+        home.partition.begin();
+        wait_for_failover()?;
+        until("the node to register", WAIT_TIMEOUT, || {
+            Ok(kubectl.names(&["nodes"]).is_ok_and(|nodes| nodes.len() == 1))
+        })?;
+        check_machines()?;
+        home.partition.heal();
+        wait_for_return()?;
+        wait_for_exec()?;
+        until("the web server", WAIT_TIMEOUT, || Ok(volumes::shell(kubectl, "main", START_WEB_SERVER).is_ok()))?;
+        wait_for_page()?;
+
+        home.signal(Signal::STOP)?;
+        wait_for_failover()?;
+        wait_for_exec()?;
+        home.signal(Signal::CONT)?;
+        wait_for_return()?;
+
+        home.env.crash();
+        wait_for_failover()?;
+        wait_for_exec()?;
+        // A restart of the container would have ended the web server.
+        wait_for_page()?;
+
+        // The new owner releases the node, but only the replica on the VM's host can destroy it.
+        kubectl.run_ok(&["delete", "pod", "main", "--wait=false"])?;
+        until("the Pod to stop", WAIT_TIMEOUT, || Ok(kubectl.names(&["pods"])?.is_empty()))?;
+        until("the node's release", WAIT_TIMEOUT, || Ok(front.env.root_kubectl().names(&["nodeclaims"])?.is_empty()))?;
+        check_machines()?;
+        home.env.start()?;
+        home.env.wait_for_no_machines()?;
         fleet.teardown()
     }
 

@@ -203,6 +203,10 @@ mod extended {
             deployment.teardown()
         })
     }
+}
+
+mod long {
+    use super::*;
 
     #[test]
     fn a_rented_node_and_its_volume_survive_a_frozen_owner() -> Result<()> {

@@ -157,53 +157,57 @@ fn use_gateway(
     read_until(&mut subscription, "Unauthorized").map(drop)
 }
 
-#[test]
-fn another_replica_serves_and_copies_a_running_cluster() -> Result<()> {
-    let (etcd, ingress_port) = (Etcd::start(1)?, free_port()?);
-    let flags = [format!("--ingress-listen={OWN_IP}:{ingress_port}"), single_port_flag()?];
-    let fleet = start_pair(Mode::Vms, &etcd, &flags.each_ref().map(String::as_str))?;
-    let tenant = fleet.create_cluster("shop", FAST_SCALE_DOWN)?;
-    let (kubectl, owner) = (&tenant.kubectl, fleet.owner(&tenant)?);
-    let other = &fleet.replicas[fleet.other(owner)].env;
-    kubectl.apply(SITE_MANIFEST)?;
-    expose_load_balancer(kubectl, "public")?;
-    kubectl.apply(&volumes::claim("data", "32Mi").to_string())?;
-    volumes::start(kubectl, &volumes::pod("main", "data"))?;
-
-    let ingress = Site::of_cluster(&other.root_kubectl().get("cluster/shop")?)?;
-    let load_balancer = Site::of_service(kubectl, "public")?;
-    for replica in 0..2 {
-        for site in [&ingress, &load_balancer] {
-            let address = SocketAddr::from((own_ip(replica), site.port));
-            until(&format!("the page at {address}"), WAIT_TIMEOUT, || {
-                Ok(get_page(address, &site.host).is_ok_and(|page| page.contains("version 1")))
-            })?;
-        }
-    }
-
-    // The volume is attached to a VM of the owner.
-    volumes::shell(kubectl, "main", "echo a row on another host > /data/file; sync")?;
-    let backup = other.directory().join("server.backup").display().to_string();
-    other.run(&["backup", &backup]).context("the backup is incomplete")?;
-    other.run(&["cluster", "fork", "shop", "copy", "--stopped"])?;
-    let copy = string(&other.root_kubectl().get("cluster/copy")?["status"]["logicalCluster"])?;
-    let mut images = std::fs::read_dir(other.directory().join("state/clusters").join(copy).join("volumes"))?;
-    let image = std::fs::read(images.next().context("the fork has no volume")??.path())?;
-    let row = b"a row on another host";
-    ensure!(image.windows(row.len()).any(|window| window == row), "the fork's volume lacks the row");
-
-    other.run(&["image", "remove", e2e::IMAGE])?;
-    ensure!(!fleet.replicas[owner].env.run(&["image", "list"])?.contains("busybox"), "the images are not shared");
-    for name in ["copy", "shop"] {
-        other.run(&["cluster", "delete", name])?;
-    }
-    fleet.teardown()
-}
-
 pub(super) fn get_page(address: SocketAddr, host: &str) -> Result<String> {
     let (mut socket, mut page) = (TcpStream::connect(address)?, String::new());
     socket.set_read_timeout(Some(WAIT_TIMEOUT))?;
     write!(socket, "GET / HTTP/1.0\r\nHost: {host}\r\n\r\n")?;
     socket.read_to_string(&mut page)?;
     Ok(page)
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn another_replica_serves_and_copies_a_running_cluster() -> Result<()> {
+        let (etcd, ingress_port) = (Etcd::start(1)?, free_port()?);
+        let flags = [format!("--ingress-listen={OWN_IP}:{ingress_port}"), single_port_flag()?];
+        let fleet = start_pair(Mode::Vms, &etcd, &flags.each_ref().map(String::as_str))?;
+        let tenant = fleet.create_cluster("shop", FAST_SCALE_DOWN)?;
+        let (kubectl, owner) = (&tenant.kubectl, fleet.owner(&tenant)?);
+        let other = &fleet.replicas[fleet.other(owner)].env;
+        kubectl.apply(SITE_MANIFEST)?;
+        expose_load_balancer(kubectl, "public")?;
+        kubectl.apply(&volumes::claim("data", "32Mi").to_string())?;
+        volumes::start(kubectl, &volumes::pod("main", "data"))?;
+
+        let ingress = Site::of_cluster(&other.root_kubectl().get("cluster/shop")?)?;
+        let load_balancer = Site::of_service(kubectl, "public")?;
+        for replica in 0..2 {
+            for site in [&ingress, &load_balancer] {
+                let address = SocketAddr::from((own_ip(replica), site.port));
+                until(&format!("the page at {address}"), WAIT_TIMEOUT, || {
+                    Ok(get_page(address, &site.host).is_ok_and(|page| page.contains("version 1")))
+                })?;
+            }
+        }
+
+        // The volume is attached to a VM of the owner.
+        volumes::shell(kubectl, "main", "echo a row on another host > /data/file; sync")?;
+        let backup = other.directory().join("server.backup").display().to_string();
+        other.run(&["backup", &backup]).context("the backup is incomplete")?;
+        other.run(&["cluster", "fork", "shop", "copy", "--stopped"])?;
+        let copy = string(&other.root_kubectl().get("cluster/copy")?["status"]["logicalCluster"])?;
+        let mut images = std::fs::read_dir(other.directory().join("state/clusters").join(copy).join("volumes"))?;
+        let image = std::fs::read(images.next().context("the fork has no volume")??.path())?;
+        let row = b"a row on another host";
+        ensure!(image.windows(row.len()).any(|window| window == row), "the fork's volume lacks the row");
+
+        other.run(&["image", "remove", e2e::IMAGE])?;
+        ensure!(!fleet.replicas[owner].env.run(&["image", "list"])?.contains("busybox"), "the images are not shared");
+        for name in ["copy", "shop"] {
+            other.run(&["cluster", "delete", name])?;
+        }
+        fleet.teardown()
+    }
 }

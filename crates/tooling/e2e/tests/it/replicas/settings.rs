@@ -25,39 +25,45 @@ fn wait_for_outcome(balancer: &GatewayBalancer, gateways: &[GatewayEnv], users: 
     Ok(())
 }
 
-#[test]
-fn a_changed_sign_in_policy_applies_on_both_replicas_and_survives_restarts() -> Result<()> {
-    let (etcd, network) = (Etcd::start(1)?, local_network()?);
-    let create_users = |prefix: &str| {
-        (0..USERS).map(|number| User::create(&network, &format!("{prefix}{number}.test"))).collect::<Result<Vec<_>>>()
-    };
-    let (former, current) = (create_users("former")?, create_users("current")?);
-    let dids = |users: &[User]| users.iter().map(|user| user.did.to_string()).collect::<Vec<_>>();
-    let allow_former = format!("--allow-account={}", dids(&former).join(","));
-    let (balancer, mut fleet) = GatewayBalancer::start_pair(Mode::ChildProcess, &etcd, &network, &[&allow_former])?;
-    // The proxies must stay alive.
-    let (mut gateways, mut proxies) = (Vec::new(), Vec::new());
-    for replica in fleet.replicas.drain(..) {
-        let (env, store_proxies) = replica.into_parts();
-        gateways.push(GatewayEnv::connect(env)?);
-        proxies.push(store_proxies);
-    }
-    let pids = || gateways.iter().map(|gateway| gateway.env.pid()).collect::<Result<Vec<_>>>();
-    let started_pids = pids()?;
-    wait_for_outcome(&balancer, &gateways, &former, "200")?;
-    wait_for_outcome(&balancer, &gateways, &current, "403")?;
+mod long {
+    use super::*;
 
-    patch(&gateways[1].env.root_kubectl(), "gateway/gateway", json!({"signIn": {"accounts": dids(&current)}}))?;
-    wait_for_outcome(&balancer, &gateways, &current, "200")?;
-    wait_for_outcome(&balancer, &gateways, &former, "403")?;
-    ensure!(pids()? == started_pids, "a replica has restarted");
+    #[test]
+    fn a_changed_sign_in_policy_applies_on_both_replicas_and_survives_restarts() -> Result<()> {
+        let (etcd, network) = (Etcd::start(1)?, local_network()?);
+        let create_users = |prefix: &str| {
+            (0..USERS)
+                .map(|number| User::create(&network, &format!("{prefix}{number}.test")))
+                .collect::<Result<Vec<_>>>()
+        };
+        let (former, current) = (create_users("former")?, create_users("current")?);
+        let dids = |users: &[User]| users.iter().map(|user| user.did.to_string()).collect::<Vec<_>>();
+        let allow_former = format!("--allow-account={}", dids(&former).join(","));
+        let (balancer, mut fleet) = GatewayBalancer::start_pair(Mode::ChildProcess, &etcd, &network, &[&allow_former])?;
+        // The proxies must stay alive.
+        let (mut gateways, mut proxies) = (Vec::new(), Vec::new());
+        for replica in fleet.replicas.drain(..) {
+            let (env, store_proxies) = replica.into_parts();
+            gateways.push(GatewayEnv::connect(env)?);
+            proxies.push(store_proxies);
+        }
+        let pids = || gateways.iter().map(|gateway| gateway.env.pid()).collect::<Result<Vec<_>>>();
+        let started_pids = pids()?;
+        wait_for_outcome(&balancer, &gateways, &former, "200")?;
+        wait_for_outcome(&balancer, &gateways, &current, "403")?;
 
-    // One of the two is the leader, which merges its flags again. They still name the former accounts.
-    for restarted in &gateways {
-        restarted.env.crash();
-        restarted.env.start()?;
+        patch(&gateways[1].env.root_kubectl(), "gateway/gateway", json!({"signIn": {"accounts": dids(&current)}}))?;
         wait_for_outcome(&balancer, &gateways, &current, "200")?;
         wait_for_outcome(&balancer, &gateways, &former, "403")?;
+        ensure!(pids()? == started_pids, "a replica has restarted");
+
+        // One of the two is the leader, which merges its flags again. They still name the former accounts.
+        for restarted in &gateways {
+            restarted.env.crash();
+            restarted.env.start()?;
+            wait_for_outcome(&balancer, &gateways, &current, "200")?;
+            wait_for_outcome(&balancer, &gateways, &former, "403")?;
+        }
+        gateways.into_iter().try_for_each(|gateway| gateway.env.teardown())
     }
-    gateways.into_iter().try_for_each(|gateway| gateway.env.teardown())
 }

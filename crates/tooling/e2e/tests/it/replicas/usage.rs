@@ -141,68 +141,78 @@ fn start_cluster(fleet: &Fleet, replica: usize, name: &str) -> Result<Kubectl> {
     Ok(kubectl)
 }
 
-#[test]
-fn node_hours_are_exported_within_one_percent_after_a_failover_and_a_deletion() -> Result<()> {
-    let etcd = Etcd::start(1)?;
-    let store_url = |proxies: &[_]| etcd.url_for(proxies, "replicas");
-    let fleet = Fleet::start(Mode::InProcess, 2, &etcd.addresses(), store_url, &["--usage-interval=1s"])?;
-    fleet.wait_until_balanced()?;
-    let first_month = current_month();
-    let export = |replica: usize| Export::read(&fleet, replica, &first_month);
+mod long {
+    use super::*;
 
-    let workspace = send(&fleet, 0, "create", WORKSPACES, &json!({"metadata": {"name": "org"}}))?;
-    let shard = Shard::of(&string(&workspace["spec"]["cluster"])?);
-    let owner = (0..2).find(|index| fleet.replicas[*index].shards().contains(shard)).context("there is no owner")?;
-    let other = fleet.other(owner);
-    wait_for_items(&fleet, other, CLUSTERS, 0)?;
-    let root = clients_of(&fleet.replicas[other].env.root_kubectl(), &[fleet.replicas[other].address])?.remove(0);
-    let runs = Runs::default();
-    let observing = runs.clone().observe(root.cluster("root:org"));
-    let observer = block_on(async { runtime::spawn(observing).abort_handle() });
-    let shop = start_cluster(&fleet, owner, "shop")?;
-    start_cluster(&fleet, owner, "blog")?;
-    until("the nodes", WAIT_TIMEOUT, || Ok(runs.running() == 2 * NODES_PER_CLUSTER))?;
+    #[test]
+    fn node_hours_are_exported_within_one_percent_after_a_failover_and_a_deletion() -> Result<()> {
+        let etcd = Etcd::start(1)?;
+        let store_url = |proxies: &[_]| etcd.url_for(proxies, "replicas");
+        let fleet = Fleet::start(Mode::InProcess, 2, &etcd.addresses(), store_url, &["--usage-interval=1s"])?;
+        fleet.wait_until_balanced()?;
+        let first_month = current_month();
+        let export = |replica: usize| Export::read(&fleet, replica, &first_month);
 
-    // This output passes through both replicas.
-    shop.wait(&["deployment/web"], "--for=condition=Available")?;
-    let through_other = format!("--server=https://{}", fleet.replicas[other].address);
-    let script = format!("truncate -s {OUTPUT_BYTES} /output; cat /output");
-    shop.run_ok(&[&through_other, "exec", "deployment/web", "--", "sh", "-ec", &script])?;
-    until("the traffic", WAIT_TIMEOUT, || Ok(export(other)?.outbound_bytes("shop") > 0.99 * OUTPUT_BYTES))?;
+        let workspace = send(&fleet, 0, "create", WORKSPACES, &json!({"metadata": {"name": "org"}}))?;
+        let shard = Shard::of(&string(&workspace["spec"]["cluster"])?);
+        let owner =
+            (0..2).find(|index| fleet.replicas[*index].shards().contains(shard)).context("there is no owner")?;
+        let other = fleet.other(owner);
+        wait_for_items(&fleet, other, CLUSTERS, 0)?;
+        let root = clients_of(&fleet.replicas[other].env.root_kubectl(), &[fleet.replicas[other].address])?.remove(0);
+        let runs = Runs::default();
+        let observing = runs.clone().observe(root.cluster("root:org"));
+        let observer = block_on(async { runtime::spawn(observing).abort_handle() });
+        let shop = start_cluster(&fleet, owner, "shop")?;
+        start_cluster(&fleet, owner, "blog")?;
+        until("the nodes", WAIT_TIMEOUT, || Ok(runs.running() == 2 * NODES_PER_CLUSTER))?;
 
-    fleet.replicas[owner].env.crash();
-    until("the failover", WAIT_TIMEOUT, || Ok(fleet.replicas[other].shards().contains(shard)))?;
-    fleet.replicas[owner].env.start()?;
-    fleet.wait_until_balanced()?;
-    let count_now = || runs.count(&(Instant::now()..Instant::now())).0;
-    until("enough node time", WAIT_TIMEOUT, || Ok(count_now() >= MIN_NODE_SECONDS))?;
-    let delete_shop = || Ok(send(&fleet, other, "delete", &format!("{CLUSTERS}/shop"), &Value::Null).is_ok());
-    until("the deletion", WAIT_TIMEOUT, delete_shop)?;
-    wait_for_items(&fleet, other, CLUSTERS, 1)?;
-    until("the release of the nodes", WAIT_TIMEOUT, || Ok(runs.running() == NODES_PER_CLUSTER))?;
+        // This output passes through both replicas.
+        shop.wait(&["deployment/web"], "--for=condition=Available")?;
+        let through_other = format!("--server=https://{}", fleet.replicas[other].address);
+        let script = format!("truncate -s {OUTPUT_BYTES} /output; cat /output");
+        shop.run_ok(&[&through_other, "exec", "deployment/web", "--", "sh", "-ec", &script])?;
+        until("the traffic", WAIT_TIMEOUT, || Ok(export(other)?.outbound_bytes("shop") > 0.99 * OUTPUT_BYTES))?;
 
-    // On a busy machine the test's own count can be too coarse to decide. The remaining nodes then make it more exact.
-    until("a difference within the tolerance", 6 * WAIT_TIMEOUT, || {
-        let started = Instant::now();
-        let export = export(other)?;
-        let (counted, uncertainty) = runs.count(&(started..Instant::now()));
-        let exported = 3600.0 * (export.sum("shop", "node_hours") + export.sum("blog", "node_hours"));
-        let percent = 100.0 * (exported - counted) / counted;
-        let result = format!("exported {exported:.2} s, counted {counted:.2} +- {uncertainty:.2} s: {percent:+.3} %");
-        println!("{result}");
-        let difference = (exported - counted).abs();
-        ensure!(difference - uncertainty <= TOLERANCE * counted, "{result}");
-        Ok(difference <= TOLERANCE * counted)
-    })?;
-    observer.abort();
+        fleet.replicas[owner].env.crash();
+        until("the failover", WAIT_TIMEOUT, || Ok(fleet.replicas[other].shards().contains(shard)))?;
+        fleet.replicas[owner].env.start()?;
+        fleet.wait_until_balanced()?;
+        let count_now = || runs.count(&(Instant::now()..Instant::now())).0;
+        until("enough node time", WAIT_TIMEOUT, || Ok(count_now() >= MIN_NODE_SECONDS))?;
+        let delete_shop = || Ok(send(&fleet, other, "delete", &format!("{CLUSTERS}/shop"), &Value::Null).is_ok());
+        until("the deletion", WAIT_TIMEOUT, delete_shop)?;
+        wait_for_items(&fleet, other, CLUSTERS, 1)?;
+        until("the release of the nodes", WAIT_TIMEOUT, || Ok(runs.running() == NODES_PER_CLUSTER))?;
 
-    send(&fleet, other, "delete", &format!("{WORKSPACES}/org"), &Value::Null)?;
-    wait_for_items(&fleet, other, WORKSPACES, 0)?;
-    let last = export(other)?;
-    let outbound_bytes = last.outbound_bytes("shop");
-    ensure!((0.99..1.5).contains(&(outbound_bytes / OUTPUT_BYTES)), "the traffic is {outbound_bytes} bytes");
-    ensure!(3600.0 * last.sum("shop", "node_hours") > 0.3 * MIN_NODE_SECONDS, "the deleted account has lost its time");
-    ensure!(export(owner)?.sum("blog", "node_hours") == last.sum("blog", "node_hours"), "the replicas disagree");
-    fleet.replicas[owner].env.wait_for_no_machines()?;
-    fleet.teardown()
+        // On a busy machine the test's own count can be too coarse to decide. The remaining nodes then make it more
+        // exact.
+        until("a difference within the tolerance", 6 * WAIT_TIMEOUT, || {
+            let started = Instant::now();
+            let export = export(other)?;
+            let (counted, uncertainty) = runs.count(&(started..Instant::now()));
+            let exported = 3600.0 * (export.sum("shop", "node_hours") + export.sum("blog", "node_hours"));
+            let percent = 100.0 * (exported - counted) / counted;
+            let result =
+                format!("exported {exported:.2} s, counted {counted:.2} +- {uncertainty:.2} s: {percent:+.3} %");
+            println!("{result}");
+            let difference = (exported - counted).abs();
+            ensure!(difference - uncertainty <= TOLERANCE * counted, "{result}");
+            Ok(difference <= TOLERANCE * counted)
+        })?;
+        observer.abort();
+
+        send(&fleet, other, "delete", &format!("{WORKSPACES}/org"), &Value::Null)?;
+        wait_for_items(&fleet, other, WORKSPACES, 0)?;
+        let last = export(other)?;
+        let outbound_bytes = last.outbound_bytes("shop");
+        ensure!((0.99..1.5).contains(&(outbound_bytes / OUTPUT_BYTES)), "the traffic is {outbound_bytes} bytes");
+        ensure!(
+            3600.0 * last.sum("shop", "node_hours") > 0.3 * MIN_NODE_SECONDS,
+            "the deleted account has lost its time"
+        );
+        ensure!(export(owner)?.sum("blog", "node_hours") == last.sum("blog", "node_hours"), "the replicas disagree");
+        fleet.replicas[owner].env.wait_for_no_machines()?;
+        fleet.teardown()
+    }
 }

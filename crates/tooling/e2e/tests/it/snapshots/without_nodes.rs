@@ -97,59 +97,6 @@ fn a_mistyped_source_is_reported_at_apply() -> Result<()> {
     Ok(())
 }
 
-#[test]
-fn a_snapshot_is_limited_retained_and_copied_with_its_cluster() -> Result<()> {
-    let env = start(Mode::ChildProcess)?;
-    let shop = Cluster::create(&env, "shop", &["--storage-limit=16Mi"])?;
-    let kubectl = &shop.kubectl;
-    kubectl.apply(&snapshot("daily", "data").to_string())?;
-    wait_for_warning(kubectl, "volumesnapshot/daily", "storage limit of 16Mi")?;
-
-    // The lock stands for a VM on another host. The copy fails, and starts again after a crash.
-    let source = shop.provision(&block_claim("data", "16Mi"))?;
-    source.lock()?;
-    env.run(&["cluster", "update", "shop", "--storage-limit=64Mi"])?;
-    wait_for_warning(kubectl, "volumesnapshot/daily", "cannot copy the source")?;
-    env.crash();
-    source.unlock()?;
-    env.start()?;
-    wait_until_ready(kubectl, "daily")?;
-    let daily = kubectl.get("volumesnapshot/daily")?;
-    assert_eq!([&daily["spec"]["volumeSnapshotClassName"], &daily["status"]["restoreSize"]], ["standard", "16Mi"]);
-    ensure!(daily["status"]["error"].is_null(), "the error remains: {daily}");
-    let change = kubectl.apply(&snapshot("daily", "other").to_string()).err().context("the source was changed")?;
-    ensure!(format!("{change:#}").contains("cannot be changed"), "{change:#}");
-    source.write_all_at(b"later", 0)?;
-
-    // The deletion of the default class is copied too.
-    kubectl.run_ok(&["delete", "pvc/data", "volumesnapshotclass/standard"])?;
-    shop.wait_for_files(1)?;
-    let archive = env.directory().join("shop.cluster").display().to_string();
-    env.run(&["cluster", "fork", "shop", "fork"])?;
-    env.run(&["cluster", "export", "fork", &archive])?;
-    env.run(&["cluster", "import", &archive, "copy"])?;
-    let copy = Cluster::open(&env, "copy")?;
-    copy.check_restore("daily")?;
-    ensure!(copy.kubectl.names(&["volumesnapshotclasses"])?.is_empty(), "the deleted class is back");
-
-    // A retained snapshot can be imported again, but only in the cluster that owns it.
-    let content = kubectl.names(&["volumesnapshotcontents"])?.concat();
-    let handle = kubectl.output(&["get", &content, "-o=jsonpath={.status.snapshotHandle}"])?;
-    kubectl.run_ok(&["patch", &content, "--type=merge", "-p", r#"{"spec":{"deletionPolicy":"Retain"}}"#])?;
-    kubectl.run_ok(&["delete", "volumesnapshot/daily", &content])?;
-    let other = Cluster::create(&env, "other", &[])?;
-    other.import_snapshot(&handle)?;
-    wait_for_warning(&other.kubectl, "volumesnapshot/imported", "this cluster has no snapshot")?;
-    other.kubectl.run_ok(&["delete", "volumesnapshot/imported"])?;
-    shop.import_snapshot(&handle)?;
-    shop.check_restore("imported")?;
-    kubectl.run_ok(&["delete", "volumesnapshot/imported"])?;
-    shop.wait_for_files(0)?;
-    env.run(&["cluster", "delete", "copy"])?;
-    ensure!(!copy.images.exists(), "the deleted cluster left its snapshot");
-    env.teardown()
-}
-
 fn create_crd(kubectl: &Kubectl, kind: &str, plural: &str, scope: &str, version: &str) -> Result<()> {
     let crd = json!({"apiVersion": "apiextensions.k8s.io/v1", "kind": "CustomResourceDefinition",
         "metadata": {"name": format!("{plural}.snapshot.storage.k8s.io"),
@@ -158,43 +105,6 @@ fn create_crd(kubectl: &Kubectl, kind: &str, plural: &str, scope: &str, version:
             "versions": [{"name": version, "served": true, "storage": true, "subresources": {"status": {}},
                 "schema": {"openAPIV3Schema": {"type": "object", "x-kubernetes-preserve-unknown-fields": true}}}]}});
     kubectl.run_with(&["create", "-f", "-"], crd.to_string())?.ok().map(drop)
-}
-
-#[test]
-fn snapshots_keep_working_with_the_tenants_crds() -> Result<()> {
-    let env = start(Mode::InProcess)?;
-    let shop = Cluster::create(&env, "shop", &[])?;
-    let kubectl = &shop.kubectl;
-    take(kubectl, &snapshot("earlier", "data"))?;
-    for (kind, plural, scope) in [
-        ("VolumeSnapshot", "volumesnapshots", "Namespaced"),
-        ("VolumeSnapshotContent", "volumesnapshotcontents", "Cluster"),
-        ("VolumeSnapshotClass", "volumesnapshotclasses", "Cluster"),
-    ] {
-        create_crd(kubectl, kind, plural, scope, "v1")?;
-    }
-    let class = json!({"apiVersion": API_VERSION, "kind": "VolumeSnapshotClass", "metadata": {"name": "foreign"},
-        "driver": "example.com", "deletionPolicy": "Delete"});
-    let (mut foreign, mut malformed) = (snapshot("foreign", "data"), snapshot("malformed", "data"));
-    foreign["spec"]["volumeSnapshotClassName"] = "foreign".into();
-    malformed["spec"] = json!([1]);
-    kubectl.apply(&format!("{class}\n{foreign}\n{malformed}"))?;
-    take(kubectl, &snapshot("later", "data"))?;
-    assert_eq!(kubectl.get("volumesnapshot/later")?["spec"]["volumeSnapshotClassName"], "standard");
-    shop.check_restore("earlier")?;
-    let foreign = kubectl.get("volumesnapshot/foreign")?;
-    ensure!(foreign["status"].is_null() && foreign["metadata"]["finalizers"].is_null(), "{foreign}");
-
-    // Deleting the CRDs deletes their objects, and the built-in kinds return.
-    kubectl.run_ok(&["delete", "crds", "--all"])?;
-    shop.wait_for_files(1)?;
-    take(kubectl, &snapshot("last", "data"))?;
-
-    // A CRD without v1 is reported, and not retried for ever.
-    create_crd(kubectl, "VolumeSnapshotClass", "volumesnapshotclasses", "Cluster", "v1beta1")?;
-    kubectl.apply(&snapshot("unserved", "data").to_string())?;
-    wait_for_warning(kubectl, "volumesnapshot/unserved", "do not serve v1")?;
-    env.teardown()
 }
 
 #[test]
@@ -216,4 +126,98 @@ fn shared_claims_bind_and_a_writable_host_path_causes_a_warning() -> Result<()> 
         applied.errors
     );
     env.teardown()
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn a_snapshot_is_limited_retained_and_copied_with_its_cluster() -> Result<()> {
+        let env = start(Mode::ChildProcess)?;
+        let shop = Cluster::create(&env, "shop", &["--storage-limit=16Mi"])?;
+        let kubectl = &shop.kubectl;
+        kubectl.apply(&snapshot("daily", "data").to_string())?;
+        wait_for_warning(kubectl, "volumesnapshot/daily", "storage limit of 16Mi")?;
+
+        // The lock stands for a VM on another host. The copy fails, and starts again after a crash.
+        let source = shop.provision(&block_claim("data", "16Mi"))?;
+        source.lock()?;
+        env.run(&["cluster", "update", "shop", "--storage-limit=64Mi"])?;
+        wait_for_warning(kubectl, "volumesnapshot/daily", "cannot copy the source")?;
+        env.crash();
+        source.unlock()?;
+        env.start()?;
+        wait_until_ready(kubectl, "daily")?;
+        let daily = kubectl.get("volumesnapshot/daily")?;
+        assert_eq!([&daily["spec"]["volumeSnapshotClassName"], &daily["status"]["restoreSize"]], ["standard", "16Mi"]);
+        ensure!(daily["status"]["error"].is_null(), "the error remains: {daily}");
+        let change = kubectl.apply(&snapshot("daily", "other").to_string()).err().context("the source was changed")?;
+        ensure!(format!("{change:#}").contains("cannot be changed"), "{change:#}");
+        source.write_all_at(b"later", 0)?;
+
+        // The deletion of the default class is copied too.
+        kubectl.run_ok(&["delete", "pvc/data", "volumesnapshotclass/standard"])?;
+        shop.wait_for_files(1)?;
+        let archive = env.directory().join("shop.cluster").display().to_string();
+        env.run(&["cluster", "fork", "shop", "fork"])?;
+        env.run(&["cluster", "export", "fork", &archive])?;
+        env.run(&["cluster", "import", &archive, "copy"])?;
+        let copy = Cluster::open(&env, "copy")?;
+        copy.check_restore("daily")?;
+        ensure!(copy.kubectl.names(&["volumesnapshotclasses"])?.is_empty(), "the deleted class is back");
+
+        // A retained snapshot can be imported again, but only in the cluster that owns it.
+        let content = kubectl.names(&["volumesnapshotcontents"])?.concat();
+        let handle = kubectl.output(&["get", &content, "-o=jsonpath={.status.snapshotHandle}"])?;
+        kubectl.run_ok(&["patch", &content, "--type=merge", "-p", r#"{"spec":{"deletionPolicy":"Retain"}}"#])?;
+        kubectl.run_ok(&["delete", "volumesnapshot/daily", &content])?;
+        let other = Cluster::create(&env, "other", &[])?;
+        other.import_snapshot(&handle)?;
+        wait_for_warning(&other.kubectl, "volumesnapshot/imported", "this cluster has no snapshot")?;
+        other.kubectl.run_ok(&["delete", "volumesnapshot/imported"])?;
+        shop.import_snapshot(&handle)?;
+        shop.check_restore("imported")?;
+        kubectl.run_ok(&["delete", "volumesnapshot/imported"])?;
+        shop.wait_for_files(0)?;
+        env.run(&["cluster", "delete", "copy"])?;
+        ensure!(!copy.images.exists(), "the deleted cluster left its snapshot");
+        env.teardown()
+    }
+
+    #[test]
+    fn snapshots_keep_working_with_the_tenants_crds() -> Result<()> {
+        let env = start(Mode::InProcess)?;
+        let shop = Cluster::create(&env, "shop", &[])?;
+        let kubectl = &shop.kubectl;
+        take(kubectl, &snapshot("earlier", "data"))?;
+        for (kind, plural, scope) in [
+            ("VolumeSnapshot", "volumesnapshots", "Namespaced"),
+            ("VolumeSnapshotContent", "volumesnapshotcontents", "Cluster"),
+            ("VolumeSnapshotClass", "volumesnapshotclasses", "Cluster"),
+        ] {
+            create_crd(kubectl, kind, plural, scope, "v1")?;
+        }
+        let class = json!({"apiVersion": API_VERSION, "kind": "VolumeSnapshotClass", "metadata": {"name": "foreign"},
+            "driver": "example.com", "deletionPolicy": "Delete"});
+        let (mut foreign, mut malformed) = (snapshot("foreign", "data"), snapshot("malformed", "data"));
+        foreign["spec"]["volumeSnapshotClassName"] = "foreign".into();
+        malformed["spec"] = json!([1]);
+        kubectl.apply(&format!("{class}\n{foreign}\n{malformed}"))?;
+        take(kubectl, &snapshot("later", "data"))?;
+        assert_eq!(kubectl.get("volumesnapshot/later")?["spec"]["volumeSnapshotClassName"], "standard");
+        shop.check_restore("earlier")?;
+        let foreign = kubectl.get("volumesnapshot/foreign")?;
+        ensure!(foreign["status"].is_null() && foreign["metadata"]["finalizers"].is_null(), "{foreign}");
+
+        // Deleting the CRDs deletes their objects, and the built-in kinds return.
+        kubectl.run_ok(&["delete", "crds", "--all"])?;
+        shop.wait_for_files(1)?;
+        take(kubectl, &snapshot("last", "data"))?;
+
+        // A CRD without v1 is reported, and not retried for ever.
+        create_crd(kubectl, "VolumeSnapshotClass", "volumesnapshotclasses", "Cluster", "v1beta1")?;
+        kubectl.apply(&snapshot("unserved", "data").to_string())?;
+        wait_for_warning(kubectl, "volumesnapshot/unserved", "do not serve v1")?;
+        env.teardown()
+    }
 }

@@ -85,20 +85,6 @@ fn search(mut scene: Scene, cases: &[Case]) -> Result<()> {
     Ok(())
 }
 
-#[test]
-fn every_field_is_covered_and_a_sample_stays_within_its_charge() -> Result<()> {
-    let scene = Scene::start()?;
-    let mut fields = objects::generate(&scene, |_| true)?;
-    objects::check_coverage(&fields)?;
-    let mut calls = calls::generate()?;
-    let mut random = rand::rngs::StdRng::seed_from_u64(SAMPLE_SEED);
-    fields.shuffle(&mut random);
-    calls.shuffle(&mut random);
-    let fields = fields.into_iter().take(SAMPLE_SIZE).map(Case::Field);
-    let calls = calls.into_iter().take(SAMPLE_SIZE).map(Case::Call);
-    search(scene, &fields.chain(calls).collect::<Vec<_>>())
-}
-
 mod extended {
     use super::*;
 
@@ -111,5 +97,23 @@ mod extended {
         cases.retain(|case| selection.is_match(case.name()));
         cases.extend(objects::generate(&scene, |name| selection.is_match(name))?.into_iter().map(Case::Field));
         search(scene, &cases)
+    }
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn every_field_is_covered_and_a_sample_stays_within_its_charge() -> Result<()> {
+        let scene = Scene::start()?;
+        let mut fields = objects::generate(&scene, |_| true)?;
+        objects::check_coverage(&fields)?;
+        let mut calls = calls::generate()?;
+        let mut random = rand::rngs::StdRng::seed_from_u64(SAMPLE_SEED);
+        fields.shuffle(&mut random);
+        calls.shuffle(&mut random);
+        let fields = fields.into_iter().take(SAMPLE_SIZE).map(Case::Field);
+        let calls = calls.into_iter().take(SAMPLE_SIZE).map(Case::Call);
+        search(scene, &fields.chain(calls).collect::<Vec<_>>())
     }
 }

@@ -203,57 +203,62 @@ fn add_bidder(reader: &mut Reader, internet: &Internet, launcher: Vec<String>) -
     Ok(bidder)
 }
 
-#[test]
-fn one_command_serves_a_rented_nodes_page_with_trusted_certificates() -> Result<()> {
-    with_hub(|hub| {
-        let (artifacts, home) = (Artifacts::from_environment()?, tempfile::tempdir()?);
-        let internet = Internet::start(hub, home.path())?;
-        let (server, bidder_host) = (hub.add_public_host(1, &[80, 443])?, hub.add_host(2)?);
-        let (server_ip, on_server) = (server.ip.to_string(), server.launcher());
-        let installation = ServiceHost::staged(artifacts.clone())?;
-        let mut reader = Reader::new(home.path(), installation.program(), &artifacts.kubectl)?;
+mod long {
+    use super::*;
 
-        for name in [DOMAIN.to_owned(), format!("*.{DOMAIN}")] {
-            internet.dns.set(&name, "A", &[&server_ip])?;
-        }
-        let root_flag = format!("--root={}", installation.path("/").display());
-        let install = reader.next("service install gateway")?.with_flags(&format!(
-            "{root_flag} --cache={} --agent={} --image={} --acme-directory={} --acme-ca-file={} {} {} --market-bidder={}",
-            crate::service::shared_cache()?.display(),
-            artifacts.agent.display(),
-            artifacts.image.display(),
-            internet.pebble.directory_url(),
-            internet.pebble.ca_file().display(),
-            internet.atproto_flags(),
-            internet.link_flag(),
-            internet.atproto.accounts[1].did,
-        ));
-        reader.run(&install, &on_server)?;
-        let doctor = reader.next("doctor")?.with_flags(&root_flag);
-        reader.repeat(&doctor, &on_server)?;
+    #[test]
+    fn one_command_serves_a_rented_nodes_page_with_trusted_certificates() -> Result<()> {
+        with_hub(|hub| {
+            let (artifacts, home) = (Artifacts::from_environment()?, tempfile::tempdir()?);
+            let internet = Internet::start(hub, home.path())?;
+            let (server, bidder_host) = (hub.add_public_host(1, &[80, 443])?, hub.add_host(2)?);
+            let (server_ip, on_server) = (server.ip.to_string(), server.launcher());
+            let installation = ServiceHost::staged(artifacts.clone())?;
+            let mut reader = Reader::new(home.path(), installation.program(), &artifacts.kubectl)?;
 
-        sign_in(&mut reader)?;
-        reader.run_next("cluster create")?;
-        let bidder = add_bidder(&mut reader, &internet, bidder_host.launcher())?;
-        reader.run_next("kubectl create deployment")?;
-        ensure!(bidder.machines()?.len() == 1, "the bidder does not run the node");
-        reader.run_next("curl")?;
+            for name in [DOMAIN.to_owned(), format!("*.{DOMAIN}")] {
+                internet.dns.set(&name, "A", &[&server_ip])?;
+            }
+            let root_flag = format!("--root={}", installation.path("/").display());
+            let install = reader.next("service install gateway")?.with_flags(&format!(
+                "{root_flag} --cache={} --agent={} --image={} --acme-directory={} --acme-ca-file={} {} {} \
+                 --market-bidder={}",
+                crate::service::shared_cache()?.display(),
+                artifacts.agent.display(),
+                artifacts.image.display(),
+                internet.pebble.directory_url(),
+                internet.pebble.ca_file().display(),
+                internet.atproto_flags(),
+                internet.link_flag(),
+                internet.atproto.accounts[1].did,
+            ));
+            reader.run(&install, &on_server)?;
+            let doctor = reader.next("doctor")?.with_flags(&root_flag);
+            reader.repeat(&doctor, &on_server)?;
 
-        internet.dns.set(OWN_DOMAIN, "A", &[&server_ip])?;
-        reader.run_next("kubectl create ingress")?;
-        let pending = reader.next("cluster get")?;
-        let cluster = reader.repeat(&pending, &[])?;
-        let value = cluster.split_once("with the value ").and_then(|(_, rest)| rest.split(')').next());
-        let record = format!("\"{}\"", value.context("`cluster get` shows no TXT record")?);
-        internet.dns.set(&format!("_socialweb-challenge.{OWN_DOMAIN}"), "TXT", &[&record])?;
-        let verified = reader.next("cluster get")?;
-        reader.repeat(&verified, &[])?;
-        reader.run_next("curl")?;
-        eprintln!("{}", reader.run(&doctor, &on_server)?);
+            sign_in(&mut reader)?;
+            reader.run_next("cluster create")?;
+            let bidder = add_bidder(&mut reader, &internet, bidder_host.launcher())?;
+            reader.run_next("kubectl create deployment")?;
+            ensure!(bidder.machines()?.len() == 1, "the bidder does not run the node");
+            reader.run_next("curl")?;
 
-        reader.run_next("cluster delete")?;
-        ensure!(reader.steps.is_empty(), "the tutorial has further steps");
-        until("the release of the VM", WAIT_TIMEOUT, || Ok(bidder.machines()?.is_empty()))?;
-        bidder.teardown()
-    })
+            internet.dns.set(OWN_DOMAIN, "A", &[&server_ip])?;
+            reader.run_next("kubectl create ingress")?;
+            let pending = reader.next("cluster get")?;
+            let cluster = reader.repeat(&pending, &[])?;
+            let value = cluster.split_once("with the value ").and_then(|(_, rest)| rest.split(')').next());
+            let record = format!("\"{}\"", value.context("`cluster get` shows no TXT record")?);
+            internet.dns.set(&format!("_socialweb-challenge.{OWN_DOMAIN}"), "TXT", &[&record])?;
+            let verified = reader.next("cluster get")?;
+            reader.repeat(&verified, &[])?;
+            reader.run_next("curl")?;
+            eprintln!("{}", reader.run(&doctor, &on_server)?);
+
+            reader.run_next("cluster delete")?;
+            ensure!(reader.steps.is_empty(), "the tutorial has further steps");
+            until("the release of the VM", WAIT_TIMEOUT, || Ok(bidder.machines()?.is_empty()))?;
+            bidder.teardown()
+        })
+    }
 }

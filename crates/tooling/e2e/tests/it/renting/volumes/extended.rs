@@ -1,6 +1,5 @@
 //! PostgreSQL on a rented node keeps every commit while the processes between it and its volume are killed.
 
-use super::*;
 use crate::renting::CLUSTER;
 use anyhow::{Context, Result, ensure};
 use e2e::market::{Launch, Market, MarketOptions};
@@ -148,36 +147,5 @@ fn killing_the_gateway_the_relay_and_the_vm_loses_no_acknowledged_row() -> Resul
     check_rows("the kill of all three")?;
 
     market.cli.output(&format!("cluster delete {CLUSTER}"))?;
-    market.teardown()
-}
-
-#[test]
-fn a_volume_expands_and_keeps_unsynced_writes_when_the_cluster_stops_during_a_large_write() -> Result<()> {
-    let market = start_market(1, &[])?;
-    let kubectl = market.cluster(CLUSTER, &["--node-provider=market"])?;
-    let shell = |script: &str| kubectl.run(&["exec", "deployment/writer", "--", "sh", "-c", script]);
-    kubectl.apply(WRITER)?;
-    kubectl.wait(&["deployment/writer"], "--for=condition=Available")?;
-    kubectl.apply(&WRITER.replace("64Mi", "256Mi"))?;
-    kubectl.until("pvc/data", |claim| claim["status"]["capacity"]["storage"] == "256Mi")?;
-
-    // An export flushes the volume and copies it while the rented node has it.
-    shell("echo written-before-the-export >/data/first")?.ok()?;
-    market.cli.run(&format!("cluster export {CLUSTER} rented.cluster"))?.ok()?;
-    let mut archive = Reader::open(std::fs::File::open(market.cli.home().join("rented.cluster"))?)?;
-    let mut is_exported = false;
-    while let Some(record) = archive.next_record()? {
-        is_exported |=
-            matches!(record, Record::Data { bytes, .. } if String::from_utf8_lossy(&bytes).contains("written-before"));
-    }
-    assert!(is_exported, "the export lacks the volume's data");
-
-    shell("dd if=/dev/zero of=/data/large bs=1M count=150 >/dev/null 2>&1 & sleep 2; echo kept >/data/note")?.ok()?;
-    market.cli.run(&format!("cluster stop {CLUSTER}"))?.ok()?;
-    market.wait_for_no_machines()?;
-    market.cli.run(&format!("cluster start {CLUSTER}"))?.ok()?;
-    e2e::until("a running replacement Pod", e2e::WAIT_TIMEOUT, || Ok(shell("true")?.ok().is_ok()))?;
-    assert_eq!(shell("cat /data/note")?.ok()?.trim(), "kept");
-    market.cli.run(&format!("cluster delete {CLUSTER}"))?.ok()?;
     market.teardown()
 }

@@ -49,7 +49,7 @@ fn the_peer_rents_a_node_and_vms_with_secrets_from_our_bidder() -> Result<()> {
     fixture.relay.teardown()
 }
 
-mod extended {
+mod long {
     use super::*;
 
     #[test]
