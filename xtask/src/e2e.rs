@@ -37,8 +37,6 @@ pub(crate) struct Options {
     /// `extended` builds the Debian guest image, and runs the long variants of the other tests, those of VM rentals on
     /// that image. It needs root, a memory cgroup and no swap. `MODULE::extended::` or a test's path selects some.
     ///
-    /// `slow` runs the slowest tests of plain VMs, the console, replicas and Idunn, and the comparison with kube-apiserver.
-    ///
     /// `rental` runs the other tests of VM rentals on the Debian guest image. They otherwise use a minimal image.
     ///
     /// `idunn-extended` kills Idunn's daemon at every step of a deployment and of a failing Django migration, and runs
@@ -77,7 +75,7 @@ pub(crate) fn run(options: &Options) -> Result<()> {
             host::install_test_packages()?;
             kvm::run(filter)?.finish(&|result: &TestResult| format!("cargo xtask e2e {}", result.name))
         }
-        None => run_default_tests(filter)?.finish(&test::rerun_command),
+        None => run_default_tests(filter)?.finish(&test::full_rerun_command),
     }
 }
 

@@ -67,6 +67,7 @@ pub(crate) fn run_suite(seconds: u32) -> Result<Report> {
             outcome: if has_passed { Outcome::Passed } else { Outcome::Failed },
             duration: start_time.elapsed(),
             skipped_checks: Vec::new(),
+            output: String::new(),
         });
     }
     Ok(report)

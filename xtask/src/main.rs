@@ -37,7 +37,7 @@ struct Arguments {
 enum Command {
     /// Check formatting, layers, features, Markdown links, dependencies, clippy and rustdoc; warnings are errors
     Check,
-    /// Install prerequisites, then run all checks and tests, or only the tests that match a filter
+    /// Install prerequisites, then run the checks and the short tests, all tests, or those that match a filter
     Test(test::Options),
     /// Install prerequisites, then run the end-to-end tests or one named suite
     E2e(e2e::Options),

@@ -1,4 +1,4 @@
-//! The named suites, which are too slow for every run or need a special host, and `cargo xtask suites`.
+//! The named suites, which are too slow even for `test --all` or need a special host, and `cargo xtask suites`.
 
 mod table;
 
@@ -35,22 +35,6 @@ const SUITE_TESTS: [(&str, Suite); 9] = [
     (REAL_DUMBPIPE_TESTS, Suite::RealDumbpipe),
     (EXTENDED_TESTS, Suite::Extended),
 ];
-/// The end-to-end tests of the suite `slow`, by a part of their path. They need nothing that the default tests do not.
-const SLOW_TESTS: [&str; 13] = [
-    "console::a_user_forks_exports_imports_and_restores_a_cluster",
-    "console::a_user_of_the_reference_pds_runs_a_pod",
-    "console::an_operator_manages_a_registry_token",
-    "console::objects_of_any_kind_open",
-    "console::pages_work_with_the_keyboard",
-    "idunn::no_write_is_lost_during_deployments_and_crashes",
-    "installed::the_debian_package_runs_a_pod",
-    "rental::browser_terminal::a_command_typed_in_the_browser",
-    "rental::public_urls::a_page_in_a_rented_vm",
-    "rental::request_command::a_gateway_rents_vms_for_commands",
-    "rental::ssh_gateway::openssh_runs_a_command",
-    "replicas::nodes::a_node_is_started_once",
-    "status_validation::verdicts_match_kube_apiserver",
-];
 /// The vendors' clients, an implementation of EC2's API, and the linter of the script that uses them.
 const CLOUD_PACKAGES: [&str; 5] = ["hcloud>=2.27", "pydo>=0.44", "awscli>=1.46", "moto[server]>=5.2", "ruff"];
 /// The release that other implementations of the market run in their guests.
@@ -68,7 +52,6 @@ pub(crate) struct Options {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Suite {
     IdunnExtended,
-    Slow,
     RealDumbpipe,
     CloudInit,
     Cloud,
@@ -114,11 +97,7 @@ pub(crate) fn run(options: &Options) -> Result<()> {
 /// Returns the filterset of all tests that belong to no suite.
 pub(crate) fn default_filterset() -> String {
     let suite_tests = SUITE_TESTS.map(|(path, _)| format!("test({path})")).join(" | ");
-    format!("not (binary_id(e2e::e2e) & ({suite_tests} | {}))", slow_filterset())
-}
-
-fn slow_filterset() -> String {
-    SLOW_TESTS.map(|path| format!("test({path})")).join(" | ")
+    format!("not (binary_id(e2e::e2e) & ({suite_tests}))")
 }
 
 /// Fails with the right command if `filter` names tests of a suite.
@@ -126,9 +105,6 @@ pub(crate) fn reject_suite_filter(filter: &str) -> Result<()> {
     let path = format!("::{filter}::");
     if let Some((_, suite)) = SUITE_TESTS.iter().find(|(suite_path, _)| path.contains(suite_path)) {
         bail!("the tests of `{filter}` belong to a named suite; run `{}`", suite.command());
-    }
-    if SLOW_TESTS.iter().any(|slow_path| slow_path.contains(filter) || filter.contains(slow_path)) {
-        bail!("the tests of `{filter}` belong to a named suite; run `{}`", Suite::Slow.command());
     }
     Ok(())
 }
@@ -189,7 +165,6 @@ impl Suite {
         }
         match self {
             Self::IdunnExtended => run_extended_idunn_tests(),
-            Self::Slow => run_slow_tests(),
             Self::RealDumbpipe => run_real_dumbpipe_test(),
             Self::CloudInit => with_artifacts(CLOUD_INIT_TESTS)?.run("a rented node on Debian"),
             Self::Cloud => run_cloud_tests(),
@@ -247,12 +222,6 @@ fn run_cloud_tests() -> Result<Report> {
     with_artifacts(CLOUD_TESTS)?.env("E2E_CLOUD_CLIENTS", packages).run("tests of cloud nodes")
 }
 
-fn run_slow_tests() -> Result<Report> {
-    let mut tests = e2e::suite_tests("::")?;
-    e2e::prepare(&mut tests)?;
-    tests.filterset(&slow_filterset()).run("slow end-to-end tests")
-}
-
 /// SeaweedFS is one of the clients.
 fn run_nfs_tests() -> Result<Report> {
     let mut tests = e2e::suite_tests(NFS_TESTS)?;
@@ -280,9 +249,7 @@ mod tests {
 
     #[test]
     fn a_filter_for_the_tests_of_a_suite_names_its_command() {
-        for (filter, suite) in
-            [("kvm::firecracker::boots", "firecracker"), ("sleep::extended", "extended"), ("status_validation", "slow")]
-        {
+        for (filter, suite) in [("kvm::firecracker::boots", "firecracker"), ("sleep::extended", "extended")] {
             let error = reject_suite_filter(filter).unwrap_err().to_string();
             assert!(error.ends_with(&format!("run `cargo xtask e2e {suite}`")), "{error}");
         }

@@ -1,12 +1,18 @@
-//! `cargo xtask test`: installs the prerequisites, and runs the checks and all tests, or only the matching tests.
+//! `cargo xtask test`: installs the prerequisites, and runs the checks and the short, all or the matching tests.
 
 mod doctests;
+mod excerpt;
+mod history;
 mod junit;
+mod listing;
 pub(crate) mod nextest;
 pub(crate) mod report;
+mod rerun;
 mod select;
+#[cfg(test)]
+mod tests;
 
-use crate::step::{cargo, compile_with_clippy, is_ci, run_step};
+use crate::step::{cache_directory, cargo, compile_with_clippy, is_ci, run_step, workspace_root};
 use crate::workspace::{self, Package, Target};
 use crate::{artifacts, check, clients, cross, e2e, host, interop, suites};
 use anyhow::{Context, Result, anyhow, ensure};
@@ -15,73 +21,128 @@ use nextest::{Profile, TestRun};
 use report::{Report, TestResult};
 use std::collections::BTreeMap;
 use std::path::Path;
+use std::time::Instant;
+use test_artifacts::SHORT_RUN_VARIABLE;
 
 /// The space for the images and state directories of the tests, and the reserve that Idunn leaves free.
 const MIN_FREE_GIB: u64 = 6;
 const CRASH_ROUNDS_VARIABLE: &str = "STORE_CRASH_ROUNDS";
+const PROPTEST_SEED_VARIABLE: &str = "PROPTEST_RNG_SEED";
+/// The filterset of the tests that the short run leaves for `--all`: those in a module named `long`.
+const LONG_TESTS: &str = "test(/(^|::)long::/)";
+/// Cargo's flags for every test. `--tests` would omit the end-to-end tests, which have `test = false`.
+const EVERY_TARGET: [&str; 5] = ["--workspace", "--lib", "--bins", "--test", "*"];
 
 #[derive(Args)]
 pub(crate) struct Options {
-    /// Run only the tests whose path contains this, such as `crash::`, and no checks
+    /// Run only the tests whose path contains this, such as `crash::`, short or long, and no checks
     filter: Option<String>,
-    /// Run only the tests of this crate, and no checks. Can be repeated
+    /// Run only the tests of this crate, short or long, and no checks. Can be repeated
     #[arg(long = "package", short, value_name = "CRATE")]
     packages: Vec<String>,
-    /// Number of rounds in the store's crash test
-    #[arg(long, default_value_t = 200)]
-    crash_rounds: u32,
+    /// Also run the long tests, and use full rounds and new seeds
+    #[arg(long)]
+    all: bool,
+    /// Do not run a failed test a second time
+    #[arg(long)]
+    no_rerun: bool,
+    /// Number of rounds in the store's crash test [default: 24, or 200 with --all]
+    #[arg(long)]
+    crash_rounds: Option<u32>,
+}
+
+impl Options {
+    fn is_complete_run(&self) -> bool {
+        self.filter.is_none() && self.packages.is_empty()
+    }
 }
 
 pub(crate) fn run(options: &Options) -> Result<()> {
     host::install_test_packages()?;
-    let is_everything = options.filter.is_none() && options.packages.is_empty();
-    let report = if is_everything { run_everything(options)? } else { run_selected(options)? };
-    report.finish(&rerun_command)
+    let report = if options.is_complete_run() { run_complete(options)? } else { run_selected(options)? };
+    if options.all { report.finish(&full_rerun_command) } else { report.finish(&rerun_command) }
 }
 
-/// Returns the command that runs one test of the default set.
-pub(crate) fn rerun_command(result: &TestResult) -> String {
+/// Returns the command that runs one test that belongs to no named suite.
+fn rerun_command(result: &TestResult) -> String {
     let package = result.binary.split("::").next().unwrap_or_default();
     // The name of a doctest starts with its file.
     let name = result.name.split(' ').next().unwrap_or_default();
     format!("cargo xtask test -p {package} {name}")
 }
 
-fn run_everything(options: &Options) -> Result<Report> {
-    // Only the last step needs the clients and the node agent. Preparing them in the background uses idle CPU time.
-    let preparation = std::thread::spawn(|| {
+/// Like [`rerun_command`], with full rounds.
+pub(crate) fn full_rerun_command(result: &TestResult) -> String {
+    format!("{} --all", rerun_command(result))
+}
+
+fn run_complete(options: &Options) -> Result<Report> {
+    let commit = history::describe_commit(&workspace_root());
+    check_and_build()?;
+    require_free_space(&std::env::temp_dir())?;
+    let mut tests = TestRun::new(Profile::Default, &EVERY_TARGET)?;
+    e2e::prepare(&mut tests)?;
+    let start_time = Instant::now();
+    let mut report = doctests::run(&workspace::packages()?, "")?;
+    report.append(run_tests(&mut tests, "tests", &suites::default_filterset(), options)?);
+    let entry = history::Entry { commit, is_all: options.all, duration: start_time.elapsed(), report: &report };
+    // The summary is more important than the record.
+    if let Err(error) = entry.append(&cache_directory()) {
+        eprintln!("warning: {error:#}");
+    }
+    println!("\n`cargo xtask suites` runs the named suites, which are not counted here.");
+    Ok(report)
+}
+
+/// Builds everything before the first test starts, because a compiler would starve the VMs.
+fn check_and_build() -> Result<()> {
+    // This precedes every build. The node agent would otherwise be built again with the other compiler.
+    if is_ci() {
+        compile_with_clippy()?;
+    }
+    // The agent's build ends on one core, so it starts first and runs beside the others.
+    let agent_build = std::thread::spawn(artifacts::build_agent);
+    let downloads = std::thread::spawn(|| {
         nextest::find_or_fetch()?;
         clients::fetch(&artifacts::fetch_kubectl()?)?;
-        interop::check()?;
-        artifacts::build_agent()
+        interop::check()
     });
     check::check_shell_scripts()?;
     check::check_sources()?;
-    if is_ci() {
-        compile_with_clippy()?;
-    } else {
+    if !is_ci() {
         check::lint()?;
     }
     cross::check_agent()?;
-    // Everything is built before the first test starts, because a compiler would starve the VMs.
     let mut build = cargo(&["build", "--workspace", "--lib", "--bins", "--examples", "--test", e2e::TARGET]);
     run_step("building the programs", &mut build, "Fix the compiler errors.")?;
-    // `--tests` would omit the end-to-end tests, which have `test = false`.
-    let selection = ["--workspace", "--lib", "--bins", "--test", "*"];
-    run_step(
-        "building the tests",
-        cargo(&["test", "--no-run", "--quiet"]).args(selection),
-        "Fix the compiler errors.",
-    )?;
-    preparation.join().map_err(|_| anyhow!("the thread that prepares the end-to-end tests panicked"))??;
+    let mut build = cargo(&["test", "--no-run", "--quiet"]);
+    run_step("building the tests", build.args(EVERY_TARGET), "Fix the compiler errors.")?;
     check::check_documentation()?;
-    let mut report = doctests::run(&workspace::packages()?, "")?;
-    require_free_space(&std::env::temp_dir())?;
-    let mut tests = TestRun::new(Profile::Default, &selection)?;
-    e2e::prepare(&mut tests)?;
-    tests.filterset(&suites::default_filterset()).env(CRASH_ROUNDS_VARIABLE, options.crash_rounds.to_string());
-    report.append(tests.run("tests")?);
-    println!("\n`cargo xtask suites` runs the named suites, which are not counted here.");
+    downloads.join().map_err(|_| anyhow!("the thread that downloads the clients panicked"))??;
+    agent_build.join().map_err(|_| anyhow!("the thread that builds the node agent panicked"))??;
+    Ok(())
+}
+
+/// Runs the tests of `filterset` that `options` select, and then the failed ones again.
+fn run_tests(tests: &mut TestRun, name: &str, filterset: &str, options: &Options) -> Result<Report> {
+    if let Some(rounds) = options.crash_rounds {
+        tests.env(CRASH_ROUNDS_VARIABLE, rounds.to_string());
+    }
+    if !options.all {
+        tests.env(SHORT_RUN_VARIABLE, "1");
+        tests.env(PROPTEST_SEED_VARIABLE, std::env::var_os(PROPTEST_SEED_VARIABLE).unwrap_or_else(|| "1".into()));
+    }
+    let mut report = Report::default();
+    if options.is_complete_run() && !options.all {
+        report.long_test_count = Some(tests.filterset(&format!("({filterset}) & {LONG_TESTS}")).list()?.len());
+        tests.filterset(&format!("({filterset}) - {LONG_TESTS}"));
+    } else {
+        tests.filterset(filterset);
+    }
+    report.append(tests.run(name)?);
+    if !options.no_rerun {
+        rerun::rerun_failures(tests, &mut report)?;
+    }
     Ok(report)
 }
 
@@ -106,10 +167,9 @@ fn run_selected(options: &Options) -> Result<Report> {
     let mut report = doctests::run(&packages, filter)?;
     for (target_flags, packages) in packages_by_flags {
         let mut tests = prepare_targets(&packages, &target_flags)?;
-        tests.filterset(&suites::default_filterset()).name_filter(filter);
-        tests.env(CRASH_ROUNDS_VARIABLE, options.crash_rounds.to_string());
         let names: Vec<_> = packages.iter().map(|package| package.name.as_str()).collect();
-        report.append(tests.run(&format!("tests of {}", names.join(", ")))?);
+        let name = format!("tests of {}", names.join(", "));
+        report.append(run_tests(tests.name_filter(filter), &name, &suites::default_filterset(), options)?);
     }
     if report.results.is_empty() {
         suites::reject_suite_filter(filter)?;

@@ -44,8 +44,8 @@ impl Row {
     /// A suite that the user has named must run.
     pub(super) fn is_success(&self, is_named: bool) -> bool {
         match self.outcome {
-            Outcome::Passed => true,
-            Outcome::Failed => false,
+            Outcome::Passed | Outcome::Flaky => true,
+            Outcome::Failed | Outcome::NotStarted => false,
             Outcome::Skipped(_) => !is_named,
         }
     }
@@ -67,14 +67,8 @@ mod tests {
     use anyhow::anyhow;
 
     fn row(suite: &str, outcomes: &[Outcome]) -> Row {
-        let result = |outcome: &Outcome| TestResult {
-            binary: String::new(),
-            name: String::new(),
-            outcome: outcome.clone(),
-            duration: Duration::ZERO,
-            skipped_checks: Vec::new(),
-        };
-        let report = Report { results: outcomes.iter().map(result).collect() };
+        let results = outcomes.iter().map(|outcome| TestResult::new("", "", outcome.clone())).collect();
+        let report = Report { results, ..Report::default() };
         Row::finished(suite.to_owned(), &Ok(report), Duration::from_secs(65))
     }
 

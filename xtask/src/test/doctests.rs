@@ -41,8 +41,12 @@ fn run_package(package: &str, filter: &str) -> Result<Report> {
     let duration = start_time.elapsed() / u32::try_from(outcomes.len().max(1))?;
     let mut report = Report::default();
     for (name, outcome) in outcomes {
-        let binary = format!("{package}::doc");
-        report.results.push(TestResult { binary, name, outcome, duration, skipped_checks: Vec::new() });
+        let output = if outcome.is_failure() { stdout.to_string() } else { String::new() };
+        report.results.push(TestResult {
+            duration,
+            output,
+            ..TestResult::new(&format!("{package}::doc"), &name, outcome)
+        });
     }
     if !output.status.success() {
         eprintln!("{}{stdout}", String::from_utf8_lossy(&output.stderr));

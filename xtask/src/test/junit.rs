@@ -13,7 +13,7 @@ const ENTITIES: [(&str, &str); 5] = [("&lt;", "<"), ("&gt;", ">"), ("&quot;", "\
 /// Parses a report. Text and attributes are escaped, so each `<` starts a tag.
 pub(super) fn parse(xml: &str) -> Result<Report> {
     let results = xml.split("<testcase").skip(1).map(parse_test_case).collect::<Result<_>>()?;
-    Ok(Report { results })
+    Ok(Report { results, ..Report::default() })
 }
 
 fn parse_test_case(text: &str) -> Result<TestResult> {
@@ -33,13 +33,24 @@ fn parse_test_case(text: &str) -> Result<TestResult> {
     } else {
         reasons(SKIPPED_TEST_PREFIX).into_iter().next().map_or(Outcome::Passed, Outcome::Skipped)
     };
+    let output = if outcome == Outcome::Failed { failure_output(content, &stderr) } else { String::new() };
     Ok(TestResult {
         binary: attribute("classname")?,
         name: attribute("name")?,
         outcome,
         duration: Duration::try_from_secs_f64(attribute("time")?.parse()?)?,
         skipped_checks: reasons(SKIPPED_CHECK_PREFIX),
+        output,
     })
+}
+
+/// Returns what a test has printed, without libtest's summary, and then how it has ended, such as `test timeout`.
+fn failure_output(content: &str, stderr: &str) -> String {
+    let stdout = unescape(between(content, "<system-out>", "</system-out>").unwrap_or_default());
+    let stdout = stdout.rsplit_once("\nfailures:\n\nfailures:\n").map_or(stdout.as_str(), |(start, _)| start);
+    let tag = between(content, "<failure", ">").or_else(|| between(content, "<error", ">")).unwrap_or_default();
+    let kind = unescape(between(tag, " type=\"", "\"").unwrap_or_default());
+    format!("{stdout}\n{stderr}\n{kind}")
 }
 
 fn between<'a>(text: &'a str, start: &str, end: &str) -> Option<&'a str> {
@@ -94,6 +105,7 @@ the run was skipped: &lt;failure&gt;</system-err>
         assert_eq!(results[0].binary, "store::it");
         assert_eq!(results[0].duration, Duration::from_millis(1500));
         assert_eq!(results[2].skipped_checks, ["no promtool"]);
+        assert_eq!(results[3].output, "\nskipped: needs root\ntest timeout");
     }
 
     #[test]

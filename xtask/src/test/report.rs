@@ -1,14 +1,17 @@
 //! The results of a test run, and their closing summary.
 
+use super::excerpt::excerpt;
 use crate::step::{Reported, target_directory};
 use anyhow::{Context, Result, ensure};
 use std::cmp::Reverse;
-use std::fmt::Write as _;
+use std::fmt::{self, Write as _};
 use std::fs;
 use std::time::Duration;
 
-/// The number of tests in the summary's list of the slowest.
-const SLOWEST_COUNT: usize = 10;
+/// The number of tests in the summary's lists of the slowest and of those that never started.
+const LISTED_COUNT: usize = 10;
+/// The summary names each test of the short run that takes longer.
+const SHORT_TEST_DURATION: Duration = Duration::from_secs(60);
 /// The file in the target directory that has the duration of each test of the last run.
 const DURATIONS_FILE: &str = "test-durations.tsv";
 
@@ -17,6 +20,10 @@ pub(crate) enum Outcome {
     Passed,
     /// The test failed, crashed or timed out.
     Failed,
+    /// The test failed, and then passed alone.
+    Flaky,
+    /// The test was selected, but the run ended without it.
+    NotStarted,
     /// The test cannot run on this host, for this reason.
     Skipped(String),
 }
@@ -26,8 +33,18 @@ impl Outcome {
         match self {
             Self::Passed => "passed",
             Self::Failed => "failed",
+            Self::Flaky => "flaky",
+            Self::NotStarted => "not started",
             Self::Skipped(_) => "skipped",
         }
+    }
+
+    fn is_pass(&self) -> bool {
+        matches!(self, Self::Passed | Self::Flaky)
+    }
+
+    pub(super) fn is_failure(&self) -> bool {
+        matches!(self, Self::Failed | Self::NotStarted)
     }
 }
 
@@ -40,31 +57,62 @@ pub(crate) struct TestResult {
     pub(crate) duration: Duration,
     /// The reasons why the test left out some of its checks.
     pub(crate) skipped_checks: Vec<String>,
+    /// The output of the first run, if that failed.
+    pub(crate) output: String,
+}
+
+impl TestResult {
+    pub(crate) fn new(binary: &str, name: &str, outcome: Outcome) -> Self {
+        Self {
+            binary: binary.to_owned(),
+            name: name.to_owned(),
+            outcome,
+            duration: Duration::ZERO,
+            skipped_checks: Vec::new(),
+            output: String::new(),
+        }
+    }
+
+    fn name_and_excerpt(&self) -> String {
+        let mut lines = vec![self.to_string()];
+        lines.extend(excerpt(&self.output));
+        lines.join("\n    | ")
+    }
+}
+
+impl fmt::Display for TestResult {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(formatter, "{} {}", self.binary, self.name)
+    }
 }
 
 #[derive(Default)]
 pub(crate) struct Report {
     pub(crate) results: Vec<TestResult>,
+    /// The number of tests that were left for `--all`, if this is the short run.
+    pub(crate) long_test_count: Option<usize>,
 }
 
 impl Report {
     pub(crate) fn append(&mut self, other: Self) {
         self.results.extend(other.results);
+        self.long_test_count = self.long_test_count.or(other.long_test_count);
     }
 
     pub(crate) fn has_failures(&self) -> bool {
-        self.results.iter().any(|result| result.outcome == Outcome::Failed)
+        self.results.iter().any(|result| result.outcome.is_failure())
     }
 
     /// A run in which every test was skipped has checked nothing, so it is no success.
     pub(crate) fn is_success(&self) -> bool {
-        !self.has_failures() && self.results.iter().any(|result| result.outcome == Outcome::Passed)
+        !self.has_failures() && self.results.iter().any(|result| result.outcome.is_pass())
     }
 
     /// Returns `N passed, N failed, N skipped`.
     pub(crate) fn totals(&self) -> String {
-        let count = |label| self.results.iter().filter(|result| result.outcome.label() == label).count();
-        format!("{} passed, {} failed, {} skipped", count("passed"), count("failed"), count("skipped"))
+        let passed = self.results.iter().filter(|result| result.outcome.is_pass()).count();
+        let failed = self.results.iter().filter(|result| result.outcome.is_failure()).count();
+        format!("{passed} passed, {failed} failed, {} skipped", self.results.len() - passed - failed)
     }
 
     /// Records the durations, and prints the summary. `rerun_command` returns the command that runs a failed test.
@@ -101,33 +149,60 @@ impl Report {
         text
     }
 
-    fn summary(&self, rerun_command: &dyn Fn(&TestResult) -> String) -> String {
-        let mut slowest = Vec::new();
-        for TestResult { binary, name, duration, .. } in self.slowest_first().into_iter().take(SLOWEST_COUNT) {
-            slowest.push(format!("{:6.1} s  {binary} {name}", duration.as_secs_f64()));
-        }
+    /// Returns the heading and the lines of the summary's list of slow tests.
+    fn slow_tests(&self) -> (&'static str, Vec<String>) {
+        let mut results = self.slowest_first();
+        let heading = if self.long_test_count.is_some() {
+            results.retain(|result| result.duration > SHORT_TEST_DURATION);
+            "Short tests that took more than a minute"
+        } else {
+            results.truncate(LISTED_COUNT);
+            "Slowest"
+        };
+        (heading, results.iter().map(|result| format!("{:6.1} s  {result}", result.duration.as_secs_f64())).collect())
+    }
+
+    pub(super) fn summary(&self, rerun_command: &dyn Fn(&TestResult) -> String) -> String {
         let mut skipped_checks = Vec::new();
         let mut skipped = Vec::new();
+        let mut flaky = Vec::new();
+        let mut not_started = Vec::new();
         let mut failed = Vec::new();
+        let mut rerun_commands = Vec::new();
         for result in &self.results {
-            let TestResult { binary, name, .. } = result;
-            skipped_checks.extend(result.skipped_checks.iter().map(|reason| format!("{binary} {name}: {reason}")));
+            skipped_checks.extend(result.skipped_checks.iter().map(|reason| format!("{result}: {reason}")));
             match &result.outcome {
                 Outcome::Passed => {}
-                Outcome::Failed => failed.push(rerun_command(result)),
-                Outcome::Skipped(reason) => skipped.push(format!("{binary} {name}: {reason}")),
+                Outcome::Failed => {
+                    failed.push(result.name_and_excerpt());
+                    rerun_commands.push(rerun_command(result));
+                }
+                Outcome::Flaky => flaky.push(result.name_and_excerpt()),
+                Outcome::NotStarted => not_started.push(result.to_string()),
+                Outcome::Skipped(reason) => skipped.push(format!("{result}: {reason}")),
             }
+        }
+        let not_started_heading = format!("Never started ({}), and counted as failed", not_started.len());
+        if not_started.len() > LISTED_COUNT {
+            not_started.truncate(LISTED_COUNT);
+            not_started.push("...".to_owned());
         }
         let mut text = String::new();
         for (heading, lines) in [
-            ("Slowest", slowest),
+            self.slow_tests(),
             ("Ran without one of their checks", skipped_checks),
             ("Skipped", skipped),
-            ("Failed; the output is above. To run one again", failed),
+            ("Flaky; these failed, and then passed alone", flaky),
+            (not_started_heading.as_str(), not_started),
+            ("Failed", failed),
+            ("To run a failed test again", rerun_commands),
         ] {
             if !lines.is_empty() {
                 let _ = writeln!(text, "\n{heading}:\n  {}", lines.join("\n  "));
             }
+        }
+        if let Some(count) = self.long_test_count {
+            let _ = writeln!(text, "\n{count} long tests were left for `cargo xtask test --all`.");
         }
         format!("{text}\n{}\n", self.totals())
     }
@@ -139,18 +214,15 @@ mod tests {
 
     fn report() -> Report {
         let result = |name: &str, outcome, seconds| TestResult {
-            binary: "store::it".to_owned(),
-            name: name.to_owned(),
-            outcome,
             duration: Duration::from_secs(seconds),
-            skipped_checks: Vec::new(),
+            ..TestResult::new("store::it", name, outcome)
         };
         let results = vec![
             TestResult { skipped_checks: vec!["needs promtool".to_owned()], ..result("reads", Outcome::Passed, 2) },
             result("fills", Outcome::Skipped("needs root".to_owned()), 0),
-            result("writes", Outcome::Failed, 30),
+            TestResult { output: "Error: no space".to_owned(), ..result("writes", Outcome::Failed, 30) },
         ];
-        Report { results }
+        Report { results, long_test_count: None }
     }
 
     #[test]
@@ -167,12 +239,25 @@ Ran without one of their checks:
 Skipped:
   store::it fills: needs root
 
-Failed; the output is above. To run one again:
+Failed:
+  store::it writes
+    | Error: no space
+
+To run a failed test again:
   rerun writes
 
 1 passed, 1 failed, 1 skipped
 ";
         assert_eq!(report().summary(&|result| format!("rerun {}", result.name)), expected);
+    }
+
+    #[test]
+    fn the_short_run_names_its_slow_tests_and_counts_the_long_ones() {
+        let mut report = Report { long_test_count: Some(7), ..report() };
+        report.results[0].duration = Duration::from_secs(61);
+        let summary = report.summary(&|_| String::new());
+        assert!(summary.contains("more than a minute:\n    61.0 s  store::it reads\n\n"), "{summary}");
+        assert!(summary.contains("\n7 long tests were left for `cargo xtask test --all`.\n"), "{summary}");
     }
 
     #[test]

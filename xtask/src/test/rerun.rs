@@ -1,0 +1,73 @@
+//! Runs failed tests once more, alone, to tell a fault from a slow moment of the host.
+
+use super::nextest::TestRun;
+use super::report::{Outcome, Report, TestResult};
+use anyhow::Result;
+
+/// More failures than this have a common cause.
+const MAX_FAILURES: usize = 10;
+/// One failure of a test is evidence of a fault if a word in its crate, module or name starts with one of these words.
+const EVIDENCE_WORDS: [&str; 4] = [CRASH_WORDS, FENCING_WORDS, ISOLATION_WORDS, PROPERTY_WORDS];
+const CRASH_WORDS: &str = "crash kill sigkill power_fail torn full_disk lose_no loses_no loss_of lost_write is_lost";
+const FENCING_WORDS: &str = "fenc lease writer failover frozen partition one_node_at_a_time survive_failures";
+const ISOLATION_WORDS: &str = "isolat confine sandbox tenants permissions rbac revok revocation forged are_private \
+    are_public another_account other_account no_other cannot_take only_its_own only_their only_the_owner \
+    only_the_operator only_the_session only_the_token only_the_clusters";
+const PROPERTY_WORDS: &str = "propert model simulation random fuzz soak idunn_promotion";
+/// The output that shows a property test whatever its name: proptest's counterexample, or a random seed.
+const PROPERTY_MARKERS: [&str; 3] = ["minimal failing input", "bytes caused a panic", "the seed is "];
+
+/// Runs the failed tests of `report` again, and marks those that pass as flaky.
+pub(super) fn rerun_failures(tests: &TestRun, report: &mut Report) -> Result<()> {
+    for result in select(report) {
+        if tests.run_alone(&result.binary, &result.name)?.is_success() {
+            result.outcome = Outcome::Flaky;
+        }
+    }
+    Ok(())
+}
+
+/// Returns the tests that get a second run.
+fn select(report: &mut Report) -> Vec<&mut TestResult> {
+    let mut failures: Vec<_> = report.results.iter_mut().filter(|result| result.outcome.is_failure()).collect();
+    if failures.len() > MAX_FAILURES {
+        return Vec::new();
+    }
+    failures.retain(|result| result.outcome == Outcome::Failed && !is_evidence(result));
+    failures
+}
+
+fn is_evidence(failure: &TestResult) -> bool {
+    let words = format!("_{}_{}", failure.binary, failure.name).replace([':', '-'], "_");
+    let has_word = EVIDENCE_WORDS.join(" ").split(' ').any(|word| words.contains(&format!("_{word}")));
+    has_word || PROPERTY_MARKERS.iter().any(|marker| failure.output.contains(marker))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn there_is_no_second_run_above_ten_failures() {
+        for (failure_count, rerun_count) in [(10, 10), (11, 0)] {
+            let results = (0..failure_count).map(|_| TestResult::new("store", "reads", Outcome::Failed)).collect();
+            assert_eq!(select(&mut Report { results, ..Report::default() }).len(), rerun_count);
+        }
+    }
+
+    #[test]
+    fn crashes_fencing_isolation_and_properties_are_evidence() {
+        for (binary, name, output, expected) in [
+            ("store::it", "crash::writes_survive", "", true),
+            ("idunn::it", "systemd::long::units_fence_commands", "", true),
+            ("e2e::e2e", "gateway::accounts_are_isolated", "", true),
+            ("idunn-promotion::it", "any_schedule_is_safe", "", true),
+            ("cel", "syntax::round_trips", "minimal failing input: text = \"\"", true),
+            ("cel", "syntax::round_trips", "timed out", false),
+            ("e2e::e2e", "a_node_is_released", "", false),
+        ] {
+            let failure = TestResult { output: output.to_owned(), ..TestResult::new(binary, name, Outcome::Failed) };
+            assert_eq!(is_evidence(&failure), expected, "{name}");
+        }
+    }
+}
