@@ -1,11 +1,13 @@
 //! Decides from a connection's frame counters whether its peer still responds.
 
-use iroh::endpoint::Connection;
+use iroh::endpoint::{Connection, PathId};
 
 /// The counters of a connection at one moment.
 #[derive(Clone, Copy)]
 pub(crate) struct FrameCounts {
-    /// The sent frames that the peer must acknowledge.
+    /// The network path that carries the data. Any other gets pings too, but may be down without harm.
+    path: Option<PathId>,
+    /// The frames on that path that the peer must acknowledge. QUIC sends probes until it does.
     sent: u64,
     /// The received acknowledgements.
     acks: u64,
@@ -15,10 +17,13 @@ pub(crate) struct FrameCounts {
 
 impl FrameCounts {
     pub(crate) fn of(connection: &Connection) -> Self {
-        let stats = connection.stats();
-        let (sent, received) = (stats.frame_tx, stats.frame_rx);
+        let paths = connection.paths();
+        let path = paths.iter().find(|path| path.is_selected());
+        let sent = path.as_ref().map(|path| path.stats().frame_tx).unwrap_or_default();
+        let received = connection.stats().frame_rx;
         Self {
-            sent: sent.stream + sent.ping + sent.datagram + sent.immediate_ack,
+            path: path.map(|path| path.id()),
+            sent: sent.stream + sent.datagram + sent.ping + sent.immediate_ack,
             acks: received.acks + received.path_acks,
             received: received.stream + received.ping + received.datagram,
         }
@@ -29,10 +34,11 @@ impl FrameCounts {
 /// and `last`. At least one check interval has passed since `last`.
 ///
 /// Data alone does not show that the peer responds. When another process takes over its key, the relay delivers
-/// nothing more to the old process, but still forwards its retransmissions.
+/// nothing more to the old process, but still forwards its data and pings.
 pub(crate) fn is_unresponsive(before_last: FrameCounts, last: FrameCounts, now: FrameCounts) -> bool {
     let is_silent = now.acks == last.acks && now.received == last.received;
-    let is_ack_overdue = last.sent > before_last.sent && now.acks == before_last.acks;
+    let has_same_path = before_last.path == last.path && last.path == now.path;
+    let is_ack_overdue = has_same_path && last.sent > before_last.sent && now.acks == before_last.acks;
     is_silent || is_ack_overdue
 }
 
@@ -50,8 +56,16 @@ mod tests {
             ("has had no time to acknowledge", [(0, 0, 0), (0, 0, 1), (1, 0, 2)], false),
             ("has acknowledged earlier", [(0, 0, 0), (1, 1, 1), (1, 1, 2)], false),
         ] {
-            let [before_last, last, now] = samples.map(|(sent, acks, received)| FrameCounts { sent, acks, received });
+            let [before_last, last, now] =
+                samples.map(|(sent, acks, received)| FrameCounts { path: Some(PathId::ZERO), sent, acks, received });
             assert_eq!(is_unresponsive(before_last, last, now), expected, "{case}");
         }
+    }
+
+    #[test]
+    fn the_counters_of_two_paths_are_not_compared() {
+        let before_last = FrameCounts { path: Some(PathId::ZERO), sent: 1, acks: 0, received: 0 };
+        let last = FrameCounts { path: Some(PathId::MAX), sent: 9, ..before_last };
+        assert!(!is_unresponsive(before_last, last, FrameCounts { received: 1, ..last }));
     }
 }

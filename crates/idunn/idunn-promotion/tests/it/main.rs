@@ -92,9 +92,8 @@ fn any_schedule_is_safe_and_converges() {
     if let Ok(seed) = std::env::var("IDUNN_SEED") {
         return replay(seed.parse().expect("IDUNN_SEED is a number"));
     }
-    let default_count = test_support::rounds(DEFAULT_SCHEDULE_COUNT / 5, DEFAULT_SCHEDULE_COUNT);
     let schedules =
-        std::env::var("IDUNN_SCHEDULES").map_or(default_count, |count| count.parse().expect("it is a number"));
+        std::env::var("IDUNN_SCHEDULES").map_or(DEFAULT_SCHEDULE_COUNT, |count| count.parse().expect("it is a number"));
     match run_schedules(0..schedules, DriverBug::None) {
         Err(seed) => replay(seed),
         Ok(stats) => {
