@@ -17,6 +17,7 @@ mod interop;
 mod kvm;
 mod layers;
 mod links;
+mod shared_target;
 mod soak;
 mod step;
 mod suites;
@@ -59,8 +60,9 @@ enum Command {
     Dist(dist::Options),
 }
 
-fn main() -> ExitCode {
-    let result = match Arguments::parse().command {
+fn run(command: Command) -> anyhow::Result<()> {
+    shared_target::claim()?;
+    match command {
         Command::Check => check::run(),
         Command::Test(options) => test::run(&options),
         Command::E2e(options) => e2e::run(&options),
@@ -72,8 +74,11 @@ fn main() -> ExitCode {
         Command::Features => features::update(),
         Command::Artifacts => artifacts::build_and_print(),
         Command::Dist(options) => dist::run(&options),
-    };
-    match result {
+    }
+}
+
+fn main() -> ExitCode {
+    match run(Arguments::parse().command) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) if error.is::<step::Reported>() => ExitCode::FAILURE,
         Err(error) => {

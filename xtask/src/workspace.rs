@@ -19,7 +19,7 @@ pub(crate) struct Package {
 pub(crate) struct Target {
     pub(crate) name: String,
     kind: Vec<String>,
-    src_path: PathBuf,
+    pub(crate) src_path: PathBuf,
     /// Whether a plain `cargo test` runs the target's tests.
     #[serde(rename = "test")]
     pub(crate) is_tested: bool,
