@@ -40,7 +40,7 @@ pub(crate) struct Options {
     /// Run only the tests of this crate, short or long, and no checks. Can be repeated
     #[arg(long = "package", short, value_name = "CRATE")]
     packages: Vec<String>,
-    /// Also run the long tests, and use full rounds and new seeds
+    /// Also run the long tests, and use full rounds
     #[arg(long)]
     all: bool,
     /// Do not run a failed test a second time
@@ -141,7 +141,7 @@ fn run_tests(tests: &mut TestRun, name: &str, filterset: &str, options: &Options
     }
     report.append(tests.run(name)?);
     if !options.no_rerun {
-        rerun::rerun_failures(tests, &mut report)?;
+        rerun::rerun_failures(tests, &mut report);
     }
     Ok(report)
 }

@@ -38,6 +38,10 @@ impl Entry<'_> {
                 names.push(format!("{result} ({})", result.outcome.label()));
             }
         }
+        let not_started = self.report.results.iter().filter(|result| result.outcome == Outcome::NotStarted).count();
+        if not_started > 0 {
+            names.push(format!("{not_started} never started"));
+        }
         format!("{}\t{verdict}\t{minutes:.1}\t{run}\t{}\n", self.commit, names.join(", "))
     }
 }

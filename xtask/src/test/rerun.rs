@@ -2,29 +2,32 @@
 
 use super::nextest::TestRun;
 use super::report::{Outcome, Report, TestResult};
-use anyhow::Result;
 
 /// More failures than this have a common cause.
 const MAX_FAILURES: usize = 10;
 /// One failure of a test is evidence of a fault if a word in its crate, module or name starts with one of these words.
 const EVIDENCE_WORDS: [&str; 4] = [CRASH_WORDS, FENCING_WORDS, ISOLATION_WORDS, PROPERTY_WORDS];
-const CRASH_WORDS: &str = "crash kill sigkill power_fail torn full_disk lose_no loses_no loss_of lost_write is_lost";
-const FENCING_WORDS: &str = "fenc lease writer failover frozen partition one_node_at_a_time survive_failures";
-const ISOLATION_WORDS: &str = "isolat confine sandbox tenants permissions rbac revok revocation forged are_private \
-    are_public another_account other_account no_other cannot_take only_its_own only_their only_the_owner \
+const CRASH_WORDS: &str = "crash kill sigkill power_fail power_loss torn interrupted full_disk unsynced lose_no \
+    loses_no loss_of lost_write is_lost";
+const FENCING_WORDS: &str = "fenc lease writer failover frozen partition one_node_at_a_time started_once \
+    survive_failures remote_disks";
+const ISOLATION_WORDS: &str = "isolat confine sandbox tenants permissions rbac credential revok revocation forged \
+    denied members node_claims apiserver_nodes network_policies are_private are_public is_readable another_account \
+    another_cluster other_account no_other cannot_take reads_only only_from only_its_own only_their only_the_owner \
     only_the_operator only_the_session only_the_token only_the_clusters";
 const PROPERTY_WORDS: &str = "propert model simulation random fuzz soak idunn_promotion";
 /// The output that shows a property test whatever its name: proptest's counterexample, or a random seed.
 const PROPERTY_MARKERS: [&str; 3] = ["minimal failing input", "bytes caused a panic", "the seed is "];
 
 /// Runs the failed tests of `report` again, and marks those that pass as flaky.
-pub(super) fn rerun_failures(tests: &TestRun, report: &mut Report) -> Result<()> {
+pub(super) fn rerun_failures(tests: &TestRun, report: &mut Report) {
     for result in select(report) {
-        if tests.run_alone(&result.binary, &result.name)?.is_success() {
-            result.outcome = Outcome::Flaky;
+        match tests.run_alone(&result.binary, &result.name) {
+            Ok(second_run) if second_run.is_success() => result.outcome = Outcome::Flaky,
+            Ok(_) => {}
+            Err(error) => eprintln!("warning: {result} has had no second run: {error:#}"),
         }
     }
-    Ok(())
 }
 
 /// Returns the tests that get a second run.
