@@ -129,23 +129,6 @@ async fn provision_errors_name_the_cause() {
     assert_error(error, false, "join secret");
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn damaged_cache_is_rebuilt() {
-    let dir = host::StateDir::new();
-    let cache = dir.path().join("cache");
-    copy_cache(&host::cache_dir(), &cache).await;
-    let options = || HostOptions { cache_dir: cache.clone(), ..host::emulated_options(&dir.path().join("state")) };
-    HostProvider::open(options()).await.unwrap().prepare(host::MACHINE_SIZE).await.unwrap();
-    let initramfs = fs::read_dir(cache.join("initramfs")).unwrap().next().unwrap().unwrap().path();
-    let length = fs::metadata(&initramfs).unwrap().len();
-    fs::OpenOptions::new().write(true).open(&initramfs).unwrap().set_len(length - 1).unwrap();
-    fs::create_dir(cache.join("kernels/.unfinished-1-1")).unwrap();
-    let provider = HostProvider::open(options()).await.unwrap();
-    provider.prepare(host::MACHINE_SIZE).await.unwrap();
-    assert_eq!(fs::metadata(&initramfs).unwrap().len(), length);
-    assert!(!cache.join("kernels/.unfinished-1-1").exists(), "stale temporary files should be removed");
-}
-
 /// Copies a prepared cache.
 async fn copy_cache(from: &Path, to: &Path) {
     let dir = host::StateDir::new();
@@ -165,4 +148,25 @@ async fn a_second_provider_cannot_open_the_state_directory() {
     assert!(matches!(error, Error::InUse(_)), "{error}");
     drop(first);
     HostProvider::open(host::options(dir.path())).await.unwrap();
+}
+
+mod long {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn damaged_cache_is_rebuilt() {
+        let dir = host::StateDir::new();
+        let cache = dir.path().join("cache");
+        copy_cache(&host::cache_dir(), &cache).await;
+        let options = || HostOptions { cache_dir: cache.clone(), ..host::emulated_options(&dir.path().join("state")) };
+        HostProvider::open(options()).await.unwrap().prepare(host::MACHINE_SIZE).await.unwrap();
+        let initramfs = fs::read_dir(cache.join("initramfs")).unwrap().next().unwrap().unwrap().path();
+        let length = fs::metadata(&initramfs).unwrap().len();
+        fs::OpenOptions::new().write(true).open(&initramfs).unwrap().set_len(length - 1).unwrap();
+        fs::create_dir(cache.join("kernels/.unfinished-1-1")).unwrap();
+        let provider = HostProvider::open(options()).await.unwrap();
+        provider.prepare(host::MACHINE_SIZE).await.unwrap();
+        assert_eq!(fs::metadata(&initramfs).unwrap().len(), length);
+        assert!(!cache.join("kernels/.unfinished-1-1").exists(), "stale temporary files should be removed");
+    }
 }

@@ -102,31 +102,27 @@ async fn etcd_survives_restarted_and_frozen_members() {
     check_calls_time_out(&*store).await;
 }
 
-mod long {
-    use super::*;
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn postgres_survives_a_crash_and_a_freeze() {
+    let mut postgres = Postgres::start().unwrap();
+    let workload = Workload::start(&postgres.url()).await;
+    postgres.restart().unwrap();
+    workload.wait_for_writes().await;
+    let other = open_impatient(&postgres.url_for(&[postgres.address()], "other")).await;
+    postgres.freeze().unwrap();
+    check_calls_time_out(&*other).await;
+    postgres.thaw().unwrap();
+    workload.wait_for_writes().await;
+    workload.check().await;
 
-    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-    async fn postgres_survives_a_crash_and_a_freeze() {
-        let mut postgres = Postgres::start().unwrap();
-        let workload = Workload::start(&postgres.url()).await;
-        postgres.restart().unwrap();
-        workload.wait_for_writes().await;
-        let other = open_impatient(&postgres.url_for(&[postgres.address()], "other")).await;
-        postgres.freeze().unwrap();
-        check_calls_time_out(&*other).await;
-        postgres.thaw().unwrap();
-        workload.wait_for_writes().await;
-        workload.check().await;
+    // The first host accepts connections, but never responds.
+    let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let store = open(&postgres.url_for(&[silent.local_addr().unwrap(), postgres.address()], "restored")).await;
+    put(&*store, "key", "v").await;
 
-        // The first host accepts connections, but never responds.
-        let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-        let store = open(&postgres.url_for(&[silent.local_addr().unwrap(), postgres.address()], "restored")).await;
-        put(&*store, "key", "v").await;
-
-        // A database that is restored under a running client would reuse revisions.
-        postgres.execute("DELETE FROM restored.store_entries; UPDATE restored.store_meta SET revision = 0").unwrap();
-        for error in [store.get(b"key", None).await.unwrap_err(), try_put(&*store, "key", "v").await.unwrap_err()] {
-            assert!(error.to_string().contains("went back from 1 to 0"), "{error}");
-        }
+    // A database that is restored under a running client would reuse revisions.
+    postgres.execute("DELETE FROM restored.store_entries; UPDATE restored.store_meta SET revision = 0").unwrap();
+    for error in [store.get(b"key", None).await.unwrap_err(), try_put(&*store, "key", "v").await.unwrap_err()] {
+        assert!(error.to_string().contains("went back from 1 to 0"), "{error}");
     }
 }

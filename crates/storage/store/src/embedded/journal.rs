@@ -322,6 +322,8 @@ mod tests {
     //! Tests of appending, segment reuse and recovery from torn writes.
 
     use super::*;
+    use rand::rngs::StdRng;
+    use rand::{RngExt, SeedableRng};
 
     fn txn(value: &str) -> Txn {
         let ops = vec![
@@ -402,13 +404,16 @@ mod tests {
     #[test]
     fn power_loss_preserves_acknowledged_records() {
         const SECTOR: usize = 512;
+        let seed = test_support::seed();
+        eprintln!("the seed is {seed}");
+        let mut random = StdRng::seed_from_u64(seed);
         let directory = tempfile::tempdir().unwrap();
         let (path, crashed) = (directory.path().join("journal"), directory.path().join("cut"));
         let mut journal = Journal::open(&path, 40 * SECTOR as u64).unwrap();
         let mut checkpointed_revision = 0;
         for next in 0..200 {
             let old_content = std::fs::read(&path).unwrap();
-            let values = ["x".repeat(rand::random_range(1..3 * SECTOR)), next.to_string()];
+            let values = ["x".repeat(random.random_range(1..3 * SECTOR)), next.to_string()];
             let values = values.each_ref().map(String::as_str);
             if !append(&mut journal, next, &values, checkpointed_revision) {
                 checkpointed_revision = journal.switch_revision;
@@ -419,7 +424,7 @@ mod tests {
                 continue;
             }
             let sectors = old_content.chunks(SECTOR).zip(new_content.chunks(SECTOR));
-            let surviving = sectors.map(|(old, new)| if rand::random() { old } else { new });
+            let surviving = sectors.map(|(old, new)| if random.random() { old } else { new });
             std::fs::write(&crashed, surviving.collect::<Vec<_>>().concat()).unwrap();
             let surviving: Vec<_> = read_records(&crashed)
                 .into_iter()

@@ -104,53 +104,6 @@ fn a_renewal_under_load_fails_no_request() -> Result<()> {
 }
 
 #[test]
-fn unknown_names_cause_no_order_and_certificates_outlast_the_ca() -> Result<()> {
-    with_hub_without_vms(|hub| {
-        let mut server = PublicServer::start(hub, PebbleOptions::default().validity)?;
-        let pebble = &server.pebble;
-        until("the operator's certificates", WAIT_TIMEOUT, || Ok(pebble.issued_count()? == OPERATOR_NAMES))?;
-        let subdomain = server.add_cluster("shop")?;
-        let serials = |pebble: &Pebble| {
-            anyhow::Ok([PublicServer::request(pebble, DOMAIN, 200)?, PublicServer::request(pebble, &subdomain, 404)?])
-        };
-        let issued = serials(pebble)?;
-
-        let parents = [DOMAIN, &subdomain, &format!("vms.{DOMAIN}"), "other.test"].map(str::to_owned);
-        let output = Command::new("curl")
-            .args(["--silent", "--insecure", "--head", "--max-time", "60", "--resolve", "*:443:127.0.0.1"])
-            .args(["--write-out", "%{stderr}%{exitcode}\n"])
-            .args(parents.map(|parent| format!("https://unknown[1-250].{parent}/")))
-            .output()?;
-        // 35 is the exit code of a failed handshake.
-        let results = String::from_utf8(output.stderr)?;
-        ensure!(results.lines().filter(|code| matches!(*code, "0" | "35")).count() == 1000, "{results}");
-        assert_eq!(pebble.order_count()?, OPERATOR_NAMES + 1);
-
-        server.pebble.stop();
-        assert_eq!(serials(&server.pebble)?, issued);
-        server.env.crash();
-        server.env.start()?;
-        assert_eq!(serials(&server.pebble)?, issued);
-
-        let late = server.add_cluster("late")?;
-        ensure!(PublicServer::request(&server.pebble, &late, 404).is_err());
-        let report = server.doctor();
-        for expected in [
-            format!("the certificate of {DOMAIN} is valid until"),
-            format!("such as {late}. The last order failed: the request to the certificate authority failed"),
-            "Connection refused".to_owned(),
-            format!("check that the CA at {} is up", server.pebble.directory_url()),
-        ] {
-            ensure!(report.contains(&expected), "doctor does not report {expected:?}: {report}");
-        }
-        let metrics = server.metrics()?;
-        let expiry = r#"socialweb_certificate_expiry_timestamp_seconds{holder="operator"} "#;
-        ensure!(metrics.contains(expiry) && !metrics.contains(&format!("{expiry}0\n")), "{metrics}");
-        server.env.teardown()
-    })
-}
-
-#[test]
 fn deploy_succeeds_only_with_a_trusted_certificate() -> Result<()> {
     with_hub_without_vms(|hub| {
         let mut server = PublicServer::with_mode(Mode::ChildProcess, hub, PebbleOptions::default().validity)?;
@@ -170,52 +123,107 @@ fn deploy_succeeds_only_with_a_trusted_certificate() -> Result<()> {
     })
 }
 
-#[test]
-fn twenty_short_names_need_one_order_and_a_missing_certificate_is_reported() -> Result<()> {
-    with_hub_without_vms(|hub| {
-        let dns = hub.start_dns(&["test"])?;
-        dns.set(DOMAIN, "A", &["127.0.0.1"])?;
-        dns.set(&format!("*.{DOMAIN}"), "A", &["127.0.0.1"])?;
-        dns.set(&format!("_acme-challenge.{DOMAIN}"), "NS", &[&format!("{DOMAIN}.")])?;
-        let resolver = Unbound::start(&dns, "test")?;
-        let pebble = Pebble::with_resolver(resolver.address(), &PebbleOptions::default())?;
-        let flags = [
-            format!("--ingress-domain={DOMAIN}"),
-            format!("--acme-directory={}", pebble.directory_url()),
-            format!("--acme-ca-file={}", pebble.ca_file().display()),
-        ];
-        let listeners =
-            ["--ingress-listen=127.0.0.1:443", "--ingress-listen=127.0.0.1:80", "--acme-dns-listen=127.0.0.1"];
-        let flags = [&flags.each_ref().map(String::as_str)[..], &listeners, &["--account-max-certificates=0"]].concat();
-        let fixture = Fixture::with_mode(Mode::InProcess, &flags)?;
-        let roots = pebble.roots_file().display().to_string();
-        let deploy = |flags: &str| {
-            let line =
-                format!("deploy {IMAGE} --cluster previews --port 80 --cpu 10m --memory 16Mi {flags} -- httpd -f");
-            fixture.cli.run_with_env(&line, &[("SSL_CERT_FILE", &roots)])
-        };
-        for number in 1..=20 {
-            let url = deploy(&format!("--name pr-{number} --short-name pr-{number}"))?.ok()?;
-            assert_eq!(url, format!("https://pr-{number}.{DOMAIN}\n"));
-        }
-        PublicServer::request(&pebble, &format!("pr-1.{DOMAIN}"), 404)?;
-        assert_eq!(pebble.order_count()?, 1);
+mod long {
+    use super::*;
 
-        // The wildcard does not cover a name below the cluster's subdomain.
-        let cause = "the account has used its share of 0 new certificates";
-        let failed = deploy("--name deep")?;
-        assert_eq!(failed.status.code(), Some(1));
-        failed.expect_error(cause)?;
-        let env = &fixture.gateway.env;
-        let doctor = env.run(&["doctor"]).unwrap_or_else(|error| error.to_string());
-        ensure!(doctor.contains("set-limits --certificates"), "{doctor}");
-        let input = json!({"handle": "first.test", "page": "/#/apps/previews/deep", "cause": cause});
-        crate::console::run_on("missing-certificate", &fixture.gateway, input)?;
+    #[test]
+    fn twenty_short_names_need_one_order_and_a_missing_certificate_is_reported() -> Result<()> {
+        with_hub_without_vms(|hub| {
+            let dns = hub.start_dns(&["test"])?;
+            dns.set(DOMAIN, "A", &["127.0.0.1"])?;
+            dns.set(&format!("*.{DOMAIN}"), "A", &["127.0.0.1"])?;
+            dns.set(&format!("_acme-challenge.{DOMAIN}"), "NS", &[&format!("{DOMAIN}.")])?;
+            let resolver = Unbound::start(&dns, "test")?;
+            let pebble = Pebble::with_resolver(resolver.address(), &PebbleOptions::default())?;
+            let flags = [
+                format!("--ingress-domain={DOMAIN}"),
+                format!("--acme-directory={}", pebble.directory_url()),
+                format!("--acme-ca-file={}", pebble.ca_file().display()),
+            ];
+            let listeners =
+                ["--ingress-listen=127.0.0.1:443", "--ingress-listen=127.0.0.1:80", "--acme-dns-listen=127.0.0.1"];
+            let flags =
+                [&flags.each_ref().map(String::as_str)[..], &listeners, &["--account-max-certificates=0"]].concat();
+            let fixture = Fixture::with_mode(Mode::InProcess, &flags)?;
+            let roots = pebble.roots_file().display().to_string();
+            let deploy = |flags: &str| {
+                let line =
+                    format!("deploy {IMAGE} --cluster previews --port 80 --cpu 10m --memory 16Mi {flags} -- httpd -f");
+                fixture.cli.run_with_env(&line, &[("SSL_CERT_FILE", &roots)])
+            };
+            for number in 1..=20 {
+                let url = deploy(&format!("--name pr-{number} --short-name pr-{number}"))?.ok()?;
+                assert_eq!(url, format!("https://pr-{number}.{DOMAIN}\n"));
+            }
+            PublicServer::request(&pebble, &format!("pr-1.{DOMAIN}"), 404)?;
+            assert_eq!(pebble.order_count()?, 1);
 
-        env.run(&["admin", "account", "set-limits", "first.test", "--certificates", "1"])?;
-        deploy("--name raised")?.ok()?;
-        deploy("--name second")?.expect_error("its share of 1 new")?;
-        fixture.cli.output("cluster delete previews")?;
-        fixture.gateway.env.teardown()
-    })
+            // The wildcard does not cover a name below the cluster's subdomain.
+            let cause = "the account has used its share of 0 new certificates";
+            let failed = deploy("--name deep")?;
+            assert_eq!(failed.status.code(), Some(1));
+            failed.expect_error(cause)?;
+            let env = &fixture.gateway.env;
+            let doctor = env.run(&["doctor"]).unwrap_or_else(|error| error.to_string());
+            ensure!(doctor.contains("set-limits --certificates"), "{doctor}");
+            let input = json!({"handle": "first.test", "page": "/#/apps/previews/deep", "cause": cause});
+            crate::console::run_on("missing-certificate", &fixture.gateway, input)?;
+
+            env.run(&["admin", "account", "set-limits", "first.test", "--certificates", "1"])?;
+            deploy("--name raised")?.ok()?;
+            deploy("--name second")?.expect_error("its share of 1 new")?;
+            fixture.cli.output("cluster delete previews")?;
+            fixture.gateway.env.teardown()
+        })
+    }
+
+    #[test]
+    fn unknown_names_cause_no_order_and_certificates_outlast_the_ca() -> Result<()> {
+        with_hub_without_vms(|hub| {
+            let mut server = PublicServer::start(hub, PebbleOptions::default().validity)?;
+            let pebble = &server.pebble;
+            until("the operator's certificates", WAIT_TIMEOUT, || Ok(pebble.issued_count()? == OPERATOR_NAMES))?;
+            let subdomain = server.add_cluster("shop")?;
+            let serials = |pebble: &Pebble| {
+                anyhow::Ok([
+                    PublicServer::request(pebble, DOMAIN, 200)?,
+                    PublicServer::request(pebble, &subdomain, 404)?,
+                ])
+            };
+            let issued = serials(pebble)?;
+
+            let parents = [DOMAIN, &subdomain, &format!("vms.{DOMAIN}"), "other.test"].map(str::to_owned);
+            let output = Command::new("curl")
+                .args(["--silent", "--insecure", "--head", "--max-time", "60", "--resolve", "*:443:127.0.0.1"])
+                .args(["--write-out", "%{stderr}%{exitcode}\n"])
+                .args(parents.map(|parent| format!("https://unknown[1-250].{parent}/")))
+                .output()?;
+            // 35 is the exit code of a failed handshake.
+            let results = String::from_utf8(output.stderr)?;
+            ensure!(results.lines().filter(|code| matches!(*code, "0" | "35")).count() == 1000, "{results}");
+            assert_eq!(pebble.order_count()?, OPERATOR_NAMES + 1);
+
+            server.pebble.stop();
+            assert_eq!(serials(&server.pebble)?, issued);
+            server.env.crash();
+            server.env.start()?;
+            assert_eq!(serials(&server.pebble)?, issued);
+
+            let late = server.add_cluster("late")?;
+            ensure!(PublicServer::request(&server.pebble, &late, 404).is_err());
+            let report = server.doctor();
+            for expected in [
+                format!("the certificate of {DOMAIN} is valid until"),
+                format!("such as {late}. The last order failed: the request to the certificate authority failed"),
+                "Connection refused".to_owned(),
+                format!("check that the CA at {} is up", server.pebble.directory_url()),
+            ] {
+                ensure!(report.contains(&expected), "doctor does not report {expected:?}: {report}");
+            }
+            let metrics = server.metrics()?;
+            let expiry = r#"socialweb_certificate_expiry_timestamp_seconds{holder="operator"} "#;
+            ensure!(metrics.contains(expiry) && !metrics.contains(&format!("{expiry}0\n")), "{metrics}");
+            server.env.teardown()
+        })
+    }
 }

@@ -46,13 +46,6 @@ session_tests! {
     rust: "rust/shop",
 }
 
-#[test]
-fn kubectl_with_a_running_pod() -> Result<()> {
-    let env = crate::test_env()?;
-    replay_session(&env, "running")?;
-    env.teardown()
-}
-
 mod long {
     use super::*;
 
@@ -61,5 +54,12 @@ mod long {
         kubectl_reading: "kubectl/reading",
         kubectl_rollouts: "kubectl/rollouts",
         kubectl_waiting: "kubectl/waiting",
+    }
+
+    #[test]
+    fn kubectl_with_a_running_pod() -> Result<()> {
+        let env = crate::test_env()?;
+        replay_session(&env, "running")?;
+        env.teardown()
     }
 }

@@ -88,51 +88,6 @@ fn a_dry_run_and_invalid_settings_change_nothing() -> Result<()> {
     env.teardown()
 }
 
-#[test]
-fn a_pod_without_a_node_fails_the_rollout_and_the_health_of_its_cluster() -> Result<()> {
-    // This account may have no node, so the test starts no VM.
-    let fixture = Fixture::with_flags(&[LISTEN_FLAG])?;
-    let (cli, gateway, session) = (&fixture.cli, &fixture.gateway, fixture.gateway.sign_in("first.test")?);
-    gateway.env.run(&["admin", "account", "set-limits", "first.test", "--nodes", "0"])?;
-    web_archive(cli.home())?;
-    let flags = "--port 80 --secret TOKEN=s3cret --volume /data --domain shop.test";
-    cli.run(&format!("deploy web.tar {flags}"))?.expect_error("the account has its maximum of 0 node(s)")?;
-    assert_eq!(cli.json("cluster get web")?["spec"]["sleep"]["afterSeconds"], 900);
-    let health = gateway.call(&session, "listClusterHealth", &json!({}))?;
-    assert_eq!(health["clusters"][0]["problems"][0]["reason"], "NoNode");
-    let rollout = gateway.call(&session, "getRollout", &json!({"cluster": "web", "name": "web"}))?;
-    assert!(string(&rollout["warnings"][0])?.starts_with("shop.test is not served yet"), "{rollout}");
-
-    // An update keeps the edits of kubectl, and a dry run does not reveal stored secrets.
-    let (kubectl, _) = gateway.cluster(&session, "web")?;
-    kubectl.run_ok(&["set", "env", "deployment/web", "EDITED=yes"])?;
-    cli.output("deploy web.tar --replicas 2 --unset /data --no-wait")?;
-    let spec = kubectl.get("deployment/web")?["spec"].take();
-    let container = &spec["template"]["spec"]["containers"][0];
-    assert_eq!((&spec["replicas"], &container["env"][2]["name"]), (&json!(2), &json!("EDITED")));
-    assert!(
-        string(&container["image"])?.contains("/web@sha256:") && container["volumeMounts"].is_null(),
-        "{container}"
-    );
-    assert_eq!(kubectl.list(&["persistentvolumeclaims"])?.len(), 1);
-    cli.run("deploy web.tar --volume /large:900Gi --replicas 3")?.expect_error("exceed the account's volume limit")?;
-    assert_eq!(kubectl.get("deployment/web")?["spec"], spec);
-    until("the deletion of the claim", WAIT_TIMEOUT, || Ok(kubectl.list(&["persistentvolumeclaims"])?.len() == 1))?;
-
-    // A later upload moves no tag, so removing the untagged images leaves those of all releases.
-    archive_with_script(cli.home(), "true")?;
-    cli.output("deploy web.tar --no-wait")?;
-    let images = gateway.call(&session, "listImages", &json!({}))?["images"].take();
-    for index in 0..2 {
-        assert!(string(&images[index]["tags"][0])?.starts_with("deploy-"), "{images}");
-    }
-    assert_eq!(cli.json("deploy web.tar --dry-run")?["items"][0]["data"], json!({}));
-
-    let token = gateway.device_login(&session, "first.test")?;
-    Shell::open(gateway, &token, "web", "missing")?.wait_for(r#"pods \"missing\" not found"#)?;
-    fixture.gateway.env.teardown()
-}
-
 mod long {
     use super::*;
 
@@ -173,6 +128,52 @@ mod long {
         cli.output("deploy web:1 --from registry")?;
         site.wait_for("/", 200, "pushed again fixed")?;
         cli.output("cluster delete web")?;
+        fixture.gateway.env.teardown()
+    }
+
+    #[test]
+    fn a_pod_without_a_node_fails_the_rollout_and_the_health_of_its_cluster() -> Result<()> {
+        // This account may have no node, so the test starts no VM.
+        let fixture = Fixture::with_flags(&[LISTEN_FLAG])?;
+        let (cli, gateway, session) = (&fixture.cli, &fixture.gateway, fixture.gateway.sign_in("first.test")?);
+        gateway.env.run(&["admin", "account", "set-limits", "first.test", "--nodes", "0"])?;
+        web_archive(cli.home())?;
+        let flags = "--port 80 --secret TOKEN=s3cret --volume /data --domain shop.test";
+        cli.run(&format!("deploy web.tar {flags}"))?.expect_error("the account has its maximum of 0 node(s)")?;
+        assert_eq!(cli.json("cluster get web")?["spec"]["sleep"]["afterSeconds"], 900);
+        let health = gateway.call(&session, "listClusterHealth", &json!({}))?;
+        assert_eq!(health["clusters"][0]["problems"][0]["reason"], "NoNode");
+        let rollout = gateway.call(&session, "getRollout", &json!({"cluster": "web", "name": "web"}))?;
+        assert!(string(&rollout["warnings"][0])?.starts_with("shop.test is not served yet"), "{rollout}");
+
+        // An update keeps the edits of kubectl, and a dry run does not reveal stored secrets.
+        let (kubectl, _) = gateway.cluster(&session, "web")?;
+        kubectl.run_ok(&["set", "env", "deployment/web", "EDITED=yes"])?;
+        cli.output("deploy web.tar --replicas 2 --unset /data --no-wait")?;
+        let spec = kubectl.get("deployment/web")?["spec"].take();
+        let container = &spec["template"]["spec"]["containers"][0];
+        assert_eq!((&spec["replicas"], &container["env"][2]["name"]), (&json!(2), &json!("EDITED")));
+        assert!(
+            string(&container["image"])?.contains("/web@sha256:") && container["volumeMounts"].is_null(),
+            "{container}"
+        );
+        assert_eq!(kubectl.list(&["persistentvolumeclaims"])?.len(), 1);
+        cli.run("deploy web.tar --volume /large:900Gi --replicas 3")?
+            .expect_error("exceed the account's volume limit")?;
+        assert_eq!(kubectl.get("deployment/web")?["spec"], spec);
+        until("the deletion of the claim", WAIT_TIMEOUT, || Ok(kubectl.list(&["persistentvolumeclaims"])?.len() == 1))?;
+
+        // A later upload moves no tag, so removing the untagged images leaves those of all releases.
+        archive_with_script(cli.home(), "true")?;
+        cli.output("deploy web.tar --no-wait")?;
+        let images = gateway.call(&session, "listImages", &json!({}))?["images"].take();
+        for index in 0..2 {
+            assert!(string(&images[index]["tags"][0])?.starts_with("deploy-"), "{images}");
+        }
+        assert_eq!(cli.json("deploy web.tar --dry-run")?["items"][0]["data"], json!({}));
+
+        let token = gateway.device_login(&session, "first.test")?;
+        Shell::open(gateway, &token, "web", "missing")?.wait_for(r#"pods \"missing\" not found"#)?;
         fixture.gateway.env.teardown()
     }
 }

@@ -39,24 +39,6 @@ fn a_wake_that_cannot_succeed_answers_503_with_the_reason() -> Result<()> {
     delete_cluster(env)
 }
 
-#[test]
-fn a_request_wakes_a_cluster_whose_node_is_rented_from_another_host() -> Result<()> {
-    let gateway = Launch::with_flags(&[LISTEN_FLAG, "--wake-timeout=5m"]);
-    let market = Market::with_options(MarketOptions { gateway, ..MarketOptions::simulated(1) })?;
-    market.cluster(CLUSTER, &["--sleep-after=2s", "--sleep-mode=suspend"])?.apply(SITE_MANIFEST)?;
-    let get_cluster = || market.cli.json(&format!("cluster get {CLUSTER}"));
-    market.wait_for_winner()?;
-    until("sleep", 2 * WAIT_TIMEOUT, || Ok(get_cluster()?["status"]["sleep"]["phase"] == "Asleep"))?;
-    market.wait_for_no_machines()?;
-    let description = market.cli.output(&format!("cluster get {CLUSTER}"))?;
-    ensure!(description.contains("sleeps in the mode stop") && description.contains("it is rented"), "{description}");
-
-    Site::of_cluster(&get_cluster()?)?.expect("/", 200, "version 1")?;
-    ensure!(market.gateway.env.machines()?.is_empty(), "the Pod ran on a local node");
-    // The teardown waits until the next sleep has returned the VM.
-    market.teardown()
-}
-
 /// The site with an emptyDir, and with a request that no node fits, so that no VM starts.
 pub(crate) fn unschedulable_site() -> String {
     SITE_MANIFEST
@@ -150,5 +132,26 @@ mod long {
         env.wait_for_machine()?;
         kubectl.until("cronjob/report", |cron_job| cron_job["status"]["lastSuccessfulTime"].is_string())?;
         delete_cluster(env)
+    }
+
+    #[test]
+    fn a_request_wakes_a_cluster_whose_node_is_rented_from_another_host() -> Result<()> {
+        let gateway = Launch::with_flags(&[LISTEN_FLAG, "--wake-timeout=5m"]);
+        let market = Market::with_options(MarketOptions { gateway, ..MarketOptions::simulated(1) })?;
+        market.cluster(CLUSTER, &["--sleep-after=2s", "--sleep-mode=suspend"])?.apply(SITE_MANIFEST)?;
+        let get_cluster = || market.cli.json(&format!("cluster get {CLUSTER}"));
+        market.wait_for_winner()?;
+        until("sleep", 2 * WAIT_TIMEOUT, || Ok(get_cluster()?["status"]["sleep"]["phase"] == "Asleep"))?;
+        market.wait_for_no_machines()?;
+        let description = market.cli.output(&format!("cluster get {CLUSTER}"))?;
+        ensure!(
+            description.contains("sleeps in the mode stop") && description.contains("it is rented"),
+            "{description}"
+        );
+
+        Site::of_cluster(&get_cluster()?)?.expect("/", 200, "version 1")?;
+        ensure!(market.gateway.env.machines()?.is_empty(), "the Pod ran on a local node");
+        // The teardown waits until the next sleep has returned the VM.
+        market.teardown()
     }
 }

@@ -46,42 +46,6 @@ fn check_old_version(kubectl: &Kubectl, old: &Value) -> Result<()> {
     Ok(())
 }
 
-#[test]
-fn an_external_store_is_encrypted_and_its_key_rotates() -> Result<()> {
-    let postgres = Postgres::start()?;
-    let directory = tempfile::tempdir()?;
-    let password_file = directory.path().join("password");
-    fs::write(&password_file, format!("{}\n", Postgres::PASSWORD))?;
-    let url = postgres.url().replace(&format!(":{}@", Postgres::PASSWORD), "@");
-    let url = format!("{url}&password-file={}", password_file.display());
-    let mut env = TestEnv::with_mode(Mode::ChildProcess, &["--store", &url])?;
-    let kubectl = env.cluster("shop", &[])?;
-    kubectl.run_ok(&["create", "secret", "generic", "login", &format!("--from-literal=value={SECRET}")])?;
-    kubectl.run_ok(&["create", "configmap", "plain", "--from-literal=value=a-plain-value"])?;
-    for (text, is_readable) in [("a-plain-value", true), (SECRET_BASE64, false), ("PRIVATE KEY", false)] {
-        let sql = format!("SELECT count(*) > 0 FROM socialweb.store_entries WHERE position('{text}' IN value) > 0");
-        ensure!((postgres.execute(&sql)? == "t") == is_readable, "{text}");
-    }
-
-    expect_error(&env, &["key", "rotate", "--store", &url], "Stop the running server")?;
-    env.crash();
-    let (key_file, saved) = (env.directory().join("state/encryption.key"), directory.path().join("old.key"));
-    fs::rename(&key_file, &saved)?;
-    expect_error(&env, &["serve", "--store", &url], "need the same key file")?;
-    ensure!(!key_file.exists(), "a key was generated for a store that has data");
-    fs::copy(&saved, &key_file)?;
-
-    expect_error(&env, &["key", "status"], "pass that store's URL")?;
-    let status: Value = serde_json::from_str(&env.run(&["key", "rotate", "--store", &url, "-o", "json"])?)?;
-    ensure!(status["keys"][0]["state"] == "unused" && status["keys"][1]["state"] == "active", "{status}");
-    env.run(&["key", "retire", status["keys"][0]["id"].as_str().context("the key has no ID")?, "--store", &url])?;
-    let saved = saved.to_str().context("the path is not UTF-8")?;
-    expect_error(&env, &["serve", "--store", &url, "--encryption-key-file", saved], "contains only")?;
-    start(&mut env, &["--store", &url], &kubectl)?;
-    check_cluster(&kubectl, "web")?;
-    env.teardown()
-}
-
 mod long {
     use super::*;
 
@@ -131,6 +95,42 @@ mod long {
         check_cluster(&kubectl, "on-embedded-again")?;
         ensure!(kubectl.names(&["deployments"])?.len() == 4);
         ensure!(!fs::read_to_string(env.directory().join("serve.log"))?.contains(Postgres::PASSWORD));
+        env.teardown()
+    }
+
+    #[test]
+    fn an_external_store_is_encrypted_and_its_key_rotates() -> Result<()> {
+        let postgres = Postgres::start()?;
+        let directory = tempfile::tempdir()?;
+        let password_file = directory.path().join("password");
+        fs::write(&password_file, format!("{}\n", Postgres::PASSWORD))?;
+        let url = postgres.url().replace(&format!(":{}@", Postgres::PASSWORD), "@");
+        let url = format!("{url}&password-file={}", password_file.display());
+        let mut env = TestEnv::with_mode(Mode::ChildProcess, &["--store", &url])?;
+        let kubectl = env.cluster("shop", &[])?;
+        kubectl.run_ok(&["create", "secret", "generic", "login", &format!("--from-literal=value={SECRET}")])?;
+        kubectl.run_ok(&["create", "configmap", "plain", "--from-literal=value=a-plain-value"])?;
+        for (text, is_readable) in [("a-plain-value", true), (SECRET_BASE64, false), ("PRIVATE KEY", false)] {
+            let sql = format!("SELECT count(*) > 0 FROM socialweb.store_entries WHERE position('{text}' IN value) > 0");
+            ensure!((postgres.execute(&sql)? == "t") == is_readable, "{text}");
+        }
+
+        expect_error(&env, &["key", "rotate", "--store", &url], "Stop the running server")?;
+        env.crash();
+        let (key_file, saved) = (env.directory().join("state/encryption.key"), directory.path().join("old.key"));
+        fs::rename(&key_file, &saved)?;
+        expect_error(&env, &["serve", "--store", &url], "need the same key file")?;
+        ensure!(!key_file.exists(), "a key was generated for a store that has data");
+        fs::copy(&saved, &key_file)?;
+
+        expect_error(&env, &["key", "status"], "pass that store's URL")?;
+        let status: Value = serde_json::from_str(&env.run(&["key", "rotate", "--store", &url, "-o", "json"])?)?;
+        ensure!(status["keys"][0]["state"] == "unused" && status["keys"][1]["state"] == "active", "{status}");
+        env.run(&["key", "retire", status["keys"][0]["id"].as_str().context("the key has no ID")?, "--store", &url])?;
+        let saved = saved.to_str().context("the path is not UTF-8")?;
+        expect_error(&env, &["serve", "--store", &url, "--encryption-key-file", saved], "contains only")?;
+        start(&mut env, &["--store", &url], &kubectl)?;
+        check_cluster(&kubectl, "web")?;
         env.teardown()
     }
 }

@@ -71,7 +71,7 @@ fn demo_clusters(runs: u32) -> Result<()> {
     println!("\nThe demo took {:.0} s. Next:", demo_started.elapsed().as_secs_f32());
     println!("  {BIN_DIR}/socialweb-computer dev up           try the web console; see docs/guides/local-network.md");
     println!("  {BIN_DIR}/socialweb-computer serve --help     run a server; see docs/tutorials/getting-started.md");
-    println!("  cargo xtask test                              run every check and test");
+    println!("  cargo xtask test                              run the checks and the short tests");
     Ok(())
 }
 

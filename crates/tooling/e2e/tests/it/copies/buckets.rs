@@ -22,30 +22,34 @@ fn expect_finding(env: &TestEnv, severity: &str, text: &str) -> Result<()> {
     Ok(())
 }
 
-#[test]
-fn a_locked_bucket_takes_backups_and_doctor_states_its_cost() -> Result<()> {
-    let s3 = S3Server::start()?;
-    let directory = tempfile::tempdir()?;
-    let env = TestEnv::simulated(&[
-        &format!("--backup-to=s3://{}/server", S3Server::BUCKET),
-        &format!("--backup-s3-endpoint={}", s3.endpoint()),
-        &format!("--backup-s3-credentials-file={}", write_s3_credentials(directory.path())?.display()),
-        "--backup-interval=0",
-        "--backup-keep-last=1",
-        "--backup-keep-daily=0",
-        "--backup-keep-weekly=0",
-        "--max-local-nodes=0",
-    ])?;
-    expect_finding(&env, "ok", "keeps no versions")?;
-    s3.configure("versioning", VERSIONING)?;
-    s3.configure("object-lock", OBJECT_LOCK)?;
-    expect_finding(&env, "warning", "Object Lock keeps each for 30 days after its upload; pruning frees no space")?;
+mod long {
+    use super::*;
 
-    admin_backup(&env, &["create"])?;
-    let newest = admin_backup(&env, &["create"])?;
-    assert_eq!(backup_ids(&env)?, [newest["id"].as_str().context("the backup has no ID")?]);
-    admin_backup(&env, &["verify"])?;
-    s3.configure("lifecycle", LIFECYCLE)?;
-    expect_finding(&env, "ok", "for at least 7 more days")?;
-    env.teardown()
+    #[test]
+    fn a_locked_bucket_takes_backups_and_doctor_states_its_cost() -> Result<()> {
+        let s3 = S3Server::start()?;
+        let directory = tempfile::tempdir()?;
+        let env = TestEnv::simulated(&[
+            &format!("--backup-to=s3://{}/server", S3Server::BUCKET),
+            &format!("--backup-s3-endpoint={}", s3.endpoint()),
+            &format!("--backup-s3-credentials-file={}", write_s3_credentials(directory.path())?.display()),
+            "--backup-interval=0",
+            "--backup-keep-last=1",
+            "--backup-keep-daily=0",
+            "--backup-keep-weekly=0",
+            "--max-local-nodes=0",
+        ])?;
+        expect_finding(&env, "ok", "keeps no versions")?;
+        s3.configure("versioning", VERSIONING)?;
+        s3.configure("object-lock", OBJECT_LOCK)?;
+        expect_finding(&env, "warning", "Object Lock keeps each for 30 days after its upload; pruning frees no space")?;
+
+        admin_backup(&env, &["create"])?;
+        let newest = admin_backup(&env, &["create"])?;
+        assert_eq!(backup_ids(&env)?, [newest["id"].as_str().context("the backup has no ID")?]);
+        admin_backup(&env, &["verify"])?;
+        s3.configure("lifecycle", LIFECYCLE)?;
+        expect_finding(&env, "ok", "for at least 7 more days")?;
+        env.teardown()
+    }
 }

@@ -214,35 +214,40 @@ fn a_timeline_that_starts_without_the_volumes_is_behind_and_is_not_restored_by_d
     env.teardown()
 }
 
-#[test]
-fn an_idle_server_uploads_nothing_and_an_imported_image_follows() -> Result<()> {
-    let repository = tempfile::tempdir()?;
-    let env = TestEnv::simulated(&[&format!("--backup-to={}", repository.path().display()), "--backup-continuous"])?;
-    let kubectl = env.cluster("idle", &[])?;
-    kubectl.apply(&claim("data", "16Mi").to_string())?;
-    kubectl.until("pvc/data", |claim| claim["status"]["phase"] == "Bound")?;
-    env.run(&["admin", "image", "import", &Artifacts::from_environment()?.image.to_string_lossy()])?;
-    let location = format!("--from={}", repository.path().display());
-    until("the image in the last moment", WAIT_TIMEOUT, || {
-        wait_for_backup(&env)?;
-        let (restored, _) = restore_server(&env, &[&location])?;
-        let has_image = restored.run(&["admin", "image", "list"])?.contains("busybox");
-        restored.discard()?;
-        Ok(has_image)
-    })?;
-    let timelines = || anyhow::Ok(admin_backup(&env, &["list"])?["timelines"].take());
-    until("two rounds without a moment", WAIT_TIMEOUT, || {
-        let before = timelines()?;
-        wait_for_backup(&env)?;
-        wait_for_backup(&env)?;
-        Ok(timelines()? == before)
-    })?;
-    let timeline = string(&timelines()?[0]["id"])?;
-    expect_error(env.run(&["admin", "backup", "delete", &timeline]), "is writing to this timeline")?;
+mod long {
+    use super::*;
 
-    // The server does not report moments that the repository has lost, and starts again.
-    fs::remove_dir_all(repository.path().join("moments"))?;
-    wait_for_backup(&env)?;
-    ensure!(timelines()?[0]["id"].as_str().is_some_and(|id| id != timeline), "the lost timeline counts as current");
-    env.teardown()
+    #[test]
+    fn an_idle_server_uploads_nothing_and_an_imported_image_follows() -> Result<()> {
+        let repository = tempfile::tempdir()?;
+        let env =
+            TestEnv::simulated(&[&format!("--backup-to={}", repository.path().display()), "--backup-continuous"])?;
+        let kubectl = env.cluster("idle", &[])?;
+        kubectl.apply(&claim("data", "16Mi").to_string())?;
+        kubectl.until("pvc/data", |claim| claim["status"]["phase"] == "Bound")?;
+        env.run(&["admin", "image", "import", &Artifacts::from_environment()?.image.to_string_lossy()])?;
+        let location = format!("--from={}", repository.path().display());
+        until("the image in the last moment", WAIT_TIMEOUT, || {
+            wait_for_backup(&env)?;
+            let (restored, _) = restore_server(&env, &[&location])?;
+            let has_image = restored.run(&["admin", "image", "list"])?.contains("busybox");
+            restored.discard()?;
+            Ok(has_image)
+        })?;
+        let timelines = || anyhow::Ok(admin_backup(&env, &["list"])?["timelines"].take());
+        until("two rounds without a moment", WAIT_TIMEOUT, || {
+            let before = timelines()?;
+            wait_for_backup(&env)?;
+            wait_for_backup(&env)?;
+            Ok(timelines()? == before)
+        })?;
+        let timeline = string(&timelines()?[0]["id"])?;
+        expect_error(env.run(&["admin", "backup", "delete", &timeline]), "is writing to this timeline")?;
+
+        // The server does not report moments that the repository has lost, and starts again.
+        fs::remove_dir_all(repository.path().join("moments"))?;
+        wait_for_backup(&env)?;
+        ensure!(timelines()?[0]["id"].as_str().is_some_and(|id| id != timeline), "the lost timeline counts as current");
+        env.teardown()
+    }
 }

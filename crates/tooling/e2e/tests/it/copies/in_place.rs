@@ -31,73 +31,6 @@ fn accepts_token(kubectl: &Kubectl, token: &str) -> Result<bool> {
 }
 
 #[test]
-fn the_operator_restores_a_cluster_undoes_that_and_brings_it_back_after_its_deletion() -> Result<()> {
-    let directory = BackupDirectory::new()?;
-    let first_port = test_support::reserve_ports(2);
-    let ports = format!("--load-balancer-ports={first_port}-{}", first_port + 1);
-    let env = TestEnv::simulated(&[&directory.flag(), "--backup-interval=0", LISTEN_FLAG, &ports])?;
-    let restore = |backup: &str| run_json(&env, &["cluster", "restore", "shop", "--in-place", "--backup", backup]);
-    let password = || env.run(&["secret", "get", "shop", "db", "--key=password"]);
-    let kubectl = env.cluster("shop", &[])?;
-    let site = Site::of_cluster(&env.root_kubectl().get("cluster/shop")?)?;
-    kubectl.apply(&claim("data", "16Mi").to_string())?;
-    kubectl.apply(SITE)?;
-    write_page(&kubectl, "first")?;
-    let balancer = Site::of_service(&kubectl, "site")?;
-    env.run(&["secret", "put", "shop", "db", "--from-literal=password=first"])?;
-    let kept_token = secret_token(&kubectl, "kept")?;
-    let revoked_token = secret_token(&kubectl, "revoked")?;
-    let expiring_token = kubectl.output(&["create", "token", "default"])?.trim().to_owned();
-    let first = back_up(&env)?;
-
-    write_page(&kubectl, "second")?;
-    env.run(&["secret", "put", "shop", "db", "--from-literal=password=second"])?;
-    env.run(&["cluster", "update", "shop", "--max-nodes=2"])?;
-    kubectl.run_ok(&["create", "configmap", "later"])?;
-    kubectl.run_ok(&["delete", "secret/revoked"])?;
-    let version = string(&kubectl.get("configmap/later")?["metadata"]["resourceVersion"])?;
-
-    let restored = restore(&first)?;
-    assert_eq!(restored["cluster"]["spec"], json!({"nodes": {"max": 2}}));
-    site.wait_for("/", 200, "first")?;
-    assert_eq!(Site::of_service(&kubectl, "site")?.port, balancer.port);
-    assert_eq!(password()?, "first");
-    kubectl.run(&["get", "configmap/later"])?.expect_error("not found")?;
-    ensure!(accepts_token(&kubectl, &kept_token)? && accepts_token(&kubectl, &expiring_token)?, "a token has ended");
-    ensure!(!accepts_token(&kubectl, &revoked_token)?, "the token of a deleted Secret is valid again");
-    let watch =
-        format!("{}/api/v1/configmaps?watch=1&timeoutSeconds=1&resourceVersion={version}", kubectl.cluster_url()?);
-    let events = kubectl.output(&["get", "--raw", &watch])?;
-    ensure!(events.contains("too old resource version"), "{events}");
-
-    restore(&string(&restored["undoBackup"])?)?;
-    site.wait_for("/", 200, "second")?;
-    assert_eq!(password()?, "second");
-    kubectl.run_ok(&["get", "configmap/later"])?;
-    assert_eq!(count_cluster_directories(&env), 1);
-
-    // The backup of a deleted cluster does not replace another cluster with its name.
-    env.run(&["cluster", "delete", "shop"])?;
-    env.run(&["cluster", "create", "shop"])?;
-    expect_error(restore(&first).map(|output| output.to_string()), "has an earlier cluster with this name")?;
-    env.run(&["cluster", "delete", "shop"])?;
-
-    let returned = restore(&first)?;
-    assert_eq!(returned["cluster"]["status"]["url"], restored["cluster"]["status"]["url"]);
-    assert_eq!(returned.get("undoBackup"), None);
-    site.wait_for("/", 200, "first")?;
-    assert_eq!(password()?, "first");
-    kubectl.run(&["get", "services"])?.expect_error(LOGGED_OUT)?;
-    let kubectl = env.kubectl("shop")?;
-    for token in [kept_token, expiring_token] {
-        ensure!(!accepts_token(&kubectl, &token)?, "a token of the deleted cluster is valid again");
-    }
-    ensure!(accepts_token(&kubectl, &secret_token(&kubectl, "kept")?)?, "the new token is not valid");
-    env.run(&["cluster", "delete", "shop"])?;
-    env.teardown()
-}
-
-#[test]
 fn an_owners_restore_leaves_the_old_or_the_new_content_after_a_crash() -> Result<()> {
     let directory = BackupDirectory::new()?;
     let limits = ["--account-max-clusters=1", "--account-max-volume-size=24Mi"];
@@ -187,4 +120,78 @@ fn an_owners_restore_leaves_the_old_or_the_new_content_after_a_crash() -> Result
     cli.output(&format!("cluster restore shop --in-place --backup {backup} --stopped"))?;
     assert_eq!(cli.json("cluster get shop")?["status"]["logicalCluster"], logical_cluster);
     fixture.gateway.env.teardown()
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn the_operator_restores_a_cluster_undoes_that_and_brings_it_back_after_its_deletion() -> Result<()> {
+        let directory = BackupDirectory::new()?;
+        let first_port = test_support::reserve_ports(2);
+        let ports = format!("--load-balancer-ports={first_port}-{}", first_port + 1);
+        let env = TestEnv::simulated(&[&directory.flag(), "--backup-interval=0", LISTEN_FLAG, &ports])?;
+        let restore = |backup: &str| run_json(&env, &["cluster", "restore", "shop", "--in-place", "--backup", backup]);
+        let password = || env.run(&["secret", "get", "shop", "db", "--key=password"]);
+        let kubectl = env.cluster("shop", &[])?;
+        let site = Site::of_cluster(&env.root_kubectl().get("cluster/shop")?)?;
+        kubectl.apply(&claim("data", "16Mi").to_string())?;
+        kubectl.apply(SITE)?;
+        write_page(&kubectl, "first")?;
+        let balancer = Site::of_service(&kubectl, "site")?;
+        env.run(&["secret", "put", "shop", "db", "--from-literal=password=first"])?;
+        let kept_token = secret_token(&kubectl, "kept")?;
+        let revoked_token = secret_token(&kubectl, "revoked")?;
+        let expiring_token = kubectl.output(&["create", "token", "default"])?.trim().to_owned();
+        let first = back_up(&env)?;
+
+        write_page(&kubectl, "second")?;
+        env.run(&["secret", "put", "shop", "db", "--from-literal=password=second"])?;
+        env.run(&["cluster", "update", "shop", "--max-nodes=2"])?;
+        kubectl.run_ok(&["create", "configmap", "later"])?;
+        kubectl.run_ok(&["delete", "secret/revoked"])?;
+        let version = string(&kubectl.get("configmap/later")?["metadata"]["resourceVersion"])?;
+
+        let restored = restore(&first)?;
+        assert_eq!(restored["cluster"]["spec"], json!({"nodes": {"max": 2}}));
+        site.wait_for("/", 200, "first")?;
+        assert_eq!(Site::of_service(&kubectl, "site")?.port, balancer.port);
+        assert_eq!(password()?, "first");
+        kubectl.run(&["get", "configmap/later"])?.expect_error("not found")?;
+        ensure!(
+            accepts_token(&kubectl, &kept_token)? && accepts_token(&kubectl, &expiring_token)?,
+            "a token has ended"
+        );
+        ensure!(!accepts_token(&kubectl, &revoked_token)?, "the token of a deleted Secret is valid again");
+        let watch =
+            format!("{}/api/v1/configmaps?watch=1&timeoutSeconds=1&resourceVersion={version}", kubectl.cluster_url()?);
+        let events = kubectl.output(&["get", "--raw", &watch])?;
+        ensure!(events.contains("too old resource version"), "{events}");
+
+        restore(&string(&restored["undoBackup"])?)?;
+        site.wait_for("/", 200, "second")?;
+        assert_eq!(password()?, "second");
+        kubectl.run_ok(&["get", "configmap/later"])?;
+        assert_eq!(count_cluster_directories(&env), 1);
+
+        // The backup of a deleted cluster does not replace another cluster with its name.
+        env.run(&["cluster", "delete", "shop"])?;
+        env.run(&["cluster", "create", "shop"])?;
+        expect_error(restore(&first).map(|output| output.to_string()), "has an earlier cluster with this name")?;
+        env.run(&["cluster", "delete", "shop"])?;
+
+        let returned = restore(&first)?;
+        assert_eq!(returned["cluster"]["status"]["url"], restored["cluster"]["status"]["url"]);
+        assert_eq!(returned.get("undoBackup"), None);
+        site.wait_for("/", 200, "first")?;
+        assert_eq!(password()?, "first");
+        kubectl.run(&["get", "services"])?.expect_error(LOGGED_OUT)?;
+        let kubectl = env.kubectl("shop")?;
+        for token in [kept_token, expiring_token] {
+            ensure!(!accepts_token(&kubectl, &token)?, "a token of the deleted cluster is valid again");
+        }
+        ensure!(accepts_token(&kubectl, &secret_token(&kubectl, "kept")?)?, "the new token is not valid");
+        env.run(&["cluster", "delete", "shop"])?;
+        env.teardown()
+    }
 }

@@ -23,11 +23,6 @@ fn a_directory_conforms() -> Result<()> {
 }
 
 #[test]
-fn an_s3_server_conforms() -> Result<()> {
-    conforms(&Storage::S3(S3Server::start()?))
-}
-
-#[test]
 fn every_moment_restores_what_the_server_held() -> Result<()> {
     continuous::every_moment_restores_what_the_server_held(Fixture::new(
         &Storage::Directory(tempfile::tempdir()?),
@@ -301,4 +296,13 @@ fn a_newer_format_is_refused_untouched(fixture: Fixture<'_>) -> Result<()> {
     expect_error(fixture.restore(&backups[0].id), expected)?;
     assert_eq!(fixture.objects("")?, objects);
     Ok(())
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn an_s3_server_conforms() -> Result<()> {
+        conforms(&Storage::S3(S3Server::start()?))
+    }
 }

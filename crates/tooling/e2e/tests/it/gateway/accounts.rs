@@ -55,31 +55,6 @@ fn the_gateway_is_closed_by_default() -> Result<()> {
 }
 
 #[test]
-fn listed_and_vouched_accounts_are_admitted() -> Result<()> {
-    let network = local_network()?;
-    let user = |name| User::create(&network, &format!("{name}.test"));
-    let (by_handle, by_did, voucher) = (user("listed")?, user("by-did")?, user("voucher")?);
-    let (vouched, indirect) = (user("vouched")?, user("indirect")?);
-    put_vouch(&network, &voucher, &vouched, "vouch")?;
-    put_vouch(&network, &vouched, &indirect, "vouch")?;
-    put_vouch(&network, &by_handle, &indirect, "vouch")?;
-    let list = format!("--allow-account=@Listed.Test,{}", by_did.did);
-    let gateway = GatewayEnv::simulated(&network, &[&list, "--allow-vouched-by=voucher.test"])?;
-    for user in [&by_handle, &by_did, &voucher, &vouched] {
-        assert_eq!(try_each_sign_in(&gateway, user)?, ["200"; 3]);
-    }
-    assert_eq!(try_each_sign_in(&gateway, &indirect)?, ["403 Forbidden"; 3]);
-
-    let session = gateway.sign_in("vouched.test")?;
-    put_vouch(&network, &voucher, &vouched, "denounce")?;
-    until("the withdrawn vouch to apply", WAIT_TIMEOUT, || {
-        Ok(gateway.outcome(&session, "listClusters", &json!({}))? == "403 Forbidden")
-    })?;
-    gateway.call(&session, "deleteSession", &json!({}))?;
-    gateway.env.teardown()
-}
-
-#[test]
 fn the_operator_limits_suspends_resumes_and_deletes_an_account() -> Result<()> {
     let (network, gateway, user) = open_gateway(Mode::InProcess, &["--max-accounts=1"])?;
     let session = gateway.sign_in(HANDLE)?;
@@ -196,4 +171,33 @@ fn the_sweep_revokes_a_tombstoned_did_but_nothing_during_an_outage() -> Result<(
     let session = gateway.sign_in("banned.test")?;
     expect_accepted(&gateway.cluster(&session, "ci")?.0)?;
     gateway.env.teardown()
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn listed_and_vouched_accounts_are_admitted() -> Result<()> {
+        let network = local_network()?;
+        let user = |name| User::create(&network, &format!("{name}.test"));
+        let (by_handle, by_did, voucher) = (user("listed")?, user("by-did")?, user("voucher")?);
+        let (vouched, indirect) = (user("vouched")?, user("indirect")?);
+        put_vouch(&network, &voucher, &vouched, "vouch")?;
+        put_vouch(&network, &vouched, &indirect, "vouch")?;
+        put_vouch(&network, &by_handle, &indirect, "vouch")?;
+        let list = format!("--allow-account=@Listed.Test,{}", by_did.did);
+        let gateway = GatewayEnv::simulated(&network, &[&list, "--allow-vouched-by=voucher.test"])?;
+        for user in [&by_handle, &by_did, &voucher, &vouched] {
+            assert_eq!(try_each_sign_in(&gateway, user)?, ["200"; 3]);
+        }
+        assert_eq!(try_each_sign_in(&gateway, &indirect)?, ["403 Forbidden"; 3]);
+
+        let session = gateway.sign_in("vouched.test")?;
+        put_vouch(&network, &voucher, &vouched, "denounce")?;
+        until("the withdrawn vouch to apply", WAIT_TIMEOUT, || {
+            Ok(gateway.outcome(&session, "listClusters", &json!({}))? == "403 Forbidden")
+        })?;
+        gateway.call(&session, "deleteSession", &json!({}))?;
+        gateway.env.teardown()
+    }
 }

@@ -38,46 +38,6 @@ fn a_failed_release_with_a_volume_returns_to_the_previous_one() -> Result<()> {
 }
 
 #[test]
-fn a_local_preview_is_rolled_back_and_a_url_that_fails_is_an_error() -> Result<()> {
-    let env = TestEnv::simulated(&[LISTEN_FLAG])?;
-    let cli = Cli::new(Artifacts::from_environment()?)?;
-    let local = format!("--state {}", env.directory().join("state").display());
-    let app = |line: &str| cli.run(&format!("{local} app {line}"));
-    let flags = format!("{IMAGE} {local} --name shop");
-    let script = "mkdir -p /www; echo $ROW > /www/index.html; echo serving $ROW; httpd -f -p $PORT -h /www";
-    let settings = "--port 80 --env ROW=one --memory 32Mi --cpu 0.05 --health-path /index.html";
-    deploy_script(&cli, &format!("{flags} {settings}"), script)?.ok()?;
-
-    let preview = format!("{flags} --cluster pr-1 --fork-of shop --expires-after 1h");
-    let site = site(&cli.output(&format!("deploy {preview} --env ROW=two"))?)?;
-    site.expect("/", 200, "two")?;
-    let follower = cli.stream(&format!("{local} app logs shop --cluster pr-1 --follow"))?;
-    follower.wait_for_output("serving two", WAIT_TIMEOUT)?;
-    deploy_script(&cli, &preview, "exit 3")?.expect_error("the previous release still serves")?;
-    deploy_script(&cli, &preview, "exit 4")?.expect_error("the previous release still serves")?;
-    ensure!(app("rollback shop --cluster pr-1")?.ok()?.contains("the former release 2"));
-    app("rollback shop --cluster pr-1 --to 9")?.expect_error("has no release 9")?;
-    app("rollback shop --cluster pr-1 --to 1")?.ok()?;
-    site.expect("/", 200, "one")?;
-    follower.wait_for_output("serving one", WAIT_TIMEOUT)?;
-    drop(follower);
-
-    // The Pods are ready, but the Ingress names a missing Service.
-    let kubectl = cli.kubectl("kubeconfig", &format!("pr-1 {local}"))?;
-    let ingress =
-        json!([{"op": "replace", "path": "/spec/rules/1/http/paths/0/backend/service/name", "value": "none"}]);
-    kubectl.run_ok(&["patch", "ingress/shop", "--type=json", "-p", &ingress.to_string()])?;
-    cli.run(&format!("deploy {preview}"))?.expect_error("are ready, but")?;
-    cli.output(&format!("deploy {preview} --skip-url-check"))?;
-
-    env.run(&["cluster", "stop", "shop"])?;
-    let list = app("list")?;
-    ensure!(list.output.contains("pr-1      1/1 ready") && list.errors.contains("\"shop\" is stopped"), "{list:?}");
-    env.run(&["cluster", "delete", "pr-1"])?;
-    env.teardown()
-}
-
-#[test]
 fn an_image_gives_its_port_and_warns_about_its_volume() -> Result<()> {
     let fixture = Fixture::with_mode(Mode::InProcess, &[LISTEN_FLAG])?;
     let cli = &fixture.cli;
@@ -103,4 +63,48 @@ fn an_image_gives_its_port_and_warns_about_its_volume() -> Result<()> {
     ensure!(run.status.success() && !run.errors.contains("warning"), "{run:?}");
     assert_eq!(string(&cli.json("app get web")?["volumes"]["/srv/data"])?, claim["metadata"]["name"]);
     fixture.gateway.env.teardown()
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn a_local_preview_is_rolled_back_and_a_url_that_fails_is_an_error() -> Result<()> {
+        let env = TestEnv::simulated(&[LISTEN_FLAG])?;
+        let cli = Cli::new(Artifacts::from_environment()?)?;
+        let local = format!("--state {}", env.directory().join("state").display());
+        let app = |line: &str| cli.run(&format!("{local} app {line}"));
+        let flags = format!("{IMAGE} {local} --name shop");
+        let script = "mkdir -p /www; echo $ROW > /www/index.html; echo serving $ROW; httpd -f -p $PORT -h /www";
+        let settings = "--port 80 --env ROW=one --memory 32Mi --cpu 0.05 --health-path /index.html";
+        deploy_script(&cli, &format!("{flags} {settings}"), script)?.ok()?;
+
+        let preview = format!("{flags} --cluster pr-1 --fork-of shop --expires-after 1h");
+        let site = site(&cli.output(&format!("deploy {preview} --env ROW=two"))?)?;
+        site.expect("/", 200, "two")?;
+        let follower = cli.stream(&format!("{local} app logs shop --cluster pr-1 --follow"))?;
+        follower.wait_for_output("serving two", WAIT_TIMEOUT)?;
+        deploy_script(&cli, &preview, "exit 3")?.expect_error("the previous release still serves")?;
+        deploy_script(&cli, &preview, "exit 4")?.expect_error("the previous release still serves")?;
+        ensure!(app("rollback shop --cluster pr-1")?.ok()?.contains("the former release 2"));
+        app("rollback shop --cluster pr-1 --to 9")?.expect_error("has no release 9")?;
+        app("rollback shop --cluster pr-1 --to 1")?.ok()?;
+        site.expect("/", 200, "one")?;
+        follower.wait_for_output("serving one", WAIT_TIMEOUT)?;
+        drop(follower);
+
+        // The Pods are ready, but the Ingress names a missing Service.
+        let kubectl = cli.kubectl("kubeconfig", &format!("pr-1 {local}"))?;
+        let ingress =
+            json!([{"op": "replace", "path": "/spec/rules/1/http/paths/0/backend/service/name", "value": "none"}]);
+        kubectl.run_ok(&["patch", "ingress/shop", "--type=json", "-p", &ingress.to_string()])?;
+        cli.run(&format!("deploy {preview}"))?.expect_error("are ready, but")?;
+        cli.output(&format!("deploy {preview} --skip-url-check"))?;
+
+        env.run(&["cluster", "stop", "shop"])?;
+        let list = app("list")?;
+        ensure!(list.output.contains("pr-1      1/1 ready") && list.errors.contains("\"shop\" is stopped"), "{list:?}");
+        env.run(&["cluster", "delete", "pr-1"])?;
+        env.teardown()
+    }
 }

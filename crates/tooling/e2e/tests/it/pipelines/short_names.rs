@@ -71,33 +71,37 @@ fn a_short_name_survives_a_restore_and_goes_to_no_fork_and_no_other_account() ->
     fixture.gateway.env.teardown()
 }
 
-#[test]
-fn an_app_is_restored_with_its_data_and_its_name() -> Result<()> {
-    let backups = BackupDirectory::new()?;
-    let fixture = Fixture::with_mode(Mode::InProcess, &[LISTEN_FLAG, &backups.flag()])?;
-    let cli = &fixture.cli;
-    let flags = format!("{IMAGE} --name shop --port 80 --short-name shop --volume /data:32Mi --env ROW=start");
-    let url = deploy_script(cli, &flags, SHOP_SCRIPT)?.ok()?;
-    let exec = |script: &str| Cli::run_command(cli.command("app exec shop -- sh -c").arg(script));
-    exec("echo kept > /data/order")?.ok()?;
-    let backup = back_up(&fixture.gateway.env)?;
-    cli.output("cluster sleep shop")?;
-    assert_eq!(exec("echo damaged > /data/order; exit 3")?.status.code(), Some(3));
-    site(&url)?.expect("/order", 200, "damaged")?;
+mod long {
+    use super::*;
 
-    cli.output("cluster fork shop trial")?;
-    let copied = cli.json("app get shop --cluster trial")?;
-    site(&string(&copied["url"])?)?.wait_for("/order", 200, "damaged")?;
-    cli.output("cluster delete trial")?;
-    cli.run(&format!("app restore shpo --cluster shop --backup {backup}"))?.expect_error("has no app")?;
+    #[test]
+    fn an_app_is_restored_with_its_data_and_its_name() -> Result<()> {
+        let backups = BackupDirectory::new()?;
+        let fixture = Fixture::with_mode(Mode::InProcess, &[LISTEN_FLAG, &backups.flag()])?;
+        let cli = &fixture.cli;
+        let flags = format!("{IMAGE} --name shop --port 80 --short-name shop --volume /data:32Mi --env ROW=start");
+        let url = deploy_script(cli, &flags, SHOP_SCRIPT)?.ok()?;
+        let exec = |script: &str| Cli::run_command(cli.command("app exec shop -- sh -c").arg(script));
+        exec("echo kept > /data/order")?.ok()?;
+        let backup = back_up(&fixture.gateway.env)?;
+        cli.output("cluster sleep shop")?;
+        assert_eq!(exec("echo damaged > /data/order; exit 3")?.status.code(), Some(3));
+        site(&url)?.expect("/order", 200, "damaged")?;
 
-    cli.output(&format!("deploy {IMAGE} --name api --cluster shop --port 80 -- httpd -f"))?;
-    let restore = format!("app restore shop --backup {backup}");
-    cli.run(&restore)?.expect_error("also has api")?;
-    let restored = cli.json(&format!("{restore} --all-apps"))?;
-    assert_eq!(string(&restored["url"])?, url.trim());
-    string(&restored["undoBackup"])?;
-    site(&url)?.expect("/order", 200, "kept")?;
-    cli.output("cluster delete shop")?;
-    fixture.gateway.env.teardown()
+        cli.output("cluster fork shop trial")?;
+        let copied = cli.json("app get shop --cluster trial")?;
+        site(&string(&copied["url"])?)?.wait_for("/order", 200, "damaged")?;
+        cli.output("cluster delete trial")?;
+        cli.run(&format!("app restore shpo --cluster shop --backup {backup}"))?.expect_error("has no app")?;
+
+        cli.output(&format!("deploy {IMAGE} --name api --cluster shop --port 80 -- httpd -f"))?;
+        let restore = format!("app restore shop --backup {backup}");
+        cli.run(&restore)?.expect_error("also has api")?;
+        let restored = cli.json(&format!("{restore} --all-apps"))?;
+        assert_eq!(string(&restored["url"])?, url.trim());
+        string(&restored["undoBackup"])?;
+        site(&url)?.expect("/order", 200, "kept")?;
+        cli.output("cluster delete shop")?;
+        fixture.gateway.env.teardown()
+    }
 }

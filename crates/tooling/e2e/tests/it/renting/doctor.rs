@@ -32,25 +32,29 @@ fn write_heartbeat(bidder: &Account) -> Result<()> {
     Ok(())
 }
 
-#[test]
-fn a_stranded_bidder_is_an_error_and_one_that_leaves_is_not() -> Result<()> {
-    let network = Network::local()?;
-    let account = network.account("bidder1.test")?;
-    let gateway = Launch::with_flags(&[&format!("--market-bidder={}", account.did)]);
-    let options = MarketOptions { gateway, ..MarketOptions::simulated(1) };
-    let market = Market::start_on(Artifacts::from_environment()?, network, options)?;
-    let bidder = &market.bidders[0];
-    ensure!(bidder.account.did == account.did);
-    assert_eq!(severities(&market)?, ["ok"]);
+mod long {
+    use super::*;
 
-    bidder.crash();
-    assert_eq!(severities(&market)?, ["warning"]);
-    write_heartbeat(&account)?;
-    assert_eq!(severities(&market)?, ["error"]);
+    #[test]
+    fn a_stranded_bidder_is_an_error_and_one_that_leaves_is_not() -> Result<()> {
+        let network = Network::local()?;
+        let account = network.account("bidder1.test")?;
+        let gateway = Launch::with_flags(&[&format!("--market-bidder={}", account.did)]);
+        let options = MarketOptions { gateway, ..MarketOptions::simulated(1) };
+        let market = Market::start_on(Artifacts::from_environment()?, network, options)?;
+        let bidder = &market.bidders[0];
+        ensure!(bidder.account.did == account.did);
+        assert_eq!(severities(&market)?, ["ok"]);
 
-    bidder.start()?;
-    e2e::until("the bidder's response", e2e::WAIT_TIMEOUT, || Ok(severities(&market)? == ["ok"]))?;
-    bidder.stop()?;
-    assert_eq!(severities(&market)?, [""; 0]);
-    market.teardown()
+        bidder.crash();
+        assert_eq!(severities(&market)?, ["warning"]);
+        write_heartbeat(&account)?;
+        assert_eq!(severities(&market)?, ["error"]);
+
+        bidder.start()?;
+        e2e::until("the bidder's response", e2e::WAIT_TIMEOUT, || Ok(severities(&market)? == ["ok"]))?;
+        bidder.stop()?;
+        assert_eq!(severities(&market)?, [""; 0]);
+        market.teardown()
+    }
 }

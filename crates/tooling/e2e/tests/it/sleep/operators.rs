@@ -135,47 +135,6 @@ fn work_wakes_a_hibernated_cluster_which_sleeps_again_when_its_operator_is_done(
 }
 
 #[test]
-fn a_schedule_wakes_a_hibernated_cluster_and_requests_do_not_wait_for_an_exempt_workload() -> Result<()> {
-    let (env, kubectl, site) = start_cluster(Mode::InProcess, "--hibernate-after=1s")?;
-    kubectl.apply(SITE_MANIFEST)?;
-    kubectl.run_ok(&["create", "namespace", "tools"])?;
-    let backend = "{service: {name: site, port: {number: 80}}}";
-    let rules = format!("rules: [{{http: {{paths: [{{path: /index.html, pathType: Exact, backend: {backend}}}]}}}}]");
-    let slow_site = SITE_MANIFEST
-        .replace(&format!("defaultBackend: {backend}"), &rules)
-        .replace("httpd -f", "sleep 5; httpd -f")
-        .replace("$VERSION", "2");
-    kubectl.run_with(&["apply", "-n=tools", "-f-"], slow_site)?.ok()?;
-    site.wait_for("/", 200, "version 1")?;
-    site.wait_for("/index.html", 200, "version 2")?;
-
-    let error = env.run(&["cluster", "update", CLUSTER, "--sleep-wake-schedule=daily"]).err().context("it is valid")?;
-    ensure!(format!("{error:#}").contains("use a cron schedule such as"), "{error:#}");
-    env.run(&["cluster", "sleep", CLUSTER])?;
-    kubectl.run(&["top", "pods"])?.expect_error("the cluster is asleep")?;
-    env.run(&["cluster", "update", CLUSTER, "--sleep-wake-schedule=@every 12s"])?;
-    wait_for_description(&env, "Its cause was the wake schedule. Requests waited longest for Deployment tools/site")?;
-    env.run(&["cluster", "update", CLUSTER, "--reset=sleep-wake-schedule"])?;
-
-    let mistyped = kubectl.run(&["annotate", "deployment/site", "socialweb.computer/wait-on-wake=False"])?;
-    ensure!(mistyped.errors.contains(r#"must be "true" or "false""#), "no warning: {}", mistyped.errors);
-
-    // A request waits for its own backend, although that is exempt.
-    kubectl.run_ok(&["annotate", "namespace/tools", "socialweb.computer/wait-on-wake=false"])?;
-    env.run(&["cluster", "sleep", CLUSTER])?;
-    site.expect("/index.html", 200, "version 2")?;
-    wait_for_description(&env, "Requests waited longest for Deployment default/site, which was ready after")?;
-
-    // An exempt workload that never gets a Pod delays no other request, and the wake does not claim to be over.
-    kubectl.run_ok(&["create", "-n=tools", "quota", "none", "--hard=pods=0"])?;
-    env.run(&["cluster", "sleep", CLUSTER])?;
-    site.expect("/", 200, "version 1")?;
-    let description = describe(&env)?;
-    ensure!(description.contains("(PartlyAwake) waiting for Deployment tools/site"), "{description}");
-    delete_cluster(env)
-}
-
-#[test]
 fn a_suspension_releases_empty_nodes_and_the_commands_show_the_saved_one() -> Result<()> {
     let (env, kubectl, _) = start_cluster(Mode::InProcess, "--hold=1h")?;
     env.run(&["cluster", "update", CLUSTER, "--pods-per-node=1", "--sleep-mode=suspend"])?;
@@ -218,4 +177,54 @@ pub(crate) fn start_busy_and_empty_node(kubectl: &Kubectl, stop_seconds: u32) ->
     kubectl.until("daemonset/agent", |daemons| daemons["status"]["numberReady"] == 2)?;
     kubectl.run_ok(&["delete", "pod/deleted"])?;
     Ok(kubectl.get("pod/kept")?["metadata"]["uid"].take())
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn a_schedule_wakes_a_hibernated_cluster_and_requests_do_not_wait_for_an_exempt_workload() -> Result<()> {
+        let (env, kubectl, site) = start_cluster(Mode::InProcess, "--hibernate-after=1s")?;
+        kubectl.apply(SITE_MANIFEST)?;
+        kubectl.run_ok(&["create", "namespace", "tools"])?;
+        let backend = "{service: {name: site, port: {number: 80}}}";
+        let rules =
+            format!("rules: [{{http: {{paths: [{{path: /index.html, pathType: Exact, backend: {backend}}}]}}}}]");
+        let slow_site = SITE_MANIFEST
+            .replace(&format!("defaultBackend: {backend}"), &rules)
+            .replace("httpd -f", "sleep 5; httpd -f")
+            .replace("$VERSION", "2");
+        kubectl.run_with(&["apply", "-n=tools", "-f-"], slow_site)?.ok()?;
+        site.wait_for("/", 200, "version 1")?;
+        site.wait_for("/index.html", 200, "version 2")?;
+
+        let error =
+            env.run(&["cluster", "update", CLUSTER, "--sleep-wake-schedule=daily"]).err().context("it is valid")?;
+        ensure!(format!("{error:#}").contains("use a cron schedule such as"), "{error:#}");
+        env.run(&["cluster", "sleep", CLUSTER])?;
+        kubectl.run(&["top", "pods"])?.expect_error("the cluster is asleep")?;
+        env.run(&["cluster", "update", CLUSTER, "--sleep-wake-schedule=@every 12s"])?;
+        wait_for_description(
+            &env,
+            "Its cause was the wake schedule. Requests waited longest for Deployment tools/site",
+        )?;
+        env.run(&["cluster", "update", CLUSTER, "--reset=sleep-wake-schedule"])?;
+
+        let mistyped = kubectl.run(&["annotate", "deployment/site", "socialweb.computer/wait-on-wake=False"])?;
+        ensure!(mistyped.errors.contains(r#"must be "true" or "false""#), "no warning: {}", mistyped.errors);
+
+        // A request waits for its own backend, although that is exempt.
+        kubectl.run_ok(&["annotate", "namespace/tools", "socialweb.computer/wait-on-wake=false"])?;
+        env.run(&["cluster", "sleep", CLUSTER])?;
+        site.expect("/index.html", 200, "version 2")?;
+        wait_for_description(&env, "Requests waited longest for Deployment default/site, which was ready after")?;
+
+        // An exempt workload that never gets a Pod delays no other request, and the wake does not claim to be over.
+        kubectl.run_ok(&["create", "-n=tools", "quota", "none", "--hard=pods=0"])?;
+        env.run(&["cluster", "sleep", CLUSTER])?;
+        site.expect("/", 200, "version 1")?;
+        let description = describe(&env)?;
+        ensure!(description.contains("(PartlyAwake) waiting for Deployment tools/site"), "{description}");
+        delete_cluster(env)
+    }
 }
