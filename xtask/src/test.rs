@@ -47,7 +47,7 @@ pub(crate) struct Options {
     #[arg(long)]
     no_rerun: bool,
     /// Number of rounds in the store's crash test [default: 24, or 200 with --all]
-    #[arg(long)]
+    #[arg(long, value_parser = clap::value_parser!(u32).range(1..))]
     crash_rounds: Option<u32>,
 }
 
@@ -68,7 +68,7 @@ fn rerun_command(result: &TestResult) -> String {
     let package = result.binary.split("::").next().unwrap_or_default();
     // The name of a doctest starts with its file.
     let name = result.name.split(' ').next().unwrap_or_default();
-    format!("cargo xtask test -p {package} {name}")
+    format!("cargo xtask test -p {package} {name} --no-rerun")
 }
 
 /// Like [`rerun_command`], with full rounds.

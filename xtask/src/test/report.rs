@@ -122,7 +122,8 @@ impl Report {
     pub(crate) fn finish(&self, rerun_command: &dyn Fn(&TestResult) -> String) -> Result<()> {
         ensure!(
             !self.results.is_empty(),
-            "no test was selected. A filter is a part of `module::test_name`, and selects no test of a named suite"
+            "no test was selected. Check the filter: it must be a part of `module::test_name`, or for a long test of \
+             `module::long::test_name`"
         );
         let path = target_directory().join(DURATIONS_FILE);
         fs::write(&path, self.durations()).with_context(|| format!("cannot write {}", path.display()))?;

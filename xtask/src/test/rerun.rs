@@ -2,6 +2,7 @@
 
 use super::nextest::TestRun;
 use super::report::{Outcome, Report, TestResult};
+use std::fmt::Write as _;
 
 /// More failures than this have a common cause.
 const MAX_FAILURES: usize = 10;
@@ -16,34 +17,42 @@ const ISOLATION_WORDS: &str = "isolat confine sandbox tenants permissions rbac c
     another_cluster other_account no_other cannot_take reads_only only_from only_its_own only_their only_the_owner \
     only_the_operator only_the_session only_the_token only_the_clusters";
 const PROPERTY_WORDS: &str = "propert model simulation random fuzz soak idunn_promotion";
-/// The output that shows a property test whatever its name: proptest's counterexample, or a random seed.
-const PROPERTY_MARKERS: [&str; 3] = ["minimal failing input", "bytes caused a panic", "the seed is "];
+/// The output that is evidence whatever the test's name: a counterexample, a random seed, or an end by a signal.
+const EVIDENCE_MARKERS: [&str; 4] = ["minimal failing input", "bytes caused a panic", "the seed is ", "\ntest abort"];
 
-/// Runs the failed tests of `report` again, and marks those that pass as flaky.
+/// Runs the failed tests of `report` again, and marks those that pass as flaky. The output of each other gets a last
+/// line about its second run.
 pub(super) fn rerun_failures(tests: &TestRun, report: &mut Report) {
-    for result in select(report) {
+    let failure_count = report.results.iter().filter(|result| result.outcome.is_failure()).count();
+    for result in report.results.iter_mut().filter(|result| result.outcome == Outcome::Failed) {
+        if let Some(reason) = reason_against_rerun(result, failure_count) {
+            let _ = write!(result.output, "\nno second run: {reason}");
+            continue;
+        }
         match tests.run_alone(&result.binary, &result.name) {
             Ok(second_run) if second_run.is_success() => result.outcome = Outcome::Flaky,
-            Ok(_) => {}
-            Err(error) => eprintln!("warning: {result} has had no second run: {error:#}"),
+            Ok(_) => result.output.push_str("\nthe second run, alone, did not pass either"),
+            Err(error) => {
+                let _ = write!(result.output, "\nno second run: {error:#}");
+            }
         }
     }
 }
 
-/// Returns the tests that get a second run.
-fn select(report: &mut Report) -> Vec<&mut TestResult> {
-    let mut failures: Vec<_> = report.results.iter_mut().filter(|result| result.outcome.is_failure()).collect();
-    if failures.len() > MAX_FAILURES {
-        return Vec::new();
+fn reason_against_rerun(failure: &TestResult, failure_count: usize) -> Option<&'static str> {
+    if failure_count > MAX_FAILURES {
+        Some("too many tests have failed")
+    } else if is_evidence(failure) {
+        Some("one failure is evidence for crashes, fencing, isolation and properties")
+    } else {
+        None
     }
-    failures.retain(|result| result.outcome == Outcome::Failed && !is_evidence(result));
-    failures
 }
 
 fn is_evidence(failure: &TestResult) -> bool {
     let words = format!("_{}_{}", failure.binary, failure.name).replace([':', '-'], "_");
     let has_word = EVIDENCE_WORDS.join(" ").split(' ').any(|word| words.contains(&format!("_{word}")));
-    has_word || PROPERTY_MARKERS.iter().any(|marker| failure.output.contains(marker))
+    has_word || EVIDENCE_MARKERS.iter().any(|marker| failure.output.contains(marker))
 }
 
 #[cfg(test)]
@@ -52,10 +61,9 @@ mod tests {
 
     #[test]
     fn there_is_no_second_run_above_ten_failures() {
-        for (failure_count, rerun_count) in [(10, 10), (11, 0)] {
-            let results = (0..failure_count).map(|_| TestResult::new("store", "reads", Outcome::Failed)).collect();
-            assert_eq!(select(&mut Report { results, ..Report::default() }).len(), rerun_count);
-        }
+        let failure = TestResult::new("store", "reads", Outcome::Failed);
+        assert_eq!(reason_against_rerun(&failure, 10), None);
+        assert_eq!(reason_against_rerun(&failure, 11), Some("too many tests have failed"));
     }
 
     #[test]

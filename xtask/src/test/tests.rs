@@ -52,7 +52,9 @@ fn a_test_that_fails_twice_fails_the_run() {
     assert!(!report.is_success());
     assert_eq!(outcome(&report, "fails"), &Outcome::Failed);
     let summary = report.summary(&rerun_command);
-    for expected in ["1 < 2", "cargo xtask test -p sample fails", "1 passed, 1 failed, 0 skipped"] {
+    for expected in
+        ["1 < 2", "did not pass either", "cargo xtask test -p sample fails", "1 passed, 1 failed, 0 skipped"]
+    {
         assert!(summary.contains(expected), "{summary}");
     }
 }
@@ -73,6 +75,13 @@ fn a_crash_test_that_fails_once_fails_the_run() {
     assert!(!report.is_success());
     assert_eq!(outcome(&report, "crash::fails_once"), &Outcome::Failed);
     assert_eq!(outcome(&report, "fails_once"), &Outcome::Flaky);
+}
+
+#[test]
+fn a_test_that_aborts_once_fails_the_run() {
+    let report = run_crate("#[test] fn ends() { if attempt() == 1 { std::process::abort() } }", CONFIG, &[]);
+    assert_eq!(outcome(&report, "ends"), &Outcome::Failed);
+    assert!(report.summary(&rerun_command).contains("no second run"));
 }
 
 #[test]
