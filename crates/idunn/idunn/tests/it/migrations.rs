@@ -155,6 +155,11 @@ pub(crate) fn check_program_migration(driver: &str) {
     assert!(env.get("/STATE_DIRECTORY").ends_with("state-2"));
 }
 
+#[test]
+fn a_supervised_program_is_migrated_without_a_failed_request_or_a_lost_write() {
+    check_program_migration("process");
+}
+
 mod long {
     use super::*;
 
@@ -230,11 +235,6 @@ mod long {
         env.run_ok(&["up", "ledger"]);
         assert_eq!(env.wait_idle("ledger")["commit"], commit);
         assert!(fs::read(new_root.join("journal")).unwrap().len() > new_journal.len());
-    }
-
-    #[test]
-    fn a_supervised_program_is_migrated_without_a_failed_request_or_a_lost_write() {
-        check_program_migration("process");
     }
 
     #[test]

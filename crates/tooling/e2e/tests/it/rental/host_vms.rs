@@ -240,14 +240,14 @@ pub(crate) fn wait_for_end(provider: &HostProvider, id: &MachineId) -> Result<(V
     }
 }
 
+#[test]
+fn the_host_is_a_conforming_vm_provider() -> Result<()> {
+    block_on(vm_conformance::run(&Host::new()?));
+    Ok(())
+}
+
 mod long {
     use super::*;
-
-    #[test]
-    fn the_host_is_a_conforming_vm_provider() -> Result<()> {
-        block_on(vm_conformance::run(&Host::new()?));
-        Ok(())
-    }
 
     #[test]
     fn clones_are_independent_and_have_the_tools_drive() -> Result<()> {
