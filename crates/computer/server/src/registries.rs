@@ -79,7 +79,8 @@ pub(crate) fn start(core: &Core, hosts: Vec<String>, tasks: &mut TaskSet) -> Arc
     let is_shared = core.config.volumes.max_cluster_bytes > 0;
     let cleaned = registries.clone();
     server_base::tasks::spawn_until_shutdown(tasks, "registry cleanup", move || {
-        let (registries, ownership) = (cleaned.clone(), ownership.clone());
+        let registries = cleaned.clone();
+        let ownership = ownership.clone();
         async move {
             loop {
                 tokio::time::sleep(CLEANUP_INTERVAL).await;

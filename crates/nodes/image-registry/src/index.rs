@@ -32,7 +32,8 @@ pub struct Image {
     /// The time of its latest push, if it had several.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pushed_again_at: Option<Timestamp>,
-    /// What it contains. Only [`Registry::described_images`](crate::Registry::described_images) sets this and the platforms.
+    /// The image's kind. Only [`Registry::described_images`](crate::Registry::described_images) sets `kind` and
+    /// `platforms`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub kind: Option<ImageKind>,
     /// The platforms of a container image, such as `linux/amd64`.

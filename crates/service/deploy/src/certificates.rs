@@ -9,7 +9,8 @@ use serde_json::Value;
 const MAX_EVENT_AGE: SignedDuration = SignedDuration::from_mins(11);
 const MAX_EVENTS: usize = 128;
 
-/// What an Event says about the certificate of a host name. Within one second, the later variant is the newer one.
+/// The state of a host name's certificate, as an Event reports it.
+/// Within one second, the later variant is the newer one.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum State<'a> {
     Ordered(&'a str),

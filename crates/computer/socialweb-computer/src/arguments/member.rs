@@ -20,7 +20,7 @@ pub(crate) enum MemberCommand {
         /// The member's atproto handle or DID
         #[arg(value_name = "HANDLE", value_parser = AtIdentifier::from_input)]
         member: AtIdentifier,
-        /// What the member may do
+        /// The member's role
         #[arg(long, value_enum, help_heading = "Rights")]
         role: Role,
         /// The only cluster to share [default: the whole account]

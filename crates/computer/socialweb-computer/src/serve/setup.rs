@@ -58,9 +58,9 @@ impl Setup {
 
         let other_listeners = [Some(gateway.listen), config.api.listen, config.ssh.as_ref().map(|ssh| ssh.listen)];
         let listeners = ingress.listen.iter().copied().chain(other_listeners.into_iter().flatten());
-        let dns_listeners = options.acme_dns_listen.iter().filter(|_| config.certificates.is_some());
-        let dns_ports: BTreeSet<u16> = dns_listeners.clone().map(|address| address.port()).collect();
-        let listeners = listeners.chain(dns_listeners.copied());
+        let dns_listeners = if config.certificates.is_some() { options.acme_dns_listen.as_slice() } else { &[] };
+        let dns_ports: BTreeSet<u16> = dns_listeners.iter().map(|address| address.port()).collect();
+        let listeners = listeners.chain(dns_listeners.iter().copied());
         let ports: BTreeSet<u16> = listeners.map(|address| address.port()).filter(|port| *port != 0).collect();
         let mut tcp_ports: Vec<String> = ports.iter().map(u16::to_string).collect();
         tcp_ports.extend(ingress.load_balancer_ports.iter().map(|range| format!("{}-{}", range.start(), range.end())));

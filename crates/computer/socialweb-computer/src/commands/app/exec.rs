@@ -72,7 +72,8 @@ async fn ready_pod(target: &Target, name: &str) -> Result<String> {
 }
 
 fn exec_url(access: &Access, pod: &str, command: &[String], has_terminal: bool) -> Result<Url> {
-    let (server, pod) = (access.url.trim_end_matches('/'), controller_runtime::encode(pod));
+    let server = access.url.trim_end_matches('/');
+    let pod = controller_runtime::encode(pod);
     let mut url: Url = format!("{server}/api/v1/namespaces/{}/pods/{pod}/exec", deploy::NAMESPACE).parse()?;
     let words = if command.is_empty() { SHELL.to_vec() } else { command.iter().map(String::as_str).collect() };
     let third_stream = if has_terminal { "tty" } else { "stderr" };
@@ -84,7 +85,8 @@ fn exec_url(access: &Access, pod: &str, command: &[String], has_terminal: bool) 
 
 async fn connect(access: &Access, url: Url) -> Result<WebSocketStream<impl Stream>> {
     let trusted = roots::from_certificates(tls::certificates(access.ca_pem.as_bytes())?);
-    let (certificate, key) = (access.credential.certificate.as_bytes(), access.credential.key.as_bytes());
+    let certificate = access.credential.certificate.as_bytes();
+    let key = access.credential.key.as_bytes();
     let config = tls::client_with_certificate(trusted, certificate, key).map_err(anyhow::Error::from_boxed)?;
     let host = url.host_str().unwrap_or_default().trim_matches(['[', ']']);
     let stream = TcpStream::connect((host, url.port_or_known_default().unwrap_or_default())).await;
@@ -112,9 +114,11 @@ fn frame(channel: u8, data: &[u8]) -> Message {
 /// Copies the standard streams until the command ends, and returns its status.
 async fn relay(socket: WebSocketStream<impl Stream>, has_terminal: bool) -> Result<ExitCode> {
     let _raw_mode = has_terminal.then(RawMode::enter);
-    let ((mut sink, mut messages), output) = (socket.split(), Output::new());
+    let (mut sink, mut messages) = socket.split();
+    let output = Output::new();
     let send = async {
-        let (mut input, mut sent_size) = (stdio::read_input(), None);
+        let mut input = stdio::read_input();
+        let mut sent_size = None;
         loop {
             let (columns, rows) = stdio::window_size();
             if has_terminal && sent_size.replace((columns, rows)) != Some((columns, rows)) {

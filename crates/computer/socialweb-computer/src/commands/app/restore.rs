@@ -11,7 +11,9 @@ use anyhow::{Context, Result, ensure};
 use serde_json::json;
 
 pub(super) async fn run(target: &Target, paths: &Paths, output: Format, options: &AppRestoreOptions) -> Result<()> {
-    let (name, cluster, backend) = (&options.name, &target.cluster, &target.backend);
+    let name = &options.name;
+    let cluster = &target.cluster;
+    let backend = &target.backend;
     if !options.all_apps && backend.find(cluster).await?.is_some() {
         let list = super::read_list(backend, Some(cluster)).await?;
         ensure!(list.warnings.is_empty(), "{}", printable(&list.warnings.join("; ")));

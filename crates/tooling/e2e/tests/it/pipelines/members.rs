@@ -42,7 +42,7 @@ fn a_member_works_under_their_own_did_until_they_are_removed() -> Result<()> {
     let site =
         site(&deploy_script(owner, &format!("{IMAGE} --name shop --port 80 --volume /data:32Mi"), SHOP_SCRIPT)?.ok()?)?;
     colleague.run("member switch first.test")?.expect_error("you are not a member")?;
-    owner.run("member add nobody.test --role view")?.expect_error("cannot find the account")?;
+    owner.run("member add unknown.test --role view")?.expect_error("cannot find the account")?;
 
     owner.output("member add second.test --role view --cluster shop")?;
     colleague.output("member switch first.test")?;

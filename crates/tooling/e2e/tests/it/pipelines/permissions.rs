@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 
 const ROLES: [&str; 3] = ["view", "edit", "admin"];
 
-/// What a route needs of a member.
+/// The role that a member needs to call a route.
 #[derive(Clone, Copy, PartialEq)]
 enum Needs {
     /// Nothing. It acts on the caller's own account.
@@ -29,7 +29,7 @@ enum Needs {
     Owner,
 }
 
-/// What a route needs of a token.
+/// The scope that a token needs to call a route. `None` means that the route accepts no token.
 const NO_TOKEN: Option<&str> = None;
 const ANY_TOKEN: Option<&str> = Some("read");
 
