@@ -110,7 +110,8 @@ pub fn requested_labels<'a>(
     annotation: impl Fn(&str) -> Option<&'a str>,
 ) -> impl Iterator<Item = &'a str> {
     let applies = annotation(REQUEST_CLUSTER_ANNOTATION) == Some(cluster_name);
-    crate::ingress::split_hosts(annotation(REQUEST_ANNOTATION).filter(|_| applies).unwrap_or_default())
+    let labels = if applies { annotation(REQUEST_ANNOTATION).unwrap_or_default() } else { "" };
+    crate::ingress::split_hosts(labels)
 }
 
 impl Cluster {
