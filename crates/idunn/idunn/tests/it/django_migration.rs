@@ -38,7 +38,7 @@ fn shell(env: &TestEnv, code: &str) -> String {
 /// Creates an administrator on a terminal, who then logs in over HTTPS.
 fn check_admin_site(env: &TestEnv, curl: &str, ca: &TestCa) {
     let run = |line: String| run_in(&env.path(""), &line);
-    let login = env.wait_for_https(&format!("{curl}/admin/login/ -c cookies"));
+    let login = run(format!("{curl}/admin/login/ -c cookies"));
     let attribute = |marker: &str| login.split_once(marker).unwrap().1.split('"').next().unwrap().to_owned();
     let style = run(format!("{curl}/static/{} -i", attribute("href=\"/static/")));
     assert!(style.starts_with("HTTP/1.1 200") && style.contains("text/css") && style.contains("body {"), "{style}");
@@ -81,10 +81,12 @@ mod long {
     #[test]
     fn a_django_project_goes_from_init_to_https_and_survives_a_failed_migration() {
         let (mut env, ca) = (TestEnv::with_django_project(), TestCa::start());
-        let _nginx = env.start_nginx();
+        let nginx = env.start_nginx();
         let curl = env.init_with_https(&ca);
         env.edit(RECIPE, "@daily", "@every 3s");
         env.first_deployment();
+        env.wait_for_https(&curl);
+        nginx.wait_for_workers();
         check_admin_site(&env, &curl, &ca);
         check_scheduled_job(&env);
         env.edit(RECIPE, "@every 3s", "@daily");

@@ -95,6 +95,11 @@ impl TestNginx {
         let nginx = ProcessGuard::spawn(command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()));
         self.nginx = Some(nginx);
         // nginx writes its PID file, then sets the process title that the driver checks, and then starts the workers.
+        self.wait_for_workers();
+    }
+
+    /// Waits until nginx has exactly one set of workers. After a reload, the old ones still accept connections briefly.
+    pub(crate) fn wait_for_workers(&self) {
         eventually_blocking("the workers of nginx", || match self.processes() {
             processes if processes.len() == 1 + WORKER_COUNT => Ok(()),
             processes => Err(processes),

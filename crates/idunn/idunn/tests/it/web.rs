@@ -85,10 +85,11 @@ impl TestEnv {
 #[test]
 fn a_sites_certificate_is_renewed_and_kept_while_the_authority_is_down() {
     let (mut env, mut ca) = (TestEnv::with_files(&[("index.html", "leaflets")]), TestCa::start());
-    let _nginx = env.start_nginx();
+    let nginx = env.start_nginx();
     let curl = env.init_with_https(&ca);
     env.first_deployment();
     assert_eq!(env.wait_for_https(&curl), "leaflets");
+    nginx.wait_for_workers();
     let authority = fs::read_dir(env.path("var/lib/idunn/certificates")).unwrap().next().unwrap().unwrap().path();
     let certificate = || fs::read_to_string(authority.join("app.test.pem")).unwrap();
     let issuer = || run_in(&authority, "openssl x509 -noout -issuer -in app.test.pem");
