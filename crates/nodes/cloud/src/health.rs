@@ -2,8 +2,9 @@
 
 use crate::ledger::{self, Ledger};
 use crate::provider::Timed;
-use crate::{CloudNodes, Error, LedgerError, Quota};
+use crate::{CloudNodes, Error, LedgerError, Permission, Quota};
 use compute_api::pricing::Offering;
+use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 const MAX_ANSWER_AGE: Duration = Duration::from_secs(3600);
@@ -26,12 +27,16 @@ pub struct Health {
     pub refusal: Option<Error>,
     /// The VMs whose deletion fails, by the cloud's ID.
     pub failed_deletions: Vec<(String, Error)>,
+    /// The VMs whose deletion the cloud has accepted, but not confirmed in time.
+    pub unconfirmed_deletions: Vec<String>,
     /// The time until the next request, if the cloud has repeatedly accepted one without creating its VM.
     pub pause: Option<Duration>,
     /// The last cause, if VMs that did not start have stopped all attempts.
     pub failed_boots: Option<String>,
     /// The logical clusters that get no VM because their nodes did not join, each with the last cause.
     pub failed_joins: Vec<(String, String)>,
+    /// The logical clusters that still have VMs, although their accounts may no longer use the cloud.
+    pub denied_clusters: Vec<String>,
     /// The time of a request from the last node to the server.
     pub round_trip: Option<Duration>,
 }
@@ -50,21 +55,42 @@ impl CloudNodes {
             Err(error) => Err(error),
         };
         let quota = if offerings.is_ok() { self.quota().await } else { None };
+        let denied_clusters = self.denied_clusters(&ledger).await?;
         let pause_end = ledger.absence_pause_end(self.settle_seconds());
         let pause_seconds = pause_end.and_then(|end| u64::try_from(end - now).ok());
         let stopped_clusters = ledger.failed_joins.into_iter().filter(|(_, failures)| failures.stops_attempts());
+        let deletions = self.deletions.lock();
         Ok(Health {
             server_id: ledger.server_id,
             node_count: ledger.machines.len(),
             offerings,
             quota,
             refusal: ledger.refusal.filter(|refusal| now < refusal.time + REFUSAL_SECONDS).map(|refusal| refusal.error),
-            failed_deletions: self.failed_deletions.lock().clone().into_iter().collect(),
+            failed_deletions: deletions.failures(),
+            unconfirmed_deletions: deletions.overdue(self.options.settle_time(), Instant::now()),
             pause: pause_seconds.map(Duration::from_secs),
             failed_boots: ledger.failed_boots.stops_attempts().then_some(ledger.failed_boots.last_reason),
             failed_joins: stopped_clusters.map(|(cluster, failures)| (cluster, failures.last_reason)).collect(),
+            denied_clusters,
             round_trip: ledger.round_trip_micros.map(Duration::from_micros),
         })
+    }
+
+    async fn denied_clusters(&self, ledger: &Ledger) -> Result<Vec<String>, LedgerError> {
+        let mut names = BTreeMap::new();
+        for machine in ledger.machines.values() {
+            if machine.is_active() {
+                names.insert(&machine.cluster, &machine.cluster_name);
+            }
+        }
+        let mut denied = Vec::new();
+        for (cluster, name) in names {
+            let permission = self.environment.permission(cluster, name).await;
+            if permission.map_err(|error| store::Error::Failed(error.to_string()))? == Permission::Denied {
+                denied.push(cluster.clone());
+            }
+        }
+        Ok(denied)
     }
 
     async fn check_list(&self) -> Result<(), Error> {

@@ -10,6 +10,7 @@
 
 pub mod conformance;
 pub mod costs;
+mod deletions;
 mod driver;
 mod drivers;
 mod enrolment;

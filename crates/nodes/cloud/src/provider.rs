@@ -2,6 +2,7 @@
 
 mod create;
 
+use crate::deletions::Deletions;
 use crate::ledger::{self, LedgerStore, Machine};
 use crate::plan::Sighting;
 use crate::{Cloud, Environment, Error, ErrorKind, LedgerError, Options, Quota, VmState};
@@ -51,8 +52,7 @@ pub struct CloudNodes {
     pub(crate) sightings: Mutex<BTreeMap<String, Sighting>>,
     pub(crate) last_list: Mutex<Option<Timed<()>>>,
     pub(crate) last_quota: Mutex<Option<Timed<Option<Quota>>>>,
-    /// The VMs whose last deletion has failed, by the cloud's ID.
-    pub(crate) failed_deletions: Mutex<BTreeMap<String, Error>>,
+    pub(crate) deletions: Mutex<Deletions>,
     catalog: tokio::sync::Mutex<Catalog>,
     machine_locks: KeyedMutex<String>,
 }
@@ -85,7 +85,7 @@ impl CloudNodes {
             sightings: Mutex::default(),
             last_list: Mutex::default(),
             last_quota: Mutex::default(),
-            failed_deletions: Mutex::default(),
+            deletions: Mutex::default(),
             catalog: tokio::sync::Mutex::default(),
             machine_locks: KeyedMutex::default(),
         })
@@ -206,13 +206,27 @@ impl CloudNodes {
         self.options.settle_time().as_secs().cast_signed()
     }
 
+    pub(crate) fn needs_deletion_request(&self, vm: &str) -> bool {
+        self.deletions.lock().needs_request(vm, self.options.settle_time(), Instant::now())
+    }
+
     pub(crate) async fn delete_vm(&self, vm: &str) -> Result<(), Error> {
         let result = self.cloud.delete(vm).await;
-        match &result {
-            Ok(()) => self.failed_deletions.lock().remove(vm),
-            Err(error) => self.failed_deletions.lock().insert(vm.to_owned(), error.clone()),
-        };
+        self.deletions.lock().record_response(vm, result.clone(), Instant::now());
         result
+    }
+
+    /// Succeeds once a list lacks the VM. Until then, the VM keeps its record and counts toward the caps.
+    async fn delete_and_confirm(&self, vm: &str) -> Result<(), BoxError> {
+        // Between two requests, the supervisor's lists can confirm the deletion.
+        if self.needs_deletion_request(vm) {
+            self.delete_vm(vm).await?;
+            self.list_vms().await?;
+        }
+        if !self.deletions.lock().is_confirmed(vm) {
+            return Err("the cloud has accepted the VM's deletion, but its lists have not confirmed it yet".into());
+        }
+        Ok(())
     }
 
     /// Deletes the VM, and then its record. A full disk must not keep a VM billed, so no failed write prevents the first.
@@ -232,7 +246,7 @@ impl CloudNodes {
         };
         let marked = self.ledger.update(mark).await;
         match &machine.vm {
-            Some(vm) => self.delete_vm(vm).await?,
+            Some(vm) => self.delete_and_confirm(vm).await?,
             None => {
                 let sighting = self.sightings.lock().get(&id.0).copied();
                 if !sighting.is_some_and(|sighting| sighting.is_absent(self.options.settle_time())) {

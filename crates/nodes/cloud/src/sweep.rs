@@ -54,18 +54,22 @@ impl CloudNodes {
 
         let listed_at = Instant::now();
         let vms = self.list_vms().await?;
-        let own_vms = Vec::from_iter(vms.iter().filter(|vm| vm.server == ledger.server_id).map(|vm| &vm.id));
+        let own_vms = Vec::from_iter(vms.iter().filter(|vm| vm.server == ledger.server_id).map(|vm| vm.id.as_str()));
         progress.is_unsettled = !own_vms.is_empty();
-        self.failed_deletions.lock().retain(|vm, _| own_vms.contains(&vm));
         // This reads the ledger again, as `strays` requires.
         let adopted = self.ledger.update(|ledger| ledger.adopt(&vms, now())).await;
         let current = self.ledger.cached();
+        let has_record = |vm: &str| current.machines.values().any(|machine| machine.vm.as_deref() == Some(vm));
+        self.deletions.lock().retain(|vm| own_vms.contains(&vm) || has_record(vm));
         adopted?;
         self.record_sightings(&ledger, &current, &vms, listed_at);
         if is_leader {
             for Vm { id, machine, .. } in current.strays(&vms) {
+                if !self.needs_deletion_request(id) {
+                    continue;
+                }
                 match self.delete_vm(id).await {
-                    Ok(()) => tracing::warn!(vm = id, machine, "deleted a cloud VM that has no claim"),
+                    Ok(()) => tracing::warn!(vm = id, machine, "deleting a cloud VM that has no claim"),
                     Err(error) => {
                         tracing::warn!(vm = id, machine, %error, "cannot delete a cloud VM that has no claim")
                     }
@@ -76,7 +80,11 @@ impl CloudNodes {
     }
 
     pub(crate) async fn list_vms(&self) -> Result<Vec<Vm>, Error> {
+        let requested_at = Instant::now();
         let result = self.cloud.list().await;
+        if let Ok(vms) = &result {
+            self.deletions.lock().record_list(vms, requested_at);
+        }
         let outcome = result.as_ref().map(drop).map_err(Clone::clone);
         *self.last_list.lock() = Some(Timed { result: outcome, time: Instant::now() });
         result

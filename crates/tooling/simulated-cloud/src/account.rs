@@ -59,7 +59,7 @@ pub enum Fault {
     LostRequest,
     /// It gets 429.
     RateLimit,
-    /// It is accepted, but the VM never exists.
+    /// It is accepted, but has no effect: a new VM never exists, and a deleted one stays.
     LateFailure,
     /// The VM exists, but never runs its user data.
     FailedBoot,
@@ -226,6 +226,14 @@ impl Account {
         if let Some(vm) = self.vms.get_mut(&id) {
             vm.is_off = true;
         }
+    }
+
+    /// Like [`Self::delete`], for a call that can have a fault.
+    pub(crate) fn accept_deletion(&mut self, id: u64, fault: Option<Fault>) -> bool {
+        if fault == Some(Fault::LateFailure) {
+            return self.vms.contains_key(&id);
+        }
+        self.delete(id)
     }
 
     /// Returns whether the VM has existed.

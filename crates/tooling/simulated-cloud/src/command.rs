@@ -42,7 +42,7 @@ impl Api for Command {
                 }
             }
             ["delete"] => {
-                account.delete(call.text("id").parse().unwrap_or_default());
+                account.accept_deletion(call.text("id").parse().unwrap_or_default(), fault);
                 (200, json!({}))
             }
             _ => error("rejected", "the operation is unknown"),

@@ -44,7 +44,9 @@ impl Api for DigitalOcean {
                 list("droplets", &call.page(vms.iter().map(droplet)))
             }
             ("POST", ["droplets"]) => create_droplet(call, account, fault),
-            ("DELETE", ["droplets", id]) if id.parse().is_ok_and(|id| account.delete(id)) => (204, Value::Null),
+            ("DELETE", ["droplets", id]) if id.parse().is_ok_and(|id| account.accept_deletion(id, fault)) => {
+                (204, Value::Null)
+            }
             _ => error(404, "not_found", "It does not exist."),
         }
     }

@@ -53,7 +53,7 @@ impl Api for Hetzner {
                 list("servers", &call.page(vms.iter().map(server)))
             }
             ("POST", ["servers"]) => create_server(call, account, fault),
-            ("DELETE", ["servers", id]) if id.parse().is_ok_and(|id| account.delete(id)) => {
+            ("DELETE", ["servers", id]) if id.parse().is_ok_and(|id| account.accept_deletion(id, fault)) => {
                 (200, json!({"action": action("delete_server")}))
             }
             _ => error(404, "not_found", "it does not exist"),

@@ -42,6 +42,16 @@ fn judge(health: &Health, config: &CloudConfig) -> Vec<Finding> {
         let message = format!("VM {vm} is still billed, because it cannot be deleted: {error}");
         findings.push(Finding::error(CHECK, message, "delete it at the cloud; the server also keeps trying"));
     }
+    for vm in &health.unconfirmed_deletions {
+        let message =
+            format!("VM {vm} may still be billed: the cloud has accepted its deletion, but no list confirms it");
+        findings.push(Finding::error(CHECK, message, "delete it at the cloud; the server also keeps trying"));
+    }
+    for cluster in &health.denied_clusters {
+        let message = format!("cluster {cluster} still has VMs, although its account may no longer use the cloud");
+        let fix = "ask its owner to stop it, take it offline, or pass the account to --cloud-account";
+        findings.push(Finding::error(CHECK, message, fix));
+    }
     if let Some(pause) = health.pause {
         let message = format!(
             "no VM is requested for {} s, because the cloud has accepted the last requests without creating their VMs",

@@ -230,12 +230,25 @@ async fn stop(backend: &Backend, output: Format, name: &str, no_wait: bool) -> R
             !cluster.is_running(),
             "cluster {name:?} is still running: another client started it, or the server needs an upgrade"
         );
-        ensure!(started.elapsed() < RELEASE_TIMEOUT, "cluster {name:?} still has nodes after {RELEASE_TIMEOUT:?}");
+        ensure!(
+            started.elapsed() < RELEASE_TIMEOUT,
+            "cluster {name:?} still has nodes after {RELEASE_TIMEOUT:?}; {}",
+            release_hint(&cluster)
+        );
         tokio::time::sleep(POLL_INTERVAL).await;
         cluster = backend.get(name).await?;
     }
     drop(progress);
     output.print(&cluster, || format!("cluster {name} is stopped; its objects and volumes are kept"))
+}
+
+/// Says where to find the reason that a cluster's nodes are not released.
+fn release_hint(cluster: &Cluster) -> &'static str {
+    if condition(cluster, api::cloud::COST_CONDITION).is_some() {
+        return "its cloud VMs may still be billed. The server keeps trying to delete them, and the operator's `doctor` \
+                reports a deletion that fails";
+    }
+    "see the server's log"
 }
 
 fn condition<'a>(cluster: &'a Cluster, condition_type: &str) -> Option<&'a Condition> {

@@ -175,9 +175,8 @@ struct Server {
 impl Server {
     fn into_vm(mut self) -> Option<Vm> {
         let state = match self.status.as_str() {
-            "deleting" => return None,
             "running" => VmState::Running,
-            "off" => VmState::Off,
+            "off" | "deleting" => VmState::Off,
             _ => VmState::Starting,
         };
         let server = self.labels.remove(SERVER_LABEL)?;

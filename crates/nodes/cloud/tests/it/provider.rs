@@ -108,6 +108,49 @@ async fn a_request_without_a_reply_is_never_repeated() {
 }
 
 #[tokio::test]
+async fn a_vm_that_outlives_its_deletion_is_reported_and_counts_toward_the_cap() {
+    for driver in DRIVERS {
+        let mut setup = Setup::new(driver).await;
+        setup.options.limits = Limits::new(Some(1), None).unwrap();
+        let running = setup.start().await;
+        let first = request("first");
+        running.provision(&first).await.unwrap();
+        for _ in 0..10_000 {
+            setup.simulator.inject(Operation::Delete, Fault::LateFailure);
+        }
+        setup.simulator.add_vm(&setup.server_id, "stray");
+        let error = running.nodes.release(&first.id).await.unwrap_err();
+        assert!(error.contains("have not confirmed it"), "{driver:?}: {error}");
+        eventually("the report of both VMs", || async {
+            let reported = running.nodes.health().await.unwrap().unconfirmed_deletions;
+            if reported.len() == 2 { Ok(()) } else { Err(reported) }
+        })
+        .await;
+        let error = running.provision(&request("second")).await.unwrap_err();
+        assert!(error.to_string().contains("limit of 1 cloud node"), "{driver:?}: {error}");
+
+        setup.simulator.clear_faults();
+        running.release(&first.id).await;
+        assert!(setup.vm_ids_of(&first.id).is_empty(), "{driver:?}");
+        eventually("the end of the report", || async {
+            let reported = running.nodes.health().await.unwrap().unconfirmed_deletions;
+            if reported.is_empty() { Ok(()) } else { Err(reported) }
+        })
+        .await;
+    }
+}
+
+#[tokio::test]
+async fn the_vms_of_an_account_that_has_lost_its_permission_are_reported() {
+    let setup = Setup::new(Driver::Hetzner).await;
+    let running = setup.start().await;
+    running.provision(&request("node")).await.unwrap();
+    assert!(running.nodes.health().await.unwrap().denied_clusters.is_empty());
+    *setup.server.is_denied.lock() = true;
+    assert_eq!(running.nodes.health().await.unwrap().denied_clusters, ["shop"]);
+}
+
+#[tokio::test]
 async fn a_sold_out_type_is_replaced_by_the_next_cheapest() {
     for driver in DRIVERS {
         let mut setup = Setup::new(driver).await;

@@ -134,12 +134,13 @@ impl Running {
 #[derive(Default)]
 pub(crate) struct Server {
     pub(crate) unclaimed: Mutex<BTreeSet<MachineId>>,
+    pub(crate) is_denied: Mutex<bool>,
 }
 
 #[async_trait]
 impl Environment for Server {
     async fn permission(&self, _: &str, _: &str) -> Result<Permission, BoxError> {
-        Ok(Permission::Allowed)
+        Ok(if *self.is_denied.lock() { Permission::Denied } else { Permission::Allowed })
     }
 
     async fn has_claim(&self, _: &str, _: &str, id: &MachineId) -> Result<bool, BoxError> {

@@ -1,6 +1,6 @@
 //! `cloud check`: gives a temporary cluster one cloud node, and deletes both.
 
-use super::{LIST_INTERVAL, list_through_server};
+use super::list_through_server;
 use crate::commands::cluster::connect;
 use crate::commands::signals::Signals;
 use crate::output::{Format, Progress};
@@ -9,7 +9,6 @@ use crate::remote::printable;
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use api::cloud::{BILL_ANNOTATION, CHECK_ANNOTATION};
 use api::{API_VERSION, Cluster, ClusterPhase, NodeClaim, NodeClaimPhase};
-use cloud::ListedVm;
 use compute_api::Architecture;
 use compute_api::pricing::{Bill, format_micros};
 use controller_runtime::{Client, DeleteOptions};
@@ -45,7 +44,6 @@ pub(super) async fn run(paths: &Paths, output: Format) -> Result<()> {
     }
     let (bill, join_time) = joined?;
     deleted?;
-    wait_until_unlisted(&client).await?;
     drop(progress);
 
     let [hourly_price, cost] =
@@ -133,7 +131,7 @@ async fn find_failure(client: &Client, name: &str) -> Result<String> {
     Ok("its claim was deleted; see the server's log".to_owned())
 }
 
-/// The cluster exists until the cloud has accepted the deletion of its VM.
+/// The cluster exists until the cloud no longer lists its VM.
 async fn delete_cluster(client: &Client, name: &str) -> Result<()> {
     match client.delete::<Cluster>("", name, &DeleteOptions::default()).await {
         Err(error) if !error.is_not_found() => return Err(error).context(format!("cannot delete cluster {name}")),
@@ -148,23 +146,4 @@ async fn delete_cluster(client: &Client, name: &str) -> Result<()> {
         tokio::time::sleep(POLL_INTERVAL).await;
     }
     Ok(())
-}
-
-/// Waits until the cloud lists no VM of this server that the server has no record of.
-async fn wait_until_unlisted(client: &Client) -> Result<()> {
-    let started = Instant::now();
-    loop {
-        let inventory = list_through_server(client).await?;
-        let is_released = |listed: &&ListedVm| {
-            let is_own = inventory.server_id.as_ref() == Some(&listed.vm.server);
-            is_own && listed.node.is_none()
-        };
-        let Some(listed) = inventory.vms.iter().find(is_released) else { return Ok(()) };
-        ensure!(
-            started.elapsed() < DELETION_TIMEOUT,
-            "the cloud still lists VM {}. The server keeps trying to delete it, and `doctor` shows the cause",
-            printable(&listed.vm.id)
-        );
-        tokio::time::sleep(LIST_INTERVAL).await;
-    }
 }

@@ -1,7 +1,7 @@
 //! `cluster delete`: asks before it destroys volumes or snapshots, deletes the cluster, and removes its kubeconfig contexts.
 
 use super::backend::{Backend, Issued, MIN_LOCAL_LIFETIME_SECS, client_inside};
-use super::{POLL_INTERVAL, RELEASE_TIMEOUT};
+use super::{POLL_INTERVAL, RELEASE_TIMEOUT, release_hint};
 use crate::kubeconfig::{self, ClusterIdentity};
 use crate::output::{Format, Progress};
 use crate::remote::printable;
@@ -140,7 +140,7 @@ async fn wait_until_deleted(backend: &Backend, name: &str, deleted: &Cluster) ->
             bail!("cluster {name:?} cannot be deleted: {}", printable(&condition.message));
         }
         if started.elapsed() > RELEASE_TIMEOUT {
-            bail!("cluster {name:?} still exists after {RELEASE_TIMEOUT:?}; see the server's log");
+            bail!("cluster {name:?} still exists after {RELEASE_TIMEOUT:?}; {}", release_hint(&cluster));
         }
         let has_nodes = cluster.status.nodes.is_some_and(|nodes| nodes > 0);
         progress.update(&format!("{} {name}", if has_nodes { "releasing the nodes of" } else { "removing" }));

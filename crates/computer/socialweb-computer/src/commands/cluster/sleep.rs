@@ -2,7 +2,7 @@
 
 use super::backend::Backend;
 use super::wake::get_running;
-use super::{POLL_INTERVAL, READY_TIMEOUT, condition};
+use super::{POLL_INTERVAL, READY_TIMEOUT, condition, release_hint};
 use crate::arguments::NodeFlags;
 use crate::output::{Format, Progress};
 use crate::remote::{gateway_nsid, printable};
@@ -33,7 +33,11 @@ pub(super) async fn run(backend: &Backend, output: Format, name: &str, no_wait: 
         if no_wait || cluster.status.nodes == Some(0) {
             break;
         }
-        ensure!(started.elapsed() < SHUTDOWN_TIMEOUT, "cluster {name:?} still has nodes after {SHUTDOWN_TIMEOUT:?}");
+        ensure!(
+            started.elapsed() < SHUTDOWN_TIMEOUT,
+            "cluster {name:?} still has nodes after {SHUTDOWN_TIMEOUT:?}; {}",
+            release_hint(&cluster)
+        );
         let action = if cluster.suspension_step().is_some() { "suspending the nodes" } else { "stopping the Pods" };
         progress.update(&format!("{action} of {name}"));
         tokio::time::sleep(POLL_INTERVAL).await;
