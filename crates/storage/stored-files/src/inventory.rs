@@ -28,6 +28,8 @@ use tokio::sync::broadcast;
 
 /// The store key with the ID of the directory `clusters`. No backup includes it, because a restore creates a new directory.
 pub const DIRECTORY_ID_KEY: &str = "files/directory-id";
+/// An ID that no directory has.
+const UNKNOWN_DIRECTORY_ID: &str = "unknown";
 const INITIALIZED_KEY: &str = "files/initialized";
 /// A subscriber that is this far behind misses reports, which the next survey repeats.
 const MAX_QUEUED_REPORTS: usize = 1024;
@@ -77,11 +79,18 @@ impl Inventory {
             return Ok(());
         }
         let mut images = inner.records.all().await?;
+        let mut has_images = false;
         for cluster in inner.list(ClustersDirectory::NAME).await? {
             let names = inner.existing_images(&cluster).await?;
+            has_images |= !names.is_empty();
             images.entry((Kind::Volumes, cluster)).or_default().extend(names);
         }
-        for (cluster, handle) in expected.await? {
+        let expected = expected.await?;
+        // Without an ID, the first check would adopt the empty mount point of a disk that is not mounted.
+        if !expected.is_empty() && !has_images {
+            inner.records.put(DIRECTORY_ID_KEY, UNKNOWN_DIRECTORY_ID).await?;
+        }
+        for (cluster, handle) in expected {
             if is_valid_handle(&handle) {
                 images.entry((Kind::Volumes, cluster)).or_default().insert(crate::image_name(&handle));
             }

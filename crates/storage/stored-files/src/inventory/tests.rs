@@ -102,6 +102,17 @@ async fn an_index_must_exist_once_it_was_seen_and_so_must_its_files() {
 }
 
 #[tokio::test]
+async fn the_first_start_after_an_upgrade_does_not_adopt_an_empty_mount_point() {
+    let server = Server::new().await;
+    server.write("clusters/.keep", "");
+    let expected = vec![("a".to_owned(), "v".to_owned())];
+    server.inventory.initialize(std::future::ready(Ok(expected))).await.unwrap();
+    assert!(!server.inventory.is_mounted().await.unwrap());
+    server.write(IMAGE, "data");
+    assert!(server.inventory.is_mounted().await.unwrap());
+}
+
+#[tokio::test]
 async fn the_files_of_an_earlier_release_are_recorded_once() {
     let server = Server::new().await;
     server.write("clusters/a/volumes/retained.img", "data");
