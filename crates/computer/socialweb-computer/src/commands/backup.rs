@@ -211,6 +211,7 @@ pub(crate) async fn restore(paths: &Paths, output: Format, options: RestoreOptio
     for file in &skipped_files {
         eprintln!("warning: left out the damaged file {}", crate::remote::printable(file));
     }
+    let is_incomplete = !omissions.is_empty() || !skipped_files.is_empty();
     let mut fields = json!({"createdAt": created_at, "content": summary, "omissions": omissions, "state": state_dir});
     if let Some(id) = &id {
         (fields["id"], fields["skippedFiles"]) = (id.as_str().into(), skipped_files.into());
@@ -221,10 +222,12 @@ pub(crate) async fn restore(paths: &Paths, output: Format, options: RestoreOptio
     }
     output.print(&fields, || {
         let noun = if moment.is_some() { "moment" } else { "backup" };
+        let adjective = if is_incomplete { "incomplete " } else { "" };
         let Summary { clusters, volumes, entries } = summary;
         let id = id.map(|id| format!("{id} ")).unwrap_or_default();
         let content = format!(
-            "the {noun} {id}of {created_at:.0}, with {clusters} cluster(s), {volumes} volume(s) and {entries} store entries"
+            "the {adjective}{noun} {id}of {created_at:.0}, with {clusters} cluster(s), {volumes} volume(s) and \
+             {entries} store entries"
         );
         let drill_note = if options.drill { DRILL_NOTE } else { "" };
         match &state_dir {
@@ -236,6 +239,9 @@ pub(crate) async fn restore(paths: &Paths, output: Format, options: RestoreOptio
             ),
         }
     })?;
+    if options.verify_only && is_incomplete {
+        return Ok(INCOMPLETE_EXIT_CODE.into());
+    }
     Ok(ExitCode::SUCCESS)
 }
 

@@ -95,6 +95,9 @@ fn without_the_disk_no_backup_is_complete_and_no_good_one_expires() -> Result<()
     let key = format!("--encryption-key-file={}", file(env, "state/encryption.key"));
     let copy = TestEnv::without_server(Artifacts::from_environment()?, &[])?;
     expect_error(copy.run(&["admin", "restore", &from, &key]), &format!("Pass `--backup {}`", good[1]))?;
+    let verify = |backup: &str| copy.run(&["admin", "restore", &from, &key, "--verify-only", "--backup", backup]);
+    verify(&good[1])?;
+    expect_error(verify("latest"), "the backup lacks")?;
     copy.run(&["admin", "restore", &from, &key, "--backup=latest"])?;
     copy.discard()?;
 
