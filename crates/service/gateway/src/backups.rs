@@ -28,6 +28,18 @@ pub struct ClusterBackup {
     /// Present if this is the cluster's last moment in a continuous backup, which has its earlier ones since this time.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub continuous_since: Option<Timestamp>,
+    /// Whether a restore of this cluster in place has taken this backup of the content that it replaced.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub undoes_restore: bool,
+}
+
+impl ClusterBackup {
+    /// Selects the backup for a restore that names none. A repeated restore must not undo the first.
+    #[must_use]
+    pub fn default_source(newest_first: Vec<Self>) -> Option<Self> {
+        let index = newest_first.iter().position(|backup| !backup.undoes_restore).unwrap_or(0);
+        newest_first.into_iter().nth(index)
+    }
 }
 
 /// The parameters of the restore of one cluster.

@@ -37,7 +37,7 @@ mod upload;
 mod verify;
 
 pub use bucket::BucketSettings;
-pub use follower::{Follower, Progress, RoundError, UploadError};
+pub use follower::{Follower, LastMoment, Progress, RoundError, UploadError};
 pub use location::{Location, S3Options};
 pub use manifest::{
     BackupInfo, ClusterInfo, Listing, Space, UnreadableBackup, exact_time_of, new_server_id, server_of,

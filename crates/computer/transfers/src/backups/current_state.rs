@@ -38,7 +38,8 @@ impl Transfers {
         // A tenant can cause this backup, so it neither postpones a scheduled one nor makes one expire.
         let server = backups.status().await?.server;
         let create = || {
-            backups.in_used_repository(backups.target.repository.create(backups.source.clone().temporary(), &server))
+            let source = backups.source.clone().temporary(logical_cluster);
+            backups.in_used_repository(backups.target.repository.create(source, &server))
         };
         // The cluster is stopped, so this waits only briefly for a pruning, which may be the cause of a failure.
         let info = match create().await {

@@ -102,6 +102,7 @@ pub(super) fn list(
     for (backup, cluster) in select(backups, selection) {
         let mut described = describe(cluster, &backup.id, backup.created_at, selection);
         described.incomplete = lacks_volumes(backup, cluster);
+        described.undoes_restore = backup.replaced_cluster.as_ref() == Some(&cluster.logical_cluster);
         listed.push(described);
     }
     listed.sort_by_key(|backup| Reverse(backup.created_at));

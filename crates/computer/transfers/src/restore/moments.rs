@@ -57,7 +57,7 @@ impl Transfers {
         let mut listed = Vec::new();
         for deleted in backups.deleted_clusters(selection.workspace).await.map_err(ApiError::internal)? {
             if selection.includes(&deleted.cluster) {
-                listed.push(describe(&deleted.cluster, &deleted.moment, deleted.moment_time(), start));
+                listed.push(describe(&deleted.cluster, &deleted.moment, deleted.content_time(), start));
             }
         }
         let Some(report) = report else { return Ok(listed) };
@@ -124,7 +124,7 @@ impl Transfers {
         if request.backup.is_none() {
             let selection = Selection { workspace: Some(workspace), name: Some(&request.source) };
             let listed = catalog::list(&backups, self.last_moments(selection).await?, selection);
-            request.backup = listed.into_iter().next().map(|newest| newest.id);
+            request.backup = ClusterBackup::default_source(listed).map(|backup| backup.id);
         }
         if let Some(id) = &request.backup
             && exact_time_of(id).is_some()
@@ -170,7 +170,5 @@ impl Transfers {
 
 /// Returns the time of a moment, or the earlier one of which it has the cluster's volumes.
 fn time_of_cluster(cluster: &ClusterInfo, time: Timestamp, delays: &[Delay]) -> Timestamp {
-    let directory = catalog::volumes_directory(&cluster.logical_cluster);
-    let own = delays.iter().filter(|delay| delay.path.starts_with(&directory) || directory.starts_with(&delay.path));
-    own.map(|delay| delay.since).fold(time, Timestamp::min)
+    cluster.delayed_since(delays).map_or(time, |since| since.min(time))
 }

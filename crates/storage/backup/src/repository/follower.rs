@@ -58,8 +58,20 @@ pub struct Progress {
     pub delays: Vec<Delay>,
     /// The number of objects that the round has added.
     pub new_objects: u64,
-    /// The clusters whose deletion has started, each with the ID of the last moment that has it.
-    pub deleted_clusters: Vec<(ClusterInfo, String)>,
+    /// The clusters whose deletion has started.
+    pub deleted_clusters: Vec<LastMoment>,
+}
+
+/// The last moment that has a deleted cluster.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct LastMoment {
+    /// The cluster.
+    pub cluster: ClusterInfo,
+    /// The ID of the moment.
+    pub moment: String,
+    /// The earlier time of which the moment has the cluster's volumes, if they were delayed.
+    pub delayed_since: Option<Timestamp>,
 }
 
 /// The failure of a round.
@@ -127,7 +139,7 @@ impl Repository {
         let state = blocking(move || {
             let replayed = session.replay(&history, &id)?;
             session.objects.repeat_failed_requests(shared_error);
-            Ok(State::new(session, source, replayed))
+            State::new(session, source, replayed)
         });
         Ok(Follower { state: Arc::new(Mutex::new(state.await?)), upload_error, _cancel: cancel })
     }

@@ -41,6 +41,9 @@ pub struct BackupInfo {
     /// Whether it was taken to undo a restore. It then expires after a day, and displaces no other backup.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_temporary: bool,
+    /// The logical cluster whose restore it undoes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub replaced_cluster: Option<String>,
     /// Present in a moment of a continuous backup, which has no write after `created_at`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub moment: Option<MomentInfo>,

@@ -166,6 +166,7 @@ mod tests {
             clusters: clusters.iter().map(cluster).collect(),
             space: None,
             is_temporary: false,
+            replaced_cluster: None,
             moment: None,
         }
     }

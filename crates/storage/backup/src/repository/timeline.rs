@@ -22,7 +22,7 @@ pub(super) mod replay;
 pub(super) mod verify;
 
 use super::catalog::Paths;
-use super::manifest::{Backup, exact_time_of, server_of};
+use super::manifest::{Backup, ClusterInfo, exact_time_of, server_of};
 use super::{KEY_ID_LENGTH, Session, is_hex};
 use crate::{Error, Result};
 use jiff::{SignedDuration, Timestamp};
@@ -92,6 +92,16 @@ impl Delay {
     #[must_use]
     pub fn is_missing_on_host(&self) -> bool {
         self.reason.as_ref().is_some_and(|reason| reason.contains(crate::server::MISSING))
+    }
+}
+
+impl ClusterInfo {
+    /// Returns the time of which a moment with these `delays` has the cluster's volumes, if they are delayed.
+    #[must_use]
+    pub fn delayed_since(&self, delays: &[Delay]) -> Option<Timestamp> {
+        let directory = stored_files::Kind::Volumes.relative_path(&self.logical_cluster);
+        let is_own = |delay: &&Delay| delay.path.starts_with(&directory) || directory.starts_with(&delay.path);
+        delays.iter().filter(is_own).map(|delay| delay.since).min()
     }
 }
 

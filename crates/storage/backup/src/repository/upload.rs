@@ -33,20 +33,20 @@ pub struct Source {
     pub(super) vault: Option<ExternalVault>,
     pub(super) volumes: Arc<Volumes>,
     pub(super) describe_cluster: fn(&Entry) -> Option<ClusterInfo>,
-    is_temporary: bool,
+    replaced_cluster: Option<String>,
 }
 
 impl Source {
     /// `vault` is the server's vault, if that is outside the store.
     #[must_use]
     pub fn new(store: Arc<dyn Store>, vault: Option<ExternalVault>, volumes: Arc<Volumes>) -> Self {
-        Self { store, vault, volumes, describe_cluster: |_| None, is_temporary: false }
+        Self { store, vault, volumes, describe_cluster: |_| None, replaced_cluster: None }
     }
 
-    /// Makes the backup [temporary](BackupInfo::is_temporary).
+    /// Makes the backup [temporary](BackupInfo::is_temporary), for the restore that replaces this logical cluster.
     #[must_use]
-    pub fn temporary(self) -> Self {
-        Self { is_temporary: true, ..self }
+    pub fn temporary(self, replaced_cluster: &str) -> Self {
+        Self { replaced_cluster: Some(replaced_cluster.to_owned()), ..self }
     }
 
     /// Sets the function that decodes the entry of a Cluster object for [`BackupInfo::clusters`].
@@ -125,7 +125,8 @@ pub(super) fn create(
         omissions,
         clusters,
         space,
-        is_temporary: source.is_temporary,
+        is_temporary: source.replaced_cluster.is_some(),
+        replaced_cluster: source.replaced_cluster.clone(),
         moment,
     };
     session.write_manifest(&info)?;

@@ -73,6 +73,7 @@ fn row(backup: &ClusterBackup, workspaces: &[Workspace]) -> Vec<String> {
     let state = match backup.continuous_since {
         Some(time) => format!("Continuous since {time:.0}"),
         None if backup.incomplete => "Incomplete".to_owned(),
+        None if backup.undoes_restore => "Complete, undoes a restore".to_owned(),
         None => "Complete".to_owned(),
     };
     let mut row = vec![backup.cluster.clone(), backup.id.clone(), format!("{:.0}", backup.created_at), state];
@@ -138,7 +139,7 @@ pub(crate) async fn restore_from_backup(
             parameters.extend(options.from.as_deref().or(workspace).map(|workspace| ("workspace", workspace)));
             let at = options.at.map(|time| time.to_string());
             parameters.extend(at.as_deref().map(|time| ("at", time)));
-            let newest = client.cluster_backups(&parameters).await?.into_iter().next();
+            let newest = ClusterBackup::default_source(client.cluster_backups(&parameters).await?);
             let missing =
                 || format!("no backup has a cluster {source:?}; `socialweb-computer cluster backups` lists them");
             let newest = newest.with_context(missing)?;
@@ -146,6 +147,8 @@ pub(crate) async fn restore_from_backup(
             ensure!(options.at.is_none_or(|time| newest.created_at <= time), "the server has no continuous backup");
             if options.at.is_some() || newest.continuous_since.is_some() {
                 as_of = format!(" of {:.0}", newest.created_at);
+            } else {
+                eprintln!("note: using the backup of {:.0}; --backup or --at selects another", newest.created_at);
             }
             newest.id
         }
@@ -179,6 +182,9 @@ pub(crate) async fn restore_from_backup(
         restored.cluster = ready.map_err(|error| anyhow!("the cluster is restored, but {error:#}{undo_hint}"))?;
     }
     let phase = restored.cluster.display_phase();
-    let summary = printable(&format!("cluster {name} is restored from backup {backup}{as_of}, and is {phase}"));
+    let mut summary = printable(&format!("cluster {name} is restored from backup {backup}{as_of}, and is {phase}"));
+    if let Some(time) = restored.cluster.expires_at() {
+        summary = format!("{summary}; it expires at {time:.0}");
+    }
     Ok((restored, summary + &undo_hint))
 }

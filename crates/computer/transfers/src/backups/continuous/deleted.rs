@@ -4,7 +4,7 @@
 
 use crate::backups::Backups;
 use anyhow::Result;
-use backup::repository::{ClusterInfo, exact_time_of};
+use backup::repository::{ClusterInfo, LastMoment, exact_time_of};
 use backup::server::STATUS_PREFIX;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -18,11 +18,17 @@ pub(crate) struct DeletedCluster {
     /// The ID of the last moment that has it.
     pub(crate) moment: String,
     pub(crate) deleted_at: Timestamp,
+    delayed_since: Option<Timestamp>,
 }
 
 impl DeletedCluster {
     pub(crate) fn moment_time(&self) -> Timestamp {
         exact_time_of(&self.moment).unwrap_or(self.deleted_at)
+    }
+
+    /// The time of the moment, or the earlier one of which it has the cluster's volumes.
+    pub(crate) fn content_time(&self) -> Timestamp {
+        self.delayed_since.unwrap_or_else(|| self.moment_time())
     }
 }
 
@@ -42,10 +48,15 @@ impl Backups {
     }
 }
 
-pub(super) async fn record(store: &dyn Store, clusters: &[(ClusterInfo, String)]) -> Result<()> {
-    for (cluster, moment) in clusters {
+pub(super) async fn record(store: &dyn Store, clusters: &[LastMoment]) -> Result<()> {
+    for LastMoment { cluster, moment, delayed_since, .. } in clusters {
         let mut listed = read(store, &KeyRange::key(key(&cluster.workspace))).await?.concat();
-        listed.push(DeletedCluster { cluster: cluster.clone(), moment: moment.clone(), deleted_at: Timestamp::now() });
+        listed.push(DeletedCluster {
+            cluster: cluster.clone(),
+            moment: moment.clone(),
+            deleted_at: Timestamp::now(),
+            delayed_since: *delayed_since,
+        });
         let kept = &listed[listed.len().saturating_sub(MAX_CLUSTERS_PER_WORKSPACE)..];
         commit(store, Op::Put { key: key(&cluster.workspace).into(), value: serde_json::to_vec(kept)?.into() }).await?;
     }

@@ -5,20 +5,21 @@ mod directories;
 use super::directory::{Context, Limits};
 use super::store_changes::{Batch, StoreChanges, is_followed};
 use super::vault_changes::VaultDigests;
-use super::{MAX_CLOCK_ERROR, Progress, RoundError};
+use super::{LastMoment, MAX_CLOCK_ERROR, Progress, RoundError};
 use crate::archive::{Kind, Record, Writer};
 use crate::repository::Session;
 use crate::repository::catalog::{self, Catalog};
 use crate::repository::manifest::{ClusterInfo, new_id, server_of};
-use crate::repository::timeline::change::{Change, is_deletion};
-use crate::repository::timeline::replay::Replayed;
+use crate::repository::timeline::change::Change;
+use crate::repository::timeline::replay::{Replayed, cluster_of};
 use crate::repository::timeline::{Delay, Moment, MomentInfo};
 use crate::repository::upload::Source;
 use crate::{Error, Result, server};
+use bytes::Bytes;
 use directories::Directories;
 use jiff::{SignedDuration, Timestamp};
 use parking_lot::Mutex;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -43,6 +44,8 @@ pub(super) struct State {
     /// The path of the object of the last moment.
     last_object: String,
     last_delays: Vec<Delay>,
+    /// The clusters of the last moment, by the key of their object.
+    last_clusters: BTreeMap<Bytes, ClusterInfo>,
     /// `None` if the next moment needs the whole store.
     store_changes: Option<StoreChanges>,
     vault_digests: VaultDigests,
@@ -75,7 +78,8 @@ enum StoreContent {
 }
 
 impl State {
-    pub(super) fn new(session: Session, source: Source, replayed: Replayed) -> Self {
+    pub(super) fn new(session: Session, source: Source, mut replayed: Replayed) -> Result<Self> {
+        let last_clusters = replayed.clusters(&session, source.describe_cluster)?;
         let Replayed { key, maps, files, moment, object, info, .. } = replayed;
         let context = Arc::new(Context {
             objects: session.objects.clone(),
@@ -86,7 +90,7 @@ impl State {
             last_moment: Mutex::new(info.id),
             limits: Limits::default(),
         });
-        Self {
+        Ok(Self {
             directories: Directories::new(context.clone(), files, &moment),
             session,
             source,
@@ -95,13 +99,14 @@ impl State {
             last_time: info.created_at,
             last_object: object,
             last_delays: moment.delays,
+            last_clusters,
             store_changes: None,
             vault_digests: VaultDigests::default(),
             vault_task: None,
             vault_delay: Delay { path: VAULT_PATH.to_owned(), since: moment.captured_at, reason: None },
             is_vault_due: false,
             swept_at: None,
-        }
+        })
     }
 
     pub(super) fn run_round(&mut self, started_at: Timestamp, clusters: Vec<String>) -> Result<Progress, RoundError> {
@@ -140,15 +145,18 @@ impl State {
         mut clusters: BTreeSet<String>,
         content: StoreContent,
     ) -> Result<Progress> {
-        let mut deleted_clusters = Vec::new();
-        match content {
+        let former_clusters = match content {
             StoreContent::Changes(batch) => {
-                deleted_clusters = self.deleted_clusters(&batch);
                 clusters.extend(batch.entries.keys().filter_map(|key| cluster_with_changed_files(key)));
-                batch.entries.into_values().try_for_each(|entry| draft.write(&Record::Entry(entry)))?;
+                self.write_changes(&mut draft, batch)?
             }
-            StoreContent::Whole(entries) => self.write_whole_store(&mut draft, *entries, started_at)?,
-        }
+            StoreContent::Whole(entries) => {
+                let former_clusters = std::mem::take(&mut self.last_clusters);
+                self.write_whole_store(&mut draft, *entries, started_at)?;
+                former_clusters
+            }
+        };
+        let deleted_clusters = self.deleted_clusters(former_clusters);
         let is_sweep = self.swept_at.is_none_or(|time| time.elapsed() >= SWEEP_INTERVAL);
         if is_sweep {
             self.swept_at = Some(Instant::now());
@@ -177,6 +185,17 @@ impl State {
         Ok(Progress { moment: self.context.last_moment(), secrets_at, delays, new_objects, deleted_clusters })
     }
 
+    /// Returns the clusters that the changed keys had before.
+    fn write_changes(&mut self, draft: &mut Draft, batch: Batch) -> Result<BTreeMap<Bytes, ClusterInfo>> {
+        let mut former_clusters = BTreeMap::new();
+        for entry in batch.entries.into_values() {
+            former_clusters.extend(self.last_clusters.remove_entry(&entry.key));
+            self.last_clusters.extend(cluster_of(&entry, self.source.describe_cluster));
+            draft.write(&Record::Entry(entry))?;
+        }
+        Ok(former_clusters)
+    }
+
     fn write_whole_store(&mut self, draft: &mut Draft, mut entries: Catalog, started_at: Timestamp) -> Result<()> {
         self.swept_at = None;
         self.cancel_vault_task();
@@ -189,6 +208,7 @@ impl State {
                 self.vault_digests.add(&entry);
             }
             if is_followed(&entry.key) {
+                self.last_clusters.extend(cluster_of(&entry, self.source.describe_cluster));
                 draft.write(&Record::Entry(entry))?;
             }
         }
@@ -222,15 +242,13 @@ impl State {
         }
     }
 
-    fn deleted_clusters(&self, batch: &Batch) -> Vec<(ClusterInfo, String)> {
-        let describe = self.source.describe_cluster;
+    /// Selects the `former_clusters` that the new moment lacks. It must precede that moment's upload.
+    fn deleted_clusters(&self, former_clusters: BTreeMap<Bytes, ClusterInfo>) -> Vec<LastMoment> {
         let mut deleted = Vec::new();
-        for (key, former) in &batch.former_clusters {
-            let current = batch.entries.get(key).filter(|entry| !is_deletion(entry)).and_then(describe);
-            if let Some(former) = former.as_ref().and_then(describe)
-                && current.as_ref() != Some(&former)
-            {
-                deleted.push((former, self.context.last_moment()));
+        for (key, cluster) in former_clusters {
+            if self.last_clusters.get(&key) != Some(&cluster) {
+                let delayed_since = cluster.delayed_since(&self.last_delays);
+                deleted.push(LastMoment { cluster, moment: self.context.last_moment(), delayed_since });
             }
         }
         deleted

@@ -2,7 +2,7 @@
 
 use crate::Result;
 use crate::repository::timeline::change::deletion;
-use crate::server::{CLUSTER_OBJECT_PREFIX, all_keys, describes_a_node, is_backed_up};
+use crate::server::{all_keys, describes_a_node, is_backed_up};
 use bytes::Bytes;
 use futures_util::StreamExt;
 use std::collections::BTreeMap;
@@ -28,8 +28,6 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 pub(super) struct Batch {
     /// The last entry of each changed key.
     pub(super) entries: BTreeMap<Bytes, Entry>,
-    /// The entry that each changed Cluster had before the batch.
-    pub(super) former_clusters: BTreeMap<Bytes, Option<Entry>>,
     bytes: usize,
 }
 
@@ -37,9 +35,6 @@ impl Batch {
     fn add(&mut self, change: &Change) {
         if !is_followed(change.key()) {
             return;
-        }
-        if change.key().starts_with(CLUSTER_OBJECT_PREFIX) {
-            self.former_clusters.entry(change.key().clone()).or_insert_with(|| change.previous().cloned());
         }
         let size = |entry: &Entry| entry.key.len() + entry.value.len() + ENTRY_OVERHEAD_BYTES;
         let entry = change.entry().cloned().unwrap_or_else(|| deletion(change.key().clone()));

@@ -6,7 +6,7 @@ use super::{History, Moment, MomentInfo};
 use crate::archive::{Kind as ArchiveKind, Record, Writer};
 use crate::repository::Session;
 use crate::repository::catalog::{Catalog, Content, chunk_ids};
-use crate::repository::manifest::{BackupInfo, Space};
+use crate::repository::manifest::{BackupInfo, ClusterInfo, Space};
 use crate::repository::pack::CHUNK_BYTES;
 use crate::server::{CLUSTER_OBJECT_PREFIX, CLUSTER_PREFIX, Omission, Report};
 use crate::{Error, Result};
@@ -243,6 +243,20 @@ impl Replayed {
         Ok(Catalogs { info, entries: entries.finish()?, files: files.finish()? })
     }
 
+    /// Returns the clusters by the key of their object. Call it once, and instead of [`Self::write_catalogs`].
+    pub(in crate::repository) fn clusters(
+        &mut self,
+        session: &Session,
+        describe: fn(&Entry) -> Option<ClusterInfo>,
+    ) -> Result<BTreeMap<Bytes, ClusterInfo>> {
+        let mut clusters = BTreeMap::new();
+        self.for_each_entry(session, |entry| {
+            clusters.extend(cluster_of(&entry, describe));
+            Ok(())
+        })?;
+        Ok(clusters)
+    }
+
     /// Whether `path` is a pending image that has been committed. A moment has both names, because a removal comes last.
     fn is_superseded(&self, path: &str) -> bool {
         path.strip_suffix(".pending").is_some_and(|stem| self.files.contains_key(&stored_files::image_name(stem)))
@@ -268,6 +282,18 @@ impl Replayed {
         }
         Ok(())
     }
+}
+
+/// Returns the key and the description of an entry that is a Cluster, unless its deletion has started.
+pub(in crate::repository) fn cluster_of(
+    entry: &Entry,
+    describe: fn(&Entry) -> Option<ClusterInfo>,
+) -> Option<(Bytes, ClusterInfo)> {
+    if !entry.key.starts_with(CLUSTER_OBJECT_PREFIX) || is_deletion(entry) {
+        return None;
+    }
+    // The key may share its buffer with a whole block of an archive.
+    Some((Bytes::copy_from_slice(&entry.key), describe(entry)?))
 }
 
 /// Writes the IDs of the chunks that are not holes, and returns the size of these chunks.

@@ -174,6 +174,31 @@ fn an_owner_returns_to_a_moment_undoes_that_and_gets_a_deleted_cluster_back() ->
 }
 
 #[test]
+fn a_cluster_that_is_deleted_between_two_runs_of_the_backup_returns_from_its_last_moment() -> Result<()> {
+    let repository = tempfile::tempdir()?;
+    let to = format!("--backup-to={}", repository.path().display());
+    let flags = [&to, "--backup-interval=0", "--backup-continuous"];
+    let mut env = TestEnv::simulated(&flags)?;
+    let kubectl = env.cluster("shop", &[])?;
+    admin_backup(&env, &["create"])?;
+    kubectl.run_ok(&["create", "configmap", "after-the-backup"])?;
+    wait_for_backup(&env)?;
+
+    // No round sees the deletion, as after a crash that follows it.
+    env.stop()?;
+    env.set_flags(&[]);
+    env.start()?;
+    env.run(&["cluster", "delete", "shop"])?;
+    env.stop()?;
+    env.set_flags(&flags);
+    env.start()?;
+    wait_for_backup(&env)?;
+    env.run(&["cluster", "restore", "shop", "--in-place"])?;
+    env.kubectl("shop")?.get("configmap/after-the-backup")?;
+    env.teardown()
+}
+
+#[test]
 fn a_timeline_that_starts_without_the_volumes_is_behind_and_is_not_restored_by_default() -> Result<()> {
     let repository = tempfile::tempdir()?;
     let to = format!("--backup-to={}", repository.path().display());

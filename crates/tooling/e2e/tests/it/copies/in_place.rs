@@ -111,9 +111,10 @@ fn an_owners_restore_leaves_the_old_or_the_new_content_after_a_crash() -> Result
     assert_eq!(cli.json("whoami")?["usage"]["volumeBytes"], 16 << 20);
     assert_eq!(count_cluster_directories(env), 1);
 
-    // A stopped cluster stays stopped.
+    // A stopped cluster stays stopped, and the default is not the backup that undoes the last restore.
     cli.output("cluster stop shop")?;
-    let output = cli.output(&format!("cluster restore shop --in-place --backup {backup}"))?;
+    let output = cli.output("cluster restore shop --in-place")?;
+    ensure!(output.contains(&format!("restored from backup {backup}")), "{output}");
     ensure!(output.contains("and is Stopped") && output.contains("has the replaced content"), "{output}");
 
     cli.output("cluster delete shop")?;
