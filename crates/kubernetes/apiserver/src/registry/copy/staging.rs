@@ -30,7 +30,7 @@ use apimachinery::auth::{GROUP_MASTERS, UserInfo};
 use apimachinery::status::ApiError;
 use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
-use jiff::Timestamp;
+use jiff::{SignedDuration, Timestamp};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -44,6 +44,8 @@ const CONCURRENT_COMMITS: usize = 16;
 
 /// The value of the staging marker of a deleted cluster. That of a new one is empty.
 const RETURNING: &[u8] = b"returning";
+/// A deleted cluster that had an expiry lasts at least this long after its restore.
+const MIN_RESTORED_LIFETIME: SignedDuration = SignedDuration::from_hours(24);
 
 pub(super) type Entries = Vec<(Bytes, Bytes)>;
 
@@ -105,7 +107,7 @@ impl Registry {
     }
 
     /// Like [`Self::new_cluster`], but the cluster gets the name, the UID and the logical cluster of a deleted one. Of
-    /// its annotations, it keeps only whether it is a copy.
+    /// its annotations, it keeps only whether it is a copy, and its expiry, which it postpones if that is near or past.
     ///
     /// # Errors
     /// As for [`Self::new_cluster`].
@@ -125,6 +127,7 @@ impl Registry {
         }
         cluster.is_returning = true;
         cluster.is_copy = deleted.is_copy();
+        cluster.expires_at = deleted.expires_at().map(|time| time.max(meta::now() + MIN_RESTORED_LIFETIME));
         cluster.create(true).await?;
         Ok(cluster)
     }
