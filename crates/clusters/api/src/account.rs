@@ -98,3 +98,14 @@ pub struct CertificateRecord {
     /// When the certificate was revoked.
     pub revoked_at: Option<Timestamp>,
 }
+
+impl CertificateRecord {
+    /// The start of `issued_by` in a member's certificate. The member's DID and a space follow it.
+    pub const MEMBER_PREFIX: &str = "member ";
+
+    /// The DID of the member who holds the certificate, unless it is the owner's.
+    #[must_use]
+    pub fn member(&self) -> Option<&str> {
+        self.issued_by.strip_prefix(Self::MEMBER_PREFIX)?.split(' ').next()
+    }
+}

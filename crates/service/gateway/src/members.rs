@@ -67,12 +67,28 @@ pub(crate) struct Grant {
 pub(crate) struct GrantedCluster {
     pub(crate) name: String,
     pub(crate) uid: String,
+    /// A deleted cluster that is restored has its former UID, but another creation time.
+    #[serde(rename = "createdAt")]
+    created_at: Option<Timestamp>,
 }
 
 impl GrantedCluster {
     pub(crate) fn of(cluster: &Cluster) -> Self {
-        Self { name: name_of(cluster).to_owned(), uid: cluster.metadata.uid.clone().unwrap_or_default() }
+        Self {
+            name: name_of(cluster).to_owned(),
+            uid: cluster.metadata.uid.clone().unwrap_or_default(),
+            created_at: creation_time(cluster),
+        }
     }
+
+    fn matches(&self, cluster: &Cluster) -> bool {
+        let has_same_creation = self.created_at.is_none() || self.created_at == creation_time(cluster);
+        cluster.metadata.uid.as_ref() == Some(&self.uid) && has_same_creation
+    }
+}
+
+fn creation_time(cluster: &Cluster) -> Option<Timestamp> {
+    cluster.metadata.creation_timestamp.as_ref().map(|time| time.0)
 }
 
 impl Grant {
@@ -101,8 +117,8 @@ impl Membership {
 
     /// Forgets the grants for the clusters that are not among `clusters`, which must be all of the owner's.
     pub(crate) fn retain_clusters(&mut self, clusters: &[Cluster]) {
-        let exists = |uid: &str| clusters.iter().any(|cluster| cluster.metadata.uid.as_deref() == Some(uid));
-        self.grants.retain(|grant| grant.cluster.as_ref().is_none_or(|cluster| exists(&cluster.uid)));
+        let exists = |granted: &GrantedCluster| clusters.iter().any(|cluster| granted.matches(cluster));
+        self.grants.retain(|grant| grant.cluster.as_ref().is_none_or(exists));
     }
 }
 
@@ -153,12 +169,7 @@ fn lacks_role(role: MemberRole, scope: &str) -> Error {
 
 /// The prefix of `issued_by` in the records of a member's certificates. The session's ID follows it.
 pub(crate) fn issuer_prefix(member: &Did) -> String {
-    format!("member {member} ")
-}
-
-/// Returns the member to whom a certificate was issued.
-pub(crate) fn holder_of(certificate: &CertificateRecord) -> Option<&str> {
-    certificate.issued_by.strip_prefix("member ")?.split(' ').next()
+    format!("{}{member} ", CertificateRecord::MEMBER_PREFIX)
 }
 
 impl Gateway {

@@ -34,7 +34,12 @@ impl FilterChain {
         let mut scope = session_scope(cluster, &context.user);
         let mut member_workspace = None;
         if serial.is_some() && is_member(&context.user) {
-            let workspace = member_workspace.insert(workspace_name(&context.user.name));
+            member_workspace = Some(workspace_name(&context.user.name));
+        } else if let Some(parent) = derived::parent(&context.user) {
+            let record = Box::pin(self.storage().certificate(cluster, parent)).await?;
+            member_workspace = record.and_then(|record| record.member().map(workspace_name));
+        }
+        if let Some(workspace) = &member_workspace {
             let account = Box::pin(self.storage().tenancy_record(Key::AccountId { workspace })).await?;
             scope.member_account = Some(account.ok_or_else(ApiError::unauthorized)?);
         }
@@ -42,6 +47,11 @@ impl FilterChain {
             return Ok(session);
         }
         let session = self.storage().sessions().register(scope);
+        if let Some(workspace) = &member_workspace
+            && Box::pin(self.storage().denial(workspace)).await?.is_some()
+        {
+            return Err(account_denied());
+        }
         // Health checks go to the operator's cluster `root`, and must be answered even if the store fails.
         if cluster != ROOT_CLUSTER {
             match (node_name(&context.user), serial) {
@@ -49,11 +59,6 @@ impl FilterChain {
                 _ => self.storage().check_access(cluster, serial).await?,
             }
             Box::pin(self.confirm_credential(cluster, &context.user)).await?;
-        }
-        if let Some(workspace) = &member_workspace
-            && Box::pin(self.storage().denial(workspace)).await?.is_some()
-        {
-            return Err(account_denied());
         }
         if let Some(connection) = connection {
             connection.insert(&session);

@@ -10,7 +10,7 @@
 use super::{Storage, store_error};
 use api::account::{
     CertificateRecord, Denial, Month, NodeGroup, NodeHistory, ROOT, Resources, StorageSize, is_account_id,
-    is_workspace, owning_account,
+    is_workspace, owning_account, workspace_name,
 };
 use apimachinery::status::ApiError;
 use bytes::Bytes;
@@ -262,12 +262,39 @@ impl Storage {
         let mut entries = self.tenancy_entries(Key::Certificate { cluster, serial: "" }).await?;
         entries.sort_by_key(|entry| entry.created);
         let last_denied = self.last_denied(cluster).await?;
-        entries.iter().map(|entry| decode_certificate(entry, last_denied.as_ref())).collect()
+        let mut records = Vec::new();
+        for entry in &entries {
+            records.push(self.decode_certificate(entry, last_denied.as_ref()).await?);
+        }
+        Ok(records)
     }
 
     pub(crate) async fn certificate(&self, cluster: &str, serial: &str) -> Result<Option<CertificateRecord>, ApiError> {
         let Some(entry) = self.tenancy_entry(Key::Certificate { cluster, serial }).await? else { return Ok(None) };
-        decode_certificate(&entry, self.last_denied(cluster).await?.as_ref()).map(Some)
+        self.decode_certificate(&entry, self.last_denied(cluster).await?.as_ref()).await.map(Some)
+    }
+
+    /// Decodes a certificate record. Marks it as revoked if the cluster's account, or that of the member who holds it,
+    /// was suspended after the record was created.
+    async fn decode_certificate(
+        &self,
+        entry: &Entry,
+        last_denied: Option<&Entry>,
+    ) -> Result<CertificateRecord, ApiError> {
+        let record: CertificateRecord = decode(entry)?;
+        let member_denied = match record.member() {
+            Some(did) => Box::pin(self.last_denied_of_member(did)).await?,
+            None => None,
+        };
+        let later_denial = last_denied.into_iter().chain(&member_denied).find(|denied| denied.modified > entry.created);
+        let denied_at = later_denial.map(decode::<Timestamp>).transpose()?;
+        Ok(CertificateRecord { revoked_at: record.revoked_at.or(denied_at), ..record })
+    }
+
+    async fn last_denied_of_member(&self, did: &str) -> Result<Option<Entry>, ApiError> {
+        let account: Option<String> = self.tenancy_record(Key::AccountId { workspace: &workspace_name(did) }).await?;
+        let Some(account) = account else { return Ok(None) };
+        self.tenancy_entry(Key::LastDenied { account: &account }).await
     }
 
     async fn last_denied(&self, cluster: &str) -> Result<Option<Entry>, ApiError> {
@@ -309,12 +336,4 @@ impl Storage {
             Some(Closed::Deleted) => Err(ApiError::unauthorized()),
         }
     }
-}
-
-/// Decodes a certificate record, and marks it as revoked if the account was suspended after the record was created.
-fn decode_certificate(entry: &Entry, last_denied: Option<&Entry>) -> Result<CertificateRecord, ApiError> {
-    let record: CertificateRecord = decode(entry)?;
-    let denied_at =
-        last_denied.filter(|denied| denied.modified > entry.created).map(decode::<Timestamp>).transpose()?;
-    Ok(CertificateRecord { revoked_at: record.revoked_at.or(denied_at), ..record })
 }

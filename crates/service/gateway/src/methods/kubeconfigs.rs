@@ -6,7 +6,7 @@
 use super::{Call, datetime, omit_nulls};
 use crate::auth::Caller;
 use crate::cluster::{ClusterName, check_ready};
-use crate::members::{Member, holder_of, issuer_prefix};
+use crate::members::{Member, issuer_prefix};
 use crate::sessions::Session;
 use crate::{Error, ErrorKind, Result};
 use api::Cluster;
@@ -85,13 +85,13 @@ async fn issue_for_member(
     })?;
     let did = caller.user();
     let mut held = caller.gateway.control_plane.certificates(cluster).await?;
-    held.retain(|record| record.revoked_at.is_none() && holder_of(record).is_some());
+    held.retain(|record| record.revoked_at.is_none() && record.member().is_some());
     if held.len() >= MAX_OF_ALL_MEMBERS {
         let message =
             format!("a cluster's members can have {MAX_OF_ALL_MEMBERS} kubeconfigs together; revoke one first");
         return Err(ErrorKind::Forbidden.with(message));
     }
-    held.retain(|record| holder_of(record) == Some(did.as_str()));
+    held.retain(|record| record.member() == Some(did.as_str()));
     if held.len() >= MAX_PER_MEMBER {
         let message = format!("a member can have {MAX_PER_MEMBER} kubeconfigs for a cluster; revoke one first");
         return Err(ErrorKind::Forbidden.with(message));
@@ -104,7 +104,7 @@ async fn issue_for_member(
 async fn visible_certificates(caller: &Caller, cluster: &Cluster) -> Result<Vec<CertificateRecord>> {
     let mut records = caller.gateway.control_plane.certificates(cluster).await?;
     if !is_administrator(caller, cluster) {
-        records.retain(|record| holder_of(record) == Some(caller.user().as_str()));
+        records.retain(|record| record.member() == Some(caller.user().as_str()));
     }
     Ok(records)
 }
@@ -156,7 +156,7 @@ pub(crate) async fn list(Call { caller, input }: Call) -> Result<Value> {
             "serial": certificate.serial,
             "notAfter": datetime(certificate.not_after),
             "createdAt": datetime(certificate.created_at),
-            "member": holder_of(certificate),
+            "member": certificate.member(),
             "noExpiry": certificate.no_expiry,
             "revoked": certificate.revoked_at.is_some(),
             "revokedAt": certificate.revoked_at.map(datetime),

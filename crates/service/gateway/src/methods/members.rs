@@ -59,7 +59,7 @@ pub(crate) async fn add(Call { caller, input }: Call) -> Result<Value> {
     }
     let mut membership = previous.cloned().unwrap_or_else(|| new_membership(&caller, identity.did.clone()));
     membership.handle = identity.handle.clone();
-    let replaced = membership.grants.iter().position(|other| other.cluster == grant.cluster);
+    let replaced = membership.grants.iter().position(|other| other.cluster_name() == grant.cluster_name());
     match replaced {
         Some(index) if membership.grants[index].role == role => {}
         Some(index) => membership.grants[index] = grant.clone(),

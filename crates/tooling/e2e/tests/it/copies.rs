@@ -68,7 +68,7 @@ fn token(kubectl: &Kubectl) -> Result<String> {
 }
 
 /// Returns a kubectl with the address of `cluster` and another credential.
-fn with_user(cluster: &Kubectl, user: Value) -> Result<Kubectl> {
+pub(crate) fn with_user(cluster: &Kubectl, user: Value) -> Result<Kubectl> {
     let mut config = kubeconfig(cluster)?;
     // Without a path, the credential would select its own cluster.
     config["clusters"][0]["cluster"]["server"] = cluster.cluster_url()?.into();

@@ -1,12 +1,14 @@
 //! A colleague uses a shared cluster under their own DID, until the owner removes them. The nodes are simulated.
 
 use super::{SHOP_SCRIPT, deploy_script, site};
+use crate::copies::restores::BackupDirectory;
+use crate::copies::with_user;
 use crate::remote_cli::Fixture;
 use anyhow::{Result, ensure};
 use atproto::http::Request;
 use e2e::gateway::{Credential, send};
 use e2e::ingress::LISTEN_FLAG;
-use e2e::{Artifacts, Cli, IMAGE, Kubectl, Mode, WAIT_TIMEOUT, archive_with_script};
+use e2e::{Artifacts, Cli, IMAGE, Kubectl, Mode, WAIT_TIMEOUT, archive_with_script, until};
 use serde_json::{Value, json};
 
 const REFUSED: &str = "You must be logged in";
@@ -154,13 +156,55 @@ fn a_members_access_ends_with_their_role_their_session_their_account_and_the_clu
     let owner = gateway.sign_in("first.test")?;
     assert_eq!(gateway.outcome(&member, "listClusters", &json!({}))?, "403 Forbidden");
 
-    gateway.call(&owner, "addMember", &json!({"member": "second.test", "role": "view"}))?;
+    gateway.call(&owner, "addMember", &json!({"member": "second.test", "role": "edit"}))?;
     let issued = gateway.call(&member, "getKubeconfig", &json!({"name": "shop"}))?;
     let kubectl = gateway.kubectl(&e2e::gateway::string(&issued["kubeconfig"])?)?;
     let watch = kubectl.stream(&["get", "namespaces", "--watch"])?;
     watch.wait_for_output("default", WAIT_TIMEOUT)?;
+    kubectl.run_ok(&["create", "serviceaccount", "reader"])?;
+    let (owner_kubectl, _) = gateway.cluster(&owner, "shop")?;
+    owner_kubectl.run_ok(&[
+        "create",
+        "rolebinding",
+        "reader",
+        "--clusterrole=view",
+        "--serviceaccount=default:reader",
+    ])?;
+    let token = kubectl.output(&["create", "token", "reader"])?;
+    let derived = with_user(&kubectl, json!({"token": token.trim()}))?;
+    until("the RoleBinding", WAIT_TIMEOUT, || Ok(derived.run(&["get", "serviceaccounts"])?.status.success()))?;
+    let derived_watch = derived.stream(&["get", "serviceaccounts", "--watch"])?;
+    derived_watch.wait_for_output("reader", WAIT_TIMEOUT)?;
+
     gateway.env.run(&["admin", "account", "suspend", "second.test"])?;
     watch.wait(WAIT_TIMEOUT)?;
+    derived_watch.wait(WAIT_TIMEOUT)?;
     probe(&kubectl)?.expect_error("access is revoked")?;
+    probe(&derived)?.expect_error(REFUSED)?;
+    gateway.env.run(&["admin", "account", "resume", "second.test"])?;
+    probe(&kubectl)?.expect_error(REFUSED)?;
+    probe(&derived)?.expect_error(REFUSED)?;
+    fixture.gateway.env.teardown()
+}
+
+#[test]
+fn a_deleted_preview_returns_with_an_expiry_and_without_its_members() -> Result<()> {
+    let backups = BackupDirectory::new()?;
+    let mut fixture = Fixture::with_mode(Mode::InProcess, &[LISTEN_FLAG, &backups.flag(), "--backup-interval=0"])?;
+    let colleague = log_colleague_in(&mut fixture)?;
+    let owner = &fixture.cli;
+    let deploy = format!("deploy {IMAGE} --name shop --port 80 --expires-after 1h -- httpd -f");
+    owner.output(&deploy)?;
+    owner.output("member add second.test --role admin --cluster shop")?;
+    colleague.output("member switch first.test")?;
+    fixture.gateway.env.run(&["admin", "backup", "create"])?;
+    owner.output("cluster restore shop --in-place")?;
+    colleague.output("cluster delete shop --yes")?;
+
+    let summary = owner.output("cluster restore shop --in-place")?;
+    ensure!(summary.contains("it expires at"), "{summary}");
+    colleague.run("cluster get shop")?.expect_error("you are not a member")?;
+    owner.output(&deploy)?;
+    owner.output("cluster delete shop")?;
     fixture.gateway.env.teardown()
 }
