@@ -17,12 +17,14 @@ use serde_json::Value;
 use std::time::Duration;
 use store::{Change, KeyRange, Op, Txn, WatchItem};
 
+const CRD_FINALIZER: &str = "customresourcecleanup.apiextensions.k8s.io";
+const FOREGROUND_FINALIZER: &str = "foregroundDeletion";
 /// The finalizers that the server's own controllers remove.
 const BUILT_IN_FINALIZERS: [&str; 9] = [
     "batch.kubernetes.io/job-tracking",
-    "customresourcecleanup.apiextensions.k8s.io",
+    CRD_FINALIZER,
     "disk.socialweb.computer/reclaim",
-    "foregroundDeletion",
+    FOREGROUND_FINALIZER,
     "kubernetes",
     "kubernetes.io/pv-protection",
     "kubernetes.io/pvc-protection",
@@ -97,6 +99,14 @@ fn waits_for_operator(object: &Value) -> bool {
     meta::is_deleting(object) && finalizers.any(|finalizer| !BUILT_IN_FINALIZERS.contains(&finalizer))
 }
 
+/// Whether an object's deletion waits for that of other objects, which may have an operator's finalizer.
+fn waits_for_contents(target: &Target<'_>, object: &Value) -> bool {
+    let mut finalizers = items(&object["metadata"]["finalizers"]).filter_map(Value::as_str);
+    let has_contents = is_core(target.kind.resource(), "namespaces")
+        || finalizers.any(|finalizer| [CRD_FINALIZER, FOREGROUND_FINALIZER].contains(&finalizer));
+    meta::is_deleting(object) && has_contents
+}
+
 /// Whether the cluster's own Pods could reconcile an object. The provider of an APIExport does so from another cluster.
 fn has_local_operators(target: &Target<'_>) -> bool {
     let is_shared = target.kind.grant().is_some() || target.kind.export_identity().is_some();
@@ -153,7 +163,8 @@ pub(super) async fn record_repeated_deletion(
     author: Author,
     old: &Value,
 ) -> Result<Option<String>, ApiError> {
-    if author != Author::Outside || !has_local_operators(target) || !waits_for_operator(old) {
+    let may_need_operator = waits_for_operator(old) || waits_for_contents(target, old);
+    if author != Author::Outside || !has_local_operators(target) || !may_need_operator {
         return Ok(None);
     }
     let ops = vec![new_work_op(storage, target, meta::field(old, "uid")).await?];

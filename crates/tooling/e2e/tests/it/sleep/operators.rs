@@ -135,6 +135,29 @@ fn work_wakes_a_hibernated_cluster_which_sleeps_again_when_its_operator_is_done(
 }
 
 #[test]
+fn repeating_a_deletion_that_waits_for_other_objects_wakes_the_cluster() -> Result<()> {
+    let (env, kubectl, _) = start_cluster(Mode::InProcess, "--hold=1h")?;
+    install_memos(&kubectl)?;
+    kubectl.run_ok(&["create", "deployment", "operator", "--image", IMAGE, "--", "sleep", "9999"])?;
+    kubectl.wait(&["deployment/operator"], "--for=condition=Available")?;
+    kubectl.run_ok(&["create", "namespace", "team"])?;
+    let held = json!({"apiVersion": "example.test/v1", "kind": "Memo", "spec": {"text": "held"},
+        "metadata": {"name": "held", "namespace": "team", "finalizers": ["example.test/cleanup"]}});
+    kubectl.apply(&held.to_string())?;
+    kubectl.run_ok(&["delete", "-n=team", "memo/held", "--wait=false"])?;
+    for (resource, cause) in [
+        ("namespace/team", "Namespace team"),
+        ("crd/memos.example.test", "CustomResourceDefinition memos.example.test"),
+    ] {
+        kubectl.run_ok(&["delete", resource, "--wait=false"])?;
+        env.run(&["cluster", "sleep", CLUSTER])?;
+        kubectl.run_ok(&["delete", resource, "--wait=false"])?;
+        wait_for_description(&env, &format!("Its cause was a write to {cause}"))?;
+    }
+    delete_cluster(env)
+}
+
+#[test]
 fn a_suspension_releases_empty_nodes_and_the_commands_show_the_saved_one() -> Result<()> {
     let (env, kubectl, _) = start_cluster(Mode::InProcess, "--hold=1h")?;
     env.run(&["cluster", "update", CLUSTER, "--pods-per-node=1", "--sleep-mode=suspend"])?;
