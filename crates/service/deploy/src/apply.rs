@@ -7,6 +7,7 @@ use controller_runtime::{Client, ClientError};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
+use std::sync::OnceLock;
 
 pub(crate) const SLEEP_AFTER_SECONDS: i32 = 15 * 60;
 /// The [`Deployed::settings_version`] of a server that applies the memory, the CPU, the health path, the short name and
@@ -36,6 +37,9 @@ pub struct Deployed {
     /// The mistakes that the run has found, but that do not prevent it.
     #[serde(default)]
     pub warnings: Vec<String>,
+    /// The secrets whose values the run has replaced or removed, also for earlier releases. A dry run lists none.
+    #[serde(default)]
+    pub changed_secrets: Vec<String>,
     /// The time at which the cluster is deleted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub expires_at: Option<Timestamp>,
@@ -55,6 +59,7 @@ impl Deployed {
         Self {
             cluster: name_of(cluster).to_owned(),
             warnings: objects::volume_warnings(settings, &desired),
+            changed_secrets: Vec::new(),
             expires_at: cluster.expires_at(),
             settings_version: SETTINGS_VERSION,
             cluster_created: false,
@@ -94,13 +99,17 @@ pub async fn preview_in_fork(source: &Client, cluster_name: &str, settings: &Set
 pub async fn deploy(client: &Client, cluster: &Cluster, settings: &Settings, dry_run: bool) -> Result<Deployed, Error> {
     settings.validate()?;
     let now = Timestamp::now();
+    let changed_secrets = OnceLock::new();
     crate::retry_conflicts(|| async {
         let current = read(client, settings).await?;
         let desired = objects::build(settings, cluster, &current, now)?;
-        if !dry_run {
-            write(client, &current, &desired).await?;
+        if dry_run {
+            return Ok(Deployed::new(cluster, settings, desired));
         }
-        Ok(Deployed::new(cluster, settings, desired))
+        // After a conflict, the Secret may already have its new values.
+        let changed_secrets = changed_secrets.get_or_init(|| objects::changed_secrets(settings, &current, &desired));
+        write(client, &current, &desired).await?;
+        Ok(Deployed { changed_secrets: changed_secrets.clone(), ..Deployed::new(cluster, settings, desired) })
     })
     .await
 }

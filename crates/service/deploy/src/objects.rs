@@ -2,16 +2,19 @@
 //!
 //! An existing object is edited rather than generated again, so that changes from kubectl or the console are kept.
 
+mod volumes;
+
+pub(crate) use volumes::{has_claims, persistent_mounts, volume_warnings};
+
 use crate::hosts::Address;
-use crate::{Error, NAMESPACE, Settings, Volume, elements, short_names, text};
+use crate::{Error, NAMESPACE, Settings, elements, short_names, text};
 use api::Cluster;
-use apimachinery::quantity::Quantity;
-use data_encoding::{BASE64, HEXLOWER};
+use data_encoding::BASE64;
 use jiff::Timestamp;
 use node_api::volume::SEED_VOLUMES_ANNOTATION;
-use ring::digest::{SHA256, digest};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
+use volumes::{adopt_claim, claim_name, edit_claim, edit_volumes, keep_claims, replacement_claim};
 
 pub(crate) const NAME_LABEL: &str = "app.kubernetes.io/name";
 const MANAGED_BY_LABEL: &str = "app.kubernetes.io/managed-by";
@@ -25,7 +28,6 @@ pub(crate) const CONTAINER: &str = "app";
 pub(crate) const PORT_NAME: &str = "http";
 const PORT_VARIABLE: &str = "PORT";
 const DEFAULT_VOLUME_MIB: u32 = 1024;
-const MAX_VOLUME_PREFIX_BYTES: usize = 15;
 
 /// The kinds of a deployment's objects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -75,6 +77,9 @@ pub(crate) fn build(
     current: &Objects,
     now: Timestamp,
 ) -> Result<Objects, Error> {
+    let mut remaining = settings.clone();
+    remaining.volumes.retain(|volume| replacement_claim(settings, volume, current).is_none());
+    let settings = &remaining;
     let mut desired = Objects::new();
     for key in keys(settings) {
         let (kind, name) = &key;
@@ -119,15 +124,6 @@ pub(crate) fn managed_selector() -> String {
 
 pub(crate) fn is_managed(object: &Value) -> bool {
     object["metadata"]["labels"][MANAGED_BY_LABEL] == MANAGER
-}
-
-/// The name of a claim has a hash of the app and the path, so a claim with that name was restored for this app.
-fn adopt_claim(name: &str, claim: &Value, settings: &Settings) -> Result<Value, Error> {
-    let mut claim = claim.clone();
-    claim["metadata"]["labels"][NAME_LABEL] = settings.name.as_str().into();
-    claim["metadata"]["labels"][MANAGED_BY_LABEL] = MANAGER.into();
-    check_editable(Kind::PersistentVolumeClaim, name, &claim)?;
-    Ok(claim)
 }
 
 pub(crate) fn check_editable<'a>(kind: Kind, name: &str, object: &'a Value) -> Result<&'a Value, Error> {
@@ -189,17 +185,12 @@ fn secret_name(settings: &Settings) -> String {
     format!("{}-env", settings.name)
 }
 
-/// The name follows from the path, so that a volume that is mounted again has its old data.
-fn volume_name(settings: &Settings, volume: &Volume) -> String {
-    let path = volume.mount_path();
-    let directory = path.rsplit('/').next().unwrap_or_default().to_ascii_lowercase();
-    let prefix: String = directory.chars().filter(char::is_ascii_alphanumeric).take(MAX_VOLUME_PREFIX_BYTES).collect();
-    let hash = HEXLOWER.encode(&digest(&SHA256, format!("{}{path}", settings.name).as_bytes()).as_ref()[..3]);
-    if prefix.is_empty() { hash } else { format!("{prefix}-{hash}") }
-}
-
-fn claim_name(settings: &Settings, volume: &Volume) -> String {
-    format!("{}-{}", settings.name, volume_name(settings, volume))
+/// Returns the keys of the secrets whose values a run replaces or removes. All releases read the same Secret.
+pub(crate) fn changed_secrets(settings: &Settings, current: &Objects, desired: &Objects) -> Vec<String> {
+    let key = (Kind::Secret, secret_name(settings));
+    let Some((before, after)) = current.get(&key).zip(desired.get(&key)) else { return Vec::new() };
+    let values = before["data"].as_object().into_iter().flatten();
+    values.filter(|(name, value)| after["data"][name.as_str()] != **value).map(|(name, _)| name.clone()).collect()
 }
 
 fn edit_secret(secret: &mut Value, settings: &Settings) {
@@ -209,18 +200,6 @@ fn edit_secret(secret: &mut Value, settings: &Settings) {
     for (key, value) in &settings.secrets {
         secret["data"][key] = BASE64.encode(value.as_bytes()).into();
     }
-}
-
-fn edit_claim(claim: &mut Value, name: &str, settings: &Settings) -> Result<(), Error> {
-    let volume = settings.volumes.iter().find(|volume| claim_name(settings, volume) == name);
-    let Some((volume, size_mib)) = volume.and_then(|volume| Some((volume, volume.size_mib?))) else { return Ok(()) };
-    let capacity = &claim["status"]["capacity"]["storage"];
-    if Quantity::from_value(capacity).is_ok_and(|capacity| capacity.value() > i64::from(size_mib) << 20) {
-        let (path, capacity) = (volume.mount_path(), text(capacity));
-        return Err(Error::Invalid(format!("the volume {path} has {capacity} and cannot shrink; omit its size")));
-    }
-    claim["spec"]["resources"]["requests"]["storage"] = format!("{size_mib}Mi").into();
-    Ok(())
 }
 
 fn edit_deployment(deployment: &mut Value, settings: &Settings, now: Timestamp) -> Result<(), Error> {
@@ -248,10 +227,11 @@ fn edit_deployment(deployment: &mut Value, settings: &Settings, now: Timestamp) 
     Ok(())
 }
 
-pub(crate) fn replace_template(deployment: &mut Value, template: Value) {
+pub(crate) fn replace_template(deployment: &mut Value, mut template: Value) {
     record_complete_release(deployment);
     let spec = &mut deployment["spec"];
     let had_claims = has_claims(&spec["template"]["spec"]);
+    keep_claims(&spec["template"]["spec"], &mut template["spec"]);
     spec["template"] = template;
     update_strategy(spec, had_claims);
 }
@@ -289,23 +269,6 @@ pub(crate) fn deployed_at(workload: &Value) -> &str {
 /// Returns the app's container, or its status, in a list of either. Returns null if it is missing.
 pub(crate) fn find_container(list: &Value) -> &Value {
     elements(list).iter().find(|container| container["name"] == CONTAINER).unwrap_or(&Value::Null)
-}
-
-/// Returns the path and the claim of each persistent volume of the app's container.
-pub(crate) fn persistent_mounts(pod: &Value) -> impl Iterator<Item = (&str, &str)> {
-    let claims = elements(&pod["volumes"]).iter().filter(|volume| volume["persistentVolumeClaim"].is_object());
-    let claims: BTreeMap<&str, &str> =
-        claims.map(|volume| (text(&volume["name"]), text(&volume["persistentVolumeClaim"]["claimName"]))).collect();
-    let mounts = elements(&find_container(&pod["containers"])["volumeMounts"]).iter();
-    mounts.filter_map(move |mount| Some((text(&mount["mountPath"]), *claims.get(text(&mount["name"]))?)))
-}
-
-/// Compares the volumes that the image declares with the mounts of the `desired` Deployment.
-pub(crate) fn volume_warnings(settings: &Settings, desired: &Objects) -> Vec<String> {
-    let Some(defaults) = &settings.image_defaults else { return Vec::new() };
-    let Some(deployment) = desired.get(&(Kind::Deployment, settings.name.clone())) else { return Vec::new() };
-    let mounts: Vec<&str> = persistent_mounts(&deployment["spec"]["template"]["spec"]).map(|(path, _)| path).collect();
-    defaults.volume_warnings(&mounts)
 }
 
 fn edit_container(container: &mut Value, settings: &Settings) -> Result<(), Error> {
@@ -364,35 +327,6 @@ fn edit_port(container: &mut Value, settings: &Settings) -> Result<(), Error> {
 
 pub(crate) fn http_port(container: &Value) -> Option<u64> {
     elements(&container["ports"]).iter().find(|port| port["name"] == PORT_NAME)?["containerPort"].as_u64()
-}
-
-pub(crate) fn has_claims(pod: &Value) -> bool {
-    elements(&pod["volumes"]).iter().any(|volume| volume["persistentVolumeClaim"].is_object())
-}
-
-/// Adds and removes mounts. The claim of a removed mount is kept with its data.
-fn edit_volumes(pod: &mut Value, container_index: usize, settings: &Settings) {
-    let mut unmounted = Vec::new();
-    edit_list(&mut pod["containers"][container_index], "volumeMounts", |mounts| {
-        unmounted.extend(mounts.extract_if(.., |mount| settings.is_unset(text(&mount["mountPath"]))));
-        for volume in &settings.volumes {
-            upsert(
-                mounts,
-                "mountPath",
-                json!({"name": volume_name(settings, volume), "mountPath": volume.mount_path()}),
-            );
-        }
-    });
-    let containers = elements(&pod["containers"]).iter().chain(elements(&pod["initContainers"]));
-    let remaining: Vec<&Value> = containers.flat_map(|container| elements(&container["volumeMounts"])).collect();
-    unmounted.retain(|removed| !remaining.iter().any(|mount| mount["name"] == removed["name"]));
-    edit_list(pod, "volumes", |volumes| {
-        volumes.retain(|volume| !unmounted.iter().any(|mount| mount["name"] == volume["name"]));
-        for volume in &settings.volumes {
-            let source = json!({"claimName": claim_name(settings, volume)});
-            upsert(volumes, "name", json!({"name": volume_name(settings, volume), "persistentVolumeClaim": source}));
-        }
-    });
 }
 
 /// Returns the address for which an Ingress gets a rule.

@@ -15,7 +15,7 @@ use crate::arguments::deploy::DeployOptions;
 use crate::output::Format;
 use crate::paths::Paths;
 use crate::remote::printable;
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, anyhow, bail, ensure};
 use apimachinery::parse::yaml;
 use apimachinery::validation::dns1123_label;
 use deploy::{ClusterSettings, Deployed, Settings};
@@ -62,7 +62,8 @@ pub(crate) async fn run(paths: &Paths, output: Format, options: DeployOptions) -
     report_warnings(&deployed);
     let Deployed { cluster, name, namespace, image, url, .. } = &deployed;
     if !options.no_wait {
-        Wait { target: &target, name, deployed_at: deployed.deployed_at(), flags: &options.wait }.run().await?;
+        let wait = Wait { target: &target, name, deployed_at: deployed.deployed_at(), flags: &options.wait };
+        wait.run().await.map_err(|error| with_secrets_hint(error, &deployed.changed_secrets))?;
     } else if url.is_none() {
         eprintln!("warning: {}", deploy::NO_INGRESS);
     }
@@ -70,6 +71,18 @@ pub(crate) async fn run(paths: &Paths, output: Format, options: DeployOptions) -
     output
         .print(&result, || printable(&url.clone().unwrap_or_else(|| format!("deployment {name} is in {cluster}"))))?;
     Ok(ExitCode::SUCCESS)
+}
+
+/// Tells the user that a failed release has changed secrets, which can break the previous one at its next start.
+fn with_secrets_hint(error: anyhow::Error, changed_secrets: &[String]) -> anyhow::Error {
+    if changed_secrets.is_empty() {
+        return error;
+    }
+    anyhow!(
+        "{error:#}\nthis run has changed the secret(s) {}. The previous release gets that change at its next start, and \
+         a rollback keeps it; if it is wrong, deploy the earlier values with --secret",
+        printable(&changed_secrets.join(", "))
+    )
 }
 
 /// Converts the flags. The image is not set yet.

@@ -62,6 +62,31 @@ fn a_later_run_changes_only_the_given_settings() {
 }
 
 #[test]
+fn a_repeated_volume_and_a_rollback_keep_a_claim_that_the_user_has_mounted() {
+    let mut current = first_run();
+    current.retain(|key, _| key.0 != Kind::PersistentVolumeClaim);
+    let deployment = current.get_mut(&(Kind::Deployment, "shop".to_owned())).unwrap();
+    deployment["spec"]["template"]["spec"]["volumes"][0]["persistentVolumeClaim"]["claimName"] = "restored".into();
+    let fields = json!({"volumes": [{"path": "/var/data"}]});
+    let desired = run(fields.clone(), &current).unwrap();
+    assert_eq!(desired, current);
+    assert!(volume_warnings(&settings(fields), &desired)[0].starts_with("/var/data keeps the claim restored"));
+
+    let mut deployment = of_kind(&desired, Kind::Deployment).clone();
+    replace_template(&mut deployment, of_kind(&first_run(), Kind::Deployment)["spec"]["template"].clone());
+    assert_eq!(Vec::from_iter(persistent_mounts(&deployment["spec"]["template"]["spec"])), [("/var/data", "restored")]);
+}
+
+#[test]
+fn only_a_replaced_or_removed_secret_counts_as_changed() {
+    let current = first_run();
+    let changed = |fields: Value| changed_secrets(&settings(fields.clone()), &current, &run(fields, &current).unwrap());
+    assert!(changed(json!({"secrets": {"B": "2", "C": "new"}})).is_empty());
+    assert_eq!(changed(json!({"secrets": {"B": "3"}})), ["B"]);
+    assert_eq!(changed(json!({"unset": ["B"]})), ["B"]);
+}
+
+#[test]
 fn unset_removes_variables_mounts_and_domains() {
     let objects = run(json!({"unset": ["A", "B", "/var/data", "shop.test"], "command": []}), &first_run()).unwrap();
     let container = &pod(&objects)["containers"][0];

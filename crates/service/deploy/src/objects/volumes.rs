@@ -1,0 +1,126 @@
+//! The claims of an app, and their mounts.
+
+use super::{Kind, MANAGED_BY_LABEL, MANAGER, NAME_LABEL, Objects, check_editable, edit_list, find_container, upsert};
+use crate::{Error, Settings, Volume, elements, text};
+use apimachinery::quantity::Quantity;
+use data_encoding::HEXLOWER;
+use ring::digest::{SHA256, digest};
+use serde_json::{Value, json};
+use std::collections::BTreeMap;
+
+const MAX_VOLUME_PREFIX_BYTES: usize = 15;
+
+/// The name of a claim has a hash of the app and the path, so a claim with that name was restored for this app.
+pub(super) fn adopt_claim(name: &str, claim: &Value, settings: &Settings) -> Result<Value, Error> {
+    let mut claim = claim.clone();
+    claim["metadata"]["labels"][NAME_LABEL] = settings.name.as_str().into();
+    claim["metadata"]["labels"][MANAGED_BY_LABEL] = MANAGER.into();
+    check_editable(Kind::PersistentVolumeClaim, name, &claim)?;
+    Ok(claim)
+}
+
+/// The name follows from the path, so that a volume that is mounted again has its old data.
+fn volume_name(settings: &Settings, volume: &Volume) -> String {
+    let path = volume.mount_path();
+    let directory = path.rsplit('/').next().unwrap_or_default().to_ascii_lowercase();
+    let prefix: String = directory.chars().filter(char::is_ascii_alphanumeric).take(MAX_VOLUME_PREFIX_BYTES).collect();
+    let hash = HEXLOWER.encode(&digest(&SHA256, format!("{}{path}", settings.name).as_bytes()).as_ref()[..3]);
+    if prefix.is_empty() { hash } else { format!("{prefix}-{hash}") }
+}
+
+pub(super) fn claim_name(settings: &Settings, volume: &Volume) -> String {
+    format!("{}-{}", settings.name, volume_name(settings, volume))
+}
+
+/// Returns the claim that the user has mounted in place of a volume's own, such as one from a snapshot.
+pub(super) fn replacement_claim<'a>(settings: &Settings, volume: &Volume, objects: &'a Objects) -> Option<&'a str> {
+    let deployment = objects.get(&(Kind::Deployment, settings.name.clone()))?;
+    let mut mounts = persistent_mounts(&deployment["spec"]["template"]["spec"]);
+    let (_, claim) = mounts.find(|(path, _)| *path == volume.mount_path())?;
+    (claim != claim_name(settings, volume)).then_some(claim)
+}
+
+pub(super) fn edit_claim(claim: &mut Value, name: &str, settings: &Settings) -> Result<(), Error> {
+    let volume = settings.volumes.iter().find(|volume| claim_name(settings, volume) == name);
+    let Some((volume, size_mib)) = volume.and_then(|volume| Some((volume, volume.size_mib?))) else { return Ok(()) };
+    let capacity = &claim["status"]["capacity"]["storage"];
+    if Quantity::from_value(capacity).is_ok_and(|capacity| capacity.value() > i64::from(size_mib) << 20) {
+        let (path, capacity) = (volume.mount_path(), text(capacity));
+        return Err(Error::Invalid(format!("the volume {path} has {capacity} and cannot shrink; omit its size")));
+    }
+    claim["spec"]["resources"]["requests"]["storage"] = format!("{size_mib}Mi").into();
+    Ok(())
+}
+
+/// Gives an earlier Pod template the claims that the current one mounts at the same paths, so that the app keeps its data.
+pub(super) fn keep_claims(current: &Value, earlier: &mut Value) {
+    let current_claims: BTreeMap<&str, &str> = persistent_mounts(current).collect();
+    let mut replacements = BTreeMap::new();
+    for (path, earlier_claim) in persistent_mounts(earlier) {
+        if let Some(current_claim) = current_claims.get(path) {
+            replacements.insert(earlier_claim.to_owned(), *current_claim);
+        }
+    }
+    edit_list(earlier, "volumes", |volumes| {
+        for volume in volumes {
+            if let Some(claim) = replacements.get(text(&volume["persistentVolumeClaim"]["claimName"])) {
+                volume["persistentVolumeClaim"]["claimName"] = (*claim).into();
+            }
+        }
+    });
+}
+
+/// Returns the path and the claim of each persistent volume of the app's container.
+pub(crate) fn persistent_mounts(pod: &Value) -> impl Iterator<Item = (&str, &str)> {
+    let claims = elements(&pod["volumes"]).iter().filter(|volume| volume["persistentVolumeClaim"].is_object());
+    let claims: BTreeMap<&str, &str> =
+        claims.map(|volume| (text(&volume["name"]), text(&volume["persistentVolumeClaim"]["claimName"]))).collect();
+    let mounts = elements(&find_container(&pod["containers"])["volumeMounts"]).iter();
+    mounts.filter_map(move |mount| Some((text(&mount["mountPath"]), *claims.get(text(&mount["name"]))?)))
+}
+
+/// Compares the volumes of the settings and of the image with the mounts of the `desired` Deployment.
+pub(crate) fn volume_warnings(settings: &Settings, desired: &Objects) -> Vec<String> {
+    let Some(deployment) = desired.get(&(Kind::Deployment, settings.name.clone())) else { return Vec::new() };
+    let mut warnings = Vec::new();
+    for volume in &settings.volumes {
+        if let Some(claim) = replacement_claim(settings, volume, desired) {
+            let path = volume.mount_path();
+            warnings.push(format!("{path} keeps the claim {claim}, which `deploy` did not create and does not resize"));
+        }
+    }
+    if let Some(defaults) = &settings.image_defaults {
+        let mounts = persistent_mounts(&deployment["spec"]["template"]["spec"]);
+        warnings.extend(defaults.volume_warnings(&Vec::from_iter(mounts.map(|(path, _)| path))));
+    }
+    warnings
+}
+
+pub(crate) fn has_claims(pod: &Value) -> bool {
+    elements(&pod["volumes"]).iter().any(|volume| volume["persistentVolumeClaim"].is_object())
+}
+
+/// Adds and removes mounts. The claim of a removed mount is kept with its data.
+pub(super) fn edit_volumes(pod: &mut Value, container_index: usize, settings: &Settings) {
+    let mut unmounted = Vec::new();
+    edit_list(&mut pod["containers"][container_index], "volumeMounts", |mounts| {
+        unmounted.extend(mounts.extract_if(.., |mount| settings.is_unset(text(&mount["mountPath"]))));
+        for volume in &settings.volumes {
+            upsert(
+                mounts,
+                "mountPath",
+                json!({"name": volume_name(settings, volume), "mountPath": volume.mount_path()}),
+            );
+        }
+    });
+    let containers = elements(&pod["containers"]).iter().chain(elements(&pod["initContainers"]));
+    let remaining: Vec<&Value> = containers.flat_map(|container| elements(&container["volumeMounts"])).collect();
+    unmounted.retain(|removed| !remaining.iter().any(|mount| mount["name"] == removed["name"]));
+    edit_list(pod, "volumes", |volumes| {
+        volumes.retain(|volume| !unmounted.iter().any(|mount| mount["name"] == volume["name"]));
+        for volume in &settings.volumes {
+            let source = json!({"claimName": claim_name(settings, volume)});
+            upsert(volumes, "name", json!({"name": volume_name(settings, volume), "persistentVolumeClaim": source}));
+        }
+    });
+}
