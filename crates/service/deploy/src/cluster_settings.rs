@@ -11,6 +11,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 const MAX_LIFETIME_SECONDS: u32 = 366 * 86_400;
+/// The annotation of a Cluster that `deploy` has forked, with the name of its source.
+const FORK_OF_ANNOTATION: &str = "socialweb.computer/fork-of";
 
 /// The settings of a deployment's cluster. Those that are omitted keep their current value.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -35,9 +37,10 @@ impl ClusterSettings {
             return Err(Error::Invalid(format!("cluster {name:?} cannot be a fork of itself; name another cluster")));
         }
         // A mistyped name must not deploy a preview into a permanent cluster.
-        if self.fork_of.is_some() && existing.is_some_and(|cluster| !cluster.is_copy()) {
+        if self.fork_of.is_some() && existing.is_some_and(|cluster| !is_preview(cluster)) {
             return Err(Error::Conflict(format!(
-                "cluster {name:?} exists, and is not a fork; name another cluster, or omit the source of the fork"
+                "cluster {name:?} exists, and is not a fork that `deploy` has created; name another cluster, or omit \
+                 the source of the fork"
             )));
         }
         let Some(seconds) = self.expires_after_seconds else { return Ok(()) };
@@ -85,6 +88,9 @@ impl ClusterSettings {
         if let Some(expires_at) = self.expiry(now) {
             patch["metadata"]["annotations"][EXPIRES_AT_ANNOTATION] = format!("{expires_at:.0}").into();
         }
+        if is_new && let Some(source) = &self.fork_of {
+            patch["metadata"]["annotations"][FORK_OF_ANNOTATION] = source.as_str().into();
+        }
         if let Some(mode) = self.sleep_mode {
             patch["spec"]["sleep"]["mode"] = json!(mode);
         }
@@ -99,6 +105,13 @@ impl ClusterSettings {
         patch["metadata"]["uid"] = json!(cluster.metadata.uid);
         Some(patch)
     }
+}
+
+/// A permanent cluster can be a copy too, if it was imported or restored.
+fn is_preview(cluster: &Cluster) -> bool {
+    let has_source =
+        cluster.metadata.annotations.iter().any(|annotations| annotations.contains_key(FORK_OF_ANNOTATION));
+    cluster.is_copy() && (has_source || cluster.expires_at().is_some())
 }
 
 #[cfg(test)]
