@@ -194,6 +194,7 @@ impl Target {
 
     async fn open_local(&self) -> Result<(Client, Cluster)> {
         let cluster = self.backend.get(&self.cluster).await?;
+        check_running(&cluster)?;
         Ok((self.local_client(&cluster).await?, cluster))
     }
 

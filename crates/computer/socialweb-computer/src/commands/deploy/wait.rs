@@ -6,6 +6,8 @@ use crate::arguments::deploy::WaitFlags;
 use crate::output::Progress;
 use crate::remote::printable;
 use anyhow::{Result, anyhow, bail, ensure};
+use atproto::xrpc;
+use controller_runtime::ClientError;
 use deploy::{Phase, PreviousRelease, Rollback, Rollout, Step};
 use std::time::{Duration, Instant};
 
@@ -13,6 +15,8 @@ const MIN_POLL_INTERVAL: Duration = Duration::from_millis(100);
 const MAX_POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// The time in which the URL must work after the Pods are ready.
 const URL_TIMEOUT: Duration = Duration::from_secs(10);
+/// The time for which the server may be unavailable during a rollout.
+const OUTAGE_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The wait for one release of an app.
 pub(crate) struct Wait<'a> {
@@ -64,7 +68,7 @@ impl Wait<'_> {
         let mut progress = Progress::new();
         let mut first_request = None;
         loop {
-            let rollout = self.target.rollout(self.name).await?;
+            let rollout = self.read_rollout(&mut progress).await?;
             ensure!(
                 rollout.deployed_at.as_deref().is_none_or(|current| current == self.deployed_at),
                 "another run has replaced this release of {}; `app get` shows the current one",
@@ -96,6 +100,23 @@ impl Wait<'_> {
                     tokio::time::sleep((started.elapsed() / 40).clamp(MIN_POLL_INTERVAL, MAX_POLL_INTERVAL)).await;
                 }
             }
+        }
+    }
+
+    /// Waits for a server that restarts or fails over, because only this command returns from a failed release.
+    async fn read_rollout(&self, progress: &mut Progress) -> Result<Rollout> {
+        let deadline = Instant::now() + OUTAGE_TIMEOUT.min(self.timeout());
+        loop {
+            let error = match self.target.rollout(self.name).await {
+                Err(error) if is_outage(&error) => error,
+                result => return result,
+            };
+            if Instant::now() >= deadline {
+                let name = self.name;
+                return Err(error.context(format!("the state of {name} is unknown, and it may be down; run `app get`")));
+            }
+            progress.update("waiting until the server responds");
+            tokio::time::sleep(MAX_POLL_INTERVAL).await;
         }
     }
 
@@ -148,5 +169,23 @@ impl Wait<'_> {
             (Outcome::Serving, _) => Ok(()),
             (outcome, rollout) => bail!(printable(&self.describe(&outcome, &rollout).join("\n"))),
         }
+    }
+}
+
+/// Whether the gateway or the local server has sent no response, or a server error.
+fn is_outage(error: &anyhow::Error) -> bool {
+    match error.downcast_ref() {
+        Some(xrpc::Error::Http(_)) => return true,
+        Some(xrpc::Error::Status { status, .. }) => return status.is_server_error(),
+        _ => {}
+    }
+    let client_error = match error.downcast_ref() {
+        Some(deploy::Error::Client(error)) => Some(error),
+        _ => error.downcast_ref(),
+    };
+    match client_error {
+        Some(ClientError::Transport { .. } | ClientError::Timeout { .. }) => true,
+        Some(ClientError::Api(error)) => error.code >= 500,
+        _ => false,
     }
 }
