@@ -6,6 +6,7 @@ use crate::deployment::{BIDDER_HANDLES, Deployment, Host};
 use crate::gateway::{REQUEST_TIMEOUT, Session, with_timeout};
 use crate::journal::Journal;
 use crate::moments::wait_for_continuous_backup;
+use crate::sharing::{share_with_member, share_with_token};
 use anyhow::{Context, Result, bail, ensure};
 use atproto::http::Request;
 use e2e::gateway::{outcome, output, string};
@@ -43,6 +44,8 @@ enum Step {
     Fork,
     /// Deploys an app with a short name to a fork that expires, and deletes the fork.
     Preview,
+    /// Gives a token and a member access, and ends it.
+    Share,
     Snapshot,
     BackUp,
     /// Restores the last moment of the continuous backup, as a copy.
@@ -51,7 +54,7 @@ enum Step {
     Delete,
 }
 
-const STEP_WEIGHTS: [(Step, u32); 12] = [
+const STEP_WEIGHTS: [(Step, u32); 13] = [
     (Step::Create, 2),
     (Step::Write, 2),
     (Step::Sleep, 4),
@@ -59,6 +62,7 @@ const STEP_WEIGHTS: [(Step, u32); 12] = [
     (Step::SleepAndWake, 2),
     (Step::Fork, 2),
     (Step::Preview, 1),
+    (Step::Share, 2),
     (Step::Snapshot, 2),
     (Step::BackUp, 1),
     (Step::RestoreMoment, 1),
@@ -71,6 +75,8 @@ pub(crate) struct Account<'a> {
     deployment: &'a Deployment,
     journal: &'a Journal,
     session: &'a Session,
+    /// The probe is the member with whom the tenants share their clusters.
+    probe_session: &'a Session,
     providers: &'a [Provider],
     random: StdRng,
     applications: Vec<Application<'a>>,
@@ -85,10 +91,21 @@ impl<'a> Account<'a> {
         deployment: &'a Deployment,
         journal: &'a Journal,
         session: &'a Session,
+        probe_session: &'a Session,
         providers: &'a [Provider],
         random: StdRng,
     ) -> Self {
-        Self { name, deployment, journal, session, providers, random, applications: Vec::new(), names_used: 0 }
+        Self {
+            name,
+            deployment,
+            journal,
+            session,
+            probe_session,
+            providers,
+            random,
+            applications: Vec::new(),
+            names_used: 0,
+        }
     }
 
     /// Takes a random step.
@@ -106,7 +123,7 @@ impl<'a> Account<'a> {
         if (adds_cluster && is_account_full) || self.applications[index].content.keys.len() >= MAX_KEYS {
             step = Step::Delete;
         }
-        if matches!(step, Step::TakeOffline | Step::RestoreMoment | Step::SleepAndWork | Step::Preview)
+        if matches!(step, Step::TakeOffline | Step::RestoreMoment | Step::SleepAndWork | Step::Preview | Step::Share)
             && self.deployment.has_other_gateway
         {
             step = Step::Write;
@@ -128,6 +145,11 @@ impl<'a> Account<'a> {
             }
             Step::Fork | Step::BackUp | Step::RestoreMoment => self.copy(index, step),
             Step::Preview => self.preview(index),
+            Step::Share => {
+                let cluster = &self.applications[index].cluster;
+                share_with_token(self.journal, self.session, cluster)?;
+                share_with_member(self.journal, self.session, self.probe_session, cluster)
+            }
             Step::Snapshot => self.applications[index].move_to_snapshot(),
             Step::TakeOffline => {
                 let replicas = &self.deployment.replicas;
@@ -158,6 +180,7 @@ impl<'a> Account<'a> {
                 if self.random.random_bool(CLOUD_FAULT_PROBABILITY) {
                     self.deployment.cloud.api.inject(Operation::Create, Fault::LostReply);
                     self.deployment.cloud.api.inject(Operation::Delete, Fault::LostRequest);
+                    self.deployment.cloud.api.inject(Operation::Delete, Fault::LateFailure);
                 }
                 json!({"nodes": {"provider": "local", "cloud": true}})
             }

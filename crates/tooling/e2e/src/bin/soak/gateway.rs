@@ -56,6 +56,12 @@ impl Session {
         self.send(request.header(header::COOKIE, &self.cookie).header(header::ORIGIN, origin(&self.url)))
     }
 
+    /// Like [`Self::try_call`], with a bearer token instead of the session's cookie.
+    pub(crate) fn try_call_with_token(&self, token: &str, method: &str, input: &Value) -> Result<Response> {
+        let (_, request) = xrpc_request(&self.url, method, input)?;
+        self.send(request.header(header::AUTHORIZATION, format!("Bearer {token}")))
+    }
+
     /// Like [`Self::try_call`], but requires success and returns the output.
     pub(crate) fn call(&self, method: &str, input: &Value) -> Result<Value> {
         output(&self.try_call(method, input)?).with_context(|| format!("{method} failed"))

@@ -18,6 +18,7 @@ mod namespace;
 mod process;
 mod run;
 mod samples;
+mod sharing;
 mod stream;
 
 use anyhow::{Context, Result, ensure};

@@ -170,11 +170,20 @@ impl Run<'_> {
         }
         // Each account has its own generator, so that its steps do not depend on the timing of the others.
         let mut random = StdRng::seed_from_u64(seed);
+        let probe_session = sessions.last().expect("there is a probe");
         let mut accounts = Vec::new();
         for (handle, session) in self.deployment.user_handles().zip(&sessions) {
             let name = handle.trim_end_matches(".test");
             let random = StdRng::from_rng(&mut random);
-            accounts.push(Account::new(name, self.deployment, self.journal, session, &providers, random));
+            accounts.push(Account::new(
+                name,
+                self.deployment,
+                self.journal,
+                session,
+                probe_session,
+                &providers,
+                random,
+            ));
         }
         let (probe, tenants) = accounts.split_last_mut().expect("there is a probe");
         let has_postgres = self.store == StoreKind::Postgres;

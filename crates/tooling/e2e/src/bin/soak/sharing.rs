@@ -1,0 +1,55 @@
+//! Gives a token and a member access to a cluster, and checks that their access begins and ends.
+
+use crate::deployment::PROBE_HANDLE;
+use crate::gateway::Session;
+use crate::journal::{Journal, Violation};
+use anyhow::{Result, ensure};
+use e2e::gateway::{outcome, output, string};
+use http::StatusCode;
+use serde_json::json;
+
+pub(crate) fn share_with_token(journal: &Journal, owner: &Session, cluster: &str) -> Result<()> {
+    let token = journal.retry(format_args!("create a token for {cluster}"), || {
+        // The response to an earlier attempt may have been lost.
+        revoke_all_tokens(owner)?;
+        string(&owner.call("createToken", &json!({"name": "pipeline", "clusters": [cluster]}))?["token"])
+    })?;
+    let read = || owner.try_call_with_token(&token, "getCluster", &json!({"name": cluster}));
+    journal.retry(format_args!("read {cluster} with a token"), || output(&read()?))?;
+    journal.retry("revoke the token", || revoke_all_tokens(owner))?;
+    journal.retry("see the refusal of a revoked token", || {
+        let response = read()?;
+        if response.status.is_success() {
+            return Err(Violation("a revoked token still works".into()).into());
+        }
+        ensure!(response.status == StatusCode::UNAUTHORIZED, "the response is {}", outcome(&response));
+        Ok(())
+    })
+}
+
+fn revoke_all_tokens(owner: &Session) -> Result<()> {
+    let listed = owner.call("listTokens", &json!({}))?;
+    for token in listed["tokens"].as_array().into_iter().flatten() {
+        owner.call("revokeToken", &json!({"id": token["id"]}))?;
+    }
+    Ok(())
+}
+
+/// `member` is the session of the probe. A frozen replica can apply an earlier change late, so each attempt repeats its own.
+pub(crate) fn share_with_member(journal: &Journal, owner: &Session, member: &Session, cluster: &str) -> Result<()> {
+    let owner_did = journal.retry("get the account's DID", || string(&owner.call("getSession", &json!({}))?["did"]))?;
+    let read = || member.try_call("getCluster", &json!({"name": cluster, "account": owner_did}));
+    journal.retry(format_args!("read {cluster} as a member"), || {
+        owner.call("addMember", &json!({"member": PROBE_HANDLE, "role": "view", "cluster": cluster}))?;
+        output(&read()?)
+    })?;
+    journal.retry(format_args!("remove the member of {cluster}"), || {
+        let removal = owner.try_call("removeMember", &json!({"member": PROBE_HANDLE}))?;
+        if removal.status != StatusCode::NOT_FOUND {
+            output(&removal)?;
+        }
+        let response = read()?;
+        ensure!(response.status == StatusCode::FORBIDDEN, "the removed member gets {}", outcome(&response));
+        Ok(())
+    })
+}
