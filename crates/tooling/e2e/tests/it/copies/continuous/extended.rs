@@ -1,6 +1,7 @@
 //! PostgreSQL on a local and on a rented VM loses only its last seconds with the host.
 
 mod cost;
+mod pgbench;
 
 use super::{borrowed, restore_server, s3_flags, volume_path, wait_for_backup};
 use crate::accounts::connect;
