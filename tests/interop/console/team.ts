@@ -35,7 +35,7 @@ async function addMember(page: Page) {
 
 async function expectRelease(page: Page, url: URL, revision: number, version: number, greeting: string) {
   await row(page, new RegExp(`^${revision}\\D`), `shop:${version}`, "Current").waitFor();
-  await waitForText(card(page, "Rollout"), "the Ingress is served");
+  await waitForText(card(page, "Rollout"), "the URL has answered");
   const expected = `${showsVersion ? `v${version} ` : ""}${greeting}`;
   await until(expected, async () => (await fetchPage(url)).trim() === expected);
 }

@@ -81,6 +81,11 @@ impl BoundGateway {
         self.options.offers_cloud_to_all = config.allows_all_accounts;
     }
 
+    /// Lets the gateway request the URLs of apps.
+    pub(super) fn set_ingress_listener(&mut self, listener: Option<gateway::IngressListener>) {
+        self.options.ingress_listener = listener;
+    }
+
     /// The name or IP address that the API server's certificate must include.
     pub(super) fn api_host(&self) -> String {
         host_of(&self.api_url)

@@ -19,6 +19,7 @@ use async_trait::async_trait;
 use clusters::Traffic;
 use controller_runtime::Informers;
 use durable_files::AtomicFile;
+use gateway::IngressListener;
 use ingress::TenantDomains;
 use runtime::{BoxError, TaskSet};
 use server_base::findings::Finding;
@@ -36,6 +37,8 @@ const DOMAINS_CHECK: &str = "tenant-domains";
 pub(super) struct Ingress {
     /// The URL template for Ingresses, if the proxy runs.
     pub(super) url: Option<String>,
+    /// The listener through which the gateway can request those URLs.
+    pub(super) listener: Option<IngressListener>,
     /// The connections that keep clusters awake.
     pub(super) traffic: Traffic,
 }
@@ -47,7 +50,7 @@ pub(super) fn start(core: &Core, informers: &Informers, tasks: &mut TaskSet) -> 
     tunnels.observe_streams(move |cluster| Box::new(tunnel_traffic.begin(cluster)));
     let takedowns = crate::takedowns::start(core, informers, tasks);
     let (Some(config), Some(component)) = (&core.config.ingress, core.application.component(names::INGRESS)) else {
-        return Ok(Ingress { url: None, traffic });
+        return Ok(Ingress { url: None, listener: None, traffic });
     };
     let exposures = component.listeners();
     let (_, first_address) = exposures.first().context("the ingress Component has no Exposure")?;
@@ -80,6 +83,11 @@ pub(super) fn start(core: &Core, informers: &Informers, tasks: &mut TaskSet) -> 
         ports.push(listener.local_addr()?.port());
         listeners.push(listener);
     }
+    let mut first_listener = IngressListener::new(SocketAddr::new(first_address.ip(), ports[0]));
+    first_listener.is_behind_proxy = config.public_port.is_some();
+    // Behind a reverse proxy, a client that is not trusted gets a redirect instead of the app's response.
+    let reaches_apps = !first_listener.is_behind_proxy || config.trusted_proxies.contains(&first_listener.address.ip());
+    let listener = reaches_apps.then_some(first_listener);
     let url = match config.public_port {
         Some(port) => url_pattern(&options.domain, "https", &[port]),
         None if options.default_certificate.is_some() || core.certificates.is_some() => {
@@ -113,7 +121,7 @@ pub(super) fn start(core: &Core, informers: &Informers, tasks: &mut TaskSet) -> 
         builder = builder.replicas(owners, Arc::new(StoredReservations(core.storage.store.clone())));
     }
     reserve_server_names(builder, &core.config).start(listeners, clusters, &core.api.client, informers, tasks);
-    Ok(Ingress { url: Some(url), traffic })
+    Ok(Ingress { url: Some(url), listener, traffic })
 }
 
 /// Checks that the server can look up the TXT records of tenants' domains.

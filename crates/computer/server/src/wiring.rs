@@ -187,6 +187,9 @@ impl Core {
         let registry_hosts = gateway.as_ref().map(BoundGateway::registry_hosts).unwrap_or_default();
         self.start_node_services(informers, provider.clone(), registry_hosts, tasks);
         let ingress = crate::ingress::start(self, informers, tasks)?;
+        if let Some(gateway) = &mut gateway {
+            gateway.set_ingress_listener(ingress.listener);
+        }
         self.start_cluster_controllers(informers, provider, ingress, tasks);
         let renting = market.as_ref().map(|market| market.gateway_service.clone());
         let webhooks = crate::owner_webhooks::start(self, informers, renting, tasks);

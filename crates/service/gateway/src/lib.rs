@@ -46,6 +46,7 @@ mod terminal;
 mod tls;
 mod tokens;
 mod transfers;
+mod url_check;
 mod webhooks;
 mod websocket;
 
@@ -68,4 +69,5 @@ pub use sessions::api_tokens::token_account;
 pub use ssh::{Admission, SshGateway};
 pub use tls::TlsFiles;
 pub use transfers::{Archive, SpecFilter, Transfers};
+pub use url_check::IngressListener;
 pub use webhooks::{WebhookStatus, Webhooks};

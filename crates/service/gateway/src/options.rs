@@ -55,6 +55,8 @@ pub struct Options {
     pub cloud_accounts: Vec<Did>,
     /// Whether all accounts may.
     pub offers_cloud_to_all: bool,
+    /// Receives the requests for the URLs of apps. Without it, `getRollout` checks no URL.
+    pub ingress_listener: Option<crate::IngressListener>,
     /// Forks, exports and imports clusters. Without it, those methods fail.
     pub transfers: Option<Arc<dyn Transfers>>,
     /// Keeps the vaults of clusters. Without it, the methods for secrets fail.
@@ -89,6 +91,7 @@ impl Options {
             agent_downloads: None,
             cloud_accounts: Vec::new(),
             offers_cloud_to_all: false,
+            ingress_listener: None,
             transfers: None,
             secrets: None,
             registries: None,

@@ -9,7 +9,7 @@ use crate::registry::{defaults, pinning};
 use crate::transfers::transfers;
 use crate::{Error, ErrorKind, Result};
 use api::Cluster;
-use deploy::{ClusterSettings, Deployed, Rollout, Settings};
+use deploy::{ClusterSettings, Deployed, Phase, Rollout, Settings};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -158,9 +158,27 @@ impl Run<'_> {
 
 /// `getRollout`.
 pub(crate) async fn get_rollout(Call { caller, input }: Call) -> Result<Value> {
+    #[derive(Deserialize)]
+    #[serde(rename_all = "camelCase")]
+    struct Request {
+        #[serde(default)]
+        check_url: bool,
+    }
+    let Request { check_url } = input.parse()?;
     let Target { cluster, name } = input.parse()?;
     let cluster = caller.ready_cluster(&cluster).await?;
-    Ok(json!(Rollout::read(&caller.client_of(&cluster), &cluster, &name).await?))
+    let rollout = Rollout::read(&caller.client_of(&cluster), &cluster, &name).await?;
+    let mut output = json!(rollout);
+    // The request would wake a suspended cluster, whose Pods stay ready.
+    let is_serving = rollout.phase == Phase::Ready && !cluster.is_asleep();
+    if check_url
+        && is_serving
+        && let Some(url) = &rollout.url
+        && let Some(listener) = caller.gateway.options.ingress_listener
+    {
+        output["urlCheck"] = json!(listener.check(url, rollout.health_path.as_deref()).await);
+    }
+    Ok(output)
 }
 
 impl From<deploy::Error> for Error {

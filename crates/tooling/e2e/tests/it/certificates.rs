@@ -158,6 +158,12 @@ mod long {
             PublicServer::request(&pebble, &format!("pr-1.{DOMAIN}"), 404)?;
             assert_eq!(pebble.order_count()?, 1);
 
+            // The server does not trust pebble's root.
+            let input = json!({"cluster": "previews", "name": "pr-1", "checkUrl": true});
+            let rollout = fixture.gateway.call(&fixture.gateway.sign_in("first.test")?, "getRollout", &input)?;
+            assert_eq!(rollout["urlCheck"]["answers"], true, "{rollout}");
+            ensure!(rollout["urlCheck"]["message"].to_string().contains("the certificate's issuer"), "{rollout}");
+
             // The wildcard does not cover a name below the cluster's subdomain.
             let cause = "the account has used its share of 0 new certificates";
             let failed = deploy("--name deep")?;

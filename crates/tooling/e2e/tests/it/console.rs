@@ -152,6 +152,19 @@ mod long {
     }
 
     #[test]
+    fn a_rollout_fails_until_its_url_answers() -> Result<()> {
+        let fixture = Fixture::with_mode(Mode::InProcess, &[e2e::ingress::LISTEN_FLAG])?;
+        fixture.cli.output(&format!("deploy {} --name shop --port 80 -- httpd -f", e2e::IMAGE))?;
+        let kubectl = fixture.cli.kubectl("kubeconfig", "shop")?;
+        let patch = |value: Value| json!({"spec": {"selector": {"unmatched": value}}}).to_string();
+        kubectl.run_ok(&["patch", "service/shop", "-p", &patch(json!("true"))])?;
+        let repair = json!(["--kubeconfig", kubectl.kubeconfig(), "patch", "service/shop", "-p", patch(Value::Null)]);
+        run_on("failing-url", &fixture.gateway, json!({"handle": "first.test", "repair": repair}))?;
+        fixture.cli.output("cluster delete shop")?;
+        fixture.gateway.env.teardown()
+    }
+
+    #[test]
     fn a_member_changes_a_variable_and_a_tag_and_rolls_back() -> Result<()> {
         run_team_scenario(Mode::InProcess)
     }

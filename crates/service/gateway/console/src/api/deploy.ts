@@ -35,6 +35,8 @@ export interface Rollout {
   previousRelease?: "Serving" | "Stopped" | "NotReady";
   /** Identifies the release. */
   deployedAt?: string;
+  /** The result of the server's request for the URL, if it has sent one. */
+  urlCheck?: { answers: boolean; message?: string };
 }
 
 export interface AppId {
@@ -83,6 +85,8 @@ export interface Deployed {
   cluster: string;
   name: string;
   objects: JsonObject[];
+  /** The secrets that the call has changed, also for earlier releases. */
+  changedSecrets?: string[];
   warnings: string[];
 }
 
@@ -95,6 +99,11 @@ export function deployImage(input: DeployInput) {
 
 export function getRollout(cluster: string, name: string, signal: AbortSignal) {
   return getJson<Rollout>(withQuery(`${GATEWAY}.getRollout`, { cluster, name }), signal);
+}
+
+/** Like `getRollout`, and requests the URL if the rollout is ready. */
+export function getRolloutWithUrlCheck(app: AppId, signal: AbortSignal) {
+  return getJson<Rollout>(withQuery(`${GATEWAY}.getRollout`, { ...app, checkUrl: "true" }), signal);
 }
 
 export const apps = {

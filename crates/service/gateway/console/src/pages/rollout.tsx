@@ -1,6 +1,7 @@
 // The progress of a deployment, which ends at the app's URL or at the cause of a failure.
 
 import { APP_NAMESPACE, type AppId, type Deployed, type Rollout, apps, getRollout } from "../api/deploy";
+import { UrlChecker } from "../apps/url-check";
 import { Action } from "../core/action";
 import { Fragment, type View, h } from "../core/dom";
 import { sentence } from "../core/format";
@@ -34,9 +35,13 @@ interface Template {
 /** The last `deployImage` call of this browser tab. */
 let lastRun: (AppId & { warnings: string[]; deployedAt?: string; wasRolledBack?: boolean }) | undefined;
 
-export function rememberRun({ cluster, name, warnings, objects }: Deployed): void {
+export function rememberRun({ cluster, name, warnings, objects, changedSecrets = [] }: Deployed): void {
+  const secretWarnings = changedSecrets.map(
+    (key) => `the secret ${key} has changed for all releases, so a rollback does not restore it`,
+  );
   const deployment = objects.find(({ kind }) => kind === "Deployment") as Template | undefined;
-  lastRun = { cluster, name, warnings, deployedAt: deployment?.spec?.template?.metadata?.annotations?.[DEPLOYED_AT] };
+  const deployedAt = deployment?.spec?.template?.metadata?.annotations?.[DEPLOYED_AT];
+  lastRun = { cluster, name, warnings: [...warnings, ...secretWarnings], deployedAt };
 }
 
 /** Follows an app's rollout. If this tab's release fails after the previous one was stopped, returns to that one. */
@@ -44,8 +49,9 @@ export function followRollout(lifetime: AbortSignal, app: AppId, intervalMs = PO
   const { cluster, name } = app;
   const ownRun = () => (lastRun?.cluster === cluster && lastRun.name === name ? lastRun : undefined);
   const rollback = new Action();
+  const urlChecker = new UrlChecker(app);
 
-  async function load(signal: AbortSignal): Promise<Rollout> {
+  async function load(signal: AbortSignal, publish: (rollout: Rollout) => void): Promise<Rollout> {
     const state = await getRollout(cluster, name, signal);
     const run = ownRun();
     // A container that keeps running may be migrating its volume.
@@ -56,16 +62,22 @@ export function followRollout(lifetime: AbortSignal, app: AppId, intervalMs = PO
       run.warnings = [
         `Your release has failed: ${sentence(state.message)} ${state.log ?? ""}`,
         "This is the return to the previous release. The data on its volumes was not rolled back.",
+        ...run.warnings,
       ];
     }
-    return state;
+    return urlChecker.apply(state, signal, publish);
   }
 
   const rollout: Poller<Rollout> = new Poller(lifetime, load, intervalMs);
   const rollBack = (ifDeployedAt?: string) =>
     rollback.run(() => apps.rollBack(app, { ifDeployedAt }).then(() => rollout.refresh()));
 
-  const progress = ({ phase, step, message, url, pod, log, warnings, previousRelease, deployedAt }: Rollout) => (
+  function checkUrlAgain(): void {
+    urlChecker.reset();
+    void rollout.refresh();
+  }
+
+  const progress = ({ phase, step, message, url, pod, log, warnings, previousRelease, deployedAt, urlCheck }: Rollout) => (
     <>
       <Card title="Rollout">
         <div class="card-body stack">
@@ -88,6 +100,14 @@ export function followRollout(lifetime: AbortSignal, app: AppId, intervalMs = PO
                 <Button busy={rollback.busy} onclick={() => rollBack(deployedAt)}>
                   Roll back
                 </Button>
+              </div>
+            </Notice>
+          )}
+          {urlCheck?.answers === false && (
+            <Notice tone="warning">
+              <div class="row spread">
+                <p>This release runs, and has replaced any earlier one.</p>
+                <Button onclick={checkUrlAgain}>Check again</Button>
               </div>
             </Notice>
           )}

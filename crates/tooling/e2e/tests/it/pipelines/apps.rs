@@ -5,7 +5,7 @@ use crate::remote_cli::Fixture;
 use anyhow::{Result, ensure};
 use e2e::gateway::string;
 use e2e::ingress::LISTEN_FLAG;
-use e2e::{Artifacts, Cli, IMAGE, Mode, TestEnv, WAIT_TIMEOUT, archive_with_config};
+use e2e::{Artifacts, Cli, IMAGE, Mode, TestEnv, WAIT_TIMEOUT, archive_with_config, until};
 use serde_json::json;
 
 const CRASH: &str = "echo broken >> /data/index.html; echo boom; exit 3";
@@ -19,7 +19,9 @@ fn a_failed_release_with_a_volume_returns_to_the_previous_one() -> Result<()> {
     deploy_script(cli, &first, "exit 3")?.expect_error("the cluster keeps trying")?;
     let site = site(&deploy_script(cli, &first, &format!("echo started $ROW; {SHOP_SCRIPT}"))?.ok()?)?;
 
-    let error = deploy_script(cli, &app, CRASH)?.expect_error("the previous release serves again")?;
+    let error = deploy_script(cli, &format!("{app} --secret KEY=hidden2"), CRASH)?
+        .expect_error("the previous release serves again")?;
+    ensure!(error.contains("has changed the secret(s) KEY."), "{error}");
     ensure!(error.contains("boom") && error.contains("was not rolled back"), "{error}");
     site.expect("/", 200, "broken\nfirst\n")?;
     ensure!(cli.output("app logs shop")?.ends_with(" started first\n"));
@@ -34,6 +36,65 @@ fn a_failed_release_with_a_volume_returns_to_the_previous_one() -> Result<()> {
     site.expect("/", 200, "broken\nfirst\nagain\n")?;
     assert_eq!(cli.json("app delete shop --delete-volumes")?["keptClaims"], json!([]));
     cli.output("cluster delete shop")?;
+    fixture.gateway.env.teardown()
+}
+
+#[test]
+fn the_gateway_requests_the_url_of_a_ready_app_and_wakes_no_cluster() -> Result<()> {
+    let fixture = Fixture::with_mode(Mode::InProcess, &[LISTEN_FLAG])?;
+    let cli = &fixture.cli;
+    cli.output(&format!("deploy {IMAGE} --name shop --port 80 --sleep-mode suspend -- httpd -f"))?;
+    let session = fixture.gateway.sign_in("first.test")?;
+    let input = json!({"cluster": "shop", "name": "shop", "checkUrl": true});
+    let check = || anyhow::Ok(fixture.gateway.call(&session, "getRollout", &input)?["urlCheck"].take());
+    assert_eq!(check()?, json!({"answers": true}));
+
+    cli.kubectl("kubeconfig", "shop")?.run_ok(&["delete", "service/shop"])?;
+    until("the failure of the URL", WAIT_TIMEOUT, || Ok(check()?["answers"] == false))?;
+    let message = string(&check()?["message"])?;
+    ensure!(message.contains("responds with 503"), "{message}");
+
+    cli.output("cluster sleep shop")?;
+    assert_eq!(check()?, json!(null));
+    cli.output("cluster delete shop")?;
+    fixture.gateway.env.teardown()
+}
+
+#[test]
+fn a_deployment_outlasts_a_restart_of_the_server() -> Result<()> {
+    let fixture = Fixture::with_mode(Mode::InProcess, &[LISTEN_FLAG])?;
+    let cli = &fixture.cli;
+    let env = &fixture.gateway.env;
+    // The Pod is not ready until the test has written the file.
+    let flags = "--name shop --port 80 --volume /data:32Mi --health-path /ready";
+    let deployment = cli.stream(&format!("deploy {IMAGE} {flags} -- httpd -f -h /data"))?;
+    deployment.wait_for_output("serves /ready", WAIT_TIMEOUT)?;
+    env.stop()?;
+    deployment.wait_for_output("waiting until the server responds", WAIT_TIMEOUT)?;
+    env.start()?;
+    let kubectl = cli.kubectl("kubeconfig", "shop")?;
+    until("the node's tunnel", WAIT_TIMEOUT, || {
+        Ok(kubectl.run(&["exec", "deployment/shop", "--", "sh", "-c", "echo yes > /data/ready"])?.status.success())
+    })?;
+    let (status, output) = deployment.wait(WAIT_TIMEOUT)?;
+    ensure!(status.success(), "{output}");
+    cli.output("cluster delete shop")?;
+    fixture.gateway.env.teardown()
+}
+
+#[test]
+fn a_preview_updates_only_a_fork_that_deploy_has_created() -> Result<()> {
+    let fixture = Fixture::with_mode(Mode::InProcess, &[LISTEN_FLAG])?;
+    let cli = &fixture.cli;
+    cli.output("cluster create staging")?;
+    cli.output("cluster fork staging prod")?;
+    let deploy = |cluster: &str| {
+        cli.run(&format!("deploy {IMAGE} --port 80 --cluster {cluster} --fork-of staging --no-wait -- httpd -f"))
+    };
+    deploy("prod")?.expect_error("is not a fork that `deploy` has created")?;
+    deploy("pr-1")?.ok()?;
+    deploy("pr-1")?.ok()?;
+    cli.output("cluster delete pr-1")?;
     fixture.gateway.env.teardown()
 }
 
