@@ -171,7 +171,7 @@ fn a_members_access_ends_with_their_role_their_session_their_account_and_the_clu
         "--serviceaccount=default:reader",
     ])?;
     let token = kubectl.output(&["create", "token", "reader"])?;
-    let derived = with_user(&kubectl, json!({"token": token.trim()}))?;
+    let derived = with_user(&owner_kubectl, json!({"token": token.trim()}))?;
     until("the RoleBinding", WAIT_TIMEOUT, || Ok(derived.run(&["get", "serviceaccounts"])?.status.success()))?;
     let derived_watch = derived.stream(&["get", "serviceaccounts", "--watch"])?;
     derived_watch.wait_for_output("reader", WAIT_TIMEOUT)?;
