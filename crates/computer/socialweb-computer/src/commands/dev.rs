@@ -137,6 +137,7 @@ async fn down(environment: &Environment, output: Format) -> Result<ExitCode> {
         let _lock = environment.lock()?;
         let warn = |error: anyhow::Error| {
             eprintln!("warning: any remaining VMs are killed without flushing their volumes: {error:#}");
+            eprintln!("note: VMs in a cloud account are not killed, and stay billed until `cloud sweep` deletes them");
         };
         restart_if_machines_remain(environment).await.unwrap_or_else(warn);
         if let Some(daemon) = process::find(environment)? {

@@ -31,12 +31,16 @@ pub(super) async fn run(paths: &Paths, output: Format) -> Result<()> {
     let name = format!("cloud-check-{:x}", Timestamp::now().as_millisecond());
     let mut progress = Progress::new();
     progress.update("requesting a VM, and waiting until its node is Ready");
-    let joined = match Signals::new()?.unless_received(join_node(&client, &name)).await {
+    let signals = Signals::new()?;
+    let joined = match signals.unless_received(join_node(&client, &name)).await {
         Ok(joined) => joined,
         Err(_) => Err(anyhow!("the check was interrupted")),
     };
     progress.update(if joined.is_ok() { "deleting the VM" } else { "deleting the cluster of the check" });
-    let deleted = delete_cluster(&client, &name).await;
+    let deleted = match signals.unless_received(delete_cluster(&client, &name)).await {
+        Ok(deleted) => deleted,
+        Err(_) => Err(anyhow!("the VM may still exist; the server deletes it with cluster {name}")),
+    };
     if let (Err(_), Err(error)) = (&joined, &deleted) {
         drop(progress);
         eprintln!("warning: {error:#}");
