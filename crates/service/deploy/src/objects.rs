@@ -4,7 +4,7 @@
 
 mod volumes;
 
-pub(crate) use volumes::{has_claims, persistent_mounts, volume_warnings};
+pub(crate) use volumes::{has_claims, keep_claims, persistent_mounts, volume_warnings};
 
 use crate::hosts::Address;
 use crate::{Error, NAMESPACE, Settings, elements, short_names, text};
@@ -14,15 +14,17 @@ use jiff::Timestamp;
 use node_api::volume::SEED_VOLUMES_ANNOTATION;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
-use volumes::{adopt_claim, claim_name, edit_claim, edit_volumes, keep_claims, replacement_claim};
+use volumes::{adopt_claim, claim_name, edit_claim, edit_volumes, replacement_claim};
 
 pub(crate) const NAME_LABEL: &str = "app.kubernetes.io/name";
 const MANAGED_BY_LABEL: &str = "app.kubernetes.io/managed-by";
 const MANAGER: &str = "socialweb-computer";
 /// Changes the Pod template at each run, so that the Pods also get new secret values and a tag's new image.
 const DEPLOYED_AT_ANNOTATION: &str = "socialweb.computer/deployed-at";
-/// On a Deployment, identifies the last earlier release whose rollout has finished.
-const LAST_COMPLETE_ANNOTATION: &str = "socialweb.computer/last-complete-release";
+/// On a Deployment, lists the earlier releases whose rollouts have finished, newest first and separated by commas.
+const COMPLETE_RELEASES_ANNOTATION: &str = "socialweb.computer/complete-releases";
+/// A Deployment keeps this many earlier releases by default.
+const MAX_COMPLETE_RELEASES: usize = 10;
 const REDIRECT_ANNOTATION: &str = "nginx.ingress.kubernetes.io/ssl-redirect";
 pub(crate) const CONTAINER: &str = "app";
 pub(crate) const PORT_NAME: &str = "http";
@@ -249,12 +251,18 @@ fn update_strategy(spec: &mut Value, had_claims: bool) {
 fn record_complete_release(deployment: &mut Value) {
     let mut conditions = elements(&deployment["status"]["conditions"]).iter();
     if is_observed(deployment) && conditions.any(|condition| condition["reason"] == "NewReplicaSetAvailable") {
-        deployment["metadata"]["annotations"][LAST_COMPLETE_ANNOTATION] = deployed_at(deployment).into();
+        let current = deployed_at(deployment);
+        let mut releases = complete_releases(deployment);
+        releases.retain(|release| *release != current);
+        releases.insert(0, current);
+        releases.truncate(MAX_COMPLETE_RELEASES);
+        deployment["metadata"]["annotations"][COMPLETE_RELEASES_ANNOTATION] = releases.join(",").into();
     }
 }
 
-pub(crate) fn last_complete_release(deployment: &Value) -> Option<&str> {
-    deployment["metadata"]["annotations"][LAST_COMPLETE_ANNOTATION].as_str()
+pub(crate) fn complete_releases(deployment: &Value) -> Vec<&str> {
+    let list = text(&deployment["metadata"]["annotations"][COMPLETE_RELEASES_ANNOTATION]);
+    list.split_terminator(',').take(MAX_COMPLETE_RELEASES).collect()
 }
 
 pub(crate) fn is_observed(deployment: &Value) -> bool {

@@ -73,9 +73,9 @@ impl Rollback {
         let (found, missing) = match self.revision {
             Some(revision) => (
                 replica_sets.iter().find(|set| revision_of(set) == revision),
-                format!("{name} has no release {revision}; `app get {name}` lists its releases"),
+                format!("{name} has no release {revision}; `app get` lists its releases"),
             ),
-            None => (previous(deployment, replica_sets), format!("{name} has no earlier release")),
+            None => (previous(deployment, replica_sets), format!("{name} has no earlier release that has worked")),
         };
         found.ok_or(Error::Invalid(missing))
     }
@@ -91,11 +91,16 @@ pub(crate) async fn list(client: &Client, deployment: &Value) -> Result<Vec<Valu
     Ok(replica_sets)
 }
 
-/// Returns the last release whose rollout has finished, or else the newest one before the Deployment's own.
+/// Returns the last earlier release whose rollout has finished. If the Deployment records none, returns the newest one.
 pub(crate) fn previous<'a>(deployment: &Value, replica_sets: &'a [Value]) -> Option<&'a Value> {
-    let mut earlier = replica_sets.iter().filter(|set| template_of(set) != deployment["spec"]["template"]);
-    let complete = earlier.clone().find(|set| Some(deployed_at(set)) == objects::last_complete_release(deployment));
-    complete.or_else(|| earlier.next())
+    let current = &deployment["spec"]["template"];
+    let differs = |set: &&Value| {
+        let mut template = template_of(set);
+        objects::keep_claims(&current["spec"], &mut template["spec"]);
+        template != *current
+    };
+    let complete = objects::complete_releases(deployment);
+    replica_sets.iter().filter(differs).find(|set| complete.is_empty() || complete.contains(&deployed_at(set)))
 }
 
 fn revision_of(replica_set: &Value) -> u64 {

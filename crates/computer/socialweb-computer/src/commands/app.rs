@@ -31,6 +31,9 @@ pub(crate) async fn run(paths: &Paths, output: Format, options: AppOptions) -> R
         _ => None,
     };
     let backend = connect_to_target(paths, local, &remote, changed_cluster.as_deref()).await?;
+    if cluster.is_none() {
+        check_default_cluster(&backend, &command).await?;
+    }
     match &command {
         AppCommand::List => list(&backend, output, cluster.as_deref()).await?,
         AppCommand::Get { name } => get(&Target::new(backend, cluster_of(name)), output, name).await?,
@@ -52,6 +55,22 @@ pub(crate) async fn run(paths: &Paths, output: Format, options: AppOptions) -> R
         }
     }
     Ok(ExitCode::SUCCESS)
+}
+
+/// Fails with a hint if no cluster has the app's name.
+async fn check_default_cluster(backend: &Backend, command: &AppCommand) -> Result<()> {
+    let name = match command {
+        // A restore can create the cluster.
+        AppCommand::List | AppCommand::Restore(_) => return Ok(()),
+        AppCommand::Get { name }
+        | AppCommand::Logs { name, .. }
+        | AppCommand::Exec { name, .. }
+        | AppCommand::Rollback { name, .. }
+        | AppCommand::Delete { name, .. } => name,
+    };
+    let cluster = backend.find(name).await?;
+    ensure!(cluster.is_some(), "there is no cluster {name:?}; pass --cluster with the one that `app list` shows");
+    Ok(())
 }
 
 async fn read_list(backend: &Backend, cluster: Option<&str>) -> Result<AppList> {

@@ -79,8 +79,8 @@ fn with_secrets_hint(error: anyhow::Error, changed_secrets: &[String]) -> anyhow
         return error;
     }
     anyhow!(
-        "{error:#}\nthis run has changed the secret(s) {}. The previous release gets that change at its next start, and \
-         a rollback keeps it; if it is wrong, deploy the earlier values with --secret",
+        "{error:#}\nthis run has changed the secret(s) {}. Every new Pod gets that change, also one of an earlier \
+         release; if it is wrong, deploy the earlier values with --secret",
         printable(&changed_secrets.join(", "))
     )
 }

@@ -53,7 +53,7 @@ pub(super) fn edit_claim(claim: &mut Value, name: &str, settings: &Settings) -> 
 }
 
 /// Gives an earlier Pod template the claims that the current one mounts at the same paths, so that the app keeps its data.
-pub(super) fn keep_claims(current: &Value, earlier: &mut Value) {
+pub(crate) fn keep_claims(current: &Value, earlier: &mut Value) {
     let current_claims: BTreeMap<&str, &str> = persistent_mounts(current).collect();
     let mut replacements = BTreeMap::new();
     for (path, earlier_claim) in persistent_mounts(earlier) {

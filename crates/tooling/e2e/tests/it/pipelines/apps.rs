@@ -28,6 +28,8 @@ fn a_failed_release_with_a_volume_returns_to_the_previous_one() -> Result<()> {
     let details = cli.output("app get shop")?;
     ensure!(details.contains("secret:    KEY") && !details.contains("hidden"), "{details}");
 
+    cli.run("app rollback shop")?.expect_error("has no earlier release that has worked")?;
+    cli.run("app get other")?.expect_error("pass --cluster")?;
     cli.run("app rollback shop --to 3")?.expect_error("the previous release serves again")?;
 
     cli.output("app delete shop")?;
