@@ -144,6 +144,14 @@ impl Repository {
         self.run(|session| session.timelines()).await
     }
 
+    /// Returns the last known moment of each timeline that has no restorable one, oldest first.
+    ///
+    /// # Errors
+    /// As for [`Self::timelines`].
+    pub async fn lost_timelines(&self) -> Result<Vec<UnreadableBackup>> {
+        self.run(timeline::lost::find).await
+    }
+
     /// Lists the IDs of the moments that can be restored, oldest first.
     ///
     /// # Errors

@@ -120,6 +120,8 @@ fn open_file(path: &Path, key_file: Option<&Path>) -> Result<OpenBackup> {
 async fn open_in_repository(repository: &Repository, options: &RestoreOptions) -> Result<OpenBackup> {
     let listing = repository.list().await?;
     let timelines = repository.timelines().await?;
+    let lost_timelines = repository.lost_timelines().await?;
+    repository::warn_of_unreadable(&lost_timelines);
     let is_empty = listing.backups.is_empty() && listing.unreadable.is_empty() && timelines.is_empty();
     ensure!(!is_empty, "the repository has no backups; check that --from is the same as the server's --backup-to");
     // IDs sort by time.
@@ -127,6 +129,15 @@ async fn open_in_repository(repository: &Repository, options: &RestoreOptions) -
     let newest_moment = timelines.last().map(|timeline| timeline.last_moment.as_str());
     let newest = newest_backup.max(newest_moment).unwrap_or(LATEST);
     repository::warn_of_lost_moments(&timelines);
+    let is_default = options.backup.is_none() && options.at.is_none();
+    if is_default && let Some(lost) = lost_timelines.last() {
+        ensure!(
+            lost.id.as_str() < newest,
+            "the newest moment, {}, cannot be restored. Recover the missing objects, or pass `--backup {newest}` to \
+             restore that older state",
+            lost.id
+        );
+    }
     let id = match (options.at, options.backup.as_deref()) {
         (Some(time), _) => &repository.moment_at(time).await?,
         (None, None | Some(LATEST)) => {
@@ -144,7 +155,7 @@ async fn open_in_repository(repository: &Repository, options: &RestoreOptions) -
     let skipped = skipped_files.clone();
     let reader = repository.read(id, move |path| !skipped.iter().any(|file| file == path)).await?;
     let BackupInfo { id, created_at, moment, .. } = reader.info().clone();
-    if options.backup.is_none() && options.at.is_none() && !options.verify_only {
+    if is_default && !options.verify_only {
         require_no_lost_files(reader.info(), &listing.backups, newest_moment)?;
     }
     Ok(OpenBackup { records: Box::new(reader), created_at, id: Some(id), moment, skipped_files })
@@ -187,7 +198,8 @@ pub(crate) async fn restore(paths: &Paths, output: Format, options: RestoreOptio
     let (backup, error_context) = match (repository::open(&options.repository)?, &options.file) {
         (Some(repository), _) => {
             let error_context = format!("cannot restore from {repository}");
-            (open_in_repository(&repository, &options).await.context(error_context.clone())?, error_context)
+            let opened = open_in_repository(&repository, &options).await.map_err(with_damage_hint);
+            (opened.context(error_context.clone())?, error_context)
         }
         (None, Some(file)) => (open_file(file, key_file)?, format!("cannot restore {}", file.display())),
         (None, None) => bail!("pass a file, or a repository with --from"),

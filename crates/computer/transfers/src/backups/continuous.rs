@@ -21,6 +21,8 @@ use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
 /// The time between the starts of two rounds.
 const INTERVAL: Duration = Duration::from_secs(5);
+/// The interval, and the time for a round. It is within the timeout of a client's request.
+const NEXT_ROUND_TIMEOUT: Duration = Duration::from_secs(9);
 /// A request starts a round early, but not sooner than this after the last one.
 const MIN_INTERVAL: Duration = Duration::from_millis(500);
 /// Together with the request to the leader, this is within the time limit of a check of `doctor`.
@@ -93,6 +95,18 @@ impl Backups {
             Some(report) => Some(report),
             None => self.other_replicas.as_ref()?.continuous_report(cluster).await,
         }
+    }
+
+    /// Like [`Self::report`], once a round has seen all earlier writes. It does not wait for a failing or slow round.
+    pub(crate) async fn report_after_next_round(&self) -> Option<Report> {
+        let deadline = Instant::now() + NEXT_ROUND_TIMEOUT;
+        let mut report = self.report(None).await?;
+        let requested_at = report.time;
+        while report.captured_at < Some(requested_at) && report.error.is_none() && Instant::now() < deadline {
+            sleep(SAVE_POLL_INTERVAL).await;
+            report = self.report(None).await?;
+        }
+        Some(report)
     }
 
     /// Like [`Self::report`], and looks for the last moment in the repository. An idle leader would not notice its loss.

@@ -44,7 +44,14 @@ impl Transfers {
     pub(super) async fn last_moments(&self, selection: Selection<'_>) -> Result<Vec<ClusterBackup>, ApiError> {
         let Some(backups) = &self.backups else { return Ok(Vec::new()) };
         let Some(window) = backups.window() else { return Ok(Vec::new()) };
-        let report = backups.report(None).await;
+        let existing = backups.clusters(selection.workspace).await.map_err(ApiError::internal)?;
+        let mut report = backups.report(None).await;
+        // Only a round lists a cluster as deleted. Before that, a restore would select an older backup.
+        let is_absent = existing.iter().all(|(cluster, _)| !selection.includes(cluster));
+        let is_starting = report.as_ref().is_some_and(|report| report.captured_at.is_none());
+        if selection.name.is_some() && (is_absent || is_starting) {
+            report = backups.report_after_next_round().await;
+        }
         let window_start = Timestamp::now().checked_sub(window).map_err(ApiError::internal)?;
         let start = report.as_ref().and_then(|report| report.first_moment_at).unwrap_or(window_start).max(window_start);
         // Clients show whole seconds, and the time that they show must have a moment.
@@ -62,7 +69,7 @@ impl Transfers {
         }
         let Some(report) = report else { return Ok(listed) };
         let (Some(moment), Some(captured_at)) = (&report.moment, report.captured_at) else { return Ok(listed) };
-        for (cluster, created_at) in backups.clusters(selection.workspace).await.map_err(ApiError::internal)? {
+        for (cluster, created_at) in existing {
             if selection.includes(&cluster) && created_at < captured_at {
                 let time = time_of_cluster(&cluster, captured_at, &report.delays);
                 listed.push(describe(&cluster, moment, time, created_at));

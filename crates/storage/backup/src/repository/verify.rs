@@ -4,7 +4,7 @@ use super::Session;
 use super::catalog::{Catalog, Content, chunk_ids};
 use super::index::{DAMAGED, Index};
 use super::lock::Lock;
-use super::manifest::{Backup, UnreadableBackup};
+use super::manifest::{Backup, UnreadableBackup, server_of};
 use super::pack::Pack;
 use crate::archive::Record;
 use crate::{Error, Result};
@@ -84,6 +84,12 @@ pub(super) fn verify(session: &Session) -> Result<Verification> {
             }
         }
         super::timeline::verify::verify(session, key, &history, &mut result)?;
+    }
+    for UnreadableBackup { id, reason } in super::timeline::lost::find(session)? {
+        let is_reported = result.damaged.iter().any(|damaged| server_of(&damaged.id) == server_of(&id));
+        if !is_reported {
+            result.damaged.push(DamagedBackup { id, reason: Some(reason), files: Vec::new() });
+        }
     }
     Ok(result)
 }

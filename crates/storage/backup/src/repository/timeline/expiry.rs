@@ -73,7 +73,7 @@ pub(in crate::repository) fn unneeded_checkpoints(
     Ok(unneeded)
 }
 
-fn readable_moment(session: &Session, backup: &Backup) -> Result<Option<super::MomentInfo>> {
+pub(super) fn readable_moment(session: &Session, backup: &Backup) -> Result<Option<super::MomentInfo>> {
     match session.read_manifest(backup) {
         Err(Error::MissingKey(_) | Error::DamagedBackup(_)) => Ok(None),
         info => Ok(info?.moment),

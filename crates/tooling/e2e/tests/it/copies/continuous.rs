@@ -163,7 +163,7 @@ fn an_owner_returns_to_a_moment_undoes_that_and_gets_a_deleted_cluster_back() ->
     wait_for_backup(env)?;
     let logical_cluster = kubectl.logical_cluster()?;
     market.cli.output("cluster delete shop")?;
-    wait_for_backup(env)?;
+    ensure!(market.cli.output("cluster backups shop")?.contains("Continuous"), "the last moment is not listed at once");
     ensure!(market.cli.output("cluster backups")?.contains("shop"), "the deleted cluster is not listed");
     market.cli.output("cluster restore shop --in-place")?;
     let returned = market.cli.kubectl("returned.kubeconfig", "shop")?;
@@ -196,6 +196,40 @@ fn a_cluster_that_is_deleted_between_two_runs_of_the_backup_returns_from_its_las
     env.run(&["cluster", "restore", "shop", "--in-place"])?;
     env.kubectl("shop")?.get("configmap/after-the-backup")?;
     env.teardown()
+}
+
+#[test]
+fn a_timeline_without_its_checkpoint_or_its_moments_is_reported() -> Result<()> {
+    let repository = tempfile::tempdir()?;
+    let to = format!("--backup-to={}", repository.path().display());
+    let env = TestEnv::simulated(&[&to, "--backup-interval=0", "--backup-continuous"])?;
+    let older = string(&admin_backup(&env, &["create"])?["id"])?;
+    let kubectl = env.cluster("app", &[])?;
+    wait_for_backup(&env)?;
+    kubectl.apply(&claim("data", "16Mi").to_string())?;
+    kubectl.until("pvc/data", |claim| claim["status"]["phase"] == "Bound")?;
+    wait_for_backup(&env)?;
+    let timeline = string(&admin_backup(&env, &["list"])?["timelines"][0]["id"])?;
+    env.stop()?;
+
+    let first_object_in = |directory: &str| {
+        let entries = fs::read_dir(repository.path().join(directory))?.flatten();
+        let of_timeline = entries.filter(|entry| entry.file_name().to_string_lossy().contains(&timeline));
+        of_timeline.map(|entry| entry.path()).min().context("the timeline has no object")
+    };
+    let from = format!("--from={}", repository.path().display());
+    let key = format!("--encryption-key-file={}", env.directory().join("state/encryption.key").display());
+    let verify = || env.run(&["admin", "backup", "verify", &from, &key]);
+    let hidden = repository.path().join("hidden");
+    for lost in [first_object_in("backups")?, first_object_in("moments")?, repository.path().join("moments")] {
+        verify()?;
+        fs::rename(&lost, &hidden)?;
+        ensure!(verify().is_err(), "the repository is intact without {}", lost.display());
+        expect_error(restore_server(&env, &[&from]).map(|_| String::new()), &format!("pass `--backup {older}`"))?;
+        restore_server(&env, &[&from, "--backup", &older])?.0.discard()?;
+        fs::rename(&hidden, &lost)?;
+    }
+    env.discard()
 }
 
 #[test]
