@@ -130,6 +130,7 @@ pub(crate) struct Backups {
 impl Backups {
     pub(crate) fn new(target: Target, source: Source, store: Arc<dyn Store>, peers: &Peers) -> Arc<Self> {
         let window = if target.is_drill { None } else { target.config.retention.window };
+        let source = source.with_upload_limit(target.config.retention.account_daily_bytes);
         Arc::new(Self {
             continuous: window.map(|window| Continuous::new(window, target.continuous_repository.clone())),
             target,

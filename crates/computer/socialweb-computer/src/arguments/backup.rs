@@ -1,10 +1,11 @@
 //! Arguments of `admin backup`, `admin restore` and `admin missing-files`, and the `--backup-*` flags of `serve`.
 
 use super::units;
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use backup::repository::{Location, Retention, S3Options};
 use clap::{Args, Subcommand};
 use server::config::BackupConfig;
+use std::num::NonZeroU64;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -30,6 +31,9 @@ pub(crate) struct BackupFlags {
     /// Time for which each moment of the continuous backup can be restored
     #[arg(long, value_name = "DURATION", default_value = "24h", value_parser = parse_window, requires = "backup_continuous")]
     backup_window: u32,
+    /// Size that an account's volumes, images and logs may add to the continuous backup in a day; further changes are delayed
+    #[arg(long, value_name = "SIZE", default_value = "200Gi", value_parser = units::mebibytes, requires = "backup_continuous")]
+    backup_account_daily_upload: u32,
     /// Keep the N newest backups
     #[arg(long, value_name = "N", default_value_t = Retention::default().last, requires = "backup_to")]
     backup_keep_last: u32,
@@ -54,6 +58,8 @@ impl BackupFlags {
         (retention.last, retention.daily) = (self.backup_keep_last, self.backup_keep_daily);
         (retention.weekly, retention.monthly) = (self.backup_keep_weekly, self.backup_keep_monthly);
         retention.window = self.backup_continuous.then(|| Duration::from_secs(self.backup_window.into()));
+        ensure!(self.backup_account_daily_upload > 0, "--backup-account-daily-upload must be at least 1Mi");
+        retention.account_daily_bytes = NonZeroU64::new(u64::from(self.backup_account_daily_upload) << 20);
         Ok(Some(BackupConfig {
             location,
             interval: Duration::from_secs(self.backup_interval.into()),

@@ -55,6 +55,10 @@ impl Transfers {
             }
             let undo_backup = restored.undo_backup.as_deref();
             let cluster = &source.logical_cluster;
+            // Until the continuous backup has read the new volumes, its moments have the replaced ones.
+            if let Some(backups) = &this.backups {
+                Handle::current().block_on(backups.report(Some(cluster)));
+            }
             tracing::info!(backup = source.backup, cluster, undo_backup, "restored a cluster in place");
             Ok(restored)
         });

@@ -45,7 +45,8 @@ pub(super) fn edit_claim(claim: &mut Value, name: &str, settings: &Settings) -> 
     let Some((volume, size_mib)) = volume.and_then(|volume| Some((volume, volume.size_mib?))) else { return Ok(()) };
     let capacity = &claim["status"]["capacity"]["storage"];
     if Quantity::from_value(capacity).is_ok_and(|capacity| capacity.value() > i64::from(size_mib) << 20) {
-        let (path, capacity) = (volume.mount_path(), text(capacity));
+        let path = volume.mount_path();
+        let capacity = text(capacity);
         return Err(Error::Invalid(format!("the volume {path} has {capacity} and cannot shrink; omit its size")));
     }
     claim["spec"]["resources"]["requests"]["storage"] = format!("{size_mib}Mi").into();

@@ -153,8 +153,8 @@ impl Follower {
     }
 
     /// Runs a round that `started_at`, and returns when its moment is in the repository. It waits for as long as the
-    /// repository is unreachable. `clusters` are checked for changes even if they have no node, and
-    /// then so is an external vault.
+    /// repository is unreachable. `clusters` are checked for changes even if they have no node or exceed the
+    /// upload limit, and then so is an external vault.
     ///
     /// # Errors
     /// If the store or the host's disk fails, or the timeline is no longer in the repository.

@@ -3,6 +3,7 @@
 use super::manifest::BackupInfo;
 use jiff::Timestamp;
 use std::collections::BTreeSet;
+use std::num::NonZeroU64;
 use std::time::Duration;
 use stored_files::{ClustersDirectory, Kind};
 
@@ -28,6 +29,8 @@ pub struct Retention {
     pub grace_period: Duration,
     /// Turns the continuous backup on. Each moment can be restored for this long.
     pub window: Option<Duration>,
+    /// The size that the files of one account may add to the continuous backup in a day. Further changes are delayed.
+    pub account_daily_bytes: Option<NonZeroU64>,
 }
 
 impl Default for Retention {
@@ -39,6 +42,7 @@ impl Default for Retention {
             monthly: 0,
             grace_period: Duration::from_secs(DAY_SECONDS as u64),
             window: None,
+            account_daily_bytes: None,
         }
     }
 }
@@ -141,8 +145,15 @@ mod tests {
     use crate::repository::ClusterInfo;
     use crate::server::{Omission, Summary};
 
-    const LAST_ONLY: Retention =
-        Retention { last: 0, daily: 0, weekly: 0, monthly: 0, grace_period: Duration::ZERO, window: None };
+    const LAST_ONLY: Retention = Retention {
+        last: 0,
+        daily: 0,
+        weekly: 0,
+        monthly: 0,
+        grace_period: Duration::ZERO,
+        window: None,
+        account_daily_bytes: None,
+    };
 
     fn backup(time: &str) -> Candidate {
         Candidate { time: format!("{time}:00Z").parse().unwrap(), is_intact: true, has_omissions: false }

@@ -16,6 +16,7 @@ use crate::{Disk, Error, Result};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io::{BufReader, Seek};
+use std::num::NonZeroU64;
 use std::sync::Arc;
 use store::{Entry, Store};
 use vault::Key;
@@ -34,13 +35,20 @@ pub struct Source {
     pub(super) volumes: Arc<Volumes>,
     pub(super) describe_cluster: fn(&Entry) -> Option<ClusterInfo>,
     replaced_cluster: Option<String>,
+    pub(super) account_daily_bytes: Option<NonZeroU64>,
 }
 
 impl Source {
     /// `vault` is the server's vault, if that is outside the store.
     #[must_use]
     pub fn new(store: Arc<dyn Store>, vault: Option<ExternalVault>, volumes: Arc<Volumes>) -> Self {
-        Self { store, vault, volumes, describe_cluster: |_| None, replaced_cluster: None }
+        Self { store, vault, volumes, describe_cluster: |_| None, replaced_cluster: None, account_daily_bytes: None }
+    }
+
+    /// Applies [`Retention::account_daily_bytes`](super::Retention::account_daily_bytes) to a continuous backup.
+    #[must_use]
+    pub fn with_upload_limit(self, account_daily_bytes: Option<NonZeroU64>) -> Self {
+        Self { account_daily_bytes, ..self }
     }
 
     /// Makes the backup [temporary](BackupInfo::is_temporary), for the restore that replaces this logical cluster.

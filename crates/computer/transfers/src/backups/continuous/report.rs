@@ -66,11 +66,12 @@ impl Report {
             return Ok(None);
         }
         let volumes = Kind::Volumes.relative_path(cluster);
-        let mut delays =
-            self.delays.iter().filter(|delay| delay.path.starts_with(&volumes) && !delay.is_missing_on_host());
+        let lacks_writes =
+            |delay: &&Delay| delay.path.starts_with(&volumes) && delay.since < time && !delay.is_missing_on_host();
+        let mut delays = self.delays.iter().filter(lacks_writes);
         if let Some(reason) = delays.clone().find_map(|delay| delay.reason.as_deref()) {
             return Err(reason);
         }
-        Ok(if delays.any(|delay| delay.since < time) { None } else { self.moment.as_deref() })
+        Ok(if delays.next().is_some() { None } else { self.moment.as_deref() })
     }
 }

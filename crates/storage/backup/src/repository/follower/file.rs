@@ -53,6 +53,8 @@ struct Unpublished {
     /// The changed chunks, by the number of their batch.
     chunks: BTreeMap<u64, Box<[bool; BATCH_CHUNKS as usize]>>,
     packs: Vec<ChangePack>,
+    /// The size of the packs that no account has been charged for yet.
+    uncharged_bytes: u64,
     /// The ID of the moment with which the names of `packs` start.
     since: String,
 }
@@ -118,6 +120,7 @@ impl FollowedFile {
         // The map refers to these chunks even after an error. An upload fails only when the follower is dropped.
         let packs = packer.finish_packs()?;
         if let Some(unpublished) = &mut self.unpublished {
+            unpublished.uncharged_bytes += packs.iter().map(|pack| pack.size).sum::<u64>();
             unpublished.packs.extend(packs.iter().map(|pack| ChangePack { path: pack.path(), size: pack.size }));
         }
         result?;
@@ -163,6 +166,11 @@ impl FollowedFile {
         self.unpublished.get_or_insert_with(|| Unpublished::new(context.last_moment()))
     }
 
+    /// Returns the size of the packs that were uploaded since the last call. It must precede [`Self::publish`].
+    pub(super) fn take_uncharged_bytes(&mut self) -> u64 {
+        self.unpublished.as_mut().map_or(0, |unpublished| std::mem::take(&mut unpublished.uncharged_bytes))
+    }
+
     /// Appends the changes to a moment, if the content is consistent. Returns the number of their packs if it did.
     pub(super) fn publish(&mut self, path: String, moment: &mut Writer<File>) -> Result<Option<u64>> {
         if !self.is_consistent {
@@ -188,7 +196,7 @@ impl FollowedFile {
 
 impl Unpublished {
     fn new(since: String) -> Self {
-        Self { chunks: BTreeMap::new(), packs: Vec::new(), since }
+        Self { chunks: BTreeMap::new(), packs: Vec::new(), uncharged_bytes: 0, since }
     }
 
     fn add(&mut self, chunk: u64) {

@@ -1,6 +1,7 @@
 //! Writes one moment. All functions block.
 
 mod directories;
+mod upload_limit;
 
 use super::directory::{Context, Limits};
 use super::store_changes::{Batch, StoreChanges, is_followed};
@@ -25,6 +26,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use store::Entry;
 use tokio::task::JoinHandle;
+use upload_limit::UploadLimit;
 
 /// How often all directories and an external vault are checked. Other rounds check the clusters that have nodes.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(20);
@@ -91,7 +93,12 @@ impl State {
             limits: Limits::default(),
         });
         Ok(Self {
-            directories: Directories::new(context.clone(), files, &moment),
+            directories: Directories::new(
+                context.clone(),
+                files,
+                &moment,
+                UploadLimit::new(source.account_daily_bytes),
+            ),
             session,
             source,
             context,
@@ -111,6 +118,7 @@ impl State {
 
     pub(super) fn run_round(&mut self, started_at: Timestamp, clusters: Vec<String>) -> Result<Progress, RoundError> {
         self.is_vault_due |= !clusters.is_empty();
+        self.directories.exempt_once(&clusters);
         let (draft, clusters, content) =
             self.prepare(clusters).map_err(|error| RoundError { error, is_fatal: false })?;
         self.write_moment(draft, started_at, clusters, content).map_err(|error| RoundError { error, is_fatal: true })

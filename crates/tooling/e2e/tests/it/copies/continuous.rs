@@ -1,6 +1,7 @@
 //! `--backup-continuous`: a lost host loses only its last seconds, and a cluster returns to any recent moment.
 
 mod extended;
+mod upload_limit;
 
 use super::schedule::admin_backup;
 use super::{expect_error, write_s3_credentials};

@@ -1,6 +1,7 @@
 //! Starts the tasks of the directories that may have changed, and adds their results to a moment. All methods block.
 
 use super::Draft;
+use super::upload_limit::UploadLimit;
 use crate::Result;
 use crate::disk::file_names;
 use crate::repository::follower::directory::{Context, Directory};
@@ -22,6 +23,7 @@ use tokio::time::{Instant, timeout_at};
 const TASK_TIMEOUT: Duration = Duration::from_secs(3);
 /// After this many failures in a row, a directory is checked only when it would be without them.
 const MAX_PROMPT_RETRIES: u32 = 3;
+const OVER_LIMIT: &str = "its account has exceeded --backup-account-daily-upload";
 
 type Name = (Kind, String);
 
@@ -32,6 +34,8 @@ struct Slot {
     task_since: String,
     /// Whether it must be checked once its task has finished.
     is_due: bool,
+    /// Whether it is due, and waits because its account has exceeded the upload limit.
+    is_over_limit: bool,
     /// The last moment has its writes before this time, except in `failures`.
     published_at: Timestamp,
     failures: Vec<Delay>,
@@ -45,6 +49,7 @@ impl Slot {
             directory: Some(directory),
             task_since: String::new(),
             is_due: false,
+            is_over_limit: false,
             failures: Vec::new(),
             failed_tasks: 0,
         }
@@ -66,10 +71,18 @@ pub(super) struct Directories {
     last_round_at: Timestamp,
     /// The error with which the last sweep has failed to list the owners in a directory.
     sweep_failures: Vec<Delay>,
+    upload_limit: UploadLimit,
+    /// The directories whose next check ignores that limit.
+    exempt: BTreeSet<Name>,
 }
 
 impl Directories {
-    pub(super) fn new(context: Arc<Context>, files: BTreeMap<String, ReplayedFile>, moment: &MomentInfo) -> Self {
+    pub(super) fn new(
+        context: Arc<Context>,
+        files: BTreeMap<String, ReplayedFile>,
+        moment: &MomentInfo,
+        upload_limit: UploadLimit,
+    ) -> Self {
         let mut directories = BTreeMap::new();
         for (path, file) in files {
             let Some((kind, owner, _)) = Kind::parse(&path) else { continue };
@@ -94,7 +107,14 @@ impl Directories {
             last_clusters: BTreeSet::new(),
             last_round_at: moment.captured_at,
             sweep_failures: Vec::new(),
+            upload_limit,
+            exempt: BTreeSet::new(),
         }
+    }
+
+    /// Lets the volumes of `clusters` exceed the upload limit once. A restore in place needs their present content.
+    pub(super) fn exempt_once(&mut self, clusters: &[String]) {
+        self.exempt.extend(clusters.iter().map(|cluster| (Kind::Volumes, cluster.clone())));
     }
 
     /// Adds the changes of the volumes of `clusters` to the moment, or in a sweep those of all directories.
@@ -119,6 +139,7 @@ impl Directories {
         due.extend(self.slots.iter().filter(|(_, slot)| is_pending(slot)).map(|(name, _)| name.clone()));
         let mut recorded = BTreeSet::new();
         if is_sweep {
+            self.upload_limit.expire(Instant::now().into_std());
             due.extend(self.list_all());
             recorded = self.list_recorded();
             due.extend(recorded.iter().cloned());
@@ -194,6 +215,8 @@ impl Directories {
             slot.published_at = slot.published_at.max(unchanged_at);
         }
         slot.is_due = false;
+        slot.is_over_limit = false;
+        let is_exempt = self.exempt.remove(name);
         // A file may have been lost before this timeline or this process has seen it.
         if (directory.is_verified || !has_records) && directory.is_unchanged(&self.context) {
             directory.read_at = started_at;
@@ -203,6 +226,12 @@ impl Directories {
             } else {
                 slot.directory = Some(directory);
             }
+            return false;
+        }
+        if !is_exempt && self.upload_limit.is_exceeded(owner, Instant::now().into_std()) {
+            slot.directory = Some(directory);
+            slot.is_due = true;
+            slot.is_over_limit = true;
             return false;
         }
         let unpublished_since = directory.files.values().filter_map(FollowedFile::unpublished_since).min();
@@ -222,6 +251,7 @@ impl Directories {
             }
         }
         for (path, file) in &mut directory.files {
+            self.upload_limit.charge(&directory.owner, file.take_uncharged_bytes(), Instant::now().into_std());
             if let Some(packs) = file.publish(path.clone(), &mut draft.writer)? {
                 draft.has_changes = true;
                 draft.packs += packs;
@@ -251,7 +281,8 @@ impl Directories {
         for ((kind, owner), slot) in &self.slots {
             delays.extend(slot.failures.iter().cloned());
             if slot.directory.is_none() || slot.is_due {
-                delays.push(Delay { path: kind.relative_path(owner), since: slot.published_at, reason: None });
+                let reason = slot.is_over_limit.then(|| OVER_LIMIT.to_owned());
+                delays.push(Delay { path: kind.relative_path(owner), since: slot.published_at, reason });
             }
         }
         delays
