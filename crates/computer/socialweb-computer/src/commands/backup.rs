@@ -251,7 +251,8 @@ pub(crate) async fn restore(paths: &Paths, output: Format, options: RestoreOptio
             ),
         }
     })?;
-    if options.verify_only && is_incomplete {
+    // Scripts rely on the exit code 0 for other omissions, such as that of a busy volume.
+    if options.verify_only && omissions.iter().any(Omission::is_missing_on_host) {
         return Ok(INCOMPLETE_EXIT_CODE.into());
     }
     Ok(ExitCode::SUCCESS)
