@@ -14,6 +14,7 @@ pub mod stores;
 #[cfg(test)]
 mod tests;
 mod unbound;
+mod wait;
 
 #[allow(deprecated)]
 pub use deprecated::PATIENCE;
@@ -25,57 +26,9 @@ pub use ports::reserve_ports;
 pub use rounds::{rounds, seed};
 pub use skip::{Skippable, skip_check};
 pub use unbound::Unbound;
+pub use wait::{WAIT_TIMEOUT, Wait, eventually, eventually_blocking, eventually_true};
 
-use std::future::Future;
 use std::process::{Child, Command};
-use std::time::{Duration, Instant};
-
-/// The timeout for conditions that a test expects to become true. It is long, because test machines can be slow and
-/// only a failing test waits this long.
-pub const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
-
-const INITIAL_POLL_INTERVAL: Duration = Duration::from_millis(5);
-const MAX_POLL_INTERVAL: Duration = Duration::from_millis(250);
-
-/// Polls `check` until it returns `Ok`, and returns the value.
-///
-/// # Panics
-/// After [`WAIT_TIMEOUT`]. The message contains `description` and the last error.
-pub async fn eventually<T, E, F>(description: &str, mut check: impl FnMut() -> F) -> T
-where
-    E: std::fmt::Debug,
-    F: Future<Output = Result<T, E>>,
-{
-    let (start, mut interval) = (Instant::now(), INITIAL_POLL_INTERVAL);
-    loop {
-        match check().await {
-            Ok(value) => return value,
-            Err(error) if start.elapsed() >= WAIT_TIMEOUT => {
-                panic!("waited {WAIT_TIMEOUT:?} for {description}: {error:?}")
-            }
-            Err(_) => tokio::time::sleep(interval).await,
-        }
-        interval = (interval * 2).min(MAX_POLL_INTERVAL);
-    }
-}
-
-/// The blocking version of [`eventually`].
-///
-/// # Panics
-/// After [`WAIT_TIMEOUT`]. The message contains `description` and the last error.
-pub fn eventually_blocking<T, E: std::fmt::Debug>(description: &str, mut check: impl FnMut() -> Result<T, E>) -> T {
-    let (start, mut interval) = (Instant::now(), INITIAL_POLL_INTERVAL);
-    loop {
-        match check() {
-            Ok(value) => return value,
-            Err(error) if start.elapsed() >= WAIT_TIMEOUT => {
-                panic!("waited {WAIT_TIMEOUT:?} for {description}: {error:?}")
-            }
-            Err(_) => std::thread::sleep(interval),
-        }
-        interval = (interval * 2).min(MAX_POLL_INTERVAL);
-    }
-}
 
 /// A child process that is killed and reaped on drop.
 #[derive(Debug)]

@@ -1,6 +1,6 @@
 //! Runs one server as a child process.
 
-use crate::WAIT_TIMEOUT;
+use crate::Wait;
 use anyhow::{Context, Result, bail, ensure};
 use rustix::process::{Pid, Signal, kill_process};
 use std::fs::{self, File};
@@ -9,9 +9,6 @@ use std::io::Write as _;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
-use std::time::{Duration, Instant};
-
-const POLL_INTERVAL: Duration = Duration::from_millis(25);
 
 /// Returns a free port on a random loopback address other than 127.0.0.1.
 pub(crate) fn free_address() -> Result<SocketAddr> {
@@ -49,16 +46,14 @@ impl Process {
 
     /// Waits until the server has logged `text`.
     pub(crate) fn wait_for_log(&mut self, text: &str) -> Result<()> {
-        let started = Instant::now();
+        let wait = Wait::new(text);
         loop {
             let log = String::from_utf8_lossy(&fs::read(&self.log)?).into_owned();
             if log.contains(text) {
                 return Ok(());
             }
-            if self.child.try_wait()?.is_some() || started.elapsed() > WAIT_TIMEOUT {
-                bail!("the server did not become ready:\n{log}");
-            }
-            std::thread::sleep(POLL_INTERVAL);
+            ensure!(self.child.try_wait()?.is_none(), "the server has exited:\n{log}");
+            std::thread::sleep(wait.next_interval(&format_args!("the log is\n{log}"))?);
         }
     }
 

@@ -8,8 +8,16 @@ pub fn rounds<T>(few: T, full: T) -> T {
     if std::env::var_os(SHORT_RUN_VARIABLE).is_some() { few } else { full }
 }
 
-/// Returns a fixed seed in the short run, and otherwise a new one. The test must print it.
+/// Returns the seed of the run, which xtask passes to proptest too. Without xtask, it is a new one.
+///
+/// # Panics
+/// If `PROPTEST_RNG_SEED` is not a number.
 #[must_use]
 pub fn seed() -> u64 {
-    rounds(1, RandomState::new().hash_one(()))
+    let seed = match std::env::var("PROPTEST_RNG_SEED") {
+        Ok(text) => text.parse().expect("PROPTEST_RNG_SEED must be a number"),
+        Err(_) => RandomState::new().hash_one(()),
+    };
+    eprintln!("the seed is {seed}; PROPTEST_RNG_SEED={seed} repeats it");
+    seed
 }
