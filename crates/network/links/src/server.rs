@@ -3,7 +3,7 @@
 //! The endpoint uses iroh (a peer-to-peer QUIC library), which identifies each peer by its public key (`EndpointId`).
 
 use parking_lot::Mutex;
-use runtime::KeyedRefs;
+use runtime::{KeyedRefs, RefCounts};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,6 +23,8 @@ use crate::{Limits, Stream, dumbpipe};
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(20);
 /// A connection without streams is closed after this time. Clients close theirs earlier.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
+/// A peer can have this many streams even if more than half of the endpoint's are in use.
+const GUARANTEED_STREAMS_PER_PEER: usize = 32;
 
 /// The QUIC error code of a refused connection or stream.
 pub(crate) const REFUSED: VarInt = VarInt::from_u32(1);
@@ -56,18 +58,17 @@ pub(crate) struct Server {
     limits: Limits,
     protocols: Mutex<BTreeMap<&'static [u8], Protocol>>,
     connections_by_peer: KeyedRefs<EndpointId>,
-    stream_permits: Arc<Semaphore>,
+    streams_by_peer: KeyedRefs<EndpointId>,
 }
 
 impl Server {
     pub(crate) fn new(iroh: iroh::Endpoint, limits: Limits) -> Arc<Self> {
-        let stream_permits = Arc::new(Semaphore::new(limits.streams));
         Arc::new(Self {
             iroh,
             limits,
             protocols: Mutex::default(),
             connections_by_peer: KeyedRefs::default(),
-            stream_permits,
+            streams_by_peer: KeyedRefs::default(),
         })
     }
 
@@ -134,7 +135,8 @@ impl Server {
                 Err(_) => return connection.log_end("it is idle"),
                 Ok(Err(error)) => return connection.log_end(&describe(error)),
             };
-            let Ok(permit) = Arc::clone(&self.stream_permits).try_acquire_owned() else {
+            let is_allowed = |counts| admits_stream(counts, self.limits.streams);
+            let Some(permit) = self.streams_by_peer.try_acquire(connection.quic.remote_id(), is_allowed) else {
                 let _ = send.reset(REFUSED);
                 continue;
             };
@@ -147,5 +149,14 @@ impl Server {
                 drop(permit);
             });
         }
+    }
+}
+
+/// Half of an endpoint's streams are kept for the peers that have few, so that one peer cannot take them all.
+fn admits_stream(counts: RefCounts, max_streams: usize) -> bool {
+    if counts.of_key < GUARANTEED_STREAMS_PER_PEER {
+        counts.total < max_streams
+    } else {
+        counts.total < max_streams / 2
     }
 }

@@ -42,3 +42,15 @@ async fn excess_stream_is_reset_until_another_ends() {
     drop(first);
     wait_for_echo(&client).await;
 }
+
+#[tokio::test]
+async fn one_peer_cannot_take_all_streams() {
+    let server = bind_limited(Limits { streams: 80, ..Limits::default() }).await;
+    let client = testing::endpoint().await.client(server.ticket());
+    let mut streams = Vec::new();
+    for _ in 0..40 {
+        streams.push(open_echo(&client).await.unwrap());
+    }
+    assert_eq!(open_echo(&client).await.unwrap_err().kind(), ErrorKind::ConnectionReset);
+    open_echo(&testing::endpoint().await.client(server.ticket())).await.unwrap();
+}
