@@ -11,6 +11,7 @@ use applications::{Link, names};
 use async_trait::async_trait;
 use atproto::http::origin;
 use atproto::{AtIdentifier, Did, HttpClient, Resolver, ResolverOptions, Url};
+use controller_runtime::CallBudget;
 use durable_files::AtomicFile;
 use market::Repository;
 use runtime::TaskSet;
@@ -175,6 +176,11 @@ impl ssh_gateway::Accounts for GatewayAccounts {
     async fn admit(&self, account: &Did) -> market::Result<()> {
         self.link.check().map_err(|denied| market::ErrorKind::Unavailable.error(denied))?;
         self.admission.check(account).await
+    }
+
+    async fn budget(&self, account: &Did) -> market::Result<Option<CallBudget>> {
+        let budget = self.workspaces.call_budget(account.as_str()).await;
+        budget.map(Some).map_err(|error| market::ErrorKind::Unavailable.error(error))
     }
 
     async fn logical_cluster(&self, account: &Did) -> market::Result<Option<String>> {

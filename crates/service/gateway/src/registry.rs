@@ -19,6 +19,7 @@ use async_trait::async_trait;
 use atproto::{Did, Url};
 use axum::body::Body;
 use axum::response::Response;
+use controller_runtime::Reservation;
 use data_encoding::BASE64;
 use futures_util::{StreamExt, TryStreamExt};
 use http::request::Parts;
@@ -34,9 +35,12 @@ use std::time::{Duration, Instant};
 /// until it has this many times its limit.
 const QUEUE_FACTOR: usize = 4;
 const QUEUE_TIMEOUT: Duration = Duration::from_secs(600);
+/// The charge for the buffers of one request.
+const REQUEST_BYTES: u64 = 1 << 20;
+const BUDGET_RETRY_DELAY: Duration = Duration::from_millis(500);
 
-/// A place in the account's queue, and its turn.
-type Permit = (Lease<Did>, KeyedGuard<Did>);
+/// A place in the account's queue, its turn, and its charge.
+type Permit = (Lease<Did>, KeyedGuard<Did>, Reservation);
 
 /// Locates the registries of accounts.
 #[async_trait]
@@ -153,9 +157,22 @@ async fn admit(gateway: &Arc<Gateway>, address: IpAddr, parts: &Parts) -> Result
             ErrorKind::RateLimitExceeded
                 .with(format!("the account's {limit} other registry requests are still running"))
         })?;
-    let permit = (lease, turn);
+    let permit = (lease, turn, reserve_buffers(&caller).await?);
     let registry = caller.registry().await?;
     Ok((Arc::new(caller), registry, permit))
+}
+
+/// Waits for room in the account's memory budget, because Docker does not repeat a request after a 429.
+async fn reserve_buffers(caller: &Caller) -> Result<Reservation> {
+    let started_at = Instant::now();
+    let mut reservation = caller.budget.reservation();
+    while let Err(error) = reservation.add_bytes(REQUEST_BYTES).await {
+        if started_at.elapsed() > QUEUE_TIMEOUT {
+            return Err(error.into());
+        }
+        tokio::time::sleep(BUDGET_RETRY_DELAY).await;
+    }
+    Ok(reservation)
 }
 
 /// Finds the token or the command-line session of a request.

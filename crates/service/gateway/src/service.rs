@@ -59,6 +59,8 @@ pub(crate) struct Gateway {
     /// The registry requests that run or wait.
     pub(crate) registry_requests: Leases<Did>,
     pub(crate) registry_turns: runtime::KeyedSemaphore<Did>,
+    /// An account searches its workloads for images in one call at a time, because a search holds up to 32 MB.
+    pub(crate) image_searches: runtime::KeyedSemaphore<Did>,
     /// Tells an account's open streams to check their credentials again.
     pub(crate) sign_outs: KeyedRefs<Did, Notify>,
     account_locks: KeyedMutex<Did>,
@@ -124,6 +126,7 @@ pub async fn start_on(
         proxy_reads: Leases::new(),
         terminals: Leases::new(),
         registry_requests: Leases::new(),
+        image_searches: runtime::KeyedSemaphore::new(1),
         registry_turns: runtime::KeyedSemaphore::new(options.limits.registry_requests_per_account),
         sign_outs: KeyedRefs::default(),
         account_locks: KeyedMutex::default(),

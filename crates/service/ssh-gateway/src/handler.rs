@@ -14,6 +14,7 @@ use crate::replicas::{self, OwnerConnection};
 use crate::server::{ConnectionState, Gateway};
 use crate::session;
 use atproto::Did;
+use controller_runtime::CallBudget;
 use runtime::Shutdown;
 use russh::server::{Auth, ChannelOpenHandle, Msg, PublicKeyOffer, Session, VerifiedPublicKey};
 use russh::{Channel, ChannelId, ChannelOpenFailure, ChannelWriteHalf, Pty, Sig};
@@ -52,6 +53,7 @@ pub(crate) struct Handler {
     /// Set if another replica owns the account.
     replica: Option<Arc<OwnerConnection>>,
     identity: Identity,
+    budget: Option<CallBudget>,
     connected_at: Instant,
     channels: HashMap<ChannelId, OpenChannel>,
     /// Created for the first forwarded connection.
@@ -99,6 +101,7 @@ impl Handler {
             address,
             forwarded_account,
             replica: None,
+            budget: None,
             login: Login::new(gateway.clone(), address),
             identity: Err("the connection has not authenticated".into()),
             connected_at: Instant::now(),
@@ -114,6 +117,7 @@ impl Handler {
     /// Admits an account whose key the client has proved to hold, and connects to the replica that owns it.
     async fn admit(&mut self, account: Did) -> Identity {
         let account = self.login.complete(account).await?;
+        self.budget = self.gateway.accounts.budget(&account).await.map_err(|error| error.message)?;
         self.replica = Box::pin(replicas::connect(&self.gateway, &account, self.address, &self.state)).await?;
         Ok(account)
     }
@@ -293,7 +297,11 @@ impl russh::server::Handler for Handler {
             if channel.input.queued_bytes() + data.len() > MAX_QUEUED_BYTES {
                 return Err(std::io::Error::other("the client has exceeded the channel's window").into());
             }
-            channel.input.push(data);
+            let input = channel.input.clone();
+            if let Some(budget) = &self.budget {
+                input.reserve(budget, data.len()).await?;
+            }
+            input.push(data);
         }
         if std::mem::take(&mut self.must_delay) {
             tokio::time::sleep(THROTTLE_DELAY).await;

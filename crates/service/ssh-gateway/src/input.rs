@@ -5,10 +5,13 @@
 //! bounds its length through the SSH window.
 
 use bytes::{Bytes, BytesMut};
+use controller_runtime::{CallBudget, Reservation};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 const MAX_CHUNK_BYTES: usize = 32 << 10;
+/// The queue is charged in these steps. The first is free, so a full budget does not end an interactive session.
+const CHARGE_STEP_BYTES: usize = 256 << 10;
 const CTRL_C: u8 = 3;
 
 /// A byte queue with one consumer.
@@ -22,9 +25,27 @@ pub(crate) struct Input {
 struct State {
     buffer: BytesMut,
     is_at_eof: bool,
+    /// One for each step. They are refunded when the queue is empty.
+    reservations: Vec<Reservation>,
 }
 
 impl Input {
+    /// Charges the room for `bytes` more. Fails if the account's budget stays full.
+    pub(crate) async fn reserve(&self, budget: &CallBudget, bytes: usize) -> std::io::Result<()> {
+        while !self.has_room_for(bytes) {
+            let mut reservation = budget.reservation();
+            let reserved = reservation.add_bytes(CHARGE_STEP_BYTES as u64).await;
+            reserved.map_err(|error| std::io::Error::other(error.message))?;
+            self.state.lock().reservations.push(reservation);
+        }
+        Ok(())
+    }
+
+    fn has_room_for(&self, bytes: usize) -> bool {
+        let state = self.state.lock();
+        state.buffer.len() + bytes <= (state.reservations.len() + 1) * CHARGE_STEP_BYTES
+    }
+
     pub(crate) fn push(&self, data: &[u8]) {
         self.state.lock().buffer.extend_from_slice(data);
         self.changed.notify_one();
@@ -44,6 +65,10 @@ impl Input {
         loop {
             {
                 let mut state = self.state.lock();
+                if state.buffer.is_empty() && !state.reservations.is_empty() {
+                    state.buffer = BytesMut::new();
+                    state.reservations.clear();
+                }
                 match state.buffer.len().min(MAX_CHUNK_BYTES) {
                     0 if state.is_at_eof => return None,
                     0 => {}
@@ -59,5 +84,24 @@ impl Input {
         while !self.state.lock().buffer.contains(&CTRL_C) {
             self.changed.notified().await;
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_long_queue_is_charged_until_it_has_been_read() {
+        let input = Input::default();
+        let chunk = vec![0; CHARGE_STEP_BYTES];
+        for charged_steps in 0..4 {
+            input.reserve(&CallBudget::unlimited(), chunk.len()).await.unwrap();
+            input.push(&chunk);
+            assert_eq!(input.state.lock().reservations.len(), charged_steps);
+        }
+        input.push_eof();
+        while input.next().await.is_some() {}
+        assert!(input.state.lock().reservations.is_empty());
     }
 }

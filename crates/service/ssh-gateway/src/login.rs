@@ -8,6 +8,7 @@ use crate::limits::Permit;
 use crate::server::Gateway;
 use async_trait::async_trait;
 use atproto::{AtIdentifier, Did};
+use controller_runtime::CallBudget;
 use market::Result;
 use russh::keys::{Algorithm, PublicKey};
 use std::net::IpAddr;
@@ -30,6 +31,11 @@ pub trait Accounts: Send + Sync + 'static {
     /// Returns the logical cluster whose [owner](crate::Options::owners) serves the account. With `None`, this replica
     /// does.
     async fn logical_cluster(&self, _account: &Did) -> Result<Option<String>> {
+        Ok(None)
+    }
+
+    /// Returns the budget that pays for the queued input of one connection. With `None`, nothing is charged.
+    async fn budget(&self, _account: &Did) -> Result<Option<CallBudget>> {
         Ok(None)
     }
 }

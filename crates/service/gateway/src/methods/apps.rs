@@ -28,8 +28,13 @@ pub(crate) async fn list(Call { caller, input }: Call) -> Result<Value> {
         None => caller.clusters().await?,
     };
     let mut list = AppList::default();
+    let mut reservation = caller.budget.reservation();
     for cluster in clusters.iter().filter(|cluster| Phase::of(cluster) != Phase::Draining) {
-        list.add(cluster, apps_of(&caller, cluster).await);
+        let apps = apps_of(&caller, cluster).await;
+        // Only the name of an image has no limit. The list and the output each hold a copy.
+        let image_bytes: usize = apps.iter().flatten().map(|app| app.image.len()).sum();
+        reservation.add_bytes(2 * image_bytes as u64).await?;
+        list.add(cluster, apps);
     }
     Ok(json!(list))
 }

@@ -36,6 +36,7 @@ pub(crate) async fn delete(Call { caller, input }: Call) -> Result<Value> {
         (Some(_), true) => return Err(Error::invalid("to delete untagged images, name only the repository")),
     };
     if unless_in_use {
+        let _search = caller.gateway.image_searches.acquire(caller.account.did.clone()).await;
         let in_use = caller.registries()?.images_in_use(&caller.account).await?;
         let (repository, removal) = (repository.clone(), removal.clone());
         let check = move |registry: &Registry| registry.broken_by(&repository, &removal, in_use);
@@ -66,6 +67,7 @@ pub(crate) async fn set_retention(Call { caller, input }: Call) -> Result<Value>
         return Err(Error::invalid("a repository must keep at least one image; use `registry remove` for all of them"));
     }
     let rule = keep.map(|keep| Retention::new(keep, min_age_seconds.unwrap_or(DEFAULT_MIN_AGE_SECONDS)));
+    let _search = caller.gateway.image_searches.acquire(caller.account.did.clone()).await;
     let in_use = if rule.is_some() { caller.registries()?.images_in_use(&caller.account).await? } else { Vec::new() };
     let apply = move |registry: &Registry| {
         if dry_run {
