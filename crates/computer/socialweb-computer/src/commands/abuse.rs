@@ -84,7 +84,7 @@ async fn find_owner(root: &Client, address: &Address) -> Result<Option<Owner>> {
 
 async fn take_offline(root: &Client, output: Format, address: &Address, reason: &str, is_whole: bool) -> Result<()> {
     let owner = require_owner(root, address).await?;
-    let takedown = match address.host() {
+    let mut takedown = match address.host() {
         _ if is_whole => Takedown::of_cluster(&owner.cluster, reason),
         Some(host) if !address.is_port_of(&owner.cluster) => Takedown::of_site(host, reason),
         _ => bail!(
@@ -92,9 +92,19 @@ async fn take_offline(root: &Client, output: Format, address: &Address, reason: 
             logical_name(&owner.cluster)
         ),
     };
+    // The reported name may be below a wildcard, which the takedown of a cluster does not list.
+    if let Some(host) = address.host()
+        && !address.is_port_of(&owner.cluster)
+    {
+        add_host(&mut takedown, host);
+    }
     let stored = match root.create(&takedown).await {
         Err(error) if error.is_already_exists() => {
-            root.patch("", name_of(&takedown), &Patch::Merge(json!({"spec": {"reason": reason}}))).await?
+            let existing: Option<Takedown> = root.get("", name_of(&takedown)).await?;
+            for host in existing.iter().flat_map(|existing| &existing.spec.hosts) {
+                add_host(&mut takedown, host);
+            }
+            root.patch("", name_of(&takedown), &Patch::Merge(json!({"spec": takedown.spec}))).await?
         }
         created => created?,
     };
@@ -103,6 +113,12 @@ async fn take_offline(root: &Client, output: Format, address: &Address, reason: 
         Some(cluster) => format!("cluster {cluster} of {} is offline, and its nodes are being released", owner.label()),
         None => format!("{} of {} is offline", stored.spec.hosts.join(", "), owner.label()),
     })
+}
+
+fn add_host(takedown: &mut Takedown, host: &str) {
+    if !takedown.spec.hosts.iter().any(|listed| listed == host) {
+        takedown.spec.hosts.push(host.to_owned());
+    }
 }
 
 async fn bring_online(root: &Client, output: Format, address: &Address, is_whole: bool) -> Result<()> {

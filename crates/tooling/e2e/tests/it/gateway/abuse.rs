@@ -167,6 +167,19 @@ fn an_offline_cluster_has_no_nodes_and_traffic_does_not_wake_it() -> Result<()> 
 }
 
 #[test]
+fn the_takedown_of_a_cluster_lists_each_reported_name_below_a_wildcard() -> Result<()> {
+    let tenant = Tenant::start(&[])?;
+    let env = &tenant.fixture.gateway.env;
+    env.run(&["admin", "ingress", "grant", "*.example.com", "--cluster", &tenant.logical_cluster])?;
+    for host in ["login.example.com", "bank.example.com"] {
+        tenant.abuse(&["take-offline", host, "--cluster", "--reason=phishing"])?;
+    }
+    let takedowns = env.root_kubectl().list(&["takedowns"])?;
+    assert_eq!(takedowns[0]["spec"]["hosts"], json!(["bank.example.com", "login.example.com"]));
+    tenant.teardown()
+}
+
+#[test]
 fn the_owner_and_the_operator_read_the_access_log() -> Result<()> {
     let tenant = Tenant::start(&[])?;
     let Tenant { fixture: Fixture { gateway, cli, .. }, kubectl, site, .. } = &tenant;
