@@ -40,11 +40,12 @@ enum Action {
     Notify,
 }
 
-/// Decides on a check that has `current` errors. `previous` is their number in the run before.
+/// Decides on a check that has `current` errors. `previous` is their number in the run before. The two need not be equal,
+/// because an outage can grow in each run.
 fn decide(notified: usize, previous: Option<usize>, current: usize) -> Action {
     if current == notified {
         Action::None
-    } else if previous == Some(current) {
+    } else if previous.is_some_and(|previous| previous.cmp(&notified) == current.cmp(&notified)) {
         Action::Notify
     } else {
         Action::Confirm
@@ -186,13 +187,13 @@ mod tests {
         let mut notified = 0;
         let mut previous = None;
         let mut reported = Vec::new();
-        for count in [0, 1, 0, 1, 1, 1, 0, 1, 2, 2, 0, 0, 0] {
+        for count in [0, 1, 0, 1, 1, 1, 0, 1, 2, 2, 0, 0, 0, 3, 4] {
             if decide(notified, previous.replace(count), count) == Action::Notify {
                 notified = count;
                 reported.push(count);
             }
         }
-        assert_eq!(reported, [1, 2, 0]);
+        assert_eq!(reported, [1, 2, 0, 4]);
     }
 
     #[tokio::test]
