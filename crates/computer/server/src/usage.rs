@@ -29,6 +29,8 @@ const CONCURRENT_ACCOUNTS: usize = 8;
 const PASS_PAUSE: Duration = Duration::from_millis(250);
 /// How long a server that stops may take to record its last traffic.
 const LAST_WRITE_TIMEOUT: Duration = Duration::from_secs(2);
+/// The time of a running node is recorded after this many intervals. A restored server lacks the rest.
+const NODE_TIME_INTERVALS: u32 = 20;
 
 struct Recorder {
     registry: Registry,
@@ -110,11 +112,14 @@ impl Recorder {
     async fn check_account(&self, account: &str, check: Check) -> Result<(), BoxError> {
         // The informer holds only the accounts of this replica.
         let Some(workspace) = self.schedule.workspace(account) else { return Ok(()) };
-        // A failure of either part must not prevent the other.
+        // A failure of one part must not prevent the others.
         let limits = self.apply_limits(account, &workspace).await;
+        let before = jiff::Timestamp::now().saturating_sub(self.interval.saturating_mul(NODE_TIME_INTERVALS))?;
+        let node_time = self.registry.record_node_time(account, before).await;
         if check >= Check::Storage {
             self.measure_storage(account, check).await?;
         }
+        node_time?;
         limits
     }
 

@@ -9,7 +9,7 @@ mod update;
 
 use self::update::Update;
 use super::{Registry, Transaction};
-use crate::storage::tenancy::{ClusterSize, Key, NodeRun, StorageSizes, decode};
+use crate::storage::tenancy::{ClusterSize, JoinedNodes, Key, NodeRun, StorageSizes, decode};
 use api::account::{Month, MonthlyUsage, OUTSIDE_CLUSTERS, StorageSize, Traffic};
 use apimachinery::status::ApiError;
 use jiff::Timestamp;
@@ -66,6 +66,35 @@ impl Registry {
     /// If the store fails.
     pub async fn account_cluster_names(&self, account: &str) -> Result<BTreeMap<String, String>, ApiError> {
         self.storage().account_cluster_names(account).await
+    }
+
+    /// Moves the time of an account ID's running nodes to its records, for the periods that began before `before`. A
+    /// restored server has no nodes, and would otherwise lack all of their time.
+    ///
+    /// # Errors
+    /// If the store fails, or another replica has changed the records meanwhile.
+    pub async fn record_node_time(&self, account: &str, before: Timestamp) -> Result<(), ApiError> {
+        for cluster in self.account_clusters(account).await? {
+            for (node, run) in self.storage().joined_nodes(&cluster).await?.runs {
+                if run.since < before {
+                    self.record_run(account, &cluster, &node).await?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    async fn record_run(&self, account: &str, cluster: &str, node: &str) -> Result<(), ApiError> {
+        let key = Key::Nodes { cluster };
+        let mut update = Update::new(self, account).await?;
+        let Some(entry) = update.lock(key).await? else { return Ok(()) };
+        let mut nodes: JoinedNodes = decode(&entry)?;
+        let Some(run) = nodes.runs.get_mut(node) else { return Ok(()) };
+        let group = &run.group;
+        update.add_period(run.since, |usage, millis| usage.add_node_time(group, millis)).await?;
+        run.since = run.since.max(update.now);
+        update.push(key.put(&nodes)?);
+        if update.commit().await? { Ok(()) } else { Err(concurrent_change()) }
     }
 
     /// Records the current storage of an account ID, if it has changed. `volume_bytes` has the size of the files of each

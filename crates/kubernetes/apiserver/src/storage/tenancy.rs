@@ -172,7 +172,7 @@ pub(crate) struct JoinedNodes {
 /// A node whose time is not in its account's usage yet.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct NodeRun {
-    /// When it joined or resumed.
+    /// The start of the time that is not in the usage.
     pub(crate) since: Timestamp,
     pub(crate) group: NodeGroup,
 }
