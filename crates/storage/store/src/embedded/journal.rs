@@ -405,7 +405,6 @@ mod tests {
     fn power_loss_preserves_acknowledged_records() {
         const SECTOR: usize = 512;
         let seed = test_support::seed();
-        eprintln!("the seed is {seed}");
         let mut random = StdRng::seed_from_u64(seed);
         let directory = tempfile::tempdir().unwrap();
         let (path, crashed) = (directory.path().join("journal"), directory.path().join("cut"));

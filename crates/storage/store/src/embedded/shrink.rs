@@ -17,11 +17,18 @@ const INTERRUPT_CHECK_ENTRIES: usize = 256;
 /// Decides when shrinking is worthwhile.
 #[derive(Default)]
 pub(super) struct Shrinker {
-    /// The file must grow beyond this size before the next attempt.
+    /// A file that has grown beyond this size allows the next attempt.
     threshold_bytes: u64,
+    /// The size of the content at the last attempt. Content of less than half this size also allows the next attempt.
+    last_content_bytes: u64,
 }
 
 impl Shrinker {
+    /// Returns whether the file or its content has changed enough since the last attempt.
+    fn allows_attempt(&self, file_bytes: u64, content_bytes: u64) -> bool {
+        file_bytes > self.threshold_bytes || content_bytes < self.last_content_bytes / 2
+    }
+
     /// Shrinks the file if it is much larger than its content.
     pub(super) fn run(
         &mut self,
@@ -32,7 +39,7 @@ impl Shrinker {
         let options = &shared.options;
         let Ok(old_file) = shared.file() else { return Ok(()) };
         let file_bytes = old_file.disk_bytes()?;
-        if file_bytes <= options.shrink_min_bytes.max(self.threshold_bytes) {
+        if file_bytes <= options.shrink_min_bytes {
             return Ok(());
         }
         let read_txn = old_file.db.begin_read().map_err(|cause| copy_error(cause.into()))?;
@@ -42,11 +49,12 @@ impl Shrinker {
             .and_then(|meta| State::load(&meta))
             .map_err(copy_error)?;
         let content = state.content_bytes();
-        if file_bytes <= content.saturating_mul(options.shrink_ratio) {
+        if file_bytes <= content.saturating_mul(options.shrink_ratio) || !self.allows_attempt(file_bytes, content) {
             return Ok(());
         }
         // Do not retry at the same size if the copy fails.
         self.threshold_bytes = file_bytes;
+        self.last_content_bytes = content;
         // The label is a file header that describes how the values are encoded, so the copy must keep it.
         let copied = directory
             .open_temp(COPY_CACHE_BYTES.min(options.cache_bytes), old_file.label.as_deref())
@@ -113,4 +121,18 @@ pub(super) fn copy_table<K: Key + 'static, V: Value + 'static>(
         target.insert(key.value(), value.value())?;
     }
     Ok(true)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Shrinker;
+
+    #[test]
+    fn growth_or_deletion_allows_another_attempt() {
+        let shrinker = Shrinker { threshold_bytes: 200, last_content_bytes: 40 };
+        assert!(!shrinker.allows_attempt(100, 40));
+        assert!(!shrinker.allows_attempt(200, 20));
+        assert!(shrinker.allows_attempt(201, 40));
+        assert!(shrinker.allows_attempt(100, 19));
+    }
 }

@@ -15,6 +15,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
+use test_support::eventually_true;
 
 /// Disables the checkpoint delay (`settle`) and the idle timeout (`quiet`), so that writes stay in the journal.
 fn without_timed_checkpoints() -> Options {
@@ -224,13 +225,13 @@ async fn idle_store_frees_memory() {
     let snapshot = Snapshot::open(&store.shared.file().unwrap()).ok().unwrap();
     store.commit(Txn { conditions: vec![], ops: vec![delete] }).await.unwrap();
     let io_bytes = || store.shared.file().unwrap().io_bytes();
-    eventually("the watch buffer is freed", || store.shared.hub.ring_usage() == (0, 0)).await;
+    eventually_true("the watch buffer is freed", async || store.shared.hub.ring_usage() == (0, 0)).await;
     let cached = io_bytes();
     assert!(cached > options.quiet_cache_bytes as u64);
     assert_eq!(snapshot.get(&key(7), None).ok().unwrap().unwrap().value.len(), 8 << 10);
     assert!(io_bytes() >= cached, "the file should not be reopened during a read");
     drop(snapshot);
-    eventually("the cache is emptied", || io_bytes() < cached).await;
+    eventually_true("the cache is emptied", async || io_bytes() < cached).await;
     assert_eq!(store.get(b"key", None).await.unwrap().unwrap().value, "kept");
     let replayed = store.watch(&KeyRange::prefix("k/"), Revision(0)).await.unwrap();
     let changes = replayed.take(ENTRIES + 1).map(|item| match item.unwrap() {
@@ -242,14 +243,6 @@ async fn idle_store_frees_memory() {
     assert_eq!(store.get(b"key", None).await.unwrap().unwrap().value, "after");
 }
 
-async fn eventually(description: &str, condition: impl Fn() -> bool) {
-    let deadline = tokio::time::Instant::now() + Duration::from_secs(30);
-    while !condition() {
-        assert!(tokio::time::Instant::now() < deadline, "timed out waiting until {description}");
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
-}
-
 #[tokio::test]
 async fn checkpoint_follows_the_last_write() {
     let directory = tempfile::tempdir().unwrap();
@@ -258,10 +251,8 @@ async fn checkpoint_follows_the_last_write() {
     let store = Embedded::open(directory.path(), options).unwrap();
     put(&store, "value").await.unwrap();
     let checkpoints = &store.shared.checkpoints;
-    let start = std::time::Instant::now();
-    while checkpoints.checkpointed_revision() < store.revision().0 || checkpoints.lock_data_file().dirty_since.is_some()
-    {
-        assert!(start.elapsed() < Duration::from_secs(60), "timed out waiting for a checkpoint");
-        tokio::time::sleep(delay).await;
-    }
+    eventually_true("a checkpoint", async || {
+        checkpoints.checkpointed_revision() >= store.revision().0 && checkpoints.lock_data_file().dirty_since.is_none()
+    })
+    .await;
 }

@@ -114,6 +114,12 @@ impl Writer {
                     // An idle store has no timer running.
                     wait_timeout = Duration::MAX;
                     if self.checkpoint(writer_state).await {
+                        // Excess history counts as content until it is trimmed, so check again later.
+                        let trim_pending = self.shared.checkpoints.lock_data_file().trim_pending;
+                        if trim_pending {
+                            wait_timeout = idle_timeout;
+                            continue;
+                        }
                         self.shrink();
                         self.release_memory(writer_state);
                     }
@@ -143,7 +149,9 @@ impl Writer {
         let interrupted = || !requests.is_empty() || requests.is_closed();
         match self.shrinker.run(&self.shared, &self.directory, interrupted) {
             Ok(()) => {}
-            Err(cause) => tracing::warn!(%cause, "cannot shrink the store's file; trying again when it has grown"),
+            Err(cause) => {
+                tracing::warn!(%cause, "cannot shrink the store's file; trying again when its content has changed")
+            }
         }
     }
 

@@ -3,27 +3,18 @@
 
 use bytes::Bytes;
 use futures_util::StreamExt;
-use std::future::Future;
+use std::os::unix::fs::MetadataExt as _;
 use std::sync::Arc;
 use std::task::Poll;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use store::{Embedded, Error, KeyRange, Op, RangeOptions, Revision, Store, Txn, WatchItem, WatchOptions, embedded};
-
-const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
+use test_support::{WAIT_TIMEOUT, eventually_true};
 
 /// Writes the numbered keys in one transaction, each with a value of `bytes` bytes.
 async fn put_all(store: &Embedded, keys: std::ops::Range<usize>, bytes: usize) {
     let value = Bytes::from(vec![b'v'; bytes]);
     let ops = keys.map(|number| Op::Put { key: format!("k/{number:07}").into(), value: value.clone() }).collect();
     store.commit(Txn { conditions: vec![], ops }).await.unwrap();
-}
-
-async fn eventually<F: Future<Output = bool>>(description: &str, condition: impl Fn() -> F) {
-    let end = Instant::now() + WAIT_TIMEOUT;
-    while !condition().await {
-        assert!(Instant::now() < end, "not within {WAIT_TIMEOUT:?}: {description}");
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
 }
 
 #[tokio::test]
@@ -86,36 +77,62 @@ async fn history_is_bounded_by_count_and_bytes() {
     let content = store.content_bytes().await.unwrap();
     assert!(content.history <= 50_000, "{content:?}");
     // The checkpointer publishes the revision just after the commit that has trimmed the history.
-    eventually("the compacted revision advances", || async { store.compacted() > Revision(150) }).await;
+    eventually_true("the compacted revision advances", async || store.compacted() > Revision(150)).await;
     assert!(store.compacted() < store.revision());
     put_all(&store, 0..5000, 100).await;
     put_all(&store, 0..5000, 100).await;
-    eventually("a large transaction's history is trimmed", || async {
+    eventually_true("a large transaction's history is trimmed", async || {
         store.content_bytes().await.unwrap().history <= 50_000
     })
     .await;
+}
+
+/// With one record per step, the store becomes idle long before its history is trimmed.
+#[tokio::test]
+async fn file_shrinks_after_slow_trimming() {
+    let directory = tempfile::tempdir().unwrap();
+    let options = embedded::Options { quiet: Duration::MAX, ..Default::default() };
+    let store = Embedded::open(directory.path(), options).unwrap();
+    for _ in 0..100 {
+        put_all(&store, 0..1, 10_000).await;
+    }
+    drop(store);
+    let old_file = std::fs::File::open(directory.path().join("store.redb")).unwrap();
+    let options = embedded::Options {
+        history_bytes: 0,
+        trim_step: 1,
+        quiet: Duration::from_millis(1),
+        shrink_min_bytes: 0,
+        shrink_ratio: 1000,
+        ..options
+    };
+    let store = Embedded::open(directory.path(), options).unwrap();
+    put_all(&store, 0..1, 1).await;
+    eventually_true("the data file is replaced", async || old_file.metadata().unwrap().nlink() == 0).await;
 }
 
 mod long {
     use super::*;
 
     #[tokio::test]
-    async fn large_store_opens_quickly_after_a_kill() {
+    async fn large_store_needs_no_full_repair_after_a_kill() {
         // Simulate a kill by copying the files of an open store.
         let (directory, copy) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
         let store = Embedded::open(directory.path(), embedded::Options::default()).unwrap();
         for first in (0..100_000).step_by(10_000) {
             put_all(&store, first..first + 10_000, 100).await;
         }
+        // A count waits until the writes are in the data file.
+        assert_eq!(store.count(&KeyRange::prefix("k/"), None).await, Ok(100_000));
         for name in ["store.redb", "journal"] {
             std::fs::copy(directory.path().join(name), copy.path().join(name)).unwrap();
-            // Fsync the copy now, so that its writeback is not counted in the time to open.
-            std::fs::File::open(copy.path().join(name)).unwrap().sync_all().unwrap();
         }
-        let start = Instant::now();
+        // A full repair reads every page, so its duration grows with the store.
+        let data_file = copy.path().join("repair-check.redb");
+        std::fs::copy(copy.path().join("store.redb"), &data_file).unwrap();
+        let opened = redb::Database::builder().set_repair_callback(redb::RepairSession::abort).open(&data_file);
+        drop(opened.expect("the data file opens without a full repair"));
         let copied = Embedded::open(copy.path(), embedded::Options::default()).unwrap();
-        let elapsed = start.elapsed();
-        assert!(elapsed < Duration::from_millis(500), "opening 100,000 keys took {elapsed:?}");
         assert_eq!(copied.revision(), store.revision());
     }
 

@@ -4,7 +4,7 @@
 use bytes::Bytes;
 use std::fs;
 use std::path::Path;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use store::embedded::{Offline, Options, read_label};
 use store::{Embedded, Entry, Error, KeyRange, Op, RangeOptions, Revision, Store, Txn};
 
@@ -92,11 +92,8 @@ async fn shrinking_keeps_the_label() {
     offline.rewrite(b"upper", uppercase).unwrap();
     let old_file = fs::File::open(directory.path().join("store.redb")).unwrap();
     let store = offline.open().unwrap();
-    let deadline = Instant::now() + Duration::from_secs(30);
-    while old_file.metadata().unwrap().nlink() > 0 {
-        assert!(Instant::now() < deadline, "the data file was not replaced");
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
+    test_support::eventually_true("the data file is replaced", async || old_file.metadata().unwrap().nlink() == 0)
+        .await;
     assert_eq!(read_label(&directory), Ok(Some(b"upper".to_vec())));
     assert_eq!(store.get(b"a", None).await.unwrap().unwrap().value, "VALUE-3!");
 }
