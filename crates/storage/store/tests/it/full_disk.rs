@@ -198,22 +198,34 @@ mod long {
         }
     }
 
+    /// Returns a transaction that writes `count` numbered keys.
+    fn put_batch(first: usize, count: usize, value_bytes: usize) -> Txn {
+        let value = Bytes::from(vec![b'v'; value_bytes]);
+        let ops = (first..first + count).map(|key| Op::Put { key: format!("k/{key}").into(), value: value.clone() });
+        Txn { conditions: vec![], ops: ops.collect() }
+    }
+
     /// A store that has filled its disk can still be opened and read, and deletions free space.
     #[tokio::test]
     async fn store_opens_on_a_full_disk() {
         let Some(disk) = Tmpfs::mount("size=48m") else { return };
         let path = disk.path().join("store");
         let mut store = Embedded::open(&path, options()).unwrap();
-        let mut value_sizes = Vec::new();
-        for value_bytes in [200_000, 20_000, 2_000, 200] {
-            while put(&store, &format!("k/{}", value_sizes.len()), value_bytes).await.is_ok() {
-                value_sizes.push(value_bytes);
+        let mut value_sizes: Vec<usize> = Vec::new();
+        let mut commits = 0;
+        for (value_bytes, batch_len) in [(200_000, 1), (20_000, 1), (2_000, 16), (200, 128)] {
+            // Commits are slow on a nearly full disk, so batches use most of the space and single writes use the rest.
+            for count in [batch_len, 1] {
+                while store.commit(put_batch(value_sizes.len(), count, value_bytes)).await.is_ok() {
+                    value_sizes.extend(std::iter::repeat_n(value_bytes, count));
+                    commits += 1;
+                }
             }
             let all = store.range(&KeyRange::prefix("k/"), RangeOptions::default()).await.unwrap();
             assert_eq!(all.entries.len(), value_sizes.len(), "after {value_bytes} bytes did not fit");
             drop(store);
             store = Embedded::open(&path, options()).unwrap();
-            assert_eq!(store.revision(), Revision(value_sizes.len() as u64));
+            assert_eq!(store.revision(), Revision(commits));
         }
         let written: usize = value_sizes.iter().sum();
         assert!(written > 12 << 20, "only {written} bytes fit");
