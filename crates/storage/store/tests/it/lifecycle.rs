@@ -122,8 +122,6 @@ mod long {
         for first in (0..100_000).step_by(10_000) {
             put_all(&store, first..first + 10_000, 100).await;
         }
-        // A count waits until the writes are in the data file.
-        assert_eq!(store.count(&KeyRange::prefix("k/"), None).await, Ok(100_000));
         for name in ["store.redb", "journal"] {
             std::fs::copy(directory.path().join(name), copy.path().join(name)).unwrap();
         }
@@ -146,11 +144,15 @@ mod long {
             watch: WatchOptions { buffer_bytes: 64 << 20, ..WatchOptions::default() },
             ..Default::default()
         };
-        let store = Arc::new(Embedded::open(directory.path(), options).unwrap());
+        // Without an idle timeout, a pause between the writes cannot shrink the file before it is measured.
+        let store = Embedded::open(directory.path(), embedded::Options { quiet: Duration::MAX, ..options }).unwrap();
         for first in (0..20_000).step_by(1000) {
             put_all(&store, first..first + 1000, 1000).await;
         }
+        assert_eq!(store.count(&KeyRange::prefix("k/"), None).await, Ok(20_000), "the writes are in the data file");
         let initial_file_bytes = store.disk_bytes().unwrap();
+        drop(store);
+        let store = Arc::new(Embedded::open(directory.path(), options).unwrap());
         let mut watch = store.watch(&KeyRange::prefix(""), store.revision()).await.unwrap();
         let range = KeyRange { start: "k/0001000".into(), end: None };
         store.commit(Txn { conditions: vec![], ops: vec![Op::DeleteRange { range }] }).await.unwrap();
