@@ -11,7 +11,7 @@ use k8s_openapi::api::core::v1::{Secret, Service};
 use k8s_openapi::api::networking::v1::Ingress;
 use runtime::BoxError;
 use serde_json::{Value, json};
-use std::net::{Ipv4Addr, TcpListener};
+use std::net::Ipv4Addr;
 use std::sync::Arc;
 use test_support::eventually;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -54,8 +54,7 @@ impl Pair {
             create_cluster(&client, name).await;
             replicas.assign(name, "owner");
         }
-        let port =
-            TcpListener::bind("127.0.0.1:0").and_then(|socket| socket.local_addr()).expect("a port is free").port();
+        let port = test_support::reserve_ports(1);
         let start = |name: &str, address: Ipv4Addr, is_cached: bool| {
             let informers = Informers::new(&client, InformerOptions::default()).with_filter(move |_, _| is_cached);
             let options = Options {
