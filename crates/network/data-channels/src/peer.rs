@@ -20,6 +20,9 @@ use tokio::sync::mpsc;
 const LOCAL_IP: Ipv4Addr = Ipv4Addr::new(192, 0, 0, 8);
 const MAX_DATAGRAM_BYTES: usize = 1500;
 const STUN_TIMEOUT: Duration = Duration::from_secs(3);
+/// The number of unanswered ICE checks that ends a connection, which cannot resume. The checks are up to 3 s apart, so
+/// the other end can be silent for about a minute, as it can in an SSH session.
+const MAX_UNANSWERED_CHECKS: usize = 24;
 /// The number of remote addresses that a guarded peer considers.
 const MAX_GUARDED_ADDRESSES: usize = 32;
 /// A DTLS record of this size has room for SCTP's acknowledgements and control chunks, but not for bulk data.
@@ -127,7 +130,8 @@ impl Peer {
         let mut candidates = vec![Candidate::host(address, Protocol::Udp)?];
         candidates.extend(forwarded.as_ref().map(|port| Candidate::host(port.address, Protocol::Udp)).transpose()?);
         candidates.extend(public.and_then(|public| Candidate::server_reflexive(public, address, Protocol::Udp).ok()));
-        let config = Rtc::builder().set_crypto_provider(crypto::provider()).set_dtls_cert(certificate);
+        let mut config = Rtc::builder().set_crypto_provider(crypto::provider()).set_dtls_cert(certificate);
+        config.set_max_stun_retransmits(MAX_UNANSWERED_CHECKS);
         let mut rtc = config.build(Instant::now());
         for candidate in candidates {
             rtc.add_local_candidate(candidate);

@@ -1,16 +1,16 @@
 //! Connects two peers on loopback.
 
+use crate::peer::Step;
 use crate::streams::MAX_STREAMS;
 use crate::{Connection, Offer, Peer, Socket, Stream, crypto, generate_certificate};
 use address_guard::Network;
 use std::time::{Duration, Instant};
-use str0m::Rtc;
 use str0m::media::{Direction, MediaKind};
+use str0m::{Event, IceConnectionState, Input, Output, Rtc};
+use test_support::WAIT_TIMEOUT;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UdpSocket;
 use tokio::time::timeout;
-
-const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
 
 async fn within<T>(work: impl Future<Output = T>) -> T {
     timeout(WAIT_TIMEOUT, work).await.expect("timed out")
@@ -61,6 +61,42 @@ async fn each_channel_is_a_stream_that_ends_after_its_last_byte() {
     assert_eq!(read_all(first).await, [255; 25_500]);
     client.close().await;
     within(server).await.unwrap();
+}
+
+async fn run_until_channel_opens(peer: &mut Peer) {
+    loop {
+        match peer.poll().await.unwrap() {
+            Step::Event(event) if matches!(*event, Event::ChannelOpen(..)) => return,
+            Step::Event(_) => {}
+            Step::Idle(deadline) => {
+                let packet = peer.wait(deadline).await.unwrap();
+                peer.handle(packet).unwrap();
+            }
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_connection_ends_after_about_a_minute_of_silence() {
+    let (client, mut server) = negotiate(&Network::LOOPBACK).await;
+    let _client = client.into_streams("web", WAIT_TIMEOUT);
+    within(Box::pin(run_until_channel_opens(&mut server))).await;
+
+    // From here on, the clock is simulated and no packet is delivered.
+    let start = Instant::now();
+    let mut silence = Duration::ZERO;
+    loop {
+        match server.rtc.poll_output().unwrap() {
+            Output::Event(Event::IceConnectionStateChange(IceConnectionState::Disconnected)) => break,
+            Output::Event(_) | Output::Transmit(_) => {}
+            Output::Timeout(_) => {
+                silence += Duration::from_millis(100);
+                assert!(silence < Duration::from_secs(90), "the connection did not end");
+                server.rtc.handle_input(Input::Timeout(start + silence)).unwrap();
+            }
+        }
+    }
+    assert!(silence > Duration::from_secs(45), "the connection ended after {silence:?}");
 }
 
 #[tokio::test]
