@@ -21,27 +21,18 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
+use test_support::{WAIT_TIMEOUT, eventually_true};
 use tokio::net::{TcpListener, TcpStream};
 use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::Message;
 use tokio_tungstenite::tungstenite::client::IntoClientRequest;
 
-const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
 const ANY_PORT: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::LOCALHOST), 0);
 
 type Socket = WebSocketStream<TcpStream>;
 
 async fn bounded<T>(future: impl Future<Output = T>) -> T {
     tokio::time::timeout(WAIT_TIMEOUT, future).await.expect("timed out")
-}
-
-async fn until(mut condition: impl AsyncFnMut() -> bool) {
-    bounded(async {
-        while !condition().await {
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
-    })
-    .await;
 }
 
 fn new_key() -> SigningKey {
@@ -114,7 +105,8 @@ impl Site {
     }
 
     async fn wait_for_open_requests(&self, count: usize) {
-        until(async || self.open_requests.load(Ordering::SeqCst) == count).await;
+        eventually_true("the number of open requests", async || self.open_requests.load(Ordering::SeqCst) == count)
+            .await;
     }
 }
 

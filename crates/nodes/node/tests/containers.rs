@@ -10,6 +10,7 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
 use std::time::Duration;
+use test_support::WAIT_TIMEOUT;
 
 use futures_util::StreamExt;
 use node::container::logs::{LogOptions, Stream};
@@ -21,7 +22,6 @@ use node::image::{ImageOptions, Images, PreparedImage};
 use rustix::process::Signal;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-const TIMEOUT: Duration = Duration::from_secs(60);
 const CGROUP_MOUNT: &str = "/sys/fs/cgroup";
 /// Set in the re-executed process to prevent endless recursion.
 const REEXEC_ENV: &str = "CONTAINERS_TEST_INSIDE";
@@ -163,7 +163,7 @@ impl TestNode {
     }
 
     async fn wait(&self, id: &str) -> ExitStatus {
-        tokio::time::timeout(TIMEOUT, self.runtime.wait(id)).await.expect("the container ends").unwrap()
+        tokio::time::timeout(WAIT_TIMEOUT, self.runtime.wait(id)).await.expect("the container ends").unwrap()
     }
 
     async fn exec(&self, id: &str, script: &str) -> (i32, String, String) {
@@ -177,7 +177,7 @@ impl TestNode {
 }
 
 async fn wait_for_exit(session: &Session) -> ExitStatus {
-    tokio::time::timeout(TIMEOUT, session.control().wait()).await.expect("the process ends").unwrap()
+    tokio::time::timeout(WAIT_TIMEOUT, session.control().wait()).await.expect("the process ends").unwrap()
 }
 
 /// Reads until the output contains `text`.
@@ -185,7 +185,7 @@ async fn read_until(reader: &mut (impl AsyncReadExt + Unpin), text: &str) {
     let mut output = String::new();
     while !output.contains(text) {
         let mut chunk = [0; 256];
-        let count = tokio::time::timeout(TIMEOUT, reader.read(&mut chunk)).await;
+        let count = tokio::time::timeout(WAIT_TIMEOUT, reader.read(&mut chunk)).await;
         let count = count.unwrap_or_else(|_| panic!("{text:?} timed out; received {output:?}")).unwrap();
         assert!(count > 0, "ended after {output:?} without {text:?}");
         output.push_str(&String::from_utf8_lossy(&chunk[..count]));
@@ -381,12 +381,12 @@ async fn signals_reach_the_container(node: &TestNode) {
     let id = node.start(&spec).await;
     let options = LogOptions { follow: true, ..LogOptions::default() };
     let mut log = node.runtime.logs(&spec.log_path, Some(&id), options).await.unwrap();
-    let first = tokio::time::timeout(TIMEOUT, log.next()).await.unwrap().unwrap().unwrap();
+    let first = tokio::time::timeout(WAIT_TIMEOUT, log.next()).await.unwrap().unwrap().unwrap();
     assert_eq!(&first[..], b"ready\n");
     node.runtime.signal(&id, Signal::TERM).unwrap();
     assert_eq!(node.wait(&id).await.code, 5);
     // Following ends with the container.
-    assert!(tokio::time::timeout(TIMEOUT, log.next()).await.unwrap().is_none());
+    assert!(tokio::time::timeout(WAIT_TIMEOUT, log.next()).await.unwrap().is_none());
     node.runtime.remove(&id).await.unwrap();
 
     let id = node.start(&node.spec("killed", "sleep 1000 & sleep 1000")).await;

@@ -13,8 +13,7 @@ use std::net::TcpListener;
 use std::path::PathBuf;
 use std::time::Duration;
 use tempfile::TempDir;
-
-const TIMEOUT: Duration = Duration::from_secs(30);
+use test_support::WAIT_TIMEOUT;
 
 struct Harness {
     simulator: Option<Simulator>,
@@ -88,7 +87,7 @@ impl conformance::Harness for Harness {
     }
 
     fn state_timeout(&self) -> Duration {
-        TIMEOUT
+        WAIT_TIMEOUT
     }
 }
 
@@ -113,7 +112,7 @@ async fn dropping_the_simulator_closes_the_connections_and_disks_of_its_machines
     let file = File::create(&volume).unwrap();
     provider.attach(&id, &volume, DiskAccess::ReadWrite).await.unwrap();
     let (mut connection, _) = harness.server.accept().unwrap();
-    connection.set_read_timeout(Some(TIMEOUT)).unwrap();
+    connection.set_read_timeout(Some(WAIT_TIMEOUT)).unwrap();
 
     harness.simulator = None;
     connection.read_to_end(&mut Vec::new()).unwrap();

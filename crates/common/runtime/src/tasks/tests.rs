@@ -1,6 +1,7 @@
 use super::*;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
+use test_support::WAIT_TIMEOUT;
 
 const GRACE_PERIOD: Duration = Duration::from_secs(1);
 const SHORT_BACKOFF: BackoffOptions =
@@ -66,7 +67,7 @@ async fn dropping_the_set_aborts_its_tasks() {
     });
     tokio::task::yield_now().await;
     drop(set);
-    let closed = tokio::time::timeout(Duration::from_secs(10), receiver).await.expect("the task is aborted");
+    let closed = tokio::time::timeout(WAIT_TIMEOUT, receiver).await.expect("the task is aborted");
     closed.expect_err("the sender is dropped with its task");
 }
 
@@ -80,7 +81,7 @@ async fn dropping_a_set_stops_its_child_tasks_and_runs_its_cleanups() {
     drop(set);
     assert!(connection.is_triggered());
     assert!(!outer.is_triggered(), "other sets may share the outer signal");
-    tokio::time::timeout(GRACE_PERIOD, has_cleaned).await.expect("the cleanup runs").unwrap();
+    tokio::time::timeout(WAIT_TIMEOUT, has_cleaned).await.expect("the cleanup runs").unwrap();
 }
 
 #[tokio::test]
@@ -110,5 +111,5 @@ async fn a_cleanup_that_outlasts_the_grace_period_still_finishes() {
     set.shutdown().trigger();
     assert!(matches!(set.join(Duration::from_millis(1)).await, Err(TaskError::Stuck(1, _))));
     proceed.trigger();
-    tokio::time::timeout(GRACE_PERIOD, has_cleaned).await.expect("the cleanup finishes").unwrap();
+    tokio::time::timeout(WAIT_TIMEOUT, has_cleaned).await.expect("the cleanup finishes").unwrap();
 }

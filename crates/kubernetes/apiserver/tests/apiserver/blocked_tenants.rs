@@ -1,10 +1,11 @@
 //! Clusters whose webhooks never respond do not delay other clusters.
 
-use crate::support::{TIMEOUT, TestServer, builder, post, start_with};
+use crate::support::{TestServer, builder, post, start_with};
 use apiserver::Options;
 use controller_runtime::HttpTransport;
 use serde_json::json;
 use std::net::Ipv4Addr;
+use test_support::WAIT_TIMEOUT;
 use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 
@@ -44,7 +45,7 @@ async fn create_while_others_are_blocked(prefix: &str, resource: &str) {
         assert_eq!(post(&client, path, configuration.clone()).await.status, 201);
         blocked.spawn(create(client));
         #[expect(clippy::disallowed_methods, reason = "the test accepts one connection at a time")]
-        connections.push(tokio::time::timeout(TIMEOUT, webhook.accept()).await.unwrap().unwrap());
+        connections.push(tokio::time::timeout(WAIT_TIMEOUT, webhook.accept()).await.unwrap().unwrap());
     }
     assert_eq!(create(create_tenant(&env, "healthy").await).await, 201);
     assert!(blocked.try_join_next().is_none(), "the other clusters' requests should still be blocked");

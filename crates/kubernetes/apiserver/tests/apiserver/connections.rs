@@ -1,6 +1,6 @@
 //! Connection handling: HTTP/1.1 and HTTP/2, limits, compression and shutdown.
 
-use crate::support::{self, TIMEOUT, get, post, send_with, start, start_with};
+use crate::support::{self, get, post, send_with, start, start_with};
 use apimachinery::auth::GROUP_MASTERS;
 use apimachinery::definition::GroupResource;
 use apimachinery::status::ApiError;
@@ -17,6 +17,7 @@ use serde_json::{Value, json};
 use std::io::Read as _;
 use std::sync::Arc;
 use std::time::Duration;
+use test_support::WAIT_TIMEOUT;
 use tokio::io::AsyncReadExt as _;
 use transport::{http1, roots, tls};
 
@@ -137,8 +138,8 @@ async fn shutdown_ends_watches_and_the_listener() {
     let watch = admin.send(request).await.unwrap();
     assert_eq!(watch.status(), 200);
     env.shutdown.trigger();
-    tokio::time::timeout(TIMEOUT, &mut env.task).await.unwrap().unwrap();
-    let ended = tokio::time::timeout(TIMEOUT, watch.into_body().collect()).await.unwrap();
+    tokio::time::timeout(WAIT_TIMEOUT, &mut env.task).await.unwrap().unwrap();
+    let ended = tokio::time::timeout(WAIT_TIMEOUT, watch.into_body().collect()).await.unwrap();
     assert!(ended.is_ok(), "a watch ends cleanly: {ended:?}");
     let error = tokio::net::TcpStream::connect(env.address).await.unwrap_err();
     assert_eq!(error.kind(), std::io::ErrorKind::ConnectionRefused);
@@ -218,7 +219,7 @@ async fn unauthenticated_connections_are_evicted() {
         assert_eq!(get(&env.anonymous(), "/version").await.status, 200);
     }
     let mut buffer = [0; 1];
-    let closed = tokio::time::timeout(TIMEOUT, idle[0].read(&mut buffer)).await.unwrap();
+    let closed = tokio::time::timeout(WAIT_TIMEOUT, idle[0].read(&mut buffer)).await.unwrap();
     assert!(matches!(closed, Ok(0) | Err(_)), "the oldest connection is closed first");
     assert_eq!(get(&authenticated, "/api/v1/pods").await.status, 200);
 }

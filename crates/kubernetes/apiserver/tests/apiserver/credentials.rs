@@ -3,12 +3,13 @@
 //! The server hosts several clusters, including the operator's cluster `root`. `/clusters/<name>` selects one, and
 //! `/clusters/*` reads all of them, which only in-process controllers may do. Purging a cluster deletes it for good.
 
-use crate::support::{TIMEOUT, create_policy, get, post, send, start};
+use crate::support::{create_policy, get, post, send, start};
 use apimachinery::auth::GROUP_MASTERS;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use controller_runtime::LogicalClusters as _;
 use serde_json::{Value, json};
+use test_support::WAIT_TIMEOUT;
 
 const PODS: &str = "/api/v1/pods";
 
@@ -107,7 +108,7 @@ async fn rbac_can_grant_anonymous_access() {
                 tokio::task::yield_now().await;
             }
         };
-        tokio::time::timeout(TIMEOUT, wait_for_access).await.unwrap();
+        tokio::time::timeout(WAIT_TIMEOUT, wait_for_access).await.unwrap();
         assert_eq!(get(&anonymous, &format!("/clusters/b{path}")).await.status, 403);
     }
     assert_eq!(get(&anonymous, &format!("/clusters/a{PODS}")).await.status, 403);
@@ -127,7 +128,7 @@ async fn rbac_can_grant_anonymous_access() {
             tokio::task::yield_now().await;
         }
     };
-    tokio::time::timeout(TIMEOUT, wait_for_access).await.unwrap();
+    tokio::time::timeout(WAIT_TIMEOUT, wait_for_access).await.unwrap();
     let exec = "/clusters/a/api/v1/namespaces/default/pods/x/exec?command=sh";
     assert_eq!(get(&anonymous, exec).await.status, 403);
 }

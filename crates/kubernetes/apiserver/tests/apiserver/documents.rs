@@ -1,13 +1,13 @@
 //! Discovery, OpenAPI, version and health.
 
-use crate::support::{TIMEOUT, builder_on, get, send_with, start, start_with};
+use crate::support::{builder_on, get, send_with, start, start_with};
 use bytes::Bytes;
 use controller_runtime::{Client, InformerOptions, Informers};
 use k8s_openapi::api::core::v1::Namespace;
 use runtime::{Shutdown, TaskSet};
 use serde_json::{Value, json};
 use std::sync::Arc;
-use std::time::Duration;
+use test_support::{WAIT_TIMEOUT, eventually_true};
 
 const AGGREGATED: &str = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList,application/json";
 
@@ -137,7 +137,7 @@ async fn the_etcd_checks_report_the_store() {
     }
     assert!(get(&anonymous, "/healthz?verbose").await.text().contains("[+]etcd ok\n"));
 
-    store.close(TIMEOUT).await.unwrap();
+    store.close(WAIT_TIMEOUT).await.unwrap();
     for path in paths {
         let response = get(&anonymous, path).await;
         assert!(
@@ -166,12 +166,7 @@ async fn component_statuses_follow_the_controllers() {
     env.server.observe_controllers(&informers, &mut tasks);
     assert_eq!(scheduler().await["message"], "waiting for its caches to sync");
     informers.start(&mut tasks);
-    let becomes_healthy = async {
-        while scheduler().await["status"] != "True" {
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
-    };
-    tokio::time::timeout(TIMEOUT, becomes_healthy).await.unwrap();
+    eventually_true("a healthy scheduler", async || scheduler().await["status"] == "True").await;
     let accept_table = [("accept", "application/json;as=Table;v=v1;g=meta.k8s.io")];
     let table = send_with(&admin, "GET", PATH, &accept_table, Bytes::new()).await.json();
     let rows: Vec<&Value> = table["rows"].as_array().unwrap().iter().map(|row| &row["cells"]).collect();
@@ -182,6 +177,6 @@ async fn component_statuses_follow_the_controllers() {
     assert_eq!(get(&admin, &format!("{PATH}/none")).await.status, 404);
 
     tasks.shutdown().trigger();
-    tasks.join(TIMEOUT).await.unwrap();
+    tasks.join(WAIT_TIMEOUT).await.unwrap();
     assert_eq!(scheduler().await["message"], "not running");
 }

@@ -1,6 +1,6 @@
 //! Tests of requests that are forwarded while their cluster moves between two replicas.
 
-use crate::support::{TIMEOUT, TestServer, builder_on, post, start_with};
+use crate::support::{TestServer, builder_on, post, start_with};
 use apiserver::routing::{Route, Router};
 use apiserver::{Options, registry};
 use parking_lot::Mutex;
@@ -8,6 +8,7 @@ use runtime::Shutdown;
 use serde_json::json;
 use std::sync::Arc;
 use std::time::Duration;
+use test_support::WAIT_TIMEOUT;
 use tokio::sync::Notify;
 
 const CLUSTER: &str = "moving";
@@ -53,7 +54,7 @@ async fn a_request_that_the_previous_owner_holds_outlasts_a_slow_handover() {
     let old_route = route(1, Some(&previous));
     *next_router.route.lock() = Some(old_route.clone());
     let hand_over = async {
-        tokio::time::timeout(TIMEOUT, previous_router.was_asked.notified()).await.unwrap();
+        tokio::time::timeout(WAIT_TIMEOUT, previous_router.was_asked.notified()).await.unwrap();
         *next_router.route.lock() = None;
         old_route.ended.trigger();
         // Longer than the time that a previous owner gets to respond.

@@ -7,6 +7,7 @@ use apiserver::Options;
 use controller_runtime::{ClientCredential, LogicalClusters as _, Transport};
 use serde_json::{Value, json};
 use std::time::Duration;
+use test_support::WAIT_TIMEOUT;
 
 /// Generates a key and a CSR, both in PEM.
 pub(crate) fn generate_csr() -> (String, String) {
@@ -233,7 +234,7 @@ async fn node_sees_only_the_addresses_labels_and_ports_of_other_pods() {
         if let Some(end) = received.iter().position(|byte| *byte == b'\n') {
             return serde_json::from_slice::<Value>(received.drain(..=end).as_slice()).unwrap();
         }
-        let frame = tokio::time::timeout(Duration::from_secs(60), stream.frame()).await.unwrap();
+        let frame = tokio::time::timeout(WAIT_TIMEOUT, stream.frame()).await.unwrap();
         received.extend_from_slice(&frame.unwrap().unwrap().into_data().unwrap());
     };
     let port = json!({"name": "http", "protocol": "TCP", "containerPort": 80});

@@ -1,8 +1,9 @@
 //! RBAC authorization, access reviews, escalation prevention and impersonation.
 
-use crate::support::{TIMEOUT, get, post, send, send_with, start};
+use crate::support::{get, post, send, send_with, start};
 use bytes::Bytes;
 use serde_json::{Value, json};
+use test_support::WAIT_TIMEOUT;
 
 const RBAC: &str = "/apis/rbac.authorization.k8s.io/v1";
 
@@ -36,7 +37,7 @@ async fn role_binding_grants_access_until_deleted() {
             .await;
     assert_eq!(created.status, 201, "{}", created.text());
     let wait_for_status = async |status: u16| {
-        tokio::time::timeout(TIMEOUT, async {
+        tokio::time::timeout(WAIT_TIMEOUT, async {
             while get(&ann, pods).await.status != status {
                 tokio::task::yield_now().await;
             }
@@ -187,7 +188,7 @@ async fn impersonation_requires_permission_and_replaces_the_user() {
     assert_eq!(without_user.status, 400);
     post(&admin, &format!("{RBAC}/namespaces/default/rolebindings"), binding("b", "ClusterRole", "edit", "ann")).await;
     let allowed = async || send_with(&ann, "POST", reviews, &[("impersonate-user", account)], body()).await.status;
-    tokio::time::timeout(TIMEOUT, async {
+    tokio::time::timeout(WAIT_TIMEOUT, async {
         while allowed().await != 201 {
             tokio::task::yield_now().await;
         }
@@ -212,7 +213,7 @@ async fn create_by_apply_requires_the_create_verb() {
     };
     let path = "/api/v1/namespaces/default/configmaps";
     post(&admin, path, json!({"metadata": {"name": "there"}})).await;
-    tokio::time::timeout(TIMEOUT, async {
+    tokio::time::timeout(WAIT_TIMEOUT, async {
         while get(&ann, &format!("{path}/there")).await.status != 200 {
             tokio::task::yield_now().await;
         }
@@ -242,7 +243,7 @@ async fn create_by_update_requires_the_create_verb() {
     post(&admin, path, object("there")).await;
     post(&admin, &format!("{RBAC}/clusterroles"), role("updater", &["update", "get"], &["limitranges"])).await;
     post(&admin, &format!("{RBAC}/clusterrolebindings"), binding("b", "ClusterRole", "updater", "ann")).await;
-    tokio::time::timeout(TIMEOUT, async {
+    tokio::time::timeout(WAIT_TIMEOUT, async {
         while get(&ann, &format!("{path}/there")).await.status != 200 {
             tokio::task::yield_now().await;
         }

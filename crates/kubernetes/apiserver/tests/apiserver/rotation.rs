@@ -1,11 +1,11 @@
 //! Key rotation, with two servers that share a store. One of them rotates, and the other must follow.
 
-use crate::support::{TIMEOUT, TestResponse, TestServer, get, post, send, start, start_pair};
+use crate::support::{TestResponse, TestServer, get, post, send, start, start_pair};
 use apimachinery::auth::GROUP_MASTERS;
 use controller_runtime::{HttpOptions, HttpTransport, Transport};
 use serde_json::{Value, json};
 use std::sync::Arc;
-use std::time::Duration;
+use test_support::eventually_true;
 
 const NAMESPACE: &str = "/clusters/a/api/v1/namespaces/default";
 
@@ -17,15 +17,6 @@ async fn start_servers() -> [TestServer; 2] {
 
 async fn pki(env: &TestServer, path: &str) -> TestResponse {
     post(&env.local(&[GROUP_MASTERS]), &format!("/pki/{path}"), json!({})).await
-}
-
-async fn until(condition: impl AsyncFn() -> bool) {
-    let poll = async {
-        while !condition().await {
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
-    };
-    tokio::time::timeout(TIMEOUT, poll).await.unwrap();
 }
 
 async fn token(env: &TestServer) -> String {
@@ -65,7 +56,7 @@ async fn old_tokens_are_valid_until_their_key_is_retired() {
     assert!(refused.status == 409 && refused.text().contains("Secret default/robot in a"), "{}", refused.text());
     send(&local, "PATCH", &format!("{NAMESPACE}/secrets/robot"), json!({"data": {"token": null}})).await;
     assert_eq!(pki(&first, "token-key/retire").await.status, 200);
-    until(async || status(&old).await == 401).await;
+    eventually_true("the old credential to be rejected", async || status(&old).await == 401).await;
     assert_eq!(status(&new).await, 200);
     assert_eq!(published_key_ids(&second).await, json!([rotated["signing"]]));
     assert!(pki(&first, "token-key/retire").await.text().contains("rotate the key first"));
@@ -86,11 +77,11 @@ async fn the_old_serving_ca_signs_until_it_is_retired() {
     assert_eq!(pki(&first, "serving-ca/rotate").await.status, 200);
     let both = first.ca_pem();
     let new = both.strip_prefix(&old).unwrap();
-    until(async || published_bundle().await == both).await;
+    eventually_true("a bundle with both CAs", async || published_bundle().await == both).await;
     assert!(can_connect(&old).await && can_connect(&both).await && !can_connect(new).await);
 
     assert_eq!(pki(&first, "serving-ca/retire").await.status, 200);
-    until(async || published_bundle().await == new).await;
+    eventually_true("a bundle with only the new CA", async || published_bundle().await == new).await;
     assert!(!can_connect(&old).await && can_connect(&both).await && can_connect(new).await);
 }
 

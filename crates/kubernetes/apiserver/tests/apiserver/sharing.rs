@@ -5,7 +5,7 @@
 mod bindings;
 mod virtual_workspace;
 
-use crate::support::{TIMEOUT, TestResponse, TestServer, builder_on, get, send, start_with};
+use crate::support::{TestResponse, TestServer, builder_on, get, send, start_with};
 use apimachinery::auth::{GROUP_MASTERS, UserInfo};
 use apimachinery::definition::GroupResource;
 use apiserver::{Options, registry};
@@ -13,6 +13,7 @@ use controller_runtime::{Body, Transport};
 use http_body_util::BodyExt as _;
 use serde_json::{Value, json};
 use std::sync::Arc;
+use test_support::{WAIT_TIMEOUT, eventually};
 
 const SCHEMAS: &str = "/apis/apis.kcp.io/v1alpha1/apiresourceschemas";
 const EXPORTS: &str = "/apis/apis.kcp.io/v1alpha2/apiexports";
@@ -101,20 +102,11 @@ impl Fixture {
 
     /// Waits until the cluster's binding `shirts` satisfies `predicate`.
     async fn until_binding(&self, cluster: &str, predicate: impl Fn(&Value) -> bool) {
-        eventually("the binding", async || {
+        eventually("the binding", || async {
             let binding = self.get(cluster, &format!("{BINDINGS}/shirts")).await.expect(200);
             if predicate(&binding) { Ok(()) } else { Err(binding) }
         })
         .await;
-    }
-}
-
-/// Polls `check` until it returns `Ok`.
-async fn eventually<E: std::fmt::Debug>(description: &str, check: impl AsyncFn() -> Result<(), E>) {
-    let deadline = tokio::time::Instant::now() + TIMEOUT;
-    while let Err(error) = check().await {
-        assert!(tokio::time::Instant::now() < deadline, "timed out waiting for {description}: {error:?}");
-        tokio::time::sleep(std::time::Duration::from_millis(20)).await;
     }
 }
 
@@ -194,7 +186,7 @@ impl Watch {
             if let Some(end) = self.buffer.iter().position(|byte| *byte == b'\n') {
                 return Some(serde_json::from_slice(self.buffer.drain(..=end).as_slice()).unwrap());
             }
-            let frame = tokio::time::timeout(TIMEOUT, self.body.frame()).await.unwrap()?.ok()?;
+            let frame = tokio::time::timeout(WAIT_TIMEOUT, self.body.frame()).await.unwrap()?.ok()?;
             self.buffer.extend(frame.into_data().unwrap_or_default());
         }
     }

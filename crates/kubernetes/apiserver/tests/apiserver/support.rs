@@ -13,11 +13,12 @@ use serde_json::{Value, json};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
+use test_support::WAIT_TIMEOUT;
 use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
 
-/// Timeout for requests and waits in tests.
-pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
+/// The lifetime of credentials that must not expire during a test.
+pub(crate) const CREDENTIAL_LIFETIME: Duration = Duration::from_secs(600);
 
 /// A running server.
 pub(crate) struct TestServer {
@@ -125,7 +126,7 @@ impl TestServer {
 
     pub(crate) async fn credential(&self, cluster: &str, user: &str, groups: &[&str]) -> ClientCredential {
         let groups: Vec<String> = groups.iter().map(|g| (*g).to_owned()).collect();
-        self.server.administration().issue_credential(cluster, user, &groups, TIMEOUT).await.unwrap()
+        self.server.administration().issue_credential(cluster, user, &groups, CREDENTIAL_LIFETIME).await.unwrap()
     }
 
     fn options(&self) -> HttpOptions {
@@ -187,7 +188,7 @@ pub(crate) async fn send_with(
         let bytes = body.collect().await.unwrap().to_bytes();
         TestResponse { status: parts.status.as_u16(), headers: parts.headers, bytes }
     };
-    tokio::time::timeout(TIMEOUT, exchange).await.unwrap()
+    tokio::time::timeout(WAIT_TIMEOUT, exchange).await.unwrap()
 }
 
 pub(crate) async fn get(client: &impl Transport, path: &str) -> TestResponse {

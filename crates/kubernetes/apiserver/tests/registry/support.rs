@@ -20,9 +20,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 use store::{Commit, Entry, KeyRange, Memory, Op, RangeOptions, RangeResult, Revision, Store, Txn, WatchStream};
-
-/// Timeout for the next watch event.
-pub(crate) const TIMEOUT: Duration = Duration::from_secs(20);
+use test_support::WAIT_TIMEOUT;
 
 /// An in-memory store that counts reads and can simulate a full or slow disk.
 pub(crate) struct TestStore {
@@ -277,7 +275,7 @@ impl Watch {
                 let event_line: Vec<u8> = self.buffer.drain(..=line_end).collect();
                 return Some(serde_json::from_slice(&event_line).unwrap());
             }
-            let frame = tokio::time::timeout(TIMEOUT, self.body.frame()).await.expect("an event in time")?;
+            let frame = tokio::time::timeout(WAIT_TIMEOUT, self.body.frame()).await.expect("an event in time")?;
             self.buffer.extend_from_slice(&frame.unwrap().into_data().unwrap());
         }
     }

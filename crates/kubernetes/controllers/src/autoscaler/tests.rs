@@ -375,30 +375,22 @@ async fn controller_scales_target_up_and_clamps_to_max_replicas() {
     let replicas = || async {
         client.dynamic(stateful_set_kind.clone()).get("n", "web").await.unwrap().unwrap()["spec"]["replicas"].clone()
     };
-    let mut reported = None;
-    for _ in 0..1000 {
-        reported = client.get::<HorizontalPodAutoscaler>("n", "web").await.unwrap().unwrap().status;
-        if replicas().await == 3 && reported.as_ref().is_some_and(|reported| reported.desired_replicas == 3) {
-            break;
-        }
-        tokio::time::sleep(Duration::from_millis(10)).await;
-    }
-    assert_eq!((replicas().await, reported.unwrap().desired_replicas), (json!(3), 3));
+    test_support::eventually("three replicas", || async {
+        let status = client.get::<HorizontalPodAutoscaler>("n", "web").await.unwrap().unwrap().status;
+        let desired = status.map(|status| status.desired_replicas);
+        let current = replicas().await;
+        if current == 3 && desired == Some(3) { Ok(()) } else { Err((current, desired)) }
+    })
+    .await;
     client
         .dynamic(stateful_set_kind.clone())
         .patch("n", "web", &Patch::Merge(json!({"spec": {"replicas": 30}})))
         .await
         .unwrap();
-    let mut current_replicas = replicas().await;
-    for _ in 0..1000 {
-        if current_replicas != 30 {
-            break;
-        }
-        tokio::time::sleep(Duration::from_millis(10)).await;
-        current_replicas = replicas().await;
-    }
+    test_support::eventually_true("a new replica count", async || replicas().await != 30).await;
+    let current_replicas = replicas().await;
     // The count is first clamped to the maximum, and then follows the metric.
     assert!(current_replicas == 10 || current_replicas == 3, "clamped to maxReplicas: {current_replicas}");
     tasks.shutdown().trigger();
-    tasks.join(Duration::from_secs(10)).await.unwrap();
+    tasks.join(test_support::WAIT_TIMEOUT).await.unwrap();
 }

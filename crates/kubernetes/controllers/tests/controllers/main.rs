@@ -53,7 +53,7 @@ impl TestEnv {
 
     async fn stop(self) {
         self.tasks.shutdown().trigger();
-        self.tasks.join(Duration::from_secs(10)).await.unwrap();
+        self.tasks.join(test_support::WAIT_TIMEOUT).await.unwrap();
     }
 
     async fn create<K: controller_runtime::ApiResource>(&self, value: Value) -> K {
@@ -81,15 +81,14 @@ impl TestEnv {
 /// Polls until a condition is true, or panics after a timeout.
 macro_rules! eventually {
     ($description:expr, $condition:expr) => {{
-        let mut satisfied = false;
-        for _ in 0..1500 {
+        let wait = test_support::Wait::new($description);
+        loop {
             if $condition {
-                satisfied = true;
                 break;
             }
-            tokio::time::sleep(Duration::from_millis(10)).await;
+            let interval = wait.next_interval(&false).unwrap();
+            tokio::time::sleep(interval).await;
         }
-        assert!(satisfied, "timed out waiting for: {}", $description);
     }};
 }
 

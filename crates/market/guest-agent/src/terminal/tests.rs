@@ -10,10 +10,10 @@ use ingress_relay::{ClientOptions, Server, ServerOptions, Visitor};
 use market_protocol::terminal::{RELAY_NSID, RelayCipher, Sender};
 use std::net::Ipv4Addr;
 use std::time::Duration;
+use test_support::WAIT_TIMEOUT;
 use tokio::net::UdpSocket;
 use tokio::sync::mpsc;
 
-const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
 const START: [u8; 5] = [RESIZE, 0, 80, 0, 24];
 
 async fn within<T>(work: impl Future<Output = T>) -> T {

@@ -168,7 +168,7 @@ async fn a_silent_subscriber_is_evicted() {
     .await;
     let (mut socket, url) = register(&relay, &new_key()).await;
     assert_eq!(close_of(&mut socket).await, (4004, "the keepalive timed out".into()));
-    until(async || fetch(&url, "/").await.status() == 404).await;
+    eventually_true("the eviction", async || fetch(&url, "/").await.status() == 404).await;
     assert_eq!(close_of(&mut open_websocket(&url, "/xrpc/com.example.watch").await).await.0, 4004);
 }
 

@@ -43,7 +43,7 @@ async fn a_web_site_works_behind_the_relay() {
 
     let url = url.clone();
     drop(client);
-    until(async || fetch(&url, "/").await.status() == 404).await;
+    eventually_true("the subscriber to be removed", async || fetch(&url, "/").await.status() == 404).await;
     assert_error(fetch(&url, "/").await, 404, "NotFound", "no subscriber").await;
     let foreign_host = request("GET", other.url(), "/").header("host", "other.test").send().await.unwrap();
     assert_error(foreign_host, 404, "NotFound", "serves only localhost").await;
@@ -98,7 +98,7 @@ async fn slow_calls_and_consumers_affect_only_themselves() {
     second.abort();
     drop(unread);
     site.wait_for_open_requests(0).await;
-    until(async || fetch(url, "/").await.status() == 200).await;
+    eventually_true("a free request slot", async || fetch(url, "/").await.status() == 200).await;
 }
 
 #[tokio::test]
@@ -108,7 +108,7 @@ async fn a_timeout_does_not_evict_the_subscriber() {
     let mut status = client.status();
     status.mark_unchanged();
     assert_error(fetch(client.url(), "/hang").await, 502, "RelayError", "did not respond within 300ms").await;
-    until(async || fetch(client.url(), "/").await.status() == 200).await;
+    eventually_true("a successful request", async || fetch(client.url(), "/").await.status() == 200).await;
     assert!(!status.has_changed().unwrap());
 }
 

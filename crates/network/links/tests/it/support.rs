@@ -6,6 +6,7 @@
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::time::Duration;
+use test_support::WAIT_TIMEOUT;
 
 use iroh::endpoint::presets;
 use iroh::{EndpointAddr, RelayMode};
@@ -18,9 +19,9 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 pub(crate) const ECHO: &[u8] = b"test/echo";
 pub(crate) const ANY_LOOPBACK_PORT: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 0);
 
-/// Panics if `future` takes more than a minute.
+/// Panics if `future` takes longer than [`WAIT_TIMEOUT`].
 pub(crate) async fn with_timeout<T>(future: impl Future<Output = T>) -> T {
-    tokio::time::timeout(Duration::from_secs(60), future).await.expect("timed out")
+    tokio::time::timeout(WAIT_TIMEOUT, future).await.expect("timed out")
 }
 
 pub(crate) async fn start_relay() -> Relay {

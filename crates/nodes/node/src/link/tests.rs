@@ -21,6 +21,7 @@ use std::collections::VecDeque;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
+use test_support::WAIT_TIMEOUT;
 use tokio::io::{AsyncRead, AsyncWrite};
 use transport::tcp::Acceptor;
 
@@ -147,7 +148,7 @@ async fn only_status_410_ends_the_contract() {
     let server = gateway.clone();
     gateway_endpoint.serve(links::http::ALPN, move |stream: links::Stream| server.clone().serve(stream));
     let ended = wait_until_ended(node_endpoint.client(gateway_endpoint.ticket()), "c1".to_owned(), Duration::ZERO);
-    tokio::time::timeout(Duration::from_secs(60), ended).await.unwrap();
+    tokio::time::timeout(WAIT_TIMEOUT, ended).await.unwrap();
     let requests = gateway.requests.lock();
     assert_eq!(requests.iter().map(|request| request.uri().path()).collect::<Vec<_>>(), ["/contracts/c1"; 4]);
 }

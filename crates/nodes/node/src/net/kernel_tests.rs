@@ -115,7 +115,7 @@ impl TestCluster {
         // The kernel activates a new link asynchronously.
         for node_address in ["10.244.0.1:7000", "10.244.1.1:7000"] {
             test_support::eventually_blocking("the Pod's link", || {
-                self.connect(&host, node_address).starts_with("node").then_some(()).ok_or("down")
+                self.probe(&host, node_address).starts_with("node").then_some(()).ok_or("down")
             });
         }
         host
@@ -134,9 +134,19 @@ impl TestCluster {
         }
     }
 
-    /// Opens a TCP connection. Returns `<server> from <source address>`, `refused` or `dropped`.
+    /// Opens a TCP connection that must be accepted or refused.
     fn connect(&self, client: &Host, target: &str) -> String {
-        let _stream = match client.enter(|| TcpStream::connect_timeout(&target.parse().unwrap(), DROP_TIMEOUT)) {
+        self.connect_within(client, target, test_support::WAIT_TIMEOUT)
+    }
+
+    /// Opens a TCP connection whose packets may be dropped.
+    fn probe(&self, client: &Host, target: &str) -> String {
+        self.connect_within(client, target, DROP_TIMEOUT)
+    }
+
+    /// Returns `<server> from <source address>`, `refused` or `dropped`.
+    fn connect_within(&self, client: &Host, target: &str, timeout: Duration) -> String {
+        let _stream = match client.enter(|| TcpStream::connect_timeout(&target.parse().unwrap(), timeout)) {
             Err(error) if error.kind() == ErrorKind::ConnectionRefused => return "refused".into(),
             Err(error) if error.kind() == ErrorKind::TimedOut => return "dropped".into(),
             result => result.unwrap(),

@@ -26,6 +26,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::Duration;
+use test_support::WAIT_TIMEOUT;
 use tokio::sync::watch;
 
 /// Records the latest status and whether the Pod was deleted.
@@ -223,12 +224,10 @@ fn start_worker(spec: Value, image_missing: bool) -> Harness {
     Harness { api, engine, desired, task, dir }
 }
 
-const TIMEOUT: Duration = Duration::from_secs(20);
-
 impl Harness {
     async fn wait_for_status(&self, description: &str, predicate: impl Fn(&Value) -> bool) -> Value {
         let mut status_updates = self.api.status_updates.subscribe();
-        match tokio::time::timeout(TIMEOUT, status_updates.wait_for(|status| predicate(status))).await {
+        match tokio::time::timeout(WAIT_TIMEOUT, status_updates.wait_for(|status| predicate(status))).await {
             Ok(status) => status.unwrap().clone(),
             Err(_) => panic!("{description} was not seen; last: {}", self.api.status.lock()),
         }
@@ -240,12 +239,12 @@ impl Harness {
 
     async fn wait_for_deletion(&self) {
         let mut deleted = self.api.deleted.subscribe();
-        tokio::time::timeout(TIMEOUT, deleted.wait_for(|deleted| *deleted)).await.unwrap().unwrap();
+        tokio::time::timeout(WAIT_TIMEOUT, deleted.wait_for(|deleted| *deleted)).await.unwrap().unwrap();
     }
 
     async fn wait_for_starts(&self, count: u32) {
         let mut start_count = self.engine.start_count.subscribe();
-        tokio::time::timeout(TIMEOUT, start_count.wait_for(|current| *current >= count)).await.unwrap().unwrap();
+        tokio::time::timeout(WAIT_TIMEOUT, start_count.wait_for(|current| *current >= count)).await.unwrap().unwrap();
     }
 }
 
@@ -281,7 +280,7 @@ async fn a_pod_runs_restarts_and_is_deleted() {
     harness.update_pod(|pod| pod.metadata.deletion_timestamp = Some(Time(Timestamp::now())));
     harness.wait_for_deletion().await;
     harness.desired.send_modify(|desired| desired.removed_from_api = true);
-    tokio::time::timeout(TIMEOUT, harness.task).await.unwrap().unwrap();
+    tokio::time::timeout(WAIT_TIMEOUT, harness.task).await.unwrap().unwrap();
     assert!(!harness.dir.path().join("pods/u").exists());
 }
 
@@ -294,7 +293,7 @@ async fn a_forbidden_status_write_is_retried_only_while_the_pod_exists() {
         *harness.api.forbidden_with_list.lock() = Some(pods.clone());
         harness.update_pod(|pod| pod.metadata.generation = Some(2));
         let mut count = harness.api.forbidden_count.subscribe();
-        let timeout = if is_retried { TIMEOUT } else { Duration::from_millis(500) };
+        let timeout = if is_retried { WAIT_TIMEOUT } else { Duration::from_millis(500) };
         let retried = tokio::time::timeout(timeout, count.wait_for(|count| *count > 5)).await.is_ok();
         assert_eq!(retried, is_retried, "{pods}");
     }
@@ -312,7 +311,7 @@ async fn final_status_is_written_before_deletion() {
     harness.update_pod(|pod| pod.metadata.generation = Some(2));
     harness.wait_for_status("the change", |status| status["observedGeneration"] == 2).await;
     harness.desired.send_modify(|desired| desired.removed_from_api = true);
-    tokio::time::timeout(TIMEOUT, harness.task).await.unwrap().unwrap();
+    tokio::time::timeout(WAIT_TIMEOUT, harness.task).await.unwrap().unwrap();
 }
 
 #[tokio::test]
@@ -325,7 +324,7 @@ async fn exit_code_sets_the_phase_without_restarts() {
         assert_eq!(status["containerStatuses"][0]["state"]["terminated"]["exitCode"], code);
         // After a forced deletion, the worker exits without sending its own delete request.
         harness.desired.send_modify(|desired| desired.removed_from_api = true);
-        tokio::time::timeout(TIMEOUT, harness.task).await.unwrap().unwrap();
+        tokio::time::timeout(WAIT_TIMEOUT, harness.task).await.unwrap().unwrap();
         assert!(!*harness.api.deleted.borrow());
     }
 }
@@ -412,7 +411,7 @@ async fn containers_join_the_namespaces_in_the_pod_spec() {
         assert_eq!(*harness.engine.joined_namespaces.lock(), joined_namespaces, "{field}");
         assert_eq!(*harness.engine.pause_running.borrow(), field == "shareProcessNamespace");
         harness.desired.send_modify(|desired| desired.removed_from_api = true);
-        tokio::time::timeout(TIMEOUT, harness.task).await.unwrap().unwrap();
+        tokio::time::timeout(WAIT_TIMEOUT, harness.task).await.unwrap().unwrap();
         assert!(!*harness.engine.pause_running.borrow(), "the pause container is removed");
     }
 }
@@ -441,7 +440,7 @@ async fn pod_with_pre_stop_hook_receives_the_stop_signal() {
         .await;
     assert_eq!(status["containerStatuses"][0]["state"]["terminated"]["exitCode"], 143);
     harness.desired.send_modify(|desired| desired.removed_from_api = true);
-    tokio::time::timeout(TIMEOUT, harness.task).await.unwrap().unwrap();
+    tokio::time::timeout(WAIT_TIMEOUT, harness.task).await.unwrap().unwrap();
 }
 
 #[tokio::test]

@@ -13,6 +13,7 @@ use std::fs::{self, File};
 use std::io;
 use std::path::PathBuf;
 use std::time::Duration;
+use test_support::WAIT_TIMEOUT;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex};
 
 const DISK_BYTES: u64 = 1 << 20;
@@ -93,7 +94,7 @@ async fn request(stream: &mut DuplexStream, command: u32, offset: u64, length: u
         assert_eq!(stream.read_u64().await?, cookie);
         if errno == 0 { Ok(()) } else { Err(io::Error::from_raw_os_error(errno)) }
     };
-    tokio::time::timeout(Duration::from_secs(60), exchange).await.expect("the request should not time out")
+    tokio::time::timeout(WAIT_TIMEOUT, exchange).await.expect("the request should not time out")
 }
 
 async fn write(stream: &mut DuplexStream, offset: u64, data: &[u8]) -> io::Result<()> {

@@ -3,9 +3,7 @@ use controller_runtime::{Client, DeleteOptions, FakeApi, Patch};
 use runtime::{Shutdown, TaskSet};
 use serde_json::{Value, json};
 use std::sync::Arc;
-use std::time::Duration;
-
-const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
+use test_support::WAIT_TIMEOUT;
 
 /// A process whose flags admit one account.
 struct Replica {

@@ -150,7 +150,7 @@ mod tests {
 
     /// Waits until the cluster's entry has been invalidated.
     async fn wait_until_invalidated(cache: &Cache, store: &Arc<dyn Store>, cluster: &str) {
-        tokio::time::timeout(Duration::from_secs(10), async {
+        tokio::time::timeout(test_support::WAIT_TIMEOUT, async {
             while cache.get(cluster).is_some() {
                 tokio::task::yield_now().await;
                 cache.sync(watch(store)).await;
@@ -187,7 +187,7 @@ mod tests {
         cache.sync(watch(&store)).await;
         cache.insert("a", &Arc::new(Rules::default()), cache.epoch());
         put(&store, "r/rbac.authorization.k8s.io/roles/a/x/y").await;
-        tokio::time::timeout(Duration::from_secs(10), async {
+        tokio::time::timeout(test_support::WAIT_TIMEOUT, async {
             while cache.get("a").is_some() {
                 tokio::task::yield_now().await;
                 cache.sweep().await;

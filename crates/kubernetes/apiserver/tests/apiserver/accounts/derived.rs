@@ -2,7 +2,7 @@
 
 use super::revocation::{service_account_token, wait_for_end, watch};
 use super::*;
-use crate::support::{TIMEOUT, get, send_with};
+use crate::support::{CREDENTIAL_LIFETIME, get, send_with};
 use api::account::{Denial, account_of};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -25,7 +25,8 @@ impl apiserver::connect::ConnectHandler for Kubeconfigs {
     ) -> Result<http::Response<controller_runtime::Body>, apimachinery::status::ApiError> {
         use http_body_util::{BodyExt as _, Full};
         let (cluster, groups) = (cluster["status"]["logicalCluster"].as_str().unwrap(), [GROUP_MASTERS.to_owned()]);
-        let issued = self.0.issue_derived_credential(context, cluster, "admin", &groups, TIMEOUT * 10).await.unwrap();
+        let issued =
+            self.0.issue_derived_credential(context, cluster, "admin", &groups, CREDENTIAL_LIFETIME).await.unwrap();
         let body = Full::new(bytes::Bytes::from(json!([issued.certificate, issued.key]).to_string()));
         Ok(http::Response::new(body.map_err(|never| match never {}).boxed_unsync()))
     }

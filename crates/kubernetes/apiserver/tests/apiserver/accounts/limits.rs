@@ -5,10 +5,10 @@
 //! half of it. `owner` issues a certificate to the cluster's owner, and returns a client and the serial number.
 
 use super::*;
-use crate::support::TIMEOUT;
 use api::account::{MAX_CLUSTERS_ANNOTATION, MAX_NODES_ANNOTATION, MAX_STORED_BYTES_ANNOTATION, account_of};
 use futures_util::future::join_all;
 use std::time::Duration;
+use test_support::WAIT_TIMEOUT;
 
 fn claim(cluster: &str, name: &str) -> Value {
     json!({"metadata": {"name": name}, "spec": {"clusterName": "ci", "logicalCluster": cluster, "nodeName": name,
@@ -147,7 +147,7 @@ async fn events_count_until_they_expire() {
         env.shutdown.trigger();
     };
     let expiry = async { tokio::join!(refunded, env.server.expire_events(&env.shutdown)) };
-    tokio::time::timeout(TIMEOUT, expiry).await.unwrap();
+    tokio::time::timeout(WAIT_TIMEOUT, expiry).await.unwrap();
 }
 
 #[tokio::test]

@@ -1,13 +1,14 @@
 //! Tests an account's memory budget: decoded objects, request bodies, unsent responses and watch events.
 
 use super::*;
-use crate::support::{TIMEOUT, get, send_with};
+use crate::support::{get, send_with};
 use api::account::{MAX_MEMORY_BYTES_ANNOTATION, MemoryShare, account_of};
 use apimachinery::{parse::yaml, protobuf};
 use bytes::Bytes;
 use controller_runtime::Body;
 use http_body_util::BodyExt as _;
 use std::time::Duration;
+use test_support::{WAIT_TIMEOUT, eventually, eventually_true};
 
 const REPLICA_SETS: &str = "/apis/apps/v1/namespaces/default/replicasets";
 const MIB: u64 = 1 << 20;
@@ -17,12 +18,11 @@ async fn share(env: &TestServer, cluster: &str, purpose: &str) -> MemoryShare {
 }
 
 async fn wait_until_unused(env: &TestServer, cluster: &str, purpose: &str) {
-    let refunded = async {
-        while share(env, cluster, purpose).await.used > 0 {
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-    };
-    tokio::time::timeout(TIMEOUT, refunded).await.unwrap();
+    eventually("the memory to be refunded", || async {
+        let used = share(env, cluster, purpose).await.used;
+        if used == 0 { Ok(()) } else { Err(format!("{purpose} use {used} bytes")) }
+    })
+    .await;
 }
 
 /// A ReplicaSet that is small in the store and large when it is decoded.
@@ -53,7 +53,7 @@ async fn open(client: &impl Transport, path: &str) -> http::Response<Body> {
 async fn read_events(watch: &mut Body, count: usize) -> Vec<Value> {
     let (mut text, mut lines) = (String::new(), 0);
     while lines < count {
-        let frame = tokio::time::timeout(TIMEOUT, watch.frame()).await.unwrap().unwrap().unwrap();
+        let frame = tokio::time::timeout(WAIT_TIMEOUT, watch.frame()).await.unwrap().unwrap().unwrap();
         let data = std::str::from_utf8(frame.data_ref().unwrap()).unwrap();
         lines += data.matches('\n').count();
         text.push_str(data);
@@ -223,11 +223,12 @@ async fn a_watch_ends_when_its_unsent_events_exceed_the_budget() {
     let (reader, _) = owner(&env, ALICE, &cluster).await;
     let watch = open(&reader, &format!("{CONFIG_MAPS}?watch=true&labelSelector=a")).await;
     let names = fill(&owner(&env, ALICE, &cluster).await.0, 9).await;
-    // An event waits two seconds for room.
+    eventually_true("unsent events", async || share(&env, &cluster, "watches").await.used >= MIB).await;
+    // An event waits two seconds for room, and reading from the watch would make room.
     tokio::time::sleep(Duration::from_secs(3)).await;
     let watches = share(&env, &cluster, "watches").await;
     assert!((MIB..=watches.limit).contains(&watches.used), "{watches:?}");
-    let events = tokio::time::timeout(TIMEOUT, watch.into_body().collect()).await.unwrap().unwrap().to_bytes();
+    let events = tokio::time::timeout(WAIT_TIMEOUT, watch.into_body().collect()).await.unwrap().unwrap().to_bytes();
     assert!((1..names.len()).contains(&std::str::from_utf8(&events).unwrap().lines().count()));
 }
 

@@ -4,7 +4,7 @@ use super::revocation::wait_for_end;
 use super::*;
 use crate::backends::fixture::{connect, upgrade_request};
 use crate::nodes::{generate_csr, join};
-use crate::support::{TIMEOUT, get};
+use crate::support::{CREDENTIAL_LIFETIME, get};
 use api::market::{BIDDER_LABEL, PROVIDER_LABEL};
 use apimachinery::auth::GROUP_NODES;
 use apiserver::routing::{Route, Router};
@@ -69,7 +69,7 @@ fn rented_status(last_step: &str) -> Value {
 }
 
 async fn join_token(env: &TestServer, cluster: &str) -> String {
-    env.server.administration().issue_join_token(cluster, NODE, TIMEOUT * 10).await.unwrap()
+    env.server.administration().issue_join_token(cluster, NODE, CREDENTIAL_LIFETIME).await.unwrap()
 }
 
 /// Requests a certificate with a join token or with the current certificate.

@@ -5,11 +5,12 @@
 //! issues one, and returns a client and the serial number. `owner_transport` is an in-process client for the same user.
 
 use super::*;
-use crate::support::{TIMEOUT, get};
+use crate::support::{CREDENTIAL_LIFETIME, get};
 use api::account::{Denial, OWNERS_GROUP};
 use controller_runtime::Body;
 use http_body_util::BodyExt as _;
 use std::time::{Duration, Instant};
+use test_support::WAIT_TIMEOUT;
 
 pub(super) async fn watch(client: &impl Transport) -> Body {
     let request = http::Request::get("/api/v1/secrets?watch=true").body(bytes::Bytes::new()).unwrap();
@@ -20,13 +21,13 @@ pub(super) async fn watch(client: &impl Transport) -> Body {
 
 pub(super) async fn wait_for_end(watch: Body) {
     // A closed connection ends the body with an error.
-    let _ = tokio::time::timeout(TIMEOUT, watch.collect()).await.expect("the watch should end");
+    let _ = tokio::time::timeout(WAIT_TIMEOUT, watch.collect()).await.expect("the watch should end");
 }
 
 /// Asserts that a watch on Secrets still delivers events, by creating a Secret.
 async fn assert_open(client: &impl Transport, mut watch: Body) {
     post(client, "/api/v1/namespaces/default/secrets", named("new")).await.expect(201);
-    let frame = tokio::time::timeout(TIMEOUT, watch.frame()).await.unwrap().unwrap().unwrap();
+    let frame = tokio::time::timeout(WAIT_TIMEOUT, watch.frame()).await.unwrap().unwrap().unwrap();
     assert!(String::from_utf8_lossy(frame.data_ref().unwrap()).contains("ADDED"));
 }
 
@@ -44,7 +45,8 @@ pub(super) async fn service_account_token(client: &impl Transport) -> String {
 async fn revoking_a_certificate_affects_only_its_connections_and_is_durable() {
     let env = start().await;
     let (accounts, cluster) = (env.server.accounts(), create_cluster(&env, ALICE, "ci").await);
-    let (credential, record) = accounts.issue_certificate(&cluster, ALICE, Some(TIMEOUT * 10), "a").await.unwrap();
+    let (credential, record) =
+        accounts.issue_certificate(&cluster, ALICE, Some(CREDENTIAL_LIFETIME), "a").await.unwrap();
     let (idle, watching) = (env.with_certificate(&credential), env.with_certificate(&credential));
     let (other, _) = owner(&env, ALICE, &cluster).await;
     get(&idle, CONFIG_MAPS).await.expect(200);

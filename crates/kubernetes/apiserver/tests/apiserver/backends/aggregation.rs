@@ -1,7 +1,7 @@
 //! API aggregation: API groups served by an extension API server in a Pod.
 
 use super::fixture::{self, header_values, listen};
-use crate::support::{TIMEOUT, TestServer, get, post, send, send_with};
+use crate::support::{TestServer, get, post, send, send_with};
 use base64::Engine as _;
 use bytes::Bytes;
 use controller_runtime::Transport;
@@ -15,6 +15,7 @@ use rustls::pki_types::{PrivateKeyDer, PrivatePkcs8KeyDer};
 use serde_json::{Value, json};
 use std::convert::Infallible;
 use std::sync::Arc;
+use test_support::WAIT_TIMEOUT;
 use transport::tcp::Acceptor;
 use transport::{roots, tls};
 
@@ -209,7 +210,7 @@ async fn watch_reports_when_an_api_service_becomes_available() {
             seen.push_str(&String::from_utf8_lossy(&data));
         }
     };
-    tokio::time::timeout(TIMEOUT, until_available).await.unwrap();
+    tokio::time::timeout(WAIT_TIMEOUT, until_available).await.unwrap();
 }
 
 #[tokio::test]

@@ -1,11 +1,12 @@
 //! The `proxy` subresources.
 
 use super::fixture::{self, connect, header_values, start_echo_backend, upgrade_request};
-use crate::support::{TIMEOUT, create_policy, get, send, send_with};
+use crate::support::{create_policy, get, send, send_with};
 use apimachinery::auth::GROUP_MASTERS;
 use bytes::Bytes;
 use hyper_util::rt::TokioIo;
 use serde_json::{Value, json};
+use test_support::WAIT_TIMEOUT;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 const NAMESPACE_PATH: &str = "/api/v1/namespaces/default";
@@ -132,7 +133,7 @@ async fn upgrades_pass_through_the_proxy() {
         socket.shutdown().await.unwrap();
         assert_eq!(socket.read(&mut [0; 1]).await.unwrap(), 0, "EOF propagates in both directions");
     };
-    tokio::time::timeout(TIMEOUT, exchange).await.unwrap();
+    tokio::time::timeout(WAIT_TIMEOUT, exchange).await.unwrap();
 }
 
 /// Proxy requests are `CONNECT` operations, which admission policies can deny.

@@ -154,7 +154,7 @@ async fn changes_of_an_export_reach_its_bindings_and_lose_no_object() {
     // Nothing remains after the last consumer.
     registry.purge_logical_cluster("a").await.unwrap();
     registry.purge_logical_cluster("b").await.unwrap();
-    eventually("all keys to be deleted", async || {
+    eventually("all keys to be deleted", || async {
         let all = registry.store().range(&KeyRange::prefix(""), RangeOptions::default()).await.unwrap();
         let keys = all.entries.iter().map(|entry| String::from_utf8_lossy(&entry.key).into_owned());
         let left: Vec<_> = keys.filter(|key| key.contains("apis") || key.contains("shop.example")).collect();

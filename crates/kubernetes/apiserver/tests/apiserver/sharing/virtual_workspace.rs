@@ -183,7 +183,7 @@ async fn a_watch_delivers_nothing_after_a_revocation() {
         fixture.create("a", SECRETS, shared("before")).await;
         assert_eq!(watch.next().await.unwrap()["type"], "ADDED");
         fixture.send(method, cluster, &path, body).await.expect(200);
-        eventually("the revocation", async || {
+        eventually("the revocation", || async {
             let status = get(&provider, &secrets).await.status;
             if matches!(status, 401 | 403 | 404) { Ok(()) } else { Err(status) }
         })

@@ -2,6 +2,7 @@
 
 use std::path::Path;
 use std::time::Duration;
+use test_support::WAIT_TIMEOUT;
 
 use futures_util::StreamExt;
 use tokio::sync::watch;
@@ -10,11 +11,10 @@ use super::format::{Filter, Formatter, parse_line};
 use super::{LogOptions, LogStream, LogWriter, Stream, list_files, path, read};
 
 const FOLLOW_INTERVAL: Duration = Duration::from_millis(5);
-const READ_TIMEOUT: Duration = Duration::from_secs(20);
 
 async fn read_to_string(mut stream: LogStream) -> String {
     let mut text = Vec::new();
-    while let Some(chunk) = tokio::time::timeout(READ_TIMEOUT, stream.next()).await.expect("the log ends") {
+    while let Some(chunk) = tokio::time::timeout(WAIT_TIMEOUT, stream.next()).await.expect("the log ends") {
         text.extend_from_slice(&chunk.unwrap());
     }
     String::from_utf8(text).unwrap()
@@ -133,7 +133,7 @@ async fn follow_continues_across_rotations_until_exit() {
     writer.write(Stream::Stdout, b"line 0\n").unwrap();
     let mut stream =
         read(&log, LogOptions { follow: true, ..LogOptions::default() }, log_complete, FOLLOW_INTERVAL).await.unwrap();
-    let first_line = tokio::time::timeout(READ_TIMEOUT, stream.next()).await.unwrap().unwrap().unwrap();
+    let first_line = tokio::time::timeout(WAIT_TIMEOUT, stream.next()).await.unwrap().unwrap().unwrap();
     assert_eq!(&first_line[..], b"line 0\n");
     for line in 1..200 {
         writer.write(Stream::Stdout, format!("line {line}\n").as_bytes()).unwrap();

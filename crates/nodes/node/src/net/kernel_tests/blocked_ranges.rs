@@ -41,7 +41,7 @@ fn a_pod_reaches_only_its_cluster_and_dns_in_a_blocked_range() {
     cluster.listeners.push(("metadata".to_owned(), alias_listener));
     let targets = ["198.51.100.2:80", "10.96.0.7:80", "198.51.100.2:53", "198.51.100.130:80", "10.244.1.2:8080"];
     let reached = |cluster: &TestCluster| {
-        targets.map(|target| cluster.connect(&client, target).split(' ').next().unwrap().to_owned())
+        targets.map(|target| cluster.probe(&client, target).split(' ').next().unwrap().to_owned())
     };
     test_support::eventually_blocking("the outside host", || {
         let servers = reached(&cluster);

@@ -50,7 +50,7 @@ fn allowed(cluster: &TestCluster, connections: &[(&str, &Host, &str)]) -> String
         let attempts: Vec<_> = connections
             .iter()
             .map(|(name, client, target)| {
-                scope.spawn(|| cluster.connect(client, target).contains(" from ").then_some(*name))
+                scope.spawn(|| cluster.probe(client, target).contains(" from ").then_some(*name))
             })
             .collect();
         attempts.into_iter().filter_map(|attempt| attempt.join().unwrap()).collect::<Vec<_>>().join(" ")

@@ -179,6 +179,6 @@ fn udp_socket(host: &Host) -> UdpSocket {
 
 fn assert_datagram_arrives(client: &UdpSocket, target: &str, server: &UdpSocket) {
     client.send_to(b"ping", target).unwrap();
-    server.set_read_timeout(Some(Duration::from_secs(10))).unwrap();
+    server.set_read_timeout(Some(test_support::WAIT_TIMEOUT)).unwrap();
     assert_eq!(server.recv(&mut [0; 16]).unwrap(), 4);
 }
