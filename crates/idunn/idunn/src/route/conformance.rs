@@ -8,9 +8,12 @@
 
 use super::{Changed, Error, Route, RouteEntry};
 use idunn_runtime::{Digest, Name};
+use parking_lot::Mutex;
 use std::any::Any;
 use std::io::{self, Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream, UdpSocket};
+use std::os::linux::net::SocketAddrExt as _;
+use std::os::unix::net::{SocketAddr as UnixSocketAddr, UnixDatagram};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
@@ -80,7 +83,7 @@ fn expect_ok<T, E: std::fmt::Debug>(operation: &str, result: Result<T, E>) -> T 
     result.unwrap_or_else(|error| panic!("{operation} failed: {error:?}"))
 }
 
-/// Returns an unused loopback address below the ephemeral port range. Successive calls rarely repeat a port.
+/// Returns an unused loopback address below the ephemeral port range. The port is reserved until this process exits.
 ///
 /// # Panics
 /// Panics if no port is free.
@@ -96,8 +99,23 @@ pub fn free_address() -> SocketAddr {
                 20_000 + u16::try_from(number % 12_000).expect("the offset fits in a u16"),
             ))
         })
-        .find(|address| TcpListener::bind(address).is_ok() && UdpSocket::bind(address).is_ok())
+        .find(|address| {
+            reserve_port(address.port()).is_ok()
+                && TcpListener::bind(address).is_ok()
+                && UdpSocket::bind(address).is_ok()
+        })
         .expect("some port is free")
+}
+
+/// Reserves a port among concurrent tests by binding an abstract socket.
+///
+/// The name must match the one in `test_support::reserve_ports`, which a library cannot depend on.
+fn reserve_port(port: u16) -> io::Result<()> {
+    static RESERVATIONS: Mutex<Vec<UnixDatagram>> = Mutex::new(Vec::new());
+    let name = UnixSocketAddr::from_abstract_name(format!("socialweb-test-port-{port}"))?;
+    let reservation = UnixDatagram::bind_addr(&name)?;
+    RESERVATIONS.lock().push(reservation);
+    Ok(())
 }
 
 /// Observes a route, retrying while the proxy is in transition.

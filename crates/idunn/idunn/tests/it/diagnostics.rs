@@ -9,10 +9,10 @@ use crate::odin::{http_get, instances};
 use crate::test_env::{IDUNN, TestEnv, combined_output, send_signal};
 use rustix::process::Signal;
 use std::fs;
-use std::net::TcpListener;
+use std::net::SocketAddr;
 use std::os::unix::fs::PermissionsExt;
 use std::os::unix::process::CommandExt;
-use test_support::eventually_blocking;
+use test_support::{eventually_blocking, reserve_ports};
 
 /// Sends a signal to the only process of the service.
 fn signal_service(env: &TestEnv, signal: Signal) {
@@ -43,7 +43,7 @@ fn reports_a_service_that_exits_while_the_disk_is_full() {
     let Some(disk) = SmallDisk::for_state_dir(&env) else {
         test_support::skip!("mounting a file system needs root");
     };
-    let metrics_address = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+    let metrics_address = SocketAddr::from(([127, 0, 0, 1], reserve_ports(1)));
     env.start_daemon_with(&[("IDUNN_LISTEN", metrics_address.to_string())]);
     env.run_ok(&["up", "ledger"]);
     env.wait_idle("ledger");

@@ -14,7 +14,7 @@ use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use test_support::eventually_blocking;
+use test_support::{eventually_blocking, reserve_ports};
 
 pub(crate) fn provides_toml(capability: &str) -> String {
     format!("[[provides]]\ncapability = {capability:?}\nschema = \"s\"\ncompatibility = \"1\"\ncapacity = 9\n")
@@ -207,7 +207,7 @@ mod long {
         let (app, books) = (dependency_toml("required", "books"), provides_toml("books"));
         let rival = "[[conflicts]]\ncapability = \"books\"\nreason = \"both close the month\"\n";
         let env = env_with_recipes(&[("app", &app), ("books", &books), ("rival", rival)]);
-        let address = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+        let address = SocketAddr::from(([127, 0, 0, 1], reserve_ports(1)));
         env.start_daemon_with(&[("IDUNN_LISTEN", address.to_string())]);
         env.run_ok(&["up", "app", "--no-wait"]);
         wait_until_blocked(&env, "app", "it needs books as s 1: no admitted target provides it");

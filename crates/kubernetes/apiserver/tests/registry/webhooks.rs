@@ -5,7 +5,6 @@ use crate::support::*;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
-use std::net::{Ipv4Addr, TcpListener};
 
 const CONFIGURATIONS: &str = "/apis/admissionregistration.k8s.io/v1";
 
@@ -159,8 +158,8 @@ async fn mutations_are_defaulted_and_validated() {
 #[tokio::test]
 async fn call_errors_follow_the_failure_policy() {
     let harness = Harness::new().await;
-    let closed_port = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap().local_addr().unwrap();
-    let unreachable = json!({"url": format!("https://{closed_port}/hook")});
+    let closed_port = test_support::reserve_ports(1);
+    let unreachable = json!({"url": format!("https://127.0.0.1:{closed_port}/hook")});
     let untrusted_hook = MockWebhook::start(allow_all).await;
     let untrusted = json!({"url": untrusted_hook.client_config()["url"]});
     let service = json!({"service": {"namespace": "default", "name": "s", "path": "/hook"}});
@@ -175,8 +174,8 @@ async fn call_errors_follow_the_failure_policy() {
     for (client_config, url, error_text) in [
         (
             unreachable,
-            format!("https://{closed_port}/hook"),
-            format!("dial tcp {closed_port}: connect: connection refused"),
+            format!("https://127.0.0.1:{closed_port}/hook"),
+            format!("dial tcp 127.0.0.1:{closed_port}: connect: connection refused"),
         ),
         (
             untrusted,
