@@ -1,7 +1,7 @@
 //! Checks the daemon's idle cost and latency against the specification.
 //!
 //! `cargo xtask bench idunn` applies the exact limits with 100 targets (deployed services or sites). By default, three
-//! targets run with loose limits.
+//! targets run, and only CPU time and memory are checked, because latency depends on the load of the host.
 
 use crate::app::{BINDING, PYTHON_APP};
 use crate::nginx;
@@ -12,28 +12,14 @@ use test_support::eventually_blocking;
 /// The daemon counts as idle after using no CPU for this long.
 const IDLE_THRESHOLD: Duration = Duration::from_millis(500);
 
-/// `SPECIFIED_LIMITS` applies to a release build on an idle machine, and `LOOSE_LIMITS` everywhere else.
-struct Limits {
-    cpu_utilization: f64,
-    status_latency: Duration,
-    deploy_latency: Duration,
-    /// For a site of 4,000 files. It also includes fetching them.
-    install_latency: Duration,
-}
+// These limits apply to the benchmark, which runs a release build on an idle machine.
+const MAX_CPU_UTILIZATION: f64 = 0.01;
+const MAX_STATUS_LATENCY: Duration = Duration::from_millis(50);
+const MAX_DEPLOY_LATENCY: Duration = Duration::from_secs(2);
+/// For a site of 4,000 files. It also includes fetching them.
+const MAX_INSTALL_LATENCY: Duration = Duration::from_secs(3);
 
-const SPECIFIED_LIMITS: Limits = Limits {
-    cpu_utilization: 0.01,
-    status_latency: Duration::from_millis(50),
-    deploy_latency: Duration::from_secs(2),
-    install_latency: Duration::from_secs(3),
-};
-const LOOSE_LIMITS: Limits = Limits {
-    cpu_utilization: 0.05,
-    status_latency: Duration::from_secs(5),
-    deploy_latency: Duration::from_secs(60),
-    install_latency: Duration::from_secs(60),
-};
-
+const MAX_DEBUG_CPU_UTILIZATION: f64 = 0.05;
 const MAX_MEMORY_BYTES: u64 = 64 << 20;
 
 /// Returns the median of `sample_count` measurements.
@@ -70,8 +56,9 @@ mod long {
     fn idle_cost_and_latency_are_within_limits() {
         let bench_targets =
             std::env::var("IDUNN_TARGETS").ok().map(|target_count| target_count.parse::<usize>().unwrap());
-        let (target_count, limits, sample_count) =
-            bench_targets.map_or((3, LOOSE_LIMITS, 1), |target_count| (target_count, SPECIFIED_LIMITS, 9));
+        let is_benchmark = bench_targets.is_some();
+        let target_count = bench_targets.unwrap_or(3);
+        let sample_count = if is_benchmark { 9 } else { 1 };
         let targets: Vec<String> = (0..target_count).map(|number| format!("ledger-{number}")).collect();
         let env = TestEnv::with_services(&targets);
         env.start_daemon();
@@ -94,7 +81,7 @@ mod long {
         wait_until_idle();
         let (cpu_before, _) = env.resource_usage();
         // Low CPU usage needs a long sample. The benchmark's sample includes the periodic recheck of all targets.
-        let sample_period = Duration::from_secs(if bench_targets.is_some() { 120 } else { 2 });
+        let sample_period = Duration::from_secs(if is_benchmark { 120 } else { 2 });
         std::thread::sleep(sample_period);
         let (cpu_after, resident_bytes) = env.resource_usage();
         let cpu_utilization = (cpu_after - cpu_before).as_secs_f64() / sample_period.as_secs_f64();
@@ -119,16 +106,19 @@ mod long {
             elapsed
         });
         println!("`idunn up` of a program that is built already: {:.2} s", deploy_latency.as_secs_f64());
-        assert!(cpu_utilization < limits.cpu_utilization, "{cpu_utilization}");
+        let cpu_limit = if is_benchmark { MAX_CPU_UTILIZATION } else { MAX_DEBUG_CPU_UTILIZATION };
+        assert!(cpu_utilization < cpu_limit, "{cpu_utilization}");
         assert!(resident_bytes < MAX_MEMORY_BYTES, "{resident_bytes}");
-        assert!(status_latency < limits.status_latency, "{status_latency:?}");
-        assert!(deploy_latency < limits.deploy_latency, "{deploy_latency:?}");
+        if is_benchmark {
+            assert!(status_latency < MAX_STATUS_LATENCY, "{status_latency:?}");
+            assert!(deploy_latency < MAX_DEPLOY_LATENCY, "{deploy_latency:?}");
+        }
     }
 
     #[test]
     fn a_large_release_and_a_changed_variable_deploy_within_limits() {
-        let (limits, file_count) =
-            if std::env::var_os("IDUNN_TARGETS").is_some() { (SPECIFIED_LIMITS, 4000) } else { (LOOSE_LIMITS, 40) };
+        let is_benchmark = std::env::var_os("IDUNN_TARGETS").is_some();
+        let file_count = if is_benchmark { 4000 } else { 40 };
         let files: Vec<_> = (0..file_count)
             .map(|number| (format!("pages/{}/{number}", number % 40), format!("{number:4096}")))
             .collect();
@@ -149,7 +139,9 @@ mod long {
         let change_latency = measure(&env);
         println!("`idunn up` of a changed variable, with two starts of the program: {change_latency:.2?}");
         assert_eq!(env.get("/GREETING"), "hi");
-        assert!(install_latency < limits.install_latency, "{install_latency:?}");
-        assert!(change_latency < limits.deploy_latency, "{change_latency:?}");
+        if is_benchmark {
+            assert!(install_latency < MAX_INSTALL_LATENCY, "{install_latency:?}");
+            assert!(change_latency < MAX_DEPLOY_LATENCY, "{change_latency:?}");
+        }
     }
 }

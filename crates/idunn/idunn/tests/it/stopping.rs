@@ -74,6 +74,10 @@ fn draining_ends_when_the_last_client_disconnects() {
     client.write_all(b"GET /entries HTTP/1.1\r\n\r\n").unwrap();
     assert!(client.read(&mut [0; 1024]).unwrap() > 0);
     env.run_ok(&["down", "ledger", "--no-wait"]);
+    eventually_blocking("draining to start", || {
+        let status = env.target_status("ledger");
+        if status["state"]["deployment"]["phase"] == "Draining" { Ok(()) } else { Err(status) }
+    });
     // Wait longer than a service without connections would take to stop.
     std::thread::sleep(std::time::Duration::from_secs(2));
     assert_eq!(env.target_status("ledger")["state"]["deployment"]["phase"], "Draining");

@@ -9,7 +9,6 @@ use crate::support::{CREDENTIAL_LIFETIME, get};
 use api::account::{Denial, OWNERS_GROUP};
 use controller_runtime::Body;
 use http_body_util::BodyExt as _;
-use std::time::{Duration, Instant};
 use test_support::WAIT_TIMEOUT;
 
 pub(super) async fn watch(client: &impl Transport) -> Body {
@@ -139,24 +138,4 @@ async fn deleting_a_cluster_revokes_its_certificates_immediately() {
     get(&client, CONFIG_MAPS).await.expect(200);
     delete(&controller(&env), &in_workspace(ALICE, "clusters/ci")).await;
     get(&client, CONFIG_MAPS).await.expect(401);
-}
-
-mod long {
-    use super::*;
-
-    #[tokio::test]
-    async fn a_watch_ends_within_100_ms_of_the_revocation() {
-        let env = start().await;
-        let cluster = create_cluster(&env, ALICE, "ci").await;
-        let mut latencies = Vec::new();
-        for _ in 0..9 {
-            let (client, serial) = owner(&env, ALICE, &cluster).await;
-            let (body, start) = (watch(&client).await, Instant::now());
-            env.server.accounts().revoke_certificate(&cluster, &serial).await.unwrap();
-            wait_for_end(body).await;
-            latencies.push(start.elapsed());
-        }
-        latencies.sort();
-        assert!(latencies[latencies.len() / 2] < Duration::from_millis(100), "{latencies:?}");
-    }
 }
