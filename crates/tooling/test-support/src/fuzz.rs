@@ -1,17 +1,18 @@
 //! A mutation fuzzer for parsers of untrusted input. It detects panics and hangs, and needs no instrumentation, so it
 //! runs as part of the normal tests.
 //!
-//! Runs are reproducible. `FUZZ_SEED` overrides the fixed seed, and `FUZZ_SECONDS` sets the duration.
+//! Runs are reproducible. `FUZZ_SEED` overrides the seed of the test run, and `FUZZ_SECONDS` replaces the fixed
+//! number of inputs with a duration.
 
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
-/// How long a fuzzer runs without `FUZZ_SECONDS`.
-const DEFAULT_DURATION: Duration = Duration::from_secs(2);
 /// The number of mutated inputs in the short run, whose inputs must not depend on the speed of the host.
 const SHORT_RUN_MUTATIONS: usize = 100;
+/// The number of mutated inputs in any other run without `FUZZ_SECONDS`.
+const FULL_RUN_MUTATIONS: usize = 2000;
 /// The time after which one input counts as a hang. It allows for a debug build on a slow machine.
 const INPUT_TIMEOUT: Duration = Duration::from_secs(10);
 /// The maximum size of a mutated input. It is large enough to expose quadratic behaviour.
@@ -36,9 +37,9 @@ pub fn fuzz_bytes(corpus: Vec<Vec<u8>>, target: fn(&[u8])) {
     let read_env = |name| std::env::var(name).ok()?.parse::<u64>().ok();
     let limit = match read_env("FUZZ_SECONDS") {
         Some(seconds) => Limit::Time(Duration::from_secs(seconds)),
-        None => crate::rounds(Limit::Inputs(corpus.len() + SHORT_RUN_MUTATIONS), Limit::Time(DEFAULT_DURATION)),
+        None => Limit::Inputs(corpus.len() + crate::rounds(SHORT_RUN_MUTATIONS, FULL_RUN_MUTATIONS)),
     };
-    let seed = read_env("FUZZ_SEED").unwrap_or(1);
+    let seed = read_env("FUZZ_SEED").unwrap_or_else(crate::seed);
     run(corpus, seed, limit, INPUT_TIMEOUT, target);
 }
 
@@ -184,8 +185,7 @@ mod tests {
     /// Fuzzes a target that must fail, and returns the fuzzer's panic message.
     fn failure_message(target: fn(&[u8]), input_timeout: Duration) -> String {
         let corpus = vec![b"key: [value, 1]".to_vec(), b"other".to_vec()];
-        let fuzzer =
-            std::thread::spawn(move || run(corpus, 1, Limit::Time(Duration::from_secs(60)), input_timeout, target));
+        let fuzzer = std::thread::spawn(move || run(corpus, 1, Limit::Inputs(1_000_000), input_timeout, target));
         *fuzzer
             .join()
             .expect_err("the fuzzer finds a failing input")
