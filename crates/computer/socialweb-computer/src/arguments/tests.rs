@@ -84,6 +84,10 @@ fn respell(line: &str) -> String {
     command.split(' ').filter(|word| !is_overridden(word)).chain([rest]).collect::<Vec<_>>().join(" ")
 }
 
+fn has_same_words(first: &str, second: &str) -> bool {
+    first.split_whitespace().eq(second.split_whitespace())
+}
+
 /// Checks the properties that the fixture states for the first flag in `words`.
 fn assert_properties(root: &clap::Command, command_line: &str, words: &str, properties: &str) {
     let path = command_line.split(' ').filter(|word| *word != "{}");
@@ -127,10 +131,13 @@ fn released_command_lines_parse_to_the_same_command_as_their_current_spelling() 
             continue;
         }
         let flags_last = format!("{} {words}", command_line.replace("{}", ""));
-        let expected = parsed(&respell(&flags_last));
-        assert_eq!(parsed(&flags_last), expected, "`{flags_last}`");
-        if command_line.contains("{}") {
-            let flags_first = command_line.replace("{}", words);
+        let current_spelling = respell(&flags_last);
+        let expected = parsed(&current_spelling);
+        if !has_same_words(&flags_last, &current_spelling) {
+            assert_eq!(parsed(&flags_last), expected, "`{flags_last}`");
+        }
+        let flags_first = command_line.replace("{}", words);
+        if command_line.contains("{}") && !has_same_words(&flags_first, &flags_last) {
             assert_eq!(parsed(&flags_first), expected, "`{flags_first}`");
         }
     }
