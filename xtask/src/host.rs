@@ -74,6 +74,7 @@ const PACKAGES: &[Package] = &[
     Package { name: "podman", files: &["/usr/bin/podman"] },
     Package { name: "runc", files: &["/usr/sbin/runc", "/usr/bin/runc"] },
     Package { name: "catatonit", files: &["/usr/bin/catatonit"] },
+    Package { name: "xfsprogs", files: &["/usr/sbin/xfs_io"] },
     Package { name: "nftables", files: &["/usr/sbin/nft"] },
     Package { name: "iproute2", files: &["/usr/bin/ip", "/bin/ip"] },
     Package { name: "mmdebstrap", files: &["/usr/bin/mmdebstrap"] },

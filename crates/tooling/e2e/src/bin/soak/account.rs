@@ -15,6 +15,7 @@ use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
 use serde_json::{Value, json};
 use simulated_cloud::{Fault, Operation};
+use std::collections::VecDeque;
 
 const MAX_CLUSTERS: usize = 3;
 /// A cluster with more keys is deleted, because each check reads all of them.
@@ -35,6 +36,8 @@ pub(crate) enum Provider {
 enum Step {
     Create,
     Write,
+    /// Writes while a Pod on another node asks for the same volume.
+    SecondNode,
     /// Sleeps, and then wakes through a request.
     Sleep,
     /// Sleeps, and then wakes through the gateway's method.
@@ -51,12 +54,15 @@ enum Step {
     /// Restores the last moment of the continuous backup, as a copy.
     RestoreMoment,
     TakeOffline,
+    /// Reaches the monthly limit on node-hours, which the operator then lifts.
+    ReachLimit,
     Delete,
 }
 
-const STEP_WEIGHTS: [(Step, u32); 13] = [
+const STEP_WEIGHTS: [(Step, u32); 15] = [
     (Step::Create, 2),
     (Step::Write, 2),
+    (Step::SecondNode, 2),
     (Step::Sleep, 4),
     (Step::SleepAndWork, 2),
     (Step::SleepAndWake, 2),
@@ -67,8 +73,17 @@ const STEP_WEIGHTS: [(Step, u32); 13] = [
     (Step::BackUp, 1),
     (Step::RestoreMoment, 1),
     (Step::TakeOffline, 1),
+    (Step::ReachLimit, 1),
     (Step::Delete, 1),
 ];
+
+/// Divides all kinds of steps among the tenants, which take them before any random one.
+pub(crate) fn share_script(tenants: &mut [Account<'_>]) {
+    for (index, (step, _)) in STEP_WEIGHTS.into_iter().enumerate() {
+        let tenant = index % tenants.len();
+        tenants[tenant].script.push_back(step);
+    }
+}
 
 pub(crate) struct Account<'a> {
     pub(crate) name: &'a str,
@@ -79,6 +94,7 @@ pub(crate) struct Account<'a> {
     probe_session: &'a Session,
     providers: &'a [Provider],
     random: StdRng,
+    script: VecDeque<Step>,
     applications: Vec<Application<'a>>,
     /// Makes the names of clusters and keys unique.
     names_used: u32,
@@ -103,35 +119,58 @@ impl<'a> Account<'a> {
             probe_session,
             providers,
             random,
+            script: VecDeque::new(),
             applications: Vec::new(),
             names_used: 0,
         }
     }
 
-    /// Takes a random step.
+    pub(crate) fn has_scripted_steps(&self) -> bool {
+        !self.script.is_empty()
+    }
+
+    /// Takes the next step of the script, or else a random one. It may have to create or delete a cluster instead.
     pub(crate) fn step(&mut self) -> Result<()> {
-        let mut step = STEP_WEIGHTS.choose_weighted(&mut self.random, |(_, weight)| *weight)?.0;
-        if self.applications.is_empty() || (step == Step::Create && self.applications.len() < MAX_CLUSTERS) {
+        let random_step = STEP_WEIGHTS.choose_weighted(&mut self.random, |(_, weight)| *weight)?.0;
+        let wanted_step = self.script.front().copied().unwrap_or(random_step);
+        let index = self.random.random_range(..self.applications.len().max(1));
+        let adds_cluster =
+            matches!(wanted_step, Step::Create | Step::Fork | Step::Preview | Step::BackUp | Step::RestoreMoment);
+        let is_account_full = self.applications.len() >= MAX_CLUSTERS;
+        let mut step = wanted_step;
+        if self.applications.is_empty() {
+            step = Step::Create;
+        } else if (adds_cluster && is_account_full) || self.applications[index].content.keys.len() >= MAX_KEYS {
+            step = Step::Delete;
+        }
+        if step == wanted_step {
+            self.script.pop_front();
+        }
+        if step == Step::Create {
             let provider = self.providers[self.random.random_range(..self.providers.len())];
             let index = self.create(provider)?;
             return self.write(index);
         }
-        let index = self.random.random_range(..self.applications.len());
-        let adds_cluster =
-            matches!(step, Step::Create | Step::Fork | Step::Preview | Step::BackUp | Step::RestoreMoment);
-        let is_account_full = self.applications.len() >= MAX_CLUSTERS;
-        if (adds_cluster && is_account_full) || self.applications[index].content.keys.len() >= MAX_KEYS {
-            step = Step::Delete;
-        }
-        if matches!(step, Step::TakeOffline | Step::RestoreMoment | Step::SleepAndWork | Step::Preview | Step::Share)
-            && self.deployment.has_other_gateway
-        {
+        let needs_this_release = matches!(
+            step,
+            Step::TakeOffline
+                | Step::ReachLimit
+                | Step::RestoreMoment
+                | Step::SleepAndWork
+                | Step::Preview
+                | Step::Share
+        );
+        if needs_this_release && self.deployment.has_other_gateway {
             step = Step::Write;
         }
         self.journal.record(self.name, format!("{step:?} {}", self.applications[index].cluster));
         self.applications[index].close_stream()?;
         match step {
             Step::Create | Step::Write => self.write(index),
+            Step::SecondNode => {
+                let key = self.new_name("key");
+                self.applications[index].write_beside_second_node(key)
+            }
             Step::Sleep | Step::SleepAndWake | Step::SleepAndWork => {
                 self.sleep(index)?;
                 if step == Step::SleepAndWake {
@@ -156,6 +195,11 @@ impl<'a> Account<'a> {
                 let replica = &replicas[self.random.random_range(..replicas.len())];
                 self.applications[index].take_offline_and_back(replica)
             }
+            Step::ReachLimit => {
+                self.applications.iter_mut().try_for_each(Application::close_stream)?;
+                self.applications[index].reach_limit_and_return(&self.deployment.replicas[0])?;
+                self.applications.iter().try_for_each(Application::verify)
+            }
             Step::Delete => self.delete(index),
         }
     }
@@ -173,7 +217,10 @@ impl<'a> Account<'a> {
         self.journal.record(self.name, format!("Create {cluster} on {provider:?}"));
         self.call("createCluster", &json!({"name": cluster}))?;
         let spec = match provider {
-            Provider::Local => json!({"nodes": {"provider": "local"}}),
+            Provider::Local => {
+                let mode = if self.random.random() { "suspend" } else { "stop" };
+                json!({"nodes": {"provider": "local"}, "sleep": {"mode": mode}})
+            }
             Provider::Market => json!({"nodes": {"provider": "market"}}),
             Provider::Cloud => {
                 // The next request for a VM may be that of another account.

@@ -1,17 +1,20 @@
 //! One cluster with an application that stores values on a volume, and the writes that it has acknowledged.
 //!
 //! Every key is written with only one value. A request that a frozen process delivers late therefore changes nothing.
+//! Only the *counter* of the keys is overwritten, and it gets another name after each request without a response.
 
-use crate::deployment::{Deployment, Host};
+mod operator;
+mod second_node;
+
+use crate::deployment::Deployment;
 use crate::gateway::{REQUEST_TIMEOUT, Session, with_timeout};
 use crate::journal::{Journal, Violation};
 use crate::moments::{Ledger, Write};
 use crate::stream::Stream;
-use anyhow::{Context, Result, bail, ensure};
-use api::takedown::Takedown;
+use anyhow::{Result, bail, ensure};
 use atproto::Url;
 use atproto::http::Request;
-use controller_runtime::{Client, DeleteOptions};
+use controller_runtime::Client;
 use e2e::gateway::string;
 use http::{Method, StatusCode};
 use jiff::Timestamp;
@@ -33,6 +36,22 @@ pub(crate) struct Content {
     pub(crate) keys: Vec<String>,
     /// The number of the PersistentVolumeClaim, which grows with each restore from a snapshot.
     claim_number: u32,
+    /// The number in the name of the counter.
+    counter_number: u32,
+}
+
+impl Content {
+    fn counter_name(&self) -> String {
+        format!("counter{}", self.counter_number)
+    }
+
+    fn names_and_values(&self) -> Vec<(String, String)> {
+        let mut values = Vec::from_iter(self.keys.iter().map(|key| (key.clone(), value_of(key))));
+        if !self.keys.is_empty() {
+            values.push((self.counter_name(), self.keys.len().to_string()));
+        }
+        values
+    }
 }
 
 pub(crate) struct Application<'a> {
@@ -107,19 +126,37 @@ impl<'a> Application<'a> {
     pub(crate) fn write(&mut self, key: String) -> Result<()> {
         let started_at = Timestamp::now();
         self.create(CONFIG_MAPS, &key, json!({"data": {"value": value_of(&key)}}))?;
-        let post = Request::post(self.url.join(&key)?, "text/plain", value_of(&key));
         self.journal.retry(format_args!("write {key} to the volume of {}", self.cluster), || {
-            let response = self.session.send(post.clone())?;
-            ensure!(
-                response.status == StatusCode::OK,
-                "{}: {}",
-                response.status,
-                String::from_utf8_lossy(&response.body)
-            );
-            Ok(())
+            self.write_file(&key, value_of(&key))
         })?;
         self.ledger.record(&self.logical_cluster, &key, Write { started_at, acknowledged_at: Timestamp::now() });
         self.content.keys.push(key);
+        let journal = self.journal;
+        journal.retry(format!("overwrite the counter of {}", self.cluster), || {
+            let result = self.write_counter();
+            if result.is_err() {
+                self.content.counter_number += 1;
+            }
+            result
+        })
+    }
+
+    fn write_file(&self, name: &str, value: String) -> Result<()> {
+        let response = self.session.send(Request::post(self.url.join(name)?, "text/plain", value))?;
+        ensure!(response.status == StatusCode::OK, "{}: {}", response.status, String::from_utf8_lossy(&response.body));
+        Ok(())
+    }
+
+    fn write_counter(&self) -> Result<()> {
+        let name = self.content.counter_name();
+        let value = self.content.keys.len().to_string();
+        self.write_file(&name, value.clone())?;
+        let object =
+            json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name}, "data": {"value": value}});
+        let path = format!("{CONFIG_MAPS}/{name}?fieldManager=soak&force=true");
+        let request = self.client.raw(Method::PATCH, &path, "application/apply-patch+yaml", object.to_string().into());
+        let status = with_timeout(REQUEST_TIMEOUT, request)?.status();
+        ensure!(status.is_success(), "the status is {status}");
         Ok(())
     }
 
@@ -155,23 +192,25 @@ impl<'a> Application<'a> {
     /// Checks that the cluster has every acknowledged write.
     pub(crate) fn verify(&self) -> Result<()> {
         let cluster = &self.cluster;
-        let list: Value = self.journal.retry(format_args!("list the objects of {cluster}"), || {
-            with_timeout(REQUEST_TIMEOUT, self.client.get_json(CONFIG_MAPS))
-        })?;
-        for key in &self.content.keys {
-            let has_key = |item: &Value| item["metadata"]["name"] == **key && item["data"]["value"] == value_of(key);
-            let items = list["items"].as_array();
-            ensure!(items.is_some_and(|items| items.iter().any(has_key)), "{cluster} has lost the ConfigMap {key}");
-            self.journal.retry(format_args!("read {key} from the volume of {cluster}"), || self.read(key))?;
+        let list = self.journal.retry(format_args!("list the objects of {cluster}"), || self.get(CONFIG_MAPS))?;
+        for (key, value) in self.content.names_and_values() {
+            let has_value = |item: &Value| item["metadata"]["name"] == key && item["data"]["value"] == value;
+            let is_stored = list["items"].as_array().is_some_and(|items| items.iter().any(has_value));
+            ensure!(is_stored, "{cluster} has lost an acknowledged write of the ConfigMap {key}");
+            self.journal.retry(format_args!("read {key} from the volume of {cluster}"), || self.read(&key, &value))?;
         }
         Ok(())
     }
 
-    fn read(&self, key: &str) -> Result<()> {
+    fn get(&self, path: &str) -> Result<Value> {
+        with_timeout(REQUEST_TIMEOUT, self.client.get_json(path))
+    }
+
+    fn read(&self, key: &str, value: &str) -> Result<()> {
         let response = self.session.send(Request::get(self.url.join(key)?))?;
         let body = String::from_utf8_lossy(&response.body);
         match response.status {
-            StatusCode::OK if body == value_of(key) => Ok(()),
+            StatusCode::OK if body == value => Ok(()),
             StatusCode::OK => Err(Violation(format!("the acknowledged value has changed to {body:?}")).into()),
             // The proxy also responds with 404, but with another message.
             StatusCode::NOT_FOUND if body == "No such file or directory" => {
@@ -196,38 +235,6 @@ impl<'a> Application<'a> {
         self.delete(CLAIMS, &old_claim)?;
         self.verify()?;
         self.delete(SNAPSHOTS, &old_claim)
-    }
-
-    /// Takes the site offline as the operator, and brings it back. All requests go to one replica, so that a frozen
-    /// one cannot create the Takedown after its deletion.
-    pub(crate) fn take_offline_and_back(&self, replica: &Host) -> Result<()> {
-        let host = self.url.host_str().context("the site's URL has no host")?;
-        let takedown = Takedown::of_site(host, "a step of the soak");
-        let name = takedown.metadata.name.as_deref().unwrap_or_default();
-        self.journal.retry(format_args!("take {host} offline"), || {
-            let operator = replica.operator()?;
-            with_timeout(REQUEST_TIMEOUT, async {
-                match operator.create(&takedown).await {
-                    Err(error) if error.is_already_exists() => Ok(()),
-                    created => created.map(drop),
-                }
-            })
-        })?;
-        self.journal.retry(format_args!("see that {host} is offline"), || {
-            let status = self.session.send(Request::get(self.url.clone()))?.status;
-            ensure!(status == StatusCode::FORBIDDEN, "the status is {status}");
-            Ok(())
-        })?;
-        self.journal.retry(format_args!("bring {host} online"), || {
-            let operator = replica.operator()?;
-            with_timeout(REQUEST_TIMEOUT, async {
-                match operator.delete::<Takedown>("", name, &DeleteOptions::default()).await {
-                    Err(error) if error.is_not_found() => Ok(()),
-                    deleted => deleted,
-                }
-            })
-        })?;
-        self.verify()
     }
 
     fn claim(&self) -> String {
@@ -257,7 +264,7 @@ impl<'a> Application<'a> {
         let path = format!("{collection}/{name}");
         self.request(&Method::DELETE, &path, &json!({}), StatusCode::NOT_FOUND)?;
         self.journal.retry(format_args!("see the deletion of {path} in {}", self.cluster), || {
-            let list: Value = with_timeout(REQUEST_TIMEOUT, self.client.get_json(collection))?;
+            let list = self.get(collection)?;
             match list["items"].as_array().into_iter().flatten().find(|item| item["metadata"]["name"] == name) {
                 Some(object) => bail!("it still exists: {object}"),
                 None => Ok(()),
@@ -268,7 +275,7 @@ impl<'a> Application<'a> {
     fn wait_for(&self, collection: &str, name: &str, is_done: fn(&Value) -> bool) -> Result<()> {
         let path = format!("{collection}/{name}");
         self.journal.retry(format_args!("complete {path} in {}", self.cluster), || {
-            let object: Value = with_timeout(REQUEST_TIMEOUT, self.client.get_json(&path))?;
+            let object = self.get(&path)?;
             ensure!(is_done(&object), "its status is {}", object["status"]);
             Ok(())
         })

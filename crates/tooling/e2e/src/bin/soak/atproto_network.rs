@@ -13,9 +13,9 @@ use std::path::Path;
 use std::sync::Arc;
 
 pub(crate) const READY_MESSAGE: &str = "the atproto network is ready";
-const PLC_PORT: u16 = 2582;
-const PDS_PORT: u16 = 2583;
-const RELAY_PORT: u16 = 2584;
+pub(crate) const PLC_PORT: u16 = 2582;
+pub(crate) const PDS_PORT: u16 = 2583;
+pub(crate) const RELAY_PORT: u16 = 2584;
 
 /// Runs the servers, with an account for each tenant and each bidder. `directory` is that of the deployment.
 pub(crate) fn serve(directory: &Path, tenant_handles: &[String]) -> Result<Infallible> {

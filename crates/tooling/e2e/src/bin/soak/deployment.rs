@@ -4,11 +4,11 @@
 //! private, so all ports are fixed.
 
 use crate::balancer::Balancer;
+use crate::disk::Disk;
 use crate::gateway::with_timeout;
 use crate::moments::Ledger;
-use crate::namespace::{self, Disk};
 use crate::process::Process;
-use crate::{Options, StoreKind, atproto_network};
+use crate::{Options, StoreKind, atproto_network, namespace};
 use anyhow::{Context, Result, ensure};
 use controller_runtime::Client;
 use e2e::Artifacts;
@@ -108,8 +108,8 @@ impl Deployment {
         namespace::prepare(directory, &["", "api.", "link.", "vms."].map(|label| format!("{label}{DOMAIN}")))?;
         write_certificates(directory)?;
         let path = |name: &str| directory.join(name).display().to_string();
-        let volumes = Disk::mount(directory.join("volumes"))?;
-        let repository = Disk::mount(directory.join("backups"))?;
+        let volumes = Disk::create(directory.join("volumes"))?;
+        let repository = Disk::create(directory.join("backups"))?;
         let mut shared_flags = atproto_network::flags();
         shared_flags.push(format!("--link-relay-ca={}", path("ingress.crt")));
         shared_flags.push(format!("--agent={}", artifacts.agent.display()));
@@ -256,7 +256,7 @@ fn new_host(
     ready_message: &'static str,
     has_machines: bool,
 ) -> Result<Host> {
-    let disk = Disk::mount(directory.join(name))?;
+    let disk = Disk::create(directory.join(name))?;
     let machines = directory.join(format!("{name}-machines"));
     let simulator = Simulator::start(&machines)?;
     if has_machines {

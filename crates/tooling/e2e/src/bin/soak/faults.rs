@@ -1,33 +1,23 @@
-//! Chooses faults, and injects them.
+//! Chooses faults.
 //!
 //! A *round* has one or two faults. In an interrupted start, the second one begins when a replica logs a *milestone* of
 //! its start or its handover, because the window between two milestones is too short to be hit by chance.
 
-use crate::deployment::{Deployment, Host, READY_MESSAGE};
-use crate::journal::Journal;
-use crate::process::{LogReader, Process};
-use anyhow::{Context, Result};
+use crate::atproto_network::{PDS_PORT, PLC_PORT, RELAY_PORT};
+use crate::deployment::READY_MESSAGE;
 use clap::ValueEnum;
 use rand::RngExt as _;
 use rand::rngs::StdRng;
-use rustix::process::Signal;
 use std::ops::Range;
-use std::thread::sleep;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// Durations in milliseconds, below and above the replicas' lease of 5 s.
 const SHORT: Range<u64> = 0..3000;
-const LONG: Range<u64> = 7000..11000;
-/// The second fault of a round begins after this time even without its milestone.
-const MILESTONE_TIMEOUT: Duration = Duration::from_secs(12);
-const POLL_INTERVAL: Duration = Duration::from_millis(2);
-const MILESTONES: [&str; 5] = [
-    "no longer accepting connections",
-    "opened the store",
-    "this replica's shards",
-    "home is now relay",
-    READY_MESSAGE,
-];
+pub(crate) const LONG: Range<u64> = 7000..11000;
+const RELAY_MILESTONE: &str = "home is now relay";
+const SHUTDOWN_MILESTONE: &str = "no longer accepting connections";
+/// A server on the embedded store does not log these.
+const REPLICA_MILESTONES: [&str; 2] = ["opened the store", "this replica's shards"];
 
 /// A subset of the faults.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -36,12 +26,14 @@ pub(crate) enum Focus {
     Starts,
     /// Full disks
     Disks,
+    /// Each kind of fault and of step once, in a fixed order, however long that takes
+    Each,
     /// No fault
     None,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Target {
+pub(crate) enum Target {
     Leader,
     /// The only replica, with the embedded store.
     Follower,
@@ -50,6 +42,8 @@ enum Target {
     LinkRelay,
     /// The PLC directory, the PDS and the relay.
     Atproto,
+    /// The port of one of them.
+    Port(u16),
     /// The file system with the volumes.
     Volumes,
     /// The file system with the backups.
@@ -57,7 +51,7 @@ enum Target {
 }
 
 #[derive(Clone, Copy, Debug)]
-enum Fault {
+pub(crate) enum Fault {
     /// SIGKILL, and a start after this time.
     Kill(Target, Duration),
     /// SIGTERM, and a start this long after the exit.
@@ -70,18 +64,34 @@ enum Fault {
     FillDisk(Target, Duration),
     /// Cuts the power of a machine. The number selects it.
     PowerOff(u32),
+    /// Cuts the power of a host and its machines for this time. Its disks lose what was not synced.
+    PowerFailure(Target, Duration),
+    /// Resets the connections to the PLC directory, the PDS or the relay.
+    BlockPort(u16, Duration),
+    /// Freezes PostgreSQL until a replica has lost its lease, and for this time afterwards.
+    LoseLease(Duration),
 }
 
 #[derive(Clone, Copy, Debug)]
-enum Trigger {
+pub(crate) enum Trigger {
     Delay(Duration),
     Milestone(&'static str),
 }
 
 #[derive(Debug)]
 pub(crate) struct Round {
-    first: Fault,
-    second: Option<(Trigger, Fault)>,
+    pub(crate) first: Fault,
+    pub(crate) second: Option<(Trigger, Fault)>,
+}
+
+impl Round {
+    fn single(fault: Fault) -> Self {
+        Self { first: fault, second: None }
+    }
+
+    pub(crate) fn faults(&self) -> impl Iterator<Item = Fault> {
+        std::iter::once(self.first).chain(self.second.map(|(_, fault)| fault))
+    }
 }
 
 /// Chooses the rounds of a run.
@@ -94,13 +104,41 @@ pub(crate) struct Planner {
 }
 
 impl Planner {
+    /// Returns the rounds of [`Focus::Each`] for this epoch.
+    pub(crate) fn script(&self) -> Vec<Round> {
+        let short = Duration::from_secs(1);
+        let long = Duration::from_millis(LONG.start);
+        let pair = |first, trigger, second| Round { first, second: Some((trigger, second)) };
+        if !self.may_restart {
+            let full_disk = Fault::FillDisk(Target::Volumes, long);
+            return vec![pair(Fault::PowerOff(0), Trigger::Delay(short), full_disk)];
+        }
+        let mut rounds = Vec::new();
+        if self.has_postgres {
+            rounds.push(pair(Fault::ColdStart(short), Trigger::Milestone(RELAY_MILESTONE), Fault::LoseLease(short)));
+        } else {
+            rounds.push(Round::single(Fault::ColdStart(short)));
+        }
+        let frozen_bidder = Fault::Freeze(Target::Bidder(1), long);
+        let killed_bidder = Fault::Kill(Target::Bidder(0), short);
+        rounds.extend([
+            pair(Fault::Terminate(Target::Leader, short), Trigger::Milestone(SHUTDOWN_MILESTONE), killed_bidder),
+            pair(Fault::HandOver(Target::Leader), Trigger::Milestone(READY_MESSAGE), frozen_bidder),
+            pair(Fault::PowerFailure(Target::Leader, short), Trigger::Delay(short), Fault::BlockPort(PDS_PORT, long)),
+        ]);
+        rounds
+    }
+
     pub(crate) fn next_round(&mut self) -> Option<Round> {
         let interrupts_start = self.may_restart && self.random.random_ratio(2, 5);
+        let cuts_power = self.may_restart && self.random.random_ratio(1, 4);
         match self.focus {
-            Some(Focus::None) => None,
-            Some(Focus::Disks) => Some(Round { first: self.full_disk(), second: None }),
-            Some(Focus::Starts) => Some(self.interrupted_start()),
+            Some(Focus::Disks) => Some(Round::single(self.full_disk())),
+            Some(Focus::Starts) if self.may_restart => Some(self.interrupted_start()),
+            Some(Focus::None | Focus::Each | Focus::Starts) => None,
             None if interrupts_start => Some(self.interrupted_start()),
+            // A second fault could start the host while its disk is not mounted.
+            None if cuts_power => Some(Round::single(Fault::PowerFailure(self.server(), self.duration(SHORT)))),
             None => {
                 let first = self.any_fault();
                 let second = self.any_fault();
@@ -122,9 +160,14 @@ impl Planner {
             Fault::ColdStart(downtime),
         ];
         let first = self.choose(&restarts);
-        let milestones =
-            if matches!(first, Fault::Kill(..) | Fault::ColdStart(_)) { &MILESTONES[1..] } else { &MILESTONES[..] };
-        let trigger = Trigger::Milestone(self.choose(milestones));
+        let mut milestones = vec![RELAY_MILESTONE, READY_MESSAGE];
+        if self.has_postgres {
+            milestones.extend(REPLICA_MILESTONES);
+        }
+        if matches!(first, Fault::Terminate(..) | Fault::HandOver(_)) {
+            milestones.push(SHUTDOWN_MILESTONE);
+        }
+        let trigger = Trigger::Milestone(self.choose(&milestones));
         let dependency = if self.has_postgres { Target::Postgres } else { Target::LinkRelay };
         let outage = self.duration(LONG);
         let interruptions = [
@@ -150,6 +193,7 @@ impl Planner {
             Fault::Kill(dependency, duration),
             self.full_disk(),
             Fault::PowerOff(self.random.random()),
+            Fault::BlockPort(self.choose(&[PLC_PORT, PDS_PORT, RELAY_PORT]), duration),
         ];
         if self.may_restart {
             faults.extend([
@@ -167,7 +211,8 @@ impl Planner {
     }
 
     fn server(&mut self) -> Target {
-        self.choose(&[Target::Leader, Target::Follower, Target::Bidder(0), Target::Bidder(1)])
+        let follower = if self.has_postgres { Target::Follower } else { Target::Leader };
+        self.choose(&[Target::Leader, follower, Target::Bidder(0), Target::Bidder(1)])
     }
 
     fn choose<T: Copy>(&mut self, choices: &[T]) -> T {
@@ -180,171 +225,49 @@ impl Planner {
 }
 
 impl Fault {
-    fn target(self) -> Option<Target> {
+    pub(crate) fn target(self) -> Option<Target> {
         match self {
             Self::Kill(target, _) | Self::Terminate(target, _) | Self::HandOver(target) => Some(target),
-            Self::Freeze(target, _) | Self::FillDisk(target, _) => Some(target),
+            Self::Freeze(target, _) | Self::FillDisk(target, _) | Self::PowerFailure(target, _) => Some(target),
+            Self::BlockPort(port, _) => Some(Target::Port(port)),
+            Self::LoseLease(_) => Some(Target::Postgres),
             Self::ColdStart(_) | Self::PowerOff(_) => None,
         }
     }
-}
 
-/// Injects the faults of a round, and returns their number when all have ended.
-pub(crate) fn inject(round: &Round, deployment: &Deployment, journal: &Journal) -> Result<u32> {
-    let injector = Injector { deployment, journal, leader: deployment.leader() };
-    let mut logs = deployment.replicas.iter().map(|host| host.process.follow_log()).collect::<Result<Vec<_>>>()?;
-    journal.during_fault(|| {
-        std::thread::scope(|scope| {
-            scope.spawn(|| journal.report("faults", injector.inject(round.first)));
-            let Some((trigger, second)) = round.second else { return Ok(1) };
-            match trigger {
-                Trigger::Delay(delay) => sleep(delay),
-                Trigger::Milestone(milestone) => {
-                    if wait_for_line(&mut logs, milestone, || false)? {
-                        journal.record("faults", format!("a replica has logged {milestone:?}"));
-                    }
-                }
-            }
-            injector.inject(second).map(|()| 2)
-        })
-    })
-}
-
-/// Returns whether a log gets a line with `text` within [`MILESTONE_TIMEOUT`], and before `gives_up`.
-fn wait_for_line(logs: &mut [LogReader], text: &str, gives_up: impl Fn() -> bool) -> Result<bool> {
-    let started_at = Instant::now();
-    while started_at.elapsed() < MILESTONE_TIMEOUT && !gives_up() {
-        for log in &mut *logs {
-            if log.find(text)? {
-                return Ok(true);
-            }
+    pub(crate) fn kind(self) -> &'static str {
+        match self {
+            Self::Kill(..) => "SIGKILL",
+            Self::Terminate(..) => "SIGTERM",
+            Self::Freeze(..) => "SIGSTOP",
+            Self::HandOver(_) => "handover",
+            Self::ColdStart(_) => "cold start",
+            Self::FillDisk(..) => "full disk",
+            Self::PowerOff(_) => "power failure of a node",
+            Self::PowerFailure(..) => "power failure of a server",
+            Self::BlockPort(..) => "blocked port",
+            Self::LoseLease(_) => "lost lease",
         }
-        sleep(POLL_INTERVAL);
     }
-    Ok(false)
 }
 
-struct Injector<'a> {
-    deployment: &'a Deployment,
-    journal: &'a Journal,
-    /// The index of the leader at the start of the round.
-    leader: usize,
-}
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use rand::SeedableRng as _;
+    use std::collections::BTreeSet;
 
-impl Injector<'_> {
-    fn inject(&self, fault: Fault) -> Result<()> {
-        let host = fault.target().and_then(|target| self.host(target).ok());
-        let name = host.map(|host| format!(" on {}", host.process.name)).unwrap_or_default();
-        self.journal.record("faults", format!("begin {fault:?}{name}"));
-        self.apply(fault).with_context(|| format!("cannot inject {fault:?}"))?;
-        self.journal.record("faults", format!("end {fault:?}{name}"));
-        Ok(())
-    }
-
-    fn apply(&self, fault: Fault) -> Result<()> {
-        let postgres =
-            || self.deployment.postgres.as_ref().map(|server| server.lock()).context("there is no PostgreSQL");
-        match fault {
-            Fault::Kill(Target::Postgres, downtime) => {
-                let mut server = postgres()?;
-                server.stop();
-                sleep(downtime);
-                server.restart()?;
-            }
-            Fault::Freeze(Target::Postgres, duration) => {
-                let mut server = postgres()?;
-                server.freeze()?;
-                sleep(duration);
-                server.thaw()?;
-            }
-            Fault::Kill(target, downtime) => {
-                let process = self.process(target)?;
-                process.kill()?;
-                sleep(downtime);
-                process.start();
-            }
-            Fault::ColdStart(downtime) => {
-                let processes = || self.deployment.replicas.iter().map(|host| &host.process);
-                processes().try_for_each(Process::kill)?;
-                sleep(downtime);
-                self.process(Target::Leader)?.start();
-                sleep(Duration::from_millis(LONG.start));
-                processes().for_each(Process::start);
-            }
-            Fault::Terminate(target, downtime) => {
-                let process = self.process(target)?;
-                process.stop(Signal::TERM)?;
-                let started_at = Instant::now();
-                while process.is_stopping() {
-                    // A service manager gives a process this long.
-                    if started_at.elapsed() > Duration::from_secs(30) {
-                        self.journal.record("faults", format!("{} has not stopped in time", process.name));
-                        process.signal_all(Signal::KILL)?;
-                    }
-                    sleep(50 * POLL_INTERVAL);
-                }
-                sleep(downtime);
-                process.start();
-            }
-            Fault::HandOver(target) => {
-                let process = self.process(target)?;
-                let mut logs = [process.follow_log()?];
-                process.stop(Signal::USR2)?;
-                wait_for_line(&mut logs, "handed over", || !process.is_stopping())?;
-                process.start();
-            }
-            Fault::Freeze(target, duration) => {
-                let process = self.process(target)?;
-                process.signal_all(Signal::STOP)?;
-                sleep(duration);
-                process.signal_all(Signal::CONT)?;
-            }
-            Fault::FillDisk(target, duration) => {
-                let disk = match target {
-                    Target::Volumes => &self.deployment.volumes,
-                    Target::Repository => &self.deployment.repository,
-                    _ => &self.host(target)?.disk,
-                };
-                // Deleted files make room, so the disk is shrunk again and again.
-                let started_at = Instant::now();
-                let mut result = disk.fill();
-                while started_at.elapsed() < duration {
-                    sleep(10 * POLL_INTERVAL);
-                    result = result.or(disk.fill());
-                }
-                disk.free()?;
-                result?;
-            }
-            Fault::PowerOff(number) => {
-                let mut machines = Vec::new();
-                for simulator in self.deployment.simulators() {
-                    machines.extend(simulator.machines().into_iter().map(|machine| (simulator, machine)));
-                }
-                if let Some((simulator, machine)) = machines.get(usize::try_from(number)? % machines.len().max(1)) {
-                    self.journal.record("faults", format!("cutting the power of {machine:?}"));
-                    simulator.destroy(&machine.id)?;
-                }
-            }
-        }
-        Ok(())
-    }
-
-    fn host(&self, target: Target) -> Result<&Host> {
-        let replicas = &self.deployment.replicas;
-        let host = match target {
-            Target::Leader => replicas.get(self.leader),
-            Target::Follower => replicas.get((self.leader + 1) % replicas.len()),
-            Target::Bidder(index) => self.deployment.bidders.get(index),
-            _ => None,
-        };
-        host.with_context(|| format!("{target:?} is not a host"))
-    }
-
-    fn process(&self, target: Target) -> Result<&Process> {
-        match target {
-            Target::Atproto => Ok(&self.deployment.atproto),
-            Target::LinkRelay => self.deployment.link_relay.as_ref().context("the leader hosts the link relay"),
-            _ => Ok(&self.host(target)?.process),
-        }
+    #[test]
+    fn the_script_has_each_kind_of_the_random_rounds_and_the_lost_lease() {
+        let mut planner =
+            Planner { random: StdRng::seed_from_u64(1), focus: None, has_postgres: true, may_restart: true };
+        let kinds = |rounds: &[Round]| BTreeSet::from_iter(rounds.iter().flat_map(Round::faults).map(Fault::kind));
+        let random_rounds = Vec::from_iter((0..1000).filter_map(|_| planner.next_round()));
+        let mut expected = kinds(&random_rounds);
+        expected.insert("lost lease");
+        let mut script = planner.script();
+        planner.may_restart = false;
+        script.extend(planner.script());
+        assert_eq!(kinds(&script), expected);
     }
 }

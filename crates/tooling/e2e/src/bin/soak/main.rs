@@ -8,9 +8,11 @@ mod application;
 mod atproto_network;
 mod balancer;
 mod deployment;
+mod disk;
 mod faults;
 mod gateway;
 mod growth;
+mod injector;
 mod invariants;
 mod journal;
 mod moments;
@@ -20,6 +22,7 @@ mod run;
 mod samples;
 mod sharing;
 mod stream;
+mod totals;
 
 use anyhow::{Context, Result, ensure};
 use clap::{Args, Parser, Subcommand, ValueEnum};
@@ -52,6 +55,12 @@ struct Options {
     /// Inject only this kind of fault
     #[arg(long)]
     faults: Option<faults::Focus>,
+    /// Fail if a deployment has had fewer faults [default: one for every three minutes, or 0 with `--faults none`]
+    #[arg(long, value_name = "N")]
+    min_faults: Option<u64>,
+    /// Fail if a deployment has had fewer contracts [default: one for each minute]
+    #[arg(long, value_name = "N")]
+    min_contracts: Option<u64>,
     /// The program that runs all servers, such as a release build [default: the debug build]
     #[arg(long, value_name = "FILE")]
     program: Option<PathBuf>,
@@ -61,6 +70,10 @@ struct Options {
 }
 
 impl Options {
+    fn is_scripted(&self) -> bool {
+        self.faults == Some(faults::Focus::Each)
+    }
+
     /// The handles of the accounts that take steps.
     fn tenant_handles(&self) -> Vec<String> {
         (1..=self.accounts).map(|number| format!("tenant{number}.test")).collect()
@@ -106,6 +119,7 @@ fn main() -> Result<ExitCode> {
 
 /// Runs each deployment in a process and in namespaces of its own.
 fn run_deployments(options: &Options) -> Result<ExitCode> {
+    ensure!(options.minutes == 1 || !options.is_scripted(), "`--faults each` has a fixed length; remove --minutes");
     ensure!(rustix::process::geteuid().is_root(), "the soak creates namespaces and file systems; run it as root");
     for (flag, program) in [("--program", &options.program), ("--gateway-program", &options.gateway_program)] {
         if let Some(program) = program {

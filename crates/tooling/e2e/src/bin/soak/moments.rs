@@ -38,6 +38,13 @@ impl Ledger {
         self.0.lock().entry(cluster.to_owned()).or_default().writes.insert(key.to_owned(), write);
     }
 
+    /// The number of keys that all clusters have acknowledged, without those of copies.
+    pub(crate) fn acknowledged_writes(&self) -> usize {
+        let histories = self.0.lock();
+        let writes = histories.values().flat_map(|history| history.writes.values());
+        writes.filter(|write| write.started_at != Timestamp::MIN).count()
+    }
+
     /// Call this before a cluster is deleted.
     pub(crate) fn end(&self, cluster: &str) {
         self.0.lock().entry(cluster.to_owned()).or_default().ended_at.get_or_insert(Timestamp::now());

@@ -1,7 +1,7 @@
 //! A server process, which is restarted as a service manager would.
 
 use crate::journal::Journal;
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use parking_lot::Mutex;
 use rustix::process::{Pid, Signal, kill_process};
 use std::fs::File;
@@ -11,6 +11,8 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 const RESTART_DELAY: Duration = Duration::from_secs(1);
+/// A service manager sends SIGKILL after this time.
+const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub(crate) struct Process {
     pub(crate) name: String,
@@ -25,12 +27,38 @@ struct State {
     command: Command,
     child: Option<Child>,
     /// The earlier runs that were asked to stop, and have not exited yet.
-    stopping: Vec<Child>,
+    stopping: Vec<StoppingRun>,
     /// When the next run starts, if none is active. `None` while a fault keeps the process down.
     start_at: Option<Instant>,
     run_number: u32,
     is_ready: bool,
+    is_frozen: bool,
     unread_log: LogReader,
+}
+
+struct StoppingRun {
+    child: Child,
+    /// False if it was killed, or had not finished its start.
+    must_succeed: bool,
+    /// When it got the signal, or was last thawed.
+    since: Instant,
+}
+
+impl State {
+    /// Forgets the stopping runs that have exited. Fails if one has failed or hangs.
+    fn reap_stopping(&mut self) -> Result<()> {
+        for index in (0..self.stopping.len()).rev() {
+            let run = &mut self.stopping[index];
+            if let Some(status) = run.child.try_wait()? {
+                let run = self.stopping.remove(index);
+                ensure!(status.success() || !run.must_succeed, "its shutdown has ended with {status}");
+            } else if !self.is_frozen && run.since.elapsed() > STOP_TIMEOUT {
+                run.child.kill()?;
+                bail!("its shutdown hangs for more than {STOP_TIMEOUT:?}");
+            }
+        }
+        Ok(())
+    }
 }
 
 impl Process {
@@ -47,6 +75,7 @@ impl Process {
             start_at: None,
             run_number: 0,
             is_ready: false,
+            is_frozen: false,
             unread_log,
         };
         Ok(Self { name: name.to_owned(), log, ready_message, state: Mutex::new(state) })
@@ -56,7 +85,8 @@ impl Process {
         self.state.lock().start_at = Some(Instant::now());
     }
 
-    /// Starts the process if it should run. Fails if it has panicked, or has exited by itself after its start.
+    /// Starts the process if it should run. Fails if it has panicked, has exited by itself after its start, or has not
+    /// shut down cleanly.
     pub(crate) fn supervise(&self, journal: &Journal) -> Result<()> {
         let state = &mut *self.state.lock();
         let exit = state.child.as_mut().map(Child::try_wait).transpose()?.flatten();
@@ -68,7 +98,7 @@ impl Process {
                 state.is_ready = true;
             }
         }
-        state.stopping.retain_mut(|child| matches!(child.try_wait(), Ok(None)));
+        state.reap_stopping().with_context(|| format!("{} did not stop cleanly", self.name))?;
         if let Some(status) = exit {
             if state.is_ready {
                 bail!("{} has exited while it was serving ({status}): {}", self.name, state.unread_log.last_line);
@@ -89,10 +119,11 @@ impl Process {
     pub(crate) fn stop(&self, signal: Signal) -> Result<()> {
         let mut state = self.state.lock();
         state.start_at = None;
+        let must_succeed = state.is_ready && signal != Signal::KILL;
         state.is_ready = false;
         if let Some(child) = state.child.take() {
             kill_process(Pid::from_child(&child), signal)?;
-            state.stopping.push(child);
+            state.stopping.push(StoppingRun { child, must_succeed, since: Instant::now() });
         }
         Ok(())
     }
@@ -105,12 +136,27 @@ impl Process {
 
     /// Sends a signal to the current run, and to those that are stopping.
     pub(crate) fn signal_all(&self, signal: Signal) -> Result<()> {
-        let state = self.state.lock();
-        state
-            .child
-            .iter()
-            .chain(&state.stopping)
-            .try_for_each(|child| Ok(kill_process(Pid::from_child(child), signal)?))
+        let mut state = self.state.lock();
+        state.is_frozen = signal == Signal::STOP;
+        if let Some(child) = &state.child {
+            kill_process(Pid::from_child(child), signal)?;
+        }
+        for run in &mut state.stopping {
+            kill_process(Pid::from_child(&run.child), signal)?;
+            run.since = Instant::now();
+            if signal == Signal::KILL {
+                run.must_succeed = false;
+            }
+        }
+        Ok(())
+    }
+
+    /// Waits until [`Self::supervise`] has seen the exit of each stopping run.
+    pub(crate) fn wait_for_exit(&self, journal: &Journal) -> Result<()> {
+        journal.retry(format_args!("see the exit of {}", self.name), || {
+            ensure!(!self.is_stopping(), "it is still running");
+            Ok(())
+        })
     }
 
     pub(crate) fn is_ready(&self) -> bool {
@@ -172,5 +218,41 @@ impl LogReader {
             }
         }
         Ok(false)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Sends SIGTERM to a shell that runs `trap` at that signal, and returns the result of its supervision.
+    fn terminate(trap: &str, stopping_for: Duration) -> Result<()> {
+        let directory = tempfile::tempdir()?;
+        let journal = Journal::create(&directory.path().join("steps"))?;
+        let mut command = Command::new("sh");
+        command.arg("-c").arg(format!("trap '{trap}' TERM; echo ready; while true; do sleep 0.01; done"));
+        let process = Process::new("shell", command, directory.path(), "ready")?;
+        let wait = test_support::Wait::new("the shell");
+        process.start();
+        while !process.is_ready() {
+            std::thread::sleep(wait.next_interval(&"starting")?);
+            process.supervise(&journal)?;
+        }
+        process.stop(Signal::TERM)?;
+        process.state.lock().stopping[0].since -= stopping_for;
+        while process.is_stopping() {
+            std::thread::sleep(wait.next_interval(&"stopping")?);
+            process.supervise(&journal)?;
+        }
+        Ok(())
+    }
+
+    #[test]
+    fn a_shutdown_must_succeed_in_time() {
+        terminate("exit 0", Duration::ZERO).unwrap();
+        let failure = terminate("exit 3", Duration::ZERO).unwrap_err();
+        assert_eq!(failure.root_cause().to_string(), "its shutdown has ended with exit status: 3");
+        let hang = terminate("true", STOP_TIMEOUT).unwrap_err();
+        assert_eq!(hang.root_cause().to_string(), "its shutdown hangs for more than 30s");
     }
 }

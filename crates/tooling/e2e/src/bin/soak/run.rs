@@ -5,23 +5,28 @@
 
 use crate::account::{Account, Provider};
 use crate::deployment::{BIDDER_HANDLES, Deployment};
-use crate::faults::{self, Planner};
+use crate::faults::{Focus, Planner, Round};
 use crate::gateway::Session;
 use crate::growth::{self, Sample};
 use crate::invariants::{self, Observer};
 use crate::journal::{Journal, Violation};
 use crate::moments::{Auditor, wait_for_continuous_backup};
-use crate::{Options, StoreKind, atproto_network, samples};
+use crate::totals::Totals;
+use crate::{Options, StoreKind, atproto_network, injector, samples};
 use anyhow::{Result, ensure};
 use parking_lot::Mutex;
 use rand::SeedableRng as _;
 use rand::rngs::StdRng;
+use rustix::process::Signal;
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::process::ExitCode;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::{self, sleep};
 use std::time::{Duration, Instant};
 
+/// No server restarts in the last epoch, so that each has an earlier sample.
+const MIN_EPOCHS: u32 = 2;
 const MAX_EPOCHS: u32 = 6;
 /// A shorter epoch would spend most of its time deleting clusters.
 const MIN_EPOCH_MINUTES: u32 = 3;
@@ -36,6 +41,12 @@ pub(crate) fn run(options: &Options, store: StoreKind, seed: u64) -> Result<Exit
     let directory = tempfile::Builder::new().prefix(&format!("soak-{}-", store.name())).tempdir()?.keep();
     println!("{}: the steps and logs are in {}; they are deleted if the run passes", store.name(), directory.display());
     let journal = Journal::create(&directory.join(STEPS_FILE))?;
+    // The other threads would wait for one that has panicked.
+    let print_panic = std::panic::take_hook();
+    std::panic::set_hook(Box::new(move |panic| {
+        print_panic(panic);
+        std::process::exit(1);
+    }));
     tracing::dispatcher::set_global_default(e2e::file_log(&directory.join("machines.log"))?)?;
     let deployment = Deployment::new(&directory, store, options)?;
     let run = Run {
@@ -46,7 +57,7 @@ pub(crate) fn run(options: &Options, store: StoreKind, seed: u64) -> Result<Exit
         observer: Mutex::default(),
         auditor: Auditor::new(&deployment)?,
         steps: (0..options.accounts).map(|_| AtomicU64::new(0)).collect(),
-        faults: AtomicU64::new(0),
+        faults_by_kind: Mutex::default(),
     };
     let is_done = AtomicBool::new(false);
     thread::scope(|scope| {
@@ -105,7 +116,7 @@ struct Run<'a> {
     auditor: Auditor<'a>,
     /// The completed steps of each tenant.
     steps: Vec<AtomicU64>,
-    faults: AtomicU64,
+    faults_by_kind: Mutex<BTreeMap<&'static str, u64>>,
 }
 
 impl Run<'_> {
@@ -113,14 +124,11 @@ impl Run<'_> {
         self.steps.iter().map(|steps| steps.load(Ordering::Relaxed)).collect()
     }
 
-    fn totals(&self) -> String {
-        let steps: u64 = self.step_counts().into_iter().sum();
+    fn totals(&self) -> Totals {
+        let steps = self.step_counts().into_iter().sum();
         let contracts = self.observer.lock().contracts();
-        let faults = self.faults.load(Ordering::Relaxed);
         let (moments, values) = self.auditor.totals();
-        format!(
-            "{steps} steps, {contracts} contracts, {faults} faults and {moments} restored moments with {values} values"
-        )
+        Totals { steps, contracts, faults_by_kind: self.faults_by_kind.lock().clone(), moments, values }
     }
 
     /// Supervises the processes and checks the machines, until `is_done`.
@@ -186,6 +194,9 @@ impl Run<'_> {
             ));
         }
         let (probe, tenants) = accounts.split_last_mut().expect("there is a probe");
+        if self.options.is_scripted() {
+            crate::account::share_script(tenants);
+        }
         let has_postgres = self.store == StoreKind::Postgres;
         let mut planner = Planner { random, focus: self.options.faults, has_postgres, may_restart: true };
         let mut recover = || self.recover(probe, &probed_providers);
@@ -193,18 +204,23 @@ impl Run<'_> {
         recover()?;
         let mut samples = Vec::new();
         self.add_sample(&mut samples)?;
-        let epochs = (self.options.minutes / MIN_EPOCH_MINUTES).clamp(1, MAX_EPOCHS);
+        let epochs = (self.options.minutes / MIN_EPOCH_MINUTES).clamp(MIN_EPOCHS, MAX_EPOCHS);
+        let restart_epochs = if self.options.faults == Some(Focus::Starts) { epochs - 1 } else { epochs.div_ceil(2) };
         let started_at = Instant::now();
         for epoch in 1..=epochs {
-            planner.may_restart = epoch <= epochs.div_ceil(2);
+            planner.may_restart = epoch <= restart_epochs;
             let deadline = started_at + Duration::from_secs(60) * self.options.minutes * epoch / epochs;
             self.run_epoch(tenants, &mut planner, deadline, &mut recover);
             self.add_sample(&mut samples)?;
             println!("{}: epoch {epoch} of {epochs} ended after {}", self.store.name(), self.totals());
         }
-        let (_, values) = self.auditor.totals();
-        ensure!(values > 0 || self.deployment.has_other_gateway, "no restored moment has had a value");
-        Ok(())
+        for host in self.deployment.hosts() {
+            host.process.stop(Signal::TERM)?;
+        }
+        for host in self.deployment.hosts() {
+            host.process.wait_for_exit(self.journal)?;
+        }
+        self.totals().check(self.options)
     }
 
     fn run_epoch(
@@ -235,22 +251,37 @@ impl Run<'_> {
         deadline: Instant,
         recover: &mut dyn FnMut() -> Result<()>,
     ) -> Result<()> {
-        let mut steps_after_fault = self.step_counts();
+        self.wait_for_steps(&self.step_counts())?;
+        let mut run_round = |round: Option<Round>| {
+            if let Some(round) = round {
+                injector::inject(&round, self.deployment, self.journal)?;
+                for fault in round.faults() {
+                    *self.faults_by_kind.lock().entry(fault.kind()).or_default() += 1;
+                }
+            }
+            let steps_after_fault = self.step_counts();
+            recover()?;
+            self.wait_for_steps(&steps_after_fault)
+        };
+        if self.options.is_scripted() {
+            return planner.script().into_iter().map(Some).try_for_each(run_round);
+        }
+        // Even an epoch whose first steps outlast its deadline has one round.
         loop {
-            self.journal.retry("see a step of each tenant", || {
-                let mut counts = self.step_counts().into_iter().zip(&steps_after_fault);
-                ensure!(counts.all(|(steps, before)| steps > *before), "one is waiting");
-                Ok(())
-            })?;
+            run_round(planner.next_round())?;
             if Instant::now() > deadline {
                 return Ok(());
             }
-            if let Some(round) = planner.next_round() {
-                self.faults.fetch_add(faults::inject(&round, self.deployment, self.journal)?.into(), Ordering::Relaxed);
-            }
-            steps_after_fault = self.step_counts();
-            recover()?;
         }
+    }
+
+    /// Waits until each tenant has completed more steps than `earlier_counts`. Each step has its own timeouts.
+    fn wait_for_steps(&self, earlier_counts: &[u64]) -> Result<()> {
+        while self.step_counts().iter().zip(earlier_counts).any(|(count, earlier)| count == earlier) {
+            ensure!(self.journal.failure().is_none(), "the run has failed");
+            sleep(OBSERVATION_INTERVAL);
+        }
+        Ok(())
     }
 
     /// Waits until all processes serve, each of `providers` has run a new cluster's Pod, and all machines have claims.
@@ -292,7 +323,7 @@ impl Run<'_> {
 }
 
 fn take_steps(tenant: &mut Account<'_>, steps: &AtomicU64, is_ending: &AtomicBool) -> Result<()> {
-    while !is_ending.load(Ordering::Relaxed) {
+    while !is_ending.load(Ordering::Relaxed) || tenant.has_scripted_steps() {
         tenant.step()?;
         steps.fetch_add(1, Ordering::Relaxed);
     }

@@ -1,0 +1,55 @@
+//! Asks for the application's volume on a second node. Without this step, the scheduler alone prevents two writers.
+
+use super::{Application, SECRETS};
+use crate::gateway::{REQUEST_TIMEOUT, with_timeout};
+use anyhow::{Context, Result, bail, ensure};
+use serde_json::{Value, json};
+
+const PODS: &str = "/api/v1/namespaces/default/pods";
+const EVENTS: &str = "/api/v1/namespaces/default/events";
+
+impl Application<'_> {
+    /// Writes `key` while a Pod on another node has the same claim.
+    pub(crate) fn write_beside_second_node(&mut self, key: String) -> Result<()> {
+        // The Pods have an owner, so that one whose request arrives late is deleted too.
+        self.create(SECRETS, &key, json!({}))?;
+        let secret = self.journal.retry("get the owner of the Pods", || self.get(&format!("{SECRETS}/{key}")))?;
+        let owner = json!({"apiVersion": "v1", "kind": "Secret", "name": key, "uid": secret["metadata"]["uid"]});
+        let placeholder = format!("{key}-placeholder");
+        let second_writer = format!("{key}-writer");
+        self.journal.retry(format_args!("ask for the volume of {} on a second node", self.cluster), || {
+            let term =
+                json!({"labelSelector": {"matchLabels": {"app": "kv"}}, "topologyKey": "kubernetes.io/hostname"});
+            let affinity = json!({"podAntiAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": [term]}});
+            let pod = self.get_or_create_pod(&placeholder, &owner, json!({"affinity": affinity}))?;
+            let node = pod["spec"]["nodeName"].as_str().context("there is no second node")?;
+            let spec = json!({"nodeName": node, "volumes": self.volumes()});
+            // This Pod rightly gets the volume if a fault has ended the first node.
+            if self.get_or_create_pod(&second_writer, &owner, spec)?["status"]["phase"] != "Pending" {
+                return Ok(());
+            }
+            let events = self.get(&format!("{EVENTS}?fieldSelector=involvedObject.name%3D{second_writer}"))?;
+            ensure!(events.to_string().contains("Multi-Attach error"), "the Events are {}", events["items"]);
+            Ok(())
+        })?;
+        self.delete(PODS, &placeholder)?;
+        self.write(key.clone())?;
+        self.delete(PODS, &second_writer)?;
+        self.delete(SECRETS, &key)
+    }
+
+    fn get_or_create_pod(&self, name: &str, owner: &Value, mut spec: Value) -> Result<Value> {
+        let mut pods = self.get(&format!("{PODS}?fieldSelector=metadata.name%3D{name}"))?;
+        if let Some(pod) = pods["items"].get_mut(0) {
+            return Ok(pod.take());
+        }
+        spec["containers"] = json!([{"name": "main", "image": e2e::IMAGE}]);
+        if spec["volumes"].is_array() {
+            spec["containers"][0]["volumeMounts"] = json!([{"name": "data", "mountPath": "/data"}]);
+        }
+        spec["terminationGracePeriodSeconds"] = json!(1);
+        let pod = json!({"metadata": {"name": name, "ownerReferences": [owner]}, "spec": spec});
+        with_timeout(REQUEST_TIMEOUT, self.client.post_json::<Value>(PODS, &pod))?;
+        bail!("the Pod {name} has just been created")
+    }
+}

@@ -1,0 +1,204 @@
+//! Injects the faults of a round.
+
+use crate::deployment::{Deployment, Host};
+use crate::faults::{Fault, LONG, Round, Target, Trigger};
+use crate::journal::{Journal, RECOVERY_TIMEOUT};
+use crate::namespace;
+use crate::process::{LogReader, Process};
+use anyhow::{Context, Result, bail};
+use rustix::process::Signal;
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
+const LOST_LEASE_MESSAGE: &str = "this replica's lease has expired";
+
+/// Returns when all faults of the round have ended.
+pub(crate) fn inject(round: &Round, deployment: &Deployment, journal: &Journal) -> Result<()> {
+    let injector = Injector { deployment, journal, leader: deployment.leader() };
+    let mut logs = injector.follow_replica_logs()?;
+    journal.during_fault(|| {
+        std::thread::scope(|scope| {
+            scope.spawn(|| journal.report("faults", injector.inject(round.first)));
+            let Some((trigger, second)) = round.second else { return Ok(()) };
+            match trigger {
+                Trigger::Delay(delay) => sleep(delay),
+                Trigger::Milestone(milestone) => injector.wait_for_line(&mut logs, milestone)?,
+            }
+            injector.inject(second)
+        })
+    })
+}
+
+struct Injector<'a> {
+    deployment: &'a Deployment,
+    journal: &'a Journal,
+    /// The index of the leader at the start of the round.
+    leader: usize,
+}
+
+impl Injector<'_> {
+    fn inject(&self, fault: Fault) -> Result<()> {
+        let host = fault.target().and_then(|target| self.host(target).ok());
+        let name = host.map(|host| format!(" on {}", host.process.name)).unwrap_or_default();
+        self.journal.record("faults", format!("begin {fault:?}{name}"));
+        self.apply(fault).with_context(|| format!("cannot inject {fault:?}"))?;
+        self.journal.record("faults", format!("end {fault:?}{name}"));
+        Ok(())
+    }
+
+    fn apply(&self, fault: Fault) -> Result<()> {
+        let postgres =
+            || self.deployment.postgres.as_ref().map(|server| server.lock()).context("there is no PostgreSQL");
+        match fault {
+            Fault::Kill(Target::Postgres, downtime) => {
+                let mut server = postgres()?;
+                server.stop();
+                sleep(downtime);
+                server.restart()?;
+            }
+            Fault::Freeze(Target::Postgres, duration) => {
+                let mut server = postgres()?;
+                server.freeze()?;
+                sleep(duration);
+                server.thaw()?;
+            }
+            Fault::Kill(target, downtime) => {
+                let process = self.process(target)?;
+                process.kill()?;
+                sleep(downtime);
+                process.start();
+            }
+            Fault::ColdStart(downtime) => {
+                let processes = || self.deployment.replicas.iter().map(|host| &host.process);
+                processes().try_for_each(Process::kill)?;
+                sleep(downtime);
+                self.process(Target::Leader)?.start();
+                sleep(Duration::from_millis(LONG.start));
+                processes().for_each(Process::start);
+            }
+            Fault::Terminate(target, downtime) => {
+                let process = self.process(target)?;
+                process.stop(Signal::TERM)?;
+                process.wait_for_exit(self.journal)?;
+                sleep(downtime);
+                process.start();
+            }
+            Fault::HandOver(target) => {
+                let process = self.process(target)?;
+                let mut log = process.follow_log()?;
+                process.stop(Signal::USR2)?;
+                self.wait_until("the handover", || Ok(log.find("handed over")? || !process.is_stopping()))?;
+                process.start();
+            }
+            Fault::Freeze(target, duration) => {
+                let process = self.process(target)?;
+                process.signal_all(Signal::STOP)?;
+                sleep(duration);
+                process.signal_all(Signal::CONT)?;
+            }
+            Fault::FillDisk(target, duration) => {
+                let disk = match target {
+                    Target::Volumes => &self.deployment.volumes,
+                    Target::Repository => &self.deployment.repository,
+                    _ => &self.host(target)?.disk,
+                };
+                disk.fill_for(duration)?;
+            }
+            Fault::PowerOff(number) => self.power_off_machine(usize::try_from(number)?)?,
+            Fault::PowerFailure(target, downtime) => self.power_off_host(target, downtime)?,
+            Fault::BlockPort(port, duration) => namespace::block_port(port, duration)?,
+            Fault::LoseLease(duration) => {
+                let mut logs = self.follow_replica_logs()?;
+                let mut server = postgres()?;
+                server.freeze()?;
+                self.wait_for_line(&mut logs, LOST_LEASE_MESSAGE)?;
+                sleep(duration);
+                server.thaw()?;
+            }
+        }
+        Ok(())
+    }
+
+    fn power_off_machine(&self, number: usize) -> Result<()> {
+        let mut machines = Vec::new();
+        self.wait_until("a running machine", || {
+            for simulator in self.deployment.simulators() {
+                let running = simulator.machines().into_iter().filter(|machine| machine.is_running);
+                machines.extend(running.map(|machine| (simulator, machine)));
+            }
+            Ok(!machines.is_empty())
+        })?;
+        let (simulator, machine) = &machines[number % machines.len()];
+        self.journal.record("faults", format!("cutting the power of {machine:?}"));
+        Ok(simulator.destroy(&machine.id)?)
+    }
+
+    fn power_off_host(&self, target: Target, downtime: Duration) -> Result<()> {
+        let host = self.host(target)?;
+        // A write that lacks its fsync is lost only until the next checkpoint or writeback.
+        let writes = self.deployment.ledger.acknowledged_writes();
+        self.wait_until("a write", || Ok(self.deployment.ledger.acknowledged_writes() > writes))?;
+        host.process.kill()?;
+        for machine in host.simulator.machines() {
+            host.simulator.destroy(&machine.id)?;
+        }
+        host.process.wait_for_exit(self.journal)?;
+        host.disk.lose_unsynced_writes()?;
+        // Replicas have their volumes on a file server.
+        if target == Target::Leader && self.deployment.postgres.is_none() {
+            self.deployment.volumes.lose_unsynced_writes()?;
+        }
+        sleep(downtime);
+        host.process.start();
+        Ok(())
+    }
+
+    fn follow_replica_logs(&self) -> Result<Vec<LogReader>> {
+        self.deployment.replicas.iter().map(|host| host.process.follow_log()).collect()
+    }
+
+    fn wait_for_line(&self, logs: &mut [LogReader], text: &str) -> Result<()> {
+        self.wait_until(&format!("a replica to log {text:?}"), || {
+            for log in &mut *logs {
+                if log.find(text)? {
+                    return Ok(true);
+                }
+            }
+            Ok(false)
+        })?;
+        self.journal.record("faults", format!("a replica has logged {text:?}"));
+        Ok(())
+    }
+
+    /// Unlike [`Journal::retry`], this reacts within milliseconds, and times out during a fault.
+    fn wait_until(&self, goal: &str, mut is_done: impl FnMut() -> Result<bool>) -> Result<()> {
+        let started_at = Instant::now();
+        while !is_done()? {
+            if started_at.elapsed() > RECOVERY_TIMEOUT || self.journal.failure().is_some() {
+                bail!("timed out after {RECOVERY_TIMEOUT:?} waiting for {goal}");
+            }
+            sleep(POLL_INTERVAL);
+        }
+        Ok(())
+    }
+
+    fn host(&self, target: Target) -> Result<&Host> {
+        let replicas = &self.deployment.replicas;
+        let host = match target {
+            Target::Leader => replicas.get(self.leader),
+            Target::Follower => replicas.get((self.leader + 1) % replicas.len()),
+            Target::Bidder(index) => self.deployment.bidders.get(index),
+            _ => None,
+        };
+        host.with_context(|| format!("{target:?} is not a host"))
+    }
+
+    fn process(&self, target: Target) -> Result<&Process> {
+        match target {
+            Target::Atproto => Ok(&self.deployment.atproto),
+            Target::LinkRelay => self.deployment.link_relay.as_ref().context("the leader hosts the link relay"),
+            _ => Ok(&self.host(target)?.process),
+        }
+    }
+}
