@@ -3,16 +3,13 @@
 //! A test may run `dev up`, which starts a local development server in the background. `dev down` stops that server and
 //! its VMs.
 
+use crate::wait::COMMAND_TIMEOUT;
 use crate::{Artifacts, CommandOutput, Kubectl, Machine, Streaming, machines, program};
 use anyhow::Result;
 use serde_json::Value;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::Duration;
 use tempfile::TempDir;
-
-/// Exceeds the program's own timeouts.
-const COMMAND_TIMEOUT: Duration = Duration::from_secs(180);
 
 /// The CLI with its own state and logins. Command lines are split at whitespace. Dropping it runs `dev down`.
 #[derive(Debug)]

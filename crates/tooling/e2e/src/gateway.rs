@@ -5,6 +5,7 @@
 //! the *PDS* hosts accounts and their OAuth sign-in. A *service token* is a short-lived JWT that is signed with the
 //! user's key. Each API method has a full name (*NSID*) and a JSON schema (*lexicon*).
 
+use crate::wait::TransientError;
 use crate::{Kubectl, Mode, TestEnv, WAIT_TIMEOUT, server};
 use anyhow::{Context, Result, ensure};
 use atproto::http::{Request, Response, origin};
@@ -262,7 +263,11 @@ pub fn outcome(response: &Response) -> String {
 
 /// Requires success, and parses the JSON body.
 pub fn output(response: &Response) -> Result<Value> {
-    ensure!(response.status.is_success(), "{}: {}", response.status, String::from_utf8_lossy(&response.body));
+    let describe = || format!("{}: {}", response.status, String::from_utf8_lossy(&response.body));
+    if response.status == http::StatusCode::SERVICE_UNAVAILABLE {
+        return Err(TransientError(describe()).into());
+    }
+    ensure!(response.status.is_success(), "{}", describe());
     Ok(serde_json::from_slice(&response.body)?)
 }
 

@@ -74,7 +74,7 @@ fn fill_kernel_cache() -> Result<()> {
     let (artifacts, state_dir) = (Artifacts::from_environment()?, tempfile::tempdir()?);
     let mut command = Command::new(&artifacts.program);
     command.arg("prepare-host").env("SOCIALWEB_AGENT", &artifacts.agent).env("SOCIALWEB_STATE", state_dir.path());
-    program::run(&mut command, b"", WAIT_TIMEOUT * 3)?.ok().map(drop)
+    program::run(&mut command, b"", 2 * WAIT_TIMEOUT)?.ok().map(drop)
 }
 
 /// The network namespace of the test process.

@@ -1,6 +1,7 @@
 //! Runs a server or a bidder in the test's process, on a runtime of its own.
 
 use crate::simulation::file_log;
+use crate::wait::WAIT_TIMEOUT;
 use anyhow::{Context, Result};
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
@@ -14,8 +15,8 @@ use tracing::Dispatch;
 const WORKER_THREADS: usize = 2;
 /// The size of a main thread's stack, on which the program starts its components.
 const START_STACK_BYTES: usize = 8 << 20;
-const START_TIMEOUT: Duration = Duration::from_secs(120);
-const STOP_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long a drop waits for blocking tasks. Its expiry is not an error.
+const CANCEL_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Stops the server when it is awaited.
 type Stop = BoxFuture<'static, Result<()>>;
@@ -55,23 +56,23 @@ impl InProcess {
             .on_thread_start(move || std::mem::forget(tracing::dispatcher::set_default(&thread_log)))
             .build()?;
         let mut process = Self { stop: None, runtime: Some(runtime), log };
-        process.stop = Some(process.block_on(START_TIMEOUT, start).context("cannot start the server")?);
+        process.stop = Some(process.block_on(start).context("cannot start the server")?);
         Ok(process)
     }
 
     /// Stops the server as SIGTERM does, and waits until it has released its state directory.
     pub(crate) fn stop(mut self) -> Result<()> {
         let stop = self.stop.take().context("the server is not running")?;
-        self.block_on(STOP_TIMEOUT, async || stop.await).context("the server did not stop cleanly")
+        self.block_on(async || stop.await).context("the server did not stop cleanly")
     }
 
     /// Uses another thread, because the caller may be in a runtime itself.
-    fn block_on<T: Send>(&self, timeout: Duration, work: impl AsyncFnOnce() -> Result<T> + Send) -> Result<T> {
+    fn block_on<T: Send>(&self, work: impl AsyncFnOnce() -> Result<T> + Send) -> Result<T> {
         let runtime = self.runtime.as_ref().context("the runtime has been shut down")?;
         let log = &self.log;
         let run = || {
             let _log = tracing::dispatcher::set_default(log);
-            runtime.block_on(async { tokio::time::timeout(timeout, Box::pin(work())).await })?
+            runtime.block_on(async { tokio::time::timeout(WAIT_TIMEOUT, Box::pin(work())).await })?
         };
         thread::scope(|scope| {
             let thread = thread::Builder::new().stack_size(START_STACK_BYTES).spawn_scoped(scope, run)?;
@@ -89,7 +90,7 @@ impl std::fmt::Debug for InProcess {
 impl Drop for InProcess {
     fn drop(&mut self) {
         if let Some(runtime) = self.runtime.take() {
-            thread::scope(|scope| drop(scope.spawn(|| runtime.shutdown_timeout(STOP_TIMEOUT))));
+            thread::scope(|scope| drop(scope.spawn(|| runtime.shutdown_timeout(CANCEL_TIMEOUT))));
         }
     }
 }

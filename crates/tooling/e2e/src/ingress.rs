@@ -53,7 +53,7 @@ impl Site {
     /// Sends a GET request, and returns the connection without reading from it.
     pub fn send(&self, path: &str) -> Result<TcpStream> {
         let mut socket = TcpStream::connect((Ipv4Addr::LOCALHOST, self.port))?;
-        socket.set_read_timeout(Some(3 * WAIT_TIMEOUT))?;
+        socket.set_read_timeout(Some(2 * WAIT_TIMEOUT))?;
         socket.write_all(format!("GET {path} HTTP/1.0\r\nHost: {}\r\n\r\n", self.host).as_bytes())?;
         Ok(socket)
     }

@@ -6,6 +6,7 @@
 mod sign_in;
 
 use crate::stores::Certificates;
+use crate::wait::WAIT_TIMEOUT;
 use crate::{Streaming, program};
 use anyhow::{Context, Result, ensure};
 use atproto::{Did, Handle, HandleResolution, HttpClient, HttpOptions, Resolver, ResolverOptions, Secret, Url, xrpc};
@@ -18,7 +19,6 @@ use std::time::Duration;
 use tempfile::TempDir;
 
 const SCRIPT_TIMEOUT: Duration = Duration::from_secs(600);
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(120);
 
 fn script_command(name: &str, input: &Value) -> Result<Command> {
     let package_dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../tests/interop");
@@ -67,7 +67,7 @@ pub struct ReferenceNetwork {
 }
 
 fn http_client() -> HttpClient {
-    HttpClient::new(HttpOptions { timeout: REQUEST_TIMEOUT, ..HttpOptions::loopback() })
+    HttpClient::new(HttpOptions { timeout: WAIT_TIMEOUT, ..HttpOptions::loopback() })
 }
 
 impl ReferenceNetwork {
@@ -127,12 +127,12 @@ impl ReferenceNetwork {
     /// Waits for the code that the PDS would email to confirm a change to an account's identity.
     pub fn emailed_code(&self) -> Result<String> {
         const PREFIX: &str = "emailed code ";
-        self.process.wait_for_rest_of_line(PREFIX, REQUEST_TIMEOUT)
+        self.process.wait_for_rest_of_line(PREFIX, WAIT_TIMEOUT)
     }
 
     /// Permanently deactivates a DID in the PLC directory.
     pub fn tombstone(&mut self, did: &Did) -> Result<()> {
         self.process.write_stdin(&format!("tombstone {did}\n"))?;
-        self.process.wait_for_output(&format!("tombstoned {did}"), REQUEST_TIMEOUT).map(drop)
+        self.process.wait_for_output(&format!("tombstoned {did}"), WAIT_TIMEOUT).map(drop)
     }
 }

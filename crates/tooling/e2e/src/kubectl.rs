@@ -3,15 +3,12 @@
 use crate::port_forward::PortForward;
 use crate::program::{self, CommandOutput};
 use crate::streaming::Streaming;
-use crate::wait::{WAIT_TIMEOUT, until};
+use crate::wait::{COMMAND_TIMEOUT, WAIT_TIMEOUT, until};
 use anyhow::{Context, Result};
 use serde_json::Value;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::Duration;
 
-/// The timeout of one command. It is longer than every `--timeout` that the tests pass to kubectl.
-const COMMAND_TIMEOUT: Duration = Duration::from_secs(180);
 /// With Go's default, a short command spends a quarter of its CPU time collecting garbage.
 pub(crate) const GO_GC_SETTING: (&str, &str) = ("GOGC", "800");
 const OPENID_DISCOVERY_PATH: &str = "/.well-known/openid-configuration";

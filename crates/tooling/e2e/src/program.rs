@@ -1,5 +1,6 @@
 //! Runs child processes with a timeout and captures their output.
 
+use crate::wait::TransientError;
 use anyhow::{Context, Result, ensure};
 use os_linux::process::{Process, ProcessId, start_ticks};
 use std::fmt::Write as _;
@@ -28,7 +29,10 @@ impl CommandOutput {
     /// If the command failed. The error includes its output.
     pub fn ok(self) -> Result<String> {
         let Self { line: command_line, status, output: stdout, errors: stderr } = self;
-        ensure!(status.success(), "`{command_line}` failed ({status}): {}{}", stdout.trim(), stderr.trim());
+        if !status.success() {
+            let message = format!("`{command_line}` failed ({status}): {}{}", stdout.trim(), stderr.trim());
+            return Err(TransientError(message).into());
+        }
         Ok(stdout)
     }
 

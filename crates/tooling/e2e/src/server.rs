@@ -4,16 +4,13 @@ use crate::Artifacts;
 use crate::in_process::InProcess;
 use crate::program;
 use crate::simulation::SimulatedHost;
-use crate::wait::until;
+use crate::wait::{WAIT_TIMEOUT, until};
 use anyhow::{Context, Result, bail, ensure};
 use os_linux::process::{Process, ProcessId, start_ticks};
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
-use std::time::Duration;
 
-const START_TIMEOUT: Duration = Duration::from_secs(60);
-const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 /// Number of log lines to print after a failure.
 const LOG_TAIL_LINES: usize = 80;
 
@@ -102,7 +99,7 @@ impl ChildServer {
             .spawn()
             .with_context(|| format!("{} cannot be started", artifacts.program.display()))?;
         let mut server = Self { child };
-        until("the control plane", START_TIMEOUT, || {
+        until("the control plane", WAIT_TIMEOUT, || {
             ensure!(server.child.try_wait()?.is_none(), "`serve` exited");
             Ok(admin_kubeconfig.exists() && state.join("address").exists())
         })?;
@@ -114,7 +111,7 @@ impl ChildServer {
         let pid = self.child.id();
         let ticks = start_ticks(pid)?.context("the control plane exited unexpectedly")?;
         Process::open(ProcessId { pid, start_ticks: ticks })?.context("the control plane exited")?.terminate()?;
-        let status = program::wait_or_kill(&mut self.child, STOP_TIMEOUT)?.context("the control plane did not stop")?;
+        let status = program::wait_or_kill(&mut self.child, WAIT_TIMEOUT)?.context("the control plane did not stop")?;
         ensure!(status.success(), "the control plane stopped with {status}");
         Ok(())
     }

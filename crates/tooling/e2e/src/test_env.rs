@@ -9,19 +9,15 @@ use crate::machines::{self, Machine};
 use crate::program;
 use crate::server::{self, LaunchOptions, Server};
 use crate::simulation::{Mode, SimulatedHost};
-use crate::wait::{WAIT_TIMEOUT, until};
+use crate::wait::{COMMAND_TIMEOUT, WAIT_TIMEOUT, until};
 use anyhow::{Context, Result, ensure};
 use simulated_node::Simulator;
 use std::cell::RefCell;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::Duration;
 use tempfile::TempDir;
 use test_artifacts::{Artifacts, INSTALLED_PROGRAM_VARIABLE, PackageFormat};
-
-/// The timeout of one command. It is longer than the program's own timeouts.
-const COMMAND_TIMEOUT: Duration = Duration::from_secs(180);
 
 /// A server with its VMs and files. If it is dropped without [`TestEnv::teardown`], it prints the server's log and the VMs'
 /// consoles, then kills all of its processes.

@@ -1,17 +1,14 @@
 //! Runs shell commands with the Kubernetes clients on `PATH` and a private home directory.
 
 use crate::program::{self, CommandOutput};
+use crate::wait::COMMAND_TIMEOUT;
 use anyhow::{Context, Result};
 use std::env;
 use std::ffi::OsString;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::Duration;
 use test_artifacts::CLIENTS_VARIABLE;
-
-/// The timeout of one command. It is longer than every `--timeout` in the sessions.
-const COMMAND_TIMEOUT: Duration = Duration::from_secs(240);
 
 /// The directory of the clients that `cargo xtask e2e` downloads. Programs are in `bin`, and libraries are in `python`
 /// and `node_modules`.

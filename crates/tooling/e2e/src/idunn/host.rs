@@ -7,7 +7,7 @@
 
 use super::repository::Repository;
 use crate::program;
-use crate::wait::until;
+use crate::wait::{COMMAND_TIMEOUT, WAIT_TIMEOUT, until};
 use anyhow::{Context, Result, ensure};
 use os_linux::process::{Process, ProcessId, start_ticks};
 use os_linux::termination::Termination;
@@ -23,10 +23,6 @@ use std::time::{Duration, Instant};
 use tempfile::TempDir;
 use test_artifacts::IDUNN_VARIABLE;
 
-const START_TIMEOUT: Duration = Duration::from_secs(60);
-const STOP_TIMEOUT: Duration = Duration::from_secs(60);
-/// The timeout of commands that do not wait for a deployment.
-const COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
 /// The number of ports that Idunn may assign to instances of the service.
 const PRIVATE_PORT_COUNT: u16 = 4;
 
@@ -137,8 +133,8 @@ impl Host {
         );
         let configuration = path.join("nginx.conf");
         fs::write(&configuration, text)?;
-        program::run(Command::new("/usr/sbin/nginx").arg("-c").arg(configuration), b"", START_TIMEOUT)?.ok()?;
-        until("nginx", START_TIMEOUT, || Ok(TcpStream::connect(self.site_address()).is_ok()))
+        program::run(Command::new("/usr/sbin/nginx").arg("-c").arg(configuration), b"", WAIT_TIMEOUT)?.ok()?;
+        until("nginx", WAIT_TIMEOUT, || Ok(TcpStream::connect(self.site_address()).is_ok()))
     }
 
     /// Starts the daemon and waits until it serves.
@@ -147,7 +143,7 @@ impl Host {
         let mut command = self.command("idunn");
         let child = command.arg("serve").stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log).spawn()?;
         *self.lock_daemon() = Some(child);
-        until("the daemon", START_TIMEOUT, || {
+        until("the daemon", WAIT_TIMEOUT, || {
             let exit_status = self.lock_daemon().as_mut().map_or(Ok(None), Child::try_wait)?;
             ensure!(exit_status.is_none(), "`idunn serve` exited: {}", self.log_tail());
             Ok(self.status(None)?["served"] == true)
@@ -349,7 +345,7 @@ impl InterruptHandler {
 /// Kills every process whose command line contains `directory`, and makes the directory removable.
 fn clean_up(directory: &Path) -> Result<()> {
     let directory_text = directory.to_string_lossy().into_owned();
-    until(&format!("the processes of {directory_text} to exit"), STOP_TIMEOUT, || {
+    until(&format!("the processes of {directory_text} to exit"), WAIT_TIMEOUT, || {
         let mut any_running = false;
         for (pid, command_line) in list_processes()? {
             if pid == std::process::id() || !command_line.contains(&directory_text) {

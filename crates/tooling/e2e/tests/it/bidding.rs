@@ -27,7 +27,7 @@ fn deploy(market: &Market) -> Result<Kubectl> {
 /// Waits for a ready Pod of the Deployment that is not on the node of `previous`, and returns it.
 fn wait_for_new_pod(kubectl: &Kubectl, previous: &Value) -> Result<Value> {
     let mut found = None;
-    let waited = until("a ready Pod on a new node", WAIT_TIMEOUT * 2, || {
+    let waited = until("a ready Pod on a new node", WAIT_TIMEOUT, || {
         found = kubectl.list(&["pods", "-l", "app=web"])?.into_iter().find(|pod| {
             pod["spec"]["nodeName"] != previous["spec"]["nodeName"]
                 && pod["status"]["containerStatuses"][0]["ready"] == true

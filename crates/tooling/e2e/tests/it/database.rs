@@ -27,7 +27,7 @@ fn web_pod_path(kubectl: &Kubectl) -> Result<String> {
 /// Returns the number of rows, retrying until the application responds.
 pub(crate) fn count_rows(kubectl: &Kubectl) -> Result<u64> {
     let mut rows = Ok(0);
-    let wait_result = until("a response of the application", 3 * WAIT_TIMEOUT, || {
+    let wait_result = until("a response of the application", 2 * WAIT_TIMEOUT, || {
         kubectl.run(&["wait", "pod/db-0", "--for=condition=Ready", "--timeout=10s"])?;
         rows = send_request(kubectl, "GET");
         Ok(rows.is_ok())

@@ -68,7 +68,8 @@ impl Fixture {
 
     fn wait_until_nothing_remains(&self, event: &str) -> Result<()> {
         let tasks = || self.runtime.metrics().num_alive_tasks();
-        until("the end of the server", WAIT_TIMEOUT / 4, || Ok(tasks() == 0 && self.open_ports() == 0))
+        // A longer wait would accept a leaked task that ends at a timeout of its own.
+        until("the end of the server", WAIT_TIMEOUT / 8, || Ok(tasks() == 0 && self.open_ports() == 0))
             .with_context(|| format!("{} tasks and {} ports remain after {event}", tasks(), self.open_ports()))
     }
 

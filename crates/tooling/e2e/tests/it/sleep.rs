@@ -141,7 +141,7 @@ mod long {
         market.cluster(CLUSTER, &["--sleep-after=2s", "--sleep-mode=suspend"])?.apply(SITE_MANIFEST)?;
         let get_cluster = || market.cli.json(&format!("cluster get {CLUSTER}"));
         market.wait_for_winner()?;
-        until("sleep", 2 * WAIT_TIMEOUT, || Ok(get_cluster()?["status"]["sleep"]["phase"] == "Asleep"))?;
+        until("sleep", WAIT_TIMEOUT, || Ok(get_cluster()?["status"]["sleep"]["phase"] == "Asleep"))?;
         market.wait_for_no_machines()?;
         let description = market.cli.output(&format!("cluster get {CLUSTER}"))?;
         ensure!(

@@ -4,7 +4,7 @@
 //! where it stores its state. The two accounts *vouch* for (trust) each other. The requester's state of one rental is a
 //! *contract*, and a `Source` is an event stream that announces new records.
 
-use anyhow::{Result, ensure};
+use anyhow::Result;
 use apimachinery::auth::{GROUP_MASTERS, UserInfo};
 use atproto::Secret;
 use atproto::xrpc::{self, Call};
@@ -25,7 +25,6 @@ use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::time::{Duration, Instant};
 use tokio::sync::Mutex;
 
 /// Each requested VM has one CPU.
@@ -270,10 +269,10 @@ impl VmHost for FakeVms {
 
 /// Polls `condition` until it holds.
 pub(crate) async fn until(description: &str, condition: impl AsyncFn() -> Result<bool>) -> Result<()> {
-    let deadline = Instant::now() + Duration::from_secs(90);
+    let wait = test_support::Wait::new(description);
     while !condition().await? {
-        ensure!(Instant::now() < deadline, "timed out waiting for {description}");
-        tokio::time::sleep(Duration::from_millis(50)).await;
+        let interval = wait.next_interval(&false)?;
+        tokio::time::sleep(interval).await;
     }
     Ok(())
 }

@@ -41,7 +41,7 @@ fn measure(env: &TestEnv, registry: &Registry, mode: &str, memory_mib: u32, runs
     let site = Site::of_cluster(&env.root_kubectl().get(&format!("cluster/{CLUSTER}"))?)?;
     registry.create_secret(&kubectl, "registry")?;
     MANIFESTS.iter().try_for_each(|manifest| kubectl.apply(&manifest.replace("REGISTRY", registry.address())))?;
-    until("the database", 3 * WAIT_TIMEOUT, || Ok(kubectl.wait(&["pod/db-0"], "--for=condition=Ready").is_ok()))?;
+    until("the database", 2 * WAIT_TIMEOUT, || Ok(kubectl.wait(&["pod/db-0"], "--for=condition=Ready").is_ok()))?;
     kubectl.wait(&["deployment/web"], "--for=condition=Available")?;
     let names = ["first byte (s)", "saved (MiB)", "in use (MiB)"];
     let medians = measure_medians(runs, &format!("{mode}, {memory_mib}Mi"), names, || {

@@ -24,15 +24,6 @@ const CONFIG_MAPS: &str = "/api/v1/namespaces/default/configmaps";
 const AUDIT_POLICY: &str = "{apiVersion: audit.k8s.io/v1, kind: Policy, omitStages: [RequestReceived], rules: [\
     {level: Metadata, verbs: [watch], users: ['system:serviceaccount:default:shirts-provider']}]}";
 
-/// Like [`until`], with a pause that keeps large lists from slowing down the server.
-fn wait(description: &str, mut predicate: impl FnMut() -> Result<bool>) -> Result<()> {
-    until(description, FLEET_TIMEOUT, || {
-        let is_done = predicate()?;
-        std::thread::sleep(Duration::from_secs((!is_done).into()));
-        Ok(is_done)
-    })
-}
-
 fn cluster_name(index: usize) -> String {
     format!("shop-{index}")
 }
@@ -134,7 +125,9 @@ mod long {
             "{apiVersion: v1, kind: ConfigMap, metadata: {name: one, labels: {shop.example/managed: 'true'}}}",
         )?;
         let shirts = || list(&env, "shirts", "/apis/shop.example/v1");
-        wait("all Shirts to be labelled", || Ok(by_cluster(&shirts()?, "/status/labelled")? == colours))?;
+        until("all Shirts to be labelled", FLEET_TIMEOUT, || {
+            Ok(by_cluster(&shirts()?, "/status/labelled")? == colours)
+        })?;
         eprintln!("{count} clusters were created, bound and reconciled after {:?}", started.elapsed());
 
         // Each cluster also has a Secret and an unlabelled ConfigMap.
@@ -142,7 +135,7 @@ mod long {
         let error = list(&env, "secrets", "/api/v1").err().context("the provider can list Secrets")?;
         ensure!(error.to_string().contains("NotFound"), "{error}");
         let mut watches = 0;
-        wait("the watch in the audit log", || {
+        until("the watch in the audit log", FLEET_TIMEOUT, || {
             watches = std::fs::read_to_string(&audit_log)?.matches("\"ResponseStarted\"").count();
             Ok(watches > 0)
         })?;
@@ -159,7 +152,7 @@ mod long {
             ensure!(by_cluster(&before, field)? == by_cluster(&after, field)?, "the revision has changed {field}");
         }
         ensure!(after.iter().all(|shirt| shirt["spec"]["size"] == "M"), "the new default is missing");
-        wait("all bindings to name the revision", || {
+        until("all bindings to name the revision", FLEET_TIMEOUT, || {
             let bindings = list(&env, "apibindings", "/apis/apis.kcp.io/v1alpha2")?;
             let schemas = by_cluster(&bindings, "/status/boundResources/0/schema/name")?;
             Ok(schemas.len() == count && schemas.values().all(|name| name == "r2.shirts.shop.example"))

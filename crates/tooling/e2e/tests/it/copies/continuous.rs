@@ -289,7 +289,8 @@ mod long {
         let location = format!("--from={}", repository.path().display());
         until("the image in the last moment", WAIT_TIMEOUT, || {
             wait_for_backup(&env)?;
-            let (restored, _) = restore_server(&env, &[&location])?;
+            // `until` would retry a returned error.
+            let (restored, _) = restore_server(&env, &[&location]).expect("every moment can be restored");
             let has_image = restored.run(&["admin", "image", "list"])?.contains("busybox");
             restored.discard()?;
             Ok(has_image)

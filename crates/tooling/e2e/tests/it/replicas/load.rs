@@ -71,8 +71,9 @@ impl Load {
         let (acknowledged, mut stored) = (self.shared.history().acknowledged.clone(), Vec::new());
         // A write that was not acknowledged may still take effect, so list again until the two agree.
         let agreement = until("the watcher to see exactly the stored objects", WAIT_TIMEOUT, || {
-            let list = block_on(with_timeout(self.shared.clients[0].get_json(&format!("{CONFIG_MAPS}?{SELECTOR}"))));
-            let Some(list) = list else { return Ok(false) };
+            let path = format!("{CONFIG_MAPS}?{SELECTOR}");
+            let request = self.shared.clients[0].get_json::<Value>(&path);
+            let list = block_on(async { timeout(WAIT_TIMEOUT, request).await })??;
             stored = list["items"].as_array().into_iter().flatten().map(version).collect();
             stored.sort();
             Ok(self.shared.history().watched == stored)

@@ -62,7 +62,7 @@ impl<'a> Scenario<'a> {
         kubectl.apply(INGRESS)?;
         let cluster = gateway.call(&tenant.session, "getCluster", &json!({"name": CLUSTER}))?;
         let rows = Rows::start(Site::of_cluster(&cluster["cluster"])?);
-        rows.wait_for_new_row(5 * WAIT_TIMEOUT).with_context(|| kubectl.output(&["events"]).unwrap_or_default())?;
+        rows.wait_for_new_row(3 * WAIT_TIMEOUT).with_context(|| kubectl.output(&["events"]).unwrap_or_default())?;
         kubectl.wait(&["pods", "--all"], "--for=condition=Ready")?;
         let load = Load::start(deployment.clients(&kubectl)?);
         let mut scenario = Self { deployment, tenant, kubectl, rows, load, inventory: Value::Null };

@@ -83,7 +83,7 @@ mod extended {
         failing.env.crash();
         fs::remove_file(obstacle)?;
         fleet.balancer.set_backends(vec![survivor.address]);
-        until("the end of the restore", 3 * WAIT_TIMEOUT, || Ok(kubectl.get("hat/one").is_ok()))?;
+        until("the end of the restore", 2 * WAIT_TIMEOUT, || Ok(kubectl.get("hat/one").is_ok()))?;
         assert_eq!(visible_shirts(&survivor.env)?, 1);
         kubectl.apply(&for_hats(&shirt("two")))?;
         failing.env.discard()?;

@@ -187,7 +187,7 @@ mod long {
 
         // On a busy machine the test's own count can be too coarse to decide. The remaining nodes then make it more
         // exact.
-        until("a difference within the tolerance", 6 * WAIT_TIMEOUT, || {
+        until("a difference within the tolerance", 3 * WAIT_TIMEOUT, || {
             let started = Instant::now();
             let export = export(other)?;
             let (counted, uncertainty) = runs.count(&(started..Instant::now()));

@@ -17,7 +17,7 @@ fn a_hundred_concurrent_requests_wake_a_postgresql_application_once() -> Result<
     registry.create_secret(&kubectl, "registry")?;
     kubectl.apply(&include_str!("../manifests/guestbook.yaml").replace("REGISTRY", registry.address()))?;
     kubectl.apply(include_str!("../manifests/guestbook-ingress.yaml"))?;
-    until("the database", 3 * WAIT_TIMEOUT, || Ok(kubectl.wait(&["pod/db-0"], "--for=condition=Ready").is_ok()))?;
+    until("the database", 2 * WAIT_TIMEOUT, || Ok(kubectl.wait(&["pod/db-0"], "--for=condition=Ready").is_ok()))?;
     kubectl.wait(&["deployment/web"], "--for=condition=Available")?;
     let insert = "insert into visits select from generate_series(1, 1000)";
     kubectl.run_ok(&["exec", "db-0", "--", "psql", "--host=/tmp", "--command", insert])?;

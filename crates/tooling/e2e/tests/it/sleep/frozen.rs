@@ -90,7 +90,7 @@ impl Workload {
         let files: Vec<_> = connections.chain(self.writers.iter().map(|name| format!("/data/{name}.lines"))).collect();
         let wait_for_files = format!("until ls {}; do sleep 1; done", files.join(" "));
         // An emulated dockerd can need longer than the timeout of one command.
-        until("the writers and the connections", 5 * WAIT_TIMEOUT, || Ok(shell(kubectl, POD, &wait_for_files).is_ok()))
+        until("the writers and the connections", 3 * WAIT_TIMEOUT, || Ok(shell(kubectl, POD, &wait_for_files).is_ok()))
             .with_context(log)
     }
 

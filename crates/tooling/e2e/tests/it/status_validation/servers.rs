@@ -14,7 +14,7 @@ use std::net::{Ipv4Addr, TcpListener};
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use tempfile::TempDir;
 use test_support::stores::{Certificates, Etcd};
 
@@ -22,9 +22,7 @@ pub(crate) const JSON: &str = "application/json";
 pub(super) const JSON_PATCH: &str = "application/json-patch+json";
 pub(super) const MERGE_PATCH: &str = "application/merge-patch+json";
 
-const START_TIMEOUT: Duration = Duration::from_secs(180);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
-const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const LOG_TAIL_LINES: usize = 10;
 /// kube-apiserver is older than the version that this server implements. These gates add fields and rules of that one.
 const FEATURE_GATES: [&str; 9] = [
@@ -162,12 +160,12 @@ impl KubeApiserver {
     }
 
     async fn wait_until_ready(&mut self) -> Result<()> {
-        let started = Instant::now();
+        let wait = test_support::Wait::new("kube-apiserver");
         for path in ["/readyz", "/api/v1/namespaces/default"] {
             while !self.api.send("GET", path, JSON, &Value::Null).await.is_ok_and(|response| response.is_success()) {
                 ensure!(self.child.try_wait()?.is_none(), "kube-apiserver exited");
-                ensure!(started.elapsed() < START_TIMEOUT, "kube-apiserver is not ready after {START_TIMEOUT:?}");
-                tokio::time::sleep(POLL_INTERVAL).await;
+                let interval = wait.next_interval(&path)?;
+                tokio::time::sleep(interval).await;
             }
         }
         Ok(())

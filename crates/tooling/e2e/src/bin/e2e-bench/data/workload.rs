@@ -60,7 +60,7 @@ impl<'a> Workload<'a> {
 
     fn wait_for_nodes(&self, count: u32) -> Result<()> {
         let are_ready = || Ok(self.kubectl.wait(&["pod", "--all"], "--for=condition=Ready").is_ok());
-        until("ready Pods", 5 * WAIT_TIMEOUT, are_ready)?;
+        until("ready Pods", 3 * WAIT_TIMEOUT, are_ready)?;
         ensure!(self.kubectl.names(&["nodes"])?.len() == count as usize, "each Pod must have a node of its own");
         Ok(())
     }

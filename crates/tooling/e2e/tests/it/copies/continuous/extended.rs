@@ -21,7 +21,7 @@ const MAX_LOSS: Duration = Duration::from_secs(15);
 const CLUSTERS: [&str; 2] = ["local", "rented"];
 
 fn query(kubectl: &Kubectl, sql: &str) -> Result<String> {
-    until("PostgreSQL", 5 * WAIT_TIMEOUT, || {
+    until("PostgreSQL", 3 * WAIT_TIMEOUT, || {
         Ok(kubectl.run(&["exec", "db-0", "--", "psql", "-c", ""])?.status.success())
     })?;
     kubectl.output(&["exec", "db-0", "--", "psql", "-v", "ON_ERROR_STOP=1", "-qAtc", sql])

@@ -86,7 +86,7 @@ impl Acknowledged {
 
     pub(crate) fn wait_for_more(&self, description: &str) -> Result<()> {
         let target = self.ids.lock().len() + COMMITS_PER_STEP;
-        until(description, 5 * WAIT_TIMEOUT, || Ok(self.ids.lock().len() >= target))
+        until(description, 3 * WAIT_TIMEOUT, || Ok(self.ids.lock().len() >= target))
     }
 }
 

@@ -37,7 +37,7 @@ fn query(kubectl: &Kubectl, statement: &str) -> Result<String> {
     let mut result = Ok(String::new());
     let run =
         |statement| kubectl.output(&["exec", "db-0", "--", "psql", "--host=/tmp", "-qAt", "--command", statement]);
-    until("the database", 3 * WAIT_TIMEOUT, || {
+    until("the database", 2 * WAIT_TIMEOUT, || {
         result = run("select 1");
         Ok(result.is_ok())
     })
