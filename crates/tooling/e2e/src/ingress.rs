@@ -4,19 +4,19 @@ use crate::{Kubectl, TestEnv, WAIT_TIMEOUT, until};
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 use std::io::{Read, Write};
-use std::net::{Ipv4Addr, TcpListener, TcpStream};
+use std::net::{Ipv4Addr, TcpStream};
 
 /// The `serve` flag that enables Ingresses on a free port.
 pub const LISTEN_FLAG: &str = "--ingress-listen=127.0.0.1:0";
 
-/// Returns a `serve` flag with a LoadBalancer range of one port, which is currently free.
+/// Returns a `serve` flag with a LoadBalancer range of one port, which is reserved for this process.
 pub fn single_port_flag() -> Result<String> {
     Ok(format!("--load-balancer-ports={}", free_port()?))
 }
 
-/// Returns a loopback port that is currently free.
+/// Returns a free loopback port, which is reserved for this process.
 pub fn free_port() -> Result<u16> {
-    Ok(TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?.local_addr()?.port())
+    Ok(test_support::reserve_ports(1))
 }
 
 /// Waits until one of the operator's clusters is asleep and has no nodes.

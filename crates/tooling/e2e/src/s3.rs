@@ -4,7 +4,6 @@ use crate::{CommandOutput, Tools, WAIT_TIMEOUT, program, until};
 use anyhow::{Context, Result, ensure};
 use serde_json::json;
 use std::fs::{self, File};
-use std::net::{Ipv4Addr, TcpListener};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -43,13 +42,8 @@ impl S3Server {
             "actions": ["Admin", "Read", "Write", "List", "Tagging"],
         }]});
         fs::write(directory.path().join("s3.json"), config.to_string())?;
-        let (mut listeners, mut ports) = (Vec::new(), vec![[0; 2]; COMPONENTS.len()]);
-        for port in ports.as_flattened_mut() {
-            let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
-            *port = listener.local_addr()?.port();
-            listeners.push(listener);
-        }
-        drop(listeners);
+        let mut ports = vec![[0; 2]; COMPONENTS.len()];
+        ports.as_flattened_mut().fill_with(|| test_support::reserve_ports(1));
         let mut server = Self { ports, process: None, directory };
         server.restart()?;
         Ok(server)

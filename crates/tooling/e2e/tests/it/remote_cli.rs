@@ -14,7 +14,6 @@ use e2e::gateway::{GatewayEnv, User, block_on, local_network, string};
 use e2e::{Artifacts, Cli, Kubectl, Mode, Streaming, TestEnv, WAIT_TIMEOUT};
 use serde_json::json;
 use std::fs;
-use std::net::TcpListener;
 
 /// A gateway, and a CLI that is logged in to it as `first.test`.
 pub(crate) struct Fixture {
@@ -252,7 +251,7 @@ fn a_private_ca_is_required_and_saved_with_the_login() -> Result<()> {
     fs::write(cli.home().join("cert.pem"), tls.cert.pem())?;
     fs::write(cli.home().join("key.pem"), tls.signing_key.serialize_pem())?;
     // The public URL must contain the port before the server starts.
-    let port = TcpListener::bind("127.0.0.1:0")?.local_addr()?.port();
+    let port = test_support::reserve_ports(1);
     let (url, audience) = (format!("https://localhost:{port}"), "did:web:gateway.test");
     let flags = [
         "--no-prepare",

@@ -6,7 +6,7 @@ use atproto::oauth::schedule::ClientKind;
 use atproto::{HttpClient, Url};
 use e2e::market::{Bidder, Launch, LinkRelay};
 use ingress_relay::{Server, ServerOptions, TlsFiles};
-use std::net::TcpListener;
+use std::net::SocketAddr;
 
 const PROMPT_END: &str = "Waiting for the sign-in";
 
@@ -25,7 +25,7 @@ impl RelayedNetwork {
         fs::write(&certificate, identity.cert.pem())?;
         fs::write(&key, identity.signing_key.serialize_pem())?;
         // The relay's URL contains its port.
-        let address = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?.local_addr()?;
+        let address = SocketAddr::from((Ipv4Addr::LOCALHOST, test_support::reserve_ports(1)));
         let mut options = ServerOptions::new(address);
         options.url = Some(format!("https://relay.localhost:{}", address.port()).parse()?);
         options.tls = Some(TlsFiles { certificate, key });

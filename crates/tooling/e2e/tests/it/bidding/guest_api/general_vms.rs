@@ -193,7 +193,7 @@ fn the_guest_programs_make_a_vm_reachable_and_identify_it() -> Result<()> {
     let (_dumbpipe, second_ticket) = guest.listen(&target, None)?;
     assert_eq!(second_ticket, ticket);
     // Another implementation's node reaches its cluster through `connect-tcp`.
-    let local_address = std::net::TcpListener::bind("127.0.0.1:0")?.local_addr()?.to_string();
+    let local_address = format!("127.0.0.1:{}", test_support::reserve_ports(1));
     let connect = ["dumbpipe", "connect-tcp", "--addr", &local_address, &ticket.to_string()];
     let _connector = Running(guest.command(&connect).spawn()?);
     let mut socket = None;
