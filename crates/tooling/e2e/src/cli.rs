@@ -52,6 +52,9 @@ impl Cli {
 
     /// Like [`Self::run`], with additional environment variables.
     pub fn run_with_env(&self, line: &str, variables: &[(&str, &str)]) -> Result<CommandOutput> {
+        if line.contains("dev up") {
+            crate::acquire_vm_slot()?;
+        }
         program::run(self.command(line).envs(variables.iter().copied()), b"", COMMAND_TIMEOUT)
     }
 

@@ -44,6 +44,8 @@ const PARTITION_CHAIN: &str = "chain input { type filter hook input priority 0; 
 pub fn with_hub(test: impl FnOnce(&Hub) -> Result<()>) -> Result<()> {
     if env::var_os(IN_HUB_VARIABLE).is_none() {
         fill_kernel_cache()?;
+    } else {
+        crate::acquire_vm_slot()?;
     }
     with_hub_without_vms(test)
 }

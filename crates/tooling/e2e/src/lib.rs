@@ -30,6 +30,7 @@ pub mod service;
 mod simulation;
 mod streaming;
 mod test_env;
+mod vm_slots;
 mod wait;
 
 pub use cli::Cli;
@@ -47,6 +48,7 @@ pub use streaming::Streaming;
 pub use test_artifacts::{Artifacts, IMAGE, INSTALLED_PROGRAM_VARIABLE, PackageFormat, debian_sources};
 pub use test_env::TestEnv;
 pub use test_support::{Named, Pebble, PebbleOptions, Unbound, stores};
+pub use vm_slots::acquire_vm_slot;
 pub use wait::{WAIT_TIMEOUT, until};
 
 #[allow(deprecated)]

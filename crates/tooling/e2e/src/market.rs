@@ -139,6 +139,9 @@ impl Market {
         options: MarketOptions,
         start_gateway: impl FnOnce(&Launch) -> Result<GatewayEnv>,
     ) -> Result<Self> {
+        if options.gateway_mode == Mode::Vms || options.bidder_mode == Mode::Vms {
+            crate::acquire_vm_slot()?;
+        }
         let tenant = network.account(TENANT_HANDLE)?;
         let mut shared_flags = network.flags();
         shared_flags.push(format!("--link-relay={}", relay.url));

@@ -46,6 +46,7 @@ enum Servers {
 impl RentalEnv {
     /// Runs `dev up` with the guest image, and with `serve_flags` for its server.
     pub fn start(serve_flags: &[&str]) -> Result<Self> {
+        crate::acquire_vm_slot()?;
         let cli = Cli::new(Artifacts::from_environment()?)?;
         let image_flag = format!("--guest-image={}", guest_image()?.display());
         let up = ["dev", "up", &image_flag, "--", "--no-prepare"].into_iter().chain(serve_flags.iter().copied());

@@ -38,6 +38,9 @@ pub(crate) enum Server {
 impl Server {
     /// Starts the server and waits until it is ready.
     pub(crate) fn start(artifacts: &Artifacts, directory: &Path, launch: &LaunchOptions) -> Result<Self> {
+        if launch.simulated_host.is_none() {
+            crate::acquire_vm_slot()?;
+        }
         if !launch.is_in_process {
             return ChildServer::start(artifacts, directory, launch).map(Self::Child);
         }

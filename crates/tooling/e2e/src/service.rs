@@ -55,6 +55,7 @@ pub struct ServiceHost {
 impl ServiceHost {
     /// Creates a host whose root is a temporary directory. Its services run under the built-in supervisor.
     pub fn staged(mut artifacts: Artifacts) -> Result<Self> {
+        crate::acquire_vm_slot()?;
         let directory = tempfile::Builder::new().prefix("socialweb-service-").tempdir()?;
         // Each release is copied and hashed, and most of a debug build is symbols.
         let stripped = directory.path().join("socialweb-computer");

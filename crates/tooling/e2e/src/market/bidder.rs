@@ -88,6 +88,9 @@ impl Bidder {
     /// Starts the process, waits until its log matches a regular expression, and returns the match.
     pub fn start_until(&self, pattern: &str) -> Result<String> {
         ensure!(self.mode != Mode::InProcess, "this needs a child process");
+        if self.mode == Mode::Vms {
+            crate::acquire_vm_slot()?;
+        }
         self.service.start(&[], pattern)
     }
 
@@ -98,6 +101,9 @@ impl Bidder {
 
     /// Like [`Self::start`], with flags that override the original ones.
     pub fn start_with(&self, flags: &[&str]) -> Result<()> {
+        if self.mode == Mode::Vms {
+            crate::acquire_vm_slot()?;
+        }
         if self.mode != Mode::InProcess {
             return self.service.start(flags, READY_MESSAGE).map(drop);
         }

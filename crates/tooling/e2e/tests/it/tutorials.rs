@@ -39,6 +39,7 @@ fn create_checkout(directory: &Path, artifacts: &Artifacts) -> Result<()> {
 
 /// Runs the commands of `page` in `directory`, with the additional environment `variables`, and checks their output.
 fn follow(page: &str, directory: &Path, variables: &[(&str, &Path)]) -> Result<()> {
+    e2e::acquire_vm_slot()?;
     let script = format!("{CLEANUP_TRAP}\n{}", code_blocks(page, "sh").collect::<String>());
     let mut shell = Command::new("timeout");
     shell.args([SCRIPT_TIMEOUT, "bash", "-euxo", "pipefail", "-c", &script]).current_dir(directory);

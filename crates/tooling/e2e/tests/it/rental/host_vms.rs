@@ -46,6 +46,7 @@ impl Host {
     }
 
     pub(crate) fn with_firecracker(firecracker: Option<Firecracker>) -> Result<Self> {
+        e2e::acquire_vm_slot()?;
         let (artifacts, image) = (Artifacts::from_environment()?, GuestImage::load(&guest_image()?, None)?);
         Ok(Self { artifacts, image, firecracker, guests: Mutex::default(), dir: tempfile::tempdir()? })
     }
