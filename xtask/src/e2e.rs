@@ -1,13 +1,14 @@
 //! `cargo xtask e2e`: runs end-to-end tests or one named suite, and gives the tests their artifacts.
 
 use crate::artifacts::{self, BuildMode};
-use crate::step::cache_directory;
+use crate::step::{cache_directory, run_step};
 use crate::suites::{self, Suite};
 use crate::test::nextest::{Profile, TestRun};
 use crate::test::report::{Report, TestResult};
 use crate::{clients, debian, host, interop, kvm, test};
 use anyhow::{Result, ensure};
 use clap::{Args, ValueEnum};
+use std::process::Command;
 use test_artifacts::{CLIENTS_VARIABLE, IDUNN_VARIABLE};
 
 /// The name of the test target, and of its package.
@@ -84,6 +85,9 @@ fn run_default_tests(filter: &str) -> Result<Report> {
     host::install_test_packages()?;
     let mut tests = TestRun::new(Profile::Default, &SELECTION)?;
     prepare(&mut tests)?;
+    if filter.is_empty() {
+        build_debian_images()?;
+    }
     let report = tests.filterset(&suites::default_filterset()).name_filter(filter).run("end-to-end tests")?;
     if report.results.is_empty() {
         suites::reject_suite_filter(filter)?;
@@ -102,6 +106,12 @@ pub(crate) fn prepare(tests: &mut TestRun) -> Result<()> {
         .env(CLIENTS_VARIABLE, clients::fetch(&artifacts.kubectl)?)
         .env(IDUNN_VARIABLE, artifacts::build_idunn(BuildMode::Tests)?);
     Ok(())
+}
+
+/// Builds the Debian images of the long tests, unless they are cached. Call it after [`prepare`].
+pub(crate) fn build_debian_images() -> Result<()> {
+    let mut build = Command::new(BuildMode::Tests.directory().join("e2e-images"));
+    run_step("building the Debian images", &mut build, "See mmdebstrap's output above.")
 }
 
 /// Returns a run of the end-to-end tests whose path contains `filter`, for a named suite. They run one at a time,

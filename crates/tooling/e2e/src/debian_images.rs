@@ -58,6 +58,13 @@ echo root:x:0:0::/root:/bin/sh > etc/passwd
 echo 127.0.0.1 localhost > etc/hosts
 "#;
 
+/// Copies the layer `$1` to `$2` without the large files that no test reads. `mmtarfilter` is part of mmdebstrap.
+const TRIM_SCRIPT: &str = r#"mmtarfilter <"$1" >"$2" \
+    --path-exclude='/usr/share/doc/*' --path-exclude='/usr/share/man/*' --path-exclude='/usr/share/locale/*' \
+    --path-exclude='/usr/share/i18n/*' --path-exclude='/usr/lib/*/libLLVM*' --path-exclude='/usr/lib/*/libz3*' \
+    --path-exclude='/usr/lib/postgresql/*/llvmjit*' --path-exclude='/usr/lib/postgresql/*/bitcode/*'
+"#;
+
 /// A single-layer image with a minimal Debian system and additional packages.
 #[derive(Clone, Copy, Debug)]
 pub struct DebianImage {
@@ -68,6 +75,7 @@ pub struct DebianImage {
     volumes: &'static [&'static str],
     /// If set, the packages are only unpacked, which is several times faster, and this script replaces their own.
     setup_script: Option<&'static str>,
+    is_trimmed: bool,
 }
 
 impl DebianImage {
@@ -106,7 +114,18 @@ impl DebianImage {
         Self { setup_script: Some(NFS_HOST_SETUP), ..Self::new("nfs-host:1", NFS_HOST_PACKAGES, "0") };
 
     const fn new(name: &'static str, packages: &'static str, user: &'static str) -> Self {
-        Self { name, packages, user, volumes: &[], setup_script: None }
+        Self { name, packages, user, volumes: &[], setup_script: None, is_trimmed: false }
+    }
+
+    /// Returns the image without documentation, translations and the JIT compiler of PostgreSQL.
+    #[must_use]
+    pub const fn trimmed(self) -> Self {
+        Self { is_trimmed: true, ..self }
+    }
+
+    /// The directory in which the tests cache the layers.
+    pub fn cache_dir() -> Result<PathBuf> {
+        crate::rental::cache_dir()
     }
 
     /// Pushes the image and returns its full name. Its layer is built once and kept in `cache_dir`.
@@ -141,6 +160,17 @@ impl DebianImage {
             program::run(command.args(debian_sources()?.lines()), b"", BUILD_TIMEOUT)?.ok()?;
             fs::rename(temp_path, &layer)?;
         }
-        Ok(layer)
+        if !self.is_trimmed {
+            return Ok(layer);
+        }
+        let trimmed_layer = layer.with_extension(format!("{:x}.tar", hash(TRIM_SCRIPT)));
+        if !trimmed_layer.exists() {
+            let temp_path = layer.with_extension("partial");
+            let mut command = Command::new("sh");
+            command.args(["-c", TRIM_SCRIPT, "sh"]).arg(&layer).arg(&temp_path);
+            program::run(&mut command, b"", BUILD_TIMEOUT)?.ok()?;
+            fs::rename(temp_path, &trimmed_layer)?;
+        }
+        Ok(trimmed_layer)
     }
 }

@@ -7,7 +7,6 @@ use anyhow::{Context, Result, ensure};
 use e2e::{Artifacts, DebianImage, Kubectl, Registry, TestEnv, WAIT_TIMEOUT, until};
 use serde_json::json;
 use std::collections::BTreeSet;
-use std::path::Path;
 use std::time::Duration;
 
 const EXAMPLE: &str = include_str!("../../../../../examples/ci-runner.yaml");
@@ -31,7 +30,7 @@ fn run_example(pod_count: u32) -> Result<()> {
     let allow_flag = pod_registry.address().replace("localhost:", "--node-allow-host-port=");
     let env =
         TestEnv::new(Artifacts::from_environment()?, &[&host_registry.serve_flag(), &allow_flag, "--no-prepare"])?;
-    let docker_image = DebianImage::DOCKER.push(&host_registry, Path::new(env!("CARGO_TARGET_TMPDIR")))?;
+    let docker_image = DebianImage::DOCKER.push(&host_registry, &DebianImage::cache_dir()?)?;
     let base_layer = create_layer(&env, "base", &format!("{BUSYBOX_SCRIPT}; ln -s busybox bin/nslookup"))?;
     pod_registry.push("busybox:1", &[&base_layer], &json!({}))?;
     let registry_from_pod = pod_registry.address().replace("localhost", HOST_IP_FROM_GUEST);

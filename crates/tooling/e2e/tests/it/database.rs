@@ -2,7 +2,6 @@
 
 use anyhow::{Context, Result, ensure};
 use e2e::{Artifacts, DebianImage, Kubectl, Registry, TestEnv, WAIT_TIMEOUT, until};
-use std::path::Path;
 
 pub(crate) const GUESTBOOK_MANIFEST: &str = include_str!("manifests/guestbook.yaml");
 
@@ -57,14 +56,14 @@ mod long {
     fn postgresql_keeps_its_rows_across_zero_nodes_and_crashes() -> Result<()> {
         let registry = Registry::start()?;
         for image in [DebianImage::POSTGRES, DebianImage::WEB] {
-            image.push(&registry, Path::new(env!("CARGO_TARGET_TMPDIR")))?;
+            image.trimmed().push(&registry, &DebianImage::cache_dir()?)?;
         }
         // `--hold=3` releases an idle node after three seconds, so that the cluster soon reaches zero nodes.
         let env = TestEnv::installed(Artifacts::from_environment()?, &[&registry.serve_flag(), "--hold=3"])?;
         let kubectl = env.cluster("guestbook", &[])?;
         registry.create_secret(&kubectl, "registry")?;
         kubectl.apply(&GUESTBOOK_MANIFEST.replace("REGISTRY", registry.address()))?;
-        kubectl.run_ok(&["rollout", "status", "deployment/web", "--timeout=170s"])?;
+        kubectl.run_ok(&["rollout", "status", "deployment/web", &format!("--timeout={}s", WAIT_TIMEOUT.as_secs())])?;
         ensure!(count_rows(&kubectl)? == 0, "the new database is not empty");
         ensure!(send_request(&kubectl, "POST")? == 1000, "the POST request did not insert 1000 rows");
         let downloads = registry.blob_downloads()?;

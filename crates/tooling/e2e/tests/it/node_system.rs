@@ -2,7 +2,6 @@
 
 use anyhow::{Context, Result, ensure};
 use e2e::{Artifacts, DebianImage, Kubectl, Registry, TestEnv, WAIT_TIMEOUT, until};
-use std::path::Path;
 
 const MANIFEST: &str = include_str!("manifests/node_system.yaml");
 
@@ -83,7 +82,7 @@ mod long {
     fn a_node_loads_modules_has_ordinary_limits_and_propagates_mounts() -> Result<()> {
         let registry = Registry::start_public()?;
         let env = TestEnv::new(Artifacts::from_environment()?, &[&registry.serve_flag()])?;
-        let image = DebianImage::NETWORK_TOOLS.push(&registry, Path::new(env!("CARGO_TARGET_TMPDIR")))?;
+        let image = DebianImage::NETWORK_TOOLS.push(&registry, &DebianImage::cache_dir()?)?;
         let kubectl = env.cluster("system", &[])?;
         let applied = kubectl.run_with(&["apply", "-f", "-"], MANIFEST.replace("TOOLS_IMAGE", &image))?;
         ensure!(!applied.errors.contains("mountPropagation"), "{}", applied.errors);

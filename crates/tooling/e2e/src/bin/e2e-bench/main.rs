@@ -38,7 +38,7 @@ fn main() -> Result<()> {
     }
 }
 
-/// Returns `target/tmp`, in which the end-to-end tests also cache their images.
+/// Returns `target/tmp`, in which the benchmarks cache their images.
 fn cache_directory() -> Result<PathBuf> {
     let program = std::env::current_exe()?;
     Ok(program.ancestors().nth(2).context("this program is not in a target directory")?.join("tmp"))

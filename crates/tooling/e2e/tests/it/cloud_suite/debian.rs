@@ -64,7 +64,7 @@ fn postgresql_keeps_its_rows_across_cloud_nodes() -> Result<()> {
     });
     let registry = Registry::start()?;
     for image in [DebianImage::POSTGRES, DebianImage::WEB] {
-        image.push(&registry, Path::new(env!("CARGO_TARGET_TMPDIR")))?;
+        image.push(&registry, &DebianImage::cache_dir()?)?;
     }
     let services = Services::start()?;
     let cloud = TestCloud::with_hypervisor(qemu.clone())?;

@@ -6,13 +6,12 @@ use crate::database::{GUESTBOOK_MANIFEST, count_rows, send_request};
 use anyhow::{Context, Result, ensure};
 use e2e::{Artifacts, DebianImage, Registry, S3Server, TestEnv, WAIT_TIMEOUT};
 use std::fs;
-use std::path::Path;
 
 #[test]
 fn a_fork_and_a_backup_in_s3_of_postgresql_have_its_rows() -> Result<()> {
     let registry = Registry::start()?;
     for image in [DebianImage::POSTGRES, DebianImage::WEB] {
-        image.push(&registry, Path::new(env!("CARGO_TARGET_TMPDIR")))?;
+        image.push(&registry, &DebianImage::cache_dir()?)?;
     }
     let (s3, other_host) = (S3Server::start()?, tempfile::tempdir()?);
     let (repository, key_file) = (format!("s3://{}/server", S3Server::BUCKET), other_host.path().join("key"));

@@ -134,7 +134,6 @@ mod extended {
     use super::*;
     use crate::database::GUESTBOOK_MANIFEST;
     use e2e::{DebianImage, Registry};
-    use std::path::Path;
     use std::time::Duration;
 
     const IMAGES: [DebianImage; 2] = [DebianImage::POSTGRES, DebianImage::WEB];
@@ -142,7 +141,7 @@ mod extended {
     const LARGE_REQUEST: &str = "          resources: {requests: {cpu: 600m}}\n          envFrom:";
 
     fn database_survives_all_faults(owner: Owner) -> Result<()> {
-        let cache_dir = Path::new(env!("CARGO_TARGET_TMPDIR"));
+        let cache_dir = &DebianImage::cache_dir()?;
         // The hub cannot reach the package mirror.
         IMAGES.iter().try_for_each(|image| image.build_layer(cache_dir).map(drop))?;
         with_hub(|hub| {

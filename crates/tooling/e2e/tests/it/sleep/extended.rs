@@ -4,14 +4,13 @@ use super::{CLUSTER, OBSERVATION_PERIOD, delete_cluster, enable_sleep, start_clu
 use anyhow::{Result, ensure};
 use e2e::ingress::wait_until_asleep;
 use e2e::{DebianImage, Mode, Registry, WAIT_TIMEOUT, until};
-use std::path::Path;
 use std::thread;
 
 #[test]
 fn a_hundred_concurrent_requests_wake_a_postgresql_application_once() -> Result<()> {
     let registry = Registry::start()?;
     for image in [DebianImage::POSTGRES, DebianImage::WEB] {
-        image.push(&registry, Path::new(env!("CARGO_TARGET_TMPDIR")))?;
+        image.push(&registry, &DebianImage::cache_dir()?)?;
     }
     let (env, kubectl, site) = start_cluster(Mode::Vms, &registry.serve_flag())?;
     registry.create_secret(&kubectl, "registry")?;

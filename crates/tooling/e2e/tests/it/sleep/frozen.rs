@@ -153,7 +153,6 @@ mod extended {
     use super::*;
     use crate::sleep::{CLUSTER, delete_cluster};
     use e2e::{Artifacts, DebianImage, Registry};
-    use std::path::Path;
 
     const DOCKER_SETUP: &str = r#"
         dockerd &
@@ -179,7 +178,7 @@ mod extended {
     #[test]
     fn a_container_under_dockerd_is_frozen_and_only_a_resume_resets_its_connections() -> Result<()> {
         let registry = Registry::start_public()?;
-        let image = DebianImage::DOCKER.push(&registry, Path::new(env!("CARGO_TARGET_TMPDIR")))?;
+        let image = DebianImage::DOCKER.push(&registry, &DebianImage::cache_dir()?)?;
         let connections = &["outside", "outside-service", "container", "service"];
         let workload = Workload { writers: &["docker"], connections, ..Workload::new()? };
         let env = TestEnv::new(Artifacts::from_environment()?, &[&registry.serve_flag(), &workload.serve_flag()?])?;

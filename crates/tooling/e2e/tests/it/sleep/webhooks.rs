@@ -170,12 +170,11 @@ mod extended {
     use anyhow::{Result, ensure};
     use e2e::{DebianImage, Registry};
     use serde_json::json;
-    use std::path::Path;
 
     #[test]
     fn the_first_request_after_a_sleep_reaches_an_injected_pod_with_either_failure_policy() -> Result<()> {
         let registry = Registry::start_public()?;
-        let image = DebianImage::NGINX.push(&registry, Path::new(env!("CARGO_TARGET_TMPDIR")))?;
+        let image = DebianImage::NGINX.push(&registry, &DebianImage::cache_dir()?)?;
         let (env, kubectl, site) = start_cluster(e2e::Mode::Vms, &registry.serve_flag())?;
         let ca_pem = apply_injector(&kubectl, &image)?;
         kubectl.apply(SITE_MANIFEST)?;

@@ -6,13 +6,12 @@ use crate::renting::{CLUSTER, start_market};
 use crate::volumes::claim;
 use anyhow::{Result, ensure};
 use e2e::{Artifacts, DebianImage, Registry, TestEnv, WAIT_TIMEOUT};
-use std::path::Path;
 
 #[test]
 fn postgresql_is_restored_with_every_row_acknowledged_before_the_snapshot() -> Result<()> {
     let registry = Registry::start()?;
     for image in [DebianImage::POSTGRES, DebianImage::WEB] {
-        image.push(&registry, Path::new(env!("CARGO_TARGET_TMPDIR")))?;
+        image.push(&registry, &DebianImage::cache_dir()?)?;
     }
     let env = TestEnv::new(Artifacts::from_environment()?, &[&registry.serve_flag()])?;
     let kubectl = env.cluster("guestbook", &[])?;

@@ -53,7 +53,7 @@ fn operator_in(env: &TestEnv, workspace: &str) -> Result<Kubectl> {
 #[test]
 fn postgresql_loses_at_most_its_last_seconds_with_the_host_and_gets_a_dropped_table_back() -> Result<()> {
     let registry = Registry::start()?;
-    let image = DebianImage::POSTGRES.push(&registry, Path::new(env!("CARGO_TARGET_TMPDIR")))?;
+    let image = DebianImage::POSTGRES.push(&registry, &DebianImage::cache_dir()?)?;
     let s3 = S3Server::start()?;
     let directory = tempfile::tempdir()?;
     let clients = [Acknowledged::listen()?, Acknowledged::listen()?];

@@ -8,7 +8,6 @@ use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use std::io::{BufRead, BufReader};
 use std::net::{Ipv4Addr, TcpListener};
-use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -93,7 +92,7 @@ impl Acknowledged {
 #[test]
 fn killing_the_gateway_the_relay_and_the_vm_loses_no_acknowledged_row() -> Result<()> {
     let (registry, acknowledged) = (Registry::start()?, Acknowledged::listen()?);
-    let image = DebianImage::POSTGRES.push(&registry, Path::new(env!("CARGO_TARGET_TMPDIR")))?;
+    let image = DebianImage::POSTGRES.push(&registry, &DebianImage::cache_dir()?)?;
     let market = Market::with_options(MarketOptions {
         gateway: Launch::with_flags(&[&registry.serve_flag()]),
         bidders: vec![Launch::with_flags(&[&format!("--node-allow-host-port={}", acknowledged.port)])],

@@ -4,7 +4,6 @@ use super::{CLUSTER, delete_cluster, install_memos, memo, start_cluster};
 use anyhow::{Result, ensure};
 use e2e::ingress::wait_until_asleep;
 use e2e::{DebianImage, Kubectl, Mode, Registry, TestEnv};
-use std::path::Path;
 use std::time::Instant;
 
 const KOPF_MANIFEST: &str = include_str!("../../manifests/kopf.yaml");
@@ -32,7 +31,7 @@ fn run_cycles(env: &TestEnv, kubectl: &Kubectl, cycles: usize) -> Result<()> {
 
 fn start_operator(mode: &str) -> Result<(TestEnv, Kubectl, Registry)> {
     let registry = Registry::start_public()?;
-    let image = DebianImage::KOPF.push(&registry, Path::new(env!("CARGO_TARGET_TMPDIR")))?;
+    let image = DebianImage::KOPF.push(&registry, &DebianImage::cache_dir()?)?;
     let (env, kubectl, _) = start_cluster(Mode::Vms, &registry.serve_flag())?;
     install_memos(&kubectl)?;
     kubectl.apply(&KOPF_MANIFEST.replace("IMAGE", &image))?;

@@ -12,7 +12,7 @@ use e2e::{Artifacts, DebianImage, IMAGE, Kubectl, Mode, Registry, TestEnv, WAIT_
 use serde_json::{Value, json};
 use std::fs::{self, File};
 use std::io::Read;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::Command;
 use std::thread;
 use std::time::{Duration, Instant, UNIX_EPOCH};
@@ -21,7 +21,7 @@ const VISITS: &str = "/cgi-bin/visits";
 const CREDENTIAL_LIFETIME: Duration = Duration::from_secs(30);
 
 fn push(registry: &Registry, image: DebianImage) -> Result<String> {
-    image.push(registry, Path::new(env!("CARGO_TARGET_TMPDIR")))
+    image.push(registry, &DebianImage::cache_dir()?)
 }
 
 /// Applies the guestbook without its front end.

@@ -5,7 +5,6 @@ use crate::copies::continuous::wait_for_backup;
 use crate::renting::volumes::extended::MANIFEST;
 use anyhow::{Context, Result, ensure};
 use e2e::{Artifacts, DebianImage, Kubectl, Registry, TestEnv};
-use std::path::Path;
 
 /// Returns the transactions per second of four clients.
 fn transaction_rate(kubectl: &Kubectl) -> Result<f64> {
@@ -19,7 +18,7 @@ fn transaction_rate(kubectl: &Kubectl) -> Result<f64> {
 #[test]
 fn no_transaction_fails_with_or_without_the_backup() -> Result<()> {
     let registry = Registry::start()?;
-    let image = DebianImage::POSTGRES.push(&registry, Path::new(env!("CARGO_TARGET_TMPDIR")))?;
+    let image = DebianImage::POSTGRES.push(&registry, &DebianImage::cache_dir()?)?;
     let repository = tempfile::tempdir()?;
     let to = format!("--backup-to={}", repository.path().display());
     let registry_flag = registry.serve_flag();
