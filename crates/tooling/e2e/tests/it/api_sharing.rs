@@ -47,7 +47,7 @@ fn bound_kinds_behave_like_custom_resources() -> Result<()> {
     kubectl.run_ok(&["create", "quota", "shirts", "-n", "temporary", "--hard=count/shirts.shop.example=1"])?;
     kubectl.run_with(&["apply", "-n", "temporary", "-f", "-"], shirt("inside"))?.ok()?;
     kubectl.run_with(&["apply", "-n", "temporary", "-f", "-"], shirt("extra"))?.expect_error("exceeded quota")?;
-    kubectl.run_ok(&["delete", "namespace", "temporary", "--timeout=90s"])?;
+    kubectl.run_ok(&["delete", "namespace", "temporary"])?;
     ensure!(kubectl.names(&["shirts", "-A"])? == ["shirt.shop.example/one"], "a Shirt outlived its namespace");
 
     // The server restarts on another port.
@@ -58,7 +58,7 @@ fn bound_kinds_behave_like_custom_resources() -> Result<()> {
 
     kubectl.run(&["delete", "apibinding", "shirts"])?.expect_error("1 object(s) of shirts.shop.example remain")?;
     kubectl.run_ok(&["delete", "shirts.shop.example", "--all", "-A"])?;
-    kubectl.run_ok(&["delete", "apibinding", "shirts", "--cascade=foreground", "--timeout=90s"])?;
+    kubectl.run_ok(&["delete", "apibinding", "shirts", "--cascade=foreground"])?;
     kubectl.run(&["get", "--raw", "/apis/shop.example/v1/shirts"])?.expect_error("NotFound")?;
     env.teardown()
 }

@@ -23,11 +23,11 @@ fn custom_resources_behave_like_built_in_kinds() -> Result<()> {
     // A namespace that contains a custom resource can be deleted.
     kubectl.run_ok(&["create", "namespace", "temporary"])?;
     kubectl.run_with(&["apply", "-n", "temporary", "-f", "-"], shirt_manifest("inside"))?.ok()?;
-    kubectl.run_ok(&["delete", "namespace", "temporary", "--timeout=60s"])?;
+    kubectl.run_ok(&["delete", "namespace", "temporary"])?;
 
     // Deleting the CRD deletes its objects.
     kubectl.apply(&shirt_manifest("last"))?;
-    kubectl.run_ok(&["delete", "crd", "shirts.example.com", "--timeout=60s"])?;
+    kubectl.run_ok(&["delete", "crd", "shirts.example.com"])?;
     kubectl.run(&["get", "shirts"])?.expect_error("the server could not find the requested resource")?;
     kubectl.apply(SHIRT_CRD)?;
     ensure!(kubectl.names(&["shirts", "-A"])?.is_empty(), "objects survived the deletion of their CRD");

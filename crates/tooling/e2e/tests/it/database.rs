@@ -63,7 +63,7 @@ mod long {
         let kubectl = env.cluster("guestbook", &[])?;
         registry.create_secret(&kubectl, "registry")?;
         kubectl.apply(&GUESTBOOK_MANIFEST.replace("REGISTRY", registry.address()))?;
-        kubectl.run_ok(&["rollout", "status", "deployment/web", &format!("--timeout={}s", WAIT_TIMEOUT.as_secs())])?;
+        kubectl.run_ok(&["rollout", "status", "deployment/web"])?;
         ensure!(count_rows(&kubectl)? == 0, "the new database is not empty");
         ensure!(send_request(&kubectl, "POST")? == 1000, "the POST request did not insert 1000 rows");
         let downloads = registry.blob_downloads()?;

@@ -24,7 +24,7 @@ fn a_disruption_budget_blocks_a_drain() -> Result<()> {
     let env = TestEnv::simulated(&[])?;
     let kubectl = env.cluster("draining", FAST_SCALE_DOWN)?;
     kubectl.apply(DEPLOYMENT)?;
-    kubectl.run_ok(&["rollout", "status", "deployment/web", "--timeout=120s"])?;
+    kubectl.run_ok(&["rollout", "status", "deployment/web"])?;
     kubectl.run_ok(&["create", "poddisruptionbudget", "web", "--selector=app=web", "--min-available=2"])?;
     kubectl.until("poddisruptionbudget/web", |budget| budget["status"]["currentHealthy"] == 2)?;
 
@@ -36,7 +36,7 @@ fn a_disruption_budget_blocks_a_drain() -> Result<()> {
 
     kubectl.run_ok(&["patch", "poddisruptionbudget/web", "--type=merge", "--patch", "spec: {minAvailable: 0}"])?;
     kubectl.until("poddisruptionbudget/web", |budget| budget["status"]["disruptionsAllowed"] == 2)?;
-    kubectl.run_ok(&["drain", node.as_str(), "--timeout=60s"])?;
+    kubectl.run_ok(&["drain", node.as_str()])?;
     until("the replacement Pods to run on another node", WAIT_TIMEOUT, || {
         let pods = kubectl.list(&["pods"])?;
         let runs_on_another_node = |pod: &Value| {

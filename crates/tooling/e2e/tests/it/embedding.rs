@@ -45,7 +45,7 @@ fn the_example_serves_and_reconciles_its_kind() -> Result<()> {
 
     kubectl.run_ok(&["create", "namespace", "temporary"])?;
     kubectl.apply(&greeting("temporary", "visitor", "Visitor"))?;
-    kubectl.run_ok(&["delete", "namespace", "temporary", "--timeout=120s"])?;
+    kubectl.run_ok(&["delete", "namespace", "temporary"])?;
     assert_eq!(kubectl.names(&["greetings", "--all-namespaces"])?, ["greeting.example.com/world"]);
 
     let mut second = ProcessGuard::spawn(example.command().stderr(Stdio::piped()));

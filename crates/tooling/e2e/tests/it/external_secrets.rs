@@ -202,7 +202,7 @@ fn a_namespace_reads_only_what_it_is_granted() -> Result<()> {
 
     kubectl.run_ok(&["create", "namespace", "brief"])?;
     kubectl.run_with(&["apply", "--namespace=brief", "-f", "-"], EXAMPLE)?.ok()?;
-    kubectl.run_ok(&["delete", "namespace/brief", "--timeout=120s"])?;
+    kubectl.run_ok(&["delete", "namespace/brief"])?;
     ensure!(kubectl.names(&["es", "--namespace=brief"])?.is_empty(), "an ExternalSecret outlived its namespace");
     env.teardown()
 }

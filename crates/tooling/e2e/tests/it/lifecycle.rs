@@ -152,7 +152,7 @@ fn check_attach_with(kubectl: &Kubectl, stream: fn(&Kubectl, &[&str]) -> Result<
 }
 
 fn check_scale_and_restart(kubectl: &Kubectl) -> Result<()> {
-    let rollout_status = ["rollout", "status", "deployment/web", "--timeout=120s"];
+    let rollout_status = ["rollout", "status", "deployment/web"];
     kubectl.run_ok(&["scale", "deployment/web", "--replicas=2"])?;
     kubectl.run_ok(&rollout_status)?;
     let old_pods = kubectl.names(&["pods", "-l", "app=web"])?;

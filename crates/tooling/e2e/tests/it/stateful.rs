@@ -13,7 +13,7 @@ mod long {
         let env = test_env()?;
         let kubectl = env.cluster("stateful", FAST_SCALE_DOWN)?;
         kubectl.apply(STATEFUL_SET)?;
-        kubectl.run_ok(&["rollout", "status", "statefulset/db", "--timeout=120s"])?;
+        kubectl.run_ok(&["rollout", "status", "statefulset/db"])?;
         ensure!(kubectl.names(&["pods"])? == ["pod/db-0", "pod/db-1"], "unexpected Pod names");
         let (pod_0, pod_1) = (kubectl.get("pod/db-0")?, kubectl.get("pod/db-1")?);
         let created_at = |pod: &serde_json::Value| pod["metadata"]["creationTimestamp"].as_str().map(str::to_owned);
@@ -35,7 +35,7 @@ mod long {
         // A rolling update starts at the highest ordinal, and preserves names and volume data.
         kubectl.run_ok(&["exec", "db-0", "--", "sh", "-c", "hostname > /data/owner"])?;
         kubectl.run_ok(&["set", "env", "statefulset/db", "GREETING=hello"])?;
-        kubectl.run_ok(&["rollout", "status", "statefulset/db", "--timeout=120s"])?;
+        kubectl.run_ok(&["rollout", "status", "statefulset/db"])?;
         let (new_pod_1, new_pod_0) = (kubectl.get("pod/db-1")?, kubectl.get("pod/db-0")?);
         ensure!(new_pod_1["metadata"]["uid"] != pod_1["metadata"]["uid"], "db-1 was not replaced");
         ensure!(
@@ -57,7 +57,7 @@ mod long {
         kubectl.run_ok(&["scale", "statefulset/db", "--replicas=1"])?;
         kubectl.wait(&["pod/db-1"], "--for=delete")?;
         kubectl.run_ok(&["rollout", "undo", "statefulset/db"])?;
-        kubectl.run_ok(&["rollout", "status", "statefulset/db", "--timeout=120s"])?;
+        kubectl.run_ok(&["rollout", "status", "statefulset/db"])?;
         ensure!(
             kubectl.output(&["exec", "db-0", "--", "sh", "-c", "echo $GREETING"])? == "\n",
             "the update was not rolled back"

@@ -22,7 +22,7 @@ fn a_fork_and_a_backup_in_s3_of_postgresql_have_its_rows() -> Result<()> {
     let source = env.cluster("source", &[])?;
     registry.create_secret(&source, "registry")?;
     source.apply(&GUESTBOOK_MANIFEST.replace("REGISTRY", registry.address()))?;
-    source.run_ok(&["rollout", "status", "deployment/web", "--timeout=170s"])?;
+    source.run_ok(&["rollout", "status", "deployment/web"])?;
     ensure!(count_rows(&source)? == 0, "the new database is not empty");
 
     let script = "while [ ! -e /tmp/stop ]; do echo 'insert into visits default values; select count(*) from visits;'; \

@@ -1,6 +1,6 @@
 //! Credentials, ports and root objects with several replicas.
 
-use super::fleet::Fleet;
+use super::fleet::{Fleet, LONG_LEASE};
 use anyhow::{Context, Result, ensure};
 use e2e::ingress::free_port;
 use e2e::stores::Etcd;
@@ -9,14 +9,14 @@ use replicas::Shard;
 use serde_json::json;
 use std::os::unix::net::UnixDatagram;
 
-/// The lease is long, so that no shard moves if the test host is overloaded.
+/// Starts two replicas with a long lease.
 pub(super) fn start_pair(mode: Mode, etcd: &Etcd, flags: &[&str]) -> Result<Fleet> {
     Fleet::start(
         mode,
         2,
         &etcd.addresses(),
         |proxies| etcd.url_for(proxies, "replicas"),
-        &[flags, &["--replica-lease=1m"]].concat(),
+        &[flags, &[LONG_LEASE]].concat(),
     )
 }
 
@@ -68,7 +68,8 @@ fn a_replica_opens_the_gateways_port_under_a_service_manager() -> Result<()> {
     let launcher = ["env", &format!("NOTIFY_SOCKET={}", socket_path.display())];
     let store_url = |proxies: &[_]| etcd.url_for(proxies, "replicas");
     let listen = format!("--gateway-listen=127.0.0.1:{port}");
-    let fleet = Fleet::launched_by(Mode::ChildProcess, &launcher, 1, &etcd.addresses(), store_url, &[&listen])?;
+    let fleet =
+        Fleet::launched_by(Mode::ChildProcess, &launcher, 1, &etcd.addresses(), store_url, &[&listen, LONG_LEASE])?;
     let url_file = fleet.replicas[0].env.directory().join("state/gateway-url");
     until("the gateway", WAIT_TIMEOUT, || Ok(url_file.exists()))?;
     fleet.teardown()

@@ -17,6 +17,8 @@ use tempfile::TempDir;
 
 /// A client gives up on a replica after this time, because the replica may be frozen.
 pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
+/// For tests that do not wait for the expiry of a lease. With it, no shard moves if the test host is overloaded.
+pub(super) const LONG_LEASE: &str = "--replica-lease=1m";
 /// Stands in a flag for the replica's [`own_ip`], so that all replicas can listen on the same port.
 pub(super) const OWN_IP: &str = "OWN_IP";
 

@@ -9,8 +9,7 @@ fn replicas_share_one_openbao() -> Result<()> {
     let (etcd, bao) = (Etcd::start(1)?, OpenBao::start_with_tls()?);
     let vault_flags = crate::openbao::approle_flags(&bao)?;
     let flags: Vec<&str> = vault_flags.iter().map(String::as_str).collect();
-    let fleet =
-        Fleet::start(Mode::InProcess, 2, &etcd.addresses(), |proxies| etcd.url_for(proxies, "openbao"), &flags)?;
+    let fleet = features::start_pair(Mode::InProcess, &etcd, &flags)?;
     // Replicas forward requests to each other with a secret from the vault.
     let tenant = fleet.create_cluster("shop", &[])?;
     for replica in 0..2 {

@@ -1,6 +1,6 @@
 //! A rolling restart of two replicas, under the requests of keep-alive clients.
 
-use super::fleet::Fleet;
+use super::fleet::{Fleet, LONG_LEASE};
 use crate::service::client::Target;
 use crate::service::traffic::Traffic;
 use anyhow::{Result, ensure};
@@ -19,7 +19,7 @@ mod long {
             2,
             &[postgres.address()],
             |proxies| postgres.url_for(proxies, "replicas"),
-            &[],
+            &[LONG_LEASE],
         )?;
         let tenant = fleet.create_cluster("shop", &[])?;
         let owner_index = fleet.owner(&tenant)?;

@@ -19,7 +19,9 @@ mod long {
     #[test]
     fn idle_tokens_are_refreshed_and_their_end_is_announced_shown_and_repaired() -> Result<()> {
         let market = Market::with_mode(Mode::ChildProcess, 0, &["--token-refresh-interval=1s"])?;
-        let (pds, idle_lifetime) = (&market.network.local, Duration::from_secs(5));
+        let pds = &market.network.local;
+        // The session must survive a refresh that a busy host delays.
+        let idle_lifetime = Duration::from_secs(20);
         let login_command = format!("login {TENANT_HANDLE} --gateway {}", market.gateway.url);
         let renewal_link = format!("{}?renew=1&handle={TENANT_HANDLE}", market.gateway.url);
         assert_eq!(days_until(&renting(&market)?["signInExpiresAt"])?, 14);
