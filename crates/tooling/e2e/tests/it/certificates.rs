@@ -80,7 +80,7 @@ impl PublicServer {
 #[test]
 fn a_renewal_under_load_fails_no_request() -> Result<()> {
     with_hub_without_vms(|hub| {
-        let server = PublicServer::start(hub, Duration::from_secs(24))?;
+        let server = PublicServer::with_mode(Mode::ChildProcess, hub, Duration::from_secs(24))?;
         let subdomain = server.add_cluster("shop")?;
         // The cluster has no Ingress, so the proxy itself responds.
         let sites = [(DOMAIN, 200), (subdomain.as_str(), 404)];
