@@ -62,6 +62,7 @@ pub(crate) fn run_suite(seconds: u32) -> Result<Report> {
         let start_time = Instant::now();
         let has_passed = fuzz(&program, &name, &directory.join(&name), seconds)?;
         report.results.push(TestResult {
+            failure_rate: None,
             binary: "fuzz".to_owned(),
             name,
             outcome: if has_passed { Outcome::Passed } else { Outcome::Failed },

@@ -9,6 +9,7 @@ pub(crate) mod nextest;
 pub(crate) mod report;
 mod rerun;
 mod select;
+mod stress;
 #[cfg(test)]
 mod tests;
 
@@ -20,6 +21,7 @@ use clap::Args;
 use nextest::{Profile, TestRun};
 use report::{Report, TestResult};
 use std::collections::BTreeMap;
+use std::hash::{BuildHasher as _, RandomState};
 use std::path::Path;
 use std::time::Instant;
 use test_artifacts::SHORT_RUN_VARIABLE;
@@ -46,6 +48,9 @@ pub(crate) struct Options {
     /// Do not run a failed test a second time
     #[arg(long)]
     no_rerun: bool,
+    /// Run the tests N times beside one busy process for each CPU, without second runs, and print the failure rates
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=1000))]
+    stress: Option<u32>,
     /// Number of rounds in the store's crash test [default: 24, or 200 with --all]
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..))]
     crash_rounds: Option<u32>,
@@ -54,6 +59,17 @@ pub(crate) struct Options {
 impl Options {
     fn is_complete_run(&self) -> bool {
         self.filter.is_none() && self.packages.is_empty()
+    }
+
+    /// The name of a complete run in `test-runs.tsv`.
+    fn run_name(&self) -> &'static str {
+        if self.stress.is_some() {
+            "stress"
+        } else if self.all {
+            "all"
+        } else {
+            "short"
+        }
     }
 }
 
@@ -82,10 +98,13 @@ fn run_complete(options: &Options) -> Result<Report> {
     require_free_space(&std::env::temp_dir())?;
     let mut tests = TestRun::new(Profile::Default, &EVERY_TARGET)?;
     e2e::prepare(&mut tests)?;
+    if options.all {
+        e2e::build_debian_images()?;
+    }
     let start_time = Instant::now();
     let mut report = doctests::run(&workspace::packages()?, "")?;
     report.append(run_tests(&mut tests, "tests", &suites::default_filterset(), options)?);
-    let entry = history::Entry { commit, is_all: options.all, duration: start_time.elapsed(), report: &report };
+    let entry = history::Entry { commit, run: options.run_name(), duration: start_time.elapsed(), report: &report };
     // The summary is more important than the record.
     if let Err(error) = entry.append(&cache_directory()) {
         eprintln!("warning: {error:#}");
@@ -130,8 +149,9 @@ fn run_tests(tests: &mut TestRun, name: &str, filterset: &str, options: &Options
     }
     if !options.all {
         tests.env(SHORT_RUN_VARIABLE, "1");
-        tests.env(PROPTEST_SEED_VARIABLE, std::env::var_os(PROPTEST_SEED_VARIABLE).unwrap_or_else(|| "1".into()));
     }
+    let seed = choose_seed(options)?;
+    tests.env(PROPTEST_SEED_VARIABLE, seed.to_string());
     let mut report = Report::default();
     if options.is_complete_run() && !options.all {
         report.long_test_count = Some(tests.filterset(&format!("({filterset}) & {LONG_TESTS}")).list()?.len());
@@ -139,11 +159,27 @@ fn run_tests(tests: &mut TestRun, name: &str, filterset: &str, options: &Options
     } else {
         tests.filterset(filterset);
     }
-    report.append(tests.run(name)?);
-    if !options.no_rerun {
-        rerun::rerun_failures(tests, &mut report);
+    if let Some(run_count) = options.stress {
+        report.append(stress::run(tests, name, run_count)?);
+    } else {
+        report.append(tests.run(name)?);
+        if !options.no_rerun {
+            rerun::rerun_failures(tests, &mut report);
+        }
+    }
+    if options.all {
+        println!("\n{PROPTEST_SEED_VARIABLE}={seed} repeats the random inputs of this run.");
     }
     Ok(report)
+}
+
+/// Returns the user's seed, a new one with `--all`, and otherwise a fixed one.
+fn choose_seed(options: &Options) -> Result<u64> {
+    match std::env::var(PROPTEST_SEED_VARIABLE) {
+        Ok(text) => text.parse().with_context(|| format!("{PROPTEST_SEED_VARIABLE} must be a number, but is {text:?}")),
+        Err(_) if options.all => Ok(RandomState::new().hash_one(()) >> 32),
+        Err(_) => Ok(1),
+    }
 }
 
 fn run_selected(options: &Options) -> Result<Report> {

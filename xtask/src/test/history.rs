@@ -13,7 +13,7 @@ const FILE: &str = "test-runs.tsv";
 
 pub(super) struct Entry<'a> {
     pub(super) commit: String,
-    pub(super) is_all: bool,
+    pub(super) run: &'static str,
     /// The time of the tests, without the build and the checks.
     pub(super) duration: Duration,
     pub(super) report: &'a Report,
@@ -31,7 +31,7 @@ impl Entry<'_> {
     fn line(&self) -> String {
         let verdict = if self.report.is_success() { "passed" } else { "failed" };
         let minutes = self.duration.as_secs_f64() / 60.0;
-        let run = if self.is_all { "all" } else { "short" };
+        let run = self.run;
         let mut names = Vec::new();
         for result in &self.report.results {
             if matches!(result.outcome, Outcome::Failed | Outcome::Flaky) {
@@ -65,11 +65,11 @@ mod tests {
     fn each_run_adds_a_line() {
         let directory = tempfile::tempdir().unwrap();
         let mut report = Report::default();
-        for (name, outcome, is_all) in
-            [("a", Outcome::Passed, false), ("b", Outcome::Flaky, false), ("c", Outcome::Failed, true)]
+        for (name, outcome, run) in
+            [("a", Outcome::Passed, "short"), ("b", Outcome::Flaky, "short"), ("c", Outcome::Failed, "all")]
         {
             report.results.push(TestResult::new("store", name, outcome));
-            let entry = Entry { commit: "1f".to_owned(), is_all, duration: Duration::from_secs(90), report: &report };
+            let entry = Entry { commit: "1f".to_owned(), run, duration: Duration::from_secs(90), report: &report };
             entry.append(directory.path()).unwrap();
         }
         let expected = "1f\tpassed\t1.5\tshort\t\n\

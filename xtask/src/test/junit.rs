@@ -35,6 +35,7 @@ fn parse_test_case(text: &str) -> Result<TestResult> {
     };
     let output = if outcome == Outcome::Failed { failure_output(content, &stderr) } else { String::new() };
     Ok(TestResult {
+        failure_rate: None,
         binary: attribute("classname")?,
         name: attribute("name")?,
         outcome,

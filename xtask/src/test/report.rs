@@ -59,6 +59,8 @@ pub(crate) struct TestResult {
     pub(crate) skipped_checks: Vec<String>,
     /// The output of the first run, if that failed.
     pub(crate) output: String,
+    /// How many runs of `--stress` have failed, such as `1 of 3`.
+    pub(crate) failure_rate: Option<String>,
 }
 
 impl TestResult {
@@ -70,6 +72,7 @@ impl TestResult {
             duration: Duration::ZERO,
             skipped_checks: Vec::new(),
             output: String::new(),
+            failure_rate: None,
         }
     }
 
@@ -169,9 +172,11 @@ impl Report {
         let mut flaky = Vec::new();
         let mut not_started = Vec::new();
         let mut failed = Vec::new();
+        let mut failure_rates = Vec::new();
         let mut rerun_commands = Vec::new();
         for result in &self.results {
             skipped_checks.extend(result.skipped_checks.iter().map(|reason| format!("{result}: {reason}")));
+            failure_rates.extend(result.failure_rate.iter().map(|rate| format!("{rate}  {result}")));
             match &result.outcome {
                 Outcome::Passed => {}
                 Outcome::Failed => {
@@ -196,6 +201,7 @@ impl Report {
             ("Flaky; these failed, and then passed alone", flaky),
             (not_started_heading.as_str(), not_started),
             ("Failed", failed),
+            ("Failure rates", failure_rates),
             ("To run a failed test again", rerun_commands),
         ] {
             if !lines.is_empty() {

@@ -91,6 +91,15 @@ fn no_rerun_makes_one_failure_final() {
 }
 
 #[test]
+fn stress_counts_each_failure_and_has_no_second_run() {
+    let report = run_crate("#[test] fn second_fails() { assert_ne!(attempt(), 2); }", CONFIG, &["--stress=3"]);
+    assert_eq!(report.totals(), "1 passed, 1 failed, 0 skipped");
+    let summary = report.summary(&rerun_command);
+    assert!(summary.contains("Failure rates:\n  1 of 3  sample second_fails\n\n"), "{summary}");
+    assert!(summary.contains("attempt 2"), "{summary}");
+}
+
+#[test]
 fn a_skip_in_the_second_run_is_no_pass() {
     let source = "#[test] fn skips() { assert!(attempt() > 1); eprintln!(\"skipped: needs root\"); }";
     assert_eq!(outcome(&run_crate(source, CONFIG, &[]), "skips"), &Outcome::Failed);
