@@ -5,7 +5,7 @@ use anyhow::{Context, Result};
 use rustix::process::Signal;
 use std::fmt::Write as _;
 use std::fs;
-use std::net::{Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
+use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
 use std::process::Command;
 use tempfile::TempDir;
 
@@ -32,7 +32,7 @@ impl Named {
     /// Starts a server with empty `zones`, such as `test`, on a free port of 127.0.0.1.
     pub fn start(zones: &[&str]) -> Result<Self> {
         let free_address = (0..MAX_PORT_ATTEMPTS).find_map(|_| {
-            let address = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).ok()?.local_addr().ok()?;
+            let address = SocketAddr::from((Ipv4Addr::LOCALHOST, crate::reserve_ports(1)));
             UdpSocket::bind(address).ok().map(|_| address)
         });
         Self::start_on(free_address.context("no port is free for both TCP and UDP")?, zones)

@@ -50,10 +50,15 @@ async fn allowed_requests(client: &impl Transport, cluster: &str, paths: &BTreeS
     for (index, path) in paths.iter().enumerate() {
         // The short run tries one method for each path, and all of them for the self-reviews.
         let sample = if path.contains("/selfsubject") { &METHODS[..] } else { &METHODS[index % METHODS.len()..][..1] };
-        for &method in test_support::rounds(sample, &METHODS[..]) {
+        let methods = test_support::rounds(sample, &METHODS[..]);
+        let url = format!("/clusters/{cluster}{path}");
+        // Concurrent requests share the polls and the TLS records of their connection.
+        let requests = methods.iter().map(|&method| {
             let body = if method == "GET" || method == "HEAD" { Value::Null } else { json!({}) };
-            let status = send(client, method, &format!("/clusters/{cluster}{path}"), body).await.status;
-            if !matches!(status, 401 | 403) {
+            send(client, method, &url, body)
+        });
+        for (method, response) in methods.iter().zip(futures_util::future::join_all(requests).await) {
+            if !matches!(response.status, 401 | 403) {
                 allowed.push(format!("{method} {path}"));
             }
         }
