@@ -114,10 +114,15 @@ impl Handler {
         }
     }
 
-    /// Admits an account whose key the client has proved to hold, and connects to the replica that owns it.
-    async fn admit(&mut self, account: Did) -> Identity {
+    async fn complete_login(&mut self, account: Did) -> Identity {
         let account = self.login.complete(account).await?;
         self.budget = self.gateway.accounts.budget(&account).await.map_err(|error| error.message)?;
+        Ok(account)
+    }
+
+    /// Admits an account whose key the client has proved to hold, and connects to the replica that owns it.
+    async fn admit(&mut self, account: Did) -> Identity {
+        let account = self.complete_login(account).await?;
         self.replica = Box::pin(replicas::connect(&self.gateway, &account, self.address, &self.state)).await?;
         Ok(account)
     }
@@ -190,7 +195,7 @@ impl russh::server::Handler for Handler {
 
     async fn auth_none(&mut self, user: &str) -> Result<Auth> {
         let identity = match self.forwarded_account.take() {
-            Some(account) => self.login.complete(account).await,
+            Some(account) => self.complete_login(account).await,
             None => match self.login.obstacle(user).await {
                 Some(explanation) => Err(explanation),
                 None => return Ok(Auth::reject()),
