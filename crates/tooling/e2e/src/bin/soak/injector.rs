@@ -5,17 +5,21 @@ use crate::faults::{Fault, LONG, Round, Target, Trigger};
 use crate::journal::{Journal, RECOVERY_TIMEOUT};
 use crate::namespace;
 use crate::process::{LogReader, Process};
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use rustix::process::Signal;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
+/// A power failure follows the next write, or this time.
+const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
 const LOST_LEASE_MESSAGE: &str = "this replica's lease has expired";
 
 /// Returns when all faults of the round have ended.
 pub(crate) fn inject(round: &Round, deployment: &Deployment, journal: &Journal) -> Result<()> {
-    let injector = Injector { deployment, journal, leader: deployment.leader() };
+    let injector =
+        Injector { deployment, journal, leader: deployment.leader(), has_second_fault: AtomicBool::new(false) };
     let mut logs = injector.follow_replica_logs()?;
     journal.during_fault(|| {
         std::thread::scope(|scope| {
@@ -25,6 +29,7 @@ pub(crate) fn inject(round: &Round, deployment: &Deployment, journal: &Journal) 
                 Trigger::Delay(delay) => sleep(delay),
                 Trigger::Milestone(milestone) => injector.wait_for_line(&mut logs, milestone)?,
             }
+            injector.has_second_fault.store(true, Ordering::Relaxed);
             injector.inject(second)
         })
     })
@@ -35,6 +40,8 @@ struct Injector<'a> {
     journal: &'a Journal,
     /// The index of the leader at the start of the round.
     leader: usize,
+    /// Whether the round's second fault has begun.
+    has_second_fault: AtomicBool,
 }
 
 impl Injector<'_> {
@@ -64,7 +71,7 @@ impl Injector<'_> {
                 server.thaw()?;
             }
             Fault::Kill(target, downtime) => {
-                let process = self.process(target)?;
+                let process = self.running_process(target)?;
                 process.kill()?;
                 sleep(downtime);
                 process.start();
@@ -78,21 +85,27 @@ impl Injector<'_> {
                 processes().for_each(Process::start);
             }
             Fault::Terminate(target, downtime) => {
-                let process = self.process(target)?;
+                let process = self.running_process(target)?;
                 process.stop(Signal::TERM)?;
                 process.wait_for_exit(self.journal)?;
                 sleep(downtime);
                 process.start();
             }
             Fault::HandOver(target) => {
-                let process = self.process(target)?;
+                let process = self.running_process(target)?;
                 let mut log = process.follow_log()?;
                 process.stop(Signal::USR2)?;
-                self.wait_until("the handover", || Ok(log.find("handed over")? || !process.is_stopping()))?;
+                self.wait_until("the handover", || {
+                    let has_exited = !process.is_stopping();
+                    let has_handed_over = log.find("handed over")?;
+                    let is_disturbed = self.has_second_fault.load(Ordering::Relaxed);
+                    ensure!(has_handed_over || !has_exited || is_disturbed, "the server has exited without a handover");
+                    Ok(has_handed_over || has_exited)
+                })?;
                 process.start();
             }
             Fault::Freeze(target, duration) => {
-                let process = self.process(target)?;
+                let process = self.running_process(target)?;
                 process.signal_all(Signal::STOP)?;
                 sleep(duration);
                 process.signal_all(Signal::CONT)?;
@@ -138,7 +151,10 @@ impl Injector<'_> {
         let host = self.host(target)?;
         // A write that lacks its fsync is lost only until the next checkpoint or writeback.
         let writes = self.deployment.ledger.acknowledged_writes();
-        self.wait_until("a write", || Ok(self.deployment.ledger.acknowledged_writes() > writes))?;
+        let started_at = Instant::now();
+        while self.deployment.ledger.acknowledged_writes() == writes && started_at.elapsed() < WRITE_TIMEOUT {
+            sleep(POLL_INTERVAL);
+        }
         host.process.kill()?;
         for machine in host.simulator.machines() {
             host.simulator.destroy(&machine.id)?;
@@ -192,6 +208,13 @@ impl Injector<'_> {
             _ => None,
         };
         host.with_context(|| format!("{target:?} is not a host"))
+    }
+
+    /// The round's other fault can keep the process down, and a signal would then have no effect.
+    fn running_process(&self, target: Target) -> Result<&Process> {
+        let process = self.process(target)?;
+        self.wait_until(&format!("the start of {}", process.name), || Ok(process.is_running()))?;
+        Ok(process)
     }
 
     fn process(&self, target: Target) -> Result<&Process> {

@@ -163,6 +163,11 @@ impl Process {
         self.state.lock().is_ready
     }
 
+    pub(crate) fn is_running(&self) -> bool {
+        let state = self.state.lock();
+        state.child.is_some() || !state.stopping.is_empty()
+    }
+
     pub(crate) fn is_stopping(&self) -> bool {
         !self.state.lock().stopping.is_empty()
     }
