@@ -19,6 +19,19 @@ pub fn stamp(file: &Metadata) -> String {
     format!("{}-{}-{}.{}", file.ino(), file.len(), file.mtime(), file.mtime_nsec())
 }
 
+/// Changes the file's [`stamp`] durably. The holder of an attachment calls this after it has set its first mark, and
+/// before its first write.
+///
+/// `fdatasync` does not store the modification time. After a power failure, the file could otherwise have new content
+/// and its old stamp.
+///
+/// # Errors
+/// If the file system fails.
+pub fn advance_stamp(file: &File) -> std::io::Result<()> {
+    file.set_modified(std::time::SystemTime::now())?;
+    file.sync_all()
+}
+
 /// Asks for the changes of one disk.
 #[derive(Clone, Debug)]
 #[non_exhaustive]

@@ -46,6 +46,9 @@ pub(crate) fn attach(monitor: &mut Monitor, path: &Path, access: DiskAccess) -> 
         }
     }
     if existing_target.is_none() {
+        if access == DiskAccess::ReadWrite {
+            File::open(path).and_then(|file| compute_api::changes::advance_stamp(&file)).map_err(disk_error)?;
+        }
         add_device(monitor, &name, target).map_err(disk_error)?;
     }
     Ok(DiskAddress::Scsi { target, serial: name })

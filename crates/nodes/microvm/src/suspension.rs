@@ -263,6 +263,10 @@ pub(crate) fn run_guest(dir: &Path, setup: &Setup, options: &HostOptions) -> Res
     }
     files::remove(&dir.join(MANIFEST_FILE))?;
     files::sync_dir(&saved_dir)?;
+    // The saved state is gone, so an error here would lose the guest's memory.
+    if let Err(error) = disks::advance_stamps(dir) {
+        tracing::warn!(%error, "cannot update the modification time of a resumed machine's volumes");
+    }
     let unpause = || {
         let mut monitor = Monitor::connect(dir, options.monitor_timeout)?;
         monitor.cancel_migration()?;

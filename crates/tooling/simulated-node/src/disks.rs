@@ -58,6 +58,9 @@ impl Disk {
     fn start_tracking(&mut self) -> io::Result<()> {
         self.mark = changes::stamp(&self.file.metadata()?);
         self.changed_offsets.clear();
+        if self.is_writable {
+            changes::advance_stamp(&self.file)?;
+        }
         Ok(())
     }
 

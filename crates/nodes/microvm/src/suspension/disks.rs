@@ -61,6 +61,19 @@ pub(super) fn evicted_image_bytes(dir: &Path) -> io::Result<u64> {
     Ok(total_bytes)
 }
 
+/// Advances the stamp of each volume. That makes a saved state unusable, so it must follow the removal of the manifest.
+pub(super) fn advance_stamps(dir: &Path) -> io::Result<()> {
+    for entry in durable_files::ignore_not_found(fs::read_dir(dir.join(DIR)))?.into_iter().flatten() {
+        let path = entry?.path();
+        if path.extension().is_some_and(|extension| extension == "rw")
+            && let Some(volume) = durable_files::ignore_not_found(File::open(path))?
+        {
+            compute_api::changes::advance_stamp(&volume)?;
+        }
+    }
+    Ok(())
+}
+
 /// A SCSI disk of a suspended machine.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct SavedDisk {

@@ -39,6 +39,8 @@ pub(super) struct Export {
     session_io: Arc<tokio::sync::Mutex<()>>,
     /// The size of the writes since the last fsync. Changed only while `file` is locked.
     unsynced_bytes: AtomicUsize,
+    /// Changed only while `file` is locked.
+    has_advanced_stamp: AtomicBool,
     newest_session: watch::Sender<u64>,
     trackers: Mutex<Trackers>,
     /// The [mark](compute_api::changes) of the tracked changes. It is locked before `file`, and during a whole request.
@@ -63,6 +65,7 @@ impl Export {
             has_file: AtomicBool::new(false),
             session_io: Arc::default(),
             unsynced_bytes: AtomicUsize::new(0),
+            has_advanced_stamp: AtomicBool::new(false),
             newest_session: watch::Sender::new(0),
             trackers: Mutex::default(),
             mark: Mutex::default(),
@@ -167,6 +170,10 @@ impl Export {
             return Err(Errno::INVAL.into());
         }
         if !self.read_only && matches!(request.command, Command::Write | Command::Trim) {
+            if !self.has_advanced_stamp.load(Ordering::Relaxed) {
+                compute_api::changes::advance_stamp(file)?;
+                self.has_advanced_stamp.store(true, Ordering::Relaxed);
+            }
             self.trackers.lock().add(offset..offset + length);
         }
         let mut data = vec![0; request.reply_payload_length()];

@@ -76,3 +76,37 @@ impl Disk {
         Ok(unmount(&self.image_directory, UnmountFlags::DETACH)?)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use compute_api::changes::{advance_stamp, stamp};
+    use std::os::unix::fs::FileExt as _;
+
+    #[test]
+    fn a_power_failure_keeps_only_synced_writes_and_an_advanced_stamp() -> Result<()> {
+        if !rustix::process::geteuid().is_root() || !fs::exists("/dev/loop-control")? {
+            test_support::skip!("needs root and loop devices");
+        }
+        // Another test could otherwise copy the mount into its own namespace, and so keep it alive.
+        if std::process::id() != 1 {
+            return run(crate::namespace::command()?.arg("disk::tests::"));
+        }
+        let directory = tempfile::tempdir()?;
+        let disk = Disk::create(directory.path().join("volumes"))?;
+        let path = disk.path.join("volume");
+        let file = File::create(&path)?;
+        file.write_all_at(b"first", 0)?;
+        file.sync_all()?;
+        let first_stamp = stamp(&file.metadata()?);
+        advance_stamp(&file)?;
+        file.write_all_at(b"other", 0)?;
+        file.sync_data()?;
+        file.write_all_at(b"third", 0)?;
+        drop(file);
+        disk.lose_unsynced_writes()?;
+        assert_eq!(fs::read_to_string(&path)?, "other");
+        assert_ne!(stamp(&fs::metadata(&path)?), first_stamp);
+        disk.unmount()
+    }
+}
