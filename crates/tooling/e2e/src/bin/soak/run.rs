@@ -83,6 +83,7 @@ pub(crate) fn run(options: &Options, store: StoreKind, seed: u64) -> Result<Exit
         is_done.store(true, Ordering::Relaxed);
     });
     let totals = run.totals();
+    println!("{}: the faults were {}", store.name(), totals.describe_faults());
     let Some(failure) = journal.failure() else {
         deployment.stop(false)?;
         std::fs::remove_dir_all(&directory)?;

@@ -21,6 +21,11 @@ impl Totals {
         self.faults_by_kind.values().sum()
     }
 
+    pub(crate) fn describe_faults(&self) -> String {
+        let counts = Vec::from_iter(self.faults_by_kind.iter().map(|(kind, count)| format!("{kind}: {count}")));
+        if counts.is_empty() { "none".to_owned() } else { counts.join(", ") }
+    }
+
     pub(crate) fn check(&self, options: &Options) -> Result<()> {
         const FIX: &str = "use a release build or more minutes";
         let minutes = u64::from(options.minutes);
@@ -44,16 +49,12 @@ impl Totals {
 
 impl Display for Totals {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { steps, contracts, faults_by_kind, moments, values } = self;
+        let Self { steps, contracts, moments, values, .. } = self;
         let faults = self.faults();
         write!(
             f,
             "{steps} steps, {contracts} contracts, {faults} faults and {moments} restored moments with {values} values"
-        )?;
-        for (kind, count) in faults_by_kind {
-            write!(f, "\n{count:>7}  {kind}")?;
-        }
-        Ok(())
+        )
     }
 }
 
