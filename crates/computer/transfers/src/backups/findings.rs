@@ -105,12 +105,15 @@ async fn check_presence(repository: &Repository, last_backup: &str) -> Option<Fi
         let fix = "check that the right disk is mounted, and run `socialweb-computer admin backup create`";
         Ok(Some(Finding::error(CHECK, message, fix)))
     };
-    let message = match tokio::time::timeout(REPOSITORY_TIMEOUT, check).await {
-        Ok(Ok(finding)) => return finding,
-        Ok(Err(error)) => format!("cannot look for the last backup: {error}"),
-        Err(_) => format!("{repository} did not respond in {} s", REPOSITORY_TIMEOUT.as_secs()),
-    };
-    Some(Finding::warning(CHECK, message, "run `socialweb-computer admin backup list`, and correct its error"))
+    let fix = "run `socialweb-computer admin backup list`, and correct its error";
+    match tokio::time::timeout(REPOSITORY_TIMEOUT, check).await {
+        Ok(Ok(finding)) => finding,
+        Ok(Err(error)) => Some(Finding::error(CHECK, format!("cannot look for the last backup: {error}"), fix)),
+        Err(_) => {
+            let message = format!("{repository} did not respond in {} s", REPOSITORY_TIMEOUT.as_secs());
+            Some(Finding::warning(CHECK, message, fix))
+        }
+    }
 }
 
 fn of_status(status: &Status, interval: Duration, now: Timestamp) -> Vec<Finding> {

@@ -35,7 +35,8 @@ fn a_wrong_s3_secret_notifies_once_and_so_does_its_repair() -> Result<()> {
 
     let (s3, directory) = (S3Server::start()?, tempfile::tempdir()?);
     let credentials = write_s3_credentials(directory.path())?;
-    fs::write(&credentials, fs::read_to_string(&credentials)?.replace(S3Server::SECRET_ACCESS_KEY, "wrong"))?;
+    let wrong_credentials = fs::read_to_string(&credentials)?.replace(S3Server::SECRET_ACCESS_KEY, "wrong");
+    fs::write(&credentials, &wrong_credentials)?;
     let flags = [
         format!("--backup-to=s3://{}/server", S3Server::BUCKET),
         format!("--backup-s3-endpoint={}", s3.endpoint()),
@@ -61,6 +62,17 @@ fn a_wrong_s3_secret_notifies_once_and_so_does_its_repair() -> Result<()> {
     env.start()?;
     let repair = received.recv_timeout(WAIT_TIMEOUT)?;
     ensure!(repair["event"] == "resolved", "{repair}");
+
+    // The last backup is recent now, so only the repository shows the next failure.
+    until("the record of the repair", WAIT_TIMEOUT, || {
+        let record: Value = serde_json::from_slice(&fs::read(env.directory().join("state/notified-errors.json"))?)?;
+        Ok(record["backups"] == 0)
+    })?;
+    env.stop()?;
+    fs::write(&credentials, wrong_credentials)?;
+    env.start()?;
+    let failure = received.recv_timeout(WAIT_TIMEOUT)?;
+    ensure!(failure["findings"][0].to_string().contains("cannot look for the last backup"), "{failure}");
     env.teardown()?;
     webhook.abort();
     ensure!(received.try_recv().is_err(), "a notification was repeated");
