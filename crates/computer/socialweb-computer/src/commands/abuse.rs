@@ -48,7 +48,8 @@ pub(crate) async fn run(paths: &Paths, output: Format, command: AbuseCommand) ->
 
 async fn require_owner(root: &Client, address: &Address) -> Result<Owner> {
     find_owner(root, address).await?.with_context(|| {
-        format!("no cluster serves {address}; its cluster may have been deleted, or may no longer use the domain")
+        format!("no cluster serves {address}; it may have been deleted, or may no longer use the domain. Pass a host name, a \
+             LoadBalancer's port or a cluster's logical name")
     })
 }
 
@@ -141,7 +142,13 @@ async fn bring_online(root: &Client, output: Format, address: &Address, is_whole
         Some(cluster) => format!("{address} is offline with its cluster; run `admin abuse bring-online {cluster}`"),
         None => {
             let hosts = takedown.spec.hosts.join(", ");
-            format!("{address} is offline through the Takedown {} of {hosts}; end that one", name_of(takedown))
+            let name = name_of(takedown);
+            let command = if takedown.spec.hosts.len() == 1 {
+                format!("admin abuse bring-online '{hosts}'")
+            } else {
+                format!("kubectl edit takedown {name}")
+            };
+            format!("{address} is offline through the Takedown {name} of {hosts}; run `{command}`")
         }
     });
     if selected.is_empty() {
