@@ -35,8 +35,8 @@ use std::time::{Duration, Instant};
 /// until it has this many times its limit.
 const QUEUE_FACTOR: usize = 4;
 const QUEUE_TIMEOUT: Duration = Duration::from_secs(600);
-/// The charge for the buffers of one request.
-const REQUEST_BYTES: u64 = 1 << 20;
+/// The charge for the buffers of one request. A charge of up to 1 MiB would take the room that is kept for heartbeats.
+const REQUEST_BYTES: u64 = 1280 << 10;
 const BUDGET_RETRY_DELAY: Duration = Duration::from_millis(500);
 
 /// A place in the account's queue, its turn, and its charge.

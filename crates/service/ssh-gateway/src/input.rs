@@ -10,8 +10,10 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 const MAX_CHUNK_BYTES: usize = 32 << 10;
-/// The queue is charged in these steps. The first is free, so a full budget does not end an interactive session.
-const CHARGE_STEP_BYTES: usize = 256 << 10;
+/// This much is not charged, so that a full budget does not end a connection that has only interactive input.
+const FREE_BYTES: usize = 256 << 10;
+/// The rest is charged in these steps. A charge of up to 1 MiB would take the room that is kept for heartbeats.
+const CHARGE_STEP_BYTES: usize = 1280 << 10;
 const CTRL_C: u8 = 3;
 
 /// A byte queue with one consumer.
@@ -43,7 +45,7 @@ impl Input {
 
     fn has_room_for(&self, bytes: usize) -> bool {
         let state = self.state.lock();
-        state.buffer.len() + bytes <= (state.reservations.len() + 1) * CHARGE_STEP_BYTES
+        state.buffer.len() + bytes <= FREE_BYTES + state.reservations.len() * CHARGE_STEP_BYTES
     }
 
     pub(crate) fn push(&self, data: &[u8]) {
@@ -94,8 +96,8 @@ mod tests {
     #[tokio::test]
     async fn a_long_queue_is_charged_until_it_has_been_read() {
         let input = Input::default();
-        let chunk = vec![0; CHARGE_STEP_BYTES];
-        for charged_steps in 0..4 {
+        for (bytes, charged_steps) in [(FREE_BYTES, 0), (1, 1), (CHARGE_STEP_BYTES, 2)] {
+            let chunk = vec![0; bytes];
             input.reserve(&CallBudget::unlimited(), chunk.len()).await.unwrap();
             input.push(&chunk);
             assert_eq!(input.state.lock().reservations.len(), charged_steps);
