@@ -137,6 +137,12 @@ impl Export {
         let file = self.lock_file();
         let file = file.as_ref().filter(|_| *self.newest_session.borrow() == session).ok_or(ErrorKind::NotConnected)?;
         let size_bytes = file.metadata()?.len();
+        let changes_file =
+            |request: &Request| request.length > 0 && matches!(request.command, Command::Write | Command::Trim);
+        if !self.read_only && !self.has_advanced_stamp.load(Ordering::Relaxed) && batch.iter().any(changes_file) {
+            compute_api::changes::advance_stamp(file)?;
+            self.has_advanced_stamp.store(true, Ordering::Relaxed);
+        }
         let mut replies = Vec::new();
         for request in batch {
             match self.execute_one(file, size_bytes, request) {
@@ -170,10 +176,6 @@ impl Export {
             return Err(Errno::INVAL.into());
         }
         if !self.read_only && matches!(request.command, Command::Write | Command::Trim) {
-            if !self.has_advanced_stamp.load(Ordering::Relaxed) {
-                compute_api::changes::advance_stamp(file)?;
-                self.has_advanced_stamp.store(true, Ordering::Relaxed);
-            }
             self.trackers.lock().add(offset..offset + length);
         }
         let mut data = vec![0; request.reply_payload_length()];
