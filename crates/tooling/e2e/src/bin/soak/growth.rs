@@ -7,6 +7,8 @@ use std::fmt::{self, Display};
 pub(crate) const BIDDERS: &str = "bidders";
 /// The memory that a new process fills once. A replica's buffer of recent transactions alone takes 20 MiB.
 const WARM_UP_BYTES: u64 = 64 << 20;
+/// The work after which those buffers are full.
+const WARM_UP_CONTRACTS: u64 = 50;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Kind {
@@ -125,14 +127,19 @@ pub(crate) fn find(earlier: &[Sample], sample: &Sample) -> Vec<String> {
 /// Returns the samples with which `gauge` is compared, and the growth that each allows.
 ///
 /// That is the first sample that has the gauge. A process may have started just before its first sample, so its memory
-/// may grow by [`WARM_UP_BYTES`] more, and is also compared with the next sample.
+/// may grow by [`WARM_UP_BYTES`] more, and is also compared with the first sample after [`WARM_UP_CONTRACTS`].
 fn baselines<'a>(earlier: &'a [Sample], gauge: &Gauge) -> Vec<(&'a Sample, u64)> {
     let is_comparable = |sample: &&Sample| !gauge.is_of_process() || sample.values.contains_key(gauge);
-    let tolerances = match gauge.kind {
-        Kind::MemoryBytes => vec![gauge.tolerance() + WARM_UP_BYTES, gauge.tolerance()],
-        _ => vec![gauge.tolerance()],
-    };
-    earlier.iter().filter(is_comparable).zip(tolerances).collect()
+    let mut samples = earlier.iter().filter(is_comparable);
+    let Some(first) = samples.next() else { return Vec::new() };
+    if gauge.kind != Kind::MemoryBytes {
+        return vec![(first, gauge.tolerance())];
+    }
+    let mut baselines = vec![(first, gauge.tolerance() + WARM_UP_BYTES)];
+    if let Some(warm) = samples.find(|sample| sample.contracts >= first.contracts + WARM_UP_CONTRACTS) {
+        baselines.push((warm, gauge.tolerance()));
+    }
+    baselines
 }
 
 #[cfg(test)]
@@ -156,10 +163,11 @@ mod tests {
     }
 
     #[test]
-    fn memory_may_grow_more_until_the_process_has_run_for_an_epoch() {
+    fn memory_may_grow_more_until_the_process_has_filled_its_buffers() {
         let memory = |contracts, mib: u64| sample(contracts, Kind::MemoryBytes, "run 1", mib << 20);
         assert!(find(&[memory(0, 28)], &memory(200, 86)).is_empty());
         assert_eq!(find(&[memory(0, 28)], &memory(200, 120)).len(), 1);
+        assert!(find(&[memory(0, 28), memory(8, 58)], &memory(13, 86)).is_empty());
         let earlier = [memory(0, 28), memory(200, 86)];
         assert!(find(&earlier, &memory(400, 100)).is_empty());
         assert_eq!(find(&earlier, &memory(400, 112)).len(), 1);
