@@ -158,7 +158,7 @@ impl<'a> Balancer<'a> {
     /// Returns `None` if the caller should wait and try again.
     fn try_next_endpoint(&mut self, table: &Table) -> Result<Option<Endpoint>, Error> {
         let (service, now) = (&self.backend.service, Instant::now());
-        let cluster = self.context.clusters.get(&service.cluster).ok_or(Error::NotFound)?;
+        let cluster = self.context.clusters.get(&service.cluster).ok_or(Error::Moved)?;
         if cluster.metadata.deletion_timestamp.is_some()
             || matches!(cluster.display_phase(), api::STOPPED | api::SUSPENDED | api::OFFLINE)
         {

@@ -115,6 +115,11 @@ impl Context {
         self.replicas.as_ref().is_none_or(|replicas| replicas.owners.is_local(cluster))
     }
 
+    /// Returns the error for an object that the caches lack. Only those of the cluster's owner show that it is absent.
+    pub(crate) fn absence_error(&self, cluster: &str, error: Error) -> Error {
+        if self.is_local(cluster) { error } else { Error::Moved }
+    }
+
     /// Fails if the cluster's account has reached a monthly limit.
     pub(crate) fn check_monthly_limits(&self, cluster: &str) -> Result<(), Error> {
         self.clusters.limit_reached(cluster).map_or(Ok(()), |reason| Err(Error::Unavailable(reason.to_owned())))

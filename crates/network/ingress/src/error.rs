@@ -24,6 +24,8 @@ pub(crate) enum Error {
     Misdirected,
     #[error("too many connections or requests {0}; try again later")]
     LimitReached(&'static str),
+    #[error("the cluster has moved to another replica of the server, or was deleted; try again")]
+    Moved,
     #[error("{0}")]
     Unavailable(String),
     #[error("the application did not respond: {0}")]
@@ -45,7 +47,7 @@ impl Error {
             Self::Timeout => StatusCode::GATEWAY_TIMEOUT,
             Self::Restricted | Self::Offline(_) => StatusCode::FORBIDDEN,
             Self::Misdirected => StatusCode::MISDIRECTED_REQUEST,
-            Self::LimitReached(_) | Self::Unavailable(_) => StatusCode::SERVICE_UNAVAILABLE,
+            Self::LimitReached(_) | Self::Moved | Self::Unavailable(_) => StatusCode::SERVICE_UNAVAILABLE,
             Self::BadGateway(_) => StatusCode::BAD_GATEWAY,
         };
         let mut response = text_response(status, format!("{self}\n"));

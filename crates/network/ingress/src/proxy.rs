@@ -104,11 +104,11 @@ async fn route(
         Some(Route::Http(rule)) => {
             return http_route::serve(context, guard, &cluster, &rule, target, Request::from_parts(head, body)).await;
         }
-        None if context.routes.has_gateway(&cluster) => return Err(Error::NoRoute),
-        None => return Err(Error::NotFound),
+        None if context.routes.has_gateway(&cluster) => return Err(context.absence_error(&cluster, Error::NoRoute)),
+        None => return Err(context.absence_error(&cluster, Error::NotFound)),
     };
     if context.routes.ingresses.store().get(&ingress).is_none_or(|ingress| annotations::is_restricted(&ingress)) {
-        return Err(Error::Restricted);
+        return Err(context.absence_error(&cluster, Error::Restricted));
     }
     if is_plain && let Some(response) = https::redirect_ingress(context, &ingress, &target, is_trusted).await {
         return Ok(response.map(Either::Right));

@@ -75,7 +75,7 @@ pub(super) async fn check_host(context: &Context, target: &Target) -> Result<Res
     context.takedowns.check_site(&host, Some(&cluster))?;
     context.load(&cluster).await?;
     if !certificates::may_order(context, &cluster, &host).await {
-        return Err(Error::NotFound);
+        return Err(context.absence_error(&cluster, Error::NotFound));
     }
     Ok(text_response(StatusCode::OK, format!("{host}\n")))
 }

@@ -89,6 +89,11 @@ impl Proxy {
         store.apply(&key.cluster, cluster);
     }
 
+    /// Removes a Cluster from the proxy's cache, as the loss of its shard does.
+    pub(crate) fn evict_cluster(&self, name: &str) {
+        self.clusters.objects.remove(&"root".into(), &self.cluster(name));
+    }
+
     /// Creates an object without a namespace, and waits until the proxy's cache has it.
     pub(crate) async fn create<K: ApiResource>(&self, cluster: &str, name: &str, mut object: Value) {
         object["metadata"]["name"] = name.into();

@@ -60,6 +60,7 @@ impl Pair {
             let options = Options {
                 load_balancer_address: address.into(),
                 load_balancer_ports: Some(port..=port),
+                endpoint_timeout: test_support::WAIT_TIMEOUT,
                 ..Options::default()
             };
             let owners = replicas.replica(name);
@@ -139,6 +140,18 @@ async fn a_connection_follows_its_cluster_to_the_next_owner() {
     socket.write_all(b"GET / HTTP/1.1\r\nHost: first.test\r\n\r\n").await.unwrap();
     read_until(&mut socket, "served by first/node.").await;
     assert_eq!(front.backend_connection_count(), 1);
+}
+
+#[tokio::test]
+async fn a_request_that_waits_while_its_cluster_moves_is_told_to_retry() {
+    let Pair { front, owner, replicas, .. } = Pair::start(FrontCaches::Nothing).await;
+    owner.expose("second", &[]).await;
+    let mut socket = front.send("GET / HTTP/1.1\r\nHost: second.test\r\n\r\n").await;
+    owner.wait_for_open_requests(1).await;
+    replicas.assign("second", "front");
+    owner.evict_cluster("second");
+    let response = read_until(&mut socket, "\r\n\r\n").await;
+    assert!(response.starts_with("HTTP/1.1 503") && response.contains("retry-after"), "{response}");
 }
 
 #[tokio::test]
