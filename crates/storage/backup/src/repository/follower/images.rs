@@ -160,6 +160,10 @@ fn apply_answers(
 
 fn compare(directory: &mut Directory, context: &Context, Comparison { path, basis, .. }: Comparison) -> Result<()> {
     let Some(image) = ignore_not_found(open(context, &path))? else { return Ok(()) };
+    if matches!(basis, Basis::Stamp(_)) {
+        // A killed node leaves unsynced writes. A power failure could undo them, and keep the stamp.
+        image.sync_all()?;
+    }
     directory.file(context, &path)?.compare(context, &image, image.metadata()?.len(), basis)
 }
 
