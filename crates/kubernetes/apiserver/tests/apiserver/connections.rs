@@ -208,7 +208,7 @@ async fn flooding_cluster_does_not_starve_others() {
 
 #[tokio::test]
 async fn unauthenticated_connections_are_evicted() {
-    let options = Options { max_unknown_connections: 2, ..Options::default() };
+    let options = Options { max_unknown_connections: 2, handshake_timeout: 2 * WAIT_TIMEOUT, ..Options::default() };
     let env = start_with(support::builder(options).await).await;
     env.create_cluster("a").await;
     let authenticated = env.admin("a").await;

@@ -348,7 +348,9 @@ async fn controller_scales_target_up_and_clamps_to_max_replicas() {
     let client = Client::new(Arc::new(FakeApi::default()), "one");
     let mut tasks = TaskSet::new(Shutdown::new());
     let informers = Arc::new(Informers::new(&client, InformerOptions::default()));
-    let options = crate::Options::new(apimachinery::builtin::definitions(), "");
+    let mut options = crate::Options::new(apimachinery::builtin::definitions(), "");
+    // Only the watch on the target can cause the second reconcile.
+    options.autoscale_every = Duration::from_secs(3600);
     start(&Context { client: client.clone(), informers: informers.clone(), options }, &mut tasks);
     informers.start(&mut tasks);
     let stateful_set_kind = ApiKind::of::<StatefulSet>();

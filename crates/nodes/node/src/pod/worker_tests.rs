@@ -357,9 +357,16 @@ async fn ephemeral_container_joins_its_target() {
     harness.task.abort();
 }
 
+/// The grace period is longer than any wait of a test.
+fn spec_with_long_grace_period() -> Value {
+    let mut spec = single_container_spec("Always");
+    spec["terminationGracePeriodSeconds"] = json!(600);
+    spec
+}
+
 #[tokio::test]
 async fn terminating_container_stays_ready_until_exit() {
-    let harness = start_worker(single_container_spec("Always"), false);
+    let harness = start_worker(spec_with_long_grace_period(), false);
     harness.wait_for_status("Running", |status| status["phase"] == "Running").await;
     harness.engine.ignores_stop.store(true, Ordering::Relaxed);
     harness.update_pod(|pod| {
@@ -377,14 +384,14 @@ async fn terminating_container_stays_ready_until_exit() {
 #[tokio::test]
 async fn a_second_deletion_shortens_the_grace_period() {
     for force in [false, true] {
-        let harness = start_worker(single_container_spec("Always"), false);
+        let harness = start_worker(spec_with_long_grace_period(), false);
         harness.wait_for_status("Running", |status| status["phase"] == "Running").await;
         harness.engine.ignores_stop.store(true, Ordering::Relaxed);
         harness.update_pod(|pod| {
             pod.metadata.deletion_timestamp = Some(Time(Timestamp::now()));
             pod.metadata.deletion_grace_period_seconds = Some(600);
         });
-        let timeout = Duration::from_secs(30);
+        let timeout = WAIT_TIMEOUT;
         let mut signalled = harness.engine.signalled.subscribe();
         tokio::time::timeout(timeout, signalled.wait_for(|signalled| *signalled)).await.unwrap().unwrap();
         if force {

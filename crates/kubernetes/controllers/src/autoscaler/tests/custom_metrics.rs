@@ -176,7 +176,7 @@ async fn missing_metrics_api_is_reported() {
 }
 
 /// Uses an autoscaler like the one that KEDA creates for a `ScaledObject`.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn slow_metrics_server_does_not_block_other_clusters() {
     let api = FakeMetricsApi::default();
     let client = Client::new(Arc::new(api.clone()), "one");
@@ -199,12 +199,7 @@ async fn slow_metrics_server_does_not_block_other_clusters() {
         hpa.metadata.name = Some(format!("web-{index}"));
         slow_cluster.create(&hpa).await.unwrap();
     }
-    for _ in 0..1000 {
-        if api.hanging_requests.load(Ordering::Relaxed) > 0 {
-            break;
-        }
-        tokio::time::sleep(Duration::from_millis(10)).await;
-    }
+    test_support::eventually_true("a request hangs", async || api.hanging_requests.load(Ordering::Relaxed) > 0).await;
     client.dynamic(stateful_set_kind.clone()).create("n", &set).await.unwrap();
     client.create(&hpa).await.unwrap();
     let reason = || async {

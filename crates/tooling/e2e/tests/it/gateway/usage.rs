@@ -162,8 +162,8 @@ fn a_restored_server_has_its_takedowns_and_the_time_of_running_nodes() -> Result
     until("a backup with the node's time", WAIT_TIMEOUT, || {
         let mut restored = e2e::TestEnv::without_server(e2e::Artifacts::from_environment()?, &[&key_flag])?;
         let backup = restored.directory().join("server.backup").display().to_string();
-        env.run(&["admin", "backup", &backup])?;
-        restored.run(&["admin", "restore", &backup, &key_flag])?;
+        env.run(&["admin", "backup", &backup]).expect("the backup succeeds");
+        restored.run(&["admin", "restore", &backup, &key_flag]).expect("every backup can be restored");
         restored.set_mode(Mode::ChildProcess)?;
         let started_at = Instant::now();
         restored.start()?;
