@@ -75,6 +75,10 @@ impl Options {
 
 pub(crate) fn run(options: &Options) -> Result<()> {
     host::install_test_packages()?;
+    // This precedes every build. The workspace would otherwise be built again with the other compiler.
+    if is_ci() {
+        compile_with_clippy()?;
+    }
     let report = if options.is_complete_run() { run_complete(options)? } else { run_selected(options)? };
     if options.all { report.finish(&full_rerun_command) } else { report.finish(&rerun_command) }
 }
@@ -115,10 +119,6 @@ fn run_complete(options: &Options) -> Result<Report> {
 
 /// Builds everything before the first test starts, because a compiler would starve the VMs.
 fn check_and_build() -> Result<()> {
-    // This precedes every build. The node agent would otherwise be built again with the other compiler.
-    if is_ci() {
-        compile_with_clippy()?;
-    }
     // The agent's build ends on one core, so it starts first and runs beside the others.
     let agent_build = std::thread::spawn(artifacts::build_agent);
     let downloads = std::thread::spawn(|| {
