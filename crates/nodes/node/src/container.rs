@@ -11,6 +11,7 @@ mod launch;
 pub mod logs;
 pub(crate) mod memory;
 mod options;
+mod path_bytes;
 mod pause;
 mod plan;
 mod process;
@@ -35,4 +36,4 @@ pub use shim::{SHIM_COMMAND, shim_main};
 pub use spec::{
     BindMount, ContainerSpec, ExecSpec, ExitStatus, NODE_NAMESPACES, Resources, Seccomp, Security, Started, UserSpec,
 };
-pub(crate) use spec::{PodSettings, Propagation};
+pub(crate) use spec::{Invocation, PodSettings, Propagation};

@@ -26,6 +26,7 @@ mod start;
 mod status;
 mod stop;
 mod tmpfs;
+mod variables;
 pub(crate) mod views;
 mod volumes;
 mod worker;

@@ -4,13 +4,14 @@
 //! OCI runtime spec.
 
 use std::collections::BTreeMap;
+use std::ffi::OsString;
 use std::path::{Component, Path, PathBuf};
 
 use rustix::thread::CapabilitySet;
 use serde::{Deserialize, Serialize};
 
 use super::shim::IMAGE_VOLUMES_DIR;
-use super::spec::{BindMount, ContainerSpec, NODE_NAMESPACES, Propagation, Seccomp, Security};
+use super::spec::{BindMount, ContainerSpec, Invocation, NODE_NAMESPACES, PodSettings, Propagation, Seccomp, Security};
 use super::{Error, RuntimeOptions};
 
 /// The default capabilities. Other runtimes add `MKNOD` and restrict devices by cgroup. This runtime has no device
@@ -66,8 +67,8 @@ pub(super) struct Plan {
 /// A container's init process or an exec process.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Process {
-    pub(super) arguments: Vec<String>,
-    pub(super) environment: BTreeMap<String, String>,
+    pub(super) arguments: Vec<OsString>,
+    pub(super) environment: BTreeMap<String, OsString>,
     pub(super) working_directory: PathBuf,
     pub(super) terminal: bool,
     /// The bounding set, as the bits of a [`CapabilitySet`].
@@ -78,8 +79,14 @@ pub(super) struct Process {
 }
 
 /// Builds the plan. The shim resolves the user later, because that needs the image's files.
-pub(super) fn build_plan(spec: &ContainerSpec, options: &RuntimeOptions, id: &str) -> Result<Plan, Error> {
+pub(super) fn build_plan(
+    spec: &ContainerSpec,
+    pod: &PodSettings,
+    options: &RuntimeOptions,
+    id: &str,
+) -> Result<Plan, Error> {
     let security = &spec.security;
+    let invocation = pod.invocation.clone().unwrap_or_else(|| Invocation::from_spec(spec));
     Ok(Plan {
         hostname: spec.hostname.clone(),
         cgroup: cgroup_path(spec, options, id)?,
@@ -87,7 +94,7 @@ pub(super) fn build_plan(spec: &ContainerSpec, options: &RuntimeOptions, id: &st
         ipc_namespace: spec.ipc_namespace.clone(),
         pid_namespace: spec.pid_namespace.clone(),
         bind_mounts: sorted_bind_mounts(spec)?,
-        mount_propagation: BTreeMap::new(),
+        mount_propagation: pod.mount_propagation.clone(),
         read_only_root: spec.read_only_root,
         image_volumes: image_volumes(spec),
         image_volumes_dir: options.root.join(id).join(IMAGE_VOLUMES_DIR),
@@ -95,8 +102,8 @@ pub(super) fn build_plan(spec: &ContainerSpec, options: &RuntimeOptions, id: &st
         mask_kernel_paths: !security.privileged && !security.unmasked,
         sysctls: validated_sysctls(spec)?,
         process: Process {
-            arguments: resolve_arguments(spec)?,
-            environment: merge_environment(spec),
+            arguments: resolve_arguments(spec, &invocation)?,
+            environment: merge_environment(spec, invocation.env),
             working_directory: resolve_working_directory(spec)?,
             terminal: spec.tty,
             capabilities: resolve_capabilities(security)?.bits(),
@@ -118,28 +125,32 @@ fn cgroup_path(spec: &ContainerSpec, options: &RuntimeOptions, id: &str) -> Resu
     Ok(options.cgroup_root.join(format!("pod{uid}")).join(id))
 }
 
-fn resolve_arguments(spec: &ContainerSpec) -> Result<Vec<String>, Error> {
+fn resolve_arguments(spec: &ContainerSpec, invocation: &Invocation) -> Result<Vec<OsString>, Error> {
     let image = &spec.image.config;
-    let (program, args): (&[String], &[String]) = match (spec.command.is_empty(), spec.args.is_empty()) {
-        (false, _) => (&spec.command, &spec.args),
-        (true, false) => (&image.entrypoint, &spec.args),
-        (true, true) => (&image.entrypoint, &image.cmd),
-    };
-    let arguments: Vec<_> = program.iter().chain(args).cloned().collect();
-    if arguments.first().is_none_or(String::is_empty) {
+    let mut arguments = invocation.command.clone();
+    if invocation.command.is_empty() {
+        arguments.extend(image.entrypoint.iter().map(OsString::from));
+        if invocation.args.is_empty() {
+            arguments.extend(image.cmd.iter().map(OsString::from));
+        }
+    }
+    arguments.extend_from_slice(&invocation.args);
+    if arguments.first().is_none_or(|program| program.is_empty()) {
         return Err(Error::Invalid("no command specified".to_owned()));
     }
     Ok(arguments)
 }
 
-fn merge_environment(spec: &ContainerSpec) -> BTreeMap<String, String> {
+fn merge_environment(spec: &ContainerSpec, overrides: Vec<(String, OsString)>) -> BTreeMap<String, OsString> {
     let mut variables = BTreeMap::from([("PATH", DEFAULT_PATH), ("HOSTNAME", &spec.hostname)]);
     if spec.tty {
         variables.insert("TERM", "xterm");
     }
     variables.extend(spec.image.config.env.iter().filter_map(|variable| variable.split_once('=')));
-    variables.extend(spec.env.iter().map(|(name, value)| (name.as_str(), value.as_str())));
-    variables.into_iter().map(|(name, value)| (name.to_owned(), value.to_owned())).collect()
+    let mut environment: BTreeMap<String, OsString> =
+        variables.into_iter().map(|(name, value)| (name.to_owned(), OsString::from(value))).collect();
+    environment.extend(overrides);
+    environment
 }
 
 fn resolve_working_directory(spec: &ContainerSpec) -> Result<PathBuf, Error> {

@@ -1,8 +1,10 @@
 //! Sets up the streams, user and privileges of a container process, and executes its program.
 
 use std::convert::Infallible;
+use std::ffi::{OsStr, OsString};
 use std::fs;
 use std::io;
+use std::os::unix::ffi::OsStrExt;
 use std::os::unix::net::UnixStream;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
@@ -55,9 +57,27 @@ pub(super) fn exec_program(
         os_linux::isolation::filter_system_calls(filter.iter().map(|op| (op.code, op.jt, op.jf, op.k)))?;
     }
     os_linux::isolation::become_user(user.uid, user.gid, &user.groups, capabilities)?;
-    let program = find_program(name, process.environment.get("PATH").map_or("", String::as_str))?;
+    let program = find_program(name, process.environment.get("PATH").map_or(OsStr::new(""), OsString::as_os_str))?;
     let error = Command::new(program).arg0(name).args(arguments).env_clear().envs(&process.environment).exec();
-    Err(format!("exec: {name:?}: {error}").into())
+    Err(format!("exec: {name:?}: {}", describe_exec_error(process, &error)).into())
+}
+
+/// Names the variable that may have caused an error. The image's variables are not validated before this point.
+pub(super) fn describe_exec_error(process: &Process, error: &io::Error) -> String {
+    if let Some((name, _)) = process.environment.iter().find(|(_, value)| value.as_bytes().contains(&0)) {
+        return format!("environment variable {name:?} contains a NUL byte");
+    }
+    match process.environment.iter().max_by_key(|(_, value)| value.len()) {
+        Some((name, value)) if error.kind() == io::ErrorKind::ArgumentListTooLong => {
+            let argument_bytes: usize = process.arguments.iter().map(|argument| argument.len()).sum();
+            format!(
+                "{error}: the arguments have {argument_bytes} bytes, and the largest environment variable, {name:?}, \
+                 has {} bytes; pass large values as files",
+                value.len()
+            )
+        }
+        _ => error.to_string(),
+    }
 }
 
 fn set_up_terminal(console_socket: &UnixStream, user: &ResolvedUser) -> io::Result<()> {
@@ -93,25 +113,25 @@ fn enter_directory(path: &Path) -> io::Result<()> {
 }
 
 /// Finds the executable. The error messages match those of other container runtimes.
-fn find_program(program: &str, search_path: &str) -> Result<PathBuf, String> {
+fn find_program(program: &OsStr, search_path: &OsStr) -> Result<PathBuf, String> {
     let is_executable = |path: &Path| {
         path.is_file() && rustix::fs::accessat(rustix::fs::CWD, path, Access::EXEC_OK, AtFlags::EACCESS).is_ok()
     };
-    if program.contains('/') {
+    if program.as_bytes().contains(&b'/') {
         let path = Path::new(program);
         return match fs::metadata(path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                Err(format!("exec: {program:?}: stat {program}: no such file or directory"))
+                Err(format!("exec: {program:?}: stat {}: no such file or directory", path.display()))
             }
-            Err(error) => Err(format!("exec: {program:?}: stat {program}: {error}")),
+            Err(error) => Err(format!("exec: {program:?}: stat {}: {error}", path.display())),
             Ok(metadata) if metadata.is_dir() => Err(format!("exec: {program:?}: is a directory")),
             Ok(_) if is_executable(path) => Ok(path.to_owned()),
             Ok(_) => Err(format!("exec: {program:?}: permission denied")),
         };
     }
-    let directories = search_path.split(':').map(|directory| if directory.is_empty() { "." } else { directory });
-    directories
-        .map(|directory| Path::new(directory).join(program))
+    std::env::split_paths(search_path)
+        .map(|directory| if directory.as_os_str().is_empty() { PathBuf::from(".") } else { directory })
+        .map(|directory| directory.join(program))
         .find(|path| is_executable(path))
         .ok_or_else(|| format!("exec: {program:?}: executable file not found in $PATH"))
 }

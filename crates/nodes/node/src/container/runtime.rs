@@ -65,8 +65,7 @@ impl Runtime {
         let container_permit =
             container_permit.map_err(|_| Error::Limit { what: "containers", limit: options.max_containers })?;
         let id = new_id()?;
-        let mut plan = plan::build_plan(spec, options, &id)?;
-        plan.mount_propagation.clone_from(&pod.mount_propagation);
+        let plan = plan::build_plan(spec, pod, options, &id)?;
         let cgroup = plan.cgroup.clone();
         let (layers_root, layers) = split_layer_paths(&spec.image.layers)?;
         let log = LogWriter::open(&spec.log_path, options.log_max_bytes, options.log_max_files)

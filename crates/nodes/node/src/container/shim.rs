@@ -7,7 +7,7 @@
 //! world-readable.
 
 use std::convert::Infallible;
-use std::ffi::CString;
+use std::ffi::{CString, OsString};
 use std::fs;
 use std::io::{self, Read, Write};
 use std::os::fd::AsFd;
@@ -168,8 +168,8 @@ fn create_container(directory: &Path, files: &JobFiles, request: RunRequest) -> 
     let mut plan = request.plan;
     let user = user::resolve_in(&RootDir::open(&root)?, &request.user)?;
     // A container may have no name service in which to look up the home directory.
-    if plan.process.environment.get("HOME").is_none_or(String::is_empty) {
-        plan.process.environment.insert("HOME".to_owned(), user.home.clone());
+    if plan.process.environment.get("HOME").is_none_or(|home| home.is_empty()) {
+        plan.process.environment.insert("HOME".to_owned(), OsString::from(&user.home));
     }
     let process_config = serde_json::to_vec(&(&plan.process, &user))?;
     AtomicFile::new(directory.join(PROCESS_CONFIG_FILE)).durability(Durability::None).write(process_config)?;
@@ -211,9 +211,9 @@ fn create_container(directory: &Path, files: &JobFiles, request: RunRequest) -> 
 fn exec_in_container(directory: &Path, files: &JobFiles, request: ExecRequest) -> Result<Pid, BoxError> {
     let (mut process, user): (Process, ResolvedUser) =
         serde_json::from_slice(&fs::read(directory.join(PROCESS_CONFIG_FILE))?)?;
-    process.arguments = request.command;
+    process.arguments = request.command.into_iter().map(OsString::from).collect();
     if request.tty {
-        process.environment.entry("TERM".to_owned()).or_insert_with(|| "xterm".to_owned());
+        process.environment.entry("TERM".to_owned()).or_insert_with(|| OsString::from("xterm"));
     }
     let init_process = Pid::from_raw(request.init_pid).ok_or("the container has no process")?;
     let init_process = rustix::process::pidfd_open(init_process, PidfdFlags::empty())?;

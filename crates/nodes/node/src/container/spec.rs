@@ -1,6 +1,7 @@
 //! The inputs and results of the container runtime.
 
 use std::collections::BTreeMap;
+use std::ffi::OsString;
 use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
@@ -68,6 +69,26 @@ pub(crate) struct PodSettings {
     pub(crate) strict_groups: bool,
     /// The propagation of the container's mounts, by target. The other mounts are private.
     pub(crate) mount_propagation: BTreeMap<PathBuf, Propagation>,
+    /// Replaces the spec's `command`, `args` and `env`, which can hold only UTF-8.
+    pub(crate) invocation: Option<Invocation>,
+}
+
+/// The `command`, `args` and `env` of a [`ContainerSpec`], as bytes.
+#[derive(Debug, Clone)]
+pub(crate) struct Invocation {
+    pub(crate) command: Vec<OsString>,
+    pub(crate) args: Vec<OsString>,
+    pub(crate) env: Vec<(String, OsString)>,
+}
+
+impl Invocation {
+    pub(super) fn from_spec(spec: &ContainerSpec) -> Self {
+        Self {
+            command: spec.command.iter().map(OsString::from).collect(),
+            args: spec.args.iter().map(OsString::from).collect(),
+            env: spec.env.iter().map(|(name, value)| (name.clone(), OsString::from(value))).collect(),
+        }
+    }
 }
 
 /// The user settings of a Pod. Unset fields default to the image's.
@@ -89,6 +110,7 @@ pub struct BindMount {
     /// Path on the node.
     pub source: PathBuf,
     /// The part of `source` to mount, or empty for all. Symlinks resolve within `source`. Created if missing.
+    #[serde(with = "super::path_bytes")]
     pub sub_path: PathBuf,
     /// Absolute path in the container; made if it does not exist.
     pub target: PathBuf,

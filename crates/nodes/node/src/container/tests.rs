@@ -4,6 +4,8 @@
 //! passes to the helper process (the *shim*) that creates the container.
 
 use std::collections::BTreeMap;
+use std::ffi::OsString;
+use std::os::unix::ffi::OsStringExt;
 use std::path::PathBuf;
 
 use rustix::thread::CapabilitySet;
@@ -13,9 +15,13 @@ use super::container::pump_output;
 use super::launch::try_accept;
 use super::logs::LogWriter;
 use super::plan::{Plan, build_plan};
+use super::process::describe_exec_error;
 use super::runtime::parse_stop_signal;
 use super::user::{ResolvedUser, UserRequest, resolve};
-use super::{BindMount, ContainerSpec, Error, Resources, RuntimeOptions, Seccomp, Security, UserSpec, seccomp};
+use super::{
+    BindMount, ContainerSpec, Error, Invocation, PodSettings, Resources, RuntimeOptions, Seccomp, Security, UserSpec,
+    seccomp,
+};
 use crate::image::{ImageConfig, PreparedImage};
 
 fn base_spec() -> ContainerSpec {
@@ -59,12 +65,13 @@ fn base_spec() -> ContainerSpec {
 }
 
 fn plan_for(spec: &ContainerSpec) -> Plan {
-    build_plan(spec, &RuntimeOptions::new("/run/c", "/log", "/sys/fs/cgroup/pods"), "id").unwrap()
+    build_plan(spec, &PodSettings::default(), &RuntimeOptions::new("/run/c", "/log", "/sys/fs/cgroup/pods"), "id")
+        .unwrap()
 }
 
 fn expect_invalid(spec: &ContainerSpec) -> String {
     let options = RuntimeOptions::new("/run/c", "/log", "/sys/fs/cgroup/pods");
-    match build_plan(spec, &options, "id") {
+    match build_plan(spec, &PodSettings::default(), &options, "id") {
         Err(Error::Invalid(message)) => message,
         other => panic!("{other:?}"),
     }
@@ -94,12 +101,40 @@ fn command_and_args_replace_entrypoint_and_cmd() {
 #[test]
 fn pod_environment_overrides_image_environment() {
     let environment = |pairs: &[(&str, &str)]| {
-        pairs.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect::<BTreeMap<_, _>>()
+        pairs.iter().map(|(name, value)| ((*name).to_owned(), OsString::from(*value))).collect::<BTreeMap<_, _>>()
     };
     let expected = [("A", "image"), ("B", "pod"), ("C", "x=y"), ("HOSTNAME", "web"), ("PATH", "/image")];
     assert_eq!(plan_for(&base_spec()).process.environment, environment(&expected));
     let without_image_env = spec_with(|spec| spec.image.config.env.clear());
-    assert!(plan_for(&without_image_env).process.environment["PATH"].starts_with("/usr/local/sbin:"));
+    assert!(plan_for(&without_image_env).process.environment["PATH"].to_str().unwrap().starts_with("/usr/local/sbin:"));
+}
+
+#[test]
+fn bytes_that_are_not_utf8_reach_the_shim() {
+    let value = OsString::from_vec(b"a\xff".to_vec());
+    let invocation =
+        Invocation { command: vec!["c".into()], args: vec![value.clone()], env: vec![("B".into(), value.clone())] };
+    let pod = PodSettings { invocation: Some(invocation), ..PodSettings::default() };
+    let mount =
+        BindMount { source: "/v".into(), sub_path: PathBuf::from(&value), target: "/m".into(), read_only: false };
+    let spec = spec_with(|spec| spec.mounts = vec![mount]);
+    let plan = build_plan(&spec, &pod, &RuntimeOptions::new("/run/c", "/log", "/sys/fs/cgroup/pods"), "id").unwrap();
+    let received: Plan = serde_json::from_slice(&serde_json::to_vec(&plan).unwrap()).unwrap();
+    assert_eq!(received.process.arguments[1], value);
+    assert_eq!(received.process.environment["B"], value);
+    assert_eq!(received.bind_mounts[0].sub_path, PathBuf::from(value));
+}
+
+#[test]
+fn a_failed_exec_names_the_variable() {
+    for (variable, kind) in [
+        ("KEY=hunter\0", std::io::ErrorKind::InvalidInput),
+        ("KEY=hunter-is-the-longest", std::io::ErrorKind::ArgumentListTooLong),
+    ] {
+        let spec = spec_with(|spec| spec.image.config.env.push(variable.to_owned()));
+        let message = describe_exec_error(&plan_for(&spec).process, &std::io::Error::from(kind));
+        assert!(message.contains("\"KEY\"") && !message.contains("hunter"), "{message}");
+    }
 }
 
 #[test]
@@ -180,7 +215,7 @@ fn pod_uid_cannot_escape_the_cgroup_root() {
     assert_eq!(plan_for(&base_spec()).cgroup, PathBuf::from("/sys/fs/cgroup/pods/pod1-2/id"));
     let outside_cgroup_mount = RuntimeOptions::new("/run/c", "/log", "/other");
     assert!(
-        build_plan(&base_spec(), &outside_cgroup_mount, "id")
+        build_plan(&base_spec(), &PodSettings::default(), &outside_cgroup_mount, "id")
             .unwrap_err()
             .to_string()
             .contains("not in the cgroup file system")

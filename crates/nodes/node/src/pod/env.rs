@@ -1,10 +1,11 @@
-//! Builds a container's environment from literal values, references and Services, and expands `$(NAME)`.
+//! Builds a container's environment from literal values, references and Services.
 
 use super::env_files::{EnvFiles, find_value};
 use super::resources::{self, Requirement};
+use super::variables::Variables;
 use api_values::quantity::Quantity;
 use k8s_openapi::api::core::v1::{
-    ConfigMap, Container, ObjectFieldSelector, Pod, ResourceFieldSelector, Secret, Service,
+    ConfigMap, Container, EnvVarSource, ObjectFieldSelector, Pod, ResourceFieldSelector, Secret, Service,
 };
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -62,26 +63,25 @@ fn find_secret<'a>(references: &'a ReferencedObjects, name: &str) -> Option<&'a 
 }
 
 /// Builds a container's environment in declaration order.
-pub(crate) fn build_environment(
+pub(super) fn build_environment(
     pod: &Pod,
     container: &Container,
     service_links: &[(String, String)],
     references: &ReferencedObjects,
     runtime_info: &RuntimeInfo,
-) -> Result<Vec<(String, String)>, String> {
-    let mut variables: BTreeMap<String, String> = service_links.iter().cloned().collect();
-    let mut declared: Vec<(String, String)> = service_links.to_vec();
-    let mut define = |variables: &mut BTreeMap<String, String>, name: String, value: String| {
-        variables.insert(name.clone(), value.clone());
-        declared.push((name, value));
-    };
+) -> Result<Variables, String> {
+    let mut variables = Variables::default();
+    for (name, value) in service_links {
+        variables.define(name, value.clone().into_bytes(), "a Service (enableServiceLinks)")?;
+    }
     for env_from in container.env_from.iter().flatten() {
         let prefix = env_from.prefix.as_deref().unwrap_or_default();
         if let Some(reference) = &env_from.config_map_ref {
             match find_config_map(references, &reference.name) {
                 Some(map) => {
                     for (key, value) in map.data.iter().flatten() {
-                        define(&mut variables, format!("{prefix}{key}"), value.clone());
+                        let source = describe_key(key, "ConfigMap", &reference.name);
+                        variables.define(&format!("{prefix}{key}"), value.clone().into_bytes(), &source)?;
                     }
                 }
                 None if reference.optional == Some(true) => {}
@@ -92,11 +92,8 @@ pub(crate) fn build_environment(
             match find_secret(references, &reference.name) {
                 Some(secret) => {
                     for (key, value) in secret.data.iter().flatten() {
-                        define(
-                            &mut variables,
-                            format!("{prefix}{key}"),
-                            String::from_utf8_lossy(&value.0).into_owned(),
-                        );
+                        let source = describe_key(key, "Secret", &reference.name);
+                        variables.define(&format!("{prefix}{key}"), value.0.clone(), &source)?;
                     }
                 }
                 None if reference.optional == Some(true) => {}
@@ -105,38 +102,49 @@ pub(crate) fn build_environment(
         }
     }
     for variable in container.env.iter().flatten() {
-        let value = match &variable.value_from {
-            None => Some(expand(variable.value.as_deref().unwrap_or_default(), &variables)),
-            Some(source) => resolve_value_from(pod, container, source, references, runtime_info)?,
+        let Some(source) = &variable.value_from else {
+            variables.define_literal(&variable.name, variable.value.as_deref().unwrap_or_default())?;
+            continue;
         };
-        if let Some(value) = value {
-            define(&mut variables, variable.name.clone(), value);
+        if let Some(value) = resolve_value_from(pod, container, source, references, runtime_info)? {
+            variables.define(&variable.name, value, &describe_source(source))?;
         }
     }
-    // A duplicate variable takes its last value and its first position.
-    let mut environment: Vec<(String, String)> = Vec::with_capacity(variables.len());
-    for (name, _) in declared {
-        if let Some(value) = variables.remove(&name) {
-            environment.push((name, value));
-        }
+    Ok(variables)
+}
+
+fn describe_key(key: &str, kind: &str, name: &str) -> String {
+    format!("key {key:?} of {kind} {name:?}")
+}
+
+fn describe_source(source: &EnvVarSource) -> String {
+    if let Some(field) = &source.field_ref {
+        format!("the Pod's {}", field.field_path)
+    } else if let Some(selector) = &source.config_map_key_ref {
+        describe_key(&selector.key, "ConfigMap", &selector.name)
+    } else if let Some(selector) = &source.secret_key_ref {
+        describe_key(&selector.key, "Secret", &selector.name)
+    } else if let Some(selector) = &source.file_key_ref {
+        describe_key(&selector.key, "file", &selector.path)
+    } else {
+        "the Pod's resources".to_owned()
     }
-    Ok(environment)
 }
 
 /// Resolves a `valueFrom` source. Returns `None` if an optional object or key is missing.
 fn resolve_value_from(
     pod: &Pod,
     container: &Container,
-    source: &k8s_openapi::api::core::v1::EnvVarSource,
+    source: &EnvVarSource,
     references: &ReferencedObjects,
     runtime_info: &RuntimeInfo,
-) -> Result<Option<String>, String> {
+) -> Result<Option<Vec<u8>>, String> {
     let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
     if let Some(field) = &source.field_ref {
-        return field_value(pod, field, runtime_info).map(Some);
+        return field_value(pod, field, runtime_info).map(|text| Some(text.into_bytes()));
     }
     if let Some(field) = &source.resource_field_ref {
-        return resource_value(pod, Some(container), field, runtime_info).map(Some);
+        return resource_value(pod, Some(container), field, runtime_info).map(|text| Some(text.into_bytes()));
     }
     if let Some(selector) = &source.config_map_key_ref {
         let optional = selector.optional == Some(true);
@@ -144,7 +152,7 @@ fn resolve_value_from(
             None if optional => Ok(None),
             None => Err(format!("configmap {:?} not found", selector.name)),
             Some(map) => match map.data.as_ref().and_then(|data| data.get(&selector.key)) {
-                Some(value) => Ok(Some(value.clone())),
+                Some(value) => Ok(Some(value.clone().into_bytes())),
                 None if optional => Ok(None),
                 None => Err(format!("couldn't find key {} in ConfigMap {namespace}/{}", selector.key, selector.name)),
             },
@@ -156,7 +164,7 @@ fn resolve_value_from(
             None if optional => Ok(None),
             None => Err(format!("secret {:?} not found", selector.name)),
             Some(secret) => match secret.data.as_ref().and_then(|data| data.get(&selector.key)) {
-                Some(value) => Ok(Some(String::from_utf8_lossy(&value.0).into_owned())),
+                Some(value) => Ok(Some(value.0.clone())),
                 None if optional => Ok(None),
                 None => Err(format!("couldn't find key {} in Secret {namespace}/{}", selector.key, selector.name)),
             },
@@ -164,11 +172,14 @@ fn resolve_value_from(
     }
     if let Some(selector) = &source.file_key_ref {
         let (key, path) = (&selector.key, &selector.path);
-        let content =
-            references.env_files.get(&(selector.volume_name.clone(), path.clone())).map_or("", String::as_str);
+        let content = references
+            .env_files
+            .get(&(selector.volume_name.clone(), path.clone()))
+            .map(Vec::as_slice)
+            .unwrap_or_default();
         return match find_value(content, key).map_err(|error| format!("couldn't parse env file {path:?}: {error}"))? {
             None if selector.optional != Some(true) => Err(format!("couldn't find key {key} in file {path:?}")),
-            value => Ok(value.map(str::to_owned)),
+            value => Ok(value.map(<[u8]>::to_vec)),
         };
     }
     Err("the source of an environment variable is not supported".to_owned())
@@ -192,7 +203,7 @@ pub(crate) fn field_value(
         return Ok(map.as_ref().and_then(|map| map.get(key)).cloned().unwrap_or_default());
     }
     let lines = |map: &Option<BTreeMap<String, String>>| {
-        let lines: Vec<String> = map.iter().flatten().map(|(key, value)| format!("{key}={value:?}")).collect();
+        let lines: Vec<String> = map.iter().flatten().map(|(key, value)| format!("{key}={}", quote(value))).collect();
         lines.join("\n")
     };
     Ok(match path {
@@ -241,32 +252,20 @@ pub(crate) fn resource_value(
     Ok(amount.unsigned_abs().div_ceil(divisor.unsigned_abs().max(1)).to_string())
 }
 
-/// Expands `$(NAME)` references. `$$` becomes a dollar sign, and references to unknown names are left unchanged.
-pub(crate) fn expand(text: &str, variables: &BTreeMap<String, String>) -> String {
-    let mut out = String::with_capacity(text.len());
-    let mut rest = text;
-    while let Some(dollar_index) = rest.find('$') {
-        out.push_str(&rest[..dollar_index]);
-        rest = &rest[dollar_index + 1..];
-        if let Some(after) = rest.strip_prefix('$') {
-            out.push('$');
-            rest = after;
-        } else if let Some((name, after)) = rest.strip_prefix('(').and_then(|inner| inner.split_once(')')) {
-            match variables.get(name) {
-                Some(value) => out.push_str(value),
-                None => {
-                    out.push_str("$(");
-                    out.push_str(name);
-                    out.push(')');
-                }
-            }
-            rest = after;
-        } else {
-            out.push('$');
+/// Quotes a label or an annotation with Go's escapes, which readers of the downward API expect.
+fn quote(text: &str) -> String {
+    let mut quoted = String::from('"');
+    for character in text.chars() {
+        let code = u32::from(character);
+        match character {
+            '"' | '\\' | '\n' | '\r' | '\t' => quoted.extend(character.escape_default()),
+            _ if character.is_ascii_control() => quoted.push_str(&format!("\\x{code:02x}")),
+            _ if character.is_control() => quoted.push_str(&format!("\\u{code:04x}")),
+            _ => quoted.push(character),
         }
     }
-    out.push_str(rest);
-    out
+    quoted.push('"');
+    quoted
 }
 
 /// Returns the service link variables of a Service.

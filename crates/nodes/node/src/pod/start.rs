@@ -2,7 +2,7 @@
 
 use super::claims::{claim_name, device_source, mount_source};
 use super::context::{Context, hostname};
-use super::env::{self, build_environment, expand, service_variables};
+use super::env::{self, build_environment, service_variables};
 use super::env_files;
 use super::model::find_container;
 use super::probe::{self, Target};
@@ -10,16 +10,18 @@ use super::resources;
 use super::sandbox::PodSandbox;
 use super::seed;
 use super::shared::{SHM_PATH, shared_memory_dir, shared_namespaces};
+use super::variables::Variables;
 use super::volumes::validate_sub_path;
 use super::worker::Report;
 use crate::container::{
-    BindMount, ContainerSpec, PodSettings, Propagation, Resources, Seccomp, Security, UserSpec, logs,
+    BindMount, ContainerSpec, Invocation, PodSettings, Propagation, Resources, Seccomp, Security, UserSpec, logs,
 };
 use crate::image::{PreparedImage, PullPolicy, pull_secrets};
 use crate::net::pods::PodNetwork;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Container, Pod, Secret, VolumeMount};
 use std::collections::BTreeMap;
+use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -80,7 +82,7 @@ async fn pull_and_start(
             .map_err(|error| StartFailure("CreateContainerError", format!("cannot mount an image volume: {error}")))?;
     }
     let result = build_spec(context, job, &spec, image).await;
-    let runtime_spec = result.map_err(|message| {
+    let (runtime_spec, invocation) = result.map_err(|message| {
         context.recorder.warning(pod, container_name, "Failed", format!("Error: {message}"));
         StartFailure("CreateContainerConfigError", message)
     })?;
@@ -89,7 +91,7 @@ async fn pull_and_start(
         context.recorder.warning(pod, container_name, "Failed", format!("Error: {message}"));
         StartFailure("CreateContainerError", message)
     })?;
-    match context.engine.start(&runtime_spec, &pod_settings(pod, &spec)).await {
+    match context.engine.start(&runtime_spec, &pod_settings(pod, &spec, invocation)).await {
         Ok(started) => {
             context.recorder.normal(pod, container_name, "Created", format!("Container created: {}", spec.name));
             context.recorder.normal(pod, container_name, "Started", format!("Container started: {}", spec.name));
@@ -106,12 +108,13 @@ fn image_id(image: &PreparedImage) -> String {
     image.repo_digest.clone().unwrap_or_else(|| image.id.clone())
 }
 
-fn pod_settings(pod: &Pod, spec: &Container) -> PodSettings {
+fn pod_settings(pod: &Pod, spec: &Container, invocation: Invocation) -> PodSettings {
     let security = pod.spec.as_ref().and_then(|spec| spec.security_context.as_ref());
     PodSettings {
         resources: resources::pod_cgroup_limits(pod).into(),
         strict_groups: security.and_then(|security| security.supplemental_groups_policy.as_deref()) == Some("Strict"),
         mount_propagation: spec.volume_mounts.iter().flatten().filter_map(mount_propagation).collect(),
+        invocation: Some(invocation),
     }
 }
 
@@ -215,7 +218,7 @@ async fn build_spec(
     job: &StartJob,
     spec: &Container,
     mut image: PreparedImage,
-) -> Result<ContainerSpec, String> {
+) -> Result<(ContainerSpec, Invocation), String> {
     let pod = &*job.pod;
     let pod_spec = pod.spec.as_ref().ok_or("the Pod has no spec")?;
     let uid = pod.metadata.uid.clone().unwrap_or_default();
@@ -229,15 +232,15 @@ async fn build_spec(
     references.env_files = env_files::read_all(&context.pod_dir(&uid).join("volumes"), spec)?;
     let service_links = service_link_variables(context, pod, &namespace);
     let variables = build_environment(pod, spec, &service_links, &references, &runtime_info)?;
-    let variables_by_name: BTreeMap<String, String> = variables.iter().cloned().collect();
-    let expand_all = |arguments: &Option<Vec<String>>| -> Vec<String> {
-        arguments.iter().flatten().map(|argument| expand(argument, &variables_by_name)).collect()
-    };
     let pod_hostname = hostname(pod, &context.node_name, &context.cluster_domain)?;
-    let (command, args) = (expand_all(&spec.command), expand_all(&spec.args));
     // Later entries take precedence, so the Pod can override HOSTNAME.
-    let mut environment = vec![("HOSTNAME".to_owned(), pod_hostname.clone())];
-    environment.extend(variables);
+    let mut environment = vec![("HOSTNAME".to_owned(), OsString::from(&pod_hostname))];
+    environment.extend(variables.to_environment()?);
+    let invocation = Invocation {
+        command: variables.expand_arguments("command", spec.command.as_deref().unwrap_or_default())?,
+        args: variables.expand_arguments("args", spec.args.as_deref().unwrap_or_default())?,
+        env: environment,
+    };
     let (user, security) = resolve_security(pod, spec, &image)?;
     let shared_namespaces = shared_namespaces(context, pod, &spec.name, &job.sandbox).await?;
     if let Some(signal) = spec.lifecycle.as_ref().and_then(|lifecycle| lifecycle.stop_signal.clone()) {
@@ -248,18 +251,19 @@ async fn build_spec(
         let (pod, spec) = (job.pod.clone(), spec.clone());
         let (pod_dir, attempt) = (context.pod_dir(&uid), job.attempt);
         let shm_dir = shared_memory_dir(context, &pod);
-        runtime::spawn_blocking(move || prepare_mounts(&pod_dir, shm_dir, &pod, &spec, attempt, &variables_by_name))
+        runtime::spawn_blocking(move || prepare_mounts(&pod_dir, shm_dir, &pod, &spec, attempt, &variables))
             .await
             .map_err(|_| "the mounts could not be prepared".to_owned())??
     };
-    Ok(ContainerSpec {
+    let runtime_spec = ContainerSpec {
         pod_uid: uid,
         name: spec.name.clone(),
         attempt: job.attempt,
         image,
-        command,
-        args,
-        env: environment,
+        // `invocation` replaces these three fields.
+        command: Vec::new(),
+        args: Vec::new(),
+        env: Vec::new(),
         working_dir: spec.working_dir.as_ref().filter(|dir| !dir.is_empty()).map(PathBuf::from),
         user,
         hostname: pod_hostname,
@@ -279,7 +283,8 @@ async fn build_spec(
         stdin_once: spec.stdin_once == Some(true),
         log_path,
         sysctls: sysctls(pod_spec),
-    })
+    };
+    Ok((runtime_spec, invocation))
 }
 
 fn sysctls(spec: &k8s_openapi::api::core::v1::PodSpec) -> BTreeMap<String, String> {
@@ -368,7 +373,7 @@ fn prepare_mounts(
     pod: &Pod,
     spec: &Container,
     attempt: u32,
-    variables_by_name: &BTreeMap<String, String>,
+    variables: &Variables,
 ) -> Result<Vec<BindMount>, String> {
     let mut mounts = Vec::new();
     let volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
@@ -406,9 +411,9 @@ fn prepare_mounts(
             None if claim_name(pod, volume).is_some() => mount_source(&volume_dir)?,
             None => volume_dir,
         };
-        let relative_path = match &mount.sub_path_expr {
-            Some(expression) => expand(expression, variables_by_name),
-            None => mount.sub_path.clone().unwrap_or_default(),
+        let sub_path = match &mount.sub_path_expr {
+            Some(expression) => variables.expand_sub_path(expression)?,
+            None => validate_sub_path(mount.sub_path.as_deref().unwrap_or_default())?,
         };
         let always_read_only = volume.config_map.is_some()
             || volume.image.is_some()
@@ -419,7 +424,7 @@ fn prepare_mounts(
         let always_read_only = always_read_only || pvc_source.is_some_and(|claim| claim.read_only == Some(true));
         mounts.push(BindMount {
             source: dir,
-            sub_path: validate_sub_path(&relative_path)?,
+            sub_path,
             target: Path::new("/").join(&mount.mount_path),
             read_only: always_read_only || mount.read_only == Some(true),
         });

@@ -4,7 +4,7 @@
 //! spec, its observed state and the current time.
 
 use super::context::{hostname, hosts_file, resolv_conf};
-use super::env::{ReferencedObjects, RuntimeInfo, build_environment, expand, resource_value, service_variables};
+use super::env::{ReferencedObjects, RuntimeInfo, build_environment, field_value, resource_value, service_variables};
 use super::model::{ContainerState, Phase, PodState, SandboxPhase, Terminated};
 use super::plan::{Action, Plan, build_plan, crash_backoff};
 use super::resources::oom_score;
@@ -257,12 +257,47 @@ fn the_environment_resolves_references_in_order() {
     let container = &pod.spec.as_ref().unwrap().containers[0];
     let variables =
         build_environment(&pod, container, &[("X".into(), "y".into())], &references, &runtime_info).unwrap();
-    let text: Vec<String> = variables.iter().map(|(name, value)| format!("{name}={value}")).collect();
-    assert_eq!(text, ["X=y", "P_k=v", "A=last", "B=web", "IP=1.2.3.4", "CPU=2", "MEM=64", "S=sec"]);
-    let error = build_environment(&pod, container, &[], &ReferencedObjects::default(), &runtime_info).unwrap_err();
-    assert_eq!(error, "configmap \"m\" not found");
-    let defined = [("A".to_owned(), "1".to_owned())].into();
-    assert_eq!(expand("$(A) $$(A) $(B) $A $(", &defined), "1 $(A) $(B) $A $(");
+    let environment = variables.to_environment().unwrap();
+    let text: Vec<String> = environment.iter().map(|(name, value)| format!("{name}={}", value.display())).collect();
+    assert_eq!(text, ["A=last", "B=web", "CPU=2", "IP=1.2.3.4", "MEM=64", "P_k=v", "S=sec", "X=y"]);
+    let error = build_environment(&pod, container, &[], &ReferencedObjects::default(), &runtime_info).err();
+    assert_eq!(error.as_deref(), Some("configmap \"m\" not found"));
+}
+
+#[test]
+fn a_variable_has_the_stored_bytes_or_an_error_names_its_source() {
+    let secret_key = json!({"secretKeyRef": {"name": "s", "key": "K"}});
+    let file_key = json!({"fileKeyRef": {"volumeName": "v", "path": "f", "key": "K"}});
+    for (container, source) in [
+        (json!({"name": "c", "envFrom": [{"prefix": "P_", "secretRef": {"name": "s"}}]}), "Secret \"s\""),
+        (json!({"name": "c", "env": [{"name": "P_K", "valueFrom": secret_key}]}), "Secret \"s\""),
+        (json!({"name": "c", "env": [{"name": "P_K", "valueFrom": file_key}]}), "file \"f\""),
+    ] {
+        let pod = pod(json!({"containers": [container]}));
+        let container = &pod.spec.as_ref().unwrap().containers[0];
+        let environment_with = |value: &[u8]| {
+            let secret = json!({"data": {"K": k8s_openapi::ByteString(value.to_vec())}});
+            let mut references = ReferencedObjects::default();
+            references.secrets.insert("s".into(), Some(test_support::from_value(secret).unwrap()));
+            references.env_files.insert(("v".into(), "f".into()), [b"K='".as_slice(), value, b"'".as_slice()].concat());
+            build_environment(&pod, container, &[], &references, &RuntimeInfo::default()).unwrap().to_environment()
+        };
+        assert_eq!(environment_with(b" \xff\xe9\r\n").unwrap()[0].1.as_encoded_bytes(), b" \xff\xe9\r\n");
+        let error = environment_with(b"hunter\0").unwrap_err();
+        let expected = format!("environment variable \"P_K\" from key \"K\" of {source} contains a NUL byte");
+        assert!(error.starts_with(&expected) && !error.contains("hunter"), "{error}");
+    }
+}
+
+#[test]
+fn the_downward_api_quotes_annotations_with_go_escapes() {
+    let mut pod = Pod::default();
+    pod.metadata.annotations = Some([("a".to_owned(), "e\u{301}\u{1b}\"\n".to_owned())].into());
+    let field = k8s_openapi::api::core::v1::ObjectFieldSelector {
+        api_version: None,
+        field_path: "metadata.annotations".into(),
+    };
+    assert_eq!(field_value(&pod, &field, &RuntimeInfo::default()).unwrap(), "a=\"e\u{301}\\x1b\\\"\\n\"");
 }
 
 #[test]

@@ -296,8 +296,9 @@ fn count_files(dir: &Path) -> io::Result<usize> {
 }
 
 /// Validates a `subPath`. The container runtime resolves it at mount time, which prevents symlink races.
-pub(crate) fn validate_sub_path(sub_path: &str) -> Result<PathBuf, String> {
-    if sub_path.is_empty() || is_safe_relative(Path::new(sub_path)) {
+pub(crate) fn validate_sub_path(sub_path: impl AsRef<Path>) -> Result<PathBuf, String> {
+    let sub_path = sub_path.as_ref();
+    if sub_path.as_os_str().is_empty() || is_safe_relative(sub_path) {
         Ok(PathBuf::from(sub_path))
     } else {
         Err(format!("{sub_path:?} is not a path inside a volume"))

@@ -8,6 +8,7 @@ use std::time::Instant;
 
 const JOB_AND_PODS: &str = include_str!("manifests/tasks.yaml");
 const FAILING_PODS: &str = include_str!("manifests/failing.yaml");
+const BINARY_VALUES: &str = include_str!("manifests/binary_values.yaml");
 const DAEMON_SET: &str = include_str!("manifests/agent.yaml");
 const CRON_JOB: &str = include_str!("manifests/tick.yaml");
 const OVERSIZED_POD: &str = include_str!("manifests/impossible.yaml");
@@ -79,6 +80,15 @@ fn container_failures_have_upstream_reasons() -> Result<()> {
     })?;
     kubectl.wait(&["pod/probed"], "--for=condition=Ready")?;
 
+    kubectl.apply(BINARY_VALUES)?;
+    kubectl.wait(&["pod/binary-value"], "--for=condition=Ready")?;
+    kubectl.until("pod/nul-value", |pod| {
+        let message = container_state(pod, 0, "state", "waiting")["message"].as_str().unwrap_or_default();
+        is_waiting(pod, &["CreateContainerConfigError"])
+            && message.contains(r#"variable "nul" from key "nul" of Secret "values" contains a NUL byte"#)
+    })?;
+
+    kubectl.run_with(&["delete", "-f", "-", "--grace-period=1"], BINARY_VALUES)?.ok()?;
     kubectl.run_with(&["delete", "-f", "-", "--grace-period=1"], FAILING_PODS)?.ok()?;
     clean_up(env, "failing")
 }
