@@ -87,7 +87,10 @@ pub(crate) fn assemble(
                 ("metadata.annotations", &template.metadata.annotations, &mut content.annotations),
             ] {
                 for (key, source) in sources {
-                    output.insert(key.clone(), String::from_utf8_lossy(&render(field, key, source)?).into_owned());
+                    let text = String::from_utf8(render(field, key, source)?).map_err(|_| {
+                        Failure::transient(format!("template.{field}[{key:?}] is not UTF-8; encode it with b64enc"))
+                    })?;
+                    output.insert(key.clone(), text);
                 }
             }
             if template.data.is_empty() || template.merge_policy == MergePolicy::Merge {
@@ -286,7 +289,8 @@ fn rewrite(
         }
         Rewrite::Transform { template } => rename(&|key| {
             let input = Renderer::input(&Values::from([("value".to_owned(), key.into())]));
-            Ok(String::from_utf8_lossy(&renderer.render(template, &input)?).into_owned())
+            String::from_utf8(renderer.render(template, &input)?)
+                .map_err(|_| Failure::transient(format!("the new key for {key:?} is not UTF-8; change the transform")))
         }),
     }
 }

@@ -100,3 +100,16 @@ async fn errors_name_the_entry() {
         assert!(message.contains(expected), "{spec}: {message}");
     }
 }
+
+#[tokio::test]
+async fn binary_annotations_and_keys_are_refused() {
+    let binary = r#"{{ "/w==" | b64dec }}"#;
+    let target = json!({"template": {"metadata": {"annotations": {"a": binary}}}});
+    for spec in [
+        json!({"dataFrom": [{"extract": {"key": "app/db"}}], "target": target}),
+        json!({"dataFrom": [{"extract": {"key": "app/db"}, "rewrite": [{"transform": {"template": binary}}]}]}),
+    ] {
+        let message = data(spec).await.unwrap_err();
+        assert!(message.contains("is not UTF-8"), "{message}");
+    }
+}
