@@ -132,6 +132,7 @@ fn parse_assignments(assignments: &[String]) -> Result<Changes> {
 /// Reads one line from a terminal without showing it, or else all of standard input.
 fn read_value(name: &EnvironmentName) -> Result<String> {
     let input = io::stdin();
+    let read_error = |error: io::Error| CommandError::Other(format!("cannot read the value of {name}: {error}"));
     let mut value = String::new();
     if input.is_terminal() {
         let original = tcgetattr(&input).map_err(io::Error::from)?;
@@ -142,9 +143,9 @@ fn read_value(name: &EnvironmentName) -> Result<String> {
         let read = input.read_line(&mut value);
         tcsetattr(&input, OptionalActions::Now, &original).map_err(io::Error::from)?;
         eprintln!();
-        read?;
+        read.map_err(read_error)?;
     } else {
-        input.take(2 * MAX_VALUE_BYTES as u64).read_to_string(&mut value)?;
+        input.take(2 * MAX_VALUE_BYTES as u64).read_to_string(&mut value).map_err(read_error)?;
     }
     match value.trim_end_matches(['\r', '\n']) {
         "" => Err(CommandError::Other(format!("standard input has no value for {name}; `{name}=` sets an empty one"))),

@@ -92,7 +92,7 @@ impl<'a> Git<'a> {
         create_mirror_directory(&mirror, repository.user.ids()).map_err(open_error())?;
         // Any lock files are stale: this process holds the mirror's lock, and Git exits with its parent.
         let mut find = Command::new("find");
-        find.args([&*mirror.to_string_lossy(), "-name", "*.lock", "-delete"]);
+        find.arg(&mirror).args(["-name", "*.lock", "-delete"]);
         git.run_command(&mut find, "clean")?;
         // `git init` is idempotent, and completes an interrupted initialization.
         let format = if repository.minimum_revision.as_str().len() == 64 { "sha256" } else { "sha1" };

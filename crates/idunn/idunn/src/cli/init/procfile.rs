@@ -29,6 +29,10 @@ impl Procfile {
             if line.is_empty() || line.starts_with('#') {
                 continue;
             }
+            // `read_text` replaces invalid bytes, which would change the command.
+            if line.contains(char::REPLACEMENT_CHARACTER) {
+                return Err((number, "the line is not UTF-8 text: save the file as UTF-8"));
+            }
             let malformed = (number, "expected `NAME: COMMAND` on one line, as in `web: node app.js`");
             let (name, command) = line.split_once(':').filter(|(_, command)| !command.is_empty()).ok_or(malformed)?;
             let name: Name = name.trim().to_ascii_lowercase().parse().map_err(|_| malformed)?;
@@ -109,6 +113,14 @@ mod tests {
         assert!(
             matches!(Procfile::parse("web: a\r\nmail: b\rweb: c"), Err((3, problem)) if problem.contains("same name"))
         );
+    }
+
+    #[test]
+    fn refuses_a_command_that_is_not_utf8() {
+        let directory = tempfile::tempdir().unwrap();
+        std::fs::write(directory.path().join("Procfile"), b"# caf\xe9\nweb: serve caf\xe9\n").unwrap();
+        let result = Procfile::read(directory.path());
+        assert!(matches!(result, Err(CommandError::Other(message)) if message.contains(":2: the line is not UTF-8")));
     }
 
     #[test]

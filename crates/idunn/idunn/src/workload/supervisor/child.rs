@@ -9,8 +9,10 @@ use crate::workload::ProcessExit;
 use rustix::io::Errno;
 use rustix::process::{Pid, Signal, WaitOptions, getpid, kill_process, kill_process_group, wait};
 use std::collections::{BTreeMap, HashMap};
+use std::ffi::OsString;
 use std::fs;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
+use std::os::unix::ffi::OsStringExt;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -18,6 +20,9 @@ use std::time::{Duration, Instant};
 
 /// Set in a trial run, so that the program can avoid effects outside its state directory.
 pub(crate) const TRIAL_VARIABLE: &str = "IDUNN_TRIAL";
+
+/// Linux's limit for one `NAME=value`, including the terminating NUL.
+const MAX_VARIABLE_BYTES: usize = 128 << 10;
 
 /// A running program. Dropping it kills every descendant of the supervisor and waits for them to exit.
 pub(super) struct Child {
@@ -80,7 +85,7 @@ impl Child {
 
     /// Explains a program or script that is named relative to the release, but would be looked for elsewhere.
     pub(super) fn relative_path_advice(&self, arguments: &[impl AsRef<str>]) -> Option<String> {
-        let Environment { variables, directory } = &self.environment;
+        let Environment { variables, directory, .. } = &self.environment;
         let app = Path::new(variables.get("APP_DIRECTORY")?);
         let mut paths = arguments.iter().take(2).map(AsRef::<str>::as_ref);
         let path = paths.find(|path| app.join(path).is_file() && !directory.join(path).exists())?;
@@ -173,6 +178,8 @@ fn children() -> impl Iterator<Item = Pid> {
 
 struct Environment {
     variables: BTreeMap<String, String>,
+    /// The recipe's `secret_values`, which need not be UTF-8. They override `variables`.
+    secrets: BTreeMap<String, OsString>,
     directory: PathBuf,
 }
 
@@ -186,7 +193,8 @@ impl Environment {
         let user = std::env::var("USER").unwrap_or_else(|_| accounts::login(rustix::process::geteuid().as_raw()));
         let variables = variables.chain([("LANG", "C.UTF-8".to_owned()), ("USER", user.clone()), ("LOGNAME", user)]);
         let variables = variables.map(|(name, value)| (name.to_owned(), value)).collect();
-        let mut environment = Self { variables, directory: state_dir.unwrap_or(&config.app).to_owned() };
+        let mut environment =
+            Self { variables, secrets: BTreeMap::new(), directory: state_dir.unwrap_or(&config.app).to_owned() };
         if let Some(directory) = &config.program.directory {
             environment.directory = config.app.join(environment.substitute(directory));
         }
@@ -200,12 +208,14 @@ impl Environment {
             environment.variables.insert(TRIAL_VARIABLE.to_owned(), "1".to_owned());
         }
         for name in &config.program.secret_values {
-            let secret = fs::read_to_string(std::env::var(name.as_str())?)
-                .map_err(|error| format!("cannot read the secret {name} as text: {error}"))?;
-            environment.variables.insert(name.to_string(), secret.trim_end_matches(['\r', '\n']).to_owned());
+            let content = fs::read(std::env::var(name.as_str())?)
+                .map_err(|error| format!("cannot read the secret {name}: {error}"))?;
+            environment.secrets.insert(name.to_string(), secret_value(name.as_str(), content)?);
         }
         if let Some(path) = std::env::var_os(VARIABLES_SECRET) {
-            environment.variables.extend(serde_json::from_slice::<BTreeMap<String, String>>(&fs::read(path)?)?);
+            let overrides: BTreeMap<String, String> = serde_json::from_slice(&fs::read(path)?)?;
+            environment.secrets.retain(|name, _| !overrides.contains_key(name));
+            environment.variables.extend(overrides);
         }
         Ok(environment)
     }
@@ -226,7 +236,43 @@ impl Environment {
     fn command(&self, arguments: &[impl AsRef<str>]) -> Command {
         let mut arguments = arguments.iter().map(|argument| self.substitute(argument));
         let mut command = Command::new(arguments.next().unwrap_or_default());
-        command.args(arguments).envs(&self.variables).current_dir(&self.directory).stdin(Stdio::null());
         command
+            .args(arguments)
+            .envs(&self.variables)
+            .envs(&self.secrets)
+            .current_dir(&self.directory)
+            .stdin(Stdio::null());
+        command
+    }
+}
+
+/// Converts the content of a secret file to the value of a variable, without trailing line breaks.
+fn secret_value(name: &str, mut content: Vec<u8>) -> Result<OsString> {
+    const ADVICE: &str = "remove it from `secret_values`, so that the program gets the path of its file";
+    while matches!(content.last(), Some(b'\r' | b'\n')) {
+        content.pop();
+    }
+    if content.contains(&0) {
+        return Err(format!("the secret {name} contains a NUL byte, which a variable cannot hold: {ADVICE}").into());
+    }
+    if name.len() + "=".len() + content.len() >= MAX_VARIABLE_BYTES {
+        return Err(format!("the secret {name} exceeds Linux's limit of 128 KiB for a variable: {ADVICE}").into());
+    }
+    Ok(OsString::from_vec(content))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_secret_value_keeps_its_bytes_or_is_refused_by_name() {
+        assert_eq!(secret_value("KEY", b" \xff\n\xe9 \r\n".to_vec()).unwrap().into_vec(), b" \xff\n\xe9 ");
+        for (content, cause) in
+            [(b"hunter\0".to_vec(), "KEY contains a NUL"), (b"hunter".repeat(30_000), "KEY exceeds")]
+        {
+            let message = secret_value("KEY", content).unwrap_err().to_string();
+            assert!(message.contains(cause) && !message.contains("hunter"), "{message}");
+        }
     }
 }
