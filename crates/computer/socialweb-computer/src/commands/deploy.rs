@@ -142,7 +142,10 @@ fn variables(flag: &str, arguments: &[String]) -> Result<BTreeMap<String, String
             Some((key, value)) => (key, value.to_owned()),
             None => match std::env::var(argument) {
                 Ok(value) => (argument.as_str(), value),
-                Err(_) => {
+                Err(std::env::VarError::NotUnicode(_)) => {
+                    bail!("the value of the {flag} at position {position} is not UTF-8; encode it, as with base64")
+                }
+                Err(std::env::VarError::NotPresent) => {
                     bail!("the {flag} at position {position} names no exported variable; export it, or write KEY=VALUE")
                 }
             },
