@@ -277,7 +277,7 @@ impl Core {
             [api_server::definitions(), external_secrets::definitions(), volumes::snapshots::definitions()].concat();
         let mut options = controllers::Options::new(definitions, api.logical_clusters.certificate_authority());
         options.root_ca_updates = Some(api.server.key_updates().ca_bundle());
-        controllers::run(&api.client, informers, options, tasks);
+        controllers::run_with_sleep(&api.client, informers, options, config.clusters.wake_timeout, tasks);
         api.server.observe_controllers(informers, tasks);
         let vaults = api.secrets.vaults.clone();
         external_secrets::start(&api.client, informers, vaults, config.external_secrets.clone(), tasks);

@@ -9,11 +9,13 @@ mod orphans;
 mod ownership;
 mod policies;
 mod tracking;
+mod wake;
 
 use crate::compact::unpacked;
 use crate::context::Context;
 use crate::meta::{enqueue_owner_or_adopters, uid};
 use crate::pod_control::{PodControl, write_status};
+use crate::sleep::SleepingClusters;
 use async_trait::async_trait;
 use controller_runtime::{
     Action, BoxError, Client, Controller, DeleteOptions, ObjectKey, Propagation, Reconciler, Store,
@@ -23,26 +25,26 @@ use k8s_openapi::api::batch::v1::{Job, JobSpec};
 use k8s_openapi::api::core::v1::Pod;
 use runtime::TaskSet;
 use std::sync::Arc;
+use wake::WaitingJobs;
 
-pub(crate) fn start(context: &Context, tasks: &mut TaskSet) {
+pub(crate) fn start(context: &Context, sleeping: &SleepingClusters, tasks: &mut TaskSet) {
     orphans::start(context, tasks);
     let jobs = context.informers.of::<Job>();
     let pods = context.informers.of::<Pod>();
+    let recorder = context.recorder("job-controller", tasks);
     let reconciler = JobReconciler {
         client: context.client.clone(),
         jobs: jobs.store().clone(),
-        pod_control: PodControl::new(
-            context.client.clone(),
-            pods.store().clone(),
-            context.recorder("job-controller", tasks),
-        ),
+        pod_control: PodControl::new(context.client.clone(), pods.store().clone(), recorder.clone()),
+        sleeping: sleeping.clone(),
+        waiting: WaitingJobs::new(recorder),
         max_pods_per_step: context.options.max_pods_per_step,
     };
-    Controller::new("jobs", context.options.controller)
+    let controller = Controller::new("jobs", context.options.controller)
         .primary(&jobs)
         .expand_wildcards(jobs.store())
-        .watch(&pods, enqueue_owner_or_adopters(jobs.store(), |job| job.spec.as_ref()?.selector.as_ref()))
-        .spawn(tasks, Arc::new(reconciler));
+        .watch(&pods, enqueue_owner_or_adopters(jobs.store(), |job| job.spec.as_ref()?.selector.as_ref()));
+    sleeping.watch(controller, jobs.store(), wake::may_wait).spawn(tasks, Arc::new(reconciler));
 }
 
 /// Whether `spec.managedBy` selects this controller.
@@ -54,16 +56,29 @@ struct JobReconciler {
     client: Client,
     jobs: Store<Job>,
     pod_control: PodControl,
+    sleeping: SleepingClusters,
+    waiting: WaitingJobs,
     max_pods_per_step: usize,
 }
 
 #[async_trait]
 impl Reconciler for JobReconciler {
+    fn forget(&self, key: &ObjectKey) {
+        self.waiting.forget(key);
+    }
+
     async fn reconcile(&self, key: &ObjectKey) -> Result<Action, BoxError> {
-        let Some(job) = self.jobs.get(key).map(unpacked) else { return Ok(Action::Done) };
+        let Some(job) = self.jobs.get(key).map(unpacked) else {
+            self.waiting.forget(key);
+            return Ok(Action::Done);
+        };
         let Some(spec) = &job.spec else { return Ok(Action::Done) };
         if !is_managed_here(spec) || job.metadata.deletion_timestamp.is_some() {
             return Ok(Action::Done);
+        }
+        let wait_left = self.waiting.update(key, &job, self.sleeping.wait_timeout(&key.cluster));
+        if let Some(delay) = wait_left {
+            return Ok(Action::After(delay));
         }
         let client = self.client.cluster(key.cluster.clone());
         if !job.status.as_ref().is_some_and(decide::is_job_finished) {

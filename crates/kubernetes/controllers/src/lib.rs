@@ -30,6 +30,7 @@ mod scale;
 pub mod scheduler;
 mod secrets;
 mod service_accounts;
+mod sleep;
 mod statefulset;
 mod template;
 mod volumes;
@@ -38,13 +39,37 @@ pub use context::{Context, Options};
 
 use controller_runtime::{Client, Informers};
 use runtime::TaskSet;
+use sleep::SleepingClusters;
 use std::sync::Arc;
+use std::time::Duration;
 
 /// Starts all controllers. They stop when `tasks` shuts down.
 ///
 /// `client` must be allowed to list, watch and write in every logical cluster. The caller starts `informers` after all
 /// components have registered theirs.
 pub fn run(client: &Client, informers: &Arc<Informers>, options: Options, tasks: &mut TaskSet) {
+    start(client, informers, options, &SleepingClusters::default(), tasks);
+}
+
+/// Like [`run`], for a server whose `Cluster`s can sleep. A new Job waits up to `wake_timeout` for the workloads of a
+/// waking cluster, and a StatefulSet restores the members that it had before the sleep.
+pub fn run_with_sleep(
+    client: &Client,
+    informers: &Arc<Informers>,
+    options: Options,
+    wake_timeout: Duration,
+    tasks: &mut TaskSet,
+) {
+    start(client, informers, options, &SleepingClusters::new(informers.of(), wake_timeout), tasks);
+}
+
+fn start(
+    client: &Client,
+    informers: &Arc<Informers>,
+    options: Options,
+    sleeping: &SleepingClusters,
+    tasks: &mut TaskSet,
+) {
     let context = Context { client: client.clone(), informers: informers.clone(), options };
     // Start the garbage collector first, because it configures which fields the shared informer caches drop.
     garbage::start(&context, tasks);
@@ -57,8 +82,8 @@ pub fn run(client: &Client, informers: &Arc<Informers>, options: Options, tasks:
     replicaset::start(&context, tasks);
     deployment::start(&context, tasks);
     daemonset::start(&context, tasks);
-    statefulset::start(&context, tasks);
-    job::start(&context, tasks);
+    statefulset::start(&context, sleeping, tasks);
+    job::start(&context, sleeping, tasks);
     cronjob::start(&context, tasks);
     disruption::start(&context, tasks);
     volumes::start(&context, tasks);

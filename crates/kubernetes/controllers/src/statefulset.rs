@@ -3,6 +3,7 @@
 mod claim_control;
 mod claims;
 mod decide;
+mod wake;
 
 use crate::compact::unpacked;
 use crate::context::Context;
@@ -10,6 +11,7 @@ use crate::history::{History, REVISION_HASH_LABEL, Revision, VersionedWorkload, 
 use crate::meta::{classify_ownership, controller_keys, enqueue_owner_or_adopters, selector, uid};
 use crate::pod_control::{PodControl, adopt, release, write_status};
 use crate::pods::phase;
+use crate::sleep::SleepingClusters;
 use async_trait::async_trait;
 use claim_control::ClaimControl;
 use controller_runtime::{Action, BoxError, Client, Controller, ObjectKey, Reconciler, Store};
@@ -19,7 +21,7 @@ use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod, PodTemplateSpec};
 use runtime::TaskSet;
 use std::sync::Arc;
 
-pub(crate) fn start(context: &Context, tasks: &mut TaskSet) {
+pub(crate) fn start(context: &Context, sleeping: &SleepingClusters, tasks: &mut TaskSet) {
     let sets = context.informers.of::<StatefulSet>();
     let pods = context.informers.of::<Pod>();
     let revisions = context.informers.of::<ControllerRevision>();
@@ -31,10 +33,11 @@ pub(crate) fn start(context: &Context, tasks: &mut TaskSet) {
         history: History { revisions: revisions.store().clone(), pods: pods.store().clone() },
         pod_control: PodControl::new(context.client.clone(), pods.store().clone(), recorder.clone()),
         claim_control: ClaimControl { claims: claims.store().clone(), recorder },
+        sleeping: sleeping.clone(),
         max_pods_per_step: context.options.max_pods_per_step,
     };
     let set_store = sets.store().clone();
-    Controller::new("statefulsets", context.options.controller)
+    let controller = Controller::new("statefulsets", context.options.controller)
         .primary(&sets)
         .expand_wildcards(sets.store())
         .watch(&pods, enqueue_owner_or_adopters(sets.store(), |set| Some(&set.spec.as_ref()?.selector)))
@@ -42,8 +45,8 @@ pub(crate) fn start(context: &Context, tasks: &mut TaskSet) {
         .watch(
             &claims,
             move |change| if change.after.is_none() { sets_for_claim(&set_store, &change.key) } else { Vec::new() },
-        )
-        .spawn(tasks, Arc::new(reconciler));
+        );
+    sleeping.watch(controller, sets.store(), wake::has_ordered_members).spawn(tasks, Arc::new(reconciler));
 }
 
 /// The sets that a deleted claim may belong to. They may need to recreate it.
@@ -57,6 +60,7 @@ struct StatefulSetReconciler {
     history: History,
     pod_control: PodControl,
     claim_control: ClaimControl,
+    sleeping: SleepingClusters,
     max_pods_per_step: usize,
 }
 
@@ -87,8 +91,9 @@ impl Reconciler for StatefulSetReconciler {
         let now = jiff::Timestamp::now();
         let owned_pods = self.pod_control.owned(&key.cluster, &*set);
         self.sync_claims(&client, key, (&set, spec), &owned_pods).await?;
-        let Plan { pods_to_create, pods_to_delete } =
-            plan(&set, spec, revisions, &owned_pods, self.max_pods_per_step, now);
+        let mut plan = plan(&set, spec, revisions, &owned_pods, self.max_pods_per_step, now);
+        let next_member_after = wake::restore_next_member(&mut plan, &set, spec, revisions, &owned_pods, now);
+        let Plan { pods_to_create, pods_to_delete } = plan;
         let pods_to_delete: Vec<Arc<Pod>> = pods_to_delete.into_iter().take(self.max_pods_per_step).collect();
         let delete_result = self.pod_control.delete(&key.cluster, &*set, &pods_to_delete).await;
         let build_pod = |(ordinal, revision): (i32, String)| {
@@ -112,7 +117,16 @@ impl Reconciler for StatefulSetReconciler {
         }
         let create_result = self.pod_control.create(&key.cluster, &*set, creatable.into_iter().map(build_pod)).await;
 
-        let (status, requeue_after) = status(&set, spec, revisions, &self.pod_control.owned(&key.cluster, &*set), now);
+        let owned_pods = self.pod_control.owned(&key.cluster, &*set);
+        let (mut status, available_after) = status(&set, spec, revisions, &owned_pods, now);
+        // Read the sleep state after the Pods, so that the status never loses a member before it is counted.
+        let members_to_restore = if self.sleeping.contains(&key.cluster) {
+            wake::count_during_sleep(&set)
+        } else {
+            wake::count_while_awake(&set, spec, &owned_pods)
+        };
+        status.conditions = wake::conditions_with_count(&set, spec, members_to_restore, now);
+        let requeue_after = available_after.into_iter().chain(next_member_after).min();
         if set.status.as_ref() != Some(&status) {
             let mut updated = StatefulSet::clone(&set);
             updated.status = Some(status);

@@ -35,7 +35,7 @@ pub(super) struct Plan {
 }
 
 impl Plan {
-    fn is_empty(&self) -> bool {
+    pub(super) fn is_empty(&self) -> bool {
         self.pods_to_create.is_empty() && self.pods_to_delete.is_empty()
     }
 }
@@ -48,7 +48,15 @@ pub(super) fn ordinal(set: &StatefulSet, pod: &Pod) -> Option<i32> {
     (ordinal.to_string() == suffix).then_some(ordinal)
 }
 
-fn start_ordinal(spec: &StatefulSetSpec) -> i32 {
+pub(super) fn pods_by_ordinal<'a>(set: &StatefulSet, pods: &'a [Arc<Pod>]) -> BTreeMap<i32, &'a Arc<Pod>> {
+    pods.iter().filter_map(|pod| Some((ordinal(set, pod)?, pod))).collect()
+}
+
+pub(super) fn is_ordered(spec: &StatefulSetSpec) -> bool {
+    spec.pod_management_policy.as_deref() != Some("Parallel")
+}
+
+pub(super) fn start_ordinal(spec: &StatefulSetSpec) -> i32 {
     spec.ordinals.as_ref().and_then(|ordinals| ordinals.start).unwrap_or(0)
 }
 
@@ -61,7 +69,7 @@ pub(super) fn is_desired(spec: &StatefulSetSpec, ordinal: i32) -> bool {
     (start_ordinal(spec)..end_ordinal(spec)).contains(&ordinal)
 }
 
-fn is_terminating(pod: &Pod) -> bool {
+pub(super) fn is_terminating(pod: &Pod) -> bool {
     pod.metadata.deletion_timestamp.is_some()
 }
 
@@ -69,7 +77,7 @@ fn is_running_and_ready(pod: &Pod) -> bool {
     phase(pod) == "Running" && is_ready(pod)
 }
 
-fn is_healthy(pod: &Pod, spec: &StatefulSetSpec, now: Timestamp) -> bool {
+pub(super) fn is_healthy(pod: &Pod, spec: &StatefulSetSpec, now: Timestamp) -> bool {
     let available = available_in(pod, spec.min_ready_seconds.unwrap_or(0), now) == Some(Duration::ZERO);
     is_running_and_ready(pod) && available && !is_terminating(pod)
 }
@@ -97,13 +105,8 @@ pub(super) fn plan(
     max_pods: usize,
     now: Timestamp,
 ) -> Plan {
-    let is_ordered = spec.pod_management_policy.as_deref() != Some("Parallel");
-    let mut by_ordinal: BTreeMap<i32, &Arc<Pod>> = BTreeMap::new();
-    for pod in pods {
-        if let Some(ordinal) = ordinal(set, pod) {
-            by_ordinal.insert(ordinal, pod);
-        }
-    }
+    let is_ordered = is_ordered(spec);
+    let by_ordinal = pods_by_ordinal(set, pods);
     let desired_ordinals = start_ordinal(spec)..end_ordinal(spec);
     let mut plan = Plan::default();
     // Scale up in ascending order. With `OrderedReady`, each Pod waits until its predecessors are available.
@@ -163,7 +166,12 @@ pub(super) fn plan(
 }
 
 /// The revision for a missing Pod. Ordinals that the update has not reached use the old revision.
-fn revision_for(set: &StatefulSet, spec: &StatefulSetSpec, revisions: Revisions<'_>, ordinal: i32) -> String {
+pub(super) fn revision_for(
+    set: &StatefulSet,
+    spec: &StatefulSetSpec,
+    revisions: Revisions<'_>,
+    ordinal: i32,
+) -> String {
     let rolling = spec.update_strategy.as_ref().and_then(|strategy| strategy.rolling_update.as_ref());
     let first_updated = match (partition(spec), rolling) {
         (None, _) => start_ordinal(spec),
@@ -238,7 +246,9 @@ pub(super) fn status(
             updated += i32::from(pod_revision(pod) == revisions.update);
         }
     }
-    let rolled_out = partition(spec).is_some() && updated == replicas && ready == replicas;
+    // A missing Pod below the partition still needs the old revision.
+    let has_all_pods = replicas == spec.replicas.unwrap_or(1);
+    let rolled_out = partition(spec).is_some() && has_all_pods && updated == replicas && ready == replicas;
     let (current_revision, current) =
         if rolled_out { (revisions.update, updated) } else { (revisions.current, current) };
     let non_zero = |count: i32| (count != 0).then_some(count);

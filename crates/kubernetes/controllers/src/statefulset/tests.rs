@@ -136,6 +136,7 @@ fn status_counts_pods_by_revision_and_completes_the_update() {
     assert_eq!(count(&[(0, "db-a", 'r'), (1, "db-b", 'u')]), ([2, 1, 1, 1], "db-a".into()));
     assert_eq!(count(&[(0, "db-b", 'r'), (1, "db-b", 'u')]), ([2, 1, 0, 2], "db-a".into()));
     assert_eq!(count(&[(0, "db-b", 'r'), (1, "db-b", 'r')]), ([2, 2, 2, 2], "db-b".into()));
+    assert_eq!(count(&[]), ([0, 0, 0, 0], "db-a".into()), "missing Pods do not complete an update");
 }
 
 #[test]
@@ -231,4 +232,60 @@ fn foreign_claims_are_not_modified() {
         None,
         "owned by a deleted set"
     );
+}
+
+/// A set that had three Pods when its cluster fell asleep, and has none now.
+fn after_sleep(spec: Value) -> StatefulSet {
+    let mut db = stateful_set(spec);
+    for replicas in [3, 0] {
+        db.status.get_or_insert_default().replicas = replicas;
+        let count = wake::count_during_sleep(&db);
+        let conditions = wake::conditions_with_count(&db, db.spec.as_ref().unwrap(), count, now());
+        db.status.get_or_insert_default().conditions = conditions;
+    }
+    db
+}
+
+#[test]
+fn a_wake_restores_only_former_members_past_an_unready_one() {
+    let spec = json!({"replicas": 4, "updateStrategy": {"type": "RollingUpdate", "rollingUpdate": {"partition": 2}}});
+    let db = after_sleep(spec.clone());
+    let never_slept = stateful_set(spec);
+    // Each unready Pod has run for the given seconds, or has not started.
+    for (db, run_times, expected_pod, expected_delay) in [
+        (&db, vec![], Some((0, "db-a")), None),
+        (&db, vec![None], None, None),
+        (&db, vec![Some(5)], None, Some(10)),
+        (&db, vec![Some(15)], Some((1, "db-a")), None),
+        (&db, vec![Some(20), None], None, None),
+        (&db, vec![Some(20), Some(0)], Some((2, "db-b")), None),
+        (&db, vec![Some(20); 3], None, None),
+        (&never_slept, vec![Some(20)], None, None),
+    ] {
+        let mut pods = Vec::new();
+        for (ordinal, run_time) in (0..).zip(run_times.iter().copied()) {
+            let started_at = run_time.map(|seconds: u64| (now() - std::time::Duration::from_secs(seconds)).to_string());
+            let containers = json!([{"name": "main", "state": {"running": {"startedAt": started_at}}}]);
+            let mut member = Arc::unwrap_or_clone(pod(db, ordinal, "db-a", 'u'));
+            member.status.as_mut().unwrap().container_statuses = test_support::from_value(containers).unwrap();
+            pods.push(Arc::new(member));
+        }
+        let spec = db.spec.as_ref().unwrap();
+        let mut plan = plan(db, spec, ROLLING, &pods, MAX_PODS, now());
+        let delay = wake::restore_next_member(&mut plan, db, spec, ROLLING, &pods, now());
+        let created = plan.pods_to_create.last().map(|(ordinal, revision)| (*ordinal, revision.as_str()));
+        assert_eq!(created, expected_pod, "{run_times:?}");
+        assert_eq!(delay.map(|delay| delay.as_secs()), expected_delay, "{run_times:?}");
+        assert!(plan.pods_to_delete.is_empty());
+    }
+}
+
+#[test]
+fn the_member_count_is_stored_until_all_members_exist() {
+    let db = after_sleep(json!({"replicas": 3}));
+    let spec = db.spec.as_ref().unwrap();
+    let pods = [0, 1, 2].map(|ordinal| pod(&db, ordinal, "db-a", 'u'));
+    assert_eq!(wake::count_while_awake(&db, spec, &pods[..2]), 3);
+    assert_eq!(wake::count_while_awake(&db, spec, &pods), 0);
+    assert_eq!(wake::conditions_with_count(&db, spec, 0, now()), None);
 }
