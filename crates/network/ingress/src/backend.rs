@@ -1,6 +1,7 @@
 //! Selects the Pod that receives a request or connection, and waits for one while the cluster wakes from sleep.
 //!
-//! An idle cluster *sleeps*: its Pods are stopped until a request arrives.
+//! An idle cluster *sleeps*: its Pods are stopped until a request arrives. A Pod without a readiness probe is ready
+//! before its application listens, so refused connections are expected for a while after a wake.
 
 use crate::Stream;
 use crate::context::Context;
@@ -8,14 +9,19 @@ use crate::endpoints::{self, Table};
 use crate::error::Error;
 use crate::slow_start::Slot;
 use crate::timeouts::Timer;
+use api::Cluster;
 use api::sleep::SleepPhase;
+use api::suspension::LAST_WAKE_CONDITION;
 use controller_runtime::ObjectKey;
 use k8s_openapi::api::core::v1::{Service, ServicePort};
 use k8s_openapi::api::networking::v1::{IngressBackend, ServiceBackendPort};
+use k8s_openapi::jiff::Timestamp;
+use std::collections::BTreeMap;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
+use tokio::sync::OwnedMutexGuard;
 
 /// A waiting request checks its cluster's phase after a fiftieth of the time that it has waited, within these bounds.
 const MIN_POLL_INTERVAL: Duration = Duration::from_millis(10);
@@ -84,8 +90,16 @@ pub(crate) struct Balancer<'a> {
     backend: Backend,
     port: Arc<endpoints::ServicePort>,
     client: IpAddr,
-    /// The address and error message of each failed attempt.
-    failures: Vec<(SocketAddr, String)>,
+    /// The number of failed attempts for each address.
+    failures: BTreeMap<SocketAddr, usize>,
+    last_error: Option<String>,
+    /// Whether the last attempt failed to connect.
+    was_refused: bool,
+    /// Whether the request has waited for a wake, or for an application that starts after one.
+    has_waited: bool,
+    /// The end of the wait for a starting application. Set once the request is known to follow a wake.
+    startup_deadline: Option<Instant>,
+    retry_guard: Option<OwnedMutexGuard<()>>,
     started_at: Instant,
     endpoint_deadline: Instant,
     /// Set while the request waits for a wake, after which it must also wait for a `Slot`. Slots let such requests
@@ -104,7 +118,12 @@ impl<'a> Balancer<'a> {
             port: context.endpoints.port(&backend.service, &backend.port_name),
             backend,
             client,
-            failures: Vec::new(),
+            failures: BTreeMap::new(),
+            last_error: None,
+            was_refused: false,
+            has_waited: false,
+            startup_deadline: None,
+            retry_guard: None,
             started_at: now,
             endpoint_deadline,
             needs_slot: false,
@@ -118,6 +137,7 @@ impl<'a> Balancer<'a> {
         // The caches and the controllers must keep running meanwhile.
         let _hold = self.context.drain.request();
         let port = self.port.clone();
+        let mut has_paused = false;
         loop {
             let changed = port.changed();
             let table = self.context.endpoints.table(&port).await;
@@ -132,27 +152,86 @@ impl<'a> Balancer<'a> {
                 // More Pods may have become ready in the meantime.
                 continue;
             }
-            if self.failure_count(endpoint.address) > 0 {
+            if has_paused {
+                return Ok(endpoint);
+            }
+            let has_failed = self.failure_count(endpoint.address) > 0;
+            if let Some(deadline) = self.pending_startup_deadline()
+                && (has_failed || self.total_failures() >= MIN_ATTEMPTS)
+            {
+                self.wait_for_startup(deadline).await;
+                has_paused = true;
+                continue;
+            }
+            if has_failed {
                 tokio::time::sleep(RETRY_DELAY).await;
             }
             return Ok(endpoint);
         }
     }
 
+    /// Pauses before the next attempt on a starting application. One request per port retries, and the others wait
+    /// until it has connected or ended. Each then needs a new slot, so that they do not all connect at once.
+    async fn wait_for_startup(&mut self, deadline: Instant) {
+        self._slot = None;
+        self.has_waited = true;
+        if self.retry_guard.is_none() {
+            self.retry_guard = self.port.retry_lock.clone().try_lock_owned().ok();
+        }
+        if self.retry_guard.is_some() {
+            tokio::time::sleep(RETRY_DELAY).await;
+        } else {
+            drop(tokio::time::timeout_at(deadline.into(), self.port.retry_lock.lock()).await);
+        }
+        self.needs_slot = true;
+    }
+
+    /// Returns the deadline for the application's start, if it refuses connections and still has time.
+    fn pending_startup_deadline(&self) -> Option<Instant> {
+        let deadline = self.startup_deadline?;
+        if self.was_refused && Instant::now() < deadline { Some(deadline) } else { None }
+    }
+
+    /// The arrival time of the request, if it has waited for a wake or for the application's start.
+    pub(crate) fn waited_since(&self) -> Option<Instant> {
+        self.has_waited.then_some(self.started_at)
+    }
+
     /// Connects through the endpoint's node. On failure, records the error and returns `None`.
     pub(crate) async fn connect(&mut self, endpoint: &Endpoint) -> Option<Box<dyn Stream>> {
         let cluster = &self.backend.service.cluster;
         let result = self.context.clusters.connect(cluster, &endpoint.node, endpoint.address).await;
-        result.map_err(|error| self.record_failure(endpoint, error.to_string())).ok()
+        match result {
+            Ok(stream) => {
+                self.record_connection();
+                Some(stream)
+            }
+            Err(error) => {
+                self.was_refused = true;
+                self.record_failure(endpoint, error.to_string());
+                None
+            }
+        }
+    }
+
+    /// Notes that the application accepts connections, and releases the requests that wait for that.
+    pub(crate) fn record_connection(&mut self) {
+        self.was_refused = false;
+        self.retry_guard = None;
     }
 
     /// Makes later attempts prefer other endpoints.
     pub(crate) fn record_failure(&mut self, endpoint: &Endpoint, message: String) {
-        self.failures.push((endpoint.address, message));
+        *self.failures.entry(endpoint.address).or_default() += 1;
+        self.last_error = Some(message);
     }
 
     fn failure_count(&self, address: SocketAddr) -> usize {
-        self.failures.iter().filter(|(failed, _)| *failed == address).count()
+        self.failures.get(&address).copied().unwrap_or_default()
+    }
+
+    fn total_failures(&self) -> usize {
+        self.failures.values().sum()
     }
 
     /// Returns `None` if the caller should wait and try again.
@@ -167,9 +246,12 @@ impl<'a> Balancer<'a> {
         let wake_failed = || Error::Unavailable(format!("the cluster could not wake: {}", cluster.sleep_message()));
         let is_waking = matches!(cluster.sleep_phase(), Some(SleepPhase::Asleep | SleepPhase::Waking));
         let may_proceed = cluster.is_partly_awake() && self.select(table).is_some();
-        let wake_deadline = self.started_at + cluster.wake_timeout(self.context.options.wake_timeout);
+        let wake_timeout = cluster.wake_timeout(self.context.options.wake_timeout);
+        let wake_deadline = self.started_at + wake_timeout;
         if is_waking && !may_proceed && now < wake_deadline {
             self.needs_slot = true;
+            self.has_waited = true;
+            self.startup_deadline = Some(wake_deadline);
             self.timer.reset_for_wake();
             self.endpoint_deadline = now + self.context.options.endpoint_timeout;
             return Ok(None);
@@ -177,13 +259,21 @@ impl<'a> Balancer<'a> {
         if cluster.has_frozen_pods() {
             return Err(wake_failed());
         }
+        if self.was_refused && self.startup_deadline.is_none() {
+            self.startup_deadline =
+                time_since_wake(&cluster).map(|elapsed| self.started_at + wake_timeout.saturating_sub(elapsed));
+        }
+        let is_starting = self.pending_startup_deadline().is_some();
+        if is_starting {
+            self.timer.reset_for_wake();
+        }
         self.timer.check()?;
-        let has_time_left = now < self.endpoint_deadline;
-        match (self.select(table), self.failures.last()) {
-            (Some(endpoint), _) if has_time_left || self.failures.len() < MIN_ATTEMPTS => Ok(Some(endpoint)),
+        let has_time_left = is_starting || now < self.endpoint_deadline;
+        match (self.select(table), &self.last_error) {
+            (Some(endpoint), _) if has_time_left || self.total_failures() < MIN_ATTEMPTS => Ok(Some(endpoint)),
             (None, _) if cluster.sleep_phase().is_some() => Err(wake_failed()),
             (None, _) if has_time_left => Ok(None),
-            (_, Some((_, message))) => Err(Error::BadGateway(message.clone())),
+            (_, Some(message)) => Err(Error::BadGateway(message.clone())),
             (_, None) => {
                 Err(Error::Unavailable(format!("Service {}/{} has no ready Pod", service.namespace, service.name)))
             }
@@ -205,4 +295,17 @@ impl<'a> Balancer<'a> {
             uses_http2: self.backend.uses_http2,
         })
     }
+}
+
+/// The time since the end of the cluster's last wake, or since the beginning of a wake that has not ended.
+fn time_since_wake(cluster: &Cluster) -> Option<Duration> {
+    let time = match &cluster.status.sleep {
+        Some(sleep) => Timestamp::from_second(sleep.since).ok()?,
+        None => {
+            let last_wake =
+                cluster.status.conditions.iter().find(|condition| condition.type_ == LAST_WAKE_CONDITION)?;
+            last_wake.last_transition_time.0
+        }
+    };
+    Some(Duration::try_from(Timestamp::now().duration_since(time)).unwrap_or_default())
 }

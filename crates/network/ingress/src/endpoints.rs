@@ -151,6 +151,7 @@ impl Endpoints {
             generation: AtomicU64::new(0),
             changed: Notify::new(),
             table: tokio::sync::Mutex::default(),
+            retry_lock: Arc::default(),
         });
         ports.insert(key, Arc::downgrade(&port));
         port
@@ -226,6 +227,8 @@ pub(crate) struct ServicePort {
     changed: Notify,
     /// The last table, and the generation before its computation.
     table: tokio::sync::Mutex<Option<(u64, Arc<Table>)>>,
+    /// Held by the one request that retries while a starting application refuses connections.
+    pub(crate) retry_lock: Arc<tokio::sync::Mutex<()>>,
 }
 
 impl ServicePort {

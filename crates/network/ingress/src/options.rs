@@ -36,7 +36,7 @@ pub struct Options {
     pub keep_alive_timeout: Duration,
     /// How long any connection is kept without data in either direction.
     pub idle_timeout: Duration,
-    /// How long a request waits for its cluster to wake.
+    /// How long a request waits for its cluster to wake, and for the application to accept a connection after that.
     pub wake_timeout: Duration,
     /// How long a request to an awake cluster waits for an endpoint that accepts a connection.
     pub endpoint_timeout: Duration,

@@ -167,8 +167,13 @@ async fn send(
     let mut body = Either::Left(body);
     loop {
         let endpoint = balancer.next_endpoint().await?;
-        let mut sender = match pool.take(cluster, &endpoint) {
-            Some(sender) => sender,
+        // A request that has waited for a wake is sent at most once, so it avoids connections from before the sleep.
+        let waited_since = balancer.waited_since();
+        let mut sender = match pool.take(cluster, &endpoint, waited_since) {
+            Some(sender) => {
+                balancer.record_connection();
+                sender
+            }
             None => {
                 let deadline = balancer.timer.deadline();
                 let Some(stream) = timeouts::until(deadline, balancer.connect(&endpoint)).await? else { continue };
@@ -192,7 +197,7 @@ async fn send(
         let (unsent_request, message) = (failure.take_message(), failure.into_error().to_string());
         body = match unsent_request {
             Some(request) => request.into_body(),
-            None if replays_left > 0 => {
+            None if replays_left > 0 && waited_since.is_none() => {
                 replays_left -= 1;
                 Either::Right(Empty::new())
             }

@@ -77,11 +77,14 @@ impl IdleConnection {
 pub(crate) struct Pool(Mutex<BTreeMap<Arc<str>, Vec<IdleConnection>>>);
 
 impl Pool {
-    /// Takes the most recently used connection to an endpoint.
-    pub(super) fn take(&self, cluster: &str, endpoint: &Endpoint) -> Option<Sender> {
+    /// Takes the most recently used connection to an endpoint, unless its last use was before `used_since`.
+    pub(super) fn take(&self, cluster: &str, endpoint: &Endpoint, used_since: Option<Instant>) -> Option<Sender> {
         let mut by_cluster = self.lock();
         let connections = by_cluster.get_mut(cluster)?;
         let index = connections.iter().rposition(|idle| idle.endpoint == *endpoint && idle.is_usable())?;
+        if used_since.is_some_and(|time| connections[index].idle_since < time) {
+            return None;
+        }
         Some(connections.remove(index).sender)
     }
 

@@ -1,7 +1,8 @@
 //! A running proxy for the domain `test`, with the clusters `first` and `second`.
 //!
 //! The name of an endpoint's node selects its behaviour: `refusing` refuses connections, `crashing` closes them after
-//! it has read a request, `silent` never responds, and any other node runs [`application`].
+//! it has read a request, `silent` never responds, `starting` refuses connections until
+//! [`Proxy::start_listening`], and any other node runs [`application`].
 
 use api::Cluster;
 use async_trait::async_trait;
@@ -20,7 +21,7 @@ use runtime::{BoxError, Shutdown, TaskSet};
 use serde_json::{Value, json};
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use test_support::{WAIT_TIMEOUT, eventually};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
@@ -140,6 +141,11 @@ impl Proxy {
         socket
     }
 
+    /// Makes the node `starting` accept connections.
+    pub(crate) fn start_listening(&self) {
+        self.clusters.is_listening.store(true, Ordering::Relaxed);
+    }
+
     pub(crate) fn backend_connection_count(&self) -> usize {
         self.clusters.connection_count.load(Ordering::Relaxed)
     }
@@ -179,6 +185,7 @@ struct FakeClusters {
     /// Each open request holds a clone.
     awake_token: Arc<()>,
     connection_count: AtomicUsize,
+    is_listening: AtomicBool,
 }
 
 #[async_trait]
@@ -197,6 +204,7 @@ impl ingress::Clusters for FakeClusters {
         let service = TowerToHyperService::new(application(format!("{cluster}/{node}")));
         match node {
             "refusing" => return Err("connection refused".into()),
+            "starting" if !self.is_listening.load(Ordering::Relaxed) => return Err("connection refused".into()),
             "crashing" => runtime::spawn(async move { drop(pod_end.read_u8().await) }),
             "silent" => runtime::spawn(async move { drop(pod_end.read_to_end(&mut Vec::new()).await) }),
             _ => runtime::spawn(async move {

@@ -9,3 +9,4 @@ mod replicas;
 mod restrictions;
 mod routing;
 mod tenants;
+mod waking;
