@@ -7,6 +7,7 @@
 //! | `drain` | `tcp`, and `http1` for HTTP connections | Stopping the servers of a process without failing a request |
 //! | `roots` | `tls` | The policy for trust roots |
 //! | `tls` | `tls` | Client and server configurations, and handshakes |
+//! | `key_pair` | `tls` | Certificates and keys that a tenant or the operator supplies |
 //! | `certificates` | `tls` | Certificates that a server obtains while it runs |
 //! | `http1` | `http1` | HTTP/1.1 requests over a connection that the caller has opened |
 //! | `proxy` | `http1` | Hop-by-hop headers, forwarding headers and protocol upgrades |
@@ -42,6 +43,8 @@ pub mod drain;
 pub mod http1;
 #[cfg(feature = "reqwest")]
 pub mod http_client;
+#[cfg(feature = "tls")]
+pub mod key_pair;
 #[cfg(feature = "owners")]
 pub mod owners;
 #[cfg(feature = "http1")]

@@ -104,6 +104,7 @@ pub fn server_builder() -> ConfigBuilder<ServerConfig, WantsVerifier> {
 }
 
 /// Returns a server configuration with one certificate. Fails if the key is unsupported or does not match.
+/// Load a user's certificate with [`crate::key_pair`] instead.
 pub fn server(chain: Vec<CertificateDer<'static>>, key: PrivateKeyDer<'static>) -> Result<ServerConfig, Error> {
     server_builder().with_no_client_auth().with_single_cert(chain, key)
 }

@@ -12,16 +12,17 @@ use lru::LruCache;
 use parking_lot::Mutex;
 use runtime::BoxError;
 use rustls::ServerConfig;
+use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
-use rustls::server::ParsedCertificate as ParsedLeaf;
 use serde::{Deserialize, Serialize};
 use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio_rustls::LazyConfigAcceptor;
-use transport::tls::{self, ReloadingConfig};
+use transport::certificates::server_config;
+use transport::key_pair;
+use transport::tls::ReloadingConfig;
 
 const MAX_CACHED_SECRETS: NonZeroUsize = NonZeroUsize::new(256).expect("256 is not zero");
 const MAX_CHAIN_BYTES: usize = 64 << 10;
@@ -126,7 +127,7 @@ async fn automatic_config(
             tokio::time::timeout(ORDER_TIMEOUT, pending).await?
         }
     };
-    Ok(result.ok().map(|certificate| Arc::new(with_alpn(transport::certificates::server_config(certificate)))))
+    Ok(result.ok().map(|certificate| Arc::new(with_alpn(server_config(certificate)))))
 }
 
 fn with_alpn(mut config: ServerConfig) -> ServerConfig {
@@ -209,25 +210,15 @@ impl DefaultCertificate {
     pub(crate) fn covers(&self, host: &str) -> bool {
         // This reloads the files when they are due.
         self.config.current();
-        let leaf = self.leaf.lock();
-        let parsed = leaf.as_ref().and_then(|leaf| ParsedLeaf::try_from(leaf).ok());
-        let name = ServerName::try_from(host).ok();
-        parsed.zip(name).is_some_and(|(leaf, name)| rustls::client::verify_server_name(&leaf, &name).is_ok())
+        self.leaf.lock().as_ref().is_some_and(|leaf| key_pair::covers(leaf, host))
     }
 }
 
 fn parse(chain_pem: &[u8], key_pem: &[u8]) -> Result<ServerConfig, CertificateError> {
-    let invalid = |message: &str| CertificateError(message.to_owned());
     if chain_pem.len() > MAX_CHAIN_BYTES {
-        return Err(invalid("the certificate chain is larger than 64 KiB"));
+        let message = "the certificate chain is larger than 64 KiB; keep only the certificate and its intermediate CAs";
+        return Err(CertificateError(message.to_owned()));
     }
-    let chain = tls::certificates(chain_pem).unwrap_or_default();
-    if chain.is_empty() {
-        return Err(invalid("the certificate is missing or not in PEM format"));
-    }
-    let key = PrivateKeyDer::from_pem_slice(key_pem)
-        .map_err(|_| invalid("the private key is missing, encrypted or not in PEM format"))?;
-    tls::server(chain, key)
-        .map(with_alpn)
-        .map_err(|error| invalid(&format!("the key is unsupported or does not match the certificate ({error})")))
+    let certificate = key_pair::parse(chain_pem, key_pem).map_err(|error| CertificateError(error.to_string()))?;
+    Ok(with_alpn(server_config(certificate)))
 }

@@ -10,15 +10,13 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::num::NonZeroU32;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::Duration;
 
-use iroh_relay::server::{
-    CertConfig, ClientRateLimit, QuicConfig, RelayConfig, Server, ServerConfig, TlsConfig, reloading_resolver,
-};
-use rustls::crypto::CryptoProvider;
-use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use iroh_relay::server::{CertConfig, ClientRateLimit, QuicConfig, RelayConfig, Server, ServerConfig, TlsConfig};
+use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
+use transport::certificates::server_config;
+use transport::key_pair;
+use transport::tls::ReloadingConfig;
 
 use self::clients::ClientLimit;
 use crate::error::describe;
@@ -32,7 +30,6 @@ pub const DEFAULT_MAX_CLIENTS: u32 = 4096;
 /// The UDP port on which endpoints expect [`Tls::address_discovery`].
 pub const ADDRESS_DISCOVERY_PORT: u16 = iroh_relay::defaults::DEFAULT_RELAY_QUIC_PORT;
 
-const CERTIFICATE_RELOAD_INTERVAL: Duration = Duration::from_secs(600);
 /// The number of parsed public keys that the relay caches. iroh's default reserves memory for a million.
 const KEY_CACHE_CAPACITY: usize = 4096;
 
@@ -57,7 +54,7 @@ impl Options {
     }
 }
 
-/// The TLS configuration of a relay. The files are reloaded every ten minutes.
+/// The TLS configuration of a relay. The files are reloaded every minute.
 #[derive(Clone, Debug)]
 pub struct Tls {
     /// The PEM certificate chain.
@@ -89,7 +86,7 @@ impl Relay {
         relay.limits.client_rx = options.client_bytes_per_second.map(ClientRateLimit::new);
         if let Some(tls) = &options.tls {
             relay.tls =
-                Some(TlsConfig::new(options.listen, CertConfig::Manual { server_config: load_tls(tls).await? }));
+                Some(TlsConfig::new(options.listen, CertConfig::Manual { server_config: load_tls(tls.clone())? }));
             // With TLS, iroh also opens an HTTP port for captive portal detection, which our endpoints do not use.
             relay.http_bind_addr = (Ipv4Addr::LOCALHOST, 0).into();
             config.quic = tls.address_discovery.map(QuicConfig::new);
@@ -120,23 +117,18 @@ impl Relay {
     }
 }
 
-async fn load_tls(tls: &Tls) -> Result<rustls::ServerConfig, Error> {
-    let provider = transport::tls::provider();
-    let (certificate, key) = (&tls.certificate_file, &tls.key_file);
-    let load_error =
-        |cause: String| Error::Tls(format!("cannot load {} and {}: {cause}", certificate.display(), key.display()));
-    check_key_pair(tls, &provider).map_err(|error| load_error(error.to_string()))?;
-    let resolver = reloading_resolver(&provider, certificate.clone(), key.clone(), CERTIFICATE_RELOAD_INTERVAL)
-        .await
-        .map_err(|error| load_error(format!("{error:#}")))?;
-    Ok(transport::tls::server_builder().with_no_client_auth().with_cert_resolver(resolver))
+fn load_tls(tls: Tls) -> Result<rustls::ServerConfig, Error> {
+    let load = move || key_pair::read(&tls.certificate_file, &tls.key_file).map(server_config);
+    let config = ReloadingConfig::new("the link relay", load).map_err(|error| Error::Tls(error.to_string()))?;
+    Ok(transport::tls::server_builder().with_no_client_auth().with_cert_resolver(Arc::new(ReloadingResolver(config))))
 }
 
-/// Checks that there is a certificate and that it matches the key, which iroh's loader does not.
-fn check_key_pair(tls: &Tls, provider: &CryptoProvider) -> Result<(), runtime::BoxError> {
-    let certificate =
-        CertificateDer::from_pem_file(&tls.certificate_file).map_err(|error| format!("no PEM certificate: {error}"))?;
-    let key = PrivateKeyDer::from_pem_file(&tls.key_file).map_err(|error| format!("no PEM private key: {error}"))?;
-    CertifiedKey::from_der(vec![certificate], key, provider)?;
-    Ok(())
+/// Provides the current certificate to iroh, which keeps one configuration for all connections.
+#[derive(Debug)]
+struct ReloadingResolver(ReloadingConfig);
+
+impl ResolvesServerCert for ReloadingResolver {
+    fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
+        self.0.current().cert_resolver.resolve(hello)
+    }
 }

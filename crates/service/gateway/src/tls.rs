@@ -2,10 +2,10 @@
 
 use crate::StartError;
 use rustls::ServerConfig;
-use rustls::pki_types::PrivateKeyDer;
-use rustls::pki_types::pem::{self, PemObject};
-use std::path::{Path, PathBuf};
-use transport::tls::{self, ReloadingConfig};
+use std::path::PathBuf;
+use transport::certificates::server_config;
+use transport::key_pair;
+use transport::tls::ReloadingConfig;
 
 /// The PEM files of a server certificate.
 #[derive(Clone, Debug)]
@@ -31,22 +31,8 @@ impl TlsFiles {
     }
 
     fn read(&self) -> Result<ServerConfig, StartError> {
-        let chain = tls::read_certificates(&self.certificate)
-            .map_err(|error| pem_error(&self.certificate, "certificate", error))?;
-        let key =
-            PrivateKeyDer::from_pem_file(&self.key).map_err(|error| pem_error(&self.key, "private key", error))?;
-        tls::server(chain, key).map_err(|error| StartError::Tls {
-            path: self.key.clone(),
-            reason: format!("the key is unsupported or does not match the certificate ({error})"),
-        })
+        key_pair::read(&self.certificate, &self.key)
+            .map(server_config)
+            .map_err(|error| StartError::Tls { path: error.path, reason: error.reason })
     }
-}
-
-/// Discards the parser's message, which can quote the file.
-fn pem_error(path: &Path, expected: &str, error: pem::Error) -> StartError {
-    let reason = match error {
-        pem::Error::Io(error) => error.to_string(),
-        _ => format!("it contains no {expected} in PEM format"),
-    };
-    StartError::Tls { path: path.to_owned(), reason }
 }

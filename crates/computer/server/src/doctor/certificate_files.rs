@@ -6,8 +6,6 @@ use crate::config::Config;
 use anyhow::{Context, Result};
 use gateway::TlsFiles;
 use jiff::Timestamp;
-use rustls::pki_types::ServerName;
-use rustls::server::ParsedCertificate;
 use std::ops::Range;
 use std::time::{Duration, SystemTime};
 
@@ -40,10 +38,10 @@ impl File<'_> {
         let pem = std::fs::read(&self.files.certificate)?;
         let validity = acme::Validity::of(&pem)?;
         let chain = transport::tls::certificates(&pem)?;
-        let leaf = ParsedCertificate::try_from(chain.first().context("it has no certificate")?)?;
+        let leaf = chain.first().context("it has no certificate")?;
         let covers = |name: &String| {
             let host = name.strip_prefix("*.").map_or_else(|| name.clone(), wildcard_sample);
-            ServerName::try_from(host).is_ok_and(|host| rustls::client::verify_server_name(&leaf, &host).is_ok())
+            transport::key_pair::covers(leaf, &host)
         };
         Ok((validity.not_before..validity.not_after, self.name.as_ref().is_none_or(covers)))
     }

@@ -1,16 +1,14 @@
 //! Finds a relay's certificate in the operator's files, or else among the automatic certificates.
 
 use crate::components::Core;
-use anyhow::{Context, Result};
+use anyhow::Result;
 use gateway::TlsFiles;
-use rustls::pki_types::pem::PemObject as _;
-use rustls::pki_types::{PrivateKeyDer, ServerName};
-use rustls::server::ParsedCertificate;
 use rustls::sign::CertifiedKey;
 use std::sync::Arc;
 use tokio::sync::watch;
 use transport::certificates::{CertificateSource, Holder, PendingCertificate, Unavailable, server_config};
-use transport::tls::{self, ReloadingConfig};
+use transport::key_pair;
+use transport::tls::ReloadingConfig;
 
 /// The certificates of both relays. A [`Holder::Tenant`] is the DID of a VM's owner.
 pub(super) struct RelayCertificates {
@@ -68,7 +66,7 @@ impl CertificateFile {
     fn load(files: TlsFiles) -> Result<Self> {
         let (sender, loaded) = watch::channel(None);
         let config = ReloadingConfig::new("the relays", move || -> Result<_> {
-            let certificate = read(&files).with_context(|| format!("cannot load {}", files.certificate.display()))?;
+            let certificate = key_pair::read(&files.certificate, &files.key)?;
             sender.send_replace(Some(certificate.clone()));
             Ok(server_config(certificate))
         })?;
@@ -78,15 +76,7 @@ impl CertificateFile {
     fn certificate_for(&self, name: &str) -> Option<Arc<CertifiedKey>> {
         self.config.current();
         let certificate = self.loaded.borrow().clone()?;
-        let leaf = ParsedCertificate::try_from(certificate.end_entity_cert().ok()?).ok()?;
-        rustls::client::verify_server_name(&leaf, &ServerName::try_from(name).ok()?).ok()?;
-        Some(certificate)
+        let is_covered = key_pair::covers(certificate.cert.first()?, name);
+        is_covered.then_some(certificate)
     }
-}
-
-fn read(files: &TlsFiles) -> Result<Arc<CertifiedKey>> {
-    let chain = tls::read_certificates(&files.certificate).ok().context("it has no certificate in PEM format")?;
-    // The parser's message can quote the key.
-    let key = PrivateKeyDer::from_pem_file(&files.key).ok().context("its key is not in PEM format")?;
-    Ok(Arc::new(CertifiedKey::from_der(chain, key, &tls::provider())?))
 }

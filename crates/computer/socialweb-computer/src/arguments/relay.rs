@@ -14,7 +14,7 @@ pub(crate) struct RelayOptions {
     /// Address to listen on; port 0 selects a free port
     #[arg(long, value_name = "ADDRESS:PORT", value_parser = units::address, default_value = "127.0.0.1:3340")]
     listen: SocketAddr,
-    /// PEM certificate chain for HTTPS. It is reloaded every ten minutes
+    /// PEM certificate chain for HTTPS. It is reloaded every minute
     #[arg(long, value_name = "FILE", value_parser = existing_file, requires = "tls_key")]
     tls_cert: Option<PathBuf>,
     /// PEM private key of --tls-cert

@@ -7,15 +7,14 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use runtime::{BoxError, KeyedRefs, address_key};
 use rustix::net::sockopt;
 use rustls::ServerConfig;
-use rustls::pki_types::PrivateKeyDer;
-use rustls::pki_types::pem::{self, PemObject};
 use std::convert::Infallible;
 use std::net::IpAddr;
-use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
+use transport::certificates::server_config;
+use transport::key_pair;
 use transport::tcp::{CountedStream, Listener, Stream};
 use transport::tls::{self, ReloadingConfig};
 
@@ -28,13 +27,9 @@ const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
 /// Loads the certificate.
 pub(super) fn load_tls(files: TlsFiles) -> Result<ReloadingConfig, ServerError> {
     ReloadingConfig::new("the ingress relay", move || {
-        let invalid = |path: &Path, reason: String| ServerError::Tls { path: path.to_owned(), reason };
-        let chain = tls::read_certificates(&files.certificate).map_err(|error| match error {
-            pem::Error::NoItemsFound => invalid(&files.certificate, "the file contains no PEM certificate".into()),
-            error => invalid(&files.certificate, error.to_string()),
-        })?;
-        let key = PrivateKeyDer::from_pem_file(&files.key).map_err(|error| invalid(&files.key, error.to_string()))?;
-        tls::server(chain, key).map_err(|error| invalid(&files.key, error.to_string()))
+        key_pair::read(&files.certificate, &files.key)
+            .map(server_config)
+            .map_err(|error| ServerError::Tls { path: error.path, reason: error.reason })
     })
 }
 
