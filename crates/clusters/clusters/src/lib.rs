@@ -25,6 +25,7 @@ mod machine_index;
 mod machine_type;
 mod observe;
 mod options;
+mod references;
 pub mod scale;
 mod scaler;
 mod service;
