@@ -10,6 +10,7 @@ use super::{Registry, Transaction, WriteContext, WriteResult, validation};
 use crate::admission::{Operation, Reinvocation, RequestScope, Reviewer};
 use crate::auth::author::Author;
 use crate::concurrency::offload;
+use crate::request::query;
 use crate::storage::objects::{ActiveNamespace, with_resource_version};
 use crate::storage::{Kind, Part, Target, meta};
 use apimachinery::builtin;
@@ -81,10 +82,15 @@ impl Registry {
             let name = meta::field(&object, "name").to_owned();
             self.validate_new(&mut context, reviewer.as_ref(), &mut object).await?;
             let WriteContext { warnings, extensions, .. } = context;
+            let author = Author::of(scope.user, &cluster_record.name);
+            // The sleep controller reviews the replacement of a Pod that still holds its name and its share of a quota.
+            if dry_run && author == Author::Controller && query::flag(scope.info, "admissionOnly") {
+                return Ok(WriteResult { object, created: true, stored: None, warnings });
+            }
             let target = Target { record: cluster_record, kind, namespace, name: &name };
             let mut transaction = Transaction::new(self, target, dry_run);
             transaction.extensions = extensions;
-            transaction.author = Author::of(scope.user, &cluster_record.name);
+            transaction.author = author;
             if let Some(created) = self.try_create(transaction, object, active_namespace, name_prefix.is_some()).await?
             {
                 return Ok(created.with_warnings(warnings));
