@@ -14,6 +14,7 @@ mod decide;
 mod empty_nodes;
 mod last_wake;
 mod operations;
+mod preflight;
 mod request;
 mod snapshot;
 mod suspender;
@@ -49,6 +50,7 @@ use k8s_openapi::api::core::v1::{
     Namespace, Node, PersistentVolume, PersistentVolumeClaim, Pod, ReplicationController, Service,
 };
 use parking_lot::{Mutex, MutexGuard};
+use preflight::Preflight;
 use runtime::{BackoffOptions, TaskPolicy, TaskSet};
 use scheduling::meta::{name, uid};
 use scheduling::taints::draining_since;
@@ -212,7 +214,7 @@ impl SleepReconciler {
     }
 
     /// Decides the sleep state, and sets it in the status of `cluster`. Returns when to decide again.
-    fn apply_decision(
+    async fn apply_decision(
         &self,
         key: &ObjectKey,
         cluster: &mut Cluster,
@@ -237,13 +239,21 @@ impl SleepReconciler {
             traffic.forget(logical_cluster);
             cluster.status.sleep = None;
             cluster.status.conditions.retain(|condition| condition.type_ != CONDITION);
+            preflight::update_condition(cluster, None);
             return Default::default();
         }
         let mut snapshot = snapshot::read(&self.informers, cluster, logical_cluster, mode);
         if let Some(failure) = request::recent_failure(cluster).filter(|_| mode == SleepMode::Suspend) {
             snapshot.blocker = Some(failure.to_owned());
         }
+        let was_asleep = cluster.is_asleep();
+        let would_stop_pods = mode == SleepMode::Stop && !was_asleep;
+        let preflight = Preflight { informers: &self.informers, tenant: self.client.cluster(logical_cluster) };
+        let diagnosis = preflight.diagnose_wake(cluster, &mut snapshot.workloads, &mut timers.wake_check).await;
         if has_request {
+            if would_stop_pods && snapshot.blocker.is_none() {
+                snapshot.blocker = preflight.find_obstacle().await.map(|obstacle| obstacle.value);
+            }
             let (blocker, has_open_traffic) = (snapshot.blocker.as_deref(), traffic.is_open(logical_cluster));
             if request::review(cluster, blocker, has_open_traffic) {
                 traffic.forget(logical_cluster);
@@ -266,8 +276,17 @@ impl SleepReconciler {
             bills: &crate::bills::of_cluster(self.informers.of::<NodeClaim>().store(), key),
             now: Timestamp::now(),
         };
-        let (was_asleep, decision) = (cluster.is_asleep(), decide(&input, &mut timers));
+        timers.obstacle.take_if(|obstacle| obstacle.is_expired());
+        let mut decision = decide(&input, &mut timers);
+        let falls_asleep = decision.status.as_ref().is_some_and(|status| status.phase == SleepPhase::Asleep);
+        if falls_asleep && would_stop_pods && !is_requested {
+            timers.obstacle = preflight.find_obstacle().await;
+            if timers.obstacle.is_some() {
+                decision = decide(&input, &mut timers);
+            }
+        }
         cluster.status.sleep = decision.status;
+        preflight::update_condition(cluster, diagnosis.details.as_deref());
         if decision.reason.is_empty() {
             cluster.status.conditions.retain(|condition| condition.type_ != CONDITION);
             return (None, decision.wake);
@@ -286,12 +305,14 @@ impl SleepReconciler {
             cluster.status.nodes = i32::try_from(node_count).ok();
             cluster.status.conditions.retain(|condition| condition.type_ != "Scaling");
         }
+        let obstacle_expiry = timers.obstacle.as_ref().map(|obstacle| obstacle.time_left());
+        let delays = [decision.recheck_after, diagnosis.recheck_after, obstacle_expiry];
         // The timers are needed until the sleep has been stored, because that write can fail.
         let stays_asleep = was_asleep && is_asleep;
         if !stays_asleep && (!snapshot.workloads.is_empty() || cluster.status.sleep.is_some()) {
             self.timers().insert(key.clone(), timers);
         }
-        (decision.recheck_after, decision.wake)
+        (delays.into_iter().flatten().min(), decision.wake)
     }
 
     /// Sets the condition that makes the API server defer Pods during a wake. `was_asleep` is true at its beginning.
@@ -427,7 +448,7 @@ impl Reconciler for SleepReconciler {
         let resumption = self.suspension.continue_wake(&target, &mut desired).await?;
         let mode = self.suspension.choose_mode(&target, &mut desired).await;
         let (next_decision, wake) =
-            self.apply_decision(key, &mut desired, logical_cluster, mode, &resumption, work.as_ref());
+            self.apply_decision(key, &mut desired, logical_cluster, mode, &resumption, work.as_ref()).await;
         self.suspension.follow_decision(&target, &mut desired, mode).await?;
         self.suspension.wakes.observe(key, &cached, &mut desired, wake);
         let refusal_expiry = request::expire_refusal(&mut desired, Timestamp::now());

@@ -11,6 +11,7 @@
 //! also *request* a sleep, which skips the idle time. The Pods of a suspended cluster remain, and a change to them wakes it
 //! too. So do a schedule, and *work*: a write that only an operator in the cluster can act on.
 
+use super::preflight::{Cached, WakeCheck};
 use super::snapshot::{Snapshot, Workload};
 use api::sleep::{
     KEPT_AWAKE, OperatorWork, PARTLY_AWAKE, RESPONSE_PERIOD, SleepMode, SleepPhase, SleepStatus, WakeSchedule,
@@ -23,7 +24,7 @@ use std::time::Duration;
 /// How long after a workload change the Pods that are not ready keep the cluster awake.
 const ROLLOUT_TIMEOUT: Duration = Duration::from_secs(600);
 /// The minimum time before a wake can fail. The nodes from before the sleep may still count against a node limit.
-const MIN_WAKE_ATTEMPT: Duration = Duration::from_secs(5);
+pub(super) const MIN_WAKE_ATTEMPT: Duration = Duration::from_secs(5);
 /// The time that nodes get to update their Service rules, so that one workload can reach another that just started.
 const SERVICE_PROPAGATION_DELAY: Duration = Duration::from_secs(1);
 /// Limits the size of the Cluster's status.
@@ -79,6 +80,9 @@ pub(super) struct Timers {
     idle_since: Option<Timestamp>,
     /// The time at which the workloads that requests wait for became ready.
     ready_since: Option<Timestamp>,
+    /// Explains why the Pods would not start again after a sleep. Unlike a blocker, it leaves the idle timer running.
+    pub(super) obstacle: Option<Cached<String>>,
+    pub(super) wake_check: WakeCheck,
 }
 
 #[derive(Debug, Default)]
@@ -219,14 +223,14 @@ impl Input<'_> {
             let message = format!("{active}, once the paid time of a cloud node ends");
             return awake("Active", message, Some(Duration::from_secs(time.abs_diff(now))));
         }
+        if let Some(obstacle) = &timers.obstacle {
+            return awake(KEPT_AWAKE, obstacle.value.clone(), None);
+        }
         self.asleep(self.new_status(SleepPhase::Asleep, required_pods(workloads)))
     }
 
     fn decide_waking(&self, status: SleepStatus, timers: &mut Timers) -> Decision {
-        let lacks_pods = |workload: &&Workload| {
-            let required = status.required_pods.get(&workload.name).copied().unwrap_or(0);
-            workload.ready_pods < required.min(workload.desired_pods)
-        };
+        let lacks_pods = |workload: &&Workload| workload.lacks_pods(&status);
         let (exempt, needed): (Vec<&Workload>, Vec<&Workload>) =
             self.snapshot.workloads.iter().filter(lacks_pods).partition(|workload| workload.is_exempt);
         let mut decision = Decision {
@@ -295,6 +299,12 @@ impl Input<'_> {
 }
 
 impl Workload {
+    /// Whether the wake with this `status` still waits for the workload.
+    pub(super) fn lacks_pods(&self, status: &SleepStatus) -> bool {
+        let required = status.required_pods.get(&self.name).copied().unwrap_or(0);
+        self.ready_pods < required.min(self.desired_pods)
+    }
+
     fn is_starting(&self) -> bool {
         self.ready_pods < self.desired_pods && self.delay.as_ref().is_none_or(|delay| !delay.is_permanent)
     }
