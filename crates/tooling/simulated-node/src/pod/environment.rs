@@ -68,12 +68,13 @@ pub(super) async fn read_data(
     name: &str,
     reference: &Value,
 ) -> Result<BTreeMap<String, Vec<u8>>, BoxError> {
-    let (resource, base64_field) = match kind {
-        DataKind::ConfigMap => ("configmaps", "binaryData"),
-        DataKind::Secret => ("secrets", "data"),
+    let (singular, base64_field) = match kind {
+        DataKind::ConfigMap => ("configmap", "binaryData"),
+        DataKind::Secret => ("secret", "data"),
     };
-    let object = match node.client.get_json(&format!("/api/v1/namespaces/{}/{resource}/{name}", pod.namespace)).await {
+    let object = match node.client.get_json(&format!("/api/v1/namespaces/{}/{singular}s/{name}", pod.namespace)).await {
         Err(error) if error.is_not_found() && reference["optional"] == true => Value::Null,
+        Err(error) if error.is_not_found() => return Err(format!("{singular} {name:?} not found").into()),
         result => result?,
     };
     let mut data = BTreeMap::new();

@@ -46,6 +46,8 @@ pub(super) struct Event {
 #[derive(Clone, Default)]
 pub(crate) struct ContainerState {
     pub(super) phase: Phase,
+    /// Why the environment cannot be resolved.
+    pub(super) config_error: Option<String>,
     pub(super) is_ready: bool,
     pub(super) restart_count: u32,
     pub(super) last_termination: Option<Termination>,

@@ -69,7 +69,10 @@ fn has_succeeded(state: &ContainerState) -> bool {
 
 fn container_status(pod: &PodState, spec: &Value, state: &ContainerState) -> Value {
     let current = match &state.phase {
-        Phase::Creating => json!({"waiting": {"reason": "ContainerCreating"}}),
+        Phase::Creating => match &state.config_error {
+            Some(message) => json!({"waiting": {"reason": "CreateContainerConfigError", "message": message}}),
+            None => json!({"waiting": {"reason": "ContainerCreating"}}),
+        },
         Phase::Running { started_at, .. } => json!({"running": {"startedAt": started_at}}),
         Phase::BackOff => json!({"waiting": {"reason": "CrashLoopBackOff"}}),
         Phase::Terminated(termination) => terminated(termination),

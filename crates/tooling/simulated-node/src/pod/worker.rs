@@ -10,6 +10,7 @@ use controller_runtime::{ApiKind, ClientError, DeleteOptions, Patch};
 use k8s_openapi::api::core::v1::Pod;
 use runtime::{Backoff, BoxError, error_chain};
 use serde_json::{Value, json};
+use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::time::{Duration, Instant};
 
@@ -62,12 +63,28 @@ async fn try_set_up(node: &Node, pod: &PodState) -> Result<containers::Setup, Bo
         if let Some(feature) = containers::unsupported_feature(spec) {
             return Err(node.guest.host.report_unsupported(feature).into());
         }
-        setup.environments.insert(text(&spec["name"]).to_owned(), environment::resolve(node, pod, spec).await?);
+        setup.environments.insert(text(&spec["name"]).to_owned(), resolve_environment(node, pod, spec).await?);
     }
     for volume in items(&object["spec"]["volumes"]) {
         setup.volumes.insert(text(&volume["name"]).to_owned(), volumes::open(node, pod, volume).await?);
     }
     Ok(setup)
+}
+
+/// As in the agent, a missing ConfigMap, Secret or key appears in the container's status. A failed request does not.
+async fn resolve_environment(node: &Node, pod: &PodState, spec: &Value) -> Result<BTreeMap<String, String>, BoxError> {
+    let result = environment::resolve(node, pod, spec).await;
+    let config_error = match &result {
+        Ok(_) => None,
+        Err(error) if error.is::<ClientError>() => return result,
+        Err(error) => Some(error.to_string()),
+    };
+    let name = text(&spec["name"]);
+    // An update without a change would cost each Pod another status.
+    if pod.container(name).is_some_and(|state| state.config_error != config_error) {
+        pod.update_container(name, |state| state.config_error = config_error);
+    }
+    result
 }
 
 /// Writes the Events and the status, and deletes the object after the Pod has stopped.
