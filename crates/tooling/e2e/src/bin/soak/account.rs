@@ -44,6 +44,10 @@ enum Step {
     SleepAndWake,
     /// Sleeps, and then wakes through a deletion that needs an operator.
     SleepAndWork,
+    /// Sleeps only after the removal of a quota that would refuse the application's Pod.
+    SleepAfterQuota,
+    /// Sleeps while a Job waits for a Secret, and then wakes through that Secret.
+    SleepWithWaitingJob,
     Fork,
     /// Deploys an app with a short name to a fork that expires, and deletes the fork.
     Preview,
@@ -59,13 +63,15 @@ enum Step {
     Delete,
 }
 
-const STEP_WEIGHTS: [(Step, u32); 15] = [
+const STEP_WEIGHTS: [(Step, u32); 17] = [
     (Step::Create, 2),
     (Step::Write, 2),
     (Step::SecondNode, 2),
     (Step::Sleep, 4),
     (Step::SleepAndWork, 2),
     (Step::SleepAndWake, 2),
+    (Step::SleepAfterQuota, 1),
+    (Step::SleepWithWaitingJob, 1),
     (Step::Fork, 2),
     (Step::Preview, 1),
     (Step::Share, 2),
@@ -157,6 +163,8 @@ impl<'a> Account<'a> {
                 | Step::ReachLimit
                 | Step::RestoreMoment
                 | Step::SleepAndWork
+                | Step::SleepAfterQuota
+                | Step::SleepWithWaitingJob
                 | Step::Preview
                 | Step::Share
         );
@@ -180,6 +188,17 @@ impl<'a> Account<'a> {
                     self.applications[index].wake_for_finalizer(&name)?;
                 }
                 self.write(index)?;
+                self.applications[index].verify()
+            }
+            Step::SleepAfterQuota => {
+                let name = self.new_name("quota");
+                self.applications[index].refuse_sleep_for_quota(&name)?;
+                self.sleep(index)?;
+                self.applications[index].verify()
+            }
+            Step::SleepWithWaitingJob => {
+                let name = self.new_name("job");
+                self.applications[index].run_job_with_late_secret(&name, || self.sleep(index))?;
                 self.applications[index].verify()
             }
             Step::Fork | Step::BackUp | Step::RestoreMoment => self.copy(index, step),

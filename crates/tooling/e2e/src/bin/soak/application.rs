@@ -5,6 +5,7 @@
 
 mod operator;
 mod second_node;
+mod sleep;
 
 use crate::deployment::Deployment;
 use crate::gateway::{REQUEST_TIMEOUT, Session, with_timeout};
@@ -252,7 +253,7 @@ impl<'a> Application<'a> {
     }
 
     fn create(&self, collection: &str, name: &str, mut object: Value) -> Result<()> {
-        object["metadata"] = json!({"name": name});
+        object["metadata"]["name"] = json!(name);
         if collection == SNAPSHOTS {
             object["apiVersion"] = json!("snapshot.storage.k8s.io/v1");
             object["kind"] = json!("VolumeSnapshot");
@@ -260,10 +261,23 @@ impl<'a> Application<'a> {
         self.request(&Method::POST, collection, &object, StatusCode::CONFLICT)
     }
 
+    /// Creates a Secret, and returns an owner reference to it. After its deletion, the garbage collector also deletes a
+    /// dependent whose request arrives late.
+    fn create_owner(&self, name: &str) -> Result<Value> {
+        self.create(SECRETS, name, json!({}))?;
+        let secret =
+            self.journal.retry(format_args!("get the owner {name}"), || self.get(&format!("{SECRETS}/{name}")))?;
+        Ok(json!({"apiVersion": "v1", "kind": "Secret", "name": name, "uid": secret["metadata"]["uid"]}))
+    }
+
     fn delete(&self, collection: &str, name: &str) -> Result<()> {
         let path = format!("{collection}/{name}");
         self.request(&Method::DELETE, &path, &json!({}), StatusCode::NOT_FOUND)?;
-        self.journal.retry(format_args!("see the deletion of {path} in {}", self.cluster), || {
+        self.wait_for_deletion(collection, name)
+    }
+
+    fn wait_for_deletion(&self, collection: &str, name: &str) -> Result<()> {
+        self.journal.retry(format_args!("see the deletion of {collection}/{name} in {}", self.cluster), || {
             let list = self.get(collection)?;
             match list["items"].as_array().into_iter().flatten().find(|item| item["metadata"]["name"] == name) {
                 Some(object) => bail!("it still exists: {object}"),

@@ -11,10 +11,7 @@ const EVENTS: &str = "/api/v1/namespaces/default/events";
 impl Application<'_> {
     /// Writes `key` while a Pod on another node has the same claim.
     pub(crate) fn write_beside_second_node(&mut self, key: String) -> Result<()> {
-        // The Pods have an owner, so that one whose request arrives late is deleted too.
-        self.create(SECRETS, &key, json!({}))?;
-        let secret = self.journal.retry("get the owner of the Pods", || self.get(&format!("{SECRETS}/{key}")))?;
-        let owner = json!({"apiVersion": "v1", "kind": "Secret", "name": key, "uid": secret["metadata"]["uid"]});
+        let owner = self.create_owner(&key)?;
         let placeholder = format!("{key}-placeholder");
         let second_writer = format!("{key}-writer");
         self.journal.retry(format_args!("ask for the volume of {} on a second node", self.cluster), || {
