@@ -37,6 +37,18 @@ async fn binding_assigns_a_pod_to_a_node_once() {
 }
 
 #[tokio::test]
+async fn a_user_cannot_unbind_a_pod() {
+    let harness = Harness::new().await;
+    let pod = create_bound_pod(&harness, "x").await;
+    let metadata = json!({"resourceVersion": pod["metadata"]["resourceVersion"],
+        "annotations": {"socialweb.computer/unbind": "true"}});
+    let binding = json!({"metadata": metadata, "target": {"name": "n1"}});
+    harness.call("a", &format!("create {PODS}/x/binding"), binding).await.expect_error(409, "Conflict");
+    let patch = json!({"spec": {"nodeName": null}, "status": {"conditions": null}});
+    harness.patch("a", &format!("{PODS}/x"), "merge", patch).await.expect_error(422, "Invalid");
+}
+
+#[tokio::test]
 async fn node_name_cannot_be_patched() {
     let harness = Harness::new().await;
     harness.call("a", &format!("create {PODS}"), pod("x")).await.expect(201);

@@ -5,7 +5,9 @@ use crate::auth::author::Author;
 use crate::registry::Registry;
 use crate::registry::delete::DeleteOptions;
 use crate::registry::field_manager::FieldTracking;
+use crate::request::GROUP_CONTROLLERS;
 use crate::storage::{Target, meta};
+use api::sleep::UNBIND_ANNOTATION;
 use apimachinery::builtin::policy;
 use apimachinery::definition::GroupResource;
 use apimachinery::status::ApiError;
@@ -27,6 +29,10 @@ pub(crate) async fn bind(
     let kind = meta::string_field(&binding["target"], "kind");
     if node.is_empty() || !matches!(kind, "" | "Node") {
         return Err(ApiError::bad_request("target.name and target.kind must name a Node"));
+    }
+    if scope.user.in_group(GROUP_CONTROLLERS) && binding["metadata"]["annotations"][UNBIND_ANNOTATION] == "true" {
+        unbind(registry, target, meta::field(&binding, "resourceVersion"), dry_run).await?;
+        return Ok(Vec::new());
     }
     let reviewer = registry.reviewer(scope, Operation::Create, target.name).await?;
     let (binding, warnings) = admit_action(reviewer.as_ref(), binding).await?;
@@ -56,6 +62,32 @@ pub(crate) async fn bind(
         })
         .await?;
     Ok(warnings)
+}
+
+/// Returns a Pod that has never run to the scheduler, before a sleep releases its node. The cluster's webhooks have
+/// stopped by then. The statuses of the containers remain, because they explain why the Pod cannot start.
+async fn unbind(registry: &Registry, target: &Target<'_>, version: &str, dry_run: bool) -> Result<(), ApiError> {
+    registry
+        .modify(target, dry_run, &FieldTracking::Internal, |pod, _| {
+            if meta::field(pod, "resourceVersion") != version {
+                return Err(target.stale_version_error());
+            }
+            meta::object_mut(pod, "spec").remove("nodeName");
+            let status = meta::object_mut(pod, "status");
+            for field in ["hostIP", "hostIPs", "podIP", "podIPs", "startTime"] {
+                status.remove(field);
+            }
+            let condition = json!({
+                "type": "PodScheduled", "status": "False", "reason": "Unschedulable",
+                "message": "the cluster is asleep", "lastTransitionTime": meta::rfc3339(meta::now()),
+            });
+            if let Some(conditions) = status.entry("conditions").or_insert_with(|| json!([])).as_array_mut() {
+                conditions::set_last(conditions, condition);
+            }
+            Ok(())
+        })
+        .await?;
+    Ok(())
 }
 
 /// Deletes a Pod if its PodDisruptionBudget allows it.

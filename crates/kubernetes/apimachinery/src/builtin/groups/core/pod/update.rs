@@ -14,7 +14,7 @@ use std::collections::HashSet;
 /// - adding tolerations
 /// - setting a negative grace period to 1
 /// - removing scheduling gates, and narrowing node selection while gated
-/// - setting `nodeName` through a binding
+/// - setting or clearing `nodeName` through a binding
 pub(super) fn validate(errors: &mut Errors, new: &Value, old: &Value) {
     if new["spec"] == old["spec"] {
         return;
@@ -69,10 +69,11 @@ fn toleration_keys(spec: &Value) -> HashSet<[&str; 4]> {
     list_field(spec, "tolerations").iter().map(key_of).collect()
 }
 
-/// Whether the update binds an unscheduled Pod. Only the `binding` subresource can change both the spec and the status
-/// conditions.
+/// Whether the update binds an unscheduled Pod, or unbinds a pending one. Only the `binding` subresource can change
+/// both the spec and the status conditions.
 fn is_binding(new: &Value, old: &Value) -> bool {
-    is_empty(&old["spec"], "nodeName") && new["status"]["conditions"] != old["status"]["conditions"]
+    let is_unbinding = is_empty(&new["spec"], "nodeName") && old["status"]["phase"] == "Pending";
+    (is_empty(&old["spec"], "nodeName") || is_unbinding) && new["status"]["conditions"] != old["status"]["conditions"]
 }
 
 /// Returns the spec without its mutable fields.
