@@ -1,5 +1,6 @@
 //! Finds the Jobs, Pods and Nodes that keep a cluster awake, because stopping them would lose work or data.
 
+use super::stuck::Stuck;
 use api::sleep::SleepOptions;
 use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::api::core::v1::{Node, Pod};
@@ -51,15 +52,28 @@ pub(super) fn find(
     pods: &[Arc<Pod>],
     nodes: &[Arc<Node>],
     storage: &Storage,
+    stuck: &Stuck,
 ) -> Option<String> {
     let (mut entries, mut fixes, mut running_jobs) = (Vec::new(), BTreeSet::new(), HashSet::new());
-    for job in jobs.iter().filter(|job| is_running(job)) {
+    for job in jobs.iter().filter(|job| is_running(job) && !stuck.has_job(job)) {
         entries.push(format!("Job {} is running", qualified_name(&job.metadata)));
         running_jobs.insert(uid(&job.metadata));
     }
     for pod in pods.iter().filter(|pod| !is_finished(pod) && !is_terminating(pod) && !is_daemon(pod)) {
         let is_listed_by_job = controller_of(&pod.metadata).is_some_and(|owner| running_jobs.contains(&*owner.uid));
-        if !is_listed_by_job && let Some(reason) = reason_to_keep(settings, pod, storage, &mut fixes) {
+        if is_listed_by_job {
+            continue;
+        }
+        let reason = if stuck.can_unbind(pod) {
+            // The Pod has written nothing, but other Pods may have written to its volumes on the node.
+            let mut volumes = volumes_to_keep(settings, pod, storage);
+            volumes.retain(|(_, fix)| *fix == Fix::AnnotateVolumes);
+            let is_waived = annotation(&pod.metadata, SAFE_TO_EVICT) == Some("true");
+            if is_waived { None } else { describe_loss(&volumes, &mut fixes) }
+        } else {
+            reason_to_keep(settings, pod, storage, &mut fixes)
+        };
+        if let Some(reason) = reason {
             entries.push(format!("Pod {} {reason}", qualified_name(&pod.metadata)));
         }
     }
@@ -82,15 +96,20 @@ pub(super) fn protection_of(node: &Node) -> Option<&'static str> {
 }
 
 /// Like [`find`], for a suspension. It loses no data, so only unfinished work and an explicit request count.
-pub(super) fn find_for_suspension(jobs: &[Arc<Job>], pods: &[Arc<Pod>], nodes: &[Arc<Node>]) -> Option<String> {
-    let running_jobs = jobs.iter().filter(|job| is_running(job));
+pub(super) fn find_for_suspension(
+    jobs: &[Arc<Job>],
+    pods: &[Arc<Pod>],
+    nodes: &[Arc<Node>],
+    stuck: &Stuck,
+) -> Option<String> {
+    let running_jobs = jobs.iter().filter(|job| is_running(job) && !stuck.has_job(job));
     let mut entries: Vec<_> =
         running_jobs.map(|job| format!("Job {} is running", qualified_name(&job.metadata))).collect();
     let is_protected = |metadata| annotation(metadata, DO_NOT_DISRUPT) == Some("true");
     for pod in pods.iter().filter(|pod| !is_finished(pod)) {
         if is_terminating(pod) {
             entries.push(format!("Pod {} is terminating", qualified_name(&pod.metadata)));
-        } else if is_protected(&pod.metadata) {
+        } else if is_protected(&pod.metadata) && !stuck.has_pod(pod) {
             entries.push(format!("Pod {} is annotated {DO_NOT_DISRUPT}", qualified_name(&pod.metadata)));
         }
     }
@@ -103,7 +122,7 @@ pub(super) fn find_for_suspension(jobs: &[Arc<Job>], pods: &[Arc<Pod>], nodes: &
 }
 
 /// Joins the entries that fit into [`MAX_LIST_BYTES`], and counts the others.
-fn join_bounded(mut entries: Vec<String>) -> String {
+pub(super) fn join_bounded(mut entries: Vec<String>) -> String {
     // A stable order avoids status writes.
     entries.sort_unstable();
     let (total, mut bytes) = (entries.len(), 0);
@@ -141,7 +160,10 @@ fn reason_to_keep(settings: &SleepOptions, pod: &Pod, storage: &Storage, fixes: 
         fixes.insert(Fix::UseController);
         return Some("has no built-in controller that would recreate it".to_owned());
     }
-    let volumes = volumes_to_keep(settings, pod, storage);
+    describe_loss(&volumes_to_keep(settings, pod, storage), fixes)
+}
+
+fn describe_loss(volumes: &[(&str, Fix)], fixes: &mut BTreeSet<Fix>) -> Option<String> {
     fixes.extend(volumes.iter().map(|(_, fix)| *fix));
     let names: Vec<&str> = volumes.iter().map(|(name, _)| *name).take(MAX_LISTED_VOLUMES).collect();
     (!names.is_empty()).then(|| format!("would lose the data in volume {}", names.join(", ")))
@@ -185,7 +207,14 @@ mod tests {
     }
 
     fn blocker_for_pod(owner_kind: &str, annotations: Value, volumes: Value) -> Option<String> {
-        find(&SleepOptions::default(), &[], &[pod("a", owner_kind, annotations, volumes)], &[], &Storage::default())
+        find(
+            &SleepOptions::default(),
+            &[],
+            &[pod("a", owner_kind, annotations, volumes)],
+            &[],
+            &Storage::default(),
+            &Stuck::default(),
+        )
     }
 
     #[test]
@@ -207,7 +236,7 @@ mod tests {
 
     #[test]
     fn only_an_annotation_or_a_deletion_keeps_a_pod_from_being_suspended() {
-        let blocker = |pod: Arc<Pod>| find_for_suspension(&[], &[pod], &[]);
+        let blocker = |pod: Arc<Pod>| find_for_suspension(&[], &[pod], &[], &Stuck::default());
         let scratch = json!([{"name": "scratch", "emptyDir": {}}]);
         let mut kept = pod("a", "Workflow", json!({SAFE_TO_EVICT: "false"}), scratch);
         assert_eq!(blocker(kept.clone()), None);
@@ -221,8 +250,16 @@ mod tests {
     fn the_setting_discards_only_empty_dirs() {
         let mut settings = SleepOptions::default();
         settings.discard_empty_dirs = Some(true);
-        let blocker =
-            |volumes| find(&settings, &[], &[pod("a", "ReplicaSet", json!({}), volumes)], &[], &Storage::default());
+        let blocker = |volumes| {
+            find(
+                &settings,
+                &[],
+                &[pod("a", "ReplicaSet", json!({}), volumes)],
+                &[],
+                &Storage::default(),
+                &Stuck::default(),
+            )
+        };
         assert_eq!(blocker(json!([{"name": "tmp", "emptyDir": {}}])), None);
         let volumes = json!([{"name": "tmp", "emptyDir": {}}, {"name": "data", "hostPath": {"path": "/data"}}]);
         let expected = format!("Pod ns/a would lose the data in volume data. {}", Fix::AnnotateVolumes.describe());
@@ -235,7 +272,7 @@ mod tests {
             let volumes = || json!([{"name": "tmp", "emptyDir": {}}]);
             let pods: Vec<_> =
                 (0..count).map(|n| pod(&format!("{n:04}"), "ReplicaSet", json!({}), volumes())).collect();
-            find(&SleepOptions::default(), &[], &pods, &[], &Storage::default()).unwrap()
+            find(&SleepOptions::default(), &[], &pods, &[], &Storage::default(), &Stuck::default()).unwrap()
         };
         assert_eq!(describe(100).matches("Pod ns/").count(), 100);
         let long = describe(1000);
