@@ -20,6 +20,8 @@ pub const WAKE_ANNOTATION: &str = "socialweb.computer/wake";
 /// The `Cluster` annotation that requests an immediate sleep. The server removes it when it has accepted or refused the
 /// request.
 pub const SLEEP_ANNOTATION: &str = "socialweb.computer/sleep";
+/// With the value `true`, a Binding from the server's controllers removes a pending Pod from its node.
+pub const UNBIND_ANNOTATION: &str = "socialweb.computer/unbind";
 /// The annotation of a workload or a Namespace whose value `false` lets requests proceed before its Pods are ready.
 pub const WAIT_ANNOTATION: &str = "socialweb.computer/wait-on-wake";
 /// The type of the `Cluster` condition that explains why the cluster is asleep or awake.

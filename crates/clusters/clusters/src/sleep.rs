@@ -17,6 +17,7 @@ mod operations;
 mod preflight;
 mod request;
 mod snapshot;
+mod stuck;
 mod suspender;
 mod suspension;
 #[cfg(test)]
@@ -47,7 +48,8 @@ use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::{DaemonSet, Deployment, ReplicaSet, StatefulSet};
 use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::api::core::v1::{
-    Namespace, Node, PersistentVolume, PersistentVolumeClaim, Pod, ReplicationController, Service,
+    ConfigMap, LimitRange, Namespace, Node, PersistentVolume, PersistentVolumeClaim, Pod, ReplicationController,
+    ResourceQuota, Secret, Service, ServiceAccount,
 };
 use parking_lot::{Mutex, MutexGuard};
 use preflight::Preflight;
@@ -57,6 +59,7 @@ use scheduling::taints::draining_since;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
+use stuck::Stuck;
 use suspension::{Suspension, Target};
 
 /// How long traffic is remembered in a cluster that has no idle time, so that a short request still wakes it.
@@ -70,6 +73,7 @@ pub(crate) struct SleepReconciler {
     options: Arc<Options>,
     events: EventRecorder,
     suspension: Suspension,
+    stuck: stuck::Tracker,
     work_log: Option<Arc<dyn WorkLog>>,
     /// Has no entry for a cluster that is asleep or has no workloads.
     timers: Mutex<BTreeMap<ObjectKey, Timers>>,
@@ -97,6 +101,7 @@ impl SleepReconciler {
             options,
             events,
             suspension,
+            stuck: stuck::Tracker::default(),
             work_log,
             timers: Mutex::default(),
             woken: Arc::default(),
@@ -147,6 +152,11 @@ impl SleepReconciler {
             Self::watch::<StatefulSet>,
             Self::watch::<DaemonSet>,
             Self::watch::<ReplicationController>,
+            Self::watch::<ConfigMap>,
+            Self::watch::<Secret>,
+            Self::watch::<ServiceAccount>,
+            Self::watch::<ResourceQuota>,
+            Self::watch::<LimitRange>,
         ] {
             controller = watch(&self, controller);
         }
@@ -242,7 +252,9 @@ impl SleepReconciler {
             preflight::update_condition(cluster, None);
             return Default::default();
         }
-        let mut snapshot = snapshot::read(&self.informers, cluster, logical_cluster, mode);
+        stuck::remove_record(cluster);
+        let stuck = self.stuck.get(key);
+        let mut snapshot = snapshot::read(&self.informers, cluster, logical_cluster, mode, &stuck);
         if let Some(failure) = request::recent_failure(cluster).filter(|_| mode == SleepMode::Suspend) {
             snapshot.blocker = Some(failure.to_owned());
         }
@@ -296,6 +308,7 @@ impl SleepReconciler {
         for condition in cluster.status.conditions.iter_mut().filter(|condition| condition.type_ == CONDITION) {
             condition.observed_generation = generation;
         }
+        stuck.report(cluster);
         if is_asleep {
             // The node autoscaler, which otherwise maintains these fields, skips a sleeping cluster.
             let node_count = match cluster.suspension_step() {
@@ -309,7 +322,7 @@ impl SleepReconciler {
         let delays = [decision.recheck_after, diagnosis.recheck_after, obstacle_expiry];
         // The timers are needed until the sleep has been stored, because that write can fail.
         let stays_asleep = was_asleep && is_asleep;
-        if !stays_asleep && (!snapshot.workloads.is_empty() || cluster.status.sleep.is_some()) {
+        if !stays_asleep && (!snapshot.is_empty() || cluster.status.sleep.is_some()) {
             self.timers().insert(key.clone(), timers);
         }
         (delays.into_iter().flatten().min(), decision.wake)
@@ -341,7 +354,8 @@ impl SleepReconciler {
             return Ok(webhooks::Progress::default());
         }
         let backends = webhooks::backends(tenant, &self.informers).await?;
-        let workloads = snapshot::read(&self.informers, cluster, logical_cluster, SleepMode::Stop).workloads;
+        let workloads =
+            snapshot::read(&self.informers, cluster, logical_cluster, SleepMode::Stop, &Stuck::default()).workloads;
         let wake = webhooks::Wake {
             backends: &backends,
             pods: &self.informers.of::<Pod>().store().in_cluster(logical_cluster),
@@ -355,14 +369,16 @@ impl SleepReconciler {
     }
 
     /// Takes the next step toward zero nodes. Returns whether the cluster still has any.
-    async fn shut_down(&self, cluster: &Cluster, workspace: &Client, tenant: &Client) -> Result<bool, BoxError> {
+    async fn shut_down(&self, cluster: &Cluster, target: &Target<'_>) -> Result<bool, BoxError> {
+        let Target { key, workspace, tenant } = *target;
+        let stuck = self.stuck.get(key);
         let view = observe(tenant, workspace, name(&cluster.metadata), &self.options).await?;
         if view.machines.is_empty() {
             return Ok(false);
         }
         // The caches may not show a new Pod yet. When they do, it wakes the cluster.
-        if blockers::find(&cluster.sleep_options(), &[], &view.pods, &view.nodes, &view.storage).is_none() {
-            self.release(&view, workspace, tenant).await?;
+        if blockers::find(&cluster.sleep_options(), &[], &view.pods, &view.nodes, &view.storage, &stuck).is_none() {
+            self.release(&view, target).await?;
         }
         Ok(true)
     }
@@ -378,7 +394,7 @@ impl SleepReconciler {
         let still_empty = empty_nodes::find(&view.nodes, &view.pods);
         names.retain(|node| still_empty.contains(node));
         view.machines.retain(|machine| names.contains(&machine.claim.node));
-        let Err(error) = self.release(&view, target.workspace, target.tenant).await else { return Ok(true) };
+        let Err(error) = self.release(&view, target).await else { return Ok(true) };
         if error.downcast_ref::<ClientError>().is_none_or(ClientError::is_conflict) {
             return Err(error);
         }
@@ -390,14 +406,18 @@ impl SleepReconciler {
     }
 
     /// Takes the next step toward the release of the machines in `view`.
-    async fn release(&self, view: &View, workspace: &Client, tenant: &Client) -> Result<(), BoxError> {
+    async fn release(&self, view: &View, target: &Target<'_>) -> Result<(), BoxError> {
+        let Target { key, workspace, tenant } = *target;
+        let stuck = self.stuck.get(key);
+        let mut to_stop = view.clone();
+        to_stop.pods.retain(|pod| !stuck.can_unbind(pod));
         let backends = webhooks::backends(tenant, &self.informers).await?;
         let now = Timestamp::now().as_second();
         // The backends of webhooks stop last, because they may also review the deletion of the other Pods.
-        let mut other_pods = view.pods.clone();
+        let mut other_pods = to_stop.pods.clone();
         other_pods.retain(|pod| !backends.iter().any(|backend| webhooks::selects(backend, pod)));
         let step = match shutdown::next_step(&View { pods: other_pods, ..view.clone() }, now) {
-            Step::Done => shutdown::next_step(view, now),
+            Step::Done => shutdown::next_step(&to_stop, now),
             step => step,
         };
         shutdown::execute(tenant, &step, now).await?;
@@ -410,6 +430,7 @@ impl SleepReconciler {
                 }
             }
             Step::Done => {
+                stuck.unbind(tenant, view).await?;
                 for machine in &view.machines {
                     let options = DeleteOptions::default();
                     shutdown::ignore_missing(workspace.delete::<NodeClaim>("", &machine.claim.name, &options).await)?;
@@ -427,6 +448,7 @@ impl Reconciler for SleepReconciler {
         self.woken.lock().remove(key);
         self.timers().remove(key);
         self.suspension.forget(key);
+        self.stuck.forget(key);
     }
 
     async fn reconcile(&self, key: &ObjectKey) -> Result<Action, BoxError> {
@@ -435,6 +457,7 @@ impl Reconciler for SleepReconciler {
         else {
             self.timers().remove(key);
             self.suspension.forget(key);
+            self.stuck.forget(key);
             return Ok(Action::Done);
         };
         let Some(logical_cluster) = cached.status.logical_cluster.as_deref() else { return Ok(Action::Done) };
@@ -447,6 +470,7 @@ impl Reconciler for SleepReconciler {
         let target = Target { key, workspace: &workspace, tenant: &tenant };
         let resumption = self.suspension.continue_wake(&target, &mut desired).await?;
         let mode = self.suspension.choose_mode(&target, &mut desired).await;
+        self.stuck.refresh(&self.informers, &tenant, key, &desired).await;
         let (next_decision, wake) =
             self.apply_decision(key, &mut desired, logical_cluster, mode, &resumption, work.as_ref()).await;
         self.suspension.follow_decision(&target, &mut desired, mode).await?;
@@ -482,7 +506,7 @@ impl Reconciler for SleepReconciler {
         // just before that status was written. By now it has been recorded, and has cancelled the sleep.
         let mut is_releasing = false;
         if has_stopped_pods && desired.is_asleep() {
-            is_releasing = self.shut_down(&cached, &workspace, &tenant).await?;
+            is_releasing = self.shut_down(&cached, &target).await?;
         } else if cached.suspension_step() == Some(SuspensionStep::Preparing) && desired.is_asleep() {
             is_releasing = self.release_empty_nodes(&desired, &target).await?;
         }

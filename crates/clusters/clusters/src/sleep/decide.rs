@@ -178,7 +178,7 @@ impl Input<'_> {
         // A new Pod without a controller is a rollout too.
         let single_pods = workloads.iter().filter(|workload| workload.is_single_pod);
         let names = single_pods.map(|pod| crc32fast::hash(pod.name.as_bytes())).fold(0, u32::wrapping_add);
-        let fingerprint = format!("{fingerprint} {names}");
+        let fingerprint = format!("{fingerprint} {names} {:?}", self.snapshot.stuck_checksum);
         if timers.fingerprint != fingerprint {
             *timers = Timers { fingerprint, rollout_since: Some(self.now), ..Timers::default() };
         }
@@ -186,7 +186,7 @@ impl Input<'_> {
             timers.idle_since = None;
             return awake(KEPT_AWAKE, blocker.clone(), None);
         }
-        if workloads.is_empty() {
+        if self.snapshot.is_empty() {
             return awake("NoWorkloads", "there are no Pods to stop".to_owned(), traffic_time_left);
         }
         if let Some(starting) = workloads.iter().find(|workload| workload.is_starting())

@@ -3,6 +3,7 @@
 
 use super::blockers::{self, qualified_name};
 use super::empty_nodes;
+use super::stuck::Stuck;
 use api::Cluster;
 use api::sleep::{SleepMode, SleepPhase, WAIT_ANNOTATION, WAKE_ANNOTATION};
 use controller_runtime::{ApiResource, Informers, ObjectKey};
@@ -32,10 +33,17 @@ pub(super) struct Snapshot {
     pub(super) pod_fingerprint: u32,
     /// Describes the objects that must not be stopped.
     pub(super) blocker: Option<String>,
+    /// Identifies the stuck Pods and Jobs that belong to no workload, if there are any.
+    pub(super) stuck_checksum: Option<u32>,
     pub(super) mode: SleepMode,
 }
 
 impl Snapshot {
+    /// Whether the cluster has nothing that a sleep would stop.
+    pub(super) fn is_empty(&self) -> bool {
+        self.workloads.is_empty() && self.stuck_checksum.is_none()
+    }
+
     /// The fingerprint whose change ends a phase.
     pub(super) fn fingerprint_in(&self, phase: SleepPhase) -> String {
         if self.mode == SleepMode::Suspend && phase == SleepPhase::Asleep {
@@ -68,7 +76,13 @@ pub(super) struct Delay {
 }
 
 /// Reads the objects of `cluster`, which are stored under the name `logical_cluster`.
-pub(super) fn read(informers: &Informers, cluster: &Cluster, logical_cluster: &str, mode: SleepMode) -> Snapshot {
+pub(super) fn read(
+    informers: &Informers,
+    cluster: &Cluster,
+    logical_cluster: &str,
+    mode: SleepMode,
+    stuck: &Stuck,
+) -> Snapshot {
     let mut reader = Reader {
         informers,
         logical_cluster,
@@ -114,15 +128,16 @@ pub(super) fn read(informers: &Informers, cluster: &Cluster, logical_cluster: &s
             workload.ready_pods += 1;
         } else if workload.delay.as_ref().is_none_or(|delay| delay.is_permanent) {
             // A Pod that can still start takes precedence over one that cannot.
-            workload.delay = Some(delay_of(pod, cluster));
+            workload.delay = Some(stuck.delay_of(pod).unwrap_or_else(|| delay_of(pod, cluster)));
         }
     }
     let blocker = if mode == SleepMode::Suspend {
-        blockers::find_for_suspension(&reader.list(), &pods, &nodes)
+        blockers::find_for_suspension(&reader.list(), &pods, &nodes, stuck)
     } else {
         let storage = Storage::new(reader.list(), reader.list(), Vec::new());
-        blockers::find(&cluster.sleep_options(), &reader.list(), &pods, &nodes, &storage)
+        blockers::find(&cluster.sleep_options(), &reader.list(), &pods, &nodes, &storage, stuck)
     };
+    let blocker = blocker.or_else(|| stuck.wake_reason.clone());
     let unfinished_pods = pods.iter().filter(|pod| !is_finished(pod)).map(|pod| &pod.metadata);
     let pod_fingerprint = checksum_of_set(unfinished_pods.chain(nodes.iter().map(|node| &node.metadata)));
     let expanding_claims =
@@ -130,7 +145,14 @@ pub(super) fn read(informers: &Informers, cluster: &Cluster, logical_cluster: &s
     let pod_fingerprint =
         expanding_claims.map(|request| crc32fast::hash(request.as_bytes())).fold(pod_fingerprint, u32::wrapping_add);
     reader.workloads.retain(|workload| workload.desired_pods > 0);
-    Snapshot { workloads: reader.workloads, fingerprint, pod_fingerprint, blocker, mode }
+    Snapshot {
+        workloads: reader.workloads,
+        fingerprint,
+        pod_fingerprint,
+        blocker,
+        stuck_checksum: stuck.checksum,
+        mode,
+    }
 }
 
 /// Identifies the request of a bound claim that differs from its capacity. Its volume grows only while the nodes run.

@@ -1,9 +1,13 @@
 //! A cluster with `--sleep-after` stops its Pods and releases its VMs when it is idle, and wakes on demand.
 
+mod equivalence;
 mod exemptions;
 mod extended;
 mod frozen;
 pub(crate) mod operators;
+mod order;
+mod preflight;
+mod stuck;
 mod suspend;
 mod webhooks;
 
