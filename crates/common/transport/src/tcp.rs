@@ -1,5 +1,9 @@
 //! Accepts TCP connections, and copies data between connections.
 
+mod copying;
+
+pub use copying::{copy_until_closed, copy_until_idle};
+
 use crate::drain::Drain;
 use std::convert::Infallible;
 use std::io::{self, IoSlice};
@@ -8,12 +12,11 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
-use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, ReadBuf};
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, mpsc};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
-const COPY_BUFFER_BYTES: usize = 16 << 10;
 const FORWARD_BUFFER_BYTES: usize = 64 << 10;
 
 /// A connection of any type, such as TCP, TLS or a stream of a tunnel.
@@ -183,40 +186,12 @@ impl<'a> Acceptor<'a> {
 
 /// Forwards each connection of `listener` to `target`. After an error, the client sees its connection close.
 pub async fn forward(listener: TcpListener, target: SocketAddr) -> Infallible {
-    let forward_connection = move |mut client: TcpStream, _| async move {
-        let mut server = TcpStream::connect(target).await?;
+    let forward_connection = move |client: TcpStream, _| async move {
+        let server = TcpStream::connect(target).await?;
         server.set_nodelay(true)?;
-        let size = FORWARD_BUFFER_BYTES;
-        tokio::io::copy_bidirectional_with_sizes(&mut client, &mut server, size, size).await
+        copying::copy_both_ways(client, server, Duration::MAX, FORWARD_BUFFER_BYTES).await
     };
     Acceptor::new(&listener, "a port forwarder").serve(forward_connection).await
-}
-
-/// Copies data in both directions until both ends have closed. Fails with [`io::ErrorKind::TimedOut`] if neither has
-/// sent anything for `idle_timeout`, even on a half-closed connection.
-pub async fn copy_until_idle(client: impl Stream, backend: impl Stream, idle_timeout: Duration) -> io::Result<()> {
-    let ((from_client, to_client), (from_backend, to_backend)) = (tokio::io::split(client), tokio::io::split(backend));
-    let progress = Notify::new();
-    let copy_both_ways =
-        async { tokio::try_join!(copy(from_client, to_backend, &progress), copy(from_backend, to_client, &progress)) };
-    let until_idle = async { while tokio::time::timeout(idle_timeout, progress.notified()).await.is_ok() {} };
-    tokio::select! {
-        result = copy_both_ways => result.map(drop),
-        () = until_idle => Err(io::ErrorKind::TimedOut.into()),
-    }
-}
-
-async fn copy(mut from: impl AsyncRead + Unpin, mut to: impl AsyncWrite + Unpin, progress: &Notify) -> io::Result<()> {
-    let mut buffer = vec![0; COPY_BUFFER_BYTES];
-    loop {
-        let length = from.read(&mut buffer).await?;
-        if length == 0 {
-            return to.shutdown().await;
-        }
-        to.write_all(&buffer[..length]).await?;
-        to.flush().await?;
-        progress.notify_one();
-    }
 }
 
 /// A stream that owns the permit of a connection limit, so that it still counts after a protocol upgrade.

@@ -8,11 +8,10 @@ use crate::stream::{self, CHUNK_BYTES, Progress, WINDOW_BYTES};
 use http::{StatusCode, Version, header};
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
-use hyper::upgrade::OnUpgrade;
 use runtime::BoxError;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::io::{AsyncWriteExt, DuplexStream};
+use tokio::io::DuplexStream;
 use transport::{http1, proxy};
 
 /// The size of the buffers towards the subscriber, which limits a response's headers.
@@ -45,7 +44,7 @@ pub(super) async fn forward(
 
     if response.status() == StatusCode::SWITCHING_PROTOCOLS {
         let visitor = visitor_upgrade.ok_or_else(|| Failure::relay("the published server switched protocols"))?;
-        runtime::spawn(splice(visitor, hyper::upgrade::on(&mut response)));
+        runtime::spawn(proxy::copy_upgraded(visitor, hyper::upgrade::on(&mut response), stream::IDLE_TIMEOUT));
     }
     let is_delimited =
         [header::CONTENT_LENGTH, header::TRANSFER_ENCODING].iter().any(|name| response.headers().contains_key(name));
@@ -72,16 +71,4 @@ fn open_stream(call: Call, progress: Arc<Progress>) -> Result<DuplexStream, Fail
 async fn send(connection: DuplexStream, request: Request) -> hyper::Result<http::Response<Incoming>> {
     let mut builder = hyper::client::conn::http1::Builder::new();
     http1::handshake_with(builder.max_buf_size(BUFFER_BYTES), connection).await?.send_request(request).await
-}
-
-/// Copies bytes between two upgraded connections until one of them ends.
-async fn splice(visitor: OnUpgrade, subscriber: OnUpgrade) {
-    let Ok((visitor, subscriber)) = proxy::upgraded(visitor, subscriber).await else { return };
-    let (mut from_visitor, mut to_visitor) = tokio::io::split(visitor);
-    let (mut from_subscriber, mut to_subscriber) = tokio::io::split(subscriber);
-    tokio::select! {
-        _ = tokio::io::copy(&mut from_visitor, &mut to_subscriber) => {}
-        _ = tokio::io::copy(&mut from_subscriber, &mut to_visitor) => {}
-    }
-    let _ = to_visitor.shutdown().await;
 }

@@ -1,0 +1,136 @@
+//! Copies data between two connections. If one of them fails, the data that it has sent is still delivered.
+
+use super::Stream;
+use std::io;
+use std::time::Duration;
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
+use tokio::sync::Notify;
+
+const BUFFER_BYTES: usize = 16 << 10;
+/// The idle timeout after one direction has failed.
+const LINGER_TIMEOUT: Duration = Duration::from_secs(60);
+/// How much a client may still send after its backend has closed.
+const MAX_DISCARDED_BYTES: u64 = 1 << 20;
+
+/// Copies data in both directions until both ends have closed. Fails with [`io::ErrorKind::TimedOut`] if neither has
+/// sent anything for `idle_timeout`, even on a half-closed connection. After an error in one direction, the other one
+/// continues until it ends or is idle for a minute.
+pub async fn copy_until_idle(client: impl Stream, backend: impl Stream, idle_timeout: Duration) -> io::Result<()> {
+    copy_both_ways(client, backend, idle_timeout, BUFFER_BYTES).await
+}
+
+/// Like [`copy_until_idle`], for borrowed connections that may be idle for any time.
+pub async fn copy_until_closed(client: &mut impl Stream, backend: &mut impl Stream) -> io::Result<()> {
+    copy_both_ways(client, backend, Duration::MAX, BUFFER_BYTES).await
+}
+
+pub(super) async fn copy_both_ways(
+    client: impl AsyncRead + AsyncWrite,
+    backend: impl AsyncRead + AsyncWrite,
+    idle_timeout: Duration,
+    buffer_bytes: usize,
+) -> io::Result<()> {
+    let (mut from_client, to_client) = tokio::io::split(client);
+    let (from_backend, to_backend) = tokio::io::split(backend);
+    let activity = Activity::default();
+    let upload = async {
+        let result = copy(&mut from_client, to_backend, buffer_bytes, &activity).await;
+        if result.is_err() {
+            activity.failure.notify_one();
+            // Input on a closed socket, such as a ping, resets the connection and discards the unsent output.
+            let _ = tokio::io::copy(&mut from_client.take(MAX_DISCARDED_BYTES), &mut tokio::io::sink()).await;
+        }
+        result
+    };
+    let download = async {
+        let result = copy(from_backend, to_client, buffer_bytes, &activity).await;
+        if result.is_err() {
+            activity.failure.notify_one();
+        }
+        result
+    };
+    tokio::select! {
+        (uploaded, downloaded) = async { tokio::join!(upload, download) } => uploaded.and(downloaded),
+        () = activity.until_idle(idle_timeout) => Err(io::ErrorKind::TimedOut.into()),
+    }
+}
+
+#[derive(Default)]
+struct Activity {
+    progress: Notify,
+    failure: Notify,
+}
+
+impl Activity {
+    async fn until_idle(&self, idle_timeout: Duration) {
+        tokio::select! {
+            () = self.until_no_progress_for(idle_timeout) => {}
+            () = self.failure.notified() => self.until_no_progress_for(idle_timeout.min(LINGER_TIMEOUT)).await,
+        }
+    }
+
+    async fn until_no_progress_for(&self, duration: Duration) {
+        while tokio::time::timeout(duration, self.progress.notified()).await.is_ok() {}
+    }
+}
+
+async fn copy(
+    mut from: impl AsyncRead + Unpin,
+    mut to: impl AsyncWrite + Unpin,
+    buffer_bytes: usize,
+    activity: &Activity,
+) -> io::Result<()> {
+    let mut buffer = vec![0; buffer_bytes];
+    loop {
+        let length = match from.read(&mut buffer).await {
+            Ok(0) => return to.shutdown().await,
+            Ok(length) => length,
+            Err(error) => {
+                let _ = tokio::time::timeout(LINGER_TIMEOUT, to.shutdown()).await;
+                return Err(error);
+            }
+        };
+        to.write_all(&buffer[..length]).await?;
+        to.flush().await?;
+        activity.progress.notify_one();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{LINGER_TIMEOUT, copy_until_idle};
+    use std::io::ErrorKind;
+    use std::time::Duration;
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, duplex};
+    use tokio::time::{sleep, timeout};
+
+    #[tokio::test(start_paused = true)]
+    async fn a_slow_client_that_pings_gets_all_output_of_a_closed_backend() {
+        let (mut client, client_side) = duplex(1024);
+        let (mut backend, backend_side) = duplex(1 << 20);
+        let output: Vec<u8> = (0..251).cycle().take(200_000).collect();
+        backend.write_all(&output).await.unwrap();
+        drop(backend);
+        let copying = tokio::spawn(copy_until_idle(client_side, backend_side, Duration::MAX));
+        for expected in output.chunks(20_000) {
+            client.write_all(b"ping").await.unwrap();
+            sleep(LINGER_TIMEOUT / 2).await;
+            let mut received = vec![0; expected.len()];
+            client.read_exact(&mut received).await.unwrap();
+            assert_eq!(received, expected);
+        }
+        // The client never closes its connection.
+        let result = timeout(LINGER_TIMEOUT * 2, copying).await.unwrap().unwrap();
+        assert_eq!(result.unwrap_err().kind(), ErrorKind::TimedOut);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_backend_that_writes_to_a_closed_client_is_disconnected() {
+        let (client, client_side) = duplex(1024);
+        let (mut backend, backend_side) = duplex(1024);
+        drop(client);
+        backend.write_all(b"event").await.unwrap();
+        let result = copy_until_idle(client_side, backend_side, LINGER_TIMEOUT).await;
+        assert_eq!(result.unwrap_err().kind(), ErrorKind::BrokenPipe);
+    }
+}
