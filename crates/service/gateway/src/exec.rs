@@ -27,6 +27,7 @@ use hyper_util::rt::TokioIo;
 use serde::Deserialize;
 use std::sync::Arc;
 use tokio::io::DuplexStream;
+use tokio::time::Instant;
 use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::client::IntoClientRequest;
 use tokio_tungstenite::tungstenite::{self, Message as PodMessage};
@@ -161,8 +162,10 @@ async fn relay(socket: &mut WebSocket, pod: PodSocket) -> Result<()> {
         Ok(())
     };
     let output = async {
+        // The API server's pongs are not relayed, so they must not postpone a ping.
+        let mut next_ping = Instant::now() + PING_INTERVAL;
         loop {
-            let message = match tokio::time::timeout(PING_INTERVAL, from_pod.next()).await {
+            let message = match tokio::time::timeout_at(next_ping, from_pod.next()).await {
                 Err(_) => Message::Ping(Bytes::new()),
                 Ok(Some(Ok(PodMessage::Binary(frame)))) => Message::Binary(frame),
                 Ok(Some(Ok(PodMessage::Close(_))) | None) => return Ok(()),
@@ -174,6 +177,7 @@ async fn relay(socket: &mut WebSocket, pod: PodSocket) -> Result<()> {
             if to_client.send(message).await.is_err() {
                 return Ok(());
             }
+            next_ping = Instant::now() + PING_INTERVAL;
         }
     };
     tokio::select! { result = input => result, result = output => result }

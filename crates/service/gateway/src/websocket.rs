@@ -15,7 +15,10 @@ use std::time::Duration;
 
 /// Keeps proxies from closing an idle stream, and detects dead peers.
 pub(crate) const PING_INTERVAL: Duration = Duration::from_secs(25);
-const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a client has to read the buffered end of a complete stream, and to reply to the closure.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(300);
+/// Short, because the client may not be authorized.
+const ERROR_CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The client of a stream sends only control frames.
 const MAX_INCOMING_BYTES: usize = 1024;
 
@@ -97,8 +100,9 @@ async fn forward(socket: &mut WebSocket, mut messages: BoxStream<'static, Result
 
 /// Sends `error`, if there is one, and closes the socket.
 pub(crate) async fn close(socket: WebSocket, error: Option<Message>) {
+    let timeout = if error.is_some() { ERROR_CLOSE_TIMEOUT } else { CLOSE_TIMEOUT };
     // The client may already be gone.
-    let _ = tokio::time::timeout(CLOSE_TIMEOUT, closing_handshake(socket, error)).await;
+    let _ = tokio::time::timeout(timeout, closing_handshake(socket, error)).await;
 }
 
 async fn closing_handshake(mut socket: WebSocket, error: Option<Message>) {

@@ -139,10 +139,11 @@ async fn send_over_websocket(handshake: Handshake, log: Body, max_message_bytes:
         while let Some(chunk) = chunks.next().await.transpose()? {
             sink.send(if is_base64 { Message::text(STANDARD.encode(chunk)) } else { Message::Binary(chunk) }).await?;
         }
-        websocket::close(sink).await
+        Ok::<(), BoxError>(())
     };
     let disconnected = async { while let Some(Ok(_)) = source.next().await {} };
-    tokio::select! { result = send => result, () = disconnected => Ok(()) }
+    tokio::select! { result = send => result?, () = disconnected => return Ok(()) }
+    websocket::close(sink, source).await
 }
 
 fn text_response(body: Body) -> Result<Response<Body>, ApiError> {

@@ -1,19 +1,22 @@
 //! The server side of the WebSocket handshake (RFC 6455), and the message format of Kubernetes' channel subprotocols.
 
+mod liveness;
+
+pub(super) use liveness::{Heartbeat, acknowledge_close, close};
+
 use crate::backends::tunnel::switching_protocols;
 use apimachinery::status::ApiError;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use controller_runtime::{Body, BoxError};
-use futures_util::stream::{SplitSink, SplitStream};
-use futures_util::{SinkExt, StreamExt};
+use futures_util::StreamExt;
+use futures_util::stream::SplitStream;
 use http::{HeaderMap, HeaderName, Request, Response, header};
 use hyper::upgrade::{OnUpgrade, Upgraded};
 use hyper_util::rt::TokioIo;
 use tokio_tungstenite::WebSocketStream;
-use tokio_tungstenite::tungstenite::protocol::frame::coding::CloseCode;
-use tokio_tungstenite::tungstenite::protocol::{CloseFrame, Message, Role, WebSocketConfig};
+use tokio_tungstenite::tungstenite::protocol::{Message, Role, WebSocketConfig};
 
 pub(super) type Socket = WebSocketStream<TokioIo<Upgraded>>;
 
@@ -87,12 +90,6 @@ impl Handshake {
         let io = TokioIo::new(self.upgrade.await?);
         Ok(WebSocketStream::from_raw_socket(io, Role::Server, Some(config)).await)
     }
-}
-
-/// Closes a WebSocket with the status of a normal closure.
-pub(super) async fn close(mut sink: SplitSink<Socket, Message>) -> Result<(), BoxError> {
-    sink.send(Message::Close(Some(CloseFrame { code: CloseCode::Normal, reason: "".into() }))).await?;
-    Ok(sink.close().await?)
 }
 
 /// The format of messages that consist of a channel number and a payload.

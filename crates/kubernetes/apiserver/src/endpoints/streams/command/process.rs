@@ -10,7 +10,7 @@ use node_api::frame::{Channel, Frame};
 use serde_json::Value;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::mpsc;
+use tokio::sync::{Notify, mpsc};
 
 /// An `exec` or `attach` request that has not been sent to the node yet.
 pub(super) struct NodeRequest {
@@ -25,12 +25,17 @@ impl NodeRequest {
     pub(super) async fn start(self) -> (Input, Output) {
         let (sender, receiver) = mpsc::channel(self.hub.options.queue);
         let body = self.hub.open_stream(&self.cluster, &self.node, &self.path, receiver).await;
-        (Input(sender), Output { body, buffer: BytesMut::new(), idle_timeout: self.hub.options.idle_timeout })
+        let input_sent = Arc::new(Notify::new());
+        let input = Input { sender, sent: input_sent.clone() };
+        (input, Output { body, buffer: BytesMut::new(), idle_timeout: self.hub.options.idle_timeout, input_sent })
     }
 }
 
 /// Sends standard input and terminal sizes to the process.
-pub(super) struct Input(mpsc::Sender<Bytes>);
+pub(super) struct Input {
+    sender: mpsc::Sender<Bytes>,
+    sent: Arc<Notify>,
+}
 
 impl Input {
     /// Discards the data if the process has stopped reading.
@@ -38,7 +43,8 @@ impl Input {
         if !payload.is_empty() {
             let mut encoded = BytesMut::new();
             Frame { channel, payload }.encode(&mut encoded);
-            let _ = self.0.send(encoded.freeze()).await;
+            let _ = self.sender.send(encoded.freeze()).await;
+            self.sent.notify_one();
         }
     }
 }
@@ -48,6 +54,8 @@ pub(super) struct Output {
     body: Result<Incoming, ApiError>,
     buffer: BytesMut,
     idle_timeout: Duration,
+    /// Restarts the idle timeout.
+    input_sent: Arc<Notify>,
 }
 
 impl Output {
@@ -74,9 +82,11 @@ impl Output {
             if let Some(frame) = Frame::decode(&mut self.buffer)? {
                 return Ok(frame);
             }
-            let chunk = tokio::time::timeout(self.idle_timeout, body.frame())
-                .await
-                .map_err(|_| "the stream was idle for too long")?;
+            let chunk = tokio::select! {
+                chunk = body.frame() => chunk,
+                () = self.input_sent.notified() => continue,
+                () = tokio::time::sleep(self.idle_timeout) => return Err("the stream was idle for too long".into()),
+            };
             if let Ok(data) = chunk.ok_or("the node ended the stream without an exit status")??.into_data() {
                 self.buffer.extend_from_slice(&data);
             }

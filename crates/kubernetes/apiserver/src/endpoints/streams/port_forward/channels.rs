@@ -12,6 +12,7 @@ use controller_runtime::BoxError;
 use futures_util::future::join_all;
 use futures_util::{SinkExt, StreamExt};
 use http_body_util::BodyExt;
+use std::convert::Infallible;
 use std::num::NonZeroU16;
 use std::sync::Arc;
 use tokio::sync::mpsc;
@@ -57,19 +58,33 @@ pub(super) async fn serve(
                 let _ = input.send(payload).await;
             }
         }
-        Ok(())
+        Ok::<(), BoxError>(())
     };
-    let from_node = async {
+    // The end of the connections closes `messages`.
+    let mut from_node = std::pin::pin!(async {
         join_all(connections).await;
-        std::future::pending().await
-    };
+        std::future::pending::<Infallible>().await
+    });
     let to_client = async {
         while let Some((channel, payload)) = tokio::time::timeout(limits.idle_timeout, messages.recv()).await? {
             sink.send(codec.encode(channel, &payload)).await?;
         }
-        websocket::close(sink).await
+        Ok::<(), BoxError>(())
     };
-    tokio::select! { result = to_client => result, result = to_node => result, result = from_node => result }
+    let has_output_ended = tokio::select! {
+        result = to_client => result.map(|()| true)?,
+        result = to_node => result.map(|()| false)?,
+        never = &mut from_node => match never {},
+    };
+    drop(inputs);
+    if has_output_ended {
+        return websocket::close(sink, source).await;
+    }
+    let discard_output = async { while messages.recv().await.is_some() {} };
+    tokio::select! {
+        () = websocket::acknowledge_close(sink, discard_output) => Ok(()),
+        never = from_node => match never {},
+    }
 }
 
 /// Forwards one connection, and reports a failure on its error channel.
