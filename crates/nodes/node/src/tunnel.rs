@@ -2,6 +2,7 @@
 
 mod dial;
 mod frames;
+mod port_forward;
 mod reply;
 mod route;
 mod service;

@@ -1,20 +1,24 @@
 //! The state of one container, its output and supervisor tasks, and its exec and attach sessions.
 
+mod output;
+
+pub(super) use output::OutputChannel;
+
 use parking_lot::Mutex;
 use std::os::fd::OwnedFd;
 use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures_util::FutureExt;
 use jiff::Timestamp;
 use runtime::Shutdown;
 use rustix::process::Signal;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, broadcast, oneshot, watch};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot, watch};
 use tokio::task::JoinHandle;
 
+use self::output::Subscription;
 use super::cgroup;
 use super::launch::{LaunchedProcess, ShimConnection};
 use super::logs::{LogWriter, Stream};
@@ -22,9 +26,6 @@ use super::memory::{self, NodeOomKills};
 use super::session::{Control, Reader, Session, Writer};
 use super::shim::Message;
 use super::{Error, ExitStatus, RuntimeOptions};
-
-/// A chunk of output and the stream that it came from.
-pub(super) type Chunk = (Stream, Bytes);
 
 /// Size of a read buffer.
 const CHUNK_BYTES: usize = 16 << 10;
@@ -47,7 +48,7 @@ pub(super) struct Container {
     pub(super) stdin: Arc<tokio::sync::Mutex<Option<Writer>>>,
     pub(super) stdin_once: bool,
     /// Dropped on exit, so that attached sessions see EOF.
-    pub(super) output: Mutex<Option<broadcast::Sender<Chunk>>>,
+    pub(super) output: Mutex<Option<OutputChannel>>,
     pub(super) exit: watch::Receiver<Option<ExitStatus>>,
     /// Becomes true after the last line has been logged.
     pub(super) log_complete: watch::Receiver<bool>,
@@ -79,7 +80,7 @@ pub(super) async fn pump_output(
     stdout: Option<Reader>,
     stderr: Option<Reader>,
     log: LogWriter,
-    output: broadcast::Sender<Chunk>,
+    output: OutputChannel,
     stop: oneshot::Receiver<()>,
 ) {
     let mut pump = OutputPump { stdout, stderr, log, output };
@@ -101,7 +102,7 @@ struct OutputPump {
     stdout: Option<Reader>,
     stderr: Option<Reader>,
     log: LogWriter,
-    output: broadcast::Sender<Chunk>,
+    output: OutputChannel,
 }
 
 impl OutputPump {
@@ -109,6 +110,7 @@ impl OutputPump {
     async fn run(&mut self) {
         let (mut stdout_chunk, mut stderr_chunk) = (vec![0; CHUNK_BYTES], vec![0; CHUNK_BYTES]);
         while self.stdout.is_some() || self.stderr.is_some() {
+            self.output.wait_for_room().await;
             let (stream, chunk) = tokio::select! {
                 bytes_read = read_chunk(&mut self.stdout, &mut stdout_chunk) => (Stream::Stdout, &stdout_chunk[..bytes_read]),
                 bytes_read = read_chunk(&mut self.stderr, &mut stderr_chunk) => (Stream::Stderr, &stderr_chunk[..bytes_read]),
@@ -120,9 +122,7 @@ impl OutputPump {
             if let Err(error) = self.log.write(stream, chunk) {
                 tracing::warn!(%error, "cannot write a container's log");
             }
-            if self.output.receiver_count() > 0 {
-                let _ = self.output.send((stream, Bytes::copy_from_slice(chunk)));
-            }
+            self.output.send(stream, chunk);
         }
     }
 }
@@ -159,6 +159,9 @@ pub(super) async fn supervise(
     container.final_node_oom_kills.get_or_init(|| memory::node_oom_kills(&container.cgroup));
     if let Err(error) = cgroup::kill(&container.cgroup) {
         tracing::warn!(%error, container = container.id, "cannot kill the container's remaining processes");
+    }
+    if let Some(output) = container.output.lock().as_ref() {
+        output.stop_waiting();
     }
     if tokio::time::timeout(options.drain_timeout, &mut output_task).await.is_err() {
         tracing::warn!(container = container.id, "the container's output is still open after its exit");
@@ -212,10 +215,11 @@ pub(super) fn attach(
         }
     };
     let detached = Shutdown::new();
-    runtime::spawn(copy_output_to_client(output, stdout_writer, stderr_writer, detached.clone(), permit));
+    let permit = Arc::new(permit);
+    runtime::spawn(copy_output_to_client(output, stdout_writer, stderr_writer, detached.clone(), permit.clone()));
     let stdin = attach_stdin.then(|| {
         let (writer, reader) = duplex(buffer_bytes);
-        runtime::spawn(copy_input_from_client(container.clone(), reader, detached.clone()));
+        runtime::spawn(copy_input_from_client(container.clone(), reader, detached.clone(), permit));
         Box::new(writer) as Writer
     });
     let control = Control {
@@ -228,31 +232,26 @@ pub(super) fn attach(
 }
 
 async fn copy_output_to_client(
-    mut output: broadcast::Receiver<Chunk>,
+    mut output: Subscription,
     mut stdout: DuplexStream,
     mut stderr: Option<DuplexStream>,
     detached: Shutdown,
-    _permit: OwnedSemaphorePermit,
+    _permit: Arc<OwnedSemaphorePermit>,
 ) {
     // The client never writes to this stream, so a read completes only when it disconnects.
     let mut unused = [0; 1];
     loop {
         let chunk = tokio::select! {
-            chunk = output.recv() => chunk,
+            chunk = output.next(&detached) => chunk,
             _ = stdout.read(&mut unused) => return,
-            () = detached.triggered() => return,
         };
         let written = match chunk {
-            Ok((Stream::Stdout, bytes)) => stdout.write_all(&bytes).await,
-            Ok((Stream::Stderr, bytes)) => match &mut stderr {
+            Some((Stream::Stdout, bytes)) => stdout.write_all(&bytes).await,
+            Some((Stream::Stderr, bytes)) => match &mut stderr {
                 Some(stderr) => stderr.write_all(&bytes).await,
                 None => Ok(()),
             },
-            Err(broadcast::error::RecvError::Lagged(chunks)) => {
-                tracing::debug!(chunks, "an attached client is too slow and lost output");
-                Ok(())
-            }
-            Err(broadcast::error::RecvError::Closed) => return,
+            None => return,
         };
         if written.is_err() {
             return;
@@ -260,7 +259,12 @@ async fn copy_output_to_client(
     }
 }
 
-async fn copy_input_from_client(container: Arc<Container>, mut input: DuplexStream, detached: Shutdown) {
+async fn copy_input_from_client(
+    container: Arc<Container>,
+    mut input: DuplexStream,
+    detached: Shutdown,
+    _permit: Arc<OwnedSemaphorePermit>,
+) {
     let mut chunk = vec![0; CHUNK_BYTES];
     let mut exit = container.exit.clone();
     loop {

@@ -34,7 +34,7 @@ pub struct RuntimeOptions {
     pub log_max_files: usize,
     /// Bytes buffered between a process and a session's client.
     pub session_buffer: usize,
-    /// Number of output chunks buffered for an attached client. A slower client loses output.
+    /// Number of output chunks buffered for an attached client. A slower client blocks the container's writes.
     pub attach_backlog: usize,
     /// How often a followed log is polled.
     pub follow_interval: Duration,

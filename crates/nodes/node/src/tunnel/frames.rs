@@ -18,12 +18,12 @@ const CHUNK_BYTES: usize = 16 * 1024;
 
 type Sender = mpsc::Sender<Result<Bytes, BoxError>>;
 
-/// Connects a session to a request body and a response body. If `report_exit_code` is true, the final status has the
-/// exit code. If the session does not start, the final status has the cause.
+/// Connects a session to a request body and a response body. The final status of an exec session has the exit code.
+/// If the session does not start, the final status has the cause.
 pub(super) fn stream_session<B>(
     starting: impl Future<Output = Result<Session, container::Error>> + Send + 'static,
     input: B,
-    report_exit_code: bool,
+    is_exec: bool,
 ) -> Response<Body>
 where
     B: hyper::body::Body<Data = Bytes, Error: Send> + Send + Unpin + 'static,
@@ -45,22 +45,32 @@ where
         let control = session.control();
         let input_task = runtime::spawn(handle_client_frames(input, session.stdin, control.clone()));
         let (stdout, stderr) = (session.stdout, session.stderr);
-        tokio::join!(
-            forward_output(stdout, Channel::Stdout, &output),
-            forward_output(stderr, Channel::Stderr, &output)
-        );
+        let forwarding = async {
+            tokio::join!(
+                forward_output(stdout, Channel::Stdout, &output),
+                forward_output(stderr, Channel::Stderr, &output)
+            );
+        };
+        tokio::select! {
+            () = forwarding => {}
+            // Unlike an exec process, a container does not need the session to read its output.
+            () = output.closed(), if !is_exec => {}
+        }
         let exit_code = tokio::select! {
             status = control.wait() => status.map(|status| status.code),
             () = control.detached() => Some(0),
             () = output.closed() => None,
         };
         let status = match exit_code {
-            Some(code) if report_exit_code => exit_status(code),
+            Some(code) if is_exec => exit_status(code),
             Some(_) => exit_status(0),
             None => failure_status("InternalError", "the command's exit status is unavailable", json!({})),
         };
         send_frame(&output, Channel::Error, status.to_string().into()).await;
-        input_task.abort();
+        // A running process still gets the input that its client sent before it disconnected.
+        if exit_code.is_some() {
+            input_task.abort();
+        }
     });
     response
 }

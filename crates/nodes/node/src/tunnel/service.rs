@@ -8,7 +8,7 @@
 
 use super::reply::{Body, error_response, full_response, streaming_response};
 use super::route::{Route, Target, parse_options, parse_route, query_parameter};
-use super::{dial, frames};
+use super::{dial, frames, port_forward};
 use crate::container::{ExecSpec, Runtime, logs};
 use crate::freezer::Freezer;
 use crate::kubelet::Kubelet;
@@ -16,7 +16,6 @@ use crate::pod::views::{ContainerView, PodView, PodViews};
 use bytes::Bytes;
 use futures_util::StreamExt;
 use http::{Method, Request, Response, StatusCode};
-use http_body_util::BodyExt;
 use hyper_util::rt::TokioIo;
 use jiff::{SignedDuration, Timestamp};
 use node_api::tunnel::{ExecOptions, LogOptions, QUERY_HEADER};
@@ -25,12 +24,9 @@ use serde::Serialize;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 /// Number of output chunks buffered for a slow client.
 const MAX_BUFFERED_CHUNKS: usize = 8;
-/// Size of a read buffer.
-const CHUNK_BYTES: usize = 16 * 1024;
 
 /// The tunnel's request handler. Cheap to clone.
 #[derive(Clone)]
@@ -197,7 +193,7 @@ impl TunnelHandler {
         Ok(frames::stream_session(std::future::ready(Ok(session)), body, false))
     }
 
-    async fn port_forward<B>(&self, target: &Target, query: Option<&str>, mut body: B) -> HandlerResult
+    async fn port_forward<B>(&self, target: &Target, query: Option<&str>, body: B) -> HandlerResult
     where
         B: hyper::body::Body<Data = Bytes, Error: Send> + Send + Unpin + 'static,
     {
@@ -212,39 +208,8 @@ impl TunnelHandler {
                 format!("failed to connect to localhost:{port} inside the pod: {error}"),
             )
         })?;
-        let (mut pod_reader, mut pod_writer) = connection.into_split();
         let (sender, response) = streaming_response("application/octet-stream", MAX_BUFFERED_CHUNKS);
-        let inbound_task = runtime::spawn(async move {
-            while let Some(Ok(frame)) = body.frame().await {
-                let Ok(data) = frame.into_data() else { continue };
-                if pod_writer.write_all(&data).await.is_err() {
-                    return;
-                }
-            }
-            let _ = pod_writer.shutdown().await;
-        });
-        runtime::spawn(async move {
-            let mut buffer = vec![0; CHUNK_BYTES];
-            loop {
-                let read = tokio::select! {
-                    read = pod_reader.read(&mut buffer) => read,
-                    () = sender.closed() => break,
-                };
-                match read {
-                    Ok(0) => break,
-                    Ok(length) => {
-                        if sender.send(Ok(Bytes::copy_from_slice(&buffer[..length]))).await.is_err() {
-                            break;
-                        }
-                    }
-                    Err(error) => {
-                        let _ = sender.send(Err(error.into())).await;
-                        break;
-                    }
-                }
-            }
-            inbound_task.abort();
-        });
+        runtime::spawn(port_forward::relay(connection, body, sender));
         Ok(response)
     }
 }
@@ -284,7 +249,7 @@ pub(super) async fn handle_connect<B>(mut request: Request<B>) -> HandlerResult 
                 drop(connection);
             }
             // Either peer may disconnect at any time.
-            _ = tokio::io::copy_bidirectional(&mut tunnel, &mut connection) => {}
+            _ = transport::tcp::copy_until_closed(&mut tunnel, &mut connection) => {}
         }
     });
     Ok(full_response(StatusCode::OK, "application/octet-stream", Bytes::new()))
