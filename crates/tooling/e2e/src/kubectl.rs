@@ -7,7 +7,7 @@ use crate::wait::{COMMAND_TIMEOUT, WAIT_TIMEOUT, until};
 use anyhow::{Context, Result};
 use serde_json::Value;
 use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::process::{ChildStdout, Command};
 
 /// With Go's default, a short command spends a quarter of its CPU time collecting garbage.
 pub(crate) const GO_GC_SETTING: (&str, &str) = ("GOGC", "800");
@@ -20,19 +20,26 @@ pub struct Kubectl {
     /// A private `HOME`, which keeps kubectl away from the user's settings and caches.
     home: PathBuf,
     kubeconfig: PathBuf,
+    uses_spdy: bool,
 }
 
 impl Kubectl {
     /// Creates a kubectl that keeps its caches in `home`.
     #[must_use]
     pub fn new(program: &Path, home: &Path, kubeconfig: PathBuf) -> Self {
-        Self { program: program.to_owned(), home: home.to_owned(), kubeconfig }
+        Self { program: program.to_owned(), home: home.to_owned(), kubeconfig, uses_spdy: false }
     }
 
     /// Returns the same kubectl with another kubeconfig.
     #[must_use]
     pub fn with_kubeconfig(&self, kubeconfig: PathBuf) -> Self {
         Self { kubeconfig, ..self.clone() }
+    }
+
+    /// Returns the same kubectl with SPDY instead of WebSockets.
+    #[must_use]
+    pub fn with_spdy(&self) -> Self {
+        Self { uses_spdy: true, ..self.clone() }
     }
 
     /// The path of the kubeconfig.
@@ -65,6 +72,9 @@ impl Kubectl {
         let mut command = Command::new(&self.program);
         command.args(arguments).env_clear().env("HOME", &self.home).env("KUBECONFIG", &self.kubeconfig);
         command.envs([GO_GC_SETTING]);
+        if self.uses_spdy {
+            command.env("KUBECTL_REMOTE_COMMAND_WEBSOCKETS", "false").env("KUBECTL_PORT_FORWARD_WEBSOCKETS", "false");
+        }
         // kubectl runs external programs such as `diff`.
         command.env("PATH", std::env::var_os("PATH").unwrap_or_default()).current_dir(&self.home);
         command
@@ -78,6 +88,16 @@ impl Kubectl {
     /// Like [`Kubectl::run`], with `input` on stdin.
     pub fn run_with(&self, arguments: &[&str], input: impl AsRef<[u8]>) -> Result<CommandOutput> {
         program::run(&mut self.command(arguments), input.as_ref(), COMMAND_TIMEOUT)
+    }
+
+    /// Like [`Kubectl::run_with`]. The output is what `read` returns.
+    pub fn run_with_reader(
+        &self,
+        arguments: &[&str],
+        input: &[u8],
+        read: fn(ChildStdout) -> String,
+    ) -> Result<CommandOutput> {
+        program::run_with_reader(&mut self.command(arguments), input, COMMAND_TIMEOUT, read)
     }
 
     /// Runs kubectl, requires success and returns its stdout.
@@ -139,7 +159,7 @@ impl Kubectl {
 
     /// Like [`Self::stream`], but `exec` and `attach` use SPDY instead of WebSockets.
     pub fn stream_over_spdy(&self, arguments: &[&str]) -> Result<Streaming> {
-        Streaming::start(self.command(arguments).env("KUBECTL_REMOTE_COMMAND_WEBSOCKETS", "false"))
+        self.with_spdy().stream(arguments)
     }
 
     /// Forwards a free local port to a port of `target`, and waits until kubectl is listening.

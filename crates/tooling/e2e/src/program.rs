@@ -5,7 +5,7 @@ use anyhow::{Context, Result, ensure};
 use os_linux::process::{Process, ProcessId, start_ticks};
 use std::fmt::Write as _;
 use std::io::{BufRead, BufReader, Read, Write};
-use std::process::{Child, Command, ExitStatus, Stdio};
+use std::process::{Child, ChildStdout, Command, ExitStatus, Stdio};
 use std::thread;
 use std::time::Duration;
 
@@ -52,6 +52,16 @@ impl CommandOutput {
 
 /// Runs a command with `input` on stdin. Fails if it cannot start or does not exit within `timeout`.
 pub(crate) fn run(command: &mut Command, input: &[u8], timeout: Duration) -> Result<CommandOutput> {
+    run_with_reader(command, input, timeout, |stdout| read_to_string(Some(stdout)))
+}
+
+/// Like [`run`]. The output is what `read` returns.
+pub(crate) fn run_with_reader(
+    command: &mut Command,
+    input: &[u8],
+    timeout: Duration,
+    read: fn(ChildStdout) -> String,
+) -> Result<CommandOutput> {
     let command_line = format_command(command);
     let mut child = command
         .stdin(Stdio::piped())
@@ -63,7 +73,7 @@ pub(crate) fn run(command: &mut Command, input: &[u8], timeout: Duration) -> Res
     thread::scope(|scope| {
         // Write errors are ignored, because the child may exit without reading.
         scope.spawn(move || stdin.map(|mut pipe| pipe.write_all(input)));
-        let stdout_reader = scope.spawn(|| read_to_string(stdout));
+        let stdout_reader = scope.spawn(move || stdout.map(read).unwrap_or_default());
         let stderr_reader = scope.spawn(|| read_to_string(stderr));
         let status = wait_or_kill(&mut child, timeout)?;
         let join_reader = |reader: thread::ScopedJoinHandle<'_, String>| reader.join().unwrap_or_default();

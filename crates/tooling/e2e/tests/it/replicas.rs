@@ -17,6 +17,7 @@ mod rolling;
 mod serving;
 mod settings;
 mod sharing;
+mod slow_readers;
 mod suspension;
 mod takedowns;
 mod usage;
