@@ -17,7 +17,7 @@ use os_linux::process::{REAL_TIME_SIGNALS, real_time_signal};
 use rustix::io::Errno;
 use rustix::mount::UnmountFlags;
 use rustix::process::Signal;
-use tokio::sync::{Semaphore, broadcast, oneshot, watch};
+use tokio::sync::{Semaphore, oneshot, watch};
 
 use super::cgroup::{self, Usage};
 use super::container::{self, Container, ExitSenders};
@@ -104,7 +104,7 @@ impl Runtime {
             }
         };
         let started = Started { id: id.clone(), pid: launched.pid };
-        let (output, _) = broadcast::channel(options.attach_backlog.max(1));
+        let output = container::OutputChannel::new(options.attach_backlog);
         let (exit_sender, exit) = watch::channel(None);
         let (log_complete_sender, log_complete) = watch::channel(false);
         let container = Arc::new(Container {

@@ -379,7 +379,7 @@ async fn stopped_pump_drains_buffered_output() {
     let log = LogWriter::open(&path, 1 << 20, 2).unwrap();
     let (stop, stopped) = tokio::sync::oneshot::channel();
     stop.send(()).unwrap();
-    let (output, _) = tokio::sync::broadcast::channel(1);
+    let output = super::container::OutputChannel::new(1);
     pump_output(Some(Box::new(stdout)), None, log, output, stopped).await;
     let text = std::fs::read_to_string(&path).unwrap();
     assert_eq!(text.lines().count(), 5000);

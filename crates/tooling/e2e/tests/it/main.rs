@@ -81,6 +81,7 @@ mod sign_in;
 mod simulated_nodes;
 mod sizing;
 mod sleep;
+mod slow_readers;
 mod snapshots;
 mod soak;
 mod stateful;
