@@ -96,7 +96,8 @@ impl Registry {
 
     pub(super) fn remove_expired_uploads(&self, now: Timestamp) -> io::Result<()> {
         let uploads = self.uploads_by_age()?;
-        let mut expired = uploads.iter().filter(|(written_at, _)| *written_at + UPLOAD_IDLE_TIMEOUT < now.into());
+        let mut expired =
+            uploads.iter().filter(|(written_at, _)| *written_at + UPLOAD_IDLE_TIMEOUT < SystemTime::from(now));
         expired.try_for_each(|(_, path)| remove_unless_locked(path))
     }
 
