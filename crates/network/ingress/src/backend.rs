@@ -243,7 +243,14 @@ impl<'a> Balancer<'a> {
         {
             return Err(Error::Unavailable("the cluster is stopped".to_owned()));
         }
-        let wake_failed = || Error::Unavailable(format!("the cluster could not wake: {}", cluster.sleep_message()));
+        let wake_failed = || {
+            // Only the message of a wake is public. The others can name Secrets and images.
+            let cause = match cluster.sleep_phase() {
+                Some(SleepPhase::Waking | SleepPhase::WakeFailed) => cluster.sleep_message(),
+                Some(SleepPhase::Asleep) | None => "its Pods are not running yet",
+            };
+            Error::Unavailable(format!("the cluster could not wake: {cause}"))
+        };
         let is_waking = matches!(cluster.sleep_phase(), Some(SleepPhase::Asleep | SleepPhase::Waking));
         let may_proceed = cluster.is_partly_awake() && self.select(table).is_some();
         let wake_timeout = cluster.wake_timeout(self.context.options.wake_timeout);

@@ -94,7 +94,7 @@ async fn every_wait_ends_with_the_reason() {
     proxy.expose("first", &[]).await;
     proxy.expect("first.test", "/", "web has no ready Pod").await;
     proxy.edit_cluster("first", |cluster| cluster.status.sleep = Some(SleepStatus::default()));
-    proxy.expect("first.test", "/", "the cluster could not wake").await;
+    proxy.expect("first.test", "/", "the cluster could not wake: its Pods are not running yet").await;
     proxy.edit_cluster("first", |cluster| cluster.spec.running = Some(false));
     proxy.expect("first.test", "/", "the cluster is stopped").await;
 }
