@@ -90,7 +90,7 @@ fn start(
     autoscaler::start(&context, tasks);
     let (informers, options) = (&context.informers, &context.options);
     let recorder = context.recorder("default-scheduler", tasks);
-    scheduler::spawn(&context.client, informers, recorder, options.scheduler, tasks);
+    scheduler::spawn_with_sleep(&context.client, informers, recorder, options.scheduler, sleeping, tasks);
     let recorder = context.recorder("node-controller", tasks);
     node_lifecycle::spawn(&context.client, informers, recorder, options.node_lifecycle, tasks);
     endpoints::spawn(&context.client, informers, options.endpoints, tasks);

@@ -10,6 +10,7 @@ mod deprecated;
 mod preempt;
 mod prepare;
 
+pub(crate) use controller::spawn_with_sleep;
 pub use controller::{Options, spawn};
 #[allow(deprecated)]
 pub use deprecated::presumed;

@@ -1,33 +1,43 @@
 //! Reports the sleep state of logical clusters to the controllers that order their Pods during a wake.
 
+use crate::meta::annotation;
 use api::Cluster;
-use api::sleep::SleepPhase;
-use controller_runtime::{ApiResource, Controller, Informer, Store};
+use api::sleep::{SleepPhase, WAIT_ANNOTATION};
+use controller_runtime::{ApiResource, Change, Controller, Informer, Store};
+use k8s_openapi::api::batch::v1::Job;
 use parking_lot::RwLock;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::time::Instant;
 
 /// The clusters that are asleep or have not finished their wake. The default is for a server without `Cluster` objects.
 #[derive(Clone, Default)]
 pub(crate) struct SleepingClusters {
     informer: Option<Arc<Informer<Cluster>>>,
-    by_logical_cluster: Arc<RwLock<BTreeMap<String, Arc<Cluster>>>>,
+    by_logical_cluster: Arc<RwLock<BTreeMap<String, Entry>>>,
     wake_timeout: Duration,
+}
+
+struct Entry {
+    cluster: Arc<Cluster>,
+    /// When this process first saw the wake. The time in the status restarts with each workload change.
+    waking_since: Option<Instant>,
 }
 
 impl SleepingClusters {
     pub(crate) fn new(informer: Informer<Cluster>, wake_timeout: Duration) -> Self {
-        let by_logical_cluster = Arc::new(RwLock::new(BTreeMap::<String, Arc<Cluster>>::new()));
+        let by_logical_cluster = Arc::new(RwLock::new(BTreeMap::<String, Entry>::new()));
         let index = by_logical_cluster.clone();
         // Handlers run in the order of their registration, so the index is current when `watch` enqueues a key.
         informer.store().on_change(move |change| {
             let cluster = change.object();
             let Some(logical_cluster) = &cluster.status.logical_cluster else { return };
+            let mut index = index.write();
+            let previous = index.remove(logical_cluster).and_then(|entry| entry.waking_since);
             if change.after.is_some() && cluster.status.sleep.is_some() {
-                index.write().insert(logical_cluster.clone(), cluster.clone());
-            } else {
-                index.write().remove(logical_cluster);
+                let waking_since = if cluster.is_asleep() { None } else { Some(previous.unwrap_or_else(Instant::now)) };
+                index.insert(logical_cluster.clone(), Entry { cluster: cluster.clone(), waking_since });
             }
         });
         Self { informer: Some(Arc::new(informer)), by_logical_cluster, wake_timeout }
@@ -43,18 +53,16 @@ impl SleepingClusters {
     ) -> Controller {
         let Some(informer) = self.informer.as_deref() else { return controller };
         let objects = objects.clone();
-        controller.watch(informer, move |change| {
-            let state = |cluster: &Cluster| (cluster.sleep_phase(), cluster.is_partly_awake());
-            let (Some(before), Some(after)) = (change.before.as_deref(), change.after.as_deref()) else {
-                return Vec::new();
-            };
-            match after.status.logical_cluster.as_deref() {
-                Some(logical_cluster) if state(before) != state(after) => {
-                    objects.select_keys(&Arc::from(logical_cluster), &Arc::from(""), is_selected)
-                }
-                _ => Vec::new(),
-            }
+        controller.watch(informer, move |change| match cluster_with_new_state(change) {
+            Some(logical_cluster) => objects.select_keys(&logical_cluster, &Arc::from(""), is_selected),
+            None => Vec::new(),
         })
+    }
+
+    /// Like [`Self::watch`], for a controller whose keys are logical clusters.
+    pub(crate) fn watch_clusters(&self, controller: Controller<Arc<str>>) -> Controller<Arc<str>> {
+        let Some(informer) = self.informer.as_deref() else { return controller };
+        controller.watch(informer, |change| cluster_with_new_state(change).into_iter().collect())
     }
 
     pub(crate) fn contains(&self, logical_cluster: &str) -> bool {
@@ -63,9 +71,32 @@ impl SleepingClusters {
 
     /// How long new work may wait for the cluster's workloads, or `None` if it need not wait.
     pub(crate) fn wait_timeout(&self, logical_cluster: &str) -> Option<Duration> {
-        let cluster = self.by_logical_cluster.read().get(logical_cluster)?.clone();
+        let cluster = self.by_logical_cluster.read().get(logical_cluster)?.cluster.clone();
         awaits_workloads(&cluster).then(|| cluster.wake_timeout(self.wake_timeout))
     }
+
+    /// The rest of [`Self::wait_timeout`] for work that has waited since the wake began.
+    pub(crate) fn wait_time_left(&self, logical_cluster: &str) -> Option<Duration> {
+        let timeout = self.wait_timeout(logical_cluster)?;
+        let waking_since = self.by_logical_cluster.read().get(logical_cluster)?.waking_since;
+        timeout.checked_sub(waking_since.map_or(Duration::ZERO, |since| since.elapsed()))
+    }
+}
+
+/// The logical cluster, if its sleep state has changed.
+fn cluster_with_new_state(change: &Change<Cluster>) -> Option<Arc<str>> {
+    let state = |cluster: &Cluster| (cluster.sleep_phase(), cluster.is_partly_awake());
+    let before = change.before.as_deref()?;
+    let after = change.after.as_deref()?;
+    if state(before) == state(after) {
+        return None;
+    }
+    after.status.logical_cluster.as_deref().map(Arc::from)
+}
+
+/// Whether a Job starts without waiting for the workloads of a waking cluster.
+pub(crate) fn is_exempt(job: &Job) -> bool {
+    annotation(&job.metadata, WAIT_ANNOTATION) == Some("false")
 }
 
 fn awaits_workloads(cluster: &Cluster) -> bool {

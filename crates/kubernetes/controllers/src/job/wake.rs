@@ -3,7 +3,8 @@
 //! A waiting Job has neither a Pod nor a `startTime`, so it uses none of its `backoffLimit` and `activeDeadlineSeconds`.
 
 use super::decide::is_job_finished;
-use crate::meta::{annotation, uid};
+use crate::meta::uid;
+use crate::sleep::is_exempt;
 use api::sleep::WAIT_ANNOTATION;
 use controller_runtime::{EventRecorder, ObjectKey};
 use k8s_openapi::api::batch::v1::Job;
@@ -16,7 +17,7 @@ use tokio::time::Instant;
 pub(super) fn may_wait(job: &Job) -> bool {
     let needs_pods = job.spec.as_ref().is_some_and(|spec| spec.suspend != Some(true) && spec.parallelism != Some(0));
     let has_started = job.status.as_ref().is_some_and(|status| status.start_time.is_some() || is_job_finished(status));
-    needs_pods && !has_started && annotation(&job.metadata, WAIT_ANNOTATION) != Some("false")
+    needs_pods && !has_started && !is_exempt(job)
 }
 
 /// Limits the wait of each Job. The wake's own timeout does not suffice, because each workload change restarts it.

@@ -8,6 +8,7 @@ use super::preempt::Preemptions;
 use super::prepare::VolumePreparer;
 use crate::compact::unpacked;
 use crate::node_lifecycle::taints_by_state;
+use crate::sleep::{SleepingClusters, is_exempt};
 use crate::volumes::claims_of;
 use async_trait::async_trait;
 use controller_runtime::{
@@ -16,6 +17,7 @@ use controller_runtime::{
 };
 use futures_util::{StreamExt, stream};
 use k8s_openapi::api::apps::v1::DaemonSet;
+use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::api::core::v1::{LimitRange, Namespace, Node, PersistentVolume, PersistentVolumeClaim, Pod};
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use k8s_openapi::api::storage::v1::StorageClass;
@@ -23,7 +25,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use parking_lot::{Mutex, MutexGuard};
 use runtime::{BoxError, Shrink, TaskSet};
 use scheduling::daemons::{Daemons, MAX_DAEMON_SETS};
-use scheduling::meta::annotation;
+use scheduling::meta::{annotation, controller_of};
 use scheduling::pods::{custom_scheduler, is_daemon, is_finished, is_pending, node_of, nominated_node, queue_key};
 use scheduling::sizing::USAGE_ANNOTATION;
 use scheduling::{BindingState, Preparation, Snapshot, Storage};
@@ -71,6 +73,19 @@ impl Default for Options {
 
 /// Starts the scheduler.
 pub fn spawn(client: &Client, informers: &Informers, recorder: EventRecorder, options: Options, tasks: &mut TaskSet) {
+    spawn_with_sleep(client, informers, recorder, options, &SleepingClusters::default(), tasks);
+}
+
+/// Like [`spawn`], but the Pods of Jobs wait for the workloads of a waking cluster.
+pub(crate) fn spawn_with_sleep(
+    client: &Client,
+    informers: &Informers,
+    recorder: EventRecorder,
+    options: Options,
+    sleeping: &SleepingClusters,
+    tasks: &mut TaskSet,
+) {
+    let jobs = informers.of::<Job>();
     let (pods, nodes, namespaces) = (informers.of::<Pod>(), informers.of::<Node>(), informers.of::<Namespace>());
     let (claims, volumes) = (informers.of::<PersistentVolumeClaim>(), informers.of::<PersistentVolume>());
     let classes = informers.of::<StorageClass>();
@@ -87,11 +102,15 @@ pub fn spawn(client: &Client, informers: &Informers, recorder: EventRecorder, op
         daemon_sets: daemon_sets.store().clone(),
         limit_ranges: limit_ranges.store().clone(),
         budgets: budgets.store().clone(),
+        jobs: jobs.store().clone(),
+        sleeping: sleeping.clone(),
         recorder,
         options,
         assumed: Mutex::default(),
     };
-    Controller::<Arc<str>>::new("scheduler", options.controller)
+    sleeping
+        .watch_clusters(Controller::new("scheduler", options.controller))
+        .watch(&jobs, |change| cluster_if(change, job_affects_scheduling(change)))
         .watch(&pods, |change| cluster_if(change, pod_affects_scheduling(change)))
         .watch(&nodes, |change| cluster_if(change, node_affects_scheduling(change)))
         .watch(&namespaces, |change| cluster_if(change, namespace_affects_scheduling(change)))
@@ -133,6 +152,10 @@ pub(super) fn node_affects_scheduling(change: &Change<Node>) -> bool {
         || before.metadata.deletion_timestamp.is_some() != after.metadata.deletion_timestamp.is_some()
         || allocatable(before) != allocatable(after)
         || taints(before) != taints(after)
+}
+
+fn job_affects_scheduling(change: &Change<Job>) -> bool {
+    change.before.as_deref().is_some_and(is_exempt) != change.after.as_deref().is_some_and(is_exempt)
 }
 
 fn namespace_affects_scheduling(change: &Change<Namespace>) -> bool {
@@ -179,6 +202,8 @@ struct Scheduler {
     daemon_sets: Store<DaemonSet>,
     limit_ranges: Store<LimitRange>,
     budgets: Store<PodDisruptionBudget>,
+    jobs: Store<Job>,
+    sleeping: SleepingClusters,
     recorder: EventRecorder,
     options: Options,
     /// Bounded, because entries expire after [`Options::assumed_for`] or [`Options::promised_for`].
@@ -222,6 +247,20 @@ impl Scheduler {
             self.assumed().insert(cluster.clone(), cluster_pods);
         }
         placements
+    }
+
+    /// Removes the Pods of Jobs from `pending` during a wake, and returns how much longer they may wait. The Job
+    /// controller delays only new Jobs, not those whose Pods could not start before the sleep.
+    fn defer_job_pods(&self, cluster: &str, pending: &mut Vec<(ObjectKey, Arc<Pod>)>) -> Option<Duration> {
+        let time_left = self.sleeping.wait_time_left(cluster)?;
+        let count = pending.len();
+        pending.retain(|(key, pod)| match controller_of(&pod.metadata) {
+            Some(owner) if owner.kind == "Job" => {
+                self.jobs.get(&key.sibling(&owner.name)).is_none_or(|job| is_exempt(&job))
+            }
+            _ => true,
+        });
+        (pending.len() < count).then_some(time_left)
     }
 
     /// Builds the storage snapshot of a cluster. It is empty if no pending Pod uses a PersistentVolumeClaim.
@@ -366,9 +405,12 @@ impl Reconciler<Arc<str>> for Scheduler {
             }
             placement => placement.is_none(),
         });
+        let deferred_for = self.defer_job_pods(cluster, &mut pending);
+        let requeue =
+            |delay: Option<Duration>| delay.into_iter().chain(deferred_for).min().map_or(Action::Done, Action::After);
         let in_progress = assumed.len() > bindings.len();
         if pending.is_empty() && bindings.is_empty() {
-            return Ok(if in_progress { Action::After(self.options.assumed_for) } else { Action::Done });
+            return Ok(requeue(in_progress.then_some(self.options.assumed_for)));
         }
         sort_queue(&mut pending);
         let mut snapshot = self.snapshot(cluster, &assumed, storage);
@@ -437,9 +479,9 @@ impl Reconciler<Arc<str>> for Scheduler {
         match first_error.or(preempted.err()) {
             Some(error) => Err(error.into()),
             None if hit_binding_limit => Ok(Action::After(Duration::ZERO)),
-            None if in_progress => Ok(Action::After(self.options.assumed_for)),
-            None if has_unschedulable => Ok(Action::After(self.options.retry)),
-            None => Ok(Action::Done),
+            None if in_progress => Ok(requeue(Some(self.options.assumed_for))),
+            None if has_unschedulable => Ok(requeue(Some(self.options.retry))),
+            None => Ok(requeue(None)),
         }
     }
 }

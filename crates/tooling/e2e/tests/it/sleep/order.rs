@@ -1,12 +1,12 @@
 //! The order in which a wake starts Jobs and the members of a StatefulSet. These tests need no VM.
 
-use super::{CLUSTER, delete_cluster};
+use super::{CLUSTER, delete_cluster, stuck};
 use anyhow::{Result, ensure};
 use e2e::{IMAGE, Kubectl, TestEnv, WAIT_TIMEOUT, until};
 use serde_json::{Value, json};
 
-/// Puts a cluster with the StatefulSet `db` to sleep. A new Pod of the set is unready until [`make_ready`].
-fn sleeping_database(mode_flag: &str, replicas: u32) -> Result<(TestEnv, Kubectl)> {
+/// Starts a cluster with the StatefulSet `db`. A new Pod of the set is unready until [`make_ready`].
+fn running_database(mode_flag: &str, replicas: u32) -> Result<(TestEnv, Kubectl)> {
     let env = TestEnv::simulated(&["--wake-timeout=5m"])?;
     let kubectl = env.cluster(CLUSTER, &[mode_flag])?;
     let labels = json!({"app": "db"});
@@ -21,9 +21,18 @@ fn sleeping_database(mode_flag: &str, replicas: u32) -> Result<(TestEnv, Kubectl
         make_ready(&kubectl, &format!("db-{ordinal}"))?;
     }
     kubectl.until("statefulset/db", |set| set["status"]["readyReplicas"] == replicas)?;
-    // The stream of the last `exec` may still be open.
-    until("the sleep", WAIT_TIMEOUT, || Ok(env.run(&["cluster", "sleep", CLUSTER]).is_ok()))?;
     Ok((env, kubectl))
+}
+
+fn sleeping_database(mode_flag: &str, replicas: u32) -> Result<(TestEnv, Kubectl)> {
+    let (env, kubectl) = running_database(mode_flag, replicas)?;
+    put_to_sleep(&env)?;
+    Ok((env, kubectl))
+}
+
+fn put_to_sleep(env: &TestEnv) -> Result<()> {
+    // The stream of the last `exec` may still be open.
+    until("the sleep", WAIT_TIMEOUT, || Ok(env.run(&["cluster", "sleep", CLUSTER]).is_ok()))
 }
 
 fn make_ready(kubectl: &Kubectl, pod: &str) -> Result<()> {
@@ -49,6 +58,25 @@ fn a_job_waits_for_the_workloads_unless_it_is_exempt() -> Result<()> {
 
     make_ready(&kubectl, "db-0")?;
     kubectl.wait(&["job/backup"], "--for=condition=Complete")?;
+    delete_cluster(env)
+}
+
+#[test]
+fn a_job_that_was_stuck_waits_for_the_workloads() -> Result<()> {
+    let (env, kubectl) = running_database("--sleep-mode=stop", 1)?;
+    kubectl.apply(&stuck::job())?;
+    let is_bound = || {
+        let pods = kubectl.list(&["pods", "--selector=job-name=report"])?;
+        anyhow::Ok(pods.iter().any(|pod| pod["spec"]["nodeName"].is_string()))
+    };
+    until("the Job's Pod on a node", WAIT_TIMEOUT, &is_bound)?;
+    put_to_sleep(&env)?;
+
+    kubectl.run_ok(&stuck::CREATE_SECRET)?;
+    until("the database's container", WAIT_TIMEOUT, || Ok(kubectl.run_ok(&["exec", "db-0", "--", "true"]).is_ok()))?;
+    ensure!(!is_bound()?, "the Job started before its database");
+    make_ready(&kubectl, "db-0")?;
+    kubectl.wait(&["job/report"], "--for=condition=Complete")?;
     delete_cluster(env)
 }
 

@@ -6,7 +6,7 @@ use e2e::ingress::wait_until_asleep;
 use e2e::{IMAGE, Mode, TestEnv, WAIT_TIMEOUT, until};
 use serde_json::{Value, json};
 
-const CREATE_SECRET: [&str; 5] = ["create", "secret", "generic", "token", "--from-literal=A=b"];
+pub(super) const CREATE_SECRET: [&str; 5] = ["create", "secret", "generic", "token", "--from-literal=A=b"];
 
 fn spec_with_secret() -> Value {
     let container = json!({"name": "main", "image": IMAGE, "command": ["true"],
@@ -14,7 +14,7 @@ fn spec_with_secret() -> Value {
     json!({"restartPolicy": "Never", "containers": [container]})
 }
 
-fn job() -> String {
+pub(super) fn job() -> String {
     let spec = json!({"backoffLimit": 0, "template": {"spec": spec_with_secret()}});
     json!({"apiVersion": "batch/v1", "kind": "Job", "metadata": {"name": "report"}, "spec": spec}).to_string()
 }
