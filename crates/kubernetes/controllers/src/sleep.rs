@@ -3,7 +3,7 @@
 use crate::meta::annotation;
 use api::Cluster;
 use api::sleep::{SleepPhase, WAIT_ANNOTATION};
-use controller_runtime::{ApiResource, Change, Controller, Informer, Store};
+use controller_runtime::{ApiResource, Change, Controller, Informer, ObjectKey, Store};
 use k8s_openapi::api::batch::v1::Job;
 use parking_lot::RwLock;
 use std::collections::BTreeMap;
@@ -65,8 +65,11 @@ impl SleepingClusters {
         controller.watch(informer, |change| cluster_with_new_state(change).into_iter().collect())
     }
 
-    pub(crate) fn contains(&self, logical_cluster: &str) -> bool {
-        self.by_logical_cluster.read().contains_key(logical_cluster)
+    /// The number of a StatefulSet's members that the wake waits for, or `None` if the cluster is awake.
+    pub(crate) fn required_members(&self, set: &ObjectKey) -> Option<i32> {
+        let cluster = self.by_logical_cluster.read().get(&*set.cluster)?.cluster.clone();
+        let workload = format!("StatefulSet {}/{}", set.namespace, set.name);
+        Some(cluster.status.sleep.as_ref()?.required_pods.get(&workload).copied().unwrap_or(0))
     }
 
     /// How long new work may wait for the cluster's workloads, or `None` if it need not wait.
@@ -108,6 +111,22 @@ fn awaits_workloads(cluster: &Cluster) -> bool {
 mod tests {
     use super::*;
     use api::sleep::{CONDITION, PARTLY_AWAKE, SleepStatus};
+
+    #[tokio::test(start_paused = true)]
+    async fn a_wake_reports_its_required_members_and_its_time_left() {
+        let required_pods = BTreeMap::from([("StatefulSet default/db".to_owned(), 3)]);
+        let mut cluster = Cluster::default();
+        cluster.status.sleep = Some(SleepStatus { phase: SleepPhase::Waking, required_pods, ..SleepStatus::default() });
+        let sleeping = SleepingClusters { wake_timeout: Duration::from_secs(120), ..SleepingClusters::default() };
+        let entry = Entry { cluster: Arc::new(cluster), waking_since: Some(Instant::now()) };
+        sleeping.by_logical_cluster.write().insert("shop".to_owned(), entry);
+        assert_eq!(sleeping.required_members(&ObjectKey::new("shop", "default", "db")), Some(3));
+        assert_eq!(sleeping.required_members(&ObjectKey::new("blog", "default", "db")), None);
+        for seconds_left in [Some(120), Some(20), None] {
+            assert_eq!(sleeping.wait_time_left("shop"), seconds_left.map(Duration::from_secs));
+            tokio::time::advance(Duration::from_secs(100)).await;
+        }
+    }
 
     #[test]
     fn new_work_waits_in_the_same_phases_as_a_request() {

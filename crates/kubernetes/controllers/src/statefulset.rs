@@ -120,8 +120,9 @@ impl Reconciler for StatefulSetReconciler {
         let owned_pods = self.pod_control.owned(&key.cluster, &*set);
         let (mut status, available_after) = status(&set, spec, revisions, &owned_pods, now);
         // Read the sleep state after the Pods, so that the status never loses a member before it is counted.
-        let members_to_restore = if self.sleeping.contains(&key.cluster) {
-            wake::count_during_sleep(&set)
+        let members_to_restore = if let Some(required) = self.sleeping.required_members(key) {
+            // The set has no count if an earlier release put the cluster to sleep.
+            wake::count_during_sleep(&set).max(required)
         } else {
             wake::count_while_awake(&set, spec, &owned_pods)
         };
