@@ -8,7 +8,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use scheduling::Storage;
 use scheduling::meta::{annotation, controller_of, name, namespace, uid};
 use scheduling::pods::{is_daemon, is_finished, is_terminating};
-use std::collections::{BTreeSet, HashSet};
+use std::collections::{BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 
 const SAFE_TO_EVICT: &str = "cluster-autoscaler.kubernetes.io/safe-to-evict";
@@ -54,13 +54,11 @@ pub(super) fn find(
     storage: &Storage,
     stuck: &Stuck,
 ) -> Option<String> {
-    let (mut entries, mut fixes, mut running_jobs) = (Vec::new(), BTreeSet::new(), HashSet::new());
-    for job in jobs.iter().filter(|job| is_running(job) && !stuck.has_job(job)) {
-        entries.push(format!("Job {} is running", qualified_name(&job.metadata)));
-        running_jobs.insert(uid(&job.metadata));
-    }
+    let listed_jobs = describe_jobs(jobs, pods, stuck);
+    let mut entries: Vec<String> = listed_jobs.values().cloned().collect();
+    let mut fixes = BTreeSet::new();
     for pod in pods.iter().filter(|pod| !is_finished(pod) && !is_terminating(pod) && !is_daemon(pod)) {
-        let is_listed_by_job = controller_of(&pod.metadata).is_some_and(|owner| running_jobs.contains(&*owner.uid));
+        let is_listed_by_job = controller_of(&pod.metadata).is_some_and(|owner| listed_jobs.contains_key(&*owner.uid));
         if is_listed_by_job {
             continue;
         }
@@ -90,6 +88,26 @@ pub(super) fn find(
     Some(sentences.join(". "))
 }
 
+/// Describes the Jobs that keep the cluster awake, by UID.
+fn describe_jobs<'a>(jobs: &'a [Arc<Job>], pods: &[Arc<Pod>], stuck: &Stuck) -> HashMap<&'a str, String> {
+    let running_pods = pods.iter().filter(|pod| has_running_container(pod));
+    let owners: HashSet<&str> =
+        running_pods.filter_map(|pod| Some(controller_of(&pod.metadata)?.uid.as_str())).collect();
+    let mut descriptions = HashMap::new();
+    for job in jobs.iter().filter(|job| is_running(job) && !stuck.has_job(job)) {
+        let job_uid = uid(&job.metadata);
+        let state = if owners.contains(job_uid) { "is running" } else { "is unfinished, but runs no container" };
+        descriptions.insert(job_uid, format!("Job {} {state}", qualified_name(&job.metadata)));
+    }
+    descriptions
+}
+
+fn has_running_container(pod: &Pod) -> bool {
+    let Some(status) = &pod.status else { return false };
+    let mut containers = status.init_container_statuses.iter().chain(&status.container_statuses).flatten();
+    containers.any(|container| container.state.as_ref().is_some_and(|state| state.running.is_some()))
+}
+
 /// The annotation that protects a node from scale-in.
 pub(super) fn protection_of(node: &Node) -> Option<&'static str> {
     [SCALE_DOWN_DISABLED, DO_NOT_DISRUPT].into_iter().find(|key| annotation(&node.metadata, key) == Some("true"))
@@ -102,9 +120,7 @@ pub(super) fn find_for_suspension(
     nodes: &[Arc<Node>],
     stuck: &Stuck,
 ) -> Option<String> {
-    let running_jobs = jobs.iter().filter(|job| is_running(job) && !stuck.has_job(job));
-    let mut entries: Vec<_> =
-        running_jobs.map(|job| format!("Job {} is running", qualified_name(&job.metadata))).collect();
+    let mut entries: Vec<String> = describe_jobs(jobs, pods, stuck).into_values().collect();
     let is_protected = |metadata| annotation(metadata, DO_NOT_DISRUPT) == Some("true");
     for pod in pods.iter().filter(|pod| !is_finished(pod)) {
         if is_terminating(pod) {
@@ -279,6 +295,21 @@ mod tests {
         let omitted = 1000 - long.matches("Pod ns/").count();
         assert!(long.len() < MAX_LIST_BYTES + 512 && long.contains(&format!("; and {omitted} more. ")), "{long}");
         assert_eq!(long.matches("--sleep-discard-empty-dirs").count(), 1);
+    }
+
+    #[test]
+    fn a_job_is_described_as_running_only_while_a_container_runs() {
+        let job = json!({"metadata": {"namespace": "ns", "name": "a", "uid": "a"}, "spec": {}});
+        let jobs: [Arc<Job>; 1] = [Arc::new(test_support::from_value(job).unwrap())];
+        for (state, expected) in [
+            (json!({"running": {}}), "Job ns/a is running"),
+            (json!({"terminated": {"exitCode": 0}}), "Job ns/a is unfinished, but runs no container"),
+        ] {
+            let mut pod = pod("a", "Job", json!({}), json!([]));
+            let status = json!({"initContainerStatuses": [{"state": state}]});
+            Arc::make_mut(&mut pod).status = test_support::from_value(status).unwrap();
+            assert_eq!(describe_jobs(&jobs, &[pod], &Stuck::default())["a"], expected);
+        }
     }
 
     #[test]

@@ -12,12 +12,12 @@ mod tests;
 use super::blockers::{is_running, join_bounded, qualified_name};
 use super::snapshot::Delay;
 use crate::observe::View;
-use crate::references::Resolver;
+use crate::references::{self, Kind, Resolver};
 use api::Cluster;
 use api::sleep::{CONDITION, SleepPhase, UNBIND_ANNOTATION};
-use controller_runtime::{Client, ClientError, Informers, ObjectKey};
+use controller_runtime::{ApiResource, Client, ClientError, Informers, ObjectKey};
 use k8s_openapi::api::batch::v1::Job;
-use k8s_openapi::api::core::v1::{Pod, Secret};
+use k8s_openapi::api::core::v1::{ConfigMap, Pod, Secret};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use parking_lot::Mutex;
 use record::Record;
@@ -36,7 +36,8 @@ struct Wait {
     cause: String,
     /// Changes when another attempt may succeed.
     version: u32,
-    is_for_image: bool,
+    /// Whether only the Pod's node can detect the cause.
+    is_from_node: bool,
 }
 
 /// The stuck objects of one cluster.
@@ -72,7 +73,9 @@ impl Stuck {
     pub(super) fn delay_of(&self, pod: &Pod) -> Option<Delay> {
         if self.has_pod(pod) {
             let message = "its Pod cannot start; `kubectl describe pod` shows the cause".to_owned();
-            let has_reason = pods::reports_missing_reference(pod) || pods::image_failure(pod).is_some();
+            let has_reason = pods::reports_missing_reference(pod)
+                || pods::image_failure(pod).is_some()
+                || pods::configuration_failure(pod).is_some();
             return (!has_reason).then_some(Delay { message, is_permanent: true });
         }
         let is_outdated = !pods::is_accepted(pod) || pods::reports_missing_reference(pod);
@@ -120,10 +123,13 @@ impl Stuck {
         Ok(())
     }
 
-    fn describe(&mut self, kind: &str, metadata: &ObjectMeta, cause: &str) {
+    fn describe(&mut self, kind: &str, metadata: &ObjectMeta, wait: &Wait) {
+        let Wait { cause, version, .. } = wait;
         self.descriptions.push(format!("{kind} {} waits for {cause:.512}", qualified_name(metadata)));
         if !belongs_to_workload(metadata) {
-            self.checksum = Some(self.checksum.unwrap_or(0).wrapping_add(crc32fast::hash(uid(metadata).as_bytes())));
+            // A new version restarts the idle timer, which gives the node time to try again.
+            let checksum = crc32fast::hash(format!("{} {version}", uid(metadata)).as_bytes());
+            self.checksum = Some(self.checksum.unwrap_or(0).wrapping_add(checksum));
         }
     }
 }
@@ -201,7 +207,7 @@ impl Search<'_> {
                 stuck.wake_reason = Some(format!("Pod {} is starting", qualified_name(&pod.metadata)));
             }
             if let Some(wait) = wait {
-                stuck.describe("Pod", &pod.metadata, &wait.cause);
+                stuck.describe("Pod", &pod.metadata, &wait);
                 stuck.pods.insert(uid(&pod.metadata).to_owned(), wait);
             }
         }
@@ -218,14 +224,14 @@ impl Search<'_> {
             return None;
         }
         let spec = pod.spec.as_ref()?;
-        let version = self.version_of(pod);
+        let version = crc32fast::hash(&pod.metadata.generation.unwrap_or(0).to_le_bytes());
         if let Some(gate) = spec.scheduling_gates.as_deref().unwrap_or_default().first() {
             let cause = format!("the removal of its scheduling gate {}", gate.name);
-            return Some(Wait { cause, version, is_for_image: false });
+            return Some(Wait { cause, version, is_from_node: false });
         }
         match resolver.first_missing(namespace(&pod.metadata), spec).await {
-            Ok(Some(reference)) => Some(Wait { cause: reference.to_string(), version, is_for_image: false }),
-            Ok(None) => self.wait_for_image(pod, version),
+            Ok(Some(reference)) => Some(Wait { cause: reference.to_string(), version, is_from_node: false }),
+            Ok(None) => self.wait_from_node(pod),
             Err(error) => {
                 tracing::debug!(%error, "cannot check the references of a Pod");
                 None
@@ -233,33 +239,44 @@ impl Search<'_> {
         }
     }
 
-    fn wait_for_image(&self, pod: &Pod, version: u32) -> Option<Wait> {
-        // The status of an unbound Pod is from its previous node. Each wake tries the pull again.
+    fn wait_from_node(&self, pod: &Pod) -> Option<Wait> {
+        // The status of an unbound Pod is from its previous node. Each wake tries again.
         if !pods::is_accepted(pod) && !self.cluster.is_asleep() {
             return None;
         }
-        if let Some(cause) = pods::image_failure(pod) {
-            return Some(Wait { cause, version, is_for_image: true });
+        let version = self.version_of(pod);
+        if let Some(cause) = pods::image_failure(pod).or_else(|| pods::configuration_failure(pod)) {
+            return Some(Wait { cause, version, is_from_node: true });
         }
         // A node reports no failure during a retry, which must not restart the idle timer. A sleep that interrupts the
-        // retry ends, because the pull might have succeeded.
+        // retry ends, because the retry might have succeeded.
         let previous = self.previous.pods.get(uid(&pod.metadata))?;
         let is_retrying = pods::is_accepted(pod) && self.cluster.suspension_step().is_none();
-        (is_retrying && previous.is_for_image && previous.version == version).then(|| previous.clone())
+        (is_retrying && previous.is_from_node && previous.version == version).then(|| previous.clone())
     }
 
-    /// A checksum of the Pod's spec and its pull secrets.
+    /// A checksum of the Pod's spec, its pull secrets, and the Secrets and ConfigMaps that it requires.
     fn version_of(&self, pod: &Pod) -> u32 {
         let mut checksum = crc32fast::Hasher::new();
         checksum.update(&pod.metadata.generation.unwrap_or(0).to_le_bytes());
         for reference in pod.spec.iter().flat_map(|spec| spec.image_pull_secrets.iter().flatten()) {
-            let key =
-                ObjectKey::new(self.tenant.cluster_name().clone(), namespace(&pod.metadata), reference.name.as_str());
-            if let Some(secret) = self.informers.of::<Secret>().store().get(&key) {
-                checksum.update(secret.metadata.resource_version.as_deref().unwrap_or_default().as_bytes());
+            self.add_version::<Secret>(&mut checksum, pod, &reference.name);
+        }
+        for reference in pod.spec.iter().flat_map(references::required) {
+            match reference.kind {
+                Kind::ConfigMap => self.add_version::<ConfigMap>(&mut checksum, pod, &reference.name),
+                Kind::Secret => self.add_version::<Secret>(&mut checksum, pod, &reference.name),
+                Kind::PersistentVolumeClaim => {}
             }
         }
         checksum.finalize()
+    }
+
+    fn add_version<K: ApiResource>(&self, checksum: &mut crc32fast::Hasher, pod: &Pod, object_name: &str) {
+        let key = ObjectKey::new(self.tenant.cluster_name().clone(), namespace(&pod.metadata), object_name);
+        if let Some(object) = self.informers.of::<K>().store().get(&key) {
+            checksum.update(object.metadata().resource_version.as_deref().unwrap_or_default().as_bytes());
+        }
     }
 
     /// A Job is stuck if all of its unfinished Pods are, or if it has none and admission refuses the next one.
@@ -282,7 +299,7 @@ impl Search<'_> {
                 None if self.is_complete && checked_jobs < record::MAX_ENTRIES => {
                     checked_jobs += 1;
                     if let Some(wait) = self.wait_for_admission(job).await {
-                        stuck.describe("Job", &job.metadata, &wait.cause);
+                        stuck.describe("Job", &job.metadata, &wait);
                         stuck.jobs.insert(job_uid.to_owned(), Some(wait.version));
                     }
                 }
@@ -303,6 +320,6 @@ impl Search<'_> {
             None if is_asleep => "admission to accept its Pod, which the next wake tries again".to_owned(),
             None => return None,
         };
-        Some(Wait { cause, version, is_for_image: false })
+        Some(Wait { cause, version, is_from_node: false })
     }
 }

@@ -12,6 +12,10 @@ const IMAGE_FAILURES: [(&str, &str); 5] = [
     ("is not a public address", "whose registry is not allowed"),
 ];
 
+/// Parts of the messages of a `CreateContainerConfigError` that no retry can fix.
+const CONFIGURATION_FAILURES: [&str; 4] =
+    ["contains a NUL byte", "Linux's limit", "has runAsNonRoot", "breaks non-root policy"];
+
 fn containers(pod: &Pod) -> impl Iterator<Item = &ContainerStatus> {
     pod.status
         .iter()
@@ -51,6 +55,17 @@ pub(super) fn reports_missing_reference(pod: &Pod) -> bool {
         let message = waiting.message.as_deref().unwrap_or_default();
         waiting.reason.as_deref() == Some("CreateContainerConfigError")
             && (message.ends_with("\" not found") || message.starts_with("couldn't find key"))
+    })
+}
+
+/// Describes a value or a user with which the node cannot start a container.
+pub(super) fn configuration_failure(pod: &Pod) -> Option<String> {
+    containers(pod).find_map(|status| {
+        let waiting = waiting_state(status)?;
+        let message = waiting.message.as_deref()?;
+        let is_permanent = waiting.reason.as_deref() == Some("CreateContainerConfigError")
+            && CONFIGURATION_FAILURES.into_iter().any(|text| message.contains(text));
+        is_permanent.then(|| format!("a valid configuration of container {}: {message}", status.name))
     })
 }
 

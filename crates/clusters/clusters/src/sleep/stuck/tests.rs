@@ -27,6 +27,30 @@ fn only_a_permanent_failure_of_the_current_image_counts() {
 }
 
 #[test]
+fn only_a_permanent_configuration_error_counts() {
+    for (message, expected) in [
+        ("args[0] contains a NUL byte", true),
+        ("args[0] exceeds Linux's limit of 128 KiB", true),
+        ("container has runAsNonRoot and image will run as root", true),
+        ("the mounts could not be prepared", false),
+    ] {
+        let state = json!({"waiting": {"reason": "CreateContainerConfigError", "message": message}});
+        let pod = pod_with("app:1", json!({"name": "main", "state": state}));
+        assert_eq!(pods::configuration_failure(&pod).is_some(), expected, "{message}");
+    }
+}
+
+#[test]
+fn a_new_version_of_a_wait_changes_the_checksum() {
+    let checksum_of = |version| {
+        let mut stuck = Stuck::default();
+        stuck.describe("Pod", &ObjectMeta::default(), &Wait { version, ..Wait::default() });
+        stuck.checksum
+    };
+    assert_ne!(checksum_of(1), checksum_of(2));
+}
+
+#[test]
 fn a_pending_pod_has_run_once_any_container_has() {
     for (status, expected) in [
         (json!({"state": {"waiting": {}}}), true),
