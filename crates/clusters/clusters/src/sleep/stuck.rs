@@ -26,8 +26,13 @@ use scheduling::pods::{is_daemon, is_finished, is_terminating, node_of};
 use serde_json::json;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::{Instant, timeout_at};
 
 pub(super) use record::remove as remove_record;
+
+/// Limits all dry runs of one search, because each can wait for admission webhooks.
+const DRY_RUN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// What one object waits for.
 #[derive(Clone, Debug, Default)]
@@ -45,8 +50,8 @@ struct Wait {
 pub(super) struct Stuck {
     /// The Pods by UID.
     pods: BTreeMap<String, Wait>,
-    /// The UIDs of the Jobs. Those whose Pod admission refuses have the version of their [`Wait`].
-    jobs: BTreeMap<String, Option<u32>>,
+    /// The UIDs of the Jobs. Those whose Pod admission refuses have a [`Wait`].
+    jobs: BTreeMap<String, Option<Wait>>,
     descriptions: Vec<String>,
     /// Identifies the objects that belong to no workload. `None` if there are none.
     pub(super) checksum: Option<u32>,
@@ -97,7 +102,7 @@ impl Stuck {
         for condition in cluster.status.conditions.iter_mut().filter(|condition| condition.type_ == CONDITION) {
             condition.message = format!("{}. {}", condition.message, join_bounded(self.descriptions.clone()));
         }
-        let refused_jobs = self.jobs.iter().filter_map(|(uid, version)| Some((uid.as_str(), (*version)?)));
+        let refused_jobs = self.jobs.iter().filter_map(|(uid, wait)| Some((uid.as_str(), wait.as_ref()?.version)));
         let stuck_pods = self.pods.iter().map(|(uid, wait)| (uid.as_str(), wait.version));
         record::write(cluster, refused_jobs.chain(stuck_pods));
     }
@@ -289,6 +294,7 @@ impl Search<'_> {
         }
         let mut running_jobs = self.informers.of::<Job>().store().in_cluster(self.tenant.cluster_name());
         running_jobs.retain(|job| is_running(job));
+        let deadline = Instant::now() + DRY_RUN_TIMEOUT;
         let mut checked_jobs = 0;
         for job in &running_jobs {
             let job_uid = uid(&job.metadata);
@@ -298,9 +304,9 @@ impl Search<'_> {
                 }
                 None if self.is_complete && checked_jobs < record::MAX_ENTRIES => {
                     checked_jobs += 1;
-                    if let Some(wait) = self.wait_for_admission(job).await {
+                    if let Some(wait) = self.wait_for_admission(job, deadline).await {
                         stuck.describe("Job", &job.metadata, &wait);
-                        stuck.jobs.insert(job_uid.to_owned(), Some(wait.version));
+                        stuck.jobs.insert(job_uid.to_owned(), Some(wait));
                     }
                 }
                 _ => {}
@@ -308,18 +314,25 @@ impl Search<'_> {
         }
     }
 
-    async fn wait_for_admission(&self, job: &Job) -> Option<Wait> {
+    async fn wait_for_admission(&self, job: &Job, deadline: Instant) -> Option<Wait> {
         let version = jobs::admission_version(self.informers, self.tenant.cluster_name(), job);
-        let is_asleep = self.cluster.is_asleep();
-        if is_asleep && self.record.version_of(uid(&job.metadata)) != Some(version) {
+        let job_uid = uid(&job.metadata);
+        let cause = if self.cluster.is_asleep() {
+            // A dry run would show nothing, because the sleep itself frees quota and stops webhooks.
+            if self.record.version_of(job_uid) != Some(version) {
+                return None;
+            }
+            "admission to accept its Pod, which the next wake tries again".to_owned()
+        } else if Instant::now() < deadline {
+            let refusal = timeout_at(deadline, jobs::refusal(self.tenant, job)).await.ok()??;
+            format!("admission to accept its Pod: {refusal:.512}")
+        } else {
             return None;
-        }
-        let cause = match jobs::refusal(self.tenant, job).await {
-            Some(refusal) => format!("admission to accept its Pod: {refusal}"),
-            // The sleep itself frees quota and stops webhooks. After a wake, the Pod would be refused again.
-            None if is_asleep => "admission to accept its Pod, which the next wake tries again".to_owned(),
-            None => return None,
         };
-        Some(Wait { cause, version, is_from_node: false })
+        // A webhook's message can differ each time, and each new status would start another search.
+        match self.previous.jobs.get(job_uid) {
+            Some(Some(previous)) if previous.version == version => Some(previous.clone()),
+            _ => Some(Wait { cause, version, is_from_node: false }),
+        }
     }
 }
