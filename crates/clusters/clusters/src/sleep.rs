@@ -333,6 +333,7 @@ impl SleepReconciler {
         &self,
         tenant: &Client,
         cluster: &mut Cluster,
+        stuck: &Stuck,
         was_asleep: bool,
     ) -> Result<webhooks::Progress, BoxError> {
         if !was_asleep && !webhooks::has_condition(cluster) {
@@ -340,7 +341,7 @@ impl SleepReconciler {
         }
         let logical_cluster = tenant.cluster_name();
         let jobs = self.informers.of::<Job>().store().in_cluster(logical_cluster);
-        let job_lacks_pod = jobs.iter().any(|job| webhooks::lacks_pod(job));
+        let job_lacks_pod = jobs.iter().any(|job| webhooks::may_need_webhook(job, cluster) && !stuck.has_job(job));
         let is_over = match cluster.sleep_phase() {
             // A wake does not wait for Jobs, and a backend may be ready before its webhook responds.
             None => !job_lacks_pod || !webhooks::is_waiting(cluster) || is_stopped(cluster),
@@ -354,8 +355,7 @@ impl SleepReconciler {
             return Ok(webhooks::Progress::default());
         }
         let backends = webhooks::backends(tenant, &self.informers).await?;
-        let workloads =
-            snapshot::read(&self.informers, cluster, logical_cluster, SleepMode::Stop, &Stuck::default()).workloads;
+        let workloads = snapshot::read(&self.informers, cluster, logical_cluster, SleepMode::Stop, stuck).workloads;
         let wake = webhooks::Wake {
             backends: &backends,
             pods: &self.informers.of::<Pod>().store().in_cluster(logical_cluster),
@@ -478,7 +478,7 @@ impl Reconciler for SleepReconciler {
         let refusal_expiry = request::expire_refusal(&mut desired, Timestamp::now());
         let has_stopped_pods = cached.is_asleep() && cached.suspension_step().is_none();
         let starts_cold = has_stopped_pods || resumption == Resumption::Discarded;
-        let webhook_progress = self.wait_for_webhooks(&tenant, &mut desired, starts_cold).await?;
+        let webhook_progress = self.wait_for_webhooks(&tenant, &mut desired, &self.stuck.get(key), starts_cold).await?;
         if has_stopped_pods
             && !desired.is_asleep()
             && cached.is_running()

@@ -94,8 +94,12 @@ pub(super) fn has_condition(cluster: &Cluster) -> bool {
     cluster.status.conditions.iter().any(|condition| condition.type_ == WEBHOOKS_CONDITION)
 }
 
-/// Whether a Job should run, but has no Pod.
-pub(super) fn lacks_pod(job: &Job) -> bool {
+/// Whether a Job should run, but has no Pod. A Job that still waits for the wake has not tried to create one.
+pub(super) fn may_need_webhook(job: &Job, cluster: &Cluster) -> bool {
+    let has_started = job.status.as_ref().is_some_and(|status| status.start_time.is_some());
+    if !has_started && cluster.status.sleep.is_some() {
+        return false;
+    }
     is_running(job) && job.status.as_ref().and_then(|status| status.active).unwrap_or(0) == 0
 }
 
@@ -203,6 +207,15 @@ fn time_left(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_new_job_needs_its_webhook_only_after_the_wake() {
+        let job = Job { spec: Some(Default::default()), ..Job::default() };
+        let mut cluster = Cluster::default();
+        assert!(may_need_webhook(&job, &cluster));
+        cluster.status.sleep = Some(Default::default());
+        assert!(!may_need_webhook(&job, &cluster));
+    }
 
     #[test]
     fn the_wait_is_bounded_from_the_first_node_and_ends_early_for_a_broken_backend() {
