@@ -1,6 +1,6 @@
 //! Work that cannot start lets a cluster sleep, and runs once the user has supplied what it waits for.
 
-use super::{CLUSTER, enable_sleep, start_cluster};
+use super::{CLUSTER, delete_cluster, enable_sleep, start_cluster};
 use anyhow::{Result, ensure};
 use e2e::ingress::wait_until_asleep;
 use e2e::{IMAGE, Mode, TestEnv, WAIT_TIMEOUT, until};
@@ -44,7 +44,7 @@ fn check_missing_secret(mode_flag: &str) -> Result<()> {
     kubectl.wait(&["job/report"], "--for=condition=Complete")?;
     kubectl.until("pod/bare", |pod| pod["status"]["phase"] == "Succeeded")?;
     ensure!(kubectl.names(&["pods"])? == names, "the sleep replaced a Pod");
-    env.teardown()
+    delete_cluster(env)
 }
 
 #[test]
@@ -74,7 +74,7 @@ fn a_key_wakes_the_deployment_that_waits_for_it() -> Result<()> {
     env.run(&["cluster", "update", CLUSTER, "--sleep-after=1h"])?;
     kubectl.run_ok(&["patch", "secret/token", "--patch", r#"{"stringData": {"B": "c"}}"#])?;
     kubectl.until("deployment/web", |deployment| deployment["status"]["readyReplicas"] == 1)?;
-    env.teardown()
+    delete_cluster(env)
 }
 
 #[test]
@@ -97,5 +97,5 @@ fn a_refused_job_and_a_gated_pod_sleep_until_they_can_start() -> Result<()> {
     wait_for_description(&env, "scheduling gate example.com/approval")?;
     kubectl.run_ok(&["patch", "pod/bare", "--type=merge", "--patch", r#"{"spec": {"schedulingGates": null}}"#])?;
     kubectl.until("pod/bare", |pod| pod["status"]["phase"] == "Succeeded")?;
-    env.teardown()
+    delete_cluster(env)
 }
