@@ -90,6 +90,7 @@ pub(crate) async fn observe(
         finished.retain(|pod| !archived.contains(uid(&pod.metadata)));
         view.nodes_with_unarchived_logs = finished.iter().map(|pod| node_of(pod).to_owned()).collect();
     }
+    view.nodes_with_readers = options.traffic.nodes_with_readers(tenant.cluster_name());
     Ok(view)
 }
 

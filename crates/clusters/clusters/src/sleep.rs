@@ -15,6 +15,7 @@ mod empty_nodes;
 mod last_wake;
 mod operations;
 mod preflight;
+mod readers;
 mod request;
 mod snapshot;
 mod stuck;
@@ -274,11 +275,15 @@ impl SleepReconciler {
         }
         let settings = cluster.sleep_options();
         let schedule = settings.wake_schedule.and_then(|text| text.parse::<WakeSchedule>().ok());
+        let mut traffic_age = traffic.idle_time(logical_cluster, sleep_after.unwrap_or(TRAFFIC_RETENTION));
+        if cluster.status.sleep.is_none() && !traffic.nodes_with_readers(logical_cluster).is_empty() {
+            traffic_age = Some(Duration::ZERO);
+        }
         let input = Input {
             status: cluster.status.sleep.as_ref(),
             snapshot: &snapshot,
             resumption,
-            traffic_age: traffic.idle_time(logical_cluster, sleep_after.unwrap_or(TRAFFIC_RETENTION)),
+            traffic_age,
             sleep_after,
             is_requested,
             work,

@@ -48,6 +48,8 @@ pub(super) fn start(core: &Core, informers: &Informers, tasks: &mut TaskSet) -> 
     let (tunnels, traffic) = (core.api.tunnels.clone(), Traffic::default());
     let tunnel_traffic = traffic.clone();
     tunnels.observe_streams(move |cluster| Box::new(tunnel_traffic.begin(cluster)));
+    let read_traffic = traffic.clone();
+    tunnels.observe_reads(move |cluster, node| read_traffic.begin_read(cluster, node));
     let takedowns = crate::takedowns::start(core, informers, tasks);
     let (Some(config), Some(component)) = (&core.config.ingress, core.application.component(names::INGRESS)) else {
         return Ok(Ingress { url: None, listener: None, traffic });

@@ -38,6 +38,8 @@ pub(crate) struct View {
     pub(crate) replaced_nodes: BTreeMap<String, String>,
     /// Nodes that have a finished Pod whose logs are not archived yet.
     pub(crate) nodes_with_unarchived_logs: BTreeSet<String>,
+    /// Nodes from which a client is reading the output of a Pod.
+    pub(crate) nodes_with_readers: BTreeSet<String>,
 }
 
 /// The state and the machine type of one `NodeClaim`.

@@ -35,6 +35,9 @@ const DRAIN_TIMEOUT_SECONDS: i64 = 600;
 const DRAIN_COOLDOWN_SECONDS: i64 = 300;
 /// Maximum time that the release of a node waits for the logs of its finished Pods to be archived.
 const LOG_WAIT_SECONDS: i64 = 60;
+/// Maximum time after the hold that the release of a node waits for clients to read the output of its Pods.
+const READER_WAIT_SECONDS: i64 = 600;
+const READER_POLL_SECONDS: i64 = 5;
 /// A Pod that uses PVCs is not reported as blocked until it is this old, because its PVCs may be about to be bound.
 const PVC_WAIT_SECONDS: i64 = 3;
 /// A custom scheduler has this long to act on a Pod before the Pod is reported as blocked.
@@ -359,6 +362,8 @@ impl Planner<'_> {
                 .filter(|pod| claims_of(pod).next().is_some() && may_be_running(pod, now))
                 .collect();
             let running: Vec<_> = pods_with_volumes.iter().filter(|pod| !is_terminating(pod)).collect();
+            // Unlike `release_at`, this does not advance with each billing period of a cloud VM.
+            let reader_deadline = since + self.settings.hold_seconds + READER_WAIT_SECONDS;
             if !running.is_empty() && !self.is_due_or_schedule(release_at + DRAIN_TIMEOUT_SECONDS) {
                 // The DaemonSet controller does not replace Pods on a node that the scaler has cordoned.
                 if is_drained {
@@ -369,6 +374,8 @@ impl Planner<'_> {
             } else if view.nodes_with_unarchived_logs.contains(&claim.node) && now < release_at + LOG_WAIT_SECONDS {
                 // Archiving a log changes no object, so no watch reports it.
                 self.is_due_or_schedule(now + 1);
+            } else if view.nodes_with_readers.contains(&claim.node) && now < reader_deadline {
+                self.is_due_or_schedule(now + READER_POLL_SECONDS);
             } else if pods_with_volumes.len() == running.len() {
                 self.decision.steps.push(Step::Release(claim.clone()));
             }

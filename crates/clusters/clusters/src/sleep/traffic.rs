@@ -4,13 +4,14 @@
 //! Clusters are identified by `status.logicalCluster`, their unique name on the server. A cluster has an entry only
 //! while it has open traffic or its idle timer runs.
 
+use super::readers::Readers;
 use crate::cluster_index::ClusterIndex;
 use api::Cluster;
 use api::sleep::SleepPhase;
 use controller_runtime::{Hibernation, ObjectKey, Queue, Store};
 use parking_lot::{Mutex, MutexGuard};
 use runtime::Shrink;
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
@@ -23,6 +24,7 @@ pub struct Traffic(Arc<Shared>);
 #[derive(Default)]
 struct Shared {
     usage: Mutex<HashMap<Box<str>, Usage>>,
+    readers: Readers,
     controller: OnceLock<ControllerHandle>,
 }
 
@@ -72,6 +74,17 @@ impl Traffic {
             controller.queue.add(key);
         }
         TrafficGuard { traffic: self.clone(), logical_cluster: logical_cluster.into() }
+    }
+
+    /// Records that a client reads the output of a Pod from `node`, until the result is dropped. This postpones the
+    /// node's release and an idle cluster's sleep, but wakes no cluster.
+    #[must_use]
+    pub fn begin_read(&self, logical_cluster: &str, node: &str) -> Box<dyn Send + Sync> {
+        Box::new(self.0.readers.begin(logical_cluster, node))
+    }
+
+    pub(crate) fn nodes_with_readers(&self, logical_cluster: &str) -> BTreeSet<String> {
+        self.0.readers.nodes(logical_cluster)
     }
 
     /// Like [`Self::begin`], and waits up to `timeout` while the cluster's Pods are frozen and its wake has not failed.

@@ -43,6 +43,7 @@ const CONNECTION_WINDOW_BYTES: u32 = 4096 * STREAM_WINDOW_BYTES;
 
 type ClusterAndNode = (String, String);
 type StreamObserver = Box<dyn Fn(&str) -> StreamGuard + Send + Sync>;
+type ReadObserver = Box<dyn Fn(&str, &str) -> StreamGuard + Send + Sync>;
 
 /// Marks a client's stream as open until it is dropped.
 pub(crate) type StreamGuard = Box<dyn Send + Sync>;
@@ -65,6 +66,7 @@ pub struct TunnelHub {
     connected: Notify,
     next_id: AtomicU64,
     stream_observer: RwLock<Option<StreamObserver>>,
+    read_observer: RwLock<Option<ReadObserver>>,
     suspended_clusters: RwLock<Option<Arc<dyn SuspendedClusters>>>,
     traffic: traffic::Counters,
 }
@@ -85,6 +87,7 @@ impl TunnelHub {
             connected: Notify::new(),
             next_id: AtomicU64::new(0),
             stream_observer: RwLock::default(),
+            read_observer: RwLock::default(),
             suspended_clusters: RwLock::default(),
             traffic: traffic::Counters::default(),
         })
@@ -99,6 +102,17 @@ impl TunnelHub {
 
     pub(crate) fn begin_stream(&self, cluster: &str) -> Option<StreamGuard> {
         self.stream_observer.read().as_ref().map(|observer| observer(cluster))
+    }
+
+    /// Calls `observer` with the names of the cluster and the node whenever a client starts to read output that can
+    /// outlast its Pod: a log, exec or attach. The returned value is dropped when the stream ends. It replaces any
+    /// earlier observer.
+    pub fn observe_reads(&self, observer: impl Fn(&str, &str) -> Box<dyn Send + Sync> + Send + Sync + 'static) {
+        *self.read_observer.write() = Some(Box::new(observer));
+    }
+
+    pub(crate) fn begin_read(&self, cluster: &str, node: &str) -> Option<StreamGuard> {
+        self.read_observer.read().as_ref().map(|observer| observer(cluster, node))
     }
 
     fn tunnels(&self) -> parking_lot::MutexGuard<'_, HashMap<ClusterAndNode, Tunnel>> {

@@ -172,6 +172,18 @@ fn an_empty_node_waits_for_the_hold_and_a_limited_time_for_logs() {
 }
 
 #[test]
+fn an_empty_node_waits_a_limited_time_for_its_readers() {
+    for (node_with_reader, delay) in [("other", HOLD_SECONDS), ("n00", HOLD_SECONDS + READER_WAIT_SECONDS)] {
+        let mut cluster = settled_cluster(json!({}), 1, &spec_requesting(0, 0));
+        let start = cluster.now;
+        cluster.view.pods.clear();
+        cluster.view.nodes_with_readers.insert(node_with_reader.to_owned());
+        cluster.settle();
+        assert_eq!((cluster.view.machines.len(), cluster.now - start), (0, delay));
+    }
+}
+
+#[test]
 fn a_daemon_pod_with_a_pvc_is_stopped_before_its_node() {
     let mut cluster = FakeCluster::new(json!({}));
     cluster.add_daemon_set(&spec(0, 0, pvc_volume("disk")));

@@ -53,17 +53,20 @@ impl ConnectHandler for RemoteCommand {
         };
         // The cluster counts as having an open stream until this guard is dropped.
         let stream_guard = self.hub.begin_stream(target.cluster);
+        let read_guard =
+            if target.is_daemon() { None } else { self.hub.begin_read(target.cluster, &node_request.node) };
+        let guards = (stream_guard, read_guard);
         // The upgrade completes without waiting for the node, whose errors are sent on the error channel. After a failed
         // upgrade, kubectl would retry with SPDY and could run the command twice.
         if websocket::is_requested(request.headers()) {
             let handshake = Handshake::new(&mut request, over_websocket::PROTOCOLS)?;
             let response = handshake.response();
-            spawn_session(over_websocket::serve(handshake, node_request).inspect(|_| drop(stream_guard)));
+            spawn_session(over_websocket::serve(handshake, node_request).inspect(|_| drop(guards)));
             return Ok(response);
         }
         let (protocol, response) = spdy::negotiate(request.headers(), over_spdy::PROTOCOLS)?;
         let session = over_spdy::serve(hyper::upgrade::on(&mut request), protocol, options, node_request);
-        spawn_session(session.inspect(|_| drop(stream_guard)));
+        spawn_session(session.inspect(|_| drop(guards)));
         Ok(response)
     }
 }

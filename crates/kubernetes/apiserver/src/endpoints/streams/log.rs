@@ -98,7 +98,9 @@ impl Log {
             let node_response = self.hub.send(target.cluster, node, request).await?;
             let is_activity = options.follow && counts_as_activity(&context.user);
             let stream_guard = is_activity.then(|| self.hub.begin_stream(target.cluster));
-            text_response(hold_until_end(node_response.into_body(), stream_guard))
+            let keeps_node = counts_as_activity(&context.user) && !(options.follow && target.is_daemon());
+            let read_guard = keeps_node.then(|| self.hub.begin_read(target.cluster, node));
+            text_response(hold_until_end(node_response.into_body(), (stream_guard, read_guard)))
         };
         let is_finished = matches!(pod["status"]["phase"].as_str(), Some("Succeeded" | "Failed"));
         let Some(retained) = self.retained.as_ref().filter(|_| is_finished) else { return from_node.await };

@@ -40,6 +40,13 @@ impl<'a> Target<'a> {
         self.node.ok_or_else(|| ApiError::bad_request(format!("pod {} does not have a host assigned", self.name)))
     }
 
+    /// Whether the Pod belongs to a DaemonSet. It then runs as long as its node, whose release must not wait for the end
+    /// of its output.
+    pub(super) fn is_daemon(&self) -> bool {
+        let mut owners = self.pod["metadata"]["ownerReferences"].as_array().into_iter().flatten();
+        owners.any(|owner| owner["kind"] == "DaemonSet")
+    }
+
     /// The requested container, or else the Pod's default or only container.
     pub(super) fn container(&self, requested: Option<&str>) -> Result<String, ApiError> {
         let names = |list: &str| -> Vec<&str> {
