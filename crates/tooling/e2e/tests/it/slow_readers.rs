@@ -1,8 +1,8 @@
 //! Sends 6 MB through each stream of a Pod to a reader that pauses, and compares checksums.
 
-use crate::test_env;
-use anyhow::{Result, ensure};
-use e2e::{IMAGE, Kubectl, WAIT_TIMEOUT};
+use anyhow::{Context, Result, ensure};
+use e2e::ingress::{LISTEN_FLAG, Site, single_port_flag};
+use e2e::{Artifacts, IMAGE, Kubectl, TestEnv, WAIT_TIMEOUT};
 use oci::Digest;
 use serde_json::{Value, json};
 use std::io::{Read, Write};
@@ -23,6 +23,7 @@ const UPLOAD_PORT: u16 = 9002;
 /// `checksum` and `tar` are the Pod's slow readers.
 const START_SERVERS: &str = r#"
 echo '{ sleep 6; dd bs=4096 count=1350 2>/dev/null; sleep 6; cat; } | sha256sum' >checksum
+echo ready >index.html
 mkdir bin
 printf '#!/bin/sh\nsleep 6; exec /bin/tar "$@"\n' >bin/tar
 chmod +x bin/tar
@@ -60,10 +61,14 @@ const HTTP_STREAMS: &[Row] = &[
     ("logs -f", |client| client.download(&["logs", "-f", POD, "-c", "log"])),
     ("proxy", Client::download_through_proxy),
 ];
+const PUBLIC_STREAMS: &[Row] =
+    &[("Ingress", Client::download_through_ingress), ("LoadBalancer", Client::download_through_load_balancer)];
 
 struct Client {
     kubectl: Kubectl,
     protocol: &'static str,
+    /// The cluster's address, if the server serves Ingresses.
+    ingress: Option<Site>,
 }
 
 impl Client {
@@ -113,6 +118,47 @@ impl Client {
     fn download_through_proxy(&self) -> Result<String> {
         self.download(&["get", "--raw", &format!("/api/v1/namespaces/default/pods/{POD}:9000/proxy/file")])
     }
+
+    fn download_through_ingress(&self) -> Result<String> {
+        self.kubectl.apply(&service("site", "ClusterIP").to_string())?;
+        self.kubectl.run_ok(&["create", "ingress", "site", "--default-backend=site:9000"])?;
+        download_from_site(self.ingress.as_ref().context("the cluster has no ingress address")?)
+    }
+
+    fn download_through_load_balancer(&self) -> Result<String> {
+        self.kubectl.apply(&service("public", "LoadBalancer").to_string())?;
+        download_from_site(&Site::of_service(&self.kubectl, "public")?)
+    }
+}
+
+/// A Service for the Pod's web server. The Pod is not ready once one of its containers has exited.
+fn service(name: &str, service_type: &str) -> Value {
+    json!({
+        "apiVersion": "v1",
+        "kind": "Service",
+        "metadata": {"name": name},
+        "spec": {
+            "type": service_type,
+            "selector": {"app": POD},
+            "ports": [{"port": 9000}],
+            "publishNotReadyAddresses": true,
+        },
+    })
+}
+
+fn download_from_site(site: &Site) -> Result<String> {
+    site.wait_for("/", 200, "ready")?;
+    Ok(read_slowly(skip_response_head(site.send("/file")?)?))
+}
+
+/// Requires a successful HTTP response, and returns the connection at the start of its body.
+fn skip_response_head(socket: TcpStream) -> Result<TcpStream> {
+    let mut head = String::new();
+    while !head.ends_with("\r\n\r\n") {
+        ensure!((&socket).take(1).read_to_string(&mut head)? == 1, "incomplete response: {head}");
+    }
+    ensure!(head.contains(" 200 OK"), "{head}");
+    Ok(socket)
 }
 
 fn connect(address: impl std::net::ToSocketAddrs) -> Result<TcpStream> {
@@ -166,7 +212,11 @@ fn start_pod(kubectl: &Kubectl, attaching_clients: [&Client; 2]) -> Result<()> {
     let pod = json!({
         "apiVersion": "v1",
         "kind": "Pod",
-        "metadata": {"name": POD, "annotations": {"kubectl.kubernetes.io/default-container": "main"}},
+        "metadata": {
+            "name": POD,
+            "labels": {"app": POD},
+            "annotations": {"kubectl.kubernetes.io/default-container": "main"},
+        },
         "spec": {
             "restartPolicy": "Never",
             "terminationGracePeriodSeconds": 1,
@@ -179,15 +229,23 @@ fn start_pod(kubectl: &Kubectl, attaching_clients: [&Client; 2]) -> Result<()> {
     kubectl.run_with(&["exec", "-i", POD, "--", "sh", "-c", STORE_DATA], DATA.as_slice())?.ok().map(drop)
 }
 
-/// Starts a Pod, runs all rows concurrently, and reports each one that fails.
+/// Checks the streams of the API server.
 pub(crate) fn check_streams(kubectl: &Kubectl) -> Result<()> {
-    let websocket = Client { kubectl: kubectl.clone(), protocol: "websocket" };
-    let spdy = Client { kubectl: kubectl.with_spdy(), protocol: "spdy" };
-    let http = Client { kubectl: kubectl.clone(), protocol: "http" };
+    check_rows(kubectl, None)
+}
+
+/// Starts a Pod, runs all rows concurrently, and reports each one that fails. The public streams need `ingress`.
+fn check_rows(kubectl: &Kubectl, ingress: Option<Site>) -> Result<()> {
+    let public_rows: &[Row] = if ingress.is_some() { PUBLIC_STREAMS } else { &[] };
+    let websocket = Client { kubectl: kubectl.clone(), protocol: "websocket", ingress: None };
+    let spdy = Client { kubectl: kubectl.with_spdy(), protocol: "spdy", ingress: None };
+    let http = Client { kubectl: kubectl.clone(), protocol: "http", ingress };
     start_pod(kubectl, [&websocket, &spdy])?;
     let failures = &parking_lot::Mutex::new(Vec::<String>::new());
     thread::scope(|scope| {
-        for (client, rows) in [(&websocket, UPGRADED_STREAMS), (&spdy, UPGRADED_STREAMS), (&http, HTTP_STREAMS)] {
+        for (client, rows) in
+            [(&websocket, UPGRADED_STREAMS), (&spdy, UPGRADED_STREAMS), (&http, HTTP_STREAMS), (&http, public_rows)]
+        {
             for (name, transfer) in rows {
                 scope.spawn(move || {
                     if let Err(error) = transfer(client).and_then(|received| check_checksum(&received)) {
@@ -204,8 +262,10 @@ pub(crate) fn check_streams(kubectl: &Kubectl) -> Result<()> {
 
 #[test]
 fn streams_are_complete_on_a_local_node() -> Result<()> {
-    let env = test_env()?;
-    check_streams(&env.cluster("streams", &[])?)?;
+    let env = TestEnv::new(Artifacts::from_environment()?, &[LISTEN_FLAG, &single_port_flag()?])?;
+    let kubectl = env.cluster("streams", &[])?;
+    let ingress = Site::of_cluster(&env.root_kubectl().get("cluster/streams")?)?;
+    check_rows(&kubectl, Some(ingress))?;
     env.run(&["cluster", "delete", "streams"])?;
     env.teardown()
 }
@@ -213,6 +273,48 @@ fn streams_are_complete_on_a_local_node() -> Result<()> {
 mod long {
     use super::*;
     use e2e::gateway::{Credential, GatewayEnv, User, local_network};
+
+    /// Writes a log that exceeds the buffers between the node and kubectl's output.
+    const WRITE_LOG: &str = "yes $(printf %0999d 0) 2>/dev/null | head -n 7000";
+
+    /// Reads that log, after a pause that is longer than the hold and the idle time.
+    fn check_late_read(kubectl: &Kubectl, resource: &str) -> Result<()> {
+        let read_late = |output: std::process::ChildStdout| {
+            thread::sleep(Duration::from_secs(25));
+            read_slowly(output)
+        };
+        let received = kubectl.run_with_reader(&["logs", resource], b"", read_late)?.ok()?;
+        ensure!(received.ends_with(" of 7000000 bytes"), "{received}");
+        Ok(())
+    }
+
+    #[test]
+    fn a_scale_down_waits_for_the_reader_of_a_finished_pod() -> Result<()> {
+        let env = crate::test_env()?;
+        let kubectl = env.cluster("streams", &["--hold=10s"])?;
+        kubectl.run_ok(&["run", POD, "--image", IMAGE, "--restart=Never", "--command", "--", "sh", "-c", WRITE_LOG])?;
+        kubectl.until(&format!("pod/{POD}"), |pod| pod["status"]["phase"] == "Succeeded")?;
+        check_late_read(&kubectl, POD)?;
+        env.wait_for_no_machines()?;
+        env.run(&["cluster", "delete", "streams"])?;
+        env.teardown()
+    }
+
+    #[test]
+    fn a_sleep_waits_for_the_reader_of_a_log() -> Result<()> {
+        let env = TestEnv::new(Artifacts::from_environment()?, &[LISTEN_FLAG])?;
+        let kubectl = env.cluster("streams", &[])?;
+        let script = format!("trap exit TERM; {WRITE_LOG}; sleep 3600 & wait");
+        kubectl.run_ok(&["create", "deployment", "log", "--image", IMAGE, "--", "sh", "-c", &script])?;
+        e2e::until("the complete log", WAIT_TIMEOUT, || {
+            Ok(kubectl.output(&["logs", "deployment/log"]).is_ok_and(|log| log.lines().count() == 7000))
+        })?;
+        env.run(&["cluster", "update", "streams", "--sleep-after=10s", "--sleep-mode=stop"])?;
+        check_late_read(&kubectl, "deployment/log")?;
+        e2e::ingress::wait_until_asleep(&env, "streams")?;
+        env.run(&["cluster", "delete", "streams"])?;
+        env.teardown()
+    }
 
     #[test]
     fn streams_are_complete_on_a_rented_node() -> Result<()> {
@@ -243,11 +345,6 @@ mod long {
         let mut socket = connect(host)?;
         let path = format!("/k8s/streams/api/v1/namespaces/default/pods/{POD}/log?container=log");
         write!(socket, "GET {path} HTTP/1.0\r\nHost: {host}\r\nOrigin: http://{host}\r\nCookie: {cookie}\r\n\r\n")?;
-        let mut head = String::new();
-        while !head.ends_with("\r\n\r\n") {
-            ensure!((&socket).take(1).read_to_string(&mut head)? == 1, "incomplete response: {head}");
-        }
-        ensure!(head.contains(" 200 OK"), "{head}");
-        Ok(socket)
+        skip_response_head(socket)
     }
 }
