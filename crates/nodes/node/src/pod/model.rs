@@ -185,6 +185,18 @@ pub(crate) struct PodState {
 }
 
 impl PodState {
+    /// Makes the failed starts due at `due_at`, because their cause may be fixed. The backoff after a crash remains.
+    pub(crate) fn retry_failed_starts(&mut self, due_at: Timestamp) {
+        if let SandboxPhase::Failed(retry_at) = &mut self.sandbox {
+            *retry_at = due_at;
+        }
+        for container in self.containers.values_mut() {
+            if matches!(container.phase, Phase::Waiting { .. }) && container.retry_at.is_some() {
+                container.retry_at = Some(due_at);
+            }
+        }
+    }
+
     /// Returns a container's state, or the default if it has none yet.
     pub(crate) fn container(&self, name: &str) -> ContainerState {
         self.containers.get(name).cloned().unwrap_or_default()

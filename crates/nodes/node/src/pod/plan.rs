@@ -55,6 +55,15 @@ pub(crate) fn start_backoff(failures: u32) -> SignedDuration {
     SignedDuration::from_secs((10 << failures.saturating_sub(1).min(5)).min(300))
 }
 
+/// The delay after a start that failed with `reason`. It does not grow while the container waits for a fix by the user
+/// and contacts no registry.
+pub(crate) fn start_retry_delay(reason: &str, failures: u32) -> SignedDuration {
+    match reason {
+        "CreateContainerConfigError" | "ErrImageNeverPull" => start_backoff(1),
+        _ => start_backoff(failures),
+    }
+}
+
 /// Whether a container has exited and must be started again.
 pub(crate) fn should_restart(pod: &Pod, role: Role, container: &Container, observed: &ContainerState) -> bool {
     let Phase::Terminated(termination) = &observed.phase else { return false };

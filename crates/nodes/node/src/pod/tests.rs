@@ -6,7 +6,7 @@
 use super::context::{hostname, hosts_file, resolv_conf};
 use super::env::{ReferencedObjects, RuntimeInfo, build_environment, field_value, resource_value, service_variables};
 use super::model::{ContainerState, Phase, PodState, SandboxPhase, Terminated};
-use super::plan::{Action, Plan, build_plan, crash_backoff};
+use super::plan::{Action, Plan, build_plan, crash_backoff, start_retry_delay};
 use super::resources::oom_score;
 use super::sandbox::token_refresh_time;
 use super::status::build_status;
@@ -105,6 +105,19 @@ fn crashes_delay_the_next_start() {
     let early = build_plan(&single_container_pod("Always"), &state, at_second(10));
     assert_eq!((early.actions, early.wake_at), (vec![], Some(at_second(20))));
     assert_eq!(build_plan(&single_container_pod("Always"), &state, at_second(20)).actions, start_action("c"));
+}
+
+#[test]
+fn a_failed_start_is_retried_soon_after_a_possible_fix() {
+    assert_eq!(start_retry_delay("ErrImagePull", 9).as_secs(), 300);
+    assert_eq!(start_retry_delay("CreateContainerConfigError", 9).as_secs(), 10);
+    let failed_pull = Phase::Waiting { reason: "ImagePullBackOff".into(), message: String::new() };
+    for (phase, actions) in [(failed_pull, start_action("c")), (exited(1), vec![])] {
+        let mut state = state_with(&[("c", phase)]);
+        state.containers.get_mut("c").unwrap().retry_at = Some(at_second(300));
+        state.retry_failed_starts(at_second(10));
+        assert_eq!(build_plan(&single_container_pod("Always"), &state, at_second(10)).actions, actions);
+    }
 }
 
 #[test]

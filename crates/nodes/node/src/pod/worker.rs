@@ -238,6 +238,7 @@ impl Worker {
         let previous_grace_seconds = grace_period_seconds(&self.pod, &self.state);
         if desired.pod.metadata.generation != self.pod.metadata.generation {
             self.state.resize_error = None;
+            self.state.retry_failed_starts(Timestamp::now());
         }
         self.pod = desired.pod;
         self.state.removed_from_api |= desired.removed_from_api;
@@ -318,6 +319,7 @@ impl Worker {
 
     /// Renews the tokens that are due before the containers run again. The other files can wait.
     fn handle_resume(&mut self, guard: ThawGuard, now: Timestamp) {
+        self.state.retry_failed_starts(now + suspension::CATCH_UP_DELAY);
         let has_due_token = self.tokens.lock().values().any(|(_, renew_at)| now >= *renew_at);
         if has_due_token {
             self.refresh_volumes(now, Some(guard));

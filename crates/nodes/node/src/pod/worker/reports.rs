@@ -7,7 +7,8 @@ use super::{ProbeKind, Report, Worker, to_signed};
 use crate::container::ExitStatus;
 use crate::pod::model::{Phase, SandboxPhase, Terminated, find_container};
 use crate::pod::plan::{
-    MAX_GRACE_SECONDS, crash_backoff, grace_period_seconds, is_finished, is_terminating, should_restart, start_backoff,
+    MAX_GRACE_SECONDS, crash_backoff, grace_period_seconds, is_finished, is_terminating, should_restart,
+    start_retry_delay,
 };
 use crate::pod::pressure::exhaustion_at_exit;
 use crate::pod::start::termination_message_file;
@@ -48,7 +49,7 @@ impl Worker {
             Report::PreparationFailed { name, reason, message } => {
                 let observed = self.container_mut(&name);
                 observed.consecutive_failures = observed.consecutive_failures.saturating_add(1);
-                observed.retry_at = Some(now + start_backoff(observed.consecutive_failures));
+                observed.retry_at = Some(now + start_retry_delay(reason, observed.consecutive_failures));
                 observed.phase = Phase::Waiting { reason: reason.to_owned(), message };
             }
             Report::ProcessStartFailed { name, message } => {
