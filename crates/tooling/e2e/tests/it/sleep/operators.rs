@@ -217,6 +217,7 @@ mod long {
             .replace(&format!("defaultBackend: {backend}"), &rules)
             .replace("httpd -f", "sleep 5; httpd -f")
             .replace("$VERSION", "2");
+        let unready_site = slow_site.replace("sleep 5;", "sleep 9999;");
         kubectl.run_with(&["apply", "-n=tools", "-f-"], slow_site)?.ok()?;
         site.wait_for("/", 200, "version 1")?;
         site.wait_for("/index.html", 200, "version 2")?;
@@ -242,9 +243,11 @@ mod long {
         site.expect("/index.html", 200, "version 2")?;
         wait_for_description(&env, "Requests waited longest for Deployment default/site, which was ready after")?;
 
-        // An exempt workload that never gets a Pod delays no other request, and the wake does not claim to be over.
-        kubectl.run_ok(&["create", "-n=tools", "quota", "none", "--hard=pods=0"])?;
+        // An exempt workload that is never ready delays no other request, and the wake does not claim to be over.
+        let recreate = r#"{"spec": {"strategy": {"type": "Recreate", "rollingUpdate": null}}}"#;
+        kubectl.run_ok(&["patch", "-n=tools", "deployment/site", "--patch", recreate])?;
         env.run(&["cluster", "sleep", CLUSTER])?;
+        kubectl.run_with(&["apply", "-n=tools", "-f-"], unready_site)?.ok()?;
         site.expect("/", 200, "version 1")?;
         let description = describe(&env)?;
         ensure!(description.contains("(PartlyAwake) waiting for Deployment tools/site"), "{description}");
