@@ -42,8 +42,9 @@ const MAX_HOPS: u8 = 16;
 /// More than the number of routes that exist at one time.
 const MAX_ROUTES_PER_CONNECTION: usize = 256;
 /// How long the previous owner of a cluster may take to respond, once the cluster has its next owner. Until then, it holds
-/// the requests that arrived after it released the cluster.
-const PREVIOUS_OWNER_TIMEOUT: Duration = Duration::from_secs(2);
+/// the requests that arrived after it released the cluster. It needs up to 1.4 s to read the table and pass them on, before
+/// the next owner begins to serve them.
+const PREVIOUS_OWNER_TIMEOUT: Duration = Duration::from_secs(5);
 /// The minimum time between two warnings about an unreachable owner.
 const WARNING_INTERVAL: Duration = Duration::from_secs(30);
 

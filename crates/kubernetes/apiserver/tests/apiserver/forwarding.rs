@@ -58,8 +58,10 @@ async fn a_request_that_the_previous_owner_holds_outlasts_a_slow_handover() {
         *next_router.route.lock() = None;
         old_route.ended.trigger();
         // Longer than the time that a previous owner gets to respond.
-        tokio::time::sleep(Duration::from_secs(3)).await;
+        tokio::time::sleep(Duration::from_secs(6)).await;
         *next_router.route.lock() = Some(route(2, None));
+        // A busy previous owner reads the table late.
+        tokio::time::sleep(Duration::from_millis(2200)).await;
         *previous_router.route.lock() = Some(route(2, Some(&next)));
     };
     let client = next.admin(CLUSTER).await;
