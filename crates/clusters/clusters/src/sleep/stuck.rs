@@ -34,7 +34,7 @@ pub(super) use record::remove as remove_record;
 /// Limits all dry runs of one search, because each can wait for admission webhooks.
 const DRY_RUN_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// What one object waits for.
+/// The reason why a Pod or Job cannot start.
 #[derive(Clone, Debug, Default)]
 struct Wait {
     /// For example, `Secret token`.

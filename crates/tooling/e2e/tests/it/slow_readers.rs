@@ -14,7 +14,7 @@ use std::time::Duration;
 const POD: &str = "streams";
 /// Longer than the 5 seconds between kubectl's pings.
 const PAUSE: Duration = Duration::from_secs(6);
-/// What the reader takes before each pause. At the last pause, the rest fits in the sockets' buffers, so that the server
+/// The bytes to read before each pause. At the last pause, the rest fits in the sockets' buffers, so that the server
 /// finishes before a ping.
 const BYTES_BEFORE_PAUSES: [u64; 3] = [100_000, 3_400_000, 2_000_000];
 const DOWNLOAD_PORT: u16 = 9001;

@@ -24,7 +24,7 @@ const EXPECTED_TRANSCRIPT: [&str; 9] = [
     "volume of peer-1: first;second;",
 ];
 
-/// What the cluster does between two steps.
+/// The state of the cluster between two steps.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Pause {
     StayAwake,
