@@ -56,7 +56,7 @@ impl Binding {
 }
 
 struct Comparison<'a> {
-    recipe: &'a Recipe,
+    recipe: &'a Document<Recipe>,
     binding: &'a Document<Binding>,
     /// Requests that the binding does not grant.
     recipe_problems: Findings,
@@ -333,7 +333,8 @@ impl Comparison<'_> {
         self.binding_problems.add_if(!service.route_required, &["route"], "is set, but the recipe asks for no route");
         let is_http = route.stable_endpoint.is_http();
         let transport_matches = is_http == (service.transport == Transport::Http)
-            && route.stable_endpoint.is_udp() == (service.transport == Transport::Udp);
+            && route.stable_endpoint.is_udp() == (service.transport == Transport::Udp)
+            && route.stable_endpoint.is_rudp() == self.recipe.uses_rudp();
         self.binding_problems.add_if(
             !transport_matches,
             &["route", "stable_endpoint"],

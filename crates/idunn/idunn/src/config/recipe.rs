@@ -8,11 +8,12 @@
 
 mod program;
 mod rules;
+mod service;
 #[cfg(test)]
 mod tests;
 mod web;
 
-use crate::config::document::extension::add_fields;
+use crate::config::document::extension::{add_fields, add_value};
 use crate::config::document::text::{
     EnvironmentName, HttpsUrl, LeafName, NameText, Program, RelativePath, Sha256, Word,
 };
@@ -216,12 +217,14 @@ pub enum Argument {
 /// The protocol of a service.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
+#[schemars(transform = add_value("rudp", "The reliable UDP protocol of CultMesh."))]
 pub enum Transport {
     /// HTTP/1.1.
     Http,
     /// Any protocol over TCP.
     Tcp,
     /// Any protocol over UDP. Presence requests arrive on the same socket.
+    #[serde(alias = "rudp")]
     Udp,
     /// No client traffic.
     Private,

@@ -8,7 +8,7 @@ use super::Document;
 use schemars::generate::SchemaSettings;
 use schemars::{JsonSchema, Schema};
 use serde::de::DeserializeOwned;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 /// Adds the fields of `E`, which must all be optional, to the schema of a table.
 pub(crate) fn add_fields<E: JsonSchema>(schema: &mut Schema) {
@@ -18,6 +18,15 @@ pub(crate) fn add_fields<E: JsonSchema>(schema: &mut Schema) {
         (schema.get_mut("properties"), added.get("properties"))
     {
         fields.extend(added.clone());
+    }
+}
+
+/// Adds a value to the schema of an exhaustive enum. One of the enum's variants must have it as a serde alias.
+pub(crate) fn add_value(value: &'static str, description: &'static str) -> impl FnMut(&mut Schema) {
+    move |schema| {
+        if let Some(Value::Array(variants)) = schema.get_mut("oneOf") {
+            variants.push(json!({ "description": description, "type": "string", "const": value }));
+        }
     }
 }
 

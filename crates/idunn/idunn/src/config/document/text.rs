@@ -131,7 +131,7 @@ validated_strings! {
     /// A directory whose files a web server serves.
     ServedDirectory "served-directory", is_served_path, "a relative path of letters, digits and `-_./`, without `.` or `..` in it";
     /// A scheme, an IPv4 address and a port.
-    Endpoint "endpoint", |text| parse_endpoint(text).is_some(), "`http://`, `tcp://` or `udp://`, an IPv4 address and a port (for a host name or TLS, add `route.public_url`)";
+    Endpoint "endpoint", |text| parse_endpoint(text).is_some(), "`http://`, `tcp://`, `udp://` or `rudp://`, an IPv4 address and a port (for a host name or TLS, add `route.public_url`)";
     /// The scheme, host name and optional port of a virtual host.
     PublicUrl "public-url", |text| parse_public_url(text).is_some(), "`http://` or `https://`, a host name and optionally a port, as in `https://notes.example.org`";
     /// A further name of a virtual host.
@@ -179,10 +179,15 @@ impl Endpoint {
         self.0.starts_with("http://")
     }
 
-    /// Whether the scheme is `udp`.
+    /// Whether the scheme is `udp` or `rudp`.
     #[must_use]
     pub fn is_udp(&self) -> bool {
-        self.0.starts_with("udp://")
+        self.0.starts_with("udp://") || self.is_rudp()
+    }
+
+    /// Whether the scheme is `rudp`, the reliable UDP protocol of CultMesh.
+    pub(crate) fn is_rudp(&self) -> bool {
+        self.0.starts_with("rudp://")
     }
 }
 
@@ -354,7 +359,7 @@ fn parse_endpoint(text: &str) -> Option<(bool, SocketAddrV4)> {
     let address: SocketAddrV4 = address.parse().ok().filter(|address: &SocketAddrV4| address.port() != 0)?;
     match scheme {
         "http" => Some((true, address)),
-        "tcp" | "udp" => Some((false, address)),
+        "tcp" | "udp" | "rudp" => Some((false, address)),
         _ => None,
     }
 }
