@@ -12,7 +12,7 @@ pub(crate) mod secrets;
 #[cfg(test)]
 mod tests;
 
-use crate::config::document::text::{LeafName, Revision};
+use crate::config::document::text::{LeafName, RelativePath, Revision};
 use crate::config::recipe::Artifact;
 pub use crate::deprecated::release::*;
 use crate::system::disk::WriteBudget;
@@ -21,6 +21,7 @@ pub(crate) use content::digest;
 pub use content::{MANIFEST, remove};
 use idunn_runtime::{Digest, Name};
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
 use std::fs::{self, Permissions};
 use std::io;
 use std::os::unix::fs::PermissionsExt;
@@ -102,6 +103,7 @@ impl ReleaseError {
 /// Fails if the artifact is missing, links outside the tree, contains special files, or has an unexpected digest.
 pub(crate) fn collect(
     artifact: &Artifact,
+    executable_members: &BTreeSet<RelativePath>,
     tree: &Path,
     release_dir: &Path,
     budget: &WriteBudget,
@@ -114,7 +116,11 @@ pub(crate) fn collect(
         return Err(invalid(format!("{} is a symlink that points outside the source", artifact.source)));
     }
     let destination = release_dir.join(artifact.destination.as_str());
-    let copied = content::copy(&source, &destination, artifact.executable, budget);
+    let copied = if executable_members.is_empty() {
+        content::copy(&source, &destination, artifact.executable, budget)
+    } else {
+        content::copy_with_executables(&source, &destination, executable_members, budget)
+    };
     let digest = copied.map_err(|error| invalid(format!("{}: {error}", artifact.source)))?;
     let expected = artifact.expected_sha256.as_ref().map(|expected| expected.digest());
     if let Some(expected) = expected.filter(|expected| *expected != digest) {

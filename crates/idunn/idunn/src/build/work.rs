@@ -134,6 +134,9 @@ struct Build<'a> {
 
 impl Build<'_> {
     fn run(&self, log: &mut Log) -> Result<BuiltRelease> {
+        for note in self.binding.upstream_notes() {
+            log.write_status(&format!("note: {note}"));
+        }
         let selection = self.select_commit(log)?;
         // Parse the recipe and check it against the binding.
         let plan = admit_commit(&selection.commit.revision, &selection.recipe, self.binding)?;
@@ -165,7 +168,7 @@ impl Build<'_> {
         }
         let mut artifacts = self.collect_source_artifacts(&recipe, &selection.commit, log)?;
         let mut inputs = Vec::new();
-        let runners: BTreeSet<&Name> = recipe.steps.iter().map(|step| &step.runner).collect();
+        let runners = recipe.runners();
         for runner in &runners {
             inputs.extend(self.prepare_runner_tree(&recipe, &selection.commit, runner, log)?);
         }
@@ -176,6 +179,7 @@ impl Build<'_> {
                 self.binding.runners.get(runner).ok_or("an artifact's runner is not in the binding")?.disk_mebibytes;
             artifacts.push(release::collect(
                 artifact,
+                &recipe.executable_members(artifact),
                 &self.runner_tree(runner),
                 &release_dir,
                 &self.write_budget(limit_mib),
@@ -287,7 +291,7 @@ impl Build<'_> {
     /// Collects the artifacts that come from the source tree, before any step can modify them.
     fn collect_source_artifacts(
         &self,
-        recipe: &Recipe,
+        recipe: &Document<Recipe>,
         commit: &SourceCommit,
         log: &mut Log,
     ) -> Result<Vec<ManifestArtifact>> {
@@ -300,8 +304,17 @@ impl Build<'_> {
         let tree = self.workspace.0.join("source");
         self.unpack(commit, &tree)?;
         let budget = self.write_budget(self.binding.repository.maximum_mebibytes);
-        let collected: Result<Vec<ManifestArtifact>, _> =
-            artifacts.map(|artifact| release::collect(artifact, &tree, &self.workspace.release(), &budget)).collect();
+        let collected: Result<Vec<ManifestArtifact>, _> = artifacts
+            .map(|artifact| {
+                release::collect(
+                    artifact,
+                    &recipe.executable_members(artifact),
+                    &tree,
+                    &self.workspace.release(),
+                    &budget,
+                )
+            })
+            .collect();
         release::remove(&tree)?;
         Ok(collected?)
     }

@@ -74,7 +74,7 @@ impl Comparison<'_> {
             &gitlinks,
             &binding.repository.gitlinks.keys().collect(),
         );
-        let runners = recipe.steps.iter().map(|step| &step.runner);
+        let runners = recipe.runners().into_iter();
         let (requested, missing): (BTreeSet<_>, BTreeSet<_>) =
             runners.partition(|runner| binding.runners.contains_key(*runner));
         for runner in missing {
@@ -189,9 +189,13 @@ impl Comparison<'_> {
             let path = ["artifacts", &index.to_string(), "runner"];
             self.recipe_problems.add_if(is_denied, &path, "cannot write artifacts: grant `artifact-write`");
         }
+        let has_upstream_format = binding.has_upstream_format();
         for (index, input) in recipe.external_inputs.iter().enumerate() {
             let path = ["external_inputs", &index.to_string(), "runner"];
-            let is_denied = lacks_permission(&input.runner, StepPermission::ExternalInput);
+            // Upstream has no such affordance. It grants downloads to every runner with a network.
+            let network = binding.runners.get(&input.runner).and_then(|runner| runner.network_profile.as_ref());
+            let is_implied = has_upstream_format && network.is_some_and(|network| network.as_str() != "none");
+            let is_denied = !is_implied && lacks_permission(&input.runner, StepPermission::ExternalInput);
             self.recipe_problems.add_if(is_denied, &path, "cannot use external inputs: grant `external-input`");
         }
         let commit_variable = recipe.source_stamp_environment.iter();
@@ -207,8 +211,19 @@ impl Comparison<'_> {
         let needs_lease = recipe.needs_write_lease();
         let requested: BTreeSet<&str> =
             service.arguments.iter().filter_map(Argument::bound).filter(|name| *name != STATE_ROOT).collect();
-        let granted = binding.workload.argument_bindings.keys().map(Name::as_str);
-        self.compare_sets("service", &["workload", "argument_bindings"], &requested, &granted.collect());
+        let mut granted = BTreeSet::new();
+        for (name, value) in &binding.workload.argument_bindings {
+            if name.as_str() == STATE_ROOT && recipe.state.is_some() {
+                self.binding_problems.add_if(
+                    value.as_str() != binding.state_root().as_str(),
+                    &["workload", "argument_bindings", STATE_ROOT],
+                    "must equal `workload.state_root`, or be omitted",
+                );
+            } else {
+                granted.insert(name.as_str());
+            }
+        }
+        self.compare_sets("service", &["workload", "argument_bindings"], &requested, &granted);
         let wants_state = service.arguments.iter().filter_map(Argument::bound).any(|name| name == STATE_ROOT);
         self.recipe_problems.add_if(
             wants_state && recipe.state.is_none(),

@@ -18,11 +18,12 @@ mod rules;
 mod runner;
 #[cfg(test)]
 mod tests;
+mod upstream;
 pub(crate) mod web;
 
 pub use crate::deprecated::binding::*;
 
-use crate::config::document::extension::add_fields;
+use crate::config::document::extension::{add_fields, add_value};
 use crate::config::document::text::{
     AbsolutePath, Branch, Endpoint, EnvironmentName, FirewallSet, GroupName, IpAddress, LeafName, Login, NameText,
     Origin, PublicUrl, RelativePath, Revision, Sha256, TagPattern, UrlPath, UserAndGroup, Word,
@@ -92,7 +93,7 @@ pub struct Binding {
 
 /// The source repository and the rules for selecting a commit.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
+#[schemars(deny_unknown_fields, transform = add_fields::<upstream::RepositoryFields>)]
 pub struct Repository {
     /// The URL or local path of the repository.
     pub origin: Origin,
@@ -164,6 +165,7 @@ pub struct Gitlink {
 /// How and where a target runs.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[schemars(deny_unknown_fields, transform = add_fields::<environment::EnvironmentFileField>)]
+#[schemars(transform = add_fields::<upstream::WorkloadFields>)]
 pub struct Workload {
     /// The driver that runs the target.
     pub driver: WorkloadDriver,
@@ -274,6 +276,7 @@ pub struct RuntimeIdentity {
 /// The route through which clients reach a service or site.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[schemars(deny_unknown_fields, transform = add_fields::<web::WebFields>)]
+#[schemars(transform = add_fields::<upstream::RouteFields>)]
 pub struct Route {
     /// The proxy that forwards client traffic.
     #[serde(default)]
@@ -311,6 +314,7 @@ pub struct Route {
 /// The proxy that forwards client traffic.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
+#[schemars(transform = add_value("nginx-stream-udp", "Upstream's UDP driver, which selects `l4`."))]
 pub enum RouteDriver {
     /// nginx as a TCP proxy.
     NginxStreamTcp,
@@ -318,6 +322,7 @@ pub enum RouteDriver {
     NginxHttp,
     /// Idunn's built-in TCP and UDP proxy.
     #[default]
+    #[serde(alias = "nginx-stream-udp")]
     L4,
 }
 
@@ -381,7 +386,8 @@ pub enum Strategy {
 
 /// The timeout of each deployment phase, in seconds.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields, default)]
+#[serde(default)]
+#[schemars(deny_unknown_fields, transform = add_fields::<upstream::DeadlineFields>)]
 pub struct Deadlines {
     /// The timeout for installing the built release.
     #[schemars(range(min = 1))]

@@ -117,6 +117,12 @@ pub trait Strict: DeserializeOwned + JsonSchema {
 
     /// Expands shorthand into the fields that it stands for, and reports fields that conflict with it.
     fn expand(&mut self, _findings: &mut Findings) {}
+
+    /// Applies the fields of `text` that are other names for the type's own.
+    fn apply_aliases(&mut self, _text: &str) {}
+
+    /// Reports known but unsupported features in a text that violates the schema. They replace the schema's errors.
+    fn find_unsupported(_text: &str, _findings: &mut Findings) {}
 }
 
 /// A parsed file and its source text.
@@ -166,6 +172,11 @@ impl<T: Strict> Document<T> {
         }
         let violations = structure::check(&structure::schema::<T>(), root.get_ref());
         if !violations.is_empty() {
+            let mut unsupported = Findings::default();
+            T::find_unsupported(text, &mut unsupported);
+            if !unsupported.0.is_empty() {
+                return Err(sorted(unsupported.in_file(name, text)));
+            }
             let to_located = |violation: structure::Violation| {
                 problem_at(name, text, violation.offset, violation.path.join("."), violation.message)
             };
@@ -173,6 +184,7 @@ impl<T: Strict> Document<T> {
         }
         let mut value: T = toml::from_str(text).map_err(|error| Problems(vec![to_problem(&error)]))?;
         let mut findings = Findings::default();
+        value.apply_aliases(text);
         value.expand(&mut findings);
         if !findings.0.is_empty() {
             return Err(sorted(findings.in_file(name, text)));

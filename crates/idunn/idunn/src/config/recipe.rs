@@ -8,9 +8,9 @@
 
 mod program;
 mod rules;
-mod service;
 #[cfg(test)]
 mod tests;
+mod upstream;
 mod web;
 
 use crate::config::document::extension::{add_fields, add_value};
@@ -22,6 +22,7 @@ pub(crate) use program::ExternalDatabase;
 pub use program::{HealthCheck, Job, ProgramMigration, SupervisedProgram, Worker};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
 
 /// The bound argument with the path of the state directory.
 pub(crate) const STATE_ROOT: &str = "state_root";
@@ -137,7 +138,7 @@ pub struct ExternalInput {
 
 /// A file or directory in the release.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
+#[schemars(deny_unknown_fields, transform = add_fields::<upstream::ArtifactFields>)]
 pub struct Artifact {
     /// The name by which other fields refer to the artifact.
     #[schemars(with = "NameText")]
@@ -306,10 +307,12 @@ pub struct StateSlot {
 /// The storage format of a slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
+#[schemars(transform = add_value("external-directory", "A directory of files in any format."))]
 pub enum SlotKind {
     /// A CultCache file.
     CultcacheFile,
     /// Any other format.
+    #[serde(alias = "external-directory")]
     ExternalFile,
 }
 
@@ -441,6 +444,12 @@ impl Recipe {
     pub fn needs_write_lease(&self) -> bool {
         let slots = self.state.iter().flat_map(|state| &state.slots);
         slots.into_iter().any(|slot| slot.writer == Writer::ProcessBoundSingleWriter)
+    }
+
+    /// Returns the runners that have a step or an external input.
+    pub(crate) fn runners(&self) -> BTreeSet<&Name> {
+        let of_inputs = self.external_inputs.iter().map(|input| &input.runner);
+        self.steps.iter().map(|step| &step.runner).chain(of_inputs).collect()
     }
 
     /// Looks up an artifact by ID.

@@ -1,10 +1,12 @@
 //! Copies, hashes, syncs and removes the files of a release.
 
 use super::Manifest;
+use crate::config::document::text::RelativePath;
 use crate::system::disk::{LimitedWriter, WriteBudget};
 use crate::util::parallel::parallel_map;
 use idunn_runtime::Digest;
 use ring::digest::{Context, SHA256};
+use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::fs::{self, File, Permissions};
 use std::io::{self, Read, Write};
@@ -26,7 +28,30 @@ pub(super) fn copy(source: &Path, destination: &Path, executable: bool, budget: 
         return copy_file(source, destination, executable, budget);
     }
     let mut listing = Vec::new();
-    copy_tree(source, destination, "", &mut listing, budget)?;
+    copy_tree(source, destination, "", None, &mut listing, budget)?;
+    Ok(listing_digest(listing))
+}
+
+/// Like [`copy`], for a directory in which exactly `members` become executable.
+pub(super) fn copy_with_executables(
+    source: &Path,
+    destination: &Path,
+    members: &BTreeSet<RelativePath>,
+    budget: &WriteBudget,
+) -> io::Result<Digest> {
+    let mut remaining: BTreeSet<&str> = members.iter().map(RelativePath::as_str).collect();
+    let mut listing = Vec::new();
+    copy_tree(source, destination, "", Some(&remaining), &mut listing, budget)?;
+    for (path, description) in &listing {
+        if description.starts_with(file_type_label(true)) {
+            remaining.remove(path.as_str());
+        }
+    }
+    if let Some(member) = remaining.first() {
+        return Err(io::Error::other(format!(
+            "`executable_members` lists {member}, which is missing or not a regular file"
+        )));
+    }
     Ok(listing_digest(listing))
 }
 
@@ -53,6 +78,7 @@ fn copy_tree(
     source: &Path,
     destination: &Path,
     prefix: &str,
+    executables: Option<&BTreeSet<&str>>,
     listing: &mut FileListing,
     budget: &WriteBudget,
 ) -> io::Result<()> {
@@ -61,7 +87,7 @@ fn copy_tree(
         let (from, to) = (source.join(name), destination.join(name));
         let metadata = fs::symlink_metadata(&from)?;
         if metadata.is_dir() {
-            return copy_tree(&from, &to, &path, listing, budget);
+            return copy_tree(&from, &to, &path, executables, listing, budget);
         }
         if metadata.is_symlink() {
             let target = read_internal_link(&from, &path)?;
@@ -69,7 +95,7 @@ fn copy_tree(
             listing.push((path, format!("link {}", Digest::of(target.as_os_str().as_bytes()))));
             return Ok(());
         }
-        let executable = is_executable(&metadata);
+        let executable = executables.map_or(is_executable(&metadata), |paths| paths.contains(path.as_str()));
         let digest = copy_file(&from, &to, executable, budget)?;
         listing.push((path, format!("{} {digest}", file_type_label(executable))));
         Ok(())

@@ -6,9 +6,14 @@
 use super::{CACHE_MOUNT, Driver, Job, SECRETS_MOUNT, WORKSPACE_MOUNT};
 use crate::config::binding::StepPermission;
 use crate::util::atomic_file::replace_file;
+use std::fs::{self, Permissions};
 use std::io;
+use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::{Command, Stdio};
+
+/// The content of `/etc/machine-id`. Most images have none, and CultLib needs one to create a key, as tests do.
+const MACHINE_ID: &[u8] = b"00000000000000000000000000000001\n";
 
 /// A container engine, identified by the name of its executable.
 pub(super) struct Engine(pub(super) &'static str);
@@ -39,6 +44,10 @@ impl Driver for Engine {
         for (name, copy) in &job.secrets {
             command.arg(mount_argument(copy, &format!("{SECRETS_MOUNT}/{name}"), true));
         }
+        let machine_id = job.paths.scratch.join("machine-id");
+        fs::write(&machine_id, MACHINE_ID)?;
+        fs::set_permissions(&machine_id, Permissions::from_mode(0o644))?;
+        command.arg(mount_argument(&machine_id, "/etc/machine-id", true));
         // Keep the image's `PATH` unless the operator overrides it.
         let has_default_path = job.environment.get("PATH").is_none_or(|path| path == super::DEFAULT_PATH);
         // The client runs as root and obeys variables such as HOME and DOCKER_HOST, so it must not get the job's.

@@ -255,7 +255,9 @@ fn engine_command_has_all_limits_and_no_variable_values() {
     let expected = "run --rm --init --pull missing --name idunn-1 --network none --user 65532:65532 --cap-drop ALL \
         --security-opt no-new-privileges --read-only --log-driver none --memory=2048m --memory-swap=2048m --cpus=1.50 \
         --pids-limit=1024 --tmpfs=/tmp:rw,nosuid,nodev,exec,mode=1777,size=512m \
-        --mount=type=bind,source=/workspace,target=/workspace --env-file /scratch/job.env --workdir /workspace \
+        --mount=type=bind,source=/workspace,target=/workspace \
+        --mount=type=bind,source=/scratch/machine-id,target=/etc/machine-id,readonly \
+        --env-file /scratch/job.env --workdir /workspace \
         --entrypoint cargo rust@sha256:";
     assert!(arguments.starts_with(expected) && arguments.ends_with("0 build"), "{arguments}");
     let client_environment: Vec<_> =

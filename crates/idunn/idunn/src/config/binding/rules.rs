@@ -69,6 +69,15 @@ impl Strict for Binding {
         document.check_web(findings);
         document.check_backup(findings);
         document.check_environment_file(findings);
+        document.check_upstream_fields(findings);
+    }
+
+    fn apply_aliases(&mut self, text: &str) {
+        self.deadlines.apply_upstream_fields(text);
+    }
+
+    fn find_unsupported(text: &str, findings: &mut Findings) {
+        super::upstream::find_unsupported(text, findings);
     }
 }
 
@@ -179,8 +188,6 @@ impl Binding {
             &path,
             "must be a specific address of this host, because UDP replies are sent from it",
         );
-        let has_unused_config = is_l4 && route.config_path.is_some();
-        findings.add_if(has_unused_config, &["route", "config_path"], "requires an nginx driver");
         let public_url = route.public_url.as_ref().map(|url| url.parts());
         let path = ["route", "public_url"];
         findings.add_if(

@@ -33,8 +33,13 @@ pub(crate) fn add_value(value: &'static str, description: &'static str) -> impl 
 impl<T> Document<T> {
     /// Reads the added fields of the table at `path`. Returns their defaults if the table is absent.
     pub(crate) fn extension<E: DeserializeOwned + Default>(&self, path: &[&str]) -> E {
-        let root = toml::Value::Table(self.text.parse().expect("the text was parsed on construction"));
-        let table = path.iter().try_fold(&root, |table, key| table.get(key));
-        table.map_or_else(E::default, |table| table.clone().try_into().expect("the schema check accepted the fields"))
+        read_fields(&self.text, path)
     }
+}
+
+/// Like [`Document::extension`], for a text that has passed the schema check.
+pub(crate) fn read_fields<E: DeserializeOwned + Default>(text: &str, path: &[&str]) -> E {
+    let root = toml::Value::Table(text.parse().expect("the syntax was checked"));
+    let table = path.iter().try_fold(&root, |table, key| table.get(key));
+    table.map_or_else(E::default, |table| table.clone().try_into().expect("the schema check accepted the fields"))
 }

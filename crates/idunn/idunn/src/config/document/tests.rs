@@ -41,7 +41,7 @@ fn reports_all_type_and_value_errors() {
     assert_eq!(
         problems::<Binding>(&text),
         [
-            "f:20:10: route.driver: unknown value (did you mean `nginx-http`?); expected one of `nginx-stream-tcp`, `nginx-http`, `l4`",
+            "f:20:10: route.driver: unknown value (did you mean `nginx-http`?); expected one of `nginx-stream-tcp`, `nginx-http`, `l4`, `nginx-stream-udp`",
             "f:23:20: route.private_port_end: expected an integer from 1024 to 65535",
             "f:26:11: rollout.overlap: expected true or false, found a string",
         ]

@@ -109,7 +109,7 @@ validated_strings! {
     /// A repository location: an HTTPS URL without credentials, an SSH address, or a local directory.
     Origin "origin", |text| is_https(text) || is_ssh(text) || is_absolute(text), "an `https://` address without credentials, `user@host:path`, `ssh://user@host/path`, or the absolute path of a local repository";
     /// An HTTPS URL without credentials.
-    HttpsUrl "https-url", is_https, "an `https://` address without credentials";
+    HttpsUrl "https-url", is_download_url, "an `https://` address without credentials";
     /// A SHA-256 in hexadecimal digits.
     Sha256 "sha256", |text| text.len() == 64 && is_hex(text), "the 64 lower-case hexadecimal digits of a SHA-256";
     /// A container image reference, pinned by digest.
@@ -290,8 +290,15 @@ fn is_https(text: &str) -> bool {
         && is_alphanumeric_or(host, "-.")
         && host.starts_with(|first: char| first.is_ascii_alphanumeric())
         && port.parse::<u16>().is_ok_and(|port| port != 0)
-        && is_alphanumeric_or(path, "-_.+~%/=,")
+        && is_alphanumeric_or(path, "-_.+~%/=,@")
         && path.split('/').all(|part| part != "..")
+}
+
+fn is_download_url(text: &str) -> bool {
+    match text.split_once('?') {
+        Some((url, query)) => is_https(url) && query.len() <= 2048 && is_alphanumeric_or(query, "-_.+~%/=,@&:"),
+        None => is_https(text),
+    }
 }
 
 /// A host or user name that no program can mistake for an option.

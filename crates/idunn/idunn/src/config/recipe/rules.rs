@@ -8,13 +8,17 @@ use super::{
     Argument, DependencyKind, DependencyStartup, Migration, PREVIOUS_STATE_ROOT, Recipe, STATE_ROOT, SlotStartup,
     SourceKind, State, Transport, Writer,
 };
-use crate::config::document::{Findings, Strict};
+use crate::config::document::{Document, Findings, Strict};
 use crate::release::MANIFEST;
 use idunn_runtime::Name;
 
 impl Strict for Recipe {
     fn expand(&mut self, findings: &mut Findings) {
         self.expand_program(findings);
+    }
+
+    fn check_document(document: &Document<Self>, findings: &mut Findings) {
+        document.check_upstream_fields(findings);
     }
 
     fn check(&self, findings: &mut Findings) {
@@ -24,7 +28,7 @@ impl Strict for Recipe {
         check_unique_ids(findings, "artifacts", self.artifacts.iter().map(|artifact| &artifact.id));
         let destinations = self.artifacts.iter().map(|artifact| &artifact.destination);
         findings.unique(destinations, |index| field_path("artifacts", index, "destination"));
-        let paths = self.external_inputs.iter().map(|input| &input.destination);
+        let paths = self.external_inputs.iter().map(|input| (&input.runner, &input.destination));
         findings.unique(paths, |index| field_path("external_inputs", index, "destination"));
         findings.unique(&self.required_gitlinks, |index| vec!["required_gitlinks".into(), index.into()]);
         self.check_steps(findings);
@@ -60,7 +64,8 @@ impl Recipe {
         }
         for (index, input) in self.external_inputs.iter().enumerate() {
             let index = index.to_string();
-            let runner_is_used = self.steps.iter().any(|step| step.runner == input.runner);
+            let runner_is_used = self.steps.iter().any(|step| step.runner == input.runner)
+                || self.artifacts.iter().any(|artifact| artifact.runner.as_ref() == Some(&input.runner));
             findings.add_if(!runner_is_used, &["external_inputs", &index, "runner"], "no step uses this runner");
             let is_root = input.destination.as_str() == ".";
             findings.add_if(is_root, &["external_inputs", &index, "destination"], "must be the path of a file");
@@ -76,7 +81,7 @@ impl Recipe {
             match (artifact.source_kind, &artifact.runner) {
                 (SourceKind::RunnerOutput, None) => findings.add(&path, "name the runner whose steps produce it"),
                 (SourceKind::RunnerOutput, Some(runner)) => {
-                    let runner_is_used = self.steps.iter().any(|step| step.runner == *runner);
+                    let runner_is_used = self.runners().contains(runner);
                     findings.add_if(!runner_is_used, &path, "no step uses this runner");
                 }
                 (SourceKind::WorktreeTree, Some(_)) => {
