@@ -4,6 +4,7 @@
 //! connect to the daemon: they read and update its files on disk. Each target has two configuration files: a recipe
 //! (build instructions in its repository) and a binding (the operator's settings on this host).
 
+mod added_flags;
 pub mod arguments;
 mod backup;
 mod delegate;
@@ -15,6 +16,7 @@ mod init;
 mod logs;
 mod profile;
 mod receive;
+mod request_status;
 mod requests;
 mod restore;
 mod run;
@@ -31,12 +33,12 @@ use crate::odin::OrderError;
 use crate::source::SourceError;
 use crate::store::{History, Incidents, ReleaseStore, StateStore, StoreError};
 use arguments::{Arguments, Command, Output};
-use clap::{CommandFactory, FromArgMatches, Subcommand};
+use clap::{ArgMatches, CommandFactory, FromArgMatches, Subcommand};
 use idunn_promotion::{CommandRejected, Operation};
 use idunn_runtime::{Name, ParseNameError};
 use std::io::{self, Write};
+use std::path::PathBuf;
 use std::process::ExitCode;
-use validate::Format;
 
 /// The exit code of a failed command.
 pub const EXIT_FAILURE: u8 = 1;
@@ -104,21 +106,38 @@ enum AddedCommand {
 /// Runs `idunn` with the arguments of this process.
 #[must_use]
 pub fn main() -> ExitCode {
-    let matches = AddedCommand::augment_subcommands(Arguments::command()).get_matches();
-    if !matches.subcommand_name().is_some_and(AddedCommand::has_subcommand) {
-        return run(Arguments::from_arg_matches(&matches).unwrap_or_else(|error| error.exit()));
-    }
-    let root = matches.get_one::<std::path::PathBuf>("root").expect("`--root` has a default");
+    let command = added_flags::add_to(AddedCommand::augment_subcommands(Arguments::command()));
+    exit_code(dispatch_matches(&command.get_matches()))
+}
+
+/// Handles the added flags and subcommands, and passes the others to [`dispatch`].
+fn dispatch_matches(matches: &ArgMatches) -> Result<u8> {
+    let root = &added_flags::root(matches)?;
     let node = matches.get_one("node").cloned().unwrap_or_else(crate::config::bindings::host_name);
     let ctx = Context::new(crate::system::paths::Paths::below(root), node);
     let as_json = matches.get_one("output") == Some(&Output::Json);
-    exit_code(match AddedCommand::from_arg_matches(&matches).unwrap_or_else(|error| error.exit()) {
+    if let Some(("status", flags)) = matches.subcommand()
+        && let Some(id) = flags.get_one::<String>("request")
+    {
+        return request_status::print_request(&ctx, id, as_json);
+    }
+    if let Some(("validate", flags)) = matches.subcommand()
+        && let Some(recipe) = flags.get_one::<PathBuf>("recipe")
+    {
+        let binding = flags.get_one::<PathBuf>("binding").map(PathBuf::as_path);
+        return validate::print_pair(recipe, binding, &ctx.paths.bindings(), as_json);
+    }
+    if !matches.subcommand_name().is_some_and(AddedCommand::has_subcommand) {
+        let arguments = Arguments::from_arg_matches(matches).unwrap_or_else(|error| error.exit());
+        return dispatch(Arguments { root: root.clone(), ..arguments });
+    }
+    match AddedCommand::from_arg_matches(matches).unwrap_or_else(|error| error.exit()) {
         AddedCommand::Run(options) => run::run(&ctx, options),
         AddedCommand::Backup(options) => backup::backup(&ctx, &options, as_json),
         AddedCommand::Restore(options) => restore::restore(&ctx, &options),
         AddedCommand::Env(command) => env::env(&ctx, command),
         AddedCommand::Receive(options) => receive::receive(&ctx, root, &options),
-    })
+    }
 }
 
 /// Runs one of the subcommands in [`Command`].
@@ -171,12 +190,9 @@ fn dispatch(arguments: Arguments) -> Result<u8> {
         Command::Logs(logs) => logs::print_logs(&ctx, &logs),
         Command::Doctor(options) => doctor::doctor(&ctx, &options, as_json),
         Command::Validate { files } => {
-            let format = if as_json { Format::Json } else { Format::Human };
             let bindings = ctx.paths.bindings();
-            let report =
-                validate::validate(if files.is_empty() { std::slice::from_ref(&bindings) } else { &files }, &bindings);
-            print(&report.text(format))?;
-            Ok(report.exit_code())
+            let paths = if files.is_empty() { std::slice::from_ref(&bindings) } else { &files };
+            validate::print_files(paths, &bindings, as_json)
         }
     }
 }

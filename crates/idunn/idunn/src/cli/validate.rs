@@ -51,11 +51,34 @@ pub struct Admitted {
 /// each other. Also checks the permissions of files in `bindings_dir`. Opens no other files.
 #[must_use]
 pub fn validate(paths: &[PathBuf], bindings_dir: &Path) -> Report {
-    let mut validator = Validator { bindings_dir: bindings_dir.to_owned(), ..Validator::default() };
-    for path in paths {
-        validator.validate_path(path);
+    Validator::read(paths, bindings_dir).finish()
+}
+
+/// Runs `idunn validate FILES`.
+pub(super) fn print_files(paths: &[PathBuf], bindings_dir: &Path, as_json: bool) -> super::Result<u8> {
+    Validator::read(paths, bindings_dir).print(as_json)
+}
+
+/// Runs `idunn validate --recipe FILE [--binding FILE]`.
+pub(super) fn print_pair(
+    recipe: &Path,
+    binding: Option<&Path>,
+    bindings_dir: &Path,
+    as_json: bool,
+) -> super::Result<u8> {
+    let mut validator = Validator { bindings_dir: bindings_dir.to_owned(), is_pair: true, ..Validator::default() };
+    validator.validate_path(recipe);
+    if !validator.bindings.is_empty() {
+        validator.add_file_problem(recipe, "is not a recipe: pass a binding with `--binding`".to_owned());
     }
-    validator.finish()
+    if let Some(binding) = binding {
+        let recipe_count = validator.recipes.len();
+        validator.validate_path(binding);
+        if validator.recipes.len() > recipe_count {
+            validator.add_file_problem(binding, "is not a binding: pass a recipe with `--recipe`".to_owned());
+        }
+    }
+    validator.print(as_json)
 }
 
 impl Report {
@@ -91,6 +114,8 @@ impl Report {
 #[derive(Default)]
 struct Validator {
     bindings_dir: PathBuf,
+    /// Whether the recipe is checked against the binding even if their target names differ.
+    is_pair: bool,
     files: usize,
     recipes: Vec<Document<Recipe>>,
     bindings: Vec<Document<Binding>>,
@@ -98,6 +123,24 @@ struct Validator {
 }
 
 impl Validator {
+    fn read(paths: &[PathBuf], bindings_dir: &Path) -> Self {
+        let mut validator = Self { bindings_dir: bindings_dir.to_owned(), ..Self::default() };
+        for path in paths {
+            validator.validate_path(path);
+        }
+        validator
+    }
+
+    /// Prints the notes and the report, and returns the exit code.
+    fn print(self, as_json: bool) -> super::Result<u8> {
+        for note in self.bindings.iter().flat_map(|binding| binding.upstream_notes()) {
+            eprintln!("note: {note}");
+        }
+        let report = self.finish();
+        super::print(&report.text(if as_json { Format::Json } else { Format::Human }))?;
+        Ok(report.exit_code())
+    }
+
     fn validate_path(&mut self, path: &Path) {
         if let Err(reason) = self.check_writers(path) {
             return self.add_file_problem(path, reason);
@@ -161,7 +204,7 @@ impl Validator {
         }
         let mut plans = Vec::new();
         for recipe in &self.recipes {
-            let bindings = bindings_of(recipe, &self.bindings);
+            let bindings = if self.is_pair { bindings.clone() } else { bindings_of(recipe, &self.bindings) };
             if !self.bindings.is_empty() && bindings.is_empty() {
                 let mut findings = Findings::default();
                 findings.add(&["target"], "none of the bindings is for this target");
