@@ -22,8 +22,8 @@ const RETRANSMIT_INTERVAL: Duration = Duration::from_millis(500);
 /// An error requesting a health report.
 #[derive(Debug, thiserror::Error)]
 pub enum ProbeError {
-    /// The endpoint is not `http://`, `tcp://` or `udp://` followed by `<IP>:<port>`.
-    #[error("invalid endpoint {0:?}: expected http://, tcp:// or udp://, an IP address and a port")]
+    /// The endpoint is not `http://`, `tcp://`, `udp://` or `rudp://` followed by `<IP>:<port>`.
+    #[error("invalid endpoint {0:?}: expected http://, tcp://, udp:// or rudp://, an IP address and a port")]
     Endpoint(String),
     /// The connection failed or timed out.
     #[error("no answer from {endpoint}")]
@@ -80,9 +80,17 @@ pub fn request_health_report(
         }
         "tcp" => connect().and_then(|stream| exchange_frames(stream, &request)).map_err(connection_error)?,
         "udp" => exchange_datagrams(address, request, deadline).map_err(connection_error)?,
+        "rudp" => exchange_messages(address, &request, deadline).map_err(connection_error)?,
         _ => return Err(invalid_endpoint()),
     };
     Ok(wire::parse_response(target, &challenge.nonce, &response)?)
+}
+
+/// Sends a request in a new RUDP session, so that a route forwards it to its current backend.
+fn exchange_messages(address: SocketAddr, request: &[u8], deadline: Instant) -> io::Result<Vec<u8>> {
+    let remaining = || deadline.saturating_duration_since(Instant::now());
+    let mut client = cultmesh::Client::connect(address, remaining())?;
+    Ok(client.exchange(request, remaining())?)
 }
 
 /// Sends a UDP request, retransmitting until a response arrives or the deadline passes.

@@ -2,6 +2,9 @@
 //!
 //! Replies must come from the endpoint's socket, so flows cannot outlive it. Withdrawing a route therefore drops UDP
 //! clients immediately, whereas TCP connections are drained.
+//!
+//! An RUDP session exists in only one backend, and another backend may silently ignore its packets. When such a flow
+//! expires, the proxy therefore tells the client to connect again.
 
 use super::Limits;
 use super::tcp::Backend;
@@ -11,6 +14,7 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::io::Interest;
 use tokio::net::UdpSocket;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
@@ -31,6 +35,9 @@ const ERROR_BACKOFF: Duration = Duration::from_millis(10);
 /// The largest unanswered datagram that is resent to the next backend if the current one exits.
 const MAX_RESEND_BYTES: usize = 2048;
 
+/// How long an RUDP session stays with its backend after the route has moved. A subscriber would never leave by itself.
+const RUDP_DRAIN: Duration = Duration::from_secs(2);
+
 /// The association of one client with a backend.
 struct Flow {
     backend_socket: Arc<UdpSocket>,
@@ -42,6 +49,8 @@ struct Flow {
     draining_since: Option<Instant>,
     /// The client's last datagram, until the backend replies.
     unanswered: Vec<u8>,
+    /// Whether the client has started an RUDP session.
+    is_rudp: bool,
 }
 
 impl Drop for Flow {
@@ -76,18 +85,29 @@ impl Flow {
             last_active: Instant::now(),
             draining_since: None,
             unanswered,
+            is_rudp: false,
         })
     }
 
     fn is_expired(&self, limits: Limits) -> bool {
-        let drained = self.draining_since.is_some_and(|draining_since| draining_since.elapsed() >= limits.drain);
+        let drain = if self.is_rudp { limits.drain.min(RUDP_DRAIN) } else { limits.drain };
+        let drained = self.draining_since.is_some_and(|draining_since| draining_since.elapsed() >= drain);
         drained || self.reply_task.is_finished() || self.last_active.elapsed() >= limits.idle
+    }
+
+    /// An expired RUDP flow remains until it is idle, so that the proxy can still disconnect its client.
+    fn is_removable(&self, limits: Limits) -> bool {
+        if self.is_rudp { self.last_active.elapsed() >= limits.idle } else { self.is_expired(limits) }
     }
 }
 
 async fn receive(backend_socket: &UdpSocket) -> io::Result<Vec<u8>> {
     loop {
-        backend_socket.readable().await?;
+        // If the backend has exited, the socket has an error but does not become readable.
+        let ready = backend_socket.ready(Interest::READABLE | Interest::ERROR).await?;
+        if ready.is_error() && !ready.is_readable() {
+            return Err(io::ErrorKind::ConnectionRefused.into());
+        }
         let mut datagram = vec![0; MAX_DATAGRAM_BYTES];
         match backend_socket.try_recv(&mut datagram) {
             Ok(length) => {
@@ -138,7 +158,7 @@ pub(super) async fn relay(endpoint: UdpSocket, mut backend_rx: watch::Receiver<B
                 }
             }
             _ = sweep_timer.tick(), if !flows.by_client.is_empty() => {
-                flows.by_client.retain(|_, flow| !flow.is_expired(limits));
+                flows.by_client.retain(|_, flow| !flow.is_removable(limits));
             }
         }
     }
@@ -153,7 +173,18 @@ struct Flows {
 impl Flows {
     /// Forwards a datagram on the client's flow. If it has none or it has expired, opens one to the current backend.
     async fn forward(&mut self, client: SocketAddr, datagram: &[u8], backend: Option<SocketAddr>) -> io::Result<()> {
-        if self.by_client.get(&client).is_none_or(|flow| flow.is_expired(self.limits)) {
+        let is_connect = cultmesh::is_connect(datagram);
+        let current = self.by_client.get(&client);
+        let is_expired = current.is_none_or(|flow| flow.is_expired(self.limits));
+        if is_expired && !is_connect && current.is_some_and(|flow| flow.is_rudp) {
+            if let Some(disconnect) = cultmesh::disconnect_reply(datagram) {
+                // If the queue is full, the client's next packet gets the reply.
+                let _ = self.reply_tx.try_send((client, Some(disconnect)));
+            }
+            return Ok(());
+        }
+        let has_moved = current.is_some_and(|flow| Some(flow.backend_address) != backend);
+        if is_expired || (is_connect && has_moved) {
             self.by_client.remove(&client);
             let backend_address = backend.ok_or(io::ErrorKind::NotConnected)?;
             let max_flows = self.limits.max_connections() as usize;
@@ -171,6 +202,7 @@ impl Flows {
             self.by_client.insert(client, flow);
         }
         let Some(flow) = self.by_client.get_mut(&client) else { return Ok(()) };
+        flow.is_rudp |= is_connect;
         flow.last_active = Instant::now();
         flow.unanswered.clear();
         if datagram.len() <= MAX_RESEND_BYTES {
@@ -198,8 +230,8 @@ impl Flows {
 
     /// Resends the client's unanswered datagram to the new backend, if there is one.
     async fn on_backend_exit(&mut self, client: SocketAddr, backend: Option<SocketAddr>) {
-        // The client may already have a new flow.
-        if self.by_client.get(&client).is_none_or(|flow| !flow.reply_task.is_finished()) {
+        // The client may already have a new flow, and an RUDP client resends by itself.
+        if self.by_client.get(&client).is_none_or(|flow| flow.is_rudp || !flow.reply_task.is_finished()) {
             return;
         }
         let flow = self
