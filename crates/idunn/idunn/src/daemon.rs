@@ -9,10 +9,12 @@
 
 mod backup_command;
 mod backups;
+mod claims;
 mod delegation;
 mod drivers;
 mod effects;
 mod failpoints;
+mod fleet;
 mod handover;
 mod live;
 mod metrics;
@@ -22,7 +24,9 @@ mod notifier;
 mod observe;
 mod odin;
 mod outcomes;
+mod providers;
 mod registry;
+mod reports;
 mod reuse;
 mod schedule;
 mod shared;
@@ -47,7 +51,7 @@ use signal::Signal;
 use std::convert::Infallible;
 use std::fs;
 use std::io;
-use std::net::{SocketAddr, TcpListener};
+use std::net::{SocketAddr, TcpListener, UdpSocket};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -141,9 +145,21 @@ pub fn serve(options: Options) -> Result<Infallible, ServeError> {
     };
     let daemon = Arc::new(Daemon::open(options, state_store)?);
     if let Some(listener) = listener {
+        let address = listener.local_addr()?;
+        match UdpSocket::bind(address) {
+            Ok(socket) => {
+                let daemon = daemon.clone();
+                std::thread::spawn(move || fleet::serve(&daemon, socket));
+            }
+            Err(error) => {
+                tracing::error!("other hosts cannot follow this one over RUDP: cannot bind UDP {address}: {error}")
+            }
+        }
         let daemon = daemon.clone();
         std::thread::spawn(move || metrics::run(&daemon, &listener));
     }
+    let follower_daemon = daemon.clone();
+    std::thread::spawn(move || fleet::follow_hosts(&follower_daemon));
     let relay_daemon = daemon.clone();
     std::thread::spawn(move || relay_daemon.relay_for_odin());
     let notifier_daemon = daemon.clone();

@@ -4,7 +4,12 @@
 //! The documents are CultCache records. They travel as a CultCache file, or in the snapshot messages of CultNet, the
 //! protocol that CultMesh is built on. A seal among them carries the daemon's signature over the others.
 
+pub(crate) mod client;
+pub(crate) mod config;
 pub(crate) mod follower;
+pub(crate) mod hosts;
+pub(crate) mod server;
+pub(crate) mod status;
 pub(crate) mod wire;
 
 use crate::config::binding::Binding;
@@ -15,6 +20,7 @@ use idunn_runtime::{
 };
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
+use status::HostStatus;
 use std::collections::BTreeMap;
 
 const SIGNATURE_PURPOSE: &str = "idunn.fleet_seal.v1";
@@ -105,6 +111,8 @@ pub(crate) struct Summary {
     identity: String,
     desired: Vec<DesiredTarget>,
     expected: Vec<ExpectedInstance>,
+    /// `None` if the daemon is older, or cannot read all of its records.
+    pub(crate) status: Option<HostStatus>,
 }
 
 #[derive(Clone, Debug, Serialize)]
@@ -129,6 +137,11 @@ impl Fleet {
             encode_all::<TrustAnchor>(registry)?,
         ];
         Ok(Self { node, documents: documents.concat() })
+    }
+
+    pub(crate) fn with_status(mut self, status: &HostStatus) -> Result<Self> {
+        self.documents.push(Document::of(HostStatus::KEY, status)?);
+        Ok(self)
     }
 
     /// Returns the documents, followed by their seal.
@@ -195,6 +208,7 @@ impl Fleet {
             identity: identity.to_string(),
             desired: self.decode()?.into_values().collect(),
             expected: expected.collect(),
+            status: self.decode::<HostStatus>()?.remove(HostStatus::KEY),
         })
     }
 

@@ -9,12 +9,15 @@
 //! External providers are dependencies that Idunn does not run. The binding, the operator's configuration, gives their
 //! addresses.
 
+mod assignment;
 pub(crate) mod client;
 mod order;
+pub(crate) mod presence;
 mod prober;
 mod providers;
 mod readiness;
 pub(crate) mod relay;
+mod rendezvous;
 mod report;
 pub(crate) mod server;
 #[cfg(test)]
@@ -23,8 +26,10 @@ mod types;
 
 pub use crate::deprecated::odin::*;
 
+pub(crate) use assignment::Provider;
 pub use order::{OrderError, PlannedStart, StartOrder, TargetInterfaces, order};
 pub use prober::Prober;
+pub(crate) use providers::satisfies;
 pub use providers::{Offer, UnresolvedReason, is_required, providers};
 pub use readiness::{check_readiness, offers};
 pub use types::{
@@ -34,6 +39,7 @@ pub use types::{
 use crate::config::binding::ExternalCapability;
 use crate::config::plan::Plan;
 use crate::daemon::Drivers;
+use crate::fleet::hosts::Hosts;
 use crate::release::instance;
 use crate::store::ReleaseStore;
 use cultcache::{Record, Snapshot};
@@ -55,6 +61,8 @@ pub struct Registry<'a> {
     instances: Vec<RegisteredInstance>,
     worker_access: WorkerAccess<'a>,
     daemon_key: PublicKey,
+    /// The followed hosts, whose services can be providers.
+    hosts: Hosts,
 }
 
 /// How to probe workers: services that have no network address and listen on a Unix socket in their sandbox.
@@ -105,7 +113,13 @@ impl<'a> Registry<'a> {
             );
             entry.set_external_providers(built.map(|built| external_providers(&built.plan)).unwrap_or_default());
         }
-        Self { instances, worker_access: WorkerAccess::Direct(releases, drivers), daemon_key }
+        let hosts = Hosts::read(&drivers.paths().registry());
+        Self { instances, worker_access: WorkerAccess::Direct(releases, drivers), daemon_key, hosts }
+    }
+
+    /// Replaces the published status of the followed hosts.
+    pub(crate) fn with_hosts(self, hosts: Hosts) -> Self {
+        Self { hosts, ..self }
     }
 
     /// Returns the status of the instances of one target, or of all targets. Probes only those and their transitive
@@ -127,7 +141,8 @@ impl<'a> Registry<'a> {
         let (mut dependencies, external) = (instance::dependencies(plan), external_providers(plan));
         dependencies.retain(is_required);
         let (observed, statuses) = self.probe(prober, &self.transitive_providers(&dependencies), &external);
-        ResolvedDependency::all(plan.target(), &dependencies, &external, &offers(&self.instances, &statuses), &observed)
+        let offers = offers(&self.instances, &statuses);
+        ResolvedDependency::across_hosts(plan.target(), &dependencies, &external, &offers, &observed, &self.hosts)
     }
 
     fn probe(
@@ -145,7 +160,8 @@ impl<'a> Registry<'a> {
             .chain(extra_providers.values())
             .collect();
         let observed = prober.observe(instances, &involved, &external, &|entry| self.connect_probe_socket(entry));
-        let statuses = check_readiness(instances, &observed, &self.daemon_key, unix_millis());
+        let statuses =
+            readiness::check_across_hosts(instances, &observed, &self.hosts, &self.daemon_key, unix_millis());
         (observed, statuses)
     }
 
@@ -175,8 +191,7 @@ impl<'a> Registry<'a> {
         let mut pending: Vec<&Dependency> = dependencies.into_iter().collect();
         while let Some(dependency) = pending.pop() {
             for entry in self.instances.iter().filter(|entry| entry.is_current()) {
-                let provides =
-                    entry.spec().capabilities.iter().any(|offered| providers::satisfies(offered, dependency));
+                let provides = entry.spec().capabilities.iter().any(|offered| satisfies(offered, dependency));
                 if provides && involved.insert(&entry.spec().target) {
                     pending.extend(entry.spec().dependencies.iter().filter(|dependency| is_required(dependency)));
                 }

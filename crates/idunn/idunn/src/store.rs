@@ -13,6 +13,7 @@ pub(crate) mod golden;
 mod history;
 mod incidents;
 mod releases;
+pub(crate) mod reports;
 #[cfg(test)]
 mod tests;
 

@@ -8,6 +8,8 @@ use super::{CommandError, Context, EXIT_FAILURE, Result, diagnostics, print, sta
 use crate::config::binding::Binding;
 use crate::config::document::Document;
 use crate::daemon::{Drivers, LiveStatus, Waiting, now};
+use crate::fleet::config::Config;
+use crate::fleet::hosts::Hosts;
 use crate::odin::{InstanceStatus, client};
 use crate::provision;
 use crate::store::IncidentRecord;
@@ -66,6 +68,7 @@ pub(super) fn doctor(ctx: &Context, options: &DriverOptions, as_json: bool) -> R
     let mut findings = Findings::default();
     check_host(ctx, &mut findings);
     check_targets(ctx, &mut findings);
+    check_fleet(ctx, &mut findings);
     if let Err(problem) = check_odin(ctx) {
         findings.add_error("host", problem);
     }
@@ -137,6 +140,42 @@ fn check_odin(ctx: &Context) -> std::result::Result<(), String> {
     report.map(drop).map_err(|client::Outage { cause, command }| {
         format!("{cause}; deployments wait: run `{command}`, or remove {}", ctx.paths.odin().display())
     })
+}
+
+/// Checks that each followed host responds, follows this one, and runs no second writer.
+fn check_fleet(ctx: &Context, findings: &mut Findings) {
+    // Without a key, no daemon has run.
+    let Ok(key) = idunn_runtime::SigningKey::open(&ctx.paths.identity(), idunn_runtime::Role::Idunn) else { return };
+    let config = match Config::read(&ctx.paths, key.id()) {
+        Ok(config) => config,
+        Err(problem) => return findings.add_error("fleet", problem),
+    };
+    let hosts = Hosts::read(&ctx.paths.registry());
+    if let Some(problem) = hosts.error {
+        findings.add_error("fleet", problem);
+    }
+    for (name, host) in &hosts.by_name {
+        let status = match host.fresh_response(name) {
+            Ok(response) => &response.status,
+            Err(problem) => {
+                findings.add_error("fleet", problem);
+                continue;
+            }
+        };
+        if !status.follows.contains(&key.id()) {
+            let problem =
+                format!("host {name} does not follow this host, so it can start a second writer: edit its fleet.toml");
+            findings.add_warning("fleet", problem);
+        }
+        for target in status.claims.difference(&config.independent_targets) {
+            let writes_here = matches!(ctx.state_store.target(target), Ok(Some(state)) if state.lease.holder.is_some());
+            if writes_here && status.services.iter().any(|service| service.target == *target) {
+                let problem =
+                    format!("{target} also runs on host {name}: take one down, or add it to `independent_targets`");
+                findings.add_error("fleet", problem);
+            }
+        }
+    }
 }
 
 /// Checks every deployed target.

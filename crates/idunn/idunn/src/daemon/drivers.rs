@@ -61,6 +61,10 @@ impl Drivers {
         Self { paths, helper_path, nginx, workloads: Mutex::default(), routes: Mutex::default() }
     }
 
+    pub(crate) fn paths(&self) -> &Paths {
+        &self.paths
+    }
+
     /// Returns the workload driver of a binding.
     ///
     /// # Errors

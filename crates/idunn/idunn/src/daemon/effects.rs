@@ -12,6 +12,7 @@ use super::shared::{BoxError, Daemon, create_traversable_directory, lease_file};
 use crate::build::{BuiltRelease, Reuse};
 use crate::config::binding::Binding;
 use crate::config::bindings::check_against_running;
+use crate::odin::presence;
 use crate::provision;
 use crate::release::instance::{self, InstanceConfig};
 use crate::route;
@@ -192,7 +193,9 @@ impl Daemon {
         }
         // The trust anchor is the service's long-term public key.
         let anchor = read_trust_anchor(binding.trust_anchor().as_path())?;
-        let spec = instance::process_spec(&built, backend.port_index(), anchor.signer);
+        let mut spec = instance::process_spec(&built, backend.port_index(), anchor.signer);
+        self.assign_providers(state, &mut spec);
+        let provider_variables = super::providers::endpoint_variables(&spec);
         // No earlier attempt started the process, so its instance key can be replaced.
         let instance_key_seed = new_seed()?;
         let key = SigningKey::from_seed(Role::Instance, &instance_key_seed).public_key();
@@ -212,6 +215,9 @@ impl Daemon {
         let config =
             InstanceConfig { member: backend, bundle: &bundle, release, activation_key: instance_key_seed, secrets };
         let mut launch = instance::launch(&built, config)?;
+        for (name, endpoint) in provider_variables {
+            launch.environment.entry(name).or_insert(endpoint);
+        }
         // An ordinary program runs under a supervisor, which is part of the helper executable `keeper`. Its settings
         // depend on the deployment or restart (the transaction) that starts it.
         let start = self.plan_start(state, &built, &backend.instance)?;
@@ -338,6 +344,9 @@ impl Daemon {
             if let Err(error) = &response {
                 tracing::debug!(target = %state.target, "no presence: {}", runtime::error_chain(&**error));
             }
+            if let Ok((report, _)) = &response {
+                self.pending_reports.add_health(state, &built, &bundle, report)?;
+            }
             let unresponsive = response.as_ref().is_err_and(|error| is_unresponsive(&**error));
             let supervised = built.plan.recipe().program.is_some();
             let response = match response {
@@ -368,6 +377,23 @@ impl Daemon {
 
     /// Returns a process's verified health report, and the sequence number (epoch) of the write lease that it holds.
     pub(super) fn verified_report(
+        &self,
+        built: &BuiltRelease,
+        bundle: &IdentityBundle,
+        via: Via,
+    ) -> Result<(idunn_runtime::HealthReport, Option<u64>), BoxError> {
+        if via == Via::Route {
+            return self.challenge(built, bundle, via);
+        }
+        match published_report(built, bundle) {
+            // A process that waits for its lease may answer no challenge, and expects the lease to name this report.
+            Some((report, None)) if bundle.spec().needs_write_lease => Ok((report, None)),
+            published => self.challenge(built, bundle, via).or_else(|error| published.ok_or(error)),
+        }
+    }
+
+    /// Sends a challenge and verifies the response.
+    fn challenge(
         &self,
         built: &BuiltRelease,
         bundle: &IdentityBundle,
@@ -407,6 +433,29 @@ impl Daemon {
             Some(failed_check) => Err(format!("invalid presence response: {failed_check}").into()),
         }
     }
+}
+
+/// Returns the report that a process has published to Odin, and the epoch of its lease, if the report is valid now.
+fn published_report(
+    built: &BuiltRelease,
+    bundle: &IdentityBundle,
+) -> Option<(idunn_runtime::HealthReport, Option<u64>)> {
+    let report = presence::latest(bundle.spec(), bundle.certificate())?;
+    let lease = if bundle.spec().needs_write_lease { lease_file(built).current().ok()? } else { None };
+    let granted = lease.filter(|lease| lease.instance == bundle.certificate().instance);
+    let anchor = read_trust_anchor(built.plan.binding().trust_anchor().as_path()).ok()?;
+    let verifier = ReportVerifier {
+        expected: bundle.spec(),
+        activation: bundle.certificate(),
+        anchor: &anchor,
+        lease: granted.as_ref().map(Lease::digest),
+        challenge: None,
+        after_sequence: 0,
+        now: unix_millis(),
+        limits: presence::limits(&report),
+    };
+    let is_valid = verifier.failed_checks(&report).is_empty();
+    is_valid.then_some((report, granted.map(|lease| lease.epoch)))
 }
 
 /// Whether the process itself failed to respond. Problems of the host or its configuration, and identity mismatches, do

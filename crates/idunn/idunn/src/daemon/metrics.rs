@@ -7,7 +7,7 @@
 
 use super::shared::{BoxError, Daemon};
 use super::webhook;
-use crate::fleet::{DesiredTarget, Fleet, wire};
+use crate::fleet::wire;
 use crate::odin::{self, Prober};
 use crate::store::StateStore;
 use crate::store::failures::FailureRecord;
@@ -47,29 +47,17 @@ pub(super) fn run(daemon: &Daemon, listener: &TcpListener) {
                 Response::ok(odin::catalogue(&daemon.registry()?.check_readiness(&prober, None), as_json), as_json)
             }
             "/fleet.json" => Response::ok(
-                serde_json::to_string_pretty(&fleet(daemon)?.summary(daemon.signing_key.id())?)? + "\n",
+                serde_json::to_string_pretty(&daemon.fleet(&prober)?.summary(daemon.signing_key.id())?)? + "\n",
                 true,
             ),
-            "/fleet.cc" => Response::bytes(fleet(daemon)?.into_file(&daemon.signing_key)?, CONTENT_TYPE),
-            PROBE_PATH => match wire::respond(fleet(daemon)?, &request.body, &daemon.signing_key)? {
+            "/fleet.cc" => Response::bytes(daemon.fleet(&prober)?.into_file(&daemon.signing_key)?, CONTENT_TYPE),
+            PROBE_PATH => match wire::respond(daemon.fleet(&prober)?, &request.body, &daemon.signing_key)? {
                 Some(response) => Response::bytes(response, CONTENT_TYPE),
                 None => Response::bad_request("post a cultnet.snapshot_request.v0 in MessagePack\n"),
             },
             _ => Response::not_found("use /metrics, /healthz, /catalogue, /catalogue.json, /fleet.json or /fleet.cc\n"),
         })
     });
-}
-
-/// Collects the documents that describe this host to others.
-fn fleet(daemon: &Daemon) -> Result<Fleet, BoxError> {
-    let (loaded, states) = (daemon.bindings.all()?, daemon.state_store.targets()?.records);
-    // An invalid binding, or one for another host, cannot be deployed here.
-    let deployable = loaded.bindings.iter().filter(|binding| loaded.of(&binding.target).is_ok());
-    let desired = deployable.map(|binding| {
-        let is_down = states.values().any(|state| state.target == binding.target && state.is_down());
-        DesiredTarget::new(binding, !is_down)
-    });
-    Fleet::new(daemon.options.node.clone(), &desired.collect::<Vec<_>>(), &*daemon.registry_file.read()?)
 }
 
 /// Checks that the store is readable and writable.

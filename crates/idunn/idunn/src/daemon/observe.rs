@@ -93,7 +93,7 @@ impl Daemon {
                 observed.set_unmet_dependencies(observation.record(
                     revision,
                     "providers",
-                    self.unmet_dependencies(&built),
+                    self.unmet_dependencies(state, &built),
                 ));
                 observed
                     .set_deployment_brakes(Some(Versioned::new(revision, brakes::deployment(built.plan.binding()))));

@@ -29,7 +29,16 @@ impl Daemon {
             Ok(odin) => {
                 let odin = odin.filter(|odin| *odin != state.target)?;
                 match self.odin.report(&self.options.paths, &self.state_store, &odin, &state.target) {
-                    Ok(report) => return Some(report.verdict(&deployment.instance)),
+                    Ok(report) => {
+                        let verdict = report.verdict(&deployment.instance);
+                        let summary = match verdict {
+                            Verdict::Ready => "ready",
+                            Verdict::Present(_) => "present",
+                            _ => "available",
+                        };
+                        self.pending_reports.add(state, "odin", summary.to_owned(), &report.documents);
+                        return Some(verdict);
+                    }
                     Err(outage) => (outage.cause, outage.command),
                 }
             }

@@ -6,6 +6,7 @@
 
 use super::drivers::Drivers;
 use super::metrics::Counters;
+use super::reports::PendingReports;
 use super::signal::Signal;
 use super::{Options, ServeError};
 use crate::build;
@@ -14,15 +15,15 @@ use crate::build::{Builds, BuiltRelease};
 use crate::config::bindings::Bindings;
 use crate::config::plan::Plan;
 use crate::config::recipe::{Conflict, Recipe};
+use crate::fleet::hosts::{Hosts, Timestamp};
 use crate::odin::{self, Prober, Registry};
 use crate::release::InstalledReleases;
-use crate::release::instance;
 use crate::route::firewall::Firewall;
 use crate::source;
 use crate::store::failures::Cause;
 use crate::store::{self, History, Incidents, StateStore};
 use idunn_promotion::{TargetState, Time, UnmetDependency};
-use idunn_runtime::{Digest, IdentityBundle, Issuer, LeaseFile, Name, Role, SigningKey, Startup};
+use idunn_runtime::{Digest, IdentityBundle, Issuer, LeaseFile, Name, Role, SigningKey};
 use std::collections::BTreeMap;
 use std::fs;
 use std::io;
@@ -46,7 +47,12 @@ pub(super) struct Daemon {
     /// The registry: the published list of expected processes.
     pub(super) registry_file: store::CachedFile,
     /// Probes the services that a deployment depends on. The HTTP status endpoint has its own prober.
-    prober: Prober,
+    pub(super) prober: Prober,
+    /// The status of the followed hosts.
+    pub(super) hosts: parking_lot::Mutex<Hosts>,
+    /// For each target, the last deployment that claimed it, and since when.
+    pub(super) claim_times: parking_lot::Mutex<BTreeMap<Name, (Name, Timestamp)>>,
+    pub(super) pending_reports: PendingReports,
     /// The client for Odin, the discovery service.
     pub(super) odin: odin::client::Client,
     pub(super) incidents: Incidents,
@@ -97,6 +103,9 @@ impl Daemon {
             counters: Counters::default(),
             registry_file: super::registry::open(&registry_path, Issuer { public_key: signing_key.public_key() })?,
             prober: Prober::default(),
+            hosts: parking_lot::Mutex::default(),
+            claim_times: parking_lot::Mutex::default(),
+            pending_reports: PendingReports::default(),
             odin: odin::client::Client::default(),
             state_store,
             history: History::new(&paths.state, options.retain_history),
@@ -185,30 +194,8 @@ impl Daemon {
         Ok(Registry::read(&published, states.values(), &self.release_store, &self.drivers, daemon_key))
     }
 
-    /// Returns a release's unmet dependencies and its conflicts.
-    pub(super) fn unmet_dependencies(&self, built: &BuiltRelease) -> Result<Vec<UnmetDependency>, BoxError> {
-        let mut missing = self.conflicts(&built.plan)?;
-        if !instance::dependencies(&built.plan).iter().any(odin::is_required) {
-            // A target without dependencies must be deployable even if the registry is unreadable.
-            return Ok(missing);
-        }
-        for dependency in self.registry()?.resolve(&self.prober, &built.plan) {
-            let Some(reason) = dependency.unresolved_reason() else { continue };
-            missing.push(UnmetDependency {
-                before_start: dependency.startup == Startup::BeforeStart,
-                why: format!(
-                    "it needs {} as {} {}: {reason}",
-                    dependency.capability, dependency.schema, dependency.compatibility
-                ),
-                help: reason.help(),
-                capability: dependency.capability.clone(),
-            });
-        }
-        Ok(missing)
-    }
-
     /// Returns the conflicts between a release and the deployed targets, in both directions.
-    fn conflicts(&self, plan: &Plan) -> Result<Vec<UnmetDependency>, BoxError> {
+    pub(super) fn conflicts(&self, plan: &Plan) -> Result<Vec<UnmetDependency>, BoxError> {
         if plan.recipe().conflicts.is_empty() && plan.recipe().provides.is_empty() {
             return Ok(Vec::new());
         }

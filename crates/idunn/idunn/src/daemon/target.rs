@@ -201,6 +201,7 @@ impl Reconciler {
                 tracing::warn!(target = %self.name, "cannot update the incidents: {}", runtime::error_chain(&*error));
             }
         }
+        self.daemon.store_reports(old_state, new_state)?;
         super::failpoints::crash_point("write");
         if !self.daemon.state_store.replace(Some(old_state), new_state)? {
             // An operator changed the record concurrently. The next pass decides again.

@@ -1,30 +1,23 @@
 //! Follows the fleet documents of other hosts' daemons, for Odin.
 
-use super::{Summary, wire};
+use super::Summary;
+use super::client::Client;
+use super::config::{MAX_HOSTS, Peer, Transport};
 use crate::util::http::Result;
 use crate::util::parallel::parallel_map;
-use crate::util::text::sanitize;
-use idunn_runtime::{CONTENT_TYPE, Digest, IdentityId, PROBE_PATH, new_seed, unix_millis};
+use idunn_runtime::unix_millis;
 use parking_lot::Mutex;
 use serde::Serialize;
 use std::net::SocketAddr;
-use std::time::Duration;
-use transport::blocking::{DeadlineStream, Request};
 
-/// The variable that lists the hosts, as `IP:PORT=IDENTITY` separated by spaces.
+/// The variable that lists the hosts, as `[rudp://]IP:PORT=IDENTITY` separated by spaces.
 pub(crate) const HOSTS_VARIABLE: &str = "ODIN_FOLLOW";
-
-const MAX_HOSTS: usize = 32;
-const MAX_RESPONSE_BYTES: u64 = 8 << 20;
-const POLL_INTERVAL: Duration = Duration::from_secs(2);
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The followed hosts and their latest documents.
 pub(crate) struct Follower(Vec<Host>);
 
 struct Host {
-    address: SocketAddr,
-    identity: IdentityId,
+    peer: Peer,
     status: Mutex<HostStatus>,
 }
 
@@ -44,9 +37,10 @@ impl Follower {
     pub(crate) fn new(hosts: &str) -> Result<Self> {
         let parse = |entry: &str| {
             let (address, identity) = entry.split_once('=')?;
-            let address = address.parse().ok()?;
+            let transport = if address.starts_with("rudp://") { Transport::Rudp } else { Transport::Http };
+            let address = address.trim_start_matches("rudp://").parse().ok()?;
             let status = Mutex::new(HostStatus { address, fleet: None, received_at: None, error: None });
-            Some(Host { address, identity: identity.parse().ok()?, status })
+            Some(Host { peer: Peer { address, identity: identity.parse().ok()?, transport }, status })
         };
         let entries = hosts.split([' ', ',', '\n', '\t']).filter(|entry| !entry.is_empty());
         let hosts = entries.map(parse).collect::<Option<Vec<_>>>().filter(|hosts| hosts.len() <= MAX_HOSTS);
@@ -58,9 +52,10 @@ impl Follower {
     /// Polls each host until the process exits. Returns at once if there is none.
     pub(crate) fn run(&self) {
         parallel_map(&self.0, MAX_HOSTS, |host| {
+            let mut client = Client::new(host.peer);
             loop {
-                host.refresh();
-                std::thread::sleep(POLL_INTERVAL);
+                host.refresh(&mut client);
+                client.wait_for_change();
             }
         });
     }
@@ -73,23 +68,16 @@ impl Follower {
 }
 
 impl Host {
-    fn refresh(&self) {
-        let result = self.fetch();
+    fn refresh(&self, client: &mut Client) {
+        let result = client.fetch();
         let mut status = self.status.lock();
         match result {
-            Ok(fleet) => (status.fleet, status.received_at, status.error) = (Some(fleet), Some(unix_millis()), None),
-            Err(error) => status.error = Some(sanitize(&format!("{:.300}", runtime::error_chain(&*error)))),
+            Ok((fleet, _)) => {
+                status.fleet = Some(fleet);
+                status.received_at = Some(unix_millis());
+                status.error = None;
+            }
+            Err(error) => status.error = Some(error),
         }
-    }
-
-    fn fetch(&self) -> Result<Summary> {
-        let message_id = Digest::of(new_seed()?).hex();
-        let (body, stream) = (wire::request(&message_id)?, DeadlineStream::connect(self.address, REQUEST_TIMEOUT)?);
-        let mut response =
-            Request::post(self.address, PROBE_PATH, CONTENT_TYPE, &body).send(stream, MAX_RESPONSE_BYTES)?;
-        if response.status() != Some(200) {
-            return Err(format!("the response was {:?}", response.status_line.trim()).into());
-        }
-        wire::parse_response(&response.body(MAX_RESPONSE_BYTES)?, &message_id, self.identity)?.summary(self.identity)
     }
 }

@@ -11,19 +11,25 @@ pub(super) fn request(message_id: &str) -> Result<Vec<u8>> {
 }
 
 /// Answers a request with the documents that it selects, and a seal if it has no filter. Returns `None` if the request is invalid.
-pub(crate) fn respond(mut fleet: Fleet, request: &[u8], key: &SigningKey) -> Result<Option<Vec<u8>>> {
+pub(crate) fn respond(fleet: Fleet, request: &[u8], key: &SigningKey) -> Result<Option<Vec<u8>>> {
     let request =
         rmp_serde::from_slice(request).ok().filter(|request: &Request| request.schema_version == REQUEST_SCHEMA);
     let Some(request) = request else { return Ok(None) };
+    let documents = select(fleet, &request, key)?;
+    Ok(Some(rmp_serde::to_vec_named(&Response::new(request.message_id, documents))?))
+}
+
+/// Returns the documents of the response to `request`.
+pub(super) fn select(mut fleet: Fleet, request: &Request, key: &SigningKey) -> Result<Vec<snapshot::Document>> {
     fleet.documents.retain(|document| request.selects(&document.schema, &document.key));
-    let Request { message_id, schema_ids, record_keys, .. } = request;
     // A seal on a partial response would let an intermediary hide documents by adding a filter.
-    let is_partial = schema_ids.is_some() || record_keys.is_some();
-    let documents = if is_partial { fleet.documents } else { fleet.seal(&message_id, key)? };
-    let stored_at = jiff::Timestamp::now();
-    let to_wire = |Document { schema, key, payload }| snapshot::Document::new(schema, key, stored_at, payload);
-    let response = Response::new(message_id, documents.into_iter().map(to_wire).collect());
-    Ok(Some(rmp_serde::to_vec_named(&response)?))
+    let is_partial = request.schema_ids.is_some() || request.record_keys.is_some();
+    let documents = if is_partial { fleet.documents } else { fleet.seal(&request.message_id, key)? };
+    Ok(documents.into_iter().map(encode).collect())
+}
+
+pub(super) fn encode(Document { schema, key, payload }: Document) -> snapshot::Document {
+    snapshot::Document::new(schema, key, jiff::Timestamp::now(), payload)
 }
 
 /// Decodes a response, and verifies its seal.

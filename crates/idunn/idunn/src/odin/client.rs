@@ -105,7 +105,15 @@ fn fetch(bundle_dir: &Path, target: &Name) -> http::Result<Report> {
     let mut response = Request::get(address, &path).send(stream, MAX_RESPONSE_BYTES).map_err(describe)?;
     let body = String::from_utf8(response.body(MAX_RESPONSE_BYTES).map_err(describe)?)?;
     match response.status_line.split(' ').nth(1).unwrap_or_default() {
-        "200" => Report::verify(&body, &path, &bundle.certificate().public_key),
+        "200" => {
+            let mut report = Report::verify(&body, &path, &bundle.certificate().public_key)?;
+            report.documents = vec![
+                ("path", path.as_bytes().to_vec()),
+                ("response", body.into_bytes()),
+                ("activation", bundle.certificate().bytes()),
+            ];
+            Ok(report)
+        }
         status => Err(sanitize(&format!("GET /report returned {status:.3}: {:.300}", body.trim())).into()),
     }
 }

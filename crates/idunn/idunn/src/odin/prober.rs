@@ -1,6 +1,7 @@
 //! Probes processes and external providers (dependencies that Idunn does not run) concurrently, and caches the results
 //! briefly. Each process has its own certificate, whose digest serves as its cache key.
 
+use super::presence;
 use super::types::{ExternalProvider, Observations, ProbeResponse, RegisteredInstance};
 use crate::util::parallel::parallel_map;
 use idunn_runtime::{Challenge, Digest, request_health_report, request_health_report_over, unix_millis};
@@ -79,7 +80,10 @@ impl Prober {
         // No lock is held while probing, so a slow process delays only the callers that depend on it.
         let responses = parallel_map(&processes, MAX_CONCURRENT_PROBES, |(instance, certificate)| {
             let last_sequence = self.cache().sequences.get(certificate).copied().unwrap_or_default();
-            check_deadline().and_then(|()| probe_process(instance, last_sequence, connect))
+            check_deadline().and_then(|()| {
+                probe_process(instance, last_sequence, connect)
+                    .or_else(|error| published_response(instance).ok_or(error))
+            })
         });
         let uncached_providers: Vec<&&ExternalProvider> =
             external.iter().filter(|provider| !observed.external_checks().contains_key(provider)).collect();
@@ -144,6 +148,11 @@ fn probe_process(
     };
     let report = report.map_err(|error| runtime::error_chain(&error))?;
     Ok(ProbeResponse::new(report, challenge, after_sequence))
+}
+
+/// Returns the report that a process has published to Odin.
+fn published_response(instance: &RegisteredInstance) -> Option<ProbeResponse> {
+    presence::latest(instance.spec(), instance.certificate().as_ref()?).map(ProbeResponse::published)
 }
 
 /// Checks an external provider with an HTTP request, or with a TCP connection if it has no health path.

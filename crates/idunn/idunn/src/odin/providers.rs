@@ -40,7 +40,7 @@ pub enum UnresolvedReason {
     /// All providers are in use, and a `private` dependency prevents sharing.
     #[error("all its providers are in use, and a `private` dependency cannot share one")]
     Taken,
-    /// A provider that Idunn does not run failed its health check.
+    /// A provider that this daemon does not run failed its health check, or its host does not respond.
     #[error("the external provider {provider} is not ready: {why}")]
     Outside {
         /// The provider's name in the operator's configuration.
@@ -69,7 +69,7 @@ impl Serialize for UnresolvedReason {
 }
 
 /// Whether a capability has the required interface and capacity.
-pub(super) fn satisfies(offered: &Capability, dependency: &Dependency) -> bool {
+pub(crate) fn satisfies(offered: &Capability, dependency: &Dependency) -> bool {
     offered.interface() == dependency.interface() && offered.capacity >= dependency.minimum_capacity
 }
 

@@ -7,10 +7,12 @@
 //! The output also calls the certificate an "activation", a health report a "presence", and the instance that is in
 //! service "admitted".
 
+use super::presence;
 use super::providers::{Offer, UnresolvedReason, is_required, providers};
 use super::types::{
     ExternalProvider, InstanceStatus, Observations, ProbeResponse, RegisteredInstance, ResolvedDependency,
 };
+use crate::fleet::hosts::Hosts;
 use crate::util::text::sanitize;
 use idunn_runtime::{
     Capability, Dependency, DependencyKind, FailedCheck, Health, InstanceCertificate, Lease, Limits, Name, ProcessSpec,
@@ -33,6 +35,17 @@ pub fn check_readiness(
     daemon_key: &PublicKey,
     now: u64,
 ) -> Vec<InstanceStatus> {
+    check_across_hosts(instances, observed, &Hosts::default(), daemon_key, now)
+}
+
+/// Like [`check_readiness`], with the providers on other hosts.
+pub(super) fn check_across_hosts(
+    instances: &[RegisteredInstance],
+    observed: &Observations,
+    hosts: &Hosts,
+    daemon_key: &PublicKey,
+    now: u64,
+) -> Vec<InstanceStatus> {
     let mut statuses: Vec<InstanceStatus> =
         instances.iter().map(|instance| instance.own_status(observed, daemon_key, now)).collect();
     // Propagate unreadiness until a fixed point, so that healthy services in a dependency cycle stay ready.
@@ -41,7 +54,8 @@ pub fn check_readiness(
         let has_unmet_dependency = |instance: &RegisteredInstance| {
             let mut required = instance.spec().dependencies.iter().filter(|dependency| is_required(dependency));
             required.any(|dependency| {
-                resolve(dependency, &instance.spec().target, instance.external_providers(), &offers, observed).is_err()
+                resolve(dependency, &instance.spec().target, instance.external_providers(), &offers, observed, hosts)
+                    .is_err()
             })
         };
         let unready: Vec<usize> = (0..instances.len())
@@ -56,12 +70,13 @@ pub fn check_readiness(
     let resolved: Vec<Vec<ResolvedDependency>> = instances
         .iter()
         .map(|instance| {
-            ResolvedDependency::all(
+            ResolvedDependency::across_hosts(
                 &instance.spec().target,
                 &instance.spec().dependencies,
                 instance.external_providers(),
                 &offers,
                 observed,
+                hosts,
             )
         })
         .collect();
@@ -96,22 +111,47 @@ pub fn offers<'a>(instances: &'a [RegisteredInstance], statuses: &[InstanceStatu
 }
 
 /// Returns the ready providers of a dependency. One that Idunn does not run must have passed its health check.
-fn resolve<'a>(
-    dependency: &'a Dependency,
+fn resolve(
+    dependency: &Dependency,
     consumer: &Name,
     external: &BTreeMap<Dependency, ExternalProvider>,
-    offers: &[Offer<'a>],
+    offers: &[Offer<'_>],
     observed: &Observations,
-) -> Result<Vec<&'a Name>, UnresolvedReason> {
+    hosts: &Hosts,
+) -> Result<Vec<Name>, UnresolvedReason> {
     if dependency.kind != DependencyKind::ExternalOperatorBinding {
-        return providers(dependency, consumer, offers);
+        return resolve_managed(dependency, consumer, offers, hosts);
     }
     let provider = dependency.provider.as_ref().ok_or(UnresolvedReason::NoProvider)?;
     let health_check = external.get(dependency).and_then(|external| observed.external_checks().get(external));
     match health_check {
-        Some(Ok(())) => Ok(vec![provider]),
+        Some(Ok(())) => Ok(vec![provider.clone()]),
         Some(Err(reason)) => Err(UnresolvedReason::Outside { provider: provider.clone(), why: sanitize(reason) }),
         None => Err(UnresolvedReason::Outside { provider: provider.clone(), why: "it was not probed".to_owned() }),
+    }
+}
+
+/// Returns the ready providers on this host, or else those on other hosts.
+fn resolve_managed(
+    dependency: &Dependency,
+    consumer: &Name,
+    offers: &[Offer<'_>],
+    hosts: &Hosts,
+) -> Result<Vec<Name>, UnresolvedReason> {
+    let local_reason = match providers(dependency, consumer, offers) {
+        Ok(local) => match &dependency.provider {
+            Some(assigned) if !local.contains(&assigned) && hosts.has_assigned_provider(dependency) => {
+                let why = "`idunn restart` the dependent to use the provider on this host".to_owned();
+                UnresolvedReason::Outside { provider: assigned.clone(), why }
+            }
+            _ => return Ok(local.into_iter().cloned().collect()),
+        },
+        Err(reason) => reason,
+    };
+    match hosts.providers(dependency) {
+        Ok(remote) => Ok(remote.into_iter().map(|provider| provider.name).collect()),
+        Err(reason) if local_reason == UnresolvedReason::NoProvider => Err(reason),
+        Err(_) => Err(local_reason),
     }
 }
 
@@ -125,8 +165,20 @@ impl ResolvedDependency {
         offers: &[Offer<'_>],
         observed: &Observations,
     ) -> Vec<Self> {
+        Self::across_hosts(consumer, dependencies, external, offers, observed, &Hosts::default())
+    }
+
+    /// Like [`Self::all`], with the providers on other hosts.
+    pub(super) fn across_hosts(
+        consumer: &Name,
+        dependencies: &BTreeSet<Dependency>,
+        external: &BTreeMap<Dependency, ExternalProvider>,
+        offers: &[Offer<'_>],
+        observed: &Observations,
+        hosts: &Hosts,
+    ) -> Vec<Self> {
         let resolve_one = |dependency: &Dependency| {
-            let resolution = resolve(dependency, consumer, external, offers, observed);
+            let resolution = resolve(dependency, consumer, external, offers, observed, hosts);
             Self {
                 kind: dependency.kind,
                 capability: dependency.capability.clone(),
@@ -136,7 +188,7 @@ impl ResolvedDependency {
                 startup: dependency.startup,
                 // The reason that there is no provider.
                 lacks: resolution.as_ref().err().cloned(),
-                providers: resolution.unwrap_or_default().into_iter().cloned().collect(),
+                providers: resolution.unwrap_or_default(),
             }
         };
         dependencies.iter().map(resolve_one).collect()
@@ -229,6 +281,11 @@ impl RegisteredInstance {
             limits: Limits::default(),
         };
         let sanitized = |item: FailedCheck| FailedCheck { observed: item.observed.as_deref().map(sanitize), ..item };
+        let verifier = if response.is_published() {
+            ReportVerifier { challenge: None, limits: presence::limits(response.report()), ..verifier }
+        } else {
+            verifier
+        };
         verifier.failed_checks(response.report()).into_iter().map(sanitized).collect()
     }
 

@@ -20,6 +20,9 @@ const SIGNATURE_PURPOSE: &str = "odin.report.v1";
 pub(crate) struct Report {
     #[serde(rename = "incarnations")]
     instances: Vec<Entry>,
+    /// The request's path, the response and Odin's certificate, with which the report can be verified again.
+    #[serde(skip)]
+    pub(crate) documents: Vec<(&'static str, Vec<u8>)>,
 }
 
 #[derive(Deserialize)]

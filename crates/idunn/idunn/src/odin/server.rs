@@ -5,8 +5,9 @@
 //! result with the key that the daemon gave this process. The registry must come from that same daemon. `/hosts.json`
 //! lists the fleet documents of the other hosts that Odin follows.
 
-use super::{Prober, Registry, WorkerAccess, catalogue, read_instances, report};
+use super::{Prober, Registry, WorkerAccess, catalogue, read_instances, rendezvous, report};
 use crate::fleet::follower::{Follower, HOSTS_VARIABLE};
+use crate::fleet::hosts::Hosts;
 use crate::store::CachedFile;
 use crate::util::http::{self, Response, Result};
 use idunn_runtime::{Issuer, StartupConfig};
@@ -20,7 +21,8 @@ pub(crate) fn run(registry_path: &Path) -> Result<()> {
     let startup_config = StartupConfig::from_environment()
         .map_err(|error| format!("{}; set Odin up with `idunn init --odin`", runtime::error_chain(&error)))?;
     let port: u16 = std::env::var("PORT").map_err(|_| "PORT is not set: run Odin as a `[program]`")?.parse()?;
-    let file = CachedFile::new(cultcache::File::new(registry_path, cultcache::Options::default()));
+    let open_registry = || CachedFile::new(cultcache::File::new(registry_path, cultcache::Options::default()));
+    let file = open_registry();
     let read_registry = || -> Result<Registry<'_>> {
         let registry_records = file.read()?;
         let issuer = registry_records.get::<Issuer>(Issuer::KEY)?.map(|issuer| issuer.public_key);
@@ -35,9 +37,16 @@ pub(crate) fn run(registry_path: &Path) -> Result<()> {
             instances: read_instances(&registry_records),
             worker_access: WorkerAccess::Relayed(registry_path),
             daemon_key,
+            hosts: Hosts::read(registry_path),
         })
     };
     read_registry()?;
+    if let Some(address) = rendezvous::address(startup_config.bundle.spec())? {
+        let registry = open_registry();
+        std::thread::Builder::new()
+            .name("rendezvous".to_owned())
+            .spawn(move || rendezvous::serve(address, registry))?;
+    }
     let follower = Arc::new(Follower::new(&std::env::var(HOSTS_VARIABLE).unwrap_or_default())?);
     let polling_follower = follower.clone();
     std::thread::Builder::new().name("follower".to_owned()).spawn(move || polling_follower.run())?;

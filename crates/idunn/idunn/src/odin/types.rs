@@ -48,6 +48,17 @@ pub struct ProbeResponse {
     pub after_sequence: u64,
 }
 
+impl ProbeResponse {
+    /// Wraps a report that the process published to Odin. It answers no challenge, and may be read repeatedly.
+    pub(super) fn published(report: HealthReport) -> Self {
+        Self::new(report, Challenge { nonce: String::new(), asked_at: 0 }, 0)
+    }
+
+    pub(super) fn is_published(&self) -> bool {
+        self.challenge.nonce.is_empty()
+    }
+}
+
 /// The results of a round of probes.
 #[derive(Clone, Debug, Default)]
 pub struct Observations {

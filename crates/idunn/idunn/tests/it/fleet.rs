@@ -66,7 +66,7 @@ fn another_hosts_odin_and_cultcache_py_follow_the_fleet() {
     let published: Value = serde_json::from_str(&http_get(address, "/fleet.json")).unwrap();
     let south = TestEnv::new(reserve_ports(1));
     let odin = set_up_odin(&south);
-    let hosts = format!("{address}={} {address}={}", published["identity"].as_str().unwrap(), "0".repeat(64));
+    let hosts = format!("{address}={} rudp://{address}={}", published["identity"].as_str().unwrap(), "0".repeat(64));
     south.append("etc/idunn/bindings/odin.toml", &format!("workload.environment.ODIN_FOLLOW = '{hosts}'"));
     south.run_ok(&["up", "odin"]);
     let wait_for = |description, is_expected: &dyn Fn(&Value) -> bool| {
@@ -77,9 +77,10 @@ fn another_hosts_odin_and_cultcache_py_follow_the_fleet() {
     };
     let instance = deployed_instance_id(&north.target_status("ledger"));
     let hosts = wait_for("both hosts", &|hosts| {
-        hosts[0]["fleet"]["expected"][0]["instance"] == instance && hosts[1]["error"].is_string()
+        hosts[0]["fleet"]["expected"][0]["instance"] == instance
+            && hosts[1]["error"].to_string().contains("another identity")
     });
-    assert!(hosts[1]["fleet"].is_null() && hosts[1]["error"].as_str().unwrap().contains("another identity"), "{hosts}");
+    assert!(hosts[1]["fleet"].is_null(), "{hosts}");
 
     north.run_ok(&["down", "ledger"]);
     wait_for("the stopped target", &|hosts| {

@@ -7,12 +7,15 @@
 
 use crate::odin::{dependency_toml, env_with_recipes, http_get, provides_toml, wait_until_blocked};
 use crate::test_env::{TestEnv, deployed_instance_id, git, init_repository, send_signal};
+use base64::prelude::{BASE64_STANDARD, Engine};
+use cultcache::Record;
+use idunn_runtime::{Challenge, HealthReport, InstanceCertificate, ProcessSpec, request_health_report, unix_millis};
 use rustix::process::Signal;
 use serde_json::Value;
 use std::fs;
 use std::net::{SocketAddr, TcpListener};
 use std::os::unix::net::UnixStream;
-use test_support::{eventually_blocking, reserve_ports};
+use test_support::{WAIT_TIMEOUT, eventually_blocking, reserve_ports};
 
 const ODIN_CONFIG: &str = "etc/idunn/odin.toml";
 
@@ -93,6 +96,65 @@ fn a_stopped_odin_blocks_deployments_until_it_is_unconfigured() {
     assert_eq!(env.wait_idle("ledger")["commit"], commit);
 }
 
+/// Decodes a record from the service's report in one step of `idunn reports`.
+fn kept_record<R: Record>(step: &Value, name: &str) -> R {
+    let encoded = step["reports"]["service"]["documents"][name].as_str().unwrap();
+    cultcache::decode(&BASE64_STANDARD.decode(encoded).unwrap()).unwrap()
+}
+
+fn kept_steps(env: &TestEnv, target: &str) -> Vec<Value> {
+    serde_json::from_str(&env.run_ok(&["reports", target, "--output=json"])).unwrap()
+}
+
+#[test]
+fn the_reports_that_allowed_a_promotion_are_kept() {
+    let env = TestEnv::with_ledger();
+    set_up_odin(&env);
+    deploy(&env, "ledger");
+    env.kill_daemon();
+    let steps = kept_steps(&env, "ledger");
+    let phases: Vec<&str> = steps.iter().map(|step| step["phase"].as_str().unwrap()).collect();
+    assert_eq!(phases, ["Starting", "Fencing", "Leasing", "Routing", "Complete"]);
+    assert_eq!(steps[3]["reports"]["odin"]["summary"], "ready");
+    let report: HealthReport = kept_record(&steps[3], "presence");
+    let certificate: InstanceCertificate = kept_record(&steps[3], "activation");
+    assert!(report.lease.is_some() && report.is_signed_by_instance(&certificate.public_key));
+}
+
+#[test]
+fn odin_provides_the_rendezvous_and_accepts_only_signed_presence() {
+    let dependency = "[[dependencies]]\nkind = 'bootstrap'\ncapability = 'odin.verse-rendezvous'\n\
+                      schema = 'odin.verse-topology.v1'\ncompatibility = 'v1'\n";
+    let env = env_with_recipes(&[("app", dependency)]);
+    let address = set_up_odin(&env);
+    deploy(&env, "app");
+    let spec: ProcessSpec = kept_record(kept_steps(&env, "app").last().unwrap(), "expected");
+    assert_eq!(spec.dependencies.first().unwrap().provider_endpoint, Some(format!("rudp://{address}")));
+
+    let new_report = || {
+        let challenge = Challenge::new("test", unix_millis()).unwrap();
+        request_health_report(&format!("http://{}", env.service_address), &spec.target, &challenge, WAIT_TIMEOUT)
+            .unwrap()
+    };
+    let publish = |report: HealthReport| {
+        let schema = HealthReport::SCHEMA.to_owned();
+        let document = cultmesh::Document::new(schema, "app".to_owned(), jiff::Timestamp::now(), report.bytes());
+        cultmesh::Client::connect(address, WAIT_TIMEOUT).unwrap().put("1".to_owned(), document, WAIT_TIMEOUT)
+    };
+    let earlier = new_report();
+    publish(new_report()).unwrap();
+    for rejected in [earlier, HealthReport { sequence: u64::MAX, ..new_report() }] {
+        assert!(matches!(publish(rejected), Err(cultmesh::Error::Rejected(_))));
+    }
+    eventually_blocking("readiness without an answer to the challenge", || {
+        publish(new_report()).unwrap();
+        signal_target(&env, "app", Signal::STOP);
+        let entries = crate::odin::instances(&env, "app");
+        signal_target(&env, "app", Signal::CONT);
+        if entries[0]["ready"] == true { Ok(()) } else { Err(entries) }
+    });
+}
+
 #[test]
 fn only_odin_reaches_workers_through_the_relay() {
     check_relay("process");
@@ -115,13 +177,8 @@ pub(crate) fn check_relay(driver: &str) {
     let header = format!("ticker {}", current_instance(&env, "ticker").as_str().unwrap());
     let mut relay = UnixStream::connect(env.path("var/lib/idunn/projection/relay.sock")).unwrap();
     let _ = idunn_runtime::write_frame(&mut relay, header.as_bytes());
-    let challenge = idunn_runtime::Challenge::new("test", idunn_runtime::unix_millis()).unwrap();
-    let result = idunn_runtime::request_health_report_over(
-        relay,
-        &"ticker".parse().unwrap(),
-        &challenge,
-        test_support::WAIT_TIMEOUT,
-    );
+    let challenge = Challenge::new("test", unix_millis()).unwrap();
+    let result = idunn_runtime::request_health_report_over(relay, &"ticker".parse().unwrap(), &challenge, WAIT_TIMEOUT);
     assert!(matches!(result, Err(idunn_runtime::ProbeError::Connection { .. })), "{result:?}");
 }
 

@@ -17,8 +17,14 @@ command = ["idunn", "odin"]
 health.http = "/healthz"
 
 [[provides]]
+capability = "odin.verse-rendezvous"
 schema = "odin.report.v1"
 compatibility = "1"
+
+[[provides]]
+capability = "odin.verse-rendezvous"
+schema = "odin.verse-topology.v1"
+compatibility = "v1"
 "#;
 
 /// The settings of a program's recipe.
@@ -49,8 +55,7 @@ pub(super) fn generate(project: &Project, target: &Name, options: &Init) -> Resu
         format!("target = {}", toml_string(target)),
     ];
     if options.odin {
-        let (head, capability) = (lines.join("\n"), toml_string(crate::odin::CAPABILITY));
-        return Ok((format!("{head}\n{ODIN_RECIPE}capability = {capability}\n"), Vec::new()));
+        return Ok((format!("{}\n{ODIN_RECIPE}", lines.join("\n")), Vec::new()));
     }
     let procfile = Procfile::read(&project.directory)?;
     let mut files = Vec::new();

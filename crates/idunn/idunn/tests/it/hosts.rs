@@ -1,0 +1,210 @@
+//! Tests of two hosts, `north` and `south`, whose daemons follow each other over RUDP.
+
+use crate::odin::{dependency_toml, env_with_recipes, http_get, instances, provides_toml, wait_until_blocked};
+use crate::test_env::{TestEnv, deployed_instance_id, send_signal};
+use serde_json::Value;
+use std::fs;
+use std::net::{SocketAddr, TcpStream};
+use test_support::{eventually_blocking, reserve_ports};
+
+const FLEET_CONFIG: &str = "etc/idunn/fleet.toml";
+
+/// Starts the daemon, and returns its entry for `fleet.toml`.
+fn start(env: &TestEnv, name: &str, address: SocketAddr) -> String {
+    env.start_daemon_with(&[("IDUNN_LISTEN", address.to_string()), ("IDUNN_NODE", name.to_owned())]);
+    eventually_blocking("the daemon", || TcpStream::connect(address));
+    let fleet: Value = serde_json::from_str(&http_get(address, "/fleet.json")).unwrap();
+    format!("[hosts.{name}]\naddress = '{address}'\nidentity = {}\n", fleet["identity"])
+}
+
+fn loopback_address() -> SocketAddr {
+    ([127, 0, 0, 1], reserve_ports(1)).into()
+}
+
+#[test]
+fn a_writer_moves_only_after_the_other_host_has_stopped_it() {
+    let north = TestEnv::with_ledger();
+    let south = TestEnv::with_ledger();
+    let config = start(&north, "north", loopback_address()) + &start(&south, "south", loopback_address());
+    north.append(FLEET_CONFIG, &config);
+    south.append(FLEET_CONFIG, &config);
+    north.run_ok(&["up", "ledger", "--timeout-seconds=120"]);
+    south.run_ok(&["up", "ledger", "--no-wait"]);
+    wait_until_blocked(&south, "ledger", "host north runs or deploys ledger");
+    assert!(south.processes().is_empty());
+
+    north.run_ok(&["down", "ledger"]);
+    south.wait_idle("ledger");
+    assert_eq!(south.http_status("POST", "/entries", "moved"), 201);
+    south.assert_succeeds_with(&["reports", "ledger"], "host north: sealed by");
+}
+
+#[test]
+fn a_subscriber_receives_changes_of_the_fleet_documents() {
+    let env = TestEnv::with_ledger();
+    let address = loopback_address();
+    start(&env, "north", address);
+    let mut client = cultmesh::Client::connect(address, test_support::WAIT_TIMEOUT).unwrap();
+    let documents = client.subscribe(&cultmesh::Request::new("all".to_owned()), test_support::WAIT_TIMEOUT).unwrap();
+    assert!(documents.iter().any(|document| document.record_key == "ledger"), "{documents:?}");
+    fs::remove_file(env.binding_path("ledger")).unwrap();
+    eventually_blocking("the removal", || match client.next_change(std::time::Duration::from_secs(1)).unwrap() {
+        Some(cultmesh::Change::Removed { record_key, .. }) if record_key == "ledger" => Ok(()),
+        other => Err(other),
+    });
+}
+
+mod long {
+    use super::*;
+    use std::os::fd::AsFd;
+    use std::process::Command;
+    use test_support::ProcessGuard;
+
+    const NORTH_IP: [u8; 4] = [192, 0, 2, 1];
+    const SOUTH_IP: [u8; 4] = [192, 0, 2, 2];
+    const LOSS_PERCENT: u32 = 10;
+    const OWN_NAMESPACE: &str = "/proc/thread-self/ns/net";
+
+    /// A network namespace, with the process that keeps it.
+    struct Network(ProcessGuard);
+
+    impl Network {
+        fn new() -> Self {
+            let network = Self(ProcessGuard::spawn(Command::new("unshare").args(["--net", "sleep", "infinity"])));
+            let own = fs::read_link(OWN_NAMESPACE).unwrap();
+            eventually_blocking("the namespace", || match fs::read_link(network.path()) {
+                Ok(namespace) if namespace != own => Ok(()),
+                other => Err(other),
+            });
+            network
+        }
+
+        fn path(&self) -> String {
+            format!("/proc/{}/ns/net", self.0.pid())
+        }
+
+        /// Runs `action` with this thread in the namespace. Its sockets and child processes stay there.
+        fn enter<T>(&self, action: impl FnOnce() -> T) -> T {
+            let own = fs::File::open(OWN_NAMESPACE).unwrap();
+            rustix::thread::move_into_link_name_space(fs::File::open(self.path()).unwrap().as_fd(), None).unwrap();
+            let result = action();
+            rustix::thread::move_into_link_name_space(own.as_fd(), None).unwrap();
+            result
+        }
+
+        fn shell(&self, script: &str) {
+            let output = self.enter(|| Command::new("sh").args(["-ec", script]).output().unwrap());
+            assert!(output.status.success(), "{script}: {output:?}");
+        }
+
+        fn configure(&self, ip: [u8; 4]) {
+            let ip = std::net::Ipv4Addr::from(ip);
+            self.shell(&format!("ip link set lo up; ip address add {ip}/24 dev wire; ip link set wire up"));
+            self.shell("nft 'add table inet loss; add chain inet loss input { type filter hook input priority 0; }'");
+            self.drop_packets(LOSS_PERCENT);
+        }
+
+        fn drop_packets(&self, percent: u32) {
+            let rule = format!("iifname wire numgen random mod 100 <= {} drop", percent - 1);
+            self.shell(&format!("nft 'flush chain inet loss input; add rule inet loss input {rule}'"));
+        }
+    }
+
+    fn pid_of(env: &TestEnv, target: &str) -> u32 {
+        let deployed = deployed_instance_id(&env.target_status(target));
+        env.processes().into_iter().find(|(instance, _)| deployed == *instance.to_string()).unwrap().1
+    }
+
+    fn provider_endpoint(env: &TestEnv) -> String {
+        let variables = fs::read_to_string(format!("/proc/{}/environ", pid_of(env, "app"))).unwrap();
+        variables.split('\0').find_map(|variable| variable.strip_prefix("IDUNN_PROVIDER_SQL=")).unwrap().to_owned()
+    }
+
+    fn crash_and_recover(env: &TestEnv, target: &str) {
+        let crashed = deployed_instance_id(&env.target_status(target));
+        send_signal(pid_of(env, target), rustix::process::Signal::KILL);
+        eventually_blocking("the restart", || {
+            if deployed_instance_id(&env.target_status(target)) == crashed { Err(env.daemon_log()) } else { Ok(()) }
+        });
+    }
+
+    #[test]
+    fn a_dependency_crosses_a_lossy_link_and_a_partition_never_gives_two_writers() {
+        let probe = "ip link add name one type veth peer name two && nft add table inet probe";
+        let output = Command::new("unshare").args(["--net", "sh", "-c", probe]).output();
+        if !output.is_ok_and(|output| output.status.success()) {
+            test_support::skip!("needs root, veth and nftables");
+        }
+        let north_network = Network::new();
+        let south_network = Network::new();
+        north_network.shell(&format!("ip link add name wire type veth peer name wire netns {}", south_network.0.pid()));
+        north_network.configure(NORTH_IP);
+        south_network.configure(SOUTH_IP);
+        let north = env_with_recipes(&[("ledger", ""), ("db", &provides_toml("sql"))]);
+        let south = env_with_recipes(&[("ledger", ""), ("app", &dependency_toml("required", "sql"))]);
+        let start_south = || south_network.enter(|| start(&south, "south", (SOUTH_IP, 9100).into()));
+        let config = north_network.enter(|| start(&north, "north", (NORTH_IP, 9100).into())) + &start_south();
+        north.append(FLEET_CONFIG, &config);
+        south.append(FLEET_CONFIG, &config);
+        let on_north = |arguments: &[&str]| north_network.enter(|| north.run_ok(arguments));
+        let writers = || {
+            [(&north_network, &north), (&south_network, &south)]
+                .map(|(network, env)| matches!(network.enter(|| env.http("POST", "/entries", "entry")), Ok((201, _))))
+        };
+        let wait_for_app = |is_ready: bool, text: &str| {
+            eventually_blocking(text, || {
+                let entries = Value::from(south_network.enter(|| instances(&south, "app")));
+                if entries[0]["ready"] == is_ready && entries.to_string().contains(text) {
+                    Ok(())
+                } else {
+                    Err(entries)
+                }
+            })
+        };
+
+        // `app` waits until `db` is ready at an address that south can reach.
+        south.run_ok(&["up", "app", "--no-wait"]);
+        south_network.enter(|| wait_until_blocked(&south, "app", "no admitted target provides it"));
+        on_north(&["up", "db", "--timeout-seconds=200"]);
+        south_network.enter(|| wait_until_blocked(&south, "app", "is a loopback address"));
+        on_north(&["down", "db"]);
+        north.edit("etc/idunn/bindings/db.toml", "http://127.0.0.1", "http://192.0.2.1");
+        on_north(&["up", "db", "--timeout-seconds=200"]);
+        let endpoint = south_network.enter(|| {
+            south.wait_idle("app");
+            provider_endpoint(&south)
+        });
+        let db_address: SocketAddr = endpoint.trim_start_matches("http://").parse().unwrap();
+        assert_eq!(south_network.enter(|| http_get(db_address, "/entries")), "0\n");
+        wait_for_app(true, "north:db");
+        on_north(&["up", "ledger", "--timeout-seconds=200"]);
+
+        // The operator moves `ledger` during a partition.
+        north_network.drop_packets(100);
+        south_network.drop_packets(100);
+        for env in [&north, &south] {
+            env.append("etc/idunn/bindings/ledger.toml", "[placement]\nnodes = ['south']");
+        }
+        south.run_ok(&["--node=south", "up", "ledger", "--no-wait"]);
+        wait_for_app(false, "is unknown");
+        south_network.enter(|| wait_until_blocked(&south, "ledger", "another host may write the state of ledger"));
+        assert_eq!(writers(), [true, false]);
+
+        // Both hosts recover from crashes on their own.
+        start_south();
+        north_network.enter(|| crash_and_recover(&north, "ledger"));
+        south_network.enter(|| crash_and_recover(&south, "app"));
+        assert_eq!(south_network.enter(|| provider_endpoint(&south)), endpoint);
+        assert_eq!(writers(), [true, false]);
+
+        // After the partition, south still waits until north has stopped its writer.
+        north_network.drop_packets(LOSS_PERCENT);
+        south_network.drop_packets(LOSS_PERCENT);
+        wait_for_app(true, "north:db");
+        south_network.enter(|| wait_until_blocked(&south, "ledger", "host north runs or deploys ledger"));
+        assert_eq!(south_network.enter(|| south.target_status("ledger"))["state"]["lease"]["epoch"], 0);
+        on_north(&["--node=north", "down", "ledger"]);
+        south_network.enter(|| south.wait_idle("ledger"));
+        assert_eq!(writers(), [false, true]);
+    }
+}
