@@ -33,6 +33,12 @@ pub trait Record: Serialize + DeserializeOwned {
     fn upgrade(older: Stored<'_>) -> Result<Self, DecodeError> {
         Err(DecodeError::Schema { found: older.schema.to_owned(), expected: Self::SCHEMA })
     }
+
+    /// Returns a second encoding of this record that [`decode`] accepts, because another implementation uses it. A
+    /// record that is signed or referred to by its digest must not have one.
+    fn alternative_encoding(&self) -> Option<Vec<u8>> {
+        None
+    }
 }
 
 /// A record as it is stored.
@@ -126,6 +132,7 @@ pub fn decode<R: Record>(payload: &[u8]) -> Result<R, DecodeError> {
     let record: R = rmp_serde::from_slice(&fields).map_err(malformed)?;
     match encode(&record) {
         Ok(canonical) if canonical == payload => Ok(record),
+        _ if record.alternative_encoding().as_deref() == Some(payload) => Ok(record),
         _ => Err(DecodeError::Noncanonical { schema: R::SCHEMA }),
     }
 }

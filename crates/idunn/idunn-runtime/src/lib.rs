@@ -18,6 +18,7 @@
 //! `docs/idunn/wire-format.md` specifies the protocol for services in other languages.
 
 mod accessors;
+pub mod cultlib;
 mod deprecated;
 mod digest;
 mod lease;

@@ -12,17 +12,20 @@
 //! Field and schema names use the protocol's terms: *expected* is the process spec, *activation* is the certificate,
 //! and *presence* is the health report. An *identity* is the fingerprint of a public key.
 
+use crate::cultlib::PublishedAnchor;
 use crate::signing::{IdentityId, PublicKey, Role, SigningKey};
 use crate::{Digest, Name};
-use serde::{Deserialize, Serialize};
+use serde::ser::SerializeStruct;
+use serde::{Deserialize, Serialize, Serializer};
 use std::collections::BTreeSet;
 
 /// Implements `Record`, `digest` and `bytes` for a struct.
 macro_rules! record {
-    ($record:ty, $kind:literal, $version:literal) => {
+    ($record:ty, $kind:literal, $version:literal $(, { $($methods:tt)* })?) => {
         impl cultcache::Record for $record {
             const TYPE: &'static str = $kind;
             const SCHEMA: &'static str = concat!($kind, $version);
+            $($($methods)*)?
         }
 
         impl $record {
@@ -45,7 +48,11 @@ record!(ProcessSpec, "idunn.expected_incarnation", ".v2");
 record!(InstanceCertificate, "idunn.runtime_activation", ".v2");
 record!(Issuer, "idunn.activation_issuer", ".v1");
 record!(Lease, "idunn.process_write_lease", ".v1");
-record!(TrustAnchor, "gamecult.service_trust_anchor", ".v1");
+record!(TrustAnchor, "gamecult.service_trust_anchor", ".v1", {
+    fn alternative_encoding(&self) -> Option<Vec<u8>> {
+        cultcache::encode(&PublishedAnchor::from(self.clone())).ok()
+    }
+});
 record!(HealthReport, "gamecult.runtime_presence_health", ".v2");
 
 /// A service's network protocol.
@@ -145,7 +152,8 @@ pub struct Dependency {
     pub startup: Startup,
     /// The selected provider: a target, or the operator's name for an external one.
     pub provider: Option<Name>,
-    /// The source of that selection: `idunn` or `operator`.
+    /// The source of that selection: `idunn` or `operator`, or for CultLib, `managed-incarnation` or
+    /// `external-operator-binding`.
     pub provider_authority: Option<Name>,
     /// Digest of the provider's [`ProcessSpec`] record at the time of selection.
     pub provider_expected: Option<Digest>,
@@ -175,7 +183,7 @@ pub struct Route {
 }
 
 /// `idunn.expected_incarnation`: the release and configuration that a process is expected to run.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 pub struct ProcessSpec {
     /// The target.
     pub target: Name,
@@ -219,6 +227,42 @@ impl ProcessSpec {
     #[must_use]
     pub fn key(&self) -> String {
         format!("{}@{}", self.target, self.digest())
+    }
+
+    /// Returns whether the spec is for a service that is built on [CultLib](crate::cultlib). Such a spec names its
+    /// repository as `HOST/OWNER/REPOSITORY`. All others have a URL or an absolute path.
+    #[must_use]
+    pub fn is_for_cultlib(&self) -> bool {
+        self.source_repository.split_once('/').is_some_and(|(host, _)| host.contains('.') && !host.contains(':'))
+    }
+}
+
+/// Readers accept only one order of the dependencies: CultLib sorts them by interface, and this crate by kind.
+impl Serialize for ProcessSpec {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let mut dependencies: Vec<&Dependency> = self.dependencies.iter().collect();
+        if self.is_for_cultlib() {
+            dependencies.sort_by_key(|&dependency| dependency.interface());
+        }
+        let mut fields = serializer.serialize_struct("ProcessSpec", 17)?;
+        fields.serialize_field("target", &self.target)?;
+        fields.serialize_field("plan", &self.plan)?;
+        fields.serialize_field("incarnation", &self.incarnation)?;
+        fields.serialize_field("release", &self.release)?;
+        fields.serialize_field("source_repository", &self.source_repository)?;
+        fields.serialize_field("source_revision", &self.source_revision)?;
+        fields.serialize_field("recipe", &self.recipe)?;
+        fields.serialize_field("runtime", &self.runtime)?;
+        fields.serialize_field("signer", &self.signer)?;
+        fields.serialize_field("health_contract", &self.health_contract)?;
+        fields.serialize_field("artifact", &self.artifact)?;
+        fields.serialize_field("state_generation", &self.state_generation)?;
+        fields.serialize_field("state_contract", &self.state_contract)?;
+        fields.serialize_field("needs_write_lease", &self.needs_write_lease)?;
+        fields.serialize_field("route", &self.route)?;
+        fields.serialize_field("capabilities", &self.capabilities)?;
+        fields.serialize_field("dependencies", &dependencies)?;
+        fields.end()
     }
 }
 

@@ -7,7 +7,7 @@
 #[cfg(test)]
 mod tests;
 
-use crate::Digest;
+use crate::{Digest, cultlib};
 use cultcache::Record;
 use ring::rand::SecureRandom;
 use ring::signature::{ED25519, Ed25519KeyPair, KeyPair as _, UnparsedPublicKey};
@@ -105,6 +105,14 @@ impl<'de> Deserialize<'de> for IdentityId {
 pub struct PublicKey(ByteArray<32>);
 
 impl PublicKey {
+    pub(crate) fn from_bytes(bytes: [u8; 32]) -> Self {
+        Self(ByteArray::new(bytes))
+    }
+
+    pub(crate) fn to_bytes(self) -> [u8; 32] {
+        self.0.into_array()
+    }
+
     /// Verifies `signature` for the given role, purpose and payload.
     #[must_use]
     pub fn verifies(&self, role: Role, purpose: &str, payload: &[u8], signature: &[u8]) -> bool {
@@ -131,7 +139,7 @@ impl SigningKey {
     #[must_use]
     pub fn public_key(&self) -> PublicKey {
         let bytes: [u8; 32] = self.pair.public_key().as_ref().try_into().expect("a key of Ed25519 has 32 bytes");
-        PublicKey(ByteArray::new(bytes))
+        PublicKey::from_bytes(bytes)
     }
 
     /// Returns the key's identity.
@@ -272,6 +280,9 @@ impl SigningKey {
         }
         let mut bytes = Vec::new();
         file.take(MAX_KEY_FILE_BYTES).read_to_end(&mut bytes).map_err(read_error)?;
+        if cultlib::is_key_file(&bytes) {
+            return cultlib::parse_key(&bytes, role).map_err(read_error);
+        }
         Self::from_file_bytes(&bytes, role)
     }
 
@@ -280,6 +291,9 @@ impl SigningKey {
     /// # Errors
     /// When they hold no key of this role.
     pub fn from_file_bytes(bytes: &[u8], role: Role) -> Result<Self, KeyFileError> {
+        if cultlib::is_key_file(bytes) {
+            return cultlib::parse_key(bytes, role).map_err(|_| KeyFileError::Malformed { role });
+        }
         let snapshot = cultcache::Snapshot::parse(bytes).ok();
         let record = snapshot.and_then(|snapshot| snapshot.get::<KeyRecord>(RECORD_KEY).ok().flatten());
         let record = record.filter(|record| record.role == role).ok_or(KeyFileError::Malformed { role })?;

@@ -8,7 +8,7 @@
 //! the *question* is the challenge.
 
 use crate::Digest;
-use crate::records::{Capability, HealthReport, InstanceCertificate, ProcessSpec, TrustAnchor};
+use crate::records::{Capability, Health, HealthReport, InstanceCertificate, ProcessSpec, TrustAnchor};
 use crate::signing::{IdentityId, Role, new_seed};
 use serde::{Deserialize, Serialize};
 use std::fmt;
@@ -18,7 +18,7 @@ use std::time::Duration;
 /// A request with a nonce, so that responses cannot be replayed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Challenge {
-    /// An unpredictable value with which [`HealthReport::detail`] must begin.
+    /// An unpredictable value that the first word of [`HealthReport::detail`] must repeat.
     pub nonce: String,
     /// The creation time, in Unix milliseconds.
     pub asked_at: u64,
@@ -175,8 +175,7 @@ impl ReportVerifier<'_> {
                 format!("{} ms before", challenge.asked_at - observed_at),
             );
         }
-        let echoed_nonce = report.detail.split(' ').next().unwrap_or_default();
-        findings.check_eq("challenge", &challenge.nonce.as_str(), &echoed_nonce);
+        findings.check_eq("challenge", &challenge.nonce.as_str(), &echoed_nonce(report, &challenge.nonce));
     }
 
     /// Checks that the process offers every interface (capability) in its spec, with at least the required capacity.
@@ -195,6 +194,16 @@ impl ReportVerifier<'_> {
                 findings.add(&format!("expected-capability-{index:03}-capacity"), required.capacity, offered.capacity);
             }
         }
+    }
+}
+
+/// Returns the first word of the report's detail, without the prefix that a CultLib service adds to `nonce`.
+fn echoed_nonce<'a>(report: &'a HealthReport, nonce: &str) -> &'a str {
+    let word = report.detail.split(' ').next().unwrap_or_default();
+    match word.split_once(':') {
+        Some(("route-observation", rest)) if rest == nonce => rest,
+        Some(("idunn-warming", rest)) if rest == nonce && report.health() == Health::Warming => rest,
+        _ => word,
     }
 }
 

@@ -66,6 +66,22 @@ fn valid_report_is_accepted() {
     assert_eq!(Expectations::default().failed_checks(&report()), NO_FAILURES);
 }
 
+#[test]
+fn nonce_may_have_a_cultlib_prefix() {
+    use idunn_runtime::Health::{Active, Warming};
+    for (prefix, state, is_valid) in [
+        ("route-observation:", Warming, true),
+        ("route-observation:", Active, true),
+        ("idunn-warming:", Warming, true),
+        ("idunn-warming:", Active, false),
+        ("route-observation:other", Active, false),
+    ] {
+        let report = HealthReport { detail: format!("{prefix}{NONCE}"), state, ..unsigned_report() };
+        let failed = Expectations::default().failed_checks(&report.signed(&service_key(), &instance_key()));
+        assert_eq!(failed.is_empty(), is_valid, "{prefix} {state:?}: {failed:?}");
+    }
+}
+
 /// Changes one field at a time. Each change is paired with the code of the check that must fail.
 #[test]
 fn every_field_is_checked() {
