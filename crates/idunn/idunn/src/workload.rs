@@ -5,6 +5,7 @@
 //! Processes outlive the daemon, so a driver must be able to recover all its state from the host.
 
 pub mod conformance;
+pub(crate) mod descriptors;
 mod inspector;
 pub mod process;
 pub(crate) mod standalone;
@@ -123,6 +124,9 @@ pub struct Launch {
     pub environment: BTreeMap<String, String>,
     /// Secrets, by name. Each becomes a private file in [`CREDENTIALS_DIRECTORY`]. If the name is a valid variable
     /// name, that variable holds the file's path. Secrets are never serialized.
+    ///
+    /// The pair `gamecult-idunn-runtime-activation-key` and `gamecult-runtime-presence-identity` is passed as
+    /// descriptors 3 and 4 instead.
     #[serde(skip)]
     pub credentials: BTreeMap<String, Secret>,
     /// The address to listen on, passed as [`LISTEN_ADDRESS_ENV`].

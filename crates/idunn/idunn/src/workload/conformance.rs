@@ -70,13 +70,14 @@ type TestCase = (&'static str, fn(&Fixture<'_>));
 /// # Panics
 /// Panics at the first failure.
 pub fn run(harness: &dyn Harness) {
-    let cases: [TestCase; 12] = [
+    let cases: [TestCase; 13] = [
         ("an unknown instance is absent", test_absent),
         ("an instance starts once, outlives the daemon and stops on request", test_lifecycle),
         ("the exit status is recorded without a daemon", test_exit_status),
         ("a service that ignores SIGTERM is killed", test_forced_stop),
         ("descendants exit with the service", test_descendants),
         ("only the service can read its credentials", test_credentials),
+        ("signing keys can be passed as descriptors", test_key_descriptors),
         ("a service is unprivileged and writes only to allowed paths", test_isolation),
         ("a service without a network has only loopback", test_network),
         ("a service without a network is reached at a socket in its own /tmp", test_private_socket),
@@ -254,6 +255,25 @@ fn test_credentials(fixture: &Fixture<'_>) {
     }
     expect_ok("stop", driver.stop(&launch.instance, LONG_GRACE));
     assert_eq!(wait_for_exit(&*driver, &launch.instance), ProcessExit::Code(0));
+    expect_ok("remove", driver.remove(&launch.instance));
+}
+
+fn test_key_descriptors(fixture: &Fixture<'_>) {
+    let mut launch = script(
+        "trap 'echo $(stat -Lc %u:%a:%h /dev/fd/3 /dev/fd/4; cat <&3; cat <&4) >&2; exit 0' TERM; \
+         test $LISTEN_PID = $$ && echo $LISTEN_FDS $LISTEN_FDNAMES; while :; do sleep 0.05; done",
+    );
+    let [instance_key, service_key] = super::descriptors::NAMES;
+    launch.credentials.insert(instance_key.to_owned(), Secret::new("first\n"));
+    launch.credentials.insert(service_key.to_owned(), Secret::new("second\n"));
+    let driver = fixture.harness.open();
+    expect_ok("start", driver.start(&launch));
+    wait_for_output(&*driver, &launch.instance, &format!("2 {instance_key}:{service_key}\n"));
+    // The service inspects the files on SIGTERM, after the driver has finished its start.
+    expect_ok("stop", driver.stop(&launch.instance, LONG_GRACE));
+    assert_eq!(wait_for_exit(&*driver, &launch.instance), ProcessExit::Code(0));
+    let uid = rustix::process::geteuid().as_raw();
+    wait_for_output(&*driver, &launch.instance, &format!("{uid}:400:1 {uid}:400:1 first second\n"));
     expect_ok("remove", driver.remove(&launch.instance));
 }
 

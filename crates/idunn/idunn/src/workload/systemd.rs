@@ -7,6 +7,7 @@ mod unit;
 
 pub use crate::deprecated::systemd::*;
 
+use super::descriptors::{KeyFiles, is_descriptor};
 use super::inspector::ProcessInspector;
 use super::{Error, Launch, Observed, ProcessExit, StartOptions, Workload, users};
 use crate::system::helper;
@@ -220,12 +221,16 @@ impl Workload for SystemdDriver {
         self.inspector.verify_executable(&launch.executable, &launch.executable_digest)?;
         let unit = self.unit_name(&launch.instance);
         let secrets = self.write_credentials(launch)?;
+        let keys = KeyFiles::open(&secrets).context("open the signing keys")?;
         let boot_id = self.inspector.boot_id()?.to_owned();
         let mut record = Record { boot_id, accepted: false };
         self.write_record(&launch.instance, &record)?;
         let mut properties =
             unit::properties(launch, &unit, &secrets, self.options.most_grace, unit::has_memory_controller());
         properties.extend(unit::optional_properties(options));
+        if let Some(keys) = keys {
+            properties.extend(unit::key_properties(keys));
+        }
         if let Err(error) = self.bus.start_transient(&unit, properties).map_err(Error::from) {
             if matches!(error, Error::Refused(_)) {
                 // systemd rejected the unit, so remove the record to allow another attempt.
@@ -236,7 +241,7 @@ impl Workload for SystemdDriver {
         record.accepted = true;
         self.write_record(&launch.instance, &record)?;
         self.wait_for_start(&unit)?;
-        Ok(remove_directory(&secrets).with_context(|| format!("remove {}", secrets.display()))?)
+        Ok(remove_loaded_credentials(launch, &secrets).with_context(|| format!("remove {}", secrets.display()))?)
     }
 
     fn observe(&self, instance: &Digest) -> Result<Observed, Error> {
@@ -344,6 +349,18 @@ fn exit_status(unit_state: &State) -> ProcessExit {
         Some(Ended::Signalled(signal)) => ProcessExit::Signal(signal),
         None => ProcessExit::Unknown,
     }
+}
+
+/// Removes the credentials that systemd has copied. Those that are passed as descriptors stay until the instance is
+/// removed, because CultLib rejects an unlinked file.
+fn remove_loaded_credentials(launch: &Launch, directory: &Path) -> io::Result<()> {
+    if !launch.credentials.keys().any(|name| is_descriptor(name)) {
+        return remove_directory(directory);
+    }
+    for name in launch.credentials.keys().filter(|name| !is_descriptor(name)) {
+        durable_files::remove_if_exists(&directory.join(name))?;
+    }
+    Ok(())
 }
 
 fn remove_directory(path: &Path) -> io::Result<()> {

@@ -7,7 +7,7 @@ use super::records::{InstanceDir, ProcessRecord};
 use super::sandbox;
 use crate::system::cgroup::Group;
 use crate::system::helper;
-use crate::workload::{Error, Launch, ProcessExit};
+use crate::workload::{Error, Launch, ProcessExit, descriptors};
 use os_linux::isolation::{Fork, fork};
 use os_linux::process::{ProcessId, boot_id, start_ticks};
 use runtime::IoContext;
@@ -188,12 +188,11 @@ fn exec_service(request: &Request, mut sync_socket: UnixStream, output: &OwnedFd
         let id = own_id().with_context(action)?;
         sync_socket.write_all(&id.pid.to_be_bytes()).with_context(action)?;
         sync_socket.read_exact(&mut [0]).with_context(action)?;
-        sandbox::enter(request)?;
+        let keys = sandbox::enter(request)?;
         let launch = &request.launch;
         rustix::process::chdir(&launch.working_directory)
             .with_context(|| format!("enter the working directory {}", launch.working_directory.display()))?;
-        let mut command = Command::new(&launch.executable);
-        Err(command.args(&launch.arguments).env_clear().envs(&request.variables).exec())
+        Err(service_command(launch, keys).env_clear().envs(&request.variables).exec())
             .with_context(|| format!("run {}", launch.executable.display()))
             .map_err(Error::from)
     };
@@ -203,6 +202,18 @@ fn exec_service(request: &Request, mut sync_socket: UnixStream, output: &OwnedFd
     let _ = writeln!(io::stderr(), "idunn: {message}");
     let _ = daemon_pipe.map(|daemon_pipe| File::from(daemon_pipe).write_all(message.as_bytes()));
     std::process::exit(EXIT_EXEC_FAILED)
+}
+
+fn service_command(launch: &Launch, keys: Option<descriptors::KeyFiles>) -> Command {
+    let Some(keys) = keys else {
+        let mut command = Command::new(&launch.executable);
+        command.args(&launch.arguments);
+        return command;
+    };
+    let command_line = descriptors::command_line(launch);
+    let mut command = Command::new(&command_line[0]);
+    command.args(&command_line[1..]).stdin(keys.stdin).stderr(keys.stderr);
+    command
 }
 
 /// Returns this process's ID on the host. `/proc` is still the host's mount, despite the new PID namespace.

@@ -3,6 +3,7 @@
 //! A `Launch` holds the service's settings, including the host paths that it may read or write.
 
 use super::keeper::Request;
+use crate::workload::descriptors::{KeyFiles, is_descriptor};
 use crate::workload::{DEFAULT_OPEN_FILES_LIMIT, Error, Network};
 use os_linux::isolation::{drop_privileges, raise_loopback, set_read_only, unshare};
 use runtime::IoContext;
@@ -58,8 +59,8 @@ pub(super) fn check() -> Result<(), Error> {
     Ok(unshare(UnshareFlags::NEWNS | UnshareFlags::NEWIPC).context("create a mount namespace")?)
 }
 
-/// Applies the whole sandbox and drops privileges. The caller then calls `exec`.
-pub(super) fn enter(request: &Request) -> Result<(), Error> {
+/// Applies the whole sandbox and drops privileges. The caller then calls `exec`, and passes on the returned keys.
+pub(super) fn enter(request: &Request) -> Result<Option<KeyFiles>, Error> {
     apply_limits(request)?;
     let launch = &request.launch;
     let mut flags = UnshareFlags::NEWNS | UnshareFlags::NEWIPC;
@@ -74,8 +75,10 @@ pub(super) fn enter(request: &Request) -> Result<(), Error> {
     rustix::process::umask(Mode::WGRP | Mode::WOTH);
     set_up_mounts(request)?;
     rustix::process::umask(Mode::RWXO);
-    Ok(drop_privileges(request.uid, request.gid)
-        .with_context(|| format!("become user {} and group {}", request.uid, request.gid))?)
+    let keys = KeyFiles::open(Path::new(CREDENTIALS)).context("open the signing keys")?;
+    drop_privileges(request.uid, request.gid)
+        .with_context(|| format!("become user {} and group {}", request.uid, request.gid))?;
+    Ok(keys)
 }
 
 fn apply_limits(request: &Request) -> Result<(), Error> {
@@ -235,7 +238,9 @@ fn write_credentials(request: &Request) -> io::Result<()> {
         let path = directory.join(name);
         let mut file = fs::OpenOptions::new().write(true).create_new(true).mode(0o400).open(&path)?;
         file.write_all(secret)?;
-        chown(&path, owner.0, owner.1)?;
+        if !is_descriptor(name) {
+            chown(&path, owner.0, owner.1)?;
+        }
     }
     chown(directory, owner.0, owner.1)?;
     Ok(())

@@ -1,10 +1,12 @@
 //! Converts a [`Launch`] (a service's command, environment and sandbox settings) to the properties of a transient
 //! systemd unit.
 
+use crate::workload::descriptors::{self, KeyFiles, is_descriptor};
 use crate::workload::{DEFAULT_OPEN_FILES_LIMIT, Launch, Network, StartOptions};
+use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
-use zbus::zvariant::Value;
+use zbus::zvariant::{Fd, Value};
 
 /// The first systemd version that supports all the properties used here.
 pub(super) const MIN_VERSION: u32 = 250;
@@ -43,14 +45,21 @@ pub(super) fn properties(
     };
     let path_strings = |paths: &[PathBuf]| -> Vec<String> { paths.iter().map(|path| path_string(path)).collect() };
 
-    let program = path_string(&launch.executable);
-    let mut command = vec![program.clone()];
-    command.extend(launch.arguments.iter().cloned());
+    let command = if launch.credentials.keys().any(|name| is_descriptor(name)) {
+        descriptors::command_line(launch)
+    } else {
+        std::iter::once(path_string(&launch.executable)).chain(launch.arguments.iter().cloned()).collect()
+    };
+    let program = command[0].clone();
     let credentials = PathBuf::from("/run/credentials").join(unit);
     let environment: Vec<String> =
         launch.variables(&credentials).iter().map(|(name, value)| format!("{name}={value}")).collect();
-    let credential_files: Vec<(String, String)> =
-        launch.credentials.keys().map(|name| (name.clone(), path_string(&secrets_dir.join(name)))).collect();
+    let credential_files: Vec<(String, String)> = launch
+        .credentials
+        .keys()
+        .filter(|name| !is_descriptor(name))
+        .map(|name| (name.clone(), path_string(&secrets_dir.join(name))))
+        .collect();
     let devices: Vec<(String, String)> =
         launch.devices.iter().map(|path| (path_string(path), "rw".to_owned())).collect();
     let microseconds = |duration: Duration| u64::try_from(duration.as_micros()).unwrap_or(u64::MAX);
@@ -131,6 +140,15 @@ pub(super) fn optional_properties(options: &StartOptions) -> Vec<(&'static str, 
         properties.push(("BindReadOnlyPaths", vec![(path.clone(), path, false, MS_REC)].into()));
     }
     properties
+}
+
+/// The properties that pass the open signing keys to the unit.
+pub(super) fn key_properties(keys: KeyFiles) -> [(&'static str, Value<'static>); 3] {
+    [
+        ("StandardInputFileDescriptor", Value::Fd(Fd::from(OwnedFd::from(keys.stdin)))),
+        ("StandardErrorFileDescriptor", Value::Fd(Fd::from(OwnedFd::from(keys.stderr)))),
+        ("StandardOutput", "journal".into()),
+    ]
 }
 
 /// Splits paths into those below one of the [`HIDDEN_DIRECTORIES`] and the rest.
