@@ -17,6 +17,7 @@ mod removal;
 mod tests;
 
 pub use crate::deprecated::provision::*;
+pub(crate) use identity::read_trust_anchor;
 
 use crate::config::binding::{Binding, SERVICE_KEY_ENV, WorkloadDriver};
 use crate::config::bindings::check_trusted;

@@ -4,6 +4,7 @@
 //! A target is a service or static site, and its binding is the operator's configuration file. A brake is a file that
 //! pauses deployments or, for the lifecycle brake, automatic restarts. Odin is the service discovery server.
 
+use super::identity::KeyFormat;
 use super::{Requirement, RequirementStatus, drivers, identity, removal, requirements};
 use crate::cli::arguments::DriverOptions;
 use crate::config::binding::{Binding, WorkloadDriver};
@@ -54,6 +55,9 @@ enum Command {
         /// Do not ask for confirmation
         #[arg(long, conflicts_with = "dry_run")]
         yes: bool,
+        /// Format of the signing key [default: that of the existing key, or idunn]
+        #[arg(long, value_enum, value_name = "FORMAT")]
+        key_format: Option<KeyFormat>,
         /// Host settings for the drivers.
         #[command(flatten)]
         host: DriverOptions,
@@ -91,6 +95,15 @@ enum Command {
         #[arg(long, value_name = "NAME")]
         runtime_id: Option<Name>,
     },
+    /// Write the daemon's public key to a new file, for services that are built on CultLib
+    ExportIdunnPublicAnchor {
+        /// The daemon's private key file [default: the one that `idunn serve` created]
+        #[arg(long, value_name = "FILE")]
+        private_store: Option<PathBuf>,
+        /// The trust anchor file to create
+        #[arg(long, value_name = "FILE")]
+        public_anchor: PathBuf,
+    },
     /// Pause a target's deployments before their next irreversible step
     DeploymentBrakeEngage(Engage),
     /// Resume a target's deployments
@@ -110,6 +123,9 @@ struct Key {
     /// The role of the key
     #[arg(long, value_enum, default_value_t)]
     role: KeyRole,
+    /// The format of the key file
+    #[arg(long, value_enum, default_value_t, value_name = "FORMAT")]
+    key_format: KeyFormat,
     /// The private key file to create
     #[arg(long, value_name = "FILE")]
     private_store: PathBuf,
@@ -188,27 +204,34 @@ pub(super) fn dispatch(Arguments { root, command }: &Arguments) -> Result<ExitCo
     let paths = Paths::below(root);
     let bindings = Bindings::new(paths.bindings(), host_name());
     match command {
-        Command::Target { target, dry_run, yes, host } => {
+        Command::Target { target, dry_run, yes, key_format, host } => {
             let binding = bindings.of(target)?;
-            provision(&binding, &host.drivers(paths)?, *dry_run, *yes)
+            provision(&binding, &host.drivers(paths)?, *key_format, *dry_run, *yes)
         }
         Command::Remove { target, state, dry_run, yes } => {
             let binding = bindings.of(target).map_err(|error| explain_missing_binding(&paths, target, error))?;
             remove(&paths, &binding, *state, *dry_run, *yes)
         }
-        Command::Enroll(Key { role, private_store }) => {
+        Command::Enroll(Key { role, key_format, private_store }) => {
             let role = match role {
                 KeyRole::Service => Role::Service,
                 KeyRole::Idunn => Role::Idunn,
                 KeyRole::Odin => Role::Odin,
             };
-            report_success(&SigningKey::create(private_store, role)?.id().to_string())
+            report_success(&key_format.create(private_store, role)?.id().to_string())
         }
         Command::Export { private_store, public_anchor, target, runtime_id } => {
             let key = SigningKey::open(private_store, Role::Service)?;
             let runtime = runtime_id.as_ref().unwrap_or(target);
             let anchor = TrustAnchor::for_service(target.clone(), runtime.clone(), key.public_key(), unix_millis());
             identity::write_anchor(public_anchor, &anchor)?;
+            report_success(&format!("wrote the trust anchor {} for key {}", public_anchor.display(), key.id()))
+        }
+        Command::ExportIdunnPublicAnchor { private_store, public_anchor } => {
+            let key_file = private_store.clone().unwrap_or_else(|| paths.identity());
+            let key = SigningKey::open(&key_file, Role::Idunn)?;
+            identity::write_daemon_anchor(&key_file, public_anchor)
+                .map_err(|error| format!("cannot create {}: {error}", public_anchor.display()))?;
             report_success(&format!("wrote the trust anchor {} for key {}", public_anchor.display(), key.id()))
         }
         Command::DeploymentBrakeEngage(Engage { brake, reason }) => {
@@ -288,8 +311,19 @@ impl Status {
     }
 }
 
-fn provision(binding: &Binding, drivers: &Drivers, dry_run: bool, skip_confirmation: bool) -> Result<ExitCode> {
+fn provision(
+    binding: &Binding,
+    drivers: &Drivers,
+    key_format: Option<KeyFormat>,
+    dry_run: bool,
+    skip_confirmation: bool,
+) -> Result<ExitCode> {
     let (target, mut requirements) = (&binding.target, requirements(binding));
+    for requirement in &mut requirements {
+        if let Requirement::Identity(identity) = requirement {
+            identity.key_format = key_format;
+        }
+    }
     requirements.extend(drivers::requirements(binding, drivers));
     let checked: Vec<(Requirement, RequirementStatus)> =
         requirements.into_iter().map(|requirement| (requirement.clone(), requirement.check())).collect();

@@ -7,10 +7,35 @@ use super::RequirementStatus;
 use crate::config::binding::{Binding, SERVICE_KEY_ENV};
 use crate::config::document::text::AbsolutePath;
 use cultcache::{File, Options};
-use idunn_runtime::{KeyFileError, Name, PublicKey, Role, SigningKey, TrustAnchor, unix_millis};
+use idunn_runtime::{KeyFileError, Name, PublicKey, Role, SigningKey, TrustAnchor, cultlib, unix_millis};
 use std::error::Error;
 use std::fmt;
 use std::path::Path;
+
+/// The format of a key file.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
+pub(super) enum KeyFormat {
+    /// For unmodified programs and services that use idunn-runtime
+    #[default]
+    Idunn,
+    /// For services that are built on CultLib; valid on this host only
+    Cultlib,
+}
+
+impl KeyFormat {
+    fn of(key_file: &[u8]) -> Self {
+        if cultlib::is_key_file(key_file) { Self::Cultlib } else { Self::Idunn }
+    }
+
+    /// Generates a key in a new file.
+    pub(super) fn create(self, path: &Path, role: Role) -> Result<SigningKey, Box<dyn Error>> {
+        match self {
+            Self::Idunn => Ok(SigningKey::create(path, role)?),
+            Self::Cultlib => cultlib::create_key(path, role)
+                .map_err(|error| format!("cannot create the key file {}: {error}", path.display()).into()),
+        }
+    }
+}
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Identity {
@@ -22,6 +47,8 @@ pub(super) struct Identity {
     runtime: Name,
     /// The key ID that the operator's configuration (binding) requires, if any.
     expected_key_id: Option<String>,
+    /// The format that the operator asked for, if any.
+    pub(super) key_format: Option<KeyFormat>,
 }
 
 impl Identity {
@@ -34,6 +61,7 @@ impl Identity {
             target: binding.target.clone(),
             runtime: binding.runtime_id().clone(),
             expected_key_id: binding.runtime_identity.expected_signer_identity_id.as_ref().map(ToString::to_string),
+            key_format: None,
         }
     }
 
@@ -51,6 +79,14 @@ impl Identity {
                 (true, None) => RequirementStatus::Missing,
             };
         }
+        if let Some(format) = self.key_format
+            && std::fs::read(key.as_path()).is_ok_and(|file| KeyFormat::of(&file) != format)
+        {
+            return RequirementStatus::Invalid(format!(
+                "the key has another format: to replace it, run `idunn down {}` and remove {key} and {anchor}",
+                self.target
+            ));
+        }
         let key = match SigningKey::open(key.as_path(), Role::Service) {
             Ok(key) => key,
             Err(error @ KeyFileError::Exposed { .. }) => {
@@ -67,7 +103,7 @@ impl Identity {
         if is_missing(anchor) {
             return RequirementStatus::Missing;
         }
-        match read_anchor(anchor.as_path()) {
+        match self.read_anchor() {
             Ok(stored) if stored == self.anchor_for(key.public_key(), stored.bound_at) => RequirementStatus::Present,
             Ok(_) => RequirementStatus::Invalid(format!(
                 "{anchor} is for another key or service: remove it if it is outdated"
@@ -79,9 +115,22 @@ impl Identity {
     pub(super) fn create(&self) -> Result<(), Box<dyn Error>> {
         let key = match self.key.as_path().exists() {
             true => SigningKey::open(self.key.as_path(), Role::Service)?,
-            false => SigningKey::create(self.key.as_path(), Role::Service)?,
+            false => self.key_format.unwrap_or_default().create(self.key.as_path(), Role::Service)?,
         };
         write_anchor(self.anchor.as_path(), &self.anchor_for(key.public_key(), unix_millis()))
+    }
+
+    fn read_anchor(&self) -> Result<TrustAnchor, Box<dyn Error + Send + Sync>> {
+        let snapshot = File::new(self.anchor.as_path(), Options::default()).read()?;
+        let mut anchors: Vec<TrustAnchor> = snapshot.list::<TrustAnchor>().records.into_values().collect();
+        anchors.extend(cultlib::parse_service_anchor(&snapshot, self.target.clone(), self.runtime.clone()));
+        match anchors.as_slice() {
+            [anchor] => Ok(anchor.clone()),
+            _ if snapshot.file_exists() => {
+                Err(format!("{} does not hold exactly one trust anchor", self.anchor).into())
+            }
+            _ => Err(format!("{} has no trust anchor: `idunn-provision target` creates it", self.anchor).into()),
+        }
     }
 
     fn anchor_for(&self, key: PublicKey, created_at: u64) -> TrustAnchor {
@@ -95,13 +144,17 @@ impl fmt::Display for Identity {
     }
 }
 
-fn read_anchor(path: &Path) -> Result<TrustAnchor, Box<dyn Error>> {
-    let anchors = File::new(path, Options::default()).read()?.list::<TrustAnchor>();
-    let mut records = anchors.records.into_values();
-    match (records.next(), records.next()) {
-        (Some(anchor), None) => Ok(anchor),
-        _ => Err(format!("{} does not hold exactly one trust anchor", path.display()).into()),
-    }
+/// Reads a service's trust anchor, which may have Idunn's format or CultLib's.
+pub(crate) fn read_trust_anchor(binding: &Binding) -> Result<TrustAnchor, Box<dyn Error + Send + Sync>> {
+    Identity::of(binding).read_anchor()
+}
+
+/// Writes the daemon's public key to a new, world-readable file in CultLib's format.
+pub(super) fn write_daemon_anchor(key_file: &Path, path: &Path) -> std::io::Result<()> {
+    let anchor = cultlib::anchor_file(&std::fs::read(key_file)?, Role::Idunn)?;
+    let staged = durable_files::AtomicFile::new(path).mode(0o644).stage()?;
+    staged.append(&anchor)?;
+    staged.commit_new().map(drop)
 }
 
 /// Writes a trust anchor to a new, world-readable file.

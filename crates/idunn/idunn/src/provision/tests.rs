@@ -111,6 +111,22 @@ fn key_and_anchor_must_match() {
 }
 
 #[test]
+fn accepts_a_cultlib_anchor_and_reports_a_key_of_another_format() {
+    let directory = test_support::tempdir();
+    for name in ["keys", "anchors"] {
+        fs::create_dir(directory.path().join(name)).unwrap();
+    }
+    let mut service = Identity::of(&binding(directory.path(), ""));
+    service.create().unwrap();
+    let key_file = fs::read(service.key.as_path()).unwrap();
+    let anchor = idunn_runtime::cultlib::anchor_file(&key_file, idunn_runtime::Role::Service).unwrap();
+    fs::write(service.anchor.as_path(), anchor).unwrap();
+    assert_eq!(service.check(), RequirementStatus::Present);
+    service.key_format = Some(identity::KeyFormat::Cultlib);
+    assert!(problem(&Requirement::Identity(service)).contains("has another format"));
+}
+
+#[test]
 fn removal_deletes_the_lock_file_but_not_similarly_named_files() {
     let directory = test_support::tempdir();
     let leases = directory.path().join("leases");
