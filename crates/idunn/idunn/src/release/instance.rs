@@ -5,6 +5,7 @@
 //! form its plan. Each process listens on one port of the binding's private port range. An instance is one start of
 //! that process, and a target is the service or site.
 
+pub(crate) mod cultlib;
 #[cfg(test)]
 mod tests;
 

@@ -143,3 +143,39 @@ fn built_releases_match_the_golden_file() {
     );
     crate::store::golden::check(&[static_site]);
 }
+
+#[test]
+fn cultlib_spec_sorts_dependencies_by_interface() {
+    let mut recipe = include_str!("../../../examples/ledger/recipe.toml").to_owned();
+    for (kind, capability) in [("required", "zebra"), ("optional", "aardvark")] {
+        recipe += &format!(
+            "\n[[dependencies]]\nkind = '{kind}'\ncapability = '{capability}'\nschema = 's'\ncompatibility = '1'\n"
+        );
+    }
+    let ledger = built_release(&recipe, include_str!("../../../examples/ledger/binding.toml"));
+    let signer = SigningKey::from_seed(Role::Service, &[1; 32]).id();
+    let native = process_spec(&ledger, 0, signer);
+    let adapted = cultlib::adapt_spec(native.clone(), &ledger.plan).unwrap();
+    let position = |spec: &ProcessSpec, word: &str| String::from_utf8_lossy(&spec.bytes()).find(word).unwrap();
+    assert!(position(&native, "zebra") < position(&native, "aardvark"));
+    assert!(position(&adapted, "aardvark") < position(&adapted, "zebra"));
+    assert_eq!(cultcache::decode::<ProcessSpec>(&adapted.bytes()).unwrap(), adapted);
+}
+
+#[test]
+fn cultlib_repository_name_has_a_host_and_an_owner() {
+    for origin in ["https://example.org/team/app.git", "git@example.org:team/app.git"] {
+        assert_eq!(cultlib::repository_name(origin), "example.org/team/app");
+    }
+    for origin in ["/srv/git/app.git", "https://example.org/app.git", "https://example.org/~team/app"] {
+        assert!(cultlib::repository_name(origin).starts_with("local.invalid/origin/"), "{origin}");
+    }
+}
+
+#[test]
+fn cultlib_state_contract_is_the_digest_of_a_positional_array() {
+    let recipe = "[state]\nschema_generation = 'v'\n[[state.slots]]\nstartup = 't'\nid = 'i'\nrelative_path = 'p'\n\
+                  kind = 'k'\nschema = 's'\nwriter = 'w'\nrecovery = 'r'\n";
+    let encoded = b"\x93\xa1v\x91\x97\xa1i\xa1p\xa1k\xa1s\xa1w\xa1r\xa1t\xc0";
+    assert_eq!(cultlib::state_contract(recipe).unwrap(), Some(Digest::of(encoded)));
+}
