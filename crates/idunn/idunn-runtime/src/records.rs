@@ -152,8 +152,7 @@ pub struct Dependency {
     pub startup: Startup,
     /// The selected provider: a target, or the operator's name for an external one.
     pub provider: Option<Name>,
-    /// The source of that selection: `idunn` or `operator`, or for CultLib, `managed-incarnation` or
-    /// `external-operator-binding`.
+    /// The source of that selection: `managed-incarnation`, or `operator` (for CultLib, `external-operator-binding`).
     pub provider_authority: Option<Name>,
     /// Digest of the provider's [`ProcessSpec`] record at the time of selection.
     pub provider_expected: Option<Digest>,

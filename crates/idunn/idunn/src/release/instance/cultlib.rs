@@ -41,10 +41,8 @@ pub(crate) fn adapt_launch(launch: &mut Launch) {
 }
 
 fn with_authority(mut dependency: Dependency) -> Dependency {
-    if dependency.provider.is_some() {
-        let is_external = dependency.kind == DependencyKind::ExternalOperatorBinding;
-        let authority = if is_external { "external-operator-binding" } else { "managed-incarnation" };
-        dependency.provider_authority = Some(authority.parse().expect("the literal is a valid name"));
+    if dependency.kind == DependencyKind::ExternalOperatorBinding && dependency.provider.is_some() {
+        dependency.provider_authority = Some("external-operator-binding".parse().expect("the literal is a valid name"));
     }
     dependency
 }
