@@ -130,6 +130,7 @@ pub fn process_spec(built: &BuiltRelease, port_index: u8, signer: IdentityId) ->
     let transport = service.map_or(Transport::Private, |service| match service.transport {
         recipe::Transport::Http => Transport::Http,
         recipe::Transport::Tcp => Transport::Tcp,
+        recipe::Transport::Udp if recipe.uses_rudp() => Transport::Rudp,
         recipe::Transport::Udp => Transport::Udp,
         recipe::Transport::Private => Transport::Private,
     });
