@@ -29,6 +29,7 @@ mod observed;
 mod odin;
 mod reconcile;
 pub mod recovery;
+pub mod restore;
 mod retention;
 mod site;
 mod state;

@@ -10,6 +10,7 @@
 mod exhaustive;
 mod odin;
 mod random;
+mod restores;
 mod schedule;
 mod snapshots;
 mod verification;

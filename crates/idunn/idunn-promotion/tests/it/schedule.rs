@@ -261,6 +261,7 @@ impl Simulation {
         let Some(id) = stuck_transaction else { return };
         if let Ok(state) = self.world.state.expire(&id, "", Writes::Accept, self.world.now) {
             self.log(|_| "operator: expire".to_owned());
+            self.world.accept_writes();
             self.world.state = state;
         } else {
             // Only an operator may kill a hung process that a restart has just started, because it could just be slow
@@ -311,7 +312,7 @@ fn run_random_operations(sim: &mut Simulation) -> Result<(), String> {
     Ok(())
 }
 
-fn random_fault(sim: &mut Simulation, step: &Step) -> Fault {
+pub(super) fn random_fault(sim: &mut Simulation, step: &Step) -> Fault {
     if matches!(step, Step::Wait(_)) {
         return Fault::None;
     }
@@ -336,6 +337,9 @@ fn cancel_or_expire(sim: &mut Simulation) {
     let (state, now) = (&sim.world.state, sim.world.now);
     if let Ok(state) = state.cancel(&id, "", now).or_else(|_| state.expire(&id, "", writes, now)) {
         sim.log(|_| format!("operator: cancel {id}"));
+        if writes == Writes::Accept {
+            sim.world.accept_writes();
+        }
         sim.world.state = state;
     }
 }

@@ -8,6 +8,7 @@ mod effects;
 mod invariants;
 mod observe;
 mod processes;
+pub(super) mod schemas;
 mod snapshots;
 
 use crate::random::Random;
@@ -83,6 +84,12 @@ pub(super) enum DriverBug {
     MountsWritableEarly,
     /// A snapshot lacks the writes made after the copy ahead of the pause.
     SkipsLastPass,
+    /// A restore does not run `before_release`.
+    RestoresWithoutMigration,
+    /// A restore with a rollback returns to the previous release.
+    IgnoresReleaseOfSnapshot,
+    /// A rollback to another commit does not warn.
+    RollsBackSilently,
 }
 
 #[derive(Clone, Debug)]
@@ -158,6 +165,7 @@ pub(super) struct World {
     registry: Vec<RegistryEntry>,
     journal_len: u64,
     pub(super) snapshots: snapshots::Snapshots,
+    pub(super) schemas: schemas::Schemas,
     copies: Vec<MigratedCopy>,
     /// The deployments whose new processes have received traffic.
     routed_transactions: Vec<Name>,
@@ -202,6 +210,7 @@ impl World {
             registry: Vec::new(),
             journal_len: 0,
             snapshots: snapshots::Snapshots::default(),
+            schemas: schemas::Schemas::default(),
             copies: Vec::new(),
             routed_transactions: Vec::new(),
             built_releases: Vec::new(),

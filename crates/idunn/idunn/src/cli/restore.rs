@@ -10,11 +10,12 @@ use crate::config::binding::Binding;
 use crate::config::document::Document;
 use crate::release::instance::new_request_id;
 use crate::state::restore_point::{InitialRestore, Records, Request};
-use crate::state::snapshots::{Description, Kind, Snapshots, Source, check_location, check_restorable, must_be_down};
+use crate::state::snapshots::{Kind, Snapshots, Source, check_location, check_restorable, must_be_down};
 use crate::store::release_changes;
 use crate::util::text::sanitize;
 use crate::workload::standalone::lock_target;
 use clap::Args;
+use idunn_promotion::restore::{restore_warning, rollback_warning, select_release};
 use idunn_promotion::{Operation, TargetState};
 use idunn_runtime::Digest;
 use std::fs::File;
@@ -92,20 +93,17 @@ fn rollback_for(ctx: &Context, state: &TargetState, current: &BuiltRelease, sour
             description.id
         ))
     };
-    let commit = description.commit.as_deref().ok_or_else(|| refuse("no release had used that state".to_owned()))?;
+    let commit = description.commit.as_ref().ok_or_else(|| refuse("no release had used that state".to_owned()))?;
     let history = ctx.history.list()?;
     let past = history.iter().filter(|entry| entry.target == *target).map(|entry| &entry.transaction);
-    let mut deployed: Vec<Digest> = release_changes(past).filter_map(|tx| Some(tx.release()?.id())).collect();
-    deployed.reverse();
-    // Any release of the commit can read the state. The current one has the newest binding.
-    let mut candidates = [current.release].into_iter().chain(description.release).chain(deployed);
-    let is_usable = |release: &Digest| {
-        ctx.release_store.get(target, release).is_ok_and(|built| {
-            built.commit().revision.as_str() == commit
-                && built.plan.binding().release_root().as_path().join(release.hex()).is_dir()
-        })
+    let deployed: Vec<Digest> = release_changes(past).filter_map(|tx| Some(tx.release()?.id())).collect();
+    let installed_commit = |release: &Digest| {
+        let built = ctx.release_store.get(target, release).ok()?;
+        let is_installed = built.plan.binding().release_root().as_path().join(release.hex()).is_dir();
+        is_installed.then(|| built.commit().revision.to_string())
     };
-    let release = candidates.find(is_usable).ok_or_else(|| {
+    let selected = select_release(commit, current.release, description.release, &deployed, installed_commit);
+    let release = selected.ok_or_else(|| {
         refuse(format!(
             "no release of its commit {} is installed; `rollout.retain_releases` keeps more",
             sanitize(commit)
@@ -134,10 +132,8 @@ fn describe_database(source: &Source, releases: [&BuiltRelease; 2]) -> String {
 /// Says that restored data comes from another commit than the current release's.
 fn describe_other_commit(source: &Source, current: &BuiltRelease, is_down: bool) -> String {
     let current_commit = current.commit().revision.as_str();
-    let Some(Description { commit: Some(commit), .. }) = &source.description else { return String::new() };
-    if commit == current_commit {
-        return String::new();
-    }
+    let snapshot_commit = source.description.as_ref().and_then(|description| description.commit.as_deref());
+    let Some(commit) = restore_warning(snapshot_commit, current_commit) else { return String::new() };
     let migration = match (current.plan.recipe().has_step_before_release(), is_down) {
         (true, false) => "its `before_release` has run on it",
         (true, true) => "its `before_release` runs on it at the next `idunn up`",
@@ -213,14 +209,16 @@ fn describe_kept_state(left: &BuiltRelease, current: &BuiltRelease) -> Result<St
     let commit = current.commit().revision.as_str();
     let recipe = left.plan.recipe();
     let has_data = recipe.needs_write_lease() || recipe.has_external_database();
-    if !has_data || left_commit == commit {
+    if !has_data {
         return Ok(String::new());
     }
+    let snapshots = Snapshots::of(current.plan.binding()).list()?;
+    let commits = snapshots.iter().map(|snapshot| (&snapshot.id, snapshot.commit.as_deref()));
+    let Some(warning) = rollback_warning(left_commit, commit, commits) else { return Ok(String::new()) };
     let risk = if recipe.has_step_before_release() { ", including the migrations of its `before_release`" } else { "" };
     let mut text = format!("note: the data stays as commit {left_commit:.10} left it{risk}\n");
-    let snapshots = Snapshots::of(current.plan.binding()).list()?;
-    match snapshots.iter().rfind(|snapshot| snapshot.commit.as_deref() == Some(commit)) {
-        Some(Description { id, .. }) => {
+    match warning.snapshot {
+        Some(id) => {
             text += &format!(
                 "      if commit {commit:.10} cannot use it, `idunn restore {target} {id} --rollback` returns to the state \
                  that this commit last used, and discards later writes\n"

@@ -103,6 +103,7 @@ impl World {
             writable: self.bug == DriverBug::MountsWritableEarly,
             locked_at_age: 0,
         });
+        self.plan_start(backend.instance);
         Ok(())
     }
 

@@ -98,7 +98,10 @@ impl World {
             && build.progress == BuildProgress::Running
             && random.one_in(2)
         {
-            let built = self.built_releases.last().filter(|built| built.behavior != Behavior::CannotBeBuilt);
+            let selected =
+                self.built_releases.iter().find(|built| Some(built.spec.id()) == self.schemas.command.release);
+            let built =
+                selected.or(self.built_releases.last()).filter(|built| built.behavior != Behavior::CannotBeBuilt);
             build.progress =
                 built.map_or(BuildProgress::Failed(String::new()), |built| BuildProgress::Sealed(built.spec));
         }

@@ -84,6 +84,7 @@ impl World {
                 }
             }
         }
+        self.migrate_and_check_schema()?;
         self.check_invariants()
     }
 

@@ -61,7 +61,8 @@ impl World {
                     return Err("a restore point was replaced before it was restored".to_owned());
                 }
                 let outdated = snapshots.copied_ahead.filter(|_| self.bug == DriverBug::SkipsLastPass);
-                snapshots.restore_point = Some((id, outdated.map_or(self.journal_len, |(_, length)| length)));
+                snapshots.restore_point = Some((id.clone(), outdated.map_or(self.journal_len, |(_, length)| length)));
+                self.store_snapshot(id);
             }
             (Action::ClearRestorePoint, _) => snapshots.restore_point = None,
             (Action::Restore, _) => {
@@ -71,6 +72,7 @@ impl World {
                     }
                     snapshots.restores += u32::from(length < self.journal_len);
                     self.journal_len = length;
+                    self.undo_schema_change(&id);
                 }
             }
             _ => return Err(format!("unexpected {action:?}")),
