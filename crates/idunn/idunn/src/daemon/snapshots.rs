@@ -14,6 +14,7 @@ use crate::system::command::CancelToken;
 use crate::workload::Observed;
 use crate::workload::supervisor::StateCopy;
 use idunn_promotion::handover::{Action, Handover, Snapshot};
+use idunn_promotion::restore::Purpose;
 use idunn_promotion::{Operation, Phase, TargetState, Transaction};
 use idunn_runtime::Digest;
 use std::io;
@@ -362,12 +363,14 @@ impl Daemon {
             snapshots.finish(mirror, &tx.id, kind, current.as_deref())?;
             super::failpoints::crash_point("snapshot");
         }
+        let purpose = request.as_ref().map_or(Purpose::Deployment, Request::purpose);
+        let undo_release = if purpose.undoes_database() { database_release } else { None };
         let point = |state_is_ready| RestorePoint {
             deployment: tx.id.clone(),
             snapshot: snapshots.files(&tx.id),
             state_root: snapshots.state_root().to_owned(),
             state_is_ready,
-            database_release: database_release.map(|built| built.release),
+            database_release: undo_release.map(|built| built.release),
         };
         let mut dump = self.initial_dump(state)?;
         if let Some(Request::Restore(files)) = &request {

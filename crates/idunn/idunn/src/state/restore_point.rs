@@ -9,6 +9,7 @@ use crate::daemon::Drivers;
 use crate::store::ReleaseStore;
 use crate::system::paths::Paths;
 use crate::util::atomic_file::replace_file;
+use idunn_promotion::restore::Purpose;
 use idunn_runtime::{Digest, Name};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -41,7 +42,7 @@ pub(crate) struct RestorePoint {
     pub(crate) state_root: PathBuf,
     /// False while a requested restore is still replacing the state.
     pub(crate) state_is_ready: bool,
-    /// The release whose commands dumped an external database into the snapshot, and load it again.
+    /// The release whose command loads the snapshot's dump in an undo. `None` leaves an external database alone.
     #[serde(default)]
     pub(crate) database_release: Option<Digest>,
 }
@@ -63,6 +64,15 @@ pub(crate) enum Request {
     Backup,
     /// Replace the state with the files in this directory.
     Restore(PathBuf),
+}
+
+impl Request {
+    pub(crate) fn purpose(&self) -> Purpose {
+        match self {
+            Self::Backup => Purpose::Backup,
+            Self::Restore(_) => Purpose::Restore,
+        }
+    }
 }
 
 /// The records of one target.
@@ -122,6 +132,12 @@ impl Records {
     /// Returns whether the writes of a failed deployment were undone.
     pub(crate) fn was_undone(&self, id: &Name) -> bool {
         matches!(self.read(RESTORED_FILE), Ok(Some(RestorePoint { deployment, .. })) if deployment == *id)
+    }
+
+    /// Returns whether the undo of a failed deployment loaded a database dump.
+    pub(crate) fn was_database_undone(&self, id: &Name) -> bool {
+        let Ok(Some(point)) = self.read::<RestorePoint>(RESTORED_FILE) else { return false };
+        point.deployment == *id && point.database_release.is_some()
     }
 
     /// Returns the reason that a deployment has no snapshot, if its snapshot was the last to fail.

@@ -68,6 +68,27 @@ impl TestEnv {
 }
 
 #[test]
+fn a_failed_restart_after_a_backup_leaves_the_external_database_alone() {
+    // One start fails. Its row stands for the write of another client after the dump.
+    let startup = r#"
+if open(os.environ["DATABASE"]).read().endswith("fail\n"):
+    with open(os.environ["DATABASE"], "a") as rows: rows.write("later\n")
+    raise SystemExit(1)
+"#;
+    let env = TestEnv::with_app(&[("app.py", &PYTHON_APP.replace("# startup", startup))], &[]);
+    env.create_database("one\n");
+    env.append(RECIPE, "external_database.dump = ['sh', '-c', 'cat $DATABASE']");
+    env.append(RECIPE, "external_database.load = ['sh', '-c', 'cat >$DATABASE; echo loaded >>$DATABASE']");
+    env.commit();
+    env.deploy_app();
+    env.append("server/rows", "fail");
+    let (_, output) = env.run(&["backup", "app"]);
+    assert!(output.contains("the restart after it failed") && !output.contains("database were restored"), "{output}");
+    env.wait_idle("app");
+    assert_eq!(env.read("server/rows"), "one\nfail\nlater\n");
+}
+
+#[test]
 fn an_external_database_is_protected_only_with_a_dump_and_moves_to_a_new_host() {
     let env = TestEnv::with_app(&[("app.py", PYTHON_APP)], &[]);
     env.create_database("one\n");
