@@ -30,6 +30,23 @@ const MAX_RETRY_DELAY: Duration = Duration::from_secs(6 * 3600);
 /// Serializes the creation of files that several targets share.
 static CREATION_LOCK: Mutex<()> = Mutex::new(());
 
+/// Returns the PEM file of the self-signed certificate for unknown host names, and creates it if necessary.
+pub(super) fn default_certificate(paths: &Paths) -> std::result::Result<PathBuf, super::Error> {
+    let _lock = CREATION_LOCK.lock();
+    let file = paths.state.join("default-certificate.pem");
+    ensure_certificate(&file, "unknown.invalid").with_context(|| format!("create {}", file.display()))?;
+    Ok(file)
+}
+
+/// Writes a self-signed certificate and its key, unless the file has a readable certificate.
+fn ensure_certificate(file: &Path, name: &str) -> io::Result<()> {
+    if ignore_not_found(fs::read(file))?.is_some_and(|pem| Validity::of(&pem).is_ok()) {
+        return Ok(());
+    }
+    let certificate = Certificate::self_signed(name).map_err(io::Error::other)?;
+    replace_file(file, 0o600, certificate.to_pem().as_bytes())
+}
+
 /// The automatic certificate of one host name.
 pub(crate) struct ManagedCertificate {
     name: String,
@@ -89,11 +106,7 @@ impl ManagedCertificate {
             DirBuilder::new().recursive(true).mode(0o700).create(&self.directory)?;
             fs::create_dir_all(&self.challenges)?;
             fs::set_permissions(&self.challenges, Permissions::from_mode(0o711))?;
-            if ignore_not_found(fs::read(self.file()))?.is_some_and(|pem| Validity::of(&pem).is_ok()) {
-                return Ok(());
-            }
-            let provisional = Certificate::self_signed(&self.name).map_err(io::Error::other)?;
-            replace_file(&self.file(), 0o600, provisional.to_pem().as_bytes())
+            ensure_certificate(&self.file(), &self.name)
         };
         Ok(create().with_context(|| format!("create {}", self.file().display()))?)
     }

@@ -2,7 +2,7 @@
 
 use crate::app::{BINDING, PYTHON_APP, RECIPE, exchange};
 use crate::nginx::TestNginx;
-use crate::test_env::TestEnv;
+use crate::test_env::{SITE_RECIPE, TestEnv};
 use std::fs;
 use std::io::BufReader;
 use std::net::TcpStream;
@@ -146,6 +146,13 @@ fn a_service_has_several_names_and_a_maintenance_page_and_no_other_name_reaches_
     let (_, url) = main.rsplit_once(' ').unwrap();
     assert!(request(&old, "/a?b").ends_with(&format!("|308|{url}/a?b")));
     assert!(request(&unknown, "/version --insecure").ends_with("|421|"));
+    let check_default_certificate = || {
+        let certificate = env.wait_for_https(&format!("{unknown} --insecure -o /dev/null -w %{{certs}}"));
+        let default = env.read("var/lib/idunn/default-certificate.pem");
+        let first_line = certificate.lines().skip_while(|line| !line.contains("BEGIN CERTIFICATE")).nth(1).unwrap();
+        assert!(default.contains(first_line) && !certificate.contains("app.test"), "{certificate}");
+    };
+    check_default_certificate();
 
     let wait_for = |expected: &str| {
         eventually_blocking(expected, || {
@@ -156,12 +163,55 @@ fn a_service_has_several_names_and_a_maintenance_page_and_no_other_name_reaches_
     wait_for("back soon|503|");
     assert_eq!(request(&main, "/a -d b"), "back soon|503|");
     assert!(request(&unknown, "/ --insecure").ends_with("|421|"));
+    check_default_certificate();
     env.deploy_app();
     assert_eq!(request(&alias, "/version"), "one|200|");
     eventually_blocking("the maintenance route to be withdrawn", || {
         let fragments = fs::read_dir(env.path("etc/nginx/idunn-routes/http")).unwrap().count();
         if fragments == 1 { Ok(()) } else { Err(env.daemon_log()) }
     });
+}
+
+#[test]
+fn a_maintenance_route_is_withdrawn_when_a_site_takes_its_name() {
+    let files = [("app.py", PYTHON_APP), ("pages/index.html", "moved"), ("site.toml", SITE_RECIPE)];
+    let mut env = TestEnv::with_files(&files);
+    let _nginx = env.start_nginx();
+    let port = reserve_ports(2);
+    let public_route = format!("route.public_url = 'http://app.test:{port}'\nroute.public_addresses = ['127.0.0.1']");
+    env.init(&["--nginx"]);
+    env.append(BINDING, &public_route);
+    env.first_deployment();
+    env.start_daemon_with_fast_monitor();
+    env.run_ok(&["down", "app"]);
+    let curl = format!("curl -sS --noproxy * -H Host:app.test http://127.0.0.1:{port}");
+    eventually_blocking("the maintenance route", || {
+        let page = try_run_in(&env.path(""), &curl)?;
+        if page.contains("503") { Ok(()) } else { Err(page) }
+    });
+
+    env.edit(BINDING, "app.test", "other.test");
+    let binding = format!(
+        "schema = 'gamecult.idunn.operator_binding.v2'
+        target = 'pages'
+        repository = {{ origin = '{root}/origin', minimum_revision = '{commit}', recipe_path = 'site.toml' }}
+        workload = {{ driver = 'static-release', release_root = '{root}/srv/pages', current_link = '{root}/current' }}
+        brakes = {{ deployment_store = '{root}/brakes/deployment.cc', lifecycle_store = '{root}/brakes/lifecycle.cc' }}
+        route.driver = 'nginx-http'
+        route.config_path = '{root}/etc/nginx/idunn-routes/http/pages.conf'
+        route.stable_endpoint = 'http://127.0.0.1:{stable_port}'
+        {public_route}",
+        root = env.path("").display(),
+        commit = env.commit_notes("site"),
+        stable_port = port + 1,
+    );
+    fs::write(env.binding_path("pages"), binding).unwrap();
+    env.run_ok(&["up", "pages"]);
+    eventually_blocking("the maintenance route to be withdrawn", || {
+        let fragments = fs::read_dir(env.path("etc/nginx/idunn-routes/http")).unwrap().count();
+        if fragments == 1 { Ok(()) } else { Err(env.daemon_log()) }
+    });
+    assert_eq!(run_in(&env.path(""), &curl), "moved");
 }
 
 #[test]

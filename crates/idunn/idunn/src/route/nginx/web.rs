@@ -5,7 +5,7 @@
 use super::fragment::quoted;
 use crate::route::VirtualHost;
 use crate::route::serving::{Maintenance, Serving, Site, StaticFiles};
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 
 /// Hides files and directories whose names begin with a dot.
@@ -21,7 +21,7 @@ const ASSET_FILES: &str =
 /// Returns the `server` blocks of a route's host names. Those that serve it get `directives`.
 pub(super) fn virtual_hosts(serving: &Serving, error_log: &Path, directives: &str) -> String {
     let Some(main) = &serving.host else { return String::new() };
-    let mut text = String::new();
+    let mut text = unknown_names(serving, main, error_log).unwrap_or_default();
     for host in [main].into_iter().chain(&serving.aliases) {
         text += &virtual_host(serving, host, error_log, directives);
         text.extend(redirect_from_http(serving, host, host, error_log));
@@ -33,15 +33,39 @@ pub(super) fn virtual_hosts(serving: &Serving, error_log: &Path, directives: &st
     text
 }
 
+/// Returns the `server` block for unknown HTTPS names. It precedes the route's other blocks, because nginx presents the
+/// certificate of a port's first block unless the operator has declared a default server.
+fn unknown_names(serving: &Serving, main: &VirtualHost, error_log: &Path) -> Option<String> {
+    let certificate = serving.default_certificate.as_ref()?;
+    // A client sends no server name for an IP address, so such a route needs its own certificate as the default.
+    let mut hosts = [main].into_iter().chain(&serving.aliases).chain(&serving.redirected_hosts);
+    if hosts.any(|host| host.name.parse::<IpAddr>().is_ok()) {
+        return None;
+    }
+    let mut lines: Vec<String> = main.addresses.iter().map(|address| format!("listen {address} ssl;")).collect();
+    // Every route has this block, and nginx warns of a repeated name unless it is a regular expression.
+    lines.push(r#"server_name "~^unknown[.]invalid$";"#.to_owned());
+    lines.extend(tls_directives(certificate, certificate));
+    lines.push(format!("error_log {};", quoted(error_log)));
+    lines.push("return 421;".to_owned());
+    Some(format!("server {{\n    {}\n}}\n", lines.join("\n    ")))
+}
+
+fn tls_directives(certificate: &Path, key: &Path) -> [String; 3] {
+    [
+        format!("ssl_certificate {};", quoted(certificate)),
+        format!("ssl_certificate_key {};", quoted(key)),
+        "ssl_protocols TLSv1.2 TLSv1.3;".to_owned(),
+    ]
+}
+
 /// Returns the `server` block of a virtual host. It hides the endpoint on which Idunn probes the service.
 fn virtual_host(serving: &Serving, host: &VirtualHost, error_log: &Path, locations: &str) -> String {
     let ssl = if host.tls.is_some() { " ssl" } else { "" };
     let mut lines: Vec<String> = host.addresses.iter().map(|address| format!("listen {address}{ssl};")).collect();
     lines.extend(match_name(serving, host));
     if let Some((certificate, key)) = &host.tls {
-        lines.push(format!("ssl_certificate {};", quoted(certificate)));
-        lines.push(format!("ssl_certificate_key {};", quoted(key)));
-        lines.push("ssl_protocols TLSv1.2 TLSv1.3;".to_owned());
+        lines.extend(tls_directives(certificate, key));
     }
     lines.push(format!("error_log {};", quoted(error_log)));
     lines.push(format!("location = {} {{ return 404; }}", idunn_runtime::PROBE_PATH));
