@@ -1,20 +1,25 @@
 //! Compatibility with what earlier releases wrote when they deployed a service. `golden/released-host` has the records of
 //! 45c3fca for a `[service]`. `golden/released-program` has those of d549371 for a `[program]` from `idunn init`.
+//! `golden/released-nginx` has those of 47379f5f for such a program behind nginx, with its route and a backup.
 //!
 //! The current code must read those records and derive the same release spec, process spec and plan ID from them. The
 //! plan consists of the repository's build instructions (recipe) and the operator's configuration (binding), which must
 //! still pass validation (`admit`).
 
 use crate::app::{BINDING, PYTHON_APP};
+use crate::nginx::TestNginx;
 use crate::test_env::{TestEnv, git};
 use idunn::config::admission::admit;
 use idunn::config::document::Document;
 use idunn::config::plan::Plan;
 use idunn::release::instance;
+use idunn::route::conformance::Harness;
 use idunn::store::{ReleaseStore, StateStore};
 use idunn_runtime::IdentityBundle;
 use std::process::Command;
-use test_support::reserve_ports;
+use test_support::{eventually_blocking, reserve_ports};
+
+const NGINX_FIXTURE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden/released-nginx");
 
 /// Checks the records in a fixture, and returns the plan of the deployed release.
 fn check_records(fixture: &str, target: &str, history_line: &str, enforces_lease: bool) -> Plan {
@@ -67,4 +72,47 @@ fn a_released_program_keeps_its_records_and_its_trial_run_on_empty_state() {
     env.deploy_app();
     env.run_ok(&["rollback", "app"]);
     assert_eq!(env.write(), "2");
+}
+
+#[test]
+fn a_released_program_behind_nginx_keeps_its_records_and_its_backup() {
+    let plan = check_records("released-nginx", "app", "app-7f219427 is admitted", true);
+    let env = TestEnv::with_app(&[("app.py", PYTHON_APP), ("deployment/idunn/recipe.toml", plan.recipe().text())], &[]);
+    env.deploy_app();
+    let backup = format!("{NGINX_FIXTURE}/backup");
+    env.assert_succeeds_with(&["restore", "app", "--from", &backup], "commit a96b0b51df last used this state");
+    assert_eq!(env.write(), "2");
+}
+
+#[test]
+fn a_released_nginx_route_is_recognized_and_can_be_moved() {
+    const MARKER: &str = "route-a172cedcae47474b-739fa038e7c6a4b2";
+    let mut nginx = TestNginx::http();
+    nginx.kill();
+    let driver = nginx.open();
+    let first_port = reserve_ports(5);
+    let root = nginx.path().display().to_string();
+    // Only the directories and the ports differ.
+    for (name, directory) in [("app.conf", "fragments"), (MARKER, "state")] {
+        let mut text = std::fs::read_to_string(format!("{NGINX_FIXTURE}/nginx/{name}")).unwrap();
+        text = text.replace("/tmp/released-host/var/lib/idunn/nginx/559dd6350b8bd18a", &format!("{root}/state"));
+        text = text.replace("/tmp/released-host/ng", &root);
+        for offset in 0..5 {
+            text = text.replace(&format!(":{}", 9470 + offset), &format!(":{}", first_port + offset));
+        }
+        std::fs::write(format!("{root}/{directory}/{name}"), text).unwrap();
+    }
+    nginx.start();
+
+    let route = "app".parse().unwrap();
+    let mut entry = eventually_blocking("the released route", || match driver.observe(&route) {
+        Ok(Some(entry)) => Ok(entry),
+        other => Err(format!("{other:?}")),
+    });
+    assert!(entry.instance.hex().starts_with("1ffde3f6"));
+    assert_eq!(entry.backend.port(), first_port + 2);
+    entry.backend.set_port(first_port + 1);
+    driver.set(&entry).unwrap();
+    assert_eq!(driver.observe(&route).unwrap(), Some(entry));
+    assert!(!nginx.path().join("state").join(MARKER).exists());
 }
