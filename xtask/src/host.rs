@@ -70,6 +70,8 @@ const PACKAGES: &[Package] = &[
     Package { name: "caddy", files: &["/usr/bin/caddy"] },
     Package { name: "gunicorn", files: &["/usr/bin/gunicorn"] },
     Package { name: "python3-django", files: &["/usr/lib/python3/dist-packages/django/__init__.py"] },
+    Package { name: "python3-msgpack", files: &["/usr/lib/python3/dist-packages/msgpack/__init__.py"] },
+    Package { name: "python3-cryptography", files: &["/usr/lib/python3/dist-packages/cryptography/__init__.py"] },
     Package { name: "npm", files: &["/usr/bin/npm", "/usr/local/bin/npm"] },
     Package { name: "podman", files: &["/usr/bin/podman"] },
     Package { name: "runc", files: &["/usr/sbin/runc", "/usr/bin/runc"] },

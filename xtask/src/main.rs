@@ -6,6 +6,7 @@ mod check;
 mod clients;
 mod conda;
 mod cross;
+mod cultlib_peer;
 mod debian;
 mod demo;
 mod dist;

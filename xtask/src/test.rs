@@ -15,7 +15,7 @@ mod tests;
 
 use crate::step::{cache_directory, cargo, compile_with_clippy, is_ci, run_step, workspace_root};
 use crate::workspace::{self, Package, Target};
-use crate::{artifacts, check, clients, cross, e2e, host, interop, suites};
+use crate::{artifacts, check, clients, cross, cultlib_peer, e2e, host, interop, suites};
 use anyhow::{Context, Result, anyhow, ensure};
 use clap::Args;
 use nextest::{Profile, TestRun};
@@ -124,6 +124,7 @@ fn check_and_build() -> Result<()> {
     let downloads = std::thread::spawn(|| {
         nextest::find_or_fetch()?;
         clients::fetch(&artifacts::fetch_kubectl()?)?;
+        cultlib_peer::check()?;
         interop::check()
     });
     check::check_shell_scripts()?;
