@@ -15,16 +15,17 @@ pub const ENCODING: &str = "messagepack";
 #[serde(rename_all = "camelCase")]
 #[non_exhaustive]
 pub struct Request {
-    /// [`REQUEST_SCHEMA`], in a valid request.
-    pub schema_version: String,
+    // Keep the fields in alphabetical order. CultLib services reject a request that they would encode differently.
     /// The ID that the server repeats in its response.
     pub message_id: String,
-    /// The schemas to select. `None` selects all.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub schema_ids: Option<Vec<String>>,
     /// The record keys to select. `None` selects all.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub record_keys: Option<Vec<String>>,
+    /// The schemas to select. `None` selects all.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub schema_ids: Option<Vec<String>>,
+    /// [`REQUEST_SCHEMA`], in a valid request.
+    pub schema_version: String,
 }
 
 impl Request {

@@ -59,12 +59,9 @@ pub enum ResponseError {
 /// Encodes a request for the health report of `target`. See [`Challenge`](crate::Challenge) for `nonce`.
 #[must_use]
 pub fn request(nonce: &str, target: &Name) -> Vec<u8> {
-    let request = Request {
-        schema_version: REQUEST_SCHEMA.to_owned(),
-        message_id: nonce.to_owned(),
-        schema_ids: Some(vec![HealthReport::SCHEMA.to_owned()]),
-        record_keys: Some(vec![target.to_string()]),
-    };
+    let mut request = Request::new(nonce.to_owned());
+    request.schema_ids = Some(vec![HealthReport::SCHEMA.to_owned()]);
+    request.record_keys = Some(vec![target.to_string()]);
     rmp_serde::to_vec_named(&request).expect("text can be written")
 }
 

@@ -16,6 +16,7 @@ mod init;
 mod logs;
 mod profile;
 mod receive;
+mod reports;
 mod request_status;
 mod requests;
 mod restore;
@@ -96,6 +97,8 @@ enum AddedCommand {
     ///
     /// The recipe's `before_release` runs on the restored state. On a new host, restore before the first `idunn up`.
     Restore(restore::Restore),
+    /// List the signed reports that allowed a target's deployments; `--output json` includes their bytes
+    Reports(reports::Reports),
     /// Change the variables and secrets of a program; `idunn up` then applies them
     #[command(subcommand)]
     Env(env::Env),
@@ -135,6 +138,7 @@ fn dispatch_matches(matches: &ArgMatches) -> Result<u8> {
         AddedCommand::Run(options) => run::run(&ctx, options),
         AddedCommand::Backup(options) => backup::backup(&ctx, &options, as_json),
         AddedCommand::Restore(options) => restore::restore(&ctx, &options),
+        AddedCommand::Reports(options) => reports::print_reports(&ctx, &options, as_json),
         AddedCommand::Env(command) => env::env(&ctx, command),
         AddedCommand::Receive(options) => receive::receive(&ctx, root, &options),
     }

@@ -112,6 +112,25 @@ fn a_service_over_tcp_answers_in_frames() {
 }
 
 #[test]
+fn an_rudp_service_answers_a_probe() {
+    let directory = tempfile::tempdir().unwrap();
+    let service = service(&directory);
+    let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
+    let endpoint = format!("rudp://{}", socket.local_addr().unwrap());
+    let mut server = cultmesh::Server::new(socket);
+    std::thread::scope(|scope| {
+        scope.spawn(|| {
+            while let Some(cultmesh::Event::Message(peer, request)) = server.poll(WAIT_TIMEOUT).unwrap() {
+                server.send(peer, &service.answer(&request).unwrap()).unwrap();
+            }
+        });
+        let challenge = Challenge::new("route", unix_millis()).unwrap();
+        let report = request_health_report(&endpoint, &name("ledger"), &challenge, WAIT_TIMEOUT).unwrap();
+        assert_eq!(report.health(), Health::Warming);
+    });
+}
+
+#[test]
 fn udp_requests_are_retransmitted_and_never_amplified() {
     let directory = tempfile::tempdir().unwrap();
     let (service, socket) = (service(&directory), UdpSocket::bind("127.0.0.1:0").unwrap());

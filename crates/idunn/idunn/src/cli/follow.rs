@@ -310,16 +310,13 @@ pub(super) fn describe_phase(phase: Phase) -> &'static str {
 /// Describes the outcome of a deployment. The text follows its ID.
 pub(super) fn describe_outcome(ctx: &Context, deployment: &Transaction) -> String {
     let was_undone = |target| Records::of(&ctx.paths, &target).was_undone(&deployment.id);
-    let has_dump = |target: Name| {
-        let built = deployment.release().and_then(|release| ctx.release_store.get(&target, &release.id()).ok());
-        built.is_some_and(|built| built.plan.recipe().database_commands().is_some())
-    };
+    let was_database_undone = |target| Records::of(&ctx.paths, &target).was_database_undone(&deployment.id);
     let description = match (deployment.kind, deployment.took_over_at()) {
         (Operation::Down, _) => "`idunn status` shows whether the service is still running",
         (Operation::Remove, _) => "the removal may be partial",
         (_, None) => "the running release was not changed",
         _ if target_of(&deployment.id).is_some_and(was_undone) => {
-            if target_of(&deployment.id).is_some_and(has_dump) {
+            if target_of(&deployment.id).is_some_and(was_database_undone) {
                 "the candidate served no request, and the state and the database were restored from their snapshot"
             } else {
                 "the candidate served no request, and the state was restored from its snapshot"

@@ -10,6 +10,7 @@ use super::requests::{requester, submit};
 use super::{CommandError, Context, Result, print};
 use crate::config::admission::admit_commit;
 use crate::config::plan::Plan;
+use crate::fleet::hosts::Hosts;
 use crate::odin::{PlannedStart, TargetInterfaces, client, order};
 use crate::release::instance;
 use crate::source::Sources;
@@ -25,13 +26,14 @@ const MAX_CONCURRENT_FETCHES: usize = 8;
 /// Deploys the targets that are not deployed yet, and waits for the results.
 pub(super) fn up(ctx: &Context, interrupt: &InterruptHandler, targets: &[Name], options: &Up) -> Result<u8> {
     let states = ctx.state_store.targets()?.records;
-    let deployed = deployed_targets(ctx, &states);
+    let mut deployed = deployed_targets(ctx, &states);
     let is_deployed = |target: &&Name| {
         states.get(target.as_str()).is_some_and(|state| state.serving().is_some() || state.site.is_some())
     };
     let (already_deployed, undeployed): (Vec<&Name>, Vec<&Name>) = targets.iter().partition(is_deployed);
     // Validate all recipes before submitting any deployment.
     let interfaces = fetch_interfaces(ctx, &undeployed)?.into_iter().collect::<Result<Vec<_>>>()?;
+    deployed.extend(remote_providers(ctx, &interfaces));
     let order = order(&interfaces, &deployed)?;
     already_deployed.iter().try_for_each(|target| print(&format!("{target} is already admitted, skipping\n")))?;
     for (redundant, provider) in order.redundant_providers() {
@@ -84,6 +86,25 @@ fn deployed_targets(ctx: &Context, states: &BTreeMap<String, TargetState>) -> Ve
         deployed.extend(built.map(|built| interfaces_of(&built.plan)));
     }
     deployed
+}
+
+/// Returns the services of followed hosts, without the capabilities that one of the `local` targets provides.
+fn remote_providers(ctx: &Context, local: &[TargetInterfaces]) -> Vec<TargetInterfaces> {
+    let mut providers = Vec::new();
+    for host in Hosts::read(&ctx.paths.registry()).by_name.values() {
+        for service in host.services() {
+            let mut capabilities = service.capabilities.clone();
+            for own in local.iter().flat_map(|target| &target.capabilities) {
+                capabilities.retain(|offered| offered.interface() != own.interface());
+            }
+            providers.push(TargetInterfaces {
+                target: service.target.clone(),
+                capabilities,
+                dependencies: BTreeSet::new(),
+            });
+        }
+    }
+    providers
 }
 
 /// Returns the target that runs Odin, the discovery service, if it has never been deployed. If an operator took it

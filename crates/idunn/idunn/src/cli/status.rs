@@ -6,6 +6,7 @@
 
 use super::{CommandError, Context, EXIT_FAILURE, Result, diagnostics, follow, format_age, parse_name, print};
 use crate::daemon::{LiveStatus, now};
+use crate::fleet::hosts::Hosts;
 use crate::odin::{self, InstanceStatus, Prober, Registry};
 use crate::store::StoreError;
 use crate::store::failures::FailureRecord;
@@ -100,6 +101,9 @@ pub(super) fn print_status(ctx: &Context, target: Option<&str>, show_instances: 
     if let Some(statuses) = instance_statuses.filter(|statuses| show_instances || !statuses.is_empty()) {
         // Append each process's readiness, formatted as text by the service discovery module (`odin`).
         text += &odin::catalogue(&statuses, false);
+    }
+    if show_instances {
+        text += &Hosts::read(&ctx.paths.registry()).to_string();
     }
     for item in &unreadable {
         let _ = writeln!(text, "{item}; its target is not managed, see `idunn doctor`");

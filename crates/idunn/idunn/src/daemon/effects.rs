@@ -7,13 +7,12 @@
 
 use super::handover::allow_reading;
 use super::observe::symlink_switch;
-use super::registry::read_trust_anchor;
 use super::shared::{BoxError, Daemon, create_traversable_directory, lease_file};
 use crate::build::{BuiltRelease, Reuse};
 use crate::config::binding::Binding;
 use crate::config::bindings::check_against_running;
 use crate::odin::presence;
-use crate::provision;
+use crate::provision::{self, read_trust_anchor};
 use crate::release::instance::{self, InstanceConfig};
 use crate::route;
 use crate::state::migration::{GenerationMarker, StagingDir};
@@ -88,7 +87,7 @@ impl Daemon {
             &Effect::RevokeLease => {
                 self.lease_files(&self.referenced_releases(state)?)
                     .iter()
-                    .try_for_each(idunn_runtime::LeaseFile::revoke)?;
+                    .try_for_each(|file| self.revoke_lease(state, file))?;
                 super::failpoints::crash_point("revoked");
             }
             Effect::Grant(grant) => {
@@ -192,10 +191,14 @@ impl Daemon {
             StagingDir::clear(binding.state_root().as_path())?;
         }
         // The trust anchor is the service's long-term public key.
-        let anchor = read_trust_anchor(binding.trust_anchor().as_path())?;
+        let anchor = read_trust_anchor(binding)?;
         let mut spec = instance::process_spec(&built, backend.port_index(), anchor.signer);
         self.assign_providers(state, &mut spec);
         let provider_variables = super::providers::endpoint_variables(&spec);
+        let uses_cultlib = instance::cultlib::is_used_by(&built.plan);
+        if uses_cultlib {
+            spec = instance::cultlib::adapt_spec(spec, &built.plan)?;
+        }
         // No earlier attempt started the process, so its instance key can be replaced.
         let instance_key_seed = new_seed()?;
         let key = SigningKey::from_seed(Role::Instance, &instance_key_seed).public_key();
@@ -217,6 +220,10 @@ impl Daemon {
         let mut launch = instance::launch(&built, config)?;
         for (name, endpoint) in provider_variables {
             launch.environment.entry(name).or_insert(endpoint);
+        }
+        if uses_cultlib {
+            instance::cultlib::adapt_launch(&mut launch);
+            super::cultlib::set_permissions(&built.plan, &bundle)?;
         }
         // An ordinary program runs under a supervisor, which is part of the helper executable `keeper`. Its settings
         // depend on the deployment or restart (the transaction) that starts it.
@@ -362,7 +369,9 @@ impl Daemon {
                 response.lease_epoch() == granted_epoch
                     && (granted_epoch.is_none() || response.health != Health::Warming)
             });
-            let should_retry = !reflects_lease && !supervised && started.elapsed() < RETRY_WINDOW;
+            // CultLib accepts a lease only if it names one of the process's last 64 warming reports.
+            let may_retry = !supervised && !bundle.spec().is_for_cultlib();
+            let should_retry = !reflects_lease && may_retry && started.elapsed() < RETRY_WINDOW;
             match delays.next().filter(|_| should_retry) {
                 Some(delay) => std::thread::sleep(Duration::from_millis(delay)),
                 None => {
@@ -421,7 +430,7 @@ impl Daemon {
         let verifier = ReportVerifier {
             expected: spec,
             activation: certificate,
-            anchor: &read_trust_anchor(built.plan.binding().trust_anchor().as_path())?,
+            anchor: &read_trust_anchor(built.plan.binding())?,
             lease: granted.as_ref().map(Lease::digest),
             challenge: Some(&challenge),
             after_sequence: 0,
@@ -443,7 +452,7 @@ fn published_report(
     let report = presence::latest(bundle.spec(), bundle.certificate())?;
     let lease = if bundle.spec().needs_write_lease { lease_file(built).current().ok()? } else { None };
     let granted = lease.filter(|lease| lease.instance == bundle.certificate().instance);
-    let anchor = read_trust_anchor(built.plan.binding().trust_anchor().as_path()).ok()?;
+    let anchor = read_trust_anchor(built.plan.binding()).ok()?;
     let verifier = ReportVerifier {
         expected: bundle.spec(),
         activation: bundle.certificate(),

@@ -59,6 +59,10 @@ impl Daemon {
             AwaitedEvent::CandidateReady(instance) => (instance, &[Active]),
         };
         let bundle = IdentityBundle::read(&self.options.paths.instance(&state.target, &instance))?;
+        if matches!(awaited, AwaitedEvent::CandidateReady(_)) && bundle.spec().is_for_cultlib() {
+            // CultLib remembers 64 warming reports. Fast polling would displace the one that the lease names.
+            return Ok(false);
+        }
         let built = self.release_store.get(&state.target, &bundle.spec().release)?;
         let (report, _) = self.verified_report(&built, &bundle, Via::Private)?;
         Ok(accepted_health.contains(&report.health()) || report.detail.ends_with(HELD_DETAIL))

@@ -159,6 +159,11 @@ impl Daemon {
                 status = WriteLease::Locked;
             }
         }
+        if let Some(built) = releases_in_use.iter().find(|built| built.plan.recipe().needs_write_lease())
+            && self.has_fenced_writer(built.plan.target())?
+        {
+            status = WriteLease::Locked;
+        }
         Ok(status)
     }
 

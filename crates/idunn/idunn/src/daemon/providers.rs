@@ -43,7 +43,9 @@ impl Daemon {
             };
             let Some(reason) = reason else { continue };
             // A process learns the endpoint only when it starts.
-            let needs_endpoint = is_rendezvous || (!is_only_host && can_cross_hosts(dependency));
+            let needs_endpoint = is_rendezvous
+                || (!is_only_host && can_cross_hosts(dependency))
+                || instance::cultlib::is_used_by(&built.plan);
             missing.push(UnmetDependency {
                 before_start: dependency.startup == Startup::BeforeStart || needs_endpoint,
                 why: format!(

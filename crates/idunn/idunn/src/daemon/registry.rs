@@ -8,10 +8,12 @@
 use super::shared::{BoxError, Daemon, lease_file};
 use crate::build::BuiltRelease;
 use crate::odin::{self, InstanceContext};
+use crate::provision::read_trust_anchor;
 use crate::release::instance;
 use crate::store::{CachedFile, StoreError};
 use cultcache::{CommitError, File, Options, Record};
 use idunn_promotion::{RegistryEntry, TargetState};
+use idunn_runtime::cultlib::PublishedAnchor;
 use idunn_runtime::{Digest, IdentityBundle, InstanceCertificate, Issuer, Lease, ProcessSpec, TrustAnchor};
 use serde::{Deserialize, Serialize};
 use std::path::Path;
@@ -127,7 +129,11 @@ impl Daemon {
                 if let Some(lease) = lease {
                     change.put(&index_entry.key, lease)?;
                 }
-                change.put(&anchor.id, anchor)?;
+                if spec.is_for_cultlib() {
+                    change.put(&anchor.id, &PublishedAnchor::from(anchor.clone()))?;
+                } else {
+                    change.put(&anchor.id, anchor)?;
+                }
             }
             let entries = records.iter().map(|entry| entry.index_entry.clone()).collect();
             change.put(target.as_str(), &TargetIndex { entries })?;
@@ -143,7 +149,7 @@ impl Daemon {
     fn records_of(&self, state: &TargetState, entry: RegistryEntry) -> Result<InstanceRecords, BoxError> {
         let RegistryEntry { release, instance, activated: has_started, epoch } = entry;
         let built = self.release_store.get(&state.target, &release)?;
-        let anchor = read_trust_anchor(built.plan.binding().trust_anchor().as_path())?;
+        let anchor = read_trust_anchor(built.plan.binding())?;
         let (spec, certificate) = match IdentityBundle::read(&self.options.paths.instance(&state.target, &instance)) {
             Ok(IdentityBundle { expected: spec, activation: certificate }) => (spec, Some(certificate)),
             Err(_) if !has_started => {
@@ -151,7 +157,11 @@ impl Daemon {
                 let candidates = state.transactions().filter_map(idunn_promotion::Transaction::candidate_backend);
                 let backend = candidates.into_iter().find(|backend| backend.instance == instance);
                 let port_index = backend.ok_or("the candidate has no address yet")?.port_index();
-                (instance::process_spec(&built, port_index, anchor.signer), None)
+                let mut spec = instance::process_spec(&built, port_index, anchor.signer);
+                if instance::cultlib::is_used_by(&built.plan) {
+                    spec = instance::cultlib::adapt_spec(spec, &built.plan)?;
+                }
+                (spec, None)
             }
             Err(error) => return Err(error.into()),
         };
@@ -190,16 +200,6 @@ struct InstanceRecords {
     certificate: Option<InstanceCertificate>,
     lease: Option<Lease>,
     anchor: TrustAnchor,
-}
-
-/// Reads the trust anchor, the public key that verifies the service's health reports.
-pub(super) fn read_trust_anchor(path: &Path) -> Result<TrustAnchor, BoxError> {
-    let snapshot = File::new(path, Options::default()).read()?;
-    let mut anchors = snapshot.list::<TrustAnchor>().records.into_values();
-    match (anchors.next(), anchors.next()) {
-        (Some(anchor), None) => Ok(anchor),
-        _ => Err(format!("{} has no trust anchor: `idunn-provision target` creates it", path.display()).into()),
-    }
 }
 
 #[cfg(test)]

@@ -1,9 +1,9 @@
 //! Collects the signed reports on which a deployment's next step depends, and stores them before that step.
 
-use super::registry::read_trust_anchor;
 use super::shared::{BoxError, Daemon};
 use crate::build::BuiltRelease;
 use crate::fleet::hosts::Host;
+use crate::provision::read_trust_anchor;
 use crate::store::reports::{ReportStore, SignedReport, StepReports};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use idunn_promotion::{Outcome, Phase, TargetState};
@@ -56,7 +56,7 @@ impl PendingReports {
             ("presence", report.bytes()),
             ("expected", bundle.spec().bytes()),
             ("activation", bundle.certificate().bytes()),
-            ("anchor", read_trust_anchor(built.plan.binding().trust_anchor().as_path())?.bytes()),
+            ("anchor", read_trust_anchor(built.plan.binding())?.bytes()),
         ];
         self.add(state, "service", format!("{:?}", report.health()).to_lowercase(), &documents);
         Ok(())

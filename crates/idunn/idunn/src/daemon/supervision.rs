@@ -28,11 +28,10 @@ impl Daemon {
         let deployment = state.deployment.as_ref().filter(|tx| tx.instance == *instance);
         let Some(tx) = deployment else { return Ok(Start::default()) };
         if let Some(request) = Records::of(&self.options.paths, &state.target).request(&tx.id)? {
-            // The restored files may be from before a migration, so a restore runs `before_release`.
             let is_restore = matches!(request, Request::Restore(_));
             let holds_program = self.holds_program(state, tx)?;
             return Ok(Start {
-                is_deployment: is_restore,
+                is_deployment: request.purpose().runs_before_release(),
                 sends_request: is_restore,
                 holds_program,
                 ..Start::default()

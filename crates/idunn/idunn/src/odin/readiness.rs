@@ -123,7 +123,9 @@ fn resolve(
         return resolve_managed(dependency, consumer, offers, hosts);
     }
     let provider = dependency.provider.as_ref().ok_or(UnresolvedReason::NoProvider)?;
-    let health_check = external.get(dependency).and_then(|external| observed.external_checks().get(external));
+    // Match by interface, because the spec of a CultLib service has another `provider_authority`.
+    let configured = external.iter().find(|(configured, _)| configured.interface() == dependency.interface());
+    let health_check = configured.and_then(|(_, external)| observed.external_checks().get(external));
     match health_check {
         Some(Ok(())) => Ok(vec![provider.clone()]),
         Some(Err(reason)) => Err(UnresolvedReason::Outside { provider: provider.clone(), why: sanitize(reason) }),

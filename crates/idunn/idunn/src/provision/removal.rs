@@ -62,6 +62,7 @@ pub(super) fn resources(binding: &Binding, paths: &Paths) -> io::Result<Vec<Reso
         add(Kind::Tree, &mirror, "the repository mirror");
     }
     add(Kind::Record, &paths.exit_log(target), "the log of exited processes");
+    add(Kind::Tree, &paths.state.join("reports").join(target.as_str()), "the signed reports");
     candidates.into_iter().filter_map(Result::transpose).collect()
 }
 

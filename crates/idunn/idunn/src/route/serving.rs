@@ -1,6 +1,6 @@
 //! Describes how a route serves HTTP beyond forwarding to its backend.
 
-use super::certificates::ManagedCertificate;
+use super::certificates::{ManagedCertificate, default_certificate};
 use super::{Error, RouteEntry, VirtualHost};
 use crate::build::BuiltRelease;
 use crate::config::binding::Binding;
@@ -17,6 +17,8 @@ pub struct Serving {
     /// The hosts of `route.aliases`, and those of `route.redirect_from`.
     pub(super) aliases: Vec<VirtualHost>,
     pub(super) redirected_hosts: Vec<VirtualHost>,
+    /// The PEM file with the certificate and key for unknown host names, if the route has TLS.
+    pub(super) default_certificate: Option<PathBuf>,
     /// Set if the route only stands in for a service that is down.
     pub(super) maintenance: Option<Maintenance>,
     /// The port on which the virtual host redirects HTTP to HTTPS.
@@ -69,6 +71,7 @@ impl Serving {
             }
             if public.is_redirected { redirected_hosts.push(host) } else { served_hosts.push(host) }
         }
+        let has_tls = served_hosts.iter().any(|host| host.tls.is_some());
         let mut served_hosts = served_hosts.into_iter();
         let static_files = recipe.program.as_ref().map(|program| {
             let release = binding.release_root().as_path().join(built.release.hex());
@@ -93,6 +96,7 @@ impl Serving {
             host: served_hosts.next(),
             aliases: served_hosts.collect(),
             redirected_hosts,
+            default_certificate: has_tls.then(|| default_certificate(paths)).transpose()?,
             maintenance: None,
             redirect_port: binding.redirect_port(),
             challenges: certificates.first().map(|certificate| certificate.challenge_directory().to_owned()),

@@ -65,6 +65,11 @@ impl TestNginx {
         host
     }
 
+    /// Starts an nginx for TCP and UDP routes.
+    pub(crate) fn stream() -> Self {
+        Self::new(Kind::Stream, INCLUDES, InitialState::Running)
+    }
+
     /// Starts an nginx for HTTP routes.
     pub(crate) fn http() -> Self {
         Self::new(Kind::Http, INCLUDES, InitialState::Running)

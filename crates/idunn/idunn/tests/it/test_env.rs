@@ -288,7 +288,10 @@ lifecycle_store = "{path}/brakes/lifecycle.cc"
     }
 
     pub(crate) fn new(service_port: u16) -> Self {
-        let directory = test_support::tempdir();
+        Self::in_directory(test_support::tempdir(), service_port)
+    }
+
+    pub(crate) fn in_directory(directory: TempDir, service_port: u16) -> Self {
         fs::set_permissions(directory.path(), Permissions::from_mode(0o755)).unwrap();
         fs::create_dir_all(directory.path().join("etc/idunn/bindings")).unwrap();
         fs::create_dir(directory.path().join("brakes")).unwrap();

@@ -14,8 +14,14 @@ use std::time::Duration;
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// The workspace crates that the service depends on.
-const LEDGER_DEPENDENCIES: [&str; 5] =
-    ["common/durable-files", "common/transport", "idunn/cultcache", "idunn/idunn-runtime", "common/os-linux"];
+const LEDGER_DEPENDENCIES: [&str; 6] = [
+    "common/durable-files",
+    "common/transport",
+    "idunn/cultcache",
+    "idunn/cultmesh",
+    "idunn/idunn-runtime",
+    "common/os-linux",
+];
 
 const LEDGER_MANIFEST: &str = r#"[package]
 name = "ledger"
