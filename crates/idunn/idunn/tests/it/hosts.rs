@@ -50,7 +50,7 @@ fn a_subscriber_receives_changes_of_the_fleet_documents() {
     fs::remove_file(env.binding_path("ledger")).unwrap();
     eventually_blocking("the removal", || match client.next_change(std::time::Duration::from_secs(1)).unwrap() {
         Some(cultmesh::Change::Removed { record_key, .. }) if record_key == "ledger" => Ok(()),
-        other => Err(other),
+        other => Err(format!("{other:?}")),
     });
 }
 
