@@ -196,7 +196,7 @@ fn request_times_out() {
         assert!(matches!(request_over(scheme), Err(ProbeError::Connection { .. })), "{scheme}");
     }
     // Probes do not support this scheme.
-    assert!(matches!(request_over("rudp"), Err(ProbeError::Endpoint(_))));
+    assert!(matches!(request_over("sctp"), Err(ProbeError::Endpoint(_))));
     // A response that trickles in does not extend the deadline.
     std::thread::scope(|scope| {
         scope.spawn(|| {
