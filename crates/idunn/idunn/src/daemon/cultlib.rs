@@ -14,39 +14,39 @@ use std::io;
 use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};
 use std::path::Path;
 
-/// An empty file in the directory of an instance that must exit before the lease is granted again.
-const FENCED_FILE: &str = "fenced";
+/// An empty file in the directory of an instance that may write until it exits.
+const WRITER_FILE: &str = "writer";
 
 impl Daemon {
+    /// Records that a CultLib process is about to get the lease. The lease's own record may be deleted or damaged later.
+    pub(super) fn mark_cultlib_writer(&self, target: &Name, instance: &Digest) -> io::Result<()> {
+        // No fsync: the process does not survive a reboot either.
+        File::create(self.options.paths.instance(target, instance).join(WRITER_FILE)).map(drop)
+    }
+
     /// Revokes a lease, and stops its holder if that is a CultLib process.
     pub(super) fn revoke_lease(&self, state: &TargetState, file: &LeaseFile) -> Result<(), BoxError> {
-        let Some(holder) = self.cultlib_holder(&state.target, file)? else { return Ok(file.revoke()?) };
-        // No fsync: the process does not survive a reboot either.
-        File::create(self.options.paths.instance(&state.target, &holder).join(FENCED_FILE))?;
+        let lease = file.current()?;
         file.revoke()?;
-        // The state machine repeats this after `deadlines.letting_go`, until the process has exited.
-        let built = self.release_of(state, &holder)?;
-        Ok(self.drivers.workload(built.plan.binding())?.stop(&holder, self.options.stop_grace)?)
-    }
-
-    fn cultlib_holder(&self, target: &Name, file: &LeaseFile) -> Result<Option<Digest>, BoxError> {
-        let Some(lease) = file.current()? else { return Ok(None) };
-        let directory = self.options.paths.instance(target, &lease.instance);
-        if !directory.try_exists()? {
-            return Ok(None);
+        if let Some(lease) = lease
+            && self.options.paths.instance(&state.target, &lease.instance).join(WRITER_FILE).try_exists()?
+        {
+            // The state machine repeats this after `deadlines.letting_go`, until the process has exited.
+            let built = self.release_of(state, &lease.instance)?;
+            self.drivers.workload(built.plan.binding())?.stop(&lease.instance, self.options.stop_grace)?;
         }
-        Ok(IdentityBundle::read(&directory)?.spec().is_for_cultlib().then_some(lease.instance))
+        Ok(())
     }
 
-    /// Returns whether a CultLib process may still be running after its lease was revoked.
-    pub(super) fn has_fenced_writer(&self, target: &Name) -> Result<bool, BoxError> {
+    /// Returns whether a CultLib process that was granted a lease may still be running.
+    pub(super) fn has_cultlib_writer(&self, target: &Name) -> Result<bool, BoxError> {
         let Some(entries) = ignore_not_found(fs::read_dir(self.options.paths.instances(target)))? else {
             return Ok(false);
         };
         for entry in entries {
             let directory = entry?.path();
             // A directory with an extension is being created or removed.
-            if directory.extension().is_some() || !directory.is_dir() || !directory.join(FENCED_FILE).try_exists()? {
+            if directory.extension().is_some() || !directory.is_dir() || !directory.join(WRITER_FILE).try_exists()? {
                 continue;
             }
             let bundle = IdentityBundle::read(&directory)?;

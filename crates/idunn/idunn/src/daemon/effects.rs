@@ -330,6 +330,9 @@ impl Daemon {
         }
         self.hand_over_state(state, &built, &grant.instance)?;
         let (spec, certificate) = (bundle.spec(), bundle.certificate());
+        if spec.is_for_cultlib() {
+            self.mark_cultlib_writer(&state.target, &grant.instance)?;
+        }
         match file.grant(&Lease::issue(spec, certificate, &report, grant.epoch, unix_millis())) {
             // An unreadable lease record grants nothing but blocks a new one, so remove it.
             Err(GrantError::Granted(_)) if file.current()?.is_none() => Ok(file.revoke()?),

@@ -160,7 +160,7 @@ impl Daemon {
             }
         }
         if let Some(built) = releases_in_use.iter().find(|built| built.plan.recipe().needs_write_lease())
-            && self.has_fenced_writer(built.plan.target())?
+            && self.has_cultlib_writer(built.plan.target())?
         {
             status = WriteLease::Locked;
         }

@@ -197,3 +197,51 @@ fn a_service_that_publishes_its_presence_to_odin_is_replaced_under_writes() {
     host.env.wait_for_output(&["logs", "logbook"], &format!("Odin accepted the active presence of {second}"));
     assert_eq!(host.check_journal(), [first, second]);
 }
+
+/// Like CultLib for TypeScript, this writer holds no lock. It also keeps writing for a second after SIGTERM.
+fn host_with_lockless_writer() -> Option<Host> {
+    let host = Host::new(HTTP)?;
+    host.env.edit("origin/cultpeer/presence.py", "cleanup.pop_all()", "pass");
+    host.env.edit("origin/logbook.py", "self._presence.check_lease()", "pass");
+    host.env.edit("origin/logbook.py", "sys.exit()", "(time.sleep(1), sys.exit())");
+    host.env.append("etc/idunn/bindings/logbook.toml", "[deadlines]\nletting_go = 1");
+    host.env.start_daemon();
+    Some(host)
+}
+
+#[test]
+fn a_writer_without_the_lock_exits_before_its_successor_writes() {
+    let Some(host) = host_with_lockless_writer() else { return };
+    let first = host.deploy("1");
+    let second = host.deploy("2");
+    assert_eq!(host.check_journal(), [first, second]);
+}
+
+#[test]
+fn a_writer_without_the_lock_is_fenced_after_its_lease_record_is_lost() {
+    let Some(host) = host_with_lockless_writer() else { return };
+    let first = host.deploy("1");
+    fs::remove_file(host.env.path("srv/logbook/runtime/lease.cc")).unwrap();
+    let second = host.deploy("2");
+    let writers = host.check_journal();
+    assert_eq!(writers.first(), Some(&first));
+    assert_eq!(writers.last(), Some(&second));
+}
+
+#[test]
+fn the_exported_anchor_names_the_daemons_key_and_replaces_no_file() {
+    let env = TestEnv::with_pages();
+    env.start_daemon();
+    env.run_ok(&["up", "pages"]);
+    let key_file = idunn::system::paths::Paths::below(&env.path("")).identity();
+    let key = idunn_runtime::SigningKey::open(&key_file, idunn_runtime::Role::Idunn).unwrap();
+    let path = env.path("idunn-anchor.cc");
+    let export = ["export-idunn-public-anchor", "--public-anchor", path.to_str().unwrap()];
+    env.provision_ok(&export);
+    let anchor = fs::read(&path).unwrap();
+    let text = String::from_utf8_lossy(&anchor);
+    assert!(text.contains("idunn.service_identity.trust_anchor.v1"), "{text}");
+    assert!(text.contains(&key.id().to_string()), "{text}");
+    assert!(!env.provision(&export).status.success());
+    assert_eq!(fs::read(&path).unwrap(), anchor);
+}

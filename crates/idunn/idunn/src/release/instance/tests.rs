@@ -179,3 +179,20 @@ fn cultlib_state_contract_is_the_digest_of_a_positional_array() {
     let encoded = b"\x93\xa1v\x91\x97\xa1i\xa1p\xa1k\xa1s\xa1w\xa1r\xa1t\xc0";
     assert_eq!(cultlib::state_contract(recipe).unwrap(), Some(Digest::of(encoded)));
 }
+
+#[test]
+fn only_an_adapted_spec_is_for_cultlib() {
+    let ledger = built_release(
+        include_str!("../../../examples/ledger/recipe.toml"),
+        include_str!("../../../examples/ledger/binding.toml"),
+    );
+    let mut spec = process_spec(&ledger, 0, SigningKey::from_seed(Role::Service, &[1; 32]).id());
+    for origin in ["https://a.test/b/c", "ssh://git@a.test/b/c", "first.last@a.test:b/c", "/a.test/b/c"] {
+        origin.clone_into(&mut spec.source_repository);
+        assert!(!spec.is_for_cultlib(), "{origin}");
+        assert!(cultlib::adapt_spec(spec.clone(), &ledger.plan).unwrap().is_for_cultlib(), "{origin}");
+    }
+    for origin in ["a.test/b/c", "./b/c", "git@a.test/b:c"] {
+        assert!(origin.parse::<crate::config::document::text::Origin>().is_err(), "{origin}");
+    }
+}
