@@ -320,6 +320,11 @@ impl Route for Nginx {
         self.workers.route_entry(route)
     }
 
+    /// The backend's own connections prove nothing, because an old worker may still be reading a client's request.
+    fn is_left(&self, former: &RouteEntry) -> bool {
+        self.workers.have_left(former).unwrap_or(false)
+    }
+
     fn routes(&self) -> Result<Vec<Name>, Error> {
         let list = || -> io::Result<Vec<Name>> {
             let mut routes = Vec::new();

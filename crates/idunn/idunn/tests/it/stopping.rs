@@ -86,6 +86,29 @@ fn draining_ends_when_the_last_client_disconnects() {
     assert_eq!(env.processes(), []);
 }
 
+#[test]
+fn draining_behind_nginx_ends_after_the_last_request() {
+    let nginx = crate::nginx::TestNginx::http();
+    let env = TestEnv::behind_nginx(&nginx);
+    env.edit("etc/idunn/bindings/ledger.toml", "drain_seconds = 1", "drain_seconds = 3600");
+    env.run_ok(&["up", "ledger"]);
+    // nginx connects to the service only when the request's header is complete.
+    let mut client = std::net::TcpStream::connect(env.service_address).unwrap();
+    client.write_all(b"GET /entries HTTP/1.0\r\nHost: ledger\r\n").unwrap();
+    env.run_ok(&["down", "ledger", "--no-wait"]);
+    eventually_blocking("draining to start", || {
+        let status = env.target_status("ledger");
+        if status["state"]["deployment"]["phase"] == "Draining" { Ok(()) } else { Err(status) }
+    });
+    // Wait longer than a service without connections would take to stop.
+    std::thread::sleep(std::time::Duration::from_secs(2));
+    client.write_all(b"\r\n").unwrap();
+    let response = std::io::read_to_string(client).unwrap();
+    assert!(response.starts_with("HTTP/1.1 200"), "{response}");
+    env.wait_idle("ledger");
+    assert_eq!(env.processes(), []);
+}
+
 /// Suspends a candidate that has the write lease but is not deployed yet. Returns its deployment's ID.
 fn suspend_leased_candidate(env: &TestEnv) -> String {
     env.run_ok(&["up", "ledger", "--no-wait"]);

@@ -87,11 +87,10 @@ impl Workers {
     /// Returns the routes of each worker that accepts connections, or `None` while a worker is starting.
     fn routes_by_worker(&self) -> io::Result<Option<Vec<WorkerRoutes>>> {
         let Some(master) = self.master()? else { return Ok(Some(Vec::new())) };
-        let pid = master.id().pid;
-        let children = fs::read_to_string(format!("/proc/{pid}/task/{pid}/children"))?;
+        let children = children_of(&master)?;
         let mut cache = self.cache.lock();
         let (mut workers, mut new_cache) = (Vec::new(), HashMap::new());
-        for pid in children.split_ascii_whitespace().filter_map(|pid| pid.parse::<u32>().ok()) {
+        for pid in children {
             let Some(started) = start_ticks(pid)? else { continue };
             match process_title(pid)?.as_str() {
                 "nginx: worker process" => {
@@ -151,11 +150,31 @@ impl Workers {
         }
     }
 
+    /// Whether all workers that loaded this route entry have exited. An old worker exits after its last connection.
+    pub(super) fn have_left(&self, former: &RouteEntry) -> io::Result<bool> {
+        // Workers can outlive a master that was killed.
+        let Some(master) = self.master()? else { return Ok(false) };
+        let children = children_of(&master)?;
+        for pid in &children {
+            if self.read_markers(*pid)?.contains(former) {
+                return Ok(false);
+            }
+        }
+        // The kernel can omit a child from the list while another one exits.
+        Ok(children_of(&master)? == children)
+    }
+
     /// Every route that some worker serves.
     pub(super) fn routes(&self) -> Result<Vec<Name>, Error> {
         let workers = self.routes_by_worker().context("inspect the nginx workers")?.unwrap_or_default();
         Ok(workers.iter().flat_map(|routes| routes.iter().map(|route_entry| route_entry.route.clone())).collect())
     }
+}
+
+fn children_of(master: &Process) -> io::Result<Vec<u32>> {
+    let pid = master.id().pid;
+    let children = fs::read_to_string(format!("/proc/{pid}/task/{pid}/children"))?;
+    Ok(children.split_ascii_whitespace().filter_map(|pid| pid.parse().ok()).collect())
 }
 
 /// Returns the title of a process, or an empty string if it has exited.
