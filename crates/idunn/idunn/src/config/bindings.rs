@@ -154,8 +154,8 @@ impl LoadedBindings {
     }
 }
 
-/// Refuses a binding that claims a host name, port or directory of a running service. That service uses the binding that
-/// it was built with, whose file may have been edited or removed since.
+/// Refuses a binding that claims a host name, port or directory of a running service or a deployed site. That target
+/// uses the binding that it was built with, whose file may have been edited or removed since.
 pub(crate) fn check_against_running(
     binding: &Document<Binding>,
     state_store: &StateStore,
@@ -163,8 +163,9 @@ pub(crate) fn check_against_running(
 ) -> Result<(), String> {
     let states = state_store.targets().map_err(|error| runtime::error_chain(&error))?.records;
     for state in states.values().filter(|state| state.target != binding.target) {
-        if let Some(current) = state.serving()
-            && let Ok(other) = releases.get(&state.target, &current.release().id())
+        let release = state.serving().map(|current| current.release()).or(state.site.map(|site| site.current()));
+        if let Some(release) = release
+            && let Ok(other) = releases.get(&state.target, &release.id())
         {
             check_together(&[other.plan.binding(), binding]).map_err(|problems| {
                 format!("the binding conflicts with the running release of {}: {problems}", state.target)

@@ -5,7 +5,7 @@
 
 use super::shared::{BoxError, Daemon, create_traversable_directory};
 use crate::build::BuiltRelease;
-use crate::config::binding::{Binding, check_together};
+use crate::config::binding::Binding;
 use crate::config::bindings::check_against_running;
 use crate::config::document::Document;
 use crate::route::certificates::ManagedCertificate;
@@ -93,16 +93,6 @@ impl Daemon {
         let tls_files = binding.route.iter().flat_map(|route| [&route.tls_certificate_file, &route.tls_key_file]);
         tls_files.flatten().all(|file| file.as_path().exists())
             && check_against_running(binding, &self.state_store, &self.release_store).is_ok()
-            && !self.may_conflict_with_site(binding)
-    }
-
-    /// Whether the binding conflicts with that of a deployed site, or the sites cannot be listed.
-    fn may_conflict_with_site(&self, binding: &Document<Binding>) -> bool {
-        let Ok(states) = self.state_store.targets() else { return true };
-        let others = states.records.values().filter(|state| state.target != binding.target);
-        let mut sites =
-            others.filter_map(|state| self.release_store.get(&state.target, &state.site?.current().id()).ok());
-        sites.any(|site| check_together(&[site.plan.binding(), binding]).is_err())
     }
 
     /// Answers for the host names of `stopped`, the release of a service that is down, or withdraws that route.

@@ -174,3 +174,17 @@ pub(crate) fn interrupt_up(env: &TestEnv, selector: &str) -> String {
     assert_eq!(child.wait().unwrap().code(), Some(130), "{line}{output}");
     output
 }
+
+#[test]
+fn another_target_cannot_use_or_remove_the_releases_of_a_deployed_site() {
+    let env = TestEnv::with_pages();
+    env.start_daemon();
+    env.run_ok(&["up", "pages"]);
+    fs::rename(env.binding_path("pages"), env.binding_path("other")).unwrap();
+    env.edit("etc/idunn/bindings/other.toml", "target = \"pages\"", "target = \"other\"");
+    for output in [env.provision(&["remove", "other", "--yes"]), env.run_idunn(&["up", "other"])] {
+        let text = combined_output(&output);
+        assert!(text.contains("conflicts with the running release of pages"), "{text}");
+    }
+    assert!(env.path("current").exists());
+}
