@@ -72,7 +72,25 @@ pub(super) fn up(ctx: &Context, options: &Up) -> Result<u8> {
 /// Requests a rollback, a restart or a shutdown.
 pub(super) fn request_change(kind: Operation, ctx: &Context, options: &Change) -> Result<u8> {
     let id = new_request_id(&parse_name(&options.target)?)?;
-    request_change_with(kind, ctx, options, &id, || Ok(()))
+    request_change_with(kind, ctx, options, &id, || {
+        if kind == Operation::Rollback {
+            warn_before_rollback(ctx, options);
+        }
+        Ok(())
+    })
+}
+
+/// Warns that a rollback keeps the data. The detailed note follows only a rollback that is awaited and succeeds.
+fn warn_before_rollback(ctx: &Context, options: &Change) {
+    let target = &options.target;
+    let Ok((_, current)) = ctx.deployed_service(target) else { return };
+    let recipe = current.plan.recipe();
+    let has_data = recipe.needs_write_lease() || recipe.has_external_database();
+    if has_data && (recipe.has_step_before_release() || options.no_wait) {
+        eprintln!(
+            "warning: a rollback undoes no migration; `idunn restore {target} SNAPSHOT --rollback` also returns the data"
+        );
+    }
 }
 
 /// Like [`request_change`], for a request with this ID. Calls `prepare` just before it is queued.

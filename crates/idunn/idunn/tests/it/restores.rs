@@ -142,3 +142,14 @@ fn an_external_database_is_protected_only_with_a_dump_and_moves_to_a_new_host() 
     new_host.deploy_app();
     assert_eq!([new_host.write(), new_host.read("server/rows")], ["2", "one\n"]);
 }
+
+#[test]
+fn a_rollback_that_is_not_awaited_warns_of_migrations() {
+    let env = TestEnv::with_ledger();
+    env.start_daemon();
+    env.run_ok(&["up", "ledger"]);
+    env.wait_idle("ledger");
+    let output = env.run_idunn(&["rollback", "ledger", "--no-wait"]);
+    assert!(String::from_utf8_lossy(&output.stderr).contains("undoes no migration"), "{output:?}");
+    assert_eq!(String::from_utf8_lossy(&output.stdout).lines().count(), 1, "{output:?}");
+}

@@ -89,7 +89,8 @@ impl Document<Binding> {
         notes.add_if(
             self.has_upstream_format(),
             &["repository", "checkout"],
-            "is not written to: Idunn keeps its Git mirrors in its own state directory",
+            "is not written to: Idunn keeps its Git mirrors in its own state directory; with this field, \
+             every runner with a network may download `external_inputs` over the host's network",
         );
         if self.names_nginx_udp() {
             notes.add(
