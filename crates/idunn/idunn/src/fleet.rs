@@ -4,6 +4,7 @@
 //! The documents are CultCache records. They travel as a CultCache file, or in the snapshot messages of CultNet, the
 //! protocol that CultMesh is built on. A seal among them carries the daemon's signature over the others.
 
+pub(crate) mod claims;
 pub(crate) mod client;
 pub(crate) mod config;
 pub(crate) mod follower;

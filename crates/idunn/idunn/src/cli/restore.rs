@@ -8,6 +8,7 @@ use super::{CommandError, Context, Result, diagnostics, print};
 use crate::build::BuiltRelease;
 use crate::config::binding::Binding;
 use crate::config::document::Document;
+use crate::fleet::claims::check_unclaimed;
 use crate::release::instance::new_request_id;
 use crate::state::restore_point::{InitialRestore, Records, Request};
 use crate::state::snapshots::{Kind, Snapshots, Source, check_location, check_restorable, must_be_down};
@@ -166,6 +167,7 @@ fn restore_before_first_deployment(ctx: &Context, binding: &Document<Binding>, s
         Ok(())
     };
     check_not_deployed()?;
+    check_unclaimed(&ctx.paths, target).map_err(CommandError::Other)?;
     let records = Records::of(&ctx.paths, target);
     let has_dump = source.dump.is_some();
     // A deployment that is submitted after the second check finds this record, and fails until it is complete.

@@ -6,6 +6,7 @@
 
 use super::snapshot_requests::{LOCK_POLL_INTERVAL, LOCK_TIMEOUT, try_lock_lease};
 use super::{CommandError, Context, EXIT_FAILURE, Result, other};
+use crate::fleet::claims::check_unclaimed;
 use crate::state::access::Access;
 use crate::util::text::sanitize;
 use crate::workload::ProcessExit;
@@ -113,6 +114,9 @@ impl Sandbox {
             }
             let needs_lease = built.plan.recipe().needs_write_lease();
             let lease_lock = if needs_lease { try_lock_lease(ctx, &built)? } else { None };
+            if lease_lock.is_some() && state.is_down() {
+                check_unclaimed(&ctx.paths, target).map_err(CommandError::Other)?;
+            }
             if lease_lock.is_some() || !needs_lease {
                 return Ok(Self::Standalone {
                     sandbox: ctx.drivers.standalone(&built, Access::ReadWrite)?,

@@ -10,6 +10,7 @@ use crate::build::BuiltRelease;
 use crate::config::binding::Binding;
 use crate::config::document::Document;
 use crate::daemon::lease_file;
+use crate::fleet::claims::check_unclaimed;
 use crate::release::instance::new_request_id;
 use crate::state::database;
 use crate::state::restore_point::{Records, Request, RestorePoint};
@@ -122,6 +123,9 @@ fn perform_while_down(ctx: &Context, built: &BuiltRelease, request: &Request) ->
     };
     if !ctx.deployed_service(target.as_str())?.0.is_down() {
         return Err(CommandError::Other(format!("{target} is no longer down; try again")));
+    }
+    if matches!(request, Request::Restore(_)) {
+        check_unclaimed(&ctx.paths, target).map_err(CommandError::Other)?;
     }
     let id = new_request_id(target)?;
     let snapshots = Snapshots::of(built.plan.binding());

@@ -9,6 +9,7 @@
 
 use super::shared::Daemon;
 use crate::fleet::hosts::{Host, Hosts, Timestamp};
+use crate::state::restore_point::Records;
 use idunn_promotion::{TargetState, Transaction, UnmetDependency, WriteLease};
 
 impl Daemon {
@@ -22,7 +23,9 @@ impl Daemon {
         }
         // A command or a stray process may hold the lock.
         let lease = self.referenced_releases(state).and_then(|releases| self.observe_lease(&releases));
-        !matches!(lease, Ok(WriteLease::Free))
+        // The daemon undoes an interrupted `idunn restore`, which may load an external database.
+        let restore_point = Records::of(&self.options.paths, &state.target).restore_point();
+        !matches!(lease, Ok(WriteLease::Free)) || !matches!(restore_point, Ok(None))
     }
 
     /// Returns the reasons that the deployment in the stored `state` may not start a writer yet.

@@ -7,8 +7,8 @@ use crate::fleet::hosts::{Host, HostResponse, Hosts, Timestamp};
 use crate::fleet::status::HostStatus;
 use crate::fleet::{DesiredTarget, Fleet, server};
 use crate::odin::Prober;
-use idunn_runtime::Name;
-use std::collections::BTreeMap;
+use idunn_runtime::{Name, ProcessSpec};
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::UdpSocket;
 use std::sync::Arc;
 use std::thread::JoinHandle;
@@ -34,15 +34,23 @@ impl Daemon {
             DesiredTarget::new(binding, !is_down)
         });
         let desired: Vec<DesiredTarget> = desired.collect();
-        let fleet = Fleet::new(self.options.node.clone(), &desired, &*self.registry_file.read()?)?;
+        let published = self.registry_file.read()?;
+        let fleet = Fleet::new(self.options.node.clone(), &desired, &published)?;
         if !listing.unreadable.is_empty() {
             // The claims are unknown.
             return Ok(fleet);
         }
         let hosts = self.hosts.lock().clone();
         let claimed = listing.records.values().filter(|state| self.has_claim(state));
+        let mut claims: BTreeSet<Name> = claimed.map(|state| state.target.clone()).collect();
+        // A writer keeps running if the store loses its record.
+        for spec in published.list::<ProcessSpec>().records.into_values() {
+            if spec.needs_write_lease && !listing.records.values().any(|state| state.target == spec.target) {
+                claims.insert(spec.target);
+            }
+        }
         let status = HostStatus {
-            claims: claimed.map(|state| state.target.clone()).collect(),
+            claims,
             follows: hosts.by_name.values().map(|host| host.peer.identity).collect(),
             services: self.registry()?.with_hosts(hosts.without_dependency_problems()).service_statuses(prober),
         };

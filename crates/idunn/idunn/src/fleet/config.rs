@@ -42,10 +42,15 @@ pub(crate) enum Transport {
 impl Config {
     /// Reads the file, which is optional. Leaves out the daemon's own entry, so that all hosts can share one file.
     pub(crate) fn read(paths: &Paths, own_identity: IdentityId) -> Result<Self, String> {
-        let path = paths.configuration.join("fleet.toml");
-        let mut config = Self::parse(&path).map_err(|cause| format!("cannot read {}: {cause}", path.display()))?;
+        let mut config = Self::read_all(paths)?;
         config.hosts.retain(|_, peer| peer.identity != own_identity);
         Ok(config)
+    }
+
+    /// Like [`Self::read`], with the daemon's own entry.
+    pub(super) fn read_all(paths: &Paths) -> Result<Self, String> {
+        let path = paths.configuration.join("fleet.toml");
+        Self::parse(&path).map_err(|cause| format!("cannot read {}: {cause}", path.display()))
     }
 
     fn parse(path: &Path) -> Result<Self, String> {

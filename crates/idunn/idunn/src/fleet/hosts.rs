@@ -88,8 +88,9 @@ impl Host {
             .map_err(|cause| format!("another host may write the state of {target}: {cause}"))?;
         if response.status.claims.contains(target) {
             return Err(format!(
-                "host {name} runs or deploys {target}, which may have only one writer: run `idunn down {target}` or \
-                 `idunn cancel {target}` there"
+                "host {name} runs or deploys {target}, which may have only one writer. After `idunn down {target}` or \
+                 `idunn cancel {target}` there, it starts here on this host's state; to restore a backup first, run \
+                 `idunn cancel {target}` here"
             ));
         }
         if response.requested_at.uptime_millis <= claimed_at.uptime_millis {

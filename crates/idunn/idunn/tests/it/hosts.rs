@@ -1,5 +1,6 @@
 //! Tests of two hosts, `north` and `south`, whose daemons follow each other over RUDP.
 
+use crate::app::{BINDING, PYTHON_APP, RECIPE, SNAPSHOT_SETTING};
 use crate::odin::{dependency_toml, env_with_recipes, http_get, instances, provides_toml, wait_until_blocked};
 use crate::test_env::{TestEnv, deployed_instance_id, send_signal};
 use serde_json::Value;
@@ -52,6 +53,41 @@ fn a_subscriber_receives_changes_of_the_fleet_documents() {
         Some(cultmesh::Change::Removed { record_key, .. }) if record_key == "ledger" => Ok(()),
         other => Err(format!("{other:?}")),
     });
+}
+
+#[test]
+fn commands_do_not_write_a_stopped_target_that_another_host_may_run() {
+    let north = env_with_recipes(&[("app", "")]);
+    let south = TestEnv::with_app(&[("app.py", PYTHON_APP)], &[]);
+    south.deploy_app();
+    south.run_ok(&["down", "app"]);
+    south.append(FLEET_CONFIG, &start(&north, "north", loopback_address()));
+    south.run_ok(&["run", "app", "--", "true"]);
+
+    north.deploy_app();
+    south.run_ok(&["backup", "app"]);
+    let backup = south.snapshots("backup").pop().unwrap();
+    south.assert_fails_with(&["restore", "app", &backup], "host north runs or deploys app");
+    south.assert_fails_with(&["run", "app", "--", "true"], "host north runs or deploys app");
+    north.kill_daemon();
+    south.assert_fails_with(&["restore", "app", &backup], "cannot confirm that host north");
+}
+
+#[test]
+fn a_writer_stays_claimed_after_the_store_is_lost() {
+    let env = TestEnv::with_ledger();
+    env.start_daemon();
+    env.run_ok(&["up", "ledger", "--timeout-seconds=120"]);
+    env.kill_daemon();
+    for entry in fs::read_dir(env.path("var/lib/idunn")).unwrap().map(Result::unwrap) {
+        if entry.file_name().to_string_lossy().starts_with("control.cc") {
+            fs::remove_file(entry.path()).unwrap();
+        }
+    }
+    let address = loopback_address();
+    start(&env, "north", address);
+    let fleet: Value = serde_json::from_str(&http_get(address, "/fleet.json")).unwrap();
+    assert_eq!(fleet["status"]["claims"][0], "ledger");
 }
 
 mod long {
