@@ -8,6 +8,7 @@ pub mod conformance;
 pub(crate) mod descriptors;
 mod inspector;
 pub mod process;
+pub(crate) mod providers;
 pub(crate) mod standalone;
 pub mod supervisor;
 #[cfg(feature = "systemd")]

@@ -193,8 +193,8 @@ impl Daemon {
         // The trust anchor is the service's long-term public key.
         let anchor = read_trust_anchor(binding)?;
         let mut spec = instance::process_spec(&built, backend.port_index(), anchor.signer);
-        self.assign_providers(state, &mut spec);
-        let provider_variables = super::providers::endpoint_variables(&spec);
+        self.assign_providers(state, &backend.instance, &mut spec);
+        let provider_variables = crate::workload::providers::endpoint_variables(&spec);
         let uses_cultlib = instance::cultlib::is_used_by(&built.plan);
         if uses_cultlib {
             spec = instance::cultlib::adapt_spec(spec, &built.plan)?;

@@ -5,11 +5,9 @@ use crate::build::BuiltRelease;
 use crate::fleet::hosts::can_cross_hosts;
 use crate::odin::{self, Provider, Registry, presence};
 use crate::release::instance;
+use crate::state::restore_point::Records;
 use idunn_promotion::{TargetState, UnmetDependency};
-use idunn_runtime::{Dependency, DependencyKind, IdentityBundle, Name, ProcessSpec, Startup};
-use std::collections::BTreeMap;
-
-const VARIABLE_PREFIX: &str = "IDUNN_PROVIDER_";
+use idunn_runtime::{Dependency, DependencyKind, Digest, IdentityBundle, Name, ProcessSpec, Startup};
 
 impl Daemon {
     /// Returns a release's unmet dependencies, and its conflicts with other targets and other hosts.
@@ -61,7 +59,9 @@ impl Daemon {
 
     /// Records the providers in `spec`. Prefers a ready provider, then that of the previous process, then any on this
     /// host. It cannot fail and contacts no other host, so that it never blocks crash recovery.
-    pub(super) fn assign_providers(&self, state: &TargetState, spec: &mut ProcessSpec) {
+    ///
+    /// Crash recovery, backups and restores keep the previous provider, because another may have other data.
+    pub(super) fn assign_providers(&self, state: &TargetState, instance: &Digest, spec: &mut ProcessSpec) {
         if spec.dependencies.is_empty() {
             return;
         }
@@ -69,14 +69,31 @@ impl Daemon {
         let previous = state.current().and_then(|current| {
             IdentityBundle::read(&self.options.paths.instance(&state.target, &current.backend().instance)).ok()
         });
+        let records = Records::of(&self.options.paths, &state.target);
+        let may_change = state.deployment.as_ref().is_some_and(|deployment| {
+            deployment.instance == *instance && matches!(records.request(&deployment.id), Ok(None))
+        });
         let assign = |dependency: &Dependency| {
             if dependency.kind == DependencyKind::ExternalOperatorBinding {
                 return dependency.clone();
             }
-            let ready =
-                registry.as_ref().and_then(|registry| registry.ready_provider(&self.prober, &state.target, dependency));
+            let assigned = previous.as_ref().and_then(|bundle| Provider::assigned_in(bundle.spec(), dependency));
+            let assigned = match assigned {
+                Some(assigned) if !may_change => {
+                    // A local provider may have been deployed again.
+                    let updated = registry
+                        .as_ref()
+                        .and_then(|registry| registry.local_provider(dependency, |target| *target == assigned.name));
+                    return updated.unwrap_or(assigned).assign_to(dependency);
+                }
+                other => other,
+            };
+            let preferred = assigned.as_ref().map(|provider| &provider.name);
+            let ready = registry
+                .as_ref()
+                .and_then(|registry| registry.ready_provider(&self.prober, &state.target, dependency, preferred));
             let provider = ready
-                .or_else(|| Provider::assigned_in(previous.as_ref()?.spec(), dependency))
+                .or(assigned)
                 .or_else(|| registry.as_ref()?.local_provider(dependency, |target| *target != state.target));
             provider.map_or_else(|| dependency.clone(), |provider| provider.assign_to(dependency))
         };
@@ -89,13 +106,4 @@ fn rendezvous_problem(registry: &Registry<'_>, dependency: &Dependency, ready: &
     let Provider { name, endpoint, .. } = registry.local_provider(dependency, |target| ready.contains(target))?;
     let error = presence::connect(endpoint.as_deref().unwrap_or_default()).err()?;
     Some(format!("{name} does not answer over RUDP: {error}; see `idunn logs {name}`"))
-}
-
-/// Returns the variables that give a process the endpoints of its providers.
-pub(super) fn endpoint_variables(spec: &ProcessSpec) -> BTreeMap<String, String> {
-    let variable = |dependency: &Dependency| {
-        let suffix = dependency.capability.as_str().to_ascii_uppercase().replace(['-', '.', ':'], "_");
-        Some((format!("{VARIABLE_PREFIX}{suffix}"), dependency.provider_endpoint.clone()?))
-    };
-    spec.dependencies.iter().filter_map(variable).collect()
 }

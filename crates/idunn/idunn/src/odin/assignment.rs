@@ -1,6 +1,8 @@
 //! Selects the provider whose endpoint a new process gets, and lists the services that this host offers to others.
 
-use super::{CAPABILITY, Prober, RegisteredInstance, Registry, offers, presence, providers, satisfies};
+use super::{
+    CAPABILITY, Prober, RegisteredInstance, Registry, UnresolvedReason, offers, presence, providers, satisfies,
+};
 use crate::fleet::status::ServiceStatus;
 use idunn_runtime::{Capability, Dependency, DependencyKind, Digest, Name, ProcessSpec};
 use std::collections::BTreeMap;
@@ -39,17 +41,29 @@ impl Provider {
 }
 
 impl Registry<'_> {
-    /// Returns a ready provider, from this host if possible.
-    pub(crate) fn ready_provider(&self, prober: &Prober, consumer: &Name, dependency: &Dependency) -> Option<Provider> {
-        let (_, statuses) = self.probe(prober, &self.transitive_providers([dependency]), &BTreeMap::new());
-        match providers(dependency, consumer, &offers(&self.instances, &statuses)) {
-            Ok(ready) => self
-                .local_provider(dependency, |target| {
-                    ready.contains(&target) && !self.is_taken(target, consumer, dependency)
-                })
-                .or_else(|| self.local_provider(dependency, |target| ready.contains(&target))),
-            Err(_) => self.hosts.providers(dependency).ok()?.into_iter().next(),
+    /// Returns a ready provider: `preferred` if possible, and otherwise one on this host if it has any.
+    pub(crate) fn ready_provider(
+        &self,
+        prober: &Prober,
+        consumer: &Name,
+        dependency: &Dependency,
+        preferred: Option<&Name>,
+    ) -> Option<Provider> {
+        let mut remote = self.hosts.providers(dependency).unwrap_or_default();
+        if let Some(index) = remote.iter().position(|provider| Some(&provider.name) == preferred) {
+            return Some(remote.swap_remove(index));
         }
+        let (_, statuses) = self.probe(prober, &self.transitive_providers([dependency]), &BTreeMap::new());
+        let offers = offers(&self.instances, &statuses);
+        let ready = match providers(dependency, consumer, &offers) {
+            Ok(ready) => ready,
+            Err(UnresolvedReason::NotReady(_)) => return None,
+            Err(_) => return remote.into_iter().next(),
+        };
+        let is_available = |target: &Name| ready.contains(&target) && !self.is_taken(target, consumer, dependency);
+        self.local_provider(dependency, |target| Some(target) == preferred && is_available(target))
+            .or_else(|| self.local_provider(dependency, is_available))
+            .or_else(|| self.local_provider(dependency, |target| ready.contains(&target)))
     }
 
     /// Whether another consumer uses `provider`, and one of the two dependencies is `private`.

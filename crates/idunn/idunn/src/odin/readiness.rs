@@ -148,6 +148,8 @@ fn resolve_managed(
             }
             _ => return Ok(local.into_iter().cloned().collect()),
         },
+        // A provider on another host may have other data, so it does not replace one that is restarting.
+        Err(reason @ UnresolvedReason::NotReady(_)) if !hosts.has_assigned_provider(dependency) => return Err(reason),
         Err(reason) => reason,
     };
     match hosts.providers(dependency) {

@@ -5,7 +5,7 @@
 
 use super::supervisor::control::{self, Invocation};
 use super::supervisor::{self, STANDALONE_ARGUMENT, Start};
-use super::{Launch, Observed, StartOptions, Workload};
+use super::{Launch, Observed, StartOptions, Workload, providers};
 use crate::build::BuiltRelease;
 use crate::config::binding::SERVICE_KEY_ENV;
 use crate::release::instance::{self, InstanceConfig};
@@ -51,7 +51,7 @@ impl Standalone {
         sandbox.stop()?;
         let binding = built.plan.binding();
         let options = StartOptions { open_files: binding.workload.open_files.map(u64::from), remountable: None };
-        let launch = launch(built, instance, helper_path, state_access)?;
+        let launch = launch(paths, built, instance, helper_path, state_access)?;
         sandbox.driver.start_with(&launch, &options).map_err(io::Error::other)?;
         let uid = retry(|| match sandbox.driver.observe(&instance).map_err(io::Error::other)? {
             Observed::Running(process) => Ok(process.uid),
@@ -104,7 +104,13 @@ pub(crate) fn lock_target(paths: &Paths, target: &Name) -> io::Result<File> {
     )
 }
 
-fn launch(built: &BuiltRelease, instance: Digest, helper_path: &Path, state_access: Access) -> io::Result<Launch> {
+fn launch(
+    paths: &Paths,
+    built: &BuiltRelease,
+    instance: Digest,
+    helper_path: &Path,
+    state_access: Access,
+) -> io::Result<Launch> {
     let binding = built.plan.binding();
     let release = binding.release_root().as_path().join(built.release.hex());
     // The sandbox has no identity, so the release stands in for the directory of its records.
@@ -116,6 +122,9 @@ fn launch(built: &BuiltRelease, instance: Digest, helper_path: &Path, state_acce
         secrets: secrets::read(&built.plan)?,
     };
     let mut launch = instance::launch(built, config).map_err(io::Error::other)?;
+    for (name, endpoint) in providers::latest_variables(paths, built)? {
+        launch.environment.entry(name).or_insert(endpoint);
+    }
     launch.listen = None;
     launch.credentials.retain(|name, _| name != SERVICE_KEY_ENV && name != INSTANCE_KEY_ENV);
     let state_root = binding.state_root().as_path().to_owned();
