@@ -5,9 +5,10 @@ use crate::config::document::text::ScheduleText;
 use crate::release::instance::new_request_id;
 use crate::state::restore_point::{self, Records};
 use crate::state::snapshots::Snapshots;
-use idunn_promotion::{Operation, Request, TargetState};
+use crate::store::failures::Cause;
+use idunn_promotion::{Operation, Request, TargetState, WaitReason};
 use idunn_runtime::{Digest, unix_millis};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// A scheduled backup is never queued behind another request.
 const MAX_QUEUED_REQUESTS: usize = 1;
@@ -28,9 +29,32 @@ pub(super) struct BackupSchedule {
     release: Option<Digest>,
     /// The schedule, and the Unix time in seconds at which the next backup is due.
     next: Option<(ScheduleText, u64)>,
+    /// Since when a deployment has waited for a dependency, or when that was last reported.
+    blocked_since: Option<Instant>,
 }
 
 impl BackupSchedule {
+    /// Opens an incident if a backup is due while it, or a deployment before it, keeps waiting for a dependency. Such a
+    /// wait has no deadline, so the backup never fails.
+    pub(super) fn report_delay(&mut self, daemon: &Daemon, state: &TargetState, reasons: &[WaitReason]) {
+        let unmet = reasons.iter().find_map(|reason| match reason {
+            WaitReason::Missing(unmet) => Some(unmet),
+            _ => None,
+        });
+        let Some(unmet) = unmet else {
+            self.blocked_since = None;
+            return;
+        };
+        let blocked_since = self.blocked_since.get_or_insert_with(Instant::now);
+        if blocked_since.elapsed() < daemon.options.resync_interval() {
+            return;
+        }
+        *blocked_since = Instant::now();
+        if let Err(error) = report_if_due(daemon, state, unmet.reason()) {
+            tracing::warn!(target = %state.target, "cannot report a delayed backup: {}", runtime::error_chain(&*error));
+        }
+    }
+
     /// Requests a backup if one is due and the service is up and idle. Returns the time until the next.
     pub(super) fn tick(&mut self, daemon: &Daemon, state: &TargetState) -> Option<Duration> {
         let is_idle = state.transactions().next().is_none() && state.queue.is_empty();
@@ -68,6 +92,23 @@ impl BackupSchedule {
         }
         Some(Duration::from_secs(*due - now))
     }
+}
+
+fn report_if_due(daemon: &Daemon, state: &TargetState, reason: &str) -> Result<(), BoxError> {
+    let target = &state.target;
+    let Some(current) = state.serving().filter(|current| current.release().policy().needs_lease()) else {
+        return Ok(());
+    };
+    let built = daemon.release_store.get(target, &current.release().id())?;
+    let binding = built.plan.binding();
+    let Some(schedule) = binding.backup().schedule else { return Ok(()) };
+    let newest = Snapshots::of(binding).newest_backup()?;
+    let last_millis = newest.map_or(current.serving_since().unix_millis, |backup| backup.unix_millis);
+    if schedule.next_after(last_millis / 1000) > unix_millis() / 1000 {
+        return Ok(());
+    }
+    let text = format!("a scheduled backup of {target} is delayed: {reason}; see `idunn status {target}`");
+    daemon.open_incident(target, Cause::Backup, text)
 }
 
 /// Returns whether a backup should let a running job finish. It waits at most as long as one job may run, because

@@ -154,6 +154,7 @@ impl Reconciler {
                     reported_errors,
                 );
                 self.web_tasks.tick(&self.daemon, &state);
+                self.backup_schedule.report_delay(&self.daemon, &state, wait.reasons());
                 let scheduled =
                     [self.schedule.tick(&self.daemon, &state), self.backup_schedule.tick(&self.daemon, &state)];
                 let wake_after = scheduled.into_iter().flatten().chain(wake_after).min();
