@@ -16,12 +16,24 @@ use std::path::Path;
 
 /// An empty file in the directory of an instance that may write until it exits.
 const WRITER_FILE: &str = "writer";
+/// An empty file in the directory of an instance whose lease record was written.
+const GRANTED_FILE: &str = "granted";
 
 impl Daemon {
     /// Records that a CultLib process is about to get the lease. The lease's own record may be deleted or damaged later.
     pub(super) fn mark_cultlib_writer(&self, target: &Name, instance: &Digest) -> io::Result<()> {
         // No fsync: the process does not survive a reboot either.
         File::create(self.options.paths.instance(target, instance).join(WRITER_FILE)).map(drop)
+    }
+
+    /// Records that the lease record of a CultLib process was written.
+    pub(super) fn mark_cultlib_grant(&self, target: &Name, instance: &Digest) -> io::Result<()> {
+        File::create(self.options.paths.instance(target, instance).join(GRANTED_FILE)).map(drop)
+    }
+
+    /// Whether a CultLib process has had a lease. It accepts no second one.
+    pub(super) fn had_cultlib_grant(&self, target: &Name, instance: &Digest) -> io::Result<bool> {
+        self.options.paths.instance(target, instance).join(GRANTED_FILE).try_exists()
     }
 
     /// Revokes a lease, and stops its holder if that is a CultLib process.

@@ -311,6 +311,10 @@ impl Daemon {
         let bundle = IdentityBundle::read(&self.options.paths.instance(&state.target, &grant.instance))?;
         let built = self.release_store.get(&state.target, &bundle.spec().release)?;
         let file = lease_file(&built);
+        if file.current()?.is_none() && self.had_cultlib_grant(&state.target, &grant.instance)? {
+            tracing::warn!(target = %state.target, "stopping a CultLib process, because its lease record is missing");
+            return Ok(self.drivers.workload(built.plan.binding())?.stop(&grant.instance, self.options.stop_grace)?);
+        }
         if file.current()?.is_none() && !file.is_free()? {
             // A command may hold the lock, and must keep its access to the state.
             return Err("another process holds the lock of the write lease".into());
@@ -336,6 +340,7 @@ impl Daemon {
         match file.grant(&Lease::issue(spec, certificate, &report, grant.epoch, unix_millis())) {
             // An unreadable lease record grants nothing but blocks a new one, so remove it.
             Err(GrantError::Granted(_)) if file.current()?.is_none() => Ok(file.revoke()?),
+            Ok(()) if spec.is_for_cultlib() => Ok(self.mark_cultlib_grant(&state.target, &grant.instance)?),
             result => Ok(result?),
         }
     }
