@@ -57,7 +57,7 @@ fn a_subscriber_receives_changes_of_the_fleet_documents() {
 
 #[test]
 fn commands_do_not_write_a_stopped_target_that_another_host_may_run() {
-    let north = env_with_recipes(&[("app", "")]);
+    let north = TestEnv::with_services(&["app".to_owned()]);
     let south = TestEnv::with_app(&[("app.py", PYTHON_APP)], &[]);
     south.deploy_app();
     south.run_ok(&["down", "app"]);
