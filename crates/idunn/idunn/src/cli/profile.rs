@@ -10,6 +10,7 @@ use super::requests::{requester, submit};
 use super::{CommandError, Context, Result, print};
 use crate::config::admission::admit_commit;
 use crate::config::plan::Plan;
+use crate::fleet::claims::claimed_elsewhere;
 use crate::fleet::hosts::Hosts;
 use crate::odin::{PlannedStart, TargetInterfaces, client, order};
 use crate::release::instance;
@@ -115,11 +116,15 @@ pub(super) fn missing_odin(ctx: &Context) -> Result<Option<Name>> {
 }
 
 /// Returns the configured services that `target` needs and that have never been deployed. A service that an operator
-/// took down stays down.
+/// took down stays down, and a provider on another host is not deployed here too.
 pub(super) fn missing_providers(ctx: &Context, target: &Name) -> Result<Vec<Name>> {
     let (states, bindings) = (ctx.state_store.targets()?.records, ctx.bindings.all()?.bindings);
+    let hosts = Hosts::read(&ctx.paths.registry());
+    // Such a deployment would wait until the other host stops the target, and then start on empty state.
+    let claimed = claimed_elsewhere(&ctx.paths, &hosts);
     let is_new = |name: &&Name| {
         *name != target
+            && !claimed.contains(*name)
             && states
                 .get(name.as_str())
                 .is_none_or(|state| state.current().is_none() && state.site.is_none() && !state.is_down())
@@ -131,8 +136,11 @@ pub(super) fn missing_providers(ctx: &Context, target: &Name) -> Result<Vec<Name
     // A recipe that cannot be read is reported by its own deployment.
     let consumer =
         fetch_interfaces(ctx, &[target])?.into_iter().flatten().find(|consumer| !consumer.dependencies.is_empty());
-    let Some(consumer) = consumer else { return Ok(Vec::new()) };
-    let candidates: Vec<TargetInterfaces> = fetch_interfaces(ctx, &undeployed)?.into_iter().flatten().collect();
+    let Some(mut consumer) = consumer else { return Ok(Vec::new()) };
+    let mut candidates: Vec<TargetInterfaces> = fetch_interfaces(ctx, &undeployed)?.into_iter().flatten().collect();
+    for service in candidates.iter_mut().chain([&mut consumer]) {
+        service.dependencies.retain(|dependency| hosts.providers(dependency).is_err());
+    }
     Ok(consumer.missing_providers(&deployed_targets(ctx, &states), &candidates))
 }
 

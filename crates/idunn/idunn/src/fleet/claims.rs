@@ -2,9 +2,19 @@
 
 use super::client::Client;
 use super::config::{Config, MAX_HOSTS, Peer};
+use super::hosts::Hosts;
 use crate::system::paths::Paths;
 use crate::util::parallel::parallel_map;
 use idunn_runtime::{Name, Role, SigningKey};
+use std::collections::BTreeSet;
+
+/// Returns the targets that other hosts claimed in their last responses, except for the independent ones.
+pub(crate) fn claimed_elsewhere(paths: &Paths, hosts: &Hosts) -> BTreeSet<Name> {
+    // An invalid file exempts no target.
+    let independent = Config::read_all(paths).unwrap_or_default().independent_targets;
+    let responses = hosts.by_name.values().filter_map(|host| host.response.as_ref());
+    responses.flat_map(|response| response.status.claims.difference(&independent)).cloned().collect()
+}
 
 /// Checks that no other host claims `target`, whose storage or external database it may share. If the caller holds the
 /// lock of the write lease, that is this host's claim, so no other host starts the target afterwards.
