@@ -104,7 +104,7 @@ pub(super) fn doctor(ctx: &Context, options: &DriverOptions, as_json: bool) -> R
 }
 
 /// Rejects users who cannot read the state directory.
-fn check_owner(state_dir: &Path) -> Result<()> {
+pub(super) fn check_owner(state_dir: &Path) -> Result<()> {
     let (current_uid, owner) = (rustix::process::geteuid(), state_dir.metadata().map(|metadata| metadata.uid()));
     match owner {
         Ok(owner) if !current_uid.is_root() && owner != current_uid.as_raw() => {
@@ -151,7 +151,10 @@ fn check_fleet(ctx: &Context, findings: &mut Findings) {
         Err(problem) => return findings.add_error("fleet", problem),
     };
     let hosts = Hosts::read(&ctx.paths.registry());
-    if let Some(problem) = hosts.error {
+    // A stopped daemon's error may be about an earlier version of the file.
+    if let Some(problem) = hosts.error
+        && ctx.daemon_is_running()
+    {
         findings.add_error("fleet", problem);
     }
     for (name, host) in &hosts.by_name {

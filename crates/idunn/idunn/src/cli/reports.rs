@@ -1,6 +1,6 @@
 //! `idunn reports`: prints the signed reports that allowed the steps of a target's deployments.
 
-use super::{Context, Result, format_age, parse_name, print};
+use super::{Context, Result, doctor, format_age, parse_name, print};
 use crate::store::reports::ReportStore;
 use idunn_promotion::Phase;
 use idunn_runtime::unix_millis;
@@ -12,6 +12,7 @@ pub(super) struct Reports {
 }
 
 pub(super) fn print_reports(ctx: &Context, options: &Reports, as_json: bool) -> Result<u8> {
+    doctor::check_owner(&ctx.paths.state)?;
     let target = parse_name(&options.target)?;
     let steps = ReportStore::new(&ctx.paths.state, &target).list()?;
     if steps.is_empty() {

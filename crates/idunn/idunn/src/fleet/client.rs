@@ -15,6 +15,8 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// Bounds of the pause between two requests.
 const MIN_INTERVAL: Duration = Duration::from_millis(250);
 const MAX_INTERVAL: Duration = Duration::from_secs(2);
+/// A socket on a wildcard address may reply from another address of its host, and the client drops such replies.
+const UDP_HINT: &str = "if the host is up, open its UDP port and pass this exact address to its `--listen`";
 
 pub(crate) struct Client {
     peer: Peer,
@@ -65,7 +67,10 @@ impl Client {
     }
 
     fn subscribe(&self) -> Result<cultmesh::Client> {
-        let mut session = cultmesh::Client::connect(self.peer.address, REQUEST_TIMEOUT)?;
+        let mut session = match cultmesh::Client::connect(self.peer.address, REQUEST_TIMEOUT) {
+            Err(error @ cultmesh::Error::TimedOut) => return Err(format!("{error}; {UDP_HINT}").into()),
+            result => result?,
+        };
         let mut subscription = cultmesh::Request::new(HostStatus::KEY.to_owned());
         subscription.schema_ids = Some(vec![HostStatus::SCHEMA.to_owned()]);
         session.subscribe(&subscription, REQUEST_TIMEOUT)?;

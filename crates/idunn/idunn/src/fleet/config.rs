@@ -59,11 +59,19 @@ impl Config {
             result => result.map_err(|error| error.to_string())?,
         };
         check_trusted(path)?;
-        let config: Self =
-            toml::from_str(&String::from_utf8_lossy(&bytes)).map_err(|error| sanitize(error.message()))?;
+        let text = String::from_utf8_lossy(&bytes);
+        let config: Self = toml::from_str(&text).map_err(|error| describe_error(&text, &error))?;
         if config.hosts.len() > MAX_HOSTS {
             return Err(format!("list at most {MAX_HOSTS} hosts"));
         }
         Ok(config)
+    }
+}
+
+fn describe_error(text: &str, error: &toml::de::Error) -> String {
+    let message = sanitize(error.message());
+    match error.span().and_then(|span| text.get(..span.start)) {
+        Some(before) => format!("line {}: {message}", before.split('\n').count()),
+        None => message,
     }
 }

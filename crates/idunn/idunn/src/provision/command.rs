@@ -312,7 +312,7 @@ impl Status {
 }
 
 fn provision(
-    binding: &Binding,
+    binding: &Document<Binding>,
     drivers: &Drivers,
     key_format: Option<KeyFormat>,
     dry_run: bool,
@@ -341,6 +341,10 @@ fn provision(
         .filter(|(_, status)| *status == RequirementStatus::Missing)
         .map(|(requirement, _)| requirement)
         .collect();
+    let creates_identity = missing.iter().any(|requirement| matches!(requirement, Requirement::Identity(_)));
+    if creates_identity && key_format.is_none() && binding.has_upstream_format() {
+        print("notice   the binding is in GameCult's format: a service built on CultLib needs `--key-format cultlib`")?;
+    }
     if !missing.is_empty() {
         if dry_run || !skip_confirmation && !confirm("Create the missing resources?")? {
             print("Nothing was changed.")?;

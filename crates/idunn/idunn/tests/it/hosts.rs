@@ -41,6 +41,29 @@ fn a_writer_moves_only_after_the_other_host_has_stopped_it() {
 }
 
 #[test]
+fn up_does_not_queue_a_provider_that_another_host_runs() {
+    let provides = provides_toml("sql");
+    let north = env_with_recipes(&[("db", &provides)]);
+    let south = env_with_recipes(&[("app", &dependency_toml("required", "sql")), ("db", &provides)]);
+    south.append(FLEET_CONFIG, &start(&north, "north", loopback_address()));
+    north.run_ok(&["up", "db", "--timeout-seconds=120"]);
+    south.start_daemon();
+    south.wait_for_output(&["status", "--incarnations"], "north:db");
+    // The provider's endpoint is a loopback address, so `app` keeps waiting.
+    south.run(&["up", "app", "--timeout-seconds=1"]);
+    south.assert_fails_with(&["cancel", "db"], "neither queued nor in progress");
+    south.run_ok(&["cancel", "app"]);
+}
+
+#[test]
+fn an_error_in_the_list_of_hosts_names_its_line() {
+    let env = TestEnv::with_ledger();
+    env.append(FLEET_CONFIG, "[hosts.north]\naddress = 'north:9100'\n");
+    env.start_daemon();
+    env.wait_for_output(&["status", "--incarnations"], "fleet.toml: line 2: ");
+}
+
+#[test]
 fn a_subscriber_receives_changes_of_the_fleet_documents() {
     let env = TestEnv::with_ledger();
     let address = loopback_address();
