@@ -2,7 +2,8 @@
 //!
 //! A host claims a target by storing a deployment of a release that needs the write lease. It starts that release only
 //! when every followed host has answered a *later* request without a claim of its own. Each daemon reads its claims
-//! from disk after a request arrives, so at least one of two competing hosts sees the other's claim and waits.
+//! from disk after a request arrives, so at least one of two competing hosts sees the other's claim. That host
+//! cancels its deployment.
 //!
 //! A claim never expires. It ends when the service is down or the deployment has failed. A host that runs the writer
 //! therefore restarts and replaces it without asking any other.
@@ -10,7 +11,7 @@
 use super::shared::Daemon;
 use crate::fleet::hosts::{Host, Hosts, Timestamp};
 use crate::state::restore_point::Records;
-use idunn_promotion::{TargetState, Transaction, UnmetDependency, WriteLease};
+use idunn_promotion::{Phase, TargetState, Time, Transaction, UnmetDependency, WriteLease};
 
 impl Daemon {
     /// Whether a process on this host may write the target's state, now or without a further command.
@@ -53,6 +54,26 @@ impl Daemon {
             }
         }
         conflicts
+    }
+
+    /// Returns the state with its deployment cancelled, if another host has claimed the target.
+    ///
+    /// A deployment that waited instead would start on old or empty state as soon as the other host stops its writer.
+    pub(super) fn cancel_if_claimed(&self, state: &TargetState, now: Time) -> Option<TargetState> {
+        let target = &state.target;
+        let deployment = state.deployment.as_ref()?;
+        let is_pending = deployment.phase <= Phase::Warming && needs_lease(deployment);
+        if !is_pending || serves_writer(state) || self.fleet_config().ok()?.independent_targets.contains(target) {
+            return None;
+        }
+        let claimed_at = self.claimed_at(state, deployment);
+        let hosts = self.hosts.lock();
+        let (name, _) = hosts.by_name.iter().find(|(_, host)| host.has_competing_claim(target, claimed_at))?;
+        let actor = format!(
+            "the daemon: host {name} runs or deploys {target}, which may have only one writer. To move it, run \
+             `idunn down` and `idunn backup` there, and then `idunn restore --from` here"
+        );
+        state.cancel(&deployment.id, &actor, now).ok()
     }
 
     /// Returns the time at which this daemon first read the deployment's claim from disk.

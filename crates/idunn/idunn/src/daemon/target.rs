@@ -119,6 +119,9 @@ impl Reconciler {
         self.snapshotter.tidy(&self.daemon, &state);
         self.daemon.counters.observations.fetch_add(1, Ordering::Relaxed);
         let now = now()?;
+        if let Some(cancelled) = self.daemon.cancel_if_claimed(&state, now) {
+            return self.commit_state(&state, &cancelled);
+        }
         self.collect_background_result(&state, now);
         self.add_effect_results(state.revision, &mut observation.observed);
         let step = match decide(&state, &observation.observed, &handover, now) {

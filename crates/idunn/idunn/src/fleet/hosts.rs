@@ -86,17 +86,19 @@ impl Host {
         let response = self
             .fresh_response(name)
             .map_err(|cause| format!("another host may write the state of {target}: {cause}"))?;
-        if response.status.claims.contains(target) {
-            return Err(format!(
-                "host {name} runs or deploys {target}, which may have only one writer. After `idunn down {target}` or \
-                 `idunn cancel {target}` there, it starts here on this host's state; to restore a backup first, run \
-                 `idunn cancel {target}` here"
-            ));
-        }
         if response.requested_at.uptime_millis <= claimed_at.uptime_millis {
             return Err(format!("host {name} has yet to confirm that it does not run {target}"));
         }
+        if response.status.claims.contains(target) {
+            return Err(format!("host {name} runs or deploys {target}"));
+        }
         Ok(())
+    }
+
+    /// Whether the host had a claim on `target` at some time after this host's own claim.
+    pub(crate) fn has_competing_claim(&self, target: &Name, claimed_at: Timestamp) -> bool {
+        let Some(response) = &self.response else { return false };
+        response.requested_at.uptime_millis > claimed_at.uptime_millis && response.status.claims.contains(target)
     }
 
     /// Returns the services in the last response, which may have expired.

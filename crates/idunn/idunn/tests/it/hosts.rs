@@ -30,12 +30,12 @@ fn a_writer_moves_only_after_the_other_host_has_stopped_it() {
     north.append(FLEET_CONFIG, &config);
     south.append(FLEET_CONFIG, &config);
     north.run_ok(&["up", "ledger", "--timeout-seconds=120"]);
-    south.run_ok(&["up", "ledger", "--no-wait"]);
-    wait_until_blocked(&south, "ledger", "host north runs or deploys ledger");
+    south.assert_fails_with(&["up", "ledger", "--timeout-seconds=120"], "host north runs or deploys ledger");
+    south.wait_idle("ledger");
     assert!(south.processes().is_empty());
 
     north.run_ok(&["down", "ledger"]);
-    south.wait_idle("ledger");
+    south.run_ok(&["up", "ledger", "--timeout-seconds=120"]);
     assert_eq!(south.http_status("POST", "/entries", "moved"), 201);
     south.assert_succeeds_with(&["reports", "ledger"], "host north: sealed by");
 }
@@ -313,14 +313,18 @@ mod long {
         assert_eq!(south_network.enter(|| provider_endpoint(&south)), endpoint);
         assert_eq!(writers(), [true, false]);
 
-        // After the partition, south still waits until north has stopped its writer.
+        // After the partition, south learns of the writer on north, and cancels its deployment.
         north_network.drop_packets(LOSS_PERCENT);
         south_network.drop_packets(LOSS_PERCENT);
         wait_for_app(true, "north:db");
-        south_network.enter(|| wait_until_blocked(&south, "ledger", "host north runs or deploys ledger"));
+        south_network.enter(|| {
+            south.wait_idle("ledger");
+            south.assert_succeeds_with(&["--node=south", "status", "ledger"], "host north runs or deploys ledger");
+        });
         assert_eq!(south_network.enter(|| south.target_status("ledger"))["state"]["lease"]["epoch"], 0);
         on_north(&["--node=north", "down", "ledger"]);
-        south_network.enter(|| south.wait_idle("ledger"));
+        assert_eq!(writers(), [false, false]);
+        south_network.enter(|| south.run_ok(&["--node=south", "up", "ledger", "--timeout-seconds=200"]));
         assert_eq!(writers(), [false, true]);
     }
 }
