@@ -1,12 +1,13 @@
 //! `idunn logs`: prints the logs of a target's last build and of its service.
 //!
 //! A target is a deployed service or site, and an instance is one start of its process. There are three sources: the
-//! build log, the saved output of exited instances, and the output of the newest instance, which is read from the
-//! driver that runs it (systemd or Idunn's own).
+//! build log, the saved output of exited instances, and the output of the replaced and the newest instance, which is
+//! read from the driver that runs them (systemd or Idunn's own).
 
 use super::arguments::Logs;
 use super::{CommandError, Context, Result, parse_name, print};
 use crate::release::instance::target_of;
+use crate::store::exit_log;
 use idunn_promotion::TargetState;
 use idunn_runtime::{Digest, Name};
 use std::fs::{self, File};
@@ -28,7 +29,15 @@ pub(super) fn print_logs(ctx: &Context, options: &Logs) -> Result<u8> {
     let max_kibibytes = options.most;
     let max_bytes = max_kibibytes << 10;
     let (mut build_cursor, mut service_cursor) = (BuildCursor::default(), ServiceCursor::default());
+    // The daemon saves an instance's output before it removes the instance, so reading in this order misses nothing.
+    let mut replaced = if options.build { None } else { read_replaced_instance(ctx, &target, max_bytes)? };
     let mut exit_output = if options.build { None } else { read_exit_log(ctx, &target)? };
+    if let Some((instance, _)) = &replaced
+        && let Some((_, saved)) = &exit_output
+        && exit_log::find(&String::from_utf8_lossy(saved), instance).is_some()
+    {
+        replaced = None;
+    }
     let built_at = if options.service { None } else { latest_build_log(ctx, &target)?.map(|(built_at, _)| built_at) };
     let mut output = Vec::new();
     // Print the logs in chronological order.
@@ -42,6 +51,11 @@ pub(super) fn print_logs(ctx: &Context, options: &Logs) -> Result<u8> {
             output.extend(build_cursor.read_new(ctx, &target, max_bytes)?);
         }
         output.extend(exit_output.take().into_iter().flat_map(|(_, exit_output)| exit_output));
+        if let Some((instance, tail)) = replaced.take() {
+            output.extend(heading(&format!("process {instance}, replaced")));
+            output.extend(tail.trim_ascii_end());
+            output.push(b'\n');
+        }
         if !options.build {
             output.extend(service_cursor.read_new(ctx, &target, max_bytes)?);
         }
@@ -130,17 +144,9 @@ struct ServiceCursor {
 impl ServiceCursor {
     fn read_new(&mut self, ctx: &Context, target: &Name, max_bytes: usize) -> Result<Vec<u8>> {
         let Some(state) = ctx.state_store.target(target)? else { return Ok(Vec::new()) };
-        // An instance's identity files name its release. Skip instances without them, which are being started or
-        // removed.
-        let newest = current_instances(&state).find_map(|instance| {
-            let bundle = idunn_runtime::IdentityBundle::read(&ctx.paths.instance(target, &instance)).ok()?;
-            Some((instance, bundle))
-        });
-        let Some((instance, bundle)) = newest else { return Ok(Vec::new()) };
-        let built = ctx.release_store.get(target, &bundle.spec().release)?;
-        let driver = ctx.drivers.workload(built.plan.binding());
-        let tail = driver.and_then(|driver| driver.logs(&instance, max_bytes));
-        let tail = tail.map_err(|error| CommandError::Other(runtime::error_chain(&error)))?;
+        let newest =
+            current_instances(&state).find_map(|instance| read_instance(ctx, target, instance, max_bytes).transpose());
+        let Some((instance, tail)) = newest.transpose()? else { return Ok(Vec::new()) };
         let mut text = Vec::new();
         if self.instance != Some(instance) && !tail.is_empty() {
             text.extend(heading(&format!("process {instance}")));
@@ -150,6 +156,35 @@ impl ServiceCursor {
         self.previous_tail = tail;
         Ok(text)
     }
+}
+
+/// Returns an instance with the end of its output, or `None` while it is being started or removed.
+fn read_instance(
+    ctx: &Context,
+    target: &Name,
+    instance: Digest,
+    max_bytes: usize,
+) -> Result<Option<(Digest, Vec<u8>)>> {
+    // An instance's identity files name its release.
+    let Ok(bundle) = idunn_runtime::IdentityBundle::read(&ctx.paths.instance(target, &instance)) else {
+        return Ok(None);
+    };
+    let built = ctx.release_store.get(target, &bundle.spec().release)?;
+    let driver = ctx.drivers.workload(built.plan.binding());
+    let tail = driver.and_then(|driver| driver.logs(&instance, max_bytes));
+    let tail = tail.map_err(|error| CommandError::Other(runtime::error_chain(&error)))?;
+    Ok(Some((instance, tail)))
+}
+
+/// Returns the instance that a deployment has replaced and that is still draining, if it has output.
+fn read_replaced_instance(ctx: &Context, target: &Name, max_bytes: usize) -> Result<Option<(Digest, Vec<u8>)>> {
+    let Some(state) = ctx.state_store.target(target)? else { return Ok(None) };
+    let Some(draining) = state.draining() else { return Ok(None) };
+    // During `idunn down`, the current instance drains.
+    if current_instances(&state).any(|instance| instance == draining.instance) {
+        return Ok(None);
+    }
+    Ok(read_instance(ctx, target, draining.instance, max_bytes)?.filter(|(_, tail)| !tail.is_empty()))
 }
 
 /// Returns the target's current instances, newest first.

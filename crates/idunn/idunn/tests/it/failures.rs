@@ -73,6 +73,9 @@ fn a_backup_waits_for_a_job_and_reports_the_tasks_that_it_kills() {
     env.append("srv/app/state/done", "");
     let output = env.run_ok(&["backup", "app"]);
     assert!(output.contains("the worker deaf was killed") && !output.contains("worker slow"), "{output}");
+    // The job ran in the replaced process, which may still be draining.
+    let log = env.run_ok(&["logs", "app", "--service"]);
+    assert_eq!(log.matches("the program drained and stopped").count(), 1, "{log}");
     assert!(env.path("srv/app/state/flushed").exists());
     env.assert_fails_with(&["doctor"], "`workers.deaf.stop_seconds` gives it more time");
 
