@@ -5,14 +5,24 @@ use super::logs::escape_controls;
 use super::{CommandError, Context, Result, parse_name, print};
 use crate::delegation::{Action, Reply, Request, Wait};
 use crate::workload::supervisor::control::reply;
+use std::fs::File;
 use std::io::{BufRead, BufReader};
 use std::os::unix::fs::MetadataExt;
 use std::os::unix::net::UnixStream;
 
+/// Returns whether the invoking user is neither root nor the daemon's user.
+pub(super) fn is_other_user(ctx: &Context) -> bool {
+    let uid = rustix::process::geteuid();
+    !uid.is_root() && ctx.paths.state.metadata().is_ok_and(|metadata| metadata.uid() != uid.as_raw())
+}
+
 /// Returns the request for a command that the daemon must run for this user.
 pub(super) fn request_for(ctx: &Context, command: &Command, as_json: bool) -> Result<Option<Request>> {
-    let uid = rustix::process::geteuid();
-    if uid.is_root() || !ctx.paths.state.metadata().is_ok_and(|metadata| metadata.uid() != uid.as_raw()) {
+    if !is_other_user(ctx) {
+        return Ok(None);
+    }
+    let only_reads = matches!(command, Command::Status { .. } | Command::Logs(_));
+    if only_reads && File::open(ctx.paths.state.join("control.cc")).is_ok() {
         return Ok(None);
     }
     let wait = |no_wait: bool, seconds| Wait((!no_wait).then_some(seconds));

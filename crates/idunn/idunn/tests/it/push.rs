@@ -69,6 +69,23 @@ fn an_ordinary_users_push_deploys_and_a_broken_commit_prints_its_cause() {
 }
 
 #[test]
+fn a_user_who_can_read_the_records_sees_the_status() {
+    if !rustix::process::geteuid().is_root() {
+        test_support::skip!("changing the user needs root");
+    }
+    let env = TestEnv::with_app(&[("index.html", "")], &[]);
+    env.deploy_app();
+    env.kill_daemon();
+    assert!(Command::new("cp").arg(IDUNN).arg(env.path("")).status().unwrap().success());
+    run_in(&env.path(""), "chmod -R o+rX var etc");
+    for arguments in [&["status"][..], &["status", "app"]] {
+        let output = env.command_of(&env.path("idunn"), arguments).uid(DEPLOYER_ID).gid(DEPLOYER_ID).output().unwrap();
+        let text = combined_output(&output);
+        assert!(output.status.success() && text.contains("shown") && !text.contains("blocked"), "{text}");
+    }
+}
+
+#[test]
 fn only_a_signed_webhook_deploys() {
     let env = TestEnv::with_pages();
     let address = format!("127.0.0.1:{}", reserve_ports(1));
