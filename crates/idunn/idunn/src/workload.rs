@@ -9,6 +9,7 @@ pub(crate) mod descriptors;
 mod inspector;
 pub mod process;
 pub(crate) mod providers;
+pub(crate) mod scratch;
 pub(crate) mod standalone;
 pub mod supervisor;
 #[cfg(feature = "systemd")]
@@ -63,6 +64,18 @@ pub trait Workload: Send + Sync {
             return Err(Error::Refused("this driver supports neither `enforce_lease` nor `open_files`".to_owned()));
         }
         self.start(launch)
+    }
+
+    /// Like [`Workload::start_with`], and covers each of the read-only directories in `scratch` with a private tmpfs.
+    /// The directory with index N stays readable at `/tmp/.idunn-original-N`.
+    ///
+    /// # Errors
+    /// As [`Workload::start_with`]. The default implementation refuses every directory.
+    fn start_with_scratch(&self, launch: &Launch, options: &StartOptions, scratch: &[PathBuf]) -> Result<(), Error> {
+        if !scratch.is_empty() {
+            return Err(Error::Refused("this driver does not support `scratch_directories`".to_owned()));
+        }
+        self.start_with(launch, options)
     }
 
     /// Returns the current state of an instance.

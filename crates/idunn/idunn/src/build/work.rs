@@ -195,6 +195,7 @@ impl Build<'_> {
                 &mut artifacts,
             )?;
         }
+        crate::workload::scratch::create_mount_points(&recipe, &release_dir)?;
         let built = self.finish_release(plan, selection.commit, inputs, artifacts)?;
         for runner in runners {
             release::remove(&self.runner_tree(runner))?;

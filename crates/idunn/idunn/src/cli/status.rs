@@ -68,7 +68,12 @@ pub(super) fn print_status(ctx: &Context, target: Option<&str>, show_instances: 
     let states: Vec<&TargetState> = listing.records.values().filter(is_selected).collect();
     let unreadable: Vec<String> = listing.unreadable.iter().map(|item| runtime::error_chain(item)).collect();
     let daemon_running = ctx.daemon_is_running();
-    let disk_error = ctx.paths.check_free_space().err().map(|error| error.to_string());
+    // The check writes a file, so its failure for another user says nothing about the daemon.
+    let disk_error = if super::delegate::is_other_user(ctx) {
+        None
+    } else {
+        ctx.paths.check_free_space().err().map(|error| error.to_string())
+    };
     if let Some(selected) = selected.as_ref().filter(|_| states.is_empty()) {
         ctx.bindings.of(selected)?;
         return Err(CommandError::Other(format!("{selected} has never been deployed: run `idunn up {selected}`")));

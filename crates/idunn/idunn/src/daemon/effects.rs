@@ -233,7 +233,8 @@ impl Daemon {
             open_files: binding.workload.open_files.map(u64::from),
             remountable: built.plan.enforces_lease().then(|| binding.state_root().as_path().to_owned()),
         };
-        Ok(driver.start_with(&launch, &options)?)
+        let scratch = crate::workload::scratch::directories(built.plan.recipe(), &launch);
+        Ok(driver.start_with_scratch(&launch, &options, &scratch)?)
     }
 
     /// Atomically writes the files that tell an instance its identity.

@@ -136,6 +136,7 @@ impl Supervisor {
     }
 
     fn run(&self) -> Result<()> {
+        self.config.reset_scratch_directories()?;
         let (mut start, later_start) = (&self.config.start, Start::default());
         if !self.config.needs_lease {
             return self.serve(None, start);
@@ -199,7 +200,10 @@ impl Supervisor {
             }
             Ok(())
         };
-        run().map_err(|error| {
+        let result = run();
+        // The program may have cached results from the trial's state.
+        self.config.reset_scratch_directories()?;
+        result.map_err(|error| {
             format!("the trial run on {description} failed (`program.trial = false` skips it): {error}").into()
         })
     }

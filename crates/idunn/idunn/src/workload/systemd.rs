@@ -213,6 +213,10 @@ impl Workload for SystemdDriver {
     }
 
     fn start_with(&self, launch: &Launch, options: &StartOptions) -> Result<(), Error> {
+        self.start_with_scratch(launch, options, &[])
+    }
+
+    fn start_with_scratch(&self, launch: &Launch, options: &StartOptions, scratch: &[PathBuf]) -> Result<(), Error> {
         launch.validate()?;
         if self.read_record(&launch.instance)?.is_some() {
             return Ok(());
@@ -231,6 +235,7 @@ impl Workload for SystemdDriver {
         if let Some(keys) = keys {
             properties.extend(unit::key_properties(keys));
         }
+        properties.extend(unit::scratch_properties(scratch));
         if let Err(error) = self.bus.start_transient(&unit, properties).map_err(Error::from) {
             if matches!(error, Error::Refused(_)) {
                 // systemd rejected the unit, so remove the record to allow another attempt.

@@ -75,6 +75,11 @@ fn init_starts_frameworks_and_names_what_it_leaves_out() {
         ),
         (&[("package.json", r#"{"scripts": {"start": "next start"}}"#)], &[], r#""--", "--hostname", "${HOST}"]"#),
         (&[("package.json", r#"{"scripts": {"build": "vite build"}}"#)], &[], r#"fallback = "index.html""#),
+        (
+            &[("package.json", r#"{"main": "a.js", "dependencies": {"next": "15"}}"#)],
+            &[],
+            r#"scratch_directories = [".next/server""#,
+        ),
         (&[("package.json", &svelte_server)], &[], r#"["node", "${APP_DIRECTORY}/build/index.js"]"#),
         (&[("package.json", &svelte_site)], &[], r#"source = "build""#),
         (&[("app.py", "")], &["--origin=git@git.test:app.git"], "repository.ssh_key_file"),

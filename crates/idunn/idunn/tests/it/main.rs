@@ -34,6 +34,7 @@ mod push;
 mod released;
 mod restores;
 mod rudp_routes;
+mod scratch;
 mod snapshots;
 mod stopping;
 #[cfg(feature = "systemd")]

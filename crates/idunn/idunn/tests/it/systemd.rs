@@ -53,6 +53,14 @@ fn units_enforce_the_lease_and_run_unmodified_programs() {
     crate::programs::check_private_state("systemd-transient");
 }
 
+#[test]
+fn units_have_scratch_directories() {
+    if std::env::var_os(REEXEC_VARIABLE).is_none() {
+        return run_under_systemd("/srv");
+    }
+    crate::scratch::check_private_copies("systemd-transient");
+}
+
 /// Boots systemd, runs the current test again inside it with `TMPDIR` set to `temp_dir`, and asserts that it passes.
 fn run_under_systemd(temp_dir: &str) {
     if !rustix::process::geteuid().is_root() {

@@ -7,6 +7,10 @@ use std::path::Path;
 
 pub(super) const ENTRY_POINTS: [&str; 5] = ["server.js", "server.mjs", "index.js", "index.mjs", "app.js"];
 
+/// Next.js writes renewed pages, resized images and fetched data there. The rest of `.next/cache` serves only builds.
+const NEXT_SCRATCH_DIRECTORIES: &str =
+    r#"scratch_directories = [".next/server", ".next/cache/images", ".next/cache/fetch-cache"]"#;
+
 /// Parses `package.json`. A missing one is null.
 pub(super) fn read_package(directory: &Path) -> Result<Value> {
     read_manifest(&directory.join("package.json"), |text| serde_json::from_str(text))
@@ -41,7 +45,12 @@ pub(super) fn detect(worktree: &Path) -> Result<DetectedProject> {
         }
         None => first_existing(worktree, &ENTRY_POINTS).or(package["main"].as_str()).map(run_with_node),
     };
+    let mut extra_lines = Vec::new();
+    if depends_on(&package, "next") {
+        extra_lines.push(NEXT_SCRATCH_DIRECTORIES.to_owned());
+    }
     Ok(DetectedProject {
+        extra_lines,
         build_commands,
         command,
         environment: vec![("NODE_ENV", "production")],

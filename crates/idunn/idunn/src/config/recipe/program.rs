@@ -18,10 +18,13 @@ use idunn_runtime::Name;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
 use std::time::Duration;
 
 /// The maximum number of workers, and of jobs, of one program.
 const MAX_TASKS: usize = 32;
+
+const MAX_SCRATCH_DIRECTORIES: usize = 8;
 
 const DEFAULT_SERVER_ERROR_PERCENT: u32 = 5;
 
@@ -83,6 +86,9 @@ pub struct SupervisedProgram {
     /// Directories below `${APP_DIRECTORY}` in which the previous release's files stay available.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub keep_previous: Vec<RelativePath>,
+    /// Directories below `${APP_DIRECTORY}` of which each instance gets a writable copy in memory.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) scratch_directories: Vec<ServedDirectory>,
     /// Declares that the program keeps data outside its state directory. Snapshots cover it only with `dump` and `load`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) external_database: Option<ExternalDatabase>,
@@ -340,6 +346,14 @@ impl Recipe {
         reject_if(health.http.is_some() && !health.command.is_empty(), "health", "set `http` or `command`, not both");
         reject_if(program.workers.len() > MAX_TASKS, "workers", "a program has at most 32 workers");
         reject_if(program.jobs.len() > MAX_TASKS, "jobs", "a program has at most 32 jobs");
+        let mut scratch: Vec<&Path> = program.scratch_directories.iter().map(|path| Path::new(path.as_str())).collect();
+        scratch.sort();
+        reject_if(scratch.len() > MAX_SCRATCH_DIRECTORIES, "scratch_directories", "a program has at most 8 of them");
+        reject_if(
+            scratch.windows(2).any(|pair| pair[1].starts_with(pair[0])),
+            "scratch_directories",
+            "remove the directory that is already part of another entry",
+        );
         let paths: BTreeSet<&str> =
             program.static_files.keys().map(|path| path.as_str().trim_end_matches('/')).collect();
         reject_if(paths.len() < program.static_files.len(), "static_files", "names one path twice");

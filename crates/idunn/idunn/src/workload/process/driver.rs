@@ -220,6 +220,10 @@ impl Workload for ProcessDriver {
     }
 
     fn start_with(&self, launch: &Launch, options: &StartOptions) -> Result<(), Error> {
+        self.start_with_scratch(launch, options, &[])
+    }
+
+    fn start_with_scratch(&self, launch: &Launch, options: &StartOptions, scratch: &[PathBuf]) -> Result<(), Error> {
         launch.validate()?;
         let directory = self.directory(&launch.instance);
         if !matches!(directory.record(), Ok(None)) {
@@ -247,6 +251,7 @@ impl Workload for ProcessDriver {
             gid,
             cgroup,
             open_files: options.open_files,
+            scratch: scratch.to_vec(),
             max_output_bytes: self.options.most_output_bytes,
             max_tmpfs_bytes: self.options.most_temporary_bytes,
         };

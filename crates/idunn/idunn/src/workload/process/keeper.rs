@@ -22,7 +22,7 @@ use std::io::{self, Read, Write};
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
 use std::os::unix::process::CommandExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
 use std::time::Duration;
 use supervision::output::Output;
@@ -50,6 +50,8 @@ pub(super) struct Request {
     pub(super) gid: u32,
     pub(super) cgroup: Option<Group>,
     pub(super) open_files: Option<u64>,
+    #[serde(default)]
+    pub(super) scratch: Vec<PathBuf>,
     #[serde(rename = "most_output_bytes")]
     pub(super) max_output_bytes: u64,
     #[serde(rename = "most_temporary_bytes")]

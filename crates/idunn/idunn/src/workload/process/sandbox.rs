@@ -4,7 +4,7 @@
 
 use super::keeper::Request;
 use crate::workload::descriptors::{KeyFiles, is_descriptor};
-use crate::workload::{DEFAULT_OPEN_FILES_LIMIT, Error, Network};
+use crate::workload::{DEFAULT_OPEN_FILES_LIMIT, Error, Network, scratch};
 use os_linux::isolation::{drop_privileges, raise_loopback, set_read_only, unshare};
 use runtime::IoContext;
 use rustix::fs::{CWD, FileType, Gid, Mode, Uid, chown, fstat};
@@ -74,6 +74,7 @@ pub(super) fn enter(request: &Request) -> Result<Option<KeyFiles>, Error> {
     // The service must be able to traverse new mount points, regardless of the daemon's umask.
     rustix::process::umask(Mode::WGRP | Mode::WOTH);
     set_up_mounts(request)?;
+    mount_scratch_directories(&request.scratch)?;
     rustix::process::umask(Mode::RWXO);
     let keys = KeyFiles::open(Path::new(CREDENTIALS)).context("open the signing keys")?;
     drop_privileges(request.uid, request.gid)
@@ -157,6 +158,18 @@ fn set_up_mounts(request: &Request) -> Result<(), Error> {
     let launch_paths = visible.iter().map(|path| (path.as_path(), !launch.read_write.contains(path)));
     for (path, read_only) in scratch_paths.chain(launch_paths) {
         set_read_only(path, read_only).with_context(|| format!("set the access mode of {}", path.display()))?;
+    }
+    Ok(())
+}
+
+/// Runs after the release has become read-only, which its bind mounts inherit.
+fn mount_scratch_directories(directories: &[PathBuf]) -> Result<(), Error> {
+    for (index, directory) in directories.iter().enumerate() {
+        let original = scratch::original(index);
+        let action = || format!("mount {} at {}", directory.display(), original.display());
+        fs::create_dir(&original).with_context(action)?;
+        mount_bind(directory, &original).with_context(action)?;
+        mount_tmpfs(&directory.to_string_lossy(), scratch::MOUNT_OPTIONS)?;
     }
     Ok(())
 }

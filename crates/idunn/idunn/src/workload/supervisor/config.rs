@@ -131,6 +131,10 @@ impl Config {
         self.lease_release_timeout + self.worker_stop_time + start_timeout
     }
 
+    pub(super) fn reset_scratch_directories(&self) -> io::Result<()> {
+        crate::workload::scratch::reset(&self.app, &self.program.scratch_directories)
+    }
+
     pub(super) fn is_admitted(&self) -> bool {
         self.bundle.join(ADMITTED_FILE).exists()
     }

@@ -22,6 +22,9 @@ pub(super) fn run(config: &str) -> Result<()> {
     let mut command = server.start()?.recv_timeout(COMMAND_TIMEOUT)?;
     // Declared before `child`, so that it is released after all descendants have exited.
     let _lease_lock = command.lease_lock.take();
+    if let Err(error) = config.reset_scratch_directories() {
+        return Ok(reply(&command.client, &Completion::Refused(error.to_string()))?);
+    }
     let mut child = match Child::without_program(&config, config.state.as_deref()) {
         Ok(child) => child,
         Err(error) => return Ok(reply(&command.client, &Completion::Refused(error.to_string()))?),

@@ -2,7 +2,7 @@
 //! systemd unit.
 
 use crate::workload::descriptors::{self, KeyFiles, is_descriptor};
-use crate::workload::{DEFAULT_OPEN_FILES_LIMIT, Launch, Network, StartOptions};
+use crate::workload::{DEFAULT_OPEN_FILES_LIMIT, Launch, Network, StartOptions, scratch};
 use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -149,6 +149,18 @@ pub(super) fn key_properties(keys: KeyFiles) -> [(&'static str, Value<'static>);
         ("StandardErrorFileDescriptor", Value::Fd(Fd::from(OwnedFd::from(keys.stderr)))),
         ("StandardOutput", "journal".into()),
     ]
+}
+
+/// The mounts of scratch directories. systemd resolves the source of a bind mount on the host, where no tmpfs covers it.
+pub(super) fn scratch_properties(directories: &[PathBuf]) -> Vec<(&'static str, Value<'static>)> {
+    let mut properties = Vec::new();
+    for (index, directory) in directories.iter().enumerate() {
+        let path = directory.display().to_string();
+        let original = scratch::original(index).display().to_string();
+        properties.push(("BindReadOnlyPaths", Value::from(vec![(path.clone(), original, false, MS_REC)])));
+        properties.push(("TemporaryFileSystem", Value::from(vec![(path, scratch::MOUNT_OPTIONS.to_owned())])));
+    }
+    properties
 }
 
 /// Splits paths into those below one of the [`HIDDEN_DIRECTORIES`] and the rest.

@@ -1,0 +1,37 @@
+//! Tests of `program.scratch_directories`.
+
+use crate::app::{PYTHON_APP, RECIPE};
+use crate::test_env::TestEnv;
+use std::fs;
+
+#[test]
+fn each_instance_writes_its_own_copy_of_a_scratch_directory() {
+    check_private_copies("process");
+}
+
+pub(crate) fn check_private_copies(driver: &str) {
+    let startup = "with open(os.environ['APP_DIRECTORY'] + '/cache/pages/home', 'a') as page: page.write(' started')";
+    let app = PYTHON_APP.replace("# startup", startup);
+    let env = TestEnv::with_app(&[("app.py", &app), ("cache/pages/home", "built")], &["--driver", driver]);
+    env.append(RECIPE, "scratch_directories = ['cache', 'absent/images']");
+    env.commit();
+    env.deploy_app();
+    let shell = |script: &str| env.run_ok(&["run", "app", "--", "sh", "-ec", &format!("cd $APP_DIRECTORY; {script}")]);
+    assert_eq!(shell("cat cache/pages/home"), "built started", "the trial run's write should be discarded");
+    shell("touch absent/images/new; test ! -w absent; test ! -w app.py");
+    assert_eq!(fs::read_to_string(env.get("/APP_DIRECTORY") + "/cache/pages/home").unwrap(), "built");
+
+    env.run_ok(&["down", "app"]);
+    assert_eq!(shell("ls absent/images; touch cache/new; cat cache/pages/home"), "built");
+}
+
+#[test]
+fn linked_and_nested_scratch_directories_are_refused() {
+    let env = TestEnv::with_app(&[("app.py", PYTHON_APP), ("cache/page", "")], &[]);
+    std::os::unix::fs::symlink("cache", env.path("origin/link")).unwrap();
+    env.append(RECIPE, "scratch_directories = ['link/images']");
+    env.commit();
+    env.assert_fails_with(&["up", "app"], "\"link\" is a file or a symlink");
+    env.edit(RECIPE, "'link/images'", "'cache/images', 'cache'");
+    env.assert_fails_with(&["validate", env.path(RECIPE).to_str().unwrap()], "already part of another entry");
+}
