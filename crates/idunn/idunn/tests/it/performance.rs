@@ -5,6 +5,7 @@
 
 use crate::app::{BINDING, PYTHON_APP};
 use crate::nginx;
+use crate::push::{DEPLOYER, env_with_remote, push};
 use crate::test_env::TestEnv;
 use std::time::{Duration, Instant};
 use test_support::eventually_blocking;
@@ -16,6 +17,7 @@ const IDLE_THRESHOLD: Duration = Duration::from_millis(500);
 const MAX_CPU_UTILIZATION: f64 = 0.01;
 const MAX_STATUS_LATENCY: Duration = Duration::from_millis(50);
 const MAX_DEPLOY_LATENCY: Duration = Duration::from_secs(2);
+const MAX_PUSH_LATENCY: Duration = Duration::from_secs(3);
 /// For a site of 4,000 files. It also includes fetching them.
 const MAX_INSTALL_LATENCY: Duration = Duration::from_secs(3);
 
@@ -112,6 +114,32 @@ mod long {
         if is_benchmark {
             assert!(status_latency < MAX_STATUS_LATENCY, "{status_latency:?}");
             assert!(deploy_latency < MAX_DEPLOY_LATENCY, "{deploy_latency:?}");
+        }
+    }
+
+    #[test]
+    fn a_push_is_served_within_its_limit() {
+        if !rustix::process::geteuid().is_root() {
+            test_support::skip!("changing the user needs root");
+        }
+        let is_benchmark = std::env::var_os("IDUNN_TARGETS").is_some();
+        let sample_count = if is_benchmark { 9 } else { 1 };
+        let env = env_with_remote();
+        env.append(BINDING, &format!("deploy.users = ['{DEPLOYER}']"));
+        env.deploy_app();
+        let push_latency = median(sample_count, |number| {
+            env.wait_idle("app");
+            env.edit("origin/app.py", "# startup", &format!("os.environ['VERSION'] = '{number}'\n# startup"));
+            env.commit();
+            let started = Instant::now();
+            let (succeeded, output) = push(&env, "host.test:app");
+            assert!(succeeded, "{output}");
+            assert_eq!(env.get("/VERSION"), number.to_string());
+            started.elapsed()
+        });
+        println!("`git push` until the commit is served, without SSH's handshake: {push_latency:.2?}");
+        if is_benchmark {
+            assert!(push_latency < MAX_PUSH_LATENCY, "{push_latency:?}");
         }
     }
 

@@ -10,15 +10,12 @@ use std::process::Command;
 use test_support::{eventually_blocking, reserve_ports};
 
 /// The name of the unprivileged account that deploys.
-const DEPLOYER: &str = "nobody";
+pub(crate) const DEPLOYER: &str = "nobody";
 /// The UID and GID of that account.
 const DEPLOYER_ID: u32 = 65534;
 
-#[test]
-fn an_ordinary_users_push_deploys_and_a_broken_commit_prints_its_cause() {
-    if !rustix::process::geteuid().is_root() {
-        test_support::skip!("changing the user needs root");
-    }
+/// Returns a host whose target `app` has a repository that [`DEPLOYER`] can push to.
+pub(crate) fn env_with_remote() -> TestEnv {
     let env = TestEnv::with_app(&[("app.py", PYTHON_APP)], &[]);
     let root = env.path("");
     git(&root, &["clone", "--quiet", "--bare", "--no-hardlinks", "origin", "app.git"]);
@@ -30,6 +27,30 @@ fn an_ordinary_users_push_deploys_and_a_broken_commit_prints_its_cause() {
         let mode = env.path("run/idunn/deploy.sock").metadata().map(|metadata| metadata.mode() & 0o777);
         if matches!(mode, Ok(0o666)) { Ok(()) } else { Err(mode) }
     });
+    // This stands for sshd, which passes the client's command to the forced command in a variable.
+    let sshd = format!(
+        "cd /; HOME=/ SSH_ORIGINAL_COMMAND=$2 setpriv --reuid={DEPLOYER_ID} --regid={DEPLOYER_ID} --clear-groups {0}/idunn --root {0} receive app",
+        root.display()
+    );
+    fs::write(env.path("sshd"), sshd).unwrap();
+    env
+}
+
+/// Runs `git push`, and returns whether it succeeded and its output.
+pub(crate) fn push(env: &TestEnv, remote: &str) -> (bool, String) {
+    let mut command = Command::new("git");
+    command.args(["push", remote, "main"]).current_dir(env.path("origin")).env("GIT_CONFIG_GLOBAL", "/dev/null");
+    command.env("GIT_SSH_COMMAND", format!("sh {}", env.path("sshd").display())).env("GIT_SSH_VARIANT", "simple");
+    let output = command.output().unwrap();
+    (output.status.success(), combined_output(&output))
+}
+
+#[test]
+fn an_ordinary_users_push_deploys_and_a_broken_commit_prints_its_cause() {
+    if !rustix::process::geteuid().is_root() {
+        test_support::skip!("changing the user needs root");
+    }
+    let env = env_with_remote();
     let as_user = |arguments: &[&str]| {
         let output = env.command_of(&env.path("idunn"), arguments).uid(DEPLOYER_ID).gid(DEPLOYER_ID).output().unwrap();
         (output.status.success(), combined_output(&output))
@@ -38,29 +59,16 @@ fn an_ordinary_users_push_deploys_and_a_broken_commit_prints_its_cause() {
     assert!(matches!(as_user(&["up", "app"]), (false, output) if output.contains(&refusal)));
     env.append(BINDING, &format!("deploy.users = ['{DEPLOYER}']"));
 
-    // This stands for sshd, which passes the client's command to the forced command in a variable.
-    let sshd = format!(
-        "cd /; HOME=/ SSH_ORIGINAL_COMMAND=$2 setpriv --reuid={DEPLOYER_ID} --regid={DEPLOYER_ID} --clear-groups {0}/idunn --root {0} receive app",
-        root.display()
-    );
-    fs::write(env.path("sshd"), sshd).unwrap();
-    let push = |remote: &str| {
-        let mut command = Command::new("git");
-        command.args(["push", remote, "main"]).current_dir(env.path("origin")).env("GIT_CONFIG_GLOBAL", "/dev/null");
-        command.env("GIT_SSH_COMMAND", format!("sh {}", env.path("sshd").display())).env("GIT_SSH_VARIANT", "simple");
-        let output = command.output().unwrap();
-        (output.status.success(), combined_output(&output))
-    };
     env.commit_notes("pushed");
-    let (succeeded, output) = push("host.test:other");
+    let (succeeded, output) = push(&env, "host.test:other");
     assert!(!succeeded && output.contains("which is one of: app"), "{output}");
-    let (succeeded, output) = push("host.test:app");
+    let (succeeded, output) = push(&env, "host.test:app");
     assert!(succeeded && output.contains("is admitted"), "{output}");
     assert_eq!(env.write(), "1");
 
     env.edit("origin/app.py", "# startup", "raise SystemExit('no such table')");
     env.commit();
-    let (succeeded, output) = push("host.test:app");
+    let (succeeded, output) = push(&env, "host.test:app");
     assert!(!succeeded && output.contains("| no such table") && output.contains("does not serve them"), "{output}");
     assert_eq!(env.write(), "2");
     assert!(matches!(as_user(&["status", "app"]), (true, output) if output.contains("state       serving")));
