@@ -183,11 +183,6 @@ fn a_frozen_http_service_is_fenced() {
 }
 
 #[test]
-fn a_frozen_rudp_service_is_fenced() {
-    check_frozen_incumbent(RUDP);
-}
-
-#[test]
 fn a_service_that_publishes_its_presence_to_odin_is_replaced_under_writes() {
     let Some(host) = Host::new(HTTP) else { return };
     host.env.append(RECIPE, ODIN_DEPENDENCY);
@@ -218,17 +213,6 @@ fn a_writer_without_the_lock_exits_before_its_successor_writes() {
 }
 
 #[test]
-fn a_writer_without_the_lock_is_fenced_after_its_lease_record_is_lost() {
-    let Some(host) = host_with_lockless_writer() else { return };
-    let first = host.deploy("1");
-    fs::remove_file(host.env.path("srv/logbook/runtime/lease.cc")).unwrap();
-    let second = host.deploy("2");
-    let writers = host.check_journal();
-    assert_eq!(writers.first(), Some(&first));
-    assert_eq!(writers.last(), Some(&second));
-}
-
-#[test]
 fn the_exported_anchor_names_the_daemons_key_and_replaces_no_file() {
     let env = TestEnv::with_pages();
     env.start_daemon();
@@ -244,4 +228,24 @@ fn the_exported_anchor_names_the_daemons_key_and_replaces_no_file() {
     assert!(text.contains(&key.id().to_string()), "{text}");
     assert!(!env.provision(&export).status.success());
     assert_eq!(fs::read(&path).unwrap(), anchor);
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn a_frozen_rudp_service_is_fenced() {
+        check_frozen_incumbent(RUDP);
+    }
+
+    #[test]
+    fn a_writer_without_the_lock_is_fenced_after_its_lease_record_is_lost() {
+        let Some(host) = host_with_lockless_writer() else { return };
+        let first = host.deploy("1");
+        fs::remove_file(host.env.path("srv/logbook/runtime/lease.cc")).unwrap();
+        let second = host.deploy("2");
+        let writers = host.check_journal();
+        assert_eq!(writers.first(), Some(&first));
+        assert_eq!(writers.last(), Some(&second));
+    }
 }

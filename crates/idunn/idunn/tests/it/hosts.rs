@@ -113,29 +113,6 @@ fn a_writer_stays_claimed_after_the_store_is_lost() {
     assert_eq!(fleet["status"]["claims"][0], "ledger");
 }
 
-#[test]
-fn crash_recovery_keeps_the_provider() {
-    let provides = provides_toml("sql");
-    let env = env_with_recipes(&[("app", &dependency_toml("required", "sql")), ("a", &provides), ("b", &provides)]);
-    env.start_daemon();
-    for target in ["b", "app", "a"] {
-        env.run_ok(&["up", target, "--timeout-seconds=120"]);
-    }
-    env.run_ok(&["down", "b"]);
-    let find_process = || {
-        let deployed = deployed_instance_id(&env.target_status("app"));
-        env.processes().into_iter().find(|(instance, _)| deployed == *instance.to_string())
-    };
-    let (crashed, pid) = find_process().unwrap();
-    send_signal(pid, rustix::process::Signal::KILL);
-    let (restarted, _) =
-        eventually_blocking("the restart", || find_process().filter(|(instance, _)| *instance != crashed).ok_or(()));
-    let bundle =
-        idunn_runtime::IdentityBundle::read(&env.path("var/lib/idunn/instances/app").join(restarted.hex())).unwrap();
-    let dependency = bundle.spec().dependencies.first().unwrap();
-    assert_eq!(dependency.provider.as_ref().unwrap().as_str(), "b");
-}
-
 /// Deploys the program `app` with these backup settings, and its provider `db`.
 fn program_with_provider(backup_settings: &str) -> TestEnv {
     let env = TestEnv::with_app(&[("app.py", PYTHON_APP)], &[]);
@@ -326,5 +303,30 @@ mod long {
         assert_eq!(writers(), [false, false]);
         south_network.enter(|| south.run_ok(&["--node=south", "up", "ledger", "--timeout-seconds=200"]));
         assert_eq!(writers(), [false, true]);
+    }
+
+    #[test]
+    fn crash_recovery_keeps_the_provider() {
+        let provides = provides_toml("sql");
+        let env = env_with_recipes(&[("app", &dependency_toml("required", "sql")), ("a", &provides), ("b", &provides)]);
+        env.start_daemon();
+        for target in ["b", "app", "a"] {
+            env.run_ok(&["up", target, "--timeout-seconds=120"]);
+        }
+        env.run_ok(&["down", "b"]);
+        let find_process = || {
+            let deployed = deployed_instance_id(&env.target_status("app"));
+            env.processes().into_iter().find(|(instance, _)| deployed == *instance.to_string())
+        };
+        let (crashed, pid) = find_process().unwrap();
+        send_signal(pid, rustix::process::Signal::KILL);
+        let (restarted, _) = eventually_blocking("the restart", || {
+            find_process().filter(|(instance, _)| *instance != crashed).ok_or(())
+        });
+        let bundle =
+            idunn_runtime::IdentityBundle::read(&env.path("var/lib/idunn/instances/app").join(restarted.hex()))
+                .unwrap();
+        let dependency = bundle.spec().dependencies.first().unwrap();
+        assert_eq!(dependency.provider.as_ref().unwrap().as_str(), "b");
     }
 }
