@@ -31,6 +31,11 @@ pub trait Harness: Sync {
 
     /// Returns an empty directory that can be exposed to a service.
     fn scratch(&self) -> &Path;
+
+    /// Whether the driver passes signing keys as descriptors, which only CultLib services need.
+    fn passes_key_descriptors(&self) -> bool {
+        false
+    }
 }
 
 /// Returns a launch that runs a shell script with a unique instance ID.
@@ -70,14 +75,13 @@ type TestCase = (&'static str, fn(&Fixture<'_>));
 /// # Panics
 /// Panics at the first failure.
 pub fn run(harness: &dyn Harness) {
-    let cases: [TestCase; 13] = [
+    let mut cases: Vec<TestCase> = vec![
         ("an unknown instance is absent", test_absent),
         ("an instance starts once, outlives the daemon and stops on request", test_lifecycle),
         ("the exit status is recorded without a daemon", test_exit_status),
         ("a service that ignores SIGTERM is killed", test_forced_stop),
         ("descendants exit with the service", test_descendants),
         ("only the service can read its credentials", test_credentials),
-        ("signing keys can be passed as descriptors", test_key_descriptors),
         ("a service is unprivileged and writes only to allowed paths", test_isolation),
         ("a service without a network has only loopback", test_network),
         ("a service without a network is reached at a socket in its own /tmp", test_private_socket),
@@ -85,6 +89,9 @@ pub fn run(harness: &dyn Harness) {
         ("an executable with the wrong digest is rejected", test_digest_mismatch),
         ("start errors name their cause", test_start_errors),
     ];
+    if harness.passes_key_descriptors() {
+        cases.push(("signing keys can be passed as descriptors", test_key_descriptors));
+    }
     for (index, (description, check)) in cases.into_iter().enumerate() {
         eprintln!("workload: {description}");
         let directory = harness.scratch().join(index.to_string());

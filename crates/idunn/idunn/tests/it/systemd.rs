@@ -28,6 +28,10 @@ impl Harness for DriverHarness {
     fn scratch(&self) -> &Path {
         &self.scratch
     }
+
+    fn passes_key_descriptors(&self) -> bool {
+        true
+    }
 }
 
 #[test]

@@ -174,6 +174,10 @@ impl Harness for SystemdHarness {
     fn scratch(&self) -> &Path {
         &self.scratch
     }
+
+    fn passes_key_descriptors(&self) -> bool {
+        true
+    }
 }
 
 fn run_inside_vm(test: fn() -> Result<()>) -> Result<()> {
