@@ -50,6 +50,12 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     run_step("checksums", &mut sha256sum, "Check the free disk space.")
 }
 
+/// Builds this host's release programs, and returns the path of `socialweb-computer`.
+pub(crate) fn build_native_program() -> Result<PathBuf> {
+    build_programs(Target::NATIVE, &Options { native_only: true })?;
+    Ok(target_directory().join("release").join(PROGRAM))
+}
+
 /// Builds the programs of a package, and returns their paths.
 fn build_programs(target: Target, options: &Options) -> Result<Vec<PathBuf>> {
     let is_native = target == Target::NATIVE;

@@ -48,6 +48,8 @@ pub(crate) struct Options {
     /// `fuzz` runs each fuzz target for ten seconds.
     ///
     /// `install` runs `cargo install --git` and `cargo xtask dist`, then a Pod from each result. It needs a release build.
+    ///
+    /// `tenant-search` searches a release build for requests that cost more than their account is charged.
     filter: Option<String>,
     /// The Debian release for the `systemd` test [default: this host's]
     #[arg(long, value_name = "CODENAME")]

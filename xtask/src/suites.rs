@@ -23,8 +23,9 @@ const CLOUD_TESTS: &str = "cloud_suite::";
 const CLOUD_INIT_TESTS: &str = "cloud_init::";
 const NFS_TESTS: &str = "replicas::nfs::";
 const REAL_DUMBPIPE_TESTS: &str = "real_dumbpipe::";
+const SEARCH_TESTS: &str = "tenants::search::extended::";
 /// The end-to-end tests that run only in a suite, by a part of their path. The first match decides.
-const SUITE_TESTS: [(&str, Suite); 9] = [
+const SUITE_TESTS: [(&str, Suite); 10] = [
     (kvm::FIRECRACKER_TESTS, Suite::Firecracker),
     (kvm::TESTS, Suite::Kvm),
     (cross::ARM64_SUITE, Suite::Arm64),
@@ -33,6 +34,7 @@ const SUITE_TESTS: [(&str, Suite); 9] = [
     (CLOUD_INIT_TESTS, Suite::CloudInit),
     (NFS_TESTS, Suite::Nfs),
     (REAL_DUMBPIPE_TESTS, Suite::RealDumbpipe),
+    (SEARCH_TESTS, Suite::TenantSearch),
     (EXTENDED_TESTS, Suite::Extended),
 ];
 /// The vendors' clients, an implementation of EC2's API, and the linter of the script that uses them.
@@ -41,6 +43,7 @@ const CLOUD_PACKAGES: [&str; 5] = ["hcloud>=2.27", "pydo>=0.44", "awscli>=1.46",
 const DUMBPIPE_VERSION: &str = "0.39.0";
 /// The time for each fuzz target. `cargo xtask fuzz` searches for longer.
 const FUZZ_SECONDS: u32 = 10;
+const SEARCH_PROGRAM_VARIABLE: &str = "E2E_SEARCH_PROGRAM";
 
 #[derive(Args)]
 pub(crate) struct Options {
@@ -64,6 +67,7 @@ pub(crate) enum Suite {
     Extended,
     Rental,
     Install,
+    TenantSearch,
 }
 
 /// Runs the suites in turn, also after a failure, and prints a table.
@@ -114,8 +118,11 @@ pub(crate) fn is_extended_filter(filter: &str) -> bool {
     filter.contains(EXTENDED_TESTS)
 }
 
-/// Runs the tests of the suite `extended` whose path contains `filter`.
+/// Runs the tests in modules named `extended` whose path contains `filter`.
 pub(crate) fn run_extended(filter: &str) -> Result<Report> {
+    if filter.contains("search::extended::") {
+        return Suite::TenantSearch.run();
+    }
     host::install_test_packages()?;
     Suite::Extended.run_on_debian_image(filter)
 }
@@ -177,6 +184,7 @@ impl Suite {
             Self::Extended => self.run_on_debian_image(EXTENDED_TESTS),
             Self::Rental => self.run_on_debian_image("rental::"),
             Self::Install => dist::test_installations(),
+            Self::TenantSearch => run_tenant_search(),
         }
     }
 
@@ -229,6 +237,15 @@ fn run_nfs_tests() -> Result<Report> {
     tests.run("replicas on network file systems")
 }
 
+/// With a debug build, the search takes longer than its timeout.
+fn run_tenant_search() -> Result<Report> {
+    let mut tests = with_artifacts(SEARCH_TESTS)?;
+    if env::var_os(SEARCH_PROGRAM_VARIABLE).is_none() {
+        tests.env(SEARCH_PROGRAM_VARIABLE, dist::build_native_program()?);
+    }
+    tests.run("the search for uncharged work")
+}
+
 fn run_extended_idunn_tests() -> Result<Report> {
     let mut tests = TestRun::new(Profile::Suite, &["--package", "idunn"])?;
     tests.filterset("test(crashes::) | test(django_migration::) | test(podman)").threads(2);
@@ -249,7 +266,11 @@ mod tests {
 
     #[test]
     fn a_filter_for_the_tests_of_a_suite_names_its_command() {
-        for (filter, suite) in [("kvm::firecracker::boots", "firecracker"), ("sleep::extended", "extended")] {
+        for (filter, suite) in [
+            ("kvm::firecracker::boots", "firecracker"),
+            ("sleep::extended", "extended"),
+            ("tenants::search::extended", "tenant-search"),
+        ] {
             let error = reject_suite_filter(filter).unwrap_err().to_string();
             assert!(error.ends_with(&format!("run `cargo xtask e2e {suite}`")), "{error}");
         }
