@@ -156,6 +156,7 @@ impl State {
         let former_clusters = match content {
             StoreContent::Changes(batch) => {
                 clusters.extend(batch.entries.keys().filter_map(|key| cluster_with_changed_files(key)));
+                clusters.extend(batch.node_clusters.iter().cloned());
                 self.write_changes(&mut draft, batch)?
             }
             StoreContent::Whole(entries) => {

@@ -5,7 +5,7 @@ use crate::repository::timeline::change::deletion;
 use crate::server::{all_keys, describes_a_node, is_backed_up};
 use bytes::Bytes;
 use futures_util::StreamExt;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroUsize;
 use std::sync::Arc;
 use std::time::Duration;
@@ -28,11 +28,14 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 pub(super) struct Batch {
     /// The last entry of each changed key.
     pub(super) entries: BTreeMap<Bytes, Entry>,
+    /// The clusters in which a Node has changed. A node can join, write and leave between two rounds.
+    pub(super) node_clusters: BTreeSet<String>,
     bytes: usize,
 }
 
 impl Batch {
     fn add(&mut self, change: &Change) {
+        self.node_clusters.extend(cluster_of_node(change.key()));
         if !is_followed(change.key()) {
             return;
         }
@@ -48,6 +51,13 @@ impl Batch {
 /// Whether a moment has this key. A restore leaves out the nodes, whose heartbeats would add a moment to each round.
 pub(super) fn is_followed(key: &[u8]) -> bool {
     is_backed_up(key) && !describes_a_node(key)
+}
+
+/// Returns the logical cluster, if this is the key of a Node.
+fn cluster_of_node(key: &[u8]) -> Option<String> {
+    let path = str::from_utf8(key.strip_prefix(b"r/core/nodes/")?).ok()?;
+    let (cluster, _) = path.split_once('/')?;
+    Some(cluster.to_owned())
 }
 
 struct Collected {

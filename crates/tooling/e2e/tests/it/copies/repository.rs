@@ -31,6 +31,12 @@ fn every_moment_restores_what_the_server_held() -> Result<()> {
 }
 
 #[test]
+fn a_moment_has_the_writes_of_a_node_that_ran_between_two_rounds() -> Result<()> {
+    let storage = Storage::Directory(tempfile::tempdir()?);
+    continuous::a_moment_has_the_writes_of_a_node_that_ran_between_two_rounds(Fixture::new(&storage, "brief")?)
+}
+
+#[test]
 fn a_backup_omits_the_volumes_of_a_cluster_that_is_restored_in_place_meanwhile() -> Result<()> {
     let storage = Storage::Directory(tempfile::tempdir()?);
     let fixture = Fixture::new(&storage, "restored")?;

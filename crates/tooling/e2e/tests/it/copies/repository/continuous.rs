@@ -119,9 +119,14 @@ impl<'a> Server<'a> {
 
     /// Runs rounds until a moment has everything, and returns its ID.
     fn catch_up(&mut self) -> Result<String> {
+        self.catch_up_with(&["a".to_owned(), "b".to_owned()])
+    }
+
+    /// Like [`Self::catch_up`], and requests a check of only `clusters`.
+    fn catch_up_with(&mut self, clusters: &[String]) -> Result<String> {
         let mut moment = String::new();
         until("a moment without delays", WAIT_TIMEOUT, || {
-            let round = self.follower.advance(Timestamp::now(), vec!["a".to_owned(), "b".to_owned()]);
+            let round = self.follower.advance(Timestamp::now(), clusters.to_vec());
             let progress = self.fixture.block_on(round).map_err(|failure| failure.error)?;
             moment = progress.moment;
             Ok(progress.delays.is_empty())
@@ -210,6 +215,18 @@ pub(super) fn every_moment_restores_what_the_server_held(fixture: Fixture<'_>) -
     remaining.iter().filter(|id| server.moments.contains_key(*id)).try_for_each(|id| server.check(id))?;
     let first_time = exact_time_of(&listed[0]).context("no time")?;
     expect_error(server.fixture.block_on(repository.moment_at(first_time)), "starts at")
+}
+
+pub(super) fn a_moment_has_the_writes_of_a_node_that_ran_between_two_rounds(fixture: Fixture<'_>) -> Result<()> {
+    const NODE_KEY: &str = "r/core/nodes/a/_/brief";
+    fixture.write(VOLUME, 0, b"old")?;
+    let mut server = Server::start(fixture)?;
+    server.catch_up_with(&[])?;
+    server.commit(Op::Put { key: NODE_KEY.into(), value: "null".into() })?;
+    server.write(VOLUME, 0, b"new")?;
+    server.commit(Op::Delete { key: NODE_KEY.into() })?;
+    let moment = server.catch_up_with(&[])?;
+    server.check(&moment)
 }
 
 pub(super) fn the_upload_follows_the_change(fixture: Fixture<'_>) -> Result<()> {
