@@ -208,6 +208,8 @@ pub(super) fn every_moment_restores_what_the_server_held(fixture: Fixture<'_>) -
     retention.window = Some(Duration::ZERO);
     retention.grace_period = Duration::ZERO;
     server.fixture.prune(retention)?;
+    // A run deletes only the checkpoints that had expired by the second in which it took the lock.
+    server.fixture.prune(retention)?;
     let remaining = server.fixture.block_on(repository.moments())?;
     ensure!(remaining.len() < listed.len() && remaining.contains(&moment), "{remaining:?}");
     assert_eq!(server.fixture.objects("moments")?.len(), remaining.len());
