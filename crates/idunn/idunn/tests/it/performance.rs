@@ -5,7 +5,7 @@
 
 use crate::app::{BINDING, PYTHON_APP};
 use crate::nginx;
-use crate::push::{DEPLOYER, env_with_remote, push};
+use crate::push::{PUSH_USER, env_with_remote, push};
 use crate::test_env::TestEnv;
 use std::time::{Duration, Instant};
 use test_support::eventually_blocking;
@@ -125,7 +125,7 @@ mod long {
         let is_benchmark = std::env::var_os("IDUNN_TARGETS").is_some();
         let sample_count = if is_benchmark { 9 } else { 1 };
         let env = env_with_remote();
-        env.append(BINDING, &format!("deploy.users = ['{DEPLOYER}']"));
+        env.append(BINDING, &format!("deploy.users = ['{PUSH_USER}']"));
         env.deploy_app();
         let push_latency = median(sample_count, |number| {
             env.wait_idle("app");

@@ -10,16 +10,16 @@ use std::process::Command;
 use test_support::{eventually_blocking, reserve_ports};
 
 /// The name of the unprivileged account that deploys.
-pub(crate) const DEPLOYER: &str = "nobody";
+pub(crate) const PUSH_USER: &str = "nobody";
 /// The UID and GID of that account.
-const DEPLOYER_ID: u32 = 65534;
+const PUSH_USER_ID: u32 = 65534;
 
-/// Returns a host whose target `app` has a repository that [`DEPLOYER`] can push to.
+/// Returns a host whose target `app` has a repository that [`PUSH_USER`] can push to.
 pub(crate) fn env_with_remote() -> TestEnv {
     let env = TestEnv::with_app(&[("app.py", PYTHON_APP)], &[]);
     let root = env.path("");
     git(&root, &["clone", "--quiet", "--bare", "--no-hardlinks", "origin", "app.git"]);
-    run_in(&root, &format!("chown -R {DEPLOYER} app.git"));
+    run_in(&root, &format!("chown -R {PUSH_USER} app.git"));
     env.edit(BINDING, env.path("origin").to_str().unwrap(), env.path("app.git").to_str().unwrap());
     // The user may be unable to enter the build directory.
     assert!(Command::new("cp").arg(IDUNN).arg(&root).status().unwrap().success());
@@ -29,7 +29,7 @@ pub(crate) fn env_with_remote() -> TestEnv {
     });
     // This stands for sshd, which passes the client's command to the forced command in a variable.
     let sshd = format!(
-        "cd /; HOME=/ SSH_ORIGINAL_COMMAND=$2 setpriv --reuid={DEPLOYER_ID} --regid={DEPLOYER_ID} --clear-groups {0}/idunn --root {0} receive app",
+        "cd /; HOME=/ SSH_ORIGINAL_COMMAND=$2 setpriv --reuid={PUSH_USER_ID} --regid={PUSH_USER_ID} --clear-groups {0}/idunn --root {0} receive app",
         root.display()
     );
     fs::write(env.path("sshd"), sshd).unwrap();
@@ -52,12 +52,13 @@ fn an_ordinary_users_push_deploys_and_a_broken_commit_prints_its_cause() {
     }
     let env = env_with_remote();
     let as_user = |arguments: &[&str]| {
-        let output = env.command_of(&env.path("idunn"), arguments).uid(DEPLOYER_ID).gid(DEPLOYER_ID).output().unwrap();
+        let output =
+            env.command_of(&env.path("idunn"), arguments).uid(PUSH_USER_ID).gid(PUSH_USER_ID).output().unwrap();
         (output.status.success(), combined_output(&output))
     };
-    let refusal = format!("{DEPLOYER} may not deploy app");
+    let refusal = format!("{PUSH_USER} may not deploy app");
     assert!(matches!(as_user(&["up", "app"]), (false, output) if output.contains(&refusal)));
-    env.append(BINDING, &format!("deploy.users = ['{DEPLOYER}']"));
+    env.append(BINDING, &format!("deploy.users = ['{PUSH_USER}']"));
 
     env.commit_notes("pushed");
     let (succeeded, output) = push(&env, "host.test:other");
@@ -87,7 +88,8 @@ fn a_user_who_can_read_the_records_sees_the_status() {
     assert!(Command::new("cp").arg(IDUNN).arg(env.path("")).status().unwrap().success());
     run_in(&env.path(""), "chmod -R o+rX var etc");
     for arguments in [&["status"][..], &["status", "app"]] {
-        let output = env.command_of(&env.path("idunn"), arguments).uid(DEPLOYER_ID).gid(DEPLOYER_ID).output().unwrap();
+        let output =
+            env.command_of(&env.path("idunn"), arguments).uid(PUSH_USER_ID).gid(PUSH_USER_ID).output().unwrap();
         let text = combined_output(&output);
         assert!(output.status.success() && text.contains("shown") && !text.contains("blocked"), "{text}");
     }
