@@ -21,6 +21,13 @@ fn output_directory() -> PathBuf {
     workspace_root().join("target/dist")
 }
 
+/// Returns a cargo command that compiles as a user's does. In CI, [`cargo`] compiles with clippy.
+fn user_cargo(arguments: &[&str]) -> Command {
+    let mut command = cargo(arguments);
+    command.env_remove("RUSTC_WORKSPACE_WRAPPER");
+    command
+}
+
 #[derive(Args)]
 pub(crate) struct Options {
     /// Build only for this host's architecture, without a cross toolchain. The program then has only one node agent
@@ -67,7 +74,7 @@ fn build_programs(target: Target, options: &Options) -> Result<Vec<PathBuf>> {
     // One build per package selects the features that `cargo install` does, so the two can share a target directory.
     for package in [PROGRAM, "idunn"] {
         let arguments = ["build", "--release", "--locked", "--bins", "--package", package];
-        let mut build = if is_native { cargo(&arguments) } else { cross::cargo_for(target, &arguments) };
+        let mut build = if is_native { user_cargo(&arguments) } else { cross::cargo_for(target, &arguments) };
         build.env_remove(EMBED_AGENT_VARIABLE).env_remove(FOREIGN_AGENT_VARIABLE).envs(agents.clone());
         run_step(&format!("building {package} for {}", target.architecture), &mut build, BUILD_HINT)?;
     }
@@ -85,7 +92,7 @@ pub(crate) fn test_installations() -> Result<Report> {
     run_step("checking for uncommitted changes", &mut git_diff, "Commit them: this test installs HEAD.")?;
     let install_dir = tempfile::tempdir()?;
     let url = format!("file://{}", workspace_root().display());
-    let mut install = cargo(&["install", "--locked", "--git", &url, PROGRAM, "--root"]);
+    let mut install = user_cargo(&["install", "--locked", "--git", &url, PROGRAM, "--root"]);
     install.arg(install_dir.path()).current_dir(install_dir.path()).env_remove(EMBED_AGENT_VARIABLE);
     run_step("cargo install", &mut install, BUILD_HINT)?;
     let mut programs = vec![install_dir.path().join("bin").join(PROGRAM)];
