@@ -9,6 +9,7 @@ use crate::error::Error;
 use crate::limits::Permit;
 use crate::socket::ClientSocket;
 use crate::{Stream, proxy, tls};
+use futures_util::FutureExt as _;
 use hyper::body::Incoming;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use hyper_util::server::conn::auto;
@@ -173,7 +174,9 @@ async fn serve_http(
         let (context, connection, tracked) = (context.clone(), service_connection.clone(), tracked.clone());
         let hold = context.drain.exchange();
         tracked.begin_request(request.version());
-        async move {
+        // hyper reads all requests of an HTTP/2 connection, and spawns a task for each. If the limits applied only in
+        // those tasks, the headers of any number of requests could wait in the scheduler's queue.
+        start_now(async move {
             if connection.is_forwarded {
                 Forwarded::receive(&mut request);
                 context.synced().await;
@@ -181,7 +184,7 @@ async fn serve_http(
             let mut response = proxy::handle(&context, connection, request).await;
             tracked.finish_response(&mut response);
             Ok::<_, Infallible>(response.map(|body| HeldBody::new(body, Some(hold))))
-        }
+        })
     });
     let mut builder = auto::Builder::new(TokioExecutor::new());
     builder.http1().max_buf_size(MAX_HEADER_BYTES as usize);
@@ -198,5 +201,14 @@ async fn serve_http(
     tokio::select! {
         result = serving => result,
         () = connection.unused_for(CLOSE_TIMEOUT) => Ok(()),
+    }
+}
+
+/// Runs `future` until it first waits, and returns a future for the rest.
+fn start_now<F: Future>(future: F) -> impl Future<Output = F::Output> {
+    let mut future = Box::pin(future);
+    match future.as_mut().now_or_never() {
+        Some(output) => std::future::ready(output).left_future(),
+        None => future.right_future(),
     }
 }

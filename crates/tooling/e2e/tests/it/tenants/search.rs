@@ -103,6 +103,18 @@ mod extended {
 mod long {
     use super::*;
 
+    /// The search sends these requests only after a case that has made a visit slower.
+    #[test]
+    fn visitors_with_large_headers_stay_within_the_allowance() -> Result<()> {
+        let scene = Scene::start()?;
+        let meter = Meter::start(&scene)?;
+        large_requests::crowd(&scene.heavy.site)?;
+        let report = meter.finish();
+        eprintln!("{}", report.summary);
+        ensure!(report.violations.is_empty(), "{}", report.violations.join("; "));
+        scene.stop()
+    }
+
     #[test]
     fn every_field_is_covered_and_a_sample_stays_within_its_charge() -> Result<()> {
         let scene = Scene::start()?;
