@@ -308,7 +308,7 @@ fn copies_hold_the_volume_and_a_changed_volume_or_a_deleted_node_starts_cold() -
 /// The resources that a cycle could leak.
 #[derive(Debug)]
 struct Footprint {
-    files: usize,
+    files: Vec<String>,
     processes: usize,
     descriptors: usize,
     resident_mib: u64,
@@ -319,7 +319,9 @@ impl Footprint {
     fn of_suspended(env: &TestEnv) -> Result<Self> {
         let (machine, process) = (env.wait_for_machine()?, PathBuf::from(format!("/proc/{}", env.pid()?)));
         let directories = ["machines", "networks", "clusters"].map(|name| env.directory().join("state").join(name));
-        let files = Command::new("find").args(directories).output()?.stdout.split(|byte| *byte == b'\n').count();
+        // The server first writes the access log after a minute, which may be in any cycle.
+        let listing = Command::new("find").args(directories).args(["-not", "-name", "requests.json"]).output()?;
+        let files = String::from_utf8(listing.stdout)?.lines().map(str::to_owned).collect();
         let children =
             fs::read_dir(process.join("task"))?.flatten().map(|task| fs::read_to_string(task.path().join("children")));
         let status = fs::read_to_string(process.join("status"))?;
@@ -350,7 +352,7 @@ fn fifty_cycles_leave_no_file_process_or_memory_behind() -> Result<()> {
     // The first cycles fill the server's caches.
     let (early, last) = (&footprints[4], &footprints[49]);
     eprintln!("after 5 cycles: {early:?}\nafter 50 cycles: {last:?}");
-    assert_eq!((last.files, last.processes), (early.files, 0));
+    assert_eq!((last.files.len(), last.processes), (early.files.len(), 0));
     ensure!(last.descriptors <= early.descriptors + 4, "the server leaks descriptors");
     ensure!(last.resident_mib <= early.resident_mib + 16 && last.saved_mib <= early.saved_mib + 16, "memory leaks");
     assert_eq!(pod_identities(&kubectl)?, identities);
