@@ -193,6 +193,8 @@ impl GrownField {
             count = smaller_count(count, &reply.text);
         };
         if reply.status >= 300 {
+            let is_expected = self.refusal.is_some() && reply.status != 401;
+            ensure!(is_expected, "the case has measured nothing: {} {:.300}", reply.status, reply.text);
             return Ok(format!("{} for {count} elements{concurrency}", reply.status));
         }
         let mut replies = vec![reply];

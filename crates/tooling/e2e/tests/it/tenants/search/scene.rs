@@ -81,7 +81,10 @@ impl Scene {
     pub(super) fn is_reusable(&self) -> bool {
         let is_small = || meter::resident_bytes(self.pid).is_some_and(|bytes| bytes < self.idle_bytes + MAX_KEPT_BYTES);
         let is_signed_in = Call::query("computer.socialweb.gateway.getSession", "").send(&self.heavy).ok() == Some(200);
+        // A route can revoke the kubeconfigs and leave the session.
+        let is_accepted = |api: &Api| api.get("/api").is_ok_and(|reply| reply.status == 200);
         is_signed_in
+            && [&self.heavy.workspace, &self.heavy.cluster, &self.heavy.node].into_iter().all(is_accepted)
             && Call::Visit.send(&self.heavy).ok() == Some(200)
             && until("the release of memory", Duration::from_secs(3), || Ok(is_small())).is_ok()
     }
