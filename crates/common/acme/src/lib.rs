@@ -300,7 +300,10 @@ async fn start_http_challenges(order: &mut Order, published: &mut PublishedToken
         }
         published.responder.publish(&token, challenge.key_authorization().as_str()).map_err(Error::Responder)?;
         published.tokens.push(token);
-        challenge.set_ready().await?;
+        let result = challenge.set_ready().await;
+        if let Err(error) = result {
+            return Err(classify_challenge_error(order, error).await);
+        }
     }
     Ok(())
 }
@@ -327,9 +330,21 @@ async fn start_dns_challenges(
         records.push(record);
         added.map_err(Error::Dns)?;
         tokio::time::sleep(provider.propagation_delay).await;
-        challenge.set_ready().await?;
+        let result = challenge.set_ready().await;
+        if let Err(error) = result {
+            return Err(classify_challenge_error(order, error).await);
+        }
     }
     Ok(())
+}
+
+/// Tells a failed request from a validation that failed before the authority responded. `instant_acme` returns the same
+/// error for both.
+async fn classify_challenge_error(order: &mut Order, error: instant_acme::Error) -> Error {
+    match challenge_failure(order).await {
+        Some(reason) => Error::Validation(reason),
+        None => error.into(),
+    }
 }
 
 /// Returns the authority's explanation of a failed challenge.
