@@ -70,6 +70,17 @@ impl Gauge {
         }
     }
 
+    /// The number of keys or records that an account adds once, and keeps after it has deleted its clusters.
+    fn retained_per_account(&self) -> u64 {
+        match (self.kind, self.group.as_str()) {
+            // A released short name stays reserved for its account. Each account uses one, which has two keys.
+            (Kind::StoreKeys, "short-names") => 2,
+            (Kind::StoreKeys, "backups" | "tenancy" | "vault" | "r/market.socialweb.computer/marketidentities") => 1,
+            (Kind::Records, "com.publicdomainrelay.temp.badgeBlueKeys") if self.owner != BIDDERS => 1,
+            _ => 0,
+        }
+    }
+
     /// The growth for each contract of what the product keeps on purpose, and for longer than a run.
     fn retained_per_contract(&self) -> u64 {
         match self.kind {
@@ -86,6 +97,8 @@ impl Gauge {
 pub(crate) struct Sample {
     /// The number of contracts before the sample.
     contracts: u64,
+    /// The number of accounts that use the gateway.
+    pub(crate) accounts: u64,
     /// The owner of the gauges of the leading replica.
     pub(crate) leader: String,
     pub(crate) values: BTreeMap<Gauge, u64>,
@@ -93,7 +106,7 @@ pub(crate) struct Sample {
 
 impl Sample {
     pub(crate) fn new(contracts: u64) -> Self {
-        Self { contracts, leader: String::new(), values: BTreeMap::new() }
+        Self { contracts, accounts: 0, leader: String::new(), values: BTreeMap::new() }
     }
 
     pub(crate) fn add(&mut self, gauge: Gauge, amount: u64) {
@@ -109,6 +122,7 @@ pub(crate) fn find(earlier: &[Sample], sample: &Sample) -> Vec<String> {
             let before = baseline.values.get(gauge).copied().unwrap_or(0);
             let contracts = sample.contracts - baseline.contracts;
             let mut limit = before + tolerance + gauge.retained_per_contract() * contracts;
+            limit += gauge.retained_per_account() * sample.accounts;
             let is_leader = |sample: &Sample| sample.leader == gauge.owner;
             // The allocator can keep the memory of a former leader.
             let keeps_memory = gauge.kind == Kind::MemoryBytes && earlier.iter().any(is_leader);
@@ -180,6 +194,19 @@ mod tests {
         assert!(find(&[follower(100)], &leader(180)).is_empty());
         assert_eq!(find(&[follower(100)], &leader(220)).len(), 1);
         assert_eq!(find(&[follower(100), leader(180)], &follower(180)).len(), 1);
+    }
+
+    #[test]
+    fn short_names_may_grow_with_the_accounts_but_not_with_the_contracts() {
+        let short_names = |accounts, keys| {
+            let mut sample = Sample { accounts, ..Sample::new(400) };
+            let gauge = Gauge { kind: Kind::StoreKeys, owner: "postgres".to_owned(), group: "short-names".to_owned() };
+            sample.add(gauge, keys);
+            sample
+        };
+        let earlier = [Sample::new(0)];
+        assert!(find(&earlier, &short_names(32, 64)).is_empty());
+        assert_eq!(find(&earlier, &short_names(6, 64)).len(), 1);
     }
 
     #[test]

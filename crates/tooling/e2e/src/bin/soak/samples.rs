@@ -17,6 +17,7 @@ const PROCESS_METRICS: [(Kind, &str); 3] =
 /// `contracts` is the number of contracts so far.
 pub(crate) fn take(deployment: &Deployment, contracts: u64) -> Result<Sample> {
     let mut sample = Sample::new(contracts);
+    sample.accounts = deployment.user_handles().count() as u64;
     sample.leader = owner_of(&deployment.replicas[deployment.leader()]);
     for host in deployment.hosts() {
         let name = &host.process.name;
