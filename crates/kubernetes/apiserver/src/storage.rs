@@ -60,6 +60,7 @@ use custom_kinds::CustomKinds;
 use list_cache::ListCache;
 use metrics::Metrics;
 use serde_json::Value;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use store::{Revision, Store};
@@ -111,6 +112,8 @@ struct Inner {
     budgets: Budgets,
     /// Tracks which connections use which clusters, so that revoking access can end their requests.
     sessions: Sessions,
+    /// Whether a node needs a live NodeClaim even if its credential names none.
+    requires_node_claims: AtomicBool,
     executor: FairExecutor,
     conversion_webhooks: ConversionWebhookFactory,
     limits: Limits,
@@ -145,6 +148,7 @@ impl Storage {
             meters: usage::Meters::default(),
             budgets,
             sessions: Sessions::default(),
+            requires_node_claims: AtomicBool::new(false),
             executor,
             conversion_webhooks,
             limits,
@@ -215,6 +219,14 @@ impl Storage {
     /// The URL of the workspace at `path`, if the server's URL is known.
     pub(crate) fn workspace_url(&self, path: &str) -> Option<String> {
         self.server_url().map(|url| format!("{url}/clusters/{path}"))
+    }
+
+    pub(crate) fn require_node_claims(&self) {
+        self.0.requires_node_claims.store(true, Ordering::Relaxed);
+    }
+
+    fn requires_node_claims(&self) -> bool {
+        self.0.requires_node_claims.load(Ordering::Relaxed)
     }
 
     fn limits(&self) -> &Limits {

@@ -140,25 +140,16 @@ pub(crate) struct Authenticator {
     tokens: TokenCache,
     issuers: Issuers,
     certificate_cache_ttl: Duration,
-    /// Whether a node needs a live NodeClaim even if its credential names none.
-    requires_node_claims: bool,
 }
 
 impl Authenticator {
-    pub(crate) fn new(
-        reader: Reader,
-        keys: Arc<ServerKeys>,
-        issuers: Issuers,
-        options: &Options,
-        requires_node_claims: bool,
-    ) -> Self {
+    pub(crate) fn new(reader: Reader, keys: Arc<ServerKeys>, issuers: Issuers, options: &Options) -> Self {
         Self {
             reader,
             keys,
             tokens: TokenCache::default(),
             issuers,
             certificate_cache_ttl: options.certificate_recheck,
-            requires_node_claims,
         }
     }
 

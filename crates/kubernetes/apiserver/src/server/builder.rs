@@ -69,7 +69,6 @@ pub struct ServerBuilder {
     handlers: HashMap<(GroupResource, String), Arc<dyn ConnectHandler>>,
     tunnel: Option<Arc<dyn ConnectHandler>>,
     node_requests: Option<Arc<dyn NodeRequestHandler>>,
-    requires_node_claims: bool,
 }
 
 impl std::fmt::Debug for ServerBuilder {
@@ -137,7 +136,6 @@ impl ServerBuilder {
             handlers: HashMap::new(),
             tunnel: None,
             node_requests: None,
-            requires_node_claims: false,
         };
         Ok(builder.connect(service_accounts, "token", Arc::new(token_handler)))
     }
@@ -214,8 +212,8 @@ impl ServerBuilder {
     /// Refuses every node without a live NodeClaim, and the tokens of its Pods. Otherwise, a node needs a live claim only
     /// if it had one when its credential was issued.
     #[must_use]
-    pub fn require_node_claims(mut self) -> Self {
-        self.requires_node_claims = true;
+    pub fn require_node_claims(self) -> Self {
+        self.registry.storage().require_node_claims();
         self
     }
 
@@ -250,7 +248,7 @@ impl ServerBuilder {
     /// Builds the server.
     #[must_use]
     pub fn build(self) -> Server {
-        let (administration, requires_node_claims) = (self.administration(), self.requires_node_claims);
+        let administration = self.administration();
         let Self {
             registry,
             keys,
@@ -274,8 +272,7 @@ impl ServerBuilder {
         }
         let catalog = Catalog::new(&definitions, &handled_subresources);
         let reader = registry.reader().clone();
-        let authenticator =
-            Arc::new(Authenticator::new(reader.clone(), Arc::clone(&keys), issuers, &options, requires_node_claims));
+        let authenticator = Arc::new(Authenticator::new(reader.clone(), Arc::clone(&keys), issuers, &options));
         let authorizer = Arc::new(Authorizer::new(reader.clone(), &options));
         registry.set_authorizer(Arc::clone(&authorizer));
         let stopping = Shutdown::new();

@@ -36,6 +36,11 @@ impl Reader {
         Self(storage)
     }
 
+    /// See [`ServerBuilder::require_node_claims`](crate::ServerBuilder::require_node_claims).
+    pub(crate) fn requires_node_claims(&self) -> bool {
+        self.0.requires_node_claims()
+    }
+
     /// The kinds that were registered when the server started. Custom resources are not included.
     #[must_use]
     pub fn definitions(&self) -> &Definitions {

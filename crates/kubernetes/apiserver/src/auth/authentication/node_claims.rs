@@ -12,13 +12,17 @@ use apimachinery::status::ApiError;
 use jiff::Timestamp;
 use serde_json::Value;
 
+pub(crate) fn resource() -> GroupResource {
+    GroupResource { group: api::GROUP.into(), resource: "nodeclaims".into() }
+}
+
 pub(crate) fn is_live(claim: &Value) -> bool {
     !matches!(claim["status"]["phase"].as_str(), Some("Failed" | "Releasing"))
 }
 
 /// Finds the live claim of a node. A server without the NodeClaim kind has none.
 pub(crate) async fn find_live(reader: &Reader, cluster: &str, node: &str) -> Result<Option<Value>, ApiError> {
-    let resource = GroupResource { group: api::GROUP.into(), resource: "nodeclaims".into() };
+    let resource = resource();
     let Some(workspace) = reader.logical_cluster(api::account::workspace_of(cluster)).await? else { return Ok(None) };
     let is_for_node = |claim: &Value| claim["spec"]["logicalCluster"] == cluster && claim["spec"]["nodeName"] == node;
     // The autoscaler names a claim after its node, but the operator may choose another name.
@@ -62,7 +66,7 @@ impl Authenticator {
         node: &str,
         issuance: &Issuance,
     ) -> Result<bool, ApiError> {
-        if !self.requires_node_claims && issuance.binding.node_claim.is_none() {
+        if !self.reader.requires_node_claims() && issuance.binding.node_claim.is_none() {
             return Ok(true);
         }
         Ok(find_live(&self.reader, cluster, node).await?.is_some_and(|claim| belongs_to(issuance, &claim)))
@@ -74,7 +78,7 @@ impl Authenticator {
     /// 401 if the node needs a claim, and has been released in the meantime.
     pub(crate) async fn confirm_node_claim(&self, cluster: &str, node: &str) -> Result<Option<String>, ApiError> {
         match live_uid(&self.reader, cluster, node).await? {
-            None if self.requires_node_claims => Err(ApiError::unauthorized()),
+            None if self.reader.requires_node_claims() => Err(ApiError::unauthorized()),
             claim_uid => Ok(claim_uid),
         }
     }

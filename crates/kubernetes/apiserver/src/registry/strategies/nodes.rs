@@ -5,19 +5,22 @@
 
 use crate::auth::authentication::node_claims;
 use crate::auth::authorization::node::node_name;
-use crate::registry::{Strategy, WriteContext};
+use crate::registry::{Strategy, Transaction, WriteContext};
 use crate::storage::kinds::is_core;
-use crate::storage::meta;
+use crate::storage::{keys, meta};
 use api::NodeClaim;
+use api::account::workspace_of;
 use api::market::PROVIDER_LABEL;
 use apimachinery::builtin::admission;
 use apimachinery::definition::GroupResource;
 use apimachinery::status::ApiError;
 use async_trait::async_trait;
+use bytes::Bytes;
 use node_api::Architecture;
 use node_api::size::SIZE_LABEL;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
+use store::{Condition, Revision};
 
 /// The prefix of the labels that only the server and the cluster's administrators set.
 const SERVER_LABEL_PREFIX: &str = "socialweb.computer/";
@@ -32,7 +35,21 @@ const SUSPENDED_FIELD: &str = "the condition Suspended";
 pub(super) struct Nodes;
 
 /// Marks a create whose Node has been set from its claim. Doing so again would undo the changes of mutating admission.
-struct SetFromClaim;
+struct SetFromClaim {
+    key: Bytes,
+    revision: Revision,
+}
+
+impl SetFromClaim {
+    fn new(claim: &NodeClaim) -> Result<Self, ApiError> {
+        let name = claim.metadata.name.as_deref().unwrap_or_default();
+        let version = claim.metadata.resource_version.as_deref().unwrap_or_default();
+        Ok(Self {
+            key: keys::object(&node_claims::resource(), workspace_of(&claim.spec.logical_cluster), None, name),
+            revision: Revision(version.parse::<u64>().map_err(ApiError::internal)?),
+        })
+    }
+}
 
 #[async_trait]
 impl Strategy for Nodes {
@@ -42,10 +59,10 @@ impl Strategy for Nodes {
 
     async fn mutate_create(&self, context: &mut WriteContext<'_>, object: &mut Value) -> Result<(), ApiError> {
         if context.extensions.get::<SetFromClaim>().is_none()
-            && let Some(claim) = callers_claim(context).await?
+            && let Some(claim) = callers_claim(context, object).await?
         {
             set_from_claim(object, &claim)?;
-            context.extensions.insert(SetFromClaim);
+            context.extensions.insert(SetFromClaim::new(&claim)?);
         }
         admission::taint_new_node(object);
         Ok(())
@@ -71,6 +88,20 @@ impl Strategy for Nodes {
         }
         Err(context.forbidden(new, &format!("node {node:?} is not allowed to modify {}", changed.join(", "))))
     }
+
+    /// Requires that the claim is unchanged. A commit can outlast its request, and nothing deletes a Node that is stored
+    /// after the release of its claim.
+    async fn before_commit(
+        &self,
+        transaction: &mut Transaction<'_>,
+        _old: Option<&Value>,
+        _new: Option<&Value>,
+    ) -> Result<(), ApiError> {
+        if let Some(claim) = transaction.extensions.get::<SetFromClaim>() {
+            transaction.txn.conditions.push((claim.key.clone(), Condition::ModifiedAt(claim.revision)));
+        }
+        Ok(())
+    }
 }
 
 fn is_suspended(node: &Value) -> bool {
@@ -78,9 +109,12 @@ fn is_suspended(node: &Value) -> bool {
 }
 
 /// The live claim of the node that makes the request.
-async fn callers_claim(context: &WriteContext<'_>) -> Result<Option<NodeClaim>, ApiError> {
+async fn callers_claim(context: &WriteContext<'_>, object: &Value) -> Result<Option<NodeClaim>, ApiError> {
     let Some(node) = node_name(context.user) else { return Ok(None) };
     let claim = node_claims::find_live(context.reader(), &context.record.name, node).await?;
+    if claim.is_none() && context.reader().requires_node_claims() {
+        return Err(context.forbidden(object, &format!("node {node:?} has no live NodeClaim")));
+    }
     claim.map(serde_json::from_value).transpose().map_err(ApiError::internal)
 }
 

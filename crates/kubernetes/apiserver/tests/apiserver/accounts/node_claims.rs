@@ -1,5 +1,7 @@
 //! Tests that a node is trusted only while its NodeClaim is live, and only as the claim describes it.
 
+mod late_commits;
+
 use super::revocation::wait_for_end;
 use super::*;
 use crate::backends::fixture::{connect, upgrade_request};
