@@ -3,12 +3,14 @@
 //! A logical cluster is one of the many isolated Kubernetes clusters that a single API server hosts. The cluster name
 //! `*` addresses all of them.
 
+mod groups;
 mod index;
 mod objects;
 mod reflector;
 mod sizes;
 mod store;
 
+pub use groups::Groups;
 pub(crate) use objects::{Object, Objects};
 pub(crate) use reflector::Reflector;
 pub use store::{Change, Indexer, OWNER_INDEX, Store};

@@ -46,7 +46,7 @@ pub use events::{EventOptions, EventRecorder, EventType, NewEvent, reference};
 pub use fake::FakeApi;
 pub use hibernation::{ClusterSpan, Hibernation, HibernationStore, ListScope, Marker, MarkerChange, MarkerSnapshot};
 pub use http_transport::{HttpOptions, HttpTransport, HttpTransportError};
-pub use informer::{Change, Indexer, Informer, InformerOptions, Informers, OWNER_INDEX, Store};
+pub use informer::{Change, Groups, Indexer, Informer, InformerOptions, Informers, OWNER_INDEX, Store};
 pub use isolation::{compute, run as run_isolated};
 pub use key::{CLUSTER_ANNOTATION, Key, ObjectKey, owning_account};
 pub use kind::{ApiKind, ApiResource, ScopeOf, encode};

@@ -64,6 +64,9 @@ pub(crate) struct Objects {
     state: RwLock<State>,
     /// Locked while a change is applied and dispatched, so that handlers see changes in order.
     handlers: Mutex<Vec<Handler>>,
+    /// Update the [`Groups`](super::Groups). Unlike handlers, they run before a change is visible, and also when a
+    /// cluster is hibernated.
+    groupings: Mutex<Vec<Handler>>,
 }
 
 impl Objects {
@@ -143,6 +146,26 @@ impl Objects {
         handlers.push(handler);
     }
 
+    pub(super) fn add_grouping(&self, grouping: Handler) {
+        let _handlers = self.handlers();
+        for (key, object) in self.after(None, usize::MAX) {
+            grouping(&key, None, Some(&object));
+        }
+        self.groupings.lock().push(grouping);
+    }
+
+    /// Updates the groups for a change that is about to be applied. The caller must hold the lock of the handlers.
+    fn regroup(&self, key: &ObjectKey, after: Option<&Object>) {
+        let groupings = self.groupings.lock();
+        if groupings.is_empty() {
+            return;
+        }
+        let before = self.get(key);
+        for grouping in groupings.iter() {
+            grouping(key, before.as_ref(), after);
+        }
+    }
+
     /// Handlers often refer to caches, including this one, and would otherwise keep them in memory after shutdown.
     pub(super) fn remove_handlers(&self) {
         self.handlers().clear();
@@ -177,6 +200,25 @@ impl Objects {
             Some((version.key.clone(), object.clone()))
         });
         current.collect()
+    }
+
+    /// Returns the value with the fewest entries. It advances through the entries of all values in turn, and stops when
+    /// those of one value end.
+    pub(super) fn rarest<'a>(&self, index: &'static str, cluster: &str, values: &'a [String]) -> Option<&'a String> {
+        if values.len() < 2 {
+            return values.first();
+        }
+        let state = self.read();
+        let mut cursors: Vec<_> =
+            values.iter().map(|value| state.indexers.find(&state.index, index, cluster, value)).collect();
+        loop {
+            for (value, cursor) in values.iter().zip(&mut cursors) {
+                let entry = cursor.next();
+                if entry.is_none() {
+                    return Some(value);
+                }
+            }
+        }
     }
 
     pub(super) fn len(&self) -> usize {
@@ -349,6 +391,7 @@ impl Objects {
         for batch in indexers.entries(&key, &object).chunks(INDEX_BATCH_SIZE) {
             self.write().index.extend(batch.iter().cloned());
         }
+        self.regroup(&key, Some(&object));
         let before = self.write().objects.insert(key.clone(), object.clone());
         if let Some(before) = &before {
             self.unindex(&key, before);
@@ -359,6 +402,7 @@ impl Objects {
     }
 
     fn evict(&self, handlers: &[Handler], key: &ObjectKey) {
+        self.regroup(key, None);
         let before = {
             let mut state = self.write();
             state.pending_deletions.remove(key);

@@ -16,6 +16,8 @@ const MAX_SEARCHED_OBJECTS: usize = 1000;
 const MAX_SEARCH_TIME: Duration = Duration::from_millis(2);
 /// A search of fewer objects than this never gives up.
 const MIN_SEARCHED_OBJECTS: usize = 4;
+/// Limits the time for which [`Store::indexed_by_rarest`] holds the cache's lock.
+const MAX_COMPARED_VALUES: usize = 16;
 
 /// The name of the built-in index by owner uid.
 pub const OWNER_INDEX: &str = "owner";
@@ -85,7 +87,7 @@ pub(super) fn new_objects() -> Arc<Objects> {
     Arc::new(objects)
 }
 
-fn downcast<K: ApiResource>(object: Object) -> Arc<K> {
+pub(super) fn downcast<K: ApiResource>(object: Object) -> Arc<K> {
     let object: Arc<dyn Any + Send + Sync> = object;
     object.downcast().expect("a store holds objects of its own kind")
 }
@@ -216,6 +218,16 @@ impl<K: ApiResource> Store<K> {
     #[must_use]
     pub fn indexed(&self, index: &'static str, cluster: &Arc<str>, value: &str) -> Vec<(ObjectKey, Arc<K>)> {
         self.objects.indexed(index, cluster, value).into_iter().map(downcast_entry).collect()
+    }
+
+    /// The objects of a cluster that have the least frequent of `values` in an index, in the order of their keys. They
+    /// include all objects that have every value. Only the first 16 values are compared, and without any the result is
+    /// empty.
+    #[must_use]
+    pub fn indexed_by_rarest(&self, index: &'static str, cluster: &Arc<str>, values: &[String]) -> Vec<Arc<K>> {
+        let compared = &values[..values.len().min(MAX_COMPARED_VALUES)];
+        let Some(value) = self.objects.rarest(index, cluster, compared) else { return Vec::new() };
+        self.objects.indexed(index, cluster, value).into_iter().map(|(_, object)| downcast(object)).collect()
     }
 
     /// The objects of a cluster that have an owner reference to `uid`.
