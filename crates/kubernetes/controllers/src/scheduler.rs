@@ -5,6 +5,7 @@
 //! capacity on its node, and is bound only after its claims are bound. Any change that can affect placement requeues
 //! the cluster.
 
+mod bound;
 mod controller;
 mod deprecated;
 mod preempt;

@@ -105,7 +105,7 @@ impl PodAffinity {
         let has_terms = has_pod_affinity(pod);
         for node in &snapshot.nodes {
             // Without terms of its own, the Pod is affected only by those of other Pods.
-            let others = if has_terms { &node.pods } else { &node.pods_with_affinity };
+            let others = if has_terms { &node.pods.all } else { &node.pods.with_affinity };
             for other in others {
                 let other_affinity = affinity_of(other);
                 let existing_terms = required_anti_affinity(other_affinity)

@@ -39,7 +39,7 @@ impl Daemons {
         let mut placed = 0;
         for daemon in &self.0 {
             let Some(state) = snapshot.node(node) else { break };
-            if !state.pods.iter().any(|pod| daemon_set_uid(pod) == daemon_set_uid(daemon))
+            if !state.pods.daemons.iter().any(|pod| daemon_set_uid(pod) == daemon_set_uid(daemon))
                 && filter(snapshot, daemon, node).is_ok()
             {
                 snapshot.place(daemon.clone(), node);

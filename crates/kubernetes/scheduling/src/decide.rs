@@ -151,10 +151,10 @@ impl<'a> Filters<'a> {
         if is_daemon(self.pod) || nominated_node(self.pod) == Some(node.name()) {
             return None;
         }
-        if node.pod_limit.is_some_and(|limit| node.limited_pod_count >= limit) {
+        if node.pod_limit.is_some_and(|limit| node.pods.limited_count >= limit) {
             return Some("Too many pods".to_owned());
         }
-        let resource = node.load.as_ref()?.shortage(&node.allocatable, self.estimate)?;
+        let resource = node.shortage(self.estimate)?;
         Some(format!("node(s) had too little {resource} for the pod's limit or expected usage"))
     }
 }
@@ -170,7 +170,7 @@ fn rejections(node: &NodeState, filters: &Filters<'_>, volume_reasons: impl Fn()
         Some("node(s) had untolerated taint(s)")
     } else if !satisfies_node_affinity(&node.node, spec) {
         Some("node(s) didn't match Pod's node affinity/selector")
-    } else if node.ports.iter().any(|used| collides_with_any(used, host_ports)) {
+    } else if node.pods.ports.iter().any(|used| collides_with_any(used, host_ports)) {
         Some("node(s) didn't have free ports for the requested pod ports")
     } else {
         let reasons = insufficient_resources(node, requests);
@@ -200,12 +200,12 @@ fn is_blocked_by_cordon(node: &NodeState, spec: &PodSpec) -> bool {
 /// Returns one reason for each resource that the node has too little of.
 fn insufficient_resources(node: &NodeState, requests: &Resources) -> Vec<String> {
     let mut reasons = Vec::new();
-    let pods = i64::try_from(node.pods.len()).unwrap_or(i64::MAX);
+    let pods = i64::try_from(node.pods.all.len()).unwrap_or(i64::MAX);
     if pods.saturating_add(1) > node.allocatable.get("pods") {
         reasons.push("Too many pods".to_owned());
     }
     for (name, &requested) in &requests.0 {
-        let free = node.allocatable.get(name).saturating_sub(node.requested.get(name));
+        let free = node.allocatable.get(name).saturating_sub(node.pods.requested.get(name));
         if requested > 0 && name != "pods" && requested > free {
             reasons.push(format!("Insufficient {name}"));
         }

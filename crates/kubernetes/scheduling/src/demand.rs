@@ -1,7 +1,7 @@
 //! Parses the resources of a Pod once for all replicas of its workload.
 //!
-//! Every scheduling pass places all Pods of a cluster in a new snapshot. They arrive sorted by name, so the replicas of
-//! a workload follow each other, and a cache of one entry is enough.
+//! The Pods of a node arrive sorted by name, so the replicas of a workload follow each other, and a cache of one entry
+//! is enough.
 
 use crate::resources::{Resources, limits, requests, requests_with_defaults};
 use k8s_openapi::api::core::v1::{Container, Pod, PodSpec};

@@ -9,6 +9,7 @@ mod decide;
 mod demand;
 mod matching;
 pub mod meta;
+mod node_pods;
 pub mod pods;
 pub mod preemption;
 mod resources;
@@ -22,6 +23,7 @@ pub mod volumes;
 
 pub use decide::{Unschedulable, decide, filter};
 pub use matching::{satisfies_node_affinity, selects, tolerates};
+pub use node_pods::NodePods;
 pub use resources::{Resources, requests, requests_with_defaults};
 pub use snapshot::Snapshot;
 pub use storage::{BindingState, DISK_DRIVER, Preparation, Storage};

@@ -68,7 +68,9 @@ pub fn preempt(snapshot: &mut Snapshot, pod: &Arc<Pod>, budgets: &[Arc<PodDisrup
 
 /// The Pods on `node` that `preemptor` may preempt.
 fn candidates<'a>(node: &'a NodeState, preemptor: &'a Pod) -> impl Iterator<Item = &'a Arc<Pod>> {
-    node.pods.iter().filter(|pod| is_candidate(pod, node, preemptor))
+    let has_lower_priority = node.pods.min_priority.is_some_and(|lowest| lowest < priority(preemptor));
+    let pods = if has_lower_priority { node.pods.all.as_slice() } else { &[] };
+    pods.iter().filter(|pod| is_candidate(pod, node, preemptor))
 }
 
 fn is_candidate(pod: &Pod, node: &NodeState, preemptor: &Pod) -> bool {

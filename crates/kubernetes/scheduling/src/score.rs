@@ -79,7 +79,7 @@ fn node_affinity(node: &NodeState, spec: &PodSpec) -> i64 {
 /// `(requested, allocatable)` for CPU and memory if the Pod were on the node.
 fn allocation(node: &NodeState, requests: &Resources) -> [(i64, i64); 2] {
     ["cpu", "memory"].map(|name| {
-        (node.requests_with_defaults.get(name).saturating_add(requests.get(name)), node.allocatable.get(name))
+        (node.pods.requests_with_defaults.get(name).saturating_add(requests.get(name)), node.allocatable.get(name))
     })
 }
 

@@ -5,12 +5,14 @@
 //! node. An estimate therefore never keeps a Pod from running.
 
 use crate::demand::Demand;
-use crate::meta::{annotation, controller_of, labels, name};
+use crate::meta::{annotation, controller_of, labels, name, namespace};
 use crate::resources::{Resources, enforced_limit};
 use k8s_openapi::api::core::v1::{Namespace, Node, Pod};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
+use std::hash::{BuildHasher, RandomState};
+use std::sync::LazyLock;
 
 /// For each estimated resource, the node label with the allocatable amount of the largest node that the cluster can get.
 pub const CEILING_LABELS: [(&str, &str); 2] =
@@ -32,7 +34,7 @@ const MAX_WORKLOAD_CHARS: usize = 160;
 const MIN_SCHEDULE_DIGITS: usize = 8;
 
 /// The usage of a workload whose Pods have exhausted a node. Amounts are by resource name, and only grow.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(default)]
 struct UsageRecord {
     /// The most that one Pod has used.
@@ -104,6 +106,35 @@ impl UsageRecords {
     }
 }
 
+/// The usage records of all namespaces of a cluster.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct ClusterUsage {
+    by_namespace: HashMap<String, UsageRecords>,
+    fingerprint: u64,
+}
+
+impl ClusterUsage {
+    pub(crate) fn add(&mut self, namespace: &Namespace) {
+        static HASHER: LazyLock<RandomState> = LazyLock::new(RandomState::new);
+        let records = UsageRecords::of(namespace);
+        if !records.is_empty() {
+            let name = name(&namespace.metadata);
+            self.fingerprint = HASHER.hash_one((self.fingerprint, name, &records.0));
+            self.by_namespace.insert(name.to_owned(), records);
+        }
+    }
+
+    /// The records of the Pod's namespace.
+    pub(crate) fn records_for(&self, pod: &Pod) -> Option<&UsageRecords> {
+        self.by_namespace.get(namespace(&pod.metadata))
+    }
+
+    /// A keyed hash of all records. Estimates remain valid while it is unchanged.
+    pub(crate) fn fingerprint(&self) -> u64 {
+        self.fingerprint
+    }
+}
+
 /// Names the Pod's workload, such as `Deployment/web`. The name is the same for the Pod's replacements, for the
 /// revisions of a Deployment, and for the runs of a CronJob.
 #[must_use]
@@ -160,27 +191,31 @@ impl Estimate {
     }
 }
 
-/// The estimated load of a node that has the [`CEILING_LABELS`].
-#[derive(Clone, Debug)]
-pub(crate) struct Load {
-    ceiling: [i64; 2],
-    /// The sum of the Pods' reservations, and the allocatable amount that the node's DaemonSet Pods need.
-    total: Estimate,
-    has_workload: bool,
-}
+/// The values of a node's [`CEILING_LABELS`], in bytes.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Ceiling([i64; 2]);
 
-impl Load {
-    /// Returns the load without Pods, or `None` if the node lacks a label.
+impl Ceiling {
+    /// Returns `None` if the node lacks a label.
     pub(crate) fn of(node: &Node) -> Option<Self> {
         let quantity = |(resource, label): (&str, &str)| {
             Some((resource.to_owned(), Quantity(labels(&node.metadata).get(label)?.clone())))
         };
         let ceiling =
             Resources::of(Some(&CEILING_LABELS.into_iter().map(quantity).collect::<Option<BTreeMap<_, _>>>()?));
-        let ceiling = CEILING_LABELS.map(|(resource, _)| ceiling.get(resource));
-        Some(Self { ceiling, total: Estimate::default(), has_workload: false })
+        Some(Self(CEILING_LABELS.map(|(resource, _)| ceiling.get(resource))))
     }
+}
 
+/// The estimated load of a node.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(crate) struct Load {
+    /// The sum of the Pods' reservations, and the allocatable amount that the node's DaemonSet Pods need.
+    total: Estimate,
+    has_workload: bool,
+}
+
+impl Load {
     pub(crate) fn add(&mut self, pod: &Pod, estimate: Estimate) {
         let is_daemon = crate::pods::is_daemon(pod);
         self.has_workload |= !is_daemon;
@@ -195,10 +230,15 @@ impl Load {
 
     /// Returns a resource of which the node has too little for one more Pod. An unused node of the largest size has
     /// room for any Pod.
-    pub(crate) fn shortage(&self, allocatable: &Resources, estimate: Estimate) -> Option<&'static str> {
+    pub(crate) fn shortage(
+        &self,
+        ceiling: Ceiling,
+        allocatable: &Resources,
+        estimate: Estimate,
+    ) -> Option<&'static str> {
         CEILING_LABELS.iter().enumerate().find_map(|(index, (resource, _))| {
             let allocatable = allocatable.get(resource);
-            let is_largest = allocatable >= self.ceiling[index];
+            let is_largest = allocatable >= ceiling.0[index];
             let min_allocatable = estimate.min_allocatable[index].max(self.total.min_allocatable[index]);
             let reserved = self.total.reserved[index].saturating_add(estimate.reserved[index]);
             let is_full = estimate.reserved[index] > 0 && reserved > allocatable;

@@ -3,14 +3,14 @@
 //! Callers fill a `Snapshot` and then schedule pending Pods against it one at a time. Each placement updates only the
 //! snapshot, so that later decisions account for it.
 
-use super::affinity::has_pod_affinity;
 use super::matching::{Labels, label};
 use super::resources::Resources;
 use super::storage::{Claims, Preparation, Storage};
 use crate::demand::{Demand, DemandCache};
-use crate::meta::{labels, name, namespace};
-use crate::pods::{is_daemon, is_finished, is_terminating, node_of};
-use crate::sizing::{Estimate, Load, UsageRecords};
+use crate::meta::{labels, name};
+use crate::node_pods::{NodePods, PlacedPods};
+use crate::pods::{is_finished, node_of};
+use crate::sizing::{Ceiling, ClusterUsage, Estimate};
 use crate::taints::taints_by_state;
 use crate::{POD_LIMIT_LABEL, Unschedulable, decide};
 use k8s_openapi::api::core::v1::{Container, Namespace, Node, Pod, PodSpec, Taint};
@@ -43,19 +43,12 @@ pub(super) struct NodeState {
     /// Includes taints that the node's conditions imply but that have not been written yet.
     pub(super) taints: Vec<Taint>,
     pub(super) allocatable: Resources,
-    pub(super) requested: Resources,
-    /// Like [`requested`](Self::requested), with defaults for containers without requests.
-    pub(super) requests_with_defaults: Resources,
-    pub(super) ports: Vec<HostPort>,
-    pub(super) pods: Vec<Arc<Pod>>,
-    /// The `pods` that have inter-Pod affinity or anti-affinity.
-    pub(super) pods_with_affinity: Vec<Arc<Pod>>,
-    /// The number of `pods` that count toward `pod_limit`.
-    pub(super) limited_pod_count: usize,
+    /// Shared with other snapshots, and copied on write.
+    pub(super) pods: Arc<PlacedPods>,
     /// The maximum number of Pods from the node's `POD_LIMIT_LABEL`, which applies in addition to `allocatable`.
     pub(super) pod_limit: Option<usize>,
-    /// The estimated usage of the Pods, or `None` if only their requests count on this node.
-    pub(super) load: Option<Load>,
+    /// `None` if only the Pods' requests count on this node, and not their estimates.
+    ceiling: Option<Ceiling>,
 }
 
 impl NodeState {
@@ -63,14 +56,9 @@ impl NodeState {
         Self {
             taints: taints_by_state(&node),
             allocatable: Resources::of(node.status.as_ref().and_then(|status| status.allocatable.as_ref())),
-            requested: Resources::default(),
-            requests_with_defaults: Resources::default(),
-            ports: Vec::new(),
-            pods: Vec::new(),
-            pods_with_affinity: Vec::new(),
-            limited_pod_count: 0,
+            pods: Arc::default(),
             pod_limit: label(node.metadata.labels.as_ref(), POD_LIMIT_LABEL).and_then(|limit| limit.parse().ok()),
-            load: Load::of(&node),
+            ceiling: Ceiling::of(&node),
             node,
         }
     }
@@ -89,26 +77,12 @@ impl NodeState {
 
     fn ignore_soft_limits(&mut self) {
         self.pod_limit = None;
-        self.load = None;
+        self.ceiling = None;
     }
 
-    fn add_pod(&mut self, pod: Arc<Pod>, demands: &mut DemandCache, usage: &HashMap<String, UsageRecords>) {
-        let demand = demands.get(&pod);
-        if let Some(load) = &mut self.load {
-            load.add(&pod, Estimate::of(&pod, demand, usage.get(namespace(&pod.metadata))));
-        }
-        self.requested.add(&demand.requests);
-        self.requests_with_defaults.add(&demand.requests_with_defaults);
-        if let Some(spec) = &pod.spec {
-            self.ports.extend(host_ports(spec));
-        }
-        if has_pod_affinity(&pod) {
-            self.pods_with_affinity.push(pod.clone());
-        }
-        if !is_daemon(&pod) && !is_terminating(&pod) {
-            self.limited_pod_count += 1;
-        }
-        self.pods.push(pod);
+    /// Returns a resource of which the node has too little for one more Pod with this estimate.
+    pub(super) fn shortage(&self, estimate: Estimate) -> Option<&'static str> {
+        self.pods.load.shortage(self.ceiling?, &self.allocatable, estimate)
     }
 }
 
@@ -119,8 +93,7 @@ pub struct Snapshot {
     pub(super) nodes: Vec<NodeState>,
     node_indexes: HashMap<String, usize>,
     namespaces: HashMap<String, BTreeMap<String, String>>,
-    /// The observed usage, by namespace.
-    usage: Arc<HashMap<String, UsageRecords>>,
+    usage: Arc<ClusterUsage>,
     /// The claims, volumes and classes that pending Pods refer to.
     pub(super) storage: Storage,
     demands: DemandCache,
@@ -161,25 +134,24 @@ impl Snapshot {
     /// The memory and disk that a Pod is expected to use.
     #[must_use]
     pub fn estimate(&self, pod: &Pod) -> Estimate {
-        Estimate::of(pod, &Demand::of(pod), self.usage.get(namespace(&pod.metadata)))
+        Estimate::of(pod, &Demand::of(pod), self.usage.records_for(pod))
     }
 
     /// Whether a node has room for the [`Estimate`] of a Pod that is not on it.
     #[must_use]
     pub fn has_room_for(&self, pod: &Pod, node: &str) -> bool {
-        let shortage = |state: &NodeState| state.load.as_ref()?.shortage(&state.allocatable, self.estimate(pod));
-        self.node(node).and_then(shortage).is_none()
+        self.node(node).and_then(|state| state.shortage(self.estimate(pod))).is_none()
     }
 
     /// The allocatable resources of a node that no Pod has requested.
     #[must_use]
     pub fn free(&self, node: &str) -> Resources {
-        let Some(NodeState { allocatable, requested, .. }) = self.node(node) else { return Resources::default() };
+        let Some(NodeState { allocatable, pods, .. }) = self.node(node) else { return Resources::default() };
         Resources(
             allocatable
                 .0
                 .iter()
-                .map(|(name, total)| (name.clone(), total.saturating_sub(requested.get(name))))
+                .map(|(name, total)| (name.clone(), total.saturating_sub(pods.requested.get(name))))
                 .collect(),
         )
     }
@@ -206,10 +178,7 @@ impl Snapshot {
     /// Records the labels and the observed usage of a namespace. Call it before the namespace's Pods are placed.
     pub fn add_namespace_object(&mut self, namespace: &Namespace) {
         self.add_namespace(name(&namespace.metadata), labels(&namespace.metadata).clone());
-        let records = UsageRecords::of(namespace);
-        if !records.is_empty() {
-            Arc::make_mut(&mut self.usage).insert(name(&namespace.metadata).to_owned(), records);
-        }
+        Arc::make_mut(&mut self.usage).add(namespace);
     }
 
     /// A node by name.
@@ -222,7 +191,18 @@ impl Snapshot {
         if !is_finished(&pod)
             && let Some(node) = self.node_indexes.get(node).and_then(|index| self.nodes.get_mut(*index))
         {
-            node.add_pod(pod, &mut self.demands, &self.usage);
+            Arc::make_mut(&mut node.pods).add(pod, &mut self.demands, &self.usage);
+        }
+    }
+
+    /// Like [`place`](Self::place) for each of `pods`. If the node is still empty, this reuses the totals of the last
+    /// snapshot that had the same observed usage, and reads no Pod.
+    pub fn place_all(&mut self, pods: &NodePods, node: &str) {
+        let Some(state) = self.node_indexes.get(node).and_then(|index| self.nodes.get_mut(*index)) else { return };
+        if state.pods.all.is_empty() {
+            state.pods = pods.placed(&mut self.demands, &self.usage);
+        } else {
+            pods.as_slice().iter().for_each(|pod| self.place(pod.clone(), node));
         }
     }
 
@@ -234,13 +214,8 @@ impl Snapshot {
     /// Removes the Pods of a node that `is_kept` rejects.
     pub(super) fn retain_pods(&mut self, node: &str, is_kept: impl Fn(&Pod) -> bool) {
         let Some(state) = self.node_indexes.get(node).and_then(|index| self.nodes.get_mut(*index)) else { return };
-        let old_state = std::mem::replace(state, NodeState::new(state.node.clone()));
-        if old_state.pod_limit.is_none() && old_state.load.is_none() {
-            state.ignore_soft_limits();
-        }
-        for pod in old_state.pods.into_iter().filter(|pod| is_kept(pod)) {
-            state.add_pod(pod, &mut self.demands, &self.usage);
-        }
+        let kept = state.pods.all.iter().filter(|pod| is_kept(pod));
+        state.pods = Arc::new(PlacedPods::new(kept, &mut self.demands, &self.usage));
     }
 
     /// The labels of a namespace. A built-in namespace such as `default` is missing from the snapshot until a user

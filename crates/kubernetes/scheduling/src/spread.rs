@@ -61,7 +61,7 @@ impl Spread {
             let mut domains: HashMap<String, i64> = HashMap::new();
             for node in nodes.iter().filter(|node| is_eligible(node, spec, constraint)) {
                 let Some(value) = node.label(&constraint.topology_key) else { continue };
-                let count = node.pods.iter().filter(|other| matches_constraint(pod, constraint, other)).count();
+                let count = node.pods.all.iter().filter(|other| matches_constraint(pod, constraint, other)).count();
                 *domains.entry(value.to_owned()).or_insert(0) += i64::try_from(count).unwrap_or(i64::MAX);
             }
             let too_few_domains =

@@ -257,7 +257,7 @@ fn nodes_using<'s>(claims: &[&str], snapshot: &'s Snapshot, pod: &Pod) -> Vec<&'
             && uid(&other.metadata) != uid(&pod.metadata)
             && claims_of(other).any(|claim| claims.contains(claim.as_str()))
     };
-    snapshot.nodes.iter().filter(|node| node.pods.iter().any(uses_claim)).map(NodeState::name).collect()
+    snapshot.nodes.iter().filter(|node| node.pods.with_claims.iter().any(uses_claim)).map(NodeState::name).collect()
 }
 
 /// Whether the class can dynamically provision a volume for the node.

@@ -4,6 +4,7 @@
 //! "assumed" from the moment its node is chosen until the cache shows it as bound, and uses that node's capacity
 //! meanwhile. A "reservation" is an assumed Pod whose volumes must be bound or provisioned first.
 
+use super::bound::BoundPods;
 use super::preempt::Preemptions;
 use super::prepare::VolumePreparer;
 use crate::compact::unpacked;
@@ -26,7 +27,7 @@ use parking_lot::{Mutex, MutexGuard};
 use runtime::{BoxError, Shrink, TaskSet};
 use scheduling::daemons::{Daemons, MAX_DAEMON_SETS};
 use scheduling::meta::{annotation, controller_of};
-use scheduling::pods::{custom_scheduler, is_daemon, is_finished, is_pending, node_of, nominated_node, queue_key};
+use scheduling::pods::{custom_scheduler, is_daemon, is_finished, is_pending, nominated_node, queue_key};
 use scheduling::sizing::USAGE_ANNOTATION;
 use scheduling::{BindingState, Preparation, Snapshot, Storage};
 use serde_json::json;
@@ -37,6 +38,8 @@ use tokio::time::Instant;
 
 /// The index of Pods that wait for a node.
 const PENDING_INDEX: &str = "scheduler.waiting";
+/// The index of Pods that a DaemonSet controls.
+const DAEMON_INDEX: &str = "scheduler.daemons";
 
 /// Limits of the scheduler.
 #[derive(Clone, Copy, Debug)]
@@ -92,9 +95,11 @@ pub(crate) fn spawn_with_sleep(
     let (daemon_sets, limit_ranges) = (informers.of::<DaemonSet>(), informers.of::<LimitRange>());
     let budgets = informers.of::<PodDisruptionBudget>();
     pods.store().add_index(PENDING_INDEX, |pod| if needs_scheduling(pod) { vec![String::new()] } else { Vec::new() });
+    pods.store().add_index(DAEMON_INDEX, |pod| if is_daemon(pod) { vec![String::new()] } else { Vec::new() });
     let scheduler = Scheduler {
         client: client.clone(),
         pods: pods.store().clone(),
+        bound: BoundPods::new(pods.store()),
         nodes: nodes.store().clone(),
         namespaces: namespaces.store().clone(),
         volume_preparer: VolumePreparer { claims: claims.store().clone(), volumes: volumes.store().clone() },
@@ -195,6 +200,7 @@ struct Placement {
 struct Scheduler {
     client: Client,
     pods: Store<Pod>,
+    bound: BoundPods,
     nodes: Store<Node>,
     namespaces: Store<Namespace>,
     volume_preparer: VolumePreparer,
@@ -283,16 +289,22 @@ impl Scheduler {
         for namespace in self.namespaces.in_cluster(cluster) {
             snapshot.add_namespace_object(&namespace);
         }
-        for pod in self.pods.in_cluster(cluster) {
-            let node = node_of(&pod).to_owned();
-            snapshot.place(pod, &node);
-        }
-        for (key, placement) in assumed {
-            if let Some(pod) = self.pods.get(key).filter(|pod| node_of(pod).is_empty()) {
-                snapshot.place(pod, &placement.node);
-            }
-        }
+        let assumed =
+            assumed.iter().filter_map(|(key, placement)| Some((self.pods.get(key)?, placement.node.as_str())));
+        self.bound.place(cluster, assumed.collect(), &mut snapshot);
         snapshot
+    }
+
+    /// Predicts the next Pod of each DaemonSet. Returns `None` if the cluster has no DaemonSet.
+    fn daemons(&self, cluster: &Arc<str>) -> Option<Daemons> {
+        let sets = self.daemon_sets.in_cluster(cluster).into_iter();
+        let active = sets.filter(|set| set.metadata.deletion_timestamp.is_none());
+        let sets: Vec<_> = active.take(MAX_DAEMON_SETS).map(unpacked).collect();
+        if sets.is_empty() {
+            return None;
+        }
+        let pods: Vec<_> = self.pods.indexed(DAEMON_INDEX, cluster, "").into_iter().map(|(_, pod)| pod).collect();
+        Some(Daemons::new(&sets, &self.limit_ranges.in_cluster(cluster), &pods))
     }
 
     async fn bind(&self, key: ObjectKey, pod: Arc<Pod>, node: String) -> Result<(), ClientError> {
@@ -414,15 +426,7 @@ impl Reconciler<Arc<str>> for Scheduler {
         }
         sort_queue(&mut pending);
         let mut snapshot = self.snapshot(cluster, &assumed, storage);
-        let daemon_sets = self.daemon_sets.in_cluster(cluster).into_iter();
-        let daemon_sets: Vec<_> = daemon_sets
-            .filter(|set| set.metadata.deletion_timestamp.is_none())
-            .take(MAX_DAEMON_SETS)
-            .map(unpacked)
-            .collect();
-        let limit_ranges = self.limit_ranges.in_cluster(cluster);
-        let mut daemons = (!daemon_sets.is_empty())
-            .then(|| Daemons::new(&daemon_sets, &limit_ranges, &self.pods.in_cluster(cluster)));
+        let mut daemons = self.daemons(cluster);
         let mut preemptions = Preemptions::new(self.budgets.in_cluster(cluster));
         let mut has_unschedulable = false;
         for (key, pod) in pending {

@@ -1,7 +1,9 @@
 //! The scheduler's queue and triggers.
 
+use super::Snapshot;
+use super::bound::BoundPods;
 use super::controller::{needs_scheduling, node_affects_scheduling, pod_affects_scheduling, sort_queue};
-use controller_runtime::{Change, ObjectKey};
+use controller_runtime::{Change, ObjectKey, Store};
 use k8s_openapi::api::core::v1::{Node, Pod};
 use serde_json::{Value, json};
 use std::sync::Arc;
@@ -104,4 +106,19 @@ fn only_relevant_changes_requeue_the_cluster() {
     )));
     assert!(pod_affects_scheduling(&pod_change(json!({"status": {"phase": "Failed"}}))));
     assert!(pod_affects_scheduling(&pod_change(json!({"spec": {"nodeName": "n"}}))));
+}
+
+#[test]
+fn an_assumed_pod_counts_once_whenever_its_binding_arrives() {
+    let containers = json!([{"name": "c", "resources": {"requests": {"cpu": "500m"}}}]);
+    let [unbound, bound] =
+        ["", "n"].map(|node| pod("p", json!({"spec": {"nodeName": node, "containers": containers}})));
+    let store = Store::new();
+    let bound_pods = BoundPods::new(&store);
+    for (assumed, cached) in [(&unbound, &unbound), (&unbound, &bound), (&bound, &bound)] {
+        store.apply(&"c".into(), Pod::clone(cached));
+        let mut snapshot = Snapshot::new([node("n", json!({}))]);
+        bound_pods.place("c", vec![(assumed.clone(), "n")], &mut snapshot);
+        assert_eq!(snapshot.free("n").get("cpu"), 1500);
+    }
 }
